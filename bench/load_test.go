@@ -28,7 +28,7 @@ func TestBitmapSpansAreConsecutiveRanges(t *testing.T) {
 		behind := uint64(0)
 		m.each(func(from, n uint64) {
 			require.Positive(t, n)
-			require.True(t, from > behind || from == 0, "stretches touch at %d", from)
+			require.True(t, from > behind || from == 0, "ranges touch at %d", from)
 			for i := range n {
 				got[from+i] = true
 			}

@@ -96,7 +96,7 @@ type delayRun struct {
 	subscription string // empty = a reader of the stream
 	first        time.Time
 	late         *lateness
-	crew         *crew
+	pool         *workerPool
 	live         Verify // of the live traffic
 }
 
@@ -125,7 +125,7 @@ func (r *delayRun) measure(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, r.crew.dismiss()) }()
+	defer func() { err = errors.Join(err, r.pool.disconnect()) }()
 	if before, err = r.meter.read(ctx); err != nil {
 		return err
 	}
@@ -148,29 +148,29 @@ func (r *delayRun) queueShape() *QueueShape {
 // recruit creates the consumer.
 func (r *delayRun) recruit(ctx context.Context) (err error) {
 	if r.shape.Stream {
-		r.crew = r.tail(r.late.observe)
+		r.pool = r.tail(r.late.observe)
 		return nil
 	}
-	r.crew, err = r.hire(ctx, r.queueShape(), r.subscription, func(int) (func(int, []byte), error) { return r.late.observe, nil })
+	r.pool, err = r.connectWorkers(ctx, r.queueShape(), r.subscription, func(int) (func(int, []byte), error) { return r.late.observe, nil })
 	return err
 }
 
 // receive consumes until all messages have arrived.
 func (r *delayRun) receive(ctx context.Context) error {
 	var end func()
-	r.crew.add, end = r.phase(r.scenario, r.shape.Messages)
+	r.pool.add, end = r.phase(r.scenario, r.shape.Messages)
 	defer end()
 	wait := func(ctx context.Context) error {
-		r.crew.expect(r.shape.Messages)
-		return r.crew.await(ctx, r.late.end(), r.left)
+		r.pool.expect(r.shape.Messages)
+		return r.pool.await(ctx, r.late.end(), r.left)
 	}
 	if r.shape.Alone && r.beside != nil {
 		if err := r.beside(r, ctx, r.fired); err != nil {
 			return err
 		}
-		return r.crew.work(ctx, wait)
+		return r.pool.work(ctx, wait)
 	}
-	return r.crew.work(ctx, func(ctx context.Context) error {
+	return r.pool.work(ctx, func(ctx context.Context) error {
 		if r.beside == nil {
 			return wait(ctx)
 		}
@@ -181,7 +181,7 @@ func (r *delayRun) receive(ctx context.Context) error {
 // firedPoll is the polling interval of a burst without a consumer.
 const firedPoll = 20 * time.Millisecond
 
-// fired waits until all messages are in the stream. Nobody receives them meanwhile.
+// fired waits until all messages are in the stream. No consumer receives them meanwhile.
 func (r *delayRun) fired(ctx context.Context) error {
 	late := r.late.end().Add(arrivalPatience)
 	ticker := time.NewTicker(firedPoll)
@@ -215,7 +215,7 @@ func (r *delayRun) left(ctx context.Context) (uint64, error) {
 		return held.Waiting + n, err
 	}
 	log, err := r.extent(ctx)
-	return held.Waiting + log.ever - min(log.ever, r.crew.settled.Load()), err
+	return held.Waiting + log.ever - min(log.ever, r.pool.settled.Load()), err
 }
 
 // scheduled records the scheduling phase.
@@ -228,8 +228,8 @@ func (r *Run) scheduled(done *scheduled) {
 
 // received records the receiving phase.
 func (r *delayRun) received() {
-	first, _ := r.crew.span()
-	phase := Phase{Name: r.scenario, Messages: r.crew.handed()}
+	first, _ := r.pool.span()
+	phase := Phase{Name: r.scenario, Messages: r.pool.handed()}
 	if phase.Messages > 1 {
 		phase.Elapsed = max(0, time.Duration(r.late.last-first.UnixNano()))
 	}
@@ -254,6 +254,6 @@ func (r *delayRun) verify(ctx context.Context) (err error) {
 	}
 	info, err := r.admin.DescribeSubscription(ctx, r.topic, r.subscription)
 	r.run.Queue = &QueueReport{Workers: 1, Prefetch: DefaultPrefetch, Ack: "batch", Account: newQueueAccount(info.Counts)}
-	r.run.Verify.Misbooked = misbooked(info.Counts, r.late.account.Delivered(), r.crew.settled.Load())
+	r.run.Verify.Misbooked = misbooked(info.Counts, r.late.account.Delivered(), r.pool.settled.Load())
 	return err
 }

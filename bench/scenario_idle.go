@@ -45,7 +45,7 @@ func (s *stage) measureIdle(ctx context.Context, run *Run) error {
 	if s.meter.pid == 0 {
 		return fmt.Errorf("memory of a broker that does not run on this machine: %w", errors.ErrUnsupported)
 	}
-	if err := s.crowd(ctx, dialers, &Run{}); err != nil { // exclude one-time allocations
+	if err := s.cycleIdleClients(ctx, dialers, &Run{}); err != nil { // exclude one-time allocations
 		return err
 	}
 	before, err := gauge.ReadResident(s.meter.pid)
@@ -58,7 +58,7 @@ func (s *stage) measureIdle(ctx context.Context, run *Run) error {
 	}
 	began := time.Now()
 	var after int64
-	err = s.crowdThen(ctx, s.shape.Clients, run, func() (err error) {
+	err = s.withIdleClients(ctx, s.shape.Clients, run, func() (err error) {
 		after, err = gauge.ReadResident(s.meter.pid)
 		return err
 	})
@@ -76,12 +76,12 @@ func (s *stage) measureIdle(ctx context.Context, run *Run) error {
 	return nil
 }
 
-func (s *stage) crowd(ctx context.Context, n int, run *Run) error {
-	return s.crowdThen(ctx, n, run, func() error { return nil })
+func (s *stage) cycleIdleClients(ctx context.Context, n int, run *Run) error {
+	return s.withIdleClients(ctx, n, run, func() error { return nil })
 }
 
-// crowdThen opens n clients, lets them rest, calls look and closes them.
-func (s *stage) crowdThen(ctx context.Context, n int, run *Run, look func() error) error {
+// withIdleClients opens n clients, lets them rest, calls look and closes them.
+func (s *stage) withIdleClients(ctx context.Context, n int, run *Run, look func() error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	add, end := s.phase(ScenarioIdle, uint64(n))

@@ -89,7 +89,7 @@ func (s *stage) measureQueue(ctx context.Context, payloads *Payloads, q *QueueSh
 		}
 	}
 	var accounts []*Accounting
-	c, err := s.hire(ctx, q, subscription, func(int) (func(int, []byte), error) {
+	c, err := s.connectWorkers(ctx, q, subscription, func(int) (func(int, []byte), error) {
 		a, err := NewAccounting(payloads, q.Clients, q.Partitions, max(q.MaxShare(), 1))
 		accounts = append(accounts, a)
 		return func(partition int, value []byte) { a.Observe(partition, value) }, err
@@ -97,7 +97,7 @@ func (s *stage) measureQueue(ctx context.Context, payloads *Payloads, q *QueueSh
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, c.dismiss()) }()
+	defer func() { err = errors.Join(err, c.disconnect()) }()
 	before, err := s.meter.read(ctx)
 	if err != nil {
 		return err
@@ -137,8 +137,8 @@ func (s *stage) unsettledOf(subscription string) func(context.Context) (uint64, 
 	}
 }
 
-// report adds what the crew did to run, as a phase.
-func (c *crew) report(run *Run, phase string) {
+// report adds what the pool did to run, as a phase.
+func (c *workerPool) report(run *Run, phase string) {
 	first, last := c.span()
 	p := Phase{Name: phase, Messages: c.settled.Load()}
 	if last.After(first) {
@@ -152,7 +152,7 @@ func (c *crew) report(run *Run, phase string) {
 }
 
 // verify compares what was published, what the workers were given, and the broker's account.
-func (c *crew) verify(ctx context.Context, run *Run, accounts []*Accounting, published []Span, subscription string) error {
+func (c *workerPool) verify(ctx context.Context, run *Run, accounts []*Accounting, published []Span, subscription string) error {
 	all := accounts[0]
 	for _, a := range accounts[1:] {
 		if err := all.Merge(a); err != nil {

@@ -144,11 +144,11 @@ func TestDeliveryToTwoWorkersIsADuplicate(t *testing.T) {
 			a.Observe(0, value)
 			accounts = append(accounts, a)
 		}
-		c := s.newCrew()
+		c := s.newPool()
 		run := &Run{Queue: &QueueReport{}}
 		require.NoError(t, c.verify(t.Context(), run, accounts, []Span{{0, 2, 2}}, subscription))
 		require.Equal(t, uint64(1), run.Verify.Duplicated)
-		require.Equal(t, uint64(1), run.Verify.Lost, "message 2 was delivered to nobody")
+		require.Equal(t, uint64(1), run.Verify.Lost, "message 2 was never delivered")
 		require.Positive(t, run.Verify.Misbooked, "the broker knows of no delivery")
 	})
 }
@@ -162,7 +162,7 @@ func TestQueueOfADyingBrokerIsCutShort(t *testing.T) {
 		run, err := bench.Queue(t.Context(), q)
 		require.Error(t, err)
 		require.Positive(t, run.Acked)
-		require.Nil(t, run.Queue.Account, "nobody could be asked")
+		require.Nil(t, run.Queue.Account, "the broker could not be asked")
 		require.Zero(t, run.Verify, "what was cut short is not judged")
 	})
 }
@@ -188,7 +188,7 @@ func TestQueueShapesOutOfBoundsAreRefused(t *testing.T) {
 // A duplicate arrives after the expected number of messages.
 func TestWorkersWaitForTheRemainingBacklog(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c := (&stage{Bench: &Bench{}}).newCrew()
+		c := (&stage{Bench: &Bench{}}).newPool()
 		c.expect(3)
 		require.True(t, c.settle(3))
 		asked := uint64(0)
@@ -202,11 +202,11 @@ func TestWorkersWaitForTheRemainingBacklog(t *testing.T) {
 
 func TestWorkersTimeOutOnMissingMessages(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c := (&stage{Bench: &Bench{}}).newCrew()
+		c := (&stage{Bench: &Bench{}}).newPool()
 		c.expect(3)
 		require.False(t, c.settle(2))
 		require.NoError(t, c.await(t.Context(), time.Now(), func(context.Context) (uint64, error) {
-			t.Error("nobody should ask before everything is settled")
+			t.Error("the broker was asked before everything was settled")
 			return 0, nil
 		}))
 		ctx, cancel := context.WithCancelCause(t.Context())

@@ -22,8 +22,8 @@ func launchLimited(t *testing.T, files int, dir string, args ...string) *process
 	return launchServer(t, exec.Command("sh", line...))
 }
 
-// crowd dials until it has n connections or one fails. They are closed when the test ends.
-func crowd(t *testing.T, addr string, n int) (list []net.Conn) {
+// dialMany dials until it has n connections or one fails. They are closed when the test ends.
+func dialMany(t *testing.T, addr string, n int) (list []net.Conn) {
 	t.Helper()
 	for range n {
 		nc, err := net.DialTimeout("tcp", addr, patience)
@@ -38,7 +38,7 @@ func crowd(t *testing.T, addr string, n int) (list []net.Conn) {
 // greet sends HELLO and reads the response.
 func greet(nc net.Conn) error {
 	var h protocol.Header
-	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Client: "crowd"}
+	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Client: "flood"}
 	args := m.AppendTo(nil)
 	h.PutRequest(protocol.OpHello, 0, 0, 1, 0, 0, len(args))
 	if _, err := nc.Write(append(h[:], args...)); err != nil {
@@ -67,9 +67,9 @@ func TestConnectionFloodLeavesDescriptorsForStorage(t *testing.T) {
 		}
 	}
 	send(1)
-	list := crowd(t, p.ports.Client, 200)
+	list := dialMany(t, p.ports.Client, 200)
 	send(40) // six segments
-	list = append(list, crowd(t, p.ports.Client, 50)...)
+	list = append(list, dialMany(t, p.ports.Client, 50)...)
 	send(10)
 	require.NotContains(t, p.Stderr.String(), "accept failed", "files are kept")
 	for _, nc := range list {

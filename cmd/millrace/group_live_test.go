@@ -252,7 +252,7 @@ func TestGroupReadsToAPositionAndEnds(t *testing.T) {
 		}
 		out := ""
 		for _, r := range runs {
-			require.Equal(t, cli.ExitOK, <-r.code, "each ends when all is done, whoever did it: %s", &r.Stderr)
+			require.Equal(t, cli.ExitOK, <-r.code, "each member exits when the group has read everything: %s", &r.Stderr)
 			out += r.Stdout.String()
 		}
 		require.Len(t, slices.Compact(lines(out)), 30)

@@ -16,15 +16,15 @@ import (
 // levels maps the configuration's names to log levels.
 var levels = []string{"debug", "info", "warn", "error"}
 
-// desk serves operators' requests to a running broker.
-type desk struct {
+// processControl serves operators' requests to a running broker.
+type processControl struct {
 	r     *running
 	log   *slog.Logger
 	again func() (*config.Config, error) // reads the configuration again
 }
 
 // Drain makes the broker drain and exit.
-func (p *desk) Drain() {
+func (p *processControl) Drain() {
 	select {
 	case p.r.asked <- struct{}{}:
 	default: // asked twice
@@ -33,10 +33,10 @@ func (p *desk) Drain() {
 }
 
 // Draining reports whether a drain was requested.
-func (p *desk) Draining() bool { return p.r.leaving.Load() }
+func (p *processControl) Draining() bool { return p.r.leaving.Load() }
 
 // Config returns or reloads the configuration.
-func (p *desk) Config(reload bool) (reply operate.ConfigReply) {
+func (p *processControl) Config(reload bool) (reply operate.ConfigReply) {
 	if reload {
 		return p.reload()
 	}
@@ -47,7 +47,7 @@ func (p *desk) Config(reload bool) (reply operate.ConfigReply) {
 	return reply
 }
 
-func (p *desk) reload() (reply operate.ConfigReply) {
+func (p *processControl) reload() (reply operate.ConfigReply) {
 	changes, err := p.r.readAgain(p.again, p.log)
 	for _, ch := range changes {
 		reply.Keys = append(reply.Keys, operate.Key{Name: ch.Key, Value: operator.Clip(ch.New, operate.MaxText), Before: operator.Clip(ch.Old, operate.MaxText),
@@ -66,7 +66,7 @@ func (p *desk) reload() (reply operate.ConfigReply) {
 }
 
 // LogLevel sets or returns the log level.
-func (p *desk) LogLevel(m *operate.LogLevel) (reply operate.LogLevelReply, err error) {
+func (p *processControl) LogLevel(m *operate.LogLevel) (reply operate.LogLevelReply, err error) {
 	j := p.r.journal
 	before, _, _ := j.State()
 	if m.Level != "" {
@@ -98,7 +98,7 @@ func levelName(l slog.Level) string {
 }
 
 // LogLines returns the most recent log lines.
-func (p *desk) LogLines(after uint64) (reply operate.LogLinesReply) {
+func (p *processControl) LogLines(after uint64) (reply operate.LogLinesReply) {
 	reply.Lines, reply.Last, reply.More = p.r.journal.After(after, operate.MaxLines)
 	return reply
 }

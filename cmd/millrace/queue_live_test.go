@@ -26,7 +26,7 @@ func TestProducePrintsTicketsOfDelayedMessages(t *testing.T) {
 		require.Nil(t, facts["offset"])
 		require.Regexp(t, `(?m)^topic,partition,offset,bytes,level,ms,ticket,due\nemails,0,,2,durable,[\d.]+,emails/0#\d+,2`,
 			must(t, b, "", "produce", "emails", "hi", "--at", "@"+tomorrow, "-o", "csv"))
-		require.Empty(t, must(t, b, "", "consume", "emails"), "nobody sees them")
+		require.Empty(t, must(t, b, "", "consume", "emails"), "they are not visible")
 
 		require.Regexp(t, `^(emails/0#\d+  due in \S+  1 B  durable\n){2}$`, must(t, b, "a\nb\n", "produce", "emails", "-", "--delay", "1h", "-q"))
 		out = must(t, b, "a\nb\n", "produce", "emails", "-", "--delay", "1h", "-q", "-o", "json")

@@ -67,7 +67,7 @@ func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions)
 		return err
 	}
 	r := newRunning(cfg, lines)
-	err = r.start(ctx, c, log, svc, &desk{r: r, log: log, again: o.again})
+	err = r.start(ctx, c, log, svc, &processControl{r: r, log: log, again: o.again})
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) { // only joining waits on ctx
 		log.Info("stopped before joining a cluster")
 		return nil

@@ -70,7 +70,7 @@ func TestSuspendedProcessesLoseAndRepeatNothing(t *testing.T) {
 // that the broker becomes ready and stops cleanly without loss.
 func TestStartWithManySegmentsAndStopUnderLoad(t *testing.T) {
 	t.Parallel()
-	segments, dir := max(30, crowdSize()/10), t.TempDir()
+	segments, dir := max(30, overloadClients()/10), t.TempDir()
 	args := []string{"--topic.segment_bytes", "64KiB", "--durability", "written"}
 	p := launchBroker(t, dir, args...)
 	file := filepath.Join(t.TempDir(), "m")
@@ -99,7 +99,7 @@ func TestStartWithManySegmentsAndStopUnderLoad(t *testing.T) {
 			}
 		}
 	}()
-	idle := crowd(t, p.ports.Client, crowdSize()/2)
+	idle := dialMany(t, p.ports.Client, overloadClients()/2)
 	before := p.records()
 	require.Eventually(t, func() bool { return p.records() > before+200 }, patience, look)
 	began = time.Now()

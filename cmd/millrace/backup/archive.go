@@ -89,8 +89,8 @@ func (w *writer) file(ctx context.Context, name string, body []byte) error {
 	return err
 }
 
-// stretch copies n bytes of r unchanged.
-func (w *writer) stretch(ctx context.Context, r io.ReaderAt, pos, n int64) error {
+// copyRange copies n bytes of r unchanged.
+func (w *writer) copyRange(ctx context.Context, r io.ReaderAt, pos, n int64) error {
 	buf := make([]byte, min(n, copyBytes))
 	for n > 0 {
 		m, err := r.ReadAt(buf[:min(n, int64(len(buf)))], pos)

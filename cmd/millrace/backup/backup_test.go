@@ -184,7 +184,7 @@ func TestRestoreWarnsOfMissingAdmin(t *testing.T) {
 
 	require.NoError(t, os.Remove(name))
 	plain := filepath.Join(t.TempDir(), "plain.tar")
-	require.Empty(t, must(t, "backup", b.Dir(), plain).Notes, "nobody had to say who he is")
+	require.Empty(t, must(t, "backup", b.Dir(), plain).Notes, "authentication was off")
 	require.Empty(t, must(t, "restore", plain, filepath.Join(t.TempDir(), "other")).Notes)
 }
 

@@ -252,7 +252,7 @@ func (c *copier) frames(ctx context.Context, name string, h *held, s *backupfile
 					return k, err
 				}
 			}
-			if err := c.w.stretch(ctx, h.file, k.Pos, size-k.Pos); err != nil {
+			if err := c.w.copyRange(ctx, h.file, k.Pos, size-k.Pos); err != nil {
 				return k, fmt.Errorf("%s: %w", name, err)
 			}
 			break
@@ -300,7 +300,7 @@ func (c *copier) index(ctx context.Context, name string) error {
 func (c *copier) whole(ctx context.Context, name string, h held) error {
 	err := c.w.begin(name, h.size)
 	if err == nil {
-		err = c.w.stretch(ctx, h.file, 0, h.size)
+		err = c.w.copyRange(ctx, h.file, 0, h.size)
 	}
 	if err == nil {
 		err = c.w.end(ctx)

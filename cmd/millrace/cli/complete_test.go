@@ -86,7 +86,7 @@ func TestCompletionCandidates(t *testing.T) {
 		words := strings.Split(typed, " ")
 		assert.Equal(t, want, strings.Join(Complete(completionTable(), words, known), " "), "typed %q", typed)
 	}
-	assert.Empty(t, Complete(completionTable(), []string{"topics", "rm", ""}, nil), "nobody knows the topics")
+	assert.Empty(t, Complete(completionTable(), []string{"topics", "rm", ""}, nil), "no source of topics")
 	assert.NotEmpty(t, Complete(completionTable(), nil, nil))
 }
 

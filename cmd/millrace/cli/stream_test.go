@@ -55,7 +55,7 @@ func TestInputEndsWithTheContext(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "abc", string(buf[:n]))
 	time.AfterFunc(time.Millisecond, cancel)
-	_, err = in.Read(buf) // nobody writes
+	_, err = in.Read(buf) // nothing is written
 	require.ErrorIs(t, err, context.Canceled)
 	require.False(t, IsTerminal(r))
 	null, err := os.Open(os.DevNull)

@@ -68,7 +68,7 @@ func dumpLog(ctx context.Context, c *cli.Call, name string, f io.ReaderAt, size 
 	return nil
 }
 
-func (t *logTotals) count(s stretch) {
+func (t *logTotals) count(s extent) {
 	n := s.end - s.pos
 	switch {
 	case s.frame != nil:
@@ -100,11 +100,11 @@ func (t logTotals) String() string {
 }
 
 func (t *logTotals) damage() string {
-	stretches := fmt.Sprintf("%d damaged ranges followed by frames", t.damaged)
+	ranges := fmt.Sprintf("%d damaged ranges followed by frames", t.damaged)
 	if t.damaged == 1 {
-		stretches = "1 damaged range followed by frames"
+		ranges = "1 damaged range followed by frames"
 	}
-	return stretches + ", " + cli.Plural(int(t.ordered), "frame") + " out of order"
+	return ranges + ", " + cli.Plural(int(t.ordered), "frame") + " out of order"
 }
 
 // framePrinter prints the ranges of a log as streamed text, or as JSON or CSV rows.
@@ -141,7 +141,7 @@ func (p *framePrinter) flush() error {
 }
 
 // print shows one range.
-func (p *framePrinter) print(s stretch) error {
+func (p *framePrinter) print(s extent) error {
 	kind, check := verdict(s)
 	size := s.end - s.pos
 	if p.rows != nil {
@@ -181,7 +181,7 @@ func (p *framePrinter) print(s stretch) error {
 }
 
 // verdict returns the kind and status of a range.
-func verdict(s stretch) (kind, check string) {
+func verdict(s extent) (kind, check string) {
 	switch {
 	case s.frame != nil && s.why != nil:
 		return kindOfFrame(s.frame), "holds, but " + s.why.Error()

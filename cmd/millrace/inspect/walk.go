@@ -13,10 +13,10 @@ import (
 	"github.com/millrace-mq/millrace/storage/window"
 )
 
-// stretch is a range of a log: a frame, or bytes that are not a frame.
-type stretch struct {
+// extent is a range of a log: a frame, or bytes that are not a frame.
+type extent struct {
 	pos, end int64
-	frame    protocol.Frame // nil where there is none; valid until the next stretch
+	frame    protocol.Frame // nil where there is none; valid until the next extent
 	why      error          // why the bytes are invalid or the frame is out of order; nil = valid
 	tail     bool           // no frame follows: a torn or unfinished write if why is set, otherwise preallocated zeros
 }
@@ -72,25 +72,25 @@ func compactedLog(name string) bool {
 	return false
 }
 
-// next returns the next stretch; ok is false at the end of the file.
-func (k *walk) next() (s stretch, ok bool, err error) {
+// next returns the next extent; ok is false at the end of the file.
+func (k *walk) next() (s extent, ok bool, err error) {
 	if k.Pos >= k.w.Size {
-		return stretch{}, false, nil
+		return extent{}, false, nil
 	}
 	f, why, err := k.w.FrameAt(k.Pos)
 	if err != nil {
-		return stretch{}, false, err
+		return extent{}, false, err
 	}
 	if why == nil {
-		s = stretch{pos: k.Pos, end: k.Pos + int64(len(f)), frame: f, why: k.Check(f, false)}
+		s = extent{pos: k.Pos, end: k.Pos + int64(len(f)), frame: f, why: k.Check(f, false)}
 		k.Advance(f)
 		return s, true, nil
 	}
 	next, f, err := k.search.Next(&k.Cursor, k.Pos)
 	if err != nil {
-		return stretch{}, false, err
+		return extent{}, false, err
 	}
-	s = stretch{pos: k.Pos, end: next, why: why}
+	s = extent{pos: k.Pos, end: next, why: why}
 	if f == nil {
 		s.end, s.tail = k.w.Size, true
 		if k.search.DataEnd <= k.Pos && k.search.Budget >= 0 {

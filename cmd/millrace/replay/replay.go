@@ -50,8 +50,8 @@ const maxClaims = protocol.MaxHandles * 4 / 5
 // interrupts. Skipping a failed batch would leave a gap.
 const sendFor = 24 * time.Hour
 
-// stretch is the range to copy from one partition.
-type stretch struct {
+// offsetRange is the range to copy from one partition.
+type offsetRange struct {
 	Partition uint32 `json:"partition"`
 	From      uint64 `json:"from"`
 	To        uint64 `json:"to"`      // exclusive
@@ -66,17 +66,17 @@ type stretch struct {
 
 // facts is the result of a replay.
 type facts struct {
-	Topic      string     `json:"topic"`
-	Into       string     `json:"into"`
-	Partitions []*stretch `json:"partitions"`
-	Records    int64      `json:"records"` // copied; predicted with DryRun
-	Bytes      int64      `json:"bytes"`   // of their keys, headers and values
-	There      int64      `json:"there"`
-	Doubled    int64      `json:"doubled"`
-	Damaged    int        `json:"damaged"`           // places
-	Invalid    int        `json:"invalid,omitempty"` // messages that --skip-invalid skipped
-	DryRun     bool       `json:"dry_run"`
-	Seconds    float64    `json:"seconds"`
+	Topic      string         `json:"topic"`
+	Into       string         `json:"into"`
+	Partitions []*offsetRange `json:"partitions"`
+	Records    int64          `json:"records"` // copied; predicted with DryRun
+	Bytes      int64          `json:"bytes"`   // of their keys, headers and values
+	There      int64          `json:"there"`
+	Doubled    int64          `json:"doubled"`
+	Damaged    int            `json:"damaged"`           // places
+	Invalid    int            `json:"invalid,omitempty"` // messages that --skip-invalid skipped
+	DryRun     bool           `json:"dry_run"`
+	Seconds    float64        `json:"seconds"`
 }
 
 // replay is one run of the command.
@@ -110,7 +110,7 @@ type replay struct {
 // run copies the messages and prints the result, even a partial one.
 func run(ctx context.Context, c *cli.Call, cl *client.Client, l *verb.Link, o *options) error {
 	r := &replay{c: c, cl: cl, link: l, o: o, pace: pace.New(cmp.Or(o.records, o.bytes), c.Now),
-		facts: facts{Topic: o.topic, Into: o.into, Partitions: []*stretch{}, DryRun: o.dry}}
+		facts: facts{Topic: o.topic, Into: o.into, Partitions: []*offsetRange{}, DryRun: o.dry}}
 	began := c.Now()
 	err := r.prepare(ctx)
 	if err != nil {
@@ -189,7 +189,7 @@ func (r *replay) prepare(ctx context.Context) error {
 	if err := r.fetchSchema(ctx); err != nil || !r.o.resume {
 		return err
 	}
-	if err := r.dateStretches(ctx); err != nil {
+	if err := r.dateRanges(ctx); err != nil {
 		return err
 	}
 	err := lookBack(ctx, r.c, r.cl, r.o.topic, r.o.into, r.facts.Partitions)
@@ -308,7 +308,7 @@ func (r *replay) resolve(ctx context.Context) error {
 			}
 		}
 		first, end := max(from[i].Offset, from[i].Start), min(to[i].Offset, to[i].End)
-		r.facts.Partitions = append(r.facts.Partitions, &stretch{Partition: from[i].Partition, From: first, To: max(first, end)})
+		r.facts.Partitions = append(r.facts.Partitions, &offsetRange{Partition: from[i].Partition, From: first, To: max(first, end)})
 	}
 	r.to, r.topicID = uint32(len(info.Partitions)), info.ID
 	return nil
@@ -358,7 +358,7 @@ func (r *replay) all(parent context.Context) (err error) {
 		}
 	}()
 	for _, s := range r.facts.Partitions {
-		err := r.stretch(ctx, s)
+		err := r.copyRange(ctx, s)
 		if r.invalid != nil {
 			break // not a failure of the producers, which still send the messages before it
 		} else if err != nil {
@@ -414,7 +414,7 @@ func (r *replay) failure() error {
 }
 
 // frames reads a range.
-func (r *replay) frames(ctx context.Context, s *stretch) iter.Seq2[protocol.Frame, error] {
+func (r *replay) frames(ctx context.Context, s *offsetRange) iter.Seq2[protocol.Frame, error] {
 	read := []client.ReadOption{client.OfPartition(s.Partition), client.From(protocol.At(s.From)), client.Until(protocol.At(s.To)), client.SkipCorrupt()}
 	if r.o.deleted {
 		read = append(read, client.IncludeDeleted())
@@ -422,8 +422,8 @@ func (r *replay) frames(ctx context.Context, s *stretch) iter.Seq2[protocol.Fram
 	return r.cl.Frames(ctx, r.o.topic, read...)
 }
 
-// dateStretches notes when each range begins. An older copy is of a deleted topic with the same name.
-func (r *replay) dateStretches(ctx context.Context) error {
+// dateRanges notes when each range begins. An older copy is of a deleted topic with the same name.
+func (r *replay) dateRanges(ctx context.Context) error {
 	for _, s := range r.facts.Partitions {
 		for f, err := range r.frames(ctx, s) {
 			if errors.Is(err, protocol.Corrupt) {
@@ -439,8 +439,8 @@ func (r *replay) dateStretches(ctx context.Context) error {
 	return nil
 }
 
-// stretch copies one range.
-func (r *replay) stretch(ctx context.Context, s *stretch) error {
+// copyRange copies one range.
+func (r *replay) copyRange(ctx context.Context, s *offsetRange) error {
 	if s.From == s.To {
 		return nil
 	}
@@ -485,7 +485,7 @@ func (r *replay) came(at *uint64, to uint64) {
 
 // frame copies the records of a frame that are within the range. It updates at as it goes, because one frame can take
 // minutes at a low rate.
-func (r *replay) frame(ctx context.Context, s *stretch, f protocol.Frame, at *uint64) error {
+func (r *replay) frame(ctx context.Context, s *offsetRange, f protocol.Frame, at *uint64) error {
 	prelude := f.Prelude()
 	if prelude.Codec != 0 {
 		return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("%s/%d: frame at offset %d has codec %d, which this client does not support", r.o.topic, s.Partition, f.Header().Offset(), prelude.Codec)}
@@ -509,7 +509,7 @@ func (r *replay) frame(ctx context.Context, s *stretch, f protocol.Frame, at *ui
 }
 
 // send copies a record.
-func (r *replay) send(ctx context.Context, s *stretch, prelude *protocol.Prelude, rec *protocol.Record) error {
+func (r *replay) send(ctx context.Context, s *offsetRange, prelude *protocol.Prelude, rec *protocol.Record) error {
 	if err := r.schema.Check(rec.Value); err != nil {
 		source := protocol.Address{Topic: r.o.topic, Partition: s.Partition, Offset: rec.Offset}
 		if r.o.skipInvalid {

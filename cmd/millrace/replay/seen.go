@@ -57,8 +57,8 @@ func (s *seen) has(offset uint64) bool {
 // lookBack scans the destination and records the copies from each source partition.
 //
 // Errors: those of the client; a range with more than maxSeen offsets.
-func lookBack(ctx context.Context, c *cli.Call, cl *client.Client, topic, into string, parts []*stretch) error {
-	byNumber := map[uint32]*stretch{}
+func lookBack(ctx context.Context, c *cli.Call, cl *client.Client, topic, into string, parts []*offsetRange) error {
+	byNumber := map[uint32]*offsetRange{}
 	for _, s := range parts {
 		if s.To-s.From > maxSeen {
 			return fmt.Errorf("partition %d: --resume can track at most %d offsets, but there are %d: choose a shorter range", s.Partition, int64(maxSeen), s.To-s.From)

@@ -55,7 +55,7 @@ func TestNotifyReportsState(t *testing.T) {
 		require.NoError(t, n.Stopping("draining", time.Second))
 		assert.Equal(t, "STOPPING=1\nSTATUS=draining\nEXTEND_TIMEOUT_USEC=1000000", next())
 		require.NoError(t, n.Close())
-		assert.Error(t, n.Alive(), "nobody was told, and that is said")
+		assert.Error(t, n.Alive(), "a failed notification is reported")
 	}
 }
 

@@ -22,10 +22,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// crowdSize is the number of misbehaving clients: MILLRACE_CROWD, a few by default. crowdReceipts is the file that gets
-// one result line per case: MILLRACE_CROWD_RECEIPTS.
-func crowdSize() int {
-	if n, err := strconv.Atoi(os.Getenv("MILLRACE_CROWD")); err == nil {
+// overloadClients is the number of misbehaving clients: MILLRACE_OVERLOAD, a few by default. The file
+// MILLRACE_OVERLOAD_RECEIPTS gets one result line per case.
+func overloadClients() int {
+	if n, err := strconv.Atoi(os.Getenv("MILLRACE_OVERLOAD")); err == nil {
 		return n
 	}
 	return 200
@@ -53,7 +53,7 @@ func (p *process) kilobytes(t *testing.T, name string) int64 {
 
 // helloFrame returns an encoded HELLO request.
 func helloFrame() []byte {
-	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Client: "crowd"}
+	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Client: "flood"}
 	return requestFrame(protocol.OpHello, 0, 1, "", m.AppendTo(nil))
 }
 
@@ -159,9 +159,9 @@ func (c *peers) end() {
 	c.wg.Wait()
 }
 
-// crowdReceipt is the result of one case.
-type crowdReceipt struct {
-	Crowd       string  `json:"crowd"`
+// overloadReceipt is the result of one case.
+type overloadReceipt struct {
+	Case        string  `json:"case"`
 	Peers       int     `json:"peers"`
 	Came        int64   `json:"came"`
 	Kernel      string  `json:"kernel"`
@@ -177,13 +177,13 @@ type crowdReceipt struct {
 	P99         float64 `json:"p99_us"`
 }
 
-func (r *crowdReceipt) write(t *testing.T) {
+func (r *overloadReceipt) write(t *testing.T) {
 	kernel, _ := os.ReadFile("/proc/sys/kernel/osrelease")
 	r.Kernel, r.Processors, r.At = strings.TrimSpace(string(kernel)), runtime.NumCPU(), time.Now().UTC().Format(time.RFC3339)
 	line, err := json.Marshal(r)
 	require.NoError(t, err)
 	t.Logf("%s", line)
-	if name := os.Getenv("MILLRACE_CROWD_RECEIPTS"); name != "" {
+	if name := os.Getenv("MILLRACE_OVERLOAD_RECEIPTS"); name != "" {
 		f, err := os.OpenFile(name, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
 		require.NoError(t, err)
 		_, err = f.Write(append(line, '\n'))
@@ -213,8 +213,8 @@ func latencies(t *testing.T, p *client.Producer, long time.Duration) (p50, p99 f
 
 // With many idle or malicious clients, the broker's memory stays bounded, and it serves a normal client on both an
 // existing and a new connection.
-func TestCrowdsDoNotStarveANormalClient(t *testing.T) {
-	n := crowdSize()
+func TestMisbehavingClientsDoNotStarveANormalClient(t *testing.T) {
+	n := overloadClients()
 	if n < 1000 { // larger runs are measurements
 		t.Parallel()
 	}
@@ -243,7 +243,7 @@ func TestCrowdsDoNotStarveANormalClient(t *testing.T) {
 			if n >= 1000 {
 				c.rest, long = 2*time.Second, 10*time.Second
 			}
-			r := crowdReceipt{Crowd: name, Peers: n}
+			r := overloadReceipt{Case: name, Peers: n}
 			latencies(t, producer, long/10) // warm
 			r.P50Alone, r.P99Alone = latencies(t, producer, long)
 			r.RSSBefore = p.kilobytes(t, "VmRSS")

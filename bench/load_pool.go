@@ -16,14 +16,14 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// crew is a set of consumers that tracks when all expected messages are settled. It has either queue workers, which
+// workerPool is a set of consumers that tracks when all expected messages are settled. It has either queue workers, which
 // pass each delivery to see and ack it, or one stream reader. A message is settled when its ack is confirmed or its
 // record is read.
 //
-//	hire → work ─ workers start → during: publish, expect(n), await → workers end ─ settled, account
+//	connectWorkers → work ─ workers start → during: publish, expect(n), await → workers end ─ settled, account
 //
 // Ownership: one goroutine; the callbacks of the workers touch what is atomic or under a mu.
-type crew struct {
+type workerPool struct {
 	// immutable
 	*stage
 	workers []*worker
@@ -41,7 +41,7 @@ type crew struct {
 // worker is one consumer.
 type worker struct {
 	// immutable
-	crew  *crew
+	pool  *workerPool
 	conn  *client.Client
 	queue *client.Queue // nil = reads the stream
 	see   func(partition int, value []byte)
@@ -63,25 +63,25 @@ type worker struct {
 var errServed = errors.New("bench: everything is settled")
 
 const (
-	// crewPoll is the interval of checks for progress.
-	crewPoll = 200 * time.Millisecond
-	// crewDrain limits the final wait for outstanding responses, which only a failed run has.
-	crewDrain = time.Second
+	// progressInterval is the interval of checks for progress.
+	progressInterval = 200 * time.Millisecond
+	// drainTimeout limits the final wait for outstanding responses, which only a failed run has.
+	drainTimeout = time.Second
 )
 
-// hire connects the workers of a queue. see returns the message callback of worker i.
-func (s *stage) hire(ctx context.Context, q *QueueShape, subscription string, see func(i int) (func(int, []byte), error)) (_ *crew, err error) {
-	c := s.newCrew()
-	options := []client.QueueOption{client.NoCreate(), client.Prefetch(q.Prefetch), client.DrainTimeout(crewDrain)}
+// connectWorkers connects the workers of a queue. see returns the message callback of worker i.
+func (s *stage) connectWorkers(ctx context.Context, q *QueueShape, subscription string, see func(i int) (func(int, []byte), error)) (_ *workerPool, err error) {
+	c := s.newPool()
+	options := []client.QueueOption{client.NoCreate(), client.Prefetch(q.Prefetch), client.DrainTimeout(drainTimeout)}
 	every := uint64(latencyEvery)
 	if q.Single {
 		options, every = append(options, client.NoSettleBatching()), 1
 	}
 	for i := range q.Workers {
-		w := &worker{crew: c, every: every}
+		w := &worker{pool: c, every: every}
 		w.conn, err = s.open(ctx, fmt.Sprintf("worker-%d", i), func(err error) { c.fail(err) })
 		if err != nil {
-			return nil, errors.Join(err, c.dismiss())
+			return nil, errors.Join(err, c.disconnect())
 		}
 		c.workers = append(c.workers, w)
 		w.queue, err = w.conn.Queue(s.topic, subscription, append(options, client.Holder(fmt.Sprintf("bench-worker-%d", i)))...)
@@ -89,27 +89,27 @@ func (s *stage) hire(ctx context.Context, q *QueueShape, subscription string, se
 			w.see, err = see(i)
 		}
 		if err != nil {
-			return nil, errors.Join(err, c.dismiss())
+			return nil, errors.Join(err, c.disconnect())
 		}
 	}
 	return c, nil
 }
 
-// tail is a crew of one reader of the stream.
-func (s *stage) tail(see func(int, []byte)) *crew {
-	c := s.newCrew()
-	c.workers = []*worker{{crew: c, see: see}}
+// tail is a pool of one reader of the stream.
+func (s *stage) tail(see func(int, []byte)) *workerPool {
+	c := s.newPool()
+	c.workers = []*worker{{pool: c, see: see}}
 	return c
 }
 
-func (s *stage) newCrew() *crew {
-	c := &crew{stage: s, add: func(uint64) {}, full: make(chan struct{}, 1), cancel: func(error) {}}
+func (s *stage) newPool() *workerPool {
+	c := &workerPool{stage: s, add: func(uint64) {}, full: make(chan struct{}, 1), cancel: func(error) {}}
 	c.want.Store(math.MaxUint64)
 	return c
 }
 
-// dismiss disconnects the workers.
-func (c *crew) dismiss() (err error) {
+// disconnect disconnects the workers.
+func (c *workerPool) disconnect() (err error) {
 	for _, w := range c.workers {
 		if w.conn != nil {
 			err = errors.Join(err, w.conn.Close())
@@ -118,16 +118,16 @@ func (c *crew) dismiss() (err error) {
 	return err
 }
 
-func (c *crew) fail(err error) { c.cancel(err) }
+func (c *workerPool) fail(err error) { c.cancel(err) }
 
 // expect sets the number of expected messages, which may not be known until publishing ends.
-func (c *crew) expect(n uint64) {
+func (c *workerPool) expect(n uint64) {
 	c.want.Store(n)
 	c.settle(0)
 }
 
 // settle counts n messages as settled.
-func (c *crew) settle(n uint64) (last bool) {
+func (c *workerPool) settle(n uint64) (last bool) {
 	if c.settled.Add(n) < c.want.Load() {
 		return false
 	}
@@ -138,7 +138,7 @@ func (c *crew) settle(n uint64) (last bool) {
 // work runs the workers until during returns, then stops them and waits for outstanding acks.
 //
 // Errors: of during, or the first of a worker or of an ack.
-func (c *crew) work(ctx context.Context, during func(context.Context) error) error {
+func (c *workerPool) work(ctx context.Context, during func(context.Context) error) error {
 	ctx, c.cancel = context.WithCancelCause(ctx)
 	defer c.cancel(nil)
 	var group sync.WaitGroup
@@ -165,9 +165,9 @@ func (c *crew) work(ctx context.Context, during func(context.Context) error) err
 
 // await waits until all expected messages are settled and none remain, or until progress stalls, when the missing ones
 // count as lost. from is the time by which progress must start. left returns the number of messages that the broker
-// still holds for the crew, which may be duplicates.
-func (c *crew) await(ctx context.Context, from time.Time, left func(context.Context) (uint64, error)) error {
-	ticker := time.NewTicker(crewPoll)
+// still holds for the pool, which may be duplicates.
+func (c *workerPool) await(ctx context.Context, from time.Time, left func(context.Context) (uint64, error)) error {
+	ticker := time.NewTicker(progressInterval)
 	defer ticker.Stop()
 	seen, moved := c.settled.Load(), from
 	for {
@@ -220,7 +220,7 @@ func (w *worker) consume(ctx context.Context) error {
 
 // read reads the stream until ctx ends.
 func (w *worker) read(ctx context.Context) error {
-	r := reader{topic: w.crew.topic, add: func(uint64) {}, see: func(partition int, _ uint64, value []byte) {
+	r := reader{topic: w.pool.topic, add: func(uint64) {}, see: func(partition int, _ uint64, value []byte) {
 		if w.handed == 0 {
 			w.first = time.Now()
 		}
@@ -228,7 +228,7 @@ func (w *worker) read(ctx context.Context) error {
 		w.see(partition, value)
 		w.answered(nil)
 	}}
-	return r.read(ctx, w.crew.Bench, "tail")
+	return r.read(ctx, w.pool.Bench, "tail")
 }
 
 // answered is the callback of an ack.
@@ -242,24 +242,24 @@ func (w *worker) timed(sent time.Time, err error) {
 		if w.failure == nil {
 			w.failure = err
 		}
-		w.crew.fail(err)
+		w.pool.fail(err)
 		return
 	}
-	open := w.crew.want.Load() == math.MaxUint64 // any ack may turn out to be the last one
-	if last := w.crew.settle(1); last || open || !sent.IsZero() {
+	open := w.pool.want.Load() == math.MaxUint64 // any ack may turn out to be the last one
+	if last := w.pool.settle(1); last || open || !sent.IsZero() {
 		w.last = time.Now()
 		if !sent.IsZero() {
 			w.latency.Record(int64(w.last.Sub(sent)))
 		}
 	}
 	if w.untold++; w.untold == progressEvery {
-		w.crew.add(w.untold)
+		w.pool.add(w.untold)
 		w.untold = 0
 	}
 }
 
 // span is from the first message that any worker was given to the last response.
-func (c *crew) span() (first, last time.Time) {
+func (c *workerPool) span() (first, last time.Time) {
 	for _, w := range c.workers {
 		if w.handed > 0 && (first.IsZero() || w.first.Before(first)) {
 			first = w.first
@@ -272,7 +272,7 @@ func (c *crew) span() (first, last time.Time) {
 }
 
 // handed is how many messages the workers were given.
-func (c *crew) handed() (n uint64) {
+func (c *workerPool) handed() (n uint64) {
 	for _, w := range c.workers {
 		n += w.handed
 	}
