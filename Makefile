@@ -34,7 +34,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .DEFAULT_GOAL := help
-.PHONY: release release-test clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus crowds models torture powercuts peers peers-headline peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean kafka-proof kafka-bench
+.PHONY: release release-test clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus overload models torture powercuts peers peers-headline peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean kafka-proof kafka-bench
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -118,12 +118,9 @@ sdk-test: ## Install the Python and TypeScript packages and test them against re
 watermill-test: ## Run Watermill's Kafka test suite against the gateway
 	cd gateway/watermilltest && $(GO) test -count=1 -timeout 30m ./...
 
-.PHONY: celery-proof sqs-figures
+.PHONY: celery-proof
 celery-proof: ## Run TASKS Celery tasks through SQS on three nodes while a leader and a worker are killed (default 10000; needs .ci/tools)
 	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -run '^TestCeleryLoses' ./cmd/millrace-gateway -celery-tasks $(or $(TASKS),10000)
-
-sqs-figures: peers-build ## Measure SQS beside the HTTP API, and update the benchmarks page (half a minute, a quiet machine)
-	bin/peers insert $(BENCHMARKS) sqs $(GO) -C gateway test -count=1 -vet=off -v -tags clients -run '^TestFiguresOfSQS$$' ./cmd/millrace-gateway -sqs-messages 20000
 
 examples-test: ## Test the example modules (the outbox needs PostgreSQL)
 	for module in $(EXAMPLES); do (cd $$module && $(GOTEST) ./...); done
@@ -140,11 +137,6 @@ cluster-proof: ## Inject FAULTS faults into CLUSTERS real clusters at a time und
 
 kafka-proof: ## Kill nodes and gateways KILLS times under Kafka producers and a group, and check what they saw (default 40; SEED=N)
 	cd internal/cluster/prooftest && $(GO) test -count=1 -vet=off -timeout 2h -v ./kafkatest -kills $(KILLS) -seed $(SEED)
-
-KAFKA_BENCH = $(GO) -C gateway test ./cmd/millrace-gateway -vet=off -run '^$$' -benchtime 1x -bench
-
-kafka-bench: peers-build ## Compare the gateway with a null Kafka server and the Go client, and update the benchmarks page (a minute, a quiet machine)
-	bin/peers insert $(BENCHMARKS) kafka $(KAFKA_BENCH) KafkaLoads
 
 cluster-trials: ## Run the directed fault tests on real clusters (needs root and .ci/tools soak)
 	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 30m -v -skip '^TestProof$$' -parallel $(CLUSTERS)
@@ -229,8 +221,8 @@ torture: ## Kill a broker LIVES times under every kind of load and account for a
 powercuts: ## Simulate IMAGES power cuts of a whole broker, and fail each disk operation (default 100000: a few minutes)
 	MILLRACE_POWERCUT_IMAGES=$(IMAGES) MILLRACE_POWERCUT_SEED=$(SEED) MILLRACE_POWERCUT_FAILURES=0 $(GO) test -count=1 -timeout 0 -v -run '^TestNo(PowerCut|FailingOperation)BreaksAWholeBroker$$' ./broker/simtest
 
-crowds: ## Measure a broker with 10,000 idle, slow, stuck and flooding connections, and while suspended (5 minutes, ulimit -n 20000)
-	MILLRACE_CROWD=10000 MILLRACE_SUSPEND=3s MILLRACE_CROWD_RECEIPTS=$(CURDIR)/bench/receipts/crowds.jsonl $(GO) test -count=1 -timeout 20m -v -run '^Test(Crowds|Suspended|StartWithMany)' ./cmd/millrace
+overload: ## Measure a broker with 10,000 idle, slow, stuck and flooding connections, and while suspended (5 minutes, ulimit -n 20000)
+	MILLRACE_OVERLOAD=10000 MILLRACE_SUSPEND=3s MILLRACE_OVERLOAD_RECEIPTS=$(CURDIR)/bench/receipts/overload.jsonl $(GO) test -count=1 -timeout 20m -v -run '^Test(MisbehavingClients|Suspended|StartWithMany)' ./cmd/millrace
 
 house: ## Check the source rules (layers, dependencies, pure packages, ignored errors)
 	$(GO) test -count=1 -run '^TestHouse' .
@@ -244,14 +236,14 @@ figures: build-broker ## Measure millrace alone, and the limits of this machine 
 	bench/figures.sh
 
 # bench/peers is a module of its own: the clients of other brokers are no dependencies of this one.
-peers-build: build-broker ## Build bin/peers, which compares brokers, with nats-server and nsqd
+peers-build: build ## Build bin/peers, which compares brokers, with nats-server and nsqd
 	cd bench/peers && $(GO) build -o ../../bin/ . tool
 
 # Brokers whose results differ by less than the machine's noise get three times the repeats.
 peers: peers-build ## Run the same workloads on millrace and the installed brokers, and update docs/operations/benchmarks.md (an hour, a quiet machine)
 	rm -f bench/receipts/peers.jsonl
 	bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
-	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,stream,latency,crowd -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
+	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,stream,latency,connections -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
 	bin/peers report -docs $(BENCHMARKS) -html docs/operations/peers.html bench/receipts/peers.jsonl
 
 peers-headline: peers-build ## Compare one node with Redis and HermitMQ, and update docs/operations/benchmarks.md (five minutes, a quiet machine)
@@ -265,19 +257,41 @@ peers-scenarios: peers-build ## Measure slow handlers and delayed links, and upd
 	bin/peers run -rows scenarios -repeat $(REPEAT) -out bench/receipts/scenarios.jsonl
 	bin/peers report -docs $(BENCHMARKS) bench/receipts/scenarios.jsonl
 
-.PHONY: cluster-figures idle-figures
+# Each measures one table of the benchmarks page, whose name is the first argument.
+scale_table = bin/peers insert $(BENCHMARKS) $(1) bin/peers scale -scale $(SCALE) $(2) $(1)
+define rows_table
+rm -f bench/receipts/$(1).jsonl
+bin/peers run -rows $(1) -turns 5 -scale $(SCALE) -out bench/receipts/$(1).jsonl
+bin/peers report -docs $(BENCHMARKS) bench/receipts/$(1).jsonl
+endef
+
+.PHONY: cluster-figures idle-figures http-figures sqs-figures scale-figures
+http-figures: peers-build ## Compare the HTTP API with an empty handler and Redis, and update the benchmarks page (half a minute, a quiet machine)
+	$(call rows_table,http)
+	$(call scale_table,http-idle)
+
+kafka-bench: peers-build ## Compare the gateway with a null Kafka server and the Go client, and update the benchmarks page (three minutes, a quiet machine)
+	$(call rows_table,kafka)
+
+sqs-figures: peers-build ## Compare SQS with the HTTP API, and update the benchmarks page (half a minute, a quiet machine)
+	$(call rows_table,sqs)
+	$(call scale_table,sqs-idle)
+
+scale-figures: peers-build ## Measure large backlogs, catching up and 10,000 partitions, and update the benchmarks page (ten minutes, ulimit -n 20000)
+	$(call scale_table,backlog,-dir /dev/shm)
+	$(call scale_table,catch-up)
+	$(call scale_table,cost,-dir /dev/shm)
+
 cluster-figures: peers-build ## Compare three nodes with NATS, and update the benchmarks page (five minutes, a quiet machine)
-	rm -f bench/receipts/cluster.jsonl
-	bin/peers run -rows cluster -peers millrace,nats -turns 5 -scale $(SCALE) -out bench/receipts/cluster.jsonl
-	bin/peers report -docs $(BENCHMARKS) bench/receipts/cluster.jsonl
+	$(call rows_table,cluster)
 	bin/peers insert $(BENCHMARKS) failover bin/peers cluster -rows kill,freeze,transfer -trials 20 -limit 10s
 	bin/peers insert $(BENCHMARKS) acks bench/tables.sh acks
 	bin/peers insert $(BENCHMARKS) routing bench/tables.sh routing
 
 # The three measurements mostly wait, so they run at the same time.
-idle-figures: build peers-build ## Measure idle workers and Kafka consumers, and update the benchmarks page (three minutes, ulimit -n 20000)
+idle-figures: peers-build ## Measure idle workers and Kafka consumers, and update the benchmarks page (three minutes, ulimit -n 20000)
 	rm -f bench/receipts/idle*.jsonl
-	bin/peers insert $(BENCHMARKS) kafka-idle $(KAFKA_BENCH) KafkaIdle & pids=$$!; \
+	$(call scale_table,kafka-idle) & pids=$$!; \
 	for row in idle idle-forwarded; do \
 	  bin/peers run -rows $$row -peers millrace -scale $(SCALE) -out bench/receipts/$$row.jsonl & pids+=" $$!"; \
 	done; \
@@ -291,7 +305,7 @@ profiles: peers-build ## Profile millrace under each of those workloads into ben
 	    -beside "exec bench/peers/profile.sh $$tool bench/receipts/profiles-$$tool.txt"; \
 	done
 
-peers-test: build-broker ## Test bin/peers with small workloads on millrace alone
+peers-test: build ## Test bin/peers with small workloads on millrace alone
 	cd bench/peers && $(GO) test -vet=off ./...
 
 generate: ## Regenerate the reference docs in docs/reference

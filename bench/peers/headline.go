@@ -66,7 +66,7 @@ func (r row) measure() measure {
 	switch r.ours.item {
 	case Latency:
 		return p99
-	case Steady, Light:
+	case Steady, Light, Echo:
 		return p50
 	}
 	return rate
@@ -91,7 +91,7 @@ var headline = []row{
 	{"read-120", "reading those 120 partitions", reading(120, "millrace"), reading(1, "millrace"), "reading 1 partition", 0.4},
 	{"work-written", "four clients, each `Work(ctx, 1, …)`, `written`", plain(Handle, peer.Default, "millrace"), plain(Handle, peer.Default, "redis"), "Redis `everysec`, 100 per read", 2},
 	{"work-durable", "four clients, each `Work(ctx, 1, …)`, durable", plain(Handle, peer.Strongest, "millrace"), plain(Handle, peer.Strongest, "redis"), "Redis `always`, 100 per read", 2},
-	{"connections", "1,000 connections publishing singly, `written`", plain(Crowd, peer.Default, "millrace"), plain(Crowd, peer.Default, "hermitmq"), "HermitMQ", 1},
+	{"connections", "1,000 connections publishing singly, `written`", plain(Connections, peer.Default, "millrace"), plain(Connections, peer.Default, "hermitmq"), "HermitMQ", 1},
 	{"latency", "durable latency at 5,000 msg/s", plain(Latency, peer.Strongest, "millrace"), plain(Latency, peer.Strongest, peer.FlushLoop), "a bare write-and-flush loop", 2},
 }
 
@@ -106,7 +106,8 @@ type table struct {
 	rows []row
 }
 
-var tables = []table{{"headline", headline}, {"cluster", replication}, {"scenarios", scenarios}, {"idle-workers", idleRows}}
+var tables = []table{{"headline", headline}, {"cluster", replication}, {"scenarios", scenarios}, {"idle-workers", idleRows},
+	{"http", httpRows}, {"kafka", kafkaRows()}, {"sqs", sqsRows}}
 
 // allRows is the value of -rows that selects all tables.
 const allRows = "all"

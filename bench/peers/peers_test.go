@@ -20,9 +20,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-// TestMain lets the test be the null broker, as the program is.
+// TestMain lets the test be the baseline servers, as the program is.
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && os.Args[1] == peer.NullArg {
+	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-") {
 		main()
 		return
 	}
@@ -46,8 +46,8 @@ func oldBlocks(names ...string) (text string) {
 	return text
 }
 
-// Every item runs at a small scale on millrace and the null broker. The test needs bin/millrace, which make peers-test
-// builds.
+// Every item runs at a small scale on millrace and the null broker. The test needs the broker and the gateway in bin,
+// which make peers-test builds.
 func TestEveryItemRuns(t *testing.T) {
 	t.Setenv("PEERS_BIN", "../../bin")
 	dir := t.TempDir()
@@ -71,12 +71,12 @@ func TestEveryItemRuns(t *testing.T) {
 			t.Errorf("%+v", one)
 		}
 	}
-	for _, item := range []Item{Async, AsyncRead, Waiting, Busy, Connect, Idle, Publish, Read, FanOut, Stream, Latency, Work, Delay, Crowd, Growth, GrowthRead} {
+	for _, item := range []Item{Async, AsyncRead, Waiting, Busy, Connect, Idle, Requests, Pipelined, PipelinedRead, Echo, Handle, Publish, Read, FanOut, Stream, Latency, Work, Delay, Connections, Growth, GrowthRead} {
 		if !done[item] {
 			t.Errorf("%s did not run:\n%s", item, &out)
 		}
 	}
-	if err := os.WriteFile(docs, []byte("before\n"+oldBlocks("headline", "scenarios", "idle-workers", "tuned")+"after\n"), 0o600); err != nil {
+	if err := os.WriteFile(docs, []byte("before\n"+oldBlocks("headline", "scenarios", "idle-workers", "http", "kafka", "sqs", "tuned")+"after\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := command([]string{"report", "-docs", docs, "-html", page, receipt}, &out); err != nil {
@@ -339,7 +339,7 @@ func TestALinkDelaysEveryAnswer(t *testing.T) {
 	dir := t.TempDir()
 	receipt := filepath.Join(dir, "r")
 	var r report
-	if err := errors.Join(command([]string{"run", "-out", receipt, "-peers", "null", "-items", "crowd", "-repeat", "1", "-scale", "0.02", "-link", "200ms", "-dir", dir}, io.Discard),
+	if err := errors.Join(command([]string{"run", "-out", receipt, "-peers", "null", "-items", "connections", "-repeat", "1", "-scale", "0.02", "-link", "200ms", "-dir", dir}, io.Discard),
 		r.read(receipt)); err != nil {
 		t.Fatal(err)
 	}
@@ -369,5 +369,21 @@ func TestTheSidesOfARowAlternate(t *testing.T) {
 	}
 	if !regexp.MustCompile(`^1 +handle +millrace.*\n1 +handle +other.*\n2 +handle +other.*\n2 +handle +millrace.*\nwork-written against millrace: ratio`).Match(out.Bytes()) {
 		t.Fatal(&out)
+	}
+}
+
+func TestEveryScaleTableRuns(t *testing.T) {
+	t.Setenv("PEERS_BIN", "../../bin")
+	for name := range peer.ScaleTables {
+		var out bytes.Buffer
+		if err := command([]string{"scale", "-scale", "0.002", "-dir", t.TempDir(), name}, &out); err != nil {
+			t.Error(name, err)
+		}
+		header, rows, _ := strings.Cut(out.String(), "\n")
+		for row := range strings.Lines(rows) {
+			if strings.Count(row, "|") != strings.Count(header, "|") || strings.Contains(row, "%!") {
+				t.Error(&out)
+			}
+		}
 	}
 }

@@ -25,15 +25,20 @@ const (
 	Connect   Item = "connect"    // round trips to connect, publish one message and close
 	Idle      Item = "idle"       // the broker's CPU time while 5,000 workers wait
 
-	Publish Item = "publish" // 10 producers, a batch of 100, the next one after its response
-	Read    Item = "read"    // one consumer reads everything and hashes each message
-	FanOut  Item = "fan-out" // several consumers read concurrently
-	Stream  Item = "stream"  // 10 producers, each broker in its fastest way
-	Latency Item = "latency" // 5,000 messages per second, one at a time, to a waiting consumer
-	Work    Item = "work"    // four workers ack each message by itself
-	Delay   Item = "delay"   // 50,000 messages that are due 2 to 4 s later
-	Crowd   Item = "crowd"   // 1,000 producers with one connection each, one message at a time
-	Growth  Item = "growth"  // publish while a quantity grows
+	Requests      Item = "requests"       // 64 connections each send one message per request
+	Bulk          Item = "bulk"           // four connections each send 1,000 messages per request
+	PipelinedRead Item = "pipelined-read" // one consumer reads what Pipelined has published
+	Echo          Item = "echo"           // one message at a time to a waiting consumer, the next after its arrival
+
+	Publish     Item = "publish"     // 10 producers, a batch of 100, the next one after its response
+	Read        Item = "read"        // one consumer reads everything and hashes each message
+	FanOut      Item = "fan-out"     // several consumers read concurrently
+	Stream      Item = "stream"      // 10 producers, each broker in its fastest way
+	Latency     Item = "latency"     // 5,000 messages per second, one at a time, to a waiting consumer
+	Work        Item = "work"        // four workers ack each message by itself
+	Delay       Item = "delay"       // 50,000 messages that are due 2 to 4 s later
+	Connections Item = "connections" // 1,000 producers with one connection each, one message at a time
+	Growth      Item = "growth"      // publish while a quantity grows
 
 	GrowthRead Item = "growth-read" // and read it
 )
@@ -82,15 +87,18 @@ var plan = []task{
 	{item: Latency, level: peer.Strongest, size: 100, n: 20_000, only: []string{"millrace", peer.FlushLoop}},
 	{item: Work, level: peer.Default, size: 100, n: 100_000},
 	{item: Delay, level: peer.Default, size: 100, n: 50_000},
-	{item: Crowd, level: peer.Default, size: 100, n: 100_000, only: logs},
+	{item: Connections, level: peer.Default, size: 100, n: 100_000, only: logs},
 	{item: Growth, level: peer.Default, size: 100, n: 3_000_000, only: []string{"millrace"}},
 }
 
-func itemNames() []string {
-	names := []string{string(Async), string(AsyncRead), string(Waiting), string(Pipelined), string(Steady), string(Light), string(Handle)}
+func itemNames() (names []string) {
+	for _, r := range selected(allRows) {
+		names = append(names, string(r.ours.item))
+	}
 	for _, t := range plan {
 		names = append(names, string(t.item))
 	}
+	slices.Sort(names)
 	return slices.Compact(names)
 }
 
@@ -136,7 +144,7 @@ func (t *task) takes(m *peer.Maker) bool {
 	}
 	p, ok := m.New(), true
 	switch t.item {
-	case Publish, Crowd:
+	case Publish, Connections:
 		_, ok = p.(peer.Batcher)
 	case Stream:
 		_, ok = p.(peer.Streamer)

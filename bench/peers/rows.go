@@ -5,6 +5,8 @@ import (
 	"io"
 	"slices"
 	"strings"
+
+	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
 
 // measuredRow is a row with its successful results.
@@ -100,7 +102,7 @@ func (r *report) targets(w io.Writer) {
 		if m.other != nil {
 			_, _, memory := m.own.spread(peak)
 			value, atLeast = m.ratio(), !m.timed()
-			sound = value > 0 && !m.own.lost() && (m.ours.cluster || memory < peakLimit)
+			sound = value > 0 && !m.own.lost() && (m.ours.cluster || m.ours.peer == peer.SQSGateway.Name || memory < peakLimit)
 		}
 		bound, reached := "≤", value <= m.target
 		if atLeast {

@@ -388,7 +388,7 @@ func (b *broker) do(p driver, m *peer.Maker, repeat int) error {
 	case Stream:
 		_, err := b.measure(base, func(r *Result) error { return stream(p.(peer.Streamer), r, load{producers: 10, batch: 100, n: n}) })
 		return err
-	case Crowd:
+	case Connections:
 		_, err := b.measure(base, func(r *Result) error { return publish(p.(peer.Batcher), r, load{producers: 1000, batch: 1, n: n}) })
 		return err
 	case Latency:

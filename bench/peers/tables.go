@@ -32,7 +32,7 @@ var sections = []section{
 	{Delay, peer.Default, 100, 0, "F. 50,000 delayed messages: lateness from the due time to the consumer", true},
 	{FanOut, peer.Default, 100, 4, "H. Four consumers read everything concurrently, total rate", false},
 	{FanOut, peer.Default, 100, 16, "H. Sixteen consumers", false},
-	{Crowd, peer.Default, 100, 0, "I. 1,000 connections, each with one message in flight", false},
+	{Connections, peer.Default, 100, 0, "I. 1,000 connections, each with one message in flight", false},
 }
 
 // claim is a target ratio against a peer in the same run.

@@ -59,7 +59,11 @@ func (s *session) withContender(row string, of side, m *peer.Maker, f func(*cont
 		if err := c.connect(p); err != nil {
 			return fmt.Errorf("%s on %s: %w", row, m.Name, err)
 		}
-		return f(c)
+		err := f(c)
+		if v, ok := p.(peer.Verifier); ok && err == nil {
+			return v.Verify()
+		}
+		return err
 	})
 }
 
@@ -73,16 +77,26 @@ func (c *contender) connect(p driver) (err error) {
 	case Waiting:
 		c.turn, err = load{producers: 64, batch: 1, n: math.MaxInt, warm: 2, limit: window}.connect(messageSize, lockstep(sending(p)))
 	case Pipelined:
-		c.turn, err = load{producers: 1, batch: 100, n: math.MaxInt, warm: 10, limit: window}.connect(messageSize, pipelining(p.(peer.Cluster), nil))
+		c.turn, err = load{producers: 1, batch: 100, n: math.MaxInt, warm: 10, limit: window}.connect(messageSize, pipelining(p.(peer.Pipeliner), nil))
 	case Steady, Light:
 		c.turn, err = steady(p.(peer.Cluster), steadyRates[c.item], window)
-	case Crowd:
+	case Requests:
+		c.turn, err = load{producers: 64, batch: 1, n: math.MaxInt, warm: 2, limit: window}.connect(messageSize, lockstep(p.(peer.Batcher)))
+	case Bulk:
+		c.turn, err = load{producers: 4, batch: 1000, n: math.MaxInt, warm: 2, limit: window}.connect(messageSize, lockstep(p.(peer.Batcher)))
+	case Echo:
+		c.turn, err = echo(p, window)
+	case Connections:
 		c.turn, err = load{producers: 1000, batch: 1, n: math.MaxInt, warm: 1, limit: window}.connect(messageSize, lockstep(p.(peer.Batcher)))
 	case Latency:
 		c.turn, err = follow(p.(peer.Follower), int(window.Seconds()*latencyRate), 0)
-	case AsyncRead:
+	case AsyncRead, PipelinedRead:
 		filled := Result{Size: messageSize}
-		err = publish(flushing(p), &filled, load{producers: 10, batch: 100, n: int(readBacklog * c.scale), limit: patience})
+		fill, connect := load{producers: 10, batch: 100, n: int(readBacklog * c.scale), limit: patience}, lockstep(flushing(p))
+		if c.item == PipelinedRead {
+			fill.producers, connect = 1, pipelining(p.(peer.Pipeliner), nil)
+		}
+		err = fill.run(&filled, connect)
 		c.prepare = func(int) error { return nil }
 		c.turn = func(r *Result) error { return reread(p.(peer.Reader), r, filled.Messages, window) }
 	case Handle:
@@ -130,7 +144,11 @@ func (s *session) compareRows(rows, items string, makers []peer.Maker) error {
 		return nil
 	}
 	if find("millrace") != nil {
-		makers = append(slices.Clip(makers), peer.Authenticated)
+		makers = append(slices.Clip(makers), peer.Authenticated, peer.HTTPAPI, peer.EmptyHandler,
+			peer.KafkaGateway, peer.NullKafka, peer.NullKafkaSink, peer.SQSGateway, peer.HTTPQueue)
+	}
+	if find("redis") != nil {
+		makers = append(slices.Clip(makers), peer.RawRedis)
 	}
 	for _, r := range selected(rows) {
 		ours, theirs := find(r.ours.peer), find(r.theirs.peer)

@@ -263,7 +263,7 @@ func follow(p peer.Follower, n, warm int) (func(*Result) error, error) {
 }
 
 // pipelining connects producers that wait for responses only at the end of a load.
-func pipelining(c peer.Cluster, acked func([]byte)) connector {
+func pipelining(c peer.Pipeliner, acked func([]byte)) connector {
 	return func(id int) (func([][]byte) error, func() error, error) { return c.Pipeline(id, acked) }
 }
 

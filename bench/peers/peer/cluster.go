@@ -22,12 +22,10 @@ type Cluster interface {
 	Leader() (int, error)
 	// Transfer moves the leadership to another node.
 	Transfer() error
-	// Pipeline connects a producer with default options. send gives it the messages one by one, and flush waits for all
-	// responses. acked, unless it is nil, is called with each message that is acknowledged.
-	Pipeline(id int, acked func([]byte)) (send func([][]byte) error, flush func() error, err error)
 	// Sender connects a producer. send returns when one message is stored once, and retries over a failover.
 	Sender() (send func([]byte) error, err error)
 	Batcher
+	Pipeliner
 	Partitioned
 	Linked
 }
@@ -40,28 +38,29 @@ type NodeLinked interface {
 
 // Nodes is the processes of a cluster.
 type Nodes struct {
-	dirs      [3]string
-	commands  [3][]string
-	Processes [3]*Process
+	dirs      []string
+	commands  [][]string
+	Processes []*Process
 }
 
 // prepare makes a directory for each node, and returns two free addresses for each.
-func (n *Nodes) prepare(dir string) (clients, peers [3]string, err error) {
+func (n *Nodes) prepare(dir string, size int) (clients, peers []string, err error) {
 	var addrs []string
-	for len(addrs) < len(clients)+len(peers) {
+	for len(addrs) < 2*size {
 		addr, _, err := freePort()
 		if err != nil {
-			return clients, peers, err
+			return nil, nil, err
 		}
 		if !slices.Contains(addrs, addr) { // the kernel may choose a released port again
 			addrs = append(addrs, addr)
 		}
 	}
-	for i := range n.dirs {
-		n.dirs[i], clients[i], peers[i] = filepath.Join(dir, "node"+strconv.Itoa(i)), addrs[2*i], addrs[2*i+1]
+	n.dirs, n.commands, n.Processes = make([]string, size), make([][]string, size), make([]*Process, size)
+	for i := range size {
+		n.dirs[i] = filepath.Join(dir, "node"+strconv.Itoa(i))
 		err = errors.Join(err, os.MkdirAll(n.dirs[i], 0o700))
 	}
-	return clients, peers, err
+	return addrs[:size], addrs[size:], err
 }
 
 // lastOutput returns the end of each node's log, which is removed with its data.

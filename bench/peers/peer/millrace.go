@@ -63,6 +63,7 @@ type millracePeer struct {
 	// set by Start and Prepare
 	level protocol.Level
 	addr  string
+	api   string        // empty = the HTTP API is off
 	login client.Option // nil = authentication is off
 	first uint64        // offset after what grow published
 
@@ -84,12 +85,12 @@ func (p *millracePeer) Start(level Level, dir string) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	for end := time.Now().Add(10 * time.Second); ; time.Sleep(2 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); ; time.Sleep(2 * time.Millisecond) {
 		text, err := os.ReadFile(ports)
 		if err == nil {
-			var m struct{ Client, HTTP string }
+			var m struct{ Client, HTTP, API string }
 			err = json.Unmarshal(text, &m)
-			p.addr, proc.HTTP = m.Client, m.HTTP
+			p.addr, p.api, proc.HTTP = m.Client, m.API, m.HTTP
 			return proc, err
 		}
 		if !errors.Is(err, fs.ErrNotExist) || time.Now().After(end) {

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,8 +18,10 @@ import (
 
 type millraceCluster struct {
 	*millracePeer
+	size    int      // 0 = three nodes
+	flags   []string // settings that are not the default
 	nodes   Nodes
-	clients [3]string
+	clients []string
 	admin   *client.Client
 	between delayLink // the nodes
 }
@@ -29,21 +32,21 @@ func (c *millraceCluster) Nodes() *Nodes { return &c.nodes }
 
 // Start ignores the level: a replicated topic is always acknowledged at quorum.
 func (c *millraceCluster) Start(_ Level, dir string) error {
-	clients, peers, err := c.nodes.prepare(dir)
+	clients, peers, err := c.nodes.prepare(dir, cmp.Or(c.size, 3))
 	if err != nil {
 		return err
 	}
-	c.clients, c.addr, c.level = clients, strings.Join(clients[:], ","), protocol.LevelQuorum
+	c.clients, c.addr, c.level = clients, strings.Join(clients, ","), protocol.LevelQuorum
 	if out, err := exec.Command(program(c.binary), "cluster", "init", "--data-dir", filepath.Join(c.nodes.dirs[0], "data")).CombinedOutput(); err != nil {
 		return fmt.Errorf("cluster init: %w: %s", err, out)
 	}
-	var advertised [3]string
+	advertised := make([]string, len(peers))
 	for i := range clients {
 		if advertised[i], err = c.between.via(peers[i]); err != nil {
 			return err
 		}
-		c.nodes.commands[i] = []string{c.binary, "server", "--data-dir", "data", "--listen", clients[i], "--http", "off",
-			"--peer", peers[i], "--cluster.advertise_peer", advertised[i], "--join", advertised[0]}
+		c.nodes.commands[i] = append([]string{c.binary, "server", "--data-dir", "data", "--listen", clients[i], "--http", "off",
+			"--peer", peers[i], "--cluster.advertise_peer", advertised[i], "--join", advertised[0]}, c.flags...)
 		if err := errors.Join(c.nodes.Start(i), listening(clients[i], time.Minute)); err != nil {
 			return err
 		}
@@ -74,7 +77,7 @@ func (c *millraceCluster) Leader() (int, error) {
 	if len(s.Partitions) < c.partitions {
 		return 0, fmt.Errorf("partitions are missing: %+v", s)
 	}
-	leader := slices.Index(c.clients[:], s.Partitions[0].Leader)
+	leader := slices.Index(c.clients, s.Partitions[0].Leader)
 	if leader < 0 || len(all.Partitions) > 0 || slices.ContainsFunc(all.Metadata.Replicas, func(r clusterinfo.Replica) bool { return !r.State.Current() }) {
 		return 0, fmt.Errorf("not in sync: %+v", all)
 	}

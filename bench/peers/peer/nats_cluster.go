@@ -25,15 +25,15 @@ type natsCluster struct {
 func (c *natsCluster) Nodes() *Nodes { return &c.nodes }
 
 func (c *natsCluster) Start(level Level, dir string) error {
-	clients, routes, err := c.nodes.prepare(dir)
+	clients, routes, err := c.nodes.prepare(dir, 3)
 	if err != nil {
 		return err
 	}
-	c.servers = strings.Join(clients[:], ",")
+	c.servers = strings.Join(clients, ",")
 	for i := range clients {
 		text := fmt.Sprintf("server_name: \"%d\"\nlisten: %q\njetstream { store_dir: %q, sync_interval: %q, max_file_store: 40GB }\n"+
 			"cluster { name: peers, listen: %q, routes: [\"nats://%s\"] }\n",
-			i, clients[i], c.nodes.dirs[i], natsSyncInterval(level), routes[i], strings.Join(routes[:], `", "nats://`))
+			i, clients[i], c.nodes.dirs[i], natsSyncInterval(level), routes[i], strings.Join(routes, `", "nats://`))
 		if err := os.WriteFile(filepath.Join(c.nodes.dirs[i], "nats.conf"), []byte(text), 0o600); err != nil {
 			return err
 		}

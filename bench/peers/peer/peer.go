@@ -49,6 +49,16 @@ type Batcher interface {
 	Batch(id int) (publish func([][]byte) error, err error)
 }
 
+// Pipeliner publishes single messages without waiting.
+type Pipeliner interface {
+	// Pipeline connects a producer with default options. send gives it the messages one by one, and flush waits for all
+	// responses. acked, unless it is nil, is called with each message that is acknowledged.
+	Pipeline(id int, acked func([]byte)) (send func([][]byte) error, flush func() error, err error)
+}
+
+// Verifier checks after a row that the broker has stored what it acknowledged.
+type Verifier interface{ Verify() error }
+
 // Partitioned can spread a log over partitions.
 type Partitioned interface {
 	// SetPartitions is called before Start. With more than one, every single message gets its own key.

@@ -34,6 +34,21 @@ func launch(dir string, env []string, name string, args ...string) (*Process, er
 	return p, p.add(dir, env, name, args...)
 }
 
+// launchSelf starts this program with the arguments verb, a free address and args, and waits until it listens there.
+func launchSelf(dir, verb string, args ...string) (p *Process, addr string, err error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, "", err
+	}
+	if addr, _, err = freePort(); err != nil {
+		return nil, "", err
+	}
+	if p, err = launch(dir, nil, self, append([]string{verb, addr}, args...)...); err != nil {
+		return nil, "", err
+	}
+	return p, addr, listening(addr, time.Minute)
+}
+
 // add starts a further program that belongs to the broker.
 func (p *Process) add(dir string, env []string, name string, args ...string) error {
 	log, err := os.Create(filepath.Join(dir, filepath.Base(name)+".log"))
@@ -50,8 +65,8 @@ func (p *Process) add(dir string, env []string, name string, args ...string) err
 	return nil
 }
 
-// PID is that of the last program started, which is the broker. For a peer without a process it is that of this
-// program.
+// PID is that of the last program started, which is the broker or its gateway. For a peer without a process it is that
+// of this program.
 func (p *Process) PID() int {
 	if len(p.cmds) == 0 {
 		return os.Getpid()

@@ -1,106 +1,81 @@
-//go:build linux
-
-package main
+package null
 
 import (
 	"bufio"
 	"encoding/binary"
-	"fmt"
 	"io"
 	"net"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"syscall"
-	"testing"
 	"time"
 
-	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-// The null server is the baseline of the gateway's benchmarks. It writes and syncs the batches that it receives, without
+// The null Kafka server is the baseline of the gateway's benchmarks. It writes and syncs the batches that it receives, without
 // checking or decoding them, and serves them from memory. What it costs is nearly all the client's and the disk's.
 
 const (
-	nullFileVariable       = "NULL_KAFKA_FILE"
-	nullPartitionsVariable = "NULL_KAFKA_PARTITIONS"
+	kafkaFileSize = 32 << 20 // written in advance and then reused, so that a sync changes no metadata
 
-	nullFileSize = 32 << 20 // written in advance and then reused, so that a sync changes no metadata
-	unreadPrefix = "unread" // of the topics whose batches are not kept in memory
+	// UnreadTopic is the Kafka topic whose batches are not kept in memory.
+	UnreadTopic = "unread"
 
 	recordCountAt = 57 // in a record batch
 )
 
-// nullVersions are the last versions that identify topics by name.
-var nullVersions = map[kmsg.Key]int16{kmsg.Produce: 9, kmsg.Fetch: 11, kmsg.ListOffsets: 6, kmsg.Metadata: 9, kmsg.ApiVersions: 3, kmsg.InitProducerID: 4}
+// kafkaVersions are the last versions that identify topics by name.
+var kafkaVersions = map[kmsg.Key]int16{kmsg.Produce: 9, kmsg.Fetch: 11, kmsg.ListOffsets: 6, kmsg.Metadata: 9, kmsg.ApiVersions: 3, kmsg.InitProducerID: 4}
 
-// startNull runs the null server in a process of its own, as the gateway has, and returns its address.
-func startNull(t testing.TB, partitions int) string {
-	l, err := net.Listen("tcp", anyPort)
-	require.NoError(t, err)
-	defer l.Close()
-	socket, err := l.(*net.TCPListener).File()
-	require.NoError(t, err)
-	defer socket.Close()
-	cmd := exec.Command(os.Args[0], "-test.run=^TestNullServerProcess$")
-	cmd.ExtraFiles = []*os.File{socket}
-	cmd.Env = append(os.Environ(), nullFileVariable+"="+filepath.Join(t.TempDir(), "log"), fmt.Sprint(nullPartitionsVariable, "=", partitions))
-	system.Start(t, cmd)
-	return l.Addr().String()
-}
-
-func TestNullServerProcess(t *testing.T) {
-	name := os.Getenv(nullFileVariable)
-	if name == "" {
-		t.Skip("startNull runs it")
+// ServeKafka runs the null Kafka server, with its file in the working directory.
+func ServeKafka(addr string, partitions int) error {
+	file, err := os.Create("kafka.data")
+	if err != nil {
+		return err
 	}
-	partitions, err := strconv.Atoi(os.Getenv(nullPartitionsVariable))
-	require.NoError(t, err)
-	l, err := net.FileListener(os.NewFile(3, "listener"))
-	require.NoError(t, err)
-	file, err := os.Create(name)
-	require.NoError(t, err)
 	page := make([]byte, os.Getpagesize()) // larger writes would make larger folios, which are slower to sync
-	for range nullFileSize / len(page) {
-		_, err := file.Write(page)
-		require.NoError(t, err)
+	for range kafkaFileSize / len(page) {
+		if _, err := file.Write(page); err != nil {
+			return err
+		}
 	}
-	require.NoError(t, file.Sync())
-	s := &nullServer{addr: l.Addr().(*net.TCPAddr), partitions: int32(partitions), logs: map[nullPartition]*nullLog{}}
+	if err := file.Sync(); err != nil {
+		return err
+	}
+	l, err := net.Listen("tcp", addr)
+	if err != nil {
+		return err
+	}
+	s := &kafkaServer{addr: l.Addr().(*net.TCPAddr), partitions: int32(partitions), logs: map[kafkaPartition]*kafkaLog{}}
 	s.received.L, s.synced.L = &s.mu, &s.mu
 	go func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
 			go s.serve(c)
 		}
 	}()
-	require.NoError(t, s.syncTo(file))
+	return s.syncTo(file)
 }
 
-type nullServer struct {
+type kafkaServer struct {
 	addr       *net.TCPAddr
 	partitions int32 // of every topic
 
 	mu               sync.Mutex
 	received, synced sync.Cond
-	logs             map[nullPartition]*nullLog
+	logs             map[kafkaPartition]*kafkaLog
 	unsynced         []byte
 	replies          []func() // to the requests in unsynced
 }
 
-type nullPartition struct {
+type kafkaPartition struct {
 	topic  string
 	number int32
 }
 
-type nullLog struct {
+type kafkaLog struct {
 	batches []byte
 	offsets []int64 // of each batch, and of the end
 	starts  []int   // likewise, in batches
@@ -109,16 +84,16 @@ type nullLog struct {
 }
 
 // log returns a partition; mu is held.
-func (s *nullServer) log(topic string, number int32) *nullLog {
-	p := nullPartition{topic, number}
+func (s *kafkaServer) log(topic string, number int32) *kafkaLog {
+	p := kafkaPartition{topic, number}
 	if s.logs[p] == nil {
-		s.logs[p] = &nullLog{offsets: []int64{0}, starts: []int{0}}
+		s.logs[p] = &kafkaLog{offsets: []int64{0}, starts: []int{0}}
 	}
 	return s.logs[p]
 }
 
 // syncTo writes and syncs once for all waiting requests, and answers them, until the file fails.
-func (s *nullServer) syncTo(file *os.File) error {
+func (s *kafkaServer) syncTo(file *os.File) error {
 	var data []byte
 	var replies []func()
 	for at := 0; ; at += len(data) {
@@ -132,7 +107,7 @@ func (s *nullServer) syncTo(file *os.File) error {
 			l.syncing = len(l.starts) - 1
 		}
 		s.mu.Unlock()
-		if at+len(data) > nullFileSize {
+		if at+len(data) > kafkaFileSize {
 			at = 0
 		}
 		if _, err := file.WriteAt(data, int64(at)); err != nil {
@@ -155,7 +130,7 @@ func (s *nullServer) syncTo(file *os.File) error {
 
 // serve answers one connection until an error, which the client then reports. Responses keep their order because
 // franz-go produces on a connection of its own.
-func (s *nullServer) serve(c net.Conn) {
+func (s *kafkaServer) serve(c net.Conn) {
 	defer c.Close()
 	in := bufio.NewReaderSize(c, 64<<10)
 	var body, out []byte
@@ -200,10 +175,10 @@ func (s *nullServer) serve(c net.Conn) {
 	}
 }
 
-func (s *nullServer) answer(request kmsg.Request, response kmsg.Response) {
+func (s *kafkaServer) answer(request kmsg.Request, response kmsg.Response) {
 	switch r := response.(type) {
 	case *kmsg.ApiVersionsResponse:
-		for key, version := range nullVersions {
+		for key, version := range kafkaVersions {
 			r.ApiKeys = append(r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MaxVersion: version})
 		}
 	case *kmsg.InitProducerIDResponse:
@@ -230,7 +205,7 @@ func (s *nullServer) answer(request kmsg.Request, response kmsg.Response) {
 	}
 }
 
-func (s *nullServer) produce(request *kmsg.ProduceRequest, r *kmsg.ProduceResponse, reply func()) {
+func (s *kafkaServer) produce(request *kmsg.ProduceRequest, r *kmsg.ProduceResponse, reply func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, sent := range request.Topics {
@@ -238,7 +213,7 @@ func (s *nullServer) produce(request *kmsg.ProduceRequest, r *kmsg.ProduceRespon
 		for _, p := range sent.Partitions {
 			s.unsynced = append(s.unsynced, p.Records...)
 			result := kmsg.ProduceResponseTopicPartition{Partition: p.Partition, LogAppendTime: -1}
-			if !strings.HasPrefix(sent.Topic, unreadPrefix) {
+			if sent.Topic != UnreadTopic {
 				result.BaseOffset = s.log(sent.Topic, p.Partition).add(p.Records)
 			}
 			topic.Partitions = append(topic.Partitions, result)
@@ -249,7 +224,7 @@ func (s *nullServer) produce(request *kmsg.ProduceRequest, r *kmsg.ProduceRespon
 	s.received.Signal()
 }
 
-func (l *nullLog) add(batch []byte) (base int64) {
+func (l *kafkaLog) add(batch []byte) (base int64) {
 	base = l.offsets[len(l.offsets)-1]
 	binary.BigEndian.PutUint64(batch, uint64(base))
 	l.batches = append(l.batches, batch...)
@@ -259,13 +234,13 @@ func (l *nullLog) add(batch []byte) (base int64) {
 }
 
 // read returns the durable batches from offset on, up to the first that reaches limit bytes.
-func (l *nullLog) read(offset int64, limit int) []byte {
+func (l *kafkaLog) read(offset int64, limit int) []byte {
 	from, _ := slices.BinarySearch(l.offsets[:l.durable], offset)
 	to, _ := slices.BinarySearch(l.starts[:l.durable], l.starts[from]+limit)
 	return l.batches[l.starts[from]:l.starts[to]]
 }
 
-func (s *nullServer) fetch(request *kmsg.FetchRequest, r *kmsg.FetchResponse) {
+func (s *kafkaServer) fetch(request *kmsg.FetchRequest, r *kmsg.FetchResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	due := false
