@@ -61,8 +61,10 @@ func TestGroupRequestsInPartsAreBoundedAndComplete(t *testing.T) {
 		}
 		send(protocol.TooLarge, protocol.OpGroupCall, "g", &txn.Part{Total: groupcall.MaxRequest + 1})
 		send(protocol.BadRequest, protocol.OpGroupCall, "g", &txn.Part{Total: 1, Data: []byte("{}")})
-		send(protocol.OK, protocol.OpGroupInspect, "g", &txn.Part{Total: 2, Data: []byte("{")})
-		send(protocol.NotLeader, protocol.OpGroupCall, "h", &txn.Part{Total: 2, Position: 1, Data: []byte("}")})
+		for op, group := range map[protocol.Opcode]string{protocol.OpGroupCall: "g", protocol.OpGroupInspect: "h"} { // each needs another right
+			send(protocol.OK, protocol.OpGroupInspect, "g", &txn.Part{Total: 2, Data: []byte("{")})
+			send(protocol.NotLeader, op, group, &txn.Part{Total: 2, Position: 1, Data: []byte("}")})
+		}
 
 		send(protocol.NotLeader, protocol.OpGroupJoin, "g", &protocol.GroupJoin{Member: 1, Flags: protocol.GroupContinues, Topics: []string{"t"}})
 		part := &protocol.GroupJoin{Member: 1, Flags: protocol.GroupMore | protocol.GroupReturns, Topics: make([]string, protocol.MaxGroupTopics)}

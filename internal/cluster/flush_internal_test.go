@@ -2,10 +2,12 @@ package cluster
 
 import (
 	"errors"
+	"path"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/testenv/disktest"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -34,4 +36,20 @@ func (n *Node) AdmitAfterDistrust() (trusted bool, err error) {
 	n.runs.history.Distrust = &distrust{Why: "rolled back"}
 	_, err = n.admitReplicas()
 	return n.runs.history.Distrust == nil, err
+}
+
+func TestSeedIsMovedDurably(t *testing.T) {
+	disk := vfs.NewMem()
+	require.NoError(t, errors.Join(vfs.MakeDir(disk, "restoring/log"), vfs.MakeDir(disk, "topics")))
+	var flushed []string
+	disk.OnSync(func(_, name string) { flushed = append(flushed, name) })
+	require.NoError(t, moveDurably(disk, "restoring/log", "topics/log"))
+	require.Equal(t, []string{"topics", "restoring"}, flushed)
+}
+
+// AdoptMovedSeed repeats the adoption of a log that an earlier attempt has put on disk without a flush.
+func (n *Node) AdoptMovedSeed(disk vfs.FS) error {
+	p := placed{topic: &meta.Topic{Name: "orders", ID: 7, Partitions: []meta.Partition{{Restored: 1}}}}
+	again := &Node{options: Options{Disk: disk}, raft: n.raft}
+	return errors.Join(vfs.MakeDir(disk, path.Dir(p.dir())), disk.MkdirAll(p.dir()), again.adoptSeed(p, meta.Replica{ID: 1}))
 }

@@ -89,3 +89,11 @@ func TestOfflineEditIsProposedOnlyOnceItsMarkIsDurablyRemoved(t *testing.T) {
 		}
 	}, options)
 }
+
+func TestSeedThatAnEarlierAttemptMovedIsFlushed(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		disk := vfs.NewMem()
+		require.NoError(t, c.Nodes[0].Member.AdoptMovedSeed(disk))
+		disktest.RequireDurable(t, disk, ".")
+	}, clustertest.Options{Nodes: 1})
+}

@@ -9,6 +9,9 @@ import (
 	"os"
 	"path"
 	"runtime"
+	"slices"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -17,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/format/redo"
+	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/disktest"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -91,4 +95,31 @@ func TestBackupFlushesABlockDevice(t *testing.T) {
 	require.Equal(t, "sync", flush.Op)
 	require.NoError(t, into(os.DevNull, fs.ModeDevice|fs.ModeCharDevice, work))
 	require.NoError(t, into(os.DevNull, fs.ModeNamedPipe, work))
+}
+
+// Opening the topic flushes some of these directories again, so the test checks the order.
+func TestRestoredTopicIsFlushedBeforeItIsOpened(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var mu sync.Mutex
+		var ops []vfs.Op
+		s := standaloneSite(t, func(op vfs.Op) error {
+			mu.Lock()
+			defer mu.Unlock()
+			ops = append(ops, op)
+			return nil
+		})
+		archive := s.deleted(1)
+		commit := s.prepared(s.cl, archive, "copy")
+		require.NoError(t, commit(s.cl))
+		mu.Lock()
+		defer mu.Unlock()
+		move := slices.IndexFunc(ops, func(op vfs.Op) bool {
+			return op.Kind == vfs.OpRename && strings.HasSuffix(path.Dir(op.Name), "/"+catalog.Root)
+		})
+		require.Positive(t, move)
+		staged := ops[move].Name
+		require.Equal(t, []vfs.Op{{Kind: vfs.OpSyncDir, Name: catalog.Root}, {Kind: vfs.OpSyncDir, Name: path.Dir(staged)}}, ops[move+1:move+3])
+		ofLog := slices.DeleteFunc(ops[:move], func(op vfs.Op) bool { return !strings.HasPrefix(op.Name, staged+"/0") })
+		require.Equal(t, vfs.Op{Kind: vfs.OpSyncDir, Name: staged + "/0"}, ofLog[len(ofLog)-1], "old checkpoints could return")
+	})
 }

@@ -187,3 +187,17 @@ func TestAlterConfigsResetsOmittedConfigsUnlessThatRemovesMessages(t *testing.T)
 		require.Equal(t, kept, afterReset(kept))
 	})
 }
+
+func TestValidationNeedsTheRightsOfTheChange(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		e.allow("new", protocol.RightDescribe)
+		admin := kadm.NewClient(e.franz(withSCRAM("ann", annsPassword)))
+		created, err := admin.ValidateCreateTopics(t.Context(), 1, -1, nil, "new")
+		require.NoError(t, err)
+		require.ErrorIs(t, created["new"].Err, kerr.TopicAuthorizationFailed)
+		grown, err := admin.ValidateUpdatePartitions(t.Context(), 20, "orders")
+		require.NoError(t, err)
+		require.ErrorIs(t, grown["orders"].Err, kerr.TopicAuthorizationFailed)
+	})
+}

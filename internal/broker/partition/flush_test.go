@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -38,6 +39,7 @@ func TestStepsReturnWithTheLogFlushed(t *testing.T) {
 		"repeat transaction": func(ctx context.Context, p *Partition) error { return p.awaitCommit(ctx, p.written().Index) },
 		"cancel delayed":     func(ctx context.Context, p *Partition) error { return p.cancelDelayed(ctx, p.log, "q", new(Purged)) },
 		"mark dead":          markFirstDead,
+		"job status":         statusOfCancelledJob(batchOf(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Hour)}).Run),
 		"send occurrences": func(ctx context.Context, p *Partition) error {
 			p.topic = watchedTopic{p.topic, p.log}
 			return cronRoute{from: p}.send(ctx, nil, p.written().Index)
@@ -89,4 +91,19 @@ func markFirstDead(ctx context.Context, p *Partition) error {
 	dying := q.machine.Dying(1, nil)
 	p.unlockState(q)
 	return errors.Join(err, p.markDead(ctx, q, dying))
+}
+
+// statusOfCancelledJob asks for the status while the cancellation is being flushed, as on a durable topic.
+func statusOfCancelledJob(delayed protocol.Run) func(context.Context, *Partition) error {
+	return func(ctx context.Context, p *Partition) error {
+		p.visibleWhenDurable.Store(true)
+		ticket, _, err := p.Schedule(delayed, false)
+		if err == nil {
+			_, err = p.cancelOnce(p.log, "q", 0, ticket, new(Purged))
+		}
+		if err == nil {
+			_, err = JobStatus(ctx, p, &jobwire.Lookup{Name: "q", Offset: protocol.NoStop, Ticket: ticket})
+		}
+		return err
+	}
 }
