@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"slices"
 
@@ -237,6 +238,8 @@ func (g group) text(m measure, form func(float64) string) string {
 // figure writes three digits.
 func figure(v float64) string {
 	switch {
+	case math.IsInf(v, 1): // a ratio to a baseline without a process
+		return "–"
 	case v >= 1e6:
 		return figure(v/1e6) + " M"
 	case v >= 1e4:

@@ -137,7 +137,9 @@ func catchUpRow(partitions int, limit string, flags []string, effect func(m *mem
 		elections := m.sum("cluster_elections", 2)
 		var rate float64
 		text := effect(m, func() float64 {
-			rate = float64(size) / m.restart(2)
+			must(errors.Join(m.Start(2), listening(m.cluster.clients[2], time.Minute)))
+			m.open(2) // waits until the node serves clients
+			rate = float64(size) / seconds(m.awaitSync)
 			return rate
 		})
 		return fmt.Sprintf("%d | %s | %.0f MiB/s | %s | %d MiB | %d", n, limit, rate, text, m.highest((*Process).peakMiB), m.sum("cluster_elections", 3)-elections)
