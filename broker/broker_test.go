@@ -97,8 +97,8 @@ func obtain(t testing.TB, b *Broker, topic string) *Partition {
 	return p
 }
 
-// state is what a test knows to be acknowledged.
-type state struct {
+// ackedState is what a test knows to be acknowledged.
+type ackedState struct {
 	step    string
 	topics  map[string]int // partitions
 	values  int            // in topic keep
@@ -112,11 +112,11 @@ type state struct {
 func TestAckedCatalogAndCommitsSurvivePowerCuts(t *testing.T) {
 	disk := vfs.NewMem()
 	var mu sync.Mutex
-	acked := state{topics: map[string]int{}}
+	acked := ackedState{topics: map[string]int{}}
 	rng := rand.New(rand.NewPCG(7, 7))
 	type image struct {
 		disk  *vfs.Mem
-		acked state
+		acked ackedState
 		at    string
 	}
 	var images []image
@@ -130,7 +130,7 @@ func TestAckedCatalogAndCommitsSurvivePowerCuts(t *testing.T) {
 		}
 		images = append(images, image{disk.Crash(rng), copied, fmt.Sprintf("%s, after %s of %s", acked.step, op, name)})
 	})
-	step := func(name, topic string, do func(), done func(*state)) {
+	step := func(name, topic string, do func(), done func(*ackedState)) {
 		mu.Lock()
 		acked.step, acked.pending = name, topic
 		mu.Unlock()
@@ -141,17 +141,17 @@ func TestAckedCatalogAndCommitsSurvivePowerCuts(t *testing.T) {
 	}
 	b := open(t, options(disk))
 	var keep *Partition
-	step("create", "keep", func() { keep = obtain(t, b, "keep") }, func(s *state) { s.topics["keep"] = 1 })
+	step("create", "keep", func() { keep = obtain(t, b, "keep") }, func(s *ackedState) { s.topics["keep"] = 1 })
 	for i := range 3 {
-		step("publish", "", func() { publish(t, keep, fmt.Sprint(i)) }, func(s *state) { s.values++ })
-		step("commit", "", func() { require.NoError(t, keep.Commit(context.Background(), "g", uint64(i+1))) }, func(s *state) { s.offset = uint64(i + 1) })
+		step("publish", "", func() { publish(t, keep, fmt.Sprint(i)) }, func(s *ackedState) { s.values++ })
+		step("commit", "", func() { require.NoError(t, keep.Commit(context.Background(), "g", uint64(i+1))) }, func(s *ackedState) { s.offset = uint64(i + 1) })
 	}
-	step("tend", "", func() { b.Tend(context.Background()) }, func(*state) {})
-	step("create other", "other", func() { obtain(t, b, "other") }, func(s *state) { s.topics["other"] = 1 })
+	step("tend", "", func() { b.Tend(context.Background()) }, func(*ackedState) {})
+	step("create other", "other", func() { obtain(t, b, "other") }, func(s *ackedState) { s.topics["other"] = 1 })
 	raise := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}}
-	step("alter", "other", func() { _, err := b.Alter("other", raise); require.NoError(t, err) }, func(s *state) { s.topics["other"] = 3 })
-	step("delete", "other", func() { require.NoError(t, b.Delete("other")) }, func(s *state) { delete(s.topics, "other") })
-	step("close", "", func() { require.NoError(t, b.Close()) }, func(*state) {})
+	step("alter", "other", func() { _, err := b.Alter("other", raise); require.NoError(t, err) }, func(s *ackedState) { s.topics["other"] = 3 })
+	step("delete", "other", func() { require.NoError(t, b.Delete("other")) }, func(s *ackedState) { delete(s.topics, "other") })
+	step("close", "", func() { require.NoError(t, b.Close()) }, func(*ackedState) {})
 	disk.OnSync(nil)
 	require.Greater(t, len(images), 30)
 	for _, im := range images {
@@ -164,7 +164,7 @@ func TestAckedCatalogAndCommitsSurvivePowerCuts(t *testing.T) {
 }
 
 // requireState compares a broker with what was acknowledged before the power was cut.
-func requireState(t *testing.T, b *Broker, acked *state, at string) {
+func requireState(t *testing.T, b *Broker, acked *ackedState, at string) {
 	t.Helper()
 	for _, tp := range b.Topics() {
 		n, known := acked.topics[tp.Name()]

@@ -92,6 +92,7 @@ func TestMissedSubscriptionIsDurableOnceItIsAdded(t *testing.T) {
 			return nil
 		}))), "t")
 		defer time.Sleep(time.Second)
+		synctest.Wait()
 		p.topic.subs.byName = map[string]*subscription{"q": {generation: 1, name: "q", spec: protocol.SubscriptionSpec{Name: "q", From: protocol.Start}}}
 		require.NoError(t, topicHooks{p.topic}.CompleteSubscriptions(p.core))
 		durable, err := p.DurableIndex()

@@ -105,7 +105,7 @@ func TestRestoredTopicIsFlushedBeforeItIsOpened(t *testing.T) {
 		s := standaloneSite(t, func(op vfs.Op) error {
 			mu.Lock()
 			defer mu.Unlock()
-			ops = append(ops, op)
+			ops = append(ops, vfs.Op{Kind: op.Kind, Name: op.Name})
 			return nil
 		})
 		archive := s.deleted(1)

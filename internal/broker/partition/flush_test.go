@@ -74,6 +74,7 @@ func openUnflushed(t *testing.T) *Partition {
 	_, err = p.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, false)
 	require.NoError(t, err)
 	time.Sleep(time.Second)
+	synctest.Wait()
 	require.Less(t, p.log.Durable().Index, p.log.Written().Index)
 	return p
 }
