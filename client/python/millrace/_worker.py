@@ -4,12 +4,14 @@ import asyncio
 import contextlib
 import contextvars
 import inspect
+import os
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from typing import Any
 
 from ._errors import Dead, MillraceError, Release, RetryIn, Snooze
 from ._http import Request, Transport, backoff, log
@@ -26,6 +28,8 @@ SETTLE_TRIES = 3  # at least, so that a late settlement gets past nodes that are
 
 _stops: list[Callable[[], object]] = []  # of the workers that share the process's signal handlers
 _restore_signals = contextlib.ExitStack()
+if hasattr(os, "register_at_fork"):  # otherwise a handler's child process would ignore terminate()
+    os.register_at_fork(after_in_child=_restore_signals.close)
 
 
 def _on_signal(*_: object) -> None:
@@ -55,6 +59,20 @@ def stop_on_signal() -> Iterator[asyncio.Event]:
         _stops.remove(stop)
         if not _stops:
             _restore_signals.close()
+
+
+async def _outlast(future: asyncio.Future[Any], on_cancel: Callable[[], None]) -> None:
+    """Waits for the future. Cancelling the caller only calls `on_cancel`."""
+    while not future.done():
+        try:
+            await asyncio.wait([future])
+        except asyncio.CancelledError:
+            on_cancel()
+
+
+def _cancellations() -> int:
+    task = asyncio.current_task()
+    return task.cancelling() if task else 0
 
 
 @dataclass
@@ -99,10 +117,14 @@ class Worker:
             stopped.cancel()
             log.info("stopping; %d jobs are running", len(self._running))
             timer = asyncio.get_running_loop().call_later(self.drain_timeout, self._end_drain)
-            await asyncio.wait([receiving])
-            await asyncio.gather(*self._running)
+            before = _cancellations()
+            await _outlast(receiving, self._end_drain)
+            for task in list(self._running):
+                await _outlast(task, self._end_drain)
             timer.cancel()
             threads.shutdown()
+        if _cancellations() > before:
+            raise asyncio.CancelledError
         receiving.result()
 
     def _end_drain(self) -> None:
@@ -160,13 +182,21 @@ class Worker:
             except (StopIteration, SystemExit) as error:  # these would hang or end the event loop
                 raise RuntimeError(f"the handler raised {error!r}") from error
 
+        async def finish(result: Awaitable[object]) -> object:
+            try:
+                return await result
+            except SystemExit as error:
+                raise RuntimeError(f"the handler raised {error!r}") from error
+
         if inspect.iscoroutinefunction(self.handler):
             result = call()
         else:
-            result = await asyncio.wrap_future(threads.submit(contextvars.copy_context().run, call))
+            returned = asyncio.wrap_future(threads.submit(contextvars.copy_context().run, call))
+            await _outlast(returned, lease.cancel)  # the job stays leased while its thread runs
+            result = returned.result()
         if not inspect.isawaitable(result):
             return result
-        lease.awaited = asyncio.ensure_future(result)
+        lease.awaited = asyncio.create_task(finish(result))
         if lease.job.cancelled.is_set():
             lease.cancel()
         return await lease.awaited
@@ -186,8 +216,8 @@ class Worker:
             return "release", {}
         if isinstance(error, Snooze):
             return "snooze", {"reason": reason, "delay": encode_duration(error.delay)}
-        if self._drain_over and not chosen:
-            log.warning("%s: released, because the drain timeout expired", lease)
+        if (self._drain_over or _cancellations()) and not chosen:  # asyncio.run ends by cancelling every task
+            log.warning("%s: released, because the worker has stopped", lease)
             return "release", {}
         log.warning("%s failed: %s", lease, reason, exc_info=None if chosen else error)
         if isinstance(error, Dead):
@@ -215,9 +245,10 @@ class Worker:
         lease.cancel()
 
     async def _settle(self, lease: _Lease, verb: str, body: Fields) -> None:
+        timeout = max(lease.visibility / 3, 1)  # leaves a hung node before the lease ends
         for tries, pause in enumerate(backoff(), 1):
             try:
-                await self.transport.send_once(self._request(lease, verb, body))
+                await self.transport.send_once(self._request(lease, verb, body), timeout)
                 return
             except MillraceError as error:
                 late = self._drain_over or time.monotonic() > lease.ends

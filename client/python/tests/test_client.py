@@ -1,6 +1,7 @@
 """What only the Python client has. make sdk-test runs this against a broker with authentication."""
 
 import asyncio
+import multiprocessing
 import os
 import pickle
 import signal
@@ -8,6 +9,7 @@ import subprocess
 import sys
 import threading
 import unittest
+from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
@@ -100,6 +102,46 @@ client.publish("{self.topic}", "parent" if os.fork() and os.wait() else "child")
                 self.topic, "q", lambda _: self.client.request("DELETE", f"/v1/topics/{self.topic}/queues/q")
             )
 
+    def test_end_of_the_event_loop_uses_no_attempt(self) -> None:
+        job = self.client.publish(self.topic, "a")
+        started = threading.Barrier(3)
+
+        def plain(job: Job) -> None:
+            started.wait()
+            job.cancelled.wait()
+            raise InterruptedError
+
+        async def coroutine(_: Job) -> None:
+            await asyncio.to_thread(started.wait)
+            await asyncio.Future()
+
+        async def work(handler: Callable[[Job], object]) -> None:
+            async with AsyncClient(os.environ["MILLRACE_URL"]) as client:
+                await client.work(self.topic, handler.__name__, handler)
+
+        async def main() -> object:
+            workers = [asyncio.create_task(work(handler)) for handler in (plain, coroutine)]
+            await asyncio.to_thread(started.wait)
+            return workers
+
+        asyncio.run(main())
+        for queue in "plain", "coroutine":
+            status = self.client.status(self.topic, queue, job)
+            self.assertEqual((status.state, status.attempts), ("ready", 0))
+
+    def test_child_of_a_handler_can_be_terminated(self) -> None:
+        job = self.client.publish(self.topic, "a")
+
+        def handler(_: Job) -> object:
+            child = multiprocessing.get_context("fork").Process(target=signal.raise_signal, args=[signal.SIGTERM])
+            child.start()
+            child.join()
+            os.kill(os.getpid(), signal.SIGTERM)
+            return child.exitcode
+
+        self.client.work(self.topic, "q", handler)
+        self.assertEqual(self.client.status(self.topic, "q", job).result, str(-signal.SIGTERM))
+
 
 class Async(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
@@ -124,6 +166,32 @@ class Async(unittest.IsolatedAsyncioTestCase):
         for queue, want in ("brief", ("acked", 1)), ("endless", ("ready", 0)):
             status = await self.client.status(self.topic, queue, self.job)
             self.assertEqual((status.state, status.attempts), want)
+
+    async def test_cancelling_a_drain_releases_its_jobs(self) -> None:
+        stop = asyncio.Event()
+
+        async def handler(_: Job) -> None:
+            stop.set()
+            for _turn in range(10):  # of the event loop, in which the drain starts
+                await asyncio.sleep(0)
+            worker.cancel()
+            await asyncio.Future()
+
+        worker = asyncio.create_task(self.client.work(self.topic, "q", handler, stop=stop, drain_timeout=3600))
+        with self.assertRaises(asyncio.CancelledError):
+            await worker
+        status = await self.client.status(self.topic, "q", self.job)
+        self.assertEqual((status.state, status.attempts), ("ready", 0))
+
+    async def test_exit_fails_only_the_job(self) -> None:
+        stop = asyncio.Event()
+
+        async def handler(_: Job) -> None:
+            stop.set()
+            sys.exit()
+
+        await self.client.work(self.topic, "q", handler, stop=stop)
+        self.assertIn("SystemExit", (await self.client.status(self.topic, "q", self.job)).error or "")
 
     async def test_hung_job_is_cancelled_with_its_lease(self) -> None:
         async def handler(job: Job) -> None:

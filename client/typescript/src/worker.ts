@@ -201,9 +201,10 @@ export class Worker {
   }
 
   async #settle(lease: Lease, settlement: Settlement): Promise<void> {
+    const timeoutMs = Math.max(lease.visibilityMs / 3, 1000); // leaves a hung node before the lease ends
     for (let failures = 0; ; failures++) {
       try {
-        await this.http.sendOnce(this.#request(lease, settlement));
+        await this.http.sendOnce(this.#request(lease, settlement), timeoutMs);
         return;
       } catch (error) {
         const status = error instanceof MillraceError ? error.status : 0;

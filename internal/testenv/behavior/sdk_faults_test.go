@@ -118,6 +118,17 @@ var faultCases = []testCase{
 		s.ran("a#1")
 	}},
 
+	{"an ack leaves a hung node before the lease ends", nil, func(s *scene) {
+		s.queue("q", "visibility=5s") // the drivers' timeout of one request
+		s.put(0, client.Normal, "a")
+		healthy := s.at.Addrs[0]
+		s.inject(faults{"ack": {hang, hang, hang}})
+		s.at.Addrs = append(s.at.Addrs, healthy)
+		s.work(Worker{})
+		s.awaitCounts("q", counts{Acked: 1})
+		s.ran("a#1")
+	}},
+
 	{"a snooze is a retry during an upgrade", nil, func(s *scene) {
 		s.queue("q", "visibility=1h")
 		s.put(0, client.Normal, "a")
