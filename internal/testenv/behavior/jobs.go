@@ -133,7 +133,7 @@ func (s *scene) snoozeFirst(n int) func(Job) Step {
 // keptRate checks that between any two starts, the rate was exceeded by no more than is allowed.
 func (s *scene) keptRate(perSecond float64) {
 	s.Helper()
-	jitter := s.ample(50 * time.Millisecond) // of the way from the leader to a worker
+	jitter := s.ample(100*time.Millisecond) / 2 // of the way from the leader to a worker
 	log := s.log()
 	for first := range log {
 		for last := first; last < len(log); last++ {

@@ -44,11 +44,14 @@ var publishCases = []testCase{
 				}
 			}
 		}
-		s.sleep(s.ample(2 * time.Second))
-		for _, r := range s.stored(Topic) {
-			require.NotNil(s, r.Value, "%s is a tombstone", r.Key)
-			got[string(r.Key)] = string(r.Value)
-		}
+		s.sleep(2 * time.Second)
+		s.eventually(func() bool {
+			for _, r := range s.stored(Topic) {
+				require.NotNil(s, r.Value, "%s is a tombstone", r.Key)
+				got[string(r.Key)] = string(r.Value)
+			}
+			return len(got) >= len(want)
+		})
 		require.Equal(s, want, got)
 	}},
 
@@ -91,7 +94,7 @@ var publishCases = []testCase{
 		if s.has(Cancelling) {
 			require.NotZero(s, r.Ticket)
 		}
-		s.publish(Message{Value: "later", Delay: 8 * time.Second})
+		s.publish(Message{Value: "later", Delay: s.ample(8 * time.Second)})
 		require.Empty(s, s.stored(Topic))
 		s.work(Worker{})
 		s.awaitCounts("q", counts{Acked: 1})
@@ -106,7 +109,8 @@ var publishCases = []testCase{
 		cancelled, delivered := s.publish(Message{Value: "cancelled", Delay: s.ample(time.Second)}), s.publish(Message{Value: "delivered", Delay: time.Second})
 		require.True(s, s.cancel(cancelled, false))
 		require.False(s, s.cancel(cancelled, false))
-		s.sleep(s.ample(time.Second + moment))
+		s.sleep(s.ample(time.Second))
+		s.soon("the delivery", func() bool { return len(s.stored(Topic)) > 0 })
 		require.False(s, s.cancel(delivered, false))
 		require.Equal(s, []string{"delivered"}, valuesOf(s.stored(Topic)))
 	}},

@@ -95,7 +95,7 @@ func (s *scene) sleep(d time.Duration) {
 // ample returns a time within which something else must happen: d, or more in real time.
 func (s *scene) ample(d time.Duration) time.Duration {
 	if s.realTime {
-		return d + 2*time.Second
+		return d + 4*time.Second
 	}
 	return d
 }

@@ -42,7 +42,8 @@ func output(t *testing.T, cmd *exec.Cmd) string {
 // install builds the packages as a release does. aiohttp comes from the environment of .ci/tools.
 const install = `
 VERSION=1.2.3-rc.1 "$ROOT/deploy/release/packages.sh" .
-"$PYTHON" -m venv --without-pip --system-site-packages venv
+"$PYTHON" -m venv --without-pip venv
+"$PYTHON" -c 'import sysconfig; print(sysconfig.get_path("purelib"))' > "$(echo venv/lib/*/site-packages)/tools.pth"
 venv/bin/python3 -m pip install --no-index --disable-pip-version-check millrace_client-1.2.3rc1-py3-none-any.whl
 cp "$ROOT"/client/python/{examples,tests}/*.py "$ROOT"/client/typescript/{examples,test}/*.ts .
 echo '{"type": "module"}' > package.json
@@ -130,9 +131,9 @@ func (k sdk) testMailer(t *testing.T) {
 	leader := s.brokers.(*processes).leaders(topic)[0]
 	others := slices.DeleteFunc(s.at.Addrs, func(addr string) bool { return addr == leader.API })
 	env := []string{"MILLRACE_URL=" + strings.Join(Endpoint{Addrs: append([]string{leader.API}, others...)}.urls(), ",")}
-	args := []string{k.mailer}
+	var addresses []string
 	for i := range jobs {
-		args = append(args, fmt.Sprintf("user%d@example.com", i))
+		addresses = append(addresses, fmt.Sprintf("user%d@example.com", i))
 	}
 	count := func() counts {
 		info, err := s.admin.DescribeSubscription(t.Context(), topic, queue)
@@ -140,16 +141,21 @@ func (k sdk) testMailer(t *testing.T) {
 		return info.Counts
 	}
 	first := system.Start(t, k.command(env, k.mailer))
-	sender := system.Start(t, k.command(env, args...))
+	send := func(to []string) *system.Process {
+		return system.Start(t, k.command(env, append([]string{k.mailer}, to...)...))
+	}
+	early := send(addresses[:jobs/2])
 	awaitMails := func(n int) {
 		system.Await(t, fmt.Sprint(n, " mails"), func() bool {
-			require.False(t, first.Exited() || sender.Exited(), "%s%s", &first.Stderr, &sender.Stderr)
+			require.False(t, first.Exited() || early.Exited() && early.Wait(t) != 0, "%s%s", &first.Stderr, &early.Stderr)
 			return strings.Count(first.Stdout.String(), "\n") >= n
 		})
 	}
 	awaitMails(jobs / 10)
 	leader.Kill()
-	awaitMails(strings.Count(first.Stdout.String(), "\n") + jobs/10)
+	awaitMails(jobs / 4)
+	first.Signal(t, syscall.SIGSTOP) // so that jobs are left however late this test is
+	late := send(addresses[jobs/2:])
 	system.Await(t, "the worker to be caught with a job", func() bool {
 		first.Signal(t, syscall.SIGCONT)
 		s.sleep(system.Poll)
@@ -160,12 +166,14 @@ func (k sdk) testMailer(t *testing.T) {
 	first.Kill()
 	second := system.Start(t, k.command(env, k.mailer))
 
-	require.Zero(t, sender.Wait(t), "%s", &sender.Stderr)
+	for _, sender := range []*system.Process{early, late} {
+		require.Zero(t, sender.Wait(t), "%s", &sender.Stderr)
+		require.Equal(t, strings.Repeat("sent\n", jobs/2), sender.Stdout.String())
+	}
 	second.Stop(t)
-	require.Equal(t, strings.Repeat("sent\n", jobs), sender.Stdout.String())
 	require.Equal(t, counts{Accepted: jobs, Acked: jobs}, count())
 	mails := first.Stdout.String() + second.Stdout.String()
-	for _, to := range args[1:] {
+	for _, to := range addresses {
 		require.Contains(t, mails, "sending mail to "+to)
 	}
 	t.Logf("%d jobs ran %d times", jobs, strings.Count(mails, "sending"))
