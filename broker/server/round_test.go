@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"runtime"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -98,6 +99,34 @@ func TestRunsThatArriveDuringARoundShareOneAppend(t *testing.T) {
 			u.requireAcks(protocol.OK)
 		}
 		require.EqualValues(t, ledPartitions, nodeStat(l.Node, "appends")-appends)
+	})
+}
+
+func TestADeposedLeaderAnswersNoRunOfARound(t *testing.T) {
+	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
+		a, b := l.publisher("t", ledPartitions), l.publisher("t", ledPartitions)
+		l.Isolate()
+		require.Zero(t, l.answered(a.post, b.post))
+		a.eof()
+		b.eof()
+	})
+}
+
+func TestRunsKeepTheirOrderBetweenRoundsReadersAndForwarding(t *testing.T) {
+	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
+		var all []*publisher
+		for range 6 {
+			u := l.publisher("t", ledPartitions)
+			u.handles = append(u.handles, u.open("t", ledPartitions).Handle)
+			all = append(all, u)
+		}
+		before := nodeStat(l.Node, "loop_runs")
+		var producers sync.WaitGroup
+		for i, u := range all {
+			producers.Go(func() { u.changePaths(uint64(i + 1)) })
+		}
+		producers.Wait()
+		require.Greater(t, nodeStat(l.Node, "loop_runs"), before)
 	})
 }
 
