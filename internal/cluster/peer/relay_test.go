@@ -292,3 +292,16 @@ func TestLinkStaysDownIfANodeCannotRelay(t *testing.T) {
 		})
 	}
 }
+
+// Node 2 hears nothing from node 1, and its reports of that still arrive there.
+func TestReportsOfALostSessionDoNotKeepADeadPathInUse(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		m := startMesh(t, 2, nil)
+		dead := m.nodes[1].session(2)
+		m.Cut(1, 2)
+		testenv.Sleep(350 * time.Millisecond)
+		m.nodes[2].session(1).end(io.EOF)
+		testenv.Sleep(300 * time.Millisecond)
+		require.ErrorContains(t, context.Cause(dead.life), "no answer")
+	})
+}

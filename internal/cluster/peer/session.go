@@ -189,13 +189,15 @@ func (s *session) read(connection int, pings *patience) error {
 		case err != nil:
 			return err
 		case f.Magic() == protocol.MagicPong:
-			changed := !watch.answered.Swap(true)
+			first, changed := !watch.answered.Swap(true), false
 			if connection == int(Control) {
-				pings.pong()
 				mutual := f.Correlation() != notConnected
-				changed = s.mutual.Swap(mutual) != mutual || changed
+				changed = s.mutual.Swap(mutual) != mutual
+				if first || !changed { // a change is sent unasked, and does not show that pings arrive
+					pings.pong()
+				}
 			}
-			if changed {
+			if first || changed {
 				wakeup.Send(s.changed)
 			}
 		case f.Magic() == protocol.MagicResponse:
