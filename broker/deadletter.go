@@ -11,10 +11,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-var _ seam.Leveler = topicHooks{}
+var _ seam.LevelGate = topicHooks{}
 
 // Level implements seam.Leveler.
 func (t topicHooks) Level() meta.Level { return t.broker.upgrade.Level() }
+
+// RequireLevel implements seam.LevelGate.
+func (t topicHooks) RequireLevel(level meta.Level) error { return t.broker.requireLevel(level) }
 
 // DeadLetterMark returns where the dead letters of partition from end in target; 0 if that topic does not exist.
 func (t topicHooks) DeadLetterMark(target string, from uint32) uint64 {

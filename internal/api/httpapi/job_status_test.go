@@ -54,20 +54,25 @@ func TestJobsThatAQueueNeverGotAreUnknown(t *testing.T) {
 }
 
 func TestJobFeaturesWaitForTheUpgrade(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
-			if n.Index == 2 {
-				o.Build = peer.Build{Release: "0.3.0", Level: meta.Level3 - 1}
-			}
-		}})
-		a := serveWith(t, httpapi.Options{Serve: c.Nodes[0].Server.Serve})
-		a.fill("t", 1)
-		r := a.ok("POST" + q + "/receive?wait=1m")
-		a.do("POST"+q+"/snooze", r.receipts(`"delay":"1s"`)).problem(501, "UNSUPPORTED", "")
-		a.do("PATCH"+q, `{"settings":{"rate":"5/s"}}`).problem(501, "UNSUPPORTED", "")
-		a.ok("PATCH"+q, `{"settings":{"rate":"0"}}`)
-		a.do("GET"+q+"/job?offset=0").problem(501, "UNSUPPORTED", "")
-		a.ok("POST"+q+"/ack", r.receipts(`"result":"sent"`))
-		a.ok("GET /v1/topics/t/trace?offset=0")
-	})
+	for reason, build := range map[string]peer.Build{
+		"runs a version":      {Release: "0.3.0", Level: meta.PreviousLevel},
+		"the upgrade is held": {Level: meta.CurrentLevel, Hold: meta.PreviousLevel},
+	} {
+		testenv.Run(t, func(t *testing.T) {
+			c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
+				if n.Index == 2 || build.Hold != 0 {
+					o.Build = build
+				}
+			}})
+			a := serveWith(t, httpapi.Options{Serve: c.Nodes[0].Server.Serve})
+			a.fill("t", 1)
+			r := a.ok("POST" + q + "/receive?wait=1m")
+			a.do("POST"+q+"/snooze", r.receipts(`"delay":"1s"`)).problem(501, "UNSUPPORTED", reason)
+			a.do("PATCH"+q, `{"settings":{"rate":"5/s"}}`).problem(501, "UNSUPPORTED", reason)
+			a.ok("PATCH"+q, `{"settings":{"rate":"0"}}`)
+			a.do("GET"+q+"/job?offset=0").problem(501, "UNSUPPORTED", reason)
+			a.ok("POST"+q+"/ack", r.receipts(`"result":"sent"`))
+			a.ok("GET /v1/topics/t/trace?offset=0")
+		})
+	}
 }

@@ -234,8 +234,10 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 // settle applies one item. state.mu is held.
 func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 	machine, record := c.queue.machine, &c.queue.part.state.record
-	if it.Verb == protocol.SettleSnooze && !c.queue.part.atLevel3() {
-		return &protocol.Error{Code: protocol.Unsupported, Detail: "snoozing needs a finished upgrade from version 0.3.0; until then, nack with a delay"}
+	if it.Verb == protocol.SettleSnooze {
+		if err := c.queue.part.requireLevel3(); err != nil {
+			return err
+		}
 	}
 	err := machine.Settle(c.options.Consumer, it, now, record)
 	if !c.options.LateAcks || it.Records != 1 || !errors.Is(err, protocol.LeaseLost) {

@@ -157,3 +157,11 @@ func (s *scope) atLevel3() bool {
 	cluster, ok := s.topic.(seam.Leveler)
 	return !ok || cluster.Level() >= meta.Level3
 }
+
+// requireLevel3 is atLevel3 with the reason for a refusal.
+func (s *scope) requireLevel3() error {
+	if gate, ok := s.topic.(seam.LevelGate); ok {
+		return gate.RequireLevel(meta.Level3)
+	}
+	return nil
+}

@@ -6,11 +6,16 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Upgrader decides which features a cluster or a standalone broker may use. Its methods do not wait.
-type Upgrader interface {
+// LevelGate decides which features a cluster or a standalone broker may use. Its methods do not wait.
+type LevelGate interface {
 	Leveler
 	// RequireLevel returns UNSUPPORTED, with the reason, unless the features of a level may be used.
 	RequireLevel(meta.Level) error
+}
+
+// Upgrader is the LevelGate of a node.
+type Upgrader interface {
+	LevelGate
 	// UpgradeState returns what this node knows of the upgrade from meta.PreviousRelease.
 	UpgradeState() clusterinfo.UpgradeState
 }
