@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -52,4 +53,24 @@ func TestEmbeddedBrokerThatFailsToStartHoldsNothing(t *testing.T) {
 	b, err := millrace.Start(t.Context(), millrace.Options{DataDir: dir})
 	require.NoError(t, err)
 	require.NoError(t, b.Close())
+}
+
+func TestEmbeddedBrokerHoldsAnUpgrade(t *testing.T) {
+	system.Test(t)
+	dir := t.TempDir()
+	useNewFeature := func(hold string) error {
+		b, err := millrace.Start(t.Context(), millrace.Options{DataDir: dir, UpgradeHold: hold})
+		if err != nil {
+			return err
+		}
+		defer func() { require.NoError(t, b.Close()) }()
+		_, err = b.Client().EnsureTopic(t.Context(), "t")
+		require.NoError(t, err)
+		_, err = b.Client().AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingMinCompactionLag, Value: 1000}})
+		return err
+	}
+	require.ErrorContains(t, useNewFeature("0.2.0"), "only at release 0.3.0")
+	require.ErrorContains(t, useNewFeature("0.3.0"), "the upgrade is held")
+	require.NoError(t, useNewFeature(""))
+	require.NoError(t, useNewFeature("0.3.0"), "a late hold turns nothing off")
 }

@@ -118,3 +118,20 @@ func TestInitKeepsTheUpgradeStateOfAStandaloneBroker(t *testing.T) {
 		})
 	}
 }
+
+func TestRecoveryKeepsTheUpgradeState(t *testing.T) {
+	for want, build := range map[clusterinfo.UpgradeState]peer.Build{clusterinfo.UpgradeHeld: heldBuild, clusterinfo.UpgradeComplete: newBuild} {
+		upgrading(t, func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node)) {
+			survivor, other := c.Nodes[0], c.Nodes[1]
+			restart(build, survivor, other)
+			survivor.Kill() // so only the other directory knows how the upgrade ended
+			restart(build, c.Nodes[2])
+			other.Kill()
+			c.Nodes[2].Kill()
+			_, err := cluster.Recover(t.Context(), recovery(c, survivor, other))
+			require.NoError(t, err)
+			restart(heldBuild, survivor)
+			requireUpgrade(t, want, want == clusterinfo.UpgradeHeld, survivor)
+		})
+	}
+}
