@@ -2,11 +2,11 @@
 import { path, send } from '../api.js';
 import { actions, ask, badge, button, card, empty, field, h, heading, link, mono, muted, note, notify, table, tiles } from '../dom.js';
 import { bytes, compact, count } from '../format.js';
-import { findingList } from './overview.js';
+import { findingList, notices } from './overview.js';
 
 const shownPartitions = 200;
 
-const healthy = replica => ['leader', 'in-sync'].includes(replica.state);
+const healthy = replica => ['leader', 'in-sync'].includes(replica.state) && !replica.disk_full;
 const troubled = p => !p.leader || !p.replicas.every(healthy);
 
 async function transfer(view, p) {
@@ -53,8 +53,16 @@ function nodeStatus({ cluster, problems }) {
   ];
 }
 
+function placementStatus({ stale, cut_links: cutLinks = [], critical_zones: examples, partitions }) {
+  const zones = { ...examples, ...Object.fromEntries(partitions.filter(p => p.critical_zone).map(p => [`${p.topic}/${p.partition}`, p.critical_zone])) };
+  const rows = [...cutLinks.map(text => ['warn', 'Cut link', 'Network', text]),
+    ...Object.entries(zones).slice(0, shownPartitions).map(([name, zone]) => ['accent', 'Notice', name, `Needs zone ${zone} for its majority.`])];
+  return [stale && note('This node cannot reach a majority: its members and placements may be out of date.', 'warn'),
+    rows.length > 0 && card('Links and zones', findingList(rows))];
+}
+
 function partitionStatus(view, status, denied) {
-  const replica = r => [badge([r.client, !healthy(r) && ` ${r.state}`, r.lag > 0 && `, ${count(r.lag)} behind`], r.state === 'leader' ? 'accent' : healthy(r) ? 'good' : 'bad'), ' '];
+  const replica = r => [badge([r.client, !healthy(r) && ` ${r.state}`, r.disk_full && ', disk full', r.lag > 0 && `, ${count(r.lag)} behind`], r.state === 'leader' ? 'accent' : healthy(r) ? 'good' : 'bad'), ' '];
   const problems = p => p.replicas.filter(r => r.problem).map(r => h('div.muted', {}, `${r.client}: ${r.problem}`));
   const partitions = [['Topic', p => link(path`/topics/${p.topic}`, p.topic)], ['Partition', p => p.partition, 'number'], ['Leader', p => p.leader || badge('none', 'bad')],
     ['Term', p => p.term, 'number'], ['Replicas', p => [p.replicas.map(replica), problems(p)], 'wide.wrap'],
@@ -73,14 +81,16 @@ export async function clusterPage(view) {
     const overview = await view.get('/overview');
     const { nodes, partitions_without_leader: leaderless, partitions_under_replicated: lagging } = overview.cluster ?? {};
     const before = known;
-    known = JSON.stringify([leaderless, lagging, nodes?.map(n => n.up)]);
+    known = JSON.stringify([leaderless, lagging, nodes?.map(n => n.up), overview.problems.length]);
     if (before && before !== known) view.refresh();
     return overview;
   };
   return [
     heading('Cluster', [], view.filters('Show', field('Topic', 'topic', { value: topic, placeholder: 'name' }))),
     view.live(3, load, nodeStatus),
+    notices(view),
     !lacks('cluster', 'describe') &&
-      view.live(3, () => view.get('/cluster', { topic }), ({ status }) => status && partitionStatus(view, status, lacks('cluster', 'admin')), { scans: !topic }),
+      view.live(3, () => view.get('/cluster', { topic }),
+        ({ status }) => status && [placementStatus(status), partitionStatus(view, status, lacks('cluster', 'admin'))], { scans: !topic }),
   ];
 }

@@ -62,6 +62,10 @@ function summary({ cluster, more }, rows) {
   ];
 }
 
+// notices shows what is no problem but should be known. The rest of the page reports a broker that does not answer.
+export const notices = view =>
+  view.live(30, () => view.get('/health').then(health => health.notices ?? [], () => []), list => list.map(text => note(`Notice: ${text}.`)));
+
 export async function overviewPage(view) {
   const lacks = await view.rights();
   const charts = lacks('cluster', 'describe') ? [] : newCharts();
@@ -78,6 +82,7 @@ export async function overviewPage(view) {
   return [
     heading('Overview'),
     view.live(3, load, render),
+    notices(view),
     charts.length > 0 && [h('div.columns', {}, charts.map(chart => chart.element)), followHistory(view, '/overview/history', charts)],
   ];
 }
