@@ -152,7 +152,7 @@ func operateSamples() map[string]message {
 		"JobStatus":        &jobwire.Status{Offset: 1, Ticket: 2, State: StateAcked, Attempts: 3, At: 5, Holder: "h", Error: "e", Result: "r"},
 		"MessageSelection": &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{2}}, "MessageReport": &jobwire.Report{Items: []jobwire.Item{{State: StateReady, Done: true, Error: "e"}}},
 		"DelayedPeek": &jobwire.DelayedPeek{Partition: 1, Due: 2, Index: 3, Limit: 4}, "DelayedPage": &jobwire.DelayedPage{More: true, Items: []jobwire.Delayed{{Index: 1, HasKey: true, Key: "k", HasValue: true, Value: "v"}}},
-		"Preflight": &preflight.Request{Opcode: OpPeek, Flags: 1, Args: "a"}, "PreflightReply": &preflight.Reply{Level: 3, TopicRights: 12, GroupRights: 4, ClusterRights: 128},
+		"Preflight": &preflight.Request{Opcode: OpPeek, Flags: 1, Args: "a"}, "PreflightReply": &preflight.Reply{Level: 3, TopicRights: 12, GroupRights: 4, ClusterRights: 128, Obstacle: "a"},
 		"LabelChange": &labels.Change{Name: "q", Remove: []string{"r"}, Set: labels.Set{"a": "b"}}, "LabelsReply": &labels.Reply{Created: 1, Labels: labels.Set{"a": "b"}},
 		"JSONReply":    &clusterinfo.StatusReply{JSON: "{}"},
 		"TransactPart": &txn.Part{Total: 3, Position: 1, Data: []byte("d")},

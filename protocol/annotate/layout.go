@@ -388,7 +388,8 @@ var Messages = append([]MessageSpec{
 		{"level", "u32", "", "the lowest metadata level among the nodes: 1 for release 0.2.0, 2 for 0.3.0, 3 for 0.4.0", nil},
 		{"topicRights", "u16", "", "the caller's rights on a topic with the key as its name, as in a Rule", nil},
 		{"groupRights", "u16", "", "the same for a group", nil},
-		{"clusterRights", "u16", "", "the caller's rights on the cluster", nil}}},
+		{"clusterRights", "u16", "", "the caller's rights on the cluster", nil},
+		{"obstacle", "str", "", "why the newest features are refused, such as a held upgrade; empty if they are not", nil}}},
 	{"LabelsReply", "the labels of a subscription, which the broker stores and does not interpret", []MessageField{
 		{"created", "u64", "time", "of the subscription", nil},
 		{"labels", "list", "", "sorted by label", []MessageField{

@@ -140,10 +140,14 @@ type revision struct {
 	upgraded bool // as mayChange reports it; otherwise only Settings is sent
 }
 
-func revise(now definition, changes []configChange, upgraded bool) (labels.Definition, error) {
+func (b *broker) revise(ctx context.Context, now definition, changes []configChange, upgraded bool) (labels.Definition, error) {
 	r := revision{labels.Definition{Set: labels.Set{}}, now, upgraded}
 	for _, change := range changes {
-		if err := r.add(change); err != nil {
+		err := r.add(change)
+		if errors.Is(err, errNotUpgraded) {
+			err = b.upgradeObstacle(ctx)
+		}
+		if err != nil {
 			return r.Definition, refuse(kerr.InvalidConfig, "%.100s: %v", change.name, err)
 		}
 	}
@@ -190,7 +194,7 @@ func (r *revision) set(t *topicConfig, text string) error {
 	case r.upgraded:
 		r.Set[labelPrefix+t.name] = text
 	case !r.hasSetting(t) && t.name != minInSync && !slices.Contains(t.implied, text):
-		return errors.New("this value needs a release after 0.3.0 on every node, and an upgrade that is not held")
+		return errNotUpgraded
 	}
 	return r.setSetting(t, value)
 }
@@ -310,7 +314,7 @@ func (c *conn) alter(ctx context.Context, kind kmsg.ConfigResourceType, topic st
 	if replace && upgraded {
 		changes, kept = now.withResets(changes)
 	}
-	next, err := revise(now, changes, upgraded)
+	next, err := c.broker.revise(ctx, now, changes, upgraded)
 	switch {
 	case err != nil || validateOnly:
 		return err

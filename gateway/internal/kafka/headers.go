@@ -17,14 +17,20 @@ const (
 	timeHeaderSize = 3 + len(timeHeader) + 8
 )
 
+// extras says which of these to store.
+type extras struct {
+	nulls bool // not before the upgrade is complete, because a gateway of release 0.3.0 would show nullHeader
+	time  bool
+}
+
 // storeHeaders reads the headers of a Kafka record and appends their stored form. If the producer's last header has
 // the name of one of ours, ours is added even when it is not needed, because reading would remove the producer's.
-func storeHeaders(stored protocol.Headers, r *kbin.Reader, millis int64, keepTime bool) (_ protocol.Headers, err error) {
+func storeHeaders(stored protocol.Headers, r *kbin.Reader, millis int64, keep extras) (_ protocol.Headers, err error) {
 	nulls, last := make([]byte, 0, 16), ""
 	for i, n := int32(0), r.VarintArrayLen(); i < n && err == nil && r.Ok(); i++ {
 		last = r.UnsafeVarintString()
 		value := r.VarintBytes()
-		if value == nil {
+		if value == nil && keep.nulls {
 			nulls = binary.BigEndian.AppendUint16(nulls, uint16(i))
 		}
 		stored, err = stored.Append(last, value)
@@ -33,7 +39,7 @@ func storeHeaders(stored protocol.Headers, r *kbin.Reader, millis int64, keepTim
 		last = nullHeader
 		stored, err = stored.Append(nullHeader, nulls)
 	}
-	if err == nil && (keepTime || last == timeHeader) {
+	if err == nil && (keep.time || last == timeHeader) {
 		var stamp [8]byte
 		binary.BigEndian.PutUint64(stamp[:], uint64(millis))
 		stored, err = stored.Append(timeHeader, stamp[:])

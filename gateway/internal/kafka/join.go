@@ -78,7 +78,7 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 	}
 	consumer := q.ProtocolType == consumerProtocol
 	if !consumer && !upgraded {
-		return refuse(kerr.InconsistentGroupProtocol, "the protocol type %.40q needs all nodes to be newer than release 0.3.0, and an upgrade that is not held", q.ProtocolType)
+		return refuse(kerr.InconsistentGroupProtocol, "the protocol type %.40q cannot be used: %v", q.ProtocolType, c.broker.upgradeObstacle(ctx))
 	}
 	own := upgraded && (!consumer || assignorFlag(q.Protocols[0]) == 0)
 	sub, kept, err := c.subscriptionOf(ctx, q, q.Protocols[0], upgraded)

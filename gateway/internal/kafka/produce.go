@@ -34,6 +34,7 @@ type partitionName struct {
 type producer struct {
 	lines    map[partitionName]*line
 	requests uint64
+	upgrade  upgradeWatch
 
 	// disturbed means that a batch was not stored at the first attempt. The reader then lets all requests finish before
 	// it starts another, which would only be refused for its sequence.
@@ -127,6 +128,9 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 	if c.producer.disturbed.Load() || len(c.producer.lines) > maxLines {
 		c.unanswered.Wait()
 		c.producer.restart()
+	}
+	if err := c.producer.upgrade.renew(ctx, c.broker); err != nil {
+		return nil, err
 	}
 	p := &publication{x: c.request, broker: c.broker, producer: &c.producer, response: r, patience: c.patience(ctx, q.TimeoutMillis)}
 	batches := p.list(q)

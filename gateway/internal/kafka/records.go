@@ -102,11 +102,12 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 			frames.Put(frame)
 		}
 	}()
+	keep := extras{time: to.Items&protocol.OpenedLogAppendTime == 0, nulls: x.conn.producer.upgrade.complete}
 	for done, size := int32(0), 0; done < in.NumRecords && err == nil; {
 		frame.Reset()
 		frame.Prelude = prelude
 		frame.Prelude.FirstSequence += uint32(done)
-		if err = fillFrame(frame, in, &records, done, to.Items&protocol.OpenedLogAppendTime == 0, bounds); err != nil {
+		if err = fillFrame(frame, in, &records, done, keep, bounds); err != nil {
 			break
 		}
 		done += int32(frame.Len())
@@ -154,7 +155,7 @@ func appendFrame(run []byte, f protocol.Frame, compress bool) []byte {
 }
 
 // fillFrame moves records to a frame until it is complete. first is the index of the next record.
-func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32, keepTime bool, bounds *timeBounds) error {
+func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32, keep extras, bounds *timeBounds) error {
 	headers := make(protocol.Headers, 0, 256)
 	for i := first; i < in.NumRecords && frame.Size() < frameSize; i++ {
 		r := kbin.Reader{Src: records.VarintBytes()}
@@ -163,7 +164,7 @@ func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader
 		r.Varint() // offset delta
 		key, value := r.VarintBytes(), r.VarintBytes()
 		var err error
-		headers, err = storeHeaders(headers[:0], &r, millis, keepTime)
+		headers, err = storeHeaders(headers[:0], &r, millis, keep)
 		if err == nil && (!r.Ok() || len(r.Src) > 0) {
 			err = errors.New("its length does not match its fields, or the batch ends before it")
 		}
@@ -173,7 +174,7 @@ func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader
 		if err != nil {
 			return &recordError{i, err}
 		}
-		if keepTime && bounds != nil {
+		if keep.time && bounds != nil {
 			if err := bounds.check(millis); err != nil {
 				return err
 			}

@@ -84,7 +84,7 @@ func (c *conn) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic,
 	for _, config := range t.Configs {
 		changes = append(changes, configChange{name: config.Name, value: config.Value})
 	}
-	asked, err := revise(d, changes, upgraded)
+	asked, err := c.broker.revise(ctx, d, changes, upgraded)
 	asked.Settings = append(asked.Settings, d.settings...)
 	var info protocol.TopicInfo
 	switch {

@@ -158,6 +158,8 @@ func TestDeadLettersOfAnOlderReleaseGetOneStateAfterTheUpgrade(t *testing.T) {
 		require.Empty(t, e.hide(dead, list[2], 600), "a late change has no effect yet")
 		require.Equal(t, []any{"2 0 0", 2}, []any{e.counts(dead), letters(t, admin, "dead")})
 		require.Equal(t, "AWS.SimpleQueueService.UnsupportedOperation", errorCode(e.startMove("", 0)))
+		_, refused := e.startMove("", 0)
+		require.ErrorContains(t, refused, c.Nodes[2].Addr+" runs a version", "the reason comes from the broker")
 		must(admin.CreateSubscription(ctx, "jobs", protocol.SubscriptionSpec{Name: "billing", From: protocol.End}, false))
 		_, err := e.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: q})
 		require.ErrorContains(t, err, "billing")

@@ -18,7 +18,7 @@ type release struct {
 var withLabels, withMoves = release{"0.3.0", 2}, release{"0.4.0", 3}
 
 func (r release) refusal() error {
-	return &protocol.Error{Code: protocol.Unsupported, Detail: "a node runs a version before " + r.name + ", or the upgrade is held",
+	return &protocol.Error{Code: protocol.Unsupported, Detail: "a node runs a version before " + r.name,
 		Hint: "upgrade all nodes first; millrace cluster status shows their versions"}
 }
 
@@ -31,7 +31,7 @@ func (x *exchange) preflight(topic string, request *preflight.Request, needs rel
 	case errors.Is(err, protocol.Unsupported):
 		return probe()
 	case err == nil && reply.Level < needs.level:
-		return needs.refusal()
+		return &protocol.Error{Code: protocol.Unsupported, Detail: reply.Obstacle}
 	}
 	return err
 }

@@ -12,6 +12,9 @@ import (
 var _ = serve(protocol.OpPreflight, func(c *call, m *preflight.Request) (Reply, error) {
 	reply := &preflight.Reply{Level: preflight.Level(c.Level()), TopicRights: c.rights(access.ResourceTopic, c.key),
 		GroupRights: c.rights(access.ResourceGroup, c.key), ClusterRights: c.rights(access.ResourceCluster, "")}
+	if err := c.RequireLevel(meta.CurrentLevel); err != nil {
+		reply.Obstacle = protocol.AsError(err).Text()
+	}
 	if m.Opcode == 0 {
 		return reply, nil
 	}

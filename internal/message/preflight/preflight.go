@@ -47,12 +47,14 @@ type Level uint32
 
 // Reply is the response to a PREFLIGHT that the user's rights allow.
 //
-//	level u32 | topicRights u16 | groupRights u16 | clusterRights u16
+//	level u32 | topicRights u16 | groupRights u16 | clusterRights u16 | obstacle str
 type Reply struct {
 	Level Level // the lowest among the nodes
 
 	// The user's rights on the topic and the group that the key names, and on the cluster.
 	TopicRights, GroupRights, ClusterRights access.Rights
+
+	Obstacle string // why the newest features are refused, and what to do; empty if they are not
 }
 
 // AppendTo appends the message to dst.
@@ -60,12 +62,13 @@ func (m *Reply) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(m.Level))
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.TopicRights))
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.GroupRights))
-	return binary.BigEndian.AppendUint16(dst, uint16(m.ClusterRights))
+	dst = binary.BigEndian.AppendUint16(dst, uint16(m.ClusterRights))
+	return protocol.AppendStr(dst, m.Obstacle)
 }
 
 // Decode reads the message from src.
 func (m *Reply) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
-	*m = Reply{Level(f.U32()), access.Rights(f.U16()), access.Rights(f.U16()), access.Rights(f.U16())}
+	*m = Reply{Level(f.U32()), access.Rights(f.U16()), access.Rights(f.U16()), access.Rights(f.U16()), f.Str()}
 	return f.Done("PREFLIGHT reply")
 }

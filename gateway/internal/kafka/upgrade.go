@@ -1,0 +1,40 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+var errNotUpgraded = errors.New("every node must run a release after 0.3.0")
+
+// upgradeObstacle returns the broker's reason for refusing the features that release 0.3.0 lacks.
+func (b *broker) upgradeObstacle(ctx context.Context) error {
+	var r preflight.Reply
+	if b.hasTopicLabels() && b.ask(ctx, protocol.OpPreflight, 0, "", &preflight.Request{}, &r) == nil && r.Obstacle != "" {
+		return errors.New(r.Obstacle)
+	}
+	return errNotUpgraded
+}
+
+// upgradeWatch is what a producer knows of the upgrade from release 0.3.0.
+type upgradeWatch struct {
+	complete bool
+	asked    time.Time
+}
+
+// renew asks every settingsAge until the upgrade is complete. It fails only if there is no earlier answer to keep.
+func (w *upgradeWatch) renew(ctx context.Context, b *broker) error {
+	if w.complete || time.Since(w.asked) < settingsAge {
+		return nil
+	}
+	complete, err := b.servesGroupCalls(ctx)
+	if err != nil && w.asked.IsZero() {
+		return err
+	}
+	w.complete, w.asked = complete, time.Now()
+	return nil
+}
