@@ -9,6 +9,7 @@ import socket
 import sys
 import time
 from collections.abc import AsyncGenerator, Mapping, Sequence
+from datetime import timedelta
 from ssl import SSLContext
 from typing import Any, Literal, Self
 
@@ -108,10 +109,11 @@ class AsyncClient:
         *,
         start: str = "start",
         dead_letter: str | None = None,
-        **settings: str | int | bool,
+        **settings: str | int | bool | timedelta,
     ) -> None:
         """Creates the queue, or changes the given settings, such as visibility="2m" or max_attempts=10."""
-        body = {"settings": settings, "dead_letter": dead_letter}
+        encoded = {name: encode_duration(v) if isinstance(v, timedelta) else v for name, v in settings.items()}
+        body = {"settings": encoded, "dead_letter": dead_letter}
         try:
             await self._http.send(
                 Request("POST", topic_path(topic, "queues"), {**body, "name": queue, "from": start, "if_missing": True})

@@ -259,6 +259,8 @@ class Worker:
                     log.warning("%s: cannot snooze, so the retry uses an attempt: %s", lease, error)
                     verb = "nack"
                 elif not error.retriable or (late and tries >= SETTLE_TRIES):
-                    log.warning("%s: %s is not confirmed, so the job may run again: %s", lease, verb, error)
+                    log.warning(
+                        "%s: %s is not confirmed; if no try took effect, the job runs again: %s", lease, verb, error
+                    )
                     return
             await asyncio.sleep(pause)

@@ -31,10 +31,11 @@ class Blocking(unittest.TestCase):
 
     def test_ensure_changes_only_the_given_settings(self) -> None:
         for queue, escaped in ("eu/a b", "eu%2Fa%20b"), ("..", "%2E%2E"):
-            self.client.ensure_queue(self.topic, queue, max_attempts=2, ordered=True)
+            self.client.ensure_queue(self.topic, queue, max_attempts=2, ordered=True, visibility=timedelta(minutes=2))
             self.client.ensure_queue(self.topic, queue, max_attempts=3)
             settings = self.client.request("GET", f"/v1/topics/{self.topic}/queues/{escaped}")["settings"]
             self.assertEqual((settings["max_attempts"], settings["ordered"]), ("3", "yes"))
+            self.assertEqual(settings["visibility"], "2m")
 
     def test_cursor_of_a_deleted_topic_is_refused(self) -> None:
         self.client.publish(self.topic, "old")

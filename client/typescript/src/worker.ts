@@ -216,7 +216,7 @@ export class Worker {
           this.#warn(lease, 'cannot snooze, so the retry uses an attempt', error);
           settlement = { ...settlement, verb: 'nack' };
         } else if (!retriable(error) || (late && failures + 1 >= SETTLE_TRIES)) {
-          this.#warn(lease, `${settlement.verb} is not confirmed, so the job may run again`, error);
+          this.#warn(lease, `${settlement.verb} is not confirmed; if no try took effect, the job runs again`, error);
           return;
         }
       }
