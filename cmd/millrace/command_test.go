@@ -182,10 +182,10 @@ func TestConfigDocumentNamesEveryKey(t *testing.T) {
 }
 
 func TestGeneratedDocumentsAreCurrent(t *testing.T) {
-	for name, want := range map[string]string{"cli.md": cli.Document(commands, helpTopics...), "config.md": configDoc()} {
-		have, err := os.ReadFile("../../docs/reference/" + name)
+	for _, doc := range generatedDocs(commands) {
+		have, err := os.ReadFile("../../docs/reference/" + doc.name)
 		require.NoError(t, err)
-		require.Equal(t, want, string(have), "docs/reference/%s is old: make generate", name)
+		require.Equal(t, doc.text, string(have), "docs/reference/%s is old: make generate", doc.name)
 	}
 }
 

@@ -11,6 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/api/httpapi"
+	"github.com/millrace-mq/millrace/internal/api/setting"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 //go:generate go run . docs --dir ../../docs/reference
@@ -21,7 +24,7 @@ var docsCommand = cli.Command{
 	Summary: "Write the generated documents",
 	Hidden:  true,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		dir := fs.String("dir", "docs", "`DIRECTORY` to write cli.md, config.md and metrics.md to")
+		dir := fs.String("dir", "docs", "`DIRECTORY` to write the reference pages to")
 		return func(_ context.Context, c *cli.Call) error { return writeDocs(c, *dir) }
 	},
 }
@@ -45,16 +48,24 @@ var examplesCommand = cli.Command{
 	},
 }
 
+type generatedDoc struct{ name, text string }
+
+func generatedDocs(commands []cli.Command) []generatedDoc {
+	return []generatedDoc{
+		{"cli.md", cli.Document(commands, helpTopics...)},
+		{"config.md", configDoc()},
+		{"metrics.md", metricsDoc()},
+		{"settings.md", settingsDoc()},
+		{"routes.md", routesDoc()},
+	}
+}
+
 func writeDocs(c *cli.Call, dir string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
 	out := c.Rows("file", "bytes")
-	for _, doc := range []struct{ name, text string }{
-		{"cli.md", cli.Document(c.Commands, helpTopics...)},
-		{"config.md", configDoc()},
-		{"metrics.md", metricsDoc()},
-	} {
+	for _, doc := range generatedDocs(c.Commands) {
 		file := filepath.Join(dir, doc.name)
 		if err := os.WriteFile(file, []byte(doc.text), 0o644); err != nil {
 			return err
@@ -103,6 +114,37 @@ func configDoc() string {
 		fmt.Fprintf(&b, "| `%s` | `%s` | %s | %s |\n", k.Name, k.Default, cli.MarkdownCell(values), cli.MarkdownCell(doc))
 	}
 	return b.String()
+}
+
+// settingsDoc is docs/reference/settings.md.
+func settingsDoc() string {
+	return "# Topic and queue settings\n\n" + cli.GeneratedNote +
+		"Write durations as `30s` or `7d`, and sizes as `64MiB`. The [glossary](glossary.md) explains the terms.\n" +
+		"\n## Queue settings\n\n" +
+		"Set them with `millrace subs set TOPIC QUEUE NAME=VALUE`, with `ensure_queue` in Python and `ensureQueue` in TypeScript, " +
+		"or in `settings` over HTTP. In Go they are options of `Client.Queue`.\n\n" +
+		settingsTable(protocol.QueueSettings) +
+		"\n## Topic settings\n\n" +
+		"Set them with `millrace topics set TOPIC NAME=VALUE`, or in `settings` over HTTP. In Go they are options of " +
+		"`Client.EnsureTopic`. A broker's [configuration](config.md) can change the defaults.\n\n" +
+		settingsTable(protocol.Settings)
+}
+
+func settingsTable(table []protocol.SettingSpec) string {
+	var b strings.Builder
+	b.WriteString("| setting | default | values | what it does |\n|---|---|---|---|\n")
+	for _, s := range table {
+		fmt.Fprintf(&b, "| `%s` | `%s` | %s | %s |\n", s.Name, setting.Text(&s, s.Default),
+			cli.MarkdownCell(setting.Bounds(&s)), cli.MarkdownCell(s.Text))
+	}
+	return b.String()
+}
+
+// routesDoc is docs/reference/routes.md.
+func routesDoc() string {
+	return "# HTTP routes\n\n" + cli.GeneratedNote +
+		"Start with the [examples](../applications/http.md). [HTTP details](http.md) has the rules that routes share, and " +
+		"a broker's `/v1/openapi.json` has the full schemas of the responses.\n\n" + httpapi.Reference()
 }
 
 // metricsDoc is docs/reference/metrics.md.
