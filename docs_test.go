@@ -83,7 +83,7 @@ func TestEveryCommandOfTheDocumentsWorks(t *testing.T) {
 			out, err := bounded(t, func(ctx context.Context) *exec.Cmd {
 				cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", script)
 				cmd.Dir = dir
-				cmd.Env = append(os.Environ(), "MILLRACE_ADDR="+at.Client, "HTTP="+at.HTTP)
+				cmd.Env = append(os.Environ(), "MILLRACE_ADDR="+at.Client, "HTTP="+at.HTTP, "PATH="+dir+"/bin:"+os.Getenv("PATH"))
 				return cmd
 			})
 			require.NoError(t, err, "%s:\n%s\nprinted:\n%s", name, script, out)
@@ -182,4 +182,17 @@ func TestDocumentLinksResolve(t *testing.T) {
 			}
 		}
 	}
+}
+
+// TestApplicationPagesStayShort keeps details and history out of the pages that a newcomer reads.
+func TestApplicationPagesStayShort(t *testing.T) {
+	history := regexp.MustCompile(`\b0\.\d+\.0\b|/decisions/`)
+	words := 0
+	for name, text := range documents(t) {
+		if filepath.Dir(name) == "docs/applications" {
+			words += len(strings.Fields(text))
+			require.Empty(t, history.FindString(text), "%s: state the fact in place, or in docs/operations/upgrade.md", name)
+		}
+	}
+	require.LessOrEqual(t, words, 18_000, "move details to docs/reference")
 }

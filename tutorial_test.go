@@ -25,24 +25,52 @@ var (
 	tutorialBlock = regexp.MustCompile("(?s)```(\\w+) ?([^\n]*)\n(.*?)```")
 	// query matches the commands that a reader repeats until the broker has caught up.
 	query = regexp.MustCompile(`^millrace (dlq ls|trace|cluster status) .*\n$`)
+	// languageSection matches the steps for one language, which end with the command that starts its worker.
+	languageSection = regexp.MustCompile("(?s)### (Python|JavaScript|Go)\n.*?```sh terminal 3\n.*?```")
+	workerFiles     = map[string]string{"go": "main.go", "python": "worker.py", "js": "worker.mjs"}
 )
 
-// TestTutorial follows the tutorial as a reader does: it runs each sh block, saves the go block, and expects the output
-// in each text block. It differs only in using free ports, and in looking up the leader's PID.
 func TestTutorial(t *testing.T) {
 	system.Test(t)
 	t.Parallel()
+	newReader(t).follow(tutorialIn(t, "Go"))
+}
+
+// tutorialIn returns the tutorial without the steps for other languages.
+func tutorialIn(t *testing.T, language string) string {
+	return languageSection.ReplaceAllStringFunc(documents(t)[tutorial], func(section string) string {
+		if strings.HasPrefix(section, "### "+language) {
+			return section
+		}
+		return ""
+	})
+}
+
+func newReader(t *testing.T) *reader {
 	root, err := os.Getwd()
 	require.NoError(t, err)
 	r := &reader{t: t, dir: t.TempDir(), terminals: map[string]*system.Process{}}
 	require.NoError(t, os.Symlink(root, filepath.Join(r.dir, "millrace")))
 	r.run(`export GOBIN="$PWD/bin" PATH="$PWD/bin:$PATH" GOSUMDB=off GOFLAGS="${GOFLAGS-} -buildvcs=false"`)
+	return r
+}
 
-	var script, printed string
-	for _, m := range tutorialBlock.FindAllStringSubmatch(documents(t)[tutorial], -1) {
+// follow runs each sh block of the tutorial, saves the worker, and expects the output in each text block. It differs
+// from a person only in using free ports, and in looking up the leader's PID.
+func (r *reader) follow(page string) {
+	t := r.t
+	var script, printed, worker string
+	for _, m := range tutorialBlock.FindAllStringSubmatch(page, -1) {
 		switch language, terminal, text := m[1], m[2], m[3]; {
-		case language == "go":
-			r.run("cat > main.go <<'END'\n" + text + "END")
+		case workerFiles[language] != "":
+			r.run("cat > " + workerFiles[language] + " <<'END'\n" + text + "END")
+		case language == "sh" && terminal == "terminal 3":
+			if worker == "" {
+				worker = text
+			} else { // the block prepares a restart
+				r.run(r.localize(text, ""))
+			}
+			r.start(terminal, worker)
 		case language == "sh" && terminal != "":
 			r.start(terminal, text)
 		case language == "sh":
@@ -99,9 +127,9 @@ func (r *reader) start(terminal, command string) {
 	var ports system.Ports
 	require.True(r.t, p.ReadPorts(r.t, file, &ports), "%s", &p.Stderr)
 	if r.nodes = ports.Nodes; r.nodes != nil {
-		ports.Client = r.nodes[0].Client
+		ports = r.nodes[0]
 	}
-	r.run("export MILLRACE_ADDR=" + ports.Client) // in place of the default address
+	r.run("export MILLRACE_ADDR=" + ports.Client + " MILLRACE_URL=http://" + ports.API) // in place of the default addresses
 }
 
 // interruptAll presses Ctrl-C for the worker and then for the broker.
@@ -118,6 +146,7 @@ func (r *reader) interruptAll() {
 func (r *reader) localize(script, status string) string {
 	for i, n := range r.nodes {
 		script = strings.ReplaceAll(script, fmt.Sprintf("127.0.0.1:%d", 7654+10*i), n.Client)
+		script = strings.ReplaceAll(script, fmt.Sprintf("127.0.0.1:%d", 7680+10*i), n.API)
 		if regexp.MustCompile(`mails/0 +` + n.Client + ` `).MatchString(status) {
 			script = strings.ReplaceAll(script, "PID", strconv.Itoa(n.PID))
 		}

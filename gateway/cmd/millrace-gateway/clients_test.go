@@ -131,7 +131,7 @@ func TestClientsReportThatTransactionsAreRefused(t *testing.T) {
 	})
 }
 
-// The README's example: kcat publishes, a Python group reads, a Go worker takes the same messages as jobs, and the
+// The manual's example: kcat publishes, a Python group reads, a Go worker takes the same messages as jobs, and the
 // API of the console shows their traces and the group's lag.
 func TestClientsShareMessagesWithAGoWorker(t *testing.T) {
 	t.Parallel()

@@ -5,7 +5,7 @@
 //		behavior.Run(t, behavior.Interface{Driver: httpDriver{}, Serve: …})
 //	}
 //
-// The cases come from guarantees.md, queues.md, jobs.md and groups.md in docs/applications. They run in virtual time,
+// The cases come from guarantees.md, queues.md, jobs.md and groups.md in docs/applications and docs/reference. They run in virtual time,
 // or for the Python and TypeScript clients in real time. Topics and queues are created
 // and inspected with the Go client; messages go through the driver.
 package behavior

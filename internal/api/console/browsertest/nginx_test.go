@@ -27,7 +27,7 @@ func freeAddr(t testing.TB) string { return system.FreeAddrs(t, "127.0.0.1", 1)[
 // startNginx runs the configuration of the manual in front of an API, with more locations, and returns its address.
 func startNginx(t *testing.T, api, locations string) string {
 	program, dir, addr := system.Tool(t, "nginx", "/usr/sbin/nginx"), t.TempDir(), freeAddr(t)
-	manual, err := os.ReadFile("../../../../docs/applications/http.md")
+	manual, err := os.ReadFile("../../../../docs/operations/http.md")
 	require.NoError(t, err)
 	site := regexp.MustCompile("(?s)```nginx\n(.*?)```").FindSubmatch(manual)
 	require.NotNil(t, site)
