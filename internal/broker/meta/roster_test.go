@@ -20,7 +20,7 @@ func TestRostersAreFencedBoundedAndInSnapshots(t *testing.T) {
 	require.NoError(t, err)
 	s, err = FromSnapshot(s.Snapshot())
 	require.NoError(t, err)
-	require.Equal(t, Rosters{"g": {1, "connect", 7, []RosterMember{{3, "i", time.Second, time.Minute}}}}, s.Rosters())
+	require.Equal(t, Rosters{"g": {1, "connect", 7, []RosterMember{{3, "i", time.Second, time.Minute}}, nil}}, s.Rosters())
 
 	require.ErrorIs(t, s.Check(&c), protocol.Fenced)
 	require.ErrorIs(t, s.Check(new((&SetRoster{"h", Roster{Version: 1, Members: make([]RosterMember, MaxRosterMembers)}}).Command())), protocol.Quota)
