@@ -124,6 +124,9 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 	if s.result.Pending > 0 {
 		s.note("%s pending at the cut will not be completed: check whether the messages reached %s", plural.Count(s.result.Pending, "transaction"), listed(targets))
 	}
+	if groups := staged.GroupNames(); len(groups) > 0 && s.Name != s.Source {
+		s.note("its offsets count in the lag of these groups until it is removed: %s", listed(groups))
+	}
 	s.topic, s.result.Partitions, s.result.Subscriptions = mt, len(mt.Partitions), len(mt.Subscriptions)
 	return s.noteRetention(t)
 }

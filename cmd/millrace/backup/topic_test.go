@@ -247,7 +247,7 @@ func TestRunningMemberContinuesAtTheRestoredOffset(t *testing.T) {
 		send() // at an offset that the member has read before
 		require.EqualValues(s, 3, records.Load())
 
-		s.restored(archive, "orders", "--as", "copy")
+		require.Regexp(s, "lag of these groups.*: g", s.restored(archive, "orders", "--as", "copy"))
 		err = s.cl.CommitGroup(ctx, "g", "copy", map[uint32]uint64{0: 0})
 		require.ErrorContains(s, err, "the newest is ")
 		require.NotContains(s, err.Error(), fmt.Sprintf("the newest is %d;", owner), "the owner in the backup is fenced")
@@ -356,6 +356,7 @@ func TestRunningBrokerRefusesWhatRestoreRefuses(t *testing.T) {
 		for _, size := range []int{0, len(whole) / 2} {
 			require.Equal(t, cli.ExitDamage, s.restore(whole[:size], "t").code)
 		}
+		require.Contains(t, s.restore(bytes.Repeat([]byte{0x1f, 0x8b}, 512), "t").stderr, "decompress")
 		got := s.restore(whole, "typo")
 		require.Equal(t, cli.ExitNotFound, got.code)
 		require.Contains(t, got.stderr, "it has: t")

@@ -115,7 +115,9 @@ func (a *reader) next() (*tar.Header, error) {
 // Errors: a newer format; the input is not a millrace archive.
 func (a *reader) begin() error {
 	h, err := a.next()
-	if err != nil {
+	if errors.Is(err, tar.ErrHeader) {
+		return refuse("it is not a tar file; if it is compressed, decompress it first")
+	} else if err != nil {
 		return err
 	}
 	if h.Name != HeadName || h.Size > MaxHead {
