@@ -393,7 +393,7 @@ func checkCount(what string, count uint32, size uint64) error {
 	return nil
 }
 
-// RunResume is the flag of a PRODUCE run whose producer may begin at any sequence if the partition does not know it. The
+// RunResume is the flag of a PRODUCE run whose producer may skip sequences that the partition has not seen. The
 // sender must know that all its earlier batches were acknowledged.
 const RunResume uint32 = 2
 

@@ -29,7 +29,7 @@ type spot struct {
 var ErrRepeats = errors.New("dedupe: batch duplicates one that is being appended")
 
 // judge decides about one frame of a run. A batch that was appended before is told by the stretch
-// that holds it; any other one that may be appended becomes a step. With resumes, an unknown producer may begin anywhere.
+// that holds it; any other one that may be appended becomes a step. With resumes, a producer may skip sequences.
 //
 // Errors: protocol.BadRequest, Fenced, OutOfSequence, Quota, Throttled; ErrRepeats.
 func (t *Table) judge(f protocol.Frame, at spot, resumes bool) (*stretch, error) {
@@ -63,9 +63,9 @@ func (t *Table) judge(f protocol.Frame, at spot, resumes bool) (*stretch, error)
 	case epoch < now.epoch:
 		return nil, &protocol.Error{Code: protocol.Fenced, Detail: fmt.Sprintf("producer %016x: epoch %d, the newest is %d", id, epoch, now.epoch), Epoch: uint32(now.epoch),
 			Hint: "another producer publishes under this id now"}
-	case epoch > now.epoch && first != 0:
+	case epoch > now.epoch && first != 0 && !resumes:
 		return nil, outOfSequence(id, place{epoch: epoch}, first, "a new epoch must start with sequence 0")
-	case epoch > now.epoch || first == now.next:
+	case epoch > now.epoch || first == now.next || resumes && int32(first-now.next) > 0:
 		t.step(p, epoch, first, count, at)
 		return nil, nil
 	}

@@ -627,6 +627,29 @@ func TestProduceResumesAnIdempotentProducerInATopicThatIsCreatedAgain(t *testing
 	}
 }
 
+func TestProduceResumesInATopicThatHasOnlyItsEarlierBatches(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		s := e.socket()
+		requireStoredAt(t, 0, s.produce(batchWith("saved").numbered(0)))
+		requireStoredAt(t, 1, s.produce(batchWith("lost").numbered(1)))
+		require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
+		e.createTopic("orders", 1)
+		requireStoredAt(t, 0, e.socket().produce(batchWith("saved").numbered(0))) // as a restore leaves it
+		require.Equal(t, kerr.OutOfOrderSequenceNumber.Code, s.produce(batchWith("b").numbered(3)).ErrorCode, "it must not overtake a")
+		for _, clean := range []bool{false, true, true} { // then as duplicates, from the log and from a checkpoint
+			s.send(batchWith("a").numbered(2).request())
+			s.send(batchWith("b").numbered(3).request())
+			requireStoredAt(t, 1, s.produced())
+			requireStoredAt(t, 2, s.produced())
+			e.broker.Restart(clean)
+			s = e.socket()
+		}
+		require.Equal(t, []string{"saved", "a", "b"}, e.stored())
+	})
+}
+
 func TestProduceResumesOnANewConnectionInATopicThatIsCreatedAgain(t *testing.T) {
 	for _, missing := range []bool{false, true} {
 		testenv.Run(t, func(t *testing.T) {
