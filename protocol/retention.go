@@ -29,13 +29,8 @@ const (
 
 // String names the reason.
 func (h HeldBy) String() string {
-	switch h {
-	case HeldByDelayed:
-		return "delayed messages"
-	case HeldByInterest:
-		return "interest"
-	case HeldByLetters:
-		return "dead letters"
+	if h >= HeldByDelayed && h <= HeldByLetters {
+		return [...]string{HeldByDelayed: "delayed messages", HeldByInterest: "interest", HeldByLetters: "dead letters"}[h]
 	}
 	return "held by " + itoa(uint64(h))
 }

@@ -58,13 +58,8 @@ const (
 
 // String returns the name of the kind.
 func (k Kind) String() string {
-	switch k {
-	case KindName:
-		return "NAME"
-	case KindData:
-		return "DATA"
-	case KindForget:
-		return "FORGET"
+	if k >= KindName && k <= KindForget {
+		return [...]string{KindName: "NAME", KindData: "DATA", KindForget: "FORGET"}[k]
 	}
 	return fmt.Sprintf("Kind(%d)", uint8(k))
 }
