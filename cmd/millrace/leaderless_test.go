@@ -79,7 +79,11 @@ func TestCommandsShowWhatIsAvailable(t *testing.T) {
 			code         cli.ExitCode
 		}{
 			{"topics ls", `t .* ok`, cli.ExitOK},
-			{"topics show s", `2 +ok`, cli.ExitOK},
+			{"topics ls -q -o csv", `s,3,4,`, cli.ExitOK},
+			{"topics show s", `0 +failed( +-){7}\s+1 +ok`, cli.ExitOK},
+			{"topics show s -o csv", `0,failed,0,0,0,`, cli.ExitOK},
+			{"groups ls -q", `g +empty`, cli.ExitOK},
+			{"groups show g -q -o csv", `s,2,`, cli.ExitOK},
 			{"groups ls", `g +empty`, cli.ExitOK},
 			{"groups show g", `lag at least .*\n1 of 3 partitions is unavailable`, cli.ExitOK},
 			{"subs ls s", `q .* unavailable`, cli.ExitTimeout},
@@ -106,6 +110,38 @@ func TestCommandsShowWhatIsAvailable(t *testing.T) {
 		for _, line := range []string{"subs rm s q --yes", "dlq drop s --yes"} {
 			got := run(5*time.Minute, line)
 			assert.Equal(t, cli.ExitTimeout, got.code, "%s: %s", line, got.stderr)
+		}
+
+		const gap = "records plus an unknown number in 1 partition"
+		for _, line := range []string{"topics rm s -q", "topics trim s --to end -q"} {
+			got := startOnMemnet(t.Context(), node.Addr, strings.NewReader("no\n"), strings.Fields(line+" --no-routing")...).wait()
+			assert.Contains(t, got.stderr, gap, line)
+		}
+		assert.Contains(t, run(time.Minute, "topics rm s --dry-run -q").stdout, gap)
+		got := run(time.Minute, "topics rm s --yes --force -q -o json")
+		assert.Contains(t, got.stdout, `"unavailable_partitions":[0]`, got.stderr)
+		assert.Contains(t, got.stderr, "s/0 are not counted")
+	})
+}
+
+func TestTopicsRmDoesNotCountOnANodeThatIsCutOff(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		run := func(line string) outcome {
+			return startOnMemnet(t.Context(), c.Nodes[1].Addr, nil, strings.Fields(line)...).wait()
+		}
+		require.Equal(t, cli.ExitOK, run("topics create t -p 3").code)
+		require.Equal(t, cli.ExitOK, run("produce t a b c").code)
+		c.Settle()
+		c.Nodes[1].Isolate()
+		testenv.Sleep(5 * time.Second)
+
+		for _, line := range []string{"topics rm t --dry-run", "topics rm t --yes"} {
+			got := run(line + " --no-routing")
+			assert.Equal(t, cli.ExitTimeout, got.code, got.stderr)
+			assert.Empty(t, got.stdout)
+			got = run(line + " --addr " + c.Nodes[1].Addr + "," + c.Nodes[0].Addr)
+			assert.Contains(t, got.stdout, "t: 3 partitions, 3 records,", got.stderr)
 		}
 	})
 }

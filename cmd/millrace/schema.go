@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/api/setting"
@@ -232,7 +233,7 @@ var schemaShowCommand = cli.Command{
 					return err
 				}
 				if missing := view.Unavailable(s.Topic); len(missing) > 0 {
-					c.Notice("the violations leave out %s: %v", partial.Name(missing), view.Reason(s.Topic))
+					status.Incomplete(c, "the violations leave out %s: %v", partial.Name(missing), view.Reason(s.Topic))
 				}
 				var indented bytes.Buffer
 				if err := json.Indent(&indented, s.Document, "", "  "); err != nil {

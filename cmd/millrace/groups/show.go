@@ -57,7 +57,7 @@ func list(ctx context.Context, c *cli.Call, cl *client.Client, pattern string) e
 		}
 	}
 	if status.GroupsIncomplete(ctx, cl) {
-		c.Notice(status.GroupsMissing)
+		status.Incomplete(c, status.GroupsMissing)
 	}
 	return out.Flush()
 }
@@ -98,7 +98,7 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 		return err
 	}
 	if status.GroupsIncomplete(ctx, cl) {
-		c.Notice("group %s: topics may be missing, because a partition's leader does not answer", info.Summary.Name)
+		status.Incomplete(c, "group %s: topics may be missing, because a partition's leader does not answer", info.Summary.Name)
 	}
 	before := info
 	if over > 0 {
@@ -117,7 +117,7 @@ func show(ctx context.Context, c *cli.Call, cl *client.Client, over time.Duratio
 		p := &facts.Partitions[i]
 		if err := problems[protocol.Address{Topic: p.Topic, Partition: p.Partition}]; err != nil {
 			p.Problem = err.Error()
-			c.Notice("group %s: %s/%d cannot be read, and is not included in the lag: %v", info.Summary.Name, p.Topic, p.Partition, err)
+			status.Incomplete(c, "group %s: %s/%d cannot be read, and is not included in the lag: %v", info.Summary.Name, p.Topic, p.Partition, err)
 		}
 	}
 	if c.Output == cli.OutputCSV {

@@ -115,7 +115,11 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 		return err
 	}
 	var records, bytes uint64
+	uncounted := 0 // they are trimmed too if they return before the answer
 	for _, it := range items {
+		if it.Status != protocol.OK {
+			uncounted++
+		}
 		records += it.Records
 		bytes += it.Freed
 	}
@@ -123,7 +127,7 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 	if reachesArchive(ctx, cl, c.Args[0], items) {
 		archived = ", including archived messages"
 	}
-	ok, err := a.Ask(c, c.Args[0], fmt.Sprintf("This permanently removes %s (%s) of %s%s.", cli.Plural(int(records), "record"), cli.HumanSize(int64(bytes)), c.Args[0], archived))
+	ok, err := a.Ask(c, c.Args[0], fmt.Sprintf("This permanently removes %s (%s) of %s%s.", countedRecords(records, uncounted), cli.HumanSize(int64(bytes)), c.Args[0], archived))
 	if err != nil {
 		return err
 	}

@@ -98,7 +98,10 @@ func listTopics(ctx context.Context, c *cli.Call, cl *client.Client, pattern str
 	}
 	err = out.Flush()
 	for _, p := range health.Problems {
-		if p.Topic == "" || matches(p.Topic) {
+		switch state := health.State(p.Topic); {
+		case matches(p.Topic) && (state == "unserved" || state == "failed" || leaderless[p.Topic] > 0):
+			status.Incomplete(c, "problem: %s", cli.Printable(p.Text))
+		case p.Topic == "" || matches(p.Topic):
 			c.Notice("problem: %s", cli.Printable(p.Text))
 		}
 	}
@@ -189,6 +192,11 @@ type PartitionFacts struct {
 	Newest    string `json:"newest"` // RFC 3339; empty = no record
 }
 
+// unreadable reports whether the partition's figures are unknown. After a failed write they are still known.
+func (p PartitionFacts) unreadable() bool {
+	return p.State == protocol.PartitionFailed.String() && p.End == 0
+}
+
 func topicFactsOf(info protocol.TopicInfo) Facts {
 	f := Facts{Topic: info.Name, ID: fmt.Sprintf("%016x", info.ID), Settings: map[string]any{}, Partitions: []PartitionFacts{}, Held: []HoldFacts{},
 		Archived: info.Archived, ArchivedBytes: info.ArchivedBytes}
@@ -271,6 +279,10 @@ func printLosses(w io.Writer, info *protocol.TopicInfo) {
 func partitionRows(c *cli.Call, list []PartitionFacts) error {
 	out := c.Rows("partition", "state", "epoch", "start", "end", "durable", "records", "bytes", "segments", "newest")
 	for _, p := range list {
+		if p.unreadable() && c.Output != cli.OutputCSV { // programs expect numbers, and have the state
+			out.Add(p.Partition, p.State, "-", "-", "-", "-", "-", "-", "-", "")
+			continue
+		}
 		out.Add(p.Partition, p.State, p.Epoch, p.Start, p.End, p.Durable, p.Records, cli.ByteSize(p.Bytes), p.Segments, p.Newest)
 	}
 	return out.Flush()
@@ -299,21 +311,28 @@ var Rm = cli.Command{
 
 func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, force bool) error {
 	name := c.Args[0]
-	info, err := cl.DescribeTopic(ctx, name)
+	removed, err := countRemoval(ctx, cl, name)
+	if err == nil && len(removed.Unavailable) > 0 {
+		// A node that is cut off describes healthy partitions as failed, and the deletion would then go to another node.
+		// It refuses to list topics, which moves the client to a node with a quorum.
+		for _, err = range cl.Topics(ctx) {
+			break
+		}
+		if err == nil {
+			removed, err = countRemoval(ctx, cl, name)
+		}
+	}
 	if err != nil {
 		return err
 	}
-	removed := removal{Topic: name, Partitions: len(info.Partitions), DryRun: dry}
-	for n, p := range info.Partitions {
-		if p.State == protocol.PartitionFailed && p.End == 0 {
-			c.Notice("the records and bytes of %s/%d are not counted, because it cannot be read", name, n)
-		}
-		removed.Records += p.End - min(p.Start, p.End)
-		removed.Bytes += p.Bytes
+	removed.DryRun = dry
+	for _, n := range removed.Unavailable {
+		status.Incomplete(c, "the records and bytes of %s/%d are not counted, because it cannot be read", name, n)
 	}
+	records := countedRecords(removed.Records, len(removed.Unavailable))
 	if !dry && !yes {
 		fmt.Fprintf(c.Stderr, "This permanently removes %s with %s and %s (%s).\nType the topic's name to continue: ",
-			name, cli.Plural(removed.Partitions, "partition"), cli.Plural(int(removed.Records), "record"), cli.HumanSize(int64(removed.Bytes)))
+			name, cli.Plural(removed.Partitions, "partition"), records, cli.HumanSize(int64(removed.Bytes)))
 		line, err := bufio.NewReader(io.LimitReader(c.Stdin, 4*protocol.MaxName)).ReadString('\n')
 		if err != nil && !errors.Is(err, io.EOF) {
 			return err
@@ -336,7 +355,7 @@ func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, 
 		if dry {
 			verb = "would remove"
 		}
-		fmt.Fprintf(w, "%s %s: %s, %s, %s\n", verb, name, cli.Plural(removed.Partitions, "partition"), cli.Plural(int(removed.Records), "record"), cli.HumanSize(int64(removed.Bytes)))
+		fmt.Fprintf(w, "%s %s: %s, %s, %s\n", verb, name, cli.Plural(removed.Partitions, "partition"), records, cli.HumanSize(int64(removed.Bytes)))
 	})
 }
 
@@ -347,4 +366,31 @@ type removal struct {
 	Records    uint64 `json:"records"`
 	Bytes      uint64 `json:"bytes"`
 	DryRun     bool   `json:"dry_run"`
+
+	Unavailable []uint32 `json:"unavailable_partitions,omitempty"` // not counted in Records and Bytes
+}
+
+func countRemoval(ctx context.Context, cl *client.Client, name string) (removal, error) {
+	info, err := cl.DescribeTopic(ctx, name)
+	if err != nil {
+		return removal{}, err
+	}
+	r := removal{Topic: name, Partitions: len(info.Partitions)}
+	for _, p := range topicFactsOf(info).Partitions {
+		if p.unreadable() {
+			r.Unavailable = append(r.Unavailable, uint32(p.Partition))
+		}
+		r.Records += p.Records
+		r.Bytes += p.Bytes
+	}
+	return r, nil
+}
+
+// countedRecords is a number of records in words, for a count that may lack some partitions.
+func countedRecords(n uint64, uncounted int) string {
+	text := cli.Plural(int(n), "record")
+	if uncounted > 0 {
+		text += " plus an unknown number in " + cli.Plural(uncounted, "partition")
+	}
+	return text
 }

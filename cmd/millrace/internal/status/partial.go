@@ -17,3 +17,10 @@ func Omitted(view *partial.View) error {
 	}
 	return err
 }
+
+// Incomplete says what a command that succeeds has left out. Unlike a notice it is printed with -q too, because the
+// output may have no other sign of the gap.
+func Incomplete(c *cli.Call, format string, args ...any) {
+	loud := cli.Call{World: c.World}
+	loud.Notice(format, args...)
+}
