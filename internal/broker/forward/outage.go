@@ -2,6 +2,7 @@ package forward
 
 import (
 	"context"
+	"maps"
 	"sync"
 	"time"
 
@@ -25,6 +26,21 @@ type partitionID struct {
 type outages struct {
 	mu    sync.Mutex
 	since map[partitionID]time.Time
+	alone time.Time // since when the node has had no metadata leader; zero = it has one
+}
+
+// noteQuorum starts every wait again after a long time without a metadata leader, such as a restart of the cluster,
+// because the partitions could not hold their elections either. mu is held.
+func (o *outages) noteQuorum(has bool) {
+	switch {
+	case !has && o.alone.IsZero():
+		o.alone = time.Now()
+	case has && !o.alone.IsZero():
+		if time.Since(o.alone) >= Patience {
+			clear(o.since)
+		}
+		o.alone = time.Time{}
+	}
 }
 
 // WatchLeaders notes the partitions that lose or get a leader, until ctx ends.
@@ -33,7 +49,7 @@ func (r *Router) WatchLeaders(ctx context.Context) {
 		changed := r.cluster.Changed()
 		current := r.leaderless(r.options.Topics())
 		r.outages.mu.Lock()
-		r.outages.since = current
+		maps.DeleteFunc(r.outages.since, func(id partitionID, _ time.Time) bool { return current[id].IsZero() })
 		r.outages.mu.Unlock()
 		if sleep.For(ctx, outageScan) != nil {
 			return
@@ -51,6 +67,7 @@ func (r *Router) leaderless(topics []Topic) map[partitionID]time.Time {
 	found, o := map[partitionID]time.Time{}, &r.outages
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	o.noteQuorum(r.cluster.MetaLeader() != 0)
 	for _, t := range topics {
 		for n := range t.Partitions {
 			if r.cluster.Leader(t.ID, n) != 0 {
@@ -74,6 +91,7 @@ func (r *Router) givenUp(topic uint64, partition uint32) bool {
 	}
 	r.outages.mu.Lock()
 	defer r.outages.mu.Unlock()
+	r.outages.noteQuorum(true)
 	since, down := r.outages.since[partitionID{topic, partition}]
 	return down && time.Since(since) >= Patience
 }
