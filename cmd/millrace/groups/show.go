@@ -156,11 +156,11 @@ type explainedFacts struct {
 
 // askActivity returns nil if the broker is of a release without GROUP_ACTIVITY.
 func askActivity(ctx context.Context, cl *client.Client, group string) (*activity.GroupActivity, error) {
-	if ok, err := partial.Supported(ctx, cl); !ok {
+	g := new(activity.GroupActivity)
+	if ok, err := partial.Ask(ctx, cl, protocol.OpGroupActivity, group, nil, g); !ok {
 		return nil, err
 	}
-	g := new(activity.GroupActivity)
-	return g, cl.Ask(ctx, protocol.OpGroupActivity, group, nil, g)
+	return g, nil
 }
 
 func behindText(s *float64) string {

@@ -23,29 +23,39 @@ type View struct {
 	Skipped []activity.Outage
 }
 
-// Supported reports whether the broker has protocol.FeaturePartial.
-func Supported(ctx context.Context, cl *client.Client) (bool, error) {
-	hello, err := cl.Broker(ctx)
-	return err == nil && hello.Features&protocol.FeaturePartial != 0, err
+// Ask sends a request of protocol.FeaturePartial, and reports whether it was answered. An older broker is no error,
+// also if the client fails over to it during the request.
+func Ask(ctx context.Context, cl *client.Client, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) (bool, error) {
+	now, cancel := context.WithCancel(ctx)
+	cancel() // only the request waits for a connection, because only that has the client's timeout
+	if hello, err := cl.Broker(now); err == nil && hello.Features&protocol.FeaturePartial == 0 {
+		return false, nil
+	}
+	err := cl.Ask(ctx, op, key, ask, answer)
+	if errors.Is(err, protocol.Unsupported) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // Look asks for the unavailable partitions of a topic, or of all if it is empty. Release 0.3.0 reports none.
 func Look(ctx context.Context, cl *client.Client, topic string) (*View, error) {
 	v := &View{outages: map[string]activity.Outage{}}
-	more, err := Supported(ctx, cl)
 	if topic != "" && protocol.ValidTopic(topic) != nil { // the listing refuses it
-		return v, err
+		return v, nil
 	}
-	for ask := (protocol.TopicList{}); more; {
+	for ask, more := (protocol.TopicList{}), true; more; {
 		var page activity.Outages
-		err = cl.Ask(ctx, protocol.OpUnavailable, topic, &ask, &page)
+		if ok, err := Ask(ctx, cl, protocol.OpUnavailable, topic, &ask, &page); !ok {
+			return v, err
+		}
 		previous := ask.After
 		for _, o := range page.Topics {
 			v.outages[o.Topic], ask.After = o, o.Topic
 		}
 		v.hidden, more = v.hidden || page.Hidden, page.More && ask.After > previous
 	}
-	return v, err
+	return v, nil
 }
 
 // Unavailable returns the unavailable partitions of a topic.
