@@ -74,8 +74,12 @@ func (r *GroupReading) Add(o *GroupReading) {
 func ExplainGroup(r *GroupReading, c Coverage) GroupActivity {
 	g := GroupActivity{Lag: r.Lag, Published: Round(r.Flow.Published), Committed: Round(r.Flow.Committed), Partitions: c.Partitions, Measured: r.Partitions}
 	if n := c.Unavailable; n > 0 {
+		lag := count(r.Lag, "message")
+		if r.Partitions+n < c.Partitions {
+			lag = "at least " + lag
+		}
 		g.State = Unavailable
-		g.Diagnosis = fmt.Sprintf("%d of %s %s unavailable, and the lag of the others is %s.", n, plural.Count(c.Partitions, "partition"), plural.Choose(n, "is", "are"), count(r.Lag, "message"))
+		g.Diagnosis = fmt.Sprintf("%d of %s %s unavailable, and the lag of the others is %s.", n, plural.Count(c.Partitions, "partition"), plural.Choose(n, "is", "are"), lag)
 		return g
 	}
 	state, sentence := r.cause()
