@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -82,7 +83,7 @@ func (s JobStatus) Ended() bool {
 }
 
 // Status returns the status of a job, for as long as the topic retains it. It needs the right to read the topic, and
-// does not create the queue.
+// to describe it for an ID without a partition. It does not create the queue.
 //
 // Errors: protocol.UnknownJob, UnknownSubscription, UnknownTopic; BadRequest for an ID that several partitions have;
 // Unsupported with version 0.3.0 or older.
@@ -117,7 +118,8 @@ func (q *Queue) Status(ctx context.Context, job Job) (JobStatus, error) {
 	return s, nil
 }
 
-// findID asks every partition, because the message's key or its producer may have chosen any of them.
+// findID asks every partition, because the message's key or its producer may have chosen any of them. It waits for
+// an unavailable one only if no other has the ID.
 func (q *Queue) findID(ctx context.Context, job Job) (JobStatus, error) {
 	const concurrent = 16
 	info, err := q.c.DescribeTopic(ctx, q.cfg.Topic)
@@ -126,7 +128,20 @@ func (q *Queue) findID(ctx context.Context, job Job) (JobStatus, error) {
 	}
 	n, _ := info.Settings.Get(protocol.SettingPartitions)
 	answers, errs := make([]JobStatus, n), make([]error, n)
-	parallel.Range(int(n), concurrent, func(i int) { answers[i], errs[i] = q.Status(ctx, job.InPartition(uint32(i))) })
+	ask := func(i int) { answers[i], errs[i] = q.Status(ctx, job.InPartition(uint32(i))) }
+	var available, unavailable []int
+	for i := range errs {
+		errs[i] = protocol.UnknownJob
+		if i < len(info.Partitions) && info.Partitions[i].State == protocol.PartitionFailed {
+			unavailable = append(unavailable, i)
+		} else {
+			available = append(available, i)
+		}
+	}
+	parallel.Range(len(available), concurrent, func(k int) { ask(available[k]) })
+	if !slices.Contains(errs, nil) {
+		parallel.Range(len(unavailable), concurrent, func(k int) { ask(unavailable[k]) })
+	}
 	var found JobStatus
 	var places []string
 	var failed error

@@ -239,3 +239,86 @@ func TestALeaderWithoutAQuorumDeliversNothingAtARate(t *testing.T) {
 		c.Heal()
 	})
 }
+
+func TestANewPartitionAddsNoBurst(t *testing.T) {
+	for name, start := range map[string]func(*testing.T) *client.Client{
+		"standalone": func(t *testing.T) *client.Client { return testenv.Start(t).Client() },
+		"cluster":    func(t *testing.T) *client.Client { return clustertest.Start(t).Client() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				const rate, partitions = 8, 8
+				c := start(t)
+				q := jobQueue(t, c, 100, client.Rate(rate, time.Second))
+				began, started := time.Now(), startWorkers(t, q, 16, nil)
+				testenv.Sleep(2 * time.Second)
+				_, err := c.AlterTopic(t.Context(), "jobs", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: partitions}})
+				require.NoError(t, err)
+				p, err := c.NewProducer()
+				require.NoError(t, err)
+				for i := range 200 {
+					require.NoError(t, p.Async(client.Message{Topic: "jobs", Key: fmt.Append(nil, i)}, nil))
+				}
+				require.NoError(t, p.Close(t.Context()))
+				later := startWorkers(t, q, 16, nil) // the others take seconds to find the new partitions
+				for range 100 {
+					testenv.Sleep(50 * time.Millisecond)
+					require.LessOrEqual(t, float64(started.Load()+later.Load()), rate*(time.Since(began).Seconds()+1))
+				}
+				require.Greater(t, started.Load()+later.Load(), int64(5*rate))
+			})
+		})
+	}
+}
+
+func TestASnoozedJobKeepsItsKeyAcrossRestarts(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		q := jobQueue(t, b.Client(), 0, client.Ordered(), client.MaxAttempts(1))
+		p, err := b.Client().NewProducer()
+		require.NoError(t, err)
+		for range 2 {
+			_, err = p.Send(t.Context(), client.Message{Topic: "jobs", Key: []byte("k")})
+			require.NoError(t, err)
+		}
+		order := make(chan uint64, 8)
+		startWorkers(t, q, 2, func(_ context.Context, d *client.Delivery) error {
+			order <- d.Offset
+			if len(order) == 1 {
+				return client.Snooze(time.Minute, nil)
+			}
+			return nil
+		})
+		for _, clean := range []bool{false, true} {
+			testenv.Sleep(10 * time.Second)
+			b.Restart(clean)
+		}
+		testenv.Sleep(time.Minute)
+		require.Len(t, order, 3)
+		require.Equal(t, []uint64{0, 0, 1}, []uint64{<-order, <-order, <-order})
+	})
+}
+
+func TestAnUnavailablePartitionHidesNoOtherID(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		_, err := c.Client().CreateTopic(t.Context(), "jobs", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}, {ID: protocol.SettingReplicas, Value: 1}}, false)
+		require.NoError(t, err)
+		p, err := c.Client().NewProducer()
+		require.NoError(t, err)
+		ack, err := p.Send(t.Context(), client.Message{Topic: "jobs", ID: "here"})
+		require.NoError(t, err)
+		leader := c.Leader("jobs", ack.Partition)
+		q := jobQueue(t, leader.Client(), 0)
+		c.Others(leader)[0].Kill()
+		testenv.Sleep(10 * time.Second)
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err = q.Status(ctx, client.JobWithID("here"))
+		require.NoError(t, err)
+		require.NoError(t, ctx.Err(), "it waited for the missing leader")
+		_, err = q.Status(ctx, client.JobWithID("elsewhere"))
+		require.ErrorIs(t, err, context.DeadlineExceeded, "the unavailable partition may have it")
+	})
+}

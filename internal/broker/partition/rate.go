@@ -44,6 +44,14 @@ func (l *limiter) empty(now int64) {
 	}
 }
 
+// join is for a partition's first record of a queue. If the queue is older, the topic has grown, and the other
+// partitions may have used the whole burst. Up to 1/s, that burst is one job for each partition, so it grows too.
+func (l *limiter) join(created, now int64) {
+	if age(created, now) > time.Second && l.perDay > uint64(24*time.Hour/time.Second) {
+		l.empty(now)
+	}
+}
+
 // spend charges the grants. index is their record if they wait for its commit, and otherwise 0.
 func (l *limiter) spend(grants []protocol.Grant, index uint64, now int64) {
 	for i := range grants {

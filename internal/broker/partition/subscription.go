@@ -62,6 +62,7 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 		q = p.newQueue(r)
 		q.machine = queue.New(r.Generation, r.Start, config)
 		q.meter.begin(log.Visible().Offset, st.now)
+		q.limiter.join(int64(r.At), st.now)
 		st.queues[r.Generation] = q
 		return nil, p.backfill(log, q, r.Start, index)
 	}
