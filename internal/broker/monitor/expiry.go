@@ -10,8 +10,8 @@ import (
 
 // partitionQueue is a queue in one partition.
 type partitionQueue struct {
-	part       *partition.Partition
-	generation uint32
+	part   *partition.Partition
+	sample partition.QueueSample
 }
 
 // RunExpiry applies the time to live to the queues that each sample finds, until ctx ends. Otherwise the expired jobs of
@@ -24,7 +24,7 @@ func (m *Monitor) RunExpiry(ctx context.Context) {
 		case list := <-m.expiring:
 			for _, q := range list {
 				began := time.Now()
-				q.part.QueueInfo(q.generation, nil)
+				partition.ExpireWaiting(q.part, &q.sample)
 				if sleep.For(ctx, min(19*time.Since(began), time.Second)) != nil { // about 5% of a processor
 					return
 				}

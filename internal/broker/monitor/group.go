@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -44,7 +45,7 @@ func (m *Monitor) readGroup(q *groupPart) (sum activity.GroupReading) {
 	group, parts, before := string(q.Group), t.Partitions(), m.lastProgress()
 	for _, n := range q.Partitions {
 		if int(n) < len(parts) && parts[n].Unavailable() == nil {
-			sum.Add(before[groupPartition{group, t.ID(), n}].advanced(parts[n], group, m.options.Broker.Steady()).reading(parts[n]))
+			sum.Add(before[groupPartition{group, t.ID(), n}].advanced(parts[n], group, m.options.Broker.Steady()).reading(parts[n], partition.InFull))
 		}
 	}
 	return sum

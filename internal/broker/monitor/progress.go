@@ -65,8 +65,24 @@ func (g progress) rotated() progress {
 	return g
 }
 
-// reading reads the disk only if the group may be late.
-func (g progress) reading(p *broker.Partition) *activity.GroupReading {
+// oldest returns the age of the first uncommitted message. If that is not read, the samples give an estimate.
+func (g progress) oldest(p *broker.Partition, detail partition.Detail) time.Duration {
+	if detail == partition.InFull {
+		if lag, err := partition.Core(p).GroupLag(g.next); err == nil && lag.Millis != protocol.LagUnknownMillis {
+			return time.Duration(lag.Millis) * time.Millisecond
+		}
+	}
+	switch {
+	case g.next < g.older.end:
+		return max(time.Duration(g.now.at-min(g.older.at, g.moved)), activity.PromptCommit)
+	case g.next < g.newer.end:
+		return time.Duration(g.now.at - g.newer.at)
+	}
+	return 0
+}
+
+// reading reads the disk only in full detail, and if the group may be late.
+func (g progress) reading(p *broker.Partition, detail partition.Detail) *activity.GroupReading {
 	quiet, seconds := time.Duration(g.now.at-g.moved), max(time.Duration(g.now.at-g.older.at), time.Second).Seconds()
 	r := &activity.GroupReading{Partitions: 1, Lag: g.now.end - min(g.now.end, g.next), Active: g.owned || g.ownerless && quiet < activity.CommitGap,
 		Flow: activity.Flow{Published: float64(g.now.end-min(g.now.end, g.older.end)) / seconds, Committed: float64(g.now.read-g.older.read) / seconds}}
@@ -76,10 +92,7 @@ func (g progress) reading(p *broker.Partition) *activity.GroupReading {
 	if r.Lag == 0 || g.caughtUp && quiet < activity.CommitGap {
 		return r
 	}
-	oldest := max(quiet, activity.PromptCommit) // if the message cannot be read
-	if lag, err := partition.Core(p).GroupLag(g.next); err == nil && lag.Millis != protocol.LagUnknownMillis {
-		oldest = time.Duration(lag.Millis) * time.Millisecond
-	}
+	oldest := g.oldest(p, detail)
 	if oldest < activity.PromptCommit {
 		return r
 	}

@@ -132,7 +132,7 @@ func (t *topicSampler) read(topic *broker.Topic) {
 		for _, q := range t.scratch {
 			sum := t.queues[q.Generation]
 			if q.MayExpire {
-				t.expiring = append(t.expiring, partitionQueue{core, q.Generation})
+				t.expiring = append(t.expiring, partitionQueue{core, q})
 			}
 			q.Eventful = q.Eventful || sum.Eventful
 			q.Counts.Add(sum.Counts)
@@ -188,7 +188,7 @@ func (t *topicSampler) rankGroups(topic *broker.Topic, unavailable int) {
 			if p.Unavailable() == nil {
 				id := groupPartition{group, topic.ID(), p.Number()}
 				now := t.before[id].advanced(p, group, t.now)
-				sum.Add(now.reading(p))
+				sum.Add(now.reading(p, partition.ForState))
 				t.progress[id] = now.rotated()
 			}
 		}

@@ -25,7 +25,7 @@ type QueueSample struct {
 	Rates      activity.Rates // of the last activity.Step
 	Twin       bool           // its messages are also counted as dead letters
 	Eventful   bool           // it has a backlog, or jobs failed or expired within activity.Window
-	MayExpire  bool           // it has waiting messages that may have a time to live
+	MayExpire  bool           // it has waiting messages that may have expired
 }
 
 // SampleQueues ends the current interval of each queue's meter, and appends the queues to dst. It reads nothing from the
@@ -50,19 +50,19 @@ func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSamp
 		counts, window := q.machine.Counts(), q.meter.last(pastIntervals, end, st.now)
 		waiting := counts.Ready + counts.Retrying
 		dst = append(dst, QueueSample{Generation: q.generation, Name: q.spec.Name, Counts: counts, Rates: step.rates(), Twin: q == st.twins.sqs,
-			Eventful: waiting+counts.Leased+window.failed+window.expired > 0, MayExpire: waiting > 0 && (st.expires || p.topic.Settings().TTL > 0)})
+			Eventful: waiting+counts.Leased+window.failed+window.expired > 0, MayExpire: q.mayExpire()})
 		q.meter.rotate(end, st.now)
 		q.workers.forget(st.now - int64(workerMemory))
 	}
 	return dst
 }
 
-// Detail says how much of the disk ReadQueue reads.
+// Detail says whether ReadQueue reads the disk.
 type Detail bool
 
 // The values of Detail.
 const (
-	ForState Detail = false // only what the state of the diagnosis depends on
+	ForState Detail = false // no: keys are left out, and ages are estimated
 	InFull   Detail = true
 )
 
@@ -92,8 +92,11 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	if detail == ForState && (len(r.Workers) == 0 || r.Paused) {
 		return r
 	}
-	if at := q.oldestReady(log); at != 0 {
-		r.Oldest = age(at, now)
+	if detail == ForState {
+		log = nil
+	}
+	if offset, ok := q.machine.OldestReady(); ok && !r.DeadLetters {
+		r.Oldest = q.ageOf(log, offset, now)
 	}
 	if ttl := p.topic.Settings().TTL; ttl > 0 { // older messages have expired, even if that is not recorded yet
 		r.Oldest = min(r.Oldest, ttl)

@@ -1,12 +1,15 @@
 package partition
 
 import (
+	"time"
+
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// readObstacles adds to r the jobs and keys that hold up the queue, and how long ready jobs have waited. state.mu is held.
+// readObstacles adds to r the jobs and keys that hold up the queue, and how long ready jobs have waited. With a nil log it
+// reads nothing from the disk. state.mu is held.
 func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now int64) {
 	defer q.part.state.closeReader()
 	if offset, failures := q.machine.MostFailed(now - int64(activity.StuckAfter)); failures >= activity.RepeatedFailures {
@@ -41,9 +44,24 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 	q.noteReturned(now)
 	waited := age(q.meter.returned, now)
 	if oldest < q.machine.End() {
-		waited = max(waited, age(appendedAt(log, oldest), now))
+		waited = max(waited, q.ageOf(log, oldest, now))
 	}
 	r.NotReady = max(0, r.Oldest-waited)
+}
+
+// ageOf returns the time since a message was appended. If log is nil or cannot be read, the meter gives a lower bound.
+func (q *queueState) ageOf(log *storage.Log, offset uint64, now int64) time.Duration {
+	if log != nil {
+		if at := appendedAt(log, offset); at != 0 {
+			return age(at, now)
+		}
+	}
+	for n, end := pastIntervals, q.machine.End(); n >= 0; n-- {
+		if since := q.meter.last(n, end, now); offset+since.published < end {
+			return since.length
+		}
+	}
+	return 0
 }
 
 // atRate reports whether the rate is what keeps ready jobs from workers. The limiter alone cannot tell: it also holds
@@ -70,7 +88,7 @@ func (q *queueState) describeJob(job activity.Job, log *storage.Log, now int64) 
 	}
 	last, _ := q.machine.LastFailure(job.Offset)
 	job.Error = activity.Quote(last.Error)
-	if job.Waiting > 0 {
+	if job.Waiting > 0 && log != nil {
 		job.Key = activity.Quote(string(keyAt(q.part.state.reader(log), job.Offset)))
 	}
 	return &job

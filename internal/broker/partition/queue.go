@@ -34,6 +34,7 @@ type queueState struct {
 	meter     meter
 	workers   workers
 	limiter   limiter
+	checked   expiryCheck
 	worked    logindex.Index // where the log has the failures and the end of each offset
 
 	holdsLetters    atomic.Bool // it is the subscription dead-letters or its twin

@@ -18,6 +18,7 @@ type sweep struct {
 	from, to uint64 // offsets to search; afterwards, to is how far the search got
 	expiries bool   // false: look for compaction gaps only
 	found    []expiredRange
+	next     int64 // the earliest expiry still to come; 0 = none was seen
 }
 
 // expiredRange is a range of offsets that expired, or that compaction removed.
@@ -80,6 +81,8 @@ func (s *sweep) run(log *storage.Log, now int64) {
 		}
 		if vanished := expireAt == queue.Vanished; vanished || s.expiries && expireAt != 0 && expireAt <= now {
 			s.found = append(s.found, expiredRange{offset, end, vanished})
+		} else if expireAt > now && (s.next == 0 || expireAt < s.next) {
+			s.next = expireAt
 		}
 		offset = end
 	}

@@ -1,0 +1,62 @@
+package partition
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// longestExpiryPause bounds how long a read error or a wrong clock can keep ExpireWaiting from an unchanged queue.
+const longestExpiryPause = 10 * time.Minute
+
+// expiryCheck is what ExpireWaiting last saw of a queue, so that an idle backlog is not read again for every sample.
+type expiryCheck struct {
+	counts protocol.QueueCounts // before it expired any, so a sweep that reached its bound is continued
+	ttl    time.Duration
+	next   int64 // when a message expires, ns since 1970
+}
+
+// mayExpire reports whether ExpireWaiting could find anything. state.mu is held.
+func (q *queueState) mayExpire() bool {
+	st, counts, ttl := &q.part.state, q.machine.Counts(), q.part.topic.Settings().TTL
+	if counts.Ready+counts.Retrying == 0 || !st.expires && ttl == 0 {
+		return false
+	}
+	return counts != q.checked.counts || ttl != q.checked.ttl || st.now >= q.checked.next
+}
+
+// ExpireWaiting applies the time to live to a queue. After a failure, the next sample reports the queue again.
+func ExpireWaiting(p *Partition, sample *QueueSample) {
+	log, err := p.ready()
+	if err != nil {
+		return
+	}
+	sweeps := p.sweepQueue(log, sample.Generation)
+	st, err := p.openState(log)
+	if err != nil {
+		return
+	}
+	q := st.queues[sample.Generation]
+	if q == nil || p.probe() != nil {
+		p.unlockState()
+		return
+	}
+	check := expiryCheck{sample.Counts, p.topic.Settings().TTL, st.now + int64(longestExpiryPause)}
+	q.advanceAndExpire(log, st.now)
+	q.applySweep(sweeps[q], st.now)
+	if s := sweeps[q]; s != nil && s.next != 0 {
+		check.next = min(check.next, s.next)
+	}
+	if check.ttl > 0 {
+		left := check.ttl - age(appendedAt(log, max(q.below, q.machine.Floor())), st.now)
+		check.next = min(check.next, st.now+int64(min(left, longestExpiryPause)))
+	}
+	_, ready, err := p.appendSettled(log, q)
+	if err == nil {
+		q.checked = check
+	}
+	p.unlockState(q)
+	if err == nil {
+		q.wakeNext(ready)
+	}
+}
