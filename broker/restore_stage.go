@@ -67,7 +67,6 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 	}
 	s.result = restorewire.Result{Topic: s.Name, ID: catalog.FormatID(s.ID), Cut: time.Unix(0, got.Head.Cut.UnixNano()).UTC(), Notes: []string{}}
 	for _, p := range got.Partitions {
-		s.result.Records += p.Records
 		s.result.Bytes += p.Bytes
 	}
 
@@ -116,6 +115,7 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 	var targets []string
 	for n, p := range t.Partitions() {
 		mt.Partitions[n].Restored, mt.Partitions[n].RestoredEnd = s.broker.Now(), p.Visible().Offset
+		s.result.Records += int64(p.Visible().Offset - p.Start()) // the files can also hold records before the start
 		s.result.Pending += p.core.PendingTransactions()
 		for _, to := range partition.PendingTargets(p.core) {
 			targets = append(targets, fmt.Sprintf("%s/%d", to.Topic, to.Partition))

@@ -24,6 +24,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
+	core "github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/restorewire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -383,5 +384,18 @@ func TestLargeTopicIsOnEveryReplicaWhenItAppears(t *testing.T) {
 		require.True(t, slices.Equal(want, slices.Sorted(slices.Values(values(t, s.cl, "orders")))))
 		s.cluster.Nodes[0].Start()
 		s.requireTidy(5 * time.Second)
+	})
+}
+
+func TestRestoreDoesNotCountDeletedRecords(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := clusterSite(t, clustertest.Options{})
+		made(t, s.cl, "orders", partitions(1))
+		sent(t, s.cl, "orders", "1", "2", "3")
+		topic, err := s.cluster.Leader("orders", 0).Broker.Topic("orders")
+		require.NoError(t, err)
+		require.NoError(t, core.HideBefore(t.Context(), core.Core(topic.Partitions()[0]), 1))
+		require.Contains(t, s.restored(s.backUp(), "orders", "--as", "copy"), "1 partition, 2 records")
+		require.Equal(t, []string{"2", "3"}, values(t, s.cl, "copy"))
 	})
 }
