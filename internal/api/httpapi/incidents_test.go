@@ -163,6 +163,10 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.publish("k0", "job")
 			s.workers(1, 0)
 		}, 75, activity.Behind, `; the queue's rate of 1/h is the limit( in 1 of \d partitions, which share it equally)?\.$`},
+		{"a backlog behind a low rate", `"rate":"1/h"`, func(s scene) {
+			s.fill("t", 30)
+			s.workers(1, 0)
+		}, 75, activity.Behind, `; at that rate, the ready jobs need at least (18|2\d) hours\.$`},
 		{"workers are slower than the rate", `"rate":"3/s"`, func(s scene) {
 			s.fill("t", 300)
 			s.workers(1, 5*time.Second)

@@ -94,6 +94,13 @@ func (e *evidence) refine(state State, sentence string) (State, string) {
 	}
 	if e.rateBound() && state != Paused && state != NoWorker {
 		clauses = append(clauses, e.rateClause())
+		if (state == Behind || state == FallingBehind) && e.Rate > 0 { // these states have no time to drain
+			const secondsPerDay = 86400
+			// The first job of each partition may be due at once.
+			if later := float64(e.Ready) - float64(e.Partitions); later*secondsPerDay >= float64(e.Rate)*promptWait.Seconds() {
+				clauses = append(clauses, "at that rate, the ready jobs need at least "+span(later*secondsPerDay/float64(e.Rate)))
+			}
+		}
 	}
 	sentence = strings.Join(clauses, "; ")
 	return state, strings.ToUpper(sentence[:1]) + sentence[1:]
