@@ -44,7 +44,14 @@ func (j Job) InPartition(partition uint32) Job {
 	return j
 }
 
-// Job names the message that was acknowledged.
+// InTopic returns the job bound to a topic's ID, from JobStatus.TopicID or Client.DescribeTopic. If that topic is
+// deleted and created again, its status is protocol.UnknownJob instead of that of the new job at the same position.
+func (j Job) InTopic(id uint64) Job {
+	j.lookup.TopicID = id
+	return j
+}
+
+// Job names the message that was acknowledged. An Ack does not have the topic's ID; see Job.InTopic.
 func (a Ack) Job() Job {
 	j := JobAt(a.Partition, a.Offset)
 	if a.Scheduled() {
@@ -56,6 +63,7 @@ func (a Ack) Job() Job {
 
 // JobStatus is what has become of a message in one queue.
 type JobStatus struct {
+	TopicID   uint64 // see Job.InTopic
 	Partition uint32
 	Offset    uint64 // NoOffset while it is delayed, or if it was cancelled
 	Ticket    uint64 // 0 unless it was found by its ticket, or by the ID of a delayed message
@@ -105,7 +113,7 @@ func (q *Queue) Status(ctx context.Context, job Job) (JobStatus, error) {
 		return JobStatus{}, err
 	}
 	s := JobStatus{Partition: m.Partition, Offset: reply.Offset, Ticket: reply.Ticket, State: reply.State, Attempts: int(reply.Attempts),
-		Error: reply.Error, Result: reply.Result, Holder: reply.Holder}
+		Error: reply.Error, Result: reply.Result, Holder: reply.Holder, TopicID: reply.TopicID}
 	switch at := time.Unix(0, int64(reply.At)); {
 	case reply.At == 0:
 	case s.Ended():
@@ -167,6 +175,7 @@ func (q *Queue) findID(ctx context.Context, job Job) (JobStatus, error) {
 
 // Wait returns a job's status when it has ended, whether it was acked or not. It notices the end within a quarter of
 // the time that it has waited, and at most 250 ms. Once it has found the job, it waits through outages of the broker.
+// If the topic is deleted meanwhile, it fails, even if the topic is created again.
 //
 // Errors: those of Status and of ctx, together with the last status that was seen.
 func (q *Queue) Wait(ctx context.Context, job Job) (JobStatus, error) {
@@ -176,6 +185,7 @@ func (q *Queue) Wait(ctx context.Context, job Job) (JobStatus, error) {
 	if err != nil {
 		return last, err
 	}
+	job = job.InTopic(last.TopicID)
 	// It polls, because a request that waited in the broker would hold up the others on its connection.
 	for !last.Ended() {
 		job.lookup.Partition, job.lookup.Ticket, job.lookup.Offset = last.Partition, last.Ticket, last.Offset // these outlast an ID

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"encoding/json"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -27,5 +29,25 @@ func TestExecKeepsOnlyAResultThatFits(t *testing.T) {
 			"consume t -g g --exec cat --snooze 1s", "consume t --queue q --exec cat --snooze 50d"} {
 			require.Equal(t, cli.ExitUsage, talk(b, "", strings.Fields(line)...).code, line)
 		}
+	})
+}
+
+func TestStatusDoesNotFollowARecreatedTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "t", "done", "old")
+		must(t, b, "", "consume", "t", "--queue", "q", "-n", "1")
+		var old struct{ ID string }
+		require.NoError(t, json.Unmarshal([]byte(must(t, b, "", "topics", "show", "t", "-o", "json")), &old))
+		require.Contains(t, must(t, b, "", "jobs", "status", "q", "t/0@1", "--topic-id", old.ID, "-o", "json"), old.ID)
+		waited := make(chan string, 1)
+		go func() { waited <- talk(b, "", "jobs", "status", "q", "t/0@1", "--wait", "1m").stderr }()
+		testenv.Sleep(5 * time.Second) // the topic is replaced between two polls
+		must(t, b, "", "topics", "rm", "t", "--yes")
+		must(t, b, "", "produce", "t", "done", "new")
+		must(t, b, "", "consume", "t", "--queue", "q", "-n", "2")
+		require.Contains(t, <-waited, "created again")
+		require.Equal(t, cli.ExitNotFound, talk(b, "", "jobs", "status", "q", "t/0@1", "--topic-id", old.ID).code)
+		require.Equal(t, cli.ExitUsage, talk(b, "", "jobs", "status", "q", "t/0@1", "--topic-id", "t").code)
 	})
 }

@@ -341,7 +341,8 @@ var Messages = append([]MessageSpec{
 		{"name", "str", "", "of the subscription", nil},
 		{"offset", "u64", "", "2^64 − 1 = none", nil},
 		{"ticket", "u64", "", "0 = none", nil},
-		{"id", "str", "", "a message ID; with a ticket, it chooses among the messages of the batch", nil}}},
+		{"id", "str", "", "a message ID; with a ticket, it chooses among the messages of the batch", nil},
+		{"topicID", "u64", "", "UNKNOWN_JOB if the topic has another id; 0 = any", nil}}},
 	{"JobStatus", "what has become of a job", []MessageField{
 		{"offset", "u64", "", "2^64 − 1 if it is delayed or cancelled", nil},
 		{"ticket", "u64", "", "0 unless it was found through its ticket", nil},
@@ -350,7 +351,8 @@ var Messages = append([]MessageSpec{
 		{"at", "u64", "time", "the next attempt, the end of the lease, or the end of the job; 0 = none", nil},
 		{"holder", "str", "", "leased: the consumer", nil},
 		{"error", "str", "", "of the last failure, at most 256 bytes", nil},
-		{"result", "str", "", "of its ack", nil}}},
+		{"result", "str", "", "of its ack", nil},
+		{"topicID", "u64", "", "the id of the topic", nil}}},
 	{"MessageSelection", "names messages of a subscription of the topic in the key. MESSAGE_RETRY changes retrying ones; MESSAGE_DEAD and MESSAGE_PURGE change ready and retrying ones", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "", nil},

@@ -82,9 +82,15 @@ class AsyncClient:
             if id is None:
                 raise
             response = await self._republish(topic, request, began, error)
-        r = response.json()["results"][0]
+        body = response.json()
+        r = body["results"][0]
         return Published(
-            r["partition"], r.get("offset"), r.get("ticket"), r.get("duplicate", False), r.get("cancelled", False)
+            r["partition"],
+            r.get("offset"),
+            r.get("ticket"),
+            body.get("topic_id"),
+            r.get("duplicate", False),
+            r.get("cancelled", False),
         )
 
     async def _republish(self, topic: str, request: Request, began: float, first: MillraceError) -> Response:
@@ -179,8 +185,9 @@ class AsyncClient:
         async with asyncio.timeout(None if timeout is None else seconds(timeout)):
             while True:
                 try:
-                    # An ID is resolved at once, because the topic may forget it during the wait.
-                    job = await self._status(topic, queue, job, 0 if isinstance(job, str) else LONG_POLL)
+                    # Resolve the job at once: during the wait, the topic may forget an ID or be replaced.
+                    resolved = not isinstance(job, str) and job.topic_id
+                    job = await self._status(topic, queue, job, LONG_POLL if resolved else 0)
                     if job.ended:
                         return job
                 except MillraceError as error:
@@ -192,6 +199,7 @@ class AsyncClient:
             query.update(id=job)
         else:
             query.update(partition=job.partition, offset=job.offset, ticket=job.ticket if job.offset is None else None)
+            query.update(topic_id=job.topic_id)
         request = Request("GET", topic_path(topic, "queues", queue, "job"), query=query, wait=wait)
         return Status._decode((await self._http.send(request)).json())
 

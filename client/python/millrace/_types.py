@@ -115,6 +115,7 @@ class Published:
     partition: int
     offset: int | None = None
     ticket: int | None = None
+    topic_id: str | None = None
     duplicate: bool = False
     cancelled: bool = False
 
@@ -126,6 +127,7 @@ class Status:
     partition: int
     offset: int | None
     ticket: int | None
+    topic_id: str
     state: Literal["delayed", "ready", "leased", "retrying", "acked", "dead", "expired", "cancelled", "settled"]
     ended: bool
     attempts: int
@@ -140,6 +142,7 @@ class Status:
             partition=s["partition"],
             offset=s.get("offset"),
             ticket=s.get("ticket"),
+            topic_id=s["topic_id"],
             state=s["state"],
             ended=s["ended"],
             attempts=s["attempts"],

@@ -44,6 +44,16 @@ class Blocking(unittest.TestCase):
         self.client.publish(self.topic, "new")
         self.assertRaisesRegex(MillraceError, "OUT_OF_RANGE", self.client.read, self.topic, cursor=cursor)
 
+    def test_job_of_a_deleted_topic_is_unknown(self) -> None:
+        self.client.ensure_queue(self.topic, "q")
+        old = self.client.publish(self.topic, "old")
+        seen = self.client.status(self.topic, "q", old)
+        self.client.request("DELETE", f"/v1/topics/{self.topic}")
+        self.client.ensure_queue(self.topic, "q")
+        self.assertEqual(self.client.status(self.topic, "q", self.client.publish(self.topic, "new")).state, "ready")
+        self.assertRaisesRegex(MillraceError, "UNKNOWN_JOB", self.client.status, self.topic, "q", old)
+        self.assertRaisesRegex(MillraceError, "UNKNOWN_JOB", self.client.wait, self.topic, "q", seen, timeout=30)
+
     def test_bad_arguments(self) -> None:
         for urls in "", "localhost:7680", "http://a:b@localhost":
             self.assertRaises(ValueError, Client, urls)

@@ -69,9 +69,9 @@ export class Client {
       if (id && error instanceof UnknownOutcomeError) return this.#republish(topic, request, began, error);
       throw error;
     });
-    const { results } = JSON.parse(text) as { results: [Partial<Published> & Position] };
+    const { results, topic_id: topicId } = JSON.parse(text) as { results: [Partial<Published> & Position]; topic_id?: string };
     const { partition, offset, ticket, duplicate = false, cancelled = false } = results[0];
-    return { partition, offset, ticket, duplicate, cancelled };
+    return { partition, offset, ticket, topicId, duplicate, cancelled };
   }
 
   /** Repeats a publish that may be stored, as long as the topic remembers its ID. */
@@ -146,8 +146,8 @@ export class Client {
   async wait(topic: string, queue: string, job: Position | string, { signal, ...rest }: Abortable = {}): Promise<Status> {
     refuseUnknown(rest);
     for (;;) {
-      // An ID is resolved at once, because the topic may forget it during the wait.
-      const status = await this.#persist(() => this.#status(topic, queue, job, typeof job === 'string' ? 0 : LONG_POLL_MS, signal), signal);
+      // Resolve the job at once: during the wait, the topic may forget an ID or be replaced.
+      const status = await this.#persist(() => this.#status(topic, queue, job, typeof job === 'string' || !job.topicId ? 0 : LONG_POLL_MS, signal), signal);
       if (status.ended) return status;
       job = status;
     }
@@ -156,7 +156,7 @@ export class Client {
   async #status(topic: string, queue: string, job: Position | string, waitMs: number, signal?: AbortSignal): Promise<Status> {
     const selector = typeof job === 'string'
       ? { id: job }
-      : { partition: job.partition, offset: job.offset, ticket: job.offset == null ? job.ticket : undefined };
+      : { partition: job.partition, offset: job.offset, ticket: job.offset == null ? job.ticket : undefined, topic_id: job.topicId };
     const query = { ...selector, wait: encodeDuration(waitMs) };
     const { text } = await this.#http.send({ method: 'GET', path: topicPath(topic, 'queues', queue, 'job'), query, waitMs, signal });
     return decodeStatus(JSON.parse(text) as StatusJSON);

@@ -43,6 +43,8 @@ export interface Position {
   partition: number;
   offset?: number;
   ticket?: number;
+  /** Tells the topic from a later one with the same name. */
+  topicId?: string;
 }
 
 export interface Published extends Position {
@@ -62,7 +64,8 @@ export interface Status extends Position {
   endedAt?: Date;
 }
 
-export interface StatusJSON extends Omit<Status, 'nextAttempt' | 'endedAt'> {
+export interface StatusJSON extends Omit<Status, 'nextAttempt' | 'endedAt' | 'topicId'> {
+  topic_id: string;
   next_attempt?: string;
   ended_at?: string;
 }
@@ -131,5 +134,5 @@ export function decodeMessage(m: MessageJSON): Message {
 export function decodeStatus(s: StatusJSON): Status {
   const { partition, offset, ticket, state, ended, attempts, error, result } = s;
   const [nextAttempt, endedAt] = [s.next_attempt, s.ended_at].map(time => (time ? new Date(time) : undefined));
-  return { partition, offset, ticket, state, ended, attempts, error, result, nextAttempt, endedAt };
+  return { partition, offset, ticket, topicId: s.topic_id, state, ended, attempts, error, result, nextAttempt, endedAt };
 }

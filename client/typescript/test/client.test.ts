@@ -17,6 +17,17 @@ await test('values, keys and headers', async () => {
   assert.deepEqual(m?.headers, { 'x-message-id': '"é"', 'a:b': 'é', c: key });
 });
 
+await test('a job of a deleted topic is unknown', async () => {
+  await client.ensureQueue('again', 'q');
+  const old = await client.publish('again', 'old');
+  const seen = await client.status('again', 'q', old);
+  await client.request('DELETE', '/v1/topics/again');
+  await client.ensureQueue('again', 'q');
+  assert.equal((await client.status('again', 'q', await client.publish('again', 'new'))).state, 'ready');
+  await assert.rejects(client.status('again', 'q', old), { code: 'UNKNOWN_JOB' });
+  await assert.rejects(client.wait('again', 'q', seen, { signal: AbortSignal.timeout(30_000) }), { code: 'UNKNOWN_JOB' });
+});
+
 await test('ensureQueue changes only the given settings', async () => {
   await client.ensureQueue('ensure', 'eu/a b', { max_attempts: 2, ordered: true });
   await client.ensureQueue('ensure', 'eu/a b', { max_attempts: 3 });

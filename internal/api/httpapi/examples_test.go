@@ -69,7 +69,7 @@ func TestTheShellExamplesOfTheManualWork(t *testing.T) {
 	cmd.Dir = t.TempDir()
 	p := system.Start(t, cmd)
 	require.Zero(t, p.Wait(t), "%s%s", &p.Stdout, &p.Stderr)
-	for _, want := range []string{`{"partition":0,"offset":0,"level":"durable","count":1}`, `"value":"hello"`, `"value_base64":"/w=="`, `"error":"card declined"`, `"moved":1`, `"retention":"3d"`, `"max_attempts":"10"`} {
+	for _, want := range []string{`{"partition":0,"offset":0,"level":"durable","count":1,"topic_id":"`, `"value":"hello"`, `"value_base64":"/w=="`, `"error":"card declined"`, `"moved":1`, `"retention":"3d"`, `"max_attempts":"10"`} {
 		require.Contains(t, p.Stdout.String(), want)
 	}
 	leased, err := os.ReadFile(filepath.Join(cmd.Dir, "leased.json"))

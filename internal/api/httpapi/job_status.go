@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"strconv"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -14,11 +15,13 @@ type jobInput struct {
 	Offset    *uint64  `query:"offset"`
 	Ticket    *uint64  `query:"ticket" doc:"Of a delayed message, before or after it is due."`
 	ID        *string  `query:"id" doc:"The message's ID or Idempotency-Key, within the topic's id_window."`
+	TopicID   string   `query:"topic_id" doc:"From the publish or an earlier status. With it, a job from before the topic was deleted and created again is UNKNOWN_JOB."`
 	Wait      duration `query:"wait" doc:"Wait this long for the job to end, and then answer with its status either way. At most 5m."`
 }
 
 type jobStatus struct {
 	Topic       string  `json:"topic"`
+	TopicID     id      `json:"topic_id" doc:"Differs after the topic is deleted and created again."`
 	Queue       string  `json:"queue"`
 	Partition   uint32  `json:"partition"`
 	Offset      *uint64 `json:"offset,omitzero" doc:"Absent while it is delayed, or if it was cancelled."`
@@ -43,7 +46,7 @@ func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
 	}
 	return jobStatus{Topic: topic, Queue: queue, Partition: s.Partition, Offset: known(s.Offset), Ticket: s.Ticket, State: s.State.String(),
 		Ended: s.Ended(), Attempts: uint16(s.Attempts), Error: s.Error, NextAttempt: at(s.NextAttempt), Holder: s.Holder,
-		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result}
+		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result, TopicID: id(s.TopicID)}
 }
 
 // job returns the job that the input's one selector names.
@@ -57,6 +60,13 @@ func (in *jobInput) job(a admin) (job client.Job, err error) {
 		job = client.JobWithTicket(0, *in.Ticket)
 	default:
 		job = client.JobWithID(*in.ID)
+	}
+	if in.TopicID != "" {
+		topicID, err := strconv.ParseUint(in.TopicID, 10, 64)
+		if err != nil {
+			return job, badRequest(`"topic_id": %.100q is not from a publish or a status`, in.TopicID)
+		}
+		job = job.InTopic(topicID)
 	}
 	if in.Partition != nil {
 		return job.InPartition(*in.Partition), nil

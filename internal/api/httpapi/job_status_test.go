@@ -1,9 +1,12 @@
 package httpapi_test
 
 import (
+	"encoding/json"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -75,4 +78,34 @@ func TestJobFeaturesWaitForTheUpgrade(t *testing.T) {
 			a.ok("GET /v1/topics/t/trace?offset=0")
 		})
 	}
+}
+
+func TestJobOfARecreatedTopicIsUnknown(t *testing.T) {
+	check := func(t *testing.T, a *api) {
+		create := func() string {
+			a.topic("t", 1)
+			a.ok("POST" + q + "/receive")
+			var sent struct {
+				TopicID string `json:"topic_id"`
+			}
+			require.NoError(t, json.Unmarshal([]byte(a.with("Idempotency-Key", "i").ok("POST /v1/topics/t/messages", "a").body), &sent))
+			a.lines().ok("POST /v1/topics/t/messages", `{"value":"b"}`).has("topic_id", sent.TopicID)
+			a.ok("GET"+q+"/job?offset=0&topic_id="+sent.TopicID).has("topic_id", sent.TopicID)
+			return sent.TopicID
+		}
+		old := create()
+		a.ok("DELETE /v1/topics/t")
+		create()
+		for _, selector := range []string{"offset=0", "offset=0&wait=1m", "ticket=1", "id=i", "offset=0&partition=5"} {
+			a.do("GET"+q+"/job?topic_id="+old+"&"+selector).problem(404, "UNKNOWN_JOB", "created again")
+		}
+		a.do("GET"+q+"/job?offset=0&topic_id=x").problem(400, "BAD_REQUEST", "topic_id")
+		a.ok("DELETE /v1/topics/t")
+	}
+	run(t, check)
+	testenv.Run(t, func(t *testing.T) {
+		for _, n := range clustertest.Start(t, clustertest.Options{}).Nodes {
+			check(t, serveWith(t, httpapi.Options{Serve: n.Server.Serve}))
+		}
+	})
 }

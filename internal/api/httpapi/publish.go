@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -55,6 +56,7 @@ type published struct {
 	Cancelled bool     `json:"cancelled,omitzero" doc:"Of a duplicate: the first message was cancelled, so nothing will be delivered."`
 	Level     string   `json:"level" enum:"written,durable,quorum" doc:"The durability that was reached."`
 	Count     int      `json:"count" doc:"Messages stored, including duplicates."`
+	TopicID   id       `json:"topic_id,omitzero" doc:"Pass it with a position when you ask for a job's status."`
 	Failed    int      `json:"failed,omitzero"`
 	Results   []result `json:"results,omitzero" doc:"Of a batch: one for each line that is not blank, in order."`
 }
@@ -72,7 +74,8 @@ func (p published) appendJSON(dst []byte) ([]byte, bool) {
 	} else {
 		dst = strconv.AppendUint(append(dst, `,"ticket":`...), p.Ticket, 10)
 	}
-	return append(append(append(dst, `,"level":"`...), p.Level...), `","count":1}`+"\n"...), true
+	dst = append(append(append(dst, `,"level":"`...), p.Level...), `","count":1,"topic_id":"`...)
+	return append(strconv.AppendUint(dst, uint64(p.TopicID), 10), `"}`+"\n"...), true
 }
 
 // outgoing is a validated message.
@@ -353,8 +356,9 @@ type share struct {
 	indexes   []int    // into the request's messages, in order
 	runs      []framed // all of them, encoded
 	level     protocol.Level
-	stored    int // of indexes
-	conflicts int // of stored: answered, but refused for their IDs
+	topicID   uint64 // of its first run
+	stored    int    // of indexes
+	conflicts int    // of stored: answered, but refused for their IDs
 	err       error
 }
 
@@ -416,6 +420,7 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 					results[index].Partition, results[index].Line = &sh.partition, messages[index].line
 				}
 			}
+			sh.topicID = cmp.Or(sh.topicID, r.TopicID)
 			sh.level, sh.stored = r.Level, sh.stored+f.messages
 		}
 		return conflict
@@ -424,6 +429,7 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 	for i := range shares {
 		out.Count += shares[i].stored - shares[i].conflicts
 		if shares[i].stored > 0 {
+			out.TopicID = cmp.Or(out.TopicID, id(shares[i].topicID))
 			level = min(level, shares[i].level)
 		}
 	}

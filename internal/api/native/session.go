@@ -417,6 +417,19 @@ func (s *Session) onHandle(ctx context.Context, name partitionName, only string,
 	})
 }
 
+// identify notes the ID of a handle's topic before its first run. If the topic was replaced since OPEN, the ID is
+// wrong, but the broker then refuses the run.
+func (s *Session) identify(ctx context.Context, h *handle) error {
+	if s.options.Host == nil || h.topicID.Load() != 0 {
+		return nil
+	}
+	host, err := s.options.Host(ctx)
+	if err == nil {
+		h.topicID.CompareAndSwap(0, host.Topic(h.name.topic).ID)
+	}
+	return err
+}
+
 // Produce appends one run to a partition.
 func (s *Session) Produce(ctx context.Context, topic string, partition uint32, level protocol.Level, frames []byte) (r *Run, err error) {
 	only := ""
@@ -426,7 +439,9 @@ func (s *Session) Produce(ctx context.Context, topic string, partition uint32, l
 		}
 	}
 	err = s.onHandle(ctx, partitionName{topic, partition}, only, func(h *handle) (err error) {
-		r, err = h.produce(ctx, level, frames)
+		if err = s.identify(ctx, h); err == nil {
+			r, err = h.produce(ctx, level, frames)
+		}
 		h.release(err)
 		s.release(h.link)
 		return err

@@ -10,6 +10,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
@@ -79,6 +80,8 @@ type handle struct {
 	id     uint32
 	err    error
 
+	topicID atomic.Uint64 // 0 until Session.identify
+
 	// guarded by the link's mu
 	users int
 	stale bool
@@ -94,6 +97,7 @@ type Run struct {
 	earlier  []ackPart // if some of its IDs were known
 	last     ackPart
 	Level    protocol.Level
+	TopicID  uint64 // of a run from Session.Produce; 0 without Options.Host
 	err      error
 }
 
@@ -485,7 +489,7 @@ func (h *handle) leave() {
 
 // produce appends a run of frames and waits for its acknowledgement.
 func (h *handle) produce(ctx context.Context, level protocol.Level, frames []byte) (*Run, error) {
-	l, r := h.link, &Run{size: len(frames), done: make(chan struct{})}
+	l, r := h.link, &Run{TopicID: h.topicID.Load(), size: len(frames), done: make(chan struct{})}
 	l.mu.Lock()
 	if err := l.err; err != nil {
 		l.mu.Unlock()

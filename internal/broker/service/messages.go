@@ -36,7 +36,14 @@ var _ = serve(protocol.OpJobStatus, func(c *call, m *jobwire.Lookup) (Reply, err
 	if err := protocol.ValidGroup(m.Name); err != nil {
 		return nil, err
 	}
-	p, err := c.partition(m.Partition)
+	t, err := c.topic()
+	if err != nil {
+		return nil, err
+	}
+	if m.TopicID != 0 && m.TopicID != t.ID() {
+		return nil, &protocol.Error{Code: protocol.UnknownJob, Detail: "the job is from another topic, or from before " + t.Name() + " was deleted and created again"}
+	}
+	p, err := t.Partition(m.Partition)
 	if err != nil {
 		return nil, err
 	}
@@ -44,5 +51,6 @@ var _ = serve(protocol.OpJobStatus, func(c *call, m *jobwire.Lookup) (Reply, err
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
+	status.TopicID = t.ID()
 	return &status, nil
 })

@@ -9,32 +9,33 @@ import (
 // Lookup is the payload of JOB_STATUS. It names a job by the first of Offset, Ticket and ID that it has. With a ticket,
 // the ID chooses among the messages of its batch.
 //
-//	partition u32 | name str | offset u64 | ticket u64 | id str
+//	partition u32 | name str | offset u64 | ticket u64 | id str | topicID u64
 type Lookup struct {
 	Partition uint32
 	Name      string // of the subscription
 	Offset    uint64 // protocol.NoStop = none
 	Ticket    uint64 // 0 = none
 	ID        string
+	TopicID   uint64 // 0 = whichever topic has the name
 }
 
 // AppendTo appends the message to dst.
 func (m *Lookup) AppendTo(dst []byte) []byte {
 	dst = protocol.AppendStr(binary.BigEndian.AppendUint32(dst, m.Partition), m.Name)
 	dst = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(dst, m.Offset), m.Ticket)
-	return protocol.AppendStr(dst, m.ID)
+	return binary.BigEndian.AppendUint64(protocol.AppendStr(dst, m.ID), m.TopicID)
 }
 
 // Decode reads the message from src.
 func (m *Lookup) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
-	*m = Lookup{Partition: f.U32(), Name: f.Str(), Offset: f.U64(), Ticket: f.U64(), ID: f.Str()}
+	*m = Lookup{Partition: f.U32(), Name: f.Str(), Offset: f.U64(), Ticket: f.U64(), ID: f.Str(), TopicID: f.U64()}
 	return f.Done("JOB_STATUS")
 }
 
 // Status is the response to a Lookup.
 //
-//	offset u64 | ticket u64 | state u8 | attempts u16 | at u64 | holder str | error str | result str
+//	offset u64 | ticket u64 | state u8 | attempts u16 | at u64 | holder str | error str | result str | topicID u64
 type Status struct {
 	Offset   uint64 // protocol.NoStop if it is delayed or cancelled
 	Ticket   uint64 // 0 unless it was found through its ticket
@@ -44,6 +45,7 @@ type Status struct {
 	Holder   string
 	Error    string // at most MaxError bytes
 	Result   string
+	TopicID  uint64
 }
 
 // AppendTo appends the message to dst.
@@ -51,13 +53,13 @@ func (m *Status) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(dst, m.Offset), m.Ticket)
 	dst = binary.BigEndian.AppendUint16(append(dst, uint8(m.State)), m.Attempts)
 	dst = protocol.AppendStr(binary.BigEndian.AppendUint64(dst, m.At), m.Holder)
-	return protocol.AppendStr(protocol.AppendStr(dst, m.Error), m.Result)
+	return binary.BigEndian.AppendUint64(protocol.AppendStr(protocol.AppendStr(dst, m.Error), m.Result), m.TopicID)
 }
 
 // Decode reads the message from src.
 func (m *Status) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
 	*m = Status{Offset: f.U64(), Ticket: f.U64(), State: protocol.MessageState(f.U8()), Attempts: f.U16(), At: f.U64(),
-		Holder: f.Str(), Error: f.Str(), Result: f.Str()}
+		Holder: f.Str(), Error: f.Str(), Result: f.Str(), TopicID: f.U64()}
 	return f.Done("JOB_STATUS reply")
 }

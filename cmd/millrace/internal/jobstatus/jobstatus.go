@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"strconv"
 	"strings"
 	"time"
 
@@ -25,7 +26,7 @@ var Command = cli.Command{
 	Summary: "Show the state and result of a job, or wait for its end",
 	Help: "Name the job by the address (emails/0@17) or ticket (emails/0#4) that produce printed, or by TOPIC and --id within the topic's id_window. " +
 		"Its state is delayed, ready, leased or retrying, and at its end acked, dead, expired or cancelled (settled if compaction has removed the outcome).\n" +
-		`With -o json: {"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result"}. ` +
+		`With -o json: {"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id"}. ` +
 		"The exit code is 3 if there is no such job. With --wait it is 4 if the job has not ended in time, and 1 if its state at the end is not acked.",
 	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace consume emails --queue mailer --exec 'echo sent' --result -n 1 -q > sent 2>&1`,
 	Examples: "millrace jobs status mailer emails/0@0 # its state, attempts and last error\n" +
@@ -34,6 +35,7 @@ var Command = cli.Command{
 		var o options
 		fs.StringVar(&o.id, "id", "", "the message of TOPIC with this `ID`")
 		verb.PartitionVar(fs, &o.partition, "look for the ID only in partition `N`")
+		fs.StringVar(&o.topicID, "topic-id", "", "find the job only if the topic still has this `ID`, from topics show -o json")
 		cli.DurationVar(fs, &o.wait, "wait", 0, "wait up to `DURATION` for the job to end")
 		return o.run
 	},
@@ -41,6 +43,7 @@ var Command = cli.Command{
 
 type options struct {
 	id        string
+	topicID   string
 	partition verb.Partition
 	wait      time.Duration
 }
@@ -69,6 +72,13 @@ func (o *options) run(ctx context.Context, c *cli.Call) error {
 	if err != nil {
 		return cli.Usagef("jobs status: give an address, a ticket, or a topic and --id: %w", err)
 	}
+	if o.topicID != "" {
+		id, err := strconv.ParseUint(o.topicID, 16, 64)
+		if err != nil {
+			return cli.Usagef("jobs status: --topic-id takes the 16 hexadecimal digits that topics show -o json prints")
+		}
+		job = job.InTopic(id)
+	}
 	named := *c
 	named.Args = []string{topic, queue}
 	return verb.WithClient(ctx, &named, func(cl *client.Client) error {
@@ -95,8 +105,9 @@ func show(c *cli.Call, topic, queue string, s client.JobStatus) error {
 		_, err := io.WriteString(c.Stdout, name+" "+Text(queue, s))
 		return err
 	}
-	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result")
-	rows.Add(name, queue, s.State.String(), s.Ended(), s.Attempts, s.Error, timeText(s.NextAttempt), s.Holder, timeText(s.LeaseUntil), timeText(s.EndedAt), s.Result)
+	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result", "topic_id")
+	rows.Add(name, queue, s.State.String(), s.Ended(), s.Attempts, s.Error, timeText(s.NextAttempt), s.Holder, timeText(s.LeaseUntil), timeText(s.EndedAt), s.Result,
+		fmt.Sprintf("%016x", s.TopicID))
 	return rows.Flush()
 }
 

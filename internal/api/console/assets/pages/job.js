@@ -19,5 +19,10 @@ export function jobLookup(view, topic, target) {
   if (!id === !address) return [form, card('', empty('Name a job either by its message ID, or by its address or ticket.'))];
   if (address && of !== topic) return [form, note(`Write an address as ${topic}/0@17, or a ticket as ${topic}/0#4.`, 'warn')];
   const traceOf = ({ partition, offset, ticket }) => withQuery('/trace', { topic, partition, ...(offset === undefined ? { ticket } : { offset }) });
-  return [form, view.live(2, () => view.get(`${target}/job`, { id, ...place }), job => statusCard(job, link(traceOf(job), 'Show the trace')))];
+  const load = async () => {
+    const job = await view.get(`${target}/job`, { id, ...place });
+    place.topic_id = job.topic_id; // a refresh must not show a job of a new topic with the same name
+    return job;
+  };
+  return [form, view.live(2, load, job => statusCard(job, link(traceOf(job), 'Show the trace')))];
 }
