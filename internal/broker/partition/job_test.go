@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -145,9 +146,13 @@ func TestStatusFollowsTransactionsMovesAndRestarts(t *testing.T) {
 		_, err = c.AlterTopic(ctx, "jobs", protocol.TopicSettings{{ID: protocol.SettingIDWindow, Value: 5000}})
 		require.NoError(t, err)
 		send("patient", time.Minute)
-		time.AfterFunc(time.Second, b.Stop)
-		time.AfterFunc(50*time.Second, b.Resume)
-		s, err = q.Wait(ctx, client.JobWithID("patient"))
+		var waiting sync.WaitGroup
+		waiting.Go(func() { s, err = q.Wait(ctx, client.JobWithID("patient")) })
+		testenv.Sleep(time.Second)
+		b.Stop()
+		testenv.Sleep(49 * time.Second)
+		b.Resume()
+		waiting.Wait()
 		require.NoError(t, err, "the wait outlasts the outage and the ID")
 		require.Equal(t, protocol.StateAcked, s.State)
 		_, err = q.Status(ctx, client.JobWithID("patient"))
