@@ -282,29 +282,42 @@ func TestCopyKeepsItsDeadLettersApart(t *testing.T) {
 	})
 }
 
-// After a failed attempt, the source looks for its letter, and must not take the deleted topic's for it.
-func TestDeadLetterAtAReusedOffsetIsWritten(t *testing.T) {
+// After a failed attempt, the source looks for its letters, and must not take the deleted topic's for them.
+func TestRestoredTopicWritesEachDeadLetterOnce(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := clusterSite(t, clustertest.Options{})
 		made(t, s.cl, "orders.dlq", partitions(1), protocol.Setting{ID: protocol.SettingReplicas, Value: 1})
 		made(t, s.cl, "orders", partitions(1))
-		sent(t, s.cl, "orders", "acked")
-		s.settle("orders", false)
-		archive := s.backUp()
-		sent(t, s.cl, "orders", "old")
-		s.settle("orders", true)
+		withoutLetters := func(f func()) {
+			holder := s.cluster.Leader("orders.dlq", 0)
+			holder.Kill()
+			f()
+			testenv.Sleep(15 * time.Second)
+			holder.Start()
+			testenv.Sleep(15 * time.Second)
+		}
+		file := filepath.Join(t.TempDir(), "orders.tar")
+		withoutLetters(func() {
+			sent(t, s.cl, "orders", "dying")
+			s.settle("orders", true)
+			sent(t, s.cl, "orders", "ready")
+			_, err := backUpCluster(t, s.cl, file, backupOptions{topics: []string{"orders"}}, func() {})
+			require.NoError(t, err)
+		})
+		dieTwice := func(value string) {
+			s.settle("orders", true)
+			sent(t, s.cl, "orders", value)
+			s.settle("orders", true)
+		}
+		dieTwice("old")
 		testenv.Sleep(3 * time.Second)
 		require.NoError(t, s.cl.DeleteTopic(t.Context(), "orders"))
+		archive, err := os.ReadFile(file)
+		require.NoError(t, err)
 		s.restored(archive, "orders")
 		s.restart()
-		holder := s.cluster.Leader("orders.dlq", 0)
-		holder.Kill()
-		sent(t, s.cl, "orders", "new")
-		s.settle("orders", true)
-		testenv.Sleep(15 * time.Second)
-		holder.Start()
-		testenv.Sleep(15 * time.Second)
-		require.Equal(t, []string{"old", "new"}, values(t, s.cl, "orders.dlq"))
+		withoutLetters(func() { dieTwice("new") })
+		require.Equal(t, []string{"dying", "ready", "old", "ready", "new"}, values(t, s.cl, "orders.dlq"))
 	})
 }
 

@@ -73,7 +73,8 @@ type Partition struct {
 	// Manual is the latest Move.Manual. The balancer leaves such a partition alone for a while.
 	Manual int64 `json:"manual,omitempty"`
 
-	// Restored is when the Founders got their log from a backup, in ns since 1970, or 0. It ended at RestoredEnd.
+	// Restored is when the Founders got their log from a backup, in ns since 1970, or 0. The messages that were
+	// waiting for their dead letters at the cut are below RestoredEnd.
 	Restored    int64  `json:"restored,omitempty"`
 	RestoredEnd uint64 `json:"restored_end,omitempty"`
 }

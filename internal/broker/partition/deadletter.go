@@ -3,6 +3,7 @@ package partition
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"time"
 
@@ -38,13 +39,13 @@ type LetterQuery struct {
 	Offsets []uint64 // of the messages, in the source partition
 	From    uint64   // where the search starts in the dead-letter partition
 
-	// A restored source gives the offsets from RestoredEnd on to new messages. Letters for those offsets from before
-	// Restored, in ns since 1970, belong to the deleted topic. Restored is 0 for any other source.
+	// A restored source delivers messages again, and reuses offsets. Letters from before Restored, in ns since 1970,
+	// belong to the deleted topic, except below RestoredEnd, which is DyingEnd at the cut. Both are 0 for any other source.
 	Restored    int64  `json:",omitempty"`
 	RestoredEnd uint64 `json:",omitempty"`
 }
 
-// predates reports whether a letter is that of an earlier message at the offset.
+// predates reports whether a letter is the deleted topic's.
 func (q *LetterQuery) predates(offset uint64, letter protocol.Headers) bool {
 	if q.Restored == 0 || offset < q.RestoredEnd {
 		return false
@@ -52,6 +53,18 @@ func (q *LetterQuery) predates(offset uint64, letter protocol.Headers) bool {
 	text, _ := letter.Get(deadheader.DeadAt)
 	died, err := time.Parse(time.RFC3339Nano, string(text))
 	return err == nil && died.UnixNano() < q.Restored
+}
+
+// DyingEnd returns the offset after the last message that waits for its dead letter, or 0 if none does.
+func DyingEnd(p *Partition) (end uint64) {
+	st := p.lockState()
+	defer p.unlockState()
+	for _, q := range st.queues {
+		for _, d := range q.machine.Dying(math.MaxInt, nil) {
+			end = max(end, d.Offset+1)
+		}
+	}
+	return end
 }
 
 // deadLetters is the work list of dead-lettering. The package comment describes the protocol.
