@@ -202,6 +202,21 @@ func TestAnUnconfirmedRefusalDelaysOnlyItsConnection(t *testing.T) {
 	})
 }
 
+func TestAcksAheadOfTheCommitWaitForNoRound(t *testing.T) {
+	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
+		u := l.publisher("t", ledPartitions)
+		_, err := l.Broker.Alter("t", protocol.TopicSettings{{ID: protocol.SettingReplicaAck, Value: uint64(protocol.ReplicaAckLeader)}})
+		require.NoError(t, err)
+		before := nodeStat(l.Node, "loop_runs")
+		for range 20 {
+			u.post()
+			u.requireAcks(protocol.OK)
+			synctest.Wait()
+		}
+		require.Equal(t, before, nodeStat(l.Node, "loop_runs"))
+	})
+}
+
 func TestAForwardedRunLeavesTheLoop(t *testing.T) {
 	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
 		u := l.publisher("t", 1)
