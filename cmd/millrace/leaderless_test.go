@@ -145,3 +145,25 @@ func TestTopicsRmDoesNotCountOnANodeThatIsCutOff(t *testing.T) {
 		}
 	})
 }
+
+func TestANodeThatIsCutOffSaysThatItsAnswersMayBeOutOfDate(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		run := func(line string) string {
+			got := startOnMemnet(t.Context(), c.Nodes[1].Addr, strings.NewReader("{}"), strings.Fields(line+" -q --no-routing")...).wait()
+			require.Equal(t, cli.ExitOK, got.code, "%s: %s", line, got.stderr)
+			return got.stderr
+		}
+		run("topics create t")
+		run("schema set t - --yes")
+		lines := []string{"topics show t", "schema show t", "schema ls"}
+		for _, line := range lines {
+			assert.Empty(t, run(line), line)
+		}
+		c.Nodes[1].Isolate()
+		testenv.Sleep(5 * time.Second)
+		for _, line := range lines {
+			assert.Contains(t, run(line), "out of date", line)
+		}
+	})
+}

@@ -232,6 +232,7 @@ var schemaShowCommand = cli.Command{
 				if err != nil {
 					return err
 				}
+				status.WarnIfStale(c, view)
 				if missing := view.Unavailable(s.Topic); len(missing) > 0 {
 					status.Incomplete(c, "the violations leave out %s: %v", partial.Name(missing), view.Reason(s.Topic))
 				}
@@ -286,7 +287,9 @@ var schemaLsCommand = cli.Command{
 					}
 					out.Add(s.Topic, s.Version, s.Oldest, string(s.Mode), s.Created.Format(time.RFC3339))
 				}
-				return out.Flush()
+				view, err := partial.Look(ctx, cl, "")
+				status.WarnIfStale(c, view)
+				return errors.Join(err, out.Flush())
 			})
 		}
 	},

@@ -136,6 +136,7 @@ var Show = cli.Command{
 				if err != nil {
 					return err
 				}
+				status.WarnIfStale(c, view)
 				if view.SkipAll(info.Name) && errors.Is(view.Err(), protocol.NoQuorum) { // status.Warn has the other reasons
 					c.Notice("problem: %v", view.Err())
 				}

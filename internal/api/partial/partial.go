@@ -21,6 +21,7 @@ type View struct {
 	hidden  bool
 
 	Skipped []activity.Outage
+	Stale   bool // the node reaches no majority, so it knows neither the outages nor recent changes
 }
 
 // Ask sends a request of protocol.FeaturePartial, and reports whether it was answered. An older broker is no error,
@@ -53,6 +54,7 @@ func Look(ctx context.Context, cl *client.Client, topic string) (*View, error) {
 		for _, o := range page.Topics {
 			v.outages[o.Topic], ask.After = o, o.Topic
 		}
+		v.Stale = page.Stale
 		v.hidden, more = v.hidden || page.Hidden, page.More && ask.After > previous
 	}
 	return v, nil

@@ -80,11 +80,16 @@ func (m *Monitor) leaderOf(t *broker.Topic, p *broker.Partition) uint64 {
 	return standalone
 }
 
+// Stale reports whether this is a cluster's node that reaches no metadata leader.
+func (m *Monitor) Stale() bool {
+	return m.options.Cluster != nil && m.options.Cluster.MetaLeader() == 0
+}
+
 // Outage returns the unavailable partitions of a topic. A node without a metadata leader reports none: it may be the one
 // that is cut off, and its clients should fail over instead of settling for a part.
 func (m *Monitor) Outage(t *broker.Topic) activity.Outage {
 	outage, cluster := activity.Outage{Topic: t.Name(), Code: protocol.NoQuorum.Name(), Detail: "no leader; see millrace cluster status"}, m.options.Cluster
-	if cluster != nil && cluster.MetaLeader() == 0 {
+	if m.Stale() {
 		return outage
 	}
 	for _, p := range t.Partitions() {

@@ -49,7 +49,7 @@ var _ = serve(protocol.OpUnavailable, func(c *call, m *protocol.TopicList) (Repl
 	} else if t, err := c.topic(); err == nil && shown(c.key) {
 		topics = append(topics, t)
 	}
-	page := &activity.Outages{}
+	page := &activity.Outages{Stale: c.Monitor.Stale()}
 	for _, t := range topics {
 		outage := c.Monitor.Outage(t)
 		switch {

@@ -15,6 +15,7 @@ type Outages struct {
 	Topics []Outage `json:"topics,omitzero"` // by name
 	More   bool     `json:"more,omitzero"`
 	Hidden bool     `json:"hidden,omitzero"` // a topic that the user may not see has an outage
+	Stale  bool     `json:"stale,omitzero"`  // the node reaches no metadata leader, and so names no outage
 }
 
 // AppendTo appends as many topics as fit in one frame.

@@ -24,3 +24,10 @@ func Incomplete(c *cli.Call, format string, args ...any) {
 	loud := cli.Call{World: c.World}
 	loud.Notice(format, args...)
 }
+
+// WarnIfStale is for the commands that a node also answers from its own copy of the metadata.
+func WarnIfStale(c *cli.Call, view *partial.View) {
+	if view.Stale {
+		Incomplete(c, "this node cannot reach a majority, so its answer may be incomplete or out of date; see millrace cluster status")
+	}
+}
