@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -166,7 +167,12 @@ func (c *conn) heartbeatNative(ctx context.Context, q *kmsg.HeartbeatRequest) er
 	}
 	var rejoin bool
 	var flags uint16
-	m.locked(func() { rejoin, flags = !m.settled() || m.generation != q.Generation, m.flags })
+	m.locked(func() {
+		rejoin, flags = !m.settled() || m.generation != q.Generation, m.flags
+		if !rejoin { // an earlier warning was for a late heartbeat, or for a change that was undone
+			m.warned = time.Time{}
+		}
+	})
 	// A member whose assignor is not in effect rejoins as soon as it can be. After an error, the next heartbeat asks again.
 	switch {
 	case rejoin && m.overdue():

@@ -290,3 +290,24 @@ func TestSlowMemberCanCommitForAsLongAsInRelease030(t *testing.T) {
 		require.NoError(t, g.commitAs(slow, nil))
 	})
 }
+
+func TestLateHeartbeatDoesNotShortenTheNextRebalance(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 2)
+		g.publish()
+		q := joinRequest(g.name, nil, "orders")
+		q.Version, q.SessionTimeoutMillis, q.RebalanceTimeoutMillis = 3, 90_000, 10_000
+		member := g.socket().ask(q).(*kmsg.JoinGroupResponse)
+		earlier := *member
+		earlier.Generation--
+		require.Equal(t, kerr.RebalanceInProgress, g.beatAs(&earlier, nil))
+		for range 6 {
+			testenv.Sleep(time.Minute)
+			require.NoError(t, g.beatAs(member, nil))
+		}
+		g.join("b")
+		testenv.Sleep(time.Minute)
+		require.Equal(t, kerr.RebalanceInProgress, g.beatAs(member, nil))
+		require.NoError(t, g.commitAs(member, nil))
+	})
+}
