@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -248,6 +249,26 @@ func TestAFollowerThatHasNotCopiedARemovalIsNotRead(t *testing.T) {
 		readAll("7")
 		require.ErrorIs(t, tailFollower(t, follower.Client(), client.From(protocol.At(5))).end(), protocol.OffsetOutOfRange)
 	}, clustertest.Options{Fault: copies.fault})
+}
+
+func TestAFollowerServesAPartitionThatStartsInsideABatch(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		leader, follower := c.Nodes[0], c.Nodes[1]
+		createOn(t, c, leader)
+		var messages []client.Message
+		for _, value := range numbers(0, 4) {
+			messages = append(messages, client.Message{Topic: "t", Value: []byte(value)})
+		}
+		require.NoError(t, producerOf(t, leader.Client()).SendAtomic(t.Context(), messages...))
+		topic, err := leader.Broker.Topic("t")
+		require.NoError(t, err)
+		require.NoError(t, partition.HideBefore(t.Context(), partition.Core(topic.Partitions()[0]), 2))
+
+		r := tailFollower(t, follower.Client(), client.Until(protocol.End))
+		r.expect("2", "3")
+		require.NoError(t, r.end())
+		require.NotZero(t, counterOf(followerBytes, follower))
+	})
 }
 
 func TestAnUnreadableFollowerIsNotRead(t *testing.T) {

@@ -97,6 +97,7 @@ type Reading struct {
 	name    LogName
 	leader  uint64
 	epoch   uint32
+	from    uint64 // the subscription's first offset, which can lie inside the cursor's first frame
 	wake    func()
 
 	start atomic.Uint64 // the leader's first offset
@@ -138,7 +139,7 @@ func (s *Session) Read(h *Handle, topic string, m *protocol.Subscribe, wake func
 		if err == nil && states[0].Led && s.awaitEnd(view, states[0].End, deadline) {
 			state := &states[0]
 			if cursor, ok := seek(view.Log(), m, state); ok {
-				r := &Reading{session: s, view: view, name: name, leader: h.link.node, epoch: state.Reply.Epoch, wake: wake}
+				r := &Reading{session: s, view: view, name: name, leader: h.link.node, epoch: state.Reply.Epoch, from: state.Reply.Start, wake: wake}
 				r.start.Store(state.Start)
 				s.watch(func() { s.following.readings[r] = struct{}{} })
 				return r, cursor, &state.Reply
@@ -332,7 +333,7 @@ func (r *Reading) Visible() storage.End { return r.view.Log().Visible() }
 
 // Next is storage.Log.Next. Every failure is NOT_LEADER, because only the leader can say what is damaged or removed.
 func (r *Reading) Next(c *storage.Cursor, stop uint64, size int64) (storage.Section, error) {
-	if r.unfit.Load() || r.view.Ended() || c.Offset < min(r.start.Load(), stop) {
+	if r.unfit.Load() || r.view.Ended() || max(c.Offset, r.from) < min(r.start.Load(), stop) {
 		return storage.Section{}, errReplicaUnfit
 	}
 	section, err := r.view.Log().Next(c, stop, size)
