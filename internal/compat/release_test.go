@@ -94,7 +94,8 @@ func testReleasedPrograms(t *testing.T, r Release) {
 	if r.clustered {
 		t.Run("rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, r, filepath.Join(bin, "millrace")) })
 	}
-	if old := filepath.Join(bin, "millrace"); r.Version == meta.PreviousRelease {
+	if r.Version == meta.PreviousRelease {
+		old := filepath.Join(bin, "millrace")
 		t.Run("way back of a broker", func(t *testing.T) { holdAndGoBack(t, old, startStandalone(t, old)) })
 		t.Run("way back of a cluster", func(t *testing.T) { holdAndGoBack(t, old, startCluster(t, old, t.TempDir())) })
 	}

@@ -157,7 +157,8 @@ func (p *Process) end(s syscall.Signal) {
 	c := p.cmds[0]
 	p.cmds = nil
 	must(errors.Join(c.Process.Signal(s), p.logs[0].Close()))
-	if err := c.Wait(); s != syscall.SIGKILL {
+	err := c.Wait()
+	if s != syscall.SIGKILL {
 		must(err)
 	}
 }

@@ -119,7 +119,8 @@ func (p *processes) restart() {
 // interrupt leaves a node of a cluster down until the next call.
 func (p *processes) interrupt(kill bool) {
 	p.restart()
-	if leader := p.leaders(Topic)[0]; kill {
+	leader := p.leaders(Topic)[0]
+	if kill {
 		leader.Kill()
 	} else {
 		leader.Stop(p.T)
