@@ -14,24 +14,29 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
+// groupCaller returns a function that sends a request about the group g.
+func groupCaller(t *testing.T) func(*peer, protocol.Opcode, groupcall.Request, protocol.Code) groupcall.Reply {
+	return func(p *peer, op protocol.Opcode, q groupcall.Request, want protocol.Code) (r groupcall.Reply) {
+		encoded, err := json.Marshal(q)
+		require.NoError(t, err)
+		part := txn.Part{Total: uint32(len(encoded)), Data: encoded}
+		h, payload := p.call(op, 0, 0, "g", &part)
+		require.Equal(t, want, h.Status())
+		if want == protocol.OK {
+			require.NoError(t, part.Decode(payload))
+			require.NoError(t, json.Unmarshal(part.Data, &r))
+		}
+		return r
+	}
+}
+
 func TestGroupCallNeedsRightsOnTopics(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := startSecured(t)
 		root := s.as("root")
 		root.create("t")
 		outsider := s.withToken("outsider", []access.Rule{on(access.ResourceGroup, "g", protocol.RightRead, protocol.RightDescribe)})
-		call := func(p *peer, op protocol.Opcode, q groupcall.Request, want protocol.Code) (r groupcall.Reply) {
-			encoded, err := json.Marshal(q)
-			require.NoError(t, err)
-			part := txn.Part{Total: uint32(len(encoded)), Data: encoded}
-			h, payload := p.call(op, 0, 0, "g", &part)
-			require.Equal(t, want, h.Status())
-			if want == protocol.OK {
-				require.NoError(t, part.Decode(payload))
-				require.NoError(t, json.Unmarshal(part.Data, &r))
-			}
-			return r
-		}
+		call := groupCaller(t)
 		for _, verb := range []groupcall.Verb{groupcall.Commit, groupcall.Offsets} {
 			r := call(outsider, protocol.OpGroupCall, groupcall.Request{Verb: verb, Offsets: []groupcall.Offset{{Topic: "t"}}}, protocol.OK)
 			require.Equal(t, protocol.Denied, r.Offsets[0].Code)
@@ -47,6 +52,45 @@ func TestGroupCallNeedsRightsOnTopics(t *testing.T) {
 		call(root, protocol.OpGroupCall, describe, protocol.BadRequest)
 		require.NotEmpty(t, call(root, protocol.OpGroupInspect, describe, protocol.OK).Members[0].Metadata)
 		require.Empty(t, call(outsider, protocol.OpGroupInspect, describe, protocol.OK).Members[0].Metadata)
+	})
+}
+
+// An application's assignor can give a member a topic to which it has not subscribed.
+func TestAssignmentInAHiddenTopicIsConcealed(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, call := startSecured(t), groupCaller(t)
+		root := s.as("root")
+		root.create("t")
+		outsider := s.withToken("outsider", []access.Rule{on(access.ResourceGroup, "g", protocol.RightDescribe),
+			{Resource: access.ResourceTopic, Pattern: "t", Rights: access.AllRights, Deny: true}})
+		member := groupcall.Caller{Member: 1}
+		call(root, protocol.OpGroupCall, groupcall.Request{Verb: groupcall.Join, Caller: member,
+			Joining: &groupcall.Joining{Type: "consumer", Session: time.Minute, Rebalance: time.Minute, Protocols: []groupcall.Protocol{{Name: "own"}}}}, protocol.OK)
+		testenv.Sleep(time.Second)
+		member.Generation = call(root, protocol.OpGroupCall, groupcall.Request{Verb: groupcall.AwaitJoin, Caller: member}, protocol.OK).Generation
+		shares := map[uint64]groupcall.Share{1: {Assignment: []byte("t"), Partitions: map[string][]int32{"t": {0}}}}
+		call(root, protocol.OpGroupCall, groupcall.Request{Verb: groupcall.Sync, Caller: member, Shares: shares}, protocol.OK)
+		for p, shown := range map[*peer]int{root: 1, outsider: 0} {
+			require.Len(t, call(p, protocol.OpGroupInspect, groupcall.Request{Verb: groupcall.Describe}, protocol.OK).Members[0].Assignment, shown)
+			h, payload := p.call(protocol.OpGroupList, 0, 0, "", &protocol.TopicList{})
+			require.Equal(t, protocol.OK, h.Status())
+			var list protocol.GroupListReply
+			require.NoError(t, list.Decode(payload))
+			require.EqualValues(t, shown, list.Items[0].Partitions)
+		}
+	})
+}
+
+func TestHiddenTopicOfANativeMemberIsConcealed(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, call := startSecured(t), groupCaller(t)
+		root, member := s.as("root"), s.as("root")
+		root.create("t")
+		outsider := s.withToken("outsider", []access.Rule{on(access.ResourceGroup, "g", protocol.RightDescribe)})
+		member.must(member.call(protocol.OpGroupJoin, 0, 0, "g", &protocol.GroupJoin{Member: 1, Topics: []string{"t"}}))
+		describe := groupcall.Request{Verb: groupcall.Describe}
+		require.Equal(t, []string{"t"}, call(root, protocol.OpGroupInspect, describe, protocol.OK).Members[0].Topics)
+		require.Empty(t, call(outsider, protocol.OpGroupInspect, describe, protocol.OK).Members[0].Topics)
 	})
 }
 

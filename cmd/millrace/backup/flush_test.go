@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/format/redo"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/internal/testenv/disktest"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -121,5 +122,16 @@ func TestRestoredTopicIsFlushedBeforeItIsOpened(t *testing.T) {
 		require.Equal(t, []vfs.Op{{Kind: vfs.OpSyncDir, Name: catalog.Root}, {Kind: vfs.OpSyncDir, Name: path.Dir(staged)}}, ops[move+1:move+3])
 		ofLog := slices.DeleteFunc(ops[:move], func(op vfs.Op) bool { return !strings.HasPrefix(op.Name, staged+"/0") })
 		require.Equal(t, vfs.Op{Kind: vfs.OpSyncDir, Name: staged + "/0"}, ofLog[len(ofLog)-1], "old checkpoints could return")
+	})
+}
+
+func TestCopiesOfARestoredTopicAreDurableBeforeTheCommit(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := clusterSite(t, clustertest.Options{})
+		commit := s.prepared(s.cl, s.deleted(1), "copy")
+		for _, n := range s.cluster.Nodes[1:] { // the first one has unpacked the archive
+			disktest.RequireDurable(t, n.Disk, backupfile.SeedRoot)
+		}
+		require.NoError(t, commit(s.cl))
 	})
 }

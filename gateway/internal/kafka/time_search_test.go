@@ -171,6 +171,20 @@ func TestSearchByTimeNeedsNoRightToRead(t *testing.T) {
 	})
 }
 
+// A search by time can fall back to the time of the append. This one has no substitute.
+func TestHighestTimestampNeedsTheRightToReadOnAnOldBroker(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		e.createTopic("history", 1)
+		e.allow("history", protocol.RightWrite, protocol.RightDescribe)
+		c := e.franz(withSCRAM("ann", annsPassword))
+		require.NoError(t, c.ProduceSync(t.Context(), &kgo.Record{Topic: "history"}).FirstErr())
+		e.lacksPreflight.Store(true)
+		_, err := kadm.NewClient(c).ListMaxTimestampOffsets(t.Context(), "history")
+		require.ErrorIs(t, err, kerr.TopicAuthorizationFailed)
+	})
+}
+
 func TestPageOfTimesIsBoundedAndOmitsDeletedRecords(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)

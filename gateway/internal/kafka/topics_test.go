@@ -282,6 +282,32 @@ func TestDeletedRecordsStayUnreadable(t *testing.T) {
 	}
 }
 
+func TestReaderLearnsOfRecordsThatAnotherGatewayDeleted(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		for range 20 {
+			e.publish(client.Message{})
+		}
+		s := e.socket()
+		fetchOne := func(offset int64) error {
+			q := fetchFrom(offset)
+			q.Topics[0].Partitions[0].PartitionMaxBytes = 1
+			return s.fetch(q).Err
+		}
+		require.NoError(t, fetchOne(0))
+		b, err := e.gateways[0].connect(t.Context())
+		require.NoError(t, err)
+		defer b.release()
+		require.NoError(t, b.ask(t.Context(), protocol.OpTopicTrim, protocol.CleanupExact, "orders", &protocol.TopicTrim{To: protocol.At(19)}, nil))
+		for offset := int64(1); err == nil && offset < 19; offset++ {
+			testenv.Sleep(startAge / 10)
+			err = fetchOne(offset)
+		}
+		require.ErrorIs(t, err, kerr.OffsetOutOfRange)
+	})
+}
+
 // deleteBefore returns the new start of orders/0.
 func (e *env) deleteBefore(offset int64) int64 {
 	r := e.socket().ask(&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "orders",

@@ -305,6 +305,31 @@ func TestLongerRetentionNeedsNoRightToDescribeGroups(t *testing.T) {
 	})
 }
 
+func TestDeniedCreateQueueLeavesNoTopic(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		require.NoError(t, s.admin.PutRule(t.Context(), access.Rule{Name: "sender", Resource: access.ResourceTopic, Pattern: "jobs", Rights: access.AllRights}))
+		require.Equal(t, "403 AccessDenied", refusal(s.as("sender", secret).CreateQueue(t.Context(), &sdk.CreateQueueInput{QueueName: new("jobs")})))
+		_, err := s.admin.DescribeTopic(t.Context(), "jobs")
+		require.ErrorIs(t, err, protocol.UnknownTopic)
+	})
+}
+
+func TestMoveTaskNeedsTheRightToReadTheLetters(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		owner := s.as("owner", secret)
+		_, q := owner.withDeadLetters()
+		owner.fail(q, "a")
+		allow := func(on access.Resource, rights access.Rights) {
+			require.NoError(t, s.admin.PutRule(t.Context(), access.Rule{Name: "sender", Resource: on, Match: access.MatchPrefix, Rights: rights}))
+		}
+		allow(access.ResourceTopic, access.AllRights)
+		allow(access.ResourceGroup, access.RightsOf(protocol.RightDescribe, protocol.RightCreate))
+		require.Equal(t, "403 AccessDenied", refusal(s.as("sender", secret).startMove("", 0)))
+		allow(access.ResourceGroup, access.AllRights)
+		require.Equal(t, "COMPLETED 1/1", s.as("sender", secret).move(""))
+	})
+}
+
 func TestActionMustBeSigned(t *testing.T) {
 	withAuthentication(t, func(t *testing.T, s authFixture) {
 		r := must(http.NewRequest(http.MethodPost, s.url+"/", nil))
