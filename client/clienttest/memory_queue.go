@@ -157,7 +157,7 @@ func (c *memoryConn) settle(args []byte) (Message, error) {
 			delete(q.attempts, l.offset)
 		case protocol.SettleNack:
 			q.back(l.memoryMessage)
-		case protocol.SettleRelease:
+		case protocol.SettleRelease, protocol.SettleSnooze: // like a nack, a snooze has no delay here
 			q.attempts[l.offset]--
 			q.back(l.memoryMessage)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -159,4 +160,23 @@ func TestMemoryRedeliversAfterANackAndALostConnection(t *testing.T) {
 		}
 	}
 	require.Equal(t, map[uint64]int{0: 3, 1: 1, 2: 1}, attempts)
+}
+
+func TestMemoryRedeliversASnoozedMessageWithoutUsingAnAttempt(t *testing.T) {
+	_, c := startMemory(t, clienttest.MemoryOptions{})
+	publish(t, c, 1)
+	q, err := c.Queue("t", "q")
+	require.NoError(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	snoozed := false
+	for d, err := range q.Deliveries(ctx) {
+		require.NoError(t, err)
+		require.Equal(t, 1, d.Attempt)
+		if snoozed {
+			break
+		}
+		require.NoError(t, d.Snooze(ctx, time.Millisecond, "later"))
+		snoozed = true
+	}
 }
