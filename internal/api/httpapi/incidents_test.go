@@ -175,6 +175,16 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.publish("k0", "snoozes")
 			s.workers(1, 0)
 		}, 15, activity.Snoozed, `^Workers have snoozed 1 job\.$`},
+		{"most jobs are snoozed, and a few finish", "", func(s scene) {
+			s.every(100*time.Millisecond, func(i int) { s.publish(fmt.Sprint("k", i), "snoozes") })
+			s.traffic(1000)
+			s.workers(2, 0)
+		}, 25, activity.Snoozed, `^Workers have snoozed 25\d jobs\.$`},
+		{"a few jobs are snoozed", "", func(s scene) {
+			s.publish("k0", "snoozes")
+			s.traffic(1000)
+			s.workers(2, 0)
+		}, 15, activity.Healthy, `^Workers keep up`},
 		{"a snoozed job blocks its key", ordered, func(s scene) {
 			s.publish("k0", "snoozes")
 			s.publish("k0", "job")
@@ -206,6 +216,21 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.fill("t", 200)
 			s.member(time.Second)
 		}, 35, activity.Draining, `^The group is catching up`},
+		{"messages are removed before a group reads them", ofGroup, func(s scene) {
+			s.fill("t", 30)
+			s.ok("POST /v1/groups/g/seek", `{"topic":"t","to":"start"}`)
+			s.member(time.Hour)
+			s.traffic(1000)
+			testenv.Sleep(time.Second) // the member is busy with its first message
+			s.every(5*time.Second, func(int) { s.ok("POST /v1/topics/t/trim", `{"before":"end"}`) })
+		}, 53, activity.FallingBehind, `^The group loses messages, and \d+ messages wait; retention or a trim removed \d+ uncommitted messages\.$`},
+		{"a group's idle topic was trimmed", ofGroup, func(s scene) {
+			s.fill("idle", 3)
+			s.ok("POST /v1/groups/g/seek", `{"topic":"idle","to":"start"}`)
+			s.ok("POST /v1/topics/idle/trim", `{"before":"end"}`)
+			s.traffic(1000)
+			s.member(400 * time.Millisecond)
+		}, 15, activity.Healthy, `^The group keeps up; retention or a trim removed 3 `},
 		{"a group hangs", ofGroup, func(s scene) {
 			s.traffic(1)
 			s.member(time.Hour)

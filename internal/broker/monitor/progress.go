@@ -88,6 +88,7 @@ func (g progress) reading(p *broker.Partition, detail partition.Detail) *activit
 		Flow: activity.Flow{Published: float64(g.now.end-min(g.now.end, g.older.end)) / seconds, Committed: float64(g.now.read-g.older.read) / seconds}}
 	if g.committed != offset.None {
 		r.Removed = g.next - g.committed
+		r.Losing = r.Removed > 0 && r.Lag > 0 // without a message to read, the group has no reason to commit
 	}
 	if r.Lag == 0 || g.caughtUp && quiet < activity.CommitGap {
 		return r

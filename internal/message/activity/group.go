@@ -42,6 +42,7 @@ type GroupReading struct {
 	Partitions int
 	Lag        uint64
 	Removed    uint64 // messages after the committed offset that the log no longer has
+	Losing     bool   // a partition has both removed and waiting messages
 	Flow       Flow
 	Active     bool // a member owns a partition, or a client commits without joining
 
@@ -61,6 +62,7 @@ type GroupReading struct {
 func (r *GroupReading) Add(o *GroupReading) {
 	r.Partitions, r.Late, r.Stuck = r.Partitions+o.Partitions, r.Late+o.Late, r.Stuck+o.Stuck
 	r.Lag, r.Removed, r.Active = r.Lag+o.Lag, r.Removed+o.Removed, r.Active || o.Active
+	r.Losing = r.Losing || o.Losing
 	r.Flow, r.LateFlow = r.Flow.plus(o.Flow), r.LateFlow.plus(o.LateFlow)
 	if o.Oldest > r.Oldest {
 		r.Oldest, r.Slowest = o.Oldest, o.Slowest
@@ -97,6 +99,8 @@ func (r *GroupReading) cause() (State, string) {
 		return Idle, "No message waits for the group"
 	case r.Lag > 0 && !r.Active:
 		return NoMember, "The group has no member, and " + lag
+	case r.Late == 0 && r.Losing: // the late messages are gone, so those that remain are young
+		return FallingBehind, "The group loses messages, and " + lag
 	case r.Late == 0:
 		return Healthy, "The group keeps up"
 	case r.Stuck > 0:

@@ -86,7 +86,7 @@ func (e *evidence) refine(state State, sentence string) (State, string) {
 	if j := e.Failing; j != nil && e.named != e.address(j) {
 		add(JobFailing, e.name(j)+" "+e.failures(j))
 	}
-	if e.Snoozed > 0 && (state.NeedsAttention() || e.Snoozed > e.Ready+e.Leased && e.Rates.Acked == 0) {
+	if e.Snoozed > 0 && (state.NeedsAttention() || e.mostlySnoozed()) {
 		add(Snoozed, "workers have snoozed "+count(e.Snoozed, "job"))
 	}
 	if len(clauses) == 0 {
@@ -104,6 +104,12 @@ func (e *evidence) refine(state State, sentence string) (State, string) {
 	}
 	sentence = strings.Join(clauses, "; ")
 	return state, strings.ToUpper(sentence[:1]) + sentence[1:]
+}
+
+// mostlySnoozed reports whether snoozed jobs are most of the backlog, and more than workers ack in a Window. A few acks
+// must not hide them: a provider that refuses most jobs still accepts some.
+func (e *evidence) mostlySnoozed() bool {
+	return e.Snoozed > e.Ready+e.Leased && float64(e.Snoozed) > e.Rates.Acked*Window.Seconds()
 }
 
 // rateBound reports whether a higher rate would deliver more jobs.
