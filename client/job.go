@@ -27,7 +27,8 @@ func JobAt(partition uint32, offset uint64) Job {
 	return Job{lookup: jobwire.Lookup{Partition: partition, Offset: offset}, named: offset != NoOffset}
 }
 
-// JobWithTicket names a delayed message, before or after it is due. For a delayed batch, that is its first message.
+// JobWithTicket names a delayed message, before or after it is due. Among messages that share the ticket, that is the
+// first, unless WithID chooses another.
 func JobWithTicket(partition uint32, ticket uint64) Job {
 	return Job{lookup: jobwire.Lookup{Partition: partition, Offset: NoOffset, Ticket: ticket}, named: ticket != 0}
 }
@@ -44,6 +45,13 @@ func (j Job) InPartition(partition uint32) Job {
 	return j
 }
 
+// WithID chooses among the messages that share the job's ticket; see ShareTickets. It also works after the topic's
+// id_window. It has no effect on a job that is named by its offset.
+func (j Job) WithID(id string) Job {
+	j.lookup.ID = id
+	return j
+}
+
 // InTopic returns the job bound to a topic's ID, from JobStatus.TopicID or Client.DescribeTopic. If that topic is
 // deleted and created again, its status is protocol.UnknownJob instead of that of the new job at the same position.
 func (j Job) InTopic(id uint64) Job {
@@ -51,7 +59,8 @@ func (j Job) InTopic(id uint64) Job {
 	return j
 }
 
-// Job names the message that was acknowledged. An Ack does not have the topic's ID; see Job.InTopic.
+// Job names the message that was acknowledged. An Ack does not have the topic's ID; see Job.InTopic. With
+// ShareTickets, it names the first message of the ticket; see Job.WithID.
 func (a Ack) Job() Job {
 	j := JobAt(a.Partition, a.Offset)
 	if a.Scheduled() {

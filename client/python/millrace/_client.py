@@ -182,24 +182,29 @@ class AsyncClient:
         self, topic: str, queue: str, job: Published | Status | str, *, timeout: Duration | None = None
     ) -> Status:
         """Returns the status once the job has ended, successfully or not, or raises TimeoutError."""
+        id = job if isinstance(job, str) else None
         async with asyncio.timeout(None if timeout is None else seconds(timeout)):
             while True:
                 try:
                     # Resolve the job at once: during the wait, the topic may forget an ID or be replaced.
                     resolved = not isinstance(job, str) and job.topic_id
-                    job = await self._status(topic, queue, job, LONG_POLL if resolved else 0)
+                    job = await self._status(topic, queue, job, LONG_POLL if resolved else 0, id)
                     if job.ended:
                         return job
                 except MillraceError as error:
                     await _pause_or_raise(error)
 
-    async def _status(self, topic: str, queue: str, job: Published | Status | str, wait: float) -> Status:
+    async def _status(
+        self, topic: str, queue: str, job: Published | Status | str, wait: float, id: str | None = None
+    ) -> Status:
+        """`id` chooses among the messages that share a ticket."""
         query: dict[str, object] = {"wait": encode_duration(wait)}
         if isinstance(job, str):
             query.update(id=job)
         else:
-            query.update(partition=job.partition, offset=job.offset, ticket=job.ticket if job.offset is None else None)
-            query.update(topic_id=job.topic_id)
+            query.update(partition=job.partition, offset=job.offset, topic_id=job.topic_id)
+            if job.offset is None:
+                query.update(ticket=job.ticket, id=id)
         request = Request("GET", topic_path(topic, "queues", queue, "job"), query=query, wait=wait)
         return Status._decode((await self._http.send(request)).json())
 

@@ -145,18 +145,20 @@ export class Client {
   /** Returns the status once the job has ended, successfully or not. */
   async wait(topic: string, queue: string, job: Position | string, { signal, ...rest }: Abortable = {}): Promise<Status> {
     refuseUnknown(rest);
+    const id = typeof job === 'string' ? job : undefined;
     for (;;) {
       // Resolve the job at once: during the wait, the topic may forget an ID or be replaced.
-      const status = await this.#persist(() => this.#status(topic, queue, job, typeof job === 'string' || !job.topicId ? 0 : LONG_POLL_MS, signal), signal);
+      const status = await this.#persist(() => this.#status(topic, queue, job, typeof job === 'string' || !job.topicId ? 0 : LONG_POLL_MS, signal, id), signal);
       if (status.ended) return status;
       job = status;
     }
   }
 
-  async #status(topic: string, queue: string, job: Position | string, waitMs: number, signal?: AbortSignal): Promise<Status> {
+  /** `id` chooses among the messages that share a ticket. */
+  async #status(topic: string, queue: string, job: Position | string, waitMs: number, signal?: AbortSignal, id?: string): Promise<Status> {
     const selector = typeof job === 'string'
       ? { id: job }
-      : { partition: job.partition, offset: job.offset, ticket: job.offset == null ? job.ticket : undefined, topic_id: job.topicId };
+      : { partition: job.partition, topic_id: job.topicId, ...(job.offset == null ? { ticket: job.ticket, id } : { offset: job.offset }) };
     const query = { ...selector, wait: encodeDuration(waitMs) };
     const { text } = await this.#http.send({ method: 'GET', path: topicPath(topic, 'queues', queue, 'job'), query, waitMs, signal });
     return decodeStatus(JSON.parse(text) as StatusJSON);

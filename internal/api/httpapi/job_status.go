@@ -14,7 +14,7 @@ type jobInput struct {
 	Partition *uint32  `query:"partition" doc:"Required with offset or ticket if the topic has several partitions."`
 	Offset    *uint64  `query:"offset"`
 	Ticket    *uint64  `query:"ticket" doc:"Of a delayed message, before or after it is due."`
-	ID        *string  `query:"id" doc:"The message's ID or Idempotency-Key, within the topic's id_window."`
+	ID        *string  `query:"id" doc:"The message's ID or Idempotency-Key, within the topic's id_window. With ticket, it chooses among the messages that share the ticket, at any time."`
 	TopicID   string   `query:"topic_id" doc:"From the publish or an earlier status. With it, a job from before the topic was deleted and created again is UNKNOWN_JOB."`
 	Wait      duration `query:"wait" doc:"Wait this long for the job to end, and then answer with its status either way. At most 5m."`
 }
@@ -49,11 +49,13 @@ func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
 		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result, TopicID: id(s.TopicID)}
 }
 
-// job returns the job that the input's one selector names.
+// job returns the job that the input names.
 func (in *jobInput) job(a admin) (job client.Job, err error) {
 	switch {
+	case in.Offset == nil && in.Ticket != nil && in.ID != nil:
+		job = client.JobWithTicket(0, *in.Ticket).WithID(*in.ID)
 	case bit.Of[uint8](in.Offset != nil)+bit.Of[uint8](in.Ticket != nil)+bit.Of[uint8](in.ID != nil) != 1:
-		return job, badRequest(`give exactly one of "offset", "ticket" and "id"`)
+		return job, badRequest(`give exactly one of "offset", "ticket" and "id", or "ticket" with "id"`)
 	case in.Offset != nil:
 		job = client.JobAt(0, *in.Offset)
 	case in.Ticket != nil:
@@ -71,7 +73,7 @@ func (in *jobInput) job(a admin) (job client.Job, err error) {
 	if in.Partition != nil {
 		return job.InPartition(*in.Partition), nil
 	}
-	if in.ID != nil {
+	if in.ID != nil && in.Ticket == nil {
 		return job, nil
 	}
 	partitions, err := a.partitions(in.Topic, partitionChoice{})

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
@@ -39,6 +40,27 @@ func TestJobRequestsRefuseBadInput(t *testing.T) {
 		a.do("PATCH"+q, `{"settings":{"rate":5}}`).problem(400, "BAD_REQUEST", "5/s")
 		a.ok("PATCH"+q, `{"settings":{"rate":"100/min"}}`).has("settings.rate", "100/m")
 		a.ok("PATCH"+q, `{"settings":{"max_attempts":2}}`).has("settings.rate", "100/m")
+	})
+}
+
+func TestAnIDChoosesAmongTheJobsOfATicketAfterItIsForgotten(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 2)
+		a.createQueue("t", "q", "")
+		p, err := a.broker.Client().NewProducer(client.ShareTickets(), client.Linger(time.Second))
+		require.NoError(t, err)
+		due := time.Now().Add(11 * time.Minute)
+		for _, id := range []string{"a", "b"} {
+			require.NoError(t, p.Async(client.Message{Topic: "t", Partition: client.Partition(1), ID: id, DeliverAt: due}, nil))
+		}
+		require.NoError(t, p.Close(t.Context()))
+		job := "GET" + q + "/job?ticket=" + a.ok("GET"+q+"/job?id=b").get("ticket")
+		testenv.Sleep(12 * time.Minute)
+		a.do("GET"+q+"/job?id=b").problem(404, "UNKNOWN_JOB", "")
+		a.ok(job+"&partition=1&id=b").has("offset", "1")
+		a.ok(job+"&partition=1").has("offset", "0")
+		a.do(job+"&partition=1&id=c").problem(404, "UNKNOWN_JOB", "")
+		a.do(job+"&id=b").problem(400, "BAD_REQUEST", "partition")
 	})
 }
 

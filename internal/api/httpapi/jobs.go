@@ -12,7 +12,7 @@ func jobRoutes() []*route {
 	)
 	return tagged("queues",
 		newRoute("GET /v1/topics/{topic}/queues/{queue}/job", "getJob", onTopic(protocol.OpJobStatus),
-			"Show the status and result of one job, or wait for its end\nGive one of offset, ticket and id.", withClient(getJob)),
+			"Show the status and result of one job, or wait for its end\nGive one of offset, ticket and id, or ticket with id.", withClient(getJob)),
 		newRoute(messages+"retry", "retryMessages", onQueue(protocol.OpMessageRetry, protocol.RightCreate),
 			"End the retry delay of some messages\nThey become ready, and keep their count of attempts."+rule, actOn(protocol.OpMessageRetry)),
 		newRoute(messages+"dead-letter", "deadLetterMessages", onQueue(protocol.OpMessageDead, protocol.RightDelete),

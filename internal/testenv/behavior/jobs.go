@@ -102,6 +102,19 @@ var jobCases = []testCase{
 		s.status(byOffset, "ready", 0)
 	}},
 
+	{"a wait by ID follows its own job among those that share a ticket", []Feature{Queues, Statuses, Rejecting}, func(s *scene) {
+		s.queue("q")
+		s.work(Worker{Start: steps{"bad": {Result: Dead}}.start})
+		p, err := s.admin.NewProducer(client.ShareTickets(), client.Linger(time.Second))
+		s.ok(err)
+		due := time.Now().Add(s.ample(time.Second))
+		for _, id := range []string{"good", "bad"} {
+			s.ok(p.Async(client.Message{Topic: Topic, Partition: client.Partition(0), ID: id, Value: []byte(id), DeliverAt: due}, nil))
+		}
+		s.ok(p.Close(s.Context()))
+		s.status(Lookup{ID: "bad", Wait: time.Minute}, "dead", 1)
+	}},
+
 	{"a status tells how a job ended", []Feature{Queues, Statuses, Delays, Cancelling, TTLs, Rejecting}, func(s *scene) {
 		s.queue("q")
 		s.status(Lookup{Receipt: s.publish(Message{Value: "late", TTL: time.Second}), Wait: time.Minute}, "expired", 0)
