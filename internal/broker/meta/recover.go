@@ -47,7 +47,11 @@ func (s *State) Recover(old Genesis, id uint64, node NodeID, access []byte, end 
 		for n, p := range was.Partitions {
 			e := end(PartitionID{t.ID, uint32(n)})
 			term := max(e.Term, FirstTerm(p.HighestID())) + termMargin
-			t.Partitions = append(t.Partitions, Partition{Replicas: []Replica{Founder(node, term)}, Epoch: p.Epoch + EpochMargin})
+			next := Partition{Replicas: []Replica{Founder(node, term)}, Epoch: p.Epoch + EpochMargin}
+			if e.Offset > 0 { // a restored partition without a log would wait for the files of its restore
+				next.Restored, next.RestoredEnd = p.Restored, min(p.RestoredEnd, e.Offset)
+			}
+			t.Partitions = append(t.Partitions, next)
 			for _, sub := range t.Subscriptions {
 				if n < len(sub.Starts) { // a start in the lost suffix would skip new messages
 					sub.Starts[n] = min(sub.Starts[n], e.Offset)
