@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -148,15 +150,18 @@ func TestTopicsRmDoesNotCountOnANodeThatIsCutOff(t *testing.T) {
 
 func TestANodeThatIsCutOffSaysThatItsAnswersMayBeOutOfDate(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t)
+		c := clustertest.Start(t, clustertest.WithAuth(t))
+		password := filepath.Join(t.TempDir(), "password")
+		require.NoError(t, os.WriteFile(password, []byte("secret"), 0o600))
 		run := func(line string) string {
-			got := startOnMemnet(t.Context(), c.Nodes[1].Addr, strings.NewReader("{}"), strings.Fields(line+" -q --no-routing")...).wait()
+			args := append(strings.Fields(line), "-q", "--no-routing", "--user", "root", "--password-file", password)
+			got := startOnMemnet(t.Context(), c.Nodes[1].Addr, strings.NewReader("{}"), args...).wait()
 			require.Equal(t, cli.ExitOK, got.code, "%s: %s", line, got.stderr)
 			return got.stderr
 		}
 		run("topics create t")
 		run("schema set t - --yes")
-		lines := []string{"topics show t", "schema show t", "schema ls"}
+		lines := []string{"topics show t", "schema show t", "schema ls", "user ls", "acl ls", "acl check root read topic:t"}
 		for _, line := range lines {
 			assert.Empty(t, run(line), line)
 		}

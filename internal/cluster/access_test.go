@@ -24,7 +24,7 @@ import (
 
 func TestAUserIsRemovedOnANodeThatCannotWriteItsAccessFile(t *testing.T) {
 	var full atomic.Bool
-	options := withAuth(t)
+	options := clustertest.WithAuth(t)
 	options.Fault = func(n *clustertest.Node, op vfs.Op) error {
 		if full.Load() && n.Index == 2 && op.Kind == vfs.OpCreate && strings.Contains(op.Name, guard.File) {
 			return syscall.ENOSPC
@@ -96,7 +96,7 @@ func TestARestartedNodeRefusesWhatWasRevokedWhileItWasDown(t *testing.T) {
 		_, err := c.Nodes[2].Client(ann).PutUser(t.Context(), "eve", newUser(access.RoleAdmin))
 		logins.Wait()
 		require.ErrorIs(t, err, protocol.Denied)
-	}, withAuth(t))
+	}, clustertest.WithAuth(t))
 }
 
 func TestARestartedNodeWithoutAQuorumUsesItsStoredUsersUntilItCatchesUp(t *testing.T) {
@@ -111,12 +111,12 @@ func TestARestartedNodeWithoutAQuorumUsesItsStoredUsersUntilItCatchesUp(t *testi
 			_, err := clusterinfo.AskStatus(t.Context(), operator, "")
 			return errors.Is(err, protocol.Unauthenticated)
 		})
-	}, withAuth(t))
+	}, clustertest.WithAuth(t))
 }
 
 func TestARestartedNodeWithAFullDiskAcceptsLoginsAfterAWhile(t *testing.T) {
 	var full atomic.Bool
-	options := withAuth(t)
+	options := clustertest.WithAuth(t)
 	options.Fault = func(n *clustertest.Node, op vfs.Op) error {
 		if full.Load() && n.Index == 2 && (op.Kind == vfs.OpWrite || op.Kind == vfs.OpWritev) {
 			return syscall.ENOSPC

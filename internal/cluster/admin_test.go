@@ -15,7 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
@@ -31,22 +30,6 @@ var asRoot = client.User("root", "secret")
 
 func newUser(roles access.Roles) access.UserChange {
 	return access.UserChange{New: true, Roles: &roles}
-}
-
-// withAuth requires clients to authenticate, and founds the cluster with the user of asRoot.
-func withAuth(t *testing.T) clustertest.Options {
-	return clustertest.Options{Server: func(o *server.Options) { o.Auth = true }, Prepare: func(disk vfs.FS) {
-		g, err := guard.Open(disk, func() int64 { return 1 }, nil)
-		require.NoError(t, err)
-		root := newUser(access.RoleAdmin)
-		root.Password = new("secret")
-		put, err := root.Request(make([]byte, 16))
-		require.NoError(t, err)
-		require.NoError(t, g.Change(func(table *auth.Table) (*auth.Table, error) {
-			next, _, err := table.PutUser("root", &put, 1)
-			return next, err
-		}))
-	}}
 }
 
 // tokenUser creates a user and returns its login.
@@ -95,7 +78,7 @@ func TestUsersAndRulesAreReplicated(t *testing.T) {
 			}
 			require.Equal(t, []string{"ann", "root", "user0", "user1", "user2"}, names)
 		}
-	}, withAuth(t))
+	}, clustertest.WithAuth(t))
 }
 
 // addOffline adds a user in the directory of a stopped node.
@@ -132,7 +115,7 @@ func TestOfflineEditIsAdoptedUnlessTheTableChangedMeanwhile(t *testing.T) {
 			}
 			require.Equal(t, []string{"first", "online", "root"}, names, "on node %d", n.Index)
 		}
-	}, withAuth(t))
+	}, clustertest.WithAuth(t))
 }
 
 func TestStatusNamesOnlyTopicsThatTheUserMayDescribe(t *testing.T) {
@@ -155,7 +138,7 @@ func TestStatusNamesOnlyTopicsThatTheUserMayDescribe(t *testing.T) {
 		require.Equal(t, "open", s.Partitions[0].Topic)
 		_, err = clusterinfo.AskStatus(t.Context(), ann, "secret")
 		require.ErrorIs(t, err, protocol.Denied)
-	}, withAuth(t))
+	}, clustertest.WithAuth(t))
 }
 
 func TestStatusOfALargeTopicComesInPages(t *testing.T) {

@@ -163,7 +163,7 @@ func TestTokenExpiresByTheTimeOfTheMajority(t *testing.T) {
 		testenv.Sleep(11 * time.Second)
 		_, err = client.Open(t.Context(), n.Addr, client.Dialer(c.Dial), client.Token(token))
 		require.ErrorIs(t, err, protocol.Unauthenticated)
-	}, withAuth(t))
+	}, clustertest.WithAuth(t))
 }
 
 func TestNothingIsRemovedByAgeWithoutAMajority(t *testing.T) {

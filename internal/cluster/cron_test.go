@@ -100,5 +100,5 @@ func TestTheMessageOfAScheduleNeedsTheRightToRead(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "secret", string(described.Value))
 		require.NoError(t, writer.DeleteCron(ctx, "jobs", "s"))
-	}, withAuth(t))
+	}, clustertest.WithAuth(t))
 }

@@ -65,7 +65,7 @@ func TestDistrustLastsUntilTheRaftStateIsFlushed(t *testing.T) {
 // If the mark returned after a power cut, the edit would be proposed again and could undo later changes.
 func TestOfflineEditIsProposedOnlyOnceItsMarkIsDurablyRemoved(t *testing.T) {
 	var failing atomic.Bool
-	options := withAuth(t)
+	options := clustertest.WithAuth(t)
 	options.Fault = func(n *clustertest.Node, op vfs.Op) error {
 		if op.Kind == vfs.OpRemove && op.Name == "ACCESS.edited" {
 			failing.Store(true)

@@ -336,5 +336,5 @@ func TestAFollowersReaderEndsWithItsTopicOrItsRight(t *testing.T) {
 		create(t, admin, "t", 1)
 		publish(t, admin, "t", 10, 13)
 		require.ErrorIs(t, root.end(), protocol.UnknownTopic)
-	}, withAuth(t))
+	}, clustertest.WithAuth(t))
 }

@@ -44,7 +44,7 @@ func TestTopicQuotaHoldsUnderConcurrentCreations(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			options := withAuth(t)
+			options := clustertest.WithAuth(t)
 			options.Broker = func(o *broker.Options) { o.Partitions = 10 }
 			run(t, func(t *testing.T, c *clustertest.Cluster) {
 				admin := c.Nodes[0].Client(asRoot)

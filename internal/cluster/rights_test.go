@@ -22,7 +22,7 @@ func topicRule(user, topic string, right protocol.Right) access.Rule {
 func TestTransactionIsCheckedAgainstTheRefreshedRights(t *testing.T) {
 	var admin *client.Client
 	var grant atomic.Pointer[access.Rule] // is added while the next transaction is being authorized
-	options := withAuth(t)
+	options := clustertest.WithAuth(t)
 	options.Server = func(o *server.Options) {
 		o.Auth = true
 		o.Refuse = func(verb string) error {

@@ -94,7 +94,7 @@ var ACLLs = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		dir := dataDirFlag(fs)
 		return func(ctx context.Context, c *cli.Call) error {
-			return with(ctx, c, *dir, func(b book) error {
+			return consult(ctx, c, *dir, func(b book) error {
 				out := c.Rows("effect", "who", "rights", "resource")
 				for r, err := range b.Rules(ctx) {
 					if err != nil {
@@ -133,7 +133,7 @@ var ACLCheck = cli.Command{
 			for !rights.Has(ask.Right) {
 				ask.Right++
 			}
-			return with(ctx, c, *dir, func(b book) error { return tellCheck(ctx, c, b, ask) })
+			return consult(ctx, c, *dir, func(b book) error { return tellCheck(ctx, c, b, ask) })
 		}
 	},
 }

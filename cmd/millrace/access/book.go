@@ -14,9 +14,12 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/datadir"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/base/platform"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -40,6 +43,20 @@ type book interface {
 // dataDirFlag registers --data-dir.
 func dataDirFlag(fs *flag.FlagSet) *string {
 	return fs.String("data-dir", "", "edit the data directory `DIR` of a stopped broker instead of connecting to one")
+}
+
+// consult is like with, for the commands that change nothing. A node answers those from its own copy.
+func consult(ctx context.Context, c *cli.Call, dir string, read func(book) error) error {
+	return with(ctx, c, dir, func(b book) error {
+		if cl, online := b.(*client.Client); online {
+			view, err := partial.Look(ctx, cl, "")
+			if err != nil {
+				return err
+			}
+			status.WarnIfStale(c, view)
+		}
+		return read(b)
+	})
 }
 
 // with runs work on the data directory, or on the broker where none is given.

@@ -120,7 +120,7 @@ var UserLs = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		dir := dataDirFlag(fs)
 		return func(ctx context.Context, c *cli.Call) error {
-			return with(ctx, c, *dir, func(b book) error {
+			return consult(ctx, c, *dir, func(b book) error {
 				out := c.Rows("user", "roles", "password", "tokens", "bytes", "messages", "connections", "topics", "changed")
 				for u, err := range b.Users(ctx) {
 					if err != nil {
