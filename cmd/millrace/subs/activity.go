@@ -55,7 +55,11 @@ func printActivity(w io.Writer, q *activity.Queue) {
 		if l := k.Oldest; l != nil {
 			oldest = fmt.Sprintf("%d@%d for %s", l.Partition, l.Offset, span(&l.Age))
 		}
-		workers.Add([]string{"  " + safetext.Escape(k.Name), string(k.State), seen, fmt.Sprint(k.Acked), fmt.Sprint(k.Failed), fmt.Sprint(k.Held), oldest})
+		name := safetext.Escape(k.Name)
+		if k.Clients > 1 {
+			name += fmt.Sprintf(" (%d clients)", k.Clients)
+		}
+		workers.Add([]string{"  " + name, string(k.State), seen, fmt.Sprint(k.Acked), fmt.Sprint(k.Failed), fmt.Sprint(k.Held), oldest})
 	}
 	fmt.Fprintf(w, "%s\n", workers)
 }

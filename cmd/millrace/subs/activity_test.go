@@ -1,0 +1,17 @@
+package subs
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/message/activity"
+)
+
+func TestSQSClientsOfOneAddressAreCounted(t *testing.T) {
+	var out strings.Builder
+	printActivity(&out, &activity.Queue{Workers: []activity.Worker{{Name: "sqs 10.0.0.7", Clients: 3}, {Name: "sqs 10.0.0.8", Clients: 1}}})
+	require.Contains(t, out.String(), "sqs 10.0.0.7 (3 clients)")
+	require.NotContains(t, out.String(), "sqs 10.0.0.8 (")
+}
