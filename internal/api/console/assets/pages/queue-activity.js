@@ -41,7 +41,7 @@ function workerTable(topic, { workers, worker_count: present }) {
   const columns = [['Worker', w => [w.name || muted('unnamed'), w.clients > 1 && muted(` (${w.clients} clients)`)]], ['State', w => badge(w.state, tones[w.state])],
     ['Last seen', w => (w.last_seen_seconds < 1 ? 'now' : `${duration(w.last_seen_seconds)} ago`)], ['Holds', w => count(w.held), 'number'], ['Oldest lease', oldest],
     ['Acked', w => count(w.acked), 'number'], ['Failed', w => count(w.failed), 'number']];
-  return h('div.workers', {}, card(plural(present, 'worker'), table(columns, workers, 'No worker was seen in the last 15 minutes.'),
+  return h('div.workers', {}, card(plural(present, 'worker'), table(columns, workers, 'No worker was seen in the last 15 minutes, or since the last restart or failover.'),
     present > sum(workers, w => w.clients ?? 1) && muted(`The first ${workers.length}`)));
 }
 
