@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -63,6 +64,22 @@ func (s scene) workers(n int, takes time.Duration) {
 			}
 			_ = sleep.For(running, takes) // the test has ended
 			return nil
+		}))
+	})
+}
+
+// throttledWorkers call a provider that takes 300 ms to answer, and snooze a job unless it accepts the call.
+func (s scene) throttledWorkers(n int, accepts func(call int64) bool) {
+	queue, err := s.client.Queue("t", "q")
+	require.NoError(s.t, err)
+	var calls atomic.Int64
+	background(s.t, func(running context.Context) {
+		assert.NoError(s.t, queue.Work(running, n, func(context.Context, *client.Delivery) error {
+			_ = sleep.For(running, 300*time.Millisecond) // the test has ended
+			if accepts(calls.Add(1)) {
+				return nil
+			}
+			return client.Snooze(30*time.Second, nil)
 		}))
 	})
 }
@@ -190,6 +207,22 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.publish("k0", "job")
 			s.workers(1, 0)
 		}, 15, activity.Stalled, `^Job t/\d@0 blocks 1 later job of the key "k0": it waits for its next attempt; workers have snoozed 1 job\.$`},
+		{"a provider refuses every job", "", func(s scene) {
+			s.fill("t", 300)
+			s.throttledWorkers(1, func(int64) bool { return false })
+		}, 25, activity.Stalled, `^\d+ jobs wait, and workers finish none; workers have snoozed \d+ jobs\.$`},
+		{"a provider refuses every job within the rate", `"rate":"5/s"`, func(s scene) {
+			s.fill("t", 300)
+			s.throttledWorkers(4, func(int64) bool { return false })
+		}, 25, activity.Stalled, `workers finish none; .*; most deliveries end in a snooze, which uses up the queue's rate of 5/s\.$`},
+		{"a provider allows less than the rate", `"rate":"5/s"`, func(s scene) {
+			s.fill("t", 300)
+			s.throttledWorkers(4, func(call int64) bool { return call%5 == 0 })
+		}, 25, activity.Draining, `; most deliveries end in a snooze, which uses up the queue's rate of 5/s\.$`},
+		{"a provider refuses a few jobs", `"rate":"5/s"`, func(s scene) {
+			s.fill("t", 300)
+			s.throttledWorkers(4, func(call int64) bool { return call%5 != 0 })
+		}, 25, activity.Draining, `; the queue's rate of 5/s is the limit\.$`},
 		{"an SQS handler throws", `"visibility":"5s"`, func(s scene) {
 			s.fill("t", 20)
 			s.every(time.Second, func(int) { s.ok("POST" + q + "/receive?consumer=sqs+10.0.0.7") })

@@ -152,7 +152,7 @@ func (m *meter) last(n int, end uint64, now int64) interval {
 func (i interval) rates() activity.Rates {
 	seconds := max(i.length, time.Second).Seconds()
 	return activity.Rates{Published: float64(i.published) / seconds, Acked: float64(i.acked) / seconds, Dead: float64(i.dead) / seconds,
-		Failed: float64(i.failed) / seconds, Lost: float64(i.lost) / seconds, Expired: float64(i.expired) / seconds}
+		Failed: float64(i.failed) / seconds, Lost: float64(i.lost) / seconds, Expired: float64(i.expired) / seconds, Snoozed: float64(i.snoozed) / seconds}
 }
 
 // ago returns the time since an event, which is 0 if the meter has not seen it.

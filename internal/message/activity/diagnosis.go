@@ -155,11 +155,11 @@ func (e *evidence) cause() (State, string) {
 		return Healthy, "Workers keep up: no job waits for one"
 	case e.waited() < promptWait:
 		return Healthy, "Workers keep up: no job has waited for more than " + span(promptWait.Seconds())
-	case e.Unmeasured > e.Ready/2 || rates.finished() == 0 && e.Leased > 0 && e.longestLease < Interval:
+	case e.Unmeasured > e.Ready/2 || rates.finished() == 0 && e.Leased > 0 && e.longestLease < Interval && !e.snoozing():
 		return Measuring, waiting(e.Ready, "job") + ", and it is too early to tell how fast workers finish them"
-	case rates.finished() == 0 && e.rateBound() && e.Leased == 0: // the rate is below one job per Window
+	case rates.finished() == 0 && e.rateBound() && e.Leased == 0 && !e.snoozing(): // the rate is below one job per Window
 		return Behind, waiting(e.Ready, "job")
-	case rates.finished() == 0 && e.Snoozed > 0 && e.Leased == 0:
+	case rates.finished() == 0 && (e.Snoozed > 0 && e.Leased == 0 || e.snoozing()):
 		return Stalled, waiting(e.Ready, "job") + ", and workers finish none"
 	case rates.finished() == 0 && e.Leased > 0:
 		return Stalled, fmt.Sprintf("%s %s %s, the oldest for %s, and %s finished none for %s", plural.Count(e.holders, "worker"), plural.Choose(e.holders, "holds", "hold"),
@@ -176,6 +176,13 @@ func (e *evidence) cause() (State, string) {
 		return FallingBehind, fmt.Sprintf("Jobs arrive %s times as fast as they finish%s", factor(rates.Published/rates.finished()), e.limit())
 	}
 	return Behind, fmt.Sprintf("Jobs finish only as fast as they arrive, so they wait for %s%s", span(e.waited().Seconds()), e.limit())
+}
+
+// snoozing reports whether most deliveries end in a snooze, as when a provider throttles the workers. One job that is
+// snoozed often while others run is not enough.
+func (e *evidence) snoozing() bool {
+	r := e.Rates
+	return r.Snoozed > r.Acked+r.Failed && r.Snoozed*Window.Seconds() >= enoughJobs && e.Snoozed > e.Leased
 }
 
 // trend returns the rates at which jobs arrive and finish. It uses a recent rate only after a marked change for the

@@ -94,7 +94,7 @@ func (e *evidence) refine(state State, sentence string) (State, string) {
 	}
 	if e.rateBound() && state != Paused && state != NoWorker {
 		clauses = append(clauses, e.rateClause())
-		if (state == Behind || state == FallingBehind) && e.Rate > 0 { // these states have no time to drain
+		if (state == Behind || state == FallingBehind) && e.Rate > 0 && !e.snoozing() { // these states have no time to drain
 			const secondsPerDay = 86400
 			// The first job of each partition may be due at once.
 			if later := float64(e.Ready) - float64(e.Partitions); later*secondsPerDay >= float64(e.Rate)*promptWait.Seconds() {
@@ -116,6 +116,9 @@ func (e *evidence) mostlySnoozed() bool {
 func (e *evidence) rateBound() bool { return e.AtRate > 0 && e.BehindKeys < e.Ready }
 
 func (e *evidence) rateClause() string {
+	if e.snoozing() { // a higher rate would only bring more refusals
+		return "most deliveries end in a snooze, which uses up the queue's rate of " + parse.FormatRate(e.Rate)
+	}
 	clause := "the queue's rate of " + parse.FormatRate(e.Rate) + " is the limit"
 	if e.AtRate < e.Partitions {
 		clause += fmt.Sprintf(" in %d of %d partitions, which share it equally", e.AtRate, e.Partitions)

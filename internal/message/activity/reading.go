@@ -25,11 +25,12 @@ type Rates struct {
 	Failed                 float64 // attempts that were nacked or rejected, or whose lease expired
 	Lost                   float64 // of Failed, those whose lease expired
 	Expired                float64 // by their time to live or by retention
+	Snoozed                float64 // deliveries that a worker put back with a delay
 }
 
 // Add adds the rates of another partition.
 func (r *Rates) Add(o Rates) {
-	*r = Rates{r.Published + o.Published, r.Acked + o.Acked, r.Dead + o.Dead, r.Failed + o.Failed, r.Lost + o.Lost, r.Expired + o.Expired}
+	*r = Rates{r.Published + o.Published, r.Acked + o.Acked, r.Dead + o.Dead, r.Failed + o.Failed, r.Lost + o.Lost, r.Expired + o.Expired, r.Snoozed + o.Snoozed}
 }
 
 func (r Rates) finished() float64 { return r.Acked + r.Dead }
