@@ -213,6 +213,18 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.call(200, "POST /v1/topics/in/queues/q/ack-and-publish", result)
 	c.call(409, "POST /v1/topics/in/queues/q/ack-and-publish", result)
 
+	const jobs = " /v1/topics/jobs/queues/q"
+	c.send(200, "POST /v1/topics/jobs/messages", "application/x-ndjson", `{"id":"mail","value":"hello"}`)
+	lease := func() any {
+		return c.call(200, "POST"+jobs+"/receive", `{"wait":"1m","visibility":"1h"}`)["messages"].([]any)[0].(object)["receipt"]
+	}
+	c.call(200, "POST"+jobs+"/snooze", fmt.Sprintf(`{"receipts":[%q],"delay":"1h","reason":"throttled"}`, lease()))
+	require.NotEmpty(t, c.call(200, "GET"+jobs+"/job?id=mail")["next_attempt"])
+	c.call(200, "POST"+jobs+"/messages/retry", `{"messages":["jobs/0@0"]}`)
+	c.call(200, "POST"+jobs+"/ack", fmt.Sprintf(`{"receipts":[%q],"result":"sent"}`, lease()))
+	require.Equal(t, "sent", c.call(200, "GET"+jobs+"/job?offset=0&wait=1m")["result"])
+	c.call(404, "GET"+jobs+"/job?id=missing")
+
 	c.call(201, "POST"+topic+"/queues", `{"name":"q","from":0,"settings":{"max_attempts":3}}`)
 	c.call(200, "PATCH"+queue, `{"settings":{"visibility":"1h"}}`)
 	leased := c.call(200, "POST"+queue+"/receive", `{"max":6,"wait":"1m","visibility":"1h","consumer":"checker"}`)["messages"].([]any)
@@ -254,6 +266,7 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	}
 	require.NoError(t, member.Close())
 	c.list("GET /v1/groups", "groups")
+	c.call(200, "GET /v1/groups/g/activity")
 	c.call(200, "POST /v1/groups/idle/seek", `{"topic":"t","to":0,"partition":1}`)
 	c.call(204, "DELETE /v1/groups/idle")
 
