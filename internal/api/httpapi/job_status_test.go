@@ -15,6 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 func TestJobRequestsRefuseBadInput(t *testing.T) {
@@ -76,6 +78,42 @@ func TestJobsThatAQueueNeverGotAreUnknown(t *testing.T) {
 		a.ok("POST" + q + "/purge")
 		a.ok("GET"+q+"/job?offset=1").has("state", "expired").has("error", "purged")
 	})
+}
+
+func TestAWaitShowsNoResultAfterItsRightHasEnded(t *testing.T) {
+	for name, begin := range map[string]func(secured) (waiter *api, end func()){
+		"a logout": func(s secured) (*api, func()) {
+			cookie := s.ok("POST /v1/login", `{"user":"viewer","password":"`+password+`"}`).Cookies()[0]
+			a := s.with("Cookie", cookie.Name+"="+cookie.Value)
+			return a, func() { a.ok("POST /v1/logout") }
+		},
+		"a deleted token": func(s secured) (*api, func()) {
+			token, id, err := s.admin.NewToken(s.t.Context(), "viewer", time.Time{})
+			require.NoError(s.t, err)
+			return s.with("Authorization", "Bearer "+token), func() { require.NoError(s.t, s.admin.DeleteToken(s.t.Context(), "viewer", id)) }
+		},
+		"a new rule": func(s secured) (*api, func()) {
+			deny := access.Rule{Name: "viewer", Resource: access.ResourceTopic, Pattern: "t", Rights: 1 << protocol.RightRead, Deny: true}
+			return s.as("viewer", password), func() { require.NoError(s.t, s.admin.PutRule(s.t.Context(), deny)) }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runSecured(t, func(t *testing.T, s secured) {
+				root := s.as("root", password)
+				root.fill("t", 1)
+				leased := root.ok("POST" + q + "/receive")
+				waiter, end := begin(s)
+				waiter.ok("GET"+q+"/job?offset=0").has("state", "leased")
+				waited := waiter.start("GET" + q + "/job?offset=0&wait=1m")
+				testenv.Sleep(time.Second)
+				end()
+				root.ok("POST"+q+"/ack", leased.receipts(`"result":"private"`))
+				answer := <-waited
+				require.Contains(t, []int{401, 403}, answer.StatusCode, answer.body)
+				require.NotContains(t, answer.body, "private")
+			})
+		})
+	}
 }
 
 func TestJobFeaturesWaitForTheUpgrade(t *testing.T) {
