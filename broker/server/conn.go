@@ -189,7 +189,11 @@ func (c *conn) serve() error {
 		return fmt.Errorf("%w: legacy = off", errProtocolDisabled)
 	default:
 		c.native.Store(true) // so that the peer gets a GOAWAY
-		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("first byte 0x%02x is neither a REQUEST (0x11) nor a legacy handshake", first)}
+		refusal := &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("first byte 0x%02x is neither a REQUEST (0x11) nor a legacy handshake", first)}
+		if first == '\r' { // how a PROXY header begins
+			refusal.Detail += "; a proxy that sends PROXY headers must be in the broker's listen.proxies"
+		}
+		return refusal
 	}
 }
 

@@ -304,9 +304,10 @@ func TestProxyHeaderOfAnUnlistedPeerIsNotTrusted(t *testing.T) {
 		s := startSecured(t, func(o *server.Options) { o.Proxies = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")} })
 		p := dial(t, s.Addr())
 		p.write(proxied)
-		codes, hungUp := p.answered()
-		require.True(t, hungUp)
-		require.Equal(t, []protocol.Code{protocol.BadFrame}, codes)
+		h, reason := p.frame()
+		require.Equal(t, protocol.BadFrame, h.GoAwayStatus())
+		require.Contains(t, string(reason), "listen.proxies")
+		p.eof()
 		s.as("root")
 	})
 }
