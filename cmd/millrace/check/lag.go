@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -48,6 +49,8 @@ var Lag = cli.Command{
 		"The result is UNKNOWN, instead of the usual exit codes, if the group or topic does not exist, the broker does not " +
 		"answer within --timeout, a partition is unreadable, or an age threshold is given for a group that never committed " +
 		"in a topic with records. Incomplete values are U in the performance data. An invalid flag exits 2.\n" +
+		"In a cluster, a topic is not counted while all partitions that hold the group's offsets are unavailable. The line then " +
+		"says that topics may be missing, and the result covers the others. Name the TOPIC to get UNKNOWN instead.\n" +
 		`With -o json: {"state","group","topic","partitions","lag","age_seconds","worst","problem"}; worst is the partition ` +
 		"with the most lag.",
 	Prepare: `seq 1 9 | millrace produce orders -q; millrace consume orders -g billing -n 3 > seen`,
@@ -166,6 +169,7 @@ type verdict struct {
 	state   state
 	unknown string // a partition with records of unknown age
 	unread  string // why one cannot be read
+	partial bool   // the group may have offsets in further topics
 }
 
 // look fetches the lag from the broker.
@@ -204,16 +208,25 @@ func (v *verdict) look(ctx context.Context, cl *client.Client) error {
 			v.Age = &s
 		}
 	}
-	if v.Partitions == 0 {
-		return fmt.Errorf("group %s does not read topic %q", v.Group, v.Topic)
+	if v.Topic == "" || v.Partitions == 0 { // a topic that was found is listed with all of its partitions
+		v.partial = status.GroupsIncomplete(ctx, cl)
 	}
-	return nil
+	switch {
+	case v.Partitions > 0:
+		return nil
+	case v.partial:
+		return fmt.Errorf("no offsets of group %s were found, but a partition's leader does not answer", v.Group)
+	}
+	return fmt.Errorf("group %s does not read topic %q", v.Group, v.Topic)
 }
 
 // judge applies the thresholds. The worst state wins, and a reached threshold outranks an unknown value.
 func (l *limits) judge(v *verdict) {
 	over := func(d age) bool { return d.given && v.Age != nil && *v.Age >= d.d.Seconds() }
 	v.Problem = v.unread
+	if v.Problem == "" && v.partial { // the state stays, or one unavailable partition would fail the checks of all groups
+		v.Problem = "topics may be missing, because a partition's leader does not answer"
+	}
 	switch {
 	case l.crit.given && v.Lag >= l.crit.n || over(l.critAge):
 		v.state = stateCritical

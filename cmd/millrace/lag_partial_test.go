@@ -1,0 +1,38 @@
+package main
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+)
+
+func TestCheckLagSaysThatAnUnavailableTopicMayBeMissing(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		node := c.Nodes[0]
+		run := func(line string) outcome {
+			return startOnMemnet(t.Context(), node.Addr, nil, strings.Fields(line+" --no-routing")...).wait()
+		}
+		for _, line := range []string{"topics create single replicas=1", "produce single a b c", "consume single -g g -n 1", "produce triple a", "consume triple -g g -n 1"} {
+			got := run(line)
+			require.Equal(t, cli.ExitOK, got.code, "%s: %s", line, got.stderr)
+		}
+		c.Settle()
+		assert.Regexp(t, `CRITICAL - g: 2 records, .* most in single/0 \|`, run("check lag g --crit 2").stdout)
+
+		dead := c.Leader("single", 0)
+		node = c.Others(dead)[0]
+		dead.Kill()
+		testenv.Sleep(10 * time.Second)
+		assert.Regexp(t, `OK - g: 0 records, .* topics may be missing`, run("check lag g --crit 2").stdout)
+		assert.Regexp(t, `UNKNOWN .* leader does not answer`, run("check lag g single --crit 2").stdout)
+		assert.Regexp(t, `OK - g of triple: 0 records, 0.0 s behind \|`, run("check lag g triple --crit 2").stdout)
+	})
+}
