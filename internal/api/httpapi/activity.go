@@ -35,12 +35,17 @@ func (a admin) explainGroup(name string) (*activity.GroupActivity, error) {
 	return out, a.Ask(a.ctx, protocol.OpGroupActivity, name, nil, out)
 }
 
-func getGroupActivity(a admin, in *groupPath) (activity.GroupActivity, error) {
+type groupDiagnosis struct {
+	activity.GroupActivity
+	Incomplete bool `json:"incomplete,omitzero" doc:"Topics may be missing, because the leader of a partition does not answer."`
+}
+
+func getGroupActivity(a admin, in *groupPath) (groupDiagnosis, error) {
 	out, err := a.explainGroup(in.Group)
 	if err == nil && out.Partitions == 0 { // it may not exist
 		_, err = getGroup(a, in)
 	}
-	return *out, err
+	return groupDiagnosis{*out, err == nil && a.groupsIncomplete()}, err
 }
 
 func getQueueHistory(a admin, in *queuePath) (out activity.QueueHistory, err error) {

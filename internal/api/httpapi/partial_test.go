@@ -22,6 +22,8 @@ func TestOneUnavailablePartitionHidesNothingElse(t *testing.T) {
 			a.ok(fmt.Sprint("POST"+topic+"/messages?delay=1h&partition=", n), "later")
 		}
 		a.ok("POST /v1/groups/g/seek", `{"topic":"s","to":"start"}`)
+		a.ok("PUT"+topic+"/schema", `{"schema":true}`)
+		a.ok("GET /v1/groups/g/activity").has("incomplete", "")
 		dead := c.Leader("s", 0)
 		a = on[c.Others(dead)[0].Index]
 		dead.Kill()
@@ -37,6 +39,7 @@ func TestOneUnavailablePartitionHidesNothingElse(t *testing.T) {
 			{queue + "/messages?partial=true&after=s/0@7", "messages.*.partition", "1 2"},
 			{topic + "/delayed?partial=true", "waiting", "2"},
 			{topic + "/delayed/messages?partial=true", "messages.*.partition", "1 2"},
+			{topic + "/schema", "violations", "0"},
 			{topic + "/trace?partial=true&key=k", "truncated", "false"},
 		} {
 			a.ok("GET"+read[0]).has(read[1], read[2]).has("unavailable.*.topic", "s").has("unavailable.*.partitions.*", "0")
@@ -46,6 +49,7 @@ func TestOneUnavailablePartitionHidesNothingElse(t *testing.T) {
 		a.ok("GET /v1/search?key=k").has("matches.*.partition", "1 2").has("incomplete.*.partition", "0")
 		a.ok("GET /v1/cron").has("unavailable.*", "s")
 		a.ok("GET /v1/groups").has("groups.*.lag", "2").has("groups.*.partitions_unreadable", "1").has("incomplete", "true")
+		a.ok("GET /v1/groups/g/activity").has("lag", "2").has("incomplete", "true")
 		a.ok("GET /v1/overview").has("queues.*.state", "unavailable").has("groups.*.state", "unavailable")
 		select {
 		case <-expired:
@@ -59,6 +63,7 @@ func TestOneUnavailablePartitionHidesNothingElse(t *testing.T) {
 		dead.Start()
 		c.Settle()
 		a.ok("GET /v1/queues").has("queues.*.counts.ready", "3 0").has("unavailable", "")
+		a.ok("GET"+topic+"/schema").has("unavailable", "")
 	})
 }
 

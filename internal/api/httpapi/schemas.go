@@ -15,7 +15,7 @@ func schemaRoutes() []*route {
 	const one = "/v1/topics/{topic}/schema"
 	return tagged("schemas",
 		newRoute("GET /v1/schemas", "listSchemas", onSomeTopic(protocol.OpSchemaList), "List the topics that have a schema", withClient(listSchemas)),
-		newRoute("GET "+one, "getSchema", onTopic(protocol.OpSchemaGet), "Show a topic's JSON Schema", withClient(getSchema)),
+		newRoute("GET "+one, "getSchema", onTopic(protocol.OpSchemaGet), "Show a topic's JSON Schema", withPartial(getSchema)),
 		newRoute("PUT "+one, "putSchema", onTopic(protocol.OpSchemaPut), "Give a topic a JSON Schema\nValues that do not match are then refused with 422. Repeating the request "+
 			"changes nothing. It does not look at stored messages: check them first.", withClient(putSchema), bodyLimit(maxSchemaBody)),
 		newRoute("POST "+one+"/check", "checkSchema", onTopic(protocol.OpSubscribe), "Validate recent messages and recurring schedules against a schema\nIt changes nothing.",
@@ -49,6 +49,7 @@ type topicSchema struct {
 	Violations uint64         `json:"violations" doc:"Of the latest version: messages refused, or accepted in the mode warn, since the topic's leaders started."`
 	Schema     schemaDocument `json:"schema"`
 	Text       string         `json:"text" doc:"The same as a string, for parsers that would round its numbers."`
+	omissions
 }
 
 type schemaList struct {
@@ -76,9 +77,13 @@ type getSchemaInput struct {
 	Version uint32 `query:"version" doc:"One of the last 10. Default: the latest."`
 }
 
+// allowsPartial is always true, because only the violations depend on the partitions.
+func (*getSchemaInput) allowsPartial() bool { return true }
+
 func getSchema(a admin, in *getSchemaInput) (topicSchema, error) {
+	a.available.SkipAll(in.Topic)
 	s, err := a.DescribeSchema(a.ctx, in.Topic, in.Version)
-	return topicSchema{summarizeSchema(&s), s.Violations, schemaDocument(s.Document), string(s.Document)}, err
+	return topicSchema{schemaSummary: summarizeSchema(&s), Violations: s.Violations, Schema: schemaDocument(s.Document), Text: string(s.Document)}, err
 }
 
 type putSchemaInput struct {
