@@ -207,9 +207,7 @@ const (
 )
 
 func deleteGroup(ctx context.Context, cl *client.Client, name string) (partitions int, err error) {
-	ctx, cancel := context.WithTimeout(ctx, deletePatience)
-	defer cancel()
-	for {
+	for paused := time.Duration(0); ; paused += deletePause { // only pauses count, because a request has its own timeout
 		n, err := cl.DeleteGroup(ctx, name)
 		partitions += n
 		if !errors.Is(err, protocol.Exists) {
@@ -219,7 +217,7 @@ func deleteGroup(ctx context.Context, cl *client.Client, name string) (partition
 		if derr != nil || len(info.Members) > 0 {
 			return partitions, err
 		}
-		if sleep.For(ctx, deletePause) != nil {
+		if paused >= deletePatience || sleep.For(ctx, deletePause) != nil {
 			return partitions, err
 		}
 	}

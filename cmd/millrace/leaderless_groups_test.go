@@ -36,3 +36,32 @@ func TestCheckLagSaysThatAnUnavailableTopicMayBeMissing(t *testing.T) {
 		assert.Regexp(t, `OK - g of triple: 0 records, 0.0 s behind \|`, run("check lag g triple --crit 2").stdout)
 	})
 }
+
+func TestGroupsRmWaitsForALeaderUntilItsTimeout(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		node := c.Nodes[0]
+		start := func(line string) func() outcome {
+			return startOnMemnet(t.Context(), node.Addr, nil, strings.Fields(line+" --no-routing")...).wait
+		}
+		for _, line := range []string{"topics create single replicas=1", "produce triple a", "consume triple -g g -n 1"} {
+			got := start(line)()
+			require.Equal(t, cli.ExitOK, got.code, "%s: %s", line, got.stderr)
+		}
+		testenv.Sleep(5 * time.Second) // the member's partition is released after it has left
+		dead := c.Leader("single", 0)
+		node = c.Others(dead)[0]
+		dead.Kill()
+		testenv.Sleep(10 * time.Second)
+
+		got := start("groups rm g --yes")()
+		assert.Equal(t, cli.ExitTimeout, got.code)
+		assert.Contains(t, got.stderr, "single/0 has no leader")
+
+		wait := start("groups rm g --yes --timeout 1m")
+		testenv.Sleep(10 * time.Second)
+		dead.Start()
+		got = wait()
+		assert.Equal(t, cli.ExitOK, got.code, got.stderr)
+	})
+}
