@@ -20,7 +20,8 @@ func RetryIn(d time.Duration, err error) error {
 	return queue.Verdict(protocol.SettleNack, clampedMillis(d), err)
 }
 
-// Snooze is RetryIn without using an attempt; see Delivery.Snooze. err may be nil.
+// Snooze is RetryIn without using an attempt; see Delivery.Snooze. err may be nil. If the broker cannot snooze yet,
+// Work logs that and treats it as RetryIn.
 func Snooze(d time.Duration, err error) error {
 	return queue.Verdict(protocol.SettleSnooze, clampedMillis(d), err)
 }

@@ -49,6 +49,11 @@ func (s *settle) failure(err error) error {
 	return s.d.failure(s.verb, s.unknown, err)
 }
 
+// isVerdictToSnooze reports whether a handler of Work returned a snooze, so that no caller would see its refusal.
+func (s *settle) isVerdictToSnooze() bool {
+	return s.verb == protocol.SettleSnooze && s.wait == nil && s.then == nil
+}
+
 // continues reports whether b can be merged into the item that ends with a.
 func (b *settle) continues(a *settle) bool {
 	return !a.alone && !b.alone && a.verb != protocol.SettleExtend && a.verb == b.verb && a.lease == b.lease &&
@@ -254,6 +259,7 @@ func resendable(err error) bool {
 func (c *consumer) handleResponse(r *settleRequest) {
 	err := r.read()
 	unknown := errors.Is(err, wire.ErrDisconnected) && r.Sent() // sent, but not answered
+	var cannotSnooze error
 	c.mu.Lock()
 	from, broken := 0, error(nil)
 	for i, end := range r.ends {
@@ -271,6 +277,9 @@ func (c *consumer) handleResponse(r *settleRequest) {
 			case again:
 				s.alone = s.alone || len(list) > 1 && !resendable(cause)
 				s.unknown = s.unknown || unknown
+				c.pushPending(s)
+			case s.isVerdictToSnooze() && errors.Is(cause, protocol.Unsupported):
+				s.verb, cannotSnooze = protocol.SettleNack, cause // keeps the delay, which an expired lease would not
 				c.pushPending(s)
 			case cause == nil:
 				r.outs = c.complete(r.outs, s, nil)
@@ -298,6 +307,9 @@ func (c *consumer) handleResponse(r *settleRequest) {
 		c.changed.Broadcast() // close may be waiting for this
 	}
 	c.mu.Unlock()
+	if cannotSnooze != nil {
+		c.peer.Log.Warn("cannot snooze, so the retry uses an attempt", "subscription", c.cfg.Spec.Name, "reason", cannotSnooze)
+	}
 	c.post(conn, r.credits)
 	c.resolve(r.outs)
 	if broken != nil {

@@ -112,6 +112,19 @@ func TestAHeldUpgradeStoresNoIndexAndLosesNoStatus(t *testing.T) {
 	})
 }
 
+func TestWorkKeepsTheDelayOfASnoozeThatAHeldUpgradeRefuses(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.3.0" }})
+		started := startWorkers(t, jobQueue(t, b.Client(), 1), 1, func(context.Context, *client.Delivery) error {
+			return client.Snooze(10*time.Minute, nil)
+		})
+		testenv.Sleep(9 * time.Minute)
+		require.EqualValues(t, 1, started.Load())
+		testenv.Sleep(2 * time.Minute)
+		require.EqualValues(t, 2, started.Load())
+	})
+}
+
 func TestStatusFollowsTransactionsMovesAndRestarts(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, ctx := testenv.Start(t), t.Context()
