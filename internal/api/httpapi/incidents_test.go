@@ -69,7 +69,7 @@ func (s scene) workers(n int, takes time.Duration) {
 }
 
 // throttledWorkers call a provider that takes 300 ms to answer, and snooze a job unless it accepts the call.
-func (s scene) throttledWorkers(n int, accepts func(call int64) bool) {
+func (s scene) throttledWorkers(n int, snooze time.Duration, accepts func(call int64) bool) {
 	queue, err := s.client.Queue("t", "q")
 	require.NoError(s.t, err)
 	var calls atomic.Int64
@@ -79,7 +79,7 @@ func (s scene) throttledWorkers(n int, accepts func(call int64) bool) {
 			if accepts(calls.Add(1)) {
 				return nil
 			}
-			return client.Snooze(30*time.Second, nil)
+			return client.Snooze(snooze, nil)
 		}))
 	})
 }
@@ -209,19 +209,23 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 		}, 15, activity.Stalled, `^Job t/\d@0 blocks 1 later job of the key "k0": it waits for its next attempt; workers have snoozed 1 job\.$`},
 		{"a provider refuses every job", "", func(s scene) {
 			s.fill("t", 300)
-			s.throttledWorkers(1, func(int64) bool { return false })
+			s.throttledWorkers(1, 30*time.Second, func(int64) bool { return false })
 		}, 25, activity.Stalled, `^\d+ jobs wait, and workers finish none; workers have snoozed \d+ jobs\.$`},
+		{"a provider refuses every job, and snoozes are shorter than its calls", "", func(s scene) {
+			s.fill("t", 300)
+			s.throttledWorkers(4, 100*time.Millisecond, func(int64) bool { return false })
+		}, 25, activity.Stalled, `^\d+ jobs wait, and workers finish none`},
 		{"a provider refuses every job within the rate", `"rate":"5/s"`, func(s scene) {
 			s.fill("t", 300)
-			s.throttledWorkers(4, func(int64) bool { return false })
+			s.throttledWorkers(4, 30*time.Second, func(int64) bool { return false })
 		}, 25, activity.Stalled, `workers finish none; .*; most deliveries end in a snooze, which uses up the queue's rate of 5/s\.$`},
 		{"a provider allows less than the rate", `"rate":"5/s"`, func(s scene) {
 			s.fill("t", 300)
-			s.throttledWorkers(4, func(call int64) bool { return call%5 == 0 })
+			s.throttledWorkers(4, 30*time.Second, func(call int64) bool { return call%5 == 0 })
 		}, 25, activity.Draining, `; most deliveries end in a snooze, which uses up the queue's rate of 5/s\.$`},
 		{"a provider refuses a few jobs", `"rate":"5/s"`, func(s scene) {
 			s.fill("t", 300)
-			s.throttledWorkers(4, func(call int64) bool { return call%5 != 0 })
+			s.throttledWorkers(4, 30*time.Second, func(call int64) bool { return call%5 != 0 })
 		}, 25, activity.Draining, `; the queue's rate of 5/s is the limit\.$`},
 		{"an SQS handler throws", `"visibility":"5s"`, func(s scene) {
 			s.fill("t", 20)

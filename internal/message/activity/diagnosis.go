@@ -179,10 +179,11 @@ func (e *evidence) cause() (State, string) {
 }
 
 // snoozing reports whether most deliveries end in a snooze, as when a provider throttles the workers. One job that is
-// snoozed often while others run is not enough.
+// snoozed often while others run for long is not enough.
 func (e *evidence) snoozing() bool {
 	r := e.Rates
-	return r.Snoozed > r.Acked+r.Failed && r.Snoozed*Window.Seconds() >= enoughJobs && e.Snoozed > e.Leased
+	frequent := r.Snoozed > r.Acked+r.Failed && r.Snoozed*Window.Seconds() >= enoughJobs
+	return frequent && (e.Snoozed > e.Leased || e.longestLease < Interval)
 }
 
 // trend returns the rates at which jobs arrive and finish. It uses a recent rate only after a marked change for the
