@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
@@ -29,6 +30,23 @@ func TestExecKeepsOnlyAResultThatFits(t *testing.T) {
 			"consume t -g g --exec cat --snooze 1s", "consume t --queue q --exec cat --snooze 50d"} {
 			require.Equal(t, cli.ExitUsage, talk(b, "", strings.Fields(line)...).code, line)
 		}
+	})
+}
+
+func TestStatusChoosesAmongTheJobsOfATicket(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		p, err := b.Client().NewProducer(client.ShareTickets(), client.Linger(time.Second))
+		require.NoError(t, err)
+		var ticket string
+		due := time.Now().Add(time.Second)
+		for _, id := range []string{"first", "second"} {
+			require.NoError(t, p.Async(client.Message{Topic: "t", ID: id, Value: []byte(id), DeliverAt: due}, func(a client.Ack, _ error) { ticket = a.String() }))
+		}
+		require.NoError(t, p.Close(t.Context()))
+		must(t, b, "", "consume", "t", "--queue", "q", "--exec", "cat", "--result", "-n", "2")
+		require.Contains(t, must(t, b, "", "jobs", "status", "q", ticket, "-o", "json"), `"result":"first"`)
+		require.Contains(t, must(t, b, "", "jobs", "status", "q", ticket, "--id", "second", "-o", "json"), `"result":"second"`)
 	})
 }
 

@@ -25,6 +25,7 @@ var Command = cli.Command{
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Show the state and result of a job, or wait for its end",
 	Help: "Name the job by the address (emails/0@17) or ticket (emails/0#4) that produce printed, or by TOPIC and --id within the topic's id_window. " +
+		"With a ticket, --id chooses among the messages that share it. " +
 		"Its state is delayed, ready, leased or retrying, and at its end acked, dead, expired or cancelled (settled if compaction has removed the outcome).\n" +
 		`With -o json: {"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id"}. ` +
 		"The exit code is 3 if there is no such job. With --wait it is 4 if the job has not ended in time, and 1 if its state at the end is not acked.",
@@ -51,13 +52,13 @@ type options struct {
 // job reads the command's second argument.
 func (o *options) job(arg string) (topic string, job client.Job, err error) {
 	switch {
+	case strings.Contains(arg, "#") && !o.partition.Given:
+		t, err := protocol.ParseTicket(arg)
+		return t.Topic, client.JobWithTicket(t.Partition, t.Index).WithID(o.id), err
 	case o.id != "" && o.partition.Given:
 		return arg, client.JobWithID(o.id).InPartition(o.partition.Number), protocol.ValidTopic(arg)
 	case o.id != "":
 		return arg, client.JobWithID(o.id), protocol.ValidTopic(arg)
-	case strings.Contains(arg, "#"):
-		t, err := protocol.ParseTicket(arg)
-		return t.Topic, client.JobWithTicket(t.Partition, t.Index), err
 	}
 	a, err := protocol.ParseAddress(arg)
 	return a.Topic, client.JobAt(a.Partition, a.Offset), err
