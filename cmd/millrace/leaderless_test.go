@@ -172,3 +172,19 @@ func TestANodeThatIsCutOffSaysThatItsAnswersMayBeOutOfDate(t *testing.T) {
 		}
 	})
 }
+
+func TestListOfSchemasDoesNotWaitForAnElection(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		_, err := c.Nodes[0].Broker.Create("single", protocol.TopicSettings{{ID: protocol.SettingReplicas, Value: 1}, {ID: protocol.SettingPartitions, Value: 3}})
+		require.NoError(t, err)
+		c.Settle()
+		node := c.Leader("", 0)
+		c.Others(node)[0].Kill()
+		for range 30 { // until the partition has been given up
+			got := startOnMemnet(t.Context(), node.Addr, nil, "schema", "ls", "--no-routing", "--timeout", "500ms").wait()
+			require.Equal(t, cli.ExitOK, got.code, got.stderr)
+			testenv.Sleep(200 * time.Millisecond)
+		}
+	})
+}

@@ -287,7 +287,7 @@ var schemaLsCommand = cli.Command{
 					}
 					out.Add(s.Topic, s.Version, s.Oldest, string(s.Mode), s.Created.Format(time.RFC3339))
 				}
-				view, err := partial.Look(ctx, cl, "")
+				view, err := partial.LookAtNode(ctx, cl)
 				status.WarnIfStale(c, view)
 				return errors.Join(err, out.Flush())
 			})

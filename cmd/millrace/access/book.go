@@ -49,7 +49,7 @@ func dataDirFlag(fs *flag.FlagSet) *string {
 func consult(ctx context.Context, c *cli.Call, dir string, read func(book) error) error {
 	return with(ctx, c, dir, func(b book) error {
 		if cl, online := b.(*client.Client); online {
-			view, err := partial.Look(ctx, cl, "")
+			view, err := partial.LookAtNode(ctx, cl)
 			if err != nil {
 				return err
 			}

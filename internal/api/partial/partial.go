@@ -60,6 +60,14 @@ func Look(ctx context.Context, cl *client.Client, topic string) (*View, error) {
 	return v, nil
 }
 
+// LookAtNode returns a view that only tells whether the node is Stale. Unlike Look, it waits for no election.
+func LookAtNode(ctx context.Context, cl *client.Client) (*View, error) {
+	const noTopic = "/" // not a valid name
+	var page activity.Outages
+	_, err := Ask(ctx, cl, protocol.OpUnavailable, noTopic, &protocol.TopicList{}, &page)
+	return &View{Stale: page.Stale}, err
+}
+
 // Unavailable returns the unavailable partitions of a topic.
 func (v *View) Unavailable(topic string) []uint32 { return v.outages[topic].Partitions }
 
