@@ -29,6 +29,8 @@ type pass struct {
 	bytes   int
 	room    int // entries that all batches have capacity for
 
+	publishers int // conns that have a run; the others read nothing, or only a part of one
+
 	replicated bool // the server is a cluster node
 	shared     bool // other passes may join the write
 	flushes    bool // the pass's owner flushes, so the appends request no flush
@@ -60,6 +62,9 @@ func (p *pass) add(c *conn) {
 	p.conns = append(p.conns, c)
 	p.replicated = c.cluster != nil
 	p.bytes += c.runBytes
+	if len(c.runs) > 0 {
+		p.publishers++
+	}
 	for i := range c.runs {
 		r := &c.runs[i]
 		if r.refused != nil {

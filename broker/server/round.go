@@ -39,7 +39,7 @@ type round struct {
 // do not count: they have no quorum, or a slow one.
 func (r *round) begin(p *pass) bool {
 	r.batches = r.batches[:0]
-	if len(p.conns) < 2 || len(p.batches) < minRound || time.Now().Before(r.restUntil) {
+	if p.publishers < 2 || len(p.batches) < minRound || time.Now().Before(r.restUntil) {
 		return false
 	}
 	for _, b := range p.batches {

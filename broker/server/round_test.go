@@ -145,6 +145,15 @@ func TestALightLoadHasNoRounds(t *testing.T) {
 	}
 }
 
+func TestAnIncompleteRunMakesNoRound(t *testing.T) {
+	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
+		whole, slow := l.publisher("t", ledPartitions), l.publisher("t", 1)
+		l.Isolate()
+		firstBytes := func() { slow.write(run(protocol.LevelTopic, slow.handles[0], 1, batch("v"))[:protocol.HeaderSize/2]) }
+		require.Equal(t, ledPartitions, l.answered(whole.post, firstBytes))
+	})
+}
+
 func TestARoundDoesNotWaitForAPartitionWithoutAQuorum(t *testing.T) {
 	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
 		stuck, healthy := l.publisher("t", 1), l.publisher("solo", ledPartitions)
