@@ -38,7 +38,8 @@ func TestAPageOfGroupsCostsTheSameAmongMoreGroupsAndTopics(t *testing.T) {
 		}
 		var page protocol.GroupListReply
 		var info protocol.GroupInfo
-		lists = append(lists, allocated(func() { page = b.List(&protocol.TopicList{After: fmt.Sprintf("n%02d", n-3), Limit: 2}) }))
+		after := fmt.Sprintf("n%02d", n-3) // not measured: under the race detector, fmt's pool drops buffers at random
+		lists = append(lists, allocated(func() { page = b.List(&protocol.TopicList{After: after, Limit: 2}) }))
 		descriptions = append(descriptions, allocated(func() { info, err = b.Describe(name, &protocol.GroupDescribe{}, nil) }))
 		require.Equal(t, protocol.GroupListReply{More: true, Items: []protocol.GroupSummary{{Name: fmt.Sprintf("n%02d", n-2)}, {Name: fmt.Sprintf("n%02d", n-1)}}}, page)
 		require.NoError(t, err)
