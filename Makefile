@@ -24,7 +24,7 @@ ONLY        ?=
 RUNS        ?= 20
 TIMEOUT     ?= 10m
 CPU         ?= 1
-VERSION     ?= 0.4.0-dev
+VERSION     ?= 0.5.0-dev
 REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 BENCHMARKS  ?= docs/operations/benchmarks.md
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)

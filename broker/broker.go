@@ -56,8 +56,8 @@ type Options struct {
 
 	Upkeep time.Duration // interval of maintenance (retention, checkpoints), which first runs at start; 0 = 10 s, negative = only Tend runs it
 
-	// UpgradeHold, if it is "0.3.0", makes a standalone broker refuse what that release could not read. It has no effect
-	// on a directory that this release has opened without it.
+	// UpgradeHold, if it is a release such as "0.4.0", makes a standalone broker refuse what that release could not read.
+	// It has no effect on a directory that this release has opened without it.
 	UpgradeHold string
 
 	// Cluster makes the broker a member of a cluster. millrace's own commands set it; applications leave it nil.

@@ -13,7 +13,7 @@ import (
 
 var _ seam.LevelGate = topicHooks{}
 
-// Level implements seam.Leveler.
+// Level implements seam.LevelGate.
 func (t topicHooks) Level() meta.Level { return t.broker.upgrade.Level() }
 
 // RequireLevel implements seam.LevelGate.

@@ -28,7 +28,7 @@ func (b internals) CheckRestore(ctx context.Context, r *seam.Restore) error {
 	} else if !errors.Is(err, ErrUnknownTopic) {
 		return err
 	}
-	return b.requireLevel(meta.Level3) // also standalone, because the archive may hold anything that this release stores
+	return b.requireLevel(meta.LevelRestores) // also standalone, because the archive may hold anything that this release stores
 }
 
 func errNameTaken(name string) error {
@@ -80,7 +80,7 @@ func (s *stagedTopic) release() {
 }
 
 func (b internals) SettleRestore(ctx context.Context, name string, id uint64) (created bool, err error) {
-	if err := cmp.Or(protocol.ValidClientTopic(name), b.requireLevel(meta.Level3)); err != nil || id == 0 {
+	if err := cmp.Or(protocol.ValidClientTopic(name), b.requireLevel(meta.LevelRestores)); err != nil || id == 0 {
 		return false, err
 	}
 	if err := b.catalog.abandonRestore(ctx, name, id); err != nil {

@@ -167,7 +167,7 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 	// Version 0.3.0 refuses the setting, so it is stored only while it is in use.
 	full.Settings = slices.DeleteFunc(full.Settings, func(s protocol.Setting) bool { return s == protocol.Setting{ID: protocol.SettingRate} })
 	if full.Settings.Get(protocol.SettingRate) != 0 {
-		if err := t.broker.requireLevel(meta.Level3); err != nil {
+		if err := t.broker.requireLevel(meta.LevelRates); err != nil {
 			return full, err
 		}
 	}

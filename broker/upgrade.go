@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"cmp"
+
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
@@ -9,7 +11,7 @@ import (
 )
 
 // localUpgrade is the seam.Upgrader of a standalone broker. It uses only the level that NODE records, so a directory
-// without that record holds nothing that the previous release cannot read.
+// without that record holds nothing that release 0.3.0 cannot read.
 type localUpgrade struct {
 	level meta.Level
 	held  bool
@@ -18,10 +20,10 @@ type localUpgrade struct {
 // levelToRecord returns the level that opening the store writes into NODE, or 0. A member's level is in CLUSTER.
 func levelToRecord(o *Options) (meta.Level, error) {
 	hold, err := meta.HoldLevel(o.UpgradeHold)
-	if _, member := o.Cluster.(seam.Upgrader); member || hold != 0 {
+	if _, member := o.Cluster.(seam.Upgrader); member || hold == meta.AssumedLevel {
 		return 0, err
 	}
-	return meta.CurrentLevel, err
+	return cmp.Or(hold, meta.CurrentLevel), err
 }
 
 // openUpgrader is called when the store is open.
@@ -30,7 +32,7 @@ func openUpgrader(o *Options) (seam.Upgrader, error) {
 		return cluster, nil
 	}
 	node, err := nodefile.Read(o.FS)
-	return localUpgrade{level: min(max(meta.Level(node.Level), meta.PreviousLevel), meta.CurrentLevel), held: o.UpgradeHold != ""}, err
+	return localUpgrade{level: min(max(meta.Level(node.Level), meta.AssumedLevel), meta.CurrentLevel), held: o.UpgradeHold != ""}, err
 }
 
 func (u localUpgrade) Level() meta.Level { return u.level }
@@ -40,7 +42,7 @@ func (u localUpgrade) RequireLevel(level meta.Level) error {
 	case level <= u.level:
 		return nil
 	case u.held:
-		return seam.HeldBy("this broker")
+		return seam.HeldBy("this broker", u.level)
 	}
 	return &protocol.Error{Code: protocol.Unsupported, Detail: "the upgrade is not complete, because the disk was full when the broker started",
 		Hint: "free space, and restart the broker"}

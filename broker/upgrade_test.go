@@ -6,7 +6,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/labels"
@@ -23,10 +22,10 @@ func TestAStandaloneBrokerHoldsAnUpgradeUntilItStartsWithoutTheHold(t *testing.T
 		topic, hold string
 		want        clusterinfo.UpgradeState
 	}{
-		{"first", meta.PreviousRelease, clusterinfo.UpgradeHeld},
-		{"again", meta.PreviousRelease, clusterinfo.UpgradeHeld},
+		{"first", "0.3.0", clusterinfo.UpgradeHeld},
+		{"again", "0.3.0", clusterinfo.UpgradeHeld},
 		{"released", "", clusterinfo.UpgradeComplete},
-		{"too-late", meta.PreviousRelease, clusterinfo.UpgradeComplete},
+		{"too-late", "0.3.0", clusterinfo.UpgradeComplete},
 	} {
 		o.UpgradeHold = run.hold
 		b, err := broker.Open(o)

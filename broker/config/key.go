@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -220,7 +221,7 @@ var keys = slices.Concat([]Key{
 	{Name: "drain.timeout", Kind: KindDuration, Default: "10s", Min: int64(time.Millisecond), Max: int64(time.Hour), Zero: "do not wait", Reloadable: true,
 		Doc:   "How long a stopping broker waits for clients to finish. Accepted messages are flushed in any case.",
 		field: func(c *Config) any { return &c.DrainTimeout }},
-	{Name: "upgrade.hold", Kind: KindChoice, Default: "off", Choices: []string{"off", "0.3.0"},
+	{Name: "upgrade.hold", Kind: KindChoice, Default: "off", Choices: append([]string{"off"}, releases.Holdable()...),
 		Doc:   "Keeps the data readable by that release, and refuses newer features. Set it on each node before this release first starts there. Once every node has started without it, the upgrade is complete and the key has no effect.",
 		field: func(c *Config) any { return &c.UpgradeHold }},
 })

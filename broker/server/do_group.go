@@ -51,12 +51,12 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 		return nil, err
 	}
 	const inParts = protocol.GroupMore | protocol.GroupContinues
-	const level3 = inParts | protocol.GroupRange | protocol.GroupRoundRobin | protocol.GroupSticky | protocol.GroupPartial | protocol.GroupYields | protocol.GroupDetails
-	if unknown := m.Flags &^ (protocol.GroupPatient | protocol.GroupReturns | level3); unknown != 0 {
+	const gated = inParts | protocol.GroupRange | protocol.GroupRoundRobin | protocol.GroupSticky | protocol.GroupPartial | protocol.GroupYields | protocol.GroupDetails
+	if unknown := m.Flags &^ (protocol.GroupPatient | protocol.GroupReturns | gated); unknown != 0 {
 		return nil, service.UnknownFlags(unknown, "GROUP_JOIN's arguments")
 	}
-	if m.Flags&level3 != 0 {
-		if err := c.server.service.RequireLevel(meta.Level3); err != nil {
+	if m.Flags&gated != 0 {
+		if err := c.server.service.RequireLevel(meta.LevelAssignors); err != nil {
 			return nil, err
 		}
 	}
@@ -76,7 +76,7 @@ func doGroupJoin(c *conn, r *request) (message, error) {
 		host = addr.Unmap().String()
 	}
 	member, reply, err := c.server.groups.Join(key.group, &m, coordinator.MemberOptions{Push: k.push, End: k.end, User: c.user(), Host: host,
-		OldGateway: m.Flags&level3 == 0 && strings.HasPrefix(*c.clientName.Load(), gatewayClient)})
+		OldGateway: m.Flags&gated == 0 && strings.HasPrefix(*c.clientName.Load(), gatewayClient)})
 	if err != nil {
 		return nil, err
 	}

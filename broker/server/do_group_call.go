@@ -73,7 +73,7 @@ func doGroupCall(c *conn, r *request) (message, error) {
 	if err := part.Decode(r.args); err != nil {
 		return nil, err
 	}
-	if err := c.server.service.RequireLevel(meta.Level3); err != nil {
+	if err := c.server.service.RequireLevel(meta.LevelGroupCalls); err != nil {
 		return nil, err
 	}
 	reply, err := c.continueCall(r, &part)

@@ -105,7 +105,7 @@ func (h metaHost) Resign(p meta.PartitionID) {
 func (n *Node) Propose(ctx context.Context, c meta.Command) error {
 	// The metadata leader may be too old to say why it refuses. For a schema, an old member that is down counts too:
 	// when it returns, it could accept invalid values before it stops.
-	if level := c.Level(); c.SetSchema != nil || level > meta.PreviousLevel {
+	if level := c.Level(); c.SetSchema != nil || level > meta.AssumedLevel {
 		if err := n.checkLevel(level, asLastSeen); err != nil {
 			return err
 		}

@@ -24,9 +24,6 @@ func (n *Node) Forwarding() forward.Cluster { return forwarding{n, n} }
 var (
 	_ seam.Timekeeper   = (*Node)(nil)
 	_ seam.RelayMarker  = (*Node)(nil)
-	_ seam.Leveler      = (*Node)(nil)
-	_ seam.Leveler      = forwarding{}
-	_ seam.IDFreer      = forwarding{}
 	_ clusterinfo.Admin = forwarding{}
 	_ monitor.Cluster   = forwarding{}
 	_ forward.Monitor   = forwarding{}

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	topicdir "github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
@@ -195,7 +196,7 @@ func Init(disk vfs.FS, now func() int64, replicas int) (cluster uint64, topics i
 		return 0, 0, err
 	}
 	// Whether the upgrade is held is decided when the member starts.
-	b, err := broker.Open(broker.Options{FS: disk, Now: now, Holder: holder, Upkeep: -1, UpgradeHold: meta.PreviousRelease})
+	b, err := broker.Open(broker.Options{FS: disk, Now: now, Holder: holder, Upkeep: -1, UpgradeHold: releases.At(meta.AssumedLevel).Version})
 	if err != nil {
 		return 0, 0, err
 	}

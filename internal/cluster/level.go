@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// absence is how a member that is down counts for the features of earlier releases, which keep the rules that they were
-// released with. This release's features always wait for every member.
+// absence is how a member that is down counts for the features up to meta.AssumedLevel, which keep the rules that they
+// were released with. Later features always wait for every member.
 type absence uint8
 
 const (
@@ -31,11 +31,11 @@ func (n *Node) lowestLevel(absent absence) (lowest meta.Level, limit meta.Node) 
 	for _, m := range n.Nodes() {
 		b, seen := n.net.Build(m.ID)
 		level := n.allowedBy(b)
-		if !seen && (absent != mustBeSeen || stored > meta.PreviousLevel) {
+		if !seen && (absent != mustBeSeen || stored > meta.AssumedLevel) {
 			level = stored
 		}
 		if absent == excused && !n.net.Up(m.ID) {
-			level = max(level, meta.PreviousLevel)
+			level = max(level, meta.AssumedLevel)
 		}
 		if level <= lowest && level < meta.CurrentLevel {
 			lowest, limit = level, m
@@ -44,13 +44,13 @@ func (n *Node) lowestLevel(absent absence) (lowest meta.Level, limit meta.Node) 
 	return lowest, limit
 }
 
-// allowedBy returns the level that a node allows. A hold that comes after the end of the upgrade protects nothing, and
-// must not turn off features that are in use.
+// allowedBy returns the level that a node allows. A hold below a level that was already reached cannot protect that
+// release, and must not turn off features that are in use, so it holds at the level reached.
 func (n *Node) allowedBy(b peer.Build) meta.Level {
-	if b.Hold == 0 || n.upgrade.complete() {
+	if b.Hold == 0 {
 		return b.Level
 	}
-	return min(b.Level, b.Hold)
+	return min(b.Level, max(b.Hold, n.upgrade.highest()))
 }
 
 // usableLevel is the rule behind every check of a level. A level is used only once it is on disk, so that the node
@@ -58,7 +58,10 @@ func (n *Node) allowedBy(b peer.Build) meta.Level {
 func (n *Node) usableLevel(absent absence) (meta.Level, meta.Node) {
 	level, limit := n.lowestLevel(absent)
 	_, reached := n.upgrade.levels()
-	return min(level, reached), limit
+	if reached < level {
+		return reached, meta.Node{}
+	}
+	return level, limit
 }
 
 // checkLevel returns the reason why a level cannot be used, or nil.
@@ -67,8 +70,8 @@ func (n *Node) checkLevel(level meta.Level, absent absence) error {
 	if level <= usable {
 		return nil
 	}
-	if m, held := n.holder(); held && level > meta.PreviousLevel {
-		return seam.HeldBy("node " + m.Name())
+	if m, at := n.holder(); at != 0 && level > at {
+		return seam.HeldBy("node "+m.Name(), at)
 	}
 	if limit.ID == 0 {
 		return &protocol.Error{Code: protocol.Unsupported, Detail: "this node has not yet recorded that every node is upgraded", Hint: "try again; if it persists, see the node's log"}
@@ -81,7 +84,7 @@ func (n *Node) checkLevel(level meta.Level, absent absence) error {
 		Hint: "upgrade all nodes first; millrace cluster status shows their versions"}
 }
 
-// RequireLevel implements seam.Upgrader.
+// RequireLevel implements seam.LevelGate.
 func (n *Node) RequireLevel(level meta.Level) error { return n.checkLevel(level, excused) }
 
 // allAtLevel reports whether every member, reachable or not, is known to have a level.
@@ -90,7 +93,7 @@ func (n *Node) allAtLevel(level meta.Level) bool {
 	return level <= usable
 }
 
-// Level implements seam.Leveler.
+// Level implements seam.LevelGate.
 func (n *Node) Level() meta.Level {
 	level, _ := n.usableLevel(asLastSeen)
 	return level
@@ -101,12 +104,6 @@ func (n *Node) MarksRelays() bool { return n.allAtLevel(meta.LevelRelayMark) }
 
 // AcceptsEventIDs reports whether every member is known to have meta.LevelEventIDs.
 func (n *Node) AcceptsEventIDs() bool { return n.allAtLevel(meta.LevelEventIDs) }
-
-// CanFreeIDs implements seam.IDFreer.
-func (f forwarding) CanFreeIDs() error { return f.n.RequireLevel(meta.LevelFreeIDs) }
-
-// Level implements seam.Leveler.
-func (f forwarding) Level() meta.Level { return f.n.Level() }
 
 // CheckRequest implements forward.Versioned.
 func (f forwarding) CheckRequest(op protocol.Opcode) error {

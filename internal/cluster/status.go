@@ -50,8 +50,8 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 	s := n.survey(ctx, only)
 
 	status := &clusterinfo.Status{Cluster: fmt.Sprintf("%016x", n.ID()), Node: n.self.String(), Partitions: []clusterinfo.Partition{}}
-	upgrade := n.surveyUpgrade(ctx, stale)
-	status.Upgrade, status.PreviousRelease, status.CanReturn = string(upgrade), meta.PreviousRelease, new(upgrade.CanReturn())
+	upgrade, release := n.surveyUpgrade(ctx, stale)
+	status.Upgrade, status.PreviousRelease, status.CanReturn = string(upgrade), release.Version, new(upgrade.CanReturn())
 	status.Stale, status.ZoneExamples = stale, map[string]string{}
 	status.Balancing = n.balanceActivity(ctx)
 	nodes := map[meta.NodeID]*clusterinfo.Node{}

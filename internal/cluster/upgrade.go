@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -15,25 +16,36 @@ import (
 
 var _ seam.Upgrader = (*Node)(nil)
 
-// upgrade is what a node remembers of the cluster's level. Both levels are at least meta.PreviousLevel.
+// upgrade is what a node remembers of the cluster's level. Both levels are at least meta.AssumedLevel.
 type upgrade struct {
 	stored    atomic.Uint32 // founding.Level as it is on disk
 	reached   atomic.Uint32 // founding.Reached as it is on disk
-	elsewhere atomic.Bool   // another node has reached meta.CurrentLevel
+	elsewhere atomic.Uint32 // the highest level that another node is known to have reached
 	changed   signal        // a member was seen, or this node has caught up
 }
 
 func (u *upgrade) load(f *founding) {
-	u.stored.Store(uint32(max(f.Level, meta.PreviousLevel)))
-	u.reached.Store(uint32(max(f.Reached, meta.PreviousLevel)))
+	u.stored.Store(uint32(max(f.Level, meta.AssumedLevel)))
+	u.reached.Store(uint32(max(f.Reached, meta.AssumedLevel)))
 }
 
 func (u *upgrade) levels() (stored, reached meta.Level) {
 	return meta.Level(u.stored.Load()), meta.Level(u.reached.Load())
 }
 
-func (u *upgrade) complete() bool {
-	return meta.Level(u.reached.Load()) >= meta.CurrentLevel || u.elsewhere.Load()
+// highest returns the highest level that the data of any node is known to depend on.
+func (u *upgrade) highest() meta.Level { return meta.Level(max(u.reached.Load(), u.elsewhere.Load())) }
+
+func (u *upgrade) complete() bool { return u.highest() >= meta.CurrentLevel }
+
+// reachedElsewhere records the level of another node.
+func (u *upgrade) reachedElsewhere(level meta.Level) {
+	for {
+		known := u.elsewhere.Load()
+		if uint32(level) <= known || u.elsewhere.CompareAndSwap(known, uint32(level)) {
+			return
+		}
+	}
 }
 
 // UpgradeState implements seam.Upgrader.
@@ -41,50 +53,56 @@ func (n *Node) UpgradeState() clusterinfo.UpgradeState {
 	if n.upgrade.complete() {
 		return clusterinfo.UpgradeComplete
 	}
-	if _, held := n.holder(); held {
+	if _, at := n.holder(); at != 0 {
 		return clusterinfo.UpgradeHeld
 	}
 	return clusterinfo.UpgradeRolling
 }
 
-// holder returns a member that holds the upgrade.
-func (n *Node) holder() (meta.Node, bool) {
+// holder returns the member with the lowest hold in effect, and the level that it allows, or 0 if there is none.
+func (n *Node) holder() (holder meta.Node, at meta.Level) {
 	for _, m := range n.Nodes() {
-		if b, _ := n.net.Build(m.ID); b.Hold != 0 && !n.upgrade.complete() {
-			return m, true
+		b, _ := n.net.Build(m.ID)
+		level := n.allowedBy(b)
+		if level < b.Level && (at == 0 || level < at) {
+			holder, at = m, level
 		}
 	}
-	return meta.Node{}, false
+	return holder, at
 }
 
-// surveyUpgrade is UpgradeState after asking the other nodes. stale is true if this node is cut off from the majority.
-func (n *Node) surveyUpgrade(ctx context.Context, stale bool) clusterinfo.UpgradeState {
+// surveyUpgrade is UpgradeState after asking the other nodes, with the release that the state refers to. stale is true
+// if this node is cut off from the majority.
+func (n *Node) surveyUpgrade(ctx context.Context, stale bool) (clusterinfo.UpgradeState, releases.Release) {
 	n.askLevels(ctx)
 	state := n.UpgradeState()
-	if level, _ := n.lowestLevel(asLastSeen); level == meta.CurrentLevel { // keepLevel is about to store it
+	level, _ := n.lowestLevel(asLastSeen) // keepLevel is about to store it
+	if level == meta.CurrentLevel {
 		state = clusterinfo.UpgradeComplete
 	}
 	if stale && state != clusterinfo.UpgradeComplete {
 		state = clusterinfo.UpgradeUnknown
 	}
-	return state
+	_, held := n.holder()
+	return state, releases.At(max(level, held, n.upgrade.highest()))
 }
 
-// askLevels finds out whether the upgrade was completed while this node was away.
+// askLevels finds out whether a level was reached while this node was away.
 func (n *Node) askLevels(ctx context.Context) {
-	if n.upgrade.complete() || n.options.Build.Level < meta.CurrentLevel {
+	known := n.upgrade.highest()
+	if known >= n.options.Build.Level {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, n.options.ElectionTimeout/2)
 	defer cancel()
 	nodes := n.Nodes()
 	parallel.Each(nodes, len(nodes), func(m meta.Node) {
-		if b, _ := n.net.Build(m.ID); m.ID == n.self || b.Level < meta.CurrentLevel {
+		if b, _ := n.net.Build(m.ID); m.ID == n.self || b.Level <= known {
 			return
 		}
 		reply, err := n.net.Call(ctx, m.ID, nodeop.Level, nil)
-		if err == nil && len(reply) == 4 && meta.Level(binary.BigEndian.Uint32(reply)) >= meta.CurrentLevel {
-			n.upgrade.elsewhere.Store(true)
+		if err == nil && len(reply) == 4 {
+			n.upgrade.reachedElsewhere(meta.Level(binary.BigEndian.Uint32(reply)))
 		}
 	})
 }
@@ -118,11 +136,8 @@ func (n *Node) keepLevel() {
 func (n *Node) storeLevel() error {
 	stored, before := n.upgrade.levels()
 	level, _ := n.lowestLevel(asLastSeen)
-	level = max(level, meta.PreviousLevel)
-	reached := max(before, level)
-	if n.upgrade.complete() {
-		reached = max(reached, meta.CurrentLevel)
-	}
+	level = max(level, meta.AssumedLevel)
+	reached := max(level, n.upgrade.highest())
 	if level == stored && reached == before {
 		return nil
 	}
@@ -134,7 +149,8 @@ func (n *Node) storeLevel() error {
 	}
 	n.upgrade.load(n.founding)
 	if reached > max(before, stored) { // a new cluster has had no upgrade
-		n.log.Info("the upgrade is " + clusterinfo.UpgradeComplete.Describe(meta.PreviousRelease))
+		from := releases.At(reached - 1).Version
+		n.log.Info("the upgrade is "+clusterinfo.UpgradeComplete.Describe(from), "from", from)
 	}
 	return nil
 }

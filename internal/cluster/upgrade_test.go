@@ -17,8 +17,8 @@ import (
 )
 
 var (
-	oldBuild  = peer.Build{Level: meta.PreviousLevel}
-	heldBuild = peer.Build{Level: meta.CurrentLevel, Hold: meta.PreviousLevel}
+	oldBuild  = peer.Build{Level: meta.AssumedLevel}
+	heldBuild = peer.Build{Level: meta.CurrentLevel, Hold: meta.AssumedLevel}
 	newBuild  = peer.Build{Level: meta.CurrentLevel}
 )
 
@@ -66,13 +66,13 @@ func TestAnUpgradeIsHeldUntilTheLastNodeLetsGo(t *testing.T) {
 		restart(heldBuild, last)
 		requireUpgrade(t, clusterinfo.UpgradeHeld, true, c.Nodes...)
 		for _, n := range c.Nodes {
-			require.Equal(t, meta.PreviousLevel, n.Member.Level())
+			require.Equal(t, meta.AssumedLevel, n.Member.Level())
 			require.ErrorContains(t, useNewFeature(n), "the upgrade is held on node "+last.Addr)
 		}
 		last.Kill()
 		restart(newBuild, c.Nodes[:2]...)
 		require.ErrorContains(t, useNewFeature(first), last.Addr+" is down")
-		require.NoError(t, first.Member.RequireLevel(meta.PreviousLevel))
+		require.NoError(t, first.Member.RequireLevel(meta.AssumedLevel))
 
 		restart(newBuild, last)
 		requireUpgrade(t, clusterinfo.UpgradeComplete, false, c.Nodes...)
@@ -103,7 +103,7 @@ func TestANodeThatMissedTheEndOfAnUpgradePromisesNoWayBack(t *testing.T) {
 }
 
 func TestInitKeepsTheUpgradeStateOfAStandaloneBroker(t *testing.T) {
-	for hold, want := range map[string]clusterinfo.UpgradeState{meta.PreviousRelease: clusterinfo.UpgradeHeld, "": clusterinfo.UpgradeComplete} {
+	for hold, want := range map[string]clusterinfo.UpgradeState{"0.3.0": clusterinfo.UpgradeHeld, "": clusterinfo.UpgradeComplete} {
 		testenv.Run(t, func(t *testing.T) {
 			c := clustertest.New(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = heldBuild }})
 			n, now := c.NewNode(), func() int64 { return time.Now().UnixNano() }

@@ -17,4 +17,5 @@ var Releases = []Release{
 	{Version: "0.1.0", Commit: "f0bae4d"},
 	{Version: "0.2.0", Commit: "cf56e3e", clustered: true},
 	{Version: "0.3.0", Commit: "e1cedbc", clustered: true, schemas: true},
+	{Version: "0.4.0", Commit: "662ee863", clustered: true, schemas: true},
 }

@@ -15,7 +15,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
@@ -94,7 +93,7 @@ func testReleasedPrograms(t *testing.T, r Release) {
 	if r.clustered {
 		t.Run("rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, r, filepath.Join(bin, "millrace")) })
 	}
-	if r.Version == meta.PreviousRelease {
+	if r.Version == "0.3.0" {
 		old := filepath.Join(bin, "millrace")
 		t.Run("way back of a broker", func(t *testing.T) { holdAndGoBack(t, old, startStandalone(t, old)) })
 		t.Run("way back of a cluster", func(t *testing.T) { holdAndGoBack(t, old, startCluster(t, old, t.TempDir())) })

@@ -18,7 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-var holdFlags = []string{"--upgrade.hold", meta.PreviousRelease}
+var holdFlags = []string{"--upgrade.hold", "0.3.0"}
 
 // newFeatures are commands that store what the previous release cannot read.
 var newFeatures = []string{

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"math/rand/v2"
 
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -25,23 +26,45 @@ func levelOfDirectory(tree vfs.FS) meta.Level {
 }
 
 func levelOfCluster(ctx context.Context, cl clusterinfo.Asker) meta.Level {
-	if s, err := clusterinfo.AskStatus(ctx, cl, ""); err != nil || s.CanReturn != nil && !*s.CanReturn {
+	s, err := clusterinfo.AskStatus(ctx, cl, "")
+	if err != nil {
 		return meta.CurrentLevel
 	}
-	return 0
+	return levelOfStatus(s)
+}
+
+// levelOfStatus returns 0 instead of meta.AssumedLevel, like a directory. The node may run any release.
+func levelOfStatus(s *clusterinfo.Status) meta.Level {
+	if s.CanReturn == nil {
+		return 0
+	}
+	previous, known := releases.Find(s.PreviousRelease)
+	complete := clusterinfo.UpgradeState(s.Upgrade) == clusterinfo.UpgradeComplete
+	switch {
+	case !known && complete: // the node is newer than this program
+		return meta.CurrentLevel + 1
+	case complete:
+		return previous.Level + 1
+	case !known || !*s.CanReturn:
+		return meta.CurrentLevel
+	case previous.Level == meta.AssumedLevel:
+		return 0
+	}
+	return previous.Level
 }
 
 // passOnLevel gives a new, locked directory the level of an archive. It refuses to end the way back of an existing one.
 func passOnLevel(tree vfs.FS, level meta.Level) error {
-	if level <= meta.PreviousLevel {
+	if level <= meta.AssumedLevel {
 		return nil
 	}
 	n, err := nodefile.Read(tree)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nodefile.Enroll(tree, nodefile.Node{ID: rand.Uint64() | 1, Clean: true, Level: uint32(level)})
-	case err == nil && meta.Level(n.Level) <= meta.PreviousLevel:
-		return fmt.Errorf("the directory can still return to release %s, but the archive's data cannot: start its broker once without upgrade.hold, or restore into a new directory", meta.PreviousRelease)
+	case err == nil && meta.Level(n.Level) < level:
+		release := releases.At(max(meta.Level(n.Level), meta.AssumedLevel))
+		return fmt.Errorf("the directory can still return to release %s, but the archive's data cannot: start its broker once without upgrade.hold, or restore into a new directory", release.Version)
 	}
 	return err
 }

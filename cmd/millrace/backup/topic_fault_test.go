@@ -215,7 +215,7 @@ func TestRestoreWaitsForTheUpgrade(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := clusterSite(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
 			if n.Index == 2 {
-				o.Build.Level = meta.Level3 - 1
+				o.Build.Level = meta.LevelRestores - 1
 			}
 		}})
 		require.Contains(t, s.restore(s.deleted(1), "orders").stderr, "upgrade all nodes")

@@ -20,7 +20,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
@@ -67,7 +66,7 @@ func upgrade(t *testing.T, old, current programs, size int) {
 		awaitSynced(t, nodes)
 	}
 	for _, n := range nodes {
-		replace(n, current.broker, "--upgrade.hold", meta.PreviousRelease)
+		replace(n, current.broker, "--upgrade.hold", "0.3.0")
 	}
 	takeTurns(1)
 	todays.consume("held", slices.Concat(values, unread)) // its last commit is through today's gateway

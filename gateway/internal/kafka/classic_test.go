@@ -214,7 +214,7 @@ func TestGroupsWorkAsBeforeWhileOneNodeIsOld(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g := startCluster(t, 1, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
 			if n.Index == 2 {
-				o.Build = peer.Build{Release: "0.3.0", Level: meta.Level3 - 1}
+				o.Build = peer.Build{Release: "0.3.0", Level: meta.LevelGroupCalls - 1}
 			}
 		}}).team("billing", 2)
 		g.joinWithoutAutoCommit("a", kgo.Balancers(wishes{0}))

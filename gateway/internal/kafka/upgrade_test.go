@@ -16,7 +16,7 @@ import (
 
 func TestAHeldUpgradeIsNamedInRefusalsAndStoresNoNullHeaders(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		hold := meta.PreviousLevel
+		hold := meta.AssumedLevel
 		e := startCluster(t, 1, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
 			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: hold}
 		}})

@@ -143,7 +143,7 @@ func TestMessageThatIsRedrivenToADeadLetterQueueSurvivesARestart(t *testing.T) {
 
 func TestDeadLettersOfAnOlderReleaseGetOneStateAfterTheUpgrade(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		last := peer.Build{Release: "0.3.0", Level: meta.Level3 - 1}
+		last := peer.Build{Release: "0.3.0", Level: meta.LevelSharedLetters - 1}
 		c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {
 			if n.Index == 2 {
 				o.Build = last

@@ -118,8 +118,8 @@ func TestAWaitShowsNoResultAfterItsRightHasEnded(t *testing.T) {
 
 func TestJobFeaturesWaitForTheUpgrade(t *testing.T) {
 	for reason, build := range map[string]peer.Build{
-		"runs a version":      {Release: "0.3.0", Level: meta.PreviousLevel},
-		"the upgrade is held": {Level: meta.CurrentLevel, Hold: meta.PreviousLevel},
+		"runs a version":      {Release: "0.3.0", Level: meta.AssumedLevel},
+		"the upgrade is held": {Level: meta.CurrentLevel, Hold: meta.AssumedLevel},
 	} {
 		testenv.Run(t, func(t *testing.T) {
 			c := clustertest.Start(t, clustertest.Options{Cluster: func(n *clustertest.Node, o *cluster.Options) {

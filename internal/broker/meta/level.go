@@ -2,16 +2,18 @@ package meta
 
 import (
 	"fmt"
+	"strings"
 
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Level numbers the sets of commands that successive versions can apply. A node stops at a command that it cannot
 // read, so during a rolling upgrade the metadata leader refuses commands above the level of another member.
-type Level uint32
+type Level = releases.Level
 
-// The levels. A node that announces none has level 0.
+// The level of each feature, as a literal number. A node that announces none has level 0.
 const (
 	LevelMoves         Level = 1 // moves, removal of nodes, snapshots of the state, and topic settings after compress
 	LevelArchives      Level = 2 // no new command: replicas copy archives, and leaders wait for that before they drop a replica
@@ -24,32 +26,43 @@ const (
 	LevelSchemas       Level = 2 // schemas of topics
 	LevelLogAppendTime Level = 2 // the topic setting log_append_time
 
-	Level3       Level = 3 // the commands, records and requests that release 0.3.0 lacks
-	CurrentLevel       = Level3
+	LevelTopicLabels     Level = 3 // labels of topics
+	LevelCompactionLags  Level = 3 // the topic settings min_compaction_lag and max_compaction_lag
+	LevelExtendedSchemas Level = 3 // the forms of a schema for which Extended is true
+	LevelRestores        Level = 3 // restoring a topic into a running broker
+	LevelAssignors       Level = 3 // GROUP_JOIN in parts, with assignors and with details
+	LevelGroupCalls      Level = 3 // classic groups, their rosters, and commit metadata
+	LevelExactTrims      Level = 3 // partitions that start inside a segment
+	LevelRates           Level = 3 // the queue setting rate
+	LevelSnooze          Level = 3 // protocol.SettleSnooze
+	LevelAnyLease        Level = 3 // protocol.AnyLease
+	LevelJobIndex        Level = 3 // the stored index of jobs
+	LevelSharedLetters   Level = 3 // removing a dead letter from both SQS and millrace dlq
 )
 
-// The release to which the data can return until an upgrade is complete, and its level.
-const (
-	PreviousRelease       = "0.3.0"
-	PreviousLevel   Level = 2
-)
+// AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
+const AssumedLevel = releases.AssumedLevel
+
+// CurrentLevel is the level of this build, and of the features that no release has. It rises with each release, so it
+// must not gate a feature.
+var CurrentLevel = releases.Latest().Level + 1
 
 // HoldLevel returns the level at which an upgrade from a release is held, or 0 for the empty string.
 func HoldLevel(release string) (Level, error) {
-	switch release {
-	case "":
+	if release == "" {
 		return 0, nil
-	case PreviousRelease:
-		return PreviousLevel, nil
 	}
-	return 0, fmt.Errorf("an upgrade can be held only at release %s, not at %q", PreviousRelease, release)
+	if r, ok := releases.Find(release); ok && r.Level >= AssumedLevel {
+		return r.Level, nil
+	}
+	return 0, fmt.Errorf("an upgrade can be held only at release %s, not at %q", strings.Join(releases.Holdable(), " or "), release)
 }
 
 // SchemaLevel returns the lowest level that can apply a version of a schema, or its removal if v is nil.
 func SchemaLevel(v *schemawire.Version) Level {
 	if v != nil {
 		if _, s, err := schemawire.Compile([]byte(v.Document)); err == nil && s.Extended() {
-			return Level3 // an older leader would refuse every value
+			return LevelExtendedSchemas // an older leader would refuse every value
 		}
 	}
 	return LevelSchemas
@@ -58,7 +71,7 @@ func SchemaLevel(v *schemawire.Version) Level {
 // TopicLevel returns the lowest level that can store a topic's settings, and that many changes of its labels.
 func TopicLevel(settings protocol.TopicSettings, labels int) Level {
 	if labels > 0 {
-		return Level3
+		return LevelTopicLabels
 	}
 	return levelOf(settings)
 }
@@ -67,12 +80,12 @@ func TopicLevel(settings protocol.TopicSettings, labels int) Level {
 func (c *Command) Level() Level {
 	switch {
 	case c.AbandonRestore != 0, c.CreateTopic != nil && c.CreateTopic.Restored != nil:
-		return Level3
+		return LevelRestores
 	case c.SetRoster != nil:
-		return Level3
+		return LevelGroupCalls
 	case c.CreateSubscription != nil && c.CreateSubscription.Spec.Settings.Get(protocol.SettingRate) != 0,
 		c.AlterSubscription != nil && c.AlterSubscription.Spec.Settings.Get(protocol.SettingRate) != 0:
-		return Level3
+		return LevelRates
 	case c.SetSchema != nil:
 		return SchemaLevel(c.SetSchema.Version)
 	case c.AddLogin != nil, c.RemoveLogin != "":
@@ -96,7 +109,7 @@ func levelOf(settings protocol.TopicSettings) (level Level) {
 	for _, s := range settings {
 		switch {
 		case s.ID > protocol.SettingLogAppendTime:
-			level = max(level, Level3)
+			level = max(level, LevelCompactionLags)
 		case s.ID == protocol.SettingLogAppendTime:
 			level = max(level, LevelLogAppendTime)
 		case s.ID > protocol.SettingCompress:

@@ -118,7 +118,7 @@ func (c *Commits) restoreMetadata(b []byte) error {
 	return f.Done("metadata of commits")
 }
 
-// StartCommitWithMetadata is StartCommit of any offset with a text. In a cluster, every node must have meta.Level3.
+// StartCommitWithMetadata is StartCommit of any offset with a text. In a cluster, every node must have meta.LevelGroupCalls.
 func StartCommitWithMetadata(p *Partition, g protocol.GroupOffset, metadata string, to Committer, item int) {
 	p.startCommit(g, metadata, AnyOffset, to, item)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -235,7 +236,7 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 	machine, record := c.queue.machine, &c.queue.part.state.record
 	if it.Verb == protocol.SettleSnooze {
-		if err := c.queue.part.requireLevel3(); err != nil {
+		if err := c.queue.part.requireLevel(meta.LevelSnooze); err != nil {
 			return err
 		}
 	}
@@ -243,7 +244,7 @@ func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 	if !c.options.LateAcks || it.Records != 1 || !errors.Is(err, protocol.LeaseLost) {
 		return err
 	}
-	if it.Lease == protocol.AnyLease && it.Verb != protocol.SettleRelease && it.Verb != protocol.SettleDead && c.queue.part.atLevel3() {
+	if it.Lease == protocol.AnyLease && it.Verb != protocol.SettleRelease && it.Verb != protocol.SettleDead && c.queue.part.allows(meta.LevelAnyLease) {
 		return c.settleAnyLease(*it, now)
 	}
 	if it.Verb == protocol.SettleAck && machine.AckUnleased(it.Base, now, record) {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -63,7 +64,7 @@ func (p *Partition) saveJobIndexes(dst []byte) []byte {
 		q.worked.Trim(first)
 		needed = needed || q.machine.End()-q.machine.Start() > logindex.BlockKeys || st.tickets.Len() > 1
 	}
-	if !needed || !p.atLevel3() {
+	if !needed || !p.allows(meta.LevelJobIndex) {
 		return dst
 	}
 	dst = AppendCheckpointPart(dst, st.tickets.AppendSnapshot)

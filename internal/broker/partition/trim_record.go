@@ -80,7 +80,7 @@ func (p *Partition) completeTrim(ctx context.Context) (err error) {
 	return err
 }
 
-// HideBefore makes the partition start at an offset inside a segment, durably. Every node must have meta.Level3.
+// HideBefore makes the partition start at an offset inside a segment, durably. Every node must have meta.LevelExactTrims.
 func HideBefore(ctx context.Context, p *Partition, offset uint64) error {
 	log, err := p.ready()
 	if err != nil || offset <= p.Start() {

@@ -75,7 +75,7 @@ func (t *twins) follow(q *queueState, items []protocol.Settled) {
 	if t.other(q) == nil {
 		return
 	}
-	if !q.part.atLevel3() {
+	if !q.part.allows(meta.LevelSharedLetters) {
 		t.postpone(q, items)
 		return
 	}
@@ -97,7 +97,7 @@ func (t *twins) follow(q *queueState, items []protocol.Settled) {
 // reconcile acks the stale letters that only one twin has settled. It is called when the topic's TTL has been applied
 // to q, and leaves its records in state.out.
 func (t *twins) reconcile(q *queueState, log *storage.Log) {
-	if !t.stale() || t.other(q) == nil || !q.part.atLevel3() {
+	if !t.stale() || t.other(q) == nil || !q.part.allows(meta.LevelSharedLetters) {
 		return
 	}
 	st := &q.part.state
@@ -152,16 +152,16 @@ func (t *twins) ackInTwin(q *queueState, base, end uint64, reason string, remove
 // HoldsLetters reports whether an ack of the consumer removes a dead letter.
 func HoldsLetters(c *Consumer) bool { return c.queue.holdsLetters.Load() }
 
-// atLevel3 reports whether no node of release 0.3.0 is left. It may be called with state.mu held.
-func (s *scope) atLevel3() bool {
-	cluster, ok := s.topic.(seam.Leveler)
-	return !ok || cluster.Level() >= meta.Level3
+// allows reports whether a feature may be used. It may be called with state.mu held.
+func (s *scope) allows(feature meta.Level) bool {
+	gate, ok := s.topic.(seam.LevelGate)
+	return !ok || gate.Level() >= feature
 }
 
-// requireLevel3 is atLevel3 with the reason for a refusal.
-func (s *scope) requireLevel3() error {
+// requireLevel is allows with the reason for a refusal.
+func (s *scope) requireLevel(feature meta.Level) error {
 	if gate, ok := s.topic.(seam.LevelGate); ok {
-		return gate.RequireLevel(meta.Level3)
+		return gate.RequireLevel(feature)
 	}
 	return nil
 }

@@ -104,19 +104,6 @@ type RelayMarker interface {
 	MarksRelays() bool
 }
 
-// Leveler knows how far an upgrade has come.
-type Leveler interface {
-	// Level returns the level whose features may be used: the lowest among the members, and at most that of a hold. A
-	// member that is down counts as it was last seen.
-	Level() meta.Level
-}
-
-// IDFreer is a cluster that knows whether its members can free message IDs.
-type IDFreer interface {
-	// CanFreeIDs refuses while a reachable member lacks meta.LevelFreeIDs.
-	CanFreeIDs() error
-}
-
 // Host is a member broker, as its cluster sees it.
 type Host interface {
 	// Store is the data directory, for the logs of replicas and of the cluster itself.

@@ -54,7 +54,7 @@ var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply,
 	case exact && (preview || m.To.Kind != protocol.PositionOffset): // only an offset is safe to repeat
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "an exact trim needs an offset, and has no preview"}
 	case exact:
-		if err := c.RequireLevel(meta.Level3); err != nil {
+		if err := c.RequireLevel(meta.LevelExactTrims); err != nil {
 			return nil, err
 		}
 	}

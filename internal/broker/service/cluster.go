@@ -1,7 +1,7 @@
 package service
 
 import (
-	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
@@ -11,7 +11,7 @@ import (
 var _ = serve(protocol.OpClusterStatus, func(c *call, m *clusterinfo.StatusRequest) (Reply, error) {
 	if c.Cluster == nil {
 		refusal := *clusterinfo.ErrStandalone
-		refusal.Detail += " (upgrade: " + seam.Of(c.Broker).UpgradeState().Describe(meta.PreviousRelease) + ")"
+		refusal.Detail += " (upgrade: " + seam.Of(c.Broker).UpgradeState().Describe(releases.At(c.Level()).Version) + ")"
 		return nil, &refusal
 	}
 	return c.Cluster.Status(c.ctx, c.key, m.From, func(topic string) bool { return c.may(protocol.RightDescribe, access.ResourceTopic, topic) })

@@ -12,7 +12,8 @@ import (
 var _ = serve(protocol.OpPreflight, func(c *call, m *preflight.Request) (Reply, error) {
 	reply := &preflight.Reply{Level: preflight.Level(c.Level()), TopicRights: c.rights(access.ResourceTopic, c.key),
 		GroupRights: c.rights(access.ResourceGroup, c.key), ClusterRights: c.rights(access.ResourceCluster, "")}
-	if err := c.RequireLevel(meta.CurrentLevel); err != nil {
+	next := min(max(c.Level(), meta.AssumedLevel)+1, meta.CurrentLevel)
+	if err := c.RequireLevel(next); err != nil {
 		reply.Obstacle = protocol.AsError(err).Text()
 	}
 	if m.Opcode == 0 {
@@ -53,9 +54,9 @@ func (s *Service) Level() meta.Level { return seam.Of(s.Broker).Level() }
 // RequireLevel returns UNSUPPORTED, with the reason, unless the features of a level may be used.
 func (s *Service) RequireLevel(level meta.Level) error { return seam.Of(s.Broker).RequireLevel(level) }
 
-// checkLevel refuses a request that is new in this release until the upgrade is complete, whatever its route.
+// checkLevel refuses a request above meta.AssumedLevel until its level may be used, whatever its route.
 func (s *Service) checkLevel(op protocol.Opcode) error {
-	if level := meta.Level(operation.Of(op).Level); level > meta.PreviousLevel {
+	if level := meta.Level(operation.Of(op).Level); level > meta.AssumedLevel {
 		return s.RequireLevel(level)
 	}
 	return nil

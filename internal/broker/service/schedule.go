@@ -4,8 +4,8 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -31,10 +31,8 @@ var _ = serve(protocol.OpScheduleCancel, func(c *call, m *protocol.ScheduleTicke
 	}
 	cancel := p.CancelScheduled
 	if c.flags&protocol.CancelFreeIDs != 0 {
-		if cluster, ok := c.Cluster.(seam.IDFreer); ok {
-			if err := cluster.CanFreeIDs(); err != nil {
-				return nil, err
-			}
+		if err := c.RequireLevel(meta.LevelFreeIDs); err != nil {
+			return nil, err
 		}
 		cancel = partition.Core(p).CancelAndFreeIDs
 	}
