@@ -6,6 +6,7 @@ MAKEFLAGS   += --no-print-directory
 
 GO          ?= go
 STATICCHECK ?= honnef.co/go/tools/cmd/staticcheck@v0.7.0
+GOVULNCHECK ?= golang.org/x/vuln/cmd/govulncheck@v1.10.0
 FUZZCOUNT   ?= 50000
 LIVES       ?= 5000
 IMAGES      ?= 100000
@@ -25,6 +26,7 @@ RUNS        ?= 20
 TIMEOUT     ?= 10m
 CPU         ?= 1
 VERSION     ?= 0.5.0-dev
+CACHE       ?= yes
 REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 BENCHMARKS  ?= docs/operations/benchmarks.md
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
@@ -63,14 +65,21 @@ run: build-broker ## Build, then run a broker ready to use (data in ./data, cons
 dev: build ## Like run, with the gateway for Kafka clients at 127.0.0.1:9092
 	bin/millrace-gateway dev --data ./data
 
-# Results are never cached, because go test does not know that some tests run the binary. Twice as many packages
-# as cores run at once, because the real-system tests mostly wait. Each package runs on one thread (decision 0091).
-GOTEST = $(GO) test -count=1 -vet=off -cpu $(CPU) -timeout $(TIMEOUT) -p $$((2 * $$(getconf _NPROCESSORS_ONLN)))
+# Twice as many packages as cores run at once, because the real-system tests mostly wait. Each package runs on one
+# thread (decision 0091).
+UNCACHED := -count=1
+GOTEST = $(GO) test $(UNCACHED) -vet=off -cpu $(CPU) -timeout $(TIMEOUT) -p $$((2 * $$(getconf _NPROCESSORS_ONLN)))
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
 LONGEST := . ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
 
-test: ## Run the virtual-time and real-system tests
+# Only this target uses the test cache. The checksums stand for what the child processes of tests read.
+# bin exists in advance, because a new entry in the root would invalidate the results that were already stored.
+test: UNCACHED := $(if $(filter yes,$(CACHE)),,-count=1)
+test: export TEST_SOURCES = $(shell .ci/checksum .)
+test: export TEST_GATEWAY_SOURCES = $(shell .ci/checksum gateway)
+test: ## Run the virtual-time and real-system tests whose inputs have changed (CACHE=no: all)
+	@mkdir -p bin
 	$(GOTEST) -parallel 4 $(LONGEST) ./...
 	cd gateway && $(GOTEST) ./...
 
@@ -151,27 +160,45 @@ stress: ## Run make test RUNS times beside two busy loops and count the failures
 	mkdir -p bin/stress; failed=0; \
 	for run in $$(seq $(RUNS)); do \
 	  began=$$SECONDS; result=ok; \
-	  $(MAKE) test > bin/stress/$$run.log 2>&1 || { failed=$$((failed + 1)); result="FAILED, see bin/stress/$$run.log"; }; \
+	  $(MAKE) test CACHE=no > bin/stress/$$run.log 2>&1 || { failed=$$((failed + 1)); result="FAILED, see bin/stress/$$run.log"; }; \
 	  echo "run $$run: $$((SECONDS - began)) s, $$result"; \
 	done; \
 	echo "$$failed of $(RUNS) runs failed"; [ "$$failed" -eq 0 ]
 
-soak: ## Run the long tests: whole simulations, real power cuts, models, torture, fuzzing (hours; needs root)
+# The nightly workflow runs these parts as separate jobs.
+SOAK := soak-tests soak-clients soak-cluster soak-faults soak-race
+.PHONY: $(SOAK) soak-tools
+$(SOAK): soak-tools
+
+soak: $(SOAK) ## Run the long tests: whole simulations, real power cuts, models, torture, fuzzing (hours; needs root)
+
+soak-tools:
 	.ci/tools soak
+
+soak-tests:
 	PATH="$(CURDIR)/bin/tools:$$PATH" TEST_SOAK=1 TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -timeout 1h -tags soak ./...
 	TEST_SOAK=1 $(GO) test -count=1 -timeout 1h -tags compat ./internal/compat
+	TEST_SOAK=1 $(GO) -C gateway test -count=1 -timeout 1h -tags compat ./internal/compat
 	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h ./broker/draintest
+
+soak-clients:
 	TEST_SOAK=1 $(MAKE) sdk-test TIMEOUT=1h
 	$(MAKE) watermill-test
-	$(MAKE) deploy-test
 	$(MAKE) celery-proof
+
+soak-cluster:
+	$(MAKE) deploy-test
 	$(MAKE) cluster-trials
 	$(MAKE) cluster-proof
 	$(MAKE) kafka-proof
+
+soak-faults:
 	$(MAKE) models
 	$(MAKE) powercuts
 	$(MAKE) torture
 	$(MAKE) fuzz
+
+soak-race:
 	CGO_ENABLED=1 $(GO) test -count=1 -timeout 1h -race ./...
 	$(MAKE) race CPU=2,4,8 TIMEOUT=1h
 
@@ -184,11 +211,18 @@ fmt: ## Fail when a file is not gofmt-clean
 EXAMPLES := examples/otel examples/outbox
 MODULES  := . gateway gateway/watermilltest $(EXAMPLES) bench/peers deploy/deploytest deploy/release internal/cluster/prooftest internal/api/httpapi/conformance internal/api/console/browsertest
 
+# The compiler and the analyzers spend less time on garbage collection.
+vet lint release: export GOGC := 300
+
 vet: ## Run go vet on every module
 	for module in $(MODULES); do $(GO) -C $$module vet -tags compat,soak,clients ./...; done
 
 lint: ## Run staticcheck on every module
 	for module in $(MODULES); do $(GO) -C $$module run $(STATICCHECK) -tags compat,soak,clients ./...; done
+
+.PHONY: vulncheck
+vulncheck: ## Check the broker and the gateway for known vulnerabilities (needs access to vuln.go.dev)
+	for module in . gateway; do $(GO) -C $$module run $(GOVULNCHECK) ./...; done
 
 # By count and not by time: go test ends a time that runs out in the middle of an
 # input with "context deadline exceeded", as a failure. The targets named here run

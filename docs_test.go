@@ -3,6 +3,7 @@ package millrace_test
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"maps"
 	"os"
 	"os/exec"
@@ -132,7 +133,10 @@ func startBroker(t *testing.T, dir string, flags ...string) system.Ports {
 // TestEveryTestThatTheDocumentsNameExists keeps the guarantees honest.
 func TestEveryTestThatTheDocumentsNameExists(t *testing.T) {
 	have := map[string]bool{}
-	err := filepath.WalkDir(".", func(path string, d os.DirEntry, err error) error {
+	err := fs.WalkDir(system.Repository("."), ".", func(path string, d os.DirEntry, err error) error {
+		if err == nil && d.Name() == "node_modules" {
+			return fs.SkipDir
+		}
 		if err != nil || !strings.HasSuffix(path, "_test.go") {
 			return err
 		}

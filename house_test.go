@@ -6,13 +6,14 @@ import (
 	"go/parser"
 	"go/token"
 	"io/fs"
-	"os"
 	"path"
 	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
 const modulePath = "github.com/millrace-mq/millrace"
@@ -91,7 +92,7 @@ func skipDir(root fs.FS, name, base string) error {
 
 // TestHouse holds the whole tree to the rules. Each subtest is one rule.
 func TestHouse(t *testing.T) {
-	tree, err := readTree(os.DirFS("."))
+	tree, err := readTree(system.Repository("."))
 	require.NoError(t, err)
 	require.NotEmpty(t, tree)
 	for _, r := range rules {

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -118,7 +119,7 @@ func writeGolden(t *testing.T, clean, torn string) {
 // copyOf copies a golden directory to where it may be changed.
 func copyOf(t *testing.T, dir string) vfs.FS {
 	t.Helper()
-	from, err := vfs.OS(dir)
+	from, err := vfs.OS(system.DependOnFixture(t, dir))
 	require.NoError(t, err)
 	to := vfs.NewMem()
 	copyTree(t, from, to, ".")

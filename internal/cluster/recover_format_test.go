@@ -6,12 +6,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 func TestFoundingOfARecoveredClusterIsRead(t *testing.T) {
-	disk, err := vfs.OS("testdata/recovered")
+	disk, err := vfs.OS(system.DependOnFixture(t, "testdata/recovered"))
 	require.NoError(t, err)
 	defer disk.Close()
 	self, f, err := readIdentity(disk)

@@ -71,6 +71,7 @@ func Start(t testing.TB, cmd *exec.Cmd) *Process {
 func Launch(t testing.TB, cmd *exec.Cmd) *Process {
 	t.Helper()
 	Test(t)
+	DependOnSources()
 	p := &Process{Cmd: cmd, exited: make(chan struct{})}
 	inherited := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "MILLRACE_") })
 	cmd.Env = append(inherited, cmd.Env...)

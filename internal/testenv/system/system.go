@@ -34,6 +34,7 @@ func Binary(t testing.TB, tags ...string) string {
 // Gateway is Binary for millrace-gateway.
 func Gateway(t testing.TB) string {
 	t.Helper()
+	os.Getenv(gatewaySourcesVariable) // see cache.go
 	return program{module: "gateway", name: "millrace-gateway"}.binary(t)
 }
 
@@ -43,6 +44,7 @@ type program struct{ module, name, tags string }
 func (p program) binary(t testing.TB) string {
 	t.Helper()
 	Test(t)
+	DependOnSources()
 	once, _ := builds.LoadOrStore(p, sync.OnceValues(p.build))
 	path, err := once.(func() (string, error))()
 	if err != nil {
@@ -70,11 +72,9 @@ func (p program) build() (string, error) {
 		}
 		root = filepath.Dir(root)
 	}
-	dir := filepath.Join(root, "bin", "test", p.tags)
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", err
-	}
-	lock, err := os.Open(dir) // test binaries of several packages run at once
+	// Test binaries of several packages run at once. A lock below bin would tie cached results to the time of the
+	// last build, and the go command locks go.mod itself.
+	lock, err := os.Open(filepath.Join(root, "cmd", "millrace", "main.go"))
 	if err != nil {
 		return "", err
 	}
@@ -82,7 +82,7 @@ func (p program) build() (string, error) {
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
 		return "", err
 	}
-	path := filepath.Join(dir, p.name)
+	path := filepath.Join(root, "bin", "test", p.tags, p.name)
 	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-tags", p.tags, "-o", path, "./cmd/"+p.name)
 	cmd.Dir, cmd.Env = filepath.Join(root, p.module), append(startEnv[:len(startEnv):len(startEnv)], "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -101,6 +101,7 @@ func exists(path string) bool {
 func Tool(t testing.TB, names ...string) string {
 	t.Helper()
 	Test(t)
+	DependOnSources()
 	for _, name := range names {
 		if path, err := exec.LookPath(name); err == nil {
 			return path

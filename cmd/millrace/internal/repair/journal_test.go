@@ -9,12 +9,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // journaled is a killed broker's directory: three partitions of 40 messages, the last of them only in the journal.
 func journaled(t *testing.T) files {
-	disk, err := vfs.OS("../../../../testdata/wal/journal")
+	disk, err := vfs.OS(system.DependOnFixture(t, "../../../../testdata/wal/journal"))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, disk.Close()) }()
 	return snapshot(t, disk, ".")
