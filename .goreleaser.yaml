@@ -13,6 +13,8 @@ builds:
     binary: millrace
     targets: [linux_amd64, linux_arm64, darwin_amd64, darwin_arm64, windows_amd64]
     flags: [-trimpath]
+    # .ci/run sets CROSS_GCFLAGS for files that are not published.
+    gcflags: ['all={{ if or (ne .Os .Runtime.Goos) (ne .Arch .Runtime.Goarch) }}{{ envOrDefault "CROSS_GCFLAGS" "" }}{{ end }}']
     ldflags: ["-s -w {{ .Env.LDFLAGS }}"]
     mod_timestamp: "{{ .Env.SOURCE_DATE_EPOCH }}"
   - <<: *program

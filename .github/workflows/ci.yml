@@ -15,9 +15,26 @@ permissions:
   contents: read
 
 jobs:
-  ci:
+  stages:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        run: echo "names=$(.ci/run --list | jq -Rnc '[inputs]')" >> "$GITHUB_OUTPUT"
+
+  ci:
+    needs: stages
+    name: ${{ matrix.stage }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: ${{ fromJSON(needs.stages.outputs.names) }}
     # .ci/tools installs Debian packages, and the tests of the release create namespaces.
     container:
       image: golang:1.26-bookworm
@@ -27,14 +44,7 @@ jobs:
         with:
           fetch-depth: 0 # the compatibility gates build earlier releases
           persist-credentials: false
-      - run: chown -R root:root . # git refuses a checkout of another user
-      - uses: actions/setup-node@v4 # Debian's is too old for the TypeScript client
-        with:
-          node-version: 22
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - uses: ./.github/actions/setup
       - name: Pin the gateway to this change, as is done after the merge
         if: github.event_name == 'pull_request'
         run: |
@@ -44,8 +54,8 @@ jobs:
         env:
           VERSION: ${{ inputs.version }}
         run: echo "VERSION=$VERSION" >> "$GITHUB_ENV"
-      - run: .ci/run
-      - if: inputs.version
+      - run: .ci/run ${{ matrix.stage }}
+      - if: inputs.version && matrix.stage == 'release'
         uses: actions/upload-artifact@v4
         with:
           name: dist

@@ -31,16 +31,19 @@ type kafkaClient struct {
 	transactions                     bool
 }
 
-// currentPython has a current confluent-kafka. .ci/tools installs it.
-const currentPython = "../../../bin/tools/.confluent/bin/python3"
+// The Python environments that .ci/tools installs.
+const (
+	currentPython = "../../../bin/tools/.confluent/bin/python3"
+	oldPython     = "../../../bin/tools/.old-clients/bin/python3"
+)
 
 var (
 	allCodecs = []string{"none", "gzip", "snappy", "lz4", "zstd"}
 
 	kcat        = kafkaClient{"kcat", "kcat", "bash", "kcat.sh", allCodecs, true}
-	confluent   = kafkaClient{"confluent-kafka", "/usr/bin/python3", "/usr/bin/python3", "with_confluent.py", allCodecs, true}
+	confluent   = kafkaClient{"confluent-kafka", oldPython, oldPython, "with_confluent.py", allCodecs, true}
 	current     = kafkaClient{"current-confluent-kafka", currentPython, currentPython, "with_confluent.py", allCodecs, true}
-	kafkaPython = kafkaClient{"kafka-python", "/usr/bin/python3", "/usr/bin/python3", "with_kafka_python.py", allCodecs, false}
+	kafkaPython = kafkaClient{"kafka-python", oldPython, oldPython, "with_kafka_python.py", allCodecs, false}
 	kafkaJS     = kafkaClient{"kafkajs", "node", "node", "with_kafkajs.js", allCodecs[:2], true} // it has no other codec built in
 )
 

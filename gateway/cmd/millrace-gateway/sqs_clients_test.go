@@ -44,7 +44,9 @@ func startSignedSQS(t *testing.T) sqsGateway {
 
 // command prepares a client that can reach only the gateway: it has no other endpoint, credentials, proxy or metadata.
 func (g sqsGateway) command(t *testing.T, program string, args ...string) *exec.Cmd {
-	cmd := exec.Command(system.Tool(t, program), args...)
+	path, err := filepath.Abs(system.Tool(t, program))
+	require.NoError(t, err)
+	cmd := exec.Command(path, args...)
 	cmd.Dir = "testdata"
 	cmd.Env = []string{"ENDPOINT=http://" + g.SQS, "BROKER_URL=sqs://" + accessKey + ":" + accessSecret + "@" + g.SQS,
 		"AWS_ACCESS_KEY_ID=" + accessKey, "AWS_SECRET_ACCESS_KEY=" + accessSecret, "AWS_SESSION_TOKEN=", "AWS_REGION=us-east-1", "AWS_DEFAULT_REGION=us-east-1",
@@ -54,7 +56,7 @@ func (g sqsGateway) command(t *testing.T, program string, args ...string) *exec.
 
 func TestClientsOfSQSBoto3(t *testing.T) {
 	t.Parallel()
-	p := system.Start(t, startSignedSQS(t).command(t, "/usr/bin/python3", "with_boto3.py"))
+	p := system.Start(t, startSignedSQS(t).command(t, oldPython, "with_boto3.py"))
 	require.Zero(t, p.Wait(t), "%s", &p.Stderr)
 }
 
@@ -80,7 +82,7 @@ func newCelery(t *testing.T, g sqsGateway) celery { return celery{t, g, writeFil
 
 // start runs Python in a process group of its own. kill ends that group.
 func (c celery) start(args ...string) (p *system.Process, kill func()) {
-	cmd := c.gateway.command(c.t, "/usr/bin/python3", args...)
+	cmd := c.gateway.command(c.t, oldPython, args...)
 	cmd.Env, cmd.SysProcAttr = append(cmd.Env, "DONE="+c.done), &syscall.SysProcAttr{Setpgid: true}
 	p = system.Start(c.t, cmd)
 	kill = func() {

@@ -1,7 +1,6 @@
 package jsonschema
 
 import (
-	"cmp"
 	"encoding/json"
 	"os"
 	"path/filepath"
@@ -44,12 +43,12 @@ func (g group) run(t *testing.T) error {
 
 // The directory holds tests/draft2020-12 of json-schema-org/JSON-Schema-Test-Suite.
 func TestSchemaPublicSuite(t *testing.T) {
-	named := os.Getenv("TEST_JSON_SCHEMA_SUITE")
-	files, err := filepath.Glob(filepath.Join(cmp.Or(named, "../../../../shared/trials/json-schema"), "*.json"))
-	require.NoError(t, err)
-	if len(files) == 0 && named == "" {
-		t.Skip("set TEST_JSON_SCHEMA_SUITE to the suite's directory for draft 2020-12")
+	dir := os.Getenv("TEST_JSON_SCHEMA_SUITE")
+	if dir == "" {
+		t.Skip("set TEST_JSON_SCHEMA_SUITE to the suite's directory for draft 2020-12, as .ci/run does")
 	}
+	files, err := filepath.Glob(filepath.Join(dir, "*.json"))
+	require.NoError(t, err)
 	require.NotEmpty(t, files)
 	ran, total := 0, 0
 	for _, file := range files {
