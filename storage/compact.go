@@ -202,6 +202,9 @@ func (c *compaction) begin() error {
 		}
 		end := e.End
 		if e.Index >= c.o.Pin { // the pin lies in this segment
+			if s.verifyAtIndex(c.o.Pin) != nil {
+				break
+			}
 			m, err := l.markBefore(s, c.o.Pin)
 			if err != nil { // gone or damaged: the range ends before it
 				break
@@ -249,10 +252,13 @@ func (c *compaction) walk(ctx context.Context, s *segment, f func(protocol.Frame
 		return err
 	}
 	defer s.release()
+	size := s.sealed.Load().size
+	if err := s.verifyRange(0, size); err != nil {
+		return err
+	}
 	if d := s.damaged(); len(d) > 0 {
 		return s.damageAt(d[0].Pos)
 	}
-	size := s.sealed.Load().size
 	c.w.Reset(s.file, size)
 	for pos, told := int64(0), int64(0); pos < size; {
 		frame, why, err := c.w.FrameAt(pos)

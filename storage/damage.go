@@ -41,6 +41,9 @@ func (s *segment) recordDamage(err error, end mark) error {
 	if ferr != nil {
 		return errors.Join(err, ferr)
 	}
+	if known := s.damageAt(odd.pos); known != nil { // the lookups have verified it
+		return known
+	}
 	to := index.Entry{Pos: s.limit(end), Offset: end.Offset}
 	if e := s.sealed.Load(); e != nil {
 		to.Offset = e.Offset
@@ -48,8 +51,7 @@ func (s *segment) recordDamage(err error, end mark) error {
 	if next, none := s.index.At(at + 1); none == nil && next.Pos < to.Pos {
 		to = next
 	}
-	sc := s.scanner(s.file, to.Pos)
-	sc.Pos, sc.Last = from.Pos, scan.Mark{Offset: from.Offset, Index: from.Index - 1, Pos: from.Pos}
+	sc := s.scannerFrom(s.file, from, to.Pos)
 	if serr := sc.Run(); serr != nil {
 		return errors.Join(err, serr)
 	}

@@ -260,6 +260,9 @@ func (r *FrameReader) find(by index.Column, v uint64) (protocol.Frame, error) {
 			}
 			r.needsLookup = false
 		}
+		if err := r.seg.verifyRange(r.pos, r.pos+1); err != nil {
+			return nil, err
+		}
 		if err := r.skipDamage(limit, by, v); err != nil {
 			return nil, err
 		}

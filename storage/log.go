@@ -308,7 +308,9 @@ func (l *Log) flushOnce() error {
 	l.flushing.Store(0)
 	l.store.count.syncs.Add(1)
 	if err == nil && frames > 0 {
-		l.store.flushedFrames(frames, l.store.opts.Now()-start)
+		took := l.store.opts.Now() - start
+		m.seg.space.Flushed(time.Duration(took))
+		l.store.flushedFrames(frames, took)
 	}
 	m.seg.release()
 	return l.finishFlush(m, err)

@@ -20,6 +20,13 @@ func entryOf(s *segment) segmentEntry {
 	return e
 }
 
+// ownEntryOf is entryOf for this node's files. Another node's copy of the segment has a different index file.
+func ownEntryOf(s *segment) segmentEntry {
+	e := entryOf(s)
+	e.IndexSum = s.indexSum.Load()
+	return e
+}
+
 // minHeadroom is the least number of offsets between the end of a log and a new ceiling.
 const minHeadroom = 1 << 20
 
@@ -80,7 +87,7 @@ func (l *Log) writeManifestOf(segments []*segment, records uint64) error {
 		if s.gaps {
 			version = manifestVersion
 		}
-		m.Segments = append(m.Segments, entryOf(s))
+		m.Segments = append(m.Segments, ownEntryOf(s))
 		m.Damage = append(m.Damage, s.damaged()...)
 	}
 	removed := make(map[*segment]bool) // sampled first: the manifest's directory sync makes only earlier deletions durable

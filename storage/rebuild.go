@@ -28,8 +28,27 @@ func rebuildIndex(s *segment, f vfs.File, size int64) (*index.Index, error) {
 }
 
 func buildIndex(s *segment, f vfs.File, size int64) (*index.Builder, error) {
+	return extendIndex(s, f, nil, size)
+}
+
+// builderBefore returns a builder that continues at the last of the given entries.
+func (s *segment) builderBefore(kept []index.Entry) (*index.Builder, error) {
 	b := index.NewBuilder(s.place())
-	next, pos := s.firstIndex, int64(0)
+	for _, e := range kept[:max(0, len(kept)-1)] {
+		if err := b.Frame(e); err != nil {
+			return nil, err
+		}
+	}
+	return b, nil
+}
+
+// extendIndex builds an index from its first entries, which precede any known damage, and the frames up to size.
+func extendIndex(s *segment, f vfs.File, kept []index.Entry, size int64) (*index.Builder, error) {
+	b, err := s.builderBefore(kept)
+	if err != nil {
+		return nil, err
+	}
+	next, pos := s.firstIndex, s.lastOf(kept).Pos
 	indexRange := func(limit int64) error {
 		h := headerWalker{file: f, pos: pos, limit: limit}
 		defer h.release()
@@ -102,9 +121,23 @@ func checkIndexAgainst(f vfs.File, x *index.Index, size int64, damage []Damage) 
 	return h.err
 }
 
-// floor is Index.Floor for readers, which do not hold the append lock. If the index's pages are inaccessible, it
-// rebuilds the index and repeats the lookup.
+// floor is Index.Floor for readers, which do not hold the append lock. It verifies the entry's block and the frame after
+// it, whose headers the caller may then follow.
 func (s *segment) floor(c index.Column, v uint64) (index.Entry, int, error) {
+	if s.unverified.Load() != nil {
+		e, at, err := s.lookup(c, v)
+		if err == nil {
+			err = s.verifyRange(e.Pos, s.entryAfter(at, s.log.segmentEnd(s)).Pos+1)
+		}
+		if err != nil || s.unverified.Load() != nil { // otherwise the index may have been replaced
+			return e, at, err
+		}
+	}
+	return s.lookup(c, v)
+}
+
+// lookup is Index.Floor. If the index's pages are inaccessible, it rebuilds the index and repeats the lookup.
+func (s *segment) lookup(c index.Column, v uint64) (index.Entry, int, error) {
 	e, at, err := s.index.Floor(c, v)
 	if at >= 0 {
 		s.log.store.count.indexHits.Add(1)
@@ -120,7 +153,7 @@ func (s *segment) floor(c index.Column, v uint64) (index.Entry, int, error) {
 	return s.index.Floor(c, v)
 }
 
-// flagged is Index.Flagged for readers, with the same retry as floor.
+// flagged is Index.Flagged for readers, with the same retry as lookup.
 func (s *segment) flagged(flag uint32, from, to int64) (index.Entry, int64, bool, error) {
 	e, end, ok, err := s.index.Flagged(flag, from, to)
 	if !errors.Is(err, index.ErrFault) {
@@ -161,6 +194,9 @@ func (l *Log) segmentEnd(s *segment) *sealedEnd {
 	}
 	if w := l.writtenMark(); w.seg == s {
 		return &sealedEnd{End: w.End, size: w.pos}
+	}
+	if end := s.sealed.Load(); end != nil { // sealed between the two looks
+		return end
 	}
 	return &sealedEnd{}
 }

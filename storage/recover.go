@@ -18,8 +18,8 @@ import (
 
 // OpenLog opens or creates the log in dir, and recovers it if it was not closed cleanly.
 //
-// Recovery fully verifies the last segment. Earlier ones were complete and durable when the manifest marked them as
-// sealed. Let S be the highest index that any valid frame, a checkpoint or ENDS shows to be committed. Invalid bytes
+// Recovery verifies the last segment from its scan point on. Earlier frames are verified when they are first read.
+// Let S be the highest index that any valid frame, a checkpoint or ENDS shows to be committed. Invalid bytes
 // above S are a torn tail, which is copied to quarantine/ and truncated. Invalid bytes at or below S are damage:
 // they stay in place, readers get an error, and later frames are kept. Recovery is idempotent.
 //
@@ -364,7 +364,7 @@ func (r *recovery) adopt(base, id uint64) (bool, error) {
 
 // sealAt scans a segment that a newer file follows and seals it where its frames end.
 func (r *recovery) sealAt(s *segment, offset, index uint64, known bool) error {
-	sc, err := r.scanSegment(s)
+	sc, err := r.scanSegment(s, 0)
 	if err != nil {
 		return err
 	}
@@ -412,49 +412,6 @@ func (r *recovery) quarantine(name string) error {
 	return errors.Join(r.log.fs.SyncDir(quarantineDir), r.log.fs.SyncDir(path.Dir(name)))
 }
 
-// scanSegment scans a segment and rebuilds its index from what it finds.
-func (r *recovery) scanSegment(s *segment) (sc *scan.Scan, err error) {
-	f, err := r.log.fs.Open(s.walName())
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	if err := f.DropCache(); err != nil { // verify the disk's content, not the page cache's
-		return nil, err
-	}
-	size, err := f.Size()
-	if err != nil {
-		return nil, err
-	}
-	if err := f.ReadAhead(0, size); err != nil {
-		return nil, err
-	}
-	sc = scan.New(f, size, s.base, s.firstIndex)
-	b := index.NewBuilder(s.place())
-	sc.Entries = b.Frame
-	err = sc.Run()
-	r.writeIndex(s, b)
-	r.report.ScannedBytes += sc.Pos
-	r.report.ScannedFrames += sc.Frames
-	r.report.IndexRebuilt++
-	return sc, err
-}
-
-// reindex rebuilds the index from the first size bytes of s.
-func (r *recovery) reindex(s *segment, size int64) (err error) {
-	f, err := r.log.fs.Open(s.walName())
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	b, err := buildIndex(s, f, size)
-	if err != nil {
-		return err
-	}
-	r.writeIndex(s, b)
-	return nil
-}
-
 // writeIndex replaces the index file of s. If that fails, the first reader rebuilds the index, in memory if necessary.
 func (r *recovery) writeIndex(s *segment, b *index.Builder) {
 	err := b.Write(false)
@@ -481,6 +438,7 @@ func (r *recovery) findEnd() error {
 		l.written = mark{End: End{c.Offset, c.Index}, seg: s, pos: c.Size, ts: c.LastTS}
 		l.synced = l.written
 		s.space.Found(c.Size)
+		s.deferVerification(c.Size)
 		r.report.Clean = true
 		return nil
 	}
@@ -494,15 +452,17 @@ func (r *recovery) findEnd() error {
 // read-only log is left as it was found.
 func (r *recovery) scanTail(s *segment) error {
 	l := r.log
-	sc, err := r.scanSegment(s)
+	settled := max(s.firstIndex-1, r.checkpoint, l.store.ends.Of(l.dir).Index)
+	if c := l.manifest.Closed; c != nil && r.files[s.walName()] < c.Size {
+		settled = max(settled, c.Index)
+	}
+	scanned, err := r.scanSegment(s, settled)
 	if err != nil {
 		return err
 	}
 	r.clearDamage(s) // the scan supersedes it
-	settled := max(sc.Settled, s.firstIndex-1, r.checkpoint, l.store.ends.Of(l.dir).Index)
-	if c := l.manifest.Closed; c != nil && r.files[s.walName()] < c.Size {
-		settled = max(settled, c.Index)
-	}
+	sc := scanned.Scan
+	settled = max(settled, sc.Settled)
 	keep, torn := r.classifyHoles(s, sc, settled)
 	if sc.GaveUp || torn != nil && sc.Claims > torn.Before.Index {
 		r.readOnly("%s is damaged after %d, and the data that follows may or may not belong to the log", s.walName(), keep.pos)
@@ -535,7 +495,7 @@ func (r *recovery) scanTail(s *segment) error {
 			return nil
 		}
 		if err == nil && r.report.TornFrames > 0 { // the block flags include those of the removed frames
-			err = r.reindex(s, keep.pos)
+			err = r.reindex(s, scanned.kept, keep.pos)
 		}
 		if err != nil {
 			return err

@@ -83,12 +83,23 @@ func (r *replay) run(limit int64) error {
 	if err != nil {
 		return err
 	}
+	if r.seg.sealed.Load() != nil && r.seg.indexSum.Load() == 0 { // a lost flag would hide a record
+		if err := r.seg.verifyRange(e.Pos, limit); err != nil {
+			return err
+		}
+	}
 	for pos := e.Pos; pos < limit; {
 		e, to, ok, err := r.seg.flagged(r.marks, pos, limit)
 		if err != nil || !ok {
 			return err
 		}
 		to = min(to, limit)
+		if u, ok := r.seg.nextUnverified(e.Pos); ok && u.from < to {
+			if err := r.seg.verifyRange(e.Pos, to); err != nil {
+				return err
+			}
+			continue // the index may have been replaced
+		}
 		if r.w.Size < to {
 			if r.w.Size, err = r.markedEnd(to, limit); err != nil {
 				return err

@@ -353,7 +353,8 @@ func (r *Replica) Estimate(from uint64, limit int64) (last uint64, size int64) {
 	return last, int64(last-from+1) * average
 }
 
-// Cold reports whether reading the frame at index would first verify its whole segment, which can take seconds.
+// Cold reports whether reading the frame at index would first open its segment, which takes seconds if its index
+// must be rebuilt.
 func (r *Replica) Cold(index uint64) bool {
 	s := r.log.segmentForIndex(index)
 	return s != nil && s.cold.Load()
@@ -405,6 +406,9 @@ func (r *Replica) rangeIn(s *segment, from, to uint64, limit int64) (Section, ui
 			end, to = e.Pos, e.Index-1
 		}
 	}
+	if err := s.verifyRange(start, end); err != nil {
+		return Section{}, 0, err
+	}
 	for _, d := range s.damaged() {
 		if d.Pos < end && d.EndPos > start {
 			return Section{}, 0, s.damageAt(d.Pos)
@@ -426,6 +430,9 @@ func (r *Replica) positionAfter(s *segment, index uint64) (int64, error) {
 	r.log.endMu.Unlock()
 	if m.Index == index && m.seg == s {
 		return m.pos, nil
+	}
+	if err := s.verifyAtIndex(index + 1); err != nil {
+		return 0, err
 	}
 	m, err := r.log.markBefore(s, index+1)
 	return m.pos, s.recordDamage(err, r.log.writtenMark())

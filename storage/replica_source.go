@@ -86,6 +86,9 @@ func (r *Replica) Serve(request []byte) ([]byte, error) {
 			return nil, err
 		}
 		defer list[i].release()
+		if err := list[i].verifyRange(pos, pos+chunkBytes); err != nil { // records damage
+			return nil, err
+		}
 		return readChunk(list[i].file, pos, list[i].sealed.Load().size)
 	case requestArchive:
 		return r.listArchive(file)

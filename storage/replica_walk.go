@@ -73,6 +73,9 @@ func walkCompacted(s *segment, from, to uint64, visit func(protocol.Frame) bool)
 	w := window.New(s.file, end.size)
 	defer w.Release()
 	for pos := start.Pos; pos < end.size; {
+		if err := s.verifyRange(pos, pos+1); err != nil { // records damage
+			return 0, err
+		}
 		f, why, err := w.FrameAt(pos)
 		if why != nil {
 			err = &CorruptError{Path: s.path(), Pos: pos, From: s.base, To: end.Offset, Err: why}

@@ -194,6 +194,7 @@ func (n *successor) finish(old *sealedEnd) error {
 		err = n.seg.log.fs.SyncDir(".")
 	}
 	n.seg.sealed.Store(&sealedEnd{End: old.End, size: n.pos, firstTS: old.firstTS, lastTS: old.lastTS})
+	n.seg.trustIndex(n.index.Built())
 	return err
 }
 

@@ -118,7 +118,7 @@ func (l *Log) seekIn(seg *segment, offset uint64, end mark, history bool) (Curso
 	if at < 0 {
 		e = index.Entry{Offset: seg.base, Index: seg.firstIndex}
 	}
-	if c, ok := seg.damagedAt(offset); ok { // found when the segment was opened
+	if c, ok := seg.damagedAt(offset); ok { // found by the lookup
 		return c, nil
 	}
 	h := headerWalker{file: seg.file, pos: e.Pos, limit: seg.limit(end), damage: seg.damaged(), contiguous: !seg.gaps, offset: e.Offset, single: true}
@@ -356,7 +356,11 @@ func (l *Log) sectionAt(c *Cursor, end mark, here int64, stop uint64, limit int6
 	if err := seg.acquireFor(c.history); err != nil {
 		return Section{}, err
 	}
-	if err := seg.damageAt(c.pos); err != nil { // found when it was opened
+	limit, err := seg.verifyForSection(c.pos, limit)
+	if err == nil {
+		err = seg.damageAt(c.pos)
+	}
+	if err != nil {
 		seg.release()
 		return Section{}, err
 	}
@@ -369,7 +373,6 @@ func (l *Log) sectionAt(c *Cursor, end mark, here int64, stop uint64, limit int6
 			here, endOffset = d.Pos, d.From
 		}
 	}
-	var err error
 	if seg.index.Has(index.Hidden) {
 		here, endOffset, err = seg.visibleEnd(c, here, endOffset, limit)
 	}

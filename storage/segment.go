@@ -47,10 +47,14 @@ type segment struct {
 	sealed atomic.Pointer[sealedEnd] // set once, under the append lock; nil = active
 	damage atomic.Pointer[[]Damage]  // ascending by Pos; replaced under the append lock
 
+	unverified  atomic.Pointer[[]byteRange] // ascending; replaced under mu; nil = none
+	indexSum    atomic.Uint64               // checksum of a sealed segment's index; 0 = unknown
+	scanPointAt atomic.Int64                // the durable position when the last scan point was saved
+
 	// guarded by mu
 	mu          sync.Mutex // held while the files are opened or closed
 	refs        int
-	verified    bool // scanned or written since the log was opened
+	verified    bool // scanned or written since the log was opened, except for the unverified ranges
 	indexStale  bool // the index file could not be kept up to date, and must be rebuilt
 	dropped     bool // removed from the log: acquire fails
 	archiveOnly bool // only readers of the History can acquire it
@@ -82,8 +86,15 @@ func (l *Log) segmentOf(e *segmentEntry) *segment {
 	s := &segment{log: l, id: e.ID, base: e.Base, firstIndex: e.FirstIndex, firstTS: e.FirstTS, gaps: e.Gaps, tombstones: e.Tombstones, cleanSince: e.CleanSince, archived: e.Archived}
 	if e.Sealed {
 		s.sealed.Store(&sealedEnd{End: End{e.EndOffset, e.EndIndex}, size: e.Size, firstTS: e.FirstTS, lastTS: e.LastTS})
+		s.indexSum.Store(e.IndexSum)
 	}
 	return s
+}
+
+// seal marks the active segment as complete at end; the append lock is held.
+func (s *segment) seal(end mark) {
+	s.sealed.Store(&sealedEnd{End: end.End, size: end.pos, firstTS: s.firstTS, lastTS: end.ts})
+	s.trustIndex(s.index)
 }
 
 func (s *segment) walName() string { return s.name(walSuffix) }
@@ -157,7 +168,10 @@ func (s *segment) open() error {
 	size := s.log.segmentEnd(s).size
 	var seen *index.Index
 	if end != nil && !s.verified {
-		if seen, err = s.verify(f, end); err != nil {
+		if size > verifySection && len(s.damaged()) == 0 {
+			s.deferVerification(size)
+			s.verified = true
+		} else if seen, err = s.verify(f, end); err != nil {
 			return errors.Join(err, f.Close())
 		}
 	}
@@ -167,7 +181,7 @@ func (s *segment) open() error {
 		x, err = s.place().Open(size, end == nil)
 	}
 	if err == nil {
-		err = checkIndexAgainst(f, x, size, s.damaged())
+		err = errors.Join(s.checkIndexSum(f, x, size), checkIndexAgainst(f, x, size, s.damaged()))
 		if err == nil && seen != nil && len(s.damaged()) == 0 {
 			err = x.Same(seen)
 		}
@@ -185,6 +199,9 @@ func (s *segment) open() error {
 			x, err = rebuildIndex(s, f, size)
 		}
 		if err == nil {
+			s.unverified.Store(nil)
+			s.scanPointAt.Store(0)
+			s.trustIndex(x)
 			s.log.store.count.indexRebuilds.Add(1)
 		}
 	}
@@ -195,6 +212,21 @@ func (s *segment) open() error {
 		f = newBufferedFile(f, &s.log.store.pages)
 	}
 	s.setFiles(f, x)
+	return nil
+}
+
+// checkIndexSum compares x with the checksum in the manifest or the scan point, if there is one.
+func (s *segment) checkIndexSum(f vfs.File, x *index.Index, size int64) error {
+	sum, entries := s.indexSum.Load(), x.Len()
+	if s.sealed.Load() == nil {
+		if p, ok := s.readScanPoint(f, size); ok {
+			sum, entries = p.IndexSum, int(p.Entries)
+			s.scanPointAt.Store(int64(p.Pos))
+		}
+	}
+	if sum != 0 && sumOfIndex(x, entries) != sum {
+		return fmt.Errorf("%w: wrong checksum", index.ErrOdd)
+	}
 	return nil
 }
 
@@ -221,9 +253,15 @@ func (s *segment) scanner(f vfs.File, size int64) *scan.Scan {
 	return sc
 }
 
-// verify scans a segment and records its damage; mu is held. Recovery does not scan sealed segments, so each is
-// verified before it is first read, and readers get an error instead of damaged bytes. The scan also loads the file
-// into the page cache. It returns the index built from the intact frames.
+// scannerFrom returns a scan from the frame of an index entry up to position size.
+func (s *segment) scannerFrom(f vfs.File, e index.Entry, size int64) *scan.Scan {
+	sc := s.scanner(f, size)
+	sc.Pos, sc.Last = e.Pos, scan.Mark{Offset: e.Offset, Index: e.Index - 1, Pos: e.Pos}
+	return sc
+}
+
+// verify scans a whole segment and records its damage, so that readers get an error instead of damaged bytes; mu is
+// held. It returns the index built from the intact frames.
 func (s *segment) verify(f vfs.File, end *sealedEnd) (*index.Index, error) {
 	size, err := f.Size()
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/format/ends"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/format/redo"
@@ -99,6 +100,9 @@ type Store struct {
 
 	ticker sync.WaitGroup
 	stop   chan struct{}
+
+	scanPointsDue  chan struct{}
+	scanPointBytes atomic.Int64 // the constant scanPointBytes; lower in tests
 
 	journal sharedJournal
 	pages   pagePool
@@ -188,6 +192,8 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{fs: fsys, opts: o, memory: memoryBudget{size: memory}, lock: lock, logs: map[*Log]struct{}{}, awake: map[*Log]struct{}{}, stop: make(chan struct{})}
+	s.scanPointsDue = make(chan struct{}, 1)
+	s.scanPointBytes.Store(scanPointBytes)
 	s.files.limit = o.OpenFiles
 	s.journal = sharedJournal{store: s, after: journalAfter, due: make(chan struct{}, 1), closed: map[string]redo.Generation{}}
 	if o.Elapsed != nil {
@@ -213,6 +219,7 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	s.ticker.Go(func() { s.tick(journal, idle) })
 	s.ticker.Go(func() { s.journal.maintain(journal) })
 	s.ticker.Go(func() { s.closeIdle(idle) })
+	s.ticker.Go(s.saveScanPoints)
 	return s, nil
 }
 
@@ -361,6 +368,7 @@ func (s *Store) noteError(err error) {
 // channel the time elapsed since the previous send.
 func (s *Store) tick(seconds ...chan<- time.Duration) {
 	passed := make([]time.Duration, len(seconds))
+	var appended uint64 // when scan points were last requested
 	t := time.NewTicker(s.opts.WriteBehindInterval)
 	defer t.Stop()
 	for n := 0; ; n++ {
@@ -383,6 +391,10 @@ func (s *Store) tick(seconds ...chan<- time.Duration) {
 		if n%4 == 0 {
 			s.watchSpace()
 			s.renewLock()
+		}
+		if total := s.count.appendedBytes.Load(); n%40 == 0 || n%4 == 0 && total-appended >= scanPointBytes {
+			appended = total
+			wakeup.Send(s.scanPointsDue)
 		}
 	}
 }

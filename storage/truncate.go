@@ -15,6 +15,11 @@ import (
 // Durability: the removal is durable when it returns nil, before anything overwrites it, so a crash cannot leave a
 // stale suffix after new frames. Errors: ErrFailed if the removal could not be completed.
 func (l *Log) TruncateFrom(index uint64) error {
+	if s := l.segmentForIndex(index); s != nil && index <= l.Written().Index && !l.shut.Load() {
+		if err := s.verifyAtIndex(index); err != nil {
+			return l.refused(err)
+		}
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.checkWritable(); err != nil {
@@ -133,6 +138,9 @@ func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 		if err := s.retire(); err != nil {
 			return l.fail(err)
 		}
+	}
+	if m.pos < again.scanPointAt.Load() {
+		again.scanPointAt.Store(0)
 	}
 	m.seg = again
 	l.endMu.Lock()

@@ -281,7 +281,7 @@ func (l *Log) roll() error {
 	if err != nil {
 		return l.fail(fmt.Errorf("seal %s: %w", s.path(), err))
 	}
-	s.sealed.Store(&sealedEnd{End: end.End, size: end.pos, firstTS: s.firstTS, lastTS: end.ts})
+	s.seal(end)
 	if err := l.createSegment(); err != nil {
 		l.active = nil // the next append creates it
 		s.release()

@@ -7,13 +7,15 @@
 //
 // If producers wait for a log's flushes, its blocks are filled with zeros, because an fdatasync of previously
 // written blocks changes no metadata (measured p50: 144 µs, against 220 for a growing file and 280 to 309 for
-// allocated blocks). Blocks of other logs, and of very fast ones, are only allocated, which makes the copy into the
-// page cache cheaper. Both read as zeros.
+// allocated blocks). Blocks of other logs, and of those with large flushes, are only allocated, because zeros double
+// the bytes that the disk writes. Both read as zeros.
 package ahead
 
 import (
 	"errors"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -36,6 +38,13 @@ const (
 	// flushes: 10 in lockstep reach 2.5 M msg/s with zeros and 1.7 M with allocation; pipelined, 10.6 M and 15.8 M).
 	zeroRate = 512 << 20
 
+	// Zeros save about 0.1 ms per flush, and cost as many bytes as the flush has. That never pays from largeFlush bytes
+	// on. From mediumFlush on, it pays only while flushes take less than slowFlush and are less than rareFlush apart.
+	largeFlush  = 256 << 10
+	mediumFlush = 32 << 10
+	slowFlush   = time.Millisecond
+	rareFlush   = 2 * time.Millisecond
+
 	// Folio is the intended size in bytes of a file's page cache folios. Linux sizes a folio by the first write that
 	// touches it. Many small folios are expensive to manage, and large ones make each later write expensive
 	// (docs/decisions/0030).
@@ -49,11 +58,16 @@ var zeros [Folio]byte
 // Ownership: one goroutine at a time appends or truncates, and another may call Step concurrently. Durability: none;
 // any preallocated space that survives a crash reads as zeros.
 type Space struct {
-	mu     sync.Mutex // orders preallocation against appends that reach the same range
-	end    int64      // end of the preallocated space; appends beyond it advance it
-	filled int64      // end of the bytes written so far, frames or zeros; at most end
-	step   int64      // bytes of the next step
-	sealed bool       // nothing more is preallocated
+	mu      sync.Mutex // orders preallocation against appends that reach the same range
+	end     int64      // end of the preallocated space; appends beyond it advance it
+	filled  int64      // end of the bytes written so far, frames or zeros; at most end
+	step    int64      // bytes of the next step
+	sealed  bool       // nothing more is preallocated
+	sparing bool       // the disk's bandwidth matters more than CPU time, so little is padded
+
+	// since the previous step
+	flushes   atomic.Int64
+	flushTime atomic.Int64 // ns
 
 	// owned by the caller of Step: the append position and the time at the previous step
 	seenPos  int64
@@ -63,18 +77,25 @@ type Space struct {
 // Found sets the size in bytes of an existing file. Call it before any other method.
 func (s *Space) Found(size int64) { s.end = size }
 
+// Flushed counts a flush of the file. It may run concurrently with any other method.
+func (s *Space) Flushed(took time.Duration) {
+	s.flushes.Add(1)
+	s.flushTime.Add(int64(took))
+}
+
 // Reserve records where an append will end, before it is written, so that zeros never overwrite frames. due reports
 // that Step should be called.
 //
 // pad holds zeros up to the end of a folio that the append begins. Write it after the append in the same call, and
 // do not modify it. It never extends the file. It is empty unless at least two folios are unflushed, including the
-// append, so padding adds at most half to a flush.
+// append, so padding adds at most half to a flush. Where zeros were given up to save bandwidth, it adds at most an
+// eighth.
 func (s *Space) Reserve(end, unflushed int64) (pad []byte, due bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.end = max(s.end, end)
 	if end > s.filled {
-		if unflushed >= 2*Folio {
+		if unflushed >= 8*Folio || unflushed >= 2*Folio && !s.sparing {
 			pad = zeros[:min((Folio-end%Folio)%Folio, s.end-end)]
 		}
 		s.filled = end + int64(len(pad))
@@ -115,8 +136,10 @@ type Appends struct {
 // continues after the preallocated space.
 func (s *Space) Step(f vfs.File, a Appends) (zeroed int64, err error) {
 	s.mu.Lock()
+	large := s.largeFlushes(a.Pos, a.Now)
 	rate := s.rate(a.Pos, a.Now)
-	allocate, largest := rate > zeroRate || !a.Durable, int64(largestZeros)
+	s.sparing = large && a.Durable && rate <= zeroRate
+	allocate, largest := large || rate > zeroRate || !a.Durable, int64(largestZeros)
 	if allocate {
 		largest = max(largestStep, int64(min(rate, largestFast))&^(Folio-1))
 	}
@@ -138,6 +161,18 @@ func (s *Space) Step(f vfs.File, a Appends) (zeroed int64, err error) {
 		}
 		zeroed += n
 	}
+}
+
+// largeFlushes reports whether the flushes since the previous step were too large for zeros to pay. If none has ended,
+// the previous result stands.
+func (s *Space) largeFlushes(pos, now int64) bool {
+	n, took := s.flushes.Swap(0), s.flushTime.Swap(0)
+	if n == 0 || s.seenTime == 0 {
+		return s.sparing
+	}
+	size := (pos - s.seenPos) / n
+	slow := time.Duration(took/n) >= slowFlush || time.Duration((now-s.seenTime)/n) >= rareFlush
+	return size >= largeFlush || size >= mediumFlush && slow
 }
 
 // rate returns the append rate since the previous step, in bytes per second; 0 if it is unknown.

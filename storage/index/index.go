@@ -194,6 +194,16 @@ func (p Place) Open(size int64, writable bool) (*Index, error) {
 	return x, nil
 }
 
+// Decode returns the entries in the first bytes of an index file, without checking them.
+func (p Place) Decode(b []byte) []Entry {
+	x := Index{place: p}
+	entries := make([]Entry, max(0, len(b)-HeaderSize)/EntrySize)
+	for i := range entries {
+		entries[i] = x.decode(b, i)
+	}
+	return entries
+}
+
 // remove deletes the index file, if it exists.
 func (p Place) remove() error {
 	if err := p.FS.Remove(p.Name); !errors.Is(err, fs.ErrNotExist) {
@@ -475,7 +485,9 @@ var touched atomic.Uint32 // keeps Touch from being optimised away
 // Replace takes over the view of x2, which is in memory.
 func (x *Index) Replace(x2 *Index) {
 	x.heap = true
-	x.view.Store(x2.view.Load())
+	view := *x2.view.Load()
+	view = append(view, make([]byte, max(0, len(*x.view.Load())-len(view)))...) // a lookup may still use the old count
+	x.view.Store(&view)
 	x.count.Store(x2.count.Load())
 	x.flags.Store(x2.flags.Load())
 }

@@ -74,6 +74,10 @@ type Segment struct {
 	FirstTS    uint64 `json:"first_ts,omitempty"`
 	LastTS     uint64 `json:"last_ts,omitempty"`
 
+	// IndexSum is the xxhash64 of the index file's header and entries; 0 = unknown. With it, the index's flags are
+	// trusted without reading the frames.
+	IndexSum uint64 `json:"index_sum,omitempty"`
+
 	// These apply to a compacted segment. In any other, a gap between frames is damage.
 	Gaps       bool   `json:"gaps,omitempty"`        // rewritten: indexes and offsets may be missing
 	Tombstones int64  `json:"tombstones,omitempty"`  // as of the last compaction

@@ -1,0 +1,160 @@
+package storage
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/sealed"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+const (
+	scanPointName    = "SCANPOINT"
+	scanPointKind    = "scanpoint"
+	scanPointVersion = 1
+
+	// scanPointBytes is how far the durable end of a log advances between scan points.
+	scanPointBytes = 8 << 20
+)
+
+// scanPoint is a checksum of the first entries of the active segment's index. Recovery keeps those entries, and scans
+// only the frames after them.
+//
+// It is checked against the index and the log before each use, and proves nothing about durability. A point that is
+// stale, torn or missing therefore only costs a longer scan, and nothing has to invalidate it: neither a truncation nor
+// a version that does not know the file.
+type scanPoint struct {
+	Segment  uint64
+	Entries  uint32
+	Pos      uint32 // the end of the last entry's block
+	IndexSum uint64
+	Tail     [protocol.TailSize]byte // the bytes before Pos: index, term and checksum of a frame
+}
+
+// readScanPoint returns the log's scan point if it describes the frames in f, the file of s.
+func (s *segment) readScanPoint(f vfs.File, size int64) (p scanPoint, ok bool) {
+	if size < s.log.store.scanPointBytes.Load() {
+		return p, false
+	}
+	body, _, err := sealed.Read(s.log.fs, scanPointName, scanPointKind, scanPointVersion)
+	if err == nil {
+		_, err = binary.Decode(body, binary.BigEndian, &p)
+	}
+	if err != nil || p.Segment != s.id || int64(p.Pos) > size {
+		return p, false
+	}
+	tail, err := tailBefore(f, int64(p.Pos))
+	return p, err == nil && tail == p.Tail
+}
+
+func tailBefore(f vfs.File, pos int64) (tail [protocol.TailSize]byte, err error) {
+	_, err = f.ReadAt(tail[:], pos-protocol.TailSize)
+	return tail, err
+}
+
+// saveScanPoints saves the scan points that are due, each time it is woken.
+func (s *Store) saveScanPoints() {
+	for {
+		select {
+		case <-s.stop:
+			return
+		case <-s.scanPointsDue:
+		}
+		for _, l := range s.awakeLogs() {
+			if err := l.saveScanPoint(); err != nil && !vfs.NoSpace(err) {
+				s.noteError(fmt.Errorf("storage: %s of %s: %w", scanPointName, l.dir, err))
+			}
+		}
+	}
+}
+
+// dueScanPoint returns the durable end, and whether it is far enough from the last scan point for a new one.
+func (l *Log) dueScanPoint() (end mark, due bool) {
+	l.endMu.Lock()
+	defer l.endMu.Unlock()
+	end = l.synced
+	if end.seg == nil || end.seg.sealed.Load() != nil || l.failed != nil || l.readOnly != "" {
+		return end, false
+	}
+	return end, end.pos-end.seg.scanPointAt.Load() >= l.store.scanPointBytes.Load()
+}
+
+// saveScanPoint saves a scan point if one is due. Appends do not wait for its flushes, which make it useful after a
+// power loss.
+func (l *Log) saveScanPoint() (err error) {
+	if _, due := l.dueScanPoint(); !due {
+		return nil
+	}
+	var w scanPointWriter
+	defer func() { err = errors.Join(err, w.close()) }()
+	if err := w.prepare(l); err != nil || w.file == nil {
+		return err
+	}
+	if err := w.index.Sync(); err != nil {
+		return err
+	}
+	body, err := binary.Append(nil, binary.BigEndian, &w.point)
+	if err != nil {
+		return err
+	}
+	if _, err := w.file.WriteAt(sealed.Encode(scanPointKind, scanPointVersion, body), 0); err != nil {
+		return err
+	}
+	if err := w.file.Sync(); err != nil || !w.created {
+		return err
+	}
+	return ignoreMissing(l.fs.SyncDir(".")) // the log may have been deleted meanwhile
+}
+
+// scanPointWriter has its own descriptors, so that the log can be closed or deleted while it writes.
+type scanPointWriter struct {
+	point       scanPoint
+	index, file vfs.File
+	created     bool
+}
+
+// prepare computes the point and opens the files. It opens none if there is nothing to save.
+func (w *scanPointWriter) prepare(l *Log) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	end, due := l.dueScanPoint()
+	s := end.seg
+	if !due || l.closed || !s.acquireOpen() {
+		return nil
+	}
+	defer s.release()
+	s.scanPointAt.Store(end.pos) // also after a failure, which is then not repeated at once
+	next, entries, err := s.index.Floor(index.ByPos, uint64(end.pos))
+	if err != nil || entries <= 0 || s.index.InMemory() {
+		return err
+	}
+	w.point = scanPoint{Segment: s.id, Entries: uint32(entries), Pos: uint32(next.Pos), IndexSum: sumOfIndex(s.index, entries)}
+	if w.point.Tail, err = tailBefore(s.file, next.Pos); err != nil {
+		return err
+	}
+	if err := s.index.Write(); err != nil {
+		return err
+	}
+	if w.index, err = l.fs.OpenWrite(s.idxName()); err != nil {
+		return err
+	}
+	w.file, err = l.fs.OpenWrite(scanPointName)
+	w.created = errors.Is(err, fs.ErrNotExist)
+	if w.created {
+		w.file, err = l.fs.Create(scanPointName)
+	}
+	return err
+}
+
+func (w *scanPointWriter) close() (err error) {
+	for _, f := range []vfs.File{w.index, w.file} {
+		if f != nil {
+			err = errors.Join(err, f.Close())
+		}
+	}
+	return err
+}

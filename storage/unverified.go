@@ -1,0 +1,220 @@
+package storage
+
+import (
+	"errors"
+	"io"
+	"sort"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/millrace-mq/millrace/storage/index"
+)
+
+// Frames that were stored before the log was opened are verified when a reader first reaches them, together with their
+// index entries. That only establishes that a range is intact. If it is not, the whole segment is scanned, because the
+// extent of damage, and whether the log or its index is wrong, cannot be decided from a part.
+const (
+	// verifyStep is the least that is verified at a time, in bytes. It bounds the number of a segment's unverified
+	// ranges.
+	verifyStep = 256 << 10
+
+	// verifySection is the most that is verified for one section, in bytes, whatever the reader's credit. A sealed
+	// segment up to this size is verified when it is opened.
+	verifySection = 1 << 20
+)
+
+// byteRange is the positions [from, to) of a file.
+type byteRange struct{ from, to int64 }
+
+// deferVerification leaves the first size bytes of s to be verified by their first readers.
+func (s *segment) deferVerification(size int64) {
+	if size > 0 {
+		s.unverified.Store(&[]byteRange{{0, size}})
+	}
+}
+
+// nextUnverified returns the first unverified range from pos on.
+func (s *segment) nextUnverified(pos int64) (byteRange, bool) {
+	p := s.unverified.Load()
+	if p == nil {
+		return byteRange{}, false
+	}
+	list := *p
+	i := sort.Search(len(list), func(i int) bool { return list[i].to > pos })
+	if i == len(list) {
+		return byteRange{}, false
+	}
+	return byteRange{max(pos, list[i].from), list[i].to}, true
+}
+
+// verifyRange verifies the frames that overlap [from, to), unless that has been done. Afterwards their damage is
+// recorded and their index entries are right. s is acquired, and the append lock is not held.
+//
+// Errors: those of the disk.
+func (s *segment) verifyRange(from, to int64) error {
+	for {
+		r, ok := s.nextUnverified(from)
+		if !ok || r.from >= to {
+			return nil
+		}
+		end := s.log.segmentEnd(s)
+		if r.from >= end.size { // truncated since
+			s.markVerified(r)
+			continue
+		}
+		r.to = min(r.to, end.size, max(to, r.from+verifyStep))
+		intact, err := s.verifyBlocks(r, end)
+		if errors.Is(err, index.ErrOdd) || errors.Is(err, index.ErrFault) || errors.Is(err, io.EOF) {
+			return s.verifyWhole()
+		}
+		if err != nil {
+			return err
+		}
+		s.markVerified(intact)
+	}
+}
+
+// verifyForSection verifies what a section of about limit bytes at pos needs, and returns the limit that it may use.
+func (s *segment) verifyForSection(pos, limit int64) (int64, error) {
+	r, ok := s.nextUnverified(pos)
+	if !ok {
+		return limit, nil
+	}
+	limit = min(limit, max(r.from-pos, verifySection))
+	return limit, s.verifyRange(pos, pos+max(limit, 1))
+}
+
+// verifyAtIndex verifies what markBefore reads to find the frame with that index. The append lock is not held.
+func (s *segment) verifyAtIndex(want uint64) error {
+	if err := s.acquire(); err != nil {
+		return err
+	}
+	defer s.release()
+	_, _, err := s.floor(index.ByIndex, want-1)
+	return err
+}
+
+// verifyBlocks verifies the blocks that overlap r, and returns their range.
+//
+// Errors: index.ErrOdd if a frame is damaged or the index disagrees with the frames; those of the index and the disk.
+func (s *segment) verifyBlocks(r byteRange, end *sealedEnd) (byteRange, error) {
+	first, at, err := s.index.Floor(index.ByPos, uint64(r.from))
+	if err != nil {
+		return r, err
+	}
+	if at <= 0 {
+		first, at = index.Entry{Offset: s.base, Index: s.firstIndex}, 0
+	}
+	_, last, err := s.index.Floor(index.ByPos, uint64(r.to-1))
+	if err != nil {
+		return r, err
+	}
+	next := s.entryAfter(last, end)
+	sc := s.scannerFrom(s.file, first, next.Pos)
+	var block index.Entry
+	sc.Entries = func(frame index.Entry) (err error) {
+		if sc.Frames == 0 || frame.Pos-block.Pos >= index.BlockBytes {
+			block, err = s.index.At(at)
+			at++
+			if err != nil || !sameFrame(block, frame) {
+				return errors.Join(err, index.ErrOdd)
+			}
+		}
+		if frame.Flags&^block.Flags != 0 { // a surplus flag, as after a truncation, hides nothing
+			return index.ErrOdd
+		}
+		return nil
+	}
+	if err := sc.Run(); err != nil {
+		return r, err
+	}
+	adjoins := sc.Last.Index+1 == next.Index && sc.Last.Offset == next.Offset
+	if s.gaps {
+		adjoins = sc.Last.Index < next.Index && sc.Last.Offset <= next.Offset
+	}
+	if len(sc.Holes) > 0 || sc.Pos != next.Pos || at != last+1 || !adjoins {
+		return r, index.ErrOdd
+	}
+	return byteRange{first.Pos, next.Pos}, nil
+}
+
+// entryAfter returns the index entry after the one with that ordinal or, if there is none before end, the entry that a
+// frame at end would have.
+func (s *segment) entryAfter(ordinal int, end *sealedEnd) index.Entry {
+	if ordinal+1 < s.index.Len() {
+		if e, err := s.index.At(ordinal + 1); err == nil && e.Pos < end.size {
+			return e
+		}
+	}
+	return index.Entry{Offset: end.Offset, Index: end.Index + 1, Pos: end.size}
+}
+
+func sameFrame(a, b index.Entry) bool {
+	a.Flags = b.Flags
+	return a == b
+}
+
+// markVerified removes r from the unverified ranges.
+func (s *segment) markVerified(r byteRange) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	old := s.unverified.Load()
+	if old == nil {
+		return
+	}
+	left := make([]byteRange, 0, len(*old)+1)
+	for _, u := range *old {
+		if u.from < r.from {
+			left = append(left, byteRange{u.from, min(u.to, r.from)})
+		}
+		if u.to > r.to {
+			left = append(left, byteRange{max(u.from, r.to), u.to})
+		}
+	}
+	if len(left) > 0 {
+		s.unverified.Store(&left)
+		return
+	}
+	s.unverified.Store(nil)
+	s.trustIndex(s.index)
+}
+
+// verifyWhole scans s, records its damage, and replaces its index if only that is wrong.
+func (s *segment) verifyWhole() error {
+	if s.sealed.Load() == nil { // appends and truncations would change its end and its index
+		s.log.mu.Lock()
+		defer s.log.mu.Unlock()
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.unverified.Load() == nil { // another reader was first
+		return nil
+	}
+	seen, err := s.verify(s.file, s.log.segmentEnd(s))
+	if err != nil {
+		return err
+	}
+	if len(s.damaged()) == 0 && s.index.Same(seen) != nil {
+		s.index.Replace(seen)
+		s.trustIndex(seen)
+		s.log.store.count.indexRebuilds.Add(1)
+	}
+	s.unverified.Store(nil)
+	return nil
+}
+
+// trustIndex remembers the checksum of x, which agrees with all frames of s, for the manifest. Only sealed segments
+// that are verified in parts need one.
+func (s *segment) trustIndex(x *index.Index) {
+	if end := s.sealed.Load(); end != nil && end.size > verifySection {
+		s.indexSum.Store(sumOfIndex(x, x.Len()))
+	}
+}
+
+// sumOfIndex returns the checksum of the header and the first n entries of x; 0 if they are missing or unreadable.
+func sumOfIndex(x *index.Index, n int) (sum uint64) {
+	if n > x.Len() || index.Guard(func() { sum = xxhash.Sum64(x.Bytes()[:index.Size(n)]) }) != nil {
+		return 0
+	}
+	return sum
+}
