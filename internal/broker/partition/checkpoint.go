@@ -12,7 +12,24 @@ import (
 const (
 	// checkpointBytes is how much a log with only producer state grows between checkpoints.
 	checkpointBytes = 16 << 20
+
+	// restartBytes is takeoverBytes for a standalone broker, whose start after a crash replays the log. It is larger
+	// because appends wait for a checkpoint, and such a broker appends faster.
+	restartBytes = 256 << 20
 )
+
+// grew counts bytes that a takeover or a restart would have to replay, and requests a checkpoint that cannot wait for
+// the next round of maintenance.
+func (p *Partition) grew(bytes uint64) {
+	limit := uint64(restartBytes)
+	if p.term != nil {
+		limit = takeoverBytes
+	}
+	if total := p.appendedBytes.Add(bytes); total >= p.checkpointed.Load()+limit {
+		p.checkpointed.Store(total)
+		p.rt.urgent.Put(p)
+	}
+}
 
 // checkpoint encodes the state. state.mu and producers.mu are held, so neither changes meanwhile.
 func (p *Partition) checkpoint() (body []byte) {
@@ -101,9 +118,7 @@ func (p *Partition) SaveCheckpoint(force bool) error {
 		return err
 	}
 	st.saved.older, st.saved.index, st.saved.bytes, st.saved.body = st.saved.index, index, bytes, int64(len(body))
-	if p.term != nil {
-		p.term.checkpointAt.Store(bytes + takeoverBytes)
-	}
+	p.checkpointed.Store(bytes)
 	return nil
 }
 

@@ -62,7 +62,7 @@ func (p *Partition) shrink() {
 	}
 }
 
-// Urgent is signalled when a replicated partition needs maintenance before its next regular round.
+// Urgent is signalled when a partition needs maintenance before its next regular round.
 func (rt *Runtime) Urgent() <-chan struct{} { return rt.urgent.Filled }
 
 // MaintainUrgent saves the checkpoints that are overdue and completes the trims that new leaders found.

@@ -55,6 +55,7 @@ type Partition struct {
 	leaderAcks   leaderAcks
 
 	appendedBytes atomic.Uint64 // since the partition was opened
+	checkpointed  atomic.Uint64 // appendedBytes when a checkpoint was last saved or requested
 	flow          *metrics.Flow
 	fired         firedFrames
 }

@@ -40,10 +40,9 @@ func (p *Partition) restore(log *storage.Log) error {
 			return p.fallBack(log, index, err)
 		}
 	}
+	var replayed uint64
 	err = log.ReplayProducers(index, func(f protocol.Frame) error {
-		if p.term != nil { // so that frequent failovers do not put off the next checkpoint
-			p.grew(uint64(len(f)))
-		}
+		replayed += uint64(len(f))
 		d.dirty = p.ids.replay(f) || d.dirty
 		st.saved.dirty = st.saved.dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
 		if err := errors.Join(d.replay(f), p.transactions.replay(f), p.replay(log, f)); err != nil {
@@ -54,6 +53,7 @@ func (p *Partition) restore(log *storage.Log) error {
 	if err != nil {
 		return err
 	}
+	p.grew(replayed) // so that frequent failovers or crashes do not put off the next checkpoint
 	p.ids.restored = true
 	p.ids.publish()
 	p.finishReplay(log)

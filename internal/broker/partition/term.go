@@ -25,15 +25,13 @@ type term struct {
 
 	files sync.Mutex // held while the log's files are changed, so that Resign can wait for that
 
-	checkpointAt atomic.Uint64 // appendedBytes at which the next checkpoint is due
-	trimPending  atomic.Bool   // the segments of the last TRIM record may still exist
+	trimPending atomic.Bool // the segments of the last TRIM record may still exist
 }
 
 // Lead serves a replicated partition for the term of w. The log stays the caller's. epoch is the log epoch from the
 // cluster's metadata.
 func (p *Partition) Lead(log *storage.Log, w seam.Writer, epoch uint32) error {
 	p.log, p.writer, p.term = log, w, &term{epoch: epoch, receiving: newLongLock()}
-	p.term.checkpointAt.Store(takeoverBytes)
 	p.visibleWhenDurable.Store(true)
 	if err := p.restore(log); err != nil {
 		p.Resign()
@@ -129,15 +127,6 @@ func (p *Partition) changeFiles(f func() (changed bool, err error)) error {
 // seal seals the active segment.
 func (p *Partition) seal() error {
 	return p.changeFiles(func() (bool, error) { return false, p.log.Seal() })
-}
-
-// grew counts bytes that a takeover would have to replay.
-func (p *Partition) grew(bytes uint64) {
-	total := p.appendedBytes.Add(bytes)
-	if t := p.term; t != nil && total >= t.checkpointAt.Load() {
-		t.checkpointAt.Store(total + takeoverBytes)
-		p.rt.urgent.Put(p)
-	}
 }
 
 // A compaction waits for at most followerWait for followers that lag, and checks every followerPoll.
