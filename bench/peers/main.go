@@ -1,7 +1,7 @@
 // Command peers runs the same workloads on millrace and on comparable brokers, in one session, and reports their
 // results and costs.
 //
-//	peers run -out FILE [-rows LIST] [-items LIST] [-peers LIST] [-growths LIST] [-turns N] [-against PATH] [-repeat N] [-scale F] [-link D] [-node-link D] [-beside COMMAND]
+//	peers run -out FILE [-rows LIST] [-items LIST] [-peers LIST] [-growths LIST] [-turns N] [-against PATH] [-repeat N] [-scale F] [-link D] [-node-link D] [-fsync-delay D] [-beside COMMAND]
 //	peers cluster [-rows LIST] [-peers LIST] [-trials N] [-duration D] [-link D] [-dir DIR]
 //	peers scale [-dir DIR] [-scale F] TABLE
 //	peers report [-docs FILE] [-html FILE] FILE...

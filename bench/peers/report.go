@@ -64,6 +64,11 @@ func (r *report) blocks() (list []block) {
 		list = append(list, block{t.name, r.table(t)})
 	}
 	list = append(list, block{"tuned", r.tuned()})
+	if r.sitting.FsyncDelay > 0 {
+		for i := range list {
+			list[i].name += "-slow-disk"
+		}
+	}
 	return slices.DeleteFunc(list, func(b block) bool { return b.text == "" })
 }
 
@@ -76,7 +81,9 @@ func (r *report) print(w io.Writer) {
 	for _, b := range blocks {
 		fmt.Fprintln(w, b.text)
 	}
-	r.targets(w)
+	if r.sitting.FsyncDelay == 0 { // the targets are for the undelayed disk
+		r.targets(w)
+	}
 }
 
 func (r *report) read(name string) error {
@@ -129,6 +136,9 @@ func (r *report) doubts() (list []string) {
 	}
 	if r.sitting.Link > 0 {
 		list = append(list, fmt.Sprintf("A proxy added a round trip of %v to every client's connection.", r.sitting.Link))
+	}
+	if r.sitting.FsyncDelay > 0 {
+		list = append(list, fmt.Sprintf("Every fsync and fdatasync was delayed by %v.", r.sitting.FsyncDelay))
 	}
 	all, disturbed := 0, 0
 	for _, g := range r.groups {

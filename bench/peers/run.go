@@ -63,6 +63,8 @@ type Sitting struct {
 	Scale   float64       `json:"scale"` // factor of the numbers of messages; 0 = not noted
 	Args    []string      `json:"args"`
 
+	FsyncDelay time.Duration `json:"fsync_delay_ns,omitempty"` // added to every fsync and fdatasync
+
 	Link     time.Duration `json:"link_ns,omitempty"`  // round trip added to every client's connection
 	Beside   string        `json:"beside,omitempty"`   // command that ran during each measurement
 	Versions []string      `json:"versions,omitempty"` // as the brokers report them
@@ -76,6 +78,8 @@ func (s *Sitting) admits(o *Sitting) error {
 		return fmt.Errorf("runs of scale %g and %g are not comparable: give each its own -out", s.Scale, o.Scale)
 	case s.Link != o.Link:
 		return fmt.Errorf("runs with -link %v and %v are not comparable: give each its own -out", s.Link, o.Link)
+	case s.FsyncDelay != o.FsyncDelay:
+		return fmt.Errorf("runs with -fsync-delay %v and %v are not comparable: give each its own -out", s.FsyncDelay, o.FsyncDelay)
 	case s.Beside != o.Beside:
 		return fmt.Errorf("runs with -beside %q and %q are not comparable: give each its own -out", s.Beside, o.Beside)
 	}
@@ -90,6 +94,7 @@ type session struct {
 	against  string          // the program that replaces the baselines; empty = none
 	link     time.Duration   // as the flag says
 	nodeLink time.Duration   // as the flag says
+	fsync    time.Duration   // -fsync-delay
 	beside   string          // a command of the shell; empty = none
 	growths  string          // as the flag says
 	out      io.Writer       // people
@@ -115,20 +120,24 @@ func runAll(args []string, out io.Writer) (err error) {
 	fs.StringVar(&s.against, "against", "", "compare the rows with the millrace broker at the absolute `PATH`, instead of their baselines")
 	fs.DurationVar(&s.link, "link", 0, linkUsage)
 	fs.DurationVar(&s.nodeLink, "node-link", 0, "with -against, delay the connections between nodes by a round trip of `DURATION`")
+	fs.DurationVar(&s.fsync, "fsync-delay", 0, "delay every fsync and fdatasync of every broker by `DURATION`, as on a slower disk; needs Linux 5.19")
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
 	if s.turns < 1 {
 		return errors.New("-turns must be at least 1")
 	}
-	if s.link < 0 || s.nodeLink < 0 {
-		return errors.New("-link and -node-link must not be negative")
+	if s.link < 0 || s.nodeLink < 0 || s.fsync < 0 {
+		return errors.New("-fsync-delay, -link and -node-link must not be negative")
 	}
 	if s.nodeLink > 0 && s.against == "" {
 		return errors.New("-node-link needs -against, because only the nodes of millrace can be delayed")
 	}
 	if err := errors.Join(among(*rows, rowNames()), among(*items, itemNames()), among(*names, peerNames()), among(s.growths, growthNames())); err != nil {
 		return err
+	}
+	if s.fsync > 0 && os.Getenv(delayedEnv) == "" {
+		return rerunDelayed(args, s.fsync, out)
 	}
 	makers, err := choose(*names, out)
 	if err != nil {
@@ -193,7 +202,7 @@ func (s *session) openReceipt(name string) (*os.File, error) {
 		err = before.read(name)
 	}
 	if err == nil {
-		err = before.sitting.admits(&Sitting{Scale: s.scale, Link: s.link, Beside: s.beside})
+		err = before.sitting.admits(&Sitting{Scale: s.scale, Link: s.link, FsyncDelay: s.fsync, Beside: s.beside})
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
@@ -220,7 +229,7 @@ func choose(names string, out io.Writer) (list []peer.Maker, err error) {
 }
 
 func (s *session) begin(args []string, makers []peer.Maker) error {
-	head := Sitting{Schema: 1, Began: time.Now().UTC().Truncate(time.Second), Scale: s.scale, Args: args, Link: s.link, Beside: s.beside}
+	head := Sitting{Schema: 1, Began: time.Now().UTC().Truncate(time.Second), Scale: s.scale, Args: args, Link: s.link, FsyncDelay: s.fsync, Beside: s.beside}
 	for _, m := range makers {
 		if v := m.Version(); v != "" && !slices.Contains(head.Versions, v) {
 			head.Versions = append(head.Versions, v)
