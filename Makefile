@@ -326,6 +326,13 @@ cluster-figures: peers-build ## Compare three nodes with NATS, and update the be
 	bin/peers insert $(BENCHMARKS) acks bench/tables.sh acks
 	bin/peers insert $(BENCHMARKS) routing bench/tables.sh routing
 
+.PHONY: slow-disk-figures
+slow-disk-figures: peers-build ## Compare with Redis and NATS when each fsync takes 2 ms longer, and update the benchmarks page (two minutes, a quiet machine)
+	rm -f bench/receipts/slow-disk.jsonl
+	bin/peers run -fsync-delay 2ms -turns 5 -scale $(SCALE) -out bench/receipts/slow-disk.jsonl \
+	  -rows durable-1,durable-12,durable-120,durable-waiting,work-durable,cluster-1,cluster-120,cluster-waiting
+	bin/peers report -docs $(BENCHMARKS) bench/receipts/slow-disk.jsonl
+
 # The three measurements mostly wait, so they run at the same time.
 idle-figures: peers-build ## Measure idle workers and Kafka consumers, and update the benchmarks page (three minutes, ulimit -n 20000)
 	rm -f bench/receipts/idle*.jsonl
