@@ -29,8 +29,8 @@ type QueueHooks struct {
 	// request may have succeeded; that case is only logged.
 	LeaseLost func(d *Delivery, err error)
 
-	// Failed is called on the worker's goroutine when a handler of Work returns an error or panics, before
-	// the message is settled. For a panic, err is a *PanicError. The verdict is protocol.SettleNack (which
+	// Failed is called on the worker's goroutine when a handler of Work returns an error, panics or times
+	// out, before the message is settled. For a panic, err is a *PanicError. The verdict is protocol.SettleNack (which
 	// dead-letters the message after its last attempt), protocol.SettleDead, or 0 if the handler settled
 	// the message before it panicked. Release and Snooze are not failures.
 	Failed func(d *Delivery, err error, verdict protocol.SettleVerb)
@@ -43,6 +43,7 @@ func newQueueConfig(name string, opts []QueueOption) (queue.Config, error) {
 		Holder: defaultHolder(),
 		Extend: 10 * time.Minute,
 		Drain:  30 * time.Second,
+		Grace:  time.Second,
 	}
 	var errs []error
 	for _, o := range opts {
@@ -282,6 +283,32 @@ func DrainTimeout(d time.Duration) QueueOption {
 	return func(c *queue.Config) error {
 		c.Drain = d
 		return positive("DrainTimeout", d)
+	}
+}
+
+// TimeoutHeader is the name of a message header that sets the HandlerTimeout of one job, in decimal milliseconds from 1
+// to 2^31-1. Other values are ignored.
+const TimeoutHeader = queue.TimeoutHeader
+
+// HandlerTimeout sets the deadline of each handler's context in Work. A job that runs past it is nacked with the reason
+// "timed out after …", whatever its handler returns. Until then its lease is extended, also beyond the limit of
+// AutoExtend, unless that is 0. The default, 0, means no timeout.
+func HandlerTimeout(d time.Duration) QueueOption {
+	return func(c *queue.Config) error {
+		c.Timeout = d
+		if d < 0 {
+			return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("HandlerTimeout = %v", d)}
+		}
+		return nil
+	}
+}
+
+// CancelGrace sets how long a handler has to return after its context has ended, before Work treats it as hung. It must
+// be positive; the default is 1 s.
+func CancelGrace(d time.Duration) QueueOption {
+	return func(c *queue.Config) error {
+		c.Grace = d
+		return positive("CancelGrace", d)
 	}
 }
 

@@ -32,6 +32,9 @@ func clampedMillis(d time.Duration) uint32 { return uint32(min(max(0, millis(d))
 // without using an attempt. Use it for a message that the handler did not start.
 func Release(err error) error { return queue.Verdict(protocol.SettleRelease, 0, err) }
 
+// ErrHandlersHung ends a Work whose handlers ignore their contexts. They are still running, so the program should exit.
+var ErrHandlersHung = queue.ErrHung
+
 // Handler handles one delivery; see Queue.Work.
 type Handler func(ctx context.Context, d *Delivery) error
 
@@ -63,12 +66,16 @@ type Handler func(ctx context.Context, d *Delivery) error
 // settlement to become durable; one that fails is logged and passed to QueueHooks.LeaseLost.
 //
 // The handler's context has the values of ctx. It is cancelled when the handler returns, when the lease is
-// lost (context.Cause then matches protocol.LeaseLost), and when DrainTimeout expires.
+// lost (context.Cause then matches protocol.LeaseLost), at its HandlerTimeout, and when DrainTimeout expires.
 //
 // When ctx ends, fetching stops and unstarted messages are released without using an attempt. Handlers
 // have DrainTimeout to finish. Then their contexts are cancelled, and the messages of those that return an
-// error are released too. Work returns only after all handlers have, so a handler that ignores its context
-// blocks it.
+// error or hang are released too.
+//
+// A handler hangs if it has not returned CancelGrace after its context ended. If it has a timeout, it is
+// abandoned: another worker takes its place, and Work does not wait for it. Without a timeout it keeps its
+// worker, and Work returns only after it has. Work drains and fails with ErrHandlersHung, without waiting
+// for hung handlers, if more than n are abandoned, or if all workers have hung for DrainTimeout.
 //
 // Work returns nil if everything was settled, an *UnfinishedError if not, or an error of Deliveries if it
 // stops before ctx ends.

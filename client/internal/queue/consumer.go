@@ -40,6 +40,8 @@ type consumer struct {
 	wake  chan struct{} // capacity 1: wakes run
 	done  chan struct{} // closed when run returns
 
+	cancelled func() // called after contexts of handlers were cancelled; nil without handlers
+
 	waiters sync.Pool // see waiter
 
 	// owned by run
@@ -142,10 +144,10 @@ type callback struct {
 }
 
 // start starts a consumer. shutdown stops it and waits for its goroutine.
-func start(peer *wire.Peer, cfg *Config, w window) *consumer {
+func start(peer *wire.Peer, cfg *Config, w window, cancelled func()) *consumer {
 	c := &consumer{
 		peer: peer, cfg: cfg, id: rand.Uint64() | 1, limit: max(w.size, w.limit), window: w,
-		wake: make(chan struct{}, 1), done: make(chan struct{}), backoff: peer.NewBackoff(),
+		wake: make(chan struct{}, 1), done: make(chan struct{}), backoff: peer.NewBackoff(), cancelled: cancelled,
 	}
 	c.changed.L = &c.mu
 	c.progress = c.now()
@@ -423,10 +425,12 @@ func (c *consumer) runCallbacks() {
 	c.mu.Lock()
 	c.spareCallbacks, c.callbacks = c.callbacks, c.spareCallbacks[:0]
 	c.mu.Unlock()
+	cancelled := false
 	for i := range c.spareCallbacks {
 		t := &c.spareCallbacks[i]
 		if t.cancel != nil {
 			t.cancel(t.err)
+			cancelled = true
 		}
 		switch {
 		case t.then != nil:
@@ -439,6 +443,9 @@ func (c *consumer) runCallbacks() {
 			}
 		}
 		*t = callback{}
+	}
+	if cancelled {
+		c.cancelled()
 	}
 }
 

@@ -37,9 +37,10 @@ type Delivery struct {
 	cancel    context.CancelCauseFunc // cancels the handler's context; nil = no handler is running
 
 	// guarded by from.mu; times are ns of the client's clock
-	deadline int64 // the delivery's own deadline; see lease
-	handed   int64 // when the application received it
-	failed   int64 // when a settle last failed; valid while abandoned
+	deadline int64         // the delivery's own deadline; see lease
+	handed   int64         // when the application received it
+	timeout  time.Duration // of its handler, with the grace period; 0 = none
+	failed   int64         // when a settle last failed; valid while abandoned
 }
 
 // deliveryState is the progress of a delivery.

@@ -94,6 +94,9 @@ func (c *consumer) autoExtends(d *Delivery, now int64) bool {
 	if d.state == unseen {
 		return now-c.progress < limit
 	}
+	if limit > 0 {
+		limit = max(limit, int64(d.timeout))
+	}
 	return (!d.abandoned || now-d.failed < int64(d.lease.part.visibility)/2) && now-d.handed < limit
 }
 

@@ -30,6 +30,8 @@ type Config struct {
 	One       bool          // only Partition; false = all
 	Extend    time.Duration // how long leases are extended automatically; 0 = never
 	Drain     time.Duration // time limit for stopping
+	Timeout   time.Duration // of each handler; 0 = none
+	Grace     time.Duration // for a cancelled handler to return
 	Ascending bool          // protocol.QueueAscending, from Spec.From on; needs NoCreate
 	Single    bool          // one SETTLE for each message
 
@@ -50,7 +52,7 @@ func Deliveries(ctx context.Context, peer *wire.Peer, cfg *Config) iter.Seq2[*De
 			yield(nil, err)
 			return
 		}
-		c := start(peer, cfg, newWindow(1, cfg.Prefetch, cmp.Or(cfg.Prefetch, DefaultPrefetch)))
+		c := start(peer, cfg, newWindow(1, cfg.Prefetch, cmp.Or(cfg.Prefetch, DefaultPrefetch)), nil)
 		defer c.shutdown()
 		defer context.AfterFunc(ctx, c.stop)()
 		var loop worker

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -53,11 +54,20 @@ type workerGroup struct {
 	handler Handler
 	base    context.Context // parent of the handlers' contexts
 	cancel  context.CancelCauseFunc
+	size    int             // the number of workers
+	running context.Context // ends when the drain begins
+	stop    context.CancelFunc
 
 	// guarded by mu
 	mu         sync.Mutex
 	unfinished []*Delivery
 	exited     bool
+	runners    map[*runner]struct{} // those that Work waits for
+	changed    sync.Cond            // wakes awaitRunners
+	blocked    int                  // runners with a hung handler
+	abandoned  int                  // hung handlers whose runners were replaced
+	allBlocked *time.Timer          // calls giveUp; may be nil
+	gaveUp     bool
 }
 
 // Work runs n workers until ctx ends, and returns the deliveries that they could not settle in time. See
@@ -72,20 +82,26 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, n int, handler Hand
 	if cfg.Prefetch > 0 {
 		limit = max(cfg.Prefetch, n)
 	}
-	w := &workerGroup{c: start(peer, cfg, newWindow(n, cfg.Prefetch, limit)), handler: handler}
+	w := &workerGroup{handler: handler, size: n, runners: map[*runner]struct{}{}}
+	w.changed.L = &w.mu
+	w.c = start(peer, cfg, newWindow(n, cfg.Prefetch, limit), w.noteCancelled)
+	w.running, w.stop = context.WithCancel(ctx)
+	defer w.stop()
 	w.base, w.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
 	defer w.cancel(nil)
-	late := time.AfterFunc(math.MaxInt64, func() { w.cancel(errDrainOver) })
+	late := time.AfterFunc(math.MaxInt64, func() {
+		w.cancel(errDrainOver)
+		w.noteCancelled()
+	})
 	defer late.Stop()
-	defer context.AfterFunc(ctx, func() {
+	defer context.AfterFunc(w.running, func() {
 		w.c.stop()
 		late.Reset(cfg.Drain)
 	})()
-	var workers sync.WaitGroup
 	for range n {
-		workers.Go(func() { w.work(ctx) })
+		w.startRunner(worker{})
 	}
-	workers.Wait()
+	w.awaitRunners()
 	w.c.shutdown()
 	return w.result()
 }
@@ -93,24 +109,31 @@ func Work(ctx context.Context, peer *wire.Peer, cfg *Config, n int, handler Hand
 // result returns the results of Work, after the workers and the consumer have ended.
 func (w *workerGroup) result() (unfinished []*Delivery, err error) {
 	w.c.mu.Lock()
-	err, left := w.c.err, append(w.unfinished, w.c.unfinished...)
+	err, unanswered := w.c.err, w.c.unfinished
 	w.c.mu.Unlock()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.gaveUp {
+		err = errors.Join(err, ErrHung)
+	}
 	if w.exited {
 		err = errors.Join(err, errExited)
 	}
-	return left, err
+	return slices.Concat(w.unfinished, unanswered), err
 }
 
 // work is the loop of one worker.
-func (w *workerGroup) work(ctx context.Context) {
-	var state worker
+func (w *workerGroup) work(r *runner) {
+	defer w.dismiss(r)
 	for {
-		if ctx.Err() != nil { // a handler that ends ctx gets no further message, however late the AfterFunc runs
+		if w.running.Err() != nil { // a handler that ends ctx gets no further message, however late the AfterFunc runs
 			w.c.stop()
 		}
-		d, err := w.c.take(&state)
+		d, err := w.c.take(&r.state)
 		if d != nil {
-			w.handle(d)
+			if abandoned := w.handle(r, d); abandoned {
+				return
+			}
 			continue
 		}
 		if !isDamage(err) { // damage was logged and nacked
@@ -120,11 +143,20 @@ func (w *workerGroup) work(ctx context.Context) {
 }
 
 // handle runs the handler and settles the delivery, whatever the handler does.
-func (w *workerGroup) handle(d *Delivery) {
+func (w *workerGroup) handle(r *runner, d *Delivery) (abandoned bool) {
 	ctx, cancel := context.WithCancelCause(w.base)
+	timeout := w.timeoutOf(d)
+	if timeout > 0 {
+		var release context.CancelFunc
+		ctx, release = context.WithTimeoutCause(ctx, timeout, timeoutError(timeout))
+		defer release()
+	}
+	r.swap(job{d: d, ctx: ctx, limited: timeout > 0})
 	err := errExited
 	defer func() {
-		w.settleByResult(d, err)
+		j := r.swap(job{})
+		abandoned = j.hung && j.limited
+		w.finish(&j, err)
 		cancel(nil)
 		if errors.Is(err, errExited) {
 			w.mu.Lock()
@@ -132,8 +164,34 @@ func (w *workerGroup) handle(d *Delivery) {
 			w.mu.Unlock()
 		}
 	}()
-	w.c.watch(d, cancel)
+	w.c.watch(d, cancel, timeout)
+	if timeout > 0 || ctx.Err() != nil { // otherwise noteCancelled does it, at no cost for each job
+		defer context.AfterFunc(ctx, func() { w.startGrace(r) })()
+	}
 	err = w.call(ctx, d)
+	return false
+}
+
+// finish follows the return of a handler.
+func (w *workerGroup) finish(j *job, err error) {
+	if j.grace != nil {
+		j.grace.Stop()
+	}
+	if j.hung {
+		w.countHung(j, -1)
+	}
+	if j.limited {
+		_, panicked := err.(*PanicError)
+		if cause, timedOut := context.Cause(j.ctx).(timeoutError); timedOut && !panicked {
+			err = cause
+		}
+	}
+	if j.settled {
+		w.report(j.d, 0, err)
+		w.c.unwatch(j.d)
+		return
+	}
+	w.settleByResult(j.d, err)
 }
 
 // call runs the handler and converts a panic into an error.
@@ -158,8 +216,11 @@ func panicStack() string {
 }
 
 // watch cancels the handler's context when the lease is lost.
-func (c *consumer) watch(d *Delivery, cancel context.CancelCauseFunc) {
+func (c *consumer) watch(d *Delivery, cancel context.CancelCauseFunc, timeout time.Duration) {
 	c.mu.Lock()
+	if timeout > 0 {
+		d.timeout = max(timeout, timeout+c.cfg.Grace) // the sum may overflow
+	}
 	lost, err := d.freed, c.err
 	if !lost {
 		d.cancel = cancel
@@ -198,7 +259,7 @@ func (w *workerGroup) settleByResult(d *Delivery, err error) {
 	}
 	reason := ""
 	if err != nil && v.verb != protocol.SettleRelease {
-		reason = err.Error()
+		reason = reasonOf(err)
 	}
 	w.report(d, v.verb, err)
 	failed := d.submit(v.verb, v.millis, reason, nil, nil)
@@ -213,6 +274,12 @@ func (w *workerGroup) settleByResult(d *Delivery, err error) {
 	}
 }
 
+func (c *consumer) settlementBegun(d *Delivery) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return d.state >= settling
+}
+
 // report logs a handler's error and calls Config.Failed. If the handler settled the delivery itself, only a panic is
 // reported.
 func (w *workerGroup) report(d *Delivery, verb protocol.SettleVerb, err error) {
@@ -221,9 +288,7 @@ func (w *workerGroup) report(d *Delivery, verb protocol.SettleVerb, err error) {
 	}
 	var panicked *PanicError
 	errors.As(err, &panicked)
-	w.c.mu.Lock()
-	settledBefore := d.state >= settling
-	w.c.mu.Unlock()
+	settledBefore := w.c.settlementBegun(d)
 	log := w.c.peer.Log
 	at := []any{"topic", d.Topic, "partition", d.Partition, "offset", d.Offset, "attempt", d.Attempt, "subscription", w.c.cfg.Spec.Name}
 	if settledBefore {

@@ -66,6 +66,7 @@ func (q *queueOptions) options(o *consumeOptions, now time.Time) (opts []client.
 	opts = append(opts, client.BeginAt(spec.From), client.AutoExtend(cmp.Or(q.execLimit, math.MaxInt64)))
 	if o.exec != "" {
 		opts = append(opts, client.DrainTimeout(cmp.Or(o.drain, cli.Forever)))
+		opts = append(opts, client.CancelGrace(cli.Forever)) // a cancelled command is killed, and keeps its job until then
 	}
 	for _, s := range spec.Settings {
 		switch s.ID {

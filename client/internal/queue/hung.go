@@ -1,0 +1,169 @@
+package queue
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+)
+
+// TimeoutHeader overrides Config.Timeout for one message, in milliseconds.
+const TimeoutHeader = "x-timeout-ms"
+
+// ErrHung ends a Work whose handlers ignore their cancellation.
+var ErrHung = errors.New("client: too many handlers did not return after they were cancelled (HANDLERS_HUNG)")
+
+// timeoutError is the cause of a handler's context at its deadline.
+type timeoutError time.Duration
+
+// Error is the reason of the nack.
+func (e timeoutError) Error() string { return fmt.Sprint("timed out after ", time.Duration(e)) }
+
+// Is matches context.DeadlineExceeded.
+func (timeoutError) Is(target error) bool { return target == context.DeadlineExceeded }
+
+// timeoutOf returns the time limit of a delivery's handler; 0 = none.
+func (w *workerGroup) timeoutOf(d *Delivery) time.Duration {
+	if text, ok := d.Headers.Get(TimeoutHeader); ok {
+		if ms, err := strconv.ParseUint(string(text), 10, 31); err == nil && ms > 0 {
+			return time.Duration(ms) * time.Millisecond
+		}
+	}
+	return w.c.cfg.Timeout
+}
+
+// runner is a goroutine that calls the handler.
+//
+// A handler is hung if it has not returned Config.Grace after its context ended. If it has a timeout, it is abandoned
+// and another runner takes its place. Otherwise it blocks its place, because programs without timeouts rely on the
+// number of workers as a bound, and on Work waiting for its handlers.
+type runner struct {
+	state worker // owned by the goroutine, and unused while the handler runs
+
+	mu  sync.Mutex // before workerGroup.mu
+	job job        // zero between handlers
+}
+
+// job is one call of the handler.
+type job struct {
+	d       *Delivery
+	ctx     context.Context
+	grace   *time.Timer // calls endGrace; nil until ctx has ended
+	limited bool        // it has a timeout
+	hung    bool
+	settled bool // Work has settled it without the handler's result
+}
+
+func (r *runner) swap(next job) job {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	last := r.job
+	r.job = next
+	return last
+}
+
+// startRunner continues the work of state on a new goroutine.
+func (w *workerGroup) startRunner(state worker) {
+	r := &runner{state: state}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.runners[r] = struct{}{}
+	go w.work(r)
+}
+
+// dismiss makes Work stop waiting for r.
+func (w *workerGroup) dismiss(r *runner) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.runners, r)
+	w.changed.Signal()
+}
+
+// awaitRunners returns when no runner is left; after ErrHung, none but the blocked ones.
+func (w *workerGroup) awaitRunners() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for len(w.runners) > 0 && (!w.gaveUp || len(w.runners) > w.blocked) {
+		w.changed.Wait()
+	}
+}
+
+// noteCancelled starts the grace period of every handler whose context has ended.
+func (w *workerGroup) noteCancelled() {
+	w.mu.Lock()
+	runners := slices.Collect(maps.Keys(w.runners))
+	w.mu.Unlock()
+	for _, r := range runners {
+		w.startGrace(r)
+	}
+}
+
+func (w *workerGroup) startGrace(r *runner) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if d := r.job.d; d != nil && r.job.ctx.Err() != nil && r.job.grace == nil {
+		r.job.grace = time.AfterFunc(w.c.cfg.Grace, func() { w.endGrace(r, d) })
+	}
+}
+
+// endGrace declares the handler of d hung, unless it has returned.
+func (w *workerGroup) endGrace(r *runner, d *Delivery) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	j := &r.job
+	if j.d != d {
+		return
+	}
+	j.hung = true
+	cause := context.Cause(j.ctx)
+	w.c.peer.Log.Error("handler did not return after it was cancelled", "message", d.String(), "attempt", d.Attempt,
+		"subscription", w.c.cfg.Spec.Name, "cause", cause)
+	if _, timedOut := cause.(timeoutError); (timedOut || errors.Is(cause, errDrainOver)) && !w.c.settlementBegun(d) {
+		j.settled = true
+		w.settleByResult(d, cause)
+	}
+	w.countHung(j, 1)
+	if j.limited {
+		w.startRunner(r.state)
+		w.dismiss(r)
+	}
+}
+
+// countHung adds n, which is 1 or -1, to the hung handlers. Work fails if more are abandoned than it has workers, or
+// if all workers stay blocked for the drain timeout.
+func (w *workerGroup) countHung(j *job, n int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if j.limited {
+		w.abandoned += n
+		if w.abandoned > w.size {
+			w.giveUp()
+		}
+		return
+	}
+	w.blocked += n
+	w.changed.Signal()
+	if w.allBlocked != nil {
+		w.allBlocked.Stop()
+	}
+	if w.blocked == len(w.runners) {
+		w.allBlocked = time.AfterFunc(w.c.cfg.Drain, func() {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			w.giveUp()
+		})
+	}
+}
+
+// giveUp starts a drain that ends with ErrHung, unless Work is stopping anyway. The caller holds mu.
+func (w *workerGroup) giveUp() {
+	if w.running.Err() == nil {
+		w.gaveUp = true
+		w.stop()
+		w.changed.Signal()
+	}
+}
