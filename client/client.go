@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/message/jobtrack"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -27,6 +28,7 @@ type Client struct {
 	onRefused func(topic string, partition uint32, err error) // Hooks.Refused, or nil
 	now       func() time.Time
 	intercept interceptors
+	jobs      *jobtrack.Tracker
 
 	// guarded by mu
 	mu        sync.Mutex
@@ -62,6 +64,7 @@ func Open(ctx context.Context, addr string, opts ...Option) (*Client, error) {
 	}
 	c := &Client{peer: wire.NewPeer(ctx, cfg.Config, addrs...), onRefused: cfg.refused, now: cfg.now, intercept: cfg.intercept,
 		producers: make(map[*Producer]struct{})}
+	c.jobs = jobtrack.New(jobBroker{c}, c.peer.RequestTimeout)
 	if c.link, err = connect(ctx, c.peer, cfg.wait); err != nil {
 		c.peer.Close()
 		return nil, err

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -71,6 +72,12 @@ func (d *Delivery) AckWithResult(ctx context.Context, result string) error {
 		return err
 	}
 	return d.leased.Settle(ctx, protocol.SettleAck, 0, reason)
+}
+
+// AckWithoutResult is Ack for a job whose result cannot be kept, for example because AckWithResult refused it.
+// JobStatus.ResultError returns the first 256 bytes of why.
+func (d *Delivery) AckWithoutResult(ctx context.Context, why string) error {
+	return d.leased.Settle(ctx, protocol.SettleAck, 0, jobwire.NoResultReason(why))
 }
 
 // AckAsync acknowledges the message without waiting, for loops that are faster than the disk. If done is

@@ -1,16 +1,12 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/parallel"
-	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/jobtrack"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -33,8 +29,8 @@ func JobWithTicket(partition uint32, ticket uint64) Job {
 	return Job{lookup: jobwire.Lookup{Partition: partition, Offset: NoOffset, Ticket: ticket}, named: ticket != 0}
 }
 
-// JobWithID names a message by its Message.ID, for as long as the topic's id_window. Every partition is asked for it,
-// unless InPartition chooses one.
+// JobWithID names a message by its Message.ID, for as long as the topic's id_window, and after that while it is among
+// the oldest unfinished jobs. Every partition is asked for it, unless InPartition chooses one.
 func JobWithID(id string) Job {
 	return Job{lookup: jobwire.Lookup{Partition: protocol.AllPartitions, Offset: NoOffset, ID: id}, named: id != ""}
 }
@@ -88,16 +84,12 @@ type JobStatus struct {
 	NextAttempt time.Time // while it is delayed or retrying
 	LeaseUntil  time.Time // while it is leased
 	EndedAt     time.Time // zero if it has not ended, or the time is not known
+
+	ResultError string // why its result is missing, such as that it was too large; see Delivery.AckWithoutResult
 }
 
 // Ended reports whether the queue will not deliver the job again. A redrive creates another job.
-func (s JobStatus) Ended() bool {
-	switch s.State {
-	case protocol.StateAcked, protocol.StateDead, protocol.StateExpired, protocol.StateSettled, protocol.StateCancelled:
-		return true
-	}
-	return false
-}
+func (s JobStatus) Ended() bool { return jobwire.Ended(s.State) }
 
 // Status returns the status of a job, for as long as the topic retains it. It needs the right to read the topic, and
 // to describe it for an ID without a partition. It does not create the queue.
@@ -105,112 +97,52 @@ func (s JobStatus) Ended() bool {
 // Errors: protocol.UnknownJob, UnknownSubscription, UnknownTopic; BadRequest for an ID that several partitions have;
 // Unsupported with version 0.3.0 or older.
 func (q *Queue) Status(ctx context.Context, job Job) (JobStatus, error) {
-	m := job.lookup
+	return q.track(ctx, job, q.c.jobs.Status)
+}
+
+// Wait returns a job's status when it has ended, whether it was acked or not. The broker reports the end, so idle waits
+// cost next to nothing; version 0.4.0 is polled instead. Once it has found the job, it waits through outages of the
+// broker. If the topic is deleted meanwhile, it fails, even if the topic is created again. If retention removes the job
+// meanwhile, its state is expired.
+//
+// Errors: those of Status and of ctx, together with the last status that was seen.
+func (q *Queue) Wait(ctx context.Context, job Job) (JobStatus, error) {
+	return q.track(ctx, job, q.c.jobs.Wait)
+}
+
+func (q *Queue) track(ctx context.Context, job Job, get func(context.Context, jobtrack.Job) (jobtrack.Status, error)) (JobStatus, error) {
 	switch {
 	case !job.named:
 		return JobStatus{}, &protocol.Error{Code: protocol.BadRequest, Detail: "the job has no offset, ticket or ID"}
 	case job.topic != "" && job.topic != q.cfg.Topic:
 		return JobStatus{}, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("the job is in topic %s, but the queue in %s", job.topic, q.cfg.Topic)}
-	case len(m.ID) > protocol.MaxID:
-		return JobStatus{}, &protocol.Error{Code: protocol.TooLarge, Detail: "message ID", Actual: uint64(len(m.ID)), Limit: protocol.MaxID, Setting: "id"}
-	case m.ID != "" && m.Partition == protocol.AllPartitions:
-		return q.findID(ctx, job)
 	}
-	m.Name = q.cfg.Spec.Name
-	var reply jobwire.Status
-	if err := q.c.Ask(ctx, protocol.OpJobStatus, q.cfg.Topic, &m, &reply); err != nil {
-		return JobStatus{}, err
-	}
-	s := JobStatus{Partition: m.Partition, Offset: reply.Offset, Ticket: reply.Ticket, State: reply.State, Attempts: int(reply.Attempts),
-		Error: reply.Error, Result: reply.Result, Holder: reply.Holder, TopicID: reply.TopicID}
-	switch at := time.Unix(0, int64(reply.At)); {
-	case reply.At == 0:
-	case s.Ended():
-		s.EndedAt = at
-	case s.State == protocol.StateLeased:
-		s.LeaseUntil = at
-	default:
-		s.NextAttempt = at
-	}
-	return s, nil
+	m := job.lookup
+	status, err := get(ctx, jobtrack.Job{
+		Queue:    jobtrack.Queue{Topic: q.cfg.Topic, Queue: jobwire.Queue{Partition: m.Partition, Name: q.cfg.Spec.Name, TopicID: m.TopicID}},
+		Selector: jobwire.Selector{Offset: m.Offset, Ticket: m.Ticket, ID: m.ID},
+	})
+	return JobStatus(status.Public()), err
 }
 
-// findID asks every partition, because the message's key or its producer may have chosen any of them. It waits for
-// an unavailable one only if no other has the ID.
-func (q *Queue) findID(ctx context.Context, job Job) (JobStatus, error) {
-	const concurrent = 16
-	info, err := q.c.DescribeTopic(ctx, q.cfg.Topic)
-	if err != nil {
-		return JobStatus{}, err
-	}
+// jobBroker implements jobtrack.Broker.
+type jobBroker struct{ c *Client }
+
+// Ask sends a request on the shared connection.
+func (b jobBroker) Ask(ctx context.Context, op protocol.Opcode, topic string, request jobtrack.Request) ([]byte, error) {
+	return b.c.request(ctx, op, topic, request.AppendTo(nil))
+}
+
+// Partitions reports which partitions have not failed.
+func (b jobBroker) Partitions(ctx context.Context, topic string) ([]bool, error) {
+	info, err := b.c.DescribeTopic(ctx, topic)
 	n, _ := info.Settings.Get(protocol.SettingPartitions)
-	answers, errs := make([]JobStatus, n), make([]error, n)
-	ask := func(i int) { answers[i], errs[i] = q.Status(ctx, job.InPartition(uint32(i))) }
-	var available, unavailable []int
-	for i := range errs {
-		errs[i] = protocol.UnknownJob
-		if i < len(info.Partitions) && info.Partitions[i].State == protocol.PartitionFailed {
-			unavailable = append(unavailable, i)
-		} else {
-			available = append(available, i)
-		}
+	available := make([]bool, min(n, protocol.MaxPartitions))
+	for i := range available {
+		available[i] = i >= len(info.Partitions) || info.Partitions[i].State != protocol.PartitionFailed
 	}
-	parallel.Range(len(available), concurrent, func(k int) { ask(available[k]) })
-	if !slices.Contains(errs, nil) {
-		parallel.Range(len(unavailable), concurrent, func(k int) { ask(unavailable[k]) })
-	}
-	var found JobStatus
-	var places []string
-	var failed error
-	for i, err := range errs {
-		if err == nil {
-			found, places = answers[i], append(places, fmt.Sprint(i))
-		} else if !errors.Is(err, protocol.UnknownJob) || n == 1 {
-			failed = cmp.Or(failed, err)
-		}
-	}
-	switch {
-	case len(places) == 1:
-		return found, nil
-	case len(places) > 1:
-		return JobStatus{}, &protocol.Error{Code: protocol.BadRequest, Hint: "name the partition too",
-			Detail: fmt.Sprintf("the ID %q is in the partitions %s of %s", job.lookup.ID, strings.Join(places, ", "), q.cfg.Topic)}
-	case failed != nil:
-		return JobStatus{}, failed
-	}
-	return JobStatus{}, &protocol.Error{Code: protocol.UnknownJob, Hint: "an ID is remembered for the topic's id_window; an address or ticket lasts longer",
-		Detail: fmt.Sprintf("queue %q of %s has no job with the ID %q", q.cfg.Spec.Name, q.cfg.Topic, job.lookup.ID)}
+	return available, err
 }
 
-// Wait returns a job's status when it has ended, whether it was acked or not. It notices the end within a quarter of
-// the time that it has waited, and at most 250 ms. Once it has found the job, it waits through outages of the broker.
-// If the topic is deleted meanwhile, it fails, even if the topic is created again.
-//
-// Errors: those of Status and of ctx, together with the last status that was seen.
-func (q *Queue) Wait(ctx context.Context, job Job) (JobStatus, error) {
-	const shortestPause, longestPause = 2 * time.Millisecond, 250 * time.Millisecond
-	began := time.Now()
-	last, err := q.Status(ctx, job)
-	if err != nil {
-		return last, err
-	}
-	job = job.InTopic(last.TopicID)
-	// It polls, because a request that waited in the broker would hold up the others on its connection.
-	for !last.Ended() {
-		job.lookup.Partition, job.lookup.Ticket, job.lookup.Offset = last.Partition, last.Ticket, last.Offset // these outlast an ID
-		if err := sleep.For(ctx, min(max(time.Since(began)/4, shortestPause), longestPause)); err != nil {
-			return last, err
-		}
-		next, err := q.Status(ctx, job)
-		code, _ := errors.AsType[protocol.Code](err)
-		switch {
-		case err == nil:
-			last = next
-		case ctx.Err() != nil:
-			return last, ctx.Err()
-		case !code.Retriable() && !errors.Is(err, ErrDisconnected) && !errors.Is(err, context.DeadlineExceeded):
-			return last, err
-		}
-	}
-	return last, nil
-}
+// Disconnected matches ErrDisconnected.
+func (jobBroker) Disconnected(err error) bool { return errors.Is(err, ErrDisconnected) }

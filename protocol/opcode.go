@@ -85,6 +85,8 @@ const (
 	OpOverview             Opcode = 0x73
 	OpOverviewHistory      Opcode = 0x74
 	OpJobStatus            Opcode = 0x75
+	OpJobWatch             Opcode = 0x76
+	OpJobLookup            Opcode = 0x77
 
 	OpProducerInit Opcode = 0x78
 	OpTransact     Opcode = 0x7C

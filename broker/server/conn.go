@@ -282,6 +282,7 @@ func (c *conn) isClosing() bool {
 
 // cleanUp releases all resources of the connection.
 func (c *conn) cleanUp() {
+	c.interruptBackground()
 	c.dropSubscriptions()
 	if c.cluster != nil {
 		c.cluster.Close()

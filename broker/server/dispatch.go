@@ -137,6 +137,9 @@ func (c *conn) dispatch(r *request) (message, error) {
 			return nil, err
 		}
 	}
+	if runsInBackground(r.opcode) {
+		return nil, c.startInBackground(r)
+	}
 	if c.cluster != nil {
 		return c.dispatchInCluster(r, do)
 	}

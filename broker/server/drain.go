@@ -72,6 +72,7 @@ func (c *conn) announceDrain(now int64) {
 	c.out.stopDeliveries() // the connection may have been accepted while Shutdown stopped the others
 	c.out.add(&away)
 	c.out.mu.Unlock()
+	c.interruptBackground()
 	c.kick()
 }
 

@@ -40,6 +40,7 @@ type outbox struct {
 	subs           map[uint32]*subscription
 	noSpace        map[uint32]*protocol.Error // queue subscriptions that a full disk ended, for their late SETTLEs; at most Limits.Subscriptions
 	cancel         context.CancelFunc         // cancels the request that the reader is blocked in; nil = none
+	background     backgroundRequests
 }
 
 func (o *outbox) init(s *spares) { o.spares, o.room.L = s, &o.mu }

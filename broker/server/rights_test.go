@@ -82,6 +82,8 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpSubscriptionLabel:    {key: "t", args: &labels.Change{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpOtherReaders:         {key: "t", args: &jobwire.OtherReaders{Name: "g"}},
 		protocol.OpRecordTimes:          {key: "t", args: &recordtime.Request{}},
+		protocol.OpJobWatch:             {key: "t", args: &jobwire.Watch{Queue: jobwire.Queue{Name: "g"}}},
+		protocol.OpJobLookup:            {key: "t", args: &jobwire.Lookups{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobStatus:            {key: "t", args: &jobwire.Lookup{Name: "g"}},
 		protocol.OpSubscriptionLabels:   {key: "t", args: &protocol.SubscriptionName{Name: "g"}},
 		protocol.OpSubscriptionActivity: {key: "t", args: &protocol.SubscriptionName{Name: "g"}, also: group(protocol.RightDescribe)},

@@ -10,6 +10,8 @@ import (
 
 // counts holds the server's counters and gauges.
 type counts struct {
+	heldWatches atomic.Int64 // JOB_WATCH requests in progress
+
 	accepted, refusedConns, legacyConns        atomic.Uint64
 	handshakeErrors                            atomic.Uint64 // failed TLS handshakes
 	acceptErrors                               atomic.Uint64

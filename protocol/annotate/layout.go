@@ -353,6 +353,42 @@ var Messages = append([]MessageSpec{
 		{"error", "str", "", "of the last failure, at most 256 bytes", nil},
 		{"result", "str", "", "of its ack", nil},
 		{"topicID", "u64", "", "the id of the topic", nil}}},
+	{"JobLookups", "names jobs as JobLookup does", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"name", "str", "", "of the subscription", nil},
+		{"topicID", "u64", "", "UNKNOWN_JOB if the topic has another id; 0 = any", nil},
+		{"search", "u8", "bool", "look for forgotten ids among the unfinished jobs", nil},
+		{"jobs", "list", "", "at most 32", []MessageField{
+			{"offset", "u64", "", "", nil},
+			{"ticket", "u64", "", "", nil},
+			{"id", "str", "", "", nil}}}}},
+	{"JobFindings", "one item for each job, with the fields of JobStatus", []MessageField{
+		{"jobs", "list", "", "", []MessageField{
+			{"code", "u16", "code", "unless it is OK, error has the detail", nil},
+			{"offset", "u64", "", "", nil},
+			{"ticket", "u64", "", "", nil},
+			{"state", "u8", "message state", "", nil},
+			{"attempts", "u16", "", "", nil},
+			{"at", "u64", "time", "", nil},
+			{"holder", "str", "", "", nil},
+			{"error", "str", "", "", nil},
+			{"result", "str", "", "", nil},
+			{"topicID", "u64", "", "", nil},
+			{"resultError", "str", "", "why its ack has no result", nil},
+			{"expiryMillis", "u32", "", "when to ask again, because the job may have expired; 0 = never", nil}}}}},
+	{"JobWatch", "waits until some job of a subscription of the topic in the key ends", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"name", "str", "", "of the subscription", nil},
+		{"topicID", "u64", "", "UNKNOWN_JOB if the topic has another id; 0 = any", nil},
+		{"cursor", "u64", "", "from the previous response; 0 = none", nil},
+		{"holdMillis", "u32", "", "the longest wait; the broker allows at most 5 s", nil}}},
+	{"JobChanges", "says which jobs to look up again", []MessageField{
+		{"cursor", "u64", "", "", nil},
+		{"missed", "u8", "bool", "the request's cursor is unknown, so any job may have ended", nil},
+		{"list", "list", "", "at most 2,048", []MessageField{
+			{"kind", "u8", "", "1 = offsets ended, 2 = tickets fired, moved or were cancelled, 3 = offsets were removed", nil},
+			{"from", "u64", "", "", nil},
+			{"to", "u64", "", "exclusive", nil}}}}},
 	{"MessageSelection", "names messages of a subscription of the topic in the key. MESSAGE_RETRY changes retrying ones; MESSAGE_DEAD and MESSAGE_PURGE change ready and retrying ones", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "", nil},

@@ -1,6 +1,7 @@
 package consume
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -133,6 +134,11 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 		x.free()
 		x.cancel(fmt.Errorf("%w: %w", errFailed, err))
 		return client.Release(err)
+	case errors.Is(context.Cause(ctx), context.DeadlineExceeded): // the job's timeout header
+		exit, reason = cmp.Or(exit, -1), context.Cause(ctx).Error()
+		var cancel context.CancelFunc
+		ctx, cancel = w.c.Deadline(context.WithoutCancel(ctx))
+		defer cancel()
 	case failed && cause != nil:
 		return x.cutShort(d, result, took)
 	case failed && failedByStop(x.stop, result):
@@ -144,7 +150,7 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 		defer cancel()
 	}
 	if _, err := protocol.ResultReason(result.Output); err != nil && exit == 0 { // failing the job would repeat its work
-		result.Output, reason = "", fmt.Sprintf("no result was kept: the output must be at most %d bytes of UTF-8", protocol.MaxResult)
+		reason = fmt.Sprintf("no result was kept: the output must be at most %d bytes of UTF-8", protocol.MaxResult)
 		fmt.Fprintf(w.c.Stderr, "%s: %s\n", d, reason)
 	}
 	outcome, serr := x.settle(ctx, d, exit, reason, result.Output)
@@ -208,7 +214,11 @@ func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, rea
 	switch {
 	case exit == 0:
 		count, outcome = &x.acked, "acked"
-		err = d.AckWithResult(ctx, result)
+		if _, refused := protocol.ResultReason(result); refused != nil {
+			err = d.AckWithoutResult(ctx, reason)
+		} else {
+			err = d.AckWithResult(ctx, result)
+		}
 	case exit == exitTempFail && x.w.o.queue.snooze > 0:
 		count, outcome = &x.snoozed, "snoozed"
 		err = d.Snooze(ctx, x.w.o.queue.snooze, reason)

@@ -72,3 +72,4 @@ func (r received) encode() (messageLines, error)          { return encodeList(&r
 func (l queuedMessageList) encode() (messageLines, error) { return encodeList(&l, &l.Messages) }
 func (l deadLetterList) encode() (messageLines, error)    { return encodeList(&l, &l.Letters) }
 func (l cronList) encode() (messageLines, error)          { return encodeList(&l, &l.Schedules) }
+func (b settledBatch) encode() (messageLines, error)      { return encodeList(&b, &b.Messages) }

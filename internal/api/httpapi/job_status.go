@@ -1,12 +1,14 @@
 package httpapi
 
 import (
-	"strconv"
+	"cmp"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
-	"github.com/millrace-mq/millrace/internal/base/bit"
+	"github.com/millrace-mq/millrace/internal/message/jobtrack"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 type jobInput struct {
@@ -15,7 +17,7 @@ type jobInput struct {
 	Offset    *uint64  `query:"offset"`
 	Ticket    *uint64  `query:"ticket" doc:"Of a delayed message, before or after it is due."`
 	ID        *string  `query:"id" doc:"The message's ID or Idempotency-Key, within the topic's id_window. With ticket, it chooses among the messages that share the ticket, at any time."`
-	TopicID   string   `query:"topic_id" doc:"From the publish or an earlier status. With it, a job from before the topic was deleted and created again is UNKNOWN_JOB."`
+	TopicID   string   `query:"topic_id" doc:"From the publish or an earlier status, or in hexadecimal from the command line. With it, a job from before the topic was deleted and created again is UNKNOWN_JOB."`
 	Wait      duration `query:"wait" doc:"Wait this long for the job to end, and then answer with its status either way. At most 5m."`
 }
 
@@ -35,6 +37,8 @@ type jobStatus struct {
 	LeaseUntil  instant `json:"lease_until,omitzero"`
 	EndedAt     instant `json:"ended_at,omitzero"`
 	Result      string  `json:"result,omitzero" doc:"What its ack carried."`
+	ResultError string  `json:"result_error,omitzero" doc:"Why its result is missing, such as that it was too large."`
+	RedrivenTo  string  `json:"redriven_to,omitzero" doc:"Of a dead job, in getJob without wait: the address of the job that a redrive made of it."`
 }
 
 func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
@@ -46,54 +50,56 @@ func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
 	}
 	return jobStatus{Topic: topic, Queue: queue, Partition: s.Partition, Offset: known(s.Offset), Ticket: s.Ticket, State: s.State.String(),
 		Ended: s.Ended(), Attempts: uint16(s.Attempts), Error: s.Error, NextAttempt: at(s.NextAttempt), Holder: s.Holder,
-		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result, TopicID: id(s.TopicID)}
+		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result, ResultError: s.ResultError, TopicID: id(s.TopicID)}
+}
+
+func trackedStatus(job jobtrack.Job, s jobtrack.Status) jobStatus {
+	return jobStatusOf(job.Topic, job.Name, client.JobStatus(s.Public()))
 }
 
 // job returns the job that the input names.
-func (in *jobInput) job(a admin) (job client.Job, err error) {
-	switch {
-	case in.Offset == nil && in.Ticket != nil && in.ID != nil:
-		job = client.JobWithTicket(0, *in.Ticket).WithID(*in.ID)
-	case bit.Of[uint8](in.Offset != nil)+bit.Of[uint8](in.Ticket != nil)+bit.Of[uint8](in.ID != nil) != 1:
+func (in *awaitedJob) job(x *exchange) (job jobtrack.Job, err error) {
+	if (in.Offset != nil) == (in.Ticket != nil || in.ID != nil) {
 		return job, badRequest(`give exactly one of "offset", "ticket" and "id", or "ticket" with "id"`)
-	case in.Offset != nil:
-		job = client.JobAt(0, *in.Offset)
-	case in.Ticket != nil:
-		job = client.JobWithTicket(0, *in.Ticket)
-	default:
-		job = client.JobWithID(*in.ID)
 	}
-	if in.TopicID != "" {
-		topicID, err := strconv.ParseUint(in.TopicID, 10, 64)
-		if err != nil {
-			return job, badRequest(`"topic_id": %.100q is not from a publish or a status`, in.TopicID)
-		}
-		job = job.InTopic(topicID)
-	}
-	if in.Partition != nil {
-		return job.InPartition(*in.Partition), nil
-	}
-	if in.ID != nil && in.Ticket == nil {
+	job.Topic, job.Name = in.Topic, in.Queue
+	job.Partition = valueOr(in.Partition, protocol.AllPartitions)
+	job.Selector = jobwire.Selector{Offset: valueOr(in.Offset, protocol.NoStop), Ticket: valueOr(in.Ticket, 0), ID: valueOr(in.ID, "")}
+	if in.TopicID == "" {
 		return job, nil
 	}
-	partitions, err := a.partitions(in.Topic, partitionChoice{})
-	if len(partitions) > 1 {
-		return job, badRequest(`"partition": required, because topic %s has %d`, in.Topic, len(partitions))
+	job.TopicID, err = jobs.ParseTopicID(in.TopicID, jobs.Decimal, func(id uint64) bool {
+		host, err := x.currentHost()
+		return err == nil && host.Topic(in.Topic).ID == id
+	})
+	if err != nil {
+		return job, badRequest(`"topic_id": %.100q is not from a publish or a status`, in.TopicID)
 	}
-	return job, err
+	return job, nil
 }
 
-func getJob(a admin, in *jobInput) (jobStatus, error) {
-	if err := in.Wait.atMost("wait", maxWait); err != nil {
+func valueOr[T any](p *T, otherwise T) T {
+	if p == nil {
+		return otherwise
+	}
+	return *p
+}
+
+func getJob(x *exchange, s *session, in *jobInput) (jobStatus, error) {
+	named := awaitedJob{in.Topic, in.Queue, in.Partition, in.Offset, in.Ticket, in.ID, in.TopicID}
+	job, err := named.job(x)
+	if err := cmp.Or(in.Wait.atMost("wait", maxWait), err); err != nil {
 		return jobStatus{}, err
 	}
-	job, err := in.job(a)
+	status, err := jobs.Await(x.r.Context(), x.stopping, s.Jobs(), job, x.waitTime(in.Wait))
 	if err != nil {
 		return jobStatus{}, err
 	}
-	status, err := jobs.Status(a.ctx, a.stopping, a.Client, in.Topic, in.Queue, job, a.waitTime(in.Wait))
-	if err != nil {
-		return jobStatus{}, err
+	out := trackedStatus(job, status)
+	if status.State == protocol.StateDead && in.Wait == 0 {
+		out.RedrivenTo, _ = withClient(func(a admin, _ *jobInput) (string, error) { // the status is of use without it
+			return jobs.RedrivenTo(a.ctx, a.Client, in.Topic, in.Queue, client.JobStatus(status.Public()), a.mayRead), nil
+		})(x, in)
 	}
-	return jobStatusOf(in.Topic, in.Queue, status), a.checkLogin() // it may have ended during the wait
+	return out, x.checkLogin() // it may have ended during the wait
 }

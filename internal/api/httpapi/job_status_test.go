@@ -58,6 +58,7 @@ func TestAnIDChoosesAmongTheJobsOfATicketAfterItIsForgotten(t *testing.T) {
 		require.NoError(t, p.Close(t.Context()))
 		job := "GET" + q + "/job?ticket=" + a.ok("GET"+q+"/job?id=b").get("ticket")
 		testenv.Sleep(12 * time.Minute)
+		a.receiveAll(2, "ack")
 		a.do("GET"+q+"/job?id=b").problem(404, "UNKNOWN_JOB", "")
 		a.ok(job+"&partition=1&id=b").has("offset", "1")
 		a.ok(job+"&partition=1").has("offset", "0")

@@ -12,7 +12,10 @@ func jobRoutes() []*route {
 	)
 	return tagged("queues",
 		newRoute("GET /v1/topics/{topic}/queues/{queue}/job", "getJob", onTopic(protocol.OpJobStatus),
-			"Show the status and result of one job, or wait for its end\nGive one of offset, ticket and id, or ticket with id.", withClient(getJob)),
+			"Show the status and result of one job, or wait for its end\nGive one of offset, ticket and id, or ticket with id.", withSession(getJob)),
+		newRoute("POST /v1/jobs/wait", "waitForJobs", onSomeTopic(protocol.OpJobStatus),
+			"Wait for many jobs on one connection\nAnswers JSON Lines as the jobs end. Each job is named as for getJob.",
+			withSession(waitForJobs), bodyLimit(maxBatchBytes), describedBy(describeWaits)),
 		newRoute(messages+"retry", "retryMessages", onQueue(protocol.OpMessageRetry, protocol.RightCreate),
 			"End the retry delay of some messages\nThey become ready, and keep their count of attempts."+rule, actOn(protocol.OpMessageRetry)),
 		newRoute(messages+"dead-letter", "deadLetterMessages", onQueue(protocol.OpMessageDead, protocol.RightDelete),

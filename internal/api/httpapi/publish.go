@@ -20,7 +20,6 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
-	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/base/textfile"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -78,29 +77,34 @@ func (p published) appendJSON(dst []byte) ([]byte, bool) {
 	return append(strconv.AppendUint(dst, uint64(p.TopicID), 10), `"}`+"\n"...), true
 }
 
+// placement is where and when messages are delivered.
+type placement struct {
+	partition *uint32
+	prelude   protocol.Prelude // the times; the lane is each message's
+}
+
 // outgoing is a validated message.
 type outgoing struct {
+	*placement
 	key, value []byte
 	id         string // also the first of its headers; "" = none
 	headers    protocol.Headers
 	lane       protocol.Lane
 	line       int  // of a batch; 0 = a single message
-	endsFrame  bool // set by encode
+	endsFrame  bool // set by encodeRun
 }
 
 // publication is what all messages of a request share.
 type publication struct {
-	topic     string
-	partition *uint32
-	prelude   protocol.Prelude // the times; the lane is each message's
-	level     protocol.Level
-	defaults  outgoing
-	id        string // the Idempotency-Key
+	topic    string
+	level    protocol.Level
+	defaults outgoing
+	id       string // the Idempotency-Key
 }
 
 // check validates the parameters.
 func (in *publishInput) check(h http.Header, now time.Time) (*publication, error) {
-	p := &publication{topic: in.Topic, partition: in.Partition, level: protocol.LevelWritten, defaults: outgoing{lane: protocol.LaneNormal}}
+	p := &publication{topic: in.Topic, level: protocol.LevelWritten, defaults: outgoing{lane: protocol.LaneNormal}}
 	if in.Durability != "" {
 		p.level, _ = protocol.ParseLevel(in.Durability)
 	}
@@ -125,6 +129,12 @@ func (in *publishInput) check(h http.Header, now time.Time) (*publication, error
 			return nil, err
 		}
 	}
+	p.defaults.placement, err = in.placement(now)
+	return p, err
+}
+
+func (in *publishInput) placement(now time.Time) (*placement, error) {
+	p := &placement{partition: in.Partition}
 	if in.Delay == nil && in.At == nil && in.TTL == 0 {
 		return p, nil
 	}
@@ -256,7 +266,7 @@ func (p *publication) parseLines(x *exchange, body []byte) ([]outgoing, error) {
 		if err != nil {
 			return nil, onLine(number, badRequest("%v", err))
 		}
-		m := outgoing{key: parsed.Key, value: parsed.Value, headers: slices.Clip(p.defaults.headers), lane: p.defaults.lane, line: number}
+		m := outgoing{placement: p.defaults.placement, key: parsed.Key, value: parsed.Value, headers: slices.Clip(p.defaults.headers), lane: p.defaults.lane, line: number}
 		if m.key == nil {
 			m.key = p.defaults.key
 		}
@@ -292,7 +302,7 @@ func (p *publication) parseLines(x *exchange, body []byte) ([]outgoing, error) {
 
 // onLine names the line of a batch that made the whole batch invalid.
 func onLine(number int, err error) error {
-	if number == 0 {
+	if number == 0 || err == nil {
 		return err
 	}
 	p := problemOf(err)
@@ -362,13 +372,6 @@ type share struct {
 	err       error
 }
 
-// framed is one PRODUCE run.
-type framed struct {
-	frames   []byte
-	messages int
-	ids      bool // its messages have IDs
-}
-
 // store appends the messages. After a failure in a partition, its later messages are not sent, so they are never
 // stored out of order.
 func (p *publication) store(x *exchange, s *session, messages []outgoing) (published, error) {
@@ -408,14 +411,10 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 				return err
 			}
 			for _, index := range sh.indexes[sh.stored : sh.stored+f.messages] {
-				var flags uint8
-				offsets[index], flags = r.Next(messages[index].endsFrame)
-				results[index] = result{OK: true, Partition: &sh.partition, Offset: &offsets[index], Duplicate: flags&protocol.AckDuplicate != 0, Cancelled: flags&protocol.AckCancelled != 0}
-				if flags&protocol.AckTicket != 0 {
-					results[index].Offset, results[index].Ticket = nil, offsets[index]
-				}
-				if flags&protocol.AckConflict != 0 {
-					conflict, sh.conflicts = p.conflict(&messages[index], results[index]), sh.conflicts+1
+				var err error
+				results[index], err = p.acknowledged(r, &messages[index], &sh.partition, &offsets[index])
+				if err != nil {
+					conflict, sh.conflicts = err, sh.conflicts+1
 					results[index] = failure(problemOf(conflict))
 					results[index].Partition, results[index].Line = &sh.partition, messages[index].line
 				}
@@ -454,6 +453,20 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 	return out, nil
 }
 
+// acknowledged returns the result of the next message of a run, or the conflict of its ID. It stores the position.
+func (p *publication) acknowledged(r *native.Run, m *outgoing, partition *uint32, position *uint64) (result, error) {
+	var flags uint8
+	*position, flags = r.Next(m.endsFrame)
+	stored := result{OK: true, Partition: partition, Offset: position, Duplicate: flags&protocol.AckDuplicate != 0, Cancelled: flags&protocol.AckCancelled != 0}
+	if flags&protocol.AckTicket != 0 {
+		stored.Offset, stored.Ticket = nil, *position
+	}
+	if flags&protocol.AckConflict != 0 {
+		return result{}, p.conflict(m, stored)
+	}
+	return stored, nil
+}
+
 // fail records the error of the next n messages, and that the rest were not sent.
 func (sh *share) fail(n int, messages []outgoing, results []result) {
 	refused := failure(problemOf(sh.err))
@@ -473,91 +486,33 @@ func (sh *share) fail(n int, messages []outgoing, results []result) {
 
 // split assigns the messages to partitions and encodes them.
 func (p *publication) split(x *exchange, facts native.TopicFacts, messages []outgoing) ([]share, error) {
-	if p.partition != nil && *p.partition >= facts.Partitions {
-		return nil, refuse(http.StatusNotFound, protocol.UnknownPartition, "topic %s has %s, so none with the number %d",
-			p.topic, plural.Count(facts.Partitions, "partition"), *p.partition)
-	}
 	keyless := facts.NextPartition()
-	var shares []share
-	places := map[uint32]int{}
+	var shares shareList
 	for i := range messages {
-		m, partition := &messages[i], keyless
-		if size := len(m.key) + len(m.headers) + len(m.value); size > int(facts.MaxMessage) {
-			return nil, onLine(m.line, tooLarge("key, headers and value of the message", int64(size), int64(facts.MaxMessage), "max_message_bytes"))
-		}
-		if p.partition != nil {
-			partition = *p.partition
-		} else if m.key != nil {
-			partition = protocol.PartitionOf(m.key, facts.Partitions)
-		} else if m.id != "" {
-			partition = protocol.PartitionOf([]byte(m.id), facts.Partitions)
-		}
-		place, ok := places[partition]
-		if !ok {
-			place, places[partition] = len(shares), len(shares)
-			shares = append(shares, share{partition: partition})
-		}
-		shares[place].indexes = append(shares[place].indexes, i)
-	}
-	for i := range shares {
-		if err := p.encode(x, &shares[i], messages, facts); err != nil {
+		m := &messages[i]
+		if err := cmp.Or(p.checkPartition(m, facts), onLine(m.line, m.checkSize(facts))); err != nil {
 			return nil, err
 		}
+		partition, fixed := m.route(facts)
+		if !fixed {
+			partition = keyless
+		}
+		shares.add(partition, i)
 	}
-	return shares, nil
-}
-
-// encode packs a share into frames and runs. A delayed message has a frame of its own, and therefore its own ticket.
-func (p *publication) encode(x *exchange, sh *share, messages []outgoing, facts native.TopicFacts) error {
-	runSize := 0 // of the last run, before compression
-	for rest := sh.indexes; len(rest) > 0; {
-		first := &messages[rest[0]]
-		ids := first.id != ""
-		n, size := 0, 0
-		for _, index := range rest {
-			m := &messages[index]
-			more := protocol.RecordSize(m.key, m.value, m.headers)
-			if n > 0 && (p.prelude.DeliverAt != 0 || m.lane != first.lane || (m.id != "") != ids || size+more > maxFrameBytes) {
-				break
-			}
-			n, size = n+1, size+more
-		}
-		if err := x.share.Reserve(size); err != nil {
-			return err
-		}
-		batch := protocol.Batch{Prelude: p.prelude}
-		if first.lane != protocol.LaneNormal {
-			batch.Prelude.Flags, batch.Prelude.Lane = batch.Prelude.Flags|protocol.FlagLane, first.lane
-		}
-		if ids && p.partition == nil {
-			batch.Prelude.MarkIDs(facts.Partitions)
-		} else if ids {
-			batch.Prelude.MarkIDs(0)
-		}
-		batch.Grow(size)
-		for _, index := range rest[:n] {
-			m := &messages[index]
-			m.endsFrame = index == rest[n-1]
-			if err := batch.Add(m.key, m.value, m.headers); err != nil {
-				return onLine(m.line, err)
-			}
-		}
-		frame := batch.Seal()
-		plainSize := len(frame)
-		if facts.Compress {
-			if smaller, ok := protocol.AppendCompressed(nil, frame); ok {
-				frame = smaller
-			}
-		}
-		if last := len(sh.runs) - 1; last >= 0 && sh.runs[last].ids == ids && runSize+plainSize <= 4*maxFrameBytes {
-			runSize += plainSize
-			sh.runs[last] = framed{append(sh.runs[last].frames, frame...), sh.runs[last].messages + n, ids}
-		} else {
-			sh.runs, runSize = append(sh.runs, framed{frame, n, ids}), plainSize
-		}
-		rest = rest[n:]
+	if err := x.share.Reserve(encodedSize(messages)); err != nil {
+		return nil, err
 	}
-	return nil
+	for i := range shares.list {
+		sh := &shares.list[i]
+		for rest := sh.indexes; len(rest) > 0; {
+			run, err := encodeRun(rest, messages, facts)
+			if err != nil {
+				return nil, onLine(messages[rest[run.messages]].line, err)
+			}
+			sh.runs, rest = append(sh.runs, run), rest[run.messages:]
+		}
+	}
+	return shares.list, nil
 }
 
 // batchLine names the fields of a line besides key, value and headers.

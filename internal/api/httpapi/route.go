@@ -49,6 +49,9 @@ type input struct {
 	path, query, json string
 	preset            string // the default tag
 	required          bool
+	enum              []string
+	long              bool
+	low, high         uint64 // the range tag; 0 and 0 = none
 }
 
 // Output types without a JSON response.
@@ -68,6 +71,7 @@ func newRoute[In, Out any](pattern, id string, need need, summary string, serve 
 			continue
 		}
 		in := input{StructField: f, path: f.Tag.Get("path"), query: f.Tag.Get("query"), json: f.Tag.Get("json"), preset: f.Tag.Get("default"), required: f.Tag.Get("required") != ""}
+		in.readLimits()
 		if rt.method == http.MethodGet {
 			in.json = ""
 		}
@@ -104,20 +108,23 @@ func (rt *route) respond(x *exchange, out any) {
 			return
 		}
 	}
-	status := rt.status
-	switch out := out.(type) {
-	case sent, received: // the handler wrote the response
+	switch out.(type) {
+	case sent, received, settledBatch: // the handler wrote the response
 		return
 	case noContent:
 		x.share.AllowWrite(0)
 		x.w.WriteHeader(http.StatusNoContent)
 		return
-	case fallible:
-		if out.failures() > 0 {
-			status = http.StatusMultiStatus
-		}
 	}
-	x.sendJSON(status, typeJSON, out)
+	x.sendJSON(statusOf(out, rt.status), typeJSON, out)
+}
+
+// statusOf returns success, unless some items of the output failed.
+func statusOf(out any, success int) int {
+	if f, ok := out.(fallible); ok && f.failures() > 0 {
+		return http.StatusMultiStatus
+	}
+	return success
 }
 
 // decode fills the input from path, query and body. Unknown names are errors: ignoring a misspelled filter or delay
@@ -340,8 +347,8 @@ func expected(t reflect.Type) string {
 
 // check applies the tags enum and range. A range bounds a number, or the length of a list.
 func (in *input) check(field reflect.Value) error {
-	if values := in.Tag.Get("enum"); values != "" && !slices.Contains(strings.Split(values, ","), field.String()) {
-		return fmt.Errorf("%.40q is not one of %s", field.String(), strings.ReplaceAll(values, ",", ", "))
+	if in.enum != nil && !slices.Contains(in.enum, field.String()) {
+		return fmt.Errorf("%.40q is not one of %s", field.String(), strings.Join(in.enum, ", "))
 	}
 	if err := in.checkLength(field); err != nil {
 		return err
@@ -363,7 +370,7 @@ const maxText = 8 << 10
 // checkLength applies maxText to every text that is not tagged long.
 func (in *input) checkLength(field reflect.Value) error {
 	field = reflect.Indirect(field)
-	if in.Tag.Get("long") != "" {
+	if in.long {
 		return nil
 	}
 	if field.Kind() == reflect.String && field.Len() > maxText {
@@ -377,17 +384,20 @@ func (in *input) checkLength(field reflect.Value) error {
 	return nil
 }
 
-// bounds reads the range tag, such as "1-1000".
-func (in *input) bounds() (low, high uint64, ok bool) {
-	text := in.Tag.Get("range")
-	if text == "" {
-		return 0, 0, false
+// readLimits reads the tags enum, long and range, which is written as "1-1000".
+func (in *input) readLimits() {
+	in.long = in.Tag.Get("long") != ""
+	if values := in.Tag.Get("enum"); values != "" {
+		in.enum = strings.Split(values, ",")
 	}
-	if _, err := fmt.Sscanf(text, "%d-%d", &low, &high); err != nil {
-		panic("httpapi: range of " + in.Name + ": " + err.Error())
+	if text := in.Tag.Get("range"); text != "" {
+		if _, err := fmt.Sscanf(text, "%d-%d", &in.low, &in.high); err != nil {
+			panic("httpapi: range of " + in.Name + ": " + err.Error())
+		}
 	}
-	return low, high, true
 }
+
+func (in *input) bounds() (low, high uint64, ok bool) { return in.low, in.high, in.high > 0 }
 
 // duration is a length of time such as "30s".
 type duration time.Duration

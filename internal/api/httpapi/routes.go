@@ -63,6 +63,8 @@ func routes() []*route {
 			newRoute("POST "+topic+"/messages", "publish", topicWriter, "Publish a message or a batch\nThe body is one message, whatever its type. With Content-Type application/x-ndjson "+
 				"each line is a message, and all lines are validated before any is stored. A missing topic is created if the broker allows it.", withSession(publish), rawBody, describedBy(describePublish)),
 			newRoute("POST "+topic+"/publish", "publishEncoded", topicWriter, "Publish one message from a JSON object\nGive either value, in base64, or text.", withSession(publishEncoded), describedBy(describeIdempotencyKey), bodyLimit(maxBatchBytes)),
+			newRoute("POST "+topic+"/batch", "publishBatch", topicWriter, "Publish messages that succeed or fail independently\nThe body is JSON Lines, with at most 10,000 messages. "+
+				"Each has its own options and its own result.", withSession(publishBatch), rawBody, describedBy(describeBatch)),
 			newRoute("POST /v1/transactions", "publishAtomic", someWriter, "Publish messages to several topics, all or none\nThe transaction is durable when the response is sent. "+
 				"Its messages have at most 4 MiB together.", withSession(publishAtomic), bodyLimit(maxBatchBytes)),
 			newRoute("GET "+topic+"/messages", "read", onTopic(protocol.OpSubscribe), "Read, search or follow messages\nAnswers JSON Lines, ordered within each partition. With Accept: text/event-stream it follows "+
@@ -72,6 +74,8 @@ func routes() []*route {
 			newRoute("GET "+topic+"/trace", "trace", onTopic(protocol.OpTrace), "Show what happened to messages\nGive one of offset, ticket, key and header.", withPartial(trace))),
 		tagged("queues",
 			newRoute("POST "+queue+"/receive", "receive", queueReader, "Lease messages\nEach message is hidden from other consumers until it is settled or its visibility ends.", withSession(receive)),
+			newRoute("POST "+queue+"/settle", "settle", queueReader, "Settle messages in different ways, and lease the next ones\nEach item has its own result. "+
+				"The request does not wait for messages.", withSession(settleAndReceive), bodyLimit(maxBatchBytes)),
 			newRoute("POST "+queue+"/ack", "ack", queueReader, "Finish messages", withSession(ack)),
 			newRoute("POST "+queue+"/ack-and-publish", "ackAndPublish", queueReader, "Finish messages and publish their results, all or none\nThe receipts must come from one partition and one receive "+
 				"request. Repeating the request is safe: once it has taken effect, it fails with LEASE_LOST.", withSession(ackAndPublish), bodyLimit(maxBatchBytes)),

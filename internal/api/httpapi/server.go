@@ -92,6 +92,7 @@ type Server struct {
 	budget      httplimit.Budget
 
 	anonymous atomic.Int64 // bytes that requests without a credential have reserved
+	waits     atomic.Int64 // jobs of the running requests to /v1/jobs/wait
 
 	deadline atomic.Pointer[sharedDeadline]
 

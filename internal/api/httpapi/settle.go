@@ -6,7 +6,6 @@ import (
 	"errors"
 	"slices"
 	"time"
-	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/protocol"
@@ -56,57 +55,36 @@ type settled struct {
 func (s settled) failures() int { return s.Failed }
 
 func ack(x *exchange, s *session, in *ackInput) (settled, error) {
-	reason, err := protocol.ResultReason(in.Result)
-	if err != nil {
+	if _, err := protocol.ResultReason(in.Result); err != nil {
 		return settled{}, err
 	}
-	return in.apply(x, s, protocol.SettleItem{Verb: protocol.SettleAck, Reason: reason})
+	return in.apply(x, s, settlement{Action: "ack", Result: in.Result})
 }
 
 func snooze(x *exchange, s *session, in *snoozeInput) (settled, error) {
-	if err := in.Delay.atMost("delay", maxNackDelay); err != nil {
-		return settled{}, err
-	}
-	return in.apply(x, s, protocol.SettleItem{Verb: protocol.SettleSnooze, Millis: in.Delay.millis(), Reason: in.reason()})
+	return in.apply(x, s, settlement{Action: "snooze", Delay: in.Delay, Reason: in.Reason})
 }
 
 func release(x *exchange, s *session, in *settleInput) (settled, error) {
-	return in.apply(x, s, protocol.SettleItem{Verb: protocol.SettleRelease})
+	return in.apply(x, s, settlement{Action: "release"})
 }
 
 func dead(x *exchange, s *session, in *reasonInput) (settled, error) {
-	return in.apply(x, s, protocol.SettleItem{Verb: protocol.SettleDead, Reason: in.reason()})
+	return in.apply(x, s, settlement{Action: "dead", Reason: in.Reason})
 }
 
 func nack(x *exchange, s *session, in *nackInput) (settled, error) {
-	how := protocol.SettleItem{Verb: protocol.SettleNack, Millis: protocol.BackoffMillis, Reason: in.reason()}
-	if in.Delay != nil {
-		if err := in.Delay.atMost("delay", maxNackDelay); err != nil {
-			return settled{}, err
-		}
-		how.Millis = in.Delay.millis()
-	}
-	return in.apply(x, s, how)
+	return in.apply(x, s, settlement{Action: "nack", Delay: in.Delay, Reason: in.Reason})
 }
 
 func extend(x *exchange, s *session, in *extendInput) (settled, error) {
-	if err := in.Visibility.atMost("visibility", maxVisibility); err != nil {
-		return settled{}, err
-	}
-	return in.apply(x, s, protocol.SettleItem{Verb: protocol.SettleExtend, Millis: in.Visibility.millis()})
+	return in.apply(x, s, settlement{Action: "extend", Visibility: in.Visibility})
 }
 
-// reason is cut rather than refused: a worker that reports a long stack trace still fails its message.
-func (in *reasonInput) reason() string {
-	n := min(len(in.Reason), protocol.MaxReason)
-	for n < len(in.Reason) && !utf8.RuneStart(in.Reason[n]) {
-		n--
-	}
-	return in.Reason[:n]
-}
-
-func (in *settleInput) apply(x *exchange, s *session, how protocol.SettleItem) (settled, error) {
-	if err := cmp.Or(protocol.ValidTopic(in.Topic), protocol.ValidGroup(in.Queue)); err != nil {
+// apply settles all receipts in the same way.
+func (in *settleInput) apply(x *exchange, s *session, each settlement) (settled, error) {
+	how, err := each.item()
+	if err := cmp.Or(err, protocol.ValidTopic(in.Topic), protocol.ValidGroup(in.Queue)); err != nil {
 		return settled{}, err
 	}
 	receipts := make([]lease.Receipt, len(in.Receipts))

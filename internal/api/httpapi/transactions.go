@@ -111,6 +111,7 @@ func parseAddressed(raw json.RawMessage, now time.Time) (a addressed, err error)
 	if a.publication, err = in.check(nil, now); err != nil {
 		return a, errors.New(problemOf(err).Detail)
 	}
+	a.outgoing = a.defaults
 	if content.Lane != client.Normal {
 		a.prelude.Flags, a.prelude.Lane = a.prelude.Flags|protocol.FlagLane, content.Lane.Number()
 	}

@@ -91,11 +91,17 @@ type Share struct {
 
 // End returns everything that the request holds.
 func (x *Share) End() {
+	x.ReleaseBody()
+	x.endHolding()
+}
+
+// ReleaseBody returns what Reserve and ReadBody have taken.
+func (x *Share) ReleaseBody() {
 	if x.allowed != 0 {
 		x.Allowance.Add(-x.allowed)
 	}
 	x.inflight.Add(-x.reserved)
-	x.endHolding()
+	x.allowed, x.reserved = 0, 0
 }
 
 // withinAllowance counts n more bytes for the request's credential, and reports whether its allowance covers them.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -16,6 +17,18 @@ func Status(ctx, stop context.Context, cl *client.Client, topic, queue string, j
 	if err != nil {
 		return client.JobStatus{}, err
 	}
+	return Await(ctx, stop, q, job, wait)
+}
+
+// Source is a *client.Queue or a *jobtrack.Tracker.
+type Source[Job, Status any] interface {
+	Status(context.Context, Job) (Status, error)
+	Wait(context.Context, Job) (Status, error)
+}
+
+// Await is Status for any source.
+func Await[Job any, Status comparable](ctx, stop context.Context, q Source[Job, Status], job Job, wait time.Duration) (Status, error) {
+	var none Status
 	if wait == 0 {
 		return q.Status(ctx, job)
 	}
@@ -26,10 +39,24 @@ func Status(ctx, stop context.Context, cl *client.Client, topic, queue string, j
 	switch {
 	case err == nil || waiting.Err() == nil || ctx.Err() != nil:
 		return status, err
-	case status.State == protocol.StateAny: // the wait was shorter than one request
+	case status == none: // the wait was shorter than one request
 		return q.Status(ctx, job)
 	}
 	return status, nil
+}
+
+// RedrivenTo returns the address of the copy that a redrive made of a dead job. It is empty if there is none, or if
+// the dead letter cannot be read within 2 s. mayRead spares requests that would be denied.
+func RedrivenTo(ctx context.Context, cl *client.Client, topic, queue string, s client.JobStatus, mayRead func(topic string) bool) string {
+	if s.State != protocol.StateDead {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	dying := protocol.TraceEvent{Kind: protocol.TraceDying, Subscription: queue, Offset: s.Offset, At: uint64(s.EndedAt.UnixNano())}
+	dead := dying
+	dead.Kind = protocol.TraceDead
+	return deadletter.Fates(ctx, cl, topic, s.Partition, []protocol.TraceEvent{dying, dead}, mayRead)[queue].Copy
 }
 
 // QueueStatus is a job's status in a named queue.

@@ -72,7 +72,8 @@ func DecodeReceipt(q Queue, text string) (r Receipt, ok bool) {
 type span struct {
 	Receipt
 	records uint32
-	holder  string // names a lease that the settlement creates
+	holder  string               // names a lease that the settlement creates
+	how     *protocol.SettleItem // its verb, delay and reason
 }
 
 // spans omits the origins, so that only the leases count.
@@ -90,10 +91,30 @@ func Settle(ctx context.Context, s *native.Session, q Queue, receipts []Receipt,
 	return settle(ctx, s, q, spans(receipts), how)
 }
 
+// SettleEach is Settle with a verb, delay and reason for each receipt.
+func SettleEach(ctx context.Context, s *native.Session, q Queue, receipts []Receipt, how []protocol.SettleItem) []error {
+	list := spans(receipts)
+	for i := range list {
+		list[i].how = &how[i]
+	}
+	return settleSpans(ctx, s, q, list)
+}
+
 func settle(ctx context.Context, s *native.Session, q Queue, list []span, how protocol.SettleItem) []error {
+	for i := range list {
+		list[i].how = &how
+	}
+	return settleSpans(ctx, s, q, list)
+}
+
+func settleSpans(ctx context.Context, s *native.Session, q Queue, list []span) []error {
+	longest := 0
+	for i := range list {
+		longest = max(longest, len(list[i].how.Reason))
+	}
 	var groups [][]int // indexes with the same partition, consumer and origin, as many as fit one request
 	open := map[Receipt]int{}
-	fit := min(protocol.MaxSettleItems, (protocol.MaxControlFrame-1024)/(32+len(how.Reason)))
+	fit := min(protocol.MaxSettleItems, (protocol.MaxControlFrame-1024)/(32+longest))
 	for i, one := range list {
 		key := Receipt{Partition: one.Partition, Consumer: one.Consumer, Origin: one.Origin}
 		g, ok := open[key]
@@ -103,7 +124,7 @@ func settle(ctx context.Context, s *native.Session, q Queue, list []span, how pr
 		groups[g] = append(groups[g], i)
 	}
 	errs := make([]error, len(list))
-	native.InParallel(len(groups), 1, func(g int) { settleGroup(ctx, s, q, list, groups[g], how, errs) })
+	native.InParallel(len(groups), 1, func(g int) { settleGroup(ctx, s, q, list, groups[g], errs) })
 	return errs
 }
 
@@ -111,13 +132,13 @@ func settle(ctx context.Context, s *native.Session, q Queue, list []span, how pr
 //
 // It repeats a SETTLE whose outcome is unknown, which is safe because it names its leases. If the repeat fails, the
 // outcome stays unknown: the first try may be what ended a lease.
-func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, group []int, how protocol.SettleItem, errs []error) {
+func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, group []int, errs []error) {
 	var unknown error
 	left := group
 	err := native.Repeat(ctx, func() error {
 		items := make([]protocol.SettleItem, len(left))
 		for n, i := range left {
-			items[n] = how
+			items[n] = *list[i].how
 			items[n].Lease, items[n].Base, items[n].Records = list[i].Lease, list[i].Offset, list[i].records
 		}
 		var reply protocol.SettleReply
@@ -144,7 +165,7 @@ func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, g
 		errs[i] = err
 	}
 	for _, i := range group {
-		if errs[i] != nil && (how.Verb != protocol.SettleExtend || !errors.Is(errs[i], protocol.LeaseLost)) {
+		if errs[i] != nil && (list[i].how.Verb != protocol.SettleExtend || !errors.Is(errs[i], protocol.LeaseLost)) {
 			errs[i] = cmp.Or(unknown, errs[i])
 		}
 	}
@@ -173,7 +194,7 @@ func SettleLate(ctx context.Context, s *native.Session, q Queue, receipts []Rece
 			}
 		case ended, how.Verb == protocol.SettleAck && errors.Is(errs[i], protocol.UnknownOutcome):
 			r.Lease = protocol.AnyLease
-			late, indexes = append(late, span{r, 1, holder}), append(indexes, i)
+			late, indexes = append(late, span{Receipt: r, records: 1, holder: holder}), append(indexes, i)
 		}
 	}
 	if len(late) > 0 {

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/jobtrack"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -79,6 +80,7 @@ type Session struct {
 	mu     sync.Mutex
 	links  []*sharedLink
 	topics map[string]TopicFacts // emptied by each sweep
+	jobs   *jobtrack.Tracker     // nil until Jobs
 	closed bool
 }
 

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -60,6 +61,7 @@ func (rt *Runtime) ReportExpired(final bool) {
 // trimTo expires the messages before start, which the log no longer has. Partition.trimmed counts them. state.mu is held.
 func (q *queueState) trimTo(start uint64) {
 	before := q.machine.Counts().Expired
+	q.noteChange(jobwire.OffsetsRemoved, q.machine.Floor(), start)
 	q.machine.Trim(start)
 	q.uncounted += q.machine.Counts().Expired - before
 }

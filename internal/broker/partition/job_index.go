@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -34,12 +35,18 @@ func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
 	for i := range items {
 		if it := &items[i]; it.Records > 0 && stateAfter(it.Verb) != protocol.StateAny {
 			st.mention(&q.worked, it.Base, it.End()-1)
+			if stateAfter(it.Verb) != protocol.StateRetrying {
+				q.noteChange(jobwire.OffsetsEnded, it.Base, it.End())
+			}
 		}
 	}
 }
 
 // mentionTicket mentions a ticket of a CANCEL record.
-func (st *state) mentionTicket(ticket uint64) { st.mention(&st.tickets, ticket, ticket) }
+func (st *state) mentionTicket(ticket uint64) {
+	st.mention(&st.tickets, ticket, ticket)
+	st.noteTicket(ticket)
+}
 
 // indexMentions records that the mentions are in the frames first to last.
 func (st *state) indexMentions(first, last uint64) {

@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
+	"time"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -16,42 +19,83 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// JobStatus executes JOB_STATUS. A job that has not ended is described from memory. How one ended is read from the
+// JobStatus executes JOB_STATUS.
+//
+// Errors: protocol.UnknownJob; those of LookUpJobs.
+func JobStatus(ctx context.Context, p *Partition, m *jobwire.Lookup) (jobwire.Status, error) {
+	found, err := LookUpJobs(ctx, p, &jobwire.Lookups{Queue: jobwire.Queue{Name: m.Name}, Jobs: []jobwire.Selector{{Offset: m.Offset, Ticket: m.Ticket, ID: m.ID}}})
+	switch {
+	case err != nil:
+		return jobwire.Status{}, err
+	case found[0].Code != protocol.OK:
+		return jobwire.Status{}, &protocol.Error{Code: found[0].Code, Detail: found[0].Error}
+	}
+	return found[0].Status, nil
+}
+
+// LookUpJobs executes JOB_LOOKUP. A job that has not ended is described from memory. How one ended is read from the
 // parts of the log that the indexes name, and is reported only once it is committed.
 //
-// Errors: protocol.UnknownJob, UnknownSubscription; those of the log and of ctx.
-func JobStatus(ctx context.Context, p *Partition, m *jobwire.Lookup) (jobwire.Status, error) {
+// Errors: protocol.UnknownSubscription; those of the log and of ctx.
+func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwire.Finding, error) {
 	log, err := p.ready()
 	if err != nil {
-		return jobwire.Status{}, err
+		return nil, err
 	}
 	if p.Replicated() {
 		if _, err := ReadBarrier(ctx, p); err != nil { // a former leader would report a state that is out of date
-			return jobwire.Status{}, seam.ErrNotLeader
+			return nil, seam.ErrNotLeader
 		}
 	}
-	j := jobSearch{Status: jobwire.Status{Offset: m.Offset, Ticket: m.Ticket}, part: p, log: log, queue: m.Name, id: m.ID}
-	if j.Offset == protocol.NoStop {
-		err = j.findOffset(ctx)
+	var forgotten map[string]jobwire.Selector
+	if m.Search && slices.ContainsFunc(m.Jobs, jobwire.Selector.ByID) {
+		if forgotten, err = p.searchIDs(ctx, log, m); err != nil {
+			return nil, err
+		}
 	}
-	if err == nil && j.Offset != protocol.NoStop {
-		err = j.describe(ctx)
+	found, decided := make([]jobwire.Finding, len(m.Jobs)), uint64(0)
+	for i, job := range m.Jobs {
+		if at, ok := forgotten[job.ID]; ok && job.ByID() {
+			job = at
+		}
+		j := jobSearch{part: p, log: log, queue: m.Name, id: job.ID}
+		j.Offset, j.Ticket = job.Offset, job.Ticket
+		switch failed := code.CodeOf(j.run(ctx)); {
+		case failed == nil:
+			found[i], decided = j.Finding, max(decided, j.decided)
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case failed.Code == protocol.UnknownJob || failed.Code == protocol.Corrupt && len(m.Jobs) > 1:
+			found[i].Code, found[i].Error = failed.Code, string(jobwire.Prefix([]byte(failed.Detail), protocol.MaxReason))
+		default:
+			return nil, failed
+		}
 	}
-	if err == nil && j.decided > 0 && (p.Replicated() || p.visibleWhenDurable.Load()) {
-		err = p.WaitDurable(ctx, j.decided)
+	if decided > 0 && (p.Replicated() || p.visibleWhenDurable.Load()) {
+		err = p.WaitDurable(ctx, decided)
 	}
-	return j.Status, err
+	return found, err
 }
 
-// jobSearch is one JOB_STATUS request, which fills in its Status step by step.
+// jobSearch is the lookup of one job, which fills in its Finding step by step.
 type jobSearch struct {
-	jobwire.Status
+	jobwire.Finding
 	part      *Partition
 	log       *storage.Log
 	queue, id string
 
 	generation uint32
 	decided    uint64 // the index of the record that ended the job; 0 = none was read
+}
+
+func (j *jobSearch) run(ctx context.Context) (err error) {
+	if j.Offset == protocol.NoStop {
+		err = j.findOffset(ctx)
+	}
+	if err == nil && j.Offset != protocol.NoStop {
+		err = j.describe(ctx)
+	}
+	return err
 }
 
 func (j *jobSearch) unknown(format string, args ...any) error {
@@ -219,7 +263,30 @@ func (j *jobSearch) readState() (ranges []logindex.Range, complete bool, err err
 		neverFailed := j.Attempts == 0 || j.Attempts == 1 && j.State == protocol.StateLeased
 		complete = last.Known || neverFailed
 	}
+	if !jobwire.Ended(j.State) {
+		j.setExpiry(&expiry, st.now)
+	}
 	return q.worked.Find(j.Offset), complete, nil
+}
+
+// setExpiry tells a waiting client when to ask again. A leased job outlasts its expiry, and is checked every second.
+func (j *jobSearch) setExpiry(own *sweep, now int64) {
+	const never = time.Duration(math.MaxInt64)
+	left := never
+	if len(own.found) > 0 {
+		left = 0
+	} else if own.next != 0 {
+		left = time.Duration(own.next - now)
+	}
+	if ttl := j.part.topic.Settings().TTL; ttl > 0 {
+		left = min(left, ttl-age(appendedAt(j.log, j.Offset), now))
+	}
+	if left <= 0 {
+		left = time.Second
+	}
+	if left != never {
+		j.ExpiryMillis = uint32(min(left.Milliseconds()+1, math.MaxUint32))
+	}
 }
 
 // endsJob applies what f says about the job, and reports whether that is its end. record is scratch space.
@@ -244,6 +311,8 @@ func (j *jobSearch) endsJob(f protocol.Frame, record *protocol.SettleRecord) (en
 		if state == protocol.StateAcked {
 			if result, has := strings.CutPrefix(it.Reason, protocol.ResultPrefix); has {
 				j.Result = result
+			} else if why, has := strings.CutPrefix(it.Reason, jobwire.NoResultPrefix); has {
+				j.ResultError = why
 			}
 		} else if state == protocol.StateRetrying || it.Reason != "" {
 			j.Error = string(jobwire.Prefix([]byte(it.Reason), jobwire.MaxError))

@@ -36,6 +36,7 @@ type queueState struct {
 	limiter   limiter
 	checked   expiryCheck
 	worked    logindex.Index // where the log has the failures and the end of each offset
+	changes   *jobChanges    // nil unless a client waits for jobs
 
 	holdsLetters    atomic.Bool // it is the subscription dead-letters or its twin
 	lettersMayExist atomic.Bool // an earlier attempt may have written the letters of pending messages

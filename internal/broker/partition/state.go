@@ -51,6 +51,7 @@ type state struct {
 
 	tickets  logindex.Index // where the log has the end of each ticket
 	mentions []mention      // of the records in out
+	watched  bool           // some queue may have changes
 
 	built   int      // number of rebuilds
 	broken  error    // why the last rebuild failed
@@ -282,6 +283,7 @@ func (st *state) frame(f protocol.Frame) {
 		st.cron.accepted = max(st.cron.accepted, p.Ticket)
 	} else if p.Flags&protocol.FlagTicket != 0 && st.delays.Fired(p.Ticket) {
 		st.tickets.Add(p.Ticket, p.Ticket, logindex.Range{First: f.Index(), Last: f.Index()})
+		st.noteTicket(p.Ticket)
 	}
 	if _, redriven := p.RedrivenTo(); redriven {
 		for _, q := range st.queues {

@@ -31,26 +31,3 @@ var (
 	_, _ = serve(protocol.OpMessageRetry, (*call).selected), serve(protocol.OpMessageDead, (*call).selected)
 	_, _ = serve(protocol.OpMessagePurge, (*call).selected), serve(protocol.OpMessageInspect, (*call).selected)
 )
-
-var _ = serve(protocol.OpJobStatus, func(c *call, m *jobwire.Lookup) (Reply, error) {
-	if err := protocol.ValidGroup(m.Name); err != nil {
-		return nil, err
-	}
-	t, err := c.topic()
-	if err != nil {
-		return nil, err
-	}
-	if m.TopicID != 0 && m.TopicID != t.ID() {
-		return nil, &protocol.Error{Code: protocol.UnknownJob, Detail: "the job is from another topic, or from before " + t.Name() + " was deleted and created again"}
-	}
-	p, err := t.Partition(m.Partition)
-	if err != nil {
-		return nil, err
-	}
-	status, err := partition.JobStatus(c.ctx, partition.Core(p), m)
-	if err != nil {
-		return nil, Interrupted(c.ctx, err)
-	}
-	status.TopicID = t.ID()
-	return &status, nil
-})

@@ -59,7 +59,20 @@ func (m *Status) AppendTo(dst []byte) []byte {
 // Decode reads the message from src.
 func (m *Status) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
-	*m = Status{Offset: f.U64(), Ticket: f.U64(), State: protocol.MessageState(f.U8()), Attempts: f.U16(), At: f.U64(),
-		Holder: f.Str(), Error: f.Str(), Result: f.Str(), TopicID: f.U64()}
+	*m = readStatus(&f)
 	return f.Done("JOB_STATUS reply")
+}
+
+func readStatus(f *protocol.Fields) Status {
+	return Status{Offset: f.U64(), Ticket: f.U64(), State: protocol.MessageState(f.U8()), Attempts: f.U16(), At: f.U64(),
+		Holder: f.Str(), Error: f.Str(), Result: f.Str(), TopicID: f.U64()}
+}
+
+// Ended reports whether a queue will not deliver a job in this state again.
+func Ended(state protocol.MessageState) bool {
+	switch state {
+	case protocol.StateAcked, protocol.StateDead, protocol.StateExpired, protocol.StateSettled, protocol.StateCancelled:
+		return true
+	}
+	return false
 }

@@ -75,6 +75,8 @@ var Table = []Row{
 	{0x73, "OVERVIEW", Service, 0, Session, None, Unscoped, NoName, Unaudited, Local, Always, 0, "", "JSONReply with what needs attention on all nodes"},
 	{0x74, "OVERVIEW_HISTORY", Service, 0, Describe, None, Cluster, NoName, Unaudited, Local, Always, 0, "", "JSONReply with the last hour of all nodes"},
 	{0x75, "JOB_STATUS", Service, 0, Read, None, Topic, NoName, Unaudited, OnePartition, Always, 3, "key topic, JobLookup", "JobStatus"},
+	{0x76, "JOB_WATCH", Service, 0, Read, None, Topic, NoName, Unaudited, OnePartition, Always, 4, "key topic, JobWatch", "JobChanges, possibly after later responses"},
+	{0x77, "JOB_LOOKUP", Service, 0, Read, None, Topic, NoName, Unaudited, OnePartition, Always, 4, "key topic, JobLookups", "JobFindings, possibly after later responses"},
 	{0x78, "PRODUCER_INIT", Connection, 0, Write, None, HandleTopic, NoName, Unaudited, ByHandle, Never, 0, "handle, ProducerInit", "ProducerInitReply, when the epoch is durable"},
 	{0x79, "MESSAGE_RETRY", Service, 0, Read, None, Topic, CreateGroup, Changes, OnePartition, Never, 2, "key topic, MessageSelection", "MessageReport, when it is durable"},
 	{0x7A, "MESSAGE_DEAD", Service, 0, Read, None, Topic, DeleteGroup, Destroys, OnePartition, Never, 2, "key topic, MessageSelection", "MessageReport, when it is durable"},

@@ -6,7 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 	"time"
 
@@ -27,7 +26,7 @@ var Command = cli.Command{
 	Help: "Name the job by the address (emails/0@17) or ticket (emails/0#4) that produce printed, or by TOPIC and --id within the topic's id_window. " +
 		"With a ticket, --id chooses among the messages that share it. " +
 		"Its state is delayed, ready, leased or retrying, and at its end acked, dead, expired or cancelled (settled if compaction has removed the outcome).\n" +
-		`With -o json: {"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id"}. ` +
+		`With -o json: {"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id","result_error","redriven_to"}. ` +
 		"The exit code is 3 if there is no such job. With --wait it is 4 if the job has not ended in time, and 1 if its state at the end is not acked.",
 	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace consume emails --queue mailer --exec 'echo sent' --result -n 1 -q > sent 2>&1`,
 	Examples: "millrace jobs status mailer emails/0@0 # its state, attempts and last error\n" +
@@ -36,7 +35,7 @@ var Command = cli.Command{
 		var o options
 		fs.StringVar(&o.id, "id", "", "the message of TOPIC with this `ID`")
 		verb.PartitionVar(fs, &o.partition, "look for the ID only in partition `N`")
-		fs.StringVar(&o.topicID, "topic-id", "", "find the job only if the topic still has this `ID`, from topics show -o json")
+		fs.StringVar(&o.topicID, "topic-id", "", "find the job only if the topic still has this `ID`, from topics show -o json or HTTP")
 		cli.DurationVar(fs, &o.wait, "wait", 0, "wait up to `DURATION` for the job to end")
 		return o.run
 	},
@@ -73,19 +72,19 @@ func (o *options) run(ctx context.Context, c *cli.Call) error {
 	if err != nil {
 		return cli.Usagef("jobs status: give an address, a ticket, or a topic and --id: %w", err)
 	}
-	if o.topicID != "" {
-		id, err := strconv.ParseUint(o.topicID, 16, 64)
-		if err != nil {
-			return cli.Usagef("jobs status: --topic-id takes the 16 hexadecimal digits that topics show -o json prints")
-		}
-		job = job.InTopic(id)
+	if _, err := jobs.ParseTopicID(o.topicID, jobs.Hexadecimal, func(uint64) bool { return false }); err != nil && o.topicID != "" {
+		return cli.Usagef("jobs status: --topic-id takes the 16 hexadecimal digits that topics show -o json prints, or the decimal topic_id of HTTP")
 	}
 	named := *c
 	named.Args = []string{topic, queue}
 	return verb.WithClient(ctx, &named, func(cl *client.Client) error {
-		s, err := jobs.Status(ctx, ctx, cl, topic, queue, job, o.wait)
+		topicID, _ := jobs.ParseTopicID(o.topicID, jobs.Hexadecimal, func(id uint64) bool { // checked above; 0 without the flag
+			info, err := cl.DescribeTopic(ctx, topic)
+			return err == nil && info.ID == id
+		})
+		s, err := jobs.Status(ctx, ctx, cl, topic, queue, job.InTopic(topicID), o.wait)
 		if err == nil {
-			err = show(c, topic, queue, s)
+			err = show(c, topic, queue, s, jobs.RedrivenTo(ctx, cl, topic, queue, s, func(string) bool { return true }))
 		}
 		switch {
 		case err != nil || o.wait == 0 || s.State == protocol.StateAcked:
@@ -97,18 +96,18 @@ func (o *options) run(ctx context.Context, c *cli.Call) error {
 	})
 }
 
-func show(c *cli.Call, topic, queue string, s client.JobStatus) error {
+func show(c *cli.Call, topic, queue string, s client.JobStatus, redrivenTo string) error {
 	name := protocol.Address{Topic: topic, Partition: s.Partition, Offset: s.Offset}.String()
 	if s.Offset == client.NoOffset {
 		name = protocol.Ticket{Topic: topic, Partition: s.Partition, Index: s.Ticket}.String()
 	}
 	if c.Output != cli.OutputJSON && c.Output != cli.OutputCSV {
-		_, err := io.WriteString(c.Stdout, name+" "+Text(queue, s))
+		_, err := io.WriteString(c.Stdout, name+" "+Text(queue, s)+factLine("redriven to", redrivenTo))
 		return err
 	}
-	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result", "topic_id")
+	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result", "topic_id", "result_error", "redriven_to")
 	rows.Add(name, queue, s.State.String(), s.Ended(), s.Attempts, s.Error, timeText(s.NextAttempt), s.Holder, timeText(s.LeaseUntil), timeText(s.EndedAt), s.Result,
-		fmt.Sprintf("%016x", s.TopicID))
+		fmt.Sprintf("%016x", s.TopicID), s.ResultError, redrivenTo)
 	return rows.Flush()
 }
 
@@ -117,12 +116,17 @@ func Text(queue string, s client.JobStatus) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "in %s: %s, %s\n", cli.Printable(queue), s.State, cli.Plural(s.Attempts, "attempt"))
 	for _, fact := range [][2]string{{"next attempt", timeText(s.NextAttempt)}, {"worker", s.Holder}, {"leased until", timeText(s.LeaseUntil)},
-		{"ended", timeText(s.EndedAt)}, {"last error", s.Error}, {"result", s.Result}} {
-		if fact[1] != "" {
-			fmt.Fprintf(&b, "  %-12s  %s\n", fact[0], cli.Printable(fact[1]))
-		}
+		{"ended", timeText(s.EndedAt)}, {"last error", s.Error}, {"result", s.Result}, {"no result", s.ResultError}} {
+		b.WriteString(factLine(fact[0], fact[1]))
 	}
 	return b.String()
+}
+
+func factLine(name, value string) string {
+	if value == "" {
+		return ""
+	}
+	return fmt.Sprintf("  %-12s  %s\n", name, cli.Printable(value))
 }
 
 func timeText(t time.Time) string {

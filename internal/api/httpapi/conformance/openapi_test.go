@@ -86,7 +86,7 @@ func newChecker(t *testing.T, url string) *checker {
 		}
 	}
 	// OpenAPI 3.1 cannot describe the lines of a body, so each line is validated as the body of a made-up operation.
-	for _, name := range []string{"Message", "BatchLine"} {
+	for _, name := range []string{"Message", "BatchLine", "BatchMessage", "WaitLine"} {
 		media := object{"application/json": object{"schema": object{"$ref": "#/components/schemas/" + name}}}
 		paths["/"+name] = object{"post": object{"requestBody": object{"content": media}, "responses": object{"204": object{"description": "valid"}}}}
 	}
@@ -110,6 +110,9 @@ func (c *checker) request(line, media, body string) *http.Request {
 func (c *checker) checkLines(schema, lines string) {
 	require.NotEmpty(c.t, lines)
 	for line := range strings.Lines(lines) {
+		if line == "\n" { // a heartbeat
+			continue
+		}
 		require.Empty(c.t, explain(c.validator.ValidateHttpRequestSync(c.request("POST /"+schema, "application/json", line))), line)
 	}
 }
@@ -224,6 +227,16 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.call(200, "POST"+jobs+"/ack", fmt.Sprintf(`{"receipts":[%q],"result":"sent"}`, lease()))
 	require.Equal(t, "sent", c.call(200, "GET"+jobs+"/job?offset=0&wait=1m")["result"])
 	c.call(404, "GET"+jobs+"/job?id=missing")
+
+	lines := `{"value":{"n":1},"id":"a","priority":"high","ttl":"1h","headers":{"h":"v"}}` + "\n" + `{"value":"v","partition":0}` + "\n" + `{"value":"v","delay":"1h"}`
+	c.checkLines("BatchMessage", lines)
+	c.send(200, "POST /v1/topics/jobs/batch", "application/x-ndjson", lines)
+	c.send(207, "POST /v1/topics/jobs/batch", "application/x-ndjson", `{"value":"other","id":"a"}`)
+	settlement := fmt.Sprintf(`{"items":[{"receipt":%q,"action":"ack","result_error":"too large"}],"max":1}`, lease())
+	require.Len(t, c.call(200, "POST"+jobs+"/settle", settlement)["messages"], 1)
+	c.call(207, "POST"+jobs+"/settle", settlement)
+	ends := c.send(200, "POST /v1/jobs/wait", "application/json", `{"wait":"1m","jobs":[{"topic":"jobs","queue":"q","id":"a"},{"topic":"jobs","queue":"q","offset":99}]}`)
+	c.checkLines("WaitLine", string(ends))
 
 	c.call(201, "POST"+topic+"/queues", `{"name":"q","from":0,"settings":{"max_attempts":3}}`)
 	c.call(200, "PATCH"+queue, `{"settings":{"visibility":"1h"}}`)

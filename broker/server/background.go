@@ -1,0 +1,116 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// maxBackground bounds a connection's requests that are answered out of turn.
+	maxBackground = 1024
+	// maxHeldWatches bounds the JOB_WATCH requests that a server holds. It answers further ones at once. In a cluster
+	// each takes one of the calls between two nodes, and must leave most of those to other requests.
+	maxHeldWatches = 2048
+)
+
+// backgroundRequests are the requests of a connection that wait on goroutines of their own, so that those who wait for
+// jobs delay no publish or settle.
+type backgroundRequests struct {
+	running atomic.Int32
+
+	// guarded by outbox.mu; nil until the first request
+	ctx    context.Context
+	cancel context.CancelFunc
+}
+
+// interruptBackground ends the running requests.
+func (c *conn) interruptBackground() {
+	c.out.mu.Lock()
+	defer c.out.mu.Unlock()
+	b := &c.out.background
+	if b.cancel != nil {
+		b.cancel()
+	}
+	b.ctx, b.cancel = nil, nil
+}
+
+func runsInBackground(op protocol.Opcode) bool {
+	return op == protocol.OpJobLookup || op == protocol.OpJobWatch
+}
+
+// startInBackground is doService for an authorized request whose response is not filtered by rights.
+func (c *conn) startInBackground(r *request) error {
+	if err := service.CheckArgs(r.forService()); err != nil {
+		return err
+	}
+	e := forward.Execution{User: c.user(), Opcode: r.opcode, Key: bytes.Clone(r.key), Args: bytes.Clone(r.args)}
+	o, b := &c.out, &c.out.background
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.closed {
+		return errInterrupted
+	}
+	if b.running.Load() >= maxBackground {
+		return &protocol.Error{Code: protocol.Throttled, Detail: "unanswered requests about jobs on one connection", Actual: maxBackground + 1, Limit: maxBackground}
+	}
+	if b.ctx == nil {
+		b.ctx, b.cancel = context.WithCancel(c.server.lifetime)
+	}
+	ctx, answer := b.ctx, &request{opcode: r.opcode, correlation: r.correlation}
+	r.async = true
+	b.running.Add(1)
+	c.pumps.Go(func() {
+		result, err := c.executeInBackground(ctx, e)
+		b.running.Add(-1)
+		if err == nil {
+			err = c.respond(answer, result.Payload)
+		} else if ctx.Err() != nil {
+			err = errInterrupted
+		}
+		if err != nil {
+			c.server.counts.refusedRequests.Add(1)
+			o.mu.Lock()
+			o.putError(answer.opcode, answer.correlation, broker.CodeOf(err))
+			o.mu.Unlock()
+		}
+		c.kick()
+	})
+	return nil
+}
+
+var errInterrupted = &protocol.Error{Code: protocol.ShuttingDown, Detail: "the connection is being closed"}
+
+func (c *conn) executeInBackground(ctx context.Context, e forward.Execution) (result forward.Result, err error) {
+	s := c.server
+	if e.Opcode == protocol.OpJobWatch {
+		defer s.counts.heldWatches.Add(-1)
+		if s.counts.heldWatches.Add(1) > maxHeldWatches || s.draining.Load() {
+			var m jobwire.Watch
+			if err := m.Decode(e.Args); err != nil {
+				return result, err
+			}
+			m.HoldMillis = 0
+			e.Args = m.AppendTo(nil)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxWait)
+	defer cancel()
+	local := func() (forward.Result, error) { // without the gate, which belongs to the reader
+		return encodeResult(s.service.Session(nil).Execute(ctx, service.Request{Opcode: e.Opcode, Key: e.Key, Args: e.Args}))
+	}
+	if !c.relaying() {
+		return local()
+	}
+	result, err = c.cluster.Execute(ctx, e, local)
+	if err != nil {
+		return result, service.Interrupted(ctx, err)
+	}
+	return result, nil
+}

@@ -1,0 +1,114 @@
+package httpapi_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+)
+
+const postBatch = "POST /v1/topics/t/batch"
+
+func TestEachLineOfABatchHasItsOwnOptionsAndOutcome(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1, `"max_message_bytes":1024`)
+		r := a.do(postBatch, `{"value":"a","id":"x"}`, `{"value":`, `{"value":"later","delay":"2s"}`, `{"value":"last","delay":"1h"}`, ``,
+			`{"value":"brief","ttl":"1s"}`, `{"value":"b"}`, `{"value":"a","id":"x"}`, `{"value":"other","id":"x"}`, `{"value":"c","partition":1}`,
+			`{"value":"`+strings.Repeat("x", 2000)+`"}`, `{"value":"d","dealy":"1s"}`, `{"value":"first","priority":"critical","headers":{"h":"v"}}`)
+		require.Equal(t, 207, r.StatusCode, r.body)
+		r.has("results.*.ok", "true false true true true true true false false false false true").has("failed", "5")
+		r.has("results.*.error.status", "400 422 404 413 400").has("results.*.offset", "0 1 2 0 3").has("results.6.duplicate", "true")
+		a.ok("DELETE /v1/topics/t/delayed/0/" + r.get("results.3.ticket"))
+		testenv.Sleep(3 * time.Second)
+		got := a.ok("POST"+q+"/receive?max=10").has("messages.*.lane", "critical")
+		require.ElementsMatch(t, []string{"first", "a", "b", "later"}, strings.Fields(got.get("messages.*.value")))
+
+		a.do(postBatch).problem(400, "BAD_REQUEST", "no messages")
+		a.do(postBatch, strings.Repeat("{}\n", 10_001)).problem(413, "TOO_LARGE", "messages")
+		a.with("Idempotency-Key", "k").do(postBatch, `{"value":1}`).problem(400, "BAD_REQUEST", `"id"`)
+		a.do("POST /v1/topics/other/batch", `{}`).has("failed", "1")
+		a.do("GET /v1/topics/other").problem(404, "UNKNOWN_TOPIC", "")
+	})
+}
+
+func TestALineThatTheBrokerRefusesFailsAlone(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.ok("PUT /v1/topics/t/schema", `{"schema":{"type":"integer"}}`)
+		var lines []string
+		for _, n := range numbers(100) {
+			lines = append(lines, `{"value":`+n+`}`, `{"value":[]}`)
+		}
+		all := strings.Join(numbers(100), " ")
+		a.do(postBatch, lines...).has("failed", "100").has("results.*.offset", all).has("results.199.error.rule", "type")
+		a.ok("GET /v1/topics/t/messages?limit=1000").has("*.value", all)
+	})
+}
+
+func TestABatchSendsNothingAfterAnUnknownOutcome(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.ok(postBatch, `{"value":0}`)
+		a.broker.FailSync()
+		a.do(postBatch, `{"value":1}`, `{"value":2,"delay":"1s"}`).has("failed", "2").has("results.1.error.code", "NOT_SENT")
+	})
+}
+
+func TestKeylessLinesSpreadOverPartitions(t *testing.T) {
+	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) {
+		r := on[0].ok(postBatch, slices.Repeat([]string{`{"value":1}`}, 12)...).has("level", "quorum")
+		require.ElementsMatch(t, slices.Repeat(numbers(6), 2), strings.Fields(r.get("results.*.partition")))
+	})
+}
+
+// items is the body that settles the first messages of a receive, each with its own fields.
+func (r reply) items(receive int, fields ...string) string {
+	list := make([]string, len(fields))
+	for i := range list {
+		list[i] = fmt.Sprintf(`{"receipt":%q,"action":%s}`, r.get(fmt.Sprintf("messages.%d.receipt", i)), fields[i])
+	}
+	return fmt.Sprintf(`{"max":%d,"items":[%s]}`, receive, strings.Join(list, ","))
+}
+
+func TestEachItemOfASettleHasItsOwnActionAndOutcome(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.fill("t", 10)
+		leased := a.ok("POST" + q + "/receive?max=9")
+		r := a.do("POST"+q+"/settle", leased.items(5, `"ack","result":"sent"`, `"ack","result":"`+strings.Repeat("x", 1001)+`"`, `"ack","result_error":"no JSON"`,
+			`"nack","reason":"down","delay":"1h"`, `"snooze","delay":"1h"`, `"dead","reason":"bad"`, `"extend","visibility":"1h"`, `"release"`, `"finish"`))
+		require.Equal(t, 207, r.StatusCode)
+		r.has("failed", "1").has("results.8.error.code", "BAD_REQUEST").has("messages.*.offset", "7 9").has("visibility_seconds", "30")
+		testenv.Sleep(time.Minute)
+		job := func(offset int) reply { return a.ok(fmt.Sprint("GET", q, "/job?offset=", offset)) }
+		job(0).has("result", "sent").has("result_error", "")
+		job(1).has("state", "acked").has("result", "").has("result_error", "the result has 1001 bytes, and the limit is 1000")
+		job(2).has("result_error", "no JSON")
+		job(3).has("state", "retrying").has("error", "down")
+		job(4).has("state", "retrying").has("attempts", "0")
+		job(5).has("state", "dead")
+		job(6).has("state", "leased")
+
+		a.do("POST"+q+"/settle", leased.items(0, `"ack"`)).has("results.0.error.code", "LEASE_LOST").has("messages", "[]")
+		for _, fields := range []string{`"nack","result":"x"`, `"ack","result":"x","result_error":"y"`, `"ack","reason":"x"`, `"ack","visibility":"1s"`,
+			`"dead","delay":"1s"`, `"snooze"`, `"nack","delay":"50d"`, `"extend","visibility":"13h"`, `"ack","reslt":"x"`, `7`} {
+			a.do("POST"+q+"/settle", leased.items(0, fields)).has("results.0.error.code", "BAD_REQUEST")
+		}
+		a.do("POST /v1/topics/t/queues/other/settle", leased.items(1, `"ack"`)).has("results.0.error.code", "BAD_REQUEST").has("receive_error.code", "UNKNOWN_SUBSCRIPTION")
+	})
+}
+
+func TestASettleReceivesTheNextJobOfAnOrderedKey(t *testing.T) {
+	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) {
+		on[0].ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"ordered":true}}`)
+		on[0].ok(postBatch, slices.Repeat([]string{`{"key":"k","value":1}`}, 4)...)
+		r := on[0].ok("POST" + q + "/receive?max=5")
+		for i, a := range on {
+			r = a.ok("POST"+q+"/settle", r.items(5, `"ack"`)).has("messages.*.offset", fmt.Sprint(i+1))
+		}
+	})
+}

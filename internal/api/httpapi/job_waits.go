@@ -1,0 +1,183 @@
+package httpapi
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io"
+	"reflect"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
+	"github.com/millrace-mq/millrace/internal/message/jobtrack"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	waitHeartbeat = time.Second // of silence before an empty line, by which a client notices a frozen node
+	waitLines     = 256         // of one write
+	waitOverhead  = 1024        // about the bytes of memory that a wait takes
+)
+
+type waitInput struct {
+	Jobs objects[awaitedJob] `json:"jobs" required:"yes" range:"1-10000" long:"yes"`
+	Wait duration            `json:"wait" required:"yes" doc:"End the response after this long, at most 5m."`
+}
+
+// awaitedJob has the parameters of jobInput that name a job.
+type awaitedJob struct {
+	Topic     string  `json:"topic"`
+	Queue     string  `json:"queue"`
+	Partition *uint32 `json:"partition,omitzero"`
+	Offset    *uint64 `json:"offset,omitzero"`
+	Ticket    *uint64 `json:"ticket,omitzero"`
+	ID        *string `json:"id,omitzero"`
+	TopicID   string  `json:"topic_id,omitzero"`
+}
+
+var awaitedJobDecoder = newObjectDecoder[awaitedJob]()
+
+type waitLine struct {
+	Index  int        `json:"index" doc:"Of the job in the request, from 0."`
+	Status *jobStatus `json:"status,omitzero" doc:"When the job has ended. A job that is named without topic_id, or by id alone, also gets its first status."`
+	Error  *problem   `json:"error,omitzero"`
+}
+
+// waitStream has the lines that are not written yet: at most two for each job.
+type waitStream struct {
+	arrived chan struct{} // capacity 1
+
+	mu    sync.Mutex
+	lines []waitLine
+	left  int // jobs without a final line
+}
+
+func (w *waitStream) add(line waitLine, final bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.lines = append(w.lines, line)
+	if final {
+		w.left--
+	}
+	wakeup.Send(w.arrived)
+}
+
+// take returns the lines of the next write. done means that no more will follow.
+func (w *waitStream) take() (lines []waitLine, done bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	n := min(len(w.lines), waitLines)
+	lines, w.lines = w.lines[:n], w.lines[n:]
+	if len(w.lines) > 0 {
+		wakeup.Send(w.arrived)
+	}
+	return lines, w.left == 0 && len(w.lines) == 0
+}
+
+func (w *waitStream) follow(x *exchange, tracker *jobtrack.Tracker, index int, text []byte) (stop func()) {
+	var named awaitedJob
+	var job jobtrack.Job
+	_, err := awaitedJobDecoder.decode(text, &named)
+	if err == nil {
+		job, err = named.job(x)
+	}
+	if err != nil {
+		w.add(waitLine{Index: index, Error: problemOf(err)}, true)
+		return func() {}
+	}
+	return tracker.Follow(job, func(a jobtrack.Answer) {
+		switch {
+		case a.Err != nil:
+			w.add(waitLine{Index: index, Error: problemOf(a.Err)}, true)
+		case a.Final() || job.TopicID == 0 || job.ByID():
+			w.add(waitLine{Index: index, Status: new(trackedStatus(job, a.Status))}, a.Final())
+		}
+	})
+}
+
+func waitForJobs(x *exchange, s *session, in *waitInput) (sent, error) {
+	if err := in.Wait.atMost("wait", maxWait); err != nil {
+		return sent{}, err
+	}
+	release, err := x.admitWaits(len(in.Jobs))
+	if err != nil {
+		return sent{}, err
+	}
+	defer release()
+	w := &waitStream{arrived: make(chan struct{}, 1), left: len(in.Jobs)}
+	for i, text := range in.Jobs {
+		defer w.follow(x, s.Jobs(), i, text)()
+	}
+	in.Jobs = nil
+	x.share.ReleaseBody() // or long waits would take the memory that publishes and settles need
+	x.setEventHeaders()
+	x.w.Header()["Content-Type"] = typeLines
+	if err := w.writeTo(x, x.waitTime(in.Wait)); err != nil {
+		x.options.Log.Debug("waits for jobs ended", "error", err)
+	}
+	return sent{}, nil
+}
+
+// writeTo writes lines until every job has its final one, the time is over, or the API stops.
+func (w *waitStream) writeTo(x *exchange, wait time.Duration) error {
+	over, beat := time.NewTimer(wait), time.NewTimer(waitHeartbeat)
+	defer over.Stop()
+	defer beat.Stop()
+	defer context.AfterFunc(x.stopping, x.hurry)()
+	for {
+		var text bytes.Buffer
+		last := false
+		select {
+		case <-w.arrived:
+		case <-beat.C:
+			text.WriteByte('\n')
+		case <-over.C:
+			last = true
+		case <-x.stopping.Done():
+			last = true
+		case <-x.r.Context().Done():
+			return x.r.Context().Err()
+		}
+		lines, done := w.take()
+		if err := x.checkLogin(); err != nil {
+			return err
+		}
+		for i := range lines {
+			if err := json.NewEncoder(&text).Encode(&lines[i]); err != nil {
+				return err
+			}
+		}
+		write := func(to io.Writer) error {
+			_, err := text.WriteTo(to)
+			return err
+		}
+		x.share.AllowWrite(text.Len())
+		if x.stopping.Err() != nil {
+			x.hurry()
+		}
+		if done || last { // without a flush, so that the end of the response is in the same write
+			return write(x.w)
+		}
+		if err := x.share.Transmit(write); err != nil {
+			return err
+		}
+		beat.Reset(waitHeartbeat)
+	}
+}
+
+// admitWaits counts waits against a limit of their own, which follows from the memory for bodies.
+func (s *Server) admitWaits(n int) (release func(), err error) {
+	release = func() { s.waits.Add(-int64(n)) }
+	limit := s.options.InflightBytes / waitOverhead
+	if total := s.waits.Add(int64(n)); total > max(limit, int64(n)) {
+		release()
+		return nil, &protocol.Error{Code: protocol.Throttled, Detail: "waits for jobs", Actual: uint64(total), Limit: uint64(limit), Setting: s.budget.Setting}
+	}
+	return release, nil
+}
+
+func describeWaits(g *generator, op *operation) {
+	op.Responses["200"] = &response{Description: "A line for each job when it ends, and an empty line after each second of silence.",
+		Content: map[string]media{mediaLines: {Schema: &schema{Type: "string"}, ItemSchema: g.schemaOf(reflect.TypeFor[waitLine]())}}}
+}

@@ -1,0 +1,290 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	maxBatchMessages = 10_000
+
+	// runAfterViolation bounds the messages of the run that follows a schema violation, because each further violation
+	// makes the broker validate them again.
+	runAfterViolation = 64
+)
+
+type batchInput struct {
+	topicPath
+	Durability string `query:"durability" enum:"written,durable,quorum" doc:"Ask for more than the topic's level."`
+}
+
+// lineOptions are the fields of a line that recordjson does not read.
+type lineOptions struct {
+	Partition *uint32   `json:"partition,omitzero" doc:"Default: by key, else by ID, else the next partition in turn."`
+	Delay     *duration `json:"delay,omitzero" doc:"Hold the message for this long."`
+	At        *moment   `json:"at,omitzero" doc:"Hold the message until this time."`
+	TTL       duration  `json:"ttl,omitzero" doc:"Queues deliver the message for this long after it is due."`
+}
+
+// batchMessage names the fields of a line besides key, value and headers.
+type batchMessage struct {
+	lineOptions
+	Priority string `json:"priority,omitzero" enum:"critical,high,normal,low,background"`
+	ID       string `json:"id,omitzero" doc:"The idempotency key of this message."`
+}
+
+var lineDecoder = newObjectDecoder[lineOptions]("key", "key_base64", "value", "value_base64", "headers", "lane", "priority", "id")
+
+type publishedBatch struct {
+	TopicID id              `json:"topic_id,omitzero" doc:"Pass it with a position when you ask for a job's status."`
+	Level   string          `json:"level,omitzero" enum:"written,durable,quorum" doc:"The durability that was reached."`
+	Failed  int             `json:"failed,omitzero"`
+	Results []publishResult `json:"results" doc:"One for each line that is not blank, in order."`
+}
+
+func (b publishedBatch) failures() int { return b.Failed }
+
+type publishResult struct {
+	OK        bool     `json:"ok"`
+	Partition *uint32  `json:"partition,omitzero"`
+	Offset    *uint64  `json:"offset,omitzero"`
+	Ticket    uint64   `json:"ticket,omitzero" doc:"Of a delayed message, which has no offset yet."`
+	Duplicate bool     `json:"duplicate,omitzero" doc:"Its ID was known, and the position is that of the first message."`
+	Cancelled bool     `json:"cancelled,omitzero" doc:"That first message was cancelled, so nothing will be delivered."`
+	Error     *problem `json:"error,omitzero"`
+}
+
+var errNotSent = &problem{Title: http.StatusText(http.StatusServiceUnavailable), Status: http.StatusServiceUnavailable,
+	Code: "NOT_SENT", Detail: "an earlier message of the same partition failed", Retriable: true}
+
+// batch is a request whose messages succeed or fail independently.
+type batch struct {
+	*publication
+	session *session
+	facts   native.TopicFacts
+
+	// one element for each line that is not blank
+	messages  []outgoing
+	results   []publishResult
+	positions []uint64
+
+	valid []int // the indexes of the lines that could be parsed
+}
+
+func publishBatch(x *exchange, s *session, in *batchInput) (out publishedBatch, err error) {
+	b := batch{session: s}
+	b.publication, err = (&publishInput{topicPath: in.topicPath, Durability: in.Durability}).check(x.r.Header, x.now())
+	if err != nil {
+		return out, err
+	}
+	if b.id != "" {
+		return out, badRequest(`this route takes no %s; give each line an "id"`, idempotencyKey)
+	}
+	if err := b.read(x); err != nil {
+		return out, err
+	}
+	if len(b.valid) == 0 { // and no topic is created
+		return b.response(nil), nil
+	}
+	ctx := x.publishContext()
+	b.facts, err = s.Publishable(ctx, b.topic)
+	if err != nil {
+		return out, err
+	}
+	if !slices.ContainsFunc(b.valid, func(i int) bool { return b.check(i) != nil }) {
+		shares := b.storeAll(ctx)
+		if slices.ContainsFunc(shares, func(sh share) bool { return sh.stored > 0 || sh.err == nil || !b.outdated(sh.err) }) {
+			return b.response(shares), nil
+		}
+	}
+	// Nothing was stored, and cached facts about the topic may be the reason.
+	b.facts, err = s.Inspect(ctx, b.topic, true)
+	if err != nil {
+		return out, err
+	}
+	return b.response(b.storeAll(ctx)), nil
+}
+
+// read parses the body, and sets the results of invalid lines.
+func (b *batch) read(x *exchange) error {
+	body, err := x.readText(maxBatchBytes, "http_batch")
+	if err != nil {
+		return err
+	}
+	var lines [][]byte
+	for line := range batchLines(body) {
+		line = trimJSON(line)
+		if len(line) > 0 {
+			lines = append(lines, line)
+		}
+		if len(lines) > maxBatchMessages {
+			return tooLarge("messages of a batch", maxBatchMessages+1, maxBatchMessages, "http_batch_messages")
+		}
+	}
+	if len(lines) == 0 {
+		return badRequest("the batch has no messages")
+	}
+	if err := x.share.Reserve(2*len(body) + len(lines)*lineOverhead); err != nil { // decoded, and then in frames
+		return err
+	}
+	b.messages = make([]outgoing, len(lines))
+	b.results = make([]publishResult, len(lines))
+	b.positions = make([]uint64, len(lines))
+	now := x.now()
+	for i, line := range lines {
+		b.messages[i], err = b.parse(line, now)
+		if err != nil {
+			b.fail(err, i)
+		} else {
+			b.valid = append(b.valid, i)
+		}
+	}
+	return nil
+}
+
+func (b *batch) parse(line []byte, now time.Time) (m outgoing, err error) {
+	var o lineOptions
+	object, err := lineDecoder.decode(line, &o)
+	if err != nil {
+		return m, err
+	}
+	content, err := object.Message()
+	if err != nil {
+		return m, badRequest("%.500v", err)
+	}
+	m = outgoing{placement: b.defaults.placement, key: content.Key, value: content.Value, lane: content.Lane.Number()}
+	if o != (lineOptions{}) {
+		m.placement, err = (&publishInput{Partition: o.Partition, Delay: o.Delay, At: o.At, TTL: o.TTL}).placement(now)
+		if err != nil {
+			return m, err
+		}
+	}
+	for _, h := range content.Headers {
+		m.headers, err = m.headers.Append(h.Name, h.Value)
+		if err != nil {
+			return m, err
+		}
+	}
+	err = m.identify(content.ID)
+	return m, err
+}
+
+// check applies the topic's limits to a message.
+func (b *batch) check(i int) error {
+	return cmp.Or(b.checkPartition(&b.messages[i], b.facts), b.messages[i].checkSize(b.facts))
+}
+
+func (b *batch) fail(err error, indexes ...int) {
+	failed := publishResult{Error: problemOf(err)}
+	for _, i := range indexes {
+		b.results[i] = failed
+	}
+}
+
+// storeAll sets the result of every valid message.
+func (b *batch) storeAll(ctx context.Context) []share {
+	var shares shareList
+	for _, i := range b.valid {
+		if err := b.check(i); err != nil {
+			b.fail(err, i)
+			continue
+		}
+		partition, fixed := b.messages[i].route(b.facts)
+		if !fixed {
+			partition = b.facts.NextPartition()
+		}
+		shares.add(partition, i)
+	}
+	native.InParallel(len(shares.list), 1, func(i int) { b.storeShare(ctx, &shares.list[i]) })
+	return shares.list
+}
+
+// storeShare appends the messages of one partition in order. The broker refuses a whole run because of one message, so
+// the others are sent again: without that message if the error names it, and otherwise in halves.
+func (b *batch) storeShare(ctx context.Context, sh *share) {
+	rest, limit := sh.indexes, len(sh.indexes)
+	for len(rest) > 0 {
+		run, err := encodeRun(rest[:min(limit, len(rest))], b.messages, b.facts)
+		n := run.messages
+		if err != nil {
+			rest = b.reject(rest, n, err)
+			continue
+		}
+		err = b.storeRun(ctx, sh, rest[:n], run.frames)
+		violation, violates := schemawire.RefusalOf(err)
+		switch {
+		case err == nil:
+			rest, limit = rest[n:], min(2*limit, len(rest))
+		case !violates && !errors.Is(err, protocol.BadRequest) && !errors.Is(err, protocol.TooLarge):
+			sh.err = err
+			b.fail(err, rest...)
+			if status := problemOf(err).Status; status == http.StatusInternalServerError || status == http.StatusGatewayTimeout {
+				b.fail(errNotSent, rest[n:]...) // only the outcome of the run is unknown
+			}
+			return
+		case n == 1:
+			b.fail(err, rest[0])
+			rest = rest[1:]
+		case violates && violation.To == violation.From+1 && violation.To <= uint64(n):
+			rest, limit = b.reject(rest, int(violation.From), err), runAfterViolation
+		default:
+			limit = n / 2
+		}
+	}
+}
+
+// reject fails the message at indexes[i], and returns the other indexes.
+func (b *batch) reject(indexes []int, i int, err error) []int {
+	b.fail(err, indexes[i])
+	return slices.Delete(indexes, i, i+1)
+}
+
+func (b *batch) storeRun(ctx context.Context, sh *share, indexes []int, frames []byte) error {
+	run, err := b.session.Produce(ctx, b.topic, sh.partition, b.level, frames)
+	if err != nil {
+		return err
+	}
+	for _, i := range indexes {
+		r, err := b.acknowledged(run, &b.messages[i], &sh.partition, &b.positions[i])
+		if err != nil {
+			b.fail(err, i)
+			continue
+		}
+		b.results[i] = publishResult{OK: true, Partition: r.Partition, Offset: r.Offset, Ticket: r.Ticket, Duplicate: r.Duplicate, Cancelled: r.Cancelled}
+	}
+	sh.topicID = cmp.Or(sh.topicID, run.TopicID)
+	sh.level = run.Level
+	sh.stored += len(indexes)
+	return nil
+}
+
+func (b *batch) response(shares []share) publishedBatch {
+	out, level := publishedBatch{Results: b.results}, protocol.LevelQuorum
+	for _, sh := range shares {
+		if sh.stored > 0 {
+			level = min(level, sh.level)
+			out.TopicID, out.Level = cmp.Or(out.TopicID, id(sh.topicID)), level.String()
+		}
+	}
+	for i := range b.results {
+		if !b.results[i].OK {
+			out.Failed++
+		}
+	}
+	return out
+}
+
+func describeBatch(g *generator, op *operation) {
+	op.RequestBody = &requestBody{Required: true, Content: map[string]media{
+		mediaLines: {Schema: &schema{Type: "string"}, ItemSchema: g.inputSchema(reflect.TypeFor[batchMessage]())},
+	}}
+}

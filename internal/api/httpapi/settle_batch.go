@@ -1,0 +1,162 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/httplimit"
+	"github.com/millrace-mq/millrace/internal/api/lease"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+type settleBatchInput struct {
+	queuePath
+	Items      objects[settlement] `json:"items" required:"yes" range:"1-1000" long:"yes"`
+	Max        uint32              `json:"max" range:"0-1000" doc:"Lease up to this many ready messages afterwards. Default: none."`
+	Visibility duration            `json:"visibility" doc:"How long those stay leased, at most 12h. Default: the queue's setting."`
+	Consumer   string              `json:"consumer" doc:"The worker's name in traces and dead letters. Default: its address."`
+}
+
+// settlement says what to do with one leased message.
+type settlement struct {
+	Receipt     string    `json:"receipt"`
+	Action      string    `json:"action" enum:"ack,nack,snooze,dead,release,extend"`
+	Result      string    `json:"result,omitzero" doc:"With ack. If it has more than 1,000 bytes, the job is acked with a result_error instead."`
+	ResultError string    `json:"result_error,omitzero" doc:"With ack, instead of result: why the result is missing; cut to 256 bytes."`
+	Reason      string    `json:"reason,omitzero" doc:"With nack, snooze and dead; cut to 1,024 bytes."`
+	Delay       *duration `json:"delay,omitzero" doc:"With snooze, which requires it, and nack: until the next delivery, at most 49d."`
+	Visibility  duration  `json:"visibility,omitzero" doc:"With extend: the new length of the lease from now, at most 12h."`
+}
+
+var settlementDecoder = newObjectDecoder[settlement]()
+
+var settleVerbs = map[string]protocol.SettleVerb{"ack": protocol.SettleAck, "nack": protocol.SettleNack, "snooze": protocol.SettleSnooze,
+	"dead": protocol.SettleDead, "release": protocol.SettleRelease, "extend": protocol.SettleExtend}
+
+// check refuses the fields that the action would ignore.
+func (s *settlement) check(verb protocol.SettleVerb) error {
+	returns := verb == protocol.SettleNack || verb == protocol.SettleSnooze
+	switch {
+	case (s.Result != "" || s.ResultError != "") && verb != protocol.SettleAck:
+		return badRequest(`%s takes no "result" or "result_error"`, s.Action)
+	case s.Result != "" && s.ResultError != "":
+		return badRequest(`give either "result" or "result_error"`)
+	case s.Reason != "" && !returns && verb != protocol.SettleDead:
+		return badRequest(`%s takes no "reason"`, s.Action)
+	case s.Visibility != 0 && verb != protocol.SettleExtend:
+		return badRequest(`%s takes no "visibility"`, s.Action)
+	case s.Delay != nil && !returns:
+		return badRequest(`%s takes no "delay"`, s.Action)
+	case s.Delay != nil:
+		return s.Delay.atMost("delay", maxNackDelay)
+	case verb == protocol.SettleSnooze:
+		return badRequest(`"delay": required`)
+	}
+	return s.Visibility.atMost("visibility", maxVisibility)
+}
+
+// item returns the verb, delay and reason. A reason is cut rather than refused, so that a worker that reports a long
+// stack trace still fails its message.
+func (s *settlement) item() (it protocol.SettleItem, err error) {
+	verb, ok := settleVerbs[s.Action]
+	if !ok {
+		return it, badRequest(`"action": %.40q is not one of ack, nack, snooze, dead, release, extend`, s.Action)
+	}
+	if err := s.check(verb); err != nil {
+		return it, err
+	}
+	it = protocol.SettleItem{Verb: verb, Millis: s.Visibility.millis(), Reason: string(jobwire.Prefix([]byte(s.Reason), protocol.MaxReason))}
+	switch {
+	case s.Delay != nil:
+		it.Millis = s.Delay.millis()
+	case verb == protocol.SettleNack:
+		it.Millis = protocol.BackoffMillis
+	case s.ResultError != "":
+		it.Reason = jobwire.NoResultReason(s.ResultError)
+	case len(s.Result) > protocol.MaxResult:
+		it.Reason = jobwire.NoResultReason(fmt.Sprintf("the result has %d bytes, and the limit is %d", len(s.Result), protocol.MaxResult))
+	case s.Result != "":
+		it.Reason, err = protocol.ResultReason(s.Result)
+	}
+	return it, err
+}
+
+type settledBatch struct {
+	received
+	Failed       int            `json:"failed,omitzero"`
+	Results      []settleResult `json:"results" doc:"One for each item, in order."`
+	ReceiveError *problem       `json:"receive_error,omitzero"`
+}
+
+type settleResult struct {
+	OK    bool     `json:"ok"`
+	Error *problem `json:"error,omitzero"`
+}
+
+func (b settledBatch) failures() int { return b.Failed }
+
+func (b *settledBatch) setResult(i int, err error) {
+	b.Results[i].OK = err == nil
+	if err != nil {
+		b.Results[i].Error = problemOf(err)
+		b.Failed++
+	}
+}
+
+func settleAndReceive(x *exchange, s *session, in *settleBatchInput) (out settledBatch, err error) {
+	if err := cmp.Or(protocol.ValidTopic(in.Topic), protocol.ValidGroup(in.Queue), in.Visibility.atMost("visibility", maxVisibility)); err != nil {
+		return out, err
+	}
+	out = in.settle(x, s)
+	out.Messages = []withContent[leasedMessage]{}
+	if in.Max > 0 {
+		next := receiveInput{queuePath: in.queuePath, Max: in.Max, Visibility: in.Visibility, Consumer: in.Consumer}
+		out.received, err = receiveUntil(x, s, &next, time.Now())
+		if _, noRoom := errors.AsType[httplimit.NoRoom](err); err != nil && !noRoom { // the worker's next receive waits for room
+			out.ReceiveError = problemOf(err)
+		}
+	}
+	if !x.sendJSON(statusOf(out, http.StatusOK), typeJSON, out) {
+		x.receiver.Release(x.r.Context(), s, in.name(), out.receipts(in.name()))
+	}
+	return out, nil
+}
+
+func (in *settleBatchInput) settle(x *exchange, s *session) settledBatch {
+	out := settledBatch{Results: make([]settleResult, len(in.Items))}
+	var valid []int
+	var receipts []lease.Receipt
+	var items []protocol.SettleItem
+	for i, text := range in.Items {
+		receipt, item, err := in.parse(text)
+		if err != nil {
+			out.setResult(i, err)
+			continue
+		}
+		valid, receipts, items = append(valid, i), append(receipts, receipt), append(items, item)
+	}
+	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
+	defer cancel()
+	for n, err := range lease.SettleEach(ctx, s, in.name(), receipts, items) {
+		out.setResult(valid[n], err)
+	}
+	return out
+}
+
+func (in *settleBatchInput) parse(text []byte) (r lease.Receipt, it protocol.SettleItem, err error) {
+	var one settlement
+	if _, err := settlementDecoder.decode(text, &one); err != nil {
+		return r, it, err
+	}
+	r, ok := lease.DecodeReceipt(in.name(), one.Receipt)
+	if !ok {
+		return r, it, badRequest("receipt %.60q is not from queue %q of topic %s", one.Receipt, in.Queue, in.Topic)
+	}
+	it, err = one.item()
+	return r, it, err
+}

@@ -1,0 +1,108 @@
+package partition
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// A search for IDs reads this much of a queue's backlog, and as much of the delayed messages, oldest first.
+const (
+	searchFrames = 20_000
+	searchBytes  = 16 << 20
+)
+
+// idSearch finds unfinished jobs that have waited for longer than the topic remembers their IDs.
+type idSearch struct {
+	jobSearch
+	reader  *storage.FrameReader
+	missing map[string]bool
+	found   map[string]jobwire.Selector
+
+	frames, bytes int // read so far
+}
+
+// searchIDs returns the positions of those jobs of a request that only a search finds.
+func (p *Partition) searchIDs(ctx context.Context, log *storage.Log, m *jobwire.Lookups) (map[string]jobwire.Selector, error) {
+	s := idSearch{jobSearch: jobSearch{part: p, log: log, queue: m.Name}, missing: map[string]bool{}, found: map[string]jobwire.Selector{}}
+	_, q, err := s.lockQueue()
+	if err != nil {
+		return nil, err
+	}
+	floor := q.machine.Floor()
+	for _, job := range m.Jobs {
+		s.id = job.ID
+		if job.ByID() && job.ID != "" && s.resolveID() != nil {
+			s.missing[job.ID] = true
+		}
+	}
+	p.unlockState()
+	if len(s.missing) == 0 {
+		return nil, nil
+	}
+	s.reader = log.FrameReader()
+	defer s.reader.Close()
+	if err := p.eachTicket(ctx, 0, s.searchTicket); err != nil { // first, because a ticket may fire meanwhile
+		return nil, err
+	}
+	s.frames, s.bytes = 0, 0
+	return s.found, s.searchBacklog(ctx, floor)
+}
+
+func (s *idSearch) goesOn() bool {
+	return len(s.missing) > 0 && s.frames < searchFrames && s.bytes < searchBytes
+}
+
+// searchFrame passes the offset of each message with a missing ID to locate, which may decline it.
+func (s *idSearch) searchFrame(f protocol.Frame, locate func(offset uint64) (jobwire.Selector, bool)) {
+	for records := protocol.Records(f); records.Next(); {
+		r := &records.Record
+		s.bytes += protocol.RecordSize(r.Key, r.Value, r.Headers)
+		id, _ := r.Headers.Get(protocol.IDHeader)
+		if !s.missing[string(id)] {
+			continue
+		}
+		if job, ok := locate(r.Offset); ok {
+			job.ID = string(id)
+			s.found[job.ID] = job
+			delete(s.missing, job.ID)
+		}
+	}
+}
+
+func (s *idSearch) searchTicket(t schedule.Ticket) bool {
+	s.frames++
+	if f, err := readScheduled(s.reader, t); err == nil { // the scheduler reports a record that cannot be read
+		s.searchFrame(f, func(uint64) (jobwire.Selector, bool) {
+			return jobwire.Selector{Offset: protocol.NoStop, Ticket: t.Index}, true
+		})
+	}
+	return s.goesOn()
+}
+
+func (s *idSearch) searchBacklog(ctx context.Context, offset uint64) error {
+	for end := s.log.Visible().Offset; offset < end && s.goesOn() && ctx.Err() == nil; s.frames++ {
+		f, err := s.reader.Offset(offset)
+		if err != nil { // removed or damaged, which delivery reports
+			offset++
+			continue
+		}
+		s.searchFrame(f, func(offset uint64) (jobwire.Selector, bool) {
+			return jobwire.Selector{Offset: offset}, s.unfinished(offset)
+		})
+		_, offset = f.Span()
+	}
+	return ctx.Err()
+}
+
+func (s *idSearch) unfinished(offset uint64) bool {
+	_, q, err := s.lockQueue()
+	if err != nil { // the lookup that follows reports it
+		return false
+	}
+	defer s.part.unlockState()
+	return !jobwire.Ended(q.machine.State(offset))
+}

@@ -1,0 +1,66 @@
+package service
+
+import (
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// jobPartition returns the partition of a queue and the ID of its topic.
+func (c *call) jobPartition(q jobwire.Queue) (*partition.Partition, uint64, error) {
+	if err := protocol.ValidGroup(q.Name); err != nil {
+		return nil, 0, err
+	}
+	t, err := c.topic()
+	if err != nil {
+		return nil, 0, err
+	}
+	if q.TopicID != 0 && q.TopicID != t.ID() {
+		return nil, 0, &protocol.Error{Code: protocol.UnknownJob, Detail: "the job is from another topic, or from before " + t.Name() + " was deleted and created again"}
+	}
+	p, err := t.Partition(q.Partition)
+	if err != nil {
+		return nil, 0, err
+	}
+	return partition.Core(p), t.ID(), nil
+}
+
+var _ = serve(protocol.OpJobStatus, func(c *call, m *jobwire.Lookup) (Reply, error) {
+	p, topicID, err := c.jobPartition(jobwire.Queue{Partition: m.Partition, Name: m.Name, TopicID: m.TopicID})
+	if err != nil {
+		return nil, err
+	}
+	status, err := partition.JobStatus(c.ctx, p, m)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	status.TopicID = topicID
+	return &status, nil
+})
+
+var _ = serve(protocol.OpJobLookup, func(c *call, m *jobwire.Lookups) (Reply, error) {
+	p, topicID, err := c.jobPartition(m.Queue)
+	if err != nil {
+		return nil, err
+	}
+	found, err := partition.LookUpJobs(c.ctx, p, m)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	for i := range found {
+		found[i].TopicID = topicID
+	}
+	return &jobwire.Findings{Jobs: found}, nil
+})
+
+var _ = serve(protocol.OpJobWatch, func(c *call, m *jobwire.Watch) (Reply, error) {
+	p, _, err := c.jobPartition(m.Queue)
+	if err != nil {
+		return nil, err
+	}
+	changes, err := partition.WatchJobs(c.ctx, p, m)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return &changes, nil
+})

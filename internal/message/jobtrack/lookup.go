@@ -1,0 +1,296 @@
+// Package jobtrack looks up jobs and waits for their end, for the Go client and the HTTP API.
+//
+// All waits for one partition of a queue share one JOB_WATCH, which reports the offsets and tickets that ended. Only
+// those jobs are looked up again, so an idle wait costs no request and no goroutine.
+package jobtrack
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	maxRequests    = 256 // of each kind at a time: those that the broker holds, and the others
+	fanOut         = 16  // requests of one lookup at a time
+	legacyInterval = 10 * time.Second
+)
+
+// Broker is how a Tracker reaches the broker. Its methods return within a timeout of their own.
+type Broker interface {
+	Ask(ctx context.Context, op protocol.Opcode, topic string, request Request) ([]byte, error)
+	// Partitions has an element for each partition of a topic, which is true if it is available.
+	Partitions(ctx context.Context, topic string) ([]bool, error)
+	// Disconnected reports whether err means that there is no connection at the moment.
+	Disconnected(err error) bool
+}
+
+// Request is the payload of a request.
+type Request interface{ AppendTo([]byte) []byte }
+
+// Tracker is safe for concurrent use. Its goroutines end with their last request, once nobody waits.
+type Tracker struct {
+	broker      Broker
+	hold        time.Duration
+	asking      chan struct{} // one element for each request that the broker does not hold
+	holding     chan struct{} // one for each that it may hold
+	unsupported atomic.Pointer[time.Time]
+
+	mu     sync.Mutex
+	groups map[Queue]*group
+}
+
+// New returns a Tracker for a broker whose requests end after timeout.
+func New(b Broker, timeout time.Duration) *Tracker {
+	return &Tracker{broker: b, hold: min(jobwire.MaxHold, timeout/2), asking: make(chan struct{}, maxRequests), holding: make(chan struct{}, maxRequests)}
+}
+
+// Queue is one partition of a queue, or with protocol.AllPartitions the one that has the job.
+type Queue struct {
+	Topic string
+	jobwire.Queue
+}
+
+// Job names a job.
+type Job struct {
+	Queue
+	jobwire.Selector
+}
+
+func (j Job) check() error {
+	switch {
+	case j.ByID() && j.ID == "":
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "the job has no offset, ticket or ID"}
+	case len(j.ID) > protocol.MaxID:
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "message ID", Actual: uint64(len(j.ID)), Limit: protocol.MaxID, Setting: "id"}
+	}
+	return cmp.Or(protocol.ValidTopic(j.Topic), protocol.ValidGroup(j.Name))
+}
+
+// At returns the job as a status names it. That outlasts its ID, and matches no job of a later topic.
+func (j Job) At(s Status) Job {
+	j.Partition, j.TopicID = s.Partition, s.TopicID
+	j.Offset, j.Ticket = s.Offset, s.Ticket
+	return j
+}
+
+// Status is what has become of a job.
+type Status struct {
+	Partition uint32
+	jobwire.Finding
+}
+
+// PublicStatus converts to client.JobStatus, which documents the fields.
+type PublicStatus struct {
+	TopicID                          uint64
+	Partition                        uint32
+	Offset, Ticket                   uint64
+	State                            protocol.MessageState
+	Attempts                         int
+	Error, Result, Holder            string
+	NextAttempt, LeaseUntil, EndedAt time.Time
+	ResultError                      string
+}
+
+// Public returns the status as applications see it.
+func (s Status) Public() PublicStatus {
+	p := PublicStatus{TopicID: s.TopicID, Partition: s.Partition, Offset: s.Offset, Ticket: s.Ticket, State: s.State,
+		Attempts: int(s.Attempts), Error: s.Error, Result: s.Result, Holder: s.Holder, ResultError: s.ResultError}
+	switch at := time.Unix(0, int64(s.At)); {
+	case s.At == 0:
+	case jobwire.Ended(s.State):
+		p.EndedAt = at
+	case s.State == protocol.StateLeased:
+		p.LeaseUntil = at
+	default:
+		p.NextAttempt = at
+	}
+	return p
+}
+
+// Answer is a status, or the reason why there is none.
+type Answer struct {
+	Status Status
+	Err    error
+}
+
+// Final reports whether the answer ends a wait.
+func (a Answer) Final() bool { return a.Err != nil || jobwire.Ended(a.Status.State) }
+
+// Status looks up one job.
+func (t *Tracker) Status(ctx context.Context, job Job) (Status, error) {
+	if err := job.check(); err != nil {
+		return Status{}, err
+	}
+	a := t.lookUp(ctx, job.Queue, []jobwire.Selector{job.Selector})[0]
+	return a.Status, a.Err
+}
+
+func (t *Tracker) ask(ctx context.Context, op protocol.Opcode, topic string, request Request) ([]byte, error) {
+	select {
+	case t.asking <- struct{}{}:
+		defer func() { <-t.asking }()
+		return t.broker.Ask(ctx, op, topic, request)
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// legacy reports whether the broker recently had only JOB_STATUS, as version 0.4.0 does.
+func (t *Tracker) legacy() bool {
+	at := t.unsupported.Load()
+	return at != nil && time.Since(*at) < legacyInterval
+}
+
+func allFailed(n int, err error) []Answer { return slices.Repeat([]Answer{{Err: err}}, n) }
+
+// lookUp answers for at most jobwire.MaxLookups jobs.
+func (t *Tracker) lookUp(ctx context.Context, q Queue, jobs []jobwire.Selector) []Answer {
+	if q.Partition != protocol.AllPartitions {
+		return t.inPartition(ctx, q, jobs, true)
+	}
+	available, err := t.broker.Partitions(ctx, q.Topic)
+	switch {
+	case err != nil:
+		return allFailed(len(jobs), err)
+	case len(available) == 1:
+		q.Partition = 0
+		return t.inPartition(ctx, q, jobs, true)
+	}
+	return t.inAllPartitions(ctx, q, jobs, available)
+}
+
+func (t *Tracker) inPartition(ctx context.Context, q Queue, jobs []jobwire.Selector, search bool) []Answer {
+	if t.legacy() {
+		return t.oneByOne(ctx, q, jobs)
+	}
+	payload, err := t.ask(ctx, protocol.OpJobLookup, q.Topic, &jobwire.Lookups{Queue: q.Queue, Search: search, Jobs: jobs})
+	if errors.Is(err, protocol.Unsupported) {
+		t.unsupported.Store(new(time.Now()))
+		return t.oneByOne(ctx, q, jobs)
+	}
+	var reply jobwire.Findings
+	if err == nil {
+		err = reply.Decode(payload)
+	}
+	if err == nil && len(reply.Jobs) != len(jobs) {
+		err = &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("JOB_LOOKUP answered for %d of %d jobs", len(reply.Jobs), len(jobs))}
+	}
+	answers := allFailed(len(jobs), err)
+	for i := 0; err == nil && i < len(jobs); i++ {
+		if f := reply.Jobs[i]; f.Code == protocol.OK {
+			answers[i].Status = Status{q.Partition, f}
+		} else {
+			answers[i].Err = &protocol.Error{Code: f.Code, Detail: f.Error}
+		}
+	}
+	return answers
+}
+
+// oneByOne is inPartition with JOB_STATUS. The broker serves those one at a time.
+func (t *Tracker) oneByOne(ctx context.Context, q Queue, jobs []jobwire.Selector) []Answer {
+	answers := make([]Answer, len(jobs))
+	for i, j := range jobs {
+		payload, err := t.ask(ctx, protocol.OpJobStatus, q.Topic,
+			&jobwire.Lookup{Partition: q.Partition, Name: q.Name, TopicID: q.TopicID, Offset: j.Offset, Ticket: j.Ticket, ID: j.ID})
+		switch a := &answers[i]; {
+		case err == nil:
+			a.Status.Partition, a.Err = q.Partition, a.Status.Decode(payload)
+		case t.mayPass(err):
+			return append(answers[:i], allFailed(len(jobs)-i, err)...)
+		default:
+			a.Err = err
+		}
+	}
+	return answers
+}
+
+// mayPass reports whether err is an outage.
+func (t *Tracker) mayPass(err error) bool {
+	code, _ := errors.AsType[protocol.Code](err)
+	return code.Retriable() || code == protocol.UnknownOutcome || t.broker.Disconnected(err) || errors.Is(err, context.DeadlineExceeded)
+}
+
+// inAllPartitions asks every partition for IDs, because a message's key or its producer may have chosen any. Only
+// for an ID that no available partition remembers does it search, and then wait for the unavailable ones.
+func (t *Tracker) inAllPartitions(ctx context.Context, q Queue, jobs []jobwire.Selector, available []bool) []Answer {
+	var mu sync.Mutex
+	matches := make([]idMatches, len(jobs))
+	for _, pass := range []struct{ available, search bool }{{true, false}, {true, true}, {false, true}} {
+		var missing []jobwire.Selector
+		var indexes []int
+		for i, j := range jobs {
+			if j.ByID() && len(matches[i].partitions) == 0 && matches[i].failed == nil {
+				missing, indexes = append(missing, j), append(indexes, i)
+			}
+		}
+		if len(missing) == 0 {
+			break
+		}
+		parallel.Range(len(available), fanOut, func(n int) {
+			if available[n] != pass.available {
+				return
+			}
+			one := q
+			one.Partition = uint32(n)
+			answers := t.inPartition(ctx, one, missing, pass.search)
+			mu.Lock()
+			defer mu.Unlock()
+			for k, a := range answers {
+				matches[indexes[k]].add(a)
+			}
+		})
+	}
+	answers := allFailed(len(jobs), &protocol.Error{Code: protocol.BadRequest,
+		Detail: fmt.Sprintf(`"partition": required, because topic %s has %d`, q.Topic, len(available))})
+	for i, j := range jobs {
+		if j.ByID() {
+			answers[i] = matches[i].answer(q, j.ID)
+		}
+	}
+	return answers
+}
+
+// idMatches is what the partitions have said about one ID.
+type idMatches struct {
+	status     Status
+	partitions []int
+	failed     error
+}
+
+func (m *idMatches) add(a Answer) {
+	if a.Err == nil {
+		m.status, m.partitions = a.Status, append(m.partitions, int(a.Status.Partition))
+	} else if !errors.Is(a.Err, protocol.UnknownJob) {
+		m.failed = cmp.Or(m.failed, a.Err)
+	}
+}
+
+func (m *idMatches) answer(q Queue, id string) Answer {
+	switch {
+	case len(m.partitions) == 1:
+		return Answer{Status: m.status}
+	case len(m.partitions) > 1:
+		var places []string
+		for _, n := range slices.Sorted(slices.Values(m.partitions)) {
+			places = append(places, strconv.Itoa(n))
+		}
+		return Answer{Err: &protocol.Error{Code: protocol.BadRequest, Hint: "name the partition too",
+			Detail: fmt.Sprintf("the ID %q is in the partitions %s of %s", id, strings.Join(places, ", "), q.Topic)}}
+	case m.failed != nil:
+		return Answer{Err: m.failed}
+	}
+	return Answer{Err: &protocol.Error{Code: protocol.UnknownJob, Hint: "an ID is remembered for the topic's id_window; an address or ticket lasts longer",
+		Detail: fmt.Sprintf("queue %q of %s has no job with the ID %q", q.Name, q.Topic, id)}}
+}

@@ -1,0 +1,242 @@
+package jobtrack
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	shortestPause = 2 * time.Millisecond
+	longestPause  = 250 * time.Millisecond
+)
+
+// Wait returns a job's status when it has ended. With an error it returns the last status that it saw, which it tries
+// to bring up to date if the deadline of ctx has passed.
+func (t *Tracker) Wait(ctx context.Context, job Job) (Status, error) {
+	if err := ctx.Err(); err != nil {
+		return Status{}, err
+	}
+	var last Answer
+	done := make(chan struct{})
+	stop := t.Follow(job, func(a Answer) {
+		last = a
+		if a.Final() {
+			close(done)
+		}
+	})
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
+	stop()
+	if !last.Final() && last.Status.State != protocol.StateAny && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		brief, cancel := context.WithTimeout(context.WithoutCancel(ctx), longestPause)
+		defer cancel()
+		if status, err := t.Status(brief, job.At(last.Status)); err == nil {
+			last.Status = status
+		}
+	}
+	if last.Final() {
+		return last.Status, last.Err
+	}
+	return last.Status, ctx.Err()
+}
+
+// Follow reports a job's first status and its final answer, which may be the same. Once it has found the job, it waits
+// through outages. report must not block or use the Tracker, and is not called after stop has returned.
+func (t *Tracker) Follow(job Job, report func(Answer)) (stop func()) {
+	if err := job.check(); err != nil {
+		report(Answer{Err: err})
+		return func() {}
+	}
+	w := &wait{job: job, report: report}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.add(w)
+	return func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		w.remove()
+	}
+}
+
+// wait is one call of Follow. It and its group are guarded by Tracker.mu.
+type wait struct {
+	job    Job
+	report func(Answer)
+	last   Status // State is protocol.StateAny until the job is found
+	group  *group // nil after it has ended
+	timer  *time.Timer
+
+	due     bool // it is in group.due
+	current bool // no change has named the job since the lookup that gave last
+}
+
+// position is the number by which a change names a job. Jobs with only an ID have ticket 0.
+type position struct {
+	ticket bool
+	number uint64
+}
+
+func (j Job) position() position {
+	if j.Offset == protocol.NoStop {
+		return position{true, j.Ticket}
+	}
+	return position{false, j.Offset}
+}
+
+// group is the waits for one Queue. It exists while one of its two goroutines runs.
+type group struct {
+	*Tracker
+	queue   Queue
+	waits   map[position]map[*wait]struct{}
+	due     []*wait       // to be looked up
+	newest  time.Time     // when a wait was last added
+	changed chan struct{} // capacity 1: a wait was added, or none is left
+
+	lookingUp bool // lookUpDue is running
+	watching  bool // watch is running
+}
+
+// add registers w before its lookup, so that it misses no later change.
+func (t *Tracker) add(w *wait) {
+	g := t.groups[w.job.Queue]
+	if g == nil {
+		g = &group{Tracker: t, queue: w.job.Queue, waits: map[position]map[*wait]struct{}{}, changed: make(chan struct{}, 1)}
+		if t.groups == nil {
+			t.groups = map[Queue]*group{}
+		}
+		t.groups[g.queue] = g
+	}
+	at := w.job.position()
+	if g.waits[at] == nil {
+		g.waits[at] = map[*wait]struct{}{}
+	}
+	g.waits[at][w] = struct{}{}
+	g.newest = time.Now()
+	w.group, w.due = g, false
+	w.markDue()
+	wakeup.Send(g.changed)
+}
+
+func (w *wait) remove() {
+	g, at := w.group, w.job.position()
+	if g == nil {
+		return
+	}
+	w.group = nil
+	if w.timer != nil {
+		w.timer.Stop()
+	}
+	delete(g.waits[at], w)
+	if len(g.waits[at]) == 0 {
+		delete(g.waits, at)
+	}
+	if len(g.waits) == 0 {
+		g.due = nil
+		wakeup.Send(g.changed)
+	}
+	g.dropIfUnused()
+}
+
+func (g *group) dropIfUnused() {
+	if len(g.waits) == 0 && !g.lookingUp && !g.watching {
+		delete(g.groups, g.queue)
+	}
+}
+
+func (w *wait) end(err error) {
+	w.remove()
+	w.report(Answer{w.last, err})
+}
+
+// markDue schedules a lookup that starts after this call.
+func (w *wait) markDue() {
+	g := w.group
+	if g == nil || w.due {
+		return
+	}
+	w.due, w.current = true, false
+	g.due = append(g.due, w)
+	if !g.lookingUp {
+		g.lookingUp = true
+		go g.lookUpDue()
+	}
+}
+
+func (t *Tracker) markDueAfter(w *wait, d time.Duration) {
+	if w.timer != nil {
+		w.timer.Reset(d)
+		return
+	}
+	w.timer = time.AfterFunc(d, func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		w.markDue()
+	})
+}
+
+// lookUpDue looks up batches of jobs until none is due.
+func (g *group) lookUpDue() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for batch, jobs := g.takeDue(); len(batch) > 0; batch, jobs = g.takeDue() {
+		g.mu.Unlock()
+		answers := g.lookUp(context.Background(), g.queue, jobs)
+		g.mu.Lock()
+		for i, w := range batch {
+			if w.group == g {
+				g.apply(w, answers[i])
+			}
+		}
+	}
+	g.lookingUp, g.due = false, nil
+	g.dropIfUnused()
+}
+
+func (g *group) takeDue() (batch []*wait, jobs []jobwire.Selector) {
+	for ; len(g.due) > 0 && len(batch) < jobwire.MaxLookups; g.due = g.due[1:] {
+		if w := g.due[0]; w.group == g && w.due {
+			w.due = false
+			batch, jobs = append(batch, w), append(jobs, w.job.Selector)
+		}
+	}
+	return batch, jobs
+}
+
+// apply acts on the answer of a lookup.
+func (g *group) apply(w *wait, a Answer) {
+	found := w.last.State != protocol.StateAny
+	if a.Err == nil {
+		w.last = a.Status
+	}
+	switch {
+	case a.Err != nil && found && g.mayPass(a.Err):
+		g.markDueAfter(w, longestPause)
+		return
+	case a.Final():
+		w.end(a.Err)
+		return
+	case !found:
+		w.report(a)
+	}
+	if named := w.job.At(a.Status); named != w.job {
+		w.remove()
+		w.job = named
+		g.add(w)
+		return
+	}
+	w.current = !w.due
+	if a.Status.ExpiryMillis > 0 {
+		g.markDueAfter(w, time.Duration(a.Status.ExpiryMillis)*time.Millisecond)
+	}
+	if !g.watching {
+		g.watching = true
+		go g.watch()
+	}
+}

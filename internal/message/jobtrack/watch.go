@@ -1,0 +1,111 @@
+package jobtrack
+
+import (
+	"context"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// watch follows the changes of the queue while the group has waits. Its first response, and any failure, makes all
+// of them due. With a broker that has no JOB_WATCH, that amounts to polling.
+func (g *group) watch() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for cursor := uint64(0); len(g.waits) > 0; {
+		began := time.Now()
+		g.mu.Unlock()
+		changes, err := g.nextChanges(cursor)
+		g.mu.Lock()
+		cursor = changes.Cursor
+		if err != nil || changes.Missed {
+			g.each(func(position) bool { return true }, (*wait).markDue)
+		}
+		matched := false
+		for _, c := range changes.List {
+			matched = g.applyChange(c) || matched
+		}
+		// A queue that is busy with other jobs, or a broker that holds no more requests, answers at once.
+		if !matched && !changes.Missed && len(changes.List) < jobwire.MaxChanges/8 {
+			g.pause(began)
+		}
+	}
+	g.watching = false
+	g.dropIfUnused()
+}
+
+func (g *group) nextChanges(cursor uint64) (changes jobwire.Changes, err error) {
+	if g.legacy() {
+		return changes, protocol.Unsupported
+	}
+	m, ask := jobwire.Watch{Queue: g.queue.Queue, Cursor: cursor}, g.ask
+	select {
+	case g.holding <- struct{}{}:
+		defer func() { <-g.holding }()
+		m.HoldMillis, ask = uint32(g.hold.Milliseconds()), g.broker.Ask
+	default:
+	}
+	payload, err := ask(context.Background(), protocol.OpJobWatch, g.queue.Topic, &m)
+	if err == nil {
+		err = changes.Decode(payload)
+	}
+	if err != nil {
+		return jobwire.Changes{}, err
+	}
+	return changes, nil
+}
+
+// pause delays the request after the one that began at a time, by a quarter of the age of the newest wait. It releases
+// mu meanwhile.
+func (g *group) pause(began time.Time) {
+	for len(g.waits) > 0 {
+		left := min(max(began.Sub(g.newest)/4, shortestPause), longestPause) - time.Since(began)
+		if left <= 0 {
+			return
+		}
+		g.mu.Unlock()
+		select {
+		case <-time.After(left):
+		case <-g.changed:
+		}
+		g.mu.Lock()
+	}
+}
+
+func (g *group) each(match func(position) bool, f func(*wait)) {
+	for at, waits := range g.waits {
+		if !match(at) {
+			continue
+		}
+		for w := range waits {
+			f(w)
+		}
+	}
+}
+
+// applyChange wakes the waits that a change names, and reports whether there are any.
+func (g *group) applyChange(c jobwire.Change) (matched bool) {
+	ticket := c.Kind == jobwire.TicketsEnded
+	wake := func(w *wait) {
+		matched = true
+		if c.Kind != jobwire.OffsetsRemoved || !w.current {
+			w.markDue()
+			return
+		}
+		// The job had not ended, or an earlier change would have named it. A lookup would no longer find it.
+		w.last.State, w.last.Error = protocol.StateExpired, "removed by retention or a trim"
+		w.last.At, w.last.Holder = 0, ""
+		w.end(nil)
+	}
+	if c.To-c.From > uint64(len(g.waits)) {
+		g.each(func(at position) bool { return at.ticket == ticket && at.number >= c.From && at.number < c.To }, wake)
+		return matched
+	}
+	for n := c.From; n < c.To; n++ {
+		for w := range g.waits[position{ticket, n}] {
+			wake(w)
+		}
+	}
+	return matched
+}

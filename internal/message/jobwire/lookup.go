@@ -1,0 +1,105 @@
+package jobwire
+
+import (
+	"encoding/binary"
+
+	"github.com/millrace-mq/millrace/internal/base/bit"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// MaxLookups is the number of jobs in a JOB_LOOKUP, so that their longest statuses fit one response.
+const MaxLookups = 32
+
+// NoResultPrefix starts the reason of an ack whose result could not be kept.
+const NoResultPrefix = "no result: "
+
+// NoResultReason returns the reason of an ack that says why it has no result.
+func NoResultReason(why string) string { return NoResultPrefix + string(Prefix([]byte(why), MaxError)) }
+
+// Queue is a subscription in one partition of the topic in a request's key.
+//
+//	partition u32 | name str | topicID u64
+type Queue struct {
+	Partition uint32
+	Name      string
+	TopicID   uint64 // 0 = whichever topic has the name
+}
+
+func (q Queue) appendTo(dst []byte) []byte {
+	dst = protocol.AppendStr(binary.BigEndian.AppendUint32(dst, q.Partition), q.Name)
+	return binary.BigEndian.AppendUint64(dst, q.TopicID)
+}
+
+// Selector names a job as a Lookup does.
+type Selector struct {
+	Offset uint64 // protocol.NoStop = none
+	Ticket uint64 // 0 = none
+	ID     string
+}
+
+// ByID reports whether the job has no position.
+func (s Selector) ByID() bool { return s.Offset == protocol.NoStop && s.Ticket == 0 }
+
+// Lookups is the payload of JOB_LOOKUP.
+//
+//	queue | search u8 | count u32 | ( offset u64 | ticket u64 | id str )…
+type Lookups struct {
+	Queue
+	Search bool // look for forgotten IDs among the unfinished jobs
+	Jobs   []Selector
+}
+
+// AppendTo appends the message to dst.
+func (m *Lookups) AppendTo(dst []byte) []byte {
+	dst = append(m.appendTo(dst), bit.Of[uint8](m.Search))
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Jobs)))
+	for _, j := range m.Jobs {
+		dst = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(dst, j.Offset), j.Ticket)
+		dst = protocol.AppendStr(dst, j.ID)
+	}
+	return dst
+}
+
+// Decode reads the message from src.
+func (m *Lookups) Decode(src []byte) error {
+	f := protocol.FieldsOf(src)
+	*m = Lookups{Queue: Queue{f.U32(), f.Str(), f.U64()}, Search: f.U8() != 0}
+	for range f.Count(MaxLookups, 18) {
+		m.Jobs = append(m.Jobs, Selector{f.U64(), f.U64(), f.Str()})
+	}
+	return f.Done("JOB_LOOKUP")
+}
+
+// Finding is the answer about one job of a JOB_LOOKUP.
+type Finding struct {
+	Code protocol.Code // unless it is OK, only Error is set
+	Status
+	ResultError  string // why its ack has no result
+	ExpiryMillis uint32 // when to ask again, because nothing else may notice its expiry; 0 = never
+}
+
+// Findings is the response to Lookups, in the same order.
+//
+//	count u32 | ( code u16 | status | resultError str | expiry u32 )…
+type Findings struct{ Jobs []Finding }
+
+// AppendTo appends the message to dst.
+func (m *Findings) AppendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Jobs)))
+	for i := range m.Jobs {
+		j := &m.Jobs[i]
+		dst = j.Status.AppendTo(binary.BigEndian.AppendUint16(dst, uint16(j.Code)))
+		dst = binary.BigEndian.AppendUint32(protocol.AppendStr(dst, j.ResultError), j.ExpiryMillis)
+	}
+	return dst
+}
+
+// Decode reads the message from src.
+func (m *Findings) Decode(src []byte) error {
+	f := protocol.FieldsOf(src)
+	m.Jobs = nil
+	for range f.Count(MaxLookups, 49) {
+		m.Jobs = append(m.Jobs, Finding{protocol.Code(f.U16()), readStatus(&f), f.Str(), f.U32()})
+	}
+	return f.Done("JOB_LOOKUP reply")
+}
