@@ -28,7 +28,7 @@ func (b internals) CheckRestore(ctx context.Context, r *seam.Restore) error {
 	} else if !errors.Is(err, ErrUnknownTopic) {
 		return err
 	}
-	return b.requireLevel(meta.LevelRestores) // also standalone, because the archive may hold anything that this release stores
+	return b.requireLevel(meta.LevelRestores)
 }
 
 func errNameTaken(name string) error {

@@ -65,6 +65,12 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 	case err != nil:
 		return err
 	}
+	// An archive of a later release is judged by the versions of its formats.
+	if err := b.requireLevel(min(got.Head.Level, meta.CurrentLevel)); err != nil {
+		refusal := *protocol.AsError(err)
+		refusal.Detail = "the archive was made after a completed upgrade, but " + refusal.Detail
+		return &refusal
+	}
 	s.result = restorewire.Result{Topic: s.Name, ID: catalog.FormatID(s.ID), Cut: time.Unix(0, got.Head.Cut.UnixNano()).UTC(), Notes: []string{}}
 	for _, p := range got.Partitions {
 		s.result.Bytes += p.Bytes

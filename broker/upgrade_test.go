@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/labels"
@@ -51,6 +52,20 @@ func TestAStandaloneBrokerHoldsAnUpgradeUntilItStartsWithoutTheHold(t *testing.T
 				require.NoError(t, err, i)
 			}
 		}
+		require.NoError(t, b.Close())
+	}
+}
+
+func TestTheHoldOfAStandaloneBrokerMovesForwardButNotBack(t *testing.T) {
+	disk := vfs.NewMem()
+	for _, run := range []struct {
+		hold, heldAt string
+		level        meta.Level
+	}{{"0.3.0", "0.3.0", 2}, {"0.4.0", "0.4.0", 3}, {"0.3.0", "0.4.0", 3}} {
+		b, err := broker.Open(broker.Options{FS: disk, Now: func() int64 { return 1 }, Upkeep: -1, UpgradeHold: run.hold})
+		require.NoError(t, err)
+		require.NoError(t, seam.Of(b).RequireLevel(run.level))
+		require.ErrorContains(t, seam.Of(b).RequireLevel(run.level+1), "held on this broker, and release "+run.heldAt)
 		require.NoError(t, b.Close())
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 var (
@@ -22,8 +23,12 @@ var (
 	newBuild  = peer.Build{Level: meta.CurrentLevel}
 )
 
-// upgrading runs a test on a cluster of the previous release with the topic orders.
+// upgrading runs a test on a cluster of release 0.3.0 with the topic orders.
 func upgrading(t *testing.T, test func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node))) {
+	upgradingWith(t, nil, test)
+}
+
+func upgradingWith(t *testing.T, fault func(*clustertest.Node, vfs.Op) error, test func(*testing.T, *clustertest.Cluster, func(peer.Build, ...*clustertest.Node))) {
 	next := oldBuild
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		create(t, c.Client(), "orders", 1)
@@ -37,7 +42,7 @@ func upgrading(t *testing.T, test func(t *testing.T, c *clustertest.Cluster, res
 				time.Sleep(10 * time.Second)
 			}
 		})
-	}, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = next }})
+	}, clustertest.Options{Fault: fault, Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = next }})
 }
 
 func useNewFeature(n *clustertest.Node) error {

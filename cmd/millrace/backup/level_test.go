@@ -1,0 +1,56 @@
+package backup
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+func TestAnArchiveHasTheLevelOfItsCluster(t *testing.T) {
+	require.Zero(t, levelOfStatus(&clusterinfo.Status{}))
+	for _, c := range []struct {
+		state   clusterinfo.UpgradeState
+		release string
+		want    meta.Level
+	}{
+		{clusterinfo.UpgradeHeld, "0.3.0", 0},
+		{clusterinfo.UpgradeComplete, "0.3.0", 3},
+		{clusterinfo.UpgradeRolling, "0.4.0", 3},
+		{clusterinfo.UpgradeComplete, "0.4.0", 4},
+		{clusterinfo.UpgradeUnknown, "0.3.0", meta.CurrentLevel},
+		{clusterinfo.UpgradeHeld, "99.0.0", meta.CurrentLevel},
+		{clusterinfo.UpgradeComplete, "99.0.0", meta.CurrentLevel + 1},
+	} {
+		status := &clusterinfo.Status{Upgrade: string(c.state), PreviousRelease: c.release, CanReturn: new(c.state.CanReturn())}
+		require.Equal(t, c.want, levelOfStatus(status), c)
+	}
+}
+
+func TestADirectoryRefusesAnArchiveOfAHigherLevel(t *testing.T) {
+	disk := vfs.NewMem()
+	require.NoError(t, passOnLevel(disk, 3))
+	require.NoError(t, passOnLevel(disk, 3))
+	require.ErrorContains(t, passOnLevel(disk, 4), "can still return to release 0.4.0")
+}
+
+func TestAHeldClusterRestoresOnlyWhatItsReleaseCanRead(t *testing.T) {
+	var newer []byte
+	testenv.Run(t, func(t *testing.T) { newer = standaloneSite(t, nil).deleted(1) })
+	testenv.Run(t, func(t *testing.T) {
+		s := clusterSite(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
+			o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.LevelRestores
+		}})
+		require.Contains(t, s.restore(newer, "orders").stderr, "the upgrade is held")
+		require.False(t, s.has("orders"))
+		s.requireTidy(3 * time.Second)
+		s.restored(s.deleted(1), "orders")
+	})
+}
