@@ -7,18 +7,20 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/base/releases"
 )
 
 // An upgrade that reuses the values of a released chart renders what one with today's defaults does. Helm keeps the
 // installed release in memory. Release 0.1.0 had no chart.
 func TestReleasedChartsUpgradeWithTheirValues(t *testing.T) {
-	for name, commit := range map[string]string{"0.2.0": "cf56e3e", "0.3.0": "e1cedbc"} {
-		t.Run(name, func(t *testing.T) {
-			if exec.Command("git", "cat-file", "-e", commit).Run() != nil {
+	for _, r := range releases.All()[1:] {
+		t.Run(r.Version, func(t *testing.T) {
+			if exec.Command("git", "cat-file", "-e", r.Commit).Run() != nil {
 				t.Skip("needs the git history")
 			}
 			old := filepath.Join(t.TempDir(), "chart.tgz")
-			run(t, "git", "-C", "../..", "archive", "--prefix=millrace/", "-o", old, commit+":deploy/helm/millrace")
+			run(t, "git", "-C", "../..", "archive", "--prefix=millrace/", "-o", old, r.Commit+":deploy/helm/millrace")
 			t.Setenv("KUBECONFIG", mockKubernetes(t))
 			installed := run(t, "helm", "install", "millrace", old, "--dry-run=client", "-o", "json", "--set", "replicas=5")
 			dir := files(t, 0, 0o600, map[string]string{"releases": "[" + strings.Replace(installed, "pending-install", "deployed", 1) + "]"})

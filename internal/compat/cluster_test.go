@@ -118,9 +118,9 @@ func TestClustersOfTheReleaseOpenWhole(t *testing.T) {
 }
 
 func TestMembersDirectoryOpensWhole(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
+	requireWhole := func(t *testing.T, dir string) {
 		c := clustertest.New(t, withAuth)
-		n := nodeFrom(t, c, "member")
+		n := nodeWith(t, c, filepath.Join(dir, "data"))
 		n.Start()
 		c.Settle()
 		cl := n.Client(client.User("ann", "ann-fixture-password"))
@@ -138,5 +138,11 @@ user ann`).String(), contents(t, cl).String())
 		workers, err := cl.DescribeSubscription(t.Context(), "jobs", "workers")
 		require.NoError(t, err)
 		require.EqualValues(t, 60_000, workers.Spec.Settings.Get(protocol.SettingVisibility))
+	}
+	eachArchive(t, "0.4.0", "metadata", requireWhole)
+	testenv.Run(t, func(t *testing.T) {
+		dir := unpack(t, "member")
+		afterStop(t, dir)
+		requireWhole(t, dir)
 	})
 }

@@ -42,13 +42,35 @@ var (
 	killed020  = fixture{name: "0.2.0/killed", format: 4, killed: true, features: true}
 	journal020 = fixture{name: "0.2.0/journal", format: 3, killed: true}
 	cluster020 = fixture{name: "0.2.0/cluster", format: 4, killed: true, features: true}
-	clean030   = fixture{name: "0.3.0/clean", format: 4, features: true, since030: true}
-	killed030  = fixture{name: "0.3.0/killed", format: 4, killed: true, features: true, since030: true}
-	cluster030 = fixture{name: "0.3.0/cluster", format: 4, killed: true, features: true, since030: true}
 
-	standaloneFixtures = []fixture{{name: "0.1.0/clean", format: 1}, killed010, {name: "0.2.0/clean", format: 4, features: true}, killed020, journal020, clean030, killed030}
-	clusterFixtures    = []fixture{{name: "0.2.0/member", format: 2}, cluster020, cluster030}
+	standaloneFixtures = append(fixturesSince030("clean", "killed"),
+		fixture{name: "0.1.0/clean", format: 1}, killed010, fixture{name: "0.2.0/clean", format: 4, features: true}, killed020, journal020)
+	clusterFixtures = append(fixturesSince030("cluster"), fixture{name: "0.2.0/member", format: 2}, cluster020)
+	backupFixtures  = append(fixturesSince030("killed", "cluster"), killed020, cluster020)
 )
+
+// fixturesSince030 returns the archives with these names of 0.3.0 and every later release.
+func fixturesSince030(names ...string) (list []fixture) {
+	for _, r := range releasesSince("0.3.0") {
+		for _, name := range names {
+			list = append(list, fixture{name: r.Version + "/" + name, format: 4, killed: name != "clean", features: true, since030: true})
+		}
+	}
+	return list
+}
+
+// eachArchive runs a test on an unpacked archive of each release since a version, just after it was written.
+func eachArchive(t *testing.T, since, name string, test func(t *testing.T, dir string)) {
+	for _, r := range releasesSince(since) {
+		t.Run(r.Version, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				dir := unpack(t, r.Version+"/"+name)
+				afterStop(t, dir)
+				test(t, dir)
+			})
+		})
+	}
+}
 
 // unpack extracts an archive in testdata and returns its directory.
 func unpack(t *testing.T, kind string) string {
@@ -345,7 +367,11 @@ func TestDataOfTheReleaseOpensWhole(t *testing.T) {
 }
 
 func TestBackupsOfTheReleaseRestore(t *testing.T) {
-	for f, format := range map[fixture]int{killed020: 2, cluster020: 3, killed030: 2, cluster030: 3} {
+	for _, f := range backupFixtures {
+		format := 2
+		if slices.Contains(clusterFixtures, f) {
+			format = 3
+		}
 		t.Run(f.name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				dir := unpack(t, f.name)

@@ -29,6 +29,11 @@ func eachRelease(t *testing.T, test func(*testing.T, Release)) {
 	}
 }
 
+// releasesSince returns the release with a version and the later ones.
+func releasesSince(version string) []Release {
+	return slices.DeleteFunc(slices.Clone(Releases), func(r Release) bool { return !r.Since(version) })
+}
+
 // listed reads a listing in testdata.
 func listed(t *testing.T, name string) Listing {
 	t.Helper()

@@ -14,9 +14,7 @@ import (
 )
 
 func TestStoredRatesSnoozesAndResultsOpenWhole(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		dir := unpack(t, "jobs")
-		afterStop(t, dir)
+	eachArchive(t, "0.4.0", "jobs", func(t *testing.T, dir string) {
 		data := filepath.Join(dir, "data")
 		requireSound(t, data, 4)
 		c := testenv.Start(t, brokertest.Options{Dir: data}).Client()

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
@@ -57,8 +58,8 @@ func TestCommandGatesFailOnChangedOutput(t *testing.T) {
 // buildRelease builds a release's binary, and the programs in testdata with its packages. It returns their directory.
 func buildRelease(t *testing.T, r Release) string {
 	tree := t.TempDir()
-	args := []string{r.Commit, tree, "releaseclient"}
-	if r.clustered {
+	args := []string{r.Version, tree, "releaseclient"}
+	if r.Since("0.2.0") {
 		args = append(args, "featureclient")
 	}
 	out, err := exec.CommandContext(t.Context(), filepath.Join("testdata", "build-release.sh"), args...).CombinedOutput()
@@ -73,6 +74,9 @@ func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
 
 func testReleasedPrograms(t *testing.T, r Release) {
 	t.Parallel()
+	if r != oldest && r != newest && !soak.Enabled() {
+		t.Skip("needs TEST_SOAK")
+	}
 	bin := buildRelease(t, r)
 	t.Run("CLI", func(t *testing.T) {
 		got, err := Session(r, system.Binary(t), filepath.Join(bin, "millrace"), t.TempDir())
@@ -86,17 +90,18 @@ func testReleasedPrograms(t *testing.T, r Release) {
 		require.NoError(t, err)
 		defer func() { require.NoError(t, broker.stop()) }()
 		runReleasedClient(t, bin, dir, broker.Client)
-		if r.clustered {
+		if r.Since("0.2.0") {
 			runFeatureClient(t, bin, dir, broker.Client)
 		}
 	})
-	if r.clustered {
+	if r.Since("0.2.0") {
 		t.Run("rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, r, filepath.Join(bin, "millrace")) })
 	}
-	if r.Version == "0.3.0" {
+	if r.Level >= meta.AssumedLevel {
 		old := filepath.Join(bin, "millrace")
-		t.Run("way back of a broker", func(t *testing.T) { holdAndGoBack(t, old, startStandalone(t, old)) })
-		t.Run("way back of a cluster", func(t *testing.T) { holdAndGoBack(t, old, startCluster(t, old, t.TempDir())) })
+		t.Run("upgrade with a member down", func(t *testing.T) { upgradeWithAMemberDown(t, r, old) })
+		t.Run("way back of a broker", func(t *testing.T) { holdAndGoBack(t, r, old, startStandalone(t, old)) })
+		t.Run("way back of a cluster", func(t *testing.T) { holdAndGoBack(t, r, old, startCluster(t, old, t.TempDir())) })
 	}
 	t.Run("on a cluster", func(t *testing.T) {
 		if !soak.Enabled() {

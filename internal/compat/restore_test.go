@@ -50,7 +50,7 @@ func restoreTopics(t *testing.T, archive, addr string, dial func(context.Context
 
 func TestBackupsOfTheReleaseRestoreIntoARunningBroker(t *testing.T) {
 	soak.Exhaustive(t)
-	for _, f := range []fixture{killed010, killed020, cluster020, killed030, cluster030} {
+	for _, f := range append([]fixture{killed010}, backupFixtures...) {
 		t.Run(f.name, func(t *testing.T) {
 			dir := unpack(t, f.name)
 			archive := filepath.Join(dir, "backup.tar")
@@ -86,12 +86,10 @@ func TestBackupsOfTheReleaseRestoreIntoARunningBroker(t *testing.T) {
 	}
 }
 
-func TestBackupOfLevel3RestoresIntoARunningCluster(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		dir := unpack(t, "level3")
-		afterStop(t, dir)
+func TestBackupWithKafkaDataRestoresIntoARunningCluster(t *testing.T) {
+	eachArchive(t, "0.4.0", "kafka", func(t *testing.T, dir string) {
 		c := clustertest.Start(t)
 		restoreTopics(t, filepath.Join(dir, "data.tar"), c.Nodes[0].Addr, c.Dial)
-		requireLevel3(t, c.Client(), 0)
+		requireKafkaData(t, c.Client(), 0)
 	})
 }

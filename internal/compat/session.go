@@ -146,6 +146,24 @@ var onlineSince030 = []string{
 	"topics rm invoices --force --yes -o json",
 }
 
+// onlineSince040 follows requestsSince030, with what 0.4.0 added.
+var onlineSince040 = []string{
+	"topics create mail --min-compaction-lag 1m --max-compaction-lag 1h -o json",
+	"subs create mail senders --rate 1000/s -o json",
+	"produce mail hello --id greeting -o json",
+	"jobs status senders mail/0@0 -o json",
+	"consume mail --queue senders -n 1 --exec cat --result --snooze 1h",
+	"jobs status senders mail --id greeting --wait 30s -o json",
+	"jobs status senders mail --id missing -o json",
+}
+
+// onMemberSince040 follows onMember.
+var onMemberSince040 = []string{
+	"topics restore replicated cluster.tar -o json",
+	"topics restore missing cluster.tar -o json",
+	"topics restore replicated cluster.tar --as restored -o json",
+}
+
 const sessionSchema = `{"type":"number"}`
 
 // cleanup follows the HTTP requests.
@@ -195,21 +213,21 @@ var (
 // It uses the features of release r. The session of a release includes those of the earlier ones.
 func Session(r Release, brokerBinary, cli, dir string) (Listing, error) {
 	s := newSession(dir)
-	if err := s.standalone(r, brokerBinary, cli); err != nil || !r.clustered {
+	if err := s.standalone(r, brokerBinary, cli); err != nil || !r.Since("0.2.0") {
 		return s.facts, err
 	}
 	s.dir = filepath.Join(dir, "member")
 	if err := os.Mkdir(s.dir, 0o700); err != nil {
 		return nil, err
 	}
-	return s.facts, s.member(brokerBinary, cli)
+	return s.facts, s.member(r, brokerBinary, cli)
 }
 
 var apiFlags = []string{"--api", "127.0.0.1:0"}
 
 func (s *session) standalone(r Release, brokerBinary, cli string) (err error) {
 	var flags []string
-	if r.clustered {
+	if r.Since("0.2.0") {
 		flags = apiFlags
 	}
 	broker, err := startServer(brokerBinary, s.dir, flags...)
@@ -221,17 +239,22 @@ func (s *session) standalone(r Release, brokerBinary, cli string) (err error) {
 		return err
 	}
 	afterwards := offline
-	if r.clustered {
+	if r.Since("0.2.0") {
 		afterwards = slices.Concat(offline, offlineSince020)
 		if err := errors.Join(s.commands(cli, onlineSince020), s.requests(broker.API, apiRequests), s.describedAPI(broker.API)); err != nil {
 			return err
 		}
 	}
-	if r.schemas {
+	if r.Since("0.3.0") {
 		if err := os.WriteFile(filepath.Join(s.dir, "schema.json"), []byte(sessionSchema), 0o600); err != nil {
 			return err
 		}
 		if err := errors.Join(s.commands(cli, onlineSince030), s.requests(broker.API, requestsSince030)); err != nil {
+			return err
+		}
+	}
+	if r.Since("0.4.0") {
+		if err := errors.Join(s.commands(cli, onlineSince040), s.requests(broker.API, requestsSince040)); err != nil {
 			return err
 		}
 	}
@@ -245,7 +268,7 @@ func (s *session) standalone(r Release, brokerBinary, cli string) (err error) {
 	return s.commands(brokerBinary, afterwards)
 }
 
-func (s *session) member(brokerBinary, cli string) (err error) {
+func (s *session) member(r Release, brokerBinary, cli string) (err error) {
 	flags, err := foundCluster(brokerBinary, s.dir)
 	if err != nil {
 		return err
@@ -256,8 +279,13 @@ func (s *session) member(brokerBinary, cli string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, node.stop()) }()
+	var later []string
+	if r.Since("0.4.0") {
+		later = onMemberSince040
+	}
 	return errors.Join(node.await("/syncz"), s.connect(node), s.commands(cli, onMember), s.requests(node.API, memberRequests),
-		s.get("member: GET ", node.HTTP, memberRoutes), node.stop(), s.commands(brokerBinary, []string{"cluster recover --data-dir data -o json"}))
+		s.get("member: GET ", node.HTTP, memberRoutes), s.commands(cli, later), node.stop(),
+		s.commands(brokerBinary, []string{"cluster recover --data-dir data -o json"}))
 }
 
 type session struct {

@@ -105,6 +105,18 @@ var requestsSince030 = []string{
 	`POST /topics/bills/queues/q/purge`,
 }
 
+// requestsSince040 uses the routes that 0.4.0 added.
+var requestsSince040 = []string{
+	`POST /topics/mail/messages two`,
+	`POST /topics/mail/queues/senders/receive {"wait":"30s"}`,
+	`GET /topics/mail/queues/senders/job?partition=0&offset=1`,
+	`POST /topics/mail/queues/senders/snooze {"receipts":["RECEIPT"],"delay":"1ms"}`,
+	`POST /topics/mail/queues/senders/receive {"wait":"30s"}`,
+	`POST /topics/mail/queues/senders/ack {"receipts":["RECEIPT"],"result":"sent"}`,
+	`GET /topics/mail/queues/senders/job?partition=0&offset=1&wait=30s`,
+	`GET /topics/mail/queues/senders/job?id=missing`,
+}
+
 // memberRequests are the routes that need a cluster. NODE stands for the member's client address.
 var memberRequests = []string{`GET /cluster`, `POST /cluster/transfer {"topic":"replicated","partition":0,"to":"NODE"}`}
 

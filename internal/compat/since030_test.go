@@ -76,12 +76,11 @@ func requireLogins(t *testing.T, dir string, n *clustertest.Node) {
 
 func TestPendingTransactionOfTheReleaseCompletesOnce(t *testing.T) {
 	for name, open := range map[string]func(*testing.T, string) *client.Client{
-		"0.3.0/pending":         func(t *testing.T, dir string) *client.Client { return openFixture(t, dir).Client(admin) },
-		"0.3.0/pending-cluster": func(t *testing.T, dir string) *client.Client { return openCluster(t, dir).Client(admin) },
+		"pending":         func(t *testing.T, dir string) *client.Client { return openFixture(t, dir).Client(admin) },
+		"pending-cluster": func(t *testing.T, dir string) *client.Client { return openCluster(t, dir).Client(admin) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			testenv.Run(t, func(t *testing.T) {
-				dir := unpack(t, name)
+			eachArchive(t, "0.3.0", name, func(t *testing.T, dir string) {
 				segments, err := filepath.Glob(filepath.Join(dir, "data*", "topics", "target.*", "0", "*.wal"))
 				require.NoError(t, err)
 				for _, segment := range segments {
@@ -89,7 +88,6 @@ func TestPendingTransactionOfTheReleaseCompletesOnce(t *testing.T) {
 					require.NoError(t, err)
 					require.NotContains(t, string(log), "pending", "the fixture's transaction is already delivered")
 				}
-				afterStop(t, dir)
 				c := open(t, dir)
 				testenv.Sleep(10 * time.Second)
 				require.Equal(t, Parse(`source: 1 partitions, compacted false, 0 archived

@@ -76,7 +76,7 @@ func upgradeOneNodeAtATime(t *testing.T, r Release, old string) {
 			topic := fmt.Sprintf("step-%d-%d", i, turn)
 			oldCLI(nodes[(i+turn+2)%len(nodes)].Client, "produce", topic, topic, "--no-routing")
 			topics = append(topics, topic)
-			if r.schemas {
+			if r.Since("0.3.0") {
 				requireSchema(n.Client, topic)
 			} else if i+1 < len(nodes) {
 				require.Contains(t, setSchema(n.Client, topic).stderr, "upgrade all nodes first")

@@ -12,20 +12,52 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-var holdFlags = []string{"--upgrade.hold", "0.3.0"}
+// gatedCommands store what the releases below their level cannot read. They may use what prepareGated creates.
+var gatedCommands = []struct {
+	level meta.Level
+	line  string
+}{
+	{meta.LevelCompactionLags, "topics set held min_compaction_lag=1h"},
+	{meta.LevelExtendedSchemas, "schema set held - --yes"},
+	{meta.LevelRates, "subs set held workers rate=5/s"},
+	{meta.LevelRestores, "topics restore held held.tar --as again"},
+}
 
-// newFeatures are commands that store what the previous release cannot read.
-var newFeatures = []string{
-	"topics set " + loadTopic + " min_compaction_lag=1h",
-	"schema set " + copyTopic + " - --yes",
-	"subs set " + loadTopic + " workers rate=5/s",
-	"topics restore held held.tar --as again",
+// ungatedCommands must work during a hold, and store only what the release can read.
+var ungatedCommands = []string{
+	"produce gone one two",
+	"subs create gone workers --from start",
+	"consume gone -g former -n 1",
+	"groups seek former gone --to end --yes",
+	"groups rm former --yes",
+	"subs purge gone workers --yes",
+	"subs rm gone workers --yes",
+	"topics trim gone --to end --yes",
+	"topics rm gone --yes",
+}
+
+// prepareGated creates the topic held with a queue, and the backup held.tar.
+func (n *nodeProcess) prepareGated(t *testing.T, binary, backup string) {
+	for _, line := range []string{"produce held value", "subs create held workers", backup + "held.tar"} {
+		n.command(t, binary, line, true)
+	}
+}
+
+// tryGated requires that the commands of a release work, and that later ones are refused. It returns the later ones.
+func (n *nodeProcess) tryGated(t *testing.T, r Release, reason string) (refused []string) {
+	for _, c := range gatedCommands {
+		output := n.command(t, system.Binary(t), c.line, c.level <= r.Level)
+		if c.level > r.Level {
+			require.Contains(t, output, reason, c.line)
+			refused = append(refused, c.line)
+		}
+	}
+	return refused
 }
 
 // command runs a line against the node, whose directory has the password.
@@ -37,14 +69,14 @@ func (n *nodeProcess) command(t *testing.T, binary, line string, succeeds bool) 
 	return got.stdout + got.stderr
 }
 
-// awaitLevel waits until the node has recorded the end of the upgrade.
-func (n *nodeProcess) awaitLevel(t *testing.T) {
+// awaitLevel waits until the node uses exactly this level.
+func (n *nodeProcess) awaitLevel(t *testing.T, level meta.Level) {
 	c, err := client.Open(t.Context(), n.Client, client.User("admin", adminPassword))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
 	require.Eventually(t, func() bool {
 		var reply preflight.Reply
-		return c.Ask(t.Context(), protocol.OpPreflight, "", &preflight.Request{}, &reply) == nil && meta.Level(reply.Level) == meta.CurrentLevel
+		return c.Ask(t.Context(), protocol.OpPreflight, "", &preflight.Request{}, &reply) == nil && meta.Level(reply.Level) == level
 	}, patience, poll)
 }
 
@@ -63,8 +95,9 @@ func restartAll(t *testing.T, nodes []*nodeProcess, binary string, flags ...stri
 
 // holdAndGoBack follows docs/operations/upgrade.md under load: a held upgrade, the way back to the binary old, and then
 // a complete upgrade.
-func holdAndGoBack(t *testing.T, old string, nodes []*nodeProcess) {
+func holdAndGoBack(t *testing.T, r Release, old string, nodes []*nodeProcess) {
 	current, first, clustered := system.Binary(t), nodes[0], len(nodes) > 1
+	holdFlags := []string{"--upgrade.hold", r.Version}
 	backup := "backup data "
 	if clustered {
 		backup = "cluster backup "
@@ -82,16 +115,16 @@ func holdAndGoBack(t *testing.T, old string, nodes []*nodeProcess) {
 
 	restartAll(t, nodes, current, holdFlags...)
 	l.awaitProgress(t)
-	require.Contains(t, first.command(t, current, "cluster status", clustered), "upgrade: held; the data can return to 0.3.0")
+	require.Contains(t, first.command(t, current, "cluster status", clustered), "upgrade: held; the data can return to "+r.Version)
 	require.Contains(t, first.command(t, current, "health", true), "the upgrade is held")
-	require.ErrorContains(t, c.Ask(t.Context(), protocol.OpTopicDefine, "defined", &labels.Definition{}, nil), "the upgrade is held")
+	first.awaitLevel(t, r.Level)
 	_, body, err := fetch(http.MethodGet, first.HTTP, "/healthz", "")
 	require.NoError(t, err)
 	require.Contains(t, string(body), "the upgrade is held")
-	first.command(t, current, "produce held value", true)
-	first.command(t, current, backup+"held.tar", true)
-	for _, line := range newFeatures {
-		require.Contains(t, first.command(t, current, line, false), "the upgrade is held", line)
+	first.prepareGated(t, current, backup)
+	refused := first.tryGated(t, r, "the upgrade is held")
+	for _, line := range ungatedCommands {
+		first.command(t, current, line, true)
 	}
 
 	// The old release gets a crashed node, and in a cluster also stopped ones.
@@ -112,15 +145,15 @@ func holdAndGoBack(t *testing.T, old string, nodes []*nodeProcess) {
 
 	restartAll(t, nodes, current)
 	for _, n := range nodes {
-		n.awaitLevel(t)
+		n.awaitLevel(t, meta.CurrentLevel)
 	}
 	require.Contains(t, first.command(t, current, "cluster status", clustered), "upgrade: complete; the data cannot return")
-	for _, line := range newFeatures {
+	for _, line := range refused {
 		first.command(t, current, line, true)
 	}
 	first.command(t, current, "produce later value", true)
 	first.command(t, current, backup+"complete.tar", true)
-	require.Contains(t, first.command(t, current, "restore complete.tar restored --topic later", false), "can still return")
+	require.Contains(t, first.command(t, current, "restore complete.tar restored --topic later", false), "can still return to release "+r.Version)
 	for archive, want := range map[string]string{"held.tar": "upgrade: held", "complete.tar": "upgrade: complete"} {
 		n := &nodeProcess{dir: t.TempDir(), flags: holdFlags}
 		first.command(t, current, "restore "+archive+" "+n.dir+"/data", true)
@@ -129,6 +162,37 @@ func holdAndGoBack(t *testing.T, old string, nodes []*nodeProcess) {
 		}
 		n.start(t, current, "127.0.0.1:0", "")
 		require.Contains(t, first.command(t, current, "cluster status -a "+n.Client, false), want)
+	}
+}
+
+// upgradeWithAMemberDown upgrades two nodes while the third is down, which then returns with the binary old.
+func upgradeWithAMemberDown(t *testing.T, r Release, old string) {
+	current, nodes := system.Binary(t), startCluster(t, old, t.TempDir())
+	first, absent := nodes[0], nodes[2]
+	for _, n := range nodes {
+		require.NoError(t, n.await("/syncz"))
+	}
+	first.prepareGated(t, old, "cluster backup ")
+	require.NoError(t, absent.await("/restartz"))
+	require.NoError(t, absent.stop())
+	for _, n := range nodes[:2] {
+		require.NoError(t, n.stop())
+		n.start(t, current, n.Client, n.Peer)
+		require.NoError(t, n.await("/syncz"))
+	}
+	first.awaitLevel(t, r.Level)
+	refused := first.tryGated(t, r, absent.Client+" is down")
+	first.command(t, current, "produce meanwhile value", true)
+
+	absent.start(t, old, absent.Client, absent.Peer)
+	require.NoError(t, absent.await("/syncz"))
+	require.Equal(t, "value", first.command(t, old, "consume meanwhile --to end -f %s -q --no-routing -a "+absent.Client, true))
+	restartAll(t, nodes[2:], current)
+	for _, n := range nodes {
+		n.awaitLevel(t, meta.CurrentLevel)
+	}
+	for _, line := range refused {
+		first.command(t, current, line, true)
 	}
 }
 

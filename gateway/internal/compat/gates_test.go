@@ -15,13 +15,17 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/compat"
+	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
 const testdata = "../../../internal/compat/testdata"
 
-var writeListing = flag.String("write-listing", "", "write gateway.txt for the release with this commit")
+var newest = compat.Release(releases.Latest())
+
+var writeListing = flag.String("write-listing", "", "write gateway.txt for the release with this version")
 
 // programs are the paths of two binaries.
 type programs struct{ broker, gateway string }
@@ -30,14 +34,14 @@ func today(t *testing.T) programs { return programs{system.Binary(t), system.Gat
 
 func build(t *testing.T, r compat.Release) programs {
 	tree := t.TempDir()
-	out, err := exec.CommandContext(t.Context(), filepath.Join(testdata, "build-release.sh"), r.Commit, tree, "gateway").CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), filepath.Join(testdata, "build-release.sh"), r.Version, tree, "gateway").CombinedOutput()
 	require.NoError(t, err, "%s\nThis gate needs git, tar and the commit %s.", out, r.Commit)
 	return programs{filepath.Join(tree, "bin", "millrace"), filepath.Join(tree, "bin", "millrace-gateway")}
 }
 
 func eachRelease(t *testing.T, test func(*testing.T, compat.Release)) {
 	for _, r := range compat.Releases {
-		if r.HasGateway() {
+		if r.Since("0.3.0") {
 			t.Run(r.Version, func(t *testing.T) { test(t, r) })
 		}
 	}
@@ -58,25 +62,28 @@ func TestWriteListing(t *testing.T) {
 	if *writeListing == "" {
 		t.Skip("make-listings.sh runs it")
 	}
-	i := slices.IndexFunc(compat.Releases, func(r compat.Release) bool { return r.Commit == *writeListing })
-	require.NotEqual(t, -1, i, "the commit is not in compat.Releases")
+	i := slices.IndexFunc(compat.Releases, func(r compat.Release) bool { return r.Version == *writeListing })
+	require.NotEqual(t, -1, i, "the version is not in releases.txt")
 	r := compat.Releases[i]
-	require.NoError(t, os.WriteFile(listingFile(r), []byte(list(t, build(t, r)).String()), 0o644))
+	require.NoError(t, os.WriteFile(listingFile(r), []byte(list(t, r, build(t, r)).String()), 0o644))
 }
 
 func TestInterfacesOfTheReleaseAreKept(t *testing.T) {
-	got := list(t, today(t))
+	got := list(t, newest, today(t))
 	eachRelease(t, func(t *testing.T, r compat.Release) { requireKept(t, r, got) })
 }
 
 func TestProgramsOfTheReleaseWorkWithTodays(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r compat.Release) {
+		if r != newest && !soak.Enabled() {
+			t.Skip("needs TEST_SOAK")
+		}
 		old, current := build(t, r), today(t)
 		for name, test := range map[string]func(*testing.T){
-			"released gateway":   func(t *testing.T) { requireKept(t, r, list(t, programs{current.broker, old.gateway})) },
-			"released broker":    func(t *testing.T) { requireKept(t, r, list(t, programs{old.broker, current.gateway})) },
-			"standalone upgrade": func(t *testing.T) { upgrade(t, old, current, 1) },
-			"rolling upgrade":    func(t *testing.T) { upgrade(t, old, current, 3) },
+			"released gateway":   func(t *testing.T) { requireKept(t, r, list(t, r, programs{current.broker, old.gateway})) },
+			"released broker":    func(t *testing.T) { requireKept(t, r, list(t, r, programs{old.broker, current.gateway})) },
+			"standalone upgrade": func(t *testing.T) { upgrade(t, r.Version, old, current, 1) },
+			"rolling upgrade":    func(t *testing.T) { upgrade(t, r.Version, old, current, 3) },
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()

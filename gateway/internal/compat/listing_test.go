@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -27,13 +28,17 @@ import (
 type lister struct {
 	t     *testing.T
 	facts compat.Listing
+	steps []sqsStep
 }
 
 func (l lister) add(format string, args ...any) { l.facts[fmt.Sprintf(format, args...)] = true }
 
-// list returns what scripts and clients can observe of a gateway in front of a broker.
-func list(t *testing.T, p programs) compat.Listing {
-	l := lister{t, compat.Listing{}}
+// list returns what scripts and clients can observe of a gateway in front of a broker, with the features of r.
+func list(t *testing.T, r compat.Release, p programs) compat.Listing {
+	l := lister{t, compat.Listing{}, sqsSteps}
+	if r.Since("0.4.0") {
+		l.steps = slices.Concat(sqsSteps, sqsStepsSince040)
+	}
 	broker := start(t, p.broker, "server", "--data-dir", t.TempDir(), "--listen", anyPort)
 	gateway := start(t, p.gateway, "--addr", broker.Client, "--kafka", anyPort, "--sqs", anyPort)
 	l.commandLine(p.gateway)
@@ -107,9 +112,11 @@ func (l lister) monitoring(addr string) {
 	}
 }
 
+type sqsStep struct{ name, json, query string }
+
 // sqsSteps use every action that 0.3.0 serves, with their parameters in both protocols. QUEUE and RECEIPT stand for
 // the last ones that were returned. Words after the action tell its steps apart.
-var sqsSteps = []struct{ name, json, query string }{
+var sqsSteps = []sqsStep{
 	{"CreateQueue", `"QueueName":"dead"`, "QueueName=dead"},
 	{"CreateQueue with a policy", fmt.Sprintf(`"QueueName":"q","Attributes":{"RedrivePolicy":%q}`, redrivePolicy),
 		"QueueName=q&Attribute.1.Name=RedrivePolicy&Attribute.1.Value=" + url.QueryEscape(redrivePolicy)},
@@ -140,6 +147,15 @@ var sqsSteps = []struct{ name, json, query string }{
 	{"DeleteQueue", `QUEUE`, "QUEUE"},
 }
 
+// sqsStepsSince040 start no task, because the fields of a task depend on its progress.
+var sqsStepsSince040 = []sqsStep{
+	{"ListMessageMoveTasks", `"SourceArn":"` + arnPrefix + `dead"`, "SourceArn=" + arnPrefix + "dead"},
+	{"StartMessageMoveTask of no queue", `"SourceArn":"` + arnPrefix + `missing"`, "SourceArn=" + arnPrefix + "missing"},
+	{"CancelMessageMoveTask of no task", `"TaskHandle":"x"`, "TaskHandle=x"},
+}
+
+const arnPrefix = "arn:aws:sqs:us-east-1:000000000000:"
+
 const redrivePolicy = `{"deadLetterTargetArn":"arn:aws:sqs:us-east-1:000000000000:dead","maxReceiveCount":3}`
 
 // valueOf returns the text of a field in a JSON or XML response, or "".
@@ -152,7 +168,7 @@ func valueOf(field, body string) string {
 
 func (l lister) sqsJSON(addr string) {
 	var queue, receipt string
-	for _, step := range sqsSteps {
+	for _, step := range l.steps {
 		action, _, _ := strings.Cut(step.name, " ")
 		header := http.Header{"Content-Type": {"application/x-amz-json-1.0"}, "X-Amz-Target": {"AmazonSQS." + action}}
 		content := strings.NewReplacer("QUEUE", `"QueueUrl":"`+queue+`"`, "RECEIPT", receipt).Replace(step.json)
@@ -167,7 +183,7 @@ func (l lister) sqsJSON(addr string) {
 
 func (l lister) sqsQuery(addr string) {
 	var queue, receipt string
-	for _, step := range sqsSteps {
+	for _, step := range l.steps {
 		action, _, _ := strings.Cut(step.name, " ")
 		header := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}}
 		content := strings.NewReplacer("QUEUE", "QueueUrl="+url.QueryEscape(queue), "RECEIPT", url.QueryEscape(receipt), "ENTRY", action+"RequestEntry").Replace(step.query)

@@ -31,8 +31,8 @@ const (
 
 // upgrade replaces the brokers of a release one at a time, behind a gateway of each version. Before and after each
 // step, each gateway continues a Kafka group and deletes an SQS message where the other one left off. A held
-// upgrade and the way back come first: franz-go sends commit metadata, which the release could not read.
-func upgrade(t *testing.T, old, current programs, size int) {
+// upgrade and the way back come first: franz-go sends commit metadata, which release 0.3.0 could not read.
+func upgrade(t *testing.T, version string, old, current programs, size int) {
 	nodes := startBrokers(t, old.broker, size)
 	released, todays := connect(t, old.gateway, nodes), connect(t, current.gateway, nodes)
 
@@ -66,7 +66,7 @@ func upgrade(t *testing.T, old, current programs, size int) {
 		awaitSynced(t, nodes)
 	}
 	for _, n := range nodes {
-		replace(n, current.broker, "--upgrade.hold", "0.3.0")
+		replace(n, current.broker, "--upgrade.hold", version)
 	}
 	takeTurns(1)
 	todays.consume("held", slices.Concat(values, unread)) // its last commit is through today's gateway

@@ -19,7 +19,13 @@ import (
 
 // The queue is that of since030 in internal/compat/testdata/make-data.sh.
 func TestQueueOfTheReleaseOpensWhole(t *testing.T) {
-	for _, name := range []string{"0.3.0/clean", "0.3.0/killed"} {
+	var names []string
+	for _, r := range compat.Releases {
+		if r.Since("0.3.0") {
+			names = append(names, r.Version+"/clean", r.Version+"/killed")
+		}
+	}
+	for _, name := range names {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				dir := t.TempDir()

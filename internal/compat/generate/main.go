@@ -1,7 +1,7 @@
 // Command generate writes the listings of the tree that it is compiled in. testdata/make-listings.sh runs it
 // inside the release.
 //
-//	generate COMMIT TREE BINARY TESTDATA
+//	generate VERSION TREE BINARY TESTDATA
 package main
 
 import (
@@ -16,7 +16,7 @@ import (
 
 func main() {
 	if len(os.Args) != 5 {
-		fmt.Fprintln(os.Stderr, "usage: generate COMMIT TREE BINARY TESTDATA")
+		fmt.Fprintln(os.Stderr, "usage: generate VERSION TREE BINARY TESTDATA")
 		os.Exit(2)
 	}
 	if err := generate(os.Args[1], os.Args[2], os.Args[3], os.Args[4]); err != nil {
@@ -25,10 +25,10 @@ func main() {
 	}
 }
 
-func generate(commit, tree, binary, testdata string) (err error) {
-	i := slices.IndexFunc(compat.Releases, func(r compat.Release) bool { return r.Commit == commit })
+func generate(version, tree, binary, testdata string) (err error) {
+	i := slices.IndexFunc(compat.Releases, func(r compat.Release) bool { return r.Version == version })
 	if i < 0 {
-		return fmt.Errorf("%s is not in compat.Releases", commit)
+		return fmt.Errorf("%s is not in releases.txt", version)
 	}
 	release := compat.Releases[i]
 	out := filepath.Join(testdata, release.Version)

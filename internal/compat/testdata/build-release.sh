@@ -1,12 +1,14 @@
 #!/bin/bash
-# Unpacks a commit into the empty directory TREE, and builds into TREE/bin its millrace and the named programs of
-# this directory, which then use the commit's packages. The program gateway is the commit's millrace-gateway.
+# Unpacks a release into the empty directory TREE, and builds into TREE/bin its millrace and the named programs of
+# this directory, which then use the release's packages. The program gateway is its millrace-gateway. The version
+# "unreleased" is the commit HEAD.
 #
-#   build-release.sh COMMIT TREE [PROGRAM...]
+#   build-release.sh VERSION TREE [PROGRAM...]
 set -euo pipefail
-here=$(dirname "$(realpath "$0")") commit=$1 tree=$2
+here=$(dirname "$(realpath "$0")") version=$1 tree=$2 commit=HEAD
 shift 2
-git -C "$here/../../.." archive "$commit" | tar -x -C "$tree"
+[ "$version" = unreleased ] || commit=$(awk -v version="$version" '$1 == version { print $2 }' "$here/../../base/releases/releases.txt")
+git -C "$here/../../.." archive "${commit:?$version is not in releases.txt}" | tar -x -C "$tree"
 cd "$tree"
 build() { CGO_ENABLED=0 go -C "$1" build -trimpath -buildvcs=false -ldflags '-s -w' -o "$PWD/bin/" "${@:2}"; }
 unset GOWORK

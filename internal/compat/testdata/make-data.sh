@@ -1,12 +1,17 @@
 #!/bin/bash
 # Writes the data directories of a release into the directory VERSION. data_test.go asserts what they hold, and
 # docs/contributing/compatibility-gates.md describes each archive.
+# It needs curl, and kafka-python 2.0 in $PYTHON. The version "unreleased" is the commit HEAD.
 #
-#   make-data.sh COMMIT VERSION
+#   make-data.sh VERSION [ARCHIVE...]
 set -euo pipefail
 here=$(dirname "$(realpath "$0")") work=$(mktemp -d)
-version=$2 out=$here/$2 bin=$work/bin/millrace
+version=$1 out=$here/$1 bin=$work/bin/millrace
+shift
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT
+
+# since VERSION: succeeds for that release and later ones.
+since() { printf '%s\n' "$1" "$version" | sort -CV; }
 
 m() { "$bin" "$@" -q >/dev/null; }
 
@@ -30,15 +35,15 @@ start() {
 		own=(--http off)
 		if [ "$members" -gt 0 ]; then
 			own=(--http 127.0.0.1:0 --api 127.0.0.1:0 --cluster.secret_file secret --peer "$(cat "$dir.peer" 2>/dev/null || echo 127.0.0.1:0)")
-			[ "$dir" = data ] || own+=(--join "$(port data peer)")
+			[ "$dir" = "${dirs%% *}" ] || own+=(--join "$(port data peer)")
 		fi
 		rm -f "$dir.ports"
-		"$bin" server --data-dir "$dir" --listen 127.0.0.1:0 --auth on --port-file "$dir.ports" --drain.timeout 1s "${own[@]}" "${small[@]}" 2>>log >/dev/null &
+		"$bin" server --data-dir "$dir" --listen 127.0.0.1:0 --auth "$auth" --port-file "$dir.ports" --drain.timeout 1s "${own[@]}" "${small[@]}" 2>>log >/dev/null &
 		brokers+=($!)
 		await test -s "$dir.ports"
 		[ "$members" -eq 0 ] || port "$dir" peer >"$dir.peer"
 	done
-	MILLRACE_ADDR=$(port data client)
+	MILLRACE_ADDR=$(port "${dirs%% *}" client)
 	settle
 }
 
@@ -62,7 +67,7 @@ sqs() {
 # since030 ROUND: adds a version of a schema, an SQS message in flight with its receipt in receipt-ROUND, and in a
 # cluster a login with its cookie in cookie-ROUND.
 since030() {
-	[[ $version != 0.[12].0 ]] || return 0
+	since 0.3.0 || return 0
 	[ "$1" = 2 ] || m topics create invoices --log-append-time
 	echo "{\"minimum\":$1}" | m schema set invoices - --yes
 	m produce invoices "$1"
@@ -106,30 +111,30 @@ orders() {
 	for p in 0 1 2; do seq -f "k%g=order of partition $p" "$1" "$2" | m produce orders --partition $p --split-key = -H source:fixture; done
 }
 
-export MILLRACE_ADDR MILLRACE_USER=admin MILLRACE_PASSWORD_FILE=admin.password
-
-# prepare: enters a new directory for the archive $kind, and creates its first data directory.
+# prepare: creates the first data directory, and turns authentication on.
 prepare() {
 	[ "$members" -lt 3 ] || dirs="data data2 data3"
-	mkdir -p "$work/stored/$kind" && cd "$work/stored/$kind"
+	auth=on
+	export MILLRACE_USER=admin MILLRACE_PASSWORD_FILE=admin.password
 	echo admin-fixture-password >admin.password
 	echo app-fixture-password >app.password
 	m user add admin --role admin --new-password admin.password --data-dir data
-	echo sixteen bytes or more >secret
 	[ "$members" -eq 0 ] || m cluster init --data-dir data
 }
 
 # pack: writes the archive $kind.
 pack() {
 	date -u +%Y-%m-%dT%H:%M:%S.%NZ >stopped
-	for dir in $dirs; do : >"$dir/LOCK"; done # it names this host
+	for lock in */LOCK; do : >"$lock"; done # it names this host
 	rm -f ./*.ports ./*.password secret log
 	tar --sort=name --owner=0 --group=0 --numeric-owner -cf - -- * | gzip -9n >"$out/$kind.tar.gz"
 }
 
-# pending NAME MEMBERS: writes NAME.tar.gz, whose broker crashed between deciding a transaction and delivering it.
+# pending MEMBERS: crashes a broker between deciding a transaction and delivering it.
 pending() {
-	local kind=$1 members=$2 dirs=data bin=$work/faults/bin/millrace
+	local members=$1 bin=$work/faults/bin/millrace
+	mkdir -p "$work/faults"
+	[ -e "$bin" ] || GOFLAGS=-tags=faults "$here/build-release.sh" "$version" "$work/faults"
 	prepare
 	MILLRACE_FAULT=txn-decided start
 	m topics create source
@@ -137,12 +142,11 @@ pending() {
 	settle
 	printf '{"topic":"%s","value":"pending"}\n' source target | m produce source --atomic --input json --line-topics --timeout 2s 2>/dev/null || true
 	stop KILL 2>/dev/null || true # at least one has exited
-	pack
 }
 
-# store NAME MEMBERS FEATURES SIGNAL [BACKUP_COMMAND...]: writes NAME.tar.gz. With 0 members the broker is standalone.
+# store MEMBERS FEATURES SIGNAL [BACKUP_COMMAND...]: stores some of everything. With 0 members the broker is standalone.
 store() {
-	local kind=$1 members=$2 features=$3 signal=$4 dirs=data
+	local members=$1 features=$2 signal=$3
 	prepare
 	start
 
@@ -196,7 +200,7 @@ store() {
 
 	settle
 	[ "$version" = 0.1.0 ] || spread
-	[ $# -eq 4 ] || m "${@:5}" backup.tar
+	[ $# -eq 3 ] || m "${@:4}" backup.tar
 	stop "$signal"
 	kill -9 $worker && { wait $worker 2>/dev/null || true; }
 	rm started
@@ -204,32 +208,162 @@ store() {
 		echo "the write buffers were flushed before the kill; run this again" >&2
 		exit 1
 	fi
+}
+
+# job_round NUMBER: snoozes one job, and acks a delayed one with a result.
+job_round() {
+	m produce mail busy --id "snoozed-$1"
+	m produce mail "sent-$1" --id "acked-$1" --delay 200ms
+	m consume mail --queue q --exec 'grep sent || exit 75' --snooze 1h --result -n 1
+}
+
+# store_jobs: stores a rate, and the indexes of jobs. Round 0 is in a checkpoint, and round 1 only in the log.
+store_jobs() {
+	start
+	seq 1100 | m produce mail
+	m consume mail --queue q -n 1100 --count
+	m subs set mail q rate=100/m
+	job_round 0
+	stop TERM
+	start
+	job_round 1
+	stop KILL
+}
+
+# kafka_round NUMBER: sets configs, trims a partition, and commits in the partition with that number.
+kafka_round() {
+	"$work/bin/millrace-gateway" --kafka 127.0.0.1:0 --port-file gateway.ports 2>>log >/dev/null &
+	local gateway=$!
+	await test -s gateway.ports
+	"${PYTHON:-/usr/bin/python3}" - "$(port gateway kafka)" "$1" <<'PY'
+import os, socket, struct, sys
+from kafka import KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
+from kafka.admin import ConfigResource, KafkaAdminClient, NewTopic
+from kafka.coordinator.assignors.range import RangePartitionAssignor
+
+class Own(RangePartitionAssignor):
+    name = "own"
+
+addr, n = sys.argv[1], int(sys.argv[2])
+admin = KafkaAdminClient(bootstrap_servers=addr)
+if n == 0:
+    admin.create_topics([NewTopic("prices", 2, 1, topic_configs={"min.compaction.lag.ms": "60000", "flush.ms": "5"}), NewTopic("events", 1, 1)])
+else:
+    admin.alter_configs([ConfigResource("topic", "prices", {"max.compaction.lag.ms": "120000"})])
+KafkaProducer(bootstrap_servers=addr).send("prices", b"v", partition=n).get()
+for _ in range(2):
+    KafkaProducer(bootstrap_servers=addr).send("events", b"v", partition=0).get()
+# DeleteRecords, which kafka-python 2.0 lacks, moves the start of events/0 into a segment.
+request = struct.pack(">hhih ih6s iiq i", 21, 0, 1, 0, 1, 6, b"events", 1, 0, n + 1, 30000)
+s = socket.create_connection(tuple(addr.split(":")))
+s.sendall(struct.pack(">i", len(request)) + request)
+assert s.recv(100).endswith(struct.pack(">qh", n + 1, 0))
+c = KafkaConsumer("prices", bootstrap_servers=addr, group_id=f"g{n}", partition_assignment_strategy=[Own], enable_auto_commit=False,
+                  auto_offset_reset="earliest", session_timeout_ms=300000)
+next(c)
+c.commit({TopicPartition("prices", n): OffsetAndMetadata(1, f"round {n}")})
+os._exit(0)  # the member stays in the roster
+PY
+	kill $gateway
+	wait $gateway
+}
+
+# restore BACKUP_COMMAND...: restores events as copy. A second restore is abandoned, because its name is taken meanwhile.
+restore() {
+	m "$@" events.tar --topic events
+	m topics restore events events.tar --as copy
+	{ sleep 5; m topics create taken; cat events.tar; } | m topics restore events - --as taken 2>/dev/null && exit 1
+	while compgen -G "$dirs/restoring/*" >/dev/null; do sleep 0.1; done
+	m topics rm taken --yes
+	rm events.tar
+}
+
+# store_kafka DIR MEMBERS BACKUP_COMMAND...: stores what Kafka clients use and a restored topic, and writes DIR.tar.
+store_kafka() {
+	local dirs=$1 members=$2
+	shift 2
+	[ "$members" -eq 0 ] || m cluster init --data-dir "$dirs"
+	start
+	kafka_round 0
+	stop TERM
+	start
+	kafka_round 1
+	restore "$@"
+	m "$@" "$dirs.tar"
+	stop KILL
+}
+
+# store_metadata: imports a topic into a cluster of one node, and then changes topics and queues in every way.
+store_metadata() {
+	start
+	m produce imported before
+	m subs create imported early --from start
+	stop TERM
+	m cluster init --data-dir data
+	echo ann-fixture-password | m user add ann --role admin --new-password - --data-dir data
+	members=1 start
+	m produce imported after
+	m topics create gone
+	m topics rm gone --yes
+	m topics create jobs
+	m topics set jobs partitions=2
+	m subs create jobs removed
+	m subs rm jobs removed --yes
+	m subs create jobs workers
+	m subs set jobs workers visibility=1m
+	m produce jobs --partition 1 job
+	stop KILL
+}
+
+# archive NAME: writes NAME.tar.gz.
+archive() {
+	local kind=$1 dirs=data members=0 auth=off
+	unset MILLRACE_USER MILLRACE_PASSWORD_FILE
+	mkdir -p "$work/stored/$kind"
+	cd "$work/stored/$kind"
+	echo sixteen bytes or more >secret
+	case $version/$kind in
+	0.1.0/clean) store 0 no TERM ;;
+	0.1.0/killed | */journal) store 0 no KILL ;;
+	*/member) store 1 no TERM ;;
+	*/clean) store 0 yes TERM ;;
+	*/killed) store 0 yes KILL backup data ;;
+	*/cluster) store 3 yes KILL cluster backup ;;
+	*/pending) pending 0 ;;
+	*/pending-cluster) pending 3 ;;
+	*/jobs) store_jobs ;;
+	*/metadata) store_metadata ;;
+	*/kafka)
+		store_kafka data 0 backup data
+		store_kafka member 1 cluster backup
+		;;
+	*)
+		echo "unknown archive: $kind" >&2
+		exit 2
+		;;
+	esac
 	pack
 }
 
+export MILLRACE_ADDR
+archives=(clean killed) programs=() small=()
+if since 0.2.0; then
+	archives+=(cluster)
+	programs+=(featureclient)
+	small=(--topic.segment_bytes 64KiB --storage.journal_bytes 1MiB) # killed brokers leave preallocated space
+fi
+if [ "$version" = 0.2.0 ]; then
+	archives+=(member journal)
+fi
+if since 0.3.0; then
+	archives+=(pending pending-cluster)
+	programs+=(gateway)
+fi
+if since 0.4.0; then
+	archives+=(jobs kafka metadata)
+fi
+[ $# -eq 0 ] || archives=("$@")
+
+"$here/build-release.sh" "$version" "$work" "${programs[@]}"
 mkdir -p "$out"
-small=(--topic.segment_bytes 64KiB --storage.journal_bytes 1MiB) # killed brokers leave preallocated space
-case $version in
-0.1.0)
-	"$here/build-release.sh" "$1" "$work"
-	small=()
-	store clean 0 no TERM
-	store killed 0 no KILL
-	exit
-	;;
-0.2.0)
-	"$here/build-release.sh" "$1" "$work" featureclient
-	store member 1 no TERM
-	store journal 0 no KILL
-	;;
-*)
-	"$here/build-release.sh" "$1" "$work" featureclient gateway
-	mkdir "$work/faults"
-	GOFLAGS=-tags=faults "$here/build-release.sh" "$1" "$work/faults"
-	pending pending 0
-	pending pending-cluster 3
-	;;
-esac
-store clean 0 yes TERM
-store killed 0 yes KILL backup data
-store cluster 3 yes KILL cluster backup
+for name in "${archives[@]}"; do archive "$name"; done

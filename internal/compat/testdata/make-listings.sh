@@ -1,14 +1,22 @@
 #!/bin/bash
-# Writes the listings of a commit in compat.Releases into the directory of its version.
+# Writes the listings of a release into the directory VERSION. Those of the clients need .ci/tools sdk.
 #
-#   make-listings.sh COMMIT
+#   make-listings.sh VERSION
 set -euo pipefail
-here=$(dirname "$(realpath "$0")") tree=$(mktemp -d)
+here=$(dirname "$(realpath "$0")") version=$1 tree=$(mktemp -d)
+root=$here/../../..
 trap 'rm -rf "$tree"' EXIT
-"$here/build-release.sh" "$1" "$tree"
-rm -rf "$tree/internal/compat"
-mkdir -p "$tree/internal"
-cp -r "$here/.." "$tree/internal/compat"
+"$here/build-release.sh" "$version" "$tree"
 cd "$tree"
-go run -trimpath -buildvcs=false ./internal/compat/generate "$1" "$tree" "$tree/bin/millrace" "$here"
-[ ! -d gateway ] || go -C "$here/../../../gateway" test -count=1 -tags compat -run '^TestWriteListing$' ./internal/compat -write-listing "$1"
+mkdir -p internal
+rm -rf internal/compat
+cp -r "$root/internal/compat" internal
+# The generator needs today's list of releases, but the code that it lists must keep its own.
+cp -r "$root/internal/base/releases" internal/compat
+sed -i 's|internal/base/releases|internal/compat/releases|' internal/compat/release.go
+go run -trimpath -buildvcs=false ./internal/compat/generate "$version" "$tree" "$tree/bin/millrace" "$here"
+if [ -d client/python ]; then
+	PYTHONPATH=client/python "$root/bin/tools/.python/bin/python3" "$here/clients/list_python.py" >"$here/$version/python.txt"
+	node "$here/clients/list-typescript.mjs" client/typescript >"$here/$version/typescript.txt"
+fi
+[ ! -d gateway ] || go -C "$root/gateway" test -count=1 -vet=off -tags compat -run '^TestWriteListing$' ./internal/compat -write-listing "$version"

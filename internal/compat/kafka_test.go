@@ -22,8 +22,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// requireLevel3 checks what make-level3.sh stored. Each group is to have that number of members.
-func requireLevel3(t *testing.T, c *client.Client, members int) {
+// requireKafkaData checks what store_kafka in make-data.sh stored. Each group is to have that number of members.
+func requireKafkaData(t *testing.T, c *client.Client, members int) {
 	info, err := c.DescribeTopic(t.Context(), "prices")
 	require.NoError(t, err)
 	require.Subset(t, info.Settings, protocol.TopicSettings{{ID: protocol.SettingMinCompactionLag, Value: 60_000}, {ID: protocol.SettingMaxCompactionLag, Value: 120_000}})
@@ -56,32 +56,28 @@ func requireLevel3(t *testing.T, c *client.Client, members int) {
 	}
 }
 
-func TestDataOfLevel3OpensWhole(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		dir := unpack(t, "level3")
-		afterStop(t, dir)
+func TestKafkaDataOpensWhole(t *testing.T) {
+	eachArchive(t, "0.4.0", "kafka", func(t *testing.T, dir string) {
 		data, member := filepath.Join(dir, "data"), filepath.Join(dir, "member")
 		requireSound(t, data, 4)
-		requireLevel3(t, testenv.Start(t, brokertest.Options{Dir: data}).Client(), 1)
+		requireKafkaData(t, testenv.Start(t, brokertest.Options{Dir: data}).Client(), 1)
 
 		requireSound(t, member, 2)
 		c := clustertest.New(t, clustertest.Options{})
 		nodeWith(t, c, member).Start()
 		c.Settle()
-		requireLevel3(t, c.Client(), 1)
+		requireKafkaData(t, c.Client(), 1)
 	})
 }
 
-func TestBackupsOfLevel3RestoreAllButTheMembers(t *testing.T) {
+func TestBackupsWithKafkaDataRestoreAllButTheMembers(t *testing.T) {
 	for _, archive := range []string{"data.tar", "member.tar"} {
-		testenv.Run(t, func(t *testing.T) {
-			dir := unpack(t, "level3")
-			afterStop(t, dir)
+		eachArchive(t, "0.4.0", "kafka", func(t *testing.T, dir string) {
 			data := filepath.Join(dir, "restored")
 			var out strings.Builder
 			exit := cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", filepath.Join(dir, archive), data}, cli.World{Stdout: &out, Stderr: &out, Now: time.Now})
 			require.Zero(t, exit, out.String())
-			requireLevel3(t, testenv.Start(t, brokertest.Options{Dir: data}).Client(), 0)
+			requireKafkaData(t, testenv.Start(t, brokertest.Options{Dir: data}).Client(), 0)
 		})
 	}
 }

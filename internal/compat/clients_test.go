@@ -1,0 +1,116 @@
+//go:build clients
+
+package compat
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/testenv/soak"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+)
+
+const firstWithClients = "0.4.0"
+
+// listers print the listings of the clients in the current directory.
+var listers = map[string]string{
+	"python.txt":     `PYTHONPATH=client/python "$PYTHON" -B "$ROOT/internal/compat/testdata/clients/list_python.py"`,
+	"typescript.txt": `"$NODE" "$ROOT/internal/compat/testdata/clients/list-typescript.mjs" client/typescript`,
+}
+
+// shell runs a script in dir with the tools of .ci/tools sdk, and returns its output.
+func shell(t *testing.T, dir, script string, env ...string) string {
+	t.Helper()
+	top, err := filepath.Abs(root)
+	require.NoError(t, err)
+	cmd := exec.Command("bash", "-eo", "pipefail", "-c", script)
+	cmd.Dir = dir
+	cmd.Env = append(env, "ROOT="+top, "PATH="+os.Getenv("PATH"), "NODE="+system.Tool(t, "node"),
+		"PYTHON="+system.Tool(t, top+"/bin/tools/.python/bin/python3"))
+	p := system.Start(t, cmd)
+	require.Zero(t, p.Wait(t), "%s\n%s%s", script, &p.Stdout, &p.Stderr)
+	return p.Stdout.String()
+}
+
+// checkOutClients returns a directory with the clients of a release.
+func checkOutClients(t *testing.T, r Release) string {
+	dir := t.TempDir()
+	shell(t, dir, `git -C "$ROOT" archive `+r.Commit+` client/python client/typescript | tar -x`)
+	return dir
+}
+
+func TestSDKNamesAndDefaultsOfTheReleaseAreKept(t *testing.T) {
+	for name, script := range listers {
+		today := Parse(shell(t, root, script))
+		for _, r := range releasesSince(firstWithClients) {
+			t.Run(r.Version+"/"+name, func(t *testing.T) { requireNone(t, Missing(released(t, r, name), today)) })
+		}
+	}
+}
+
+func TestSDKGateFailsOnChangesButNotOnAdditions(t *testing.T) {
+	r := releasesSince(firstWithClients)[0]
+	dir := checkOutClients(t, r)
+	shell(t, dir, `
+cd client/python/millrace
+sed -i '/"Release",/d' __init__.py
+sed -i 's/extend_for: Duration = 600/extend_for: Duration = 60/; s/limit: int = 100/&, needed: int/; s/create: bool = True,/& added: int = 0,/' _sync.py
+sed -i 's/^Duration = /&str | /' _types.py
+mv _types.py _moved.py
+sed -i 's/\._types/._moved/' *.py
+cd ../../typescript/src
+sed -i 's/extendForMs = 600_000/extendForMs = 60_000/; s/concurrency?: number;/concurrency?: number | string; added?: number;/' worker.ts
+sed -i 's/deadLetter?: string;/& needed: string;/; s/ | .skip.;/;/' client.ts
+mv message.ts moved.ts
+sed -i 's/message\.js/moved.js/' *.ts`)
+	for name, want := range map[string]string{
+		"python.txt": `Client.follow requires (topic)
+Client.work(extend_for) defaults to 600
+Release is a BaseException
+Release is a Exception
+Release is a object
+exports Release`,
+		"typescript.txt": `Client().ensureQueue(3) requires {}
+Client().ensureSchedule(3).missed: "skip"
+ScheduleOptions.missed: "skip"
+option extendForMs defaults to 600000`,
+	} {
+		require.Equal(t, want, strings.Join(Missing(released(t, r, name), Parse(shell(t, dir, listers[name]))), "\n"))
+	}
+}
+
+// releasedTests run the tests of a client. Inside its package, the name millrace-client refers to the package itself.
+var releasedTests = map[string]string{
+	"python": `PYTHONPATH=client/python exec "$PYTHON" client/python/tests/test_client.py`,
+	"typescript": `cd client/typescript
+ln -s "$ROOT/client/typescript/node_modules" .
+npm run prepack
+node_modules/.bin/tsc --noCheck --module nodenext --target es2022 test/client.test.ts
+exec "$NODE" test/client.test.js`,
+}
+
+func TestSDKsOfTheReleasePassTheirTestsOnTodaysBroker(t *testing.T) {
+	binary := system.Binary(t)
+	for _, r := range releasesSince(firstWithClients) {
+		for language, script := range releasedTests {
+			t.Run(r.Version+"/"+language, func(t *testing.T) {
+				if r != newest && !soak.Enabled() {
+					t.Skip("needs TEST_SOAK")
+				}
+				dir := checkOutClients(t, r)
+				broker, err := startServer(binary, dir, apiFlags...)
+				require.NoError(t, err)
+				defer func() { require.NoError(t, broker.stop()) }()
+				token, err := run(binary, dir, adminEnv(broker.Client), "", "user", "token", "admin", "-q")
+				require.NoError(t, err)
+				require.Zero(t, token.exit, token.stderr)
+				shell(t, dir, script, "MILLRACE_URL=http://"+broker.API, "MILLRACE_TOKEN="+token.stdout)
+			})
+		}
+	}
+}

@@ -1,0 +1,20 @@
+#!/bin/bash
+# Protects the release in the last line of releases.txt, and starts the development of the next minor version.
+set -euo pipefail
+here=$(dirname "$(realpath "$0")")
+cd "$here/../../.."
+read -r version _ < <(tail -n 1 internal/base/releases/releases.txt)
+if git cat-file -e "HEAD:internal/compat/testdata/$version" 2>/dev/null; then
+	echo "$version is already protected; add the new release to internal/base/releases/releases.txt first" >&2
+	exit 1
+fi
+"$here/make-listings.sh" "$version"
+"$here/make-data.sh" "$version"
+: >"$here/api-added.txt"
+
+IFS=. read -r major minor _ <<<"$version"
+next=$major.$((minor + 1)).0-dev
+sed -i -E "s/^(VERSION +\?= ).*/\1$next/" Makefile
+sed -i "s/^version: .*/version: $next/" deploy/helm/millrace/Chart.yaml
+sed -i "s/^const development = .*/const development = \"$next\"/" internal/base/buildversion/buildversion.go
+go generate ./cmd/millrace # the reference lists the values of upgrade.hold
