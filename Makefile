@@ -127,6 +127,7 @@ sdk-lint: ## Run ruff and mypy on all Python, and tsc and ESLint on all TypeScri
 sdk-test: ## Install the Python and TypeScript packages and test them against real brokers (needs .ci/tools sdk)
 	$(GOTEST) -tags clients -parallel 16 -run '^TestSDK$$' ./internal/testenv/behavior
 	$(GOTEST) -tags clients -run '^TestManual' .
+	$(GOTEST) -tags clients -run '^TestSDK' ./internal/compat
 
 watermill-test: ## Run Watermill's Kafka test suite against the gateway
 	cd gateway/watermilltest && $(GO) test -count=1 -timeout 30m ./...

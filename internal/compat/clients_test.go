@@ -39,6 +39,9 @@ func shell(t *testing.T, dir, script string, env ...string) string {
 
 // checkOutClients returns a directory with the clients of a release.
 func checkOutClients(t *testing.T, r Release) string {
+	if exec.Command("git", "cat-file", "-e", r.Commit).Run() != nil {
+		t.Skip("needs the git history")
+	}
 	dir := t.TempDir()
 	shell(t, dir, `git -C "$ROOT" archive `+r.Commit+` client/python client/typescript | tar -x`)
 	return dir

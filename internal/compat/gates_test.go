@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
@@ -64,7 +65,10 @@ func requireNone(t *testing.T, missing []string) {
 	reportAny(t, "true of the release, but not of this tree. Keep the old name, and do not edit the listing:", missing)
 }
 
-var publicPackages = sync.OnceValues(func() ([]*types.Package, error) { return LoadPackages(root) })
+var publicPackages = sync.OnceValues(func() ([]*types.Package, error) {
+	system.DependOnSources()
+	return LoadPackages(root)
+})
 
 func TestGoAPIOfTheReleaseIsKept(t *testing.T) {
 	packages, err := publicPackages()
@@ -100,7 +104,7 @@ func TestConfigurationMetricsAndProtocolOfTheReleaseAreKept(t *testing.T) {
 }
 
 func TestJSONFieldsOfTheReleaseAreKept(t *testing.T) {
-	today, err := Records(os.DirFS(root))
+	today, err := Records(system.Repository(root))
 	require.NoError(t, err)
 	eachRelease(t, func(t *testing.T, r Release) {
 		reportAny(t, "these records of the release have changed. If one has only gained fields, append its line to internal/compat/testdata/records-grown.txt:",

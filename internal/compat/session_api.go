@@ -115,6 +115,7 @@ var requestsSince040 = []string{
 	`POST /topics/mail/queues/senders/ack {"receipts":["RECEIPT"],"result":"sent"}`,
 	`GET /topics/mail/queues/senders/job?partition=0&offset=1&wait=30s`,
 	`GET /topics/mail/queues/senders/job?id=missing`,
+	`GET /groups/billing/activity`,
 }
 
 // memberRequests are the routes that need a cluster. NODE stands for the member's client address.
@@ -143,7 +144,7 @@ func (s *session) requests(addr string, lines []string) error {
 			s.facts.add("%s: error code %s", source, m[1])
 		}
 		// The fields of these depend on when the broker last took a sample. The OpenAPI document lists them all.
-		if path != "/overview" && !strings.HasSuffix(path, "/history") {
+		if path != "/overview" && path != "/groups/billing/activity" && !strings.HasSuffix(path, "/history") {
 			s.facts.AddFields(source, text)
 		}
 	}

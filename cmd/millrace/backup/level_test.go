@@ -43,7 +43,7 @@ func TestADirectoryRefusesAnArchiveOfAHigherLevel(t *testing.T) {
 
 func TestAHeldClusterRestoresOnlyWhatItsReleaseCanRead(t *testing.T) {
 	var newer []byte
-	testenv.Run(t, func(t *testing.T) { newer = standaloneSite(t, nil).deleted(1) })
+	testenv.Run(t, func(t *testing.T) { newer = clusterSite(t, clustertest.Options{Nodes: 1}).deleted(1) })
 	testenv.Run(t, func(t *testing.T) {
 		s := clusterSite(t, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
 			o.Build.Level, o.Build.Hold = meta.CurrentLevel, meta.LevelRestores

@@ -15,10 +15,12 @@ import (
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/compat"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
 // The queue is that of since030 in internal/compat/testdata/make-data.sh.
 func TestQueueOfTheReleaseOpensWhole(t *testing.T) {
+	system.DependOnSources()
 	var names []string
 	for _, r := range compat.Releases {
 		if r.Since("0.3.0") {

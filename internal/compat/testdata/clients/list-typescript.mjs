@@ -74,8 +74,11 @@ function findDefaults(node) {
     [name, value] = [node.left.name ?? node.left, node.right];
   }
   if (value && optionNames.has(name.getText())) {
-    const type = checker.getTypeAtLocation(value);
-    if (type.flags & ts.TypeFlags.Literal) facts.add(`option ${name.getText()} defaults to ${checker.typeToString(type)}`);
+    // A newer option may raise a default, as in Math.max(constant, other).
+    const candidates = ts.isCallExpression(value) && value.expression.getText() === 'Math.max' ? value.arguments : [value];
+    for (const type of candidates.map(candidate => checker.getTypeAtLocation(candidate))) {
+      if (type.flags & ts.TypeFlags.Literal) facts.add(`option ${name.getText()} defaults to ${checker.typeToString(type)}`);
+    }
   }
   if ((ts.isIdentifier(node) || ts.isStringLiteral(node)) && /^(MILLRACE_\w+|http:\/\/[\d.:]+)$/.test(node.text)) {
     facts.add(`is configured by ${node.text}`);
