@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-// toolsPython returns the interpreter of .ci/tools, which has aiohttp and the build backend.
+// toolsPython returns the interpreter of .ci/tools, which has httptools and the build backend.
 func toolsPython(t *testing.T) string {
 	python, err := filepath.Abs("bin/tools/.python/bin/python3")
 	require.NoError(t, err)

@@ -1,13 +1,15 @@
 """Client and job worker for the millrace message broker."""
 
-from ._client import AsyncClient
-from ._errors import Dead, MillraceError, Release, RetryIn, Snooze, UnknownOutcomeError
-from ._sync import Client
-from ._types import Duration, Job, Message, Page, Priority, Published, Status
-from ._worker import Handler
+from ._async import AsyncClient
+from ._client import Client
+from ._durations import Duration
+from ._errors import BatchError, Dead, MillraceError, Release, RetryIn, Snooze, UnknownOutcomeError
+from ._runner import Handler
+from ._types import Job, Message, Outgoing, Page, Priority, Published, Status
 
 __all__ = [
     "AsyncClient",
+    "BatchError",
     "Client",
     "Dead",
     "Duration",
@@ -15,6 +17,7 @@ __all__ = [
     "Job",
     "Message",
     "MillraceError",
+    "Outgoing",
     "Page",
     "Priority",
     "Published",

@@ -1,40 +1,63 @@
-"""The asyncio client."""
+"""The blocking client."""
 
-import asyncio
 import contextlib
+import functools
 import json
+import math
 import os
-import re
-import socket
-import sys
+import string
+import threading
 import time
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from ssl import SSLContext
 from typing import Any, Literal, Self
+from urllib.parse import quote
 
-from ._errors import MillraceError, UnknownOutcomeError, unknown_outcome
-from ._http import Request, Response, Transport, log, topic_path
+from ._durations import Duration, encode_duration, seconds
+from ._errors import MillraceError
+from ._http import POOL_SIZE, Request, Transport, parse, topic_path
+from ._publisher import Call, Publisher
+from ._runner import Handler, Runner
+from ._signals import stop_on_signal
+from ._threads import Threads, log
 from ._types import (
-    Duration,
+    ID,
     Fields,
+    Key,
     Message,
+    Outgoing,
     Page,
     Priority,
     Published,
     Status,
-    encode_content,
-    encode_duration,
-    seconds,
+    encode,
+    encode_headers,
+    encode_key,
 )
-from ._worker import Handler, Worker, stop_on_signal
+from ._waiter import LONG_POLL, JobName, Wait, Waiter, selector, status_request
+from ._worker import Options, Worker
 
-LONG_POLL = 20
-UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
+DURATION_SETTINGS = {"visibility", "backoff_min", "backoff_max", "disconnect_timeout"}
 
 
-class AsyncClient:
-    """A client for one event loop. `urls` and `token` default to MILLRACE_URL and MILLRACE_TOKEN."""
+class Session:
+    """A client's connections, threads and locks in one process."""
+
+    def __init__(self, transport: Transport) -> None:
+        self.http = transport
+        self.publisher = Publisher(transport)
+        self.waiter = Waiter(transport)
+        self.calls = Threads("millrace-call", limit=POOL_SIZE)  # for AsyncClient
+        self.waiting_reads = Threads("millrace-read")
+
+    def close(self) -> None:
+        for part in self.http, self.publisher, self.waiter, self.calls, self.waiting_reads:
+            part.close()
+
+
+class Client:
+    """Threads and forked processes can share it. `urls` and `token` default to MILLRACE_URL and MILLRACE_TOKEN."""
 
     def __init__(
         self,
@@ -44,70 +67,50 @@ class AsyncClient:
         ssl: SSLContext | None = None,
         timeout: Duration = 30,
     ) -> None:
-        if urls is None:
-            urls = os.environ.get("MILLRACE_URL", "http://127.0.0.1:7680")
-        if token is None:
-            token = os.environ.get("MILLRACE_TOKEN")
-        self._http = Transport(urls, token, ssl, seconds(timeout))
+        self._new_transport = functools.partial(_transport, urls, token, ssl, seconds(timeout))
+        self._new_transport()  # checks the arguments
+        self._sessions: dict[int, Session] = {}  # by process ID
 
-    async def __aenter__(self) -> Self:
+    def _session(self) -> Session:
+        """Created at the first call in each process, which is also after gevent has patched the standard library."""
+        pid = os.getpid()
+        return self._sessions.get(pid) or self._sessions.setdefault(pid, Session(self._new_transport()))
+
+    def __enter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
-    async def close(self) -> None:
-        await self._http.close()
+    def close(self) -> None:
+        """Closes idle connections and threads. A later call opens new ones."""
+        if session := self._sessions.pop(os.getpid(), None):
+            session.close()
 
-    async def publish(
+    def publish(
         self,
         topic: str,
         value: object,
         *,
-        key: str | bytes | None = None,
-        id: str | None = None,
+        key: Key | None = None,
+        id: ID | None = None,
         delay: Duration | None = None,
         priority: Priority | None = None,
         ttl: Duration | None = None,
         headers: Mapping[str, str | bytes] | None = None,
+        job_timeout: Duration | None = None,
     ) -> Published:
         """Stores a message once, or raises UnknownOutcomeError. Only one with an `id` is resent after a lost answer."""
-        line = {**encode_content(value, key, headers), "id": id}
-        query = {"delay": encode_duration(delay), "ttl": encode_duration(ttl), "priority": priority}
-        request = Request("POST", topic_path(topic, "messages"), line, query, "application/x-ndjson")
-        began = time.monotonic()
-        try:
-            response = await self._http.send(request, idempotent=False)
-        except UnknownOutcomeError as error:
-            if id is None:
-                raise
-            response = await self._republish(topic, request, began, error)
-        body = response.json()
-        r = body["results"][0]
-        return Published(
-            r["partition"],
-            r.get("offset"),
-            r.get("ticket"),
-            body.get("topic_id"),
-            r.get("duplicate", False),
-            r.get("cancelled", False),
+        message = Outgoing(
+            value, key=key, id=id, delay=delay, priority=priority, ttl=ttl, headers=headers, job_timeout=job_timeout
         )
+        return self._session().publisher.run(Call.of_one(topic, message)).one()
 
-    async def _republish(self, topic: str, request: Request, began: float, first: MillraceError) -> Response:
-        """Repeats a publish that may be stored, as long as the topic remembers its ID."""
-        try:
-            setting = (await self.request("GET", topic_path(topic)))["settings"]["id_window"]
-            window = sum(int(n) * UNITS[unit] for n, unit in re.findall(r"(\d+)(ms|[smhdw])", setting))
-            left = (began + window - time.monotonic()) / 2  # the other half is for the last try to arrive
-            if left > 0:
-                return await self._http.send(request, timeout=min(left, self._http.timeout))
-        except MillraceError as error:
-            if error.code == "ID_CONFLICT":
-                raise
-            raise unknown_outcome(f"{first.detail}; then {error}") from error
-        raise unknown_outcome(f"{first.detail}; not repeated, because id_window is {setting}")
+    def publish_many(self, topic: str, values: Iterable[object], *, ids: Iterable[ID] | None = None) -> list[Published]:
+        """Stores values, or `Outgoing` messages, in order. If any of them fails, it raises BatchError."""
+        return self._session().publisher.run(Call.of_many(topic, values, ids)).many()
 
-    async def ensure_queue(
+    def ensure_queue(
         self,
         /,
         topic: str,
@@ -115,21 +118,22 @@ class AsyncClient:
         *,
         start: str = "start",
         dead_letter: str | None = None,
-        **settings: str | int | bool | timedelta,
+        **settings: Duration | int | bool,
     ) -> None:
         """Creates the queue, or changes the given settings, such as visibility="2m" or max_attempts=10."""
-        encoded = {name: encode_duration(v) if isinstance(v, timedelta) else v for name, v in settings.items()}
-        body = {"settings": encoded, "dead_letter": dead_letter}
+        body = {"settings": {name: _setting(name, v) for name, v in settings.items()}, "dead_letter": dead_letter}
+        http = self._session().http
         try:
-            await self._http.send(
+            http.send(
                 Request("POST", topic_path(topic, "queues"), {**body, "name": queue, "from": start, "if_missing": True})
             )
         except MillraceError as error:
-            if error.code != "EXISTS":
+            last = error.__cause__ if isinstance(error.__cause__, MillraceError) else error
+            if last.code != "EXISTS":
                 raise
-            await self._http.send(Request("PATCH", topic_path(topic, "queues", queue), body))
+            http.send(Request("PATCH", topic_path(topic, "queues", queue), body))
 
-    async def ensure_schedule(
+    def ensure_schedule(
         self,
         topic: str,
         name: str,
@@ -139,112 +143,129 @@ class AsyncClient:
         zone: str | None = None,
         every: Duration | None = None,
         missed: Literal["latest", "all", "skip"] | None = None,
-        key: str | bytes | None = None,
+        key: Key | None = None,
         priority: Priority | None = None,
         headers: Mapping[str, str | bytes] | None = None,
     ) -> None:
         """Creates or updates a recurring message of an existing topic. Give either `cron` or `every`."""
-        body = {"cron": cron, "zone": zone, "every": encode_duration(every), "missed": missed, "priority": priority}
-        await self.request("PUT", topic_path(topic, "cron", name), {**body, **encode_content(value, key, headers)})
+        times = {"cron": cron, "zone": zone, "every": encode_duration(every), "missed": missed}
+        message = {
+            "value_base64": encode(value),
+            "key_base64": None if key is None else encode_key(key),
+            "headers": encode_headers(headers or {}),
+            "priority": priority,
+        }
+        self.request("PUT", topic_path(topic, "cron", name), {**times, **message})
 
-    async def read(
+    def read(
         self, topic: str, *, cursor: str | None = None, start: str = "start", limit: int = 100, wait: Duration = 0
     ) -> Page:
         """Returns the messages after `cursor`, or without one, from `start`."""
         query = {"cursor": cursor or None, "from": start, "limit": limit, "wait": encode_duration(wait)}
-        r = await self._http.send(Request("GET", topic_path(topic, "messages"), query=query, wait=seconds(wait)))
+        request = Request("GET", topic_path(topic, "messages"), query=query, wait=max(0, seconds(wait)))
+        r = self._session().http.send(request)
         return Page(
             [Message._decode(json.loads(line)) for line in r.body.splitlines()],
-            r.headers["Millrace-Cursor"] + r.headers.get("Millrace-Cursor-Suffix", ""),
-            r.headers.get("Millrace-More") == "true",
+            (r.headers[b"millrace-cursor"] + r.headers.get(b"millrace-cursor-suffix", b"")).decode(),
+            r.headers.get(b"millrace-more") == b"true",
         )
 
-    async def follow(
+    def follow(
         self, topic: str, *, cursor: str | None = None, start: str = "start", limit: int = 100
-    ) -> AsyncGenerator[Page, None]:
+    ) -> Iterator[Page]:
         """Yields pages of messages as they arrive, and outlasts outages."""
         while True:
             try:
                 # The first read does not wait: repeating it would move a start such as "end".
-                page = await self.read(topic, cursor=cursor, start=start, limit=limit, wait=LONG_POLL if cursor else 0)
+                page = self.read(topic, cursor=cursor, start=start, limit=limit, wait=LONG_POLL if cursor else 0)
             except MillraceError as error:
-                await _pause_or_raise(error)
+                if not error.retriable:
+                    raise
+                log.warning("retrying: %s", error)
+                time.sleep(1)
                 continue
             cursor = page.cursor
             if page.messages:
                 yield page
 
-    async def status(self, topic: str, queue: str, job: Published | Status | str) -> Status:
+    def status(self, topic: str, queue: str, job: JobName) -> Status:
         """Returns the status of a job, which is given by its position or its ID."""
-        return await self._status(topic, queue, job, 0)
+        return Status._decode(parse(self._session().http.send(status_request(topic, queue, selector(job))).body))
 
-    async def wait(
-        self, topic: str, queue: str, job: Published | Status | str, *, timeout: Duration | None = None
-    ) -> Status:
+    def wait(self, topic: str, queue: str, job: JobName, *, timeout: Duration | None = None) -> Status:
         """Returns the status once the job has ended, successfully or not, or raises TimeoutError."""
-        id = job if isinstance(job, str) else None
-        async with asyncio.timeout(None if timeout is None else seconds(timeout)):
-            while True:
-                try:
-                    # Resolve the job at once: during the wait, the topic may forget an ID or be replaced.
-                    resolved = not isinstance(job, str) and job.topic_id
-                    job = await self._status(topic, queue, job, LONG_POLL if resolved else 0, id)
-                    if job.ended:
-                        return job
-                except MillraceError as error:
-                    await _pause_or_raise(error)
+        limit = math.inf if timeout is None else seconds(timeout)
+        ended = threading.Event()
+        wait = Wait(topic, queue, job, ended.set)
+        waiter = self._session().waiter
+        try:
+            waiter.add(wait)
+            ended.wait(limit if limit < threading.TIMEOUT_MAX else None)
+        finally:
+            waiter.remove(wait)
+        return wait.status()
 
-    async def _status(
-        self, topic: str, queue: str, job: Published | Status | str, wait: float, id: str | None = None
-    ) -> Status:
-        """`id` chooses among the messages that share a ticket."""
-        query: dict[str, object] = {"wait": encode_duration(wait)}
-        if isinstance(job, str):
-            query.update(id=job)
-        else:
-            query.update(partition=job.partition, offset=job.offset, topic_id=job.topic_id)
-            if job.offset is None:
-                query.update(ticket=job.ticket, id=id)
-        request = Request("GET", topic_path(topic, "queues", queue, "job"), query=query, wait=wait)
-        return Status._decode((await self._http.send(request)).json())
-
-    async def work(
+    def work(
         self,
         topic: str,
         queue: str,
         handler: Handler,
         *,
         concurrency: int = 1,
+        timeout: Duration | None = None,
         drain_timeout: Duration = 30,
         extend_for: Duration = 600,
         create: bool = True,
         name: str | None = None,
-        stop: asyncio.Event | None = None,
+        stop: threading.Event | None = None,
     ) -> None:
         """Runs jobs until `stop` is set, or without it until SIGTERM or SIGINT, and then drains."""
-        if not callable(handler):
-            raise TypeError("the handler must be a function")
-        if concurrency < 1 or seconds(drain_timeout) < 0 or seconds(extend_for) < 0:
-            raise ValueError("concurrency must be positive, and drain_timeout and extend_for must not be negative")
-        name = name or f"{os.path.basename(sys.argv[0])[:30]}@{socket.gethostname()[:64]}:{os.getpid()}"
-        path = topic_path(topic, "queues", queue)
-        worker = Worker(
-            self._http, path, handler, concurrency, name, create, seconds(extend_for), seconds(drain_timeout)
-        )
-        with contextlib.nullcontext(stop) if stop else stop_on_signal() as event:
-            await worker.run(event)
+        options = Options(concurrency, timeout, drain_timeout, extend_for, create, name)
+        runner = Runner(handler)
+        ended = threading.Event()
+        with contextlib.nullcontext(stop.is_set) if stop else stop_on_signal() as stopped:
+            worker = Worker(self._session().http, topic, queue, runner, options, stopped)
+            worker.start(ended.set)
+            try:
+                while not ended.wait(0.25):  # a signal that another thread got is handled only when this one wakes
+                    pass
+            except BaseException:  # such as KeyboardInterrupt, if `stop` is given
+                worker.interrupt()
+                ended.wait()
+                raise
+        if worker.failure:
+            raise worker.failure
 
-    async def request(
+    def request(
         self, method: Literal["GET", "POST", "PUT", "PATCH", "DELETE"], path: str, body: Fields | None = None
     ) -> Any:
         """Calls any JSON route, such as /v1/topics. Only GET and PUT are repeated after a lost answer."""
         if not path.startswith("/"):
             raise ValueError("the path must start with /")
-        return (await self._http.send(Request(method, path, body), idempotent=method in ("GET", "PUT"))).json()
+        if method.upper() not in ("GET", "POST", "PUT", "PATCH", "DELETE"):
+            raise ValueError("the method must be GET, POST, PUT, PATCH or DELETE")
+        request = Request(method.upper(), quote(path, safe=string.punctuation), body)
+        response = self._session().http.send(request, idempotent=method in ("GET", "PUT"))
+        return json.loads(response.body) if response.body else None
 
 
-async def _pause_or_raise(error: MillraceError) -> None:
-    if not error.retriable:
-        raise error
-    log.warning("retrying: %s", error)
-    await asyncio.sleep(1)
+def from_environment(urls: str | Sequence[str] | None, token: str | None) -> tuple[Sequence[str], str]:
+    if urls is None:
+        urls = os.environ.get("MILLRACE_URL", "http://127.0.0.1:7680")
+    if token is None:
+        token = os.environ.get("MILLRACE_TOKEN", "")
+    return urls.split(",") if isinstance(urls, str) else list(urls), token
+
+
+def _transport(
+    urls: str | Sequence[str] | None, token: str | None, ssl: SSLContext | None, timeout: float
+) -> Transport:
+    return Transport(*from_environment(urls, token), ssl, timeout)
+
+
+def _setting(name: str, value: Duration) -> object:
+    if isinstance(value, timedelta) or (name in DURATION_SETTINGS and not isinstance(value, str | bool)):
+        if seconds(value) < 0:
+            raise MillraceError("BAD_REQUEST", f"{name} must not be negative", 400)
+        return encode_duration(value)
+    return value

@@ -1,6 +1,7 @@
 """Errors of requests, and the exceptions with which a handler settles its job."""
 
-from ._types import Duration, seconds
+from ._durations import Duration, seconds
+from ._types import Fields, Published
 
 
 class MillraceError(Exception):
@@ -27,6 +28,47 @@ class UnknownOutcomeError(MillraceError):
 
 def unknown_outcome(detail: object) -> UnknownOutcomeError:
     return UnknownOutcomeError("UNKNOWN_OUTCOME", str(detail).removeprefix("UNKNOWN_OUTCOME: "))
+
+
+def still_unknown(first: UnknownOutcomeError, later: MillraceError) -> UnknownOutcomeError:
+    """Returns the outcome of a write whose retry failed: the first attempt may still take effect."""
+    if later is first:
+        return first
+    error = unknown_outcome(f"{first.detail}; then {later}")
+    error.__cause__ = later
+    return error
+
+
+def not_sent(why: str) -> MillraceError:
+    return MillraceError("UNAVAILABLE", f"not sent, because {why}")
+
+
+def from_problem(problem: Fields, status: int = 0) -> MillraceError:
+    """Converts the broker's description of an error."""
+    detail = "; ".join(filter(None, [problem["detail"], problem.get("hint")]))
+    error = MillraceError(problem["code"], detail, status or problem["status"])
+    return unknown_outcome(error) if error.status in (500, 504) else error
+
+
+class FinalError(MillraceError):
+    """An error of the client itself, which a retry does not cure."""
+
+    @property
+    def retriable(self) -> bool:
+        return False
+
+
+class BatchError(FinalError):
+    """Some messages of `publish_many` failed. `results` has the position or the error of each message."""
+
+    def __init__(self, results: list[Published | MillraceError]) -> None:
+        failed = [i for i, result in enumerate(results) if isinstance(result, MillraceError)]
+        detail = f"{len(failed)} of {len(results)} messages failed; at index {failed[0]}: {results[failed[0]]}"
+        super().__init__("BATCH_FAILED", detail)
+        self.results = results
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.results,)
 
 
 class Dead(Exception):

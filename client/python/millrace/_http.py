@@ -1,143 +1,305 @@
-"""Requests with failover and backoff."""
+"""Requests with a pool of connections, failover and backoff."""
 
-import asyncio
+import collections
+import contextlib
+import functools
 import json
-import logging
+import math
 import random
+import ssl
+import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from ssl import SSLContext
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, urlencode, urlsplit
 
-import aiohttp
-from yarl import URL
+from ._connection import Connection, Response, connect, current_scope
+from ._errors import MillraceError, UnknownOutcomeError, from_problem, not_sent, still_unknown, unknown_outcome
+from ._threads import log
+from ._types import Fields, present, to_ascii_json
 
-from ._errors import MillraceError, UnknownOutcomeError, unknown_outcome
-from ._types import Fields
+POOL_SIZE = 16
+JSON_LINES = "application/x-ndjson"
+MAX_UNREAD_BODY = 200 << 10  # bytes; beyond 256 KiB, a broker without the route resets the connection
 
-log = logging.getLogger("millrace")
-
-ANSWER_TIMEOUT = 12.0  # seconds after which a node counts as hung; an election takes fewer
+# In seconds.
+ANSWER_TIMEOUT = 12.0  # longer than an election
 CONNECT_TIMEOUT = 3.0
+PROBE_AFTER = 2.25  # longer than a worker's receive
+PROBE_TIMEOUT = 1.25
+ROUTE_MEMORY = 60.0  # how long it is assumed that a broker still has, or lacks, the routes of 0.5.0
 
 
+@functools.lru_cache(1024)
 def topic_path(*names: str) -> str:
     return "/v1/topics/" + "/".join(quote(name, safe="").replace(".", "%2E") for name in names)
 
 
-def backoff() -> Iterator[float]:
+def backoff(longest: float = 2) -> Iterator[float]:
     pause = 0.05
     while True:
         yield random.uniform(pause / 2, pause)
-        pause = min(2 * pause, 2)
+        pause = min(2 * pause, longest)
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Request:
     """Fields of the body and the query that are None are left out."""
 
     method: str
     path: str
-    body: Fields | None = None
-    query: Fields = field(default_factory=dict)
+    body: Fields | bytes | None = None
+    query: Fields | None = None
     content_type: str = "application/json"
     wait: float = 0  # seconds for which the broker may hold it
+    reserved: bool = False  # it does not queue for a connection; its sender limits the number of such requests
+    new_route: bool = False  # added in 0.5.0
+    on_line: Callable[[bytearray], None] | None = None
 
 
-@dataclass(frozen=True)
-class Response:
-    headers: Mapping[str, str]
-    body: bytes
-
-    def json(self) -> Any:
-        return json.loads(self.body) if self.body else None
+class RouteMissing(Exception):
+    """A broker is older than 0.5.0. The request had no effect."""
 
 
-def _present(fields: Fields) -> Fields:
-    return {name: value for name, value in fields.items() if value is not None}
-
-
-def _refusal(status: int, body: bytes) -> MillraceError:
+def parse(body: bytearray) -> Any:
     try:
-        problem = json.loads(body)
-        error = MillraceError(
-            problem["code"], "; ".join(filter(None, [problem["detail"], problem.get("hint")])), status
-        )
-        unknown = status in (500, 504)
+        return json.loads(body.decode()) if body else None
+    except ValueError as error:
+        raise unknown_outcome(f"the response is not JSON: {bytes(body[:200])!r}") from error
+
+
+def refusal(response: Response) -> MillraceError:
+    try:
+        return from_problem(json.loads(response.body), response.status)
     except (ValueError, KeyError, TypeError):  # from a proxy, which may have passed the request on
-        error = MillraceError("UNAVAILABLE", f"HTTP {status}: {body[:200].decode(errors='replace')}", status)
-        unknown = status >= 500
-    return unknown_outcome(error) if unknown else error
+        text = response.body[:200].decode(errors="replace")
+        error = MillraceError("UNAVAILABLE", f"HTTP {response.status}: {text}", response.status)
+        return unknown_outcome(error) if response.status >= 500 else error
+
+
+def _refuses_tls(error: OSError) -> bool:
+    """Whether the handshake fails because of a configuration. In TLS 1.3, the first read may report that."""
+    reason = getattr(error, "reason", None) or ""
+    return any(part in reason for part in ("CERTIFICATE", "UNKNOWN_CA", "PROTOCOL_VERSION"))
+
+
+class Node:
+    """A broker's address, and what is known about it."""
+
+    def __init__(self, url: str, token: str) -> None:
+        parts = urlsplit(url)
+        if parts.scheme not in ("http", "https") or not parts.hostname or "@" in parts.netloc:
+            raise ValueError("each URL must look like http://HOST:7680, without credentials")
+        if not token.isprintable():
+            raise ValueError("the token contains a control character")
+        self.url = url
+        self.secure = parts.scheme == "https"
+        self.host = parts.hostname
+        self.port = parts.port or (443 if self.secure else 80)
+        self._prefix = quote(parts.path.rstrip("/"), safe="/%")
+        self._headers = f"Host: {parts.netloc.encode('idna').decode()}\r\nUser-Agent: millrace-python\r\n"
+        if token:
+            self._headers += f"Authorization: Bearer {token}\r\n"
+        self.idle: collections.deque[Connection] = collections.deque(maxlen=2 * POOL_SIZE)
+        self.probing = threading.Lock()
+        self.probe_at = -math.inf  # it is not probed before then
+        self.frozen_at = self.had_routes_at = -math.inf
+        self.refuses_tls = False
+
+    def encode(self, request: Request) -> bytes:
+        target = self._prefix + request.path
+        if request.query and (query := urlencode(present(request.query))):
+            target += "?" + query
+        body = b"" if request.body is None else request.body
+        if not isinstance(body, bytes):
+            body = to_ascii_json(present(body)).encode()
+        return (
+            f"{request.method} {target} HTTP/1.1\r\n{self._headers}"
+            f"Content-Type: {request.content_type}\r\nContent-Length: {len(body)}\r\n\r\n"
+        ).encode() + body
+
+    def take_idle(self) -> Connection | None:
+        while True:
+            try:
+                connection = self.idle.pop()
+            except IndexError:
+                return None
+            if connection.reusable():
+                return connection
+            connection.close()
 
 
 class Transport:
     """Uses one node until a request to it fails, and then the next."""
 
-    def __init__(self, urls: str | Sequence[str], token: str | None, ssl: SSLContext | None, timeout: float) -> None:
-        self._urls = [URL(url.strip()) for url in (urls.split(",") if isinstance(urls, str) else urls)]
-        if not self._urls or any(u.scheme not in ("http", "https") or not u.host or u.user for u in self._urls):
-            raise ValueError("each URL must look like http://HOST:7680, without credentials")
+    def __init__(self, urls: Sequence[str], token: str, tls: ssl.SSLContext | None, timeout: float) -> None:
+        self._nodes = [Node(url.strip(), token.strip()) for url in urls or [""]]
         if not timeout > 0:
             raise ValueError("timeout must be positive")
         self.timeout = timeout
-        self._headers = {"Authorization": "Bearer " + token.strip()} if token else {}
-        self._ssl = ssl
-        self._node = 0
-        self._session: aiohttp.ClientSession | None = None
+        self.node = self._nodes[0]
+        self._tls = tls if isinstance(tls, ssl.SSLContext) else None
+        self._tls_lock = threading.Lock()
+        self._pool = threading.Semaphore(POOL_SIZE)
+        self._lacked_routes_at = -math.inf
 
-    async def close(self) -> None:
-        session, self._session = self._session, None
-        if session:
-            await session.close()
+    def close(self) -> None:
+        for node in self._nodes:
+            while connection := node.take_idle():
+                connection.close()
 
-    async def send(self, request: Request, *, idempotent: bool = True, timeout: float | None = None) -> Response:
+    def worth_retrying(self, error: MillraceError) -> bool:
+        return error.retriable and not all(node.refuses_tls for node in self._nodes)
+
+    def leave(self, node: Node) -> None:
+        if self.node is node:
+            self.node = self._nodes[(self._nodes.index(node) + 1) % len(self._nodes)]
+
+    def send(self, request: Request, *, idempotent: bool = True) -> Response:
         """Retries until the timeout. A request that may have taken effect is repeated only if it is idempotent."""
-        timeout = self.timeout if timeout is None else timeout
-        deadline = time.monotonic() + timeout
+        deadline = time.monotonic() + self.timeout
         pauses = backoff()
+        unknown = None
         while True:
             try:
-                return await self.send_once(request, timeout / 2)
+                return self.send_once(request)
             except MillraceError as error:
+                if isinstance(error, UnknownOutcomeError) and request.method != "GET":
+                    unknown = unknown or error
                 pause = next(pauses) + (1 if error.status == 429 else 0)
-                unsafe = isinstance(error, UnknownOutcomeError) and not idempotent
-                if unsafe or not error.retriable or time.monotonic() + pause >= deadline:
+                if (
+                    (unknown and not idempotent)
+                    or not self.worth_retrying(error)
+                    or time.monotonic() + pause >= deadline
+                ):
+                    if unknown and unknown is not error:
+                        raise still_unknown(unknown, error) from error
                     raise
                 log.info("retrying %s %s: %s", request.method, request.path, error)
-            await asyncio.sleep(pause)
+            time.sleep(pause)
 
-    async def send_once(self, request: Request, timeout: float = ANSWER_TIMEOUT) -> Response:
-        if self._session is None:
-            # With a limit on connections, waiting requests could hold up the extension of a lease.
-            self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit=0, ssl=self._ssl or True),
-                headers=self._headers,
-                max_field_size=64 << 10,  # a cursor of many partitions
-            )
-        timeout = request.wait + min(timeout, self.timeout / 2, ANSWER_TIMEOUT)
-        node = self._node
-        url = str(self._urls[node]).rstrip("/") + request.path
-        if query := urlencode(_present(request.query)):
-            url += "?" + query
+    def send_once(self, request: Request, timeout: float = ANSWER_TIMEOUT) -> Response:
+        response = self.exchange(request, timeout)
+        if response.status >= 300:
+            raise refusal(response)
+        return response
+
+    def exchange(self, request: Request, timeout: float = ANSWER_TIMEOUT) -> Response:
+        """Makes one attempt, and returns the response whatever its status."""
+        if request.new_route and time.monotonic() < self._lacked_routes_at + ROUTE_MEMORY:
+            raise RouteMissing
+        timeout = min(timeout, self.timeout / 2, ANSWER_TIMEOUT)
+        pooled = not (request.reserved or request.wait)
+        if pooled and not self._pool.acquire(timeout=timeout):
+            raise not_sent(f"all {POOL_SIZE} connections are busy")
+        node = self.node
         try:
-            async with self._session.request(
-                request.method,
-                URL(url, encoded=True),
-                data=None if request.body is None else json.dumps(_present(request.body)),
-                headers={"Content-Type": request.content_type},
-                timeout=aiohttp.ClientTimeout(total=timeout, connect=CONNECT_TIMEOUT),
-                allow_redirects=False,
-            ) as response:
-                body = await response.read()
+            response = self._ask(node, request, request.wait + timeout)
+        except MillraceError:
+            self.leave(node)
+            raise
+        finally:
+            if pooled:
+                self._pool.release()
+        if response.status >= 300 and refusal(response).retriable:
+            self.leave(node)
+        return response
+
+    def _ask(self, node: Node, request: Request, timeout: float) -> Response:
+        began = time.monotonic()
+        data = node.encode(request)
+        if request.new_route and len(data) > MAX_UNREAD_BODY and began > node.had_routes_at + ROUTE_MEMORY:
+            try:
+                self._ask(node, Request("GET", request.path, new_route=True), timeout)
+            except UnknownOutcomeError as error:
+                raise not_sent(f"there was {error.detail}") from error
+
+        def on_silence(silence: float) -> None:
+            if node.frozen_at > began:
+                raise TimeoutError("it is silent while another node answers")
+            if silence >= timeout:
+                raise TimeoutError(f"timed out after {silence:g}s")
+            if silence >= PROBE_AFTER:
+                self._check_frozen(node)
+
+        response = self._transfer(node, data, on_silence, request.on_line)
+        if request.new_route:
+            if response.status == 404 and refusal(response).code == "BAD_REQUEST":
+                self._lacked_routes_at = began
+                raise RouteMissing
             if response.status < 300:
-                return Response(response.headers, body)
-            error = _refusal(response.status, body)
-        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as cause:
-            error = MillraceError("UNAVAILABLE", str(cause))
-        except (aiohttp.ClientError, OSError) as cause:
-            error = unknown_outcome(f"no answer from {self._urls[node]}: {str(cause) or type(cause).__name__}")
-        if error.retriable and self._node == node:
-            self._node = (node + 1) % len(self._urls)
-        raise error
+                node.had_routes_at = began
+        return response
+
+    def _transfer(
+        self, node: Node, data: bytes, on_silence: Callable[[float], None], on_line: Callable[[bytearray], None] | None
+    ) -> Response:
+        scope = current_scope.get()
+        if scope:
+            scope.check()
+        try:
+            connection = node.take_idle() or self._connect(node, CONNECT_TIMEOUT)
+        except OSError as cause:
+            cut_off = isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
+            node.refuses_tls = isinstance(cause, ssl.SSLError) and not cut_off
+            raise MillraceError("UNAVAILABLE", f"cannot connect to {node.url}: {cause}") from cause
+        keep = node.refuses_tls = False
+        try:
+            with scope.using(connection) if scope else contextlib.nullcontext():
+                response = connection.exchange(data, on_silence, on_line)
+            keep = response.keep_alive
+        except OSError as cause:
+            if _refuses_tls(cause):
+                node.refuses_tls = True
+                raise MillraceError("UNAVAILABLE", f"cannot connect to {node.url}: {cause}") from cause
+            node.idle.clear()  # they have probably failed too, and each would cost an unknown outcome
+            raise unknown_outcome(f"no answer from {node.url}: {cause}") from cause
+        finally:
+            if keep:
+                node.idle.append(connection)
+            else:
+                connection.close()
+        node.probe_at = time.monotonic() + PROBE_AFTER
+        return response
+
+    def _connect(self, node: Node, timeout: float) -> Connection:
+        if not node.secure:
+            return connect(node.host, node.port, None, timeout)
+        with self._tls_lock:  # loading the system's authorities is slow
+            self._tls = self._tls or ssl.create_default_context()
+        return connect(node.host, node.port, self._tls, timeout)
+
+    def _check_frozen(self, node: Node) -> None:
+        """Tells a frozen node from one that is waiting for a disk, an election or a message."""
+        if len(self._nodes) == 1 or time.monotonic() < node.probe_at:
+            return
+        if not node.probing.acquire(blocking=False):
+            return
+        try:
+            if not isinstance(self._probe(node), TimeoutError):  # a stopping node refuses it, but finishes requests
+                node.probe_at = time.monotonic() + PROBE_AFTER
+                return
+            for other in self._nodes:
+                if other is not node and self._probe(other) is None:
+                    node.frozen_at = time.monotonic()
+                    self.node = other
+                    return
+            node.probe_at = time.monotonic() + ANSWER_TIMEOUT  # further probes would only prolong the requests
+        finally:
+            node.probing.release()
+
+    def _probe(self, node: Node) -> OSError | None:
+        """Returns why the node does not answer. Any status will do."""
+
+        def on_silence(silence: float) -> None:
+            if silence >= PROBE_TIMEOUT:
+                raise TimeoutError
+
+        try:
+            connection = node.take_idle() or self._connect(node, PROBE_TIMEOUT)
+            if connection.exchange(node.encode(Request("GET", "/v1/me")), on_silence).keep_alive:
+                node.idle.append(connection)
+        except OSError as error:
+            return error
+        return None

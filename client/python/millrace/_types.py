@@ -2,45 +2,59 @@
 
 import base64
 import json
-import math
 import threading
 from collections.abc import Mapping
-from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from dataclasses import KW_ONLY, dataclass, field
+from datetime import date, datetime, time
+from decimal import Decimal
 from typing import Any, Literal, Self
+from uuid import UUID
 
-Duration = float | timedelta
-"""A number is in seconds."""
+from ._durations import Duration
 
 Priority = Literal["critical", "high", "normal", "low", "background"]
 Fields = Mapping[str, Any]
+ID = str | int | UUID
+Key = str | bytes | int | UUID
+
+TIMEOUT_HEADER = "x-timeout-ms"
+MAX_TIMEOUT_MS = 2**31 - 1
 
 
-def seconds(duration: Duration) -> float:
-    return duration.total_seconds() if isinstance(duration, timedelta) else float(duration)
+def _as_text(value: object) -> str:
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, UUID | Decimal):
+        return str(value)
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
 
 
-def encode_duration(duration: Duration | None) -> str | None:
-    return None if duration is None else f"{math.ceil(seconds(duration) * 1000)}ms"
+to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_as_text).encode
+to_ascii_json = json.JSONEncoder(separators=(",", ":"), default=_as_text).encode
+
+
+def present(fields: Fields) -> Fields:
+    return {name: value for name, value in fields.items() if value is not None}
 
 
 def to_bytes(value: object) -> bytes:
     """Returns bytes as they are, a string as UTF-8, and any other value as JSON."""
-    if not isinstance(value, str | bytes | bytearray | memoryview):
-        value = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-    return value.encode() if isinstance(value, str) else bytes(value)
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return bytes(value)
+    return (value if isinstance(value, str) else to_json(value)).encode()
 
 
 def encode(value: object) -> str:
     return base64.b64encode(to_bytes(value)).decode()
 
 
-def encode_content(value: object, key: str | bytes | None, headers: Mapping[str, str | bytes] | None) -> Fields:
-    return {
-        "value_base64": encode(value),
-        "key_base64": None if key is None else encode(key),
-        "headers": [{"name": k, "value_base64": encode(v)} for k, v in (headers or {}).items()],
-    }
+def encode_key(key: Key) -> str:
+    """A UUID is encoded without JSON's quotes, so that it selects the same partition as its text."""
+    return encode(str(key) if isinstance(key, UUID) else key)
+
+
+def encode_headers(headers: Mapping[str, str | bytes]) -> list[Fields]:
+    return [{"name": name, "value_base64": encode_key(value)} for name, value in headers.items()]
 
 
 def decode(fields: Fields, name: str) -> bytes | None:
@@ -52,6 +66,21 @@ def decode(fields: Fields, name: str) -> bytes | None:
 
 def decode_text(fields: Fields, name: str) -> str | bytes | None:
     return decode(fields, name) if name + "_base64" in fields else fields.get(name)
+
+
+@dataclass(slots=True)
+class Outgoing:
+    """A value for `publish_many`, with the options of `publish`."""
+
+    value: object
+    _: KW_ONLY
+    key: Key | None = None
+    id: ID | None = None
+    delay: Duration | None = None
+    priority: Priority | None = None
+    ttl: Duration | None = None
+    headers: Mapping[str, str | bytes] | None = None
+    job_timeout: Duration | None = None
 
 
 @dataclass(frozen=True)
@@ -93,7 +122,7 @@ class Message:
 
 @dataclass(frozen=True)
 class Job(Message):
-    """One delivery. `cancelled` is set when its lease is lost or the drain timeout expires."""
+    """One delivery. `cancelled` is set when it times out, its lease is lost or the drain timeout expires."""
 
     attempt: int
     cancelled: threading.Event = field(default_factory=threading.Event, repr=False, compare=False)
@@ -135,6 +164,8 @@ class Status:
     result: str | None
     next_attempt: datetime | None
     ended_at: datetime | None
+    result_error: str | None = None  # why the handler's result could not be stored
+    redriven_to: str | None = None  # the address of the job that a redrive made of a dead one
 
     @classmethod
     def _decode(cls, s: Fields) -> Self:
@@ -150,4 +181,6 @@ class Status:
             result=s.get("result"),
             next_attempt=datetime.fromisoformat(s["next_attempt"]) if "next_attempt" in s else None,
             ended_at=datetime.fromisoformat(s["ended_at"]) if "ended_at" in s else None,
+            result_error=s.get("result_error"),
+            redriven_to=s.get("redriven_to"),
         )

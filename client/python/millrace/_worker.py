@@ -1,266 +1,379 @@
-"""The worker: receives jobs, keeps their leases, and settles them."""
+"""The worker: receives jobs, keeps their leases, and settles them.
 
-import asyncio
-import contextlib
-import contextvars
-import inspect
+Four threads share its state under one lock. One receives, one settles, one extends, and one watches the time. None of
+them runs a handler, so a handler that hangs or blocks its event loop does not hold them up.
+"""
+
+import functools
+import math
 import os
-import signal
+import socket
+import sys
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
-from typing import Any
+from collections.abc import Callable
+from dataclasses import dataclass
 
-from ._errors import Dead, MillraceError, Release, RetryIn, Snooze
-from ._http import Request, Transport, backoff, log
-from ._types import Fields, Job, encode_duration, to_bytes
-
-Handler = Callable[[Job], object]
-"""A plain or async function. What it returns is the job's result."""
+from ._durations import Duration, encode_duration, seconds
+from ._errors import FinalError, MillraceError
+from ._http import Request, Transport, backoff, parse, topic_path
+from ._outcome import ACK, RELEASE, Outcome, label
+from ._runner import Run, Runner
+from ._settle import settle
+from ._threads import Callback, log, spawn
+from ._types import MAX_TIMEOUT_MS, TIMEOUT_HEADER, Fields, Job
 
 # A stop waits for the pending receive, because jobs in an abandoned response would lose an attempt.
 RECEIVE_WAIT = 2
 MAX_RECEIVE = 1000
-MAX_REASON = 1024
+MAX_SETTLE = 250  # with results, a request stays below the 1 MiB that nginx allows by default
 SETTLE_TRIES = 3  # at least, so that a late settlement gets past nodes that are down
-
-_stops: list[Callable[[], object]] = []  # of the workers that share the process's signal handlers
-_restore_signals = contextlib.ExitStack()
-if hasattr(os, "register_at_fork"):  # otherwise a handler's child process would ignore terminate()
-    os.register_at_fork(after_in_child=_restore_signals.close)
+TICK = 0.05  # seconds between checks of the time and of a stop
+GRACE = 1.0  # seconds that a cancelled handler has to end
 
 
-def _on_signal(*_: object) -> None:
-    for number in signal.SIGTERM, signal.SIGINT:
-        signal.signal(number, signal.SIG_DFL)
-    for stop in _stops:
-        stop()
+class Options:
+    """The checked arguments of `work`, with durations in seconds."""
+
+    def __init__(
+        self,
+        concurrency: int,
+        timeout: Duration | None,
+        drain_timeout: Duration,
+        extend_for: Duration,
+        create: bool,
+        name: str | None,
+    ) -> None:
+        self.concurrency = concurrency
+        self.timeout = seconds(timeout or 0) or math.inf
+        self.drain_timeout = seconds(drain_timeout)
+        self.extend_for = seconds(extend_for)
+        self.create = create
+        self.name = name or f"{os.path.basename(sys.argv[0])[:30]}@{socket.gethostname()[:64]}:{os.getpid()}"
+        if concurrency < 1 or min(self.timeout, self.drain_timeout, self.extend_for) < 0:
+            raise ValueError("concurrency must be positive; timeout, drain_timeout and extend_for must not be negative")
+
+    def timeout_of(self, job: Job) -> float:
+        text = job.headers.get(TIMEOUT_HEADER)
+        if text and len(text) < 20 and text.isascii() and text.isdigit() and 0 < int(text) <= MAX_TIMEOUT_MS:
+            return int(text) / 1000
+        return self.timeout
 
 
-@contextlib.contextmanager
-def stop_on_signal() -> Iterator[asyncio.Event]:
-    """Yields an event that SIGTERM and SIGINT set. A second signal ends the process."""
-    if threading.current_thread() is not threading.main_thread():
-        raise ValueError("only the main thread gets signals: pass stop= to work()")
-    event, loop = asyncio.Event(), asyncio.get_running_loop()
-
-    def stop() -> None:
-        loop.call_soon_threadsafe(event.set)
-
-    _stops.append(stop)
-    if len(_stops) == 1:
-        for number in signal.SIGTERM, signal.SIGINT:
-            _restore_signals.callback(signal.signal, number, signal.signal(number, _on_signal) or signal.SIG_DFL)
-    try:
-        yield event
-    finally:
-        _stops.remove(stop)
-        if not _stops:
-            _restore_signals.close()
-
-
-async def _outlast(future: asyncio.Future[Any], on_cancel: Callable[[], None]) -> None:
-    """Waits for the future. Cancelling the caller only calls `on_cancel`."""
-    while not future.done():
-        try:
-            await asyncio.wait([future])
-        except asyncio.CancelledError:
-            on_cancel()
-
-
-def _cancellations() -> int:
-    task = asyncio.current_task()
-    return task.cancelling() if task else 0
-
-
-@dataclass
+@dataclass(eq=False, slots=True)
 class _Lease:
-    job: Job
+    run: Run
     receipt: str
     visibility: float
-    ends: float
-    awaited: asyncio.Future[object] | None = None  # of an async handler
+    timeout: float
+    renewed_at: float
+    extend_until: float
+    extending: bool = False
+    decided: bool = False  # its outcome has been queued
+    cancelled_at: float = math.inf
 
     def __str__(self) -> str:
-        return f"{self.job.topic}/{self.job.partition}@{self.job.offset}, attempt {self.job.attempt}"
-
-    def cancel(self) -> None:
-        self.job.cancelled.set()
-        if self.awaited:
-            self.awaited.cancel()
+        return label(self.run.job)
 
 
-@dataclass
+@dataclass(slots=True)
+class _Entry:
+    lease: _Lease
+    outcome: Outcome
+    tries: int = 0
+    due: float = 0
+
+
+class _Outbox:
+    """What one thread has to send. Entries that arrive during a request form the next one."""
+
+    def __init__(self, lock: threading.RLock) -> None:
+        self.entries: list[_Entry] = []
+        self.changed = threading.Condition(lock)
+
+    def add(self, entry: _Entry) -> None:
+        self.entries.append(entry)
+        self.changed.notify()
+
+    def take(self, now: float) -> list[_Entry]:
+        due = [entry for entry in self.entries if entry.due <= now]
+        self.entries = due[MAX_SETTLE:] + [entry for entry in self.entries if entry.due > now]
+        return due[:MAX_SETTLE]
+
+
 class Worker:
-    transport: Transport
-    path: str
-    handler: Handler
-    concurrency: int
-    name: str
-    create: bool
-    extend_for: float
-    drain_timeout: float
-    _running: dict[asyncio.Task[None], _Lease] = field(default_factory=dict)
-    _drain_over: bool = False
+    def __init__(
+        self, transport: Transport, topic: str, queue: str, runner: Runner, options: Options, stop: Callable[[], bool]
+    ) -> None:
+        self._transport = transport
+        self._path = topic_path(topic, "queues", queue)
+        self._runner = runner
+        self._options = options
+        self._stop = stop
+        self._lock = threading.RLock()
+        self._has_room = threading.Condition(self._lock)
+        self._settlements = _Outbox(self._lock)
+        self._extensions = _Outbox(self._lock)  # apart, so that a slow settlement costs no other job its lease
+        self._running: set[_Lease] = set()  # each has a slot
+        self._abandoned: set[_Lease] = set()  # cancelled, but their handlers have not ended
+        self._hung: set[_Lease] = set()  # those of them that have outlasted GRACE, and lost their slots
+        self._unsettled = 0  # slots of jobs whose outcomes are on their way
+        self._requested = 0  # slots of jobs that a receive may bring
+        self._tick = TICK
+        self._drain_ends: float | None = None
+        self._finished = False
+        self.failure: Exception | None = None
 
-    async def run(self, stop: asyncio.Event) -> None:
-        stopping = asyncio.Event()  # `stop` may be shared, and a failure of this worker must not stop others
-        threads = ThreadPoolExecutor(self.concurrency, "millrace-job")
-        receiving = asyncio.create_task(self._receive(stopping, threads))
-        stopped = asyncio.create_task(stop.wait())
+    def start(self, on_end: Callback) -> None:
+        def run() -> None:
+            self._guard(self._supervise)
+            self._runner.close()
+            on_end()
+
+        spawn("millrace-worker", run)
+
+    def interrupt(self) -> None:
+        """Starts the drain, or ends one that has started."""
+        with self._lock:
+            self.drain(0 if self._stopping() else self._options.drain_timeout)
+
+    def drain(self, timeout: float) -> None:
+        with self._lock:
+            if self._drain_ends is None:
+                log.info("stopping; %d jobs are running", len(self._running))
+                self._drain_ends = math.inf
+            self._drain_ends = min(self._drain_ends, time.monotonic() + timeout)
+            self._has_room.notify()
+
+    def _stopping(self) -> bool:
+        if self._drain_ends is None and self._stop():
+            self.drain(self._options.drain_timeout)
+        return self._drain_ends is not None
+
+    def _drain_over(self, now: float) -> bool:
+        return self._drain_ends is not None and now >= self._drain_ends
+
+    def _guard(self, function: Callback) -> None:
         try:
-            await asyncio.wait([receiving, stopped], return_when=asyncio.FIRST_COMPLETED)
+            function()
+        except Exception as error:
+            self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        # Logged as well, because nobody may look at the task or thread of a worker inside a server.
+        log.error("the worker stops: %s", error)
+        self.failure = self.failure or error
+        self.drain(self._options.drain_timeout)
+
+    def _supervise(self) -> None:
+        try:
+            settler = spawn("millrace-settle", lambda: self._guard(lambda: self._send(self._settlements)))
+            spawn("millrace-extend", lambda: self._guard(lambda: self._send(self._extensions)))
+            receiver = spawn("millrace-receive", lambda: self._guard(self._receive))
+            while True:
+                time.sleep(self._tick)
+                with self._lock:
+                    busy = self._check(time.monotonic()) or (self._unsettled and settler.is_alive())
+                    if self._stopping() and not busy and not receiver.is_alive():
+                        return
         finally:
-            stopping.set()
-            stopped.cancel()
-            log.info("stopping; %d jobs are running", len(self._running))
-            timer = asyncio.get_running_loop().call_later(self.drain_timeout, self._end_drain)
-            before = _cancellations()
-            await _outlast(receiving, self._end_drain)
-            for task in list(self._running):
-                await _outlast(task, self._end_drain)
-            timer.cancel()
-            threads.shutdown()
-        if _cancellations() > before:
-            raise asyncio.CancelledError
-        receiving.result()
+            with self._lock:
+                self._finished = True
+                self._settlements.changed.notify()
+                self._extensions.changed.notify()
 
-    def _end_drain(self) -> None:
-        self._drain_over = True
-        for lease in self._running.values():
-            lease.cancel()
+    def _check(self, now: float) -> bool:
+        """Acts on the deadlines that have passed, and returns whether a handler is still worth waiting for."""
+        for lease in list(self._running):
+            self._check_lease(lease, now)
+        hung = self._hung = {lease for lease in self._abandoned if now >= lease.cancelled_at + GRACE}
+        if len(hung) > self._options.concurrency and not self._stopping():
+            detail = (
+                f"{len(hung)} handlers have not ended since they were cancelled, such as that of {next(iter(hung))}"
+            )
+            self._fail(FinalError("HANDLERS_HUNG", detail + "; restart the process"))
+        self._wake_receiver()
+        if self._running or len(hung) < len(self._abandoned):
+            return True
+        return not self.failure and not self._drain_over(now) and any(not lease.decided for lease in hung)
 
-    async def _receive(self, stopping: asyncio.Event, threads: ThreadPoolExecutor) -> None:
+    def _check_lease(self, lease: _Lease, now: float) -> None:
+        if self._drain_over(now):
+            self._cancel(lease, now)
+            if now >= lease.cancelled_at + GRACE:
+                log.warning("%s: released, although its handler has not ended", lease)
+                self._abandon(lease, now, RELEASE)
+                return
+        elif lease.run.started is not None and now >= lease.run.started + lease.timeout:
+            reason = f"timed out after {lease.timeout:g}s"
+            log.warning("%s failed: %s", lease, reason)
+            self._abandon(lease, now, Outcome("nack", reason=reason))
+            return
+        if lease.extending:
+            return
+        extend_at = lease.renewed_at + lease.visibility / 3
+        if extend_at <= now and extend_at < lease.extend_until:
+            lease.extending = True
+            self._extensions.add(_Entry(lease, Outcome("extend", visibility=encode_duration(lease.visibility))))
+        elif now >= lease.renewed_at + lease.visibility:
+            self._lose(lease, now, "extend_for has passed")
+
+    def _lose(self, lease: _Lease, now: float, why: object) -> None:
+        log.warning("%s: the lease is lost, so the job is cancelled: %s", lease, why)
+        self._abandon(lease, now, None)
+
+    def _cancel(self, lease: _Lease, now: float) -> None:
+        if lease.cancelled_at == math.inf:
+            lease.cancelled_at = now
+            self._runner.cancel(lease.run)
+
+    def _abandon(self, lease: _Lease, now: float, outcome: Outcome | None) -> None:
+        self._cancel(lease, now)
+        self._running.remove(lease)
+        self._abandoned.add(lease)
+        if outcome:
+            self._decide(lease, outcome)
+
+    def _decide(self, lease: _Lease, outcome: Outcome) -> None:
+        if not lease.decided:
+            lease.decided = True
+            self._unsettled += 1
+            self._settlements.add(_Entry(lease, outcome))
+
+    def _handler_ended(self, lease: _Lease, outcome: Outcome) -> None:
+        with self._lock:
+            failed = outcome.action == "nack" and outcome.delay is None
+            if failed and lease in self._running and self._drain_over(time.monotonic()):
+                log.warning("%s: released, because the worker has stopped", lease)
+                outcome = RELEASE
+            self._decide(lease, outcome)
+            self._running.discard(lease)
+            if lease in self._abandoned:
+                self._abandoned.remove(lease)
+                self._hung.discard(lease)
+                self._wake_receiver()
+
+    def _room(self, settling: int = 0) -> int:
+        """Returns how many jobs to ask for in a request that settles some."""
+        if self._stopping():
+            return 0
+        handlers = len(self._running) + len(self._abandoned) - len(self._hung)
+        used = handlers + self._requested + self._unsettled - settling
+        return max(0, min(self._options.concurrency - used, MAX_RECEIVE))
+
+    def _wake_receiver(self) -> None:
+        if self._room():
+            self._has_room.notify()
+
+    def _receive(self) -> None:
         pauses = backoff()
-        create = self.create
-        while not stopping.is_set():
-            idle = min(self.concurrency - len(self._running), MAX_RECEIVE)
-            if not idle:
-                await asyncio.wait(self._running, return_when=asyncio.FIRST_COMPLETED)
-                continue
-            body = {"max": idle, "wait": encode_duration(RECEIVE_WAIT), "consumer": self.name, "create": create}
-            request = Request("POST", self.path + "/receive", body, wait=RECEIVE_WAIT)
+        create = self._options.create
+        while True:
+            with self._lock:
+                while not (room := self._room()):
+                    if self._stopping():
+                        return
+                    self._has_room.wait()
+                self._requested += room
+            body = {"max": room, "wait": f"{RECEIVE_WAIT}s", "consumer": self._options.name, "create": create}
+            request = Request("POST", self._path + "/receive", body, wait=RECEIVE_WAIT)
+            sent_at = time.monotonic()
+            answer: Fields = {}
             try:
-                answer = (await self.transport.send_once(request)).json()
+                answer = parse(self._transport.send_once(request).body)
+                pauses = backoff()
+                create = False  # recreating a deleted queue would run all jobs of the topic again
             except MillraceError as error:
                 if not error.retriable:
                     raise
                 log.warning("cannot receive jobs, retrying: %s", error)
-                await asyncio.sleep(next(pauses))
-                continue
-            pauses = backoff()
-            create = False  # recreating a deleted queue would run all jobs of the topic again
+                time.sleep(next(pauses))
+            with self._lock:
+                self._requested -= room
+                self._accept(answer, sent_at)
+
+    def _accept(self, answer: Fields, sent_at: float) -> None:
+        now = time.monotonic()
+        leased_at = min(now, sent_at + RECEIVE_WAIT)  # the answer may have arrived while the process was blocked
+        for m in answer.get("messages") or ():
+            job = Job._decode(m, attempt=m["attempt"])
             visibility = answer["visibility_seconds"]
-            for m in answer["messages"]:
-                lease = _Lease(
-                    Job._decode(m, attempt=m["attempt"]), m["receipt"], visibility, time.monotonic() + visibility
-                )
-                task = asyncio.create_task(
-                    self._settle(lease, "release", {}) if stopping.is_set() else self._process(lease, threads)
-                )
-                self._running[task] = lease
-                task.add_done_callback(self._running.pop)
-
-    async def _process(self, lease: _Lease, threads: ThreadPoolExecutor) -> None:
-        extending = asyncio.create_task(self._extend(lease))
-        try:
-            result = await self._call(lease, threads)
-        except (Exception, asyncio.CancelledError) as error:
-            verb, body = self._failure(lease, error)
-        else:
-            verb, body = "ack", self._result(lease, result)
-        finally:
-            extending.cancel()
-        await self._settle(lease, verb, body)
-
-    async def _call(self, lease: _Lease, threads: ThreadPoolExecutor) -> object:
-        def call() -> object:
+            self._tick = min(TICK, visibility / 10)
+            timeout = self._options.timeout_of(job)
+            extend_for = self._options.extend_for
+            if extend_for and timeout < math.inf:  # a job that may run for an hour needs its lease for an hour
+                extend_for = max(extend_for, timeout)
+            lease = _Lease(Run(job), m["receipt"], visibility, timeout, leased_at, now + extend_for)
+            if self._stopping():
+                self._decide(lease, RELEASE)
+                continue
+            self._running.add(lease)
             try:
-                return self.handler(lease.job)
-            except (StopIteration, SystemExit) as error:  # these would hang or end the event loop
-                raise RuntimeError(f"the handler raised {error!r}") from error
+                self._runner.start(lease.run, functools.partial(self._handler_ended, lease))
+            except RuntimeError as error:  # no thread can be started
+                self._fail(error)
+                self._handler_ended(lease, RELEASE)
 
-        async def finish(result: Awaitable[object]) -> object:
-            try:
-                return await result
-            except SystemExit as error:
-                raise RuntimeError(f"the handler raised {error!r}") from error
+    def _send(self, outbox: _Outbox) -> None:
+        while self._send_batch(outbox):
+            pass
 
-        if inspect.iscoroutinefunction(self.handler):
-            result = call()
-        else:
-            returned = asyncio.wrap_future(threads.submit(contextvars.copy_context().run, call))
-            await _outlast(returned, lease.cancel)  # the job stays leased while its thread runs
-            result = returned.result()
-        if not inspect.isawaitable(result):
-            return result
-        lease.awaited = asyncio.create_task(finish(result))
-        if lease.job.cancelled.is_set():
-            lease.cancel()
-        return await lease.awaited
+    def _send_batch(self, outbox: _Outbox) -> bool:
+        settling = outbox is self._settlements
+        with self._lock:
+            while not self._finished and not (outbox.entries and (batch := outbox.take(time.monotonic()))):
+                outbox.changed.wait(TICK if outbox.entries else None)
+            if self._finished:
+                return False
+            # New jobs take over the slots of these. A retry asks for none, because a lost answer costs them an attempt.
+            refill = settling and not any(entry.tries for entry in batch)
+            room = self._room(len(batch)) if refill else 0
+            extra = max(0, room - len(batch))
+            self._requested += extra
+        items = [(entry.lease.receipt, entry.outcome) for entry in batch]
+        receive = {"max": room, "consumer": self._options.name} if room else {}
+        timeout = max(batch[0].lease.visibility / 3, 1)  # leaves a hung node before the lease ends
+        sent_at = time.monotonic()
+        errors, answer = settle(self._transport, self._path, items, receive, timeout)
+        with self._lock:
+            now = time.monotonic()
+            for entry, error in zip(batch, errors, strict=True):
+                entry.tries += 1
+                if not (self._settled(entry, error, now) if settling else self._extended(entry, error, sent_at, now)):
+                    entry.due = now + min(TICK * 2 ** min(entry.tries - 1, 5), entry.lease.visibility / 10)
+                    outbox.add(entry)
+            self._requested -= extra
+            self._accept(answer, sent_at)
+            self._wake_receiver()
+        return True
 
-    def _result(self, lease: _Lease, result: object) -> Fields:
-        try:
-            return {} if result is None else {"result": to_bytes(result).decode()}
-        except (TypeError, ValueError, RecursionError) as error:
-            log.error("%s: the job is acked without its result: %s", lease, error)
-            return {}
+    def _extended(self, entry: _Entry, error: MillraceError | None, sent_at: float, now: float) -> bool:
+        """Takes the answer to an extension, and returns whether it is final."""
+        lease = entry.lease
+        if error is None:
+            lease.renewed_at = sent_at
+            lease.extending = False
+        elif lease in self._running:
+            if error.retriable and now < lease.renewed_at + lease.visibility:
+                return False
+            self._lose(lease, now, error)
+        return True
 
-    def _failure(self, lease: _Lease, error: BaseException) -> tuple[str, Fields]:
-        chosen = isinstance(error, Dead | RetryIn | Snooze)
-        reason = str(error) if chosen else f"{type(error).__name__}: {error}"
-        reason = reason[:MAX_REASON].encode(errors="replace").decode()
-        if isinstance(error, Release):
-            return "release", {}
-        if isinstance(error, Snooze):
-            return "snooze", {"reason": reason, "delay": encode_duration(error.delay)}
-        if (self._drain_over or _cancellations()) and not chosen:  # asyncio.run ends by cancelling every task
-            log.warning("%s: released, because the worker has stopped", lease)
-            return "release", {}
-        log.warning("%s failed: %s", lease, reason, exc_info=None if chosen else error)
-        if isinstance(error, Dead):
-            return "dead", {"reason": reason}
-        return "nack", {"reason": reason, "delay": encode_duration(error.delay) if isinstance(error, RetryIn) else None}
-
-    def _request(self, lease: _Lease, verb: str, body: Fields) -> Request:
-        return Request("POST", f"{self.path}/{verb}", {"receipts": [lease.receipt], **body})
-
-    async def _extend(self, lease: _Lease) -> None:
-        """Extends the lease, and cancels the job when it ends nevertheless."""
-        limit = time.monotonic() + self.extend_for
-        request = self._request(lease, "extend", {"visibility": encode_duration(lease.visibility)})
-        try:
-            while time.monotonic() + lease.visibility / 3 < limit:
-                await asyncio.sleep(lease.visibility / 3)
-                await self.transport.send(request, timeout=lease.visibility * 2 / 3)
-                lease.ends = time.monotonic() + lease.visibility
-        except MillraceError as error:
-            log.warning("%s: cannot extend the lease: %s", lease, error)
-            if not error.retriable:
-                lease.ends = time.monotonic()
-        await asyncio.sleep(lease.ends - time.monotonic())
-        log.warning("%s: the lease is lost, so the job is cancelled", lease)
-        lease.cancel()
-
-    async def _settle(self, lease: _Lease, verb: str, body: Fields) -> None:
-        timeout = max(lease.visibility / 3, 1)  # leaves a hung node before the lease ends
-        for tries, pause in enumerate(backoff(), 1):
-            try:
-                await self.transport.send_once(self._request(lease, verb, body), timeout)
-                return
-            except MillraceError as error:
-                late = self._drain_over or time.monotonic() > lease.ends
-                if verb == "ack" and body and error.status in (400, 413, 501):
-                    log.error("%s: the job is acked without its result: %s", lease, error)
-                    body = {}
-                elif verb == "snooze" and error.status in (404, 405, 501):
-                    log.warning("%s: cannot snooze, so the retry uses an attempt: %s", lease, error)
-                    verb = "nack"
-                elif not error.retriable or (late and tries >= SETTLE_TRIES):
-                    log.warning(
-                        "%s: %s is not confirmed; if no try took effect, the job runs again: %s", lease, verb, error
-                    )
-                    return
-            await asyncio.sleep(pause)
+    def _settled(self, entry: _Entry, error: MillraceError | None, now: float) -> bool:
+        """Takes the answer to a settlement, and returns whether it is final."""
+        lease, action = entry.lease, entry.outcome.action
+        if error:
+            if action == "ack" and entry.outcome != ACK and error.status in (400, 413, 501):
+                log.error("%s: the job is acked without its result: %s", lease, error)
+                entry.outcome = ACK
+                return False
+            if action == "snooze" and error.status in (404, 405, 501):
+                log.warning("%s: cannot snooze, so the retry uses an attempt: %s", lease, error)
+                entry.outcome = entry.outcome._replace(action="nack")
+                return False
+            late = self._drain_over(now) or now > lease.renewed_at + lease.visibility
+            if error.retriable and not (late and entry.tries >= SETTLE_TRIES):
+                return False
+            log.warning("%s: %s is not confirmed; if no try took effect, the job runs again: %s", lease, action, error)
+        self._unsettled -= 1
+        return True

@@ -7,13 +7,16 @@ import socketserver
 import sys
 import threading
 from base64 import b64decode, b64encode
+from collections.abc import Awaitable, Iterable, Sequence
 from concurrent.futures import Future, wait
 from dataclasses import asdict
-from typing import Any
+from typing import Any, TypeVar
 
 import millrace
 
 Fields = dict[str, Any]
+Results = Sequence[millrace.Published | BaseException]
+T = TypeVar("T")
 
 
 def line(m: millrace.Message) -> Fields:
@@ -24,6 +27,8 @@ def finish(end: Fields) -> object:
     match end["verb"]:
         case "fail":
             raise ValueError(end["text"])
+        case "cause":
+            raise RuntimeError("wrapped") from ValueError(end["text"])
         case "retry":
             raise millrace.RetryIn(end["seconds"], end["text"])
         case "snooze":
@@ -35,6 +40,22 @@ def finish(end: Fields) -> object:
     return end["text"] or None
 
 
+async def gather(calls: Iterable[Awaitable[T]]) -> list[T | BaseException]:
+    return await asyncio.gather(*calls, return_exceptions=True)
+
+
+def publish_bulk(client: millrace.Client, messages: list[Fields]) -> Results:
+    try:
+        return client.publish_many("t", [millrace.Outgoing(b64decode(m["bytes"]), **m["options"]) for m in messages])
+    except millrace.BatchError as error:
+        return error.results
+
+
+def publish_each(urls: list[str], messages: list[Fields]) -> Results:
+    client = millrace.AsyncClient(urls, timeout=10)
+    return asyncio.run(gather(client.publish("t", b64decode(m["bytes"]), **m["options"]) for m in messages))
+
+
 class Call(socketserver.StreamRequestHandler):
     disable_nagle_algorithm = True
 
@@ -43,6 +64,7 @@ class Call(socketserver.StreamRequestHandler):
 
     def handle(self) -> None:
         call = json.loads(self.rfile.readline())
+        self.urls = call["urls"]
         try:
             with millrace.Client(call["urls"], timeout=10) as client:
                 self.send(returned=self.run(client, call["method"], call["args"]))
@@ -54,6 +76,14 @@ class Call(socketserver.StreamRequestHandler):
         match method:
             case "publish":
                 return asdict(client.publish("t", value, **a["options"]))
+            case "publish_many":
+                results = publish_bulk(client, a["messages"]) if a["bulk"] else publish_each(self.urls, a["messages"])
+                return [{"error": str(r)} if isinstance(r, BaseException) else asdict(r) for r in results]
+            case "wait_many":
+                jobs = [millrace.Published(**job) for job in a["jobs"]]
+                shared = millrace.AsyncClient(self.urls, timeout=10)
+                statuses = asyncio.run(gather(shared.wait("t", a["queue"], job) for job in jobs))
+                return [{"error": str(s)} if isinstance(s, BaseException) else asdict(s) for s in statuses]
             case "schedule":
                 client.ensure_schedule("t", a["options"]["key"], value, every=1, **a["options"])
             case "request":

@@ -10,10 +10,13 @@ import sys
 import threading
 import unittest
 from collections.abc import Callable
-from datetime import timedelta
+from dataclasses import replace
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
-from millrace import AsyncClient, Client, Job, MillraceError
+from millrace import AsyncClient, Client, Job, MillraceError, Snooze
 
 
 class Blocking(unittest.TestCase):
@@ -28,6 +31,59 @@ class Blocking(unittest.TestCase):
         (m,) = self.client.read(self.topic).messages
         self.assertEqual((m.text(), m.key, m.priority), ('{"é":[1,null]}', b"\xff", "low"))
         self.assertEqual(m.headers, {"x-message-id": '"é"', "a:b": "é", "c": b"\xfe"})
+
+    def test_uuids_dates_and_decimals(self) -> None:
+        id = UUID(int=7)
+        self.client.ensure_queue(self.topic, "q")
+        value = [id, Decimal("1.10"), date(2030, 1, 2), datetime(2030, 1, 2, tzinfo=UTC)]
+        self.client.publish(self.topic, value, key=id, id=id)
+        (m,) = self.client.read(self.topic).messages
+        self.assertEqual((m.key, m.json()), (str(id), [str(id), "1.10", "2030-01-02", "2030-01-02T00:00:00+00:00"]))
+        self.client.publish(self.topic, "b", id=42)
+        self.assertEqual([self.client.status(self.topic, "q", name).offset for name in (id, 42)], [0, 1])
+
+    def test_durations(self) -> None:
+        for duration in 90, 90.0, "1m30s", timedelta(seconds=90):
+            self.assertEqual(Snooze(duration).delay, 90)
+            self.client.ensure_queue(self.topic, "q", visibility=duration, backoff_min=2.007)
+            settings = self.client.request("GET", f"/v1/topics/{self.topic}/queues/q")["settings"]
+            self.assertEqual(Snooze(settings["visibility"]).delay, 90)
+            self.assertAlmostEqual(Snooze(settings["backoff_min"]).delay, 2.007)
+            self.assertIsNotNone(self.client.publish(self.topic, "a", delay=duration).ticket)
+        self.assertEqual(self.client.publish(self.topic, "a", delay=timedelta(seconds=-1)).offset, 0)
+        self.assertEqual(len(self.client.read(self.topic, wait=-60).messages), 1)
+        self.assertRaisesRegex(MillraceError, "negative", self.client.ensure_queue, self.topic, "q", backoff_min=-1)
+        for bad in "", "soon", "5 months", float("nan"), float("inf"):
+            self.assertRaisesRegex(ValueError, "duration", self.client.publish, self.topic, "a", delay=bad)
+
+    def test_hexadecimal_topic_id(self) -> None:
+        self.client.ensure_queue(self.topic, "q")
+        job = self.client.publish(self.topic, "a")
+        printed = replace(job, topic_id=f"{int(job.topic_id or 0):016x}")
+        self.assertEqual(self.client.status(self.topic, "q", printed).topic_id, job.topic_id)
+
+    def test_async_client_on_several_loops(self) -> None:
+        client = AsyncClient(os.environ["MILLRACE_URL"])
+        self.assertEqual([asyncio.run(client.publish(self.topic, "a")).offset for _ in range(3)], [0, 1, 2])
+
+    def test_gevent(self) -> None:
+        program = f"""
+from gevent import monkey
+monkey.patch_all()
+import asyncio, gevent, millrace, threading
+client, stop = millrace.Client(), threading.Event()
+client.ensure_queue("{self.topic}", "q")
+def handler(job):
+    assert asyncio._get_running_loop() is None  # Django refuses queries otherwise
+    return job.text()
+def ask(n):
+    return client.wait("{self.topic}", "q", client.publish("{self.topic}", n)).result
+worker = gevent.spawn(client.work, "{self.topic}", "q", handler, concurrency=4, stop=stop)
+assert [g.get() for g in [gevent.spawn(ask, n) for n in range(50)]] == [str(n) for n in range(50)]
+stop.set()
+worker.get()
+"""
+        self.assertEqual(subprocess.check_output([sys.executable, "-c", program], stderr=subprocess.STDOUT), b"")
 
     def test_ensure_changes_only_the_given_settings(self) -> None:
         for queue, escaped in ("eu/a b", "eu%2Fa%20b"), ("..", "%2E%2E"):
@@ -58,6 +114,14 @@ class Blocking(unittest.TestCase):
         for urls in "", "localhost:7680", "http://a:b@localhost":
             self.assertRaises(ValueError, Client, urls)
         self.assertRaises(ValueError, Client, timeout=0)
+        self.assertRaises(ValueError, Client, token="two\r\nlines")
+        self.assertRaises(ValueError, self.client.request, "GET /", "/v1/topics")
+        self.assertRaisesRegex(MillraceError, "BAD_NAME", self.client.request, "GET", "/v1/topics/two words\n")
+        self.assertRaises(TypeError, self.client.publish_many, self.topic, "text")
+        self.assertRaises(ValueError, self.client.publish_many, self.topic, ["a", "b"], ids=["a"])
+        self.assertRaises(ValueError, self.client.publish, self.topic, "a", job_timeout=0)
+        self.assertRaises(ValueError, self.client.work, self.topic, "q", print, timeout=-1)
+        self.assertRaises(TypeError, self.client.work, self.topic, "q", lambda _: (yield))
         self.assertRaises(ValueError, self.client.request, "GET", "v1/topics")
         self.assertRaises(ValueError, self.client.publish, self.topic, float("nan"))
         self.assertRaises(ValueError, self.client.work, self.topic, "q", print, concurrency=0)
@@ -103,6 +167,9 @@ client.publish("{self.topic}", "parent" if os.fork() and os.wait() else "child")
         self.assertEqual(
             [(s.state, s.result) for s in statuses[:3]], [("acked", '{"a":1}'), ("acked", None), ("acked", None)]
         )
+        self.assertIsNone(statuses[0].result_error)
+        self.assertIn("cannot be encoded", statuses[1].result_error or "")
+        self.assertIn("5000 bytes", statuses[2].result_error or "")
         for status, want in zip(statuses[3:], ["StopIteration", "SystemExit", "ValueError"], strict=True):
             self.assertIn(want, status.error or "")
 
@@ -217,6 +284,11 @@ class Async(unittest.IsolatedAsyncioTestCase):
         worker.cancel()
         with self.assertRaises(asyncio.CancelledError):
             await worker
+
+
+def load_tests(loader: unittest.TestLoader, tests: unittest.TestSuite, _: object) -> unittest.TestSuite:
+    tests.addTests(loader.loadTestsFromNames(["test_transport", "test_worker"]))
+    return tests
 
 
 if __name__ == "__main__":

@@ -1,0 +1,210 @@
+"""The asyncio client. Its requests run on threads, so that its connections belong to no event loop."""
+
+import asyncio
+import contextlib
+import functools
+import time
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping, Sequence
+from concurrent.futures import Future
+from ssl import SSLContext
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+
+from ._client import Client, from_environment
+from ._connection import Scope
+from ._durations import Duration, seconds
+from ._errors import not_sent
+from ._publisher import Call
+from ._runner import Handler, Runner
+from ._signals import stop_on_signal
+from ._threads import Callback, Mailbox
+from ._types import ID, Key, Outgoing, Page, Priority, Published, Status
+from ._waiter import JobName, Wait
+from ._worker import Options, Worker
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _on_thread(
+    method: Callable[Concatenate[Client, P], T],
+) -> Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]:
+    @functools.wraps(method)
+    async def call(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await self._call(lambda: method(self._client, *args, **kwargs))
+
+    return call
+
+
+class AsyncClient:
+    """Has the methods of Client as coroutines. Any number of event loops can share it."""
+
+    def __init__(
+        self,
+        urls: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        ssl: SSLContext | None = None,
+        timeout: Duration = 30,
+    ) -> None:
+        urls, token = from_environment(urls, token)
+        self._client = Client(urls, token=token, ssl=ssl, timeout=timeout)
+        self._last_mailbox: Mailbox | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Closes idle connections and threads. A later call opens new ones."""
+        self._client.close()
+
+    ensure_queue = _on_thread(Client.ensure_queue)
+    ensure_schedule = _on_thread(Client.ensure_schedule)
+    status = _on_thread(Client.status)
+    request = _on_thread(Client.request)
+
+    async def publish(
+        self,
+        topic: str,
+        value: object,
+        *,
+        key: Key | None = None,
+        id: ID | None = None,
+        delay: Duration | None = None,
+        priority: Priority | None = None,
+        ttl: Duration | None = None,
+        headers: Mapping[str, str | bytes] | None = None,
+        job_timeout: Duration | None = None,
+    ) -> Published:
+        """Stores a message once, or raises UnknownOutcomeError. Only one with an `id` is resent after a lost answer."""
+        message = Outgoing(
+            value, key=key, id=id, delay=delay, priority=priority, ttl=ttl, headers=headers, job_timeout=job_timeout
+        )
+        return (await self._publish(Call.of_one(topic, message))).one()
+
+    async def publish_many(
+        self, topic: str, values: Iterable[object], *, ids: Iterable[ID] | None = None
+    ) -> list[Published]:
+        """Stores values, or `Outgoing` messages, in order. If any of them fails, it raises BatchError."""
+        return (await self._publish(Call.of_many(topic, values, ids))).many()
+
+    async def read(
+        self, topic: str, *, cursor: str | None = None, start: str = "start", limit: int = 100, wait: Duration = 0
+    ) -> Page:
+        """Returns the messages after `cursor`, or without one, from `start`."""
+        read = functools.partial(self._client.read, topic, cursor=cursor, start=start, limit=limit, wait=wait)
+        return await self._call(read, waits=seconds(wait) > 0)
+
+    async def follow(
+        self, topic: str, *, cursor: str | None = None, start: str = "start", limit: int = 100
+    ) -> AsyncGenerator[Page, None]:
+        """Yields pages of messages as they arrive, and outlasts outages."""
+        pages = self._client.follow(topic, cursor=cursor, start=start, limit=limit)
+        while True:
+            yield await self._call(lambda: next(pages), waits=True)
+
+    async def wait(self, topic: str, queue: str, job: JobName, *, timeout: Duration | None = None) -> Status:
+        """Returns the status once the job has ended, successfully or not, or raises TimeoutError."""
+        ended, wake = self._future()
+        wait = Wait(topic, queue, job, wake)
+        waiter = self._client._session().waiter
+        try:
+            with contextlib.suppress(TimeoutError):  # the status may have arrived while the loop was blocked
+                async with asyncio.timeout(None if timeout is None else seconds(timeout)):
+                    waiter.add(wait)
+                    await ended
+        finally:
+            waiter.remove(wait)
+        return wait.status()
+
+    async def work(
+        self,
+        topic: str,
+        queue: str,
+        handler: Handler,
+        *,
+        concurrency: int = 1,
+        timeout: Duration | None = None,
+        drain_timeout: Duration = 30,
+        extend_for: Duration = 600,
+        create: bool = True,
+        name: str | None = None,
+        stop: asyncio.Event | None = None,
+    ) -> None:
+        """Runs jobs until `stop` is set, or without it until SIGTERM or SIGINT, and then drains."""
+        options = Options(concurrency, timeout, drain_timeout, extend_for, create, name)
+        loop = asyncio.get_running_loop()
+        runner = Runner(handler, Mailbox(loop))
+        ended, wake = self._future()
+        with contextlib.nullcontext(stop.is_set) if stop else stop_on_signal() as stopped:
+            transport = self._client._session().http
+            worker = Worker(transport, topic, queue, runner, options, lambda: stopped() or loop.is_closed())
+            worker.start(wake)
+            await _await_drain(worker, ended)
+        if worker.failure:
+            raise worker.failure
+
+    def _future(self) -> tuple[asyncio.Future[None], Callback]:
+        """Returns a future, and a function with which any thread can complete it."""
+        loop = asyncio.get_running_loop()
+        last = self._last_mailbox
+        mailbox = self._last_mailbox = last if last and last.loop is loop else Mailbox(loop)
+        future: asyncio.Future[None] = loop.create_future()
+
+        def complete() -> None:
+            if not future.done():
+                future.set_result(None)
+
+        return future, lambda: mailbox.post(complete)
+
+    async def _publish(self, call: Call) -> Call:
+        done, call.on_done = self._future()
+        self._client._session().publisher.start(call)
+        try:
+            await done
+        except asyncio.CancelledError:
+            call.cancelled = True
+            raise
+        return call
+
+    async def _call(self, function: Callable[[], T], *, waits: bool = False) -> T:
+        session = self._client._session()
+        deadline = time.monotonic() + session.http.timeout
+        done, wake = self._future()
+        outcome: Future[T] = Future()
+        scope = Scope()
+
+        def task() -> Callback:
+            try:
+                if not waits and time.monotonic() > deadline:
+                    raise not_sent("earlier requests used up the timeout")
+                outcome.set_result(scope.run(function))
+            except Exception as error:
+                outcome.set_exception(error)
+            return wake
+
+        (session.waiting_reads if waits else session.calls).submit(task)
+        try:
+            await done
+        finally:
+            scope.cancel()
+        return outcome.result()
+
+
+async def _await_drain(worker: Worker, ended: asyncio.Future[None]) -> None:
+    """Waits for the worker's end. A cancellation interrupts the worker, and is raised afterwards."""
+    # Only the end of asyncio.run, which cancels every task, reaches this one. Jobs are then given back at once.
+    sentinel = asyncio.create_task(asyncio.wait([ended]))
+    sentinel.add_done_callback(lambda _: worker.drain(0))
+    cancellation = None
+    while not ended.done():
+        try:
+            await asyncio.wait([ended])
+        except asyncio.CancelledError as error:
+            cancellation = error
+            worker.interrupt()
+    await asyncio.wait([sentinel])
+    if cancellation:
+        raise cancellation

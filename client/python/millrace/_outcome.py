@@ -1,0 +1,110 @@
+"""Turns what a handler returned or raised into plain data that settles its job."""
+
+import inspect
+import os
+import traceback
+from collections.abc import Iterator
+from typing import Literal, NamedTuple
+
+from ._durations import encode_duration
+from ._errors import Dead, Release, RetryIn, Snooze
+from ._threads import log
+from ._types import Job, to_bytes
+
+# In bytes.
+MAX_RESULT = 1000
+MAX_REASON = 1024
+MAX_MESSAGES = 640  # of a reason with a stack trace
+
+MAX_CAUSES = 4
+
+
+class Outcome(NamedTuple):
+    """An item of the settle route, without its receipt."""
+
+    action: Literal["ack", "nack", "snooze", "dead", "release", "extend"]
+    result: str | None = None
+    result_error: str | None = None
+    reason: str | None = None
+    delay: str | None = None
+    visibility: str | None = None
+
+
+ACK = Outcome("ack")
+RELEASE = Outcome("release")
+
+
+def label(job: Job) -> str:
+    return f"{job.topic}/{job.partition}@{job.offset}, attempt {job.attempt}"
+
+
+def returned(job: Job, result: object) -> Outcome:
+    if result is None:
+        return ACK
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the handler returned a generator, whose code has not run")
+    try:
+        data = to_bytes(result)
+        if len(data) <= MAX_RESULT:
+            return Outcome("ack", result=data.decode())
+        problem = f"the result has {len(data)} bytes, and the limit is {MAX_RESULT}"
+    except Exception as error:
+        problem = _cut(f"the result cannot be encoded: {_message(error)}", 256)
+    log.error("%s: the job is acked without its result: %s", label(job), problem)
+    return Outcome("ack", result_error=problem)
+
+
+def raised(job: Job, error: BaseException) -> Outcome:
+    if isinstance(error, Release):
+        return RELEASE
+    chosen = isinstance(error, Dead | RetryIn | Snooze)
+    reason = _cut(_message(error), MAX_REASON) if chosen and error.__cause__ is None else describe(error)
+    if isinstance(error, Snooze):
+        return Outcome("snooze", reason=reason, delay=encode_duration(error.delay))
+    log.warning("%s failed: %s", label(job), reason.partition("\n")[0], exc_info=None if chosen else error)
+    if isinstance(error, Dead):
+        return Outcome("dead", reason=reason)
+    return Outcome("nack", reason=reason, delay=encode_duration(error.delay) if isinstance(error, RetryIn) else None)
+
+
+def describe(error: BaseException) -> str:
+    """Returns the messages of an error and its causes, and then stack frames, innermost first."""
+    chain = [error]
+    for link in chain:
+        chain += [c for c in _causes(link) if all(c is not seen for seen in chain)][: MAX_CAUSES + 1 - len(chain)]
+    text = "; caused by ".join(_cut(_headline(link), MAX_MESSAGES // len(chain)) for link in chain)
+    for frame in dict.fromkeys(frame for link in chain for frame in _frames(link)):
+        if len((text + frame).encode()) > MAX_REASON:
+            break
+        text += frame
+    return text
+
+
+def _causes(error: BaseException) -> list[BaseException]:
+    cause = error.__cause__ if error.__suppress_context__ else error.__context__
+    members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    return [*members] if cause is None else [*members, cause]
+
+
+def _frames(error: BaseException) -> Iterator[str]:
+    for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
+        if frame.f_globals.get("__package__") != __package__:
+            file = "/".join(frame.f_code.co_filename.split(os.sep)[-2:])
+            yield _cut(f"\n  at {frame.f_code.co_name} ({file}:{line})", 200)
+
+
+def _headline(error: BaseException) -> str:
+    if isinstance(error, Dead | RetryIn | Snooze):
+        return _message(error) or type(error).__name__
+    return f"{type(error).__name__}: {_message(error)}".removesuffix(": ")
+
+
+def _message(error: BaseException) -> str:
+    try:
+        return str(error)
+    except BaseException:
+        return "(its __str__ failed)"
+
+
+def _cut(text: str, size: int) -> str:
+    return text[:size].encode(errors="replace")[:size].decode(errors="ignore")

@@ -1,0 +1,274 @@
+"""Joins publishes and retries them.
+
+Each topic has one request in flight. What is published meanwhile forms the next one, so joining adds no delay.
+"""
+
+import collections
+import copy
+import threading
+import time
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+
+from ._batch import Line, Result, send_batch
+from ._durations import seconds
+from ._errors import (
+    BatchError,
+    FinalError,
+    MillraceError,
+    UnknownOutcomeError,
+    not_sent,
+    still_unknown,
+    unknown_outcome,
+)
+from ._http import POOL_SIZE, Request, Transport, backoff, parse, topic_path
+from ._threads import Callback, Threads, log
+from ._types import ID, Outgoing, Published
+
+MAX_LINES = 2000
+MAX_BYTES = 800 << 10  # with the options of each line, still below the 1 MiB that nginx allows by default
+NOT_TRIED = not_sent("earlier messages used up the timeout")
+
+
+class Call:
+    """The messages of one publish or publish_many, by index."""
+
+    def __init__(self, topic: str, lines: dict[int, Line], results: list[Result]) -> None:
+        topic_path(topic, "batch")  # a name that cannot be encoded fails here, in the caller
+        self.topic = topic
+        self.lines = lines
+        self.results = results  # of the latest attempts
+        self.unsent = list(reversed(lines))  # the next one is last
+        self.unknown: dict[int, tuple[UnknownOutcomeError, float]] = {}  # the first such attempt, and its start
+        self.deadline = 0.0
+        self.cancelled = False
+        self.on_done: Callback = lambda: None
+
+    @staticmethod
+    def of_one(topic: str, message: Outgoing) -> "Call":
+        return Call(topic, {0: Line(message)}, [NOT_TRIED])
+
+    @staticmethod
+    def of_many(topic: str, values: Iterable[object], ids: Iterable[ID] | None) -> "Call":
+        if isinstance(values, str | bytes | bytearray | Mapping):
+            raise TypeError(f"publish_many takes a list of values, not a {type(values).__name__}")
+        if ids is None:
+            messages = [v if isinstance(v, Outgoing) else Outgoing(v) for v in values]
+        else:
+            pairs = zip(values, ids, strict=True)
+            messages = [replace(v, id=id) if isinstance(v, Outgoing) else Outgoing(v, id=id) for v, id in pairs]
+        lines = {}
+        results: list[Result] = [NOT_TRIED] * len(messages)
+        for i, message in enumerate(messages):
+            try:
+                lines[i] = Line(message)
+            except (TypeError, ValueError, RecursionError) as error:
+                results[i] = MillraceError("BAD_REQUEST", str(error), 400)
+        return Call(topic, lines, results)
+
+    def one(self) -> Published:
+        result = self.results[0]
+        if isinstance(result, MillraceError):
+            raise copy.copy(result) from result.__cause__  # joined calls share the error, but not its traceback
+        return result
+
+    def many(self) -> list[Published]:
+        published = [result for result in self.results if isinstance(result, Published)]
+        if len(published) < len(self.results):
+            raise BatchError(self.results)
+        return published
+
+    def fail(self, i: int, error: MillraceError, began: float) -> bool:
+        """Records a failed attempt, and returns whether another one is safe."""
+        if isinstance(error, UnknownOutcomeError):
+            self.unknown.setdefault(i, (error, began))
+        if i not in self.unknown or error.code == "ID_CONFLICT":  # a conflict applies to the earlier attempt too
+            self.results[i] = error
+            return True
+        self.results[i] = still_unknown(self.unknown[i][0], error)
+        return self.lines[i].has_id
+
+
+Batch = list[tuple[Call, int]]
+
+
+class _Topic:
+    """The calls for a topic. One thread at a time sends them."""
+
+    def __init__(self, call: Call) -> None:
+        self.name = call.topic
+        self.ready = collections.deque([call])
+        self.paused: list[Call] = []  # apart, so that a full partition does not hold up the others
+        self.resume_at = 0.0
+        self.pauses = backoff()
+        self.sender = 0  # a thread's identifier
+
+    def take(self, now: float) -> Batch:
+        if self.paused and now >= self.resume_at:
+            self.ready.extendleft(reversed(self.paused))
+            self.paused.clear()
+        batch: Batch = []
+        size = 0
+        while self.ready:
+            call = self.ready[0]
+            if call.cancelled or not call.unsent or now > call.deadline:
+                self.ready.popleft().on_done()
+                continue
+            while call.unsent:
+                size += len(call.lines[call.unsent[-1]].content)
+                if batch and (size > MAX_BYTES or len(batch) == MAX_LINES):
+                    if batch[-1][0] is call:
+                        self.ready.popleft()
+                    return batch
+                batch.append((call, call.unsent.pop()))
+            self.ready.popleft()
+        return batch
+
+
+class Publisher:
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+        self._threads = Threads("millrace-publish", limit=4 * POOL_SIZE)
+        self._lock = threading.RLock()
+        self._arrived = threading.Condition(self._lock)
+        self._topics: dict[str, _Topic] = {}  # those with unfinished calls
+
+    def close(self) -> None:
+        self._threads.close()
+
+    def start(self, call: Call) -> None:
+        """Sends the messages in the background."""
+        if topic := self._join(call):
+            self._hand_over(topic)
+
+    def run(self, call: Call) -> Call:
+        """Sends the messages and waits. A call that is alone uses the caller's thread, which saves two wake-ups."""
+        pending = threading.Lock()
+        pending.acquire()
+        call.on_done = pending.release
+        topic = None
+        try:
+            topic = self._join(call)
+            while topic and pending.locked() and self._step(topic, alone=True):
+                pass
+            if topic:
+                led, topic = topic, None
+                self._hand_over(led)
+            pending.acquire()
+        except BaseException:  # such as KeyboardInterrupt or gevent.Timeout
+            call.cancelled = True
+            if topic:
+                self._hand_over(topic)
+            raise
+        return call
+
+    def _join(self, call: Call) -> _Topic | None:
+        """Queues the call, and returns its topic if that needs a sender."""
+        call.deadline = time.monotonic() + self._transport.timeout
+        with self._lock:
+            topic = self._topics.get(call.topic)
+            if topic is None:
+                topic = self._topics[call.topic] = _Topic(call)
+                topic.sender = threading.get_ident()
+                return topic
+            if topic.sender == threading.get_ident():  # a signal handler must not wait for the code it interrupted
+                return _Topic(call)
+            topic.ready.append(call)
+            if topic.paused:
+                self._arrived.notify_all()
+            return None
+
+    def _hand_over(self, topic: _Topic) -> None:
+        """Leaves the remaining calls to a background thread."""
+        with self._lock:
+            topic.sender = 0
+            if topic.ready or topic.paused:
+                try:
+                    self._threads.submit(lambda: self._step_in_background(topic))
+                    return
+                except RuntimeError as error:  # no thread can be started
+                    for call in [*topic.ready, *topic.paused]:
+                        for i in call.unsent:
+                            call.fail(i, not_sent(f"Python {error}"), 0)
+                        call.on_done()
+            if self._topics.get(topic.name) is topic:
+                del self._topics[topic.name]
+
+    def _step_in_background(self, topic: _Topic) -> Callback:
+        topic.sender = threading.get_ident()
+        self._step(topic, alone=False)
+        return lambda: self._hand_over(topic)
+
+    def _step(self, topic: _Topic, *, alone: bool) -> bool:
+        """Sends one batch. A caller's thread may be interrupted, so it declines if there are other calls."""
+        with self._lock:
+            if not topic.ready:
+                self._arrived.wait(topic.resume_at - time.monotonic())
+            if alone and len(topic.ready) + len(topic.paused) > 1:
+                return False
+            began = time.monotonic()
+            batch = topic.take(began)
+        if batch:
+            try:
+                results = self._attempt(topic.name, batch)
+            except Exception as error:
+                if alone:
+                    raise
+                results = [unknown_outcome(f"the publish failed with {error!r}")] * len(batch)
+            self._record(topic, batch, results, began)
+        return True
+
+    def _attempt(self, topic: str, batch: Batch) -> list[Result]:
+        withheld = self._unsafe_repeats(topic, batch)
+        lines = [call.lines[i] for call, i in batch if not withheld or (call, i) not in withheld]
+        results = send_batch(self._transport, topic, lines) if lines else []
+        if len(results) != len(lines):
+            return [unknown_outcome(f"got {len(results)} results for {len(lines)} messages")] * len(batch)
+        if not withheld:
+            return results
+        sent = iter(results)
+        return [withheld.get(message) or next(sent) for message in batch]
+
+    def _unsafe_repeats(self, topic: str, batch: Batch) -> dict[tuple[Call, int], MillraceError]:
+        """A message that may be stored is repeated only while the topic remembers its ID."""
+        repeats = [(call, i) for call, i in batch if i in call.unknown]
+        if not repeats:
+            return {}
+        try:
+            window = parse(self._transport.send_once(Request("GET", topic_path(topic))).body)["settings"]["id_window"]
+        except MillraceError as error:
+            if error.retriable:
+                return dict.fromkeys(batch, not_sent(f"reading id_window failed: {error}"))
+            return dict.fromkeys(repeats, error)
+        oldest = time.monotonic() - seconds(window) / 2  # the other half is for the repeat to arrive
+        forgotten = FinalError("UNAVAILABLE", f"not repeated, because id_window is {window}")
+        return {(call, i): forgotten for call, i in repeats if call.unknown[i][1] <= oldest}
+
+    def _record(self, topic: _Topic, batch: Batch, results: list[Result], began: float) -> None:
+        now = time.monotonic()
+        extended = now + self._transport.timeout
+        retries: dict[Call, list[int]] = {call: [] for call, _ in batch}
+        cause = None
+        for (call, i), result in zip(batch, results, strict=True):
+            if isinstance(result, Published):
+                call.results[i] = result
+                call.deadline = extended  # a long list does not time out while it makes progress
+            elif call.fail(i, result, began) and self._transport.worth_retrying(result):
+                retries[call].append(i)
+                cause = cause or result
+        if cause:
+            log.info("retrying a publish to %s: %s", topic.name, cause)
+        with self._lock:
+            if not topic.paused:
+                if cause is None or cause.code == "NOT_SENT":  # an old broker skipped it for a neighbour's fault
+                    topic.pauses = backoff()
+                if cause:
+                    topic.resume_at = now + next(topic.pauses) + (1 if cause.status == 429 else 0)
+            for call, again in retries.items():
+                call.unsent += reversed(again)
+                if again and topic.resume_at < call.deadline:
+                    topic.paused.append(call)
+                elif call.unsent and not again:
+                    topic.ready.append(call)
+                else:
+                    call.on_done()

@@ -1,0 +1,106 @@
+"""Runs handlers: plain ones on threads, and async ones on an event loop. It knows nothing of leases."""
+
+import asyncio
+import contextvars
+import inspect
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+
+from ._outcome import RELEASE, Outcome, raised, returned
+from ._threads import Callback, Mailbox, Threads, spawn
+from ._types import Job
+
+Handler = Callable[[Job], object]
+"""A plain or async function. What it returns is the job's result."""
+
+
+class Run:
+    """One call of the handler."""
+
+    def __init__(self, job: Job) -> None:
+        self.job = job
+        self.started: float | None = None
+        self.task: asyncio.Task[Outcome] | None = None
+
+
+class Runner:
+    def __init__(self, handler: Handler, mailbox: Mailbox | None = None) -> None:
+        """Without the mailbox of an event loop, it starts a loop when a handler needs one."""
+        if not callable(handler):
+            raise TypeError("the handler must be a function")
+        if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+            raise TypeError("the handler must not be a generator, because calling one runs none of its code")
+        self._handler = handler
+        self._is_async = inspect.iscoroutinefunction(handler)
+        self._context = contextvars.copy_context()
+        self._threads = Threads("millrace-job", linger=None)  # handlers may keep connections in thread-local storage
+        self._mailbox = mailbox
+        self._lock = threading.Lock()
+        self._loop_thread: threading.Thread | None = None
+        self._closed = asyncio.Event()
+
+    def start(self, run: Run, on_end: Callable[[Outcome], None]) -> None:
+        if self._is_async:
+            self._loop().post(lambda: self._create_task(run, None, on_end))
+        else:
+            self._threads.submit(lambda: self._call(run, on_end))
+
+    def cancel(self, run: Run) -> None:
+        run.job.cancelled.set()
+        if self._mailbox:
+            self._mailbox.post(lambda: run.task and run.task.cancel())
+
+    def close(self) -> None:
+        self._threads.close()
+        if self._loop_thread:
+            self._loop().post(self._closed.set)
+            self._loop_thread.join(1)  # a hung handler may keep it
+
+    def _loop(self) -> Mailbox:
+        with self._lock:
+            if self._mailbox is None:
+                started: Future[Mailbox] = Future()
+
+                async def serve() -> None:
+                    started.set_result(Mailbox(asyncio.get_running_loop()))
+                    await self._closed.wait()
+
+                self._loop_thread = spawn("millrace-loop", lambda: asyncio.run(serve()))
+                self._mailbox = started.result(60)
+            return self._mailbox
+
+    def _call(self, run: Run, on_end: Callable[[Outcome], None]) -> Callback:
+        run.started = time.monotonic()
+        try:
+            result = self._context.copy().run(self._handler, run.job)
+            if result is not None and inspect.isawaitable(result):
+                return lambda: self._loop().post(lambda: self._create_task(run, result, on_end))
+            outcome = returned(run.job, result)
+        except BaseException as error:
+            outcome = raised(run.job, error)
+        return lambda: on_end(outcome)
+
+    def _create_task(self, run: Run, result: Awaitable[object] | None, on_end: Callable[[Outcome], None]) -> None:
+        def done(task: asyncio.Task[Outcome]) -> None:
+            run.task = None
+            on_end(RELEASE if task.cancelled() or task.exception() else task.result())
+
+        run.task = asyncio.create_task(self._await(run, result), context=self._context.copy())
+        run.task.add_done_callback(done)
+        if run.job.cancelled.is_set():
+            run.task.cancel()
+
+    async def _await(self, run: Run, result: object) -> Outcome:
+        run.started = run.started or time.monotonic()
+        try:
+            if result is None:
+                result = self._handler(run.job)
+            return returned(run.job, await result if inspect.isawaitable(result) else result)
+        except (KeyboardInterrupt, GeneratorExit):
+            raise
+        except BaseException as error:
+            # asyncio.run ends by cancelling every task, which is no fault of the job.
+            ending = isinstance(error, asyncio.CancelledError) and run.task and run.task.cancelling()
+            return RELEASE if ending and not run.job.cancelled.is_set() else raised(run.job, error)

@@ -1,0 +1,52 @@
+"""One attempt to settle or extend several jobs, each with its own outcome."""
+
+from collections.abc import Sequence
+
+from ._batch import item_error, itemized
+from ._errors import MillraceError
+from ._http import Request, RouteMissing, Transport
+from ._outcome import Outcome
+from ._types import Fields, present
+
+Item = tuple[str, Outcome]  # with its receipt
+Errors = list[MillraceError | None]
+
+
+def settle(
+    transport: Transport, queue_path: str, items: Sequence[Item], receive: Fields, timeout: float
+) -> tuple[Errors, Fields]:
+    """Returns the error of each item, and the response, which may hold the jobs that `receive` asks for."""
+    body = {"items": [{"receipt": receipt, **present(outcome._asdict())} for receipt, outcome in items], **receive}
+    request = Request("POST", queue_path + "/settle", body, reserved=True, new_route=True)
+    try:
+        return _post(transport, request, len(items), timeout)
+    except RouteMissing:
+        return _settle_on_old_broker(transport, queue_path, items, timeout), {}
+
+
+def _post(transport: Transport, request: Request, count: int, timeout: float) -> tuple[Errors, Fields]:
+    node = transport.node
+    try:
+        answer = itemized(transport.exchange(request, timeout), count)
+    except MillraceError as error:
+        return [error] * count, {}
+    errors = [None if item["ok"] else item_error(item) for item in answer["results"]]
+    if "failed" in answer and any(error and error.retriable for error in errors):
+        transport.leave(node)
+    return errors, answer
+
+
+def _settle_on_old_broker(transport: Transport, queue_path: str, items: Sequence[Item], timeout: float) -> Errors:
+    """The old routes take one outcome for all receipts of a request."""
+    groups: dict[Outcome, list[str]] = {}
+    for receipt, outcome in items:
+        groups.setdefault(outcome._replace(result_error=None), []).append(receipt)
+    by_receipt: dict[str, MillraceError | None] = {}
+    for outcome, receipts in groups.items():
+        body = {**outcome._asdict(), "action": None, "receipts": receipts}
+        request = Request("POST", f"{queue_path}/{outcome.action}", body, reserved=True)
+        errors, _ = _post(transport, request, len(receipts), timeout)
+        by_receipt.update(zip(receipts, errors, strict=True))
+        if errors[0] and errors[0].status == 0:  # without an answer, each further group could take a timeout too
+            return [by_receipt.get(receipt, errors[0]) for receipt, _ in items]
+    return [by_receipt[receipt] for receipt, _ in items]

@@ -1,0 +1,207 @@
+"""Connections, batches, waits and retries."""
+
+import asyncio
+import os
+import pickle
+import signal
+import socket
+import threading
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+from proxy import Exchange, Gate, Proxy, refuse
+
+from millrace import AsyncClient, BatchError, Client, MillraceError, Outgoing, Published, UnknownOutcomeError
+from millrace._connection import Connection
+
+
+class Case(unittest.IsolatedAsyncioTestCase):
+    def setUp(self) -> None:
+        self.topic = f"{type(self).__name__}-{self._testMethodName}"
+        self.proxy = self.enterContext(Proxy())
+        self.direct = self.enterContext(Client(os.environ["MILLRACE_URL"]))
+        self.client = self.enterContext(Client(self.proxy.url))
+
+    async def asyncSetUp(self) -> None:
+        asyncio.get_running_loop().set_debug(False)  # it records a stack for each future
+        self.aclient = await self.enterAsyncContext(AsyncClient(self.proxy.url))
+
+    def stored(self) -> list[str]:
+        return [m.text() for m in self.direct.read(self.topic, limit=10_000).messages]
+
+
+class CurrentBroker(Case):
+    route = "batch"
+
+    async def test_burst_is_joined_on_one_connection(self) -> None:
+        gate = Gate()
+        self.proxy.faults[self.route] = [gate]
+        first = asyncio.create_task(self.aclient.publish(self.topic, "first"))
+        await asyncio.to_thread(gate.reached.wait)
+        cancelled = asyncio.create_task(self.aclient.publish(self.topic, "cancelled"))
+        burst = asyncio.gather(*(self.aclient.publish(self.topic, n, id=n) for n in range(500)))
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        await asyncio.wait([cancelled])
+        gate.open.set()
+        self.assertEqual([p.offset for p in [await first, *await burst]], list(range(501)))
+        self.assertEqual((len(self.proxy.requests[self.route]), len(self.proxy.connections)), (2, 1))
+
+    def test_each_message_has_its_own_outcome(self) -> None:
+        self.direct.request("POST", "/v1/topics", {"name": self.topic, "settings": {"max_message_bytes": "1KiB"}})
+        values = ["a", "x" * 2000, "b", object(), "z", Outgoing("later", delay="1h"), "c"]
+        with self.assertRaises(BatchError) as raised:
+            self.client.publish_many(self.topic, values, ids=[1, 2, 3, 4, 1, 5, 6])
+        results = pickle.loads(pickle.dumps(raised.exception)).results
+        self.assertEqual(
+            [r.code if isinstance(r, MillraceError) else r.offset for r in results],
+            [0, "TOO_LARGE", 1, "BAD_REQUEST", "ID_CONFLICT", None, 2],
+        )
+        self.assertFalse(raised.exception.retriable)
+        self.assertEqual(self.client.publish_many(self.topic, []), [])
+
+    def test_long_list_keeps_its_order_through_faults(self) -> None:
+        self.proxy.faults[self.route] = [refuse(503, "NOT_LEADER"), Exchange.lose_answer, refuse(413, "TOO_LARGE")]
+        published = self.client.publish_many(self.topic, range(4500), ids=range(4500))
+        self.assertEqual([p.offset for p in published], list(range(4500)))
+        self.assertEqual(self.stored(), [str(n) for n in range(4500)])
+
+    def test_large_messages_are_sent_once_in_bounded_requests(self) -> None:
+        self.client.publish_many(self.topic, [b"x" * 250_000] * 6, ids=range(6))
+        sizes = [len(body) for bodies in self.proxy.requests.values() for body in bodies if body]
+        self.assertEqual(len(sizes), 3)
+        self.assertLess(max(sizes), 1 << 20)
+
+    def test_keyless_messages_spread(self) -> None:
+        self.direct.request("POST", "/v1/topics", {"name": self.topic, "settings": {"partitions": 4}})
+        self.assertEqual({p.partition for p in self.client.publish_many(self.topic, range(64))}, {0, 1, 2, 3})
+
+    def test_refusal_after_a_lost_answer_is_unknown(self) -> None:
+        self.proxy.faults[self.route] = [Exchange.lose_answer, refuse(503, "NO_QUORUM"), refuse(403, "DENIED")]
+        self.assertRaisesRegex(UnknownOutcomeError, "DENIED", self.client.publish, self.topic, "a", id="a")
+        self.proxy.faults["daily"] = [Exchange.lose_answer, refuse(403, "DENIED")]
+        self.assertRaises(UnknownOutcomeError, self.client.ensure_schedule, self.topic, "daily", every="1d")
+
+    async def test_waits_share_connections_and_fail_alone(self) -> None:
+        self.direct.ensure_queue(self.topic, "q")
+        jobs = self.direct.publish_many(self.topic, range(100))
+        waits = asyncio.gather(*(self.aclient.wait(self.topic, "q", job) for job in jobs))
+        bad = [self.aclient.wait(self.topic, "q", job) for job in (Published(-1, 0), "unknown")]
+        errors = await asyncio.gather(*bad, return_exceptions=True)
+        self.assertEqual([getattr(error, "code", error) for error in errors], ["BAD_REQUEST", "UNKNOWN_JOB"])
+        worker = asyncio.create_task(self.aclient.work(self.topic, "q", lambda job: job.text(), concurrency=10))
+        self.assertEqual([status.result for status in await waits], [str(n) for n in range(100)])
+        self.assertLess(len(self.proxy.connections), 50)
+        worker.cancel()
+        await asyncio.wait([worker])
+
+
+class OldBroker(CurrentBroker):
+    route = "messages"
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.proxy.usually = Exchange.as_old_broker
+
+
+class Faults(Case):
+    def test_pool_is_bounded(self) -> None:
+        gate = Gate()
+        self.proxy.usually = gate
+        with ThreadPoolExecutor(40) as threads:
+            calls = [threads.submit(self.client.request, "GET", "/v1/me") for _ in range(40)]
+            while len(self.proxy.requests["me"]) < 16:
+                time.sleep(0.01)
+            gate.open.set()
+        self.assertTrue(all(call.result() for call in calls))
+        self.assertEqual(len(self.proxy.connections), 16)
+
+    async def test_new_wait_replaces_a_stream(self) -> None:
+        self.direct.ensure_queue(self.topic, "q")
+        self.proxy.faults["wait"] = [Exchange.hang] * 4
+        waits = []
+        for job in self.direct.publish_many(self.topic, range(4)):
+            waits.append(asyncio.create_task(self.aclient.wait(self.topic, "q", job)))
+            while len(self.proxy.requests["wait"]) < len(waits):
+                await asyncio.sleep(0.01)
+        self.assertEqual([body.count(b'"offset"') for body in self.proxy.requests["wait"]], [1, 1, 1, 2])
+
+    def test_closed_idle_connection_is_not_used(self) -> None:
+        self.client.publish(self.topic, "a")
+        self.proxy.connections[0].connection.shutdown(socket.SHUT_RDWR)
+        self.assertEqual(self.client.publish(self.topic, "b").offset, 1)
+
+    def test_answer_that_came_while_the_process_was_blocked(self) -> None:
+        peer = mock.Mock(send=len)
+        peer.recv.side_effect = [TimeoutError, b"HTTP/1.1 100 Continue\r\n\r\n", b"HTTP/1.0 200 OK\r\n\r\nbody", b""]
+        silences: list[float] = []
+        with mock.patch("millrace._connection.time") as clock:
+            clock.monotonic.side_effect = range(0, 6000, 60)
+            response = Connection(peer).exchange(b"request", silences.append)
+        self.assertEqual((response.body, response.keep_alive, silences), (b"body", False, [0.25]))
+
+    def test_truncated_answer_is_unknown(self) -> None:
+        def truncate(exchange: Exchange) -> None:
+            exchange.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n")
+            exchange.close_connection = True
+
+        self.proxy.faults["topics"] = [truncate]
+        self.assertRaises(UnknownOutcomeError, self.client.request, "POST", "/v1/topics")
+
+    def test_tls_failure_is_not_retried(self) -> None:
+        client = Client(os.environ["MILLRACE_URL"].replace("http:", "https:"))
+        with self.assertNoLogs("millrace"):
+            self.assertRaisesRegex(MillraceError, "^UNAVAILABLE.*SSL", client.publish, self.topic, "a")
+            self.assertRaisesRegex(MillraceError, "^UNAVAILABLE.*SSL", client.request, "GET", "/v1/me")
+
+    def test_frozen_node_is_left(self) -> None:
+        self.proxy.usually = Exchange.hang
+        client = Client([self.proxy.url, os.environ["MILLRACE_URL"]])
+        self.assertRaisesRegex(UnknownOutcomeError, "another node answers", client.publish, self.topic, "a")
+        self.assertEqual(client.publish(self.topic, "b").offset, 0)
+
+    async def test_refused_message_does_not_hold_up_others(self) -> None:
+        full = {"ok": False, "error": {"status": 429, "code": "THROTTLED", "detail": "full"}}
+        tried = threading.Event()
+
+        def throttle(exchange: Exchange) -> None:
+            lines = exchange.body.splitlines()
+            results = [full if b'"full"' in line else {"ok": True, "partition": 1, "offset": 0} for line in lines]
+            exchange.answer(207, {"results": results})
+            tried.set()
+
+        self.proxy.usually = throttle
+        refused = asyncio.create_task(self.aclient.publish(self.topic, "a", id="full"))
+        await asyncio.to_thread(tried.wait)
+        await self.aclient.publish(self.topic, "b")
+        self.assertTrue(refused.cancel())
+
+    async def test_cancelling_a_call_closes_its_connection(self) -> None:
+        closed = threading.Event()
+        loop = asyncio.get_running_loop()
+
+        def cancel(exchange: Exchange) -> None:
+            loop.call_soon_threadsafe(read.cancel)
+            exchange.hang()
+            closed.set()
+
+        self.proxy.usually = cancel
+        read = asyncio.create_task(self.aclient.read(self.topic, wait="5m"))
+        self.assertTrue(await asyncio.to_thread(closed.wait, 60))
+
+    def test_signal_handler_publishes_and_interrupts_a_publish(self) -> None:
+        def on_signal(*_: object) -> None:
+            self.client.publish(self.topic, "from the handler")
+            raise KeyboardInterrupt
+
+        def interrupt(exchange: Exchange) -> None:
+            os.kill(os.getpid(), signal.SIGUSR1)
+            exchange.hang()
+
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, on_signal))
+        self.proxy.faults["batch"] = [interrupt]
+        self.assertRaises(KeyboardInterrupt, self.client.publish, self.topic, "interrupted")
+        self.client.publish(self.topic, "next")
+        self.assertEqual(self.stored(), ["from the handler", "next"])

@@ -1,0 +1,183 @@
+"""Handlers that fail, hang or block, and workers inside other programs."""
+
+import asyncio
+import gc
+import logging
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+import unittest
+import weakref
+
+from proxy import Gate, Proxy
+
+from millrace import AsyncClient, Client, Dead, Job, MillraceError
+
+
+class Unprintable(BaseException):
+    def __str__(self) -> str:
+        raise ValueError
+
+
+class Workers(unittest.TestCase):
+    def setUp(self) -> None:
+        self.client = self.enterContext(Client(os.environ["MILLRACE_URL"]))
+        self.topic = self._testMethodName
+        self.client.ensure_queue(self.topic, "q", max_attempts=1)
+        self.job = self.client.publish(self.topic, "a")
+        self.stop = threading.Event()
+        logging.disable()
+        self.addCleanup(logging.disable, logging.NOTSET)
+
+    def run_program(self, text: str) -> int:
+        prelude = f"import asyncio, millrace, os, signal, time\ntopic = {self.topic!r}\n"
+        return subprocess.run([sys.executable, "-c", prelude + text], timeout=60).returncode
+
+    def state(self) -> tuple[str, int]:
+        status = self.client.status(self.topic, "q", self.job)
+        return status.state, status.attempts
+
+    def test_reasons(self) -> None:
+        def handler(job: Job) -> object:
+            match job.text():
+                case "group":
+                    raise ExceptionGroup("both", [KeyError("k"), OSError("é" * 5000)])
+                case "unprintable":
+                    raise Unprintable
+                case "generator":
+                    return (n for n in range(1))
+                case "dead":
+                    self.stop.set()
+                    raise Dead("no user") from KeyError(7)
+            raise AssertionError from OSError("refused")
+
+        jobs = [self.job, *self.client.publish_many(self.topic, ["group", "unprintable", "generator", "dead"])]
+        self.client.work(self.topic, "q", handler, stop=self.stop)
+        reasons = [
+            r"AssertionError; caused by OSError: refused\n  at handler \(.*test_worker.py:\d+\)$",
+            "both.*KeyError: 'k'; caused by OSError: é",
+            "Unprintable",
+            "returned a generator",
+            "no user; caused by KeyError: 7",
+        ]
+        for job, reason in zip(jobs, reasons, strict=True):
+            self.assertRegex(self.client.wait(self.topic, "q", job).error or "", reason)
+
+    def test_redriven_job_names_its_copy(self) -> None:
+        def handler(_: Job) -> None:
+            self.stop.set()
+            raise Dead
+
+        self.client.work(self.topic, "q", handler, stop=self.stop)
+        while not self.client.read(self.topic, start="1", wait=0.1).messages:  # the letter is written a little later
+            self.client.request("POST", f"/v1/topics/{self.topic}/dead-letters/redrive", {"all": True})
+        self.assertEqual(self.client.status(self.topic, "q", self.job).redriven_to, f"{self.topic}/0@1")
+
+    def test_failed_job_frees_its_memory_without_the_collector(self) -> None:
+        alive: weakref.WeakSet[threading.Event] = weakref.WeakSet()
+        counts = []
+
+        def plain(job: Job) -> None:
+            counts.append(len(alive))
+            local = threading.Event()
+            alive.add(local)
+            if job.text() == "last":
+                self.stop.set()
+            raise ValueError
+
+        async def coroutine(job: Job) -> None:
+            plain(job)
+
+        self.client.publish(self.topic, "last")
+        gc.disable()
+        self.addCleanup(gc.enable)
+        for handler in plain, coroutine:
+            self.stop.clear()
+            self.client.work(self.topic, handler.__name__, handler, stop=self.stop)
+        self.assertEqual(set(counts), {0})
+
+    def test_one_thread_and_one_request_for_each_job(self) -> None:
+        proxy = self.enterContext(Proxy())
+        threads = set()
+
+        def handler(job: Job) -> None:
+            threads.add(threading.current_thread())
+            if job.offset == 20:
+                self.stop.set()
+
+        self.client.publish_many(self.topic, range(20))
+        Client(proxy.url).work(self.topic, "q", handler, stop=self.stop)
+        self.assertEqual((len(threads), len(proxy.requests["receive"]), len(proxy.requests["settle"])), (1, 1, 21))
+
+    def test_hung_handlers_time_out_and_then_fail_the_worker(self) -> None:
+        jobs = [self.job, self.client.publish(self.topic, "b", job_timeout="20ms")]
+        never = threading.Event()
+        self.addCleanup(never.set)
+        with self.assertRaisesRegex(MillraceError, "HANDLERS_HUNG"):
+            self.client.work(self.topic, "q", lambda _: never.wait(), timeout=0.01)
+        for job, after in zip(jobs, ["0.01s", "0.02s"], strict=True):
+            self.assertIn("timed out after " + after, self.client.wait(self.topic, "q", job).error or "")
+
+    def test_blocked_event_loop_keeps_its_lease(self) -> None:
+        proxy = self.enterContext(Proxy())
+        extension = Gate()
+        extension.open.set()
+        proxy.faults["settle"] = [extension]
+        self.client.ensure_queue(self.topic, "q", visibility=6)
+        stop = asyncio.Event()
+
+        async def handler(_: Job) -> None:
+            stop.set()
+            extension.reached.wait(60)
+
+        # A timeout raises extend_for, which would otherwise allow no extension.
+        asyncio.run(AsyncClient(proxy.url).work(self.topic, "q", handler, stop=stop, extend_for=0.1, timeout="1h"))
+        self.assertEqual(self.state(), ("acked", 1))
+
+    def test_time_to_live_that_has_run_out(self) -> None:
+        self.client.publish(self.topic, "expired", ttl=-5)
+        time.sleep(0.01)
+        received = self.client.request("POST", f"/v1/topics/{self.topic}/queues/q/receive", {"max": 10})
+        self.assertEqual([m["value"] for m in received["messages"]], ["a"])
+
+    def test_hung_handler_keeps_neither_its_job_nor_the_process(self) -> None:
+        for kind in "def", "async def":
+            program = f"""
+{kind} handler(job):
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(3600)
+millrace.Client().work(topic, "q", handler, drain_timeout=0)
+"""
+            self.assertEqual((self.run_program(program), self.state()), (0, ("ready", 0)))
+
+    def test_only_a_later_signal_ends_the_process(self) -> None:
+        program = """
+async def handler(job):
+    signal.raise_signal(signal.SIGINT)
+    time.sleep(%s)
+    signal.raise_signal(signal.SIGTERM)
+asyncio.run(millrace.AsyncClient().work(topic, "q", handler))
+"""
+        self.assertEqual((self.run_program(program % 0), self.state()), (0, ("acked", 1)))
+        self.client.publish(self.topic, "b")
+        self.assertEqual(self.run_program(program % 1.1), -signal.SIGTERM)
+
+    def test_web_server_exits_after_the_drain(self) -> None:
+        program = """
+import uvicorn
+async def handler(job):
+    signal.raise_signal(signal.SIGTERM)
+    await asyncio.sleep(0.5)
+async def app(scope, receive, send):
+    await receive()
+    worker = asyncio.create_task(millrace.AsyncClient().work(topic, "q", handler))
+    await send({"type": "lifespan.startup.complete"})
+    await receive()
+    worker.cancel()
+    await send({"type": "lifespan.shutdown.complete"})
+uvicorn.run(app, host="127.0.0.1", port=0, log_level="error")
+"""
+        self.assertEqual((self.run_program(program), self.state()), (-signal.SIGTERM, ("acked", 1)))
