@@ -59,13 +59,6 @@ func rerunDelayed(args []string, delay time.Duration, out io.Writer) error {
 	return holdFlushes(c, func(since time.Time) { sleepUntil(since.Add(delay)) })
 }
 
-// sleepUntil does not use the runtime's timers, which can be a millisecond late in an idle process.
-func sleepUntil(t time.Time) {
-	for left := time.Until(t); left > 0; left = time.Until(t) {
-		_ = unix.Nanosleep(new(unix.NsecToTimespec(int64(left))), nil) // if it is interrupted, the loop continues
-	}
-}
-
 // holdFlushes runs c. Each flush by it or its descendants begins when wait returns, which gets the time of the call.
 func holdFlushes(c *exec.Cmd, wait func(since time.Time)) error {
 	result := make(chan error)
