@@ -1,20 +1,18 @@
-import { MillraceError, retriable, UnknownOutcomeError } from './errors.js';
-import type { Answer, ClientOptions, Method, Request } from './http.js';
-import { refuseUnknown, sleep, topicPath, Transport } from './http.js';
-import type { Content, MessageJSON, Page, Position, Published, Status, StatusJSON } from './message.js';
-import { decodeMessage, decodeStatus, encodeContent, encodeDuration } from './message.js';
+import { BatchError, MillraceError, retriable } from './errors.js';
+import type { Method } from './exchange.js';
+import { type ClientOptions, refuseUnknown, type Request, topicPath, Transport } from './http.js';
+import type { Content, MessageJSON, Page, Position, Published, Status } from './message.js';
+import { decodeMessage, encodeContent } from './message.js';
+import { type MessageOptions, type NewMessage, Publisher } from './publisher.js';
+import { encodeDuration, sleep, wholeMs } from './time.js';
+import { fetchStatus, selectorOf, Waiter } from './waiter.js';
 import { type Handler, Worker, type WorkOptions } from './worker.js';
 
 export interface Abortable {
   signal?: AbortSignal;
 }
 
-export interface PublishOptions extends Content, Abortable {
-  /** Makes a repeat within the topic's id_window a duplicate. */
-  id?: string;
-  delayMs?: number;
-  ttlMs?: number;
-}
+export interface PublishOptions extends MessageOptions, Abortable {}
 
 export interface QueueOptions extends Abortable {
   /** Where a new queue starts. Default: 'start'. */
@@ -38,54 +36,43 @@ export interface ReadOptions extends Abortable {
 }
 
 const LONG_POLL_MS = 20_000;
-const UNITS_MS: Record<string, number> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000, w: 604_800_000 };
+const DURATION_SETTINGS = ['visibility', 'backoff_min', 'backoff_max', 'disconnect_timeout'];
 
-function parseDuration(text: string): number {
-  return [...text.matchAll(/(\d+)([a-z]+)/g)].reduce((sum, [, n, unit = '']) => sum + Number(n) * (UNITS_MS[unit] ?? 0), 0);
+function encodeSettings(settings: Record<string, string | number | boolean>): object {
+  return Object.fromEntries(Object.entries(settings).map(([name, value]) => {
+    return [name, typeof value === 'number' && DURATION_SETTINGS.includes(name) ? encodeDuration(name, value) : value];
+  }));
+}
+
+function saysExists(error: unknown): boolean {
+  return error instanceof MillraceError && (error.code === 'EXISTS' || saysExists(error.cause));
 }
 
 /** A client of the HTTP API. It needs no closing. */
 export class Client {
   readonly #http: Transport;
+  readonly #publisher: Publisher;
+  readonly #waiter: Waiter;
 
   constructor(options: ClientOptions | string = {}) {
     this.#http = new Transport(typeof options === 'string' ? { urls: options } : options);
+    this.#publisher = new Publisher(this.#http);
+    this.#waiter = new Waiter(this.#http);
   }
 
   /** Stores a message once, or throws UnknownOutcomeError. Only one with an `id` is resent after a lost answer. */
   async publish(topic: string, value: unknown, options: PublishOptions = {}): Promise<Published> {
-    const { key, headers, priority, id, delayMs, ttlMs, signal, ...rest } = options;
-    refuseUnknown(rest);
-    const request: Request = {
-      method: 'POST',
-      path: topicPath(topic, 'messages'),
-      query: { priority, delay: encodeDuration(delayMs), ttl: encodeDuration(ttlMs) },
-      body: { ...encodeContent(value, key, headers), id },
-      contentType: 'application/x-ndjson',
-      signal,
-    };
-    const began = performance.now();
-    const { text } = await this.#http.send(request, { idempotent: false }).catch((error: unknown) => {
-      if (id && error instanceof UnknownOutcomeError) return this.#republish(topic, request, began, error);
-      throw error;
-    });
-    const { results, topic_id: topicId } = JSON.parse(text) as { results: [Partial<Published> & Position]; topic_id?: string };
-    const { partition, offset, ticket, duplicate = false, cancelled = false } = results[0];
-    return { partition, offset, ticket, topicId, duplicate, cancelled };
+    const outcome = await this.#publisher.publish(topic, value, options);
+    if (outcome instanceof Error) throw outcome;
+    return outcome;
   }
 
-  /** Repeats a publish that may be stored, as long as the topic remembers its ID. */
-  async #republish(topic: string, request: Request, began: number, first: MillraceError): Promise<Answer> {
-    try {
-      const info = (await this.request('GET', topicPath(topic), undefined, { signal: request.signal })) as { settings: { id_window: string } };
-      // The other half is for the last try to arrive.
-      const left = (began + parseDuration(info.settings.id_window) - performance.now()) / 2;
-      if (left > 0) return await this.#http.send(request, { timeoutMs: Math.min(left, this.#http.timeoutMs) });
-    } catch (error) {
-      if (!(error instanceof MillraceError) || error.code === 'ID_CONFLICT') throw error;
-      throw new UnknownOutcomeError(`${first.detail}; then ${error.message}`);
-    }
-    throw new UnknownOutcomeError(`${first.detail}; not repeated, because the topic's id_window has passed`);
+  /** Stores messages, those of one key in order. If some fail, it throws BatchError, which has the outcome of each. */
+  async publishMany(topic: string, messages: Iterable<NewMessage>, { signal, ...rest }: Abortable = {}): Promise<Published[]> {
+    refuseUnknown(rest);
+    const outcomes = await this.#publisher.publishMany(topic, messages, signal);
+    if (outcomes.some(outcome => outcome instanceof Error)) throw new BatchError(outcomes);
+    return outcomes as Published[];
   }
 
   /** Creates the queue, or changes the given settings, such as `{ visibility: '2m', max_attempts: 10 }`. */
@@ -96,12 +83,13 @@ export class Client {
     { start, deadLetter, signal, ...rest }: QueueOptions = {},
   ): Promise<void> {
     refuseUnknown(rest);
-    const change: Request = { method: 'PATCH', path: topicPath(topic, 'queues', queue), body: { settings, dead_letter: deadLetter }, signal };
+    const fields = { settings: encodeSettings(settings), dead_letter: deadLetter };
+    const change: Request = { method: 'PATCH', path: topicPath(topic, 'queues', queue), body: fields, signal };
     try {
-      const body = { ...change.body, name: queue, from: start, if_missing: true };
+      const body = { ...fields, name: queue, from: start, if_missing: true };
       await this.#http.send({ method: 'POST', path: topicPath(topic, 'queues'), body, signal });
     } catch (error) {
-      if (!(error instanceof MillraceError && error.code === 'EXISTS')) throw error;
+      if (!saysExists(error)) throw error;
       await this.#http.send(change);
     }
   }
@@ -110,19 +98,19 @@ export class Client {
   async ensureSchedule(topic: string, name: string, value: unknown, options: ScheduleOptions): Promise<void> {
     const { cron, zone, everyMs, missed, key, headers, priority, signal, ...rest } = options;
     refuseUnknown(rest);
-    const body = { cron, zone, every: encodeDuration(everyMs), missed, priority, ...encodeContent(value, key, headers) };
+    const body = { cron, zone, every: encodeDuration('everyMs', everyMs), missed, priority, ...encodeContent(value, key, headers) };
     await this.request('PUT', topicPath(topic, 'cron', name), body, { signal });
   }
 
   /** Returns the messages after `cursor`, or without one, from `start`. */
   async read(topic: string, { cursor, start, limit, waitMs, signal, ...rest }: ReadOptions = {}): Promise<Page> {
     refuseUnknown(rest);
-    const query = { cursor: cursor || undefined, from: start, limit, wait: encodeDuration(waitMs) };
-    const { headers, text } = await this.#http.send({ method: 'GET', path: topicPath(topic, 'messages'), query, waitMs, signal });
+    const query = { cursor: cursor || undefined, from: start, limit, wait: encodeDuration('waitMs', waitMs) };
+    const answer = await this.#http.send({ method: 'GET', path: topicPath(topic, 'messages'), query, waitMs: wholeMs('waitMs', waitMs ?? 0), signal });
     return {
-      messages: text.split('\n').filter(Boolean).map(line => decodeMessage(JSON.parse(line) as MessageJSON)),
-      cursor: (headers.get('Millrace-Cursor') ?? '') + (headers.get('Millrace-Cursor-Suffix') ?? ''),
-      more: headers.get('Millrace-More') === 'true',
+      messages: answer.text.split('\n').filter(Boolean).map(line => decodeMessage(JSON.parse(line) as MessageJSON)),
+      cursor: answer.header('millrace-cursor') + answer.header('millrace-cursor-suffix'),
+      more: answer.header('millrace-more') === 'true',
     };
   }
 
@@ -139,29 +127,13 @@ export class Client {
   /** Returns the status of a job, which is given by its position or its ID. */
   async status(topic: string, queue: string, job: Position | string, { signal, ...rest }: Abortable = {}): Promise<Status> {
     refuseUnknown(rest);
-    return this.#status(topic, queue, job, 0, signal);
+    return fetchStatus(this.#http, selectorOf(topic, queue, job), 0, signal);
   }
 
   /** Returns the status once the job has ended, successfully or not. */
   async wait(topic: string, queue: string, job: Position | string, { signal, ...rest }: Abortable = {}): Promise<Status> {
     refuseUnknown(rest);
-    const id = typeof job === 'string' ? job : undefined;
-    for (;;) {
-      // Resolve the job at once: during the wait, the topic may forget an ID or be replaced.
-      const status = await this.#persist(() => this.#status(topic, queue, job, typeof job === 'string' || !job.topicId ? 0 : LONG_POLL_MS, signal, id), signal);
-      if (status.ended) return status;
-      job = status;
-    }
-  }
-
-  /** `id` chooses among the messages that share a ticket. */
-  async #status(topic: string, queue: string, job: Position | string, waitMs: number, signal?: AbortSignal, id?: string): Promise<Status> {
-    const selector = typeof job === 'string'
-      ? { id: job }
-      : { partition: job.partition, topic_id: job.topicId, ...(job.offset == null ? { ticket: job.ticket, id } : { offset: job.offset }) };
-    const query = { ...selector, wait: encodeDuration(waitMs) };
-    const { text } = await this.#http.send({ method: 'GET', path: topicPath(topic, 'queues', queue, 'job'), query, waitMs, signal });
-    return decodeStatus(JSON.parse(text) as StatusJSON);
+    return this.#waiter.wait(selectorOf(topic, queue, job), signal);
   }
 
   /** Runs jobs until `signal` aborts, or without it until SIGTERM or SIGINT, and then drains. */
@@ -173,7 +145,8 @@ export class Client {
   async request(method: Method, path: string, body?: object, { signal, ...rest }: Abortable = {}): Promise<unknown> {
     refuseUnknown(rest);
     if (!path.startsWith('/')) throw new TypeError('the path must start with /');
-    const { text } = await this.#http.send({ method, path, body, signal }, { idempotent: method === 'GET' || method === 'PUT' });
+    const { pathname, search } = new URL(`http://host${path}`); // escapes spaces and other characters
+    const { text } = await this.#http.send({ method, path: pathname + search, body, signal }, { idempotent: method === 'GET' || method === 'PUT' });
     return text ? JSON.parse(text) : undefined;
   }
 

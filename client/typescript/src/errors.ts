@@ -1,9 +1,12 @@
+import type { Published } from './message.js';
+import { wholeMs } from './time.js';
+
 /** A request failed. `code` is the broker's, or UNAVAILABLE; `status` is 0 without a response. */
 export class MillraceError extends Error {
   override name = 'MillraceError';
 
-  constructor(readonly code: string, readonly detail: string, readonly status = 0) {
-    super(`${code}: ${detail}`);
+  constructor(readonly code: string, readonly detail: string, readonly status = 0, options?: { cause?: unknown }) {
+    super(`${code}: ${detail}`, options);
   }
 
   /** Whether the same request may succeed later, or on another node. */
@@ -16,9 +19,43 @@ export class MillraceError extends Error {
 export class UnknownOutcomeError extends MillraceError {
   override name = 'UnknownOutcomeError';
 
-  constructor(detail: string) {
-    super('UNKNOWN_OUTCOME', detail.replace(/^UNKNOWN_OUTCOME: /, ''));
+  constructor(detail: string, options?: { cause?: unknown }) {
+    super('UNKNOWN_OUTCOME', detail.replace(/^UNKNOWN_OUTCOME: /, ''), 0, options);
   }
+}
+
+/** Some messages of `publishMany` failed. `results` has the outcome of each message, in order. */
+export class BatchError extends MillraceError {
+  override name = 'BatchError';
+
+  constructor(readonly results: (Published | MillraceError)[]) {
+    const errors = results.filter(result => result instanceof MillraceError);
+    const cause = errors[0];
+    super('BATCH_FAILED', `${errors.length} of ${results.length} messages failed, the first with ${String(cause?.message)}`, 207, { cause });
+  }
+}
+
+/** The broker's refusal of a request, or of one item in it. */
+export interface Problem {
+  status: number;
+  code: string;
+  detail: string;
+  hint?: string;
+}
+
+export function errorOf({ status, code, detail, hint }: Problem): MillraceError {
+  const error = new MillraceError(code, hint ? `${detail}; ${hint}` : detail, status);
+  return status === 500 || status === 504 ? new UnknownOutcomeError(error.message) : error;
+}
+
+/** Returns the error that ends a call. A refusal says nothing about an earlier try that may still take effect. */
+export function stillUnknown(earlier: UnknownOutcomeError | undefined, last: MillraceError): MillraceError {
+  return earlier && earlier !== last ? new UnknownOutcomeError(`${earlier.detail}; then ${last.message}`, { cause: last }) : last;
+}
+
+/** For a request that may have been sent: an unexpected exception leaves its outcome unknown. */
+export function requestError(error: unknown): MillraceError {
+  return error instanceof MillraceError ? error : new UnknownOutcomeError(String(error), { cause: error });
 }
 
 export function retriable(error: unknown): boolean {
@@ -40,8 +77,7 @@ abstract class Delayed extends Error {
 
   constructor(delayMs: number, reason?: string) {
     super(reason);
-    this.delayMs = Math.min(Math.max(0, delayMs), 49 * 24 * 3_600_000);
-    if (Number.isNaN(this.delayMs)) throw new TypeError(`the delay ${delayMs} is not a number of milliseconds`);
+    this.delayMs = Math.min(wholeMs('the delay', delayMs), 49 * 24 * 3_600_000);
   }
 }
 
@@ -53,4 +89,16 @@ export class RetryIn extends Delayed {
 /** Puts the job back for the delay, without using an attempt. */
 export class Snooze extends Delayed {
   override name = 'Snooze';
+}
+
+// A program may load several copies of the package, such as both of its builds. Shared symbols let instanceof recognize
+// the errors of all of them. Subclasses inherit the method, and keep the ordinary rule.
+for (const [name, type] of Object.entries({ MillraceError, UnknownOutcomeError, BatchError, Dead, Release, RetryIn, Snooze })) {
+  const brand = Symbol.for(`millrace.${name}`);
+  Object.defineProperty(type.prototype, brand, { value: true });
+  Object.defineProperty(type, Symbol.hasInstance, {
+    value(this: unknown, value: unknown): boolean {
+      return this === type ? brand in Object(value) : Function.prototype[Symbol.hasInstance].call(this, value);
+    },
+  });
 }

@@ -1,9 +1,12 @@
-// Requests with failover and backoff.
-import { setTimeout as delay } from 'node:timers/promises';
+// Requests with a bounded number of connections, failover and backoff.
+import { performance } from 'node:perf_hooks';
 
-import { MillraceError, UnknownOutcomeError } from './errors.js';
-
-export type Method = 'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE';
+import { abortable } from './abort.js';
+import { errorOf, MillraceError, type Problem, stillUnknown, UnknownOutcomeError } from './errors.js';
+import { Exchange, type Method } from './exchange.js';
+import { Limiter } from './limiter.js';
+import { type Node, Nodes } from './nodes.js';
+import { backoff, sleep } from './time.js';
 
 export interface Logger {
   warn(message: string): void;
@@ -18,28 +21,34 @@ export interface ClientOptions {
   timeoutMs?: number;
   /** Default: console. */
   logger?: Logger;
-  /** For client certificates or a proxy. Default: the global fetch. */
+  /** For client certificates or a proxy. Default: the connections of the global fetch. */
   fetch?: typeof fetch;
 }
 
 export interface Request {
   method: Method;
   path: string;
-  body?: object;
+  /** A string is already JSON. */
+  body?: object | string;
+  /** Instead of body: JSON Lines. */
+  lines?: string;
   query?: Record<string, string | number | undefined>;
-  contentType?: string;
   /** How long the broker may hold the request. */
   waitMs?: number;
   signal?: AbortSignal;
+  /** Gets the lines of the response as they arrive. */
+  onLine?: (line: string) => void;
 }
 
-export interface Answer {
-  headers: Headers;
-  text: string;
-}
-
-/** After this time a node counts as hung. An election and fetch's connect timeout take less. */
+/** Requests at a time, not counting those of workers and those that the broker holds. */
+const POOL_SIZE = 32;
+/** After this time a request counts as lost. An election and undici's connect timeout take less. */
 const ANSWER_TIMEOUT_MS = 12_000;
+const PROBE_TIMEOUT_MS = 3000;
+/** How long the routes of 0.4.0 are used before the newer ones are tried again. */
+const OLD_ROUTES_MS = 60_000;
+/** A broker that lacks a route may reset the connection instead of reading a body that is larger. */
+const UNREAD_BODY_BYTES = 250_000;
 
 export function topicPath(...names: string[]): string {
   // fetch resolves dot segments even if they are escaped, so the request would reach another resource.
@@ -53,106 +62,160 @@ export function refuseUnknown(options: object): void {
   if (names.length > 0) throw new TypeError(`unknown option: ${names.join(', ')}`);
 }
 
-export function backoff(failures: number): number {
-  return (Math.min(50 * 2 ** failures, 2000) * (1 + Math.random())) / 2;
+function target({ path, query }: Request): string {
+  if (!query) return path;
+  const given = Object.entries(query).filter(([, value]) => value != null);
+  return `${path}?${new URLSearchParams(given.map(([name, value]): [string, string] => [name, String(value)])).toString()}`;
 }
 
-/** Rejects with the signal's reason, as fetch does. */
-export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
-  await delay(Math.max(0, ms), undefined, { signal }).catch(() => signal?.throwIfAborted());
-}
-
-function refusal({ status, headers }: Response, text: string): MillraceError {
-  if (headers.get('Content-Type') === 'application/problem+json') {
-    const { code, detail, hint } = JSON.parse(text) as { code?: string; detail: string; hint?: string };
-    if (code) {
-      const error = new MillraceError(code, hint ? `${detail}; ${hint}` : detail, status);
-      return status === 500 || status === 504 ? new UnknownOutcomeError(error.message) : error;
-    }
+function parseObject(text: string): object | undefined {
+  try {
+    return Object(JSON.parse(text)) as object;
+  } catch {
+    return undefined;
   }
+}
+
+function failureOf(exchange: Exchange, { url }: Node): MillraceError | undefined {
+  const { failure, status, text } = exchange;
+  if (failure && exchange.sent) return new UnknownOutcomeError(`no answer from ${url}: ${String(failure)}`, { cause: failure });
+  if (failure) {
+    const hint = exchange.misconfigured ? '; check that this port serves TLS, and that NODE_EXTRA_CA_CERTS names its authority' : '';
+    return new MillraceError('UNAVAILABLE', `cannot connect to ${url}: ${String(failure).trim()}${hint}`, 0, { cause: failure });
+  }
+  if (status < 300) return undefined;
+  const problem = exchange.header('content-type') === 'application/problem+json' && parseObject(text);
+  if (problem && 'code' in problem) return errorOf({ ...(problem as Problem), status });
   // From a proxy, which may have passed the request on.
   const detail = `HTTP ${status}: ${text.slice(0, 200)}`;
   return status >= 500 ? new UnknownOutcomeError(detail) : new MillraceError('UNAVAILABLE', detail, status);
 }
 
-function networkError(url: string, error: unknown): MillraceError {
-  let cause = error instanceof Error ? (error.cause ?? error) : error;
-  if (cause instanceof AggregateError) cause = cause.errors[0]; // one for each address of the host
-  const { syscall, code = '' } = Object(cause) as NodeJS.ErrnoException;
-  if (syscall === 'connect' || syscall === 'getaddrinfo' || /CONNECT_TIMEOUT|CERT|UNABLE_TO_VERIFY/.test(code)) {
-    return new MillraceError('UNAVAILABLE', `cannot connect to ${url}: ${String(cause)}`);
-  }
-  return new UnknownOutcomeError(`no answer from ${url}: ${String(cause)}`);
-}
-
-/** Uses one node until a request to it fails, and then the next. */
 export class Transport {
   readonly timeoutMs: number;
   readonly logger: Logger;
-  readonly #urls: string[];
-  readonly #headers: Record<string, string>;
+  readonly nodes: Nodes;
+  readonly #pool = new Limiter(POOL_SIZE);
+  readonly #jsonHeaders: Record<string, string>;
+  readonly #linesHeaders: Record<string, string>;
   readonly #fetch?: typeof fetch;
-  #node = 0;
+  /** Of the last request, if it may pass. */
+  #outage?: MillraceError;
+  #oldRoutesUntil = 0;
 
   constructor({ urls, token = process.env.MILLRACE_TOKEN, timeoutMs = 30_000, logger = console, fetch, ...rest }: ClientOptions) {
     refuseUnknown(rest);
     urls ??= process.env.MILLRACE_URL ?? 'http://127.0.0.1:7680';
-    this.#urls = (typeof urls === 'string' ? urls.split(',') : urls).map(url => url.trim().replace(/\/+$/, ''));
-    if (this.#urls.length === 0 || !this.#urls.every(url => /^https?:\/\/[^@]+$/i.test(url) && URL.canParse(url))) {
+    const list = (typeof urls === 'string' ? urls.split(',') : urls).map(url => url.trim().replace(/\/+$/, ''));
+    if (list.length === 0 || !list.every(url => /^https?:\/\/[^@]+$/i.test(url) && URL.canParse(url))) {
       throw new TypeError('each URL must look like http://HOST:7680, without credentials');
     }
     if (!(timeoutMs > 0)) throw new RangeError('timeoutMs must be positive');
     if (token && /[^!-~]/.test(token.trim())) throw new TypeError('the token must be one word of ASCII');
     this.timeoutMs = timeoutMs;
     this.logger = logger;
-    this.#headers = token ? { Authorization: `Bearer ${token.trim()}` } : {};
+    this.nodes = new Nodes(list, node => this.#exchange(node, { method: 'GET', path: '/v1/me' }, PROBE_TIMEOUT_MS));
+    const login: Record<string, string> = token ? { Authorization: `Bearer ${token.trim()}` } : {};
+    this.#jsonHeaders = { ...login, 'Content-Type': 'application/json' };
+    this.#linesHeaders = { ...login, 'Content-Type': 'application/x-ndjson' };
     this.#fetch = fetch;
   }
 
   /** Retries until the timeout. A request that may have taken effect is repeated only if it is idempotent. */
-  async send(request: Request, { idempotent = true, timeoutMs = this.timeoutMs } = {}): Promise<Answer> {
-    const deadline = performance.now() + timeoutMs;
+  async send(request: Request, { idempotent = true } = {}): Promise<Exchange> {
+    const deadline = performance.now() + this.timeoutMs;
+    const attempt = (): Promise<Exchange> => this.sendOnce(request);
+    let unknown: UnknownOutcomeError | undefined;
     for (let failures = 0; ; failures++) {
       try {
-        return await this.sendOnce(request, timeoutMs / 2);
+        return await (request.waitMs ? attempt() : abortable(this.pooled(deadline, attempt), request.signal));
       } catch (error) {
-        if (!(error instanceof MillraceError && error.retriable)) throw error;
-        const pause = backoff(failures) + (error.status === 429 ? 1000 : 0);
-        if ((error instanceof UnknownOutcomeError && !idempotent) || performance.now() + pause >= deadline) throw error;
+        request.signal?.throwIfAborted();
+        if (!(error instanceof MillraceError)) throw error;
+        const pause = this.pauseAfter(error, failures);
+        if (request.method !== 'GET' && error instanceof UnknownOutcomeError) unknown ??= error;
+        if ((unknown && !idempotent) || performance.now() + pause >= deadline) throw stillUnknown(unknown, error);
         await sleep(pause, request.signal);
       }
     }
   }
 
-  async sendOnce({ method, path, body, query = {}, contentType, waitMs = 0, signal }: Request, timeoutMs = Infinity): Promise<Answer> {
-    const node = this.#node;
-    const base = this.#urls[node] as string;
-    const url = new URL(base + path);
-    for (const [name, value] of Object.entries(query)) {
-      if (value != null) url.searchParams.set(name, String(value));
+  /** Returns the time until the next try, which is infinite if none can help. */
+  pauseAfter(error: MillraceError, failures: number): number {
+    if (!error.retriable || this.nodes.misconfigured) return Infinity;
+    return backoff(failures) + (error.status === 429 ? 1000 : 0);
+  }
+
+  /** Runs the task when a connection is free. It may wait beyond the deadline, but only while the broker makes progress. */
+  pooled<T>(deadline: number, task: () => Promise<T>): Promise<T> {
+    return this.#pool.run(() => {
+      if (this.#outage && performance.now() > deadline) {
+        throw new MillraceError('UNAVAILABLE', `not sent in time, because other requests failed: ${this.#outage.detail}`);
+      }
+      return task();
+    });
+  }
+
+  async sendOnce(request: Request, timeoutMs = Infinity): Promise<Exchange> {
+    request.signal?.throwIfAborted();
+    const node = this.nodes.current;
+    const exchange = await this.#exchange(node, request, (request.waitMs ?? 0) + Math.min(timeoutMs, this.timeoutMs / 2, ANSWER_TIMEOUT_MS));
+    const error = failureOf(exchange, node);
+    this.#outage = error?.retriable ? error : undefined;
+    if (this.#outage) this.nodes.leave(node);
+    if (error) throw error;
+    return exchange;
+  }
+
+  /** Sends `count` items, and returns a response that has a result for each. */
+  async sendItems<T extends { results: { error?: Problem }[] }>(request: Request, count: number, timeoutMs?: number): Promise<T> {
+    const node = this.nodes.current;
+    const { status, text } = await this.sendOnce(request, timeoutMs);
+    const answer = parseObject(text) as Partial<T> | undefined;
+    if (!Array.isArray(answer?.results) || answer.results.length !== count) {
+      throw new UnknownOutcomeError(`unexpected answer from ${node.url}: ${text.slice(0, 200)}`);
     }
-    const timeout = new AbortController();
-    const init: RequestInit = {
-      method,
-      headers: { ...this.#headers, 'Content-Type': contentType ?? 'application/json' },
-      body: body && JSON.stringify(body),
-      redirect: 'manual',
-      signal: signal ? AbortSignal.any([signal, timeout.signal]) : timeout.signal,
-    };
-    const timer = setTimeout(() => timeout.abort(new Error('timed out')), waitMs + Math.min(timeoutMs, this.timeoutMs / 2, ANSWER_TIMEOUT_MS));
-    let error: MillraceError;
+    if (status === 207 && answer.results.some(({ error }) => error && error.status >= 500)) this.nodes.leave(node);
+    return answer as T;
+  }
+
+  /** Calls a route that 0.4.0 lacks, with a body of about this size. Returns false if the old routes must be used. */
+  async tryNewRoute(path: string, bytes: number, call: () => Promise<unknown>): Promise<boolean> {
+    if (performance.now() < this.#oldRoutesUntil) return false;
     try {
-      const response = await (this.#fetch ?? fetch)(url, init);
-      const text = await response.text();
-      if (response.ok) return { headers: response.headers, text };
-      error = refusal(response, text);
-    } catch (cause) {
-      signal?.throwIfAborted();
-      error = networkError(base, cause);
-    } finally {
-      clearTimeout(timer);
+      if (bytes > UNREAD_BODY_BYTES) await this.#checkRoute(path);
+      await call();
+      return true;
+    } catch (error) {
+      if (!(error instanceof MillraceError) || error.status !== 404 || error.code.startsWith('UNKNOWN_')) throw error;
+      this.#oldRoutesUntil = performance.now() + OLD_ROUTES_MS;
+      return false;
     }
-    if (error.retriable && this.#node === node) this.#node = (node + 1) % this.#urls.length;
-    throw error;
+  }
+
+  /** A GET gets 405 from a route for POST, and 404 if there is none. */
+  async #checkRoute(path: string): Promise<void> {
+    try {
+      await this.sendOnce({ method: 'GET', path });
+    } catch (error) {
+      if (error instanceof MillraceError && error.status === 405) return;
+      throw error instanceof UnknownOutcomeError ? new MillraceError('UNAVAILABLE', error.detail) : error;
+    }
+  }
+
+  #exchange(node: Node, request: Request, timeoutMs: number): Promise<Exchange> {
+    const body = request.lines ?? (typeof request.body === 'string' ? request.body : request.body && JSON.stringify(request.body));
+    const headers = request.lines ? this.#linesHeaders : this.#jsonHeaders;
+    const path = node.prefix + target(request);
+    let exchange: Exchange;
+    const ended = new Promise<Exchange>(resolve => {
+      exchange = new Exchange(() => {
+        this.nodes.ended(exchange, node);
+        resolve(exchange);
+      }, request.onLine);
+      this.nodes.watch(exchange, node, timeoutMs);
+      exchange.start({ origin: node.origin, path, method: request.method, headers, body, headersTimeout: 0, bodyTimeout: 0 }, this.#fetch);
+    });
+    return abortable(ended, request.signal, () => exchange.cancel('aborted'));
   }
 }

@@ -1,4 +1,5 @@
 // Messages, and their JSON form in the HTTP API.
+import { isAnyArrayBuffer } from 'node:util/types';
 
 export type Priority = 'critical' | 'high' | 'normal' | 'low' | 'background';
 
@@ -27,7 +28,7 @@ export interface Message {
 /** One delivery. */
 export interface Job extends Message {
   attempt: number;
-  /** Aborts when the lease is lost or the drain timeout expires. */
+  /** Aborts when the job times out, the lease is lost or the drain timeout expires. */
   signal: AbortSignal;
 }
 
@@ -43,7 +44,7 @@ export interface Position {
   partition: number;
   offset?: number;
   ticket?: number;
-  /** Tells the topic from a later one with the same name. */
+  /** Tells the topic from a later one with the same name. In decimal, or in hexadecimal from the command line. */
   topicId?: string;
 }
 
@@ -60,11 +61,14 @@ export interface Status extends Position {
   error?: string;
   /** The text or JSON of what its handler returned. */
   result?: string;
+  /** Why the result was not stored, for example because it was too large. */
+  resultError?: string;
   nextAttempt?: Date;
   endedAt?: Date;
 }
 
-export interface StatusJSON extends Omit<Status, 'nextAttempt' | 'endedAt' | 'topicId'> {
+export interface StatusJSON extends Omit<Status, 'nextAttempt' | 'endedAt' | 'topicId' | 'resultError'> {
+  result_error?: string;
   topic_id: string;
   next_attempt?: string;
   ended_at?: string;
@@ -81,29 +85,48 @@ export interface MessageJSON extends Bytes<'key' | 'value'> {
   headers: Bytes<'name' | 'value'>[];
 }
 
-export function encodeDuration(ms?: number): string | undefined {
-  return ms === undefined ? undefined : `${Math.ceil(ms)}ms`;
+/** The header that overrides a worker's timeout for one job. */
+export const TIMEOUT_HEADER = 'x-timeout-ms';
+
+function toJSON(value: unknown): string {
+  const text = JSON.stringify(value) as string | undefined;
+  if (text === undefined) throw new TypeError(`a value of type ${typeof value} has no JSON form`);
+  return text;
 }
 
 /** Returns bytes as they are, a string as UTF-8, and any other value as JSON. */
 export function toBytes(value: unknown): Buffer {
-  if (value instanceof ArrayBuffer) return Buffer.from(value);
+  if (isAnyArrayBuffer(value)) return Buffer.from(value);
   if (ArrayBuffer.isView(value)) return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
-  const text = typeof value === 'string' ? value : (JSON.stringify(value) as string | undefined);
-  if (text === undefined) throw new TypeError(`a value of type ${typeof value} has no JSON form`);
-  return Buffer.from(text);
+  return Buffer.from(typeof value === 'string' ? value : toJSON(value));
 }
 
 function encode(value: unknown): string {
   return toBytes(value).toString('base64');
 }
 
+function encodeHeaders(headers: Content['headers']): object[] {
+  return Object.entries(headers ?? {}).map(([name, value]) => ({ name, value_base64: encode(value) }));
+}
+
 export function encodeContent(value: unknown, key: Content['key'], headers: Content['headers']): object {
-  return {
-    value_base64: encode(value),
-    key_base64: key == null ? undefined : encode(key),
-    headers: Object.entries(headers ?? {}).map(([name, v]) => ({ name, value_base64: encode(v) })),
-  };
+  return { value_base64: encode(value), key_base64: key == null ? undefined : encode(key), headers: encodeHeaders(headers) };
+}
+
+function valueField(value: unknown): string {
+  if (typeof value !== 'object' || ArrayBuffer.isView(value) || isAnyArrayBuffer(value)) return `"value_base64":"${encode(value)}"`;
+  // The broker stores an object or array as it is written, but would decode a string, and take null for a tombstone.
+  const json = toJSON(value);
+  return json.startsWith('{') || json.startsWith('[') ? `"value":${json}` : `"value_base64":"${encode(json)}"`;
+}
+
+/** Returns the fields of a batch's line, without braces. */
+export function encodeFields(value: unknown, key: Content['key'], headers: Content['headers'], id?: string): string {
+  let fields = valueField(value);
+  if (key != null) fields += `,"key_base64":"${encode(key)}"`;
+  if (headers) fields += `,"headers":${toJSON(encodeHeaders(headers))}`;
+  if (id !== undefined) fields += `,"id":${toJSON(id)}`;
+  return fields;
 }
 
 function decode<Name extends string>(fields: Bytes<Name>, name: Name): string | Buffer | undefined {
@@ -134,5 +157,6 @@ export function decodeMessage(m: MessageJSON): Message {
 export function decodeStatus(s: StatusJSON): Status {
   const { partition, offset, ticket, state, ended, attempts, error, result } = s;
   const [nextAttempt, endedAt] = [s.next_attempt, s.ended_at].map(time => (time ? new Date(time) : undefined));
-  return { partition, offset, ticket, topicId: s.topic_id, state, ended, attempts, error, result, nextAttempt, endedAt };
+  const status = { partition, offset, ticket, topicId: s.topic_id, state, ended, attempts, error, result, nextAttempt, endedAt };
+  return s.result_error ? { ...status, resultError: s.result_error } : status;
 }

@@ -1,10 +1,13 @@
 // What only the TypeScript client has. make sdk-test runs this against a broker with authentication.
 import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Client, type Job, Snooze } from 'millrace-client';
+
+import './transport.test.js';
 
 const warnings: string[] = [];
 const client = new Client({ urls: process.env.MILLRACE_URL ?? '', logger: { warn: line => warnings.push(line) } });
@@ -110,4 +113,83 @@ await test('a hung job is cancelled with its lease', async () => {
   const stop = new AbortController();
   const handler = ({ attempt, signal }: Job) => (attempt === 1 ? sleep(3_600_000, undefined, { signal }) : stop.abort());
   await client.work('hung', 'q', handler, { extendForMs: 500, signal: stop.signal });
+});
+
+await test('a value is stored as its JSON', async () => {
+  const values = [null, new Date(0), { toJSON: () => '1.10' }, ['\ud800', '\n\u2028\0'], {}, 1.5];
+  await client.publishMany('json', values.map(value => ({ value, key: 'k' })));
+  assert.deepEqual((await client.read('json')).messages.map(m => m.text()), values.map(value => JSON.stringify(value)));
+});
+
+await test('computed durations', async () => {
+  await client.ensureQueue('durations', 'a b', { visibility: 1999.5 });
+  const { settings } = (await client.request('GET', '/v1/topics/durations/queues/a b')) as { settings: Record<string, string> };
+  assert.equal(settings.visibility, '2s');
+  const job = await client.publish('durations', 'a', { delayMs: -0.5, ttlMs: -20 });
+  assert.equal((await client.wait('durations', 'a b', job)).state, 'expired');
+  await client.read('durations', { waitMs: -1 });
+  await assert.rejects(client.publish('durations', 'a', { delayMs: NaN }), /delayMs: NaN/);
+});
+
+await test('both forms of a topic ID work, and a malformed position fails alone', async () => {
+  await client.ensureQueue('positions', 'q');
+  const job = await client.publish('positions', 'a', { ttlMs: 1 });
+  const topicId = BigInt(job.topicId ?? 0).toString(16).padStart(16, '0');
+  const jobs = [job, { ...job, topicId }, { partition: -1, offset: 0 }, { partition: 0, offset: 0, topic_id: '1' }];
+  const waits = await Promise.allSettled(jobs.map(position => client.wait('positions', 'q', position)));
+  assert.deepEqual(waits.map(wait => wait.status), ['fulfilled', 'fulfilled', 'rejected', 'rejected']);
+});
+
+await test('dead letters have causes and a stack', async () => {
+  const circular = new Error('x'.repeat(5000));
+  circular.cause = new AggregateError([circular, new Error('refused')]);
+  const unprintable = Object.assign(new Error(), { toString: null });
+  function* generator() {
+    yield 1;
+  }
+  const handlers = [() => Promise.reject(circular), () => Promise.reject(unprintable), generator];
+  await client.ensureQueue('causes', 'q', { max_attempts: 1 });
+  await assert.rejects(client.work('causes', 'q', generator), TypeError);
+  const jobs = await client.publishMany('causes', handlers.map((_, value) => ({ value })));
+  const stop = new AbortController();
+  const working = client.work('causes', 'q', job => handlers[job.offset]?.(), { signal: stop.signal });
+  await Promise.all(jobs.map(job => client.wait('causes', 'q', job)));
+  stop.abort();
+  await working;
+  const letters = JSON.stringify(await client.request('GET', '/v1/topics/causes/dead-letters'));
+  for (const part of [/caused by Error: refused\\n +at /, /cannot be converted/, /returned a generator/]) assert.match(letters, part);
+});
+
+await test('a handler that heeds its timeout is not abandoned', async () => {
+  await client.ensureQueue('heeds', 'q', { backoff_min: 0 });
+  await client.publish('heeds', 'a');
+  const stop = new AbortController();
+  const handler = ({ attempt, ...job }: Job) => (attempt < 4 ? sleep(3_600_000, undefined, { signal: job.signal }) : stop.abort());
+  await client.work('heeds', 'q', handler, { timeoutMs: 10, signal: stop.signal });
+  assert.deepEqual(warnings.filter(line => line.includes('heeds/')).map(line => line.split(': ').at(-1)), Array(3).fill('timed out after 10ms'));
+});
+
+await test('how a process ends after SIGTERM', { concurrency: true }, async t => {
+  const serve = "const server = (await import('node:http')).createServer().listen(0, '127.0.0.1');";
+  const cases = [
+    { name: 'an immediate repeat is ignored', job: 'await sleep(5); kill();', exit: 0, state: 'acked' },
+    { name: 'a later signal ends it', job: 'await sleep(1100); kill(); await sleep(1e6);', exit: null, state: 'leased' },
+    { name: 'a server does not keep it alive', before: serve, exit: 0, state: 'acked' },
+    { name: 'a hung handler does not keep it alive', job: 'await sleep(1e6);', exit: 0, state: 'ready' },
+    { name: 'a long cleanup finishes', after: 'await sleep(4000); process.exit(7);', exit: 7, state: 'acked' },
+    { name: 'its own listener decides', before: `${serve} process.once('SIGTERM', String);`, after: 'await sleep(4000); process.exit(7);', exit: 7, state: 'acked' },
+  ];
+  await Promise.all(cases.map(({ name, before = '', job = '', after = '', exit, state }, i) => t.test(name, async () => {
+    const published = await client.publish(`exit${i}`, 'a');
+    const program = `
+      import { setImmediate as turn, setTimeout as sleep } from 'node:timers/promises';
+      import { Client } from 'millrace-client';
+      const kill = () => process.kill(process.pid, 'SIGTERM');
+      ${before}
+      await new Client().work('exit${i}', 'q', async () => { kill(); await turn(); await turn(); ${job} }, { drainTimeoutMs: 1500 });
+      ${after}`;
+    const child = spawn(process.execPath, ['--input-type=module', '-e', program], { stdio: 'ignore', timeout: 60_000, killSignal: 'SIGKILL' });
+    await once(child, 'exit');
+    assert.deepEqual([child.exitCode, (await client.status(`exit${i}`, 'q', published)).state], [exit, state]);
+  })));
 });

@@ -3,14 +3,17 @@ import { once } from 'node:events';
 import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { createInterface, type Interface } from 'node:readline';
 
-import type { Content, Job, Message, Method, Position } from 'millrace-client';
-import { Client, Dead, Release, RetryIn, Snooze } from 'millrace-client';
+import type { Content, Job, Message, MessageOptions, Method, Position, Status } from 'millrace-client';
+import { BatchError, Client, Dead, Release, RetryIn, Snooze } from 'millrace-client';
 
-interface WorkArgs { queue: string; concurrency: number; drain_timeout: number; extend_for: number }
+interface WorkArgs { queue: string; concurrency: number; drain_timeout: number; extend_for: number; timeout: number }
+interface PublishArgs { bytes?: string; text?: string; options: Content & { delay?: number; ttl?: number; job_timeout?: number } }
 interface End { job: number; verb: string; text: string; seconds: number }
 type Send = (event: object) => void;
 type Call = { urls: string[] } & (
-  | { method: 'publish' | 'schedule'; args: { bytes?: string; text?: string; options: Content & { delay?: number; ttl?: number } } }
+  | { method: 'publish' | 'schedule'; args: PublishArgs }
+  | { method: 'publish_many'; args: { bulk: boolean; messages: PublishArgs[] } }
+  | { method: 'wait_many'; args: { queue: string; jobs: Position[] } }
   | { method: 'request'; args: { method: Method; path: string; body?: object } }
   | { method: 'read' | 'follow'; args: { cursor?: string; limit?: number } }
   | { method: 'status'; args: { queue: string; job: Position | string; wait: number } }
@@ -21,8 +24,29 @@ function line({ partition, offset, key, value }: Message): object {
   return { partition, offset, key, value_base64: Buffer.from(value).toString('base64') };
 }
 
+function statusFields(status: Status): object {
+  return { ...status, next_attempt: status.nextAttempt, ended_at: status.endedAt, result_error: status.resultError };
+}
+
+function valueOf({ bytes, text }: PublishArgs): unknown {
+  return bytes === undefined ? text : Buffer.from(bytes, 'base64');
+}
+
+function optionsOf({ options: { delay, ttl, job_timeout, ...rest } }: PublishArgs): MessageOptions {
+  return { ...rest, delayMs: delay && delay * 1000, ttlMs: ttl && ttl * 1000, jobTimeoutMs: job_timeout && job_timeout * 1000 };
+}
+
+async function publishMany(client: Client, bulk: boolean, messages: PublishArgs[]): Promise<unknown[]> {
+  if (!bulk) return Promise.all(messages.map(m => client.publish('t', valueOf(m), optionsOf(m)).catch((error: unknown) => error)));
+  return client.publishMany('t', messages.map(m => ({ value: valueOf(m), ...optionsOf(m) }))).catch((error: unknown) => {
+    if (error instanceof BatchError) return error.results;
+    throw error;
+  });
+}
+
 function finish({ verb, text, seconds }: End): unknown {
   if (verb === 'fail') throw new Error(text);
+  if (verb === 'cause') throw new Error('wrapped', { cause: new Error(text) });
   if (verb === 'retry') throw new RetryIn(seconds * 1000, text);
   if (verb === 'snooze') throw new Snooze(seconds * 1000, text);
   if (verb === 'dead') throw new Dead(text);
@@ -47,6 +71,7 @@ function work(client: Client, args: WorkArgs, lines: Interface, send: Send): Pro
     concurrency: args.concurrency,
     drainTimeoutMs: args.drain_timeout * 1000,
     extendForMs: args.extend_for * 1000,
+    timeoutMs: args.timeout * 1000,
     create: false,
     signal: stop.signal,
   });
@@ -56,12 +81,13 @@ async function run({ urls, method, args }: Call, lines: Interface, send: Send): 
   const client = new Client({ urls, timeoutMs: 10_000 });
   switch (method) {
     case 'publish':
-    case 'schedule': {
-      const value = args.bytes === undefined ? args.text : Buffer.from(args.bytes, 'base64');
-      const { delay, ttl, ...options } = args.options;
-      if (method === 'schedule') return client.ensureSchedule('t', String(options.key), value, { ...options, everyMs: 1000 });
-      return client.publish('t', value, { ...options, delayMs: delay && delay * 1000, ttlMs: ttl && ttl * 1000 });
-    }
+      return client.publish('t', valueOf(args), optionsOf(args));
+    case 'schedule':
+      return client.ensureSchedule('t', String(args.options.key), valueOf(args), { ...args.options, everyMs: 1000 });
+    case 'publish_many':
+      return (await publishMany(client, args.bulk, args.messages)).map(result => (result instanceof Error ? { error: String(result) } : result));
+    case 'wait_many':
+      return Promise.all(args.jobs.map(job => client.wait('t', args.queue, job).then(statusFields)));
     case 'request':
       return client.request(args.method, args.path, args.body);
     case 'read': {
@@ -78,7 +104,7 @@ async function run({ urls, method, args }: Call, lines: Interface, send: Send): 
         if (error === signal.reason) return now();
         throw error;
       });
-      return { ...status, next_attempt: status.nextAttempt, ended_at: status.endedAt };
+      return statusFields(status);
     }
     case 'work':
       return work(client, args, lines, send);

@@ -1,0 +1,181 @@
+// Sends messages of one topic together, and retries until each has its own outcome.
+import { performance } from 'node:perf_hooks';
+
+import { errorOf, MillraceError, type Problem, requestError, stillUnknown, UnknownOutcomeError } from './errors.js';
+import type { Request, Transport } from './http.js';
+import type { Limiter } from './limiter.js';
+import type { Position, Published } from './message.js';
+import { parseDuration, sleep } from './time.js';
+
+export type Outcome = Published | MillraceError;
+
+/** One message. */
+export interface Entry {
+  line: string;
+  bytes: number;
+  /** The parts of the line, which a 0.4.0 broker takes in the body and in the query. */
+  fields: string;
+  delivery: Request['query'];
+  key?: string;
+  hasId: boolean;
+  signal?: AbortSignal;
+  finish: (outcome: Outcome) => void;
+  finished: boolean;
+  /** Of its last try. */
+  error?: MillraceError;
+  /** Of the first try that may have stored it. */
+  unknown?: UnknownOutcomeError;
+}
+
+interface Answer {
+  topic_id?: string;
+  results: (Position & Partial<Published> & { error?: Problem })[];
+}
+
+const MAX_MESSAGES = 1000;
+/** Below the usual limit of proxies, 1 MiB. A larger message is sent alone. */
+const MAX_BYTES = 1_000_000;
+
+export function notSent(): MillraceError {
+  return new MillraceError('NOT_SENT', 'an earlier message failed');
+}
+
+function finish(entry: Entry, outcome: Outcome): void {
+  if (entry.finished) return;
+  entry.finished = true;
+  // An earlier try would have had the same conflict.
+  entry.finish(outcome instanceof Error && outcome.code !== 'ID_CONFLICT' ? stillUnknown(entry.unknown, outcome) : outcome);
+}
+
+/** Records a failed try, and finishes the message unless it may be repeated. */
+function fail(entry: Entry, error: MillraceError): void {
+  entry.error = error;
+  if (error.code === 'UNKNOWN_OUTCOME') entry.unknown ??= error;
+  if (!error.retriable || (entry.unknown && !entry.hasId)) finish(entry, error);
+}
+
+export class Batch {
+  #entries: Entry[] = [];
+  #bytes = 0;
+  #deadline = 0;
+  /** Set by the first try, which closes the batch. */
+  #sentAt?: number;
+  /** Until then the topic certainly remembers the IDs. Set after the first unknown outcome. */
+  #repeatUntil?: number;
+
+  constructor(private readonly http: Transport, private readonly path: string) {}
+
+  /** Returns false if the batch is full or has been sent. */
+  add(entry: Entry): boolean {
+    const count = this.#entries.length;
+    if (this.#sentAt !== undefined || count === MAX_MESSAGES || (count > 0 && this.#bytes + entry.bytes > MAX_BYTES)) return false;
+    this.#entries.push(entry);
+    this.#bytes += entry.bytes;
+    return true;
+  }
+
+  finishAll(outcome: Outcome): void {
+    for (const entry of this.#entries) finish(entry, outcome);
+  }
+
+  /** Resolves when every message is finished. */
+  async send(requests: Limiter): Promise<void> {
+    this.#deadline = performance.now() + this.http.timeoutMs;
+    for (let failures = 0; ; failures++) {
+      await requests.run(() => this.#try());
+      if (this.#repeatUntil === undefined && this.#entries.some(entry => !entry.finished && entry.unknown)) await this.#readIdWindow();
+      this.#entries = this.#sendable(this.#entries);
+      const error = this.#entries[0]?.error;
+      if (!error) return;
+      const pause = this.http.pauseAfter(error, failures);
+      if (performance.now() + pause >= this.#deadline) {
+        for (const entry of this.#entries) finish(entry, entry.error ?? error);
+        return;
+      }
+      await sleep(pause);
+    }
+  }
+
+  async #readIdWindow(): Promise<void> {
+    try {
+      const { text } = await this.http.send({ method: 'GET', path: this.path });
+      const { settings } = JSON.parse(text) as { settings: { id_window: string } };
+      const now = performance.now();
+      // The other half of the remaining time is for the last try to arrive.
+      this.#repeatUntil = now + ((this.#sentAt ?? 0) + parseDuration(settings.id_window) - now) / 2;
+      this.#deadline = now + this.http.timeoutMs;
+    } catch (error) {
+      for (const entry of this.#entries) {
+        if (entry.unknown) finish(entry, requestError(error));
+      }
+    }
+  }
+
+  /** Finishes the messages that must no longer be sent, and returns the rest. */
+  #sendable(entries: Entry[]): Entry[] {
+    return entries.filter(entry => {
+      if (entry.finished) return false;
+      if (entry.signal?.aborted) {
+        finish(entry, new MillraceError('NOT_SENT', 'the call was aborted'));
+      } else if (entry.unknown && performance.now() >= (this.#repeatUntil ?? 0)) {
+        finish(entry, new MillraceError('NOT_SENT', "not repeated, because the topic's id_window has passed"));
+      }
+      return !entry.finished;
+    });
+  }
+
+  async #try(): Promise<void> {
+    this.#sentAt ??= performance.now();
+    const path = `${this.path}/batch`;
+    const post = (): Promise<void> => {
+      const entries = this.#sendable(this.#entries);
+      return this.#post(entries, { method: 'POST', path, lines: entries.map(entry => entry.line).join('\n') });
+    };
+    try {
+      if (await this.http.pooled(this.#deadline, () => this.http.tryNewRoute(path, this.#bytes, post))) return;
+    } catch (cause) {
+      const error = requestError(cause);
+      const tooLargeTogether = error.status === 413 && this.#entries.length > 1;
+      if (!tooLargeTogether) {
+        for (const entry of this.#entries) fail(entry, error);
+        return;
+      }
+    }
+    await this.#trySingly();
+  }
+
+  /** The batches of 0.4.0 fail as a whole, and put all messages without a key into one partition. */
+  async #trySingly(): Promise<void> {
+    const lastOfKey = new Map<string | undefined, Promise<boolean>>();
+    await Promise.all(this.#entries.map(entry => {
+      const done = this.#tryOne(entry, lastOfKey.get(entry.key));
+      if (entry.key != null) lastOfKey.set(entry.key, done);
+      return done;
+    }));
+  }
+
+  /** Resolves to whether the next message of the key may be sent. */
+  async #tryOne(entry: Entry, previous?: Promise<boolean>): Promise<boolean> {
+    const request: Request = { method: 'POST', path: `${this.path}/messages`, query: entry.delivery, lines: `{${entry.fields}}` };
+    try {
+      if (previous && !(await previous)) {
+        fail(entry, notSent());
+        return false;
+      }
+      await this.http.pooled(this.#deadline, () => this.#post(this.#sendable([entry]), request));
+    } catch (error) {
+      fail(entry, requestError(error));
+    }
+    return entry.finished;
+  }
+
+  async #post(entries: Entry[], request: Request): Promise<void> {
+    if (entries.length === 0) return;
+    const { results, topic_id: topicId } = await this.http.sendItems<Answer>(request, entries.length);
+    results.forEach(({ error, partition, offset, ticket, duplicate = false, cancelled = false }, i) => {
+      const entry = entries[i] as Entry;
+      if (error) fail(entry, errorOf(error));
+      else finish(entry, { partition, offset, ticket, topicId, duplicate, cancelled });
+    });
+  }
+}

@@ -1,0 +1,154 @@
+// One HTTP request and its response, through undici, which is part of Node.
+
+export type Method = 'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE';
+
+export interface Outgoing {
+  origin: string;
+  path: string;
+  method: Method;
+  headers: Record<string, string>;
+  body?: string;
+  /** 0 turns undici's timers off. They would discard an answer that arrived while the process was blocked. */
+  headersTimeout: 0;
+  bodyTimeout: 0;
+}
+
+interface Dispatcher {
+  dispatch(request: Outgoing, handler: Exchange): unknown;
+}
+
+/** Where copies of undici share the dispatcher of fetch. The number is the version of its interface. */
+const DISPATCHER: unique symbol = Symbol.for('undici.globalDispatcher.1');
+const originalFetch = globalThis.fetch;
+const NEWLINE = 10;
+
+/**
+ * Returns the dispatcher below the global fetch, which is several times faster without fetch's streams. There is none
+ * in Jest's sandbox or in other runtimes, and it is not used if a test has replaced fetch.
+ */
+function globalDispatcher(): Dispatcher | undefined {
+  if (globalThis.fetch !== originalFetch) return undefined;
+  const shared = globalThis as { [DISPATCHER]?: Dispatcher };
+  if (!shared[DISPATCHER]) new Headers(); // makes Node load undici
+  return shared[DISPATCHER];
+}
+
+/** The error of the system that fetch has wrapped. It may come from another realm, where instanceof fails. */
+function rootCause(error: unknown): NodeJS.ErrnoException {
+  const outer = Object(error) as Error;
+  const cause = Object(outer.cause ?? outer) as Error & { errors?: Error[] };
+  return cause.errors?.[0] ?? cause; // one for each address of the host
+}
+
+function refusesTls({ code = '' }: NodeJS.ErrnoException): boolean {
+  return /CERT|UNABLE_TO_VERIFY|SSL_WRONG_VERSION_NUMBER|SSL_PACKET_LENGTH_TOO_LONG/.test(code);
+}
+
+/** Its methods that begin with "on" are undici's interface of a handler. */
+export class Exchange {
+  status = 0;
+  text = '';
+  /** Why there is no complete response. */
+  failure?: Error;
+  /** If false after the end, no byte of the request was written or will be. */
+  sent = false;
+  /** Counts the parts of the response that have arrived. */
+  parts = 0;
+  #headers: (Buffer | string)[] = [];
+  #chunks: Uint8Array[] = [];
+  #abort?: (reason: Error) => void;
+  #ended = false;
+
+  /** `onLine` gets the lines of a successful response as they arrive. */
+  constructor(private readonly onEnd: () => void, private readonly onLine?: (line: string) => void) {}
+
+  start(request: Outgoing, customFetch?: typeof fetch): void {
+    try {
+      const dispatcher = customFetch ? undefined : globalDispatcher();
+      if (dispatcher) dispatcher.dispatch(request, this);
+      else void this.#fetch(request, customFetch ?? fetch);
+    } catch (error) {
+      this.onError(error);
+    }
+  }
+
+  cancel(why: string): void {
+    if (this.#ended) return;
+    const reason = new Error(why);
+    this.onError(reason);
+    this.#abort?.(reason);
+  }
+
+  /** Whether the failure is one of the TLS configuration, which a retry does not cure. */
+  get misconfigured(): boolean {
+    return this.failure !== undefined && refusesTls(this.failure);
+  }
+
+  header(lowerCaseName: string): string {
+    const at = this.#headers.findIndex((field, i) => i % 2 === 0 && field.toString().toLowerCase() === lowerCaseName);
+    return at < 0 ? '' : String(this.#headers[at + 1]);
+  }
+
+  /** Called right before the request is written. */
+  onConnect(abort: (reason: Error) => void): void {
+    this.#abort = abort;
+    if (this.failure) abort(this.failure);
+    else this.sent = true;
+  }
+
+  onHeaders(status: number, headers: (Buffer | string)[]): boolean {
+    this.status = status;
+    this.#headers = headers;
+    this.parts++;
+    return true;
+  }
+
+  onData(chunk: Uint8Array): boolean {
+    this.parts++;
+    this.#chunks.push(chunk);
+    if (this.onLine && this.status === 200) {
+      const bytes = Buffer.concat(this.#chunks);
+      const end = bytes.lastIndexOf(NEWLINE) + 1;
+      this.#chunks = [bytes.subarray(end)];
+      for (const line of bytes.toString('utf8', 0, end).split('\n')) {
+        if (line && !this.#ended) this.onLine(line);
+      }
+    }
+    return true;
+  }
+
+  onComplete(): void {
+    if (this.#ended) return;
+    this.text = Buffer.concat(this.#chunks).toString();
+    this.#ended = true;
+    this.onEnd();
+  }
+
+  onError(error: unknown): void {
+    if (this.#ended) return;
+    this.failure = rootCause(error);
+    this.#ended = true;
+    this.onEnd();
+  }
+
+  async #fetch({ origin, path, method, headers, body }: Outgoing, send: typeof fetch): Promise<void> {
+    const controller = new AbortController();
+    this.onConnect(reason => controller.abort(reason));
+    try {
+      const response = await send(new URL(origin + path), { method, headers, body, redirect: 'manual', signal: controller.signal });
+      this.onHeaders(response.status, [...response.headers].flat());
+      if (this.onLine && response.body) {
+        for await (const chunk of response.body) this.onData(chunk as Uint8Array);
+      } else {
+        this.onData(Buffer.from(await response.text()));
+      }
+      this.onComplete();
+    } catch (error) {
+      // fetch does not say whether it has written the request, but some errors can only come before that.
+      const cause = rootCause(error);
+      const connecting = cause.syscall === 'connect' || cause.syscall === 'getaddrinfo' || cause.code === 'UND_ERR_CONNECT_TIMEOUT';
+      if (connecting || refusesTls(cause)) this.sent = false;
+      this.onError(error);
+    }
+  }
+}

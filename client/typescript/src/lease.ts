@@ -1,0 +1,197 @@
+// One delivery: runs its handler, extends its lease, and decides how it is settled.
+import { performance } from 'node:perf_hooks';
+import { clearTimeout, setTimeout } from 'node:timers';
+import { isGeneratorObject } from 'node:util/types';
+
+import { Dead, MillraceError, Release, RetryIn, Snooze } from './errors.js';
+import { chosenReason, describe } from './failure.js';
+import type { Logger } from './http.js';
+import { decodeMessage, type Job, TIMEOUT_HEADER, toBytes, utf8 } from './message.js';
+import type { Delivery, Holder, Settlement, Settler } from './settler.js';
+import { MAX_TIMER_MS } from './time.js';
+
+/** What the leases of a worker share. */
+export interface LeaseContext {
+  handler: (job: Job) => unknown;
+  settler: Settler;
+  logger: Logger;
+  /** 0 = none. */
+  timeoutMs: number;
+  extendForMs?: number;
+  /** The handler has ignored its cancellation. */
+  onAbandoned: (lease: Lease) => void;
+  onReturned: (lease: Lease) => void;
+}
+
+const EXTEND_FOR_MS = 600_000;
+/** How long a cancelled handler has to return. */
+const GRACE_MS = 1000;
+const MAX_RESULT_BYTES = 1000;
+
+function timeoutOf({ headers }: Job): number | undefined {
+  const text = headers[TIMEOUT_HEADER];
+  const ms = typeof text === 'string' && /^\d+$/.test(text) ? Number(text) : 0;
+  return ms > 0 && ms <= MAX_TIMER_MS ? ms : undefined;
+}
+
+// Node creates a controller's signal on first use, which costs more than the rest of a short job. The property is the
+// job's own, so that a spread copies it.
+const CONTROLLER = Symbol('controller');
+const LAZY_SIGNAL: PropertyDescriptor & ThisType<{ [CONTROLLER]: AbortController }> = {
+  enumerable: true,
+  configurable: true,
+  get() {
+    return this[CONTROLLER].signal;
+  },
+  set(value: AbortSignal) {
+    Object.defineProperty(this, 'signal', { value, writable: true });
+  },
+};
+
+function jobOf(delivery: Delivery, controller: AbortController): Job {
+  const job = decodeMessage(delivery) as Job & { [CONTROLLER]: AbortController };
+  job.attempt = delivery.attempt;
+  job[CONTROLLER] = controller;
+  return Object.defineProperty(job, 'signal', LAZY_SIGNAL);
+}
+
+export class Lease implements Holder {
+  ends: number;
+  held = true;
+  readonly #controller = new AbortController();
+  #extendUntil = 0;
+  #settled = false;
+  #drainOver = false;
+  #renewal?: NodeJS.Timeout;
+  #timeout?: NodeJS.Timeout;
+  #grace?: NodeJS.Timeout;
+
+  constructor(private readonly context: LeaseContext, private readonly delivery: Delivery, readonly visibilityMs: number) {
+    this.ends = performance.now() + visibilityMs;
+  }
+
+  /** `askedAt` is when the request for the job was sent. */
+  async run(askedAt: number): Promise<void> {
+    const { handler, extendForMs } = this.context;
+    try {
+      const job = jobOf(this.delivery, this.#controller);
+      const timeoutMs = timeoutOf(job) ?? this.context.timeoutMs;
+      if (timeoutMs > 0) this.#timeout = setTimeout(() => this.#timeOut(timeoutMs), timeoutMs);
+      this.#extendUntil = performance.now() + (extendForMs ?? Math.max(EXTEND_FOR_MS, timeoutMs));
+      this.#scheduleRenewal(askedAt);
+      const result = await handler(job);
+      if (result && isGeneratorObject(result)) throw new TypeError('the handler returned a generator, whose code has not run');
+      if (!this.#settled) this.#settle(this.#success(result));
+    } catch (error) {
+      if (!this.#settled) this.#settle(this.#failure(error));
+    } finally {
+      clearTimeout(this.#grace);
+      this.context.onReturned(this);
+    }
+  }
+
+  release(): void {
+    this.#settle({ receipt: this.delivery.receipt, action: 'release' });
+  }
+
+  endDrain(): void {
+    this.#drainOver = true;
+    this.#cancel(new Error('the drain timeout expired'));
+  }
+
+  extended(sentAt: number, error?: MillraceError): void {
+    if (!this.held) return;
+    if (!error) {
+      this.ends = performance.now() + this.visibilityMs;
+      this.#scheduleRenewal(sentAt);
+    } else if (error.retriable) {
+      this.warn('cannot extend the lease', error);
+      this.#lose();
+    } else {
+      this.#lose(error);
+    }
+  }
+
+  warn(what: string, error: unknown): void {
+    const { topic, partition, offset, attempt } = this.delivery;
+    this.context.logger.warn(`millrace: ${topic}/${partition}@${offset}, attempt ${attempt}: ${what}: ${String(error)}`);
+  }
+
+  /** Counts from the request, because its answer may have waited while the process was blocked. */
+  #scheduleRenewal(askedAt: number): void {
+    const now = performance.now();
+    if (now + this.visibilityMs / 3 < this.#extendUntil) {
+      this.#renewal = setTimeout(() => this.#extend(), Math.max(1, Math.ceil(askedAt + this.visibilityMs / 3 - now)));
+    } else {
+      this.#renewal = setTimeout(() => this.#lose(), Math.max(1, this.ends - now));
+    }
+  }
+
+  #extend(): void {
+    this.context.settler.add(this, { receipt: this.delivery.receipt, action: 'extend', visibility: `${Math.ceil(this.visibilityMs)}ms` });
+  }
+
+  #lose(error = new MillraceError('LEASE_LOST', 'the lease expired', 409)): void {
+    this.held = false;
+    this.warn('the lease is lost, so the job is cancelled', error);
+    this.#cancel(error);
+  }
+
+  #timeOut(ms: number): void {
+    const reason = `timed out after ${ms < 1000 ? `${ms}ms` : `${ms / 1000}s`}`;
+    this.warn('failed', reason);
+    this.#settle({ receipt: this.delivery.receipt, action: 'nack', reason });
+    this.#cancel(new DOMException(reason, 'TimeoutError'));
+  }
+
+  #cancel(reason: Error): void {
+    clearTimeout(this.#timeout);
+    this.#grace ??= setTimeout(() => {
+      // Only the drain timeout cancels a job whose lease is still held.
+      this.warn(`the handler ignores job.signal, and is abandoned${this.held ? '; the job is released' : ''}`, reason);
+      if (this.held) this.release();
+      this.context.onAbandoned(this);
+    }, GRACE_MS);
+    this.#controller.abort(reason);
+  }
+
+  #settle(settlement: Settlement): void {
+    this.#settled = true;
+    this.held = false;
+    clearTimeout(this.#renewal);
+    clearTimeout(this.#timeout);
+    this.context.settler.add(this, settlement);
+  }
+
+  #success(result: unknown): Settlement {
+    const { receipt } = this.delivery;
+    if (result == null) return { receipt, action: 'ack' };
+    let why: string;
+    try {
+      const bytes = toBytes(result);
+      if (bytes.length <= MAX_RESULT_BYTES) return { receipt, action: 'ack', result: utf8.decode(bytes) };
+      why = `the result has ${bytes.length} bytes, and the limit is ${MAX_RESULT_BYTES}`;
+    } catch (error) {
+      why = `the result cannot be encoded: ${describe(error).reason.replace(/\n.*/s, '')}`;
+    }
+    this.warn('the job is acked without its result', why);
+    return { receipt, action: 'ack', result_error: why };
+  }
+
+  #failure(error: unknown): Settlement {
+    const { receipt } = this.delivery;
+    if (error instanceof Snooze) return { receipt, action: 'snooze', reason: chosenReason(error), delay: `${error.delayMs}ms` };
+    if (error instanceof RetryIn) {
+      this.warn('failed', error);
+      return { receipt, action: 'nack', reason: chosenReason(error), delay: `${error.delayMs}ms` };
+    }
+    if (error instanceof Dead) {
+      this.warn('failed', error);
+      return { receipt, action: 'dead', reason: chosenReason(error) };
+    }
+    if (error instanceof Release) return { receipt, action: 'release' };
+    const { reason, log } = describe(error);
+    this.warn(this.#drainOver ? 'released, because the drain timeout expired' : 'failed', log);
+    return this.#drainOver ? { receipt, action: 'release' } : { receipt, action: 'nack', reason };
+  }
+}

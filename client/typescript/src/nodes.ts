@@ -1,0 +1,128 @@
+// Chooses the node for requests, and ends those that get no answer.
+import { performance } from 'node:perf_hooks';
+import { clearInterval, setInterval } from 'node:timers';
+
+import type { Exchange } from './exchange.js';
+
+export const TIMED_OUT = 'timed out';
+
+const TICK_MS = 100;
+// A node with open requests is probed after this much silence, which is just above a worker's longest receive.
+const PROBE_MS = 2300;
+const PROBE_OTHERS_MS = 2800;
+/** After this much silence a node is frozen, provided that another one answers. */
+const FROZEN_MS = 3800;
+
+/** Its times are those of the clock of Nodes. */
+export class Node {
+  readonly origin: string;
+  readonly prefix: string;
+  /** Its last request failed in the TLS handshake. */
+  misconfigured = false;
+  probing = false;
+  answeredAt = -Infinity;
+  /** When it last owed no answer. */
+  idleAt = 0;
+
+  constructor(readonly url: string) {
+    const { origin, pathname } = new URL(url);
+    this.origin = origin;
+    this.prefix = pathname.replace(/\/$/, '');
+  }
+}
+
+interface Watched {
+  node: Node;
+  timeoutMs: number;
+  /** How much of the response had arrived at the time `since`. */
+  parts: number;
+  since: number;
+}
+
+/** Uses one node until a request to it fails, and then the next. */
+export class Nodes {
+  readonly #all: Node[];
+  readonly #open = new Map<Exchange, Watched>();
+  #current: Node;
+  /** Stands still while the process is blocked, so that answers which arrive meanwhile are read before any timeout. */
+  #clock = 0;
+  #ticker?: NodeJS.Timeout;
+  #tickedAt = 0;
+
+  /** `probe` sends a request that a running node answers at once. */
+  constructor(urls: string[], private readonly probe: (node: Node) => Promise<unknown>) {
+    this.#all = urls.map(url => new Node(url));
+    this.#current = this.#all[0] as Node;
+  }
+
+  get current(): Node {
+    return this.#current;
+  }
+
+  get misconfigured(): boolean {
+    return this.#all.every(node => node.misconfigured);
+  }
+
+  /** Moves on to the next node, unless another request has done so. */
+  leave(node: Node): void {
+    if (this.#current === node) this.#current = this.#all[(this.#all.indexOf(node) + 1) % this.#all.length] as Node;
+  }
+
+  /** Cancels the exchange if it makes no progress for `timeoutMs`, or if its node freezes. */
+  watch(exchange: Exchange, node: Node, timeoutMs: number): void {
+    this.#open.set(exchange, { node, timeoutMs, parts: 0, since: this.#clock + TICK_MS });
+    if (this.#ticker) return;
+    this.#tickedAt = performance.now();
+    this.#ticker = setInterval(() => this.#tick(), TICK_MS).unref();
+  }
+
+  ended(exchange: Exchange, node: Node): void {
+    this.#open.delete(exchange);
+    node.misconfigured = exchange.misconfigured;
+    if (!exchange.failure) node.answeredAt = this.#clock;
+  }
+
+  #tick(): void {
+    const now = performance.now();
+    this.#clock += Math.min(now - this.#tickedAt, 2 * TICK_MS);
+    this.#tickedAt = now;
+    for (const [exchange, watched] of this.#open) {
+      if (exchange.parts > watched.parts) {
+        watched.parts = exchange.parts;
+        watched.since = this.#clock;
+        watched.node.answeredAt = this.#clock;
+      } else if (this.#clock - watched.since > watched.timeoutMs) {
+        exchange.cancel(TIMED_OUT);
+      }
+    }
+    if (this.#all.length > 1) this.#all.forEach(node => this.#checkFrozen(node));
+    if (this.#open.size === 0) {
+      clearInterval(this.#ticker);
+      this.#ticker = undefined;
+    }
+  }
+
+  /** A slow answer alone proves nothing: the node may be waiting for its disk or an election. */
+  #checkFrozen(node: Node): void {
+    const owed = [...this.#open].filter(([, watched]) => watched.node === node);
+    if (owed.length <= (node.probing ? 1 : 0)) node.idleAt = this.#clock;
+    const silentSince = Math.max(node.idleAt, node.answeredAt);
+    const silentMs = this.#clock - silentSince;
+    const running = this.#all.find(other => other.answeredAt > silentSince + PROBE_MS);
+    if (running && silentMs >= FROZEN_MS) {
+      if (this.#current === node) this.#current = running;
+      node.idleAt = this.#clock;
+      for (const [exchange] of owed) exchange.cancel(`the node is silent, while ${running.url} answers`);
+    } else if (!running && silentMs >= PROBE_OTHERS_MS) {
+      this.#all.forEach(other => this.#startProbe(other));
+    } else if (silentMs >= PROBE_MS) {
+      this.#startProbe(node);
+    }
+  }
+
+  #startProbe(node: Node): void {
+    if (node.probing) return;
+    node.probing = true;
+    void this.probe(node).then(() => (node.probing = false));
+  }
+}

@@ -1,0 +1,161 @@
+// Joins a worker's acks, other settlements and extensions into requests, which also bring its next jobs.
+import { performance } from 'node:perf_hooks';
+import { setTimeout } from 'node:timers';
+
+import { errorOf, type MillraceError, type Problem, requestError } from './errors.js';
+import type { Request, Transport } from './http.js';
+import type { MessageJSON } from './message.js';
+import { backoff } from './time.js';
+
+export type Delivery = MessageJSON & { receipt: string; attempt: number };
+
+export interface Received {
+  messages?: Delivery[];
+  visibility_seconds: number;
+}
+
+export interface Settlement {
+  receipt: string;
+  action: 'ack' | 'nack' | 'dead' | 'release' | 'snooze' | 'extend';
+  reason?: string;
+  delay?: string;
+  visibility?: string;
+  result?: string;
+  result_error?: string;
+}
+
+/** What the settler needs of a lease. */
+export interface Holder {
+  readonly visibilityMs: number;
+  /** When the lease ends, at the latest. */
+  readonly ends: number;
+  /** False once an extension is of no use. */
+  readonly held: boolean;
+  /** Reports the outcome of an extension that was sent at this time. */
+  extended(sentAt: number, error?: MillraceError): void;
+  warn(what: string, error: unknown): void;
+}
+
+interface Item {
+  holder: Holder;
+  settlement: Settlement;
+  failures: number;
+}
+
+const MAX_REQUESTS = 4;
+/** With results or reasons of 1 KiB, this stays below the usual limit of proxies. */
+const MAX_ITEMS = 500;
+/** At least, so that a late settlement gets past nodes that are down. */
+const SETTLE_TRIES = 3;
+
+export class Settler {
+  /** Set when the drain timeout has expired. Settlements are then given up before their leases end. */
+  hurried = false;
+  #queue: Item[] = [];
+  #requests = 0;
+  #pauses = 0;
+
+  /** `wake` is called when there is something to send. */
+  constructor(private readonly http: Transport, private readonly path: string, private readonly wake: () => void) {}
+
+  get queued(): boolean {
+    return this.#queue.length > 0;
+  }
+
+  get canSend(): boolean {
+    return this.queued && this.#requests < MAX_REQUESTS;
+  }
+
+  get idle(): boolean {
+    return !this.queued && this.#requests === 0 && this.#pauses === 0;
+  }
+
+  /** Whether the next request takes the whole queue, and is no retry. Jobs in a response that is lost lose an attempt. */
+  get canReceive(): boolean {
+    return this.#queue.length <= MAX_ITEMS && this.#queue.every(item => item.failures === 0);
+  }
+
+  add(holder: Holder, settlement: Settlement): void {
+    this.#queue.push({ holder, settlement, failures: 0 });
+    this.wake();
+  }
+
+  /** Sends one request, which asks for up to `max` jobs. It does not reject. */
+  async send(max: number, consumer: string): Promise<Received | undefined> {
+    const items = this.#take().filter(item => item.settlement.action !== 'extend' || item.holder.held);
+    if (!items[0]) return undefined;
+    const timeoutMs = Math.max(items[0].holder.visibilityMs / 3, 1000); // leaves a hung node before the lease ends
+    const sentAt = performance.now();
+    const body = JSON.stringify({ items: items.map(item => item.settlement), max, consumer });
+    const request: Request = { method: 'POST', path: `${this.path}/settle`, body };
+    let answer: (Received & { results: { error?: Problem }[] }) | undefined;
+    let errors: (MillraceError | undefined)[] | undefined;
+    this.#requests++;
+    try {
+      await this.http.tryNewRoute(request.path, Buffer.byteLength(body), async () => {
+        answer = await this.http.sendItems<NonNullable<typeof answer>>(request, items.length, timeoutMs);
+      });
+      errors = answer?.results.map(({ error }) => error && errorOf(error));
+    } catch (cause) {
+      const error = requestError(cause);
+      if (error.status !== 413) errors = items.map(() => error);
+    }
+    const outcomes = errors ?? (await Promise.all(items.map(item => this.#sendOne(item, timeoutMs))));
+    this.#requests--;
+    this.#retry(items.filter((item, i) => !this.#conclude(item, sentAt, outcomes[i])));
+    return answer;
+  }
+
+  /** Retries travel apart from first tries, or a partition that is down would hold up every request. */
+  #take(): Item[] {
+    const fresh = this.#queue[0]?.failures === 0;
+    const end = this.#queue.findIndex((item, i) => i === MAX_ITEMS || (item.failures === 0) !== fresh);
+    return this.#queue.splice(0, end < 0 ? MAX_ITEMS : end);
+  }
+
+  /** Uses the routes of 0.4.0, which take one action and one result for all receipts. */
+  async #sendOne({ holder, settlement }: Item, timeoutMs: number): Promise<MillraceError | undefined> {
+    const { action, receipt, reason, delay, visibility, result } = settlement;
+    const request: Request = { method: 'POST', path: `${this.path}/${action}`, body: { receipts: [receipt], reason, delay, visibility, result } };
+    const deadline = Math.max(holder.ends, performance.now() + timeoutMs);
+    return this.http.pooled(deadline, () => this.http.sendOnce(request, timeoutMs)).then(() => undefined, requestError);
+  }
+
+  /** Returns false if the item is to be sent again. */
+  #conclude(item: Item, sentAt: number, error?: MillraceError): boolean {
+    const { holder, settlement } = item;
+    const { receipt, action } = settlement;
+    if (action === 'extend') {
+      if (error?.retriable && performance.now() < holder.ends) return false;
+      holder.extended(sentAt, error);
+      return true;
+    }
+    if (!error) return true;
+    if ((settlement.result ?? settlement.result_error) !== undefined && [400, 413, 501].includes(error.status)) {
+      if (settlement.result !== undefined) holder.warn('the job is acked without its result', error);
+      item.settlement = { receipt, action };
+      return false;
+    }
+    if (action === 'snooze' && [404, 405, 501].includes(error.status)) {
+      holder.warn('cannot snooze, so the retry uses an attempt', error);
+      settlement.action = 'nack';
+      return false;
+    }
+    const late = this.hurried || performance.now() > holder.ends;
+    if (error.retriable && (!late || item.failures + 1 < SETTLE_TRIES)) return false;
+    holder.warn(`${action} is not confirmed; if no try took effect, the job runs again`, error);
+    return true;
+  }
+
+  #retry(items: Item[]): void {
+    if (items.length === 0) return;
+    const pause = backoff(Math.min(...items.map(item => item.failures)));
+    for (const item of items) item.failures++;
+    this.#pauses++;
+    setTimeout(() => {
+      this.#pauses--;
+      this.#queue.push(...items);
+      this.wake();
+    }, pause);
+  }
+}

@@ -1,0 +1,175 @@
+// Batches, retries and failover, against replacements of fetch.
+import assert from 'node:assert/strict';
+import { createRequire } from 'node:module';
+import { test } from 'node:test';
+import { setImmediate as turn, setTimeout as sleep } from 'node:timers/promises';
+
+import * as millrace from 'millrace-client';
+import { BatchError, Client, type ClientOptions, MillraceError, Snooze } from 'millrace-client';
+
+type Broker = (url: URL, body: string, signal: AbortSignal) => Response | Promise<Response>;
+
+function clientOf(broker: Broker, options: ClientOptions = {}): Client {
+  return new Client({
+    urls: 'http://a.invalid',
+    logger: { warn: () => undefined },
+    fetch: async (url, init) => broker(url as URL, (init?.body ?? '') as string, init?.signal as AbortSignal),
+    ...options,
+  });
+}
+
+const times = <T>(n: number, make: (i: number) => T): T[] => Array.from({ length: n }, (_, i) => make(i));
+const json = (body: object, status = 200): Response => new Response(JSON.stringify(body), { status });
+const stored = (lines: string): Response => json({ results: lines.split('\n').map((_, offset) => ({ partition: 0, offset })) });
+const never = (signal: AbortSignal): Promise<Response> => sleep(3_600_000, json({}), { signal });
+
+function problem(status: number, code: string): Response {
+  return new Response(JSON.stringify({ code, detail: 'injected' }), { status, headers: { 'Content-Type': 'application/problem+json' } });
+}
+
+await test('publishes of one turn share requests, without those that were aborted', async () => {
+  const sizes: number[] = [];
+  const client = clientOf((_, body) => {
+    sizes.push(body.split('\n').length);
+    return stored(body);
+  });
+  const stop = new AbortController();
+  const calls = times(1500, i => client.publish('t', i, { signal: i < 100 ? stop.signal : undefined }));
+  stop.abort();
+  assert.equal((await Promise.allSettled(calls)).filter(call => call.status === 'rejected').length, 100);
+  assert.deepEqual(sizes, [900, 500]);
+});
+
+await test('the pool is bounded, and a stuck topic leaves room in it', async () => {
+  const unstick = new AbortController();
+  let open = 0;
+  let most = 0;
+  const client = clientOf(async (url, body) => {
+    most = Math.max(most, ++open);
+    await (url.pathname.includes('stuck') ? never(unstick.signal).catch(String) : turn());
+    open--;
+    return stored(body);
+  });
+  const stuck = [];
+  for (let i = 0; i < 50; i++) {
+    stuck.push(client.publish('stuck', i));
+    await turn();
+  }
+  await Promise.all(times(200, i => client.publish(`t${i}`, i)));
+  unstick.abort();
+  await Promise.all(stuck);
+  assert.equal(most, 32);
+});
+
+await test('requests that wait for a hung node fail without being sent', async () => {
+  const client = clientOf((_url, _body, signal) => never(signal), { timeoutMs: 10 });
+  const codes = await Promise.all(times(33, i => client.publish(`t${i}`, i).catch((error: unknown) => (error as MillraceError).code)));
+  assert.deepEqual(codes.slice(31), ['UNKNOWN_OUTCOME', 'UNAVAILABLE']);
+});
+
+await test('a batch that is too large for a proxy is sent in parts', async () => {
+  const client = clientOf((_, body) => (body.includes('\n') ? json({}, 413) : stored(body)));
+  assert.equal((await client.publishMany('t', [{ value: 1 }, { value: 2 }])).length, 2);
+});
+
+await test('publishMany stops at an outage, and reports each message', async () => {
+  const client = clientOf(() => problem(503, 'NO_QUORUM'), { timeoutMs: 10 });
+  const error = await client.publishMany('t', times(1002, i => ({ value: i || undefined }))).catch((thrown: unknown) => thrown);
+  assert.ok(error instanceof BatchError && !error.retriable);
+  assert.deepEqual([0, 1, 1001].map(i => (error.results[i] as MillraceError).code), ['BAD_REQUEST', 'NO_QUORUM', 'NOT_SENT']);
+  assert.deepEqual(await client.publishMany('t', []), []);
+});
+
+await test('an unexpected answer leaves the outcome unknown', async () => {
+  await assert.rejects(clientOf(() => new Response('<html>')).publish('t', 1), { code: 'UNKNOWN_OUTCOME' });
+});
+
+await test('a message that one node refuses goes to the next', async () => {
+  const refused = { results: [{ error: { status: 503, code: 'NO_QUORUM' } }] };
+  await clientOf((url, body) => (url.host === 'a.invalid' ? json(refused, 207) : stored(body)), { urls: 'http://a.invalid,http://b.invalid' }).publish('t', 1);
+});
+
+await test('a frozen node is left, and a slow one is not', async () => {
+  const urls = 'http://a.invalid,http://b.invalid';
+  const frozen = clientOf((url, body, signal) => (url.host === 'a.invalid' ? never(signal) : stored(body)), { urls });
+  const slow = clientOf((_, body) => sleep(body ? 5000 : 0, stored(body)), { urls });
+  await Promise.all([assert.rejects(frozen.publish('t', 1), /UNKNOWN_OUTCOME.*is silent/), slow.publish('t', 1)]);
+  await frozen.publish('t', 1);
+});
+
+await test('an answer that arrives while the process is blocked is used', async () => {
+  const client = clientOf(async (_, body) => {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1000);
+    await turn(); // timers run first
+    return stored(body);
+  }, { timeoutMs: 1000 });
+  await client.publish('t', 1);
+});
+
+await test('an untrusted certificate is tried once on each node', async () => {
+  let tries = 0;
+  const client = clientOf(() => {
+    tries++;
+    throw new TypeError('fetch failed', { cause: { code: 'DEPTH_ZERO_SELF_SIGNED_CERT' } });
+  }, { urls: 'https://a.invalid,https://b.invalid' });
+  await assert.rejects(client.publish('t', 1), /UNAVAILABLE.*NODE_EXTRA_CA_CERTS/);
+  assert.equal(tries, 2);
+});
+
+await test('ensureQueue goes on after a lost answer', async () => {
+  const answers = [json({}, 502), problem(409, 'EXISTS'), json({})];
+  await clientOf(() => answers.shift() as Response).ensureQueue('t', 'q');
+  assert.equal(answers.length, 0);
+});
+
+await test('waits that begin one by one share requests, which close when they are aborted', async () => {
+  const requests: AbortSignal[] = [];
+  const open = (): number => requests.filter(request => !request.aborted).length;
+  const client = clientOf((_url, _body, signal) => {
+    requests.push(signal);
+    return never(signal);
+  });
+  const stop = new AbortController();
+  const waits = [];
+  for (let offset = 0; offset < 100; offset++) {
+    waits.push(client.wait('t', 'q', { partition: 0, offset }, { signal: stop.signal }));
+    await sleep(1);
+    assert.ok(open() <= 8);
+  }
+  stop.abort();
+  await Promise.allSettled(waits);
+  assert.equal(open(), 0);
+});
+
+await test('a wait ends behind a proxy that holds streams back', async () => {
+  const client = clientOf((_, body, signal) => (body ? never(signal) : json({ ended: true })), { timeoutMs: 100 });
+  await client.wait('t', 'q', 'id');
+});
+
+await test('jobs that end together are acked in the request for the next ones', async () => {
+  const stop = new AbortController();
+  const settles: number[][] = [];
+  const client = clientOf((_, body) => {
+    const { items = [], max } = JSON.parse(body) as { items?: object[]; max: number };
+    settles.push([items.length, max]);
+    if (settles.length === 3) stop.abort();
+    return json({ results: items.map(() => ({})), messages: times(max, () => ({ headers: [] })), visibility_seconds: 3600 });
+  });
+  await client.work('t', 'q', () => 'ok', { concurrency: 5, signal: stop.signal });
+  assert.deepEqual(settles, [[0, 5], [5, 5], [5, 5], [5, 0]]);
+});
+
+await test('a replacement of the global fetch is used', async t => {
+  t.mock.method(globalThis, 'fetch', () => Promise.resolve(json({ mocked: true })));
+  assert.deepEqual(await new Client(process.env.MILLRACE_URL ?? '').request('GET', '/v1/me'), { mocked: true });
+});
+
+await test('the CommonJS build has the same exports, and its errors are recognized', () => {
+  const copy = createRequire(import.meta.url)('millrace-client') as typeof millrace;
+  class Mine extends Snooze {}
+  assert.deepEqual(Object.keys(copy).sort(), Object.keys(millrace));
+  assert.notEqual(copy.Snooze, Snooze);
+  assert.ok(new copy.UnknownOutcomeError('') instanceof MillraceError);
+  assert.deepEqual([Snooze, Mine, millrace.RetryIn].map(type => new copy.Snooze(1) instanceof type), [true, false, false]);
+  assert.ok(new Mine(1) instanceof Mine);
+});
