@@ -35,6 +35,10 @@ type Interface struct {
 	// Queue is the name of the queue on which the driver works. Empty = it can work on any.
 	Queue string
 
+	// Handlers is set for a client library, whose worker runs handlers in the user's process. Only then do cases use
+	// Worker.Timeout, Message.Timeout, Step.Deaf and FailWithCause.
+	Handlers bool
+
 	// Lacks says why the interface cannot express a feature. Cases that need it are skipped with that reason.
 	Lacks map[Feature]string
 }
@@ -108,6 +112,7 @@ type Message struct {
 	Lane       client.Lane
 	Delay, TTL time.Duration
 	ID         string
+	Timeout    time.Duration // overrides Worker.Timeout
 }
 
 // HeaderName is the name of Message.Header.
@@ -142,6 +147,7 @@ type Worker struct {
 	Slots    int           // jobs at a time
 	NoExtend bool          // leases are not extended while their jobs run
 	Drain    time.Duration // how long running jobs may take after a stop; then they are cut short
+	Timeout  time.Duration // of a handler; 0 = none
 	Snooze   time.Duration // how long a job snoozes
 	Results  bool          // acks carry a result that ends with ResultText
 	// Start is called when a job starts, and says what it does.
@@ -159,6 +165,8 @@ type Step struct {
 	Lease   time.Duration // first, the job sets its lease to end after this time; 0 = it does not
 	Takes   time.Duration
 	Result  Result
+	Deaf    bool          // it is never cut short
+	Returns string        // with Ack, in Python and TypeScript: the result
 	RetryIn time.Duration // with Fail; 0 = the queue's backoff
 }
 
@@ -172,6 +180,7 @@ const (
 	Dead
 	Release
 	Snooze
+	FailWithCause // an error that wraps another, which has the Reason
 )
 
 // Reason is what a job gives as the reason of Fail, Dead and Snooze.

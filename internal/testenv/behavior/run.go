@@ -16,7 +16,13 @@ type testCase struct {
 	run   func(*scene)
 }
 
-var allCases = slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases)
+func (in Interface) cases() []testCase {
+	cases := slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases)
+	if in.Handlers {
+		cases = append(cases, handlerCases...)
+	}
+	return cases
+}
 
 func (c testCase) skipIfLacking(t *testing.T, in Interface) {
 	for _, f := range c.needs {
@@ -36,7 +42,7 @@ func Run(t *testing.T, in Interface) {
 		layout
 		step int
 	}{{layout{1, 1}, soak.Step(1)}, {layout{1, 4}, soak.Step(1)}, {layout{3, 4}, soak.Step(1)}, {layout{3, 1}, soak.Step(4)}}
-	for i, c := range allCases {
+	for i, c := range in.cases() {
 		t.Run(c.name, func(t *testing.T) {
 			c.skipIfLacking(t, in)
 			for j, l := range layouts {

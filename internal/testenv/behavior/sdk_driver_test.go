@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -39,7 +40,7 @@ type ending struct {
 }
 
 func (d sdkDriver) asInterface() Interface {
-	in := Interface{Driver: d, Status: d.status, Lacks: map[Feature]string{SetLease: "the worker extends leases by itself"}}
+	in := Interface{Driver: d, Status: d.status, Handlers: true, Lacks: map[Feature]string{SetLease: "the worker extends leases by itself"}}
 	for _, method := range []string{"publish", "schedule"} {
 		in.Routes = append(in.Routes,
 			Route{Name: method + "-bytes", Send: func(ctx context.Context, e Endpoint, key, value string) error {
@@ -54,7 +55,10 @@ func (d sdkDriver) asInterface() Interface {
 
 func (e Endpoint) urls() (urls []string) {
 	for _, addr := range e.Addrs {
-		urls = append(urls, "http://"+addr)
+		if !strings.Contains(addr, "://") {
+			addr = "http://" + addr
+		}
+		urls = append(urls, addr)
 	}
 	return urls
 }
@@ -99,9 +103,9 @@ func (d sdkDriver) call(ctx context.Context, e Endpoint, method string, args fie
 	return c.await(result, on)
 }
 
-func (d sdkDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, err error) {
+func publishArgs(m Message) fields {
 	options := fields{"priority": m.Lane.String()}
-	for name, value := range (fields{"key": m.Key, "id": m.ID, "delay": m.Delay.Seconds(), "ttl": m.TTL.Seconds()}) {
+	for name, value := range (fields{"key": m.Key, "id": m.ID, "delay": m.Delay.Seconds(), "ttl": m.TTL.Seconds(), "job_timeout": m.Timeout.Seconds()}) {
 		if value != "" && value != 0.0 {
 			options[name] = value
 		}
@@ -109,7 +113,11 @@ func (d sdkDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receip
 	if m.Header != "" {
 		options["headers"] = fields{HeaderName: m.Header}
 	}
-	err = d.call(ctx, e, "publish", fields{"bytes": []byte(m.Value), "options": options}, &r, nil)
+	return fields{"bytes": []byte(m.Value), "options": options}
+}
+
+func (d sdkDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, err error) {
+	err = d.call(ctx, e, "publish", publishArgs(m), &r, nil)
 	return r, err
 }
 
@@ -145,7 +153,7 @@ func (d sdkDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 		go relay(l, e, addr)
 		relays.Addrs[i] = l.Addr().String()
 	}
-	args := fields{"queue": w.Queue, "concurrency": w.Slots, "drain_timeout": w.Drain.Seconds(), "extend_for": 600}
+	args := fields{"queue": w.Queue, "concurrency": w.Slots, "drain_timeout": w.Drain.Seconds(), "extend_for": 600, "timeout": w.Timeout.Seconds()}
 	if w.NoExtend {
 		args["extend_for"] = 0
 	}
@@ -164,7 +172,11 @@ func (d sdkDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 		end := func(step Step) { once.Do(func() { c.send(endingOf(event.Job, w, step)) }) }
 		step := w.Start(Job{Record: event.Message.Record(), Attempt: event.Attempt})
 		time.AfterFunc(step.Takes, func() { end(step) })
-		cutShort[event.Job] = func() { end(Step{Result: Fail}) }
+		cutShort[event.Job] = func() {
+			if !step.Deaf {
+				end(Step{Result: Fail})
+			}
+		}
 	})
 }
 
@@ -175,11 +187,11 @@ func endingOf(job int, w Worker, step Step) ending {
 	case step.Result == Ack && w.Results:
 		return ending{job, "return", ResultText, 0}
 	case step.Result == Ack:
-		return ending{job, "return", "", 0}
+		return ending{job, "return", step.Returns, 0}
 	case step.Result == Fail && step.RetryIn > 0:
 		return ending{job, "retry", Reason, step.RetryIn.Seconds()}
 	}
-	return ending{job, map[Result]string{Fail: "fail", Dead: "dead", Release: "release"}[step.Result], Reason, 0}
+	return ending{job, map[Result]string{Fail: "fail", FailWithCause: "cause", Dead: "dead", Release: "release"}[step.Result], Reason, 0}
 }
 
 func (d sdkDriver) Follow(ctx context.Context, e Endpoint, deliver func(Record)) error {

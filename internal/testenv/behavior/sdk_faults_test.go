@@ -3,13 +3,17 @@
 package behavior
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
 	"path"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -20,6 +24,8 @@ import (
 
 // fault answers a request in place of the broker.
 type fault func(w http.ResponseWriter, r *http.Request, broker http.Handler)
+
+func pass(w http.ResponseWriter, r *http.Request, broker http.Handler) { broker.ServeHTTP(w, r) }
 
 func loseRequest(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) }
 
@@ -46,15 +52,41 @@ func refuse(status int, code string) fault {
 	}
 }
 
-// faults are what happens to the first requests, by the last segment of their path.
+// faults are what happens to the first requests, by the name that routeOf gives them.
 type faults map[string][]fault
 
-// inject puts a proxy before the first node, and makes it the driver's only address.
+// routeOf returns the last segment of the path. A batch is named like the route that would take its first item alone.
+func routeOf(r *http.Request) string {
+	route := path.Base(r.URL.Path)
+	if route == "batch" && r.Method == http.MethodPost {
+		return "messages"
+	}
+	if route == "settle" {
+		body, err := io.ReadAll(r.Body)
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		var settle struct{ Items []struct{ Action string } }
+		if err == nil && json.Unmarshal(body, &settle) == nil {
+			return settle.Items[0].Action
+		}
+	}
+	return route
+}
+
+// proxy puts a handler before the first node, and makes it the driver's only address.
+func (s *scene) proxy(handle fault) {
+	broker := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.at.Addrs[0]})
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { handle(w, r, broker) }))
+	s.Cleanup(func() {
+		proxy.CloseClientConnections()
+		proxy.Close()
+	})
+	s.at.Addrs = []string{proxy.Listener.Addr().String()}
+}
+
 func (s *scene) inject(f faults) {
 	var mu sync.Mutex
-	broker := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.at.Addrs[0]})
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		route := path.Base(r.URL.Path)
+	s.proxy(func(w http.ResponseWriter, r *http.Request, broker http.Handler) {
+		route := routeOf(r)
 		mu.Lock()
 		left := f[route]
 		f[route] = left[min(1, len(left)):]
@@ -64,9 +96,7 @@ func (s *scene) inject(f faults) {
 		} else {
 			broker.ServeHTTP(w, r)
 		}
-	}))
-	s.Cleanup(proxy.Close)
-	s.at.Addrs = []string{proxy.Listener.Addr().String()}
+	})
 }
 
 func (s *scene) publishUnknown(m Message) {
@@ -95,6 +125,45 @@ var faultCases = []testCase{
 		s.inject(faults{"messages": {loseAnswer}})
 		s.publishUnknown(Message{Value: "c", ID: "c"})
 		require.ElementsMatch(s, []string{"a", "b", "c"}, valuesOf(s.stored(Topic)))
+	}},
+
+	{"after a lost answer, only the messages of a batch with IDs are repeated", nil, func(s *scene) {
+		s.inject(faults{"messages": {loseAnswer}})
+		outcomes := s.publishMany(true, Message{Value: "a"}, Message{Value: "b", ID: "b"})
+		require.Contains(s, outcomes[0].Error, "UNKNOWN_OUTCOME")
+		require.True(s, outcomes[1].Duplicate)
+		require.ElementsMatch(s, []string{"a", "b"}, valuesOf(s.stored(Topic)))
+	}},
+
+	{"a result that is too large differs from none", nil, func(s *scene) {
+		s.queue("q")
+		s.work(Worker{Start: steps{"0": {Returns: strings.Repeat("x", 2000)}}.start})
+		results := s.waitMany(s.publishMany(true, numbered(2, "")...))
+		require.Contains(s, results[0].ResultError, "2000 bytes")
+		require.Equal(s, jobResult{State: "acked"}, results[1])
+	}},
+
+	{"a refusal does not hide an earlier try that may take effect", nil, func(s *scene) {
+		for _, later := range []fault{refuse(403, "DENIED"), refuse(503, "NO_QUORUM")} {
+			s.inject(faults{"tick": append([]fault{loseRequest}, slices.Repeat([]fault{later}, 100)...)})
+			err := s.sdk().request(s.Context(), s.at, "PUT", "/cron/tick", fields{"every": "1h", "value": "a"}, nil)
+			require.ErrorContains(s, err, "UNKNOWN_OUTCOME")
+		}
+	}},
+
+	{"TLS to a plain port has no effect", nil, func(s *scene) {
+		_, err := s.in.Driver.Publish(s.Context(), Endpoint{Addrs: []string{"https://" + s.at.Addrs[0]}}, Message{Value: "a"})
+		require.ErrorContains(s, err, "UNAVAILABLE")
+	}},
+
+	{"workers and waits leave a frozen node", nil, func(s *scene) {
+		s.queue("q")
+		job := s.publish(Message{Value: "a"})
+		healthy := s.at.Addrs[0]
+		s.proxy(hang)
+		s.at.Addrs = append(s.at.Addrs, healthy)
+		s.work(Worker{})
+		s.status(Lookup{Receipt: job, Wait: time.Minute}, "acked", 1)
 	}},
 
 	{"a worker repeats its requests", nil, func(s *scene) {

@@ -89,7 +89,7 @@ func (k sdk) testBehavior(t *testing.T, firstLayout int) {
 			}
 		})
 		in := sdkDriver("127.0.0.1:" + strings.TrimSpace(p.Stdout.String())).asInterface()
-		for i, c := range slices.Concat(allCases, faultCases) {
+		for i, c := range slices.Concat(in.cases(), faultCases, batchCases) {
 			for j, l := range layouts {
 				if !soak.Enabled() && (i%len(k.handlers) != h || (firstLayout+i)%len(layouts) != j) {
 					continue

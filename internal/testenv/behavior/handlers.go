@@ -1,0 +1,71 @@
+package behavior
+
+import (
+	"context"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+)
+
+// hung is a job that ignores its cancellation.
+var hung = Step{Takes: time.Hour, Deaf: true}
+
+// handlerCases cover handlers that hang or fail in the worker of a client library.
+var handlerCases = []testCase{
+	{"a timeout fails the attempt and frees the slot", nil, func(s *scene) {
+		s.queue("q", "visibility=1h", "max_attempts=1")
+		s.put(0, client.Normal, "hung", "next")
+		s.work(Worker{Timeout: s.ample(time.Second), Start: steps{"hung": hung}.start})
+		s.awaitCounts("q", counts{Dead: 1, Acked: 1})
+		require.Contains(s, header(s.letter("hung"), deadheader.DeadError), "timed out after ")
+	}},
+
+	{"a job's timeout overrides its worker's", nil, func(s *scene) {
+		s.queue("q", "max_attempts=1")
+		s.publish(Message{Value: "long", Timeout: time.Hour})
+		strict := s.work(Worker{Timeout: moment, Start: always(Step{Takes: 3 * moment})})
+		s.awaitCounts("q", counts{Acked: 1})
+		s.ok(strict.stop())
+		s.publish(Message{Value: "short", Timeout: moment})
+		s.work(Worker{Start: always(endless)})
+		s.awaitCounts("q", counts{Acked: 1, Dead: 1})
+	}},
+
+	{"a hung handler loses its slot with its lease", nil, func(s *scene) {
+		s.queue("q", "visibility="+s.ample(time.Second).String(), "max_attempts=1")
+		s.put(0, client.Normal, "hung", "next")
+		s.work(Worker{NoExtend: true, Start: steps{"hung": hung}.start})
+		s.awaitCounts("q", counts{Dead: 1, Acked: 1})
+	}},
+
+	{"a worker fails when hung handlers outnumber its slots", nil, func(s *scene) {
+		s.queue("q", "max_attempts=1")
+		s.put(0, client.Normal, "a", "b")
+		ctx, cancel := context.WithTimeout(s.Context(), patience)
+		defer cancel()
+		err := s.in.Driver.Work(ctx, s.at, Worker{Queue: "q", Slots: 1, Timeout: moment, Drain: time.Second, Start: always(hung)})
+		require.ErrorContains(s, err, "HANDLERS_HUNG")
+		s.awaitCounts("q", counts{Dead: 2})
+	}},
+
+	{"the drain timeout releases the job of a hung handler", nil, func(s *scene) {
+		s.queue("q", "visibility=1h", "max_attempts=1")
+		job := s.publish(Message{Value: "a"})
+		p := s.work(Worker{Drain: moment, Start: always(hung)})
+		s.awaitRuns(1)
+		s.ok(p.stop())
+		s.status(Lookup{Receipt: job}, "ready", 0)
+	}},
+
+	{"a dead letter and a status name the cause", nil, func(s *scene) {
+		s.queue("q", "max_attempts=1")
+		job := s.publish(Message{Value: "a"})
+		s.work(Worker{Start: always(Step{Result: FailWithCause})})
+		s.awaitCounts("q", counts{Dead: 1})
+		require.Contains(s, s.status(Lookup{Receipt: job}, "dead", 1).Error, Reason)
+		require.Regexp(s, "wrapped.*"+Reason, header(s.letter("a"), deadheader.DeadError))
+	}},
+}
