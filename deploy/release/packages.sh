@@ -21,7 +21,7 @@ sed "s/^version = .*/version = \"$VERSION\"/" client/python/pyproject.toml > "$c
 "$python" -m build --wheel --no-isolation --outdir "$out" "$copy/python"
 
 cp -R LICENSE client/typescript/{README.md,src,tsconfig*.json} "$copy/typescript"
-sed "s/\"version\": \"0.0.0\"/\"version\": \"$VERSION\"/" client/typescript/package.json > "$copy/typescript/package.json"
+sed "s/\"version\": \".*\"/\"version\": \"$VERSION\"/" client/typescript/package.json > "$copy/typescript/package.json"
 ln -s "$PWD/client/typescript/node_modules" "$copy/typescript"
 cd "$copy/typescript"
 npm pack --loglevel warn --ignore-scripts=false --pack-destination "$out"

@@ -50,7 +50,7 @@ function finish(entry: Entry, outcome: Outcome): void {
 /** Records a failed try, and finishes the message unless it may be repeated. */
 function fail(entry: Entry, error: MillraceError): void {
   entry.error = error;
-  if (error.code === 'UNKNOWN_OUTCOME') entry.unknown ??= error;
+  if (error instanceof UnknownOutcomeError) entry.unknown ??= error;
   if (!error.retriable || (entry.unknown && !entry.hasId)) finish(entry, error);
 }
 

@@ -44,7 +44,7 @@ function entryOf(value: unknown, options: MessageOptions, other: string, signal:
   const headers = timeoutMs ? { ...options.headers, [TIMEOUT_HEADER]: String(timeoutMs) } : options.headers;
   const fields = encodeFields(value, key, headers, id);
   const delivery = priority || ttlMs || delayMs !== undefined
-    ? { priority: priority || undefined, delay: encodeDuration('delayMs', delayMs), ttl: encodeDuration('ttlMs', ttlMs || undefined) }
+    ? { ...(priority && { priority }), delay: encodeDuration('delayMs', delayMs), ttl: encodeDuration('ttlMs', ttlMs || undefined) }
     : undefined;
   const line = delivery ? `{${fields},${JSON.stringify(delivery).slice(1)}` : `{${fields}}`;
   const keyText = key == null || typeof key === 'string' ? key : toBytes(key).toString();

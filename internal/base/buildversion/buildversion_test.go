@@ -17,4 +17,7 @@ func TestBuildsThatAreNoReleaseShareOneVersion(t *testing.T) {
 		require.NoError(t, err)
 		require.Contains(t, string(text), prefix+development+"\n", file)
 	}
+	manifest, err := os.ReadFile("../../../client/typescript/package.json")
+	require.NoError(t, err)
+	require.Contains(t, string(manifest), `"version": "`+development+`"`)
 }

@@ -36,7 +36,7 @@ type Interface struct {
 	Queue string
 
 	// Handlers is set for a client library, whose worker runs handlers in the user's process. Only then do cases use
-	// Worker.Timeout, Message.Timeout, Step.Deaf and FailWithCause.
+	// Worker.Timeout, Message.Timeout, Step.Until and FailWithCause.
 	Handlers bool
 
 	// Lacks says why the interface cannot express a feature. Cases that need it are skipped with that reason.
@@ -165,9 +165,9 @@ type Step struct {
 	Lease   time.Duration // first, the job sets its lease to end after this time; 0 = it does not
 	Takes   time.Duration
 	Result  Result
-	Deaf    bool          // it is never cut short
-	Returns string        // with Ack, in Python and TypeScript: the result
-	RetryIn time.Duration // with Fail; 0 = the queue's backoff
+	Until   <-chan struct{} // if set, the job ignores its cancellation, and hangs until this is closed
+	Returns string          // with Ack, in Python and TypeScript: the result
+	RetryIn time.Duration   // with Fail; 0 = the queue's backoff
 }
 
 // Result is how a job ends.

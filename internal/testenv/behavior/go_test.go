@@ -3,6 +3,7 @@ package behavior
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -19,7 +20,7 @@ func TestBehaviorInGo(t *testing.T) {
 			})
 		}}
 	}
-	Run(t, Interface{Driver: goDriver{}, Status: statusInGo, Routes: []Route{
+	Run(t, Interface{Driver: goDriver{}, Status: statusInGo, Handlers: true, Routes: []Route{
 		producing("Async", func(_ context.Context, _ *client.Client, p *client.Producer, m client.Message) error {
 			return p.Async(m, nil)
 		}),
@@ -66,6 +67,9 @@ func (goDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, 
 	if m.Key != "" {
 		message.Key = []byte(m.Key)
 	}
+	if m.Timeout > 0 {
+		message.SetHeader(client.TimeoutHeader, fmt.Append(nil, m.Timeout.Milliseconds()))
+	}
 	if m.Header != "" {
 		message.SetHeader(HeaderName, []byte(m.Header))
 	}
@@ -79,6 +83,9 @@ func (goDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, 
 
 func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 	options := []client.QueueOption{client.NoCreate(), client.DrainTimeout(w.Drain)}
+	if w.Timeout > 0 {
+		options = append(options, client.HandlerTimeout(w.Timeout))
+	}
 	if w.NoExtend {
 		options = append(options, client.AutoExtend(0))
 	}
@@ -93,6 +100,10 @@ func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 				if err := d.Extend(job, step.Lease); err != nil {
 					return err
 				}
+			}
+			if step.Until != nil {
+				<-step.Until
+				return job.Err()
 			}
 			done := time.After(step.Takes)
 			select {
@@ -110,6 +121,9 @@ func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 				return d.AckWithResult(job, ResultText)
 			}
 			failure := errors.New(Reason)
+			if step.Result == FailWithCause {
+				return fmt.Errorf("wrapped: %w", failure)
+			}
 			if step.RetryIn > 0 {
 				return client.RetryIn(step.RetryIn, failure)
 			}

@@ -11,14 +11,14 @@ import (
 )
 
 // hung is a job that ignores its cancellation.
-var hung = Step{Takes: time.Hour, Deaf: true}
+func (s *scene) hung() Step { return Step{Takes: time.Hour, Until: s.Context().Done()} }
 
 // handlerCases cover handlers that hang or fail in the worker of a client library.
 var handlerCases = []testCase{
 	{"a timeout fails the attempt and frees the slot", nil, func(s *scene) {
 		s.queue("q", "visibility=1h", "max_attempts=1")
 		s.put(0, client.Normal, "hung", "next")
-		s.work(Worker{Timeout: s.ample(time.Second), Start: steps{"hung": hung}.start})
+		s.work(Worker{Timeout: s.ample(time.Second), Start: steps{"hung": s.hung()}.start})
 		s.awaitCounts("q", counts{Dead: 1, Acked: 1})
 		require.Contains(s, header(s.letter("hung"), deadheader.DeadError), "timed out after ")
 	}},
@@ -37,7 +37,7 @@ var handlerCases = []testCase{
 	{"a hung handler loses its slot with its lease", nil, func(s *scene) {
 		s.queue("q", "visibility="+s.ample(time.Second).String(), "max_attempts=1")
 		s.put(0, client.Normal, "hung", "next")
-		s.work(Worker{NoExtend: true, Start: steps{"hung": hung}.start})
+		s.work(Worker{NoExtend: true, Start: steps{"hung": s.hung()}.start})
 		s.awaitCounts("q", counts{Dead: 1, Acked: 1})
 	}},
 
@@ -46,7 +46,7 @@ var handlerCases = []testCase{
 		s.put(0, client.Normal, "a", "b")
 		ctx, cancel := context.WithTimeout(s.Context(), patience)
 		defer cancel()
-		err := s.in.Driver.Work(ctx, s.at, Worker{Queue: "q", Slots: 1, Timeout: moment, Drain: time.Second, Start: always(hung)})
+		err := s.in.Driver.Work(ctx, s.at, Worker{Queue: "q", Slots: 1, Timeout: moment, Drain: time.Second, Start: always(s.hung())})
 		require.ErrorContains(s, err, "HANDLERS_HUNG")
 		s.awaitCounts("q", counts{Dead: 2})
 	}},
@@ -54,7 +54,7 @@ var handlerCases = []testCase{
 	{"the drain timeout releases the job of a hung handler", nil, func(s *scene) {
 		s.queue("q", "visibility=1h", "max_attempts=1")
 		job := s.publish(Message{Value: "a"})
-		p := s.work(Worker{Drain: moment, Start: always(hung)})
+		p := s.work(Worker{Drain: moment, Start: always(s.hung())})
 		s.awaitRuns(1)
 		s.ok(p.stop())
 		s.status(Lookup{Receipt: job}, "ready", 0)

@@ -173,7 +173,7 @@ func (d sdkDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 		step := w.Start(Job{Record: event.Message.Record(), Attempt: event.Attempt})
 		time.AfterFunc(step.Takes, func() { end(step) })
 		cutShort[event.Job] = func() {
-			if !step.Deaf {
+			if step.Until == nil {
 				end(Step{Result: Fail})
 			}
 		}
