@@ -148,6 +148,7 @@ type Worker struct {
 	NoExtend bool          // leases are not extended while their jobs run
 	Drain    time.Duration // how long running jobs may take after a stop; then they are cut short
 	Timeout  time.Duration // of a handler; 0 = none
+	Abandons bool          // it must give up on hung handlers, which Go does only if it has a timeout
 	Snooze   time.Duration // how long a job snoozes
 	Results  bool          // acks carry a result that ends with ResultText
 	// Start is called when a job starts, and says what it does.

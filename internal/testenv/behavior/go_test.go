@@ -1,6 +1,7 @@
 package behavior
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,8 +84,8 @@ func (goDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, 
 
 func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 	options := []client.QueueOption{client.NoCreate(), client.DrainTimeout(w.Drain)}
-	if w.Timeout > 0 {
-		options = append(options, client.HandlerTimeout(w.Timeout))
+	if w.Timeout > 0 || w.Abandons {
+		options = append(options, client.HandlerTimeout(cmp.Or(w.Timeout, 24*time.Hour)))
 	}
 	if w.NoExtend {
 		options = append(options, client.AutoExtend(0))

@@ -37,7 +37,7 @@ var handlerCases = []testCase{
 	{"a hung handler loses its slot with its lease", nil, func(s *scene) {
 		s.queue("q", "visibility="+s.ample(time.Second).String(), "max_attempts=1")
 		s.put(0, client.Normal, "hung", "next")
-		s.work(Worker{NoExtend: true, Start: steps{"hung": s.hung()}.start})
+		s.work(Worker{NoExtend: true, Abandons: true, Start: steps{"hung": s.hung()}.start})
 		s.awaitCounts("q", counts{Dead: 1, Acked: 1})
 	}},
 
@@ -54,7 +54,7 @@ var handlerCases = []testCase{
 	{"the drain timeout releases the job of a hung handler", nil, func(s *scene) {
 		s.queue("q", "visibility=1h", "max_attempts=1")
 		job := s.publish(Message{Value: "a"})
-		p := s.work(Worker{Drain: moment, Start: always(s.hung())})
+		p := s.work(Worker{Drain: moment, Abandons: true, Start: always(s.hung())})
 		s.awaitRuns(1)
 		s.ok(p.stop())
 		s.status(Lookup{Receipt: job}, "ready", 0)

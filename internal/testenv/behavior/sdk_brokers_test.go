@@ -20,6 +20,7 @@ import (
 // processes is a standalone broker or a cluster of the real binary.
 type processes struct {
 	*scene
+	binary  string
 	servers []*system.Server
 	args    [][]string
 }
@@ -27,9 +28,9 @@ type processes struct {
 var hosts atomic.Int32
 
 // newRealScene is newScene with processes. The driver reaches their HTTP API.
-func newRealScene(t *testing.T, in Interface, l layout) *scene {
+func newRealScene(t *testing.T, in Interface, l layout, binary string) *scene {
 	s := &scene{T: t, layout: l, in: in, realTime: true}
-	p := &processes{scene: s}
+	p := &processes{scene: s, binary: binary}
 	// On a host of their own, nothing takes the ports of a node that is down.
 	host := hosts.Add(1)
 	addrs := system.FreeAddrs(t, fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()%250, host/250, 1+host%250), 3*l.nodes)
@@ -40,12 +41,12 @@ func newRealScene(t *testing.T, in Interface, l layout) *scene {
 		if l.nodes > 1 {
 			args = append(args, "--peer", peers[i], "--cluster.balance", "off", "--cluster.election_timeout", "2s")
 			if i == 0 {
-				output(t, exec.Command(system.Binary(t), "cluster", "init", "--data-dir", dir))
+				output(t, exec.Command(binary, "cluster", "init", "--data-dir", dir))
 			} else {
 				args = append(args, "--join", peers[0])
 			}
 		}
-		p.args, p.servers = append(p.args, args), append(p.servers, system.Serve(t, system.Binary(t), args...))
+		p.args, p.servers = append(p.args, args), append(p.servers, system.Serve(t, binary, args...))
 	}
 	s.brokers = p
 	s.connect()
@@ -111,7 +112,7 @@ func (p *processes) spread(int) {
 func (p *processes) restart() {
 	for i, n := range p.servers {
 		if n.Exited() {
-			p.servers[i] = system.Serve(p.T, system.Binary(p.T), p.args[i]...)
+			p.servers[i] = system.Serve(p.T, p.binary, p.args[i]...)
 		}
 	}
 }

@@ -75,20 +75,48 @@ func TestSDK(t *testing.T) {
 			k.testBehavior(t, i)
 		}
 	})
+	t.Run("0.4.0", func(t *testing.T) {
+		tree := t.TempDir()
+		out, err := exec.Command(root+"/internal/compat/testdata/build-release.sh", "0.4.0", tree).CombinedOutput()
+		require.NoError(t, err, "%s\nThis needs the git history.", out)
+		for _, k := range sdks {
+			k.testOldBroker(t, tree+"/bin/millrace")
+		}
+	})
+}
+
+func (k sdk) startDriver(t *testing.T, handler string) Interface {
+	p := system.Start(t, k.command(nil, k.driver, handler))
+	system.Await(t, "the driver's port", func() bool { return p.Exited() || strings.HasSuffix(p.Stdout.String(), "\n") })
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("%s:\n%s", p.Cmd, &p.Stderr)
+		}
+	})
+	return sdkDriver("127.0.0.1:" + strings.TrimSpace(p.Stdout.String())).asInterface()
+}
+
+// testOldBroker runs cases against a broker that lacks the routes for batches.
+func (k sdk) testOldBroker(t *testing.T, binary string) {
+	in := k.startDriver(t, k.handlers[0])
+	cases := slices.Concat(batchCases, handlerCases, queueCases[:2]) // the last one extends a lease
+	if soak.Enabled() {
+		cases = slices.Concat(batchCases, in.cases())
+	}
+	for _, c := range cases {
+		t.Run(k.name+"/"+c.name, func(t *testing.T) {
+			c.skipIfLacking(t, in)
+			t.Parallel()
+			c.run(newRealScene(t, in, layout{1, 4}, binary))
+		})
+	}
 }
 
 // testBehavior runs each case once, taking the layouts and the kinds of handler in turn. TEST_SOAK runs them all.
 func (k sdk) testBehavior(t *testing.T, firstLayout int) {
 	layouts := []layout{{3, 4}, {1, 4}, {1, 1}}
 	for h, handler := range k.handlers {
-		p := system.Start(t, k.command(nil, k.driver, handler))
-		system.Await(t, "the driver's port", func() bool { return p.Exited() || strings.HasSuffix(p.Stdout.String(), "\n") })
-		t.Cleanup(func() {
-			if t.Failed() {
-				t.Logf("%s:\n%s", p.Cmd, &p.Stderr)
-			}
-		})
-		in := sdkDriver("127.0.0.1:" + strings.TrimSpace(p.Stdout.String())).asInterface()
+		in := k.startDriver(t, handler)
 		for i, c := range slices.Concat(in.cases(), faultCases, batchCases) {
 			for j, l := range layouts {
 				if !soak.Enabled() && (i%len(k.handlers) != h || (firstLayout+i)%len(layouts) != j) {
@@ -97,7 +125,7 @@ func (k sdk) testBehavior(t *testing.T, firstLayout int) {
 				t.Run(fmt.Sprintf("%s/%s/%s,nodes=%d,partitions=%d", k.name, c.name, handler, l.nodes, l.partitions), func(t *testing.T) {
 					c.skipIfLacking(t, in)
 					t.Parallel()
-					c.run(newRealScene(t, in, l))
+					c.run(newRealScene(t, in, l, system.Binary(t)))
 				})
 			}
 		}
@@ -125,7 +153,7 @@ func (k sdk) testMailer(t *testing.T) {
 	require.Contains(t, string(readme), string(source))
 
 	const jobs, topic, queue = 1000, "emails", "mailer"
-	s := newRealScene(t, Interface{}, layout{3, 1})
+	s := newRealScene(t, Interface{}, layout{3, 1}, system.Binary(t))
 	_, err = s.admin.EnsureTopic(t.Context(), topic)
 	s.ok(err)
 	leader := s.brokers.(*processes).leaders(topic)[0]
