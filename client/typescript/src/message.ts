@@ -63,11 +63,14 @@ export interface Status extends Position {
   result?: string;
   /** Why the result was not stored, for example because it was too large. */
   resultError?: string;
+  /** Of a dead job, from `status`: the address of the job that a redrive made of it, such as emails/0@17. */
+  redrivenTo?: string;
   nextAttempt?: Date;
   endedAt?: Date;
 }
 
-export interface StatusJSON extends Omit<Status, 'nextAttempt' | 'endedAt' | 'topicId' | 'resultError'> {
+export interface StatusJSON extends Omit<Status, 'nextAttempt' | 'endedAt' | 'topicId' | 'resultError' | 'redrivenTo'> {
+  redriven_to?: string;
   result_error?: string;
   topic_id: string;
   next_attempt?: string;
@@ -157,6 +160,8 @@ export function decodeMessage(m: MessageJSON): Message {
 export function decodeStatus(s: StatusJSON): Status {
   const { partition, offset, ticket, state, ended, attempts, error, result } = s;
   const [nextAttempt, endedAt] = [s.next_attempt, s.ended_at].map(time => (time ? new Date(time) : undefined));
-  const status = { partition, offset, ticket, topicId: s.topic_id, state, ended, attempts, error, result, nextAttempt, endedAt };
-  return s.result_error ? { ...status, resultError: s.result_error } : status;
+  const status: Status = { partition, offset, ticket, topicId: s.topic_id, state, ended, attempts, error, result, nextAttempt, endedAt };
+  if (s.result_error) status.resultError = s.result_error;
+  if (s.redriven_to) status.redrivenTo = s.redriven_to;
+  return status;
 }

@@ -158,6 +158,8 @@ await test('dead letters have causes and a stack', async () => {
   await working;
   const letters = JSON.stringify(await client.request('GET', '/v1/topics/causes/dead-letters'));
   for (const part of [/caused by Error: refused\\n +at /, /cannot be converted/, /returned a generator/]) assert.match(letters, part);
+  await client.request('POST', '/v1/topics/causes/dead-letters/redrive', { all: true });
+  assert.match((await client.status('causes', 'q', { partition: 0, offset: 0 })).redrivenTo ?? '', /^causes\/0@[345]$/);
 });
 
 await test('a handler that heeds its timeout is not abandoned', async () => {
