@@ -116,7 +116,7 @@ await test('a hung job is cancelled with its lease', async () => {
 });
 
 await test('a value is stored as its JSON', async () => {
-  const values = [null, new Date(0), { toJSON: () => '1.10' }, ['\ud800', '\n\u2028\0'], {}, 1.5];
+  const values = [null, new Date(0), { toJSON: () => '1.10' }, ['\ud800'], ['\n\u2028\0'], {}, 1.5];
   await client.publishMany('json', values.map(value => ({ value, key: 'k' })));
   assert.deepEqual((await client.read('json')).messages.map(m => m.text()), values.map(value => JSON.stringify(value)));
 });
@@ -156,7 +156,9 @@ await test('dead letters have causes and a stack', async () => {
   await Promise.all(jobs.map(job => client.wait('causes', 'q', job)));
   stop.abort();
   await working;
-  const letters = JSON.stringify(await client.request('GET', '/v1/topics/causes/dead-letters'));
+  const list = async () => ((await client.request('GET', '/v1/topics/causes/dead-letters')) as { dead_letters: object[] }).dead_letters;
+  while ((await list()).length < jobs.length) await sleep(20); // a job is dead before its letter is written
+  const letters = JSON.stringify(await list());
   for (const part of [/caused by Error: refused\\n +at /, /cannot be converted/, /returned a generator/]) assert.match(letters, part);
   await client.request('POST', '/v1/topics/causes/dead-letters/redrive', { all: true });
   assert.match((await client.status('causes', 'q', { partition: 0, offset: 0 })).redrivenTo ?? '', /^causes\/0@[345]$/);

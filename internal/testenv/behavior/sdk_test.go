@@ -39,7 +39,7 @@ func output(t *testing.T, cmd *exec.Cmd) string {
 	return p.Stdout.String()
 }
 
-// install builds the packages as a release does. aiohttp comes from the environment of .ci/tools.
+// install builds the packages as a release does. httptools comes from the environment of .ci/tools.
 const install = `
 VERSION=1.2.3-rc.1 "$ROOT/deploy/release/packages.sh" .
 "$PYTHON" -m venv --without-pip venv
