@@ -72,6 +72,8 @@ class Runner:
             return self._mailbox
 
     def _call(self, run: Run, on_end: Callable[[Outcome], None]) -> Callback:
+        if run.job.cancelled.is_set():
+            return lambda: on_end(RELEASE)
         run.started = time.monotonic()
         try:
             result = self._context.copy().run(self._handler, run.job)
@@ -96,6 +98,8 @@ class Runner:
         run.started = run.started or time.monotonic()
         try:
             if result is None:
+                if run.job.cancelled.is_set():
+                    return RELEASE
                 result = self._handler(run.job)
             return returned(run.job, await result if inspect.isawaitable(result) else result)
         except (KeyboardInterrupt, GeneratorExit):

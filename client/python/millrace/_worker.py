@@ -68,6 +68,7 @@ class _Lease:
     timeout: float
     renewed_at: float
     extend_until: float
+    start_by: float  # while its lease still lasts, so that a job that never ran loses no attempt
     extending: bool = False
     decided: bool = False  # its outcome has been queued
     cancelled_at: float = math.inf
@@ -204,7 +205,12 @@ class Worker:
                 log.warning("%s: released, although its handler has not ended", lease)
                 self._abandon(lease, now, RELEASE)
                 return
-        elif lease.run.started is not None and now >= lease.run.started + lease.timeout:
+        elif lease.run.started is None:
+            if now >= lease.start_by:
+                log.warning("%s: released, because it could not start; is the event loop blocked?", lease)
+                self._abandon(lease, now, RELEASE)
+                return
+        elif now >= lease.run.started + lease.timeout:
             reason = f"timed out after {lease.timeout:g}s"
             log.warning("%s failed: %s", lease, reason)
             self._abandon(lease, now, Outcome("nack", reason=reason))
@@ -303,7 +309,8 @@ class Worker:
             extend_for = self._options.extend_for
             if extend_for and timeout < math.inf:  # a job that may run for an hour needs its lease for an hour
                 extend_for = max(extend_for, timeout)
-            lease = _Lease(Run(job), m["receipt"], visibility, timeout, leased_at, now + extend_for)
+            start_by = now + max(min(timeout, extend_for), visibility / 2)
+            lease = _Lease(Run(job), m["receipt"], visibility, timeout, leased_at, now + extend_for, start_by)
             if self._stopping():
                 self._decide(lease, RELEASE)
                 continue

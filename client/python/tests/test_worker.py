@@ -137,6 +137,18 @@ class Workers(unittest.TestCase):
         asyncio.run(AsyncClient(proxy.url).work(self.topic, "q", handler, stop=stop, extend_for=0.1, timeout="1h"))
         self.assertEqual(self.state(), ("acked", 1))
 
+    def test_job_behind_a_hung_event_loop_is_released(self) -> None:
+        self.client.ensure_queue(self.topic, "q", visibility=4)
+        self.job = self.client.publish(self.topic, "behind")
+        never = threading.Event()
+        self.addCleanup(never.set)
+
+        async def handler(_: Job) -> None:
+            never.wait()
+
+        self.assertRaisesRegex(MillraceError, "HANDLERS_HUNG", self.client.work, self.topic, "q", handler, timeout=0.01)
+        self.assertEqual(self.state(), ("ready", 0))
+
     def test_time_to_live_that_has_run_out(self) -> None:
         self.client.publish(self.topic, "expired", ttl=-5)
         time.sleep(0.01)
