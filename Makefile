@@ -309,6 +309,19 @@ http-figures: peers-build ## Compare the HTTP API with an empty handler and Redi
 	$(call rows_table,http)
 	$(call scale_table,http-idle)
 
+.PHONY: client-figures
+CLIENT_BENCH := bin/client-bench
+$(CLIENT_BENCH)/.installed: bench/clients/requirements.txt bench/clients/package-lock.json
+	$(PYTHON_TOOLS)/python3 -m venv --clear $(CLIENT_BENCH)
+	$(CLIENT_BENCH)/bin/pip install -q --disable-pip-version-check -r bench/clients/requirements.txt
+	npm ci --prefix bench/clients --ignore-scripts --no-audit --no-fund --loglevel error
+	touch $@
+
+client-figures: export PATH := $(CURDIR)/$(PYTHON_TOOLS):$(PATH)
+client-figures: build-broker $(CLIENT_BENCH)/.installed ## Compare the TypeScript and Python clients with BullMQ and dramatiq, and update the benchmarks page (four minutes; needs .ci/tools sdk and redis-server)
+	$(NODE_TOOLS)/tsc -p client/typescript/tsconfig.build.json
+	$(CLIENT_BENCH)/bin/python3 bench/clients/compare.py bin/millrace --page $(BENCHMARKS) $(CLIENT_BENCH_FLAGS)
+
 kafka-bench: peers-build ## Compare the gateway with a null Kafka server and the Go client, and update the benchmarks page (three minutes, a quiet machine)
 	$(call rows_table,kafka)
 

@@ -1,0 +1,191 @@
+"""Measures the TypeScript and Python clients beside BullMQ and dramatiq. make client-figures prepares and runs it."""
+
+import argparse
+import contextlib
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from pathlib import Path
+from statistics import median
+
+HERE = Path(__file__).resolve().parent
+TURN = 0.4  # seconds
+MAX_ROUNDS = 9
+BLOCK = re.compile(r"(?s)(?<=<!-- clients: generated -->\n).*(?=<!-- clients: end -->)")
+
+Load = tuple[str, int]  # its name in the load scripts, and its concurrency
+TYPESCRIPT_LOADS = [
+    ("enqueue", 1),
+    ("enqueue", 100),
+    ("bulk", 1),
+    ("work", 1),
+    ("work", 10),
+    ("work", 100),
+    ("result", 1),
+]
+PYTHON_LOADS = [("enqueue", 1), ("bulk", 1), ("work", 1), ("work", 8), ("result", 1)]
+TITLES = {
+    "enqueue": "enqueue, {} at a time",
+    "bulk": "enqueue lists of 1,000",
+    "work": "work, {} at a time",
+    "result": "enqueue and await the result",
+}
+
+cleanup = contextlib.ExitStack()
+
+
+def start(*command: object) -> subprocess.Popen[str]:
+    process = subprocess.Popen(
+        [str(word) for word in command],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+        env={"PATH": os.environ["PATH"], "PYTHONPATH": str(HERE.parents[1] / "client/python")},
+        process_group=0,
+    )
+
+    def stop() -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+    cleanup.callback(stop)
+    return process
+
+
+def start_server(ready: Callable[[], bool], *command: object) -> None:
+    server = start(*command)
+    while not ready():
+        if server.poll() is not None:
+            sys.exit(f"{command[0]} did not start")
+        time.sleep(0.05)
+
+
+def start_millrace(binary: str, data: Path) -> str:
+    ports = data / "ports.json"
+    flags = ["--listen", "127.0.0.1:0", "--api", "127.0.0.1:0", "--http", "off", "--log.level", "error"]
+    start_server(ports.exists, binary, "server", "--data-dir", data / "millrace", "--port-file", ports, *flags)
+    return f"http://{json.loads(ports.read_text())['api']}"
+
+
+def start_redis(mode: str, data: Path) -> str:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    log = data / mode / "log"
+    log.parent.mkdir()
+    log.touch()
+    place = ["--bind", "127.0.0.1", "--port", port, "--dir", log.parent, "--logfile", log]
+    storage = ["--save", "", "--appendonly", "yes", "--appendfsync", mode, "--auto-aof-rewrite-percentage", "0"]
+    start_server(lambda: "Ready to accept" in log.read_text(), "redis-server", *place, *storage)
+    return f"redis://127.0.0.1:{port}"
+
+
+class Side:
+    """A running load script, and the rates of its turns."""
+
+    def __init__(self, *command: object) -> None:
+        self._process = start(*command)
+        self.version = self._read("version")
+        self.rates: dict[Load, list[float]] = defaultdict(list)
+
+    def _read(self, field: str) -> str:
+        assert self._process.stdout
+        return str(json.loads(self._process.stdout.readline() or sys.exit(f"{self._process.args!r} failed"))[field])
+
+    def turn(self, load: Load, seconds: float) -> float:
+        request = {"load": load[0], "concurrency": load[1], "seconds": seconds}
+        print(json.dumps(request), file=self._process.stdin, flush=True)
+        return float(self._read("rate"))
+
+
+class Comparison:
+    def __init__(self, loads: list[Load], ours: dict[str, Side], peer: str, peers: list[Side]) -> None:
+        self.loads = loads
+        self.ours = ours
+        self.peer = peer
+        self.peers = peers
+
+    def round(self, number: int) -> None:
+        """Round 0 only warms up."""
+        sides = [*self.ours.values(), *self.peers]
+        for load in self.loads:
+            for side in reversed(sides) if number % 2 else sides:
+                rate = side.turn(load, TURN if number else TURN / 2)
+                if number:
+                    side.rates[load].append(rate)
+
+    def tables(self) -> str:
+        text = ""
+        for name, side in self.ours.items():
+            text += f"| {name} | jobs/s | {self.peer}, `always` | ratio | {self.peer}, `everysec` | ratio |\n"
+            text += "|---|---|---|---|---|---|\n"
+            for load in self.loads:
+                text += f"| {TITLES[load[0]].format(load[1])} | {median(side.rates[load]):,.0f} |"
+                for peer in self.peers:
+                    ratios = [a / b for a, b in zip(side.rates[load], peer.rates[load], strict=True)]
+                    spread = f"{min(ratios):.1f}\N{EN DASH}{max(ratios):.1f}"
+                    slower = ", slower" if median(ratios) < 1 else ""
+                    text += f" {median(peer.rates[load]):,.0f} | **{median(ratios):.2f}** ({spread}){slower} |"
+                text += "\n"
+            text += "\n"
+        return text
+
+
+def version(*command: str) -> str:
+    return str(re.findall(r"\d+\.\d+\.[\w.-]+", subprocess.check_output(command, text=True))[0])
+
+
+def measure(binary: str, only: str | None, deadline: float) -> str:
+    data = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+    millrace = start_millrace(binary, data)
+    redis = [start_redis(mode, data) for mode in ("always", "everysec")]
+    comparisons = []
+    if only != "python":
+        sides = [Side("node", HERE / "load.mjs", url) for url in [millrace, *redis]]
+        comparisons.append(Comparison(TYPESCRIPT_LOADS, {"TypeScript": sides[0]}, "BullMQ", sides[1:]))
+    if only != "typescript":
+        script = [sys.executable, HERE / "load.py"]
+        ours = {f"Python, `{name}`": Side(*script, name, millrace) for name in ("Client", "AsyncClient")}
+        peers = [Side(*script, "dramatiq", url) for url in redis]
+        comparisons.append(Comparison(PYTHON_LOADS, ours, "dramatiq", peers))
+    for number in range(MAX_ROUNDS + 1):
+        began = time.monotonic()
+        for comparison in comparisons:
+            comparison.round(number)
+        took = time.monotonic() - began
+        print(f"round {number} took {took:.0f} s", file=sys.stderr)
+        if number and time.monotonic() + took > deadline:
+            break
+    versions = [f"millrace {version(binary, 'version')}", f"Redis {version('redis-server', '--version')}"]
+    versions += [comparison.peers[0].version for comparison in comparisons]
+    heading = f"Measured on {time.strftime('%F')}: {os.cpu_count()} CPUs, {number} turns for each cell."
+    return f"{heading} Versions: {', '.join(versions)}.\n\n" + "".join(c.tables() for c in comparisons)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("millrace", help="the broker's binary")
+    parser.add_argument("--page", type=Path, help="a Markdown page whose tables are replaced")
+    parser.add_argument("--only", choices=["python", "typescript"])
+    parser.add_argument("--seconds", type=float, default=200, help="no round starts that would end later")
+    args = parser.parse_args()
+    if args.page and not BLOCK.search(args.page.read_text()):
+        parser.error(f"{args.page} has no block <!-- clients: generated -->")
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    with cleanup:
+        report = measure(args.millrace, args.only, time.monotonic() + args.seconds)
+    print(report, end="")
+    if args.page:
+        args.page.write_text(BLOCK.sub(lambda _: report, args.page.read_text()))
+
+
+if __name__ == "__main__":
+    main()
