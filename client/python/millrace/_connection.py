@@ -16,6 +16,7 @@ A = TypeVar("A")
 T = TypeVar("T")
 
 TICK = 0.25  # seconds for which one read or write may block
+MAX_STALL = 2.0  # seconds of a stall that count as silence; the broker may have stalled too
 MAX_IDLE = 15.0  # seconds; proxies close idle connections, and a request that crosses the close has an unknown outcome
 
 
@@ -111,14 +112,16 @@ class Connection:
 
 
 def _persist(operation: Callable[[A], T], argument: A, on_silence: Callable[[float], None]) -> T:
-    """Counts ticks instead of reading the clock, so an answer that came while this process was blocked is used."""
-    silence = 0.0
+    """Time counts only after a further try, so an answer that came while this process was blocked is used."""
+    silence = TICK
+    tried_at = time.monotonic()
     while True:
         try:
             return operation(argument)
         except TimeoutError:
-            silence += TICK
-        on_silence(silence)
+            on_silence(silence)
+        previous, tried_at = tried_at, time.monotonic()
+        silence += min(tried_at - previous, MAX_STALL)
 
 
 def connect(host: str, port: int, tls: SSLContext | None, timeout: float) -> Connection:

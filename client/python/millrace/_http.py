@@ -219,7 +219,7 @@ class Transport:
             if node.frozen_at > began:
                 raise TimeoutError("it is silent while another node answers")
             if silence >= timeout:
-                raise TimeoutError(f"timed out after {silence:g}s")
+                raise TimeoutError(f"timed out after {silence:.1f}s")
             if silence >= PROBE_AFTER:
                 self._check_frozen(node)
 

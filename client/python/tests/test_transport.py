@@ -135,12 +135,13 @@ class Faults(Case):
 
     def test_answer_that_came_while_the_process_was_blocked(self) -> None:
         peer = mock.Mock(send=len)
-        peer.recv.side_effect = [TimeoutError, b"HTTP/1.1 100 Continue\r\n\r\n", b"HTTP/1.0 200 OK\r\n\r\nbody", b""]
+        answer = [b"HTTP/1.1 100 Continue\r\n\r\n", b"HTTP/1.0 200 OK\r\n\r\nbody", b""]
+        peer.recv.side_effect = [TimeoutError, TimeoutError, *answer]
         silences: list[float] = []
         with mock.patch("millrace._connection.time") as clock:
             clock.monotonic.side_effect = range(0, 6000, 60)
             response = Connection(peer).exchange(b"request", silences.append)
-        self.assertEqual((response.body, response.keep_alive, silences), (b"body", False, [0.25]))
+        self.assertEqual((response.body, response.keep_alive, silences), (b"body", False, [0.25, 2.25]))
 
     def test_truncated_answer_is_unknown(self) -> None:
         def truncate(exchange: Exchange) -> None:
