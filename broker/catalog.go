@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/topicsettings"
@@ -35,9 +36,9 @@ type topicCatalog interface {
 	// current is find after the changes in progress.
 	current(ctx context.Context, name string) (*Topic, error)
 	createTopic(name string, s *Settings, set labels.Set) (*Topic, error)
-	alterTopic(name string, changes *labels.Definition) (*Topic, error)
+	alterTopic(name string, changes *labels.Definition, scope *binding.Scope) (*Topic, error)
 	// deleteTopic with force also discards the messages of transactions that have not reached other topics.
-	deleteTopic(name string, force bool) error
+	deleteTopic(name string, force bool, scope *binding.Scope) error
 	// addOrigins records origins durably, and reports whether one was new. They may be in force after an error.
 	addOrigins(t *Topic, names []string) (added bool, err error)
 	// labelSubscription is called after a sync, with no lock held.
@@ -224,6 +225,18 @@ func (b *Broker) find(name string) (*Topic, error) {
 		return nil, err
 	}
 	return nil, atTopic(name, ErrUnknownTopic)
+}
+
+// findBound is find that refuses a topic which is newer than a request.
+func (b *Broker) findBound(name string, scope *binding.Scope) (*Topic, error) {
+	t, err := b.find(name)
+	if err == nil {
+		err = scope.CheckTopic(name, t.id)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return t, nil
 }
 
 // Obtain returns the topic of that name and creates it where policy allows.
@@ -413,24 +426,24 @@ func (b standalone) closeNew(parts []*Partition) error {
 // Durability: the change survives a power cut when it returns. Errors: those of Topic, ErrFewerPartitions,
 // protocol.BadRequest and Quota, those of the disk.
 func (b *Broker) Alter(name string, settings protocol.TopicSettings) (*Topic, error) {
-	return b.alter(name, &labels.Definition{Settings: settings})
+	return b.alter(name, &labels.Definition{Settings: settings}, nil)
 }
 
-func (b *Broker) alter(name string, changes *labels.Definition) (*Topic, error) {
+func (b *Broker) alter(name string, changes *labels.Definition, scope *binding.Scope) (*Topic, error) {
 	if err := cmp.Or(protocol.ValidClientTopic(name), changes.Set.Check()); err != nil {
 		return nil, err
 	}
-	t, err := b.catalog.alterTopic(name, changes)
+	t, err := b.catalog.alterTopic(name, changes, scope)
 	if err == nil {
 		b.log.Info("topic altered", "topic", name, "partitions", t.Settings().Partitions, "durability", t.Settings().Floor.String())
 	}
 	return t, err
 }
 
-func (b standalone) alterTopic(name string, changes *labels.Definition) (*Topic, error) {
+func (b standalone) alterTopic(name string, changes *labels.Definition, scope *binding.Scope) (*Topic, error) {
 	b.admin.Lock()
 	defer b.admin.Unlock()
-	t, err := b.find(name)
+	t, err := b.findBound(name, scope)
 	if err != nil {
 		return nil, err
 	}
@@ -515,25 +528,25 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 // Durability: durable when it returns. Errors: those of Topic and of the disk; after a disk error the topic is
 // unavailable until the broker restarts. protocol.BadRequest while the topic holds, or may hold, messages of
 // transactions that have not reached other topics.
-func (b *Broker) Delete(name string) error { return b.delete(name, false) }
+func (b *Broker) Delete(name string) error { return b.delete(name, false, nil) }
 
 // delete is Delete. With force it also discards the messages of transactions that have not reached other topics.
-func (b *Broker) delete(name string, force bool) error {
+func (b *Broker) delete(name string, force bool, scope *binding.Scope) error {
 	if err := protocol.ValidClientTopic(name); err != nil {
 		return err
 	}
-	return b.catalog.deleteTopic(name, force)
+	return b.catalog.deleteTopic(name, force, scope)
 }
 
-func (b standalone) deleteTopic(name string, force bool) error {
-	if err := b.holdTransactions(name, force); err != nil {
+func (b standalone) deleteTopic(name string, force bool, scope *binding.Scope) error {
+	if err := b.holdTransactions(name, force, scope); err != nil {
 		return err
 	}
 	var t *Topic
 	defer func() { b.forgetOrigins(t) }() // after admin is released
 	b.admin.Lock()
 	defer b.admin.Unlock()
-	t, err := b.find(name)
+	t, err := b.findBound(name, scope)
 	if err != nil {
 		return err
 	}

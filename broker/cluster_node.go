@@ -14,7 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -257,7 +259,8 @@ func (m *clusterNode) createTopic(name string, s *Settings, set labels.Set) (*To
 	}
 	m.counts.created.Add(1)
 	m.log.Info("topic created", "topic", name, "id", catalog.FormatID(c.ID), "partitions", s.Partitions, "durability", s.Floor.String())
-	return m.Topic(name)
+	t, err := m.Topic(name)
+	return t, outcomes.Unknown(err) // it was created
 }
 
 func (m *clusterNode) current(ctx context.Context, name string) (*Topic, error) {
@@ -267,9 +270,12 @@ func (m *clusterNode) current(ctx context.Context, name string) (*Topic, error) 
 	return m.find(name)
 }
 
-func (m *clusterNode) alterTopic(name string, changes *labels.Definition) (*Topic, error) {
+func (m *clusterNode) alterTopic(name string, changes *labels.Definition, scope *binding.Scope) (*Topic, error) {
 	ctx, settings := context.Background(), changes.Settings
 	t, err := m.current(ctx, name)
+	if err == nil {
+		err = scope.CheckTopic(name, t.id)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -31,7 +32,9 @@ const (
 	ownerEpochMargin = 1024
 )
 
-func (b internals) ForceDelete(topic string) error { return b.delete(topic, true) }
+func (b internals) DeleteTopic(ctx context.Context, topic string, force bool) error {
+	return b.delete(topic, force, binding.From(ctx))
+}
 
 // mayRelay returns nil if the topic may decide a transaction for another topic. A member's metadata is current.
 func (t *Topic) mayRelay() error {
@@ -73,10 +76,13 @@ func (p *Partition) holdTransactions(ctx context.Context) *txn.Target {
 }
 
 // holdTransactions prepares the deletion of a standalone broker's topic.
-func (b standalone) holdTransactions(name string, force bool) error {
+func (b standalone) holdTransactions(name string, force bool, scope *binding.Scope) error {
 	v, ok := b.topics.get(name)
 	if !ok {
 		return nil
+	}
+	if err := scope.CheckTopic(name, v.id); err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), deletionWait)
 	defer cancel()
@@ -130,9 +136,12 @@ func firstOf(err error) *protocol.Error {
 
 // deleteTopic asks the leaders twice. The first round can be refused without any effect, but its
 // holds end with a change of leader. The mark in the metadata binds every later leader, and cannot be undone.
-func (m *clusterNode) deleteTopic(name string, force bool) error {
+func (m *clusterNode) deleteTopic(name string, force bool, scope *binding.Scope) error {
 	ctx := context.Background()
 	t, err := m.current(ctx, name)
+	if err == nil {
+		err = scope.CheckTopic(name, t.id)
+	}
 	if err != nil {
 		return err
 	}
@@ -162,6 +171,9 @@ func (m *clusterNode) halfDeleted(t *Topic, err error) error {
 		return atTopic(t.name, ErrUnknownTopic)
 	}
 	e := *CodeOf(err)
+	if e.Retriable() { // such a code says that nothing has changed
+		e.Code = protocol.UnknownOutcome
+	}
 	e.Detail += "; the deletion has begun and must be repeated"
 	m.log.Warn("a topic is marked for deletion, but not deleted", "topic", t.name, "error", &e)
 	return &e

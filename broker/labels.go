@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 )
 
@@ -99,8 +100,8 @@ func (b internals) Define(topic string, m *labels.Definition) error {
 	return err
 }
 
-func (b internals) Redefine(topic string, m *labels.Definition) error {
-	_, err := b.alter(topic, m)
+func (b internals) Redefine(ctx context.Context, topic string, m *labels.Definition) error {
+	_, err := b.alter(topic, m, binding.From(ctx))
 	return err
 }
 

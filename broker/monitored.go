@@ -16,3 +16,14 @@ func (b internals) Generations(topic uint64) map[string]uint32 {
 	}
 	return generations
 }
+
+func (b internals) Generation(topic uint64, name string) uint32 {
+	t := b.topics.withID(topic)
+	if t == nil || !b.catalog.replicated() {
+		return b.Generations(topic)[name]
+	}
+	if s := b.catalog.subscription(t, name); s != nil { // a member's own table can be behind its metadata
+		return s.generation
+	}
+	return 0
+}

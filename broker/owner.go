@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -102,6 +103,9 @@ func (t *Topic) SeekGroup(ctx context.Context, group string, items []protocol.Of
 	indexes := make([]uint64, len(items))
 	for i, p := range parts {
 		index, before, err := p.core.Reposition(&protocol.OwnerRecord{Group: group}, &moved[i].After)
+		if err != nil && i > 0 { // the partitions before it have moved
+			err = outcomes.Unknown(err)
+		}
 		if err != nil {
 			return nil, err
 		}

@@ -1,12 +1,14 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 )
 
@@ -41,6 +43,9 @@ func (b internals) PutSchema(ctx context.Context, topic string, m *schemawire.Pu
 
 func (b internals) DeleteSchema(ctx context.Context, topic string) error {
 	t, err := b.currentTopic(ctx, topic)
+	if scope := binding.From(ctx); err == nil {
+		err = cmp.Or(scope.CheckTopic(topic, t.id), scope.CheckVersion(topic, t.schemas().Fingerprint()))
+	}
 	if err == nil {
 		err = b.catalog.setSchema(ctx, t, nil)
 	}

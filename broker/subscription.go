@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -282,6 +283,9 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 		}
 		switch s := b.catalog.subscription(t, spec.Name); {
 		case s != nil && flags&protocol.SubscriptionAlter != 0:
+			if err := t.checkScope(ctx, s); err != nil {
+				return err
+			}
 			return t.alterSubscription(ctx, s, spec)
 		case flags&(protocol.SubscriptionIfMissing|protocol.SubscriptionAlter) != 0:
 			created, err := t.createIfMissing(ctx, spec)
@@ -347,6 +351,12 @@ func (b *Broker) DeleteSubscription(ctx context.Context, topic, name string) err
 	return b.changeSubscription(ctx, topic, name, b.catalog.dropSubscription)
 }
 
+// checkScope refuses to change a subscription that is newer than the request.
+func (t *Topic) checkScope(ctx context.Context, s *subscription) error {
+	scope := binding.From(ctx)
+	return cmp.Or(scope.CheckTopic(t.name, t.id), scope.CheckVersion(s.name, uint64(s.generation)))
+}
+
 // changeSubscription calls change for an existing subscription, within an edit and after a sync.
 func (b *Broker) changeSubscription(ctx context.Context, topic, name string, change func(context.Context, *Topic, *subscription) error) error {
 	t, err := b.Topic(topic)
@@ -358,6 +368,9 @@ func (b *Broker) changeSubscription(ctx context.Context, topic, name string, cha
 			return err
 		}
 		if s := b.catalog.subscription(t, name); s != nil {
+			if err := t.checkScope(ctx, s); err != nil {
+				return err
+			}
 			return change(ctx, t, s)
 		}
 		return partition.NoSubscription(t.name, name)

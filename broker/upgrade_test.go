@@ -44,7 +44,7 @@ func TestAStandaloneBrokerHoldsAnUpgradeUntilItStartsWithoutTheHold(t *testing.T
 		label := &labels.Definition{Set: labels.Set{"a": "b"}}
 		for i, err := range []error{
 			in.Define(run.topic+"-lag", lag), in.Define(run.topic+"-label", label),
-			in.Redefine(run.topic, lag), in.Redefine(run.topic, label), schema(`{"dependencies":{"a":["b"]}}`),
+			in.Redefine(t.Context(), run.topic, lag), in.Redefine(t.Context(), run.topic, label), schema(`{"dependencies":{"a":["b"]}}`),
 		} {
 			if run.want == clusterinfo.UpgradeHeld {
 				require.ErrorContains(t, err, "the upgrade is held", i)

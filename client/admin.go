@@ -7,6 +7,7 @@ import (
 	"iter"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -60,6 +61,7 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 	}
 	if errors.Is(err, protocol.UnknownOutcome) {
 		info, err = c.topicInfo(ctx, protocol.OpTopicCreate, name, payload)
+		err = outcomes.Unknown(err) // a refusal of the second attempt says nothing about the first
 	}
 	if !errors.Is(err, protocol.Exists) {
 		return info, err

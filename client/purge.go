@@ -4,15 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // PurgeSubscription durably settles a subscription's ready, leased and retrying messages in all partitions, and returns
 // their number. They count as expired, get no dead letter, and stay in the topic and in other subscriptions. Settling
-// one of them later fails with protocol.LeaseLost. Delayed messages that are not due yet are kept.
+// one of them later fails with protocol.LeaseLost. Delayed messages that are not due yet are kept, and so are
+// messages that are published after the call has reached the broker.
 //
 // Errors: protocol.UnknownTopic, protocol.UnknownSubscription; protocol.Unsupported while a broker has version 0.2.0
 // or older; protocol.UnknownOutcome; the code of the first partition that failed, with the number purged in the others.
@@ -26,7 +27,7 @@ func (c *Client) PurgeSubscription(ctx context.Context, topic, name string) (pur
 		purged += it.Records
 	}
 	partitions := len(items)
-	if failed := slices.DeleteFunc(items, func(it protocol.CleanupItem) bool { return it.Status == protocol.OK }); len(failed) > 0 {
+	if failed := outcomes.Failures(items); len(failed) > 0 {
 		e := &protocol.Error{Code: failed[0].Status, Hint: "repeat it to purge the rest",
 			Detail: fmt.Sprintf("the purge of %s of %s failed in %d of %s, first in partition %d; %s purged",
 				name, topic, len(failed), plural.Count(partitions, "partition"), failed[0].Partition, plural.Count(purged, "message"))}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -119,6 +120,9 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	if o.OnlyFailed && o.Into != "" {
 		return r.stats, &protocol.Error{Code: protocol.BadRequest, Detail: "a redrive into another topic cannot be limited to the subscriptions that failed"}
 	}
+	if err := r.checkTopic(ctx); err != nil {
+		return r.stats, err
+	}
 	info, err := c.DescribeSubscription(ctx, deadLetters, DeadLetterSubscription)
 	if err != nil {
 		return r.stats, err
@@ -172,9 +176,11 @@ type redrive struct {
 	producers  map[uint32]*Producer     // by the generation that they address; 0 = all subscriptions
 	addressees map[[2]string]addressee  // by topic and subscription
 	sent       uint64
-	untried    uint64      // selected letters that stayed ready and were not delivered
-	held       []*Delivery // leased letters that were not moved; releaseHeld releases them
-	inFlight   int         // moves whose completion has not been received from finished
+	scope      *binding.Scope // of a drop: the topic at its start
+	newest     uint64         // of a drop: the latest timestamp of a selected letter
+	untried    uint64         // selected letters that stayed ready and were not delivered
+	held       []*Delivery    // leased letters that were not moved; releaseHeld releases them
+	inFlight   int            // moves whose completion has not been received from finished
 
 	finished chan struct{} // one entry per completed move; its capacity is window, which also bounds inFlight
 
@@ -186,6 +192,29 @@ type redrive struct {
 }
 
 func (r *redrive) limitReached() bool { return r.o.Limit > 0 && r.sent >= r.o.Limit }
+
+// checkTopic ends a drop whose topic was created again since the first call, because its offsets now name other letters.
+func (r *redrive) checkTopic(ctx context.Context) error {
+	if !r.drop {
+		return nil
+	}
+	if err := protocol.ValidTopic(r.topic); err != nil {
+		return err
+	}
+	var info protocol.TopicInfo
+	reply, err := r.c.link.Request(ctx, protocol.OpTopicDescribe, protocol.DescribeIdentity, r.topic, nil)
+	if errors.Is(err, protocol.Unsupported) { // an older broker lacks the flag
+		reply, err = r.c.request(ctx, protocol.OpTopicDescribe, r.topic, nil)
+	}
+	if err == nil {
+		err = info.Decode(reply)
+	}
+	if err != nil {
+		return err
+	}
+	r.scope = cmp.Or(r.scope, &binding.Scope{Topic: info.ID})
+	return r.scope.CheckTopic(r.topic, info.ID)
+}
 
 // redriveTarget describes a destination topic.
 type redriveTarget struct {
@@ -212,6 +241,9 @@ func (r *redrive) partition(ctx context.Context, part *protocol.SubscriptionPart
 			break
 		}
 		chosen, next, err := r.choose(ctx, part.Partition, ready)
+		if err == nil {
+			err = r.checkTopic(ctx)
+		}
 		if err == nil {
 			err = r.moveChosen(ctx, part.Partition, ready, chosen)
 		}
@@ -249,6 +281,7 @@ func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) 
 		case r.o.Filter != nil && !r.o.Filter(rec):
 			r.leave()
 		case r.drop:
+			r.newest = max(r.newest, uint64(rec.Timestamp))
 			chosen = append(chosen, i)
 		default:
 			switch topic, err := r.check(ctx, rec); {
@@ -409,6 +442,9 @@ func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (
 			left = nil
 		case lost != nil:
 			err, left = lost, nil
+		case r.drop && left[d.Offset] && uint64(d.Timestamp) > r.newest: // the topic was created again since checkTopic
+			r.held = append(r.held, d)
+			err, left = r.checkTopic(ctx), nil
 		case !left[d.Offset]: // not selected, or redelivered after a lost lease
 			d.Key, d.Value, d.Headers = nil, nil, nil
 			r.held = append(r.held, d)

@@ -1,36 +1,51 @@
 package client_test
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/client/clienttest"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestRequestKeepsAnUnknownOutcomeWhenItsRetryIsRefused(t *testing.T) {
-	for name, lose := range map[string]bool{"lost connection": true, "reported by the broker": false} {
+func TestRefusalIsReportedOnlyIfNoAttemptCanTakeEffect(t *testing.T) {
+	const silence = protocol.OK
+	for name, c := range map[string]struct {
+		op      protocol.Opcode
+		answers []protocol.Code
+		want    protocol.Code
+	}{
+		"unanswered":               {protocol.OpTopicCreate, []protocol.Code{silence}, protocol.UnknownOutcome},
+		"unanswered retry":         {protocol.OpTopicDelete, []protocol.Code{protocol.NoQuorum, silence}, protocol.UnknownOutcome},
+		"timeout of a broker":      {protocol.OpSubscriptionPurge, []protocol.Code{protocol.Timeout}, protocol.UnknownOutcome},
+		"refused retry":            {protocol.OpTopicAlter, []protocol.Code{protocol.UnknownOutcome, protocol.NoQuorum, protocol.Denied}, protocol.UnknownOutcome},
+		"every attempt refused":    {protocol.OpTopicDelete, []protocol.Code{protocol.NoQuorum, protocol.Denied}, protocol.Denied},
+		"unanswered retry of read": {protocol.OpTopicDescribe, []protocol.Code{protocol.NoQuorum, silence}, protocol.NoQuorum},
+	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
-				s := listenScript(t)
-				conn, c := dial(t, s)
-				set := ask(func() (bool, error) {
-					_, changed, err := c.SetSchema(t.Context(), "t", []byte("true"), client.SchemaEnforce)
-					return changed, err
-				})
-				first := conn.Request(protocol.OpSchemaPut)
-				if lose {
-					conn.Drop()
-					conn = s.Greet()
-				} else {
-					conn.Refuse(first, &protocol.Error{Code: protocol.UnknownOutcome})
+				script, done := clienttest.ListenWith(t, memnet.Listen), make(chan error, 1)
+				go func() {
+					cl, err := client.Open(t.Context(), script.Addr(), client.Dialer(memnet.Dial))
+					if err == nil {
+						err = errors.Join(cl.Ask(t.Context(), c.op, "t", nil, nil), cl.Close())
+					}
+					done <- err
+				}()
+				conn := script.Greet()
+				for _, code := range c.answers {
+					if r := conn.Request(c.op); code != silence {
+						conn.Refuse(r, &protocol.Error{Code: code})
+					}
 				}
-				conn.Refuse(conn.Request(protocol.OpSchemaPut), &protocol.Error{Code: protocol.Denied})
-				_, err := set()
-				require.ErrorIs(t, err, protocol.Denied)
-				require.ErrorIs(t, err, protocol.UnknownOutcome)
+				err := <-done
+				require.Equal(t, c.want, protocol.AsError(err).Code, err)
+				require.Equal(t, c.want == protocol.NoQuorum, errors.Is(err, protocol.NoQuorum), err)
 			})
 		})
 	}

@@ -8,6 +8,8 @@ import (
 	"math"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -132,10 +134,12 @@ func (c *Client) reschedule(ctx context.Context, op protocol.Opcode, flags uint1
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.peer.RequestTimeout)
 	defer cancel()
+	args := m.AppendTo(nil)
+	ctx = binding.NewSender(ctx, op, flags, args).Share(ctx) // a new topic has the same tickets
 	var lost error
 	for {
 		var reply protocol.ScheduleReply
-		payload, err := c.link.Request(ctx, op, flags, topic, m.AppendTo(nil))
+		payload, err := c.link.Request(ctx, op, flags, topic, args)
 		if err == nil {
 			err = reply.Decode(payload)
 		}
@@ -144,7 +148,7 @@ func (c *Client) reschedule(ctx context.Context, op protocol.Opcode, flags uint1
 			lost = err
 			continue
 		case err != nil && lost != nil:
-			return false, fmt.Errorf("%w; then: %w", lost, err)
+			return false, outcomes.Unknown(fmt.Errorf("%w; then: %w", lost, err))
 		case err == nil && !reply.Done && lost != nil:
 			return false, fmt.Errorf("%w; on retry, %v was no longer waiting", lost, protocol.Ticket{Topic: topic, Partition: m.Partition, Index: m.Index})
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -335,8 +336,8 @@ func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) e
 	switch {
 	case err == nil:
 		return nil
-	case unknown && !errors.Is(err, protocol.UnknownOutcome):
-		return fmt.Errorf("client: transaction: %w: %w", protocol.UnknownOutcome, err)
+	case unknown:
+		return fmt.Errorf("client: transaction: %w", outcomes.Unknown(err))
 	}
 	return fmt.Errorf("client: transaction: %w", t.withMessageIndex(err))
 }

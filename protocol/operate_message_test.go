@@ -3,6 +3,7 @@ package protocol_test
 import (
 	"testing"
 
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
@@ -79,6 +80,8 @@ func operateVectors() []vector {
 			{Index: 17, Due: 1_700_000_000_000_000_000, Records: 1, Size: 80, Lane: LaneNormal, HasKey: true, Key: "k", HasValue: true, Value: "v"}}}}},
 		{"subscription-label", "removes one label and sets one", request{Opcode: OpSubscriptionLabel, Correlation: 7, Key: "orders", Message: &labels.Change{Name: "q", Remove: []string{"old"}, Set: labels.Set{"team": "a"}}}},
 		{"subscription-label-reply", "success without payload", response{Opcode: OpSubscriptionLabel, Correlation: 7}},
+		{"bind", "before the deletion of a topic", request{Opcode: OpBind, Correlation: 8, Key: "orders", Message: &binding.Request{Opcode: OpTopicDelete}}},
+		{"bind-reply", "the deletion follows with handle 1", answer(OpBind, 8, &binding.Reply{Handle: 1, Scope: (&binding.Scope{Opcode: OpTopicDelete, Topic: 7, Version: binding.Any}).String()})},
 		{"preflight", "may the caller delete a topic?", request{Opcode: OpPreflight, Correlation: 8, Key: "orders", Message: &preflight.Request{Opcode: OpTopicDelete, Flags: DeleteForce}}},
 		{"preflight-reply", "it may", answer(OpPreflight, 8, &preflight.Reply{Level: 3, TopicRights: 12, GroupRights: 4, ClusterRights: 128})},
 		{"subscription-labels", "of one subscription", request{Opcode: OpSubscriptionLabels, Correlation: 8, Key: "orders", Message: &SubscriptionName{Name: "q"}}},
@@ -160,6 +163,7 @@ func operateSamples() map[string]message {
 		"JobStatus":        &jobwire.Status{Offset: 1, Ticket: 2, State: StateAcked, Attempts: 3, At: 5, Holder: "h", Error: "e", Result: "r", TopicID: 6},
 		"MessageSelection": &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{2}}, "MessageReport": &jobwire.Report{Items: []jobwire.Item{{State: StateReady, Done: true, Error: "e"}}},
 		"DelayedPeek": &jobwire.DelayedPeek{Partition: 1, Due: 2, Index: 3, Limit: 4}, "DelayedPage": &jobwire.DelayedPage{More: true, Items: []jobwire.Delayed{{Index: 1, HasKey: true, Key: "k", HasValue: true, Value: "v"}}},
+		"Bind": &binding.Request{Opcode: OpSeek, Flags: 1, Args: "a", Scope: "b"}, "BindReply": &binding.Reply{Handle: 1, Scope: "a"},
 		"Preflight": &preflight.Request{Opcode: OpPeek, Flags: 1, Args: "a"}, "PreflightReply": &preflight.Reply{Level: 3, TopicRights: 12, GroupRights: 4, ClusterRights: 128, Obstacle: "a"},
 		"LabelChange": &labels.Change{Name: "q", Remove: []string{"r"}, Set: labels.Set{"a": "b"}}, "LabelsReply": &labels.Reply{Created: 1, Labels: labels.Set{"a": "b"}},
 		"JSONReply":    &clusterinfo.StatusReply{JSON: "{}"},
@@ -186,6 +190,7 @@ func operateDecoders() map[string]message {
 		"JobLookup": new(jobwire.Lookup), "JobStatus": new(jobwire.Status),
 		"JobLookups": new(jobwire.Lookups), "JobFindings": new(jobwire.Findings), "JobWatch": new(jobwire.Watch), "JobChanges": new(jobwire.Changes),
 		"MessageSelection": new(jobwire.Selection), "MessageReport": new(jobwire.Report), "DelayedPeek": new(jobwire.DelayedPeek), "DelayedPage": new(jobwire.DelayedPage),
+		"Bind": new(binding.Request), "BindReply": new(binding.Reply),
 		"Preflight": new(preflight.Request), "PreflightReply": new(preflight.Reply),
 		"TopicDefinition": new(labels.Definition), "TopicLabelsReply": new(labels.TopicReply), "ReplicaPage": new(clusterinfo.ReplicaPage),
 		"LabelChange": new(labels.Change), "LabelsReply": new(labels.Reply),
@@ -241,6 +246,8 @@ func FuzzJobStatus(f *testing.F)          { fuzzMessage(f, "JobStatus") }
 func FuzzDelayedPeek(f *testing.F)        { fuzzMessage(f, "DelayedPeek") }
 func FuzzDelayedPage(f *testing.F)        { fuzzMessage(f, "DelayedPage") }
 func FuzzLabelChange(f *testing.F)        { fuzzMessage(f, "LabelChange") }
+func FuzzBind(f *testing.F)               { fuzzMessage(f, "Bind") }
+func FuzzBindReply(f *testing.F)          { fuzzMessage(f, "BindReply") }
 func FuzzPreflight(f *testing.F)          { fuzzMessage(f, "Preflight") }
 func FuzzPreflightReply(f *testing.F)     { fuzzMessage(f, "PreflightReply") }
 func FuzzTopicDefinition(f *testing.F)    { fuzzMessage(f, "TopicDefinition") }

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -137,20 +139,25 @@ func ref(t *broker.Topic) forward.Topic {
 // each makes a call to each leader of some partitions. complete may add to it, and take gets the replies one at a time.
 func (l *leaders) each(ctx context.Context, t *broker.Topic, partitions []uint32, c call, complete func(*call), take func(led []uint32, r *reply)) error {
 	var mu sync.Mutex
-	return forward.EachLeader(l.cluster, ref(t), partitions, func(node uint64, led []uint32) error {
+	var unknown error // of a write; another leader's refusal must not hide it
+	writes := c.Verb == verbForget || c.Verb == verbClear || c.Verb == verbCommit
+	err := forward.EachLeader(l.cluster, ref(t), partitions, func(node uint64, led []uint32) error {
 		c := c
 		c.Topic, c.ID, c.Partitions = t.Name(), t.ID(), led
 		if complete != nil {
 			complete(&c)
 		}
 		r, err := l.call(ctx, node, c)
+		mu.Lock()
+		defer mu.Unlock()
 		if err == nil {
-			mu.Lock()
-			defer mu.Unlock()
 			take(led, &r)
+		} else if writes && (outcomes.Interrupted(err) || errors.Is(err, protocol.UnknownOutcome)) {
+			unknown = outcomes.Unknown(err)
 		}
 		return err
 	})
+	return cmp.Or(unknown, err)
 }
 
 // states returns a group's state in a topic by partition number, for the listed partitions (nil = all). Those that
@@ -262,7 +269,7 @@ func (l *leaders) seek(ctx context.Context, t *broker.Topic, group string, items
 	for i := range items {
 		items[i].Position = protocol.At(moved[i].After)
 	}
-	return moved, round(false, leadercall.Repeatable)
+	return moved, outcomes.Unknown(round(false, leadercall.Repeatable)) // other leaders may have moved the group
 }
 
 // forget is broker.Topic.ForgetGroup or ForgetGroupIn across leaders.

@@ -6,8 +6,10 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -46,6 +48,9 @@ func (l *leaders) serve(ctx context.Context, c *call, _ []byte) (r reply, err er
 	case verbForget, verbClear:
 		if r.Forgotten, err = t.ForgetGroupIn(ctx, c.Group, parts); err == nil {
 			err = confirm(ctx, parts)
+		}
+		if r.Forgotten > 0 && leadercall.NotSent(err) { // the count does not travel with an error
+			err = outcomes.Unknown(err)
 		}
 		return r, err
 	default:

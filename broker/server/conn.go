@@ -49,6 +49,7 @@ type conn struct {
 	// owned by the reader
 	restarted     bool            // the reader restarted on a new goroutine after the handshake
 	helloDone     bool            // HELLO was answered
+	bindings      *bindings       // nil until the first BIND
 	legacy        *legacyProducer // nil unless the peer is a HermitMQ producer
 	handles       map[uint32]*handle
 	lastHandle    *handle // caches the handle of the last run; may be nil

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
@@ -24,6 +25,8 @@ type request struct {
 	key         []byte
 	args        []byte
 	frame       []byte // the whole frame, for relaying
+
+	scope *binding.Scope // what the request may affect; nil = it is not bound
 
 	group         string        // group or subscription that the request reads for; set only with auth
 	retryAfter    time.Duration // backoff to send with a THROTTLED refusal
@@ -140,6 +143,17 @@ func (c *conn) dispatch(r *request) (message, error) {
 	if runsInBackground(r.opcode) {
 		return nil, c.startInBackground(r)
 	}
+	if r.opcode == protocol.OpBind {
+		return c.bind(r)
+	}
+	if err := c.admitDestructive(r); err != nil {
+		return nil, err
+	}
+	return c.route(r, do)
+}
+
+// route runs an admitted request with do, or on other nodes.
+func (c *conn) route(r *request, do handler) (message, error) {
 	if c.cluster != nil {
 		return c.dispatchInCluster(r, do)
 	}
@@ -216,7 +230,7 @@ func (c *conn) waitContext(r *request) (ctx context.Context, done func()) {
 	if r.timeout != 0 {
 		limit = min(limit, time.Duration(r.timeout)*time.Millisecond)
 	}
-	ctx, cancel := context.WithTimeout(c.server.lifetime, limit)
+	ctx, cancel := context.WithTimeout(binding.With(c.server.lifetime, r.scope), limit)
 	o := &c.out
 	o.mu.Lock()
 	o.cancel = cancel

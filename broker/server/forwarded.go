@@ -14,8 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
-	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -183,6 +184,14 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 	if c := s.options.Cluster; e.Coordinator && c.MetaLeader() != c.Self() {
 		return result, &protocol.Error{Code: protocol.NotLeader, Detail: "this node is not the metadata leader"}
 	}
+	scope, err := binding.Parse(e.Opcode, e.Scope)
+	if err == nil && binding.Destructive(e.Opcode, e.Flags, e.Args) {
+		err = s.checkResumed()
+	}
+	if err != nil {
+		return result, err
+	}
+	ctx = binding.With(ctx, scope)
 	var g *gate.Gate
 	if s.options.Auth {
 		g = gate.New(s.options.Guard, remoteSite{s}, &s.counts.authHashes)
@@ -232,8 +241,8 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 	case protocol.OpCommitted: // afterwards, because memory also has the commits that are not replicated yet
 		return result, forward.Concurrently(led, confirm)
 	default:
-		if row := operation.Of(e.Opcode); row.Route == operation.EachPartition && row.Repeat != operation.Always {
-			break // NOT_LEADER would cause a retry, which is not safe for this operation
+		if e.Opcode != protocol.OpTopicCompact && outcomes.Changes(e.Opcode, e.Flags, e.Args) { // a compaction ends with the leadership
+			break // the change is committed, and NOT_LEADER would say that it had no effect
 		}
 		for _, p := range led {
 			if notLeader(p.Gone()) { // the reply may lack this partition's data

@@ -216,7 +216,7 @@ func (c *conn) execute(r *request) (message, error) {
 	}
 	ctx, done := c.waitContext(r)
 	defer done()
-	e := forward.Execution{User: c.user(), Opcode: r.opcode, Flags: r.flags, Key: r.key, Args: r.args}
+	e := forward.Execution{User: c.user(), Opcode: r.opcode, Flags: r.flags, Key: r.key, Args: r.args, Scope: r.scope.String()}
 	result, err := c.cluster.Execute(ctx, e, func() (forward.Result, error) {
 		return encodeResult(c.session().Execute(ctx, r.forService()))
 	})

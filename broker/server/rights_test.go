@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -77,6 +78,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpMessagePurge:         {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpMessageInspect:       {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightRead)},
 		protocol.OpDeadLetterList:       {key: "t", args: &protocol.Peek{Name: "g"}, also: group(protocol.RightDescribe)},
+		protocol.OpBind:                 {own: true, args: &binding.Request{}},
 		protocol.OpPreflight:            {own: true, args: &preflight.Request{}},
 		protocol.OpSchedulePeek:         {key: "t", args: &jobwire.DelayedPeek{}},
 		protocol.OpSubscriptionLabel:    {key: "t", args: &labels.Change{Name: "g"}, also: group(protocol.RightCreate)},
@@ -170,6 +172,10 @@ func TestRightsAreRequiredForEveryOpcode(t *testing.T) {
 					handle = p.open("t", 0).Handle
 				}
 				checked, _ := p.call(protocol.OpPreflight, 0, 0, a.key, preflight.Of(o.Opcode, 0, a.args)) // first: GROUP_JOIN has several responses
+				if _, destructive := binding.Rules[o.Opcode]; destructive {
+					bound, _ := p.call(protocol.OpBind, 0, 0, a.key, &binding.Request{Opcode: o.Opcode, Args: preflight.Of(o.Opcode, 0, a.args).Args})
+					require.Equal(t, checked.Status() == protocol.Denied, bound.Status() == protocol.Denied, "BIND of %s as %s", o.Name, user)
+				}
 				h, _ := p.call(o.Opcode, 0, handle, a.key, a.args)
 				if !a.handle {
 					require.Equal(t, h.Status() == protocol.Denied, checked.Status() == protocol.Denied, "PREFLIGHT of %s as %s", o.Name, user)

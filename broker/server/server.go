@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server/quota"
 	"github.com/millrace-mq/millrace/internal/base/fairshare"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/base/suspend"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/poll"
@@ -110,6 +111,8 @@ func orDefault[T comparable](v, otherwise T) T {
 //
 // Ownership: safe for concurrent use. The caller owns the broker and closes it after the server.
 type Server struct {
+	suspension suspend.Detector
+
 	// immutable
 	monitorHandle
 	broker   *broker.Broker
@@ -182,6 +185,7 @@ func New(b *broker.Broker, o Options) *Server {
 	s.startMonitor()
 	s.background.Add(1)
 	go s.watchdog()
+	s.background.Go(func() { s.suspension.Run(s.lifetime.Done()) })
 	return s
 }
 

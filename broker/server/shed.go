@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -78,9 +79,11 @@ func (c *conn) delayHello(r *request) {
 	_ = sleep.For(ctx, helloDelay) // cancellation only shortens the wait
 }
 
-// stopHTTPRetries tells the HTTP API not to retry a request that an unfit node has refused with NO_QUORUM.
+// stopHTTPRetries tells the HTTP API not to retry a request that an unfit node has refused with NO_QUORUM, or that
+// may have waited in a socket: only its sender knows whether it is still wanted.
 func (c *conn) stopHTTPRetries(refused *protocol.Error) {
-	if refused.Code != protocol.NoQuorum || !c.relaying() || c.server.router.Fitness() == forward.Fit {
+	unfit := refused.Code == protocol.NoQuorum && c.relaying() && c.server.router.Fitness() != forward.Fit
+	if !unfit && refused != binding.ErrResumed {
 		return
 	}
 	if o := c.origin(); o != nil && o.GiveUp != nil {

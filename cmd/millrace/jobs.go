@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/confirm"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/protocol"
@@ -56,18 +57,21 @@ func jobsCommand(name string, op protocol.Opcode, summary, help, prepare, exampl
 					}
 				}
 				topic, op := addresses[0].Topic, op
-				if agree != nil {
-					ok, err := agree.Ask(c, queue, fmt.Sprintf("This discards %s of the queue %s of %s.", cli.Plural(len(addresses), "message"), queue, topic))
-					if err != nil {
-						return err
-					}
-					if !ok {
-						op = protocol.OpMessageInspect
-					}
-				}
 				named := *c
 				named.Args = []string{topic}
 				return verb.WithClient(ctx, &named, func(cl *client.Client) error {
+					if agree != nil {
+						if ctx, err = confirm.Bind(ctx, cl, agree.Dry, op, topic, queue); err != nil {
+							return err
+						}
+						ok, err := agree.Ask(c, queue, fmt.Sprintf("This discards %s of the queue %s of %s.", cli.Plural(len(addresses), "message"), queue, topic))
+						if err != nil {
+							return err
+						}
+						if !ok {
+							op = protocol.OpMessageInspect
+						}
+					}
 					results, err := jobs.Act(ctx, cl, op, topic, queue, addresses)
 					if err != nil {
 						return verb.AdviseSubscription(topic, queue, err)

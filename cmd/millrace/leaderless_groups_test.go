@@ -31,9 +31,29 @@ func TestCheckLagSaysThatAnUnavailableTopicMayBeMissing(t *testing.T) {
 		node = c.Others(dead)[0]
 		dead.Kill()
 		testenv.Sleep(10 * time.Second)
-		assert.Regexp(t, `OK - g: 0 records, .* topics may be missing`, run("check lag g --crit 2").stdout)
+		assert.Regexp(t, `UNKNOWN - g: 0 records, .* topics may be missing.* lag=U`, run("check lag g --crit 2").stdout)
 		assert.Regexp(t, `UNKNOWN .* leader does not answer`, run("check lag g single --crit 2").stdout)
 		assert.Regexp(t, `OK - g of triple: 0 records, 0.0 s behind \|`, run("check lag g triple --crit 2").stdout)
+	})
+}
+
+func TestTopicsCompactFailsWhileAPartitionIsUnavailable(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		node := c.Nodes[0]
+		run := func(line string) outcome {
+			return startOnMemnet(t.Context(), node.Addr, nil, strings.Fields(line+" --no-routing")...).wait()
+		}
+		require.Equal(t, cli.ExitOK, run("topics create t replicas=1 partitions=3 cleanup=compact").code)
+		dead := c.Leader("t", 0)
+		node = c.Others(dead)[0]
+		dead.Kill()
+		testenv.Sleep(10 * time.Second)
+		for _, line := range []string{"topics compact t", "topics compact t --dry-run", "topics compact t --wait"} {
+			got := run(line)
+			assert.Equal(t, cli.ExitRuntime, got.code, line)
+			assert.Contains(t, got.stderr, "NO_QUORUM", line)
+		}
 	})
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/confirm"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/partial"
@@ -308,6 +309,10 @@ var schemaRmCommand = cli.Command{
 		return func(ctx context.Context, c *cli.Call) error {
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
 				topic := c.Args[0]
+				ctx, err := confirm.Bind(ctx, cl, consent.Dry, protocol.OpSchemaDelete, topic, "")
+				if err != nil {
+					return err
+				}
 				s, err := cl.DescribeSchema(ctx, topic, 0)
 				if err != nil {
 					return err

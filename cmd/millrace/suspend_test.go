@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -15,6 +16,8 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/suspend"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -64,6 +67,26 @@ func TestSuspendedProcessesLoseAndRepeatNothing(t *testing.T) {
 		number, _, _ := strings.Cut(line, " ")
 		require.Equal(t, strconv.Itoa(i), number, "each line once, in order")
 	}
+}
+
+// A client of release 0.4.0 sends no BIND, so only the broker's pause shows that its request is late.
+func TestResumedBrokerRefusesADeletionThatWaitedInItsSocket(t *testing.T) {
+	t.Parallel()
+	p := launchBroker(t, t.TempDir())
+	require.Equal(t, cli.ExitOK, p.ask("topics", "create", "t").code)
+	nc, err := net.Dial("tcp", p.ports.Client)
+	require.NoError(t, err)
+	c, err := native.Connect(t.Context(), nc, "released")
+	require.NoError(t, err)
+	defer c.Close()
+
+	p.Signal(t, syscall.SIGSTOP)
+	<-time.After(suspend.Recovery)
+	answer := make(chan error, 2) // the response, and the end of the connection
+	c.Follow(protocol.OpTopicDelete, 0, "t", nil, func(_ []byte, err error) { answer <- err })
+	p.Signal(t, syscall.SIGCONT)
+	require.ErrorIs(t, <-answer, protocol.Throttled)
+	require.Equal(t, cli.ExitOK, p.ask("topics", "rm", "t", "--yes", "--timeout", "0").code, "a client that waits retries")
 }
 
 // The test logs the time to restart a killed broker with many segments, and to stop one under load. It asserts only

@@ -428,6 +428,14 @@ var Messages = append([]MessageSpec{
 		{"groupRights", "u16", "", "the same for a group", nil},
 		{"clusterRights", "u16", "", "the caller's rights on the cluster", nil},
 		{"obstacle", "str", "", "why the newest features are refused, such as a held upgrade; empty if they are not", nil}}},
+	{"Bind", "limits a request that removes or skips data to what exists now; it needs the rights of that request", []MessageField{
+		{"requestOpcode", "u16", "", "0 binds nothing", nil},
+		{"requestFlags", "u16", "", "of that request", nil},
+		{"args", "str", "", "its payload", nil},
+		{"scope", "str", "", "from the reply for an earlier attempt; empty for the first", nil}}},
+	{"BindReply", "what the request may affect", []MessageField{
+		{"binding", "u32", "", "the handle to send the request with: once, on this connection, within 10 s; otherwise it gets UNKNOWN_HANDLE", nil},
+		{"scope", "str", "", "opaque; valid on every node", nil}}},
 	{"LabelsReply", "the labels of a subscription, which the broker stores and does not interpret", []MessageField{
 		{"created", "u64", "time", "of the subscription", nil},
 		{"labels", "list", "", "sorted by label", []MessageField{

@@ -38,6 +38,7 @@ var Masks = []MaskSpec{
 	{"TOPIC_DESCRIBE.settings", Whim, "the same"},
 	{"SUBSCRIPTION_CREATE.subscriptionspec", Whim, "the same"},
 	{"SUBSCRIPTION_SHOW.subscriptionspec", Whim, "the same"},
+	{"BIND.scope", Whim, "contains IDs and offsets"},
 	{"STATS.items", Whim, "counters of the process"},
 	{"SCHEDULE_LIST.bars", Moment, "depends on the time of the request"},
 	{"consumers", Whim, "depends on which clients are connected"},

@@ -199,6 +199,7 @@ var Values = []ValueSpec{
 	{"features", true, protocol.FeatureTopicLabels, "topic-labels", "set by the broker: TOPIC_DEFINE, TOPIC_REDEFINE, TOPIC_LABELS and TOPIC_REPLICAS"},
 	{"features", true, protocol.FeatureUserThrottle, "user-throttle", "set by the broker: failed logins count for each user, and never stop a valid token"},
 	{"features", true, protocol.FeaturePartial, "partial", "UNAVAILABLE, GROUP_ACTIVITY and the requests that end in _PARTIAL"},
+	{"features", true, protocol.FeatureBind, "bind", "BIND"},
 	{"features", true, protocol.FeatureRoutes, "routes", "set by a member of a cluster: ROUTES"},
 	{"conn state", false, uint64(operate.ConnGreeting), "greeting", "HELLO, or AUTH where required, is not complete"},
 	{"conn state", false, uint64(operate.ConnServing), "serving", ""},

@@ -2,12 +2,8 @@ package wire
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync"
-
-	"github.com/millrace-mq/millrace/internal/protocol/operation"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Link is the connection that producers and requests share. It reconnects until Close.
@@ -184,63 +180,4 @@ func contextError(ctx context.Context, last error) error {
 		return ctx.Err()
 	}
 	return fmt.Errorf("%w (last: %w)", ctx.Err(), last)
-}
-
-// withDoubt is the error of a request that ended with err, after an attempt that ended with earlier.
-func withDoubt(earlier, err error) error {
-	if !errors.Is(earlier, protocol.UnknownOutcome) {
-		return err
-	}
-	return fmt.Errorf("%w; then: %w", earlier, err)
-}
-
-// hasEffect reports whether a repeatable request changes state, so that an unknown outcome must be reported.
-func hasEffect(op protocol.Opcode) bool {
-	row := operation.Of(op)
-	return row.RepeatableWrite() || row.Audit == operation.Changes || op == protocol.OpSubscriptionCreate
-}
-
-// Request sends a request and returns the response, within ctx and RequestTimeout. It retries after a retriable
-// refusal, and after a lost connection if the request is safe to repeat. flags are specific to the opcode. The
-// creation of a topic returns NO_SPACE at once, because a full disk usually needs an operator.
-//
-// Errors: the broker's refusal; UnknownOutcome when the connection ended and a repeat could do harm,
-// and beside any other error after an attempt of a repeatable write may have taken effect; those of Conn.
-func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, topic string, payload []byte) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, l.peer.RequestTimeout)
-	defer cancel()
-	pause := l.peer.NewBackoff()
-	var last error
-	for {
-		c, done, err := l.connFor(ctx, op)
-		if err != nil {
-			return nil, fmt.Errorf("client: %v: %w", op, withDoubt(last, err))
-		}
-		k := NewCall()
-		k.Flags = flags
-		reply, pauseFor, err := c.Start(k, op, 0, topic, payload).Wait(ctx)
-		done()
-		switch {
-		case err == nil:
-			return reply, nil
-		case ctx.Err() != nil:
-			return nil, fmt.Errorf("client: %v: %w", op, contextError(ctx, last))
-		case errors.Is(err, ErrDisconnected) && k.Sent() && !operation.Of(op).Repeatable(flags):
-			return nil, fmt.Errorf("client: %v: %w: %w", op, protocol.UnknownOutcome, err)
-		case errors.Is(err, ErrDisconnected) && k.Sent() && hasEffect(op):
-			err = fmt.Errorf("%w: %w", protocol.UnknownOutcome, err)
-		case operation.Of(op).RepeatableWrite() && errors.Is(err, protocol.UnknownOutcome):
-		case !Retriable(err), op == protocol.OpTopicCreate && errors.Is(err, protocol.NoSpace):
-			return nil, fmt.Errorf("client: %v: %w", op, withDoubt(last, err))
-		}
-		if !errors.Is(last, protocol.UnknownOutcome) { // a later refusal does not mean that the request had no effect
-			last = err
-		}
-		if !l.peer.Pause(ctx, max(pauseFor, pause.Next())) {
-			if l.peer.Life.Err() != nil {
-				return nil, withDoubt(last, ErrClosed)
-			}
-			return nil, fmt.Errorf("client: %v: %w", op, contextError(ctx, last))
-		}
-	}
 }

@@ -49,8 +49,8 @@ var Lag = cli.Command{
 		"The result is UNKNOWN, instead of the usual exit codes, if the group or topic does not exist, the broker does not " +
 		"answer within --timeout, a partition is unreadable, or an age threshold is given for a group that never committed " +
 		"in a topic with records. Incomplete values are U in the performance data. An invalid flag exits 2.\n" +
-		"In a cluster, a topic is not counted while all partitions that hold the group's offsets are unavailable. The line then " +
-		"says that topics may be missing, and the result covers the others. Name the TOPIC to get UNKNOWN instead.\n" +
+		"In a cluster, any unavailable partition may hold offsets of the group, so the result is UNKNOWN unless a threshold is " +
+		"met. Name the TOPIC to depend only on its partitions.\n" +
 		`With -o json: {"state","group","topic","partitions","lag","age_seconds","worst","problem"}; worst is the partition ` +
 		"with the most lag.",
 	Prepare: `seq 1 9 | millrace produce orders -q; millrace consume orders -g billing -n 3 > seen`,
@@ -224,7 +224,7 @@ func (v *verdict) look(ctx context.Context, cl *client.Client) error {
 func (l *limits) judge(v *verdict) {
 	over := func(d age) bool { return d.given && v.Age != nil && *v.Age >= d.d.Seconds() }
 	v.Problem = v.unread
-	if v.Problem == "" && v.partial { // the state stays, or one unavailable partition would fail the checks of all groups
+	if v.Problem == "" && v.partial {
 		v.Problem = "topics may be missing, because a partition's leader does not answer"
 	}
 	switch {
@@ -232,7 +232,7 @@ func (l *limits) judge(v *verdict) {
 		v.state = stateCritical
 	case l.warn.given && v.Lag >= l.warn.n || over(l.warnAge):
 		v.state = stateWarning
-	case v.unread != "":
+	case v.unread != "" || v.partial:
 		v.state = stateUnknown
 	case v.unknown != "" && (l.warnAge.given || l.critAge.given):
 		v.state = stateUnknown
@@ -269,10 +269,10 @@ func (v *verdict) line(l *limits) string {
 		text += fmt.Sprintf(", %.1f s behind", *v.Age)
 		age = decimal(*v.Age) + "s"
 	}
-	if v.unread != "" {
+	if v.unread != "" || v.partial {
 		lag = undetermined
 	}
-	if v.unread != "" || v.unknown != "" {
+	if v.unread != "" || v.partial || v.unknown != "" {
 		age = undetermined
 	}
 	if v.Worst != "" {

@@ -12,8 +12,10 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/confirm"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -74,6 +76,10 @@ func parsePlace(text string) (topic string, partition *uint32, err error) {
 }
 
 func seek(ctx context.Context, c *cli.Call, cl *client.Client, group, topic string, partition *uint32, pos protocol.Position, agree *verb.Consent) error {
+	ctx, err := confirm.Bind(ctx, cl, agree.Dry, protocol.OpSeek, topic, group)
+	if err != nil {
+		return advise(ctx, c, cl, topic, err)
+	}
 	var items []protocol.OffsetsItem
 	if partition != nil {
 		items = []protocol.OffsetsItem{{Partition: *partition, Position: pos}}
@@ -173,6 +179,10 @@ type removal struct {
 
 func remove(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent) error {
 	name := c.Args[0]
+	ctx, err := confirm.Bind(ctx, cl, agree.Dry, protocol.OpGroupDelete, name, "")
+	if err != nil {
+		return err
+	}
 	info, err := Look(ctx, cl, name)
 	if err != nil {
 		return err
@@ -219,6 +229,10 @@ func deleteGroup(ctx context.Context, cl *client.Client, name string) (partition
 		}
 		if paused >= deletePatience || sleep.For(ctx, deletePause) != nil {
 			return partitions, err
+		}
+		// The attempt has found the confirmed offsets, and may have deleted some of them.
+		if ctx, err = confirm.Bind(ctx, cl, false, protocol.OpGroupDelete, name, ""); err != nil {
+			return partitions, outcomes.Unknown(err)
 		}
 	}
 }

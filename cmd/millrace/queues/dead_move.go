@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -37,6 +38,23 @@ type deadMoved struct {
 	DryRun bool   `json:"dry_run"`
 }
 
+// counted bounds the letters of one topic that the prompt has counted.
+type counted struct {
+	ends   map[uint32]uint64 // by partition
+	newest time.Time         // a topic that is created again has the same offsets
+}
+
+func (c *counted) add(d *deadletter.Letter) {
+	c.ends[d.Address.Partition] = max(c.ends[d.Address.Partition], d.Address.Offset+1)
+	if d.DiedAt().After(c.newest) {
+		c.newest = d.DiedAt()
+	}
+}
+
+func (c *counted) has(d *deadletter.Letter) bool {
+	return d.Address.Offset < c.ends[d.Address.Partition] && !d.DiedAt().After(c.newest)
+}
+
 // MoveDead redrives or drops dead letters of the topic c.Args[0], and prints how many.
 //
 // Errors: those of the client, after printing the partial result.
@@ -46,9 +64,12 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 	if err != nil {
 		return err
 	}
-	chosenIn := make(map[string]bool)
+	chosenIn := make(map[string]*counted)
 	err = deadletter.Each(ctx, cl, topics, m.Filter.chooses(), func(d *deadletter.Letter) error {
-		chosenIn[d.Address.Topic] = true
+		if chosenIn[d.Address.Topic] == nil {
+			chosenIn[d.Address.Topic] = &counted{ends: map[uint32]uint64{}}
+		}
+		chosenIn[d.Address.Topic].add(d)
 		result.Chosen++
 		return nil
 	})
@@ -68,8 +89,8 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 			}
 		}
 		for _, topic := range topics {
-			if chosenIn[topic] && result.Moved < expected && (err == nil || ctx.Err() == nil) {
-				n, failed := m.move(ctx, cl, topic, uint64(expected-result.Moved))
+			if chosenIn[topic] != nil && result.Moved < expected && (err == nil || ctx.Err() == nil) {
+				n, failed := m.move(ctx, cl, topic, chosenIn[topic], uint64(expected-result.Moved))
 				result.Moved, err = result.Moved+int64(n), errors.Join(err, failed)
 			}
 		}
@@ -122,10 +143,10 @@ func (m *DeadMove) text(r *deadMoved, left int64) string {
 }
 
 // move redrives or drops at most most dead letters of one topic.
-func (m *DeadMove) move(ctx context.Context, cl *client.Client, topic string, most uint64) (n uint64, err error) {
+func (m *DeadMove) move(ctx context.Context, cl *client.Client, topic string, confirmed *counted, most uint64) (n uint64, err error) {
 	filter := func(r *client.Record) bool {
 		d := deadletter.Of(r)
-		return m.Filter.chooses().Match(&d)
+		return confirmed.has(&d) && m.Filter.chooses().Match(&d)
 	}
 	if m.Back {
 		var stats client.RedriveStats

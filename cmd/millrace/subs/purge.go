@@ -8,7 +8,10 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/confirm"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Purge is the command subs purge.
@@ -18,7 +21,7 @@ var Purge = cli.Command{
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Discard a subscription's unsettled messages",
 	Help: "Ready, leased and retrying messages count as expired and get no dead letter. They stay in the topic and in other subscriptions. " +
-		"A worker's later ack gets LEASE_LOST. Delayed messages that are not due yet are kept. Asks for the subscription's name on " +
+		"A worker's later ack gets LEASE_LOST. Delayed messages that are not due yet are kept, and so are messages that arrive after the command has started. Asks for the subscription's name on " +
 		"standard input, unless --yes is given. --dry-run shows what would be purged.",
 	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
 	Examples: `millrace subs purge emails mailer --yes # workers continue with new messages`,
@@ -40,14 +43,22 @@ type purgeFacts struct {
 
 func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent) error {
 	topic, name := c.Args[0], c.Args[1]
+	ctx, err := confirm.Bind(ctx, cl, agree.Dry, protocol.OpSubscriptionPurge, topic, name)
+	if err != nil {
+		return err
+	}
 	info, err := cl.DescribeSubscription(ctx, topic, name)
 	if err != nil {
 		return verb.AdviseSubscription(topic, name, err)
 	}
 	n := info.Counts
 	facts := purgeFacts{topic, name, n.Ready + n.Leased + n.Retrying, agree.Dry}
-	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the subscription %s of %s (%d ready, %d leased, %d retrying), and any that arrive before you answer.",
-		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying))
+	later := ""
+	if binding.From(ctx) == nil { // an older broker
+		later = ", and any that arrive before you answer"
+	}
+	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the subscription %s of %s (%d ready, %d leased, %d retrying)%s.",
+		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying, later))
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/confirm"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
@@ -250,6 +251,10 @@ type unsubscription struct {
 
 func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Consent) error {
 	topic, name := c.Args[0], c.Args[1]
+	ctx, err := confirm.Bind(ctx, cl, agree.Dry, protocol.OpSubscriptionDelete, topic, name)
+	if err != nil {
+		return err
+	}
 	info, err := cl.DescribeSubscription(ctx, topic, name)
 	if err != nil {
 		return verb.AdviseSubscription(topic, name, err)

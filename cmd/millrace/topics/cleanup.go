@@ -10,8 +10,10 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/confirm"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/trimreason"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -24,7 +26,7 @@ var Compact = cli.Command{
 	Help: "Starts the compaction of a topic whose cleanup is compact or compact,delete, without waiting for min_dirty. It covers " +
 		"everything written so far: the active segment is sealed first. Messages without a key stay, and so do those that a " +
 		"subscription has not settled. Offsets never change. With --wait it returns when the compaction ends and reports " +
-		"what was removed; without, it reports the previous compaction. --dry-run starts nothing.\n" +
+		"what was removed; without, it reports the previous compaction. --dry-run starts nothing. It fails if a partition is unavailable.\n" +
 		"In the output, sealed is the size of all sealed segments, and dirty is the part that has not been compacted yet.",
 	Prepare: `millrace topics create prices --cleanup compact`,
 	Examples: "millrace topics compact prices --dry-run # show how much is new since the last compaction\n" +
@@ -64,6 +66,14 @@ func compactTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition
 	}
 	if ferr := out.Flush(); ferr != nil {
 		return ferr
+	}
+	failed := outcomes.Failures(items)
+	if dry { // other codes are the results of earlier compactions
+		failed = slices.DeleteFunc(failed, func(it protocol.CleanupItem) bool { return it.Runs > 0 })
+	}
+	if err == nil && len(failed) > 0 {
+		err = &protocol.Error{Code: failed[0].Status,
+			Detail: fmt.Sprintf("%s of %s cannot be compacted now, such as partition %d", cli.Plural(len(failed), "partition"), c.Args[0], failed[0].Partition)}
 	}
 	return err
 }
@@ -110,12 +120,16 @@ var Trim = cli.Command{
 }
 
 func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition uint32, to protocol.Position, a *verb.Consent) error {
+	ctx, err := confirm.Bind(ctx, cl, a.Dry, protocol.OpTopicTrim, c.Args[0], "")
+	if err != nil {
+		return err
+	}
 	items, err := cl.TrimTopic(ctx, c.Args[0], partition, to, true)
 	if err != nil {
 		return err
 	}
 	var records, bytes uint64
-	uncounted := 0 // they are trimmed too if they return before the answer
+	uncounted := 0 // an older broker trims them too if they return before the answer
 	for _, it := range items {
 		if it.Status != protocol.OK {
 			uncounted++
@@ -153,15 +167,19 @@ func trimTopic(ctx context.Context, c *cli.Call, cl *client.Client, partition ui
 	if err := out.Flush(); err != nil {
 		return err
 	}
+	unknown := ok && failed > 0 && outcomes.Failures(items)[0].Status == protocol.UnknownOutcome
 	if did {
 		c.Notice("%s%s", a.Verb("removed", "would be removed"), archived)
-	} else {
+	} else if !unknown {
 		nothing := a.Verb("nothing was removed", "nothing would be removed")
 		if failed > 0 {
 			c.Notice("%s", nothing)
 		} else {
 			c.Notice("%s: no whole segment lies before the position, or delayed messages hold the first one", nothing)
 		}
+	}
+	if unknown {
+		return &protocol.Error{Code: protocol.UnknownOutcome, Detail: fmt.Sprintf("%s of %s did not confirm the trim", cli.Plural(failed, "partition"), c.Args[0])}
 	}
 	if failed == 0 {
 		return nil

@@ -15,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/confirm"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/partial"
@@ -312,6 +313,10 @@ var Rm = cli.Command{
 
 func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, force bool) error {
 	name := c.Args[0]
+	ctx, err := confirm.Bind(ctx, cl, dry, protocol.OpTopicDelete, name, "")
+	if err != nil {
+		return err
+	}
 	removed, err := countRemoval(ctx, cl, name)
 	if err == nil && len(removed.Unavailable) > 0 {
 		// A node that is cut off describes healthy partitions as failed, and the deletion would then go to another node.

@@ -4,9 +4,11 @@ import (
 	"context"
 	"fmt"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -58,6 +60,9 @@ type reply interface{ Decode([]byte) error }
 
 // ask sends a request and decodes its response. m and into may be nil.
 func (b *broker) ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m native.Message, into reply) error {
+	if _, destructive := binding.Rules[op]; destructive && b.leaders.server.suspension.Recent(time.Now()) {
+		return &protocol.Error{Code: protocol.NotLeader, Detail: binding.ErrResumed.Text()} // admin clients that still wait retry its Kafka codes
+	}
 	payload, err := b.Ask(ctx, op, flags, key, m)
 	if err != nil || into == nil {
 		return err

@@ -237,6 +237,9 @@ func (b *broker) forget(ctx context.Context, op protocol.Opcode, key string, m n
 		var deleted protocol.GroupDeleted
 		err := b.ask(ctx, op, 0, key, m, &deleted)
 		refused, ok := errors.AsType[*protocol.Error](err)
+		if ok && refused.Code == protocol.Fenced { // it has committed since the request arrived
+			return 0, inUse
+		}
 		if !ok || refused.Code != protocol.Exists {
 			return deleted.Partitions, err
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/hostaddr"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/base/suspend"
 )
 
 // Defaults of Config.
@@ -48,6 +49,8 @@ type Config struct {
 
 // Server is a Kafka listener.
 type Server struct {
+	suspension suspend.Detector
+
 	config   Config
 	log      *slog.Logger
 	apis     map[int16]api
@@ -94,6 +97,7 @@ func New(config Config) (*Server, error) {
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.draining, s.drain = context.WithCancel(s.ctx)
+	s.running.Go(func() { s.suspension.Run(s.draining.Done()) })
 	s.gateways.watch(s.ctx, &s.running)
 	return s, nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -230,6 +231,9 @@ func (x *exchange) setRetention(name string, current, given protocol.TopicSettin
 
 // deleteQueue deletes the topic, unless others would lose messages.
 func deleteQueue(x *exchange, in *queueInput) (none, error) {
+	if err := x.checkResumed(); err != nil {
+		return none{}, err
+	}
 	name, err := x.queueName(*in)
 	if err == nil {
 		_, err = x.labelsOf(name)
@@ -252,8 +256,19 @@ func deleteQueue(x *exchange, in *queueInput) (none, error) {
 	return none{}, err
 }
 
+// checkResumed refuses an action that removes data if it may have waited in the socket of a suspended gateway.
+func (s *Server) checkResumed() error {
+	if s.suspension.Recent(time.Now()) {
+		return binding.ErrResumed
+	}
+	return nil
+}
+
 // purgeQueue also cancels the delayed messages. Those belong to the topic, so it refuses if others wait for them too.
 func purgeQueue(x *exchange, in *queueInput) (none, error) {
+	if err := x.checkResumed(); err != nil {
+		return none{}, err
+	}
 	q, err := x.cachedQueue(*in)
 	if err != nil {
 		return none{}, err

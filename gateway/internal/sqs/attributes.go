@@ -268,6 +268,9 @@ type setAttributesInput struct {
 }
 
 func setQueueAttributes(x *exchange, in *setAttributesInput) (none, error) {
+	if err := x.checkResumed(); err != nil {
+		return none{}, err
+	}
 	name, err := x.queueName(in.queueInput)
 	if err != nil {
 		return none{}, err

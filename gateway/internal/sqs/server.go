@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/fairshare"
+	"github.com/millrace-mq/millrace/internal/base/suspend"
 )
 
 // The defaults of Config.
@@ -64,6 +65,7 @@ type Server struct {
 	changes     atomic.Uint64 // of queues, through this gateway
 	moves       atomic.Int32  // move tasks that this gateway runs
 	refusals    refusals
+	suspension  suspend.Detector
 	checks      lines           // of signatures
 	unverified  fairshare.Usage // bytes of bodies from connections without a right signature so far, by host
 }
@@ -88,6 +90,7 @@ func New(c Config) *Server {
 	s.http = httplimit.NewServer(http.HandlerFunc(s.serve), &s.connections, c.Log)
 	s.http.ConnContext = withPeer
 	s.running.Go(s.maintain)
+	s.running.Go(func() { s.suspension.Run(s.stopping.Done()) })
 	return s
 }
 

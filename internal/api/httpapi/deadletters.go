@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -268,6 +269,9 @@ func drop(a admin, in *dropInput) (movedLetters, error) {
 	return a.moveLetters(in, func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error) {
 		if in.Preview {
 			return 0, nil
+		}
+		if err := a.Ask(a.ctx, protocol.OpBind, "", &binding.Request{}, nil); err != nil { // the broker cannot tell a drop from other acks
+			return 0, err
 		}
 		return a.DropDeadLetters(a.ctx, topic, filter, limit)
 	})

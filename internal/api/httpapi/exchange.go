@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -34,6 +35,7 @@ type exchange struct {
 	peer       *peer
 	credential *credential // nil with auth = off
 	share      httplimit.Share
+	scope      *binding.Scope // from bindingParameter, or nil
 }
 
 func (s *Server) newExchange(w http.ResponseWriter, r *http.Request) *exchange {
@@ -141,7 +143,7 @@ type admin struct {
 // withClient adapts an administrative handler to the route table.
 func withClient[In, Out any](serve func(admin, *In) (Out, error)) func(*exchange, *In) (Out, error) {
 	return withRoom(func(x *exchange, in *In) (out Out, err error) {
-		ctx, giveUp := context.WithCancelCause(x.r.Context())
+		ctx, giveUp := context.WithCancelCause(binding.With(x.r.Context(), x.scope))
 		defer giveUp(nil)
 		from := x.origin()
 		from.GiveUp = giveUp

@@ -45,7 +45,7 @@ func TestRightsAreCheckedBeforeAnythingIsParsed(t *testing.T) {
 			}
 		}
 		slices.Sort(open)
-		require.Equal(t, []string{"GET /v1/health", "GET /v1/me", "GET /v1/openapi.json", "GET /v1/overview", "GET /v1/settings", "POST /v1/login", "POST /v1/logout"}, open)
+		require.Equal(t, []string{"GET /v1/binding", "GET /v1/health", "GET /v1/me", "GET /v1/openapi.json", "GET /v1/overview", "GET /v1/settings", "POST /v1/login", "POST /v1/logout"}, open)
 		require.Contains(t, s.audit.String(), `audit=denied user=nobody`)
 	})
 }

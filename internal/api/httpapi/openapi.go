@@ -201,6 +201,9 @@ func (g *generator) operation(rt *route) *operation {
 			}
 		}
 	}
+	if _, ok := bindable[rt.id]; ok {
+		op.Parameters = append(op.Parameters, bindingParameter)
+	}
 	if len(rt.fields) > 0 {
 		op.RequestBody = &requestBody{Required: needsBody, Content: map[string]media{typeJSON[0]: {Schema: body}}}
 	}

@@ -134,6 +134,9 @@ func (rt *route) decode(x *exchange, into reflect.Value) error {
 	if err != nil {
 		return err
 	}
+	if x.scope, err = rt.scopeOf(query[bindingParameter.Name]); err != nil {
+		return err
+	}
 	body, err := rt.parseBody(x)
 	if err != nil {
 		return err
@@ -213,6 +216,12 @@ func (rt *route) parseQuery(raw string) (url.Values, error) {
 			continue
 		}
 		var known []string
+		if _, ok := bindable[rt.id]; ok {
+			if name == bindingParameter.Name {
+				continue
+			}
+			known = append(known, bindingParameter.Name)
+		}
 		for _, in := range rt.inputs {
 			if in.query != "" {
 				known = append(known, in.query)

@@ -131,6 +131,8 @@ func routes() []*route {
 			newRoute("GET /v1/stats", "getStats", onCluster(protocol.OpStats), "Show this node's counters\nRates are the differences between two responses.", withClient(getStats)),
 			newRoute("GET /v1/cluster", "getCluster", onCluster(protocol.OpClusterStatus), "Show nodes, leaders and replicas", withClient(getCluster)),
 			newRoute("POST /v1/cluster/transfer", "transferLeadership", onCluster(protocol.OpClusterTransfer), "Make another replica the leader of a partition", withClient(transferLeadership)),
+			newRoute("GET /v1/binding", "getBinding", anyUser, "Record what a destructive request would affect\nIt needs the rights of that request. With the binding, the request keeps newer messages, "+
+				"and fails with FENCED if its topic, queue, schedule, schema or group was replaced.", withClient(getBinding)),
 			newRoute("GET /v1/me", "getCaller", anyUser, "Show the caller's user and rights", getCaller),
 			newRoute("POST /v1/login", "login", anybody, "Log in with a cookie\nFor browsers, whose EventSource cannot send an Authorization header. The cookie is valid for 12 hours, or until the password or token "+
 				"changes. A cluster accepts it on every node. On a standalone broker, or while a cluster has no quorum or an older node, it holds on one node until that restarts.", login, bodyLimit(maxLoginBytes)),

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/setting"
 	"github.com/millrace-mq/millrace/internal/api/trimreason"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -290,7 +291,11 @@ type trimInput struct {
 
 type cleanup struct {
 	Partitions []cleanedPartition `json:"partitions"`
+
+	failed int // partitions in which a compaction could not start
 }
+
+func (c cleanup) failures() int { return c.failed }
 
 type cleanedPartition struct {
 	Partition uint32 `json:"partition"`
@@ -330,7 +335,10 @@ func compactTopic(a admin, in *compactInput) (cleanup, error) {
 	if in.Preview {
 		return cleanupOf(a.Compaction(a.ctx, in.Topic, in.orAll()))
 	}
-	return cleanupOf(a.CompactTopic(a.ctx, in.Topic, in.orAll()))
+	items, err := a.CompactTopic(a.ctx, in.Topic, in.orAll())
+	out, err := cleanupOf(items, err)
+	out.failed = len(outcomes.Failures(items))
+	return out, err
 }
 
 type settingList struct {

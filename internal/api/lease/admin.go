@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -41,10 +42,8 @@ func Purge(ctx context.Context, s *native.Session, q Queue, flags uint16) error 
 	if err == nil {
 		err = reply.Decode(payload)
 	}
-	for _, it := range reply.Items {
-		if err == nil && it.Status != protocol.OK {
-			err = &protocol.Error{Code: it.Status, Detail: fmt.Sprintf("the purge of %s of %s failed in partition %d", q.Name, q.Topic, it.Partition)}
-		}
+	if failed := outcomes.Failures(reply.Items); err == nil && len(failed) > 0 {
+		err = &protocol.Error{Code: failed[0].Status, Detail: fmt.Sprintf("the purge of %s of %s failed in partition %d", q.Name, q.Topic, failed[0].Partition)}
 	}
 	return err
 }

@@ -45,7 +45,9 @@ func (c *Conn) Ended() <-chan struct{} { return c.link.ended }
 
 // Ask sends a request that names no handle, and returns the payload of its response. m may be nil.
 func (c *Conn) Ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) ([]byte, error) {
-	return c.link.ask(ctx, op, flags, key, m)
+	r := newRequest(ctx, op, flags, key, m)
+	payload, err := r.attempt(ctx, c.link)
+	return payload, r.result(err)
 }
 
 // Follow sends a request that has many responses, such as GROUP_JOIN. each gets them in order, until one is an error or

@@ -309,20 +309,20 @@ func (s *Session) onLink(ctx context.Context, use func(*sharedLink) error) error
 
 // Ask sends a request that names no partition and can be repeated, and returns the payload of its response.
 func (s *Session) Ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) (payload []byte, err error) {
+	r := newRequest(ctx, op, flags, key, m)
 	err = s.onLink(ctx, func(l *sharedLink) (err error) {
-		payload, err = l.ask(ctx, op, flags, key, m)
+		payload, err = r.attempt(ctx, l)
 		return err
 	})
-	return payload, err
+	return payload, r.result(err)
 }
 
 // AskOnce is Ask for a request that must not take effect twice. If the link fails after it was sent, the outcome is unknown.
 func (s *Session) AskOnce(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) (payload []byte, err error) {
+	r := newRequest(ctx, op, flags, key, m)
 	err = s.onLink(ctx, func(l *sharedLink) (err error) {
-		if payload, err = l.ask(ctx, op, flags, key, m); errors.Is(err, ErrLinkClosed) {
-			return unknownOutcome(err)
-		}
-		return err
+		payload, err = r.attempt(ctx, l)
+		return r.result(err)
 	})
 	return payload, err
 }

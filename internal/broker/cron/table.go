@@ -134,6 +134,14 @@ func (t *Table) Pause(name string, paused bool, now int64) (*cronwire.Record, er
 	return &cronwire.Record{Paused: paused, After: max(e.After, uint64(now)), Spec: e.Spec}, nil
 }
 
+// Version returns the log index of a schedule's last change; 0 if there is no such schedule.
+func (t *Table) Version(name string) uint64 {
+	if i, ok := t.search(name); ok {
+		return t.entries[i].index
+	}
+	return 0
+}
+
 // Delete returns the record that removes a schedule, with its pending occurrence.
 func (t *Table) Delete(name string) (*cronwire.Record, error) {
 	if _, err := t.find(name); err != nil {

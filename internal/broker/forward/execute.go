@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -21,6 +22,7 @@ type Execution struct {
 	Flags  uint16          `json:"flags,omitempty"`
 	Key    []byte          `json:"key"`
 	Args   []byte          `json:"args"`
+	Scope  string          `json:"scope,omitempty"` // a binding.Scope, which nodes up to release 0.4.0 ignore
 
 	// The node answers NOT_LEADER unless the key names the topic with this id and it leads these partitions of it.
 	Topic      uint64   `json:"topic,omitempty"`
@@ -48,6 +50,9 @@ func (r *Router) execute(ctx context.Context, node uint64, e Execution) (Result,
 		return Result{}, err
 	}
 	reply, err := r.cluster.Call(ctx, node, nodeop.Execute, request)
+	if outcomes.Interrupted(err) && outcomes.Changes(e.Opcode, e.Flags, e.Args) {
+		err = outcomes.Unknown(err)
+	}
 	if err != nil {
 		return Result{}, err
 	}

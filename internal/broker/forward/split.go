@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -27,6 +29,7 @@ type request struct {
 
 // merges implements the operations whose row says operation.Merged.
 var merges = map[protocol.Opcode]func(*request) (Result, error){
+	protocol.OpBind:               (*request).bind,
 	protocol.OpTopicCreate:        (*request).topicChange,
 	protocol.OpTopicAlter:         (*request).topicAlter,
 	protocol.OpTopicDescribe:      (*request).topicDescribe,
@@ -67,10 +70,10 @@ func (s *Session) Execute(ctx context.Context, e Execution, local Local) (Result
 	}
 	q := &request{Router: s.router, Execution: e, session: s, ctx: ctx, local: local}
 	row, repeat := operation.Of(e.Opcode), leadercall.Once
-	if row.RepeatableWrite() {
-		repeat = leadercall.Repeatable
-	} else if row.Repeatable(e.Flags) {
+	if !outcomes.Changes(e.Opcode, e.Flags, e.Args) {
 		repeat = leadercall.ReadOnly
+	} else if row.Repeatable(e.Flags) {
+		repeat = leadercall.Repeatable
 	}
 	switch row.Route {
 	case operation.Refreshed:
@@ -93,7 +96,10 @@ func (q *request) topic(partitions ...uint32) (Topic, error) {
 	t, err := q.options.Topic(string(q.Key))
 	if err == nil && len(partitions) > 0 && slices.Max(partitions) >= t.Partitions {
 		Refresh(q.ctx, q.cluster)
-		return q.options.Topic(string(q.Key))
+		t, err = q.options.Topic(string(q.Key))
+	}
+	if err == nil {
+		err = binding.From(q.ctx).CheckTopic(t.Name, t.ID)
 	}
 	return t, err
 }
@@ -291,10 +297,10 @@ func (q *request) eachPartition(partition uint32, repeat leadercall.Repeat) (Res
 	return result(&reply, len(reply.Items))
 }
 
-// as returns the request with another opcode and no flags.
+// as returns the request with another opcode, and without flags and scope.
 func (q *request) as(op protocol.Opcode, args []byte) *request {
 	other := *q
-	other.Opcode, other.Flags, other.Args = op, 0, args
+	other.Opcode, other.Flags, other.Args, other.Scope = op, 0, args, ""
 	return &other
 }
 

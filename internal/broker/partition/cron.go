@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -63,7 +64,12 @@ func (p *Partition) PauseCron(ctx context.Context, name string, paused bool) (cr
 
 // DeleteCron removes a recurring schedule and waits for the commit.
 func (p *Partition) DeleteCron(ctx context.Context, name string) error {
-	_, err := p.changeCron(ctx, name, func(t *cron.Table, _ int64) (*cronwire.Record, error) { return t.Delete(name) })
+	_, err := p.changeCron(ctx, name, func(t *cron.Table, _ int64) (*cronwire.Record, error) {
+		if err := binding.From(ctx).CheckVersion(name, t.Version(name)); err != nil {
+			return nil, err
+		}
+		return t.Delete(name)
+	})
 	return err
 }
 

@@ -30,11 +30,8 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	if err != nil {
 		return report, err
 	}
-	q := st.queueNamed(m.Name)
-	switch {
-	case q == nil:
-		err = NoSubscription(p.topic.Name(), m.Name)
-	case op == protocol.OpMessageDead && q.spec.DeadLetter == protocol.NoDeadLetter:
+	q, err := p.boundQueue(ctx, st, m.Name)
+	if err == nil && op == protocol.OpMessageDead && q.spec.DeadLetter == protocol.NoDeadLetter {
 		err = &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("subscription %q of %s keeps no dead letters", m.Name, p.topic.Name()),
 			Hint: "purge the messages to discard them"}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -22,9 +23,9 @@ type Purged struct {
 	Index    uint64 // of its last record, which may not be committed yet; 0 = nothing was appended
 }
 
-// Purge settles the messages of a subscription that are visible and unsettled when it is called. With delayed it
-// first cancels the delayed messages. After an error, done covers the steps that were appended. It is not a method,
-// because the methods of Partition are public API.
+// Purge settles the messages of a subscription that are visible and unsettled when it is called, within the scope
+// of ctx. With delayed it first cancels the delayed messages. After an error, done covers the steps that were appended.
+// It is not a method, because the methods of Partition are public API.
 func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done Purged, err error) {
 	log, err := p.ready()
 	if err != nil {
@@ -33,15 +34,19 @@ func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done P
 	if p.Replicated() && p.Barrier(ctx) != nil { // a former leader would find nothing to purge, and a new one too little
 		return done, seam.ErrNotLeader
 	}
+	limit, err := binding.From(ctx).End(p.number)
+	if err != nil {
+		return done, err
+	}
 	if delayed {
-		if err := p.cancelDelayed(ctx, log, name, &done); err != nil {
+		if err := p.cancelDelayed(ctx, log, name, min(log.Written().Index, limit.Index), &done); err != nil {
 			return done, err
 		}
 	}
-	end := log.Visible().Offset
+	end := min(log.Visible().Offset, limit.Offset)
 	for more := true; more && err == nil; {
 		if err = ctx.Err(); err == nil {
-			more, err = p.purgeOnce(log, name, end, &done)
+			more, err = p.purgeOnce(ctx, log, name, end, &done)
 		}
 	}
 	if done.Index != 0 { // the caller waits for the commit, whatever the topic's durability
@@ -51,15 +56,15 @@ func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done P
 }
 
 // purgeOnce appends one step of a purge, and reports whether messages below end are left.
-func (p *Partition) purgeOnce(log *storage.Log, name string, end uint64, done *Purged) (more bool, err error) {
+func (p *Partition) purgeOnce(ctx context.Context, log *storage.Log, name string, end uint64, done *Purged) (more bool, err error) {
 	st, err := p.openStateForChange(log)
 	if err != nil {
 		return false, err
 	}
-	q := st.queueNamed(name)
-	if q == nil {
+	q, err := p.boundQueue(ctx, st, name)
+	if err != nil {
 		p.unlockState()
-		return false, NoSubscription(p.topic.Name(), name)
+		return false, err
 	}
 	q.machine.Extend(end)
 	n := q.machine.Purge(min(end, q.machine.Floor()+purgeStep), st.now, &st.record)
@@ -85,11 +90,11 @@ func (st *state) queueNamed(name string) *queueState {
 	return nil
 }
 
-// cancelDelayed cancels the batches that are delayed when it is called. Those that fire meanwhile are visible when it returns.
-func (p *Partition) cancelDelayed(ctx context.Context, log *storage.Log, name string, done *Purged) (err error) {
-	for after, last := uint64(0), log.Written().Index; after < last && err == nil; {
+// cancelDelayed cancels the delayed batches up to the ticket last. Those that fire meanwhile are visible when it returns.
+func (p *Partition) cancelDelayed(ctx context.Context, log *storage.Log, name string, last uint64, done *Purged) (err error) {
+	for after := uint64(0); after < last && err == nil; {
 		if err = ctx.Err(); err == nil {
-			after, err = p.cancelOnce(log, name, after, last, done)
+			after, err = p.cancelOnce(ctx, log, name, after, last, done)
 		}
 	}
 	if err != nil {
@@ -100,7 +105,7 @@ func (p *Partition) cancelDelayed(ctx context.Context, log *storage.Log, name st
 }
 
 // cancelOnce cancels some of the tickets in (after, last], and returns the last one that it has dealt with.
-func (p *Partition) cancelOnce(log *storage.Log, name string, after, last uint64, done *Purged) (uint64, error) {
+func (p *Partition) cancelOnce(ctx context.Context, log *storage.Log, name string, after, last uint64, done *Purged) (uint64, error) {
 	p.rt.scheduler.turn.Lock() // a ticket that is firing cannot be cancelled
 	defer p.rt.scheduler.turn.Unlock()
 	st, err := p.openStateForChange(log)
@@ -108,8 +113,8 @@ func (p *Partition) cancelOnce(log *storage.Log, name string, after, last uint64
 		return 0, err
 	}
 	defer p.unlockState()
-	if st.queueNamed(name) == nil {
-		return 0, NoSubscription(p.topic.Name(), name)
+	if _, err := p.boundQueue(ctx, st, name); err != nil {
+		return 0, err
 	}
 	tickets := slices.DeleteFunc(st.delays.List(after, 0, cancelStep, nil), func(t schedule.Ticket) bool { return t.Index > last })
 	if len(tickets) == 0 {

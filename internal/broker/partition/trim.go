@@ -7,12 +7,18 @@ import (
 	"math"
 	"sort"
 
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // Trim removes the segments before a position, regardless of retention. With look it only reports them.
 func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupItem, err error) {
+	return TrimWithin(p, to, binding.Unlimited, look)
+}
+
+// TrimWithin is Trim that resolves the position as if the log ended at end.
+func TrimWithin(p *Partition, to protocol.Position, end binding.End, look bool) (it protocol.CleanupItem, err error) {
 	it.Partition = p.number
 	log, err := p.ready()
 	if err != nil {
@@ -31,6 +37,7 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 	if look && to.Kind == protocol.PositionEnd { // the trim itself waits until everything written is visible
 		offset = log.Written().Offset
 	}
+	offset = min(offset, end.Limit(to))
 	if !look {
 		err = p.trimHoles(log, offset)
 	}
@@ -39,7 +46,7 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 	}
 	if !look && err == nil && to.Kind == protocol.PositionEnd { // a message that arrived meanwhile would keep the segment
 		if err = p.flush(context.Background()); err == nil {
-			offset = log.Visible().Offset
+			offset = min(log.Visible().Offset, end.Offset)
 		}
 	}
 	if !look && err == nil {

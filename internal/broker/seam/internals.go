@@ -23,15 +23,16 @@ type Internals interface {
 	Transact(ctx context.Context, topic string, m *txn.Request, encoded []byte) error
 	// Define is Create for a topic with labels.
 	Define(topic string, m *labels.Definition) error
-	// Redefine is Alter that changes the topic's labels in the same step.
-	Redefine(topic string, m *labels.Definition) error
+	// Redefine is Alter that changes the topic's labels in the same step. It obeys the binding.Scope of ctx.
+	Redefine(ctx context.Context, topic string, m *labels.Definition) error
 	// TopicLabels returns a topic's labels, which must not be modified, and this node's default settings. The
 	// empty name returns only those.
 	TopicLabels(topic string) (*labels.TopicReply, error)
 	// CheckRoom returns QUOTA if creating or altering a topic would now exceed the limit on topics or partitions.
 	CheckRoom(topic string, settings protocol.TopicSettings) error
-	// ForceDelete is Delete that also discards the messages of transactions that have not reached other topics.
-	ForceDelete(topic string) error
+	// DeleteTopic is Delete within the binding.Scope of ctx. With force it also discards the messages of transactions
+	// that have not reached other topics.
+	DeleteTopic(ctx context.Context, topic string, force bool) error
 	// PutSchema adds a version to a topic's schema, unless the latest has that document and mode. It is durable on return.
 	PutSchema(ctx context.Context, topic string, m *schemawire.Put) (schemawire.PutReply, error)
 	// DeleteSchema removes all versions of a topic's schema, durably.
@@ -60,6 +61,8 @@ type Internals interface {
 	HasSubscription(topic uint64, generation uint32) bool
 	// Generations returns those of the subscriptions of the topic with that id, by name. It takes no lock.
 	Generations(topic uint64) map[string]uint32
+	// Generation returns that of one subscription, as of the last sync; 0 if there is none.
+	Generation(topic uint64, name string) uint32
 	// Space returns the size of the disk in bytes.
 	Space() (free, total uint64, err error)
 

@@ -1,9 +1,13 @@
 package service
 
 import (
+	"cmp"
+
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -64,11 +68,7 @@ var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply,
 	}
 	reply := &protocol.CleanupReply{}
 	for _, p := range parts {
-		it, err := p.Trim(m.To, preview)
-		if err == nil && exact {
-			err = partition.HideBefore(c.ctx, partition.Core(p), m.To.Value)
-			it.Start = p.Start()
-		}
+		it, err := c.trim(p, m.To, preview, exact)
 		if err != nil && len(parts) == 1 {
 			return nil, err
 		}
@@ -79,3 +79,28 @@ var _ = serve(protocol.OpTopicTrim, func(c *call, m *protocol.TopicTrim) (Reply,
 	}
 	return Counted{reply, len(reply.Items)}, nil
 })
+
+// trim trims one partition, and keeps the messages that are newer than the request.
+func (c *call) trim(p *broker.Partition, to protocol.Position, preview, exact bool) (it protocol.CleanupItem, err error) {
+	end, err := binding.From(c.ctx).End(p.Number())
+	if err != nil {
+		return it, cmp.Or(p.Unavailable(), err)
+	}
+	it, err = partition.TrimWithin(partition.Core(p), to, end, preview)
+	if err != nil {
+		return it, err
+	}
+	switch {
+	case exact:
+		err = partition.HideBefore(c.ctx, partition.Core(p), min(to.Value, end.Offset))
+		it.Start = p.Start()
+	case to.Kind == protocol.PositionEnd && it.Start < end.Offset && end.Offset < p.Visible().Offset && c.RequireLevel(meta.LevelExactTrims) == nil:
+		// Newer messages keep the last segment, but the older ones in it must still go.
+		if !preview {
+			err = partition.HideBefore(c.ctx, partition.Core(p), end.Offset)
+		}
+		it.Records += end.Offset - it.Start
+		it.Start = end.Offset
+	}
+	return it, outcomes.Unknown(err) // segments may be gone already
+}

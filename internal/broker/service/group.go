@@ -5,7 +5,9 @@ import (
 	"math"
 	"slices"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -64,11 +66,11 @@ var _ = serveKey(protocol.OpGroupDelete, func(c *call) (Reply, error) {
 	if err := c.mayDeleteGroup(c.key); err != nil {
 		return nil, err
 	}
-	n, err := c.Groups.Delete(c.ctx, c.key)
-	if err != nil {
-		return nil, Interrupted(c.ctx, err)
+	if err := c.checkGroup(c.key, ""); err != nil {
+		return nil, err
 	}
-	return &protocol.GroupDeleted{Partitions: uint32(n)}, nil
+	n, err := c.Groups.Delete(c.ctx, c.key)
+	return c.groupDeleted(n, err)
 })
 
 var _ = serve(protocol.OpOffsetDelete, func(c *call, m *protocol.Committed) (Reply, error) {
@@ -76,12 +78,23 @@ var _ = serve(protocol.OpOffsetDelete, func(c *call, m *protocol.Committed) (Rep
 	if err != nil {
 		return nil, err
 	}
-	n, err := c.Groups.DeleteOffsets(c.ctx, t, m.Group, m.Partitions)
-	if err != nil {
-		return nil, Interrupted(c.ctx, err)
+	if err := c.checkGroup(m.Group, c.key); err != nil {
+		return nil, err
 	}
-	return &protocol.GroupDeleted{Partitions: uint32(n)}, nil
+	n, err := c.Groups.DeleteOffsets(c.ctx, t, m.Group, m.Partitions)
+	return c.groupDeleted(n, err)
 })
+
+// groupDeleted is the response to a deletion that has removed a group's offsets from some partitions.
+func (c *call) groupDeleted(partitions int, err error) (Reply, error) {
+	switch {
+	case err == nil:
+		return &protocol.GroupDeleted{Partitions: uint32(partitions)}, nil
+	case partitions > 0 && broker.CodeOf(err).Retriable():
+		return nil, outcomes.Unknown(err)
+	}
+	return nil, Interrupted(c.ctx, err)
+}
 
 // mayDeleteGroup refuses to delete a group that has positions in a topic which the user is denied reading.
 // The refusal does not name the topic.
@@ -134,6 +147,9 @@ var _ = serve(protocol.OpSeek, func(c *call, m *protocol.Seek) (Reply, error) {
 	}
 	if len(m.Items) == 0 {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "SEEK without a partition"}
+	}
+	if err := c.limitSeek(t, m); err != nil {
+		return nil, Interrupted(c.ctx, err)
 	}
 	items, err := c.Groups.Seek(c.ctx, t, m.Group, m.Items, m.Flags&protocol.SeekPreview != 0)
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -43,8 +44,14 @@ type call struct {
 	key    string // the topic, group or user
 }
 
-// topic returns the topic that the request's key names.
-func (c *call) topic() (*broker.Topic, error) { return c.Broker.Topic(c.key) }
+// topic returns the topic that the request's key names, unless it is newer than the request.
+func (c *call) topic() (*broker.Topic, error) {
+	t, err := c.Broker.Topic(c.key)
+	if err != nil {
+		return nil, err
+	}
+	return t, binding.From(c.ctx).CheckTopic(c.key, t.ID())
+}
 
 // partition returns a partition of the request's topic.
 func (c *call) partition(number uint32) (*broker.Partition, error) {

@@ -12,6 +12,7 @@ package service
 
 import (
 	"context"
+	"errors"
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker"
@@ -23,6 +24,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/monitor"
 	"github.com/millrace-mq/millrace/internal/broker/restore"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -98,7 +100,12 @@ func (s Session) Execute(ctx context.Context, r Request) (Reply, error) {
 	if err := s.checkLevel(r.Opcode); err != nil {
 		return nil, err
 	}
-	return execute(&call{Session: s, ctx: ctx, opcode: r.Opcode, flags: r.Flags, key: string(r.Key)})
+	reply, err := execute(&call{Session: s, ctx: ctx, opcode: r.Opcode, flags: r.Flags, key: string(r.Key)})
+	interrupted := outcomes.Interrupted(err) || ctx.Err() != nil && errors.Is(err, protocol.ShuttingDown)
+	if interrupted && outcomes.Changes(r.Opcode, r.Flags, r.Args) {
+		return nil, outcomes.Unknown(err)
+	}
+	return reply, err
 }
 
 // Printable shortens a client's text and replaces its control characters, so that it fits one log line.

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -45,7 +46,10 @@ var _ = serve(protocol.OpTopicCreate, func(c *call, m *protocol.TopicSettings) (
 })
 
 var _ = serve(protocol.OpTopicAlter, func(c *call, m *protocol.TopicSettings) (Reply, error) {
-	t, err := c.Broker.Alter(c.key, *m)
+	t, err := c.topic()
+	if err == nil {
+		err = seam.Of(c.Broker).Redefine(c.ctx, c.key, &labels.Definition{Settings: *m})
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -53,10 +57,7 @@ var _ = serve(protocol.OpTopicAlter, func(c *call, m *protocol.TopicSettings) (R
 })
 
 var _ = serveKey(protocol.OpTopicDelete, func(c *call) (Reply, error) {
-	if c.flags&protocol.DeleteForce != 0 {
-		return nil, seam.Of(c.Broker).ForceDelete(c.key)
-	}
-	return nil, c.Broker.Delete(c.key)
+	return nil, seam.Of(c.Broker).DeleteTopic(c.ctx, c.key, c.flags&protocol.DeleteForce != 0)
 })
 
 // TOPIC_LIST returns one page, which fits a control frame.

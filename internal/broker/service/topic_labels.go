@@ -25,7 +25,7 @@ var _ = serve(protocol.OpTopicRedefine, func(c *call, m *labels.Definition) (Rep
 	if _, set := m.Settings.Get(protocol.SettingPartitions); set {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "TOPIC_REDEFINE cannot add partitions", Setting: "partitions", Hint: "use TOPIC_ALTER"}
 	}
-	return nil, seam.Of(c.Broker).Redefine(c.key, m)
+	return nil, seam.Of(c.Broker).Redefine(c.ctx, c.key, m)
 })
 
 var _ = serveKey(protocol.OpTopicLabels, func(c *call) (Reply, error) {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/fnv"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/base/jsonschema"
@@ -149,4 +150,14 @@ func Parse(text string) (h History, err error) {
 		err = json.Unmarshal([]byte(text), &h)
 	}
 	return h, err
+}
+
+// Fingerprint identifies the latest version, also among those of deleted schemas. It is 0 without a schema.
+func (h History) Fingerprint() uint64 {
+	if len(h) == 0 {
+		return 0
+	}
+	hash, v := fnv.New64a(), h.Latest()
+	fmt.Fprintln(hash, v.Number, v.Created, v.Document)
+	return hash.Sum64()
 }

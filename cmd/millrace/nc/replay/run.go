@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
 	"github.com/millrace-mq/millrace/internal/base/wakeup"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/annotate"
 )
@@ -333,7 +334,7 @@ func (p *player) send(w *wire, s step) error {
 		if authenticates(b, protocol.MagicRequest) {
 			return p.login(w)
 		}
-		b = p.translate(w, b)
+		b = withoutScope(p.translate(w, b))
 	}
 	p.result.Sent++
 	if _, err := w.conn.Write(b); err != nil && !errors.Is(err, net.ErrClosed) {
@@ -342,6 +343,22 @@ func (p *player) send(w *wire, s step) error {
 		p.mu.Unlock()
 	}
 	return nil
+}
+
+// withoutScope makes a recorded BIND apply to the data of this run, which has other IDs.
+func withoutScope(frame []byte) []byte {
+	h := protocol.HeaderOf(frame)
+	if h.Magic() != protocol.MagicRequest || h.Opcode() != protocol.OpBind || h.FrameSize() != uint64(len(frame)) {
+		return frame
+	}
+	var m binding.Request
+	args := protocol.HeaderSize + int(h.KeySize())
+	if m.Decode(frame[args:]) != nil {
+		return frame
+	}
+	h.SetSizes(h.KeySize(), h.PayloadSize()-uint32(len(m.Scope)))
+	m.Scope = ""
+	return m.AppendTo(frame[:args])
 }
 
 // translate replaces recorded ids and times with those of this run.

@@ -37,7 +37,8 @@ async function request(method, target, { query, body, type = 'application/json',
   if (response.ok) return { text, headers: response.headers };
   if (response.status === 401 && target !== '/login') dispatchEvent(new Event('login-required'));
   const described = response.headers.get('Content-Type')?.includes('json');
-  throw new Problem(described ? JSON.parse(text) : { status: response.status, detail: `HTTP status ${response.status}` });
+  const doubt = method !== 'GET' && response.status >= 500 ? '. The change may or may not have been made.' : ''; // a proxy's answer
+  throw new Problem(described ? JSON.parse(text) : { status: response.status, detail: `HTTP status ${response.status}${doubt}` });
 }
 
 const decoded = ({ text }) => (text ? JSON.parse(text) : null);
@@ -45,6 +46,21 @@ const decoded = ({ text }) => (text ? JSON.parse(text) : null);
 export const get = (target, query, signal) => request('GET', target, { query, signal }).then(decoded);
 
 export const send = (method, target, body) => request(method, target, { body: body && JSON.stringify(body) }).then(decoded);
+
+// bound returns a send that affects only what exists now. Call it before reading what the user is asked to confirm.
+export async function bound(operation, topic, name) {
+  const { binding } = await get('/binding', { operation, topic, name }).catch(error => {
+    if (error.status === 404 && error.code !== 'UNKNOWN_TOPIC') return {}; // an older node behind the same address
+    throw error;
+  });
+  return (method, target, body) => send(method, withQuery(target, { binding }), body);
+}
+
+// boundAt is bound for the path of a topic or a queue.
+export function boundAt(operation, target) {
+  const [, , topic, , queue] = target.split('/').map(decodeURIComponent);
+  return bound(operation, topic, queue);
+}
 
 export const publish = (topic, query, body) =>
   request('POST', path`/topics/${topic}/messages`, { query, body, type: 'application/octet-stream' }).then(decoded);

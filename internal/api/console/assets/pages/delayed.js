@@ -1,5 +1,5 @@
 // The delayed messages of a topic.
-import { path, send, withQuery } from '../api.js';
+import { bound, path, send, withQuery } from '../api.js';
 import { actions, ask, button, card, h, link, note, notify, table } from '../dom.js';
 import { bytes, count, duration, plural, relative, time } from '../format.js';
 import { content, laneBadge, preview } from '../message.js';
@@ -20,10 +20,11 @@ function dueAxis(histogram) {
 export function delayedList(view, topic, lacks) {
   const target = path`/topics/${topic}/delayed`;
   const change = async (m, confirm, effect, method, suffix = '') => {
+    const sendBound = method === 'DELETE' ? await bound('cancelDelayed', topic) : send;
     const result = await ask({
       title: confirm, confirm, danger: true,
       body: note([`${plural(m.messages, 'message')} with key `, preview(m, 'key'), `, due ${time(m.due)}, ${effect}.`], 'warn'),
-      submit: () => send(method, `${target}/${m.partition}/${m.ticket}${suffix}`),
+      submit: () => sendBound(method, `${target}/${m.partition}/${m.ticket}${suffix}`),
     });
     if (!result) return;
     notify(result.done ? (method === 'DELETE' ? 'The message was cancelled.' : 'The message was delivered.') : 'The message was no longer waiting.', result.done ? 'good' : 'warn');

@@ -1,5 +1,5 @@
 // The list of consumer groups, and one group.
-import { path, send } from '../api.js';
+import { bound, path } from '../api.js';
 import { Chart } from '../chart.js';
 import { ask, badge, button, card, field, h, heading, link, muted, note, notify, table, tiles } from '../dom.js';
 import { compact, count, duration, plural, relative, sum } from '../format.js';
@@ -36,7 +36,8 @@ async function seek(view, name) {
       field('To', 'to', { required: true, help: 'start, end, an offset, -15m or 2026-11-30T10:00Z' })],
     submit: async form => {
       const request = { ...form, partition: form.partition ? Number(form.partition) : undefined };
-      return { request, ...await send('POST', `${target}/seek`, { ...request, preview: true }) };
+      const sendBound = await bound('seekGroup', form.topic, name);
+      return { request, sendBound, ...await sendBound('POST', `${target}/seek`, { ...request, preview: true }) };
     },
   });
   if (!plan) return;
@@ -48,7 +49,7 @@ async function seek(view, name) {
     title: `Seek ${name}`, confirm: 'Seek', danger: true,
     body: [note(`The group will read ${plural(again, 'message')} of ${plan.request.topic} again, and skip ${count(skipped)}.`, 'warn'),
       table([['Partition', p => p.partition], ['Committed', p => count(p.before), 'number'], ['New offset', p => count(p.after), 'number']], plan.partitions)],
-    submit: () => send('POST', `${target}/seek`, { ...plan.request, to: undefined, offsets: plan.partitions.map(p => p.after) }),
+    submit: () => plan.sendBound('POST', `${target}/seek`, { ...plan.request, to: undefined, offsets: plan.partitions.map(p => p.after) }),
   });
   if (!done) return;
   notify(`Moved the offsets of ${plural(done.partitions.length, 'partition')}.`);

@@ -1,5 +1,5 @@
 // The unsettled messages of a queue, and the actions on them.
-import { send } from '../api.js';
+import { boundAt, send } from '../api.js';
 import { ask, badge, button, card, field, h, mono, note, notify, table } from '../dom.js';
 import { address, count, plural, relative, time } from '../format.js';
 import { content, laneBadge, preview, traceLink } from '../message.js';
@@ -27,7 +27,8 @@ function report({ done, messages }, past) {
 async function act(view, target, selection, verb) {
   const [confirm, , past, effect] = verbs[verb];
   const messages = selection.ids;
-  const submit = () => send('POST', `${target}/messages/${verb}`, { messages });
+  const sendBound = effect ? await boundAt(verb === 'purge' ? 'purgeMessages' : 'deadLetterMessages', target) : send;
+  const submit = () => sendBound('POST', `${target}/messages/${verb}`, { messages });
   const result = await (effect
     ? ask({ title: confirm, confirm, danger: true, submit, body: note(`${plural(messages.length, 'message')} ${effect}. Those that a worker holds are left alone.`, 'warn') })
     : submit());
@@ -38,12 +39,13 @@ async function act(view, target, selection, verb) {
 }
 
 async function purgeAll(view, target) {
+  const sendBound = await boundAt('purgeQueue', target);
   const { name, counts } = await view.get(target);
   const result = await ask({
     title: `Purge ${name}`, confirm: 'Purge all', danger: true,
-    body: [note(`This discards ${count(counts.ready)} ready, ${count(counts.leased)} leased and ${count(counts.retrying)} retrying messages, and any that arrive before you confirm. They stay in the topic and in other queues.`, 'warn'),
+    body: [note(`This discards ${count(counts.ready)} ready, ${count(counts.leased)} leased and ${count(counts.retrying)} retrying messages. They stay in the topic and in other queues.`, 'warn'),
       field("Type the queue's name to confirm", 'name', { required: true })],
-    submit: typed => (typed.name === name ? send('POST', `${target}/purge`, {}) : Promise.reject(new Error('The name does not match.'))),
+    submit: typed => (typed.name === name ? sendBound('POST', `${target}/purge`, {}) : Promise.reject(new Error('The name does not match.'))),
   });
   if (!result) return;
   notify(`${plural(result.purged, 'message')} purged.`);

@@ -1,5 +1,5 @@
 // The list of queues, and one queue with its tabs.
-import { getAll, path, send } from '../api.js';
+import { boundAt, getAll, path, send } from '../api.js';
 import { actions, ask, badge, button, card, field, heading, link, muted, note, stack, table, tabs } from '../dom.js';
 import { count, plural } from '../format.js';
 import { atLeast, omitted } from '../partial.js';
@@ -40,11 +40,12 @@ export const queuesPage = view =>
   [heading('Queues'), view.filters('Search', field('Name contains', 'contains', { value: view.query.contains })), queueList(view, '/queues')];
 
 async function deleteQueue(view, target) {
+  const sendBound = await boundAt('deleteQueue', target);
   const queue = await view.get(target);
   const done = await ask({
     title: `Delete the queue ${queue.name}`, confirm: 'Delete', danger: true,
     body: note(`This discards its backlog of ${plural(unsettled(queue), 'message')} and stops ${plural(queue.consumers, 'consumer')}. The messages stay in the topic, so a worker that creates the queue again may receive all of them.`, 'warn'),
-    submit: () => send('DELETE', target),
+    submit: () => sendBound('DELETE', target),
   });
   if (done) view.go('/queues');
 }

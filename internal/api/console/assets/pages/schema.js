@@ -1,5 +1,5 @@
 // The schema of a topic: its versions, and the dialogs that set and remove it.
-import { path, send } from '../api.js';
+import { bound, path, send } from '../api.js';
 import { ask, badge, button, card, empty, facts, field, h, link, mono, note, notify, table } from '../dom.js';
 import { count, plural, relative } from '../format.js';
 import { atLeast, outageOf } from '../partial.js';
@@ -45,10 +45,11 @@ async function setSchema(view, name, current) {
 
 async function removeSchema(view, name) {
   const target = path`/topics/${name}/schema`;
+  const sendBound = await bound('deleteSchema', name);
   const done = await ask({
     title: `Remove the schema of ${name}`, confirm: 'Remove', danger: true,
     body: note('This removes all its versions. The topic then accepts any value.', 'warn'),
-    submit: () => send('DELETE', target),
+    submit: () => sendBound('DELETE', target),
   });
   if (done) view.go(target);
 }

@@ -1,5 +1,5 @@
 // The settings of a topic or a queue.
-import { send } from '../api.js';
+import { boundAt } from '../api.js';
 import { actions, ask, button, card, facts, field, mono, muted, note, notify, table } from '../dom.js';
 
 const warnings = {
@@ -14,11 +14,12 @@ const warnings = {
 export async function settingsTable(view, kind, target, denied) {
   const specs = (await view.get('/settings'))[kind];
   const edit = async (spec, value) => {
+    const sendBound = await boundAt(kind === 'queue' ? 'alterQueue' : 'alterTopic', target);
     const done = await ask({
       title: `Change ${spec.name}`, confirm: 'Save',
       body: [muted(spec.description), facts([['Now', value], ['Allowed', spec.values]]), field('New value', 'value', { value, choices: spec.choices, required: true }),
         warnings[spec.name] && note(warnings[spec.name], 'warn')],
-      submit: form => send('PATCH', target, { settings: { [spec.name]: form.value } }),
+      submit: form => sendBound('PATCH', target, { settings: { [spec.name]: form.value } }),
     });
     if (!done) return;
     notify(`${spec.name} is now ${done.settings[spec.name] ?? spec.default}.`);

@@ -1,5 +1,5 @@
 // The list of topics, and one topic with its tabs.
-import { path, send } from '../api.js';
+import { bound, path, send } from '../api.js';
 import { ask, badge, button, card, field, h, heading, link, note, notify, table, tabs, tiles } from '../dom.js';
 import { bytes, count, plural, relative, sum } from '../format.js';
 import { atLeast, omitted, outageOf, unreadable } from '../partial.js';
@@ -41,7 +41,10 @@ async function trimTopic(view, name) {
   const plan = await ask({
     title: `Trim ${name}`, confirm: 'Preview',
     body: field('Remove messages before', 'before', { required: true, help: 'An offset, -7d, 2026-11-30T10:00Z or end. Only whole segments are removed.' }),
-    submit: ({ before }) => send('POST', target, { before, preview: true }),
+    submit: async ({ before }) => {
+      const sendBound = await bound('trimTopic', name);
+      return { sendBound, ...await sendBound('POST', target, { before, preview: true }) };
+    },
   });
   if (!plan) return;
   const summary = ({ partitions }) => `${plural(sum(partitions, p => p.messages_removed), 'message')} (${bytes(sum(partitions, p => p.bytes_removed))})`;
@@ -53,7 +56,7 @@ async function trimTopic(view, name) {
     submit: async () => { // to the offsets that were shown: "end" and "-7d" have moved since the preview
       const partitions = [];
       for (const { partition, start } of plan.partitions.filter(p => !p.code && p.bytes_removed > 0)) {
-        partitions.push(...(await send('POST', target, { partition, before: start })).partitions);
+        partitions.push(...(await plan.sendBound('POST', target, { partition, before: start })).partitions);
       }
       return { partitions };
     },
@@ -66,12 +69,13 @@ async function trimTopic(view, name) {
 
 async function deleteTopic(view, name) {
   const target = path`/topics/${name}`;
+  const sendBound = await bound('deleteTopic', name);
   const topic = await view.get(target);
   const done = await ask({
     title: `Delete ${name}`, confirm: 'Delete', danger: true,
     body: [note(`This deletes ${atLeast(outageOf(topic).unavailable, plural(topic.messages, 'message'))} in ${plural(topic.partitions.length, 'partition')}, with the topic's queues and group offsets.`, 'warn'),
       field("Type the topic's name to confirm", 'name', { required: true })],
-    submit: typed => (typed.name === name ? send('DELETE', target) : Promise.reject(new Error('The name does not match.'))),
+    submit: typed => (typed.name === name ? sendBound('DELETE', target) : Promise.reject(new Error('The name does not match.'))),
   });
   if (done) view.go('/topics');
 }

@@ -1,0 +1,118 @@
+package server
+
+import (
+	"maps"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// maxBound limits the unused bindings of a connection. Each counts once, and once more for each partition end.
+const maxBound = 16 * protocol.MaxPartitions
+
+// firstBinding keeps the handles of bindings apart from those of partitions in a recording.
+const firstBinding = 1 << 31
+
+// bindings holds the scopes that BIND has returned on a connection, until their requests arrive.
+type bindings struct {
+	byHandle map[uint32]bound
+	last     uint32
+	size     int // as maxBound counts
+}
+
+type bound struct {
+	scope *binding.Scope
+	at    time.Time
+}
+
+func (b bound) size() int                  { return 1 + len(b.scope.Ends) }
+func (b bound) expired(now time.Time) bool { return now.Sub(b.at) > binding.Lifetime }
+
+func (t *bindings) add(s *binding.Scope, now time.Time) (handle uint32, err error) {
+	b := bound{s, now}
+	if t.size+b.size() > maxBound {
+		maps.DeleteFunc(t.byHandle, func(_ uint32, old bound) bool {
+			if old.expired(now) {
+				t.size -= old.size()
+			}
+			return old.expired(now)
+		})
+	}
+	if t.size+b.size() > maxBound {
+		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "unused bindings of a connection", Actual: uint64(t.size + b.size()), Limit: maxBound}
+	}
+	t.last = max(t.last+1, firstBinding)
+	t.byHandle[t.last] = b
+	t.size += b.size()
+	return t.last, nil
+}
+
+func (t *bindings) take(handle uint32, op protocol.Opcode, now time.Time) (*binding.Scope, error) {
+	b, ok := t.byHandle[handle]
+	if ok {
+		delete(t.byHandle, handle)
+		t.size -= b.size()
+	}
+	if !ok || b.expired(now) || b.scope.Opcode != op {
+		return nil, &protocol.Error{Code: protocol.UnknownHandle, Detail: "the request's binding has expired or is unknown", Hint: "send BIND again"}
+	}
+	return b.scope, nil
+}
+
+// bind serves BIND, which needs the rights of the request that it describes.
+func (c *conn) bind(r *request) (message, error) {
+	var m binding.Request
+	if err := m.Decode(r.args); err != nil {
+		return nil, err
+	}
+	if err := c.server.checkResumed(); err != nil || m.Opcode == 0 {
+		return &binding.Reply{}, err
+	}
+	if _, listed := binding.Rules[m.Opcode]; !listed {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "BIND cannot bind " + m.Opcode.String()}
+	}
+	if err := c.authorize(&request{opcode: m.Opcode, flags: m.Flags, key: r.key, args: []byte(m.Args)}); err != nil {
+		return nil, err
+	}
+	observed, err := c.route(r, doService)
+	if err != nil {
+		return nil, err
+	}
+	scope, err := binding.ParseReply(m.Opcode, observed.AppendTo(nil))
+	if err != nil {
+		return nil, err
+	}
+	if c.bindings == nil {
+		c.bindings = &bindings{byHandle: map[uint32]bound{}}
+	}
+	handle, err := c.bindings.add(scope, time.Now())
+	return &binding.Reply{Handle: handle, Scope: scope.String()}, err
+}
+
+// admitDestructive gives a bound request its scope, and refuses any destructive request that is known to be late.
+// Without an earlier BIND the handle is ignored, as it is by older brokers.
+func (c *conn) admitDestructive(r *request) (err error) {
+	if _, listed := binding.Rules[r.opcode]; !listed {
+		return nil
+	}
+	if c.bindings != nil && r.handle != 0 {
+		if r.scope, err = c.bindings.take(r.handle, r.opcode, time.Now()); err != nil {
+			return err
+		}
+		if err := c.server.service.CheckScope(r.forService(), r.scope); err != nil {
+			return err
+		}
+	}
+	if binding.Destructive(r.opcode, r.flags, r.args) {
+		return c.server.checkResumed()
+	}
+	return nil
+}
+
+func (s *Server) checkResumed() error {
+	if s.suspension.Recent(time.Now()) {
+		return binding.ErrResumed
+	}
+	return nil
+}

@@ -1,0 +1,126 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// refusalWait is how long a call still waits when the cause of its context says that a refusal is on its way.
+const refusalWait = time.Second
+
+// request is the state of one Link.Request.
+type request struct {
+	op      protocol.Opcode
+	flags   uint16
+	key     string
+	payload []byte
+	binder  *binding.Sender
+
+	doubt error // why an attempt may have taken effect; nil = none has, and none can
+}
+
+// Request sends a request and returns the response, within ctx and RequestTimeout. It retries after a retriable
+// refusal, and after a lost connection if the request is safe to repeat. flags are specific to the opcode. The
+// creation of a topic returns NO_SPACE at once, because a full disk usually needs an operator. A request that removes
+// or skips data is bound to what exists at its first attempt.
+//
+// Errors: UnknownOutcome if any attempt may have taken effect, or still can; otherwise the broker's refusal, or
+// those of Conn.
+func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, topic string, payload []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, l.peer.RequestTimeout)
+	defer cancel()
+	r := request{op: op, flags: flags, key: topic, payload: payload, binder: binding.NewSender(ctx, op, flags, payload)}
+	pause := l.peer.NewBackoff()
+	var last error
+	for {
+		c, done, err := l.connFor(ctx, op)
+		if err != nil {
+			return nil, r.failure(err)
+		}
+		reply, pauseFor, err := r.attempt(ctx, c)
+		done()
+		switch {
+		case err == nil:
+			return reply, nil
+		case ctx.Err() != nil:
+			return nil, r.failure(contextError(ctx, last))
+		case !r.mayRetry(err):
+			return nil, r.failure(err)
+		}
+		last = err
+		if !l.peer.Pause(ctx, max(pauseFor, pause.Next())) {
+			if l.peer.Life.Err() != nil {
+				return nil, r.failure(ErrClosed)
+			}
+			return nil, r.failure(contextError(ctx, last))
+		}
+	}
+}
+
+// attempt sends the request at most once.
+func (r *request) attempt(ctx context.Context, c *Conn) (reply []byte, pause time.Duration, err error) {
+	handle, err := r.binder.Bind(&c.Hello, func(m *binding.Request) (reply []byte, err error) {
+		reply, pause, err = c.Start(NewCall(), protocol.OpBind, 0, r.key, m.AppendTo(nil)).Wait(ctx)
+		return reply, err
+	})
+	if err == nil {
+		err = ctx.Err()
+	}
+	if err != nil {
+		return nil, pause, err
+	}
+	k := NewCall()
+	k.Flags = r.flags
+	reply, pause, err = awaitAnswer(ctx, c.Start(k, r.op, handle, r.key, r.payload))
+	if err != nil && r.doubt == nil && k.Sent() && !refused(err) && outcomes.Changes(r.op, r.flags, r.payload) {
+		r.doubt = err
+	}
+	return reply, pause, err
+}
+
+// awaitAnswer is k.Wait. A broker ends the context of its own HTTP API just before it refuses a call, and only the
+// response shows that it was this one.
+func awaitAnswer(ctx context.Context, k *Call) ([]byte, time.Duration, error) {
+	select {
+	case <-k.Done():
+	case <-ctx.Done():
+		if refused(context.Cause(ctx)) {
+			longer, cancel := context.WithTimeout(context.WithoutCancel(ctx), refusalWait)
+			defer cancel()
+			return k.Wait(longer)
+		}
+	}
+	return k.Wait(ctx)
+}
+
+// refused reports whether err is a definite answer of the broker.
+func refused(err error) bool {
+	e, ok := errors.AsType[*protocol.Error](err)
+	return ok && !errors.Is(err, ErrDisconnected) && e.Code != protocol.UnknownOutcome && e.Code != protocol.Timeout
+}
+
+func (r *request) mayRetry(err error) bool {
+	row := operation.Of(r.op)
+	if r.doubt != nil && !row.Repeatable(r.flags) || r.op == protocol.OpTopicCreate && errors.Is(err, protocol.NoSpace) {
+		return false
+	}
+	return Retriable(err) || row.RepeatableWrite() && errors.Is(err, protocol.UnknownOutcome)
+}
+
+// failure returns the error of a request that has ended with err.
+func (r *request) failure(err error) error {
+	if r.doubt != nil {
+		if !errors.Is(err, r.doubt) {
+			err = fmt.Errorf("%w; then: %w", r.doubt, err)
+		}
+		err = outcomes.Unknown(err)
+	}
+	return fmt.Errorf("client: %v: %w", r.op, err)
+}

@@ -1,0 +1,65 @@
+package main
+
+import (
+	"bufio"
+	"encoding/binary"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/base/suspend"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+)
+
+func TestResumedGatewayRefusesRemovalsThatWaitedInItsSockets(t *testing.T) {
+	t.Parallel()
+	broker := startBroker(t)
+	g := launch(t, system.Gateway(t), "--addr", broker.Client, "--kafka", anyPort, "--sqs", anyPort)
+	g.Ready(t)
+	millrace(t, "topics", "create", "t", "--addr", broker.Client)
+	g.Signal(t, syscall.SIGSTOP)
+	<-time.After(suspend.Recovery)
+
+	dial := func(addr string) net.Conn {
+		c, err := net.Dial("tcp", addr)
+		require.NoError(t, err)
+		t.Cleanup(func() { c.Close() })
+		return c
+	}
+	kafka := dial(g.Kafka)
+	_, err := kafka.Write(kmsg.NewRequestFormatter(kmsg.FormatterClientID("late")).AppendRequest(nil, &kmsg.DeleteTopicsRequest{Version: 1, TopicNames: []string{"t"}}, 1))
+	require.NoError(t, err)
+	sqs := map[string]net.Conn{"DeleteQueue": dial(g.SQS), "PurgeQueue": dial(g.SQS), "SetQueueAttributes": dial(g.SQS)}
+	for action, c := range sqs {
+		form := url.Values{"Action": {action}, "QueueUrl": {"http://" + g.SQS + "/000000000000/t"}}
+		r, err := http.NewRequest(http.MethodPost, "http://"+g.SQS, strings.NewReader(form.Encode()))
+		require.NoError(t, err)
+		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		require.NoError(t, r.Write(c))
+	}
+	g.Signal(t, syscall.SIGCONT)
+
+	var header struct{ Size, Correlation uint32 }
+	require.NoError(t, binary.Read(kafka, binary.BigEndian, &header))
+	body, err := io.ReadAll(io.LimitReader(kafka, int64(header.Size-4)))
+	require.NoError(t, err)
+	deleted := kmsg.DeleteTopicsResponse{Version: 1}
+	require.NoError(t, deleted.ReadFrom(body))
+	require.Equal(t, kerr.NotController.Code, deleted.Topics[0].ErrorCode)
+	for action, c := range sqs {
+		response, err := http.ReadResponse(bufio.NewReader(c), nil)
+		require.NoError(t, err)
+		body, err := io.ReadAll(response.Body)
+		require.NoError(t, err)
+		require.Contains(t, string(body), "resumed from a pause", action)
+	}
+}

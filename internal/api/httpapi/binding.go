@@ -1,0 +1,72 @@
+package httpapi
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// bindable lists the routes that take bindingParameter, with the request that it limits.
+var bindable = map[string]protocol.Opcode{
+	"alterTopic":         protocol.OpTopicAlter,
+	"deleteTopic":        protocol.OpTopicDelete,
+	"trimTopic":          protocol.OpTopicTrim,
+	"compactTopic":       protocol.OpTopicCompact,
+	"alterQueue":         protocol.OpSubscriptionCreate,
+	"deleteQueue":        protocol.OpSubscriptionDelete,
+	"purgeQueue":         protocol.OpSubscriptionPurge,
+	"purgeMessages":      protocol.OpMessagePurge,
+	"deadLetterMessages": protocol.OpMessageDead,
+	"cancelDelayed":      protocol.OpScheduleCancel,
+	"deleteCron":         protocol.OpCronDelete,
+	"deleteSchema":       protocol.OpSchemaDelete,
+	"deleteGroup":        protocol.OpGroupDelete,
+	"seekGroup":          protocol.OpSeek,
+}
+
+var bindingParameter = parameter{Name: "binding", In: "query", Schema: &schema{Type: "string"},
+	Description: "From GET /v1/binding: affect only what existed then. Default: what exists when the request is read."}
+
+type bindingInput struct {
+	Operation string `query:"operation" required:"true" doc:"The operationId of a route that takes a binding, such as purgeQueue."`
+	Topic     string `query:"topic" doc:"Required, except for deleteGroup."`
+	Name      string `query:"name" doc:"The queue, schedule or group, if the operation has one."`
+}
+
+type bindingResult struct {
+	Binding string `json:"binding" doc:"Opaque and URL-safe. It is valid on every node, and does not expire."`
+}
+
+func getBinding(a admin, in *bindingInput) (bindingResult, error) {
+	op, ok := bindable[in.Operation]
+	if !ok {
+		return bindingResult{}, badRequest(`"operation": %.40q is not one of %s`, in.Operation, strings.Join(slices.Sorted(maps.Keys(bindable)), ", "))
+	}
+	versioned := binding.Rules[op].Version
+	if named := op == protocol.OpSeek || versioned != binding.Nothing && versioned != binding.Schema; named && in.Name == "" {
+		return bindingResult{}, badRequest(`"name": required for %s`, in.Operation)
+	}
+	key, valid := in.Topic, protocol.ValidTopic
+	if op == protocol.OpGroupDelete {
+		key, valid = in.Name, protocol.ValidGroup
+	}
+	if err := valid(key); err != nil {
+		return bindingResult{}, err
+	}
+	ctx, err := binding.Observe(a.ctx, a.Client, op, key, in.Name)
+	return bindingResult{binding.From(ctx).String()}, err
+}
+
+// scopeOf parses the values of bindingParameter. An empty one is an error, so that an unset variable lifts no limit.
+func (rt *route) scopeOf(values []string) (*binding.Scope, error) {
+	if values == nil {
+		return nil, nil
+	}
+	if len(values) > 1 || values[0] == "" {
+		return nil, badRequest(`"binding": give one value from GET /v1/binding`)
+	}
+	return binding.Parse(bindable[rt.id], values[0])
+}

@@ -1,0 +1,61 @@
+package httpapi_test
+
+import (
+	"strings"
+	"testing"
+)
+
+func (a *api) binding(query string) string {
+	return "binding=" + strings.Trim(a.ok("GET /v1/binding?"+query).get("binding"), `"`)
+}
+
+func TestBindingKeepsNewerMessages(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 2)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
+		a.fill("t", 3)
+		bound := a.binding("operation=purgeQueue&topic=t&name=q")
+		a.fill("t", 5)
+		a.ok("POST /v1/topics/t/queues/q/purge?"+bound).has("purged", "3")
+		a.ok("POST /v1/topics/t/queues/q/purge?"+bound).has("purged", "0")
+
+		a.do("DELETE /v1/topics/t?"+bound).problem(400, "BAD_REQUEST", "another operation")
+		a.do("DELETE /v1/topics/t?binding=x").problem(400, "BAD_REQUEST", "malformed")
+		a.do("DELETE /v1/topics/t?binding=").problem(400, "BAD_REQUEST", "give one value")
+		a.do("GET /v1/binding?operation=getTopic").problem(400, "BAD_REQUEST", "not one of")
+		a.do("GET /v1/binding?operation=purgeQueue&topic=t").problem(400, "BAD_REQUEST", "required")
+		a.ok("POST /v1/topics/t/queues/q/purge").has("purged", "5")
+	})
+}
+
+func TestBindingKeepsANewTopic(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		create := func() {
+			a.topic("t", 1)
+			a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
+			a.ok("POST /v1/groups/q/seek", `{"topic":"t","to":"end"}`)
+		}
+		create()
+		for _, c := range []struct{ operation, line, body string }{
+			{"deleteTopic", "DELETE /v1/topics/t", ""},
+			{"alterTopic", "PATCH /v1/topics/t", `{"settings":{"retention":"1h"}}`},
+			{"trimTopic", "POST /v1/topics/t/trim", `{"before":"end"}`},
+			{"compactTopic", "POST /v1/topics/t/compact", ""},
+			{"alterQueue", "PATCH /v1/topics/t/queues/q", `{"settings":{"max_attempts":1}}`},
+			{"deleteQueue", "DELETE /v1/topics/t/queues/q", ""},
+			{"purgeQueue", "POST /v1/topics/t/queues/q/purge", ""},
+			{"purgeMessages", "POST /v1/topics/t/queues/q/messages/purge", `{"messages":["t/0@0"]}`},
+			{"deadLetterMessages", "POST /v1/topics/t/queues/q/messages/dead-letter", `{"messages":["t/0@0"]}`},
+			{"cancelDelayed", "DELETE /v1/topics/t/delayed/0/1", ""},
+			{"deleteCron", "DELETE /v1/topics/t/cron/q", ""},
+			{"deleteSchema", "DELETE /v1/topics/t/schema", ""},
+			{"deleteGroup", "DELETE /v1/groups/q", ""},
+			{"seekGroup", "POST /v1/groups/q/seek", `{"topic":"t","to":"end"}`},
+		} {
+			bound := a.binding("topic=t&name=q&operation=" + c.operation)
+			a.ok("DELETE /v1/topics/t")
+			create()
+			a.do(c.line+"?"+bound, c.body).problem(409, "FENCED", "after the request was issued")
+		}
+	})
+}

@@ -1,0 +1,65 @@
+package native
+
+import (
+	"context"
+	"errors"
+
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// request is a request that names no handle, over all its attempts.
+type request struct {
+	op    protocol.Opcode
+	flags uint16
+	key   string
+	args  Message
+
+	binder  *binding.Sender
+	changes bool
+	doubt   bool // an attempt may have taken effect
+}
+
+func newRequest(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) *request {
+	r := &request{op: op, flags: flags, key: key, args: m}
+	if operation.Of(op).Handler != operation.Service { // the state that it changes ends with the link, or its caller repeats it
+		return r
+	}
+	var args []byte
+	if m != nil {
+		args = m.AppendTo(nil)
+	}
+	r.binder, r.changes = binding.NewSender(ctx, op, flags, args), outcomes.Changes(op, flags, args)
+	return r
+}
+
+// attempt sends the request at most once.
+func (r *request) attempt(ctx context.Context, l *sharedLink) ([]byte, error) {
+	handle, err := r.binder.Bind(&l.hello, func(m *binding.Request) ([]byte, error) { return l.ask(ctx, protocol.OpBind, 0, r.key, m) })
+	if err == nil && r.changes {
+		err = ctx.Err()
+	}
+	if err != nil {
+		return nil, err
+	}
+	p := &pending{done: make(chan struct{})}
+	l.mu.Lock()
+	sent := l.err == nil
+	l.request(l.nextSequence(), r.op, r.flags, handle, r.key, r.args, p.answer)
+	l.mu.Unlock()
+	payload, err := p.wait(ctx)
+	if sent && r.changes && (errors.Is(err, ErrLinkClosed) || outcomes.Interrupted(err)) {
+		r.doubt = true
+	}
+	return payload, err
+}
+
+// result returns the error of a request that has ended with err.
+func (r *request) result(err error) error {
+	if r.doubt && err != nil {
+		return unknownOutcome(err)
+	}
+	return err
+}

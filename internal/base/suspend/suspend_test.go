@@ -1,0 +1,23 @@
+package suspend
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestSuspensionIsRecentFromBeforeTheFirstTickUntilRecovery(t *testing.T) {
+	var d Detector
+	now := time.Unix(1e9, 0)
+	require.False(t, d.Recent(now))
+	d.Tick(now)
+	require.False(t, d.Recent(now.Add(maxGap)))
+	now = now.Add(time.Minute)
+	for range Recovery / interval {
+		require.True(t, d.Recent(now))
+		d.Tick(now)
+		now = now.Add(interval)
+	}
+	require.False(t, d.Recent(now))
+}

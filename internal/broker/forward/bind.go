@@ -1,0 +1,143 @@
+package forward
+
+import (
+	"cmp"
+	"errors"
+
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// bind collects the scope of a request from the nodes that will execute it. What an older node holds gets no limit.
+func (q *request) bind() (Result, error) {
+	var m binding.Request
+	if err := m.Decode(q.Args); err != nil {
+		return Result{}, err
+	}
+	s, err := q.observe(&m)
+	if errors.Is(err, protocol.UnknownOutcome) { // of a read: the request that follows has not been sent
+		err = &protocol.Error{Code: protocol.NoQuorum, Detail: "a leader did not answer", Hint: "see millrace cluster status"}
+	}
+	if err == nil {
+		err = q.awaitOnlyLeader(&m)
+	}
+	if err != nil {
+		return Result{}, err
+	}
+	if len(s.Ends) > 0 {
+		_ = q.session.policy().Retry(q.ctx, leadercall.ReadOnly, func() error { return q.addEnds(m, s) }) // the request reports the unknown ones
+	}
+	return result(&binding.Reply{Scope: s.String()}, 0)
+}
+
+// awaitOnlyLeader refuses to bind a request for one partition while that has no leader. A client that runs out of time
+// has then sent nothing, and can report NO_QUORUM instead of UNKNOWN_OUTCOME.
+func (q *request) awaitOnlyLeader(m *binding.Request) error {
+	route := operation.Of(m.Opcode).Route
+	if route != operation.OnePartition && route != operation.EachPartition {
+		return nil
+	}
+	t, err := q.topic()
+	if err != nil {
+		return err
+	}
+	args := protocol.FieldsOf([]byte(m.Args))
+	n := args.U32()
+	if n == protocol.AllPartitions && t.Partitions == 1 {
+		n = 0
+	}
+	return q.session.policy().Retry(q.ctx, leadercall.ReadOnly, func() error {
+		if n < t.Partitions && q.cluster.Leader(t.ID, n) == 0 {
+			return Leaderless(t, n)
+		}
+		return nil
+	})
+}
+
+// observe returns the scope without the ends that other nodes know.
+func (q *request) observe(m *binding.Request) (*binding.Scope, error) {
+	switch operation.Of(m.Opcode).Route {
+	case operation.FirstPartition, operation.OnePartition, operation.EachPartition: // they work without the metadata group
+		Refresh(q.ctx, q.cluster)
+	default:
+		if err := q.cluster.Sync(q.ctx); err != nil {
+			return nil, err
+		}
+	}
+	var own Result
+	var err error
+	switch versioned := binding.Rules[m.Opcode].Version; {
+	case m.Scope != "":
+		return binding.Parse(m.Opcode, m.Scope)
+	case versioned == binding.Group:
+		own, err = q.askCoordinator(leadercall.ReadOnly)
+		if errors.Is(err, protocol.NoQuorum) { // the coordinator does not name the partition
+			err = cmp.Or(q.firstLeaderless(), err)
+		}
+	case versioned == binding.Schedule:
+		own, err = q.askLeader(0, q.Args, leadercall.ReadOnly)
+	default:
+		own, err = q.local()
+	}
+	if errors.Is(err, protocol.Unsupported) {
+		t := Topic{ID: binding.Any}
+		err = nil
+		if m.Opcode != protocol.OpGroupDelete {
+			t, err = q.topic()
+		}
+		return &binding.Scope{Opcode: m.Opcode, Topic: t.ID, Version: binding.Any}, err
+	}
+	if err != nil {
+		return nil, err
+	}
+	return binding.ParseReply(m.Opcode, own.Payload)
+}
+
+// addEnds asks the leaders for the ends that s lacks.
+func (q *request) addEnds(m binding.Request, s *binding.Scope) error {
+	t, err := q.topic()
+	if err != nil {
+		return err
+	}
+	var wanted []uint32
+	for _, n := range m.Missing(s) {
+		if n < t.Partitions && !q.givenUp(t.ID, n) {
+			wanted = append(wanted, n)
+		}
+	}
+	m.Scope = s.String()
+	return EachLeader(q.cluster, t, wanted, func(node uint64, led []uint32) error {
+		reply, err := q.ask(node, t, led, m.AppendTo(nil))
+		if errors.Is(err, protocol.Unsupported) {
+			for _, n := range led {
+				s.Ends[n] = binding.Unlimited
+			}
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		theirs, err := binding.ParseReply(m.Opcode, reply.Payload)
+		if err != nil || len(theirs.Ends) != len(s.Ends) {
+			return errMalformed
+		}
+		for _, n := range led {
+			s.Ends[n] = theirs.Ends[n]
+		}
+		return nil
+	})
+}
+
+// firstLeaderless returns the refusal for a partition of any topic that has no leader, or nil.
+func (q *request) firstLeaderless() error {
+	for _, t := range q.options.Topics() {
+		for n := range t.Partitions {
+			if q.cluster.Leader(t.ID, n) == 0 {
+				return Leaderless(t, n)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,44 @@
+package partition
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/message/binding"
+)
+
+// End returns an end that covers every acknowledged message, and below which no later message can be stored.
+func End(ctx context.Context, p *Partition) (binding.End, error) {
+	log, err := p.ready()
+	if err != nil {
+		return binding.End{}, err
+	}
+	end := log.Written()
+	if p.Replicated() { // another leader can replace what is not committed
+		if _, err := ReadBarrier(ctx, p); err != nil {
+			return binding.End{}, err
+		}
+		end = log.Visible()
+	}
+	return binding.End{Known: true, Offset: end.Offset, Index: end.Index}, nil
+}
+
+// CronVersion returns the log index of a recurring schedule's last change; 0 if there is no such schedule.
+func CronVersion(ctx context.Context, p *Partition, name string) (uint64, error) {
+	st, err := p.openServed()
+	if err != nil {
+		return 0, err
+	}
+	version := st.cron.table.Version(name)
+	p.unlockState()
+	_, err = ReadBarrier(ctx, p)
+	return version, err
+}
+
+// boundQueue returns the subscription that a request names, unless it is newer than the request. state.mu is held.
+func (p *Partition) boundQueue(ctx context.Context, st *state, name string) (*queueState, error) {
+	q := st.queueNamed(name)
+	if q == nil {
+		return nil, NoSubscription(p.topic.Name(), name)
+	}
+	return q, binding.From(ctx).CheckVersion(name, uint64(q.generation))
+}

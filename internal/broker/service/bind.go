@@ -1,0 +1,172 @@
+package service
+
+import (
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"math"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// concurrentEnds is how many partitions of one BIND confirm their leadership at a time.
+const concurrentEnds = 32
+
+// BIND adds what this node knows to the scope. The adapter has authorized the described request, and sets the handle.
+var _ = serve(protocol.OpBind, func(c *call, m *binding.Request) (Reply, error) {
+	s, err := binding.Parse(m.Opcode, m.Scope)
+	if err == nil && s == nil {
+		s, err = c.observe(m)
+	}
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	_ = parallel.Errors(m.Missing(s), concurrentEnds, func(n uint32) error {
+		p, err := c.partition(n)
+		if err == nil {
+			s.Ends[n], err = partition.End(c.ctx, partition.Core(p))
+		}
+		return err
+	}) // the end stays unknown, and the request itself reports the partition's failure
+	return &binding.Reply{Scope: s.String()}, nil
+})
+
+// observe returns the present scope of a request, with unknown ends.
+func (c *call) observe(m *binding.Request) (s *binding.Scope, err error) {
+	s = &binding.Scope{Opcode: m.Opcode, Topic: binding.Any, Version: binding.Any}
+	if m.Opcode == protocol.OpGroupDelete {
+		s.Version, err = c.groupVersion(c.key, "")
+		return s, err
+	}
+	creates := m.Opcode == protocol.OpSubscriptionCreate // also a missing topic, and others may do so at the same time
+	t, err := c.topic()
+	if creates && errors.Is(err, broker.ErrUnknownTopic) {
+		return s, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	s.Topic = t.ID()
+	rule, name := binding.Rules[m.Opcode], binding.Name(m.Opcode, []byte(m.Args))
+	if rule.Ends {
+		s.Ends = make([]binding.End, len(t.Partitions()))
+	}
+	switch rule.Version {
+	case binding.Queue:
+		if generation := seam.Of(c.Broker).Generation(t.ID(), name); generation != 0 || !creates {
+			s.Version = uint64(generation)
+		}
+	case binding.Schema:
+		history, _ := seam.Of(c.Broker).Schema(c.key)
+		s.Version = history.Fingerprint()
+	case binding.Schedule:
+		var p *partition.Partition
+		if p, err = t.Cron(); err == nil {
+			s.Version, err = partition.CronVersion(c.ctx, p, name)
+		}
+	case binding.Group:
+		s.Version, err = c.groupVersion(name, c.key)
+	}
+	return s, err
+}
+
+// CheckScope refuses a request whose topic or queue was created again, before it is passed to a node that may be too
+// old to check that. Each change is checked again where it is made.
+func (s *Service) CheckScope(r Request, scope *binding.Scope) error {
+	if scope.Topic == binding.Any {
+		return nil
+	}
+	t, err := s.Broker.Topic(string(r.Key))
+	if err == nil {
+		err = scope.CheckTopic(t.Name(), t.ID())
+	}
+	if err != nil || binding.Rules[r.Opcode].Version != binding.Queue {
+		return err
+	}
+	name := binding.Name(r.Opcode, r.Args)
+	return scope.CheckVersion(name, uint64(seam.Of(s.Broker).Generation(t.ID(), name)))
+}
+
+// groupVersion hashes a group's committed offsets in one topic, or in all. It is 0 if there are none.
+func (c *call) groupVersion(group, only string) (version uint64, err error) {
+	hash, next := fnv.New64a(), protocol.GroupDescribe{Member: math.MaxUint64}
+	describe := c.Groups.Describe
+	if only == "" { // offsets that are only unavailable must not look like a change later
+		describe = c.Groups.DescribeComplete
+	}
+	for more := true; more; {
+		page, err := describe(group, &next, func(topic string) bool { return only == "" || topic == only })
+		if err != nil {
+			return 0, err
+		}
+		for _, p := range page.Partitions {
+			if p.Committed != protocol.NoStop {
+				fmt.Fprintln(hash, seam.Of(c.Broker).LocalTopic(p.Topic).ID, p.Partition, p.Committed)
+				version = hash.Sum64()
+			}
+			next.Topic, next.Partition = p.Topic, p.Partition+1
+		}
+		more = page.More
+	}
+	return version, nil
+}
+
+// checkGroup refuses to delete offsets that were committed after the request was issued.
+func (c *call) checkGroup(group, only string) error {
+	scope := binding.From(c.ctx)
+	if scope == nil {
+		return nil
+	}
+	version, err := c.groupVersion(group, only)
+	if err != nil {
+		return err
+	}
+	changed := scope.CheckVersion(group, version)
+	if changed == nil {
+		return nil
+	}
+	// The offsets of a running group change all the time, and callers expect EXISTS for it.
+	if info, err := c.Groups.Describe(group, &protocol.GroupDescribe{Limit: 1}, nil); err == nil && len(info.Members) > 0 {
+		return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("group %q has members", group), Actual: uint64(info.Summary.Members),
+			Hint: "stop them, or wait until their sessions expire"}
+	}
+	return changed
+}
+
+// limitSeek replaces the positions of a bound SEEK by offsets that skip no newer message.
+func (c *call) limitSeek(t *broker.Topic, m *protocol.Seek) error {
+	scope := binding.From(c.ctx)
+	if scope == nil {
+		return nil
+	}
+	resolved, err := c.Groups.Seek(c.ctx, t, m.Group, m.Items, true)
+	if err != nil {
+		return err
+	}
+	toStart := make([]protocol.OffsetsItem, len(m.Items))
+	for i, it := range m.Items {
+		toStart[i] = protocol.OffsetsItem{Partition: it.Partition, Position: protocol.Start}
+	}
+	starts, err := c.Groups.Seek(c.ctx, t, m.Group, toStart, true)
+	if err != nil {
+		return err
+	}
+	for i := range m.Items {
+		it := &m.Items[i]
+		end, err := scope.End(it.Partition)
+		if err != nil {
+			return err
+		}
+		offset := min(resolved[i].After, end.Limit(it.Position))
+		it.Position = protocol.At(offset)
+		if offset <= starts[i].After { // retention may have passed it
+			it.Position = protocol.Start
+		}
+	}
+	return nil
+}

@@ -1,0 +1,158 @@
+package binding
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/binary"
+	"fmt"
+	"math"
+
+	"github.com/millrace-mq/millrace/internal/base/bit"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Any is an ID, version or end that sets no limit, for example because its node is too old to report it.
+const Any uint64 = math.MaxUint64
+
+// Scope is what existed when a request was issued. The checks of a nil Scope allow everything.
+type Scope struct {
+	Opcode    protocol.Opcode
+	Confirmed bool // it was taken for a confirmation, so unknown ends are never filled in
+	Topic     uint64
+	Version   uint64 // see Versioned; 0 = it did not exist
+	Ends      []End  // by partition
+}
+
+// End is where a partition ended.
+type End struct {
+	Known  bool
+	Offset uint64
+	Index  uint64 // limits the tickets of delayed messages
+}
+
+// Limit returns the highest offset that a position could have had at this end.
+func (e End) Limit(p protocol.Position) uint64 {
+	if p.Kind == protocol.PositionLast {
+		return e.Offset - min(e.Offset, p.Value)
+	}
+	return e.Offset
+}
+
+// Unlimited is the End that sets no limit.
+var Unlimited = End{true, Any, Any}
+
+type contextKey struct{}
+
+// With returns a context that carries s, which may be nil.
+func With(ctx context.Context, s *Scope) context.Context {
+	if s == nil {
+		return ctx
+	}
+	return context.WithValue(ctx, contextKey{}, s)
+}
+
+// From returns the Scope of a context, or nil.
+func From(ctx context.Context) *Scope {
+	s, _ := ctx.Value(contextKey{}).(*Scope)
+	return s
+}
+
+// CheckTopic refuses a topic that was created after the request was issued.
+func (s *Scope) CheckTopic(name string, id uint64) error {
+	if s == nil || s.Topic == Any || s.Topic == id {
+		return nil
+	}
+	return s.refuse(protocol.UnknownTopic, "topic %s was deleted and created again", name)
+}
+
+// CheckVersion refuses the request if what it names has another version now. Version 0 passes, because there is
+// nothing to lose.
+func (s *Scope) CheckVersion(name string, version uint64) error {
+	if s == nil || s.Version == Any || s.Version == version || version == 0 {
+		return nil
+	}
+	switch Rules[s.Opcode].Version {
+	case Queue:
+		return s.refuse(protocol.UnknownSubscription, "subscription %q was created again", name)
+	case Schema:
+		return s.refuse(protocol.Fenced, "the schema of %s was changed", name)
+	case Schedule:
+		return s.refuse(protocol.Fenced, "schedule %q was changed", name)
+	}
+	return s.refuse(protocol.Fenced, "the offsets of group %q changed", name)
+}
+
+// End returns where a partition ended. One that was added later was empty.
+func (s *Scope) End(partition uint32) (End, error) {
+	switch {
+	case s == nil:
+		return Unlimited, nil
+	case uint64(partition) >= uint64(len(s.Ends)):
+		return End{Known: true}, nil
+	case !s.Ends[partition].Known:
+		return End{}, s.refuse(protocol.NoQuorum, "partition %s only became available", fmt.Sprint(partition))
+	}
+	return s.Ends[partition], nil
+}
+
+// refuse gives a plain call the code that it would have got a moment earlier, which its caller already handles. A
+// confirmation gets FENCED, because it must be asked for again.
+func (s *Scope) refuse(code protocol.Code, format, name string) error {
+	if s.Confirmed {
+		code = protocol.Fenced
+	}
+	return &protocol.Error{Code: code, Detail: fmt.Sprintf(format, name) + " after the request was issued, and the request was not applied",
+		Hint: "check the present state before you repeat it"}
+}
+
+// String encodes the Scope as URL-safe text. That of a nil Scope is empty.
+func (s *Scope) String() string {
+	if s == nil {
+		return ""
+	}
+	b := binary.BigEndian.AppendUint16(nil, uint16(s.Opcode))
+	b = append(b, bit.Of[uint8](s.Confirmed))
+	b = binary.BigEndian.AppendUint64(b, s.Topic)
+	b = binary.BigEndian.AppendUint64(b, s.Version)
+	b = binary.BigEndian.AppendUint32(b, uint32(len(s.Ends)))
+	for _, e := range s.Ends {
+		b = append(b, bit.Of[uint8](e.Known))
+		b = binary.BigEndian.AppendUint64(b, e.Offset)
+		b = binary.BigEndian.AppendUint64(b, e.Index)
+	}
+	return base64.RawURLEncoding.EncodeToString(b)
+}
+
+// Parse reverses String for a Scope of op.
+func Parse(op protocol.Opcode, text string) (*Scope, error) {
+	if text == "" {
+		return nil, nil
+	}
+	const endSize = 17
+	b, err := base64.RawURLEncoding.DecodeString(text)
+	f := protocol.FieldsOf(b)
+	s := &Scope{Opcode: protocol.Opcode(f.U16()), Confirmed: f.U8() != 0, Topic: f.U64(), Version: f.U64()}
+	for range f.Count(protocol.MaxPartitions, endSize) {
+		s.Ends = append(s.Ends, End{f.U8() != 0, f.U64(), f.U64()})
+	}
+	if err != nil || f.Done("scope") != nil || s.Opcode != op {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "the binding is malformed, or belongs to another operation"}
+	}
+	return s, nil
+}
+
+// ParseReply returns the Scope in an encoded Reply.
+func ParseReply(op protocol.Opcode, payload []byte) (*Scope, error) {
+	var reply Reply
+	if err := reply.Decode(payload); err != nil {
+		return nil, err
+	}
+	return reply.scope(op)
+}
+
+func (m *Reply) scope(op protocol.Opcode) (*Scope, error) {
+	if m.Scope == "" {
+		return nil, &protocol.Error{Code: protocol.BadFrame, Detail: "BIND: the response has no scope"}
+	}
+	return Parse(op, m.Scope)
+}

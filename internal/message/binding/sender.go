@@ -1,0 +1,97 @@
+package binding
+
+import (
+	"context"
+	"encoding/binary"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Sender binds all attempts of one request to the same Scope. A nil Sender binds nothing.
+type Sender struct {
+	request   Request
+	confirmed bool
+}
+
+// NewSender returns nil for a request that needs no binding. A preview gets one only from ctx.
+func NewSender(ctx context.Context, op protocol.Opcode, flags uint16, args []byte) *Sender {
+	if shared, ok := ctx.Value(senderKey{}).(*Sender); ok {
+		return shared
+	}
+	if s := From(ctx); s != nil && s.Opcode == op {
+		return &Sender{Request{op, flags, string(args), s.String()}, true}
+	}
+	if !Destructive(op, flags, args) {
+		return nil
+	}
+	return &Sender{request: Request{Opcode: op, Flags: flags, Args: string(args)}}
+}
+
+type senderKey struct{}
+
+// Share returns a context in which NewSender returns s, for a caller that repeats the request itself.
+func (s *Sender) Share(ctx context.Context) context.Context {
+	return context.WithValue(ctx, senderKey{}, s)
+}
+
+// Bind returns the handle for one attempt; 0 if the broker is too old. ask sends BIND on the connection that has
+// answered with hello. After an error the attempt must not be sent.
+func (s *Sender) Bind(hello *protocol.HelloReply, ask func(*Request) ([]byte, error)) (handle uint32, err error) {
+	if s == nil {
+		return 0, nil
+	}
+	if hello.Features&protocol.FeatureBind == 0 {
+		if s.confirmed {
+			err = &protocol.Error{Code: protocol.Unsupported, Hint: "repeat it",
+				Detail: "the connection has moved to an older node, which cannot limit the request to what was confirmed"}
+		}
+		return 0, err
+	}
+	payload, err := ask(&s.request)
+	if err != nil {
+		return 0, err
+	}
+	var reply Reply
+	if err := reply.Decode(payload); err != nil {
+		return 0, err
+	}
+	s.request.Scope = reply.Scope
+	return reply.Handle, nil
+}
+
+// Client is a *client.Client.
+type Client interface {
+	Broker(context.Context) (protocol.HelloReply, error)
+	Ask(ctx context.Context, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error
+}
+
+// Observe returns a context in which requests of op affect only what exists now. Call it before reading what the user
+// is asked to confirm. name is the queue, schedule or group in the request's arguments, if it has one. With an older
+// broker, and with an error, it returns ctx.
+func Observe(ctx context.Context, c Client, op protocol.Opcode, key, name string) (context.Context, error) {
+	hello, err := c.Broker(ctx)
+	if err != nil || hello.Features&protocol.FeatureBind == 0 {
+		return ctx, err
+	}
+	var reply Reply
+	if err := c.Ask(ctx, protocol.OpBind, key, &Request{Opcode: op, Args: string(leadingArgs(op, name))}, &reply); err != nil {
+		return ctx, err
+	}
+	s, err := reply.scope(op)
+	if err != nil {
+		return ctx, err
+	}
+	s.Confirmed = true
+	return With(ctx, s), nil
+}
+
+// leadingArgs returns as much of a request's arguments as its authorization and BIND read.
+func leadingArgs(op protocol.Opcode, name string) (args []byte) {
+	if op == protocol.OpSubscriptionCreate {
+		return (&protocol.SubscriptionSpec{Name: name}).AppendTo(nil)
+	}
+	if startsWithPartition(op) {
+		args = binary.BigEndian.AppendUint32(args, protocol.AllPartitions)
+	}
+	return protocol.AppendStr(args, name)
+}
