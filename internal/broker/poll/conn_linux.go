@@ -44,6 +44,7 @@ type conn struct {
 	waiting int                // calls that use file without mu
 	closed  bool
 	onClose func()
+	watcher *epollWaiter // nil = the socket is in no Set
 }
 
 var errWriting = errors.New("poll: a write is in progress")
@@ -162,6 +163,7 @@ func (c *conn) Write(p []byte) (int, error) {
 
 func (c *conn) Close() error {
 	c.mu.Lock()
+	c.unwatch()
 	again := c.closed
 	c.closed = true // which fixes file and fd
 	if c.onClose != nil {
@@ -175,6 +177,15 @@ func (c *conn) Close() error {
 		return unix.Close(c.fd)
 	}
 	return c.file.Close()
+}
+
+// unwatch takes the socket out of its epoll set; mu is held. Closing does that only if no duplicate of the descriptor
+// is open, and a child process has one between fork and exec.
+func (c *conn) unwatch() {
+	if c.watcher != nil {
+		_ = unix.EpollCtl(c.watcher.inner, unix.EPOLL_CTL_DEL, c.fd, nil) // fails only if the socket is not in the set
+		c.watcher = nil
+	}
 }
 
 // control makes a system call that does not wait.

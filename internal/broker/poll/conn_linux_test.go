@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 )
 
 const testID = 1<<40 | 1<<31 | 7 // needs both halves of an epoll event
@@ -37,6 +38,20 @@ func requireReady(t *testing.T, s *Set) {
 	ids, err := s.Wait(nil)
 	require.NoError(t, err)
 	require.Equal(t, []uint64{testID}, ids)
+}
+
+func TestClosedSocketLeavesTheSetDespiteADuplicate(t *testing.T) {
+	s, c, peer := watched(t)
+	duplicate, err := unix.Dup(c.fd)
+	require.NoError(t, err)
+	defer unix.Close(duplicate)
+	require.NoError(t, peer.Close())
+	requireReady(t, s)
+	require.NoError(t, c.Close())
+	s.Remove(c)
+	ready, err := unix.EpollWait(s.waiter.(*epollWaiter).inner, make([]unix.EpollEvent, 1), 0)
+	require.NoError(t, err)
+	require.Zero(t, ready)
 }
 
 func TestBlockedWriteSurvivesChangesOfTheSet(t *testing.T) {

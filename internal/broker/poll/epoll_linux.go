@@ -59,11 +59,18 @@ func (w *epollWaiter) add(s Source, id uint64) error {
 	if err := c.detach(); err != nil {
 		return err
 	}
-	return unix.EpollCtl(w.inner, unix.EPOLL_CTL_ADD, c.fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(id), Pad: int32(id >> 32)})
+	err := unix.EpollCtl(w.inner, unix.EPOLL_CTL_ADD, c.fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(id), Pad: int32(id >> 32)})
+	if err == nil {
+		c.watcher = w
+	}
+	return err
 }
 
 func (w *epollWaiter) remove(s Source) {
-	_ = s.(*conn).control(func(fd int) error { return unix.EpollCtl(w.inner, unix.EPOLL_CTL_DEL, fd, nil) }) // a closed socket has left the set
+	c := s.(*conn)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.unwatch()
 }
 
 func (w *epollWaiter) wait(ids []uint64) ([]uint64, error) {
