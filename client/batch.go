@@ -329,6 +329,7 @@ type produceRun struct {
 	wire.Run
 	batches   []*batch // one for each frame of Run
 	batchSlot wire.Slot[*batch]
+	sentAt    int64 // by the producer's clock
 
 	compressible bool    // its topic asks for compression
 	compressed   *[]byte // the buffer for its compressed frames, or nil

@@ -253,7 +253,8 @@ func Unnumbered() ProducerOption {
 
 // Linger waits up to d for more messages before sending a batch to an idle partition. With the default of
 // 0, a message is sent immediately if nothing is in flight for its partition, and is otherwise batched
-// until a response arrives or the batch is large enough.
+// until a response arrives or the batch is large enough. If responses take over a millisecond, a lightly
+// loaded producer batches only for about a quarter of that time.
 func Linger(d time.Duration) ProducerOption {
 	return func(c *producerConfig) error {
 		c.linger = d

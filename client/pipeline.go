@@ -21,7 +21,8 @@ const (
 //	              └── failed ←──┘ requeued, oldest first, when nothing is in flight
 //
 // The sender takes one run for each request. Messages accumulate in the open batch while a write is in progress, or
-// while runs are in flight and fewer than Producer.eager bytes are queued.
+// while runs are in flight and fewer than Producer.eager bytes are queued. If ACKs are slow, the topic's pacer ends that
+// wait early.
 //
 // pipeline implements wire.Line. Its methods are called by the application (Send, Async), the connection's reader
 // (answered, onOpen) and writer (takeRun), the link (Rerouted, Lost) and the producer's timer (tick). All pipelines
@@ -52,6 +53,8 @@ type pipeline struct {
 	lingerExpired bool  // the oldest queued batch has waited for Linger
 	unflushed     bool  // it is in Producer.unflushed
 	flushed       bool  // a Flush waits for the queued batches, so they are sent although runs are in flight
+	held          bool  // it is in pacer.held
+	released      bool  // the pacer lets the next run leave although runs are in flight
 	closed        bool  // new messages are refused; accepted ones are still delivered
 	aborted       bool  // all messages were resolved by abort
 	bulk          bool  // it has recently had a batch above bulkBatch
@@ -159,7 +162,7 @@ func (l *pipeline) appendAndUnlock(m *Message, a attributes, e entry, bytes int,
 	if b.records >= l.p.cfg.batchRecords || b.frame.Size() >= l.p.cfg.batchBytes {
 		l.closeBatch()
 	} else if !fresh && (l.inReadyList || l.inFlight.Len() > 0 && l.queued < l.p.eager) {
-		l.p.mu.Unlock() // the pending Take or the next ACK sends the batch
+		l.p.mu.Unlock() // the pending Take, the pacer or the next ACK sends the batch
 		return nil
 	}
 	l.advance()
@@ -261,7 +264,7 @@ func (l *pipeline) sendable() bool {
 		return false
 	case l.queued >= l.p.eager || l.flushed:
 		return true
-	case inFlight > 0:
+	case inFlight > 0 && !l.released:
 		return false
 	}
 	return l.p.cfg.linger == 0 || l.lingerExpired || l.p.flushActive
@@ -285,8 +288,13 @@ func (l *pipeline) advance() {
 		handle, known := l.handle, l.num.epoch
 		l.p.later(func() { l.sendInit(c, handle, known) })
 	case l.handle != 0:
-		if !l.inReadyList && l.sendable() {
+		if l.inReadyList {
+			return
+		}
+		if l.sendable() {
 			l.sender.add(l)
+		} else {
+			l.pace()
 		}
 	case l.opening || l.paused || l.empty() && !l.probe && len(l.claims) == 0:
 	case l.inFlight.Len() > 0: // ACKs are ordered only within a handle, so wait for those of the old one
@@ -304,12 +312,13 @@ func (l *pipeline) unlockAndAct() {
 
 // takeRun puts the next batches in flight. The run's Size is an upper bound until it is sealed. The caller holds mu;
 // the pipeline must be sendable.
-func (l *pipeline) takeRun() *produceRun {
+func (l *pipeline) takeRun(now int64) *produceRun {
 	r := l.p.spareRuns.Pop()
 	if r == nil {
 		r = new(produceRun)
 	}
 	r.Line, r.Handle, r.Level = l, l.handle, l.level
+	r.sentAt, l.released = now, false
 	if l.p.cfg.redriveTo != 0 {
 		r.Flags = protocol.RunRedrive
 	}
@@ -359,12 +368,13 @@ func (l *pipeline) fits(r *produceRun) bool {
 }
 
 // answered applies the result of the oldest run in flight. The caller holds mu.
-func (l *pipeline) answered(result *wire.Run) {
+func (l *pipeline) answered(result *wire.Run, now int64) {
 	r := l.popInFlight(result)
 	if r.Level == protocol.LevelNone {
 		r.Parts = append(r.Parts, wire.Part{Base: NoOffset, Frames: len(r.Frames), Records: r.Records})
 	}
 	if r.Refused == nil {
+		l.topic.pacer.observe(r.sentAt, now)
 		l.acked(r)
 	} else {
 		l.refused(r, r.Refused)

@@ -34,6 +34,8 @@ type topic struct {
 
 	retired atomic.Bool // removed from Producer.topics; see retire
 
+	pacer pacer // guarded by Producer.mu
+
 	// guarded by mu
 	mu      sync.Mutex
 	waiting []waitingMessage

@@ -17,7 +17,6 @@ type sender struct {
 	// guarded by Producer.mu
 	ready  []*pipeline // those that were sendable, oldest first
 	queued bool        // the connection will call Take
-	loaded int         // see prefetch
 	users  int         // pipelines on conn
 
 	taken []*produceRun // owned by the connection's writer
@@ -58,7 +57,7 @@ func (s *sender) add(l *pipeline) {
 // Take implements wire.Sender. A pipeline that has more to send goes to the end of the ready list.
 func (s *sender) Take(request []*wire.Run, limit int, draining bool) []*wire.Run {
 	s.p.mu.Lock()
-	visited, size := 0, 0
+	visited, size, now := 0, 0, s.p.now()
 	for n := len(s.ready); visited < n && size < limit; visited++ {
 		l := s.ready[visited]
 		if l.sender != s {
@@ -68,7 +67,7 @@ func (s *sender) Take(request []*wire.Run, limit int, draining bool) []*wire.Run
 		if draining || !l.sendable() {
 			continue
 		}
-		r := l.takeRun()
+		r := l.takeRun(now)
 		s.taken = append(s.taken, r)
 		size += r.Size
 		if l.sendable() {
@@ -92,25 +91,9 @@ func (s *sender) Take(request []*wire.Run, limit int, draining bool) []*wire.Run
 // Answered implements wire.Sender.
 func (s *sender) Answered(runs []*wire.Run) {
 	s.p.mu.Lock()
-	s.prefetch(runs)
+	now := s.p.now()
 	for _, r := range runs {
-		r.Line.(*pipeline).answered(r)
+		r.Line.(*pipeline).answered(r, now)
 	}
 	s.p.unlock(byCaller)
-}
-
-// prefetch loads the pipelines and batches of runs into the CPU cache, which they have left while the request was in
-// flight. In these short loops the misses overlap; otherwise each run would wait for several in a row. The sum only
-// keeps the compiler from dropping the loads. The caller holds mu.
-func (s *sender) prefetch(runs []*wire.Run) {
-	sum := 0
-	for _, r := range runs {
-		l := r.Line.(*pipeline)
-		sum += int(l.handle) + l.queued + l.inFlight.Len() + len(l.failed) + int(l.loss.epoch) + int(l.resumeAt)
-	}
-	for _, r := range runs {
-		b := r.Line.(*pipeline).inFlight.All()[0].batches[0]
-		sum += int(b.frame.Prelude.Flags) + b.frame.Len() + len(b.entries) + b.records + int(b.base) + b.unreported
-	}
-	s.loaded = sum
 }
