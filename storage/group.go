@@ -108,30 +108,11 @@ func (g *groupFlusher) runTurn() {
 	g.mu.Unlock()
 }
 
-// FlushNow requests a flush of everything that was appended to the logs, which belong to one store. It flushes the
-// journal, or a single log, on the caller's goroutine, which saves two thread switches. Other flushes run in the
-// background, and are requested before it blocks.
-//
-// Durability: none on return; Durable and OnDurable report it.
-func FlushNow(logs []*Log) {
-	var group *groupFlusher
-	for _, l := range logs {
-		l.endMu.Lock()
-		shared, due := l.journalSuffices(), l.synced.Index < l.written.Index
-		l.endMu.Unlock()
-		switch {
-		case shared:
-			group = l.store.journal.group
-			group.want(l, false)
-		case due && len(logs) == 1:
-			l.store.sync.flushNow(l)
-		case due:
-			l.store.sync.want(l, true)
-		}
-	}
-	if group != nil && group.takeNextTurn() {
-		group.runTurn()
-	}
+// active reports whether a flush is running or requested.
+func (g *groupFlusher) active() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.busy || g.now
 }
 
 // takeNextTurn waits for the turn that flushes the logs that are waiting now. It returns false if another goroutine has

@@ -44,7 +44,8 @@ type sharedJournal struct {
 	onDisk       bool        // guarded by createMu: journal files may exist, and NODE may record that
 	createFailed atomic.Bool // create is not retried before the next checkpointAfter interval
 
-	due chan struct{} // requests an immediate checkpoint
+	due    chan struct{} // requests an immediate checkpoint
+	wanted chan struct{} // requests a call of create
 
 	mu     sync.Mutex
 	closed map[string]redo.Generation // directories of logs that were closed without leaving the journal
@@ -87,7 +88,16 @@ func (j *sharedJournal) shouldUse(l *Log) bool {
 	} else if j.streak.Load() < soloAfter && j.streak.Add(1) == soloAfter {
 		j.switches.Store(0)
 	}
-	return j.switches.Load() >= j.after && (j.open.Load() != nil || j.create())
+	return j.switches.Load() >= j.after && (j.open.Load() != nil || j.createFor(l))
+}
+
+// createFor is create for an append to l. That takes seven flushes, so during a burst it runs in the background.
+func (j *sharedJournal) createFor(l *Log) bool {
+	if !l.inBurst() {
+		return j.create()
+	}
+	wakeup.Send(j.wanted)
+	return false
 }
 
 // inUse reports whether small appends currently go into the journal.
@@ -160,6 +170,9 @@ func (j *sharedJournal) maintain(passed <-chan time.Duration) {
 		select {
 		case <-j.store.stop:
 			return
+		case <-j.wanted:
+			j.create()
+			continue
 		case <-j.due:
 		case d := <-passed:
 			j.store.drainBuffers()

@@ -91,6 +91,9 @@ func (l *Log) journalAppend(pos, size int64, held bool) {
 // wantFlush schedules a flush, now or within the write-behind interval. It flushes the journal if that holds all frames
 // that are not durable, and otherwise the segment.
 func (l *Log) wantFlush(now bool) {
+	if now {
+		l.store.sync.history.requested(0)
+	}
 	l.endMu.Lock()
 	shared := l.journalSuffices()
 	l.endMu.Unlock()

@@ -195,7 +195,7 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	s.scanPointsDue = make(chan struct{}, 1)
 	s.scanPointBytes.Store(scanPointBytes)
 	s.files.limit = o.OpenFiles
-	s.journal = sharedJournal{store: s, after: journalAfter, due: make(chan struct{}, 1), closed: map[string]redo.Generation{}}
+	s.journal = sharedJournal{store: s, after: journalAfter, due: make(chan struct{}, 1), wanted: make(chan struct{}, 1), closed: map[string]redo.Generation{}}
 	if o.Elapsed != nil {
 		s.opened = o.Now() - o.Elapsed()
 	}
@@ -350,6 +350,7 @@ func (s *Store) unflushed() (bytes, running int64) {
 // flushedFrames counts a successful flush that lasted took ns, and reports it to OnFlush.
 func (s *Store) flushedFrames(frames uint64, took int64) {
 	s.count.syncNanos.Add(uint64(max(0, took)))
+	s.sync.history.completed(time.Duration(took))
 	if s.opts.OnFlush != nil {
 		s.opts.OnFlush(frames, took)
 	}

@@ -3,7 +3,11 @@ package storage
 import (
 	"runtime"
 	"sync"
+	"sync/atomic"
 )
+
+// burstSyncs is how many flushes of logs in a burst may run for each worker, in addition to its own.
+const burstSyncs = 16
 
 // syncer flushes the logs of one disk, each with its own fdatasync.
 //
@@ -15,7 +19,8 @@ import (
 // A log is in the queue at most once. Everything appended during a flush is covered by the next one, which is group
 // commit. Each job is one log, so a slow file does not delay the others.
 type syncer struct {
-	store *Store
+	store   *Store
+	history flushHistory
 
 	mu      sync.Mutex // guards the fields below and the syncState of every log
 	work    *sync.Cond
@@ -23,6 +28,7 @@ type syncer struct {
 	head    *Log       // of the queue: logs to flush now, linked by syncState.next
 	tail    *Log       // of the queue
 	waiting []*Log     // logs with unflushed bytes, to be queued at the next interval
+	extra   int        // flushes that run on their own goroutines
 	closed  bool
 
 	workers sync.WaitGroup
@@ -35,6 +41,8 @@ type syncState struct {
 	waiting bool // in waiting
 	running bool // the log is being flushed
 	again   bool // another flush was requested during the running one
+
+	burstUntil atomic.Int64 // ns; 0 = no burst. See Log.prepared
 }
 
 func newSyncer(s *Store) *syncer {
@@ -65,7 +73,21 @@ func (y *syncer) want(l *Log, now bool) {
 	}
 }
 
+// active reports whether a flush of l is running or queued.
+func (y *syncer) active(l *Log) bool {
+	y.mu.Lock()
+	defer y.mu.Unlock()
+	return l.sync.running || l.sync.queued
+}
+
+// push starts or queues a flush of l, which has none running or queued; mu is held.
 func (y *syncer) push(l *Log) {
+	if l.inBurst() && !y.closed && y.extra < burstSyncs*y.store.opts.ParallelSyncs {
+		y.extra++
+		l.sync.running = true
+		y.workers.Go(func() { y.runExtra(l) })
+		return
+	}
 	l.sync.queued = true
 	if y.head == nil {
 		y.head = l
@@ -115,14 +137,29 @@ func (y *syncer) run() {
 		if y.head == nil {
 			return
 		}
-		l := y.pop()
-		l.sync.running = true
-		y.mu.Unlock()
-		runtime.Gosched() // appends that are ready to run join this group
-		l.flush()
-		y.mu.Lock()
-		y.endFlush(l)
+		y.flush(y.pop())
 	}
+}
+
+// runExtra flushes a log in a burst, and then those that found the limit reached.
+func (y *syncer) runExtra(l *Log) {
+	y.mu.Lock()
+	defer y.mu.Unlock()
+	y.flush(l)
+	for y.head != nil && (y.closed || y.head.inBurst()) { // after close, the workers may have ended
+		y.flush(y.pop())
+	}
+	y.extra--
+}
+
+// flush flushes a log that is not queued; mu is held, and released meanwhile.
+func (y *syncer) flush(l *Log) {
+	l.sync.running = true
+	y.mu.Unlock()
+	runtime.Gosched() // appends that are ready to run join this group
+	l.flush()
+	y.mu.Lock()
+	y.endFlush(l)
 }
 
 // endFlush queues l again if that was requested during its flush; mu is held.

@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -131,9 +132,7 @@ func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
 		return mark{}, l.refused(err)
 	}
 	end := l.writtenMark()
-	age := l.opts.Load().SegmentAge
-	due := end.pos+size > l.segmentBytes.Load() ||
-		age > 0 && now > l.active.firstTS && time.Duration(now-l.active.firstTS) >= age
+	due := l.rollDue(end.pos+size, now)
 	switch {
 	case end.seg != l.active: // openActive must have created the segment that follows a sealed one
 		return mark{}, l.fail(errors.New("tail is not in the active segment"))
@@ -146,6 +145,12 @@ func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
 		return l.writtenMark(), nil
 	}
 	return end, nil
+}
+
+// rollDue reports whether the active segment is too old, or would be too large with size bytes.
+func (l *Log) rollDue(size int64, now uint64) bool {
+	age := l.opts.Load().SegmentAge
+	return size > l.segmentBytes.Load() || age > 0 && now > l.active.firstTS && time.Duration(now-l.active.firstTS) >= age
 }
 
 // maxSegments limits the segments of a log, because the manifest lists all of them and is rewritten for each new one.
@@ -183,6 +188,7 @@ func (l *Log) openActive() error {
 	if l.active != nil {
 		return nil
 	}
+	defer l.prepared(l.store.opts.Now())
 	l.SetTerm(l.manifest.Term)
 	if l.manifest.Closed != nil || l.manifestDirty {
 		keep := l.manifest.Closed
@@ -267,11 +273,14 @@ func (l *Log) createWal(name string) (vfs.File, error) {
 
 // roll seals the active segment and starts the next one. The old one is durable before the new one gets a frame.
 func (l *Log) roll() error {
-	if err := l.syncLocked(); err != nil {
-		return err
-	}
+	defer l.prepared(l.store.opts.Now())
 	s, end := l.active, l.writtenMark()
-	err := l.syncIndex(end.pos)
+	flushes := []func() error{l.syncLocked, func() error { return l.syncIndex(end.pos) }}
+	errs := parallel.Errors(flushes, l.store.opts.ParallelSyncs, func(flush func() error) error { return flush() })
+	if errs[0] != nil {
+		return errs[0]
+	}
+	err := errs[1]
 	if lacksDescriptors(err) {
 		return err
 	}

@@ -123,7 +123,7 @@ var keys = slices.Concat([]Key{
 		Doc:   "Start writing dirty pages at least this often while a segment is written to.",
 		field: func(c *Config) any { return &c.Storage.WriteBehindInterval }},
 	{Name: "storage.parallel_syncs", Kind: KindInt, Default: "8", Min: 1, Max: 256, Unit: "syncs",
-		Doc:   "Maximum concurrent fsync calls, over all partitions.",
+		Doc:   "Maximum concurrent fsync calls for appends, over all partitions. More run briefly when many partitions are opened or start a segment.",
 		field: func(c *Config) any { return &c.Storage.ParallelSyncs }},
 	{Name: "storage.journal_bytes", Kind: KindSize, Default: "64MiB", Min: 64 * kib, Max: gib, Zero: "no journal", Unit: "bytes",
 		Doc:   "Size of the shared journal, through which one write and one sync serve small appends to many partitions. A start after a crash reads it into memory.",

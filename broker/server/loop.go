@@ -25,6 +25,7 @@ const (
 // publishLoop serves connections that only publish, in place of their readers. Each pass reads the ready connections
 // once, appends, flushes and writes the acks, all on one goroutine. Input collects in the sockets meanwhile and wakes
 // nobody, which makes a group commit without a timer. On a cluster node, a round takes the place of the flush.
+// If the disk is slow or others flush too, the flush runs in the background, and the loop goes on reading.
 //
 // Any step before the acks may block on the disk. After stallTime the pass is dissolved: its connections return to
 // their readers, which complete their own parts of it, and a new goroutine continues the loop.
@@ -32,6 +33,7 @@ type publishLoop struct {
 	// immutable
 	server *Server
 	kind   traffic // durableRuns or writtenRuns
+	caller storage.FlushCaller
 
 	mu      sync.Mutex // never held across disk I/O
 	set     *poll.Set  // nil until the first connection joins
@@ -53,7 +55,7 @@ type publishLoop struct {
 func newLoops(s *Server, kind traffic) []*publishLoop {
 	loops := make([]*publishLoop, min(max(runtime.GOMAXPROCS(0)/2, 1), maxLoops))
 	for i := range loops {
-		loops[i] = &publishLoop{server: s, kind: kind, members: make(map[uint64]*conn)}
+		loops[i] = &publishLoop{server: s, kind: kind, caller: storage.FlushCaller(i + 1), members: make(map[uint64]*conn)}
 	}
 	return loops
 }
@@ -118,10 +120,10 @@ func (l *publishLoop) run() {
 			return
 		}
 		isRound := p.replicated && r.begin(p)
-		p.store(p.batches)
+		p.storeAll()
 		if p.flushes && l.startFlush(p) {
 			logs = appendLogs(logs[:0], p.batches)
-			storage.FlushNow(logs)
+			storage.FlushAs(l.caller, logs)
 			clear(logs)
 		}
 		if !l.endPass(p) {
@@ -178,6 +180,7 @@ func (l *publishLoop) gather(p *pass) bool {
 			l.release(c, handBack{err: err})
 		}
 	}
+	p.findPreparations()
 	return true
 }
 

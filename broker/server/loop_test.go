@@ -476,3 +476,24 @@ func TestLoopReleasesConnectionsThatEnd(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyAnInterruptedRequestPreparesFurtherPartitions(t *testing.T) {
+	for interrupted, want := range map[bool]int{false: 2, true: 6} {
+		testenv.Run(t, func(t *testing.T) {
+			b := testenv.Start(t)
+			connect(t, b).create("t", withPartitions(6))
+			u := newPublisher(connect(t, b), "t")
+			u.open("other", 0)
+			u.handles = u.handles[:2]
+			request := slices.Concat(run(protocol.LevelTopic, u.handles[0], 1, batch("v")), run(protocol.LevelTopic, u.handles[1], 1, batch("v")))
+			if interrupted {
+				request = append(request, request[0])
+			}
+			u.write(request)
+			u.requireAcks(protocol.OK)
+			require.EqualValues(t, want, stat(b, "open_segments"))
+			testenv.Sleep(time.Minute)
+			require.Zero(t, stat(b, "open_segments"), "a prepared log becomes idle without an append")
+		})
+	}
+}

@@ -29,7 +29,8 @@ type pass struct {
 	bytes   int
 	room    int // entries that all batches have capacity for
 
-	publishers int // conns that have a run; the others read nothing, or only a part of one
+	publishers   int // conns that have a run; the others read nothing, or only a part of one
+	preparations []preparation
 
 	replicated bool // the server is a cluster node
 	shared     bool // other passes may join the write
@@ -38,9 +39,11 @@ type pass struct {
 
 // runBatch is the runs of a pass for one partition.
 type runBatch struct {
-	part    *broker.Partition
-	entries []storage.Entry
-	sync    bool // at least one run must become durable
+	part     *broker.Partition
+	entries  []storage.Entry
+	sync     bool // at least one run must become durable
+	growth   storage.Growth
+	prepares bool // it is in pass.preparations
 
 	// lock has capacity 1 and guards the fields below until written is set. It is held across disk I/O, and virtual time
 	// would stop for a goroutine that waits for a mutex.
@@ -75,18 +78,25 @@ func (p *pass) add(c *conn) {
 		p.room -= cap(b.entries)
 		b.entries = append(b.entries, storage.Entry{Run: r.run})
 		p.room += cap(b.entries)
+		b.growth.Bytes += int64(len(r.run.Bytes))
+		b.growth.Records += r.run.Records
 		b.sync = b.sync || r.level >= protocol.LevelDurable
 	}
 }
 
-func (p *pass) batchOf(part *broker.Partition) *runBatch {
-	n := len(p.batches)
-	if n > 0 && p.batches[0].part == part {
+// find returns the partition's batch, or nil.
+func (p *pass) find(part *broker.Partition) *runBatch {
+	if len(p.batches) > 0 && p.batches[0].part == part {
 		return p.batches[0]
 	}
-	if b := p.index[part]; b != nil {
+	return p.index[part]
+}
+
+func (p *pass) batchOf(part *broker.Partition) *runBatch {
+	if b := p.find(part); b != nil {
 		return b
 	}
+	n := len(p.batches)
 	p.batches = slices.Grow(p.batches, 1)[:n+1]
 	if p.batches[n] == nil {
 		p.batches[n] = &runBatch{lock: make(chan struct{}, 1)}
@@ -120,11 +130,7 @@ func (p *pass) staged() bool { return p.shared || len(p.batches) > 1 }
 // store appends batches of the pass and writes them to the kernel, unless another goroutine has done so.
 func (p *pass) store(batches []*runBatch) {
 	for _, b := range batches {
-		b.lock <- struct{}{}
-		for len(b.outcomes) < len(b.entries) {
-			p.appendNext(b)
-		}
-		<-b.lock
+		p.appendBatch(b)
 	}
 	if p.shared {
 		runtime.Gosched() // let runnable readers stage their appends for the same write
@@ -136,6 +142,15 @@ func (p *pass) store(batches []*runBatch) {
 		}
 		<-b.lock
 	}
+}
+
+// appendBatch appends the entries that no other goroutine has appended.
+func (p *pass) appendBatch(b *runBatch) {
+	b.lock <- struct{}{}
+	for len(b.outcomes) < len(b.entries) {
+		p.appendNext(b)
+	}
+	<-b.lock
 }
 
 // appendNext appends as many of the batch's remaining entries as can share one call. If the first is delayed, it
@@ -212,7 +227,8 @@ func (c *conn) appendRuns() {
 	p := c.server.spares.pass()
 	p.shared = c.server.numConns.Load() >= manyConnections
 	p.add(c)
-	p.store(p.batches)
+	p.findPreparations()
+	p.storeAll()
 	c.queueAcks()
 	c.server.spares.keepPass(p)
 }

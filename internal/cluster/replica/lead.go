@@ -73,6 +73,9 @@ func (g *Group) takeOver(term uint32) {
 
 // beginTerm writes the entry with which Raft begins a term.
 func (g *Group) beginTerm(index uint64) error {
+	if g.replica.NeedsPreparation(nil) && g.n.startWorker() {
+		defer g.n.queue.rejoin()
+	}
 	g.log.SetTerm(g.lead.term)
 	end, err := g.log.AppendMixed(control(protocol.ControlNoop, nil), true)
 	if err != nil {

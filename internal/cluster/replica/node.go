@@ -69,7 +69,7 @@ type Node struct {
 	inbox   byteBudget
 	copy    copyLimits
 
-	assigned   [workers]assignment
+	assigned   [workers + spareWorkers]assignment
 	progress   progress
 	troubled   troubled
 	suspended  atomic.Pointer[error]
@@ -96,7 +96,10 @@ func Open(cfg Config) (*Node, error) {
 	n.SetUnfit(FullDisk, cfg.Store.Full()) // before the first announcement
 	n.queue.workers, n.queue.timer = workers, time.AfterFunc(passPatience, n.relieve)
 	for i := range n.assigned {
-		n.running.Go(func() { n.work(&n.assigned[i]) })
+		n.queue.unused = append(n.queue.unused, &n.assigned[i])
+	}
+	for range workers {
+		n.startWorker()
 	}
 	n.running.Go(n.runTicker)
 	return n, nil

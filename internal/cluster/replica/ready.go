@@ -164,6 +164,9 @@ func (g *Group) follow(from uint64, frames []byte) error {
 	if err := g.expectChanges(changes); err != nil {
 		return err
 	}
+	if g.replica.NeedsPreparation(frames[start:]) && g.n.startWorker() {
+		defer g.n.queue.rejoin()
+	}
 	err := g.replica.Append(frames[start:], true)
 	for _, change := range changes {
 		if change.Index <= g.log.Written().Index {

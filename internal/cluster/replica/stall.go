@@ -177,7 +177,7 @@ func (n *Node) watchDisk() {
 	if stalled { // a leader can block while it steps down, behind a lock that its hung append holds
 		blocked = busy
 	}
-	if len(blocked) == workers {
+	if len(blocked) == n.liveWorkers() {
 		blocked = n.Groups()
 	}
 	for _, g := range blocked {

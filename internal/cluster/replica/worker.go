@@ -9,9 +9,11 @@ import (
 // Groups run in passes. One worker runs every group that is ready, and then flushes the transport, so that their
 // messages share one write to each node. Further workers join only while a pass takes long.
 const (
-	// workers is how many groups can run at a time. It exceeds the number of processors because a group waits for the
-	// disk when it starts a segment.
+	// workers is how many groups can run at a time. It exceeds the number of processors because a group can wait for
+	// the disk.
 	workers = 16
+	// spareWorkers is how many more can take the place of workers that wait while a log is opened or starts a segment.
+	spareWorkers = 256
 
 	maxPass = 256 // groups
 
@@ -20,7 +22,7 @@ const (
 )
 
 func (n *Node) work(a *assignment) {
-	for n.queue.await() {
+	for n.queue.await(a) {
 		ran := 0
 		for ; ran < maxPass; ran++ {
 			g := n.queue.pop()
@@ -36,6 +38,35 @@ func (n *Node) work(a *assignment) {
 	}
 }
 
+// startWorker starts a worker, and reports whether the limit allowed it. The simulator has none.
+func (n *Node) startWorker() bool {
+	q := &n.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	last := len(q.unused) - 1
+	if last < 0 {
+		return false
+	}
+	a := q.unused[last]
+	q.unused = q.unused[:last]
+	n.running.Go(func() { n.work(a) })
+	return true
+}
+
+// rejoin counts the calling worker again, after it has started another in its place. The next one without work ends.
+func (q *runQueue) rejoin() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.workers++
+}
+
+// liveWorkers counts the workers, including the replaced ones.
+func (n *Node) liveWorkers() int {
+	n.queue.mu.Lock()
+	defer n.queue.mu.Unlock()
+	return len(n.assigned) - len(n.queue.unused)
+}
+
 // relieve runs when a pass may have lasted for passPatience.
 func (n *Node) relieve() {
 	n.cfg.Transport.Flush()
@@ -46,11 +77,12 @@ func (n *Node) relieve() {
 type runQueue struct {
 	mu         sync.Mutex
 	ready      sync.Cond
-	head, tail *Group      // linked by Group.next
-	workers    int         // that were started
-	sleeping   int         // workers that wait for ready and have not been signaled
-	timer      *time.Timer // calls Node.relieve; nil in the simulator
-	armed      bool        // the timer is running
+	head, tail *Group        // linked by Group.next
+	workers    int           // that were started, and are not replaced
+	unused     []*assignment // one for each worker that can still be started
+	sleeping   int           // workers that wait for ready and have not been signaled
+	timer      *time.Timer   // calls Node.relieve; nil in the simulator
+	armed      bool          // the timer is running
 	closed     bool
 }
 
@@ -97,11 +129,16 @@ func (q *runQueue) addWorker() {
 	}
 }
 
-// await waits until a group is ready. It returns false once the queue is closed and empty.
-func (q *runQueue) await() bool {
+// await waits until a group is ready. It returns false if the queue is empty, and is closed or has too many workers.
+func (q *runQueue) await(a *assignment) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for q.head == nil && !q.closed {
+		if q.workers > workers {
+			q.workers--
+			q.unused = append(q.unused, a)
+			return false
+		}
 		q.sleeping++
 		q.ready.Wait()
 	}

@@ -1,0 +1,89 @@
+package storage
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// slowFlush is the average flush time from which FlushAs does not block. Its caller could wait for two flushes.
+	slowFlush = 2500 * time.Microsecond
+	// contendedFlushes is for how many flushes FlushAs does not block after two callers have competed for one.
+	contendedFlushes = 16
+)
+
+// FlushCaller identifies a regular caller of FlushAs within a store. It must not be 0.
+type FlushCaller int32
+
+// flushHistory is what FlushAs knows of a store's recent flushes. Concurrent updates may be lost, which is harmless.
+type flushHistory struct {
+	average        atomic.Int64  // moving average of their duration, ns
+	count          atomic.Uint64 // completed flushes
+	contendedUntil atomic.Uint64 // a value of count
+	requester      atomic.Int32  // the FlushCaller of the latest request; 0 = any other source
+}
+
+// completed records a flush. The duration is capped, so that one hung flush does not make the disk count as slow.
+func (h *flushHistory) completed(took time.Duration) {
+	average := h.average.Load()
+	sample := int64(min(max(took, 0), 4*slowFlush))
+	h.average.Store(average + (sample-average)/8)
+	h.count.Add(1)
+}
+
+// requested records a request, and reports whether the previous one had another source.
+func (h *flushHistory) requested(by FlushCaller) (changed bool) {
+	if changed = FlushCaller(h.requester.Load()) != by; changed {
+		h.requester.Store(int32(by))
+	}
+	return changed
+}
+
+// FlushAs is FlushNow for a caller whose further input waits while it blocks. It blocks only if the disk is fast and
+// nobody competes for its flushes. Otherwise it requests the flush and returns: the next one would start before the
+// caller has appended that input, which would then wait for a third.
+func FlushAs(caller FlushCaller, logs []*Log) {
+	if len(logs) == 0 {
+		return
+	}
+	s := logs[0].store
+	h := &s.sync.history
+	if h.requested(caller) && (s.journal.group.active() || s.sync.active(logs[0])) {
+		h.contendedUntil.Store(h.count.Load() + contendedFlushes)
+	}
+	block := h.count.Load() >= h.contendedUntil.Load() && time.Duration(h.average.Load()) < slowFlush
+	flushLogs(logs, block)
+}
+
+// FlushNow requests a flush of everything that was appended to the logs, which belong to one store. It flushes the
+// journal, or a single log, on the caller's goroutine, which saves two thread switches. Other flushes run in the
+// background, and are requested before it blocks.
+//
+// Durability: none on return; Durable and OnDurable report it.
+func FlushNow(logs []*Log) { flushLogs(logs, true) }
+
+// flushLogs is FlushNow if block is set. Otherwise all flushes run in the background.
+func flushLogs(logs []*Log, block bool) {
+	var group *groupFlusher
+	for _, l := range logs {
+		l.endMu.Lock()
+		shared, due := l.journalSuffices(), l.synced.Index < l.written.Index
+		l.endMu.Unlock()
+		switch {
+		case shared:
+			group = l.store.journal.group
+			group.want(l, false)
+		case due && block && len(logs) == 1:
+			l.store.sync.flushNow(l)
+		case due:
+			l.store.sync.want(l, true)
+		}
+	}
+	switch {
+	case group == nil:
+	case !block:
+		group.promote()
+	case group.takeNextTurn():
+		group.runTurn()
+	}
+}
