@@ -29,8 +29,13 @@ func createTopic(t *testing.T, c *client.Client, name string, options ...client.
 	require.NoError(t, err)
 }
 
+// It is isolated because t.Chdir opens the repository's root, which would tie this package's cached result to the
+// modification times of .git and bin.
 func TestInMemoryNeverClaimsDurable(t *testing.T) {
-	system.Test(t)
+	system.Isolated(t, testInMemoryNeverClaimsDurable)
+}
+
+func testInMemoryNeverClaimsDurable(t *testing.T) {
 	t.Chdir(t.TempDir())
 	c := startInMemory(t)
 	createTopic(t, c, "strict", client.TopicDurability(protocol.LevelDurable))

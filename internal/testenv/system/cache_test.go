@@ -82,4 +82,7 @@ func TestChecksumCoversWhatChildProcessesRead(t *testing.T) {
 		write(t, filepath.Join(root, file), "text")
 		require.Equal(t, counts, checksum() != before, file)
 	}
+	before := checksum()
+	require.NoError(t, os.Chmod(filepath.Join(root, "deploy/alerts.yml"), 0o755))
+	require.NotEqual(t, before, checksum(), "the permission to execute")
 }

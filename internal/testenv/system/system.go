@@ -116,6 +116,7 @@ func Tool(t testing.TB, names ...string) string {
 
 // Isolated runs the body of a top-level test in a process of its own. It is for tests that measure
 // process-wide state: memory, allocations, goroutine stacks, descriptors or resource limits.
+// The test cache does not see the files and environment variables that the body reads, so read them before the call.
 func Isolated(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
 	Test(t)
