@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
@@ -76,9 +77,13 @@ func TestSDK(t *testing.T) {
 		}
 	})
 	t.Run("0.4.0", func(t *testing.T) {
+		release, _ := releases.Find("0.4.0")
+		if exec.Command("git", "cat-file", "-e", release.Commit).Run() != nil {
+			t.Skip("needs the git history")
+		}
 		tree := t.TempDir()
-		out, err := exec.Command(root+"/internal/compat/testdata/build-release.sh", "0.4.0", tree).CombinedOutput()
-		require.NoError(t, err, "%s\nThis needs the git history.", out)
+		out, err := exec.Command(root+"/internal/compat/testdata/build-release.sh", release.Version, tree).CombinedOutput()
+		require.NoError(t, err, "%s", out)
 		for _, k := range sdks {
 			k.testOldBroker(t, tree+"/bin/millrace")
 		}
