@@ -74,9 +74,6 @@ func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
 
 func testReleasedPrograms(t *testing.T, r Release) {
 	t.Parallel()
-	if r != oldest && r != newest && !soak.Enabled() {
-		t.Skip("needs TEST_SOAK")
-	}
 	bin := buildRelease(t, r)
 	t.Run("CLI", func(t *testing.T) {
 		got, err := Session(r, system.Binary(t), filepath.Join(bin, "millrace"), t.TempDir())
@@ -94,6 +91,9 @@ func testReleasedPrograms(t *testing.T, r Release) {
 			runFeatureClient(t, bin, dir, broker.Client)
 		}
 	})
+	if r != newest && !soak.Enabled() {
+		return
+	}
 	if r.Since("0.2.0") {
 		t.Run("rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, r, filepath.Join(bin, "millrace")) })
 	}
