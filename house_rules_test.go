@@ -40,7 +40,7 @@ var layers = [][]string{
 	{"internal/cluster"},
 	{"broker", "internal/broker"},
 	{"client"},
-	{"storage", "internal/format"},
+	{"storage", "internal/storage", "internal/format"},
 	{"internal/message"},
 	{"protocol", "internal/protocol"},
 	{"internal/base"},

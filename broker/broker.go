@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -87,6 +88,7 @@ type Broker struct {
 	brokerHandle
 	options Options
 	log     *slog.Logger
+	disk    *diskwatch.Disk
 	store   *storage.Store
 	rt      *partition.Runtime
 	catalog topicCatalog
@@ -108,6 +110,8 @@ type Broker struct {
 	damaged unservedTopics
 	origins originWatch
 
+	stopWatch func() // ends the goroutines of disk
+
 	closed   atomic.Bool
 	onTopics atomic.Pointer[func()]
 	stop     context.CancelFunc // ends the background goroutines
@@ -124,16 +128,22 @@ type (
 //
 // Errors: vfs.ErrLocked, *storage.SealedError, those of the disk.
 func Open(o Options) (*Broker, error) {
+	o.complete()
+	stopWatch := o.observeDisk().Start(o.Log) // first, because recovery can block too
 	b, err := openIdle(o)
-	if err == nil {
-		b.startWorkers()
+	if err != nil {
+		stopWatch()
+		return nil, err
 	}
-	return b, err
+	b.stopWatch = stopWatch
+	b.startWorkers()
+	return b, nil
 }
 
 // openIdle is Open without the background goroutines, so nothing expires, fires or is relayed. closeAll ends it.
 func openIdle(o Options) (*Broker, error) {
 	o.complete()
+	disk := o.observeDisk()
 	clock := openClock(&o)
 	began := o.Now()
 	var reference func() int64 // nil = the clock is trusted
@@ -172,7 +182,7 @@ func openIdle(o Options) (*Broker, error) {
 	if err != nil {
 		return nil, errors.Join(err, store.Close())
 	}
-	b := &Broker{options: o, upgrade: upgrade, log: o.Log, store: store, ids: make(map[uint64]bool)}
+	b := &Broker{options: o, upgrade: upgrade, log: o.Log, disk: disk, store: store, ids: make(map[uint64]bool)}
 	b.brokerHandle = seam.NewHandle(internals{b})
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
@@ -236,6 +246,7 @@ func (b *Broker) Close() error {
 	if !first {
 		return nil
 	}
+	defer b.stopWatch()
 	b.catalog.shutDown()
 	return b.closeAll()
 }

@@ -28,8 +28,8 @@ func (u *unservedTopics) reason(name string) error {
 	return err
 }
 
-// Health reports what is wrong with the broker now. Every status surface is derived from it. It waits for no
-// append and no flush.
+// Health reports what is wrong with the broker now. Every status surface is derived from it. It never waits
+// for the disk.
 func (b *Broker) Health() health.Report { return b.health(b.store.Stats()) }
 
 // InMemory returns the size of a broker that runs on vfs.Volatile, where nothing survives a restart, and otherwise 0.
@@ -38,13 +38,14 @@ func (b *Broker) InMemory() int64 { return vfs.VolatileSize(b.options.FS) }
 func (b *Broker) health(s storage.StoreStats) health.Report {
 	full, failing := b.rt.DiskTrouble()
 	r := health.Report{FreeBytes: s.FreeBytes, Flush: time.Duration(s.SyncRunning), ClockAhead: s.ClockAhead, DiskFull: s.Full || full, DiskError: failing, InMemory: b.InMemory() > 0}
+	health.SetDisk(&r, b.disk.Status())
 	b.damaged.reasons.Range(func(name, reason any) bool {
 		r.Findings = append(r.Findings, partition.Finding(health.Unserved, name.(string), 0, reason.(error)))
 		return true
 	})
 	for _, t := range b.topics.inOrder() {
 		for _, p := range t.Partitions() {
-			r.Findings = p.core.AppendFindings(r.Findings)
+			r.Findings = p.appendUnreadable(p.core.AppendFindings(r.Findings))
 		}
 	}
 	for i, f := range r.Findings {

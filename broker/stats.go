@@ -98,7 +98,7 @@ func (b *Broker) Stats() []protocol.Stat {
 // storageStats are the statistics of the disk.
 func (b *Broker) storageStats() []protocol.Stat {
 	c, s := &b.rt.Counts, b.store.Stats()
-	h := b.health(s)
+	h, disk := b.health(s), b.disk.Status()
 	return []protocol.Stat{
 		{Name: "storage_failures", Value: b.counts.failures.Load()},
 		{Name: "partitions_damaged", Value: h.Count(health.Damaged)},
@@ -135,7 +135,8 @@ func (b *Broker) storageStats() []protocol.Stat {
 		{Name: "buffered_bytes", Value: uint64(s.Buffered)},
 		{Name: "open_segments", Value: uint64(s.OpenSegments)},
 		{Name: "zeroed_bytes", Value: s.ZeroedBytes},
-		{Name: "storage_errors", Value: s.Errors},
+		{Name: "storage_errors", Value: s.Errors + disk.Failures},
+		{Name: "disk_call_running_nanos", Value: uint64(disk.Oldest.Age)},
 		{Name: "disk_free_bytes", Value: s.FreeBytes},
 		{Name: "disk_full", Value: bit.Of[uint64](h.DiskFull)},
 		{Name: "clock_ahead", Value: bit.Of[uint64](s.ClockAhead)},

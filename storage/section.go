@@ -9,6 +9,7 @@ import (
 	"sort"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -379,6 +380,9 @@ func (l *Log) sectionAt(c *Cursor, end mark, here int64, stop uint64, limit int6
 	pos, offset := here, endOffset
 	if err == nil && here > c.pos && (here-c.pos > limit || endOffset > stop) {
 		pos, offset, err = seg.boundary(c, here, endOffset, stop, limit)
+	}
+	if err == nil {
+		err = diskwatch.Check(seg.file, c.pos, pos-c.pos)
 	}
 	if err != nil || pos == c.pos {
 		err = seg.recordDamage(err, end)

@@ -12,6 +12,7 @@ const unknownSpace = math.MaxUint64
 // freeSpace returns the free bytes of the disk, including those of the reserve file, or unknownSpace.
 func (s *Store) freeSpace() (uint64, error) {
 	free, total, err := s.fs.Space()
+	s.free.Store(free)
 	if err == nil && total == 0 {
 		return unknownSpace, nil
 	}
@@ -21,7 +22,7 @@ func (s *Store) freeSpace() (uint64, error) {
 	return free, err
 }
 
-// Full reports whether messages are refused to keep the reserve. Unlike Stats, it does not ask the disk.
+// Full reports whether messages are refused to keep the reserve. It does not ask the disk.
 func (s *Store) Full() bool {
 	if s.memory.size > 0 { // memory can fill between two ticks
 		s.checkSpace()

@@ -118,7 +118,8 @@ type Store struct {
 	full     atomic.Bool // the disk has less than Reserve bytes free
 	lowSpace atomic.Bool // free space is so low that appends are not buffered or journaled, and can therefore be refused
 
-	exhausted atomic.Bool // less than 1/64 of the reserve is left
+	free      atomic.Uint64 // bytes, as the disk last reported them
+	exhausted atomic.Bool   // less than 1/64 of the reserve is left
 
 	mu     sync.Mutex // guards the fields below
 	logs   map[*Log]struct{}
@@ -308,10 +309,9 @@ func (s *Store) NodeID() uint64 { return s.node.ID }
 // WasClean reports whether the last run ended with Close.
 func (s *Store) WasClean() bool { return s.clean }
 
-// Stats returns the store's counters.
+// Stats returns the store's counters. It does not wait for the disk, so FreeBytes can be four write-behind intervals old.
 func (s *Store) Stats() StoreStats {
-	free, _, err := s.fs.Space()
-	s.noteError(err)
+	full := s.Full() // first: in memory it updates free
 	c := &s.count
 	unsynced, running := s.unflushed()
 	j := s.journal.stats()
@@ -324,7 +324,7 @@ func (s *Store) Stats() StoreStats {
 		Compacted: c.compacted.Load(), CompactedBytes: c.compactedBytes.Load(),
 		Archived: c.archived.Load(), ArchivedBytes: c.archivedBytes.Load(), Unarchived: c.unarchived.Load(),
 		Appends: c.appends.Load(), AppendedBytes: c.appendedBytes.Load(), ZeroedBytes: c.zeroed.Load(),
-		Errors: c.errors.Load(), FreeBytes: free, Full: s.full.Load(), ClockAhead: s.clockAhead()}
+		Errors: c.errors.Load(), FreeBytes: s.free.Load(), Full: full, ClockAhead: s.clockAhead()}
 }
 
 // unflushed returns the bytes of all logs whose flush has not started, and how long the oldest running flush has taken,

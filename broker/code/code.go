@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -132,6 +133,13 @@ func CodeOf(err error) *protocol.Error {
 		if errors.Is(err, row.err) {
 			return &protocol.Error{Code: row.code, Detail: withoutPackages.Replace(err.Error()), Hint: row.hint}
 		}
+	}
+	if read, ok := errors.AsType[*diskwatch.ReadError](err); ok {
+		e := &protocol.Error{Code: protocol.StorageFailed, Detail: withoutPackages.Replace(err.Error()), Hint: "the broker's disk cannot read these messages; see millrace health"}
+		if read.Retry { // clients of every release try again after this code
+			e.Code = protocol.Throttled
+		}
+		return e
 	}
 	if vfs.NoSpace(err) {
 		return &protocol.Error{Code: protocol.NoSpace, Detail: err.Error()}

@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/process"
-	"github.com/millrace-mq/millrace/internal/broker/monitor"
 )
 
 // scrape is one answer of /metrics while it is made, and memory for the next one.
@@ -95,9 +94,7 @@ func (sc *scrape) make(s *Server, want wanted) error {
 			sc.stats[it.Name] = it.Value
 		}
 		sc.counts = c.Groups().Counts()
-		sc.detail.hidden = hiddenTopics(c)
-		sc.detail.collect(b, c.Groups(), sc.stats)
-		sc.detail.activity(b, monitor.Of(c))
+		sc.collectDetail(b, c)
 	})
 	sc.out.Reset()
 	return sc.write(&sc.out)

@@ -77,6 +77,8 @@ type Server struct {
 	open    atomic.Int64  // connections
 	refused atomic.Uint64 // connections beyond maxConnections
 
+	abandoned atomic.Int32 // collections of scrapes that still wait for the disk
+
 	using   sync.RWMutex // read-held while somebody looks at the broker; never over I/O to a peer
 	broker  *broker.Broker
 	clients Clients
@@ -129,7 +131,8 @@ func (s *Server) Reloaded(ok bool) {
 // Drain marks the broker as stopping and no longer ready.
 func (s *Server) Drain() { s.phase.Store(uint32(draining)) }
 
-// Detach is called before the broker is closed. When it returns, no request uses the broker.
+// Detach is called before the broker is closed. When it returns, no request uses the broker, though a read of the disk
+// that a scrape has abandoned may still be running.
 func (s *Server) Detach() {
 	s.phase.Store(uint32(stopped))
 	s.using.Lock()

@@ -112,11 +112,12 @@ var (
 
 	SegmentsRolled  = counter("millrace_storage_segments_rolled_total", "Segments sealed because a new one was started.").of("segments_rolled")
 	SegmentsDeleted = counter("millrace_storage_segments_deleted_total", "Segments removed by retention (age, size) or by a trim.", "reason")
-	StorageErrors   = counter("millrace_storage_errors_total", "Disk errors in background work.").of("storage_errors")
+	StorageErrors   = counter("millrace_storage_errors_total", "Failed calls to the file system, plus errors in background work. One fault can count as both.").of("storage_errors")
 	StorageFailures = counter("millrace_storage_failures_total", "Partitions that failed because of a disk error.").of("storage_failures")
 	IndexLookups    = counter("millrace_index_lookups_total", "Index lookups: exact (within a few frame headers of the target) or scan (from the start of the segment).", "result")
 	IndexRebuilds   = counter("millrace_index_rebuilds_total", "Indexes rebuilt from their segments.").of("index_rebuilds")
 
+	_ = gauge("millrace_storage_call_running_seconds", "Age of the oldest running call to the file system; 0 = none is running.").in("disk_call_running_nanos", 1e9)
 	_ = gauge("millrace_storage_journal_used_bytes", "Bytes of the shared journal that are not released, of storage.journal_bytes.").of("journal_used_bytes")
 	_ = counter("millrace_storage_journal_writes_total", "Writes to the shared journal.").of("journal_writes")
 	_ = counter("millrace_storage_journal_written_bytes_total", "Bytes written to the shared journal.").of("journal_bytes")
@@ -243,6 +244,6 @@ var (
 	ProcessStart    = gauge("process_start_time_seconds", "When the process started, in Unix time.")
 
 	DroppedSeries    = gauge("millrace_metrics_dropped_series", "Topic series left out because of metrics.max_series.")
-	SkippedPartition = gauge("millrace_metrics_skipped_partitions", "Partitions whose queues and delays were left out of this scrape because an append held their lock too long.")
+	SkippedPartition = gauge("millrace_metrics_skipped_partitions", "Partitions whose queues and delays were left out of this scrape because an append held their lock too long; all partitions if a blocked disk kept the topics out.")
 	ScrapeSeconds    = gauge("millrace_metrics_scrape_duration_seconds", "Time taken to collect these metrics.")
 )

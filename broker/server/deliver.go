@@ -233,7 +233,7 @@ func (c *conn) sendFrom(sent int, head []byte, section *storage.Section, skip, s
 		sent = len(head)
 	}
 	done := int64(sent - len(head))
-	return c.sock.SendFile(fd, section.Pos()+skip+done, size-done)
+	return c.sock.SendRange(section.File(), fd, section.Pos()+skip+done, size-done)
 }
 
 // copyNow writes as much of head and the section's range as the socket accepts without blocking, and returns that

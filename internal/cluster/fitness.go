@@ -107,6 +107,10 @@ func (a *announcements) damagedOn(node meta.NodeID) []meta.PartitionID {
 	return a.damaged[node]
 }
 
+func (a *announcements) isDamaged(node meta.NodeID, id meta.PartitionID) bool {
+	return slices.Contains(a.damagedOn(node), id)
+}
+
 // refuseUnfit refuses an operator's choice of a node as a leader, unless no voter is fit. The node would give the
 // leadership away at once.
 func (n *Node) refuseUnfit(to meta.NodeID, members []replica.Member) error {

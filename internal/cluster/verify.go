@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
@@ -19,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -94,7 +96,7 @@ func (n *Node) serveDigest(ctx context.Context, _ meta.NodeID, request []byte) (
 		}
 		r.Checkpoints, err = g.CheckpointSums()
 	}
-	if _, corrupt := errors.AsType[*storage.CorruptError](err); corrupt {
+	if _, corrupt := errors.AsType[*storage.CorruptError](err); corrupt || diskwatch.IsReadError(err) || errors.Is(err, syscall.EIO) {
 		return nil, &protocol.Error{Code: protocol.Corrupt, Detail: err.Error()}
 	} else if err != nil {
 		return nil, &protocol.Error{Code: protocol.StorageFailed, Detail: err.Error()}

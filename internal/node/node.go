@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -73,7 +74,7 @@ func OpenDisk(dir string, inMemory int64) (vfs.FS, error) {
 	if err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
-	return disk, nil
+	return diskwatch.New(disk), nil // here, so that it also sees the files of users and of the cluster
 }
 
 // Start recovers the data directory and serves clients. After an error, everything is closed, including o.Member.

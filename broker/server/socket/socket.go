@@ -11,6 +11,8 @@ import (
 	"net"
 	"sync/atomic"
 	"syscall"
+
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // Input provides the buffer that a socket reads into.
@@ -61,6 +63,9 @@ type Socket struct {
 	stalled atomic.Int64 // time of the current write's last progress; 0 = no write is in progress
 	taken   atomic.Int64 // time when the peer last accepted data
 
+	onDisk atomic.Bool // a write whose callback reads a file is in progress
+	closed atomic.Bool
+
 	// atomic, published by the reader
 	busy atomic.Bool // input was read and may still be unprocessed
 
@@ -78,6 +83,7 @@ type Socket struct {
 	fileFunc func(fd uintptr) bool
 	copyFunc func(fd uintptr) bool // made when sendfile is first refused
 	fd       int                   // descriptor of the file that SendFile sends
+	file     vfs.File              // the owner of fd; nil = not known
 	filePos  int64
 	fileLeft int64
 	writeErr error
@@ -110,7 +116,27 @@ type Kernel struct {
 }
 
 // Close interrupts reads and writes in progress. It does not wait, so a TLS peer gets no close alert.
-func (s *Socket) Close() error { return errors.Join(s.releaseBacklog(), s.Under().Close()) }
+func (s *Socket) Close() error {
+	if s.closed.Swap(true) {
+		return net.ErrClosed
+	}
+	err := s.releaseBacklog()
+	if !s.onDisk.Load() {
+		return errors.Join(err, s.Under().Close())
+	}
+	err = errors.Join(err, s.shutDown())
+	go func() { // Go's Close interrupts the reader, and then waits for the write's callback
+		_ = s.Under().Close() // no caller is left to tell
+	}()
+	return err
+}
+
+// SendRange is SendFile for a file whose descriptor is fd. If the file belongs to a broker, its health covers the call.
+func (s *Socket) SendRange(file vfs.File, fd uintptr, pos, size int64) error {
+	s.file = file
+	defer func() { s.file = nil }()
+	return s.SendFile(fd, pos, size)
+}
 
 // CloseWrite tells the peer that nothing follows. It is a write, and may wait like one.
 func (s *Socket) CloseWrite() error {

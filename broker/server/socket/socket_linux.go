@@ -208,33 +208,33 @@ func (s *Socket) writeFd(fd uintptr, b []byte) (n int, err error) {
 	return n, err
 }
 
-// WhenWritable calls f whenever the socket is writable, until f returns true.
+// WhenWritable calls f whenever the socket is writable, until f returns true. f may read files.
 func (s *Socket) WhenWritable(f func(fd uintptr) bool) error {
 	if s.raw == nil {
 		f(0)
 		return nil
 	}
 	s.stalled.Store(s.clock.Load())
-	err := s.raw.Write(f)
+	err := s.writeFromDisk(f)
 	s.stalled.Store(0)
 	return err
 }
 
-// SendFile sends size bytes of the file starting at pos, or returns an error. It requires Direct. If the kernel refuses
-// sendfile, at the start or midway, the rest is copied.
+// SendFile sends size bytes of the file starting at pos, or returns an error. It requires Direct. If sendfile
+// fails, at the start or midway, the rest is copied.
 func (s *Socket) SendFile(file uintptr, pos, size int64) error {
 	s.fd, s.filePos, s.fileLeft, s.writeErr = int(file), pos, size, nil
 	s.stalled.Store(s.clock.Load())
-	err := s.raw.Write(s.fileFunc)
+	err := s.writeFromDisk(s.fileFunc)
 	s.countFileBytes(size - s.fileLeft)
 	s.sendfileBytes.Add(uint64(size - s.fileLeft))
 	s.out.Add(uint64(size - s.fileLeft))
-	if err == nil && sendfileRefused(s.writeErr) {
+	if err == nil && worthCopying(s.writeErr) {
 		s.writeErr = nil
 		if s.copyFunc == nil {
 			s.copyFunc = s.tryCopy
 		}
-		err = s.raw.Write(s.copyFunc)
+		err = s.writeFromDisk(s.copyFunc)
 	}
 	s.stalled.Store(0)
 	if err == nil {
@@ -243,9 +243,10 @@ func (s *Socket) SendFile(file uintptr, pos, size int64) error {
 	return err
 }
 
-// sendfileRefused reports whether the file system or the kernel lacks sendfile, or a seccomp filter denies it.
-func sendfileRefused(err error) bool {
-	return err == unix.EINVAL || err == unix.ENOSYS || err == unix.EOPNOTSUPP || err == unix.EPERM
+// worthCopying reports whether to continue with reads and writes after sendfile. The file system, the kernel or a
+// seccomp filter may refuse only that call. Otherwise they show whether the file or the socket has failed.
+func worthCopying(err error) bool {
+	return err != nil && err != unix.EPIPE && err != unix.ECONNRESET && err != unix.ETIMEDOUT
 }
 
 // copyBuffers are the buffers of tryCopy.
@@ -257,9 +258,8 @@ func (s *Socket) tryCopy(fd uintptr) bool {
 	buf := copyBuffers.Get().(*[64 << 10]byte)
 	defer copyBuffers.Put(buf)
 	for s.fileLeft > 0 && s.writeErr == nil {
-		n, err := unix.Pread(s.fd, buf[:min(int64(len(buf)), s.fileLeft)], s.filePos)
+		n, err := s.pread(buf[:min(int64(len(buf)), s.fileLeft)])
 		switch {
-		case err == unix.EINTR:
 		case err != nil:
 			s.writeErr = err
 		case n == 0:
@@ -282,7 +282,7 @@ func (s *Socket) tryCopy(fd uintptr) bool {
 
 func (s *Socket) trySendfile(fd uintptr) bool {
 	for s.fileLeft > 0 {
-		n, err := unix.Sendfile(int(fd), s.fd, &s.filePos, int(s.fileLeft))
+		n, err := s.sendfile(fd)
 		if n > 0 {
 			s.fileLeft -= int64(n)
 			now := s.clock.Load()

@@ -38,3 +38,5 @@ func (s *Socket) SendFile(uintptr, int64, int64) error { return errors.ErrUnsupp
 func (s *Socket) setBacklog(int) error { return errors.ErrUnsupported }
 
 func writable(uintptr) bool { return true }
+
+func (s *Socket) shutDown() error { return errors.ErrUnsupported }

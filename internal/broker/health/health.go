@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 )
 
 const (
@@ -20,13 +21,14 @@ const (
 	// MaxNamed is how many findings of one kind are named; the rest are counted.
 	MaxNamed = 10
 
-	maxFlush  = 5 * time.Second // a flush that runs longer is a problem
-	maxReason = 500             // bytes of an error that a problem quotes
+	maxReason = 500 // bytes of an error that a problem quotes
 
 	// RepairAdvice ends every message about a state that the repair command clears.
 	RepairAdvice = "stop the broker and run millrace repair on its data directory"
 	// RebuildAdvice takes its place on a member of a cluster, whose directory that command refuses.
 	RebuildAdvice = "it is rebuilt from the other replicas if they are undamaged; see millrace cluster status"
+	// DiskAdvice is for bytes that the disk does not return, and that no other replica replaces.
+	DiskAdvice = "check the disk and the file's permissions; if the error stays, restore the topic from a backup"
 )
 
 // InMemoryNotice describes a broker in memory. It is not a problem.
@@ -103,7 +105,12 @@ type Report struct {
 	ClockAhead bool
 	Beat       time.Duration // since the server's clock last advanced
 	Cluster    []string      // what is wrong with the cluster, on a member
+
+	disk diskwatch.Status
 }
+
+// SetDisk adds the failed and blocked calls to a report.
+func SetDisk(r *Report, s diskwatch.Status) { r.disk = s }
 
 // Problem is one line of a report.
 type Problem struct {
@@ -143,9 +150,15 @@ func (r *Report) general() (list []Problem) {
 	}
 	if r.DiskError {
 		add("disk", "the disk refused an append a moment ago; the broker's log has the error")
+	} else if f := r.disk.Recent; f != nil { // without the file, whose name has that of a topic
+		add("disk", fmt.Sprintf("a disk call failed a moment ago (%s: %v); the broker's log names the file", f.Op, f.Errno))
 	}
-	if r.Flush > maxFlush {
+	flushBlocked := r.Flush > diskwatch.BlockedAfter
+	if flushBlocked {
 		add("flush", fmt.Sprintf("a disk flush has been running for %s: durable acknowledgements are waiting for it", r.Flush.Round(time.Millisecond)))
+	}
+	if c := r.disk.Oldest; c.Age > diskwatch.BlockedAfter && (c.Op != diskwatch.Flush || !flushBlocked) {
+		add("disk", fmt.Sprintf("a disk call is blocked (%s, for %s); the broker's log names the file", c.Op, c.Age.Round(time.Second)))
 	}
 	if r.ClockAhead {
 		add("clock", "the clock is more than an hour ahead of the time that passed since the start: retention by age and time to live are paused until the clock is set back or the broker is restarted")

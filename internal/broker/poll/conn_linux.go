@@ -242,6 +242,11 @@ func (r rawConn) Write(f func(fd uintptr) bool) error {
 	if r.c.tryDetached(f) {
 		return nil
 	}
+	return r.WriteUnlocked(f)
+}
+
+// WriteUnlocked is Write for an f that may block, and therefore must not run under mu.
+func (r rawConn) WriteUnlocked(f func(fd uintptr) bool) error {
 	if err := r.c.attach(); err != nil {
 		return err
 	}

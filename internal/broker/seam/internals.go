@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -65,6 +66,8 @@ type Internals interface {
 	Generation(topic uint64, name string) uint32
 	// Space returns the size of the disk in bytes.
 	Space() (free, total uint64, err error)
+	// Disk observes the calls to the data directory.
+	Disk() *diskwatch.Disk
 
 	Restorer
 }

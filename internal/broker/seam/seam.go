@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -108,6 +109,10 @@ type RelayMarker interface {
 type Host interface {
 	// Store is the data directory, for the logs of replicas and of the cluster itself.
 	Store() *storage.Store
+	// Disk observes the calls to the data directory.
+	Disk() *diskwatch.Disk
+	// StorageFailed applies on_storage_error to a log that is stopped until the next start. It does not block.
+	StorageFailed(err error)
 	// ApplyTopic creates or updates a topic, including its directory. Repeating it changes nothing. It keeps t,
 	// which must not be modified afterwards, and never waits for a commit or for Lead.
 	ApplyTopic(t *meta.Topic) error

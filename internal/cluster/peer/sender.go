@@ -187,7 +187,7 @@ func (s *sender) addFile(f vfs.File, pos, size int64) error {
 		if err := s.flush(); err != nil {
 			return err
 		}
-		return s.sock.SendFile(fd, pos, size)
+		return s.sock.SendRange(f, fd, pos, size)
 	}
 	if s.scratch == nil {
 		s.scratch = make([]byte, 0, copyChunk)

@@ -6,37 +6,85 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// checkDamage looks whether the log has recorded unreadable frames.
-func (g *Group) checkDamage() {
-	if g.marked {
+// watchUnreadable has the groups check for damage as soon as the disk's unreadable segments change.
+func (n *Node) watchUnreadable() {
+	version := n.cfg.Disk.UnreadableVersion()
+	if version == n.unreadableVersion {
 		return
 	}
-	if n := g.log.Damaged(); n == 0 {
+	n.unreadableVersion = version
+	for _, g := range n.Groups() {
+		if g.log != nil && (n.cfg.Disk.Unreadable(g.cfg.Dir) != nil || g.Status().Err != nil) {
+			g.post(g.checkDamage)
+		}
+	}
+}
+
+// recordedDamage returns the damage that the log or the disk knows of. It ends when the segments are removed or can be
+// read again.
+func (g *Group) recordedDamage() error {
+	if n := g.log.Damaged(); n > 0 {
+		return fmt.Errorf("%w: its log is unreadable in %s", ErrDamaged, plural.Count(n, "place"))
+	}
+	if err := g.n.cfg.Disk.Unreadable(g.cfg.Dir); err != nil {
+		return fmt.Errorf("%w: %w", ErrDamaged, err)
+	}
+	return nil
+}
+
+// checkDamage updates the replica's damage. A damaged leader keeps trying to hand over while a sound replica answers.
+func (g *Group) checkDamage() {
+	switch err := g.recordedDamage(); {
+	case err == nil && !g.marked:
 		g.damage = nil
-	} else if g.damage == nil {
-		g.damage = fmt.Errorf("%w: its log is unreadable in %s", ErrDamaged, plural.Count(n, "place"))
+	case g.damage == nil:
+		g.damage = err
 		g.n.report(fmt.Errorf("replica: %s: %w", g.cfg.Dir, g.damage))
 		g.handOver()
+	case g.lead != nil && len(g.soundSuccessors()) > 0:
+		g.handOver()
 	}
+}
+
+// soundSuccessors returns the other voters that answer a leader, and have neither damage nor a reason not to lead.
+func (g *Group) soundSuccessors() (list []meta.Replica) {
+	for _, r := range g.state.Members.Voters {
+		f := g.lead.follower(r.ID)
+		if r.ID != g.self && f != nil && g.responsive(f) && g.n.Unfit(r.Node) == 0 && !g.n.cfg.Damaged(r.Node, g.cfg.ID) {
+			list = append(list, r)
+		}
+	}
+	return list
 }
 
 // handOver passes leadership to another replica, which may still have the frames that are damaged here.
 func (g *Group) handOver() {
-	if now := g.n.now.Load(); g.lead != nil && len(g.state.Members.Voters) > 1 && now >= g.timing.handOverAt {
-		g.timing.handOverAt = now + quietTicks
-		g.n.report(g.beginTransfer(0, g.state.Members.Voters, nil))
+	now := g.n.now.Load()
+	if g.lead == nil || len(g.state.Members.Voters) == 1 || now < g.timing.handOverAt {
+		return
 	}
+	g.timing.handOverAt = now + quietTicks
+	candidates := g.soundSuccessors()
+	if len(candidates) == 0 { // their damage may be in other frames
+		candidates = g.state.Members.Voters
+	}
+	g.n.report(g.beginTransfer(0, candidates, nil))
 }
+
+// needsMark reports whether err is damage that MarkDamaged must record. The disk tracks failed reads of segments itself.
+func needsMark(err error) bool { return IsDamage(err) && !diskwatch.IsReadError(err) }
 
 // readFailed handles an error of reading frames for a follower.
 func (g *Group) readFailed(err error) {
-	if _, corrupt := errors.AsType[*storage.CorruptError](err); corrupt {
+	if _, corrupt := errors.AsType[*storage.CorruptError](err); corrupt || diskwatch.IsReadError(err) && g.damage != nil {
 		g.checkDamage()
 		g.handOver()
-	} else if IsDamage(err) {
+	} else if needsMark(err) {
 		g.found(err)
 	} else if err != nil && !errors.Is(err, storage.ErrNoFrame) { // a removed frame leads to a snapshot
 		g.reportOnce(err)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // Group is this node's replica of one Raft group.
@@ -240,8 +241,17 @@ func (g *Group) fail(err error) {
 	g.failure = err
 	g.n.noteRefusal(err)
 	g.n.report(fmt.Errorf("replica: %s: %w", g.cfg.Dir, err))
+	if needsRestart(err) {
+		g.n.cfg.OnFail(fmt.Errorf("replica %s: %w", g.cfg.Dir, err))
+	}
 	g.halt()
 	g.cancelJob()
+}
+
+// needsRestart reports whether a restart is the remedy for a replica's failure. A damaged replica is rebuilt instead,
+// and a node with a full disk must keep running so that space can be freed.
+func needsRestart(err error) bool {
+	return errors.Is(err, storage.ErrFailed) || !errors.Is(err, ErrDamaged) && !errors.Is(err, storage.ErrNoSpace) && !vfs.NoSpace(err)
 }
 
 // lost takes the replica out of the group for good, because it lacks frames that it may have acknowledged.

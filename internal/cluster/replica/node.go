@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -28,6 +29,7 @@ type Transport interface {
 // Config holds the settings of a Node.
 type Config struct {
 	Store           *storage.Store
+	Disk            *diskwatch.Disk // observes the calls of Store; nil = nothing does
 	Self            meta.NodeID
 	Transport       Transport
 	ElectionTimeout time.Duration // ten ticks; default 1 s
@@ -39,6 +41,9 @@ type Config struct {
 
 	OnRebuilt func(meta.PartitionID) // a replica that replaced a copy on this node has caught up; must not block
 	OnUnfit   func()                 // this node's Unfit changed; must not block
+	OnFail    func(error)            // the disk has stopped a replica or the state log until the next start; must not block
+
+	Damaged func(meta.NodeID, meta.PartitionID) bool // whether another node has reported its replica as damaged
 }
 
 // Stats are a node's counters.
@@ -74,6 +79,8 @@ type Node struct {
 	troubled   troubled
 	suspended  atomic.Pointer[error]
 	progressed atomic.Bool
+
+	unreadableVersion uint64 // owned by the ticker: the last one that the groups were told of
 
 	elections, leaderChanges, snapshots, copied, dropped atomic.Uint64
 
@@ -113,10 +120,20 @@ func newNode(cfg Config) (*Node, error) {
 	if cfg.NodeName == nil {
 		cfg.NodeName = func(id meta.NodeID) string { return fmt.Sprintf("%016x", uint64(id)) }
 	}
+	if cfg.Disk == nil {
+		cfg.Disk = diskwatch.New(cfg.Store.FS())
+	}
+	if cfg.OnFail == nil {
+		cfg.OnFail = func(error) {}
+	}
+	if cfg.Damaged == nil {
+		cfg.Damaged = func(meta.NodeID, meta.PartitionID) bool { return false }
+	}
 	state, err := recoverStateLog(cfg.Store, cfg.OnError)
 	if err != nil {
 		return nil, err
 	}
+	state.log.SetOptions(state.options(cfg.OnFail))
 	n := &Node{cfg: cfg, state: state, groups: map[meta.PartitionID]*Group{}, stop: make(chan struct{})}
 	n.spawn = func(job func()) { n.running.Go(job) }
 	n.up.Store(&map[meta.NodeID]bool{cfg.Self: true})
@@ -137,6 +154,7 @@ func (n *Node) runTicker() {
 		case <-t.C:
 			n.tick()
 			n.watchDisk()
+			n.watchUnreadable()
 			n.cfg.Transport.Flush() // for a worker that blocked after it sent a message
 		}
 	}

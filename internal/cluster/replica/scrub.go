@@ -52,7 +52,7 @@ func (g *Group) examine(check func() error) (ok bool) {
 	if errors.Is(err, syscall.EIO) { // only a failure that repeats is damage
 		err = check()
 	}
-	if IsDamage(err) {
+	if needsMark(err) {
 		g.MarkDamaged(err)
 	}
 	return err == nil

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -21,6 +22,9 @@ var (
 	errStalled   = errors.New("the disk is stalled; giving up leadership")
 	errNoCommits = errors.New("the followers are connected but acknowledge nothing; giving up leadership")
 )
+
+// stalledRead is how long one read may take before the disk counts as stalled.
+const stalledRead = 10 * time.Second
 
 // recent remembers that something happened. The zero value has not.
 type recent struct{ until atomic.Uint64 } // tick
@@ -157,7 +161,7 @@ func (a *assignment) run(g *Group) {
 }
 
 // watchDisk updates the disk's reasons for being unfit, and ends the leaderships of the groups that cannot run. A disk
-// is stalled only if no flush completes at all: one that is merely slow keeps its idle leaders.
+// is stalled only if no flush completes at all, or a read does not return: one that is merely slow keeps its idle leaders.
 func (n *Node) watchDisk() {
 	now, p := n.now.Load(), &n.progress
 	var busy, blocked []*Group
@@ -171,7 +175,7 @@ func (n *Node) watchDisk() {
 		}
 	}
 	stalled := (len(blocked) > 0 || p.stalled.holds(now)) && !p.flushed.holds(now)
-	n.SetUnfit(StalledDisk, stalled)
+	n.SetUnfit(StalledDisk, stalled || n.cfg.Disk.BlockedRead() > stalledRead)
 	n.SetUnfit(FailingDisk, p.failed.holds(now))
 	n.SetUnfit(FullDisk, n.cfg.Store.Full())
 	if stalled { // a leader can block while it steps down, behind a lock that its hung append holds

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"syscall"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -125,6 +127,13 @@ func (g *Group) open() error {
 		return nil
 	}
 	replica, report, err := store.OpenReplica(cfg.Dir, cfg.Log, g.poll)
+	if replaceable && unreadable(err) { // only a failure that repeats is damage
+		replica, report, err = store.OpenReplica(cfg.Dir, cfg.Log, g.poll)
+	}
+	if replaceable && unreadable(err) {
+		g.failure = fmt.Errorf("%w: %w", ErrDamaged, err) // not saved: the disk may recover
+		return nil
+	}
 	if _, corrupt := errors.AsType[*storage.CorruptError](err); corrupt || errors.Is(err, storage.ErrNoFrame) {
 		g.lost(err.Error())
 		return nil
@@ -171,6 +180,9 @@ func (g *Group) open() error {
 	g.startIndex = g.voteIndex
 	return err
 }
+
+// unreadable reports whether the device failed to read a segment. Wrong permissions at a start are no reason to rebuild.
+func unreadable(err error) bool { return diskwatch.IsReadError(err) && errors.Is(err, syscall.EIO) }
 
 // begin is the first thing a group runs.
 func (g *Group) begin() {

@@ -85,7 +85,7 @@ func recoverStateLog(store *storage.Store, report func(error)) (*stateLog, error
 
 func openStateLog(store *storage.Store) (*stateLog, error) {
 	s := &stateLog{states: map[meta.PartitionID]savedState{}, saved: map[meta.PartitionID]uint64{}}
-	log, _, err := store.OpenLog(stateDir, storage.LogOptions{SegmentBytes: 64 << 20, Durable: true, OnDurable: s.flushed})
+	log, _, err := store.OpenLog(stateDir, s.options(nil))
 	if err != nil {
 		return nil, err
 	}
@@ -123,6 +123,10 @@ func openStateLog(store *storage.Store) (*stateLog, error) {
 		return nil, fmt.Errorf("replica: %w: %w", errStateDamaged, errors.Join(err, log.Close()))
 	}
 	return s, nil
+}
+
+func (s *stateLog) options(onFail func(error)) storage.LogOptions {
+	return storage.LogOptions{SegmentBytes: 64 << 20, Durable: true, OnDurable: s.flushed, OnFail: onFail}
 }
 
 func (s *stateLog) remember(state savedState, index uint64) {

@@ -36,6 +36,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/internal/node/member"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -177,6 +178,7 @@ func (n *Node) TryStart() (err error) {
 	if c.options.Fault != nil {
 		disk = vfs.Fault(disk, func(op vfs.Op) error { return c.options.Fault(n, op) })
 	}
+	disk = diskwatch.New(disk)
 	co := cluster.Options{Disk: disk, Peer: n.Peer, NoRelay: c.options.NoRelay, Log: log, Fail: func(err error) { c.t.Errorf("node %d: %v", n.Index, err) },
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			if life.Err() != nil {

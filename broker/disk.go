@@ -1,0 +1,43 @@
+package broker
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// observeDisk routes the calls to o.FS through the result, unless the data is in memory. It can be repeated.
+func (o *Options) observeDisk() *diskwatch.Disk {
+	disk := diskwatch.New(o.FS)
+	if vfs.VolatileSize(o.FS) == 0 {
+		o.FS = disk
+	}
+	return disk
+}
+
+func (b internals) Disk() *diskwatch.Disk { return b.disk }
+
+func (m *clusterNode) Disk() *diskwatch.Disk { return m.disk }
+
+func (m *clusterNode) StorageFailed(err error) { m.storageFailed(err) }
+
+// appendUnreadable adds a finding if the disk cannot read one of the partition's segments.
+func (p *Partition) appendUnreadable(list []health.Finding) []health.Finding {
+	b := p.topic.broker
+	if b.disk.UnreadableVersion() == 0 { // there never was one
+		return list
+	}
+	inLog, inArchive := b.disk.Unreadable(p.dir), b.disk.Unreadable(path.Join(p.dir, "archive"))
+	if inLog == nil && inArchive == nil || p.Damaged() > 0 { // a partition counts as damaged once
+		return list
+	}
+	f := health.Finding{Kind: health.Damaged, Topic: p.topic.name, Partition: p.number, Reason: fmt.Errorf("a segment cannot be read: %w", cmp.Or(inLog, inArchive))}
+	if inLog == nil || !b.catalog.replicated() {
+		f.Advice = health.DiskAdvice
+	}
+	return append(list, f)
+}

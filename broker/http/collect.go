@@ -1,0 +1,49 @@
+package http
+
+import (
+	"maps"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/monitor"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+)
+
+// diskPatience is how long a scrape waits for a call to the disk.
+const diskPatience = time.Second
+
+// collectDetail fills sc.detail, or leaves all topics out while the disk holds that up. The ages of messages are read
+// from the disk, and a scrape that waited for them could not report that it is blocked.
+//
+// Bounds: no collection starts while an abandoned one is running.
+func (sc *scrape) collectDetail(b *broker.Broker, c Clients) {
+	d, stats, abandoned := sc.detail, maps.Clone(sc.stats), &sc.server.abandoned
+	sc.detail = detail{want: d.want, skipped: int(stats["partitions"])}
+	if abandoned.Load() > 0 {
+		return
+	}
+	done, gaveUp := make(chan struct{}), make(chan struct{})
+	go func() {
+		d.hidden = hiddenTopics(c)
+		d.collect(b, c.Groups(), stats)
+		d.activity(b, monitor.Of(c))
+		select {
+		case done <- struct{}{}:
+		case <-gaveUp:
+			abandoned.Add(-1)
+		}
+	}()
+	for {
+		select {
+		case <-done:
+			sc.detail = d
+			return
+		case <-time.After(diskPatience):
+		}
+		if seam.Of(b).Disk().Status().Oldest.Age > diskPatience {
+			abandoned.Add(1)
+			close(gaveUp)
+			return
+		}
+	}
+}

@@ -1,0 +1,53 @@
+package socket
+
+import (
+	"errors"
+	"net"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
+)
+
+// writeFromDisk is RawConn.Write for a callback that reads a file, and so may never return.
+func (s *Socket) writeFromDisk(f func(fd uintptr) bool) error {
+	s.onDisk.Store(true) // first: either Close sees it, or this sees closed
+	defer s.onDisk.Store(false)
+	if s.closed.Load() {
+		return net.ErrClosed
+	}
+	if polled, ok := s.raw.(interface {
+		WriteUnlocked(func(fd uintptr) bool) error
+	}); ok {
+		return polled.WriteUnlocked(f)
+	}
+	return s.raw.Write(f)
+}
+
+// shutDown ends the connection for the peer while its descriptor is still in use.
+func (s *Socket) shutDown() error {
+	var failed error
+	err := s.raw.Control(func(fd uintptr) { failed = unix.Shutdown(int(fd), unix.SHUT_WR) })
+	return errors.Join(err, failed)
+}
+
+// sendfile makes one call for the rest of the range.
+func (s *Socket) sendfile(fd uintptr) (int, error) {
+	timer := diskwatch.Begin(s.file, diskwatch.Sendfile, s.filePos, s.fileLeft)
+	n, err := unix.Sendfile(int(fd), s.fd, &s.filePos, int(s.fileLeft))
+	if err == unix.EIO {
+		return n, timer.End(err)
+	}
+	_ = timer.End(nil) // any other error may be the socket's
+	return n, err
+}
+
+// pread reads the next bytes of the range.
+func (s *Socket) pread(b []byte) (int, error) {
+	timer := diskwatch.Begin(s.file, diskwatch.Read, s.filePos, int64(len(b)))
+	for {
+		if n, err := unix.Pread(s.fd, b, s.filePos); err != unix.EINTR {
+			return n, timer.End(err)
+		}
+	}
+}

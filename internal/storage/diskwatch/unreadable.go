@@ -1,0 +1,213 @@
+package diskwatch
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"path"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// A segment is suspect after a failed read, and unreadable once that read has failed again. It is sound again when the
+// read succeeds, or the file is gone.
+const (
+	confirmAfter  = 2 * time.Second
+	probeInterval = 30 * time.Second // a bad sector can occupy a drive for seconds
+	maxSuspects   = 1024
+
+	// retryFor is how long readers are asked to try again. That is enough for another replica to take over.
+	retryFor = 15 * time.Second
+)
+
+// ReadError is the failure to open or read a segment.
+type ReadError struct {
+	Err   error
+	Retry bool // the trouble is new, or the read is only blocked
+}
+
+func (e *ReadError) Error() string { return e.Err.Error() }
+
+func (e *ReadError) Unwrap() error { return e.Err }
+
+// IsReadError reports whether err has a *ReadError.
+func IsReadError(err error) bool {
+	_, is := errors.AsType[*ReadError](err)
+	return is
+}
+
+// meansUnreadable reports whether a failure says something about a segment's bytes. That of sendfile does not, because
+// the sender continues with reads.
+func meansUnreadable(c *call, errno syscall.Errno) bool {
+	switch errno {
+	case syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.EROFS:
+		return false
+	}
+	return (c.op == open || c.op == Read) && strings.HasSuffix(c.name, ".wal")
+}
+
+// suspect is the first failed read of a segment.
+type suspect struct {
+	read  call          // immutable
+	since time.Duration // immutable
+
+	probeAt time.Duration
+	err     error // of the last probe; nil = there was none
+}
+
+// segmentTable holds the suspect segments.
+type segmentTable struct {
+	mu       sync.Mutex
+	suspects map[string]*suspect // by name
+
+	// changed under mu
+	count      atomic.Int64
+	unreadable atomic.Pointer[map[string]error] // by directory
+	version    atomic.Uint64
+}
+
+func (t *segmentTable) failed(c *call, err error, now time.Duration) *ReadError {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := t.suspects[c.name]
+	if s == nil && len(t.suspects) < maxSuspects {
+		if t.suspects == nil {
+			t.suspects = map[string]*suspect{}
+		}
+		s = &suspect{read: *c, since: now, probeAt: now + confirmAfter}
+		t.suspects[c.name] = s
+		t.count.Add(1)
+	}
+	return &ReadError{Err: err, Retry: s != nil && now-s.since < retryFor}
+}
+
+// publish updates what is read without mu; mu is held.
+func (t *segmentTable) publish() {
+	t.count.Store(int64(len(t.suspects)))
+	dirs := map[string]error{}
+	for name, s := range t.suspects {
+		if s.err != nil {
+			dirs[path.Dir(name)] = s.err
+		}
+	}
+	if old := t.unreadable.Swap(&dirs); old == nil || len(*old) != len(dirs) { // one change only adds or only removes
+		t.version.Add(1)
+	}
+}
+
+// forget drops the segments at or below a name that no longer exists, so that new files do not inherit their state.
+func (t *segmentTable) forget(gone string) {
+	if t.count.Load() == 0 {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.suspects, func(name string, _ *suspect) bool { return name == gone || strings.HasPrefix(name, gone+"/") })
+	t.publish()
+}
+
+func (t *segmentTable) has(name string) bool {
+	if t.count.Load() == 0 {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.suspects[name] != nil
+}
+
+// takeDue returns the suspects to probe now, and schedules their next probe.
+func (t *segmentTable) takeDue(now time.Duration) (due []*suspect) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, s := range t.suspects {
+		if now >= s.probeAt {
+			s.probeAt = now + probeInterval
+			due = append(due, s)
+		}
+	}
+	return due
+}
+
+// probed records the result of a probe, and reports whether the segment became or ceased to be unreadable.
+func (t *segmentTable) probed(s *suspect, err error) (changed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.suspects[s.read.name] != s {
+		return false
+	}
+	changed = (s.err == nil) != (err == nil)
+	s.err = err
+	if err == nil {
+		delete(t.suspects, s.read.name)
+	}
+	t.publish()
+	return changed
+}
+
+// probe repeats the failed reads that are due.
+func (d *Disk) probe(log *slog.Logger) {
+	for _, s := range d.segments.takeDue(d.now()) {
+		f, err := d.Open(s.read.name)
+		if err == nil {
+			err = errors.Join(readRange(f, s.read.pos, s.read.size), f.Close())
+		}
+		if !IsReadError(err) {
+			err = nil
+		}
+		switch {
+		case !d.segments.probed(s, err):
+		case err != nil:
+			log.Error("a segment cannot be read", "file", s.read.name, "pos", s.read.pos, "error", err)
+		default:
+			log.Info("a segment can be read again", "file", s.read.name)
+		}
+	}
+}
+
+func readRange(f vfs.File, pos, size int64) error {
+	buf := make([]byte, min(size, 64<<10))
+	for end := pos + size; pos < end; pos += int64(len(buf)) {
+		buf = buf[:min(int64(len(buf)), end-pos)]
+		if n, err := f.ReadAt(buf, pos); n < len(buf) {
+			return err
+		}
+	}
+	return nil
+}
+
+// Unreadable returns the error of an unreadable segment directly in dir, or nil.
+func (d *Disk) Unreadable(dir string) error {
+	if dirs := d.segments.unreadable.Load(); dirs != nil {
+		return (*dirs)[dir]
+	}
+	return nil
+}
+
+// UnreadableVersion changes when a directory gets its first unreadable segment or loses its last.
+func (d *Disk) UnreadableVersion() uint64 { return d.segments.version.Load() }
+
+// Check returns the error that sending a range of f would meet halfway, when it can no longer be reported to the peer.
+// It reads the range only if the file is suspect. It also refuses to start where another read is blocked, because each
+// such read holds a thread.
+func Check(f vfs.File, pos, size int64) error {
+	w := observed(f)
+	if w == nil {
+		return nil
+	}
+	if w.disk.BlockedRead() > 0 {
+		overlaps := func(c *call) bool { return c.name == w.name && c.pos < pos+size && pos < c.pos+c.size }
+		if r := w.disk.oldest(overlaps); r.Age > BlockedAfter {
+			return &ReadError{Err: fmt.Errorf("a read of %s has been blocked for %s", w.name, r.Age.Round(time.Second)), Retry: true}
+		}
+	}
+	if w.disk.segments.has(w.name) {
+		return readRange(f, pos, size)
+	}
+	return nil
+}
