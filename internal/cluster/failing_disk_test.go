@@ -1,0 +1,208 @@
+package cluster_test
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// badSectors fails the reads of the topics' segments on the chosen nodes, until the replica is set aside.
+type badSectors [3]atomic.Bool
+
+func (b *badSectors) fault(n *clustertest.Node, op vfs.Op) error {
+	if op.Kind == vfs.OpRename && strings.HasPrefix(op.To, "damaged/") {
+		b[n.Index].Store(false)
+	}
+	if b[n.Index].Load() && readsSegment(op) {
+		return syscall.EIO
+	}
+	return nil
+}
+
+func readsSegment(op vfs.Op) bool {
+	return op.Kind == vfs.OpRead && strings.HasPrefix(op.Name, "topics/") && strings.HasSuffix(op.Name, ".wal")
+}
+
+// storeOrders publishes ten messages to a partition that the first node leads.
+func storeOrders(t *testing.T, c *clustertest.Cluster) {
+	create(t, c.Client(), "orders", 1)
+	publish(t, c.Client(), "orders", 0, 10)
+	c.Settle()
+	c.Transfer("orders", 0, c.Nodes[0])
+	testenv.Sleep(time.Second)
+}
+
+func TestUnreadableReplicaIsRebuilt(t *testing.T) {
+	for name, meet := range map[string]func(*testing.T, *clustertest.Cluster){
+		"reader": func(t *testing.T, c *clustertest.Cluster) {
+			began := time.Now()
+			require.Equal(t, numbers(0, 10), read(t, c.Nodes[0].Client(), "orders"))
+			require.Less(t, time.Since(began), 8*time.Second)
+		},
+		"worker": func(t *testing.T, c *clustertest.Cluster) {
+			done, err := workOrders(t, c.Nodes[1].Client(), 15*time.Second)
+			require.ElementsMatch(t, numbers(0, 10), done, err)
+		},
+		"verify": func(t *testing.T, c *clustertest.Cluster) {
+			result, _ := compareReplicas(t, c.Client(), "orders")
+			require.Equal(t, clusterinfo.Unreadable, result.Verdict)
+		},
+		"recovery": func(_ *testing.T, c *clustertest.Cluster) {
+			c.Nodes[0].Kill()
+			c.Nodes[0].Start()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var bad badSectors
+			run(t, func(t *testing.T, c *clustertest.Cluster) {
+				storeOrders(t, c)
+				bad[0].Store(true)
+				meet(t, c)
+				awaitRebuilds(t, c, c.Nodes[0], 1)
+				requireOnEveryNode(t, c, "orders", numbers(0, 10))
+			}, clustertest.Options{Fault: bad.fault})
+		})
+	}
+}
+
+func TestUnreadableReplicasAreKeptWithoutASoundMajority(t *testing.T) {
+	var bad badSectors
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		storeOrders(t, c)
+		c.Nodes[2].Kill()
+		bad[0].Store(true)
+		bad[1].Store(true)
+		require.Error(t, readFirst(t, c))
+
+		c.Nodes[2].Start()
+		c.Await("the sound replica to lead", func() bool { return c.Leader("orders", 0) == c.Nodes[2] })
+		require.Equal(t, numbers(0, 10), read(t, c.Client(), "orders"))
+		testenv.Sleep(time.Minute)
+		require.True(t, bad[0].Swap(false) && bad[1].Swap(false), "a replica was set aside")
+		c.Await("the damage to end", func() bool { return len(c.Nodes[0].Member.Problems())+len(c.Nodes[1].Member.Problems()) == 0 })
+		requireOnEveryNode(t, c, "orders", numbers(0, 10))
+	}, clustertest.Options{Fault: bad.fault})
+}
+
+// readFirst tries for 20 s to read one message.
+func readFirst(t *testing.T, c *clustertest.Cluster) error {
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	for _, err := range c.Client().Read(ctx, "orders", client.From(protocol.Start)) {
+		return err
+	}
+	return ctx.Err()
+}
+
+func TestUnreadableOnlyReplicaIsKeptAndItsClientsAreTold(t *testing.T) {
+	var bad badSectors
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		create(t, c.Client(), "orders", 1, setting(protocol.SettingReplicas, 1))
+		publish(t, c.Client(), "orders", 0, 10)
+		holder := c.Leader("orders", 0)
+		bad[holder.Index].Store(true)
+		_, err := workOrders(t, c.Client(), time.Minute)
+		require.ErrorIs(t, err, protocol.StorageFailed)
+		require.ErrorIs(t, readFirst(t, c), protocol.StorageFailed)
+		awaitProblem(c, holder, "it is the only replica")
+		publish(t, c.Client(), "orders", 10, 11)
+		require.True(t, bad[holder.Index].Swap(false), "the replica was set aside")
+		done, err := workOrders(t, c.Client(), time.Second)
+		require.ElementsMatch(t, numbers(0, 11), done, err)
+	}, clustertest.Options{Fault: bad.fault})
+}
+
+func TestUnreadableLeaderHandsOverWhenASoundReplicaReturns(t *testing.T) {
+	var bad atomic.Bool
+	fault := func(n *clustertest.Node, op vfs.Op) error {
+		if bad.Load() && n.Index < 2 && readsSegment(op) {
+			return syscall.EIO
+		}
+		return nil
+	}
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		storeOrders(t, c)
+		c.Nodes[2].Kill()
+		bad.Store(true)
+		compareReplicas(t, c.Client(), "orders")
+		testenv.Sleep(4 * time.Second)
+		bad.Store(false) // one of the two can lead, though both count as damaged until their next probe
+		c.Leader("orders", 0)
+		c.Nodes[2].Start()
+		testenv.Sleep(22 * time.Second)
+		require.Same(t, c.Nodes[2], c.Leader("orders", 0))
+	}, clustertest.Options{Fault: fault})
+}
+
+// workOrders runs a worker for a time, and returns the jobs that it got.
+func workOrders(t *testing.T, cl *client.Client, limit time.Duration) (done []string, err error) {
+	q, err := cl.Queue("orders", "workers")
+	require.NoError(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), limit)
+	defer cancel()
+	err = q.Work(ctx, 1, func(_ context.Context, d *client.Delivery) error {
+		done = append(done, string(d.Value))
+		return nil
+	})
+	return done, err
+}
+
+func TestLeaderWithABlockedReadHandsOver(t *testing.T) {
+	var hold atomic.Pointer[chan struct{}]
+	fault := func(n *clustertest.Node, op vfs.Op) error {
+		if free := hold.Load(); free != nil && n.Index == 0 && readsSegment(op) {
+			<-*free
+		}
+		return nil
+	}
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		storeOrders(t, c)
+		free, began := make(chan struct{}), time.Now()
+		defer close(free)
+		hold.Store(&free)
+		require.Equal(t, numbers(0, 10), read(t, c.Client(), "orders"))
+		require.Less(t, time.Since(began), 15*time.Second)
+		require.Contains(t, problemsOf(c.Nodes[0]), "disk stalled")
+	}, clustertest.Options{Fault: fault})
+}
+
+func TestMemberReportsAFailedFlushOfAnyLog(t *testing.T) {
+	for _, dir := range []string{"topics", "meta", "raft"} {
+		t.Run(dir, func(t *testing.T) {
+			var failing, reported atomic.Bool
+			run(t, func(t *testing.T, c *clustertest.Cluster) {
+				storeOrders(t, c)
+				require.False(t, reported.Load())
+				failing.Store(true)
+				publish(t, c.Client(), "orders", 10, 11)
+				_, _ = c.Nodes[0].Client().CreateTopic(t.Context(), "other", nil, false) // the failing node may lead the metadata
+				c.Await("OnStorageError", reported.Load)
+				failing.Store(false)
+				c.Nodes[2].Kill()
+				c.Nodes[2].Start()
+				requireOnEveryNode(t, c, "orders", numbers(0, 11))
+			}, clustertest.Options{
+				Broker: func(o *broker.Options) { o.JournalBytes, o.OnStorageError = -1, func(error) { reported.Store(true) } },
+				Fault: func(n *clustertest.Node, op vfs.Op) error {
+					if failing.Load() && n.Index == 2 && op.Kind == vfs.OpSync && strings.HasPrefix(op.Name, dir) && strings.HasSuffix(op.Name, ".wal") {
+						return syscall.EIO
+					}
+					return nil
+				},
+			})
+		})
+	}
+}
