@@ -77,7 +77,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} partitions are damaged"
-          action: "Stop the broker and run millrace verify. On a standalone broker, restore a backup or accept the loss with millrace repair."
+          action: "Run millrace health for the cause. A cluster rebuilds the replica. Stop a standalone broker and run millrace verify, then restore a backup or accept the loss with millrace repair."
 
       - alert: MillraceTransactionsStuck
         expr: millrace_transaction_stuck_partitions > 0
@@ -108,6 +108,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: an fsync has been running for {{ $value | humanizeDuration }}"
           action: "Check the disk. Durable acknowledgements are blocked until the fsync completes."
+
+      - alert: MillraceDiskBlocked
+        expr: millrace_storage_call_running_seconds > 5 unless millrace_storage_fsync_running_seconds > 5
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: a call to the disk has been running for {{ $value | humanizeDuration }}"
+          action: "The broker's log names the call and the file. See A failing disk in docs/operations/operations.md."
+
+      - alert: MillraceDiskErrors
+        expr: increase(millrace_storage_errors_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the storage had errors in the last 10 minutes"
+          action: "The broker's log has them. See A failing disk in docs/operations/operations.md."
 
       - alert: MillraceFlushSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(millrace_storage_fsync_duration_seconds_bucket[5m]))) > 0.25

@@ -314,3 +314,27 @@ tests:
             exp_annotations:
               summary: "3 partitions, counting the metadata, would lose their majority with one zone"
               action: "Run millrace cluster status, which names them and the zone. Set cluster.balance to on, or use millrace cluster move."
+
+  - interval: 1m
+    input_series:
+      - {series: 'millrace_storage_call_running_seconds{instance="a"}', values: 0+60x10}
+      - {series: 'millrace_storage_call_running_seconds{instance="flushing"}', values: 0+60x10}
+      - {series: 'millrace_storage_fsync_running_seconds{instance="a"}', values: 0x10}
+      - {series: 'millrace_storage_fsync_running_seconds{instance="flushing"}', values: 0+60x10}
+      - {series: 'millrace_storage_errors_total{instance="a"}', values: 0x2 1x7}
+      - {series: 'millrace_storage_errors_total{instance="b"}', values: 3x10}
+    alert_rule_test:
+      - alertname: MillraceDiskBlocked
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations:
+              summary: "a: a call to the disk has been running for 5m 0s"
+              action: "The broker's log names the call and the file. See A failing disk in docs/operations/operations.md."
+      - alertname: MillraceDiskErrors
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a: the storage had errors in the last 10 minutes"
+              action: "The broker's log has them. See A failing disk in docs/operations/operations.md."
