@@ -82,12 +82,9 @@ func TestUnreadableReplicasAreKeptWithoutASoundMajority(t *testing.T) {
 	var bad badSectors
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		storeOrders(t, c)
-		c.Nodes[2].Kill()
 		bad[0].Store(true)
 		bad[1].Store(true)
-		require.Error(t, readFirst(t, c))
-
-		c.Nodes[2].Start()
+		compareReplicas(t, c.Client(), "orders")
 		c.Await("the sound replica to lead", func() bool { return c.Leader("orders", 0) == c.Nodes[2] })
 		require.Equal(t, numbers(0, 10), read(t, c.Client(), "orders"))
 		testenv.Sleep(time.Minute)
@@ -126,25 +123,31 @@ func TestUnreadableOnlyReplicaIsKeptAndItsClientsAreTold(t *testing.T) {
 }
 
 func TestUnreadableLeaderHandsOverWhenASoundReplicaReturns(t *testing.T) {
-	var bad atomic.Bool
-	fault := func(n *clustertest.Node, op vfs.Op) error {
-		if bad.Load() && n.Index < 2 && readsSegment(op) {
-			return syscall.EIO
-		}
-		return nil
-	}
+	var bad badSectors
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		storeOrders(t, c)
 		c.Nodes[2].Kill()
-		bad.Store(true)
-		compareReplicas(t, c.Client(), "orders")
-		testenv.Sleep(4 * time.Second)
-		bad.Store(false) // one of the two can lead, though both count as damaged until their next probe
-		c.Leader("orders", 0)
+		for _, node := range []int{1, 0} {
+			bad[node].Store(true)
+			compareReplicas(t, c.Client(), "orders")
+			testenv.Sleep(4 * time.Second)
+		}
+		require.Equal(t, 0, c.Leader("orders", 0).Index)
 		c.Nodes[2].Start()
-		testenv.Sleep(22 * time.Second)
-		require.Same(t, c.Nodes[2], c.Leader("orders", 0))
-	}, clustertest.Options{Fault: fault})
+		c.Await("the sound replica to lead", func() bool { return c.Leader("orders", 0) == c.Nodes[2] })
+	}, clustertest.Options{Fault: bad.fault})
+}
+
+func TestBrieflyUnreadableReplicaIsNotRebuilt(t *testing.T) {
+	var bad badSectors
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		storeOrders(t, c)
+		bad[0].Store(true)
+		compareReplicas(t, c.Client(), "orders")
+		testenv.Sleep(5 * time.Second)
+		bad[0].Store(false)
+		awaitRebuilds(t, c, c.Nodes[0], 0)
+	}, clustertest.Options{Fault: bad.fault})
 }
 
 // workOrders runs a worker for a time, and returns the jobs that it got.

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 )
 
 const (
@@ -22,6 +23,10 @@ const (
 
 	// maxRebuildPause is how many election timeouts separate the attempts to rebuild replicas that are blocked.
 	maxRebuildPause = 8
+
+	// readErrorGrace is how long reads must fail before a replica is given up. By then a brief outage has passed, and
+	// the next leader has reported it if its disk has the same fault.
+	readErrorGrace = 15 * time.Second
 )
 
 // rebuilds is what this node reports of the rebuilding of its replicas.
@@ -66,7 +71,7 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 	var damaged []replica.Status
 	for _, g := range n.raft.Troubled() {
 		switch s := g.Status(); {
-		case !errors.Is(s.Err, replica.ErrDamaged):
+		case !errors.Is(s.Err, replica.ErrDamaged), tooEarlyToRebuild(s.Err):
 		case s.ID == meta.Group:
 			if err := n.repairMetadata(g); err != nil {
 				blocked[s.ID] = err.Error()
@@ -113,6 +118,11 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 		}
 	}
 	return blocked
+}
+
+func tooEarlyToRebuild(damage error) bool {
+	read, ok := errors.AsType[*diskwatch.ReadError](damage)
+	return ok && time.Since(read.Since) < readErrorGrace
 }
 
 func (n *Node) placementOf(id meta.PartitionID) (p meta.Partition) {

@@ -39,15 +39,26 @@ func (g *Group) recordedDamage() error {
 
 // checkDamage updates the replica's damage. A damaged leader keeps trying to hand over while a sound replica answers.
 func (g *Group) checkDamage() {
-	switch err := g.recordedDamage(); {
-	case err == nil && !g.marked:
+	err, isNew := g.recordedDamage(), g.damage == nil
+	if err == nil && !g.marked {
 		g.damage = nil
-	case g.damage == nil:
+		return
+	}
+	if isNew {
 		g.damage = err
 		g.n.report(fmt.Errorf("replica: %s: %w", g.cfg.Dir, g.damage))
+	}
+	// After an I/O error only a sound replica will do: this one could not replay its log to take the leadership back.
+	if isNew && !diskwatch.IsReadError(err) || g.lead != nil && len(g.soundSuccessors()) > 0 {
 		g.handOver()
-	case g.lead != nil && len(g.soundSuccessors()) > 0:
-		g.handOver()
+	}
+}
+
+// yieldIfUnreadable lets the other replicas campaign first. If this one won, it might append a frame that it cannot
+// send, and would then refuse its vote to every sound replica.
+func (g *Group) yieldIfUnreadable() {
+	if g.n.cfg.Disk.Unreadable(g.cfg.Dir) != nil {
+		g.timing.passiveUntil = max(g.timing.passiveUntil, g.n.now.Load()+3*electionTicks)
 	}
 }
 

@@ -81,6 +81,7 @@ func (g *Group) checkLeader() {
 // for Raft's timeout. Pre-votes keep this harmless if a majority still has the leader.
 func (g *Group) leaderLost(succeed bool) {
 	old, t := g.leader, &g.timing
+	g.yieldIfUnreadable()
 	if err := g.raft.ForgetLeader(); err != nil {
 		panic(raftPanic(err.Error()))
 	}

@@ -95,6 +95,10 @@ func (s *scene) play(call diskCall, blocks bool) {
 	if clustered && call.reads {
 		system.Await(s, "the handover", func() bool { return s.metric("cluster_leaders") == 0 })
 	}
+	rebuilds := clustered && call.reads && !blocks
+	if rebuilds {
+		system.Await(s, "a rebuild to start", func() bool { return strings.Contains(sick.Stderr.String(), "rebuilding a replica") })
+	}
 	if !sick.Exited() {
 		s.requireAlive()
 	}
@@ -105,7 +109,7 @@ func (s *scene) play(call diskCall, blocks bool) {
 	}
 	s.eventually("a publish after the fault", s.publish)
 	s.eventually("a read after the fault", s.readAll)
-	if clustered && call.reads && !blocks {
+	if rebuilds {
 		system.Await(s, "the rebuild", func() bool { return s.metric("cluster_rebuilds_total") > 0 })
 	}
 	if clustered {
@@ -154,7 +158,8 @@ func newScene(t *testing.T, host string, nodes int) *scene {
 	s := &scene{T: t, addrs: strings.Join(clients, ",")}
 	for i := range nodes {
 		dir := t.TempDir()
-		args := []string{"server", "--data-dir", dir, "--listen", clients[i], "--http", "127.0.0.1:0", "--api", "off", "--storage.journal_bytes", "1MiB"}
+		// With the journal, a write may or may not be deferred to the flush, whose failure ends the process.
+		args := []string{"server", "--data-dir", dir, "--listen", clients[i], "--http", "127.0.0.1:0", "--api", "off", "--storage.journal_bytes", "0"}
 		if nodes > 1 {
 			args = append(args, "--peer", peers[i], "--join", peers[0], "--cluster.balance", "off", "--cluster.election_timeout", "2s")
 		}

@@ -18,9 +18,9 @@ import (
 // A segment is suspect after a failed read, and unreadable once that read has failed again. It is sound again when the
 // read succeeds, or the file is gone.
 const (
-	confirmAfter  = 2 * time.Second
-	probeInterval = 30 * time.Second // a bad sector can occupy a drive for seconds
-	maxSuspects   = 1024
+	confirmAfter     = 2 * time.Second
+	maxProbeInterval = 30 * time.Second // a bad sector can occupy a drive for seconds
+	maxSuspects      = 1024
 
 	// retryFor is how long readers are asked to try again. That is enough for another replica to take over.
 	retryFor = 15 * time.Second
@@ -29,7 +29,8 @@ const (
 // ReadError is the failure to open or read a segment.
 type ReadError struct {
 	Err   error
-	Retry bool // the trouble is new, or the read is only blocked
+	Since time.Time // of the segment's first failure; zero = not known
+	Retry bool      // the trouble is new, or the read is only blocked
 }
 
 func (e *ReadError) Error() string { return e.Err.Error() }
@@ -54,10 +55,10 @@ func meansUnreadable(c *call, errno syscall.Errno) bool {
 
 // suspect is the first failed read of a segment.
 type suspect struct {
-	read  call          // immutable
-	since time.Duration // immutable
+	read  call      // immutable
+	since time.Time // immutable
 
-	probeAt time.Duration
+	probeAt time.Time
 	err     error // of the last probe; nil = there was none
 }
 
@@ -72,19 +73,22 @@ type segmentTable struct {
 	version    atomic.Uint64
 }
 
-func (t *segmentTable) failed(c *call, err error, now time.Duration) *ReadError {
+func (t *segmentTable) failed(c *call, err error, now time.Time) *ReadError {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s := t.suspects[c.name]
-	if s == nil && len(t.suspects) < maxSuspects {
+	if s == nil {
+		if len(t.suspects) == maxSuspects {
+			return &ReadError{Err: err}
+		}
 		if t.suspects == nil {
 			t.suspects = map[string]*suspect{}
 		}
-		s = &suspect{read: *c, since: now, probeAt: now + confirmAfter}
+		s = &suspect{read: *c, since: now, probeAt: now.Add(confirmAfter)}
 		t.suspects[c.name] = s
 		t.count.Add(1)
 	}
-	return &ReadError{Err: err, Retry: s != nil && now-s.since < retryFor}
+	return &ReadError{Err: err, Since: s.since, Retry: now.Sub(s.since) < retryFor}
 }
 
 // publish updates what is read without mu; mu is held.
@@ -121,13 +125,13 @@ func (t *segmentTable) has(name string) bool {
 	return t.suspects[name] != nil
 }
 
-// takeDue returns the suspects to probe now, and schedules their next probe.
-func (t *segmentTable) takeDue(now time.Duration) (due []*suspect) {
+// takeDue returns the suspects to probe now, and schedules their next probe. The intervals double.
+func (t *segmentTable) takeDue(now time.Time) (due []*suspect) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, s := range t.suspects {
-		if now >= s.probeAt {
-			s.probeAt = now + probeInterval
+		if !now.Before(s.probeAt) {
+			s.probeAt = now.Add(min(now.Sub(s.since), maxProbeInterval))
 			due = append(due, s)
 		}
 	}
@@ -152,7 +156,7 @@ func (t *segmentTable) probed(s *suspect, err error) (changed bool) {
 
 // probe repeats the failed reads that are due.
 func (d *Disk) probe(log *slog.Logger) {
-	for _, s := range d.segments.takeDue(d.now()) {
+	for _, s := range d.segments.takeDue(time.Now()) {
 		f, err := d.Open(s.read.name)
 		if err == nil {
 			err = errors.Join(readRange(f, s.read.pos, s.read.size), f.Close())

@@ -101,7 +101,7 @@ func (d *Disk) failed(c *call, err error) error {
 	d.lastFailure.Store(&Failure{Op: c.op, Name: c.name, Errno: errno, at: d.now()})
 	d.failures.Add(1)
 	if meansUnreadable(c, errno) {
-		return d.segments.failed(c, err, d.now())
+		return d.segments.failed(c, err, time.Now())
 	}
 	return err
 }
