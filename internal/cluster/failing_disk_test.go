@@ -19,7 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// badSectors fails the reads of the topics' segments on the chosen nodes, until the replica is set aside.
+// badSectors fails the reads of each topic's first segment on the chosen nodes, until the replica is set aside.
 type badSectors [3]atomic.Bool
 
 func (b *badSectors) fault(n *clustertest.Node, op vfs.Op) error {
@@ -33,12 +33,12 @@ func (b *badSectors) fault(n *clustertest.Node, op vfs.Op) error {
 }
 
 func readsSegment(op vfs.Op) bool {
-	return op.Kind == vfs.OpRead && strings.HasPrefix(op.Name, "topics/") && strings.HasSuffix(op.Name, ".wal")
+	return op.Kind == vfs.OpRead && strings.HasPrefix(op.Name, "topics/") && strings.HasSuffix(op.Name, "/00000000000000000000-0.wal")
 }
 
 // storeOrders publishes ten messages to a partition that the first node leads.
 func storeOrders(t *testing.T, c *clustertest.Cluster) {
-	create(t, c.Client(), "orders", 1)
+	create(t, c.Client(), "orders", 1, setting(protocol.SettingSegmentBytes, 64<<10))
 	publish(t, c.Client(), "orders", 0, 10)
 	c.Settle()
 	c.Transfer("orders", 0, c.Nodes[0])
@@ -82,15 +82,17 @@ func TestUnreadableReplicasAreKeptWithoutASoundMajority(t *testing.T) {
 	var bad badSectors
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		storeOrders(t, c)
+		fillSegments(t, c.Client(), "orders", "ab") // without its active segment, a replica cannot append
+		want := read(t, c.Client(), "orders")
 		bad[0].Store(true)
 		bad[1].Store(true)
 		compareReplicas(t, c.Client(), "orders")
 		c.Await("the sound replica to lead", func() bool { return c.Leader("orders", 0) == c.Nodes[2] })
-		require.Equal(t, numbers(0, 10), read(t, c.Client(), "orders"))
+		require.Equal(t, want, read(t, c.Client(), "orders"))
 		testenv.Sleep(time.Minute)
 		require.True(t, bad[0].Swap(false) && bad[1].Swap(false), "a replica was set aside")
 		c.Await("the damage to end", func() bool { return len(c.Nodes[0].Member.Problems())+len(c.Nodes[1].Member.Problems()) == 0 })
-		requireOnEveryNode(t, c, "orders", numbers(0, 10))
+		requireOnEveryNode(t, c, "orders", want)
 	}, clustertest.Options{Fault: bad.fault})
 }
 
@@ -126,6 +128,8 @@ func TestUnreadableLeaderHandsOverWhenASoundReplicaReturns(t *testing.T) {
 	var bad badSectors
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		storeOrders(t, c)
+		fillSegments(t, c.Client(), "orders", "ab")
+		c.Settle()
 		c.Nodes[2].Kill()
 		for _, node := range []int{1, 0} {
 			bad[node].Store(true)
@@ -136,6 +140,20 @@ func TestUnreadableLeaderHandsOverWhenASoundReplicaReturns(t *testing.T) {
 		c.Nodes[2].Start()
 		c.Await("the sound replica to lead", func() bool { return c.Leader("orders", 0) == c.Nodes[2] })
 	}, clustertest.Options{Fault: bad.fault})
+}
+
+func TestUnreadableReplicaLetsASoundOneWinTheElection(t *testing.T) {
+	for _, unreadable := range []int{1, 2} {
+		var bad badSectors
+		run(t, func(t *testing.T, c *clustertest.Cluster) {
+			storeOrders(t, c)
+			bad[unreadable].Store(true)
+			compareReplicas(t, c.Client(), "orders")
+			testenv.Sleep(3 * time.Second)
+			c.Nodes[0].Kill()
+			require.Equal(t, 3-unreadable, c.Leader("orders", 0).Index)
+		}, clustertest.Options{Fault: bad.fault})
+	}
 }
 
 func TestBrieflyUnreadableReplicaIsNotRebuilt(t *testing.T) {
