@@ -201,7 +201,7 @@ func uses(s *source, importPath string, names ...string) []ast.Node {
 func checkClock(tree []*source) []string {
 	var findings []string
 	for _, s := range tree {
-		inStorage := layerOf(s.dir) == layerOf("storage") && s.dir != "storage/vfs"
+		inStorage := layerOf(s.dir) == layerOf("storage") && s.dir != "storage/vfs" && s.dir != "internal/storage/diskwatch" // they face the system
 		if s.test || !inStorage && !isPure(s.dir) && s.dir != "broker" && s.dir != "internal/broker/partition" {
 			continue
 		}

@@ -165,10 +165,11 @@ func (n *Node) Attach(h seam.Host) { n.host = h }
 // Open recovers the metadata and this node's replicas. Close is needed also after an error.
 func (n *Node) Open() (err error) {
 	_ = n.storeLevel() // gives a new cluster its features from the start; keepLevel repeats it and reports a failure
+	host := n.host.(seam.DiskHost)
 	n.raft, err = replica.Open(replica.Config{Store: n.host.Store(), Self: n.self, Transport: n.net,
 		ElectionTimeout: n.options.ElectionTimeout, CopyRate: n.options.CopyRate,
 		OnRebuilt: n.rebuilt, OnUnfit: n.announceFitness,
-		Disk: n.host.Disk(), OnFail: n.host.StorageFailed, Damaged: n.announced.isDamaged,
+		Disk: host.Disk(), OnFail: host.StorageFailed, Damaged: n.announced.isDamaged,
 		NodeName: func(id meta.NodeID) string { return cmp.Or(n.member(id).Client, id.String()) },
 		OnError:  func(err error) { n.log.Error("replication", "error", err) }})
 	if err != nil {

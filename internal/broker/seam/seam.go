@@ -109,10 +109,6 @@ type RelayMarker interface {
 type Host interface {
 	// Store is the data directory, for the logs of replicas and of the cluster itself.
 	Store() *storage.Store
-	// Disk observes the calls to the data directory.
-	Disk() *diskwatch.Disk
-	// StorageFailed applies on_storage_error to a log that is stopped until the next start. It does not block.
-	StorageFailed(err error)
 	// ApplyTopic creates or updates a topic, including its directory. Repeating it changes nothing. It keeps t,
 	// which must not be modified afterwards, and never waits for a commit or for Lead.
 	ApplyTopic(t *meta.Topic) error
@@ -133,6 +129,14 @@ type Host interface {
 	Reconcile(ctx context.Context, p meta.PartitionID) error
 	// Serve answers a request from Cluster.Call. It may wait for commits, so it needs its own goroutine.
 	Serve(ctx context.Context, p meta.PartitionID, request []byte) (reply []byte, err error)
+}
+
+// DiskHost is implemented by every Host. It is separate because the methods of Host are part of the released API.
+type DiskHost interface {
+	// Disk observes the calls to the data directory.
+	Disk() *diskwatch.Disk
+	// StorageFailed applies on_storage_error to a log that is stopped until the next start. It does not block.
+	StorageFailed(err error)
 }
 
 // RollBytes is the size at which a segment is sealed: SegmentBytes, or a quarter of RetentionBytes if that is less,
