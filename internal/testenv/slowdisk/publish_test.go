@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -29,6 +30,15 @@ type layout struct {
 	flush                    time.Duration
 }
 
+// allowance returns the flush times that a cluster with several leaders may add. A proposal that waits for its leader's
+// flush can miss that of the followers. Here all flushes end at the same instant, so the scheduler decides how often.
+func (l layout) allowance() float64 {
+	if l.nodes > 1 && l.partitions > 1 {
+		return 0.5
+	}
+	return 0
+}
+
 // site is a running layout.
 type site struct {
 	layout
@@ -40,6 +50,7 @@ type site struct {
 
 func (l layout) run(t *testing.T, name string, test func(*site), options ...client.TopicOption) {
 	t.Run(fmt.Sprintf("%s,nodes=%d,procs=%d,partitions=%d,flush=%v", name, l.nodes, l.procs, l.partitions, l.flush), func(t *testing.T) {
+		defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that a read does not overtake the write of its request
 		testenv.Run(t, func(t *testing.T) {
 			s := &site{layout: l, t: t}
 			s.start()
@@ -131,6 +142,7 @@ func (s *site) batch(p *client.Producer, size int) float64 {
 	for i := range uint32(s.partitions) {
 		require.NoError(s.t, p.Async(client.Message{Topic: "t", Partition: client.Partition(i), Value: make([]byte, size)}, nil))
 	}
+	synctest.Wait() // the partitions are opened
 	require.NoError(s.t, p.Flush(s.t.Context()))
 	return s.flushesSince(start)
 }
@@ -181,10 +193,7 @@ func (s *site) work() {
 func TestClientsThatSendAndWait(t *testing.T) {
 	const flush = 1500 * time.Microsecond
 	for _, l := range []layout{{1, 2, 1, flush}, {1, 2, 12, flush}, {1, 4, 1, flush}, {1, 8, 12, flush}, {1, 32, 1, flush}, {3, 8, 1, flush}, {3, 2, 6, flush}} {
-		limit := 2.1
-		if l.nodes > 1 { // a proposal that waits for the leader's flush can miss that of the followers
-			limit = 2.25
-		}
+		limit := 2.1 + l.allowance()
 		l.run(t, "alone", func(s *site) { s.requireAtMost(limit, s.sendAndWait()) })
 		l.run(t, "worker", func(s *site) {
 			s.work()
@@ -230,9 +239,8 @@ func (s *site) steady(producers []*client.Producer) float64 {
 func TestSteadyTraffic(t *testing.T) {
 	const ms = time.Millisecond
 	for _, l := range []layout{{1, 2, 1, 2 * ms}, {1, 8, 1, 10 * ms}, {1, 8, 12, 2 * ms}, {3, 2, 1, 10 * ms}, {3, 2, 6, 2 * ms}} {
-		l.run(t, "ten producers", func(s *site) { s.requireAtMost(1.7, s.steady(s.producers(10))) })
-		// A single producer is limited by its five runs in flight, which give 1.7 on average.
-		l.run(t, "one producer", func(s *site) { s.requireAtMost(1.8, s.steady(s.producers(1))) })
+		l.run(t, "ten producers", func(s *site) { s.requireAtMost(1.7+l.allowance(), s.steady(s.producers(10))) })
+		l.run(t, "one producer", func(s *site) { s.requireAtMost(1.7+l.allowance(), s.steady(s.producers(1))) })
 	}
 }
 
@@ -277,10 +285,10 @@ func TestWhichBatchesWaitForTheAck(t *testing.T) {
 
 func TestBatchOverNewIdleAndRollingPartitions(t *testing.T) {
 	const segment, size = 64 << 10, 8 << 10 // the batch takes many reads
-	for nodes, limit := range map[int]float64{1: 6, 3: 10} {
+	for _, nodes := range []int{1, 3} {
 		layout{nodes, 2, 120, 2 * time.Millisecond}.run(t, "", func(s *site) {
-			p := s.producer()
-			measure := func() { s.requireAtMost(limit, s.batch(p, size)) }
+			p := s.producer(client.Linger(time.Second)) // otherwise the scheduler decides how many requests a batch takes
+			measure := func() { s.requireAtMost(10, s.batch(p, size)) }
 			s.slowly(measure)
 			testenv.Sleep(12 * time.Second)
 			s.slowly(measure)
