@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 type receiveInput struct {
@@ -74,15 +75,33 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 		dropped = true
 		return receiveUntil(x, s, in, until)
 	})(x, in)
-	if err == nil && !x.sendJSON(http.StatusOK, typeJSON, out) {
-		x.receiver.Release(x.r.Context(), s, in.name(), out.receipts(in.name()))
+	if err == nil {
+		in.handOut(x, s, out, out)
 	}
 	return out, err
 }
 
+// handOut sends a response that has leased messages, and releases them if that fails.
+func (in *receiveInput) handOut(x *exchange, s *session, leased received, response any) {
+	receipts := leased.receipts(in.name())
+	if standalone := x.options.Logins == nil; standalone && in.Consumer != "" {
+		x.jobs.add(receipts, time.Duration(leased.Visibility*float64(time.Second)))
+	}
+	if x.sendJSON(statusOf(response, http.StatusOK), typeJSON, response) {
+		return
+	}
+	x.receiver.Release(x.r.Context(), s, in.name(), receipts)
+	for _, r := range receipts {
+		x.jobs.settled(r, protocol.SettleItem{Verb: protocol.SettleRelease}, nil)
+	}
+}
+
 func receiveUntil(x *exchange, s *session, in *receiveInput, until time.Time) (received, error) {
+	if x.leasing.Err() != nil {
+		return received{Messages: []withContent[leasedMessage]{}}, errDraining
+	}
 	request := lease.Request{Queue: in.name(), Max: int(in.Max), Wait: max(0, time.Until(until)), Visibility: time.Duration(in.Visibility),
-		Holder: cmp.Or(in.Consumer, "http "+x.peer.addr.Addr().String()), Create: in.Create, Stop: x.stopping.Done()}
+		Holder: cmp.Or(in.Consumer, "http "+x.peer.addr.Addr().String()), Create: in.Create, Stop: x.leasing.Done()}
 	messages, visibility, err := lease.Receive(x.r.Context(), &x.receiver, s, request, &receiveResponse{exchange: x, queue: request.Queue})
 	if messages == nil {
 		messages = []withContent[leasedMessage]{}

@@ -83,6 +83,10 @@ type Server struct {
 	stopping context.Context // ends when waiting requests have to return
 	stop     context.CancelFunc
 
+	leasing     context.Context // ends before stopping, when receives have to return
+	stopLeasing context.CancelFunc
+	jobs        runningJobs
+
 	connections httplimit.Connections
 	credentials credentials
 	logouts     pendingLogouts
@@ -115,6 +119,7 @@ func Start(l net.Listener, o Options) *Server {
 	o.Subscriptions = cmp.Or(o.Subscriptions, protocol.MaxSubscriptions)
 	s := &Server{options: o, maxLetters: maxCountedLetters, maxNames: maxExamined, addr: l.Addr().String(), broker: inproc.Listen()}
 	s.stopping, s.stop = context.WithCancel(context.Background())
+	s.leasing, s.stopLeasing = context.WithCancel(s.stopping)
 	s.receiver.Log = o.Log
 	s.sessions = native.NewSessions[sessionKey](native.Options{Client: clientName, Handles: o.Handles, Subscriptions: o.Subscriptions, Host: s.broker.Host})
 	s.credentials.init()
@@ -144,9 +149,11 @@ func (s *Server) report(err error) {
 // Addr is the address of the listener.
 func (s *Server) Addr() string { return s.addr }
 
-// Shutdown stops accepting, ends long polls and event streams, and lets the other requests finish. When ctx ends it
+// Shutdown waits for the jobs of HTTP workers.
+// It then stops accepting, ends long polls and event streams, and lets the other requests finish. When ctx ends it
 // closes their connections and returns ctx's error. Call it before the broker's server stops.
 func (s *Server) Shutdown(ctx context.Context) error {
+	s.awaitWorkers(ctx)
 	s.stop()
 	err := s.http.Shutdown(ctx)
 	s.sessions.Drain(ctx)
@@ -169,6 +176,7 @@ func (s *Server) sweep() {
 			s.sessions.Sweep()
 			s.credentials.sweep(now)
 			s.throttle.sweep(now)
+			s.jobs.sweep(now)
 			s.logouts.repeat(s.stopping, s.options.Logins)
 		}
 	}

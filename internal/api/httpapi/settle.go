@@ -99,6 +99,7 @@ func (in *settleInput) apply(x *exchange, s *session, each settlement) (settled,
 	errs := lease.Settle(ctx, s, in.name(), receipts, how)
 	out := settled{Results: make([]result, len(errs))}
 	for i, err := range errs {
+		x.jobs.settled(receipts[i], how, err)
 		out.Results[i].OK = err == nil
 		if err != nil {
 			out.Results[i], out.Failed = failure(problemOf(err)), out.Failed+1

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
@@ -114,16 +113,14 @@ func settleAndReceive(x *exchange, s *session, in *settleBatchInput) (out settle
 	}
 	out = in.settle(x, s)
 	out.Messages = []withContent[leasedMessage]{}
+	next := receiveInput{queuePath: in.queuePath, Max: in.Max, Visibility: in.Visibility, Consumer: in.Consumer}
 	if in.Max > 0 {
-		next := receiveInput{queuePath: in.queuePath, Max: in.Max, Visibility: in.Visibility, Consumer: in.Consumer}
 		out.received, err = receiveUntil(x, s, &next, time.Now())
 		if _, noRoom := errors.AsType[httplimit.NoRoom](err); err != nil && !noRoom { // the worker's next receive waits for room
 			out.ReceiveError = problemOf(err)
 		}
 	}
-	if !x.sendJSON(statusOf(out, http.StatusOK), typeJSON, out) {
-		x.receiver.Release(x.r.Context(), s, in.name(), out.receipts(in.name()))
-	}
+	next.handOut(x, s, out.received, out)
 	return out, nil
 }
 
@@ -144,6 +141,7 @@ func (in *settleBatchInput) settle(x *exchange, s *session) settledBatch {
 	defer cancel()
 	for n, err := range lease.SettleEach(ctx, s, in.name(), receipts, items) {
 		out.setResult(valid[n], err)
+		x.jobs.settled(receipts[n], items[n], err)
 	}
 	return out
 }

@@ -68,6 +68,7 @@ func ackAndPublish(x *exchange, s *session, in *ackAndPublishInput) (transacted,
 		return transacted{}, err
 	}
 	r := txn.Request{Input: txn.Input{Name: in.Queue}}
+	var receipts []lease.Receipt
 	for i, text := range in.Receipts {
 		one, ok := lease.DecodeReceipt(in.name(), text)
 		switch {
@@ -76,11 +77,16 @@ func ackAndPublish(x *exchange, s *session, in *ackAndPublishInput) (transacted,
 		case i > 0 && (one.Partition != r.Partition || one.Consumer != r.Input.Consumer):
 			return transacted{}, badRequest("receipts 1 and %d are from different partitions or receive requests; a transaction takes those of one", i+1)
 		}
+		receipts = append(receipts, one)
 		r.Partition, r.Input.Consumer = one.Partition, one.Consumer
 		r.Input.Acks = append(r.Input.Acks, protocol.SettleItem{Lease: one.Lease, Base: one.Offset, Records: 1})
 	}
 	r.Input.Acks = txn.JoinAcks(r.Input.Acks)
-	return transacted{Count: len(in.Messages), Acked: len(in.Receipts)}, transact(x, s, in.Topic, r, in.Messages)
+	err := transact(x, s, in.Topic, r, in.Messages)
+	for _, receipt := range receipts {
+		x.jobs.settled(receipt, protocol.SettleItem{Verb: protocol.SettleAck}, err)
+	}
+	return transacted{Count: len(in.Messages), Acked: len(in.Receipts)}, err
 }
 
 // addressed is a validated message of a transaction.
