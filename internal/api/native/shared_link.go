@@ -12,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -283,13 +284,19 @@ func refusal(status protocol.Code, payload []byte) error {
 
 // send queues a frame; mu is held.
 func (l *sharedLink) send(h *protocol.Header, rest []byte) {
-	if l.err == nil {
-		l.out = append(append(l.out, h[:]...), rest...)
-		if !l.flushing {
-			l.flushing = true
-			l.running.Go(l.write)
-		}
+	if l.err != nil {
+		return
 	}
+	l.out = append(append(l.out, h[:]...), rest...)
+	if l.flushing {
+		return
+	}
+	if pipe, ok := l.conn.(*inproc.Pipe); ok && len(l.writing) == 0 && pipe.TryWrite(l.out) {
+		l.out = l.out[:0]
+		return
+	}
+	l.flushing = true
+	l.running.Go(l.write)
 }
 
 // nextSequence numbers requests, runs and subscriptions; mu is held. Subscription numbers have 32 bits, so a link

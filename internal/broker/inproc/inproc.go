@@ -84,7 +84,7 @@ func (l *Listener) Host(ctx context.Context) (Host, error) {
 
 // Dial connects on behalf of a remote client. It fails with SHUTTING_DOWN once the listener is closed.
 func (l *Listener) Dial(ctx context.Context, from *Origin) (net.Conn, error) {
-	near, far := net.Pipe()
+	near, far := newPipe()
 	var err error
 	select {
 	case l.conns <- &Conn{Conn: far, Origin: from}:

@@ -1,0 +1,181 @@
+package inproc
+
+import (
+	"io"
+	"net"
+	"os"
+	"sync"
+	"time"
+)
+
+// pipeBuffer is the most bytes that wait in a pipe without blocking their writer.
+const pipeBuffer = 16 << 10
+
+// Pipe is one end of a connection in memory. Unlike net.Pipe it buffers small writes, so a request and its response
+// each wake one goroutine once. A larger write is not copied, and waits for the reader.
+type Pipe struct{ in, out *stream }
+
+// stream is one direction of a Pipe.
+type stream struct {
+	mu             sync.Mutex
+	buffer         []byte
+	taken          int    // bytes of buffer that were read
+	lent           []byte // the unread part of a waiting write, which follows buffer
+	writing        bool   // a write waits for lent to be read
+	reader, writer side
+}
+
+// side is the reading or the writing end of a stream.
+type side struct {
+	changed  sync.Cond
+	closed   bool
+	deadline time.Time
+	timer    *time.Timer // broadcasts at the deadline; may be nil
+}
+
+func newPipe() (near, far *Pipe) {
+	up, down := new(stream), new(stream)
+	for _, s := range []*stream{up, down} {
+		s.reader.changed.L, s.writer.changed.L = &s.mu, &s.mu
+	}
+	return &Pipe{in: down, out: up}, &Pipe{in: up, out: down}
+}
+
+func (s *side) err() error {
+	switch {
+	case s.closed:
+		return io.ErrClosedPipe
+	case !s.deadline.IsZero() && time.Until(s.deadline) <= 0:
+		return os.ErrDeadlineExceeded
+	}
+	return nil
+}
+
+// Read returns io.EOF once the other end is closed and its bytes are read.
+func (p *Pipe) Read(b []byte) (n int, err error) {
+	s := p.in
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for {
+		switch err := s.reader.err(); {
+		case err != nil:
+			return 0, err
+		case s.taken < len(s.buffer):
+			n = copy(b, s.buffer[s.taken:])
+			s.taken += n
+			if s.taken == len(s.buffer) {
+				s.buffer, s.taken = s.buffer[:0], 0
+			}
+			return n, nil
+		case s.writer.closed:
+			return 0, io.EOF
+		case len(s.lent) > 0:
+			n = copy(b, s.lent)
+			s.lent = s.lent[n:]
+			if len(s.lent) == 0 {
+				s.writer.changed.Broadcast()
+			}
+			return n, nil
+		}
+		s.reader.changed.Wait()
+	}
+}
+
+func (s *stream) writeErr() error {
+	if s.reader.closed {
+		return io.ErrClosedPipe
+	}
+	return s.writer.err()
+}
+
+// TryWrite writes all of b if that takes no wait, and otherwise nothing.
+func (p *Pipe) TryWrite(b []byte) bool {
+	s := p.out
+	s.mu.Lock()
+	fits := !s.writing && len(s.buffer)+len(b) <= pipeBuffer && s.writeErr() == nil
+	if fits {
+		s.buffer = append(s.buffer, b...)
+	}
+	s.mu.Unlock()
+	if fits {
+		s.reader.changed.Broadcast()
+	}
+	return fits
+}
+
+// Write returns when b is buffered or read.
+func (p *Pipe) Write(b []byte) (n int, err error) {
+	if p.TryWrite(b) {
+		return len(b), nil
+	}
+	s := p.out
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for s.writing {
+		s.writer.changed.Wait()
+	}
+	s.lent, s.writing = b, true
+	s.reader.changed.Broadcast()
+	for len(s.lent) > 0 && s.writeErr() == nil {
+		s.writer.changed.Wait()
+	}
+	n = len(b) - len(s.lent)
+	s.lent, s.writing = nil, false
+	s.writer.changed.Broadcast()
+	if n < len(b) {
+		return n, s.writeErr()
+	}
+	return n, nil
+}
+
+// change calls f with mu held, and wakes both sides.
+func (s *stream) change(f func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f()
+	s.reader.changed.Broadcast()
+	s.writer.changed.Broadcast()
+}
+
+// Close ends reads and writes at both ends.
+func (p *Pipe) Close() error {
+	p.in.change(func() { p.in.reader.closed = true })
+	p.out.change(func() { p.out.writer.closed = true })
+	return p.SetDeadline(time.Time{})
+}
+
+func (s *stream) setDeadline(of *side, t time.Time) {
+	s.change(func() {
+		if of.timer != nil {
+			of.timer.Stop()
+		}
+		of.deadline = t
+		if !t.IsZero() {
+			of.timer = time.AfterFunc(time.Until(t), func() { s.change(func() {}) })
+		}
+	})
+}
+
+// SetDeadline sets both deadlines.
+func (p *Pipe) SetDeadline(t time.Time) error {
+	p.in.setDeadline(&p.in.reader, t)
+	return p.SetWriteDeadline(t)
+}
+
+// SetReadDeadline implements net.Conn.
+func (p *Pipe) SetReadDeadline(t time.Time) error {
+	p.in.setDeadline(&p.in.reader, t)
+	return nil
+}
+
+// SetWriteDeadline implements net.Conn.
+func (p *Pipe) SetWriteDeadline(t time.Time) error {
+	p.out.setDeadline(&p.out.writer, t)
+	return nil
+}
+
+// LocalAddr is a placeholder.
+func (p *Pipe) LocalAddr() net.Addr { return &net.UnixAddr{Net: "pipe", Name: "pipe"} }
+
+// RemoteAddr is a placeholder.
+func (p *Pipe) RemoteAddr() net.Addr { return p.LocalAddr() }
