@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -42,3 +43,17 @@ func (h localHost) Topic(name string) seam.LocalTopic {
 // InProcess reports whether the connection is made by the HTTP API, which limits its connections and throttles its
 // logins itself.
 func (c *conn) InProcess() bool { return c.origin() != nil }
+
+// writeInProcess spares the goroutine of a pump, if there are only pending frames and an in-process connection takes
+// them without a wait. outbox.mu is held, and the write side has no owner.
+func (c *conn) writeInProcess() (written bool) {
+	o := &c.out
+	local, ok := c.sock.Net().(*inproc.Conn)
+	if !ok || o.readyHead != nil || o.finishing || c.sending.sub != nil || !local.TryWrite(o.pending) {
+		return false
+	}
+	c.server.counts.bytesOut.Add(uint64(len(o.pending)))
+	o.spares.keepFrameBuffer(o.takePending())
+	o.room.Signal()
+	return true
+}

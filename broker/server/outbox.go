@@ -108,7 +108,7 @@ func (c *conn) kick() {
 
 // startPump is kick for a caller that holds mu.
 func (c *conn) startPump() {
-	if c.out.owned || !c.out.hasWork() && c.sending.sub == nil {
+	if c.out.owned || !c.out.hasWork() && c.sending.sub == nil || c.writeInProcess() {
 		return
 	}
 	c.out.owned = true

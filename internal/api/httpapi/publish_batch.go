@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"reflect"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
@@ -52,6 +53,20 @@ type publishedBatch struct {
 }
 
 func (b publishedBatch) failures() int { return b.Failed }
+
+// appendJSON encodes the usual response, in which every message is new and has an offset, without reflection.
+func (b publishedBatch) appendJSON(dst []byte) ([]byte, bool) {
+	dst = strconv.AppendUint(append(dst, `{"topic_id":"`...), uint64(b.TopicID), 10)
+	dst = append(append(append(dst, `","level":"`...), b.Level...), `","results":[`...)
+	for _, r := range b.Results {
+		if r.Offset == nil || r.Duplicate {
+			return nil, false
+		}
+		dst = strconv.AppendUint(append(dst, `{"ok":true,"partition":`...), uint64(*r.Partition), 10)
+		dst = append(strconv.AppendUint(append(dst, `,"offset":`...), *r.Offset, 10), "},"...)
+	}
+	return append(dst[:len(dst)-1], "]}\n"...), true
+}
 
 type publishResult struct {
 	OK        bool     `json:"ok"`

@@ -102,7 +102,7 @@ func newRoute[In, Out any](pattern, id string, need need, summary string, serve 
 }
 
 func (rt *route) respond(x *exchange, out any) {
-	if p, ok := out.(published); ok {
+	if p, ok := out.(interface{ appendJSON([]byte) ([]byte, bool) }); ok {
 		if body, ok := p.appendJSON(x.peer.scratch[:0]); ok {
 			x.send(rt.status, typeJSON, body)
 			return
@@ -333,7 +333,17 @@ func setText(field reflect.Value, text string) error {
 }
 
 func setJSON(field reflect.Value, raw json.RawMessage) error {
-	err := json.Unmarshal(raw, field.Addr().Interface())
+	var err error
+	target := field.Addr().Interface()
+	if text, ok := target.(*string); ok && raw[0] == '"' { // raw is known to be valid, which the decoder would check again
+		var decoded []byte
+		decoded, err = recordjson.Bytes(raw)
+		*text = string(decoded)
+	} else if u, ok := target.(json.Unmarshaler); ok {
+		err = u.UnmarshalJSON(raw)
+	} else {
+		err = json.Unmarshal(raw, target)
+	}
 	if _, wrong := errors.AsType[*json.UnmarshalTypeError](err); wrong {
 		return fmt.Errorf("%.40s is not %s", raw, expected(field.Type()))
 	}

@@ -211,7 +211,7 @@ type peer struct {
 	failed        bool             // a request did not authenticate. Behind a proxy that may be a guess, so authorization is not used again.
 	welcome       bool             // it is no stranger
 	client        httplimit.Client // for whom it counts, once it is welcome
-	scratch       [96]byte         // for a short response
+	scratch       [128]byte        // for a short response
 }
 
 type peerKey struct{}

@@ -30,7 +30,7 @@ type Origin struct {
 
 // Conn is the server's end of a connection.
 type Conn struct {
-	net.Conn
+	*Pipe
 	Origin *Origin
 }
 
@@ -87,7 +87,7 @@ func (l *Listener) Dial(ctx context.Context, from *Origin) (net.Conn, error) {
 	near, far := newPipe()
 	var err error
 	select {
-	case l.conns <- &Conn{Conn: far, Origin: from}:
+	case l.conns <- &Conn{Pipe: far, Origin: from}:
 		return near, nil
 	case <-l.closed:
 		err = stopping()
