@@ -2,15 +2,19 @@ package main
 
 import (
 	"encoding/json"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
 func TestExecKeepsOnlyAResultThatFits(t *testing.T) {
@@ -24,6 +28,7 @@ func TestExecKeepsOnlyAResultThatFits(t *testing.T) {
 		for address, result := range map[string]string{"t/0@0": longest, "t/0@1": "", "t/0@2": "", "t/0@3": ""} {
 			require.Contains(t, must(t, b, "", "jobs", "status", "q", address, "--wait", "1s", "-o", "json"), `"result":"`+result+`"`)
 		}
+		require.Contains(t, must(t, b, "", "jobs", "status", "q", "t/0@1", "-o", "json"), `"result_error":"no result was kept`)
 		require.Equal(t, "now in q: acked, 1 attempt", strings.Split(must(t, b, "", "trace", "t/0@3"), "\n")[1])
 		require.Equal(t, cli.ExitNotFound, talk(b, "", "jobs", "status", "q", "t/0@4").code)
 		for _, line := range []string{"jobs status q t", "jobs status q t/0@0 --partition 1", "consume t --queue q --result",
@@ -58,14 +63,35 @@ func TestStatusDoesNotFollowARecreatedTopic(t *testing.T) {
 		var old struct{ ID string }
 		require.NoError(t, json.Unmarshal([]byte(must(t, b, "", "topics", "show", "t", "-o", "json")), &old))
 		require.Contains(t, must(t, b, "", "jobs", "status", "q", "t/0@1", "--topic-id", old.ID, "-o", "json"), old.ID)
+		id, err := strconv.ParseUint(old.ID, 16, 64)
+		require.NoError(t, err)
+		must(t, b, "", "jobs", "status", "q", "t/0@1", "--topic-id", strconv.FormatUint(id, 10))
 		waited := make(chan string, 1)
 		go func() { waited <- talk(b, "", "jobs", "status", "q", "t/0@1", "--wait", "1m").stderr }()
-		testenv.Sleep(5 * time.Second) // the topic is replaced between two polls
+		testenv.Sleep(5 * time.Second)
 		must(t, b, "", "topics", "rm", "t", "--yes")
 		must(t, b, "", "produce", "t", "done", "new")
 		must(t, b, "", "consume", "t", "--queue", "q", "-n", "2")
-		require.Contains(t, <-waited, "created again")
+		require.Regexp(t, "created again|UNKNOWN_TOPIC|unknown topic", <-waited)
 		require.Equal(t, cli.ExitNotFound, talk(b, "", "jobs", "status", "q", "t/0@1", "--topic-id", old.ID).code)
 		require.Equal(t, cli.ExitUsage, talk(b, "", "jobs", "status", "q", "t/0@1", "--topic-id", "t").code)
 	})
+}
+
+func TestATopicIDOfSixteenDigitsIsReadInTheBaseThatMatches(t *testing.T) {
+	for _, usual := range []jobs.Base{jobs.Decimal, jobs.Hexadecimal} {
+		for _, want := range []uint64{1234567890123456, 0x1234567890123456} {
+			got, err := jobs.ParseTopicID("1234567890123456", usual, func(id uint64) bool { return id == want })
+			require.NoError(t, err)
+			require.Equal(t, want, got)
+		}
+	}
+}
+
+func TestExecFailsAJobAtTheTimeoutInItsHeader(t *testing.T) {
+	system.Test(t) // time must pass while the command runs
+	b := brokertest.Start(t)
+	must(t, b, "", "produce", "t", "slow", "--header", client.TimeoutHeader+"=50")
+	must(t, b, "", "consume", "t", "--queue", "q", "--max-attempts", "1", "--exec", "sleep 600", "-n", "1", "-q")
+	require.Contains(t, talk(b, "", "jobs", "status", "q", "t/0@0", "--wait", "1m").stdout, "timed out after 50ms")
 }

@@ -112,3 +112,15 @@ func TestASettleReceivesTheNextJobOfAnOrderedKey(t *testing.T) {
 		}
 	})
 }
+
+func TestAnUnreachablePartitionFailsNoOtherLineOrSettle(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		on[0].createQueue("t", "q", "")
+		c.Cut(c.Nodes[0], c.Nodes[1])
+		c.Cut(c.Nodes[1], c.Nodes[0])
+		testenv.Sleep(2 * time.Second)
+		on[0].do(postBatch, `{"value":1,"partition":0}`, `{"value":1,"partition":1}`).has("results.*.ok", "true false").has("results.1.error.status", "503")
+		on[0].ok("POST"+q+"/settle", on[0].ok("POST"+q+"/receive").items(1, `"ack"`)).has("receive_error", "")
+		c.Heal()
+	})
+}

@@ -256,3 +256,23 @@ func TestAStatusTakesTheTopicIDOfTheCommandLine(t *testing.T) {
 		a.do(fmt.Sprintf("GET%s/job?offset=0&topic_id=%016x", q, id+1)).problem(404, "UNKNOWN_JOB", "")
 	})
 }
+
+func TestHeldWatchesAreBounded(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.ok("POST" + q + "/receive")
+		request := jobwire.Watch{Queue: jobwire.Queue{Name: "q"}, HoldMillis: 1000}
+		var first jobwire.Changes
+		require.NoError(t, a.broker.Client().Ask(t.Context(), protocol.OpJobWatch, "t", &request, &first))
+		request.Cursor = first.Cursor
+		refused, answered := a.stat("requests_refused"), make(chan error, 3000)
+		for _, n := range []int{1025, 1024, 3} {
+			cl := a.broker.Client()
+			for range n {
+				go func() { answered <- cl.Ask(t.Context(), protocol.OpJobWatch, "t", &request, nil) }()
+			}
+			synctest.Wait()
+		}
+		require.Equal(t, refused+1, a.stat("requests_refused"), "beyond the limit of a connection")
+		require.Len(t, answered, 3, "beyond the limit of the broker")
+	})
+}

@@ -66,14 +66,14 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 	dropped := false
 	out, err := withRoom(func(x *exchange, in *receiveInput) (received, error) {
 		if dropped { // another worker may have taken the message, and its room must not stay reserved during the wait
-			out, err := receiveUntil(x, s, in, time.Now())
+			out, err := leaseMessages(x, s, in.request(x, 0))
 			if len(out.Messages) > 0 || err != nil && !native.Transient(err) {
 				return out, err
 			}
 			x.share.Refund()
 		}
 		dropped = true
-		return receiveUntil(x, s, in, until)
+		return leaseMessages(x, s, in.request(x, time.Until(until)))
 	})(x, in)
 	if err == nil {
 		in.handOut(x, s, out, out)
@@ -96,12 +96,15 @@ func (in *receiveInput) handOut(x *exchange, s *session, leased received, respon
 	}
 }
 
-func receiveUntil(x *exchange, s *session, in *receiveInput, until time.Time) (received, error) {
+func (in *receiveInput) request(x *exchange, wait time.Duration) lease.Request {
+	return lease.Request{Queue: in.name(), Max: int(in.Max), Wait: max(0, wait), Visibility: time.Duration(in.Visibility),
+		Holder: cmp.Or(in.Consumer, "http "+x.peer.addr.Addr().String()), Create: in.Create, Stop: x.leasing.Done()}
+}
+
+func leaseMessages(x *exchange, s *session, request lease.Request) (received, error) {
 	if x.leasing.Err() != nil {
 		return received{Messages: []withContent[leasedMessage]{}}, errDraining
 	}
-	request := lease.Request{Queue: in.name(), Max: int(in.Max), Wait: max(0, time.Until(until)), Visibility: time.Duration(in.Visibility),
-		Holder: cmp.Or(in.Consumer, "http "+x.peer.addr.Addr().String()), Create: in.Create, Stop: x.leasing.Done()}
 	messages, visibility, err := lease.Receive(x.r.Context(), &x.receiver, s, request, &receiveResponse{exchange: x, queue: request.Queue})
 	if messages == nil {
 		messages = []withContent[leasedMessage]{}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/lease"
@@ -115,7 +114,9 @@ func settleAndReceive(x *exchange, s *session, in *settleBatchInput) (out settle
 	out.Messages = []withContent[leasedMessage]{}
 	next := receiveInput{queuePath: in.queuePath, Max: in.Max, Visibility: in.Visibility, Consumer: in.Consumer}
 	if in.Max > 0 {
-		out.received, err = receiveUntil(x, s, &next, time.Now())
+		request := next.request(x, 0)
+		request.LedOnly = true // the results must not wait for an election
+		out.received, err = leaseMessages(x, s, request)
 		if _, noRoom := errors.AsType[httplimit.NoRoom](err); err != nil && !noRoom { // the worker's next receive waits for room
 			out.ReceiveError = problemOf(err)
 		}

@@ -167,7 +167,7 @@ func (c *collector) fill(ctx context.Context) (contended bool, err error) {
 		switch {
 		case p == nil: // a receive waits for missing leaders only if it has found no message
 			opened := false
-			if opened, err = c.open(ctx, led); !opened && len(c.taken) == 0 {
+			if opened, err = c.open(ctx, led); !opened && len(c.taken) == 0 && !c.LedOnly {
 				opened, err = c.open(ctx, func(*part) bool { return true })
 			}
 			if !opened {

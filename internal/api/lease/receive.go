@@ -47,6 +47,7 @@ type Request struct {
 	Visibility time.Duration   // 0 = the queue's setting
 	Holder     string          // the worker's name in traces and dead letters
 	Create     bool            // create a missing queue and topic
+	LedOnly    bool            // leave out the partitions whose leader is missing, instead of waiting for one
 	LateAcks   bool            // the receipts are for SettleLate
 	Stop       <-chan struct{} // ends the wait early when it is closed
 }
