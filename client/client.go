@@ -64,7 +64,7 @@ func Open(ctx context.Context, addr string, opts ...Option) (*Client, error) {
 	}
 	c := &Client{peer: wire.NewPeer(ctx, cfg.Config, addrs...), onRefused: cfg.refused, now: cfg.now, intercept: cfg.intercept,
 		producers: make(map[*Producer]struct{})}
-	c.jobs = jobtrack.New(jobBroker{c}, c.peer.RequestTimeout)
+	c.jobs = jobtrack.New(jobBroker{c}, c.peer.RequestTimeout, time.Now)
 	if c.link, err = connect(ctx, c.peer, cfg.wait); err != nil {
 		c.peer.Close()
 		return nil, err

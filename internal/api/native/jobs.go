@@ -17,7 +17,7 @@ func (s *Session) Jobs() *jobtrack.Tracker {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.jobs == nil {
-		s.jobs = jobtrack.New(jobBroker{s}, jobRequestTimeout)
+		s.jobs = jobtrack.New(jobBroker{s}, jobRequestTimeout, time.Now)
 	}
 	return s.jobs
 }

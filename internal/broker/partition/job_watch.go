@@ -67,16 +67,17 @@ func (st *state) noteTicket(ticket uint64) {
 //
 // Errors: protocol.UnknownSubscription; those of the partition and of ctx.
 func WatchJobs(ctx context.Context, p *Partition, m *jobwire.Watch) (jobwire.Changes, error) {
-	until := time.Now().Add(min(time.Duration(m.HoldMillis)*time.Millisecond, jobwire.MaxHold))
+	over := time.After(min(time.Duration(m.HoldMillis)*time.Millisecond, jobwire.MaxHold))
 	for {
 		changes, arrived, err := p.changesSince(m.Name, m.Cursor)
-		left := time.Until(until)
-		if err != nil || changes.Cursor != m.Cursor || left <= 0 {
+		if err != nil || changes.Cursor != m.Cursor || m.HoldMillis == 0 {
 			return changes, err
 		}
 		select {
 		case <-arrived:
-		case <-time.After(min(left, watchCheck)):
+		case <-time.After(watchCheck):
+		case <-over:
+			return changes, nil
 		case <-ctx.Done():
 			return changes, ctx.Err()
 		}

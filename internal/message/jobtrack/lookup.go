@@ -42,6 +42,7 @@ type Request interface{ AppendTo([]byte) []byte }
 // Tracker is safe for concurrent use. Its goroutines end with their last request, once nobody waits.
 type Tracker struct {
 	broker      Broker
+	now         func() time.Time
 	hold        time.Duration
 	asking      chan struct{} // one element for each request that the broker does not hold
 	holding     chan struct{} // one for each that it may hold
@@ -52,8 +53,9 @@ type Tracker struct {
 }
 
 // New returns a Tracker for a broker whose requests end after timeout.
-func New(b Broker, timeout time.Duration) *Tracker {
-	return &Tracker{broker: b, hold: min(jobwire.MaxHold, timeout/2), asking: make(chan struct{}, maxRequests), holding: make(chan struct{}, maxRequests)}
+func New(b Broker, timeout time.Duration, now func() time.Time) *Tracker {
+	return &Tracker{broker: b, now: now, hold: min(jobwire.MaxHold, timeout/2),
+		asking: make(chan struct{}, maxRequests), holding: make(chan struct{}, maxRequests)}
 }
 
 // Queue is one partition of a queue, or with protocol.AllPartitions the one that has the job.
@@ -150,7 +152,7 @@ func (t *Tracker) ask(ctx context.Context, op protocol.Opcode, topic string, req
 // legacy reports whether the broker recently had only JOB_STATUS, as version 0.4.0 does.
 func (t *Tracker) legacy() bool {
 	at := t.unsupported.Load()
-	return at != nil && time.Since(*at) < legacyInterval
+	return at != nil && t.now().Sub(*at) < legacyInterval
 }
 
 func allFailed(n int, err error) []Answer { return slices.Repeat([]Answer{{Err: err}}, n) }
@@ -177,7 +179,7 @@ func (t *Tracker) inPartition(ctx context.Context, q Queue, jobs []jobwire.Selec
 	}
 	payload, err := t.ask(ctx, protocol.OpJobLookup, q.Topic, &jobwire.Lookups{Queue: q.Queue, Search: search, Jobs: jobs})
 	if errors.Is(err, protocol.Unsupported) {
-		t.unsupported.Store(new(time.Now()))
+		t.unsupported.Store(new(t.now()))
 		return t.oneByOne(ctx, q, jobs)
 	}
 	var reply jobwire.Findings

@@ -118,7 +118,7 @@ func (t *Tracker) add(w *wait) {
 		g.waits[at] = map[*wait]struct{}{}
 	}
 	g.waits[at][w] = struct{}{}
-	g.newest = time.Now()
+	g.newest = t.now()
 	w.group, w.due = g, false
 	w.markDue()
 	wakeup.Send(g.changed)

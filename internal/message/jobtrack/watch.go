@@ -14,7 +14,7 @@ func (g *group) watch() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for cursor := uint64(0); len(g.waits) > 0; {
-		began := time.Now()
+		began := g.now()
 		g.mu.Unlock()
 		changes, err := g.nextChanges(cursor)
 		g.mu.Lock()
@@ -60,7 +60,7 @@ func (g *group) nextChanges(cursor uint64) (changes jobwire.Changes, err error) 
 // mu meanwhile.
 func (g *group) pause(began time.Time) {
 	for len(g.waits) > 0 {
-		left := min(max(began.Sub(g.newest)/4, shortestPause), longestPause) - time.Since(began)
+		left := min(max(began.Sub(g.newest)/4, shortestPause), longestPause) - g.now().Sub(began)
 		if left <= 0 {
 			return
 		}
