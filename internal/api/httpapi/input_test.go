@@ -31,7 +31,9 @@ func TestEveryRouteRefusesWhatItWouldIgnore(t *testing.T) {
 		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
 		for _, line := range examplePaths() {
 			a.do(line+"?surplus=1").problem(400, "BAD_REQUEST", `"surplus"`)
-			if line != "POST /v1/topics/t/messages" {
+			if line == postBatch {
+				require.Contains(t, a.do(line, `{"value":1,"surplus":true}`).get("results.0.error.detail"), `"surplus"`)
+			} else if line != "POST /v1/topics/t/messages" {
 				a.do(line, `{"surplus":true}`).problem(400, "BAD_REQUEST", `"surplus"`)
 			}
 		}
