@@ -104,7 +104,7 @@ func TestDiskBytesOfAQueueWithAnIdempotentProducer(t *testing.T) {
 						break
 					}
 				}
-				send(messages, size, 5*time.Millisecond)
+				send(messages, size, 4*time.Millisecond)
 				m.requireAtMost(t, "publishing", 3*messages*size, messages*size*11/10)
 				work("old")
 				send(12, 1, time.Second) // the log never becomes idle

@@ -30,8 +30,10 @@ func TestZerosAreWrittenOnlyWhereTheyPay(t *testing.T) {
 		{"large flushes", 300_000, 500 * us, 900 * us, false},
 		{"medium flushes on a fast disk", 110_000, 300 * us, 800 * us, true},
 		{"medium flushes on a slow disk", 110_000, 1200 * us, 1500 * us, false},
-		{"small flushes on a slow disk", 20_000, 2000 * us, 2000 * us, true},
+		{"small flushes on a slow disk", 30_000, 1000 * us, 1000 * us, true},
 		{"rare medium flushes", 110_000, 300 * us, 3000 * us, false},
+		{"medium flushes far below any cap", 110_000, 2000 * us, 10_000 * us, true},
+		{"smaller flushes of slow producers", 60_000, 300 * us, 2500 * us, true},
 	} {
 		var extra int64
 		for range total / load.flush {

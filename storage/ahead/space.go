@@ -38,12 +38,13 @@ const (
 	// flushes: 10 in lockstep reach 2.5 M msg/s with zeros and 1.7 M with allocation; pipelined, 10.6 M and 15.8 M).
 	zeroRate = 512 << 20
 
-	// Zeros save about 0.1 ms per flush, and cost as many bytes as the flush has. That never pays from largeFlush bytes
-	// on. From mediumFlush on, it pays only while flushes take less than slowFlush and are less than rareFlush apart.
-	largeFlush  = 256 << 10
-	mediumFlush = 32 << 10
-	slowFlush   = time.Millisecond
-	rareFlush   = 2 * time.Millisecond
+	// Zeros save each flush a write of metadata, and cost as many bytes as the flush has. That never pays from
+	// largeFlush bytes on. Smaller flushes lose their zeros only above busyRate, in bytes per second: if they take
+	// slowFlush, as on a saturated disk, or are rareFlush apart, so that their latency does not limit the rate.
+	largeFlush                = 256 << 10
+	busyRate                  = 20 << 20
+	slowFlush, slowFlushBytes = time.Millisecond, 32 << 10
+	rareFlush, rareFlushBytes = 2 * time.Millisecond, 96 << 10
 
 	// Folio is the intended size in bytes of a file's page cache folios. Linux sizes a folio by the first write that
 	// touches it. Many small folios are expensive to manage, and large ones make each later write expensive
@@ -170,9 +171,11 @@ func (s *Space) largeFlushes(pos, now int64) bool {
 	if n == 0 || s.seenTime == 0 {
 		return s.sparing
 	}
-	size := (pos - s.seenPos) / n
-	slow := time.Duration(took/n) >= slowFlush || time.Duration((now-s.seenTime)/n) >= rareFlush
-	return size >= largeFlush || size >= mediumFlush && slow
+	size, apart := (pos-s.seenPos)/n, time.Duration((now-s.seenTime)/n)
+	busy := float64(size) >= busyRate*apart.Seconds()
+	slow := size >= slowFlushBytes && time.Duration(took/n) >= slowFlush
+	rare := size >= rareFlushBytes && apart >= rareFlush
+	return size >= largeFlush || busy && (slow || rare)
 }
 
 // rate returns the append rate since the previous step, in bytes per second; 0 if it is unknown.
