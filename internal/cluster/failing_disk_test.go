@@ -227,3 +227,22 @@ func TestMemberReportsAFailedFlushOfAnyLog(t *testing.T) {
 		})
 	}
 }
+
+func TestRebuildsContinueAfterTheDiskHasFailedThatOfTheMetadata(t *testing.T) {
+	var failing atomic.Bool
+	options := scrubbing
+	options.Fault = func(n *clustertest.Node, op vfs.Op) error {
+		if failing.Load() && n.Index == 2 && (op.Kind == vfs.OpReadDir || op.Kind == vfs.OpCreate) {
+			return syscall.EIO
+		}
+		return nil
+	}
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		storeOrders(t, c)
+		failing.Store(true)
+		c.Await("both rebuilds to be blocked", func() bool { return statOf(c.Nodes[2], "cluster_rebuilds_blocked") == 2 })
+		failing.Store(false)
+		awaitRebuilds(t, c, c.Nodes[2], 2)
+		requireOnEveryNode(t, c, "orders", numbers(0, 10))
+	}, options)
+}

@@ -83,6 +83,12 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 	if d, _ := n.runs.distrusted(); d != nil || len(damaged) == 0 {
 		return blocked
 	}
+	if g := n.raft.Group(meta.Group); g == nil || g.Status().Stopped { // Sync would wait for it, and only this loop repairs it
+		for _, status := range damaged {
+			blocked[status.ID] = "this node's replica of the metadata has stopped"
+		}
+		return blocked
+	}
 	failed := n.Sync(n.life)
 	s := n.survey(n.life, 0)
 	var moves []meta.Move
