@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -58,6 +59,8 @@ func (l *Log) TruncateFrom(index uint64) error {
 
 // markBefore returns the mark before the frame with index want or, if compaction removed that frame, before the next
 // one.
+//
+// Errors: *CorruptError if that position lies inside known damage; those of the disk.
 func (l *Log) markBefore(s *segment, want uint64) (m mark, err error) {
 	if err := s.acquire(); err != nil {
 		return m, err
@@ -74,11 +77,17 @@ func (l *Log) markBefore(s *segment, want uint64) (m mark, err error) {
 	h := headerWalker{file: s.file, pos: m.pos, limit: l.segmentEnd(s).size, damage: s.damaged()}
 	defer h.release()
 	for m.Index+1 < want && h.next() {
-		i := m.Index + 1
-		if s.gaps {
+		i, afterDamage := m.Index+1, h.pos != m.pos
+		if s.gaps || afterDamage {
 			if i, err = h.index(); err != nil {
 				return m, err
 			}
+		}
+		if afterDamage && !s.gaps {
+			if i > want {
+				break
+			}
+			m.End, m.pos, m.ts = End{h.head.Offset(), i - 1}, h.pos, max(m.ts, e.TS)
 		}
 		if i >= want {
 			return m, nil
@@ -88,7 +97,7 @@ func (l *Log) markBefore(s *segment, want uint64) (m mark, err error) {
 		m.pos, m.ts = h.end(), h.head.Timestamp()
 	}
 	if h.err == nil && m.Index+1 != want && !s.gaps {
-		h.err = fmt.Errorf("storage: %s: no frame with index %d", s.path(), want)
+		h.err = cmp.Or(s.damageAt(m.pos), fmt.Errorf("storage: %s: no frame with index %d", s.path(), want))
 	}
 	return m, h.err
 }
@@ -165,6 +174,7 @@ func (l *Log) truncateTo(list []*segment, n int, m mark) error {
 		return again.file.Sync()
 	})
 	if err == nil {
+		again.replaceDamage(m.pos, math.MaxInt64, nil) // or it would apply to the frames that are appended there
 		err = l.cutActiveIndex(m.pos)
 	}
 	l.manifest.CutTo = nil

@@ -206,8 +206,12 @@ func (s *segment) verifyWhole() error {
 // trustIndex remembers the checksum of x, which agrees with all frames of s, for the manifest. Only sealed segments
 // that are verified in parts need one.
 func (s *segment) trustIndex(x *index.Index) {
-	if end := s.sealed.Load(); end != nil && end.size > verifySection {
+	switch end := s.sealed.Load(); {
+	case end == nil:
+	case end.size > verifySection:
 		s.indexSum.Store(sumOfIndex(x, x.Len()))
+	default: // a repair may have left the checksum of a larger version
+		s.indexSum.Store(0)
 	}
 }
 

@@ -1,0 +1,97 @@
+package storage
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/index"
+)
+
+// oldMiddleIndex is the index of the message at oldMiddle, which follows the control record.
+const oldMiddleIndex = oldMiddle + 2
+
+func TestTruncationAfterUnreadDamageCutsAtTheRightFrame(t *testing.T) {
+	eachOldLog(t, func(t *testing.T, o *oldLog) {
+		for _, at := range []int64{0, 2000} {
+			for kept := uint64(1); kept <= 2; kept++ {
+				disk := kill(t, o.disk)
+				flip(t, disk, o.wal, o.middle+at, 1)
+				l, _, _ := o.open(t, disk)
+				require.NoError(t, l.TruncateFrom(oldMiddleIndex+kept))
+				require.Equal(t, End{Offset: oldMiddle + kept, Index: oldMiddleIndex + kept - 1}, l.Written())
+			}
+		}
+	})
+}
+
+func TestARangeAfterUnreadDamageBeginsAtTheRightFrame(t *testing.T) {
+	eachOldLog(t, func(t *testing.T, o *oldLog) {
+		flip(t, o.disk, o.wal, o.middle+2000, 1)
+		flip(t, o.disk, o.wal, o.middle+7000, 1) // the next frame
+		r, _ := o.replica(t)
+		for from := uint64(oldMiddleIndex + 4); from >= oldMiddleIndex; from-- {
+			s, _, err := r.Range(from, from, 1<<20)
+			if from < oldMiddleIndex+2 {
+				require.True(t, isCorrupt(err), "index %d: %v", from, err)
+				continue
+			}
+			require.NoError(t, err)
+			frame := make(protocol.Frame, s.Size)
+			_, err = s.File().ReadAt(frame, s.Pos())
+			s.Release()
+			require.NoError(t, err)
+			require.NotEmpty(t, frame)
+			require.Equal(t, from, frame.Index())
+			require.Len(t, frameAt(frame), len(frame))
+		}
+	})
+}
+
+func TestServingASegmentRecordsUnreadDamage(t *testing.T) {
+	o := newOldLog(t, "sealed")
+	flip(t, o.disk, o.wal, o.middle+2000, 1)
+	r, _ := o.replica(t)
+	_, err := r.Serve(fileRequest(requestSegment, r.log.segmentForIndex(1).id, o.middle))
+	require.NoError(t, err)
+	require.Equal(t, 1, r.log.Damaged())
+}
+
+func TestCompactionVisitsNoFrameOfASegmentWithUnreadDamage(t *testing.T) {
+	o := newOldLog(t, "sealed")
+	flip(t, o.disk, o.wal, o.middle+2000, 1)
+	l, _, _ := o.open(t, o.disk)
+	c := compaction{log: l}
+	err := c.walk(t.Context(), l.segmentForIndex(1), func(protocol.Frame) (bool, error) { return false, index.ErrOdd })
+	require.True(t, isCorrupt(err), "%v", err)
+	require.Equal(t, 1, l.Damaged())
+}
+
+// A repair that shrinks a segment leaves the checksum of its former index in the manifest.
+func TestAStaleIndexChecksumCostsOneRebuild(t *testing.T) {
+	o := newOldLog(t, "sealed")
+	l, _, _ := o.open(t, o.disk)
+	durably(t, l, 1)
+	small := l.active
+	require.NoError(t, l.Seal())
+	small.indexSum.Store(1)
+	before := l.store.Stats().IndexRebuilds
+	for range 2 {
+		require.NoError(t, small.closeIfIdle())
+		require.NoError(t, small.acquire())
+		small.release()
+	}
+	require.Equal(t, before+1, l.store.Stats().IndexRebuilds)
+}
+
+func TestTruncationForgetsTheDamageThatItRemoves(t *testing.T) {
+	eachOldLog(t, func(t *testing.T, o *oldLog) {
+		flip(t, o.disk, o.wal, o.middle+2000, 1)
+		l, _, _ := o.open(t, o.disk)
+		require.NoError(t, l.TruncateFrom(oldMiddleIndex))
+		durably(t, l, 3)
+		require.Zero(t, l.Damaged())
+		require.Len(t, readAll(t, l, 0, 1<<20), int(l.Written().Offset))
+	})
+}
