@@ -122,6 +122,13 @@ func (p *Partition) SaveCheckpoint(force bool) error {
 	return nil
 }
 
+// mayLackRecords reports whether the log is read-only, as it is while a segment is missing. A checkpoint would then
+// keep that segment's records from being replayed once the file is restored.
+func (p *Partition) mayLackRecords() bool {
+	state, _ := p.log.State()
+	return state == protocol.PartitionReadOnly
+}
+
 // dirty reports whether anything changed since the last checkpoint.
 func (p *Partition) dirty() bool {
 	st, d := p.lockState(), &p.producers

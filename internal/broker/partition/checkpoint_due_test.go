@@ -1,6 +1,8 @@
 package partition
 
 import (
+	"path"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -23,4 +25,33 @@ func TestAStandaloneCheckpointIsDueByBytesIncludingThoseBeforeACrash(t *testing.
 	p.grew(1)
 	p.rt.MaintainUrgent(t.Context())
 	require.Equal(t, end.Index, p.state.saved.index)
+}
+
+// Such a checkpoint would lack the segment's records, and would keep them from being replayed once the file is back.
+func TestNoCheckpointIsSavedWhileASegmentIsMissing(t *testing.T) {
+	disk := vfs.NewMem()
+	log := openPartitionOn(t, disk).log
+	for producer := range uint64(2) {
+		_, err := log.Append([]storage.Entry{batchOf(t, protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: producer + 1})}, false)
+		require.NoError(t, err)
+		require.NoError(t, log.Seal())
+	}
+	files, err := disk.ReadDir("p")
+	require.NoError(t, err)
+	first := slices.IndexFunc(files, func(e vfs.Entry) bool { return path.Ext(e.Name) == ".wal" })
+	for name, save := range map[string]func(*testing.T, *Partition){
+		"after a long replay": func(t *testing.T, p *Partition) {
+			p.grew(restartBytes)
+			p.rt.MaintainUrgent(t.Context())
+		},
+		"at shutdown": func(t *testing.T, p *Partition) { require.NoError(t, p.Close(storage.ErrClosed)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			crashed := disk.CrashClean()
+			require.NoError(t, crashed.Remove("p/"+files[first].Name))
+			p := openPartitionOn(t, crashed)
+			save(t, p)
+			require.Zero(t, p.state.saved.index)
+		})
+	}
 }

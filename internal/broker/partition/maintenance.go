@@ -68,6 +68,9 @@ func (rt *Runtime) Urgent() <-chan struct{} { return rt.urgent.Filled }
 // MaintainUrgent saves the checkpoints that are overdue and completes the trims that new leaders found.
 func (rt *Runtime) MaintainUrgent(ctx context.Context) {
 	for _, p := range rt.urgent.Take() {
+		if p.mayLackRecords() {
+			continue
+		}
 		if err := errors.Join(p.SaveCheckpoint(false), p.completeTrim(ctx)); p.Failed(err) && ctx.Err() == nil {
 			rt.Log.Error("maintenance failed", "topic", p.topic.Name(), "partition", p.number, "error", err)
 		}

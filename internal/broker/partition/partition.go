@@ -325,7 +325,7 @@ func (p *Partition) Close(why error) error {
 	}
 	p.compaction.End()
 	var err error
-	if why != code.ErrDeleted {
+	if why != code.ErrDeleted && !p.mayLackRecords() {
 		err = p.SaveCheckpoint(p.dirty())
 	}
 	err = errors.Join(err, p.log.Close())
