@@ -3,6 +3,7 @@ package partition
 import (
 	"context"
 	"errors"
+	"math"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -37,9 +38,11 @@ func TestStepsReturnWithTheLogFlushed(t *testing.T) {
 		"close":              func(_ context.Context, p *Partition) error { return p.Close(code.ErrDeleted) },
 		"exact trim":         func(ctx context.Context, p *Partition) error { return HideBefore(ctx, p, 1) },
 		"repeat transaction": func(ctx context.Context, p *Partition) error { return p.awaitCommit(ctx, p.written().Index) },
-		"cancel delayed":     func(ctx context.Context, p *Partition) error { return p.cancelDelayed(ctx, p.log, "q", new(Purged)) },
-		"mark dead":          markFirstDead,
-		"job status":         statusOfCancelledJob(batchOf(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Hour)}).Run),
+		"cancel delayed": func(ctx context.Context, p *Partition) error {
+			return p.cancelDelayed(ctx, p.log, "q", math.MaxUint64, new(Purged))
+		},
+		"mark dead":  markFirstDead,
+		"job status": statusOfCancelledJob(batchOf(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Hour)}).Run),
 		"send occurrences": func(ctx context.Context, p *Partition) error {
 			p.topic = watchedTopic{p.topic, p.log}
 			return cronRoute{from: p}.send(ctx, nil, p.written().Index)
@@ -100,7 +103,7 @@ func statusOfCancelledJob(delayed protocol.Run) func(context.Context, *Partition
 		p.visibleWhenDurable.Store(true)
 		ticket, _, err := p.Schedule(delayed, false)
 		if err == nil {
-			_, err = p.cancelOnce(p.log, "q", 0, ticket, new(Purged))
+			_, err = p.cancelOnce(ctx, p.log, "q", 0, ticket, new(Purged))
 		}
 		if err == nil {
 			_, err = JobStatus(ctx, p, &jobwire.Lookup{Name: "q", Offset: protocol.NoStop, Ticket: ticket})
