@@ -17,8 +17,9 @@ func (s *scene) hung() Step { return Step{Takes: time.Hour, Until: s.Context().D
 var handlerCases = []testCase{
 	{"a timeout fails the attempt and frees the slot", nil, func(s *scene) {
 		s.queue("q", "visibility=1h", "max_attempts=1")
-		s.put(0, client.Normal, "hung", "next")
-		s.work(Worker{Timeout: s.ample(time.Second), Start: steps{"hung": s.hung()}.start})
+		s.publish(Message{Key: "k", Value: "hung"})
+		s.publish(Message{Key: "k", Value: "next", Timeout: time.Hour})
+		s.work(Worker{Timeout: moment, Start: steps{"hung": s.hung()}.start})
 		s.awaitCounts("q", counts{Dead: 1, Acked: 1})
 		require.Contains(s, header(s.letter("hung"), deadheader.DeadError), "timed out after ")
 	}},

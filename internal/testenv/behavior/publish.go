@@ -106,10 +106,14 @@ var publishCases = []testCase{
 	}},
 
 	{"a cancel succeeds exactly if the message is never delivered", []Feature{Delays, Cancelling}, func(s *scene) {
-		cancelled, delivered := s.publish(Message{Value: "cancelled", Delay: s.ample(time.Second)}), s.publish(Message{Value: "delivered", Delay: time.Second})
+		delay := time.Second
+		if s.realTime {
+			delay = time.Hour // a cancel may be late; virtual time covers what happens at the due time
+		}
+		cancelled, delivered := s.publish(Message{Value: "cancelled", Delay: delay}), s.publish(Message{Value: "delivered", Delay: time.Second})
 		require.True(s, s.cancel(cancelled, false))
 		require.False(s, s.cancel(cancelled, false))
-		s.sleep(s.ample(time.Second))
+		s.sleep(time.Second)
 		s.soon("the delivery", func() bool { return len(s.stored(Topic)) > 0 })
 		require.False(s, s.cancel(delivered, false))
 		require.Equal(s, []string{"delivered"}, valuesOf(s.stored(Topic)))
