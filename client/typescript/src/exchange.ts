@@ -19,15 +19,16 @@ interface Dispatcher {
 
 /** Where copies of undici share the dispatcher of fetch. The number is the version of its interface. */
 const DISPATCHER: unique symbol = Symbol.for('undici.globalDispatcher.1');
-const originalFetch = globalThis.fetch;
+/** Unset if the program replaced fetch before it loaded this module. Only its source tells Node's own function apart. */
+const builtInFetch = /internal\/deps\/undici|lazyUndici/.test(String(globalThis.fetch)) ? globalThis.fetch : undefined;
 const NEWLINE = 10;
 
 /**
  * Returns the dispatcher below the global fetch, which is several times faster without fetch's streams. There is none
- * in Jest's sandbox or in other runtimes, and it is not used if a test has replaced fetch.
+ * in Jest's sandbox or in other runtimes, and it is not used if the program has replaced fetch.
  */
 function globalDispatcher(): Dispatcher | undefined {
-  if (globalThis.fetch !== originalFetch) return undefined;
+  if (globalThis.fetch !== builtInFetch) return undefined;
   const shared = globalThis as { [DISPATCHER]?: Dispatcher };
   if (!shared[DISPATCHER]) new Headers(); // makes Node load undici
   return shared[DISPATCHER];

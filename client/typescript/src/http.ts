@@ -96,8 +96,7 @@ export class Transport {
   readonly logger: Logger;
   readonly nodes: Nodes;
   readonly #pool = new Limiter(POOL_SIZE);
-  readonly #jsonHeaders: Record<string, string>;
-  readonly #linesHeaders: Record<string, string>;
+  readonly #headers: Record<string, string>;
   readonly #fetch?: typeof fetch;
   /** Of the last request, if it may pass. */
   #outage?: MillraceError;
@@ -115,9 +114,8 @@ export class Transport {
     this.timeoutMs = timeoutMs;
     this.logger = logger;
     this.nodes = new Nodes(list, node => this.#exchange(node, { method: 'GET', path: '/v1/me' }, PROBE_TIMEOUT_MS));
-    const login: Record<string, string> = token ? { Authorization: `Bearer ${token.trim()}` } : {};
-    this.#jsonHeaders = { ...login, 'Content-Type': 'application/json' };
-    this.#linesHeaders = { ...login, 'Content-Type': 'application/x-ndjson' };
+    // The same User-Agent as fetch, because some firewalls refuse a request without one.
+    this.#headers = { 'User-Agent': 'node', ...(token && { Authorization: `Bearer ${token.trim()}` }) };
     this.#fetch = fetch;
   }
 
@@ -205,7 +203,8 @@ export class Transport {
 
   #exchange(node: Node, request: Request, timeoutMs: number): Promise<Exchange> {
     const body = request.lines ?? (typeof request.body === 'string' ? request.body : request.body && JSON.stringify(request.body));
-    const headers = request.lines ? this.#linesHeaders : this.#jsonHeaders;
+    // A copy, because a dispatcher or a replacement of fetch may add to it, for example the Host of this node.
+    const headers = { ...this.#headers, 'Content-Type': request.lines ? 'application/x-ndjson' : 'application/json' };
     const path = node.prefix + target(request);
     let exchange: Exchange;
     const ended = new Promise<Exchange>(resolve => {

@@ -1,30 +1,31 @@
 // Stops workers on SIGTERM and SIGINT.
-import cluster from 'node:cluster';
-import { setTimeout } from 'node:timers';
+import type { Server as HttpServer } from 'node:http';
+import { Server } from 'node:net';
+import { setInterval, setTimeout } from 'node:timers';
 
+import type { Logger } from './http.js';
 import { sleep } from './time.js';
 
 /** A signal to a process group arrives twice if the parent passes its own on, as npm does. */
 const REPEAT_MS = 1000;
 /** Even an idle worker stays this long, or that repeat would kill the program during its cleanup. */
 const LINGER_MS = 100;
-/** How long a program has for its cleanup, if it would otherwise never end. */
+/** How long after the drain the program's servers are left alone. */
 const CLEANUP_MS = 3000;
+/** A process that is alive this much later gets a warning. */
+const WARN_MS = 2000;
+const POLL_MS = 250;
 
 // The listeners of all running workers, in all copies of the package.
 const LISTENERS: unique symbol = Symbol.for('millrace.signalListeners');
 const shared = globalThis as { [LISTENERS]?: Set<unknown> };
 const listeners = (shared[LISTENERS] ??= new Set());
 
-function isServing(): boolean {
-  return cluster.isWorker || process.getActiveResourcesInfo().includes('TCPServerWrap');
-}
-
 /**
  * Runs `work`, and calls `stop` on a signal. Listening takes away Node's default, which is to end the process. So unless
- * the program listens too, this ends a process that a server or a hung handler keeps alive after the drain.
+ * the program listens too, its servers no longer keep the process alive after the drain.
  */
-export async function withSignals(work: () => Promise<void>, stop: () => void, hasHungHandlers: () => boolean): Promise<void> {
+export async function withSignals(work: () => Promise<void>, stop: () => void, logger: Logger): Promise<void> {
   let received: { handledElsewhere: boolean; lingered: Promise<void> } | undefined;
   const unlisten = (): unknown => process.off('SIGTERM', listener).off('SIGINT', listener);
   const listener = (name: NodeJS.Signals): void => {
@@ -41,13 +42,26 @@ export async function withSignals(work: () => Promise<void>, stop: () => void, h
   } finally {
     unlisten();
     listeners.delete(listener);
-    if (received && !received.handledElsewhere) void exitIfStuck(hasHungHandlers);
+    if (received && !received.handledElsewhere) void allowExit(logger);
   }
 }
 
-async function exitIfStuck(hasHungHandlers: () => boolean): Promise<void> {
+/** Node has no supported way to list servers. Without this function of it, only the warning remains. */
+function servers(): (Server & Partial<Pick<HttpServer, 'closeIdleConnections'>>)[] {
+  const handles = (process as { _getActiveHandles?: () => unknown[] })._getActiveHandles?.() ?? [];
+  return handles.filter(handle => handle instanceof Server);
+}
+
+/** Lets Node end the process once it has nothing to do but listen. process.exit would interrupt the program's cleanup. */
+async function allowExit(logger: Logger): Promise<void> {
   const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms).unref());
-  while (listeners.size > 0) await pause(LINGER_MS);
+  while (listeners.size > 0) await pause(POLL_MS);
   await pause(CLEANUP_MS);
-  if (listeners.size === 0 && (isServing() || hasHungHandlers())) process.exit();
+  if (listeners.size > 0) return;
+  for (const server of servers()) {
+    server.unref();
+    setInterval(() => server.closeIdleConnections?.(), POLL_MS).unref();
+  }
+  await pause(WARN_MS);
+  logger.warn('millrace: a signal has stopped the worker, but the process is still running; close connections and timers, or call process.exit(), when work returns');
 }

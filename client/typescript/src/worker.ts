@@ -92,7 +92,7 @@ export class Worker {
 
   async run(signal?: AbortSignal): Promise<void> {
     const stop = (): void => this.#stop();
-    if (!signal) return withSignals(() => this.#work(), stop, () => this.#abandoned.size > 0);
+    if (!signal) return withSignals(() => this.#work(), stop, this.http.logger);
     if (signal.aborted) return;
     signal.addEventListener('abort', stop);
     await this.#work().finally(() => signal.removeEventListener('abort', stop));

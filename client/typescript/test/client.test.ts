@@ -175,13 +175,20 @@ await test('a handler that heeds its timeout is not abandoned', async () => {
 
 await test('how a process ends after SIGTERM', { concurrency: true }, async t => {
   const serve = "const server = (await import('node:http')).createServer().listen(0, '127.0.0.1');";
+  const connect = `
+    server.keepAliveTimeout = 0;
+    await new Promise(resolve => server.on('request', (_, response) => response.end()).on('listening', resolve));
+    (await import('node:net')).connect(server.address().port, '127.0.0.1').unref().write('GET / HTTP/1.1\\r\\nHost: a\\r\\n\\r\\n');`;
+  const cleanUp = 'await sleep(4000); process.exit(7);';
   const cases = [
     { name: 'an immediate repeat is ignored', job: 'await sleep(5); kill();', exit: 0, state: 'acked' },
     { name: 'a later signal ends it', job: 'await sleep(1100); kill(); await sleep(1e6);', exit: null, state: 'leased' },
     { name: 'a server does not keep it alive', before: serve, exit: 0, state: 'acked' },
-    { name: 'a hung handler does not keep it alive', job: 'await sleep(1e6);', exit: 0, state: 'ready' },
-    { name: 'a long cleanup finishes', after: 'await sleep(4000); process.exit(7);', exit: 7, state: 'acked' },
-    { name: 'its own listener decides', before: `${serve} process.once('SIGTERM', String);`, after: 'await sleep(4000); process.exit(7);', exit: 7, state: 'acked' },
+    { name: 'an idle connection does not keep it alive', before: serve + connect, exit: 0, state: 'acked' },
+    { name: 'a long cleanup finishes beside a server', before: serve, after: cleanUp, exit: 7, state: 'acked' },
+    { name: 'a long cleanup finishes beside a hung handler', job: 'await sleep(1e6);', after: cleanUp, exit: 7, state: 'ready' },
+    { name: 'it is told if it stays alive', after: 'console.warn = () => process.exit(7); await sleep(1e6);', exit: 7, state: 'acked' },
+    { name: 'its own listener decides', before: `${serve} process.once('SIGTERM', String);`, after: 'setTimeout(process.exit, 4000, 7).unref();', exit: 7, state: 'acked' },
   ];
   await Promise.all(cases.map(({ name, before = '', job = '', after = '', exit, state }, i) => t.test(name, async () => {
     const published = await client.publish(`exit${i}`, 'a');

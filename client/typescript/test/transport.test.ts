@@ -1,6 +1,10 @@
 // Batches, retries and failover, against replacements of fetch.
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { once } from 'node:events';
+import { createServer } from 'node:http';
 import { createRequire } from 'node:module';
+import type { AddressInfo } from 'node:net';
 import { test } from 'node:test';
 import { setImmediate as turn, setTimeout as sleep } from 'node:timers/promises';
 
@@ -162,6 +166,33 @@ await test('jobs that end together are acked in the request for the next ones', 
 await test('a replacement of the global fetch is used', async t => {
   t.mock.method(globalThis, 'fetch', () => Promise.resolve(json({ mocked: true })));
   assert.deepEqual(await new Client(process.env.MILLRACE_URL ?? '').request('GET', '/v1/me'), { mocked: true });
+});
+
+await test('a global fetch that was replaced before the import is used', () => {
+  const program = `
+    globalThis.fetch = async () => new Response('"mocked"');
+    new (require('millrace-client').Client)().request('GET', '/v1/me').then(console.log);`;
+  assert.equal(execFileSync(process.execPath, ['--input-type=commonjs', '-e', program], { encoding: 'utf8' }), 'mocked\n');
+});
+
+await test("requests bypass Node's own fetch, and keep its User-Agent", async t => {
+  const server = createServer(({ headers }, response) => response.end(JSON.stringify([headers['user-agent'], 'sec-fetch-mode' in headers])));
+  t.after(() => server.close());
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  const client = new Client(`http://127.0.0.1:${(server.address() as AddressInfo).port}`);
+  assert.deepEqual(await client.request('GET', '/'), ['node', false]);
+});
+
+await test('a header that is added to one request does not reach the next', async () => {
+  const client = new Client({
+    urls: 'http://a.invalid',
+    fetch: (url, init) => {
+      const headers = init?.headers as { added?: string };
+      headers.added ??= (url as URL).pathname;
+      return Promise.resolve(json([headers.added]));
+    },
+  });
+  for (const path of ['/a', '/b']) assert.deepEqual(await client.request('GET', path), [path]);
 });
 
 await test('the CommonJS build has the same exports, and its errors are recognized', () => {
