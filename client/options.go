@@ -149,7 +149,7 @@ func Backoff(low, high time.Duration) Option {
 }
 
 // Logger sets the logger for connection events and failed handlers of Queue.Work. By default nothing is
-// logged. Payloads are never logged.
+// logged, except that all workers of a Work hang, which goes to slog.Default. Payloads are never logged.
 func Logger(log *slog.Logger) Option {
 	return func(c *config) error {
 		if log != nil {

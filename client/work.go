@@ -75,7 +75,8 @@ type Handler func(ctx context.Context, d *Delivery) error
 // A handler hangs if it has not returned CancelGrace after its context ended. If it has a timeout, it is
 // abandoned: another worker takes its place, and Work does not wait for it. Without a timeout it keeps its
 // worker, and Work returns only after it has. Work drains and fails with ErrHandlersHung, without waiting
-// for hung handlers, if more than n are abandoned, or if all workers have hung for DrainTimeout.
+// for hung handlers, if more than n are abandoned. If all workers have hung for DrainTimeout, it logs an
+// error, to slog.Default if the client has no Logger.
 //
 // Work returns nil if everything was settled, an *UnfinishedError if not, or an error of Deliveries if it
 // stops before ctx ends.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -88,22 +91,21 @@ func TestWorkTimeoutFailsTheJobAndFreesItsWorker(t *testing.T) {
 	})
 }
 
-func TestWorkWithoutATimeoutFailsWhenAllWorkersStayHung(t *testing.T) {
-	for _, recovers := range []bool{false, true} {
-		testenv.Run(t, func(t *testing.T) {
-			w := startOneWorker(t, testenv.Start(t).Client(), client.Visibility(time.Second), client.AutoExtend(0))
-			w.send("hang")
-			next := w.send("return")
-			w.requireAfter(10*time.Second, next, protocol.StateReady, "")
-			if !recovers {
-				require.ErrorIs(t, <-w.result, client.ErrHandlersHung)
-				return
-			}
-			w.resume()
-			w.requireAfter(time.Minute, next, protocol.StateAcked, "")
-			require.Empty(t, w.result)
-		})
-	}
+func TestWorkWithoutATimeoutReportsHungWorkersAndRecovers(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		logged := &system.Output{}
+		defer log.SetOutput(log.Writer())
+		log.SetOutput(logged)
+		c := testenv.Start(t).Client(client.Logger(slog.New(slog.DiscardHandler)))
+		w := startOneWorker(t, c, client.Visibility(time.Second), client.AutoExtend(0))
+		w.send("hang")
+		next := w.send("return")
+		w.requireAfter(time.Minute, next, protocol.StateReady, "")
+		require.Contains(t, logged.String(), "HANDLERS_HUNG")
+		w.resume()
+		w.requireAfter(time.Minute, next, protocol.StateAcked, "")
+		require.Empty(t, w.result)
+	})
 }
 
 func TestWorkDrainTimeoutReleasesTheJobOfAHungHandler(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"strconv"
@@ -133,8 +134,7 @@ func (w *workerGroup) endGrace(r *runner, d *Delivery) {
 	}
 }
 
-// countHung adds n, which is 1 or -1, to the hung handlers. Work fails if more are abandoned than it has workers, or
-// if all workers stay blocked for the drain timeout.
+// countHung adds n, which is 1 or -1, to the hung handlers. Work fails if more are abandoned than it has workers.
 func (w *workerGroup) countHung(j *job, n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -151,12 +151,19 @@ func (w *workerGroup) countHung(j *job, n int) {
 		w.allBlocked.Stop()
 	}
 	if w.blocked == len(w.runners) {
-		w.allBlocked = time.AfterFunc(w.c.cfg.Drain, func() {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			w.giveUp()
-		})
+		w.allBlocked = time.AfterFunc(w.c.cfg.Drain, w.reportBlocked)
 	}
+}
+
+// reportBlocked logs that Work has stalled, even if the client has no logger. Work does not fail: the handlers may only
+// be slow, and have lost their leases in an outage.
+func (w *workerGroup) reportBlocked() {
+	log := w.c.peer.Log
+	if log.Handler() == slog.DiscardHandler {
+		log = slog.Default()
+	}
+	log.Error("millrace: all workers are blocked by cancelled handlers (HANDLERS_HUNG); set HandlerTimeout to replace them",
+		"topic", w.c.cfg.Topic, "subscription", w.c.cfg.Spec.Name)
 }
 
 // giveUp starts a drain that ends with ErrHung, unless Work is stopping anyway. The caller holds mu.

@@ -66,7 +66,7 @@ type workerGroup struct {
 	changed    sync.Cond            // wakes awaitRunners
 	blocked    int                  // runners with a hung handler
 	abandoned  int                  // hung handlers whose runners were replaced
-	allBlocked *time.Timer          // calls giveUp; may be nil
+	allBlocked *time.Timer          // calls reportBlocked; may be nil
 	gaveUp     bool
 }
 
