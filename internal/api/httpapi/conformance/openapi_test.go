@@ -303,7 +303,8 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.refused("GET /v1/topics?limit=1001", "")
 	c.refused("GET /v1/topics?sort=colour", "")
 
-	c.call(200, "POST"+queue+"/purge")
+	binding := c.call(200, "GET /v1/binding?operation=purgeQueue&topic=t&name=q")["binding"].(string)
+	c.call(200, "POST"+queue+"/purge?binding="+binding)
 	c.call(204, "DELETE"+queue)
 	c.call(204, "DELETE"+topic)
 	require.Empty(t, c.unseen, "every operation of the document needs a request in this test")
