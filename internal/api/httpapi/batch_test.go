@@ -124,3 +124,40 @@ func TestAnUnreachablePartitionFailsNoOtherLineOrSettle(t *testing.T) {
 		c.Heal()
 	})
 }
+
+func TestABatchGroupsLinesWhoseOrderDoesNotMatter(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 2)
+		var lines []string
+		for _, n := range numbers(20) {
+			lines = append(lines, `{"value":1}`, `{"value":1,"delay":"1h"}`, `{"value":1,"id":"`+n+`"}`)
+		}
+		before := a.stat("runs")
+		a.ok(postBatch, lines...)
+		require.Equal(t, uint64(2*3), a.stat("runs")-before)
+		r := a.ok(postBatch, `{"value":1,"id":"x","delay":"1h"}`, `{"value":1,"id":"x"}`)
+		r.has("results.1.duplicate", "true").has("results.1.ticket", r.get("results.0.ticket"))
+
+		a.topic("one", 1)
+		a.ok("POST /v1/topics/one/batch", lines[:6]...).has("results.*.offset", "0 1 2 3")
+		a.topic("keyed", 2)
+		a.ok("POST /v1/topics/keyed/batch", `{"key":"k","value":1}`, `{"key":"k","value":1,"id":"x"}`, `{"key":"k","value":1}`).has("results.*.offset", "0 1 2")
+	})
+}
+
+func TestAnUnpairedSurrogateFailsOnlyTheTextThatIsDecoded(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		const value = `["\ud83d"]`
+		a.lines().ok("POST /v1/topics/t/messages", `{"value":`+value+`}`)
+		a.do(postBatch, `{"value":`+value+`}`, `{"value":"\ud83d"}`).has("results.*.ok", "true false")
+		a.ok("POST /v1/topics/t/publish", `{"text":`+value+`}`)
+		a.ok("POST /v1/transactions", `{"messages":[{"topic":"t","value":`+value+`}]}`)
+		testenv.Sleep(time.Second)
+		leased := a.ok("POST" + q + "/receive?max=4")
+		require.Equal(t, slices.Repeat([]string{value}, 4), strings.Fields(leased.get("messages.*.value")))
+
+		a.do("POST"+q+"/settle", leased.items(0, `"ack"`, `"nack","reason":"\ud83d"`)).has("results.*.ok", "true false")
+		a.ok("POST /v1/jobs/wait", waitBody("1s", `"id":"\ud83d"`, `"offset":0`)).has("*.error.code", "BAD_REQUEST").has("*.status.state", "acked")
+		a.do("POST /v1/topics/t/publish", `{"text":1,"headers":{"h":"\ud83d"}}`).problem(400, "BAD_REQUEST", "unpaired surrogate")
+	})
+}

@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 // jobs names the jobs of a batch's response.
@@ -275,4 +276,38 @@ func TestHeldWatchesAreBounded(t *testing.T) {
 		require.Equal(t, refused+1, a.stat("requests_refused"), "beyond the limit of a connection")
 		require.Len(t, answered, 3, "beyond the limit of the broker")
 	})
+}
+
+func TestAWaitEndsWithItsRightOrToken(t *testing.T) {
+	for _, c := range []struct {
+		code  string
+		acked bool
+	}{{"DENIED", false}, {"DENIED", true}, {"UNAUTHENTICATED", false}, {"UNAUTHENTICATED", true}} {
+		runSecured(t, func(t *testing.T, s secured) {
+			root := s.as("root", password)
+			jobs := root.fill("t", 1).jobs()
+			leased := root.ok("POST" + q + "/receive")
+			token, id, err := s.admin.NewToken(t.Context(), "viewer", time.Time{})
+			require.NoError(t, err)
+			viewer := s.with("Authorization", "Bearer "+token)
+			viewer.do(postBatch, `{"value":1}`).problem(403, "DENIED", "write")
+			viewer.do("POST"+q+"/settle", leased.items(0, `"ack"`)).problem(403, "DENIED", "read")
+			single, lines := viewer.start("GET"+q+"/job?offset=0&wait=5m"), viewer.waitFor(jobs...)
+
+			if c.code == "DENIED" {
+				_, err = s.admin.PutUser(t.Context(), "viewer", access.UserChange{Roles: new(access.RoleProducer)})
+			} else {
+				err = s.admin.DeleteToken(t.Context(), "viewer", id)
+			}
+			require.NoError(t, err)
+			if c.acked {
+				root.ok("POST"+q+"/ack", leased.receipts(`"result":"secret"`))
+			}
+			testenv.Sleep(jobwire.MaxHold)
+			require.Equal(t, []int{1, 1}, []int{len(single), len(lines)}, c)
+			(<-single).has("code", c.code)
+			(<-lines).has("error.code", c.code)
+			viewer.do("POST /v1/jobs/wait", waitBody("1s", jobs...)).has("code", c.code)
+		})
+	}
 }

@@ -79,7 +79,7 @@ type publishResult struct {
 }
 
 var errNotSent = &problem{Title: http.StatusText(http.StatusServiceUnavailable), Status: http.StatusServiceUnavailable,
-	Code: "NOT_SENT", Detail: "an earlier message of the same partition failed", Retriable: true}
+	Code: "NOT_SENT", Detail: "another message of the same partition failed", Retriable: true}
 
 // batch is a request whose messages succeed or fail independently.
 type batch struct {
@@ -205,10 +205,36 @@ func (b *batch) fail(err error, indexes ...int) {
 	}
 }
 
+// sendOrder returns the valid messages, grouped so that they take few runs, because each run waits for a flush. A
+// message passes another only if their deliveries have no order: exactly one is delayed, or one may go to any of
+// several partitions.
+func (b *batch) sendOrder() []int {
+	first := &b.messages[b.valid[0]]
+	if !slices.ContainsFunc(b.valid, func(i int) bool { return !first.sharesRun(&b.messages[i]) }) {
+		return b.valid
+	}
+	var immediate, delayed struct{ ordered, anywhere []int }
+	delayedIDs := map[string]bool{}
+	for _, i := range b.valid {
+		m, group := &b.messages[i], &immediate
+		if m.delayed() {
+			group, delayedIDs[m.id] = &delayed, true
+		} else if m.id != "" && delayedIDs[m.id] { // the first line with an ID must be the one that is stored
+			return b.valid
+		}
+		if _, fixed := m.route(b.facts); fixed || b.facts.Partitions == 1 {
+			group.ordered = append(group.ordered, i)
+		} else {
+			group.anywhere = append(group.anywhere, i)
+		}
+	}
+	return slices.Concat(immediate.ordered, immediate.anywhere, delayed.ordered, delayed.anywhere)
+}
+
 // storeAll sets the result of every valid message.
 func (b *batch) storeAll(ctx context.Context) []share {
 	var shares shareList
-	for _, i := range b.valid {
+	for _, i := range b.sendOrder() {
 		if err := b.check(i); err != nil {
 			b.fail(err, i)
 			continue

@@ -342,7 +342,7 @@ func setJSON(field reflect.Value, raw json.RawMessage) error {
 	} else if u, ok := target.(json.Unmarshaler); ok {
 		err = u.UnmarshalJSON(raw)
 	} else {
-		err = json.Unmarshal(raw, target)
+		err = recordjson.Unmarshal(raw, target)
 	}
 	if _, wrong := errors.AsType[*json.UnmarshalTypeError](err); wrong {
 		return fmt.Errorf("%.40s is not %s", raw, expected(field.Type()))
@@ -491,7 +491,7 @@ type scalar string
 func (s *scalar) UnmarshalJSON(raw []byte) error {
 	switch raw[0] {
 	case '"':
-		return json.Unmarshal(raw, (*string)(s))
+		return recordjson.Unmarshal(raw, (*string)(s))
 	case '{', '[', 'n':
 		return fmt.Errorf("%.40s is not a string, number or boolean", raw)
 	}

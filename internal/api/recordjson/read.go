@@ -365,11 +365,19 @@ func Bytes(value json.RawMessage) ([]byte, error) {
 		return value[1 : len(value)-1], nil
 	}
 	var text string
-	err := errors.Join(checkSurrogates(value), json.Unmarshal(value, &text))
+	err := Unmarshal(value, &text)
 	return []byte(text), err
 }
 
-// checkSurrogates refuses the escape of an unpaired surrogate in a valid JSON string. encoding/json would replace it
+// Unmarshal is json.Unmarshal for valid JSON, and refuses unpaired surrogates.
+func Unmarshal(value json.RawMessage, into any) error {
+	if err := checkSurrogates(value); err != nil {
+		return err
+	}
+	return json.Unmarshal(value, into)
+}
+
+// checkSurrogates refuses the escape of an unpaired surrogate in valid JSON. encoding/json would replace it
 // with U+FFFD.
 func checkSurrogates(text []byte) error {
 	escaped := func(i int) rune { // the code unit of the \uXXXX at i, or 0
@@ -411,6 +419,7 @@ func ParseLane(text string) (client.Lane, error) {
 }
 
 // ParseObject refuses text that is not exactly one JSON object whose fields have known names, each at most once.
+// Decode its values with Bytes or Unmarshal.
 func ParseObject(text []byte, known []string) (Object, error) {
 	if !utf8.Valid(text) {
 		return nil, errors.New("not valid UTF-8")
@@ -425,5 +434,5 @@ func ParseObject(text []byte, known []string) (Object, error) {
 	if err != nil {
 		return nil, err
 	}
-	return object, checkSurrogates(text)
+	return object, nil
 }
