@@ -10,6 +10,8 @@ const (
 	slowPreparation = time.Millisecond
 	// burstFactor is the length of the burst, as a multiple of that duration. It covers the creation of the journal.
 	burstFactor = 5
+	// maxBurst keeps a hung flush or a step of the clock from lifting the limit of ParallelSyncs for long.
+	maxBurst = 2 * time.Second
 )
 
 // Growth is the size of an intended append.
@@ -35,7 +37,7 @@ func (l *Log) NeedsPreparation(g Growth, now int64) bool {
 func (l *Log) Prepare(g Growth) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.store.full.Load() {
+	if l.store.Full() {
 		return l.noSpace()
 	}
 	if _, err := l.prepareTail(g.Bytes, int64(g.Records), uint64(max(0, l.store.opts.Now()))); err != nil {
@@ -64,7 +66,7 @@ func (r *Replica) NeedsPreparation(frames []byte) bool {
 func (l *Log) prepared(began int64) {
 	now := l.store.opts.Now()
 	if took := now - began; took >= int64(slowPreparation) && l.store.opts.ParallelSyncs > 0 {
-		l.sync.burstUntil.Store(now + burstFactor*took)
+		l.sync.burstUntil.Store(now + burstFactor*min(took, int64(maxBurst)/burstFactor))
 	}
 }
 
@@ -74,7 +76,8 @@ func (l *Log) inBurst() bool {
 	if until == 0 {
 		return false
 	}
-	if l.store.opts.Now() < until {
+	left := time.Duration(until - l.store.opts.Now())
+	if left > 0 && left <= maxBurst {
 		return true
 	}
 	l.sync.burstUntil.CompareAndSwap(until, 0)
