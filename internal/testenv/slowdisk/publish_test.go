@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -45,6 +46,7 @@ type site struct {
 	t       *testing.T
 	client  func(...client.Option) *client.Client
 	servers []*server.Server
+	broker  *brokertest.Broker // nil in a cluster
 	slow    atomic.Bool
 }
 
@@ -68,7 +70,7 @@ func (s *site) start() {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(s.procs)) // it decides the number of publish loops
 	if s.nodes == 1 {
 		b := testenv.Start(s.t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = vfs.Fault(o.FS, s.delay) }})
-		s.client, s.servers = b.Client, []*server.Server{b.Server}
+		s.broker, s.client, s.servers = b, b.Client, []*server.Server{b.Server}
 		return
 	}
 	c := clustertest.Start(s.t, clustertest.Options{Fault: func(_ *clustertest.Node, op vfs.Op) error { return s.delay(op) }})
@@ -133,6 +135,7 @@ func (s *site) send(p *client.Producer, partition int) float64 {
 	start := time.Now()
 	_, err := p.Send(s.t.Context(), client.Message{Topic: "t", Partition: client.Partition(uint32(partition)), Value: []byte("v")})
 	assert.NoError(s.t, err)
+	assert.GreaterOrEqual(s.t, s.flushesSince(start), 1.0, "the ACK must follow a whole flush")
 	return s.flushesSince(start)
 }
 
@@ -147,10 +150,13 @@ func (s *site) batch(p *client.Producer, size int) float64 {
 	return s.flushesSince(start)
 }
 
+// requireAtMost checks a count, except under the race detector, whose scheduler shuffles events of the same instant.
 func (s *site) requireAtMost(limit, flushes float64) {
 	s.t.Helper()
 	s.t.Logf("%.2f flush times", flushes)
-	require.LessOrEqual(s.t, flushes, limit)
+	if !raceEnabled {
+		require.LessOrEqual(s.t, flushes, limit)
+	}
 }
 
 // sendAndWait returns the average flush times from one publish of a client to its next. The clients pause briefly, as
@@ -279,6 +285,39 @@ func TestWhichBatchesWaitForTheAck(t *testing.T) {
 				testenv.Sleep(5 * s.flush)
 				require.Equal(s.t, c.runs, s.stat("runs")-before-1, "runs after the first")
 			})
+		})
+	}
+}
+
+func TestPacedMessagesAreStoredOnceAndInOrder(t *testing.T) {
+	for name, fault := range map[string]func(*brokertest.Broker){
+		"refusal":         func(b *brokertest.Broker) { b.Fail("PRODUCE", 1, protocol.Throttled) },
+		"lost connection": (*brokertest.Broker).DropConnections,
+	} {
+		layout{1, 2, 1, 2 * time.Millisecond}.run(t, name, func(s *site) {
+			const messages = 100
+			p := s.producers(1)[0]
+			var offsets [messages]uint64
+			s.slowly(func() {
+				before := s.stat("runs")
+				for i := range offsets {
+					if i == messages/2 {
+						require.Greater(s.t, s.stat("runs")-before, uint64(15), "runs in ten flush times")
+						fault(s.broker)
+					}
+					require.NoError(s.t, p.Async(client.Message{Topic: "t"}, func(ack client.Ack, err error) {
+						assert.NoError(s.t, err)
+						offsets[i] = ack.Offset
+					}))
+					testenv.Sleep(s.flush / 5)
+				}
+			})
+			require.NoError(s.t, p.Flush(s.t.Context()))
+			synctest.Wait()
+			require.Zero(s.t, s.broker.ToFail("PRODUCE"))
+			for i, offset := range offsets {
+				require.Equal(s.t, offsets[0]+uint64(i), offset)
+			}
 		})
 	}
 }

@@ -1,0 +1,5 @@
+//go:build race
+
+package slowdisk
+
+const raceEnabled = true
