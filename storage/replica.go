@@ -9,6 +9,7 @@ import (
 	"sort"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/ahead"
 	"github.com/millrace-mq/millrace/storage/index"
@@ -413,6 +414,10 @@ func (r *Replica) rangeIn(s *segment, from, to uint64, limit int64) (Section, ui
 		if d.Pos < end && d.EndPos > start {
 			return Section{}, 0, s.damageAt(d.Pos)
 		}
+	}
+	// A read that fails while it is sent ends the connection to the follower, which all partitions share.
+	if err := diskwatch.Check(s.file, start, end-start); err != nil {
+		return Section{}, 0, err
 	}
 	return Section{Size: end - start, pos: start, seg: s}, to, nil
 }

@@ -208,6 +208,25 @@ func TestMessagesArriveInOrder(t *testing.T) {
 	})
 }
 
+func TestLinkReturnsWhileAReadOfTheDiskIsBlocked(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		p := startPair(t, nil)
+		free := make(chan struct{})
+		defer close(free)
+		f, err := vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
+			if op.Kind == vfs.OpRead {
+				<-free
+			}
+			return nil
+		}).Create("segment")
+		require.NoError(t, err)
+		require.True(t, p.a.Send(2, Data, opNote, Message{File: f, Size: 1}))
+		testenv.Sleep(time.Minute)
+		require.EqualValues(t, 1, p.a.Stats().Downs)
+		sendMixed(t, p.a, vfs.NewMem(), p.notes)
+	})
+}
+
 func TestFileRangesLeaveBySendfile(t *testing.T) {
 	system.Test(t)
 	disk, err := vfs.OS(t.TempDir())

@@ -74,7 +74,7 @@ func (k *nodeLink) serve(ctx context.Context, s *session) {
 	s.changed = make(chan struct{}, 1)
 	for i, out := range s.senders() {
 		s.silence[i].from = out.nc
-		running.Go(func() { s.end(out.run(s.life)) })
+		n.joined.Go(func() { s.end(out.run(s.life)) }) // it can block on the disk, so the next session does not wait for it
 		running.Go(func() { s.end(s.read(i, &k.patience)) })
 	}
 	k.patience.ping()
@@ -99,7 +99,7 @@ func (k *nodeLink) serve(ctx context.Context, s *session) {
 	k.answers.setConnected(false)
 	k.down(s, context.Cause(s.life))
 	for _, out := range s.senders() {
-		hangUp(out.nc)
+		_ = out.sock.Close() // nothing that was written has to arrive; hangUp would wait for a sendfile
 	}
 	running.Wait()
 }
