@@ -30,6 +30,7 @@ type diskCall struct {
 	name     string
 	syscalls string // for strace
 	reported string // pattern of the calls that health may name
+	prepare  func(*scene)
 	provoke  func(*scene, context.Context) error
 
 	onSegments bool // only the calls on the topic's existing segments are affected
@@ -44,7 +45,7 @@ var diskCalls = []diskCall{
 	{name: "write", syscalls: "pwrite64,pwritev,pwritev2", reported: "write", provoke: (*scene).publish, onSegments: true},
 	{name: "flush", syscalls: "fdatasync", reported: "flush", provoke: (*scene).publish, onSegments: true, exits: true},
 	{name: "rename", syscalls: "/^rename", reported: "rename", provoke: (*scene).publish},
-	{name: "remove", syscalls: "unlinkat", reported: "remove", provoke: (*scene).deleteOther},
+	{name: "remove", syscalls: "unlinkat", reported: "remove", prepare: (*scene).createOther, provoke: (*scene).deleteOther},
 }
 
 // fallbacks are what the broker tries after a call has failed. On a real disk they fail too.
@@ -57,12 +58,16 @@ func TestEveryDiskCallCanFailOrBlock(t *testing.T) {
 	system.Binary(t)
 	var cases sync.WaitGroup
 	defer cases.Wait()
+	// The cases mostly wait, so -parallel would be too low a limit. Without any, their brokers would starve other tests.
+	running := make(chan struct{}, 5)
 	hosts := 0
 	for _, call := range diskCalls {
 		for _, fault := range []string{"fails", "blocks"} {
 			hosts++
 			host := fmt.Sprintf("127.%d.61.%d", 1+os.Getpid()%250, hosts)
-			cases.Go(func() { // they mostly wait, so -parallel should not limit them
+			running <- struct{}{}
+			cases.Go(func() {
+				defer func() { <-running }()
 				for _, nodes := range []int{1, 3} {
 					t.Run(fmt.Sprintf("%s %s on %d", call.name, fault, nodes), func(t *testing.T) {
 						newScene(t, host, nodes).play(call, fault == "blocks")
@@ -75,6 +80,9 @@ func TestEveryDiskCallCanFailOrBlock(t *testing.T) {
 
 func (s *scene) play(call diskCall, blocks bool) {
 	sick, clustered := s.nodes[0], len(s.nodes) > 1
+	if call.prepare != nil {
+		call.prepare(s)
+	}
 	tracer := s.inject(call, blocks)
 	ctx, cancel := context.WithCancel(s.Context())
 	var load sync.WaitGroup
@@ -175,21 +183,24 @@ func newScene(t *testing.T, host string, nodes int) *scene {
 	s.client, err = client.Open(t.Context(), s.addrs)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.client.Close() }) // requests may have been cut short
-	for _, topic := range []string{"orders", "other"} {
-		s.eventually("a topic", func(ctx context.Context) error {
-			_, err := s.client.CreateTopic(ctx, topic, protocol.TopicSettings{{ID: protocol.SettingSegmentBytes, Value: 64 << 10}}, true)
-			return err
-		})
-	}
+	s.create("orders")
 	require.NoError(t, s.publish(t.Context()))
 	if nodes > 1 {
 		system.Await(t, "a quorum without the first node", func() bool { return strings.Contains(s.get("/restartz"), "can be stopped") })
 		s.command("cluster", "transfer", "orders/0", "--to", clients[0])
-		s.command("cluster", "transfer", "other/0", "--to", clients[1])
 	}
 	s.eventually("a read before the fault", s.readAll)
 	return s
 }
+
+func (s *scene) create(topic string) {
+	s.eventually("a topic", func(ctx context.Context) error {
+		_, err := s.client.CreateTopic(ctx, topic, protocol.TopicSettings{{ID: protocol.SettingSegmentBytes, Value: 64 << 10}}, true)
+		return err
+	})
+}
+
+func (s *scene) createOther() { s.create("other") }
 
 // inject makes a call fail or block on the first node, until the returned process is killed.
 func (s *scene) inject(call diskCall, blocks bool) *system.Process {
