@@ -202,6 +202,8 @@ func TestHealthFollowsTheDiskAndRecovers(t *testing.T) {
 
 		b.FailSync()
 		require.NotEqual(t, cli.ExitOK, talk(b, "", "produce", "t", "x", "--partition", "1").code)
+		require.Contains(t, agreedProblems(t, b)[0], "a disk call failed")
+		testenv.Sleep(30 * time.Second) // for which a failed call is a problem of its own
 		problems = agreedProblems(t, b)
 		require.Len(t, problems, 1)
 		require.Regexp(t, `^t/1 takes no messages: .*restart`, problems[0])
