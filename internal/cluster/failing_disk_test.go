@@ -162,7 +162,7 @@ func TestBrieflyUnreadableReplicaIsNotRebuilt(t *testing.T) {
 		storeOrders(t, c)
 		bad[0].Store(true)
 		compareReplicas(t, c.Client(), "orders")
-		testenv.Sleep(5 * time.Second)
+		testenv.Sleep(13 * time.Second)
 		bad[0].Store(false)
 		awaitRebuilds(t, c, c.Nodes[0], 0)
 	}, clustertest.Options{Fault: bad.fault})

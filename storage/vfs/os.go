@@ -222,6 +222,23 @@ func (o *osFS) RemoveAll(name string) error {
 	return o.err("remove", name, o.root.RemoveAll(name))
 }
 
+// RemoveInSteps is RemoveAll that calls progress after each directory and each large file. Package diskwatch uses it to
+// tell a large removal from a blocked one.
+func (o *osFS) RemoveInSteps(name string, progress func()) error {
+	defer progress()
+	info, err := o.root.Lstat(name) // a link is removed, never followed
+	if err != nil || !info.IsDir() || name == "." {
+		return o.RemoveAll(name)
+	}
+	entries, _ := o.ReadDir(name) // RemoveAll reports what stays
+	for _, e := range entries {
+		if e.Dir || e.Size >= 1<<20 {
+			_ = o.RemoveInSteps(path.Join(name, e.Name), progress) // likewise
+		}
+	}
+	return o.RemoveAll(name)
+}
+
 func (o *osFS) ReadDir(name string) ([]Entry, error) {
 	if err := checkName("readdir", name); err != nil {
 		return nil, err

@@ -72,6 +72,13 @@ func (d *Disk) begin(c call) Timer {
 	return Timer{d, s, len(s.slots) - 1}
 }
 
+// restart records that the call has made progress.
+func (t Timer) restart() {
+	t.shard.mu.Lock()
+	defer t.shard.mu.Unlock()
+	t.shard.slots[t.slot].began = t.disk.now()
+}
+
 // End records the result of the call. It returns err, as a *ReadError if a segment could not be read.
 func (t Timer) End(err error) error {
 	if t.disk == nil {

@@ -39,9 +39,9 @@ func (t *tree) OpenWrite(name string) (vfs.File, error) { return t.open(open, na
 func (t *tree) Create(name string) (vfs.File, error) { return t.open(create, name, t.fsys.Create) }
 
 // unlink makes a call after which name is gone.
-func (t *tree) unlink(op Op, name string, how func(string) error) error {
+func (t *tree) unlink(op Op, name string, how func(Timer) error) error {
 	timer := t.begin(op, name)
-	err := timer.End(how(name))
+	err := timer.End(how(timer))
 	if err == nil {
 		t.disk.segments.forget(t.path(name))
 	}
@@ -49,12 +49,27 @@ func (t *tree) unlink(op Op, name string, how func(string) error) error {
 }
 
 func (t *tree) Rename(from, to string) error {
-	return t.unlink(rename, from, func(from string) error { return t.fsys.Rename(from, to) })
+	return t.unlink(rename, from, func(Timer) error { return t.fsys.Rename(from, to) })
 }
 
-func (t *tree) Remove(name string) error { return t.unlink(remove, name, t.fsys.Remove) }
+func (t *tree) Remove(name string) error {
+	return t.unlink(remove, name, func(Timer) error { return t.fsys.Remove(name) })
+}
 
-func (t *tree) RemoveAll(name string) error { return t.unlink(remove, name, t.fsys.RemoveAll) }
+// StepRemover is implemented by vfs.OS. Removing a large topic takes minutes on a working disk, so each step is timed
+// separately.
+type StepRemover interface {
+	RemoveInSteps(name string, progress func()) error
+}
+
+func (t *tree) RemoveAll(name string) error {
+	return t.unlink(remove, name, func(timer Timer) error {
+		if fsys, ok := t.fsys.(StepRemover); ok {
+			return fsys.RemoveInSteps(name, timer.restart)
+		}
+		return t.fsys.RemoveAll(name)
+	})
+}
 
 func (t *tree) Sub(name string) (vfs.FS, error) {
 	timer := t.begin(open, name)

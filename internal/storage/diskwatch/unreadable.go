@@ -3,6 +3,8 @@ package diskwatch
 import (
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"path"
@@ -125,15 +127,19 @@ func (t *segmentTable) has(name string) bool {
 	return t.suspects[name] != nil
 }
 
-// takeDue returns the suspects to probe now, and schedules their next probe. The intervals double.
+// takeDue returns the suspects to probe now, and schedules their next probe. That is at the next check while a
+// rebuild can still be avoided. After that the intervals double.
 func (t *segmentTable) takeDue(now time.Time) (due []*suspect) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, s := range t.suspects {
-		if !now.Before(s.probeAt) {
-			s.probeAt = now.Add(min(now.Sub(s.since), maxProbeInterval))
-			due = append(due, s)
+		if now.Before(s.probeAt) {
+			continue
 		}
+		if age := now.Sub(s.since); age > retryFor {
+			s.probeAt = now.Add(min(age, maxProbeInterval))
+		}
+		due = append(due, s)
 	}
 	return due
 }
@@ -161,10 +167,11 @@ func (d *Disk) probe(log *slog.Logger) {
 		if err == nil {
 			err = errors.Join(readRange(f, s.read.pos, s.read.size), f.Close())
 		}
-		if !IsReadError(err) {
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, io.EOF) { // the range is gone
 			err = nil
 		}
 		switch {
+		case err != nil && !IsReadError(err): // such as too many open files, which says nothing about the segment
 		case !d.segments.probed(s, err):
 		case err != nil:
 			log.Error("a segment cannot be read", "file", s.read.name, "pos", s.read.pos, "error", err)

@@ -116,6 +116,10 @@ func TestSegmentIsUnreadableUntilItIsReadOrGone(t *testing.T) {
 	for _, end := range []func(*watched) error{
 		func(w *watched) error { return w.Rename("log", "aside") },
 		func(w *watched) error { return w.Remove(segment) },
+		func(w *watched) error {
+			defer testenv.Sleep(30 * time.Second)
+			return w.file.Truncate(0)
+		},
 		func(*watched) error {
 			testenv.Sleep(30 * time.Second)
 			return nil
@@ -134,6 +138,22 @@ func TestSegmentIsUnreadableUntilItIsReadOrGone(t *testing.T) {
 			require.NoError(t, w.Unreadable("log"))
 		})
 	}
+}
+
+func TestProbeWithoutADescriptorDecidesNothing(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		w := watch(t)
+		w.fail(syscall.EIO)
+		require.Error(t, w.read())
+		w.fail(syscall.EMFILE)
+		testenv.Sleep(time.Minute)
+		require.NoError(t, w.Unreadable("log"))
+		for _, err := range []error{syscall.EIO, syscall.EMFILE} {
+			w.fail(err)
+			testenv.Sleep(time.Minute)
+			require.ErrorIs(t, w.Unreadable("log"), syscall.EIO)
+		}
+	})
 }
 
 func TestNoReadFollowsABlockedOne(t *testing.T) {
