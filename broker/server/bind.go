@@ -104,10 +104,22 @@ func (c *conn) admitDestructive(r *request) (err error) {
 			return err
 		}
 	}
-	if binding.Destructive(r.opcode, r.flags, r.args) {
+	if r.opcode != protocol.OpCommit && binding.Destructive(r.opcode, r.flags, r.args) { // see admitCommit
 		return c.server.checkResumed()
 	}
 	return nil
+}
+
+// admitCommit refuses a commit that may be late, unless an owner epoch ties it to its topic.
+func (c *conn) admitCommit(owned bool) error {
+	if owned {
+		return nil
+	}
+	err := c.server.checkResumed()
+	if err != nil && c.cluster != nil && c.cluster.forwarded {
+		return binding.ErrLeaderResumed
+	}
+	return err
 }
 
 func (s *Server) checkResumed() error {

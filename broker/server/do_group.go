@@ -254,7 +254,14 @@ func doCommit(c *conn, r *request) (message, error) {
 	if err := protocol.ValidGroup(m.Group); err != nil {
 		return nil, err
 	}
+	owned := slices.ContainsFunc(m.Items, func(it protocol.GroupStart) bool { return it.Epoch != 0 })
+	if err := c.admitCommit(owned); err != nil {
+		return nil, err
+	}
 	t, err := c.server.broker.Topic(string(r.key))
+	if err == nil {
+		err = r.scope.CheckTopic(t.Name(), t.ID())
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -270,7 +277,7 @@ func doCommit(c *conn, r *request) (message, error) {
 	r.async = true
 	if c.cluster != nil {
 		// Clients retry a group member's commit item by item, but one without an owner epoch only as a whole.
-		k.owned = slices.ContainsFunc(m.Items, func(it protocol.GroupStart) bool { return it.Epoch != 0 })
+		k.owned = owned
 		k.whole = c.relaying() && !k.owned
 		c.commitInCluster(t, m, k)
 		return nil, nil

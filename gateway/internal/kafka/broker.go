@@ -60,8 +60,10 @@ type reply interface{ Decode([]byte) error }
 
 // ask sends a request and decodes its response. m and into may be nil.
 func (b *broker) ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m native.Message, into reply) error {
-	if _, destructive := binding.Rules[op]; destructive && b.leaders.server.suspension.Recent(time.Now()) {
-		return &protocol.Error{Code: protocol.NotLeader, Detail: binding.ErrResumed.Text()} // admin clients that still wait retry its Kafka codes
+	_, listed := binding.Rules[op]
+	destructive := listed && op != protocol.OpCommit // a member's commit has an owner epoch
+	if destructive && b.leaders.server.suspension.Recent(time.Now()) {
+		return binding.ErrLeaderResumed
 	}
 	payload, err := b.Ask(ctx, op, flags, key, m)
 	if err != nil || into == nil {

@@ -16,6 +16,9 @@ func (q *request) bind() (Result, error) {
 	if err := m.Decode(q.Args); err != nil {
 		return Result{}, err
 	}
+	if m.Opcode == protocol.OpCommit { // commits are frequent, and must not wait for the metadata group
+		return q.local()
+	}
 	s, err := q.observe(&m)
 	if errors.Is(err, protocol.UnknownOutcome) { // of a read: the request that follows has not been sent
 		err = &protocol.Error{Code: protocol.NoQuorum, Detail: "a leader did not answer", Hint: "see millrace cluster status"}

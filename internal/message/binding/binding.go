@@ -50,6 +50,7 @@ var Rules = map[protocol.Opcode]Rule{
 	protocol.OpSubscriptionPurge:  {Version: Queue, Ends: true},
 	protocol.OpMessageDead:        {Version: Queue},
 	protocol.OpMessagePurge:       {Version: Queue},
+	protocol.OpCommit:             {}, // a member does not bind its commits, because their owner epoch does that
 	protocol.OpSeek:               {Ends: true},
 	protocol.OpGroupDelete:        {Version: Group},
 	protocol.OpOffsetDelete:       {Version: Group},
@@ -67,6 +68,10 @@ func Destructive(op protocol.Opcode, flags uint16, args []byte) bool {
 // ErrResumed refuses a destructive request that may have waited in the socket of a suspended process.
 var ErrResumed = &protocol.Error{Code: protocol.Throttled, Hint: "repeat it in a few seconds",
 	Detail: "the server has just resumed from a pause, and refuses a request that removes data because it may be out of date"}
+
+// ErrLeaderResumed is ErrResumed for senders that retry only while they look for a leader: other nodes, and Kafka's
+// admin clients.
+var ErrLeaderResumed = &protocol.Error{Code: protocol.NotLeader, Detail: ErrResumed.Detail, Hint: ErrResumed.Hint}
 
 // Request describes the request to bind, whose key is the key of BIND. The zero value binds nothing, but is still
 // refused with ErrResumed.

@@ -74,6 +74,7 @@ func (s *scene) publish(n uint32) {
 type state struct {
 	Settings, QueueSettings  string
 	Stored, Ready, Committed uint64
+	CommittedWithoutEpoch    uint64
 	Delayed                  int
 	Compactions              uint32
 	Cron, Schema             bool
@@ -98,6 +99,7 @@ func (s *scene) state() (now state) {
 		now.Delayed++
 	}
 	now.Committed = must(c.Committed(ctx, "g", "t", 0))[0].Committed
+	now.CommittedWithoutEpoch = must(c.Committed(ctx, "free", "t", 0))[0].Committed
 	now.Compactions = must(c.Compaction(ctx, "t", 0))[0].Runs
 	_, err = c.DescribeCron(ctx, "t", "c", 1)
 	now.Cron = err == nil
@@ -186,6 +188,9 @@ var operations = map[protocol.Opcode]struct {
 	protocol.OpMessagePurge: {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
 	protocol.OpSeek: {ask("t", &protocol.Seek{Group: "g", Items: []protocol.OffsetsItem{{Position: protocol.End}}}),
 		func(s *state) { s.Committed = 3 }},
+	protocol.OpCommit: {func(s *scene, c *client.Client, _ protocol.Opcode) error {
+		return c.CommitGroup(s.Context(), "free", "t", map[uint32]uint64{0: 3})
+	}, func(s *state) { s.CommittedWithoutEpoch = 3 }},
 	protocol.OpGroupDelete:  {ask("g", nil), func(s *state) { s.Committed = protocol.NoStop }},
 	protocol.OpOffsetDelete: {ask("t", &protocol.Committed{Group: "g"}), func(s *state) { s.Committed = protocol.NoStop }},
 }

@@ -1,0 +1,39 @@
+package server
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/broker/forward"
+	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func resumedServer() *Server {
+	s := &Server{}
+	s.suspension.Tick(time.Now().Add(-time.Minute))
+	return s
+}
+
+// Any other refusal would become the status of one partition, which no client retries.
+func TestResumedLeaderMakesTheForwardingNodeRetry(t *testing.T) {
+	_, err := resumedServer().runExecution(t.Context(), &forward.Execution{Opcode: protocol.OpSubscriptionPurge})
+	require.ErrorContains(t, err, "resumed from a pause")
+	require.True(t, leadercall.NotSent(err))
+}
+
+func TestResumedServerRefusesOnlyCommitsWithoutAnEpoch(t *testing.T) {
+	c := &conn{server: resumedServer()}
+	commit := protocol.Commit{Group: "g", Items: []protocol.GroupStart{{Committed: 3}}}
+	r := &request{opcode: protocol.OpCommit, args: commit.AppendTo(nil)}
+	require.NoError(t, c.admitDestructive(r))
+	require.NoError(t, c.admitCommit(true))
+	_, err := doCommit(c, r)
+	require.ErrorIs(t, err, protocol.Throttled)
+
+	c.cluster = &clusterConn{forwarded: true}
+	_, err = doCommit(c, r)
+	require.True(t, leadercall.NotSent(err))
+}
