@@ -43,12 +43,13 @@ cleanup = contextlib.ExitStack()
 
 
 def start(*command: object) -> subprocess.Popen[str]:
+    scratch = cleanup.enter_context(tempfile.TemporaryDirectory())  # a killed process leaves its files behind
     process = subprocess.Popen(
         [str(word) for word in command],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
-        env={"PATH": os.environ["PATH"], "PYTHONPATH": str(HERE.parents[1] / "client/python")},
+        env={"PATH": os.environ["PATH"], "PYTHONPATH": str(HERE.parents[1] / "client/python"), "TMPDIR": scratch},
         process_group=0,
     )
 
