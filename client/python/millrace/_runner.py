@@ -15,6 +15,9 @@ from ._types import Job
 Handler = Callable[[Job], object]
 """A plain or async function. What it returns is the job's result."""
 
+OnEnd = Callable[[Outcome, bool], None]
+"""Also gets whether it is called on a handler's thread. Blocking there may delay the next job, but no event loop."""
+
 
 class Run:
     """One call of the handler."""
@@ -41,7 +44,7 @@ class Runner:
         self._loop_thread: threading.Thread | None = None
         self._closed = asyncio.Event()
 
-    def start(self, run: Run, on_end: Callable[[Outcome], None]) -> None:
+    def start(self, run: Run, on_end: OnEnd) -> None:
         if self._is_async:
             self._loop().post(lambda: self._create_task(run, None, on_end))
         else:
@@ -71,9 +74,9 @@ class Runner:
                 self._mailbox = started.result(60)
             return self._mailbox
 
-    def _call(self, run: Run, on_end: Callable[[Outcome], None]) -> Callback:
+    def _call(self, run: Run, on_end: OnEnd) -> Callback:
         if run.job.cancelled.is_set():
-            return lambda: on_end(RELEASE)
+            return lambda: on_end(RELEASE, True)
         run.started = time.monotonic()
         try:
             result = self._context.copy().run(self._handler, run.job)
@@ -82,12 +85,12 @@ class Runner:
             outcome = returned(run.job, result)
         except BaseException as error:
             outcome = raised(run.job, error)
-        return lambda: on_end(outcome)
+        return lambda: on_end(outcome, True)
 
-    def _create_task(self, run: Run, result: Awaitable[object] | None, on_end: Callable[[Outcome], None]) -> None:
+    def _create_task(self, run: Run, result: Awaitable[object] | None, on_end: OnEnd) -> None:
         def done(task: asyncio.Task[Outcome]) -> None:
             run.task = None
-            on_end(RELEASE if task.cancelled() or task.exception() else task.result())
+            on_end(RELEASE if task.cancelled() or task.exception() else task.result(), False)
 
         run.task = asyncio.create_task(self._await(run, result), context=self._context.copy())
         run.task.add_done_callback(done)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from ._batch import item_error, itemized
-from ._errors import MillraceError
+from ._errors import MillraceError, unknown_outcome
 from ._http import Request, RouteMissing, Transport
 from ._outcome import Outcome
 from ._types import Fields, present
@@ -28,9 +28,15 @@ def _post(transport: Transport, request: Request, count: int, timeout: float) ->
     node = transport.node
     try:
         answer = itemized(transport.exchange(request, timeout), count)
+        results = answer["results"]
+        errors = [None if results[i]["ok"] else item_error(results[i]) for i in range(count)]
+    except RouteMissing:
+        raise
     except MillraceError as error:
         return [error] * count, {}
-    errors = [None if item["ok"] else item_error(item) for item in answer["results"]]
+    except Exception as error:  # such as a proxy's own 200; a drain waits until every item has an outcome
+        transport.leave(node)
+        return [unknown_outcome(f"the request failed with {error!r}")] * count, {}
     if "failed" in answer and any(error and error.retriable for error in errors):
         transport.leave(node)
     return errors, answer

@@ -11,7 +11,7 @@ log = logging.getLogger("millrace")
 
 Callback = Callable[[], object]
 Task = Callable[[], Callback | None]
-"""A task may return a brief last step. Its thread counts as idle by then, so the task that follows can reuse it."""
+"""A task may return a last step. Its thread counts as idle by then, so the task that follows may wait for it."""
 
 
 def spawn(name: str, function: Callback) -> threading.Thread:

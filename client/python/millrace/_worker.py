@@ -168,13 +168,13 @@ class Worker:
 
     def _supervise(self) -> None:
         try:
-            settler = spawn("millrace-settle", lambda: self._guard(lambda: self._send(self._settlements)))
-            spawn("millrace-extend", lambda: self._guard(lambda: self._send(self._extensions)))
+            spawn("millrace-settle", lambda: self._send(self._settlements))
+            spawn("millrace-extend", lambda: self._send(self._extensions))
             receiver = spawn("millrace-receive", lambda: self._guard(self._receive))
             while True:
                 time.sleep(self._tick)
                 with self._lock:
-                    busy = self._check(time.monotonic()) or (self._unsettled and settler.is_alive())
+                    busy = self._check(time.monotonic()) or self._unsettled
                     if self._stopping() and not busy and not receiver.is_alive():
                         return
         finally:
@@ -246,18 +246,26 @@ class Worker:
             self._unsettled += 1
             self._settlements.add(_Entry(lease, outcome))
 
-    def _handler_ended(self, lease: _Lease, outcome: Outcome) -> None:
+    def _handler_ended(self, lease: _Lease, outcome: Outcome, own_thread: bool = False) -> None:
         with self._lock:
             failed = outcome.action == "nack" and outcome.delay is None
             if failed and lease in self._running and self._drain_over(time.monotonic()):
                 log.warning("%s: released, because the worker has stopped", lease)
                 outcome = RELEASE
-            self._decide(lease, outcome)
+            # With one slot, no job can start before this one is settled. Doing that here saves two thread switches.
+            direct = own_thread and self._options.concurrency == 1 and lease in self._running
+            if direct:
+                lease.decided = True
+                self._unsettled += 1
+            else:
+                self._decide(lease, outcome)
             self._running.discard(lease)
             if lease in self._abandoned:
                 self._abandoned.remove(lease)
                 self._hung.discard(lease)
                 self._wake_receiver()
+        if direct:
+            self._guard(lambda: self._send_batch(self._settlements, [_Entry(lease, outcome)]))
 
     def _room(self, settling: int = 0) -> int:
         """Returns how many jobs to ask for in a request that settles some."""
@@ -322,16 +330,21 @@ class Worker:
                 self._handler_ended(lease, RELEASE)
 
     def _send(self, outbox: _Outbox) -> None:
-        while self._send_batch(outbox):
+        while self._send_next(outbox):
             pass
 
-    def _send_batch(self, outbox: _Outbox) -> bool:
-        settling = outbox is self._settlements
+    def _send_next(self, outbox: _Outbox) -> bool:
         with self._lock:
             while not self._finished and not (outbox.entries and (batch := outbox.take(time.monotonic()))):
                 outbox.changed.wait(TICK if outbox.entries else None)
             if self._finished:
                 return False
+        self._guard(lambda: self._send_batch(outbox, batch))
+        return True
+
+    def _send_batch(self, outbox: _Outbox, batch: list[_Entry]) -> None:
+        settling = outbox is self._settlements
+        with self._lock:
             # New jobs take over the slots of these. A retry asks for none, because a lost answer costs them an attempt.
             refill = settling and not any(entry.tries for entry in batch)
             room = self._room(len(batch)) if refill else 0
@@ -352,7 +365,6 @@ class Worker:
             self._requested -= extra
             self._accept(answer, sent_at)
             self._wake_receiver()
-        return True
 
     def _extended(self, entry: _Entry, error: MillraceError | None, sent_at: float, now: float) -> bool:
         """Takes the answer to an extension, and returns whether it is final."""

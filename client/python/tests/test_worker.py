@@ -112,6 +112,12 @@ class Workers(unittest.TestCase):
         Client(proxy.url).work(self.topic, "q", handler, stop=self.stop)
         self.assertEqual((len(threads), len(proxy.requests["receive"]), len(proxy.requests["settle"])), (1, 1, 21))
 
+    def test_ack_is_repeated_after_an_unreadable_answer(self) -> None:
+        proxy = self.enterContext(Proxy())
+        proxy.faults["settle"] = [lambda exchange: exchange.answer(200, {"results": []})]
+        Client(proxy.url).work(self.topic, "q", lambda _: self.stop.set(), stop=self.stop)
+        self.assertEqual(self.state()[0], "acked")
+
     def test_hung_handlers_time_out_and_then_fail_the_worker(self) -> None:
         jobs = [self.job, self.client.publish(self.topic, "b", job_timeout="20ms")]
         never = threading.Event()
