@@ -1,6 +1,7 @@
 """One HTTP/1.1 connection. httptools parses its responses."""
 
 import contextlib
+import re
 import select
 import socket
 import threading
@@ -18,6 +19,19 @@ T = TypeVar("T")
 TICK = 0.25  # seconds for which one read or write may block
 MAX_STALL = 2.0  # seconds of a stall that count as silence; the broker may have stalled too
 MAX_IDLE = 15.0  # seconds; proxies close idle connections, and a request that crosses the close has an unknown outcome
+SOCKET_TIMEOUT = re.compile(r"timed out|.*The \w+ operation timed out")
+
+
+class Silence(TimeoutError):
+    """The client has given up waiting for an answer."""
+
+
+def raise_if_interruption(error: OSError) -> None:
+    """Programs limit a call by raising TimeoutError in a signal handler. Only its text tells it from a socket's."""
+    if not isinstance(error, TimeoutError) or isinstance(error, Silence):
+        return
+    if error.errno is None and not SOCKET_TIMEOUT.fullmatch(str(error)):
+        raise error
 
 
 class Response:
@@ -88,7 +102,7 @@ class Connection:
     def exchange(
         self, request: bytes, on_silence: Callable[[float], None], on_line: Callable[[bytearray], None] | None = None
     ) -> Response:
-        """`on_silence` gets the seconds without progress, and gives up by raising. `on_line` streams a 200."""
+        """`on_silence` gets the seconds without progress, and may raise Silence. `on_line` streams a 200."""
         unsent = memoryview(request)
         try:
             while unsent:
@@ -118,17 +132,31 @@ def _persist(operation: Callable[[A], T], argument: A, on_silence: Callable[[flo
     while True:
         try:
             return operation(argument)
-        except TimeoutError:
+        except TimeoutError as error:
+            raise_if_interruption(error)
             on_silence(silence)
         previous, tried_at = tried_at, time.monotonic()
         silence += min(tried_at - previous, MAX_STALL)
 
 
-def connect(host: str, port: int, tls: SSLContext | None, timeout: float) -> Connection:
-    plain = socket.create_connection((host, port), timeout)
+def _open(host: str, port: int, timeout: float) -> socket.socket:
+    """Tries each address of the host briefly first, so that an unreachable one, often IPv6, costs little."""
     try:
+        return socket.create_connection((host, port), TICK)
+    except socket.gaierror:
+        raise
+    except OSError as error:
+        raise_if_interruption(error)
+    return socket.create_connection((host, port), timeout - TICK)
+
+
+def connect(host: str, port: int, tls: SSLContext | None, timeout: float) -> Connection:
+    plain = _open(host, port, timeout)
+    try:
+        plain.settimeout(timeout)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return Connection(tls.wrap_socket(plain, server_hostname=host) if tls else plain)
+        # Certificates do not have the final dot of an absolute name.
+        return Connection(tls.wrap_socket(plain, server_hostname=host.rstrip(".")) if tls else plain)
     except BaseException:
         plain.close()
         raise

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
-from ._connection import Connection, Response, connect, current_scope
+from ._connection import Connection, Response, Silence, connect, current_scope, raise_if_interruption
 from ._errors import MillraceError, UnknownOutcomeError, from_problem, not_sent, still_unknown, unknown_outcome
 from ._threads import log
 from ._types import Fields, present, to_ascii_json
@@ -96,9 +96,14 @@ class Node:
         self.url = url
         self.secure = parts.scheme == "https"
         self.host = parts.hostname
-        self.port = parts.port or (443 if self.secure else 80)
+        default_port = 443 if self.secure else 80
+        self.port = parts.port or default_port
         self._prefix = quote(parts.path.rstrip("/"), safe="/%")
-        self._headers = f"Host: {parts.netloc.encode('idna').decode()}\r\nUser-Agent: millrace-python\r\n"
+        authority = f"[{self.host}]" if ":" in self.host else self.host.rstrip(".").encode("idna").decode()
+        if self.port != default_port:
+            authority += f":{self.port}"
+        # Without Accept-Encoding, a proxy is free to compress the response.
+        self._headers = f"Host: {authority}\r\nUser-Agent: millrace-python\r\nAccept-Encoding: identity\r\n"
         if token:
             self._headers += f"Authorization: Bearer {token}\r\n"
         self.idle: collections.deque[Connection] = collections.deque(maxlen=2 * POOL_SIZE)
@@ -137,6 +142,8 @@ class Transport:
         self._nodes = [Node(url.strip(), token.strip()) for url in urls or [""]]
         if not timeout > 0:
             raise ValueError("timeout must be positive")
+        if tls and not isinstance(tls, ssl.SSLContext | bool):
+            raise TypeError("ssl must be an ssl.SSLContext")
         self.timeout = timeout
         self.node = self._nodes[0]
         self._tls = tls if isinstance(tls, ssl.SSLContext) else None
@@ -217,9 +224,9 @@ class Transport:
 
         def on_silence(silence: float) -> None:
             if node.frozen_at > began:
-                raise TimeoutError("it is silent while another node answers")
+                raise Silence("it is silent while another node answers")
             if silence >= timeout:
-                raise TimeoutError(f"timed out after {silence:.1f}s")
+                raise Silence(f"timed out after {silence:.1f}s")
             if silence >= PROBE_AFTER:
                 self._check_frozen(node)
 
@@ -241,6 +248,7 @@ class Transport:
         try:
             connection = node.take_idle() or self._connect(node, CONNECT_TIMEOUT)
         except OSError as cause:
+            raise_if_interruption(cause)
             cut_off = isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
             node.refuses_tls = isinstance(cause, ssl.SSLError) and not cut_off
             raise MillraceError("UNAVAILABLE", f"cannot connect to {node.url}: {cause}") from cause
@@ -250,6 +258,7 @@ class Transport:
                 response = connection.exchange(data, on_silence, on_line)
             keep = response.keep_alive
         except OSError as cause:
+            raise_if_interruption(cause)
             if _refuses_tls(cause):
                 node.refuses_tls = True
                 raise MillraceError("UNAVAILABLE", f"cannot connect to {node.url}: {cause}") from cause
@@ -294,12 +303,13 @@ class Transport:
 
         def on_silence(silence: float) -> None:
             if silence >= PROBE_TIMEOUT:
-                raise TimeoutError
+                raise Silence
 
         try:
             connection = node.take_idle() or self._connect(node, PROBE_TIMEOUT)
             if connection.exchange(node.encode(Request("GET", "/v1/me")), on_silence).keep_alive:
                 node.idle.append(connection)
         except OSError as error:
+            raise_if_interruption(error)
             return error
         return None

@@ -102,6 +102,7 @@ class _Topic:
         self.resume_at = 0.0
         self.pauses = backoff()
         self.sender = 0  # a thread's identifier
+        self.leader: Call | None = call  # until its caller has handed the topic over
 
     def take(self, now: float) -> Batch:
         if self.paused and now >= self.resume_at:
@@ -138,29 +139,37 @@ class Publisher:
 
     def start(self, call: Call) -> None:
         """Sends the messages in the background."""
-        if topic := self._join(call):
-            self._hand_over(topic)
+        try:
+            if topic := self._join(call):
+                self._hand_over(topic)
+        except BaseException:
+            self._withdraw(call)
+            raise
 
     def run(self, call: Call) -> Call:
         """Sends the messages and waits. A call that is alone uses the caller's thread, which saves two wake-ups."""
         pending = threading.Lock()
         pending.acquire()
         call.on_done = pending.release
-        topic = None
         try:
             topic = self._join(call)
             while topic and pending.locked() and self._step(topic, alone=True):
                 pass
             if topic:
-                led, topic = topic, None
-                self._hand_over(led)
+                self._hand_over(topic)
             pending.acquire()
         except BaseException:  # such as KeyboardInterrupt or gevent.Timeout
-            call.cancelled = True
-            if topic:
-                self._hand_over(topic)
+            self._withdraw(call)
             raise
         return call
+
+    def _withdraw(self, call: Call) -> None:
+        """Wherever a caller was interrupted, its topic must not be left without a sender."""
+        call.cancelled = True
+        with self._lock:
+            topic = self._topics.get(call.topic)
+            if topic and topic.leader is call:
+                self._hand_over(topic)
 
     def _join(self, call: Call) -> _Topic | None:
         """Queues the call, and returns its topic if that needs a sender."""
@@ -185,6 +194,7 @@ class Publisher:
             if topic.ready or topic.paused:
                 try:
                     self._threads.submit(lambda: self._step_in_background(topic))
+                    topic.leader = None
                     return
                 except RuntimeError as error:  # no thread can be started
                     for call in [*topic.ready, *topic.paused]:

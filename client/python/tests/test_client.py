@@ -114,6 +114,7 @@ worker.get()
         for urls in "", "localhost:7680", "http://a:b@localhost":
             self.assertRaises(ValueError, Client, urls)
         self.assertRaises(ValueError, Client, timeout=0)
+        self.assertRaises(TypeError, Client, ssl="ca.pem")
         self.assertRaises(ValueError, Client, token="two\r\nlines")
         self.assertRaises(ValueError, self.client.request, "GET /", "/v1/topics")
         self.assertRaisesRegex(MillraceError, "BAD_NAME", self.client.request, "GET", "/v1/topics/two words\n")

@@ -14,7 +14,9 @@ from unittest import mock
 from proxy import Exchange, Gate, Proxy, refuse
 
 from millrace import AsyncClient, BatchError, Client, MillraceError, Outgoing, Published, UnknownOutcomeError
-from millrace._connection import Connection
+from millrace._connection import Connection, connect
+from millrace._http import Node, Request
+from millrace._publisher import Publisher
 
 
 class Case(unittest.IsolatedAsyncioTestCase):
@@ -136,7 +138,7 @@ class Faults(Case):
     def test_answer_that_came_while_the_process_was_blocked(self) -> None:
         peer = mock.Mock(send=len)
         answer = [b"HTTP/1.1 100 Continue\r\n\r\n", b"HTTP/1.0 200 OK\r\n\r\nbody", b""]
-        peer.recv.side_effect = [TimeoutError, TimeoutError, *answer]
+        peer.recv.side_effect = [TimeoutError("timed out"), TimeoutError("The read operation timed out"), *answer]
         silences: list[float] = []
         with mock.patch("millrace._connection.time") as clock:
             clock.monotonic.side_effect = range(0, 6000, 60)
@@ -156,6 +158,41 @@ class Faults(Case):
         with self.assertNoLogs("millrace"):
             self.assertRaisesRegex(MillraceError, "^UNAVAILABLE.*SSL", client.publish, self.topic, "a")
             self.assertRaisesRegex(MillraceError, "^UNAVAILABLE.*SSL", client.request, "GET", "/v1/me")
+
+    def test_headers(self) -> None:
+        for authority, host in ("[::1]:7680", "[::1]:7680"), ("bücher:1", "xn--bcher-kva:1"), ("a.test.:443", "a.test"):
+            head = Node(f"https://{authority}", "").encode(Request("GET", "/")).decode().splitlines()
+            self.assertLessEqual({f"Host: {host}", "Accept-Encoding: identity"}, set(head))
+
+    def test_addresses_are_tried_briefly_first_and_verified_without_the_final_dot(self) -> None:
+        tls = mock.Mock()
+        with mock.patch("socket.create_connection", side_effect=[TimeoutError("timed out"), mock.Mock()]) as create:
+            connect("a.test.", 443, tls, 3)
+        self.assertEqual([call.args[1] for call in create.call_args_list], [0.25, 2.75])
+        tls.wrap_socket.assert_called_once_with(mock.ANY, server_hostname="a.test")
+
+    def test_timeout_from_a_signal_handler_ends_a_call(self) -> None:
+        def interrupt(exchange: Exchange) -> None:
+            os.kill(os.getpid(), signal.SIGUSR1)
+            exchange.hang()
+
+        on_signal = mock.Mock(side_effect=TimeoutError("too slow"))
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, on_signal))
+        self.proxy.faults["batch"] = [interrupt]
+        self.assertRaisesRegex(TimeoutError, "too slow", self.client.publish, self.topic, "a", id="a")
+
+    def test_interrupted_hand_over_does_not_block_the_topic(self) -> None:
+        def interrupt(*_: object) -> None:
+            patch.stop()
+            raise KeyboardInterrupt
+
+        patch = mock.patch.object(Publisher, "_hand_over", interrupt)
+        patch.start()
+        self.assertRaises(KeyboardInterrupt, self.client.publish, self.topic, "a")
+        other = threading.Thread(target=self.client.publish, args=[self.topic, "b"], daemon=True)
+        other.start()
+        other.join(60)
+        self.assertEqual(self.stored(), ["a", "b"])
 
     def test_frozen_node_is_left(self) -> None:
         self.proxy.usually = Exchange.hang
