@@ -71,7 +71,7 @@ UNCACHED := -count=1
 GOTEST = $(GO) test $(UNCACHED) -vet=off -cpu $(CPU) -timeout $(TIMEOUT) -p $$((2 * $$(getconf _NPROCESSORS_ONLN)))
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
-LONGEST := . ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
+LONGEST := . ./internal/storage/diskwatch ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
 
 # Only this target uses the test cache. The checksums stand for what the child processes of tests read.
 # bin exists in advance, because a new entry in the root would invalidate the results that were already stored.
