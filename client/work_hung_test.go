@@ -91,6 +91,23 @@ func TestWorkTimeoutFailsTheJobAndFreesItsWorker(t *testing.T) {
 	})
 }
 
+func TestWorkContinuesWhileTheFailedHookOfAHungHandlerBlocks(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		blocked, unblock := context.WithCancel(t.Context())
+		lost := make(chan error, 1)
+		hooks := client.WithQueueHooks(client.QueueHooks{
+			Failed:    func(*client.Delivery, error, protocol.SettleVerb) { <-blocked.Done() },
+			LeaseLost: func(_ *client.Delivery, err error) { lost <- err },
+		})
+		w := startOneWorker(t, testenv.Start(t).Client(), hooks, client.HandlerTimeout(time.Second), client.Visibility(10*time.Second), client.AutoExtend(0))
+		w.requireAfter(time.Minute, w.send("hang"), protocol.StateDead, "")
+		require.Len(t, lost, 1)
+		<-lost
+		unblock()
+		w.requireAfter(time.Second, w.send("return"), protocol.StateAcked, "")
+	})
+}
+
 func TestWorkWithoutATimeoutReportsHungWorkersAndRecovers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		logged := &system.Output{}

@@ -45,8 +45,12 @@ func (w *workerGroup) timeoutOf(d *Delivery) time.Duration {
 type runner struct {
 	state worker // owned by the goroutine, and unused while the handler runs
 
-	mu  sync.Mutex // before workerGroup.mu
-	job job        // zero between handlers
+	// ending keeps a handler that returns during endGrace waiting, and guards job.hung and job.settled. It is separate
+	// from mu, which the consumer's loop takes, because Config.Failed may block.
+	ending sync.Mutex // before mu and workerGroup.mu
+
+	mu  sync.Mutex
+	job job // zero between handlers; replaced under both locks
 }
 
 // job is one call of the handler.
@@ -60,6 +64,8 @@ type job struct {
 }
 
 func (r *runner) swap(next job) job {
+	r.ending.Lock()
+	defer r.ending.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	last := r.job
@@ -113,8 +119,8 @@ func (w *workerGroup) startGrace(r *runner) {
 
 // endGrace declares the handler of d hung, unless it has returned.
 func (w *workerGroup) endGrace(r *runner, d *Delivery) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.ending.Lock()
+	defer r.ending.Unlock()
 	j := &r.job
 	if j.d != d {
 		return
