@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"io"
+	"slices"
 	"sort"
 
 	"github.com/cespare/xxhash/v2"
@@ -50,7 +51,7 @@ func (s *segment) nextUnverified(pos int64) (byteRange, bool) {
 // verifyRange verifies the frames that overlap [from, to), unless that has been done. Afterwards their damage is
 // recorded and their index entries are right. s is acquired, and the append lock is not held.
 //
-// Errors: those of the disk.
+// Errors: errGone if s was removed while it was active; those of the disk.
 func (s *segment) verifyRange(from, to int64) error {
 	for {
 		r, ok := s.nextUnverified(from)
@@ -58,6 +59,9 @@ func (s *segment) verifyRange(from, to int64) error {
 			return nil
 		}
 		end := s.log.segmentEnd(s)
+		if s.removedWhileActive() {
+			return errGone
+		}
 		if r.from >= end.size { // truncated since
 			s.markVerified(r)
 			continue
@@ -72,6 +76,16 @@ func (s *segment) verifyRange(from, to int64) error {
 		}
 		s.markVerified(intact)
 	}
+}
+
+// removedWhileActive reports whether a snapshot or a truncation removed s before it was sealed. Its end is then unknown,
+// so it cannot be verified.
+func (s *segment) removedWhileActive() bool {
+	if s.sealed.Load() != nil || s.log.writtenMark().seg == s {
+		return false
+	}
+	list := s.log.segments.Load()
+	return list != nil && !slices.Contains(*list, s)
 }
 
 // verifyForSection verifies what a section of about limit bytes at pos needs, and returns the limit that it may use.
@@ -189,6 +203,9 @@ func (s *segment) verifyWhole() error {
 	defer s.mu.Unlock()
 	if s.unverified.Load() == nil { // another reader was first
 		return nil
+	}
+	if s.removedWhileActive() {
+		return errGone
 	}
 	seen, err := s.verify(s.file, s.log.segmentEnd(s))
 	if err != nil {

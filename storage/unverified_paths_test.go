@@ -95,3 +95,16 @@ func TestTruncationForgetsTheDamageThatItRemoves(t *testing.T) {
 		require.Len(t, readAll(t, l, 0, 1<<20), int(l.Written().Offset))
 	})
 }
+
+func TestARemovedActiveSegmentDoesNotPassAsVerified(t *testing.T) {
+	o := newOldLog(t, "sealed")
+	l, _, _ := o.open(t, o.disk)
+	durably(t, l, 3)
+	s, size := l.active, l.writtenMark().pos
+	s.deferVerification(size)
+	require.NoError(t, s.acquire())
+	defer s.release()
+	require.NoError(t, l.TruncateFrom(oldMiddleIndex))
+	require.ErrorIs(t, s.verifyRange(0, size), errGone)
+	require.ErrorIs(t, s.verifyWhole(), errGone)
+}
