@@ -38,6 +38,10 @@ func TestResumedGatewayRefusesRemovalsThatWaitedInItsSockets(t *testing.T) {
 	kafka := dial(g.Kafka)
 	_, err := kafka.Write(kmsg.NewRequestFormatter(kmsg.FormatterClientID("late")).AppendRequest(nil, &kmsg.DeleteTopicsRequest{Version: 1, TopicNames: []string{"t"}}, 1))
 	require.NoError(t, err)
+	commit := kmsg.OffsetCommitRequest{Version: 2, Group: "g", Generation: -1,
+		Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}}}}
+	_, err = kafka.Write(kmsg.NewRequestFormatter(kmsg.FormatterClientID("late")).AppendRequest(nil, &commit, 2))
+	require.NoError(t, err)
 	sqs := map[string]net.Conn{"DeleteQueue": dial(g.SQS), "PurgeQueue": dial(g.SQS), "SetQueueAttributes": dial(g.SQS)}
 	for action, c := range sqs {
 		form := url.Values{"Action": {action}, "QueueUrl": {"http://" + g.SQS + "/000000000000/t"}}
@@ -48,13 +52,19 @@ func TestResumedGatewayRefusesRemovalsThatWaitedInItsSockets(t *testing.T) {
 	}
 	g.Signal(t, syscall.SIGCONT)
 
-	var header struct{ Size, Correlation uint32 }
-	require.NoError(t, binary.Read(kafka, binary.BigEndian, &header))
-	body, err := io.ReadAll(io.LimitReader(kafka, int64(header.Size-4)))
-	require.NoError(t, err)
+	receive := func(into kmsg.Response) {
+		var header struct{ Size, Correlation uint32 }
+		require.NoError(t, binary.Read(kafka, binary.BigEndian, &header))
+		body, err := io.ReadAll(io.LimitReader(kafka, int64(header.Size-4)))
+		require.NoError(t, err)
+		require.NoError(t, into.ReadFrom(body))
+	}
 	deleted := kmsg.DeleteTopicsResponse{Version: 1}
-	require.NoError(t, deleted.ReadFrom(body))
+	receive(&deleted)
 	require.Equal(t, kerr.NotController.Code, deleted.Topics[0].ErrorCode)
+	committed := kmsg.OffsetCommitResponse{Version: 2}
+	receive(&committed)
+	require.Equal(t, kerr.CoordinatorLoadInProgress.Code, committed.Topics[0].Partitions[0].ErrorCode)
 	for action, c := range sqs {
 		response, err := http.ReadResponse(bufio.NewReader(c), nil)
 		require.NoError(t, err)

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -140,6 +141,10 @@ func (c *conn) commitAsMember(ctx context.Context, q *kmsg.OffsetCommitRequest, 
 // commitWithoutMember commits for a client that assigns partitions itself, or for an operator. Partitions that have had an
 // owner need its epoch. That is read before the group is found empty, so a member that joins meanwhile fences the commit.
 func (c *conn) commitWithoutMember(ctx context.Context, group string, all positions) {
+	if c.broker.leaders.server.suspension.Recent(time.Now()) { // it may be meant for an earlier topic of the same name
+		all.fail(kerr.CoordinatorLoadInProgress)
+		return
+	}
 	for range 4 {
 		c.commitAtCoordinator(ctx, group, all)
 		if all = all.with(protocol.Fenced); len(all) == 0 {
