@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 )
@@ -64,6 +66,22 @@ func TestOneUnavailablePartitionHidesNothingElse(t *testing.T) {
 		c.Settle()
 		a.ok("GET /v1/queues").has("queues.*.counts.ready", "3 0").has("unavailable", "")
 		a.ok("GET"+topic+"/schema").has("unavailable", "")
+	})
+}
+
+func TestCompactionOfOnlySomePartitionsAnswers207(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		const compact = "POST /v1/topics/s/compact"
+		on[0].ok("POST /v1/topics", `{"name":"s","settings":{"partitions":3,"replicas":1,"cleanup":"compact"}}`)
+		c.Settle()
+		dead := c.Leader("s", 0)
+		a := on[c.Others(dead)[0].Index]
+		require.Equal(t, 200, a.do(compact).StatusCode)
+		dead.Kill()
+		testenv.Sleep(15 * time.Second)
+		r := a.do(compact)
+		require.Equal(t, 207, r.StatusCode, r.body)
+		r.has("partitions.*.code", "NO_QUORUM")
 	})
 }
 
