@@ -119,9 +119,8 @@ export function encodeContent(value: unknown, key: Content['key'], headers: Cont
 function valueField(value: unknown): string {
   if (typeof value !== 'object' || ArrayBuffer.isView(value) || isAnyArrayBuffer(value)) return `"value_base64":"${encode(value)}"`;
   // The broker stores an object or array as it is written, but would decode a string, and take null for a tombstone.
-  // It refuses half of a surrogate pair, which slicing a string can leave.
   const json = toJSON(value);
-  const verbatim = (json.startsWith('{') || json.startsWith('[')) && !json.includes('\\ud');
+  const verbatim = json.startsWith('{') || json.startsWith('[');
   return verbatim ? `"value":${json}` : `"value_base64":"${encode(json)}"`;
 }
 
