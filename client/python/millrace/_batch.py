@@ -104,6 +104,10 @@ def _post(transport: Transport, topic: str, request: Request, lines: Sequence[Li
     try:
         answer = itemized(transport.exchange(request), len(lines))
     except MillraceError as error:
+        # The old route describes its request, which is not the caller's list.
+        if len(lines) == 1 and error.detail.startswith("line 1: "):
+            detail = error.detail.removeprefix("line 1: ").replace("; nothing was stored", "")
+            return [MillraceError(error.code, detail, error.status)]
         if error.status not in (400, 413) or error.code == "BAD_NAME" or len(lines) == 1:
             return [error] * len(lines)
         # A proxy limits the size, or an old broker refuses all lines because of one.

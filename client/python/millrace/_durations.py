@@ -9,6 +9,7 @@ Duration = float | timedelta | str
 
 UNITS = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 TERM = re.compile(r"\s*(\d+(?:\.\d+)?)\s*(ns|us|ms|[smhdw])\s*")
+NOT_A_DURATION = '{!r} is not a duration: give seconds, a timedelta, or text such as "1h30m"'
 
 
 def seconds(duration: Duration) -> float:
@@ -18,10 +19,12 @@ def seconds(duration: Duration) -> float:
         return sum(float(number) * UNITS[unit] for number, unit in TERM.findall(duration))
     try:
         number = float(duration)
+    except TypeError:
+        raise TypeError(NOT_A_DURATION.format(duration)) from None
     except ValueError:
         number = math.nan
     if math.isnan(number):
-        raise ValueError(f'{duration!r} is not a duration: give seconds, a timedelta, or text such as "1h30m"')
+        raise ValueError(NOT_A_DURATION.format(duration))
     return number
 
 

@@ -8,7 +8,7 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 
-from ._outcome import RELEASE, Outcome, raised, returned
+from ._outcome import RELEASE, Outcome, describe, raised, returned
 from ._threads import Callback, Mailbox, Threads, spawn
 from ._types import Job
 
@@ -110,4 +110,6 @@ class Runner:
         except BaseException as error:
             # asyncio.run ends by cancelling every task, which is no fault of the job.
             ending = isinstance(error, asyncio.CancelledError) and run.task and run.task.cancelling()
-            return RELEASE if ending and not run.job.cancelled.is_set() else raised(run.job, error)
+            if ending and run.job.cancelled.is_set():
+                return Outcome("nack", reason=describe(error))  # the worker logs why it cancelled the job
+            return RELEASE if ending else raised(run.job, error)

@@ -29,8 +29,27 @@ def _as_text(value: object) -> str:
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
 
 
-to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_as_text).encode
+_to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_as_text).encode
 to_ascii_json = json.JSONEncoder(separators=(",", ":"), default=_as_text).encode
+
+
+def _with_text_keys(value: object) -> object:
+    if isinstance(value, list | tuple):
+        return [_with_text_keys(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    keys = [_as_text(key) if isinstance(key, date | time | UUID | Decimal) else key for key in value]
+    if len(set(keys)) < len(keys):
+        raise TypeError("two keys of a dictionary have the same text")
+    return dict(zip(keys, map(_with_text_keys, value.values()), strict=True))
+
+
+def to_json(value: object) -> str:
+    try:
+        return _to_json(value)
+    except TypeError:  # the encoder does not pass keys to `default`
+        pass
+    return _to_json(_with_text_keys(value))
 
 
 def present(fields: Fields) -> Fields:

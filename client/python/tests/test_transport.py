@@ -9,7 +9,9 @@ import threading
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from datetime import date
 from unittest import mock
+from uuid import UUID
 
 from proxy import Exchange, Gate, Proxy, refuse
 
@@ -50,6 +52,21 @@ class CurrentBroker(Case):
         gate.open.set()
         self.assertEqual([p.offset for p in [await first, *await burst]], list(range(501)))
         self.assertEqual((len(self.proxy.requests[self.route]), len(self.proxy.connections)), (2, 1))
+
+    def test_error_describes_only_its_message(self) -> None:
+        with self.assertRaises(BatchError) as raised:
+            self.client.publish_many(self.topic, [1, Outgoing(1, id=""), 2])
+        self.assertNotRegex(str(raised.exception.results[1]), "line 1|nothing was stored")
+        self.assertEqual(self.stored(), ["1", "2"])
+
+    def test_dictionary_keys_become_text(self) -> None:
+        key = UUID(int=1)
+        self.client.publish(self.topic, [{key: {date(2026, 1, 2): 1}}])
+        self.assertRaisesRegex(TypeError, "same text", self.client.publish, self.topic, {key: 1, str(key): 2})
+        self.assertEqual(self.stored(), [f'[{{"{key}":{{"2026-01-02":1}}}}]'])
+
+    def test_date_is_no_delay(self) -> None:
+        self.assertRaisesRegex(TypeError, "not a duration", self.client.publish, self.topic, 1, delay=date(2026, 1, 2))
 
     def test_each_message_has_its_own_outcome(self) -> None:
         self.direct.request("POST", "/v1/topics", {"name": self.topic, "settings": {"max_message_bytes": "1KiB"}})

@@ -171,6 +171,17 @@ millrace.Client().work(topic, "q", handler, drain_timeout=0)
 """
             self.assertEqual((self.run_program(program), self.state()), (0, ("ready", 0)))
 
+    def test_job_cancelled_by_the_drain_is_not_logged_as_failed(self) -> None:
+        async def handler(_: Job) -> None:
+            self.stop.set()
+            await asyncio.Event().wait()
+
+        logging.disable(logging.NOTSET)
+        with self.assertLogs("millrace") as logs:
+            self.client.work(self.topic, "q", handler, stop=self.stop, drain_timeout=0)
+        self.assertNotIn("CancelledError", str(logs.output))
+        self.assertEqual(self.state(), ("ready", 0))
+
     def test_only_a_later_signal_ends_the_process(self) -> None:
         program = """
 async def handler(job):

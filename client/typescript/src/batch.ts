@@ -54,6 +54,12 @@ function fail(entry: Entry, error: MillraceError): void {
   if (!error.retriable || (entry.unknown && !entry.hasId)) finish(entry, error);
 }
 
+/** The old route describes its request of one line, which is not the caller's list. */
+function withoutLine(error: MillraceError): MillraceError {
+  const detail = error.detail.replace(/^line 1: (.*); nothing was stored/s, '$1');
+  return detail === error.detail ? error : new MillraceError(error.code, detail, error.status);
+}
+
 export class Batch {
   #entries: Entry[] = [];
   #bytes = 0;
@@ -164,7 +170,7 @@ export class Batch {
       }
       await this.http.pooled(this.#deadline, () => this.#post(this.#sendable([entry]), request));
     } catch (error) {
-      fail(entry, requestError(error));
+      fail(entry, withoutLine(requestError(error)));
     }
     return entry.finished;
   }

@@ -1,13 +1,15 @@
 // Durations and pauses. Timers are imported throughout the package, so that Jest's fake timers do not stop it.
 import { setTimeout as delay } from 'node:timers/promises';
+import { isDate } from 'node:util/types';
 
 /** A longer timer fires at once. */
 export const MAX_TIMER_MS = 2 ** 31 - 1;
 
 const UNITS_MS: Record<string, number> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000, w: 604_800_000 };
 
-/** The rule for every duration: it is rounded up, a negative one is 0, and NaN is refused. */
+/** The rule for every duration: it is rounded up, a negative one is 0, and NaN or a date is refused. */
 export function wholeMs(name: string, ms: number): number {
+  if (isDate(ms)) throw new TypeError(`${name}: a Date is not a number of milliseconds; use date.getTime() - Date.now()`);
   const whole = Math.max(0, Math.ceil(ms));
   if (Number.isNaN(whole)) throw new TypeError(`${name}: ${ms} is not a number of milliseconds`);
   return whole;

@@ -27,8 +27,8 @@ const json = (body: object, status = 200): Response => new Response(JSON.stringi
 const stored = (lines: string): Response => json({ results: lines.split('\n').map((_, offset) => ({ partition: 0, offset })) });
 const never = (signal: AbortSignal): Promise<Response> => sleep(3_600_000, json({}), { signal });
 
-function problem(status: number, code: string): Response {
-  return new Response(JSON.stringify({ code, detail: 'injected' }), { status, headers: { 'Content-Type': 'application/problem+json' } });
+function problem(status: number, code: string, detail = 'injected'): Response {
+  return new Response(JSON.stringify({ code, detail }), { status, headers: { 'Content-Type': 'application/problem+json' } });
 }
 
 await test('publishes of one turn share requests, without those that were aborted', async () => {
@@ -203,4 +203,15 @@ await test('the CommonJS build has the same exports, and its errors are recogniz
   assert.ok(new copy.UnknownOutcomeError('') instanceof MillraceError);
   assert.deepEqual([Snooze, Mine, millrace.RetryIn].map(type => new copy.Snooze(1) instanceof type), [true, false, false]);
   assert.ok(new Mine(1) instanceof Mine);
+});
+
+await test('the error of an old broker describes only its message', async () => {
+  const client = clientOf(url =>
+    url.pathname.endsWith('/batch') ? problem(404, 'BAD_REQUEST') : problem(400, 'BAD_REQUEST', 'line 1: empty ID; nothing was stored'));
+  await assert.rejects(client.publish('t', 1, { id: '' }), { detail: 'empty ID' });
+});
+
+await test('a date is refused as a delay', async () => {
+  const client = clientOf((_, body) => stored(body));
+  await assert.rejects(client.publish('t', 1, { delayMs: new Date() as unknown as number }), /delayMs: a Date is not/);
 });
