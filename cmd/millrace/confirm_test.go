@@ -20,6 +20,8 @@ func TestCommandAffectsOnlyWhatItsPromptHasShown(t *testing.T) {
 	)
 	for _, c := range []struct{ command, meanwhile, want string }{
 		{"topics rm t", recreate, "FENCED"},
+		{"topics rm t", publish, `"records":7`},
+		{"subs rm t t", publish, `"unsettled":6`},
 		{"topics trim t --to end", recreate, "FENCED"},
 		{"topics trim t --to end", publish, `"start":3,"records":3`},
 		{"subs rm t t", "subs rm t t --yes; subs create t t", "FENCED"},

@@ -267,6 +267,10 @@ func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agr
 		return err
 	}
 	if ok {
+		// Messages may have arrived during the prompt. If counting fails, the deletion reports what is wrong.
+		if now, err := cl.DescribeSubscription(ctx, topic, name); err == nil {
+			gone.Unsettled, gone.Consumers = now.Counts.Ready+now.Counts.Leased+now.Counts.Retrying, now.Consumers
+		}
 		if err := cl.DeleteSubscription(ctx, topic, name); err != nil && !errors.Is(err, protocol.UnknownSubscription) {
 			return err
 		}

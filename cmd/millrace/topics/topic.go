@@ -346,6 +346,10 @@ func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, 
 		if strings.TrimSpace(line) != name {
 			return fmt.Errorf("%q is not the name; nothing was removed", strings.TrimSpace(line))
 		}
+		// Records may have arrived during the prompt. If counting fails, the deletion reports what is wrong.
+		if now, err := countRemoval(ctx, cl, name); err == nil && len(now.Unavailable) <= len(removed.Unavailable) {
+			removed, records = now, countedRecords(now.Records, len(now.Unavailable))
+		}
 	}
 	if !dry {
 		remove := cl.DeleteTopic
