@@ -121,6 +121,8 @@ func (r *request) failure(err error) error {
 			err = fmt.Errorf("%w; then: %w", r.doubt, err)
 		}
 		err = outcomes.Unknown(err)
+	} else if r.binder != nil && outcomes.Interrupted(err) {
+		err = fmt.Errorf("%w; this attempt had no effect, and cannot take effect later", err)
 	}
 	return fmt.Errorf("client: %v: %w", r.op, err)
 }

@@ -59,3 +59,11 @@ func TestBindingKeepsANewTopic(t *testing.T) {
 		}
 	})
 }
+
+func TestBindingOfAnotherTopic(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.topic("other", 1)
+		a.do("DELETE /v1/topics/t?"+a.binding("operation=deleteTopic&topic=other")).problem(409, "FENCED", "for another topic")
+	})
+}

@@ -292,7 +292,7 @@ type trimInput struct {
 type cleanup struct {
 	Partitions []cleanedPartition `json:"partitions"`
 
-	failed int // partitions in which a compaction could not start
+	failed int // partitions in which a trim failed or a compaction could not start
 }
 
 func (c cleanup) failures() int { return c.failed }
@@ -323,6 +323,9 @@ func trimTopic(a admin, in *trimInput) (cleanup, error) {
 	items, err := a.TrimTopic(a.ctx, in.Topic, in.orAll(), to, in.Preview)
 	reasons := trimreason.Find(a.ctx, a.Client, in.Topic, to, items)
 	out, err := cleanupOf(items, err)
+	if !in.Preview {
+		out.failed = len(outcomes.Failures(items))
+	}
 	for i, it := range items {
 		if e := reasons[it.Partition]; e != nil {
 			out.Partitions[i].Detail = e.Text()

@@ -33,8 +33,9 @@ func TestARefusedTrimHasAReasonForEachPartition(t *testing.T) {
 			n.Disk.SetSpace(1<<20, 1<<40)
 		}
 		testenv.Sleep(5 * time.Second)
-		for _, body := range []string{`{"before":1,"preview":true}`, `{"before":1}`} {
-			got := on[0].ok("POST /v1/topics/t/trim", body)
+		for body, status := range map[string]int{`{"before":1,"preview":true}`: 200, `{"before":1}`: 207} {
+			got := on[0].do("POST /v1/topics/t/trim", body)
+			require.Equal(t, status, got.StatusCode)
 			refused := strings.Count(got.get("partitions.*.code"), "BAD_REQUEST")
 			require.Greater(t, refused, 1)
 			require.Equal(t, refused, strings.Count(got.get("partitions.*.detail"), "the disk is full"))

@@ -282,3 +282,27 @@ func TestEveryOperationThatDestroysHasARule(t *testing.T) {
 		}
 	}
 }
+
+// muteConn loses every BIND, as if its broker had frozen.
+type muteConn struct{ net.Conn }
+
+func (c muteConn) Write(b []byte) (int, error) {
+	if h := protocol.HeaderOf(b); h.Magic() == protocol.MagicRequest && h.Opcode() == protocol.OpBind {
+		return len(b), nil
+	}
+	return c.Conn.Write(b)
+}
+
+func TestTimeoutBeforeTheRequestIsSentSaysThatItHasNoEffect(t *testing.T) {
+	inEachLayout(t, func(s *scene) {
+		s.createTopic()
+		c := s.open(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			nc, err := s.dial(ctx, network, addr)
+			return muteConn{nc}, err
+		}))
+		err := c.DeleteTopic(s.Context(), "t")
+		require.ErrorIs(s, err, context.DeadlineExceeded)
+		require.ErrorContains(s, err, "cannot take effect later")
+		require.NotZero(s, s.state().Stored)
+	})
+}

@@ -62,6 +62,9 @@ func (s *Scope) CheckTopic(name string, id uint64) error {
 	if s == nil || s.Topic == Any || s.Topic == id {
 		return nil
 	}
+	if s.Confirmed { // the caller supplied it, and it holds no name that would tell the two cases apart
+		return s.refuse(protocol.Fenced, "the binding is for another topic, or %s was deleted and created again", name)
+	}
 	return s.refuse(protocol.UnknownTopic, "topic %s was deleted and created again", name)
 }
 
@@ -73,6 +76,9 @@ func (s *Scope) CheckVersion(name string, version uint64) error {
 	}
 	switch Rules[s.Opcode].Version {
 	case Queue:
+		if s.Confirmed {
+			return s.refuse(protocol.Fenced, "the binding is for another subscription, or %q was created again", name)
+		}
 		return s.refuse(protocol.UnknownSubscription, "subscription %q was created again", name)
 	case Schema:
 		return s.refuse(protocol.Fenced, "the schema of %s was changed", name)
