@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 
 from ._outcome import RELEASE, Outcome, describe, raised, returned
-from ._threads import Callback, Mailbox, Threads, spawn
+from ._threads import Callback, Mailbox, Threads, set_inherited_daemon, spawn
 from ._types import Job
 
 Handler = Callable[[Job], object]
@@ -43,6 +43,7 @@ class Runner:
         self._lock = threading.Lock()
         self._loop_thread: threading.Thread | None = None
         self._closed = asyncio.Event()
+        self._daemon = threading.current_thread().daemon
 
     def start(self, run: Run, on_end: OnEnd) -> None:
         if self._is_async:
@@ -67,6 +68,7 @@ class Runner:
                 started: Future[Mailbox] = Future()
 
                 async def serve() -> None:
+                    set_inherited_daemon(self._daemon)
                     started.set_result(Mailbox(asyncio.get_running_loop()))
                     await self._closed.wait()
 
@@ -77,6 +79,7 @@ class Runner:
     def _call(self, run: Run, on_end: OnEnd) -> Callback:
         if run.job.cancelled.is_set():
             return lambda: on_end(RELEASE, True)
+        set_inherited_daemon(self._daemon)
         run.started = time.monotonic()
         try:
             result = self._context.copy().run(self._handler, run.job)

@@ -14,10 +14,31 @@ Task = Callable[[], Callback | None]
 """A task may return a last step. Its thread counts as idle by then, so the task that follows may wait for it."""
 
 
+class _Daemon(threading.Thread):
+    """A new thread copies `daemon` from the current one. Other readers, such as gevent at exit, must see True."""
+
+    inherited = True
+
+    @property
+    def daemon(self) -> bool:
+        return self.inherited or threading.current_thread() is not self
+
+    @daemon.setter
+    def daemon(self, _: bool) -> None:
+        raise RuntimeError("cannot change daemon on a thread of millrace")
+
+
 def spawn(name: str, function: Callback) -> threading.Thread:
-    thread = threading.Thread(target=function, name=name, daemon=True)
+    thread = _Daemon(target=function, name=name, daemon=True)
     thread.start()
     return thread
+
+
+def set_inherited_daemon(daemon: bool) -> None:
+    """Sets the default for the threads that the current one starts."""
+    thread = threading.current_thread()
+    if isinstance(thread, _Daemon):
+        thread.inherited = daemon
 
 
 class Threads:

@@ -40,6 +40,28 @@ class Workers(unittest.TestCase):
         status = self.client.status(self.topic, "q", self.job)
         return status.state, status.attempts
 
+    def test_process_waits_for_a_thread_of_a_handler_but_not_for_a_hung_handler(self) -> None:
+        program = """
+import atexit, threading
+stop, finished = threading.Event(), threading.Event()
+atexit.register(lambda: os._exit(7 if finished.is_set() else 1))
+def finish():
+    threading.main_thread().join()
+    time.sleep(0.1)
+    finished.set()
+def plain(job):
+    threading.Thread(target=finish).start()
+    stop.set()
+    threading.Event().wait()
+async def awaited(job):
+    threading.Thread(target=finish).start()
+    stop.set()
+millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
+"""
+        self.client.publish(self.topic, "b")
+        for handler in "awaited", "plain":
+            self.assertEqual(self.run_program(program.replace("HANDLER", handler)), 7, handler)
+
     def test_reasons(self) -> None:
         def handler(job: Job) -> object:
             match job.text():
