@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/beanstalkd/go-beanstalk v0.2.0
 	github.com/cespare/xxhash/v2 v2.3.0
-	github.com/millrace-mq/millrace v0.0.0
+	github.com/millrace-mq/millrace v0.0.0-00010101000000-000000000000
 	github.com/nats-io/nats.go v1.55.0
 	github.com/nsqio/go-nsq v1.1.0
 	github.com/rabbitmq/amqp091-go v1.16.0

@@ -6,7 +6,7 @@ require (
 	github.com/IBM/sarama v1.62.0
 	github.com/ThreeDotsLabs/watermill v1.5.3
 	github.com/ThreeDotsLabs/watermill-kafka/v3 v3.0.6
-	github.com/millrace-mq/millrace v0.0.0
+	github.com/millrace-mq/millrace v0.0.0-00010101000000-000000000000
 	github.com/stretchr/testify v1.12.1
 )
 
