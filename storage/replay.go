@@ -16,17 +16,22 @@ import (
 //
 // Ownership: the frame is valid during the call. Errors: those of f and the disk; damaged frames are skipped.
 func (l *Log) Replay(from uint64, f func(protocol.Frame) error) error {
-	return l.replay(from, index.Marked, f)
+	return l.replay(from, index.Marked, false, f)
 }
 
 // ReplayProducers is Replay that also calls f for message frames with producer fields. With idempotent producers,
 // that is nearly every frame after from.
 func (l *Log) ReplayProducers(from uint64, f func(protocol.Frame) error) error {
-	return l.replay(from, index.Marked|index.Producer, f)
+	return l.replay(from, index.Marked|index.Producer, false, f)
+}
+
+// ReplayIntact is ReplayProducers that returns a *CorruptError if damage may have hidden a frame from f.
+func (l *Log) ReplayIntact(from uint64, f func(protocol.Frame) error) error {
+	return l.replay(from, index.Marked|index.Producer, true, f)
 }
 
 // replay is Replay for the blocks and frames that have one of the index flags in marks.
-func (l *Log) replay(from uint64, marks uint32, f func(protocol.Frame) error) error {
+func (l *Log) replay(from uint64, marks uint32, intact bool, f func(protocol.Frame) error) error {
 	end := l.writtenMark()
 	for done := from; done < end.Index; {
 		s := l.segmentForIndex(done + 1)
@@ -38,6 +43,9 @@ func (l *Log) replay(from uint64, marks uint32, f func(protocol.Frame) error) er
 		} else if err == nil {
 			r := replay{seg: s, from: from, marks: marks, f: f, w: window.New(s.file, 0)}
 			err = r.run(s.limit(end))
+			if intact && r.skipped() != nil { // also the likely cause of an error of f
+				err = r.skipped()
+			}
 			r.w.Release()
 			s.release()
 			if err != nil {
@@ -75,6 +83,20 @@ type replay struct {
 	marks uint32 // flags of the blocks that are read
 	f     func(protocol.Frame) error
 	w     *window.Window // its Size is the end of the current range of marked blocks, so that nothing after it is read
+
+	start  int64 // position of the first block
+	damage error // found by this walk
+}
+
+// skipped returns damage in the replayed part of the segment. A rebuilt index has no flags for damaged frames, so
+// known damage counts in any block.
+func (r *replay) skipped() error {
+	for _, d := range r.seg.damaged() {
+		if d.EndPos > r.start {
+			return &CorruptError{Path: r.seg.path(), Pos: d.Pos, From: d.From, To: d.To, Err: errors.New(d.Kind)}
+		}
+	}
+	return r.damage
 }
 
 // run replays the marked blocks before limit.
@@ -83,6 +105,7 @@ func (r *replay) run(limit int64) error {
 	if err != nil {
 		return err
 	}
+	r.start = e.Pos
 	if r.seg.sealed.Load() != nil && r.seg.indexSum.Load() == 0 { // a lost flag would hide a record
 		if err := r.seg.verifyRange(e.Pos, limit); err != nil {
 			return err
@@ -197,5 +220,6 @@ func (r *replay) frame(pos int64, offset uint64) error {
 }
 
 func (r *replay) damaged(pos int64, offset uint64, why error) {
-	r.seg.log.store.noteError(&CorruptError{Path: r.seg.path(), Pos: pos, From: offset, To: offset, Err: why})
+	r.damage = &CorruptError{Path: r.seg.path(), Pos: pos, From: offset, To: offset, Err: why}
+	r.seg.log.store.noteError(r.damage)
 }

@@ -57,6 +57,8 @@ type Consumer struct {
 	pool *PoolConsumer // nil = it has standing credit
 
 	lengthen bool // see ExpectExtensions
+
+	damage error // guarded by state.mu; recoverable damage that ended it
 }
 
 // Consume adds a consumer to the queue with that generation.
@@ -196,6 +198,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleReply) (index uint64, err error) {
 	q := c.queue
 	p := q.part
+	p.releaseDamaged(items)
 	st, err := p.openServedForChange()
 	if err != nil {
 		return 0, err
@@ -268,9 +271,10 @@ func (p *Partition) appendSettled(log *storage.Log, q *queueState) (index uint64
 }
 
 // Undeliverable takes back grants whose frames are damaged or removed. Damaged messages count as dead, removed ones as
-// expired, and the rest are released without using an attempt.
+// expired, and the rest are released without using an attempt. So are damaged ones that another replica may hold.
 //
-// Errors: why, if it is any other error; those of the log.
+// Errors: protocol.Throttled in that case, and closing the consumer starts a handover;
+// why, if it is any other error; those of the log.
 func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	q := c.queue
 	p := q.part
@@ -282,6 +286,10 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	var outside *storage.RangeError
 	if !errors.As(why, &corrupt) && !errors.As(why, &outside) {
 		return why
+	}
+	recoverable := p.recoverable(why)
+	if recoverable {
+		p.Verify(corrupt.From) // slicing a frame does not record its damage
 	}
 	st, err := p.openStateForChange(log)
 	if err != nil {
@@ -295,7 +303,9 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 			p.rt.Log.Error("cannot release a lease", "error", p.at(err))
 		}
 	}
-	if corrupt != nil {
+	if recoverable {
+		c.damage = why
+	} else if corrupt != nil {
 		end := max(corrupt.To, corrupt.From+1)
 		for at := corrupt.From; at < end; {
 			if at = q.machine.Bury(at, end, "corrupt", &st.record); at < end {
@@ -312,6 +322,9 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	_, ready, err := p.appendSettled(log, q)
 	p.unlockState(q)
 	q.refresh(ready)
+	if err == nil && recoverable {
+		return &protocol.Error{Code: protocol.Throttled, Detail: "the messages wait for another replica to lead: " + why.Error(), Hint: "see millrace cluster status"}
+	}
 	return err
 }
 
@@ -349,9 +362,10 @@ func (c *Consumer) end(grace int64) {
 		}
 		p.topic.SubscriptionUsed(q.generation)
 	}
-	ready := q.machine.Ready() > 0
+	ready, damage := q.machine.Ready() > 0, c.damage
 	p.unlockState(q)
-	q.refresh(ready) // pass on a wake-up that it did not use
+	p.handOverFor(damage) // only now, because a handover would refuse the release of its unsent grants
+	q.refresh(ready)      // pass on a wake-up that it did not use
 }
 
 // refresh is wakeNext after a change that may have freed the in-flight slots or keys of waiting consumers.

@@ -252,7 +252,7 @@ func (s *letterSender) compose(dying []queue.Dying) (frames []byte, n int, err e
 	for ; n < len(dying) && len(frames)+batch.Size() < deadLetterBytes; n++ {
 		rec, lane, err := readRecord(r, dying[n].Offset)
 		switch {
-		case err != nil && !unreadable(err):
+		case err != nil && !unreadable(err), s.from.handOverFor(err):
 			return nil, 0, err
 		case err != nil:
 			s.from.rt.Log.Error("cannot read a dead message; its dead letter has no value", "offset", dying[n].Offset, "error", s.from.at(err))
@@ -305,7 +305,7 @@ func (p *Partition) FindLetters(ctx context.Context, q *LetterQuery) (found []ui
 	for _, offset := range q.Offsets {
 		wanted[offset] = true
 	}
-	err = scanRecords(log, q.From, end, func(r *protocol.Record) {
+	err = scanRecords(log, q.From, end, p.handOverFor, func(r *protocol.Record) {
 		if offset, mine := q.Source.Offset(r.Headers); mine && wanted[offset] && !q.predates(offset, r.Headers) {
 			found, wanted[offset] = append(found, offset), false
 		}
@@ -410,16 +410,16 @@ func ScanRecords(ctx context.Context, log *storage.Log, offset uint64, f func(*p
 	if err := log.Sync(ctx); err != nil {
 		return err
 	}
-	return scanRecords(log, offset, written.Offset, f)
+	return scanRecords(log, offset, written.Offset, func(error) bool { return false }, f)
 }
 
-// scanRecords calls f for the records in [offset, end), which are visible.
-func scanRecords(log *storage.Log, offset, end uint64, f func(*protocol.Record)) error {
+// scanRecords calls f for the records in [offset, end), which are visible. It skips damage unless stopAt says otherwise.
+func scanRecords(log *storage.Log, offset, end uint64, stopAt func(error) bool, f func(*protocol.Record)) error {
 	r := log.FrameReader()
 	defer r.Close()
 	for offset = max(offset, log.Start()); offset < end; {
 		frame, err := r.Offset(offset)
-		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
+		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok && !stopAt(err) {
 			offset = max(corrupt.To, offset+1)
 			continue
 		}

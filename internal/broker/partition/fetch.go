@@ -144,11 +144,16 @@ func (p *Partition) Next(c *storage.Cursor, stop uint64, size int64) (storage.Se
 
 // Verify checks the frame that holds offset, so that the log knows of damage there.
 func (p *Partition) Verify(offset uint64) {
+	_ = p.verify(offset) // whatever is wrong, Seek or Next reports it
+}
+
+func (p *Partition) verify(offset uint64) error {
 	log, err := p.ready()
 	if err != nil {
-		return
+		return err
 	}
 	r := log.FrameReader()
 	defer r.Close()
-	_, _ = r.Offset(offset) // whatever is wrong, Seek or Next reports it
+	_, err = r.Offset(offset)
+	return err
 }

@@ -41,7 +41,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		}
 	}
 	var replayed uint64
-	err = log.ReplayProducers(index, func(f protocol.Frame) error {
+	err = p.replayState(log, index, log.ReplayProducers, func(f protocol.Frame) error {
 		replayed += uint64(len(f))
 		d.dirty = p.ids.replay(f) || d.dirty
 		st.saved.dirty = st.saved.dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
@@ -246,7 +246,8 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 		_, err = p.restoreCheckpoint(body) // producers are never ahead of the log
 	}
 	if err == nil {
-		err = log.Replay(index, func(f protocol.Frame) error { return p.replay(log, f) })
+		err = p.replayState(log, index, log.Replay, func(f protocol.Frame) error { return p.replay(log, f) })
+		p.handOverFor(err)
 	}
 	p.stateBroken.Store(new(err))
 	st.broken = err

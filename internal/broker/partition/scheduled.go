@@ -189,8 +189,11 @@ func (p *Partition) fire(now int64) (more bool, err error) {
 	return err == nil, err
 }
 
-// loseScheduled cancels a ticket whose record is damaged or missing.
+// loseScheduled cancels a ticket whose record is damaged or missing, unless another replica may hold it.
 func (p *Partition) loseScheduled(t schedule.Ticket, why error) error {
+	if p.handOverFor(why) {
+		return why
+	}
 	var corrupt *storage.CorruptError
 	if !errors.As(why, &corrupt) && !errors.Is(why, storage.ErrNoFrame) && !errors.Is(why, protocol.BadFrame) && !errors.Is(why, protocol.BadChecksum) {
 		return why

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -118,4 +119,42 @@ func (g *Group) inspect(from, to uint64) {
 		}
 		return nil
 	}, g.readFailed)
+}
+
+// OtherCopies implements seam.Copies.
+func (w *writer) OtherCopies() (all, sound int) {
+	w.mu.Lock()
+	voters := w.otherVoters
+	w.mu.Unlock()
+	for _, node := range voters {
+		if !w.g.n.cfg.Damaged(node, w.g.cfg.ID) {
+			sound++
+		}
+	}
+	return len(voters), sound
+}
+
+// setVoters publishes the voters for OtherCopies. It allocates only if they have changed.
+func (w *writer) setVoters(voters []meta.Replica) {
+	others := make([]meta.NodeID, 0, 8)
+	for _, r := range voters {
+		if r.ID != w.g.self {
+			others = append(others, r.Node)
+		}
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !slices.Equal(others, w.otherVoters) {
+		w.otherVoters = append([]meta.NodeID(nil), others...)
+	}
+}
+
+// ReadFailed implements seam.Copies.
+func (w *writer) ReadFailed(err error) {
+	g := w.g
+	g.post(func() {
+		if g.lead != nil && g.lead.writer == w {
+			g.readFailed(err)
+		}
+	})
 }

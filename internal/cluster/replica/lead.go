@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // leadership is the state of one term as leader.
@@ -213,6 +214,7 @@ func (g *Group) updateFollowers() {
 	})
 	g.replica.Hold(replicated) // first, so that a compaction which sees the new index is not held back
 	l.writer.replicated.Store(replicated)
+	l.writer.setVoters(g.state.Members.Voters)
 	l.writer.refusal.Store(g.refusal())
 	l.writer.replaceable.Store(g.hasFitSuccessor() && g.othersCanCommit())
 }
@@ -221,6 +223,7 @@ func (g *Group) updateFollowers() {
 func (g *Group) lend() {
 	l := g.lead
 	l.lent = true
+	l.writer.setVoters(g.state.Members.Voters)
 	replaceable := len(g.state.Members.Voters) > 1
 	g.startJob(func(context.Context) error {
 		if g.cfg.OnCommit == nil {
@@ -240,7 +243,8 @@ func (g *Group) lend() {
 			return err
 		}
 		err := g.cfg.Host.Lead(g.cfg.ID, g.log, l.writer)
-		if errors.Is(err, seam.ErrCheckpoint) { // it keeps its vote, because every replica may have that checkpoint
+		_, corrupt := errors.AsType[*storage.CorruptError](err)
+		if corrupt || errors.Is(err, seam.ErrCheckpoint) { // it keeps its vote, because every replica may have that damage
 			g.MarkDamaged(err)
 		}
 		return err

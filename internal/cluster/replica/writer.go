@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -58,6 +59,8 @@ type writer struct {
 	replicated  atomic.Uint64
 	gathering   atomic.Bool // the group runs again after a flush or commit, and proposes a small batch only then
 	space       leaderSpace
+
+	otherVoters []meta.NodeID // guarded by mu; replaced, never changed
 
 	appendMu sync.Mutex // held across an append. The group's worker never waits for it
 	written  uint64     // guarded by appendMu
