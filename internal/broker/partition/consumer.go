@@ -165,6 +165,9 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 	committed := q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1 || limited && p.Replicated()
 	if len(st.leases.Grants) > 0 {
 		st.collectLeases()
+		if c.options.Detached {
+			q.verifyRetries(log, st.leases.Grants)
+		}
 		if c.lengthen {
 			c.lengthenLeases()
 		}

@@ -61,3 +61,24 @@ func (p *Partition) releaseDamaged(items []protocol.SettleItem) {
 		}
 	}
 }
+
+// verifyRetries reads the messages of grants that are retries or only attempts, so that their delivery meets any damage.
+// A detached consumer does not nack a damaged frame, and would use up the attempts. state.mu is held.
+func (q *queueState) verifyRetries(log *storage.Log, grants []protocol.Grant) {
+	if all, _ := q.part.otherCopies(); all == 0 {
+		return
+	}
+	for _, g := range grants {
+		if g.Attempt == 1 && q.spec.Settings.Get(protocol.SettingMaxAttempts) != 1 {
+			continue
+		}
+		for at := g.Base; at < g.End(); {
+			f, err := q.part.state.reader(log).Excerpt(at)
+			if err != nil { // delivery reports it
+				break
+			}
+			_, end := f.Span()
+			at = max(end, at+1)
+		}
+	}
+}
