@@ -229,9 +229,12 @@ func TestMemberReportsAFailedFlushOfAnyLog(t *testing.T) {
 }
 
 func TestRebuildsContinueAfterTheDiskHasFailedThatOfTheMetadata(t *testing.T) {
-	var failing atomic.Bool
+	var failing, topicsToo atomic.Bool
 	options := scrubbing
 	options.Fault = func(n *clustertest.Node, op vfs.Op) error {
+		if strings.HasPrefix(op.Name, "topics/") && !topicsToo.Load() {
+			return nil
+		}
 		if failing.Load() && n.Index == 2 && (op.Kind == vfs.OpReadDir || op.Kind == vfs.OpCreate) {
 			return syscall.EIO
 		}
@@ -240,9 +243,36 @@ func TestRebuildsContinueAfterTheDiskHasFailedThatOfTheMetadata(t *testing.T) {
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		storeOrders(t, c)
 		failing.Store(true)
+		// Replicas are checked in any order, and a partition whose damage is found first is renewed at once.
+		c.Await("the rebuild of the metadata to fail", func() bool { return statOf(c.Nodes[2], "cluster_rebuilds_blocked") == 1 })
+		topicsToo.Store(true)
 		c.Await("both rebuilds to be blocked", func() bool { return statOf(c.Nodes[2], "cluster_rebuilds_blocked") == 2 })
 		failing.Store(false)
 		awaitRebuilds(t, c, c.Nodes[2], 2)
 		requireOnEveryNode(t, c, "orders", numbers(0, 10))
 	}, options)
+}
+
+func TestRebuildsContinueWhenTheMetadataBecomesUnreadableDuringOne(t *testing.T) {
+	var bad badSectors
+	var badMetadata atomic.Bool
+	fault := func(n *clustertest.Node, op vfs.Op) error {
+		if op.Kind == vfs.OpRename && strings.HasPrefix(op.To, "damaged/meta") {
+			badMetadata.Store(false)
+			return nil
+		}
+		if badMetadata.Load() && n.Index == 2 && op.Kind == vfs.OpRead && strings.HasPrefix(op.Name, "meta") && strings.HasSuffix(op.Name, ".wal") {
+			return syscall.EIO
+		}
+		return bad.fault(n, op)
+	}
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		storeOrders(t, c)
+		bad[2].Store(true)
+		compareReplicas(t, c.Client(), "orders")
+		testenv.Sleep(5 * time.Second)
+		badMetadata.Store(true) // the next command that the node reads is the renewal of its replica
+		awaitRebuilds(t, c, c.Nodes[2], 2)
+		requireOnEveryNode(t, c, "orders", numbers(0, 10))
+	}, clustertest.Options{Fault: fault})
 }

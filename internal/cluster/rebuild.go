@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -23,6 +24,9 @@ const (
 
 	// maxRebuildPause is how many election timeouts separate the attempts to rebuild replicas that are blocked.
 	maxRebuildPause = 8
+
+	// renewalPatience is for how many election timeouts one attempt to renew replicas waits for the metadata.
+	renewalPatience = 30
 
 	// readErrorGrace is how long reads must fail before a replica is given up. By then a brief outage has passed, and
 	// the next leader has reported it if its disk has the same fault.
@@ -89,7 +93,10 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 		}
 		return blocked
 	}
-	failed := n.Sync(n.life)
+	// The metadata can also become unreadable while Sync or Propose waits for it.
+	ctx, cancel := context.WithTimeout(n.life, renewalPatience*n.options.ElectionTimeout)
+	defer cancel()
+	failed := n.Sync(ctx)
 	s := n.survey(n.life, 0)
 	var moves []meta.Move
 	var renewed []replica.Status
@@ -115,7 +122,7 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 	if len(moves) == 0 {
 		return blocked
 	}
-	err := n.Propose(n.life, meta.Command{Reassign: moves})
+	err := n.Propose(ctx, meta.Command{Reassign: moves})
 	for _, status := range renewed {
 		if err != nil {
 			blocked[status.ID] = err.Error()
