@@ -24,9 +24,7 @@ func toolsPython(t *testing.T) string {
 func TestManualTutorialInPython(t *testing.T) {
 	t.Parallel()
 	r := newReader(t)
-	// pip finds the dependencies installed, and needs no index. Despite its name, 0 turns the isolation off.
-	r.run("export PIP_NO_INDEX=1 PIP_NO_BUILD_ISOLATION=0")
-	r.follow(strings.Replace(tutorialIn(t, "Python"), "python3 -m venv", "'"+toolsPython(t)+"' -m venv --system-site-packages", 1))
+	r.follow(strings.Replace(tutorialIn(t, "Python"), "python3 -m venv", "'"+toolsPython(t)+"' -m venv", 1))
 }
 
 func TestManualTutorialInJavaScript(t *testing.T) {
