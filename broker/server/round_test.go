@@ -73,6 +73,7 @@ func (l *loopLeader) join(u *publisher) {
 // answered returns how many runs the loop has finished with after the writes, which it reads in one pass. No time
 // passes meanwhile.
 func (l *loopLeader) answered(writes ...func()) int {
+	synctest.Wait() // the previous pass may still be counting its runs
 	before, o := nodeStat(l.Node, "loop_runs"), newObstacle()
 	l.check.Store(o)
 	o.hold(l.blocker.post)
