@@ -90,6 +90,8 @@ quick: ## Vet and test the packages that differ from BASE (default: the upstream
 # Left out: state machines, codecs and source checks, which run on one goroutine.
 SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|base/parse)$$
 
+# With the race detector, the largest packages need five minutes of CPU time, and each gets half a core.
+race: TIMEOUT := 30m
 race: ## Run the virtual-time tests under the race detector (needs a C compiler)
 	CGO_ENABLED=1 $(GOTEST) -race -short $$($(GO) list ./... | grep -v -E '$(SERIAL)')
 	cd gateway && CGO_ENABLED=1 $(GOTEST) -race -short ./...
