@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -17,6 +18,10 @@ const (
 	sourcesVariable        = "TEST_SOURCES"
 	gatewaySourcesVariable = "TEST_GATEWAY_SOURCES"
 )
+
+// binaryTime is the modification time of the programs in bin/test. go test records that of each program that a test
+// starts, and go build renews it even if the program is up to date.
+var binaryTime = time.Unix(1e9, 0)
 
 // DependOnSources makes `make test` run the calling package again after a change to any file outside the gateway,
 // other than a Go test or a Markdown page. Binary, Gateway, Tool and Launch call it.

@@ -86,3 +86,10 @@ func TestChecksumCoversWhatChildProcessesRead(t *testing.T) {
 	require.NoError(t, os.Chmod(filepath.Join(root, "deploy/alerts.yml"), 0o755))
 	require.NotEqual(t, before, checksum(), "the permission to execute")
 }
+
+// Other packages build at the same time, so this test has a program of its own.
+func TestBinaryHasAFixedTime(t *testing.T) {
+	info, err := os.Stat(Binary(t, "cachetest"))
+	require.NoError(t, err)
+	require.True(t, info.ModTime().Equal(binaryTime), "%v", info.ModTime())
+}

@@ -88,7 +88,7 @@ func (p program) build() (string, error) {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%w: %s", err, out)
 	}
-	return path, nil
+	return path, os.Chtimes(path, binaryTime, binaryTime)
 }
 
 func exists(path string) bool {
