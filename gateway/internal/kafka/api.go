@@ -18,7 +18,7 @@ func apis() []api {
 		serve(0, 4, (*conn).initProducerID),
 		pipeline(0, 9, (*conn).produce), // librdkafka compresses only if version 0 is listed
 		serve(4, 12, (*conn).fetch),
-		serve(1, 7, (*conn).listOffsets),
+		serve(1, 9, (*conn).listOffsets),
 		serve(0, 1, (*conn).describeCluster),
 
 		serve(0, 4, (*conn).findCoordinator),
@@ -29,13 +29,13 @@ func apis() []api {
 		serve(1, 8, (*conn).offsetCommit),
 		serve(1, 8, (*conn).offsetFetch),
 		serve(0, 4, (*conn).listGroups),
-		serve(0, 5, (*conn).describeGroups),
+		serve(0, 6, (*conn).describeGroups),
 		serve(0, 2, (*conn).deleteGroups),
 		serve(0, 0, (*conn).offsetDelete),
 		serve(0, 1, (*conn).consumerGroupHeartbeat), // only to refuse it
 
 		serve(0, 7, (*conn).createTopics),
-		serve(0, 5, (*conn).deleteTopics),
+		serve(0, 6, (*conn).deleteTopics),
 		serve(0, 3, (*conn).createPartitions),
 		serve(0, 2, (*conn).deleteRecords),
 		serve(0, 4, (*conn).describeConfigs),
@@ -80,7 +80,7 @@ func pipeline[Q kmsg.Request, R kmsg.Response](min, max int16, start func(*conn,
 }
 
 func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kmsg.ApiVersionsResponse) error {
-	c.named = q.ClientSoftwareName != ""
+	c.named, c.java = q.ClientSoftwareName != "", q.ClientSoftwareName == javaClient
 	for _, key := range slices.Sorted(maps.Keys(c.server.apis)) {
 		a := c.server.apis[key]
 		r.ApiKeys = append(r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MinVersion: a.min, MaxVersion: a.max})

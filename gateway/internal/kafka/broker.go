@@ -66,6 +66,12 @@ func (b *broker) ask(ctx context.Context, op protocol.Opcode, flags uint16, key 
 		return binding.ErrLeaderResumed
 	}
 	payload, err := b.Ask(ctx, op, flags, key, m)
+	switch op {
+	case protocol.OpTopicCreate, protocol.OpTopicDefine, protocol.OpTopicAlter, protocol.OpTopicRedefine, protocol.OpTopicDelete:
+		if err == nil {
+			b.leaders.server.topicChanges.Add(1)
+		}
+	}
 	if err != nil || into == nil {
 		return err
 	}

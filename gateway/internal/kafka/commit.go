@@ -64,13 +64,18 @@ func (c *conn) offsetCommit(ctx context.Context, q *kmsg.OffsetCommitRequest, r 
 			all = append(all, &position{o, cmp.Or(checkGroup(q.Group), checkTopic(t.Topic))})
 		}
 	}
+	due := c.resolveNegative(ctx, q.Group, all)
 	switch {
 	case isClassicID(q.MemberID):
-		c.commitAsClassicMember(ctx, q, all)
+		c.commitAsClassicMember(ctx, q, due)
 	case q.Generation >= 0 || q.MemberID != "":
-		c.commitAsMember(ctx, q, all)
+		c.commitAsMember(ctx, q, due)
 	default:
-		c.commitWithoutMember(ctx, q.Group, all)
+		c.commitWithoutMember(ctx, q.Group, due)
+	}
+	for _, p := range all.with(protocol.Quota) {
+		p.err = refuse(kerr.InvalidCommitOffsetSize, "%s/%d has no room for another group: %v", p.Topic, p.Partition, p.err)
+		c.warn("refused a commit of a Kafka group", "group", q.Group, p.err)
 	}
 	for _, t := range q.Topics {
 		out := kmsg.OffsetCommitResponseTopic{Topic: t.Topic}
@@ -194,7 +199,7 @@ func (c *conn) callOffsets(ctx context.Context, group string, verb groupcall.Ver
 			case result.Code != protocol.OK:
 				p.err = &protocol.Error{Code: result.Code}
 			case verb == groupcall.Offsets:
-				p.Offset.Offset, p.Metadata = result.Offset, result.Metadata
+				p.setStored(result.Offset, result.Metadata)
 			}
 		}
 	}

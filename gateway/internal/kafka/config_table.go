@@ -34,13 +34,15 @@ type topicConfig struct {
 // minInSync may be anything up to a majority of the replicas, which is what millrace waits for.
 const minInSync = "min.insync.replicas"
 
+const maxMessageBytes = "max.message.bytes"
+
 var unlimited = []string{strconv.FormatInt(math.MaxInt64, 10)}
 
 var topicConfigs = []topicConfig{
 	{name: "cleanup.policy", synonym: "log.cleanup.policy", form: policyForm, setting: protocol.SettingCleanup},
 	{name: "delete.retention.ms", synonym: "log.cleaner.delete.retention.ms", form: numberForm, setting: protocol.SettingDeleteRetention},
 	{name: "max.compaction.lag.ms", synonym: "log.cleaner.max.compaction.lag.ms", form: limitForm(math.MaxInt64), setting: protocol.SettingMaxCompactionLag, implied: unlimited},
-	{name: "max.message.bytes", synonym: "message.max.bytes", form: numberForm, setting: protocol.SettingMaxMessageBytes, brokerDefault: true},
+	{name: maxMessageBytes, synonym: "message.max.bytes", form: numberForm, setting: protocol.SettingMaxMessageBytes, brokerDefault: true},
 	{name: "message.timestamp.type", synonym: "log.message.timestamp.type", form: wordForm("CreateTime", "LogAppendTime"), setting: protocol.SettingLogAppendTime},
 	{name: "min.cleanable.dirty.ratio", synonym: "log.cleaner.min.cleanable.ratio", form: ratioForm, setting: protocol.SettingMinDirty},
 	{name: "min.compaction.lag.ms", synonym: "log.cleaner.min.compaction.lag.ms", form: numberForm, setting: protocol.SettingMinCompactionLag, implied: []string{"0"}},
@@ -60,6 +62,7 @@ var topicConfigs = []topicConfig{
 	{name: "compression.lz4.level", form: rangeForm(1, 17)},
 	{name: "compression.type", form: wordForm("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"), implied: []string{"producer", "uncompressed"}},
 	{name: "compression.zstd.level", form: rangeForm(-131072, 22)},
+	{name: "errors.deadletterqueue.group.enable", form: switchForm},
 	{name: "file.delete.delay.ms", form: numberForm},
 	{name: "flush.messages", form: rangeForm(1, math.MaxInt64)},
 	{name: "flush.ms", form: numberForm},
@@ -68,12 +71,15 @@ var topicConfigs = []topicConfig{
 	{name: "leader.replication.throttled.replicas", form: replicasForm},
 	{name: "local.retention.bytes", form: rangeForm(-2, math.MaxInt64)},
 	{name: "local.retention.ms", form: rangeForm(-2, math.MaxInt64)},
+	{name: "max.decompressed.message.bytes", form: rangeForm(1, math.MaxInt32)},
 	{name: "message.downconversion.enable", form: switchForm},
 	{name: "message.format.version", form: patternForm(kmsg.ConfigTypeString, `\d+(\.\d+)+(-IV\d+)?`, "a version of Kafka")},
 	{name: "preallocate", form: switchForm},
+	{name: "remote.copy.lag.bytes", form: rangeForm(-1, math.MaxInt64)},
+	{name: "remote.copy.lag.ms", form: rangeForm(-1, math.MaxInt64)},
 	{name: "remote.log.copy.disable", form: switchForm},
 	{name: "remote.log.delete.on.disable", form: switchForm},
-	{name: "remote.storage.enable", form: patternForm(kmsg.ConfigTypeBoolean, `(?i)false`, "false, because millrace has no tiered storage")},
+	{name: "remote.storage.enable", form: switchForm},
 	{name: "segment.index.bytes", form: rangeForm(4, math.MaxInt32)},
 	{name: "segment.jitter.ms", form: numberForm},
 	{name: "unclean.leader.election.enable", form: switchForm, implied: []string{"false"}},
@@ -87,7 +93,7 @@ func findConfig(name string) *topicConfig {
 	return nil
 }
 
-// parse returns the value of the config's setting. Kafka allows larger limits and smaller segments, which get our nearest.
+// parse returns the value of the config's setting. Kafka allows larger and smaller limits, which get our nearest.
 func (t *topicConfig) parse(text string) (uint64, error) {
 	value, err := t.form.parse(text)
 	if err != nil || t.setting == 0 {
@@ -96,7 +102,7 @@ func (t *topicConfig) parse(text string) (uint64, error) {
 	switch spec := t.setting.Spec(); {
 	case spec.Unit == "ms": // the broker keeps a time.Duration
 		return min(value, uint64(math.MaxInt64/time.Millisecond)), nil
-	case t.setting == protocol.SettingSegmentBytes && value >= 14: // the minimum of Kafka 3
+	case t.name == maxMessageBytes, t.setting == protocol.SettingSegmentBytes && value >= 14: // the minimum of Kafka 3
 		return min(max(value, spec.Min), spec.Max), nil
 	default:
 		return min(value, spec.Max), nil
@@ -153,6 +159,9 @@ func wordForm(words ...string) configForm {
 }
 
 var policyForm = configForm{kmsg.ConfigTypeList, func(text string) (uint64, error) {
+	if text == "" {
+		return emptyPolicy, nil
+	}
 	var policy protocol.Cleanup
 	for word := range strings.SplitSeq(text, ",") {
 		switch strings.TrimSpace(word) {
@@ -161,7 +170,7 @@ var policyForm = configForm{kmsg.ConfigTypeList, func(text string) (uint64, erro
 		case "delete":
 			policy |= protocol.CleanupDelete
 		default:
-			return 0, errors.New("expected delete, compact or both")
+			return 0, errors.New("expected delete, compact, both or nothing")
 		}
 	}
 	return uint64(policy), nil

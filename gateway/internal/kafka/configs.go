@@ -50,7 +50,7 @@ func (b *broker) topicLabels(ctx context.Context, topic string) (reply labels.To
 	return reply, err
 }
 
-// mayChange checks the user's right to a request about a topic, and reports whether all nodes can store labels and
+// mayChange checks the user's right to a request about a topic or group, and reports whether all nodes can store labels and
 // compaction lags. A broker of release 0.3.0 cannot check it.
 func (b *broker) mayChange(ctx context.Context, op protocol.Opcode, topic string) (upgraded bool, err error) {
 	if !b.hasTopicLabels() {
@@ -76,6 +76,7 @@ func (c *conn) definitionOf(ctx context.Context, topic string) (d definition, er
 	}
 	d.settings = info.Settings
 	d.TopicReply, err = c.broker.topicLabels(ctx, topic)
+	d.decodeEmptyPolicy()
 	return d, err
 }
 
@@ -151,7 +152,8 @@ func (b *broker) revise(ctx context.Context, now definition, changes []configCha
 			return r.Definition, refuse(kerr.InvalidConfig, "%.100s: %v", change.name, err)
 		}
 	}
-	if err := cmp.Or(r.Set.Check(), topicsettings.CheckLags(slices.Concat(r.Settings, now.settings))); err != nil {
+	r.encodeEmptyPolicy()
+	if err := cmp.Or(r.Settings.Check(), r.Set.Check(), topicsettings.CheckLags(slices.Concat(r.Settings, now.settings))); err != nil {
 		return r.Definition, refuse(kerr.InvalidConfig, "%v", err)
 	}
 	return r.Definition, nil
@@ -160,6 +162,8 @@ func (b *broker) revise(ctx context.Context, now definition, changes []configCha
 func (r *revision) add(change configChange) error {
 	t := findConfig(change.name)
 	switch {
+	case t == nil && change.op == kmsg.IncrementalAlterConfigOpDelete: // MirrorMaker deletes all that are unset at its source
+		return nil
 	case t == nil:
 		return errors.New("millrace does not support this topic config")
 	case change.op == kmsg.IncrementalAlterConfigOpDelete:
@@ -193,7 +197,8 @@ func (r *revision) set(t *topicConfig, text string) error {
 		return fmt.Errorf("millrace waits for a majority of the replicas, so the value must be 1 to %d", majority)
 	case r.upgraded:
 		r.Set[labelPrefix+t.name] = text
-	case !r.hasSetting(t) && t.name != minInSync && !slices.Contains(t.implied, text):
+	case t.setting == protocol.SettingCleanup && value == emptyPolicy,
+		!r.hasSetting(t) && t.name != minInSync && !slices.Contains(t.implied, text):
 		return errNotUpgraded
 	}
 	return r.setSetting(t, value)
@@ -216,10 +221,17 @@ func (r *revision) hasSetting(t *topicConfig) bool {
 }
 
 func (r *revision) setSetting(t *topicConfig, value uint64) error {
-	if r.hasSetting(t) {
-		r.Settings = append(r.Settings, protocol.Setting{ID: t.setting, Value: value})
+	if !r.hasSetting(t) {
+		return nil
 	}
-	return r.Settings.Check()
+	if _, twice := r.Settings.Get(t.setting); twice {
+		return errors.New("the request names it twice")
+	}
+	r.Settings = append(r.Settings, protocol.Setting{ID: t.setting, Value: value})
+	if t.setting == protocol.SettingCleanup { // it may be emptyPolicy
+		return nil
+	}
+	return t.setting.Spec().Check(value)
 }
 
 var errOnlyTopics = refuse(kerr.InvalidRequest, "only the configs of topics can be changed, and only those of topics and brokers read")

@@ -201,3 +201,20 @@ func TestValidationNeedsTheRightsOfTheChange(t *testing.T) {
 		require.ErrorIs(t, grown["orders"].Err, kerr.TopicAuthorizationFailed)
 	})
 }
+
+func TestConfigsOfNewerKafkaReleasesDoNotStopASync(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		given := map[string]string{"errors.deadletterqueue.group.enable": "true", "max.decompressed.message.bytes": "2147483639",
+			"remote.copy.lag.bytes": "-1", "remote.copy.lag.ms": "0", "remote.storage.enable": "true"}
+		require.NoError(t, e.define("orders", given))
+		require.Equal(t, given, e.overrides())
+		changes := []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: "of.a.later.release"}}
+		require.NoError(t, e.alterOrders(changes...))
+		for _, config := range topicConfigs {
+			changes = append(changes, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: config.name})
+		}
+		require.NoError(t, e.alterOrders(changes...))
+		require.Empty(t, e.overrides())
+	})
+}

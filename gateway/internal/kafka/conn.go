@@ -42,6 +42,7 @@ type conn struct {
 	broker   *broker // set before a handler runs
 	user     string  // empty without authentication
 	named    bool    // the client has named its software in ApiVersions
+	java     bool    // that software is javaClient
 	stranger bool    // it holds one of origin.strangers
 	sasl     login
 	request  *exchange // the one whose handler runs

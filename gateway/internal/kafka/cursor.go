@@ -24,7 +24,7 @@ type cursor struct {
 	used      time.Time
 	request   uint64 // the number of the last Fetch that named it
 	limit     int    // the bytes that this Fetch allowed it
-	trims     uint64 // of Server.trims, when it was last checked
+	topicID   uint64 // read before the subscription started
 
 	next     uint64 // the offset after the last response
 	received uint64 // the offset after the queue
@@ -65,7 +65,7 @@ func (cur *cursor) stop() {
 	native.UnsubscribeAll([]*native.Subscription{cur.sub})
 	cur.partition.Close()
 	cur.discard()
-	*cur = cursor{name: cur.name, used: cur.used, request: cur.request, trims: cur.trims, next: cur.next, end: cur.end}
+	*cur = cursor{name: cur.name, used: cur.used, request: cur.request, topicID: cur.topicID, next: cur.next, end: cur.end}
 }
 
 func (cur *cursor) discard() {
@@ -104,7 +104,7 @@ func (cur *cursor) accept(d native.Delivery) {
 	cur.end, cur.credit = max(cur.end, d.Watermark), cur.credit-d.Size
 	sound := 0
 	switch {
-	case errors.Is(d.Err, protocol.Denied): // what was read ahead is no longer the user's to read
+	case errors.Is(d.Err, protocol.Denied), errors.Is(d.Err, protocol.UnknownTopic): // what was read ahead must not be served
 		cur.discard()
 		cur.err = d.Err
 	case cur.err == errNoMemory && leaderless(d.Err): // the subscription has ended, so the queue is read again

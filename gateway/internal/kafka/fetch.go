@@ -19,7 +19,6 @@ const (
 
 	maxCursors       = 4096             // partitions of a Fetch; the broker's default limit on subscriptions
 	cursorIdle       = 10 * time.Second // how long a cursor is kept without a Fetch that names it
-	startAge         = 30 * time.Second // how old the log start offset of a response may be
 	subscribeTimeout = 5 * time.Second  // how long a partition without a leader holds up a Fetch
 )
 
@@ -89,7 +88,7 @@ func (k *consumer) accept(deliveries []native.Delivery) {
 }
 
 func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchResponse) error {
-	if q.SessionID != 0 { // the gateway never starts a session
+	if q.SessionID != 0 && q.SessionEpoch > 0 { // an incremental Fetch; the gateway never starts a session
 		r.ErrorCode = kerr.FetchSessionIDNotFound.Code
 		return nil
 	}
@@ -101,9 +100,11 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 	defer k.mu.Unlock()
 	defer k.idle.Reset(cursorIdle)
 	cursors, err := k.position(q)
-	if err != nil {
+	if err != nil || len(cursors) == 0 { // Java's consumer names no partition when it closes
 		return err
 	}
+	k.accept(k.inbox.Take())
+	c.refreshCursors(ctx, cursors)
 	if err := c.awaitRecords(ctx, q, cursors); err != nil {
 		return err
 	}
@@ -212,19 +213,12 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 		empty = empty && cur.queued == 0
 	}
 	for _, cur := range cursors {
-		if n := c.server.trims.Find(cur.name); n != nil && n.Load() != cur.trims { // it may have read deleted records ahead
-			cur.trims = n.Load()
-			k.stop(cur)
-		}
 		// After a change of leader the queue is read again, because no subscription would report a revoked right.
 		if cur.interrupted() && (empty || cur.err != errNoMemory) {
 			starved = starved || cur.err == errNoMemory
 			k.stop(cur)
 		}
-		if cur.partition != nil && cur.next < cur.partition.Start { // they were deleted in another way
-			k.stop(cur)
-		}
-		if cur.err == nil && (cur.sub == nil || cur.partition.Older(startAge)) {
+		if cur.err == nil && cur.sub == nil {
 			due = append(due, cur)
 		}
 	}
@@ -241,11 +235,7 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 	ctx, cancel := context.WithTimeout(c.ctx, requestTimeout)
 	defer cancel()
 	native.InParallel(len(due), 1, func(i int) {
-		if cur := due[i]; cur.sub != nil {
-			cur.partition.Refresh(ctx)
-		} else {
-			cur.err = patience.repeat(func() error { return cur.subscribe(ctx, c.broker, k.inbox) })
-		}
+		due[i].err = patience.repeat(func() error { return due[i].subscribe(ctx, c.broker, k.inbox) })
 	})
 	for _, cur := range due {
 		if cur.sub != nil {
@@ -258,9 +248,6 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 // grant renews the credit of the cursors. Those that are behind take turns at the window, because each delivery has at
 // least one frame whatever the credit is.
 func (k *consumer) grant(cursors []*cursor) {
-	if len(cursors) == 0 {
-		return
-	}
 	fair, room := min(window/len(cursors), maxShare), window
 	for _, cur := range cursors {
 		room -= cur.queued

@@ -204,7 +204,7 @@ func TestFetchConvertsOneWindowAheadOverAllPartitions(t *testing.T) {
 }
 
 func TestCursorWithoutMemoryNoticesTheEndOfItsSubscription(t *testing.T) {
-	for _, end := range []error{protocol.NotLeader, protocol.Denied} {
+	for _, end := range []error{protocol.NotLeader, protocol.Denied, protocol.UnknownTopic} {
 		cur := cursor{err: errNoMemory}
 		cur.accept(native.Delivery{Err: end})
 		require.ErrorIs(t, cur.err, end)
@@ -223,9 +223,7 @@ func TestFetchReportsTheLogStartAndOffsetsOutOfRange(t *testing.T) {
 			require.Zero(t, s.fetch(fetchFrom(4)).LogStartOffset)
 			_, err := e.native.TrimTopic(t.Context(), "orders", 0, protocol.At(2), false)
 			require.NoError(t, err)
-			for began := time.Now(); time.Since(began) <= startAge; {
-				s.fetch(fetchFrom(4))
-			}
+			require.EqualValues(t, 2, s.fetch(fetchFrom(4)).LogStartOffset)
 			for offset, want := range map[int64]error{4: nil, 1: kerr.OffsetOutOfRange, 5: kerr.OffsetOutOfRange, -1: kerr.OffsetOutOfRange} {
 				got := s.fetch(fetchFrom(offset))
 				require.Equal(t, []any{want, int64(2), int64(4)}, []any{got.Err, got.LogStartOffset, got.HighWatermark}, "offset %d", offset)
@@ -510,5 +508,35 @@ func TestFetchKeepsNothingOfTheCommitsBehindAMessage(t *testing.T) {
 		require.Equal(t, 1<<sizeClass(1), e.usedMemory())
 		e.publish(client.Message{Value: []byte("next")})
 		require.Equal(t, []string{"first", "next"}, valuesOf(s.fetched(q)[0].Records))
+	})
+}
+
+func TestFetchNeedsNoSessionAndNoPartition(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		e.publish(client.Message{})
+		s, q := e.socket(), fetchFrom(0)
+		q.SessionID, q.SessionEpoch = -1, -1
+		require.Len(t, s.fetch(q).Records, 1)
+		q.SessionID, q.SessionEpoch = 7, 1
+		require.Equal(t, kerr.FetchSessionIDNotFound.Code, s.ask(q).(*kmsg.FetchResponse).ErrorCode)
+		s.send(fetchFrom())
+		synctest.Wait()
+		require.NotZero(t, s.Conn.(*memnet.Conn).Unread(), "it does not wait")
+	})
+}
+
+func TestListOffsetsAnswersAsWithoutTieredStorage(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		e.publish(client.Message{}, client.Message{})
+		e.deleteBefore(1)
+		for millis, want := range map[int64]int64{earliestLocal: 1, latestTiered: -1} {
+			q := &kmsg.ListOffsetsRequest{Version: 9, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "orders", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: millis}}}}}
+			got := e.socket().ask(q).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
+			require.Equal(t, []int64{0, want, -1}, []int64{int64(got.ErrorCode), got.Offset, got.Timestamp})
+		}
 	})
 }

@@ -45,6 +45,8 @@ func groupCode(err error) int16 {
 		return kerr.NotCoordinator.Code
 	case errors.Is(err, protocol.Denied): // blameTopic has replaced the denials of topics
 		return kerr.GroupAuthorizationFailed.Code
+	case errors.Is(err, protocol.Quota):
+		return kerr.GroupMaxSizeReached.Code
 	case isClassicGroup(err): // the client's next JoinGroup makes it a classic member
 		return kerr.RebalanceInProgress.Code
 	}
@@ -77,12 +79,14 @@ func (c *conn) findCoordinator(ctx context.Context, q *kmsg.FindCoordinatorReque
 			if !c.named { // KafkaJS discards an error here, but reports that of InitProducerId
 				return up.choose(key, 0), nil
 			}
-			return node{id: -1, port: -1}, refuse(kerr.TransactionalIDAuthorizationFailed, "millrace does not support Kafka transactions")
+			return node{id: -1, port: -1}, c.refuseTransaction(key)
 		}
 		return node{id: -1, port: -1}, refuse(kerr.InvalidRequest, "millrace has coordinators only for consumer groups")
 	}
-	n, err := find(q.CoordinatorKey)
-	r.NodeID, r.Host, r.Port, r.ErrorCode, r.ErrorMessage = n.id, n.host, n.port, errorCode(err), errorMessage(err)
+	if q.Version < 4 {
+		n, err := find(q.CoordinatorKey)
+		r.NodeID, r.Host, r.Port, r.ErrorCode, r.ErrorMessage = n.id, n.host, n.port, errorCode(err), errorMessage(err)
+	}
 	for _, key := range q.CoordinatorKeys {
 		n, err := find(key)
 		r.Coordinators = append(r.Coordinators, kmsg.FindCoordinatorResponseCoordinator{Key: key, NodeID: n.id, Host: n.host, Port: n.port,

@@ -67,11 +67,14 @@ func (b *broker) checkEmpty(ctx context.Context, group string, otherwise error) 
 	return err
 }
 
-func groupState(s protocol.GroupSummary) string {
-	switch s.Phase {
-	case protocol.GroupEmpty:
+// stateDead is the state of a group that does not exist.
+const stateDead = "Dead"
+
+func groupState(s protocol.GroupSummary, membersWithoutTopics int) string {
+	switch {
+	case s.Phase == protocol.GroupEmpty && membersWithoutTopics == 0:
 		return "Empty"
-	case protocol.GroupStable:
+	case s.Phase == protocol.GroupEmpty, s.Phase == protocol.GroupStable:
 		return "Stable"
 	}
 	return "PreparingRebalance"
@@ -80,6 +83,7 @@ func groupState(s protocol.GroupSummary) string {
 // listGroups lists the groups for which FindCoordinator names this gateway, because clients join the lists of all gateways.
 func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kmsg.ListGroupsResponse) error {
 	up, self := c.nodes()
+	idle := c.server.members.withoutTopics()
 	for after := ""; ; {
 		var page protocol.GroupListReply
 		if err := c.broker.askGroups(ctx, protocol.OpGroupList, protocol.GroupsComplete, "", &protocol.TopicList{After: after}, &page); err != nil {
@@ -95,7 +99,7 @@ func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kms
 			return err
 		}
 		for _, g := range page.Items {
-			state := groupState(g)
+			state := groupState(g, len(idle[g.Name]))
 			wanted := len(q.StatesFilter) == 0 || slices.ContainsFunc(q.StatesFilter, func(s string) bool { return strings.EqualFold(s, state) })
 			after = g.Name
 			if wanted && up.choose(g.Name, 0) == self {
@@ -114,14 +118,18 @@ func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kms
 }
 
 func (c *conn) describeGroups(ctx context.Context, q *kmsg.DescribeGroupsRequest, r *kmsg.DescribeGroupsResponse) error {
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(q.Groups))) { // repeating a name must not multiply the response
+	idle := c.server.members.withoutTopics()
+	for name := range distinct(q.Groups, func(name string) string { return name }) { // repeating a name must not multiply the response
 		out := kmsg.NewDescribeGroupsResponseGroup()
 		out.Group = name
-		err := c.describe(ctx, &out)
+		err := c.describe(ctx, &out, idle[name])
 		if err == nil && q.IncludeAuthorizedOperations {
 			out.AuthorizedOperations, err = c.broker.operations(ctx, access.ResourceGroup, name)
 		}
-		out.ErrorCode = groupCode(err)
+		if out.State == stateDead && q.Version >= 6 {
+			err = refuse(kerr.GroupIDNotFound, "group %s does not exist", name)
+		}
+		out.ErrorCode, out.ErrorMessage = groupCode(err), errorMessage(err)
 		r.Groups = append(r.Groups, out)
 	}
 	return nil
@@ -145,7 +153,8 @@ func (c *conn) typeOf(ctx context.Context, g protocol.GroupSummary) (string, err
 	return cmp.Or(details.Type, consumerProtocol), err
 }
 
-func (c *conn) describe(ctx context.Context, out *kmsg.DescribeGroupsResponseGroup) error {
+// describe fills in a group. idle is its members without topics.
+func (c *conn) describe(ctx context.Context, out *kmsg.DescribeGroupsResponseGroup, idle []kmsg.DescribeGroupsResponseGroupMember) error {
 	details, err := c.inspect(ctx, out.Group)
 	if err != nil {
 		return err
@@ -161,14 +170,14 @@ func (c *conn) describe(ctx context.Context, out *kmsg.DescribeGroupsResponseGro
 	if err != nil {
 		return err
 	}
-	if len(info.Members)+len(info.Partitions) == 0 {
-		out.State = "Dead"
+	if len(info.Members)+len(info.Partitions)+len(idle) == 0 {
+		out.State = stateDead
 		return nil
 	}
 	if err := c.request.reserveItems(ctx, len(info.Members)+len(info.Partitions), len(info.Members)*2*maxMemberName); err != nil {
 		return err
 	}
-	out.State, out.ProtocolType = groupState(info.Summary), consumerProtocol
+	out.State, out.ProtocolType, out.Members = groupState(info.Summary, len(idle)), consumerProtocol, idle
 	byID := map[uint64]groupcall.Member{}
 	for _, m := range details.Members {
 		byID[m.ID] = m
@@ -214,15 +223,21 @@ func describeMember(k protocol.GroupMember, details groupcall.Member, owned gran
 }
 
 func (c *conn) deleteGroups(ctx context.Context, q *kmsg.DeleteGroupsRequest, r *kmsg.DeleteGroupsResponse) error {
+	idle := c.server.members.withoutTopics()
 	for _, name := range q.Groups {
-		r.Groups = append(r.Groups, kmsg.DeleteGroupsResponseGroup{Group: name, ErrorCode: groupCode(c.broker.deleteGroup(ctx, name))})
+		err := c.broker.deleteGroup(ctx, name, len(idle[name]))
+		r.Groups = append(r.Groups, kmsg.DeleteGroupsResponseGroup{Group: name, ErrorCode: groupCode(err)})
 	}
 	return nil
 }
 
-func (b *broker) deleteGroup(ctx context.Context, group string) error {
+func (b *broker) deleteGroup(ctx context.Context, group string, membersWithoutTopics int) error {
 	if err := checkGroup(group); err != nil {
 		return err
+	}
+	if membersWithoutTopics > 0 {
+		_, denied := b.mayChange(ctx, protocol.OpGroupDelete, group)
+		return cmp.Or(denied, error(kerr.NonEmptyGroup))
 	}
 	n, err := b.forget(ctx, protocol.OpGroupDelete, group, nil, kerr.NonEmptyGroup)
 	if err == nil && n == 0 {

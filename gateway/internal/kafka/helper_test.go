@@ -120,3 +120,11 @@ func (e *env) createTopic(name string, partitions int, options ...client.TopicOp
 	_, err := e.native.EnsureTopic(e.t.Context(), name, append(options, client.TopicPartitions(partitions))...)
 	require.NoError(e.t, err)
 }
+
+// connect returns a connection of the first gateway to the broker, which is closed when the test ends.
+func (e *env) connect() *broker {
+	b, err := e.gateways[0].connect(e.t.Context())
+	require.NoError(e.t, err)
+	e.t.Cleanup(b.release)
+	return b
+}

@@ -55,11 +55,10 @@ func standardAssignors(q *kmsg.JoinGroupRequest) (flags []uint16) {
 func (c *conn) joinGroup(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse) error {
 	r.Generation, r.Protocol, r.MemberID = -1, new(""), q.MemberID
 	err := c.join(ctx, q, r)
-	if errors.Is(err, protocol.Quota) {
-		err = refuse(kerr.GroupMaxSizeReached, "%v", err)
-	}
 	r.ErrorCode = groupCode(err)
-	if err != nil && !kerr.IsRetriable(kerr.ErrorForCode(r.ErrorCode)) && err != kerr.MemberIDRequired {
+	if r.ErrorCode == kerr.GroupMaxSizeReached.Code {
+		c.warn("refused a member of a Kafka group at a limit", "group", q.Group, err)
+	} else if err != nil && !kerr.IsRetriable(kerr.ErrorForCode(r.ErrorCode)) && err != kerr.MemberIDRequired {
 		// The response has no room for a message.
 		c.server.log.Info("refused a member of a Kafka group", "group", q.Group, "client_id", c.clientID, "user", c.user, "error", err)
 	}
@@ -99,6 +98,9 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 		return kerr.MemberIDRequired
 	}
 	if !own && !(upgraded && isClassicID(q.MemberID)) {
+		if c.hasExpired(ctx, q, id, sub.session) {
+			return kerr.UnknownMemberID
+		}
 		if err := c.joinNative(ctx, q, r, id, sub, kept); !isClassicGroup(err) {
 			return err
 		}
@@ -120,6 +122,19 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 		sub.flags |= protocol.GroupYields
 	}
 	return c.joinNative(ctx, q, r, id, sub, kept)
+}
+
+// hasExpired reports whether a client joins with the ID of a native member that the group no longer has. The client must
+// learn that others may have read its partitions. If the group cannot be described, the client may join: its old epochs
+// are fenced in any case.
+func (c *conn) hasExpired(ctx context.Context, q *kmsg.JoinGroupRequest, id memberID, session time.Duration) bool {
+	if q.MemberID == "" || id.issuedWithin(session) || c.server.members.find(memberKey{c.user, q.Group, id}) != nil {
+		return false
+	}
+	info, err := c.broker.describeGroup(ctx, q.Group, protocol.GroupsRestore)
+	return err == nil && !slices.ContainsFunc(info.Members, func(m protocol.GroupMember) bool {
+		return memberID(m.Member) == id || isStatic(q) && m.Instance == *q.InstanceID // the join fences a replaced instance
+	})
 }
 
 func isStatic(q *kmsg.JoinGroupRequest) bool { return q.InstanceID != nil && *q.InstanceID != "" }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -12,17 +13,21 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// The timestamps with which ListOffsets asks for the end, the start and the highest timestamp.
-// Lower ones belong to later versions.
+// The timestamps with which ListOffsets asks for other things than a time.
 const (
-	latest   = -1
-	earliest = -2
-	highest  = -3
+	latest        = -1
+	earliest      = -2
+	highest       = -3 // the record with the highest timestamp
+	earliestLocal = -4
+	latestTiered  = -5
 )
+
+// firstVersions has the version of ListOffsets that introduced each of them.
+var firstVersions = map[int64]int16{highest: 7, earliestLocal: 8, latestTiered: 9}
 
 func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *kmsg.ListOffsetsResponse) error {
 	for _, t := range q.Topics {
-		found, err := c.resolve(ctx, t)
+		topicID, found, err := c.resolveIdentified(ctx, t)
 		out := make([]kmsg.ListOffsetsResponseTopicPartition, len(t.Partitions))
 		r.Topics = append(r.Topics, kmsg.ListOffsetsResponseTopic{Topic: t.Topic, Partitions: out})
 		for i, p := range t.Partitions {
@@ -30,21 +35,36 @@ func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *k
 			*res = kmsg.ListOffsetsResponseTopicPartition{Partition: p.Partition, Timestamp: -1, Offset: -1, LeaderEpoch: -1}
 			switch {
 			case err != nil:
-			case p.Timestamp < highest, p.Timestamp == highest && q.Version < 7:
+			case p.Timestamp < latestTiered, q.Version < firstVersions[p.Timestamp]:
 				err = kerr.UnsupportedVersion
 			case found[i].Status != protocol.OK:
 				err = found[i].Status
-			case p.Timestamp == latest, p.Timestamp == earliest:
+			case p.Timestamp == latestTiered: // there is no tiered storage
+			case p.Timestamp == latest, p.Timestamp == earliest, p.Timestamp == earliestLocal:
 				res.Offset = int64(found[i].Offset)
 			default:
 				var at timedOffset
-				at, err = c.offsetForTime(ctx, t.Topic, found[i], p.Timestamp)
+				log := logName{partitionName{t.Topic, p.Partition}, topicID, found[i].Epoch}
+				at, err = c.offsetForTime(ctx, log, found[i], p.Timestamp)
 				res.Offset, res.Timestamp = at.offset, at.millis
 			}
 			res.ErrorCode = readErrorCode(err)
 		}
 	}
 	return nil
+}
+
+// resolveIdentified is resolve that also returns the topic's ID if the request searches timestamps. The ID is read first,
+// so that the offsets of a deleted topic never enter the time index of its successor.
+func (c *conn) resolveIdentified(ctx context.Context, t kmsg.ListOffsetsRequestTopic) (id uint64, found []protocol.PartitionOffsets, err error) {
+	searches := func(p kmsg.ListOffsetsRequestTopicPartition) bool { return p.Timestamp >= 0 || p.Timestamp == highest }
+	if checkTopic(t.Topic) == nil && slices.ContainsFunc(t.Partitions, searches) {
+		id, err = c.broker.topicID(ctx, t.Topic)
+	}
+	if err == nil {
+		found, err = c.resolve(ctx, t)
+	}
+	return id, found, err
 }
 
 // resolve returns the offsets for the partitions of a request, in its order. Times are those of the append.
@@ -75,8 +95,8 @@ func (c *conn) resolve(ctx context.Context, t kmsg.ListOffsetsRequestTopic) ([]p
 
 // offsetForTime is searchTime, except that until the upgrade is complete, a user who may not read records gets the offset
 // by the time of the append, as in release 0.3.0.
-func (c *conn) offsetForTime(ctx context.Context, topic string, at protocol.PartitionOffsets, millis int64) (timedOffset, error) {
-	found, err := c.searchTime(ctx, topic, at, millis)
+func (c *conn) offsetForTime(ctx context.Context, log logName, at protocol.PartitionOffsets, millis int64) (timedOffset, error) {
+	found, err := c.searchTime(ctx, log, at, millis)
 	switch {
 	case errors.Is(err, protocol.Denied) && millis == highest:
 		return noOffset, err

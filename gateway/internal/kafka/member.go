@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
@@ -37,6 +38,24 @@ func (t *members) find(key memberKey) *kafkaMember {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.byKey[key]
+}
+
+// withoutTopics returns, by group, the members that subscribe to no topic. The coordinator does not know them, but admin
+// clients ask the same gateway about a group as its members do.
+func (t *members) withoutTopics() map[string][]kmsg.DescribeGroupsResponseGroupMember {
+	t.mu.Lock()
+	all := slices.Collect(maps.Values(t.byKey))
+	t.mu.Unlock()
+	found := map[string][]kmsg.DescribeGroupsResponseGroupMember{}
+	for _, m := range all {
+		m.locked(func() {
+			if len(m.topics) == 0 {
+				member := protocol.GroupMember{Member: uint64(m.key.id), Client: m.client, Instance: m.instance}
+				found[m.key.group] = append(found[m.key.group], describeMember(member, groupcall.Member{Host: m.host}, nil))
+			}
+		})
+	}
+	return found
 }
 
 // addMember starts m and returns it, or returns the member that already has its key.
@@ -353,6 +372,8 @@ func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16
 			}
 		case transient(err):
 			m.joined = false
+		case errors.Is(err, protocol.Quota):
+			m.end(err)
 		case err != nil: // it has expired, moved to another gateway, been replaced or lost its rights
 			m.end(refuse(kerr.NotCoordinator, "%v", err))
 		}

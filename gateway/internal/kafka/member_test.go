@@ -311,3 +311,34 @@ func TestLateHeartbeatDoesNotShortenTheNextRebalance(t *testing.T) {
 		require.NoError(t, g.commitAs(member, nil))
 	})
 }
+
+func TestGroupRefusesTheIDOfAnExpiredMember(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 1)
+		q := joinRequest(g.name, nil, "orders")
+		join := func() *kmsg.JoinGroupResponse { return g.socket().ask(q).(*kmsg.JoinGroupResponse) }
+		q.MemberID = join().MemberID
+		for range 3 {
+			testenv.Sleep(6 * time.Second)
+			g.gateways[0].restart()
+			require.Zero(t, join().ErrorCode)
+		}
+		testenv.Sleep(11 * time.Second)
+		require.Equal(t, kerr.UnknownMemberID.Code, join().ErrorCode)
+	})
+}
+
+func TestGroupIsInUseByAMemberWithoutTopics(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := start(t).socket()
+		m := s.ask(joinRequest("idle", nil)).(*kmsg.JoinGroupResponse)
+		q := &kmsg.DescribeGroupsRequest{Version: 6, Groups: []string{"missing", "idle"}}
+		groups := s.ask(q).(*kmsg.DescribeGroupsResponse).Groups
+		require.Equal(t, kerr.GroupIDNotFound.Code, groups[0].ErrorCode)
+		require.Equal(t, []string{"Stable", m.MemberID}, []string{groups[1].State, groups[1].Members[0].MemberID})
+		q.Version = 5
+		require.Zero(t, s.ask(q).(*kmsg.DescribeGroupsResponse).Groups[0].ErrorCode)
+		deleted := s.ask(&kmsg.DeleteGroupsRequest{Groups: []string{"idle"}}).(*kmsg.DeleteGroupsResponse)
+		require.Equal(t, kerr.NonEmptyGroup.Code, deleted.Groups[0].ErrorCode)
+	})
+}

@@ -18,10 +18,16 @@ import (
 
 // checkTopic refuses the names that Kafka clients cannot use.
 func checkTopic(name string) error {
-	if strings.HasPrefix(name, "_") {
-		return refuse(kerr.InvalidTopicException, "topic %.200q: names that begin with an underscore are reserved", name)
+	return protocol.ValidClientTopic(name)
+}
+
+// creationError turns a broker's refusal of a leading underscore, which lasts until its upgrade is complete, into an
+// error about the name.
+func creationError(name string, err error) error {
+	if strings.HasPrefix(name, "_") && errors.Is(err, protocol.Unsupported) {
+		return refuse(kerr.InvalidTopicException, "%v", err)
 	}
-	return protocol.ValidTopic(name)
+	return err
 }
 
 // topicUUID returns Kafka's id of a topic. Like the native id, it changes when the topic is created again.
@@ -200,7 +206,7 @@ func (c *conn) lookUp(ctx context.Context, name string, create bool) (t clusteri
 		}
 	}
 	t.Name = name
-	return t, err
+	return t, creationError(name, err)
 }
 
 func (b *broker) describeOne(ctx context.Context, name string) (t clusterinfo.TopicReplicas, err error) {

@@ -28,6 +28,9 @@ type errorKind struct{ api, code int16 }
 
 // countErrors counts every error code of a response, including those of its topics and partitions.
 func (n *counters) countErrors(r kmsg.Response) {
+	if r.Key() == kmsg.ApiVersions.Int16() { // its only error is a normal step in negotiating the version
+		return
+	}
 	walk(reflect.ValueOf(r), func(v reflect.Value, s *shape) {
 		if s.errorCode >= 0 && v.Field(s.errorCode).Int() != 0 {
 			n.mu.Lock()

@@ -18,7 +18,7 @@ import (
 const (
 	maxLines     = 4096            // partitions that a connection keeps open for publishing
 	maxConverted = 16 << 20        // bytes of a request's runs beyond which they are stored before more are converted
-	settingsAge  = 5 * time.Second // how long a producer relies on the settings of a topic
+	settingsAge  = 5 * time.Second // how long a producer relies on the settings of a topic, unless this gateway changes them
 )
 
 type partitionName struct {
@@ -47,6 +47,8 @@ type line struct {
 	partition *native.Partition // nil = not open
 	topicID   uint64            // of partition
 	bounds    *timeBounds       // of its topic; nil = none
+	maxBatch  int               // bytes; 0 = only the broker has a limit
+	changes   uint64            // Server.topicChanges when its settings were read
 	request   uint64            // the number of the last one that named it
 	client    protocol.Prelude  // the number that an idempotent producer's next batch should have
 	own       protocol.Prelude  // the same for another producer, once it has had several batches in flight
@@ -99,8 +101,7 @@ func newProducerID() int64 { return 1 + rand.Int64N(math.MaxInt64) }
 
 func (c *conn) initProducerID(_ context.Context, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) error {
 	if q.TransactionalID != nil && *q.TransactionalID != "" {
-		r.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code // fatal in every client; the response has no text
-		c.server.log.Info("refused a Kafka transaction, which millrace does not support", "client", c.nc.RemoteAddr().String(), "client_id", c.clientID)
+		r.ErrorCode = errorCode(c.refuseTransaction(*q.TransactionalID))
 	} else {
 		r.ProducerID, r.ProducerEpoch = newProducerID(), 0
 	}
@@ -156,9 +157,6 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 			ready, converted = nil, 0
 		}
 	}
-	if q.Version < 3 && len(batches) > 0 { // these versions have no room for a message
-		c.server.log.Info("refused a Produce request", "client", c.nc.RemoteAddr().String(), "client_id", c.clientID, "error", p.refusal)
-	}
 	send(ctx, ready)
 	return func() error {
 		p.complete(ctx, ready)
@@ -210,19 +208,21 @@ func (p *publication) list(q *kmsg.ProduceRequest) (batches []*batch) {
 // open opens the lines that are not open, and renews what the others know of their topics.
 func (p *publication) open(ctx context.Context, batches []*batch) {
 	var due []*batch
+	changes := p.x.conn.server.topicChanges.Load()
 	for _, b := range batches {
-		if b.err == nil && (b.line.partition == nil || b.line.partition.Older(settingsAge)) {
+		if b.err == nil && (b.line.partition == nil || b.line.partition.Older(settingsAge) || b.line.changes != changes) {
+			b.line.changes = changes
 			due = append(due, b)
 		}
 	}
 	native.InParallel(len(due), 1, func(i int) {
 		if b := due[i]; b.line.partition != nil {
-			b.line.partition.Refresh(ctx)
+			native.Refresh(ctx, b.line.partition) // after a failure, the batch meets the same error
 		} else {
 			p.openLine(ctx, b)
 		}
 	})
-	p.renewTimeBounds(ctx, due)
+	p.renewBounds(ctx, due)
 }
 
 // convert numbers a batch and makes its run.
@@ -232,6 +232,9 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 		return err
 	}
 	l, number := b.line, new(protocol.Prelude)
+	if l.maxBatch > 0 && len(b.records) > l.maxBatch {
+		return refuse(kerr.MessageTooLarge, "the batch has %d bytes, and the topic's %s is %d", len(b.records), maxMessageBytes, l.maxBatch)
+	}
 	if l.unnumbered.Load() {
 		p.x.conn.unanswered.Wait()
 		if l.failed != nil {
@@ -282,6 +285,9 @@ func (p *publication) answer(b *batch) {
 			r.LogAppendTime = time.Now().UnixMilli() // an acknowledgement does not state the time of the append
 		}
 		return
+	}
+	if !kafkaError(b.err).Retriable {
+		p.x.conn.warn("refused a batch of a Kafka producer", "topic", b.name.topic, b.err)
 	}
 	if p.refusal == nil {
 		p.refusal = b.err

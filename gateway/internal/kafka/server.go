@@ -64,8 +64,10 @@ type Server struct {
 	unreachable native.Table[string, atomic.Int64]      // by a node's address: when to try it again, in Unix ns
 	searched    native.Table[timeSearch, atomic.Uint64] // the offset up to which a search has found nothing
 	timeIndexes native.Table[logName, atomic.Pointer[timeIndex]]
-	trims       native.Table[partitionName, atomic.Uint64] // counts DeleteRecords, which clients send where they fetch
+	warnings    native.Table[warning, atomic.Int64] // when each may be logged again, in Unix ns
 	closedLines closedLines
+
+	topicChanges atomic.Uint64 // counts the requests that have created, deleted or reconfigured a topic
 
 	converting chan struct{} // one element for each batch that is being decompressed
 

@@ -31,20 +31,15 @@ type timedOffset struct{ offset, millis int64 }
 var noOffset = timedOffset{-1, -1}
 
 // searchTime runs a search, also for the highest timestamp. If ctx ends first, the client's next attempt continues it.
-func (c *conn) searchTime(ctx context.Context, topic string, at protocol.PartitionOffsets, millis int64) (timedOffset, error) {
-	id, err := c.broker.topicID(ctx, topic)
-	if err != nil {
-		return noOffset, err
-	}
+func (c *conn) searchTime(ctx context.Context, log logName, at protocol.PartitionOffsets, millis int64) (timedOffset, error) {
 	if err := c.request.reserve(ctx, searchMemory); err != nil {
 		return noOffset, err
 	}
 	defer c.request.unreserve(searchMemory)
-	s := timeSearch{logName{partitionName{topic, int32(at.Partition)}, id, at.Epoch}, millis}
 	if millis == highest {
-		return c.highestTime(ctx, s.logName, at)
+		return c.highestTime(ctx, log, at)
 	}
-	return c.searchIndexed(ctx, s, at)
+	return c.searchIndexed(ctx, timeSearch{log, millis}, at)
 }
 
 // scan returns the first match in a range of offsets. No record of the range before next matches, also after an error.

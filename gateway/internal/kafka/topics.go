@@ -1,18 +1,45 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"iter"
 	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 var errAssignment = refuse(kerr.InvalidReplicaAssignment, "millrace places replicas itself")
+
+var errNamedTwice = refuse(kerr.InvalidRequest, "the request names the topic twice")
+
+// distinct yields the first item with each key, and errNamedTwice if there are more.
+func distinct[T any, K comparable](items []T, key func(T) K) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		counts := map[K]int{}
+		for _, item := range items {
+			counts[key(item)]++
+		}
+		for _, item := range items {
+			n := counts[key(item)]
+			delete(counts, key(item))
+			var err error
+			if n > 1 {
+				err = errNamedTwice
+			}
+			if n > 0 && !yield(item, err) {
+				return
+			}
+		}
+	}
+}
 
 // timeoutOf returns how long a request may wait for the broker. A client can only prolong that for a change to topics:
 // a timeout here cancels the change, which Kafka would complete.
@@ -53,11 +80,15 @@ func (c *conn) createTopics(ctx context.Context, q *kmsg.CreateTopicsRequest, r 
 	if err := c.request.reserve(ctx, len(q.Topics)*describedSize); err != nil {
 		return err
 	}
-	for _, t := range q.Topics {
+	for t, err := range distinct(q.Topics, func(t kmsg.CreateTopicsRequestTopic) string { return t.Topic }) {
 		out := kmsg.NewCreateTopicsResponseTopic()
 		out.Topic, out.Configs = t.Topic, []kmsg.CreateTopicsResponseTopicConfig{} // Java's client fails on null
-		id, d, err := c.createTopic(ctx, t, q.ValidateOnly)
-		out.ErrorCode, out.ErrorMessage = adminError(err)
+		var id uint64
+		var d definition
+		if err == nil {
+			id, d, err = c.createTopic(ctx, t, q.ValidateOnly)
+		}
+		out.ErrorCode, out.ErrorMessage = adminError(creationError(t.Topic, err))
 		if err == nil {
 			out.NumPartitions, out.ReplicationFactor = int32(settingOf(d.settings, protocol.SettingPartitions)), int16(c.replicas(d.settings))
 			if !q.ValidateOnly {
@@ -73,6 +104,9 @@ func (c *conn) createTopics(ctx context.Context, q *kmsg.CreateTopicsRequest, r 
 }
 
 func (c *conn) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic, validateOnly bool) (id uint64, d definition, err error) {
+	if t.ReplicationFactor, err = c.broker.replicasFor(ctx, t.ReplicationFactor); err != nil {
+		return 0, d, err
+	}
 	if d.settings, err = newTopicSettings(t); err != nil {
 		return 0, d, err
 	}
@@ -104,7 +138,21 @@ func (c *conn) createTopic(ctx context.Context, t kmsg.CreateTopicsRequestTopic,
 	if upgraded { // what has no label has the broker's default
 		d.Defaults = info.Settings
 	}
+	d.decodeEmptyPolicy()
 	return info.ID, d, err
+}
+
+// replicasFor raises a replication factor of 2 to 3 if the cluster has the nodes. Two replicas survive a stopped broker in
+// Kafka, but a majority of two is both.
+func (b *broker) replicasFor(ctx context.Context, factor int16) (int16, error) {
+	if factor != 2 || !b.clustered() {
+		return factor, nil
+	}
+	var routes clusterinfo.Routes
+	if err := b.ask(ctx, protocol.OpRoutes, 0, "", nil, &routes); err != nil || len(routes.Nodes) < 3 {
+		return factor, err
+	}
+	return 3, nil
 }
 
 // newTopicSettings converts the numbers of partitions and replicas. -1 leaves a number to the broker.
@@ -132,11 +180,33 @@ func newTopicSettings(t kmsg.CreateTopicsRequestTopic) (settings protocol.TopicS
 	return settings, nil
 }
 
+// topicRef names a topic by its name or by its ID.
+type topicRef struct {
+	name string
+	id   [16]byte
+}
+
 func (c *conn) deleteTopics(ctx context.Context, q *kmsg.DeleteTopicsRequest, r *kmsg.DeleteTopicsResponse) error {
+	var refs []topicRef
 	for _, name := range q.TopicNames {
-		out, err := kmsg.DeleteTopicsResponseTopic{Topic: &name}, checkTopic(name)
-		if err == nil {
-			err = c.broker.ask(ctx, protocol.OpTopicDelete, 0, name, nil, nil)
+		refs = append(refs, topicRef{name: name})
+	}
+	for _, t := range q.Topics {
+		refs = append(refs, topicRef{*cmp.Or(t.Topic, new("")), t.TopicID})
+	}
+	byID, listErr := c.findTopicIDs(ctx, refs)
+	for ref, err := range distinct(refs, func(ref topicRef) topicRef { return ref }) {
+		out := kmsg.DeleteTopicsResponseTopic{Topic: &ref.name, TopicID: ref.id}
+		switch found := byID[ref.id]; {
+		case err != nil:
+		case ref.id == [16]byte{}:
+			err = c.broker.deleteTopic(ctx, ref.name)
+		case ref.name != "":
+			err = refuse(kerr.InvalidRequest, "a topic must be given by its name or by its ID, not by both")
+		case found.Name == "":
+			out.Topic, err = nil, cmp.Or(listErr, error(kerr.UnknownTopicID))
+		default:
+			out.Topic, err = &found.Name, c.broker.deleteTopicByID(ctx, found)
 		}
 		out.ErrorCode, out.ErrorMessage = adminError(err)
 		r.Topics = append(r.Topics, out)
@@ -144,10 +214,51 @@ func (c *conn) deleteTopics(ctx context.Context, q *kmsg.DeleteTopicsRequest, r 
 	return nil
 }
 
+// findTopicIDs returns the names and native IDs of the topics that are given by ID, if the user may describe them.
+func (c *conn) findTopicIDs(ctx context.Context, refs []topicRef) (map[[16]byte]protocol.TopicSummary, error) {
+	found := map[[16]byte]protocol.TopicSummary{}
+	for _, ref := range refs {
+		if ref.id != [16]byte{} {
+			found[ref.id] = protocol.TopicSummary{}
+		}
+	}
+	if len(found) == 0 {
+		return nil, nil
+	}
+	return found, c.describeAll(ctx, func(t clusterinfo.TopicReplicas) error {
+		if _, wanted := found[topicUUID(t.ID)]; wanted {
+			found[topicUUID(t.ID)] = protocol.TopicSummary{Name: t.Name, ID: t.ID}
+		}
+		return nil
+	})
+}
+
+func (b *broker) deleteTopic(ctx context.Context, name string) error {
+	if err := checkTopic(name); err != nil {
+		return err
+	}
+	return b.ask(ctx, protocol.OpTopicDelete, 0, name, nil, nil)
+}
+
+// deleteTopicByID does not delete a later topic of the same name. A broker up to release 0.4.0 cannot ensure that.
+func (b *broker) deleteTopicByID(ctx context.Context, t protocol.TopicSummary) error {
+	if b.Hello().Features&protocol.FeatureBind == 0 {
+		return refuse(kerr.UnsupportedVersion, "deleting a topic by its ID needs a broker of a release after 0.4.0")
+	}
+	err := b.deleteTopic(binding.With(ctx, &binding.Scope{Opcode: protocol.OpTopicDelete, Topic: t.ID, Version: binding.Any}), t.Name)
+	if errors.Is(err, protocol.UnknownTopic) {
+		return kerr.UnknownTopicID
+	}
+	return err
+}
+
 func (c *conn) createPartitions(ctx context.Context, q *kmsg.CreatePartitionsRequest, r *kmsg.CreatePartitionsResponse) error {
-	for _, t := range q.Topics {
+	for t, err := range distinct(q.Topics, func(t kmsg.CreatePartitionsRequestTopic) string { return t.Topic }) {
+		if err == nil {
+			err = c.addPartitions(ctx, t, q.ValidateOnly)
+		}
 		out := kmsg.CreatePartitionsResponseTopic{Topic: t.Topic}
-		out.ErrorCode, out.ErrorMessage = adminError(c.addPartitions(ctx, t, q.ValidateOnly))
+		out.ErrorCode, out.ErrorMessage = adminError(err)
 		r.Topics = append(r.Topics, out)
 	}
 	return nil
@@ -222,7 +333,6 @@ func (c *conn) trim(ctx context.Context, topic *protocol.TopicInfo, p kmsg.Delet
 	if upgraded {
 		flags, to = protocol.CleanupExact, protocol.At(min(uint64(p.Offset), now.End)) // -1 becomes the end
 	}
-	defer entry(&c.server.trims, partitionName{topic.Name, p.Partition}).Add(1)
 	var reply protocol.CleanupReply
 	if err := c.broker.ask(ctx, protocol.OpTopicTrim, flags, topic.Name, &protocol.TopicTrim{Partition: uint32(p.Partition), To: to}, &reply); err != nil {
 		return -1, err

@@ -88,9 +88,9 @@ func TestAdminRefusesWhatItCannotHonor(t *testing.T) {
 		e := start(t)
 		ctx, admin := t.Context(), kadm.NewClient(e.franz())
 		for name, values := range map[string][]string{
-			"retention.ms": {"", "-2", "1h", "9223372036854775808"}, "segment.bytes": {"1"}, "cleanup.policy": {"", "keep"}, "min.cleanable.dirty.ratio": {"NaN", "2"},
+			"retention.ms": {"", "-2", "1h", "9223372036854775808"}, "segment.bytes": {"1"}, "cleanup.policy": {",", "keep"}, "min.cleanable.dirty.ratio": {"NaN", "2"},
 			"message.timestamp.type": {"AppendTime"}, "compression.type": {"brotli"}, "min.insync.replicas": {"3"}, "max.compaction.lag.ms": {"-1"},
-			"remote.storage.enable": {"true"}, "preallocate": {"1"}, "flush.messages": {"0"}, "retention.hours": {"1"},
+			"remote.storage.enable": {"yes"}, "preallocate": {"1"}, "flush.messages": {"0"}, "retention.hours": {"1"},
 		} {
 			for _, value := range values {
 				r, err := admin.CreateTopic(ctx, 1, 3, map[string]*string{name: &value}, "orders")
@@ -132,7 +132,7 @@ func TestAdminAltersAllConfigsOfARequestOrNone(t *testing.T) {
 		before, atOnce := configsOf(t, admin, "orders"), kadm.AlterConfig{Name: "retention.ms", Value: new("0")}
 		require.NoError(t, alter(admin.ValidateAlterTopicConfigs, atOnce))
 		require.ErrorIs(t, alter(admin.AlterTopicConfigs, atOnce, kadm.AlterConfig{Name: "unknown", Value: new("1")}), kerr.InvalidConfig)
-		require.ErrorIs(t, alter(admin.AlterTopicConfigs, atOnce, policy(kadm.SubtractConfig, "delete")), kerr.InvalidConfig)
+		require.ErrorIs(t, alter(admin.AlterTopicConfigs, atOnce, policy(kadm.SubtractConfig, "keep")), kerr.InvalidConfig)
 		require.NoError(t, alter(admin.AlterTopicConfigs, kadm.AlterConfig{Name: "compression.type", Value: new("producer")}))
 		require.Equal(t, before, configsOf(t, admin, "orders"))
 
@@ -282,32 +282,6 @@ func TestDeletedRecordsStayUnreadable(t *testing.T) {
 	}
 }
 
-func TestReaderLearnsOfRecordsThatAnotherGatewayDeleted(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t)
-		e.createTopic("orders", 1)
-		for range 20 {
-			e.publish(client.Message{})
-		}
-		s := e.socket()
-		fetchOne := func(offset int64) error {
-			q := fetchFrom(offset)
-			q.Topics[0].Partitions[0].PartitionMaxBytes = 1
-			return s.fetch(q).Err
-		}
-		require.NoError(t, fetchOne(0))
-		b, err := e.gateways[0].connect(t.Context())
-		require.NoError(t, err)
-		defer b.release()
-		require.NoError(t, b.ask(t.Context(), protocol.OpTopicTrim, protocol.CleanupExact, "orders", &protocol.TopicTrim{To: protocol.At(19)}, nil))
-		for offset := int64(1); err == nil && offset < 19; offset++ {
-			testenv.Sleep(startAge / 10)
-			err = fetchOne(offset)
-		}
-		require.ErrorIs(t, err, kerr.OffsetOutOfRange)
-	})
-}
-
 // deleteBefore returns the new start of orders/0.
 func (e *env) deleteBefore(offset int64) int64 {
 	r := e.socket().ask(&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "orders",
@@ -366,5 +340,52 @@ func TestAuthorizedOperationsAreTheUsersRights(t *testing.T) {
 		configs, err := kadm.NewClient(g.writer).DescribeBrokerConfigs(t.Context(), 1)
 		require.NoError(t, err)
 		require.NoError(t, configs[0].Err, "the defaults of topics are left out")
+	})
+}
+
+func TestTwoReplicasBecomeThreeInACluster(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			e, want := begin(t), 2
+			if e.cluster != nil {
+				want = 3
+			}
+			created, err := kadm.NewClient(e.franz()).CreateTopic(t.Context(), 1, 2, nil, "orders")
+			require.NoError(t, err)
+			require.EqualValues(t, want, created.ReplicationFactor)
+			require.EqualValues(t, want, e.setting("orders", protocol.SettingReplicas))
+		})
+	}
+}
+
+func TestDeletingATopicByIDSparesItsSuccessor(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			e := begin(t)
+			e.createTopic("orders", 1)
+			b := e.connect()
+			id, err := b.topicID(t.Context(), "orders")
+			require.NoError(t, err)
+			q := &kmsg.DeleteTopicsRequest{Version: 6, Topics: []kmsg.DeleteTopicsRequestTopic{{TopicID: topicUUID(id)}}}
+			require.Equal(t, []kmsg.DeleteTopicsResponseTopic{{Topic: new("orders"), TopicID: topicUUID(id)}}, e.socket().ask(q).(*kmsg.DeleteTopicsResponse).Topics)
+			e.createTopic("orders", 1)
+			require.Equal(t, kerr.UnknownTopicID.Code, e.socket().ask(q).(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode)
+			require.Equal(t, kerr.UnknownTopicID, b.deleteTopicByID(t.Context(), protocol.TopicSummary{Name: "orders", ID: id}))
+		})
+	}
+}
+
+func TestATopicThatIsNamedTwiceIsNotChanged(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, invalid := start(t).socket(), kerr.InvalidRequest.Code
+		a := kmsg.CreateTopicsRequestTopic{Topic: "a", NumPartitions: 1, ReplicationFactor: 1}
+		b := kmsg.CreateTopicsRequestTopic{Topic: "b", NumPartitions: 1, ReplicationFactor: 1}
+		created := s.ask(&kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{a, b, a}}).(*kmsg.CreateTopicsResponse).Topics
+		require.Len(t, created, 2)
+		require.Equal(t, []int16{invalid, 0}, []int16{created[0].ErrorCode, created[1].ErrorCode})
+		grown := s.ask(&kmsg.CreatePartitionsRequest{Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "b", Count: 2}, {Topic: "b", Count: 3}}})
+		require.Equal(t, invalid, grown.(*kmsg.CreatePartitionsResponse).Topics[0].ErrorCode)
+		deleted := s.ask(&kmsg.DeleteTopicsRequest{TopicNames: []string{"a", "b", "b"}}).(*kmsg.DeleteTopicsResponse).Topics
+		require.Equal(t, []int16{kerr.UnknownTopicOrPartition.Code, invalid}, []int16{deleted[0].ErrorCode, deleted[1].ErrorCode})
 	})
 }

@@ -15,12 +15,18 @@ import (
 func TestUnsupportedTransactionsFailWhereEachClientReportsIt(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
+		logged := e.recordLog()
 		require.ErrorIs(t, e.franz(kgo.TransactionalID("t")).BeginTransaction(), kerr.TransactionalIDAuthorizationFailed)
 
 		find := &kmsg.FindCoordinatorRequest{Version: 2, CoordinatorKey: "t", CoordinatorType: 1}
 		librdkafka := e.socket()
 		librdkafka.ask(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: "librdkafka"})
 		require.Contains(t, *librdkafka.ask(find).(*kmsg.FindCoordinatorResponse).ErrorMessage, "does not support Kafka transactions")
+
+		java := e.socket()
+		java.ask(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: javaClient})
+		require.Equal(t, kerr.UnsupportedVersion.Code, java.ask(find).(*kmsg.FindCoordinatorResponse).ErrorCode)
+		require.Equal(t, 1, logged("does not support Kafka transactions"))
 
 		kafkaJS := e.socket()
 		kafkaJS.ask(&kmsg.ApiVersionsRequest{Version: 2})

@@ -3,6 +3,7 @@ package native
 import (
 	"context"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -29,6 +30,11 @@ func (c *Conn) Probe(ctx context.Context, topic string, create bool) (protocol.O
 
 // openOwn opens a handle that is not shared, and is therefore closed with its last user.
 func (l *sharedLink) openOwn(ctx context.Context, name partitionName, flags uint8) (*Partition, error) {
+	return l.startOpen(name, flags).await(ctx)
+}
+
+// startOpen sends OPEN. The caller awaits the result.
+func (l *sharedLink) startOpen(name partitionName, flags uint8) *Partition {
 	h := &handle{link: l, name: name, opened: make(chan struct{}), stale: true, users: 2} // the caller and the request
 	p := &Partition{at: time.Now(), handle: h}
 	l.mu.Lock()
@@ -44,6 +50,11 @@ func (l *sharedLink) openOwn(ctx context.Context, name partitionName, flags uint
 		close(h.opened)
 	})
 	l.mu.Unlock()
+	return p
+}
+
+func (p *Partition) await(ctx context.Context) (*Partition, error) {
+	h := p.handle
 	select {
 	case <-h.opened:
 		if h.err != nil {
@@ -66,13 +77,32 @@ func (p *Partition) Close() {
 // Older reports whether the fields of p are older than age.
 func (p *Partition) Older(age time.Duration) bool { return time.Since(p.at) > age }
 
-// Refresh reads the fields again. They keep their values if that fails, since the next use of p meets the same error.
-func (p *Partition) Refresh(ctx context.Context) {
-	p.at = time.Now()
-	if again, err := p.handle.link.openOwn(ctx, p.handle.name, protocol.OpenNoCreate); err == nil {
-		p.OpenReply, p.Items = again.OpenReply, again.Items
-		again.Close()
+// Refresh reads the fields of partitions again, from the topics that now have their names, and reports for each whether
+// it could. Otherwise they keep their values. A partition may be nil.
+func Refresh(ctx context.Context, partitions ...*Partition) []bool {
+	done, now := make([]bool, 0, len(partitions)), time.Now()
+	for chunk := range slices.Chunk(partitions, fanOut) {
+		var opening [fanOut]*Partition
+		for i, p := range chunk {
+			if p != nil {
+				p.at, opening[i] = now, p.handle.link.startOpen(p.handle.name, protocol.OpenNoCreate)
+			}
+		}
+		for i, p := range chunk {
+			done = append(done, p != nil && p.adopt(ctx, opening[i]))
+		}
 	}
+	return done
+}
+
+// adopt takes the fields of a partition from startOpen, and closes that.
+func (p *Partition) adopt(ctx context.Context, again *Partition) bool {
+	if _, err := again.await(ctx); err != nil {
+		return false
+	}
+	p.OpenReply, p.Items = again.OpenReply, again.Items
+	again.Close()
+	return true
 }
 
 // Subscribe starts a stream that delivers to in. UnsubscribeAll ends it.

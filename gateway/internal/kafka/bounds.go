@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // The configs that bound the timestamps of producers. The first is the default of the other two.
@@ -49,8 +50,17 @@ func (b *timeBounds) check(millis int64) error {
 	return nil
 }
 
-// renewTimeBounds reads the bounds of the batches' topics. After an error a line keeps those that it had.
-func (p *publication) renewTimeBounds(ctx context.Context, batches []*batch) {
+// maxBatchOf returns a topic's max.message.bytes if that is below the lowest limit that the broker can have, or else 0.
+func maxBatchOf(set labels.Set, brokerLimit uint32) int {
+	n, err := numberForm.parse(set[labelPrefix+maxMessageBytes])
+	if lowest := protocol.SettingMaxMessageBytes.Spec().Min; err != nil || n >= lowest || uint64(brokerLimit) != lowest {
+		return 0
+	}
+	return max(int(n), 1)
+}
+
+// renewBounds reads the bounds of the batches' topics. After an error a line keeps those that it had.
+func (p *publication) renewBounds(ctx context.Context, batches []*batch) {
 	var topic string
 	var reply labels.TopicReply
 	var err error
@@ -64,6 +74,7 @@ func (p *publication) renewTimeBounds(ctx context.Context, batches []*batch) {
 		}
 		if err == nil {
 			b.line.bounds = timeBoundsOf(reply.Labels)
+			b.line.maxBatch = maxBatchOf(reply.Labels, b.line.partition.MaxMessage)
 		}
 	}
 }

@@ -1,0 +1,61 @@
+package kafka
+
+import (
+	"bytes"
+	"context"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// noOffsetMark begins the metadata of a position that Kafka clients read as "no offset" (decision 239). It is not UTF-8,
+// which Kafka requires of metadata.
+const noOffsetMark = "\xffkafka-no-offset\xff"
+
+// resolveNegative converts the negative offsets of a commit, which the broker cannot store, and returns the positions that
+// are still to be stored. -2 becomes the start of the partition. Any other keeps the group's offset and marks it.
+func (c *conn) resolveNegative(ctx context.Context, group string, all positions) positions {
+	negative := slices.DeleteFunc(all.with(nil), func(p *position) bool { return int64(p.Offset.Offset) >= 0 })
+	if len(negative) == 0 {
+		return all
+	}
+	hasMetadata, err := c.broker.servesGroupCalls(ctx)
+	negative.fail(err)
+	negative.with(nil).eachTopic(func(topic string, list positions) {
+		stored, err := c.broker.committed(ctx, group, topic, list.partitions())
+		list.fail(err)
+		for _, p := range list.with(nil) {
+			switch now, exists := stored[int32(p.Partition)]; {
+			case !exists:
+				p.err = kerr.UnknownTopicOrPartition
+			case int64(p.Offset.Offset) == earliest:
+				p.Offset.Offset, p.err = c.broker.startOf(ctx, p.name())
+			case !hasMetadata:
+				p.err = kerr.OffsetOutOfRange
+			default:
+				p.Offset.Offset, p.Metadata = now.Committed, append([]byte(noOffsetMark), p.Metadata...)
+			}
+		}
+	})
+	return slices.DeleteFunc(slices.Clone(all), func(p *position) bool { return p.Offset.Offset == protocol.NoStop })
+}
+
+func (b *broker) startOf(ctx context.Context, name partitionName) (uint64, error) {
+	partition, err := b.open(ctx, name)
+	if err != nil {
+		return 0, err
+	}
+	defer partition.Close()
+	return partition.Start, nil
+}
+
+// setStored takes the offset and the metadata that the broker has.
+func (p *position) setStored(offset uint64, metadata []byte) {
+	metadata, marked := bytes.CutPrefix(metadata, []byte(noOffsetMark))
+	if marked {
+		offset = protocol.NoStop
+	}
+	p.Offset.Offset, p.Metadata = offset, metadata
+}

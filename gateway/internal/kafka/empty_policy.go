@@ -1,0 +1,86 @@
+package kafka
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// An empty cleanup.policy keeps every message, whatever the retention configs say. The broker has no such policy, so the
+// topic gets the settings of keepForever, and only its labels have the retention configs (decision 239).
+
+const (
+	emptyPolicy = 0 // as a value of protocol.SettingCleanup
+	policyLabel = labelPrefix + "cleanup.policy"
+)
+
+var (
+	keepForever = protocol.TopicSettings{
+		{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupDelete)},
+		{ID: protocol.SettingRetention},
+		{ID: protocol.SettingRetentionBytes},
+	}
+	retentionConfigs = []*topicConfig{findConfig("retention.ms"), findConfig("retention.bytes")}
+)
+
+// override returns the settings with the changes applied.
+func override(settings protocol.TopicSettings, changes ...protocol.Setting) protocol.TopicSettings {
+	kept := slices.DeleteFunc(slices.Clone(settings), func(s protocol.Setting) bool {
+		_, changed := protocol.TopicSettings(changes).Get(s.ID)
+		return changed
+	})
+	return append(kept, changes...)
+}
+
+func (d *definition) hasEmptyPolicyLabel() bool {
+	text, labeled := d.Labels[policyLabel]
+	return labeled && text == ""
+}
+
+// decodeEmptyPolicy replaces keepForever with what the Kafka client has set, unless another interface has changed one of
+// those settings since.
+func (d *definition) decodeEmptyPolicy() {
+	changed := slices.ContainsFunc(keepForever, func(s protocol.Setting) bool { return settingOf(d.settings, s.ID) != s.Value })
+	if changed || !d.hasEmptyPolicyLabel() {
+		return
+	}
+	d.settings = override(d.settings, protocol.Setting{ID: protocol.SettingCleanup, Value: emptyPolicy})
+	for _, t := range retentionConfigs {
+		value, err := t.parse(d.Labels[labelPrefix+t.name])
+		if err != nil {
+			value = settingOf(d.Defaults, t.setting)
+		}
+		d.settings = override(d.settings, protocol.Setting{ID: t.setting, Value: value})
+	}
+}
+
+// encodeEmptyPolicy completes a revision that begins, keeps or ends an empty policy.
+func (r *revision) encodeEmptyPolicy() {
+	next := override(r.now.settings, r.Settings...)
+	_, named := r.Settings.Get(protocol.SettingCleanup)
+	switch {
+	case settingOf(next, protocol.SettingCleanup) == emptyPolicy:
+		r.labelRetention()
+		r.Settings = override(r.Settings, keepForever...)
+	case settingOf(r.now.settings, protocol.SettingCleanup) == emptyPolicy:
+		for _, t := range retentionConfigs {
+			r.Settings = override(r.Settings, protocol.Setting{ID: t.setting, Value: settingOf(next, t.setting)})
+		}
+	case r.now.hasEmptyPolicyLabel() && !named: // another interface has ended it
+		r.Remove = append(r.Remove, policyLabel)
+	}
+}
+
+// labelRetention updates the labels of the retention configs that the revision omits, since another interface may have
+// changed their settings.
+func (r *revision) labelRetention() {
+	for _, t := range retentionConfigs {
+		if _, named := r.Settings.Get(t.setting); named {
+			continue
+		}
+		_, labeled := r.now.Labels[labelPrefix+t.name]
+		if labeled || settingOf(r.now.settings, t.setting) != settingOf(r.now.Defaults, t.setting) {
+			r.Set[labelPrefix+t.name], _ = r.now.describeSetting(t)
+		}
+	}
+}
