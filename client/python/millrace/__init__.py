@@ -4,6 +4,8 @@ from ._async import AsyncClient
 from ._client import Client
 from ._durations import Duration
 from ._errors import BatchError, Dead, MillraceError, Release, RetryIn, Snooze, UnknownOutcomeError
+from ._hook import Hook
+from ._pool import Processes
 from ._runner import Handler
 from ._types import Job, Message, Outgoing, Page, Priority, Published, Status
 
@@ -14,12 +16,14 @@ __all__ = [
     "Dead",
     "Duration",
     "Handler",
+    "Hook",
     "Job",
     "Message",
     "MillraceError",
     "Outgoing",
     "Page",
     "Priority",
+    "Processes",
     "Published",
     "Release",
     "RetryIn",

@@ -13,8 +13,10 @@ from ._client import Client, from_environment
 from ._connection import Scope
 from ._durations import Duration, seconds
 from ._errors import not_sent
-from ._publisher import Call
-from ._runner import Handler, Runner
+from ._hook import Hook, publishing
+from ._pool import Pool, Processes
+from ._publisher import Call, outgoing
+from ._runner import Handler, LocalRunner
 from ._signals import stop_on_signal
 from ._threads import Callback, Mailbox
 from ._types import ID, Key, Outgoing, Page, Priority, Published, Status
@@ -45,9 +47,10 @@ class AsyncClient:
         token: str | None = None,
         ssl: SSLContext | None = None,
         timeout: Duration = 30,
+        hook: Hook | None = None,
     ) -> None:
         urls, token = from_environment(urls, token)
-        self._client = Client(urls, token=token, ssl=ssl, timeout=timeout)
+        self._client = Client(urls, token=token, ssl=ssl, timeout=timeout, hook=hook)
         self._last_mailbox: Mailbox | None = None
 
     async def __aenter__(self) -> Self:
@@ -82,13 +85,15 @@ class AsyncClient:
         message = Outgoing(
             value, key=key, id=id, delay=delay, priority=priority, ttl=ttl, headers=headers, job_timeout=job_timeout
         )
-        return (await self._publish(Call.of_one(topic, message))).one()
+        with publishing(self._client._hook, topic, [message]) as (message,):
+            return (await self._publish(Call.of_one(topic, message))).one()
 
     async def publish_many(
         self, topic: str, values: Iterable[object], *, ids: Iterable[ID] | None = None
     ) -> list[Published]:
         """Stores values, or `Outgoing` messages, in order. If any of them fails, it raises BatchError."""
-        return (await self._publish(Call.of_many(topic, values, ids))).many()
+        with publishing(self._client._hook, topic, outgoing(values, ids)) as messages:
+            return (await self._publish(Call.of_many(topic, messages))).many()
 
     async def read(
         self, topic: str, *, cursor: str | None = None, start: str = "start", limit: int = 100, wait: Duration = 0
@@ -126,6 +131,7 @@ class AsyncClient:
         handler: Handler,
         *,
         concurrency: int = 1,
+        processes: bool | Processes = False,
         timeout: Duration | None = None,
         drain_timeout: Duration = 30,
         extend_for: Duration = 600,
@@ -136,7 +142,8 @@ class AsyncClient:
         """Runs jobs until `stop` is set, or without it until SIGTERM or SIGINT, and then drains."""
         options = Options(concurrency, timeout, drain_timeout, extend_for, create, name)
         loop = asyncio.get_running_loop()
-        runner = Runner(handler, Mailbox(loop))
+        hook = self._client._hook
+        runner = Pool(handler, hook, concurrency, processes) if processes else LocalRunner(handler, hook, Mailbox(loop))
         ended, wake = self._future()
         with contextlib.nullcontext(stop.is_set) if stop else stop_on_signal() as stopped:
             transport = self._client._session().http

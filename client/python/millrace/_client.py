@@ -16,9 +16,11 @@ from urllib.parse import quote
 
 from ._durations import Duration, encode_duration, seconds
 from ._errors import MillraceError
+from ._hook import Hook, publishing
 from ._http import POOL_SIZE, Request, Transport, parse, topic_path
-from ._publisher import Call, Publisher
-from ._runner import Handler, Runner
+from ._pool import Pool, Processes
+from ._publisher import Call, Publisher, outgoing
+from ._runner import Handler, LocalRunner
 from ._signals import stop_on_signal
 from ._threads import Threads, log
 from ._types import (
@@ -66,9 +68,11 @@ class Client:
         token: str | None = None,
         ssl: SSLContext | None = None,
         timeout: Duration = 30,
+        hook: Hook | None = None,
     ) -> None:
         self._new_transport = functools.partial(_transport, urls, token, ssl, seconds(timeout))
         self._new_transport()  # checks the arguments
+        self._hook = hook
         self._sessions: dict[int, Session] = {}  # by process ID
 
     def _session(self) -> Session:
@@ -104,11 +108,13 @@ class Client:
         message = Outgoing(
             value, key=key, id=id, delay=delay, priority=priority, ttl=ttl, headers=headers, job_timeout=job_timeout
         )
-        return self._session().publisher.run(Call.of_one(topic, message)).one()
+        with publishing(self._hook, topic, [message]) as (message,):
+            return self._session().publisher.run(Call.of_one(topic, message)).one()
 
     def publish_many(self, topic: str, values: Iterable[object], *, ids: Iterable[ID] | None = None) -> list[Published]:
         """Stores values, or `Outgoing` messages, in order. If any of them fails, it raises BatchError."""
-        return self._session().publisher.run(Call.of_many(topic, values, ids)).many()
+        with publishing(self._hook, topic, outgoing(values, ids)) as messages:
+            return self._session().publisher.run(Call.of_many(topic, messages)).many()
 
     def ensure_queue(
         self,
@@ -212,6 +218,7 @@ class Client:
         handler: Handler,
         *,
         concurrency: int = 1,
+        processes: bool | Processes = False,
         timeout: Duration | None = None,
         drain_timeout: Duration = 30,
         extend_for: Duration = 600,
@@ -221,7 +228,8 @@ class Client:
     ) -> None:
         """Runs jobs until `stop` is set, or without it until SIGTERM or SIGINT, and then drains."""
         options = Options(concurrency, timeout, drain_timeout, extend_for, create, name)
-        runner = Runner(handler)
+        hook = self._hook
+        runner = Pool(handler, hook, concurrency, processes) if processes else LocalRunner(handler, hook)
         ended = threading.Event()
         with contextlib.nullcontext(stop.is_set) if stop else stop_on_signal() as stopped:
             worker = Worker(self._session().http, topic, queue, runner, options, stopped)

@@ -84,6 +84,10 @@ class _Delayed(Exception):
         super().__init__(reason)
         self.delay = min(max(0, seconds(delay)), 49 * 24 * 3600)
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # Bypasses __init__, whose parameters are not `args`, and may be others in a subclass.
+        return Exception.__new__, (type(self), *self.args), vars(self)
+
 
 class RetryIn(_Delayed):
     """Fails this attempt, and retries after `delay` instead of the queue's backoff."""

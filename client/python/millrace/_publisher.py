@@ -7,7 +7,7 @@ import collections
 import copy
 import threading
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from ._batch import Line, Result, send_batch
@@ -30,6 +30,15 @@ MAX_BYTES = 800 << 10  # with the options of each line, still below the 1 MiB th
 NOT_TRIED = not_sent("earlier messages used up the timeout")
 
 
+def outgoing(values: Iterable[object], ids: Iterable[ID] | None) -> list[Outgoing]:
+    if isinstance(values, str | bytes | bytearray | Mapping):
+        raise TypeError(f"publish_many takes a list of values, not a {type(values).__name__}")
+    if ids is None:
+        return [v if isinstance(v, Outgoing) else Outgoing(v) for v in values]
+    pairs = zip(values, ids, strict=True)
+    return [replace(v, id=id) if isinstance(v, Outgoing) else Outgoing(v, id=id) for v, id in pairs]
+
+
 class Call:
     """The messages of one publish or publish_many, by index."""
 
@@ -49,14 +58,7 @@ class Call:
         return Call(topic, {0: Line(message)}, [NOT_TRIED])
 
     @staticmethod
-    def of_many(topic: str, values: Iterable[object], ids: Iterable[ID] | None) -> "Call":
-        if isinstance(values, str | bytes | bytearray | Mapping):
-            raise TypeError(f"publish_many takes a list of values, not a {type(values).__name__}")
-        if ids is None:
-            messages = [v if isinstance(v, Outgoing) else Outgoing(v) for v in values]
-        else:
-            pairs = zip(values, ids, strict=True)
-            messages = [replace(v, id=id) if isinstance(v, Outgoing) else Outgoing(v, id=id) for v, id in pairs]
+    def of_many(topic: str, messages: Sequence[Outgoing]) -> "Call":
         lines = {}
         results: list[Result] = [NOT_TRIED] * len(messages)
         for i, message in enumerate(messages):

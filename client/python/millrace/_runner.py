@@ -2,15 +2,20 @@
 
 import asyncio
 import contextvars
+import functools
 import inspect
 import threading
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from typing import Protocol
 
+from ._hook import Hook, call_handler
 from ._outcome import RELEASE, Outcome, describe, raised, returned
 from ._threads import Callback, Mailbox, Threads, set_inherited_daemon, spawn
 from ._types import Job
+
+GRACE = 1.0  # seconds that a cancelled handler has to end
 
 Handler = Callable[[Job], object]
 """A plain or async function. What it returns is the job's result."""
@@ -28,14 +33,31 @@ class Run:
         self.task: asyncio.Task[Outcome] | None = None
 
 
-class Runner:
-    def __init__(self, handler: Handler, mailbox: Mailbox | None = None) -> None:
+class Runner(Protocol):
+    """How a worker runs handlers: in its own process, or in a Pool."""
+
+    def ready(self) -> bool:
+        """Returns whether to receive jobs yet, or raises the reason why none can run."""
+
+    def start(self, run: Run, on_end: OnEnd) -> None: ...
+
+    def cancel(self, run: Run) -> None: ...
+
+    def close(self) -> None: ...
+
+
+def check_handler(handler: object) -> None:
+    if not callable(handler):
+        raise TypeError("the handler must be a function")
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise TypeError("the handler must not be a generator, because calling one runs none of its code")
+
+
+class LocalRunner:
+    def __init__(self, handler: Handler, hook: Hook | None, mailbox: Mailbox | None = None) -> None:
         """Without the mailbox of an event loop, it starts a loop when a handler needs one."""
-        if not callable(handler):
-            raise TypeError("the handler must be a function")
-        if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
-            raise TypeError("the handler must not be a generator, because calling one runs none of its code")
-        self._handler = handler
+        check_handler(handler)
+        self._handler = functools.partial(call_handler, hook, handler) if hook else handler
         self._is_async = inspect.iscoroutinefunction(handler)
         self._context = contextvars.copy_context()
         self._threads = Threads("millrace-job", linger=None)  # handlers may keep connections in thread-local storage
@@ -45,9 +67,12 @@ class Runner:
         self._closed = asyncio.Event()
         self._daemon = threading.current_thread().daemon
 
+    def ready(self) -> bool:
+        return True
+
     def start(self, run: Run, on_end: OnEnd) -> None:
         if self._is_async:
-            self._loop().post(lambda: self._create_task(run, None, on_end))
+            self._loop().post(lambda: self._create_task(run, None, self._context.copy(), on_end))
         else:
             self._threads.submit(lambda: self._call(run, on_end))
 
@@ -81,21 +106,24 @@ class Runner:
             return lambda: on_end(RELEASE, True)
         set_inherited_daemon(self._daemon)
         run.started = time.monotonic()
+        context = self._context.copy()
         try:
-            result = self._context.copy().run(self._handler, run.job)
+            result = context.run(self._handler, run.job)
             if result is not None and inspect.isawaitable(result):
-                return lambda: self._loop().post(lambda: self._create_task(run, result, on_end))
+                return lambda: self._loop().post(lambda: self._create_task(run, result, context, on_end))
             outcome = returned(run.job, result)
         except BaseException as error:
             outcome = raised(run.job, error)
         return lambda: on_end(outcome, True)
 
-    def _create_task(self, run: Run, result: Awaitable[object] | None, on_end: OnEnd) -> None:
+    def _create_task(
+        self, run: Run, result: Awaitable[object] | None, context: contextvars.Context, on_end: OnEnd
+    ) -> None:
         def done(task: asyncio.Task[Outcome]) -> None:
             run.task = None
             on_end(RELEASE if task.cancelled() or task.exception() else task.result(), False)
 
-        run.task = asyncio.create_task(self._await(run, result), context=self._context.copy())
+        run.task = asyncio.create_task(self._await(run, result), context=context)
         run.task.add_done_callback(done)
         if run.job.cancelled.is_set():
             run.task.cancel()

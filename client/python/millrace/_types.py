@@ -139,12 +139,22 @@ class Message:
         )
 
 
+class _Event(threading.Event):
+    """Can be pickled. The copy starts in the same state, and is independent."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _Event, (), self.is_set() or None  # None skips __setstate__
+
+    def __setstate__(self, _: object) -> None:
+        self.set()
+
+
 @dataclass(frozen=True)
 class Job(Message):
     """One delivery. `cancelled` is set when it times out, its lease is lost or the drain timeout expires."""
 
     attempt: int
-    cancelled: threading.Event = field(default_factory=threading.Event, repr=False, compare=False)
+    cancelled: threading.Event = field(default_factory=_Event, repr=False, compare=False)
 
 
 @dataclass(frozen=True)

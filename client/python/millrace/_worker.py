@@ -18,7 +18,7 @@ from ._durations import Duration, encode_duration, seconds
 from ._errors import FinalError, MillraceError
 from ._http import Request, Transport, backoff, parse, topic_path
 from ._outcome import ACK, RELEASE, Outcome, label
-from ._runner import Run, Runner
+from ._runner import GRACE, Run, Runner
 from ._settle import settle
 from ._threads import Callback, log, spawn
 from ._types import MAX_TIMEOUT_MS, TIMEOUT_HEADER, Fields, Job
@@ -29,7 +29,6 @@ MAX_RECEIVE = 1000
 MAX_SETTLE = 250  # with results, a request stays below the 1 MiB that nginx allows by default
 SETTLE_TRIES = 3  # at least, so that a late settlement gets past nodes that are down
 TICK = 0.05  # seconds between checks of the time and of a stop
-GRACE = 1.0  # seconds that a cancelled handler has to end
 
 
 class Options:
@@ -168,11 +167,15 @@ class Worker:
 
     def _supervise(self) -> None:
         try:
+            while not self._runner.ready() and not self._stopping():
+                time.sleep(TICK)
             spawn("millrace-settle", lambda: self._send(self._settlements))
             spawn("millrace-extend", lambda: self._send(self._extensions))
             receiver = spawn("millrace-receive", lambda: self._guard(self._receive))
             while True:
                 time.sleep(self._tick)
+                if not self._stopping():
+                    self._guard(self._runner.ready)
                 with self._lock:
                     busy = self._check(time.monotonic()) or self._unsettled
                     if self._stopping() and not busy and not receiver.is_alive():

@@ -1,0 +1,116 @@
+"""A worker's child process. It runs one job at a time on its main thread, and holds no lease."""
+
+import asyncio
+import contextlib
+import contextvars
+import faulthandler
+import inspect
+import multiprocessing
+import os
+import pickle
+import signal
+import sys
+import time
+from collections.abc import Awaitable
+from multiprocessing.connection import Connection
+from pathlib import Path
+
+from ._outcome import Outcome, describe, raised, returned
+from ._runner import GRACE, Handler
+from ._threads import Callback, log, spawn
+from ._types import Job
+
+
+def main(jobs: Connection, cancel: Connection, max_memory: int | None) -> None:
+    """Answers the setup with an error or None, and each job with its outcome and whether memory is over the limit."""
+    os.setsid()  # keeps Ctrl-C away, and lets one signal end everything that a handler has started
+    _ignore_sigterm()
+    faulthandler.enable()
+    with contextlib.suppress(EOFError, ConnectionError), asyncio.Runner() as loop:
+        initializer, handler = jobs.recv()
+        _die_with_parent()
+        caller = _Caller(loop)
+        spawn("millrace-cancel", lambda: caller.watch(cancel))
+        try:
+            if initialize := pickle.loads(initializer):
+                initialize()
+            handler = pickle.loads(handler)  # its imports may need the initializer
+        except Exception as error:
+            log.exception("a worker process cannot start")
+            jobs.send(describe(error))
+            return
+        jobs.send(None)
+        while job := jobs.recv():
+            outcome = caller.call(handler, job)
+            _flush_output()
+            jobs.send_bytes(pickle.dumps((tuple(outcome), max_memory and _resident_bytes() > max_memory)))
+
+
+class _Caller:
+    def __init__(self, loop: asyncio.Runner) -> None:
+        self._loop = loop
+        self._job: Job | None = None
+        self._cancelled = False
+        self._cancel_task: Callback = lambda: None
+
+    def watch(self, cancel: Connection) -> None:
+        """The pipe closes when the job is cancelled or the parent has died. No job follows either."""
+        cancel.poll(None)
+        self._cancelled = True
+        if self._job:
+            self._job.cancelled.set()
+        with contextlib.suppress(RuntimeError):  # the event loop is closed
+            self._cancel_task()
+        time.sleep(GRACE)
+        os.killpg(0, signal.SIGKILL)
+
+    def call(self, handler: Handler, job: Job) -> Outcome:
+        self._job = job
+        if self._cancelled:
+            job.cancelled.set()
+        context = contextvars.copy_context()
+        try:
+            result = context.run(handler, job)
+            if result is not None and inspect.isawaitable(result):
+                result = self._loop.run(self._await(result), context=context)
+            return returned(job, result)
+        except BaseException as error:
+            return raised(job, error)
+
+    async def _await(self, result: Awaitable[object]) -> object:
+        task = asyncio.current_task()
+        assert task
+        self._cancel_task = lambda: task.get_loop().call_soon_threadsafe(task.cancel)
+        if self._cancelled:
+            task.cancel()
+        return await result
+
+
+def _ignore_sigterm() -> None:
+    """systemd signals all processes of a service. SIG_IGN would be inherited by the programs that handlers start."""
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
+
+
+def _die_with_parent() -> None:
+    """Has Linux kill this process group when the parent's end of a pipe closes, even while native code has the GIL."""
+    if sys.platform == "linux" and (parent := multiprocessing.parent_process()):
+        import fcntl
+
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, -os.getpid())
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
+
+
+def _flush_output() -> None:
+    """Otherwise a later job's crash would lose what this one printed."""
+    with contextlib.suppress(OSError, ValueError, AttributeError):  # a closed or missing stream does not fail a job
+        sys.stdout.flush()
+
+
+def _resident_bytes() -> int:
+    import resource
+
+    if sys.platform == "linux":  # where ru_maxrss starts at the parent's
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
