@@ -1,5 +1,6 @@
 import { BatchError, MillraceError, retriable } from './errors.js';
 import type { Method } from './exchange.js';
+import { around, copyMessage } from './hook.js';
 import { type ClientOptions, refuseUnknown, type Request, topicPath, Transport } from './http.js';
 import type { Content, MessageJSON, Page, Position, Published, Status } from './message.js';
 import { decodeMessage, encodeContent } from './message.js';
@@ -62,6 +63,17 @@ export class Client {
 
   /** Stores a message once, or throws UnknownOutcomeError. Only one with an `id` is resent after a lost answer. */
   async publish(topic: string, value: unknown, options: PublishOptions = {}): Promise<Published> {
+    const { hook } = this.#http;
+    if (!hook?.publish) return await this.#publish(topic, value, options);
+    const { signal, ...content } = options;
+    const message = copyMessage({ ...content, value });
+    return around(next => hook.publish?.(topic, [message], next), () => {
+      const { value, ...changed } = message;
+      return this.#publish(topic, value, { ...changed, signal });
+    });
+  }
+
+  async #publish(topic: string, value: unknown, options: PublishOptions): Promise<Published> {
     const outcome = await this.#publisher.publish(topic, value, options);
     if (outcome instanceof Error) throw outcome;
     return outcome;
@@ -70,6 +82,13 @@ export class Client {
   /** Stores messages, those of one key in order. If some fail, it throws BatchError, which has the outcome of each. */
   async publishMany(topic: string, messages: Iterable<NewMessage>, { signal, ...rest }: Abortable = {}): Promise<Published[]> {
     refuseUnknown(rest);
+    const { hook } = this.#http;
+    if (!hook?.publish) return this.#publishMany(topic, messages, signal);
+    const copies = Array.from(messages, copyMessage);
+    return around(next => hook.publish?.(topic, copies, next), () => this.#publishMany(topic, copies, signal));
+  }
+
+  async #publishMany(topic: string, messages: Iterable<NewMessage>, signal?: AbortSignal): Promise<Published[]> {
     const outcomes = await this.#publisher.publishMany(topic, messages, signal);
     if (outcomes.some(outcome => outcome instanceof Error)) throw new BatchError(outcomes);
     return outcomes as Published[];

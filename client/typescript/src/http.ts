@@ -4,6 +4,7 @@ import { performance } from 'node:perf_hooks';
 import { abortable } from './abort.js';
 import { errorOf, MillraceError, type Problem, stillUnknown, UnknownOutcomeError } from './errors.js';
 import { Exchange, type Method } from './exchange.js';
+import type { Hook } from './hook.js';
 import { Limiter } from './limiter.js';
 import { type Node, Nodes } from './nodes.js';
 import { backoff, sleep } from './time.js';
@@ -23,6 +24,8 @@ export interface ClientOptions {
   logger?: Logger;
   /** For client certificates or a proxy. Default: the connections of the global fetch. */
   fetch?: typeof fetch;
+  /** Runs around each publish and each job. */
+  hook?: Hook;
 }
 
 export interface Request {
@@ -101,9 +104,11 @@ export class Transport {
   /** Of the last request, if it may pass. */
   #outage?: MillraceError;
   #oldRoutesUntil = 0;
+  readonly hook?: Hook;
 
-  constructor({ urls, token = process.env.MILLRACE_TOKEN, timeoutMs = 30_000, logger = console, fetch, ...rest }: ClientOptions) {
+  constructor({ urls, token = process.env.MILLRACE_TOKEN, timeoutMs = 30_000, logger = console, fetch, hook, ...rest }: ClientOptions) {
     refuseUnknown(rest);
+    this.hook = hook;
     urls ??= process.env.MILLRACE_URL ?? 'http://127.0.0.1:7680';
     const list = (typeof urls === 'string' ? urls.split(',') : urls).map(url => url.trim().replace(/\/+$/, ''));
     if (list.length === 0 || !list.every(url => /^https?:\/\/[^@]+$/i.test(url) && URL.canParse(url))) {

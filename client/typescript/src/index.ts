@@ -1,6 +1,7 @@
 export * from './client.js';
 export { BatchError, Dead, MillraceError, Release, RetryIn, Snooze, UnknownOutcomeError } from './errors.js';
 export type { Method } from './exchange.js';
+export type { Hook } from './hook.js';
 export type { ClientOptions, Logger } from './http.js';
 export type { Content, Job, Message, Page, Position, Priority, Published, Status } from './message.js';
 export type { MessageOptions, NewMessage } from './publisher.js';

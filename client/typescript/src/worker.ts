@@ -6,6 +6,7 @@ import { clearTimeout, setImmediate, setTimeout } from 'node:timers';
 import { isGeneratorFunction } from 'node:util/types';
 
 import { MillraceError, retriable } from './errors.js';
+import { around } from './hook.js';
 import { refuseUnknown, type Transport } from './http.js';
 import { Lease, type LeaseContext } from './lease.js';
 import type { Job } from './message.js';
@@ -76,8 +77,9 @@ export class Worker {
     this.#create = create;
     this.#name = name ?? `${basename(process.argv[1] ?? 'node').slice(0, 30)}@${hostname().slice(0, 64)}:${process.pid}`;
     this.#settler = new Settler(http, path, () => this.#wake());
+    const { hook } = http;
     this.#context = {
-      handler,
+      handler: hook?.job ? job => around(next => hook.job?.(job, next), () => handler(job)) : handler,
       settler: this.#settler,
       logger: http.logger,
       timeoutMs: Math.min(limitMs('timeoutMs', timeoutMs), MAX_TIMER_MS),

@@ -1,11 +1,12 @@
 // What only the TypeScript client has. make sdk-test runs this against a broker with authentication.
 import assert from 'node:assert/strict';
+import { AsyncLocalStorage } from 'node:async_hooks';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { Client, type Job, Snooze } from 'millrace-client';
+import { Client, type Hook, type Job, Snooze } from 'millrace-client';
 
 import './transport.test.js';
 
@@ -203,4 +204,35 @@ await test('how a process ends after SIGTERM', { concurrency: true }, async t =>
     await once(child, 'exit');
     assert.deepEqual([child.exitCode, (await client.status(`exit${i}`, 'q', published)).state], [exit, state]);
   })));
+});
+
+await test('the hook surrounds publishes and jobs', async () => {
+  const tenant = new AsyncLocalStorage<unknown>();
+  const hook: Hook = {
+    publish(_, messages, next) {
+      for (const message of messages) Object.assign(message.headers ?? {}, { tenant: 'acme' });
+      return next().catch(() => undefined);
+    },
+    job(job, next) {
+      if (job.text() === 'not called') return undefined;
+      if (job.text() === 'not awaited') return void next();
+      return tenant.run(job.headers.tenant, next).catch((error: unknown) => Promise.reject(new Error(`saw ${String(error)}`)));
+    },
+  };
+  const hooked = new Client({ hook, logger: { warn: () => undefined } });
+  const headers = {};
+  await hooked.ensureQueue('hook', 'q', { max_attempts: 1 });
+  const jobs = await hooked.publishMany('hook', ['not called', 'not awaited', 'a'].map(value => ({ value, headers })));
+  jobs.push(await hooked.publish('hook', 'b', { headers }));
+  assert.deepEqual(headers, {});
+  await assert.rejects(hooked.publish('not a name!', 'a'), { code: 'BAD_NAME' });
+  await assert.rejects(new Client({ hook: { publish: () => undefined } }).publish('hook', 'c'), /next/);
+  const stop = new AbortController();
+  const worker = hooked.work('hook', 'q', () => {
+    throw new Error(String(tenant.getStore()));
+  }, { signal: stop.signal });
+  const statuses = await Promise.all(jobs.map(job => hooked.wait('hook', 'q', job)));
+  stop.abort();
+  await worker;
+  assert.deepEqual(statuses.map(s => /call next|undefined|saw.*acme/.exec(s.error ?? '')?.[0]), ['call next', 'undefined', 'saw Error: acme', 'saw Error: acme']);
 });
