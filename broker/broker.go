@@ -44,6 +44,8 @@ type Options struct {
 	Topics     int                    // maximum number of topics; 0 = 10,000
 	Partitions int                    // maximum number of partitions of all topics; 0 = 100,000
 
+	GroupExpiry time.Duration // a consumer group that is unused for this long is deleted; 0 = never
+
 	// Progress is called from several goroutines as Open opens partitions. It may be nil.
 	Progress func(done, total int)
 

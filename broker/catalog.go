@@ -273,8 +273,20 @@ func (b *Broker) create(name string, settings protocol.TopicSettings, set labels
 	if err != nil {
 		return nil, err
 	}
+	// In a cluster, an older metadata leader would accept the name.
+	if err := b.requireName(name); err != nil {
+		return nil, err
+	}
 	s.EverCompressed = s.Compress
 	return b.catalog.createTopic(name, &s, set)
+}
+
+// requireName refuses a topic name that the previous release, or another node, could not serve.
+func (b *Broker) requireName(name string) error {
+	if level := meta.NameLevel(name); level > 0 {
+		return b.requireLevel(level)
+	}
+	return nil
 }
 
 func (b standalone) createTopic(name string, s *Settings, set labels.Set) (*Topic, error) {

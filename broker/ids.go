@@ -6,20 +6,20 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// CheckRerouting refuses changes that add partitions while a partition on this node remembers message IDs, because
-// their repeats would be routed elsewhere and stored again. A shorter id_window among the changes counts. A partition that
+// CheckRerouting refuses changes that add partitions or change key_hash while a partition on this node remembers message
+// IDs, because their repeats would be routed elsewhere and stored again. A shorter id_window among the changes counts. A partition that
 // could not be opened may remember some.
 //
 // Errors: protocol.BadRequest.
 func (t *Topic) CheckRerouting(changes protocol.TopicSettings) error {
 	s, err := t.altered(changes)
-	if err != nil || s.Partitions == t.Settings().Partitions {
+	if err != nil || s.Partitions == t.Settings().Partitions && (s.KeyHash == t.Settings().KeyHash || s.Partitions == 1) {
 		return nil // Alter reports invalid changes
 	}
 	for _, p := range t.Partitions() {
 		if err := p.Unavailable(); errors.Is(err, ErrUnavailable) && min(s.IDWindow, t.Settings().IDWindow) > 0 {
 			return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
-				Detail: "topic " + t.name + " cannot gain partitions while one that may remember message IDs is not served: " + CodeOf(err).Detail,
+				Detail: "topic " + t.name + " cannot gain partitions or change key_hash while one that may remember message IDs is not served: " + CodeOf(err).Detail,
 				Hint:   "restore or repair it; or accept duplicates by setting id_window=0 in the same request, and restore the window afterwards"}
 		} else if err != nil {
 			continue

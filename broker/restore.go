@@ -28,7 +28,7 @@ func (b internals) CheckRestore(ctx context.Context, r *seam.Restore) error {
 	} else if !errors.Is(err, ErrUnknownTopic) {
 		return err
 	}
-	return b.requireLevel(meta.LevelRestores)
+	return b.requireLevel(max(meta.LevelRestores, meta.NameLevel(r.Name), meta.TopicLevel(r.Settings, 0)))
 }
 
 func errNameTaken(name string) error {

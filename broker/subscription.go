@@ -183,7 +183,7 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 	case full.DeadLetter == t.name:
 		return full, &protocol.Error{Code: protocol.BadRequest, Detail: "the dead letters of topic " + t.name + " cannot go to the same topic", Setting: "dead_letter"}
 	case full.DeadLetter != protocol.NoDeadLetter:
-		if err := protocol.ValidClientTopic(full.DeadLetter); err != nil {
+		if err := cmp.Or(protocol.ValidClientTopic(full.DeadLetter), t.broker.requireName(full.DeadLetter)); err != nil {
 			return full, fmt.Errorf("dead letters: %w", err)
 		}
 	}

@@ -35,7 +35,7 @@ func Partition(n uint32) PartitionRef { return PartitionRef{n + 1} }
 
 // Message is what a producer sends. A nil Key means no key, and a nil Value is a tombstone.
 //
-// Unless Partition is set, messages with equal keys go to the same partition (protocol.PartitionOf, or KeyHash).
+// Unless Partition is set, messages with equal keys go to the same partition (see TopicKeyHash and KeyHash).
 // Messages without a key are routed by their ID. Without either they go to one partition for a batch, then
 // to the next.
 //

@@ -182,7 +182,7 @@ func WithHooks(h Hooks) Option {
 // producerConfig holds the options of a Producer.
 type producerConfig struct {
 	onLost  *func(topic string, partition uint32, err error) // a pointer keeps the struct comparable, as it was released
-	keyHash *func(key []byte) uint32                         // likewise; nil = protocol.PartitionOf
+	keyHash *func(key []byte) uint32                         // likewise; nil = the topic's
 
 	linger        time.Duration
 	batchBytes    int

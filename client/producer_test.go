@@ -581,7 +581,7 @@ func TestProducerValidatesMessagesBeforeAcceptingThem(t *testing.T) {
 			code protocol.Code
 		}{
 			{client.Message{Topic: "../t"}, protocol.BadName},
-			{client.Message{Topic: "_t"}, protocol.BadName},
+			{client.Message{Topic: "_millrace"}, protocol.BadName},
 			{client.Message{Topic: "t", Key: make([]byte, protocol.MaxKey+1)}, protocol.TooLarge},
 			{client.Message{Topic: "t", Value: make([]byte, protocol.DefaultMessageBytes+1)}, protocol.TooLarge},
 			{client.Message{Topic: "new", Value: make([]byte, protocol.DefaultMessageBytes+1)}, protocol.TooLarge},

@@ -22,7 +22,8 @@ type topic struct {
 	known      atomic.Uint32 // the same number, but set before the waiting messages are routed
 	maxMessage atomic.Uint32 // bytes
 
-	compress atomic.Bool // the topic's setting, as of the last OPEN
+	compress atomic.Bool   // the topic's setting, as of the last OPEN
+	keyHash  atomic.Uint32 // likewise; a protocol.KeyHash
 
 	// atomic
 	sticky    atomic.Uint32               // the current partition for messages without a key
@@ -122,7 +123,7 @@ func (t *topic) choose(m *Message, a *attributes, n uint32) uint32 {
 		a.routed = uint16(n)
 	}
 	if m.Key != nil {
-		return t.p.cfg.partitionOf(m.Key, n)
+		return t.p.cfg.partitionOf(protocol.KeyHash(t.keyHash.Load()), m.Key, n)
 	}
 	if a.ids {
 		return protocol.PartitionOf([]byte(m.ID), n)
@@ -214,6 +215,12 @@ func (t *topic) probe(partition uint32) {
 		l.probe = true
 		l.unlockAndAct()
 	}
+}
+
+// setRules must precede setMetadata, which routes messages by them.
+func (t *topic) setRules(r wire.TopicRules) {
+	t.compress.Store(r.Compress)
+	t.keyHash.Store(uint32(r.KeyHash))
 }
 
 // setMetadata applies the response to an OPEN of any partition, and routes the waiting messages. With Routing, several

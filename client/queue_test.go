@@ -146,7 +146,7 @@ func TestQueueChecksNamesAndOptionsWithoutTheBroker(t *testing.T) {
 			"negative":    client.RetryBackoff(-1, time.Second),
 			"jitter":      client.RetryJitter(101),
 			"prefetch":    client.Prefetch(1_000_000),
-			"dead letter": client.DeadLetters("_internal"),
+			"dead letter": client.DeadLetters("_millrace"),
 			"none":        client.DeadLetters(""),
 			"holder":      client.Holder(strings.Repeat("h", 201)),
 			"drain":       client.DrainTimeout(0),

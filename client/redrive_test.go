@@ -216,7 +216,7 @@ func TestRedriveRefusesAnOrdinaryTopic(t *testing.T) {
 		require.ErrorIs(t, err, protocol.UnknownSubscription)
 		_, err = c.Redrive(within(t), "t", client.RedriveOptions{Rate: -1})
 		require.ErrorIs(t, err, protocol.BadRequest)
-		_, err = c.Redrive(within(t), "t", client.RedriveOptions{Into: "_x"})
+		_, err = c.Redrive(within(t), "t", client.RedriveOptions{Into: "_millrace"})
 		require.ErrorIs(t, err, protocol.BadName)
 	})
 }

@@ -76,9 +76,9 @@ func (p *Producer) pollMore() {
 			r.polled()
 			continue
 		}
-		c.Poll(t.name, func(reply protocol.OpenReply, compress bool, err error) {
+		c.Poll(t.name, func(reply protocol.OpenReply, rules wire.TopicRules, err error) {
 			if err == nil {
-				t.compress.Store(compress)
+				t.setRules(rules)
 			}
 			t.onPoll(&reply, err)
 			r.polled()

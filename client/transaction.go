@@ -132,6 +132,7 @@ type txnSession struct{ id, sequence uint64 }
 // topicMetadata is the information needed to route a transaction's messages to a topic.
 type topicMetadata struct {
 	led        wire.Led
+	keyHash    protocol.KeyHash
 	id         uint64
 	partitions uint32
 	at         int64 // when it was requested, by the producer's clock
@@ -259,7 +260,7 @@ func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (re
 		if m.Partition.n != 0 {
 			to.Partition = m.Partition.n - 1
 		} else if m.Key != nil {
-			to.Partition = p.cfg.partitionOf(m.Key, shape.partitions)
+			to.Partition = p.cfg.partitionOf(shape.keyHash, m.Key, shape.partitions)
 		}
 		if i == 0 && t.input.Name == "" {
 			t.topic, t.partition, r.Partition, r.TopicID = to.Topic, to.Partition, to.Partition, shape.id
@@ -288,11 +289,11 @@ func (p *Producer) metadataOf(ctx context.Context, topic string) (shape topicMet
 	}
 	shape.at = p.now()
 	_, err = p.retry(ctx, func(c *wire.Conn) (*wire.Call, error) {
-		opened, led, err := c.Inspect(ctx, topic)
+		opened, rules, led, err := c.Inspect(ctx, topic)
 		if err != nil {
 			return nil, err
 		}
-		shape.partitions, shape.led = opened.Partitions, led
+		shape.partitions, shape.keyHash, shape.led = opened.Partitions, rules.KeyHash, led
 		k := wire.NewCall()
 		k.Flags = protocol.DescribeIdentity
 		var info protocol.TopicInfo

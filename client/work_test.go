@@ -515,7 +515,7 @@ func TestAckAndSendPublishesFirst(t *testing.T) {
 		for d, err := range queue(t, c).Deliveries(within(t)) {
 			require.NoError(t, err)
 			if d.Offset == 0 {
-				err := d.AckAndSend(within(t), p, client.Message{Topic: "out", Value: []byte("a")}, client.Message{Topic: "_forbidden"})
+				err := d.AckAndSend(within(t), p, client.Message{Topic: "out", Value: []byte("a")}, client.Message{Topic: "_millrace"})
 				require.ErrorIs(t, err, protocol.BadName)
 				require.Zero(t, subscriptionOf(t, c, "t").Acked)
 			}

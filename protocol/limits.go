@@ -99,7 +99,7 @@ var Limits = []LimitSpec{
 
 // ValidTopic checks a topic name: 1 to 200 of A–Z a–z 0–9 . _ -, and neither "." nor "..".
 // A name that ends in DeadLetterSuffix may be longer by that suffix, so that every topic can have its dead-letter topic.
-// A leading underscore is for the broker's own topics; ValidClientTopic refuses it too.
+// ValidClientTopic also refuses reserved names.
 func ValidTopic(name string) error {
 	if name == "" {
 		return &Error{Code: BadName, Detail: "topic name is empty"}
@@ -121,14 +121,21 @@ func ValidTopic(name string) error {
 	return nil
 }
 
-// ValidClientTopic is ValidTopic for names from a client. It also refuses a leading underscore, which is reserved
-// for the broker.
+// reservedPrefix begins the names that are kept for the broker's own topics.
+const reservedPrefix = "_millrace"
+
+// ValidClientTopic is ValidTopic for names from a client. It also refuses the prefix _millrace, and the names of
+// Kafka's internal topics, whose records Kafka's tools would misread.
 func ValidClientTopic(name string) error {
 	if err := ValidTopic(name); err != nil {
 		return err
 	}
-	if name[0] == '_' {
-		return &Error{Code: BadName, Detail: fmt.Sprintf("topic name %q starts with an underscore, which is reserved for the broker", name)}
+	switch name {
+	case "__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata":
+		return &Error{Code: BadName, Detail: fmt.Sprintf("topic name %q is reserved: it is an internal topic of Kafka", name)}
+	}
+	if strings.HasPrefix(name, reservedPrefix) {
+		return &Error{Code: BadName, Detail: fmt.Sprintf("topic name %q starts with %s, which is reserved for the broker", name, reservedPrefix)}
 	}
 	return nil
 }

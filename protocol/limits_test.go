@@ -21,7 +21,7 @@ func TestTopicNamesThatCouldLeaveTheDirectoryAreRefused(t *testing.T) {
 		require.NoError(t, ValidTopic(name), name)
 		require.NoError(t, ValidClientTopic(name), name)
 	}
-	for _, name := range []string{"_", "_offsets", "__x"} {
+	for _, name := range []string{"_millrace", "_millrace.x", "__consumer_offsets"} {
 		require.NoError(t, ValidTopic(name), name)
 		require.ErrorIs(t, ValidClientTopic(name), BadName, name)
 	}
@@ -88,7 +88,7 @@ func TestSettingDefaultsLieWithinTheirBounds(t *testing.T) {
 		} else {
 			require.NotEmpty(t, s.Zero, "%s says what 0 means", s.Name)
 		}
-		require.Contains(t, []string{"count", "ms", "bytes", "percent", "level", "cleanup", "policy", "replicas", "per day"}, s.Unit)
+		require.Contains(t, []string{"count", "ms", "bytes", "percent", "level", "cleanup", "policy", "replicas", "hash", "per day"}, s.Unit)
 		require.NotEmpty(t, s.Text)
 		require.Same(t, row, s.ID.Spec())
 		require.Same(t, row, byName(s.Name))

@@ -92,7 +92,7 @@ func queueRejects() []reject {
 		{"subscription-kind-2", "an unknown kind", "checkedSubscriptionSpec", BadRequest, spec(func(m *SubscriptionSpec) { m.Kind = 2 })},
 		{"subscription-name-long", "a name of 256 bytes", "checkedSubscriptionSpec", BadName, spec(func(m *SubscriptionSpec) { m.Name = strings.Repeat("s", MaxGroup+1) })},
 		{"subscription-dead-letter", "a dead-letter topic that leaves the directory", "checkedSubscriptionSpec", BadName, spec(func(m *SubscriptionSpec) { m.DeadLetter = "../x" })},
-		{"subscription-dead-letter-own", "one of the broker's own topics", "checkedSubscriptionSpec", BadName, spec(func(m *SubscriptionSpec) { m.DeadLetter = "_x" })},
+		{"subscription-dead-letter-own", "one of the broker's own topics", "checkedSubscriptionSpec", BadName, spec(func(m *SubscriptionSpec) { m.DeadLetter = "_millrace" })},
 		{"subscription-setting-unknown", "a setting that nobody has defined", "checkedSubscriptionSpec", BadRequest, set(Setting{999, 1})},
 		{"subscription-setting-of-topic", "a setting of topics", "checkedSubscriptionSpec", BadRequest, set(Setting{SettingRetention, 1})},
 		{"subscription-setting-twice", "one setting twice", "checkedSubscriptionSpec", BadRequest, set(Setting{SettingOrdered, 1}, Setting{SettingOrdered, 1})},

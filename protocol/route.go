@@ -2,8 +2,7 @@ package protocol
 
 import "github.com/cespare/xxhash/v2"
 
-// PartitionOf returns the partition of a key: xxh64(key) mod partitions. All clients must use the same function, or
-// a key's records lose their order.
+// PartitionOf returns the partition of a key on a topic with the default KeyHash: xxh64(key) mod partitions.
 func PartitionOf(key []byte, partitions uint32) uint32 {
 	if partitions <= 1 {
 		return 0

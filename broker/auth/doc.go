@@ -14,6 +14,6 @@
 //	denied  = rules that deny
 //	rights  = allowed − denied; of an admin all
 //
-// The default is to deny. Topics whose names begin with an underscore are reserved: roles grant nothing on them, and
+// The default is to deny. Topics whose names begin with an underscore are internal: roles grant nothing on them, and
 // only an exact rule or a prefix rule that includes the underscore does.
 package auth

@@ -326,5 +326,5 @@ func errorsOf(list ...error) error {
 	return nil
 }
 
-// internal reports whether a topic is one of the broker's own.
+// internal reports whether a topic is covered only by rules that name its leading underscore.
 func internal(topic string) bool { return strings.HasPrefix(topic, "_") }

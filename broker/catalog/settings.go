@@ -39,6 +39,8 @@ type Settings struct {
 
 	LogAppendTime bool
 
+	KeyHash protocol.KeyHash
+
 	MinCompactionLag time.Duration
 	MaxCompactionLag time.Duration // 0 = no limit
 
@@ -91,6 +93,7 @@ func SettingsOf(list, defaults protocol.TopicSettings) (Settings, error) {
 		ReplicaAck: protocol.ReplicaAck(value(protocol.SettingReplicaAck)),
 
 		LogAppendTime: value(protocol.SettingLogAppendTime) != 0,
+		KeyHash:       protocol.KeyHash(value(protocol.SettingKeyHash)),
 
 		MinCompactionLag: Millis(value(protocol.SettingMinCompactionLag)),
 		MaxCompactionLag: Millis(value(protocol.SettingMaxCompactionLag)),
@@ -165,6 +168,9 @@ func (s *Settings) List() protocol.TopicSettings {
 	}
 	if s.MaxCompactionLag != 0 {
 		list = append(list, protocol.Setting{ID: protocol.SettingMaxCompactionLag, Value: uint64(s.MaxCompactionLag / time.Millisecond)})
+	}
+	if s.KeyHash != protocol.KeyHashXXH64 {
+		list = append(list, protocol.Setting{ID: protocol.SettingKeyHash, Value: uint64(s.KeyHash)})
 	}
 	return list
 }

@@ -32,6 +32,7 @@ type Config struct {
 	Limits         Limits
 	Metrics        Metrics
 	Log            Log
+	GroupExpiry    time.Duration
 	DrainGrace     time.Duration
 	DrainTimeout   time.Duration
 	UpgradeHold    string // a release, or "off"
@@ -69,6 +70,7 @@ type Topic struct {
 	SegmentAge      time.Duration
 	MaxMessageBytes int64
 	Replicas        int
+	KeyHash         string
 }
 
 // Limits holds the keys limits.*.

@@ -105,7 +105,7 @@ func checkPattern(pattern string, n int) error {
 		return fmt.Errorf("pattern %q is malformed (* any, ? one, [a-z] a range)", pattern)
 	}
 	if !strings.ContainsAny(pattern, `*?[\\`) && protocol.ValidClientTopic(pattern) != nil {
-		return fmt.Errorf("%q is not on, off, a pattern or a topic name (A-Z a-z 0-9 . _ -, no leading underscore)", pattern)
+		return fmt.Errorf("%q is not on, off, a pattern or a topic name (A-Z a-z 0-9 . _ -, not reserved)", pattern)
 	}
 	if strings.ContainsAny(pattern, quotes) || strings.ContainsAny(characterClass.ReplaceAllString(pattern, ""), " \t;") {
 		return fmt.Errorf("pattern %q has a quote, space or semicolon, which no topic name has; write a list as logs.*,events", pattern)

@@ -114,7 +114,7 @@ func TestBooleanWordsAreNotTopicPatterns(t *testing.T) {
 	for text, want := range map[string]string{
 		"all": "did you mean on?", "Never": "did you mean off?", "a.*;b.*": "semicolon", "a.* b.*": "space", "a, 'b.*'": "quote", `["a.*"]`: "quote",
 		"maybe": "did you mean on or off?", "logs.*,on": "on cannot be combined", "off, events": "off cannot be combined", "logs.*,true": "did you mean on?",
-		"two words": "a pattern or a topic name", "_own": "a pattern or a topic name", "a/b": "a pattern or a topic name",
+		"two words": "a pattern or a topic name", "_millrace": "a pattern or a topic name", "a/b": "a pattern or a topic name",
 	} {
 		_, err := ParseTopicPatterns(text)
 		require.ErrorContains(t, err, want, text)

@@ -29,7 +29,11 @@ func (s *Groups) Call(ctx context.Context, op protocol.Opcode, user, name string
 	}
 	q.SetUser(user)
 	r, err := s.execute(ctx, name, &q, allow)
+	if r.Outcome == groupcall.Full {
+		s.noteLimit(name, errClassicFull)
+	}
 	if err != nil {
+		s.noteLimit(name, err)
 		return nil, err
 	}
 	return json.Marshal(r)
@@ -90,6 +94,9 @@ func (s *Groups) prepareJoin(name string, q *groupcall.Request, allow func(strin
 		if err := allow(topic); err != nil {
 			return err
 		}
+	}
+	if err := s.checkClassicRoom(name, q.Joining.Topics); err != nil {
+		return err
 	}
 	return s.restoreNatives(name)
 }

@@ -42,6 +42,7 @@ type coordinator struct {
 	late    map[group.Partition]bool // came to be after the group began in their topics, and were not owned yet
 	awaited map[string]bool          // topics of members that were deleted
 	queue   []groupEvent
+	used    bool   // it has had members
 	busy    bool   // somebody carries events out
 	founder string // the user for whose share of maxCoordinators it counts
 
@@ -76,6 +77,7 @@ func (g *coordinator) lock() bool {
 // without members and waits for nothing is forgotten.
 func (g *coordinator) unlock() {
 	g.tendClassic()
+	g.used = g.used || g.machine.Members()+g.classic.status.Members > 0
 	due := min(g.machine.Next(), g.classic.Next())
 	earlier := due < g.due.Swap(due)
 	if g.groups.leaders != nil {
@@ -112,6 +114,9 @@ func (g *coordinator) charge(user string) error {
 
 // discard ends the coordinator; mu is held.
 func (g *coordinator) discard() {
+	if g.used {
+		g.groups.expiry.forget(g.name)
+	}
 	g.gone.Store(true)
 	if g.founder != "" {
 		g.groups.founded.Add(g.founder, -1)
@@ -237,6 +242,9 @@ func (g *coordinator) review() {
 		}
 		if err := g.tell(s.broker.Steady(), t, read, false); err != nil {
 			s.log.Warn("cannot add new partitions to a group", "group", g.name, "topic", t.Name(), "error", err)
+			if errors.Is(err, protocol.Quota) {
+				g.refuseReaders(s.broker.Steady(), t.Name(), broker.CodeOf(err))
+			}
 		}
 	}
 }
@@ -381,6 +389,9 @@ func (g *coordinator) settle(list []*ownerWrite) {
 			seen = max(seen, after.Spent)
 		}
 		switch {
+		case errors.Is(w.err, protocol.Quota):
+			g.refuseReaders(now, w.grant.Topic, noRoom(w.grant.Topic, w.grant.Number))
+			owned = append(owned, w.grant) // no member is left to get it, and a failed record would be retried forever
 		case w.err == nil && seen == w.grant.Epoch:
 			owned = append(owned, w.grant)
 			if after.Committed != offset.None {

@@ -47,6 +47,7 @@ type Groups struct {
 
 	leaders *leaders // nil = standalone: every partition is here
 	rosters seam.RosterStore
+	expiry  expiry
 
 	classicMembers, classicBytes fairshare.Usage // the sums of classic.Usage
 	founded                      fairshare.Usage // coordinators, by their founder
@@ -82,6 +83,7 @@ func New(b *broker.Broker, log *slog.Logger) *Groups {
 	s.restore()
 	s.restoreRosters()
 	s.spawn(s.run)
+	s.spawn(s.runExpiry)
 	return s
 }
 
@@ -481,6 +483,9 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 		return nil, none, err
 	}
 	read := s.snapshot(name, topics...)
+	if err := checkRoom(topics, read); err != nil {
+		return nil, none, err
+	}
 	g, err := s.obtain(name)
 	if err != nil {
 		return nil, none, err

@@ -31,6 +31,7 @@ func NewMember(b *broker.Broker, log *slog.Logger, c forward.Cluster) *Groups {
 	}
 	c.Handle(nodeop.Groups, leadercall.Handler(s.leaders.serve))
 	s.spawn(s.run)
+	s.spawn(s.runExpiry)
 	s.spawn(s.followLeadership)
 	return s
 }
@@ -47,6 +48,7 @@ func (s *Groups) followLeadership() {
 	for {
 		changed := s.leaders.cluster.Changed()
 		if !s.coordinates() {
+			s.expiry.keep(nil) // this node no longer sees members come and go
 			for _, g := range s.list() {
 				g.resign()
 			}

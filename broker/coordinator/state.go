@@ -1,6 +1,8 @@
 package coordinator
 
 import (
+	"time"
+
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
@@ -15,6 +17,9 @@ type state struct {
 	Instance  []byte `json:"instance,omitempty"`
 	Spent     uint32 `json:"spent"` // the next owner's epoch must be higher
 
+	Full bool          `json:"full,omitempty"` // the partition has no room for the group
+	Idle time.Duration `json:"idle,omitempty"` // see partition.GroupIdle; older nodes report 0
+
 	Lag *partition.Lag `json:"lag,omitempty"` // only for Describe, and only if the partition can be read
 }
 
@@ -24,7 +29,8 @@ var unknown = state{Committed: offset.None}
 // stateOf reads a partition that this node serves.
 func stateOf(p *broker.Partition, group string) state {
 	s := p.GroupState(group)
-	return state{Committed: s.Committed, Epoch: s.Owner.Epoch, Member: s.Owner.Member, Instance: []byte(s.Owner.Instance), Spent: p.GroupEpoch(group)}
+	return state{Committed: s.Committed, Epoch: s.Owner.Epoch, Member: s.Owner.Member, Instance: []byte(s.Owner.Instance), Spent: p.GroupEpoch(group),
+		Full: partition.RefusesGroup(partition.Core(p), group), Idle: partition.GroupIdle(partition.Core(p), group)}
 }
 
 // knows reports whether the group has committed in the partition or owned it.

@@ -116,6 +116,9 @@ func (s *Server) health() health {
 	s.look(func(b *broker.Broker, c Clients) {
 		h.Problems = append(h.Problems, problems(b, c)...)
 		h.Notices = status.LocalNotices(seam.Of(b).UpgradeState(), clusterOf(c))
+		hidden := hiddenTopics(c)
+		named := func(topic string) bool { return hidden == nil || !hidden(topic) }
+		h.Notices = append(h.Notices, status.Describe(seam.Of(b).Warnings(), named, true)...)
 		if b.InMemory() > 0 {
 			h.Notice = status.InMemoryNotice
 		}

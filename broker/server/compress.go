@@ -14,7 +14,7 @@ import (
 // withSettings completes the response to OPEN with the settings that producers apply. Only a client that knows
 // compression is told to use it.
 func (c *conn) withSettings(t *broker.Topic, reply message) message {
-	var items uint32
+	items := t.Settings().KeyHash.Opened()
 	if c.decompresses.Load() && t.Settings().Compress {
 		items |= protocol.OpenedCompress
 	}

@@ -86,6 +86,7 @@ type conn struct {
 	closesAfterGoAway atomic.Bool   // the client disconnects by itself after GOAWAY, once its work is done
 
 	decompresses atomic.Bool // the client sent protocol.FeatureCompress
+	obeysKeyHash atomic.Bool // the client sent protocol.FeatureKeyHash
 
 	// atomic, written by any goroutine
 	lastOpcode     atomic.Uint32 // opcode of the last request

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/coordinator"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -45,7 +46,8 @@ type membership struct {
 }
 
 // doGroupJoin makes the connection a member of a group. Assignments are pushed after the response.
-func doGroupJoin(c *conn, r *request) (message, error) {
+func doGroupJoin(c *conn, r *request) (_ message, err error) {
+	defer func() { seam.Of(c.server.broker).NoteGroupLimit(string(r.key), err) }()
 	var m protocol.GroupJoin
 	if err := m.Decode(r.args); err != nil {
 		return nil, err

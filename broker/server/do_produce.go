@@ -115,6 +115,9 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 		check = protocol.CheckRedriveRun
 	}
 	whole, err := check(b[protocol.HeaderSize:total:total], settings.MaxMessageBytes)
+	if err == nil && h.RunFlags()&protocol.RunRedrive == 0 { // a redrive returns messages to where they were
+		err = c.checkKeys(settings, d.part.Number(), whole.Bytes)
+	}
 	if err == nil && c.gate != nil {
 		err = c.gate.Spend(uint64(len(whole.Bytes)), whole.Records)
 	}

@@ -31,6 +31,7 @@ func doHello(c *conn, r *request) (message, error) {
 	c.knowsIDs = m.Features&protocol.FeatureIDs != 0
 	c.closesAfterGoAway.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)
+	c.obeysKeyHash.Store(m.Features&protocol.FeatureKeyHash != 0)
 	c.wantsGrowth.Store(m.Features&protocol.FeatureGrowth != 0)
 	c.mayRest.Store(m.Features&protocol.FeatureRest != 0)
 	c.delayHello(r)

@@ -93,7 +93,11 @@ func doTransact(c *conn, r *request) (message, error) {
 		return nil, err
 	}
 	topic, m := string(r.key), new(txn.Request)
-	if err := c.admitTransaction(topic, m, whole); err != nil {
+	err = c.admitTransaction(topic, m, whole)
+	if err == nil {
+		err = c.checkTransactionKeys(m)
+	}
+	if err != nil {
 		c.refundTransaction(len(whole))
 		return nil, err
 	}

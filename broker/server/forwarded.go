@@ -53,6 +53,7 @@ func (c *conn) serveForwarded() error {
 	c.remoteAddr.Store(&origin.Addr)
 	c.helloDone, c.maxFrame = true, origin.MaxFrame
 	c.closesAfterGoAway.Store(origin.Leaves)
+	c.obeysKeyHash.Store(origin.ObeysKeyHash)
 	c.decompresses.Store(origin.Decompresses)
 	c.native.Store(origin.Legacy == nil)
 	if c.gate != nil {

@@ -111,7 +111,7 @@ func TestHermitErrorsCloseAndAppendNothing(t *testing.T) {
 		require.Error(t, commitHermit(t, b.Addr(), "g\n", "t", 0))
 		closed(dialHermit(t, b.Addr(), produceHello("t", 1)), "partition")
 		closed(dialHermit(t, b.Addr(), produceHello("../t", 0)), "name")
-		closed(dialHermit(t, b.Addr(), consumeHello("g", "_internal")), "reserved name")
+		closed(dialHermit(t, b.Addr(), consumeHello("g", "_millrace")), "reserved name")
 		for name, bytes := range map[string][]byte{
 			"magic":         append([]byte{2}, legacyFrame("", "v", 1)[1:]...),
 			"records":       legacyFrame("", "v", 1<<31),

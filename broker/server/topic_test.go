@@ -131,7 +131,7 @@ func TestTopicInvalidNamesAreRefusedEverywhere(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		p := connect(t, b)
-		for _, name := range []string{"", ".", "..", "../x", "a/../../x", "/abs", "a\x00b", "a\nb", "_internal", strings.Repeat("n", 201), "ü", "a b"} {
+		for _, name := range []string{"", ".", "..", "../x", "a/../../x", "/abs", "a\x00b", "a\nb", "_millrace", strings.Repeat("n", 201), "ü", "a b"} {
 			for op, m := range map[protocol.Opcode]message{protocol.OpOpen: &protocol.Open{}, protocol.OpTopicCreate: &protocol.TopicSettings{},
 				protocol.OpTopicAlter: &protocol.TopicSettings{}, protocol.OpTopicDelete: nil, protocol.OpTopicDescribe: nil,
 				protocol.OpOffsets: &protocol.Offsets{Items: []protocol.OffsetsItem{{}}}} {

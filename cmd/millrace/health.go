@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	report "github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
 var healthCommand = cli.Command{
@@ -83,6 +84,13 @@ func askHealth(ctx context.Context, cl *client.Client, facts *healthFacts) error
 		facts.Stats[s.Name] = s.Value
 	}
 	facts.Notices = report.Notices(stats.Items)
+	if _, answers := facts.Stats["problems"]; answers { // otherwise the broker predates HEALTH
+		var reply operate.HealthReply
+		if err := cl.Ask(ctx, protocol.OpHealth, report.NoticeCheck, &operate.Health{}, &reply); err != nil {
+			return err
+		}
+		facts.Notices = append(facts.Notices, report.TakeWarnings(&reply)...)
+	}
 	if facts.Problems, err = status.Problems(ctx, cl, facts.Stats); err != nil {
 		return err
 	}

@@ -137,7 +137,7 @@ func TestProduceRejectsInvalidOptions(t *testing.T) {
 			"consume t -f %s -o json":              "requires -o text",
 			"topics set t":                         "no setting",
 			"topics set t retention=forever":       "not a duration",
-			"topics create _own":                   "underscore",
+			"topics create _millrace":              "reserved",
 			"topics create t segment_bytes=1 -p 1": "64KiB",
 			"topics ls [":                          "pattern",
 		} {

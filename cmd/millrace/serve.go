@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"os/signal"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -24,6 +25,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/journal"
 	"github.com/millrace-mq/millrace/internal/base/portfile"
 	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/internal/node"
 	"github.com/millrace-mq/millrace/internal/node/member"
 	"github.com/millrace-mq/millrace/protocol"
@@ -231,6 +233,7 @@ func brokerOptions(c *cli.Call, cfg *config.Config, log *slog.Logger, r *running
 	}
 	live := liveOptions(cfg)
 	o.Topic, o.AutoCreate, o.Topics, o.Partitions, o.CompactRate = live.Topic, live.AutoCreate, live.Topics, live.Partitions, live.CompactRate
+	o.GroupExpiry = cfg.GroupExpiry
 	if cfg.OnStorageError == "exit" {
 		o.OnStorageError = r.fail
 	}
@@ -251,6 +254,9 @@ func topicDefaults(cfg *config.Config) protocol.TopicSettings {
 	}
 	if cfg.Listen.Peer != "off" {
 		defaults = append(defaults, protocol.Setting{ID: protocol.SettingReplicas, Value: uint64(t.Replicas)})
+	}
+	if hash := slices.Index(topicsettings.KeyHashNames, t.KeyHash); hash > 0 { // older gateways do not know the setting
+		defaults = append(defaults, protocol.Setting{ID: protocol.SettingKeyHash, Value: uint64(hash)})
 	}
 	return defaults
 }

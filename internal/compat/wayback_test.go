@@ -23,6 +23,8 @@ var gatedCommands = []struct {
 	line  string
 }{
 	{meta.LevelCompactionLags, "topics set held min_compaction_lag=1h"},
+	{meta.LevelUnderscores, "topics create _held"},
+	{meta.LevelKeyHash, "topics set held key_hash=murmur2"},
 	{meta.LevelExtendedSchemas, "schema set held - --yes"},
 	{meta.LevelRates, "subs set held workers rate=5/s"},
 	{meta.LevelRestores, "topics restore held held.tar --as again"},

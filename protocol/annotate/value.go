@@ -200,6 +200,7 @@ var Values = []ValueSpec{
 	{"features", true, protocol.FeatureUserThrottle, "user-throttle", "set by the broker: failed logins count for each user, and never stop a valid token"},
 	{"features", true, protocol.FeaturePartial, "partial", "UNAVAILABLE, GROUP_ACTIVITY and the requests that end in _PARTIAL"},
 	{"features", true, protocol.FeatureBind, "bind", "BIND"},
+	{"features", true, protocol.FeatureKeyHash, "key-hash", "the client obeys the topic setting key_hash"},
 	{"features", true, protocol.FeatureRoutes, "routes", "set by a member of a cluster: ROUTES"},
 	{"conn state", false, uint64(operate.ConnGreeting), "greeting", "HELLO, or AUTH where required, is not complete"},
 	{"conn state", false, uint64(operate.ConnServing), "serving", ""},

@@ -79,8 +79,16 @@ func (k *Call) Opened() (reply protocol.OpenReply, err error) {
 	return reply, nil
 }
 
-// Compress reports whether the answer to OPEN asks producers to compress.
-func (k *Call) Compress() bool { return k.items&protocol.OpenedCompress != 0 }
+// TopicRules are the settings of a topic that producers apply.
+type TopicRules struct {
+	Compress bool
+	KeyHash  protocol.KeyHash
+}
+
+// Rules returns those in the answer to OPEN.
+func (k *Call) Rules() TopicRules {
+	return TopicRules{Compress: k.items&protocol.OpenedCompress != 0, KeyHash: protocol.OpenedKeyHash(k.items)}
+}
 
 // AwaitOpened waits for the answer to OPEN.
 //

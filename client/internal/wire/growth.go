@@ -49,7 +49,7 @@ func (g *Growth) Partitions(c *Conn, topic string, now int64) (n int) {
 	if g.answer == nil && now-g.asked >= int64(interval-LookEvery/10) {
 		answer := make(chan int, 1)
 		g.answer, g.asked = answer, now
-		c.Poll(topic, func(reply protocol.OpenReply, _ bool, _ error) { // the topic's subscriptions get the error, too
+		c.Poll(topic, func(reply protocol.OpenReply, _ TopicRules, _ error) { // the topic's subscriptions get the error, too
 			answer <- int(reply.Partitions)
 			if c.inbox != nil {
 				Signal(c.inbox.Wake)
@@ -61,20 +61,20 @@ func (g *Growth) Partitions(c *Conn, topic string, now int64) (n int) {
 
 // Poll asks for the partitions and limits of a topic without creating it. It uses OPEN, which every broker answers and
 // every user of the topic may send, and releases the handle. then is called as Call.Then is; with an error, reply is zero.
-func (c *Conn) Poll(topic string, then func(reply protocol.OpenReply, compress bool, err error)) {
+func (c *Conn) Poll(topic string, then func(reply protocol.OpenReply, rules TopicRules, err error)) {
 	c.AskLed(topic, func(led Led) { c.poll(topic, led.First(), then) })
 }
 
 // poll is Poll with one partition.
-func (c *Conn) poll(topic string, partition uint32, then func(reply protocol.OpenReply, compress bool, err error)) {
+func (c *Conn) poll(topic string, partition uint32, then func(reply protocol.OpenReply, rules TopicRules, err error)) {
 	c.Open(&Call{Then: func(k *Call) {
 		reply, err := k.Opened()
 		if err != nil {
-			then(protocol.OpenReply{}, false, err)
+			then(protocol.OpenReply{}, TopicRules{}, err)
 			return
 		}
 		c.postClose(reply.Handle)
-		then(reply, k.Compress(), nil)
+		then(reply, k.Rules(), nil)
 	}}, topic, protocol.Open{Partition: partition, Flags: protocol.OpenNoCreate})
 }
 

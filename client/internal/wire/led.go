@@ -29,16 +29,18 @@ func (c *Conn) AskLed(topic string, then func(Led)) {
 
 // Inspect returns what OPEN reports about a topic, and creates the topic if the broker allows. It opens a partition
 // that has a leader, and releases the handle.
-func (c *Conn) Inspect(ctx context.Context, topic string) (reply protocol.OpenReply, led Led, err error) {
+func (c *Conn) Inspect(ctx context.Context, topic string) (reply protocol.OpenReply, rules TopicRules, led Led, err error) {
 	answer := make(chan Led, 1)
 	c.AskLed(topic, func(led Led) { answer <- led })
 	select {
 	case led = <-answer:
 	case <-ctx.Done():
-		return reply, nil, ctx.Err()
+		return reply, rules, nil, ctx.Err()
 	}
-	if reply, err = c.Open(NewCall(), topic, protocol.Open{Partition: led.First()}).AwaitOpened(ctx); err == nil {
+	k := c.Open(NewCall(), topic, protocol.Open{Partition: led.First()})
+	if reply, err = k.AwaitOpened(ctx); err == nil {
+		rules = k.Rules()
 		c.Release(reply.Handle)
 	}
-	return reply, led, err
+	return reply, rules, led, err
 }

@@ -205,13 +205,13 @@ var UserToken = cli.Command{
 
 // changes are the flags that describe a user.
 type changes struct {
-	roles                                string
+	roles                                roleList
 	bytes, messages, connections, topics int64
 }
 
 func changeFlags(fs *flag.FlagSet) *changes {
 	var o changes
-	fs.StringVar(&o.roles, "role", "none", "comma-separated `ROLES`: admin, producer, consumer, read-only, none")
+	fs.Var(&o.roles, "role", "comma-separated `ROLES`: admin, producer, consumer, read-only, none")
 	cli.SizeVar(fs, &o.bytes, "bytes", 0, "quota: `SIZE` published per second; 0 = no limit")
 	cli.CountVar(fs, &o.messages, "messages", 0, "quota: `N` messages published per second; 0 = no limit")
 	cli.CountVar(fs, &o.connections, "connections", 0, "quota: `N` connections at a time; 0 = no limit")
@@ -222,7 +222,7 @@ func changeFlags(fs *flag.FlagSet) *changes {
 // of returns the update that the flags describe.
 func (o *changes) of(fs *flag.FlagSet) (u access.UserChange, err error) {
 	if cli.Given(fs, "role") {
-		roles, err := access.ParseRoles(o.roles)
+		roles, err := access.ParseRoles(o.roles.String())
 		if err != nil {
 			return u, cli.Usagef("--role: %w", err)
 		}
@@ -335,4 +335,21 @@ func firstLine(r io.Reader) (string, error) {
 		return "", err
 	}
 	return textfile.Lines([]byte(line))[0], nil
+}
+
+// roleList collects every --role.
+type roleList []string
+
+// String implements flag.Value.
+func (l *roleList) String() string {
+	if len(*l) == 0 {
+		return "none"
+	}
+	return strings.Join(*l, ",")
+}
+
+// Set implements flag.Value.
+func (l *roleList) Set(roles string) error {
+	*l = append(*l, roles)
+	return nil
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -89,7 +90,8 @@ type replay struct {
 	link *verb.Link
 	o    *options
 	pace *pace.Pace
-	to   uint32 // partitions of the destination topic
+	to   uint32           // partitions of the destination topic
+	hash protocol.KeyHash // of the destination topic
 	stop context.CancelFunc
 
 	topicID, intoID uint64 // of the two topics when it began
@@ -173,9 +175,14 @@ func (r *replay) prepare(ctx context.Context) error {
 	if !r.o.dry {
 		into, err := r.cl.DescribeTopic(ctx, r.o.into)
 		if errors.Is(err, protocol.UnknownTopic) {
-			into, err = r.cl.CreateTopic(ctx, r.o.into, protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: uint64(r.to)}}, true)
+			settings := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: uint64(r.to)}}
+			if r.hash != protocol.KeyHashXXH64 { // older brokers refuse the setting
+				settings = append(settings, protocol.Setting{ID: protocol.SettingKeyHash, Value: uint64(r.hash)})
+			}
+			into, err = r.cl.CreateTopic(ctx, r.o.into, settings, true)
 		}
 		r.to, r.intoID = uint32(len(into.Partitions)), into.ID
+		r.hash = topicsettings.KeyHash(into.Settings)
 		if err == nil {
 			err = r.compacted(into.Settings)
 		}
@@ -311,6 +318,7 @@ func (r *replay) resolve(ctx context.Context) error {
 		r.facts.Partitions = append(r.facts.Partitions, &offsetRange{Partition: from[i].Partition, From: first, To: max(first, end)})
 	}
 	r.to, r.topicID = uint32(len(info.Partitions)), info.ID
+	r.hash = topicsettings.KeyHash(info.Settings)
 	return nil
 }
 
@@ -531,7 +539,7 @@ func (r *replay) send(ctx context.Context, s *offsetRange, prelude *protocol.Pre
 	if rec.Key == nil {
 		m.Partition = client.Partition(s.Partition % r.to)
 	} else {
-		m.Partition = client.Partition(protocol.PartitionOf(rec.Key, r.to))
+		m.Partition = client.Partition(r.hash.Partition(rec.Key, r.to))
 	}
 	size := len(rec.Key) + len(rec.Value) + len(rec.Headers)
 	r.headers = r.headers[:0]

@@ -140,6 +140,8 @@ func settingArgument(spec *protocol.SettingSpec) string {
 		return "POLICY"
 	case "replicas":
 		return "WHO"
+	case "hash":
+		return "HASH"
 	case "per day":
 		return "RATE"
 	case "percent":

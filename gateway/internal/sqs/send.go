@@ -225,7 +225,7 @@ func (x *exchange) send(q *queue, entries []sendEntry) ([]outgoing, error) {
 			continue
 		}
 		if m.key != nil {
-			partition = protocol.PartitionOf(m.key, q.topic.Partitions)
+			partition = q.topic.KeyHash.Partition(m.key, q.topic.Partitions)
 		}
 		at := slices.IndexFunc(runs, func(r run) bool { return r.partition == partition && r.delayed == (m.delay > 0) })
 		if at < 0 {

@@ -32,7 +32,7 @@ func (m *outgoing) route(facts native.TopicFacts) (partition uint32, fixed bool)
 	case m.partition != nil:
 		return *m.partition, true
 	case m.key != nil:
-		return protocol.PartitionOf(m.key, facts.Partitions), true
+		return facts.KeyHash.Partition(m.key, facts.Partitions), true
 	case m.id != "":
 		return protocol.PartitionOf([]byte(m.id), facts.Partitions), true
 	}

@@ -14,7 +14,7 @@ type health struct {
 	Problems []healthProblem `json:"problems" doc:"Those of /healthz that the user may see."`
 	Topics   []topicHealth   `json:"topics" doc:"Topics that are not ok; at most 1,000."`
 	Notice   string          `json:"notice,omitzero" doc:"Something to know that is not a problem: that the data is in memory."`
-	Notices  []string        `json:"notices,omitzero" doc:"Other things that are not problems: a held upgrade, and partitions that depend on one zone."`
+	Notices  []string        `json:"notices,omitzero" doc:"Other things that are not problems: a held upgrade, partitions that depend on one zone or node, and limits of consumer groups."`
 }
 
 type healthProblem struct {
@@ -30,11 +30,13 @@ type topicHealth struct {
 
 func getHealth(a admin, _ *struct{}) (health, error) {
 	var reply operate.HealthReply
-	err := a.Ask(a.ctx, protocol.OpHealth, "", &operate.Health{}, &reply)
+	err := a.Ask(a.ctx, protocol.OpHealth, report.NoticeCheck, &operate.Health{}, &reply)
+	warnings := report.TakeWarnings(&reply)
 	out := health{OK: len(reply.Problems)+len(reply.Topics) == 0, Problems: []healthProblem{}, Topics: []topicHealth{}}
 	if a.options.Notices != nil {
 		out.Notices = a.options.Notices()
 	}
+	out.Notices = append(out.Notices, warnings...)
 	if a.options.InMemory {
 		out.Notice = report.InMemoryNotice
 	}

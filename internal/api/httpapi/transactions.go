@@ -183,7 +183,7 @@ func sendTransaction(ctx context.Context, s *session, source string, r txn.Reque
 		if m.partition != nil {
 			to.Partition = *m.partition
 		} else if m.key != nil {
-			to.Partition = protocol.PartitionOf(m.key, facts.Partitions)
+			to.Partition = facts.KeyHash.Partition(m.key, facts.Partitions)
 		}
 		targets[i] = to
 		if source == "" {

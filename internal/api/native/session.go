@@ -89,6 +89,7 @@ type TopicFacts struct {
 	Partitions uint32
 	MaxMessage uint32
 	Compress   bool
+	KeyHash    protocol.KeyHash
 	Led        clusterinfo.Led
 	Grown      <-chan struct{} // closed when the topic may have gained partitions
 	isolate    bool            // schemawire.OpenedIsolate
@@ -341,7 +342,7 @@ func (s *Session) Inspect(ctx context.Context, topic string, create bool) (facts
 	err = s.onLink(ctx, func(l *sharedLink) error {
 		reply, err := l.inspect(ctx, topic, create)
 		facts.Partitions, facts.MaxMessage, facts.Compress, facts.Led = reply.Partitions, reply.MaxMessage, reply.compress, reply.led
-		facts.isolate = reply.isolate
+		facts.isolate, facts.KeyHash = reply.isolate, reply.keyHash
 		return err
 	})
 	if err == nil && s.options.Host != nil {

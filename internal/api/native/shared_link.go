@@ -120,7 +120,7 @@ func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) 
 	if ok {
 		return l, nil
 	}
-	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress, Client: client}
+	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress | protocol.FeatureKeyHash, Client: client}
 	payload, err := l.ask(ctx, protocol.OpHello, 0, "", &hello)
 	if err == nil {
 		err = l.hello.Decode(payload)
@@ -364,6 +364,7 @@ const maxProbes = 16
 type openReply struct {
 	protocol.OpenReply
 	compress bool
+	keyHash  protocol.KeyHash
 	isolate  bool
 	led      clusterinfo.Led
 }
@@ -427,7 +428,7 @@ func (l *sharedLink) probe(ctx context.Context, topic string, m protocol.Open) (
 		return openReply{}, err
 	}
 	p.Close()
-	return openReply{OpenReply: p.OpenReply, compress: p.Items&protocol.OpenedCompress != 0, isolate: p.Items&schemawire.OpenedIsolate != 0}, nil
+	return openReply{OpenReply: p.OpenReply, keyHash: protocol.OpenedKeyHash(p.Items), compress: p.Items&protocol.OpenedCompress != 0, isolate: p.Items&schemawire.OpenedIsolate != 0}, nil
 }
 
 // open returns the handle of a partition, which the caller releases. cached reports that it was open before.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -83,6 +84,8 @@ func Words(spec *protocol.SettingSpec) []string {
 	switch spec.Unit {
 	case "policy":
 		return protocol.PolicyNames
+	case "hash":
+		return topicsettings.KeyHashNames
 	case "replicas":
 		return []string{protocol.ReplicaAckQuorum.String(), protocol.ReplicaAckLeader.String()}
 	}
@@ -112,6 +115,8 @@ func Text(spec *protocol.SettingSpec, value uint64) string {
 		return protocol.RetentionPolicy(value).String()
 	case "replicas":
 		return protocol.ReplicaAck(value).String()
+	case "hash":
+		return protocol.KeyHash(value).String()
 	case "per day":
 		return parse.FormatRate(value)
 	case "percent":

@@ -221,7 +221,7 @@ func (t *Table) Next() int64 {
 // Due returns the records of the schedules that are due, oldest first, or of as many as one step may handle. With a
 // name it looks only at that schedule. The caller appends the records and applies them in order. It charges the
 // owners; refused is the first reason for which an occurrence was postponed instead.
-func (t *Table) Due(now int64, partitions uint32, name string) (list []cronwire.FireRecord, refused error) {
+func (t *Table) Due(now int64, routing Routing, name string) (list []cronwire.FireRecord, refused error) {
 	if t.Next() > now {
 		return nil, nil
 	}
@@ -242,7 +242,7 @@ func (t *Table) Due(now int64, partitions uint32, name string) (list []cronwire.
 		r, publish := e.choose(now)
 		if publish {
 			ticket++
-			r.Ticket, r.Partition = ticket, e.partition(partitions)
+			r.Ticket, r.Partition = ticket, e.partition(routing)
 		}
 		list, skipped = append(list, r), skipped+r.Skipped
 		if len(list) == fireBatch || skipped >= countLimit {
@@ -277,12 +277,18 @@ func (e *entry) choose(now int64) (r cronwire.FireRecord, publish bool) {
 	return r, true
 }
 
+// Routing is the settings of a topic that decide the partition of an occurrence.
+type Routing struct {
+	Partitions uint32
+	KeyHash    protocol.KeyHash
+}
+
 // partition routes by key, as producers do. Without a key it routes by name, which keeps occurrences in order.
-func (e *entry) partition(partitions uint32) uint32 {
+func (e *entry) partition(routing Routing) uint32 {
 	if e.Spec.HasKey {
-		return protocol.PartitionOf([]byte(e.Spec.Key), partitions)
+		return routing.KeyHash.Partition([]byte(e.Spec.Key), routing.Partitions)
 	}
-	return protocol.PartitionOf([]byte(e.Spec.Name), partitions)
+	return protocol.PartitionOf([]byte(e.Spec.Name), routing.Partitions)
 }
 
 // Targets lists the partitions that have pending occurrences.
@@ -398,16 +404,16 @@ func (t *Table) problem(e *entry, now int64) string {
 }
 
 // Describe returns one schedule with a number of upcoming times.
-func (t *Table) Describe(name string, now int64, partitions uint32, times int) (cronwire.Info, error) {
+func (t *Table) Describe(name string, now int64, routing Routing, times int) (cronwire.Info, error) {
 	e, err := t.find(name)
 	if err != nil {
 		return cronwire.Info{}, err
 	}
-	return t.describe(e, now, partitions, times), nil
+	return t.describe(e, now, routing, times), nil
 }
 
-func (t *Table) describe(e *entry, now int64, partitions uint32, times int) cronwire.Info {
-	info := cronwire.Info{Spec: cronwire.WithOwner(cronwire.FromStored(e.Spec)), Paused: e.Paused, Partition: e.partition(partitions), Last: e.last, Fired: e.fired,
+func (t *Table) describe(e *entry, now int64, routing Routing, times int) cronwire.Info {
+	info := cronwire.Info{Spec: cronwire.WithOwner(cronwire.FromStored(e.Spec)), Paused: e.Paused, Partition: e.partition(routing), Last: e.last, Fired: e.fired,
 		Skipped: e.skipped, Problem: t.problem(e, now)}
 	if e.pending != nil {
 		info.Pending = e.pending.Time
@@ -421,14 +427,14 @@ func (t *Table) describe(e *entry, now int64, partitions uint32, times int) cron
 }
 
 // Page describes the schedules after a name, as many as fit in a response.
-func (t *Table) Page(after string, now int64, partitions uint32, times int) (page cronwire.ListReply) {
+func (t *Table) Page(after string, now int64, routing Routing, times int) (page cronwire.ListReply) {
 	i, ok := t.search(after)
 	if ok {
 		i++
 	}
 	var encoded []byte
 	for _, e := range t.entries[i:] {
-		info := t.describe(e, now, partitions, times)
+		info := t.describe(e, now, routing, times)
 		if encoded = info.AppendTo(encoded); len(encoded) > protocol.MaxControlBody {
 			page.More = true
 			break

@@ -41,7 +41,7 @@ func (r *rig) put(spec cronwire.Spec) (changed bool) {
 }
 
 func (r *rig) fire() {
-	due, refused := r.Due(r.now, 1, "")
+	due, refused := r.Due(r.now, Routing{Partitions: 1}, "")
 	require.NoError(r.t, refused)
 	for _, record := range due {
 		r.index++
@@ -80,7 +80,7 @@ func (r *rig) jump(d time.Duration) (published []string) {
 }
 
 func (r *rig) info(name string) cronwire.Info {
-	info, err := r.Describe(name, r.now, 1, 1)
+	info, err := r.Describe(name, r.now, Routing{Partitions: 1}, 1)
 	require.NoError(r.t, err)
 	return info
 }
@@ -195,7 +195,7 @@ func TestAFullTableIsPagedAndPublishedInTicketOrder(t *testing.T) {
 	require.ErrorIs(t, err, protocol.Quota)
 	names := map[string]bool{}
 	for after, more := "", true; more; {
-		page := r.Page(after, r.now, 1, 1)
+		page := r.Page(after, r.now, Routing{Partitions: 1}, 1)
 		require.Less(t, len(page.AppendTo(nil)), protocol.MaxControlFrame-protocol.HeaderSize)
 		for _, info := range page.Items {
 			after, names[info.Spec.Name] = info.Spec.Name, true
@@ -263,7 +263,7 @@ func TestAHeaderThatVersion020StoredNamesNoOwner(t *testing.T) {
 	var table Table
 	table.Apply(&cronwire.Record{Spec: spec}, 1)
 	require.Empty(t, table.entries[0].owner)
-	info, err := table.Describe("s", 0, 1, 1)
+	info, err := table.Describe("s", 0, Routing{Partitions: 1}, 1)
 	require.NoError(t, err)
 	described, owner := cronwire.SplitOwner(info.Spec)
 	require.Empty(t, owner)

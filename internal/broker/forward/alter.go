@@ -10,7 +10,7 @@ import (
 // reroutingTimeout bounds the wait for the leaders' answers about message IDs.
 const reroutingTimeout = 2 * Patience
 
-// topicAlter is topicChange, but before it adds partitions it asks the leaders whether they remember message IDs.
+// topicAlter is topicChange, but before it moves keys it asks the leaders whether they remember message IDs.
 // A partition that does not answer may remember some, so it blocks the change unless that sets id_window to 0.
 func (q *request) topicAlter() (Result, error) {
 	var changes protocol.TopicSettings
@@ -18,8 +18,9 @@ func (q *request) topicAlter() (Result, error) {
 		return Result{}, err
 	}
 	partitions, _ := changes.Get(protocol.SettingPartitions)
+	_, setsHash := changes.Get(protocol.SettingKeyHash)
 	window, setsWindow := changes.Get(protocol.SettingIDWindow)
-	if t, err := q.topic(); err == nil && partitions > uint64(t.Partitions) && (!setsWindow || window != 0) {
+	if t, err := q.topic(); err == nil && (partitions > uint64(t.Partitions) || setsHash) && (!setsWindow || window != 0) {
 		if err := q.checkRerouting(t); err != nil {
 			return Result{}, err
 		}
@@ -40,7 +41,7 @@ func (q request) checkRerouting(t Topic) error {
 	})
 	if leadercall.Unanswered(err) || err != nil && ctx.Err() != nil {
 		return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
-			Detail: "topic " + t.Name + " cannot gain partitions while one that may remember message IDs does not answer: " + protocol.AsError(err).Detail,
+			Detail: "topic " + t.Name + " cannot gain partitions or change key_hash while one that may remember message IDs does not answer: " + protocol.AsError(err).Detail,
 			Hint:   "try again when it has a leader; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards"}
 	}
 	return err

@@ -17,7 +17,8 @@ type Origin struct {
 	MaxFrame uint32         `json:"max_frame,omitempty"`
 	Leaves   bool           `json:"leaves,omitempty"` // it hangs up by itself after a GOAWAY
 
-	Decompresses bool `json:"decompresses,omitempty"` // it announced protocol.FeatureCompress
+	Decompresses bool `json:"decompresses,omitempty"`   // it announced protocol.FeatureCompress
+	ObeysKeyHash bool `json:"obeys_key_hash,omitempty"` // it announced protocol.FeatureKeyHash
 
 	// Of a HermitMQ consumer:
 	Legacy *protocol.LegacyHello `json:"legacy,omitempty"`

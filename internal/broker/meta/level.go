@@ -40,6 +40,12 @@ const (
 	LevelSharedLetters   Level = 3 // removing a dead letter from both SQS and millrace dlq
 )
 
+// The levels of topic names and key hashes.
+const (
+	LevelUnderscores Level = 4 // topic names with a leading underscore
+	LevelKeyHash     Level = 4 // the topic setting key_hash
+)
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 
@@ -71,13 +77,34 @@ func SchemaLevel(v *schemawire.Version) Level {
 // TopicLevel returns the lowest level that can store a topic's settings, and that many changes of its labels.
 func TopicLevel(settings protocol.TopicSettings, labels int) Level {
 	if labels > 0 {
-		return LevelTopicLabels
+		return max(LevelTopicLabels, levelOf(settings))
 	}
 	return levelOf(settings)
 }
 
+// NameLevel returns the lowest level that can serve a topic of that name.
+func NameLevel(topic string) Level {
+	if strings.HasPrefix(topic, "_") {
+		return LevelUnderscores
+	}
+	return 0
+}
+
 // Level returns the lowest level that can apply a placed command.
 func (c *Command) Level() Level {
+	switch {
+	case c.CreateTopic != nil:
+		return max(c.kindLevel(), NameLevel(c.CreateTopic.Name), levelOf(c.CreateTopic.Settings))
+	case c.CreateSubscription != nil:
+		return max(c.kindLevel(), NameLevel(c.CreateSubscription.Spec.DeadLetter))
+	case c.AlterSubscription != nil:
+		return max(c.kindLevel(), NameLevel(c.AlterSubscription.Spec.DeadLetter))
+	}
+	return c.kindLevel()
+}
+
+// kindLevel is Level regardless of the names in the command.
+func (c *Command) kindLevel() Level {
 	switch {
 	case c.AbandonRestore != 0, c.CreateTopic != nil && c.CreateTopic.Restored != nil:
 		return LevelRestores
@@ -108,6 +135,8 @@ func (c *Command) Level() Level {
 func levelOf(settings protocol.TopicSettings) (level Level) {
 	for _, s := range settings {
 		switch {
+		case s.ID == protocol.SettingKeyHash:
+			level = max(level, LevelKeyHash)
 		case s.ID > protocol.SettingLogAppendTime:
 			level = max(level, LevelCompactionLags)
 		case s.ID == protocol.SettingLogAppendTime:

@@ -55,6 +55,8 @@ type Commits struct {
 	table   *offset.Partition
 	commits *atomic.Uint64 // counts durable commits
 	records *atomic.Uint64 // counts OFFSET records
+	rt      *Runtime       // nil outside a Partition
+	opened  int64          // steady time
 
 	mu sync.Mutex // held across appends of OFFSET and OWNER records, so that log and table agree in order
 
@@ -76,6 +78,8 @@ type Commits struct {
 	floors map[string]protocol.GroupOffset // guarded by mu: the last transaction of each group
 
 	metadata metadataTable // guarded by mu
+
+	used map[*offset.Entry]int64 // guarded by mu: steady time of each group's last use
 
 	waiter wait.Waiter // parked by drive
 
@@ -185,7 +189,7 @@ func (c *Commits) start(g protocol.GroupOffset, metadata string, mode CommitMode
 	}
 	c.mu.Unlock()
 	if err != nil {
-		to.Committed(item, c.log.At(err))
+		to.Committed(item, c.refused(g.Group, err))
 	} else if drive {
 		c.drive()
 	}
@@ -215,8 +219,9 @@ func (c *Commits) enter(group string, epoch uint32) (*offset.Entry, error) {
 		e = c.table.Obtain(group, MaxGroups)
 	}
 	if e == nil {
-		return nil, &protocol.Error{Code: protocol.Quota, Detail: "groups of the partition", Actual: MaxGroups + 1, Limit: MaxGroups, Setting: "groups"}
+		return nil, TooManyGroups()
 	}
+	c.touch(e)
 	return e, nil
 }
 

@@ -89,7 +89,7 @@ func (p *Partition) changeCron(ctx context.Context, name string, decide func(t *
 		index, err = st.cron.write(r, st.now)
 	}
 	if err == nil && refusal == nil && (r == nil || !r.Removed) {
-		info, err = st.cron.table.Describe(name, st.now, st.cron.partitions(), 1)
+		info, err = st.cron.table.Describe(name, st.now, st.cron.routing(), 1)
 	}
 	p.unlockState()
 	switch {

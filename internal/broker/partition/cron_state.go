@@ -80,7 +80,10 @@ func (c *cronState) changed(now int64) {
 	}
 }
 
-func (c *cronState) partitions() uint32 { return uint32(c.part.topic.Settings().Partitions) }
+func (c *cronState) routing() cron.Routing {
+	s := c.part.topic.Settings()
+	return cron.Routing{Partitions: uint32(s.Partitions), KeyHash: s.KeyHash}
+}
 
 // write appends and applies a CRON record.
 func (c *cronState) write(r *cronwire.Record, now int64) (index uint64, err error) {
@@ -98,9 +101,9 @@ func (c *cronState) write(r *cronwire.Record, now int64) (index uint64, err erro
 // list describes one schedule, or a page of them.
 func (c *cronState) list(m *cronwire.List, now int64) (cronwire.ListReply, error) {
 	if m.Name == "" {
-		return c.table.Page(m.After, now, c.partitions(), int(m.Times)), nil
+		return c.table.Page(m.After, now, c.routing(), int(m.Times)), nil
 	}
-	info, err := c.table.Describe(m.Name, now, c.partitions(), int(m.Times))
+	info, err := c.table.Describe(m.Name, now, c.routing(), int(m.Times))
 	return cronwire.ListReply{Items: []cronwire.Info{info}}, err
 }
 
@@ -117,7 +120,7 @@ func (c *cronState) step(now, offset int64) (more bool, err error) {
 
 // fireDue appends and applies the CRON_FIRE records of one schedule, or with an empty name of any.
 func (c *cronState) fireDue(now int64, name string) error {
-	due, refused := c.table.Due(now, c.partitions(), name)
+	due, refused := c.table.Due(now, c.routing(), name)
 	if refused != nil {
 		c.noteRefused(refused)
 		c.changed(now)

@@ -164,7 +164,7 @@ func (p *Partition) CheckRerouting(window time.Duration) error {
 		return nil
 	}
 	return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
-		Detail: fmt.Sprintf("topic %s cannot gain partitions while it remembers message IDs, because their repeats would go to other partitions", m.topic.Name()),
+		Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while it remembers message IDs, because their repeats would go to other partitions", m.topic.Name()),
 		Hint: fmt.Sprintf("stop publishing with IDs and wait %v; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards",
 			left.Truncate(time.Second)+time.Second)}
 }

@@ -60,6 +60,7 @@ func (k *Claim) Release() {
 		}
 	}
 	c.keep(k.group, list)
+	c.touch(c.table.Find(k.group))
 }
 
 // keep stores the claims of a group; mu is held.
@@ -86,8 +87,9 @@ func (c *Commits) Own(r *protocol.OwnerRecord, to *uint64) (index uint64, before
 	e := c.table.Obtain(r.Group, MaxGroups)
 	if e == nil {
 		c.mu.Unlock()
-		return 0, before, c.log.At(&protocol.Error{Code: protocol.Quota, Detail: "groups of the partition", Actual: MaxGroups + 1, Limit: MaxGroups, Setting: "groups"})
+		return 0, before, c.refused(r.Group, TooManyGroups())
 	}
+	c.touch(e)
 	before = e.State()
 	now := before.Owner
 	owns := to == nil || r.Member != 0 || now.Epoch != 0
@@ -195,6 +197,7 @@ func (c *Commits) Forget(group string) (index uint64, err error) {
 	var over []*Claim
 	if index, err = c.append(); err == nil {
 		c.table.Remove(group)
+		delete(c.used, e)
 		c.dropFloor(group, offset.None)
 		c.metadata.moved(group, offset.None)
 		c.spent = max(c.spent, now.Epoch)

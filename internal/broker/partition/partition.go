@@ -88,6 +88,7 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.state.due.Store(math.MaxInt64)
 	p.state.outcomes, p.state.meters = &rt.Counts.Outcomes, rt.Meters
 	p.commits.Init(&groupLog{Partition: p}, rt.Offsets.Partition(t.ID(), n), &rt.Counts.Commits, &rt.Counts.CommitRecords)
+	p.commits.rt, p.commits.opened = rt, rt.Clock.Steady()
 	p.commits.Spend(ownerEpoch)
 	return p
 }

@@ -43,6 +43,7 @@ type Runtime struct {
 	compactor   *compactor
 	urgent      *wait.Pool[*Partition]
 	relays      relays
+	groupLimits groupLimits
 	expired     expiredWork
 	validation  atomic.Pointer[validationMemory] // nil = not counted
 	rosters     atomic.Pointer[seam.RosterStore] // nil = there are no classic groups

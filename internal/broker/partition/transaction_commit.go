@@ -16,7 +16,7 @@ func (c *Commits) transact(g protocol.GroupOffset, from uint64, write func() (ui
 	defer c.mu.Unlock()
 	e, err := c.enter(g.Group, g.Epoch)
 	if err != nil {
-		return c.log.At(err)
+		return c.refused(g.Group, err)
 	}
 	gathered, waits := c.next.place[e]
 	newest := e.State().Committed

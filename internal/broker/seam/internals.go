@@ -2,8 +2,10 @@ package seam
 
 import (
 	"context"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/cron"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
@@ -48,6 +50,12 @@ type Internals interface {
 	GroupsAfter(after string, n int) []string
 	// TopicsOfGroup returns the names of the topics that know a group, in no order.
 	TopicsOfGroup(group string) []string
+	// GroupExpiry is how long a consumer group may be unused before it is deleted; 0 = forever.
+	GroupExpiry() time.Duration
+	// NoteGroupLimit logs err and adds it to the Warnings, if it says that a consumer group has reached a limit.
+	NoteGroupLimit(group string, err error)
+	// Warnings returns the risks that this node knows of. It never waits for the disk.
+	Warnings() []health.Warning
 	// OpenRosters reads the rosters of a standalone broker. Only one result may be in use.
 	OpenRosters() RosterStore
 	// FenceByRosters makes partitions refuse commits that bypass the coordinator of a running classic group.

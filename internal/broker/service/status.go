@@ -3,6 +3,7 @@ package service
 import (
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -16,13 +17,19 @@ var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error)
 		return (m.Topic == "" || topic == m.Topic) && c.may(protocol.RightDescribe, access.ResourceTopic, topic)
 	}
 	report := c.Health()
-	if m.Topic != "" || !c.may(protocol.RightDescribe, access.ResourceCluster, "") {
+	whole := m.Topic == "" && c.may(protocol.RightDescribe, access.ResourceCluster, "")
+	if !whole {
 		report = health.Only(&report, named)
 	}
 	reply := &operate.HealthReply{}
 	if m.After == "" {
 		for _, p := range report.Problems(named) {
 			reply.Problems = append(reply.Problems, operate.HealthProblem(p))
+		}
+	}
+	if c.key == health.NoticeCheck {
+		for _, text := range health.Describe(seam.Of(c.Broker).Warnings(), named, whole) {
+			reply.Problems = append(reply.Problems, operate.HealthProblem{Check: health.NoticeCheck, Text: text})
 		}
 	}
 	size := len(reply.AppendTo(nil))

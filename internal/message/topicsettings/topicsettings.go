@@ -8,8 +8,18 @@ import "github.com/millrace-mq/millrace/protocol"
 func Differs(listed protocol.TopicSettings, asked protocol.Setting) (value uint64, differs bool) {
 	value, ok := listed.Get(asked.ID)
 	off := asked.ID == protocol.SettingCompress || asked.ID == protocol.SettingMaxBacklog || asked.ID == protocol.SettingReplicaAck ||
-		asked.ID == protocol.SettingLogAppendTime || asked.ID == protocol.SettingMinCompactionLag || asked.ID == protocol.SettingMaxCompactionLag
+		asked.ID == protocol.SettingLogAppendTime || asked.ID == protocol.SettingMinCompactionLag || asked.ID == protocol.SettingMaxCompactionLag ||
+		asked.ID == protocol.SettingKeyHash
 	return value, (ok || off) && value != asked.Value
+}
+
+// KeyHashNames are the values of key_hash, from 0 on.
+var KeyHashNames = []string{protocol.KeyHashXXH64.String(), protocol.KeyHashMurmur2.String(), protocol.KeyHashCRC32.String()}
+
+// KeyHash returns the hash of a topic with the listed settings.
+func KeyHash(listed protocol.TopicSettings) protocol.KeyHash {
+	value, _ := listed.Get(protocol.SettingKeyHash)
+	return protocol.KeyHash(value)
 }
 
 // CheckLags refuses compaction lags that contradict each other.

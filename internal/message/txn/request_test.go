@@ -40,7 +40,7 @@ func TestInvalidRequestsAreRefused(t *testing.T) {
 		"a target twice":       {Request{Shares: []Share{a, a}}, protocol.BadRequest},
 		"an empty share":       {Request{Shares: []Share{{Target: a.Target}}}, protocol.BadFrame},
 		"a cut frame":          {Request{Shares: []Share{{a.Target, a.Frames[:len(a.Frames)-1]}}}, protocol.BadFrame},
-		"an internal topic":    {Request{Shares: []Share{a, {Target{Topic: "_x"}, a.Frames}}}, protocol.BadName},
+		"an internal topic":    {Request{Shares: []Share{a, {Target{Topic: "_millrace"}, a.Frames}}}, protocol.BadName},
 		"acks without a queue": {Request{Input: Input{Acks: acks(0)}, Shares: []Share{a}}, protocol.BadRequest},
 		"overlapping acks":     {Request{Input: Input{Name: "q", Acks: acks(0, 1)}}, protocol.BadRequest},
 		"acks and an offset":   {Request{Input: Input{Name: "q", Acks: acks(0), Epoch: 1, To: 1}}, protocol.BadRequest},

@@ -1,0 +1,115 @@
+package coordinator
+
+import (
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// maxExpiryInterval is the longest time between two searches for expired groups.
+const maxExpiryInterval = 10 * time.Minute
+
+// expiry knows since when groups have been without members. Bounds: the groups that existed at the last search.
+type expiry struct {
+	mu    sync.Mutex
+	since map[string]int64 // guarded by mu: steady time
+}
+
+// age returns for how long a group that is empty now has been so.
+func (e *expiry) age(name string, now int64) time.Duration {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if since, ok := e.since[name]; ok {
+		return time.Duration(now - since)
+	}
+	if e.since == nil {
+		e.since = make(map[string]int64)
+	}
+	e.since[name] = now
+	return 0
+}
+
+// forget starts a group's time again.
+func (e *expiry) forget(name string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	delete(e.since, name)
+}
+
+// keep forgets all groups but the sorted names.
+func (e *expiry) keep(names []string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	maps.DeleteFunc(e.since, func(name string, _ int64) bool {
+		_, found := slices.BinarySearch(names, name)
+		return !found
+	})
+}
+
+// runExpiry deletes unused groups until Close, if the broker is configured to.
+func (s *Groups) runExpiry() {
+	limit := seam.Of(s.broker).GroupExpiry()
+	for limit > 0 && sleep.For(s.life, min(limit/10, maxExpiryInterval)) == nil {
+		if s.coordinates() {
+			s.expire(limit)
+		}
+	}
+}
+
+// expire deletes the groups that have had no member, and were not used in any partition, for limit.
+func (s *Groups) expire(limit time.Duration) {
+	names, err := s.allNames()
+	if err != nil {
+		s.log.Warn("groups do not expire while a partition cannot be asked", "error", err)
+		return
+	}
+	s.expiry.keep(names)
+	for _, name := range names {
+		if s.life.Err() != nil || !s.coordinates() {
+			return
+		}
+		if s.find(name) != nil || s.expiry.age(name, s.broker.Steady()) < limit || !s.idleFor(name, limit) {
+			continue
+		}
+		partitions, err := s.Delete(s.life, name)
+		if err != nil {
+			s.log.Warn("cannot delete an expired group", "group", name, "error", err)
+		} else if partitions > 0 {
+			s.log.Info("group expired", "group", name, "partitions", partitions, "expiry", limit)
+		}
+	}
+}
+
+// allNames returns the sorted names of the groups that any partition knows.
+func (s *Groups) allNames() (names []string, err error) {
+	if s.leaders == nil {
+		return seam.Of(s.broker).GroupsAfter("", math.MaxInt), nil
+	}
+	for after := ""; ; after = names[len(names)-1] {
+		page, err := s.leaders.names(call{Verb: verbGroups, Group: after})
+		page = slices.DeleteFunc(page, func(name string) bool { return name <= after }) // JSON alters names that are not UTF-8
+		if err != nil || len(page) == 0 {
+			return names, err
+		}
+		names = append(names, page[:min(len(page), protocol.MaxGroupItems)]...) // only so many are complete
+	}
+}
+
+// idleFor reports whether every partition of a group's topics confirms that the group was not used for limit.
+func (s *Groups) idleFor(name string, limit time.Duration) bool {
+	topics, err := s.topicsToDescribe(name, nil)
+	if err != nil {
+		return false
+	}
+	read := s.snapshot(name, topics...)
+	return !slices.ContainsFunc(topics, func(t *broker.Topic) bool {
+		return slices.ContainsFunc(read(t), func(s state) bool { return s.Idle < limit })
+	})
+}

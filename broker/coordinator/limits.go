@@ -1,0 +1,68 @@
+package coordinator
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// errClassicFull describes groupcall.Full.
+var errClassicFull = &protocol.Error{Code: protocol.Quota, Detail: "members or subscriptions of groups with their own assignor", Setting: "group_members"}
+
+// noteLimit logs err and reports it in health, if it says that a group has reached a limit.
+func (s *Groups) noteLimit(name string, err error) { seam.Of(s.broker).NoteGroupLimit(name, err) }
+
+// noRoom is the error for a partition that has no room for another group.
+func noRoom(topic string, number uint32) *protocol.Error {
+	e := partition.TooManyGroups()
+	e.Detail = fmt.Sprintf("groups of partition %s/%d", topic, number)
+	return e
+}
+
+// checkRoom refuses a group that could neither own nor commit in some partition of the topics.
+func checkRoom(topics []*broker.Topic, read snapshot) error {
+	for _, t := range topics {
+		if n := slices.IndexFunc(read(t), func(s state) bool { return s.Full }); n >= 0 {
+			return noRoom(t.Name(), uint32(n))
+		}
+	}
+	return nil
+}
+
+// checkClassicRoom is checkRoom for the first members of a classic group. Later ones are not delayed by calls to the
+// leaders; a full partition refuses their commits.
+func (s *Groups) checkClassicRoom(name string, subscribed []string) error {
+	if s.storedRosters()[name].Version != 0 {
+		return nil
+	}
+	var topics []*broker.Topic
+	for _, topic := range subscribed {
+		if t := s.current(topic); t != nil {
+			topics = append(topics, t)
+		}
+	}
+	return checkRoom(topics, s.snapshot(name, topics...))
+}
+
+// refuseReaders ends the memberships that read a topic, part of which a limit keeps from the group; mu is held.
+func (g *coordinator) refuseReaders(now int64, topic string, why *protocol.Error) {
+	g.groups.noteLimit(g.name, why)
+	members, _ := g.machine.View()
+	for _, m := range members {
+		if !slices.Contains(m.Topics, topic) {
+			continue
+		}
+		events := g.machine.Remove(now, m.ID)
+		for i, e := range events {
+			if e.Kind == group.EventEnd && e.Member == m.ID {
+				events[i].Err = why
+			}
+		}
+		g.add(events)
+	}
+}

@@ -1,0 +1,162 @@
+package server_test
+
+import (
+	"fmt"
+	"hash/crc32"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/operate"
+)
+
+func TestUnderscoreTopicsNeedARuleThatNamesTheUnderscore(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := startSecured(t)
+		s.as("root").create("_schemas")
+		s.user("app", access.RoleProducer|access.RoleConsumer)
+		s.user("registry", 0, on(access.ResourceTopic, "_schemas", protocol.RightWrite))
+		app, registry := s.as("app"), s.as("registry")
+		for _, name := range []string{"_schemas", "_new"} {
+			require.ErrorIs(t, app.refused(app.call(protocol.OpOpen, 0, 0, name, &protocol.Open{})), protocol.Denied)
+		}
+		registry.publish(registry.open("_schemas", 0).Handle, protocol.LevelDurable, "v")
+	})
+}
+
+func TestAHeldUpgradeRefusesUnderscoresAndKeyHashes(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.4.0" }})
+		p := connect(t, b)
+		p.create("t")
+		hash := protocol.TopicSettings{{ID: protocol.SettingKeyHash, Value: 1}}
+		require.ErrorIs(t, p.refused(p.call(protocol.OpOpen, 0, 0, "_t", &protocol.Open{})), protocol.Unsupported)
+		require.ErrorIs(t, p.refused(p.call(protocol.OpTopicCreate, 0, 0, "u", hash)), protocol.Unsupported)
+		require.ErrorIs(t, p.refused(p.call(protocol.OpTopicAlter, 0, 0, "t", hash)), protocol.Unsupported)
+		_, err := b.Client().CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", DeadLetter: "_dead"}, false)
+		require.ErrorIs(t, err, protocol.Unsupported)
+	})
+}
+
+func TestProducersObeyTheKeyHash(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		ctx, c := t.Context(), clustertest.Start(t).Client()
+		p, err := c.NewProducer()
+		require.NoError(t, err)
+		for hash, sum := range map[protocol.KeyHash]func([]byte) uint32{protocol.KeyHashMurmur2: client.Murmur2, protocol.KeyHashCRC32: crc32.ChecksumIEEE} {
+			topic := "_" + hash.String()
+			_, err := c.EnsureTopic(ctx, topic, client.TopicPartitions(3), client.TopicKeyHash(hash))
+			require.NoError(t, err)
+			for i := range 6 {
+				m := client.Message{Topic: topic, Key: fmt.Append(nil, i)}
+				require.NoError(t, p.SendAtomic(ctx, m))
+				m.ID = fmt.Sprint(i)
+				_, err = p.Send(ctx, m)
+				require.NoError(t, err)
+				_, err = c.PutCron(ctx, client.Cron{Topic: topic, Name: "n", Expression: "0 0 1 6 *", Key: m.Key})
+				require.NoError(t, err)
+				info, err := c.DescribeCron(ctx, topic, "n", 1)
+				require.NoError(t, err)
+				require.Equal(t, sum(m.Key)%3, info.Partition)
+			}
+			read := 0
+			for r, err := range c.Read(ctx, topic, client.From(protocol.Start), client.Until(protocol.End)) {
+				require.NoError(t, err)
+				require.Equal(t, sum(r.Key)%3, r.Partition)
+				read++
+			}
+			require.Equal(t, 12, read)
+			_, err = c.AlterTopic(ctx, topic, protocol.TopicSettings{{ID: protocol.SettingKeyHash}})
+			require.ErrorContains(t, err, "remembers message IDs")
+		}
+		require.NoError(t, p.Close(ctx))
+	})
+}
+
+func TestOlderClientsCannotSplitAKey(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		_, err := c.Client().EnsureTopic(t.Context(), "t", client.TopicPartitions(2), client.TopicKeyHash(protocol.KeyHashMurmur2))
+		require.NoError(t, err)
+		key := []byte("k")
+		for protocol.PartitionOf(key, 2) == client.Murmur2(key)%2 {
+			key = append(key, 'k')
+		}
+		wrong := protocol.PartitionOf(key, 2)
+		var batch protocol.Batch
+		require.NoError(t, batch.Add(key, []byte("v"), nil))
+		frame := batch.Seal()
+		var shares txn.Builder
+		require.NoError(t, shares.Add(txn.Target{Topic: "t", Partition: wrong}, protocol.Prelude{}, key, nil, nil))
+		request, err := (&txn.Request{Partition: wrong, Shares: shares.Shares()}).Encode()
+		require.NoError(t, err)
+		for _, n := range c.Nodes {
+			old := joinNode(t, n)
+			publish := func(partition uint32) *protocol.Error {
+				handle := old.open("t", partition).Handle
+				old.write(run(protocol.LevelDurable, handle, 1, frame))
+				_, refused := old.ack(handle)
+				return refused
+			}
+			require.ErrorContains(t, publish(wrong), "key_hash is murmur2")
+			require.Nil(t, publish(1-wrong))
+			require.ErrorContains(t, old.refused(old.call(protocol.OpTransact, 0, 0, "t", &txn.Part{Total: uint32(len(request)), Data: request})), "key_hash is murmur2")
+
+			p, err := n.Client(client.Routing(false)).NewProducer()
+			require.NoError(t, err)
+			_, err = p.Send(t.Context(), client.Message{Topic: "t", Key: key, Partition: client.Partition(wrong)})
+			require.NoError(t, err, "a current client may name any partition")
+			require.NoError(t, p.Close(t.Context()))
+		}
+	})
+}
+
+func TestHealthNamesTopicsThatSurviveNoLostNode(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		cluster := clustertest.Start(t)
+		c := cluster.Client()
+		for name, replicas := range map[string]int{"one": 1, "two": 2, "three": 3} {
+			_, err := c.EnsureTopic(t.Context(), name, client.TopicReplicas(replicas))
+			require.NoError(t, err)
+		}
+		cluster.Settle()
+		ask := func(key, topic string) string {
+			var reply operate.HealthReply
+			require.NoError(t, c.Ask(t.Context(), protocol.OpHealth, key, &operate.Health{Topic: topic}, &reply))
+			return fmt.Sprint(health.TakeWarnings(&reply))
+		}
+		require.Contains(t, ask(health.NoticeCheck, ""), "fewer than 3 replicas: one, two;")
+		require.Contains(t, ask(health.NoticeCheck, "two"), "replicas: two;")
+		require.Equal(t, "[]", ask("", ""), "older clients would take it for a problem")
+	})
+}
+
+func TestGroupsExpireInACluster(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t, clustertest.Options{Broker: func(o *broker.Options) { o.GroupExpiry = 5 * time.Second }}).Client()
+		_, err := c.EnsureTopic(t.Context(), "t", client.TopicPartitions(3))
+		require.NoError(t, err)
+		for _, name := range []string{"used", "unused"} {
+			require.NoError(t, c.CommitGroup(t.Context(), name, "t", map[uint32]uint64{0: 0, 1: 0, 2: 0}))
+		}
+		for range 4 {
+			time.Sleep(2 * time.Second)
+			require.NoError(t, c.CommitGroup(t.Context(), "used", "t", map[uint32]uint64{1: 0}))
+		}
+		for name, want := range map[string]int{"used": 3, "unused": 0} {
+			partitions, err := c.DeleteGroup(t.Context(), name)
+			require.NoError(t, err)
+			require.Equal(t, want, partitions, name)
+		}
+	})
+}

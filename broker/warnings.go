@@ -1,0 +1,51 @@
+package broker
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+)
+
+const (
+	// manyGroups is the number of groups in a partition from which health warns of the limit.
+	manyGroups = partition.MaxGroups * 8 / 10
+	// safeReplicas is the smallest number of replicas that keeps a majority without one of them.
+	safeReplicas = 3
+)
+
+func (b internals) GroupExpiry() time.Duration { return b.options.GroupExpiry }
+
+func (b internals) NoteGroupLimit(group string, err error) {
+	partition.NoteGroupLimit(b.rt, group, err)
+}
+
+func (b internals) Warnings() []health.Warning {
+	full := health.Warning{Text: fmt.Sprintf("topics that refuse new consumer groups, at the limit of %d", partition.MaxGroups), Advice: partition.GroupsAdvice}
+	crowded := health.Warning{Text: fmt.Sprintf("topics with at least %d of the %d consumer groups allowed", manyGroups, partition.MaxGroups), Advice: partition.GroupsAdvice}
+	fragile := health.Warning{Text: "topics that survive no lost node, with fewer than 3 replicas", Advice: "with three nodes or more, run millrace topics set TOPIC --replicas 3"}
+	for _, t := range b.topics.inOrder() {
+		groups := 0
+		for _, p := range t.Partitions() {
+			groups = max(groups, partition.GroupCount(p.core))
+		}
+		if groups >= partition.MaxGroups {
+			full.Topics = append(full.Topics, t.name)
+		} else if groups >= manyGroups {
+			crowded.Topics = append(crowded.Topics, t.name)
+		}
+		if m := t.meta.Load(); m != nil && slices.ContainsFunc(m.Partitions, needsEveryReplica) {
+			fragile.Topics = append(fragile.Topics, t.name)
+		}
+	}
+	list := slices.DeleteFunc([]health.Warning{full, crowded, fragile}, func(w health.Warning) bool { return len(w.Topics) == 0 })
+	return append(list, partition.GroupLimitWarnings(b.rt)...)
+}
+
+// needsEveryReplica also considers the former replicas, on which a partition depends until its move has finished.
+func needsEveryReplica(p meta.Partition) bool {
+	return len(p.Replicas) < safeReplicas || p.Moving() && len(p.Before) < safeReplicas
+}

@@ -1,0 +1,58 @@
+package health
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/millrace-mq/millrace/protocol/operate"
+)
+
+// NoticeCheck as the key of HEALTH adds the warnings to the reply's problems, where it is their check.
+const NoticeCheck = "notice"
+
+// Warning is a notice that may name topics. Like any notice, it changes no status or exit code.
+type Warning struct {
+	Text   string
+	Topics []string // empty if it concerns the broker as a whole
+	Advice string
+}
+
+// Describe puts warnings into words. It names up to MaxNamed of the topics that named accepts. Only with whole does
+// it count the other topics, and include the warnings about the broker as a whole.
+func Describe(warnings []Warning, named func(topic string) bool, whole bool) (list []string) {
+	for _, w := range warnings {
+		var names []string
+		more := 0
+		for _, topic := range w.Topics {
+			switch visible := named(topic); {
+			case visible && len(names) < MaxNamed:
+				names = append(names, topic)
+			case visible || whole:
+				more++
+			}
+		}
+		if more > 0 {
+			names = append(names, fmt.Sprintf("%d not shown", more))
+		}
+		if len(names) > 0 {
+			list = append(list, w.Text+": "+strings.Join(names, ", ")+"; "+w.Advice)
+		} else if whole {
+			list = append(list, w.Text+"; "+w.Advice)
+		}
+	}
+	return list
+}
+
+// TakeWarnings removes the warnings from a reply to HEALTH, and returns them. Older brokers send none.
+func TakeWarnings(reply *operate.HealthReply) (list []string) {
+	var problems []operate.HealthProblem
+	for _, p := range reply.Problems {
+		if p.Check == NoticeCheck {
+			list = append(list, p.Text)
+		} else {
+			problems = append(problems, p)
+		}
+	}
+	reply.Problems = problems
+	return list
+}

@@ -1,0 +1,34 @@
+package partition
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/storage/offset"
+)
+
+// touch records that a group is in use; mu is held. e may be nil.
+func (c *Commits) touch(e *offset.Entry) {
+	if c.rt == nil || e == nil {
+		return
+	}
+	if c.used == nil {
+		c.used = make(map[*offset.Entry]int64)
+	}
+	c.used[e] = c.rt.Clock.Steady()
+}
+
+// GroupIdle returns for how long a group has had no commit, reader or change of owner in the partition. Earlier runs
+// and leaders left no record of that, so it is at most the time since the partition was opened.
+func GroupIdle(p *Partition, group string) time.Duration {
+	c := &p.commits
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.claims[group]) > 0 {
+		return 0
+	}
+	since, ok := c.used[c.table.Find(group)]
+	if !ok {
+		since = c.opened
+	}
+	return time.Duration(p.rt.Clock.Steady() - since)
+}
