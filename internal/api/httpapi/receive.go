@@ -30,6 +30,10 @@ type received struct {
 	Visibility float64                      `json:"visibility_seconds" doc:"How long the leases last."`
 }
 
+func (r received) visibility() time.Duration {
+	return time.Duration(r.Visibility * float64(time.Second))
+}
+
 func (r received) receipts(q lease.Queue) []lease.Receipt {
 	list := make([]lease.Receipt, len(r.Messages))
 	for i := range list {
@@ -85,7 +89,7 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 func (in *receiveInput) handOut(x *exchange, s *session, leased received, response any) {
 	receipts := leased.receipts(in.name())
 	if standalone := x.options.Logins == nil; standalone && in.Consumer != "" {
-		x.jobs.add(receipts, time.Duration(leased.Visibility*float64(time.Second)))
+		x.jobs.add(receipts, leased.visibility())
 	}
 	if x.sendJSON(statusOf(response, http.StatusOK), typeJSON, response) {
 		return

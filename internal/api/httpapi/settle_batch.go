@@ -110,22 +110,49 @@ func settleAndReceive(x *exchange, s *session, in *settleBatchInput) (out settle
 	if err := cmp.Or(protocol.ValidTopic(in.Topic), protocol.ValidGroup(in.Queue), in.Visibility.atMost("visibility", maxVisibility)); err != nil {
 		return out, err
 	}
-	out = in.settle(x, s)
-	out.Messages = []withContent[leasedMessage]{}
-	next := receiveInput{queuePath: in.queuePath, Max: in.Max, Visibility: in.Visibility, Consumer: in.Consumer}
-	if in.Max > 0 {
-		request := next.request(x, 0)
-		request.LedOnly = true // the results must not wait for an election
-		out.received, err = leaseMessages(x, s, request)
-		if _, noRoom := errors.AsType[httplimit.NoRoom](err); err != nil && !noRoom { // the worker's next receive waits for room
-			out.ReceiveError = problemOf(err)
-		}
+	next := nextMessages{x: x, s: s, in: receiveInput{queuePath: in.queuePath, Max: in.Max, Visibility: in.Visibility, Consumer: in.Consumer}}
+	out = in.settle(x, s, next.leaseEarly)
+	out.received, err = next.take()
+	if _, noRoom := errors.AsType[httplimit.NoRoom](err); err != nil && !noRoom { // the worker's next receive waits for room
+		out.ReceiveError = problemOf(err)
 	}
-	next.handOut(x, s, out.received, out)
+	next.in.handOut(x, s, out.received, out)
 	return out, nil
 }
 
-func (in *settleBatchInput) settle(x *exchange, s *session) settledBatch {
+// nextMessages leases the messages of a settle's response while its items are committed, so that both can share a flush.
+type nextMessages struct {
+	x  *exchange
+	s  *session
+	in receiveInput
+
+	early received
+	err   error
+	keep  func() bool // reports whether early is still leased; nil before leaseEarly
+}
+
+func (n *nextMessages) lease() (received, error) {
+	if n.in.Max == 0 {
+		return received{Messages: []withContent[leasedMessage]{}}, nil
+	}
+	request := n.in.request(n.x, 0)
+	request.LedOnly = true // the results must not wait for an election
+	return leaseMessages(n.x, n.s, request)
+}
+
+func (n *nextMessages) leaseEarly() {
+	n.early, n.err = n.lease()
+	n.keep = n.x.receiver.Hold(n.x.r.Context(), n.s, n.in.name(), n.early.receipts(n.in.name()), n.early.visibility())
+}
+
+func (n *nextMessages) take() (received, error) {
+	if n.keep != nil && n.keep() {
+		return n.early, n.err
+	}
+	return n.lease()
+}
+
+func (in *settleBatchInput) settle(x *exchange, s *session, meanwhile func()) settledBatch {
 	out := settledBatch{Results: make([]settleResult, len(in.Items))}
 	var valid []int
 	var receipts []lease.Receipt
@@ -140,7 +167,7 @@ func (in *settleBatchInput) settle(x *exchange, s *session) settledBatch {
 	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
 	defer cancel()
-	for n, err := range lease.SettleEach(ctx, s, in.name(), receipts, items) {
+	for n, err := range lease.SettleEach(ctx, s, in.name(), receipts, items, meanwhile) {
 		out.setResult(valid[n], err)
 		x.jobs.settled(receipts[n], items[n], err)
 	}

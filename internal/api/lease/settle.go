@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"hash/crc32"
 	"math/rand/v2"
+	"sync"
+	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/protocol"
@@ -91,23 +93,24 @@ func Settle(ctx context.Context, s *native.Session, q Queue, receipts []Receipt,
 	return settle(ctx, s, q, spans(receipts), how)
 }
 
-// SettleEach is Settle with a verb, delay and reason for each receipt.
-func SettleEach(ctx context.Context, s *native.Session, q Queue, receipts []Receipt, how []protocol.SettleItem) []error {
+// SettleEach is Settle with a verb, delay and reason for each receipt. If all requests can be sent, it calls meanwhile
+// once before it waits for their commits, perhaps on another goroutine.
+func SettleEach(ctx context.Context, s *native.Session, q Queue, receipts []Receipt, how []protocol.SettleItem, meanwhile func()) []error {
 	list := spans(receipts)
 	for i := range list {
 		list[i].how = &how[i]
 	}
-	return settleSpans(ctx, s, q, list)
+	return settleSpans(ctx, s, q, list, meanwhile)
 }
 
 func settle(ctx context.Context, s *native.Session, q Queue, list []span, how protocol.SettleItem) []error {
 	for i := range list {
 		list[i].how = &how
 	}
-	return settleSpans(ctx, s, q, list)
+	return settleSpans(ctx, s, q, list, func() {})
 }
 
-func settleSpans(ctx context.Context, s *native.Session, q Queue, list []span) []error {
+func settleSpans(ctx context.Context, s *native.Session, q Queue, list []span, meanwhile func()) []error {
 	longest := 0
 	for i := range list {
 		longest = max(longest, len(list[i].how.Reason))
@@ -124,15 +127,21 @@ func settleSpans(ctx context.Context, s *native.Session, q Queue, list []span) [
 		groups[g] = append(groups[g], i)
 	}
 	errs := make([]error, len(list))
-	native.InParallel(len(groups), 1, func(g int) { settleGroup(ctx, s, q, list, groups[g], errs) })
+	var sent atomic.Int64
+	countSent := func() {
+		if sent.Add(1) == int64(len(groups)) {
+			meanwhile()
+		}
+	}
+	native.InParallel(len(groups), 1, func(g int) { settleGroup(ctx, s, q, list, groups[g], errs, sync.OnceFunc(countSent)) })
 	return errs
 }
 
-// settleGroup settles the spans at the indexes in group, and sets their errors.
+// settleGroup settles the spans at the indexes in group, and sets their errors. It calls sent after each SETTLE.
 //
 // It repeats a SETTLE whose outcome is unknown, which is safe because it names its leases. If the repeat fails, the
 // outcome stays unknown: the first try may be what ended a lease.
-func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, group []int, errs []error) {
+func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, group []int, errs []error, sent func()) {
 	var unknown error
 	left := group
 	err := native.Repeat(ctx, func() error {
@@ -142,7 +151,7 @@ func settleGroup(ctx context.Context, s *native.Session, q Queue, list []span, g
 			items[n].Lease, items[n].Base, items[n].Records = list[i].Lease, list[i].Offset, list[i].records
 		}
 		var reply protocol.SettleReply
-		err := settleAs(ctx, s, q, list[left[0]], items, &reply)
+		err := settleAs(ctx, s, q, list[left[0]], items, &reply, sent)
 		if errors.Is(err, protocol.UnknownOutcome) {
 			unknown = err
 			return native.ErrLinkClosed
@@ -214,7 +223,7 @@ func AckAt(ctx context.Context, s *native.Session, q Queue, partition uint32, of
 
 // settleAs subscribes as the receipt's consumer, without credit, for one SETTLE. It asks for late acks if the receipt
 // has an origin, which the partition must still have.
-func settleAs(ctx context.Context, s *native.Session, q Queue, as span, items []protocol.SettleItem, reply *protocol.SettleReply) error {
+func settleAs(ctx context.Context, s *native.Session, q Queue, as span, items []protocol.SettleItem, reply *protocol.SettleReply, sent func()) error {
 	m := protocol.PoolSubscribe{QueueSubscribe: protocol.QueueSubscribe{Consumer: as.Consumer, Holder: as.holder}}
 	late := as.Origin != Origin{}
 	if late {
@@ -228,7 +237,7 @@ func settleAs(ctx context.Context, s *native.Session, q Queue, as span, items []
 	case err != nil:
 		return err
 	}
-	return sub.Settle(ctx, items, reply)
+	return sub.Settle(ctx, items, reply, sent)
 }
 
 // originOf reads the response to a subscription with protocol.QueueLateAcks.

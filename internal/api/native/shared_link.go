@@ -350,11 +350,16 @@ func (p *pending) wait(ctx context.Context) ([]byte, error) {
 
 // ask sends a request that names no handle and waits for its response.
 func (l *sharedLink) ask(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) ([]byte, error) {
+	return l.post(op, flags, key, m).wait(ctx)
+}
+
+// post is ask without the wait.
+func (l *sharedLink) post(op protocol.Opcode, flags uint16, key string, m Message) *pending {
 	p := &pending{done: make(chan struct{})}
 	l.mu.Lock()
 	l.request(l.nextSequence(), op, flags, 0, key, m, p.answer)
 	l.mu.Unlock()
-	return p.wait(ctx)
+	return p
 }
 
 // maxProbes bounds the partitions that inspect tries.

@@ -276,9 +276,12 @@ func (s *Subscription) unsubscribe() *pending {
 	return p
 }
 
-// Settle sends one SETTLE. If the subscription has ended, the error is the reason for that.
-func (s *Subscription) Settle(ctx context.Context, items []protocol.SettleItem, reply *protocol.SettleReply) error {
-	payload, err := s.handle.link.ask(ctx, protocol.OpSettle, 0, "", &protocol.Settle{Subscription: s.id, Items: items})
+// Settle sends one SETTLE, calls sent, and waits for the response. If the subscription has ended, the error is the
+// reason for that.
+func (s *Subscription) Settle(ctx context.Context, items []protocol.SettleItem, reply *protocol.SettleReply, sent func()) error {
+	response := s.handle.link.post(protocol.OpSettle, 0, "", &protocol.Settle{Subscription: s.id, Items: items})
+	sent()
+	payload, err := response.wait(ctx)
 	if err == nil {
 		return reply.Decode(payload)
 	}
