@@ -346,3 +346,29 @@ func TestDamageDoesNotHoldRetentionForEver(t *testing.T) {
 	}))
 	require.Equal(t, 1, empty)
 }
+
+func TestRetainSparesUnsettledMessagesFromAgeButNotFromSize(t *testing.T) {
+	for _, size := range []uint64{0, 300 << 10} {
+		var c clock
+		b := open(t, at(vfs.NewMem(), &c))
+		p := small(t, b, time.Hour, size)
+		w, _ := consume(t, p, group("kept", uint64(protocol.SettingRetain), 1), 1)
+		consume(t, p, group("other"), 2)
+		fill(t, p, "m", 10)
+		tend(b)
+		bySize := p.Start()
+		require.Equal(t, size != 0, bySize > 0)
+		c.ns.Add(5 * 3600 * second)
+		tend(b)
+		require.Equal(t, bySize, p.Start())
+		require.Equal(t, "kept", p.Held().Subscription)
+
+		ackAll(t, w, 80)
+		tend(b)
+		require.Greater(t, p.Start(), bySize)
+		require.Equal(t, bySize, account(t, p, "kept").Expired)
+		ackAll(t, w, 90)
+		tend(b)
+		require.EqualValues(t, 90, p.Start())
+	}
+}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
@@ -165,10 +166,13 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 			full.Settings = append(full.Settings, protocol.Setting{ID: id, Value: spec.Settings.Get(id)})
 		}
 	}
-	// Version 0.3.0 refuses the setting, so it is stored only while it is in use.
-	full.Settings = slices.DeleteFunc(full.Settings, func(s protocol.Setting) bool { return s == protocol.Setting{ID: protocol.SettingRate} })
-	if full.Settings.Get(protocol.SettingRate) != 0 {
-		if err := t.broker.requireLevel(meta.LevelRates); err != nil {
+	if err := t.checkCombination(&full); err != nil {
+		return full, err
+	}
+	// Older versions refuse these settings, so they are stored only while they are in use.
+	full.Settings = slices.DeleteFunc(full.Settings, func(s protocol.Setting) bool { return s.ID >= protocol.SettingRate && s.Value == 0 })
+	if level := meta.QueueLevel(full.Settings); level != 0 {
+		if err := t.broker.requireLevel(level); err != nil {
 			return full, err
 		}
 	}
@@ -188,6 +192,25 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 		}
 	}
 	return full, nil
+}
+
+// checkCombination refuses settings that cannot work together.
+func (t *Topic) checkCombination(spec *protocol.SubscriptionSpec) error {
+	refuse := func(detail, hint string) error {
+		return &protocol.Error{Code: protocol.BadRequest, Detail: detail, Hint: hint}
+	}
+	c, ttl := queue.ConfigOf(spec.Settings, false), t.Settings().TTL
+	switch {
+	case c.Ordered && c.KeyInFlight > 1:
+		return refuse("ordered runs one message of a key at a time, so key_in_flight cannot be above 1", "set ordered=no or key_in_flight=0")
+	case c.Quiet != 0 && !c.Latest:
+		return refuse("quiet needs latest, because it waits for a newer message to replace the ready one", "set latest=yes or quiet=0")
+	case ttl != 0 && c.Quiet >= ttl:
+		return refuse(fmt.Sprintf("with quiet = %v, messages would expire first: the topic's ttl is %v", c.Quiet, ttl), "shorten quiet, or raise ttl")
+	case spec.Name == partition.DeadLetterSubscription && (c.Fair || c.Latest || c.KeyInFlight != 0):
+		return refuse("a redrive needs every dead letter in order, so "+spec.Name+" cannot have fair, key_in_flight or latest", "set them on the queue that runs the jobs")
+	}
+	return nil
 }
 
 // createSubscription creates a subscription with the defaults that spec omits. It is called within an edit.

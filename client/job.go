@@ -70,7 +70,7 @@ func (a Ack) Job() Job {
 type JobStatus struct {
 	TopicID   uint64 // see Job.InTopic
 	Partition uint32
-	Offset    uint64 // NoOffset while it is delayed, or if it was cancelled
+	Offset    uint64 // NoOffset while it is delayed, or if it was cancelled then
 	Ticket    uint64 // 0 unless it was found by its ticket, or by the ID of a delayed message
 
 	// State is delayed, ready, leased or retrying until the job ends; a snoozed job is retrying. It is then acked, dead,
@@ -86,6 +86,8 @@ type JobStatus struct {
 	EndedAt     time.Time // zero if it has not ended, or the time is not known
 
 	ResultError string // why its result is missing, such as that it was too large; see Delivery.AckWithoutResult
+
+	SupersededBy uint64 // the offset of the job that replaced this expired one, see Latest; 0 = none
 }
 
 // Ended reports whether the queue will not deliver the job again. A redrive creates another job.
@@ -103,7 +105,7 @@ func (q *Queue) Status(ctx context.Context, job Job) (JobStatus, error) {
 // Wait returns a job's status when it has ended, whether it was acked or not. The broker reports the end, so idle waits
 // cost next to nothing; version 0.4.0 is polled instead. Once it has found the job, it waits through outages of the
 // broker. If the topic is deleted meanwhile, it fails, even if the topic is created again. If retention removes the job
-// meanwhile, its state is expired.
+// meanwhile, its state is expired. For a superseded job, it waits for the newer one and returns that status.
 //
 // Errors: those of Status and of ctx, together with the last status that was seen.
 func (q *Queue) Wait(ctx context.Context, job Job) (JobStatus, error) {

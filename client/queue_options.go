@@ -173,6 +173,23 @@ func RetryJitter(percent int) QueueOption {
 // Ordered leases at most one message of a key at a time, in order.
 func Ordered() QueueOption { return setting(protocol.SettingOrdered, 1) }
 
+// Fair lets the keys of a partition take turns, so that one key's backlog does not delay the others. For this and the
+// next four options, every node must be newer than 0.4.0.
+func Fair() QueueOption { return setting(protocol.SettingFair, 1) }
+
+// KeyInFlight limits the messages of one key that are leased or retrying at a time; 0 means no limit.
+func KeyInFlight(n int) QueueOption { return countSetting(protocol.SettingKeyInFlight, n) }
+
+// Latest lets a message replace the older ready messages of its key. Add Ordered to keep it from starting while an older
+// one is running.
+func Latest() QueueOption { return setting(protocol.SettingLatest, 1) }
+
+// Quiet delays a message until its key has had no new one for d, but by at most ten such periods. It needs Latest.
+func Quiet(d time.Duration) QueueOption { return durationSetting(protocol.SettingQuiet, d) }
+
+// Retain keeps unsettled messages beyond the topic's retention. Its size limit and times to live still apply.
+func Retain() QueueOption { return setting(protocol.SettingRetain, 1) }
+
 // StrictLanes delivers a lower lane only when all higher ones are empty, instead of giving each a share.
 func StrictLanes() QueueOption { return setting(protocol.SettingStrictLanes, 1) }
 

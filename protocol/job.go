@@ -6,6 +6,10 @@ import "unicode/utf8"
 // because they would refuse to send its settings back.
 const FeatureRate uint64 = 1 << 27
 
+// FeatureJobControl in a client's HELLO is FeatureRate for SettingFair to SettingRetain. In the reply it means that the
+// broker knows OpMessageCancel.
+const FeatureJobControl uint64 = 1 << 36
+
 // An ack carries a job's result in its reason, after ResultPrefix.
 const (
 	ResultPrefix = "result: "

@@ -96,6 +96,7 @@ const (
 	OpMessagePurge   Opcode = 0x7B
 	OpMessageInspect Opcode = 0x7D
 	OpSchedulePeek   Opcode = 0x7E
+	OpMessageCancel  Opcode = 0x7F
 	OpDeadLetterList Opcode = 0x5F
 
 	OpStats    Opcode = 0x80

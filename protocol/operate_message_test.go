@@ -71,6 +71,8 @@ func operateVectors() []vector {
 		{"job-status-reply", "acked in its second attempt", answer(OpJobStatus, 7, &jobwire.Status{Offset: 17, State: StateAcked, Attempts: 2, At: 1_700_000_000e9, Error: "timeout", Result: "sent", TopicID: 6})},
 		{"message-purge", "two messages", request{Opcode: OpMessagePurge, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{4, 9}}}},
 		{"message-purge-reply", "the second was leased", response{Opcode: OpMessagePurge, Correlation: 7, Items: 2, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Done: true}, {State: StateLeased}}}}},
+		{"message-cancel", "one message", request{Opcode: OpMessageCancel, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{9}}}},
+		{"message-cancel-reply", "it was leased", response{Opcode: OpMessageCancel, Correlation: 7, Items: 1, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateLeased, Done: true}}}}},
 		{"message-inspect", "one message", request{Opcode: OpMessageInspect, Correlation: 7, Key: "orders", Message: &jobwire.Selection{Name: "q", Offsets: []uint64{4}}}},
 		{"message-inspect-reply", "it has failed", response{Opcode: OpMessageInspect, Correlation: 7, Items: 1, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Error: "timeout"}}}}},
 		{"dead-letter-list", "the first page", request{Opcode: OpDeadLetterList, Correlation: 7, Key: "orders.dlq", Message: &Peek{Name: "dead-letters"}}},

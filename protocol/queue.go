@@ -326,7 +326,7 @@ const (
 
 	// Only the status of a job has these.
 	StateDelayed   MessageState = 8 // not due yet
-	StateCancelled MessageState = 9 // before it was due
+	StateCancelled MessageState = 9 // before it was due, or by MESSAGE_CANCEL
 )
 
 // String names the state.

@@ -23,7 +23,7 @@ type HeldBy uint8
 // The reasons for which segments are kept.
 const (
 	HeldByDelayed  HeldBy = 1 + iota // pending delayed messages make up more than half of the bytes
-	HeldByInterest                   // messages that a subscription has not settled, under the policy interest
+	HeldByInterest                   // messages that a subscription has not settled, under the policy interest or with SettingRetain
 	HeldByLetters                    // messages must be dead-lettered first, but they are leased or the letters cannot be written
 )
 

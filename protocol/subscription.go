@@ -40,6 +40,13 @@ const (
 
 	// SettingRate counts deliveries for each day, so 5/s is 432,000. Brokers list it only while it is not 0.
 	SettingRate SettingID = 268
+
+	// Brokers also list these only while they are not 0, and only to clients with FeatureJobControl.
+	SettingFair        SettingID = 269
+	SettingKeyInFlight SettingID = 270
+	SettingLatest      SettingID = 271
+	SettingQuiet       SettingID = 272
+	SettingRetain      SettingID = 273
 )
 
 // QueueSettings defines the subscription settings.
@@ -57,6 +64,11 @@ var QueueSettings = []SettingSpec{
 	{SettingLeaseCommitted, "lease_committed", "count", 0, 0, 1, "no", "a message is delivered only after its lease is as durable as the topic"},
 	{SettingDeadExpired, "dead_expired", "count", 0, 0, 1, "no", "dead-letter messages that expire or that retention removes; retention waits for their letters"},
 	{SettingRate, "rate", "per day", 0, 0, 1_000_000 * 24 * 3600, "no limit", "deliveries to all workers together, such as 5/s or 100/m, divided equally among the partitions"},
+	{SettingFair, "fair", "count", 0, 0, 1, "no", "the keys of a partition take turns, so that one key's backlog does not delay the others"},
+	{SettingKeyInFlight, "key_in_flight", "count", 0, 0, 1_000_000, "no limit", "messages of one key that are leased or retrying at a time"},
+	{SettingLatest, "latest", "count", 0, 0, 1, "no", "a message replaces the older ready messages of its key"},
+	{SettingQuiet, "quiet", "ms", 0, 0, 24 * 3600 * 1000, "at once", "with latest, a message waits until its key has had no new one for this long, or for ten such periods"},
+	{SettingRetain, "retain", "count", 0, 0, 1, "no", "retention by age spares unsettled messages; retention_bytes and ttl still apply"},
 }
 
 // QueueSettingByName returns the row of QueueSettings with that name, nil if there is none.

@@ -170,6 +170,8 @@ var (
 	QueueLost       = counter("millrace_queue_lease_expirations_total", "Messages whose lease expired.").of("messages_lost")
 	QueueExpired    = counter("millrace_queue_expired_total", "Messages whose own or topic's time to live expired before they were settled.").of("messages_expired")
 	_               = counter("millrace_queue_purged_total", "Unsettled messages that a purge discarded.").of("messages_purged")
+	_               = counter("millrace_queue_cancelled_total", "Ready, leased or retrying jobs that were cancelled.").of("messages_cancelled")
+	_               = counter("millrace_queue_superseded_total", "Jobs that a newer one of their key replaced, in queues with the setting latest.").of("messages_superseded")
 	QueueDead       = counter("millrace_queue_dead_total", "Messages that ran out of attempts or were rejected.").of("messages_dead")
 	QueueLetters    = counter("millrace_queue_dead_letters_total", "Messages moved to a dead-letter topic.").of("dead_letters")
 	QueueRefusals   = counter("millrace_queue_settle_refusals_total", "Refused settlements, for example of an expired lease.").of("settle_refusals")

@@ -21,6 +21,11 @@ type Config struct {
 	DeadLetters      bool   // dead messages stay dying until their dead letter is durable
 	DeadExpired      bool   // expired messages are dead-lettered
 	Paused           bool   // nothing is leased
+
+	Fair        bool          // keys take turns
+	Latest      bool          // a message replaces the older ready messages of its key
+	KeyInFlight int           // limit on the leased, retrying or dying messages of a key; 0 = none
+	Quiet       time.Duration // with Latest, how long a key must have had no new message
 }
 
 // ConfigOf converts the settings of a subscription. deadLetters says whether it has a dead-letter topic.
@@ -32,7 +37,24 @@ func ConfigOf(s protocol.SubscriptionSettings, deadLetters bool) Config {
 		MaxInFlight: int(s.Get(protocol.SettingMaxInFlight)), ConsumerInFlight: int(s.Get(protocol.SettingConsumerInFlight)),
 		Ordered: s.Get(protocol.SettingOrdered) != 0, Strict: s.Get(protocol.SettingStrictLanes) != 0,
 		DeadLetters: deadLetters, DeadExpired: s.Get(protocol.SettingDeadExpired) != 0, Paused: s.Paused(),
+		Fair: s.Get(protocol.SettingFair) != 0, Latest: s.Get(protocol.SettingLatest) != 0,
+		KeyInFlight: int(s.Get(protocol.SettingKeyInFlight)), Quiet: time.Duration(ms(protocol.SettingQuiet)),
 	}
+}
+
+// keyRules is the part of a Config that concerns keys. With the zero value, a queue ignores keys.
+type keyRules struct {
+	limit        int // of held messages; 0 = none
+	quiet        time.Duration
+	fair, latest bool
+}
+
+func (c *Config) keyRules() keyRules {
+	rules := keyRules{limit: c.KeyInFlight, quiet: c.Quiet, fair: c.Fair, latest: c.Latest}
+	if c.Ordered {
+		rules.limit = 1
+	}
+	return rules
 }
 
 // LongestBackoff returns the retry delay in ns after the n-th delivery of a message, n from 1, without jitter:

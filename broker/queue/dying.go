@@ -82,14 +82,14 @@ func (q *Queue) startDying(s *protocol.Settled, p *piece) {
 		h := takeSpare(&q.spares().holds)
 		*h = hold{base: base, origin: base, attempts: s.Attempts, lane: p.lane, kind: holdDying,
 			records: uint16(end - base), left: uint16(end - base)}
-		h.dying = &dyingEntry{hold: h, prev: q.lastDying, reason: s.Reason, mark: s.At, holder: p.holder, since: p.since,
+		h.dying = &dyingEntry{hold: h, prev: q.needRare().lastDying, reason: s.Reason, mark: s.At, holder: p.holder, since: p.since,
 			first: p.state == stateLease && p.attempts == 1}
-		if q.lastDying == nil {
-			q.firstDying = h.dying
+		if q.rare.lastDying == nil {
+			q.rare.firstDying = h.dying
 		} else {
-			q.lastDying.next = h.dying
+			q.rare.lastDying.next = h.dying
 		}
-		q.lastDying = h.dying
+		q.rare.lastDying = h.dying
 		q.link(h)
 		q.retrying += end - base
 		base = end
@@ -99,12 +99,12 @@ func (q *Queue) startDying(s *protocol.Settled, p *piece) {
 // unlinkDying removes d from the dying list.
 func (q *Queue) unlinkDying(d *dyingEntry) {
 	if d.prev == nil {
-		q.firstDying = d.next
+		q.rare.firstDying = d.next
 	} else {
 		d.prev.next = d.next
 	}
 	if d.next == nil {
-		q.lastDying = d.prev
+		q.rare.lastDying = d.prev
 	} else {
 		d.next.prev = d.prev
 	}
@@ -113,7 +113,7 @@ func (q *Queue) unlinkDying(d *dyingEntry) {
 // Dying appends to dst up to most messages that wait to be dead-lettered, oldest first. The owner appends a dead
 // letter for each, and calls Died when it is durable.
 func (q *Queue) Dying(most int, dst []Dying) []Dying {
-	for d := q.firstDying; d != nil; d = d.next {
+	for d := q.oldestDying(); d != nil; d = d.next {
 		for o := d.hold.base; o < d.hold.end(); o++ {
 			if most--; most < 0 {
 				return dst
@@ -146,4 +146,12 @@ func (q *Queue) Died(offset uint64, rec *protocol.SettleRecord) bool {
 		return true
 	}
 	return false
+}
+
+// oldestDying returns the head of the list of dying ranges, or nil.
+func (q *Queue) oldestDying() *dyingEntry {
+	if q.rare == nil {
+		return nil
+	}
+	return q.rare.firstDying
 }

@@ -54,7 +54,7 @@ func (q *Queue) Leasable(consumer uint64) (ready [protocol.Lanes]uint64, met Out
 	}
 	if met = q.limitsReached(consumer); met == 0 {
 		for l := range q.lanes {
-			ready[l] = q.lanes[l].available()
+			ready[l] = q.available(protocol.Lane(l))
 		}
 	}
 	return ready, met

@@ -183,7 +183,7 @@ func (q *Queue) split(h *hold, base, end uint64) {
 	if d.next != nil {
 		d.next.prev = &d
 	} else {
-		q.lastDying = &d
+		q.rare.lastDying = &d
 	}
 }
 

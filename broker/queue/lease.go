@@ -23,10 +23,13 @@ type LeaseRequest struct {
 	// Fresh returns the expiry of the message at offset, in ns since 1970, 0 for none, or Vanished. The same applies to
 	// the following messages up to end. It is called only for ranges that are about to be leased; nil = nothing expires.
 	Fresh func(offset uint64) (end uint64, expireAt int64)
-	// Key returns the hash of a message's key. Only ordered subscriptions call it; nil = no message has a key.
+	// Key returns the hash of a message's key. It is called only if UsesKeys; nil = no message has a key.
 	Key func(offset uint64) (hash uint64, keyed bool)
+	// Arrival returns when a message was appended, in ns since 1970, and whether it is a copy of an old one, which
+	// replaces no other. It is called only with Config.Latest, right after Key; nil = now, and none is a copy.
+	Arrival func(offset uint64) (at int64, redriven bool)
 
-	// Ascending leases in offset order from From on, whatever the lanes. An ordered subscription ignores it.
+	// Ascending leases in offset order from From on, whatever the lanes. It is ignored if UsesKeys.
 	Ascending bool
 	From      uint64
 }
@@ -77,6 +80,10 @@ func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol
 		q.grantAscending(&g)
 		return g.met
 	}
+	if q.turns() != nil && r.Key != nil {
+		q.grantInTurns(&g)
+		return g.met
+	}
 	for g.canLease(q) {
 		lane, most := q.pickLane(&g)
 		if lane == protocol.Lanes {
@@ -93,7 +100,7 @@ func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol
 func (q *Queue) pickLane(g *leaseCall) (protocol.Lane, int) {
 	first, turn, waiting := protocol.Lanes, protocol.Lanes, 0
 	for l := range protocol.Lanes {
-		if g.blocked[l] || q.lanes[l].available() == 0 {
+		if g.blocked[l] || q.available(l) == 0 {
 			continue
 		}
 		if waiting++; waiting == 1 {
@@ -199,8 +206,11 @@ func (q *Queue) Relet(r LeaseRequest, offset uint64, now int64, rec *protocol.Le
 	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: r.Holder,
 		Deadline: uint64(addSaturating(now, q.c.Visibility)), Grants: rec.Grants[:0]}
 	states := stateReturned
-	if q.ordered == nil {
+	if !q.LimitsKeys() {
 		states |= stateFresh // a failover has lost its lease
+	}
+	if q.turns() != nil {
+		states |= stateAside
 	}
 	found := q.piecesIn(offset, offset+1, states)
 	if len(found) == 0 || q.limitsReached(r.Consumer) != 0 {
@@ -209,6 +219,9 @@ func (q *Queue) Relet(r LeaseRequest, offset uint64, now int64, rec *protocol.Le
 	p := found[0]
 	g := leaseCall{LeaseRequest: r, now: now, left: 1, consumer: q.ensureConsumer(r.Consumer), rec: rec}
 	defer q.dropIfIdle(g.consumer)
+	if q.turns() != nil && r.Key != nil {
+		return q.reletInTurns(&g, &p)
+	}
 	if q.ordered != nil && r.Key != nil && !q.acquireKey(&g, &p) {
 		return false
 	}

@@ -13,12 +13,19 @@ func (q *Queue) Returned() (n uint64) {
 	return n
 }
 
-// OldestFresh returns the lowest offset that no consumer has reached, or End.
+// OldestFresh returns the lowest offset that no consumer has reached or that waits only for its turn, or End.
 func (q *Queue) OldestFresh() uint64 {
 	oldest := q.end
 	for l := range protocol.Lanes {
 		if q.lanes[l].fresh > 0 {
 			oldest, _ = q.nextFresh(l, 0, oldest)
+		}
+	}
+	if t := q.turns(); t != nil {
+		for _, lists := range t.ready {
+			for _, l := range lists[:min(len(lists), maxExamined)] {
+				oldest = min(oldest, l.waiting()[0])
+			}
 		}
 	}
 	return oldest
@@ -67,7 +74,7 @@ func (q *Queue) EachBusyKey(f func(head, first, waiting uint64, failed bool)) (t
 				break
 			}
 			k := o.keys[hash]
-			if k == nil || len(k.waitLists) == 0 {
+			if k == nil || len(k.waitLists) == 0 || o.turns != nil && k.waitLists[0].standing != atLimit {
 				continue
 			}
 			if _, holds := o.locks[head]; !holds && k.locks > 0 { // a retry has taken the key again
@@ -81,7 +88,26 @@ func (q *Queue) EachBusyKey(f func(head, first, waiting uint64, failed bool)) (t
 			f(head, first, uint64(waiting), failed)
 		}
 	}
-	return uint64(len(o.aside))
+	return q.KeyWaits().AtLimit
+}
+
+// KeyWaits counts the ready messages that no consumer can get because of their keys, as far as leasing has found them.
+type KeyWaits struct {
+	AtLimit uint64 // Config.Ordered or Config.KeyInFlight
+	Quiet   uint64 // Config.Quiet
+}
+
+// KeyWaits returns the counts in constant time.
+func (q *Queue) KeyWaits() (w KeyWaits) {
+	if t := q.turns(); t != nil {
+		for _, counts := range t.counts {
+			w.AtLimit += uint64(counts[atLimit])
+			w.Quiet += uint64(counts[inQuiet])
+		}
+	} else if q.ordered != nil {
+		w.AtLimit = uint64(len(q.ordered.aside))
+	}
+	return w
 }
 
 // Snoozed returns the number of retrying messages that have used no attempt. It looks at every retry timer.

@@ -37,8 +37,14 @@ func (q *Queue) Discard(offset uint64, reason string, now int64, rec *protocol.S
 	return q.settleOne(offset, stateReady|stateDelay, protocol.Settled{Verb: protocol.SettledExpired, At: uint64(now), Reason: truncateReason(reason)}, rec)
 }
 
-// settleOne applies s to the message at offset if the message is in one of the states, which must not include
-// stateLease.
+// Cancel is Discard that also takes a message out of its lease.
+func (q *Queue) Cancel(offset uint64, reason string, now int64, rec *protocol.SettleRecord) bool {
+	s := protocol.Settled{Verb: protocol.SettledExpired, At: uint64(now), Reason: truncateReason(reason)}
+	s.Lease, _ = q.LeaseOf(offset)
+	return q.settleOne(offset, stateReady|stateDelay|stateLease, s, rec)
+}
+
+// settleOne applies s to the message at offset if the message is in one of the states. If it is leased, s names the lease.
 func (q *Queue) settleOne(offset uint64, states pieceState, s protocol.Settled, rec *protocol.SettleRecord) bool {
 	if offset >= q.end {
 		return false

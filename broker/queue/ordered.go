@@ -10,7 +10,7 @@ const MaxAside = 10_000
 // lane stops at the first fresh message whose key is locked.
 const maxWaiting = 2_000_000
 
-// ordered tracks the keys of an ordered queue. All of it is volatile: after a replay the owner supplies the keys of
+// ordered tracks the keys of a queue that has keyRules. All of it is volatile: after a replay the owner supplies the keys of
 // held messages through Lock, and leasing sets the waiting messages aside again.
 //
 //	keys[hash] ──▶ locks (held messages of the key) · waitLists (offsets set aside, one list per lane)
@@ -22,22 +22,53 @@ type ordered struct {
 	locks   map[uint64]uint64    // leased, retrying or dying messages
 	aside   map[uint64]*waitList // ready messages that wait for their keys
 	offered map[uint64]uint64    // messages that were set aside, and became leasable when their key was unlocked
+	turns   *turns               // nil if the only rule is a limit of 1; otherwise offered stays empty
 }
 
 // keyState is the state of one keyState hash. The keyState is locked while locks > 0.
 type keyState struct {
 	locks     int
 	waitLists []*waitList // none is empty
+
+	// With Config.Latest. Times are ns since 1970.
+	newest      uint64 // the message that replaces the older ones
+	since, last int64  // when the first and the last of the messages arrived that have waited without a break
 }
 
-func newOrdered() *ordered {
-	return &ordered{limit: maxWaiting, keys: make(map[uint64]*keyState), locks: make(map[uint64]uint64),
+func newOrdered(rules keyRules) *ordered {
+	o := &ordered{limit: maxWaiting, keys: make(map[uint64]*keyState), locks: make(map[uint64]uint64),
 		aside: make(map[uint64]*waitList), offered: make(map[uint64]uint64)}
+	if rules != (keyRules{limit: 1}) {
+		o.turns = &turns{keyRules: rules}
+	}
+	return o
 }
 
-func (o *ordered) shrink() {
+// UsesKeys reports whether the queue needs LeaseRequest.Key.
+func (q *Queue) UsesKeys() bool { return q.ordered != nil }
+
+// LimitsKeys reports whether the messages of a key can wait for each other.
+func (q *Queue) LimitsKeys() bool { return q.c.keyRules().limit != 0 }
+
+// resetKeys applies new rules. Held messages keep their keys, and leasing sets the waiting ones aside again.
+func (q *Queue) resetKeys(rules keyRules) {
+	var locks map[uint64]uint64
+	if q.ordered != nil {
+		q.offerAll()
+		locks, q.ordered = q.ordered.locks, nil
+	}
+	if rules == (keyRules{}) {
+		return
+	}
+	q.ordered = newOrdered(rules)
+	for offset, hash := range locks {
+		q.ordered.lock(offset, hash)
+	}
+}
+
+func (o *ordered) shrink(rules keyRules) {
 	if len(o.keys)+len(o.locks)+len(o.aside)+len(o.offered) == 0 {
-		*o = *newOrdered()
+		*o = *newOrdered(rules)
 	}
 }
 
@@ -110,8 +141,8 @@ func (q *Queue) acquireKey(g *leaseCall, p *piece) bool {
 	return false
 }
 
-// setAside moves p, a single message, to the wait list of its key.
-func (q *Queue) setAside(p *piece, hash uint64) {
+// setAside moves p, a single message, to the wait list of its key, and returns the key.
+func (q *Queue) setAside(p *piece, hash uint64) *keyState {
 	q.detach(p)
 	q.lanes[p.lane].scan = max(q.lanes[p.lane].scan, p.end)
 	from, to, _ := clipToChunk(p.base, p.end)
@@ -129,6 +160,7 @@ func (q *Queue) setAside(p *piece, hash uint64) {
 	}
 	q.ordered.lanes |= 1 << p.lane
 	q.ordered.aside[p.base] = k.waitLists[i]
+	return k
 }
 
 // offer makes a message that waited in l leasable again. The caller removes it from l.
@@ -145,7 +177,7 @@ func (q *Queue) offer(offset uint64, l *waitList) {
 	p.returned++
 }
 
-// offerAll offers every waiting message, when ordering is turned off.
+// offerAll offers every waiting message, when the rules change.
 func (q *Queue) offerAll() {
 	for offset, l := range q.ordered.aside {
 		q.offer(offset, l)
@@ -163,7 +195,10 @@ func (q *Queue) unlock(base, end uint64) {
 		if hash, locked := o.locks[offset]; locked {
 			delete(o.locks, offset)
 			k := o.keys[hash]
-			if k.locks--; k.locks == 0 {
+			k.locks--
+			if o.turns != nil {
+				o.prune(hash, k)
+			} else if k.locks == 0 {
 				q.offerFirst(hash, k)
 			}
 			continue
@@ -193,8 +228,11 @@ func (q *Queue) offerFirst(hash uint64, k *keyState) {
 	q.ordered.prune(hash, k)
 }
 
-// prune drops the empty wait lists of a key, and the key itself if no message holds it or waits for it.
+// prune follows a change of a key. It drops empty wait lists, and the key itself if no message holds it or waits for it.
 func (o *ordered) prune(hash uint64, k *keyState) {
+	if o.turns != nil {
+		o.turns.place(k)
+	}
 	k.waitLists = slices.DeleteFunc(k.waitLists, func(l *waitList) bool { return len(l.waiting()) == 0 })
 	if k.locks == 0 && len(k.waitLists) == 0 {
 		delete(o.keys, hash)

@@ -59,7 +59,7 @@ func (q *Queue) holdsByOffset() []*hold {
 	if q.delays != nil {
 		list = append(list, *q.delays...)
 	}
-	for d := q.firstDying; d != nil; d = d.next {
+	for d := q.oldestDying(); d != nil; d = d.next {
 		list = append(list, d.hold)
 	}
 	slices.SortFunc(list, func(a, b *hold) int { return cmp.Compare(a.base, b.base) })

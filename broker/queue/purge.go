@@ -1,9 +1,19 @@
 package queue
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // ReasonPurged is the reason that Purge records.
 const ReasonPurged = "purged"
+
+// Withdrawn reports whether a message that counts as expired for this reason was purged, cancelled or superseded.
+func Withdrawn(reason string) bool {
+	return strings.HasPrefix(reason, ReasonPurged) || strings.HasPrefix(reason, jobwire.ReasonSuperseded)
+}
 
 // Purge settles the unsettled messages below end, oldest first, and ends their leases. They count as expired and get
 // no dead letter. Those that were already dying count as dead, the only outcome that a replay accepts for them.

@@ -47,16 +47,15 @@ type Queue struct {
 	firstChunk uint64 // number of the floor's chunk, which is in pages[0]
 	pages      []*page
 
-	// leased, retrying and dying messages; each container is nil until it is needed
-	sequence              uint64                 // sequence number of the next lease
-	leases                map[uint64]*hold       // by lease id
-	consumers             map[uint64]*consumer   // by id; only those that hold a lease
-	history               map[uint64]failureInfo // by offset; at most maxHistory
-	deadlines, delays     *timers                // timers of leases, and of retry delays
-	firstDying, lastDying *dyingEntry            // list of dying ranges, oldest first
+	// leased and retrying messages; each container is nil until it is needed
+	sequence          uint64                 // sequence number of the next lease
+	leases            map[uint64]*hold       // by lease id
+	consumers         map[uint64]*consumer   // by id; only those that hold a lease
+	history           map[uint64]failureInfo // by offset; at most maxHistory
+	deadlines, delays *timers                // timers of leases, and of retry delays
 
-	rare    *rare    // nil = both lists are empty
-	ordered *ordered // nil = not ordered
+	rare    *rare    // nil = its lists are empty
+	ordered *ordered // nil = keys are ignored
 	spare   *freeLists
 }
 
@@ -64,6 +63,8 @@ type Queue struct {
 type rare struct {
 	lost  []lostRange // oldest first
 	skips []skip      // ascending, at or beyond the queue's end
+
+	firstDying, lastDying *dyingEntry // list of dying ranges, oldest first
 }
 
 // needRare returns q.rare, allocating it first if necessary.
@@ -87,16 +88,13 @@ func New(generation uint32, start uint64, c Config) *Queue {
 }
 
 // SetConfig changes the settings for later decisions. Existing leases and retry delays keep their deadlines. After
-// turning Ordered on, the owner calls Holding and Lock as after a restart.
+// UsesKeys has become true, the owner calls Holding and Lock as after a restart.
 func (q *Queue) SetConfig(c Config) {
+	before := q.c.keyRules()
 	q.c = c
 	q.c.Seed ^= mix(uint64(q.generation))
-	switch {
-	case c.Ordered && q.ordered == nil:
-		q.ordered = newOrdered()
-	case !c.Ordered && q.ordered != nil:
-		q.offerAll()
-		q.ordered = nil
+	if rules := c.keyRules(); rules != before {
+		q.resetKeys(rules)
 	}
 }
 
@@ -133,7 +131,7 @@ func (q *Queue) Counts() protocol.QueueCounts {
 }
 
 // Next returns the time at which Tick next has work, in ns since 1970, or math.MaxInt64 if no timer is set.
-func (q *Queue) Next() int64 { return min(q.deadlines.next(), q.delays.next()) }
+func (q *Queue) Next() int64 { return min(q.deadlines.next(), q.delays.next(), q.turns().next()) }
 
 // Extend makes the messages up to end available. The end never decreases.
 func (q *Queue) Extend(end uint64) {
@@ -189,6 +187,6 @@ func (q *Queue) Shrink() {
 	q.deadlines.shrink(&q.deadlines)
 	q.delays.shrink(&q.delays)
 	if q.ordered != nil {
-		q.ordered.shrink()
+		q.ordered.shrink(q.c.keyRules())
 	}
 }

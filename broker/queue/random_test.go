@@ -139,7 +139,7 @@ func (r *modelCheck) lease() {
 	room := min(credit, r.m.c.ConsumerInFlight-r.m.leased[consumer], r.m.c.MaxInFlight-int(r.m.count[2]))
 	var rec protocol.LeaseRecord
 	var settled protocol.SettleRecord
-	r.q.Lease(request, r.now, &rec, &settled)
+	met := r.q.LeaseFiltered(request, Filter{}, r.now, &rec, &settled)
 	r.apply(&settled, func(x *modelMessage, s *protocol.Settled) bool {
 		return x.state == protocol.StateReady && x.expireAt != 0 && x.expireAt <= r.now && s.At == r.died(s, uint64(r.now))
 	})
@@ -158,7 +158,7 @@ func (r *modelCheck) lease() {
 	if got > max(room, 0) {
 		r.fatalf("%d messages were handed out with room for %d", got, room)
 	}
-	if len(rec.Grants) < protocol.MaxGrants && len(settled.Items) < RecordItems { // a record holds no more: whoever has room leases again
+	if met&MetScanLimit == 0 && len(rec.Grants) < protocol.MaxGrants && len(settled.Items) < RecordItems { // a record holds no more: whoever has room leases again
 		r.left(&rec, got, room)
 	}
 }
@@ -200,7 +200,7 @@ func (r *modelCheck) granted(rec *protocol.LeaseRecord, consumer uint64) (got in
 	for _, g := range rec.Grants { // nothing lower of the same lane, and key, was passed over
 		for o := r.m.floor; o < g.Base; o++ {
 			x := r.m.at(o)
-			if x.state == protocol.StateReady && x.lane == r.m.at(g.Base).lane && !r.blocked(x) {
+			if x.state == protocol.StateReady && x.lane == r.m.at(g.Base).lane && !r.blocked(x) && (!r.q.c.Fair || x.key == r.m.at(g.Base).key) {
 				r.fatalf("offset %d was passed over by %+v", o, g)
 			}
 		}
@@ -574,6 +574,7 @@ func TestQueueMatchesPerMessageModel(t *testing.T) {
 			c.DeadLetters, c.BackoffMin, c.BackoffMax, c.MaxAttempts = false, 0, 0, 0
 		},
 		"ordered": func(c *Config) { c.Ordered = true },
+		"fair":    func(c *Config) { c.Ordered, c.Fair = true, true },
 	}
 	seed := modeltest.Seed(t)
 	for name, change := range kinds {

@@ -450,15 +450,15 @@ func (r *restorer) dying() {
 		}
 		q.retrying += uint64(h.left)
 		q.link(h)
-		d := &dyingEntry{hold: h, prev: q.lastDying, mark: r.number(math.MaxUint64), since: r.time(), first: r.byte() != 0}
+		d := &dyingEntry{hold: h, prev: q.needRare().lastDying, mark: r.number(math.MaxUint64), since: r.time(), first: r.byte() != 0}
 		d.reason, d.holder = r.text(), r.text()
 		h.dying = d
-		if q.lastDying == nil {
-			q.firstDying = d
+		if q.rare.lastDying == nil {
+			q.rare.firstDying = d
 		} else {
-			q.lastDying.next = d
+			q.rare.lastDying.next = d
 		}
-		q.lastDying = d
+		q.rare.lastDying = d
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 func (q *Queue) Tick(now int64, most int, rec *protocol.SettleRecord) (more bool) {
 	rec.Generation = q.generation
 	q.endDueDelays(now, most)
+	q.endQuietPeriods(now)
 	for ; q.deadlines.anyDue(now); most-- {
 		if most <= 0 || len(rec.Items) >= RecordItems {
 			return true
@@ -30,6 +31,7 @@ func (q *Queue) Tick(now int64, most int, rec *protocol.SettleRecord) (more bool
 // Shift moves the deadlines of leases and retry delays by the given ns after a clock step, so that their durations
 // are preserved.
 func (q *Queue) Shift(by int64) {
+	q.shiftQuietPeriods(by)
 	for _, t := range []*timers{q.deadlines, q.delays} {
 		if t == nil {
 			continue

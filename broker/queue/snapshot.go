@@ -319,7 +319,7 @@ func (q *Queue) appendHold(dst []byte, h *hold) []byte {
 func (q *Queue) appendDying(dst []byte) []byte {
 	count := uint64(0)
 	var list []byte
-	for d := q.firstDying; d != nil; d = d.next {
+	for d := q.oldestDying(); d != nil; d = d.next {
 		list = binary.AppendVarint(binary.AppendUvarint(q.appendHold(list, d.hold), d.mark), d.since)
 		first := byte(0)
 		if d.first {

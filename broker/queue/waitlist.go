@@ -13,6 +13,13 @@ type waitList struct {
 	offsets []uint64 // those before head are unused
 	head    int
 	lane    protocol.Lane
+
+	// The list's place in turns.
+	standing standing
+	position int32 // in its heap
+	counted  int   // its part of turns.counts
+	turn     int64 // from turns.clock; 0 = none yet
+	rank     int64 // the order of its heap
 }
 
 func (l *waitList) waiting() []uint64 { return l.offsets[l.head:] }

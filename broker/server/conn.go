@@ -66,6 +66,7 @@ type conn struct {
 	skipBytes     uint64 // bytes of a refused run that remain to be discarded
 	knowsPauses   bool   // the client sent protocol.FeaturePressure
 	knowsRate     bool   // the client sent protocol.FeatureRate
+	knowsKeys     bool   // the client sent protocol.FeatureJobControl
 	knowsIDs      bool   // the client sent protocol.FeatureIDs
 	maxFrame      uint32 // largest DATA frame that the client accepts, bytes; 0 = no limit
 

@@ -28,6 +28,7 @@ func doHello(c *conn, r *request) (message, error) {
 	c.maxFrame = m.MaxFrame
 	c.knowsPauses = m.Features&protocol.FeaturePressure != 0
 	c.knowsRate = m.Features&protocol.FeatureRate != 0
+	c.knowsKeys = m.Features&protocol.FeatureJobControl != 0
 	c.knowsIDs = m.Features&protocol.FeatureIDs != 0
 	c.closesAfterGoAway.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)
@@ -71,7 +72,7 @@ func doHello(c *conn, r *request) (message, error) {
 
 // features are the HELLO features that this server always offers.
 const features = protocol.FeaturePressure | protocol.FeatureProducer | protocol.FeatureDelay | protocol.FeatureExpire | protocol.FeatureLanes | protocol.FeatureQueues | protocol.FeatureGroups | protocol.FeatureLeave | protocol.FeaturePool | protocol.FeatureTransactions | protocol.FeatureIDs | protocol.FeatureMonotonicCommit |
-	protocol.FeatureTopicLabels | protocol.FeatureUserThrottle | protocol.FeaturePartial | protocol.FeatureBind
+	protocol.FeatureTopicLabels | protocol.FeatureUserThrottle | protocol.FeaturePartial | protocol.FeatureBind | protocol.FeatureJobControl
 
 // doOpen opens a handle on a partition, and creates the topic if policy allows.
 func doOpen(c *conn, r *request) (message, error) {

@@ -31,6 +31,7 @@ func TestChangeIsFlushedBeforeItIsAnswered(t *testing.T) {
 		"purge":               call(protocol.OpSubscriptionPurge, 0, "t", &protocol.SubscriptionPurge{Name: "q"}),
 		"purge delayed":       call(protocol.OpSubscriptionPurge, protocol.PurgeDelayed, "t", &protocol.SubscriptionPurge{Name: "empty"}),
 		"purge message":       call(protocol.OpMessagePurge, 0, "t", &jobwire.Selection{Name: "q", Offsets: []uint64{0}}),
+		"cancel message":      call(protocol.OpMessageCancel, 0, "t", &jobwire.Selection{Name: "q", Offsets: []uint64{0}}),
 		"start producer": func(w *flushWorld) {
 			w.must(w.call(protocol.OpProducerInit, 0, w.open("t", 0).Handle, "", &protocol.ProducerInit{ProducerID: 7}))
 		},

@@ -8,12 +8,14 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// withKnownSettings removes the rate of subscriptions from a reply to a client without protocol.FeatureRate, and the
-// paused flag without protocol.FeaturePressure. Such a client would refuse to send the settings back.
+// withKnownSettings removes from a reply the settings of subscriptions, and the paused flag, whose features the client
+// has not announced. Such a client would refuse to send the settings back.
 func (c *conn) withKnownSettings(op protocol.Opcode, reply message) (message, error) {
 	known := func(list protocol.SubscriptionSettings) protocol.SubscriptionSettings {
 		list = list.WithPaused(c.knowsPauses && list.Paused())
-		return slices.DeleteFunc(list, func(s protocol.Setting) bool { return s.ID == protocol.SettingRate && !c.knowsRate })
+		return slices.DeleteFunc(list, func(s protocol.Setting) bool {
+			return s.ID == protocol.SettingRate && !c.knowsRate || s.ID >= protocol.SettingFair && s.ID <= protocol.SettingRetain && !c.knowsKeys
+		})
 	}
 	switch op {
 	case protocol.OpSubscriptionCreate, protocol.OpSubscriptionShow:

@@ -17,10 +17,10 @@ func TestPauseAndRateAreHiddenFromAndKeptByAnOlderClient(t *testing.T) {
 		require.NoError(t, c.PauseSubscription(t.Context(), "t", "q"))
 		var list protocol.SubscriptionListReply
 		require.NoError(t, list.Decode(p.must(p.call(protocol.OpSubscriptionList, 0, 0, "t", &protocol.SubscriptionList{}))))
-		require.Len(t, list.Items[0].Spec.Settings, len(protocol.QueueSettings)-1, "all but the rate")
+		require.Len(t, list.Items[0].Spec.Settings, int(protocol.SettingRate-protocol.SettingVisibility), "those before the rate")
 		var info protocol.SubscriptionInfo
 		require.NoError(t, info.Decode(p.must(p.call(protocol.OpSubscriptionCreate, protocol.SubscriptionAlter, 0, "t", &list.Items[0].Spec))))
-		require.Len(t, info.Spec.Settings, len(protocol.QueueSettings)-1, "all but the rate")
+		require.Len(t, info.Spec.Settings, int(protocol.SettingRate-protocol.SettingVisibility), "those before the rate")
 		info, err := c.DescribeSubscription(t.Context(), "t", "q")
 		require.NoError(t, err)
 		require.True(t, info.Spec.Settings.Paused())

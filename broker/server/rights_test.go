@@ -76,6 +76,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpMessageRetry:         {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpMessageDead:          {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpMessagePurge:         {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightDelete)},
+		protocol.OpMessageCancel:        {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightDelete)},
 		protocol.OpMessageInspect:       {key: "t", args: &jobwire.Selection{Name: "g"}, also: group(protocol.RightRead)},
 		protocol.OpDeadLetterList:       {key: "t", args: &protocol.Peek{Name: "g"}, also: group(protocol.RightDescribe)},
 		protocol.OpBind:                 {own: true, args: &binding.Request{}},

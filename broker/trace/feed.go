@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -154,6 +155,10 @@ func (f *Finder) settled(frame protocol.Frame) error {
 		switch it.Verb {
 		case protocol.SettledRetry, protocol.SettledExtended, protocol.SettledLost:
 			e.Until = it.At
+		case protocol.SettledExpired:
+			if by, cancelled := strings.CutPrefix(it.Reason, jobwire.ReasonCancelled+" "); cancelled {
+				e.Kind, e.Reason = protocol.TraceCancelled, by
+			}
 		case protocol.SettledSnoozed:
 			e.Until, e.Reason = it.At, strings.TrimPrefix(it.Reason, protocol.SnoozePrefix)
 		}

@@ -237,8 +237,12 @@ func statusOnTheCommandLine(ctx context.Context, e behavior.Endpoint, l behavior
 		job = []string{behavior.Topic, "--id", l.ID}
 	}
 	var stdout bytes.Buffer
-	err = runCommand(ctx, e, "", &stdout, append([]string{"jobs", "status", "-o", "json", "--wait", l.Wait.String(), l.Queue}, job...)...)
-	if json.Unmarshal(bytes.Replace(stdout.Bytes(), []byte(`"next_attempt":"",`), nil, 1), &s) != nil || l.Wait == 0 || s.State == "acked" {
+	command, success := []string{"jobs", "status", "-o", "json", "--wait", l.Wait.String(), l.Queue}, "acked"
+	if l.Cancel {
+		command, success = []string{"jobs", "cancel", "-o", "json", l.Queue}, "cancelled"
+	}
+	err = runCommand(ctx, e, "", &stdout, append(command, job...)...)
+	if json.Unmarshal(bytes.Replace(stdout.Bytes(), []byte(`"next_attempt":"",`), nil, 1), &s) != nil || l.Wait == 0 && !l.Cancel || s.State == success {
 		return s, err
 	}
 	if want := map[bool]cli.ExitCode{true: cli.ExitRuntime, false: cli.ExitTimeout}[s.Ended]; !exited(err, want) {

@@ -60,6 +60,7 @@ var commands = []cli.Command{
 	backup.RestoreTopic,
 	peekCommand,
 	jobstatus.Command,
+	jobstatus.CancelCommand,
 	jobsRetryCommand,
 	jobsDeadLetterCommand,
 	jobsPurgeCommand,

@@ -27,6 +27,7 @@ var gatedCommands = []struct {
 	{meta.LevelKeyHash, "topics set held key_hash=murmur2"},
 	{meta.LevelExtendedSchemas, "schema set held - --yes"},
 	{meta.LevelRates, "subs set held workers rate=5/s"},
+	{meta.LevelJobControl, "subs set held workers fair=yes retain=yes"},
 	{meta.LevelRestores, "topics restore held held.tar --as again"},
 }
 

@@ -375,7 +375,8 @@ var Messages = append([]MessageSpec{
 			{"result", "str", "", "", nil},
 			{"topicID", "u64", "", "", nil},
 			{"resultError", "str", "", "why its ack has no result", nil},
-			{"expiryMillis", "u32", "", "when to ask again, because the job may have expired; 0 = never", nil}}}}},
+			{"expiryMillis", "u32", "", "when to ask again, because the job may have expired; 0 = never", nil},
+			{"supersededBy", "u64", "", "the offset of the job that replaced it; 0 = none", nil}}}}},
 	{"JobWatch", "waits until some job of a subscription of the topic in the key ends", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "of the subscription", nil},
@@ -389,7 +390,7 @@ var Messages = append([]MessageSpec{
 			{"kind", "u8", "", "1 = offsets ended, 2 = tickets fired, moved or were cancelled, 3 = offsets were removed", nil},
 			{"from", "u64", "", "", nil},
 			{"to", "u64", "", "exclusive", nil}}}}},
-	{"MessageSelection", "names messages of a subscription of the topic in the key. MESSAGE_RETRY changes retrying ones; MESSAGE_DEAD and MESSAGE_PURGE change ready and retrying ones", []MessageField{
+	{"MessageSelection", "names messages of a subscription of the topic in the key. MESSAGE_RETRY changes retrying ones; MESSAGE_DEAD and MESSAGE_PURGE change ready and retrying ones; MESSAGE_CANCEL also changes leased ones", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "", nil},
 		{"offsets", "list", "", "at most 200", []MessageField{

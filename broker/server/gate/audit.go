@@ -36,7 +36,7 @@ func Subject(op protocol.Opcode, key, args []byte) string {
 		if m.Decode(args) == nil {
 			return changeText(string(key), &m)
 		}
-	case protocol.OpMessageRetry, protocol.OpMessageDead, protocol.OpMessagePurge:
+	case protocol.OpMessageRetry, protocol.OpMessageDead, protocol.OpMessagePurge, protocol.OpMessageCancel:
 		var m jobwire.Selection
 		if m.Decode(args) == nil {
 			return fmt.Sprintf("%s %s %d of partition %d %d", key, m.Name, len(m.Offsets), m.Partition, m.Offsets)

@@ -48,6 +48,7 @@ func (c *consumer) maintainLeases() {
 	c.mu.Lock()
 	now := c.now()
 	c.renew(now, false)
+	var shared []*lease
 	for i := len(c.leases) - 1; i >= 0; i-- { // backwards, because lose may remove the lease
 		l := c.leases[i]
 		switch {
@@ -56,6 +57,9 @@ func (c *consumer) maintainLeases() {
 			c.lose(l, errNotExtended(l))
 		case !l.extending && l.deadline-now <= int64(l.part.visibility)/2 && l.needed > l.deadline:
 			c.requestExtension(l, now)
+			if l.deliveries > 1 {
+				shared = append(shared, l)
+			}
 		}
 	}
 	for i := len(c.held) - 1; i >= 0; i-- {
@@ -65,6 +69,7 @@ func (c *consumer) maintainLeases() {
 	}
 	c.mu.Unlock()
 	c.send()
+	c.findCancelled(shared)
 	c.refill()
 	c.runCallbacks()
 }

@@ -66,6 +66,7 @@ class AsyncClient:
     ensure_queue = _on_thread(Client.ensure_queue)
     ensure_schedule = _on_thread(Client.ensure_schedule)
     status = _on_thread(Client.status)
+    cancel = _on_thread(Client.cancel)
     request = _on_thread(Client.request)
 
     async def publish(

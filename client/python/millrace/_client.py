@@ -40,7 +40,7 @@ from ._types import (
 from ._waiter import LONG_POLL, JobName, Wait, Waiter, selector, status_request
 from ._worker import Options, Worker
 
-DURATION_SETTINGS = {"visibility", "backoff_min", "backoff_max", "disconnect_timeout"}
+DURATION_SETTINGS = {"visibility", "backoff_min", "backoff_max", "disconnect_timeout", "quiet"}
 
 
 class Session:
@@ -197,6 +197,11 @@ class Client:
     def status(self, topic: str, queue: str, job: JobName) -> Status:
         """Returns the status of a job, which is given by its position or its ID."""
         return Status._decode(parse(self._session().http.send(status_request(topic, queue, selector(job))).body))
+
+    def cancel(self, topic: str, queue: str, job: JobName) -> Status:
+        """Ends a job in any state. Returns its status: cancelled, or the state in which it had already ended."""
+        request = Request("POST", topic_path(topic, "queues", queue, "job", "cancel"), selector(job))
+        return Status._decode(parse(self._session().http.send(request, idempotent=True).body))
 
     def wait(self, topic: str, queue: str, job: JobName, *, timeout: Duration | None = None) -> Status:
         """Returns the status once the job has ended, successfully or not, or raises TimeoutError."""

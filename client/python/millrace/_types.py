@@ -151,7 +151,7 @@ class _Event(threading.Event):
 
 @dataclass(frozen=True)
 class Job(Message):
-    """One delivery. `cancelled` is set when it times out, its lease is lost or the drain timeout expires."""
+    """One delivery. `cancelled` is set by `Client.cancel`, a timeout, a lost lease or the end of a drain."""
 
     attempt: int
     cancelled: threading.Event = field(default_factory=_Event, repr=False, compare=False)
@@ -195,6 +195,7 @@ class Status:
     ended_at: datetime | None
     result_error: str | None = None  # why the handler's result could not be stored
     redriven_to: str | None = None  # the address of the job that a redrive made of a dead one
+    superseded_by: int | None = None  # the offset of the job that replaced this expired one
 
     @classmethod
     def _decode(cls, s: Fields) -> Self:
@@ -212,4 +213,5 @@ class Status:
             ended_at=datetime.fromisoformat(s["ended_at"]) if "ended_at" in s else None,
             result_error=s.get("result_error"),
             redriven_to=s.get("redriven_to"),
+            superseded_by=s.get("superseded_by"),
         )

@@ -97,6 +97,8 @@ class Call(socketserver.StreamRequestHandler):
                         self.send(message=line(m))
             case "status":
                 job = a["job"] if isinstance(a["job"], str) else millrace.Published(**a["job"])
+                if a.get("cancel"):
+                    return asdict(client.cancel("t", a["queue"], job))
                 try:
                     if a["wait"]:
                         return asdict(client.wait("t", a["queue"], job, timeout=a["wait"]))

@@ -6,7 +6,7 @@ import type { Content, MessageJSON, Page, Position, Published, Status } from './
 import { decodeMessage, encodeContent } from './message.js';
 import { type MessageOptions, type NewMessage, Publisher } from './publisher.js';
 import { encodeDuration, sleep, wholeMs } from './time.js';
-import { fetchStatus, selectorOf, Waiter } from './waiter.js';
+import { cancelJob, fetchStatus, selectorOf, Waiter } from './waiter.js';
 import { type Handler, Worker, type WorkOptions } from './worker.js';
 
 export interface Abortable {
@@ -37,7 +37,7 @@ export interface ReadOptions extends Abortable {
 }
 
 const LONG_POLL_MS = 20_000;
-const DURATION_SETTINGS = ['visibility', 'backoff_min', 'backoff_max', 'disconnect_timeout'];
+const DURATION_SETTINGS = ['visibility', 'backoff_min', 'backoff_max', 'disconnect_timeout', 'quiet'];
 
 function encodeSettings(settings: Record<string, string | number | boolean>): object {
   return Object.fromEntries(Object.entries(settings).map(([name, value]) => {
@@ -147,6 +147,12 @@ export class Client {
   async status(topic: string, queue: string, job: Position | string, { signal, ...rest }: Abortable = {}): Promise<Status> {
     refuseUnknown(rest);
     return fetchStatus(this.#http, selectorOf(topic, queue, job), 0, signal);
+  }
+
+  /** Ends a job in any state. Returns its status: cancelled, or the state in which it had already ended. */
+  async cancel(topic: string, queue: string, job: Position | string, { signal, ...rest }: Abortable = {}): Promise<Status> {
+    refuseUnknown(rest);
+    return cancelJob(this.#http, selectorOf(topic, queue, job), signal);
   }
 
   /** Returns the status once the job has ended, successfully or not. */

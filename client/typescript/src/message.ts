@@ -65,11 +65,14 @@ export interface Status extends Position {
   resultError?: string;
   /** Of a dead job, from `status`: the address of the job that a redrive made of it, such as emails/0@17. */
   redrivenTo?: string;
+  /** The offset of the job that replaced this expired one, in a queue with `latest`. */
+  supersededBy?: number;
   nextAttempt?: Date;
   endedAt?: Date;
 }
 
-export interface StatusJSON extends Omit<Status, 'nextAttempt' | 'endedAt' | 'topicId' | 'resultError' | 'redrivenTo'> {
+export interface StatusJSON extends Omit<Status, 'nextAttempt' | 'endedAt' | 'topicId' | 'resultError' | 'redrivenTo' | 'supersededBy'> {
+  superseded_by?: number;
   redriven_to?: string;
   result_error?: string;
   topic_id: string;
@@ -164,5 +167,6 @@ export function decodeStatus(s: StatusJSON): Status {
   const status: Status = { partition, offset, ticket, topicId: s.topic_id, state, ended, attempts, error, result, nextAttempt, endedAt };
   if (s.result_error) status.resultError = s.result_error;
   if (s.redriven_to) status.redrivenTo = s.redriven_to;
+  if (s.superseded_by) status.supersededBy = s.superseded_by;
   return status;
 }

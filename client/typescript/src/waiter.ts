@@ -68,6 +68,11 @@ export async function fetchStatus(http: Transport, { topic, queue, ...job }: Sel
   return decodeStatus(JSON.parse(text) as StatusJSON);
 }
 
+export async function cancelJob(http: Transport, { topic, queue, ...body }: Selector, signal?: AbortSignal): Promise<Status> {
+  const { text } = await http.send({ method: 'POST', path: topicPath(topic, 'queues', queue, 'job', 'cancel'), body, signal }, { idempotent: true });
+  return decodeStatus(JSON.parse(text) as StatusJSON);
+}
+
 export class Waiter {
   readonly #pending = new Set<Wait>();
   readonly #streams = new Set<Stream>();

@@ -16,7 +16,7 @@ type Call = { urls: string[] } & (
   | { method: 'wait_many'; args: { queue: string; jobs: Position[] } }
   | { method: 'request'; args: { method: Method; path: string; body?: object } }
   | { method: 'read' | 'follow'; args: { cursor?: string; limit?: number } }
-  | { method: 'status'; args: { queue: string; job: Position | string; wait: number } }
+  | { method: 'status'; args: { queue: string; job: Position | string; wait: number; cancel?: boolean } }
   | { method: 'work'; args: WorkArgs }
 );
 
@@ -98,6 +98,7 @@ async function run({ urls, method, args }: Call, lines: Interface, send: Send): 
       for await (const page of client.follow('t')) page.messages.forEach(m => send({ message: line(m) }));
       return;
     case 'status': {
+      if (args.cancel) return statusFields(await client.cancel('t', args.queue, args.job));
       const now = () => client.status('t', args.queue, args.job);
       const signal = AbortSignal.timeout(args.wait * 1000);
       const status = await (args.wait ? client.wait('t', args.queue, args.job, { signal }) : now()).catch((error: unknown) => {

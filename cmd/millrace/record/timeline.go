@@ -120,7 +120,9 @@ func (t *timeline) note(e *protocol.TraceEvent) string {
 			say("due in %s", cli.HumanSpan(span(e.At, e.Until)))
 		}
 	case protocol.TraceCancelled:
-		say("%s", protocol.Ticket{Topic: t.topic, Partition: t.partition, Index: e.Lease})
+		if e.Subscription == "" { // it was delayed
+			say("%s", protocol.Ticket{Topic: t.topic, Partition: t.partition, Index: e.Lease})
+		}
 	case protocol.TraceFired:
 		say("%s", protocol.Ticket{Topic: t.topic, Partition: t.partition, Index: e.Lease})
 		if t.due != 0 && e.At >= t.due { // otherwise it was rescheduled, which a trace by address does not show

@@ -126,7 +126,11 @@ func (v *Settings) Flag(fs *flag.FlagSet, spec *protocol.SettingSpec, what strin
 	if setting.IsSwitch(spec) {
 		usage = fmt.Sprintf("%s (%s%s)", spec.Text, what, SettingText(spec, spec.Default))
 	}
-	fs.Var(&oneSetting{v, spec}, strings.ReplaceAll(spec.Name, "_", "-"), usage)
+	name := strings.ReplaceAll(spec.Name, "_", "-")
+	if spec.ID == protocol.SettingQuiet { // every command has --quiet
+		name = "quiet-period"
+	}
+	fs.Var(&oneSetting{v, spec}, name, usage)
 }
 
 // settingArgument returns a setting's placeholder in help.

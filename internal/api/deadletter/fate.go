@@ -92,7 +92,7 @@ func findFate(ctx context.Context, cl *client.Client, view *partial.View, holder
 				return fate, err
 			case e.Kind == protocol.TracePublished:
 				offsets = append(offsets, e.Offset)
-			case e.Subscription == client.DeadLetterSubscription && (e.Kind == protocol.TraceAcked || e.Kind == protocol.TraceExpired || e.Kind == protocol.TraceDead):
+			case e.Subscription == client.DeadLetterSubscription && (e.Kind == protocol.TraceAcked || e.Kind == protocol.TraceExpired || e.Kind == protocol.TraceCancelled || e.Kind == protocol.TraceDead):
 				ends[e.Offset] = e
 			}
 		}

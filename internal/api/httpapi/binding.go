@@ -19,6 +19,7 @@ var bindable = map[string]protocol.Opcode{
 	"deleteQueue":        protocol.OpSubscriptionDelete,
 	"purgeQueue":         protocol.OpSubscriptionPurge,
 	"purgeMessages":      protocol.OpMessagePurge,
+	"cancelMessages":     protocol.OpMessageCancel,
 	"deadLetterMessages": protocol.OpMessageDead,
 	"cancelDelayed":      protocol.OpScheduleCancel,
 	"deleteCron":         protocol.OpCronDelete,

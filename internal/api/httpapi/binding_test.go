@@ -45,6 +45,7 @@ func TestBindingKeepsANewTopic(t *testing.T) {
 			{"deleteQueue", "DELETE /v1/topics/t/queues/q", ""},
 			{"purgeQueue", "POST /v1/topics/t/queues/q/purge", ""},
 			{"purgeMessages", "POST /v1/topics/t/queues/q/messages/purge", `{"messages":["t/0@0"]}`},
+			{"cancelMessages", "POST /v1/topics/t/queues/q/messages/cancel", `{"messages":["t/0@0"]}`},
 			{"deadLetterMessages", "POST /v1/topics/t/queues/q/messages/dead-letter", `{"messages":["t/0@0"]}`},
 			{"cancelDelayed", "DELETE /v1/topics/t/delayed/0/1", ""},
 			{"deleteCron", "DELETE /v1/topics/t/cron/q", ""},

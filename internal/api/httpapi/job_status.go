@@ -26,7 +26,7 @@ type jobStatus struct {
 	TopicID     id      `json:"topic_id" doc:"Differs after the topic is deleted and created again."`
 	Queue       string  `json:"queue"`
 	Partition   uint32  `json:"partition"`
-	Offset      *uint64 `json:"offset,omitzero" doc:"Absent while it is delayed, or if it was cancelled."`
+	Offset      *uint64 `json:"offset,omitzero" doc:"Absent while it is delayed, or if it was cancelled then."`
 	Ticket      uint64  `json:"ticket,omitzero" doc:"If it was found by its ticket, or by the ID of a delayed message."`
 	State       string  `json:"state" enum:"delayed,ready,leased,retrying,acked,dead,expired,cancelled,settled" doc:"A snoozed job is retrying. settled: it has ended, and compaction has removed the outcome."`
 	Ended       bool    `json:"ended" doc:"The queue will not deliver it again."`
@@ -39,6 +39,8 @@ type jobStatus struct {
 	Result      string  `json:"result,omitzero" doc:"What its ack carried."`
 	ResultError string  `json:"result_error,omitzero" doc:"Why its result is missing, such as that it was too large."`
 	RedrivenTo  string  `json:"redriven_to,omitzero" doc:"Of a dead job, in getJob without wait: the address of the job that a redrive made of it."`
+
+	SupersededBy uint64 `json:"superseded_by,omitzero" doc:"Of an expired job in a queue with latest: the offset of the job that replaced it. A wait answers for that job."`
 }
 
 func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
@@ -50,7 +52,7 @@ func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
 	}
 	return jobStatus{Topic: topic, Queue: queue, Partition: s.Partition, Offset: known(s.Offset), Ticket: s.Ticket, State: s.State.String(),
 		Ended: s.Ended(), Attempts: uint16(s.Attempts), Error: s.Error, NextAttempt: at(s.NextAttempt), Holder: s.Holder,
-		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result, ResultError: s.ResultError, TopicID: id(s.TopicID)}
+		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result, ResultError: s.ResultError, TopicID: id(s.TopicID), SupersededBy: s.SupersededBy}
 }
 
 func trackedStatus(job jobtrack.Job, s jobtrack.Status) jobStatus {
@@ -92,6 +94,11 @@ func getJob(x *exchange, s *session, in *jobInput) (jobStatus, error) {
 		return jobStatus{}, err
 	}
 	status, err := jobs.Await(x.r.Context(), x.stopping, s.Jobs(), job, x.waitTime(in.Wait))
+	for err == nil && in.Wait != 0 && status.SupersededBy != 0 { // the wait was too short to follow it
+		job = job.At(status)
+		job.Selector = jobwire.Selector{Offset: status.SupersededBy}
+		status, err = s.Jobs().Status(x.r.Context(), job)
+	}
 	if err != nil {
 		return jobStatus{}, err
 	}

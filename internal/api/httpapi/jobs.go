@@ -13,6 +13,9 @@ func jobRoutes() []*route {
 	return tagged("queues",
 		newRoute("GET /v1/topics/{topic}/queues/{queue}/job", "getJob", onTopic(protocol.OpJobStatus),
 			"Show the status and result of one job, or wait for its end\nGive one of offset, ticket and id, or ticket with id.", withSession(getJob)),
+		newRoute("POST /v1/topics/{topic}/queues/{queue}/job/cancel", "cancelJob", onQueue(protocol.OpMessageCancel, protocol.RightDelete),
+			"Cancel one job in any state\nName it as for getJob. Answers its status: cancelled, or the state in which it had already ended. "+
+				"A worker's next extension fails with LEASE_LOST. A delayed job is cancelled for all queues, which needs the rights write and describe.", cancelJob),
 		newRoute("POST /v1/jobs/wait", "waitForJobs", onSomeTopic(protocol.OpJobStatus),
 			"Wait for many jobs on one connection\nAnswers JSON Lines as the jobs end. Each job is named as for getJob.",
 			withSession(waitForJobs), bodyLimit(maxBatchBytes), describedBy(describeWaits)),
@@ -20,6 +23,8 @@ func jobRoutes() []*route {
 			"End the retry delay of some messages\nThey become ready, and keep their count of attempts."+rule, actOn(protocol.OpMessageRetry)),
 		newRoute(messages+"dead-letter", "deadLetterMessages", onQueue(protocol.OpMessageDead, protocol.RightDelete),
 			"Move some ready or retrying messages to the dead letters\nA queue without a dead-letter topic refuses it."+rule, actOn(protocol.OpMessageDead)),
+		newRoute(messages+"cancel", "cancelMessages", onQueue(protocol.OpMessageCancel, protocol.RightDelete),
+			"Cancel some ready, leased or retrying messages\nThey count as expired, and their status is cancelled. It is safe to repeat.", actOn(protocol.OpMessageCancel)),
 		newRoute(messages+"purge", "purgeMessages", onQueue(protocol.OpMessagePurge, protocol.RightDelete),
 			"Discard some ready or retrying messages\nThey count as expired, and stay in the topic and in other queues."+rule, actOn(protocol.OpMessagePurge)))
 }

@@ -33,7 +33,7 @@ type Result struct {
 	Err     error // with Failed
 }
 
-// Act sends MESSAGE_RETRY, MESSAGE_DEAD or MESSAGE_PURGE for messages of a queue, and returns one result for each
+// Act sends MESSAGE_RETRY, MESSAGE_DEAD, MESSAGE_PURGE or MESSAGE_CANCEL for messages of a queue, and returns one result for each
 // distinct address, sorted. Partitions succeed or fail separately. With OpMessageInspect it changes nothing.
 //
 // Errors: protocol.BadRequest for an address in another topic; the first failure, if every request failed.

@@ -34,6 +34,7 @@ var stateAfter = map[protocol.TraceEventKind]protocol.MessageState{
 	protocol.TraceDelivered: protocol.StateLeased, protocol.TraceReleased: protocol.StateReady, protocol.TraceNacked: protocol.StateRetrying,
 	protocol.TraceLeaseLost: protocol.StateRetrying, protocol.TraceAcked: protocol.StateAcked, protocol.TraceDying: protocol.StateDead,
 	protocol.TraceDead: protocol.StateDead, protocol.TraceExpired: protocol.StateExpired, protocol.TraceSnoozed: protocol.StateRetrying,
+	protocol.TraceCancelled: protocol.StateCancelled,
 }
 
 // Search finds a key among the newest depth messages of a partition, oldest first, and then among its delayed ones.
@@ -80,7 +81,7 @@ func (m *Match) apply(e *protocol.TraceEvent) {
 	case protocol.TracePublished, protocol.TraceFired:
 		m.At = e.At
 	}
-	if state, changes := stateAfter[e.Kind]; changes {
+	if state, changes := stateAfter[e.Kind]; changes && e.Subscription != "" {
 		m.Queues = slices.DeleteFunc(m.Queues, func(q QueueState) bool { return q.Queue == e.Subscription })
 		m.Queues = append(m.Queues, QueueState{e.Subscription, state.String()})
 	}

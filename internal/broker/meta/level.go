@@ -38,6 +38,8 @@ const (
 	LevelAnyLease        Level = 3 // protocol.AnyLease
 	LevelJobIndex        Level = 3 // the stored index of jobs
 	LevelSharedLetters   Level = 3 // removing a dead letter from both SQS and millrace dlq
+
+	LevelJobControl Level = 4 // the queue settings fair, key_in_flight, latest, quiet and retain, and MESSAGE_CANCEL
 )
 
 // The levels of topic names and key hashes.
@@ -90,6 +92,20 @@ func NameLevel(topic string) Level {
 	return 0
 }
 
+// QueueLevel returns the lowest level that can store a subscription's settings.
+func QueueLevel(settings protocol.SubscriptionSettings) (level Level) {
+	for _, s := range settings {
+		switch {
+		case s.Value == 0:
+		case s.ID == protocol.SettingRate:
+			level = max(level, LevelRates)
+		case s.ID >= protocol.SettingFair && s.ID <= protocol.SettingRetain:
+			level = max(level, LevelJobControl)
+		}
+	}
+	return level
+}
+
 // Level returns the lowest level that can apply a placed command.
 func (c *Command) Level() Level {
 	switch {
@@ -110,9 +126,10 @@ func (c *Command) kindLevel() Level {
 		return LevelRestores
 	case c.SetRoster != nil:
 		return LevelGroupCalls
-	case c.CreateSubscription != nil && c.CreateSubscription.Spec.Settings.Get(protocol.SettingRate) != 0,
-		c.AlterSubscription != nil && c.AlterSubscription.Spec.Settings.Get(protocol.SettingRate) != 0:
-		return LevelRates
+	case c.CreateSubscription != nil:
+		return QueueLevel(c.CreateSubscription.Spec.Settings)
+	case c.AlterSubscription != nil:
+		return QueueLevel(c.AlterSubscription.Spec.Settings)
 	case c.SetSchema != nil:
 		return SchemaLevel(c.SetSchema.Version)
 	case c.AddLogin != nil, c.RemoveLogin != "":

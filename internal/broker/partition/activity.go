@@ -83,7 +83,7 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	r = activity.Reading{Partitions: 1, Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
 		Rates: window.rates(), Recent: q.meter.last(1, end, now).rates(), Handled: window.handled, HandlerSeconds: window.handlerNanos / 1e9,
 		LastFinish: q.meter.ago(q.meter.finished, now), LastWorker: q.meter.ago(q.workers.left, now),
-		Paused: settings.Paused(), Ordered: settings.Get(protocol.SettingOrdered) != 0, DeadLetters: q.holdsLetters.Load(),
+		Paused: settings.Paused(), Ordered: q.machine.LimitsKeys(), DeadLetters: q.holdsLetters.Load(),
 		Limited: counts.Leased >= settings.Get(protocol.SettingMaxInFlight)}
 	if window.length < activity.Interval {
 		r.Unmeasured = r.Ready

@@ -152,12 +152,14 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 	others := uint64(q.waiting.Len() + q.notifier.turns)
 	share := (q.machine.Ready() + others) / (others + 1) // an equal share for each waiting consumer
 	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Credit: int(min(uint64(credit), max(share, 1))),
-		Term: p.writer.Term(), Fresh: q.fresh(log), Key: q.keys(log), Ascending: c.options.Ascending, From: c.next}
+		Term: p.writer.Term(), Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), Ascending: c.options.Ascending, From: c.next}
 	filter.Detached = c.options.Detached
-	for again := true; again; {
+	for round, again := 1, true; again; round++ {
 		st.leases.Grants = st.leases.Grants[:0]
 		met = q.machine.LeaseFiltered(r, filter, st.now, &st.leases, &st.record)
 		again = len(st.leases.Grants) == 0 && len(st.record.Items) > 0 // the record filled up with expiries
+		again = again && (met&queue.MetScanLimit == 0 || round < scanRounds)
+		p.rt.Counts.noteSuperseded(st.record.Items)
 		st.collect()
 	}
 	limited := q.limiter.perDay != 0

@@ -1,7 +1,6 @@
 package partition
 
 import (
-	"strings"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/queue"
@@ -22,6 +21,8 @@ type Counts struct {
 	SettleRefusals    atomic.Uint64
 	Outcomes          outcomes
 	Purged            atomic.Uint64 // messages; Outcomes does not count them as expired
+	Cancelled         atomic.Uint64 // the same
+	Superseded        atomic.Uint64 // the same
 	Unlaned           atomic.Uint64 // messages whose priority a queue had no room to track
 	Dead, DeadLetters atomic.Uint64
 	DeadLetterErrors  atomic.Uint64
@@ -77,7 +78,7 @@ type outcomes [protocol.SettledLost + 1]atomic.Uint64
 func (o *outcomes) add(items []protocol.Settled) {
 	var n [protocol.SettledLost + 1]uint64
 	for i := range items {
-		if v := items[i].Verb; v <= protocol.SettledLost && (v != protocol.SettledExpired || !strings.HasPrefix(items[i].Reason, queue.ReasonPurged)) {
+		if v := items[i].Verb; v <= protocol.SettledLost && (v != protocol.SettledExpired || !queue.Withdrawn(items[i].Reason)) {
 			n[v] += uint64(items[i].Records)
 		}
 	}

@@ -90,7 +90,11 @@ func EachRetentionUsed(p *Partition, wait func() bool, f func(subscription strin
 	}
 	for _, q := range st.queues {
 		if floor := max(q.machine.Floor(), p.Start()); floor < log.Visible().Offset {
-			f(q.spec.Name, RetentionUsed{Age: ageUsed(log, floor, s.Retention, p.rt.Now()), Size: sizeUsed(log, floor, s.RetentionBytes)})
+			used := RetentionUsed{Size: sizeUsed(log, floor, s.RetentionBytes)}
+			if !q.retains() {
+				used.Age = ageUsed(log, floor, s.Retention, p.rt.Now())
+			}
+			f(q.spec.Name, used)
 		}
 	}
 }

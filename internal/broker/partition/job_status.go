@@ -317,6 +317,12 @@ func (j *jobSearch) endsJob(f protocol.Frame, record *protocol.SettleRecord) (en
 		} else if state == protocol.StateRetrying || it.Reason != "" {
 			j.Error = string(jobwire.Prefix([]byte(it.Reason), jobwire.MaxError))
 		}
+		if state == protocol.StateExpired {
+			j.SupersededBy = jobwire.SupersededBy(it.Reason)
+			if by, cancelled := strings.CutPrefix(it.Reason, jobwire.ReasonCancelled); cancelled {
+				state, j.Error = protocol.StateCancelled, "cancelled"+by
+			}
+		}
 		if state != protocol.StateRetrying {
 			j.State, j.Attempts, j.At, j.Holder = state, it.Attempts, f.Header().Timestamp(), ""
 			j.decided = f.Index()

@@ -38,8 +38,8 @@ func (c *Consumer) settleAnyLease(it protocol.SettleItem, now int64) error {
 	switch q.machine.State(it.Base) {
 	case protocol.StateLeased:
 		lease, holder := q.machine.LeaseOf(it.Base)
-		// In an ordered queue, ending another worker's lease would start the key's next message beside it.
-		if holder == c.options.Consumer || q.spec.Settings.Get(protocol.SettingOrdered) == 0 {
+		// With a limit for each key, ending another worker's lease would start the key's next message beside it.
+		if holder == c.options.Consumer || !q.machine.LimitsKeys() {
 			it.Lease = lease
 			return q.machine.Settle(holder, &it, now, record)
 		}
@@ -56,7 +56,7 @@ func (c *Consumer) relet(offset uint64, now int64) {
 	p := c.queue.part
 	st := &p.state
 	defer st.closeReader()
-	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Term: p.writer.Term(), Key: c.queue.keys(p.log)}
+	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Term: p.writer.Term(), Key: c.queue.keys(p.log), Arrival: c.queue.arrivals(p.log)}
 	if c.queue.machine.Relet(r, offset, now, &st.leases) {
 		st.collect() // earlier decisions come first in the log
 		st.collectLeases()

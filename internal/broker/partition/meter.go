@@ -75,7 +75,7 @@ func (q *queueState) countExpired(items []protocol.Settled) {
 		switch it.Verb {
 		case protocol.SettledExpired:
 			compacted := it.Base >= q.below && it.Base < q.part.log.Gaps()
-			expired = !compacted && !strings.HasPrefix(it.Reason, queue.ReasonPurged)
+			expired = !compacted && !queue.Withdrawn(it.Reason)
 		case protocol.SettledDying:
 			expired = strings.HasPrefix(it.Reason, queue.ReasonExpired)
 		case protocol.SettledDead: // with a dead letter, it was counted when it was dying

@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Act executes MESSAGE_RETRY, MESSAGE_DEAD or MESSAGE_PURGE and waits for the commit. It leaves leased messages to
-// their consumers. The records are those that a queue writes by itself, with the user in their reason.
+// Act executes MESSAGE_RETRY, MESSAGE_DEAD, MESSAGE_PURGE or MESSAGE_CANCEL and waits for the commit. Only the last
+// changes leased messages. The records are those that a queue writes by itself, with the user in their reason.
 func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selection, user string) (report jobwire.Report, err error) {
 	log, err := p.ready()
 	if err != nil {
@@ -53,6 +53,8 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 		case protocol.OpMessageDead:
 			last, _ := q.machine.LastFailure(offset)
 			it.Done = q.machine.Reject(offset, strings.TrimSuffix("moved"+by+": "+last.Error, ": "), &st.record)
+		case protocol.OpMessageCancel:
+			it.Done = q.machine.Cancel(offset, jobwire.ReasonCancelled+by, st.now, &st.record)
 		case protocol.OpMessagePurge:
 			it.Done = q.machine.Discard(offset, queue.ReasonPurged+by, st.now, &st.record)
 		}
@@ -66,7 +68,10 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	if err != nil {
 		return report, err
 	}
-	if op == protocol.OpMessagePurge {
+	switch op {
+	case protocol.OpMessageCancel:
+		p.rt.Counts.Cancelled.Add(done)
+	case protocol.OpMessagePurge:
 		p.rt.Counts.Purged.Add(done)
 	}
 	q.refresh(ready) // a retried message is ready, and the others have freed their keys

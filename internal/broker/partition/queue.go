@@ -5,8 +5,6 @@ import (
 	"math"
 	"sync/atomic"
 
-	"github.com/cespare/xxhash/v2"
-
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
@@ -121,45 +119,6 @@ func (q *queueState) fresh(log *storage.Log) func(uint64) (uint64, int64) {
 		end, expireAt, _ := expiryAt(log, st.reader(log), offset, st.now) // delivery reports an error
 		return end, expireAt
 	}
-}
-
-// keys returns the key lookup of an ordered queue; nil for other queues.
-func (q *queueState) keys(log *storage.Log) func(uint64) (uint64, bool) {
-	if q.spec.Settings.Get(protocol.SettingOrdered) == 0 {
-		return nil
-	}
-	r := q.part.state.reader(log)
-	return func(offset uint64) (uint64, bool) {
-		key := keyAt(r, offset)
-		return xxhash.Sum64(key), key != nil
-	}
-}
-
-// keyAt returns the key of a message, which is valid until the next read; nil if it has none or cannot be read.
-func keyAt(r *storage.FrameReader, offset uint64) []byte {
-	f, err := r.Excerpt(offset)
-	if err != nil { // delivery reports the error
-		return nil
-	}
-	for it := protocol.Records(f); it.Next(); {
-		if rec := &it.Record; offset >= rec.Offset && offset < rec.Offset+uint64(rec.Span) {
-			return rec.Key
-		}
-	}
-	return nil
-}
-
-// lockKeys tells a restored ordered queue which keys its unsettled messages hold. state.mu is held.
-func (p *Partition) lockKeys(log *storage.Log, q *queueState) {
-	key := q.keys(log)
-	if key == nil {
-		return
-	}
-	q.machine.Holding(func(offset uint64) {
-		if hash, keyed := key(offset); keyed {
-			q.machine.Lock(offset, hash)
-		}
-	})
 }
 
 // SparseRange returns where the range of present, or of missing, records at offset ends in a sparse frame.

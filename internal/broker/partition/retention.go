@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -23,7 +24,7 @@ const (
 
 // retention removes the segments that exceed a topic's age or size limit, unless something holds them. Delayed
 // messages are relocated. Unsettled messages hold their segments under the interest policy; otherwise they expire, and
-// become dead letters first if the subscription asks for that.
+// become dead letters first if the subscription asks for that. A subscription with retain holds them against age only.
 type retention struct {
 	part *Partition
 	turn longLock // held during a round
@@ -63,6 +64,10 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 		if err != nil {
 			return err
 		}
+		end, retained, err := r.part.spareRetained(log, end, size, full)
+		if err != nil {
+			return err
+		}
 		limit := min(keep, r.part.pin(log), end.Index+1)
 		usual, _ := overdue(log, age, size, false)
 		if limit, err = r.part.commitTrim(ctx, end.Offset, limit, false); err != nil {
@@ -92,7 +97,7 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 				continue
 			}
 		}
-		r.hold(h, over)
+		r.hold(cmp.Or(h, retained), over)
 		return nil
 	}
 }
@@ -165,18 +170,41 @@ func (r *retention) retain(log *storage.Log, age time.Duration, size int64, keep
 // interest is the first index that subscriptions need regardless of age: their oldest unsettled message under the
 // interest policy, otherwise the oldest that must still become a dead letter. It is 0 while that message is damaged.
 func (p *Partition) interest(log *storage.Log, s *catalog.Settings) (keep uint64, h *protocol.PartitionHold, err error) {
+	if s.Policy == protocol.RetainInterest {
+		return p.oldestUnsettled(log, protocol.HeldByInterest, func(*queueState) bool { return true })
+	}
+	return p.oldestUnsettled(log, protocol.HeldByLetters, func(q *queueState) bool { return q.machine.KeepsExpired() })
+}
+
+// retains reports whether the queue has the setting retain. state.mu is held.
+func (q *queueState) retains() bool { return q.spec.Settings.Get(protocol.SettingRetain) != 0 }
+
+// spareRetained lowers the end of the overdue segments to what the queues with retain have settled, and returns their
+// hold. What exceeds the size limit stays overdue, so that a consumer cannot lift an operator's bound.
+func (p *Partition) spareRetained(log *storage.Log, end storage.End, size int64, full bool) (storage.End, *protocol.PartitionHold, error) {
+	keep, h, err := p.oldestUnsettled(log, protocol.HeldByInterest, (*queueState).retains)
+	if err != nil || keep > end.Index {
+		return end, nil, err
+	}
+	settled, err := log.Trim(h.Offset, keep, true)
+	end, _ = overdue(log, 0, size, full)
+	if settled.Segments > 0 && settled.Index > end.Index {
+		end = storage.End{Offset: settled.Start, Index: settled.Index}
+	}
+	return end, h, err
+}
+
+// oldestUnsettled is interest for the queues that match.
+func (p *Partition) oldestUnsettled(log *storage.Log, by protocol.HeldBy, match func(*queueState) bool) (keep uint64, h *protocol.PartitionHold, err error) {
 	st, err := p.openState(log)
 	if err != nil {
 		return 0, nil, err
 	}
 	defer p.unlockState()
-	by, floor := protocol.HeldByLetters, uint64(math.MaxUint64)
-	if s.Policy == protocol.RetainInterest {
-		by = protocol.HeldByInterest
-	}
+	floor := uint64(math.MaxUint64)
 	var slowest *queueState
 	for _, q := range st.queues {
-		if by == protocol.HeldByLetters && !q.machine.KeepsExpired() {
+		if !match(q) {
 			continue
 		}
 		if f := max(q.machine.Floor(), log.Start()); f < floor {

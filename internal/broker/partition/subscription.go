@@ -51,10 +51,10 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 		}
 		return q, nil
 	case r.Action == protocol.SubscriptionAltered && q != nil:
-		ordered := q.spec.Settings.Get(protocol.SettingOrdered)
+		usedKeys := q.machine.UsesKeys()
 		q.setSpec(r.Spec)
 		q.machine.SetConfig(config)
-		if ordered != q.spec.Settings.Get(protocol.SettingOrdered) {
+		if !usedKeys {
 			p.lockKeys(log, q)
 			st.closeReader()
 		}

@@ -93,7 +93,7 @@ func hadNoEffect(r Request, reply Reply) bool {
 	case r.Opcode == protocol.OpScheduleCancel:
 		var m protocol.ScheduleReply
 		return decode(&m) && !m.Done
-	case r.Opcode == protocol.OpMessageRetry, r.Opcode == protocol.OpMessageDead, r.Opcode == protocol.OpMessagePurge:
+	case r.Opcode == protocol.OpMessageRetry, r.Opcode == protocol.OpMessageDead, r.Opcode == protocol.OpMessagePurge, r.Opcode == protocol.OpMessageCancel:
 		var m jobwire.Report
 		return decode(&m) && !slices.ContainsFunc(m.Items, func(it jobwire.Item) bool { return it.Done })
 	case r.Opcode == protocol.OpConfig:

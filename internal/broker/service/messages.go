@@ -30,4 +30,5 @@ func (c *call) selected(m *jobwire.Selection) (Reply, error) {
 var (
 	_, _ = serve(protocol.OpMessageRetry, (*call).selected), serve(protocol.OpMessageDead, (*call).selected)
 	_, _ = serve(protocol.OpMessagePurge, (*call).selected), serve(protocol.OpMessageInspect, (*call).selected)
+	_    = serve(protocol.OpMessageCancel, (*call).selected)
 )

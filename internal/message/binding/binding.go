@@ -50,6 +50,7 @@ var Rules = map[protocol.Opcode]Rule{
 	protocol.OpSubscriptionPurge:  {Version: Queue, Ends: true},
 	protocol.OpMessageDead:        {Version: Queue},
 	protocol.OpMessagePurge:       {Version: Queue},
+	protocol.OpMessageCancel:      {Version: Queue},
 	protocol.OpCommit:             {}, // a member does not bind its commits, because their owner epoch does that
 	protocol.OpSeek:               {Ends: true},
 	protocol.OpGroupDelete:        {Version: Group},

@@ -184,8 +184,9 @@ var operations = map[protocol.Opcode]struct {
 	protocol.OpSubscriptionDelete: {ask("t", &protocol.SubscriptionName{Name: "q"}), nil},
 	protocol.OpSubscriptionPurge: {ask("t", &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: "q"}),
 		func(s *state) { s.Ready = 4 }},
-	protocol.OpMessageDead:  {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
-	protocol.OpMessagePurge: {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
+	protocol.OpMessageDead:   {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
+	protocol.OpMessagePurge:  {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
+	protocol.OpMessageCancel: {ask("t", firstMessage), func(s *state) { s.Ready = 9 }},
 	protocol.OpSeek: {ask("t", &protocol.Seek{Group: "g", Items: []protocol.OffsetsItem{{Position: protocol.End}}}),
 		func(s *state) { s.Committed = 3 }},
 	protocol.OpCommit: {func(s *scene, c *client.Client, _ protocol.Opcode) error {

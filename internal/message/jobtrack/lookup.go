@@ -103,12 +103,13 @@ type PublicStatus struct {
 	Error, Result, Holder            string
 	NextAttempt, LeaseUntil, EndedAt time.Time
 	ResultError                      string
+	SupersededBy                     uint64
 }
 
 // Public returns the status as applications see it.
 func (s Status) Public() PublicStatus {
 	p := PublicStatus{TopicID: s.TopicID, Partition: s.Partition, Offset: s.Offset, Ticket: s.Ticket, State: s.State,
-		Attempts: int(s.Attempts), Error: s.Error, Result: s.Result, Holder: s.Holder, ResultError: s.ResultError}
+		Attempts: int(s.Attempts), Error: s.Error, Result: s.Result, Holder: s.Holder, ResultError: s.ResultError, SupersededBy: s.SupersededBy}
 	switch at := time.Unix(0, int64(s.At)); {
 	case s.At == 0:
 	case jobwire.Ended(s.State):

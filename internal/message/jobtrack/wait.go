@@ -37,7 +37,7 @@ func (t *Tracker) Wait(ctx context.Context, job Job) (Status, error) {
 	if !last.Final() && last.Status.State != protocol.StateAny && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		brief, cancel := context.WithTimeout(context.WithoutCancel(ctx), longestPause)
 		defer cancel()
-		if status, err := t.Status(brief, job.At(last.Status)); err == nil {
+		if status, err := t.Status(brief, job.At(last.Status)); err == nil && status.SupersededBy == 0 {
 			last.Status = status
 		}
 	}
@@ -48,7 +48,8 @@ func (t *Tracker) Wait(ctx context.Context, job Job) (Status, error) {
 }
 
 // Follow reports a job's first status and its final answer, which may be the same. Once it has found the job, it waits
-// through outages. report must not block or use the Tracker, and is not called after stop has returned.
+// through outages. For a superseded job it waits for the newer one.
+// report must not block or use the Tracker, and is not called after stop has returned.
 func (t *Tracker) Follow(job Job, report func(Answer)) (stop func()) {
 	if err := job.check(); err != nil {
 		report(Answer{Err: err})
@@ -212,6 +213,13 @@ func (g *group) takeDue() (batch []*wait, jobs []jobwire.Selector) {
 // apply acts on the answer of a lookup.
 func (g *group) apply(w *wait, a Answer) {
 	found := w.last.State != protocol.StateAny
+	if a.Err == nil && a.Status.SupersededBy != 0 {
+		w.remove()
+		w.job = w.job.At(a.Status)
+		w.job.Selector = jobwire.Selector{Offset: a.Status.SupersededBy}
+		g.add(w)
+		return
+	}
 	if a.Err == nil {
 		w.last = a.Status
 	}

@@ -76,11 +76,12 @@ type Finding struct {
 	Status
 	ResultError  string // why its ack has no result
 	ExpiryMillis uint32 // when to ask again, because nothing else may notice its expiry; 0 = never
+	SupersededBy uint64 // the offset of the job that replaced it; 0 = none
 }
 
 // Findings is the response to Lookups, in the same order.
 //
-//	count u32 | ( code u16 | status | resultError str | expiry u32 )…
+//	count u32 | ( code u16 | status | resultError str | expiry u32 | supersededBy u64 )…
 type Findings struct{ Jobs []Finding }
 
 // AppendTo appends the message to dst.
@@ -90,6 +91,7 @@ func (m *Findings) AppendTo(dst []byte) []byte {
 		j := &m.Jobs[i]
 		dst = j.Status.AppendTo(binary.BigEndian.AppendUint16(dst, uint16(j.Code)))
 		dst = binary.BigEndian.AppendUint32(protocol.AppendStr(dst, j.ResultError), j.ExpiryMillis)
+		dst = binary.BigEndian.AppendUint64(dst, j.SupersededBy)
 	}
 	return dst
 }
@@ -98,8 +100,8 @@ func (m *Findings) AppendTo(dst []byte) []byte {
 func (m *Findings) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
 	m.Jobs = nil
-	for range f.Count(MaxLookups, 49) {
-		m.Jobs = append(m.Jobs, Finding{protocol.Code(f.U16()), readStatus(&f), f.Str(), f.U32()})
+	for range f.Count(MaxLookups, 57) {
+		m.Jobs = append(m.Jobs, Finding{protocol.Code(f.U16()), readStatus(&f), f.Str(), f.U32(), f.U64()})
 	}
 	return f.Done("JOB_LOOKUP reply")
 }

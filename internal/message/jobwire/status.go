@@ -37,7 +37,7 @@ func (m *Lookup) Decode(src []byte) error {
 //
 //	offset u64 | ticket u64 | state u8 | attempts u16 | at u64 | holder str | error str | result str | topicID u64
 type Status struct {
-	Offset   uint64 // protocol.NoStop if it is delayed or cancelled
+	Offset   uint64 // protocol.NoStop if it is delayed, or was cancelled then
 	Ticket   uint64 // 0 unless it was found through its ticket
 	State    protocol.MessageState
 	Attempts uint16

@@ -85,6 +85,7 @@ var Table = []Row{
 	{0x7C, "TRANSACT", Connection, 0, Session, None, OpenTopic, NoName, Unaudited, Local, Never, 0, "key topic, TransactPart", ""},
 	{0x7D, "MESSAGE_INSPECT", Service, 0, Read, None, Topic, ReadGroup, Unaudited, OnePartition, Always, 2, "key topic, MessageSelection", "MessageReport"},
 	{0x7E, "SCHEDULE_PEEK", Service, 0, Describe, None, Topic, NoName, Unaudited, OnePartition, Always, 2, "key topic, DelayedPeek", "DelayedPage"},
+	{0x7F, "MESSAGE_CANCEL", Service, 0, Read, None, Topic, DeleteGroup, Destroys, OnePartition, Never, 4, "key topic, MessageSelection", "MessageReport, when it is durable"},
 	{0x80, "STATS", Service, 0, Describe, None, Cluster, NoName, Unaudited, ThisNode, Always, 0, "", "Stats"},
 	{0x81, "CONNS", Connection, 0, Admin, None, Cluster, NoName, Unaudited, ThisNode, Always, 0, "ConnsList", "ConnsReply"},
 	{0x82, "KILL", Connection, 0, Admin, None, Cluster, NoName, Operates, ThisNode, Never, 0, "Kill", ""},

@@ -103,6 +103,7 @@ const (
 	FreeStop   Feature = "a stop without attempts" // jobs that Worker.Drain cuts short are released
 	Snoozing   Feature = "snoozing"                // Snooze
 	Statuses   Feature = "statuses"                // Interface.Status and Worker.Results
+	JobControl Feature = "job control"             // what 0.4.0 lacks: Lookup.Cancel, and the settings from fair to retain
 )
 
 // Message is what a driver publishes.
@@ -195,6 +196,7 @@ type Lookup struct {
 	Receipt
 	Queue, ID string
 	Wait      time.Duration // for the job to end; then the status is returned either way
+	Cancel    bool          // cancel the job, and return the status that this answers
 }
 
 // Status is what has become of a job.

@@ -213,6 +213,10 @@ func statusInGo(ctx context.Context, e Endpoint, l Lookup) (Status, error) {
 		if err != nil {
 			return err
 		}
+		if l.Cancel {
+			s, err = q.Cancel(ctx, job)
+			return err
+		}
 		if l.Wait == 0 {
 			s, err = q.Status(ctx, job)
 			return err

@@ -321,6 +321,16 @@ func (httpDriver) Redrive(ctx context.Context, e Endpoint, onlyFailed bool) erro
 }
 
 func statusOverHTTP(ctx context.Context, e Endpoint, l Lookup) (s Status, err error) {
+	if l.Cancel {
+		job := fields{"partition": l.Partition, "offset": l.Offset}
+		if l.ID != "" {
+			job = fields{"id": l.ID}
+		} else if l.Ticket != 0 {
+			job = fields{"partition": l.Partition, "ticket": l.Ticket}
+		}
+		err = post(topicPath+"/queues/"+l.Queue+"/job/cancel", job).call(ctx, e, &s)
+		return s, err
+	}
 	query := fmt.Sprintf("partition=%d&offset=%d", l.Partition, l.Offset)
 	if l.ID != "" {
 		query = "id=" + url.QueryEscape(l.ID)

@@ -107,6 +107,7 @@ func (k sdk) testOldBroker(t *testing.T, binary string) {
 	cases := slices.Concat(batchCases, handlerCases, queueCases[:2]) // the last one extends a lease
 	if soak.Enabled() {
 		cases = slices.Concat(batchCases, in.cases())
+		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, JobControl) })
 	}
 	for _, c := range cases {
 		t.Run(k.name+"/"+c.name, func(t *testing.T) {

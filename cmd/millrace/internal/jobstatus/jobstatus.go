@@ -1,4 +1,4 @@
-// Package jobstatus implements millrace jobs status.
+// Package jobstatus implements millrace jobs status and jobs cancel.
 package jobstatus
 
 import (
@@ -26,26 +26,51 @@ var Command = cli.Command{
 	Help: "Name the job by the address (emails/0@17) or ticket (emails/0#4) that produce printed, or by TOPIC and --id within the topic's id_window. " +
 		"With a ticket, --id chooses among the messages that share it. " +
 		"Its state is delayed, ready, leased or retrying, and at its end acked, dead, expired or cancelled (settled if compaction has removed the outcome).\n" +
-		`With -o json: {"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id","result_error","redriven_to"}. ` +
+		`With -o json: {"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id","result_error","redriven_to","superseded_by"}. ` +
 		"The exit code is 3 if there is no such job. With --wait it is 4 if the job has not ended in time, and 1 if its state at the end is not acked.",
 	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace consume emails --queue mailer --exec 'echo sent' --result -n 1 -q > sent 2>&1`,
 	Examples: "millrace jobs status mailer emails/0@0 # its state, attempts and last error\n" +
 		"millrace jobs status mailer emails --id welcome-7 --wait 1m # wait for its result",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		var o options
-		fs.StringVar(&o.id, "id", "", "the message of TOPIC with this `ID`")
-		verb.PartitionVar(fs, &o.partition, "look for the ID only in partition `N`")
-		fs.StringVar(&o.topicID, "topic-id", "", "find the job only if the topic still has this `ID`, from topics show -o json or HTTP")
+		o := options{command: "jobs status"}
+		o.register(fs)
 		cli.DurationVar(fs, &o.wait, "wait", 0, "wait up to `DURATION` for the job to end")
 		return o.run
 	},
 }
 
+// CancelCommand is millrace jobs cancel.
+var CancelCommand = cli.Command{
+	Name:    "jobs cancel",
+	Args:    Command.Args,
+	MinArgs: 2, MaxArgs: 2,
+	Summary: "Cancel a job in any state",
+	Help: "Names the job and prints its status as jobs status does. A running handler is told when its lease is next extended. " +
+		"A delayed job is cancelled for every queue of the topic.\n" +
+		"The command can be repeated. The exit code is 3 if there is no such job, and 1 if it had already ended in another way.",
+	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace subs create emails mailer`,
+	Examples: "millrace jobs cancel mailer emails/0@0 # by its address\n" +
+		"millrace jobs cancel mailer emails --id welcome-7 # by its ID",
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		o := options{command: "jobs cancel", cancel: true}
+		o.register(fs)
+		return o.run
+	},
+}
+
 type options struct {
+	command   string
+	cancel    bool
 	id        string
 	topicID   string
 	partition verb.Partition
 	wait      time.Duration
+}
+
+func (o *options) register(fs *flag.FlagSet) {
+	fs.StringVar(&o.id, "id", "", "the message of TOPIC with this `ID`")
+	verb.PartitionVar(fs, &o.partition, "look for the ID only in partition `N`")
+	fs.StringVar(&o.topicID, "topic-id", "", "find the job only if the topic still has this `ID`, from topics show -o json or HTTP")
 }
 
 // job reads the command's second argument.
@@ -65,15 +90,15 @@ func (o *options) job(arg string) (topic string, job client.Job, err error) {
 
 func (o *options) run(ctx context.Context, c *cli.Call) error {
 	if o.partition.Given && o.id == "" {
-		return cli.Usagef("jobs status: --partition requires --id")
+		return cli.Usagef("%s: --partition requires --id", o.command)
 	}
 	queue := c.Args[0]
 	topic, job, err := o.job(c.Args[1])
 	if err != nil {
-		return cli.Usagef("jobs status: give an address, a ticket, or a topic and --id: %w", err)
+		return cli.Usagef("%s: give an address, a ticket, or a topic and --id: %w", o.command, err)
 	}
 	if _, err := jobs.ParseTopicID(o.topicID, jobs.Hexadecimal, func(uint64) bool { return false }); err != nil && o.topicID != "" {
-		return cli.Usagef("jobs status: --topic-id takes the 16 hexadecimal digits that topics show -o json prints, or the decimal topic_id of HTTP")
+		return cli.Usagef("%s: --topic-id takes the 16 hexadecimal digits that topics show -o json prints, or the decimal topic_id of HTTP", o.command)
 	}
 	named := *c
 	named.Args = []string{topic, queue}
@@ -82,6 +107,9 @@ func (o *options) run(ctx context.Context, c *cli.Call) error {
 			info, err := cl.DescribeTopic(ctx, topic)
 			return err == nil && info.ID == id
 		})
+		if o.cancel {
+			return cancel(ctx, c, cl, topic, queue, job.InTopic(topicID))
+		}
 		s, err := jobs.Status(ctx, ctx, cl, topic, queue, job.InTopic(topicID), o.wait)
 		if err == nil {
 			err = show(c, topic, queue, s, jobs.RedrivenTo(ctx, cl, topic, queue, s, func(string) bool { return true }))
@@ -96,6 +124,21 @@ func (o *options) run(ctx context.Context, c *cli.Call) error {
 	})
 }
 
+func cancel(ctx context.Context, c *cli.Call, cl *client.Client, topic, queue string, job client.Job) error {
+	q, err := cl.Queue(topic, queue)
+	if err != nil {
+		return err
+	}
+	s, err := q.Cancel(ctx, job)
+	if err == nil {
+		err = show(c, topic, queue, s, "")
+	}
+	if err == nil && s.State != protocol.StateCancelled {
+		return fmt.Errorf("the job was already %s", s.State)
+	}
+	return err
+}
+
 func show(c *cli.Call, topic, queue string, s client.JobStatus, redrivenTo string) error {
 	name := protocol.Address{Topic: topic, Partition: s.Partition, Offset: s.Offset}.String()
 	if s.Offset == client.NoOffset {
@@ -105,9 +148,9 @@ func show(c *cli.Call, topic, queue string, s client.JobStatus, redrivenTo strin
 		_, err := io.WriteString(c.Stdout, name+" "+Text(queue, s)+factLine("redriven to", redrivenTo))
 		return err
 	}
-	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result", "topic_id", "result_error", "redriven_to")
+	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result", "topic_id", "result_error", "redriven_to", "superseded_by")
 	rows.Add(name, queue, s.State.String(), s.Ended(), s.Attempts, s.Error, timeText(s.NextAttempt), s.Holder, timeText(s.LeaseUntil), timeText(s.EndedAt), s.Result,
-		fmt.Sprintf("%016x", s.TopicID), s.ResultError, redrivenTo)
+		fmt.Sprintf("%016x", s.TopicID), s.ResultError, redrivenTo, s.SupersededBy)
 	return rows.Flush()
 }
 

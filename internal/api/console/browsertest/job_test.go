@@ -3,6 +3,7 @@ package browsertest
 import (
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/client"
 )
@@ -29,4 +30,18 @@ func TestJobStatus(t *testing.T) {
 	b.screenshot("job-trace")
 	b.open("/topics/emails/queues/mailer/job?address=emails/0@5")
 	b.see(".note", "has no offset 5")
+}
+
+func TestCancelJob(t *testing.T) {
+	c, url := startCluster(t)
+	publish(t, c, client.Message{Topic: "emails", ID: "order-7", Value: []byte("hi")})
+	work(t, c, "emails", "mailer", 1, func(*client.Delivery) error { return client.Snooze(time.Hour, errors.New("429")) })
+	b := startBrowser(t, url)
+	b.open("/topics/emails/queues/mailer/job?id=order-7")
+	b.click("button", "Cancel job")
+	b.click("dialog button", "Cancel job")
+	b.see("dd", "cancelled")
+	b.click("a", "Show the trace")
+	b.see(".timeline", "Cancelled")
+	b.screenshot("job-cancelled")
 }

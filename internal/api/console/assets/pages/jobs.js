@@ -13,7 +13,10 @@ const verbs = {
   retry: ['Retry now', 'create', 'made ready'],
   'dead-letter': ['Move to dead letters', 'delete', 'moved to the dead letters', 'will be moved to the dead letters, from where they can be redriven'],
   purge: ['Purge', 'delete', 'purged', 'will be discarded from this queue, without a dead letter'],
+  cancel: ['Cancel jobs', 'delete', 'cancelled', 'will be cancelled in this queue'],
 };
+
+const operations = { 'dead-letter': 'deadLetterMessages', purge: 'purgeMessages', cancel: 'cancelMessages' };
 
 const skipped = { ready: 'already ready', leased: 'leased by a worker', settled: 'already finished', missing: 'no longer in the queue' };
 
@@ -27,10 +30,11 @@ function report({ done, messages }, past) {
 async function act(view, target, selection, verb) {
   const [confirm, , past, effect] = verbs[verb];
   const messages = selection.ids;
-  const sendBound = effect ? await boundAt(verb === 'purge' ? 'purgeMessages' : 'deadLetterMessages', target) : send;
+  const sendBound = effect ? await boundAt(operations[verb], target) : send;
   const submit = () => sendBound('POST', `${target}/messages/${verb}`, { messages });
+  const leased = verb === 'cancel' ? 'Running handlers are told to stop.' : 'Those that a worker holds are left alone.';
   const result = await (effect
-    ? ask({ title: confirm, confirm, danger: true, submit, body: note(`${plural(messages.length, 'message')} ${effect}. Those that a worker holds are left alone.`, 'warn') })
+    ? ask({ title: confirm, confirm, danger: true, submit, body: note(`${plural(messages.length, 'message')} ${effect}. ${leased}`, 'warn') })
     : submit());
   if (!result) return;
   report(result, past);

@@ -66,7 +66,7 @@ export async function queuePage(view, topic, name, tab = '') {
   const partitions = [['Partition', p => p.partition], ['Consumers', p => count(p.consumers), 'number'], ['Oldest unsettled', p => count(p.floor), 'number'], ...countColumns];
   const views = [
     ['', 'Messages', () => jobList(view, target, lacks)],
-    ['job', 'Find a job', () => jobLookup(view, topic, target)],
+    ['job', 'Find a job', () => jobLookup(view, topic, target, lacks)],
     ['partitions', 'Partitions', () => view.live(3, () => view.get(target, { partial: true }), q => [omitted(q), card('', table(partitions, q.partitions ?? []))])],
     ['delayed', 'Delayed', () => delayedList(view, topic, lacks)],
     ['dead-letters', 'Dead letters', () => deadLetterList(view, topic, lacks, name)],

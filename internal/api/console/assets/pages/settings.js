@@ -8,6 +8,8 @@ const warnings = {
   retention_bytes: 'A lower limit removes the oldest messages within seconds, also unsettled ones.',
   cleanup: 'Compaction removes all but the latest message of each key.',
   ttl: 'Queues stop delivering messages that are older than this.',
+  latest: 'Turning this on discards all but the newest ready job of each key.',
+  retain: 'Turning this off removes the unsettled jobs that are older than the retention within seconds.',
 };
 
 // settingsTable shows the settings of kind "topic" or "queue" of the object at target.

@@ -27,7 +27,8 @@ function fate({ state, at, copy }) {
 function timeline(topic, list) {
   const start = new Date(list.find(e => e.at)?.at);
   return h('ol.timeline', {}, list.map(e => {
-    const [label = e.event, tone = '', until = 'until'] = events[e.event] ?? [];
+    const superseded = e.event === 'EXPIRED' && e.reason?.startsWith('superseded by ');
+    const [label = e.event, tone = '', until = 'until'] = superseded ? ['Superseded'] : events[e.event] ?? [];
     const elapsed = (new Date(e.at) - start) / 1000;
     const when = [e.at && time(e.at), elapsed > 0 && `+${duration(elapsed)}`, e.actor, e.until && `${until} ${time(e.until)}`];
     return [h(`li.${tone}`, {},

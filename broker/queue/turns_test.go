@@ -1,0 +1,188 @@
+package queue
+
+import (
+	"math/rand/v2"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/modeltest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// keyedQueue is a queue with its messages. Key 0 is none.
+type keyedQueue struct {
+	*Queue
+	t        *testing.T
+	keys     []uint64
+	times    []int64
+	redriven map[uint64]bool
+	now      int64
+}
+
+func newKeyed(t *testing.T, change func(*Config)) *keyedQueue {
+	c := wide()
+	change(&c)
+	return &keyedQueue{Queue: New(1, 0, c), t: t}
+}
+
+func (q *keyedQueue) publish(keys ...uint64) {
+	for _, key := range keys {
+		q.keys, q.times = append(q.keys, key), append(q.times, q.now)
+	}
+	q.Extend(uint64(len(q.keys)))
+}
+
+func (q *keyedQueue) request(n int) LeaseRequest {
+	return LeaseRequest{Consumer: 1, Credit: n,
+		Key:     func(o uint64) (uint64, bool) { return q.keys[o], q.keys[o] != 0 },
+		Arrival: func(o uint64) (int64, bool) { return q.times[o], q.redriven[o] }}
+}
+
+func (q *keyedQueue) take(n int) (offsets []uint64) {
+	var rec protocol.LeaseRecord
+	for met := MetScanLimit; met&MetScanLimit != 0 && len(rec.Grants) == 0; {
+		met = q.LeaseFiltered(q.request(n), Filter{Detached: true}, q.now, &rec, new(protocol.SettleRecord))
+	}
+	for _, g := range rec.Grants {
+		offsets = append(offsets, g.Base)
+	}
+	return offsets
+}
+
+func (q *keyedQueue) end(verb protocol.SettleVerb, offset uint64) {
+	lease, _ := q.LeaseOf(offset)
+	require.NoError(q.t, q.Settle(1, &protocol.SettleItem{Verb: verb, Lease: lease, Base: offset, Records: 1}, q.now, new(protocol.SettleRecord)))
+}
+
+func (q *keyedQueue) restart() {
+	restored, err := Restore(q.AppendSnapshot(nil), q.c)
+	require.NoError(q.t, err)
+	q.Queue = restored
+	q.Holding(func(o uint64) {
+		if q.keys[o] != 0 {
+			q.Lock(o, q.keys[o])
+		}
+	})
+}
+
+func TestFairQueueFindsASmallKeyBehindMoreThanOneScan(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.Fair = true })
+	for i := range uint64(25 * 500) {
+		q.publish(1 + i/500)
+	}
+	q.publish(99, 99, 99, 99)
+	for i := range uint64(4) {
+		require.Contains(t, q.take(26), 25*500+i)
+		if i == 1 {
+			q.restart()
+		}
+	}
+}
+
+func TestLoneKeyUsesAllCreditUpToItsLimit(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.Fair = true })
+	q.publish(1, 1, 1, 1, 1, 1)
+	require.Len(t, q.take(3), 3)
+	c := q.c
+	c.KeyInFlight = 4
+	q.SetConfig(c)
+	q.publish(0, 0, 0, 0, 0)
+	require.Equal(t, []uint64{3, 6, 7, 8, 9, 10}, q.take(100))
+	require.Equal(t, KeyWaits{AtLimit: 2}, q.KeyWaits())
+	require.False(t, q.Relet(q.request(1), 4, q.now, new(protocol.LeaseRecord)))
+	require.True(t, q.Cancel(0, "", q.now, new(protocol.SettleRecord)))
+	require.True(t, q.Relet(q.request(1), 5, q.now, new(protocol.LeaseRecord)))
+	require.Empty(t, q.take(1))
+}
+
+func TestFairQueueWithAMillionKeysIsBounded(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills the wait lists")
+	}
+	q := newKeyed(t, func(c *Config) { c.Fair = true })
+	for key := range uint64(1_000_000) {
+		q.publish(1 + key)
+	}
+	for offset := range uint64(3) {
+		require.Equal(t, []uint64{offset}, q.take(1))
+		require.Equal(t, maxKeys, len(q.ordered.keys))
+		q.end(protocol.SettleAck, offset)
+	}
+}
+
+func TestQuietPeriodRestartsAtMostTenTimes(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.Latest, c.Quiet = true, 10 })
+	for ; q.now < 100; q.now += 5 {
+		q.publish(1)
+		require.Empty(t, q.take(1))
+		require.Equal(t, min(q.now+10, 100), q.Next())
+		require.Equal(t, KeyWaits{Quiet: 1}, q.KeyWaits())
+	}
+	q.Shift(50)
+	require.Empty(t, q.take(1))
+	q.now += 50
+	require.Equal(t, []uint64{19}, q.take(1))
+}
+
+func TestLatestKeepsTheLastChange(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.Latest = true })
+	q.redriven = map[uint64]bool{2: true}
+	q.publish(1, 1, 1, 0, 0)
+	require.Equal(t, []uint64{1, 2, 3, 4}, q.take(9), "a redriven message and one without a key replace nothing")
+	q.publish(1)
+	require.Equal(t, []uint64{5}, q.take(9))
+	q.end(protocol.SettleNack, 1)
+	require.Empty(t, q.take(9), "a newer one is running")
+	q.Cancel(5, "", q.now, new(protocol.SettleRecord))
+	q.end(protocol.SettleNack, 2)
+	require.Equal(t, []uint64{2}, q.take(9), "a cancelled message replaces nothing")
+}
+
+func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
+	r := rand.New(rand.NewPCG(modeltest.Seed(t), 0))
+	for range 60 {
+		q := newKeyed(t, func(c *Config) {
+			c.Fair, c.Latest, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, r.IntN(2) == 0, 1+r.IntN(3), 0
+			if c.Latest && r.IntN(2) == 0 {
+				c.Quiet = 5
+			}
+		})
+		var running []uint64
+		held, last, acked := map[uint64]int{}, map[uint64]uint64{}, map[uint64]bool{}
+		limit := 3 + r.IntN(50)
+		for ; q.now < 100 || q.Floor() < q.End(); q.now++ {
+			require.Less(t, q.now, int64(5000), "the queue is stuck: %+v", q.c)
+			q.ordered.limit = limit
+			for n := r.IntN(3); n > 0 && q.now < 100; n-- {
+				key := r.Uint64N(5)
+				last[key] = q.End()
+				q.Lane(q.End(), q.End()+1, protocol.Lane(r.IntN(int(protocol.Lanes))))
+				q.publish(key)
+			}
+			q.Tick(q.now, 100, new(protocol.SettleRecord))
+			ready, _ := q.Leasable(1)
+			for _, offset := range q.take(r.IntN(4)) {
+				key := q.keys[offset]
+				held[key]++
+				require.True(t, ready != [protocol.Lanes]uint64{} && (key == 0 || held[key] <= q.c.KeyInFlight))
+				running = append(running, offset)
+			}
+			if len(running) > 0 {
+				offset, verb := running[0], []protocol.SettleVerb{protocol.SettleAck, protocol.SettleNack}[r.IntN(2)]
+				running = running[1:]
+				q.end(verb, offset)
+				held[q.keys[offset]]--
+				acked[offset] = verb == protocol.SettleAck
+			}
+			if r.IntN(40) == 0 {
+				q.restart()
+			}
+		}
+		for offset, key := range q.keys {
+			require.True(t, acked[uint64(offset)] || q.c.Latest && key != 0 && last[key] != uint64(offset))
+		}
+		require.Empty(t, q.ordered.keys)
+		require.Zero(t, q.KeyWaits())
+	}
+}

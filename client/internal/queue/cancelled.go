@@ -1,0 +1,64 @@
+package queue
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// findCancelled asks whether the messages of leases with several deliveries have ended. The extension of such a lease
+// does not tell, because it succeeds while any of them is left. After an error, the next extension asks again.
+func (c *consumer) findCancelled(leases []*lease) {
+	if len(leases) == 0 {
+		return
+	}
+	type target struct {
+		part *queuePart
+		conn *wire.Conn
+	}
+	held := map[target][]*Delivery{}
+	c.mu.Lock()
+	for _, d := range c.held {
+		to := target{d.lease.part, d.lease.part.conn}
+		if to.conn != nil && to.conn.Hello.Features&protocol.FeatureJobControl != 0 && d.state < settling && slices.Contains(leases, d.lease) {
+			held[to] = append(held[to], d)
+		}
+	}
+	c.mu.Unlock()
+	for to, all := range held {
+		for list := range slices.Chunk(all, jobwire.MaxSelected) {
+			m := jobwire.Selection{Partition: to.part.number, Name: c.cfg.Spec.Name}
+			for _, d := range list {
+				m.Offsets = append(m.Offsets, d.base)
+			}
+			call := &wire.Call{Then: func(call *wire.Call) { c.dropCancelled(list, call) }}
+			to.conn.Start(call, protocol.OpMessageInspect, 0, c.cfg.Topic, m.AppendTo(nil))
+		}
+	}
+}
+
+// dropCancelled gives up the deliveries that the response reports as settled.
+func (c *consumer) dropCancelled(list []*Delivery, call *wire.Call) {
+	var report jobwire.Report
+	if call.Err != nil || report.Decode(call.Payload) != nil || len(report.Items) != len(list) {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i, d := range list {
+		if report.Items[i].State != protocol.StateSettled || d.freed || d.state >= settling {
+			continue
+		}
+		if d.state == seen {
+			d.expired = true
+			err := &protocol.Error{Code: protocol.LeaseLost, Detail: "the job was cancelled or removed"}
+			c.callbacks = append(c.callbacks, callback{d: d, err: err, cancel: d.cancel})
+		} else {
+			d.state = settled
+		}
+		c.free(d)
+		wire.Signal(c.wake)
+	}
+}

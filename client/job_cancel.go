@@ -1,0 +1,78 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A job cannot be cancelled between becoming due and becoming visible, so Cancel tries again after growing pauses.
+const (
+	cancelTries = 20
+	cancelPause = 25 * time.Millisecond
+)
+
+// Cancel ends a job in any state, and returns its status afterwards: cancelled, or the state in which it had already
+// ended. It is safe to repeat. The context of a running handler ends when its lease is next extended; its key is free
+// at once. A delayed job is cancelled for every queue of the topic.
+//
+// It needs the rights of Status, and delete on the queue, or for a delayed job, write and describe on the topic.
+//
+// Errors: those of Status; protocol.BadRequest for a delayed job that shares its ticket; Unsupported with version 0.4.0,
+// unless the job is delayed; UnknownOutcome.
+func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
+	status, err := q.Status(ctx, job)
+	for try := 0; err == nil && !status.Ended(); try++ {
+		if try == cancelTries {
+			return status, &protocol.Error{Code: protocol.UnknownOutcome, Detail: fmt.Sprintf("the job is still %s", status.State), Hint: "cancel it again"}
+		}
+		if err := sleep.For(ctx, time.Duration(try)*cancelPause); err != nil {
+			return status, err
+		}
+		if err := q.cancelOnce(ctx, &status); err != nil && !errors.Is(err, protocol.UnknownOutcome) {
+			return status, err
+		}
+		job = job.InPartition(status.Partition).InTopic(status.TopicID)
+		job.lookup.Offset, job.lookup.Ticket = status.Offset, status.Ticket
+		status, err = q.Status(ctx, job)
+		if code, _ := errors.AsType[protocol.Code](err); code.Retriable() { // such a code would promise that nothing was done
+			err = &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the job may be cancelled: " + err.Error(), Hint: "cancel it again"}
+		}
+	}
+	return status, err
+}
+
+func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus) error {
+	topic, name := q.cfg.Topic, q.cfg.Spec.Name
+	op := protocol.OpMessageCancel
+	if s.State == protocol.StateDelayed {
+		op = protocol.OpScheduleCancel
+	}
+	ctx, err := binding.Observe(ctx, q.c, op, topic, name)
+	if err != nil {
+		return err
+	}
+	if err := binding.From(ctx).CheckTopic(topic, s.TopicID); err != nil {
+		return err
+	}
+	if op == protocol.OpMessageCancel {
+		return q.c.Ask(ctx, op, topic, &jobwire.Selection{Partition: s.Partition, Name: name, Offsets: []uint64{s.Offset}}, nil)
+	}
+	var list protocol.ScheduleListReply
+	err = q.c.Ask(ctx, protocol.OpScheduleList, topic, &protocol.ScheduleList{Partition: s.Partition, After: s.Ticket - 1, Limit: 1}, &list)
+	if err != nil || len(list.Items) == 0 || list.Items[0].Index != s.Ticket {
+		return err
+	}
+	if n := list.Items[0].Records; n > 1 {
+		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%d delayed messages share the job's ticket", n),
+			Hint: "cancel it when it is due, or all of them with millrace delay cancel"}
+	}
+	_, err = q.c.CancelScheduled(ctx, topic, s.Partition, s.Ticket)
+	return err
+}

@@ -1,0 +1,97 @@
+package partition
+
+import (
+	"hash/maphash"
+
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// scanRounds bounds the SETTLE records that one lease request fills with superseded messages while it holds state.mu.
+const scanRounds = 8
+
+// keySeed is random, so that nobody can choose a key that supersedes the jobs of another. Hashes are never stored.
+var keySeed = maphash.MakeSeed()
+
+// keys returns queue.LeaseRequest.Key; nil if the queue ignores keys.
+func (q *queueState) keys(log *storage.Log) func(uint64) (uint64, bool) {
+	if !q.machine.UsesKeys() {
+		return nil
+	}
+	c := recordCursor{reader: q.part.state.reader(log)}
+	return func(offset uint64) (uint64, bool) {
+		key := c.at(offset).Key
+		return maphash.Bytes(keySeed, key), key != nil
+	}
+}
+
+// arrivals returns queue.LeaseRequest.Arrival; nil without the setting latest.
+func (q *queueState) arrivals(log *storage.Log) func(uint64) (int64, bool) {
+	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
+		return nil
+	}
+	c := recordCursor{reader: q.part.state.reader(log)}
+	return func(offset uint64) (int64, bool) {
+		_, redrives := deadheader.CutRedriven(c.at(offset).Headers)
+		return c.appended, redrives > 0
+	}
+}
+
+// keyAt returns the key of a message, which is valid until the next read; nil if it has none or cannot be read.
+func keyAt(r *storage.FrameReader, offset uint64) []byte {
+	c := recordCursor{reader: r}
+	return c.at(offset).Key
+}
+
+// recordCursor reads single records. Ascending offsets of one frame continue where the last one was found.
+type recordCursor struct {
+	reader    *storage.FrameReader
+	records   protocol.RecordIter
+	first     *byte  // of the frame that records reads; others use the reader too, which may move the frame
+	base, end uint64 // the frame's offsets
+	appended  int64  // the frame's time, ns since 1970
+}
+
+// at returns a record that is valid until the next read. It is empty if it cannot be read, which delivery reports.
+func (c *recordCursor) at(offset uint64) protocol.Record {
+	f, err := c.reader.Excerpt(offset)
+	if err != nil {
+		return protocol.Record{}
+	}
+	rec := &c.records.Record
+	base, end := f.Span()
+	if c.first != &f[0] || base != c.base || end != c.end || offset < rec.Offset+uint64(rec.Span) {
+		c.records, c.appended = protocol.Records(f), int64(f.Header().Timestamp())
+		c.first, c.base, c.end = &f[0], base, end
+	}
+	for c.records.Next() {
+		if offset >= rec.Offset && offset < rec.Offset+uint64(rec.Span) {
+			return *rec
+		}
+	}
+	return protocol.Record{}
+}
+
+// lockKeys tells a restored queue which keys its unsettled messages hold. state.mu is held.
+func (p *Partition) lockKeys(log *storage.Log, q *queueState) {
+	key := q.keys(log)
+	if key == nil {
+		return
+	}
+	q.machine.Holding(func(offset uint64) {
+		if hash, keyed := key(offset); keyed {
+			q.machine.Lock(offset, hash)
+		}
+	})
+}
+
+// noteSuperseded counts the superseded messages among items.
+func (c *Counts) noteSuperseded(items []protocol.Settled) {
+	for i := range items {
+		if jobwire.SupersededBy(items[i].Reason) != 0 {
+			c.Superseded.Add(uint64(items[i].Records))
+		}
+	}
+}
