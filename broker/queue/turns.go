@@ -19,6 +19,8 @@ type turns struct {
 	now      int64    // of the last Lease or Tick, ns since 1970
 	outdated []uint64 // keys that may have messages to supersede; at most MaxAside
 	unserved int      // messages set aside since leasing last got past that step
+
+	batch, movable []uint64 // scratch space of grantBatch
 }
 
 // standing is what a wait list waits for.
@@ -89,7 +91,11 @@ func (t *turns) move(l *waitList, to standing, rank int64, count int) {
 	if l.standing == to && l.rank == rank {
 		return
 	}
-	if h := t.heapOf(l); h != nil {
+	if h := t.heapOf(l); h != nil && l.standing == to {
+		l.rank = rank
+		heap.Fix(h, int(l.position))
+		return
+	} else if h != nil {
 		heap.Remove(h, int(l.position))
 	}
 	l.standing, l.rank = to, rank

@@ -54,7 +54,7 @@ func (q *Queue) grantInTurns(g *leaseCall) {
 	}
 	t.unserved = 0
 	for g.canLease(q) {
-		lane, _ := q.pickLane(g)
+		lane, most := q.pickLane(g)
 		if lane == protocol.Lanes {
 			break
 		}
@@ -62,7 +62,9 @@ func (q *Queue) grantInTurns(g *leaseCall) {
 			g.met |= MetScanLimit
 			return
 		}
-		q.grantFirst(g, lane)
+		if !q.grantBatch(g, lane, most) {
+			q.grantFirst(g, lane)
+		}
 	}
 	for lane := range protocol.Lanes {
 		if g.left > 0 && len(g.rec.Grants) == 0 && q.lanes[lane].fresh > 0 && q.listsFull(lane) {
@@ -129,22 +131,31 @@ func (q *Queue) grantFirst(g *leaseCall, lane protocol.Lane) {
 		return
 	}
 	l := lists[0]
-	offset := l.waiting()[0]
-	p := piece{base: offset, end: offset + 1, lane: lane, state: stateAside, attempts: q.chunkOf(offset).attemptsOf(int(offset % chunkSize))}
+	p := q.firstOf(l)
 	if !q.expireStale(g, &p) && q.admit(g, &p) {
 		q.spendShare(lane, 1)
 		q.grantWaiting(g, &p, l)
 	}
 }
 
+// firstOf returns the first message of a wait list.
+func (q *Queue) firstOf(l *waitList) piece {
+	offset := l.waiting()[0]
+	return piece{base: offset, end: offset + 1, lane: l.lane, state: stateAside, attempts: q.chunkOf(offset).attemptsOf(int(offset % chunkSize))}
+}
+
 // grantWaiting leases p, which waits in l.
 func (q *Queue) grantWaiting(g *leaseCall, p *piece, l *waitList) {
-	o := q.ordered
 	q.grantPiece(g, p)
-	delete(o.aside, p.base)
-	l.remove(p.base)
+	delete(q.ordered.aside, p.base)
+	q.ordered.takeTurn(l, p.base)
+}
+
+// takeTurn moves a message from l to the holders of its key.
+func (o *ordered) takeTurn(l *waitList, offset uint64) {
+	l.remove(offset)
 	if l.hash != noKey {
-		o.lock(p.base, l.hash)
+		o.lock(offset, l.hash)
 	}
 	o.turns.sendToBack(l)
 	o.prune(l.hash, o.keys[l.hash])

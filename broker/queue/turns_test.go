@@ -186,3 +186,12 @@ func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
 		require.Zero(t, q.KeyWaits())
 	}
 }
+
+func TestLargeRequestJoinsNeighborsAndKeepsThePlacesOfSmallKeys(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.Fair = true })
+	for i := range uint64(400) {
+		q.publish(1 + i/200)
+	}
+	q.publish(9, 9, 9)
+	require.Equal(t, []uint64{0, 1, 400, 2, 200, 401, 201, 202, 402}, q.take(9))
+}
