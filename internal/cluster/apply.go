@@ -266,6 +266,9 @@ func (n *Node) placeReplica(p placed) error {
 		return nil
 	case stored != 0 && stored < self.ID: // starting the successor sets it aside
 		if g := n.raft.Group(p.id()); g != nil {
+			if err := g.BlockedRead(); err != nil && !g.TryStop() { // other changes must not wait for the read
+				return err
+			}
 			if err := g.Stop(); err != nil {
 				n.log.Warn("closing a replaced replica failed", "partition", p.String(), "error", err)
 			}

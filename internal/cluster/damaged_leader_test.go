@@ -4,13 +4,18 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -110,5 +115,127 @@ func TestDamagedOnlyReplicaGivesUpTheJob(t *testing.T) {
 		compareReplicas(t, c.Client(), "orders")
 		done, err := workOrders(t, c.Client(), 5*time.Second)
 		require.ElementsMatch(t, numbers(0, 3), done, err)
+	})
+}
+
+func TestDamagedReplicasWaitOnlyMinutesForAVoterThatIsDown(t *testing.T) {
+	for name, returns := range map[string]bool{"it returns": true, "it stays down": false} {
+		t.Run(name, func(t *testing.T) {
+			if testing.Short() {
+				t.Skip("minutes of elections")
+			}
+			run(t, func(t *testing.T, c *clustertest.Cluster) {
+				storeOrders(t, c)
+				sendMessage(t, c.Client(), client.Message{Topic: "orders", Value: []byte(markedValue), Delay: 20 * time.Second})
+				damageMarked(t, c, c.Nodes[1])
+				damageMarked(t, c, c.Nodes[2])
+				c.Nodes[0].Kill()
+				want := numbers(0, 10)
+				if returns {
+					testenv.Sleep(time.Minute)
+					c.Nodes[0].Start()
+					want = append(want, markedValue)
+				} else {
+					testenv.Sleep(5 * time.Minute)
+				}
+				testenv.Sleep(30 * time.Second)
+				ack := sendMessage(t, c.Nodes[1].Client(), client.Message{Topic: "orders"})
+				require.EqualValues(t, len(want), ack.Offset)
+			})
+		})
+	}
+}
+
+// remedyLog collects the log lines that name a command.
+type remedyLog struct {
+	mu    sync.Mutex
+	lines []byte
+}
+
+func (l *remedyLog) Write(line []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if bytes.Contains(line, []byte("run millrace")) {
+		l.lines = append(l.lines, line...)
+	}
+	return len(line), nil
+}
+
+func (l *remedyLog) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return string(l.lines)
+}
+
+func damageEverywhere(t *testing.T, c *clustertest.Cluster) {
+	for _, n := range c.Nodes {
+		damageMarked(t, c, n)
+	}
+}
+
+func TestJobDamagedOnEveryReplicaCanBePurged(t *testing.T) {
+	var log remedyLog
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		create(t, c.Client(), "orders", 1)
+		sendMessage(t, c.Client(), client.Message{Topic: "orders", Value: []byte(markedValue)})
+		publish(t, c.Client(), "orders", 0, 3)
+		damageEverywhere(t, c)
+		var worker sync.WaitGroup
+		defer worker.Wait()
+		var done []string
+		var ended error
+		cl := c.Client()
+		worker.Go(func() { done, ended = workOrders(t, cl, 30*time.Second) })
+		testenv.Sleep(10 * time.Second)
+		awaitProblem(c, c.Nodes[0], "millrace jobs purge")
+		require.Contains(t, log.String(), "millrace jobs purge workers orders/0@0\"")
+		require.Less(t, partitionOn(t, c.Leader("orders", 0)).Visible().Index, uint64(100), "records of the worker's retries")
+		var report jobwire.Report
+		require.NoError(t, c.Client().Ask(t.Context(), protocol.OpMessagePurge, "orders", &jobwire.Selection{Name: "workers", Offsets: []uint64{0}}, &report))
+		require.True(t, report.Items[0].Done, report)
+		worker.Wait()
+		require.ElementsMatch(t, numbers(0, 3), done, ended)
+	}, clustertest.Options{Log: &log})
+}
+
+func TestDelayedMessageDamagedOnEveryReplicaCanBeCancelled(t *testing.T) {
+	var log remedyLog
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		create(t, c.Client(), "orders", 1)
+		ack := sendMessage(t, c.Client(), client.Message{Topic: "orders", Value: []byte(markedValue), Delay: 20 * time.Second})
+		sendMessage(t, c.Client(), client.Message{Topic: "orders", Delay: 21 * time.Second})
+		require.NoError(t, partition.Core(partitionOn(t, c.Leader("orders", 0))).SaveCheckpoint(true)) // or a takeover would skip it
+		damageEverywhere(t, c)
+		testenv.Sleep(40 * time.Second)
+		require.Contains(t, log.String(), fmt.Sprint("millrace delay cancel ", ack))
+		cancelled, err := c.Client().CancelScheduled(t.Context(), "orders", 0, ack.Ticket)
+		require.NoError(t, err)
+		require.True(t, cancelled)
+		c.Await("the next message", func() bool { return partitionOn(t, c.Leader("orders", 0)).Visible().Offset == 1 })
+	}, clustertest.Options{Log: &log})
+}
+
+// partitionOn returns the first partition of orders at its leader.
+func partitionOn(t *testing.T, leader *clustertest.Node) *broker.Partition {
+	topic, err := leader.Broker.Topic("orders")
+	require.NoError(t, err)
+	p, err := topic.Partition(0)
+	require.NoError(t, err)
+	return p
+}
+
+func TestDeadLetterDamagedOnEveryReplicaIsWrittenWithoutItsValue(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		sendMessage(t, c.Client(), client.Message{Topic: "orders", Value: []byte(markedValue)})
+		q, err := c.Client().Queue("orders", "workers", client.DeadLetters("letters"))
+		require.NoError(t, err)
+		for d, err := range q.Deliveries(t.Context()) {
+			require.NoError(t, err)
+			damageEverywhere(t, c)
+			require.NoError(t, d.Dead(t.Context(), "rejected"))
+			break
+		}
+		testenv.Sleep(30 * time.Second)
+		require.Equal(t, []string{""}, read(t, c.Client(), "letters"))
 	})
 }

@@ -181,25 +181,6 @@ func workOrders(t *testing.T, cl *client.Client, limit time.Duration) (done []st
 	return done, err
 }
 
-func TestLeaderWithABlockedReadHandsOver(t *testing.T) {
-	var hold atomic.Pointer[chan struct{}]
-	fault := func(n *clustertest.Node, op vfs.Op) error {
-		if free := hold.Load(); free != nil && n.Index == 0 && readsSegment(op) {
-			<-*free
-		}
-		return nil
-	}
-	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		storeOrders(t, c)
-		free, began := make(chan struct{}), time.Now()
-		defer close(free)
-		hold.Store(&free)
-		require.Equal(t, numbers(0, 10), read(t, c.Client(), "orders"))
-		require.Less(t, time.Since(began), 15*time.Second)
-		require.Contains(t, problemsOf(c.Nodes[0]), "disk stalled")
-	}, clustertest.Options{Fault: fault})
-}
-
 func TestMemberReportsAFailedFlushOfAnyLog(t *testing.T) {
 	for _, dir := range []string{"topics", "meta", "raft"} {
 		t.Run(dir, func(t *testing.T) {

@@ -31,6 +31,9 @@ const (
 	// readErrorGrace is how long reads must fail before a replica is given up. By then a brief outage has passed, and
 	// the next leader has reported it if its disk has the same fault.
 	readErrorGrace = 15 * time.Second
+
+	// blockedReadGrace replaces it for a read that does not return. Network volumes pause for tens of seconds.
+	blockedReadGrace = time.Minute
 )
 
 // rebuilds is what this node reports of the rebuilding of its replicas.
@@ -101,6 +104,9 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 	var moves []meta.Move
 	var renewed []replica.Status
 	for _, status := range damaged {
+		if g := n.raft.Group(status.ID); g != nil && g.Status().Err == nil { // the disk recovered while Sync waited for it
+			continue
+		}
 		p := n.placementOf(status.ID)
 		err := n.mayRebuild(status)
 		if err == nil {
@@ -135,6 +141,9 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 
 func tooEarlyToRebuild(damage error) bool {
 	read, ok := errors.AsType[*diskwatch.ReadError](damage)
+	if ok && read.Blocked {
+		return time.Since(read.Since) < blockedReadGrace
+	}
 	return ok && time.Since(read.Since) < readErrorGrace
 }
 
@@ -166,6 +175,10 @@ func (n *Node) mayRebuild(s replica.Status) error {
 	switch {
 	case n.host.Store().Stats().Full:
 		return errors.New("the disk is full, and a rebuild needs room for a second copy: free some space")
+	case n.raft.Disk().BlockedWrite() > 0:
+		return errors.New("writes to the disk are blocked: check the disk")
+	case s.ID == meta.Group && n.raft.Disk().Blocked(metaDir) != nil: // the applier would not stop
+		return errors.New("a read of the metadata is blocked: check the disk, then restart the node")
 	case time.Now().Before(s.NextRebuild):
 		return fmt.Errorf("it was rebuilt %d times in %d hours, so the disk is probably failing: replace the disk; the next attempt is at %s",
 			replica.MaxRebuilds, replica.RebuildWindow/time.Hour, s.NextRebuild.UTC().Format(time.RFC3339))
@@ -197,6 +210,9 @@ func (s *survey) spares(id meta.PartitionID, p *meta.Partition, node meta.NodeID
 		return errors.New("too few of the other replicas are in sync: start the nodes that are down, and the rebuild follows")
 	case voters > 0 && healthy < len(p.Replicas)-damaged:
 		return fmt.Errorf("%s, and the others are not in sync: start the nodes that are down", state)
+	case voters > 0 && damaged >= len(p.Replicas) && id != meta.Group:
+		return fmt.Errorf("%s, so there is no sound copy: if work waits for a message that none can read, "+
+			"discard it with millrace jobs purge or millrace delay cancel; the leader's log names it", state)
 	case voters > 0:
 		return fmt.Errorf("%s, and no copy is given up without a healthy majority: "+
 			"rebuild one of them with millrace cluster move, naming its node in both --from and --to", state)

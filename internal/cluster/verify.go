@@ -31,6 +31,9 @@ const (
 	verifyTime   = 500 * time.Millisecond // after which no further round starts
 	digestTime   = 3 * time.Second        // for one answer
 	catchUpTime  = time.Second            // for a replica to reach the index that is asked for
+
+	framesTime   = catchUpTime + diskwatch.BlockedAfter + 2*blockedCheck // for an answer that may meet a blocked read
+	blockedCheck = 100 * time.Millisecond
 )
 
 // digestRequest asks for the commit index, and optionally for frames or checkpoints.
@@ -81,11 +84,14 @@ func (n *Node) serveDigest(ctx context.Context, _ meta.NodeID, request []byte) (
 	if s.Stopped {
 		return nil, &protocol.Error{Code: protocol.Corrupt, Detail: s.Err.Error()}
 	}
+	if err := g.BlockedRead(); err != nil {
+		return nil, &protocol.Error{Code: protocol.Corrupt, Detail: err.Error()}
+	}
 	r := digestReply{Commit: s.Commit}
 	var err error
 	if q.From != 0 && q.From <= s.Commit {
 		var d replica.Digest
-		d, err = g.Digest(q.From, min(q.To, s.Commit))
+		d, err = digestUnlessBlocked(ctx, g, q.From, min(q.To, s.Commit))
 		r.Last, r.Removed, r.Compacted = d.Last, d.Removed, d.Compacted
 		for _, f := range d.Frames {
 			r.Frames = r.Frames.with(f)
@@ -102,6 +108,30 @@ func (n *Node) serveDigest(ctx context.Context, _ meta.NodeID, request []byte) (
 		return nil, &protocol.Error{Code: protocol.StorageFailed, Detail: err.Error()}
 	}
 	return json.Marshal(r)
+}
+
+// digestUnlessBlocked is g.Digest, but does not wait for a blocked read. That leaves a goroutine behind, so serveDigest
+// starts no other until the read has returned.
+func digestUnlessBlocked(ctx context.Context, g *replica.Group, from, to uint64) (replica.Digest, error) {
+	var digest replica.Digest
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		digest, err = g.Digest(from, to)
+		done <- err
+	}()
+	for {
+		select {
+		case err := <-done:
+			return digest, err
+		case <-ctx.Done():
+			return replica.Digest{}, ctx.Err()
+		case <-time.After(blockedCheck):
+			if err := g.BlockedRead(); err != nil {
+				return replica.Digest{}, err
+			}
+		}
+	}
 }
 
 // answer is the digest of one replica.
@@ -179,7 +209,11 @@ func (n *Node) replicasToCompare(ctx context.Context, topic string, m *clusterin
 
 // askDigest returns a replica's answer, or nil after recording in result why there is none.
 func (n *Node) askDigest(ctx context.Context, r meta.Replica, q digestRequest, result *clusterinfo.Compared) *answer {
-	ctx, cancel := context.WithTimeout(ctx, digestTime)
+	limit := digestTime
+	if q.From != 0 {
+		limit = framesTime
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	q.Replica = r.ID
 	reply, err := leadercall.Send[digestReply](ctx, n.net.Call, r.Node, nodeop.Digest, q)
@@ -190,7 +224,7 @@ func (n *Node) askDigest(ctx context.Context, r meta.Replica, q digestRequest, r
 	case errors.Is(err, protocol.Unsupported):
 		result.Problem = "its node runs a version without cluster verify"
 	case err != nil && ctx.Err() != nil:
-		result.Problem = fmt.Sprintf("its node did not answer within %s", digestTime)
+		result.Problem = fmt.Sprintf("its node did not answer within %s", limit)
 	case err != nil:
 		result.Problem, result.Damaged = fmt.Sprintf("%.300s", cmp.Or(protocol.AsError(err).Detail, err.Error())), errors.Is(err, protocol.Corrupt)
 	case a.Commit < q.From:

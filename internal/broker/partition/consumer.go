@@ -73,6 +73,9 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 	if q == nil {
 		return nil, reply, NoSubscription(p.topic.Name(), spec.Name)
 	}
+	if err := q.refuseAfterDamage(); err != nil && !o.Detached {
+		return nil, reply, err
+	}
 	if len(q.consumers) >= maxConsumers {
 		return nil, reply, &protocol.Error{Code: protocol.Quota, Detail: "consumers of subscription " + spec.Name,
 			Actual: maxConsumers + 1, Limit: maxConsumers, Setting: "consumers"}
@@ -120,8 +123,10 @@ func (c *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Gr
 		p.rt.Counts.noteLimits(met)
 	}
 	st.closeReader()
+	verifyFrom := c.firstVerified()
 	p.unlockState(q)
 	q.wakeNext(more && (!empty || full || met&queue.MetScanLimit != 0))
+	c.verifyRetries(log, grants[len(dst):], verifyFrom)
 	return grants, wait, err
 }
 
@@ -167,9 +172,6 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 	committed := q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1 || limited && p.Replicated()
 	if len(st.leases.Grants) > 0 {
 		st.collectLeases()
-		if c.options.Detached {
-			q.verifyRetries(log, st.leases.Grants)
-		}
 		if c.lengthen {
 			c.lengthenLeases()
 		}
@@ -308,8 +310,9 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 			p.rt.Log.Error("cannot release a lease", "error", p.at(err))
 		}
 	}
+	remedy := ""
 	if recoverable {
-		c.damage = why
+		c.damage, remedy = why, q.reportDamage(corrupt)
 	} else if corrupt != nil {
 		end := max(corrupt.To, corrupt.From+1)
 		for at := corrupt.From; at < end; {
@@ -328,7 +331,7 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	p.unlockState(q)
 	q.refresh(ready)
 	if err == nil && recoverable {
-		return &protocol.Error{Code: protocol.Throttled, Detail: "the messages wait for another replica to lead: " + why.Error(), Hint: "see millrace cluster status"}
+		return &protocol.Error{Code: protocol.Throttled, Detail: "the messages wait for another replica to lead: " + why.Error(), Hint: "see millrace cluster status; " + remedy}
 	}
 	return err
 }

@@ -2,7 +2,10 @@ package partition
 
 import (
 	"errors"
+	"fmt"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
@@ -39,6 +42,16 @@ func (p *Partition) handOverFor(err error) bool {
 	return true
 }
 
+// handOverToSound is handOverFor, but only while a sound replica may exist. It is for dead letters, which no operator
+// can discard while they are pending.
+func (p *Partition) handOverToSound(err error) bool {
+	if !p.recoverable(err) {
+		return false
+	}
+	_, sound := p.otherCopies()
+	return sound > 0 && p.handOverFor(err)
+}
+
 // replayState replays the log after index. It fails at damage if a sound replica can lead instead, because the next
 // checkpoint would take the skipped records from every replica. Otherwise it uses lenient, so that one of them leads.
 func (p *Partition) replayState(log *storage.Log, index uint64, lenient func(uint64, func(protocol.Frame) error) error, f func(protocol.Frame) error) error {
@@ -62,18 +75,29 @@ func (p *Partition) releaseDamaged(items []protocol.SettleItem) {
 	}
 }
 
-// verifyRetries reads the messages of grants that are retries or only attempts, so that their delivery meets any damage.
-// A detached consumer does not nack a damaged frame, and would use up the attempts. state.mu is held.
-func (q *queueState) verifyRetries(log *storage.Log, grants []protocol.Grant) {
-	if all, _ := q.part.otherCopies(); all == 0 {
+// firstVerified returns the first attempt that verifyRetries reads: a retry, or the only attempt. state.mu is held.
+func (c *Consumer) firstVerified() uint16 {
+	if c.options.Detached && c.queue.spec.Settings.Get(protocol.SettingMaxAttempts) == 1 {
+		return 1
+	}
+	return 2
+}
+
+// verifyRetries reads the messages of grants from the attempt first on, so that their delivery meets any damage. A
+// detached consumer does not nack a damaged frame, and would use up the attempts. state.mu is not held.
+func (c *Consumer) verifyRetries(log *storage.Log, grants []protocol.Grant, first uint16) {
+	due := func(g protocol.Grant) bool { return g.Attempt >= first }
+	if !c.options.Detached || !slices.ContainsFunc(grants, due) {
 		return
 	}
+	if all, _ := c.queue.part.otherCopies(); all == 0 {
+		return
+	}
+	r := log.FrameReader()
+	defer r.Close()
 	for _, g := range grants {
-		if g.Attempt == 1 && q.spec.Settings.Get(protocol.SettingMaxAttempts) != 1 {
-			continue
-		}
-		for at := g.Base; at < g.End(); {
-			f, err := q.part.state.reader(log).Excerpt(at)
+		for at := g.Base; due(g) && at < g.End(); {
+			f, err := r.Excerpt(at)
 			if err != nil { // delivery reports it
 				break
 			}
@@ -81,4 +105,32 @@ func (q *queueState) verifyRetries(log *storage.Log, grants []protocol.Grant) {
 			at = max(end, at+1)
 		}
 	}
+}
+
+// reportDamage returns the remedy for jobs that no replica can read. It logs that too, because workers retry without
+// showing it. state.mu is held.
+func (q *queueState) reportDamage(damage *storage.CorruptError) (remedy string) {
+	p := q.part
+	q.damagedAt = p.rt.Clock.Steady()
+	remedy = fmt.Sprintf("if no replica can read them, run millrace jobs purge %s %s/%d@%d", q.spec.Name, p.topic.Name(), p.number, damage.From)
+	if damage.To > damage.From+1 {
+		remedy += fmt.Sprintf(", also for the offsets up to %d", damage.To-1)
+	}
+	if remedy != q.loggedRemedy {
+		q.loggedRemedy = remedy
+		p.rt.Log.Error("a queue waits for damaged messages", "error", p.at(damage), "remedy", remedy)
+	}
+	return remedy
+}
+
+// damagePause is how long a queue refuses workers after damage has ended one. Clients back off only from a refused
+// subscription, so they would otherwise lease and release the messages many times a second.
+const damagePause = time.Second
+
+// refuseAfterDamage returns protocol.Throttled during damagePause. state.mu is held.
+func (q *queueState) refuseAfterDamage() error {
+	if q.damagedAt == 0 || time.Duration(q.part.rt.Clock.Steady()-q.damagedAt) >= damagePause {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.Throttled, Detail: "the queue waits for damaged messages", Hint: q.loggedRemedy}
 }

@@ -252,7 +252,7 @@ func (s *letterSender) compose(dying []queue.Dying) (frames []byte, n int, err e
 	for ; n < len(dying) && len(frames)+batch.Size() < deadLetterBytes; n++ {
 		rec, lane, err := readRecord(r, dying[n].Offset)
 		switch {
-		case err != nil && !unreadable(err), s.from.handOverFor(err):
+		case err != nil && !unreadable(err), s.from.handOverToSound(err):
 			return nil, 0, err
 		case err != nil:
 			s.from.rt.Log.Error("cannot read a dead message; its dead letter has no value", "offset", dying[n].Offset, "error", s.from.at(err))
@@ -305,7 +305,7 @@ func (p *Partition) FindLetters(ctx context.Context, q *LetterQuery) (found []ui
 	for _, offset := range q.Offsets {
 		wanted[offset] = true
 	}
-	err = scanRecords(log, q.From, end, p.handOverFor, func(r *protocol.Record) {
+	err = scanRecords(log, q.From, end, p.handOverToSound, func(r *protocol.Record) {
 		if offset, mine := q.Source.Offset(r.Headers); mine && wanted[offset] && !q.predates(offset, r.Headers) {
 			found, wanted[offset] = append(found, offset), false
 		}

@@ -161,8 +161,10 @@ func (pc *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (result Poo
 	}
 	pass := total > uint64(q.notifier.turns) || full
 	st.closeReader()
+	verifyFrom := c.firstVerified()
 	p.unlockState(q)
 	q.wakeNext(pass)
+	c.verifyRetries(log, result.Grants[len(dst):], verifyFrom)
 	return result, err
 }
 

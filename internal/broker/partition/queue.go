@@ -40,6 +40,9 @@ type queueState struct {
 	lettersMayExist atomic.Bool // an earlier attempt may have written the letters of pending messages
 
 	waiting wait.Turns
+
+	loggedRemedy string // guarded by state.mu; see reportDamage
+	damagedAt    int64  // likewise; steady time, 0 = never
 }
 
 // advanceAndExpire extends the queue to the visible end and applies the topic's TTL. It leaves its decisions in

@@ -192,7 +192,7 @@ func (p *Partition) fire(now int64) (more bool, err error) {
 // loseScheduled cancels a ticket whose record is damaged or missing, unless another replica may hold it.
 func (p *Partition) loseScheduled(t schedule.Ticket, why error) error {
 	if p.handOverFor(why) {
-		return why
+		return fmt.Errorf("%w; if no replica can read it, run millrace delay cancel %s/%d#%d", why, p.topic.Name(), p.number, t.Index)
 	}
 	var corrupt *storage.CorruptError
 	if !errors.As(why, &corrupt) && !errors.Is(why, storage.ErrNoFrame) && !errors.Is(why, protocol.BadFrame) && !errors.Is(why, protocol.BadChecksum) {

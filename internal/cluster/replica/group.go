@@ -32,10 +32,11 @@ type Group struct {
 	view       atomic.Pointer[View] // written under mu; nil = the replica has no readers
 	next       *Group               // guarded by the run queue
 
-	examining sync.Mutex // held while a check reads the log, and while the log is closed
-	archive   archiveCopy
-	closeOnce sync.Once
-	closeErr  error
+	examining   sync.Mutex // held while a check reads the log, and while the log is closed
+	archive     archiveCopy
+	tryStopOnce sync.Once
+	closeOnce   sync.Once
+	closeErr    error
 
 	mu        sync.Mutex // never held across I/O
 	mail      mail

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -214,6 +215,20 @@ func (g *Group) Stop() error {
 		delete(g.n.groups, g.cfg.ID)
 	})
 	return g.closeErr
+}
+
+// TryStop starts Stop in the background, and reports whether it has ended. Only the first call waits, for at most an
+// election timeout. Stop cannot end while a blocked read holds a lock of the partition.
+func (g *Group) TryStop() bool {
+	g.tryStopOnce.Do(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), g.n.cfg.ElectionTimeout)
+		g.n.spawn(func() {
+			defer cancel()
+			_ = g.Stop() // a later call returns the error too
+		})
+		<-ctx.Done()
+	})
+	return g.n.Group(g.cfg.ID) != g
 }
 
 func (g *Group) closeLog() error {

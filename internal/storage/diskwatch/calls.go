@@ -37,6 +37,7 @@ type call struct {
 	name      string
 	pos, size int64 // of a read
 	began     time.Duration
+	unlinked  bool // name may now be that of another file
 }
 
 // callTable holds the running calls. It is divided so that calls on different cores rarely share a lock.
@@ -104,15 +105,24 @@ type Running struct {
 // oldest returns the oldest running call that match accepts.
 func (d *Disk) oldest(match func(*call) bool) (r Running) {
 	now := d.now()
-	for i := range d.running {
-		s := &d.running[i]
+	d.running.each(func(c *call) {
+		if now-c.began > r.Age && match(c) {
+			r = Running{c.op, c.name, now - c.began}
+		}
+	})
+	return r
+}
+
+// each calls f for every running call, under the lock of its shard.
+func (t *callTable) each(f func(*call)) {
+	for i := range t {
+		s := &t[i]
 		s.mu.Lock()
 		for j := range s.slots {
-			if c := &s.slots[j]; c.op != "" && now-c.began > r.Age && match(c) {
-				r = Running{c.op, c.name, now - c.began}
+			if c := &s.slots[j]; c.op != "" {
+				f(c)
 			}
 		}
 		s.mu.Unlock()
 	}
-	return r
 }

@@ -43,7 +43,7 @@ func (t *tree) unlink(op Op, name string, how func(Timer) error) error {
 	timer := t.begin(op, name)
 	err := timer.End(how(timer))
 	if err == nil {
-		t.disk.segments.forget(t.path(name))
+		t.disk.forget(t.path(name))
 	}
 	return err
 }

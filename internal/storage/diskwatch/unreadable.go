@@ -18,7 +18,7 @@ import (
 )
 
 // A segment is suspect after a failed read, and unreadable once that read has failed again. It is sound again when the
-// read succeeds, or the file is gone.
+// read succeeds, or the file is gone. It is also unreadable while a read of it is blocked.
 const (
 	confirmAfter     = 2 * time.Second
 	maxProbeInterval = 30 * time.Second // a bad sector can occupy a drive for seconds
@@ -33,6 +33,8 @@ type ReadError struct {
 	Err   error
 	Since time.Time // of the segment's first failure; zero = not known
 	Retry bool      // the trouble is new, or the read is only blocked
+
+	Blocked bool // the read has not returned
 }
 
 func (e *ReadError) Error() string { return e.Err.Error() }
@@ -67,7 +69,8 @@ type suspect struct {
 // segmentTable holds the suspect segments.
 type segmentTable struct {
 	mu       sync.Mutex
-	suspects map[string]*suspect // by name
+	suspects map[string]*suspect   // by name
+	blocked  map[string]*ReadError // by directory
 
 	// changed under mu
 	count      atomic.Int64
@@ -97,25 +100,18 @@ func (t *segmentTable) failed(c *call, err error, now time.Time) *ReadError {
 func (t *segmentTable) publish() {
 	t.count.Store(int64(len(t.suspects)))
 	dirs := map[string]error{}
+	for dir, err := range t.blocked {
+		dirs[dir] = err
+	}
 	for name, s := range t.suspects {
 		if s.err != nil {
 			dirs[path.Dir(name)] = s.err
 		}
 	}
-	if old := t.unreadable.Swap(&dirs); old == nil || len(*old) != len(dirs) { // one change only adds or only removes
+	anyErrors := func(_, _ error) bool { return true }
+	if old := t.unreadable.Swap(&dirs); old == nil || !maps.EqualFunc(*old, dirs, anyErrors) {
 		t.version.Add(1)
 	}
-}
-
-// forget drops the segments at or below a name that no longer exists, so that new files do not inherit their state.
-func (t *segmentTable) forget(gone string) {
-	if t.count.Load() == 0 {
-		return
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	maps.DeleteFunc(t.suspects, func(name string, _ *suspect) bool { return name == gone || strings.HasPrefix(name, gone+"/") })
-	t.publish()
 }
 
 func (t *segmentTable) has(name string) bool {
@@ -212,9 +208,9 @@ func Check(f vfs.File, pos, size int64) error {
 		return nil
 	}
 	if w.disk.BlockedRead() > 0 {
-		overlaps := func(c *call) bool { return c.name == w.name && c.pos < pos+size && pos < c.pos+c.size }
+		overlaps := func(c *call) bool { return c.name == w.name && !c.unlinked && c.pos < pos+size && pos < c.pos+c.size }
 		if r := w.disk.oldest(overlaps); r.Age > BlockedAfter {
-			return &ReadError{Err: fmt.Errorf("a read of %s has been blocked for %s", w.name, r.Age.Round(time.Second)), Retry: true}
+			return &ReadError{Err: fmt.Errorf("a read of %s has been blocked for %s", w.name, r.Age.Round(time.Second)), Retry: true, Blocked: true}
 		}
 	}
 	if w.disk.segments.has(w.name) {

@@ -142,5 +142,6 @@ func (d *Disk) report(ctx context.Context, log *slog.Logger) {
 		wasBlocked = blocked
 		read := d.oldest(func(c *call) bool { return c.op.reads() && d.now()-c.began > BlockedAfter })
 		d.blockedRead.Store(int64(read.Age))
+		d.publishBlocked()
 	}
 }

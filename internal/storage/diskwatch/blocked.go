@@ -1,0 +1,64 @@
+package diskwatch
+
+import (
+	"fmt"
+	"maps"
+	"path"
+	"strings"
+	"time"
+)
+
+// blockedSegments returns an error for each directory with a segment whose read is blocked.
+func (d *Disk) blockedSegments() map[string]*ReadError {
+	dirs, now := map[string]*ReadError{}, d.now()
+	d.running.each(func(c *call) {
+		if !c.op.reads() || c.unlinked || now-c.began <= BlockedAfter || !strings.HasSuffix(c.name, ".wal") {
+			return
+		}
+		dir, since := path.Dir(c.name), d.created.Add(c.began)
+		if other := dirs[dir]; other == nil || since.Before(other.Since) {
+			dirs[dir] = &ReadError{Err: fmt.Errorf("a read of %s is blocked", c.name), Since: since, Retry: true, Blocked: true}
+		}
+	})
+	return dirs
+}
+
+// Blocked returns the error of a segment directly in dir whose read is blocked, or nil. Unreadable is cheaper, but
+// learns of it up to a second later.
+func (d *Disk) Blocked(dir string) error {
+	if err := d.blockedSegments()[dir]; err != nil {
+		return err
+	}
+	return nil
+}
+
+// publishBlocked passes the blocked reads on to Unreadable.
+func (d *Disk) publishBlocked() {
+	t := &d.segments
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if dirs := d.blockedSegments(); len(dirs)+len(t.blocked) > 0 {
+		t.blocked = dirs
+		t.publish()
+	}
+}
+
+// forget drops the segments at or below a name that no longer exists, so that new files do not inherit their state.
+func (d *Disk) forget(gone string) {
+	t := &d.segments
+	if t.count.Load() == 0 && d.BlockedRead() == 0 {
+		return
+	}
+	isGone := func(name string) bool { return name == gone || strings.HasPrefix(name, gone+"/") }
+	d.running.each(func(c *call) { c.unlinked = c.unlinked || isGone(c.name) })
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.suspects, func(name string, _ *suspect) bool { return isGone(name) })
+	t.blocked = d.blockedSegments()
+	t.publish()
+}
+
+// BlockedWrite returns for how long the oldest blocked call other than a read has run, or 0.
+func (d *Disk) BlockedWrite() time.Duration {
+	return d.oldest(func(c *call) bool { return !c.op.reads() && d.now()-c.began > BlockedAfter }).Age
+}
