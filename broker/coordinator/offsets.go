@@ -142,6 +142,11 @@ func serveOffsets(ctx context.Context, c *call, parts []*broker.Partition) (repl
 		}
 		return reply{Offsets: results}, nil
 	}
+	var idle partition.IdleLogs
+	for _, p := range parts {
+		idle.Add(partition.Core(p))
+	}
+	idle.Open()
 	done := make(commitResults, len(parts))
 	for i, o := range c.Offsets {
 		if owner := parts[i].GroupState(name).Owner; c.Unowned && owner.Member == 0 {

@@ -270,6 +270,7 @@ func doCommit(c *conn, r *request) (message, error) {
 	if len(m.Items) == 0 {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "COMMIT without a partition"}
 	}
+	prepareCommit(t, m)
 	k := commitCalls.Get().(*commitCall)
 	k.conn, k.correlation, k.items, k.flags = c, r.correlation, len(m.Items), r.flags
 	k.remaining.Store(int64(k.items))

@@ -1,14 +1,15 @@
 package server
 
 import (
+	"maps"
+	"slices"
+
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
-
-// maxPreparations limits the preparations that a server overlaps. Each takes a thread and a descriptor.
-const maxPreparations = 256
 
 // preparation is a partition whose next append must first wait for several flushes, because its log is idle or new, or
 // starts a segment. A pass overlaps these waits.
@@ -39,19 +40,15 @@ func (p *pass) findPreparations() {
 	}
 	expected := make(map[*broker.Topic]bool)
 	for _, c := range p.conns {
-		if r := c.interruptedRun(); r != nil && !expected[r.batch.part.Topic()] {
+		if r := c.lastPreparedRun(); r != nil && !expected[r.batch.part.Topic()] {
 			expected[r.batch.part.Topic()] = true
 			p.expectRuns(c, r, now)
 		}
 	}
 }
 
-// interruptedRun returns the last run that needs a preparation, if the read ended within a frame. Otherwise it returns
-// nil.
-func (c *conn) interruptedRun() *producedRun {
-	if len(c.in.Bytes()) == 0 {
-		return nil
-	}
+// lastPreparedRun returns the last run that needs a preparation, or nil.
+func (c *conn) lastPreparedRun() *producedRun {
 	for i := len(c.runs) - 1; i >= 0; i-- {
 		if r := &c.runs[i]; r.batch != nil && r.batch.prepares {
 			return r
@@ -61,14 +58,19 @@ func (c *conn) interruptedRun() *producedRun {
 }
 
 // expectRuns prepares the other partitions of a run's topic that c has open, for similar runs. A large request takes
-// many reads, and each of them would otherwise wait for its own preparations.
+// many reads, and each of them would otherwise wait for its own preparations. So would each request of a batch.
+// Idle logs are opened only if the read ended within a frame, because sparse traffic would otherwise keep all open.
 func (p *pass) expectRuns(c *conn, like *producedRun, now int64) {
 	g := storage.Growth{Bytes: int64(len(like.run.Bytes)), Records: like.run.Records}
+	interrupted := len(c.in.Bytes()) > 0
 	for _, d := range c.handles {
-		if len(p.preparations) >= maxPreparations { // more would delay the runs that have arrived
+		if len(p.preparations) >= partition.MaxPreparations { // more would delay the runs that have arrived
 			return
 		}
-		if d.part != nil && d.part.Topic() == like.batch.part.Topic() && p.find(d.part) == nil && needsPreparation(d.part, g, now) {
+		if d.part == nil || d.part.Topic() != like.batch.part.Topic() || p.find(d.part) != nil {
+			continue
+		}
+		if needsPreparation(d.part, g, now) && (interrupted || !partition.LogIdle(partition.Core(d.part))) {
 			p.preparations = append(p.preparations, preparation{part: d.part, growth: g})
 		}
 	}
@@ -77,18 +79,53 @@ func (p *pass) expectRuns(c *conn, like *producedRun, now int64) {
 // storeAll stores all batches, beginning with the preparations.
 func (p *pass) storeAll() {
 	if len(p.preparations) > 1 {
-		parallel.Each(p.preparations, maxPreparations, p.prepare)
+		parallel.Each(p.preparations, partition.MaxPreparations, p.prepare)
 	}
 	p.store(p.batches)
 }
 
 func (p *pass) prepare(r preparation) {
-	slots := p.conns[0].server.preparing
-	slots <- struct{}{}
-	defer func() { <-slots }()
 	if r.batch != nil {
-		p.appendBatch(r.batch)
-	} else if _, err := r.part.DurableIndex(); err == nil { // the partition exists, and this node leads it
-		_ = partition.Core(r.part).Log().Prepare(r.growth) // an append tries again, and reports the error
+		partition.Preparing(partition.Core(r.batch.part), func() { p.appendBatch(r.batch) })
+	} else {
+		partition.Prepare(partition.Core(r.part), r.growth)
 	}
+}
+
+// prepareCommit opens the idle logs of a COMMIT together.
+func prepareCommit(t *broker.Topic, m *protocol.Commit) {
+	var idle partition.IdleLogs
+	for _, it := range m.Items {
+		if p, err := t.Partition(it.Partition); err == nil {
+			idle.Add(partition.Core(p))
+		}
+	}
+	idle.Open()
+}
+
+// prepareSettles opens the idle logs of the current read's SETTLEs together.
+func (c *conn) prepareSettles() {
+	var idle partition.IdleLogs
+	for _, s := range c.settling {
+		idle.Add(partition.Core(s.part))
+	}
+	idle.Open()
+}
+
+// prepareLeases precedes a lease of s. If that has to open its log, it also opens those of the connection's other queue
+// subscriptions with ready messages, whose leases would follow one by one.
+func (c *conn) prepareLeases(s *subscription) {
+	if !partition.LeaseOpensLog(s.queue.consumer) {
+		return
+	}
+	c.out.mu.Lock()
+	subs := slices.Collect(maps.Values(c.out.subs))
+	c.out.mu.Unlock()
+	var idle partition.IdleLogs
+	for _, other := range subs {
+		if len(idle) < partition.MaxPreparations && other.queue != nil && partition.LeaseOpensLog(other.queue.consumer) {
+			idle.Add(partition.Core(other.part))
+		}
+	}
+	idle.Open()
 }

@@ -196,6 +196,7 @@ func (c *conn) serveQueue(s *subscription) error {
 // lease leases messages into grants. It returns false if there is nothing to deliver: s is out of credit, has ended, or
 // will be woken by its consumer.
 func (s *subscription) lease() bool {
+	s.conn.prepareLeases(s)
 	if s.queue.pool != nil {
 		return s.leasePooled()
 	}

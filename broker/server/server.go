@@ -129,8 +129,6 @@ type Server struct {
 	start    time.Time
 	loops    map[traffic][]*publishLoop
 
-	preparing chan struct{} // a semaphore of maxPreparations
-
 	limits        atomic.Pointer[Limits] // replaced by Reconfigure
 	spares        spares
 	counts        counts
@@ -174,7 +172,6 @@ func New(b *broker.Broker, o Options) *Server {
 	}
 	seam.Of(b).SetValidationBudget(s.buffers)
 	s.loops = map[traffic][]*publishLoop{writtenRuns: newLoops(s, writtenRuns), durableRuns: newLoops(s, durableRuns)}
-	s.preparing = make(chan struct{}, maxPreparations)
 	s.inMemory = b.InMemory()
 	s.service = service.Service{Broker: b, Groups: s.groups, Guard: o.Guard, Process: o.Process, Health: s.health, Stats: s.Stats, AccessChanged: s.applyRights}
 	s.service.Cluster, _ = o.Cluster.(clusterinfo.Admin)

@@ -121,6 +121,7 @@ func (c *conn) queueSettleError(correlation uint64, err error) error {
 
 // applySettles applies the SETTLEs of the current read, with one call per queue subscription.
 func (c *conn) applySettles() {
+	c.prepareSettles()
 	for i, s := range c.settling {
 		s.applySettles()
 		c.settling[i] = nil

@@ -13,22 +13,33 @@ const (
 	// checkpointBytes is how much a log with only producer state grows between checkpoints.
 	checkpointBytes = 16 << 20
 
-	// restartBytes is takeoverBytes for a standalone broker, whose start after a crash replays the log. It is larger
-	// because appends wait for a checkpoint, and such a broker appends faster.
-	restartBytes = 256 << 20
+	// Appends wait for a checkpoint, and a standalone broker appends fast. After an urgent checkpoint it therefore
+	// postpones others for checkpointRest times as long, unless a start after a crash would replay restartBytes.
+	checkpointRest = 50
+	restartBytes   = 256 << 20
 )
 
 // grew counts bytes that a takeover or a restart would have to replay, and requests a checkpoint that cannot wait for
 // the next round of maintenance.
 func (p *Partition) grew(bytes uint64) {
-	limit := uint64(restartBytes)
-	if p.term != nil {
-		limit = takeoverBytes
-	}
-	if total := p.appendedBytes.Add(bytes); total >= p.checkpointed.Load()+limit {
+	if total := p.appendedBytes.Add(bytes); total >= p.checkpointed.Load()+takeoverBytes {
 		p.checkpointed.Store(total)
 		p.rt.urgent.Put(p)
 	}
+}
+
+// saveUrgent saves the checkpoint that grew has requested, unless it can wait for the next request.
+func (p *Partition) saveUrgent() error {
+	st := p.lockState()
+	unsaved := p.appendedBytes.Load() - st.saved.bytes
+	p.unlockState()
+	began := p.rt.Clock.Steady()
+	if p.term == nil && unsaved < restartBytes && began < p.rt.restUntil.Load() {
+		return nil
+	}
+	err := p.SaveCheckpoint(false)
+	p.rt.restUntil.Store(began + checkpointRest*(p.rt.Clock.Steady()-began))
+	return err
 }
 
 // checkpoint encodes the state. state.mu and producers.mu are held, so neither changes meanwhile.

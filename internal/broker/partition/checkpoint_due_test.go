@@ -3,10 +3,13 @@ package partition
 import (
 	"path"
 	"slices"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -19,12 +22,35 @@ func TestAStandaloneCheckpointIsDueByBytesIncludingThoseBeforeACrash(t *testing.
 	require.NoError(t, err)
 
 	p := openPartitionOn(t, disk.CrashClean())
-	p.grew(restartBytes - uint64(len(batch.Run.Bytes)) - 1)
+	p.grew(takeoverBytes - uint64(len(batch.Run.Bytes)) - 1)
 	p.rt.MaintainUrgent(t.Context())
 	require.Zero(t, p.state.saved.index)
 	p.grew(1)
 	p.rt.MaintainUrgent(t.Context())
 	require.Equal(t, end.Index, p.state.saved.index)
+}
+
+func TestSlowCheckpointsArePostponedUpToALimit(t *testing.T) {
+	var now atomic.Int64
+	p := openPartitionOn(t, vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
+		if op.Kind == vfs.OpSyncDir {
+			now.Add(int64(time.Millisecond))
+		}
+		return nil
+	}))
+	p.rt.Clock = wall.New(now.Load, nil)
+	saves := func(bytes uint64) bool {
+		end, err := p.log.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, false)
+		require.NoError(t, err)
+		p.grew(bytes)
+		p.rt.MaintainUrgent(t.Context())
+		return p.state.saved.index == end.Index
+	}
+	require.True(t, saves(takeoverBytes))
+	require.False(t, saves(takeoverBytes))
+	require.True(t, saves(restartBytes-takeoverBytes))
+	now.Add(int64(time.Second))
+	require.True(t, saves(takeoverBytes))
 }
 
 // Such a checkpoint would lack the segment's records, and would keep them from being replayed once the file is back.

@@ -71,7 +71,7 @@ func (rt *Runtime) MaintainUrgent(ctx context.Context) {
 		if p.mayLackRecords() {
 			continue
 		}
-		if err := errors.Join(p.SaveCheckpoint(false), p.completeTrim(ctx)); p.Failed(err) && ctx.Err() == nil {
+		if err := errors.Join(p.saveUrgent(), p.completeTrim(ctx)); p.Failed(err) && ctx.Err() == nil {
 			rt.Log.Error("maintenance failed", "topic", p.topic.Name(), "partition", p.number, "error", err)
 		}
 	}

@@ -42,6 +42,7 @@ type Runtime struct {
 	cron        cronPublisher
 	compactor   *compactor
 	urgent      *wait.Pool[*Partition]
+	preparing   chan struct{} // a semaphore of MaxPreparations
 	relays      relays
 	groupLimits groupLimits
 	expired     expiredWork
@@ -51,12 +52,14 @@ type Runtime struct {
 	noSpace        atomic.Bool  // an append was refused for lack of space, and none has succeeded since
 	refusedAt      atomic.Int64 // steady time at which the file system last reported a lack of space
 	diskErrorUntil atomic.Int64 // steady time until which another disk error is reported
+	restUntil      atomic.Int64 // steady time; see checkpointRest
 	diskErrorQuiet atomic.Int64 // steady time until which no further disk error is logged
 }
 
 // NewRuntime returns a Runtime without partitions.
 func NewRuntime(c Config) *Runtime {
 	return &Runtime{Config: c, Offsets: offset.NewTable(), compactor: newCompactor(), urgent: wait.NewPool[*Partition](),
+		preparing:   make(chan struct{}, MaxPreparations),
 		relays:      relays{starting: wait.NewPool[lane]()},
 		scheduler:   &scheduler{armed: wait.NewPool[*Partition]()},
 		cron:        cronPublisher{pending: wait.NewPool[*Partition]()},

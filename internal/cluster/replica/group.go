@@ -50,17 +50,18 @@ type Group struct {
 
 	spare []message // the previous mailbox, for reuse
 
-	raft     *raft.RawNode // nil while the group restarts, and after it failed
-	role     raft.StateType
-	leader   uint64 // replica id; 0 = none known
-	first    uint64 // Raft's first index
-	last     uint64 // Raft's last index; on a leader the log can be longer
-	applied  uint64 // commit index that Raft was told is applied
-	durable  uint64 // the log's durable index at the last run
-	gated    []gate // messages that wait for a flush, oldest first
-	resend   bool   // empty appends are needed to find out what a follower lacks
-	acked    bool   // acknowledgements were stepped since the last Ready
-	stranger meta.Replica
+	raft      *raft.RawNode // nil while the group restarts, and after it failed
+	role      raft.StateType
+	leader    uint64 // replica id; 0 = none known
+	first     uint64 // Raft's first index
+	last      uint64 // Raft's last index; on a leader the log can be longer
+	applied   uint64 // commit index that Raft was told is applied
+	durable   uint64 // the log's durable index at the last run
+	proposals int    // since durable last changed
+	gated     []gate // messages that wait for a flush, oldest first
+	resend    bool   // empty appends are needed to find out what a follower lacks
+	acked     bool   // acknowledgements were stepped since the last Ready
+	stranger  meta.Replica
 
 	state      savedState // as last appended to the state log
 	voteIndex  uint64     // of the record that holds the current term and vote

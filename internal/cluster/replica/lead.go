@@ -104,11 +104,20 @@ func (g *Group) proposeUnlessGathering() {
 	if g.flushing() {
 		g.finishAcks() // they may commit it
 	}
-	if !g.flushing() || !l.writer.batchCanWait() {
+	if !g.gathers() || !l.writer.batchCanWait() {
 		g.propose()
 	}
 	g.finishAcks()
-	l.writer.gathering.Store(g.flushing())
+	l.writer.gathering.Store(g.gathers())
+}
+
+// slowDiskProposals is how many proposals a leader on a slow disk makes during one flush before it gathers. Other
+// leaders start the followers' flushes too, and missing one costs more there than a few proposals do.
+const slowDiskProposals = 8
+
+// gathers reports whether a small batch waits.
+func (g *Group) gathers() bool {
+	return g.flushing() && (g.proposals >= slowDiskProposals || !g.n.cfg.Disk.Slow())
 }
 
 // flushing reports whether the last entry is neither durable here nor committed.
@@ -123,6 +132,7 @@ func (g *Group) propose() {
 	if l.fresh = l.writer.takeBatch(); l.fresh.first == 0 {
 		return
 	}
+	g.proposals++
 	g.wake()
 	g.timing.activeUntil = g.n.now.Load() + activeTicks
 	g.creditLive(l.fresh.size)

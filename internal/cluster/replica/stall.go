@@ -54,7 +54,7 @@ func (g *Group) noteFlush() {
 		return
 	}
 	if index := g.log.Durable().Index; index != g.durable {
-		g.durable = index
+		g.durable, g.proposals = index, 0
 		g.n.progress.flushed.mark(g.n.now.Load() + stalledTicks)
 	}
 }

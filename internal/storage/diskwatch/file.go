@@ -56,6 +56,7 @@ func (f *file) WritevAt(bufs [][]byte, pos int64) (int, error) {
 
 func (f *file) Sync() error {
 	timer := f.begin(Flush)
+	defer f.disk.flushed(f.disk.now())
 	return timer.End(f.inner.Sync())
 }
 

@@ -24,6 +24,11 @@ const (
 	failureMemory = 30 * time.Second // how long Status has a failure
 	checkInterval = time.Second
 	logInterval   = 10 * time.Second // between two log lines about failed calls
+
+	// A disk is slow after slowRun flushes in a row of at least slowFlush. Load raises the average of a fast disk too,
+	// but leaves it some fast flushes.
+	slowFlush = time.Millisecond
+	slowRun   = 256
 )
 
 // Disk is a vfs.FS that observes the calls to another.
@@ -34,7 +39,8 @@ type Disk struct {
 	created time.Time // the origin of now
 
 	running     callTable
-	blockedRead atomic.Int64 // age of the oldest blocked read at the last check, ns; 0 = there was none
+	blockedRead atomic.Int64  // age of the oldest blocked read at the last check, ns; 0 = there was none
+	slowFlushes atomic.Uint64 // in a row
 	failures    atomic.Uint64
 	lastFailure atomic.Pointer[Failure]
 	segments    segmentTable
@@ -79,6 +85,18 @@ func (d *Disk) Status() Status {
 
 // BlockedRead returns for how long the oldest blocked read had run at the last check, or 0.
 func (d *Disk) BlockedRead() time.Duration { return time.Duration(d.blockedRead.Load()) }
+
+// flushed records the end of a file's flush.
+func (d *Disk) flushed(began time.Duration) {
+	if d.now()-began < slowFlush {
+		d.slowFlushes.Store(0)
+	} else {
+		d.slowFlushes.Add(1)
+	}
+}
+
+// Slow reports whether all recent flushes were slow.
+func (d *Disk) Slow() bool { return d.slowFlushes.Load() >= slowRun }
 
 // faultOf returns the error number in err, unless a working disk gives that answer too. A full disk has its own report.
 func faultOf(err error) (errno syscall.Errno, fault bool) {

@@ -31,15 +31,6 @@ type layout struct {
 	flush                    time.Duration
 }
 
-// allowance returns the flush times that a cluster with several leaders may add. A proposal that waits for its leader's
-// flush can miss that of the followers. Here all flushes end at the same instant, so the scheduler decides how often.
-func (l layout) allowance() float64 {
-	if l.nodes > 1 && l.partitions > 1 {
-		return 0.5
-	}
-	return 0
-}
-
 // site is a running layout.
 type site struct {
 	layout
@@ -159,6 +150,16 @@ func (s *site) requireAtMost(limit, flushes float64) {
 	}
 }
 
+// showSlowDisk publishes until the nodes of a cluster with several leaders know that their disks are slow.
+func (s *site) showSlowDisk(p *client.Producer) {
+	if s.nodes == 1 || s.partitions == 1 {
+		return
+	}
+	for start := time.Now(); s.flushesSince(start) < 280; {
+		s.batch(p, 1)
+	}
+}
+
 // sendAndWait returns the average flush times from one publish of a client to its next. The clients pause briefly, as
 // if they were across a network.
 func (s *site) sendAndWait() float64 {
@@ -166,6 +167,7 @@ func (s *site) sendAndWait() float64 {
 	var total atomic.Int64
 	producers := s.producers(clients)
 	s.slowly(func() {
+		s.showSlowDisk(producers[0])
 		var running sync.WaitGroup
 		for i, p := range producers {
 			running.Go(func() {
@@ -199,7 +201,7 @@ func (s *site) work() {
 func TestClientsThatSendAndWait(t *testing.T) {
 	const flush = 1500 * time.Microsecond
 	for _, l := range []layout{{1, 2, 1, flush}, {1, 2, 12, flush}, {1, 4, 1, flush}, {1, 8, 12, flush}, {1, 32, 1, flush}, {3, 8, 1, flush}, {3, 2, 6, flush}} {
-		limit := 2.1 + l.allowance()
+		const limit = 2.1
 		l.run(t, "alone", func(s *site) { s.requireAtMost(limit, s.sendAndWait()) })
 		l.run(t, "worker", func(s *site) {
 			s.work()
@@ -229,6 +231,7 @@ func TestSlowFlushesDissolveFewPasses(t *testing.T) {
 func (s *site) steady(producers []*client.Producer) float64 {
 	took := make([]float64, 450)
 	s.slowly(func() {
+		s.showSlowDisk(producers[0])
 		rng := rand.New(rand.NewPCG(1, 1))
 		var running sync.WaitGroup
 		for i := range took {
@@ -245,8 +248,8 @@ func (s *site) steady(producers []*client.Producer) float64 {
 func TestSteadyTraffic(t *testing.T) {
 	const ms = time.Millisecond
 	for _, l := range []layout{{1, 2, 1, 2 * ms}, {1, 8, 1, 10 * ms}, {1, 8, 12, 2 * ms}, {3, 2, 1, 10 * ms}, {3, 2, 6, 2 * ms}} {
-		l.run(t, "ten producers", func(s *site) { s.requireAtMost(1.7+l.allowance(), s.steady(s.producers(10))) })
-		l.run(t, "one producer", func(s *site) { s.requireAtMost(1.7+l.allowance(), s.steady(s.producers(1))) })
+		l.run(t, "ten producers", func(s *site) { s.requireAtMost(1.7, s.steady(s.producers(10))) })
+		l.run(t, "one producer", func(s *site) { s.requireAtMost(1.7, s.steady(s.producers(1))) })
 	}
 }
 
