@@ -21,6 +21,8 @@ type broker struct {
 	transport *upstream.Conn // for the login
 	holders   atomic.Int32
 	leaders   leaders
+
+	offsetsRefused atomic.Bool // the user lacks the right describe, or a node is too old for protocol.OffsetsUnconfirmed
 }
 
 // connect returns a connection that the caller releases.

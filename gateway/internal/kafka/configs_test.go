@@ -133,6 +133,8 @@ func TestNewConfigsWaitUntilEveryNodeIsUpgraded(t *testing.T) {
 		for _, name := range []string{"min.compaction.lag.ms", "flush.ms", timeAfter} {
 			require.ErrorIs(t, e.alterOrders(kadm.AlterConfig{Name: name, Value: new("1")}), kerr.InvalidConfig, name)
 		}
+		require.ErrorIs(t, e.define("_schemas", nil), kerr.InvalidTopicException)
+		require.ErrorIs(t, e.define("ledger", map[string]string{"cleanup.policy": ""}), kerr.InvalidConfig)
 		_, err := e.native.EnsureTopic(t.Context(), "orders", client.TopicMinCompactionLag(time.Hour))
 		require.ErrorIs(t, err, protocol.Unsupported)
 		member := e.cluster.Nodes[0].Member

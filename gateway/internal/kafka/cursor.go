@@ -25,9 +25,11 @@ type cursor struct {
 	request   uint64 // the number of the last Fetch that named it
 	limit     int    // the bytes that this Fetch allowed it
 	topicID   uint64 // read before the subscription started
+	current   bool   // the last refresh found that the subscription can continue
 
 	next     uint64 // the offset after the last response
 	received uint64 // the offset after the queue
+	start    uint64 // of the partition
 	end      uint64 // of the partition
 
 	converted []byte // Kafka batches from next on, which precede the queue
@@ -56,7 +58,8 @@ func (cur *cursor) subscribe(ctx context.Context, b *broker, inbox *native.Inbox
 		partition.Close()
 		return err
 	}
-	cur.partition, cur.sub, cur.received, cur.end = partition, sub, cur.next, reply.End
+	cur.partition, cur.sub, cur.received = partition, sub, cur.next
+	cur.start, cur.end = partition.Start, reply.End
 	return nil
 }
 

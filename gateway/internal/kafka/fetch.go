@@ -297,7 +297,7 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 				res.RecordBatches = []byte{} // some clients fail on null
 			}
 			if cur.partition != nil {
-				res.LogStartOffset = int64(cur.partition.Start)
+				res.LogStartOffset = int64(cur.start)
 			}
 			if len(out) == at && cur.queued == 0 && cur.err != nil && !cur.interrupted() {
 				c.refuseFetch(cur, res)

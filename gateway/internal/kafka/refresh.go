@@ -2,12 +2,17 @@ package kafka
 
 import (
 	"context"
+	"errors"
 	"sync"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+// offsetsTimeout is how long a Fetch waits for all leaders of a topic before it asks about each partition separately.
+const offsetsTimeout = time.Second
 
 // refreshCursors compares the cursors of a Fetch with their partitions, so that the response reflects every change that
 // was acknowledged before the request (decision 238). It stops a cursor that it cannot confirm. The new subscription then
@@ -15,44 +20,89 @@ import (
 func (c *conn) refreshCursors(ctx context.Context, cursors []*cursor) {
 	ctx, cancel := context.WithTimeout(ctx, subscribeTimeout)
 	defer cancel()
-	var topics []string
-	topicOf := make([]int, len(cursors))
+	var byTopic [][]*cursor
+	first := 0
 	for i, cur := range cursors {
-		if i == 0 || cur.name.topic != cursors[i-1].name.topic {
-			topics = append(topics, cur.name.topic)
+		if i+1 == len(cursors) || cursors[i+1].name.topic != cur.name.topic {
+			byTopic, first = append(byTopic, cursors[first:i+1]), i+1
 		}
-		topicOf[i] = len(topics) - 1
 	}
-	ids := make([]uint64, len(topics))
-	var asking sync.WaitGroup
-	asking.Go(func() {
-		native.InParallel(len(topics), 1, func(i int) { ids[i] = c.broker.localTopicID(ctx, topics[i]) })
-	})
-	valid := refreshOffsets(ctx, cursors)
-	asking.Wait()
-	for i, cur := range cursors {
-		if id := ids[topicOf[i]]; !valid[i] || id != cur.topicID {
+	native.InParallel(len(byTopic), 1, func(i int) { c.broker.refreshTopic(ctx, byTopic[i]) })
+	for _, cur := range cursors {
+		if !cur.current {
 			c.consumer.stop(cur)
-			cur.topicID = id
 		}
 	}
 }
 
-// refreshOffsets reads the start and the end of each cursor's partition, and reports whether its subscription can continue.
-func refreshOffsets(ctx context.Context, cursors []*cursor) []bool {
+// refreshTopic decides which cursors of one topic are current.
+func (b *broker) refreshTopic(ctx context.Context, cursors []*cursor) {
+	var id uint64
+	var asking sync.WaitGroup
+	asking.Go(func() { id = b.localTopicID(ctx, cursors[0].name.topic) })
+	running := make([]*cursor, 0, len(cursors))
+	for _, cur := range cursors {
+		cur.current = false
+		if cur.sub != nil && !leaderless(cur.err) {
+			running = append(running, cur)
+		}
+	}
+	if len(running) > 0 && !b.refreshTogether(ctx, running) {
+		refreshSeparately(ctx, running)
+	}
+	asking.Wait()
+	for _, cur := range cursors {
+		cur.current, cur.topicID = cur.current && cur.topicID == id, id
+	}
+}
+
+// refreshTogether reads the offsets of one topic's partitions with one request, and reports whether it could.
+func (b *broker) refreshTogether(ctx context.Context, cursors []*cursor) bool {
+	if b.offsetsRefused.Load() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, offsetsTimeout)
+	defer cancel()
+	request := protocol.Offsets{Items: make([]protocol.OffsetsItem, len(cursors))}
+	for i, cur := range cursors {
+		request.Items[i] = protocol.OffsetsItem{Partition: uint32(cur.name.partition), Position: protocol.End}
+	}
+	var flags uint16
+	if b.clustered() {
+		flags = protocol.OffsetsUnconfirmed
+	}
+	var reply protocol.OffsetsReply
+	err := b.ask(ctx, protocol.OpOffsets, flags, cursors[0].name.topic, &request, &reply)
+	if errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) {
+		b.offsetsRefused.Store(true)
+	}
+	if err != nil || len(reply.Items) != len(cursors) {
+		return false
+	}
+	for i, at := range reply.Items {
+		if at.Status == protocol.OK {
+			cursors[i].confirm(at.Start, at.End)
+		}
+	}
+	return true
+}
+
+// refreshSeparately reads the offsets with one OPEN for each partition.
+func refreshSeparately(ctx context.Context, cursors []*cursor) {
 	partitions := make([]*native.Partition, len(cursors))
 	for i, cur := range cursors {
-		if !leaderless(cur.err) {
-			partitions[i] = cur.partition
+		partitions[i] = cur.partition
+	}
+	for i, done := range native.Refresh(ctx, partitions...) {
+		if done {
+			cursors[i].confirm(partitions[i].Start, partitions[i].End)
 		}
 	}
-	valid := native.Refresh(ctx, partitions...)
-	for i, cur := range cursors {
-		if valid[i] {
-			cur.end, valid[i] = max(cur.end, cur.partition.End), cur.next >= cur.partition.Start
-		}
-	}
-	return valid
+}
+
+// confirm takes the offsets that the partition has now.
+func (cur *cursor) confirm(start, end uint64) {
+	cur.start, cur.end, cur.current = start, max(cur.end, end), cur.next >= start
 }
 
 // localTopicID returns the ID that the node knows for a topic, or 0 after an error. Unlike topicID it needs no quorum.

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -83,5 +84,33 @@ func TestProduceObeysAChangedConfigAtOnce(t *testing.T) {
 		requireStoredAt(t, 1, s.produce(large))
 		e.createTopic("orders", 1, client.TopicMaxMessageBytes(4000))
 		requireStoredAt(t, 2, e.socket().produce(batchWith(strings.Repeat("x", 2000))))
+	})
+}
+
+func TestOffsetsAreRefreshedInBothWaysWithoutAQuorum(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 1)
+		e.createTopic("orders", 1)
+		e.cluster.Transfer("orders", 0, e.cluster.Nodes[0])
+		e.cluster.Settle()
+		b, cur := e.connect(), &cursor{name: partitionName{"orders", 0}}
+		require.NoError(t, cur.subscribe(t.Context(), b, native.NewInbox()))
+		defer cur.stop()
+		cur.topicID = b.localTopicID(t.Context(), "orders")
+		e.publish(client.Message{})
+		e.cluster.Nodes[0].Isolate()
+		defer e.cluster.Heal()
+		require.True(t, b.refreshTogether(t.Context(), []*cursor{cur}))
+		require.EqualValues(t, 1, cur.end)
+
+		cur.end = 0
+		b.offsetsRefused.Store(true)
+		b.refreshTopic(t.Context(), []*cursor{cur})
+		require.True(t, cur.current)
+		require.EqualValues(t, 1, cur.end)
+
+		cur.topicID++ // the end of a deleted topic's subscription has not arrived yet
+		b.refreshTopic(t.Context(), []*cursor{cur})
+		require.False(t, cur.current)
 	})
 }

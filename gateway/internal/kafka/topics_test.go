@@ -102,7 +102,7 @@ func TestAdminRefusesWhatItCannotHonor(t *testing.T) {
 		require.ErrorIs(t, err, kerr.InvalidPartitions)
 		_, err = admin.CreateTopic(ctx, 1, 8, nil, "orders")
 		require.ErrorIs(t, err, kerr.InvalidReplicationFactor)
-		_, err = admin.CreateTopic(ctx, 1, 1, nil, "_schemas")
+		_, err = admin.CreateTopic(ctx, 1, 1, nil, "__consumer_offsets")
 		require.ErrorIs(t, err, kerr.InvalidTopicException)
 		placed := e.socket().ask(&kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "orders", NumPartitions: -1, ReplicationFactor: -1,
 			ReplicaAssignment: []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Replicas: []int32{1}}}}}})
@@ -388,4 +388,17 @@ func TestATopicThatIsNamedTwiceIsNotChanged(t *testing.T) {
 		deleted := s.ask(&kmsg.DeleteTopicsRequest{TopicNames: []string{"a", "b", "b"}}).(*kmsg.DeleteTopicsResponse).Topics
 		require.Equal(t, []int16{kerr.UnknownTopicOrPartition.Code, invalid}, []int16{deleted[0].ErrorCode, deleted[1].ErrorCode})
 	})
+}
+
+func TestTopicsMayBeginWithAnUnderscore(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			e := begin(t)
+			require.NoError(t, e.define("_schemas", map[string]string{"cleanup.policy": "compact"}))
+			writer := e.franz(kgo.AllowAutoTopicCreation())
+			require.NoError(t, writer.ProduceSync(t.Context(), &kgo.Record{Topic: "_schemas"}, &kgo.Record{Topic: "__debezium-heartbeat.db"}).FirstErr())
+			reader := e.franz(kgo.ConsumerGroup("g"), kgo.ConsumeRegex(), kgo.ConsumeTopics("^_"))
+			require.NoError(t, reader.CommitRecords(t.Context(), poll(t, reader, 2)...))
+		})
+	}
 }

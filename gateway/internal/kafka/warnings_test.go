@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
@@ -10,7 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 type logBuffer struct {
@@ -60,5 +64,28 @@ func TestVersionNegotiationCountsAsNoError(t *testing.T) {
 		s.send(&kmsg.ApiVersionsRequest{Version: 5})
 		s.frame()
 		require.Empty(t, e.gateways[0].counters.errors)
+	})
+}
+
+func TestAGroupBeyondThePartitionsLimitIsRefusedAndLogged(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it makes 10,000 groups")
+	}
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		logged := e.recordLog()
+		g, b := e.team("new", 1), e.connect()
+		g.publish()
+		require.NoError(t, native.Each(partition.MaxGroups, 1000, func(i int) error {
+			return b.ask(t.Context(), protocol.OpCommit, 0, "orders", &protocol.Commit{Group: fmt.Sprint(i), Items: []protocol.GroupStart{{}}}, nil)
+		}))
+		for _, assignor := range []string{"range", "own"} {
+			q := joinRequest(assignor, nil, "orders")
+			q.Protocols[0].Name = assignor
+			require.Equal(t, kerr.GroupMaxSizeReached.Code, e.socket().ask(q).(*kmsg.JoinGroupResponse).ErrorCode)
+			require.Equal(t, 1, logged("group="+assignor))
+		}
+		require.Equal(t, kerr.InvalidCommitOffsetSize, g.commitAs(&kmsg.JoinGroupResponse{Generation: -1}, nil))
+		require.Equal(t, 1, logged("group=new"))
 	})
 }

@@ -78,18 +78,16 @@ func (p *Partition) Close() {
 func (p *Partition) Older(age time.Duration) bool { return time.Since(p.at) > age }
 
 // Refresh reads the fields of partitions again, from the topics that now have their names, and reports for each whether
-// it could. Otherwise they keep their values. A partition may be nil.
+// it could. Otherwise they keep their values.
 func Refresh(ctx context.Context, partitions ...*Partition) []bool {
 	done, now := make([]bool, 0, len(partitions)), time.Now()
 	for chunk := range slices.Chunk(partitions, fanOut) {
 		var opening [fanOut]*Partition
 		for i, p := range chunk {
-			if p != nil {
-				p.at, opening[i] = now, p.handle.link.startOpen(p.handle.name, protocol.OpenNoCreate)
-			}
+			p.at, opening[i] = now, p.handle.link.startOpen(p.handle.name, protocol.OpenNoCreate)
 		}
 		for i, p := range chunk {
-			done = append(done, p != nil && p.adopt(ctx, opening[i]))
+			done = append(done, p.adopt(ctx, opening[i]))
 		}
 	}
 	return done
