@@ -154,7 +154,7 @@ func (c *conn) typeOf(ctx context.Context, g protocol.GroupSummary) (string, err
 }
 
 // describe fills in a group. idle is its members without topics.
-func (c *conn) describe(ctx context.Context, out *kmsg.DescribeGroupsResponseGroup, idle []kmsg.DescribeGroupsResponseGroupMember) error {
+func (c *conn) describe(ctx context.Context, out *kmsg.DescribeGroupsResponseGroup, idle []idleMember) error {
 	details, err := c.inspect(ctx, out.Group)
 	if err != nil {
 		return err
@@ -177,7 +177,10 @@ func (c *conn) describe(ctx context.Context, out *kmsg.DescribeGroupsResponseGro
 	if err := c.request.reserveItems(ctx, len(info.Members)+len(info.Partitions), len(info.Members)*2*maxMemberName); err != nil {
 		return err
 	}
-	out.State, out.ProtocolType, out.Members = groupState(info.Summary, len(idle)), consumerProtocol, idle
+	out.State, out.ProtocolType = groupState(info.Summary, len(idle)), consumerProtocol
+	for _, m := range idle {
+		out.Protocol, out.Members = m.assignor, append(out.Members, m.description)
+	}
 	byID := map[uint64]groupcall.Member{}
 	for _, m := range details.Members {
 		byID[m.ID] = m

@@ -40,18 +40,24 @@ func (t *members) find(key memberKey) *kafkaMember {
 	return t.byKey[key]
 }
 
+// idleMember describes a member that subscribes to no topic.
+type idleMember struct {
+	description kmsg.DescribeGroupsResponseGroupMember
+	assignor    string
+}
+
 // withoutTopics returns, by group, the members that subscribe to no topic. The coordinator does not know them, but admin
 // clients ask the same gateway about a group as its members do.
-func (t *members) withoutTopics() map[string][]kmsg.DescribeGroupsResponseGroupMember {
+func (t *members) withoutTopics() map[string][]idleMember {
 	t.mu.Lock()
 	all := slices.Collect(maps.Values(t.byKey))
 	t.mu.Unlock()
-	found := map[string][]kmsg.DescribeGroupsResponseGroupMember{}
+	found := map[string][]idleMember{}
 	for _, m := range all {
 		m.locked(func() {
 			if len(m.topics) == 0 {
 				member := protocol.GroupMember{Member: uint64(m.key.id), Client: m.client, Instance: m.instance}
-				found[m.key.group] = append(found[m.key.group], describeMember(member, groupcall.Member{Host: m.host}, nil))
+				found[m.key.group] = append(found[m.key.group], idleMember{describeMember(member, groupcall.Member{Host: m.host}, nil), m.protocol})
 			}
 		})
 	}

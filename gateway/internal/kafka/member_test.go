@@ -335,7 +335,7 @@ func TestGroupIsInUseByAMemberWithoutTopics(t *testing.T) {
 		q := &kmsg.DescribeGroupsRequest{Version: 6, Groups: []string{"missing", "idle"}}
 		groups := s.ask(q).(*kmsg.DescribeGroupsResponse).Groups
 		require.Equal(t, kerr.GroupIDNotFound.Code, groups[0].ErrorCode)
-		require.Equal(t, []string{"Stable", m.MemberID}, []string{groups[1].State, groups[1].Members[0].MemberID})
+		require.Equal(t, []string{"Stable", "range", m.MemberID}, []string{groups[1].State, groups[1].Protocol, groups[1].Members[0].MemberID})
 		q.Version = 5
 		require.Zero(t, s.ask(q).(*kmsg.DescribeGroupsResponse).Groups[0].ErrorCode)
 		deleted := s.ask(&kmsg.DeleteGroupsRequest{Groups: []string{"idle"}}).(*kmsg.DeleteGroupsResponse)
