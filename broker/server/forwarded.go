@@ -210,6 +210,9 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 	}
 	switch e.Opcode {
 	case protocol.OpOffsets:
+		if e.Flags&protocol.OffsetsUnconfirmed != 0 {
+			break
+		}
 		if err := forward.Concurrently(led, confirm); err != nil {
 			return result, err
 		}

@@ -83,6 +83,7 @@ var Values = []ValueSpec{
 	{"subscribe flags", true, uint64(protocol.SubscribeFollower), "follower", "a node of a cluster that follows the partition serves it from its own replica; needs the feature follower"},
 	{"commit flags", true, uint64(protocol.CommitMonotonic), "monotonic", "an item below the group's position succeeds and leaves the position as it is; needs the feature monotonic"},
 	{"offsets flags", true, uint64(protocol.OffsetsHistory), "history", "positions and start refer to the archive followed by the log"},
+	{"offsets flags", true, uint64(protocol.OffsetsUnconfirmed), "unconfirmed", "leaders answer without asking a quorum, so one that has just been replaced may report an old end"},
 	{"join flags", true, uint64(protocol.GroupPatient), "patient", "partitions move only after the member releases them, or after 5 min"},
 	{"join flags", true, uint64(protocol.GroupReturns), "returns", "the member is rejoining: missing topics are waited for, and a newer process keeps the instance name"},
 	{"join flags", true, uint64(protocol.GroupRange), "range", "asks for Kafka's assignor range; this flag and the following need metadata level 3"},

@@ -24,7 +24,7 @@ var Table = []Row{
 	{0x1C, "TOPIC_DEFINE", Service, 0, Create, None, Topic, NoName, Unaudited, Refreshed, Never, 3, "key topic, TopicDefinition", "TopicInfo without partitions"},
 	{0x1D, "TOPIC_REDEFINE", Service, 0, Alter, None, Topic, NoName, Destroys, Refreshed, Always, 3, "key topic, TopicDefinition", ""},
 	{0x1E, "TOPIC_LABELS", Service, 0, Session, None, OpenTopic, NoName, Unaudited, Local, Always, 0, "key topic, or none for only the defaults", "TopicLabelsReply"},
-	{0x20, "OFFSETS", Service, 0b01, Describe, None, Topic, NoName, Unaudited, Merged, Always, 0, "key topic, Offsets", "OffsetsReply"},
+	{0x20, "OFFSETS", Service, 0b11, Describe, None, Topic, NoName, Unaudited, Merged, Always, 0, "key topic, Offsets", "OffsetsReply"},
 	{0x21, "COMMIT", Connection, 0b01, Read, None, Topic, ReadGroup, Unaudited, Local, Never, 0, "key topic, Commit", "SettleReply, when all of it is durable"},
 	{0x22, "COMMITTED", Service, 0, Read, None, Topic, ReadGroup, Unaudited, Merged, Always, 0, "key topic, Committed", "CommittedReply"},
 	{0x23, "SEEK", Service, 0, Read, None, Topic, ReadGroup, Destroys, Coordinator, Never, 0, "key topic, Seek", "SeekReply, when it is durable"},

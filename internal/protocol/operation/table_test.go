@@ -57,7 +57,7 @@ func TestFlagsAreThoseOfPackageProtocol(t *testing.T) {
 		protocol.OpTopicCreate: protocol.CreateIfMissing, protocol.OpTopicDelete: protocol.DeleteForce, protocol.OpTopicDescribe: protocol.DescribeIdentity,
 		protocol.OpScheduleCancel:    protocol.CancelFreeIDs,
 		protocol.OpSubscriptionPurge: protocol.PurgeDelayed,
-		protocol.OpOffsets:           protocol.OffsetsHistory, protocol.OpCommit: protocol.CommitMonotonic, protocol.OpTopicTrim: protocol.CleanupPreview | protocol.CleanupExact,
+		protocol.OpOffsets:           protocol.OffsetsHistory | protocol.OffsetsUnconfirmed, protocol.OpCommit: protocol.CommitMonotonic, protocol.OpTopicTrim: protocol.CleanupPreview | protocol.CleanupExact,
 		protocol.OpTopicCompact: protocol.CleanupPreview, protocol.OpSubscriptionCreate: protocol.SubscriptionIfMissing | protocol.SubscriptionAlter,
 		protocol.OpCronPut: protocol.CronOwner, protocol.OpCronList: protocol.CronOwner, protocol.OpCronPause: protocol.CronOwner,
 		protocol.OpGroupList: protocol.GroupsComplete, protocol.OpGroupDescribe: protocol.GroupsComplete | protocol.GroupsRestore,
