@@ -109,7 +109,7 @@ console-test: ## Test the web console and event streams in browsers (needs Chrom
 clients-test: ## Test the gateway with kcat, confluent-kafka, kafka-python and KafkaJS (needs .ci/tools)
 	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '^TestClients' ./cmd/millrace-gateway
 
-.PHONY: packages sdk-lint sdk-test
+.PHONY: packages sdk-lint sdk-test tasks-test
 packages: ## Build the Python wheel and the npm package into dist (needs .ci/tools sdk)
 	VERSION='$(VERSION)' deploy/release/packages.sh dist
 
@@ -122,9 +122,12 @@ sdk-lint sdk-test: export PATH := $(CURDIR)/$(PYTHON_TOOLS):$(PATH)
 sdk-lint: ## Run ruff and mypy on all Python, and tsc and ESLint on all TypeScript (needs .ci/tools sdk)
 	$(PYTHON_TOOLS)/ruff format --check
 	$(PYTHON_TOOLS)/ruff check
-	$(PYTHON_TOOLS)/ruff check --show-files | xargs -d '\n' $(PYTHON_TOOLS)/mypy
+	$(PYTHON_TOOLS)/ruff check --show-files | xargs -d '\n' $(PYTHON_TOOLS)/mypy --python-executable bin/tools/.django/bin/python3
 	$(NODE_TOOLS)/tsc -p client/typescript
 	$(NODE_TOOLS)/eslint --max-warnings 0 -c client/typescript/eslint.config.js .
+
+tasks-test: build-broker ## Test Python's worker processes, tasks and Django backend from the wheel (needs .ci/tools sdk and PostgreSQL)
+	PATH="$(CURDIR)/bin:$$PATH" client/python/tests/with-wheel.sh
 
 sdk-test: ## Install the Python and TypeScript packages and test them against real brokers (needs .ci/tools sdk)
 	$(GOTEST) -tags clients -parallel 16 -run '^TestSDK$$' ./internal/testenv/behavior
@@ -320,7 +323,7 @@ $(CLIENT_BENCH)/.installed: bench/clients/requirements.txt bench/clients/package
 	touch $@
 
 client-figures: export PATH := $(CURDIR)/$(PYTHON_TOOLS):$(PATH)
-client-figures: build-broker $(CLIENT_BENCH)/.installed ## Compare the TypeScript and Python clients with BullMQ and dramatiq, and update the benchmarks page (four minutes; needs .ci/tools sdk and redis-server)
+client-figures: build-broker $(CLIENT_BENCH)/.installed ## Compare the TypeScript and Python clients with BullMQ, dramatiq and Celery, and update the benchmarks page (five minutes; needs .ci/tools sdk and redis-server)
 	$(NODE_TOOLS)/tsc -p client/typescript/tsconfig.build.json
 	$(CLIENT_BENCH)/bin/python3 bench/clients/compare.py bin/millrace --page $(BENCHMARKS) $(CLIENT_BENCH_FLAGS)
 

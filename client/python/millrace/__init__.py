@@ -6,7 +6,9 @@ from ._durations import Duration
 from ._errors import BatchError, Dead, MillraceError, Release, RetryIn, Snooze, UnknownOutcomeError
 from ._hook import Hook
 from ._pool import Processes
+from ._queues import ResultUnavailable, TaskFailed
 from ._runner import Handler
+from ._tasks import Task, TaskHandle, Tasks, current_job
 from ._types import Job, Message, Outgoing, Page, Priority, Published, Status
 
 __all__ = [
@@ -26,8 +28,14 @@ __all__ = [
     "Processes",
     "Published",
     "Release",
+    "ResultUnavailable",
     "RetryIn",
     "Snooze",
     "Status",
+    "Task",
+    "TaskFailed",
+    "TaskHandle",
+    "Tasks",
     "UnknownOutcomeError",
+    "current_job",
 ]

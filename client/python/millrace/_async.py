@@ -53,6 +53,13 @@ class AsyncClient:
         self._client = Client(urls, token=token, ssl=ssl, timeout=timeout, hook=hook)
         self._last_mailbox: Mailbox | None = None
 
+    @classmethod
+    def _sharing(cls, client: Client) -> Self:
+        self = cls.__new__(cls)
+        self._client = client
+        self._last_mailbox = None
+        return self
+
     async def __aenter__(self) -> Self:
         return self
 

@@ -15,7 +15,7 @@ from typing import Any, Literal, Self
 from urllib.parse import quote
 
 from ._durations import Duration, encode_duration, seconds
-from ._errors import MillraceError
+from ._errors import MillraceError, says_exists
 from ._hook import Hook, publishing
 from ._http import POOL_SIZE, Request, Transport, parse, topic_path
 from ._pool import Pool, Processes
@@ -127,15 +127,14 @@ class Client:
         **settings: Duration | int | bool,
     ) -> None:
         """Creates the queue, or changes the given settings, such as visibility="2m" or max_attempts=10."""
-        body = {"settings": {name: _setting(name, v) for name, v in settings.items()}, "dead_letter": dead_letter}
+        body = {"settings": encode_settings(settings), "dead_letter": dead_letter}
         http = self._session().http
         try:
             http.send(
                 Request("POST", topic_path(topic, "queues"), {**body, "name": queue, "from": start, "if_missing": True})
             )
         except MillraceError as error:
-            last = error.__cause__ if isinstance(error.__cause__, MillraceError) else error
-            if last.code != "EXISTS":
+            if not says_exists(error):
                 raise
             http.send(Request("PATCH", topic_path(topic, "queues", queue), body))
 
@@ -274,6 +273,10 @@ def _transport(
     urls: str | Sequence[str] | None, token: str | None, ssl: SSLContext | None, timeout: float
 ) -> Transport:
     return Transport(*from_environment(urls, token), ssl, timeout)
+
+
+def encode_settings(settings: Mapping[str, Duration | int | bool]) -> Fields:
+    return {name: _setting(name, value) for name, value in settings.items()}
 
 
 def _setting(name: str, value: Duration) -> object:

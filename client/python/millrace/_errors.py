@@ -39,6 +39,11 @@ def still_unknown(first: UnknownOutcomeError, later: MillraceError) -> UnknownOu
     return error
 
 
+def says_exists(error: MillraceError) -> bool:
+    last = error.__cause__ if isinstance(error.__cause__, MillraceError) else error
+    return last.code == "EXISTS"
+
+
 def not_sent(why: str) -> MillraceError:
     return MillraceError("UNAVAILABLE", f"not sent, because {why}")
 

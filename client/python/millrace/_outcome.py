@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple
 from ._durations import encode_duration
 from ._errors import Dead, Release, RetryIn, Snooze
 from ._threads import log
-from ._types import Job, to_bytes
+from ._types import Job, to_bytes, to_plain_json
 
 # In bytes.
 MAX_RESULT = 1000
@@ -34,6 +34,17 @@ ACK = Outcome("ack")
 RELEASE = Outcome("release")
 
 
+class AsJSON(NamedTuple):
+    """A result that is stored as JSON even if it is a string or None."""
+
+    value: object
+
+
+def set_reason(error: BaseException, reason: str) -> None:
+    """Replaces the description of an error. Wrapping it would hide its class from hooks."""
+    vars(error)["_millrace_reason"] = reason
+
+
 def label(job: Job) -> str:
     return f"{job.topic}/{job.partition}@{job.offset}, attempt {job.attempt}"
 
@@ -41,15 +52,16 @@ def label(job: Job) -> str:
 def returned(job: Job, result: object) -> Outcome:
     if result is None:
         return ACK
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+    value = result.value if isinstance(result, AsJSON) else result
+    if inspect.isgenerator(value) or inspect.isasyncgen(value):
         raise TypeError("the handler returned a generator, whose code has not run")
     try:
-        data = to_bytes(result)
+        data = to_bytes(to_plain_json(value) if isinstance(result, AsJSON) else value)
         if len(data) <= MAX_RESULT:
             return Outcome("ack", result=data.decode())
         problem = f"the result has {len(data)} bytes, and the limit is {MAX_RESULT}"
     except Exception as error:
-        problem = _cut(f"the result cannot be encoded: {_message(error)}", 256)
+        problem = cut(f"the result cannot be encoded: {message_of(error)}", 256)
     log.error("%s: the job is acked without its result: %s", label(job), problem)
     return Outcome("ack", result_error=problem)
 
@@ -58,7 +70,8 @@ def raised(job: Job, error: BaseException) -> Outcome:
     if isinstance(error, Release):
         return RELEASE
     chosen = isinstance(error, Dead | RetryIn | Snooze)
-    reason = _cut(_message(error), MAX_REASON) if chosen and error.__cause__ is None else describe(error)
+    reason = cut(message_of(error), MAX_REASON) if chosen and error.__cause__ is None else describe(error)
+    reason = vars(error).pop("_millrace_reason", reason)
     if isinstance(error, Snooze):
         return Outcome("snooze", reason=reason, delay=encode_duration(error.delay))
     log.warning("%s failed: %s", label(job), reason.partition("\n")[0], exc_info=None if chosen else error)
@@ -72,7 +85,7 @@ def describe(error: BaseException) -> str:
     chain = [error]
     for link in chain:
         chain += [c for c in _causes(link) if all(c is not seen for seen in chain)][: MAX_CAUSES + 1 - len(chain)]
-    text = "; caused by ".join(_cut(_headline(link), MAX_MESSAGES // len(chain)) for link in chain)
+    text = "; caused by ".join(cut(_headline(link), MAX_MESSAGES // len(chain)) for link in chain)
     for frame in dict.fromkeys(frame for link in chain for frame in _frames(link)):
         if len((text + frame).encode()) > MAX_REASON:
             break
@@ -90,21 +103,21 @@ def _frames(error: BaseException) -> Iterator[str]:
     for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
         if frame.f_globals.get("__package__") != __package__:
             file = "/".join(frame.f_code.co_filename.split(os.sep)[-2:])
-            yield _cut(f"\n  at {frame.f_code.co_name} ({file}:{line})", 200)
+            yield cut(f"\n  at {frame.f_code.co_name} ({file}:{line})", 200)
 
 
 def _headline(error: BaseException) -> str:
     if isinstance(error, Dead | RetryIn | Snooze):
-        return _message(error) or type(error).__name__
-    return f"{type(error).__name__}: {_message(error)}".removesuffix(": ")
+        return message_of(error) or type(error).__name__
+    return f"{type(error).__name__}: {message_of(error)}".removesuffix(": ")
 
 
-def _message(error: BaseException) -> str:
+def message_of(error: BaseException) -> str:
     try:
         return str(error)
     except BaseException:
         return "(its __str__ failed)"
 
 
-def _cut(text: str, size: int) -> str:
+def cut(text: str, size: int) -> str:
     return text[:size].encode(errors="replace")[:size].decode(errors="ignore")

@@ -31,6 +31,10 @@ SETTLE_TRIES = 3  # at least, so that a late settlement gets past nodes that are
 TICK = 0.05  # seconds between checks of the time and of a stop
 
 
+def default_name() -> str:
+    return f"{os.path.basename(sys.argv[0])[:30]}@{socket.gethostname()[:64]}:{os.getpid()}"
+
+
 class Options:
     """The checked arguments of `work`, with durations in seconds."""
 
@@ -48,7 +52,7 @@ class Options:
         self.drain_timeout = seconds(drain_timeout)
         self.extend_for = seconds(extend_for)
         self.create = create
-        self.name = name or f"{os.path.basename(sys.argv[0])[:30]}@{socket.gethostname()[:64]}:{os.getpid()}"
+        self.name = name or default_name()
         if concurrency < 1 or min(self.timeout, self.drain_timeout, self.extend_for) < 0:
             raise ValueError("concurrency must be positive; timeout, drain_timeout and extend_for must not be negative")
 

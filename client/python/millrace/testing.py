@@ -1,11 +1,16 @@
 """Helpers for the tests of applications."""
 
-from collections.abc import Mapping
+import contextlib
+import threading
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
+from ._queues import QUEUE
+from ._tasks import Tasks
 from ._types import Job, Priority, to_bytes
 
-__all__ = ["make_job"]
+__all__ = ["make_job", "working"]
 
 
 def make_job(
@@ -19,3 +24,18 @@ def make_job(
 ) -> Job:
     """Returns a job to call a handler with. The value is encoded as by `publish`."""
     return Job(topic, 0, 0, datetime.now(UTC), priority, key, headers or {}, to_bytes(value), False, attempt)
+
+
+@contextlib.contextmanager
+def working(app: Tasks, queue: str = "default") -> Iterator[None]:
+    """Runs the tasks of a queue on a thread, so that they see the test's mocks."""
+    queues = app._queues
+    queues.prepare(queue)
+    stop = threading.Event()
+    with ThreadPoolExecutor(1) as thread:
+        worker = thread.submit(queues.client.work, queues.topic(queue), QUEUE, app._run, stop=stop)
+        try:
+            yield
+        finally:
+            stop.set()
+            worker.result()

@@ -208,7 +208,3 @@ class ChildProcesses(unittest.TestCase):
         self.assertEqual([m.headers["tenant"] for m in blocking.read(self.topic).messages], ["acme"] * 4)
         self.assertIsNone(message.headers)
         self.assertRaises(MillraceError, blocking.publish, "not a name!", "a")
-
-
-if __name__ == "__main__":
-    unittest.main()

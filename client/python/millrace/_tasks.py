@@ -1,0 +1,199 @@
+"""Tasks: functions whose calls are jobs."""
+
+import asyncio
+import contextvars
+import functools
+import inspect
+import re
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
+
+from ._async import AsyncClient
+from ._client import Client
+from ._durations import Duration
+from ._outcome import AsJSON
+from ._queues import DEFAULTS, QUEUE, PublishOptions, Queues, Settings, TaskCall, result_of
+from ._runner import check_handler
+from ._types import Job, Published, Status
+
+P = ParamSpec("P")
+R = TypeVar("R", covariant=True)
+T = TypeVar("T")
+
+running_job = contextvars.ContextVar[Job]("the job of a running task")
+
+
+def current_job() -> Job:
+    """Returns the job of the task that a worker is running, or raises LookupError."""
+    return running_job.get()
+
+
+class Tasks:
+    """The tasks of an application. `queues` has queue settings by name, such as {"mail": {"rate": "5/s"}}."""
+
+    def __init__(
+        self, client: Client | None = None, *, prefix: str = "tasks", queues: Mapping[str, Settings] | None = None
+    ) -> None:
+        if not isinstance(client, Client | None):
+            raise TypeError("Tasks takes a Client, also in async code")
+        self._queues = Queues(client or Client(), prefix, queues or {}, DEFAULTS)
+        self._queue_names = set(queues or ())
+        self._functions: dict[str, Callable[..., object]] = {}
+
+    @overload
+    def task(self, function: Callable[P, T], /) -> "Task[P, T]": ...
+
+    @overload
+    def task(
+        self,
+        function: None = None,
+        /,
+        *,
+        name: str | None = None,
+        queue: str = "default",
+        **options: Unpack[PublishOptions],
+    ) -> Callable[[Callable[P, T]], "Task[P, T]"]: ...
+
+    def task(
+        self,
+        function: Callable[..., object] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        queue: str = "default",
+        **options: Unpack[PublishOptions],
+    ) -> object:
+        """Registers a function, by default as module.function. The other options are those of `publish`."""
+
+        def register(function: Callable[P, T]) -> Task[P, T]:
+            check_handler(function)
+            task = Task(self, function, name or _name_of(function), queue, options)
+            if task.name in self._functions:
+                raise ValueError(f"a task named {task.name!r} is already registered")
+            self._functions[task.name] = function
+            self._queue_names.add(queue)
+            return task
+
+        return register if function is None else register(function)
+
+    def handle(self, id: str) -> "TaskHandle[Any]":
+        """Returns the handle with this `id`, in any process."""
+        match = re.fullmatch(r"(.+):(\d+):(\d+):(?:(\d+)|t(\d+))", id)
+        if not match:
+            raise ValueError(f"{id!r} is not the ID of a handle")
+        offset, ticket = (None if number is None else int(number) for number in match.group(4, 5))
+        return TaskHandle(self._queues, match[1], Published(int(match[3]), offset, ticket, match[2]))
+
+    def _run(self, job: Job) -> object:
+        call = TaskCall.decode(job.value)
+        running_job.set(job)  # each job has its own context
+        result = call.find(self._functions)(*call.args, **call.kwargs)
+        return _as_json(result) if inspect.isawaitable(result) else AsJSON(result)
+
+
+def _name_of(function: Callable[..., object]) -> str:
+    """A script has the name under which the worker imports it."""
+    module: str | None = function.__module__
+    if module == "__main__":
+        script = inspect.unwrap(function).__globals__
+        spec = script.get("__spec__")
+        module = spec.name if spec else inspect.getmodulename(script.get("__file__", "")) or module
+    return f"{module}.{function.__qualname__}"
+
+
+def _signature(function: Callable[..., object]) -> inspect.Signature:
+    """A decorator may supply arguments, and an annotation may name what only a type checker imports."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, follow_wrapped=False, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function, follow_wrapped=False)
+
+
+async def _as_json(result: Awaitable[object]) -> AsJSON:
+    return AsJSON(await result)
+
+
+class Task(Generic[P, R]):
+    """A registered function. Calling it runs it here and now."""
+
+    def __init__(self, app: Tasks, function: Callable[P, R], name: str, queue: str, options: PublishOptions) -> None:
+        if unknown := options.keys() - PublishOptions.__optional_keys__:
+            raise TypeError(f"unknown option: {', '.join(sorted(unknown))}")
+        functools.update_wrapper(self, function, updated=())
+        self.name = name
+        self.queue = queue
+        self._app = app
+        self._function = function
+        self._signature = _signature(function)
+        self._options = options
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return self._function(*args, **kwargs)
+
+    def using(self, *, queue: str | None = None, **options: Unpack[PublishOptions]) -> "Task[P, R]":
+        """Returns this task with other options."""
+        return Task(self._app, self._function, self.name, queue or self.queue, self._options | options)
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskHandle[R]":
+        """Stores a call. Arguments that do not fit the function, or are not JSON, raise TypeError."""
+        self._signature.bind(*args, **kwargs)
+        queues = self._app._queues
+        published = queues.enqueue(self.queue, TaskCall(self.name, args, kwargs, {}), **self._options)
+        return TaskHandle(queues, self.queue, published)
+
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskHandle[R]":
+        return await asyncio.to_thread(self.enqueue, *args, **kwargs)
+
+
+@dataclass(frozen=True)
+class TaskHandle(Generic[R]):
+    """One enqueued call."""
+
+    _queues: Queues = field(repr=False)
+    queue: str
+    published: Published
+
+    @property
+    def id(self) -> str:
+        """Text for `Tasks.handle`."""
+        at = self.published
+        position = f"t{at.ticket}" if at.offset is None else at.offset
+        return f"{self.queue}:{at.topic_id}:{at.partition}:{position}"
+
+    def _job(self) -> tuple[str, str, Published]:
+        return self._queues.topic(self.queue), QUEUE, self.published
+
+    def status(self) -> Status:
+        return self._queues.client.status(*self._job())
+
+    def cancel(self) -> Status:
+        """Cancels the call unless it has ended, and returns its status."""
+        return self._queues.client.cancel(*self._job())
+
+    @overload
+    def result(self: "TaskHandle[Coroutine[Any, Any, T]]", timeout: Duration | None = None) -> T: ...
+
+    @overload
+    def result(self, timeout: Duration | None = None) -> R: ...
+
+    def result(self, timeout: Duration | None = None) -> object:
+        """Waits for the result. Raises TaskFailed, ResultUnavailable or TimeoutError."""
+        return result_of(self._queues.client.wait(*self._job(), timeout=timeout))
+
+    async def astatus(self) -> Status:
+        return await asyncio.to_thread(self.status)
+
+    async def acancel(self) -> Status:
+        return await asyncio.to_thread(self.cancel)
+
+    @overload
+    async def aresult(self: "TaskHandle[Coroutine[Any, Any, T]]", timeout: Duration | None = None) -> T: ...
+
+    @overload
+    async def aresult(self, timeout: Duration | None = None) -> R: ...
+
+    async def aresult(self, timeout: Duration | None = None) -> object:
+        return result_of(await AsyncClient._sharing(self._queues.client).wait(*self._job(), timeout=timeout))

@@ -1,0 +1,5 @@
+"""A backend for django.tasks. As an installed app, it adds the command millrace_worker."""
+
+from ._backend import Backend
+
+__all__ = ["Backend"]

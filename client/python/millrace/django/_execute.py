@@ -1,0 +1,100 @@
+"""Runs Django's tasks in a worker."""
+
+import contextlib
+import traceback
+
+import django
+from django import db
+from django.core.management.base import CommandError
+from django.tasks import TaskContext, TaskResultStatus, task_backends
+from django.tasks.base import TaskError
+from django.tasks.signals import task_finished, task_started
+from django.utils import timezone
+from django.utils.json import normalize_json
+
+from .._command import configure_logging
+from .._errors import Dead, MillraceError, Release, Snooze
+from .._http import topic_path
+from .._outcome import AsJSON, set_reason
+from .._queues import QUEUE, TaskCall
+from .._tasks import running_job
+from .._types import Job, Published
+from ._backend import Backend
+from ._lookup import ID_HEADER, ResultID, get, trace
+from ._result import Result, class_path, local_time, to_reason
+
+
+def load(alias: str) -> Backend:
+    backend = task_backends[alias] if alias in task_backends.settings else None
+    if not isinstance(backend, Backend):
+        raise CommandError(f'TASKS[{alias!r}]["BACKEND"] is not millrace.django.Backend')
+    backend._tasks()
+    configure_logging()
+    return backend
+
+
+def set_up_process(alias: str) -> None:
+    django.setup()
+    load(alias)
+
+
+def run(alias: str, worker: str, job: Job) -> AsJSON:
+    backend = load(alias)
+    call = TaskCall.decode(job.value)
+    queue = job.topic.removeprefix(backend._queues.topic(""))
+    id = ResultID.of(queue, job.partition, job.offset, str(job.headers.get(ID_HEADER, "")), call)
+    result = backend._result(id, call)
+    result.update(status=TaskResultStatus.RUNNING, enqueued_at=local_time(job.timestamp.timestamp()))
+    if job.attempt > 1 or id.deferred:
+        with contextlib.suppress(MillraceError):  # the task can run without its history
+            result.add_history(trace(backend._queues.client, job.topic, Published(job.partition, job.offset))[1])
+    result.add_attempt(job.attempt, worker, timezone.now())
+    running_job.set(job)
+    _close_stale_connections()
+    try:
+        return AsJSON(_call(backend, result, job))
+    finally:
+        db.reset_queries()
+        db.close_old_connections()
+
+
+def _close_stale_connections() -> None:
+    db.close_old_connections()
+    # Without CONN_HEALTH_CHECKS, Django would find a broken persistent connection only by failing a job on it.
+    for connection in db.connections.all(initialized_only=True):
+        if connection.connection is not None and not connection.is_usable():
+            connection.close()
+
+
+def _call(backend: Backend, result: Result, job: Job) -> object:
+    context: list[object] = [TaskContext(task_result=result)] if result.task.takes_context else []
+    try:
+        task_started.send(type(backend), task_result=result)
+        value = _normalize(result.task.call(*context, *result.args, **result.kwargs))
+    except BaseException as error:
+        result.update(status=TaskResultStatus.READY)
+        if not isinstance(error, Release | Snooze):
+            set_reason(error, to_reason(error))
+            result.errors.append(TaskError(exception_class_path=class_path(error), traceback=traceback.format_exc()))
+            if isinstance(error, Dead) or _is_last_attempt(backend, job):
+                result.update(status=TaskResultStatus.FAILED, finished_at=timezone.now())
+        task_finished.send_robust(type(backend), task_result=result)  # here, because receivers read sys.exc_info()
+        raise
+    result.update(status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
+    task_finished.send_robust(type(backend), task_result=result)  # a failing receiver must not repeat the task
+    return value
+
+
+def _normalize(value: object) -> object:
+    try:
+        return normalize_json(value)
+    except (TypeError, ValueError, RecursionError) as error:  # Django counts it as a failure, which no retry cures
+        raise Dead(f"the return value is not JSON: {error}") from error
+
+
+def _is_last_attempt(backend: Backend, job: Job) -> bool:
+    try:
+        queue = get(backend._queues.client, topic_path(job.topic, "queues", QUEUE), {"partial": "true"})
+    except MillraceError:
+        return True  # a needless report of a failure does less harm than a missing one
+    return 0 < int(queue["settings"]["max_attempts"]) <= job.attempt

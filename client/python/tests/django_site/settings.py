@@ -1,0 +1,16 @@
+import os
+
+INSTALLED_APPS = ["millrace.django", "django_site"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "CONN_MAX_AGE": None}}
+SIGNALS_FILE = os.environ.get("SIGNALS_FILE", os.devnull)
+TASKS = {
+    "default": {
+        "BACKEND": "millrace.django.Backend",
+        "QUEUES": ["default", "idle"],
+        "OPTIONS": {
+            "PREFIX": "site",
+            "HOOK": "test_processes.Tenants",
+            "QUEUE_SETTINGS": {"default": {"max_attempts": 2, "backoff_min": 0}},
+        },
+    }
+}

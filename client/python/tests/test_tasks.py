@@ -1,0 +1,194 @@
+"""Tasks, their command, the pytest fixtures and the recipe for OpenTelemetry. It is also the worker's module."""
+
+import asyncio
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, assert_type
+from uuid import uuid4
+
+import pytest
+from test_processes import until
+
+import millrace
+from millrace import Client, ResultUnavailable, TaskFailed, Tasks
+from millrace.testing import working
+
+WORKER = Path(sys.executable).with_name("millrace-worker")
+HERE = Path(__file__).parent
+pytestmark = pytest.mark.usefixtures("millrace_client")
+app = Tasks(queues={"once": {"max_attempts": 1}})
+
+
+@app.task
+def add(a: int, b: int = 0) -> int:
+    return a + b
+
+
+@app.task(name="echo")
+async def echo(value: object) -> object:
+    return value
+
+
+@app.task(queue="once")
+async def parent() -> int:
+    return os.getppid()
+
+
+@app.task(queue="once")
+def hang(file: str) -> None:
+    Path(file).write_text("started")
+    millrace.current_job().cancelled.wait()
+    Path(file).write_text("told")
+
+
+@contextmanager
+def running(*command: str | Path) -> Iterator[int]:
+    with subprocess.Popen(command, cwd=HERE) as worker:
+        try:
+            yield worker.pid
+        finally:
+            worker.terminate()
+    assert worker.returncode == 0
+
+
+def test_results() -> None:
+    early = add.enqueue(1, b=2)
+    assert early.status().state == "ready"
+    with pytest.raises(TimeoutError):
+        early.result(0)
+
+    async def round_trip() -> int:
+        return await (await add.aenqueue(4)).aresult(60)
+
+    with working(app):
+        assert assert_type(early.result(60), int) == app.handle(early.id).result(60) == add(1, 2)
+        assert app.handle(add.using(delay=0.05).enqueue(7).id).result(60) == 7
+        assert asyncio.run(round_trip()) == 4
+        for value in None, "", "null", "12", {"é": [1.5]}:
+            assert echo.enqueue(value).result(60) == value
+        with pytest.raises(ResultUnavailable, match="2002 bytes"):
+            echo.enqueue("x" * 2000).result(60)
+
+
+def test_bad_calls_store_nothing(millrace_client: Client) -> None:
+    # mypy reports a needless ignore, so these also show that it checks the calls.
+    with pytest.raises(TypeError, match="missing"):
+        add.enqueue()  # type: ignore[call-arg]
+    with pytest.raises(TypeError, match="UUID"):
+        add.using(delay=1).enqueue(uuid4())  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="countdown"):
+        add.using(countdown=1)  # type: ignore[call-arg]
+    with pytest.raises(TypeError, match="takes a Client"):
+        Tasks(millrace.AsyncClient())  # type: ignore[arg-type]
+    with pytest.raises(ValueError, match="already registered"):
+        app.task(name="echo")(until)
+    with pytest.raises(ValueError):
+        app.handle("default:1")
+    assert "tasks.default" not in str(millrace_client.request("GET", "/v1/topics"))
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
+def test_annotations_are_not_evaluated() -> None:
+    exec("@task(name='f')\ndef f(a: NotImported): ...\nf.enqueue(1)", {"task": Tasks().task})
+
+
+def test_only_registered_tasks_run(millrace_client: Client) -> None:
+    values = [{"task": "os.getpid"}, b"\x80\x04K\x01.", [], {"task": "echo", "args": "a"}, {"task": 1}]
+    unknown, *malformed = millrace_client.publish_many("tasks.default", values)
+    deployed = Tasks(queues={"default": {"backoff_min": 0.1}})
+    with working(deployed):
+        for job in malformed:
+            status = millrace_client.wait("tasks.default", "workers", job, timeout=60)
+            assert (status.state, status.attempts) == ("dead", 1)
+        assert "not registered" in str(millrace_client.status("tasks.default", "workers", unknown).error)
+        deployed.task(name="os.getpid")(lambda: "new")
+        assert millrace_client.wait("tasks.default", "workers", unknown, timeout=60).result == '"new"'
+
+
+def test_a_script_enqueues_under_its_module_name(millrace_client: Client, tmp_path: Path) -> None:
+    script = tmp_path / "mail.py"
+    script.write_text("import millrace\n@millrace.Tasks().task\ndef send(to): ...\nsend.enqueue('a')")
+    subprocess.run([sys.executable, script], check=True)
+    assert millrace_client.read("tasks.default").messages[0].json() == {
+        "task": "mail.send",
+        "args": ["a"],
+        "kwargs": {},
+    }
+
+
+def test_the_command_serves_several_queues(millrace_client: Client, tmp_path: Path) -> None:
+    def settings(queue: str) -> Any:
+        return millrace_client.request("GET", f"/v1/topics/tasks.{queue}/queues/workers")["settings"]
+
+    file = tmp_path / "file"
+    hung = hang.enqueue(str(file))
+    millrace_client.ensure_queue("tasks.once", "workers", visibility=3, max_attempts=9, backoff_max="2h")
+    with running(WORKER, "test_tasks", "--concurrency", "1", "--max-memory", "1GiB") as pid:
+        until(file.exists)
+        assert add.enqueue(1).result(60) == 1
+        assert hung.cancel().state == "cancelled"
+        with pytest.raises(TaskFailed, match="cancelled"):
+            hung.result(60)
+        assert assert_type(parent.enqueue().result(60), int) == pid
+        assert file.read_text() == "told"
+    assert settings("default").items() >= {"retain": "yes", "max_attempts": "20", "backoff_max": "1h"}.items()
+    assert settings("once").items() >= {"retain": "yes", "max_attempts": "1", "backoff_max": "2h"}.items()
+
+
+def test_the_command_with_threads(tmp_path: Path) -> None:
+    other = add.enqueue(1)
+    with running(sys.executable, "-m", "millrace", "test_tasks:app", "--threads", "--queue=once=2", "--timeout=0.1"):
+        assert parent.using(job_timeout=60).enqueue().result(60) == os.getpid()
+        with pytest.raises(TaskFailed, match="timed out"):
+            hang.enqueue(str(tmp_path / "file")).result(60)
+    assert other.status().state == "ready"
+
+
+@pytest.mark.parametrize(
+    ("args", "error"),
+    [
+        ("json", "0 Tasks objects"),
+        ("test_tasks --queue a=0", "invalid queue"),
+        ("test_tasks --queue a,b", "BAD_NAME"),
+        ("test_tasks --timeout -1", "invalid duration"),
+        ("test_tasks --max-memory 500", "500MiB"),
+        ("test_tasks --threads --max-jobs 1", "cannot be used with --threads"),
+    ],
+)
+def test_bad_command_lines(args: str, error: str) -> None:
+    worker = subprocess.run([WORKER, *args.split()], cwd=HERE, capture_output=True, text=True, timeout=60)
+    assert worker.returncode and error in worker.stderr and "Traceback" not in worker.stderr
+
+
+def test_opentelemetry() -> None:
+    from opentelemetry import trace
+    from opentelemetry.sdk.trace import TracerProvider
+    from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+    from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+    from tracing import Tracing, tracer
+
+    assert (HERE.parent / "examples/tracing.py").read_text() in (HERE.parent / "README.md").read_text()
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    trace.set_tracer_provider(provider)
+    traced = Tasks(Client(hook=Tracing()))
+
+    @traced.task
+    async def fail() -> None:
+        tracer.start_span("query").end()
+        raise millrace.Dead("no")
+
+    with working(traced), tracer.start_as_current_span("request"), pytest.raises(TaskFailed):
+        asyncio.run(fail.aenqueue()).result(60)
+    spans = {span.context.span_id: span for span in exporter.get_finished_spans() if span.context}
+    assert {
+        span.name: (spans[span.parent.span_id].name, span.status.is_ok) for span in spans.values() if span.parent
+    } == {
+        "send tasks.default": ("request", True),
+        "process tasks.default": ("send tasks.default", False),
+        "query": ("process tasks.default", True),
+    }
