@@ -1,4 +1,4 @@
-"""Measures the TypeScript and Python clients beside BullMQ and dramatiq. make client-figures prepares and runs it."""
+"""Measures the TypeScript and Python clients beside BullMQ, dramatiq and Celery. make client-figures runs it."""
 
 import argparse
 import contextlib
@@ -36,6 +36,7 @@ TITLES = {
     "enqueue": "enqueue, {} at a time",
     "bulk": "enqueue lists of 1,000",
     "work": "work, {} at a time",
+    "tasks": "empty tasks, {} processes",
     "result": "enqueue and await the result",
 }
 
@@ -149,14 +150,17 @@ def measure(binary: str, only: str | None, deadline: float) -> str:
     millrace = start_millrace(binary, data)
     redis = [start_redis(mode, data) for mode in ("always", "everysec")]
     comparisons = []
-    if only != "python":
+    if only in (None, "typescript"):
         sides = [Side("node", HERE / "load.mjs", url) for url in [millrace, *redis]]
         comparisons.append(Comparison(TYPESCRIPT_LOADS, {"TypeScript": sides[0]}, "BullMQ", sides[1:]))
-    if only != "typescript":
+    if only in (None, "python"):
         script = [sys.executable, HERE / "load.py"]
         ours = {f"Python, `{name}`": Side(*script, name, millrace) for name in ("Client", "AsyncClient")}
         peers = [Side(*script, "dramatiq", url) for url in redis]
         comparisons.append(Comparison(PYTHON_LOADS, ours, "dramatiq", peers))
+    if only in (None, "tasks"):
+        sides = [Side(sys.executable, HERE / "load_tasks.py", url) for url in [millrace, *redis]]
+        comparisons.append(Comparison([("tasks", 4)], {"Python, `millrace-worker`": sides[0]}, "Celery", sides[1:]))
     for number in range(MAX_ROUNDS + 1):
         began = time.monotonic()
         for comparison in comparisons:
@@ -175,8 +179,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("millrace", help="the broker's binary")
     parser.add_argument("--page", type=Path, help="a Markdown page whose tables are replaced")
-    parser.add_argument("--only", choices=["python", "typescript"])
-    parser.add_argument("--seconds", type=float, default=200, help="no round starts that would end later")
+    parser.add_argument("--only", choices=["python", "tasks", "typescript"])
+    parser.add_argument("--seconds", type=float, default=240, help="no round starts that would end later")
     args = parser.parse_args()
     if args.page and not BLOCK.search(args.page.read_text()):
         parser.error(f"{args.page} has no block <!-- clients: generated -->")
