@@ -17,7 +17,7 @@ var helpTopics = []cli.Topic{
 		"2026-11-30T10:00:00Z, '2026-11-30 10:00', 2026-11-30 or now: the first message appended at or after that time. " +
 		"Without a zone it is UTC. A leading @ is allowed.\n" +
 		"@1796000000: the same as a Unix time in seconds; 13, 16 or 19 digits are milliseconds, microseconds or nanoseconds. Without the @ a number is an offset."},
-	{Name: "values", Summary: "How to write durations, sizes and booleans", Text: valuesHelp},
+	{Name: "values", Summary: "How to write durations, sizes, rates and booleans", Text: valuesHelp},
 	{Name: "format", Summary: "How consume -f prints a message", Text: "" +
 		parse.FormatLetters + ".\n" +
 		"No newline is added, so end a format with \\n: consume orders -f '%o %k %s\\n'. Without -f, the value and a newline " +
@@ -30,4 +30,6 @@ const valuesHelp = "Values are written the same way in the configuration, the en
 	"Months and years are refused, and so is 1M, which could be a minute or a month.\n" +
 	"Sizes: 4096, 64KiB, 1.5GiB, 1Gi, 10MB. K, Ki and KiB are 1024 bytes and kB is 1000; likewise M, G and T. Fractions are rounded down to whole bytes.\n" +
 	"Counts: 1000, 1_000_000, 10k, 1.5M. A comma is refused in every number.\n" +
+	"Rates of queues: 5/s, 100/m, 1k/h, 30/10s, '5 per second', or 0 for no limit. A rate is rounded down to a whole number for each day, " +
+	"and refused if that takes away more than a tenth, as for 13/w.\n" +
 	"Booleans: on, true, yes or 1; off, false, no or 0. A flag that needs no value takes one after =, as in --quiet=no."

@@ -9,8 +9,8 @@ import (
 	"unicode"
 )
 
-// Rate reads 0, or a number for each period: 5/s, 100/min, 0.5/s, 30/10s. It returns the number for each day, rounded
-// down.
+// Rate reads 0, or a number for each period: 5/s, 100/min, 0.5/s, 30/10s, 1k/h, 5 per second. It returns the number
+// for each day, rounded down, and refuses a rate that would lose more than a tenth by that.
 func Rate(text string) (perDay uint64, err error) {
 	text = strings.TrimSpace(text)
 	if text == "0" {
@@ -20,10 +20,20 @@ func Rate(text string) (perDay uint64, err error) {
 	if err != nil {
 		return 0, notARate(err)
 	}
-	rest, found := strings.CutPrefix(strings.TrimSpace(rest), "/")
+	words := strings.Fields(rest)
+	for i, word := range words {
+		if Word(word) == "per" {
+			words[i] = "/"
+		}
+	}
+	unit, rest, found := strings.Cut(strings.Join(words, " "), "/")
 	rest = strings.TrimSpace(rest)
 	if !found || rest == "" {
 		return 0, notARate(errors.New("it has no period"))
+	}
+	factor := countUnits[Word(unit)]
+	if factor == 0 {
+		return 0, notARate(fmt.Errorf("unknown unit %q", unit))
 	}
 	if unicode.IsLetter(rune(rest[0])) {
 		rest = "1" + rest
@@ -35,12 +45,17 @@ func Rate(text string) (perDay uint64, err error) {
 	if period == 0 {
 		return 0, notARate(errors.New("its period is 0"))
 	}
-	daily, _ := scale(n.Quo(n, big.NewRat(int64(period), 1)), int64(24*time.Hour))
+	n.Mul(n, big.NewRat(factor, 1))
+	n.Mul(n, big.NewRat(int64(24*time.Hour), int64(period)))
+	daily, _ := scale(n, 1)
+	exact, _ := n.Float64()
 	switch {
 	case daily.Sign() == 0: // 0/s reads like a pause, but would remove the limit
 		return 0, notARate(errors.New("it is less than 1/d"))
 	case !daily.IsUint64():
 		return 0, notARate(errors.New("it is too large"))
+	case float64(daily.Uint64()) < 0.9*exact:
+		return 0, notARate(fmt.Errorf("it is %.2f/d, and a rate is a whole number for each day: choose %d/d or %d/d", exact, daily, daily.Uint64()+1))
 	}
 	return daily.Uint64(), nil
 }
