@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -531,3 +532,6 @@ func (t *Topic) extendSubscriptions(more []*Partition) error {
 	}
 	return nil
 }
+
+// UseQueuePeers implements seam.Internals.
+func (b internals) UseQueuePeers(peers seam.QueuePeers) { partition.UseQueuePeers(b.rt, peers) }

@@ -239,8 +239,8 @@ func TestPoolJobThatKillsItsWorkerSparesOtherJobs(t *testing.T) {
 	}
 }
 
-// Jobs that were lost with a worker come back together. Here the fatal one always kills the process before the
-// goroutines of the others get to run.
+// Jobs that were lost with a worker come back together. Here the fatal one always kills the process while the others
+// are running.
 func TestPoolJobsThatWereLostTogetherGetTheirLastAttemptsOneByOne(t *testing.T) {
 	for _, partitions := range []int{1, 4} {
 		runSubtest(t, strconv.Itoa(partitions), func(t *testing.T) {
@@ -253,17 +253,17 @@ func TestPoolJobsThatWereLostTogetherGetTheirLastAttemptsOneByOne(t *testing.T) 
 			for range 6 {
 				p := q.start(4, func(_ context.Context, p *workerProcess, d *client.Delivery) error {
 					if string(d.Value) == "fatal" {
-						<-time.After(5 * poolRoundTrip)
+						<-time.After(300 * time.Millisecond)
 						p.cut()
 					} else {
-						<-time.After(10 * poolRoundTrip)
+						<-time.After(600 * time.Millisecond)
 						if !p.down.Load() {
 							log.add(d)
 						}
 					}
 					return nil
 				})
-				testenv.Sleep(time.Second)
+				testenv.Sleep(4 * time.Second)
 				p.stop()
 				testenv.Sleep(time.Minute)
 			}

@@ -142,8 +142,8 @@ func Visibility(d time.Duration) QueueOption { return durationSetting(protocol.S
 // maximum is 255, and 0 means no limit.
 func MaxAttempts(n int) QueueOption { return countSetting(protocol.SettingMaxAttempts, n) }
 
-// Rate limits the deliveries to all workers together to n for each period, spread evenly over time and over the
-// partitions. It ranges from one a day to a million a second; n = 0 means no limit. Every node must be newer than 0.3.0.
+// Rate limits the deliveries to all workers together to n for each period, spread evenly over time.
+// It ranges from one a day to a million a second; n = 0 means no limit. Every node must be newer than 0.3.0.
 func Rate(n int, period time.Duration) QueueOption {
 	if n == 0 {
 		return setting(protocol.SettingRate, 0)

@@ -63,7 +63,7 @@ var QueueSettings = []SettingSpec{
 	{SettingStrictLanes, "strict_lanes", "count", 0, 0, 1, "weighted", "a lower lane waits while a higher one has messages"},
 	{SettingLeaseCommitted, "lease_committed", "count", 0, 0, 1, "no", "a message is delivered only after its lease is as durable as the topic"},
 	{SettingDeadExpired, "dead_expired", "count", 0, 0, 1, "no", "dead-letter messages that expire or that retention removes; retention waits for their letters"},
-	{SettingRate, "rate", "per day", 0, 0, 1_000_000 * 24 * 3600, "no limit", "deliveries to all workers together, such as 5/s or 100/m, divided equally among the partitions"},
+	{SettingRate, "rate", "per day", 0, 0, 1_000_000 * 24 * 3600, "no limit", "deliveries to all workers together, such as 5/s or 100/m"},
 	{SettingFair, "fair", "count", 0, 0, 1, "no", "the keys of a partition take turns, so that one key's backlog does not delay the others"},
 	{SettingKeyInFlight, "key_in_flight", "count", 0, 0, 1_000_000, "no limit", "messages of one key that are leased or retrying at a time"},
 	{SettingLatest, "latest", "count", 0, 0, 1, "no", "a message replaces the older ready messages of its key"},

@@ -12,6 +12,8 @@ type Filter struct {
 	// Detached gives each message a lease of its own. It also exempts first deliveries from Prefetch: with one attempt,
 	// a consumer that cannot say how many workers are idle would otherwise never get a batch.
 	Detached bool
+	// Isolation is read and updated by the call; nil = any messages may share a worker.
+	Isolation *Isolation
 }
 
 // Outcome reports what a call of LeaseFiltered encountered.
@@ -65,8 +67,8 @@ func (q *Queue) nextIsLastAttempt(attempts uint16) bool {
 	return q.c.MaxAttempts > 0 && attempts >= q.c.MaxAttempts-1
 }
 
-// admit reports whether the filter allows p to be leased, and may shorten p. A refusal ends the call.
-func (q *Queue) admit(g *leaseCall, p *piece) bool {
+// passesFilter reports whether the filter allows p to be leased, and may shorten p. A refusal ends the call.
+func (q *Queue) passesFilter(g *leaseCall, p *piece) bool {
 	if g.filter.Detached {
 		p.end = p.base + 1
 	}

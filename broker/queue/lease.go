@@ -173,6 +173,10 @@ func (q *Queue) grantFrom(g *leaseCall, lane protocol.Lane, most int) {
 
 // grantPiece leases p to the consumer. It extends the lane's last lease of this call if p continues that lease.
 func (q *Queue) grantPiece(g *leaseCall, p *piece) {
+	if q.conflicts(g, p) {
+		q.postpone(g, p)
+		return
+	}
 	n := p.end - p.base
 	q.detach(p)
 	q.advanceCursor(p.lane, p.base, p.end)

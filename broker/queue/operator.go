@@ -88,6 +88,7 @@ func (q *Queue) LastFailure(offset uint64) (Failure, bool) {
 func (q *Queue) RecallError(offset uint64, text string) {
 	if old, ok := q.history[offset]; ok && !old.known {
 		old.reason, old.known = truncate(text, maxError), true
+		old.lost = text == ReasonLost
 		q.history[offset] = old
 	}
 }

@@ -74,7 +74,7 @@ func TestALastAttemptComesAloneAndIsNotPassedOver(t *testing.T) {
 	})
 }
 
-func TestLastAttemptsAfterALostLeaseStartOneByOne(t *testing.T) {
+func TestLastAttemptsOfSQSClientsAreOnlySpaced(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 3)
 		a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"max_attempts":2}}`)
@@ -85,7 +85,7 @@ func TestLastAttemptsAfterALostLeaseStartOneByOne(t *testing.T) {
 		starts := map[time.Time]bool{}
 		for range 5 {
 			threads.Go(func() {
-				a.ok("POST"+q+"/receive?wait=1m").has("messages.*.attempt", "2")
+				a.ok("POST"+q+"/receive?wait=1m&consumer=sqs+10.0.0.7").has("messages.*.attempt", "2")
 				mu.Lock()
 				defer mu.Unlock()
 				starts[time.Now().Truncate(50*time.Millisecond)] = true

@@ -39,7 +39,8 @@ const (
 	LevelJobIndex        Level = 3 // the stored index of jobs
 	LevelSharedLetters   Level = 3 // removing a dead letter from both SQS and millrace dlq
 
-	LevelJobControl Level = 4 // the queue settings fair, key_in_flight, latest, quiet and retain, and MESSAGE_CANCEL
+	LevelSharedRates Level = 4 // no new command: the partitions of a queue draw on one token bucket
+	LevelJobControl  Level = 4 // the queue settings fair, key_in_flight, latest, quiet and retain, and MESSAGE_CANCEL
 )
 
 // The levels of topic names and key hashes.

@@ -105,13 +105,20 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 func (c *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Grant, wait uint64, err error) {
 	q := c.queue
 	p := q.part
+	drawn := c.drawTokens(credit)
+	defer q.returnTokens(&drawn)
 	log, err := c.openForLease()
 	if err != nil {
 		return dst, 0, err
 	}
 	st := &p.state
 	seen := q.advanceAndExpire(log, st.now)
-	grants, wait, met, err := c.lease(log, credit, queue.Filter{}, dst)
+	if drawn.tokens == 0 && q.sharesRate() {
+		if ready, _ := q.leasable(c.options.Consumer); highestLane(&ready) < protocol.Lanes { // since the draw
+			q.limiter.holdBack(st.now, 0)
+		}
+	}
+	grants, wait, met, err := c.lease(log, credit, &drawn, queue.Filter{}, dst)
 	more := q.machine.Ready() > 0
 	empty := err == nil && len(grants) == len(dst)
 	q.notifier.saw(seen.Offset)
@@ -148,15 +155,23 @@ func (c *Consumer) openForLease() (*storage.Log, error) {
 	return nil, err
 }
 
+// consumerShare divides the ready messages equally among the consumers that wait. state.mu is held.
+func (q *queueState) consumerShare() uint64 {
+	others := uint64(q.waiting.Len() + q.notifier.turns)
+	return max(1, (q.machine.Ready()+others)/(others+1))
+}
+
 // lease leases the messages that filter allows, and appends the records. state.mu is held.
-func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst []protocol.Grant) (_ []protocol.Grant, wait uint64, met queue.Outcome, _ error) {
+func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter queue.Filter, dst []protocol.Grant) (_ []protocol.Grant, wait uint64, met queue.Outcome, _ error) {
 	q := c.queue
 	p := q.part
 	st := &p.state
-	credit = min(credit, q.allowance())
-	others := uint64(q.waiting.Len() + q.notifier.turns)
-	share := (q.machine.Ready() + others) / (others + 1) // an equal share for each waiting consumer
-	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Credit: int(min(uint64(credit), max(share, 1))),
+	if q.sharesRate() {
+		credit = min(credit, drawn.tokens)
+	} else {
+		credit = min(credit, q.allowance())
+	}
+	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Credit: int(min(uint64(credit), q.consumerShare())),
 		Term: p.writer.Term(), Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), Ascending: c.options.Ascending, From: c.next}
 	filter.Detached = c.options.Detached
 	for round, again := 1, true; again; round++ {
@@ -193,7 +208,8 @@ func (c *Consumer) lease(log *storage.Log, credit int, filter queue.Filter, dst 
 		index = 0
 	}
 	if limited {
-		q.limiter.spend(st.leases.Grants, index, st.now)
+		q.limiter.spend(st.leases.Grants, drawn, index, st.now)
+		drawn.keepTurn = len(st.leases.Grants) == 0 && met&queue.MetLastAttempt != 0
 	}
 	return append(dst, st.leases.Grants...), index, met, nil
 }

@@ -70,6 +70,9 @@ func (q *queueState) atRate(now int64) bool {
 	if !q.limiter.limiting(now) || q.machine.Ready() == 0 {
 		return false
 	}
+	if q.sharesRate() { // it holds back only after an idle worker was refused
+		return true
+	}
 	recent := q.meter.last(1, q.machine.End(), now)
 	allowed := float64(q.limiter.perDay) * recent.length.Hours() / 24 / float64(q.part.topic.Settings().Partitions)
 	return float64(recent.acked+recent.failed+recent.snoozed+q.machine.Counts().Leased+1) >= 0.8*allowed

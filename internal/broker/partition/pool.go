@@ -98,7 +98,35 @@ type PoolResult struct {
 // watches, Wake is called when Request should be called again.
 //
 // Errors: protocol.Fenced, and those of Consumer.Lease.
-func (pc *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (result PoolResult, err error) {
+func (pc *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (PoolResult, error) {
+	c := pc.consumer
+	drawn := c.drawTokens(pc.usableCredit(r))
+	defer c.queue.returnTokens(&drawn)
+	var iso queue.Isolation
+	result, err := pc.request(r, &drawn, &iso, dst)
+	if !iso.Met {
+		return result, err
+	}
+	done := c.checkSuspects(&iso)
+	defer done()
+	return pc.request(r, &drawn, &iso, dst)
+}
+
+// idleOnly reports whether every message is treated like a last attempt, which clients request only for an idle worker.
+// With a rate, prefetched messages could pile up in the client and start in a burst.
+func (pc *PoolConsumer) idleOnly() bool {
+	return pc.consumer.queue.rated.Load() && !pc.consumer.options.Detached
+}
+
+func (pc *PoolConsumer) usableCredit(r PoolRequest) int {
+	if pc.idleOnly() && r.Flags&protocol.CreditPrefetch != 0 {
+		return 0
+	}
+	return r.Credit
+}
+
+// request is one pass of Request. If the first message is a suspect and iso is not checked yet, it only updates iso.
+func (pc *PoolConsumer) request(r PoolRequest, drawn *permit, iso *queue.Isolation, dst []protocol.Grant) (result PoolResult, err error) {
 	c := pc.consumer
 	q := c.queue
 	p := q.part
@@ -117,15 +145,19 @@ func (pc *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (result Poo
 	for l := range protocol.Lanes {
 		filter.Skip[l] = r.Flags&(protocol.CreditSkip<<l) != 0
 	}
-	// Prefetched messages could pile up in the client and start in a burst. So with a rate, every message is treated
-	// like a last attempt, which clients request only for an idle worker.
-	idleOnly, credit := q.limiter.perDay != 0 && !c.options.Detached, r.Credit
-	if idleOnly && filter.Prefetch {
-		credit = 0
+	if c.isolates() {
+		q.isolation = *iso
+		filter.Isolation = &q.isolation
 	}
 	var met queue.Outcome
-	result.Grants, result.Wait, met, err = c.lease(log, credit, filter, dst)
-	if idleOnly {
+	result.Grants, result.Wait, met, err = c.lease(log, pc.usableCredit(r), drawn, filter, dst)
+	if c.isolates() && q.isolation.Met && !iso.Checked && err == nil && len(result.Grants) == len(dst) {
+		*iso = q.isolation
+		st.closeReader()
+		p.unlockState(q)
+		return result, nil
+	}
+	if pc.idleOnly() {
 		met |= queue.MetLastAttempt
 	}
 	q.notifier.saw(seen.Offset)

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -32,10 +33,13 @@ type queueState struct {
 	meter     meter
 	workers   workers
 	limiter   limiter
+	isolation queue.Isolation // scratch, so that a request allocates nothing
+	claims    []claim         // at most one for each consumer
 	checked   expiryCheck
 	worked    logindex.Index // where the log has the failures and the end of each offset
 	changes   *jobChanges    // nil unless a client waits for jobs
 
+	rated           atomic.Bool // it has a rate
 	holdsLetters    atomic.Bool // it is the subscription dead-letters or its twin
 	lettersMayExist atomic.Bool // an earlier attempt may have written the letters of pending messages
 
@@ -43,6 +47,10 @@ type queueState struct {
 
 	loggedRemedy string // guarded by state.mu; see reportDamage
 	damagedAt    int64  // likewise; steady time, 0 = never
+}
+
+func (q *queueState) place() seam.QueuePlace {
+	return seam.QueuePlace{Topic: q.part.topic.Name(), TopicID: q.part.topic.ID(), Generation: q.generation, Partition: q.part.number}
 }
 
 // advanceAndExpire extends the queue to the visible end and applies the topic's TTL. It leaves its decisions in

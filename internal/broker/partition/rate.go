@@ -16,7 +16,8 @@ const (
 	stalledCommit = int64(250 * time.Millisecond)
 )
 
-// limiter is the token bucket for one partition's share of a queue's rate. The zero value is full. It is not logged.
+// limiter is a token bucket: in partition 0 for the whole rate of a queue, and while that cannot be shared, in each
+// partition for an equal part. The zero value is full. It is not logged.
 // Times are ns since 1970. It is guarded by state.mu.
 type limiter struct {
 	perDay uint64 // of the whole queue; 0 = no limit
@@ -26,8 +27,22 @@ type limiter struct {
 	wake    int64 // when the consumers that it last held back may lease
 	waiting bool  // they have not been woken yet
 
+	line       []rateTurn // in partition 0: those that wait for tokens, the first to be served first
+	aloneUntil int64      // when to try the shared bucket again; 0 = it was available
+
 	uncommitted uint64 // the index of a LEASE record whose commit is being timed; 0 = none
 	leasedAt    int64  // when that was appended
+}
+
+func (l *limiter) perSecond() float64 { return float64(l.perDay) / (24 * time.Hour).Seconds() }
+
+func timeToAccrue(tokens, perSecond float64) time.Duration {
+	return time.Duration(math.Ceil(tokens / perSecond * float64(time.Second)))
+}
+
+// holdBack has the scheduler wake the consumers after a wait.
+func (l *limiter) holdBack(now int64, wait time.Duration) {
+	l.wake, l.waiting = now+max(int64(wait), shortestRateWait), true
 }
 
 // fill adds the tokens that have accrued. The bucket holds about half a second's worth, which leaves the other half of
@@ -53,9 +68,11 @@ func (l *limiter) join(created, now int64) {
 }
 
 // spend charges the grants. index is their record if they wait for its commit, and otherwise 0.
-func (l *limiter) spend(grants []protocol.Grant, index uint64, now int64) {
+func (l *limiter) spend(grants []protocol.Grant, drawn *permit, index uint64, now int64) {
 	for i := range grants {
-		l.tokens -= float64(grants[i].Records)
+		shared := min(drawn.tokens, int(grants[i].Records))
+		drawn.tokens -= shared
+		l.tokens -= float64(int(grants[i].Records) - shared)
 	}
 	if l.uncommitted == 0 {
 		l.uncommitted, l.leasedAt = index, now
@@ -68,29 +85,55 @@ func (l *limiter) limiting(now int64) bool { return l.perDay != 0 && now < l.wak
 // shift follows a clock step.
 func (l *limiter) shift(by int64) {
 	l.filled, l.wake, l.leasedAt = l.filled+by, l.wake+by, l.leasedAt+by
+	l.line = nil
+	if l.aloneUntil != 0 {
+		l.aloneUntil += by
+	}
 }
 
-// allowance returns how many messages the rate lets the queue lease now. If that is none, the scheduler will wake its
-// consumers, provided that q is passed to unlockState. state.mu is held.
+// allowance returns how many messages the rate lets the queue lease now; for a shared rate, how many are worth asking
+// for. If that is none, the scheduler will wake its consumers, provided that q is passed to unlockState. state.mu is held.
 func (q *queueState) allowance() int {
 	l, now := &q.limiter, q.part.state.now
 	if l.perDay == 0 {
 		return math.MaxInt
 	}
-	perSecond := float64(l.perDay) / (24 * time.Hour).Seconds() / float64(q.part.topic.Settings().Partitions)
-	l.fill(perSecond, now)
-	if l.uncommitted != 0 {
-		if committed, _ := q.part.DurableIndex(); committed >= l.uncommitted { // the next append reports an error
-			l.uncommitted = 0
-		} else if now-l.leasedAt > stalledCommit {
-			l.tokens = 0
+	stalled := q.commitStalled()
+	if q.sharesRate() {
+		if stalled && now >= l.wake && q.machine.Ready() > 0 {
+			l.holdBack(now, bucketRetry)
 		}
+		l.wake = min(l.wake, now+int64(longestTokenWait)) // it may date from an equal share
+		if now < l.wake {
+			return 0
+		}
+		return math.MaxInt
+	}
+	perSecond := l.perSecond() / float64(q.part.topic.Settings().Partitions)
+	l.fill(perSecond, now)
+	if stalled {
+		l.tokens = 0
 	}
 	if l.tokens < 1 && q.machine.Ready() > 0 {
-		wait := int64(math.Ceil((1 - l.tokens) / perSecond * float64(time.Second)))
-		l.wake, l.waiting = now+max(wait, shortestRateWait), true
+		l.holdBack(now, timeToAccrue(1-l.tokens, perSecond))
+		if l.aloneUntil > now {
+			l.wake = min(l.wake, l.aloneUntil)
+		}
 	}
 	return int(l.tokens)
+}
+
+// commitStalled reports whether a lease has waited for its commit for longer than stalledCommit. state.mu is held.
+func (q *queueState) commitStalled() bool {
+	l := &q.limiter
+	if l.uncommitted == 0 {
+		return false
+	}
+	if committed, _ := q.part.DurableIndex(); committed >= l.uncommitted { // the next append reports an error
+		l.uncommitted = 0
+		return false
+	}
+	return q.part.state.now-l.leasedAt > stalledCommit
 }
 
 // leasable is queue.Queue.Leasable within the allowance. state.mu is held.
@@ -113,5 +156,10 @@ func (q *queueState) next() int64 {
 
 // setSpec changes the queue's definition, but not that of its state machine. state.mu is held.
 func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {
-	q.spec, q.limiter.perDay = spec, spec.Settings.Get(protocol.SettingRate)
+	perDay := spec.Settings.Get(protocol.SettingRate)
+	if perDay != q.limiter.perDay {
+		q.limiter.wake = 0
+	}
+	q.spec, q.limiter.perDay = spec, perDay
+	q.rated.Store(perDay != 0)
 }

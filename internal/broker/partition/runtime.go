@@ -48,6 +48,7 @@ type Runtime struct {
 	expired     expiredWork
 	validation  atomic.Pointer[validationMemory] // nil = not counted
 	rosters     atomic.Pointer[seam.RosterStore] // nil = there are no classic groups
+	queuePeers  atomic.Pointer[seam.QueuePeers]  // nil = each partition decides alone
 
 	noSpace        atomic.Bool  // an append was refused for lack of space, and none has succeeded since
 	refusedAt      atomic.Int64 // steady time at which the file system last reported a lack of space
@@ -65,6 +66,9 @@ func NewRuntime(c Config) *Runtime {
 		cron:        cronPublisher{pending: wait.NewPool[*Partition]()},
 		deadLetters: deadLetters{pending: wait.NewPool[*Partition](), turn: newLongLock()}}
 }
+
+// UseQueuePeers lets each queue consult its other partitions.
+func UseQueuePeers(rt *Runtime, peers seam.QueuePeers) { rt.queuePeers.Store(&peers) }
 
 // DiskTrouble reports whether appends were recently refused for lack of space, or failed with another disk error.
 func (rt *Runtime) DiskTrouble() (full, failing bool) {

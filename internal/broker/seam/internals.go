@@ -60,6 +60,8 @@ type Internals interface {
 	OpenRosters() RosterStore
 	// FenceByRosters makes partitions refuse commits that bypass the coordinator of a running classic group.
 	FenceByRosters(store RosterStore)
+	// UseQueuePeers lets each queue consult its other partitions.
+	UseQueuePeers(peers QueuePeers)
 	// SetCronOwners sets who applies rights and quotas to recurring schedules. Those with an owner wait for it.
 	SetCronOwners(o cron.Owners)
 	// LocalTopic returns what this node has applied of a topic, without waiting. It is zero for an unknown topic.

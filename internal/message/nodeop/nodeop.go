@@ -49,6 +49,10 @@ const (
 	Archive    protocol.Opcode = 0xDF // an archiveRequest: the node copies what its replica lacks of another node's archive
 	Level      protocol.Opcode = 0xE6 // the reply is the highest level that the node has reached, u32. Release 0.3.0 answers UNSUPPORTED
 
+	// Between the partitions of a queue. Release 0.4.0 answers UNSUPPORTED.
+	Tokens   protocol.Opcode = 0xF0 // a seam.TokenRequest
+	Suspects protocol.Opcode = 0xF1 // a seam.SuspectQuery
+
 	// Relay names a member. As a call it asks whether the node reaches that member directly; release 0.3.0 answers
 	// UNSUPPORTED. After a handshake it turns the connection into one to that member.
 	Relay protocol.Opcode = 0xE2

@@ -60,14 +60,14 @@ var jobCases = []testCase{
 	}},
 
 	{"a new leader does not exceed the rate", []Feature{Queues}, func(s *scene) {
-		s.queue("q", fmt.Sprintf("rate=%d/m", 4*s.partitions))
-		s.fill(0, 2*s.partitions)
+		s.queue("q", "rate=4/m")
+		s.fill(0, 2)
 		s.work(Worker{Slots: 4})
-		s.awaitCounts("q", counts{Acked: uint64(s.partitions), Ready: uint64(s.partitions)})
+		s.awaitCounts("q", counts{Acked: 1, Ready: 1})
 		s.sleep(moment)
 		s.kill()
-		s.awaitCounts("q", counts{Acked: uint64(2 * s.partitions)})
-		s.keptRate(float64(4*s.partitions) / 60)
+		s.awaitCounts("q", counts{Acked: 2})
+		s.keptRate(4.0 / 60)
 	}},
 
 	{"a status follows a job from its delay to its result", []Feature{Queues, Statuses, Delays, IDs}, func(s *scene) {
@@ -151,7 +151,7 @@ func (s *scene) keptRate(perSecond float64) {
 	for first := range log {
 		for last := first; last < len(log); last++ {
 			span := log[last].at.Sub(log[first].at)
-			allowed := perSecond*(span+jitter).Seconds() + max(perSecond, float64(s.partitions))
+			allowed := perSecond*(span+jitter).Seconds() + max(perSecond, 1)
 			require.LessOrEqual(s, float64(last-first+1), allowed, "jobs that started within %v", span)
 		}
 	}

@@ -1,0 +1,75 @@
+package httpapi_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+)
+
+// receiveAs returns a receive of a named worker whose leases outlast a test.
+func receiveAs(worker string) string {
+	return "POST" + q + "/receive?wait=3s&visibility=1h&consumer=" + worker
+}
+
+// loseLeases receives all ready jobs and lets their leases expire.
+func (a *api) loseLeases() {
+	a.ok("POST" + q + "/receive?max=100&visibility=1s&consumer=crashed")
+	testenv.Sleep(2 * time.Second)
+}
+
+func TestAWorkerHoldsOneLastAttemptAfterALostLease(t *testing.T) {
+	test := func(a, b *api, partitions int) {
+		a.createQueue("t", "q", `"max_attempts":2,"backoff_min":"0"`)
+		for i := range 3 {
+			a.jobs(i%partitions, 1, "normal")
+		}
+		a.loseLeases()
+		first := a.ok(receiveAs("w")).has("messages.*.attempt", "2")
+		b.ok(receiveAs("w")).has("messages.*.attempt", "")
+		a.jobs(0, 1, "normal")
+		b.ok(receiveAs("w")).has("messages.*.attempt", "1") // later jobs pass
+		b.ok(receiveAs("other")).has("messages.*.attempt", "2")
+		a.ok("POST"+q+"/ack", first.receipts())
+		b.ok(receiveAs("w")).has("messages.*.attempt", "2")
+	}
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		test(a, a, 1)
+	})
+	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) { test(on[0], on[1], 3) })
+}
+
+func TestALastAttemptIsKeptFromEarlierAttemptsOfOtherSuspects(t *testing.T) {
+	for first, second := range map[string]string{"high": "2", "low": "3"} {
+		run(t, func(t *testing.T, a *api) {
+			a.topic("t", 2)
+			a.createQueue("t", "q", `"max_attempts":3,"backoff_min":"0","strict_lanes":true`)
+			a.jobs(0, 1, first)
+			a.loseLeases()
+			a.jobs(1, 1, "normal")
+			a.loseLeases()
+			held := a.ok(receiveAs("w"))
+			a.ok(receiveAs("w")).has("messages.*.attempt", "")
+			a.ok("POST"+q+"/ack", held.receipts())
+			a.ok(receiveAs("w")).has("messages.*.attempt", second)
+		})
+	}
+}
+
+func TestAPostponedJobKeepsItsKeyAcrossARestart(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.createQueue("t", "q", `"max_attempts":2,"backoff_min":"0","ordered":true`)
+		for _, key := range []string{"a", "b", "b"} {
+			a.ok("POST /v1/topics/t/messages?key="+key, "job")
+		}
+		a.loseLeases()
+		a.ok(receiveAs("w")).has("messages.*.offset", "0")
+		a.ok(receiveAs("w")).has("messages.*.offset", "")
+		a.broker.Restart(true)
+		a.ok(receiveAs("w")).has("messages.*.offset", "")
+		a.ok(receiveAs("other")).has("messages.*.offset", "1")
+	})
+}

@@ -1,0 +1,124 @@
+package partition_test
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const manyPartitions = 12
+
+func createJobs(t *testing.T, c *client.Client, settings ...protocol.Setting) *client.Client {
+	_, err := c.CreateTopic(t.Context(), "jobs", append(protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: manyPartitions}}, settings...), false)
+	require.NoError(t, err)
+	return c
+}
+
+// onManyPartitions runs a test on one broker and on three nodes.
+func onManyPartitions(t *testing.T, test func(*testing.T, *client.Client)) {
+	t.Run("standalone", func(t *testing.T) {
+		testenv.Run(t, func(t *testing.T) { test(t, createJobs(t, testenv.Start(t).Client())) })
+	})
+	t.Run("cluster", func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("a cluster with many partitions is slow")
+		}
+		testenv.Run(t, func(t *testing.T) {
+			c := clustertest.Start(t)
+			createJobs(t, c.Client())
+			c.Settle()
+			for p := range uint32(manyPartitions) {
+				c.Transfer("jobs", p, c.Nodes[p%3])
+			}
+			test(t, c.Client())
+		})
+	})
+}
+
+// publishTo publishes n jobs to each partition from first to last.
+func publishTo(t *testing.T, c *client.Client, first, last uint32, n int) {
+	p, err := c.NewProducer()
+	require.NoError(t, err)
+	for number := first; number <= last; number++ {
+		for range n {
+			require.NoError(t, p.Async(client.Message{Topic: "jobs", Partition: client.Partition(number), Key: fmt.Append(nil, number)}, nil))
+		}
+	}
+	require.NoError(t, p.Close(t.Context()))
+}
+
+func TestARateHoldsUnderSkewAndStarvesNoPartition(t *testing.T) {
+	onManyPartitions(t, func(t *testing.T, c *client.Client) {
+		var served [manyPartitions]atomic.Int64
+		started := startWorkers(t, jobQueue(t, c, 0, client.Rate(24, time.Second)), 8, func(_ context.Context, d *client.Delivery) error {
+			served[d.Partition].Add(1)
+			return nil
+		})
+		publishTo(t, c, 7, 7, 500)
+		testenv.Sleep(2 * time.Second)
+		require.InDelta(t, 12+48, started.Swap(0), 3, "one partition gets the burst and the whole rate")
+		publishTo(t, c, 0, manyPartitions-1, 50)
+		testenv.Sleep(3 * time.Second)
+		require.InDelta(t, 72, started.Load(), 3)
+		for p := range served {
+			require.GreaterOrEqual(t, served[p].Load(), int64(5), "partition %d", p)
+		}
+	})
+}
+
+func TestALowRateStartsOneJobAtATime(t *testing.T) {
+	onManyPartitions(t, func(t *testing.T, c *client.Client) {
+		publishTo(t, c, 0, manyPartitions-1, 2)
+		started := startWorkers(t, jobQueue(t, c, 0, client.Rate(1, 4*time.Second)), 16, nil)
+		testenv.Sleep(time.Second)
+		for want := 1; want <= 3; want++ {
+			require.EqualValues(t, want, started.Load())
+			testenv.Sleep(4 * time.Second)
+		}
+	})
+}
+
+func TestJobsThatWaitForTheirKeysUseNoTokens(t *testing.T) {
+	onManyPartitions(t, func(t *testing.T, c *client.Client) {
+		publishTo(t, c, 0, manyPartitions-1, 20)
+		q := jobQueue(t, c, 0, client.Rate(24, time.Second), client.Ordered())
+		started := startWorkers(t, q, 64, func(context.Context, *client.Delivery) error {
+			<-t.Context().Done()
+			return nil
+		})
+		testenv.Sleep(300 * time.Millisecond)
+		require.EqualValues(t, manyPartitions, started.Load())
+	})
+}
+
+func TestPartitionsKeepEqualSharesWithoutPartitionZero(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		createJobs(t, c.Client(), protocol.Setting{ID: protocol.SettingReplicas, Value: 1})
+		c.Settle()
+		home, other := c.Leader("jobs", 0), c.Leader("jobs", 1)
+		require.NotSame(t, home, other)
+		q := jobQueue(t, other.Client(), 0, client.Rate(manyPartitions, time.Second))
+		publishTo(t, other.Client(), 1, 1, 500)
+		started := startWorkers(t, q, 4, nil)
+		testenv.Sleep(time.Second)
+		rateAfter := func(change func()) float64 {
+			change()
+			testenv.Sleep(10 * time.Second)
+			started.Store(0)
+			testenv.Sleep(4 * time.Second)
+			return float64(started.Load()) / 4
+		}
+		require.InDelta(t, 1, rateAfter(home.Isolate), 0.25)
+		require.InDelta(t, manyPartitions, rateAfter(c.Heal), 1)
+	})
+}

@@ -1,0 +1,149 @@
+package partition
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// The partitions of a queue share the token bucket of partition 0. Each draws tokens right before a lease and gives back
+// what it did not use, so none can save up a burst.
+
+const (
+	// longestTokenWait is how often a partition asks again, in case those before it in line have left.
+	longestTokenWait = time.Second
+	// turnGrace is how late a partition may ask again without losing its place in line.
+	turnGrace = time.Second
+	// bucketRetry is the pause after a request for tokens has failed.
+	bucketRetry = 250 * time.Millisecond
+)
+
+// rateTurn is a partition that waits for a token.
+type rateTurn struct {
+	partition uint32
+	until     int64 // when it loses its place
+}
+
+// permit is the tokens that one lease request has drawn and not used yet.
+type permit struct {
+	tokens   int
+	keepTurn bool // the client has to repeat the request with other flags
+}
+
+// sharesRate reports whether the partition draws on the bucket of partition 0. state.mu is held.
+func (q *queueState) sharesRate() bool {
+	p := q.part
+	return q.limiter.perDay != 0 && p.topic.Settings().Partitions > 1 && p.state.now >= q.limiter.aloneUntil &&
+		p.rt.queuePeers.Load() != nil && (!p.Replicated() || p.allows(meta.LevelSharedRates))
+}
+
+// drawTokens gets the tokens for a lease of up to credit messages. No lock is held.
+func (c *Consumer) drawTokens(credit int) permit {
+	q, p := c.queue, c.queue.part
+	if credit <= 0 || !q.rated.Load() {
+		return permit{}
+	}
+	want := c.wantedTokens(credit)
+	if want == 0 {
+		return permit{}
+	}
+	grant, err := q.askBucket(seam.TokenRequest{Want: want})
+	l, now := &q.limiter, p.lockState().now
+	defer p.unlockState(q)
+	switch {
+	case err == nil:
+		l.aloneUntil = 0
+		if grant.Tokens == 0 {
+			l.holdBack(now, grant.Wait)
+		}
+	case errors.Is(err, protocol.UnknownOutcome): // the others may be using the whole rate
+		l.holdBack(now, bucketRetry)
+	default:
+		if l.aloneUntil == 0 {
+			l.empty(now)
+		}
+		l.aloneUntil = now + int64(bucketRetry)
+	}
+	return permit{tokens: grant.Tokens}
+}
+
+// wantedTokens returns how many messages the consumer could lease now with shared tokens.
+func (c *Consumer) wantedTokens(credit int) int {
+	q, p := c.queue, c.queue.part
+	if _, err := p.openServed(); err != nil { // the lease reports it
+		return 0
+	}
+	defer p.unlockState(q)
+	if q.removed || !q.sharesRate() {
+		return 0
+	}
+	q.machine.Extend(p.log.Visible().Offset)
+	ready, _ := q.leasable(c.options.Consumer)
+	var total uint64
+	for _, n := range ready {
+		total += n
+	}
+	return int(min(uint64(credit), total, q.consumerShare()))
+}
+
+// returnTokens gives back what is left of a permit. No lock is held.
+func (q *queueState) returnTokens(left *permit) {
+	if left.tokens > 0 {
+		_, _ = q.askBucket(seam.TokenRequest{Unused: left.tokens, KeepTurn: left.keepTurn}) // lost tokens only delay jobs
+	}
+}
+
+func (q *queueState) askBucket(r seam.TokenRequest) (seam.TokenGrant, error) {
+	r.QueuePlace = q.place()
+	if r.Partition == 0 {
+		return GrantTokens(q.part, r)
+	}
+	return (*q.part.rt.queuePeers.Load()).Tokens(r)
+}
+
+// GrantTokens answers a request to the bucket of a queue. p is partition 0.
+func GrantTokens(p *Partition, r seam.TokenRequest) (seam.TokenGrant, error) {
+	st, err := p.openServed()
+	if err != nil {
+		return seam.TokenGrant{}, err
+	}
+	defer p.unlockState()
+	q := st.queues[r.Generation]
+	if q == nil || q.limiter.perDay == 0 { // a change of the queue has reached only one of the two partitions
+		return seam.TokenGrant{Wait: bucketRetry}, nil
+	}
+	return q.limiter.grant(r, st.now), nil
+}
+
+// grant takes tokens from the bucket. It leaves one for each partition that was refused earlier, so that none starves.
+func (l *limiter) grant(r seam.TokenRequest, now int64) (g seam.TokenGrant) {
+	l.tokens += float64(r.Unused)
+	l.fill(l.perSecond(), now)
+	if r.Want == 0 && !r.KeepTurn {
+		return g
+	}
+	l.line = slices.DeleteFunc(l.line, func(t rateTurn) bool { return t.until < now })
+	ahead := slices.IndexFunc(l.line, func(t rateTurn) bool { return t.partition == r.Partition })
+	if ahead >= 0 {
+		l.line = slices.Delete(l.line, ahead, ahead+1)
+	} else {
+		ahead = len(l.line)
+	}
+	free := l.tokens - float64(ahead)
+	switch {
+	case r.KeepTurn:
+		ahead = 0
+	case free >= 1:
+		g.Tokens = min(r.Want, int(free))
+		l.tokens -= float64(g.Tokens)
+		return g
+	default:
+		g.Wait = min(timeToAccrue(1-free, l.perSecond()), longestTokenWait)
+	}
+	l.line = slices.Insert(l.line, ahead, rateTurn{r.Partition, now + int64(g.Wait+turnGrace)})
+	return g
+}

@@ -1,0 +1,43 @@
+package seam
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+)
+
+// QueuePeers is how a queue in one partition consults its other partitions, on any node. Its methods may wait for the
+// network, and are called with no lock held.
+type QueuePeers interface {
+	// Tokens draws on the queue's rate, whose bucket is in partition 0. UNKNOWN_OUTCOME means that its leader did not
+	// answer in time, and any other error that the bucket is not available.
+	Tokens(TokenRequest) (TokenGrant, error)
+	// Suspects counts what a worker holds, or is about to lease, in the other partitions.
+	Suspects(SuspectQuery) queue.Suspects
+}
+
+// QueuePlace is the queue and the partition that ask.
+type QueuePlace struct {
+	Topic                 string
+	TopicID               uint64
+	Generation, Partition uint32
+}
+
+// TokenRequest takes tokens, or gives back unused ones. One token is one delivery.
+type TokenRequest struct {
+	QueuePlace
+	Want, Unused int
+	KeepTurn     bool // with Unused: the partition is about to ask again
+}
+
+// TokenGrant answers a TokenRequest.
+type TokenGrant struct {
+	Tokens int
+	Wait   time.Duration // without tokens: when to ask again
+}
+
+// SuspectQuery names a worker.
+type SuspectQuery struct {
+	QueuePlace
+	Holder []byte // need not be UTF-8
+}
