@@ -48,6 +48,20 @@ func (s scene) traffic(keys int) {
 	s.every(500*time.Millisecond, func(i int) { s.publish(fmt.Sprint("k", i%keys), "job") })
 }
 
+// everyFifth publishes two jobs a second, of which every fifth has that value.
+func (s scene) everyFifth(value string) {
+	s.every(500*time.Millisecond, func(i int) { s.publish(fmt.Sprint("k", i), []string{"job", "job", "job", "job", value}[i%5]) })
+}
+
+// poller is an HTTP worker that settles one job a second with a verb.
+func (s scene) poller(name, verb string, fields ...string) {
+	s.every(time.Second, func(int) {
+		if r := s.ok("POST" + q + "/receive?consumer=" + name); r.get("messages.*.offset") != "" {
+			s.ok("POST"+q+"/"+verb, r.receipts(fields...))
+		}
+	})
+}
+
 // workers run jobs for some time, and treat them as their values say.
 func (s scene) workers(n int, takes time.Duration) {
 	queue, err := s.client.Queue("t", "q")
@@ -57,6 +71,14 @@ func (s scene) workers(n int, takes time.Duration) {
 			switch string(d.Value) {
 			case "fails":
 				return errors.New("no such\naccount")
+			case "dies":
+				return d.Dead(running, "unknown currency")
+			case "flaky":
+				if d.Attempt == 1 {
+					return errors.New("timeout")
+				}
+			case "slow":
+				_ = sleep.For(running, 35*time.Second) // the test has ended
 			case "snoozes":
 				return client.Snooze(time.Hour, nil)
 			case "hangs":
@@ -137,6 +159,62 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.fill("t", 5)
 			s.ok("POST" + q + "/purge")
 		}, 15, activity.Healthy, `^Workers keep up`},
+		{"every fifth job dies", "", func(s scene) {
+			s.everyFifth("dies")
+			s.workers(2, 0)
+		}, 12, activity.Dying, `^20% of the jobs die, for example with "unknown currency"\.$`},
+		{"every fifth job fails once", "", func(s scene) {
+			s.everyFifth("flaky")
+			s.workers(2, 0)
+		}, 28, activity.Repeating, `^1\d% of attempts fail and are repeated, for example with "timeout"\.$`},
+		{"seven of eight handlers hang, and one job dies", "", func(s scene) {
+			for i := range 7 {
+				s.publish(fmt.Sprint("k", i), "hangs")
+			}
+			s.publish("k0", "dies")
+			s.traffic(1000)
+			s.workers(8, 0)
+		}, 32, activity.Hanging, `^Worker ".+" has held 7 jobs for up to 32 seconds, while others take at most 1 second; \d% of the jobs die`},
+		{"the first job is long", "", func(s scene) {
+			s.publish("k0", "slow")
+			s.workers(1, 0)
+		}, 32, activity.Measuring, `no job has been acked to compare that with\.$`},
+		{"long jobs are usual", "", func(s scene) {
+			s.every(10*time.Second, func(i int) { s.publish(fmt.Sprint("k", i), "slow") })
+			s.workers(8, 0)
+		}, 42, activity.Healthy, `^Workers keep up[^;]*$`},
+		{"one worker is misconfigured", "", func(s scene) {
+			s.fill("t", 50)
+			s.poller("good", "ack")
+			s.poller("bad", "nack", `"reason":"no password"`)
+		}, 12, activity.Failing, `of attempts fail, mostly on worker "bad", for example with "no password"\.$`},
+		{"failed jobs wait for long", "", func(s scene) {
+			s.fill("t", 20)
+			s.ok("POST"+q+"/nack", s.ok("POST"+q+"/receive?max=20").receipts(`"delay":"1h"`))
+			s.every(20*time.Second, func(int) { s.publish("k0", "job") })
+			s.workers(1, 0)
+		}, 62, activity.Repeating, `^20 failed jobs wait for the next attempt\.$`},
+		{"a job is released again and again", "", func(s scene) {
+			s.publish("k0", "job")
+			s.poller("w", "release")
+		}, 12, activity.Repeating, `^100% of the deliveries end in a release\.$`},
+		{"publishes are refused", "", func(s scene) {
+			s.ok("PUT /v1/topics/t/schema", `{"schema":{"type":"object"}}`)
+			s.do("POST /v1/topics/t/messages", "1")
+		}, 12, activity.Refusing, `^100% of the publishes are refused, last with SCHEMA_VIOLATION "`},
+		{"most jobs are purged", "", func(s scene) {
+			s.fill("t", 20)
+			s.ok("POST" + q + "/purge")
+		}, 12, activity.Discarding, `^Users cancelled, purged or dead-lettered 20 jobs`},
+		{"a priority starves", `"strict_lanes":true`, func(s scene) {
+			s.jobs(0, 3, "low")
+			s.jobs(0, 50, "high")
+			s.workers(1, time.Second)
+		}, 22, activity.Draining, `; 3 jobs wait behind the priority high, which strict_lanes serves first\.$`},
+		{"the time to drain respects the rate", `"rate":"1/m"`, func(s scene) {
+			s.fill("t", 100)
+			s.workers(4, 0)
+		}, 22, activity.Draining, `will drain in about 99 minutes; the queue's rate of 1/m is the limit\.$`},
 		{"one job keeps failing", patient, func(s scene) {
 			s.publish("k0", "fails")
 			s.traffic(1000)
@@ -179,11 +257,11 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.publish("k0", "job")
 			s.publish("k0", "job")
 			s.workers(1, 0)
-		}, 75, activity.Behind, `; the queue's rate of 1/h is the limit( in 1 of \d partitions, which share it equally)?\.$`},
+		}, 75, activity.Behind, `; the queue's rate of 1/h is the limit\.$`},
 		{"a backlog behind a low rate", `"rate":"1/h"`, func(s scene) {
 			s.fill("t", 30)
 			s.workers(1, 0)
-		}, 75, activity.Behind, `; at that rate, the ready jobs need at least (18|2\d) hours\.$`},
+		}, 75, activity.Behind, `; at that rate, the ready jobs need at least 28 hours\.$`},
 		{"workers are slower than the rate", `"rate":"3/s"`, func(s scene) {
 			s.fill("t", 300)
 			s.workers(1, 5*time.Second)
@@ -353,6 +431,19 @@ func TestOverviewPutsTheMostUrgentFirstAndCountsTheRest(t *testing.T) {
 		a.createQueue("urgent", "small", "")
 		testenv.Sleep(11 * time.Second)
 		a.ok("GET /v1/overview").has("queues.*.state", "no_worker"+strings.Repeat(" paused", 9)).has("more.queues", "16").has("more.groups", "15")
+	})
+}
+
+func TestOverviewNamesAMisspelledTopic(t *testing.T) {
+	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) {
+		a := on[0]
+		a.createQueue("emails", "q", "")
+		a.topic("emials", 3)
+		for _, topic := range []string{"emials", "emails2", "audit"} {
+			a.fill(topic, 6)
+		}
+		testenv.Sleep(11 * time.Second)
+		require.Contains(t, a.ok("GET /v1/overview").has("problems.*.topic", "emials").body, "mean emails?")
 	})
 }
 

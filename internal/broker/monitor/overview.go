@@ -30,7 +30,13 @@ func (m *Monitor) Overview(ctx context.Context, user string, readable Readable) 
 			continue
 		}
 		for _, p := range r.Summary.Problems {
-			o.Problems = append(o.Problems, activity.Problem{Node: members[i].Node.Client, Check: p.Check, Topic: p.Topic, Text: p.Text})
+			problem := activity.Problem{Node: members[i].Node.Client, Check: p.Check, Topic: p.Topic, Text: p.Text}
+			if p.Check == checkUnread { // each leader of the topic reports it
+				problem.Node = ""
+			}
+			if !slices.Contains(o.Problems, problem) {
+				o.Problems = append(o.Problems, problem)
+			}
 		}
 		backlogs, deadLetters = append(backlogs, r.Summary.Backlogs...), append(deadLetters, r.Summary.DeadLetters...)
 		lags = append(lags, r.Summary.Lags...)

@@ -111,6 +111,11 @@ func (s *sample) summary(visible Visible) *summary {
 		report = health.Only(&report, named)
 	}
 	sum := &summary{Node: s.node, Problems: report.Problems(named)}
+	for _, m := range s.misspellings {
+		if named(m.topic) && named(m.meant) && len(sum.Problems) < listed {
+			sum.Problems = append(sum.Problems, m.problem())
+		}
+	}
 	sum.Backlogs, sum.AllQueues = offer(s.backlogs, visible)
 	sum.DeadLetters, sum.AllDeadLetters = offer(s.deadLetters, visible)
 	sum.Lags, sum.AllGroups = offer(s.lags, visible)

@@ -20,6 +20,8 @@ type sample struct {
 
 	// of the partitions that this node leads, the most urgent first
 	backlogs, deadLetters, lags []ranked
+
+	misspellings []misspelling
 }
 
 type nodeFacts struct {
@@ -55,6 +57,7 @@ func (m *Monitor) sample(scheduled bool) {
 
 	t := topicSampler{sample: s, queues: map[uint32]queueSum{}, groups: map[string]bool{}, now: counters.at,
 		before: m.lastProgress(), progress: map[groupPartition]progress{}}
+	var unreadTopics, queuedTopics []string
 	for _, topic := range m.options.Broker.Topics() {
 		unavailable := 0
 		for _, p := range topic.Partitions() {
@@ -67,6 +70,11 @@ func (m *Monitor) sample(scheduled bool) {
 		}
 		t.read(topic)
 		t.rankGroups(topic, unavailable)
+		if len(t.queues) > 0 || len(seam.Of(m.options.Broker).Generations(topic.ID())) > 0 {
+			queuedTopics = append(queuedTopics, topic.Name())
+		} else if len(t.groups) == 0 && unread(topic) {
+			unreadTopics = append(unreadTopics, topic.Name())
+		}
 		if unavailable > 0 {
 			t.rankUnavailable(topic, seam.Of(m.options.Broker).Generations(topic.ID()))
 		} else {
@@ -80,6 +88,7 @@ func (m *Monitor) sample(scheduled bool) {
 			m.mu.Unlock()
 		}
 	}
+	s.misspellings = misspellings(unreadTopics, queuedTopics)
 	for _, list := range [][]ranked{s.backlogs, s.deadLetters, s.lags} {
 		slices.SortFunc(list, byUrgency)
 	}

@@ -24,7 +24,7 @@ type QueueSample struct {
 	Counts     protocol.QueueCounts
 	Rates      activity.Rates // of the last activity.Step
 	Twin       bool           // its messages are also counted as dead letters
-	Eventful   bool           // it has a backlog, or jobs failed or expired within activity.Window
+	Eventful   bool           // it has a backlog, or jobs were refused, failed or ended without an ack within activity.Window
 	MayExpire  bool           // it has waiting messages that may have expired
 }
 
@@ -44,14 +44,18 @@ func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSamp
 		st.due.Store(st.now)
 		p.rt.scheduler.armed.Put(p)
 	}
+	troubled := p.refusals.read().Messages > 0 || st.late.Load() != 0
+	p.refusals.rotate()
 	for _, q := range st.queues {
 		q.machine.Extend(end)
 		step := q.meter.last(int(activity.Step/activity.Interval)-1, end, st.now)
 		counts, window := q.machine.Counts(), q.meter.last(pastIntervals, end, st.now)
 		waiting := counts.Ready + counts.Retrying
 		dst = append(dst, QueueSample{Generation: q.generation, Name: q.spec.Name, Counts: counts, Rates: step.rates(), Twin: q == st.twins.sqs,
-			Eventful: waiting+counts.Leased+window.failed+window.expired > 0, MayExpire: q.mayExpire()})
+			Eventful: troubled || waiting+counts.Leased+window.failed+window.expired+window.withdrawn+window.damaged > 0, MayExpire: q.mayExpire()})
 		q.meter.rotate(end, st.now)
+		q.noteDying()
+		q.workers.rotate()
 		q.workers.forget(st.now - int64(workerMemory))
 	}
 	return dst
@@ -88,6 +92,7 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	if window.length < activity.Interval {
 		r.Unmeasured = r.Ready
 	}
+	q.readFindings(&r, &window)
 	q.readWorkers(&r, now)
 	if detail == ForState && (len(r.Workers) == 0 || r.Paused) {
 		return r

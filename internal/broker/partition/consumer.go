@@ -332,7 +332,7 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	} else if corrupt != nil {
 		end := max(corrupt.To, corrupt.From+1)
 		for at := corrupt.From; at < end; {
-			if at = q.machine.Bury(at, end, "corrupt", &st.record); at < end {
+			if at = q.machine.Bury(at, end, reasonDamaged, &st.record); at < end {
 				st.collect()
 			}
 		}

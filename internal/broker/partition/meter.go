@@ -19,6 +19,11 @@ type meter struct {
 	returned int64  // since when the queue has had returned messages without a break; 0 = it has none, 1 = before began
 	current  tally
 	past     *[pastIntervals]interval // the newest first; nil = nothing happened in them
+
+	failure, death typicalError
+	slowest        slowestJob
+	firstDying     uint64 // at the last sample, plus 1; 0 = none
+	unwritten      uint64 // see noteDying
 }
 
 const pastIntervals = int(activity.Window/activity.Interval) - 1
@@ -26,6 +31,7 @@ const pastIntervals = int(activity.Window/activity.Interval) - 1
 // tally counts messages.
 type tally struct {
 	published, acked, dead, failed, lost, expired, snoozed, handled uint64
+	released, withdrawn, damaged                                    uint64
 	handlerNanos                                                    float64
 }
 
@@ -54,13 +60,20 @@ func (m *meter) count(items []protocol.Settled, now int64) {
 			t.snoozed += n
 		case protocol.SettledRetry:
 			t.failed += n
+			m.failure.add(it)
+		case protocol.SettledReleased:
+			if it.Lease != 0 {
+				t.released += n
+			}
 		case protocol.SettledLost:
 			t.failed, t.lost = t.failed+n, t.lost+n
+			m.failure.add(it)
 		case protocol.SettledDying, protocol.SettledDead:
 			if it.Lease == 0 { // no attempt ended: it expired, or its dead letter was written
 				continue
 			}
 			t.failed, t.dead, m.finished = t.failed+n, t.dead+n, now
+			m.death.add(it)
 			if strings.HasSuffix(it.Reason, queue.ReasonLost) {
 				t.lost += n
 			}
@@ -87,6 +100,31 @@ func (q *queueState) countExpired(items []protocol.Settled) {
 	}
 }
 
+// reasonDamaged is the reason of messages that die because they cannot be read.
+const reasonDamaged = "corrupt"
+
+// countUnreported adds the other outcomes of a SETTLE record that no worker has reported.
+func (q *queueState) countUnreported(items []protocol.Settled) {
+	t := &q.meter.current
+	for i := range items {
+		it := &items[i]
+		n := uint64(it.Records)
+		dies := it.Verb == protocol.SettledDying || it.Verb == protocol.SettledDead && q.spec.DeadLetter == protocol.NoDeadLetter
+		switch {
+		case it.Verb == protocol.SettledLost:
+			if w := q.workers.byName[q.machine.LastHolder(it.Base)]; w != nil {
+				w.recent[0].Failed += n
+			}
+		case it.Verb == protocol.SettledExpired && strings.HasPrefix(it.Reason, queue.ReasonPurged),
+			dies && it.Lease == 0 && strings.HasPrefix(it.Reason, queue.ReasonRejected):
+			t.withdrawn += n
+		case it.Verb == protocol.SettledDead && it.Lease == 0 && it.Reason == reasonDamaged:
+			t.damaged += n
+			q.meter.death.add(it)
+		}
+	}
+}
+
 // noteReturned keeps meter.returned current after a change of the queue.
 func (q *queueState) noteReturned(now int64) {
 	if q.machine.Returned() == 0 {
@@ -106,6 +144,8 @@ func (m *meter) skip(base, end uint64) {
 // rotate ends the current interval.
 func (m *meter) rotate(end uint64, now int64) {
 	ended := m.running(end, now)
+	m.failure.votes /= 2
+	m.death.votes /= 2
 	m.current, m.end, m.rotated = tally{}, max(m.end, end), now
 	if m.past == nil && ended.tally == (tally{}) {
 		return
@@ -143,7 +183,8 @@ func (m *meter) last(n int, end uint64, now int64) interval {
 		}
 		p := &m.past[i]
 		sum = interval{tally{sum.published + p.published, sum.acked + p.acked, sum.dead + p.dead, sum.failed + p.failed, sum.lost + p.lost,
-			sum.expired + p.expired, sum.snoozed + p.snoozed, sum.handled + p.handled, sum.handlerNanos + p.handlerNanos}, sum.length + p.length}
+			sum.expired + p.expired, sum.snoozed + p.snoozed, sum.handled + p.handled,
+			sum.released + p.released, sum.withdrawn + p.withdrawn, sum.damaged + p.damaged, sum.handlerNanos + p.handlerNanos}, sum.length + p.length}
 	}
 	sum.length = min(sum.length, age(m.began, now))
 	return sum
@@ -152,7 +193,8 @@ func (m *meter) last(n int, end uint64, now int64) interval {
 func (i interval) rates() activity.Rates {
 	seconds := max(i.length, time.Second).Seconds()
 	return activity.Rates{Published: float64(i.published) / seconds, Acked: float64(i.acked) / seconds, Dead: float64(i.dead) / seconds,
-		Failed: float64(i.failed) / seconds, Lost: float64(i.lost) / seconds, Expired: float64(i.expired) / seconds, Snoozed: float64(i.snoozed) / seconds}
+		Failed: float64(i.failed) / seconds, Lost: float64(i.lost) / seconds, Expired: float64(i.expired) / seconds, Snoozed: float64(i.snoozed) / seconds,
+		Released: float64(i.released) / seconds, Withdrawn: float64(i.withdrawn) / seconds, Damaged: float64(i.damaged) / seconds}
 }
 
 // ago returns the time since an event, which is 0 if the meter has not seen it.

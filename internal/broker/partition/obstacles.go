@@ -17,7 +17,18 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 	}
 	r.Snoozed = q.machine.Snoozed()
 	if q.atRate(now) {
-		r.AtRate, r.Rate = 1, q.limiter.perDay
+		r.AtRate = 1
+	}
+	r.Rate = q.limiter.perDay
+	if q.sharesRate() {
+		r.Shared = 1
+	}
+	if q.spec.Settings.Get(protocol.SettingStrictLanes) != 0 {
+		r.StrictReady, r.StrictLeased = q.machine.ByLane()
+	}
+	limit := int(q.spec.Settings.Get(protocol.SettingConsumerInFlight))
+	for number := range q.machine.Holders() {
+		r.ConsumerLimited = r.ConsumerLimited || q.machine.InFlight(number) >= limit
 	}
 	var busiest, blocking activity.Job
 	oldest := q.machine.OldestFresh()
@@ -47,6 +58,24 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 		waited = max(waited, q.ageOf(log, oldest, now))
 	}
 	r.NotReady = max(0, r.Oldest-waited)
+}
+
+// readFindings adds to r what can go wrong even in a queue without workers. state.mu is held.
+func (q *queueState) readFindings(r *activity.Reading, window *interval) {
+	p, m := q.part, &q.meter
+	r.Measured = max(window.length, time.Second)
+	r.Refused = p.refusals.read()
+	r.Slowest = max(m.slowest.current, m.slowest.previous)
+	r.Unwritten = min(m.unwritten, r.Retrying)
+	if p.state.late.Load() != 0 {
+		r.Late = uint64(p.state.delays.Len()) + r.Retrying
+	}
+	if window.failed > window.dead || r.Retrying > 0 {
+		r.Failure = m.failure.job(p.number)
+	}
+	if window.dead+window.damaged > 0 {
+		r.Death = m.death.job(p.number)
+	}
 }
 
 // ageOf returns the time since a message was appended. If log is nil or cannot be read, the meter gives a lower bound.

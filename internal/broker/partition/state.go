@@ -223,6 +223,7 @@ func (st *state) encode(record *protocol.SettleRecord) {
 	if q := st.queues[record.Generation]; q != nil {
 		q.meter.count(record.Items, st.now)
 		q.countExpired(record.Items)
+		q.countUnreported(record.Items)
 		st.mentionOutcomes(q, record.Items)
 	}
 	for i := range record.Items {

@@ -29,6 +29,7 @@ type worker struct {
 	polls             bool // its last connection was detached
 	left              int64
 	acked, failed     uint64
+	recent            [pastIntervals + 1]activity.Outcomes // the newest interval first
 
 	receives int // open receives of SQS clients
 	peak     int // the most of them at one time, as of peaked
@@ -83,8 +84,13 @@ func (q *queueState) measure(w *worker, it *protocol.SettleItem, leased, now int
 	n := uint64(it.Records)
 	if it.Verb == protocol.SettleAck {
 		w.acked += n
+		w.recent[0].Acked += n
+		if leased > 0 {
+			q.meter.slowest.add(age(leased, now), now)
+		}
 	} else {
 		w.failed += n
+		w.recent[0].Failed += n
 	}
 	t := &q.meter.current
 	if leased > 0 {
@@ -141,6 +147,14 @@ func (all *workers) forget(until int64) {
 	}
 }
 
+// rotate ends the current interval.
+func (all *workers) rotate() {
+	for _, w := range all.byName {
+		copy(w.recent[1:], w.recent[:])
+		w.recent[0] = activity.Outcomes{}
+	}
+}
+
 // shift follows a clock step.
 func (all *workers) shift(by int64) {
 	if all.left != 0 {
@@ -159,9 +173,14 @@ func (q *queueState) readWorkers(r *activity.Reading, now int64) {
 		if !w.connected() {
 			reading.Seen = age(w.left, now)
 		}
+		for _, outcomes := range w.recent {
+			reading.Recent = reading.Recent.Plus(outcomes)
+		}
 		r.AddWorker(text(name), reading)
 	}
 	q.machine.EachLease(func(holder string, first uint64, messages int, since int64) {
-		r.AddWorker(text(holder), activity.WorkerReading{Seen: age(since, now), Held: uint64(messages), HeldFor: age(since, now), Partition: q.part.number, Offset: first})
+		reading := activity.WorkerReading{Seen: age(since, now), Held: uint64(messages), HeldFor: age(since, now), Partition: q.part.number, Offset: first}
+		reading.LongHeld.Add(reading.HeldFor, messages)
+		r.AddWorker(text(holder), reading)
 	})
 }

@@ -21,6 +21,11 @@ const (
 	Expiring      State = "expiring"
 	JobFailing    State = "job_failing"
 	Snoozed       State = "snoozed"
+	Refusing      State = "refusing"
+	Hanging       State = "hanging"
+	Repeating     State = "repeating"
+	Dying         State = "dying"
+	Discarding    State = "discarding"
 	NoMember      State = "no_member"
 	Measuring     State = "measuring"
 	Draining      State = "draining"
@@ -39,7 +44,8 @@ const (
 func (s State) NeedsAttention() bool { return s != Idle && s != Healthy }
 
 // byUrgency has the states that need attention, the least urgent first.
-var byUrgency = []State{Measuring, Draining, Snoozed, Paused, Unknown, Behind, DeadLetters, JobFailing, FallingBehind, NoMember, Failing, Stalled, NoWorker, Expiring, Unavailable}
+var byUrgency = []State{Measuring, Draining, Discarding, Snoozed, Paused, Unknown, Behind, Repeating, DeadLetters, JobFailing, Hanging,
+	FallingBehind, NoMember, Dying, Failing, Stalled, NoWorker, Refusing, Expiring, Unavailable}
 
 // Urgency orders the overview. It is 0 for a state that needs no attention.
 func (s State) Urgency() int { return slices.Index(byUrgency, s) + 1 }
@@ -145,10 +151,12 @@ func (e *evidence) cause() (State, string) {
 			sentence += ", mostly because SQS workers do not delete them in time: the handler fails, or takes longer than the visibility timeout"
 		} else if rates.Lost > rates.Failed/2 {
 			sentence += ", mostly because their leases expire: workers crash, or take longer than the visibility"
+		} else if rates.Dead < rates.Failed/2 { // otherwise the finding of the dead jobs has both
+			sentence += e.culprit() + e.example(e.Failure)
 		}
 		return Failing, sentence
-	case e.Retrying-e.Snoozed > e.Ready+e.Leased && rates.Acked == 0:
-		return Failing, waiting(e.Retrying-e.Snoozed, "failed job") + " for the next attempt"
+	case e.awaitingRetry() > e.Ready+e.Leased && rates.Acked == 0:
+		return Failing, waiting(e.awaitingRetry(), "failed job") + " for the next attempt" + e.example(e.Failure)
 	case e.backlog() == 0 && rates == Rates{}:
 		return Idle, "The queue is empty"
 	case e.Ready == 0:
@@ -196,6 +204,9 @@ func (e *evidence) trend() (in, out float64) {
 	if recent := e.Recent.finished(); recent > 2*out && recent*Interval.Seconds() >= enoughJobs {
 		out = recent
 	}
+	if e.Rate > 0 { // the measurement may include a burst, or the time before the rate was lowered
+		out = min(out, float64(e.Rate)/secondsPerDay)
+	}
 	return in, out
 }
 
@@ -210,6 +221,8 @@ func (e *evidence) limit() string {
 	switch {
 	case e.Limited:
 		return "; max_in_flight is reached"
+	case e.ConsumerLimited:
+		return "; a worker has reached consumer_in_flight"
 	case e.Ordered && !e.keyBound() && !e.rateBound() && e.Leased > 0:
 		return "; all workers are busy"
 	}

@@ -17,7 +17,9 @@ const (
 	// StuckAfter is the time after its delivery from which one job is worth naming.
 	StuckAfter = 30 * time.Second
 
-	maxQuoted = 80 // characters of a key or an error
+	secondsPerDay = 86400
+	maxFindings   = 3  // in one sentence
+	maxQuoted     = 80 // characters of a key or an error
 )
 
 // Job is a job that holds up its queue.
@@ -26,6 +28,7 @@ type Job struct {
 	Offset     uint64
 	Failures   uint16
 	Waiting    uint64        // later jobs of its key
+	Votes      uint64        `json:",omitzero"` // of an example: by how much its error outnumbers others
 	HeldFor    time.Duration // 0 = it is not leased
 	Deferred   bool          // it waits for its next attempt
 	Key, Error string        // as Quote returns them
@@ -45,7 +48,8 @@ func Quote(text string) string {
 
 // Outranks reports whether j is the greater obstacle. The order is total, so that every node names the same job.
 func (j *Job) Outranks(o *Job) bool {
-	return cmp.Or(cmp.Compare(j.Waiting, o.Waiting), cmp.Compare(j.Failures, o.Failures), cmp.Compare(o.Partition, j.Partition), cmp.Compare(o.Offset, j.Offset)) > 0
+	return cmp.Or(cmp.Compare(j.Votes, o.Votes), cmp.Compare(j.Waiting, o.Waiting), cmp.Compare(j.Failures, o.Failures),
+		cmp.Compare(o.Partition, j.Partition), cmp.Compare(o.Offset, j.Offset)) > 0
 }
 
 func worse(a, b *Job) *Job {
@@ -73,31 +77,29 @@ func (e *evidence) refine(state State, sentence string) (State, string) {
 		if clause != "" {
 			clauses = append(clauses, clause)
 		}
-	}
-	add := func(s State, clause string) {
-		if !state.NeedsAttention() {
-			state = s
+		if clause := e.starved(); clause != "" {
+			clauses = append(clauses, clause)
 		}
-		clauses = append(clauses, clause)
 	}
-	if r := e.Rates; r.Expired > 0 {
-		add(Expiring, percent(r.Expired/(r.Expired+r.finished()))+" of the jobs expire before a worker finishes them")
+	found := e.findings(state)
+	if !state.NeedsAttention() {
+		if len(found) > 0 && found[0].significant {
+			state = found[0].state
+		} else {
+			clauses = append(clauses, sentence)
+		}
 	}
-	if j := e.Failing; j != nil && e.named != e.address(j) {
-		add(JobFailing, e.name(j)+" "+e.failures(j))
-	}
-	if e.Snoozed > 0 && (state.NeedsAttention() || e.mostlySnoozed()) {
-		add(Snoozed, "workers have snoozed "+count(e.Snoozed, "job"))
-	}
-	if len(clauses) == 0 {
-		clauses = append(clauses, sentence)
+	for _, f := range found[:min(len(found), maxFindings)] {
+		clauses = append(clauses, f.clause)
+		if f.job != nil {
+			e.name(f.job)
+		}
 	}
 	if e.rateBound() && state != Paused && state != NoWorker {
 		clauses = append(clauses, e.rateClause())
 		if (state == Behind || state == FallingBehind) && e.Rate > 0 && !e.snoozing() { // these states have no time to drain
-			const secondsPerDay = 86400
-			// The first job of each partition may be due at once.
-			if later := float64(e.Ready) - float64(e.Partitions); later*secondsPerDay >= float64(e.Rate)*promptWait.Seconds() {
+			// The first job of each token bucket may be due at once.
+			if later := float64(e.Ready) - float64(max(1, e.Partitions-e.Shared)); later*secondsPerDay >= float64(e.Rate)*promptWait.Seconds() {
 				clauses = append(clauses, "at that rate, the ready jobs need at least "+span(later*secondsPerDay/float64(e.Rate)))
 			}
 		}
@@ -120,7 +122,7 @@ func (e *evidence) rateClause() string {
 		return "most deliveries end in a snooze, which uses up the queue's rate of " + parse.FormatRate(e.Rate)
 	}
 	clause := "the queue's rate of " + parse.FormatRate(e.Rate) + " is the limit"
-	if e.AtRate < e.Partitions {
+	if e.AtRate < e.Partitions && e.Shared == 0 {
 		clause += fmt.Sprintf(" in %d of %d partitions, which share it equally", e.AtRate, e.Partitions)
 	}
 	return clause

@@ -18,9 +18,9 @@ type Queue struct {
 
 // Figures explain the backlog of a queue.
 type Figures struct {
-	State     State  `json:"state" doc:"The kind of diagnosis: idle, healthy, expiring, job_failing, snoozed, measuring, draining, behind, falling_behind, stalled, failing, no_worker, paused, dead_letters, unavailable or unknown."`
+	State     State  `json:"state" doc:"The kind of diagnosis: idle, healthy, refusing, hanging, repeating, dying, discarding, expiring, job_failing, snoozed, measuring, draining, behind, falling_behind, stalled, failing, no_worker, paused, dead_letters, unavailable or unknown."`
 	Diagnosis string `json:"diagnosis" doc:"One sentence for people."`
-	Job       string `json:"job,omitzero" doc:"The address of the job that the diagnosis names."`
+	Job       string `json:"job,omitzero" doc:"The address of the job that the diagnosis names, or of an example."`
 
 	Ready    uint64 `json:"ready"`
 	Leased   uint64 `json:"leased"`
@@ -122,6 +122,8 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 	case r.Partitions < c.Partitions:
 	case q.State == Draining:
 		q.Drain = new(Round(e.drainSeconds()))
+	case q.State == Healthy && e.rateBound(): // a backlog that has only just arrived
+		q.Drain = new(Round(float64(r.Ready) * secondsPerDay / float64(max(1, r.Rate))))
 	case q.State == Idle || q.State == Healthy:
 		q.Drain = new(0.0)
 	}

@@ -6,6 +6,8 @@ package activity
 import (
 	"strings"
 	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
@@ -26,11 +28,15 @@ type Rates struct {
 	Lost                   float64 // of Failed, those whose lease expired
 	Expired                float64 // by their time to live or by retention
 	Snoozed                float64 // deliveries that a worker put back with a delay
+	Released               float64 // the same without a delay
+	Withdrawn              float64 // jobs that a user cancelled, purged or dead-lettered
+	Damaged                float64 // jobs that died because they cannot be read
 }
 
 // Add adds the rates of another partition.
 func (r *Rates) Add(o Rates) {
-	*r = Rates{r.Published + o.Published, r.Acked + o.Acked, r.Dead + o.Dead, r.Failed + o.Failed, r.Lost + o.Lost, r.Expired + o.Expired, r.Snoozed + o.Snoozed}
+	*r = Rates{r.Published + o.Published, r.Acked + o.Acked, r.Dead + o.Dead, r.Failed + o.Failed, r.Lost + o.Lost, r.Expired + o.Expired, r.Snoozed + o.Snoozed,
+		r.Released + o.Released, r.Withdrawn + o.Withdrawn, r.Damaged + o.Damaged}
 }
 
 func (r Rates) finished() float64 { return r.Acked + r.Dead }
@@ -64,6 +70,16 @@ type Reading struct {
 	Snoozed uint64 // of Retrying, those that have never failed
 	AtRate  int    // partitions in which the queue's rate is the limit
 	Rate    uint64 // that rate, in jobs per day
+	Shared  int    // partitions that can use all of it
+
+	Refused   Refusals      `json:",omitzero"`
+	Late      uint64        // delayed and retrying jobs whose timers cannot be logged
+	Unwritten uint64        // of Retrying, those whose dead letters have made no progress for an Interval
+	Failure   *Job          `json:",omitempty"` // an example of a job that was to be tried again
+	Death     *Job          `json:",omitempty"` // an example of a job that died
+	Slowest   time.Duration // the longest recent time from lease to ack; 0 = there was no ack
+
+	StrictReady, StrictLeased [protocol.Lanes]uint64 `json:",omitzero"` // only with strict_lanes
 
 	BehindKeys uint64 // of Ready, those that a worker passed over because their key was in use
 	Returned   uint64 // of Ready, those that can be leased after an earlier attempt or a wait for their key
@@ -71,18 +87,34 @@ type Reading struct {
 	Busiest    *Job   `json:",omitempty"` // the first job of the key for which most jobs wait
 	Blocking   *Job   `json:",omitempty"` // the same among the jobs that have failed
 
-	Unmeasured     uint64  // of Ready, those in partitions that have been measured for less than an Interval
-	Rates          Rates   // within Window
-	Recent         Rates   // within the last one or two Intervals
-	Handled        uint64  // messages that workers settled within Window
-	HandlerSeconds float64 // the sum of their times from lease to settlement
+	Unmeasured     uint64        // of Ready, those in partitions that have been measured for less than an Interval
+	Measured       time.Duration // the time that Rates cover; 0 from release 0.4.0
+	Rates          Rates         // within Window
+	Recent         Rates         // within the last one or two Intervals
+	Handled        uint64        // messages that workers settled within Window
+	HandlerSeconds float64       // the sum of their times from lease to settlement
 
 	LastFinish, LastWorker Ago
 	Workers                map[string]WorkerReading `json:",omitempty"` // by name
 
 	Paused, Ordered, DeadLetters bool
 	Limited                      bool // max_in_flight is reached in a partition
+	ConsumerLimited              bool // so is consumer_in_flight
 }
+
+// Refusals are the messages that a topic has refused within Window.
+type Refusals struct {
+	Messages     uint64
+	Code, Detail string // of the last one; Detail as Quote returns it
+}
+
+// Outcomes counts attempts.
+type Outcomes struct{ Acked, Failed uint64 }
+
+// Plus returns the sum of two counts.
+func (a Outcomes) Plus(b Outcomes) Outcomes { return Outcomes{a.Acked + b.Acked, a.Failed + b.Failed} }
+
+func (a Outcomes) failedShare() float64 { return float64(a.Failed) / float64(a.Acked+a.Failed) }
 
 // WorkerReading is the consumers that share a name.
 type WorkerReading struct {
@@ -91,7 +123,9 @@ type WorkerReading struct {
 	Receives      int  // of SQS clients: the most that were open at one time
 	Seen          time.Duration
 	Acked, Failed uint64
+	Recent        Outcomes `json:",omitzero"` // within Window; lost leases count as failed
 
+	LongHeld  LeaseAges `json:",omitzero"`
 	Held      uint64
 	HeldFor   time.Duration // the age of its oldest lease
 	Partition uint32        // of that lease
@@ -110,6 +144,18 @@ func (r *Reading) Add(o *Reading) {
 	r.BehindKeys, r.Returned = r.BehindKeys+o.BehindKeys, r.Returned+o.Returned
 	r.Failing, r.Busiest, r.Blocking = worse(r.Failing, o.Failing), worse(r.Busiest, o.Busiest), worse(r.Blocking, o.Blocking)
 	r.Oldest, r.Unmeasured = max(r.Oldest, o.Oldest), r.Unmeasured+o.Unmeasured
+	r.Shared, r.Late, r.Unwritten = r.Shared+o.Shared, r.Late+o.Late, r.Unwritten+o.Unwritten
+	r.Failure, r.Death = worse(r.Failure, o.Failure), worse(r.Death, o.Death)
+	r.Slowest, r.Measured = max(r.Slowest, o.Slowest), max(r.Measured, o.Measured)
+	r.ConsumerLimited = r.ConsumerLimited || o.ConsumerLimited
+	if o.Refused.Messages > r.Refused.Messages {
+		r.Refused.Code, r.Refused.Detail = o.Refused.Code, o.Refused.Detail
+	}
+	r.Refused.Messages += o.Refused.Messages
+	for lane := range protocol.Lanes {
+		r.StrictReady[lane] += o.StrictReady[lane]
+		r.StrictLeased[lane] += o.StrictLeased[lane]
+	}
 	r.Rates.Add(o.Rates)
 	r.Recent.Add(o.Recent)
 	r.Handled, r.HandlerSeconds = r.Handled+o.Handled, r.HandlerSeconds+o.HandlerSeconds
@@ -127,6 +173,10 @@ func (r *Reading) AddWorker(name string, w WorkerReading) {
 			w.HeldFor, w.Partition, w.Offset = old.HeldFor, old.Partition, old.Offset
 		}
 		w.Connected, w.Polls, w.Seen = w.Connected || old.Connected, w.Polls || old.Polls, min(w.Seen, old.Seen)
+		w.Recent = w.Recent.Plus(old.Recent)
+		for i, n := range old.LongHeld {
+			w.LongHeld[i] += n
+		}
 		w.Receives = max(w.Receives, old.Receives)
 		w.Acked, w.Failed, w.Held = w.Acked+old.Acked, w.Failed+old.Failed, w.Held+old.Held
 	}
@@ -144,6 +194,9 @@ func (w *WorkerReading) holdsLonger(o *WorkerReading) bool {
 }
 
 func (r *Reading) backlog() uint64 { return r.Ready + r.Leased + r.Retrying }
+
+// awaitingRetry counts the failed jobs that wait for their next attempt.
+func (r *Reading) awaitingRetry() uint64 { return r.Retrying - min(r.Retrying, r.Snoozed+r.Unwritten) }
 
 // waited is the longest time for which a job has been ready.
 func (r *Reading) waited() time.Duration { return r.Oldest - r.NotReady }

@@ -5,7 +5,7 @@ import { count, plural, relative, time } from '../format.js';
 import { content, preview, traceLink } from '../message.js';
 import { atLeast, omitted, orUnknown } from '../partial.js';
 import { Selection } from '../selection.js';
-import { holdsDeadLetters, unsettled } from './queues.js';
+import { holdsDeadLetters, unsettled } from '../queue.js';
 
 const verbs = {
   redrive: ['Redrive', 'will be published to the source topic again', 'Redrove'],

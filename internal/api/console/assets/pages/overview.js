@@ -5,7 +5,7 @@ import { badge, card, h, heading, link, note, tiles } from '../dom.js';
 import { bytes, compact, count, duration, plural } from '../format.js';
 import { atLeast } from '../partial.js';
 import { stateOf } from './queue-activity.js';
-import { queueLink, unsettled } from './queues.js';
+import { queueLink, unsettled } from '../queue.js';
 
 const sizes = { base: 1024, least: 1024 };
 
@@ -34,7 +34,7 @@ function findings({ cluster, problems, queues, dead_letters: deadLetters, groups
     !cluster && unmeasured > 0 && ['warn', 'Not measured', 'Cluster', `${plural(unmeasured, 'node')} did not report.`],
     cluster?.partitions_without_leader && ['bad', 'No leader', link('/cluster', 'Cluster'), plural(cluster.partitions_without_leader, 'partition')],
     cluster?.partitions_under_replicated && ['warn', 'Under-replicated', link('/cluster', 'Cluster'), plural(cluster.partitions_under_replicated, 'partition')],
-    ...problems.map(p => ['bad', p.check, subject(p), p.text]),
+    ...problems.map(p => [...(p.check === 'unread' ? ['warn', 'Not read'] : ['bad', p.check]), subject(p), p.text]),
     ...diagnoses.sort((a, b) => b.urgency - a.urgency).map(d => [...stateOf(d).toReversed(), d.subject, d.diagnosis]),
   ].filter(Boolean);
 }

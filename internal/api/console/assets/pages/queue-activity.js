@@ -11,6 +11,7 @@ const states = {
   behind: ['Behind', 'warn'], falling_behind: ['Falling behind', 'bad'], stalled: ['Stalled', 'bad'], failing: ['Failing', 'bad'],
   no_worker: ['No worker', 'bad'], paused: ['Paused', 'warn'], dead_letters: ['Dead letters', 'bad'], unavailable: ['Unavailable', 'bad'],
   expiring: ['Expiring', 'bad'], job_failing: ['Job failing', 'warn'], snoozed: ['Snoozed', 'accent'], no_member: ['No member', 'bad'],
+  refusing: ['Refusing', 'bad'], hanging: ['Hanging', 'bad'], repeating: ['Repeating', 'warn'], dying: ['Dying', 'bad'], discarding: ['Discarding', 'accent'],
 };
 
 export const stateOf = ({ state }) => states[state] ?? ['Unknown', 'warn'];

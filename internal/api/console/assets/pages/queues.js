@@ -3,6 +3,7 @@ import { boundAt, getAll, path, send } from '../api.js';
 import { actions, ask, badge, button, card, field, heading, link, muted, note, stack, table, tabs } from '../dom.js';
 import { count, plural } from '../format.js';
 import { atLeast, omitted } from '../partial.js';
+import { holdsDeadLetters, queueLink, unsettled } from '../queue.js';
 import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { jobLookup } from './job.js';
@@ -11,13 +12,6 @@ import { diagnosisBadge, queueActivity } from './queue-activity.js';
 import { settingsTable } from './settings.js';
 
 const shownQueues = 200;
-
-export const unsettled = ({ counts }) => counts.ready + counts.leased + counts.retrying;
-
-// The broker keeps the letters of a dead-letter topic in a queue of this name.
-export const holdsDeadLetters = queue => queue.name === 'dead-letters';
-
-export const queueLink = (q, text = q.name) => link(path`/topics/${q.topic}/queues/${q.name}`, text);
 
 const countColumns = ['ready', 'leased', 'retrying', 'acked', 'dead', 'expired']
   .map(name => [name[0].toUpperCase() + name.slice(1), q => (q.counts[name] || q.unavailable ? atLeast(q.unavailable, count(q.counts[name])) : muted('0')), 'number']);

@@ -1,0 +1,73 @@
+package partition
+
+import (
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// typicalError keeps one failed job as an example. By the majority vote of Boyer and Moore, it has the error of most
+// recent failures if there is such an error.
+type typicalError struct {
+	reason string
+	offset uint64
+	votes  uint64 // halved in each interval
+}
+
+func (t *typicalError) add(it *protocol.Settled) {
+	n := uint64(it.Records)
+	switch {
+	case it.Reason == t.reason:
+		t.offset, t.votes = it.Base, t.votes+n
+	case n > t.votes:
+		*t = typicalError{it.Reason, it.Base, n - t.votes}
+	default:
+		t.votes -= n
+	}
+}
+
+// job returns nil if no failure had a reason.
+func (t *typicalError) job(partition uint32) *activity.Job {
+	if t.reason == "" {
+		return nil
+	}
+	text := strings.TrimPrefix(strings.TrimPrefix(t.reason, queue.ReasonMaxAttempts), queue.ReasonRejected)
+	text, _, _ = strings.Cut(text, "\n") // a stack may follow
+	return &activity.Job{Partition: partition, Offset: t.offset, Votes: t.votes, Error: activity.Quote(text)}
+}
+
+// slowestMemory is how long the slowest job remains the measure for others.
+const slowestMemory = time.Hour
+
+// slowestJob is the longest time from lease to ack in the last two periods that had an ack.
+type slowestJob struct {
+	current, previous time.Duration
+	since             int64 // when the current period began
+}
+
+func (s *slowestJob) add(took time.Duration, now int64) {
+	if age(s.since, now) > slowestMemory {
+		*s = slowestJob{previous: s.current, since: now}
+	}
+	s.current = max(s.current, took, 1)
+}
+
+// maxUnwritten bounds the dying messages that a sample counts.
+const maxUnwritten = 100
+
+// noteDying counts the dying messages as unwritten if the first of them was also the first in the previous sample.
+// state.mu is held.
+func (q *queueState) noteDying() {
+	m, dying := &q.meter, q.machine.Dying(maxUnwritten, nil)
+	before := m.firstDying
+	m.firstDying, m.unwritten = 0, 0
+	if len(dying) > 0 {
+		m.firstDying = dying[0].Offset + 1
+	}
+	if m.firstDying == before {
+		m.unwritten = uint64(len(dying))
+	}
+}

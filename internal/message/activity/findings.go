@@ -1,0 +1,247 @@
+package activity
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// The shares from which a finding is significant.
+const (
+	lossShare   = 0.01 // refused or dead
+	repeatShare = 0.05 // failed and tried again
+	// A job is overdue once it has run this many times as long as the slowest that was acked.
+	overdueFactor = 3
+)
+
+// finding is one way in which jobs miss the direct path from publish to ack. The zero value is none.
+type finding struct {
+	state       State
+	jobs        float64 // that it affects now, or did within Window
+	significant bool
+	clause      string
+	job         *Job // that the clause names, or an example
+}
+
+// findings follows a job from its publish to its end. It returns the significant findings first, by size. base is the
+// state of the wait for a worker, which cause explains.
+func (e *evidence) findings(base State) []finding {
+	list := []finding{
+		// turned away
+		e.refused(),
+		// waits for something other than a worker
+		e.late(), e.snoozed(base), e.backedOff(base), e.unwritten(),
+		// stalls
+		e.overdue(base),
+		// repeats
+		e.failingJob(), e.retried(base), e.returned(base),
+		// ends without an ack
+		e.expired(), e.died(), e.withdrawn(),
+	}
+	list = slices.DeleteFunc(list, func(f finding) bool { return f.jobs == 0 })
+	weight := func(f finding) float64 {
+		if f.significant {
+			return f.jobs
+		}
+		return 0
+	}
+	slices.SortStableFunc(list, func(a, b finding) int { return cmp.Compare(weight(b), weight(a)) })
+	return list
+}
+
+// within turns a rate into a number of jobs.
+func (e *evidence) within(rate float64) float64 {
+	if rate < 1e-9 { // a difference of equal rates need not be exactly 0
+		return 0
+	}
+	return max(1, math.Round(rate*cmp.Or(e.Measured, Window).Seconds()))
+}
+
+func (e *evidence) refused() finding {
+	r := e.Refused
+	if r.Messages == 0 {
+		return finding{}
+	}
+	n := float64(r.Messages)
+	share := n / (n + e.within(e.Rates.Published))
+	clause := percent(share) + " of the publishes are refused, last with " + r.Code
+	if e.Readable && r.Detail != "" {
+		clause += " " + r.Detail
+	}
+	return finding{Refusing, n, share >= lossShare, clause, nil}
+}
+
+func (e *evidence) late() finding {
+	return finding{Stalled, float64(e.Late), true, "the broker cannot write to its log, so " + count(e.Late, "delayed or retrying job") + " may be late", nil}
+}
+
+func (e *evidence) snoozed(base State) finding {
+	if !base.NeedsAttention() && !e.mostlySnoozed() {
+		return finding{}
+	}
+	return finding{Snoozed, float64(e.Snoozed), true, "workers have snoozed " + count(e.Snoozed, "job"), nil}
+}
+
+// backedOff finds failures that are too old for the rates to show.
+func (e *evidence) backedOff(base State) finding {
+	n := e.awaitingRetry()
+	if base == Failing || n < enoughJobs || float64(n) <= e.within(e.Rates.Failed) || float64(n) < repeatShare*e.within(e.Rates.Acked) {
+		return finding{}
+	}
+	return finding{Repeating, float64(n), true, waiting(n, "failed job") + " for the next attempt" + e.example(e.Failure), e.Failure}
+}
+
+func (e *evidence) unwritten() finding {
+	return finding{Dying, float64(e.Unwritten), true, "at least " + waiting(e.Unwritten, "dead job") + " for the dead-letter topic, which accepts no letters", nil}
+}
+
+func (e *evidence) overdue(base State) finding {
+	limit := max(StuckAfter, overdueFactor*e.Slowest)
+	var total, most uint64
+	var holder string
+	for _, name := range slices.Sorted(maps.Keys(e.Workers)) {
+		w := e.Workers[name]
+		n := w.LongHeld.atLeast(limit)
+		total += n
+		if n > most {
+			most, holder = n, name
+		}
+	}
+	w := e.Workers[holder]
+	job := &Job{Partition: w.Partition, Offset: w.Offset}
+	if total == 0 || base == Stalled || total == 1 && e.named == e.address(job) { // the sentence has them already
+		return finding{}
+	}
+	clause := fmt.Sprintf("worker %s has held %s for %s%s", cmp.Or(Quote(holder), `""`), count(most, "job"), plural.Choose(most, "", "up to "), span(w.HeldFor.Seconds()))
+	if total > most {
+		clause += fmt.Sprintf(" (other workers: %d more)", total-most)
+	}
+	if e.Slowest == 0 {
+		return finding{Measuring, float64(total), true, clause + ", and no job has been acked to compare that with", job}
+	}
+	return finding{Hanging, float64(total), true, clause + ", while others take at most " + span(math.Ceil(e.Slowest.Seconds())), job}
+}
+
+func (e *evidence) failingJob() finding {
+	j := e.Failing
+	if j == nil || e.named == e.address(j) {
+		return finding{}
+	}
+	return finding{JobFailing, 1, true, "job " + e.address(j) + " " + e.failures(j), j}
+}
+
+func (e *evidence) retried(base State) finding {
+	r := e.Rates
+	n := e.within(r.Failed - r.Dead)
+	others := n
+	if e.Failing != nil {
+		others -= float64(e.Failing.Failures)
+	}
+	share := (r.Failed - r.Dead) / (r.Acked + r.Failed)
+	if base == Failing || others < enoughJobs || share < repeatShare {
+		return finding{}
+	}
+	return finding{Repeating, n, true, percent(share) + " of attempts fail and are repeated" + e.culprit() + e.example(e.Failure), e.Failure}
+}
+
+// returned finds jobs that circle without using attempts. With a backlog, releases are usual: they end a prefetch.
+func (e *evidence) returned(base State) finding {
+	r := e.Rates
+	back, verb := r.Released, "release"
+	if r.Snoozed > back {
+		back, verb = r.Snoozed, "snooze"
+	}
+	if base.NeedsAttention() || e.mostlySnoozed() || e.backlog() == 0 || back <= r.Acked+r.Failed || e.within(back) < enoughJobs {
+		return finding{}
+	}
+	return finding{Repeating, e.within(back), true, percent(back/(r.Released+r.Snoozed+r.Acked+r.Failed)) + " of the deliveries end in a " + verb, nil}
+}
+
+func (e *evidence) expired() finding {
+	r := e.Rates
+	return finding{Expiring, e.within(r.Expired), true, percent(r.Expired/(r.Expired+r.finished())) + " of the jobs expire before a worker finishes them", nil}
+}
+
+func (e *evidence) died() finding {
+	r := e.Rates
+	dead := r.Dead + r.Damaged
+	share := dead / (dead + r.Acked)
+	return finding{Dying, e.within(dead), share >= lossShare, percent(share) + " of the jobs die" + e.culprit() + e.example(e.Death), e.Death}
+}
+
+// withdrawn finds jobs that users have ended. That is deliberate, so it is significant only if most jobs end that way.
+func (e *evidence) withdrawn() finding {
+	r := e.Rates
+	n := e.within(r.Withdrawn)
+	clause := "users cancelled, purged or dead-lettered " + count(uint64(n), "job") + " in the last minute"
+	return finding{Discarding, n, n >= enoughJobs && r.Withdrawn > r.finished(), clause, nil}
+}
+
+// culprit names the one worker among several that has nearly all failures, and not just nearly all jobs.
+func (e *evidence) culprit() string {
+	var all Outcomes
+	for _, w := range e.Workers {
+		all = all.Plus(w.Recent)
+	}
+	for name, w := range e.Workers {
+		own := w.Recent
+		others := Outcomes{all.Acked - own.Acked, all.Failed - own.Failed}
+		if own.Failed >= RepeatedFailures && own.Failed > 4*others.Failed && others.Acked > 0 && own.failedShare() > 4*others.failedShare() {
+			return ", mostly on worker " + Quote(name)
+		}
+	}
+	return ""
+}
+
+// example quotes the error of a job, which may be nil.
+func (e *evidence) example(j *Job) string {
+	if j == nil || j.Error == "" || !e.Readable {
+		return ""
+	}
+	return ", for example with " + j.Error
+}
+
+// starved says that strict priorities keep jobs from workers, or is empty.
+func (e *evidence) starved() string {
+	var behind uint64
+	for lane := int(protocol.Lanes) - 1; lane >= 0; lane-- {
+		switch {
+		case e.StrictLeased[lane] == 0:
+			behind += e.StrictReady[lane]
+		case behind == 0:
+			return ""
+		default:
+			return fmt.Sprintf("%s behind the priority %s, which strict_lanes serves first", waiting(behind, "job"), protocol.Lane(lane))
+		}
+	}
+	return ""
+}
+
+// LeaseAges counts leased messages by age. Entry i has those of at least StuckAfter·2^i, and below twice that.
+type LeaseAges [12]uint32
+
+// Add counts n messages.
+func (a *LeaseAges) Add(age time.Duration, n int) {
+	for i := len(a) - 1; i >= 0; i-- {
+		if age >= StuckAfter<<i {
+			a[i] += uint32(n)
+			return
+		}
+	}
+}
+
+// atLeast counts the messages that are certain to have an age.
+func (a *LeaseAges) atLeast(age time.Duration) (n uint64) {
+	for i := range a {
+		if StuckAfter<<i >= age {
+			n += uint64(a[i])
+		}
+	}
+	return n
+}
