@@ -163,7 +163,7 @@ func TestActivityDiagnosesTheBacklog(t *testing.T) {
 			a.fill("t", 1500)
 			arrive(t, c, 3, 3)
 			work(t, c, "w", 6, time.Second, nil)
-			testenv.Sleep(100 * time.Second)
+			testenv.Sleep(95500 * time.Millisecond) // not at the instant of a sample
 		}, activity.Draining, `^Workers are catching up, .* in about 7 minutes\.$`, nil},
 		"level": {"", func(t *testing.T, a *api, c *client.Client) {
 			a.fill("t", 300)
@@ -175,7 +175,7 @@ func TestActivityDiagnosesTheBacklog(t *testing.T) {
 			arrive(t, c, 3, 3)
 			work(t, c, "w", 3, 0, errors.New("no database"))
 			testenv.Sleep(2 * time.Minute)
-		}, activity.Failing, `^100% of attempts fail\.$`, func(t *testing.T, got activity.Queue) {
+		}, activity.Failing, `^100% of attempts fail; 100% of the jobs die, for example with "no database"\.$`, func(t *testing.T, got activity.Queue) {
 			require.InEpsilon(t, 3*5, got.Failed, 0.05, "each job has five attempts, and its dead letter is not another one")
 		}},
 		"expiring leases": {`"visibility":"5s"`, func(_ *testing.T, a *api, _ *client.Client) {
@@ -199,7 +199,7 @@ func TestActivityDiagnosesTheBacklog(t *testing.T) {
 			a.fill("t", 1)
 			a.ok("POST" + q + "/receive")
 			testenv.Sleep(3 * time.Minute)
-		}, activity.Healthy, `no job waits for one; 1 worker that holds 1 job has not been seen for 3 minutes and may have died\.$`, nil},
+		}, activity.Measuring, `; 1 worker that holds 1 job has not been seen for 3 minutes and may have died\.$`, nil},
 		"a hanging HTTP worker that extends its lease": {"", func(_ *testing.T, a *api, _ *client.Client) {
 			a.fill("t", 100)
 			leased := a.ok("POST" + q + "/receive")

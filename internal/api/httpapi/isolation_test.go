@@ -69,6 +69,7 @@ func TestAPostponedJobKeepsItsKeyAcrossARestart(t *testing.T) {
 		a.ok(receiveAs("w")).has("messages.*.offset", "0")
 		a.ok(receiveAs("w")).has("messages.*.offset", "")
 		a.broker.Restart(true)
+		a = serve(t, a.broker)
 		a.ok(receiveAs("w")).has("messages.*.offset", "")
 		a.ok(receiveAs("other")).has("messages.*.offset", "1")
 	})

@@ -107,7 +107,7 @@ func TestPartitionsKeepEqualSharesWithoutPartitionZero(t *testing.T) {
 		c.Settle()
 		home, other := c.Leader("jobs", 0), c.Leader("jobs", 1)
 		require.NotSame(t, home, other)
-		q := jobQueue(t, other.Client(), 0, client.Rate(manyPartitions, time.Second))
+		q := jobQueue(t, other.Client(), 0, client.Rate(manyPartitions, time.Second), client.QueuePartition(1))
 		publishTo(t, other.Client(), 1, 1, 500)
 		started := startWorkers(t, q, 4, nil)
 		testenv.Sleep(time.Second)

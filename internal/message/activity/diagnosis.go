@@ -151,7 +151,7 @@ func (e *evidence) cause() (State, string) {
 			sentence += ", mostly because SQS workers do not delete them in time: the handler fails, or takes longer than the visibility timeout"
 		} else if rates.Lost > rates.Failed/2 {
 			sentence += ", mostly because their leases expire: workers crash, or take longer than the visibility"
-		} else if rates.Dead < rates.Failed/2 { // otherwise the finding of the dead jobs has both
+		} else if e.example(e.Failure) != e.example(e.Death) || rates.Dead == 0 { // otherwise the finding of the dead jobs has both
 			sentence += e.culprit() + e.example(e.Failure)
 		}
 		return Failing, sentence
