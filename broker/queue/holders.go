@@ -23,8 +23,8 @@ func (q *Queue) LastHolder(offset uint64) string { return q.history[offset].hold
 
 // ByLane counts the messages that could be leased, and those that are.
 func (q *Queue) ByLane() (ready, leased [protocol.Lanes]uint64) {
-	for l := range q.lanes {
-		ready[l] = q.lanes[l].available()
+	for l := range protocol.Lanes {
+		ready[l] = q.available(l)
 	}
 	for _, h := range q.leases {
 		leased[h.lane] += uint64(h.left)

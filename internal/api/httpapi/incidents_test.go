@@ -124,20 +124,44 @@ func (s scene) member(takes time.Duration) (stop func()) {
 	})
 }
 
+// ofGroup replaces the settings in an incident of a consumer group.
+const ofGroup = "group"
+
+type incident struct {
+	name, settings string
+	stage          func(scene)
+	seconds        int
+	state          activity.State
+	sentence       string
+}
+
+func (incident incident) check(t *testing.T, s scene) {
+	path, list := "/v1/groups/g", "groups"
+	if incident.settings != ofGroup {
+		path, list = "/v1/topics/t/queues/q", "queues"
+		s.createQueue("t", "q", incident.settings)
+	}
+	incident.stage(s)
+	testenv.Sleep(time.Duration(incident.seconds)*time.Second + 250*time.Millisecond)
+	overview := s.ok("GET /v1/overview") // first, because other requests apply expiry
+	got := s.ok("GET " + path + "/activity")
+	require.Regexp(t, incident.sentence, got.get("diagnosis"))
+	got.has("state", string(incident.state))
+	if incident.state.NeedsAttention() {
+		overview.has(list+".*.state", string(incident.state))
+	} else {
+		overview.has(list+".*.state", "")
+	}
+	require.Contains(t, s.fields("GET /v1/"+list+"?activity=true", list+".*.activity.state"), string(incident.state))
+}
+
 func TestIncidentsAreDiagnosed(t *testing.T) {
 	const (
 		patient = `"max_attempts":0,"backoff_min":"10s","backoff_max":"10s"`
 		ordered = `"ordered":"yes"`
-		ofGroup = "group"
 	)
 	ttl := func(s scene) { s.ok("PATCH /v1/topics/t", `{"settings":{"ttl":"3s"}}`) }
-	for _, incident := range []struct {
-		name, settings string
-		stage          func(scene)
-		seconds        int
-		state          activity.State
-		sentence       string
-	}{
+	for _, incident := range []incident{
 		{"jobs expire", "", func(s scene) {
 			ttl(s)
 			s.traffic(1000)
@@ -163,10 +187,6 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.everyFifth("dies")
 			s.workers(2, 0)
 		}, 12, activity.Dying, `^20% of the jobs die, for example with "unknown currency"\.$`},
-		{"every fifth job fails once", "", func(s scene) {
-			s.everyFifth("flaky")
-			s.workers(2, 0)
-		}, 28, activity.Repeating, `^1\d% of attempts fail and are repeated, for example with "timeout"\.$`},
 		{"seven of eight handlers hang, and one job dies", "", func(s scene) {
 			for i := range 7 {
 				s.publish(fmt.Sprint("k", i), "hangs")
@@ -175,46 +195,6 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.traffic(1000)
 			s.workers(8, 0)
 		}, 32, activity.Hanging, `^Worker ".+" has held 7 jobs for up to 32 seconds, while others take at most 1 second; \d% of the jobs die`},
-		{"the first job is long", "", func(s scene) {
-			s.publish("k0", "slow")
-			s.workers(1, 0)
-		}, 32, activity.Measuring, `no job has been acked to compare that with\.$`},
-		{"long jobs are usual", "", func(s scene) {
-			s.every(10*time.Second, func(i int) { s.publish(fmt.Sprint("k", i), "slow") })
-			s.workers(8, 0)
-		}, 42, activity.Healthy, `^Workers keep up[^;]*$`},
-		{"one worker is misconfigured", "", func(s scene) {
-			s.fill("t", 50)
-			s.poller("good", "ack")
-			s.poller("bad", "nack", `"reason":"no password"`)
-		}, 12, activity.Failing, `of attempts fail, mostly on worker "bad", for example with "no password"\.$`},
-		{"failed jobs wait for long", "", func(s scene) {
-			s.fill("t", 20)
-			s.ok("POST"+q+"/nack", s.ok("POST"+q+"/receive?max=20").receipts(`"delay":"1h"`))
-			s.every(20*time.Second, func(int) { s.publish("k0", "job") })
-			s.workers(1, 0)
-		}, 62, activity.Repeating, `^20 failed jobs wait for the next attempt\.$`},
-		{"a job is released again and again", "", func(s scene) {
-			s.publish("k0", "job")
-			s.poller("w", "release")
-		}, 12, activity.Repeating, `^100% of the deliveries end in a release\.$`},
-		{"publishes are refused", "", func(s scene) {
-			s.ok("PUT /v1/topics/t/schema", `{"schema":{"type":"object"}}`)
-			s.do("POST /v1/topics/t/messages", "1")
-		}, 12, activity.Refusing, `^100% of the publishes are refused, last with SCHEMA_VIOLATION "`},
-		{"most jobs are purged", "", func(s scene) {
-			s.fill("t", 20)
-			s.ok("POST" + q + "/purge")
-		}, 12, activity.Discarding, `^Users cancelled, purged or dead-lettered 20 jobs`},
-		{"a priority starves", `"strict_lanes":true`, func(s scene) {
-			s.jobs(0, 3, "low")
-			s.jobs(0, 50, "high")
-			s.workers(1, time.Second)
-		}, 22, activity.Draining, `; 3 jobs wait behind the priority high, which strict_lanes serves first\.$`},
-		{"the time to drain respects the rate", `"rate":"1/m"`, func(s scene) {
-			s.fill("t", 100)
-			s.workers(4, 0)
-		}, 22, activity.Draining, `will drain in about 99 minutes; the queue's rate of 1/m is the limit\.$`},
 		{"one job keeps failing", patient, func(s scene) {
 			s.publish("k0", "fails")
 			s.traffic(1000)
@@ -351,35 +331,86 @@ func TestIncidentsAreDiagnosed(t *testing.T) {
 			s.member(time.Hour)
 		}, 65, activity.Stalled, `^Nothing was committed( in t/\d)? for at least \d+ seconds`},
 	} {
-		check := func(t *testing.T, s scene) {
-			path, list := "/v1/groups/g", "groups"
-			if incident.settings != ofGroup {
-				path, list = "/v1/topics/t/queues/q", "queues"
-				s.createQueue("t", "q", incident.settings)
-			}
-			incident.stage(s)
-			testenv.Sleep(time.Duration(incident.seconds)*time.Second + 250*time.Millisecond)
-			overview := s.ok("GET /v1/overview") // first, because other requests apply expiry
-			got := s.ok("GET " + path + "/activity")
-			require.Regexp(t, incident.sentence, got.get("diagnosis"))
-			got.has("state", string(incident.state))
-			if incident.state.NeedsAttention() {
-				overview.has(list+".*.state", string(incident.state))
-			} else {
-				overview.has(list+".*.state", "")
-			}
-			require.Contains(t, s.fields("GET /v1/"+list+"?activity=true", list+".*.activity.state"), string(incident.state))
-		}
 		for _, partitions := range []int{1, 3} {
 			t.Run(fmt.Sprint(incident.name, "/", partitions), func(t *testing.T) {
 				run(t, func(t *testing.T, a *api) {
 					a.topic("t", partitions)
-					check(t, scene{a, a.broker.Client()})
+					incident.check(t, scene{a, a.broker.Client()})
 				})
 			})
 		}
 		t.Run(incident.name+"/cluster", func(t *testing.T) {
-			runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) { check(t, scene{on[1], c.Client()}) })
+			runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) { incident.check(t, scene{on[1], c.Client()}) })
+		})
+	}
+}
+
+func TestFindingsAreDiagnosed(t *testing.T) {
+	for _, incident := range []incident{
+		{"every fifth job fails once", "", func(s scene) {
+			s.everyFifth("flaky")
+			s.workers(2, 0)
+		}, 28, activity.Repeating, `^1\d% of attempts fail and are repeated, for example with "timeout"\.$`},
+		{"the first job is long", "", func(s scene) {
+			s.publish("k0", "slow")
+			s.workers(1, 0)
+		}, 32, activity.Measuring, `no job has been acked to compare that with\.$`},
+		{"long jobs are usual", "", func(s scene) {
+			s.every(10*time.Second, func(i int) { s.publish(fmt.Sprint("k", i), "slow") })
+			s.workers(8, 0)
+		}, 42, activity.Healthy, `^Workers keep up[^;]*$`},
+		{"one worker is misconfigured", "", func(s scene) {
+			s.fill("t", 50)
+			s.poller("good", "ack")
+			s.poller("bad", "nack", `"reason":"no password"`)
+		}, 12, activity.Failing, `of attempts fail, mostly on worker "bad", for example with "no password"\.$`},
+		{"failed jobs wait for long", "", func(s scene) {
+			s.fill("t", 20)
+			s.ok("POST"+q+"/nack", s.ok("POST"+q+"/receive?max=20").receipts(`"delay":"1h"`))
+			s.every(20*time.Second, func(int) { s.publish("k0", "job") })
+			s.workers(1, 0)
+		}, 62, activity.Repeating, `^20 failed jobs wait for the next attempt\.$`},
+		{"a job is released again and again", "", func(s scene) {
+			s.publish("k0", "job")
+			s.poller("w", "release")
+		}, 12, activity.Repeating, `^100% of the deliveries end in a release\.$`},
+		{"publishes are refused", "", func(s scene) {
+			s.ok("PUT /v1/topics/t/schema", `{"schema":{"type":"object"}}`)
+			s.do("POST /v1/topics/t/messages", "1")
+		}, 12, activity.Refusing, `^100% of the publishes are refused, last with SCHEMA_VIOLATION "`},
+		{"most jobs are purged", "", func(s scene) {
+			s.fill("t", 20)
+			s.ok("POST" + q + "/purge")
+		}, 12, activity.Discarding, `^Users cancelled, purged or dead-lettered 20 jobs`},
+		{"a priority starves", `"strict_lanes":true`, func(s scene) {
+			s.jobs(0, 3, "low")
+			s.jobs(0, 50, "high")
+			s.workers(1, time.Second)
+		}, 22, activity.Draining, `; 3 jobs wait behind the priority high, which strict_lanes serves first\.$`},
+		{"the time to drain respects the rate", `"rate":"1/m"`, func(s scene) {
+			s.fill("t", 100)
+			s.workers(4, 0)
+		}, 22, activity.Draining, `will drain in about 99 minutes; the queue's rate of 1/m is the limit\.$`},
+		{"jobs are debounced", `"latest":true,"quiet":"20s"`, func(s scene) {
+			s.publish("rare", "job")
+			s.traffic(1)
+			s.workers(1, 0)
+		}, 12, activity.Healthy, `; 2 jobs wait for the end of a quiet period; newer jobs replaced 2\d jobs in the last minute\.$`},
+		{"a key is at its limit", `"fair":true,"key_in_flight":2`, func(s scene) {
+			s.traffic(1)
+			s.workers(6, 4*time.Second)
+		}, 22, activity.FallingBehind, `for the key "k0", and key_in_flight is 2, so more workers do not help\.$`},
+		{"jobs are cancelled", "", func(s scene) {
+			for _, job := range s.fill("t", 10).jobs() {
+				s.ok("POST"+q+"/job/cancel", "{"+job+"}")
+			}
+		}, 12, activity.Discarding, `^Users cancelled, purged or dead-lettered 10 jobs`},
+	} {
+		t.Run(incident.name, func(t *testing.T) {
+			run(t, func(t *testing.T, a *api) {
+				a.topic("t", 3)
+				incident.check(t, scene{a, a.broker.Client()})
+			})
 		})
 	}
 }

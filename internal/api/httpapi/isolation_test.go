@@ -1,8 +1,12 @@
 package httpapi_test
 
 import (
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -59,18 +63,39 @@ func TestALastAttemptIsKeptFromEarlierAttemptsOfOtherSuspects(t *testing.T) {
 }
 
 func TestAPostponedJobKeepsItsKeyAcrossARestart(t *testing.T) {
-	run(t, func(t *testing.T, a *api) {
-		a.topic("t", 1)
-		a.createQueue("t", "q", `"max_attempts":2,"backoff_min":"0","ordered":true`)
-		for _, key := range []string{"a", "b", "b"} {
-			a.ok("POST /v1/topics/t/messages?key="+key, "job")
+	for _, keys := range []string{`"ordered":true`, `"fair":true,"key_in_flight":1`} {
+		run(t, func(t *testing.T, a *api) {
+			a.topic("t", 1)
+			a.createQueue("t", "q", `"max_attempts":2,"backoff_min":"0",`+keys)
+			for _, key := range []string{"a", "b", "b"} {
+				a.ok("POST /v1/topics/t/messages?key="+key, "job")
+			}
+			a.loseLeases()
+			a.ok(receiveAs("w")).has("messages.*.offset", "0")
+			a.ok(receiveAs("w")).has("messages.*.offset", "")
+			a.broker.Restart(true)
+			a = serve(t, a.broker)
+			a.ok(receiveAs("w")).has("messages.*.offset", "")
+			a.ok(receiveAs("other")).has("messages.*.offset", "1")
+		})
+	}
+}
+
+func TestConcurrentReceivesOfAWorkerGetOneLastAttempt(t *testing.T) {
+	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) {
+		on[0].createQueue("t", "q", `"max_attempts":2,"backoff_min":"0"`)
+		on[0].fill("t", 6)
+		on[0].loseLeases()
+		var got atomic.Int64
+		var receives sync.WaitGroup
+		for _, a := range on {
+			receives.Go(func() {
+				if a.ok(receiveAs("w")).get("messages.*.attempt") != "" {
+					got.Add(1)
+				}
+			})
 		}
-		a.loseLeases()
-		a.ok(receiveAs("w")).has("messages.*.offset", "0")
-		a.ok(receiveAs("w")).has("messages.*.offset", "")
-		a.broker.Restart(true)
-		a = serve(t, a.broker)
-		a.ok(receiveAs("w")).has("messages.*.offset", "")
-		a.ok(receiveAs("other")).has("messages.*.offset", "1")
+		receives.Wait()
+		require.EqualValues(t, 1, got.Load())
 	})
 }

@@ -1,6 +1,8 @@
 package partition
 
 import (
+	"time"
+
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -107,5 +109,8 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 		r.Oldest = min(r.Oldest, ttl)
 	}
 	q.readObstacles(&r, log, now)
+	r.KeyInFlight, r.Quiet = settings.Get(protocol.SettingKeyInFlight), q.machine.KeyWaits().Quiet
+	quiet := time.Duration(settings.Get(protocol.SettingQuiet)) * time.Millisecond
+	r.NotReady = max(r.NotReady, min(quiet, r.Oldest)) // a quiet period is no wait for a worker
 	return r
 }

@@ -209,7 +209,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 	}
 	if limited {
 		q.limiter.spend(st.leases.Grants, drawn, index, st.now)
-		drawn.keepTurn = len(st.leases.Grants) == 0 && met&queue.MetLastAttempt != 0
+		drawn.keepTurn = len(st.leases.Grants) == 0 && met&(queue.MetLastAttempt|queue.MetScanLimit) != 0
 	}
 	return append(dst, st.leases.Grants...), index, met, nil
 }

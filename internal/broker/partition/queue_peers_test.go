@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -120,5 +121,15 @@ func TestPartitionsKeepEqualSharesWithoutPartitionZero(t *testing.T) {
 		}
 		require.InDelta(t, 1, rateAfter(home.Isolate), 0.25)
 		require.InDelta(t, manyPartitions, rateAfter(c.Heal), 1)
+	})
+}
+
+func TestPartitionsKeepEqualSharesDuringAHeldUpgrade(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := createJobs(t, clustertest.Start(t, clustertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.4.0" }}).Client())
+		publishTo(t, c, 1, 1, 50)
+		started := startWorkers(t, jobQueue(t, c, 0, client.Rate(manyPartitions, time.Second)), 4, nil)
+		testenv.Sleep(2500 * time.Millisecond)
+		require.InDelta(t, 3, started.Load(), 1)
 	})
 }

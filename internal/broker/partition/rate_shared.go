@@ -31,7 +31,7 @@ type rateTurn struct {
 // permit is the tokens that one lease request has drawn and not used yet.
 type permit struct {
 	tokens   int
-	keepTurn bool // the client has to repeat the request with other flags
+	keepTurn bool // the client has to repeat the request to get a message
 }
 
 // sharesRate reports whether the partition draws on the bucket of partition 0. state.mu is held.

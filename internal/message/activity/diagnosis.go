@@ -159,7 +159,7 @@ func (e *evidence) cause() (State, string) {
 		return Failing, waiting(e.awaitingRetry(), "failed job") + " for the next attempt" + e.example(e.Failure)
 	case e.backlog() == 0 && rates == Rates{}:
 		return Idle, "The queue is empty"
-	case e.Ready == 0:
+	case e.Ready == e.Quiet:
 		return Healthy, "Workers keep up: no job waits for one"
 	case e.waited() < promptWait:
 		return Healthy, "Workers keep up: no job has waited for more than " + span(promptWait.Seconds())
@@ -176,12 +176,12 @@ func (e *evidence) cause() (State, string) {
 		return Stalled, fmt.Sprintf("%s, but %s %s none%s", waiting(e.Ready, "job"), plural.Count(e.workers, "worker"), plural.Choose(e.workers, "takes", "take"), e.limit())
 	}
 	switch in, out := e.trend(); {
-	case out > margin*in && in < rates.Published:
+	case out > margin*in && in < rates.arriving():
 		return Draining, fmt.Sprintf("A burst has ended, and its backlog of %s will drain in about %s", count(e.backlog(), "job"), span(e.drainSeconds()))
 	case out > margin*in:
 		return Draining, fmt.Sprintf("Workers are catching up, and the backlog of %s will drain in about %s", count(e.backlog(), "job"), span(e.drainSeconds()))
-	case rates.Published > margin*rates.finished():
-		return FallingBehind, fmt.Sprintf("Jobs arrive %s times as fast as they finish%s", factor(rates.Published/rates.finished()), e.limit())
+	case rates.arriving() > margin*rates.finished():
+		return FallingBehind, fmt.Sprintf("Jobs arrive %s times as fast as they finish%s", factor(rates.arriving()/rates.finished()), e.limit())
 	}
 	return Behind, fmt.Sprintf("Jobs finish only as fast as they arrive, so they wait for %s%s", span(e.waited().Seconds()), e.limit())
 }
@@ -197,8 +197,8 @@ func (e *evidence) snoozing() bool {
 // trend returns the rates at which jobs arrive and finish. It uses a recent rate only after a marked change for the
 // better, such as the end of a burst or the start of more workers, which the mean of a minute would hide.
 func (e *evidence) trend() (in, out float64) {
-	in, out = e.Rates.Published, e.Rates.finished()
-	if recent := e.Recent.Published; recent < in/2 && in*Interval.Seconds() >= enoughJobs {
+	in, out = e.Rates.arriving(), e.Rates.finished()
+	if recent := e.Recent.arriving(); recent < in/2 && in*Interval.Seconds() >= enoughJobs {
 		in = recent
 	}
 	if recent := e.Recent.finished(); recent > 2*out && recent*Interval.Seconds() >= enoughJobs {

@@ -36,13 +36,13 @@ func (e *evidence) findings(base State) []finding {
 		// turned away
 		e.refused(),
 		// waits for something other than a worker
-		e.late(), e.snoozed(base), e.backedOff(base), e.unwritten(),
+		e.late(), e.quiet(), e.snoozed(base), e.backedOff(base), e.unwritten(),
 		// stalls
 		e.overdue(base),
 		// repeats
 		e.failingJob(), e.retried(base), e.returned(base),
 		// ends without an ack
-		e.expired(), e.died(), e.withdrawn(),
+		e.expired(), e.died(), e.withdrawn(), e.superseded(),
 	}
 	list = slices.DeleteFunc(list, func(f finding) bool { return f.jobs == 0 })
 	weight := func(f finding) float64 {
@@ -181,6 +181,17 @@ func (e *evidence) withdrawn() finding {
 	n := e.within(r.Withdrawn)
 	clause := "users cancelled, purged or dead-lettered " + count(uint64(n), "job") + " in the last minute"
 	return finding{Discarding, n, n >= enoughJobs && r.Withdrawn > r.finished(), clause, nil}
+}
+
+// quiet is what the queue's settings ask for, and so never significant.
+func (e *evidence) quiet() finding {
+	return finding{jobs: float64(e.Quiet), clause: waiting(e.Quiet, "job") + " for the end of a quiet period"}
+}
+
+// superseded is never significant either.
+func (e *evidence) superseded() finding {
+	n := e.within(e.Rates.Superseded)
+	return finding{jobs: n, clause: "newer jobs replaced " + count(uint64(n), "job") + " in the last minute"}
 }
 
 // culprit names the one worker among several that has nearly all failures, and not just nearly all jobs.

@@ -115,7 +115,7 @@ func (e *evidence) mostlySnoozed() bool {
 }
 
 // rateBound reports whether a higher rate would deliver more jobs.
-func (e *evidence) rateBound() bool { return e.AtRate > 0 && e.BehindKeys < e.Ready }
+func (e *evidence) rateBound() bool { return e.AtRate > 0 && e.BehindKeys+e.Quiet < e.Ready }
 
 func (e *evidence) rateClause() string {
 	if e.snoozing() { // a higher rate would only bring more refusals
@@ -151,7 +151,10 @@ func (e *evidence) keyClause() (clause string, sole bool) {
 	case !e.keyBound():
 		return "", false
 	}
-	const futile = "the jobs of one key run one at a time, so more workers do not help"
+	futile := "the jobs of one key run one at a time, so more workers do not help"
+	if e.KeyInFlight > 0 {
+		futile = fmt.Sprintf("key_in_flight is %d, so more workers do not help", e.KeyInFlight)
+	}
 	if 2*j.Waiting >= e.Ready {
 		return fmt.Sprintf("one key is hot: %s behind %s for %s, and %s", waiting(j.Waiting, "job"), e.name(j), e.key(j), futile), false
 	}

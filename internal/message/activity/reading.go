@@ -30,14 +30,18 @@ type Rates struct {
 	Snoozed                float64 // deliveries that a worker put back with a delay
 	Released               float64 // the same without a delay
 	Withdrawn              float64 // jobs that a user cancelled, purged or dead-lettered
+	Superseded             float64 // by a newer job of their key
 	Damaged                float64 // jobs that died because they cannot be read
 }
 
 // Add adds the rates of another partition.
 func (r *Rates) Add(o Rates) {
 	*r = Rates{r.Published + o.Published, r.Acked + o.Acked, r.Dead + o.Dead, r.Failed + o.Failed, r.Lost + o.Lost, r.Expired + o.Expired, r.Snoozed + o.Snoozed,
-		r.Released + o.Released, r.Withdrawn + o.Withdrawn, r.Damaged + o.Damaged}
+		r.Released + o.Released, r.Withdrawn + o.Withdrawn, r.Superseded + o.Superseded, r.Damaged + o.Damaged}
 }
+
+// arriving is the rate of the jobs that will need a worker.
+func (r Rates) arriving() float64 { return max(0, r.Published-r.Superseded) }
 
 func (r Rates) finished() float64 { return r.Acked + r.Dead }
 
@@ -65,7 +69,7 @@ type Reading struct {
 	Partitions              int
 	Ready, Leased, Retrying uint64
 	Oldest                  time.Duration // since the oldest ready message was appended
-	NotReady                time.Duration // by how much Oldest exceeds the longest wait, because of earlier attempts and their delays
+	NotReady                time.Duration // by how much Oldest exceeds the longest wait, because of earlier attempts and quiet periods
 
 	Snoozed uint64 // of Retrying, those that have never failed
 	AtRate  int    // partitions in which the queue's rate is the limit
@@ -81,11 +85,13 @@ type Reading struct {
 
 	StrictReady, StrictLeased [protocol.Lanes]uint64 `json:",omitzero"` // only with strict_lanes
 
-	BehindKeys uint64 // of Ready, those that a worker passed over because their key was in use
-	Returned   uint64 // of Ready, those that can be leased after an earlier attempt or a wait for their key
-	Failing    *Job   `json:",omitempty"` // the job that has failed most often, if it keeps failing
-	Busiest    *Job   `json:",omitempty"` // the first job of the key for which most jobs wait
-	Blocking   *Job   `json:",omitempty"` // the same among the jobs that have failed
+	KeyInFlight uint64 // the setting
+	Quiet       uint64 // of Ready, those in the quiet period of their key
+	BehindKeys  uint64 // of Ready, those that a worker passed over because their key was in use
+	Returned    uint64 // of Ready, those that can be leased after an earlier attempt or a wait for their key
+	Failing     *Job   `json:",omitempty"` // the job that has failed most often, if it keeps failing
+	Busiest     *Job   `json:",omitempty"` // the first job of the key for which most jobs wait
+	Blocking    *Job   `json:",omitempty"` // the same among the jobs that have failed
 
 	Unmeasured     uint64        // of Ready, those in partitions that have been measured for less than an Interval
 	Measured       time.Duration // the time that Rates cover; 0 from release 0.4.0
@@ -156,6 +162,7 @@ func (r *Reading) Add(o *Reading) {
 		r.StrictReady[lane] += o.StrictReady[lane]
 		r.StrictLeased[lane] += o.StrictLeased[lane]
 	}
+	r.KeyInFlight, r.Quiet = max(r.KeyInFlight, o.KeyInFlight), r.Quiet+o.Quiet
 	r.Rates.Add(o.Rates)
 	r.Recent.Add(o.Recent)
 	r.Handled, r.HandlerSeconds = r.Handled+o.Handled, r.HandlerSeconds+o.HandlerSeconds

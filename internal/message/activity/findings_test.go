@@ -1,0 +1,32 @@
+package activity
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestFindingsSurviveTheSumOfPartitionsAndHideTextFromNonReaders(t *testing.T) {
+	private := &Job{Error: Quote("private")}
+	for _, test := range []struct {
+		reading  Reading
+		state    State
+		sentence string
+	}{
+		{Reading{Late: 3}, Stalled, "3 delayed or retrying jobs may be late"},
+		{Reading{Retrying: 2, Unwritten: 2}, Dying, "2 dead jobs wait for the dead-letter topic"},
+		{Reading{Rates: Rates{Acked: 9, Damaged: 1}, Death: private}, Dying, "10% of the jobs die."},
+		{Reading{Rates: Rates{Acked: 999, Dead: 1, Failed: 1}}, Healthy, "; less than 1% of the jobs die."},
+		{Reading{Rates: Rates{Acked: 9, Failed: 1}, Failure: private}, Repeating, "are repeated."},
+		{Reading{Refused: Refusals{1, "QUOTA", private.Error}}, Refusing, "last with QUOTA."},
+		{Reading{Rates: Rates{Published: 9, Acked: 9}, Refused: Refusals{Messages: 1}}, Healthy, "; less than 1% of the publishes"},
+	} {
+		sum := Reading{Partitions: 1}
+		sum.AddWorker("w", WorkerReading{Connected: true})
+		test.reading.Partitions = 1
+		sum.Add(&test.reading)
+		got := Explain(&sum, Coverage{Partitions: 2}, Subject{})
+		require.Contains(t, got.Diagnosis, test.sentence)
+		require.Equal(t, test.state, got.State, got.Diagnosis)
+	}
+}
