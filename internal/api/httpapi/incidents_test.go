@@ -389,7 +389,8 @@ func TestFindingsAreDiagnosed(t *testing.T) {
 		}, 22, activity.Draining, `; 3 jobs wait behind the priority high, which strict_lanes serves first\.$`},
 		{"the time to drain respects the rate", `"rate":"1/m"`, func(s scene) {
 			s.fill("t", 100)
-			s.workers(4, 0)
+			s.ok("POST"+q+"/ack", s.ok("POST"+q+"/receive").receipts())
+			s.every(15*time.Second, func(int) { s.ok("POST" + q + "/receive") })
 		}, 22, activity.Draining, `will drain in about 99 minutes; the queue's rate of 1/m is the limit\.$`},
 		{"jobs are debounced", `"latest":true,"quiet":"20s"`, func(s scene) {
 			s.publish("rare", "job")

@@ -67,16 +67,16 @@ func TestAPostponedJobKeepsItsKeyAcrossARestart(t *testing.T) {
 		run(t, func(t *testing.T, a *api) {
 			a.topic("t", 1)
 			a.createQueue("t", "q", `"max_attempts":2,"backoff_min":"0",`+keys)
-			for _, key := range []string{"a", "b", "b"} {
+			for _, key := range []string{"a", "b", "a", "b"} {
 				a.ok("POST /v1/topics/t/messages?key="+key, "job")
 			}
 			a.loseLeases()
-			a.ok(receiveAs("w")).has("messages.*.offset", "0")
+			a.ok(receiveAs("w")).has("messages.*.attempt", "2")
 			a.ok(receiveAs("w")).has("messages.*.offset", "")
 			a.broker.Restart(true)
 			a = serve(t, a.broker)
 			a.ok(receiveAs("w")).has("messages.*.offset", "")
-			a.ok(receiveAs("other")).has("messages.*.offset", "1")
+			a.ok(receiveAs("other")).has("messages.*.attempt", "2")
 		})
 	}
 }

@@ -96,11 +96,14 @@ func (q *queueState) ageOf(log *storage.Log, offset uint64, now int64) time.Dura
 // atRate reports whether the rate is what keeps ready jobs from workers. The limiter alone cannot tell: it also holds
 // back a job for a moment after each lease of a slow worker.
 func (q *queueState) atRate(now int64) bool {
-	if !q.limiter.limiting(now) || q.machine.Ready() == 0 {
+	if q.machine.Ready() == 0 {
 		return false
 	}
-	if q.sharesRate() { // it holds back only after an idle worker was refused
-		return true
+	if q.sharesRate() { // only a worker that asks for a job is refused
+		return age(q.limiter.refused, now) < timeToAccrue(1, q.limiter.perSecond())+longestTokenWait
+	}
+	if !q.limiter.limiting(now) {
+		return false
 	}
 	recent := q.meter.last(1, q.machine.End(), now)
 	allowed := float64(q.limiter.perDay) * recent.length.Hours() / 24 / float64(q.part.topic.Settings().Partitions)

@@ -9,8 +9,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -126,7 +128,10 @@ func TestPartitionsKeepEqualSharesWithoutPartitionZero(t *testing.T) {
 
 func TestPartitionsKeepEqualSharesDuringAHeldUpgrade(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c := createJobs(t, clustertest.Start(t, clustertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.4.0" }}).Client())
+		hold := func(_ *clustertest.Node, o *cluster.Options) {
+			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: meta.LevelSharedRates - 1}
+		}
+		c := createJobs(t, clustertest.Start(t, clustertest.Options{Cluster: hold}).Client())
 		publishTo(t, c, 1, 1, 50)
 		started := startWorkers(t, jobQueue(t, c, 0, client.Rate(manyPartitions, time.Second)), 4, nil)
 		testenv.Sleep(2500 * time.Millisecond)

@@ -28,6 +28,7 @@ type limiter struct {
 	waiting bool  // they have not been woken yet
 
 	line       []rateTurn // in partition 0: those that wait for tokens, the first to be served first
+	refused    int64      // when the shared bucket last had no token for this partition
 	aloneUntil int64      // when to try the shared bucket again; 0 = it was available
 
 	uncommitted uint64 // the index of a LEASE record whose commit is being timed; 0 = none
@@ -86,6 +87,7 @@ func (l *limiter) limiting(now int64) bool { return l.perDay != 0 && now < l.wak
 func (l *limiter) shift(by int64) {
 	l.filled, l.wake, l.leasedAt = l.filled+by, l.wake+by, l.leasedAt+by
 	l.line = nil
+	l.refused += by
 	if l.aloneUntil != 0 {
 		l.aloneUntil += by
 	}

@@ -58,6 +58,7 @@ func (c *Consumer) drawTokens(credit int) permit {
 	case err == nil:
 		l.aloneUntil = 0
 		if grant.Tokens == 0 {
+			l.refused = now
 			l.holdBack(now, grant.Wait)
 		}
 	case errors.Is(err, protocol.UnknownOutcome): // the others may be using the whole rate

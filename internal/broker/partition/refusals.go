@@ -42,7 +42,7 @@ func (r *refusals) read() (sum activity.Refusals) {
 		sum.Messages += n
 	}
 	if sum.Messages > 0 {
-		sum.Code, sum.Detail = r.last.Code.Name(), activity.Quote(r.last.Text())
+		sum.Code, sum.Detail = r.last.Code.Name(), activity.QuoteRefusal(r.last.Text())
 	}
 	return sum
 }

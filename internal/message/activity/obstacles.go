@@ -35,12 +35,17 @@ type Job struct {
 }
 
 // Quote makes the start of a user's text safe for a sentence. An empty text stays empty.
-func Quote(text string) string {
+func Quote(text string) string { return quote(text, maxQuoted) }
+
+// QuoteRefusal is Quote for an error of the broker, whose cause comes last.
+func QuoteRefusal(text string) string { return quote(text, 3*maxQuoted) }
+
+func quote(text string, limit int) string {
 	if text == "" {
 		return ""
 	}
-	quoted := fmt.Sprintf("%.*q", maxQuoted, text)
-	if utf8.RuneCountInString(text) > maxQuoted {
+	quoted := fmt.Sprintf("%.*q", limit, text)
+	if utf8.RuneCountInString(text) > limit {
 		quoted += "…"
 	}
 	return quoted

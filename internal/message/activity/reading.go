@@ -111,7 +111,7 @@ type Reading struct {
 // Refusals are the messages that a topic has refused within Window.
 type Refusals struct {
 	Messages     uint64
-	Code, Detail string // of the last one; Detail as Quote returns it
+	Code, Detail string // of the last one; Detail as QuoteRefusal returns it
 }
 
 // Outcomes counts attempts.
