@@ -3,8 +3,10 @@ package broker
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -67,6 +69,9 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share) error {
 	}
 	s.Target.ID = t.id
 	run, err := p.core.CheckShare(s.Frames)
+	if err == nil && txn.Addressed(s.Frames) {
+		err = p.topic.checkAddressees(s.Frames)
+	}
 	switch {
 	case err != nil:
 		return err
@@ -122,4 +127,17 @@ func (b *Broker) pendingTransactions() (n uint64) {
 		}
 	}
 	return n
+}
+
+// checkAddressees refuses verified frames for a subscription that the topic lacks, because no queue would deliver them.
+func (t *Topic) checkAddressees(frames []byte) error {
+	for len(frames) > 0 {
+		var f protocol.Frame
+		f, frames = txn.CutFrame(frames)
+		prelude := f.Prelude()
+		if generation, _ := prelude.RedrivenTo(); t.subscriptionOf(generation) == nil {
+			return &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no subscription of generation %d", t.name, generation)}
+		}
+	}
+	return t.broker.requireLevel(meta.LevelAtomicRedrives)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -48,6 +49,9 @@ const redriveAhead = 10 * time.Second
 // redriveGrace is how long Redrive goes on, after its context has ended, to ack the letters whose copies were sent.
 const redriveGrace = 3 * time.Second
 
+// maxAtomicLetter leaves room for the rest of a transaction, in bytes.
+const maxAtomicLetter = txn.MaxBytes - 4<<10
+
 const maxRedriveErrors = 10 // errors that are returned; all are counted
 
 // RedriveOptions select the dead letters to redrive.
@@ -62,6 +66,11 @@ type RedriveOptions struct {
 	// the copy as acked; stream readers and groups still see it. It needs the right to alter the topic, and cannot be
 	// combined with Into. A letter whose subscription no longer exists is an error and stays.
 	OnlyFailed bool
+
+	// Atomic acks each letter and publishes its copy in one transaction, so that no crash can move it twice. Letters
+	// then move one at a time, and do not record the offset of their copy. One of about 4 MiB or more moves as without
+	// Atomic. With OnlyFailed it needs brokers whose upgrade from release 0.4.0 is finished.
+	Atomic bool
 
 	// Confirm, if it is not nil, is called just before a selected letter is republished, which may be long after
 	// Filter saw it. A letter that it declines stays, and counts as Left. Its error ends the redrive.
@@ -450,7 +459,10 @@ func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (
 			r.held = append(r.held, d)
 		default:
 			delete(left, d.Offset)
-			if err = r.move(ctx, d); err != nil {
+			if err = r.move(ctx, d); errors.Is(err, errLeaseAgain) {
+				left[d.Offset] = true
+				err, left = nil, nil // later letters must not overtake it
+			} else if err != nil {
 				left = nil
 			}
 		}
@@ -498,6 +510,9 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 			return ctx.Err()
 		}
 	}
+	if r.o.Atomic && m.size() <= maxAtomicLetter {
+		return r.moveAtomically(ctx, d, p, m)
+	}
 	r.sent++
 	r.inFlight++
 	ack := func(stored Ack, err error) {
@@ -517,6 +532,31 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 	} else if err := p.AsyncContext(ctx, m, ack); err != nil {
 		r.moved(m.Topic, d, err)
 	}
+	return ctx.Err()
+}
+
+// errLeaseAgain means that a letter was not moved because its lease ended, as it does in a failover.
+var errLeaseAgain = errors.New("the letter must be leased again")
+
+// moveAtomically republishes and acks a letter, and waits for the outcome, up to redriveGrace beyond the end of ctx.
+//
+// Errors: errLeaseAgain; the context's.
+func (r *redrive) moveAtomically(ctx context.Context, d *Delivery, p *Producer, m Message) error {
+	for r.inFlight > 0 { // a letter above maxAtomicLetter must not be overtaken
+		if err := r.awaitMove(ctx); err != nil {
+			r.held = append(r.held, d)
+			return err
+		}
+	}
+	grace, end := context.WithCancel(context.WithoutCancel(ctx))
+	defer end()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(redriveGrace, end) })()
+	err := d.AckAndSendAtomic(grace, p, m)
+	if errors.Is(err, protocol.LeaseLost) {
+		return errLeaseAgain
+	}
+	r.sent++
+	r.count(m.Topic, d, err)
 	return ctx.Err()
 }
 

@@ -232,6 +232,9 @@ func (p *Producer) prepare(ctx context.Context, t *transaction) (bytes int, err 
 			}
 			t.routed[i].prelude = a.prelude()
 		}
+		if p.cfg.redriveTo != 0 {
+			t.routed[i].prelude.RedriveTo(p.cfg.redriveTo)
+		}
 		bytes += m.size() + recordOverhead
 	}
 	return bytes, txn.Precheck(&t.input, len(t.messages), bytes, func(i int) (txn.Target, bool) {
@@ -289,7 +292,7 @@ func (p *Producer) metadataOf(ctx context.Context, topic string) (shape topicMet
 	}
 	shape.at = p.now()
 	_, err = p.retry(ctx, func(c *wire.Conn) (*wire.Call, error) {
-		opened, rules, led, err := c.Inspect(ctx, topic)
+		opened, rules, led, err := c.Inspect(ctx, topic, p.cfg.openFlags)
 		if err != nil {
 			return nil, err
 		}

@@ -160,3 +160,22 @@ func TestGroupsExpireInACluster(t *testing.T) {
 		}
 	})
 }
+
+func TestATransactionForOneSubscriptionNeedsItAndAFinishedUpgrade(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.4.0" }})
+		p := connect(t, b)
+		p.create("t")
+		info, err := b.Client().CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q"}, false)
+		require.NoError(t, err)
+		for generation, want := range map[uint32]error{info.Generation: protocol.Unsupported, info.Generation + 1: protocol.UnknownSubscription} {
+			var shares txn.Builder
+			var prelude protocol.Prelude
+			prelude.RedriveTo(generation)
+			require.NoError(t, shares.Add(txn.Target{Topic: "t"}, prelude, nil, nil, nil))
+			request, err := (&txn.Request{Shares: shares.Shares()}).Encode()
+			require.NoError(t, err)
+			require.ErrorIs(t, p.refused(p.call(protocol.OpTransact, 0, 0, "t", &txn.Part{Total: uint32(len(request)), Data: request})), want)
+		}
+	})
+}

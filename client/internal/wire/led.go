@@ -27,9 +27,9 @@ func (c *Conn) AskLed(topic string, then func(Led)) {
 	}}, protocol.OpRoutes, 0, topic, nil)
 }
 
-// Inspect returns what OPEN reports about a topic, and creates the topic if the broker allows. It opens a partition
+// Inspect returns what OPEN reports about a topic, and creates the topic if flags and the broker allow. It opens a partition
 // that has a leader, and releases the handle.
-func (c *Conn) Inspect(ctx context.Context, topic string) (reply protocol.OpenReply, rules TopicRules, led Led, err error) {
+func (c *Conn) Inspect(ctx context.Context, topic string, flags uint8) (reply protocol.OpenReply, rules TopicRules, led Led, err error) {
 	answer := make(chan Led, 1)
 	c.AskLed(topic, func(led Led) { answer <- led })
 	select {
@@ -37,7 +37,7 @@ func (c *Conn) Inspect(ctx context.Context, topic string) (reply protocol.OpenRe
 	case <-ctx.Done():
 		return reply, rules, nil, ctx.Err()
 	}
-	k := c.Open(NewCall(), topic, protocol.Open{Partition: led.First()})
+	k := c.Open(NewCall(), topic, protocol.Open{Partition: led.First(), Flags: flags})
 	if reply, err = k.AwaitOpened(ctx); err == nil {
 		rules = k.Rules()
 		c.Release(reply.Handle)

@@ -45,9 +45,10 @@ import (
 // authFixture is a gateway in front of a broker with authentication. Each user has an access key of the same name.
 type authFixture struct {
 	endpoint
-	admin *client.Client
-	audit *system.Output
-	keys  string // the file
+	admin  *client.Client
+	audit  *system.Output
+	keys   string // the file
+	broker upstream.Config
 }
 
 // clientAddr is where the gateway sees its clients.
@@ -92,7 +93,8 @@ func withAuthentication(t *testing.T, test func(*testing.T, authFixture)) {
 			keys += user + " " + secret + " " + token + "\n"
 		}
 		require.NoError(t, os.WriteFile(s.keys, []byte(keys), 0o600))
-		s.endpoint = serveOn(t, remoteListener{must(memnet.Listen("127.0.0.1:0"))}, upstream.Config{Addr: b.Addr(), Dial: b.Dial, Proxy: true}, must(sqs.LoadKeys(s.keys)),
+		s.broker = upstream.Config{Addr: b.Addr(), Dial: b.Dial, Proxy: true}
+		s.endpoint = serveOn(t, remoteListener{must(memnet.Listen("127.0.0.1:0"))}, s.broker, must(sqs.LoadKeys(s.keys)),
 			func(c *sqs.Config) { c.Log = slog.New(slog.NewTextHandler(s.audit, nil)) })
 		test(t, s)
 	})

@@ -2,6 +2,7 @@ package sqs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"io"
 	"net/http"
@@ -129,31 +130,34 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 		x.respond(nil, invalidAction.errorf("The action %.100q is not valid for this endpoint.", x.action))
 		return
 	}
-	key, from := sessionKey{addr: p.addr.Addr(), admin: a.admin}, s.options.Broker
-	if x.key != nil {
-		key.token = x.key.token
-	}
-	x.session = s.sessions.Enter(key, func() native.Dial {
-		return from.Dial(upstream.AnyNode, upstream.Credentials{Token: key.token})
-	})
+	x.session = s.enter(x.key, sessionKey{addr: p.addr.Addr(), admin: a.admin})
 	defer x.session.Leave()
 	x.respond(a.serve(x))
 }
 
+// enter returns the session of an access key, which may be nil. The caller leaves it.
+func (s *Server) enter(as *accessKey, key sessionKey) *native.Session {
+	if as != nil {
+		key.token = as.token
+	}
+	return s.sessions.Enter(key, func() native.Dial {
+		return s.options.Broker.Dial(upstream.AnyNode, upstream.Credentials{Token: key.token})
+	})
+}
+
 // read authenticates the request, and finds its encoding and its action.
 func (x *exchange) read() (err error) {
-	r, target := x.r, x.r.Header.Get("X-Amz-Target")
+	x.signature = signatureOf(x.r)
+	r, target := x.r, cmp.Or(x.r.Header.Get("X-Amz-Target"), x.signature.target)
 	if target != "" {
 		x.encoding = jsonRequest(nil)
 	}
 	if err := (httplimit.Origin{Hosts: x.options.Hosts, Setting: "--sqs-hosts"}).Check(r, false); err != nil {
 		return err
 	}
-	authorization := r.Header.Get("Authorization")
-	if r.Method != http.MethodPost && (r.Method != http.MethodGet || authorization == "") { // any page can cause a plain GET
-		return invalidAction.errorf("This is an SQS endpoint. Send a POST request, or a signed GET request.")
+	if err := x.checkMethod(); err != nil {
+		return err
 	}
-	x.signature = parseSignature(authorization)
 	if x.options.Keys != nil {
 		if x.key, err = x.signature.admit(r, x.options.Keys, time.Now()); err != nil {
 			return err
@@ -179,6 +183,20 @@ func (x *exchange) read() (err error) {
 		x.encoding, x.action = f, f.text("Action")
 	}
 	return err
+}
+
+// checkMethod refuses a GET that a web page could have caused. Without keys a page can make up a presigned URL, and over
+// plain HTTP a browser does not say which site a GET comes from.
+func (x *exchange) checkMethod() error {
+	r := x.r
+	switch {
+	case r.Method == http.MethodPost, r.Method == http.MethodGet && r.Header.Get("Authorization") != "":
+	case r.Method != http.MethodGet || !x.signature.presigned:
+		return invalidAction.errorf("This is an SQS endpoint. Send a POST request, or a signed GET request.")
+	case x.options.Keys == nil && strings.HasPrefix(r.UserAgent(), "Mozilla/"):
+		return accessDenied.errorf("A browser can use a presigned URL only if the gateway has access keys.")
+	}
+	return nil
 }
 
 // welcome counts the connection for its access key, or without keys for its address. A refusal closes it.

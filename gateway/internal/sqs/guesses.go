@@ -54,7 +54,9 @@ func (x *exchange) authenticate(body []byte) error {
 		time.Sleep(guessPause) // also if the client disconnects
 		return err
 	}
-	x.peer.proven = x.key
+	if !x.signature.presigned { // whoever has the URL need not know the secret
+		x.peer.proven = x.key
+	}
 	return nil
 }
 

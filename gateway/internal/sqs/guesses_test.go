@@ -32,7 +32,7 @@ func TestGuessesAreBoundedAndValidClientsPass(t *testing.T) {
 			r := httptest.NewRequest("POST", "http://localhost/", nil)
 			assert.NoError(t, v4.NewSigner().SignHTTP(t.Context(), aws.Credentials{AccessKeyID: key.id, SecretAccessKey: secret}, r,
 				fmt.Sprintf("%x", sha256.Sum256(nil)), "sqs", "us-east-1", time.Now()))
-			return (&exchange{Server: s, r: r, peer: p, key: key, signature: parseSignature(r.Header.Get("Authorization"))}).authenticate(nil)
+			return (&exchange{Server: s, r: r, peer: p, key: key, signature: signatureOf(r)}).authenticate(nil)
 		}
 		working := from(1)
 		assert.NoError(t, try(working, "right"))
@@ -66,7 +66,7 @@ func TestUnverifiedBodiesLeaveMemoryForOthers(t *testing.T) {
 			r.ContentLength = int64(size)
 			assert.NoError(t, v4.NewSigner().SignHTTP(t.Context(), aws.Credentials{AccessKeyID: key.id, SecretAccessKey: key.secret}, r,
 				fmt.Sprintf("%x", sha256.Sum256(make([]byte, size))), "sqs", "us-east-1", time.Now()))
-			x := &exchange{Server: s, r: r, key: key, signature: parseSignature(r.Header.Get("Authorization")), share: httplimit.Share{Budget: &s.budget, R: r},
+			x := &exchange{Server: s, r: r, key: key, signature: signatureOf(r), share: httplimit.Share{Budget: &s.budget, R: r},
 				peer: &peer{addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, host}), 1), proven: proven}}
 			defer x.share.End()
 			_, err := x.readVerified()

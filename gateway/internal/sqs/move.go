@@ -15,7 +15,7 @@ import (
 )
 
 // A move task is a redrive that one gateway runs. Its record is a label of the dead-letter queue, so every gateway can
-// list it. A request to cancel is a second label, so that the record has only one writer.
+// list it. A request to cancel is a second label, so that only the task's runner writes the record.
 const (
 	taskLabel   = "move."   // and the task's ID
 	cancelLabel = "cancel." // and the task's ID
@@ -24,7 +24,7 @@ const (
 	maxMoves    = 100 // that a gateway runs at once
 	maxMoveRate = 500
 
-	taskTimeout = time.Minute // after which a task without a report counts as failed
+	taskTimeout = time.Minute // after which a task without a report has lost its gateway
 )
 
 type taskStatus string
@@ -54,6 +54,7 @@ type taskEntry struct {
 type task struct {
 	taskEntry
 	Reported time.Time
+	Resume   *resumption `json:",omitempty"` // nil if the broker was too old for that
 
 	id, source string
 }
@@ -75,19 +76,31 @@ func (x *exchange) tasksOf(source string) (list []task, err error) {
 		}
 		switch {
 		case t.Status != running:
-		case time.Since(t.Reported) > taskTimeout:
+		case t.abandoned() && !x.canResume(t):
 			t.Status, t.FailureReason = failed, errGatewayStopped.Error()
+		case t.abandoned() && stored.Labels[cancelLabel+id] != "":
+			t.Status = cancelled
 		case stored.Labels[cancelLabel+id] != "":
 			t.Status = cancelling
 		}
 		list = append(list, t)
 	}
 	slices.SortFunc(list, func(a, b task) int { return cmp.Compare(b.id, a.id) }) // an ID begins with its time
+	for i := 1; i < len(list); i++ {
+		if list[i].abandoned() { // a gateway that could not resume it has started another
+			list[i].Status, list[i].FailureReason = failed, errGatewayStopped.Error()
+		}
+	}
 	return list, asResource("SourceArn", err)
 }
 
 func (x *exchange) saveTask(t task, remove []string) error {
 	t.Reported = time.Now()
+	return x.storeTask(t, remove)
+}
+
+// storeTask is saveTask that keeps t.Reported.
+func (x *exchange) storeTask(t task, remove []string) error {
 	text, err := json.Marshal(t)
 	if err != nil {
 		return err
@@ -134,15 +147,10 @@ func startMessageMoveTask(x *exchange, in *startTaskInput) (out taskHandle, err 
 	if err != nil {
 		return out, err
 	}
-	if x.moves.Add(1) > maxMoves {
-		err = requestThrottled.errorf("This gateway already runs %d move tasks.", maxMoves)
-	} else {
-		err = x.startMover(t, letters.Counts.Acked)
+	if err := x.makeResumable(&t, letters.Counts.Acked); err != nil {
+		return out, err
 	}
-	if err != nil {
-		x.moves.Add(-1)
-	}
-	return taskHandle{t.handle()}, err
+	return taskHandle{t.handle()}, x.startMover(t, letters.Counts.Acked, x.register)
 }
 
 // newTask validates the parameters of a task.
@@ -196,6 +204,7 @@ func (x *exchange) register(t task) error {
 		return err
 	}
 	if slices.ContainsFunc(earlier, task.active) {
+		x.resume(x.context(), earlier)
 		return invalidParameter.errorf("There is already a task running. Only one active task is allowed for a source queue arn at a given time.")
 	}
 	var remove []string
@@ -223,6 +232,7 @@ func listMessageMoveTasks(x *exchange, in *listTasksInput) (out listTasksResult,
 		return out, err
 	}
 	list, err := x.tasksOf(source)
+	x.resume(x.context(), list)
 	out.Results = []taskEntry{}
 	for _, t := range list[:min(len(list), limit)] {
 		if t.Status == running {

@@ -13,6 +13,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -133,9 +135,9 @@ func TestMoveTaskDoesNotCreateADeletedTopicAgain(t *testing.T) {
 	})
 }
 
-func TestMoveTaskOfALostGatewayFailsAndCanBeRepeated(t *testing.T) {
+func TestMoveTaskOfALostGatewayFailsDuringAHeldUpgrade(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		b := testenv.Start(t)
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.4.0" }})
 		alive, cut := context.WithCancel(t.Context())
 		lost := serve(t, upstream.Config{Addr: b.Addr(), Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if alive.Err() != nil {

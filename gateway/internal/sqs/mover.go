@@ -24,6 +24,7 @@ const (
 var (
 	errCancelled      = errors.New("the task was cancelled")
 	errGatewayStopped = errors.New("the gateway that ran the task has stopped or lost the broker; start another task for the remaining messages")
+	errTakenOver      = errors.New("another gateway has resumed the task")
 	errKeyRemoved     = errors.New("the access key that started the task was removed")
 )
 
@@ -37,17 +38,25 @@ type mover struct {
 	acked   uint64 // letters that had been removed before the task
 }
 
-// startMover registers a task and runs it in the background. Its end frees its place in Server.moves.
-func (x *exchange) startMover(t task, acked uint64) error {
+// startMover stores a task with register, and runs it in the background.
+func (x *exchange) startMover(t task, acked uint64, register func(task) error) (err error) {
+	defer func() {
+		if err != nil {
+			x.moves.Add(-1)
+		}
+	}()
+	if x.moves.Add(1) > maxMoves {
+		return requestThrottled.errorf("This gateway already runs %d move tasks.", maxMoves)
+	}
 	cl, err := x.dialClient()
 	if err != nil {
 		return err
 	}
-	if err := x.register(t); err != nil {
+	if err := register(t); err != nil {
 		x.closeClient(cl)
 		return err
 	}
-	m, ctx := &mover{x.Server, x.session, cl, x.key, t, acked}, context.WithoutCancel(x.r.Context())
+	m, ctx := &mover{x.Server, x.session, cl, x.key, t, acked}, context.WithoutCancel(x.context())
 	x.session.Go(func() {
 		defer m.server.moves.Add(-1)
 		defer m.server.closeClient(cl)
@@ -79,17 +88,22 @@ func (m *mover) run(ctx context.Context) {
 	watcher.Wait() // its last report must not overwrite the result
 
 	t := m.task
-	t.Moved = moved
+	t.Moved += moved
+	t.Reported = time.Now()
 	switch {
 	case err == nil:
 		t.Status = completed
 	case errors.Is(err, errCancelled):
 		t.Status = cancelled
+	case errors.Is(err, errTakenOver):
+		return
+	case errors.Is(err, errGatewayStopped) && t.Resume != nil:
+		t.Reported = time.Time{} // another gateway need not wait for taskTimeout
 	default:
 		t.Status, t.FailureReason = failed, fmt.Sprintf("%.400v", deadletter.Separate(err)[0])
 		m.server.options.Log.Warn("an SQS move task failed", "queue", t.source, "moved", moved, "error", err)
 	}
-	if err := m.step(ctx, func(x *exchange) error { return x.saveTask(t, nil) }); err != nil {
+	if err := m.step(ctx, func(x *exchange) error { return x.finishTask(t) }); err != nil {
 		m.server.options.Log.Warn("cannot store the result of an SQS move task", "queue", t.source, "error", err)
 	}
 }
@@ -108,12 +122,24 @@ func (m *mover) watch(ctx context.Context, done <-chan struct{}) error {
 		switch err := m.step(ctx, m.report); {
 		case err == nil:
 			confirmed = time.Now()
-		case errors.Is(err, errCancelled), errors.Is(err, errGatewayStopped):
+		case errors.Is(err, errCancelled), errors.Is(err, errTakenOver), errors.Is(err, errGatewayStopped):
 			return err
 		}
 	}
 	return errGatewayStopped
 }
+
+// finishTask stores the last state of a run, unless another gateway has resumed the task.
+func (x *exchange) finishTask(t task) error {
+	list, err := x.tasksOf(t.source)
+	if err != nil || slices.ContainsFunc(list, func(stored task) bool { return stored.id == t.id && stored.runner() != t.runner() }) {
+		return err
+	}
+	return x.storeTask(t, nil)
+}
+
+// countMoved estimates the task's progress from the letters that had been removed at its start, and by now.
+func (t *task) countMoved(before, now uint64) { t.Moved = min(max(now, before)-before, t.ToMove) }
 
 // report checks that the task should go on, and stores its progress when that is due.
 func (m *mover) report(x *exchange) error {
@@ -122,7 +148,9 @@ func (m *mover) report(x *exchange) error {
 	switch {
 	case err != nil:
 		return err
-	case i < 0 || list[i].Status == cancelling: // without its record, the queue has been created again
+	case i >= 0 && list[i].runner() != m.task.runner():
+		return errTakenOver
+	case i < 0 || list[i].Status == cancelling || list[i].Status == cancelled: // without its record, the queue has been created again
 		return errCancelled
 	case list[i].Status != running: // clients may have seen it fail
 		return errGatewayStopped
@@ -134,7 +162,7 @@ func (m *mover) report(x *exchange) error {
 		return err
 	}
 	t := list[i]
-	t.Moved = min(max(letters.Counts.Acked, m.acked)-m.acked, t.ToMove)
+	t.countMoved(m.acked, letters.Counts.Acked)
 	return x.saveTask(t, nil)
 }
 
@@ -146,9 +174,9 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 	returns := func(d deadletter.Letter) bool { return destination == "" || destination == d.Origin.Topic }
 	var refused error
 	verdicts := map[string]error{"": nil} // by topic; Redrive reports the messages without an origin
-	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), OnlyFailed: true, Confirm: visible, Filter: func(r *client.Record) bool {
+	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: m.task.Resume != nil, OnlyFailed: true, Confirm: visible, Filter: func(r *client.Record) bool {
 		d := deadletter.Of(r)
-		if !returns(d) {
+		if !returns(d) || !m.task.covers(r) {
 			return false
 		}
 		verdict, known := verdicts[d.Origin.Topic]
@@ -161,8 +189,8 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 	if destination == "" || stats.Left == 0 {
 		return stats.Redriven, errors.Join(refused, err)
 	}
-	others, othersErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Into: destination, Confirm: visible, Filter: func(r *client.Record) bool {
-		return !returns(deadletter.Of(r))
+	others, othersErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: m.task.Resume != nil, Into: destination, Confirm: visible, Filter: func(r *client.Record) bool {
+		return !returns(deadletter.Of(r)) && m.task.covers(r)
 	}})
 	return stats.Redriven + others.Redriven, errors.Join(refused, err, othersErr)
 }

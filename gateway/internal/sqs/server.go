@@ -90,6 +90,7 @@ func New(c Config) *Server {
 	s.http = httplimit.NewServer(http.HandlerFunc(s.serve), &s.connections, c.Log)
 	s.http.ConnContext = withPeer
 	s.running.Go(s.maintain)
+	s.running.Go(s.searchTasks)
 	s.running.Go(func() { s.suspension.Run(s.stopping.Done()) })
 	return s
 }

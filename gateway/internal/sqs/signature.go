@@ -15,23 +15,47 @@ import (
 )
 
 const (
-	signingAlgorithm = "AWS4-HMAC-SHA256"
-	dateLayout       = "20060102T150405Z"
-	maxSkew          = 15 * time.Minute
+	signingAlgorithm   = "AWS4-HMAC-SHA256"
+	dateLayout         = "20060102T150405Z"
+	maxSkew            = 15 * time.Minute
+	maxValidity        = 7 * 24 * time.Hour // of a presigned URL
+	signatureParameter = "X-Amz-Signature"
 )
 
-// signature is the Authorization header of signature version 4.
+// signature is one of version 4, from the Authorization header or from the query of a presigned URL.
 type signature struct {
 	keyID   string
 	scope   string // DATE/REGION/sqs/aws4_request
 	headers string // the signed ones, separated by semicolons
 	value   string // in hexadecimal
+	date    string
+
+	presigned bool
+	expires   string // seconds after date
+	target    string // X-Amz-Target, if the signer has moved it to the query
 }
 
 // signingKey is a secret as derived for one scope.
 type signingKey struct {
 	scope string
 	key   []byte
+}
+
+// signatureOf leaves empty what the request lacks.
+func signatureOf(r *http.Request) signature {
+	if header := r.Header.Get("Authorization"); header != "" || r.URL.RawQuery == "" {
+		s := parseSignature(header)
+		s.date = r.Header.Get("X-Amz-Date")
+		return s
+	}
+	q := r.URL.Query()
+	if q.Get("X-Amz-Algorithm") != signingAlgorithm {
+		return signature{}
+	}
+	s := signature{presigned: true, headers: q.Get("X-Amz-SignedHeaders"), value: q.Get(signatureParameter),
+		date: q.Get("X-Amz-Date"), expires: q.Get("X-Amz-Expires"), target: q.Get("X-Amz-Target")}
+	s.keyID, s.scope, _ = strings.Cut(q.Get("X-Amz-Credential"), "/")
+	return s
 }
 
 // parseSignature leaves empty what the header lacks.
@@ -71,10 +95,10 @@ func (s signature) service() string {
 
 // admit checks what needs no body, and returns the key that the request names.
 func (s signature) admit(r *http.Request, keys *Keys, now time.Time) (*accessKey, error) {
-	if r.Header.Get("Authorization") == "" {
+	if r.Header.Get("Authorization") == "" && !s.presigned {
 		return nil, missingAuthentication.errorf("The request has no Authorization header.")
 	}
-	stamp, signed := r.Header.Get("X-Amz-Date"), strings.Split(s.headers, ";")
+	stamp, signed := s.date, strings.Split(s.headers, ";")
 	date, err := time.Parse(dateLayout, stamp)
 	if s.keyID == "" || s.value == "" || err != nil {
 		return nil, incompleteSignature.errorf("The request needs X-Amz-Date, and an Authorization header of signature version 4 with Credential, SignedHeaders and Signature.")
@@ -92,10 +116,27 @@ func (s signature) admit(r *http.Request, keys *Keys, now time.Time) (*accessKey
 	if want := stamp[:8] + "/" + s.region() + "/" + s.service() + "/aws4_request"; s.scope != want {
 		return nil, signatureMismatch.errorf("The credential should be scoped to %s.", want)
 	}
-	if now.Sub(date).Abs() > maxSkew {
+	if s.expires != "" && now.After(date) {
+		if err := s.checkExpiry(now.Sub(date)); err != nil {
+			return nil, err
+		}
+	} else if now.Sub(date).Abs() > maxSkew {
 		return nil, requestExpired.errorf("Signature expired: %s is more than 15 minutes from the gateway's time, %s.", stamp, now.UTC().Format(dateLayout))
 	}
 	return key, nil
+}
+
+// checkExpiry refuses a presigned URL that is older than it allows.
+func (s signature) checkExpiry(age time.Duration) error {
+	seconds, err := strconv.ParseUint(s.expires, 10, 32)
+	validity := time.Duration(seconds) * time.Second
+	if err != nil || validity > maxValidity {
+		return incompleteSignature.errorf("X-Amz-Expires must be a number of seconds, up to seven days.")
+	}
+	if age > validity {
+		return requestExpired.errorf("The presigned URL has expired: it was signed at %s for %d seconds.", s.date, seconds)
+	}
+	return nil
 }
 
 func unknownKey() error {
@@ -112,7 +153,7 @@ func (s signature) verify(r *http.Request, body []byte, key *accessKey) error {
 		}
 	}
 	canonical := sha256.Sum256(s.canonicalRequest(r, body))
-	want := mac(signing.key, signingAlgorithm+"\n"+r.Header.Get("X-Amz-Date")+"\n"+s.scope+"\n"+hex.EncodeToString(canonical[:]))
+	want := mac(signing.key, signingAlgorithm+"\n"+s.date+"\n"+s.scope+"\n"+hex.EncodeToString(canonical[:]))
 	if got, err := hex.DecodeString(s.value); err != nil || !hmac.Equal(got, want) {
 		return signatureMismatch.errorf("The request signature we calculated does not match the signature you provided. Check the secret access key, and that no proxy changes Host or the path.")
 	}
@@ -128,7 +169,7 @@ func mac(key []byte, text string) []byte {
 
 func (s signature) canonicalRequest(r *http.Request, body []byte) []byte {
 	path := strings.ReplaceAll(escape(cmp.Or(r.URL.EscapedPath(), "/")), "%2F", "/") // the path is escaped twice
-	b := fmt.Appendf(make([]byte, 0, 512), "%s\n%s\n%s\n", r.Method, path, canonicalQuery(r.URL))
+	b := fmt.Appendf(make([]byte, 0, 512), "%s\n%s\n%s\n", r.Method, path, s.canonicalQuery(r.URL))
 	for name := range strings.SplitSeq(s.headers, ";") {
 		var value string
 		switch name {
@@ -150,9 +191,12 @@ func (s signature) canonicalRequest(r *http.Request, body []byte) []byte {
 	return hex.AppendEncode(append(append(append(b, '\n'), s.headers...), '\n'), sum[:])
 }
 
-func canonicalQuery(u *url.URL) string {
+func (s signature) canonicalQuery(u *url.URL) string {
 	var pairs []string
 	for name, values := range u.Query() {
+		if s.presigned && name == signatureParameter {
+			continue
+		}
 		for _, value := range values {
 			pairs = append(pairs, escape(name)+" "+escape(value)) // a space sorts before every character of a name
 		}

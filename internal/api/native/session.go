@@ -142,11 +142,14 @@ func (s *Session) Go(work func()) {
 // TopicsChanged invalidates what the sessions have cached about topics.
 func (all *Sessions[K]) TopicsChanged() { all.topicEpoch.Add(1) }
 
-// Sweep closes the links that were not used since the previous sweep, and drops empty sessions.
+// Sweep closes the links and handles that were not used since the previous sweep, and drops empty sessions.
 func (all *Sessions[K]) Sweep() {
 	all.closeLinks(func(l *sharedLink) bool {
 		idle := l.users == 0 && !l.used
 		l.used = false
+		if !idle {
+			l.sweepHandles()
+		}
 		return idle
 	})
 }

@@ -73,7 +73,7 @@ type partitionName struct {
 	partition uint32
 }
 
-// handle is an open partition. It is closed when it is stale and has no users.
+// handle is an open partition. It is closed when it is stale or idle, and has no users.
 type handle struct {
 	link   *sharedLink
 	name   partitionName
@@ -86,6 +86,7 @@ type handle struct {
 	// guarded by the link's mu
 	users int
 	stale bool
+	idle  bool   // no use has ended since the last sweep
 	runs  []*Run // not yet answered, oldest first
 }
 
@@ -493,10 +494,30 @@ func (h *handle) release(err error) {
 
 // leave ends one use of the handle; the link's lock is held.
 func (h *handle) leave() {
-	l := h.link
+	h.idle = false
 	if h.users--; h.users == 0 && h.stale {
-		delete(l.byID, h.id)
-		l.request(l.nextSequence(), protocol.OpClose, 0, h.id, "", nil, nil)
+		h.close()
+	}
+}
+
+// close frees the handle in the broker; the link's lock is held.
+func (h *handle) close() {
+	l := h.link
+	delete(l.byID, h.id)
+	l.request(l.nextSequence(), protocol.OpClose, 0, h.id, "", nil, nil)
+}
+
+// sweepHandles closes the handles that were not used since its previous call. Otherwise a busy link would keep every
+// topic that it has used in the broker's memory, even after the topic was deleted.
+func (l *sharedLink) sweepHandles() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for name, h := range l.handles {
+		if h.idle && h.users == 0 && h.id != 0 {
+			delete(l.handles, name)
+			h.close()
+		}
+		h.idle = true
 	}
 }
 

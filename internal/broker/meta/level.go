@@ -43,6 +43,9 @@ const (
 	LevelJobControl  Level = 4 // the queue settings fair, key_in_flight, latest, quiet and retain, and MESSAGE_CANCEL
 )
 
+// LevelAtomicRedrives allows frames for one subscription in a transaction. An older target would store them again.
+const LevelAtomicRedrives Level = 4
+
 // The levels of topic names and key hashes.
 const (
 	LevelUnderscores Level = 4 // topic names with a leading underscore

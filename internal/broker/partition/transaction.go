@@ -149,6 +149,9 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 			p.rt.Counts.SettleRefusals.Add(1)
 			return nil, err
 		}
+		if in.Name == DeadLetterSubscription && len(in.Acks) == 1 {
+			acks.Items[0].Reason = txn.RedriveReason(r.Shares)
+		}
 		r.Opcode, r.Input = protocol.ControlSettle, acks.AppendTo(nil)
 		index, err := p.appendDecision(r)
 		if err != nil {

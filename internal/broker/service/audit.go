@@ -73,7 +73,11 @@ func (s Session) AuditTransaction(topic string, m *txn.Request, peer func() stri
 		return
 	}
 	if _, _, err := t.SubscriptionLabels(partition.DeadLetterSubscription); err == nil { // it is a dead-letter topic
-		s.AuditLetters(topic, m.Partition, m.Input.Acks, nil, peer())
+		acks := slices.Clone(m.Input.Acks)
+		if m.Input.Name == partition.DeadLetterSubscription && len(acks) == 1 {
+			acks[0].Reason = txn.RedriveReason(m.Shares)
+		}
+		s.AuditLetters(topic, m.Partition, acks, nil, peer())
 	}
 }
 

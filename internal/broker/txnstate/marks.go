@@ -94,7 +94,8 @@ func (m *Marks) Replay(f protocol.Frame) error {
 
 // relayed reports whether f stores a frame of a share for the first time.
 func relayed(f protocol.Frame) bool {
-	if f.Prelude().Flags&protocol.FlagTicket != 0 { // fired or relocated
+	prelude := f.Prelude()
+	if _, redriven := prelude.RedrivenTo(); prelude.Flags&protocol.FlagTicket != 0 && !redriven { // fired or relocated
 		return false
 	}
 	if f.Opcode() == protocol.ControlSchedule {

@@ -176,3 +176,20 @@ func TestCheckpointSectionFixture(t *testing.T) {
 	require.Equal(t, map[txn.Source]mark{{Topic: 2, Partition: 3}: {serial: 5, frames: 6}}, m.at)
 	require.Equal(t, fixture, AppendSnapshot(nil, 1, &o, &m))
 }
+
+func TestAShareForOneSubscriptionIsStoredOnce(t *testing.T) {
+	var b txn.Builder
+	var p protocol.Prelude
+	p.RedriveTo(1)
+	require.NoError(t, b.Add(out, p, nil, nil, nil))
+	d := &txn.Delivery{Parcels: []txn.Parcel{{Serial: 1, Frames: b.Shares()[0].Frames}}}
+	var m Marks
+	for _, want := range []uint64{1, 0} {
+		run, err := m.Missing(d)
+		require.NoError(t, err)
+		require.Equal(t, want, run.Records)
+		for _, f := range stamped(nil, run.Bytes, 2) {
+			require.NoError(t, m.Replay(f))
+		}
+	}
+}

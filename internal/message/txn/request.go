@@ -240,7 +240,11 @@ func (s *Share) check() (records uint64, err error) {
 
 // Verify checks the frames of a share as PRODUCE checks a run, and that they can be relayed.
 func Verify(frames []byte, maxMessage uint32) (protocol.Run, error) {
-	run, err := protocol.CheckRun(frames, maxMessage)
+	check := protocol.CheckRun
+	if Addressed(frames) {
+		check = protocol.CheckRedriveRun
+	}
+	run, err := check(frames, maxMessage)
 	if run.Decompressed != 0 { // the target's setting could change after the decision
 		return run, &protocol.Error{Code: protocol.Unsupported, Detail: "the frames of a transaction cannot be compressed"}
 	}

@@ -1,0 +1,159 @@
+package sqs
+
+import (
+	"context"
+	"crypto/hmac"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	atomicMovesLevel preflight.Level = 4 // meta.LevelAtomicRedrives
+
+	firstSearch    = taskTimeout + taskReportInterval // by then, the tasks of a gateway that this one replaces are abandoned
+	searchInterval = 5 * time.Minute                  // a search logs in with every access key
+)
+
+// resumption is what another gateway needs to continue a move task. Such a task moves each letter in a transaction, so
+// even two gateways that run it at once move none twice.
+type resumption struct {
+	Runner string // changes whenever a gateway resumes the task
+	Acked  uint64 // letters that had been removed before the task
+	Newest uint64 // append time of the queue's newest frame at the start, ns since 1970
+	KeyID  string `json:",omitempty"`
+	Proof  []byte `json:",omitempty"`
+}
+
+// abandoned reports whether a task has lost its gateway.
+func (t task) abandoned() bool { return t.Status == running && time.Since(t.Reported) > taskTimeout }
+
+func (t task) runner() string {
+	if t.Resume == nil {
+		return ""
+	}
+	return t.Resume.Runner
+}
+
+// covers leaves out the letters that arrived after the start, such as those that the task moved and that failed again.
+func (t task) covers(r *client.Record) bool {
+	return t.Resume == nil || uint64(r.Timestamp) <= t.Resume.Newest
+}
+
+// proof shows that key started the task. Without it, whoever may write the queue's labels could use the rights of any key.
+func (t task) proof(key *accessKey) []byte {
+	return mac([]byte(key.secret+" "+key.token), fmt.Sprintf("move %q %q %q %d %d", t.id, t.source, t.DestinationArn, t.Rate, t.Resume.Newest))
+}
+
+// makeResumable sets t.Resume, if the broker can move the queue's letters atomically.
+func (x *exchange) makeResumable(t *task, acked uint64) error {
+	var broker preflight.Reply
+	if err := x.ask(protocol.OpPreflight, 0, t.source, &preflight.Request{}, &broker); err != nil || broker.Level < atomicMovesLevel {
+		return err
+	}
+	var topic protocol.TopicInfo
+	if err := x.ask(protocol.OpTopicDescribe, 0, t.source, nil, &topic); err != nil {
+		return err
+	}
+	t.Resume = &resumption{Runner: t.id, Acked: acked}
+	for _, p := range topic.Partitions {
+		t.Resume.Newest = max(t.Resume.Newest, p.Newest)
+	}
+	if x.key != nil {
+		t.Resume.KeyID, t.Resume.Proof = x.key.id, t.proof(x.key)
+	}
+	return nil
+}
+
+// keyOf returns the access key that started a task, and whether this gateway can resume the task.
+func (s *Server) keyOf(t task) (key *accessKey, ok bool) {
+	if t.Resume == nil || s.options.Keys == nil {
+		return nil, t.Resume != nil && t.Resume.KeyID == ""
+	}
+	key = s.options.Keys.find(t.Resume.KeyID)
+	return key, key != nil && hmac.Equal(t.Resume.Proof, t.proof(key))
+}
+
+func (s *Server) canResume(t task) bool {
+	_, ok := s.keyOf(t)
+	return ok
+}
+
+// as makes requests of the gateway's own with an access key, which may be nil.
+func (s *Server) as(ctx context.Context, key *accessKey, do func(*exchange) error) error {
+	session := s.enter(key, sessionKey{admin: true})
+	defer session.Leave()
+	return do(&exchange{Server: s, key: key, session: session, ctx: ctx})
+}
+
+// resume continues the newest of a queue's tasks if it is abandoned, with the key that started it.
+func (s *Server) resume(ctx context.Context, tasks []task) {
+	if len(tasks) == 0 || !tasks[0].abandoned() {
+		return
+	}
+	t := tasks[0]
+	key, ok := s.keyOf(t)
+	if !ok {
+		return
+	}
+	err := s.as(ctx, key, func(x *exchange) error {
+		letters, err := x.showSubscription(t.source, deadLetterSubscription)
+		if err != nil || letters.Counts.Leased+letters.Counts.Retrying > 0 { // it would skip what the lost gateway still holds
+			return err
+		}
+		t.Resume.Runner = newID(time.Now())
+		t.countMoved(t.Resume.Acked, letters.Counts.Acked)
+		s.options.Log.Info("resuming an SQS move task", "queue", t.source, "moved", t.Moved)
+		return x.startMover(t, t.Resume.Acked, func(t task) error { return x.saveTask(t, nil) })
+	})
+	if err != nil {
+		s.options.Log.Warn("cannot resume an SQS move task", "queue", t.source, "error", err)
+	}
+}
+
+// searchTasks resumes the abandoned tasks that no client asks about, until the server stops.
+func (s *Server) searchTasks() {
+	for pause := firstSearch; sleep.For(s.stopping, pause) == nil; pause = searchInterval {
+		keys, seen := []*accessKey{nil}, map[string]bool{}
+		if s.options.Keys != nil {
+			keys = slices.Collect(maps.Values(*s.options.Keys.byID.Load()))
+		}
+		ctx, cancel := context.WithTimeout(s.stopping, searchInterval)
+		for _, key := range keys {
+			if err := s.as(ctx, key, func(x *exchange) error { return x.searchQueues(seen) }); err != nil {
+				s.options.Log.Debug("cannot search for abandoned SQS move tasks", "error", err)
+			}
+		}
+		cancel()
+	}
+}
+
+// searchQueues resumes the tasks of the queues that the user may see, except those in seen, to which it adds.
+func (x *exchange) searchQueues(seen map[string]bool) error {
+	var ask protocol.TopicList
+	for {
+		var page protocol.TopicListReply
+		if err := x.ask(protocol.OpTopicList, 0, "", &ask, &page); err != nil {
+			return err
+		}
+		for _, topic := range page.Items {
+			ask.After = topic.Name
+			if seen[topic.Name] || topic.Records == 0 {
+				continue
+			}
+			tasks, err := x.tasksOf(topic.Name) // most errors mean that the topic is no queue
+			seen[topic.Name] = !errors.Is(err, protocol.Denied)
+			x.resume(x.context(), tasks)
+		}
+		if !page.More || len(page.Items) == 0 {
+			return nil
+		}
+	}
+}

@@ -1,0 +1,125 @@
+package sqs_test
+
+import (
+	"bytes"
+	"context"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/gateway/internal/sqs"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// dyingConn is a connection of a gateway whose last write is the one that contains "fatal".
+type dyingConn struct {
+	net.Conn
+	dead *atomic.Bool
+}
+
+func (c dyingConn) Write(b []byte) (int, error) {
+	if c.dead.Load() {
+		return 0, net.ErrClosed
+	}
+	if bytes.Contains(b, []byte("fatal")) {
+		c.dead.Store(true)
+	}
+	return c.Conn.Write(b)
+}
+
+func TestMoveTaskOutlivesAGatewayThatDiesAfterSendingACopy(t *testing.T) {
+	for _, to := range []string{"jobs", "other"} {
+		testenv.Run(t, func(t *testing.T) {
+			b := testenv.Start(t)
+			var died atomic.Bool
+			lost := serve(t, upstream.Config{Addr: b.Addr(), Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+				c, err := b.Dial(ctx, network, addr)
+				return dyingConn{c, &died}, err
+			}}, nil)
+			e := serve(t, upstream.Config{Addr: b.Addr(), Dial: b.Dial}, nil)
+			dead, q := e.withDeadLetters()
+			e.create("other", nil)
+			e.fail(q, "a", "fatal", "c")
+			must(lost.startMove(to, 0))
+			testenv.Sleep(time.Second)
+			require.True(t, died.Load())
+			e.send(dead, "later")
+			b.Restart(false)
+			testenv.Sleep(7 * time.Minute) // nobody asks about the task
+			require.Equal(t, []string{"a", "fatal", "c"}, e.drain(&to))
+			require.Equal(t, []string{"later"}, e.drain(dead))
+			task := e.taskAfter(0)
+			require.Equal(t, "COMPLETED", *task.Status)
+			require.EqualValues(t, 3, task.ApproximateNumberOfMessagesMoved)
+		})
+	}
+}
+
+func TestMoveTaskOutlivesALeader(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		e := serve(t, via(c, c.Nodes...), nil)
+		_, q := e.withDeadLetters()
+		bodies := strings.Split("abcdefgh", "")
+		e.fail(q, bodies...)
+		must(e.startMove("", 2))
+		testenv.Sleep(time.Second)
+		c.Leader("dead", 0).Kill()
+		task := e.taskAfter(20 * time.Second)
+		require.Nil(t, task.FailureReason)
+		require.Equal(t, bodies, e.drain(q))
+	})
+}
+
+func TestMoveTaskIsResumedOnlyAsItsKeyStartedIt(t *testing.T) {
+	for _, want := range []string{"COMPLETED", "CANCELLED", "FAILED"} {
+		withAuthentication(t, func(t *testing.T, s authFixture) {
+			e := s.as("owner", secret)
+			first := serve(t, s.broker, must(sqs.LoadKeys(s.keys))).as("owner", secret)
+			dead, q := e.withDeadLetters()
+			e.create("other", nil)
+			e.fail(q, "a", "b", "c")
+			handle := must(first.startMove("jobs", 1)).TaskHandle
+			testenv.Sleep(time.Second / 2)
+			require.NoError(t, first.server.Shutdown(t.Context()))
+			left := "2 0 0"
+			switch want {
+			case "COMPLETED":
+				left = "0 0 0"
+			case "CANCELLED":
+				must(e.CancelMessageMoveTask(t.Context(), &sdk.CancelMessageMoveTaskInput{TaskHandle: handle}))
+			case "FAILED":
+				var stored labels.Reply
+				require.NoError(t, s.admin.Ask(t.Context(), protocol.OpSubscriptionLabels, "dead", &protocol.SubscriptionName{Name: "sqs"}, &stored))
+				for name, value := range stored.Labels {
+					stored.Labels[name] = strings.ReplaceAll(value, ":jobs", ":other")
+				}
+				require.NoError(t, s.admin.Ask(t.Context(), protocol.OpSubscriptionLabel, "dead", &labels.Change{Name: "sqs", Set: stored.Labels}, nil))
+			}
+			s.as("worker", secret).taskAfter(0) // this user may not write
+			require.Equal(t, []string{want, left}, []string{*e.taskAfter(10 * time.Second).Status, e.counts(dead)})
+		})
+	}
+}
+
+func TestAtomicRedriveToOneQueueNeedsTheRightToAlter(t *testing.T) {
+	withAuthentication(t, func(t *testing.T, s authFixture) {
+		e := s.as("owner", secret)
+		dead, q := e.withDeadLetters()
+		e.fail(q, "a")
+		must(s.admin.PutUser(t.Context(), "worker", access.UserChange{Roles: new(access.RoleConsumer | access.RoleProducer)}))
+		require.Equal(t, "FAILED 0/1", s.as("worker", secret).move(""))
+		require.Contains(t, *e.taskAfter(0).FailureReason, "alter")
+		require.Equal(t, "1 0 0", e.counts(dead))
+	})
+}
