@@ -114,6 +114,7 @@ func fateOf(letter protocol.Address, end protocol.TraceEvent) Fate {
 	fate := Fate{Letter: letter, State: "settled", At: end.At}
 	address, redriven := strings.CutPrefix(end.Reason, deadheader.AckRedriven)
 	_, invalid := protocol.ParseAddress(address)
+	_, invalidPartition := protocol.ParseAddress(address + "@0")
 	switch {
 	case end.At == 0:
 		fate.State = "waiting"
@@ -121,6 +122,8 @@ func fateOf(letter protocol.Address, end protocol.TraceEvent) Fate {
 		fate.State = "dropped"
 	case redriven && invalid == nil:
 		fate.State, fate.Copy = "redriven", address
+	case redriven && invalidPartition == nil: // a transaction, which does not know the offset of the copy
+		fate.State = "redriven"
 	}
 	return fate
 }
