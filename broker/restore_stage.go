@@ -134,7 +134,7 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 		s.note("its offsets count in the lag of these groups until it is removed: %s", listed(groups))
 	}
 	s.topic, s.result.Partitions, s.result.Subscriptions = mt, len(mt.Partitions), len(mt.Subscriptions)
-	return s.noteRetention(t)
+	return s.noteExpiry(t)
 }
 
 // redirectDeadLetters keeps a copy under another name from writing to the original's own dead-letter topic.
@@ -178,23 +178,15 @@ func (s *stagedTopic) noteDeadLetters(others []string) {
 	}
 }
 
-// noteRetention warns of messages that may vanish soon after the restore.
-func (s *stagedTopic) noteRetention(t *Topic) error {
-	settings, now := t.Settings(), s.broker.Now()
-	if settings.Retention == 0 || int64(settings.Retention) > now || settings.Cleanup&protocol.CleanupDelete == 0 {
-		return nil
-	}
-	var old uint64
+// noteExpiry warns of messages that may vanish soon after the restore.
+func (s *stagedTopic) noteExpiry(t *Topic) error {
+	var old backupfile.Expiry
 	for _, p := range t.Partitions() {
-		kept, err := p.Resolve(protocol.Since(time.Unix(0, now).Add(-settings.Retention)))
-		if err != nil {
+		if err := old.Count(p.core.Log(), p.Start(), *t.Settings(), time.Unix(0, s.broker.Now())); err != nil {
 			return err
 		}
-		old += kept - min(kept, p.Start())
 	}
-	if old > 0 {
-		s.note("retention may remove %s at once; to prevent that, restore with --set retention=DURATION", plural.Count(old, "old record"))
-	}
+	s.result.Notes = append(s.result.Notes, old.Notes()...)
 	return nil
 }
 

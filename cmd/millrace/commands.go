@@ -145,6 +145,8 @@ var commands = []cli.Command{
 	bundle.Command(readBuild().Version),
 	backup.Backup,
 	backup.Restore,
+	backup.ListPoints,
+	backup.VerifyStore,
 	verifyCommand,
 	repair.Command,
 	dumpCommand,

@@ -98,7 +98,7 @@ func (n *Node) BeginBackup(ctx context.Context, m *clusterinfo.BackupRequest) (_
 	for _, node := range nodes {
 		b.Nodes = append(b.Nodes, uint64(node))
 	}
-	n.log.Info("a backup has begun", "backup", fmt.Sprintf("%016x", id), "topics", len(topics), "users", len(access) > 0)
+	n.log.Debug("a backup has begun", "backup", fmt.Sprintf("%016x", id), "topics", len(topics), "users", len(access) > 0)
 	return b, nil
 }
 

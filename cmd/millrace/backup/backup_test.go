@@ -37,7 +37,7 @@ type outcome struct {
 // run runs a command line of this package.
 func run(ctx context.Context, stdin io.Reader, args ...string) outcome {
 	var stdout, stderr bytes.Buffer
-	code := cli.Run(ctx, []cli.Command{Backup, Restore}, args, cli.World{Stdin: stdin, Stdout: &stdout, Stderr: &stderr, Now: time.Now})
+	code := cli.Run(ctx, []cli.Command{Backup, Restore, ListPoints, VerifyStore}, args, cli.World{Stdin: stdin, Stdout: &stdout, Stderr: &stderr, Now: time.Now})
 	return outcome{code, stdout.String(), stderr.String()}
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/base/dirsync"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
@@ -30,8 +31,8 @@ import (
 var Backup = cli.Command{
 	Name:    "backup",
 	Offline: true,
-	Args:    "DATA_DIR FILE | -",
-	MinArgs: 2, MaxArgs: 2,
+	Args:    "DATA_DIR [FILE | -]",
+	MinArgs: 1, MaxArgs: 2,
 	Summary: "Back up a data directory, even while its broker runs",
 	Help: "FILE is a tar file, or - for standard output. The backup is a snapshot at one point in time, the cut. It holds everything " +
 		"that was acknowledged as durable before backup started, and nothing appended after the cut. That includes topic " +
@@ -40,7 +41,7 @@ var Backup = cli.Command{
 		"Segments that retention or compaction remove meanwhile are copied as they were.\n" +
 		"Every frame is verified. Damage stops the backup, unless --allow-damage is given. The archive is written as " +
 		"FILE.*.unfinished and replaces FILE when it is complete and durable; a named pipe or device is written directly. " +
-		"One file per segment is held open until it is copied.\n" +
+		"One file per segment is held open until it is copied.\n" + followHelp +
 		`With -o json: {"file","cut","topics","partitions":[{"topic","id","partition","epoch","start","end","index","segments","frames","records","bytes"}],"files","bytes","damage":[{"file","pos","why"}],"notes":[],"seconds"}, ` +
 		"on standard error if the archive goes to standard output.\n" +
 		"The exit code is 6 if there is damage.",
@@ -50,12 +51,12 @@ var Backup = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		var o backupOptions
 		o.define(fs)
+		fs.BoolVar(&o.survivor, "survivor", false, "copy a stopped member of a cluster that has lost its majority, with the users")
 		return func(ctx context.Context, c *cli.Call) error {
-			report, err := backup(ctx, c, &o)
-			if err != nil {
+			if err := o.check(fs, c.Args[1:]); err != nil {
 				return err
 			}
-			return printBackup(c, report)
+			return backup(ctx, c, &o)
 		}
 	},
 }
@@ -75,7 +76,7 @@ func printBackup(c *cli.Call, report *Report) error {
 var Restore = cli.Command{
 	Name:    "restore",
 	Offline: true,
-	Args:    "FILE | - DATA_DIR",
+	Args:    "FILE | STORE | - DATA_DIR",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Restore a backup into a data directory",
 	Help: "DATA_DIR must be missing or empty. The archive is unpacked into DATA_DIR/restore-*.unfinished, where every file's SHA-256, " +
@@ -85,7 +86,7 @@ var Restore = cli.Command{
 		"With --topic, only those topics are restored, and DATA_DIR may also be the data directory of a stopped standalone broker that " +
 		"has no topic of that name. For a cluster or a running broker, use topics restore. --as renames the topic. An archive of cluster backup gives a standalone broker's directory, with the users if that is new.\n" +
 		"The data directory gets a new identity. Its logs continue from the end of the backup under the next epoch, so " +
-		"readers and groups past that end get LOST_SUFFIX instead of different messages at offsets they have read.\n" +
+		"readers and groups past that end get LOST_SUFFIX instead of different messages at offsets they have read.\n" + storeHelp +
 		"With -o json it prints the same fields as backup. The exit code is 6 if the archive is refused.",
 	Prepare: `millrace produce orders hi -q; rm -rf restored orders.tar; millrace backup data orders.tar --topic orders -q`,
 	Examples: "millrace restore orders.tar restored # into a new directory\n" +
@@ -95,7 +96,17 @@ var Restore = cli.Command{
 		topicsVar(fs, &o.topics, "restore only `TOPIC`; repeatable")
 		fs.StringVar(&o.as, "as", "", "restore the topic under `NAME`")
 		fs.BoolVar(&o.allow, "allow-damage", false, "restore an archive of damaged data made with backup --allow-damage")
+		o.point.define(fs)
+		fs.BoolVar(&o.point.partial, "allow-partial", false, "use a point of a STORE even if it lacks topics")
+		settings := verb.NewSettings(protocol.Settings)
+		fs.Var(settings, "set", "change retention or ttl of all restored topics, as `NAME=VALUE`; repeatable")
 		return func(ctx context.Context, c *cli.Call) error {
+			o.settings = settings.List
+			for _, s := range o.settings {
+				if s.ID != protocol.SettingRetention && s.ID != protocol.SettingTTL {
+					return cli.Usagef("restore: --set changes only retention and ttl; change other settings once the broker runs")
+				}
+			}
 			if o.as != "" && len(o.topics) != 1 {
 				return cli.Usagef("restore: --as renames one topic; select it with --topic")
 			}
@@ -105,11 +116,15 @@ var Restore = cli.Command{
 				}
 			}
 			o.now = c.Now
-			report, err := restoreFile(ctx, c, o)
+			report, point, err := restoreFile(ctx, c, o)
 			if err != nil {
 				return err
 			}
-			if err := c.Object(report, func(w io.Writer) { report.print(w, "restored to "+c.Args[1]) }); err != nil || len(report.Damage) == 0 {
+			result := struct {
+				*Report
+				Point string `json:"point,omitempty"`
+			}{report, point}
+			if err := c.Object(result, func(w io.Writer) { report.print(w, "restored to "+c.Args[1]) }); err != nil || len(report.Damage) == 0 {
 				return err
 			}
 			return cli.WithCode(cli.ExitDamage, nil)
@@ -174,7 +189,9 @@ type backupOptions struct {
 	rate   int64    // bytes per second; 0 = no limit
 	allow  bool     // damage
 
-	noUsers bool // of a cluster
+	noUsers  bool // of a cluster
+	survivor bool // the directory is a member's
+	followOptions
 }
 
 // define adds the flags of both backup commands.
@@ -182,45 +199,62 @@ func (o *backupOptions) define(fs *flag.FlagSet) {
 	topicsVar(fs, &o.topics, "copy only `TOPIC`; repeatable")
 	cli.SizeVar(fs, &o.rate, "rate", 0, "copy at most `SIZE` per second, such as 50MiB; 0 = no limit")
 	fs.BoolVar(&o.allow, "allow-damage", false, "copy damaged data and report where it is")
+	o.followOptions.define(fs)
 }
 
-// backup copies c.Args[0] to c.Args[1].
-func backup(ctx context.Context, c *cli.Call, o *backupOptions) (report *Report, err error) {
-	dir, file := c.Args[0], c.Args[1]
+// backup copies the directory c.Args[0].
+func backup(ctx context.Context, c *cli.Call, o *backupOptions) (err error) {
+	dir := c.Args[0]
 	if info, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
-		return nil, cli.WithCode(cli.ExitNotFound, err)
+		return cli.WithCode(cli.ExitNotFound, err)
 	} else if err != nil {
-		return nil, err
+		return err
 	} else if !info.IsDir() {
-		return nil, cli.Usagef("backup: %s is not a directory", dir)
+		return cli.Usagef("backup: %s is not a directory", dir)
+	}
+	if o.follow != "" {
+		return follow(ctx, c, pathSource(dir, c.Now), o)
 	}
 	tree, err := vfs.OS(dir)
 	if err != nil {
+		return err
+	}
+	work := backupStandalone
+	if o.survivor {
+		work = backupSurvivor
+	}
+	report, err := work(ctx, c, tree, o)
+	if err = errors.Join(err, tree.Close()); err != nil {
+		return err
+	}
+	return printBackup(c, report)
+}
+
+func backupStandalone(ctx context.Context, c *cli.Call, tree vfs.FS, o *backupOptions) (*Report, error) {
+	m, err := directorySource(tree, o.topics, c.Now)(ctx, nil)
+	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, tree.Close()) }()
-	if err := nodefile.RefuseMember(tree, "use millrace cluster backup, because a replica's log can be behind or hold uncommitted messages"); err != nil {
-		return nil, err
+	report, err := writeArchive(ctx, c, c.Args[1], m, o)
+	return report, errors.Join(err, m.close())
+}
+
+// writeArchive copies a moment to a file.
+func writeArchive(ctx context.Context, c *cli.Call, file string, m *moment, o *backupOptions, notes ...string) (*Report, error) {
+	report := &Report{File: file, Cut: m.head.Cut, Partitions: []PartitionCopy{}, Damage: []Damage{}, Notes: append([]string{}, notes...)}
+	if m.head.Access {
+		report.note("users, tokens and rules (%s) are not in the archive: store a copy of that file securely, or create them again", guard.File)
 	}
-	s := &snapshot{tree: tree, only: o.topics, now: c.Now}
-	defer func() { err = errors.Join(err, s.release()) }()
-	began := c.Now()
-	if err := s.take(ctx); err != nil {
-		return nil, err
+	if m.access != nil {
+		report.note("the archive holds users, tokens and rules with their password keys; store it securely")
 	}
-	cut := time.Unix(0, int64(s.cut)).UTC()
-	report = &Report{File: file, Cut: cut, Partitions: []PartitionCopy{}, Damage: []Damage{}, Notes: []string{}}
-	p := c.StartProgress("backup", "bytes", s.total())
+	p := c.StartProgress("backup", "bytes", m.total())
 	defer p.Finish()
-	work := func(w io.Writer) error {
-		cp := copier{snapshot: s, allow: o.allow, report: report, w: newWriter(w, began, pace.New(float64(o.rate), c.Now), p.Add)}
-		if backupfile.Exists(tree, guard.File) {
-			report.note("users, tokens and rules (%s) are not in the archive: store a copy of that file securely, or create them again", guard.File)
-		}
-		return cp.copy(ctx, backupfile.Head{Format: formatOf(tree), Level: levelOfDirectory(tree), Created: began.UTC(), Cut: cut, Node: nodeID(tree), Access: backupfile.Exists(tree, guard.File)})
-	}
-	err = write(c, file, work)
-	report.Seconds = c.Now().Sub(began).Seconds()
+	err := write(c, file, func(w io.Writer) error {
+		cp := copier{snapshot: m.snapshot, allow: o.allow, report: report, w: newWriter(w, m.head.Created, pace.New(float64(o.rate), c.Now), p.Add)}
+		return cp.copy(ctx, m.head)
+	})
+	report.Seconds = c.Now().Sub(m.head.Created).Seconds()
 	return report, err
 }
 
@@ -324,21 +358,21 @@ func into(name string, mode fs.FileMode, work func(io.Writer) error) error {
 }
 
 // restoreFile restores c.Args[0] to c.Args[1].
-func restoreFile(ctx context.Context, c *cli.Call, o restoreOptions) (report *Report, err error) {
+func restoreFile(ctx context.Context, c *cli.Call, o restoreOptions) (report *Report, point string, err error) {
 	name, dir := c.Args[0], c.Args[1]
-	from, size, err := openArchive(c, name)
+	from, err := openInput(ctx, c, name, o.topics, o.point)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
-	defer func() { _ = from.Close() }() // opened read-only
 	began := c.Now()
-	p := c.StartProgress("restore", "bytes", size)
+	p := c.StartProgress("restore", "bytes", from.size)
 	defer p.Finish()
 	report, err = restore(ctx, &counted{from, p}, dir, o)
 	if report != nil {
 		report.File, report.Seconds = name, c.Now().Sub(began).Seconds()
+		report.Notes = append(report.Notes, from.notes...)
 	}
-	return report, err
+	return report, from.point, from.finish(err)
 }
 
 // openArchive opens a file, or standard input for -. The size is 0 if it is unknown.

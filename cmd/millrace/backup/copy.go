@@ -181,7 +181,7 @@ func (c *copier) states(ctx context.Context, p *partition) error {
 			return c.damaged(Damage{File: name, Why: fmt.Sprintf("%d bytes, at most %d", h.size, backupfile.MaxSmall)})
 		}
 		body := make([]byte, h.size)
-		if _, err := h.file.ReadAt(body, 0); err != nil {
+		if _, err := h.file.ReadAt(body, 0); err != nil && h.size > 0 {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 		if _, err := state.Decode(p.dir, h.name, body); err != nil {
@@ -208,8 +208,11 @@ func (c *copier) segment(ctx context.Context, p *partition, h *held, s *backupfi
 	if h.file == nil {
 		return nil, c.damaged(Damage{File: name, Why: "the file is missing"})
 	}
+	if !s.Sealed && c.exact {
+		return c.frames(ctx, name, h, s, h.size, false)
+	}
 	if !s.Sealed {
-		size, why, err := c.measure(ctx, p, h, s)
+		size, why, err := c.measure(ctx, p, h, newWalk(h.file, h.size, s))
 		if err == nil && why != nil {
 			err = c.damaged(*why)
 		}
@@ -223,9 +226,8 @@ func (c *copier) segment(ctx context.Context, p *partition, h *held, s *backupfi
 	if err != nil {
 		return k, err
 	}
-	if k.Pos == size && (size < s.Size || k.Index != s.EndIndex || k.Offset != s.EndOffset) {
-		err = c.damaged(Damage{File: name, Pos: k.Pos, Why: fmt.Sprintf("it ends at index %d, offset %d, after %d bytes; the manifest says %d, %d, %d",
-			k.Index, k.Offset, size, s.EndIndex, s.EndOffset, s.Size)})
+	if d := k.wrongEnd(name, s); d != nil && k.Pos == size {
+		err = c.damaged(*d)
 	}
 	if err == nil {
 		err = c.index(ctx, path.Join(p.dir, strings.TrimSuffix(h.name, backupfile.LogSuffix)+backupfile.IndexSuffix))
@@ -343,15 +345,15 @@ const (
 )
 
 // measure finds how much of the active segment to copy: its complete frames up to the cut. It syncs them, so that the
-// archive holds nothing that the source could still lose.
+// archive holds nothing that the source could still lose. It continues the walk k.
 //
 // An invalid frame is a torn tail, and ends the log, unless there is evidence that it was durable. In that case it is
 // damage, and size covers all data.
-func (c *copier) measure(ctx context.Context, p *partition, h *held, s *backupfile.Segment) (size int64, why *Damage, err error) {
+func (c *copier) measure(ctx context.Context, p *partition, h *held, k *walk) (size int64, why *Damage, err error) {
 	if h.size, err = h.file.Size(); err != nil {
 		return 0, nil, err
 	}
-	k := newWalk(h.file, h.size, s)
+	k.again(h.size)
 	for tries := 0; ; tries++ {
 		bad, last, err := c.upToCut(k, p)
 		if err == nil && bad == nil {

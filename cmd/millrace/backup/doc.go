@@ -17,7 +17,7 @@
 //	                                     partition with its place, all damage, and at last the totals
 //
 // LOCK and NODE are left out, so a restored directory gets a new identity. An archive of a cluster may have ACCESS
-// after its first entry. The nodes make its cut, and remoteTree presents their files as one stopped broker's.
+// after its first entry. The nodes make its cut, and a virtualTree presents their files as one stopped broker's.
 //
 // # The cut
 //
@@ -30,4 +30,9 @@
 //	         the cut is the time at which this pass began
 //	journal  it is read into memory and laid over the last segments; the archive has no journal
 //	copy     sealed segments whole; of the last one the frames with a time at or before the cut
+//
+// # Continuous backups
+//
+// A follower repeats the cut, and an increment stores the frames that its chain lacks (see internal/broker/backupstore).
+// A restore shows a point as a virtualTree, and makes an archive of it while that is unpacked.
 package backup

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"errors"
+	"fmt"
 	"io"
 
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
@@ -44,6 +45,15 @@ func (k *walk) take(f protocol.Frame) {
 	k.records += int64(f.Live())
 }
 
+// wrongEnd returns the damage of a sealed segment that does not end where the walk is, or nil.
+func (k *walk) wrongEnd(name string, s *backupfile.Segment) *Damage {
+	if !s.Sealed || k.Pos == s.Size && k.Index == s.EndIndex && k.Offset == s.EndOffset {
+		return nil
+	}
+	return &Damage{File: name, Pos: k.Pos, Why: fmt.Sprintf("it ends at index %d, offset %d, after %d bytes; the manifest says %d, %d, %d",
+		k.Index, k.Offset, k.Pos, s.EndIndex, s.EndOffset, s.Size)}
+}
+
 // empty reports whether nothing but zeros follows.
 func (k *walk) empty() (bool, error) { return k.w.Zeros(k.Pos) }
 
@@ -66,6 +76,7 @@ func (k *walk) durableBeyond() (settled uint64, err error) {
 // stops at the end of a file that is being truncated by sealing.
 func newest(file io.ReaderAt, size int64) (end int64, ts uint64, err error) {
 	w := window.New(file, size)
+	defer w.Release()
 	for {
 		b, err := w.Bytes(end, protocol.HeaderSize)
 		if errors.Is(err, io.EOF) {

@@ -3,12 +3,14 @@ package backup
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"path"
 	"slices"
 	"syscall"
 
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -22,6 +24,7 @@ type partition struct {
 	states   []held              // checkpoints
 	archive  backupfile.Manifest // ARCHIVE; without segments where there is none
 	archived []held              // the segments that it names, in archive/
+	scanned  bool                // newest and reach are set
 	newest   uint64              // time of the last frame, unverified
 	reach    int64               // how far the frames of the last segment reached, unverified
 	gone     *Damage             // the partition cannot be copied
@@ -141,17 +144,37 @@ func (p *partition) open(tree vfs.FS, old *partition) (err error) {
 	if err := p.openStates(tree); err != nil {
 		return err
 	}
-	if n := len(p.logs); n > 0 && p.logs[n-1].file != nil {
-		end := p.manifest.End()
-		p.newest = end.LastTS
-		if !end.Sealed {
-			p.reach, p.newest, err = newest(p.logs[n-1].file, p.logs[n-1].size)
-		}
-	}
 	if errors.Is(err, fs.ErrNotExist) { // there is no ARCHIVE
 		err = nil
 	}
 	return errors.Join(err, missing)
+}
+
+// resumeFunc returns what an earlier round has stored of a segment in a partition's directory.
+type resumeFunc func(dir string, s *backupfile.Segment) backupstore.File
+
+// scan sets newest and reach. resume may be nil.
+func (p *partition) scan(resume resumeFunc) error {
+	n := len(p.logs)
+	if p.scanned || n == 0 || p.logs[n-1].file == nil {
+		return nil
+	}
+	h, end := p.logs[n-1], p.manifest.End()
+	p.scanned, p.newest = true, end.LastTS
+	if end.Sealed {
+		return nil
+	}
+	var stored backupstore.File
+	if resume != nil {
+		stored = resume(p.dir, end)
+	}
+	k, err := resumeWalk(h.file, h.size, end, stored)
+	if err != nil {
+		return err
+	}
+	reach, ts, err := newest(io.NewSectionReader(h.file, k.Pos, h.size-k.Pos), h.size-k.Pos)
+	p.reach, p.newest = k.Pos+reach, max(k.Time, ts)
+	return err
 }
 
 // openStates opens the checkpoints.

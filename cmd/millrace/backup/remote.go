@@ -3,35 +3,29 @@ package backup
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"path"
 	"sync"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
-
-// remoteTree shows the files that the nodes of a cluster hold for a backup as one standalone data directory. Its
-// names and small files are in memory, and the other files are read from their nodes.
-type remoteTree struct {
-	vfs.FS
-	files map[string]*remoteFile
-}
 
 // maxList bounds a node's list of files, in bytes.
 const maxList = 1 << 30
 
-func openRemote(ctx context.Context, cl clusterinfo.Asker, held *clusterinfo.Backup) (*remoteTree, error) {
-	tree := &remoteTree{vfs.NewMem(), map[string]*remoteFile{}}
-	if err := tree.MkdirAll(catalog.Root); err != nil {
-		return nil, err
+// openRemote returns the files that the nodes of a cluster hold for a backup, and the node that has each directory.
+func openRemote(ctx context.Context, cl clusterinfo.Asker, held *clusterinfo.Backup) (*virtualTree, map[string]uint64, error) {
+	tree, err := newVirtualTree()
+	if err != nil {
+		return nil, nil, err
 	}
+	nodes, batch := map[string]uint64{}, &batchSize{1, readsAtOnce}
 	read := func(m clusterinfo.BackupRead) (string, error) {
 		var reply clusterinfo.BackupData
 		err := cl.Ask(ctx, protocol.OpBackupRead, "", &m, &reply)
@@ -42,20 +36,20 @@ func openRemote(ctx context.Context, cl clusterinfo.Asker, held *clusterinfo.Bac
 		for more := true; more && len(text) < maxList; {
 			chunk, err := read(clusterinfo.BackupRead{Backup: held.ID, Node: node, Position: uint64(len(text))})
 			if err != nil {
-				return nil, err
+				return nil, nil, err
 			}
 			text, more = append(text, chunk...), len(chunk) == clusterinfo.BackupChunk
 		}
 		var list []clusterinfo.BackupFile
 		if err := json.Unmarshal(text, &list); err != nil {
-			return nil, fmt.Errorf("the list of files of node %016x: %w", node, err)
+			return nil, nil, fmt.Errorf("the list of files of node %016x: %w", node, err)
 		}
 		for i, f := range list {
-			if err := errors.Join(tree.MkdirAll(path.Dir(f.Name)), sealed.WriteFile(tree.FS, f.Name, f.Data)); err != nil {
-				return nil, err
-			}
-			if f.Data == nil {
-				tree.files[f.Name] = &remoteFile{size: f.Size, read: read, request: clusterinfo.BackupRead{Backup: held.ID, Node: node, File: uint32(i) + 1}}
+			nodes[path.Dir(f.Name)] = node
+			request := clusterinfo.BackupRead{Backup: held.ID, Node: node, File: uint32(i) + 1}
+			open := func(empty vfs.File) (vfs.File, error) { return &remoteFile{empty, f.Size, request, read, batch}, nil }
+			if err := tree.add(f.Name, f.Data, open); err != nil {
+				return nil, nil, err
 			}
 		}
 	}
@@ -65,18 +59,7 @@ func openRemote(ctx context.Context, cl clusterinfo.Asker, held *clusterinfo.Bac
 			err = tree.RemoveAll(dir)
 		}
 	}
-	return tree, err
-}
-
-// Open implements vfs.FS.
-func (t *remoteTree) Open(name string) (vfs.File, error) {
-	f, err := t.FS.Open(name)
-	if remote := t.files[name]; err == nil && remote != nil {
-		opened := *remote
-		opened.File = f
-		return &opened, nil
-	}
-	return f, err
+	return tree, nodes, err
 }
 
 // remoteFile is a file that a node holds. The embedded file is empty.
@@ -85,12 +68,13 @@ type remoteFile struct {
 	size    int64
 	request clusterinfo.BackupRead
 	read    func(clusterinfo.BackupRead) (string, error)
+	batch   *batchSize // shared by all files
 }
 
 // Size implements vfs.File.
 func (f *remoteFile) Size() (int64, error) { return f.size, nil }
 
-// readsAtOnce is how many chunks are requested at a time.
+// readsAtOnce is the most chunks that are requested at a time.
 const readsAtOnce = 17
 
 // ReadAt implements vfs.File.
@@ -99,7 +83,9 @@ func (f *remoteFile) ReadAt(p []byte, pos int64) (int, error) {
 	for done := 0; done < n; {
 		var errs [readsAtOnce]error
 		var reads sync.WaitGroup
-		for i := 0; i < readsAtOnce && done < n; i++ {
+		began, sent := time.Now(), 0
+		for i := 0; i < f.batch.chunks && done < n; i++ {
+			sent++
 			part, m := p[done:min(n, done+clusterinfo.BackupChunk)], f.request
 			m.Position = uint64(pos) + uint64(done)
 			done += len(part)
@@ -111,6 +97,7 @@ func (f *remoteFile) ReadAt(p []byte, pos int64) (int, error) {
 			})
 		}
 		reads.Wait()
+		f.batch.took(sent, time.Since(began))
 		for _, err := range errs {
 			if err != nil {
 				return 0, err

@@ -30,6 +30,9 @@ type snapshot struct {
 	only []string // topics; empty = all
 	now  func() time.Time
 
+	exact  bool       // the files end at the cut already
+	resume resumeFunc // nil = nothing is known of the segments
+
 	topics map[string]*topic // by directory
 	cut    uint64            // ns since 1970: frames up to this time are copied
 
@@ -158,6 +161,9 @@ func (s *snapshot) pass(ctx context.Context) (changed bool, err error) {
 		if err != nil {
 			return false, fmt.Errorf("%s: %w", dir, err)
 		}
+		if err := s.scan(t); err != nil {
+			return false, fmt.Errorf("%s: %w", dir, err)
+		}
 		there[dir] = true
 		changed = changed || more
 	}
@@ -171,6 +177,18 @@ func (s *snapshot) pass(ctx context.Context) (changed bool, err error) {
 		}
 	}
 	return changed, nil
+}
+
+// scan finds the ends of the logs that were just opened.
+func (s *snapshot) scan(t *topic) error {
+	for _, p := range t.parts {
+		if n := len(p.logs); s.exact && n > 0 {
+			p.reach = p.logs[n-1].size
+		} else if err := p.scan(s.resume); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // look reads a topic's settings and opens its new or changed partitions.

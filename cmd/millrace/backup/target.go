@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -42,6 +43,9 @@ type restoreOptions struct {
 	as     string   // name for the only topic
 	allow  bool     // damage
 	now    func() time.Time
+
+	point    pointOptions
+	settings protocol.TopicSettings // retention and ttl
 }
 
 // restore creates a data directory from an archive, or adds topics to an existing one.
@@ -75,7 +79,7 @@ func restore(ctx context.Context, from io.Reader, dir string, o restoreOptions) 
 	}
 	r := restorer{tree: tree, stage: fmt.Sprintf("%s%08x%s", stagePrefix, rand.Uint32(), stageSuffix)}
 	defer func() { err = errors.Join(err, tree.RemoveAll(r.stage)) }()
-	if err := r.unpack(ctx, from, backupfile.Options{Only: o.topics, As: o.as, NewIDs: existing || o.as != "", AllowDamage: o.allow, Now: o.now}); err != nil {
+	if err := r.unpack(ctx, from, backupfile.Options{Only: o.topics, As: o.as, NewIDs: existing || o.as != "", AllowDamage: o.allow, Now: o.now, Lifetimes: o.settings}); err != nil {
 		return nil, err
 	}
 	if existing {
@@ -120,7 +124,7 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Opti
 	r.raised, r.access, r.topics = got.Head.Format >= backupfile.RaisedFormat, got.Access, got.Topics
 	r.level = got.Head.Level
 	r.report = &Report{Cut: got.Head.Cut, Topics: len(got.Topics), Files: got.Files, Bytes: got.Bytes,
-		Partitions: append([]PartitionCopy{}, got.Partitions...), Damage: append([]Damage{}, got.Damage...), Notes: []string{}}
+		Partitions: append([]PartitionCopy{}, got.Partitions...), Damage: append([]Damage{}, got.Damage...), Notes: append([]string{}, got.Expiring...)}
 	if got.Head.Access && !backupfile.Exists(r.tree, guard.File) {
 		r.report.note("users, tokens and rules are not restored: with auth = on the broker needs an admin to start: run millrace user add NAME "+
 			"--role admin --new-password FILE --data-dir DIR, or put a copy of %s there", guard.File)

@@ -23,14 +23,14 @@ import (
 // RestoreTopic is the command topics restore.
 var RestoreTopic = cli.Command{
 	Name:    "topics restore",
-	Args:    "TOPIC FILE | -",
+	Args:    "TOPIC FILE | STORE | -",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Restore a topic from a backup into a running broker or cluster",
 	Help: "FILE comes from backup or cluster backup. The topic gets its messages, settings, schema, queues, group offsets, delayed messages and " +
 		"recurring schedules as of the backup, and a new ID. It needs the admin right, and never replaces an existing topic.\n" +
 		"The broker checks the archive as restore does, and copies the topic to the nodes of its replicas. Only then is the topic created, in one step, " +
 		"so an interrupted restore can be run again. Transactions that were pending at the cut are reported, not completed. " +
-		"A dead-letter topic is restored separately. With --as, dead letters go to NAME.dlq instead of TOPIC.dlq.\n" +
+		"A dead-letter topic is restored separately. With --as, dead letters go to NAME.dlq instead of TOPIC.dlq.\n" + storeHelp +
 		`With -o json: {"topic","id","cut","partitions","records","bytes","subscriptions","pending_transactions","notes":[]}. ` +
 		"The exit code is 6 if the archive is refused, and 3 if it lacks the topic.",
 	Prepare: `millrace produce orders hi -q; millrace backup data orders.tar --topic orders -q; millrace topics rm orders --yes`,
@@ -38,6 +38,8 @@ var RestoreTopic = cli.Command{
 		"millrace topics restore orders orders.tar --as orders.old --set retention=90d # beside an existing one",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		as := fs.String("as", "", "restore the topic under `NAME`")
+		var point pointOptions
+		point.define(fs)
 		var rate int64
 		cli.SizeVar(fs, &rate, "rate", 0, "send at most `SIZE` per second, such as 50MiB; 0 = no limit")
 		settings := verb.NewSettings(protocol.Settings)
@@ -47,21 +49,25 @@ var RestoreTopic = cli.Command{
 			if err := cmp.Or(protocol.ValidClientTopic(c.Args[0]), protocol.ValidClientTopic(name)); err != nil {
 				return err
 			}
-			from, size, err := openArchive(c, c.Args[1])
+			from, err := openInput(ctx, c, c.Args[1], c.Args[:1], point)
 			if err != nil {
 				return err
 			}
-			defer func() { _ = from.Close() }() // opened read-only
 			cl, err := verb.Open(ctx, c)
 			if err != nil {
-				return err
+				return from.finish(err)
 			}
-			r := topicRestore{c: c, cl: cl, name: name, from: from, size: size, pace: pace.New(float64(rate), c.Now)}
+			r := topicRestore{c: c, cl: cl, name: name, from: from, size: from.size, pace: pace.New(float64(rate), c.Now)}
 			result, err := r.run(ctx, &restorewire.Begin{Source: c.Args[0], Settings: settings.List})
-			if err = errors.Join(err, cl.Close()); err != nil {
+			if err = errors.Join(from.finish(err), cl.Close()); err != nil {
 				return err
 			}
-			return c.Object(result, func(w io.Writer) { printRestored(w, result) })
+			result.Notes = append(result.Notes, from.notes...)
+			withPoint := struct {
+				*restorewire.Result
+				Point string `json:"point,omitempty"`
+			}{result, from.point}
+			return c.Object(withPoint, func(w io.Writer) { printRestored(w, result) })
 		}
 	},
 }
@@ -148,9 +154,10 @@ func (r *topicRestore) upload(ctx context.Context) error {
 	p := r.c.StartProgress("upload", "bytes", r.size)
 	defer p.Finish()
 	buf := make([]byte, restorewire.ChunkBytes)
+	size := batchSize{1, chunksAtOnce}
 	for next, more := uint64(0), true; more && r.status.Result == nil; {
 		var batch []*restorewire.Step
-		for ; more && len(batch) < chunksAtOnce; next++ {
+		for ; more && len(batch) < size.chunks; next++ {
 			n, err := io.ReadFull(r.from, buf)
 			more = err == nil
 			if !more && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
@@ -163,9 +170,11 @@ func (r *topicRestore) upload(ctx context.Context) error {
 			batch = append(batch, &restorewire.Step{Restore: r.id.Restore, Action: restorewire.Write, Chunk: next, Data: string(buf[:n])})
 		}
 		send := func(m *restorewire.Step) error { return r.cl.Ask(ctx, protocol.OpRestoreStep, r.name, m, nil) }
+		began := time.Now()
 		if err := cmp.Or(parallel.Errors(batch, chunksAtOnce, send)...); err != nil {
 			return err
 		}
+		size.took(len(batch), time.Since(began))
 		if err := r.poll(ctx, windowPoll, func() bool { return next+chunksAtOnce <= r.status.Next+restorewire.Window }); err != nil {
 			return err
 		}

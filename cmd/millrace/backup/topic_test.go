@@ -62,6 +62,7 @@ func standaloneSite(t *testing.T, fault func(vfs.Op) error) *site {
 }
 
 func clusterSite(t *testing.T, o clustertest.Options) *site {
+	testenv.Start(t).Stop() // its cleanup, after the cluster's, looks for leaked goroutines instead of a later broker's
 	c := clustertest.Start(t, o)
 	s := &site{T: t, cl: c.Client(), addr: c.Nodes[0].Addr, dial: c.Dial, cluster: c}
 	s.disks = func() (disks []vfs.FS) {

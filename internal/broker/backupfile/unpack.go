@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/state"
@@ -32,6 +33,7 @@ type Options struct {
 	NewIDs      bool
 	AllowDamage bool // that the archive declares
 	Now         func() time.Time
+	Lifetimes   protocol.TopicSettings // retention and ttl for all topics, where it has them
 
 	// Room, if not nil, can refuse the bytes of a file that are still to be written.
 	Room func(bytes int64) error
@@ -45,6 +47,7 @@ type Unpacked struct {
 	Skipped    []string // the archive's other topics
 	Partitions []PartitionCopy
 	Damage     []Damage
+	Expiring   []string // warnings of old records, each with its topic
 	Files      int
 	Bytes      int64
 }
@@ -92,12 +95,13 @@ type restorer struct {
 
 // restored is a topic being restored.
 type restored struct {
-	was   Place  // a file of it in the archive
-	name  string // after the restore
-	id    uint64 // after the restore
-	dir   string // below stage
-	known catalog.Topic
-	parts map[int]bool // partitions that have a file; true = a manifest
+	was    Place  // a file of it in the archive
+	name   string // after the restore
+	id     uint64 // after the restore
+	dir    string // below stage
+	known  catalog.Topic
+	expiry Expiry
+	parts  map[int]bool // partitions that have a file; true = a manifest
 }
 
 // wanted reports whether a topic is restored.
@@ -228,6 +232,7 @@ func (r *restorer) mkdir(dir string) error {
 // Errors: ErrRefused for missing or damaged data, unless the archive declares the damage and it is allowed.
 func (r *restorer) settle(ctx context.Context) error {
 	var logs []string
+	owners := map[string]*restored{} // by log
 	for _, dir := range slices.Sorted(maps.Keys(r.topics)) {
 		t := r.topics[dir]
 		if err := r.topic(t); err != nil {
@@ -240,6 +245,7 @@ func (r *restorer) settle(ctx context.Context) error {
 			switch {
 			case whole:
 				logs = append(logs, log)
+				owners[log] = t
 				if was := path.Join(t.was.dir, strconv.Itoa(n)); was != log {
 					if err := state.Move(vfs.Folder(r.tree, path.Join(r.stage, log)), was, log); err != nil {
 						return err
@@ -255,9 +261,15 @@ func (r *restorer) settle(ctx context.Context) error {
 			}
 		}
 	}
-	if err := r.open(ctx, logs); err != nil {
+	if err := r.open(ctx, logs, owners); err != nil {
 		return err
 	}
+	for _, t := range r.topics {
+		for _, note := range t.expiry.Notes() {
+			r.report.Expiring = append(r.report.Expiring, t.name+": "+note)
+		}
+	}
+	slices.Sort(r.report.Expiring)
 	return r.sync()
 }
 
@@ -270,8 +282,14 @@ func (r *restorer) topic(t *restored) (err error) {
 		}
 		return refuse("%s: %w", t.was.Topic, err)
 	}
-	if t.name == t.was.Topic && t.id == t.was.id {
+	if t.name == t.was.Topic && t.id == t.was.id && len(r.Lifetimes) == 0 {
 		return nil
+	}
+	if v, ok := r.Lifetimes.Get(protocol.SettingRetention); ok {
+		t.known.Settings.Retention = catalog.Millis(v)
+	}
+	if v, ok := r.Lifetimes.Get(protocol.SettingTTL); ok {
+		t.known.Settings.TTL = catalog.Millis(v)
 	}
 	t.known.Name, t.known.ID = t.name, t.id
 	if err := t.known.Save(stage, t.dir); err != nil {
@@ -308,7 +326,7 @@ func (r *restorer) raise(dir string) error {
 }
 
 // open recovers, verifies and closes every log, so that the broker finds a clean shutdown.
-func (r *restorer) open(ctx context.Context, logs []string) (err error) {
+func (r *restorer) open(ctx context.Context, logs []string, owners map[string]*restored) (err error) {
 	stage := vfs.Folder(r.tree, r.stage)
 	store, err := storage.OpenStore(stage, storage.StoreOptions{Now: func() int64 { return r.Now().UnixNano() }, Holder: "millrace restore"})
 	if err != nil {
@@ -330,7 +348,8 @@ func (r *restorer) open(ctx context.Context, logs []string) (err error) {
 		if err != nil {
 			return err
 		}
-		end := log.Written()
+		end, t := log.Written(), owners[dir]
+		_ = t.expiry.Count(log, log.Start(), t.known.Settings, r.Now()) // Check reports what cannot be read
 		if err := errors.Join(r.indexes(log, stage, dir), log.Close()); err != nil {
 			return err
 		}

@@ -1,0 +1,97 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"net"
+	"net/http"
+	"runtime/debug"
+	"time"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+)
+
+const followHelp = "With --follow STORE instead of FILE it runs until it is stopped, and stores what is new every few seconds, so that restore and topics restore " +
+	"can return to any of these points. STORE is a directory, or s3://BUCKET/PREFIX if the command is run with millrace-gateway. " +
+	"It continues where it stopped, and outlasts failures of the broker and of the store.\n"
+
+// followOptions are those of a continuous backup.
+type followOptions struct {
+	follow    string // the store; empty = write one archive
+	every     time.Duration
+	keep      time.Duration // 0 = forever
+	fullEvery time.Duration
+	newChain  bool
+	http      string
+}
+
+const (
+	shortestRound = 100 * time.Millisecond
+	// followMemory makes the garbage collector work harder before the process reaches 256 MiB.
+	followMemory = 192 << 20
+)
+
+func (o *followOptions) define(fs *flag.FlagSet) {
+	fs.StringVar(&o.follow, "follow", "", "back up continuously into `STORE`")
+	cli.DurationVar(fs, &o.every, "every", 5*time.Second, "with --follow, store a point every `DURATION`")
+	cli.DurationVar(fs, &o.keep, "keep", 7*24*time.Hour, "with --follow, keep the points of the last `DURATION`; 0 = all")
+	cli.DurationVar(fs, &o.fullEvery, "full-every", 24*time.Hour, "with --follow, begin a chain with a full copy every `DURATION`")
+	fs.BoolVar(&o.newChain, "new-chain", false, "with --follow, begin a chain with a full copy now")
+	fs.StringVar(&o.http, "http", "", "with --follow, serve /metrics at `ADDRESS`")
+}
+
+// check refuses flags that contradict each other. file has the argument FILE, if it is given.
+func (o *backupOptions) check(fs *flag.FlagSet, file []string) error {
+	if (o.follow == "") == (len(file) == 0) {
+		return cli.Usagef("backup: give either FILE or --follow STORE")
+	}
+	wrong, why := []string{"topic", "allow-damage", "survivor"}, "cannot be combined with"
+	if o.follow == "" {
+		wrong, why = []string{"every", "keep", "full-every", "new-chain", "http"}, "needs"
+	}
+	for _, name := range wrong {
+		if cli.Given(fs, name) {
+			return cli.Usagef("backup: --%s %s --follow", name, why)
+		}
+	}
+	if o.every < shortestRound || o.fullEvery < o.every {
+		return cli.Usagef("backup: --every must be at least %s, and at most --full-every", shortestRound)
+	}
+	return nil
+}
+
+// follow backs up a source until ctx ends.
+func follow(ctx context.Context, c *cli.Call, from source, o *backupOptions) (err error) {
+	store, err := openStore(ctx, o.follow)
+	if err != nil {
+		return err
+	}
+	if c.Getenv("GOMEMLIMIT", "") == "" {
+		before := debug.SetMemoryLimit(followMemory)
+		defer debug.SetMemoryLimit(before)
+	}
+	f := &follower{c: c, o: *o, store: store, source: from}
+	if o.http != "" {
+		socket, failed := net.Listen("tcp", o.http)
+		if failed != nil {
+			return cli.WithCode(cli.ExitConfig, fmt.Errorf("--http: %w", failed))
+		}
+		routes := http.NewServeMux()
+		routes.Handle("GET /metrics", &f.metrics)
+		server := &http.Server{Handler: routes, ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second}
+		go func() { _ = server.Serve(socket) }() // a failure shows as a target that is down
+		defer func() { err = errors.Join(err, server.Close()) }()
+	}
+	return f.run(ctx)
+}
+
+func openStore(ctx context.Context, location string) (backupstore.Store, error) {
+	store, err := backupstore.Open(ctx, location)
+	if err != nil {
+		return nil, cli.WithCode(cli.ExitUsage, err)
+	}
+	return store, nil
+}

@@ -1,0 +1,301 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"net/http/httptest"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/internal/testenv/soak"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// command runs a command line against the site.
+func (s *site) command(ctx context.Context, args ...string) outcome {
+	var stdout, stderr bytes.Buffer
+	code := cli.Run(ctx, []cli.Command{Cluster, RestoreTopic}, append(args, "--addr", s.addr), cli.World{Stdout: &stdout, Stderr: &stderr, Now: time.Now, Dialer: s.dial})
+	return outcome{code, stdout.String(), stderr.String()}
+}
+
+// follower returns a new process's follower, whose rounds the test makes.
+func (s *site) follower(store string) *follower {
+	f := &follower{c: &cli.Call{World: cli.World{Now: time.Now, Stderr: io.Discard}, Quiet: true}, store: backupstore.Directory(store)}
+	f.o.every, f.o.fullEvery = time.Second, 24*time.Hour
+	f.source = (&clusterSource{cl: s.cl, now: time.Now}).cut
+	if s.cluster == nil {
+		f.source = func(ctx context.Context, resume resumeFunc) (*moment, error) {
+			return directorySource(s.disks()[0], nil, time.Now)(ctx, resume)
+		}
+	}
+	return f
+}
+
+// point makes a round, and returns a value for --at that selects it.
+func (s *site) point(f *follower) string {
+	s.Helper()
+	require.NoError(s, f.round(s.Context()))
+	defer testenv.Sleep(time.Millisecond)
+	return time.Now().Format(time.RFC3339Nano)
+}
+
+// brokerAt restores a point in memory, and calls check with a client of the result.
+func brokerAt(t *testing.T, store, at string, check func(*client.Client)) {
+	t.Helper()
+	in, err := openInput(t.Context(), &cli.Call{World: cli.World{Now: time.Now}, Quiet: true}, store, nil, pointOptions{at: at})
+	require.NoError(t, err)
+	r := restorer{tree: vfs.NewMem(), stage: "stage"}
+	require.NoError(t, in.finish(r.unpack(t.Context(), in, backupfile.Options{Now: time.Now})))
+	require.NoError(t, r.place("memory"))
+	b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = r.tree }})
+	cl := b.Client()
+	check(cl)
+	require.NoError(t, cl.Close())
+	b.Stop()
+}
+
+func TestPurgeIsUndoneFromAFollowedCluster(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := clusterSite(t, clustertest.Options{}), t.TempDir()
+		ctx, stop := context.WithCancel(t.Context())
+		ended := make(chan outcome)
+		go func() {
+			ended <- s.command(ctx, "cluster", "backup", "--follow", store, "--every", "1s", "--full-every", "2s", "--keep", "5s")
+		}()
+		made(t, s.cl, "jobs", partitions(1))
+		made(t, s.cl, "other", partitions(1))
+		sent(t, s.cl, "jobs", "done", "purged")
+		s.settle("jobs", false)
+		testenv.Sleep(7500 * time.Millisecond)
+		_, err := s.cl.PurgeSubscription(ctx, "jobs", "w")
+		require.NoError(t, err)
+		testenv.Sleep(2 * time.Second)
+		stop()
+		got := <-ended
+		require.Equal(t, cli.ExitOK, got.code, got.stderr)
+		require.NoDirExists(t, filepath.Join(store, "chain-00000001"))
+
+		got = s.command(t.Context(), "topics", "restore", "jobs", store, "--at", "-2100ms", "--as", "before", "-o", "json")
+		require.Equal(t, cli.ExitOK, got.code, got.stderr)
+		require.Contains(t, got.stdout, `"point":"`)
+		require.Equal(t, "purged", s.settle("before", false))
+		require.Equal(t, cli.ExitOK, run(t.Context(), nil, "backups", "verify", store, "--max-age", "5s").code)
+		require.Equal(t, cli.ExitRuntime, run(t.Context(), nil, "backups", "verify", store, "--max-age", "1ms").code)
+	})
+}
+
+func TestRoundsStoreOnlyWhatIsNew(t *testing.T) {
+	onEachSite(t, func(s *site) {
+		store := s.TempDir()
+		made(s.T, s.cl, "t", partitions(1), protocol.Setting{ID: protocol.SettingSegmentBytes, Value: 64 << 10})
+		for range 5 {
+			sent(s.T, s.cl, "t", strings.Repeat("x", 25<<10))
+		}
+		f := s.follower(store)
+		s.point(f)
+		s.point(f)
+		require.Equal(s, 1, f.current.Last().Number, "an idle round stores nothing")
+		if c := s.cluster; c != nil {
+			c.Transfer("t", 0, c.Others(c.Leader("t", 0))[0])
+		}
+		sent(s.T, s.cl, "t", "new")
+		f = s.follower(store)
+		brokerAt(s.T, store, s.point(f), func(cl *client.Client) { require.Len(s, values(s.T, cl, "t"), 6) })
+		require.Less(s, f.metrics.bytes.Load(), int64(2<<10))
+	})
+}
+
+func TestFrameIsRecognizedOnAnotherReplica(t *testing.T) {
+	sum := func(stamp protocol.Stamp) uint64 {
+		var batch protocol.Batch
+		require.NoError(t, batch.Add(nil, []byte("a"), nil))
+		f := protocol.Frame(batch.Seal())
+		stamp.Apply(f)
+		return frameSum(f)
+	}
+	require.Equal(t, sum(protocol.Stamp{SettledLag: 1}), sum(protocol.Stamp{SettledLag: protocol.LagUnknown}))
+	require.NotEqual(t, sum(protocol.Stamp{Term: 1}), sum(protocol.Stamp{Term: 2}))
+}
+
+func TestFollowerGuardsItsStore(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := standaloneSite(t, nil), t.TempDir()
+		f := s.follower(store)
+		s.point(f)
+		testenv.Sleep(time.Minute)
+		s.point(f)
+		metrics := httptest.NewRecorder()
+		f.metrics.ServeHTTP(metrics, nil)
+		require.Contains(t, metrics.Body.String(), fmt.Sprintf("\nmillrace_backup_newest_point_timestamp_seconds %d\n", time.Now().Unix()), "although it is idle")
+		require.ErrorIs(t, standaloneSite(t, nil).follower(store).run(t.Context()), errOtherSource)
+
+		sent(t, s.cl, "t", "a")
+		s.point(s.follower(store))
+		require.ErrorIs(t, f.run(t.Context()), backupstore.ErrSecondWriter)
+
+		f = s.follower(store)
+		s.point(f)
+		require.NoError(t, os.RemoveAll(store))
+		f.checked = f.checked.Add(-checkEvery)
+		require.ErrorContains(t, f.round(t.Context()), "is missing; making a full copy")
+		brokerAt(t, store, s.point(f), func(cl *client.Client) { require.Equal(t, []string{"a"}, values(t, cl, "t")) })
+	})
+}
+
+func TestPointsContinueDuringAFullCopy(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := standaloneSite(t, nil), t.TempDir()
+		made(t, s.cl, "t", partitions(1), protocol.Setting{ID: protocol.SettingSegmentBytes, Value: 64 << 10})
+		for range 4 {
+			sent(t, s.cl, "t", strings.Repeat("x", 40<<10))
+		}
+		f := s.follower(store)
+		s.point(f)
+		f.o.rate, f.o.newChain = 30<<10, true
+		rounds := 0
+		for ; f.current.Last().Chain == 1; rounds++ {
+			sent(t, s.cl, "t", "more")
+			brokerAt(t, store, s.point(f), func(cl *client.Client) { require.Len(t, values(t, cl, "t"), 5+rounds) })
+		}
+		require.Greater(t, rounds, 1)
+	})
+}
+
+// After a recovery or a repair, a segment can have other frames at the same positions.
+func TestSegmentWithAnotherHistoryIsCopiedAgain(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := standaloneSite(t, nil), t.TempDir()
+		made(t, s.cl, "t", partitions(1))
+		sent(t, s.cl, "t", "a")
+		earlier, _, err := unpack(t, s.backUp(), false)
+		require.NoError(t, err)
+		sent(t, s.cl, "t", "b")
+		f := s.follower(store)
+		before := s.point(f)
+
+		disk := vfs.Folder(earlier, "stage")
+		cl := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = disk }}).Client()
+		sent(t, cl, "t", "c")
+		sent(t, cl, "t", "d")
+		f.source, f.origin = directorySource(disk, nil, time.Now), nodeID(disk)
+		brokerAt(t, store, s.point(f), func(cl *client.Client) { require.Equal(t, []string{"a", "c", "d"}, values(t, cl, "t")) })
+		brokerAt(t, store, before, func(cl *client.Client) { require.Equal(t, []string{"a", "b"}, values(t, cl, "t")) })
+	})
+}
+
+func TestDamagedTopicIsLeftOutOfThePoint(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := standaloneSite(t, nil), t.TempDir()
+		made(t, s.cl, "bad", partitions(1))
+		sent(t, s.cl, "bad", "first")
+		sent(t, s.cl, "bad", "second")
+		sent(t, s.cl, "good", "a")
+		info, err := s.cl.DescribeTopic(t.Context(), "bad")
+		require.NoError(t, err)
+		dir := path.Join(catalog.Dir("bad", info.ID), "0")
+		m, err := backupfile.ReadManifest(s.disks()[0], dir)
+		require.NoError(t, err)
+		changed(t, s.disks()[0], path.Join(dir, m.End().Stem()+backupfile.LogSuffix), func(b []byte) { b[bytes.Index(b, []byte("first"))]++ })
+		require.ErrorContains(t, s.follower(store).round(t.Context()), "the points lack bad: "+dir)
+		require.Equal(t, cli.ExitNotFound, run(t.Context(), nil, "restore", store, t.TempDir()).code)
+		require.Equal(t, 1, must(t, "restore", store, t.TempDir(), "--allow-partial").Topics)
+	})
+}
+
+func TestOtherTopicsAreFollowedWhileOneHasNoLeader(t *testing.T) {
+	soak.Exhaustive(t)
+	testenv.Run(t, func(t *testing.T) {
+		s, store := clusterSite(t, clustertest.Options{}), t.TempDir()
+		made(t, s.cl, "single", partitions(1), protocol.Setting{ID: protocol.SettingReplicas, Value: 1})
+		made(t, s.cl, "triple", partitions(1))
+		sent(t, s.cl, "single", strings.Repeat("x", 20<<10))
+		f := s.follower(store)
+		s.point(f)
+		holder := s.cluster.Leader("single", 0)
+		holder.Kill()
+		sent(t, s.cl, "triple", "late")
+		require.Error(t, f.round(t.Context()))
+		require.ErrorContains(t, f.round(t.Context()), "the points lack single")
+
+		whole := must(t, "restore", store, t.TempDir())
+		require.Equal(t, 2, whole.Topics)
+		require.Contains(t, strings.Join(whole.Notes, "\n"), "lacks single")
+		require.EqualValues(t, 1, must(t, "restore", store, t.TempDir(), "--topic", "triple").Partitions[0].Records)
+		require.Equal(t, 1, must(t, "restore", store, t.TempDir(), "--allow-partial").Topics)
+
+		holder.Start()
+		s.cluster.Settle()
+		brokerAt(t, store, s.point(f), func(cl *client.Client) { require.Len(t, values(t, cl, "single"), 1) })
+		require.Less(t, f.metrics.bytes.Load(), int64(30<<10))
+	})
+}
+
+func TestStoreOfVersion1IsRestored(t *testing.T) {
+	store := t.TempDir()
+	require.NoError(t, os.CopyFS(store, os.DirFS("testdata/store1")))
+	records := func(flags ...string) int64 {
+		return must(t, append([]string{"restore", store, t.TempDir()}, flags...)...).Partitions[0].Records
+	}
+	require.EqualValues(t, 2, records())
+	require.Contains(t, run(t.Context(), nil, "backups", "ls", store).stdout, "1/2")
+
+	objects, err := filepath.Glob(filepath.Join(store, "*", "*.data"))
+	require.NoError(t, err)
+	second := slices.IndexFunc(objects, func(name string) bool {
+		data, err := os.ReadFile(name)
+		return err == nil && bytes.Contains(data, []byte("second"))
+	})
+	require.NoError(t, os.Remove(objects[second]))
+	for _, args := range [][]string{{"restore", store, t.TempDir()}, {"backups", "ls", store}, {"backups", "verify", store}} {
+		got := run(t.Context(), nil, args...)
+		require.Equal(t, cli.ExitDamage, got.code, got.stderr)
+		require.Contains(t, got.stderr, filepath.Base(objects[second])+" is missing")
+		require.Contains(t, got.stderr, "--at 1/1")
+	}
+	require.EqualValues(t, 1, records("--at", "1/1"))
+}
+
+func TestWrongUsesOfAStoreAreRefused(t *testing.T) {
+	for line, say := range map[string]string{
+		"backup DIR":                                   "either FILE or --follow",
+		"backup DIR DIR --follow DIR":                  "either FILE or --follow",
+		"backup DIR DIR --keep 1d":                     "--keep needs --follow",
+		"backup DIR --follow DIR --topic t":            "cannot be combined",
+		"backup DIR --follow DIR --every 0":            "at least 100ms",
+		"backup DIR --follow DIR":                      "not a data directory",
+		"backup DIR --follow s3://b":                   "millrace-gateway",
+		"backup DIR --follow gs://b":                   "is not a store",
+		"backup DIR - --survivor":                      "does not belong to a member",
+		"backups ls DIR":                               "no backup point",
+		"restore testdata/format3.tar DIR --at -1m":    "need the store",
+		"restore testdata/store1 DIR --at 2200-01-01":  "in the future",
+		"restore testdata/store1 DIR --at 12/30/2026":  "neither a time nor a point",
+		"restore testdata/store1 DIR --at 1999-01-01":  "no such point",
+		"restore testdata/store1 DIR --at 1/99":        "no such point",
+		"restore testdata/store1 DIR --topic typo":     "no topic",
+		"restore testdata/store1 DIR --set replicas=1": "only retention and ttl",
+	} {
+		got := run(t.Context(), nil, strings.Fields(strings.ReplaceAll(line, "DIR", t.TempDir()))...)
+		require.NotEqual(t, cli.ExitOK, got.code, line)
+		require.Contains(t, got.stderr, say, line)
+	}
+}

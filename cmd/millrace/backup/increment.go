@@ -1,0 +1,308 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/window"
+)
+
+// chainWriter is a chain, and what saves reading its files from the source again.
+type chainWriter struct {
+	*backupstore.Writer
+	seen map[string]version // by key: the source's file that the stored one is known to equal
+}
+
+func newChainWriter(w *backupstore.Writer) *chainWriter {
+	return &chainWriter{w, map[string]version{}}
+}
+
+// version changes whenever the content of a file may have changed.
+type version struct {
+	name    string
+	node    uint64
+	epoch   uint32
+	size    int64
+	segment backupfile.Segment
+	logSum  uint64 // of a checkpoint: the checksum of its log's last frame
+}
+
+// segmentKey identifies a segment across replicas, whose file names differ. Its last frame does not tell how far it
+// has been compacted, so a compacted segment is identified by its node and name.
+func segmentKey(dir string, s *backupfile.Segment, node uint64) string {
+	if s.Gaps {
+		return fmt.Sprintf("%s/%s@%016x", dir, s.Stem(), node)
+	}
+	return fmt.Sprintf("%s/index-%d", dir, s.FirstIndex)
+}
+
+// topicOf returns the topic of a key or a file name, or "" for ACCESS.
+func topicOf(key string) string {
+	dir, _, _ := strings.Cut(strings.TrimPrefix(key, catalog.Root+"/"), "/")
+	if name, _, ok := catalog.Split(dir); ok {
+		return name
+	}
+	return ""
+}
+
+// errTimeUp ends a copy that a later round continues.
+var errTimeUp = errors.New("the copy has used its time")
+
+// writeBytes is how much of a file is collected for one write to the chain.
+const writeBytes = 1 << 20
+
+// increment makes a chain's files equal to those of a moment, by storing what is new.
+type increment struct {
+	*moment
+	to      *chainWriter
+	written func(bytes int) error // called after each write; its error ends the copy
+
+	keys map[string]bool // of the moment's files
+	buf  []byte
+}
+
+// copy returns the topics that it could not copy, and the damage that is the reason for some. The chain keeps their
+// files, so that they need no full copy when they return.
+func (n *increment) copy(ctx context.Context) (missing []string, damage, err error) {
+	if len(n.journalDamage) > 0 {
+		return nil, nil, &n.journalDamage[0]
+	}
+	n.to.Head, n.keys = n.head, map[string]bool{}
+	if n.access != nil {
+		if err := n.put(ctx, guard.File, n.access); err != nil {
+			return nil, nil, err
+		}
+	}
+	missing = slices.Clone(n.missing)
+	for _, t := range n.sorted() {
+		switch err := n.topic(ctx, t); {
+		case errors.As(err, new(*Damage)), errors.Is(err, protocol.Corrupt):
+			missing, damage = append(missing, t.Name), cmp.Or(damage, err)
+		case err != nil:
+			return nil, nil, err
+		}
+	}
+	maps.DeleteFunc(n.to.seen, func(key string, _ version) bool { return !n.keys[key] })
+	return missing, damage, n.to.RemoveFunc(ctx, func(key string) bool { return !n.keys[key] && !slices.Contains(missing, topicOf(key)) })
+}
+
+func (n *increment) put(ctx context.Context, name string, data []byte) error {
+	n.keys[name] = true
+	return n.to.Put(ctx, name, data)
+}
+
+func (n *increment) topic(ctx context.Context, t *topic) error {
+	name := path.Join(t.dir, catalog.File)
+	if t.err != nil {
+		return &Damage{File: name, Why: t.err.Error()}
+	}
+	for _, p := range t.parts {
+		switch {
+		case p.gone == nil:
+			if err := n.partition(ctx, p); err != nil {
+				return err
+			}
+		case p.number < t.Made || backupfile.Exists(n.tree, p.dir): // otherwise it is not created yet
+			return p.gone
+		}
+	}
+	return n.put(ctx, name, t.file)
+}
+
+func (n *increment) partition(ctx context.Context, p *partition) error {
+	logSum, err := n.segments(ctx, p, p.logs, &p.manifest, backupfile.ManifestName)
+	if err == nil && len(p.archived) > 0 {
+		_, err = n.segments(ctx, p, p.archived, &p.archive, backupfile.ArchiveName)
+	}
+	if err != nil {
+		return err
+	}
+	for _, h := range p.states {
+		v := n.versionOf(p, &h)
+		v.logSum = logSum
+		if err := n.unlessSeen(v.name, v, func() error { return n.checkpoint(ctx, v.name, h) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (n *increment) versionOf(p *partition, h *held) version {
+	return version{name: path.Join(p.dir, h.name), node: n.nodes[p.dir], epoch: p.manifest.Epoch, size: h.size}
+}
+
+// unlessSeen calls store, unless it has succeeded for this version before.
+func (n *increment) unlessSeen(key string, v version, store func() error) error {
+	n.keys[key] = true
+	if n.to.seen[key] == v {
+		return nil
+	}
+	delete(n.to.seen, key)
+	if err := store(); err != nil {
+		return err
+	}
+	n.to.seen[key] = v
+	return nil
+}
+
+// segments stores a MANIFEST or an ARCHIVE with its segments, and returns the checksum of the last frame.
+func (n *increment) segments(ctx context.Context, p *partition, files []held, m *backupfile.Manifest, name string) (last uint64, err error) {
+	for i := range files {
+		h, s := &files[i], &m.Segments[i]
+		v := n.versionOf(p, h)
+		v.segment = *s
+		if h.file == nil {
+			return 0, &Damage{File: v.name, Why: "the file is missing"}
+		}
+		key := segmentKey(p.dir, s, v.node)
+		if n.keys[key] { // an archived segment overlaps another
+			key = v.name
+		}
+		if !s.Sealed { // it can grow within its preallocated space
+			delete(n.to.seen, key)
+		}
+		if err := n.unlessSeen(key, v, func() error { return n.segment(ctx, key, p, h, s) }); err != nil {
+			return 0, err
+		}
+		last = cmp.Or(n.to.File(key).Sum, last)
+	}
+	body, err := m.File(m.Epoch)
+	if err != nil {
+		return 0, err
+	}
+	return last, n.put(ctx, path.Join(p.dir, name), body)
+}
+
+// frameSum is the same on all replicas. It leaves out the settled lag and the checksum, which each replica stamps itself.
+func frameSum(f protocol.Frame) uint64 {
+	const restamped = 4 + 8
+	return xxhash.Sum64(f[:len(f)-restamped])
+}
+
+// resumeWalk returns a walk that is after the stored part of a segment, if the segment continues that part, and at its
+// start otherwise. Equal frames at one position have equal predecessors, because a frame holds its index, term and time.
+func resumeWalk(file io.ReaderAt, size int64, s *backupfile.Segment, stored backupstore.File) (*walk, error) {
+	k := newWalk(file, size, s)
+	if stored.Size == 0 || stored.Size > size {
+		return k, nil
+	}
+	w := window.New(file, stored.Size)
+	defer w.Release()
+	f, _, err := w.FrameAt(stored.SumPos)
+	if f != nil && frameSum(f) == stored.Sum {
+		k.Pos = stored.SumPos
+		k.take(f)
+	}
+	return k, err
+}
+
+// segment verifies and stores the frames that the chain lacks.
+func (n *increment) segment(ctx context.Context, key string, p *partition, h *held, s *backupfile.Segment) error {
+	size, err := h.file.Size()
+	if err != nil {
+		return err
+	}
+	if s.Sealed {
+		size = min(size, s.Size)
+	}
+	file := n.to.File(key)
+	k, err := resumeWalk(h.file, size, s, file)
+	if err != nil {
+		return err
+	}
+	defer k.w.Release()
+	if k.Pos == 0 {
+		file = backupstore.File{}
+	}
+	file.Name = path.Join(p.dir, h.name)
+	if !s.Sealed && (k.Pos < size || k.Index < p.manifest.Settled) {
+		ahead, c := *k, copier{snapshot: n.snapshot, report: &Report{}}
+		var damage *Damage
+		if size, damage, err = c.measure(ctx, p, h, &ahead); err != nil {
+			return err
+		}
+		if damage != nil {
+			return damage
+		}
+		k.again(size)
+	}
+	n.buf = n.buf[:0]
+	for k.Pos < size {
+		f, why, err := k.next()
+		if err != nil {
+			return fmt.Errorf("%s: %w", file.Name, err)
+		}
+		if why != nil {
+			return &Damage{File: file.Name, Pos: k.Pos, Why: why.Error()}
+		}
+		if len(n.buf) > 0 && len(n.buf)+len(f) > writeBytes {
+			if err := n.write(ctx, key, file); err != nil {
+				return err
+			}
+		}
+		n.buf = append(n.buf, f...)
+		file.SumPos, file.Sum = k.Pos, frameSum(f)
+		k.take(f)
+		file.Size = k.Pos
+	}
+	if damage := k.wrongEnd(file.Name, s); damage != nil {
+		return damage
+	}
+	return n.write(ctx, key, file)
+}
+
+// write stores and empties buf, which is the end of file.
+func (n *increment) write(ctx context.Context, key string, file backupstore.File) error {
+	data := n.buf
+	n.buf = n.buf[:0]
+	if err := n.to.Write(ctx, key, file, data); err != nil || len(data) == 0 {
+		return err
+	}
+	return n.written(len(data))
+}
+
+// checkpointHead covers the first line of a checkpoint, which has the length and the checksum of the rest.
+const checkpointHead = 128
+
+// checkpoint stores what the chain lacks of a checkpoint.
+func (n *increment) checkpoint(ctx context.Context, name string, h held) error {
+	if h.size > backupfile.MaxSmall {
+		return &Damage{File: name, Why: fmt.Sprintf("%d bytes, at most %d", h.size, backupfile.MaxSmall)}
+	}
+	read := func(pos, most int64) error {
+		size := min(most, h.size-pos)
+		n.buf = slices.Grow(n.buf[:0], int(size))[:size]
+		_, err := io.ReadFull(io.NewSectionReader(h.file, pos, size), n.buf)
+		return err
+	}
+	if err := read(0, checkpointHead); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	file := n.to.File(name)
+	if sum := xxhash.Sum64(n.buf); file.Sum != sum || file.Size > h.size {
+		file = backupstore.File{Name: name, Sum: sum}
+	}
+	for {
+		if err := read(file.Size, writeBytes); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		file.Size += int64(len(n.buf))
+		if err := n.write(ctx, name, file); err != nil || file.Size == h.size {
+			return err
+		}
+	}
+}

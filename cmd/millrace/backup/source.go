@@ -1,0 +1,158 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/format/nodefile"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// moment is a broker's or a cluster's files as of one cut.
+type moment struct {
+	*snapshot
+	head    backupfile.Head
+	nodes   map[string]uint64 // of a cluster: the node that has each partition's directory
+	missing []string          // topics that have no part in the cut
+	end     func()            // releases what holds the files; may be nil
+}
+
+func (m *moment) close() error {
+	if m.end != nil {
+		defer m.end()
+	}
+	return m.release()
+}
+
+// source makes a cut. resume is as in snapshot.
+type source func(ctx context.Context, resume resumeFunc) (*moment, error)
+
+// directorySource cuts the data directory of a standalone broker.
+func directorySource(tree vfs.FS, topics []string, now func() time.Time) source {
+	return func(ctx context.Context, resume resumeFunc) (*moment, error) {
+		if err := nodefile.RefuseMember(tree, "use millrace cluster backup, because a replica's log can be behind or hold uncommitted messages; "+
+			"if the majority is lost, stop the node and add --survivor"); err != nil {
+			return nil, err
+		}
+		began := now()
+		s := &snapshot{tree: tree, only: topics, now: now, resume: resume}
+		if err := s.take(ctx); err != nil {
+			return nil, errors.Join(err, s.release())
+		}
+		return &moment{snapshot: s, head: backupfile.Head{Format: formatOf(tree), Level: levelOfDirectory(tree), Created: began.UTC(),
+			Cut: time.Unix(0, int64(s.cut)).UTC(), Node: nodeID(tree), Access: backupfile.Exists(tree, guard.File)}}, nil
+	}
+}
+
+// pathSource opens a data directory for each cut, so that it does not follow one that was moved away and replaced.
+func pathSource(dir string, now func() time.Time) source {
+	return func(ctx context.Context, resume resumeFunc) (*moment, error) {
+		if _, err := os.Stat(dir); err != nil { // vfs.OS would create it
+			return nil, err
+		}
+		tree, err := vfs.OS(dir)
+		if err != nil {
+			return nil, err
+		}
+		m, err := directorySource(tree, nil, now)(ctx, resume)
+		if err != nil {
+			return nil, errors.Join(err, tree.Close())
+		}
+		m.end = func() { _ = tree.Close() } // nothing was written
+		return m, nil
+	}
+}
+
+// cutCluster makes the nodes hold their files. The caller sets the head's level.
+func cutCluster(ctx context.Context, cl clusterinfo.Asker, request clusterinfo.BackupRequest, now func() time.Time) (*moment, error) {
+	began := now()
+	var held clusterinfo.Backup
+	if err := cl.Ask(ctx, protocol.OpClusterBackup, "", &request, &held); err != nil {
+		return nil, err
+	}
+	m := &moment{end: keepHeld(ctx, cl, held.ID), head: backupfile.Head{Format: backupfile.ClusterFormat, Created: began.UTC(),
+		Cut: time.Unix(0, int64(held.Cut)).UTC(), Node: fmt.Sprintf("%016x", held.Cluster)}}
+	tree, nodes, err := openRemote(ctx, cl, &held)
+	if err == nil {
+		m.nodes = nodes
+		m.snapshot, err = tree.snapshot(ctx, snapshot{now: now, exact: true})
+	}
+	if err != nil {
+		m.end()
+		return nil, err
+	}
+	return m, nil
+}
+
+// clusterSource cuts a cluster again and again, without the topics that lack a leader.
+type clusterSource struct {
+	cl    *client.Client
+	users bool
+	now   func() time.Time
+
+	troubled bool // the last cut failed, or was partial
+	upgraded bool // the cluster is known to have reached the current level, which is final
+	level    meta.Level
+}
+
+func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *moment, err error) {
+	request := clusterinfo.BackupRequest{Users: s.users}
+	var missing []string
+	if s.troubled {
+		if request.Topics, missing, err = s.available(ctx); err != nil {
+			return nil, err
+		}
+	}
+	m, err = cutCluster(ctx, s.cl, request, s.now)
+	s.troubled = err != nil || len(missing) > 0
+	if err != nil {
+		return nil, err
+	}
+	if !s.upgraded {
+		s.level = meta.CurrentLevel
+		if status, err := clusterinfo.AskStatus(ctx, s.cl, ""); err == nil {
+			s.level = levelOfStatus(status)
+			s.upgraded = s.level >= meta.CurrentLevel
+		}
+	}
+	m.missing, m.head.Level = missing, s.level
+	return m, nil
+}
+
+// available splits the topics into those whose partitions all have a leader, and the others. Both lists are empty
+// unless there are topics of both kinds.
+func (s *clusterSource) available(ctx context.Context) (led, missing []string, err error) {
+	all, err := clusterinfo.AskStatus(ctx, s.cl, "")
+	if err != nil || all.WithoutLeader == 0 {
+		return nil, nil, err
+	}
+	for t, err := range s.cl.Topics(ctx) {
+		if err != nil {
+			return nil, nil, err
+		}
+		lacks := slices.ContainsFunc(all.Partitions, func(p clusterinfo.Partition) bool { return p.Topic == t.Name && p.Leader == "" })
+		if all.More && !lacks {
+			own, err := clusterinfo.AskStatus(ctx, s.cl, t.Name)
+			lacks = err != nil || own.WithoutLeader > 0
+		}
+		if lacks {
+			missing = append(missing, t.Name)
+		} else {
+			led = append(led, t.Name)
+		}
+	}
+	if len(led) == 0 || len(missing) == 0 {
+		return nil, nil, nil
+	}
+	return led, missing, nil
+}

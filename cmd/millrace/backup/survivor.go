@@ -1,0 +1,89 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/format/redo"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// backupSurvivor copies the directory of a stopped member of a cluster.
+func backupSurvivor(ctx context.Context, c *cli.Call, disk vfs.FS, o *backupOptions) (report *Report, err error) {
+	dir, began := c.Args[0], c.Now()
+	lock, err := disk.Lock(lockName, "millrace backup")
+	if err != nil {
+		return nil, fmt.Errorf("%s: --survivor needs a stopped node: %w", dir, err)
+	}
+	defer func() { err = errors.Join(err, lock.Close()) }()
+	image, err := cluster.ReadSurvivorImage(cluster.Directory{Name: dir, Disk: disk})
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", dir, err)
+	}
+	tree, err := survivorTree(disk, image)
+	if err != nil {
+		return nil, err
+	}
+	s, err := tree.snapshot(ctx, snapshot{only: o.topics, now: c.Now})
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, s.release()) }()
+	notes := []string{"this is one node's copy: each partition may lack its last acknowledged messages, or hold unacknowledged ones"}
+	for _, t := range s.sorted() {
+		for _, p := range t.parts {
+			p.manifest.Epoch += image.Epochs[p.dir]
+			if len(p.logs) == 0 {
+				notes = append(notes, fmt.Sprintf("%s/%d has no copy on this node, and is empty in the archive", t.Name, p.number))
+			}
+		}
+	}
+	head := backupfile.Head{Format: backupfile.ClusterFormat, Level: meta.CurrentLevel, Created: began.UTC(), Cut: began.UTC(), Node: nodeID(disk)}
+	return writeArchive(ctx, c, c.Args[1], &moment{snapshot: s, head: head}, o, notes...)
+}
+
+// survivorTree joins the files of the metadata and the member's logs, as a replay of its journal would leave them.
+func survivorTree(disk vfs.FS, image *cluster.SurvivorImage) (*virtualTree, error) {
+	journal, err := redo.Read(disk)
+	if err != nil {
+		return nil, err
+	}
+	view := redo.Overlay{FS: disk, Contents: journal}
+	tree, err := newVirtualTree()
+	for _, f := range image.Files {
+		err = errors.Join(err, tree.add(f.Name, f.Data, nil))
+	}
+	for dir := range image.Epochs {
+		err = errors.Join(err, tree.MkdirAll(dir), mirror(tree, view, dir))
+	}
+	return tree, err
+}
+
+// mirror adds the files below dir, if it exists.
+func mirror(tree *virtualTree, from vfs.FS, dir string) error {
+	entries, err := from.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for _, e := range entries {
+		name := path.Join(dir, e.Name)
+		if e.Dir {
+			err = errors.Join(err, mirror(tree, from, name))
+			continue
+		}
+		err = errors.Join(err, tree.add(name, nil, func(empty vfs.File) (vfs.File, error) {
+			if err := empty.Close(); err != nil {
+				return nil, err
+			}
+			return from.Open(name)
+		}))
+	}
+	return err
+}

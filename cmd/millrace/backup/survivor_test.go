@@ -1,0 +1,44 @@
+package backup
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestLastSurvivorIsBackedUp(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := clusterSite(t, clustertest.Options{})
+		made(t, s.cl, "single", partitions(1), protocol.Setting{ID: protocol.SettingReplicas, Value: 1})
+		made(t, s.cl, "jobs", partitions(1))
+		sent(t, s.cl, "jobs", "done", "ready")
+		s.settle("jobs", false)
+		s.cluster.Settle()
+		survivor := s.cluster.Others(s.cluster.Leader("single", 0))[0]
+		file := filepath.Join(t.TempDir(), "survivor.tar")
+		c := &cli.Call{World: cli.World{Now: time.Now}, Args: []string{"data", file}, Quiet: true}
+		_, err := backupSurvivor(t.Context(), c, survivor.Disk, &backupOptions{})
+		require.ErrorContains(t, err, "needs a stopped node")
+		require.NoError(t, s.cl.Close())
+		for _, n := range s.cluster.Nodes {
+			n.Kill()
+		}
+
+		report, err := backupSurvivor(t.Context(), c, survivor.Disk, &backupOptions{})
+		require.NoError(t, err)
+		require.Contains(t, strings.Join(report.Notes, "\n"), "single/0 has no copy")
+		require.GreaterOrEqual(t, report.Partitions[0].Epoch, uint32(meta.EpochMargin))
+		s.cl = clusterFrom(t, file).Client()
+		require.Equal(t, "ready", s.settle("jobs", false))
+		sent(t, s.cl, "single", "new")
+	})
+}

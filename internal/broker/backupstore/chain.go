@@ -1,0 +1,162 @@
+package backupstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"iter"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/storage/sealed"
+)
+
+// Damage is the error of an object that is missing or not as it was written.
+type Damage struct {
+	Object string
+	Why    string
+	chain  int
+}
+
+// Error names the object.
+func (d *Damage) Error() string { return d.Object + " " + d.Why }
+
+const (
+	isMissing   = "is missing"
+	isTruncated = "has the wrong size"
+	isChanged   = "has the wrong checksum"
+)
+
+func isDamage(err error) bool { return errors.As(err, new(*Damage)) }
+
+// chain is a chain as it was listed.
+type chain struct {
+	store  Store
+	number int
+	last   int              // the highest number of a record
+	sizes  map[string]int64 // of its objects, by name
+}
+
+// listChains returns the chains whose names begin with prefix, oldest first.
+func listChains(ctx context.Context, store Store, prefix string) ([]*chain, error) {
+	chains := map[int]*chain{}
+	err := store.List(ctx, prefix, func(name string, size int64) {
+		parts := ownName.FindStringSubmatch(name)
+		if parts == nil {
+			return
+		}
+		number, _ := strconv.Atoi(parts[1]) // the pattern admits only digits
+		c := chains[number]
+		if c == nil {
+			c = &chain{store: store, number: number, sizes: map[string]int64{}}
+			chains[number] = c
+		}
+		c.sizes[name] = size
+		if n, err := strconv.Atoi(parts[2]); err == nil && parts[3] == "" {
+			c.last = max(c.last, n)
+		}
+	})
+	return slices.SortedFunc(maps.Values(chains), func(a, b *chain) int { return cmp.Compare(a.number, b.number) }), err
+}
+
+// liveChains returns the chains that have records and are not being pruned, oldest first.
+func liveChains(ctx context.Context, store Store) ([]*chain, error) {
+	chains, err := listChains(ctx, store, chainPrefix)
+	return slices.DeleteFunc(chains, (*chain).dead), err
+}
+
+func (c *chain) dead() bool {
+	_, pruned := c.sizes[chainDir(c.number)+prunedName]
+	return pruned || c.last == 0
+}
+
+func (c *chain) damage(object, why string) error { return &Damage{object, why, c.number} }
+
+// read is Store.Read, with a *Damage for what is not there.
+func (c *chain) read(ctx context.Context, name string, pos int64, p []byte) error {
+	switch err := c.store.Read(ctx, name, pos, p); {
+	case errors.Is(err, fs.ErrNotExist):
+		return c.damage(name, isMissing)
+	case errors.Is(err, io.ErrUnexpectedEOF):
+		return c.damage(name, isTruncated)
+	default:
+		return err
+	}
+}
+
+func (c *chain) record(ctx context.Context, number int) (*record, error) {
+	id := ID{c.number, number}
+	size, listed := c.sizes[id.name()]
+	if !listed {
+		return nil, c.damage(id.name(), isMissing)
+	}
+	if size == 0 || size > maxRecord {
+		return nil, c.damage(id.name(), isTruncated)
+	}
+	data := make([]byte, size)
+	if err := c.read(ctx, id.name(), 0, data); err != nil {
+		return nil, err
+	}
+	r, err := decodeRecord(id, data)
+	if err != nil && !errors.Is(err, sealed.ErrNewer) {
+		return nil, c.damage(id.name(), fmt.Sprintf("is damaged (%v)", err))
+	}
+	return r, err
+}
+
+// recordsAtOnce is how many records are requested at a time.
+const recordsAtOnce = 16
+
+// depth is how thoroughly the data objects of a record are checked.
+type depth int
+
+const (
+	noData depth = iota
+	dataExists
+	dataIntact
+)
+
+// records yields the records in order, and ends after the first error.
+func (c *chain) records(ctx context.Context, check depth) iter.Seq2[*record, error] {
+	return func(yield func(*record, error) bool) {
+		previous := ""
+		for first := 1; first <= c.last; first += recordsAtOnce {
+			batch := make([]*record, min(recordsAtOnce, c.last-first+1))
+			errs := make([]error, len(batch))
+			parallel.Range(len(batch), len(batch), func(i int) { batch[i], errs[i] = c.record(ctx, first+i) })
+			for i, r := range batch {
+				err := errs[i]
+				if err == nil && r.Previous != previous {
+					err = c.damage(r.name(), "does not continue the record before it")
+				}
+				if err == nil && check != noData {
+					err = cmp.Or(parallel.Errors(r.Objects, 2, func(o object) error { return c.checkData(ctx, o, check) })...)
+				}
+				if !yield(r, err) || err != nil {
+					return
+				}
+				previous = r.sum
+			}
+		}
+	}
+}
+
+func (c *chain) checkData(ctx context.Context, o object, check depth) error {
+	name := o.name(c.number)
+	if check == dataExists && c.sizes[name] == o.Size { // otherwise it may have been created during the listing
+		return nil
+	}
+	data := make([]byte, o.Size)
+	if err := c.read(ctx, name, 0, data); err != nil {
+		return err
+	}
+	if digest(data) != o.SHA256 {
+		return c.damage(name, isChanged)
+	}
+	return nil
+}

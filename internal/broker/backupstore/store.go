@@ -1,0 +1,53 @@
+// Package backupstore keeps the history of a set of files in a directory or a bucket, for continuous backups.
+// docs/reference/backup-store.md describes the format.
+//
+// A chain is a sequence of records, each of which changes some files. The first starts from nothing. A record after
+// which the files are consistent is a point. Objects are never changed, and only whole chains are deleted.
+package backupstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// Store holds immutable objects. It is safe for concurrent use.
+type Store interface {
+	// Create stores an object durably, whole or not at all. It fails with fs.ErrExist if the name is taken, which an
+	// earlier attempt of the same call may have caused.
+	Create(ctx context.Context, name string, data []byte) error
+	// Read fills p, which is not empty, from pos. It fails with fs.ErrNotExist, or io.ErrUnexpectedEOF for a shorter object.
+	Read(ctx context.Context, name string, pos int64, p []byte) error
+	// List calls each for the objects whose names begin with prefix, in any order.
+	List(ctx context.Context, prefix string, each func(name string, size int64)) error
+	// Delete removes an object, if it exists.
+	Delete(ctx context.Context, name string) error
+}
+
+// Opener opens the store at a URL.
+type Opener func(ctx context.Context, url string) (Store, error)
+
+type openerKey struct{}
+
+// WithS3 lets Open use S3, whose SDK is no dependency of this module.
+func WithS3(ctx context.Context, open Opener) context.Context {
+	return context.WithValue(ctx, openerKey{}, open)
+}
+
+// IsURL reports whether a location is a URL and not a path.
+func IsURL(location string) bool { return strings.Contains(location, "://") }
+
+// Open returns the store at a path or URL, without accessing it.
+func Open(ctx context.Context, location string) (Store, error) {
+	open, hasS3 := ctx.Value(openerKey{}).(Opener)
+	switch {
+	case location == "" || location == "-" || IsURL(location) && !strings.HasPrefix(location, "s3://"):
+		return nil, fmt.Errorf("%q is not a store: give a directory or s3://BUCKET/PREFIX", location)
+	case !IsURL(location):
+		return Directory(location), nil
+	case !hasS3:
+		return nil, errors.New("for a store in S3, run the same command with millrace-gateway instead of millrace")
+	}
+	return open(ctx, location)
+}

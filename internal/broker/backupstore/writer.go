@@ -1,0 +1,306 @@
+package backupstore
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+)
+
+// ErrSecondWriter means that another process has continued the chain. The Writer must not be used again.
+var ErrSecondWriter = errors.New("another backup is writing to this store")
+
+// A long copy is saved as an unfinished record when it reaches one of these, which bounds memory and repeated work.
+const (
+	saveObjects = 16
+	saveChanges = 10_000
+	saveInline  = 4 << 20 // bytes
+)
+
+// Writer appends to a chain. After an error of the store it keeps what it has accepted, so that the caller can go on
+// with a newer state of the files.
+//
+// Ownership: one goroutine.
+type Writer struct {
+	Head   backupfile.Head // of the state that is being copied; the caller sets it
+	Since  time.Time       // the cut of the first complete point; zero = there is none
+	Newest time.Time       // that of the last one
+
+	chain   *chain // what is stored
+	tip     record // the last stored record, without its changes
+	files   map[string]File
+	next    record
+	inline  int      // bytes of Data in next
+	data    [][]byte // the objects of next that are not stored yet; all but the last are full
+	spare   []byte
+	encoded []byte // next, once an attempt to store it may have succeeded
+}
+
+// NewWriter returns the writer of a chain without records.
+func NewWriter(store Store, number int) *Writer {
+	return &Writer{chain: &chain{store: store, number: number, sizes: map[string]int64{}}, files: map[string]File{}}
+}
+
+// Resumed is the state in which a store was left.
+type Resumed struct {
+	Current *Writer // of the chain that gets the points
+	Next    *Writer // of a chain whose full copy is unfinished, or nil
+	Source  string  // Head.Node of the records; empty = there are none
+	Damage  error   // why Current is a new chain
+}
+
+// Resume reads the newest chains of a store.
+func Resume(ctx context.Context, store Store) (r Resumed, err error) {
+	chains, err := liveChains(ctx, store)
+	if err != nil {
+		return r, err
+	}
+	free := 1
+	for _, c := range slices.Backward(chains) {
+		free = max(free, c.number+1)
+		w := NewWriter(store, c.number)
+		err := w.replay(ctx, c)
+		if err != nil && !isDamage(err) {
+			return r, err
+		}
+		if r.Source == "" {
+			r.Source = w.tip.Head.Node
+		}
+		if r.Damage == nil {
+			r.Damage = err
+		}
+		if r.Damage == nil {
+			r.Current, r.Next = w, r.Current
+		}
+		if r.Source != "" && (r.Damage != nil || r.Next != nil || !w.Since.IsZero()) {
+			break
+		}
+	}
+	if r.Current == nil {
+		r.Current = NewWriter(store, free)
+	}
+	return r, nil
+}
+
+func (w *Writer) replay(ctx context.Context, c *chain) error {
+	for r, err := range c.records(ctx, dataExists) {
+		if err != nil {
+			return err
+		}
+		for _, change := range r.Changes {
+			w.apply(change)
+		}
+		w.stored(*r)
+	}
+	return nil
+}
+
+func (w *Writer) apply(c change) {
+	if c.Name == "" {
+		delete(w.files, c.Key)
+	} else {
+		w.files[c.Key] = c.File
+	}
+}
+
+// stored makes r the end of the chain.
+func (w *Writer) stored(r record) {
+	w.chain.sizes[r.name()] = r.size
+	for _, o := range r.Objects {
+		w.chain.sizes[o.name(r.Chain)] = o.Size
+	}
+	if r.complete() {
+		w.Newest = r.Head.Cut
+		if w.Since.IsZero() {
+			w.Since = w.Newest
+		}
+	}
+	r.Changes = nil
+	w.tip = r
+}
+
+// Last identifies the last stored record. Its number is 0 if there is none.
+func (w *Writer) Last() ID { return ID{w.chain.number, w.tip.Number} }
+
+// File returns the file with a key, which is zero if there is none.
+func (w *Writer) File(key string) File { return w.files[key] }
+
+// Put sets the content of a small file, whose key is its name.
+func (w *Writer) Put(ctx context.Context, name string, data []byte) error {
+	f := File{Name: name, Size: int64(len(data)), Sum: xxhash.Sum64(data)}
+	if w.files[name] == f {
+		return nil
+	}
+	if err := w.makeRoom(ctx); err != nil {
+		return err
+	}
+	w.inline += len(data)
+	w.add(change{Key: name, File: f, Data: data})
+	return nil
+}
+
+// Write makes f the file with a key. data is either all of its content, or what follows the stored content.
+func (w *Writer) Write(ctx context.Context, key string, f File, data []byte) error {
+	if w.files[key] == f && len(data) == 0 {
+		return nil
+	}
+	if err := w.makeRoom(ctx); err != nil {
+		return err
+	}
+	c := change{Key: key, File: f, Append: f.Size > int64(len(data))}
+	for part := range slices.Chunk(data, maxExtent) {
+		if len(w.data) == 0 || len(w.data[len(w.data)-1])+len(part) > maxData {
+			w.data = append(w.data, w.spare[:0])
+			w.spare = nil
+		}
+		last := len(w.data) - 1
+		c.Extents = append(c.Extents, extent{len(w.next.Objects) + last, int64(len(w.data[last])), int64(len(part)), xxhash.Sum64(part)})
+		w.data[last] = append(w.data[last], part...)
+	}
+	w.add(c)
+	return nil
+}
+
+// RemoveFunc removes the files whose keys match.
+func (w *Writer) RemoveFunc(ctx context.Context, match func(key string) bool) error {
+	for key := range w.files {
+		if !match(key) {
+			continue
+		}
+		if err := w.makeRoom(ctx); err != nil {
+			return err
+		}
+		w.add(change{Key: key})
+	}
+	return nil
+}
+
+func (w *Writer) add(c change) {
+	w.next.Changes = append(w.next.Changes, c)
+	w.apply(c)
+}
+
+// makeRoom does the I/O that must precede a change, so that the change itself cannot fail.
+func (w *Writer) makeRoom(ctx context.Context) error {
+	if err := w.storeRecord(ctx); err != nil {
+		return err
+	}
+	if len(w.next.Objects) < saveObjects && len(w.next.Changes) < saveChanges && w.inline < saveInline {
+		return w.storeData(ctx, 1)
+	}
+	return w.finish(ctx, record{Unfinished: true})
+}
+
+// heartbeat is how often a point is stored while nothing changes.
+const heartbeat = time.Minute
+
+// Commit makes the files a point. replaces is the last record of a chain that ends here, or zero.
+func (w *Writer) Commit(ctx context.Context, missing []string, replaces ID) error {
+	if err := w.storeRecord(ctx); err != nil {
+		return err
+	}
+	unchanged := len(w.next.Changes) == 0 && !w.tip.Unfinished && slices.Equal(missing, w.tip.Missing)
+	if unchanged && w.Head.Cut.Sub(w.tip.Head.Cut).Abs() < heartbeat {
+		return nil
+	}
+	return w.finish(ctx, record{Point: Point{Missing: missing}, Replaces: replaces})
+}
+
+// finish stores the changes as r, after their data.
+func (w *Writer) finish(ctx context.Context, r record) error {
+	if err := w.storeData(ctx, 0); err != nil {
+		return err
+	}
+	r.ID = ID{w.chain.number, w.tip.Number + 1}
+	r.Head, r.Previous = w.Head, w.tip.sum
+	r.Objects, r.Changes = w.next.Objects, w.next.Changes
+	encoded, err := r.encode()
+	if err != nil {
+		return err
+	}
+	r.sum, r.size = digest(encoded), int64(len(encoded))
+	w.next, w.encoded = r, encoded
+	return w.storeRecord(ctx)
+}
+
+// storeData stores all but the last few data objects.
+func (w *Writer) storeData(ctx context.Context, leave int) error {
+	for len(w.data) > leave {
+		data := w.data[0]
+		o := object{digest(data), int64(len(data))}
+		err := w.chain.store.Create(ctx, o.name(w.chain.number), data)
+		if errors.Is(err, fs.ErrExist) {
+			err = w.chain.checkData(ctx, o, dataIntact)
+		}
+		if err != nil {
+			return err
+		}
+		w.next.Objects = append(w.next.Objects, o)
+		w.data, w.spare = slices.Delete(w.data, 0, 1), data
+	}
+	return nil
+}
+
+// storeRecord stores the encoded record, if there is one. Every attempt sends the same bytes, which tells a lost reply
+// from a second writer.
+func (w *Writer) storeRecord(ctx context.Context) error {
+	if w.encoded == nil {
+		return nil
+	}
+	name := w.next.name()
+	err := w.chain.store.Create(ctx, name, w.encoded)
+	if errors.Is(err, fs.ErrExist) {
+		found := make([]byte, len(w.encoded))
+		err = w.chain.read(ctx, name, 0, found)
+		if isDamage(err) || err == nil && !bytes.Equal(found, w.encoded) {
+			return fmt.Errorf("%w: it has created %s", ErrSecondWriter, name)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	w.stored(w.next)
+	w.next, w.encoded, w.inline = record{}, nil, 0
+	return nil
+}
+
+// Check returns a *Damage if an object of the chain has vanished or changed its size.
+func (w *Writer) Check(ctx context.Context) error {
+	found := map[string]int64{}
+	if err := w.chain.store.List(ctx, chainDir(w.chain.number), func(name string, size int64) { found[name] = size }); err != nil {
+		return err
+	}
+	for name, written := range w.chain.sizes {
+		switch size, there := found[name]; {
+		case !there:
+			return w.chain.damage(name, isMissing)
+		case size != written:
+			return w.chain.damage(name, isTruncated)
+		}
+	}
+	return nil
+}
+
+// ErrOverwrites is the error of a store that ignores conditional writes.
+var ErrOverwrites = errors.New("the store ignores If-None-Match, so a second backup could destroy points; use one with conditional writes")
+
+// Probe checks that the store accepts an object, and refuses to replace it. The empty object is pruned with the chain.
+func (w *Writer) Probe(ctx context.Context) error {
+	for range 2 {
+		err := w.chain.store.Create(ctx, object{SHA256: digest(nil)}.name(w.chain.number), nil)
+		if errors.Is(err, fs.ErrExist) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return ErrOverwrites
+}
