@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -25,7 +26,7 @@ const healthPort = ":7655"
 
 // devFlags declares the flags of the embedded broker, and returns what runs it with the gateway.
 func devFlags(fs *flag.FlagSet, g *gateway) func(context.Context) error {
-	data := fs.String("data", "", "keep the data in `DIR`; by default it is temporary")
+	data := fs.String("data", "", "keep the data in `DIR`; by default in MILLRACE_STORAGE_DATA_DIR, or else in a temporary directory")
 	listen := fs.String("listen", client.DefaultAddr, "`ADDRESS` of the broker, for Go clients and the command line")
 	console := fs.String("api", "127.0.0.1:7680", "`ADDRESS` of the console and the HTTP API, or off")
 	health := fs.String("broker-http", "127.0.0.1"+healthPort, "`ADDRESS` of the broker's health checks and metrics, or off; if the default is in use, they are off")
@@ -44,6 +45,7 @@ func devFlags(fs *flag.FlagSet, g *gateway) func(context.Context) error {
 		if !config.Loopback(*listen) || *console != off && !config.Loopback(*console) {
 			return cli.WithCode(cli.ExitConfig, errors.New("--listen and --api must be loopback addresses, because the broker of dev has no authentication"))
 		}
+		*data = cmp.Or(*data, os.Getenv("MILLRACE_STORAGE_DATA_DIR")) // as in millrace dev; the image has no temporary directory
 		if *data == "" {
 			if *data, err = os.MkdirTemp("", "millrace-dev-"); err != nil {
 				return err

@@ -31,6 +31,8 @@ const usage = `millrace-gateway lets unmodified clients of other brokers use mil
 usage: millrace-gateway [--addr BROKER] [--kafka ADDRESS] [--sqs ADDRESS] [flags]
                                         serve at least one of the two protocols
        millrace-gateway dev [flags]     run a broker and its console in the same process
+       millrace-gateway backup | cluster backup | restore | topics restore | backups ...
+                                        these commands of millrace, with stores in S3
        millrace-gateway --version
 
 flags:
@@ -40,6 +42,9 @@ func main() {
 	version = cmp.Or(version, buildversion.Read())
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends the process
+	if isBackupCommand(os.Args[1:]) {
+		os.Exit(int(runBackupCommand(ctx, os.Args[1:])))
+	}
 	err := run(ctx, os.Args[1:])
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "millrace-gateway:", safetext.Escape(strings.ReplaceAll(err.Error(), "\n", "; ")))
