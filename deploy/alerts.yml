@@ -458,3 +458,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} took over a partition with replica_ack = leader after a failure: acknowledged messages may be lost"
           action: "The node's log names the partition. Publish the last messages again if the application needs them."
+
+  # For a continuous backup with --http, scraped in a job named millrace-backup.
+  - name: millrace-backup
+    rules:
+      - alert: MillraceBackupOld
+        expr: time() - millrace_backup_newest_point_timestamp_seconds > 300 or up{job="millrace-backup"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is down, or has no complete backup point of the last 5 minutes"
+          action: "The log of the backup command has the reason. millrace backups ls shows the points."

@@ -338,3 +338,21 @@ tests:
             exp_annotations:
               summary: "a: the storage had errors in the last 10 minutes"
               action: "The broker's log has them. See A failing disk in docs/operations/operations.md."
+
+  - interval: 1m
+    input_series:
+      - {series: 'millrace_backup_newest_point_timestamp_seconds{instance="idle", job="millrace-backup"}', values: 0+60x10}
+      - {series: 'millrace_backup_newest_point_timestamp_seconds{instance="stalled", job="millrace-backup"}', values: 0x10}
+      - {series: 'up{instance="dead", job="millrace-backup"}', values: 0x10}
+    alert_rule_test:
+      - alertname: MillraceBackupOld
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {instance: stalled, job: millrace-backup, severity: critical}
+            exp_annotations:
+              summary: "stalled is down, or has no complete backup point of the last 5 minutes"
+              action: "The log of the backup command has the reason. millrace backups ls shows the points."
+          - exp_labels: {instance: dead, job: millrace-backup, severity: critical}
+            exp_annotations:
+              summary: "dead is down, or has no complete backup point of the last 5 minutes"
+              action: "The log of the backup command has the reason. millrace backups ls shows the points."

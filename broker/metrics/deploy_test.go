@@ -56,7 +56,7 @@ func checkExpression(expr string) (labels []string, err error) {
 			grouped = append(grouped, t)
 		default:
 			f := familyOf(t)
-			if t == "up" { // Prometheus adds it for each target
+			if t == "up" || t == "millrace_backup_newest_point_timestamp_seconds" { // of Prometheus, and of the backup command
 				f = &Family{Name: t}
 			}
 			if f == nil {

@@ -103,6 +103,7 @@ func TestUnitIsHardened(t *testing.T) {
 	analyze := system.Tool(t, "systemd-analyze")
 	output(t, nil, analyze, "security", "--offline=true", "--threshold=15", "../systemd/millrace.service")
 	output(t, nil, analyze, "security", "--offline=true", "--threshold=15", "../systemd/millrace-gateway.service")
+	output(t, nil, analyze, "security", "--offline=true", "--threshold=15", "../systemd/millrace-backup.service")
 
 	loose := filepath.Join(t.TempDir(), "millrace.service")
 	unit, err := os.ReadFile("../systemd/millrace.service")

@@ -205,6 +205,22 @@ func TestChartRunsGateways(t *testing.T) {
 	c.stop(gateways...)
 }
 
+func TestChartRunsABackup(t *testing.T) {
+	t.Parallel()
+	r, all := render(t, "{backup: {enabled: true}, drain: {graceSeconds: 0}}"), map[string]map[string]string{"millrace": secrets}
+	c := r.cluster(t, all)
+	c.found()
+	backup := r.podsOf(t, "millrace-backup", all)[0]
+	c.entries["millrace.queues.svc"] = c.nodes[0].addr
+	c.start(backup)
+	system.Await(t, "the first point", func() bool {
+		_, err := os.Stat(filepath.Join(backup.data, "chain-00000001", "000000001.record"))
+		return err == nil
+	})
+	require.True(t, c.answers(c.client, "http://"+backup.addr+":7658/metrics"))
+	c.stop(backup)
+}
+
 func TestChartRunsAClusterWithTLSAndTheAPI(t *testing.T) {
 	t.Parallel()
 	public, private, err := ed25519.GenerateKey(nil)

@@ -36,3 +36,17 @@ runuser() { "${@:4}"; }
 millrace() { "$PROGRAM" "$@"; }
 curl() { command curl --noproxy '*' "${@//localhost/$host}"; }
 sleep() { command sleep 0.1; }
+
+STORE=$MACHINES/store
+
+# store_point runs a continuous backup until it is up to date.
+store_point() {
+	: > backup.log
+	"$PROGRAM" cluster backup --follow "$STORE" 2>> backup.log &
+	until grep -q 'up to date' backup.log; do
+		kill -0 $!
+		sleep
+	done
+	kill $!
+	wait $!
+}

@@ -33,6 +33,8 @@ type scenario struct {
 
 	credentials func(*site) // sets up those that the runbook changes; nil = none
 
+	backUp bool // into $STORE, before machines are killed
+
 	before, after string // scripts that cause its situation and check its result
 }
 
@@ -43,7 +45,7 @@ var scenarios = map[string]scenario{
 	"Upgrade":              {members: []int{1, 2, 3}, kept: 3},
 	"Change the secret":    {members: []int{1, 2, 3}, kept: 3, credentials: withSecret},
 	"Change the authority": {members: []int{1, 2, 3}, kept: 3, credentials: withAuthority},
-	"Lose a majority":      {dead: []int{2, 3}, members: []int{1, 2, 3}, kept: 1},
+	"Lose a majority":      {dead: []int{2, 3}, members: []int{1, 2, 3}, kept: 1, after: "millrace restore survivor.tar restored"},
 
 	"Restore a deleted topic": {members: []int{1, 2, 3}, kept: 3,
 		before: `millrace topics create invoices --partitions 3
@@ -53,6 +55,17 @@ var scenarios = map[string]scenario{
 			millrace topics rm invoices --yes
 			millrace produce invoices --key k recent`,
 		after: `test "$(millrace consume invoices --queue billing -n 2 --format "%v\n" | xargs)" = "saved recent"`},
+	"Undo a purge": {members: []int{1, 2, 3}, kept: 3,
+		before: `millrace topics create invoices --partitions 3
+			millrace subs create invoices billing
+			millrace produce invoices --key k saved
+			store_point
+			BEFORE=$(date -u +%FT%T.%NZ)
+			millrace subs purge invoices billing --yes
+			store_point`,
+		after: `test "$(millrace consume invoices.before --queue billing -n 1 --format %v)" = saved`},
+	"Start on a second site": {backUp: true, dead: []int{1, 2, 3}, members: []int{1, 2, 3},
+		before: `for node in mq1 mq2 mq3; do ssh $node rm -r /var/lib/millrace; done`},
 }
 
 // TestRunbooks founds its clusters with the program in TEST_UPGRADE_FROM, if that is set, and then runs only Upgrade.
@@ -98,6 +111,9 @@ func follow(s *site, script string, want scenario) {
 		l.stop()
 		s.awaitInSync(c, 3)
 	}
+	if want.backUp {
+		s.run("store_point")
+	}
 	for _, machine := range want.dead {
 		s.kill(machine)
 	}
@@ -106,6 +122,12 @@ func follow(s *site, script string, want scenario) {
 		s.run(`until ssh mq3 curl -fsS http://localhost:7655/restartz; do sleep; done
 			ssh mq3 systemctl restart millrace
 			until ssh mq3 curl -fsS http://localhost:7655/syncz; do sleep; done`)
+	}
+	if want.kept == 0 { // a new cluster needs a new client
+		c, err = client.Open(t.Context(), s.addrs(), s.options...)
+		require.NoError(t, err)
+		defer c.Close()
+		l.c = c
 	}
 	if majority {
 		l.start()

@@ -55,6 +55,30 @@ gateway:
     limits:
       memory: 1Gi
 
+# A continuous backup; see docs/operations/backup.md. With tls.secretName it verifies the brokers with that Secret's ca.crt.
+backup:
+  enabled: false
+  # s3://BUCKET/PREFIX. Empty means a volume of its own, which is lost with the site.
+  store: ""
+  storage:
+    size: 200Gi
+    className: ""
+  every: 5s
+  keep: 7d
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID; or a service account with an IAM role.
+  secretName: ""
+  serviceAccountName: ""
+  # A Secret whose key admin-password has the current password of admin. Empty means that of the brokers.
+  loginSecretName: ""
+  # Further flags, such as --rate=50MiB, or --user=NAME for another admin.
+  args: []
+  resources:
+    requests:
+      cpu: 100m
+      memory: 256Mi
+    limits:
+      memory: 512Mi
+
 # Further keys of docs/reference/config.md, such as "topic.partitions: 8".
 config: {}
 
