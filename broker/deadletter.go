@@ -77,14 +77,15 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (partition
 func (m *clusterNode) letters(t, source *Topic) partition.DeadLetterTopic {
 	return clusterLetters{t, t.meta.Load(), source.meta.Load()}
 }
-func (standalone) letters(t, _ *Topic) partition.DeadLetterTopic {
-	return localLetters{t.id, t.Partitions()}
+func (standalone) letters(t, source *Topic) partition.DeadLetterTopic {
+	return localLetters{t.id, t.Partitions(), source}
 }
 
 // localLetters is a dead-letter topic of a standalone broker.
 type localLetters struct {
 	id    uint64
 	parts []*Partition
+	from  *Topic // the source of the letters
 }
 
 func (l localLetters) ID() uint64      { return l.id }
@@ -95,6 +96,10 @@ func (l localLetters) End(_ context.Context, n uint32) (uint64, error) {
 }
 
 func (l localLetters) Find(ctx context.Context, n uint32, q *partition.LetterQuery) ([]uint64, error) {
+	if int(q.Source.Partition) < len(l.from.restored) {
+		source := &l.from.restored[q.Source.Partition]
+		q.Restored, q.RestoredEnd = source.Restored, source.RestoredEnd
+	}
 	return l.parts[n].core.FindLetters(ctx, q)
 }
 

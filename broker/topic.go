@@ -28,6 +28,8 @@ type Topic struct {
 	dir    string // below the data directory
 	epochs uint32 // owner epochs of groups start above it
 
+	restored []meta.Partition // standalone: set if this process has restored the topic
+
 	// atomic, published under the broker's admin lock
 	settings atomic.Pointer[Settings]
 	parts    atomic.Pointer[[]*Partition]

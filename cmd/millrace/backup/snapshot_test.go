@@ -130,7 +130,8 @@ func backUp(t *testing.T, tree vfs.FS, now func() time.Time, allow bool) ([]byte
 func unpack(t *testing.T, archive []byte, allow bool) (*vfs.Mem, *Report, error) {
 	disk := vfs.NewMem()
 	r := restorer{tree: disk, stage: "stage"}
-	err := r.unpack(t.Context(), bytes.NewReader(archive), backupfile.Options{AllowDamage: allow, Now: time.Now})
+	err := r.unpack(t.Context(), bytes.NewReader(archive), backupfile.Options{AllowDamage: allow, Now: time.Now,
+		Lifetimes: protocol.TopicSettings{{ID: protocol.SettingRetention}}})
 	return disk, r.report, err
 }
 

@@ -40,19 +40,26 @@ type LetterQuery struct {
 	From    uint64   // where the search starts in the dead-letter partition
 
 	// A restored source delivers messages again, and reuses offsets. Letters from before Restored, in ns since 1970,
-	// belong to the deleted topic, except below RestoredEnd, which is DyingEnd at the cut. Both are 0 for any other source.
+	// belong to the deleted topic, except open ones below RestoredEnd, which is DyingEnd at the cut. Both are 0 for any
+	// other source.
 	Restored    int64  `json:",omitempty"`
 	RestoredEnd uint64 `json:",omitempty"`
 }
 
-// predates reports whether a letter is the deleted topic's.
-func (q *LetterQuery) predates(offset uint64, letter protocol.Headers) bool {
-	if q.Restored == 0 || offset < q.RestoredEnd {
+// predates reports whether a letter in this partition, of the message at offset, is only the deleted topic's.
+func (p *Partition) predates(q *LetterQuery, offset uint64, letter *protocol.Record) bool {
+	text, _ := letter.Headers.Get(deadheader.DeadAt)
+	died, err := time.Parse(time.RFC3339Nano, string(text))
+	if q.Restored == 0 || err != nil || died.UnixNano() >= q.Restored {
 		return false
 	}
-	text, _ := letter.Get(deadheader.DeadAt)
-	died, err := time.Parse(time.RFC3339Nano, string(text))
-	return err == nil && died.UnixNano() < q.Restored
+	if offset >= q.RestoredEnd {
+		return true
+	}
+	st := p.lockState()
+	defer p.unlockState()
+	letters := st.queueNamed(DeadLetterSubscription) // a redrive of a settled letter went to the deleted topic
+	return letters != nil && (letter.Offset < letters.machine.Floor() || letters.machine.State(letter.Offset) == protocol.StateSettled)
 }
 
 // DyingEnd returns the offset after the last message that waits for its dead letter, or 0 if none does.
@@ -306,7 +313,7 @@ func (p *Partition) FindLetters(ctx context.Context, q *LetterQuery) (found []ui
 		wanted[offset] = true
 	}
 	err = scanRecords(log, q.From, end, p.handOverToSound, func(r *protocol.Record) {
-		if offset, mine := q.Source.Offset(r.Headers); mine && wanted[offset] && !q.predates(offset, r.Headers) {
+		if offset, mine := q.Source.Offset(r.Headers); mine && wanted[offset] && !p.predates(q, offset, r) {
 			found, wanted[offset] = append(found, offset), false
 		}
 	})
