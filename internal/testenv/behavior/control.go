@@ -44,7 +44,11 @@ var controlCases = []testCase{
 	{"a job is cancelled in any state", []Feature{Queues, Statuses, Delays, IDs, JobControl}, func(s *scene) {
 		s.queue("q", "backoff_min=1h", "backoff_max=1h")
 		s.putKeyed("acked", "failed", "running")
-		s.work(Worker{Drain: moment, Start: steps{"failed": {Result: Fail}, "running": endless}.start})
+		running := endless
+		if !s.realTime { // it ignores its cancellation, and its ack must change nothing
+			running = Step{Takes: 10 * time.Second}
+		}
+		s.work(Worker{Drain: moment, Start: steps{"failed": {Result: Fail}, "running": running}.start})
 		s.awaitCounts("q", counts{Acked: 1, Retrying: 1, Leased: 1})
 		s.ok(s.admin.PauseSubscription(s.Context(), Topic, "q"))
 		s.publish(Message{Value: "ready", ID: "ready"})
@@ -54,6 +58,9 @@ var controlCases = []testCase{
 		for i, job := range jobs {
 			job.Cancel = true
 			require.Equal(s, s.status(job, "cancelled", i/2), s.status(job, "cancelled", i/2), "it can be repeated")
+		}
+		if !s.realTime {
+			s.sleep(running.Takes)
 		}
 		s.kill()
 		for i, job := range jobs {
