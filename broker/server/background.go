@@ -21,7 +21,7 @@ const (
 )
 
 // backgroundRequests are the requests of a connection that wait on goroutines of their own, so that those who wait for
-// jobs delay no publish or settle.
+// jobs or leaders delay no publish or settle.
 type backgroundRequests struct {
 	running atomic.Int32
 
@@ -41,8 +41,11 @@ func (c *conn) interruptBackground() {
 	b.ctx, b.cancel = nil, nil
 }
 
-func runsInBackground(op protocol.Opcode) bool {
-	return op == protocol.OpJobLookup || op == protocol.OpJobWatch
+func (c *conn) runsInBackground(r *request) bool {
+	if r.opcode == protocol.OpOffsets { // a missing leader must not delay the credit of other partitions
+		return r.flags&protocol.OffsetsUnconfirmed != 0 && c.relaying()
+	}
+	return r.opcode == protocol.OpJobLookup || r.opcode == protocol.OpJobWatch
 }
 
 // startInBackground is doService for an authorized request whose response is not filtered by rights.
@@ -50,7 +53,7 @@ func (c *conn) startInBackground(r *request) error {
 	if err := service.CheckArgs(r.forService()); err != nil {
 		return err
 	}
-	e := forward.Execution{User: c.user(), Opcode: r.opcode, Key: bytes.Clone(r.key), Args: bytes.Clone(r.args)}
+	e := forward.Execution{User: c.user(), Opcode: r.opcode, Flags: r.flags, Key: bytes.Clone(r.key), Args: bytes.Clone(r.args)}
 	o, b := &c.out, &c.out.background
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -58,7 +61,7 @@ func (c *conn) startInBackground(r *request) error {
 		return errInterrupted
 	}
 	if b.running.Load() >= maxBackground {
-		return &protocol.Error{Code: protocol.Throttled, Detail: "unanswered requests about jobs on one connection", Actual: maxBackground + 1, Limit: maxBackground}
+		return &protocol.Error{Code: protocol.Throttled, Detail: "unanswered requests about jobs or offsets on one connection", Actual: maxBackground + 1, Limit: maxBackground}
 	}
 	if b.ctx == nil {
 		b.ctx, b.cancel = context.WithCancel(c.server.lifetime)
@@ -70,7 +73,7 @@ func (c *conn) startInBackground(r *request) error {
 		result, err := c.executeInBackground(ctx, e)
 		b.running.Add(-1)
 		if err == nil {
-			err = c.respond(answer, result.Payload)
+			err = c.respond(answer, service.Counted{Reply: result.Payload, Items: result.Items})
 		} else if ctx.Err() != nil {
 			err = errInterrupted
 		}
@@ -103,7 +106,7 @@ func (c *conn) executeInBackground(ctx context.Context, e forward.Execution) (re
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	local := func() (forward.Result, error) { // without the gate, which belongs to the reader
-		return encodeResult(s.service.Session(nil).Execute(ctx, service.Request{Opcode: e.Opcode, Key: e.Key, Args: e.Args}))
+		return encodeResult(s.service.Session(nil).Execute(ctx, service.Request{Opcode: e.Opcode, Flags: e.Flags, Key: e.Key, Args: e.Args}))
 	}
 	if !c.relaying() {
 		return local()

@@ -140,7 +140,7 @@ func (c *conn) dispatch(r *request) (message, error) {
 			return nil, err
 		}
 	}
-	if runsInBackground(r.opcode) {
+	if c.runsInBackground(r) {
 		return nil, c.startInBackground(r)
 	}
 	if r.opcode == protocol.OpBind {

@@ -22,7 +22,8 @@ type broker struct {
 	holders   atomic.Int32
 	leaders   leaders
 
-	offsetsRefused atomic.Bool // the user lacks the right describe, or a node is too old for protocol.OffsetsUnconfirmed
+	offsetsDenied atomic.Bool  // the user lacks the right describe
+	offsetsRetry  atomic.Int64 // Unix nanoseconds before which a Fetch sends no OFFSETS
 }
 
 // connect returns a connection that the caller releases.

@@ -21,6 +21,7 @@ type cursor struct {
 	name      partitionName
 	partition *native.Partition
 	sub       *native.Subscription // nil before it starts, and if it could not
+	starting  *subscribing         // nil unless the subscription is being started
 	used      time.Time
 	request   uint64 // the number of the last Fetch that named it
 	limit     int    // the bytes that this Fetch allowed it
@@ -65,6 +66,9 @@ func (cur *cursor) subscribe(ctx context.Context, b *broker, inbox *native.Inbox
 
 // stop leaves the cursor at its offset without a subscription.
 func (cur *cursor) stop() {
+	if cur.starting != nil {
+		cur.starting.cancel()
+	}
 	native.UnsubscribeAll([]*native.Subscription{cur.sub})
 	cur.partition.Close()
 	cur.discard()

@@ -17,16 +17,18 @@ const (
 	minShare = 256 << 10 // the part of the window for a partition that is behind; also the highest effective MinBytes
 	maxShare = 2 << 20
 
-	maxCursors       = 4096             // partitions of a Fetch; the broker's default limit on subscriptions
-	cursorIdle       = 10 * time.Second // how long a cursor is kept without a Fetch that names it
-	subscribeTimeout = 5 * time.Second  // how long a partition without a leader holds up a Fetch
+	maxCursors       = 4096                   // partitions of a Fetch; the broker's default limit on subscriptions
+	cursorIdle       = 10 * time.Second       // how long a cursor is kept without a Fetch that names it
+	subscribeTimeout = 5 * time.Second        // how long a Fetch without records waits for a partition's leader
+	leaderWait       = 250 * time.Millisecond // how long the other partitions of a Fetch wait for it
 )
 
 // consumer is the reading state of a connection: a cursor for each partition, and the frames that arrived for them.
 type consumer struct {
-	memory readAhead
-	inbox  *native.Inbox
-	idle   *time.Timer
+	memory  readAhead
+	inbox   *native.Inbox
+	idle    *time.Timer
+	starter starter
 
 	mu      sync.Mutex // held during a Fetch
 	cursors map[partitionName]*cursor
@@ -37,6 +39,7 @@ type consumer struct {
 
 func (c *conn) newConsumer() *consumer {
 	k := &consumer{memory: readAhead{conn: c}, inbox: native.NewInbox(), cursors: map[partitionName]*cursor{}, bySub: map[*native.Subscription]*cursor{}}
+	k.starter = starter{slots: make(chan struct{}, maxStarting), finished: make(chan struct{}, 1)}
 	k.inbox.Allocate = k.memory.allocate
 	k.idle = time.AfterFunc(cursorIdle, func() { // a client that has stopped fetching returns its memory
 		if k.mu.TryLock() {
@@ -54,6 +57,7 @@ func (k *consumer) close() {
 		defer k.mu.Unlock()
 		k.idle.Stop()
 		k.dropAll()
+		k.starter.running.Wait()
 		k.memory.close()
 	}
 }
@@ -103,6 +107,7 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 	if err != nil || len(cursors) == 0 { // Java's consumer names no partition when it closes
 		return err
 	}
+	k.adoptStarted(cursors)
 	k.accept(k.inbox.Take())
 	c.refreshCursors(ctx, cursors)
 	if err := c.awaitRecords(ctx, q, cursors); err != nil {
@@ -180,14 +185,15 @@ func (c *conn) awaitRecords(ctx context.Context, q *kmsg.FetchRequest, cursors [
 			return err
 		}
 		k.grant(cursors)
-		queued, failed, coming := 0, false, false
+		queued, failed, coming, starting := 0, false, false, false
 		for _, cur := range cursors {
 			queued, failed = queued+cur.expanded, failed || cur.err != nil
+			starting = starting || cur.starting != nil
 			coming = coming || cur.err == nil && cur.received < cur.end
 		}
 		wait := min(time.Duration(q.MaxWaitMillis)*time.Millisecond, requestTimeout)
 		switch {
-		case queued == 0 && coming: // a Fetch returns stored records however short its wait is
+		case queued == 0 && (coming || starting && !failed): // a Fetch returns stored records however short its wait is
 			wait = max(wait, subscribeTimeout)
 		case failed || queued >= min(int(q.MinBytes), minShare):
 			return nil
@@ -196,53 +202,12 @@ func (c *conn) awaitRecords(ctx context.Context, q *kmsg.FetchRequest, cursors [
 			return nil
 		}
 		timer.Reset(wait)
-		arrived, err := k.inbox.Wait(c.ctx, timer.C, c.closing.Done())
-		if len(arrived) == 0 {
-			return err
+		arrived, err := k.inbox.Wait(c.closing, timer.C, k.starter.finished)
+		if err != nil {
+			return c.ctx.Err() // nil while the gateway drains
 		}
 		k.accept(arrived)
 	}
-}
-
-// subscribe starts the cursors that have no subscription, or whose subscription was interrupted.
-func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
-	k := c.consumer
-	var due []*cursor
-	starved, empty := false, true
-	for _, cur := range cursors {
-		empty = empty && cur.queued == 0
-	}
-	for _, cur := range cursors {
-		// After a change of leader the queue is read again, because no subscription would report a revoked right.
-		if cur.interrupted() && (empty || cur.err != errNoMemory) {
-			starved = starved || cur.err == errNoMemory
-			k.stop(cur)
-		}
-		if cur.err == nil && cur.sub == nil {
-			due = append(due, cur)
-		}
-	}
-	if starved {
-		k.dropOmitted(true)
-		if err := k.memory.borrow(c.ctx, c.request); err != nil {
-			return err
-		}
-	}
-	if len(due) == 0 {
-		return nil
-	}
-	patience := c.patience(ctx, int32(subscribeTimeout.Milliseconds()))
-	ctx, cancel := context.WithTimeout(c.ctx, requestTimeout)
-	defer cancel()
-	native.InParallel(len(due), 1, func(i int) {
-		due[i].err = patience.repeat(func() error { return due[i].subscribe(ctx, c.broker, k.inbox) })
-	})
-	for _, cur := range due {
-		if cur.sub != nil {
-			k.bySub[cur.sub] = cur
-		}
-	}
-	return nil
 }
 
 // grant renews the credit of the cursors. Those that are behind take turns at the window, because each delivery has at
@@ -298,6 +263,9 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 			}
 			if cur.partition != nil {
 				res.LogStartOffset = int64(cur.start)
+			}
+			if cur.starting != nil { // its end is unknown
+				res.ErrorCode, res.HighWatermark, res.LastStableOffset = kerr.NotLeaderForPartition.Code, -1, -1
 			}
 			if len(out) == at && cur.queued == 0 && cur.err != nil && !cur.interrupted() {
 				c.refuseFetch(cur, res)

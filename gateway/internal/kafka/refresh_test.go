@@ -12,6 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -104,7 +106,7 @@ func TestOffsetsAreRefreshedInBothWaysWithoutAQuorum(t *testing.T) {
 		require.EqualValues(t, 1, cur.end)
 
 		cur.end = 0
-		b.offsetsRefused.Store(true)
+		b.offsetsDenied.Store(true)
 		b.refreshTopic(t.Context(), []*cursor{cur})
 		require.True(t, cur.current)
 		require.EqualValues(t, 1, cur.end)
@@ -112,5 +114,72 @@ func TestOffsetsAreRefreshedInBothWaysWithoutAQuorum(t *testing.T) {
 		cur.topicID++ // the end of a deleted topic's subscription has not arrived yet
 		b.refreshTopic(t.Context(), []*cursor{cur})
 		require.False(t, cur.current)
+	})
+}
+
+func TestFetchServesTheOtherPartitionsWhileOneHasNoLeader(t *testing.T) {
+	for _, fail := range []func(*clustertest.Node){(*clustertest.Node).Kill, (*clustertest.Node).Freeze} {
+		testenv.Run(t, func(t *testing.T) {
+			e := startCluster(t, 1)
+			e.createTopic("orders", 3, client.TopicReplicas(1))
+			e.cluster.Settle()
+			led := map[*clustertest.Node]uint32{}
+			for p := range uint32(3) {
+				led[e.cluster.Leader("orders", p)] = p
+			}
+			require.Len(t, led, 3)
+			node := e.cluster.Nodes[2]
+			healthy, lost := led[e.cluster.Nodes[0]], led[node]
+			const messages = 30
+			for range messages {
+				e.publish(client.Message{Partition: client.Partition(healthy)})
+			}
+			s, offsets := e.socket(), make([]int64, 3)
+			next := func(within time.Duration) error {
+				q := fetchFrom(offsets...)
+				q.MaxBytes = 1
+				s.send(q)
+				testenv.Sleep(within)
+				require.NotZero(t, s.Conn.(*memnet.Conn).Unread(), "at %v", offsets)
+				got := s.fetched(q)
+				require.Len(t, got[healthy].Records, 1)
+				offsets[healthy]++
+				return got[lost].Err
+			}
+			require.NoError(t, next(leaderWait))
+			fail(node)
+			require.Equal(t, kerr.NotLeaderForPartition, next(5*leaderWait))
+			require.Equal(t, kerr.NotLeaderForPartition, next(leaderWait/10))
+			for offsets[healthy] < messages {
+				require.Equal(t, kerr.NotLeaderForPartition, next(2*leaderWait))
+			}
+
+			e.cluster.Heal()
+			if !node.Running() {
+				node.Start()
+			}
+			e.publish(client.Message{Partition: client.Partition(lost)})
+			q := fetchFrom(offsets...)
+			s.send(q)
+			require.Len(t, s.fetched(q)[lost].Records, 1)
+		})
+	}
+}
+
+func TestFetchAsksForTheTopicIDOnlyIfThePartitionHasChanged(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		e.publish(client.Message{})
+		c := &conn{broker: e.connect(), consumer: &consumer{inbox: native.NewInbox()}}
+		for next, wantID := range []bool{true, false, true} { // the end is 1
+			cur := &cursor{name: partitionName{"orders", 0}}
+			require.NoError(t, cur.subscribe(t.Context(), c.broker, c.consumer.inbox))
+			cur.next, cur.end = uint64(next), uint64(next)
+			c.refreshCursors(t.Context(), []*cursor{cur})
+			require.Equal(t, wantID, cur.topicID != 0)
+			require.Equal(t, wantID, cur.sub == nil)
+			cur.stop()
+		}
 	})
 }

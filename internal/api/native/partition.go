@@ -57,11 +57,15 @@ func (p *Partition) await(ctx context.Context) (*Partition, error) {
 	h := p.handle
 	select {
 	case <-h.opened:
+	case <-ctx.Done():
+	}
+	select { // a response counts even if ctx ended while the caller awaited another partition
+	case <-h.opened:
 		if h.err != nil {
 			return nil, h.err
 		}
 		return p, nil
-	case <-ctx.Done():
+	default:
 		p.Close()
 		return nil, ctx.Err()
 	}
@@ -119,6 +123,14 @@ func (p *Partition) Subscribe(ctx context.Context, in *Inbox, m protocol.Subscri
 		return nil, reply, err
 	}
 	return sub, reply, nil
+}
+
+// Err returns the error with which the subscription has ended, or nil.
+func (s *Subscription) Err() error {
+	l := s.handle.link
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return s.err
 }
 
 // Outgoing is a run for Send.

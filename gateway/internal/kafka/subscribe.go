@@ -1,0 +1,137 @@
+package kafka
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
+)
+
+// maxStarting is how many subscriptions a connection starts at a time.
+const maxStarting = 64
+
+// starter starts subscriptions in the background, so that a partition without a leader does not hold up the others.
+type starter struct {
+	slots    chan struct{} // capacity maxStarting
+	finished chan struct{} // capacity 1: a result is ready
+	running  sync.WaitGroup
+}
+
+// subscribing is an attempt to start the subscription of a cursor. It may outlast its Fetch.
+type subscribing struct {
+	result chan *cursor // capacity 1; the receiver owns the subscription
+	cancel func()       // ends the subscription too, unless the result was received
+}
+
+// subscribe starts the cursors that have no subscription, or whose subscription was interrupted.
+func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
+	k := c.consumer
+	if late := k.adoptStarted(cursors); len(late) > 0 { // their offsets may be older than this Fetch
+		c.refreshCursors(ctx, late)
+	}
+	var due []*cursor
+	starved, empty := false, true
+	for _, cur := range cursors {
+		empty = empty && cur.queued == 0
+	}
+	for _, cur := range cursors {
+		// After a change of leader the queue is read again, because no subscription would report a revoked right.
+		if cur.interrupted() && (empty || cur.err != errNoMemory) {
+			starved = starved || cur.err == errNoMemory
+			k.stop(cur)
+		}
+		if cur.err == nil && cur.sub == nil && cur.starting == nil {
+			due = append(due, cur)
+		}
+	}
+	if starved {
+		k.dropOmitted(true)
+		if err := k.memory.borrow(c.ctx, c.request); err != nil {
+			return err
+		}
+	}
+	if len(due) == 0 {
+		return nil
+	}
+	patience := c.patience(ctx, int32(subscribeTimeout.Milliseconds()))
+	for _, cur := range due {
+		cur.starting = c.startSubscription(&cursor{name: cur.name, next: cur.next}, patience)
+	}
+	k.awaitStarted(due, c.broker.waitForLeaders(leaderWait))
+	return nil
+}
+
+// startSubscription subscribes with a cursor that nothing else uses.
+func (c *conn) startSubscription(cur *cursor, patience patience) *subscribing {
+	k, result := c.consumer, make(chan *cursor, 1)
+	wanted, cancel := context.WithCancel(context.Background())
+	k.starter.running.Go(func() {
+		ctx, stop := context.WithTimeout(c.ctx, requestTimeout)
+		defer stop()
+		defer context.AfterFunc(wanted, stop)()
+		select {
+		case k.starter.slots <- struct{}{}:
+			cur.err = patience.repeat(func() error { return cur.subscribe(ctx, c.broker, k.inbox) })
+			<-k.starter.slots
+		case <-ctx.Done():
+			cur.err = ctx.Err()
+		}
+		result <- cur
+		wakeup.Send(k.starter.finished)
+		<-wanted.Done()
+		select {
+		case unused := <-result:
+			unused.stop()
+		default:
+		}
+	})
+	return &subscribing{result, cancel}
+}
+
+// awaitStarted returns when all the cursors have their results, or none has arrived for the given time.
+func (k *consumer) awaitStarted(cursors []*cursor, wait time.Duration) {
+	defer wakeup.Send(k.starter.finished) // a signal may have been for another cursor
+	timer := time.NewTimer(wait)
+	defer timer.Stop()
+	for slices.ContainsFunc(cursors, func(cur *cursor) bool { return cur.starting != nil }) {
+		select {
+		case <-k.starter.finished:
+			k.adoptStarted(cursors)
+			timer.Reset(wait)
+		case <-timer.C:
+			return
+		}
+	}
+}
+
+// adoptStarted passes the results that are ready to their cursors, and returns those that got a subscription.
+func (k *consumer) adoptStarted(cursors []*cursor) (started []*cursor) {
+	for _, cur := range cursors {
+		if cur.starting == nil || len(cur.starting.result) == 0 {
+			continue
+		}
+		result := <-cur.starting.result
+		cur.starting.cancel()
+		cur.starting, cur.err = nil, result.err
+		if result.sub == nil {
+			continue
+		}
+		cur.partition, cur.sub = result.partition, result.sub
+		cur.received, cur.start, cur.end = result.received, result.start, result.end
+		cur.err = cur.sub.Err() // accept has ignored the subscription until now
+		k.bySub[cur.sub] = cur
+		started = append(started, cur)
+	}
+	return started
+}
+
+// waitForLeaders returns the given time in a cluster. A standalone broker is equally slow for all partitions, so there is
+// no reason to continue without some of them.
+func (b *broker) waitForLeaders(wait time.Duration) time.Duration {
+	if b.clustered() {
+		return wait
+	}
+	return subscribeTimeout
+}
