@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestNegativeCommitsResetAGroup(t *testing.T) {
@@ -35,4 +36,27 @@ func TestNegativeCommitsResetAGroup(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestASeekToTheSameOffsetReplacesANegativeCommit(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 1)
+		e.createTopic("orders", 1)
+		e.publish(client.Message{}, client.Message{})
+		s := e.socket()
+		for _, offset := range []int64{1, -1} {
+			s.ask(&kmsg.OffsetCommitRequest{Version: 2, Group: "g", Generation: -1,
+				Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "orders", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: offset}}}}})
+		}
+		committed := func() int64 {
+			r := s.ask(&kmsg.OffsetFetchRequest{Version: 2, Group: "g", Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "orders", Partitions: []int32{0}}}})
+			return r.(*kmsg.OffsetFetchResponse).Topics[0].Partitions[0].Offset
+		}
+		require.EqualValues(t, -1, committed())
+		_, err := e.native.SeekGroup(t.Context(), "g", "orders", []protocol.OffsetsItem{{Position: protocol.At(1)}}, false)
+		require.NoError(t, err)
+		require.EqualValues(t, 1, committed())
+		e.cluster.Transfer("orders", 0, e.cluster.Others(e.cluster.Leader("orders", 0))[0])
+		require.EqualValues(t, 1, committed(), "after a replay")
+	})
 }

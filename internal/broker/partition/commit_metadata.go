@@ -11,7 +11,7 @@ import (
 
 // A Kafka client can attach a text to a commit. An OFFSET_METADATA record holds the whole commit, so that a crash cannot
 // separate the text from its offset. The usual OFFSET record follows, for everything that reads only those. The text
-// lasts until the next OFFSET_METADATA record of the group, or until its offset changes.
+// lasts until the next OFFSET_METADATA record of the group, a seek, or a change of its offset.
 
 // maxMetadataBytes bounds the metadata of all groups in a partition, which every checkpoint holds.
 const maxMetadataBytes = 4 << 20

@@ -105,8 +105,11 @@ func (c *Commits) Own(r *protocol.OwnerRecord, to *uint64) (index uint64, before
 		c.out = protocol.AppendControl(c.out, protocol.ControlOwner, nil, r.AppendTo(nil))
 	}
 	if to != nil {
-		body := protocol.AppendGroupOffsets(nil, []protocol.GroupOffset{{Group: r.Group, Offset: *to, Epoch: r.Epoch}})
-		c.out = protocol.AppendControl(c.out, protocol.ControlOffset, nil, body)
+		at := protocol.GroupOffset{Group: r.Group, Offset: *to, Epoch: r.Epoch}
+		c.out = protocol.AppendControl(c.out, protocol.ControlOffset, nil, protocol.AppendGroupOffsets(nil, []protocol.GroupOffset{at}))
+		if c.metadata.byGroup[r.Group].text != "" { // replaying the OFFSET record clears it only if the offset changes
+			c.out = protocol.AppendControl(c.out, protocol.ControlOffsetMetadata, nil, metadataRecord{GroupOffset: at}.appendTo(nil))
+		}
 	}
 	var over []*Claim
 	if index, err = c.append(); err == nil {
@@ -117,7 +120,7 @@ func (c *Commits) Own(r *protocol.OwnerRecord, to *uint64) (index uint64, before
 		if to != nil {
 			e.Commit(*to, r.Epoch)
 			c.dropFloor(r.Group, *to)
-			c.metadata.moved(r.Group, *to)
+			c.metadata.moved(r.Group, offset.None)
 		}
 	}
 	c.mu.Unlock()
