@@ -343,8 +343,12 @@ func (p *pending) answer(payload []byte, err error) {
 func (p *pending) wait(ctx context.Context) ([]byte, error) {
 	select {
 	case <-p.done:
-		return p.payload, p.err
 	case <-ctx.Done():
+	}
+	select {
+	case <-p.done: // a response that has arrived counts, even if the caller was busy until after its deadline
+		return p.payload, p.err
+	default:
 		return nil, ctx.Err()
 	}
 }
