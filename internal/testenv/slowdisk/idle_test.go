@@ -2,6 +2,7 @@ package slowdisk
 
 import (
 	"context"
+	"encoding/json"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -11,7 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // idleLayouts have enough partitions on each node that opening them one by one takes 20 flush times.
@@ -37,6 +41,27 @@ func TestCommitOverIdlePartitions(t *testing.T) {
 				positions[i] = 1
 			}
 			s.requireAtMost(10, s.whenIdle(func() { require.NoError(s.t, c.CommitGroup(s.t.Context(), "g", "t", positions)) }))
+		})
+	}
+}
+
+func TestCoordinatorCommitOverIdlePartitions(t *testing.T) {
+	for _, l := range idleLayouts {
+		l.run(t, "", func(s *site) {
+			s.batch(s.producer(), 1)
+			c, commit := s.client(), groupcall.Request{Verb: groupcall.Commit}
+			for i := range uint32(s.partitions) {
+				commit.Offsets = append(commit.Offsets, groupcall.Offset{Topic: "t", Partition: i, Offset: 1})
+			}
+			request, err := json.Marshal(commit)
+			require.NoError(s.t, err)
+			var response txn.Part
+			s.requireAtMost(10, s.whenIdle(func() {
+				require.NoError(s.t, c.Ask(s.t.Context(), protocol.OpGroupCall, "g", &txn.Part{Total: uint32(len(request)), Data: request}, &response))
+			}))
+			var reply groupcall.Reply
+			require.NoError(s.t, json.Unmarshal(response.Data, &reply))
+			require.Equal(s.t, make([]groupcall.Offset, s.partitions), reply.Offsets)
 		})
 	}
 }
@@ -96,6 +121,23 @@ func TestBatchInTwoRequestsOverRollingPartitions(t *testing.T) {
 			require.NoError(s.t, p.Flush(s.t.Context()))
 			s.requireAtMost(10, s.flushesSince(start))
 		})
+		require.EqualValues(s.t, s.nodes*s.partitions, s.stat("segments_rolled"))
+	}, client.TopicSegmentBytes(segment))
+}
+
+func TestForwardedBatchOverRollingPartitions(t *testing.T) {
+	if testing.Short() {
+		t.Skip("rolls 360 replicas")
+	}
+	const segment, size = 64 << 10, 8 << 10
+	layout{3, 2, 120, 2 * time.Millisecond}.run(t, "", func(s *site) {
+		p, err := s.client(client.Routing(false)).NewProducer(client.Linger(time.Second))
+		require.NoError(s.t, err)
+		s.batch(p, size)
+		s.batch(p, segment-2*size)
+		s.batch(p, size/2) // durable only in the journal, so sealing must flush the segment
+		require.Zero(s.t, s.stat("segments_rolled"))
+		s.slowly(func() { s.requireAtMost(10, s.batch(p, size)) })
 		require.EqualValues(s.t, s.nodes*s.partitions, s.stat("segments_rolled"))
 	}, client.TopicSegmentBytes(segment))
 }

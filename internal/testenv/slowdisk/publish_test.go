@@ -65,7 +65,9 @@ func (s *site) start() {
 		return
 	}
 	c := clustertest.Start(s.t, clustertest.Options{Fault: func(_ *clustertest.Node, op vfs.Op) error { return s.delay(op) }})
-	s.client = func(...client.Option) *client.Client { return c.Client(client.Routing(true)) }
+	s.client = func(options ...client.Option) *client.Client {
+		return c.Client(append([]client.Option{client.Routing(true)}, options...)...)
+	}
 	for _, n := range c.Nodes {
 		s.servers = append(s.servers, n.Server)
 	}
