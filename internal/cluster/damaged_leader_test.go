@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -118,10 +119,16 @@ func TestDamagedOnlyReplicaGivesUpTheJob(t *testing.T) {
 	})
 }
 
-func TestDamagedReplicasWaitOnlyMinutesForAVoterThatIsDown(t *testing.T) {
-	for name, returns := range map[string]bool{"it returns": true, "it stays down": false} {
+func TestDamagedReplicasWaitForAVoterThatIsDown(t *testing.T) {
+	for name, voter := range map[string]struct {
+		down time.Duration
+		lost bool
+	}{
+		"it returns": {down: 6 * time.Minute},
+		"it is lost": {down: 30 * time.Second, lost: true},
+	} {
 		t.Run(name, func(t *testing.T) {
-			if testing.Short() {
+			if testing.Short() && !voter.lost {
 				t.Skip("minutes of elections")
 			}
 			run(t, func(t *testing.T, c *clustertest.Cluster) {
@@ -130,17 +137,29 @@ func TestDamagedReplicasWaitOnlyMinutesForAVoterThatIsDown(t *testing.T) {
 				damageMarked(t, c, c.Nodes[1])
 				damageMarked(t, c, c.Nodes[2])
 				c.Nodes[0].Kill()
-				want := numbers(0, 10)
-				if returns {
-					testenv.Sleep(time.Minute)
-					c.Nodes[0].Start()
-					want = append(want, markedValue)
+				testenv.Sleep(voter.down)
+				require.Contains(t, problemsOf(c.Nodes[1]), "the only sound copy of orders/0")
+				require.Contains(t, problemsOf(c.Nodes[1]), "millrace cluster recover")
+				for _, n := range c.Nodes[1:] {
+					topic, err := n.Broker.Topic("orders")
+					require.NoError(t, err)
+					_, err = topic.Partition(0)
+					require.Error(t, err, "a damaged replica serves")
+				}
+				messages := 10
+				if voter.lost {
+					c.Nodes[1].Stop()
+					c.Nodes[2].Stop()
+					_, err := cluster.Recover(t.Context(), recovery(c, c.Nodes[1], c.Nodes[2]))
+					require.NoError(t, err)
+					c.Nodes[1].Start()
 				} else {
-					testenv.Sleep(5 * time.Minute)
+					c.Nodes[0].Start()
+					messages++
 				}
 				testenv.Sleep(30 * time.Second)
-				ack := sendMessage(t, c.Nodes[1].Client(), client.Message{Topic: "orders"})
-				require.EqualValues(t, len(want), ack.Offset)
+				require.EqualValues(t, messages, sendMessage(t, c.Nodes[1].Client(), client.Message{Topic: "orders"}).Offset)
+				require.NotContains(t, problemsOf(c.Nodes[1]), "the only sound copy")
 			})
 		})
 	}

@@ -309,5 +309,35 @@ func (n *Node) rebuildProblems() (list []string) {
 	if count := len(n.rebuilds.reasons()); count > 0 {
 		list = append(list, fmt.Sprintf("%s on this node cannot be rebuilt now; millrace cluster status says why", plural.Count(count, "damaged replica")))
 	}
-	return slices.Concat(list, n.archiveProblems(), n.takeoverProblems())
+	return slices.Concat(list, n.awaitedCopyProblems(), n.archiveProblems(), n.takeoverProblems())
+}
+
+// awaitedCopyProblems returns a line for each node that is down and may have the only sound copy of a partition.
+func (n *Node) awaitedCopyProblems() (list []string) {
+	awaited := map[meta.NodeID][]string{}
+	for id := range n.rebuilds.reasons() {
+		p := n.placementOf(id)
+		nodes := meta.NodesOf(slices.Concat(p.Replicas, p.Leaving))
+		sound := func(node meta.NodeID) bool {
+			return node != n.self && n.net.Up(node) && !n.announced.isDamaged(node, id)
+		}
+		if id == meta.Group || slices.ContainsFunc(nodes, sound) {
+			continue
+		}
+		for _, node := range nodes {
+			if !n.net.Up(node) {
+				awaited[node] = append(awaited[node], n.nameOf(id))
+			}
+		}
+	}
+	for node, names := range awaited {
+		what := slices.Min(names)
+		if len(names) > 1 {
+			what += " and " + plural.Count(len(names)-1, "other partition")
+		}
+		list = append(list, fmt.Sprintf("node %s is down and may have the only sound copy of %s, so work on damaged messages waits: "+
+			"start it, or, if it is lost for good, see millrace cluster recover", n.member(node).Name(), what))
+	}
+	slices.Sort(list)
+	return list
 }

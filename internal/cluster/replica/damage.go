@@ -127,26 +127,14 @@ func (n *Node) Disk() *diskwatch.Disk { return n.cfg.Disk }
 // BlockedRead returns an error while a read of one of the replica's segments is blocked.
 func (g *Group) BlockedRead() error { return g.n.cfg.Disk.Blocked(g.cfg.Dir) }
 
-// absentTicks is how long damaged replicas wait for a node that may have the only sound copy. It covers a reboot.
-const absentTicks = 300 * electionTicks
-
-// absent reports whether a node has been unreachable for absentTicks.
-func (n *Node) absent(node meta.NodeID) bool {
-	if n.reachable(node) {
-		return false
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.now.Load() >= n.downAt[node]+absentTicks
-}
-
 // OtherCopies implements seam.Copies.
 func (w *writer) OtherCopies() (all, sound int) {
 	w.mu.Lock()
 	voters := w.otherVoters
 	w.mu.Unlock()
 	for _, node := range voters {
-		if !w.g.n.cfg.Damaged(node, w.g.cfg.ID) && !w.g.n.absent(node) {
+		// The damage of a node that is down may have ended, or be in other frames.
+		if !w.g.n.reachable(node) || !w.g.n.cfg.Damaged(node, w.g.cfg.ID) {
 			sound++
 		}
 	}

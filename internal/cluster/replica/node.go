@@ -88,7 +88,6 @@ type Node struct {
 
 	mu     sync.RWMutex
 	groups map[meta.PartitionID]*Group
-	downAt map[meta.NodeID]uint64 // tick at which a node last became unreachable
 	closed bool
 
 	stop    chan struct{}
@@ -136,7 +135,6 @@ func newNode(cfg Config) (*Node, error) {
 	}
 	state.log.SetOptions(state.options(cfg.OnFail))
 	n := &Node{cfg: cfg, state: state, groups: map[meta.PartitionID]*Group{}, stop: make(chan struct{})}
-	n.downAt = map[meta.NodeID]uint64{}
 	n.spawn = func(job func()) { n.running.Go(job) }
 	n.up.Store(&map[meta.NodeID]bool{cfg.Self: true})
 	n.unfit.Store(&map[meta.NodeID]Unfit{})
@@ -192,8 +190,6 @@ func (n *Node) PeerChanged(node meta.NodeID, up bool) {
 	}
 	if up {
 		next[node] = true
-	} else if n.reachable(node) {
-		n.downAt[node] = n.now.Load()
 	}
 	n.up.Store(&next)
 	for _, g := range n.groups {
