@@ -30,6 +30,7 @@ type followBench struct {
 	addr, data, store string
 	every             time.Duration
 	follower          *system.Process
+	peakKiB           int64 // of all followers
 }
 
 func newFollowBench(b *testing.B) *followBench {
@@ -67,10 +68,10 @@ func (f *followBench) follow() {
 	}
 }
 
-// stop ends the backup, and returns its peak memory in MiB.
-func (f *followBench) stop() float64 {
+// stop ends the backup, and notes its peak memory.
+func (f *followBench) stop() {
 	f.follower.Stop(f)
-	return float64(f.follower.Cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss) / 1024
+	f.peakKiB = max(f.peakKiB, int64(f.follower.Cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss))
 }
 
 // growth returns the bytes that the store gains by work.
@@ -80,7 +81,8 @@ func (f *followBench) growth(work func()) (bytes float64) {
 	}
 	add(-1)
 	work()
-	time.Sleep(f.every * 3 / 2)
+	f.stop()
+	f.follow() // which tells when it has caught up
 	add(1)
 	return bytes
 }
@@ -101,7 +103,7 @@ func (f *followBench) measure() {
 	f.ReportMetric(f.growth(func() { f.run("produce t x") }), "B/one-message")
 	n := 20_000 / *benchDivisor
 	f.ReportMetric(f.growth(func() { f.run("bench produce --topic t --keep --size 1000 -n %d", n) })/float64(n*1000), "stored/published")
-	memory := f.stop()
+	f.stop()
 
 	cl, err := client.Open(f.Context(), f.addr)
 	require.NoError(f, err)
@@ -115,12 +117,12 @@ func (f *followBench) measure() {
 		without += f.publish(p)
 		f.follow()
 		with += f.publish(p)
-		memory = max(memory, f.stop())
+		f.stop()
 		cpu += f.follower.Cmd.ProcessState.UserTime() + f.follower.Cmd.ProcessState.SystemTime()
 	}
 	f.ReportMetric(with/without, "publish-rate-kept")
 	f.ReportMetric(cpu.Seconds()/(2*turns), "CPU-s/round") // of the command; every other round follows a restart
-	f.ReportMetric(memory, "peak-MiB")
+	f.ReportMetric(float64(f.peakKiB)/1024, "peak-MiB")
 	f.ReportMetric(0, "ns/op")
 	f.run("backups ls %s", f.store)
 }

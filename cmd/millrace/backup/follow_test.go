@@ -136,6 +136,22 @@ func TestFrameIsRecognizedOnAnotherReplica(t *testing.T) {
 	require.NotEqual(t, sum(protocol.Stamp{Term: 1}), sum(protocol.Stamp{Term: 2}))
 }
 
+func TestFramesAfterTheCutAreLeftOutWithACoarseClock(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := standaloneSite(t, nil), t.TempDir()
+		sent(t, s.cl, "t", "before")
+		f := s.follower(store)
+		cut := f.source
+		f.source = func(ctx context.Context, resume resumeFunc) (*moment, error) {
+			m, err := cut(ctx, resume)
+			require.True(t, time.Now().After(m.head.Cut))
+			sent(t, s.cl, "t", "after")
+			return m, err
+		}
+		brokerAt(t, store, s.point(f), func(cl *client.Client) { require.Equal(t, []string{"before"}, values(t, cl, "t")) })
+	})
+}
+
 func TestFollowerGuardsItsStore(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s, store := standaloneSite(t, nil), t.TempDir()

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -70,13 +72,25 @@ func (s *snapshot) take(ctx context.Context) error {
 		}
 		if n > 0 && !changed {
 			s.cut = max(began, s.newest(), journaled)
-			if err := s.found(); err != nil {
+			if err := cmp.Or(s.found(), s.awaitTick(ctx)); err != nil {
 				return err
 			}
 			return s.addJournal()
 		}
 	}
 	return fmt.Errorf("the data directory changed during each of %d passes: a topic, partition or segment was created", maxPasses)
+}
+
+// coarsestTick covers the resolution of any system's clock.
+const coarsestTick = 20 * time.Millisecond
+
+// awaitTick waits if the clock still shows the cut. Frames appended during the copy would otherwise have that time, and
+// a log that is read later could hold the effect of one that an earlier log lacks.
+func (s *snapshot) awaitTick(ctx context.Context) error {
+	if s.exact || uint64(s.now().UnixNano()) != s.cut {
+		return nil
+	}
+	return sleep.For(ctx, coarsestTick)
 }
 
 // newest returns the latest frame timestamp seen when the files were opened. It is after the cut only if the clock was
