@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/server/hermit"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -59,6 +60,7 @@ func (c *conn) legacyConsume(p *broker.Partition, group string, resume *uint64) 
 	if err := c.mayReadLegacy(p.Topic(), group); err != nil {
 		return err
 	}
+	defer partition.HoldGroup(partition.Core(p), group)()
 	from, err := c.legacyStart(p, group, resume)
 	if err != nil {
 		return err

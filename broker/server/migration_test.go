@@ -179,3 +179,23 @@ func TestATransactionForOneSubscriptionNeedsItAndAFinishedUpgrade(t *testing.T) 
 		}
 	})
 }
+
+func TestAWaitingHermitConsumerKeepsItsGroupFromExpiring(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.GroupExpiry = 5 * time.Second }})
+		connect(t, b).create("t")
+		for group, want := range map[string]int{"waits": 1, "left": 0} {
+			require.NoError(t, commitHermit(t, b.Addr(), group, "t", 0))
+			c := dialHermit(t, b.Addr(), consumeHello(group, "t"))
+			if want == 0 {
+				require.NoError(t, c.nc.Close())
+				p := connect(t, b)
+				p.publish(p.open("t", 0).Handle, protocol.LevelDurable, "v") // the failed write ends the consumer
+			}
+			time.Sleep(10 * time.Second)
+			partitions, err := b.Client().DeleteGroup(t.Context(), group)
+			require.NoError(t, err)
+			require.Equal(t, want, partitions, group)
+		}
+	})
+}

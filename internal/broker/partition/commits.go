@@ -79,7 +79,8 @@ type Commits struct {
 
 	metadata metadataTable // guarded by mu
 
-	used map[*offset.Entry]int64 // guarded by mu: steady time of each group's last use
+	used  map[*offset.Entry]int64 // guarded by mu: steady time of each group's last use
+	holds map[string]int          // guarded by mu: by group, the readers that have no claim
 
 	waiter wait.Waiter // parked by drive
 

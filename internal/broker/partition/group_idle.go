@@ -17,13 +17,33 @@ func (c *Commits) touch(e *offset.Entry) {
 	c.used[e] = c.rt.Clock.Steady()
 }
 
+// HoldGroup keeps a group from expiring until release is called. It is for a reader that has no Claim.
+func HoldGroup(p *Partition, group string) (release func()) {
+	c := &p.commits
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.holds == nil {
+		c.holds = make(map[string]int)
+	}
+	c.holds[group]++
+	return func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.holds[group]--
+		if c.holds[group] == 0 {
+			delete(c.holds, group)
+		}
+		c.touch(c.table.Find(group))
+	}
+}
+
 // GroupIdle returns for how long a group has had no commit, reader or change of owner in the partition. Earlier runs
 // and leaders left no record of that, so it is at most the time since the partition was opened.
 func GroupIdle(p *Partition, group string) time.Duration {
 	c := &p.commits
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.claims[group]) > 0 {
+	if len(c.claims[group]) > 0 || c.holds[group] > 0 {
 		return 0
 	}
 	since, ok := c.used[c.table.Find(group)]
