@@ -18,7 +18,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -49,9 +48,6 @@ const redriveAhead = 10 * time.Second
 // redriveGrace is how long Redrive goes on, after its context has ended, to ack the letters whose copies were sent.
 const redriveGrace = 3 * time.Second
 
-// maxAtomicLetter leaves room for the rest of a transaction, in bytes.
-const maxAtomicLetter = txn.MaxBytes - 4<<10
-
 const maxRedriveErrors = 10 // errors that are returned; all are counted
 
 // RedriveOptions select the dead letters to redrive.
@@ -67,9 +63,9 @@ type RedriveOptions struct {
 	// combined with Into. A letter whose subscription no longer exists is an error and stays.
 	OnlyFailed bool
 
-	// Atomic acks each letter and publishes its copy in one transaction, so that no crash can move it twice. Letters
-	// then move one at a time, and do not record the offset of their copy. One of about 4 MiB or more moves as without
-	// Atomic. With OnlyFailed it needs brokers whose upgrade from release 0.4.0 is finished.
+	// Atomic acks letters and publishes their copies in transactions, so that no crash can move one twice. A letter of
+	// about 4 MiB or more moves as without Atomic. With OnlyFailed it needs brokers whose upgrade from release 0.4.0 is
+	// finished.
 	Atomic bool
 
 	// Confirm, if it is not nil, is called just before a selected letter is republished, which may be long after
@@ -189,7 +185,8 @@ type redrive struct {
 	newest     uint64         // of a drop: the latest timestamp of a selected letter
 	untried    uint64         // selected letters that stayed ready and were not delivered
 	held       []*Delivery    // leased letters that were not moved; releaseHeld releases them
-	inFlight   int            // moves whose completion has not been received from finished
+	batch      atomicBatch
+	inFlight   int // moves whose completion has not been received from finished
 
 	finished chan struct{} // one entry per completed move; its capacity is window, which also bounds inFlight
 
@@ -434,6 +431,7 @@ func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (
 	idle := time.AfterFunc(redriveIdle, end)
 	defer idle.Stop()
 	last := slices.Max(slices.Collect(maps.Keys(left)))
+	r.batch = atomicBatch{unmoved: left}
 	for d, lost := range q.Deliveries(life) {
 		idle.Stop()
 		var damage *CorruptError
@@ -459,15 +457,16 @@ func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (
 			r.held = append(r.held, d)
 		default:
 			delete(left, d.Offset)
-			if err = r.move(ctx, d); errors.Is(err, errLeaseAgain) {
-				left[d.Offset] = true
-				err, left = nil, nil // later letters must not overtake it
-			} else if err != nil {
+			if err = r.move(ctx, d); err != nil {
 				left = nil
 			}
 		}
 		passed := r.ascending && lost == nil && d.Offset >= last // another consumer had the remaining ones
 		if len(left) == 0 || passed || r.limitReached() {
+			err = cmp.Or(err, r.commitBatch(ctx))
+			if errors.Is(err, errLeaseAgain) {
+				err = nil
+			}
 			return errors.Join(err, r.releaseHeld(ctx)) // inside the loop, because deliveries cannot be settled after it
 		}
 		idle.Reset(redriveIdle)
@@ -477,7 +476,7 @@ func (r *redrive) consume(ctx context.Context, q *Queue, left map[uint64]bool) (
 
 // move starts to republish and ack one letter, or only to ack it with drop.
 //
-// Errors: the context's.
+// Errors: errLeaseAgain; the context's.
 func (r *redrive) move(ctx context.Context, d *Delivery) error {
 	waits := r.untilDue(0) > 0
 	err := r.throttle(ctx)
@@ -510,8 +509,14 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 			return ctx.Err()
 		}
 	}
+	if !r.batch.accepts(p, &m) {
+		if err := r.commitBatch(ctx); err != nil {
+			r.putBack(d)
+			return err
+		}
+	}
 	if r.o.Atomic && m.size() <= maxAtomicLetter {
-		return r.moveAtomically(ctx, d, p, m)
+		return r.addToBatch(ctx, d, p, m)
 	}
 	r.sent++
 	r.inFlight++
@@ -532,31 +537,6 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 	} else if err := p.AsyncContext(ctx, m, ack); err != nil {
 		r.moved(m.Topic, d, err)
 	}
-	return ctx.Err()
-}
-
-// errLeaseAgain means that a letter was not moved because its lease ended, as it does in a failover.
-var errLeaseAgain = errors.New("the letter must be leased again")
-
-// moveAtomically republishes and acks a letter, and waits for the outcome, up to redriveGrace beyond the end of ctx.
-//
-// Errors: errLeaseAgain; the context's.
-func (r *redrive) moveAtomically(ctx context.Context, d *Delivery, p *Producer, m Message) error {
-	for r.inFlight > 0 { // a letter above maxAtomicLetter must not be overtaken
-		if err := r.awaitMove(ctx); err != nil {
-			r.held = append(r.held, d)
-			return err
-		}
-	}
-	grace, end := context.WithCancel(context.WithoutCancel(ctx))
-	defer end()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(redriveGrace, end) })()
-	err := d.AckAndSendAtomic(grace, p, m)
-	if errors.Is(err, protocol.LeaseLost) {
-		return errLeaseAgain
-	}
-	r.sent++
-	r.count(m.Topic, d, err)
 	return ctx.Err()
 }
 

@@ -10,6 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// deadLetters is client.DeadLetterSubscription.
+const deadLetters = "dead-letters"
+
 // Transact acks deliveries of one consumer and partition in the transaction that send performs. send calls valid
 // before each attempt.
 //
@@ -77,6 +80,9 @@ func (c *consumer) beginTransaction(list []*Delivery) error {
 func (c *consumer) endTransaction(list []*Delivery, err error) {
 	first := list[0].lease
 	oneLease := !slices.ContainsFunc(list, func(d *Delivery) bool { return d.lease != first })
+	if len(list) > 1 && c.cfg.Spec.Name == deadLetters {
+		oneLease = false // an SQS client can delete one letter of a lease, which still holds the others
+	}
 	c.mu.Lock()
 	c.openSettles--
 	c.appSettles--

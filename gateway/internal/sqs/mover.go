@@ -173,10 +173,18 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 	destination := queueOfARN(m.task.DestinationArn)
 	returns := func(d deadletter.Letter) bool { return destination == "" || destination == d.Origin.Topic }
 	var refused error
+	selected := func(r *client.Record) bool {
+		if !m.task.covers(r) {
+			return false
+		}
+		err := m.task.checkRepeat(r)
+		refused = cmp.Or(refused, err)
+		return err == nil
+	}
 	verdicts := map[string]error{"": nil} // by topic; Redrive reports the messages without an origin
 	stats, err := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: m.task.Resume != nil, OnlyFailed: true, Confirm: visible, Filter: func(r *client.Record) bool {
 		d := deadletter.Of(r)
-		if !returns(d) || !m.task.covers(r) {
+		if !returns(d) || !selected(r) {
 			return false
 		}
 		verdict, known := verdicts[d.Origin.Topic]
@@ -190,7 +198,7 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 		return stats.Redriven, errors.Join(refused, err)
 	}
 	others, othersErr := m.client.Redrive(ctx, m.task.source, client.RedriveOptions{Rate: float64(m.task.Rate), Atomic: m.task.Resume != nil, Into: destination, Confirm: visible, Filter: func(r *client.Record) bool {
-		return !returns(deadletter.Of(r)) && m.task.covers(r)
+		return !returns(deadletter.Of(r)) && selected(r)
 	}})
 	return stats.Redriven + others.Redriven, errors.Join(refused, err, othersErr)
 }

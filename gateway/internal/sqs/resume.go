@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -45,6 +46,16 @@ func (t task) runner() string {
 // covers leaves out the letters that arrived after the start, such as those that the task moved and that failed again.
 func (t task) covers(r *client.Record) bool {
 	return t.Resume == nil || uint64(r.Timestamp) <= t.Resume.Newest
+}
+
+// checkRepeat keeps a resumed task from moving a letter that may not fit in a transaction, with its headers. The lost
+// gateway may have copied it without removing it.
+func (t task) checkRepeat(r *client.Record) error {
+	if t.Resume == nil || t.Resume.Runner == t.id || len(r.Key)+len(r.Value) <= txn.MaxBytes-2*protocol.MaxHeaders {
+		return nil
+	}
+	return fmt.Errorf("%s/%d@%d is too large to move atomically, and a gateway that stopped may have copied it already; delete it, or start another task",
+		r.Topic, r.Partition, r.Offset)
 }
 
 // proof shows that key started the task. Without it, whoever may write the queue's labels could use the rights of any key.

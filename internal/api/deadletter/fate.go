@@ -19,6 +19,8 @@ type Fate struct {
 	State  string // waiting, redriven, dropped, or settled if it was not said how
 	At     uint64 // when it stopped waiting, ns since 1970
 	Copy   string // the address of the redriven message
+
+	movedTo string // the topic of the copy, if a transaction made it and so recorded no address
 }
 
 // clockSkew widens the search for a letter, which another node may have stamped.
@@ -49,6 +51,9 @@ func Fates(ctx context.Context, cl *client.Client, topic string, partition uint3
 		origin := protocol.Address{Topic: topic, Partition: partition, Offset: e.Offset}
 		matches := func(d Letter) bool { return d.Origin == origin && d.Subscription == e.Subscription }
 		if fate, err := findFate(ctx, cl, view, holder, ask, matches); err == nil && fate.State != "" {
+			if fate.movedTo != "" && mayRead(fate.movedTo) {
+				fate.Copy = findCopy(ctx, cl, view, fate)
+			}
 			fates[e.Subscription] = fate
 		}
 	}
@@ -114,7 +119,6 @@ func fateOf(letter protocol.Address, end protocol.TraceEvent) Fate {
 	fate := Fate{Letter: letter, State: "settled", At: end.At}
 	address, redriven := strings.CutPrefix(end.Reason, deadheader.AckRedriven)
 	_, invalid := protocol.ParseAddress(address)
-	_, invalidPartition := protocol.ParseAddress(address + "@0")
 	switch {
 	case end.At == 0:
 		fate.State = "waiting"
@@ -122,8 +126,8 @@ func fateOf(letter protocol.Address, end protocol.TraceEvent) Fate {
 		fate.State = "dropped"
 	case redriven && invalid == nil:
 		fate.State, fate.Copy = "redriven", address
-	case redriven && invalidPartition == nil: // a transaction, which does not know the offset of the copy
-		fate.State = "redriven"
+	case redriven && protocol.ValidTopic(address) == nil:
+		fate.State, fate.movedTo = "redriven", address
 	}
 	return fate
 }

@@ -149,8 +149,11 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 			p.rt.Counts.SettleRefusals.Add(1)
 			return nil, err
 		}
-		if in.Name == DeadLetterSubscription && len(in.Acks) == 1 {
-			acks.Items[0].Reason = txn.RedriveReason(r.Shares)
+		if in.Name == DeadLetterSubscription {
+			reason := txn.RedriveReason(in.Acks, r.Shares)
+			for i := range acks.Items {
+				acks.Items[i].Reason = reason
+			}
 		}
 		r.Opcode, r.Input = protocol.ControlSettle, acks.AppendTo(nil)
 		index, err := p.appendDecision(r)

@@ -74,8 +74,11 @@ func (s Session) AuditTransaction(topic string, m *txn.Request, peer func() stri
 	}
 	if _, _, err := t.SubscriptionLabels(partition.DeadLetterSubscription); err == nil { // it is a dead-letter topic
 		acks := slices.Clone(m.Input.Acks)
-		if m.Input.Name == partition.DeadLetterSubscription && len(acks) == 1 {
-			acks[0].Reason = txn.RedriveReason(m.Shares)
+		if m.Input.Name == partition.DeadLetterSubscription {
+			reason := txn.RedriveReason(acks, m.Shares)
+			for i := range acks {
+				acks[i].Reason = reason
+			}
 		}
 		s.AuditLetters(topic, m.Partition, acks, nil, peer())
 	}

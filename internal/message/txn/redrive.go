@@ -1,8 +1,6 @@
 package txn
 
 import (
-	"fmt"
-
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -17,21 +15,35 @@ func Addressed(frames []byte) bool {
 	return flags < len(frames) && frames[flags]&protocol.FlagTicket != 0
 }
 
+// MaxRedriven is the most letters that a redrive moves in one transaction. The reasons of their acks must fit in a
+// control record.
+const MaxRedriven = 100
+
 // RedriveReason returns the reason to record for the acks of a transaction on dead letters, or "" unless it republishes
-// one. It names no offset, because the copy is stored later.
-func RedriveReason(shares []Share) string {
-	if len(shares) != 1 {
+// all of them to one topic. It names only the topic, because the copies are stored later.
+func RedriveReason(acks []protocol.SettleItem, shares []Share) string {
+	var letters, copies uint64
+	for i := range acks {
+		letters += uint64(acks[i].Records)
+	}
+	if letters > MaxRedriven {
 		return ""
 	}
-	s := &shares[0]
-	if _, err := Verify(s.Frames, protocol.MaxMessageBytes); err != nil {
+	marked := false
+	for _, s := range shares {
+		run, err := Verify(s.Frames, protocol.MaxMessageBytes)
+		if err != nil || s.Target.Topic != shares[0].Target.Topic {
+			return ""
+		}
+		first, _ := CutFrame(s.Frames)
+		it := protocol.Records(first)
+		it.Next()
+		_, counted := it.Record.Headers.Get(deadheader.Redriven)
+		marked = marked || counted || Addressed(s.Frames)
+		copies += run.Records
+	}
+	if !marked || copies != letters {
 		return ""
 	}
-	first, _ := CutFrame(s.Frames)
-	it := protocol.Records(first)
-	it.Next()
-	if _, counted := it.Record.Headers.Get(deadheader.Redriven); !counted && !Addressed(s.Frames) {
-		return ""
-	}
-	return fmt.Sprintf("%s%s/%d", deadheader.AckRedriven, s.Target.Topic, s.Target.Partition)
+	return deadheader.AckRedriven + shares[0].Target.Topic
 }

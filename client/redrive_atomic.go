@@ -1,0 +1,85 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	maxAtomicLetter  = txn.MaxBytes - 4<<10 // bytes; leaves room for the rest of a transaction
+	atomicBatchBytes = 256 << 10            // only a batch of one letter is larger
+)
+
+// errLeaseAgain means that letters were not moved because a lease ended, as it does in a failover. It ends a round of
+// leases, so that later letters do not overtake them.
+var errLeaseAgain = errors.New("the letters must be leased again")
+
+// atomicBatch holds the letters that the next transaction of a redrive moves to one topic.
+type atomicBatch struct {
+	unmoved  map[uint64]bool // offsets to lease again after this round
+	producer *Producer
+	letters  []*Delivery
+	copies   []Message
+	bytes    int
+}
+
+func (b *atomicBatch) accepts(p *Producer, m *Message) bool {
+	return len(b.letters) == 0 || p == b.producer && m.Topic == b.copies[0].Topic && b.bytes+m.size() <= atomicBatchBytes
+}
+
+// addToBatch adds a letter, and commits the batch if it is full or the next letter is not expected at once.
+func (r *redrive) addToBatch(ctx context.Context, d *Delivery, p *Producer, m Message) error {
+	b := &r.batch
+	b.producer = p
+	b.letters = append(b.letters, d)
+	b.copies = append(b.copies, m)
+	b.bytes += m.size()
+	r.sent++
+	full := len(b.letters) == txn.MaxRedriven || b.bytes >= atomicBatchBytes
+	if full || r.untilDue(0) > 0 || !r.ascending { // an ordered subscription waits for the ack
+		return r.commitBatch(ctx)
+	}
+	return ctx.Err()
+}
+
+// commitBatch republishes and acks the batch, and waits for the outcome, up to redriveGrace beyond the end of ctx.
+//
+// Errors: errLeaseAgain; the context's.
+func (r *redrive) commitBatch(ctx context.Context) error {
+	b := r.batch
+	if len(b.letters) == 0 {
+		return nil
+	}
+	r.batch = atomicBatch{unmoved: b.unmoved}
+	for r.inFlight > 0 && r.awaitMove(ctx) == nil { // a letter above maxAtomicLetter must not be overtaken
+	}
+	if err := ctx.Err(); err != nil {
+		r.putBack(b.letters...)
+		return err
+	}
+	grace, end := context.WithCancel(context.WithoutCancel(ctx))
+	defer end()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(redriveGrace, end) })()
+	err := AckAllAndSendAtomic(grace, b.producer, b.letters, b.copies...)
+	if errors.Is(err, protocol.LeaseLost) {
+		r.sent -= uint64(len(b.letters))
+		r.putBack(b.letters...)
+		return errLeaseAgain
+	}
+	for _, d := range b.letters {
+		r.count(b.copies[0].Topic, d, err)
+	}
+	return ctx.Err()
+}
+
+// putBack leaves letters for the next round.
+func (r *redrive) putBack(letters ...*Delivery) {
+	r.held = append(r.held, letters...)
+	for _, d := range letters {
+		r.batch.unmoved[d.Offset] = true
+	}
+}

@@ -1,0 +1,74 @@
+package deadletter
+
+import (
+	"bytes"
+	"context"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// copySearchTimeout bounds the search for a copy in a busy topic.
+const copySearchTimeout = 5 * time.Second
+
+// findCopy returns the address of the copy that a transaction made of a letter: the only message with its content and
+// the next count of redrives that was stored at about that time. It returns "" if it cannot tell.
+func findCopy(ctx context.Context, cl *client.Client, view *partial.View, fate Fate) string {
+	ctx, cancel := context.WithTimeout(ctx, copySearchTimeout)
+	defer cancel()
+	var letter *client.Record
+	err := ReadAt(ctx, cl, fate.Letter.Topic, fate.Letter.Partition, []uint64{fate.Letter.Offset}, func(_ int, r *client.Record) error {
+		if r != nil {
+			letter = r.Clone()
+		}
+		return nil
+	})
+	if err != nil || letter == nil {
+		return ""
+	}
+	info, err := cl.DescribeTopic(ctx, fate.movedTo)
+	if err != nil {
+		return ""
+	}
+	at, found := time.Unix(0, int64(fate.At)), ""
+	for _, margin := range []time.Duration{time.Second, clockSkew} {
+		from, until := client.From(protocol.Since(at.Add(-margin))), client.Until(protocol.End)
+		for n := range uint32(len(info.Partitions)) {
+			if view.Skip(fate.movedTo, n) {
+				continue
+			}
+			for r, err := range cl.Read(ctx, fate.movedTo, client.OfPartition(n), from, until) {
+				if err != nil {
+					return ""
+				}
+				if r.Time().Sub(at) > margin {
+					break
+				}
+				if !isCopy(r, letter) {
+					continue
+				}
+				if found != "" {
+					return ""
+				}
+				found = protocol.Address{Topic: r.Topic, Partition: n, Offset: r.Offset}.String()
+			}
+		}
+		if found != "" {
+			break
+		}
+	}
+	return found
+}
+
+func isCopy(r, letter *client.Record) bool {
+	if !bytes.Equal(r.Key, letter.Key) || !bytes.Equal(r.Value, letter.Value) {
+		return false
+	}
+	_, own := deadheader.Split(letter.Headers)
+	own, before := deadheader.CutRedriven(own)
+	headers, count := deadheader.CutRedriven(r.Headers)
+	return count == before+1 && bytes.Equal(headers, own)
+}
