@@ -109,6 +109,10 @@ console-test: ## Test the web console and event streams in browsers (needs Chrom
 clients-test: ## Test the gateway with kcat, confluent-kafka, kafka-python and KafkaJS (needs .ci/tools)
 	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '^TestClients' ./cmd/millrace-gateway
 
+.PHONY: kafka-test
+kafka-test: ## Compare the gateway with Apache Kafka, and run the Java client, Streams, Connect and MirrorMaker (needs .ci/tools kafka)
+	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '$(ONLY)' ./internal/oracletest
+
 .PHONY: packages sdk-lint sdk-test tasks-test
 packages: ## Build the Python wheel and the npm package into dist (needs .ci/tools sdk)
 	VERSION='$(VERSION)' deploy/release/packages.sh dist

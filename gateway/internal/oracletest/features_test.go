@@ -1,0 +1,50 @@
+package oracletest
+
+import (
+	"errors"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+var featureScenarios = []scenario{
+	{
+		name: "transactions",
+		run: func(s *side) {
+			_, _, err := s.client(s.t, kgo.TransactionalID(s.group)).ProducerID(patient(s.t))
+			if refusal, ok := errors.AsType[*kerr.Error](err); ok {
+				s.note(code(refusal.Code))
+				return
+			}
+			require.NoError(s.t, err)
+			s.note("ok")
+		},
+		row: "transactions", kafka: "ok", gateway: "TRANSACTIONAL_ID_AUTHORIZATION_FAILED",
+	},
+	{
+		name: "the consumer protocol",
+		run: func(s *side) {
+			q := &kmsg.ConsumerGroupHeartbeatRequest{Version: 1, Group: s.group, MemberID: "member", RebalanceTimeoutMillis: timeoutMillis,
+				SubscribedTopicNames: []string{s.topic}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{}}
+			s.note(code(s.ask(q).(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode))
+		},
+		row: "`group.protocol=consumer`", kafka: "ok", gateway: "UNSUPPORTED_VERSION",
+	},
+	missingAPI(kmsg.ShareGroupHeartbeat, "share groups"),
+	missingAPI(kmsg.StreamsGroupHeartbeat, "`group.protocol=streams`"),
+	missingAPI(kmsg.DescribeACLs, "share groups"),
+	missingAPI(kmsg.DescribeClientQuotas, "share groups"),
+	missingAPI(kmsg.DescribeUserSCRAMCredentials, "share groups"),
+	missingAPI(kmsg.AlterPartitionAssignments, "share groups"),
+	missingAPI(kmsg.ElectLeaders, "share groups"),
+	missingAPI(kmsg.DescribeQuorum, "share groups"),
+	missingAPI(kmsg.DescribeProducers, "`group.protocol=streams`"),
+}
+
+// missingAPI fails once the gateway offers the API, which then needs scenarios of its own.
+func missingAPI(key kmsg.Key, row string) scenario {
+	run := func(s *side) { s.note("offered:", s.newest(key) >= 0) }
+	return scenario{name: key.Name(), run: run, row: row, kafka: "offered: true", gateway: "offered: false"}
+}
