@@ -24,8 +24,8 @@ const (
 //
 // It needs the rights of Status, and delete on the queue, or for a delayed job, write and describe on the topic.
 //
-// Errors: those of Status; protocol.BadRequest for a delayed job that shares its ticket; Unsupported with version 0.4.0,
-// unless the job is delayed; UnknownOutcome.
+// Errors: those of Status; protocol.BadRequest for a delayed job that shares its ticket and is not named by its ID;
+// Unsupported with version 0.4.0, unless the job is delayed and has its own ticket; UnknownOutcome.
 func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 	status, err := q.Status(ctx, job)
 	for try := 0; err == nil && !status.Ended(); try++ {
@@ -35,12 +35,17 @@ func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 		if err := sleep.For(ctx, time.Duration(try)*cancelPause); err != nil {
 			return status, err
 		}
-		if err := q.cancelOnce(ctx, &status); err != nil && !errors.Is(err, protocol.UnknownOutcome) {
-			return status, err
+		failed := q.cancelOnce(ctx, &status, job.lookup.ID)
+		missing := errors.Is(failed, protocol.UnknownJob) // another request may have cancelled it
+		if failed != nil && !missing && !errors.Is(failed, protocol.UnknownOutcome) {
+			return status, failed
 		}
 		job = job.InPartition(status.Partition).InTopic(status.TopicID)
 		job.lookup.Offset, job.lookup.Ticket = status.Offset, status.Ticket
 		status, err = q.Status(ctx, job)
+		if missing && err == nil && !status.Ended() {
+			return status, failed
+		}
 		if code, _ := errors.AsType[protocol.Code](err); code.Retriable() { // such a code would promise that nothing was done
 			err = &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the job may be cancelled: " + err.Error(), Hint: "cancel it again"}
 		}
@@ -48,7 +53,7 @@ func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 	return status, err
 }
 
-func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus) error {
+func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus, id string) error {
 	topic, name := q.cfg.Topic, q.cfg.Spec.Name
 	op := protocol.OpMessageCancel
 	if s.State == protocol.StateDelayed {
@@ -64,14 +69,26 @@ func (q *Queue) cancelOnce(ctx context.Context, s *JobStatus) error {
 	if op == protocol.OpMessageCancel {
 		return q.c.Ask(ctx, op, topic, &jobwire.Selection{Partition: s.Partition, Name: name, Offsets: []uint64{s.Offset}}, nil)
 	}
+	var unsupported error
+	if id != "" {
+		one := protocol.ScheduleTicket{Partition: s.Partition, Index: s.Ticket, Due: jobwire.HashID([]byte(id))}
+		_, err := q.c.reschedule(ctx, op, protocol.CancelOne, topic, one)
+		if !errors.Is(err, protocol.Unsupported) {
+			return err
+		}
+		unsupported = err
+	}
 	var list protocol.ScheduleListReply
 	err = q.c.Ask(ctx, protocol.OpScheduleList, topic, &protocol.ScheduleList{Partition: s.Partition, After: s.Ticket - 1, Limit: 1}, &list)
 	if err != nil || len(list.Items) == 0 || list.Items[0].Index != s.Ticket {
 		return err
 	}
 	if n := list.Items[0].Records; n > 1 {
+		if unsupported != nil {
+			return unsupported
+		}
 		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%d delayed messages share the job's ticket", n),
-			Hint: "cancel it when it is due, or all of them with millrace delay cancel"}
+			Hint: "name it by its ID, or cancel all of them with millrace delay cancel"}
 	}
 	_, err = q.c.CancelScheduled(ctx, topic, s.Partition, s.Ticket)
 	return err

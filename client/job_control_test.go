@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -14,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 func controlledQueue(t testing.TB, c *client.Client, topic string, options ...client.QueueOption) *client.Queue {
@@ -43,24 +46,25 @@ func TestSmallTenantKeepsItsTurnAfterAFailover(t *testing.T) {
 			_, err := c.EnsureTopic(t.Context(), "t", client.TopicPartitions(partitions))
 			require.NoError(t, err)
 			publishForTenants(t, c, "t", 0, 25, 40)
-			publishForTenants(t, c, "t", 25, 26, 4)
-			since, small, all := map[uint32]int{}, 0, 0
+			publishForTenants(t, c, "t", 25, 26, 8)
+			since, small := 0, 0
 			for d, err := range controlledQueue(t, c, "t", client.Fair(), client.Prefetch(1)).Deliveries(t.Context()) {
 				require.NoError(t, err)
-				since[d.Partition]++
-				all++
+				since++
 				if string(d.Key) == "25" {
-					t.Logf("%d partitions: delivery %d", partitions, all)
-					require.LessOrEqual(t, since[d.Partition], 26)
-					clear(since)
+					if partitions == 1 || small < 2 || small > 4 { // other partitions deliver during the elections
+						require.LessOrEqual(t, since, 26, "job %d", small)
+					}
+					since = 0
 					small++
 					if small == 2 {
 						cluster.Settle()
 						cluster.Leader("t", d.Partition).Kill()
+						testenv.Sleep(10 * time.Second)
 					}
 				}
 				require.NoError(t, d.Ack(t.Context()))
-				if small == 4 {
+				if small == 8 {
 					break
 				}
 			}
@@ -104,20 +108,160 @@ func TestCancelTellsOneHandlerOfASharedLease(t *testing.T) {
 	})
 }
 
+func requireState(t *testing.T, q *client.Queue, job client.Job, want protocol.MessageState) {
+	t.Helper()
+	s, err := q.Status(t.Context(), job)
+	require.NoError(t, err)
+	require.Equal(t, want, s.State)
+}
+
+// createQueue creates the queue q of the topic t, with these settings turned on.
+func createQueue(t *testing.T, c *client.Client, settings ...protocol.SettingID) *client.Queue {
+	spec := protocol.SubscriptionSpec{Name: "q", From: protocol.Start}
+	for _, id := range settings {
+		spec.Settings = append(spec.Settings, protocol.Setting{ID: id, Value: 1})
+	}
+	_, err := c.CreateSubscription(t.Context(), "t", spec, false)
+	require.NoError(t, err)
+	return controlledQueue(t, c, "t")
+}
+
+// workOff acks the jobs that arrive within five seconds, and returns their values.
+func workOff(t *testing.T, q *client.Queue) (values []string) {
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	time.AfterFunc(5*time.Second, stop)
+	require.NoError(t, q.Work(ctx, 1, func(_ context.Context, d *client.Delivery) error {
+		values = append(values, string(d.Value))
+		return nil
+	}))
+	return values
+}
+
+func publishTogether(t *testing.T, c *client.Client, messages ...client.Message) {
+	p, err := c.NewProducer(client.ShareTickets(), client.Linger(time.Second))
+	require.NoError(t, err)
+	for _, m := range messages {
+		m.Topic = "t"
+		require.NoError(t, p.Async(m, nil))
+	}
+	require.NoError(t, p.Close(t.Context()))
+}
+
 func TestCancelSparesTheOtherJobsOfATicket(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c := testenv.Start(t).Client()
-		_, err := c.CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q", From: protocol.Start}, false)
-		require.NoError(t, err)
-		p, err := c.NewProducer(client.ShareTickets(), client.Linger(time.Second))
-		require.NoError(t, err)
-		due := time.Now().Add(time.Hour)
-		for _, id := range []string{"a", "b"} {
-			require.NoError(t, p.Async(client.Message{Topic: "t", ID: id, Value: []byte(id), DeliverAt: due}, nil))
+		cluster := clustertest.Start(t)
+		c, ctx := cluster.Client(), t.Context()
+		q := createQueue(t, c)
+		var batch []client.Message
+		for _, id := range []string{"a", "b", "c"} {
+			batch = append(batch, client.Message{ID: id, Value: []byte(id), DeliverAt: time.Now().Add(time.Hour)})
 		}
-		require.NoError(t, p.Close(t.Context()))
-		_, err = controlledQueue(t, c, "t").Cancel(t.Context(), client.JobWithID("b"))
-		require.ErrorContains(t, err, "2 delayed messages share")
+		publishTogether(t, c, batch...)
+		s, err := q.Status(ctx, client.JobWithID("b"))
+		require.NoError(t, err)
+		ticket := client.JobWithTicket(0, s.Ticket)
+		_, err = q.Cancel(ctx, ticket)
+		require.ErrorContains(t, err, "3 delayed messages share")
+
+		ended := make(chan string, 1)
+		go func() {
+			s, err := q.Wait(ctx, client.JobWithID("b"))
+			ended <- fmt.Sprint(s.State, err)
+		}()
+		testenv.Sleep(time.Second)
+		for _, id := range []string{"b", "a", "b"} {
+			s, err := q.Cancel(ctx, client.JobWithID(id))
+			require.NoError(t, err)
+			require.Equal(t, protocol.StateCancelled, s.State)
+		}
+		testenv.Sleep(time.Second)
+		require.Len(t, ended, 1)
+		require.Equal(t, "cancelled <nil>", <-ended)
+		_, err = q.Cancel(ctx, ticket.WithID("another"))
+		require.ErrorIs(t, err, protocol.UnknownJob)
+
+		cluster.Leader("t", 0).Kill()
+		cluster.Leader("t", 0)
+		requireState(t, q, ticket.WithID("b"), protocol.StateCancelled)
+		requireState(t, q, ticket.WithID("c"), protocol.StateDelayed)
+		_, err = c.FireScheduled(ctx, "t", 0, s.Ticket)
+		require.NoError(t, err)
+		require.Equal(t, []string{"c"}, workOff(t, q))
+		requireState(t, q, client.JobWithID("b"), protocol.StateCancelled)
+		requireState(t, q, client.JobWithID("c"), protocol.StateAcked)
+
+		publishTogether(t, c, client.Message{ID: "alone", Value: []byte("v"), DeliverAt: batch[0].DeliverAt})
+		s, err = q.Cancel(ctx, client.JobWithID("alone"))
+		require.NoError(t, err)
+		require.Equal(t, protocol.StateCancelled, s.State)
+	})
+}
+
+func TestLatestRunsTheLastChangeDespiteDelaysAndAFailover(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		cluster := clustertest.Start(t)
+		c := cluster.Client()
+		q := createQueue(t, c, protocol.SettingLatest)
+		change := func(value string, due time.Time) client.Message {
+			return client.Message{Key: []byte(value[:1]), Value: []byte(value), DeliverAt: due}
+		}
+		now, later := time.Time{}, time.Now().Add(3*time.Second)
+		publishTogether(t, c, change("a1", later), change("b1", now), change("b2", later), change("c0", now))
+		large := slices.Repeat([]client.Message{change("c"+strings.Repeat("1", 500), now)}, 200) // it is read in excerpts
+		publishTogether(t, c, append(large, change("c2", now), change("a2", now), change("b3", later))...)
+		testenv.Sleep(4 * time.Second)
+		for d, err := range controlledQueue(t, c, "t", client.Prefetch(1)).Deliveries(t.Context()) {
+			require.NoError(t, err)
+			require.Equal(t, "c2", string(d.Value))
+			require.NoError(t, d.Ack(t.Context()))
+			break
+		}
+		cluster.Settle()
+		cluster.Leader("t", 0).Kill()
+		cluster.Leader("t", 0)
+		require.Equal(t, []string{"a2", "a1", "b3"}, workOff(t, q))
+	})
+}
+
+func TestRetainWithoutAlterKeepsJobsOnFollowers(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		cluster := clustertest.Start(t, clustertest.WithAuth(t))
+		root, ctx := cluster.Client(client.User("root", "secret")), t.Context()
+		for _, topic := range []string{"t", "plain"} {
+			_, err := root.EnsureTopic(ctx, topic, client.TopicRetention(time.Second))
+			require.NoError(t, err)
+		}
+		_, err := root.PutUser(ctx, "app", access.UserChange{New: true, Password: new("app's")})
+		require.NoError(t, err)
+		for _, rule := range []access.Rule{
+			{Name: "app", Resource: access.ResourceTopic, Pattern: "t", Rights: access.RightsOf(protocol.RightRead)},
+			{Name: "app", Resource: access.ResourceGroup, Match: access.MatchPrefix, Rights: access.RightsOf(protocol.RightRead, protocol.RightCreate)},
+		} {
+			require.NoError(t, root.PutRule(ctx, rule))
+		}
+		q := createQueue(t, cluster.Client(client.User("app", "app's")), protocol.SettingRetain)
+		awaitRemoval := func(topic string, end uint64) {
+			for range 60 {
+				testenv.Sleep(5 * time.Second)
+				found, err := cluster.Leader(topic, 0).Broker.Topic(topic)
+				require.NoError(t, err)
+				if found.Partitions()[0].Start() == end {
+					return
+				}
+			}
+			t.Fatalf("retention kept the messages of %s", topic)
+		}
+		publishForTenants(t, root, "t", 0, 1, 3)
+		publishForTenants(t, root, "plain", 0, 1, 1)
+		awaitRemoval("plain", 1)
+		cluster.Leader("t", 0).Kill()
+		publishForTenants(t, root, "plain", 0, 1, 1)
+		awaitRemoval("plain", 2)
+		_, err = q.Cancel(ctx, client.JobAt(0, 0))
+		require.ErrorIs(t, err, protocol.Denied)
+		require.Len(t, workOff(t, q), 3)
+		awaitRemoval("t", 3)
 	})
 }
 
@@ -167,4 +311,34 @@ func BenchmarkFairQueue(b *testing.B) {
 	}
 	b.ReportMetric(float64(b.N*tenants*each)/plain.Seconds(), "plain-jobs/s")
 	b.ReportMetric(plain.Seconds()/fair.Seconds(), "fair/plain")
+}
+
+func TestConcurrentHandlersShareTwelvePartitionsAmongKeys(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const keys, rounds = 26, 20
+		c := testenv.Start(t).Client()
+		_, err := c.EnsureTopic(t.Context(), "t", client.TopicPartitions(12))
+		require.NoError(t, err)
+		publishForTenants(t, c, "t", 0, keys, 2*rounds)
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		started := make(chan string, keys*rounds)
+		require.NoError(t, controlledQueue(t, c, "t", client.Fair()).Work(ctx, 8, func(_ context.Context, d *client.Delivery) error {
+			select {
+			case started <- string(d.Key):
+				time.Sleep(20 * time.Millisecond)
+			default:
+				stop()
+			}
+			return nil
+		}))
+		counts := map[string]int{}
+		for range keys * rounds {
+			counts[<-started]++
+		}
+		t.Log(counts)
+		for key := range keys {
+			require.InDelta(t, rounds, counts[fmt.Sprint(key)], 4)
+		}
+	})
 }

@@ -73,6 +73,7 @@ const (
 	PoolStrict                        // the subscription has strict lanes
 	PoolTurn                          // other consumers were not notified: send a request or CreditCancel
 	PoolSuspect                       // the request met a message that needs CreditSuspect
+	PoolFair                          // each count has the waiting keys in its high 16 bits, and the messages in its low 16
 )
 
 // PoolStatus tells a pool subscription how many messages of each lane it could lease, highest lane first. The numbers

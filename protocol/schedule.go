@@ -16,7 +16,7 @@ const AckTicket uint8 = 1
 type ScheduleTicket struct {
 	Partition uint32
 	Index     uint64
-	Due       uint64 // ns since 1970 for SCHEDULE_MOVE; otherwise 0
+	Due       uint64 // ns since 1970 for SCHEDULE_MOVE; otherwise 0, except with CancelOne
 }
 
 // AppendTo appends the message to dst.

@@ -13,9 +13,9 @@ const maxQuietPeriods = 10
 
 // noteArrival records a message that was just set aside in a queue with Config.Latest.
 func (t *turns) noteArrival(g *leaseCall, k *keyState, hash, offset uint64) {
-	at, redriven := g.now, false
+	at, published := g.now, uint64(1)
 	if g.Arrival != nil {
-		at, redriven = g.Arrival(offset)
+		at, published = g.Arrival(offset)
 		at = min(at, g.now) // another leader's clock may have been ahead
 	}
 	alone := len(k.waitLists) == 1 && len(k.waitLists[0].waiting()) == 1
@@ -23,8 +23,9 @@ func (t *turns) noteArrival(g *leaseCall, k *keyState, hash, offset uint64) {
 		k.since, k.last = at, at
 	}
 	k.since, k.last = min(k.since, at), max(k.last, at)
-	if !redriven {
-		k.newest = max(k.newest, offset)
+	// Offsets alone would let an old change that was delayed or redriven replace the last one.
+	if published > k.published || published != 0 && published == k.published && offset > k.newest {
+		k.newest, k.published = offset, published
 	}
 	if !alone || offset < k.newest {
 		t.outdated = append(t.outdated, hash)

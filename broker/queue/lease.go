@@ -25,9 +25,10 @@ type LeaseRequest struct {
 	Fresh func(offset uint64) (end uint64, expireAt int64)
 	// Key returns the hash of a message's key. It is called only if UsesKeys; nil = no message has a key.
 	Key func(offset uint64) (hash uint64, keyed bool)
-	// Arrival returns when a message was appended, in ns since 1970, and whether it is a copy of an old one, which
-	// replaces no other. It is called only with Config.Latest, right after Key; nil = now, and none is a copy.
-	Arrival func(offset uint64) (at int64, redriven bool)
+	// Arrival returns when a message was appended, in ns since 1970, and the log index at which it was published,
+	// which for a delayed message is its ticket. The index of a redriven message is 0: it replaces no other.
+	// It is called only with Config.Latest, right after Key; nil = now, and in the order of the offsets.
+	Arrival func(offset uint64) (at int64, published uint64)
 
 	// Ascending leases in offset order from From on, whatever the lanes. It is ignored if UsesKeys.
 	Ascending bool

@@ -32,6 +32,7 @@ type keyState struct {
 
 	// With Config.Latest. Times are ns since 1970.
 	newest      uint64 // the message that replaces the older ones
+	published   uint64 // its index from LeaseRequest.Arrival
 	since, last int64  // when the first and the last of the messages arrived that have waited without a break
 }
 

@@ -42,6 +42,18 @@ func (q *Queue) turns() *turns {
 	return q.ordered.turns
 }
 
+// FairKeys returns how many keys of each lane wait for their turn, as far as leasing has found them, and whether the
+// queue has Config.Fair.
+func (q *Queue) FairKeys() (keys [protocol.Lanes]int, fair bool) {
+	if !q.c.Fair {
+		return keys, false
+	}
+	for l, lists := range q.turns().ready {
+		keys[l] = len(lists)
+	}
+	return keys, true
+}
+
 // room returns how many more messages of k may be leased.
 func (t *turns) room(k *keyState) int {
 	if t.limit == 0 {

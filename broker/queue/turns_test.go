@@ -35,8 +35,13 @@ func (q *keyedQueue) publish(keys ...uint64) {
 
 func (q *keyedQueue) request(n int) LeaseRequest {
 	return LeaseRequest{Consumer: 1, Credit: n,
-		Key:     func(o uint64) (uint64, bool) { return q.keys[o], q.keys[o] != 0 },
-		Arrival: func(o uint64) (int64, bool) { return q.times[o], q.redriven[o] }}
+		Key: func(o uint64) (uint64, bool) { return q.keys[o], q.keys[o] != 0 },
+		Arrival: func(o uint64) (int64, uint64) {
+			if q.redriven[o] {
+				return q.times[o], 0
+			}
+			return q.times[o], 1 + o/2
+		}}
 }
 
 func (q *keyedQueue) take(n int) (offsets []uint64) {

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -30,6 +31,7 @@ import (
 type pool struct {
 	on        bool // the connection has protocol.FeaturePool; otherwise each partition has a fixed share of credit
 	strict    bool
+	fair      bool  // rounds chooses the partition, instead of next
 	blocked   bool  // no request is possible until the next status
 	requested int   // credit of unanswered requests
 	immediate int   // unanswered immediate requests
@@ -39,8 +41,9 @@ type pool struct {
 	turns     []*queuePart
 	probes    []*queuePart // partitions whose ready counts need refreshing
 
-	next  [protocol.Lanes]int // per lane, the partition to try first
-	lanes lanes.Scheduler
+	next   [protocol.Lanes]int // per lane, the partition to try first
+	lanes  lanes.Scheduler
+	rounds lanes.Rounds
 }
 
 // poolPart is the pool's state for one partition on the current connection.
@@ -143,9 +146,11 @@ func (c *consumer) choose() (*queuePart, request) {
 	if room := c.room(w.size); room <= 0 || c.ready.Len() > 0 && room < (w.size-w.workers)/2 {
 		return nil, request{}
 	}
-	p, lane, alone := c.parts[0], protocol.Lanes, true
+	p, lane, most := c.parts[0], protocol.Lanes, math.MaxInt
+	alone := true
 	if len(c.parts) > 1 {
-		p, lane, alone = c.pick()
+		lane, alone = c.pickLane()
+		p, most = c.pickPartition(lane)
 	}
 	if o.blocked = p == nil || p.asking; o.blocked {
 		return nil, request{}
@@ -173,7 +178,7 @@ func (c *consumer) choose() (*queuePart, request) {
 	if lane == protocol.Lanes || r.n <= 0 {
 		return p, r
 	}
-	r.n = min(r.n, int(p.ready[lane]))
+	r.n = min(r.n, int(p.ready[lane]), most)
 	if !alone && !o.strict {
 		r.n = min(r.n, lanes.Share(lane, w.size))
 	}
@@ -181,13 +186,15 @@ func (c *consumer) choose() (*queuePart, request) {
 	p.ready[lane] -= uint32(r.n)
 	o.next[lane] = int(p.number) + 1
 	o.lanes.Charge(lane, r.n)
+	if o.fair {
+		o.rounds.Charge(lane, int(p.number), r.n)
+	}
 	return p, r
 }
 
-// pick returns the lane whose turn it is and the next partition that can be asked for it, nil if there is none. alone
-// reports that no other lane has messages. With strict lanes a lane also keeps its turn while a request for it is
-// unanswered, since that answer could be overtaken. The caller holds mu.
-func (c *consumer) pick() (_ *queuePart, lane protocol.Lane, alone bool) {
+// pickLane returns the lane whose turn it is. alone reports that no other lane has messages. With strict lanes a lane
+// also keeps its turn while a request for it is unanswered, since that answer could be overtaken. The caller holds mu.
+func (c *consumer) pickLane() (lane protocol.Lane, alone bool) {
 	o := &c.pool
 	var present [protocol.Lanes + 1]bool
 	for _, p := range c.parts {
@@ -198,13 +205,31 @@ func (c *consumer) pick() (_ *queuePart, lane protocol.Lane, alone bool) {
 			present[p.request.lane] = true
 		}
 	}
-	lane, alone = o.lanes.Pick([protocol.Lanes]bool(present[:]), o.strict)
-	for i := 0; lane < protocol.Lanes && i < len(c.parts); i++ {
+	return o.lanes.Pick([protocol.Lanes]bool(present[:]), o.strict)
+}
+
+// pickPartition returns the next partition that can be asked for a lane, nil if there is none, and for how many
+// messages at most. The caller holds mu.
+func (c *consumer) pickPartition(lane protocol.Lane) (*queuePart, int) {
+	o := &c.pool
+	if lane == protocol.Lanes {
+		return nil, 0
+	}
+	if o.fair {
+		i, most := o.rounds.Pick(lane, len(c.parts), c.window.size, func(i int) (ready, busy bool) {
+			return c.parts[i].ready[lane] > 0, c.parts[i].asking
+		})
+		if most == 0 {
+			return nil, 0
+		}
+		return c.parts[i], most
+	}
+	for i := range c.parts {
 		if p := c.parts[(o.next[lane]+i)%len(c.parts)]; p.ready[lane] > 0 && !p.asking {
-			return p, lane, alone
+			return p, math.MaxInt
 		}
 	}
-	return nil, lane, alone
+	return nil, 0
 }
 
 // ask records r as the request of p, and appends its CREDIT to list. The caller holds mu.
@@ -237,6 +262,10 @@ func (c *consumer) handleStatus(pc *wire.Piece) error {
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("unexpected pool status for subscription %d", pc.Sub)}
 	}
 	p.ready, p.statusAt = m.Ready, c.now()
+	o.fair = m.Flags&protocol.PoolFair != 0
+	if o.fair {
+		p.ready = o.rounds.Report(int(p.number), &m)
+	}
 	o.strict, o.blocked = m.Flags&protocol.PoolStrict != 0, false
 	if m.Flags&protocol.PoolTurn != 0 && !slices.Contains(o.turns, p) {
 		o.turns = append(o.turns, p)

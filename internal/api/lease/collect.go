@@ -38,6 +38,7 @@ type collector struct {
 	grown      <-chan struct{} // closed when the topic has more
 	unanswered int             // partitions that are asking
 	strict     bool
+	fair       bool
 	visibility time.Duration // the queue's setting
 
 	taken   []Receipt
@@ -163,8 +164,8 @@ func (c *collector) fill(ctx context.Context) (contended bool, err error) {
 				return false, err
 			}
 		}
-		p, lane, alone := c.turns.pick(c.parts, c.strict)
-		switch {
+		next := c.turns.pick(c)
+		switch p := next.part; {
 		case p == nil: // a receive waits for missing leaders only if it has found no message
 			opened := false
 			if opened, err = c.open(ctx, led); !opened && len(c.taken) == 0 && !c.LedOnly {
@@ -174,24 +175,22 @@ func (c *collector) fill(ctx context.Context) (contended bool, err error) {
 				return false, err
 			}
 		case !p.opened:
-			if _, err = c.open(ctx, func(other *part) bool { return other == p }); err == nil && (p.lanes.has(lane) || p.unknown) {
-				contended, err = c.lease(ctx, p, lane, alone)
+			if _, err = c.open(ctx, func(other *part) bool { return other == p }); err == nil && (p.lanes.has(next.lane) || p.unknown) {
+				contended, err = c.lease(ctx, next)
 			}
 		default:
-			contended, err = c.lease(ctx, p, lane, alone)
+			contended, err = c.lease(ctx, next)
 		}
 	}
 	return contended, err
 }
 
 // lease takes the turn of a partition in a lane. The only partition of a queue chooses the lane itself.
-func (c *collector) lease(ctx context.Context, p *part, lane protocol.Lane, alone bool) (contended bool, err error) {
-	n, flags, before := c.missing(), uint32(0), len(c.taken)
+func (c *collector) lease(ctx context.Context, next turn) (contended bool, err error) {
+	p, lane := next.part, next.lane
+	n, flags, before := min(next.n, c.missing()), uint32(0), len(c.taken)
 	if len(c.parts) > 1 {
 		flags = lanes.Only(lane)
-		if !alone && !c.strict {
-			n = min(n, lanes.Share(lane, c.Max))
-		}
 	}
 	defer func() { c.turns.charge(lane, len(c.taken)-before) }()
 	c.ask(p, n, flags|protocol.CreditPrefetch)
@@ -199,7 +198,7 @@ func (c *collector) lease(ctx context.Context, p *part, lane protocol.Lane, alon
 		return false, err
 	}
 	if len(c.taken) > 0 { // the next receive begins with the last attempt
-		c.turns.putBack(p, lane)
+		c.turns.putBack(next)
 		c.closed = true
 		return false, nil
 	}
@@ -342,6 +341,10 @@ func (c *collector) take(arrived []native.Delivery) {
 		case p.failed:
 		case d.Flags&protocol.DeliverStatus != 0:
 			p.lanes, p.unknown, c.strict = 0, false, d.Status.Flags&protocol.PoolStrict != 0
+			c.fair = d.Status.Flags&protocol.PoolFair != 0
+			if c.fair {
+				c.turns.report(p, &d.Status)
+			}
 			for l, n := range d.Status.Ready {
 				p.lanes |= laneSet(min(n, 1)) << l
 			}

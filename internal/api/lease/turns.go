@@ -21,6 +21,7 @@ func (s laneSet) has(l protocol.Lane) bool { return s>>l&1 != 0 }
 type turns struct {
 	mu        sync.Mutex
 	lanes     lanes.Scheduler
+	rounds    lanes.Rounds        // replaces next in a fair queue
 	next      [protocol.Lanes]int // the partition that is tried first
 	survey    int                 // the partition that reports next
 	hints     []laneSet           // by partition
@@ -64,9 +65,24 @@ func (t *turns) end(parts []part) {
 	}
 }
 
-// pick returns the lane whose turn it is and the next partition that has it, or nil if nothing is ready. alone reports
-// that no other lane has messages.
-func (t *turns) pick(parts []part, strict bool) (_ *part, lane protocol.Lane, alone bool) {
+// turn is a request that a receive should make.
+type turn struct {
+	part    *part // nil = nothing is ready
+	lane    protocol.Lane
+	n       int  // messages
+	inRound bool // it was charged to rounds
+}
+
+// report records the keys of a fair queue's partition.
+func (t *turns) report(p *part, status *protocol.PoolStatus) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.rounds.Report(int(p.number), status)
+}
+
+// pick chooses the lane whose turn it is and the next partition that has it.
+func (t *turns) pick(c *collector) turn {
+	parts, n := c.parts, c.missing()
 	var present [protocol.Lanes]bool
 	for i := range parts {
 		for l := range protocol.Lanes {
@@ -75,16 +91,28 @@ func (t *turns) pick(parts []part, strict bool) (_ *part, lane protocol.Lane, al
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if lane, alone = t.lanes.Pick(present, strict); lane == protocol.Lanes {
+	lane, alone := t.lanes.Pick(present, c.strict)
+	if lane == protocol.Lanes {
 		lane = protocol.LaneNormal
+	}
+	if len(parts) > 1 && !alone && !c.strict {
+		n = min(n, lanes.Share(lane, c.Max))
+	}
+	if c.fair {
+		i, most := t.rounds.Pick(lane, len(parts), c.Max, func(i int) (ready, busy bool) { return parts[i].lanes.has(lane), false })
+		if most > 0 {
+			n = min(n, most)
+			t.rounds.Charge(lane, i, n) // at once, so that concurrent receives do not take the same turn
+			return turn{part: &parts[i], lane: lane, n: n, inRound: true}
+		}
 	}
 	for i := range parts {
 		if p := &parts[(t.next[lane]+i)%len(parts)]; p.lanes.has(lane) || p.unknown {
 			t.next[lane] = int(p.number) + 1
-			return p, lane, alone
+			return turn{part: p, lane: lane, n: n}
 		}
 	}
-	return nil, lane, alone
+	return turn{}
 }
 
 // charge counts n messages of a lane.
@@ -94,11 +122,14 @@ func (t *turns) charge(lane protocol.Lane, n int) {
 	t.lanes.Charge(lane, n)
 }
 
-// putBack makes p the next partition of a lane again.
-func (t *turns) putBack(p *part, lane protocol.Lane) {
+// putBack makes the partition of a turn the next of its lane again.
+func (t *turns) putBack(last turn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.next[lane] = int(p.number)
+	t.next[last.lane] = int(last.part.number)
+	if last.inRound {
+		t.rounds.Charge(last.lane, int(last.part.number), -1)
+	}
 }
 
 // claimSuspect returns 0 if a suspect may be requested now, and otherwise how long it is until the next one may.

@@ -133,6 +133,7 @@ func (j *jobSearch) findOffset(ctx context.Context) error {
 		return err
 	case waiting:
 		j.State, j.At = protocol.StateDelayed, uint64(ticket.Due)
+		j.checkStillDelayed(ticket)
 		return nil
 	}
 	return j.followTicket(ctx, ranges)
@@ -197,6 +198,10 @@ func (j *jobSearch) endsTicket(f protocol.Frame) (bool, error) {
 			j.Offset = records.Record.Offset
 			return true, nil
 		}
+	}
+	if records.Err() == nil && f.Live() == f.Header().RecordCount() && j.wasInBatch() { // CancelOne removed it, not compaction
+		j.State, j.decided = protocol.StateCancelled, f.Index()
+		return true, nil
 	}
 	return false, records.Err()
 }

@@ -28,14 +28,17 @@ func (q *queueState) keys(log *storage.Log) func(uint64) (uint64, bool) {
 }
 
 // arrivals returns queue.LeaseRequest.Arrival; nil without the setting latest.
-func (q *queueState) arrivals(log *storage.Log) func(uint64) (int64, bool) {
+func (q *queueState) arrivals(log *storage.Log) func(uint64) (int64, uint64) {
 	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
 		return nil
 	}
 	c := recordCursor{reader: q.part.state.reader(log)}
-	return func(offset uint64) (int64, bool) {
-		_, redrives := deadheader.CutRedriven(c.at(offset).Headers)
-		return c.appended, redrives > 0
+	return func(offset uint64) (int64, uint64) {
+		record := c.at(offset)
+		if _, redrives := deadheader.CutRedriven(record.Headers); redrives > 0 || record.Key == nil { // without a key, the read failed
+			return c.appended, 0
+		}
+		return c.appended, c.published
 	}
 }
 
@@ -52,6 +55,7 @@ type recordCursor struct {
 	first     *byte  // of the frame that records reads; others use the reader too, which may move the frame
 	base, end uint64 // the frame's offsets
 	appended  int64  // the frame's time, ns since 1970
+	published uint64 // see publishedAt
 }
 
 // at returns a record that is valid until the next read. It is empty if it cannot be read, which delivery reports.
@@ -65,6 +69,7 @@ func (c *recordCursor) at(offset uint64) protocol.Record {
 	if c.first != &f[0] || base != c.base || end != c.end || offset < rec.Offset+uint64(rec.Span) {
 		c.records, c.appended = protocol.Records(f), int64(f.Header().Timestamp())
 		c.first, c.base, c.end = &f[0], base, end
+		c.published = publishedAt(f)
 	}
 	for c.records.Next() {
 		if offset >= rec.Offset && offset < rec.Offset+uint64(rec.Span) {
@@ -72,6 +77,15 @@ func (c *recordCursor) at(offset uint64) protocol.Record {
 		}
 	}
 	return protocol.Record{}
+}
+
+// publishedAt returns the index at which a frame's messages first entered the log, or 0 if they were redriven.
+func publishedAt(f protocol.Frame) uint64 {
+	prelude := f.Prelude()
+	if _, redriven := prelude.RedrivenTo(); redriven {
+		return 0
+	}
+	return protocol.TicketOf(f)
 }
 
 // lockKeys tells a restored queue which keys its unsettled messages hold. state.mu is held.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/message/lanes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -210,6 +211,9 @@ func (pc *PoolConsumer) describe(status *protocol.PoolStatus, ready *[protocol.L
 		}
 		status.Ready[l] = uint32(min(ready[l], math.MaxUint32))
 		total += ready[l]
+	}
+	if keys, fair := pc.consumer.queue.machine.FairKeys(); fair {
+		lanes.PackKeys(status, keys)
 	}
 	if met&queue.MetLastAttempt != 0 {
 		status.Flags |= protocol.PoolLastAttempt

@@ -16,7 +16,7 @@ func (c *call) ticketPartition(m *protocol.ScheduleTicket) (*broker.Partition, e
 	switch moves := c.opcode == protocol.OpScheduleMove; {
 	case m.Index == 0:
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "ticket without an index"}
-	case !moves && m.Due != 0:
+	case !moves && m.Due != 0 && c.flags&protocol.CancelOne == 0:
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: c.opcode.String() + " with a time"}
 	case moves && (m.Due == 0 || m.Due > math.MaxInt64):
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "due is not a time after 1970", Actual: m.Due, Limit: math.MaxInt64, Setting: "due"}
@@ -28,6 +28,9 @@ var _ = serve(protocol.OpScheduleCancel, func(c *call, m *protocol.ScheduleTicke
 	p, err := c.ticketPartition(m)
 	if err != nil {
 		return nil, err
+	}
+	if c.flags&protocol.CancelOne != 0 {
+		return c.cancelOne(p, m)
 	}
 	cancel := p.CancelScheduled
 	if c.flags&protocol.CancelFreeIDs != 0 {
@@ -42,6 +45,21 @@ var _ = serve(protocol.OpScheduleCancel, func(c *call, m *protocol.ScheduleTicke
 	}
 	return &protocol.ScheduleReply{Done: done}, nil
 })
+
+// cancelOne serves SCHEDULE_CANCEL with protocol.CancelOne.
+func (c *call) cancelOne(p *broker.Partition, m *protocol.ScheduleTicket) (Reply, error) {
+	if c.flags&protocol.CancelFreeIDs != 0 {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "the flags one and freeIDs cannot be combined"}
+	}
+	if err := c.RequireLevel(meta.LevelJobControl); err != nil {
+		return nil, err
+	}
+	done, err := partition.CancelOne(c.ctx, partition.Core(p), m.Index, m.Due)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return &protocol.ScheduleReply{Done: done}, nil
+}
 
 // scheduleMove serves SCHEDULE_MOVE, and SCHEDULE_FIRE_NOW as a move to time zero.
 func (c *call) scheduleMove(m *protocol.ScheduleTicket) (Reply, error) {

@@ -3,6 +3,8 @@ package jobwire
 import (
 	"encoding/binary"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -105,3 +107,6 @@ func (m *Findings) Decode(src []byte) error {
 	}
 	return f.Done("JOB_LOOKUP reply")
 }
+
+// HashID returns what names a message with protocol.CancelOne.
+func HashID(id []byte) uint64 { return xxhash.Sum64(id) }

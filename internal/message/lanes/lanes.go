@@ -1,5 +1,5 @@
-// Package lanes chooses the priority that a consumer of several partitions asks for next. No broker can choose it,
-// because the partitions may have different leaders.
+// Package lanes chooses the priority that a consumer of several partitions asks for next, and in a fair queue the
+// partition. No broker can choose them, because the partitions may have different leaders.
 package lanes
 
 import (
