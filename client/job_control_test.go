@@ -336,9 +336,8 @@ func TestConcurrentHandlersShareTwelvePartitionsAmongKeys(t *testing.T) {
 		for range keys * rounds {
 			counts[<-started]++
 		}
-		t.Log(counts)
 		for key := range keys {
-			require.InDelta(t, rounds, counts[fmt.Sprint(key)], 4)
+			require.InDelta(t, rounds, counts[fmt.Sprint(key)], 4, "%v", counts)
 		}
 	})
 }

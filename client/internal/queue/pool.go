@@ -29,17 +29,18 @@ import (
 //
 // Ownership: guarded by the consumer's mu.
 type pool struct {
-	on        bool // the connection has protocol.FeaturePool; otherwise each partition has a fixed share of credit
-	strict    bool
-	fair      bool  // rounds chooses the partition, instead of next
-	blocked   bool  // no request is possible until the next status
-	requested int   // credit of unanswered requests
-	immediate int   // unanswered immediate requests
-	unknown   int   // partitions whose first status is due
-	suspect   bool  // a request with protocol.CreditSuspect is unanswered
-	suspectAt int64 // earliest time for the next suspect: the last one's arrival plus lanes.SuspectGap
-	turns     []*queuePart
-	probes    []*queuePart // partitions whose ready counts need refreshing
+	on          bool // the connection has protocol.FeaturePool; otherwise each partition has a fixed share of credit
+	strict      bool
+	fair        bool  // rounds chooses the partition, instead of next
+	waitsInTurn bool  // a timer will clear blocked; see pickFairly
+	blocked     bool  // no request is possible until the next status
+	requested   int   // credit of unanswered requests
+	immediate   int   // unanswered immediate requests
+	unknown     int   // partitions whose first status is due
+	suspect     bool  // a request with protocol.CreditSuspect is unanswered
+	suspectAt   int64 // earliest time for the next suspect: the last one's arrival plus lanes.SuspectGap
+	turns       []*queuePart
+	probes      []*queuePart // partitions whose ready counts need refreshing
 
 	next   [protocol.Lanes]int // per lane, the partition to try first
 	lanes  lanes.Scheduler
@@ -208,7 +209,7 @@ func (c *consumer) pickLane() (lane protocol.Lane, alone bool) {
 	return o.lanes.Pick([protocol.Lanes]bool(present[:]), o.strict)
 }
 
-// pickPartition returns the next partition that can be asked for a lane, nil if there is none, and for how many
+// pickPartition returns the next partition of a lane, nil if there is none, and for how many
 // messages at most. The caller holds mu.
 func (c *consumer) pickPartition(lane protocol.Lane) (*queuePart, int) {
 	o := &c.pool
@@ -216,13 +217,7 @@ func (c *consumer) pickPartition(lane protocol.Lane) (*queuePart, int) {
 		return nil, 0
 	}
 	if o.fair {
-		i, most := o.rounds.Pick(lane, len(c.parts), c.window.size, func(i int) (ready, busy bool) {
-			return c.parts[i].ready[lane] > 0, c.parts[i].asking
-		})
-		if most == 0 {
-			return nil, 0
-		}
-		return c.parts[i], most
+		return c.pickFairly(lane)
 	}
 	for i := range c.parts {
 		if p := c.parts[(o.next[lane]+i)%len(c.parts)]; p.ready[lane] > 0 && !p.asking {

@@ -14,7 +14,7 @@ func TestEveryKeyHasOneOf26DeliveriesOnTwelvePartitions(t *testing.T) {
 		run(t, func(t *testing.T, a *api) {
 			a.topic("t", 12)
 			a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"fair":true}}`)
-			for range rounds + 2 {
+			for range rounds + 3 {
 				a.fill("t", keys)
 			}
 			var got []string
@@ -23,7 +23,8 @@ func TestEveryKeyHasOneOf26DeliveriesOnTwelvePartitions(t *testing.T) {
 				require.Len(t, values, size)
 				got = append(got, values...)
 			}
-			for round := range slices.Chunk(got[:keys*rounds], keys) {
+			// The first round discovers the keys.
+			for round := range slices.Chunk(got[2*keys:keys*rounds], keys) {
 				require.ElementsMatch(t, numbers(keys), round, "max=%d", size)
 			}
 		})

@@ -1,0 +1,37 @@
+package queue
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// turnPatience is how long, beyond two round trips, an unanswered request keeps the turn of its partition.
+const turnPatience = 50 * time.Millisecond
+
+// pickFairly is pickPartition for a fair queue. It may return a partition that has an unanswered request, and the pool
+// then waits. Otherwise workers that become idle together would take one message from each partition, whatever its
+// keys. The caller holds mu.
+func (c *consumer) pickFairly(lane protocol.Lane) (*queuePart, int) {
+	o := &c.pool
+	overdue := c.now() - int64(turnPatience+2*c.window.roundTrip)
+	i, most := o.rounds.Pick(lane, len(c.parts), c.window.size, func(i int) (ready, busy bool) {
+		p := c.parts[i]
+		return p.ready[lane] > 0, p.asking && p.request.sent <= overdue
+	})
+	if most == 0 {
+		return nil, 0
+	}
+	if c.parts[i].asking && !o.waitsInTurn {
+		o.waitsInTurn = true
+		time.AfterFunc(turnPatience, c.pickAgain)
+	}
+	return c.parts[i], most
+}
+
+func (c *consumer) pickAgain() {
+	c.mu.Lock()
+	c.pool.waitsInTurn, c.pool.blocked = false, false
+	c.mu.Unlock()
+	c.refill()
+}
