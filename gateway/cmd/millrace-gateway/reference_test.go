@@ -1,0 +1,85 @@
+package main
+
+import (
+	"fmt"
+	"net"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/protocol/wiretest"
+)
+
+// TestGatewayReferenceIsCurrent builds the page from the program's help and a scrape. With -update it writes the page.
+func TestGatewayReferenceIsCurrent(t *testing.T) {
+	t.Parallel()
+	serve := flagRows(t, "--help")
+	dev := flagRows(t, "dev", "--help")
+	synopsis := strings.Split(usage, "\n\n")[1]
+	const header = "| flag | meaning |\n|---|---|\n"
+
+	page := "# Gateway flags and metrics\n\n" + cli.GeneratedNote +
+		"Start with [running the gateway](../operations/gateway.md). Other pages have its [limits](limits.md#kafka-gateway), " +
+		"the rules for [Kafka](kafka.md) and [SQS](sqs.md), and the flags of the [backup commands](cli.md).\n\n" +
+		"```text\n" + synopsis + "\n```\n\n" +
+		"## Flags\n\n" + header + strings.Join(serve, "") +
+		"\n## Flags of dev\n\n`dev` runs its own broker, so it lacks the flags for connecting to one. It adds or changes these:\n\n" + header
+	for _, row := range dev {
+		if !slices.Contains(serve, row) {
+			page += row
+		}
+	}
+	page += "\n## Metrics\n\n`--http` serves these at `/metrics`. Those of a protocol exist only while its listener is on.\n\n" +
+		"| name | type | labels | meaning |\n|---|---|---|---|\n" + metricRows(t, scrapeEveryFamily(t))
+	wiretest.Golden(t, "../../../docs/reference/gateway.md", page)
+}
+
+func flagRows(t *testing.T, args ...string) (rows []string) {
+	cmd := exec.Command(system.Gateway(t), args...)
+	cmd.Env = []string{} // variables such as MILLRACE_ADDR would change the defaults
+	help, err := cmd.Output()
+	require.NoError(t, err)
+	for _, m := range regexp.MustCompile(`(?m)^  (--.+?)  +(.+)$`).FindAllSubmatch(help, -1) {
+		rows = append(rows, fmt.Sprintf("| `%s` | %s |\n", m[1], m[2]))
+	}
+	return rows
+}
+
+// scrapeEveryFamily asks for a missing topic first, because the error counter has no series until an error occurs.
+func scrapeEveryFamily(t *testing.T) (scrape string) {
+	g := startGateway(t, "dev", "--data", t.TempDir(), "--listen", anyPort, "--api", "off", "--broker-http", "off", "--sqs", anyPort, "--http", anyPort)
+	conn, err := net.Dial("tcp", g.Kafka)
+	require.NoError(t, err)
+	defer conn.Close()
+	request := &kmsg.MetadataRequest{Version: 8, Topics: []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr("missing")}}}
+	_, err = conn.Write(kmsg.NewRequestFormatter().AppendRequest(nil, request, 1))
+	require.NoError(t, err)
+	system.Await(t, "the error to be counted", func() bool {
+		_, scrape = get(t, g.HTTP, "/metrics")
+		return strings.Contains(scrape, "kafka_errors_total{")
+	})
+	return scrape
+}
+
+func metricRows(t *testing.T, scrape string) (rows string) {
+	family := regexp.MustCompile(`# HELP (\w+) (.+)\n# TYPE \w+ (\w+)\n(\w.+)`)
+	label := regexp.MustCompile(`(\w+)="`)
+	families := family.FindAllStringSubmatch(scrape, -1)
+	require.Len(t, families, strings.Count(scrape, "# HELP"), "a family has no series, so its labels are unknown")
+	for _, m := range families {
+		name, help, kind, series := m[1], m[2], m[3], m[4]
+		var labels []string
+		for _, l := range label.FindAllStringSubmatch(series, -1) {
+			labels = append(labels, l[1])
+		}
+		rows += fmt.Sprintf("| `%s` | %s | %s | %s |\n", name, kind, strings.Join(labels, ", "), help)
+	}
+	return rows
+}
