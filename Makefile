@@ -378,7 +378,7 @@ peers-test: build ## Test bin/peers with small workloads on millrace alone
 
 generate: ## Regenerate the reference docs in docs/reference
 	$(GO) generate ./...
-	cd gateway && $(GO) test ./cmd/millrace-gateway -run TestGatewayReferenceIsCurrent -update
+	$(GO) -C gateway test ./cmd/millrace-gateway -count=1 -run TestGatewayReferenceIsCurrent -update
 
 clean: ## Remove build results (never ./data)
 	rm -rf bin dist

@@ -164,18 +164,23 @@ var (
 	notInSlug = regexp.MustCompile(`[^\pL\pN_ -]`)
 )
 
-// TestDocumentLinksResolve checks that each relative link names a file, and each anchor a heading.
-func TestDocumentLinksResolve(t *testing.T) {
-	texts := documents(t)
+// anchorsOf returns "PATH#ANCHOR" for each heading.
+func anchorsOf(texts map[string]string) map[string]bool {
 	anchors := map[string]bool{}
 	for name, text := range texts {
-		texts[name] = fence.ReplaceAllString(text, "")
-		for _, m := range heading.FindAllStringSubmatch(texts[name], -1) {
+		for _, m := range heading.FindAllStringSubmatch(fence.ReplaceAllString(text, ""), -1) {
 			anchors[name+"#"+strings.ReplaceAll(notInSlug.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-")] = true
 		}
 	}
+	return anchors
+}
+
+// TestDocumentLinksResolve checks that each relative link names a file, and each anchor a heading.
+func TestDocumentLinksResolve(t *testing.T) {
+	texts := documents(t)
+	anchors := anchorsOf(texts)
 	for name, text := range texts {
-		for _, m := range link.FindAllStringSubmatch(text, -1) {
+		for _, m := range link.FindAllStringSubmatch(fence.ReplaceAllString(text, ""), -1) {
 			target := name
 			if m[1] != "" {
 				target = filepath.Join(filepath.Dir(name), m[1])
@@ -188,6 +193,46 @@ func TestDocumentLinksResolve(t *testing.T) {
 	}
 }
 
+func TestDocumentsHaveARunbookForEveryAlert(t *testing.T) {
+	anchors := anchorsOf(documents(t))
+	text, err := os.ReadFile("deploy/alerts.yml")
+	require.NoError(t, err)
+	runbook := regexp.MustCompile(`(?m)^ +runbook_url: "https://github\.com/millrace-mq/millrace/blob/main/(docs/operations/.+)"$`)
+	rules := strings.Split(string(text), "- alert: ")[1:]
+	require.NotEmpty(t, rules)
+	for _, rule := range rules {
+		name, _, _ := strings.Cut(rule, "\n")
+		m := runbook.FindStringSubmatch(rule)
+		require.NotNil(t, m, "%s has no runbook_url in docs/operations", name)
+		require.True(t, anchors[m[1]], "%s links to %s, which is not a heading", name, m[1])
+	}
+}
+
+// TestDocumentsThatReleasesNameExist keeps the paths and sections that released programs and deployment files print.
+func TestDocumentsThatReleasesNameExist(t *testing.T) {
+	for _, page := range []string{
+		"cluster", "deployment", "operations", "security",
+		"operations/cluster", "operations/cluster-failures", "operations/deployment", "operations/security",
+	} {
+		require.FileExists(t, "docs/"+page+".md")
+	}
+	anchors := anchorsOf(documents(t))
+	for _, section := range []string{"scraping", "a-full-disk"} {
+		require.True(t, anchors["docs/operations/operations.md#"+section], section)
+	}
+}
+
+// TestOperatorPagesStayShort leaves out the benchmarks, which are mostly generated tables.
+func TestOperatorPagesStayShort(t *testing.T) {
+	words := 0
+	for name, text := range documents(t) {
+		if filepath.Dir(name) == "docs/operations" && filepath.Base(name) != "benchmarks.md" {
+			words += len(strings.Fields(text))
+		}
+	}
+	require.LessOrEqual(t, words, 18_000, "move details to docs/reference")
+}
+
 // TestApplicationPagesStayShort keeps details and history out of the pages that a newcomer reads.
 func TestApplicationPagesStayShort(t *testing.T) {
 	history := regexp.MustCompile(`\b0\.\d+\.0\b|/decisions/`)
@@ -195,7 +240,7 @@ func TestApplicationPagesStayShort(t *testing.T) {
 	for name, text := range documents(t) {
 		if filepath.Dir(name) == "docs/applications" {
 			words += len(strings.Fields(text))
-			require.Empty(t, history.FindString(text), "%s: state the fact in place, or in docs/operations/upgrade.md", name)
+			require.Empty(t, history.FindString(text), "%s: state the fact in place, or in docs/reference/releases.md", name)
 		}
 	}
 	require.LessOrEqual(t, words, 18_000, "move details to docs/reference")

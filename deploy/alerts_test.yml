@@ -60,6 +60,7 @@ tests:
             exp_annotations:
               summary: "a cannot reach 1 of the other nodes"
               action: "Run millrace cluster status for the reason. Do not restart another node until all are back."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-node-is-down"
       - alertname: MillraceClusterLinkCut
         eval_time: 45m
         exp_alerts:
@@ -67,6 +68,7 @@ tests:
             exp_annotations:
               summary: "a reaches 1 of the other nodes only through a third"
               action: "Run millrace cluster status for the link, and repair the network. Do not restart the node that relays."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-cut-link"
       - alertname: MillraceClusterNodeUnfit
         eval_time: 45m
         exp_alerts:
@@ -74,6 +76,7 @@ tests:
             exp_annotations:
               summary: "a has given its leaderships away: its disk is full, stalled or failing, or its clock is wrong"
               action: "Run millrace cluster status for the cause. Do not restart another node until this one is fixed."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-node-is-unable-to-lead"
       - alertname: MillraceClusterNoMetadataLeader
         eval_time: 45m
         exp_alerts:
@@ -81,6 +84,7 @@ tests:
             exp_annotations:
               summary: "a has no metadata leader: consumer groups and changes of topics and users are unavailable"
               action: "Start the stopped nodes, or restore the network between them. Run millrace cluster status to find them."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-node-is-down"
       - alertname: MillraceClusterNoQuorum
         eval_time: 45m
         exp_alerts:
@@ -88,6 +92,7 @@ tests:
             exp_annotations:
               summary: "a: 4 partitions have no quorum"
               action: "Start the stopped nodes with their own data directories. Run millrace cluster status to list the partitions."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-node-is-down"
       - alertname: MillraceClusterUnderReplicated
         eval_time: 45m
         exp_alerts:
@@ -95,6 +100,7 @@ tests:
             exp_annotations:
               summary: "a leads 7 under-replicated partitions"
               action: "Run millrace cluster status to find the replicas. Do not restart another node until they are in sync."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-replica-lags"
       - alertname: MillraceClusterReplicaDamaged
         eval_time: 45m
         exp_alerts:
@@ -102,6 +108,7 @@ tests:
             exp_annotations:
               summary: "a has 2 damaged replicas"
               action: "Run millrace cluster status, which names the damage and says why a rebuild is waiting. Check the node's disk."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#lost-and-damaged-replicas"
       - alertname: MillraceClusterReplicaRebuilt
         eval_time: 45m
         exp_alerts:
@@ -109,6 +116,7 @@ tests:
             exp_annotations:
               summary: "a has rebuilt replicas in the last hour"
               action: "The log names the cause. Check the node's disk, unless its data directory was put back from a copy."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#lost-and-damaged-replicas"
       - alertname: MillraceClusterReplicaLag
         eval_time: 45m
         exp_alerts:
@@ -116,6 +124,7 @@ tests:
             exp_annotations:
               summary: "a: a follower is 20000 frames behind"
               action: "Run millrace cluster status to find the follower, then check its disk and network."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-replica-lags"
       - alertname: MillraceClusterLeadersUnstable
         eval_time: 45m
         exp_alerts:
@@ -123,6 +132,7 @@ tests:
             exp_annotations:
               summary: "a has been taking over leaderships for 30 minutes"
               action: "Unless topics are being created or nodes restarted, check for CPU overload and packet loss, or raise cluster.election_timeout."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#leaders-keep-changing"
       - alertname: MillraceClusterPeerFlapping
         eval_time: 45m
         exp_alerts:
@@ -130,6 +140,7 @@ tests:
             exp_annotations:
               summary: "a repeatedly loses its connections to other nodes"
               action: "Check for restarts, CPU overload and packet loss, or raise cluster.election_timeout."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#leaders-keep-changing"
       - alertname: MillraceClusterPeerRefused
         eval_time: 45m
         exp_alerts:
@@ -137,6 +148,7 @@ tests:
             exp_annotations:
               summary: "a keeps rejecting connections to listen.peer"
               action: "Check the node's log for a wrong secret or certificate, a node of another cluster, or a client that uses the peer port."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-node-is-refused"
       - alertname: MillraceClusterLeadersUnbalanced
         eval_time: 45m
         exp_alerts:
@@ -144,6 +156,7 @@ tests:
             exp_annotations:
               summary: "a leads 90% of its partitions"
               action: "Run millrace cluster status to see whether balancing is off or waiting. Leaders can be moved with millrace cluster transfer."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster.md#balance-the-nodes"
       - alertname: MillraceClusterLeadersUneven
         eval_time: 45m
         exp_alerts:
@@ -151,6 +164,7 @@ tests:
             exp_annotations:
               summary: "a has not evened out the leaders for 30 minutes"
               action: "Run millrace cluster status. Its line on balancing says what the balancer waits for."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster.md#balance-the-nodes"
       - alertname: MillraceClusterReplicasUneven
         eval_time: 45m
         exp_alerts:
@@ -158,6 +172,7 @@ tests:
             exp_annotations:
               summary: "a has started no move for 40 minutes, although the replicas are uneven"
               action: "Run millrace cluster status. Its line on balancing says what the balancer waits for. Large replicas can take longer than this to copy."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster.md#balance-the-nodes"
       - alertname: MillraceClusterMoveStuck
         eval_time: 45m
         exp_alerts:
@@ -165,6 +180,7 @@ tests:
             exp_annotations:
               summary: "a has led 2 moving partitions for 40 minutes"
               action: "Run millrace cluster status twice. If the lag of the new replicas does not fall, start their node or cancel the move; otherwise consider a higher cluster.copy_rate."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-move-or-removal-does-not-finish"
       - alertname: MillraceClusterRebuildBlocked
         eval_time: 45m
         exp_alerts:
@@ -172,6 +188,7 @@ tests:
             exp_annotations:
               summary: "a cannot rebuild 3 damaged replicas"
               action: "Run millrace cluster status for the reason. Do not restart or erase another node."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#lost-and-damaged-replicas"
       - alertname: MillraceClusterRebuildSlow
         eval_time: 45m
         exp_alerts:
@@ -179,6 +196,7 @@ tests:
             exp_annotations:
               summary: "a is still rebuilding 5 replicas after 30 minutes"
               action: "Run millrace cluster status to see their lag. If it falls too slowly, raise cluster.copy_rate."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-replica-lags"
       - alertname: MillraceClusterLossyFailover
         eval_time: 45m
         exp_alerts:
@@ -186,6 +204,7 @@ tests:
             exp_annotations:
               summary: "a took over a partition with replica_ack = leader after a failure: acknowledged messages may be lost"
               action: "The node's log names the partition. Publish the last messages again if the application needs them."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-failover-may-have-lost-messages"
 
   # Events between a start and the first scrape. Node new is first scraped at 100m. Node again restarts at 100m and
   # reaches its former counts before the next scrape. Node old counted them long ago, and was not scraped for a while.
@@ -275,6 +294,7 @@ tests:
             exp_annotations:
               summary: "a: the clock differs from those of other nodes by more than 5 s"
               action: "Run millrace cluster status to see the difference, and correct the time synchronization. No restart is needed."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#a-wrong-clock"
       - alertname: MillraceClusterClockUnconfirmed
         eval_time: 45m
         exp_alerts:
@@ -282,6 +302,7 @@ tests:
             exp_annotations:
               summary: "alone: no majority confirms the clock; age-based retention and TTL expiry are suspended"
               action: "Start the stopped nodes, or finish the upgrade from 0.2.0."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#a-wrong-clock"
   - interval: 1m
     input_series:
       - {series: 'millrace_cron_blocked{instance="a"}', values: 2x60}
@@ -294,6 +315,7 @@ tests:
             exp_annotations:
               summary: "a: 2 recurring schedules cannot publish"
               action: "Run millrace cron ls to find them and millrace cron show for the cause, such as a removed owner, a quota or a full topic."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#delayed-or-recurring-jobs-are-late"
 
   - interval: 1m
     input_series:
@@ -314,6 +336,7 @@ tests:
             exp_annotations:
               summary: "3 partitions, counting the metadata, would lose their majority with one zone"
               action: "Run millrace cluster status, which names them and the zone. Set cluster.balance to on, or use millrace cluster move."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster.md#survive-the-loss-of-a-zone"
 
   - interval: 1m
     input_series:
@@ -331,6 +354,7 @@ tests:
             exp_annotations:
               summary: "a: a call to the disk has been running for 5m 0s"
               action: "The broker's log names the call and the file. See A failing disk in docs/operations/operations.md."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#a-failing-disk"
       - alertname: MillraceDiskErrors
         eval_time: 5m
         exp_alerts:
@@ -338,6 +362,7 @@ tests:
             exp_annotations:
               summary: "a: the storage had errors in the last 10 minutes"
               action: "The broker's log has them. See A failing disk in docs/operations/operations.md."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#a-failing-disk"
 
   - interval: 1m
     input_series:
@@ -352,7 +377,83 @@ tests:
             exp_annotations:
               summary: "stalled is down, or has no complete backup point of the last 5 minutes"
               action: "The log of the backup command has the reason. millrace backups ls shows the points."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#check-a-store"
           - exp_labels: {instance: dead, job: millrace-backup, severity: critical}
             exp_annotations:
               summary: "dead is down, or has no complete backup point of the last 5 minutes"
               action: "The log of the backup command has the reason. millrace backups ls shows the points."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#check-a-store"
+
+  # Gateway a has every problem. Gateway b has short disturbances, and errors that are part of normal operation.
+  - interval: 1m
+    input_series:
+      - {series: 'up{instance="a", job="millrace-gateway"}', values: 0x20}
+      - {series: 'up{instance="b", job="millrace-gateway"}', values: 1x19 0}
+      - {series: 'millrace_gateway_broker_up{instance="a"}', values: 0x20}
+      - {series: 'millrace_gateway_broker_up{instance="b"}', values: 1x19 0}
+      - {series: 'millrace_gateway_kafka_memory_waiting{instance="a"}', values: 3x20}
+      - {series: 'millrace_gateway_kafka_memory_waiting{instance="b"}', values: 0x17 3x2}
+      - {series: 'millrace_gateway_kafka_errors_total{instance="a", api="Produce", error="KAFKA_STORAGE_ERROR"}', values: 0+5x20}
+      - {series: 'millrace_gateway_kafka_errors_total{instance="b", api="Produce", error="KAFKA_STORAGE_ERROR"}', values: 0x16 500x3}
+      - {series: 'millrace_gateway_kafka_errors_total{instance="b", api="Heartbeat", error="REBALANCE_IN_PROGRESS"}', values: 0+60x20}
+      - {series: 'millrace_gateway_kafka_connections_failed_total{instance="a"}', values: 0+60x20}
+      - {series: 'millrace_gateway_kafka_connections_failed_total{instance="b"}', values: 0+1x20}
+      - {series: 'millrace_gateway_sqs_auth_failures_total{instance="a", error="SignatureDoesNotMatch"}', values: 0+60x20}
+      - {series: 'millrace_gateway_sqs_auth_failures_total{instance="b", error="SignatureDoesNotMatch"}', values: 0+1x20}
+      - {series: 'up{instance="c", job="pods"}', values: 1x5 0x14}
+      - {series: 'millrace_gateway_build_info{instance="c", job="pods"}', values: 1x5}
+      - {series: 'up{instance="unrelated", job="pods"}', values: 0x20}
+    alert_rule_test:
+      - alertname: MillraceGatewayDown
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, job: millrace-gateway, severity: critical}
+            exp_annotations:
+              summary: "a cannot be scraped: the gateway is down or unreachable"
+              action: "Check the service or pod and its log. If the gateway is running, check --http and the network."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#the-gateway-is-unavailable"
+          - exp_labels: {instance: c, job: pods, severity: critical}
+            exp_annotations:
+              summary: "c cannot be scraped: the gateway is down or unreachable"
+              action: "Check the service or pod and its log. If the gateway is running, check --http and the network."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#the-gateway-is-unavailable"
+      - alertname: MillraceGatewayBrokerUnreachable
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations:
+              summary: "a cannot connect to any broker"
+              action: "The gateway's /readyz or its log has the reason. Check the brokers, --addr and --tls-ca."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#the-gateway-is-unavailable"
+      - alertname: MillraceGatewayMemoryFull
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a: Kafka requests have been waiting for memory for 5 minutes"
+              action: "Check whether the brokers are slow. Otherwise raise --kafka-memory, or add a gateway."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#requests-wait-for-memory"
+      - alertname: MillraceGatewayKafkaErrors
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, error: KAFKA_STORAGE_ERROR, severity: warning}
+            exp_annotations:
+              summary: "a keeps answering Kafka clients with KAFKA_STORAGE_ERROR"
+              action: "Run millrace health, and read the gateway's log."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#clients-get-errors"
+      - alertname: MillraceGatewayKafkaConnectionsFail
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a: Kafka connections keep failing"
+              action: "The gateway's log has the cause. Check the clients' TLS and login settings, and --kafka-connections."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#clients-get-errors"
+      - alertname: MillraceGatewaySQSAuthFailures
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, error: SignatureDoesNotMatch, severity: warning}
+            exp_annotations:
+              summary: "a keeps refusing SQS requests with SignatureDoesNotMatch"
+              action: "The gateway's log names the access key and the client. Check its secret, its clock and --sqs-keys."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#clients-get-errors"

@@ -59,6 +59,12 @@ func checkExpression(expr string) (labels []string, err error) {
 			if t == "up" || t == "millrace_backup_newest_point_timestamp_seconds" { // of Prometheus, and of the backup command
 				f = &Family{Name: t}
 			}
+			if strings.HasPrefix(t, "millrace_gateway_") {
+				f, err = gatewayFamily(t)
+				if err != nil {
+					return nil, err
+				}
+			}
 			if f == nil {
 				return nil, fmt.Errorf("there is no series %q", t)
 			}
@@ -89,6 +95,19 @@ func checkExpression(expr string) (labels []string, err error) {
 	return labels, nil
 }
 
+// gatewayFamily looks a series up in the gateway's reference, which a test of that module compares with a real scrape.
+func gatewayFamily(name string) (*Family, error) {
+	page, err := os.ReadFile("../../docs/reference/gateway.md")
+	if err != nil {
+		return nil, err
+	}
+	row := regexp.MustCompile("`" + name + "`" + ` \| \w+ \| (.*?) \|`).FindSubmatch(page)
+	if row == nil {
+		return nil, fmt.Errorf("the gateway has no series %q", name)
+	}
+	return &Family{Name: name, Labels: strings.Split(string(row[1]), ", ")}, nil
+}
+
 // familyOf returns the family of a series; a histogram's lines have endings.
 func familyOf(name string) *Family {
 	for _, f := range families {
@@ -107,6 +126,10 @@ func TestExpressionsThatNameWhatThereIsNotAreRefused(t *testing.T) {
 		`sum by (topic, instance) (millrace_topic_log_bytes{instance=~"a.*"}) / 2`:                             true,
 		`time() - millrace_queue_oldest_ready_timestamp_seconds > 5 and millrace_ready == 1`:                   true,
 		`label_values(millrace_build_info, version)`:                                                           true,
+
+		`millrace_gateway_connections{protocol="sqs"}`: true,
+		`millrace_gateway_connections{api="Fetch"}`:    false,
+		`millrace_gateway_connection`:                  false,
 
 		`rate(millrace_request_total[5m])`:            false,
 		`millrace_requests_total{opcode="OPEN"}`:      false,
