@@ -73,6 +73,7 @@ const (
 	OpScheduleList    Opcode = 0x61
 	OpScheduleFireNow Opcode = 0x62
 	OpScheduleMove    Opcode = 0x63
+	OpScheduleRead    Opcode = 0x64
 
 	OpCronPut    Opcode = 0x68
 	OpCronList   Opcode = 0x69

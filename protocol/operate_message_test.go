@@ -77,6 +77,9 @@ func operateVectors() []vector {
 		{"message-inspect-reply", "it has failed", response{Opcode: OpMessageInspect, Correlation: 7, Items: 1, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Error: "timeout"}}}}},
 		{"dead-letter-list", "the first page", request{Opcode: OpDeadLetterList, Correlation: 7, Key: "orders.dlq", Message: &Peek{Name: "dead-letters"}}},
 		{"dead-letter-list-reply", "one letter", response{Opcode: OpDeadLetterList, Correlation: 7, Items: 1, Message: &PeekReply{Next: NoStop, Items: []PeekItem{{Offset: 4}}}}},
+		{"schedule-read", "the second part", request{Opcode: OpScheduleRead, Correlation: 7, Key: "orders", Message: &jobwire.DelayedRead{Index: 9, From: 60_000}}},
+		{"schedule-read-reply", "the last byte", response{Opcode: OpScheduleRead, Correlation: 7, Items: 1, Message: &jobwire.DelayedPage{Items: []jobwire.Delayed{
+			{Index: 9, Records: 1, Size: 60_001, Lane: LaneNormal, HasValue: true, Value: "x"}}}}},
 		{"schedule-peek", "the first page", request{Opcode: OpSchedulePeek, Correlation: 7, Key: "orders", Message: &jobwire.DelayedPeek{Limit: 50}}},
 		{"schedule-peek-reply", "one message", response{Opcode: OpSchedulePeek, Correlation: 7, Items: 1, Message: &jobwire.DelayedPage{Items: []jobwire.Delayed{
 			{Index: 17, Due: 1_700_000_000_000_000_000, Records: 1, Size: 80, Lane: LaneNormal, HasKey: true, Key: "k", HasValue: true, Value: "v"}}}}},
@@ -165,7 +168,8 @@ func operateSamples() map[string]message {
 		"JobStatus":        &jobwire.Status{Offset: 1, Ticket: 2, State: StateAcked, Attempts: 3, At: 5, Holder: "h", Error: "e", Result: "r", TopicID: 6},
 		"MessageSelection": &jobwire.Selection{Partition: 1, Name: "q", Offsets: []uint64{2}}, "MessageReport": &jobwire.Report{Items: []jobwire.Item{{State: StateReady, Done: true, Error: "e"}}},
 		"DelayedPeek": &jobwire.DelayedPeek{Partition: 1, Due: 2, Index: 3, Limit: 4}, "DelayedPage": &jobwire.DelayedPage{More: true, Items: []jobwire.Delayed{{Index: 1, HasKey: true, Key: "k", HasValue: true, Value: "v"}}},
-		"Bind": &binding.Request{Opcode: OpSeek, Flags: 1, Args: "a", Scope: "b"}, "BindReply": &binding.Reply{Handle: 1, Scope: "a"},
+		"DelayedRead": &jobwire.DelayedRead{Partition: 1, Index: 2, From: 3},
+		"Bind":        &binding.Request{Opcode: OpSeek, Flags: 1, Args: "a", Scope: "b"}, "BindReply": &binding.Reply{Handle: 1, Scope: "a"},
 		"Preflight": &preflight.Request{Opcode: OpPeek, Flags: 1, Args: "a"}, "PreflightReply": &preflight.Reply{Level: 3, TopicRights: 12, GroupRights: 4, ClusterRights: 128, Obstacle: "a"},
 		"LabelChange": &labels.Change{Name: "q", Remove: []string{"r"}, Set: labels.Set{"a": "b"}}, "LabelsReply": &labels.Reply{Created: 1, Labels: labels.Set{"a": "b"}},
 		"JSONReply":    &clusterinfo.StatusReply{JSON: "{}"},
@@ -192,7 +196,8 @@ func operateDecoders() map[string]message {
 		"JobLookup": new(jobwire.Lookup), "JobStatus": new(jobwire.Status),
 		"JobLookups": new(jobwire.Lookups), "JobFindings": new(jobwire.Findings), "JobWatch": new(jobwire.Watch), "JobChanges": new(jobwire.Changes),
 		"MessageSelection": new(jobwire.Selection), "MessageReport": new(jobwire.Report), "DelayedPeek": new(jobwire.DelayedPeek), "DelayedPage": new(jobwire.DelayedPage),
-		"Bind": new(binding.Request), "BindReply": new(binding.Reply),
+		"DelayedRead": new(jobwire.DelayedRead),
+		"Bind":        new(binding.Request), "BindReply": new(binding.Reply),
 		"Preflight": new(preflight.Request), "PreflightReply": new(preflight.Reply),
 		"TopicDefinition": new(labels.Definition), "TopicLabelsReply": new(labels.TopicReply), "ReplicaPage": new(clusterinfo.ReplicaPage),
 		"LabelChange": new(labels.Change), "LabelsReply": new(labels.Reply),
@@ -246,6 +251,7 @@ func FuzzOtherReadersReply(f *testing.F)  { fuzzMessage(f, "OtherReadersReply") 
 func FuzzJobLookup(f *testing.F)          { fuzzMessage(f, "JobLookup") }
 func FuzzJobStatus(f *testing.F)          { fuzzMessage(f, "JobStatus") }
 func FuzzDelayedPeek(f *testing.F)        { fuzzMessage(f, "DelayedPeek") }
+func FuzzDelayedRead(f *testing.F)        { fuzzMessage(f, "DelayedRead") }
 func FuzzDelayedPage(f *testing.F)        { fuzzMessage(f, "DelayedPage") }
 func FuzzLabelChange(f *testing.F)        { fuzzMessage(f, "LabelChange") }
 func FuzzBind(f *testing.F)               { fuzzMessage(f, "Bind") }

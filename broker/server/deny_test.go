@@ -157,7 +157,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 			protocol.OpOffsets, protocol.OpCommit, protocol.OpCommitted, protocol.OpSeek, protocol.OpOffsetDelete, protocol.OpPeek, protocol.OpSubscriptionDelete, protocol.OpSubscriptionList,
 			protocol.OpSubscriptionShow, protocol.OpScheduleCancel, protocol.OpScheduleList, protocol.OpScheduleFireNow, protocol.OpScheduleMove, protocol.OpTrace)
 		classify(byKey, protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionPurge, protocol.OpTopicBacklog)
-		classify(byKey, protocol.OpMessageRetry, protocol.OpMessageDead, protocol.OpMessagePurge, protocol.OpMessageCancel, protocol.OpMessageInspect, protocol.OpSchedulePeek, protocol.OpDeadLetterList)
+		classify(byKey, protocol.OpMessageRetry, protocol.OpMessageDead, protocol.OpMessagePurge, protocol.OpMessageCancel, protocol.OpMessageInspect, protocol.OpSchedulePeek, protocol.OpScheduleRead, protocol.OpDeadLetterList)
 		classify(byKey, protocol.OpCronPut, protocol.OpCronList, protocol.OpCronPause, protocol.OpCronDelete)
 		classify(byKey, protocol.OpSchemaPut, protocol.OpSchemaGet, protocol.OpSchemaDelete)
 		classify(filtered, protocol.OpSchemaList)

@@ -82,6 +82,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpBind:                 {own: true, args: &binding.Request{}},
 		protocol.OpPreflight:            {own: true, args: &preflight.Request{}},
 		protocol.OpSchedulePeek:         {key: "t", args: &jobwire.DelayedPeek{}},
+		protocol.OpScheduleRead:         {key: "t", args: &jobwire.DelayedRead{}},
 		protocol.OpSubscriptionLabel:    {key: "t", args: &labels.Change{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpOtherReaders:         {key: "t", args: &jobwire.OtherReaders{Name: "g"}},
 		protocol.OpRecordTimes:          {key: "t", args: &recordtime.Request{}},

@@ -514,6 +514,10 @@ var Messages = append([]MessageSpec{
 		{"due", "u64", "time", "of the last item of the previous page", nil},
 		{"index", "u64", "", "its ticket", nil},
 		{"limit", "u32", "", "0 = 100", nil}}},
+	{"DelayedRead", "requests the frame of one ticket. The response has one item, whose value is the next 60,000 bytes of the frame, and whose due is 0 if the ticket has fired or was cancelled", []MessageField{
+		{"partition", "u32", "", "", nil},
+		{"index", "u64", "", "the ticket", nil},
+		{"from", "u32", "", "the first byte", nil}}},
 	{"DelayedPage", "one page, with the first record of each batch if the user may read the topic", []MessageField{
 		{"more", "u8", "bool", "another page follows", nil},
 		{"items", "list", "", "", []MessageField{

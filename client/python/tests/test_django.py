@@ -109,14 +109,42 @@ def test_run_after(tasks: Any) -> None:
         due = timezone.now() + timedelta(seconds=seconds)
         result = finish(tasks.own_id.using(run_after=due).enqueue())
         assert result.return_value == result.id and result.started_at and result.started_at >= due
+        assert tasks.own_id.get_result(result.id).task.run_after == due
     later = tasks.echo.using(run_after=timezone.now() + timedelta(days=100))
     waiting = tasks.echo.get_result(later.enqueue("a").id)
     assert (waiting.status, waiting.args, waiting.task) == ("READY", ["a"], later)
-    assert tasks.echo.get_result(later.enqueue("é" * 5000).id).status == "READY"
+
+
+def delayed_path(result: TaskResult[..., Any]) -> str:
+    queue, partition, ticket, _ = result.id.split(":")
+    return f"/v1/topics/site.{queue}/delayed/{partition}/{ticket[1:]}"
+
+
+@pytest.mark.parametrize("queue", ["default", "idle"])
+def test_a_large_deferred_task_is_read_before_and_after_it_is_cancelled(tasks: Any, queue: str) -> None:
+    value = "é" * 100_000
+    id = tasks.echo.using(queue_name=queue, run_after=timezone.now() + timedelta(days=100)).enqueue(value).id
+    result = tasks.echo.get_result(id)
+    assert (result.status, result.args) == ("READY", [value])
+    with pytest.raises(TaskResultDoesNotExist):
+        tasks.echo.get_result(id + "0")
+    if queue == "idle":  # as if no worker had started
+        Client().request("DELETE", "/v1/topics/site.idle/queues/workers")
+    Client().request("DELETE", delayed_path(result))
+    result = tasks.echo.get_result(id)
+    assert (result.status, result.args, result.attempts) == ("FAILED", [value], 0)
+    assert [error.traceback for error in result.errors] == ["the task is cancelled"]
+    assert result.enqueued_at <= result.finished_at
+
+
+def test_a_task_of_another_backend(tasks: Any) -> None:
+    result = finish(tasks.elsewhere.using(backend="default").enqueue())
+    assert result.return_value == "default"
 
 
 def test_a_deferred_result_outlasts_its_message_id(tasks: Any) -> None:
-    result = tasks.echo.using(queue_name="idle", run_after=timezone.now() + timedelta(seconds=0.5)).enqueue(1)
+    result = tasks.echo.using(queue_name="idle", run_after=timezone.now() + timedelta(days=9)).enqueue(1)
+    Client().request("POST", delayed_path(result) + "/deliver")
     result.refresh()
     with running(sys.executable, "-m", "django", "millrace_worker", "--queue", "idle", "--threads"):
         assert finish(result).return_value == 1

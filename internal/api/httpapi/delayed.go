@@ -159,6 +159,29 @@ type ticketPath struct {
 	Ticket    uint64 `path:"ticket"`
 }
 
+type ticketMessage struct {
+	Partition uint32  `json:"partition"`
+	Ticket    uint64  `json:"ticket"`
+	Due       instant `json:"due,omitzero" doc:"Absent once it was delivered or cancelled."`
+	Messages  uint32  `json:"messages" doc:"That share the ticket. This is the first."`
+	Lane      string  `json:"lane,omitzero" enum:"critical,high,low,background"`
+}
+
+func getDelayed(a admin, in *ticketPath) (out withContent[ticketMessage], err error) {
+	if err := a.awaitListRoom(); err != nil {
+		return out, err
+	}
+	d, first, err := jobs.ReadDelayed(a.ctx, a.Client, in.Topic, in.Partition, in.Ticket)
+	if err != nil {
+		return out, err
+	}
+	out.fields = ticketMessage{in.Partition, in.Ticket, instant(d.Due), d.Records, laneText(d.Lane)}
+	if first != nil {
+		out.content, err = a.holdContent(first)
+	}
+	return out, err
+}
+
 type ticketChange struct {
 	Done bool `json:"done" doc:"false if the message was no longer waiting."`
 }

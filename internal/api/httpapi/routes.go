@@ -108,6 +108,7 @@ func routes() []*route {
 		tagged("delayed messages",
 			newRoute("GET "+topic+"/delayed", "listDelayed", onTopic(protocol.OpScheduleList), "List delayed messages by partition and ticket", withPartial(listDelayed)),
 			newRoute("GET "+topic+"/delayed/messages", "peekDelayed", onTopic(protocol.OpSchedulePeek), "List delayed messages by due time, with their content", withPartial(peekDelayed)),
+			newRoute("GET "+delay, "getDelayed", onTopic(protocol.OpScheduleRead), "Show one delayed message in full\nA delivered or cancelled one is shown until retention removes it.", withClient(getDelayed)),
 			newRoute("PATCH "+delay, "moveDelayed", onTopic(protocol.OpScheduleMove), "Change when a delayed message is due", withClient(moveDelayed)),
 			newRoute("DELETE "+delay, "cancelDelayed", onTopic(protocol.OpScheduleCancel), "Cancel a delayed message", withClient(cancelDelayed)),
 			newRoute("POST "+delay+"/deliver", "deliverDelayed", onTopic(protocol.OpScheduleFireNow), "Deliver a delayed message now", withClient(deliverDelayed))),

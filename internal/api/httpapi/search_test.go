@@ -5,9 +5,11 @@ import (
 	"net/url"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -41,6 +43,36 @@ func TestDelayedMessagesAreListedByDueTime(t *testing.T) {
 		}
 		on[1].ok("GET /v1/topics/t/delayed/messages?limit=20").has("messages.*.truncated", times(20, "true")).has("messages.19.value", "x"+strings.Repeat("é", 2047))
 		on[1].do("GET /v1/topics/t/delayed/messages?after=1.2.3x").problem(400, "BAD_REQUEST", "after")
+	})
+}
+
+func TestOneDelayedMessageIsShownInFull(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		value := strings.Join(numbers(30_000), "é") // several parts
+		ticket := on[0].ok("POST /v1/topics/t/messages?delay=1h&partition=5&key=k", value).get("ticket")
+		path := " /v1/topics/t/delayed/5/" + ticket
+		for _, node := range on {
+			require.NotEmpty(t, node.ok("GET"+path).has("value", value).has("key", "k").get("due"))
+		}
+		on[0].ok("DELETE" + path)
+		on[1].ok("GET"+path).has("value", value).has("due", "")
+		for _, unknown := range []string{"0", "1", "999"} {
+			on[1].do("GET /v1/topics/t/delayed/4/"+unknown).problem(404, "UNKNOWN_JOB", "no ticket")
+		}
+	})
+}
+
+func TestOneDelayedMessageIsFoundAfterItWasRelocated(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		ticket := a.ok("POST /v1/topics/t/messages?delay=1h", "later").get("ticket")
+		path := " /v1/topics/t/delayed/0/" + ticket
+		a.ok("POST /v1/topics/t/messages", strings.Join(numbers(2000), " "))
+		a.ok("POST /v1/topics/t/trim", `{"before":"end"}`).has("partitions.*.messages_removed", "1")
+		a.ok("GET"+path).has("value", "later")
+		a.ok("POST" + path + "/deliver")
+		testenv.Sleep(time.Second)
+		a.ok("GET"+path).has("value", "later").has("due", "")
+		a.ok("GET /v1/topics/t/trace?offset=1").has("events.*.from_ticket", ticket)
 	})
 }
 
@@ -139,6 +171,7 @@ func TestSearchAndDelayedValuesNeedTheRightToRead(t *testing.T) {
 		viewer.ok("GET /v1/search?key=k").has("matches.*.topic", "open open").has("incomplete", "[]")
 		viewer.ok("GET /v1/topics/open/delayed/messages").has("messages.*.value", "open")
 		viewer.ok("GET /v1/topics/secret/delayed/messages").has("messages.*.messages", "1").has("messages.*.value", "").has("messages.*.key", "")
+		viewer.do("GET /v1/topics/secret/delayed/0/2").problem(403, "DENIED", "read")
 		s.as("app", password).do("GET /v1/search?key=k").problem(403, "DENIED", "read")
 	})
 }

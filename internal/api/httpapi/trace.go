@@ -42,6 +42,8 @@ type traceEvent struct {
 
 	Ticket uint64      `json:"ticket,omitzero" doc:"While a delayed message has no offset."`
 	Letter *letterFate `json:"letter,omitzero" doc:"With DEAD in a trace by offset or ticket, if the caller may read the dead letter."`
+
+	FromTicket uint64 `json:"from_ticket,omitzero" doc:"With FIRED: the ticket that the message had while it was delayed."`
 }
 
 type letterFate struct {
@@ -105,6 +107,8 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 				Attempt: e.Attempt, Until: instant(e.Until), Actor: e.Actor, Reason: e.Reason}
 			if e.Offset == protocol.NoStop {
 				event.Ticket = e.Lease
+			} else if e.Kind == protocol.TraceFired {
+				event.FromTicket = e.Lease
 			}
 			out.Events = append(out.Events, event)
 			if m.Kind < protocol.TraceKey {

@@ -99,3 +99,26 @@ func ByDue(ctx context.Context, cl *client.Client, topic string, partitions []ui
 		}
 	}
 }
+
+// ReadDelayed returns a ticket and its complete first message, which is nil if the batch has no readable one.
+func ReadDelayed(ctx context.Context, cl *client.Client, topic string, partition uint32, ticket uint64) (d jobwire.Delayed, first *protocol.Record, err error) {
+	var frame protocol.Frame
+	page := jobwire.DelayedPage{More: true}
+	for from := uint32(0); page.More && from < protocol.MaxDataFrame; from += jobwire.DelayedPart {
+		request := jobwire.DelayedRead{Partition: partition, Index: ticket, From: from}
+		if err := cl.Ask(ctx, protocol.OpScheduleRead, topic, &request, &page); err != nil {
+			return d, nil, err
+		}
+		for _, d = range page.Items {
+			frame = append(frame, d.Value...)
+		}
+	}
+	if _, err := protocol.CheckStored(frame, protocol.MaxDataFrame); err != nil {
+		return d, nil, err
+	}
+	records := protocol.Records(frame)
+	if !records.Next() {
+		return d, nil, records.Err()
+	}
+	return d, &records.Record, nil
+}

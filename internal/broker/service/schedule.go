@@ -107,3 +107,15 @@ var _ = serve(protocol.OpSchedulePeek, func(c *call, m *jobwire.DelayedPeek) (Re
 	}
 	return Counted{&page, len(page.Items)}, nil
 })
+
+var _ = serve(protocol.OpScheduleRead, func(c *call, m *jobwire.DelayedRead) (Reply, error) {
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	page, err := partition.ReadDelayed(c.ctx, partition.Core(p), m)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return Counted{&page, len(page.Items)}, nil
+})

@@ -63,6 +63,7 @@ var Table = []Row{
 	{0x61, "SCHEDULE_LIST", Service, 0, Describe, None, Topic, NoName, Unaudited, OnePartition, Always, 0, "key topic, ScheduleList", "ScheduleListReply"},
 	{0x62, "SCHEDULE_FIRE_NOW", Service, 0, Write, None, Topic, NoName, Unaudited, OnePartition, Never, 0, "key topic, ScheduleTicket", "ScheduleReply"},
 	{0x63, "SCHEDULE_MOVE", Service, 0, Write, None, Topic, NoName, Unaudited, OnePartition, Never, 0, "key topic, ScheduleTicket", "ScheduleReply"},
+	{0x64, "SCHEDULE_READ", Service, 0, Read, None, Topic, NoName, Unaudited, OnePartition, Always, 4, "key topic, DelayedRead", "DelayedPage"},
 	{0x68, "CRON_PUT", Service, 0b01, Write, None, Topic, Schedule, Changes, FirstPartition, Always, 0, "key topic, CronSpec", "CronPutReply, when it is durable"},
 	{0x69, "CRON_LIST", Service, 0b01, Describe, None, Topic, Schedule, Unaudited, FirstPartition, Always, 0, "key topic, CronList", "CronListReply"},
 	{0x6A, "CRON_PAUSE", Service, 0b01, Write, None, Topic, Schedule, Changes, FirstPartition, Always, 0, "key topic, CronPause", "CronInfo, when it is durable"},

@@ -4,11 +4,12 @@ from __future__ import annotations  # Django's classes are generic only in its t
 
 import functools
 import importlib
+import sys
 import time
-from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 
+from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
@@ -26,14 +27,14 @@ from .._errors import Dead, MillraceError
 from .._queues import DEFAULTS, PublishOptions, Queues, TaskCall, new_id
 from .._runner import check_handler
 from .._types import Priority
-from ._lookup import ResultID, locate, trace
+from ._lookup import ResultID, history, read_call, read_status
 from ._result import Result, local_time
 
 OPTIONS = {"URL", "TOKEN", "SSL", "HOOK", "PREFIX", "QUEUE_SETTINGS", "IMPORTS"}
 NOT_FOUND = {"UNKNOWN_JOB", "UNKNOWN_TOPIC", "UNKNOWN_PARTITION", "OFFSET_OUT_OF_RANGE", "BAD_NAME"}
 
-# Django creates a backend for each thread, so what they share is kept here, by alias.
-_registered: dict[str, dict[str, Task[..., Any]]] = defaultdict(dict)
+# Shared by all backends: Django creates one for each thread, and using(backend=) sends a task to any alias.
+_registered: dict[str, Task[..., Any]] = {}
 
 
 @functools.cache
@@ -50,6 +51,11 @@ def _discover(*modules: str) -> None:
     autodiscover_modules("tasks")
     for module in modules:
         importlib.import_module(module)
+    # A task that is declared for another kind of backend has not passed validate_task.
+    for name in sys.modules.keys() & {*modules, *(f"{app.name}.tasks" for app in apps.get_app_configs())}:
+        for value in list(vars(sys.modules[name]).values()):
+            if issubclass(type(value), Task):  # isinstance would evaluate Django's lazy objects
+                _registered.setdefault(value.module_path, value)
 
 
 @receiver(setting_changed)
@@ -83,26 +89,27 @@ class Backend(BaseTaskBackend):
 
     def _tasks(self) -> dict[str, Task[..., Any]]:
         _discover(*self.options.get("IMPORTS", ()))
-        return _registered[self.alias]
+        return _registered
 
     def validate_task(self, task: Task[..., Any]) -> None:
         """Also registers the task: Django has no registry, but calls this from @task."""
         super().validate_task(task)
         check_handler(task.func)
-        _registered[self.alias].setdefault(task.module_path, task)
+        _registered.setdefault(task.module_path, task)
 
     def enqueue(self, task: Task[..., Any], args: Sequence[Any], kwargs: dict[str, Any]) -> Result:
         self.validate_task(task)
         token = new_id()
         options = PublishOptions(id=token, priority=_lane(task.priority))
         more: dict[str, float] = {"priority": task.priority}
-        if task.run_after and (delay := task.run_after.timestamp() - time.time()) > 0:
-            options["delay"] = delay
+        if task.run_after:
             more["run_after"] = task.run_after.timestamp()
+            if (delay := more["run_after"] - time.time()) > 0:
+                options["delay"] = delay
         named = {name: normalize_json(value) for name, value in kwargs.items()}
         call = TaskCall(task.module_path, [normalize_json(v) for v in args], named, more)
         at = self._queues.enqueue(task.queue_name, call, **options)
-        result = Result.of(task, str(ResultID.of(task.queue_name, at.partition, at.offset, token, call)), call)
+        result = Result.of(task, str(ResultID(task.queue_name, at, token)), call)
         result.update(enqueued_at=timezone.now())
         task_enqueued.send(type(self), task_result=result)
         return result
@@ -113,22 +120,24 @@ class Backend(BaseTaskBackend):
             if self.queues and id.queue not in self.queues:
                 raise LookupError("the backend has no such queue")
             client, topic = self._queues.client, self._queues.topic(id.queue)
-            position, call = locate(client, topic, id)
-            result = self._result(id, call)
-            status, events = trace(client, topic, position)
+            status = read_status(client, topic, id.at)  # first, so that a finished job has all its events
+            events = history(client, topic, id.at)
+            result = self._result(id, read_call(client, topic, id, events))
         except (LookupError, Dead, MillraceError) as error:
             if isinstance(error, MillraceError) and error.code not in NOT_FOUND:
                 raise
             raise TaskResultDoesNotExist(f"{result_id}: {error}") from error
         result.add_history(events)
-        if status and status.ended:
+        if status and status.ended and not result.is_finished:
             result.end(status)
         elif status and status.state == "leased":
             result.update(status=TaskResultStatus.RUNNING)
         return result
 
     def _result(self, id: ResultID, call: TaskCall) -> Result:
-        run_after = local_time(call.more["run_after"]) if id.deferred else None
+        run_after = local_time(call.more["run_after"]) if "run_after" in call.more else None
         task = call.find(self._tasks())
-        task = task.using(queue_name=id.queue, priority=call.more.get("priority"), run_after=run_after)
+        task = task.using(
+            backend=self.alias, queue_name=id.queue, priority=call.more.get("priority"), run_after=run_after
+        )
         return Result.of(task, str(id), call)

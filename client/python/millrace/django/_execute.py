@@ -1,6 +1,5 @@
 """Runs Django's tasks in a worker."""
 
-import contextlib
 import traceback
 
 import django
@@ -18,9 +17,10 @@ from .._http import topic_path
 from .._outcome import AsJSON, set_reason
 from .._queues import QUEUE, TaskCall
 from .._tasks import running_job
-from .._types import Job, Published
+from .._threads import log
+from .._types import Fields, Job, Published
 from ._backend import Backend
-from ._lookup import ID_HEADER, ResultID, get, trace
+from ._lookup import ID_HEADER, ResultID, get, history
 from ._result import Result, class_path, local_time, to_reason
 
 
@@ -42,12 +42,13 @@ def run(alias: str, worker: str, job: Job) -> AsJSON:
     backend = load(alias)
     call = TaskCall.decode(job.value)
     queue = job.topic.removeprefix(backend._queues.topic(""))
-    id = ResultID.of(queue, job.partition, job.offset, str(job.headers.get(ID_HEADER, "")), call)
+    events = _history(backend, job, deferred="run_after" in call.more)
+    ticket = next((event["from_ticket"] for event in events if "from_ticket" in event), None)
+    id = ResultID(queue, Published(job.partition, job.offset, ticket), str(job.headers.get(ID_HEADER, "")))
     result = backend._result(id, call)
-    result.update(status=TaskResultStatus.RUNNING, enqueued_at=local_time(job.timestamp.timestamp()))
-    if job.attempt > 1 or id.deferred:
-        with contextlib.suppress(MillraceError):  # the task can run without its history
-            result.add_history(trace(backend._queues.client, job.topic, Published(job.partition, job.offset))[1])
+    result.add_history(events)
+    enqueued_at = result.enqueued_at or local_time(job.timestamp.timestamp())
+    result.update(status=TaskResultStatus.RUNNING, enqueued_at=enqueued_at)
     result.add_attempt(job.attempt, worker, timezone.now())
     running_job.set(job)
     _close_stale_connections()
@@ -56,6 +57,21 @@ def run(alias: str, worker: str, job: Job) -> AsJSON:
     finally:
         db.reset_queries()
         db.close_old_connections()
+
+
+def _history(backend: Backend, job: Job, deferred: bool) -> list[Fields]:
+    """A deferred task cannot run without its history, which has the ticket of its result ID."""
+    if job.attempt == 1 and not deferred:
+        return []
+    try:
+        return history(backend._queues.client, job.topic, Published(job.partition, job.offset))
+    except MillraceError as error:
+        log.warning("cannot read the history of a task in %s: %s", job.topic, error)
+        if not deferred:
+            return []
+        if error.retriable:
+            raise Snooze(1) from error
+        raise
 
 
 def _close_stale_connections() -> None:

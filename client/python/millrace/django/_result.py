@@ -87,7 +87,10 @@ class Result(TaskResult):  # type: ignore[type-arg]
             at = local_time(datetime.fromisoformat(event["at"]).timestamp())
             match event["event"]:
                 case "PUBLISHED" | "SCHEDULED":
-                    self.update(enqueued_at=at)
+                    self.update(enqueued_at=self.enqueued_at or at)  # a relocated message is scheduled again
+                case "CANCELLED":  # while it was delayed, perhaps before any queue could give it a status
+                    self.update(status=TaskResultStatus.FAILED, finished_at=at)
+                    self.errors.append(_from_reason("the task is cancelled"))
                 case "DELIVERED":
                     self.add_attempt(event["attempt"], event.get("actor", ""), at)
                 case "NACKED":

@@ -4,6 +4,7 @@ INSTALLED_APPS = ["millrace.django", "django_site"]
 DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "CONN_MAX_AGE": None}}
 SIGNALS_FILE = os.environ.get("SIGNALS_FILE", os.devnull)
 TASKS = {
+    "immediate": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"},
     "default": {
         "BACKEND": "millrace.django.Backend",
         "QUEUES": ["default", "idle"],
@@ -12,5 +13,5 @@ TASKS = {
             "HOOK": "test_processes.Tenants",
             "QUEUE_SETTINGS": {"default": {"max_attempts": 2, "backoff_min": 0}},
         },
-    }
+    },
 }

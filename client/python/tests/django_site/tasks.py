@@ -60,3 +60,8 @@ def session() -> object:
 @task
 async def async_session() -> object:
     return await sync_to_async(session.call)()
+
+
+@task(backend="immediate", takes_context=True)
+def elsewhere(context: TaskContext[Any, Any]) -> str:
+    return context.task_result.backend

@@ -191,6 +191,7 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.call(200, "PATCH"+delayed(), `{"delay":"2h"}`)
 	c.list("GET"+topic+"/delayed", "delayed")
 	c.call(200, "GET"+topic+"/delayed/messages")
+	c.call(200, "GET"+delayed())
 	c.call(200, "DELETE"+delayed())
 	c.call(200, "POST"+delayed()+"/deliver")
 	c.call(200, "POST /v1/topics/forms/publish", `{"text":"shipped"}`)

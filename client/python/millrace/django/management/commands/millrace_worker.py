@@ -18,6 +18,8 @@ class Command(BaseCommand):
     def handle(self, *_: object, **options: object) -> None:
         args = argparse.Namespace(**options)
         backend = load(args.backend)
-        names = backend.queues or {task.queue_name for task in backend._tasks().values()}
+        names = backend.queues or {
+            task.queue_name for task in backend._tasks().values() if task.backend == args.backend
+        }
         handler = functools.partial(run, args.backend, default_name())
         serve(backend._queues, names, handler, functools.partial(set_up_process, args.backend), args)
