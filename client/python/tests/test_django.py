@@ -111,7 +111,9 @@ def test_run_after(tasks: Any) -> None:
         assert result.return_value == result.id and result.started_at and result.started_at >= due
         assert tasks.own_id.get_result(result.id).task.run_after == due
     later = tasks.echo.using(run_after=timezone.now() + timedelta(days=100))
-    waiting = tasks.echo.get_result(later.enqueue("a").id)
+    enqueued = later.enqueue("a")
+    waiting = tasks.echo.get_result(enqueued.id)
+    assert waiting.enqueued_at == enqueued.enqueued_at
     assert (waiting.status, waiting.args, waiting.task) == ("READY", ["a"], later)
 
 

@@ -99,18 +99,19 @@ class Backend(BaseTaskBackend):
 
     def enqueue(self, task: Task[..., Any], args: Sequence[Any], kwargs: dict[str, Any]) -> Result:
         self.validate_task(task)
-        token = new_id()
+        token, now = new_id(), timezone.now()
         options = PublishOptions(id=token, priority=_lane(task.priority))
         more: dict[str, float] = {"priority": task.priority}
         if task.run_after:
             more["run_after"] = task.run_after.timestamp()
             if (delay := more["run_after"] - time.time()) > 0:
                 options["delay"] = delay
+                more["enqueued_at"] = now.timestamp()  # the trace loses it if the wait outlasts the retention
         named = {name: normalize_json(value) for name, value in kwargs.items()}
         call = TaskCall(task.module_path, [normalize_json(v) for v in args], named, more)
         at = self._queues.enqueue(task.queue_name, call, **options)
         result = Result.of(task, str(ResultID(task.queue_name, at, token)), call)
-        result.update(enqueued_at=timezone.now())
+        result.update(enqueued_at=now)
         task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -140,4 +141,7 @@ class Backend(BaseTaskBackend):
         task = task.using(
             backend=self.alias, queue_name=id.queue, priority=call.more.get("priority"), run_after=run_after
         )
-        return Result.of(task, str(id), call)
+        result = Result.of(task, str(id), call)
+        if "enqueued_at" in call.more:
+            result.update(enqueued_at=local_time(call.more["enqueued_at"]))
+        return result
