@@ -38,6 +38,8 @@ type clusterConn struct {
 
 	lostLeader atomic.Bool                    // a queue subscription ended because this node lost the partition's leadership
 	consumer   atomic.Pointer[legacyConsumer] // set for a relayed HermitMQ consumer
+
+	backup *auditedBackup // owned by the reader; nil before the first
 }
 
 // joinCluster creates the router and registers the handlers for calls from other nodes.

@@ -99,7 +99,7 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 	if r.afterResponse != nil && err == nil {
 		r.afterResponse()
 	}
-	if err == nil {
+	if err == nil && !c.repeatsAuditedBackup(&r, began) {
 		c.session().Audit(r.forService(), reply, c.peer)
 	}
 	if c.gate != nil { // the access table may have changed since the request was authorized
