@@ -167,7 +167,7 @@ func (b *Broker) loadTopic(entry string) []*Partition {
 			return nil
 		}
 	}
-	t := &Topic{broker: b, name: name, id: id, dir: dir, made: saved.Made, epochs: saved.Epochs}
+	t := &Topic{broker: b, name: name, id: id, dir: dir, made: saved.Made, epochs: saved.Epochs, restored: saved.Restored}
 	parts := t.newPartitions(0, saved.Settings.Partitions)
 	t.settings.Store(&saved.Settings)
 	t.setOrigins(saved.Origins)

@@ -96,9 +96,8 @@ func (l localLetters) End(_ context.Context, n uint32) (uint64, error) {
 }
 
 func (l localLetters) Find(ctx context.Context, n uint32, q *partition.LetterQuery) ([]uint64, error) {
-	if int(q.Source.Partition) < len(l.from.restored) {
-		source := &l.from.restored[q.Source.Partition]
-		q.Restored, q.RestoredEnd = source.Restored, source.RestoredEnd
+	if r := l.from.restored; r != nil && int(q.Source.Partition) < len(r.DyingEnds) {
+		q.Restored, q.RestoredEnd = r.At, r.DyingEnds[q.Source.Partition]
 	}
 	return l.parts[n].core.FindLetters(ctx, q)
 }

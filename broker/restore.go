@@ -114,7 +114,10 @@ func (b standalone) restoreTopic(_ context.Context, s *stagedTopic) error {
 		return err
 	}
 	t := &Topic{broker: b.Broker, name: mt.Name, id: mt.ID, dir: catalog.Dir(mt.Name, mt.ID), made: settings.Partitions, epochs: meta.RestoredEpochs(mt.Epochs, b.epochs.Spent())}
-	t.restored = mt.Partitions
+	t.restored = &catalog.Restore{At: mt.Partitions[0].Restored}
+	for _, p := range mt.Partitions {
+		t.restored.DyingEnds = append(t.restored.DyingEnds, p.RestoredEnd)
+	}
 	t.settings.Store(&settings)
 	t.origins.Store(&mt.Origins)
 	t.labels.Store((*labels.Table)(&mt.Labels))

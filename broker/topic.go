@@ -28,7 +28,7 @@ type Topic struct {
 	dir    string // below the data directory
 	epochs uint32 // owner epochs of groups start above it
 
-	restored []meta.Partition // standalone: set if this process has restored the topic
+	restored *catalog.Restore // standalone; nil = it was not restored
 
 	// atomic, published under the broker's admin lock
 	settings atomic.Pointer[Settings]
@@ -123,7 +123,7 @@ func (t *Topic) newPartitions(from, to int) []*Partition {
 // saved is what is saved of the topic: s, and that the first made partitions were made.
 func (t *Topic) saved(s *Settings, made int) *catalog.Topic {
 	return &catalog.Topic{Name: t.name, ID: t.id, Made: made, Epochs: t.epochs, Origins: strings.Join(t.originList(), " "), Settings: *s,
-		Labels: t.labelTable().Text(), Schemas: t.schemas().Text()}
+		Labels: t.labelTable().Text(), Schemas: t.schemas().Text(), Restored: t.restored}
 }
 
 // save writes the TOPIC file.

@@ -36,7 +36,8 @@ const (
 // versions. Owner epochs of the topic's groups start above epochs, which is omitted if 0. origins, omitted if empty,
 // names the topics whose dead letters it holds. labels, omitted if empty, has those of its subscriptions.
 // schemas has the versions of the topic's schema. A file that has it is of format 2, which earlier versions refuse,
-// because they would accept any value and then drop the field.
+// because they would accept any value and then drop the field. restored is set if the topic was restored into a running
+// broker; earlier versions ignore it.
 const (
 	File    = "TOPIC" // its name
 	Kind    = "topic" // of sealed file
@@ -53,6 +54,7 @@ type record struct {
 	Origins  string             `json:"origins,omitempty"`
 	Labels   labels.Table       `json:"labels,omitempty"`
 	Schemas  schemawire.History `json:"schemas,omitempty"`
+	Restored *Restore           `json:"restored,omitempty"`
 	Settings map[string]uint64  `json:"settings"`
 }
 
@@ -66,10 +68,18 @@ type Topic struct {
 	Origins  string // topics whose dead letters it holds, separated by spaces
 	Labels   string // of its subscriptions, as JSON; empty = none
 	Schemas  string // the versions of its schema, as JSON; empty = none
+
+	Restored *Restore // nil unless it was restored into a running broker
+}
+
+// Restore distinguishes the dead letters of a restored topic from those of the topic that was backed up.
+type Restore struct {
+	At        int64    `json:"at"`         // ns since 1970
+	DyingEnds []uint64 `json:"dying_ends"` // by partition: the offset after the last message that waited for its letter
 }
 
 func (t *Topic) encode() ([]byte, error) {
-	r := record{Name: t.Name, ID: FormatID(t.ID), Made: t.Made, Epochs: t.Epochs, Origins: t.Origins, Settings: make(map[string]uint64)}
+	r := record{Name: t.Name, ID: FormatID(t.ID), Made: t.Made, Epochs: t.Epochs, Origins: t.Origins, Restored: t.Restored, Settings: make(map[string]uint64)}
 	var err error
 	if r.Labels, err = labels.Parse(t.Labels); err != nil {
 		return nil, err
@@ -115,6 +125,7 @@ func decode(body []byte) (t Topic, err error) {
 	}
 	t.Name, t.Made, t.Epochs, t.Origins = r.Name, r.Made, r.Epochs, r.Origins
 	t.Labels, t.Schemas = r.Labels.Text(), r.Schemas.Text()
+	t.Restored = r.Restored
 	return t, nil
 }
 

@@ -44,7 +44,14 @@ func TestSettledLetterOfADeletedTopicDoesNotCountForARestoredJob(t *testing.T) {
 		require.EqualValues(s, 2, settled)
 		require.NoError(s, s.cl.DeleteTopic(s.Context(), "orders"))
 
-		s.restored(archive, "orders")
+		if s.cluster == nil {
+			withoutLetters(func() {
+				s.restored(archive, "orders")
+				s.restart()
+			})
+		} else {
+			s.restored(archive, "orders")
+		}
 		testenv.Sleep(3 * time.Second)
 		s.restart()
 		withoutLetters(func() { s.settle("orders", true) })
@@ -53,7 +60,7 @@ func TestSettledLetterOfADeletedTopicDoesNotCountForARestoredJob(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		var blocked atomic.Bool
 		s := standaloneSite(t, func(op vfs.Op) error {
-			if blocked.Load() && strings.HasPrefix(op.Name, "topics/orders.dlq.") && (op.Kind == vfs.OpWrite || op.Kind == vfs.OpWritev) {
+			if blocked.Load() && strings.HasPrefix(op.Name, "topics/orders.dlq.") && strings.HasSuffix(op.Name, ".wal") && (op.Kind == vfs.OpWrite || op.Kind == vfs.OpWritev) {
 				return syscall.ENOSPC
 			}
 			return nil
