@@ -87,9 +87,9 @@ func (f *followBench) growth(work func()) (bytes float64) {
 	return bytes
 }
 
-// publish counts the tiny messages that are acknowledged one by one during a round, which leaves little to copy.
-func (f *followBench) publish(p *client.Producer) (count float64) {
-	for began := time.Now(); time.Since(began) < f.every; count++ {
+// publish counts the tiny messages that are acknowledged one by one for a time, which leaves little to copy.
+func (f *followBench) publish(p *client.Producer, d time.Duration) (count float64) {
+	for began := time.Now(); time.Since(began) < d; count++ {
 		_, err := p.Send(f.Context(), client.Message{Topic: "t", Value: []byte("x")})
 		require.NoError(f, err)
 	}
@@ -110,18 +110,15 @@ func (f *followBench) measure() {
 	defer cl.Close()
 	p, err := cl.NewProducer()
 	require.NoError(f, err)
-	const turns = 3
-	var with, without float64
-	var cpu time.Duration
-	for range turns {
-		without += f.publish(p)
-		f.follow()
-		with += f.publish(p)
-		f.stop()
-		cpu += f.follower.Cmd.ProcessState.UserTime() + f.follower.Cmd.ProcessState.SystemTime()
-	}
+	f.publish(p, f.every/20) // connects
+	without := f.publish(p, f.every/2)
+	f.follow()
+	with := f.publish(p, f.every) // covers one round
+	f.stop()
+	without += f.publish(p, f.every/2)
+	cpu := f.follower.Cmd.ProcessState.UserTime() + f.follower.Cmd.ProcessState.SystemTime()
 	f.ReportMetric(with/without, "publish-rate-kept")
-	f.ReportMetric(cpu.Seconds()/(2*turns), "CPU-s/round") // of the command; every other round follows a restart
+	f.ReportMetric(cpu.Seconds()/2, "CPU-s/round") // of the command; one of the two rounds follows a restart
 	f.ReportMetric(float64(f.peakKiB)/1024, "peak-MiB")
 	f.ReportMetric(0, "ns/op")
 	f.run("backups ls %s", f.store)
@@ -133,7 +130,11 @@ func BenchmarkFollow(b *testing.B) {
 		size, err := parse.Size(*benchSize)
 		require.NoError(b, err)
 		f := newFollowBench(b)
-		f.run("bench produce --topic t --keep --size 1000 -n %d", size/1000)
+		f.run("topics create t")
+		if *benchNodes > 0 { // a backup reads only the leader, so more replicas would only slow the preparation
+			f.run("topics create bulk --partitions 1 --replicas 1")
+		}
+		f.run("bench produce --topic bulk --keep --size 10000 --clients 4 --timeout 2m -n %d", size/10_000)
 		f.measure()
 	})
 	b.Run("partitions", func(b *testing.B) {

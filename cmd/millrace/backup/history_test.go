@@ -62,19 +62,23 @@ func (h *history) publish() {
 	require.NoError(h, h.cl.CommitGroup(h.Context(), "g", "events", map[uint32]uint64{0: h.committed}))
 }
 
-// transact acks a job and publishes its result in one transaction, and calls meanwhile before that is answered.
-func (h *history) transact(meanwhile func()) {
+// transact acks a job and publishes its result in one transaction. It calls point once: while the job is leased, or
+// right after the commit.
+func (h *history) transact(point func()) {
 	q, err := h.cl.Queue("jobs", "w")
 	require.NoError(h, err)
+	early := h.rng.IntN(3) == 0
 	for d, err := range q.Deliveries(h.Context()) {
 		require.NoError(h, err)
-		value, done := string(d.Value), make(chan error)
-		go func() {
-			done <- d.AckAndSendAtomic(h.Context(), h.producer, client.Message{Topic: "results", Value: []byte(value)})
-		}()
-		meanwhile()
-		require.NoError(h, <-done)
+		value := string(d.Value)
+		if early {
+			point()
+		}
+		require.NoError(h, d.AckAndSendAtomic(h.Context(), h.producer, client.Message{Topic: "results", Value: []byte(value)}))
 		h.results = append(h.results, value)
+		if !early {
+			point()
+		}
 		break
 	}
 }
@@ -85,7 +89,7 @@ func (h *history) failOver() {
 		return
 	}
 	n := h.cluster.Leader([]string{"events", "table", "jobs"}[h.rng.IntN(3)], 0)
-	n.PowerCut(h.rng)
+	n.PowerCut(rand.New(rand.NewPCG(h.rng.Uint64(), 0))) // how many numbers it draws depends on timing
 	h.publish()
 	n.Start()
 	h.cluster.Settle()
@@ -118,9 +122,9 @@ func (h *history) recreate() {
 	h.recreated = nil
 }
 
-// check compares a restored broker. One transaction was in progress, and must be whole or absent.
+// check compares a restored broker.
 func (want acknowledged) check(t *testing.T, cl *client.Client) {
-	testenv.Sleep(2 * time.Second) // completes that transaction
+	testenv.Sleep(2 * time.Second) // completes a transaction that was committed just before the point
 	events := strings.Fields(strings.Join(values(t, cl, "events"), ""))
 	require.GreaterOrEqual(t, len(events), want.retained)
 	require.Equal(t, want.events[len(want.events)-len(events):], events)
@@ -134,8 +138,8 @@ func (want acknowledged) check(t *testing.T, cl *client.Client) {
 	info, err := cl.DescribeSubscription(t.Context(), "jobs", "w")
 	require.NoError(t, err)
 	require.EqualValues(t, want.jobs, info.Counts.Accepted)
-	require.Contains(t, []int{len(want.results) - 1, len(want.results)}, int(info.Counts.Acked))
-	require.ElementsMatch(t, want.results[:info.Counts.Acked], values(t, cl, "results"))
+	require.EqualValues(t, len(want.results), info.Counts.Acked)
+	require.ElementsMatch(t, want.results, values(t, cl, "results"))
 	positions, err := cl.Committed(t.Context(), "g", "events", 0)
 	require.NoError(t, err)
 	require.Equal(t, want.committed, positions[0].Committed)
@@ -168,10 +172,12 @@ func testHistory(s *site, seed uint64) {
 	for _, step := range slices.Concat(h.rng.Perm(len(steps)), h.rng.Perm(len(steps))) {
 		steps[step]()
 		h.publish()
-		h.transact(func() { times = append(times, s.point(f)) })
-		state := h.acknowledged
-		state.latest, state.retained = maps.Clone(h.latest), min(len(h.events), 5)
-		states = append(states, state)
+		h.transact(func() {
+			times = append(times, s.point(f))
+			state := h.acknowledged
+			state.latest, state.retained = maps.Clone(h.latest), min(len(h.events), 5)
+			states = append(states, state)
+		})
 	}
 	require.Less(s, len(values(s.T, s.cl, "events")), len(h.events), "retention has run")
 	require.Less(s, len(values(s.T, s.cl, "table")), len(h.events), "compaction has run")
