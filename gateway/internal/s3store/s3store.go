@@ -30,7 +30,7 @@ const (
 	// bodyAttempts is how often a download that breaks off is tried. The SDK retries only until the headers arrive.
 	bodyAttempts = 3
 	// idleConnections covers the concurrent reads of a restore.
-	idleConnections = 64
+	idleConnections = 128
 )
 
 type store struct {

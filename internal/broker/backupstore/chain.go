@@ -109,8 +109,20 @@ func (c *chain) record(ctx context.Context, number int) (*record, error) {
 	return r, err
 }
 
-// recordsAtOnce is how many records are requested at a time.
-const recordsAtOnce = 16
+const (
+	// readsAtOnce is how many requests are in flight.
+	readsAtOnce = 128
+	// batchBytes bounds the compressed records that are read at a time, and with them memory.
+	batchBytes = 1 << 20
+)
+
+// batchAt returns how many records to read at a time from first on.
+func (c *chain) batchAt(first int) (n int) {
+	for bytes := int64(0); n < readsAtOnce && first+n <= c.last && bytes < batchBytes; n++ {
+		bytes += c.sizes[ID{c.number, first + n}.name()]
+	}
+	return n
+}
 
 // depth is how thoroughly the data objects of a record are checked.
 type depth int
@@ -125,10 +137,11 @@ const (
 func (c *chain) records(ctx context.Context, check depth) iter.Seq2[*record, error] {
 	return func(yield func(*record, error) bool) {
 		previous := ""
-		for first := 1; first <= c.last; first += recordsAtOnce {
-			batch := make([]*record, min(recordsAtOnce, c.last-first+1))
+		for first := 1; first <= c.last; {
+			batch := make([]*record, c.batchAt(first))
 			errs := make([]error, len(batch))
 			parallel.Range(len(batch), len(batch), func(i int) { batch[i], errs[i] = c.record(ctx, first+i) })
+			first += len(batch)
 			for i, r := range batch {
 				err := errs[i]
 				if err == nil && r.Previous != previous {

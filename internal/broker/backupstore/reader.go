@@ -66,13 +66,16 @@ func Find(ctx context.Context, store Store, q Query) (*View, error) {
 
 // replay moves v to the chain's last point that q accepts. It returns the point that ended the search, if one did.
 func (v *View) replay(ctx context.Context, c *chain, q Query) (*record, error) {
-	var pending []*record
+	pending := map[string]*Content{} // the files that changed after the last usable point; nil = removed
+	defer v.shareCache()
 	for r, err := range c.records(ctx, noData) {
 		if err != nil {
 			return nil, err
 		}
-		r.Changes = slices.Clone(slices.DeleteFunc(r.Changes, func(c change) bool { return !q.Wanted(c.Key) }))
-		pending = append(pending, r)
+		r.Changes = slices.DeleteFunc(r.Changes, func(c change) bool { return !q.Wanted(c.Key) })
+		if err := v.apply(pending, c, r); err != nil {
+			return nil, err
+		}
 		switch {
 		case r.Unfinished:
 			continue
@@ -84,12 +87,14 @@ func (v *View) replay(ctx context.Context, c *chain, q Query) (*record, error) {
 			}
 			continue
 		}
-		for _, r := range pending {
-			if err := v.apply(c, r); err != nil {
-				return nil, err
+		for key, f := range pending {
+			if f == nil {
+				delete(v.Files, key)
+			} else {
+				v.Files[key] = f
 			}
 		}
-		pending = nil
+		clear(pending)
 		if q.ID.Chain == 0 || q.ID == r.ID {
 			v.Point = r.Point
 		}
@@ -103,20 +108,29 @@ func (v *View) replay(ctx context.Context, c *chain, q Query) (*record, error) {
 	return nil, nil
 }
 
-func (v *View) apply(from *chain, r *record) error {
+// apply adds the changes of r to pending. It leaves v as it is.
+func (v *View) apply(pending map[string]*Content, from *chain, r *record) error {
+	objects := make([]*cachedObject, len(r.Objects))
+	for i, o := range r.Objects {
+		objects[i] = &cachedObject{object: o}
+	}
 	for _, c := range r.Changes {
 		if c.Name == "" {
-			delete(v.Files, c.Key)
+			pending[c.Key] = nil
 			continue
 		}
-		f := v.Files[c.Key]
-		if f == nil || !c.Append {
-			f = &Content{chain: from, Data: c.Data, Size: int64(len(c.Data))}
-			v.Files[c.Key] = f
+		before, changed := pending[c.Key]
+		if !changed {
+			before = v.Files[c.Key]
 		}
+		f := &Content{chain: from, Data: c.Data, Size: int64(len(c.Data))}
+		if before != nil && c.Append {
+			*f = *before
+		}
+		pending[c.Key] = f
 		f.Name = c.Name
 		for _, e := range c.Extents {
-			f.pieces = append(f.pieces, piece{&r.Objects[e.Object], f.Size, e.Sum, int32(e.Pos), int32(e.Size)})
+			f.pieces = append(f.pieces, piece{objects[e.Object], f.Size, e.Sum, int32(e.Pos), int32(e.Size)})
 			f.Size += e.Size
 		}
 		if f.Size != c.Size || len(f.Data) > 0 && len(f.pieces) > 0 {
@@ -138,16 +152,13 @@ type Content struct {
 
 // piece is an extent at a position of its file.
 type piece struct {
-	object    *object
+	object    *cachedObject
 	start     int64
 	sum       uint64
 	pos, size int32
 }
 
-const (
-	readAhead    = 16 << 20 // bytes
-	piecesAtOnce = 64
-)
+const readAhead = 16 << 20 // bytes
 
 // Reader reads a file of a View, and verifies what it returns.
 //
@@ -195,9 +206,9 @@ func (r *Reader) fill(ctx context.Context, from, to int64) error {
 	r.buf = slices.Grow(r.buf[:0], size)
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	parallel.Each(pieces, piecesAtOnce, func(p piece) {
+	parallel.Each(pieces, readsAtOnce, func(p piece) {
 		name, part := p.object.name(c.number), r.buf[p.start-r.start : size][:p.size]
-		if err := c.read(ctx, name, int64(p.pos), part); err != nil {
+		if err := p.object.read(ctx, c, int64(p.pos), part); err != nil {
 			fail(err)
 		} else if xxhash.Sum64(part) != p.sum {
 			fail(c.damage(name, isChanged))

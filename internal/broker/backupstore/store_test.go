@@ -30,6 +30,7 @@ import (
 type memory struct {
 	mu      sync.Mutex
 	objects map[string][]byte
+	reads   int
 	fault   func() (takesEffect bool, err error)
 }
 
@@ -53,6 +54,7 @@ func (m *memory) Create(_ context.Context, name string, data []byte) error {
 func (m *memory) Read(_ context.Context, name string, pos int64, p []byte) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.reads++
 	data, there := m.objects[name]
 	if !there {
 		return fs.ErrNotExist
@@ -309,4 +311,31 @@ func TestLongCopyContinuesAfterAKill(t *testing.T) {
 		require.True(t, bytes.Equal(want, got), "at %d", pos)
 		pos += int64(len(want))
 	}
+}
+
+func TestRequestsOfARestoreDoNotGrowWithPartitions(t *testing.T) {
+	const points, names = readsAtOnce + 2, "abcdefgh"
+	store := newMemory()
+	w, want := NewWriter(store, 1), map[string]string{}
+	for n := range points + 1 {
+		for name := range strings.SplitSeq(names, "") {
+			piece := fmt.Sprint(name, n)
+			require.NoError(t, w.Write(t.Context(), name, File{Name: name, Size: w.File(name).Size + int64(len(piece))}, []byte(piece)))
+			if n < points {
+				want[name] += piece
+			}
+		}
+		w.Head.Cut = hour(n)
+		require.NoError(t, w.Commit(t.Context(), nil, ID{}))
+	}
+	v, err := Find(t.Context(), store, Query{Usable: func(p Point) bool { return p.Number <= points && p.Number%3 != 0 }, Wanted: func(string) bool { return true }})
+	require.NoError(t, err)
+	store.reads = 0
+	for name := range strings.SplitSeq(names, "") {
+		got := make([]byte, v.Files[name].Size)
+		_, err := v.Files[name].Reader().ReadAt(t.Context(), got, 0)
+		require.NoError(t, err)
+		require.Equal(t, want[name], string(got))
+	}
+	require.Equal(t, points, store.reads)
 }
