@@ -368,11 +368,12 @@ func restoreFile(ctx context.Context, c *cli.Call, o restoreOptions) (report *Re
 	p := c.StartProgress("restore", "bytes", from.size)
 	defer p.Finish()
 	report, err = restore(ctx, &counted{from, p}, dir, o)
+	err = from.finish(err)
 	if report != nil {
 		report.File, report.Seconds = name, c.Now().Sub(began).Seconds()
 		report.Notes = append(report.Notes, from.notes...)
 	}
-	return report, from.point, from.finish(err)
+	return report, from.point, err
 }
 
 // openArchive opens a file, or standard input for -. The size is 0 if it is unknown.

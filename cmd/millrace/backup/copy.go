@@ -354,9 +354,13 @@ func (c *copier) measure(ctx context.Context, p *partition, h *held, k *walk) (s
 		return 0, nil, err
 	}
 	k.again(h.size)
+	start := k.Pos
 	for tries := 0; ; tries++ {
 		bad, last, err := c.upToCut(k, p)
 		if err == nil && bad == nil {
+			if k.Pos == start { // flushing idle logs would delay the flushes of publishers
+				return k.Pos, nil, nil
+			}
 			return k.Pos, nil, h.file.Sync()
 		}
 		cut := errors.Is(err, io.EOF) // the segment was just sealed, which truncates its preallocated space

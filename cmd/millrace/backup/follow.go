@@ -146,6 +146,9 @@ func (f *follower) prepare(ctx context.Context, origin string) error {
 	if f.current == nil {
 		return f.adopt(ctx, found)
 	}
+	if err := cmp.Or(f.next, f.current).CheckNewest(ctx); err != nil {
+		return err
+	}
 	if f.c.Now().Sub(f.checked) < checkEvery {
 		return nil
 	}

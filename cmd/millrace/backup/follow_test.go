@@ -3,6 +3,7 @@ package backup
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http/httptest"
@@ -12,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -27,6 +29,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/sealed"
+	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -149,6 +153,94 @@ func TestFramesAfterTheCutAreLeftOutWithACoarseClock(t *testing.T) {
 			return m, err
 		}
 		brokerAt(t, store, s.point(f), func(cl *client.Client) { require.Equal(t, []string{"before"}, values(t, cl, "t")) })
+	})
+}
+
+func TestTopicCreatedInTheTickOfTheCutIsCopied(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := standaloneSite(t, nil), t.TempDir()
+		f, done := s.follower(store), make(chan error)
+		go func() { done <- f.round(t.Context()) }()
+		synctest.Wait()
+		made(t, s.cl, "t", partitions(1))
+		require.NoError(t, <-done)
+		require.Equal(t, 1, must(t, "restore", store, t.TempDir()).Topics)
+	})
+}
+
+func TestIdleLogsAreNotFlushed(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := standaloneSite(t, nil)
+		made(t, s.cl, "t", partitions(1))
+		sent(t, s.cl, "t", "a")
+		f, flushes := s.follower(t.TempDir()), 0
+		f.source = directorySource(preallocated{s.disks()[0], &flushes}, nil, time.Now)
+		s.point(f)
+		s.point(f)
+		require.Equal(t, 1, flushes)
+	})
+}
+
+// preallocated shows segments with zeros at their end, and counts their flushes.
+type preallocated struct {
+	vfs.FS
+	flushes *int
+}
+
+func (d preallocated) Open(name string) (vfs.File, error) {
+	if !strings.HasSuffix(name, backupfile.LogSuffix) {
+		return d.FS.Open(name)
+	}
+	data, err := sealed.ReadFile(d.FS, name)
+	disk := vfs.NewMem()
+	if err := errors.Join(err, sealed.WriteFile(disk, "log", append(data, make([]byte, 4096)...))); err != nil {
+		return nil, err
+	}
+	disk.OnSync(func(_, _ string) { *d.flushes++ })
+	return disk.Open("log")
+}
+
+func TestFollowerStopsWhenAnotherHasBegunAChain(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := standaloneSite(t, nil), t.TempDir()
+		first, second := s.follower(store), s.follower(store)
+		s.point(first)
+		second.o.newChain = true
+		s.point(second)
+		sent(t, s.cl, "t", "no restore would find this in the first chain")
+		require.ErrorIs(t, first.round(t.Context()), backupstore.ErrSecondWriter)
+	})
+}
+
+func TestRepeatedRoundsAreAuditedOnce(t *testing.T) {
+	soak.Exhaustive(t)
+	testenv.Run(t, func(t *testing.T) {
+		log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, log.Close()) })
+		s := clusterSite(t, clustertest.Options{Log: log})
+		f := s.follower(t.TempDir())
+		for i, users := range []bool{false, true} {
+			f.source = (&clusterSource{cl: s.cl, users: users, now: time.Now}).cut
+			s.point(f)
+			s.point(f)
+			text, err := os.ReadFile(log.Name())
+			require.NoError(t, err)
+			require.Equal(t, i+1, strings.Count(string(text), "CLUSTER_BACKUP"))
+		}
+	})
+}
+
+func TestRestoreReportsACheckpointThatWasDamagedAtTheSource(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := standaloneSite(t, nil), t.TempDir()
+		sent(t, s.cl, "t", "a")
+		info, err := s.cl.DescribeTopic(t.Context(), "t")
+		require.NoError(t, err)
+		name := path.Join(catalog.Dir("t", info.ID), "0", state.Name(1))
+		require.NoError(t, sealed.WriteFile(s.disks()[0], name, []byte("damaged")))
+		s.point(s.follower(store))
+		require.Contains(t, strings.Join(must(t, "restore", store, t.TempDir()).Notes, "\n"), "skipping "+name)
 	})
 }
 

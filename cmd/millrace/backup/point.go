@@ -72,7 +72,7 @@ type input struct {
 	point string // of a store
 	notes []string
 
-	// finish releases it. It takes the restore's error, and returns that or its cause.
+	// finish releases it, and completes notes. It takes the restore's error, and returns that or its cause.
 	finish func(error) error
 }
 
@@ -130,16 +130,18 @@ func openPoint(ctx context.Context, c *cli.Call, location string, topics []strin
 	}
 	from, to := io.Pipe()
 	in.Reader, in.size = from, s.total()
-	copied := make(chan error, 1)
+	copied, report := make(chan error, 1), &Report{}
 	go func() {
-		cp := copier{snapshot: s, report: &Report{}, w: newWriter(to, view.Head.Created, pace.New(0, c.Now), func(int64) {})}
+		cp := copier{snapshot: s, report: report, w: newWriter(to, view.Head.Created, pace.New(0, c.Now), func(int64) {})}
 		err := cp.copy(copying, view.Head)
 		copied <- errors.Join(err, to.CloseWithError(err), s.release())
 	}()
 	in.finish = func(err error) error {
 		stop()
 		err = errors.Join(err, from.CloseWithError(context.Canceled))
-		if cause := <-copied; err != nil && cause != nil && !errors.Is(cause, context.Canceled) {
+		cause := <-copied
+		in.notes = append(in.notes, report.Notes...)
+		if err != nil && cause != nil && !errors.Is(cause, context.Canceled) {
 			return explain(cause)
 		}
 		return err

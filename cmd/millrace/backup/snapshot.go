@@ -2,7 +2,6 @@ package backup
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -66,13 +65,18 @@ func (s *snapshot) take(ctx context.Context) error {
 	}
 	for n := range maxPasses {
 		began := uint64(max(0, s.now().UnixNano()))
+		if n > 0 && !s.exact {
+			if err := s.awaitTick(ctx, began); err != nil {
+				return err
+			}
+		}
 		changed, err := s.pass(ctx)
 		if err != nil {
 			return err
 		}
 		if n > 0 && !changed {
 			s.cut = max(began, s.newest(), journaled)
-			if err := cmp.Or(s.found(), s.awaitTick(ctx)); err != nil {
+			if err := s.found(); err != nil {
 				return err
 			}
 			return s.addJournal()
@@ -84,13 +88,15 @@ func (s *snapshot) take(ctx context.Context) error {
 // coarsestTick covers the resolution of any system's clock.
 const coarsestTick = 20 * time.Millisecond
 
-// awaitTick waits if the clock still shows the cut. Frames appended during the copy would otherwise have that time, and
-// a log that is read later could hold the effect of one that an earlier log lacks.
-func (s *snapshot) awaitTick(ctx context.Context) error {
-	if s.exact || uint64(s.now().UnixNano()) != s.cut {
-		return nil
+// awaitTick waits while the clock still shows the cut. A frame with that time could otherwise go to a segment that the
+// last pass has missed, or to a log that is copied already, while another log holds its effect.
+func (s *snapshot) awaitTick(ctx context.Context, cut uint64) error {
+	for waited := time.Duration(0); waited < coarsestTick && uint64(s.now().UnixNano()) == cut; waited += time.Millisecond {
+		if err := sleep.For(ctx, time.Millisecond); err != nil {
+			return err
+		}
 	}
-	return sleep.For(ctx, coarsestTick)
+	return nil
 }
 
 // newest returns the latest frame timestamp seen when the files were opened. It is after the cut only if the clock was

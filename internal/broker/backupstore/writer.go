@@ -288,6 +288,20 @@ func (w *Writer) Check(ctx context.Context) error {
 	return nil
 }
 
+// CheckNewest returns ErrSecondWriter if the next chain has begun. Restores prefer that chain, so they would overlook
+// further points of this one.
+func (w *Writer) CheckNewest(ctx context.Context) error {
+	name := ID{w.chain.number + 1, 1}.name()
+	switch err := w.chain.store.Read(ctx, name, 0, make([]byte, 1)); {
+	case err == nil:
+		return fmt.Errorf("%w: it has created %s", ErrSecondWriter, name)
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	default:
+		return err
+	}
+}
+
 // ErrOverwrites is the error of a store that ignores conditional writes.
 var ErrOverwrites = errors.New("the store ignores If-None-Match, so a second backup could destroy points; use one with conditional writes")
 
