@@ -40,7 +40,7 @@ func TestHistoryIsRequestedByAFlag(t *testing.T) {
 		require.Equal(t, [2]uint64{0, 0}, [2]uint64{all.Start, all.Offset})
 		require.Equal(t, uint64(3), offsets(protocol.OffsetsHistory, protocol.At(3)).Offset)
 		require.Equal(t, protocol.OffsetOutOfRange, offsets(0, protocol.At(3)).Status)
-		require.Equal(t, protocol.Unsupported, p.refused(p.call(protocol.OpOffsets, 2, 0, "t", &protocol.Offsets{})).Code)
+		require.Equal(t, protocol.Unsupported, p.refused(p.call(protocol.OpOffsets, 1<<15, 0, "t", &protocol.Offsets{})).Code)
 
 		r := p.subscribe(o.Handle, 1, protocol.Subscribe{Flags: protocol.SubscribeHistory, From: protocol.Start, HasTo: true, To: protocol.End, Credit: 1 << 30})
 		require.Equal(t, [2]uint64{0, 60}, [2]uint64{r.Start, r.Stop})
