@@ -14,7 +14,7 @@ field() { values "$1" report | awk 'NR == 1 { printf "%.0f", $1 }'; }
 median() { cut -d' ' -f"$2" "$1" | sort -g | awk '{ v[NR] = $1 } END { print v[(NR + 1) / 2] }'; } # FILE COLUMN
 
 cpu() { for pid in $(values pid ports.json); do cat "/proc/$pid/stat"; done | awk -v ticks="$(getconf CLK_TCK)" '{ n += $14 + $15 } END { print int(n * 1000 / ticks) }'; }
-relayed() { for http in $(values http ports.json); do curl -fsS --noproxy '*' "http://$http/metrics"; done | awk '/^millrace_cluster_forwarded_bytes_total/ { n += $2 } END { printf "%.0f", n }'; }
+forwarded() { for http in $(values http ports.json); do curl -fsS --noproxy '*' "http://$http/metrics"; done | awk '/^millrace_cluster_forwarded_bytes_total/ { n += $2 } END { printf "%.0f", n }'; }
 
 bulk() {
   printf '| command | rate |\n|---|---|\n'
@@ -53,14 +53,14 @@ acks() {
 
 routing() {
   start_cluster
-  printf '| work | routed | forwarded | broker CPU, routed and forwarded | bytes relayed, routed and forwarded |\n|---|---|---|---|---|\n'
+  printf '| work | routed | forwarded | broker CPU, routed and forwarded | bytes forwarded, routed and forwarded |\n|---|---|---|---|---|\n'
   bench produce 2000000 --partitions 6 --topic backlog
   for load in "consume 2000000 --clients 4 --topic backlog" "produce 1000000" "queue 100000"; do
     rm -f no yes
     for forward in no yes yes no no yes; do
-      bytes=$(relayed) used=$(cpu)
+      bytes=$(forwarded) used=$(cpu)
       bench $load --partitions 6 --no-routing=$forward
-      echo "$(field rate)" $(($(cpu) - used)) $(($(relayed) - bytes)) >> $forward
+      echo "$(field rate)" $(($(cpu) - used)) $(($(forwarded) - bytes)) >> $forward
     done
     echo $(for column in 1 2 3; do median no $column; median yes $column; done) | awk -v command="${load/ / -n }" \
       '{ printf "| `%s` | %.2f M msg/s | %.2f M msg/s | %.2f s, %.2f s | %.0f MB, %.0f MB |\n", command, $1 / 1e6, $2 / 1e6, $3 / 1e3, $4 / 1e3, $5 / 1e6, $6 / 1e6 }'

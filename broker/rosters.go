@@ -37,7 +37,7 @@ func openRosters(disk vfs.FS, log *slog.Logger) *rosterFile {
 		err = json.Unmarshal(body, &rosters)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Warn("the members of groups with their own assignor are not restored, and will join as new ones", "error", err)
+		log.Warn("the members of groups with a custom assignor are not restored, and will join as new ones", "error", err)
 		rosters = nil
 	}
 	f.current.Store(&rosters)

@@ -24,7 +24,7 @@ const (
 	GroupRoundRobin                    // Kafka's assignor roundrobin
 	GroupSticky                        // equal shares of each topic, with few moves
 	GroupPartial                       // the member's topics and assignor are not known yet, so no partition is taken from its owner
-	GroupYields                        // the member will leave when the group can use its own assignor
+	GroupYields                        // the member will leave when the group can use its custom assignor
 	GroupMore                          // a further GROUP_JOIN has more topics and held partitions; the one response is an empty push
 	GroupContinues                     // it continues the connection's last GROUP_JOIN with GroupMore
 	GroupDetails                       // Client is a JSON object: the name as "client", the member's "host", and its "handoff" time in ns

@@ -243,7 +243,7 @@ func (g *coordinator) admitNative(now int64, oldGateway bool) error {
 	status := c.Status()
 	if oldGateway && status.Type == "consumer" && status.Members > 0 {
 		if now >= c.yieldsUntil {
-			g.groups.log.Warn("a group's own assignor is suspended while a member uses a gateway of release 0.3.0", "group", g.name)
+			g.groups.log.Warn("a group's custom assignor is suspended while a member uses a gateway of release 0.3.0", "group", g.name)
 		}
 		c.yieldsUntil = now + oldGatewayWait
 		c.Rebalance(now)
@@ -252,7 +252,7 @@ func (g *coordinator) admitNative(now int64, oldGateway bool) error {
 	case now < c.yieldsUntil && !c.Idle():
 		return &protocol.Error{Code: protocol.Timeout, Detail: fmt.Sprintf("the members of group %q are still giving up their partitions", g.name)}
 	case status.Members > 0:
-		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("group %q has Kafka members that use their own assignor", g.name),
+		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("group %q has Kafka members that use a custom assignor", g.name),
 			Setting: groupcall.SettingClassic, Hint: "use another group, or stop those members"}
 	}
 	return nil
@@ -336,7 +336,7 @@ func (s *Groups) checkUnread(name, topic string) error {
 	}
 	defer g.unlock()
 	if n := g.classic.Readers(topic); n > 0 {
-		return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("group %q has members that read topic %s with their own assignor", name, topic), Actual: uint64(n),
+		return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("group %q has members that read topic %s with a custom assignor", name, topic), Actual: uint64(n),
 			Hint: "stop them, or wait until their sessions expire"}
 	}
 	return nil

@@ -6,7 +6,7 @@
 // Offsets and owners are stored in the partitions' logs. A coordinator is built from them and can be discarded at any
 // time.
 //
-// A Kafka group whose members bring their own assignor runs the state machine of package classic instead. Its members
+// A Kafka group whose members bring a custom assignor runs the state machine of package classic instead. Its members
 // and generation are stored as a roster.
 //
 // In a cluster the metadata leader runs all coordinators and calls the partitions' leaders, never under a coordinator's

@@ -12,7 +12,7 @@ import (
 )
 
 // errClassicFull describes groupcall.Full.
-var errClassicFull = &protocol.Error{Code: protocol.Quota, Detail: "members or subscriptions of groups with their own assignor", Setting: "group_members"}
+var errClassicFull = &protocol.Error{Code: protocol.Quota, Detail: "members or subscriptions of groups with a custom assignor", Setting: "group_members"}
 
 // noteLimit logs err and reports it in health, if it says that a group has reached a limit.
 func (s *Groups) noteLimit(name string, err error) { seam.Of(s.broker).NoteGroupLimit(name, err) }

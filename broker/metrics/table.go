@@ -77,7 +77,7 @@ var (
 	_ = counter("millrace_cluster_follower_reads_relayed_total", "Subscriptions that asked for a follower and were relayed to the leader, because the replica here was missing, damaged or behind.").of("cluster_follower_reads_relayed")
 	_ = counter("millrace_cluster_peer_sent_bytes_total", "Bytes sent to other nodes, without forwarded client traffic.").of("cluster_peer_bytes")
 	_ = counter("millrace_cluster_peer_sendfile_bytes_total", "The part of those bytes that was sent by sendfile.").of("cluster_peer_bytes_sendfile")
-	_ = counter("millrace_cluster_forwarded_bytes_total", "Bytes relayed between clients of this node and leaders on other nodes. Routing avoids them.").of("cluster_forwarded_bytes")
+	_ = counter("millrace_cluster_forwarded_bytes_total", "Bytes forwarded between clients of this node and leaders on other nodes. Routing avoids them.").of("cluster_forwarded_bytes")
 	_ = counter("millrace_cluster_peer_disconnects_total", "Times that another node became unreachable.").of("cluster_peer_disconnects")
 	_ = counter("millrace_cluster_peer_refusals_total", "Connections to listen.peer that failed the handshake.").of("cluster_peer_refusals")
 

@@ -91,7 +91,7 @@ var Values = []ValueSpec{
 	{"join flags", true, uint64(protocol.GroupRoundRobin), "roundrobin", "asks for Kafka's assignor roundrobin"},
 	{"join flags", true, uint64(protocol.GroupSticky), "sticky", "asks for equal shares of each topic, with few moves"},
 	{"join flags", true, uint64(protocol.GroupPartial), "partial", "the member's topics and assignor are not known yet, so no partition is taken from its owner"},
-	{"join flags", true, uint64(protocol.GroupYields), "yields", "the member will leave when the group can use its own assignor"},
+	{"join flags", true, uint64(protocol.GroupYields), "yields", "the member will leave when the group can use its custom assignor"},
 	{"join flags", true, uint64(protocol.GroupMore), "more", "a further GROUP_JOIN has more topics and held partitions; the one response is an empty push"},
 	{"join flags", true, uint64(protocol.GroupContinues), "continues", "continues the connection's last GROUP_JOIN with the flag more"},
 	{"join flags", true, uint64(protocol.GroupDetails), "details", "client is a JSON object with the name (client), the member's address (host), the flags of its assignors by preference (assignors), and its time to release a partition in ns (handoff)"},

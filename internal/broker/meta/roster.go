@@ -91,7 +91,7 @@ func (r Rosters) With(c *SetRoster) (Rosters, error) {
 		delete(next, c.Group)
 	}
 	if n := next.Members(); n > MaxRosterMembers {
-		return nil, &protocol.Error{Code: protocol.Quota, Detail: "members of groups with their own assignor", Actual: uint64(n), Limit: MaxRosterMembers, Setting: "classic_members"}
+		return nil, &protocol.Error{Code: protocol.Quota, Detail: "members of groups with a custom assignor", Actual: uint64(n), Limit: MaxRosterMembers, Setting: "classic_members"}
 	}
 	return next, nil
 }

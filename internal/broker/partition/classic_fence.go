@@ -17,6 +17,6 @@ func (p *Partition) checkNotClassic(group string) error {
 	if store == nil || !(*store).Rosters()[group].Reads(p.topic.Name()) || p.GroupState(group).Owner.Member != 0 {
 		return nil
 	}
-	return &protocol.Error{Code: protocol.Fenced, Detail: fmt.Sprintf("group %q has Kafka members that use their own assignor", group),
+	return &protocol.Error{Code: protocol.Fenced, Detail: fmt.Sprintf("group %q has Kafka members that use a custom assignor", group),
 		Hint: "use another group, or stop those members"}
 }

@@ -143,7 +143,7 @@ func (p *plan) rosters() error {
 	if !damaged(err) {
 		return ignoreMissing(err)
 	}
-	p.add(finding{Path: meta.RostersFile, Problem: reason(err), Action: "move it to quarantine; the members of Kafka groups with their own assignor join as new ones"},
+	p.add(finding{Path: meta.RostersFile, Problem: reason(err), Action: "move it to quarantine; the members of Kafka groups with a custom assignor join as new ones"},
 		func() error { return setAside(p.disk, meta.RostersFile+prevSuffix, meta.RostersFile) })
 	return nil
 }
