@@ -182,7 +182,7 @@ func (c *consumer) subscribe() error {
 	c.fan.Keep(true)
 	c.granted = make([]grantRun, len(c.fan.Conns()))
 	if c.partial {
-		c.fan.Omit(c.numbers())
+		c.fan.Omit(ctx, c.numbers())
 	}
 	parts := slices.DeleteFunc(slices.Clone(c.parts), func(p *queuePart) bool { return c.fan.Omitted(p.number) })
 	calls := make([]*wire.Call, len(parts))

@@ -47,7 +47,9 @@ func (c *Conn) routesOf(payload []byte, err error) (*clusterinfo.Routes, error) 
 	if err != nil {
 		return nil, err
 	}
-	c.learn(routes.Nodes)
+	if c.node != 0 {
+		c.learn(routes.Nodes)
+	}
 	return routes, nil
 }
 

@@ -65,9 +65,9 @@ func (f *Fan) Spread(ctx context.Context, partitions []uint32) {
 	f.connectTo(ctx, slices.DeleteFunc(nodes, func(node uint64) bool { return !first.peer.usable(node) }))
 }
 
-// ask returns the routes of the topic, which are empty without routing or after an error.
+// ask returns the routes of the topic, which are empty for a standalone broker or after an error.
 func (f *Fan) ask(ctx context.Context) *clusterinfo.Routes {
-	if first := f.conns[0]; first.node != 0 {
+	if first := f.conns[0]; first.Hello.Features&protocol.FeatureRoutes != 0 {
 		payload, _, err := first.Start(NewCall(), protocol.OpRoutes, 0, f.topic, nil).Wait(ctx)
 		if routes, err := first.routesOf(payload, err); err == nil {
 			return routes
@@ -131,9 +131,12 @@ func (f *Fan) Led(ctx context.Context) uint32 {
 
 // Omit excludes the partitions that had no leader at Spread, unless none had one. When one gets a leader, Watch
 // reports Misrouted.
-func (f *Fan) Omit(partitions []uint32) {
+func (f *Fan) Omit(ctx context.Context, partitions []uint32) {
+	if f.routes == nil { // without routing, Spread has not asked
+		f.routes = f.ask(ctx)
+	}
 	led := func(n uint32) bool { return f.routes.Leader(n) != 0 }
-	f.omits = f.routes != nil && slices.ContainsFunc(partitions, led) && slices.ContainsFunc(partitions, func(n uint32) bool { return !led(n) })
+	f.omits = slices.ContainsFunc(partitions, led) && slices.ContainsFunc(partitions, func(n uint32) bool { return !led(n) })
 }
 
 // Omitted reports whether Omit excluded a partition.
@@ -190,7 +193,7 @@ func (f *Fan) check(partitions []uint32, routes *clusterinfo.Routes) (again bool
 		switch node := routes.Leader(n); {
 		case f.Omitted(n):
 			detour, returned = true, returned || node != 0
-		case node != f.Conn(n).node:
+		case first.node != 0 && node != f.Conn(n).node:
 			detour, leaderless = true, leaderless || node == 0
 			better = better || node == first.node || first.peer.usable(node) && first.peer.connectsQuickly(node)
 		}
@@ -210,11 +213,20 @@ func (f *Fan) check(partitions []uint32, routes *clusterinfo.Routes) (again bool
 }
 
 // tryNextNode reports whether the next fan should start at another node, which may reach the leaders of the omitted
-// partitions. It tries each node once.
+// partitions. It tries each node once, and goes on if the last one is cut off from the majority.
 func (f *Fan) tryNextNode(routes *clusterinfo.Routes) bool {
 	first := f.conns[0]
-	if !f.omits || int(f.moves.Load()) >= len(routes.Nodes)-1 || !first.replaceable() ||
-		!slices.ContainsFunc(routes.Nodes, func(n clusterinfo.RouteNode) bool { return !n.Up }) {
+	down := 0
+	for _, n := range routes.Nodes {
+		if !n.Up {
+			down++
+		}
+	}
+	maxMoves := len(routes.Nodes) - 1
+	if 2*down > len(routes.Nodes) {
+		maxMoves *= 2
+	}
+	if !f.omits || down == 0 || int(f.moves.Load()) >= maxMoves || !first.replaceable() {
 		return false
 	}
 	f.moves.Add(1)
