@@ -32,6 +32,9 @@ func (c *Client) Queue(topic, subscription string, opts ...QueueOption) (*Queue,
 	if err := errors.Join(protocol.ValidTopic(topic), err); err != nil {
 		return nil, err
 	}
+	if cfg.Warning != "" {
+		c.peer.Log.Warn(cfg.Warning, "topic", topic, "subscription", subscription)
+	}
 	cfg.Topic = topic
 	return &Queue{c: c, cfg: cfg}, nil
 }

@@ -144,12 +144,15 @@ func MaxAttempts(n int) QueueOption { return countSetting(protocol.SettingMaxAtt
 
 // Rate limits the deliveries to all workers together to n for each period, spread evenly over time.
 // It ranges from one a day to a million a second; n = 0 means no limit. Every node must be newer than 0.3.0.
+// The rate is rounded down to a whole number for each day; Client.Queue logs a warning if that takes away more than 1%.
 func Rate(n int, period time.Duration) QueueOption {
 	if n == 0 {
 		return setting(protocol.SettingRate, 0)
 	}
 	return func(c *queue.Config) error {
-		perDay, err := parse.Rate(fmt.Sprint(n, "/", period))
+		text := fmt.Sprint(n, "/", period)
+		c.Warning = parse.RateWarning(text)
+		perDay, err := parse.Rate(text)
 		if err != nil {
 			return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("rate = %d/%v: %v", n, period, err)}
 		}

@@ -31,5 +31,5 @@ const valuesHelp = "Values are written the same way in the configuration, the en
 	"Sizes: 4096, 64KiB, 1.5GiB, 1Gi, 10MB. K, Ki and KiB are 1024 bytes and kB is 1000; likewise M, G and T. Fractions are rounded down to whole bytes.\n" +
 	"Counts: 1000, 1_000_000, 10k, 1.5M. A comma is refused in every number.\n" +
 	"Rates of queues: 5/s, 100/m, 1k/h, 30/10s, '5 per second', or 0 for no limit. A rate is rounded down to a whole number for each day, " +
-	"and refused if that takes away more than a tenth, as for 13/w.\n" +
+	"with a warning if that takes away more than 1%, as for 13/w.\n" +
 	"Booleans: on, true, yes or 1; off, false, no or 0. A flag that needs no value takes one after =, as in --quiet=no."

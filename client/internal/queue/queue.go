@@ -34,6 +34,7 @@ type Config struct {
 	Grace     time.Duration // for a cancelled handler to return
 	Ascending bool          // protocol.QueueAscending, from Spec.From on; needs NoCreate
 	Single    bool          // one SETTLE for each message
+	Warning   string        // about the options, for the log
 
 	// Wrap allocates a client.Delivery and returns the Delivery inside it, so that both take one allocation.
 	Wrap func(attempt int) *Delivery

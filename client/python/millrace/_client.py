@@ -130,13 +130,16 @@ class Client:
         body = {"settings": encode_settings(settings), "dead_letter": dead_letter}
         http = self._session().http
         try:
-            http.send(
+            response = http.send(
                 Request("POST", topic_path(topic, "queues"), {**body, "name": queue, "from": start, "if_missing": True})
             )
         except MillraceError as error:
             if not says_exists(error):
                 raise
-            http.send(Request("PATCH", topic_path(topic, "queues", queue), body))
+            response = http.send(Request("PATCH", topic_path(topic, "queues", queue), body))
+        warning = (parse(response.body) or {}).get("warning")
+        if warning:
+            log.warning("queue %s of %s: %s", queue, topic, warning)
 
     def ensure_schedule(
         self,

@@ -104,13 +104,16 @@ export class Client {
     refuseUnknown(rest);
     const fields = { settings: encodeSettings(settings), dead_letter: deadLetter };
     const change: Request = { method: 'PATCH', path: topicPath(topic, 'queues', queue), body: fields, signal };
+    let answer;
     try {
       const body = { ...fields, name: queue, from: start, if_missing: true };
-      await this.#http.send({ method: 'POST', path: topicPath(topic, 'queues'), body, signal });
+      answer = await this.#http.send({ method: 'POST', path: topicPath(topic, 'queues'), body, signal });
     } catch (error) {
       if (!saysExists(error)) throw error;
-      await this.#http.send(change);
+      answer = await this.#http.send(change);
     }
+    const { warning } = JSON.parse(answer.text) as { warning?: string };
+    if (warning) this.#http.logger.warn(`millrace: queue ${queue} of ${topic}: ${warning}`);
   }
 
   /** Creates or updates a recurring message of an existing topic. Give either `cron` or `everyMs`. */

@@ -71,6 +71,7 @@ func (o *subscriptionOptions) spec(name string, c *cli.Call) (protocol.Subscript
 	if err := o.settings.Arguments(name, c.Args[2:]); err != nil {
 		return protocol.SubscriptionSpec{}, err
 	}
+	o.settings.Warn(c)
 	spec := protocol.SubscriptionSpec{Name: c.Args[1], DeadLetter: o.dead, Settings: protocol.SubscriptionSettings(o.settings.List)}
 	if o.dead == noDeadLetters {
 		spec.DeadLetter = protocol.NoDeadLetter

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/api/setting"
+	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -29,6 +30,8 @@ type Settings struct {
 	Later bool                   // defer flag errors, so that Arguments reports them all
 	Texts map[string]*string     // settings outside the table, with unparsed values
 	bad   []error                // those
+
+	warning string
 }
 
 // NewSettings returns an empty collection for a table.
@@ -43,8 +46,18 @@ func (v *Settings) put(spec *protocol.SettingSpec, text string) error {
 	if _, twice := v.List.Get(s.ID); twice {
 		return fmt.Errorf("%s is given twice", spec.Name)
 	}
+	if s.ID == protocol.SettingRate {
+		v.warning = parse.RateWarning(text)
+	}
 	v.List = append(v.List, s)
 	return nil
+}
+
+// Warn reports a value that was rounded.
+func (v *Settings) Warn(c *cli.Call) {
+	if v.warning != "" {
+		c.Notice("warning: %s", v.warning)
+	}
 }
 
 // Set parses NAME=VALUE.

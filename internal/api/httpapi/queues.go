@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -38,6 +39,7 @@ type queue struct {
 	Settings   map[string]string `json:"settings"`
 	Partitions []queuePartition  `json:"partitions,omitzero" doc:"Absent in lists."`
 	Activity   *activity.Figures `json:"activity,omitzero" doc:"In a list with activity=true."`
+	Warning    string            `json:"warning,omitzero" doc:"After a creation or change: a setting was rounded."`
 	binaryName
 	omissions
 }
@@ -148,6 +150,13 @@ func (in *queueSettings) spec(name string) (protocol.SubscriptionSpec, error) {
 	return protocol.SubscriptionSpec{Name: name, Settings: protocol.SubscriptionSettings(list), DeadLetter: in.DeadLetter}, err
 }
 
+// applied describes the queue that has received these settings.
+func (in *queueSettings) applied(topic string, info *protocol.SubscriptionInfo) queue {
+	q := queueOf(topic, info)
+	q.Warning = parse.RateWarning(string(in.Settings["rate"]))
+	return q
+}
+
 type createQueueInput struct {
 	topicPath
 	queueSettings
@@ -163,7 +172,7 @@ func createQueue(a admin, in *createQueueInput) (queue, error) {
 	}
 	spec.From = in.From.at(a.now())
 	info, err := a.CreateSubscription(a.ctx, in.Topic, spec, in.IfMissing)
-	return queueOf(in.Topic, &info), err
+	return in.applied(in.Topic, &info), err
 }
 
 type getQueueInput struct {
@@ -191,7 +200,7 @@ func alterQueue(a admin, in *alterQueueInput) (queue, error) {
 		spec.Kind = info.Spec.Kind
 		info, err = a.AlterSubscription(a.ctx, in.Topic, spec)
 	}
-	return queueOf(in.Topic, &info), err
+	return in.applied(in.Topic, &info), err
 }
 
 func deleteQueue(a admin, in *queuePath) (noContent, error) {

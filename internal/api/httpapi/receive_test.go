@@ -189,3 +189,12 @@ func TestReceiveWorksWithLeadersThatHaveNoDetachedPool(t *testing.T) {
 		require.Equal(t, map[string]int{"1": 20 - first}, a.work(1, "?max=100", "attempt"))
 	})
 }
+
+func TestARoundedRateIsAcceptedWithAWarning(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		created := a.ok("POST /v1/topics/t/queues", `{"name":"q","settings":{"rate":"13/w"}}`)
+		require.Contains(t, created.get("warning"), "rounded down to 1/d")
+		require.Contains(t, a.ok("PATCH"+q, `{"settings":{"rate":"1/7h"}}`).get("warning"), "rounded down to 3/d")
+	})
+}

@@ -10,15 +10,29 @@ import (
 )
 
 // Rate reads 0, or a number for each period: 5/s, 100/min, 0.5/s, 30/10s, 1k/h, 5 per second. It returns the number
-// for each day, rounded down, and refuses a rate that would lose more than a tenth by that.
+// for each day, rounded down.
 func Rate(text string) (perDay uint64, err error) {
+	perDay, _, err = dailyRate(text)
+	return perDay, err
+}
+
+// RateWarning describes the rounding of a valid rate if it takes away more than 1%, and is otherwise empty.
+func RateWarning(text string) string {
+	perDay, exact, err := dailyRate(text)
+	if err != nil || float64(perDay) >= 0.99*exact {
+		return ""
+	}
+	return fmt.Sprintf("the rate %s (%.2f/d) is rounded down to %d/d, because a rate is a whole number for each day", text, exact, perDay)
+}
+
+func dailyRate(text string) (perDay uint64, exact float64, err error) {
 	text = strings.TrimSpace(text)
 	if text == "0" {
-		return 0, nil
+		return 0, 0, nil
 	}
 	n, _, rest, err := cutNumber(text)
 	if err != nil {
-		return 0, notARate(err)
+		return 0, 0, notARate(err)
 	}
 	words := strings.Fields(rest)
 	for i, word := range words {
@@ -29,35 +43,33 @@ func Rate(text string) (perDay uint64, err error) {
 	unit, rest, found := strings.Cut(strings.Join(words, " "), "/")
 	rest = strings.TrimSpace(rest)
 	if !found || rest == "" {
-		return 0, notARate(errors.New("it has no period"))
+		return 0, 0, notARate(errors.New("it has no period"))
 	}
 	factor := countUnits[Word(unit)]
 	if factor == 0 {
-		return 0, notARate(fmt.Errorf("unknown unit %q", unit))
+		return 0, 0, notARate(fmt.Errorf("unknown unit %q", unit))
 	}
 	if unicode.IsLetter(rune(rest[0])) {
 		rest = "1" + rest
 	}
 	period, err := sumDuration(rest)
 	if err != nil {
-		return 0, notARate(err)
+		return 0, 0, notARate(err)
 	}
 	if period == 0 {
-		return 0, notARate(errors.New("its period is 0"))
+		return 0, 0, notARate(errors.New("its period is 0"))
 	}
 	n.Mul(n, big.NewRat(factor, 1))
 	n.Mul(n, big.NewRat(int64(24*time.Hour), int64(period)))
 	daily, _ := scale(n, 1)
-	exact, _ := n.Float64()
+	exact, _ = n.Float64()
 	switch {
 	case daily.Sign() == 0: // 0/s reads like a pause, but would remove the limit
-		return 0, notARate(errors.New("it is less than 1/d"))
+		return 0, 0, notARate(errors.New("it is less than 1/d"))
 	case !daily.IsUint64():
-		return 0, notARate(errors.New("it is too large"))
-	case float64(daily.Uint64()) < 0.9*exact:
-		return 0, notARate(fmt.Errorf("it is %.2f/d, and a rate is a whole number for each day: choose %d/d or %d/d", exact, daily, daily.Uint64()+1))
+		return 0, 0, notARate(errors.New("it is too large"))
 	}
-	return daily.Uint64(), nil
+	return daily.Uint64(), exact, nil
 }
 
 func notARate(why error) error {
