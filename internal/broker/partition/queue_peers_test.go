@@ -138,3 +138,63 @@ func TestPartitionsKeepEqualSharesDuringAHeldUpgrade(t *testing.T) {
 		require.InDelta(t, 3, started.Load(), 1)
 	})
 }
+
+func TestAHighRateHolds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it needs thousands of jobs")
+	}
+	onManyPartitions(t, func(t *testing.T, c *client.Client) {
+		publishTo(t, c, 6, 8, 2000)
+		started := startWorkers(t, jobQueue(t, c, 0, client.Rate(5000, time.Second)), 32, nil)
+		testenv.Sleep(200 * time.Millisecond)
+		require.LessOrEqual(t, started.Swap(0), int64(2500+1000+1))
+		testenv.Sleep(400 * time.Millisecond)
+		require.InDelta(t, 2000, started.Load(), 200)
+	})
+}
+
+func TestARateSurvivesAFrozenLeaderOfPartitionZero(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a cluster with many partitions is slow")
+	}
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		createJobs(t, c.Client())
+		c.Settle()
+		home, other := c.Leader("jobs", 0), c.Leader("jobs", 1)
+		require.NotSame(t, home, other)
+		publishTo(t, other.Client(), 1, 1, 500)
+		started := startWorkers(t, jobQueue(t, other.Client(), 0, client.Rate(12, time.Second), client.QueuePartition(1)), 4, nil)
+		testenv.Sleep(time.Second)
+		home.Freeze()
+		defer c.Heal()
+		started.Store(0)
+		testenv.Sleep(5 * time.Second)
+		require.LessOrEqual(t, started.Swap(0), int64(60))
+		testenv.Sleep(3 * time.Second)
+		require.InDelta(t, 36, started.Load(), 3)
+	})
+}
+
+func TestWorkContinuesWhileAPartitionIsDown(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it waits for several reconnections to a cluster")
+	}
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		_, err := c.Client().CreateTopic(t.Context(), "jobs", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}, {ID: protocol.SettingReplicas, Value: 1}}, false)
+		require.NoError(t, err)
+		c.Settle()
+		home, other := c.Leader("jobs", 0), c.Leader("jobs", 1)
+		require.NotSame(t, home, other)
+		q := jobQueue(t, other.Client(client.Routing(false)), 0)
+		publishTo(t, other.Client(), 0, 1, 5)
+		home.Isolate()
+		started := startWorkers(t, q, 1, nil)
+		testenv.Sleep(8 * time.Second)
+		require.EqualValues(t, 5, started.Load())
+		c.Heal()
+		testenv.Sleep(6 * time.Second)
+		require.EqualValues(t, 10, started.Load())
+	})
+}

@@ -29,6 +29,7 @@ type limiter struct {
 
 	line       []rateTurn // in partition 0: those that wait for tokens, the first to be served first
 	refused    int64      // when the shared bucket last had no token for this partition
+	reserve    int        // tokens drawn ahead from the shared bucket
 	aloneUntil int64      // when to try the shared bucket again; 0 = it was available
 
 	uncommitted uint64 // the index of a LEASE record whose commit is being timed; 0 = none
@@ -160,7 +161,7 @@ func (q *queueState) next() int64 {
 func (q *queueState) setSpec(spec protocol.SubscriptionSpec) {
 	perDay := spec.Settings.Get(protocol.SettingRate)
 	if perDay != q.limiter.perDay {
-		q.limiter.wake = 0
+		q.limiter.wake, q.limiter.reserve = 0, 0
 	}
 	q.spec, q.limiter.perDay = spec, perDay
 	q.rated.Store(perDay != 0)

@@ -11,7 +11,7 @@ import (
 )
 
 // The partitions of a queue share the token bucket of partition 0. Each draws tokens right before a lease and gives back
-// what it did not use, so none can save up a burst.
+// what it did not use, except for a small reserve, so none can save up a burst.
 
 const (
 	// longestTokenWait is how often a partition asks again, in case those before it in line have left.
@@ -20,6 +20,8 @@ const (
 	turnGrace = time.Second
 	// bucketRetry is the pause after a request for tokens has failed.
 	bucketRetry = 250 * time.Millisecond
+	// reserveTime is how much of the rate all partitions together may draw ahead, to save calls to another node.
+	reserveTime = 100 * time.Millisecond
 )
 
 // rateTurn is a partition that waits for a token.
@@ -51,7 +53,11 @@ func (c *Consumer) drawTokens(credit int) permit {
 	if want == 0 {
 		return permit{}
 	}
-	grant, err := q.askBucket(seam.TokenRequest{Want: want})
+	taken, room := q.takeReserve(want)
+	if taken > 0 {
+		return permit{tokens: taken}
+	}
+	grant, err := q.askBucket(seam.TokenRequest{Want: want + room})
 	l, now := &q.limiter, p.lockState().now
 	defer p.unlockState(q)
 	switch {
@@ -70,6 +76,24 @@ func (c *Consumer) drawTokens(credit int) permit {
 		l.aloneUntil = now + int64(bucketRetry)
 	}
 	return permit{tokens: grant.Tokens}
+}
+
+// reserveRoom returns how many more tokens the partition may keep. state.mu is held.
+func (q *queueState) reserveRoom() int {
+	if !q.part.Replicated() {
+		return 0
+	}
+	limit := q.limiter.perSecond() * reserveTime.Seconds() / float64(q.part.topic.Settings().Partitions)
+	return max(0, int(limit)-q.limiter.reserve)
+}
+
+// takeReserve takes up to want tokens from the reserve. No lock is held.
+func (q *queueState) takeReserve(want int) (taken, room int) {
+	q.part.lockState()
+	defer q.part.unlockState()
+	taken = min(want, q.limiter.reserve)
+	q.limiter.reserve -= taken
+	return taken, q.reserveRoom()
 }
 
 // wantedTokens returns how many messages the consumer could lease now with shared tokens.
@@ -91,8 +115,16 @@ func (c *Consumer) wantedTokens(credit int) int {
 	return int(min(uint64(credit), total, q.consumerShare()))
 }
 
-// returnTokens gives back what is left of a permit. No lock is held.
+// returnTokens fills the reserve from what is left of a permit, and gives back the rest. No lock is held.
 func (q *queueState) returnTokens(left *permit) {
+	if left.tokens == 0 {
+		return
+	}
+	q.part.lockState()
+	kept := min(left.tokens, q.reserveRoom())
+	q.limiter.reserve += kept
+	q.part.unlockState()
+	left.tokens -= kept
 	if left.tokens > 0 {
 		_, _ = q.askBucket(seam.TokenRequest{Unused: left.tokens, KeepTurn: left.keepTurn}) // lost tokens only delay jobs
 	}
