@@ -16,6 +16,8 @@ type failureInfo struct {
 	reason string // error of the last failure
 	known  bool   // reason is set
 	lost   bool   // the last attempt ended with a lost lease
+
+	postponed int64 // when Isolation first postponed the next attempt; 0 = never
 }
 
 // recordFailure adds the failed attempt of the leased piece p to the history. Messages that do not fit are not tracked.

@@ -13,21 +13,26 @@ const (
 	// maxPresumed is the size of the history up to which failures of unknown cause count as lost leases. A snapshot
 	// has no causes, and isolating every retry after a mass failure would take too long.
 	maxPresumed = 64
+	// exposedPatience is how long suspects and exposed messages wait for each other. Without a limit, a steady flow of
+	// one kind would starve the other.
+	exposedPatience = 5 * time.Minute
 )
 
 // Suspects counts messages whose previous attempt ended with a lost lease. Each may be what killed its worker.
 type Suspects struct {
-	All  int
-	Last int           // of All, those on their last attempt
-	Age  time.Duration // of their oldest lease
+	All     int
+	Last    int           // of All, those that run apart from all others: see classify
+	Exposed int           // not of All: messages on their last attempt after a nack
+	Age     time.Duration // of their oldest lease
 }
 
 // Plus returns the sum of two counts.
 func (s Suspects) Plus(o Suspects) Suspects {
-	return Suspects{All: s.All + o.All, Last: s.Last + o.Last, Age: max(s.Age, o.Age)}
+	return Suspects{All: s.All + o.All, Last: s.Last + o.Last, Exposed: s.Exposed + o.Exposed, Age: max(s.Age, o.Age)}
 }
 
-// Isolation keeps a suspect on its last attempt from sharing a worker with any other suspect.
+// Isolation keeps a suspect on its last attempt from sharing a worker with any other suspect, and exposed messages
+// from sharing one with suspects.
 //
 // With the zero value, a lease call stops at the first suspect and sets Met and Wanted. The owner then finds out what
 // the worker holds in all partitions, sets Checked and Held, and calls again. That call leases what was wanted, or
@@ -48,18 +53,20 @@ func (q *Queue) isSuspect(offset uint64, failures uint16) bool {
 	return last.lost || tracked && !last.known && len(q.history) <= maxPresumed
 }
 
-// SuspectsOf counts the suspects that are leased to consumers with a display name.
-func (q *Queue) SuspectsOf(holder string, now int64) (held Suspects) {
+// SuspectsOf counts the suspects that are leased to consumers with a display name. A consumer other than 0 selects
+// one of them.
+func (q *Queue) SuspectsOf(holder string, consumer uint64, now int64) (held Suspects) {
 	if len(q.history) == 0 {
 		return held
 	}
 	for _, h := range q.leases {
-		if h.attempts < 2 || h.consumer.holder != holder {
+		if h.attempts < 2 || h.consumer.holder != holder || consumer != 0 && h.consumer != q.consumers[consumer] {
 			continue
 		}
 		for offset := h.base; offset < h.end(); offset++ {
-			if h.has(offset, offset+1) && q.isSuspect(offset, h.attempts-1) {
-				held = held.Plus(q.oneSuspect(h.attempts - 1))
+			kind := q.classify(offset, h.attempts-1)
+			if h.has(offset, offset+1) && kind != (Suspects{}) {
+				held = held.Plus(kind)
 				held.Age = max(held.Age, time.Duration(now-h.since))
 			}
 		}
@@ -67,11 +74,20 @@ func (q *Queue) SuspectsOf(holder string, now int64) (held Suspects) {
 	return held
 }
 
-func (q *Queue) oneSuspect(failures uint16) Suspects {
-	if q.nextIsLastAttempt(failures) {
+// classify counts one message. A suspect that has failed repeatedly runs apart one attempt before its last, which leaves
+// it a spare attempt for a crash that nothing predicts.
+func (q *Queue) classify(offset uint64, failures uint16) Suspects {
+	_, tracked := q.history[offset]
+	suspect, last := q.isSuspect(offset, failures), q.nextIsLastAttempt(failures)
+	switch {
+	case suspect && (last || failures >= 2 && q.nextIsLastAttempt(failures+1)):
 		return Suspects{All: 1, Last: 1}
+	case suspect:
+		return Suspects{All: 1}
+	case last && tracked && failures > 0:
+		return Suspects{Exposed: 1}
 	}
-	return Suspects{All: 1}
+	return Suspects{}
 }
 
 // admit reports whether p may be passed to grantPiece, and may shorten p. A refusal ends the call.
@@ -80,21 +96,20 @@ func (q *Queue) admit(g *leaseCall, p *piece) bool {
 	if iso == nil || p.attempts == 0 {
 		return q.passesFilter(g, p)
 	}
-	suspect := q.isSuspect(p.base, p.attempts)
+	wanted := q.classify(p.base, p.attempts)
 	for offset := p.base + 1; offset < p.end; offset++ {
-		if q.isSuspect(offset, p.attempts) != suspect {
+		if q.classify(offset, p.attempts) != wanted {
 			p.end = offset
 		}
 	}
-	if !suspect {
+	if wanted == (Suspects{}) {
 		return q.passesFilter(g, p)
 	}
 	if q.conflicts(g, p) {
 		return true // grantPiece postpones it
 	}
 	passes := q.passesFilter(g, p)
-	wanted := q.oneSuspect(p.attempts)
-	if !iso.Checked {
+	if !iso.Checked && (passes || wanted.All > 0) {
 		iso.Met = true
 		if passes {
 			iso.Wanted = wanted
@@ -111,13 +126,19 @@ func (q *Queue) admit(g *leaseCall, p *piece) bool {
 	return true
 }
 
-// conflicts reports whether p consists of suspects that must not join those that the worker holds.
+// conflicts reports whether p must not join what the worker holds.
 func (q *Queue) conflicts(g *leaseCall, p *piece) bool {
 	iso := g.filter.Isolation
-	if iso == nil || iso.Held.All == 0 || !q.isSuspect(p.base, p.attempts) {
+	if iso == nil || iso.Held == (Suspects{}) {
 		return false
 	}
-	return iso.Held.Last > 0 || q.nextIsLastAttempt(p.attempts)
+	own, held := q.classify(p.base, p.attempts), iso.Held
+	if own.Last > 0 && held.All > 0 || own.All > 0 && held.Last > 0 {
+		return true
+	}
+	since := q.history[p.base].postponed
+	patient := since == 0 || g.now-since < int64(exposedPatience)
+	return patient && (own.Exposed > 0 && held.All > 0 || own.All > 0 && held.Exposed > 0)
 }
 
 // postpone gives p a retry delay, during which it keeps its key. Like the end of a delay, that is not logged. The delay
@@ -125,6 +146,13 @@ func (q *Queue) conflicts(g *leaseCall, p *piece) bool {
 func (q *Queue) postpone(g *leaseCall, p *piece) {
 	delay := uint64(min(max(g.filter.Isolation.Held.Age/4, minPostponement), maxPostponement))
 	delay += mix(uint64(g.now)^g.Consumer) % delay
+	for offset := p.base; offset < p.end; offset++ {
+		info, tracked := q.history[offset]
+		if tracked && info.postponed == 0 {
+			info.postponed = g.now
+			q.history[offset] = info
+		}
+	}
 	q.detach(p)
 	q.startDelay(&protocol.Settled{Attempts: p.attempts, At: uint64(q.delayEnd(g.now, int64(delay)))}, p)
 }

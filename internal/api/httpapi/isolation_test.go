@@ -1,6 +1,7 @@
 package httpapi_test
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 )
@@ -98,4 +100,65 @@ func TestConcurrentReceivesOfAWorkerGetOneLastAttempt(t *testing.T) {
 		receives.Wait()
 		require.EqualValues(t, 1, got.Load())
 	})
+}
+
+func TestSuspectsRunApartWithASpareAttempt(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.createQueue("t", "q", `"backoff_min":"0"`)
+		a.jobs(0, 3, "normal")
+		for range 3 {
+			a.loseLeases()
+		}
+		a.ok(receiveAs("w")+"&max=3").has("messages.*.attempt", "4")
+		a.ok(receiveAs("w")).has("messages.*.attempt", "")
+		a.ok(receiveAs("other")).has("messages.*.attempt", "4")
+	})
+}
+
+func TestALastAttemptAfterANackIsKeptFromSuspectsForALimitedTime(t *testing.T) {
+	for _, priority := range []string{"high", "low"} {
+		run(t, func(t *testing.T, a *api) {
+			a.topic("t", 2)
+			a.createQueue("t", "q", `"max_attempts":2,"backoff_min":"0","strict_lanes":true`)
+			a.jobs(0, 1, priority)
+			failing := a.ok(receiveAs("w"))
+			a.jobs(1, 1, "normal")
+			a.loseLeases()
+			a.ok("POST"+q+"/nack", failing.receipts())
+			testenv.Sleep(time.Second)
+			a.ok(receiveAs("w")).has("messages.*.attempt", "2")
+			a.ok(receiveAs("w")).has("messages.*.attempt", "")
+			testenv.Sleep(5 * time.Minute)
+			a.ok(receiveAs("w")).has("messages.*.attempt", "2")
+		})
+	}
+}
+
+func TestConnectedWorkersThatShareANameEachGetALastAttempt(t *testing.T) {
+	for name, want := range map[string]string{"mailer": "3", "mailer@host:17": "1"} {
+		run(t, func(t *testing.T, a *api) {
+			a.topic("t", 2)
+			a.createQueue("t", "q", `"max_attempts":2,"backoff_min":"0"`)
+			a.jobs(0, 4, "normal")
+			a.jobs(1, 4, "normal")
+			a.loseLeases()
+			queue, err := a.broker.Client().Queue("t", "q", client.Holder(name))
+			require.NoError(t, err)
+			var workers sync.WaitGroup
+			defer workers.Wait()
+			ctx, stop := context.WithCancel(t.Context())
+			defer stop()
+			for range 3 {
+				workers.Go(func() {
+					_ = queue.Work(ctx, 4, func(context.Context, *client.Delivery) error { // the count shows a failure
+						<-ctx.Done()
+						return nil
+					})
+				})
+			}
+			testenv.Sleep(20 * time.Second)
+			a.ok("GET"+q).has("counts.leased", want)
+		})
+	}
 }

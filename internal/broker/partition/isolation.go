@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"regexp"
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/queue"
@@ -11,24 +12,37 @@ import (
 // claim announces that a consumer is about to lease a suspect (see queue.Isolation). It is made before the other
 // partitions are asked and dropped after the lease, so of two concurrent requests at least one sees the other.
 type claim struct {
-	holder string
-	wanted queue.Suspects
+	holder   string
+	consumer uint64 // see Consumer.process
+	wanted   queue.Suspects
 }
 
 // isolates reports whether the consumer's suspects are kept apart. Those of SQS clients are not: they have no names of
 // their own, and letting a lease expire is their only way to fail a job.
 func (c *Consumer) isolates() bool { return !activity.IsSQS(c.options.Holder) }
 
+// endsInPID matches the default names of workers.
+var endsInPID = regexp.MustCompile(`:\d+$`)
+
+// process tells apart the processes that may share the consumer's name. It is 0 if the name is that of one process, or
+// if the consumer's number changes with each receive.
+func (c *Consumer) process() uint64 {
+	if c.options.Detached || endsInPID.MatchString(c.options.Holder) {
+		return 0
+	}
+	return c.options.Consumer
+}
+
 // checkSuspects completes iso. The caller calls done after its lease. No lock is held.
 func (c *Consumer) checkSuspects(iso *queue.Isolation) (done func()) {
 	q, p := c.queue, c.queue.part
-	own := claim{c.options.Holder, iso.Wanted}
+	own := claim{c.options.Holder, c.process(), iso.Wanted}
 	p.lockState()
-	iso.Checked, iso.Held = true, q.suspectsOf(own.holder)
+	iso.Checked, iso.Held = true, q.suspectsOf(own.holder, own.consumer)
 	q.claims = append(q.claims, own)
 	p.unlockState()
 	if peers := p.rt.queuePeers.Load(); peers != nil && iso.Held.Last == 0 {
-		iso.Held = iso.Held.Plus((*peers).Suspects(seam.SuspectQuery{QueuePlace: q.place(), Holder: []byte(own.holder)}))
+		iso.Held = iso.Held.Plus((*peers).Suspects(seam.SuspectQuery{QueuePlace: q.place(), Holder: []byte(own.holder), Consumer: own.consumer}))
 	}
 	return func() {
 		p.lockState()
@@ -39,23 +53,23 @@ func (c *Consumer) checkSuspects(iso *queue.Isolation) (done func()) {
 }
 
 // CountSuspects returns the suspects that a worker holds or has claimed; none if the partition is not served here.
-func CountSuspects(p *Partition, generation uint32, holder string) (held queue.Suspects) {
+func CountSuspects(p *Partition, generation uint32, holder string, consumer uint64) (held queue.Suspects) {
 	st, err := p.openServed()
 	if err != nil {
 		return held
 	}
 	defer p.unlockState()
 	if q := st.queues[generation]; q != nil {
-		return q.suspectsOf(holder)
+		return q.suspectsOf(holder, consumer)
 	}
 	return held
 }
 
 // suspectsOf is CountSuspects under state.mu.
-func (q *queueState) suspectsOf(holder string) queue.Suspects {
-	held := q.machine.SuspectsOf(holder, q.part.state.now)
+func (q *queueState) suspectsOf(holder string, consumer uint64) queue.Suspects {
+	held := q.machine.SuspectsOf(holder, consumer, q.part.state.now)
 	for _, c := range q.claims {
-		if c.holder == holder {
+		if c.holder == holder && c.consumer == consumer {
 			held = held.Plus(c.wanted)
 		}
 	}

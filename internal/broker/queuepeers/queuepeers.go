@@ -113,7 +113,7 @@ func (p peers) Suspects(q seam.SuspectQuery) queue.Suspects {
 func (p peers) localSuspects(q seam.SuspectQuery) (sum queue.Suspects) {
 	for _, part := range p.partitions(q.QueuePlace) {
 		if part.Number() != q.Partition {
-			sum = sum.Plus(partition.CountSuspects(partition.Core(part), q.Generation, string(q.Holder)))
+			sum = sum.Plus(partition.CountSuspects(partition.Core(part), q.Generation, string(q.Holder), q.Consumer))
 		}
 	}
 	return sum

@@ -39,5 +39,6 @@ type TokenGrant struct {
 // SuspectQuery names a worker.
 type SuspectQuery struct {
 	QueuePlace
-	Holder []byte // need not be UTF-8
+	Holder   []byte // need not be UTF-8
+	Consumer uint64 // 0 = all of that name
 }
