@@ -98,6 +98,7 @@ func doTransact(c *conn, r *request) (message, error) {
 		err = c.checkTransactionKeys(m)
 	}
 	if err != nil {
+		c.noteRefusedTransaction(m, err)
 		c.refundTransaction(len(whole))
 		return nil, err
 	}
@@ -115,6 +116,8 @@ func doTransact(c *conn, r *request) (message, error) {
 		if err == nil {
 			c.session().AuditTransaction(topic, m, c.peer)
 			err = c.respond(&answer, nil)
+		} else {
+			c.noteRefusedTransaction(m, err)
 		}
 		o.mu.Lock()
 		defer o.mu.Unlock()
@@ -127,6 +130,17 @@ func doTransact(c *conn, r *request) (message, error) {
 		c.startPump()
 	})
 	return nil, nil
+}
+
+// noteRefusedTransaction counts one refused publish for each target, unless the fault is with the transaction's input.
+func (c *conn) noteRefusedTransaction(m *txn.Request, err error) {
+	why := broker.CodeOf(err)
+	switch why.Code {
+	case protocol.Denied, protocol.TooLarge, protocol.Throttled, protocol.Quota, protocol.SchemaViolation, protocol.NoSpace:
+		for i := range m.Shares {
+			c.server.service.Monitor.NoteRefusal(m.Shares[i].Target.Topic, 1, why)
+		}
+	}
 }
 
 // admitTransaction decodes a request, and applies the user's rights and quotas.

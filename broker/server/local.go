@@ -40,6 +40,11 @@ func (h localHost) Topic(name string) seam.LocalTopic {
 	return seam.Of(h.server.broker).LocalTopic(name)
 }
 
+// NoteRefusal passes refused messages to the monitor.
+func (h localHost) NoteRefusal(topic string, messages uint64, why *protocol.Error) {
+	h.server.service.Monitor.NoteRefusal(topic, messages, why)
+}
+
 // InProcess reports whether the connection is made by the HTTP API, which limits its connections and throttles its
 // logins itself.
 func (c *conn) InProcess() bool { return c.origin() != nil }

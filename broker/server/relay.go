@@ -111,6 +111,7 @@ func (c *conn) relayRun(d *handle, h *protocol.Header, b []byte) (used int, err 
 	if err := c.cluster.Fence(); err != nil { // keep the handle's acks in order
 		return 0, err
 	}
+	c.server.service.Monitor.NoteRefusal(d.topic().Name(), 1, refused)
 	c.refuseRunNow(d.id, producedRun{sequence: h.Offset(), refused: refused})
 	c.skipBytes = uint64(h.RunBytes())
 	return protocol.HeaderSize, nil

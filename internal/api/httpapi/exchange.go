@@ -36,6 +36,7 @@ type exchange struct {
 	credential *credential // nil with auth = off
 	share      httplimit.Share
 	scope      *binding.Scope // from bindingParameter, or nil
+	produced   bool           // its messages were sent to the server, which counts those that it refuses
 }
 
 func (s *Server) newExchange(w http.ResponseWriter, r *http.Request) *exchange {
@@ -52,6 +53,9 @@ func (s *Server) exchange(rt *route, w http.ResponseWriter, r *http.Request) {
 		err = x.whileLoggedIn(rt.serve)
 	}
 	if err != nil {
+		if rt.need.what == topicWriter.what && !x.produced {
+			x.noteRefusal(problemOf(err))
+		}
 		x.fail(err)
 	}
 }

@@ -400,6 +400,7 @@ func (p *publication) storeIn(ctx context.Context, x *exchange, s *session, fact
 	if err != nil {
 		return published{}, err
 	}
+	x.produced = true
 	results, offsets := make([]result, len(messages)), make([]uint64, len(messages))
 	failed := native.Each(len(shares), 1, func(i int) error {
 		sh, conflict := &shares[i], error(nil)

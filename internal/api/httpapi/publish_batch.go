@@ -76,6 +76,8 @@ type publishResult struct {
 	Duplicate bool     `json:"duplicate,omitzero" doc:"Its ID was known, and the position is that of the first message."`
 	Cancelled bool     `json:"cancelled,omitzero" doc:"That first message was cancelled, so nothing will be delivered."`
 	Error     *problem `json:"error,omitzero"`
+
+	invalid bool // it was refused without being sent to the server
 }
 
 var errNotSent = &problem{Title: http.StatusText(http.StatusServiceUnavailable), Status: http.StatusServiceUnavailable,
@@ -107,6 +109,7 @@ func publishBatch(x *exchange, s *session, in *batchInput) (out publishedBatch, 
 	if err := b.read(x); err != nil {
 		return out, err
 	}
+	defer b.noteInvalid(x)
 	if len(b.valid) == 0 { // and no topic is created
 		return b.response(nil), nil
 	}
@@ -159,6 +162,7 @@ func (b *batch) read(x *exchange) error {
 		b.messages[i], err = b.parse(line, now)
 		if err != nil {
 			b.fail(err, i)
+			b.results[i].invalid = true
 		} else {
 			b.valid = append(b.valid, i)
 		}
@@ -237,6 +241,7 @@ func (b *batch) storeAll(ctx context.Context) []share {
 	for _, i := range b.sendOrder() {
 		if err := b.check(i); err != nil {
 			b.fail(err, i)
+			b.results[i].invalid = true
 			continue
 		}
 		partition, fixed := b.messages[i].route(b.facts)
@@ -257,7 +262,9 @@ func (b *batch) storeShare(ctx context.Context, sh *share) {
 		run, err := encodeRun(rest[:min(limit, len(rest))], b.messages, b.facts)
 		n := run.messages
 		if err != nil {
+			i := rest[n]
 			rest = b.reject(rest, n, err)
+			b.results[i].invalid = true
 			continue
 		}
 		err = b.storeRun(ctx, sh, rest[:n], run.frames)

@@ -43,6 +43,8 @@ type Host interface {
 	TopicNames() []string        // sorted
 	HasSubscriptions(topic string) bool
 	Topic(name string) seam.LocalTopic // does not wait
+	// NoteRefusal counts messages that never reached the server, for the diagnosis of the topic's queues.
+	NoteRefusal(topic string, messages uint64, why *protocol.Error)
 }
 
 // Listener hands the connections that Dial makes to a server.

@@ -63,12 +63,14 @@ type Monitor struct {
 	latest   *sample
 	loads    []activity.Load // of the last hour, the oldest first
 	queues   histories
+	unsent   map[string]refusal          // by topic
 	progress map[groupPartition]progress // as of the last sample; replaced, never changed
 }
 
 // New returns a monitor that answers the other nodes. The caller runs Run.
 func New(o Options) *Monitor {
 	m := &Monitor{options: o, expiring: make(chan []partitionQueue, 1), sampling: make(chan struct{}, 1), counters: counters{at: o.Broker.Steady()}}
+	m.unsent = map[string]refusal{}
 	m.stepCounters = m.counters
 	if o.Cluster != nil {
 		o.Cluster.Handle(nodeop.Activity, leadercall.Handler(func(ctx context.Context, q *query, _ []byte) (answer, error) { return m.answer(ctx, q) }))
@@ -89,6 +91,7 @@ func (m *Monitor) Run(ctx context.Context) {
 		m.sampling <- struct{}{}
 		m.sample(true)
 		<-m.sampling
+		m.sendRefusals(ctx)
 	}
 }
 

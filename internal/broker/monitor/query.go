@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
@@ -28,6 +29,7 @@ type query struct {
 	Summary  *string     `json:",omitempty"` // the user whose rights filter it
 	Groups   [][]byte    `json:",omitempty"` // names, which need not be UTF-8
 	Lags     []groupPart `json:",omitempty"`
+	Refused  []refusal   `json:",omitempty"` // a report, which has no answer
 }
 
 // queuePart is a queue in the partitions that the asking node believes the other to lead. Because one node decides
@@ -59,6 +61,9 @@ type summary struct {
 const listed, offered = 10, 20
 
 func (m *Monitor) answer(ctx context.Context, q *query) (a answer, err error) {
+	for _, r := range q.Refused {
+		m.NoteRefusal(r.Topic, r.Messages, &protocol.Error{Code: r.Code, Detail: r.Detail})
+	}
 	var p patience
 	for i := range q.Readings {
 		a.Readings = append(a.Readings, m.read(&q.Readings[i], &p))

@@ -14,11 +14,19 @@ type refusals struct {
 	last   *protocol.Error
 }
 
+// IsRefusal reports whether a diagnosis counts publishes that fail with a code.
+func IsRefusal(code protocol.Code) bool {
+	switch code {
+	case protocol.NotLeader, protocol.NoQuorum, protocol.UnknownOutcome, protocol.UnknownHandle, protocol.ShuttingDown, protocol.OutOfSequence, protocol.NoDestination:
+		return false // a failover, the consequence of an earlier refusal, or there is no queue
+	}
+	return true
+}
+
 // NoteRefusal counts refused messages for the diagnosis of the partition's queues.
 func NoteRefusal(p *Partition, messages uint64, why *protocol.Error) {
-	switch why.Code {
-	case protocol.NotLeader, protocol.NoQuorum, protocol.UnknownOutcome, protocol.ShuttingDown, protocol.OutOfSequence, protocol.NoDestination:
-		return // a failover, the consequence of an earlier refusal, or there is no queue
+	if !IsRefusal(why.Code) {
+		return
 	}
 	r := &p.refusals
 	r.mu.Lock()
