@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"maps"
 	"math"
 	"slices"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -78,13 +80,33 @@ func (s *Groups) expire(limit time.Duration) {
 		if s.find(name) != nil || s.expiry.age(name, s.broker.Steady()) < limit || !s.idleFor(name, limit) {
 			continue
 		}
-		partitions, err := s.Delete(s.life, name)
+		partitions, err := s.deleteIdle(s.life, name, limit)
 		if err != nil {
 			s.log.Warn("cannot delete an expired group", "group", name, "error", err)
 		} else if partitions > 0 {
 			s.log.Info("group expired", "group", name, "partitions", partitions, "expiry", limit)
 		}
 	}
+}
+
+// forgetIdle is t.ForgetGroupIn. With minIdle, each partition checks under its lock that the group is still unused.
+func forgetIdle(ctx context.Context, t *broker.Topic, in []*broker.Partition, name string, minIdle time.Duration) (partitions int, err error) {
+	if minIdle == 0 {
+		return t.ForgetGroupIn(ctx, name, in)
+	}
+	for _, p := range in {
+		if p.Unavailable() != nil { // a later search finds the group there
+			continue
+		}
+		known, err := partition.ExpireGroup(ctx, partition.Core(p), name, minIdle)
+		if err != nil {
+			return partitions, err
+		}
+		if known {
+			partitions++
+		}
+	}
+	return partitions, nil
 }
 
 // allNames returns the sorted names of the groups that any partition knows.

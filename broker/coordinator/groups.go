@@ -323,6 +323,11 @@ func (s *Groups) Seek(ctx context.Context, t *broker.Topic, name string, items [
 // Errors: protocol.Exists while the group has members or one of their partitions is not released yet; those of
 // broker.Topic.ForgetGroup.
 func (s *Groups) Delete(ctx context.Context, name string) (partitions int, err error) {
+	return s.deleteIdle(ctx, name, 0)
+}
+
+// deleteIdle is Delete that stops with protocol.Exists at a partition in which the group was used within minIdle.
+func (s *Groups) deleteIdle(ctx context.Context, name string, minIdle time.Duration) (partitions int, err error) {
 	if err := protocol.ValidGroup(name); err != nil {
 		return 0, err
 	}
@@ -336,11 +341,11 @@ func (s *Groups) Delete(ctx context.Context, name string) (partitions int, err e
 			Hint: "stop them, or wait until their sessions expire"}
 	}
 	if s.leaders != nil {
-		return s.deleteRemote(ctx, name)
+		return s.deleteRemote(ctx, name, minIdle)
 	}
 	var failed error
 	for _, t := range s.broker.Topics() {
-		n, err := t.ForgetGroup(ctx, name)
+		n, err := forgetIdle(ctx, t, t.Partitions(), name, minIdle)
 		partitions += n
 		if errors.Is(err, protocol.Exists) {
 			return partitions, err

@@ -64,6 +64,7 @@ type call struct {
 	Owners  []owner                `json:"owners,omitempty"` // one for each partition
 	Items   []protocol.OffsetsItem `json:"items,omitempty"`
 	Preview bool                   `json:"preview,omitempty"`
+	MinIdle time.Duration          `json:"min_idle,omitempty"` // of verbForget: keep a group that was used within this time
 
 	// of verbCommit and verbOffsets
 	Name    []byte             `json:"name,omitempty"`    // of the group, which need not be UTF-8

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
@@ -166,8 +167,8 @@ func (s *Groups) reviewSoon() {
 	})
 }
 
-// deleteRemote is Delete on a member, for a group without members.
-func (s *Groups) deleteRemote(ctx context.Context, name string) (partitions int, err error) {
+// deleteRemote is deleteIdle on a member, for a group without members.
+func (s *Groups) deleteRemote(ctx context.Context, name string, minIdle time.Duration) (partitions int, err error) {
 	topics, err := s.leaders.topicsOf(name)
 	if err != nil {
 		return 0, err
@@ -178,7 +179,7 @@ func (s *Groups) deleteRemote(ctx context.Context, name string) (partitions int,
 			break
 		}
 		var n int
-		n, err = s.leaders.forget(ctx, t, ref(t).All(), call{Verb: verbForget, Group: name})
+		n, err = s.leaders.forget(ctx, t, ref(t).All(), call{Verb: verbForget, Group: name, MinIdle: minIdle})
 		partitions += n
 	}
 	return partitions, err

@@ -46,7 +46,7 @@ func (l *leaders) serve(ctx context.Context, c *call, _ []byte) (r reply, err er
 		}
 		return r, err
 	case verbForget, verbClear:
-		if r.Forgotten, err = t.ForgetGroupIn(ctx, c.Group, parts); err == nil {
+		if r.Forgotten, err = forgetIdle(ctx, t, parts, c.Group, c.MinIdle); err == nil {
 			err = confirm(ctx, parts)
 		}
 		if r.Forgotten > 0 && leadercall.NotSent(err) { // the count does not travel with an error

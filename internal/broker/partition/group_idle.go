@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"context"
 	"time"
 
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -43,12 +44,28 @@ func GroupIdle(p *Partition, group string) time.Duration {
 	c := &p.commits
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.claims[group]) > 0 || c.holds[group] > 0 {
+	return c.idle(group)
+}
+
+// ExpireGroup durably deletes a group, and reports whether the partition knew it.
+//
+// Errors: protocol.Exists unless GroupIdle is at least minIdle at the moment of deletion; those of Commits.Forget.
+func ExpireGroup(ctx context.Context, p *Partition, group string, minIdle time.Duration) (known bool, err error) {
+	index, err := p.commits.forget(group, minIdle)
+	if err != nil || index == 0 {
+		return false, err
+	}
+	return true, p.WaitDurable(ctx, index)
+}
+
+// idle is GroupIdle; mu is held.
+func (c *Commits) idle(group string) time.Duration {
+	if c.rt == nil || len(c.claims[group]) > 0 || c.holds[group] > 0 {
 		return 0
 	}
 	since, ok := c.used[c.table.Find(group)]
 	if !ok {
 		since = c.opened
 	}
-	return time.Duration(p.rt.Clock.Steady() - since)
+	return time.Duration(c.rt.Clock.Steady() - since)
 }

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -183,12 +184,19 @@ func (c *Commits) Spent() uint32 {
 //
 // Durability: that of index, which is 0 if the group was unknown. Errors: protocol.Exists while a member owns the
 // partition; those of the log.
-func (c *Commits) Forget(group string) (index uint64, err error) {
+func (c *Commits) Forget(group string) (index uint64, err error) { return c.forget(group, 0) }
+
+// forget is Forget that also refuses a group that was used within minIdle.
+func (c *Commits) forget(group string, minIdle time.Duration) (index uint64, err error) {
 	c.mu.Lock()
 	e := c.table.Find(group)
 	if e == nil {
 		c.mu.Unlock()
 		return 0, nil
+	}
+	if minIdle > 0 && c.idle(group) < minIdle {
+		c.mu.Unlock()
+		return 0, c.log.At(&protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("group %q is in use again", group)})
 	}
 	now := e.State().Owner
 	if now.Member != 0 {
