@@ -26,13 +26,17 @@ const markedValue = "the marked message"
 
 // damageMarked changes a byte of markedValue in a node's replica of orders.
 func damageMarked(t *testing.T, c *clustertest.Cluster, n *clustertest.Node) {
+	damageValue(t, c, n, markedValue)
+}
+
+func damageValue(t *testing.T, c *clustertest.Cluster, n *clustertest.Node, value string) {
 	c.Settle()
 	testenv.Sleep(3 * time.Second) // until the frames have left the write buffers
 	f, err := n.Disk.OpenWrite(filesEnding(n.Disk, replicaDir(c, "orders"), ".wal")[0])
 	require.NoError(t, err)
 	b := make([]byte, 64<<10)
 	size, _ := f.ReadAt(b, 0) // the file may be shorter
-	at := bytes.Index(b[:size], []byte(markedValue))
+	at := bytes.Index(b[:size], []byte(value))
 	require.Positive(t, at)
 	_, err = f.WriteAt([]byte("X"), int64(at))
 	require.NoError(t, errors.Join(err, f.Sync(), f.Close()))

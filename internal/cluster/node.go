@@ -169,7 +169,7 @@ func (n *Node) Open() (err error) {
 	n.raft, err = replica.Open(replica.Config{Store: n.host.Store(), Self: n.self, Transport: n.net,
 		ElectionTimeout: n.options.ElectionTimeout, CopyRate: n.options.CopyRate,
 		OnRebuilt: n.rebuilt, OnUnfit: n.announceFitness,
-		Disk: host.Disk(), OnFail: host.StorageFailed, Damaged: n.announced.isDamaged,
+		Disk: host.Disk(), OnFail: host.StorageFailed, Damaged: n.announced.isDamaged, Lacks: n.lacks,
 		NodeName: func(id meta.NodeID) string { return cmp.Or(n.member(id).Client, id.String()) },
 		OnError:  func(err error) { n.log.Error("replication", "error", err) }})
 	if err != nil {

@@ -40,6 +40,8 @@ const (
 type rebuilds struct {
 	blocked atomic.Pointer[map[meta.PartitionID]string] // why damaged replicas are not being rebuilt
 	done    atomic.Uint64
+
+	checks map[meta.PartitionID]sourceCheck // of the last round; owned by Node.rebuild
 }
 
 func (r *rebuilds) reasons() map[meta.PartitionID]string {
@@ -75,6 +77,8 @@ func (n *Node) rebuild() {
 // renewDamaged proposes new ids for the damaged replicas that their groups can spare. It returns why it left the others.
 func (n *Node) renewDamaged() map[meta.PartitionID]string {
 	blocked := map[meta.PartitionID]string{}
+	checks := n.rebuilds.checks
+	n.rebuilds.checks = map[meta.PartitionID]sourceCheck{}
 	var damaged []replica.Status
 	for _, g := range n.raft.Troubled() {
 		switch s := g.Status(); {
@@ -101,12 +105,10 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 	defer cancel()
 	failed := n.Sync(ctx)
 	s := n.survey(n.life, 0)
+	until := time.Now().Add(sourceCheckTime * n.options.ElectionTimeout)
 	var moves []meta.Move
 	var renewed []replica.Status
 	for _, status := range damaged {
-		if g := n.raft.Group(status.ID); g != nil && g.Status().Err == nil { // the disk recovered while Sync waited for it
-			continue
-		}
 		p := n.placementOf(status.ID)
 		err := n.mayRebuild(status)
 		if err == nil {
@@ -117,6 +119,15 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 		}
 		if err == nil {
 			err = failed
+		}
+		if err == nil {
+			n.rebuilds.checks[status.ID], err = n.checkSource(status.ID, s.sourceFor(status.ID, &p, n.self), checks[status.ID], until)
+		}
+		if errors.Is(err, errStillChecking) {
+			continue
+		}
+		if g := n.raft.Group(status.ID); g != nil && g.Status().Err == nil { // the disk recovered meanwhile
+			continue
 		}
 		r, _ := p.On(n.self)
 		if err != nil {
@@ -212,7 +223,7 @@ func (s *survey) spares(id meta.PartitionID, p *meta.Partition, node meta.NodeID
 		return fmt.Errorf("%s, and the others are not in sync: start the nodes that are down", state)
 	case voters > 0 && damaged >= len(p.Replicas) && id != meta.Group:
 		return fmt.Errorf("%s, so there is no sound copy: if work waits for a message that none can read, "+
-			"discard it with millrace jobs purge or millrace delay cancel; the leader's log names it", state)
+			"discard it with millrace jobs purge or millrace delay cancel; the leader's log names it. For other waits, see millrace cluster recover", state)
 	case voters > 0:
 		return fmt.Errorf("%s, and no copy is given up without a healthy majority: "+
 			"rebuild one of them with millrace cluster move, naming its node in both --from and --to", state)

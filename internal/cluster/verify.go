@@ -44,9 +44,11 @@ type digestRequest struct {
 	To          uint64           `json:"to,omitempty"`
 	Wait        bool             `json:"wait,omitempty"`
 	Checkpoints bool             `json:"checkpoints,omitempty"`
+	Wanted      *replica.Wanted  `json:"wanted,omitempty"` // asks for Lacks; 0.4.0 ignores it
 }
 
 type digestReply struct {
+	Lacks       bool              `json:"lacks,omitempty"`
 	Commit      uint64            `json:"commit"`
 	Last        uint64            `json:"last,omitempty"`
 	Removed     bool              `json:"removed,omitempty"`
@@ -89,9 +91,11 @@ func (n *Node) serveDigest(ctx context.Context, _ meta.NodeID, request []byte) (
 	}
 	r := digestReply{Commit: s.Commit}
 	var err error
-	if q.From != 0 && q.From <= s.Commit {
+	if q.Wanted != nil {
+		r.Lacks, err = unlessBlocked(ctx, g, func() (bool, error) { return g.Lacks(*q.Wanted), nil })
+	} else if q.From != 0 && q.From <= s.Commit {
 		var d replica.Digest
-		d, err = digestUnlessBlocked(ctx, g, q.From, min(q.To, s.Commit))
+		d, err = unlessBlocked(ctx, g, func() (replica.Digest, error) { return g.Digest(q.From, min(q.To, s.Commit)) })
 		r.Last, r.Removed, r.Compacted = d.Last, d.Removed, d.Compacted
 		for _, f := range d.Frames {
 			r.Frames = r.Frames.with(f)
@@ -110,25 +114,25 @@ func (n *Node) serveDigest(ctx context.Context, _ meta.NodeID, request []byte) (
 	return json.Marshal(r)
 }
 
-// digestUnlessBlocked is g.Digest, but does not wait for a blocked read. That leaves a goroutine behind, so serveDigest
+// unlessBlocked calls read, but does not wait for a blocked disk. That leaves a goroutine behind, so serveDigest
 // starts no other until the read has returned.
-func digestUnlessBlocked(ctx context.Context, g *replica.Group, from, to uint64) (replica.Digest, error) {
-	var digest replica.Digest
+func unlessBlocked[T any](ctx context.Context, g *replica.Group, read func() (T, error)) (T, error) {
+	var result, none T
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		digest, err = g.Digest(from, to)
+		result, err = read()
 		done <- err
 	}()
 	for {
 		select {
 		case err := <-done:
-			return digest, err
+			return result, err
 		case <-ctx.Done():
-			return replica.Digest{}, ctx.Err()
+			return none, ctx.Err()
 		case <-time.After(blockedCheck):
 			if err := g.BlockedRead(); err != nil {
-				return replica.Digest{}, err
+				return none, err
 			}
 		}
 	}

@@ -16,11 +16,11 @@ import (
 const notDelivered = "not delivered: "
 
 // otherCopies is seam.Copies.OtherCopies; a standalone partition has none.
-func (p *Partition) otherCopies() (all, sound int) {
+func (p *Partition) otherCopies() int {
 	if w, ok := p.writer.(seam.Copies); ok {
 		return w.OtherCopies()
 	}
-	return 0, 0
+	return 0
 }
 
 // recoverable reports whether err is damage to a frame that another replica may hold intact. A damaged replica counts,
@@ -29,8 +29,7 @@ func (p *Partition) recoverable(err error) bool {
 	if _, corrupt := errors.AsType[*storage.CorruptError](err); !corrupt {
 		return false
 	}
-	all, _ := p.otherCopies()
-	return all > 0
+	return p.otherCopies() > 0
 }
 
 // handOverFor starts a handover if err is recoverable, and reports that. The caller must then leave its work pending.
@@ -42,20 +41,16 @@ func (p *Partition) handOverFor(err error) bool {
 	return true
 }
 
-// handOverToSound is handOverFor, but only while a sound replica may exist. It is for dead letters, which no operator
-// can discard while they are pending.
-func (p *Partition) handOverToSound(err error) bool {
-	if !p.recoverable(err) {
-		return false
-	}
-	_, sound := p.otherCopies()
-	return sound > 0 && p.handOverFor(err)
+// handOverUnlessLost is handOverFor, but only while another replica may have the message. It is for dead letters, which
+// no operator can discard while they are pending.
+func (p *Partition) handOverUnlessLost(offset uint64, err error) bool {
+	return p.recoverable(err) && !p.writer.(seam.Copies).MessageLost(offset) && p.handOverFor(err)
 }
 
-// replayState replays the log after index. It fails at damage if a sound replica can lead instead, because the next
+// replayState replays the log after index. It fails at damage if another replica may have the frames, because the next
 // checkpoint would take the skipped records from every replica. Otherwise it uses lenient, so that one of them leads.
 func (p *Partition) replayState(log *storage.Log, index uint64, lenient func(uint64, func(protocol.Frame) error) error, f func(protocol.Frame) error) error {
-	if _, sound := p.otherCopies(); sound > 0 {
+	if p.otherCopies() > 0 && !p.writer.(seam.Copies).DamageLost(index) {
 		return log.ReplayIntact(index, f)
 	}
 	return lenient(index, f)
@@ -90,7 +85,7 @@ func (c *Consumer) verifyRetries(log *storage.Log, grants []protocol.Grant, firs
 	if !c.options.Detached || !slices.ContainsFunc(grants, due) {
 		return
 	}
-	if all, _ := c.queue.part.otherCopies(); all == 0 {
+	if c.queue.part.otherCopies() == 0 {
 		return
 	}
 	r := log.FrameReader()

@@ -259,7 +259,7 @@ func (s *letterSender) compose(dying []queue.Dying) (frames []byte, n int, err e
 	for ; n < len(dying) && len(frames)+batch.Size() < deadLetterBytes; n++ {
 		rec, lane, err := readRecord(r, dying[n].Offset)
 		switch {
-		case err != nil && !unreadable(err), s.from.handOverToSound(err):
+		case err != nil && !unreadable(err), s.from.handOverUnlessLost(dying[n].Offset, err):
 			return nil, 0, err
 		case err != nil:
 			s.from.rt.Log.Error("cannot read a dead message; its dead letter has no value", "offset", dying[n].Offset, "error", s.from.at(err))
@@ -312,7 +312,11 @@ func (p *Partition) FindLetters(ctx context.Context, q *LetterQuery) (found []ui
 	for _, offset := range q.Offsets {
 		wanted[offset] = true
 	}
-	err = scanRecords(log, q.From, end, p.handOverToSound, func(r *protocol.Record) {
+	handOver := func(err error) bool {
+		damage, ok := errors.AsType[*storage.CorruptError](err)
+		return ok && damage.From < damage.To && p.handOverUnlessLost(damage.From, err)
+	}
+	err = scanRecords(log, q.From, end, handOver, func(r *protocol.Record) {
 		if offset, mine := q.Source.Offset(r.Headers); mine && wanted[offset] && !p.predates(q, offset, r) {
 			found, wanted[offset] = append(found, offset), false
 		}

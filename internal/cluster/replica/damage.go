@@ -128,31 +128,26 @@ func (n *Node) Disk() *diskwatch.Disk { return n.cfg.Disk }
 func (g *Group) BlockedRead() error { return g.n.cfg.Disk.Blocked(g.cfg.Dir) }
 
 // OtherCopies implements seam.Copies.
-func (w *writer) OtherCopies() (all, sound int) {
+func (w *writer) OtherCopies() int { return len(w.others()) }
+
+func (w *writer) others() []meta.Replica {
 	w.mu.Lock()
-	voters := w.otherVoters
-	w.mu.Unlock()
-	for _, node := range voters {
-		// The damage of a node that is down may have ended, or be in other frames.
-		if !w.g.n.reachable(node) || !w.g.n.cfg.Damaged(node, w.g.cfg.ID) {
-			sound++
-		}
-	}
-	return len(voters), sound
+	defer w.mu.Unlock()
+	return w.otherVoters
 }
 
 // setVoters publishes the voters for OtherCopies. It allocates only if they have changed.
 func (w *writer) setVoters(voters []meta.Replica) {
-	others := make([]meta.NodeID, 0, 8)
+	others := make([]meta.Replica, 0, 8)
 	for _, r := range voters {
 		if r.ID != w.g.self {
-			others = append(others, r.Node)
+			others = append(others, r)
 		}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !slices.Equal(others, w.otherVoters) {
-		w.otherVoters = append([]meta.NodeID(nil), others...)
+		w.otherVoters = append([]meta.Replica(nil), others...)
 	}
 }
 

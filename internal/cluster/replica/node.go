@@ -44,6 +44,8 @@ type Config struct {
 	OnFail    func(error)            // the disk has stopped a replica or the state log until the next start; must not block
 
 	Damaged func(meta.NodeID, meta.PartitionID) bool // whether another node has reported its replica as damaged
+
+	Lacks func(meta.Replica, meta.PartitionID, Wanted) bool // asks another node for Group.Lacks; false without an answer
 }
 
 // Stats are a node's counters.
@@ -125,6 +127,9 @@ func newNode(cfg Config) (*Node, error) {
 	}
 	if cfg.OnFail == nil {
 		cfg.OnFail = func(error) {}
+	}
+	if cfg.Lacks == nil {
+		cfg.Lacks = func(meta.Replica, meta.PartitionID, Wanted) bool { return false }
 	}
 	if cfg.Damaged == nil {
 		cfg.Damaged = func(meta.NodeID, meta.PartitionID) bool { return false }

@@ -60,7 +60,7 @@ type writer struct {
 	gathering   atomic.Bool // the group runs again after a flush or commit, and proposes a small batch only then
 	space       leaderSpace
 
-	otherVoters []meta.NodeID // guarded by mu; replaced, never changed
+	otherVoters []meta.Replica // guarded by mu; replaced, never changed
 
 	appendMu sync.Mutex // held across an append. The group's worker never waits for it
 	written  uint64     // guarded by appendMu

@@ -1,0 +1,82 @@
+package replica
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Wanted names what a leader cannot read: the frames with the indexes First to Last or, if First is 0, the message at
+// Offset.
+type Wanted struct {
+	First  uint64 `json:"first,omitempty"`
+	Last   uint64 `json:"last,omitempty"`
+	Offset uint64 `json:"offset,omitempty"`
+}
+
+// wrongBytes reports whether a read returned a damaged frame. Unlike an error of the disk, that will not pass.
+func wrongBytes(err error) bool {
+	_, corrupt := errors.AsType[*storage.CorruptError](err)
+	return corrupt && !diskwatch.IsReadError(err)
+}
+
+// Lacks reads what is wanted, and reports whether all of it is certainly damaged or absent here.
+func (g *Group) Lacks(w Wanted) bool {
+	if g.log == nil {
+		return false
+	}
+	reader := g.log.FrameReader()
+	defer reader.Close()
+	gone := func(err error) bool { return wrongBytes(err) || errors.Is(err, storage.ErrNoFrame) }
+	end := g.log.Written()
+	if w.First == 0 {
+		_, err := reader.Excerpt(w.Offset)
+		return gone(err) || w.Offset < g.log.Start() || w.Offset >= end.Offset
+	}
+	for index := w.First; index <= min(w.Last, end.Index); index++ {
+		if _, err := reader.Read(index); !gone(err) {
+			return false
+		}
+	}
+	return true
+}
+
+// othersLack asks the other voters. Their announcements of damage would not do: those can be stale, and name no frame.
+func (w *writer) othersLack(wanted Wanted) bool {
+	n := w.g.n
+	return !slices.ContainsFunc(w.others(), func(r meta.Replica) bool {
+		return !n.reachable(r.Node) || !n.cfg.Lacks(r, w.g.cfg.ID, wanted)
+	})
+}
+
+// MessageLost implements seam.Copies.
+func (w *writer) MessageLost(offset uint64) bool { return w.othersLack(Wanted{Offset: offset}) }
+
+// DamageLost implements seam.Copies.
+func (w *writer) DamageLost(after uint64) bool {
+	g := w.g
+	if g.log.Damaged() == 0 && g.Status().Err == nil {
+		return false
+	}
+	reader := g.log.FrameReader()
+	defer reader.Close()
+	var run Wanted // consecutive damaged frames that the others were not asked about yet
+	last := g.log.Written().Index
+	for index := max(after+1, g.replica.Start()); index <= last; index++ {
+		_, err := reader.Read(index)
+		switch {
+		case wrongBytes(err) && run.First == 0:
+			run = Wanted{First: index, Last: index}
+		case wrongBytes(err):
+			run.Last = index
+		case err != nil && !errors.Is(err, storage.ErrNoFrame), run.First != 0 && !w.othersLack(run):
+			return false
+		default:
+			run = Wanted{}
+		}
+	}
+	return run.First == 0 || w.othersLack(run)
+}
