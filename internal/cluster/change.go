@@ -29,52 +29,92 @@ func (n *Node) Change(ctx context.Context, topic string, m *clusterinfo.Change) 
 	defer cancel()
 	patience := time.Now().Add(leaderPatience * n.options.ElectionTimeout)
 	for {
-		err := n.Sync(ctx)
-		if err != nil {
+		if err := n.Sync(ctx); err != nil {
 			return nil, err
 		}
-		var p plan
-		n.read(func(s *meta.State) { p, err = planChange(s, topic, m, n.catalog.former, n.net.Up, n.hasSpace) })
-		for i := range p.command.Reassign {
-			p.command.Reassign[i].Manual = n.clock.Now()
-		}
-		if err == nil && p.renews != 0 {
-			id := p.command.Reassign[0].PartitionID
-			if !n.survey(ctx, id.Topic).canCopyTo(id, p.renews) {
-				if time.Now().Before(patience) && sleep.For(ctx, n.options.ElectionTimeout/4) == nil { // such as during an election
-					continue
-				}
-				_, err = badChange("see millrace cluster status "+topic, "discarding this replica of %s needs a majority of the others in sync, and one of those undamaged", n.nameOf(id))
+		p, err := n.planManualChange(topic, m)
+		if err == nil {
+			err = n.checkRenewal(ctx, topic, &p)
+			if err != nil && n.pauseBefore(ctx, patience) { // such as during an election
+				continue
 			}
 		}
-		removes := m.Action == clusterinfo.Remove || m.Action == clusterinfo.Shrink
-		if err == nil && removes && p.what != "" && len(n.Nodes()) == 3 { // no other node could take over as the relay
-			err = n.refuseRelay(n.survey(ctx, 0), p.node)
+		if err == nil {
+			err = n.checkAndPropose(ctx, m, &p)
 		}
 		if err == nil {
-			err = n.keepsArchives(ctx, &p.command) // the metadata leader may be too old to check that
+			return n.reportChange(&p), nil
 		}
-		if err == nil && p.what != "" {
-			err = n.Propose(ctx, p.command)
-		}
-		// A node that has just started, or missed a few pings, should not cause a refusal.
-		doubtful := errors.Is(err, protocol.BadRequest) && time.Now().Before(patience) &&
-			slices.ContainsFunc(n.Nodes(), func(node meta.Node) bool { return !n.net.Up(node.ID) || node.Client == "" })
-		if doubtful && sleep.For(ctx, n.options.ElectionTimeout/4) == nil || errors.Is(err, protocol.Fenced) && sleep.For(ctx, leadercall.Pause) == nil {
-			continue
-		}
-		if err != nil {
+		if !n.awaitChangeRetry(ctx, err, patience) {
 			return nil, err
 		}
-		reply := &clusterinfo.ChangeReply{Changed: p.what != ""}
-		if p.node != 0 {
-			reply.Node = p.node.String()
-		}
-		if reply.Changed {
-			n.log.Info(p.what, p.facts...)
-		}
-		return reply, nil
 	}
+}
+
+// planManualChange plans a change on this node's metadata, and marks its moves as an operator's.
+func (n *Node) planManualChange(topic string, m *clusterinfo.Change) (p plan, err error) {
+	n.read(func(s *meta.State) { p, err = planChange(s, topic, m, n.catalog.former, n.net.Up, n.hasSpace) })
+	for i := range p.command.Reassign {
+		p.command.Reassign[i].Manual = n.clock.Now()
+	}
+	return p, err
+}
+
+// checkRenewal refuses a plan that discards a replica which the others cannot rebuild.
+func (n *Node) checkRenewal(ctx context.Context, topic string, p *plan) error {
+	if p.renews == 0 {
+		return nil
+	}
+	id := p.command.Reassign[0].PartitionID
+	if n.survey(ctx, id.Topic).canCopyTo(id, p.renews) {
+		return nil
+	}
+	_, err := badChange("see millrace cluster status "+topic, "discarding this replica of %s needs a majority of the others in sync, and one of those undamaged", n.nameOf(id))
+	return err
+}
+
+// checkAndPropose proposes a plan's command, unless it would disconnect two nodes or lose an archive.
+func (n *Node) checkAndPropose(ctx context.Context, m *clusterinfo.Change, p *plan) error {
+	removes := m.Action == clusterinfo.Remove || m.Action == clusterinfo.Shrink
+	if removes && p.what != "" && len(n.Nodes()) == 3 { // no other node could take over the relay
+		if err := n.refuseRelay(n.survey(ctx, 0), p.node); err != nil {
+			return err
+		}
+	}
+	if err := n.keepsArchives(ctx, &p.command); err != nil { // the metadata leader may be too old to check that
+		return err
+	}
+	if p.what == "" {
+		return nil
+	}
+	return n.Propose(ctx, p.command)
+}
+
+// awaitChangeRetry reports whether a change that failed with err should be planned again, and pauses if so.
+func (n *Node) awaitChangeRetry(ctx context.Context, err error, patience time.Time) bool {
+	// A node that has just started, or missed a few pings, should not cause a refusal.
+	absent := func(node meta.Node) bool { return !n.net.Up(node.ID) || node.Client == "" }
+	if errors.Is(err, protocol.BadRequest) && slices.ContainsFunc(n.Nodes(), absent) && n.pauseBefore(ctx, patience) {
+		return true
+	}
+	return errors.Is(err, protocol.Fenced) && sleep.For(ctx, leadercall.Pause) == nil
+}
+
+// pauseBefore waits for a part of an election timeout. It returns false if the deadline had passed, or ctx ends.
+func (n *Node) pauseBefore(ctx context.Context, deadline time.Time) bool {
+	return time.Now().Before(deadline) && sleep.For(ctx, n.options.ElectionTimeout/4) == nil
+}
+
+// reportChange logs a plan that was recorded, and returns its reply.
+func (n *Node) reportChange(p *plan) *clusterinfo.ChangeReply {
+	reply := &clusterinfo.ChangeReply{Changed: p.what != ""}
+	if p.node != 0 {
+		reply.Node = p.node.String()
+	}
+	if reply.Changed {
+		n.log.Info(p.what, p.facts...)
+	}
+	return reply
 }
 
 // canCopyTo reports whether a group keeps its quorum and a complete, undamaged copy without its replica on a node.

@@ -74,7 +74,7 @@ func Parse(text string) (Text, error) {
 		r.line++
 		r.read(strings.TrimSuffix(line, "\n"))
 	}
-	r.close()
+	r.endFamily()
 	return r.families, errors.Join(r.errs...)
 }
 
@@ -95,7 +95,7 @@ func (r *reader) read(line string) {
 	case line == "" || line != strings.TrimSpace(line):
 		r.fail("empty, or spaces around it: %q", line)
 	case strings.HasPrefix(line, "# HELP "):
-		r.close()
+		r.endFamily()
 		name, help, ok := strings.Cut(line[len("# HELP "):], " ")
 		if !ok || help == "" {
 			r.fail("%s has no help", name)
@@ -252,37 +252,44 @@ func unescape(s string, label bool) (string, error) {
 	return b.String(), nil
 }
 
-// close judges the family that ends.
-func (r *reader) close() {
-	f := r.now
-	r.now = nil
-	if f == nil {
-		return
+// endFamily checks the family that was being read, if there is one.
+func (r *reader) endFamily() {
+	if r.now != nil {
+		r.checkFamily(r.now)
 	}
+	r.now = nil
+}
+
+// checkFamily checks that a family's name and samples fit its type.
+func (r *reader) checkFamily(f *Family) {
 	suffix := f.Name[strings.LastIndexByte(f.Name, '_')+1:]
 	switch f.Kind {
 	case "":
 		r.fail("%s has no TYPE", f.Name)
 	case "counter":
-		if suffix != "total" {
-			r.fail("counter %s does not end in _total", f.Name)
-		}
-		for _, s := range f.Samples {
-			if !(s.Value >= 0) {
-				r.fail("counter %s is %v", s.id(""), s.Value)
-			}
-		}
+		r.checkCounter(f, suffix)
 	case "gauge":
 		if slices.Contains([]string{"total", "bucket", "count", "sum"}, suffix) {
 			r.fail("gauge %s ends as something else does", f.Name)
 		}
 	case "histogram":
-		r.histogram(f)
+		r.checkHistogram(f)
 	}
 }
 
-// histogram judges the buckets of each series.
-func (r *reader) histogram(f *Family) {
+func (r *reader) checkCounter(f *Family, suffix string) {
+	if suffix != "total" {
+		r.fail("counter %s does not end in _total", f.Name)
+	}
+	for _, s := range f.Samples {
+		if s.Value < 0 || math.IsNaN(s.Value) {
+			r.fail("counter %s is %v", s.id(""), s.Value)
+		}
+	}
+}
+
+// checkHistogram checks the buckets of each series.
+func (r *reader) checkHistogram(f *Family) {
 	type series struct {
 		bound, below, count float64
 		buckets             int

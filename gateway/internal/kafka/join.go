@@ -79,25 +79,19 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 	if !consumer && !upgraded {
 		return refuse(kerr.InconsistentGroupProtocol, "the protocol type %.40q cannot be used: %v", q.ProtocolType, c.broker.upgradeObstacle(ctx))
 	}
-	own := upgraded && (!consumer || assignorFlag(q.Protocols[0]) == 0)
+	custom := upgraded && (!consumer || assignorFlag(q.Protocols[0]) == 0)
 	sub, kept, err := c.subscriptionOf(ctx, q, q.Protocols[0], upgraded)
-	if err != nil && !(own && errors.Is(err, kerr.InconsistentGroupProtocol)) { // an own assignor may have its own format
+	customFormat := custom && errors.Is(err, kerr.InconsistentGroupProtocol) // only the assignor has to read it
+	if err != nil && !customFormat {
 		return err
 	}
 	c.removeAbandoned(ctx, q)
-	id := newMemberID()
-	if q.MemberID != "" {
-		if id, err = parseMemberID(q.MemberID); err != nil {
-			return err
-		}
-	} else if !isStatic(q) && q.Version >= 4 { // a join that is repeated then leaves no second member behind
-		r.MemberID = id.String()
-		if own {
-			r.MemberID = id.classic()
-		}
-		return kerr.MemberIDRequired
+	id, err := identifyMember(q, r, custom)
+	if err != nil {
+		return err
 	}
-	if !own && !(upgraded && isClassicID(q.MemberID)) {
+	classicFirst := custom || upgraded && isClassicID(q.MemberID)
+	if !classicFirst {
 		if c.hasExpired(ctx, q, id, sub.session) {
 			return kerr.UnknownMemberID
 		}
@@ -106,22 +100,51 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 		}
 	}
 	err = c.joinClassic(ctx, q, r, id, sub)
-	if !consumer || err != errNativeGroup && err != errNativeAbsent && err != errOldGateway {
+	fallback, ok := nativeFallback(q, err)
+	if !ok {
 		return err
 	}
-	// A member that joined before the upgrade, or beside an old gateway, may have only its own assignor. It is a native
-	// member until the others are ready too.
-	standard := slices.IndexFunc(q.Protocols, func(p kmsg.JoinGroupRequestProtocol) bool { return assignorFlag(p) != 0 })
-	if standard < 0 && err != errOldGateway && !strings.HasPrefix(q.MemberID, nativePrefix) {
+	if sub, kept, err = c.subscriptionOf(ctx, q, fallback, upgraded); err != nil {
 		return err
 	}
-	if sub, kept, err = c.subscriptionOf(ctx, q, q.Protocols[max(standard, 0)], upgraded); err != nil {
-		return err
-	}
-	if own {
+	if custom {
 		sub.flags |= protocol.GroupYields
 	}
 	return c.joinNative(ctx, q, r, id, sub, kept)
+}
+
+// identifyMember returns the ID with which a client joins. From version 4, a new dynamic member first gets its ID in r
+// with MEMBER_ID_REQUIRED, so that a repeated join leaves no second member behind.
+func identifyMember(q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse, customAssignor bool) (memberID, error) {
+	if q.MemberID != "" {
+		return parseMemberID(q.MemberID)
+	}
+	id := newMemberID()
+	if isStatic(q) || q.Version < 4 {
+		return id, nil
+	}
+	r.MemberID = id.String()
+	if customAssignor {
+		r.MemberID = id.classic()
+	}
+	return id, kerr.MemberIDRequired
+}
+
+// nativeFallback returns the protocol with which a client joins as a native member after joinClassic has returned err,
+// or false if that result is final.
+func nativeFallback(q *kmsg.JoinGroupRequest, err error) (kmsg.JoinGroupRequestProtocol, bool) {
+	needsNative := err == errNativeGroup || err == errNativeAbsent || err == errOldGateway
+	if !needsNative || q.ProtocolType != consumerProtocol {
+		return kmsg.JoinGroupRequestProtocol{}, false
+	}
+	for _, p := range q.Protocols {
+		if assignorFlag(p) != 0 {
+			return p, true
+		}
+	}
+	// A member that joined before the upgrade, or beside an old gateway, may have only a custom assignor. It is a native
+	// member until the others are ready too.
+	return q.Protocols[0], err == errOldGateway || strings.HasPrefix(q.MemberID, nativePrefix)
 }
 
 // hasExpired reports whether a client joins with the ID of a native member that the group no longer has. The client must

@@ -245,7 +245,7 @@ func (r *reader) subscribe(inboxOf func(slot int) *native.Inbox, to *protocol.Po
 func (r *reader) scan(limit int) error {
 	defer r.share.Refund()
 	for {
-		err := r.scanOnce(limit)
+		err := r.subscribeAndScan(limit)
 		need, dropped := errors.AsType[httplimit.NoRoom](err)
 		if !dropped {
 			return err
@@ -260,7 +260,8 @@ func (r *reader) scan(limit int) error {
 	}
 }
 
-func (r *reader) scanOnce(limit int) error {
+// subscribeAndScan subscribes to the partitions at their cursors, and fills the response up to limit messages.
+func (r *reader) subscribeAndScan(limit int) error {
 	ctx, cancel := context.WithTimeout(r.r.Context(), requestTimeout)
 	defer cancel()
 	to := protocol.End
@@ -278,21 +279,32 @@ func (r *reader) scanOnce(limit int) error {
 			return err
 		}
 		r.appendOpening()
-		// The partitions with the least to read come first and leave the rest of their quota to the others.
-		backlog := func(s *native.Subscription) uint64 { p := &r.parts[s.Slot]; return p.end - min(p.end, p.next.Value) }
-		unread := slices.DeleteFunc(slices.Clone(subs), func(s *native.Subscription) bool { return backlog(s) == 0 })
-		slices.SortStableFunc(unread, func(a, b *native.Subscription) int { return cmp.Compare(backlog(a), backlog(b)) })
-		r.more = false
-		for i, s := range unread {
-			p, left := &r.parts[s.Slot], len(unread)-i
-			p.quota = (limit - r.count + left - 1) / left
-			if err := r.scanPart(ctx, s, intakes[s.Slot], p); err != nil {
-				return err
-			}
-			r.more = r.more || backlog(s) > 0
-		}
-		return nil
+		return r.scanPartitions(ctx, subs, intakes, limit)
 	})
+}
+
+// scanPartitions divides limit among the partitions that have unread messages. Those with the fewest come first, and
+// leave the rest of their quota to the others.
+func (r *reader) scanPartitions(ctx context.Context, subs []*native.Subscription, intakes []*httplimit.Intake, limit int) error {
+	unread := slices.DeleteFunc(slices.Clone(subs), func(s *native.Subscription) bool { return r.backlog(s) == 0 })
+	slices.SortStableFunc(unread, func(a, b *native.Subscription) int { return cmp.Compare(r.backlog(a), r.backlog(b)) })
+	r.more = false
+	for i, s := range unread {
+		p := &r.parts[s.Slot]
+		partitionsLeft := len(unread) - i
+		p.quota = (limit - r.count + partitionsLeft - 1) / partitionsLeft // rounded up
+		if err := r.scanPart(ctx, s, intakes[s.Slot], p); err != nil {
+			return err
+		}
+		r.more = r.more || r.backlog(s) > 0
+	}
+	return nil
+}
+
+// backlog returns the number of offsets between a partition's cursor and the end of the read.
+func (r *reader) backlog(s *native.Subscription) uint64 {
+	p := &r.parts[s.Slot]
+	return p.end - min(p.end, p.next.Value)
 }
 
 // full reports whether the response takes nothing more. Each response makes progress, however large a message is.

@@ -16,9 +16,9 @@ func (g *Group) outranks(m *message) bool {
 		m.term == g.state.Term+1 && m.index == g.last && m.logTerm == g.replica.TermAt(g.last) && g.self < m.from
 }
 
-// noticed reacts to a request for a vote that was stepped: of two replicas without a leader, the one with the longer log
-// campaigns and the other one waits.
-func (g *Group) noticed(m *message) {
+// campaignIfLogIsLonger reacts to a request for a vote that was stepped: of two replicas without a leader, the one with
+// the longer log campaigns and the other one waits.
+func (g *Group) campaignIfLogIsLonger(m *message) {
 	term := g.replica.TermAt(g.last)
 	longer, equal := term > m.logTerm || term == m.logTerm && g.last > m.index, term == m.logTerm && g.last == m.index
 	if m.kind == kindVote && g.role == raft.StateCandidate && m.term == g.state.Term && (longer || equal && g.self < m.from) &&

@@ -329,19 +329,39 @@ func (g *Group) finishRetiring() {
 		return
 	}
 	if l.lent {
-		l.lent = false
-		g.startJob(func(context.Context) error { g.cfg.Host.Resign(g.cfg.ID); return nil }, func(error) {})
-		return
+		g.startResignJob()
+		return // a later call continues once the job has ended
 	}
 	g.retiring = nil
-	if g.failure == nil && g.log.Written().Index > g.last && g.n.obeys(ruleCutUnproposed) {
-		if err := g.truncate(g.last + 1); err != nil {
-			g.fail(errors.Join(errors.New("cannot remove the frames that were not proposed"), err))
-		}
-	}
+	g.truncateUnproposed()
 	if g.raft == nil {
 		g.startRaft()
 	}
+	g.receivePostponed()
+}
+
+// startResignJob has the host give back the log of the retiring leadership.
+func (g *Group) startResignJob() {
+	g.retiring.lent = false
+	resign := func(context.Context) error {
+		g.cfg.Host.Resign(g.cfg.ID)
+		return nil
+	}
+	g.startJob(resign, func(error) {})
+}
+
+// truncateUnproposed removes the frames that a former leader wrote but never gave to Raft.
+func (g *Group) truncateUnproposed() {
+	if g.failure != nil || g.log.Written().Index <= g.last || !g.n.obeys(ruleCutUnproposed) {
+		return
+	}
+	if err := g.truncate(g.last + 1); err != nil {
+		g.fail(errors.Join(errors.New("cannot remove the frames that were not proposed"), err))
+	}
+}
+
+// receivePostponed handles the messages that arrived while the leadership was retiring.
+func (g *Group) receivePostponed() {
 	postponed := g.postponed
 	g.postponed = nil
 	for i := range postponed {

@@ -17,27 +17,41 @@ func (g *Group) receive(m *message) {
 	if m.kind != kindAppendReply {
 		g.finishAcks()
 	}
-	if g.lead != nil && m.term > g.state.Term && (m.kind == kindAppend || m.kind == kindSnapshot) {
-		// Step down before Raft accepts anything from the new leader.
-		g.receive(&message{kind: kindHeartbeat, from: m.from, to: m.to, term: m.term, node: m.node})
-	}
-	if g.retiring != nil && len(g.postponed) < maxPostponed {
-		g.postponed = append(g.postponed, *m)
-		m.body = nil
-		return
-	}
-	if !g.active() {
+	g.stepDownForNewLeader(m)
+	if g.postponeWhileRetiring(m) || !g.active() {
 		return
 	}
 	if _, member := g.state.Members.find(m.from); !member {
 		g.stranger = meta.Replica{ID: m.from, Node: m.node}
 	}
-	g.notice(m)
+	g.updateTimers(m)
 	if !g.active() || g.outranks(m) {
 		return
 	}
 	g.noticeReaders(m)
 	g.noticeSpace(m)
+	g.checkAndStep(m)
+}
+
+// stepDownForNewLeader ends this replica's leadership before Raft accepts any data from the leader of a later term.
+func (g *Group) stepDownForNewLeader(m *message) {
+	if g.lead != nil && m.term > g.state.Term && (m.kind == kindAppend || m.kind == kindSnapshot) {
+		g.receive(&message{kind: kindHeartbeat, from: m.from, to: m.to, term: m.term, node: m.node})
+	}
+}
+
+// postponeWhileRetiring keeps a message and its body for receivePostponed, and reports whether it did.
+func (g *Group) postponeWhileRetiring(m *message) bool {
+	if g.retiring == nil || len(g.postponed) >= maxPostponed {
+		return false
+	}
+	g.postponed = append(g.postponed, *m)
+	m.body = nil
+	return true
+}
+
+// checkAndStep handles the kinds of message that Raft does not know, and steps the others if they pass their checks.
+func (g *Group) checkAndStep(m *message) {
 	p := m.toRaft()
 	var frames []byte
 	switch m.kind {
@@ -69,7 +83,7 @@ func (g *Group) receive(m *message) {
 	g.resend = m.kind != kindAppendReply || m.flags&flagReject != 0
 	g.step(p, frames)
 	if g.active() && (m.kind == kindPreVote || m.kind == kindVote) {
-		g.noticed(m)
+		g.campaignIfLogIsLonger(m)
 	}
 }
 

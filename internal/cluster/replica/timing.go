@@ -178,8 +178,8 @@ func (g *Group) quietIfAccepted() {
 	})
 }
 
-// notice updates the timers for a message that is about to be stepped.
-func (g *Group) notice(m *message) {
+// updateTimers updates the timers for a message that is about to be stepped.
+func (g *Group) updateTimers(m *message) {
 	t, now := &g.timing, g.n.now.Load()
 	if l := g.lead; l != nil {
 		f := l.follower(m.from)
