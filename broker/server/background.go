@@ -43,7 +43,7 @@ func (c *conn) interruptBackground() {
 
 func (c *conn) runsInBackground(r *request) bool {
 	if r.opcode == protocol.OpOffsets { // a missing leader must not delay the credit of other partitions
-		return r.flags&protocol.OffsetsUnconfirmed != 0 && c.relaying()
+		return r.flags&protocol.OffsetsUnconfirmed != 0 && c.mayForward()
 	}
 	return r.opcode == protocol.OpJobLookup || r.opcode == protocol.OpJobWatch
 }
@@ -108,7 +108,7 @@ func (c *conn) executeInBackground(ctx context.Context, e forward.Execution) (re
 	local := func() (forward.Result, error) { // without the gate, which belongs to the reader
 		return encodeResult(s.service.Session(nil).Execute(ctx, service.Request{Opcode: e.Opcode, Flags: e.Flags, Key: e.Key, Args: e.Args}))
 	}
-	if !c.relaying() {
+	if !c.mayForward() {
 		return local()
 	}
 	result, err = c.cluster.Execute(ctx, e, local)

@@ -16,7 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file handles the loss of a partition's leadership. relay.go forwards requests to other nodes, and forwarded.go
+// This file handles the loss of a partition's leadership. forwarding.go sends requests to other nodes, and forwarded.go
 // serves the requests that other nodes forward to this one.
 
 // clusterConn is the additional state of a connection to a cluster node.
@@ -24,7 +24,7 @@ type clusterConn struct {
 	// immutable
 	*forward.Session
 	forwarded bool          // the peer is another node, so requests are never forwarded again
-	writeTurn chan struct{} // capacity 1; hands the write side to a waiting relay
+	writeTurn chan struct{} // capacity 1; hands the write side to a waiting forwarder
 
 	// owned by the reader
 	opening   []*handle // handles whose OPEN is answered by another goroutine
@@ -34,10 +34,10 @@ type clusterConn struct {
 
 	reviewSoon bool // owned by the watchdog; the result of the last Review
 
-	waitingRelays int // guarded by outbox.mu; relays that wait for the write side
+	waitingForwarders int // guarded by outbox.mu; forwarders that wait for the write side
 
 	lostLeader atomic.Bool                    // a queue subscription ended because this node lost the partition's leadership
-	consumer   atomic.Pointer[legacyConsumer] // set for a relayed HermitMQ consumer
+	consumer   atomic.Pointer[legacyConsumer] // set for a forwarded HermitMQ consumer
 
 	backup *auditedBackup // owned by the reader; nil before the first
 }
@@ -67,8 +67,8 @@ func topicRef(t *broker.Topic) forward.Topic {
 	return forward.Topic{Name: t.Name(), ID: t.ID(), Partitions: uint32(len(t.Partitions()))}
 }
 
-// relaying reports whether this is a client's connection to a cluster node, whose requests may be forwarded.
-func (c *conn) relaying() bool { return c.cluster != nil && !c.cluster.forwarded }
+// mayForward reports whether this is a client's connection to a cluster node, whose requests may be forwarded.
+func (c *conn) mayForward() bool { return c.cluster != nil && !c.cluster.forwarded }
 
 // lostLeadership reports whether err says that this node does not lead a partition, or no longer does.
 func lostLeadership(err error) bool {

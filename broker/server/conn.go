@@ -233,7 +233,7 @@ func (c *conn) linger() {
 // half-close the connection and keep reading.
 func (c *conn) stopAndAwaitReplies() {
 	c.dropSubscriptions()
-	if c.relaying() && c.native.Load() {
+	if c.mayForward() && c.native.Load() {
 		c.cluster.Finish()
 	}
 	c.awaitReplies()
@@ -460,8 +460,8 @@ func (c *conn) handleFrame(h *protocol.Header, b []byte) error {
 				}
 			}
 			args := b[protocol.HeaderSize+int(h.KeySize()):]
-			if c.relaying() {
-				if relayed, err := c.relaySettle(b, args); relayed || err != nil {
+			if c.mayForward() {
+				if forwarded, err := c.forwardSettle(b, args); forwarded || err != nil {
 					return err
 				}
 			}
@@ -470,7 +470,7 @@ func (c *conn) handleFrame(h *protocol.Header, b []byte) error {
 		c.applyBatches() // a request must observe the runs and SETTLEs that preceded it
 		return c.handleRequest(h, b)
 	case protocol.MagicCredit:
-		if c.relaying() && c.cluster.Credit(h.Subscription(), b) {
+		if c.mayForward() && c.cluster.Credit(h.Subscription(), b) {
 			return nil
 		}
 		return c.handleCredit(h)
@@ -480,7 +480,7 @@ func (c *conn) handleFrame(h *protocol.Header, b []byte) error {
 		c.queueHeader(&pong)
 		fallthrough
 	case protocol.MagicPong:
-		if c.relaying() {
+		if c.mayForward() {
 			c.cluster.Alive()
 		}
 		return nil

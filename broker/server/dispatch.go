@@ -24,7 +24,7 @@ type request struct {
 	handle      uint32
 	key         []byte
 	args        []byte
-	frame       []byte // the whole frame, for relaying
+	frame       []byte // the whole frame, for forwarding
 
 	scope *binding.Scope // what the request may affect; nil = it is not bound
 

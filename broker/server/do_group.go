@@ -281,7 +281,7 @@ func doCommit(c *conn, r *request) (message, error) {
 	if c.cluster != nil {
 		// Clients retry a group member's commit item by item, but one without an owner epoch only as a whole.
 		k.owned = owned
-		k.whole = c.relaying() && !k.owned
+		k.whole = c.mayForward() && !k.owned
 		c.commitInCluster(t, m, k)
 		return nil, nil
 	}

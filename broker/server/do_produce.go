@@ -88,7 +88,7 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 		}
 	}
 	if d.route != nil {
-		return c.relayRun(d, h, b)
+		return c.forwardRun(d, h, b)
 	}
 	settings := d.part.Topic().Settings()
 	refused, more := c.checkRunHeader(d, h, b, settings)

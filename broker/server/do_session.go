@@ -95,7 +95,7 @@ func doOpen(c *conn, r *request) (message, error) {
 		return nil, err
 	}
 	p, err := t.Partition(m.Partition)
-	if c.relaying() && notLeader(err) {
+	if c.mayForward() && notLeader(err) {
 		c.openRemote(r, t, m.Partition)
 		return nil, nil
 	}

@@ -78,7 +78,7 @@ func (c *conn) announceDrain(now int64) {
 
 // closeIfDrained is the watchdog's check during a drain. It closes a connection that is idle and has nothing to send.
 func (c *conn) closeIfDrained(now int64) {
-	if c.relaying() && !c.cluster.Quiesce() { // no delivery follows GOAWAY
+	if c.mayForward() && !c.cluster.Quiesce() { // no delivery follows GOAWAY
 		return
 	}
 	c.announceDrain(now)
@@ -105,11 +105,11 @@ func (c *conn) inDrainGrace(now int64) bool {
 	switch {
 	case c.observesDrain.Load():
 		return s.connections() > int(s.observers.Load())
-	case c.relaying() && c.cluster.Settling():
+	case c.mayForward() && c.cluster.Settling():
 		return true
 	case !c.closesAfterGoAway.Load():
 		return false
-	case c.numConsumers.Load()+c.numMemberships.Load() > 0, c.relaying() && c.cluster.Consuming():
+	case c.numConsumers.Load()+c.numMemberships.Load() > 0, c.mayForward() && c.cluster.Consuming():
 		return true
 	}
 	return now-s.drainStart.Load() < int64(goAwayGrace)

@@ -27,7 +27,7 @@ func (s *subscription) source() source {
 }
 
 // subscribeAtFollower starts a SUBSCRIBE with protocol.SubscribeFollower on this node's replica. It returns nil if the
-// request is to be relayed, and has then removed the flag, which an older leader would refuse.
+// request is to be forwarded, and has then removed the flag, which an older leader would refuse.
 func (c *conn) subscribeAtFollower(r *request, d *handle) *protocol.SubscribeReply {
 	var m protocol.Subscribe
 	if r.opcode != protocol.OpSubscribe || m.Decode(r.args) != nil || m.Flags&protocol.SubscribeFollower == 0 {

@@ -14,7 +14,7 @@ import (
 )
 
 // HermitMQ's client never reconnects, so in a cluster its connection is never bound to one leader, not even to this
-// node. Appends and commits are calls to the current leader, and a consumer is relayed by forward.Session.Consume.
+// node. Appends and commits are calls to the current leader, and a consumer is forwarded by forward.Session.Consume.
 
 // serveLegacyInCluster serves a HermitMQ connection to a cluster node, after the handshake.
 func (c *conn) serveLegacyInCluster(t *broker.Topic, h *protocol.LegacyHello) error {
@@ -22,7 +22,7 @@ func (c *conn) serveLegacyInCluster(t *broker.Topic, h *protocol.LegacyHello) er
 	case protocol.LegacyProduce:
 		return c.legacyProduce(&legacyProducer{handle: handle{conn: c, route: &route{topic: t}}, partition: h.Partition})
 	case protocol.LegacyConsume:
-		return c.relayLegacyConsumer(t, h)
+		return c.forwardLegacyConsumer(t, h)
 	}
 	_, err := c.callLeader(t, legacyCall{Partition: h.Partition, Group: h.Group, Offset: h.Offset}, nil, leadercall.Repeatable)
 	if err == nil {
@@ -31,7 +31,7 @@ func (c *conn) serveLegacyInCluster(t *broker.Topic, h *protocol.LegacyHello) er
 	return err
 }
 
-func (c *conn) relayLegacyConsumer(t *broker.Topic, h *protocol.LegacyHello) error {
+func (c *conn) forwardLegacyConsumer(t *broker.Topic, h *protocol.LegacyHello) error {
 	if err := c.mayReadLegacy(t, h.Group); err != nil {
 		return err
 	}

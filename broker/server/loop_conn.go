@@ -71,7 +71,7 @@ func (c *conn) chooseLoop() *publishLoop {
 
 // consumes reports whether the connection has a subscription, a lease or a group membership.
 func (c *conn) consumes() bool {
-	if c.relaying() && c.cluster.Consuming() {
+	if c.mayForward() && c.cluster.Consuming() {
 		return true
 	}
 	c.out.mu.Lock()

@@ -19,7 +19,7 @@ const (
 // never held during a write.
 //
 // The goroutine that sets owned has exclusive use of the socket's write side and of the delivery state, until it calls
-// releaseWriteSide or hands over to a relay.
+// releaseWriteSide or hands over to a forwarder.
 type outbox struct {
 	spares *spares // immutable
 
@@ -117,14 +117,14 @@ func (c *conn) startPump() {
 	go c.pumpFunc()
 }
 
-// releaseWriteSide gives up the write side. A pump takes it if there is more to write, otherwise a waiting relay; mu is
+// releaseWriteSide gives up the write side. A pump takes it if there is more to write, otherwise a waiting forwarder; mu is
 // held.
 func (c *conn) releaseWriteSide() {
 	c.out.owned = false
 	c.out.room.Signal()
 	c.startPump()
 	if !c.out.owned {
-		c.out.owned = c.handOverToRelay()
+		c.out.owned = c.handOverToForwarder()
 	}
 }
 
@@ -201,7 +201,7 @@ func (c *conn) pump() {
 			o.mu.Unlock()
 			return
 		}
-		if !first && c.handOverToRelay() { // relays and the pump take turns
+		if !first && c.handOverToForwarder() { // forwarders and the pump take turns
 			o.mu.Unlock()
 			return
 		}

@@ -71,7 +71,7 @@ func (d *clientShedder) shed(c *conn, now int64) {
 
 // delayHello delays the reply to HELLO on an unfit node.
 func (c *conn) delayHello(r *request) {
-	if !c.relaying() || c.origin() != nil || c.server.router.Fitness() == forward.Fit {
+	if !c.mayForward() || c.origin() != nil || c.server.router.Fitness() == forward.Fit {
 		return
 	}
 	ctx, done := c.waitContext(r)
@@ -82,7 +82,7 @@ func (c *conn) delayHello(r *request) {
 // stopHTTPRetries tells the HTTP API not to retry a request that an unfit node has refused with NO_QUORUM, or that
 // may have waited in a socket: only its sender knows whether it is still wanted.
 func (c *conn) stopHTTPRetries(refused *protocol.Error) {
-	unfit := refused.Code == protocol.NoQuorum && c.relaying() && c.server.router.Fitness() != forward.Fit
+	unfit := refused.Code == protocol.NoQuorum && c.mayForward() && c.server.router.Fitness() != forward.Fit
 	if !unfit && refused != binding.ErrResumed {
 		return
 	}

@@ -41,7 +41,7 @@ func (s *Server) Stats() []protocol.Stat {
 		list = append(list, g.Stats()...)
 	}
 	if r := s.router; r != nil {
-		list = append(list, protocol.Stat{Name: "forward_links", Value: r.Links()}, protocol.Stat{Name: "cluster_forwarded_bytes", Value: r.Relayed()},
+		list = append(list, protocol.Stat{Name: "forward_links", Value: r.Links()}, protocol.Stat{Name: "cluster_forwarded_bytes", Value: r.Forwarded()},
 			protocol.Stat{Name: "cluster_follower_read_bytes", Value: c.followerBytes.Load()},
 			protocol.Stat{Name: "cluster_follower_reads_relayed", Value: r.Declined()})
 	}

@@ -148,7 +148,7 @@ func (c *conn) checkTimeouts(now int64) {
 
 // pingInterval is the silence after which the peer is pinged, ns.
 func (c *conn) pingInterval() int64 {
-	if c.mayRest.Load() && c.numHandles.Load()+c.numMemberships.Load() == 0 && (!c.relaying() || !c.cluster.Consuming()) {
+	if c.mayRest.Load() && c.numHandles.Load()+c.numMemberships.Load() == 0 && (!c.mayForward() || !c.cluster.Consuming()) {
 		return int64(c.server.options.Ping) * protocol.RestFactor
 	}
 	return int64(c.server.options.Ping)

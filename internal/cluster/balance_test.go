@@ -115,7 +115,7 @@ func TestBalancingWorksAroundAnOperatorsTransfers(t *testing.T) {
 
 func TestABadLinkPausesBalancing(t *testing.T) {
 	options := balancing(cluster.BalanceLeaders)
-	options.NoRelay = true
+	options.NoTunnel = true
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		a, b, bad := c.Nodes[0], c.Nodes[1], c.Nodes[2]
 		create(t, a.Client(), "orders", 3)

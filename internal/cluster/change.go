@@ -76,8 +76,8 @@ func (n *Node) checkRenewal(ctx context.Context, topic string, p *plan) error {
 // checkAndPropose proposes a plan's command, unless it would disconnect two nodes or lose an archive.
 func (n *Node) checkAndPropose(ctx context.Context, m *clusterinfo.Change, p *plan) error {
 	removes := m.Action == clusterinfo.Remove || m.Action == clusterinfo.Shrink
-	if removes && p.what != "" && len(n.Nodes()) == 3 { // no other node could take over the relay
-		if err := n.refuseRelay(n.survey(ctx, 0), p.node); err != nil {
+	if removes && p.what != "" && len(n.Nodes()) == 3 { // no other node could take over the tunnel
+		if err := n.refuseIfCarryingTunnel(n.survey(ctx, 0), p.node); err != nil {
 			return err
 		}
 	}

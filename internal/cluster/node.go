@@ -38,11 +38,11 @@ type Options struct {
 	Seeds []string   // peer addresses of other nodes
 	Build peer.Build // zero = no version text, and the current level
 
-	Secrets func() peer.Secrets // nil = none
-	TLS     *tls.Config
-	Auth    bool                                                     // clients must authenticate; nodes that differ in this refuse each other
-	Dial    func(ctx context.Context, addr string) (net.Conn, error) // nil = TCP
-	NoRelay bool                                                     // see peer.Options
+	Secrets  func() peer.Secrets // nil = none
+	TLS      *tls.Config
+	Auth     bool                                                     // clients must authenticate; nodes that differ in this refuse each other
+	Dial     func(ctx context.Context, addr string) (net.Conn, error) // nil = TCP
+	NoTunnel bool                                                     // see peer.Options
 
 	ElectionTimeout time.Duration // 0 = 1 s; a node that is silent for 40 % of it is down
 	CopyRate        int64         // bytes per second of file transfers; 0 = no limit
@@ -83,7 +83,7 @@ func (o *Options) complete() {
 
 func (o *Options) peer(cluster uint64, self meta.NodeID) peer.Options {
 	return peer.Options{Cluster: cluster, Self: self, Addr: o.Peer, Seeds: o.Seeds, Build: o.Build, Process: o.process, Secrets: o.Secrets, TLS: o.TLS, Auth: o.Auth,
-		Timeout: o.ElectionTimeout * 2 / 5, Dial: o.Dial, NoRelay: o.NoRelay, Log: o.Log}
+		Timeout: o.ElectionTimeout * 2 / 5, Dial: o.Dial, NoTunnel: o.NoTunnel, Log: o.Log}
 }
 
 // Node is this process as a member of a cluster. Package internal/node starts and stops it.

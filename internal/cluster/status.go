@@ -171,7 +171,7 @@ func (n *Node) Restartable(ctx context.Context) error {
 	case blocked > 0:
 		return fmt.Errorf("%s %s quorum", plural.Count(blocked, "partition"), plural.Choose(blocked, "needs this node for its", "need this node for their"))
 	}
-	return n.refuseRelay(s, n.self)
+	return n.refuseIfCarryingTunnel(s, n.self)
 }
 
 // local is the part of the status that this node knows without asking: its own replicas, and the partitions that it leads.

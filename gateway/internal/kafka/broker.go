@@ -45,7 +45,7 @@ func (s *Server) connect(ctx context.Context) (*broker, error) {
 	return b.hold(), nil
 }
 
-// hold keeps the connection open until release, even after its client has disconnected. A relayed SCRAM login cannot be
+// hold keeps the connection open until release, even after its client has disconnected. A forwarded SCRAM login cannot be
 // repeated, so this is the only way to act for such a client later.
 func (b *broker) hold() *broker {
 	b.holders.Add(1)

@@ -403,7 +403,7 @@ func TestFetchReportsADeletedTopicAndReadsItsSuccessor(t *testing.T) {
 	}
 }
 
-func TestRoutingLogsInAtLeadersUnlessTheLoginWasRelayed(t *testing.T) {
+func TestRoutingLogsInAtLeadersUnlessTheLoginWasForwarded(t *testing.T) {
 	for direct, login := range map[bool]kgo.Opt{true: withPlain("ann", annsPassword), false: withSCRAM("ann", annsPassword)} {
 		testenv.Run(t, func(t *testing.T) {
 			g := startGuarded(t, false)

@@ -33,7 +33,7 @@ type leaders struct {
 	asked  time.Time
 }
 
-// route lets the client have connections to leaders, which log in with its credentials. A relayed SCRAM login has none.
+// route lets the client have connections to leaders, which log in with its credentials. A forwarded SCRAM login has none.
 func (b *broker) route(as upstream.Credentials) {
 	b.leaders.lock <- struct{}{}
 	b.leaders.as = &as

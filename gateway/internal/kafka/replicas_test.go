@@ -31,7 +31,7 @@ func (e *env) replicasOfOrders() [3]int {
 
 func TestMetadataCountsTheReplicasThatAreInSync(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e := startCluster(t, 2, clustertest.Options{NoRelay: true})
+		e := startCluster(t, 2, clustertest.Options{NoTunnel: true})
 		e.createTopic("orders", 1)
 		leader, follower := e.cluster.Nodes[1], e.cluster.Nodes[2]
 		e.cluster.Transfer("orders", 0, leader)

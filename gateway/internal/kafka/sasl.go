@@ -106,7 +106,7 @@ func (c *conn) authenticate(ctx context.Context, message string) (string, error)
 	case c.loggedIn():
 		return "", refuse(kerr.SaslAuthenticationFailed, "%v", errNoSASL)
 	}
-	step := c.relaySCRAM
+	step := c.forwardSCRAM
 	if c.sasl.mechanism == plain {
 		step = c.checkPlain
 	}
@@ -129,8 +129,8 @@ func (c *conn) authenticate(ctx context.Context, message string) (string, error)
 	return reply.Data, nil
 }
 
-// relaySCRAM passes a message on unchanged, so the gateway learns no password.
-func (c *conn) relaySCRAM(ctx context.Context, message string) (reply access.AuthReply, err error) {
+// forwardSCRAM passes a message on unchanged, so the gateway learns no password.
+func (c *conn) forwardSCRAM(ctx context.Context, message string) (reply access.AuthReply, err error) {
 	if c.sasl.applicant == nil {
 		_, user, _ := strings.Cut(message, ",n=")
 		user, _, _ = strings.Cut(user, ",")

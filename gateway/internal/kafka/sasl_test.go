@@ -367,9 +367,9 @@ func (g *guarded) teamOfAnn(login kgo.Opt) *team {
 
 func TestSASLMembersShareAGroupAndSurviveAGatewayRestart(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		relayed, repeated := withSCRAM("ann", annsPassword), withPlain("ann", annsPassword)
-		g := startGuarded(t, false).teamOfAnn(relayed)
-		a := g.join("a", relayed, kgo.DisableAutoCommit())
+		forwarded, repeated := withSCRAM("ann", annsPassword), withPlain("ann", annsPassword)
+		g := startGuarded(t, false).teamOfAnn(forwarded)
+		a := g.join("a", forwarded, kgo.DisableAutoCommit())
 		g.flow()
 		g.join("b", repeated, kgo.DisableAutoCommit())
 		g.awaitShares(map[string]int{"a": 2, "b": 1})

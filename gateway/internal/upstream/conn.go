@@ -87,7 +87,7 @@ func (c *Conn) LoginThrough(x authn.Exchange, as Credentials) error {
 	return &protocol.Error{Code: protocol.Unauthenticated, Detail: "the broker requires authentication"}
 }
 
-// Step relays one message of an authentication exchange.
+// Step forwards one message of an authentication exchange.
 func (c *Conn) Step(ctx context.Context, mechanism, data string) (reply access.AuthReply, err error) {
 	payload, err := c.Ask(ctx, protocol.OpAuth, (&access.Auth{Mechanism: mechanism, Data: data}).AppendTo(nil))
 	if err == nil {
@@ -97,7 +97,7 @@ func (c *Conn) Step(ctx context.Context, mechanism, data string) (reply access.A
 }
 
 // Once returns a dial function that yields c the first time and ErrLoginLost afterwards, because the gateway cannot
-// repeat a relayed login. Close c if the function may not have been called.
+// repeat a forwarded login. Close c if the function may not have been called.
 func (c *Conn) Once() native.Dial {
 	var taken atomic.Bool
 	return func(context.Context) (net.Conn, error) {

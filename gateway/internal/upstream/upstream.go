@@ -3,7 +3,7 @@
 //	sessions := native.NewSessions[K](broker.SessionOptions())
 //	s := sessions.Enter(key, func() native.Dial { return broker.Dial(upstream.AnyNode, credentials) })
 //
-// To relay SCRAM, call Connect, pass each message to Conn.Step, and give Conn.Once to the session.
+// To forward SCRAM, call Connect, pass each message to Conn.Step, and give Conn.Once to the session.
 package upstream
 
 import (

@@ -25,7 +25,7 @@ import (
 // runCluster runs a test with the API of each of three nodes, and a topic t whose six partitions have different leaders.
 func runCluster(t *testing.T, test func(t *testing.T, c *clustertest.Cluster, on []*api)) {
 	testenv.Run(t, func(t *testing.T) {
-		c := clustertest.Start(t, clustertest.Options{NoRelay: true}) // so that a cut makes some leaders unreachable
+		c := clustertest.Start(t, clustertest.Options{NoTunnel: true}) // so that a cut makes some leaders unreachable
 		var on []*api
 		for _, n := range c.Nodes {
 			on = append(on, serveWith(t, httpapi.Options{Serve: n.Server.Serve}))

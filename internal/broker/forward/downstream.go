@@ -15,16 +15,16 @@ type downstream struct {
 
 	rest     uint64 // bytes of the current frame and its run that have not arrived
 	holding  bool   // it owns the client's write side
-	captured []byte // the response to a request of the session itself, while it arrives; nil = the frame is relayed
+	captured []byte // the response to a request of the session itself, while it arrives; nil = the frame is forwarded
 }
 
-// read relays until the link ends.
+// read forwards until the link ends.
 func (l *leaderLink) read() {
 	d := downstream{link: l}
 	err := l.session.router.pipe(l.nc, func(b []byte) (int, error) {
 		l.probe.received()
-		l.probe.relaying.Store(true)
-		defer l.probe.relaying.Store(false)
+		l.probe.forwarding.Store(true)
+		defer l.probe.forwarding.Store(false)
 		return d.take(b)
 	})
 	if d.holding {
@@ -34,9 +34,9 @@ func (l *leaderLink) read() {
 	l.fail(err)
 }
 
-// take relays a prefix of b and returns its length. It leaves only an incomplete header.
+// take forwards a prefix of b and returns its length. It leaves only an incomplete header.
 func (d *downstream) take(b []byte) (int, error) {
-	pos, unsent, boundary := 0, 0, 0 // b[unsent:pos] is to be relayed; whole frames of it end at boundary
+	pos, unsent, boundary := 0, 0, 0 // b[unsent:pos] is to be forwarded; whole frames of it end at boundary
 	for pos < len(b) {
 		if d.rest == 0 {
 			if len(b)-pos < protocol.HeaderSize {
@@ -141,7 +141,7 @@ func (d *downstream) send(b []byte, whole bool) (err error) {
 			return nil
 		}
 	}
-	s.router.relayed.Add(uint64(len(b)))
+	s.router.forwarded.Add(uint64(len(b)))
 	if err = s.client.Write(b); err != nil {
 		s.client.Abort(err)
 	}

@@ -18,7 +18,7 @@ import (
 
 // A subscription with protocol.SubscribeFollower is served from this node's replica if that can do what the leader
 // would. The leader resolves its positions, and is asked every checkEvery how far the log has come. Whenever the replica
-// cannot continue, the subscription ends with NOT_LEADER. The client subscribes again at its offset, and is relayed
+// cannot continue, the subscription ends with NOT_LEADER. The client subscribes again at its offset, and is forwarded
 // to the leader until the replica has recovered.
 
 const (
@@ -27,7 +27,7 @@ const (
 	// checkEvery separates the comparisons with the leader. A replica that lacks what was committed at the previous
 	// one is too far behind.
 	checkEvery = time.Second
-	// returnAfter is how many checks in a row a replica must keep up before a relayed subscription returns to it.
+	// returnAfter is how many checks in a row a replica must keep up before a forwarded subscription returns to it.
 	returnAfter = 10
 	// maxQueried bounds the partitions of one LogQuery.
 	maxQueried = 1000
@@ -105,7 +105,7 @@ type Reading struct {
 	owed  uint64 // owned by checkReadings: the leader's end at the last check
 }
 
-// standby is a subscription that was relayed because the replica was missing or behind.
+// standby is a subscription that was forwarded because the replica was missing or behind.
 type standby struct {
 	handle *Handle
 	name   LogName
@@ -274,7 +274,7 @@ func (s *Session) dueChecks() (byLeader map[uint64][]check, more bool) {
 		byLeader[r.leader] = append(byLeader[r.leader], check{r.name, r.compare})
 	}
 	for id, b := range s.following.standbys {
-		if b.seen && s.subs[id].handle != b.handle { // at the first check it may be about to be relayed
+		if b.seen && s.subs[id].handle != b.handle { // at the first check it may be about to be forwarded
 			delete(s.following.standbys, id)
 			continue
 		}
@@ -299,7 +299,7 @@ func (r *Reading) compare(leader *LogState) {
 	r.start.Store(leader.Start)
 }
 
-// compareStandby has Review retire a relayed subscription's handle once the replica keeps up. The client then
+// compareStandby has Review retire a forwarded subscription's handle once the replica keeps up. The client then
 // subscribes again.
 func (s *Session) compareStandby(b *standby, leader *LogState) {
 	kept := 0
@@ -361,5 +361,5 @@ func (r *Reading) LeaveVisible(w *wait.Waiter) bool { return r.view.Tail().Leave
 // Partition is the number of the handle's partition.
 func (h *Handle) Partition() uint32 { return h.partition }
 
-// Declined counts the subscriptions that asked for a follower and were relayed to the leader.
+// Declined counts the subscriptions that asked for a follower and were forwarded to the leader.
 func (r *Router) Declined() uint64 { return r.declined.Load() }

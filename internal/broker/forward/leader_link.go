@@ -21,7 +21,7 @@ type leaderLink struct {
 	queue   net.Buffers // frames of the current read, in the client's input buffer
 	writing net.Buffers // consumed by WriteTo; a local variable would be allocated
 	queued  int         // bytes in queue
-	dirty   bool        // runs were relayed since the last fence
+	dirty   bool        // runs were forwarded since the last fence
 
 	write sync.Mutex // held while writing to nc
 	probe probe
@@ -31,7 +31,7 @@ type leaderLink struct {
 	calls    map[uint64]func(payload []byte, err error)
 	lastCall uint64
 	handles  map[uint32]*Handle
-	flushes  uint64 // writes of relayed frames
+	flushes  uint64 // writes of forwarded frames
 	answered uint64 // flushes of which everything is known to be answered
 	settles  int    // unanswered SETTLE requests
 	retiring bool
@@ -42,8 +42,8 @@ func (l *leaderLink) needed() bool {
 	return len(l.handles) > 0 || l.session.coordinator == l || l.flushes != l.answered
 }
 
-// relay queues a frame of the client for the next flush.
-func (l *leaderLink) relay(frame []byte) {
+// forward queues a frame of the client for the next flush.
+func (l *leaderLink) forward(frame []byte) {
 	l.queued += len(frame)
 	n := len(l.queue)
 	if n == 0 {

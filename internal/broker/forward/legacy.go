@@ -10,10 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// errClient marks a failure on the client's side of a relay.
+// errClient marks a failure on the client's side of a forwarded stream.
 var errClient = errors.New("forward: HermitMQ consumer")
 
-// Consume relays a partition to a HermitMQ consumer until ctx ends. HermitMQ's client never reconnects, so Consume
+// Consume forwards a partition to a HermitMQ consumer until ctx ends. HermitMQ's client never reconnects, so Consume
 // follows the partition from leader to leader and resumes at the byte where the previous one stopped.
 //
 // Errors: the client's connection failed, the topic was deleted, the leader met a compressed batch, or it kept closing
@@ -128,7 +128,7 @@ func (s *legacyStream) take(b []byte) (int, error) {
 		return 0, errClient
 	}
 	defer client.Release()
-	s.session.router.relayed.Add(uint64(pos) - skip)
+	s.session.router.forwarded.Add(uint64(pos) - skip)
 	if err := client.Write(b[skip:pos]); err != nil {
 		return 0, fmt.Errorf("%w: %w", errClient, err)
 	}

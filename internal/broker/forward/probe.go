@@ -25,10 +25,10 @@ var errSilent = errors.New("the node did not answer a ping")
 
 // probe tracks the silence of a link.
 type probe struct {
-	heard    atomic.Bool  // something arrived since the last review
-	used     atomic.Bool  // something other than PING and PONG did
-	relaying atomic.Bool  // the link's reader waits for the client, and reads nothing
-	ahead    atomic.Int64 // bytes of the client that were written since something arrived
+	heard      atomic.Bool  // something arrived since the last review
+	used       atomic.Bool  // something other than PING and PONG did
+	forwarding atomic.Bool  // the link's reader waits for the client, and reads nothing
+	ahead      atomic.Int64 // bytes of the client that were written since something arrived
 
 	// guarded by the session's mu
 	reviewed time.Time
@@ -57,7 +57,7 @@ func (p *probe) step(now time.Time, timeout time.Duration) (ping, dead bool) {
 	if p.used.Swap(false) {
 		p.idle = 0
 	}
-	if p.heard.Swap(false) || p.relaying.Load() {
+	if p.heard.Swap(false) || p.forwarding.Load() {
 		p.silent, p.pinged = 0, false
 		return false, false
 	}

@@ -102,7 +102,7 @@ const (
 )
 
 // Quiesce asks the leaders to deliver nothing more, because this node is stopping. It does not wait: it reports
-// whether they have all confirmed that, and answered the runs relayed before the first call.
+// whether they have all confirmed that, and answered the runs forwarded before the first call.
 func (s *Session) Quiesce() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -126,7 +126,7 @@ func (s *Session) Quiesce() bool {
 	return s.quiesce == quiesced
 }
 
-// Settling reports whether a relayed SETTLE is unanswered.
+// Settling reports whether a forwarded SETTLE is unanswered.
 func (s *Session) Settling() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

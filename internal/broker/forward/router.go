@@ -23,7 +23,7 @@ type Options struct {
 	Topics func() []Topic
 	// Serve takes a link from this node to itself.
 	Serve func(nc net.Conn)
-	// Buffers is the budget that relayed bytes count against.
+	// Buffers is the budget that forwarded bytes count against.
 	Buffers *buffer.Pool
 	Log     *slog.Logger
 }
@@ -35,9 +35,9 @@ type Router struct {
 	fitness fitness
 	outages outages
 
-	links    atomic.Int64
-	relayed  atomic.Uint64
-	declined atomic.Uint64
+	links     atomic.Int64
+	forwarded atomic.Uint64
+	declined  atomic.Uint64
 }
 
 // New returns a router.
@@ -51,8 +51,8 @@ func New(o Options) *Router {
 // Links is the number of open links.
 func (r *Router) Links() uint64 { return uint64(r.links.Load()) }
 
-// Relayed counts the bytes of runs sent to leaders and of everything received from them for clients.
-func (r *Router) Relayed() uint64 { return r.relayed.Load() }
+// Forwarded counts the bytes of runs sent to leaders and of everything received from them for clients.
+func (r *Router) Forwarded() uint64 { return r.forwarded.Load() }
 
 // exists reports whether t is still the topic of its name.
 func (r *Router) exists(t Topic) bool {

@@ -26,7 +26,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// forwarded sums the bytes that the running nodes have relayed.
+// forwarded sums the bytes that the running nodes have forwarded.
 func forwarded(t *testing.T, c *clustertest.Cluster) (sum uint64) {
 	t.Helper()
 	for _, n := range c.Others(nil) {
@@ -328,16 +328,16 @@ func TestAdvertisedAddressesMustPassTLSVerification(t *testing.T) {
 			require.NoError(t, err)
 			p, err := cl.NewProducer()
 			require.NoError(t, err)
-			var relayed [2]uint64
-			for i := range relayed {
+			var forwarded [2]uint64
+			for i := range forwarded {
 				_, err = p.Send(t.Context(), client.Message{Topic: "t", Partition: client.Partition(0), Value: make([]byte, payload)})
 				require.NoError(t, err)
 				testenv.Sleep(time.Second)
 				stats, err := cl.Stats(t.Context())
 				require.NoError(t, err)
-				relayed[i] = stats.Get("cluster_forwarded_bytes")
+				forwarded[i] = stats.Get("cluster_forwarded_bytes")
 			}
-			require.Equal(t, direct, relayed[1]-relayed[0] < payload, "server name %q", serverName)
+			require.Equal(t, direct, forwarded[1]-forwarded[0] < payload, "server name %q", serverName)
 			require.NoError(t, cl.Close())
 		}
 	})

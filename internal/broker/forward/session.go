@@ -36,7 +36,7 @@ type Client interface {
 	Abort(err error)
 }
 
-// Session relays one client's frames to the leaders of its partitions.
+// Session forwards one client's frames to the leaders of its partitions.
 //
 // Ownership: methods that take a frame, Flush, Fence, Go and Close belong to the client's reader. A frame must stay
 // unchanged until the next Flush. All other methods are safe for concurrent use.
@@ -53,7 +53,7 @@ type Session struct {
 	slots  chan struct{} // one element for each goroutine of Go
 	lagged time.Time     // when a subscription last waited for a follower in vain
 
-	deposed atomic.Bool // a relayed subscription ended because its leader changed
+	deposed atomic.Bool // a forwarded subscription ended because its leader changed
 	hurried atomic.Bool // see Hurry
 
 	running sync.WaitGroup // link readers and background work
@@ -222,27 +222,27 @@ func (s *Session) Open(ctx context.Context, id uint32, t Topic, partition uint32
 	return h, reply, err
 }
 
-// Produce relays a PRODUCE header with its whole run.
+// Produce forwards a PRODUCE header with its whole run.
 func (s *Session) Produce(h *Handle, run []byte) {
 	l := h.link
 	if !l.dirty {
 		l.dirty = true
 		s.dirty = append(s.dirty, l)
 	}
-	s.router.relayed.Add(uint64(len(run)))
-	l.relay(run)
+	s.router.forwarded.Add(uint64(len(run)))
+	l.forward(run)
 }
 
-// Request relays a request that names a handle.
-func (s *Session) Request(h *Handle, frame []byte) { h.link.relay(frame) }
+// Request forwards a request that names a handle.
+func (s *Session) Request(h *Handle, frame []byte) { h.link.forward(frame) }
 
-// CloseHandle relays CLOSE.
+// CloseHandle forwards CLOSE.
 func (s *Session) CloseHandle(h *Handle, frame []byte) {
 	s.mu.Lock()
 	s.forget(h)
 	h.link.flushes++ // the link is needed until the leader has answered
 	s.mu.Unlock()
-	h.link.relay(frame)
+	h.link.forward(frame)
 }
 
 // Commit sends a COMMIT to a leader. done is called once with the reply, and must not block.
@@ -263,10 +263,10 @@ func (s *Session) Commit(node uint64, topic string, flags uint16, m *protocol.Co
 	})
 }
 
-// Join relays GROUP_JOIN to the metadata leader. It returns false if that is this node.
+// Join forwards GROUP_JOIN to the metadata leader. It returns false if that is this node.
 //
 // Errors: NO_QUORUM after Patience without a metadata leader.
-func (s *Session) Join(frame []byte) (relayed bool, err error) {
+func (s *Session) Join(frame []byte) (forwarded bool, err error) {
 	c := s.router.cluster
 	var l *leaderLink
 	err = s.policy().Retry(s.life, leadercall.Once, func() (err error) {
@@ -293,20 +293,20 @@ func (s *Session) Join(frame []byte) (relayed bool, err error) {
 		return false, errNoCoordinator
 	}
 	if l != nil {
-		l.relay(frame)
+		l.forward(frame)
 	}
 	return l != nil, nil
 }
 
 var errCoordinatorMoved = errors.New("forward: the metadata leader changed")
 
-// Member relays a request of a group member. It returns false if the client joined no group on another node.
+// Member forwards a request of a group member. It returns false if the client joined no group on another node.
 func (s *Session) Member(frame []byte) bool {
 	s.mu.Lock()
 	l := s.coordinator
 	s.mu.Unlock()
 	if l != nil {
-		l.relay(frame)
+		l.forward(frame)
 	}
 	return l != nil
 }
@@ -318,7 +318,7 @@ func (s *Session) Alive() {
 	defer s.mu.Unlock()
 	for _, l := range s.links {
 		if l.nc != nil && l.needed() {
-			l.relay(ping[:])
+			l.forward(ping[:])
 		}
 	}
 }
@@ -328,7 +328,7 @@ var ping = func() (h protocol.Header) {
 	return h
 }()
 
-// Flush writes the frames that were relayed since the last Flush, with one write for each leader.
+// Flush writes the frames that were forwarded since the last Flush, with one write for each leader.
 func (s *Session) Flush() {
 	for i, l := range s.queued {
 		l.flush()
@@ -337,10 +337,10 @@ func (s *Session) Flush() {
 	s.queued = s.queued[:0]
 }
 
-// Dirty reports whether runs were relayed since the last Fence.
+// Dirty reports whether runs were forwarded since the last Fence.
 func (s *Session) Dirty() bool { return len(s.dirty) > 0 }
 
-// Fence waits until the answers to all relayed runs have been written to the client. After an error the client's
+// Fence waits until the answers to all forwarded runs have been written to the client. After an error the client's
 // connection is closed.
 func (s *Session) Fence() error {
 	s.Flush()
@@ -367,7 +367,7 @@ func (s *Session) fence(list []*leaderLink, op protocol.Opcode) error {
 	return nil
 }
 
-// Finish waits until everything that was relayed has been answered, for a client that sends nothing more.
+// Finish waits until everything that was forwarded has been answered, for a client that sends nothing more.
 func (s *Session) Finish() {
 	s.Flush()
 	for range cap(s.slots) { // every slot is free once the background work is done

@@ -22,7 +22,7 @@ func (s subscription) queue() bool {
 	return s.opcode != protocol.OpSubscribe && s.opcode != protocol.OpGroupSubscribe
 }
 
-// Subscribe relays a request that starts the subscription id.
+// Subscribe forwards a request that starts the subscription id.
 func (s *Session) Subscribe(h *Handle, id uint32, frame []byte) {
 	head := protocol.HeaderOf(frame)
 	s.mu.Lock()
@@ -31,7 +31,7 @@ func (s *Session) Subscribe(h *Handle, id uint32, frame []byte) {
 	}
 	s.subs[id] = subscription{handle: h, opcode: head.Opcode(), correlation: head.Correlation()}
 	s.mu.Unlock()
-	h.link.relay(frame)
+	h.link.forward(frame)
 }
 
 // Vacate frees a subscription number for a new subscription. It returns false if the number is in use.
@@ -45,30 +45,30 @@ func (s *Session) Vacate(id uint32) bool {
 	return true
 }
 
-// Credit relays CREDIT. Like Settle and Unsubscribe, it returns false if the subscription is not relayed.
+// Credit forwards CREDIT. Like Settle and Unsubscribe, it returns false if the subscription is not forwarded.
 func (s *Session) Credit(id uint32, frame []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	sub, ok := s.subs[id]
 	if ok {
-		sub.handle.link.relay(frame)
+		sub.handle.link.forward(frame)
 	}
 	return ok
 }
 
-// Settle relays SETTLE.
+// Settle forwards SETTLE.
 func (s *Session) Settle(id uint32, frame []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	sub, ok := s.subs[id]
 	if ok {
 		sub.handle.link.settles++
-		sub.handle.link.relay(frame)
+		sub.handle.link.forward(frame)
 	}
 	return ok
 }
 
-// Unsubscribe relays UNSUBSCRIBE.
+// Unsubscribe forwards UNSUBSCRIBE.
 func (s *Session) Unsubscribe(id uint32, frame []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,7 +76,7 @@ func (s *Session) Unsubscribe(id uint32, frame []byte) bool {
 	if !ok {
 		return false
 	}
-	sub.handle.link.relay(frame)
+	sub.handle.link.forward(frame)
 	if sub.resting = sub.queue(); sub.resting {
 		s.subs[id] = sub
 	} else {
@@ -85,10 +85,10 @@ func (s *Session) Unsubscribe(id uint32, frame []byte) bool {
 	return true
 }
 
-// Deposed reports whether a relayed subscription has ended because its partition's leader changed.
+// Deposed reports whether a forwarded subscription has ended because its partition's leader changed.
 func (s *Session) Deposed() bool { return s.deposed.Load() }
 
-// completed forgets a subscription whose last run is about to be relayed.
+// completed forgets a subscription whose last run is about to be forwarded.
 func (s *Session) completed(l *leaderLink, id uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -97,7 +97,7 @@ func (s *Session) completed(l *leaderLink, id uint32) {
 	}
 }
 
-// responded notes a response that is about to be relayed. A refusal may end a subscription.
+// responded notes a response that is about to be forwarded. A refusal may end a subscription.
 func (s *Session) responded(l *leaderLink, h *protocol.Header) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

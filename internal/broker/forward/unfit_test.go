@@ -374,7 +374,7 @@ func (d distant) Read(b []byte) (int, error) {
 // The connection is never idle, because the node still forwards the other partitions.
 func TestBusyProducerLeavesANodeThatCannotReachOneLeader(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c := start(t, clustertest.Options{NoRelay: true})
+		c := start(t, clustertest.Options{NoTunnel: true})
 		count, hooks := connections()
 		p, err := opener(t, c, c.Nodes[0], hooks, client.Routing(false), client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
 			nc, err := c.Dial(ctx, network, addr)
@@ -419,7 +419,7 @@ func TestClientsLeaveAFollowerWhoseDiskHangs(t *testing.T) {
 // Nodes 1 and 2 each lead a partition that the other cannot reach. Only node 0 knows all leaders.
 func TestWorkerFindsTheNodeThatReachesEveryLeader(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c := start(t, clustertest.Options{NoRelay: true})
+		c := start(t, clustertest.Options{NoTunnel: true})
 		cl, err := client.Open(t.Context(), c.Nodes[2].Addr+","+c.Nodes[1].Addr+","+c.Nodes[0].Addr, client.Dialer(c.Dial), client.Routing(true))
 		require.NoError(t, err)
 		defer cl.Close()

@@ -77,10 +77,10 @@ func (n *Net) serve(nc net.Conn) {
 		fallthrough
 	case forData, forCalls:
 		k.receive(nc, remote.Purpose)
-	case forRelay:
-		n.relay(remote.Node, nc)
+	case forTunnel:
+		n.tunnel(remote.Node, nc)
 	case forEcho:
-		if !n.options.NoRelay {
+		if !n.options.NoTunnel {
 			k.echo(nc)
 		}
 	case forStream:

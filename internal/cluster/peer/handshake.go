@@ -41,7 +41,7 @@ const (
 	forStream  purpose = "stream" // handed over after the handshake
 	forProbe   purpose = "probe"  // closed after the handshake; finds out which node has an address
 	forJoin    purpose = "join"   // one request from a node that has no cluster yet
-	forRelay   purpose = "relay"  // one request that names a member; the rest is copied to and from its listener
+	forTunnel  purpose = "relay"  // one request that names a member; the rest is copied to and from its listener
 	forEcho    purpose = "echo"   // tests a route
 )
 

@@ -43,7 +43,7 @@ type Options struct {
 	Dial    func(ctx context.Context, addr string) (net.Conn, error) // nil = TCP
 	Log     *slog.Logger                                             // nil = discard
 
-	NoRelay bool // for tests: the node takes no part in relaying, like release 0.3.0
+	NoTunnel bool // for tests: the node takes no part in tunnels, like release 0.3.0
 
 	tenure func() time.Duration
 }
@@ -122,7 +122,7 @@ type Net struct {
 
 	links       atomic.Pointer[map[meta.NodeID]*nodeLink] // replaced under mu
 	handshaking atomic.Int32
-	relaying    atomic.Int32 // connections of other nodes
+	tunnels     atomic.Int32 // connections of other nodes
 	refusalLog  atomic.Int64 // Unix time of the last logged refusal
 
 	admitted atomic.Pointer[time.Time] // when a member first admitted this process
@@ -153,8 +153,8 @@ func New(o Options) *Net {
 	n.life, n.stop = context.WithCancel(context.Background())
 	n.links.Store(&map[meta.NodeID]*nodeLink{})
 	n.cleared, n.options.tenure = make(chan struct{}), n.tenure
-	if !o.NoRelay {
-		n.Handle(nodeop.Relay, n.offerRelay)
+	if !o.NoTunnel {
+		n.Handle(nodeop.Tunnel, n.offerTunnel)
 	}
 	return n
 }
@@ -303,7 +303,7 @@ func (n *Net) Broadcast(op Op, body []byte) {
 }
 
 // Stream opens an authenticated connection that the other node passes to its OnStream function. The caller owns it;
-// it is not closed when the node goes down, unless it passes through a relay.
+// it is not closed when the node goes down, unless it passes through a tunnel.
 //
 // Errors: ErrUnreachable.
 func (n *Net) Stream(ctx context.Context, to meta.NodeID) (net.Conn, error) {

@@ -148,7 +148,7 @@ func (k *nodeLink) locate(ctx context.Context, addrs []string) string {
 // connect opens one connection to the process that acts as the node.
 func (k *nodeLink) connect(ctx context.Context, r route, p purpose) (net.Conn, hello, error) {
 	o := k.net.options
-	if r.relay != 0 {
+	if r.via != 0 {
 		o.Dial = func(ctx context.Context, _ string) (net.Conn, error) { return k.net.dialThrough(ctx, r, k.node) }
 	}
 	nc, remote, err := o.connect(ctx, r.addr, p, k.node)
@@ -184,7 +184,7 @@ func (k *nodeLink) open(ctx context.Context, r route) (*session, error) {
 			}
 			return nil, err
 		}
-		if _, name := netip.ParseAddrPort(r.addr); name != nil && r.relay == 0 { // the session and its streams need no further lookup
+		if _, name := netip.ParseAddrPort(r.addr); name != nil && r.via == 0 { // the session and its streams need no further lookup
 			r.addr = nc.RemoteAddr().String()
 		}
 		k.build.Store(&remote.Build)

@@ -16,34 +16,34 @@ import (
 )
 
 // steadyEchoes is how many echoes in a row, one per Options.Timeout, the direct path must return before it replaces a
-// relay. Each change of route interrupts calls and streams, so a path that comes and goes is not used.
+// tunnel. Each change of route interrupts calls and streams, so a path that comes and goes is not used.
 const steadyEchoes = 10
 
 var errDirectAgain = errors.New("changing from a relay to the direct connection")
 
-// route is the way to a node: an address, or a relay. Each node chooses it for the connections that it dials.
+// route is the way to a node: an address, or a tunnel. Each node chooses it for the connections that it dials.
 type route struct {
-	addr string // with a relay, only a name for messages
+	addr string // with a tunnel, only a name for messages
 
-	relay   meta.NodeID
-	life    context.Context // of the relayed connections
+	via     meta.NodeID     // the node that carries the tunnel, or 0
+	life    context.Context // of the tunneled connections
 	cause   error           // why the direct path is not used
 	timeout time.Duration   // in which the direct path has to answer
 }
 
-// Relay returns the node through which this one reaches another, and what is wrong with the direct path. It returns 0
+// Via returns the node through which this one reaches another, and what is wrong with the direct path. It returns 0
 // if the node is down or reached directly.
-func (n *Net) Relay(node meta.NodeID) (through meta.NodeID, cause error) {
+func (n *Net) Via(node meta.NodeID) (through meta.NodeID, cause error) {
 	if s := n.session(node); s != nil {
-		return s.route.relay, s.route.cause
+		return s.route.via, s.route.cause
 	}
 	return 0, nil
 }
 
-// keep connects to the node until it is removed: directly, and through a relay while only that works.
+// keep connects to the node until it is removed: directly, and through a tunnel while only that works.
 func (k *nodeLink) keep() {
 	<-k.net.cleared
-	if k.net.options.NoRelay {
+	if k.net.options.NoTunnel {
 		k.keepDirect(k.life)
 		return
 	}
@@ -51,23 +51,23 @@ func (k *nodeLink) keep() {
 		ctx, cancel := context.WithCancel(k.life)
 		var direct sync.WaitGroup
 		direct.Go(func() { k.keepDirect(ctx) })
-		r, found := k.awaitRelay()
+		r, found := k.awaitTunnel()
 		cancel()
 		direct.Wait()
 		if found {
-			k.useRelay(r)
+			k.useTunnel(r)
 		}
 	}
 }
 
-// awaitRelay returns once a relay works and the direct path does not, or false when the link has ended. The node has
+// awaitTunnel returns once a tunnel works and the direct path does not, or false when the link has ended. The node has
 // been down for a whole Options.Timeout by then, in which the owners of its streams close them.
-func (k *nodeLink) awaitRelay() (route, bool) {
+func (k *nodeLink) awaitTunnel() (route, bool) {
 	wasDown := false
 	for sleep.For(k.life, k.net.options.Timeout) == nil {
 		down := !k.answers.isConnected()
 		if down && wasDown {
-			if r, found := k.findRelay(); found {
+			if r, found := k.findTunnel(); found {
 				// The direct path is tested last, because the node may only just have started.
 				r.cause = k.testDirect(k.life, r.timeout, 1)
 				if r.cause != nil && !k.answers.isConnected() {
@@ -80,14 +80,14 @@ func (k *nodeLink) awaitRelay() (route, bool) {
 	return route{}, false
 }
 
-// findRelay returns a route through another member that has carried an echo. The members are tried in no fixed order.
-func (k *nodeLink) findRelay() (route, bool) {
+// findTunnel returns a route through another member that has carried an echo. The members are tried in no fixed order.
+func (k *nodeLink) findTunnel() (route, bool) {
 	n := k.net
-	for relay := range *n.links.Load() {
+	for via := range *n.links.Load() {
 		ctx, cancel := context.WithTimeout(k.life, handshakeTimeout)
-		r := route{addr: "through node " + relay.String(), relay: relay, life: ctx}
+		r := route{addr: "through node " + via.String(), via: via, life: ctx}
 		var took time.Duration
-		_, err := n.Call(ctx, relay, nodeop.Relay, relayRequest(k.node))
+		_, err := n.Call(ctx, via, nodeop.Tunnel, tunnelRequest(k.node))
 		if err == nil {
 			took, err = k.test(ctx, r, handshakeTimeout, 1)
 		}
@@ -100,8 +100,8 @@ func (k *nodeLink) findRelay() (route, bool) {
 	return route{}, false
 }
 
-// useRelay runs one session through a relay, until it fails or the direct path is steady.
-func (k *nodeLink) useRelay(r route) {
+// useTunnel runs one session through a tunnel, until it fails or the direct path is steady.
+func (k *nodeLink) useTunnel(r route) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	life, end := context.WithCancelCause(k.life)
@@ -138,7 +138,7 @@ func (k *nodeLink) testDirect(ctx context.Context, timeout time.Duration, echoes
 // the time of the last echo.
 func (k *nodeLink) test(ctx context.Context, r route, timeout time.Duration, echoes int) (took time.Duration, err error) {
 	dialing := ctx
-	if echoes == 1 { // otherwise there is no hurry, and a slow name server must not keep a relay in use
+	if echoes == 1 { // otherwise there is no hurry, and a slow name server must not keep a tunnel in use
 		var cancel context.CancelFunc
 		dialing, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()

@@ -153,8 +153,8 @@ func (k *nodeLink) review(s *session) {
 	case k.session.Load() == nil:
 		k.publish(s)
 		k.net.options.Log.Info("node is up", "node", k.node.String(), "addr", s.addr)
-		if s.route.relay != 0 {
-			k.net.options.Log.Warn("the direct link to a node is cut, and another node relays", "node", k.node.String(), "relay", s.route.relay.String(), "error", s.route.cause)
+		if s.route.via != 0 {
+			k.net.options.Log.Warn("the direct link to a node is cut, and another node relays", "node", k.node.String(), "relay", s.route.via.String(), "error", s.route.cause)
 		}
 	}
 }

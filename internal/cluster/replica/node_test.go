@@ -124,7 +124,7 @@ func (c *testCluster) start(id int, mem *vfs.Mem) *testNode {
 	n.store, err = storage.OpenStore(disk, storage.StoreOptions{Now: func() int64 { return time.Now().UnixNano() }, WriteBehindInterval: time.Second})
 	require.NoError(c.t, err)
 	addr := func(id int) string { return fmt.Sprintf("10.0.0.%d:7656", id) }
-	n.net = peer.New(peer.Options{Cluster: 1, NoRelay: true, Self: n.id, Addr: addr(id),
+	n.net = peer.New(peer.Options{Cluster: 1, NoTunnel: true, Self: n.id, Addr: addr(id),
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) { return c.fabric.Dial(ctx, id, addr) }})
 	n.Node, err = Open(Config{Store: n.store, Self: n.id, Transport: n, CopyRate: 1 << 20})
 	require.NoError(c.t, err)

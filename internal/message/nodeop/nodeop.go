@@ -53,7 +53,7 @@ const (
 	Tokens   protocol.Opcode = 0xF0 // a seam.TokenRequest
 	Suspects protocol.Opcode = 0xF1 // a seam.SuspectQuery
 
-	// Relay names a member. As a call it asks whether the node reaches that member directly; release 0.3.0 answers
+	// Tunnel names a member. As a call it asks whether the node reaches that member directly; release 0.3.0 answers
 	// UNSUPPORTED. After a handshake it turns the connection into one to that member.
-	Relay protocol.Opcode = 0xE2
+	Tunnel protocol.Opcode = 0xE2
 )

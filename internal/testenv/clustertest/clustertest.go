@@ -46,14 +46,14 @@ const patience = time.Minute
 
 // Options change what Start runs. The zero value is three nodes with all defaults.
 type Options struct {
-	Nodes   int
-	Broker  func(*broker.Options)         // called each time a node starts
-	Server  func(*server.Options)         // likewise; Guard is set already
-	Cluster func(*Node, *cluster.Options) // likewise
-	Fault   func(*Node, vfs.Op) error     // fails or delays operations on a node's disk
-	Prepare func(vfs.FS)                  // fills the first node's disk before the cluster is founded, such as with users
-	Log     io.Writer                     // nil = nowhere; t.Output() shows the nodes' logs
-	NoRelay bool                          // nodes do not relay around a Cut, like those of release 0.3.0
+	Nodes    int
+	Broker   func(*broker.Options)         // called each time a node starts
+	Server   func(*server.Options)         // likewise; Guard is set already
+	Cluster  func(*Node, *cluster.Options) // likewise
+	Fault    func(*Node, vfs.Op) error     // fails or delays operations on a node's disk
+	Prepare  func(vfs.FS)                  // fills the first node's disk before the cluster is founded, such as with users
+	Log      io.Writer                     // nil = nowhere; t.Output() shows the nodes' logs
+	NoTunnel bool                          // nodes do not tunnel around a Cut, like those of release 0.3.0
 }
 
 // Cluster is a running cluster. Its methods are called from the test's goroutine.
@@ -179,7 +179,7 @@ func (n *Node) TryStart() (err error) {
 		disk = vfs.Fault(disk, func(op vfs.Op) error { return c.options.Fault(n, op) })
 	}
 	disk = diskwatch.New(disk)
-	co := cluster.Options{Disk: disk, Peer: n.Peer, NoRelay: c.options.NoRelay, Log: log, Fail: func(err error) { c.t.Errorf("node %d: %v", n.Index, err) },
+	co := cluster.Options{Disk: disk, Peer: n.Peer, NoTunnel: c.options.NoTunnel, Log: log, Fail: func(err error) { c.t.Errorf("node %d: %v", n.Index, err) },
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			if life.Err() != nil {
 				return nil, net.ErrClosed
@@ -260,7 +260,7 @@ func (n *Node) close() error {
 }
 
 // Cut silently drops everything that one node sends to another, until Heal. Clients reach both. Within two seconds
-// the two connect through a third node, unless Options.NoRelay is set.
+// the two connect through a third node, unless Options.NoTunnel is set.
 func (c *Cluster) Cut(from, to *Node) { c.fabric.Cut(from.Index, to.Index) }
 
 // Isolate cuts the node off from all other nodes in both directions, until Heal. Clients still reach it.

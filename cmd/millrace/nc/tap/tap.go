@@ -49,7 +49,7 @@ type proxy struct {
 	mu sync.Mutex
 }
 
-// Serve accepts connections of l and relays them until ctx ends, then closes l and all of them.
+// Serve accepts connections of l and forwards them until ctx ends, then closes l and all of them.
 //
 // Errors: those of Observe and of the listener; the end of ctx is not an error.
 func Serve(ctx context.Context, l net.Listener, o Options) error {
@@ -59,8 +59,8 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 	stop := context.AfterFunc(ctx, func() { _ = l.Close() }) // ends Accept
 	defer stop()
 	room := make(chan struct{}, maxConnections)
-	var relays sync.WaitGroup
-	defer relays.Wait()
+	var forwards sync.WaitGroup
+	defer forwards.Wait()
 	for id := uint32(1); ; id++ {
 		room <- struct{}{}
 		client, err := l.Accept()
@@ -75,10 +75,10 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 			}
 			return cause
 		}
-		relays.Add(1)
+		forwards.Add(1)
 		go func() {
-			defer relays.Done()
-			p.relay(ctx, id, client)
+			defer forwards.Done()
+			p.forward(ctx, id, client)
 			<-room
 		}()
 	}
@@ -94,8 +94,8 @@ func (p *proxy) tell(kind session.Kind, connection uint32, b []byte) {
 	}
 }
 
-// relay serves one client to its end.
-func (p *proxy) relay(ctx context.Context, id uint32, client net.Conn) {
+// forward serves one client to its end.
+func (p *proxy) forward(ctx context.Context, id uint32, client net.Conn) {
 	p.tell(session.Opened, id, nil)
 	broker, err := addrlist.Dialer{}.DialContext(ctx, "tcp", p.o.To)
 	if err != nil {
@@ -109,7 +109,7 @@ func (p *proxy) relay(ctx context.Context, id uint32, client net.Conn) {
 		return
 	}
 	stop := context.AfterFunc(ctx, func() {
-		_ = client.Close() // both ends of the relay see it
+		_ = client.Close() // both ends of the forward see it
 		_ = broker.Close() // the same
 	})
 	var both sync.WaitGroup

@@ -254,7 +254,7 @@ func TestClientCloseDuringDeliveryIsAttributedToClient(t *testing.T) {
 		return nil
 	}}}
 	var wg sync.WaitGroup
-	wg.Go(func() { p.relay(t.Context(), 1, deaf{client}) })
+	wg.Go(func() { p.forward(t.Context(), 1, deaf{client}) })
 	_, err := far.Write([]byte("a"))
 	require.NoError(t, err)
 	wg.Wait()
@@ -263,7 +263,7 @@ func TestClientCloseDuringDeliveryIsAttributedToClient(t *testing.T) {
 	order = nil // and one whose broker is not reached yet when the tap is stopped
 	stopped, stop := context.WithCancel(t.Context())
 	stop()
-	p.relay(stopped, 2, client)
+	p.forward(stopped, 2, client)
 	require.Equal(t, []session.Kind{session.Opened, session.ClientClosed, session.BrokerClosed}, order)
 }
 

@@ -88,9 +88,9 @@ func TestOneCutLinkStopsNothing(t *testing.T) {
 
 func TestOperatorsSeeACutLink(t *testing.T) {
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		a, b, relay := c.Nodes[0], c.Nodes[1], c.Nodes[2]
+		a, b, third := c.Nodes[0], c.Nodes[1], c.Nodes[2]
 		c.Cut(a, b)
-		a.Kill() // its new process is admitted through the relay
+		a.Kill() // its new process is admitted through the third node
 		a.Start()
 		c.Settle()
 		for _, n := range c.Nodes {
@@ -99,14 +99,14 @@ func TestOperatorsSeeACutLink(t *testing.T) {
 		require.Contains(t, problemsOf(a), "no answer from "+b.Peer)
 		require.EqualValues(t, 2, counterOf("cluster_nodes_relayed", c.Nodes...))
 		require.NoError(t, a.Member.Restartable(t.Context()))
-		require.ErrorContains(t, relay.Member.Restartable(t.Context()), "only through")
-		_, err := a.Member.Change(t.Context(), "", &clusterinfo.Change{Action: clusterinfo.Shrink, Node: relay.Addr})
+		require.ErrorContains(t, third.Member.Restartable(t.Context()), "only through")
+		_, err := a.Member.Change(t.Context(), "", &clusterinfo.Change{Action: clusterinfo.Shrink, Node: third.Addr})
 		require.ErrorContains(t, err, "only through")
 
 		c.Heal()
 		testenv.Sleep(6 * time.Second)
-		require.Empty(t, relay.Status("").CutLinks)
+		require.Empty(t, third.Status("").CutLinks)
 		require.Empty(t, strings.TrimSpace(problemsOf(c.Nodes...)))
-		require.NoError(t, relay.Member.Restartable(t.Context()))
+		require.NoError(t, third.Member.Restartable(t.Context()))
 	})
 }

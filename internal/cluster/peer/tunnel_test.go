@@ -91,17 +91,17 @@ func startMesh(t *testing.T, count int, edit func(*Options)) *mesh {
 	return m
 }
 
-// relayOf returns the relay from node 1 to node 2, after a call that node 2 has attributed to node 1.
-func (m *mesh) relayOf(t *testing.T) meta.NodeID {
+// tunnelOf returns the tunnel from node 1 to node 2, after a call that node 2 has attributed to node 1.
+func (m *mesh) tunnelOf(t *testing.T) meta.NodeID {
 	t.Helper()
 	reply, err := m.nodes[1].Call(t.Context(), 2, opEcho, []byte("private"))
 	require.NoError(t, err)
 	require.Equal(t, "private\x01", string(reply))
-	relay, _ := m.nodes[1].Relay(2)
-	return relay
+	tunnel, _ := m.nodes[1].Via(2)
+	return tunnel
 }
 
-func TestThirdNodeRelaysUntilTheLinkIsBack(t *testing.T) {
+func TestThirdNodeTunnelsUntilTheLinkIsBack(t *testing.T) {
 	for name, fault := range map[string]struct {
 		inject func(*mesh)
 		cause  string
@@ -123,8 +123,8 @@ func TestThirdNodeRelaysUntilTheLinkIsBack(t *testing.T) {
 				a := m.nodes[1]
 				fault.inject(m)
 				testenv.Sleep(2 * time.Second)
-				require.EqualValues(t, 3, m.relayOf(t))
-				_, cause := a.Relay(2)
+				require.EqualValues(t, 3, m.tunnelOf(t))
+				_, cause := a.Via(2)
 				require.ErrorContains(t, cause, fault.cause)
 				stream, err := a.Stream(t.Context(), 2)
 				require.NoError(t, err)
@@ -139,8 +139,8 @@ func TestThirdNodeRelaysUntilTheLinkIsBack(t *testing.T) {
 				m.rejects.Store(false)
 				m.smallMTU.Store(false)
 				testenv.Sleep(rerouted)
-				require.Zero(t, m.relayOf(t))
-				require.Zero(t, m.nodes[3].relaying.Load(), "the stream has ended too")
+				require.Zero(t, m.tunnelOf(t))
+				require.Zero(t, m.nodes[3].tunnels.Load(), "the stream has ended too")
 			})
 		})
 	}
@@ -188,12 +188,12 @@ func TestLossOfLargeRepliesIsFoundWhenAStreamOpens(t *testing.T) {
 			require.NoError(t, err)
 			defer stream.Close()
 			testenv.Sleep(rerouted)
-			require.EqualValues(t, 3, m.relayOf(t))
+			require.EqualValues(t, 3, m.tunnelOf(t))
 		})
 	}
 }
 
-func TestRelayCannotReadTLS(t *testing.T) {
+func TestTunnelCannotReadTLS(t *testing.T) {
 	for _, encrypted := range []bool{false, true} {
 		testenv.Run(t, func(t *testing.T) {
 			config := MutualTLS(newTLS(t))
@@ -204,13 +204,13 @@ func TestRelayCannotReadTLS(t *testing.T) {
 			})
 			m.Cut(1, 2)
 			testenv.Sleep(rerouted)
-			require.EqualValues(t, 3, m.relayOf(t))
+			require.EqualValues(t, 3, m.tunnelOf(t))
 			require.Equal(t, !encrypted, m.leaked.Load())
 		})
 	}
 }
 
-func TestRelayDoesNotVouchForANode(t *testing.T) {
+func TestTunnelDoesNotVouchForANode(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		m := startMesh(t, 3, func(o *Options) {
 			o.Secrets = map[meta.NodeID]func() Secrets{1: secrets("old", ""), 2: secrets("new", ""), 3: secrets("old", "new")}[o.Self]
@@ -221,74 +221,74 @@ func TestRelayDoesNotVouchForANode(t *testing.T) {
 	})
 }
 
-func TestRelayRefusals(t *testing.T) {
+func TestTunnelRefusals(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		m := startMesh(t, 3, nil)
 		ask := func(o Options, request []byte) error {
-			nc, _, err := o.connect(t.Context(), m.nodes[3].options.Addr, forRelay, 3)
+			nc, _, err := o.connect(t.Context(), m.nodes[3].options.Addr, forTunnel, 3)
 			if err != nil {
 				return err
 			}
 			defer nc.Close()
-			_, err = exchange(nc, nodeop.Relay, request, maxHandshake)
+			_, err = exchange(nc, nodeop.Tunnel, request, maxHandshake)
 			return err
 		}
 		member, stranger := m.nodes[1].options, m.nodes[1].options
 		stranger.Self = 9
-		require.NoError(t, ask(member, relayRequest(2)))
-		require.ErrorContains(t, ask(stranger, relayRequest(2)), "not another member")
-		require.ErrorIs(t, ask(member, relayRequest(9)), protocol.NoQuorum)
-		require.ErrorIs(t, ask(member, relayRequest(3)), protocol.NoQuorum)
+		require.NoError(t, ask(member, tunnelRequest(2)))
+		require.ErrorContains(t, ask(stranger, tunnelRequest(2)), "not another member")
+		require.ErrorIs(t, ask(member, tunnelRequest(9)), protocol.NoQuorum)
+		require.ErrorIs(t, ask(member, tunnelRequest(3)), protocol.NoQuorum)
 		require.ErrorIs(t, ask(member, []byte(m.nodes[2].options.Addr)), protocol.Denied)
-		m.nodes[3].relaying.Add(maxRelayed)
-		require.ErrorIs(t, ask(member, relayRequest(2)), protocol.Throttled)
-		m.nodes[3].relaying.Add(-maxRelayed)
+		m.nodes[3].tunnels.Add(maxTunnels)
+		require.ErrorIs(t, ask(member, tunnelRequest(2)), protocol.Throttled)
+		m.nodes[3].tunnels.Add(-maxTunnels)
 		m.Cut(3, 2)
 		testenv.Sleep(rerouted)
 		require.True(t, m.nodes[3].Up(2))
-		require.ErrorIs(t, ask(member, relayRequest(2)), protocol.NoQuorum, "relays form no chain")
+		require.ErrorIs(t, ask(member, tunnelRequest(2)), protocol.NoQuorum, "relays form no chain")
 	})
 }
 
-func TestFailedRelayIsReplaced(t *testing.T) {
+func TestFailedTunnelIsReplaced(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		m := startMesh(t, 4, nil)
 		m.Cut(1, 2)
 		testenv.Sleep(rerouted)
-		first := m.relayOf(t)
+		first := m.tunnelOf(t)
 		m.Cut(int(first), 2)
 		testenv.Sleep(rerouted)
-		require.ElementsMatch(t, []meta.NodeID{3, 4}, []meta.NodeID{first, m.relayOf(t)})
+		require.ElementsMatch(t, []meta.NodeID{3, 4}, []meta.NodeID{first, m.tunnelOf(t)})
 	})
 }
 
-func TestLinkThatComesAndGoesKeepsItsRelay(t *testing.T) {
+func TestLinkThatComesAndGoesKeepsItsTunnel(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		m := startMesh(t, 3, nil)
 		m.Cut(1, 2)
 		testenv.Sleep(rerouted)
-		relayed := m.nodes[1].session(2)
+		tunneled := m.nodes[1].session(2)
 		for range 5 {
 			m.Heal()
 			testenv.Sleep(2 * time.Second)
 			m.Cut(1, 2)
 			testenv.Sleep(time.Second)
 		}
-		require.NoError(t, relayed.life.Err())
+		require.NoError(t, tunneled.life.Err())
 	})
 }
 
-func TestLinkStaysDownIfANodeCannotRelay(t *testing.T) {
+func TestLinkStaysDownIfANodeCannotTunnel(t *testing.T) {
 	for _, old := range []meta.NodeID{2, 3} {
 		testenv.Run(t, func(t *testing.T) {
-			m := startMesh(t, 3, func(o *Options) { o.NoRelay = o.Self == old })
+			m := startMesh(t, 3, func(o *Options) { o.NoTunnel = o.Self == old })
 			m.Cut(1, 2)
 			testenv.Sleep(rerouted)
 			require.False(t, m.nodes[1].Up(2) || m.nodes[2].Up(1))
 			require.Zero(t, m.nodes[3].Stats().Downs)
 			m.Heal()
 			testenv.Sleep(time.Second)
-			require.Zero(t, m.relayOf(t))
+			require.Zero(t, m.tunnelOf(t))
 		})
 	}
 }

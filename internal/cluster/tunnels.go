@@ -22,7 +22,7 @@ type cutLink struct {
 // cutLinks returns those of this node.
 func (n *Node) cutLinks() (list []cutLink) {
 	for _, m := range n.peers() {
-		if through, cause := n.net.Relay(m.ID); through != 0 {
+		if through, cause := n.net.Via(m.ID); through != 0 {
 			list = append(list, cutLink{n.self, m.ID, through, fmt.Sprintf("%.300s", cause)})
 		}
 	}
@@ -42,9 +42,9 @@ func (n *Node) describeLinks(s *survey) (lines []string) {
 	return lines[:min(len(lines), maxCutLinks)]
 }
 
-// refuseRelay returns an error if two other nodes are connected through a node. Their replicas are in sync, but may be
+// refuseIfCarryingTunnel returns an error if two other nodes are connected through a node. Their replicas are in sync, but may be
 // no quorum without it.
-func (n *Node) refuseRelay(s *survey, node meta.NodeID) error {
+func (n *Node) refuseIfCarryingTunnel(s *survey, node meta.NodeID) error {
 	for _, l := range s.cutLinks {
 		if l.Through == node {
 			return &protocol.Error{Code: protocol.BadRequest, Detail: n.describeLink(l), Hint: "repair that link first"}

@@ -93,8 +93,8 @@ func (c *conn) awaitRoute(d *handle) bool {
 	return true
 }
 
-// relayRun is produce for a handle that is open on another node. The leader verifies the run.
-func (c *conn) relayRun(d *handle, h *protocol.Header, b []byte) (used int, err error) {
+// forwardRun is produce for a handle that is open on another node. The leader verifies the run.
+func (c *conn) forwardRun(d *handle, h *protocol.Header, b []byte) (used int, err error) {
 	refused, more := c.checkRunHeader(d, h, b, d.topic().Settings())
 	if refused == nil && d.route.remote.Retired() {
 		refused, more = errStaleHandle, false
@@ -117,9 +117,9 @@ func (c *conn) relayRun(d *handle, h *protocol.Header, b []byte) (used int, err 
 	return protocol.HeaderSize, nil
 }
 
-// relaySettle forwards a SETTLE to the subscription's leader once the earlier runs are acknowledged. It returns false
+// forwardSettle forwards a SETTLE to the subscription's leader once the earlier runs are acknowledged. It returns false
 // if the subscription is local.
-func (c *conn) relaySettle(frame, args []byte) (relayed bool, err error) {
+func (c *conn) forwardSettle(frame, args []byte) (forwarded bool, err error) {
 	if err := c.fence(); err != nil {
 		return false, err
 	}
@@ -301,7 +301,7 @@ func (c downstream) Acquire() bool {
 	o := &c.out
 	o.mu.Lock()
 	if o.owned {
-		c.cluster.waitingRelays++
+		c.cluster.waitingForwarders++
 		o.mu.Unlock()
 		<-c.cluster.writeTurn
 		o.mu.Lock()
@@ -324,10 +324,10 @@ func (c downstream) Acquire() bool {
 	return err == nil
 }
 
-// Write sends relayed bytes.
+// Write sends forwarded bytes.
 func (c downstream) Write(b []byte) error {
 	err := c.sock.Write(b)
-	if len(b) > copyBelow { // a client that reads deliveries is alive; a relayed ping does not prove that
+	if len(b) > copyBelow { // a client that reads deliveries is alive; a forwarded ping does not prove that
 		c.sock.NoteTaken()
 	}
 	return err
@@ -344,18 +344,18 @@ func (c downstream) Release() {
 func (c downstream) LastRun() uint64 { return c.lastRun.Load() }
 
 // Abort closes the connection.
-func (c downstream) Abort(err error) { c.abort(errors.Join(errRelay, err)) }
+func (c downstream) Abort(err error) { c.abort(errors.Join(errForwarding, err)) }
 
-var errRelay = errors.New("server: forwarding failed")
+var errForwarding = errors.New("server: forwarding failed")
 
-// handOverToRelay passes the write side from the caller to a waiting relay, and reports whether there was one;
+// handOverToForwarder passes the write side from the caller to a waiting forwarder, and reports whether there was one;
 // outbox.mu is held.
-func (c *conn) handOverToRelay() bool {
+func (c *conn) handOverToForwarder() bool {
 	m := c.cluster
-	if m == nil || m.waitingRelays == 0 {
+	if m == nil || m.waitingForwarders == 0 {
 		return false
 	}
-	m.waitingRelays--
+	m.waitingForwarders--
 	m.writeTurn <- struct{}{}
 	return true
 }

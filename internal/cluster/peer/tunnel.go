@@ -1,0 +1,142 @@
+package peer
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"net"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// In a tunnel, a third node copies bytes between two members that cannot reach each other. They run TLS and the
+// handshake through it, as on a direct connection. route.go decides when to use one. Logs and metrics call the third
+// node a relay. See docs/decisions/0188-a-third-node-relays.md.
+
+const (
+	maxTunnels   = 4096     // connections that one node tunnels at a time
+	tunnelBuffer = 16 << 10 // bytes for each direction of each
+)
+
+// directSession returns the session to a node that is up without a tunnel, so that tunnels never form a chain.
+func (n *Net) directSession(node meta.NodeID) (*session, error) {
+	if s := n.session(node); s != nil && s.route.via == 0 {
+		return s, nil
+	}
+	return nil, unreachable(node)
+}
+
+// tunnelRequest names the target by its id. An address would let a member use the tunnel to reach any host.
+func tunnelRequest(target meta.NodeID) []byte {
+	return binary.BigEndian.AppendUint64(nil, uint64(target))
+}
+
+// tunnelTarget returns the session to the node that a tunnelRequest names.
+func (n *Net) tunnelTarget(request []byte) (*session, error) {
+	if len(request) != 8 {
+		return nil, denied("malformed request for a relay")
+	}
+	return n.directSession(meta.NodeID(binary.BigEndian.Uint64(request)))
+}
+
+// offerTunnel answers the call that asks whether this node could carry a tunnel. It is cheaper than a connection, and is
+// repeated for as long as a node is dead.
+func (n *Net) offerTunnel(_ context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
+	_, err := n.tunnelTarget(request)
+	return nil, err
+}
+
+// tunnel serves a forTunnel connection until it ends, or this node's session to either side does.
+func (n *Net) tunnel(from meta.NodeID, in net.Conn) {
+	source := n.session(from)
+	if source == nil {
+		return
+	}
+	count := n.tunnels.Add(1)
+	defer n.tunnels.Add(-1)
+
+	ctx, cancel := context.WithTimeout(source.life, handshakeTimeout)
+	defer cancel()
+	stop := context.AfterFunc(ctx, func() { hangUp(in) })
+	var target *session
+	var out net.Conn
+	err := answer(in, nodeop.Tunnel, func(request []byte) (_ []byte, err error) {
+		if count > maxTunnels {
+			return nil, &protocol.Error{Code: protocol.Throttled, Detail: fmt.Sprintf("node %s is relaying %d connections", n.options.Self, maxTunnels)}
+		}
+		if target, err = n.tunnelTarget(request); err != nil {
+			return nil, err
+		}
+		nc, err := n.options.Dial(ctx, target.route.addr)
+		if err == nil {
+			out = nc
+		}
+		return nil, err
+	})
+	stop()
+	if out == nil {
+		return
+	}
+	end := func() {
+		hangUp(in)
+		hangUp(out)
+	}
+	defer end()
+	if err != nil {
+		return
+	}
+	defer context.AfterFunc(source.life, end)()
+	defer context.AfterFunc(target.life, end)()
+	var upstream sync.WaitGroup
+	upstream.Go(func() { pipe(out, in, end) })
+	pipe(in, out, end)
+	upstream.Wait()
+}
+
+// pipe copies one direction of a connection and passes its end on. It calls abort if it cannot.
+func pipe(to, from net.Conn, abort func()) {
+	// The wrappers prevent splice, which would hold two more file descriptors while the connection is idle.
+	_, err := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, tunnelBuffer))
+	half, ok := to.(interface{ CloseWrite() error })
+	if err != nil || !ok || half.CloseWrite() != nil {
+		abort()
+	}
+}
+
+// dialThrough returns a connection to the target's listener, by way of a route's tunnel.
+func (n *Net) dialThrough(ctx context.Context, r route, target meta.NodeID) (net.Conn, error) {
+	s, err := n.directSession(r.via)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	defer context.AfterFunc(s.life, cancel)()
+	nc, _, err := n.options.connect(ctx, s.route.addr, forTunnel, r.via)
+	if err != nil {
+		return nil, err
+	}
+	defer context.AfterFunc(ctx, func() { hangUp(nc) })()
+	if _, err := exchange(nc, nodeop.Tunnel, tunnelRequest(target), maxHandshake); err != nil {
+		hangUp(nc)
+		return nil, err
+	}
+	return tunneledConn{nc, context.AfterFunc(r.life, func() { hangUp(nc) })}, nil
+}
+
+// tunneledConn is closed with its route, so that no stream depends on a tunnel whose failure nobody watches any more.
+type tunneledConn struct {
+	net.Conn
+	release func() bool
+}
+
+// Close does not wait to write a TLS alert to the third node.
+func (c tunneledConn) Close() error {
+	c.release()
+	hangUp(c.Conn)
+	return nil
+}
