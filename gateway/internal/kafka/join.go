@@ -29,7 +29,7 @@ const (
 	decodeGrowth = 64
 )
 
-// assignorFlag returns the flag with which the broker runs a standard assignor, or 0 for an application's own.
+// assignorFlag returns the flag with which the broker runs a standard assignor, or 0 for a custom one.
 func assignorFlag(p kmsg.JoinGroupRequestProtocol) uint16 {
 	switch p.Name {
 	case "range":
