@@ -68,7 +68,8 @@ class Response:
         try:
             self.parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-            raise ConnectionError(f"the response is not HTTP: {error}") from error
+            advice = "use the port of the HTTP API, by default 7680 and not 7654"
+            raise ConnectionError(f"the response is not HTTP ({error}); {advice}") from error
 
 
 class Connection:

@@ -16,7 +16,7 @@ from uuid import UUID
 from proxy import Exchange, Gate, Proxy, refuse
 
 from millrace import AsyncClient, BatchError, Client, MillraceError, Outgoing, Published, UnknownOutcomeError
-from millrace._connection import Connection, connect
+from millrace._connection import Connection, Response, connect
 from millrace._http import Node, Request
 from millrace._publisher import Publisher
 
@@ -34,6 +34,12 @@ class Case(unittest.IsolatedAsyncioTestCase):
 
     def stored(self) -> list[str]:
         return [m.text() for m in self.direct.read(self.topic, limit=10_000).messages]
+
+
+class WrongPort(unittest.TestCase):
+    def test_another_protocol_names_the_http_port(self) -> None:
+        with self.assertRaisesRegex(ConnectionError, "not HTTP.*7680"):
+            Response().feed(bytes(32))
 
 
 class CurrentBroker(Case):

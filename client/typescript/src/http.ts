@@ -81,7 +81,11 @@ function parseObject(text: string): object | undefined {
 
 function failureOf(exchange: Exchange, { url }: Node): MillraceError | undefined {
   const { failure, status, text } = exchange;
-  if (failure && exchange.sent) return new UnknownOutcomeError(`no answer from ${url}: ${String(failure)}`, { cause: failure });
+  if (failure && exchange.sent) {
+    const notHttp = /Expected HTTP\//.test(String(failure)); // from the parser of Node.js
+    const hint = notHttp ? '; use the port of the HTTP API, by default 7680 and not 7654' : '';
+    return new UnknownOutcomeError(`no answer from ${url}: ${String(failure)}${hint}`, { cause: failure });
+  }
   if (failure) {
     const hint = exchange.misconfigured ? '; check that this port serves TLS, and that NODE_EXTRA_CA_CERTS names its authority' : '';
     return new MillraceError('UNAVAILABLE', `cannot connect to ${url}: ${String(failure).trim()}${hint}`, 0, { cause: failure });

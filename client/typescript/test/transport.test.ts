@@ -88,6 +88,13 @@ await test('an unexpected answer leaves the outcome unknown', async () => {
   await assert.rejects(clientOf(() => new Response('<html>')).publish('t', 1), { code: 'UNKNOWN_OUTCOME' });
 });
 
+await test('an answer in another protocol names the HTTP port', async () => {
+  const client = clientOf(() => {
+    throw new Error('Parse Error: Expected HTTP/');
+  });
+  await assert.rejects(client.publish('t', 1), /7680/);
+});
+
 await test('a message that one node refuses goes to the next', async () => {
   const refused = { results: [{ error: { status: 503, code: 'NO_QUORUM' } }] };
   await clientOf((url, body) => (url.host === 'a.invalid' ? json(refused, 207) : stored(body)), { urls: 'http://a.invalid,http://b.invalid' }).publish('t', 1);
