@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/base/textfile"
 	"github.com/millrace-mq/millrace/protocol"
@@ -64,12 +65,12 @@ func Token(token string) Option {
 }
 
 // TokenFile is Token with the token in the first line of a file, which is read for each connection. The file is
-// UTF-8, with or without a byte order mark, or UTF-16 with one.
+// UTF-8, with or without a byte order mark, or UTF-16 with one. Spaces around the token are ignored.
 func TokenFile(path string) Option {
 	return func(c *config) error {
 		c.Credentials.Token = func() (string, error) {
 			contents, err := readSecret(path)
-			return textfile.FirstLine(contents), err
+			return strings.TrimSpace(textfile.FirstLine(contents)), err
 		}
 		return nil
 	}

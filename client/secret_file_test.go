@@ -29,7 +29,7 @@ func TestSecretFilesAreDecoded(t *testing.T) {
 		root := open(t, b.Addr(), client.UserFile("root", secretFile(t, wide("root's\r\n"))))
 		token, _, err := root.NewToken(t.Context(), "root", time.Time{})
 		require.NoError(t, err)
-		open(t, b.Addr(), client.TokenFile(secretFile(t, "\ufeff"+token+"\r\n")))
+		open(t, b.Addr(), client.TokenFile(secretFile(t, "\ufeff"+token+" \t\r\n")))
 		open(t, b.Addr(), client.TokenFile(secretFile(t, wide(token))))
 
 		stored := "\ufeffs3cret" // as version 0.1.0 read it from the file below

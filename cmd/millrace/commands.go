@@ -40,7 +40,9 @@ import (
 //		},
 //	}
 //
-// and add one line here, in the order of help. Setup declares the flags as local variables and returns the function
+// and add one line here, in the order of help. A new first word also needs a heading in cli/help_list.go.
+//
+// Setup declares the flags as local variables and returns the function
 // that runs the command. In that function, c.Addr and c.Timeout come from the global flags; c.Rows and c.Object print
 // in the form that -o asks for; c.StartProgress reports on stderr; verb.WithClient connects; cli.Usagef and
 // cli.WithCode return errors that carry an exit code. Package verb has what commands share: connections, settings,

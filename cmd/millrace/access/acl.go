@@ -22,7 +22,8 @@ var ACLAdd = cli.Command{
 	MinArgs: 3, MaxArgs: 3,
 	Summary: "Add a rule that allows or denies rights",
 	Help: ruleHelp + "RIGHTS is all, or a comma-separated list of read, write, create, alter, delete, describe and admin. Anything " +
-		"that is not allowed is denied, and a deny overrides every allow. A rule replaces one for the same WHO and RESOURCE. " +
+		"that is not allowed is denied, and a deny overrides every allow. " +
+		"An allow replaces the allow for the same WHO and RESOURCE, and a deny the deny, with a warning. " +
 		"It applies immediately and ends activity that it forbids. Example: millrace acl add app read,describe 'topic:orders.*'",
 	Prepare: `millrace user add app --role producer || true`,
 	Examples: "millrace acl add app read,write,describe 'topic:orders.*' # allow access to the orders topics\n" +
@@ -42,14 +43,42 @@ var ACLAdd = cli.Command{
 			if err := r.Check(); err != nil {
 				return cli.Usagef("%w", err)
 			}
-			return with(ctx, c, *dir, func(b book) error {
-				if err := b.PutRule(ctx, r); err != nil {
-					return err
-				}
-				return c.Object(factsOf(&r), func(w io.Writer) { fmt.Fprintln(w, r.String()) })
-			})
+			return with(ctx, c, *dir, func(b book) error { return addRule(ctx, c, b, r) })
 		}
 	},
+}
+
+// addRule stores a rule, and warns if it replaces one with other rights.
+func addRule(ctx context.Context, c *cli.Call, b book, r access.Rule) error {
+	replaced := r
+	for old, err := range b.Rules(ctx) {
+		if err != nil {
+			return err
+		}
+		if old.Same(&r) {
+			replaced = old
+		}
+	}
+	if err := b.PutRule(ctx, r); err != nil {
+		return err
+	}
+	if replaced.Rights != r.Rights {
+		fmt.Fprintln(c.Stderr, "millrace: warning:", replacementText(&replaced, &r)) // even with --quiet
+	}
+	return c.Object(factsOf(&r), func(w io.Writer) { fmt.Fprintln(w, r.String()) })
+}
+
+func replacementText(old, r *access.Rule) string {
+	text := fmt.Sprintf("replaced the rule %q", old.String())
+	dropped := old.Rights &^ r.Rights
+	if dropped == 0 {
+		return text
+	}
+	effect := "allows"
+	if r.Deny {
+		effect = "denies"
+	}
+	return fmt.Sprintf("%s; it no longer %s %s. To keep both, add it again with the rights %s", text, effect, dropped, old.Rights|r.Rights)
 }
 
 // ACLRm is the command acl rm.

@@ -211,7 +211,7 @@ type changes struct {
 
 func changeFlags(fs *flag.FlagSet) *changes {
 	var o changes
-	fs.Var(&o.roles, "role", "comma-separated `ROLES`: admin, producer, consumer, read-only, none")
+	fs.Var(&o.roles, "role", "comma-separated `ROLES`: admin, producer, consumer, read-only, none; repeatable")
 	cli.SizeVar(fs, &o.bytes, "bytes", 0, "quota: `SIZE` published per second; 0 = no limit")
 	cli.CountVar(fs, &o.messages, "messages", 0, "quota: `N` messages published per second; 0 = no limit")
 	cli.CountVar(fs, &o.connections, "connections", 0, "quota: `N` connections at a time; 0 = no limit")

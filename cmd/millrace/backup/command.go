@@ -197,7 +197,7 @@ type backupOptions struct {
 // define adds the flags of both backup commands.
 func (o *backupOptions) define(fs *flag.FlagSet) {
 	topicsVar(fs, &o.topics, "copy only `TOPIC`; repeatable")
-	cli.SizeVar(fs, &o.rate, "rate", 0, "copy at most `SIZE` per second, such as 50MiB; 0 = no limit")
+	rateVar(fs, &o.rate, "copy at most `SIZE` per second, such as 50MiB; 0 = no limit")
 	fs.BoolVar(&o.allow, "allow-damage", false, "copy damaged data and report where it is")
 	o.followOptions.define(fs)
 }

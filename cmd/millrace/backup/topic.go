@@ -41,7 +41,7 @@ var RestoreTopic = cli.Command{
 		var point pointOptions
 		point.define(fs)
 		var rate int64
-		cli.SizeVar(fs, &rate, "rate", 0, "send at most `SIZE` per second, such as 50MiB; 0 = no limit")
+		rateVar(fs, &rate, "send at most `SIZE` per second, such as 50MiB; 0 = no limit")
 		settings := verb.NewSettings(protocol.Settings)
 		fs.Var(settings, "set", "change a topic setting, as `NAME=VALUE`; repeatable")
 		return func(ctx context.Context, c *cli.Call) error {

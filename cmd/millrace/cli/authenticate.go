@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"net"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/base/textfile"
 	"github.com/millrace-mq/millrace/internal/protocol/authn"
@@ -22,7 +23,7 @@ func (c *Call) Authenticate(conn net.Conn, answers *protocol.Reader) error {
 	case err != nil:
 		return err
 	case c.login.token != "" && secret != "":
-		return x.Token(conn, func() (string, error) { return secret, nil })
+		return x.Token(conn, func() (string, error) { return strings.TrimSpace(secret), nil })
 	case secret == "":
 		return &protocol.Error{Code: protocol.Unauthenticated, Detail: "the broker requires authentication; give --user NAME and --password-file FILE, or --token-file FILE"}
 	}

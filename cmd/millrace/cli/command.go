@@ -4,19 +4,22 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/repeatedflag"
 )
 
 // Command is one row of the command table.
 //
 // Setup declares the command's flags as local variables and returns the function that runs it; it is called for help
 // and documents as well. A flag.Value with a method Argument() string supplies its own placeholder for help; flags with
-// a dot in their name are configuration keys, which help mentions without listing them.
+// a dot in their name are configuration keys, which help mentions without listing them. A flag that collects
+// several values says "repeatable" in its usage; repeating another one prints a warning.
 type Command struct {
 	Name             string // one word, or group and verb
 	Args             string // usage of the positional arguments
@@ -69,6 +72,9 @@ func (c *Call) dispatch(ctx context.Context, args []string) error {
 			cmd.Name, atLeast(cmd), Plural(len(c.Args), "argument"), cmd.Name, cmd.Args)
 	case cmd.MaxArgs >= 0 && len(c.Args) > cmd.MaxArgs:
 		return Usagef("%s: unexpected argument %q; usage: millrace %s [flags] %s", cmd.Name, c.Args[cmd.MaxArgs], cmd.Name, cmd.Args)
+	}
+	for _, warning := range repeatedflag.Warnings(fs, rest) {
+		fmt.Fprintln(c.Stderr, "millrace: warning:", warning) // even with --quiet
 	}
 	if !cmd.Offline {
 		if err := c.settle(fs); err != nil {
@@ -161,24 +167,43 @@ func (c *Call) nextWord(args []string, i int) int {
 // verbAliases are other names for the second word of a command.
 var verbAliases = map[string]string{"list": "ls", "describe": "show", "delete": "rm", "remove": "rm"}
 
+// preferredName returns a command's name with queues in place of subs. Both work. The table keeps the released name,
+// which programs read from help -o json.
+func preferredName(name string) string {
+	if verb, ok := strings.CutPrefix(name, "subs "); ok {
+		return "queues " + verb
+	}
+	return name
+}
+
+// namesOf returns a command's name, and its preferred name if that differs.
+func namesOf(cmd Command) []string {
+	return slices.Compact([]string{cmd.Name, preferredName(cmd.Name)})
+}
+
 // lookup finds a command by its name or an alias.
 func (c *Call) lookup(name string) (Command, bool) {
-	i := slices.IndexFunc(c.Commands, func(cmd Command) bool { return cmd.Name == name })
+	i := slices.IndexFunc(c.Commands, func(cmd Command) bool { return slices.Contains(namesOf(cmd), name) })
 	if i < 0 {
 		if noun, verb, _ := strings.Cut(name, " "); verbAliases[verb] != "" {
 			return c.lookup(noun + " " + verbAliases[verb])
 		}
 		return Command{}, false
 	}
-	return c.Commands[i], true
+	cmd := c.Commands[i]
+	cmd.Examples = strings.ReplaceAll(cmd.Examples, cmd.Name, name) // help uses the name that was typed
+	cmd.Name = name
+	return cmd, true
 }
 
 // group returns the second words of the commands that begin with word.
 func (c *Call) group(word string) []string {
 	var verbs []string
 	for _, cmd := range c.Commands {
-		if group, verb, ok := strings.Cut(cmd.Name, " "); ok && group == word {
-			verbs = append(verbs, verb)
+		for _, name := range namesOf(cmd) {
+			if verb, ok := strings.CutPrefix(name, word+" "); ok {
+				verbs = append(verbs, verb)
+			}
 		}
 	}
 	return verbs
@@ -188,9 +213,11 @@ func (c *Call) group(word string) []string {
 func (c *Call) firstWords() []string {
 	var words []string
 	for _, cmd := range c.Commands {
-		word, _, _ := strings.Cut(cmd.Name, " ")
-		if !cmd.Hidden && !slices.Contains(words, word) {
-			words = append(words, word)
+		for _, name := range namesOf(cmd) {
+			word, _, _ := strings.Cut(name, " ")
+			if !cmd.Hidden && !slices.Contains(words, word) {
+				words = append(words, word)
+			}
 		}
 	}
 	return words

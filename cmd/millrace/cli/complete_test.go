@@ -47,7 +47,7 @@ func TestCompletionCandidates(t *testing.T) {
 		return nil
 	}
 	for typed, want := range map[string]string{
-		"":                                  "produce topics subs seek verify help",
+		"":                                  "produce topics subs queues seek verify help",
 		"pro":                               "produce",
 		"sec":                               "",
 		"topics ":                           "ls rm",

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
 	"github.com/millrace-mq/millrace/internal/base/textfile"
@@ -60,7 +61,7 @@ const maxSecret = 64 << 10
 func (c *Call) Secret() (user, password, token string, err error) {
 	contents, err := c.readSecret()
 	if c.login.token != "" {
-		return "", "", textfile.FirstLine(contents), err
+		return "", "", strings.TrimSpace(textfile.FirstLine(contents)), err
 	}
 	return c.login.user, textfile.FirstLine(contents), "", err
 }

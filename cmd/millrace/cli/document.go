@@ -16,7 +16,10 @@ func Document(table []Command, topics ...Topic) string {
 		"`millrace COMMAND [flags] [arguments]`. Flags may appear anywhere before `--`. Data goes to standard output, and notices and " +
 		"progress to standard error. With `-o json` every command prints one JSON object per line, and errors go to standard " +
 		"error as `{\"error\":\"…\",\"code\":\"UNKNOWN_TOPIC\",\"exit\":3}`.\n" +
-		"\n")
+		"\n" +
+		"`millrace queues` and `millrace subs` are the same commands.\n\n" +
+		"A flag that is marked repeatable collects its values. A topic or queue setting is refused if it is given twice. " +
+		"Any other flag takes its last value, and prints a warning, even with `--quiet`, if an earlier one differs.\n\n")
 	b.WriteString("## Flags of every command\n\n")
 	writeFlagTable(&b, globalFacts())
 	b.WriteString("## Flags of commands that connect to a broker\n\nOther commands refuse them.\n\n")

@@ -68,31 +68,6 @@ func printParagraphs(w io.Writer, text string) {
 	}
 }
 
-// listCommands prints the commands of a group; "" for all.
-func (c *Call) listCommands(group string, topics []Topic) error {
-	if group == "" && c.Output.String() == string(OutputText) {
-		fmt.Fprintf(c.Stdout, "millrace is a message broker, with its client commands and benchmarks.\n"+
-			"\n"+
-			"usage: millrace COMMAND [flags] [arguments]\n"+
-			"\n")
-	}
-	out := c.Rows("command", "summary")
-	for _, cmd := range c.Commands {
-		first, _, grouped := strings.Cut(cmd.Name, " ")
-		if !cmd.Hidden && (group == "" || grouped && first == group) {
-			out.Add(cmd.Name, cmd.Summary)
-		}
-	}
-	if err := out.Flush(); err != nil {
-		return err
-	}
-	c.Notice("\nmillrace help COMMAND explains one. list, describe and delete are aliases of ls, show and rm.")
-	for _, t := range topics {
-		c.Notice("millrace help %s: %s.", t.Name, t.Summary)
-	}
-	return nil
-}
-
 // flagFacts is one flag with all its names.
 type flagFacts struct {
 	Names    []string `json:"names"` // with dashes, shortest first

@@ -57,14 +57,14 @@ func TestToolsAuthenticate(t *testing.T) {
 	token, _, err := c.NewToken(context.Background(), "root", time.Now().Add(time.Hour))
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
-	require.Equal(t, cli.ExitOK, run(t, b.Addr(), "", "nc", "ping", "-n", "1", "--token-file", secret("token", token)).code)
+	require.Equal(t, cli.ExitOK, run(t, b.Addr(), "", "nc", "ping", "-n", "1", "--token-file", secret("token", token+" \t")).code)
 	for _, wrong := range [][]string{nil, {"--user", "root", "--password-file", secret("password", "wrong")}, {"--token-file", secret("token", "wrong")}} {
 		got = run(t, b.Addr(), "", append([]string{"nc", "ping", "-n", "1"}, wrong...)...)
 		require.Equal(t, cli.ExitRuntime, got.code, wrong)
 		require.Contains(t, got.stderr, "UNAUTHENTICATED", wrong)
 	}
 
-	tokens := []string{"--token-file", secret("token", token)} // deriving the keys of a password takes a while, for each case
+	tokens := []string{"--token-file", secret("token", token+" \t")} // deriving the keys of a password takes a while, for each case
 	got = run(t, b.Addr(), "", append([]string{"nc", "malform", "--every", "8", "--seed", "1", "-o", "json", "--only", "AUTH,USER_PUT,USER_LIST,USER_DELETE,TOKEN_PUT,ACL_PUT,ACL_LIST,ACL_DELETE,ACL_CHECK"}, tokens...)...)
 	require.Equal(t, cli.ExitOK, got.code, got.stdout+got.stderr)
 	require.Contains(t, got.stdout, `"failed":0`)

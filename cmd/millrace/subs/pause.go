@@ -16,7 +16,7 @@ var Pause = cli.Command{
 	Name:    "subs pause",
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
-	Summary: "Stop delivering a subscription's messages",
+	Summary: "Stop delivering a queue's messages",
 	Help: "No message is leased until subs resume, in any partition and also after a restart. Consumers stay connected and can " +
 		"settle the messages that they hold. Publishing continues, and messages still expire.",
 	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
@@ -29,7 +29,7 @@ var Resume = cli.Command{
 	Name:    "subs resume",
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
-	Summary:  "Deliver a paused subscription's messages again",
+	Summary:  "Deliver a paused queue's messages again",
 	Help:     "Succeeds also if the subscription is not paused.",
 	Prepare:  `millrace topics create emails; millrace subs create emails mailer; millrace subs pause emails mailer`,
 	Examples: "millrace subs resume emails mailer # waiting workers continue",

@@ -19,7 +19,7 @@ var Purge = cli.Command{
 	Name:    "subs purge",
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
-	Summary: "Discard a subscription's unsettled messages",
+	Summary: "Discard a queue's unsettled messages",
 	Help: "Ready, leased and retrying messages count as expired and get no dead letter. They stay in the topic and in other subscriptions. " +
 		"A worker's later ack gets LEASE_LOST. Delayed messages that are not due yet are kept, and so are messages that arrive after the command has started. Asks for the subscription's name on " +
 		"standard input, unless --yes is given. --dry-run shows what would be purged.",

@@ -17,7 +17,7 @@ var Create = cli.Command{
 	Name:    "subs create",
 	Args:    "TOPIC QUEUE [NAME=VALUE ...]",
 	MinArgs: 2, MaxArgs: -1,
-	Summary: "Create a subscription, which is a queue on a topic",
+	Summary: "Create a queue on a topic",
 	Help: "Settings are given as --NAME VALUE, --set NAME=VALUE or NAME=VALUE: millrace subs create emails mailer --visibility 1m " +
 		"max_attempts=10. Omitted settings take their defaults. The queue starts at the start of the topic, or at --from " +
 		"(millrace help positions), which is resolved once in each partition. Prints the subscription as subs show does.",
@@ -97,7 +97,7 @@ var Set = cli.Command{
 	Name:    "subs set",
 	Args:    "TOPIC QUEUE [NAME=VALUE ...]",
 	MinArgs: 2, MaxArgs: -1,
-	Summary: "Change settings of a subscription",
+	Summary: "Change settings of a queue",
 	Help: "Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace subs set emails mailer max_attempts=10. Prints " +
 		"the old and new values. Running consumers continue with the new settings, and existing leases keep their deadlines. " +
 		"A consumer that starts with a different value is refused, so update or remove the setting in your programs too.",

@@ -23,7 +23,7 @@ var Ls = cli.Command{
 	Name:    "subs ls",
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
-	Summary: "List the subscriptions of a topic",
+	Summary: "List the queues of a topic",
 	Help: "A subscription is a queue on a topic, whose consumers share one backlog. Each message that it accepted is ready, leased, " +
 		"retrying, acked, dead or expired. state is the kind of the diagnosis that subs show prints; CSV has neither it nor workers.",
 	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
@@ -83,7 +83,7 @@ var Show = cli.Command{
 	Name:    "subs show",
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
-	Summary: "Show a subscription's diagnosis, rates, workers, counters and settings",
+	Summary: "Show a queue's diagnosis, rates, workers, counters and settings",
 	Help: "With -o json: {\"accepted\",\"ready\",\"leased\",\"retrying\",\"acked\",\"dead\",\"expired\",\"topic\",\"subscription\",\"kind\",\"generation\"," +
 		"\"created\",\"consumers\",\"paused\",\"dead_letters\",\"settings\":{…},\"partitions\":[{\"partition\",\"consumers\",\"start\",\"floor\",\"end\",\"accepted\",…}],\"activity\":{…}}. " +
 		"activity is what GET /v1/topics/TOPIC/queues/QUEUE/activity returns: state, diagnosis, rates and workers. " +
@@ -186,7 +186,7 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 	}
 	return c.Object(facts, func(w io.Writer) {
 		n := facts.queueFacts
-		fmt.Fprintf(w, "%s of %s   %s, %s   created %s\n\n", facts.Subscription, topic, facts.Kind, cli.Plural(int(facts.Consumers), "consumer"), facts.Created)
+		fmt.Fprintf(w, "%s of %s   queue, %s   created %s\n\n", facts.Subscription, topic, cli.Plural(int(facts.Consumers), "consumer"), facts.Created)
 		if facts.Paused {
 			fmt.Fprintf(w, "paused: no message is delivered until millrace subs resume %s %s\n\n", topic, facts.Subscription)
 		}
@@ -227,7 +227,7 @@ var Rm = cli.Command{
 	Name:    "subs rm",
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
-	Summary: "Remove a subscription and its backlog",
+	Summary: "Remove a queue and its backlog",
 	Help: "The messages stay in the topic and in other subscriptions. Asks for the subscription's name on standard input, unless --yes " +
 		"is given. --dry-run shows what would be removed.",
 	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,

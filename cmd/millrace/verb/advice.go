@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
@@ -72,18 +73,36 @@ func UnknownTopicText(ctx context.Context, c *cli.Call, cl *client.Client, topic
 	text := fmt.Sprintf("UNKNOWN_TOPIC: there is no topic %q", topic)
 	ctx, cancel := c.Deadline(ctx)
 	defer cancel()
-	var names []string
-	for t, err := range cl.Topics(ctx) {
-		if err != nil {
-			break // without a suggestion
-		}
-		names = append(names, t.Name)
-	}
-	text += cli.Suggestion(topic, names, "")
+	text += cli.Suggestion(topic, topicNames(ctx, cl), "")
 	if protocol.ValidClientTopic(topic) == nil {
 		text += "; to create it: millrace topics create " + topic
 	}
 	return text
+}
+
+// adviseIfSwapped explains the error for an unknown topic if the topic and the queue exist under each other's names.
+func adviseIfSwapped(ctx context.Context, c *cli.Call, cl *client.Client, topic, queue string, err error) error {
+	ctx, cancel := c.Deadline(ctx)
+	defer cancel()
+	// In some commands the second argument is a message, which must not reach the broker's log as a name.
+	if names := topicNames(ctx, cl); slices.Contains(names, topic) || !slices.Contains(names, queue) {
+		return err
+	}
+	if _, missing := cl.DescribeSubscription(ctx, queue, topic); missing != nil {
+		return err
+	}
+	return Advised(fmt.Sprintf("UNKNOWN_TOPIC: the arguments are swapped: %q is a queue of the topic %q", topic, queue), err)
+}
+
+// topicNames lists the topics for a suggestion, so an error only shortens the list.
+func topicNames(ctx context.Context, cl *client.Client) (names []string) {
+	for t, err := range cl.Topics(ctx) {
+		if err != nil {
+			break
+		}
+		names = append(names, t.Name)
+	}
+	return names
 }
 
 // suggestSubscription adds a similar name to the error for an unknown subscription.

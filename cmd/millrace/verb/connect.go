@@ -32,6 +32,9 @@ func WithClient(ctx context.Context, c *cli.Call, work func(cl *client.Client) e
 		return err
 	}
 	err = work(cl)
+	if len(c.Args) > 1 && errors.Is(err, protocol.UnknownTopic) {
+		err = adviseIfSwapped(ctx, c, cl, c.Args[0], c.Args[1], err)
+	}
 	if len(c.Args) > 0 {
 		err = Advise(ctx, c, cl, c.Args[0], err)
 	}

@@ -107,6 +107,9 @@ func (o *oneSetting) Set(text string) error {
 // String is empty: there is no default.
 func (o *oneSetting) String() string { return "" }
 
+// RefusesRepeats implements repeatedflag.Refuser.
+func (o *oneSetting) RefusesRepeats() {}
+
 // IsBoolFlag lets a switch stand without a value.
 func (o *oneSetting) IsBoolFlag() bool { return o.spec != nil && setting.IsSwitch(o.spec) }
 

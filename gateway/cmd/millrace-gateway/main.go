@@ -17,6 +17,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/base/buildversion"
+	"github.com/millrace-mq/millrace/internal/base/repeatedflag"
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 )
 
@@ -87,6 +88,9 @@ func run(ctx context.Context, args []string) error {
 	g.log = slog.New(slog.NewJSONHandler(out, options))
 	if *format == "text" || *format == "auto" && cli.IsTerminal(os.Stderr) {
 		g.log = slog.New(slog.NewTextHandler(out, options))
+	}
+	for _, warning := range repeatedflag.Warnings(fs, args) {
+		g.log.Warn(warning)
 	}
 	return start(ctx)
 }

@@ -42,7 +42,7 @@ var Command = cli.Command{
 millrace repair restored --topic orders --yes # accept the loss in one topic`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		var only topicNames
-		fs.Var(&only, "topic", "repair only the topic `NAME`; may be repeated")
+		fs.Var(&only, "topic", "repair only the topic `NAME`; repeatable")
 		consent := verb.ConsentFlags(fs, "lost and repaired")
 		return func(ctx context.Context, c *cli.Call) (err error) {
 			dir := c.Args[0]

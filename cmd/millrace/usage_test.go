@@ -1,0 +1,106 @@
+package main
+
+import (
+	"flag"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/backup"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/testenv"
+)
+
+func TestHelpListsEveryCommandUnderAHeading(t *testing.T) {
+	text := runLine(commands, nil, "help").stdout
+	require.Regexp(t, `(?s)Getting started:.*  produce .*Queues and jobs:.*  queues ls .*Benchmarks:`, text)
+	require.NotContains(t, text, "Other commands")
+	for _, cmd := range commands {
+		require.Equal(t, !cmd.Hidden, strings.Contains(text, "\n  "+strings.Replace(cmd.Name, "subs ", "queues ", 1)+"  "), cmd.Name)
+	}
+	require.Contains(t, runLine(commands, nil, "help", "-o", "json").stdout, `"subs ls"`)
+}
+
+func TestQueuesIsANameForSubs(t *testing.T) {
+	require.Contains(t, runLine(commands, nil, "queues", "--help").stdout, "queues purge")
+	require.Contains(t, runLine(commands, nil, "help", "queues", "rm").stdout, "usage: millrace queues rm")
+	require.Contains(t, runLine(commands, nil, "queue", "ls").stderr, "did you mean queues?")
+	require.Equal(t, []string{"create"}, cli.Complete(commands, []string{"queues", "cr"}, nil))
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		require.Contains(t, must(t, b, "", "queues", "create", "emails", "mailer"), "mailer of emails   queue,")
+		require.Equal(t, must(t, b, "", "subs", "ls", "emails"), must(t, b, "", "queues", "list", "emails"))
+	})
+}
+
+func TestSwappedTopicAndQueueAreExplained(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "queues", "create", "emails", "mailer")
+		for line, want := range map[string]string{
+			"jobs status emails mailer --id a": "swapped",
+			"jobs cancel emails mailer --id a": "swapped",
+			"queues show mailer emails":        "swapped",
+			"jobs status emails other --id a":  "there is no topic",
+		} {
+			got := talk(b, "", strings.Fields(line)...)
+			require.Equal(t, cli.ExitNotFound, got.code, line)
+			require.Contains(t, got.stderr, want, line)
+		}
+	})
+}
+
+func TestRepeatedFlagWarnsAndTakesTheLastValue(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		got := talk(b, "", "produce", "-k", "a", "t", "-q", "--key=b", "x", "-k", "c")
+		require.Equal(t, "millrace: warning: --key is given more than once; only the last value is used\n", got.stderr)
+		require.Equal(t, "c", must(t, b, "", "consume", "t", "--from", "start", "-n", "1", "-f", "%k"))
+		for _, line := range []string{"produce t x -k a --key a", "produce t x --header a:1 --header b:2", "produce t -k -k x",
+			"produce t -k a key x", "queues create t q --max-attempts 1 --max-attempts 2"} {
+			require.NotContains(t, talk(b, "", strings.Fields(line)...).stderr, "warning", line)
+		}
+	})
+	require.NotContains(t, runLine(commands, nil, "help", "-o", "csv", "--", "-o", "json").stderr, "warning")
+	require.Regexp(t, "twice|more than once", runLine(commands, nil, "config", "show", "--data-dir", "/a", "--storage.data_dir", "/b").stderr)
+}
+
+func TestListFlagsAreMarkedRepeatable(t *testing.T) {
+	for _, cmd := range commands {
+		fs := flag.NewFlagSet(cmd.Name, flag.ContinueOnError)
+		cmd.Setup(fs)
+		fs.VisitAll(func(f *flag.Flag) {
+			if reflect.Indirect(reflect.ValueOf(f.Value)).Kind() == reflect.Slice {
+				require.Contains(t, f.Usage, "repeatable", "%s --%s", cmd.Name, f.Name)
+			}
+		})
+	}
+}
+
+func TestByteRatesMayEndInPerSecond(t *testing.T) {
+	for _, cmd := range []cli.Command{backup.Backup, backup.Cluster, backup.RestoreTopic} {
+		fs := flag.NewFlagSet(cmd.Name, flag.ContinueOnError)
+		cmd.Setup(fs)
+		require.NoError(t, fs.Set("rate", "5MiB/s"))
+		require.Equal(t, "5MiB", fs.Lookup("rate").Value.String())
+		require.Error(t, fs.Set("rate", "5MiB/h"))
+	}
+}
+
+func TestACLAddSaysWhatItReplaces(t *testing.T) {
+	dir := t.TempDir()
+	add := func(args ...string) string {
+		got := runLine(commands, nil, append([]string{"acl", "add", "-q", "--data-dir", dir, "everyone"}, args...)...)
+		require.Equal(t, cli.ExitOK, got.code, got.stderr)
+		return got.stderr
+	}
+	require.Empty(t, add("read", "topic:a"))
+	require.Empty(t, add("read", "topic:a"))
+	require.Empty(t, add("write", "topic:b"))
+	require.Empty(t, add("delete", "topic:a", "--deny"))
+	require.Regexp(t, "replaced.*no longer allows read.*read,write", add("write", "topic:a"))
+	require.Regexp(t, "replaced.*no longer denies delete", add("alter", "topic:a", "--deny"))
+	require.Regexp(t, "replaced[^;]*$", add("all", "topic:a"))
+}
