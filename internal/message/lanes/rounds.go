@@ -11,12 +11,13 @@ import (
 const longestRound = 1024
 
 // PackKeys adds the numbers of waiting keys to a status, as protocol.PoolFair describes. A client that does not know
-// the flag sees counts that are too high, which is harmless because they are hints.
+// the flag sees counts that are too high, which is harmless because they are hints. The highest bit stays clear,
+// because released clients convert a count to int, and on 32-bit systems would stop asking.
 func PackKeys(s *protocol.PoolStatus, keys [protocol.Lanes]int) {
 	s.Flags |= protocol.PoolFair
 	for l, n := range s.Ready {
 		if n > 0 {
-			s.Ready[l] = uint32(min(keys[l], math.MaxUint16))<<16 | min(n, math.MaxUint16)
+			s.Ready[l] = uint32(min(keys[l], math.MaxInt16))<<16 | min(n, math.MaxUint16)
 		}
 	}
 }

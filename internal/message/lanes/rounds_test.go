@@ -24,6 +24,7 @@ func TestRoundsFollowTheKeys(t *testing.T) {
 		for i, keys := range c.keys {
 			status := protocol.PoolStatus{Ready: [protocol.Lanes]uint32{1 << 20}}
 			PackKeys(&status, [protocol.Lanes]int{keys, keys})
+			require.Positive(t, int32(status.Ready[0]), "as a released 32-bit client reads it")
 			require.Equal(t, [protocol.Lanes]uint32{1<<16 - 1}, r.Report(i, &status))
 		}
 		var got []int
