@@ -27,7 +27,7 @@ type Match struct {
 // QueueState is the state of a message in a queue that has leased or settled it.
 type QueueState struct {
 	Queue string `json:"queue"`
-	State string `json:"state" enum:"ready,leased,retrying,acked,dead,expired"`
+	State string `json:"state" enum:"ready,leased,retrying,acked,dead,expired,cancelled"`
 }
 
 var stateAfter = map[protocol.TraceEventKind]protocol.MessageState{
