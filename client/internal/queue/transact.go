@@ -3,15 +3,11 @@ package queue
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// deadLetters is client.DeadLetterSubscription.
-const deadLetters = "dead-letters"
 
 // Transact acks deliveries of one consumer and partition in the transaction that send performs. send calls valid
 // before each attempt.
@@ -76,20 +72,17 @@ func (c *consumer) beginTransaction(list []*Delivery) error {
 }
 
 // endTransaction applies the outcome. After a failure the deliveries can be settled again, except those that are known
-// to have lost their lease: a refusal does not say which of several leases it was.
+// to have lost their lease: a refusal does not say which of several it was, and a lease that loses one message to a
+// cancellation still holds the others.
 func (c *consumer) endTransaction(list []*Delivery, err error) {
 	first := list[0].lease
-	oneLease := !slices.ContainsFunc(list, func(d *Delivery) bool { return d.lease != first })
-	if len(list) > 1 && c.cfg.Spec.Name == deadLetters {
-		oneLease = false // an SQS client can delete one letter of a lease, which still holds the others
-	}
 	c.mu.Lock()
 	c.openSettles--
 	c.appSettles--
 	for _, d := range list {
 		switch {
 		case err == nil:
-		case d.lost(), oneLease && errors.Is(err, protocol.LeaseLost):
+		case d.lost(), len(list) == 1 && errors.Is(err, protocol.LeaseLost):
 			if !d.freed && !c.closed {
 				c.callbacks = append(c.callbacks, callback{d: d, err: d.explain(err), cancel: d.cancel})
 			}
