@@ -7,3 +7,6 @@ func SetPartitions(p *Producer, name string, partitions uint32) {
 	t, _ := p.topic(name)
 	t.setMetadata(&protocol.OpenReply{Partitions: partitions})
 }
+
+// Reschedule sends a request about a ticket with any flags.
+var Reschedule = (*Client).reschedule

@@ -341,3 +341,45 @@ func TestConcurrentHandlersShareTwelvePartitionsAmongKeys(t *testing.T) {
 		}
 	})
 }
+
+func TestFrozenLeaderLosesItsTurnInAFairQueue(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		cluster := clustertest.Start(t)
+		c := cluster.Client()
+		_, err := c.EnsureTopic(t.Context(), "t", client.TopicPartitions(2))
+		require.NoError(t, err)
+		publishForTenants(t, c, "t", 0, 20, 10)
+		cluster.Settle()
+		frozen := cluster.Nodes[2]
+		cluster.Transfer("t", 0, cluster.Nodes[0])
+		cluster.Transfer("t", 1, frozen)
+		q := controlledQueue(t, cluster.Nodes[0].Client(), "t", client.Fair(), client.Prefetch(2))
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		finished, stopped := make(chan uint32), make(chan error, 1)
+		go func() {
+			stopped <- q.Work(ctx, 2, func(_ context.Context, d *client.Delivery) error {
+				select {
+				case finished <- d.Partition:
+				case <-ctx.Done():
+				}
+				return nil
+			})
+		}()
+		finish := func() uint32 {
+			testenv.Sleep(time.Millisecond) // each handler makes its own request
+			return <-finished
+		}
+		for _, partition := range []uint32{1, 1, 1, 0} { // until partition 0 begins a turn
+			for finish() != partition {
+			}
+		}
+		frozen.Freeze()
+		for range 40 { // several rounds, without waiting for an election
+			require.Zero(t, finish())
+		}
+		cluster.Heal()
+		stop()
+		require.NoError(t, <-stopped)
+	})
+}

@@ -199,7 +199,7 @@ func (f *Finder) subscription(frame protocol.Frame) error {
 func (f *Finder) scheduled(frame protocol.Frame) error {
 	index := protocol.TicketOf(frame)
 	i, found := f.ticketAt(index)
-	if !found {
+	if !found || f.known(&protocol.TraceEvent{Kind: protocol.TraceCancelled, Index: frame.Index(), Offset: f.tickets[i].offset, Lease: index}) {
 		return nil
 	}
 	inner, err := protocol.Scheduled(frame)
@@ -211,6 +211,11 @@ func (f *Finder) scheduled(frame protocol.Frame) error {
 		Lease: index, Until: frame.Prelude().DeliverAt, Reason: batchText(inner.Header().RecordCount(), &p)}
 	if index != frame.Index() {
 		e.Reason = strings.TrimPrefix(e.Reason+", carried", ", ")
+	}
+	if e.Offset == protocol.NoStop && e.Index > f.batch.index { // the trace of an offset omits the other messages of its batch
+		if ids := f.batch.replace(index, e.Index, inner); ids != "" {
+			e.Kind, e.Until, e.Reason = protocol.TraceCancelled, 0, "only ID "+ids
+		}
 	}
 	f.add(e)
 	return nil

@@ -27,6 +27,7 @@ const RedrivenHeader = "x-redriven"
 //	FIRED                their frame, when it has a ticket     lease: the ticket
 //	SCHEDULED            the ticket's SCHEDULE records         until: it is due; reason: carried
 //	MOVED, CANCELLED     CANCEL records of the ticket          until: it is due
+//	CANCELLED            a SCHEDULE record that lacks an ID    reason: the ID
 //	DELIVERED            LEASE records                        actor: the holder; until: the deadline
 //	EXTENDED, RELEASED, SNOOZED, NACKED, LEASE_LOST, ACKED, DYING, DEAD, EXPIRED
 //	                     SETTLE records                       actor: whose lease it was
@@ -41,7 +42,7 @@ const RedrivenHeader = "x-redriven"
 //	                  └ cut: nothing is reported from here on, because the event limit is reached
 //
 // Ownership: not safe for concurrent use; results are the caller's. Bounds: MaxWatched offsets and tickets, MaxNames
-// names, the limit of events with texts as long as the protocol allows.
+// names, the IDs of one batch, the limit of events with texts as long as the protocol allows.
 type Finder struct {
 	// immutable
 	limit int
@@ -52,8 +53,9 @@ type Finder struct {
 	tickets []ticket          // sorted by index
 	names   map[uint32]string // by generation, learnt from records
 	events  []protocol.TraceEvent
-	cut     uint64 // offsets from here on are left out; NoStop = none are
-	more    bool   // something was left out
+	cut     uint64   // offsets from here on are left out; NoStop = none are
+	more    bool     // something was left out
+	batch   batchIDs // the newest SCHEDULE record of a watched ticket
 
 	// scratch
 	lease  protocol.LeaseRecord

@@ -1,0 +1,41 @@
+package trace
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// batchIDs is the IDs of a SCHEDULE record. protocol.CancelOne writes a batch again without one message, so only
+// the difference between two records shows that cancellation.
+type batchIDs struct {
+	ticket uint64
+	index  uint64 // of the record
+	ids    []string
+}
+
+// replace stores the next record of a ticket. It returns the quoted IDs that only the previous record had.
+func (b *batchIDs) replace(ticket, index uint64, messages protocol.Frame) string {
+	previous := *b
+	*b = batchIDs{ticket: ticket, index: index}
+	records := protocol.Records(messages)
+	for records.Next() {
+		if id, has := records.Record.Headers.Get(protocol.IDHeader); has {
+			b.ids = append(b.ids, string(id))
+		}
+	}
+	if previous.ticket != ticket || records.Err() != nil {
+		return ""
+	}
+	var removed []string
+	kept := b.ids // in their original order
+	for _, id := range previous.ids {
+		if len(kept) > 0 && kept[0] == id {
+			kept = kept[1:]
+		} else {
+			removed = append(removed, strconv.Quote(id))
+		}
+	}
+	return strings.Join(removed, ", ")
+}
