@@ -2,6 +2,7 @@ package http
 
 import (
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -35,6 +36,8 @@ func lagging(t *testing.T, fault func(vfs.Op) error) *sick {
 func TestStatusDoesNotWaitForABlockedDisk(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		free := make(chan struct{})
+		unblock := sync.OnceFunc(func() { close(free) })
+		defer unblock() // or a failure would hang in Close
 		var reads atomic.Int32
 		s := lagging(t, func(op vfs.Op) error {
 			if op.Kind == vfs.OpRead {
@@ -50,10 +53,13 @@ func TestStatusDoesNotWaitForABlockedDisk(t *testing.T) {
 		}
 		require.EqualValues(t, 1, reads.Load())
 		testenv.Sleep(5 * time.Second)
-		s.require("disk", "is blocked (read, for 7s)")
+		problems := s.problems()
+		require.Len(t, problems, 2)
+		require.Contains(t, problems[0].Text, "is blocked (read, for 7s)")
+		require.Contains(t, problems[1].Text, "orders/0 is damaged")
 		s.requireValue(s.numbers("/metrics"), 7, "millrace_storage_call_running_seconds")
-		close(free)
-		synctest.Wait()
+		unblock()
+		testenv.Sleep(2 * time.Second)
 		require.Empty(t, s.problems())
 		s.requireValue(s.numbers("/metrics"), 0, "millrace_metrics_skipped_partitions")
 	})
