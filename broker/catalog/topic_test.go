@@ -117,3 +117,16 @@ func TestSchemaRaisesTheFormatOnlyWhileItExists(t *testing.T) {
 		topic.Schemas = ""
 	}
 }
+
+// Release 0.4.0 ignores an unknown key, but refuses an unknown setting or format.
+func TestRestoredTopicKeepsTheFirstFormat(t *testing.T) {
+	topic, err := decode([]byte(`{"name":"t","id":"00000000000000aa","restored":{"at":5,"dying_ends":[0,7]},"settings":{"partitions":2}}`))
+	require.NoError(t, err)
+	disk := vfs.NewMem()
+	require.NoError(t, topic.Save(disk, "."))
+	body, _, err := sealed.Read(disk, File, Kind, Version)
+	require.NoError(t, err)
+	topic, err = decode(body)
+	require.NoError(t, err)
+	require.Equal(t, &Restore{At: 5, DyingEnds: []uint64{0, 7}}, topic.Restored)
+}
