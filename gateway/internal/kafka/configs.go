@@ -164,6 +164,8 @@ func (r *revision) add(change configChange) error {
 	switch {
 	case t == nil && change.op == kmsg.IncrementalAlterConfigOpDelete: // MirrorMaker deletes all that are unset at its source
 		return nil
+	case t == nil && protocol.SettingByName(change.name) != nil:
+		return fmt.Errorf("this is a setting of millrace, not a Kafka config: use millrace topics set TOPIC %s=VALUE", change.name)
 	case t == nil:
 		return errors.New("millrace does not support this topic config")
 	case change.op == kmsg.IncrementalAlterConfigOpDelete:

@@ -100,6 +100,10 @@ func (s *Server) serve(nc net.Conn, from *origin) {
 	c.welcome()
 	if err := context.Cause(c.ctx); !errors.Is(err, io.EOF) && !errors.Is(err, context.Canceled) && err != errIdle {
 		s.counters.failed.Add(1)
+		if err == errLoginDropped || err == errLoginTimeout {
+			c.warn("closed a Kafka connection that had not logged in", "host", from.host.String(), err)
+			return
+		}
 		s.log.Info("closed a Kafka connection", "client", nc.RemoteAddr().String(), "client_id", c.clientID, "user", cmp.Or(c.user, c.sasl.user), "error", strings.TrimPrefix(err.Error(), errLast.Error()+"\n"))
 	}
 }
@@ -114,6 +118,9 @@ func (c *conn) run() (err error) {
 	}
 	if c.closing.Err() != nil {
 		err = nil // the read was interrupted
+		if c.stranger && c.server.draining.Err() == nil {
+			err = errLoginDropped
+		}
 	}
 	if c.pipeline != nil {
 		close(c.pipeline)

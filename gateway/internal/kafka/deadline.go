@@ -20,6 +20,7 @@ const (
 
 var (
 	errLoginTimeout = errors.New("the client did not log in in time")
+	errLoginDropped = errors.New("the broker ended the login: the client needed more than about 5 s, or the broker is stopping")
 	errIdle         = errors.New("the connection was idle for too long")
 	errSlow         = errors.New("the client was too slow to send a request or to read a response")
 	errSlowHolder   = errors.New("the client was slow to send a request or to read a response while others waited for memory (--kafka-memory)")

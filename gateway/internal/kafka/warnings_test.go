@@ -89,3 +89,22 @@ func TestAGroupBeyondThePartitionsLimitIsRefusedAndLogged(t *testing.T) {
 		require.Equal(t, 1, logged("group=new"))
 	})
 }
+
+func TestSlowLoginsAreCountedAndLoggedOnce(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startGuarded(t, false)
+		for range 2 {
+			s := e.socket()
+			s.ask(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: "SCRAM-SHA-256"})
+			s.ask(&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("n,,n=ann,r=nonce")})
+		}
+		testenv.Sleep(loginTimeout)
+		require.EqualValues(t, 2, e.gateways[0].counters.failed.Load())
+		require.Equal(t, 1, strings.Count(e.logged(), errLoginDropped.Error()))
+	})
+}
+
+func TestNativeSettingAsAConfigNamesItsCommand(t *testing.T) {
+	err := new(revision).add(configChange{name: "key_hash", value: new("murmur2")})
+	require.ErrorContains(t, err, "millrace topics set TOPIC key_hash=VALUE")
+}
