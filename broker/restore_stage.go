@@ -72,6 +72,7 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 		return &refusal
 	}
 	s.result = restorewire.Result{Topic: s.Name, ID: catalog.FormatID(s.ID), Cut: time.Unix(0, got.Head.Cut.UnixNano()).UTC(), Notes: []string{}}
+	s.result.Notes = append(s.result.Notes, got.Head.Gaps(got.Partitions)...)
 	for _, p := range got.Partitions {
 		s.result.Bytes += p.Bytes
 	}

@@ -101,6 +101,9 @@ var Restore = cli.Command{
 		settings := verb.NewSettings(protocol.Settings)
 		fs.Var(settings, "set", "change retention or ttl of all restored topics, as `NAME=VALUE`; repeatable")
 		return func(ctx context.Context, c *cli.Call) error {
+			if err := o.point.check(fs); err != nil {
+				return err
+			}
 			o.settings = settings.List
 			for _, s := range o.settings {
 				if s.ID != protocol.SettingRetention && s.ID != protocol.SettingTTL {
@@ -213,6 +216,9 @@ func backup(ctx context.Context, c *cli.Call, o *backupOptions) (err error) {
 		return cli.Usagef("backup: %s is not a directory", dir)
 	}
 	if o.follow != "" {
+		if isInside(o.follow, dir) {
+			warn(c, "the store %s is inside the data directory, and would be lost with it; choose another disk", o.follow)
+		}
 		return follow(ctx, c, pathSource(dir, c.Now), o)
 	}
 	tree, err := vfs.OS(dir)
@@ -240,8 +246,8 @@ func backupStandalone(ctx context.Context, c *cli.Call, tree vfs.FS, o *backupOp
 }
 
 // writeArchive copies a moment to a file.
-func writeArchive(ctx context.Context, c *cli.Call, file string, m *moment, o *backupOptions, notes ...string) (*Report, error) {
-	report := &Report{File: file, Cut: m.head.Cut, Partitions: []PartitionCopy{}, Damage: []Damage{}, Notes: append([]string{}, notes...)}
+func writeArchive(ctx context.Context, c *cli.Call, file string, m *moment, o *backupOptions) (*Report, error) {
+	report := &Report{File: file, Cut: m.head.Cut, Partitions: []PartitionCopy{}, Damage: []Damage{}, Notes: []string{}}
 	if m.head.Access {
 		report.note("users, tokens and rules (%s) are not in the archive: store a copy of that file securely, or create them again", guard.File)
 	}
@@ -254,6 +260,7 @@ func writeArchive(ctx context.Context, c *cli.Call, file string, m *moment, o *b
 		cp := copier{snapshot: m.snapshot, allow: o.allow, report: report, w: newWriter(w, m.head.Created, pace.New(float64(o.rate), c.Now), p.Add)}
 		return cp.copy(ctx, m.head)
 	})
+	report.Notes = append(report.Notes, m.head.Gaps(report.Partitions)...)
 	report.Seconds = c.Now().Sub(m.head.Created).Seconds()
 	return report, err
 }

@@ -24,6 +24,9 @@ const checkEvery = time.Hour
 
 var errOtherSource = errors.New("the store holds backups of another cluster or data directory")
 
+// errPartial begins the error of a round that stored a point without some topics.
+var errPartial = errors.New("the points lack")
+
 // follower adds a point to a store in each round.
 //
 // Ownership: one goroutine, except for the metrics.
@@ -76,8 +79,8 @@ func (f *follower) misconfigured(err error) bool {
 }
 
 // warn prints a line even with --quiet.
-func (f *follower) warn(format string, args ...any) {
-	fmt.Fprintln(f.c.Stderr, "millrace: "+cli.Printable(fmt.Sprintf(format, args...)))
+func warn(c *cli.Call, format string, args ...any) {
+	fmt.Fprintln(c.Stderr, "millrace: "+cli.Printable(fmt.Sprintf(format, args...)))
 }
 
 // report prints the outcome of a round if it differs from the last one.
@@ -88,8 +91,10 @@ func (f *follower) report(err error) {
 		trouble = cli.ErrorText(err)
 	}
 	switch {
+	case errors.Is(err, errPartial) && trouble != f.trouble:
+		warn(f.c, "%s; the other topics are still backed up", trouble)
 	case err != nil && trouble != f.trouble:
-		f.warn("a round failed; trying again every %s: %s", f.o.every, trouble)
+		warn(f.c, "a round failed; trying again every %s: %s", f.o.every, trouble)
 	case err == nil && (f.trouble != "" || !f.started):
 		f.c.Notice("%s is up to date at point %s; following every %s", f.o.follow, f.current.Last(), f.o.every)
 		f.started = true
@@ -163,7 +168,7 @@ func (f *follower) adopt(ctx context.Context, found backupstore.Resumed) error {
 		}
 	}
 	if found.Damage != nil {
-		f.warn("%v; making a full copy", found.Damage)
+		warn(f.c, "%v; making a full copy", found.Damage)
 	}
 	f.current, f.checked = newChainWriter(found.Current), f.c.Now()
 	if found.Next != nil {
@@ -208,7 +213,7 @@ func (f *follower) extend(ctx context.Context, m *moment, count func(int) error)
 	f.metrics.setNewest(f.current.Newest)
 	f.metrics.missing.Store(int64(len(missing)))
 	if len(missing) > 0 {
-		return fmt.Errorf("the points lack %s: %w", strings.Join(missing, ", "), cmp.Or(damage, errors.New("a partition has no leader")))
+		return fmt.Errorf("%w %s: %w", errPartial, strings.Join(missing, ", "), cmp.Or(damage, errors.New("a partition has no leader")))
 	}
 	return nil
 }
@@ -252,7 +257,7 @@ func (f *follower) prune(ctx context.Context) {
 		}
 		if err != nil && ctx.Err() == nil {
 			f.metrics.failures.Add(1)
-			f.warn("cannot delete old chains: %v", err)
+			warn(f.c, "cannot delete old chains: %v", err)
 		}
 		if sleep.For(ctx, min(checkEvery, f.o.fullEvery)) != nil {
 			return

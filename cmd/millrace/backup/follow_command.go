@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
+	"path/filepath"
 	"runtime/debug"
 	"time"
 
@@ -94,4 +96,22 @@ func openStore(ctx context.Context, location string) (backupstore.Store, error) 
 		return nil, cli.WithCode(cli.ExitUsage, err)
 	}
 	return store, nil
+}
+
+// isInside reports whether a store, which need not exist yet, is known to be dir or below it.
+func isInside(store, dir string) bool {
+	outer, statErr := os.Stat(dir)
+	name, err := filepath.Abs(store)
+	if statErr != nil || err != nil || backupstore.IsURL(store) {
+		return false
+	}
+	for ; name != filepath.Dir(name); name = filepath.Dir(name) {
+		if target, err := filepath.EvalSymlinks(name); err == nil {
+			name = target
+		}
+		if info, err := os.Stat(name); err == nil && os.SameFile(info, outer) {
+			return true
+		}
+	}
+	return false
 }

@@ -3,6 +3,7 @@ package backup
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -323,7 +324,11 @@ func TestDamagedTopicIsLeftOutOfThePoint(t *testing.T) {
 		m, err := backupfile.ReadManifest(s.disks()[0], dir)
 		require.NoError(t, err)
 		changed(t, s.disks()[0], path.Join(dir, m.End().Stem()+backupfile.LogSuffix), func(b []byte) { b[bytes.Index(b, []byte("first"))]++ })
-		require.ErrorContains(t, s.follower(store).round(t.Context()), "the points lack bad: "+dir)
+		f, said := s.follower(store), new(strings.Builder)
+		f.c.Stderr = said
+		f.report(f.round(t.Context()))
+		require.Contains(t, said.String(), "millrace: the points lack bad: "+dir)
+		require.Contains(t, run(t.Context(), nil, "restore", store, t.TempDir(), "--at", "1/1").stderr, "1/1 lacks bad")
 		require.Equal(t, cli.ExitNotFound, run(t.Context(), nil, "restore", store, t.TempDir()).code)
 		require.Equal(t, 1, must(t, "restore", store, t.TempDir(), "--allow-partial").Topics)
 	})
@@ -341,7 +346,7 @@ func TestOtherTopicsAreFollowedWhileOneHasNoLeader(t *testing.T) {
 		holder := s.cluster.Leader("single", 0)
 		holder.Kill()
 		sent(t, s.cl, "triple", "late")
-		require.Error(t, f.round(t.Context()))
+		require.NotContains(t, f.round(t.Context()).Error(), "--topic")
 		require.ErrorContains(t, f.round(t.Context()), "the points lack single")
 
 		whole := must(t, "restore", store, t.TempDir())
@@ -397,8 +402,12 @@ func TestWrongUsesOfAStoreAreRefused(t *testing.T) {
 		"restore testdata/format3.tar DIR --at -1m":    "need the store",
 		"restore testdata/store1 DIR --at 2200-01-01":  "in the future",
 		"restore testdata/store1 DIR --at 12/30/2026":  "neither a time nor a point",
-		"restore testdata/store1 DIR --at 1999-01-01":  "no such point",
-		"restore testdata/store1 DIR --at 1/99":        "no such point",
+		"restore testdata/store1 DIR --at 1999-01-01":  "no such point; its points range from 1/1 of ",
+		"restore testdata/store1 DIR --at 1/99":        " to 1/2 of ",
+		"restore testdata/store1 DIR --at=":            "the value is empty",
+		"restore testdata/store1 DIR --at now":         "-10m (ago)",
+		"restore testdata/store1/chain-00000001 DIR":   "holds the chain-* directories",
+		"backup DIR --follow DIR/a/b":                  "inside the data directory",
 		"restore testdata/store1 DIR --topic typo":     "no topic",
 		"restore testdata/store1 DIR --set replicas=1": "only retention and ttl",
 	} {
@@ -406,4 +415,26 @@ func TestWrongUsesOfAStoreAreRefused(t *testing.T) {
 		require.NotEqual(t, cli.ExitOK, got.code, line)
 		require.Contains(t, got.stderr, say, line)
 	}
+}
+
+func TestWrongUsesOfABrokerAreExplained(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := standaloneSite(t, nil)
+		require.Contains(t, s.command(t.Context(), "topics", "restore", "t", "testdata/store1", "--at", "").stderr, "the value is empty")
+		require.Contains(t, s.command(t.Context(), "cluster", "backup", "--follow", t.TempDir()).stderr, "millrace backup DATA_DIR")
+	})
+}
+
+func TestStoreBesideTheDataIsNotInsideIt(t *testing.T) {
+	dir := t.TempDir()
+	require.False(t, isInside(dir+"-backup", dir))
+	require.False(t, isInside("s3://bucket", "."))
+}
+
+func TestProgressOfARestoreEndsAtItsTotal(t *testing.T) {
+	got := run(t.Context(), nil, "restore", "testdata/store1", t.TempDir(), "--progress", "json", "-q")
+	lines := slices.Collect(strings.Lines(got.stderr))
+	var last struct{ Done, Total int64 }
+	require.NoError(t, json.Unmarshal([]byte(lines[len(lines)-1]), &last))
+	require.Equal(t, last.Total, last.Done)
 }

@@ -25,6 +25,8 @@ import (
 const storeHelp = "STORE comes from backup --follow or cluster backup --follow. The last point at or before --at is used, or else the newest one. " +
 	`With -o json, "point" identifies it.` + "\n"
 
+const atForms = "2026-11-30T10:00:05Z (UTC without a zone), -10m (ago), or a point such as 3/120"
+
 // pointOptions select a point of a store.
 type pointOptions struct {
 	at      string
@@ -32,7 +34,19 @@ type pointOptions struct {
 }
 
 func (o *pointOptions) define(fs *flag.FlagSet) {
-	fs.StringVar(&o.at, "at", "", "restore from a STORE as of `TIME`: 2026-11-30T10:00:05Z (UTC without a zone), -10m (ago), or a point such as 3/120")
+	fs.StringVar(&o.at, "at", "", "restore from a STORE as of `TIME`: "+atForms)
+}
+
+// check refuses an empty --at. It comes from an unset variable, and would select the newest point.
+func (o *pointOptions) check(fs *flag.FlagSet) error {
+	if o.at == "" && cli.Given(fs, "at") {
+		return badAt(errors.New("the value is empty"))
+	}
+	return nil
+}
+
+func badAt(why error) error {
+	return cli.Usagef("--at: %w; give %s; omit --at for the newest point", why, atForms)
 }
 
 // query selects a point that has the topics, or all topics if there are none.
@@ -47,7 +61,7 @@ func (o *pointOptions) query(topics []string, now time.Time) (q backupstore.Quer
 	case strings.Contains(o.at, "/"):
 		_, err = fmt.Sscanf(o.at, "%d/%d", &q.ID.Chain, &q.ID.Number)
 		if err != nil || q.ID.String() != o.at || q.ID.Chain < 1 {
-			err = fmt.Errorf("%q is neither a time nor a point such as 3/120", o.at)
+			err = fmt.Errorf("%q is neither a time nor a point", o.at)
 		}
 	case strings.HasPrefix(o.at, "-"):
 		var ago time.Duration
@@ -57,10 +71,10 @@ func (o *pointOptions) query(topics []string, now time.Time) (q backupstore.Quer
 		q.At, err = parse.Time(o.at)
 	}
 	if err == nil && q.At.After(now.Add(time.Minute)) { // probably local time, which would select the newest point
-		err = fmt.Errorf("%s is in the future; a time without a zone is UTC", q.At.UTC().Format(time.RFC3339))
+		err = fmt.Errorf("%s is in the future", q.At.UTC().Format(time.RFC3339))
 	}
 	if err != nil {
-		return q, cli.Usagef("--at: %w", err)
+		return q, badAt(err)
 	}
 	return q, nil
 }
@@ -111,7 +125,7 @@ func openPoint(ctx context.Context, c *cli.Call, location string, topics []strin
 		case errors.As(err, new(*backupstore.Damage)):
 			return cli.WithCode(cli.ExitDamage, backupstore.Explain(ctx, store, err))
 		case errors.Is(err, backupstore.ErrNoPoint):
-			return cli.WithCode(cli.ExitNotFound, fmt.Errorf("%s: %w with all selected topics; backups ls lists its points", location, err))
+			return cli.WithCode(cli.ExitNotFound, fmt.Errorf("%s: %w; %s", location, err, availablePoints(ctx, store)))
 		}
 		return err
 	}
@@ -147,6 +161,18 @@ func openPoint(ctx context.Context, c *cli.Call, location string, topics []strin
 		return err
 	}
 	return in, nil
+}
+
+// availablePoints says what can be restored from a store.
+func availablePoints(ctx context.Context, store backupstore.Store) string {
+	first, last, err := backupstore.Span(ctx, store)
+	switch {
+	case err != nil:
+		return "its points cannot be listed: " + err.Error()
+	case first.Chain == 0:
+		return "it has none yet, or is not the location given to --follow, which holds the chain-* directories"
+	}
+	return fmt.Sprintf("its points range from %s to %s, and backups ls lists them", first, last)
 }
 
 // pointNotes says how a point falls short of what was asked for.

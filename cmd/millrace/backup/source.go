@@ -78,6 +78,9 @@ func cutCluster(ctx context.Context, cl clusterinfo.Asker, request clusterinfo.B
 	began := now()
 	var held clusterinfo.Backup
 	if err := cl.Ask(ctx, protocol.OpClusterBackup, "", &request, &held); err != nil {
+		if protocol.AsError(err).Detail == clusterinfo.ErrStandalone.Detail {
+			err = withHint(err, "on its machine, use millrace backup DATA_DIR with a FILE or --follow STORE")
+		}
 		return nil, err
 	}
 	m := &moment{end: keepHeld(ctx, cl, held.ID), head: backupfile.Head{Format: backupfile.ClusterFormat, Created: began.UTC(),
@@ -92,6 +95,13 @@ func cutCluster(ctx context.Context, cl clusterinfo.Asker, request clusterinfo.B
 		return nil, err
 	}
 	return m, nil
+}
+
+// withHint replaces the advice in a broker's error.
+func withHint(err error, hint string) error {
+	refusal := *protocol.AsError(err)
+	refusal.Hint = hint
+	return &refusal
 }
 
 // clusterSource cuts a cluster again and again, without the topics that lack a leader.
@@ -115,6 +125,9 @@ func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *moment, err e
 	}
 	m, err = cutCluster(ctx, s.cl, request, s.now)
 	s.troubled = err != nil || len(missing) > 0
+	if errors.Is(err, protocol.NoQuorum) { // the node suggests --topic, which --follow refuses
+		err = withHint(err, "see millrace cluster status")
+	}
 	if err != nil {
 		return nil, err
 	}

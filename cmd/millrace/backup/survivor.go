@@ -36,17 +36,13 @@ func backupSurvivor(ctx context.Context, c *cli.Call, disk vfs.FS, o *backupOpti
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, s.release()) }()
-	notes := []string{"this is one node's copy: each partition may lack its last acknowledged messages, or hold unacknowledged ones"}
 	for _, t := range s.sorted() {
 		for _, p := range t.parts {
 			p.manifest.Epoch += image.Epochs[p.dir]
-			if len(p.logs) == 0 {
-				notes = append(notes, fmt.Sprintf("%s/%d has no copy on this node, and is empty in the archive", t.Name, p.number))
-			}
 		}
 	}
-	head := backupfile.Head{Format: backupfile.ClusterFormat, Level: meta.CurrentLevel, Created: began.UTC(), Cut: began.UTC(), Node: nodeID(disk)}
-	return writeArchive(ctx, c, c.Args[1], &moment{snapshot: s, head: head}, o, notes...)
+	head := backupfile.Head{Format: backupfile.ClusterFormat, Level: meta.CurrentLevel, Created: began.UTC(), Cut: began.UTC(), Node: nodeID(disk), Survivor: true}
+	return writeArchive(ctx, c, c.Args[1], &moment{snapshot: s, head: head}, o)
 }
 
 // survivorTree joins the files of the metadata and the member's logs, as a replay of its journal would leave them.

@@ -35,7 +35,13 @@ func TestLastSurvivorIsBackedUp(t *testing.T) {
 
 		report, err := backupSurvivor(t.Context(), c, survivor.Disk, &backupOptions{})
 		require.NoError(t, err)
-		require.Contains(t, strings.Join(report.Notes, "\n"), "single/0 has no copy")
+		const gap = "single: the partitions [0] are empty"
+		require.Contains(t, strings.Join(report.Notes, "\n"), gap)
+		restored := run(t.Context(), nil, "restore", file, t.TempDir()).stdout
+		require.Contains(t, restored, gap)
+		require.NotContains(t, restored, "jobs: the partitions")
+		got := standaloneSite(t, nil).command(t.Context(), "topics", "restore", "single", file)
+		require.Contains(t, got.stdout, gap, got.stderr)
 		require.GreaterOrEqual(t, report.Partitions[0].Epoch, uint32(meta.EpochMargin))
 		s.cl = clusterFrom(t, file).Client()
 		require.Equal(t, "ready", s.settle("jobs", false))

@@ -157,6 +157,9 @@ func (p *Progress) measure() state {
 		p.window = p.window[1:]
 	}
 	s := state{Label: p.label, Unit: p.unit, Done: now.done, Total: p.total, Seconds: now.at.Sub(p.began).Seconds()}
+	if s.Total > 0 { // it can be an estimate, such as the size of an archive without its headers
+		s.Total = max(s.Total, s.Done)
+	}
 	if span := now.at.Sub(first.at).Seconds(); span > 0 {
 		s.Rate = float64(now.done-first.done) / span
 	}

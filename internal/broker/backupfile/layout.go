@@ -51,6 +51,8 @@ type Head struct {
 	Access  bool      `json:"access,omitempty"` // the source had users and rules, which are omitted
 
 	Level meta.Level `json:"level,omitempty"` // that the data may depend on; 0 if release 0.3.0, which ignores this, can read it
+
+	Survivor bool `json:"survivor,omitempty"` // made of one member's replicas; earlier releases ignore this
 }
 
 // Line is a line of the contents list. Exactly one field is set.

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"sort"
+	"strings"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -61,6 +63,9 @@ func Find(ctx context.Context, store Store, q Query) (*View, error) {
 			return v, doubt
 		}
 	}
+	if doubt == nil && v.Skipped.Chain != 0 && (q.ID.Chain == 0 || q.ID == v.Skipped.ID) {
+		return nil, fmt.Errorf("%w with all selected topics: %s lacks %s", ErrNoPoint, v.Skipped.ID, strings.Join(v.Skipped.Missing, ", "))
+	}
 	return nil, cmp.Or(doubt, ErrNoPoint)
 }
 
@@ -84,6 +89,9 @@ func (v *View) replay(ctx context.Context, c *chain, q Query) (*record, error) {
 		case !q.Usable(r.Point):
 			if r.Head.Cut.After(v.Skipped.Head.Cut) {
 				v.Skipped = r.Point
+			}
+			if q.ID == r.ID {
+				return nil, nil
 			}
 			continue
 		}

@@ -1,0 +1,25 @@
+package backupfile
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+)
+
+// Gaps returns warnings about what the archive of a survivor lacks, and nothing for other archives.
+func (h *Head) Gaps(partitions []PartitionCopy) []string {
+	if !h.Survivor {
+		return nil
+	}
+	notes := []string{"the archive is one node's copy: each partition may lack its last acknowledged messages, or hold unacknowledged ones"}
+	empty := map[string][]int{}
+	for _, p := range partitions {
+		if p.Segments == 0 {
+			empty[p.Topic] = append(empty[p.Topic], p.Partition)
+		}
+	}
+	for _, topic := range slices.Sorted(maps.Keys(empty)) {
+		notes = append(notes, fmt.Sprintf("%s: the partitions %v are empty, because that node had no data of them", topic, empty[topic]))
+	}
+	return notes
+}
