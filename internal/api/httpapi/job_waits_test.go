@@ -76,7 +76,7 @@ func TestIdleWaitsShareOneRequestAndAreWoken(t *testing.T) {
 		require.Equal(t, connections, a.stat("connections"))
 		before := a.stat("requests")
 		testenv.Sleep(10 * jobwire.MaxHold)
-		require.LessOrEqual(t, a.stat("requests")-before, uint64(2*10))
+		require.LessOrEqual(t, a.stat("requests")-before, uint64(2*10+1), "two watches, and the CLOSE of the handle that the receive used")
 
 		a.ok("POST"+q+"/ack", leased.receipts(`"result":"sent"`))
 		synctest.Wait()
