@@ -16,14 +16,21 @@ export function copyMessage(message: NewMessage): NewMessage {
   return copy;
 }
 
-/** The outcome is that of `action` unless the hook throws, so a hook that forgets an `await` loses nothing. */
+/**
+ * The outcome is that of `action` unless the hook throws, so a hook that forgets an `await` loses nothing. The action
+ * never runs after a failure was reported, because a retry would then duplicate it.
+ */
 export async function around<T>(hook: (next: () => Promise<T>) => unknown, action: () => T | Promise<T>): Promise<T> {
   let outcome: Promise<T> | undefined;
-  await hook(() => {
-    outcome ??= new Promise<T>(resolve => resolve(action()));
-    outcome.catch(() => undefined); // a rejection that nobody awaits yet would end the process
-    return outcome;
-  });
-  if (!outcome) throw new TypeError('the hook did not call next');
+  try {
+    await hook(() => {
+      outcome ??= new Promise<T>(resolve => resolve(action()));
+      outcome.catch(() => undefined); // a rejection that nobody awaits yet would end the process
+      return outcome;
+    });
+  } finally {
+    outcome ??= Promise.reject(new TypeError('the hook did not call next'));
+    await outcome.catch(() => undefined);
+  }
   return outcome;
 }

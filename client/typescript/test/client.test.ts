@@ -206,6 +206,32 @@ await test('how a process ends after SIGTERM', { concurrency: true }, async t =>
   })));
 });
 
+await test('ensureQueue warns of a rounded rate', async () => {
+  const lines: string[] = [];
+  await new Client({ logger: { warn: line => lines.push(line) } }).ensureQueue('rounded', 'q', { rate: '13/w' });
+  assert.match(lines.join(), /rounded down to 1\/d/);
+});
+
+await test('nothing runs after a hook has failed', async () => {
+  let late = (): Promise<unknown> => Promise.resolve();
+  const deferring: Hook = {
+    publish(_topic, _messages, next) {
+      late = next;
+    },
+  };
+  await assert.rejects(new Client({ hook: deferring }).publish('failed-hook', 'a'), /call next/);
+  await assert.rejects(late(), /call next/);
+  let finished = false;
+  const throwing: Hook = {
+    publish(_topic, _messages, next) {
+      void next().then(() => (finished = true));
+      throw new Error('early');
+    },
+  };
+  await assert.rejects(new Client({ hook: throwing }).publish('failed-hook', 'b'), /early/);
+  assert.ok(finished);
+});
+
 await test('the hook surrounds publishes and jobs', async () => {
   const tenant = new AsyncLocalStorage<unknown>();
   const hook: Hook = {
