@@ -133,8 +133,9 @@ func doTransact(c *conn, r *request) (message, error) {
 }
 
 // noteRefusedTransaction counts one refused publish for each target, unless the fault is with the transaction's input.
+// It omits the error's text, which may describe another topic than the one that the reader of a diagnosis may read.
 func (c *conn) noteRefusedTransaction(m *txn.Request, err error) {
-	why := broker.CodeOf(err)
+	why := &protocol.Error{Code: broker.CodeOf(err).Code, Detail: "in a transaction"}
 	switch why.Code {
 	case protocol.Denied, protocol.TooLarge, protocol.Throttled, protocol.Quota, protocol.SchemaViolation, protocol.NoSpace:
 		for i := range m.Shares {

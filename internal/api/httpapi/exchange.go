@@ -54,7 +54,7 @@ func (s *Server) exchange(rt *route, w http.ResponseWriter, r *http.Request) {
 	}
 	if err != nil {
 		if rt.need.what == topicWriter.what && !x.produced {
-			x.noteRefusal(problemOf(err))
+			x.noteRefusal(1, problemOf(err))
 		}
 		x.fail(err)
 	}

@@ -60,3 +60,25 @@ func TestDeniedPublishesCountOnlyAfterALogin(t *testing.T) {
 		require.Contains(t, root.diagnosisOfQueue(), "refused, last with DENIED")
 	})
 }
+
+func TestEveryInvalidLineOfABatchCounts(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.createQueue("t", "q", "")
+		a.do("POST /v1/topics/t/batch", "{\n{\n{\n"+`{"value":"1"}`)
+		require.Contains(t, a.diagnosisOfQueue(), "75% of the publishes are refused")
+	})
+}
+
+func TestARefusedTransactionRevealsNothingOfItsOtherTopics(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.topic("secret", 1)
+		a.createQueue("t", "q", "")
+		a.ok("PUT /v1/topics/secret/schema", `{"schema":{"required":["secret"]}}`)
+		refused := a.do("POST /v1/transactions", `{"messages":[{"topic":"t","value":"1"},{"topic":"secret","value":"{}"}]}`)
+		require.Contains(t, refused.get("detail"), "secret")
+		require.Contains(t, a.diagnosisOfQueue(), "SCHEMA_VIOLATION")
+		require.NotContains(t, a.diagnosisOfQueue(), "secret")
+	})
+}
