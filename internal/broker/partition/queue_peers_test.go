@@ -3,6 +3,8 @@ package partition_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -196,5 +199,49 @@ func TestWorkContinuesWhileAPartitionIsDown(t *testing.T) {
 		c.Heal()
 		testenv.Sleep(6 * time.Second)
 		require.EqualValues(t, 10, started.Load())
+	})
+}
+
+// countingBucket grants every request for tokens.
+type countingBucket struct {
+	seam.QueuePeers
+	calls, drawn atomic.Int64
+}
+
+func (b *countingBucket) Tokens(r seam.TokenRequest) (seam.TokenGrant, error) {
+	b.calls.Add(1)
+	b.drawn.Add(int64(r.Want - r.Unused))
+	return seam.TokenGrant{Tokens: r.Want}, nil
+}
+
+func TestTheReserveSavesCallsAndStaysSmall(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a cluster with many partitions is slow")
+	}
+	testenv.Run(t, func(t *testing.T) {
+		const jobs, reserve = 100, 20
+		c := clustertest.Start(t)
+		cl := createJobs(t, c.Client())
+		c.Settle()
+		var bucket countingBucket
+		for _, n := range c.Nodes {
+			seam.Of(n.Broker).UseQueuePeers(&bucket)
+		}
+		publishTo(t, cl, 1, 1, jobs)
+		started := startWorkers(t, jobQueue(t, cl, 0, client.Rate(reserve*manyPartitions, 100*time.Millisecond)), 1, nil)
+		c.Await("all jobs", func() bool { return started.Load() == jobs })
+		require.LessOrEqual(t, bucket.calls.Load(), int64(2*jobs/reserve))
+		require.GreaterOrEqual(t, bucket.drawn.Load(), int64(jobs))
+		require.LessOrEqual(t, bucket.drawn.Load(), int64(jobs+reserve))
+	})
+}
+
+func TestTheClientWarnsOfARoundedRate(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var log strings.Builder
+		c := testenv.Start(t).Client(client.Logger(slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))))
+		_, err := c.Queue("jobs", "q", client.Rate(13, 7*24*time.Hour))
+		require.NoError(t, err)
+		require.Contains(t, log.String(), "rounded down to 1/d")
 	})
 }
