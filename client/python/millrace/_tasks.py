@@ -140,6 +140,10 @@ class Task(Generic[P, R]):
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskHandle[R]":
         """Stores a call. Arguments that do not fit the function, or are not JSON, raise TypeError."""
         self._signature.bind(*args, **kwargs)
+        # Not in `using`, which may run before the module that declares the queue is imported.
+        if self.queue not in self._app._queue_names:
+            known = ", ".join(sorted(self._app._queue_names))
+            raise ValueError(f"unknown queue {self.queue!r}; use one of {known}, or add it to Tasks(queues=...)")
         queues = self._app._queues
         published = queues.enqueue(self.queue, TaskCall(self.name, args, kwargs, {}), **self._options)
         return TaskHandle(queues, self.queue, published)

@@ -67,6 +67,7 @@ def test_results() -> None:
     with working(app):
         assert assert_type(early.result(60), int) == app.handle(early.id).result(60) == add(1, 2)
         assert app.handle(add.using(delay=0.05).enqueue(7).id).result(60) == 7
+        assert add.using(queue="once").enqueue(5).status().state == "ready"
         assert asyncio.run(round_trip()) == 4
         for value in None, "", "null", "12", {"é": [1.5]}:
             assert echo.enqueue(value).result(60) == value
@@ -82,6 +83,8 @@ def test_bad_calls_store_nothing(millrace_client: Client) -> None:
         add.using(delay=1).enqueue(uuid4())  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="countdown"):
         add.using(countdown=1)  # type: ignore[call-arg]
+    with pytest.raises(ValueError, match="unknown queue 'typo'; use one of default, once"):
+        add.using(queue="typo").enqueue(1)
     with pytest.raises(TypeError, match="takes a Client"):
         Tasks(millrace.AsyncClient())  # type: ignore[arg-type]
     with pytest.raises(ValueError, match="already registered"):
