@@ -28,6 +28,8 @@ RECEIVE_WAIT = 2
 MAX_RECEIVE = 1000
 MAX_SETTLE = 250  # with results, a request stays below the 1 MiB that nginx allows by default
 SETTLE_TRIES = 3  # at least, so that a late settlement gets past nodes that are down
+# The broker answers LEASE_LOST alike in all these cases.
+LEASE_ENDED = "the job was cancelled, purged or expired, or its lease ended; see its status"
 TICK = 0.05  # seconds between checks of the time and of a stop
 
 
@@ -232,7 +234,7 @@ class Worker:
             self._lose(lease, now, "extend_for has passed")
 
     def _lose(self, lease: _Lease, now: float, why: object) -> None:
-        log.warning("%s: the lease is lost, so the job is cancelled: %s", lease, why)
+        log.warning("%s: the lease is lost, so the handler is cancelled: %s", lease, why)
         self._abandon(lease, now, None)
 
     def _cancel(self, lease: _Lease, now: float) -> None:
@@ -382,7 +384,7 @@ class Worker:
         elif lease in self._running:
             if error.retriable and now < lease.renewed_at + lease.visibility:
                 return False
-            self._lose(lease, now, error)
+            self._lose(lease, now, LEASE_ENDED if error.code == "LEASE_LOST" else error)
         return True
 
     def _settled(self, entry: _Entry, error: MillraceError | None, now: float) -> bool:
@@ -400,6 +402,11 @@ class Worker:
             late = self._drain_over(now) or now > lease.renewed_at + lease.visibility
             if error.retriable and not (late and entry.tries >= SETTLE_TRIES):
                 return False
-            log.warning("%s: %s is not confirmed; if no try took effect, the job runs again: %s", lease, action, error)
+            if error.code != "LEASE_LOST":
+                log.warning("%s: %s is not confirmed, so the job may run again: %s", lease, action, error)
+            elif entry.tries > 1:
+                log.warning("%s: %s is refused; unless an earlier try took effect, %s", lease, action, LEASE_ENDED)
+            else:
+                log.warning("%s: %s is refused: %s", lease, action, LEASE_ENDED)
         self._unsettled -= 1
         return True

@@ -62,6 +62,21 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
         for handler in "awaited", "plain":
             self.assertEqual(self.run_program(program.replace("HANDLER", handler)), 7, handler)
 
+    def test_log_of_a_cancelled_job(self) -> None:
+        def handler(job: Job) -> None:
+            self.client.cancel(self.topic, "q", self.job)
+            job.cancelled.wait(60)
+            self.stop.set()
+
+        self.client.ensure_queue(self.topic, "q", visibility=3)
+        logging.disable(logging.NOTSET)
+        with self.assertLogs("millrace", "WARNING") as logs:
+            self.client.work(self.topic, "q", handler, stop=self.stop, concurrency=1)
+        text = "\n".join(logs.output)
+        self.assertIn("the handler is cancelled: the job was cancelled, purged or expired", text)
+        self.assertRegex(text, "ack is refused.* the job was cancelled, purged or expired")
+        self.assertNotIn("again", text)
+
     def test_reasons(self) -> None:
         def handler(job: Job) -> object:
             match job.text():

@@ -7,7 +7,7 @@ import { Dead, MillraceError, Release, RetryIn, Snooze } from './errors.js';
 import { chosenReason, describe } from './failure.js';
 import type { Logger } from './http.js';
 import { decodeMessage, type Job, TIMEOUT_HEADER, toBytes, utf8 } from './message.js';
-import type { Delivery, Holder, Settlement, Settler } from './settler.js';
+import { type Delivery, type Holder, LEASE_ENDED, type Settlement, type Settler } from './settler.js';
 import { MAX_TIMER_MS } from './time.js';
 
 /** What the leases of a worker share. */
@@ -107,6 +107,8 @@ export class Lease implements Holder {
     } else if (error.retriable) {
       this.warn('cannot extend the lease', error);
       this.#lose();
+    } else if (error.code === 'LEASE_LOST') {
+      this.#lose(new MillraceError(error.code, LEASE_ENDED, error.status, { cause: error }));
     } else {
       this.#lose(error);
     }
@@ -133,7 +135,7 @@ export class Lease implements Holder {
 
   #lose(error = new MillraceError('LEASE_LOST', 'the lease expired', 409)): void {
     this.held = false;
-    this.warn('the lease is lost, so the job is cancelled', error);
+    this.warn('the lease is lost, so the handler is cancelled', error);
     this.#cancel(error);
   }
 

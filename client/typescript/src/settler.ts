@@ -42,6 +42,9 @@ interface Item {
   failures: number;
 }
 
+/** The broker answers LEASE_LOST alike in all these cases. */
+export const LEASE_ENDED = 'the job was cancelled, purged or expired, or its lease ended; see its status';
+
 const MAX_REQUESTS = 4;
 /** With results or reasons of 1 KiB, this stays below the usual limit of proxies. */
 const MAX_ITEMS = 500;
@@ -143,7 +146,11 @@ export class Settler {
     }
     const late = this.hurried || performance.now() > holder.ends;
     if (error.retriable && (!late || item.failures + 1 < SETTLE_TRIES)) return false;
-    holder.warn(`${action} is not confirmed; if no try took effect, the job runs again`, error);
+    if (error.code === 'LEASE_LOST') {
+      holder.warn(`${action} is refused`, item.failures > 0 ? `unless an earlier try took effect, ${LEASE_ENDED}` : LEASE_ENDED);
+    } else {
+      holder.warn(`${action} is not confirmed, so the job may run again`, error);
+    }
     return true;
   }
 

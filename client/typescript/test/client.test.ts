@@ -262,3 +262,17 @@ await test('the hook surrounds publishes and jobs', async () => {
   await worker;
   assert.deepEqual(statuses.map(s => /call next|undefined|saw.*acme/.exec(s.error ?? '')?.[0]), ['call next', 'undefined', 'saw Error: acme', 'saw Error: acme']);
 });
+
+await test('a cancelled job is reported in plain words', async () => {
+  await client.ensureQueue('told', 'q', { visibility: '3s' });
+  const published = await client.publish('told', 'a');
+  const stop = new AbortController();
+  let reason: unknown;
+  await client.work('told', 'q', async ({ signal }) => {
+    await Promise.all([once(signal, 'abort'), client.cancel('told', 'q', published)]);
+    reason = signal.reason;
+    stop.abort();
+  }, { signal: stop.signal });
+  assert.match(String(reason), /LEASE_LOST: the job was cancelled, purged or expired/);
+  assert.match(warnings.filter(line => line.includes('told/')).join(), /ack is refused.* the job was cancelled, purged or expired/);
+});
