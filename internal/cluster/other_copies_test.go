@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -100,4 +101,24 @@ func TestReplicaIsKeptIfTheOthersHaveDamageThatNothingHasRead(t *testing.T) {
 		require.True(t, bad[2].Load(), "the only intact copy was set aside")
 		require.Contains(t, problemsOf(c.Nodes[2]), "cannot be rebuilt now")
 	}, clustertest.Options{Fault: bad.fault})
+}
+
+// A letter that the search does not find is written again.
+func TestSearchForLettersDoesNotSkipATruncatedFile(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		storeOrders(t, c)
+		testenv.Sleep(3 * time.Second) // until the frames have left the write buffers
+		leader := c.Nodes[0]
+		topic, err := leader.Broker.Topic("orders")
+		require.NoError(t, err)
+		p, err := topic.Partition(0)
+		require.NoError(t, err)
+		f, err := leader.Disk.OpenWrite(filesEnding(leader.Disk, replicaDir(c, "orders"), ".wal")[0])
+		require.NoError(t, err)
+		require.NoError(t, f.Truncate(10))
+		require.NoError(t, f.Close())
+
+		_, err = partition.Core(p).FindLetters(t.Context(), &partition.LetterQuery{Offsets: []uint64{0}})
+		require.ErrorContains(t, err, "file ends")
+	})
 }

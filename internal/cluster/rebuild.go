@@ -226,7 +226,7 @@ func (s *survey) spares(id meta.PartitionID, p *meta.Partition, node meta.NodeID
 			"discard it with millrace jobs purge or millrace delay cancel; the leader's log names it. For other waits, see millrace cluster recover", state)
 	case voters > 0:
 		return fmt.Errorf("%s, and no copy is given up without a healthy majority: "+
-			"rebuild one of them with millrace cluster move, naming its node in both --from and --to", state)
+			"check the others with millrace cluster verify, then rebuild one with millrace cluster move, naming its node in both --from and --to", state)
 	}
 	return fmt.Errorf("%s, so there is no quorum to rebuild from: see millrace cluster recover", state)
 }

@@ -312,11 +312,7 @@ func (p *Partition) FindLetters(ctx context.Context, q *LetterQuery) (found []ui
 	for _, offset := range q.Offsets {
 		wanted[offset] = true
 	}
-	handOver := func(err error) bool {
-		damage, ok := errors.AsType[*storage.CorruptError](err)
-		return ok && damage.From < damage.To && p.handOverUnlessLost(damage.From, err)
-	}
-	err = scanRecords(log, q.From, end, handOver, func(r *protocol.Record) {
+	err = scanRecords(log, q.From, end, p.handOverUnlessLost, func(r *protocol.Record) {
 		if offset, mine := q.Source.Offset(r.Headers); mine && wanted[offset] && !p.predates(q, offset, r) {
 			found, wanted[offset] = append(found, offset), false
 		}
@@ -421,17 +417,22 @@ func ScanRecords(ctx context.Context, log *storage.Log, offset uint64, f func(*p
 	if err := log.Sync(ctx); err != nil {
 		return err
 	}
-	return scanRecords(log, offset, written.Offset, func(error) bool { return false }, f)
+	return scanRecords(log, offset, written.Offset, func(uint64, error) bool { return false }, f)
 }
 
-// scanRecords calls f for the records in [offset, end), which are visible. It skips damage unless stopAt says otherwise.
-func scanRecords(log *storage.Log, offset, end uint64, stopAt func(error) bool, f func(*protocol.Record)) error {
+// scanRecords calls f for the records in [offset, end), which are visible. It skips each damaged offset unless stopAt
+// says otherwise.
+func scanRecords(log *storage.Log, offset, end uint64, stopAt func(uint64, error) bool, f func(*protocol.Record)) error {
 	r := log.FrameReader()
 	defer r.Close()
 	for offset = max(offset, log.Start()); offset < end; {
 		frame, err := r.Offset(offset)
-		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok && !stopAt(err) {
-			offset = max(corrupt.To, offset+1)
+		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
+			for next := min(max(corrupt.To, offset+1), end); offset < next; offset++ {
+				if stopAt(offset, err) {
+					return err
+				}
+			}
 			continue
 		}
 		if gap, ok := errors.AsType[*storage.GapError](err); ok {
