@@ -228,6 +228,10 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.call(200, "POST"+jobs+"/ack", fmt.Sprintf(`{"receipts":[%q],"result":"sent"}`, lease()))
 	require.Equal(t, "sent", c.call(200, "GET"+jobs+"/job?offset=0&wait=1m")["result"])
 	c.call(404, "GET"+jobs+"/job?id=missing")
+	c.call(200, "POST /v1/topics/jobs/publish", `{"text":"unwanted"}`)
+	c.call(200, "POST /v1/topics/jobs/publish", `{"text":"unwanted"}`)
+	require.Equal(t, "cancelled", c.call(200, "POST"+jobs+"/job/cancel", `{"offset":1}`)["state"])
+	c.call(200, "POST"+jobs+"/messages/cancel", `{"messages":["jobs/0@2"]}`)
 
 	lines := `{"value":{"n":1},"id":"a","priority":"high","ttl":"1h","headers":{"h":"v"}}` + "\n" + `{"value":"v","partition":0}` + "\n" + `{"value":"v","delay":"1h"}`
 	c.checkLines("BatchMessage", lines)
