@@ -105,7 +105,8 @@ func runExampleShard(t *testing.T, form string, shard int) {
 // requireCompletion sees that a shell is told the names of topics of a broker that asks who its clients are, by the
 // flags that stand on the line that is typed.
 func requireCompletion(t *testing.T, program, addr, secret string) {
-	login := []string{"-a", addr, "--user=root", "--password-file", secret}
+	// Without --timeout, the result would depend on how fast this machine hashes the password.
+	login := []string{"-a", addr, "--user=root", "--password-file", secret, "--timeout=10s"}
 	out, err := exec.Command(program, append([]string{"topics", "create", "orders.typed"}, login...)...).CombinedOutput()
 	require.NoError(t, err, string(out))
 	complete := func(login ...string) string {

@@ -8,6 +8,7 @@ import (
 	"flag"
 	"io"
 	"iter"
+	"slices"
 	"strings"
 	"time"
 
@@ -37,7 +38,7 @@ var Completion = cli.Command{
 	},
 }
 
-// namesPatience is the timeout for fetching names from a broker.
+// namesPatience is the timeout for fetching names from a broker, unless the typed line has a longer --timeout.
 const namesPatience = 300 * time.Millisecond
 
 // namesMost is the maximum number of completions.
@@ -75,15 +76,19 @@ func names(ctx context.Context, c *cli.Call, kind string, given []string) (list 
 	case "SHELL":
 		return cli.Shells
 	case "TOPIC", "GROUP", "QUEUE":
-		return asked(ctx, c.Typed(c.Args), kind, given)
+		typed, patience := c.Typed(c.Args), namesPatience
+		if slices.ContainsFunc(c.Args, func(word string) bool { return strings.HasPrefix(word, "--timeout") }) {
+			patience = max(patience, typed.Timeout)
+		}
+		ctx, cancel := context.WithTimeout(ctx, patience)
+		defer cancel()
+		return asked(ctx, typed, kind, given)
 	}
 	return nil
 }
 
 // asked fetches names from the broker. It returns nil if that is unreachable.
 func asked(ctx context.Context, c *cli.Call, kind string, given []string) []string {
-	ctx, cancel := context.WithTimeout(ctx, namesPatience)
-	defer cancel()
 	login, err := c.Login()
 	if err != nil {
 		return nil
