@@ -89,11 +89,14 @@ quick: ## Vet and test the packages that differ from BASE (default: the upstream
 
 # Left out: state machines, codecs and source checks, which run on one goroutine.
 SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|base/parse)$$
+# Left to make soak, because of their cost: simulations, offline tools, and tests that watch a cluster for many minutes.
+RACE_SLOW_PACKAGES := /broker/(simtest|faultnet)$$|/testenv/slowdisk$$|/cmd/millrace/(replay|internal/repair)$$|/bench$$
+RACE_SLOW_TESTS    := ^Test(ActivityIsTheSame|ActivityDiagnoses|OverviewDoesNotCount|OverviewAndActivityCost|SlowRestore|LargeTopicIsOnEvery)
 
 # With the race detector, the largest packages need five minutes of CPU time, and each gets half a core.
 race: TIMEOUT := 30m
 race: ## Run the virtual-time tests under the race detector (needs a C compiler)
-	CGO_ENABLED=1 $(GOTEST) -race -short $$($(GO) list ./... | grep -v -E '$(SERIAL)')
+	CGO_ENABLED=1 $(GOTEST) -race -short -skip '$(RACE_SLOW_TESTS)' $$($(GO) list ./... | grep -v -E '$(SERIAL)|$(RACE_SLOW_PACKAGES)')
 	cd gateway && CGO_ENABLED=1 $(GOTEST) -race -short ./...
 
 compat: ## Check APIs, stored data, clients and upgrades against every release (needs the git history)
