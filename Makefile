@@ -91,7 +91,7 @@ quick: ## Vet and test the packages that differ from BASE (default: the upstream
 SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|base/parse)$$
 # Left to make soak, because of their cost: simulations, offline tools, and tests that watch a cluster for many minutes.
 RACE_SLOW_PACKAGES := /broker/(simtest|faultnet)$$|/testenv/slowdisk$$|/cmd/millrace/(replay|internal/repair)$$|/bench$$
-RACE_SLOW_TESTS    := ^Test(ActivityIsTheSame|ActivityDiagnoses|OverviewDoesNotCount|OverviewAndActivityCost|SlowRestore|LargeTopicIsOnEvery)
+RACE_SLOW_TESTS    := ^Test(IncidentsAreDiagnosed|ActivityIsTheSame|ActivityDiagnoses|OverviewDoesNotCount|OverviewAndActivityCost|SlowRestore|LargeTopicIsOnEvery)
 
 # With the race detector, the largest packages need five minutes of CPU time, and each gets half a core.
 race: TIMEOUT := 30m
