@@ -150,6 +150,7 @@ func start(peer *wire.Peer, cfg *Config, w window, cancelled func()) *consumer {
 		wake: make(chan struct{}, 1), done: make(chan struct{}), backoff: peer.NewBackoff(), cancelled: cancelled,
 	}
 	c.changed.L = &c.mu
+	c.pool.pickAgain = c.pickAgain
 	c.progress = c.now()
 	c.life, c.end = context.WithCancel(peer.Life)
 	go c.run()
