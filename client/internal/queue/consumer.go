@@ -95,6 +95,9 @@ type consumer struct {
 	leaderTimer  *time.Timer // ends the connection if those responses do not arrive
 	closed       bool        // settles are refused
 	err          error       // the error that ended the consumer
+
+	// Constant. A direct reference to pickAgain would make credits recursive, and move its callers' scratch to the heap.
+	pickAgainFunc func()
 }
 
 // queuePart is one partition of a consumer.
@@ -150,7 +153,7 @@ func start(peer *wire.Peer, cfg *Config, w window, cancelled func()) *consumer {
 		wake: make(chan struct{}, 1), done: make(chan struct{}), backoff: peer.NewBackoff(), cancelled: cancelled,
 	}
 	c.changed.L = &c.mu
-	c.pool.pickAgain = c.pickAgain
+	c.pickAgainFunc = c.pickAgain
 	c.progress = c.now()
 	c.life, c.end = context.WithCancel(peer.Life)
 	go c.run()

@@ -24,7 +24,7 @@ func (c *consumer) pickFairly(lane protocol.Lane) (*queuePart, int) {
 	}
 	if c.parts[i].asking && !o.waitsInTurn {
 		o.waitsInTurn = true
-		time.AfterFunc(turnPatience, o.pickAgain)
+		time.AfterFunc(turnPatience, c.pickAgainFunc)
 	}
 	return c.parts[i], most
 }

@@ -45,9 +45,6 @@ type pool struct {
 	next   [protocol.Lanes]int // per lane, the partition to try first
 	lanes  lanes.Scheduler
 	rounds lanes.Rounds
-
-	// consumer.pickAgain. A direct reference would make credits recursive, and move its callers' scratch to the heap.
-	pickAgain func()
 }
 
 // poolPart is the pool's state for one partition on the current connection.
