@@ -54,7 +54,7 @@ func (x *exchange) authenticate(body []byte) error {
 		time.Sleep(guessPause) // also if the client disconnects
 		return err
 	}
-	if !x.signature.presigned { // whoever has the URL need not know the secret
+	if !x.signature.presigned { // the holder of the URL need not know the secret
 		x.peer.proven = x.key
 	}
 	return nil

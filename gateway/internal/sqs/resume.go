@@ -58,7 +58,7 @@ func (t task) checkRepeat(r *client.Record) error {
 		r.Topic, r.Partition, r.Offset)
 }
 
-// proof shows that key started the task. Without it, whoever may write the queue's labels could use the rights of any key.
+// proof shows that key started the task. Without it, a user who may write the queue's labels could use the rights of any key.
 func (t task) proof(key *accessKey) []byte {
 	return mac([]byte(key.secret+" "+key.token), fmt.Sprintf("move %q %q %q %d %d", t.id, t.source, t.DestinationArn, t.Rate, t.Resume.Newest))
 }
