@@ -120,7 +120,8 @@ func redrive(c *client.Client, p *client.Producer) {
 	next(senders, func(d *client.Delivery) error { return d.Dead(ctx, "bounced") })
 	for moved := uint64(0); moved == 0; time.Sleep(10 * time.Millisecond) { // the letter is written in the background
 		stats, err := c.Redrive(ctx, "mail.dlq", client.RedriveOptions{OnlyFailed: true})
-		if !errors.Is(err, protocol.UnknownTopic) {
+		// The broker creates the topic first, and then its subscription.
+		if !errors.Is(err, protocol.UnknownTopic) && !errors.Is(err, protocol.UnknownSubscription) {
 			check(err)
 		}
 		moved = stats.Redriven
