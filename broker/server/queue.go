@@ -63,13 +63,13 @@ func (q *queueDelivery) contiguousEnd() uint64 {
 }
 
 // countWithin counts the unsent grants, and their messages, for a run that ends at offset end. It stops at a grant that
-// is out of offset order. The last grant may be covered only in part.
-func (q *queueDelivery) countWithin(end uint64) (n int, messages uint64) {
+// is out of offset order or follows more than maxGap other messages. The last grant may be covered only in part.
+func (q *queueDelivery) countWithin(end, maxGap uint64) (n int, messages uint64) {
 	list := q.unsent()
 	at := list[0].Base
 	for i := range list[:min(len(list), maxTable)] {
 		g := &list[i]
-		if g.Base < at || g.Base >= end {
+		if g.Base < at || g.Base >= end || g.Base-at > maxGap {
 			break
 		}
 		at = min(g.End(), end)

@@ -2,6 +2,7 @@ package server
 
 import (
 	"fmt"
+	"math"
 	"strconv"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -11,6 +12,10 @@ import (
 
 // smallFrame is the size in bytes up to which a frame is sent whole, however few of its messages are granted.
 const smallFrame = 4 << 10
+
+// maxSliceGap is the estimated distance in bytes beyond which two slices of a frame go into separate runs. A run reads
+// and verifies everything between its slices.
+const maxSliceGap = 16 << 10
 
 // queueRun describes the next run of a queue subscription: either frames whose messages are all granted, or one frame
 // that is granted in part.
@@ -55,7 +60,7 @@ func (s *subscription) nextRun(r *queueRun) error {
 		return s.wholeFrames(r, at, stop)
 	}
 	*r = queueRun{section: section, base: at.Offset, end: cursor.Offset}
-	if r.grants, r.messages = s.queue.countWithin(r.end); r.grants == 0 {
+	if r.grants, r.messages = s.queue.countWithin(r.end, math.MaxUint64); r.grants == 0 {
 		section.Release()
 		return fmt.Errorf("server: found the frame of offsets [%d, %d) when seeking offset %d", r.base, r.end, base)
 	}
@@ -74,6 +79,9 @@ func (s *subscription) nextRun(r *queueRun) error {
 			Detail: fmt.Sprintf("the batch at offset %d is compressed and too large to be decompressed for this client; upgrade the client", r.base)}
 	}
 	r.slice = r.decompress || fits && r.size > smallFrame && (r.size <= maxSliced || plain > 0) && 2*r.messages < r.end-r.base
+	if r.slice {
+		r.grants, r.messages = s.queue.countWithin(r.end, maxSliceGap*(r.end-r.base)/uint64(r.size))
+	}
 	return nil
 }
 
@@ -109,7 +117,7 @@ func (s *subscription) wholeFrames(r *queueRun, at storage.Cursor, stop uint64) 
 		section.Size = min(section.Size, pos-section.Pos())
 	}
 	*r = queueRun{section: section, base: at.Offset, end: cursor.Offset}
-	r.grants, r.messages = s.queue.countWithin(r.end)
+	r.grants, r.messages = s.queue.countWithin(r.end, math.MaxUint64)
 	return nil
 }
 
