@@ -18,6 +18,8 @@ const (
 	repeatShare = 0.05 // failed and tried again
 	// A job is overdue once it has run this many times as long as the slowest that was acked.
 	overdueFactor = 3
+	// lostLease is Job.Error after queue.ReasonLost, which every job of a crashed worker gets.
+	lostLease = `"lease lost"`
 )
 
 // finding is one way in which jobs miss the direct path from publish to ack. The zero value is none.

@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/queue"
 )
 
 func TestFindingsSurviveTheSumOfPartitionsAndHideTextFromNonReaders(t *testing.T) {
@@ -29,4 +31,11 @@ func TestFindingsSurviveTheSumOfPartitionsAndHideTextFromNonReaders(t *testing.T
 		require.Contains(t, got.Diagnosis, test.sentence)
 		require.Equal(t, test.state, got.State, got.Diagnosis)
 	}
+}
+
+func TestLostLeaseIsNotBlamedOnTheJobAlone(t *testing.T) {
+	var e evidence
+	e.Readable = true
+	require.Contains(t, e.failures(&Job{Failures: 3, Error: Quote(queue.ReasonLost)}), "another job")
+	require.NotContains(t, e.failures(&Job{Failures: 3, Error: Quote("timeout")}), "another job")
 }

@@ -187,6 +187,9 @@ func (e *evidence) failures(j *Job) string {
 	text := "has failed " + count(uint64(j.Failures), "time")
 	if e.Readable && j.Error != "" {
 		text += ", last with " + j.Error
+		if j.Error == lostLease {
+			text += " (its worker stopped or hung, possibly because of another job)"
+		}
 	}
 	return text
 }
