@@ -62,7 +62,7 @@ type topicCatalog interface {
 	// These are called within change. A member returns copies from the metadata.
 	subscription(t *Topic, name string) *subscription // nil if there is none
 	subscriptions(t *Topic) iter.Seq[*subscription]
-	createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec) error
+	createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec, at startOffsets) error
 	alterSubscription(ctx context.Context, t *Topic, s *subscription, full protocol.SubscriptionSpec) error
 	pauseSubscription(ctx context.Context, t *Topic, s *subscription, paused bool) error
 	dropSubscription(ctx context.Context, t *Topic, s *subscription) error

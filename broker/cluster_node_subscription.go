@@ -129,15 +129,15 @@ func (m *clusterNode) subscriptions(t *Topic) iter.Seq[*subscription] {
 }
 
 // createSubscription resolves the start at each leader, commits the subscription and has the leaders append it.
-func (m *clusterNode) createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec) error {
+func (m *clusterNode) createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec, at startOffsets) error {
 	c := meta.CreateSubscription{Topic: t.id, Created: uint64(m.Now()), Spec: full}
-	if full.From.Kind != protocol.PositionStart {
-		replies, err := m.callAll(ctx, t, &leaderRequest{Op: opResolve, Position: full.From})
+	if from := at.position(&full); from.Kind != protocol.PositionStart {
+		replies, err := m.callAll(ctx, t, &leaderRequest{Op: opResolve, Position: from})
 		if err != nil {
 			return err
 		}
-		for _, r := range replies {
-			c.Starts = append(c.Starts, r.Offset)
+		for n, r := range replies {
+			c.Starts = append(c.Starts, at.limit(n, r.Offset))
 		}
 	}
 	if err := m.propose(ctx, t.name, meta.Command{CreateSubscription: &c}); err != nil {

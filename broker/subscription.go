@@ -220,11 +220,11 @@ func (t *Topic) createSubscription(ctx context.Context, spec *protocol.Subscript
 	if err != nil {
 		return err
 	}
-	return t.broker.catalog.createSubscription(ctx, t, full)
+	return t.broker.catalog.createSubscription(ctx, t, full, nil)
 }
 
 // createSubscription writes the subscription into every partition. Those that are not served get it when they are.
-func (b standalone) createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec) (err error) {
+func (b standalone) createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec, at startOffsets) (err error) {
 	if n := len(t.subs.byName); n >= meta.MaxSubscriptions {
 		return &protocol.Error{Code: protocol.Quota, Detail: "subscriptions of topic " + t.name, Actual: uint64(n) + 1, Limit: meta.MaxSubscriptions, Setting: "subscriptions"}
 	}
@@ -238,13 +238,15 @@ func (b standalone) createSubscription(ctx context.Context, t *Topic, full proto
 	}
 	s.used.Store(b.Steady())
 	starts := make(map[*Partition]uint64)
-	for _, p := range t.Partitions() { // all positions before any record
+	for n, p := range t.Partitions() { // all positions before any record
 		if err := p.Unavailable(); err != nil {
 			continue
 		}
-		if starts[p], err = p.Resolve(full.From); err != nil {
+		resolved, err := p.Resolve(at.position(&full))
+		if err != nil {
 			return err
 		}
+		starts[p] = max(at.limit(n, resolved), min(p.Start(), resolved))
 	}
 	if len(starts) == 0 {
 		return t.Partitions()[0].Unavailable()

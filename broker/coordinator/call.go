@@ -14,14 +14,14 @@ import (
 // the right on the group. allow returns an error for a topic that the user may not read or, for GROUP_INSPECT, describe;
 // it is called on the caller's goroutine.
 func (s *Groups) Call(ctx context.Context, op protocol.Opcode, user, name string, request []byte, allow func(topic string) error) ([]byte, error) {
-	if err := protocol.ValidGroup(name); err != nil {
-		return nil, err
-	}
 	var q groupcall.Request
 	if err := json.Unmarshal(request, &q); err != nil {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s: %v", op, err)}
 	}
-	if (q.Verb == groupcall.Describe) != (op == protocol.OpGroupInspect) { // the opcode decides the right
+	if err := protocol.ValidGroup(name); err != nil && q.Verb != groupcall.ShareList {
+		return nil, err
+	}
+	if q.Verb.Inspects() != (op == protocol.OpGroupInspect) { // the opcode decides the right
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s does not take the verb %.20q", op, q.Verb)}
 	}
 	if n := len(q.Offsets); n > groupcall.MaxOffsets {
@@ -29,7 +29,7 @@ func (s *Groups) Call(ctx context.Context, op protocol.Opcode, user, name string
 	}
 	q.SetUser(user)
 	r, err := s.execute(ctx, name, &q, allow)
-	if r.Outcome == groupcall.Full {
+	if r.Outcome == groupcall.Full && q.Sharing == nil {
 		s.noteLimit(name, errClassicFull)
 	}
 	if err != nil {
@@ -40,6 +40,9 @@ func (s *Groups) Call(ctx context.Context, op protocol.Opcode, user, name string
 }
 
 func (s *Groups) execute(ctx context.Context, name string, q *groupcall.Request, allow func(string) error) (r groupcall.Reply, err error) {
+	if q.Sharing != nil {
+		return s.executeShare(ctx, name, q)
+	}
 	if q.Caller != (groupcall.Caller{}) {
 		if err := s.confirmCoordinator(ctx); err != nil {
 			return r, err

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/fairshare"
 	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/broker/sharegroup"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -48,6 +49,7 @@ type Groups struct {
 	leaders *leaders // nil = standalone: every partition is here
 	rosters seam.RosterStore
 	expiry  expiry
+	shares  *sharegroup.Groups
 
 	classicMembers, classicBytes fairshare.Usage // the sums of classic.Usage
 	founded                      fairshare.Usage // coordinators, by their founder
@@ -93,6 +95,7 @@ func newGroups(b *broker.Broker, log *slog.Logger) *Groups {
 	}
 	s := &Groups{broker: b, log: log, config: group.DefaultConfig(), wake: make(chan struct{}, 1), byName: make(map[string]*coordinator)}
 	s.life, s.stop = context.WithCancel(context.Background())
+	s.shares = sharegroup.New(b, s.isConsumerGroup)
 	b.OnTopics(s.touch)
 	return s
 }

@@ -4,6 +4,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/broker/sharegroup"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -107,6 +108,7 @@ func (c *conn) continueCall(r *request, part *txn.Part) (*txn.Part, error) {
 	}
 	ctx, done := c.waitContext(r)
 	defer done()
+	ctx = sharegroup.WithGate(ctx, c.gate)
 	op := r.opcode
 	reply, err := c.server.groups.Call(ctx, op, c.user(), p.group, p.request, func(topic string) error { return c.allowTopic(op, topic) })
 	if err != nil {

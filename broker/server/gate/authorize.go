@@ -49,6 +49,9 @@ func (g *Gate) Authorize(r *Request) error {
 	if r.Opcode == protocol.OpTopicDescribe && r.Flags&protocol.DescribeIdentity != 0 || (r.Opcode == protocol.OpRoutes || r.Opcode == protocol.OpTopicReplicas) && len(r.Key) > 0 {
 		scope = operation.OpenTopic
 	}
+	if r.Opcode == protocol.OpGroupInspect && len(r.Key) == 0 { // a list, which the coordinator filters
+		scope = operation.AnyGroup
+	}
 	if scope == operation.Group || scope == operation.AnyGroup {
 		on = access.ResourceGroup
 	}

@@ -43,6 +43,9 @@ const (
 	LevelJobControl  Level = 4 // the queue settings fair, key_in_flight, latest, quiet and retain, and MESSAGE_CANCEL
 )
 
+// LevelShareGroups allows Kafka's share groups and group configs. They need no new command.
+const LevelShareGroups Level = 4
+
 // LevelAtomicRedrives allows frames for one subscription in a transaction. An older target would store them again.
 const LevelAtomicRedrives Level = 4
 

@@ -1,11 +1,15 @@
 package service
 
 import (
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 var _ = serve(protocol.OpSubscriptionLabel, func(c *call, m *labels.Change) (Reply, error) {
+	if c.key == groupcall.ConfigTopic { // the coordinator acts on these labels without checking rights again
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "only the broker sets labels in topic " + c.key, Hint: "change group configs with a Kafka admin client"}
+	}
 	return nil, Interrupted(c.ctx, c.Broker.LabelSubscription(c.ctx, c.key, m.Name, m.Remove, m.Set))
 })
 

@@ -45,6 +45,8 @@ type Request struct {
 	Joining *Joining         `json:"joining,omitempty"`
 	Shares  map[uint64]Share `json:"shares,omitempty"` // of the leader's Sync, by member
 	Offsets []Offset         `json:"offsets,omitempty"`
+
+	Sharing *ShareRequest `json:"sharing,omitempty"`
 }
 
 // SetUser notes who sent the request, also in the parts that a group keeps.
@@ -143,6 +145,8 @@ type Reply struct {
 	Members    []Member `json:"members,omitempty"`    // for the leader, and of Describe
 	Assignment []byte   `json:"assignment,omitempty"` // of Sync
 	Offsets    []Offset `json:"offsets,omitempty"`    // in the order of the request
+
+	Sharing ShareReply `json:"sharing,omitzero"`
 }
 
 // Member describes a member. A native one has only ID, Host and Topics.

@@ -1,0 +1,29 @@
+package coordinator
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+)
+
+// executeShare executes a request about share groups.
+func (s *Groups) executeShare(ctx context.Context, name string, q *groupcall.Request) (groupcall.Reply, error) {
+	if err := s.confirmCoordinator(ctx); err != nil {
+		return groupcall.Reply{}, err
+	}
+	if !s.coordinates() {
+		return groupcall.Reply{}, errNotCoordinator
+	}
+	return s.shares.Serve(ctx, name, q)
+}
+
+// isConsumerGroup reports whether a consumer group has members or offsets.
+func (s *Groups) isConsumerGroup(name string) bool {
+	members := 0
+	if g := s.lockExisting(name); g != nil {
+		members = g.machine.Members() + g.classic.Status().Members
+		g.unlock()
+	}
+	topics, _ := s.topicsToDescribe(name, nil) // an unrelated partition without a leader must not block a new share group
+	return members > 0 || len(topics) > 0
+}

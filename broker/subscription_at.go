@@ -1,0 +1,45 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// startOffsets has the first offset of a new subscription in each partition. If it is nil, the spec's position applies.
+type startOffsets []uint64
+
+// position returns what each partition must resolve for limit.
+func (o startOffsets) position(spec *protocol.SubscriptionSpec) protocol.Position {
+	if o == nil {
+		return spec.From
+	}
+	return protocol.End
+}
+
+// limit returns a partition's first offset. That is never beyond its end, where it would skip future messages.
+func (o startOffsets) limit(partition int, resolved uint64) uint64 {
+	switch {
+	case o == nil:
+		return resolved
+	case partition >= len(o):
+		return 0
+	}
+	return min(o[partition], resolved)
+}
+
+// CreateSubscriptionAt implements seam.Internals.
+func (b internals) CreateSubscriptionAt(ctx context.Context, topic string, spec protocol.SubscriptionSpec, starts []uint64) error {
+	t, err := b.Topic(topic)
+	if err != nil {
+		return err
+	}
+	spec.From, spec.Settings = protocol.Start, spec.Settings.WithPaused(false) // a partition that misses the record skips nothing
+	return b.catalog.edit(t, func() error {
+		if b.catalog.subscription(t, spec.Name) != nil {
+			return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %s of topic %s", spec.Name, topic)}
+		}
+		return b.catalog.createSubscription(ctx, t, spec, starts)
+	}, nil)
+}

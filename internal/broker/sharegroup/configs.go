@@ -1,0 +1,144 @@
+package sharegroup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// maxConfigBytes bounds the names and values of a group's configs, so that a few groups cannot fill the table.
+const maxConfigBytes = 1 << 10
+
+func (s *Groups) lock(ctx context.Context) error {
+	select {
+	case s.writing <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (s *Groups) unlock() { <-s.writing }
+
+func (s *Groups) hasConfigTopic() bool {
+	return seam.Of(s.broker).LocalTopic(groupcall.ConfigTopic).ID != 0
+}
+
+// load returns a copy of what is stored for a group: its configs, and resetLabel.
+func (s *Groups) load(name string) (labels.Set, error) {
+	if !s.hasConfigTopic() {
+		return nil, nil
+	}
+	set, err := s.labelsOf(groupcall.ConfigTopic, name)
+	if errors.Is(err, protocol.UnknownSubscription) {
+		return nil, nil
+	}
+	return set, err
+}
+
+func (s *Groups) configs(name string) (labels.Set, error) {
+	set, err := s.load(name)
+	delete(set, resetLabel)
+	return set, err
+}
+
+func sessionOf(configs labels.Set) time.Duration {
+	millis, err := strconv.Atoi(configs[groupcall.ShareSessionConfig])
+	if err != nil {
+		return groupcall.DefaultShareSession
+	}
+	return time.Duration(min(max(millis, protocol.MinSession), protocol.MaxSession)) * time.Millisecond
+}
+
+// configure needs the right that also changes the settings of the group's queues.
+func (s *Groups) configure(ctx context.Context, c caller, name string, remove []string, set labels.Set) error {
+	if err := c.require(protocol.RightCreate, access.ResourceGroup, name); err != nil {
+		return err
+	}
+	if _, named := set[resetLabel]; named || slices.Contains(remove, resetLabel) {
+		return badRequest("%s is not a config", resetLabel)
+	}
+	if err := s.lock(ctx); err != nil {
+		return err
+	}
+	defer s.unlock()
+	if err := s.store(ctx, name, remove, set); err != nil {
+		return err
+	}
+	c.audit(name, fmt.Sprintf("set %q, removed %d configs", set, len(remove)))
+	return nil
+}
+
+// store removes labels of a group and sets others, durably and in one step. The lock is held.
+func (s *Groups) store(ctx context.Context, name string, remove []string, set labels.Set) error {
+	old, err := s.load(name)
+	if err != nil {
+		return err
+	}
+	next := labels.Set{}
+	maps.Copy(next, old)
+	for _, label := range remove {
+		delete(next, label)
+	}
+	maps.Copy(next, set)
+	if err := checkConfigs(next); err != nil {
+		return err
+	}
+	if len(next) == 0 {
+		return s.forget(ctx, name)
+	}
+	if len(old) == 0 {
+		if err := s.createEntry(ctx, name); err != nil {
+			return fmt.Errorf("storing the configs of a group: %w", err)
+		}
+	}
+	return s.broker.LabelSubscription(ctx, groupcall.ConfigTopic, name, remove, set)
+}
+
+func checkConfigs(set labels.Set) error {
+	var size uint64
+	for name, value := range set {
+		if name != resetLabel {
+			size += uint64(len(name) + len(value))
+		}
+	}
+	if size > maxConfigBytes {
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "bytes of a group's configs", Actual: size, Limit: maxConfigBytes, Setting: "labels"}
+	}
+	return set.Check()
+}
+
+// createEntry creates the subscription that holds a group's labels, unless it exists.
+func (s *Groups) createEntry(ctx context.Context, name string) error {
+	if !s.hasConfigTopic() {
+		if _, err := s.broker.Create(groupcall.ConfigTopic, protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}}); err != nil {
+			return err
+		}
+	}
+	spec := &protocol.SubscriptionSpec{Name: name, From: protocol.Start, DeadLetter: protocol.NoDeadLetter}
+	_, err := s.broker.CreateSubscription(ctx, groupcall.ConfigTopic, spec, 0)
+	if errors.Is(err, protocol.Exists) {
+		return nil
+	}
+	return err
+}
+
+// forget deletes that subscription, if it exists.
+func (s *Groups) forget(ctx context.Context, name string) error {
+	err := s.broker.DeleteSubscription(ctx, groupcall.ConfigTopic, name)
+	if errors.Is(err, protocol.UnknownSubscription) || errors.Is(err, broker.ErrUnknownTopic) {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,173 @@
+package sharegroup
+
+import (
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/fairshare"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+)
+
+const (
+	maxMembers     = 1000     // of a group
+	maxGroupBytes  = 8 << 20  // of a group's members, which one reply describes
+	maxMemberBytes = 64 << 20 // of the members of all groups
+
+	memberOverhead = 1 << 10 // bytes that count for a member besides its topics
+	topicOverhead  = 16      // bytes of a string's header
+)
+
+// members lists the members of all share groups. It decides nothing about deliveries, so it is not stored: members join
+// the next coordinator again. Expired members are dropped when their group is used, or when room is needed.
+type members struct {
+	mu     sync.Mutex
+	groups map[string]*group // none is empty
+	bytes  fairshare.Usage
+}
+
+type group struct {
+	epoch int32
+	bytes int
+	byID  map[string]*member
+}
+
+type member struct {
+	groupcall.ShareMember
+	user       string
+	known      int32  // the epoch of its last heartbeat, which it repeats if the response is lost
+	assignment uint64 // a hash of what it has under Epoch
+	expires    int64
+}
+
+func (m *member) size() int {
+	if m == nil {
+		return 0
+	}
+	n := memberOverhead
+	for _, topic := range m.Topics {
+		n += topicOverhead + len(topic)
+	}
+	return n
+}
+
+// live returns a group without its expired members. An unknown group is empty. mu is held.
+func (l *members) live(now int64, name string) *group {
+	g := l.groups[name]
+	if g == nil {
+		return &group{byID: map[string]*member{}}
+	}
+	for _, m := range g.byID {
+		if m.expires <= now {
+			l.drop(name, m)
+		}
+	}
+	return g
+}
+
+// sweep drops the expired members of all groups. mu is held.
+func (l *members) sweep(now int64) {
+	for name := range l.groups {
+		l.live(now, name)
+	}
+}
+
+// drop removes a member. mu is held.
+func (l *members) drop(name string, m *member) {
+	g := l.groups[name]
+	g.bytes -= m.size()
+	l.bytes.Add(m.user, -m.size())
+	delete(g.byID, m.ID)
+	if len(g.byID) == 0 {
+		delete(l.groups, name)
+	}
+}
+
+// beat adds, renews or removes a member, and returns its topics.
+func (l *members) beat(now int64, user, name string, in groupcall.ShareMember, session time.Duration) ([]string, groupcall.Outcome) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	g := l.live(now, name)
+	old := g.byID[in.ID]
+	next := &member{ShareMember: in, user: user, known: in.Epoch, expires: now + int64(session)}
+	switch {
+	case in.Epoch == groupcall.ShareJoinEpoch:
+	case old == nil:
+		return nil, groupcall.UnknownMember
+	case in.Epoch == groupcall.ShareLeaveEpoch:
+		l.drop(name, old)
+		return nil, groupcall.OK
+	case in.Epoch != old.Epoch && in.Epoch != old.known:
+		return nil, groupcall.OldGeneration
+	}
+	if old != nil {
+		next.user, next.Epoch, next.assignment = old.user, old.Epoch, old.assignment
+		next.Rack = cmp.Or(in.Rack, old.Rack)
+		if in.Topics == nil {
+			next.Topics = old.Topics
+		}
+	}
+	growth := next.size() - old.size()
+	if old == nil && len(g.byID) >= maxMembers || g.bytes+growth > maxGroupBytes || !l.hasRoom(now, next.user, growth) {
+		return nil, groupcall.Full
+	}
+	l.bytes.Add(next.user, growth)
+	g.bytes += growth
+	g.byID[in.ID] = next
+	l.groups[name] = g
+	return next.Topics, groupcall.OK
+}
+
+// hasRoom reports whether a user's members may grow. mu is held.
+func (l *members) hasRoom(now int64, user string, growth int) bool {
+	if growth <= 0 || growth <= l.bytes.Room(user, maxMemberBytes) {
+		return true
+	}
+	l.sweep(now)
+	return growth <= l.bytes.Room(user, maxMemberBytes)
+}
+
+// assign returns a member's epoch, which is new if the hash of its assignment has changed.
+func (l *members) assign(now int64, name, id string, assignment uint64) (int32, groupcall.Outcome) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	g := l.live(now, name)
+	m := g.byID[id]
+	if m == nil {
+		return 0, groupcall.UnknownMember
+	}
+	if m.Epoch == groupcall.ShareJoinEpoch || m.assignment != assignment {
+		g.epoch = g.epoch%math.MaxInt32 + 1
+		m.Epoch, m.assignment = g.epoch, assignment
+	}
+	return m.Epoch, groupcall.OK
+}
+
+// view returns a group's epoch, and its members by ID. Their topics must not be modified.
+func (l *members) view(now int64, name string) (epoch int32, list []groupcall.ShareMember) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	g := l.live(now, name)
+	for _, id := range slices.Sorted(maps.Keys(g.byID)) {
+		list = append(list, g.byID[id].ShareMember)
+	}
+	return g.epoch, list
+}
+
+// count returns the number of a group's members.
+func (l *members) count(now int64, name string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.live(now, name).byID)
+}
+
+// names returns the groups that have members.
+func (l *members) names(now int64) []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.sweep(now)
+	return slices.Collect(maps.Keys(l.groups))
+}

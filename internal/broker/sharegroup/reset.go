@@ -1,0 +1,136 @@
+package sharegroup
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// resetLabel holds a replacement while a group's queue is deleted and created again. After a crash between the two,
+// the next member would otherwise create the queue at the end of the topic, and skip the backlog.
+const resetLabel = "millrace.reset"
+
+// replacement describes the queue that a reset creates. It is stored as JSON.
+type replacement struct {
+	groupcall.QueueReset
+	Spec   protocol.SubscriptionSpec `json:"spec"`
+	Labels labels.Set                `json:"labels"`
+}
+
+// reset replaces the queue of a group without members. The new one has the same settings and labels.
+func (s *Groups) reset(ctx context.Context, c caller, name string, q groupcall.QueueReset) (groupcall.Outcome, error) {
+	err := cmp.Or(c.require(protocol.RightRead, access.ResourceTopic, q.Topic), c.require(protocol.RightDelete, access.ResourceGroup, name))
+	if err != nil {
+		return "", err
+	}
+	if err := s.lock(ctx); err != nil {
+		return "", err
+	}
+	defer s.unlock()
+	if err := s.resume(ctx, name); err != nil {
+		return "", err
+	}
+	next, err := s.prepare(ctx, name, q)
+	if err != nil {
+		return "", err
+	}
+	if s.members.count(s.broker.Steady(), name) > 0 { // one that joins later finds resetLabel, and waits for the lock
+		return groupcall.NotEmpty, s.resume(ctx, name)
+	}
+	if err := s.broker.DeleteSubscription(ctx, q.Topic, name); err != nil {
+		return "", err
+	}
+	c.audit(name, "topic "+q.Topic)
+	if err := s.create(ctx, next); err != nil { // unlike resume, it fails if a worker has just created the queue
+		return "", err
+	}
+	return groupcall.OK, s.resume(ctx, name)
+}
+
+// prepare stores the replacement of a queue. The lock is held.
+func (s *Groups) prepare(ctx context.Context, name string, q groupcall.QueueReset) (*replacement, error) {
+	t, err := s.broker.Topic(q.Topic)
+	if err != nil {
+		return nil, err
+	}
+	info, err := t.Subscription(&protocol.SubscriptionName{Name: name})
+	switch {
+	case err != nil:
+		return nil, err
+	case t.ID() != q.TopicID || info.Generation != q.Generation:
+		return nil, &protocol.Error{Code: protocol.Fenced, Detail: fmt.Sprintf("subscription %s of topic %s is newer than the request", name, q.Topic)}
+	case len(q.Starts) > len(t.Partitions()) || q.Topic == groupcall.ConfigTopic:
+		return nil, badRequest("topic %s cannot be reset in %d partitions", q.Topic, len(q.Starts))
+	}
+	set, _, err := t.SubscriptionLabels(name)
+	if err != nil {
+		return nil, err
+	}
+	next := &replacement{QueueReset: q, Spec: info.Spec, Labels: labels.Set{queueLabel: "true"}}
+	maps.Copy(next.Labels, set)
+	encoded, err := json.Marshal(next)
+	if err != nil {
+		return nil, err
+	}
+	return next, s.store(ctx, name, nil, labels.Set{resetLabel: string(encoded)})
+}
+
+func (s *Groups) create(ctx context.Context, r *replacement) error {
+	return seam.Of(s.broker).CreateSubscriptionAt(ctx, r.Topic, r.Spec, r.Starts)
+}
+
+// finishReset returns when the group has no reset that is running or was interrupted.
+func (s *Groups) finishReset(ctx context.Context, name string) error {
+	stored, err := s.load(name)
+	if err != nil || stored[resetLabel] == "" {
+		return err
+	}
+	if err := s.lock(ctx); err != nil {
+		return err
+	}
+	defer s.unlock()
+	return s.resume(ctx, name)
+}
+
+// resume completes a stored reset that has deleted its queue, and abandons one that has not. The lock is held.
+func (s *Groups) resume(ctx context.Context, name string) error {
+	stored, err := s.load(name)
+	if err != nil || stored[resetLabel] == "" {
+		return err
+	}
+	var r replacement
+	if err := json.Unmarshal([]byte(stored[resetLabel]), &r); err != nil {
+		return fmt.Errorf("the stored reset of group %q: %w", name, err)
+	}
+	if err := s.complete(ctx, name, &r); err != nil {
+		return err
+	}
+	return s.store(ctx, name, []string{resetLabel}, nil)
+}
+
+func (s *Groups) complete(ctx context.Context, name string, r *replacement) error {
+	b := seam.Of(s.broker)
+	generation := b.Generation(r.TopicID, name)
+	if b.LocalTopic(r.Topic).ID != r.TopicID || generation == r.Generation {
+		return nil
+	}
+	if generation == 0 {
+		if err := s.create(ctx, r); err != nil {
+			return err
+		}
+	}
+	if r.Spec.Settings.Paused() {
+		if err := s.broker.PauseSubscription(ctx, r.Topic, name, true); err != nil {
+			return err
+		}
+	}
+	return s.broker.LabelSubscription(ctx, r.Topic, name, nil, r.Labels)
+}

@@ -1,0 +1,232 @@
+// Package sharegroup is the coordinator's part of Kafka's share groups: their members, their configs and the reset of
+// their offsets. A share group's messages belong to a queue of its name on each topic (decision 296).
+package sharegroup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"unicode/utf8"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+const (
+	// queueLabel marks a queue that a share group has used. Other queues are not shown to Kafka's tools.
+	queueLabel = "kafka.share"
+
+	maxText  = 255  // bytes of a member's ID, client, host and rack
+	listPage = 1000 // groups
+)
+
+// Groups serves the verbs of share groups. It is safe for concurrent use.
+type Groups struct {
+	broker          *broker.Broker
+	isConsumerGroup func(name string) bool
+	members         members
+	writing         chan struct{} // capacity 1: full while groupcall.ConfigTopic is being changed
+}
+
+// New returns the share groups of a broker.
+func New(b *broker.Broker, isConsumerGroup func(name string) bool) *Groups {
+	return &Groups{broker: b, isConsumerGroup: isConsumerGroup, members: members{groups: map[string]*group{}}, writing: make(chan struct{}, 1)}
+}
+
+// Serve executes a request that has Sharing. The caller has checked the opcode's right on the group, and that this node
+// is the coordinator and has current metadata.
+func (s *Groups) Serve(ctx context.Context, name string, q *groupcall.Request) (r groupcall.Reply, err error) {
+	if err := seam.Of(s.broker).RequireLevel(meta.LevelShareGroups); err != nil {
+		return r, err
+	}
+	if !utf8.ValidString(name) {
+		return r, badRequest("the name of a share group must be UTF-8")
+	}
+	c := callerOf(ctx, q)
+	switch q.Verb {
+	case groupcall.ShareHeartbeat:
+		r.Outcome, err = s.heartbeat(ctx, c, name, q.Sharing.Member, &r.Sharing)
+	case groupcall.ShareConfigure:
+		err = s.configure(ctx, c, name, q.Sharing.Remove, q.Sharing.Set)
+	case groupcall.ShareReset:
+		r.Outcome, err = s.reset(ctx, c, name, q.Sharing.Reset)
+	case groupcall.ShareDescribe:
+		r.Sharing, err = s.describe(ctx, c, name)
+	case groupcall.ShareList:
+		r.Sharing = s.list(c, q.Sharing)
+	default:
+		err = badRequest("%.20q is not a verb of share groups", q.Verb)
+	}
+	return r, err
+}
+
+func badRequest(format string, args ...any) error {
+	return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf(format, args...)}
+}
+
+func checkMember(m groupcall.ShareMember) error {
+	switch {
+	case m.ID == "" || m.Epoch < groupcall.ShareLeaveEpoch:
+		return badRequest("the member has no ID, or an invalid epoch")
+	case m.Epoch == groupcall.ShareJoinEpoch && len(m.Topics) == 0:
+		return badRequest("a member's first heartbeat must name its topics")
+	case max(len(m.ID), len(m.Client), len(m.Host), len(m.Rack)) > maxText:
+		return badRequest("the member's ID, client, host or rack has more than %d bytes", maxText)
+	case len(m.Topics) > protocol.MaxGroupTopicsInParts:
+		return badRequest("the member has more than %d topics", protocol.MaxGroupTopicsInParts)
+	}
+	return nil
+}
+
+// heartbeat assigns to a member all of its topics that have the group's queue.
+func (s *Groups) heartbeat(ctx context.Context, c caller, name string, m groupcall.ShareMember, r *groupcall.ShareReply) (groupcall.Outcome, error) {
+	if err := checkMember(m); err != nil {
+		return "", err
+	}
+	if err := c.require(protocol.RightRead, access.ResourceTopic, m.Topics...); err != nil {
+		return "", err
+	}
+	if m.Epoch == groupcall.ShareJoinEpoch && s.isTaken(name) {
+		return groupcall.ConsumerGroup, nil
+	}
+	stored, err := s.load(name)
+	if err != nil {
+		return "", err
+	}
+	slices.Sort(m.Topics)
+	m.Topics = slices.Compact(m.Topics)
+	topics, outcome := s.members.beat(s.broker.Steady(), c.user, name, m, sessionOf(stored))
+	if outcome != groupcall.OK || m.Epoch == groupcall.ShareLeaveEpoch {
+		r.Epoch = m.Epoch
+		return outcome, nil
+	}
+	if err := c.require(protocol.RightRead, access.ResourceTopic, topics...); err != nil { // a right may have been revoked
+		return "", err
+	}
+	if err := s.finishReset(ctx, name); err != nil {
+		return "", err
+	}
+	if err := s.findQueues(ctx, name, topics, r); err != nil {
+		return "", err
+	}
+	r.Epoch, outcome = s.members.assign(s.broker.Steady(), name, m.ID, xxhash.Sum64String(fmt.Sprint(r.Topics)))
+	// The configs are read after the queues are marked. A concurrent change therefore finds the queues, or shows here.
+	r.Configs, err = s.configs(name)
+	return outcome, err
+}
+
+// isTaken reports whether a share group would be new, and have the name of a consumer group.
+func (s *Groups) isTaken(name string) bool {
+	return s.members.count(s.broker.Steady(), name) == 0 && len(s.topicsOf(name)) == 0 && s.isConsumerGroup(name)
+}
+
+// findQueues divides existing topics into r.Topics and r.Missing, and marks the queues that it finds.
+func (s *Groups) findQueues(ctx context.Context, name string, topics []string, r *groupcall.ShareReply) error {
+	for _, topic := range topics {
+		t := seam.Of(s.broker).LocalTopic(topic)
+		if t.ID == 0 || topic == groupcall.ConfigTopic {
+			continue
+		}
+		set, err := s.labelsOf(topic, name)
+		if err == nil && set[queueLabel] == "" {
+			err = s.broker.LabelSubscription(ctx, topic, name, nil, labels.Set{queueLabel: "true"})
+		}
+		switch {
+		case err == nil:
+			r.Topics = append(r.Topics, groupcall.ShareTopic{Name: topic, ID: t.ID, Partitions: t.Partitions})
+		case errors.Is(err, protocol.UnknownSubscription):
+			r.Missing = append(r.Missing, topic)
+		case !errors.Is(err, broker.ErrUnknownTopic) && !errors.Is(err, broker.ErrDeleted):
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Groups) labelsOf(topic, name string) (labels.Set, error) {
+	t, err := s.broker.Topic(topic)
+	if err != nil {
+		return nil, err
+	}
+	set, _, err := t.SubscriptionLabels(name)
+	return set, err
+}
+
+func isMarked(t *broker.Topic, name string) bool {
+	set, _, err := t.SubscriptionLabels(name)
+	return err == nil && set[queueLabel] != "" && t.Name() != groupcall.ConfigTopic
+}
+
+// topicsOf returns the topics that have a marked queue of the group.
+func (s *Groups) topicsOf(name string) (list []groupcall.ShareTopic) {
+	for _, t := range s.broker.Topics() {
+		if isMarked(t, name) {
+			list = append(list, groupcall.ShareTopic{Name: t.Name(), ID: t.ID(), Partitions: uint32(len(t.Partitions()))})
+		}
+	}
+	return list
+}
+
+func (s *Groups) describe(ctx context.Context, c caller, name string) (r groupcall.ShareReply, err error) {
+	if err := s.finishReset(ctx, name); err != nil {
+		return r, err
+	}
+	hidden := func(topic string) bool { return !c.may(protocol.RightDescribe, access.ResourceTopic, topic) }
+	for _, t := range s.topicsOf(name) {
+		if hidden(t.Name) {
+			r.Hidden = true
+		} else {
+			r.Topics = append(r.Topics, t)
+		}
+	}
+	r.Epoch, r.Members = s.members.view(s.broker.Steady(), name)
+	r.Taken = !r.Exists() && s.isConsumerGroup(name)
+	for i, m := range r.Members {
+		r.Members[i].Topics = slices.DeleteFunc(slices.Clone(m.Topics), hidden)
+	}
+	r.Configs, err = s.configs(name)
+	return r, err
+}
+
+// names returns the groups that have members or marked queues, with repeats.
+func (s *Groups) names() []string {
+	names := s.members.names(s.broker.Steady())
+	for _, t := range s.broker.Topics() {
+		for name := range seam.Of(s.broker).Generations(t.ID()) {
+			if isMarked(t, name) {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
+}
+
+func (s *Groups) list(c caller, q *groupcall.ShareRequest) (r groupcall.ShareReply) {
+	var names []string
+	if b := seam.Of(s.broker); q.Stored {
+		names = slices.Collect(maps.Keys(b.Generations(b.LocalTopic(groupcall.ConfigTopic).ID)))
+	} else {
+		names = s.names()
+	}
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		if name <= q.After || !c.may(protocol.RightDescribe, access.ResourceGroup, name) {
+			continue
+		}
+		if len(r.Groups) == listPage {
+			r.More = true
+			break
+		}
+		r.Groups = append(r.Groups, groupcall.ShareSummary{Name: name, Members: s.members.count(s.broker.Steady(), name)})
+	}
+	return r
+}

@@ -1,0 +1,124 @@
+package sharegroup
+
+import (
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+func open(t *testing.T, disk vfs.FS, hold string) *Groups {
+	b, err := broker.Open(broker.Options{FS: disk, Now: func() int64 { return 1 }, Upkeep: -1, UpgradeHold: hold})
+	require.NoError(t, err)
+	return New(b, func(name string) bool { return name == "readers" })
+}
+
+// withQueue returns a broker with the paused queue jobs, and a request to reset that beyond its end.
+func withQueue(t *testing.T, disk vfs.FS) (*Groups, groupcall.QueueReset) {
+	s := open(t, disk, "")
+	topic, err := s.broker.Create("orders", nil)
+	require.NoError(t, err)
+	info, err := s.broker.CreateSubscription(t.Context(), "orders", &protocol.SubscriptionSpec{Name: "jobs", DeadLetter: "failed"}, 0)
+	require.NoError(t, err)
+	require.NoError(t, s.broker.PauseSubscription(t.Context(), "orders", "jobs", true))
+	return s, groupcall.QueueReset{Topic: "orders", TopicID: topic.ID(), Generation: info.Generation, Starts: []uint64{9}}
+}
+
+func join(t *testing.T, s *Groups, name string) (groupcall.Reply, error) {
+	q := &groupcall.ShareRequest{Member: groupcall.ShareMember{ID: "m", Topics: []string{"orders"}}}
+	return s.Serve(t.Context(), name, &groupcall.Request{Verb: groupcall.ShareHeartbeat, Sharing: q})
+}
+
+func queueOf(t *testing.T, s *Groups) protocol.SubscriptionInfo {
+	topic, err := s.broker.Topic("orders")
+	require.NoError(t, err)
+	info, err := topic.Subscription(&protocol.SubscriptionName{Name: "jobs"})
+	require.NoError(t, err)
+	return info
+}
+
+func TestAnInterruptedResetIsCompletedAfterARestart(t *testing.T) {
+	disk := vfs.NewMem()
+	s, q := withQueue(t, disk)
+	before := queueOf(t, s)
+	_, err := s.prepare(t.Context(), "jobs", q)
+	require.NoError(t, err)
+	require.NoError(t, s.broker.DeleteSubscription(t.Context(), "orders", "jobs"))
+	require.NoError(t, s.broker.Close())
+
+	s = open(t, disk, "")
+	defer s.broker.Close()
+	stored, err := s.load("jobs")
+	require.NoError(t, err)
+	fixture, err := os.ReadFile("testdata/reset.json")
+	require.NoError(t, err)
+	require.JSONEq(t, string(fixture), strings.Replace(stored[resetLabel], strconv.FormatUint(q.TopicID, 10), "1", 1))
+
+	r, err := join(t, s, "jobs")
+	require.NoError(t, err)
+	require.Len(t, r.Sharing.Topics, 1)
+	require.Equal(t, before.Spec, queueOf(t, s).Spec)
+	require.Zero(t, queueOf(t, s).Partitions[0].Start)
+	require.Empty(t, s.list(caller{}, &groupcall.ShareRequest{Stored: true}).Groups)
+}
+
+func TestAResetSparesANewerQueueAndARunningGroup(t *testing.T) {
+	s, q := withQueue(t, vfs.NewMem())
+	defer s.broker.Close()
+	_, err := s.reset(t.Context(), caller{}, "jobs", q)
+	require.NoError(t, err)
+	_, err = s.reset(t.Context(), caller{}, "jobs", q)
+	require.ErrorIs(t, err, protocol.Fenced)
+
+	_, err = join(t, s, "jobs")
+	require.NoError(t, err)
+	q.Generation = queueOf(t, s).Generation
+	outcome, err := s.reset(t.Context(), caller{}, "jobs", q)
+	require.NoError(t, err)
+	require.Equal(t, groupcall.NotEmpty, outcome)
+	require.Equal(t, q.Generation, queueOf(t, s).Generation)
+}
+
+func TestInvalidRequestsAreRefused(t *testing.T) {
+	s := open(t, vfs.NewMem(), "")
+	defer s.broker.Close()
+	require.ErrorIs(t, s.configure(t.Context(), caller{}, "jobs", nil, labels.Set{resetLabel: "{}"}), protocol.BadRequest)
+	require.ErrorIs(t, s.configure(t.Context(), caller{}, "jobs", nil, labels.Set{"a": strings.Repeat("x", maxConfigBytes)}), protocol.TooLarge)
+	require.ErrorIs(t, checkMember(groupcall.ShareMember{ID: strings.Repeat("x", maxText+1), Epoch: 1}), protocol.BadRequest)
+	r, err := join(t, s, "readers")
+	require.NoError(t, err)
+	require.Equal(t, groupcall.ConsumerGroup, r.Outcome)
+
+	held := open(t, vfs.NewMem(), "0.4.0")
+	defer held.broker.Close()
+	_, err = join(t, held, "jobs")
+	require.ErrorIs(t, err, protocol.Unsupported)
+}
+
+func TestMembersAreBounded(t *testing.T) {
+	l := members{groups: map[string]*group{}}
+	joins := func(now int64, user, name string, id int, topic string) bool {
+		_, outcome := l.beat(now, user, name, groupcall.ShareMember{ID: strconv.Itoa(id), Topics: []string{topic}}, time.Second)
+		return outcome == groupcall.OK
+	}
+	for id := range maxMembers + 1 {
+		require.Equal(t, id < maxMembers, joins(0, "ann", "many", id, "t"))
+	}
+	large := strings.Repeat("x", maxGroupBytes-2*memberOverhead)
+	for i := range 4 {
+		require.Equal(t, i < 3, joins(0, "ann", strconv.Itoa(i), 0, large))
+	}
+	require.False(t, joins(0, "bob", "0", 1, large), "the group is full")
+	require.True(t, joins(0, "bob", "own", 0, large))
+	require.True(t, joins(int64(time.Second), "ann", "new", 0, large), "expired members make room")
+	require.Len(t, l.groups, 1)
+}
