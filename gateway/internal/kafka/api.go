@@ -42,6 +42,13 @@ func apis() []api {
 		serve(0, 2, (*conn).alterConfigs),
 		serve(0, 1, (*conn).incrementalAlterConfigs),
 		serve(0, 4, (*conn).describeLogDirs),
+		serve(1, 1, (*conn).listConfigResources),
+
+		serve(1, 1, (*conn).shareGroupHeartbeat),
+		serve(1, 1, (*conn).shareGroupDescribe),
+		serve(0, 1, (*conn).describeShareGroupOffsets),
+		serve(0, 0, (*conn).alterShareGroupOffsets),
+		serve(0, 0, (*conn).deleteShareGroupOffsets),
 	}
 }
 

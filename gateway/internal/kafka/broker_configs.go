@@ -68,8 +68,11 @@ func (d *definition) synonyms(config *describedConfig) (list []kmsg.DescribeConf
 	return list
 }
 
-// documentation says what a config of a topic or a broker does in millrace.
+// documentation says what a config of a topic, a group or a broker does in millrace.
 func documentation(name string) string {
+	if config := findGroupConfig(name); config != nil {
+		return config.doc
+	}
 	switch t := findConfig(name); {
 	case t == nil:
 		return "A value of the millrace gateway, or a default of the broker. Kafka clients cannot change it."

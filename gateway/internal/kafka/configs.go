@@ -236,7 +236,7 @@ func (r *revision) setSetting(t *topicConfig, value uint64) error {
 	return t.setting.Spec().Check(value)
 }
 
-var errOnlyTopics = refuse(kerr.InvalidRequest, "only the configs of topics can be changed, and only those of topics and brokers read")
+var errResourceType = refuse(kerr.InvalidRequest, "only the configs of topics and groups can be changed, and those of brokers read")
 
 func (c *conn) describeConfigs(ctx context.Context, q *kmsg.DescribeConfigsRequest, r *kmsg.DescribeConfigsResponse) error {
 	for _, in := range q.Resources {
@@ -252,8 +252,10 @@ func (c *conn) describeConfigs(ctx context.Context, q *kmsg.DescribeConfigsReque
 			if now, err = c.definitionOf(ctx, in.ResourceName); err == nil {
 				out.Configs = c.configsOf(now)
 			}
+		case kmsg.ConfigResourceTypeGroupConfig:
+			out.Configs, err = c.describeGroupConfigs(ctx, in.ResourceName)
 		default:
-			err = errOnlyTopics
+			err = errResourceType
 		}
 		out.ErrorCode, out.ErrorMessage = errorCode(err), errorMessage(err)
 		out.Configs = slices.Clone(slices.DeleteFunc(out.Configs, func(d describedConfig) bool {
@@ -311,10 +313,13 @@ func (c *conn) incrementalAlterConfigs(ctx context.Context, q *kmsg.IncrementalA
 	return nil
 }
 
-// alter makes all changes to a topic, or none. With replace, it also resets the other configs.
+// alter makes all changes to a topic or a group, or none. With replace, it also resets the other configs.
 func (c *conn) alter(ctx context.Context, kind kmsg.ConfigResourceType, topic string, changes []configChange, replace, validateOnly bool) error {
+	if kind == kmsg.ConfigResourceTypeGroupConfig {
+		return groupConfigError(c.alterGroupConfigs(ctx, topic, changes, replace, validateOnly))
+	}
 	if kind != kmsg.ConfigResourceTypeTopic {
-		return errOnlyTopics
+		return errResourceType
 	}
 	now, err := c.definitionOf(ctx, topic)
 	if err != nil {

@@ -229,6 +229,9 @@ func (c *conn) deleteGroups(ctx context.Context, q *kmsg.DeleteGroupsRequest, r 
 	idle := c.server.members.withoutTopics()
 	for _, name := range q.Groups {
 		err := c.broker.deleteGroup(ctx, name, len(idle[name]))
+		if errors.Is(err, kerr.GroupIDNotFound) {
+			err = c.deleteShareGroup(ctx, name)
+		}
 		r.Groups = append(r.Groups, kmsg.DeleteGroupsResponseGroup{Group: name, ErrorCode: groupCode(err)})
 	}
 	return nil

@@ -69,7 +69,7 @@ func (c *conn) callGroup(ctx context.Context, group string, q groupcall.Request)
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	op := protocol.OpGroupCall
-	if q.Verb == groupcall.Describe {
+	if q.Verb.Inspects() {
 		op = protocol.OpGroupInspect
 	}
 	request, err := json.Marshal(q)

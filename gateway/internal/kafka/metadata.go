@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -72,6 +73,7 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 		out.Topic, out.ErrorCode = new(t.Name), metadataErrorCode(refusal)
 		if refusal == nil {
 			out.TopicID = topicUUID(t.ID)
+			out.IsInternal = t.Name == groupcall.ConfigTopic
 		}
 		out.Partitions = make([]kmsg.MetadataResponseTopicPartition, len(t.Partitions))
 		for i, count := range t.Partitions {

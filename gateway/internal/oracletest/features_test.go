@@ -32,7 +32,6 @@ var featureScenarios = []scenario{
 		},
 		row: "`group.protocol=consumer`", kafka: "ok", gateway: "UNSUPPORTED_VERSION",
 	},
-	missingAPI(kmsg.ShareGroupHeartbeat, "share groups"),
 	missingAPI(kmsg.StreamsGroupHeartbeat, "`group.protocol=streams`"),
 	missingAPI(kmsg.DescribeACLs, "share groups"),
 	missingAPI(kmsg.DescribeClientQuotas, "share groups"),

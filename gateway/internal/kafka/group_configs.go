@@ -1,0 +1,193 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// groupConfigError replaces the errors for which errorCode would give the code of a topic.
+func groupConfigError(err error) error {
+	switch {
+	case errors.Is(err, protocol.Denied):
+		return refuse(kerr.GroupAuthorizationFailed, "%v", err)
+	case errors.Is(err, protocol.TooLarge):
+		return refuse(kerr.PolicyViolation, "%v", err)
+	case errors.Is(err, kerr.InvalidGroupID):
+		return refuse(kerr.InvalidRequest, "%v", err)
+	}
+	return err
+}
+
+func (c *conn) describeGroupConfigs(ctx context.Context, group string) (configs []describedConfig, err error) {
+	g, err := c.inspectShare(ctx, group)
+	if err != nil {
+		return nil, groupConfigError(err)
+	}
+	for _, config := range groupConfigs {
+		source := kmsg.ConfigSourceDefaultConfig
+		_, set := g.Configs[config.name]
+		if set {
+			source = kmsg.ConfigSourceGroupConfig
+		}
+		configs = append(configs, describedConfig{Name: config.name, Value: new(groupValues(g.Configs).text(config.name)),
+			ConfigType: config.form.kind, IsDefault: !set, Source: source})
+	}
+	return configs, nil
+}
+
+// alterGroupConfigs stores all changes or none, and then applies them to the group's queues. Repeating the request
+// completes that. With replace, it also resets the other configs.
+func (c *conn) alterGroupConfigs(ctx context.Context, group string, changes []configChange, replace, validateOnly bool) error {
+	g, err := c.inspectShare(ctx, group)
+	if err != nil {
+		return err
+	}
+	request, settings, err := reviseGroup(g.Configs, changes, replace)
+	if err != nil {
+		return err
+	}
+	if err := c.broker.mayConfigure(ctx, group, &g, len(settings) > 0); err != nil || validateOnly {
+		return err
+	}
+	if _, err := c.callShare(ctx, groupcall.ShareConfigure, group, request); err != nil || len(settings) == 0 {
+		return err
+	}
+	g, err = c.inspectShare(ctx, group) // a member may have created a queue from the old configs meanwhile
+	if err != nil {
+		return err
+	}
+	var topics []string
+	for _, t := range g.Topics {
+		topics = append(topics, t.Name)
+	}
+	return c.broker.alterShareQueues(ctx, group, topics, settings)
+}
+
+// mayConfigure checks the rights to change a group's configs, and optionally its queues.
+func (b *broker) mayConfigure(ctx context.Context, group string, g *groupcall.ShareReply, withQueues bool) error {
+	switch rights, err := b.rights(ctx, access.ResourceGroup, group); {
+	case err != nil:
+		return err
+	case !rights.Has(protocol.RightRead) || !rights.Has(protocol.RightCreate):
+		return refuse(kerr.GroupAuthorizationFailed, "changing the configs of group %s needs the rights read and create on it", group)
+	case !withQueues:
+		return nil
+	case g.Hidden:
+		return errHiddenTopics
+	}
+	alter := preflight.Of(protocol.OpSubscriptionCreate, protocol.SubscriptionAlter, &protocol.SubscriptionSpec{Name: group})
+	for _, t := range g.Topics {
+		if err := b.ask(ctx, protocol.OpPreflight, 0, t.Name, alter, nil); err != nil {
+			return b.blameTopic(ctx, err, protocol.OpGroupHeartbeat, group)
+		}
+	}
+	return nil
+}
+
+// reviseGroup validates changes, and returns their request and the settings of queues that they name.
+func reviseGroup(now groupValues, changes []configChange, replace bool) (q groupcall.ShareRequest, settings protocol.SubscriptionSettings, err error) {
+	q.Set = map[string]string{}
+	if replace {
+		q.Remove = slices.Sorted(maps.Keys(now))
+	}
+	for change, twice := range distinct(changes, func(c configChange) string { return c.name }) {
+		if twice != nil {
+			return q, nil, refuse(kerr.InvalidRequest, "the request names %.100s twice", change.name)
+		}
+		if err := addGroupChange(&q, change); err != nil {
+			return q, nil, refuse(kerr.InvalidConfig, "%.100s: %v", change.name, err)
+		}
+	}
+	next := groupValues(maps.Clone(q.Set))
+	for _, config := range groupConfigs {
+		_, set := q.Set[config.name]
+		switch {
+		case !set && !slices.Contains(q.Remove, config.name):
+			next[config.name] = now[config.name]
+		case config.setting != 0:
+			settings = append(settings, protocol.Setting{ID: config.setting, Value: next.number(config.name)})
+		}
+	}
+	if next.number(shareHeartbeatConfig) >= next.number(groupcall.ShareSessionConfig) {
+		return q, nil, refuse(kerr.InvalidConfig, "%s must be less than %s", shareHeartbeatConfig, groupcall.ShareSessionConfig)
+	}
+	return q, settings, nil
+}
+
+func addGroupChange(q *groupcall.ShareRequest, change configChange) error {
+	config := findGroupConfig(change.name)
+	switch {
+	case change.op == kmsg.IncrementalAlterConfigOpDelete:
+		if config != nil {
+			q.Remove = append(q.Remove, change.name)
+		}
+		return nil
+	case strings.HasPrefix(change.name, "errors.deadletterqueue."):
+		return errors.New("millrace has its own dead letters: use millrace subs set TOPIC GROUP --dead-letters NAME")
+	case config == nil:
+		return errors.New("millrace does not support this group config")
+	case change.op != kmsg.IncrementalAlterConfigOpSet:
+		return errors.New("it can only be set or deleted")
+	case change.value == nil:
+		return errors.New("the value is null")
+	}
+	q.Set[change.name] = strings.TrimSpace(*change.value)
+	_, err := config.form.parse(q.Set[change.name])
+	return err
+}
+
+// listConfigResources lets kafka-configs find the groups that have only configs.
+func (c *conn) listConfigResources(ctx context.Context, q *kmsg.ListConfigResourcesRequest, r *kmsg.ListConfigResourcesResponse) error {
+	kinds := slices.Compact(slices.Sorted(slices.Values(q.ResourceTypes)))
+	if len(kinds) == 0 {
+		kinds = []int8{int8(kmsg.ConfigResourceTypeTopic), int8(kmsg.ConfigResourceTypeBroker), int8(kmsg.ConfigResourceTypeGroupConfig)}
+	}
+	for _, kind := range kinds {
+		names, err := c.configResources(ctx, kmsg.ConfigResourceType(kind))
+		if err != nil && !errors.Is(err, protocol.Denied) {
+			r.ConfigResources, r.ErrorCode = nil, errorCode(err)
+			return nil
+		}
+		for _, name := range names {
+			r.ConfigResources = append(r.ConfigResources, kmsg.ListConfigResourcesResponseConfigResource{Name: name, Type: kind})
+		}
+	}
+	return nil
+}
+
+func (c *conn) configResources(ctx context.Context, kind kmsg.ConfigResourceType) (names []string, err error) {
+	switch kind {
+	case kmsg.ConfigResourceTypeTopic:
+		err = c.broker.eachTopic(ctx, func(t protocol.TopicSummary) error {
+			names = append(names, t.Name)
+			return c.request.reserveItems(ctx, 1, len(t.Name))
+		})
+	case kmsg.ConfigResourceTypeBroker:
+		up, _ := c.nodes()
+		for _, n := range up {
+			names = append(names, strconv.Itoa(int(n.id)))
+		}
+	case kmsg.ConfigResourceTypeGroupConfig:
+		var groups []groupcall.ShareSummary
+		groups, err = c.listShares(ctx, groupcall.ShareRequest{Stored: true})
+		for _, g := range groups {
+			names = append(names, g.Name)
+		}
+	case kmsg.ConfigResourceTypeBrokerLogger, kmsg.ConfigResourceTypeClientMetrics: // millrace has none
+	default:
+		err = kerr.UnsupportedVersion
+	}
+	return names, err
+}

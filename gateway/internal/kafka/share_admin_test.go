@@ -1,0 +1,284 @@
+package kafka
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	core "github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// shareAdmin sends requests about the share group jobs to the first gateway.
+type shareAdmin struct {
+	*env
+	client *kgo.Client
+}
+
+func (e *env) shareAdmin(options ...kgo.Opt) shareAdmin {
+	return shareAdmin{e, e.franz(append(options, kgo.RecordPartitioner(kgo.ManualPartitioner()))...)}
+}
+
+func (a shareAdmin) ask(q kmsg.Request) kmsg.Response {
+	r, err := a.client.SeedBrokers()[0].RetriableRequest(a.t.Context(), q)
+	require.NoError(a.t, err)
+	return r
+}
+
+func (a shareAdmin) beat(epoch int32, topics ...string) *kmsg.ShareGroupHeartbeatResponse {
+	q := &kmsg.ShareGroupHeartbeatRequest{GroupID: "jobs", MemberID: "m", MemberEpoch: epoch, SubscribedTopicNames: topics}
+	return a.ask(q).(*kmsg.ShareGroupHeartbeatResponse)
+}
+
+// visit joins and leaves.
+func (a shareAdmin) visit(topics ...string) {
+	require.Zero(a.t, a.beat(0, topics...).ErrorCode)
+	require.Zero(a.t, a.beat(-1).ErrorCode)
+}
+
+func (a shareAdmin) describe() kmsg.ShareGroupDescribeResponseGroup {
+	return a.ask(&kmsg.ShareGroupDescribeRequest{GroupIDs: []string{"jobs"}}).(*kmsg.ShareGroupDescribeResponse).Groups[0]
+}
+
+// configure sets NAME=VALUE, and deletes NAME.
+func (a shareAdmin) configure(changes ...string) error {
+	in := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "jobs"}
+	for _, change := range changes {
+		name, value, set := strings.Cut(change, "=")
+		config := kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: &value}
+		if !set {
+			config.Op = kmsg.IncrementalAlterConfigOpDelete
+		}
+		in.Configs = append(in.Configs, config)
+	}
+	r := a.ask(&kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{in}})
+	return kerr.ErrorForCode(r.(*kmsg.IncrementalAlterConfigsResponse).Resources[0].ErrorCode)
+}
+
+func (a shareAdmin) configured() []kmsg.ListConfigResourcesResponseConfigResource {
+	r := a.ask(&kmsg.ListConfigResourcesRequest{ResourceTypes: []int8{int8(kmsg.ConfigResourceTypeGroupConfig)}}).(*kmsg.ListConfigResourcesResponse)
+	require.Zero(a.t, r.ErrorCode)
+	return r.ConfigResources
+}
+
+// offsets returns the start and the lag of each partition.
+func (a shareAdmin) offsets() (list [][2]int64) {
+	q := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "jobs"}}}
+	for _, t := range a.ask(q).(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0].Topics {
+		for _, p := range t.Partitions {
+			list = append(list, [2]int64{p.StartOffset, p.Lag})
+		}
+	}
+	return list
+}
+
+func (a shareAdmin) reset(partition int32, offset int64) error {
+	q := &kmsg.AlterShareGroupOffsetsRequest{GroupID: "jobs", Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{
+		{Topic: "orders", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{Partition: partition, StartOffset: offset}}}}}
+	r := a.ask(q).(*kmsg.AlterShareGroupOffsetsResponse)
+	if r.ErrorCode != 0 {
+		return kerr.ErrorForCode(r.ErrorCode)
+	}
+	return kerr.ErrorForCode(r.Topics[0].Partitions[0].ErrorCode)
+}
+
+func (a shareAdmin) deleteOffsets(topic string) error {
+	q := &kmsg.DeleteShareGroupOffsetsRequest{GroupID: "jobs", Topics: []kmsg.DeleteShareGroupOffsetsRequestTopic{{Topic: topic}}}
+	r := a.ask(q).(*kmsg.DeleteShareGroupOffsetsResponse)
+	if r.ErrorCode != 0 {
+		return kerr.ErrorForCode(r.ErrorCode)
+	}
+	return kerr.ErrorForCode(r.Topics[0].ErrorCode)
+}
+
+func (a shareAdmin) delete() error {
+	return kerr.ErrorForCode(a.ask(&kmsg.DeleteGroupsRequest{Groups: []string{"jobs"}}).(*kmsg.DeleteGroupsResponse).Groups[0].ErrorCode)
+}
+
+func (a shareAdmin) setting(id protocol.SettingID) uint64 {
+	info, err := a.native.DescribeSubscription(a.t.Context(), "orders", "jobs")
+	require.NoError(a.t, err)
+	return info.Spec.Settings.Get(id)
+}
+
+// fill publishes one batch to a partition of orders.
+func (a shareAdmin) fill(partition int32, n int) {
+	var records []*kgo.Record
+	for range n {
+		records = append(records, &kgo.Record{Topic: "orders", Partition: partition, Value: []byte("v")})
+	}
+	require.NoError(a.t, a.client.ProduceSync(a.t.Context(), records...).FirstErr())
+}
+
+func TestShareMembersFollowTheirTopicsAndExpire(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a := start(t).shareAdmin()
+		a.createTopic("orders", 2)
+		require.NoError(t, a.configure("share.session.timeout.ms=6000", "share.heartbeat.interval.ms=500"))
+		require.Equal(t, kerr.InvalidRequest.Code, a.beat(0).ErrorCode)
+		first := a.beat(0, "orders", "later")
+		require.EqualValues(t, 500, first.HeartbeatIntervalMillis)
+		require.Len(t, first.Assignment.TopicPartitions, 1)
+		require.Equal(t, []int32{0, 1}, first.Assignment.TopicPartitions[0].Partitions)
+		require.Nil(t, a.beat(first.MemberEpoch).Assignment)
+
+		a.gateways[0].restart()
+		a.createTopic("later", 1)
+		second := a.beat(first.MemberEpoch)
+		require.Len(t, second.Assignment.TopicPartitions, 2)
+		require.Equal(t, second, a.beat(first.MemberEpoch), "after a lost response")
+		require.Zero(t, a.beat(second.MemberEpoch).ErrorCode)
+		require.Equal(t, kerr.FencedMemberEpoch.Code, a.beat(first.MemberEpoch).ErrorCode)
+		require.Len(t, a.describe().Members[0].Assignment.TopicPartitions, 2)
+
+		time.Sleep(6 * time.Second)
+		require.Equal(t, "Empty", a.describe().GroupState)
+		require.Equal(t, kerr.UnknownMemberID.Code, a.beat(second.MemberEpoch).ErrorCode)
+	})
+}
+
+func TestShareConfigsSurviveAFailoverAndReachTheQueue(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a := startCluster(t, 1).shareAdmin()
+		a.createTopic("orders", 1)
+		a.fill(0, 2)
+		for _, bad := range []string{"nonsense=1", "share.auto.offset.reset=none", "share.delivery.count.limit=0", "share.heartbeat.interval.ms=45000"} {
+			require.ErrorIs(t, a.configure("share.record.lock.duration.ms=20000", bad), kerr.InvalidConfig, bad)
+		}
+		require.Empty(t, a.configured())
+		require.NoError(t, a.configure("share.auto.offset.reset=earliest", "share.delivery.count.limit=3"))
+		a.failOver()
+		require.Len(t, a.configured(), 1)
+		a.visit("orders")
+		require.Equal(t, [][2]int64{{0, 2}}, a.offsets())
+		require.EqualValues(t, 3, a.setting(protocol.SettingMaxAttempts))
+
+		own := protocol.SubscriptionSpec{Name: "jobs", Settings: protocol.SubscriptionSettings{{ID: protocol.SettingVisibility, Value: 777}}}
+		_, err := a.native.AlterSubscription(t.Context(), "orders", own)
+		require.NoError(t, err)
+		require.NoError(t, a.configure("share.auto.offset.reset", "share.delivery.count.limit"))
+		a.visit("orders")
+		require.EqualValues(t, 5, a.setting(protocol.SettingMaxAttempts))
+		require.EqualValues(t, 777, a.setting(protocol.SettingVisibility))
+		require.Empty(t, a.configured())
+	})
+}
+
+func TestShareOffsetsAreResetAndDeletedOnlyWithoutMembers(t *testing.T) {
+	check := func(t *testing.T, a shareAdmin) {
+		a.createTopic("orders", 2)
+		a.createTopic("other", 1)
+		a.fill(0, 5)
+		a.fill(1, 3)
+		require.NoError(t, a.configure("share.delivery.count.limit=3"))
+		a.beat(0, "orders", "other")
+		for _, err := range []error{a.reset(0, 0), a.deleteOffsets("other"), a.delete()} {
+			require.ErrorIs(t, err, kerr.NonEmptyGroup)
+		}
+		a.beat(-1)
+		require.NoError(t, a.deleteOffsets("other"))
+		require.ErrorIs(t, a.deleteOffsets("other"), kerr.UnknownTopicOrPartition)
+		require.ErrorIs(t, a.reset(0, 6), kerr.OffsetOutOfRange)
+		require.ErrorIs(t, a.reset(2, 0), kerr.UnknownTopicOrPartition)
+		a.fill(1, 1)
+		require.NoError(t, a.reset(0, 2))
+		require.Equal(t, [][2]int64{{2, 3}, {3, 1}}, a.offsets())
+		require.EqualValues(t, 3, a.setting(protocol.SettingMaxAttempts))
+		a.deleteBefore(5)
+		require.NoError(t, a.reset(0, 1))
+		require.Equal(t, [2]int64{5, 0}, a.offsets()[0])
+		require.NoError(t, a.delete())
+		require.Equal(t, kerr.GroupIDNotFound.Code, a.describe().ErrorCode)
+
+		_, err := a.native.CreateSubscription(t.Context(), "orders", protocol.SubscriptionSpec{Name: "jobs"}, false)
+		require.NoError(t, err)
+		require.ErrorIs(t, a.delete(), kerr.GroupIDNotFound, "no share consumer has used the queue")
+	}
+	testenv.Run(t, func(t *testing.T) { check(t, start(t).shareAdmin()) })
+	testenv.Run(t, func(t *testing.T) { check(t, startCluster(t, 1).shareAdmin()) })
+}
+
+func TestShareAdministrationNeedsRights(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := startGuarded(t, false)
+		g.createTopic("secret", 1)
+		a := g.shareAdmin(withSCRAM("ann", annsPassword))
+		grant := func(group string, rights ...protocol.Right) {
+			require.NoError(t, g.native.PutRule(t.Context(), access.Rule{Name: "ann", Resource: access.ResourceGroup, Pattern: group, Rights: access.RightsOf(rights...)}))
+			g.cluster.Settle()
+		}
+		call := func(verb groupcall.Verb, q groupcall.ShareRequest) error { // without the gateway's own checks
+			encoded, err := json.Marshal(groupcall.Request{Verb: verb, Sharing: &q})
+			require.NoError(t, err)
+			part := &txn.Part{Total: uint32(len(encoded)), Data: encoded}
+			return g.cluster.Client(client.User("ann", annsPassword)).Ask(t.Context(), protocol.OpGroupCall, "jobs", part, &txn.Part{})
+		}
+		require.Equal(t, kerr.GroupAuthorizationFailed.Code, a.beat(0, "orders").ErrorCode)
+		require.Equal(t, kerr.GroupAuthorizationFailed.Code, a.describe().ErrorCode)
+		require.Empty(t, a.configured())
+
+		grant("jobs", protocol.RightRead, protocol.RightDescribe)
+		require.ErrorIs(t, a.configure("share.delivery.count.limit=3"), kerr.GroupAuthorizationFailed)
+		require.ErrorIs(t, call(groupcall.ShareConfigure, groupcall.ShareRequest{}), protocol.Denied)
+		require.Equal(t, kerr.TopicAuthorizationFailed.Code, a.beat(0, "secret").ErrorCode)
+		require.Equal(t, kerr.GroupAuthorizationFailed.Code, a.beat(0, "orders").ErrorCode, "the queue is missing")
+
+		grant("jobs", protocol.RightRead, protocol.RightDescribe, protocol.RightCreate)
+		require.NoError(t, a.configure("share.delivery.count.limit=3"))
+		_, err := g.native.CreateSubscription(t.Context(), groupcall.ConfigTopic, protocol.SubscriptionSpec{Name: "hidden"}, false)
+		require.NoError(t, err)
+		require.Len(t, a.configured(), 1)
+		forged := &labels.Change{Name: "jobs", Set: labels.Set{"a": "b"}}
+		require.ErrorIs(t, g.native.Ask(t.Context(), protocol.OpSubscriptionLabel, groupcall.ConfigTopic, forged, nil), protocol.BadRequest)
+		g.allow("secret", protocol.RightRead)
+		a.visit("orders", "secret")
+		require.Len(t, a.offsets(), 3, "only those of orders")
+		for _, err := range []error{a.reset(0, 0), a.deleteOffsets("orders"), a.delete()} {
+			require.ErrorIs(t, err, kerr.GroupAuthorizationFailed)
+		}
+		require.ErrorIs(t, call(groupcall.ShareReset, groupcall.ShareRequest{Reset: groupcall.QueueReset{Topic: "orders"}}), protocol.Denied)
+
+		grant("jobs", protocol.RightRead, protocol.RightDescribe, protocol.RightCreate, protocol.RightDelete)
+		require.ErrorIs(t, a.configure("share.delivery.count.limit=4"), kerr.TopicAuthorizationFailed)
+		require.ErrorIs(t, a.delete(), kerr.TopicAuthorizationFailed)
+		require.NoError(t, a.reset(0, 0))
+		require.Contains(t, g.logged(), string(groupcall.ShareConfigure))
+	})
+}
+
+func TestShareGroupsWaitForTheUpgrade(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a := start(t, brokertest.Options{Broker: func(o *core.Options) { o.UpgradeHold = "0.4.0" }}).shareAdmin()
+		require.Equal(t, kerr.UnsupportedVersion.Code, a.beat(0, "orders").ErrorCode)
+		require.ErrorIs(t, a.configure("share.delivery.count.limit=3"), kerr.UnsupportedVersion)
+		require.ErrorIs(t, a.delete(), kerr.GroupIDNotFound)
+		require.Zero(t, a.ask(&kmsg.ListGroupsRequest{}).(*kmsg.ListGroupsResponse).ErrorCode)
+	})
+}
+
+func TestShareOffsetResetReadsDurations(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	got, err := parseOffsetReset("by_duration:P1DT2H3M4.5S", now)
+	require.NoError(t, err)
+	require.Equal(t, protocol.Since(now.Add(-26*time.Hour-184500*time.Millisecond)), got)
+	got, err = parseOffsetReset("by_duration:P999999999D", now)
+	require.NoError(t, err)
+	require.Equal(t, protocol.Start, got)
+	for _, bad := range []string{"", "P", "P1DT", "PT-1S", "P1M", "1h"} {
+		_, err := parseOffsetReset("by_duration:"+bad, now)
+		require.Error(t, err, bad)
+	}
+}

@@ -1,0 +1,107 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"unicode/utf8"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// shareGroupLevel is the level at which a cluster serves the verbs of share groups.
+const shareGroupLevel preflight.Level = 4
+
+var errNotShareGroup = refuse(kerr.GroupIDNotFound, "the group is a consumer group, not a share group")
+
+// checkShareGroup refuses a name that no share group can have.
+func checkShareGroup(name string) error {
+	if !utf8.ValidString(name) {
+		return refuse(kerr.InvalidGroupID, "the group ID is not UTF-8")
+	}
+	return checkGroup(name)
+}
+
+// requireShareGroups returns UNSUPPORTED_VERSION until the upgrade is complete. Kafka does the same while the feature
+// is off, and also advertises the APIs.
+func (b *broker) requireShareGroups(ctx context.Context) error {
+	var r preflight.Reply
+	if b.hasTopicLabels() {
+		if err := b.ask(ctx, protocol.OpPreflight, 0, "", &preflight.Request{}, &r); err != nil && !errors.Is(err, protocol.Unsupported) {
+			return err
+		}
+	}
+	if r.Level < shareGroupLevel {
+		return refuse(kerr.UnsupportedVersion, "share groups and group configs are not available yet: %s", cmp.Or(r.Obstacle, "every node must run a release after 0.4.0"))
+	}
+	return nil
+}
+
+// callShare is callGroup for a verb of share groups.
+func (c *conn) callShare(ctx context.Context, verb groupcall.Verb, group string, q groupcall.ShareRequest) (groupcall.ShareReply, error) {
+	if err := checkShareGroup(group); err != nil && verb != groupcall.ShareList {
+		return groupcall.ShareReply{}, err
+	}
+	if err := c.broker.requireShareGroups(ctx); err != nil {
+		return groupcall.ShareReply{}, err
+	}
+	r, err := c.callGroup(ctx, group, groupcall.Request{Verb: verb, Sharing: &q})
+	switch r.Outcome {
+	case groupcall.OldGeneration:
+		err = kerr.FencedMemberEpoch
+	case groupcall.ConsumerGroup:
+		err = errNotShareGroup
+	case groupcall.NotEmpty:
+		err = kerr.NonEmptyGroup
+	}
+	return r.Sharing, err
+}
+
+// inspectShare describes a share group, which need not exist.
+func (c *conn) inspectShare(ctx context.Context, group string) (groupcall.ShareReply, error) {
+	return c.callShare(ctx, groupcall.ShareDescribe, group, groupcall.ShareRequest{})
+}
+
+// findShare describes a share group that must exist.
+func (c *conn) findShare(ctx context.Context, group string) (groupcall.ShareReply, error) {
+	g, err := c.inspectShare(ctx, group)
+	if err == nil && !g.Exists() {
+		err = refuse(kerr.GroupIDNotFound, "share group %s does not exist", group)
+	}
+	return g, err
+}
+
+// listShares returns all pages of a list. It is empty during an upgrade, and for a user who may describe no group.
+func (c *conn) listShares(ctx context.Context, q groupcall.ShareRequest) (all []groupcall.ShareSummary, err error) {
+	for {
+		page, err := c.callShare(ctx, groupcall.ShareList, "", q)
+		if errors.Is(err, kerr.UnsupportedVersion) || errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied) {
+			return nil, nil
+		}
+		if err := cmp.Or(err, c.request.reserveItems(ctx, len(page.Groups), 0)); err != nil {
+			return nil, err
+		}
+		all = append(all, page.Groups...)
+		if !page.More || len(page.Groups) == 0 {
+			return all, nil
+		}
+		q.After = all[len(all)-1].Name
+	}
+}
+
+// partitionNumbers returns all partitions of a topic, for a response.
+func (c *conn) partitionNumbers(ctx context.Context, t groupcall.ShareTopic) ([]int32, error) {
+	const numberSize = 4
+	if err := c.request.reserveItems(ctx, 1, len(t.Name)+numberSize*int(t.Partitions)); err != nil {
+		return nil, err
+	}
+	numbers := make([]int32, t.Partitions)
+	for i := range numbers {
+		numbers[i] = int32(i)
+	}
+	return numbers, nil
+}

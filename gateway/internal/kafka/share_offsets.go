@@ -1,0 +1,195 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// concernsGroup reports whether the failure of one topic must be reported for the whole group, where clients act on it.
+func concernsGroup(err error) bool { return transient(err) || errors.Is(err, kerr.NonEmptyGroup) }
+
+func (c *conn) describeShareGroupOffsets(ctx context.Context, q *kmsg.DescribeShareGroupOffsetsRequest, r *kmsg.DescribeShareGroupOffsetsResponse) error {
+	for in := range distinct(q.Groups, func(g kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
+		topics, err := c.shareOffsets(ctx, in)
+		r.Groups = append(r.Groups, kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: in.GroupID, Topics: topics,
+			ErrorCode: groupCode(err), ErrorMessage: errorMessage(err)})
+	}
+	return nil
+}
+
+func (c *conn) shareOffsets(ctx context.Context, in kmsg.DescribeShareGroupOffsetsRequestGroup) (list []kmsg.DescribeShareGroupOffsetsResponseGroupTopic, err error) {
+	g, err := c.inspectShare(ctx, in.GroupID)
+	if err != nil {
+		return nil, err
+	}
+	if in.Topics == nil {
+		for _, t := range g.Topics {
+			partitions, err := c.partitionNumbers(ctx, t)
+			if err := cmp.Or(err, c.request.reserveItems(ctx, len(partitions), 0)); err != nil {
+				return nil, err
+			}
+			in.Topics = append(in.Topics, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: t.Name, Partitions: partitions})
+		}
+	}
+	for _, t := range in.Topics {
+		out := kmsg.DescribeShareGroupOffsetsResponseGroupTopic{Topic: t.Topic}
+		var queue protocol.SubscriptionInfo
+		id, err := c.broker.topicID(ctx, t.Topic)
+		if err == nil {
+			out.TopicID = topicUUID(id)
+			queue, err = c.broker.showShareQueue(ctx, in.GroupID, t.Topic)
+		}
+		switch {
+		case concernsGroup(err):
+			return nil, err
+		case errors.Is(err, protocol.UnknownTopic), errors.Is(err, protocol.UnknownSubscription): // the offsets are -1
+			err = nil
+		}
+		for _, n := range t.Partitions {
+			p := kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{Partition: n, StartOffset: -1, LeaderEpoch: -1, Lag: -1, ErrorCode: errorCode(err)}
+			if err == nil && n >= 0 && int(n) < len(queue.Partitions) {
+				state := queue.Partitions[n]
+				p.StartOffset, p.Lag = int64(state.Floor), int64(state.Counts.Ready+state.Counts.Leased+state.Counts.Retrying)
+			}
+			out.Partitions = append(out.Partitions, p)
+		}
+		list = append(list, out)
+	}
+	return list, nil
+}
+
+// mayDiscardShare checks that a group has no members, and that the user may delete its queues.
+func (b *broker) mayDiscardShare(ctx context.Context, group string, g *groupcall.ShareReply) error {
+	_, err := b.mayChange(ctx, protocol.OpGroupDelete, group)
+	if err == nil && len(g.Members) > 0 {
+		return kerr.NonEmptyGroup
+	}
+	return err
+}
+
+func (c *conn) alterShareGroupOffsets(ctx context.Context, q *kmsg.AlterShareGroupOffsetsRequest, r *kmsg.AlterShareGroupOffsetsResponse) (err error) {
+	r.Topics, err = c.resetShare(ctx, q)
+	r.ErrorCode, r.ErrorMessage = groupCode(err), errorMessage(err)
+	return nil
+}
+
+func (c *conn) resetShare(ctx context.Context, q *kmsg.AlterShareGroupOffsetsRequest) (list []kmsg.AlterShareGroupOffsetsResponseTopic, err error) {
+	if c.server.suspension.Recent(time.Now()) {
+		return nil, binding.ErrLeaderResumed
+	}
+	g, err := c.inspectShare(ctx, q.GroupID)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.broker.mayDiscardShare(ctx, q.GroupID, &g); err != nil {
+		return nil, err
+	}
+	if g.Taken {
+		return nil, errNotShareGroup
+	}
+	for _, in := range q.Topics {
+		out := kmsg.AlterShareGroupOffsetsResponseTopic{Topic: in.Topic}
+		for _, p := range in.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.AlterShareGroupOffsetsResponseTopicPartition{Partition: p.Partition})
+		}
+		err := c.resetShareQueue(ctx, q.GroupID, g.Configs, in, &out)
+		if concernsGroup(err) {
+			return nil, err
+		}
+		for i := range out.Partitions {
+			if p := &out.Partitions[i]; p.ErrorCode == 0 {
+				p.ErrorCode, p.ErrorMessage = errorCode(err), errorMessage(err)
+			}
+		}
+		list = append(list, out)
+	}
+	return list, nil
+}
+
+// resetShareQueue notes invalid partitions and offsets in out, and applies the rest. A partition that is not named
+// starts again at its first unsettled message.
+func (c *conn) resetShareQueue(ctx context.Context, group string, configs groupValues, in kmsg.AlterShareGroupOffsetsRequestTopic, out *kmsg.AlterShareGroupOffsetsResponseTopic) error {
+	topic, err := c.describeTopic(ctx, in.Topic)
+	if err != nil {
+		return err
+	}
+	out.TopicID = topicUUID(topic.ID)
+	starts := map[int]uint64{}
+	for i, p := range in.Partitions {
+		switch {
+		case p.Partition < 0 || int(p.Partition) >= len(topic.Partitions):
+			out.Partitions[i].ErrorCode = kerr.UnknownTopicOrPartition.Code
+		case p.StartOffset < 0 || uint64(p.StartOffset) > topic.Partitions[p.Partition].End:
+			out.Partitions[i].ErrorCode = kerr.OffsetOutOfRange.Code
+		default:
+			starts[int(p.Partition)] = uint64(p.StartOffset)
+		}
+	}
+	if len(starts) == 0 {
+		return nil
+	}
+	if err := c.broker.createShareQueue(ctx, group, in.Topic, configs); err != nil {
+		return err
+	}
+	queue, err := c.broker.idleShareQueue(ctx, group, in.Topic)
+	if err != nil {
+		return err
+	}
+	reset := groupcall.QueueReset{Topic: in.Topic, TopicID: topic.ID, Generation: queue.Generation}
+	for n, p := range queue.Partitions {
+		start, named := starts[n]
+		if !named {
+			start = p.Floor
+		}
+		reset.Starts = append(reset.Starts, start)
+	}
+	_, err = c.callShare(ctx, groupcall.ShareReset, group, groupcall.ShareRequest{Reset: reset})
+	if errors.Is(err, protocol.Fenced) || errors.Is(err, protocol.Exists) {
+		return refuse(kerr.NonEmptyGroup, "another client has created queue %s of topic %s meanwhile", group, in.Topic)
+	}
+	return err
+}
+
+func (c *conn) deleteShareGroupOffsets(ctx context.Context, q *kmsg.DeleteShareGroupOffsetsRequest, r *kmsg.DeleteShareGroupOffsetsResponse) (err error) {
+	r.Topics, err = c.deleteShareQueues(ctx, q)
+	r.ErrorCode, r.ErrorMessage = groupCode(err), errorMessage(err)
+	return nil
+}
+
+func (c *conn) deleteShareQueues(ctx context.Context, q *kmsg.DeleteShareGroupOffsetsRequest) (list []kmsg.DeleteShareGroupOffsetsResponseTopic, err error) {
+	g, err := c.findShare(ctx, q.GroupID)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.broker.mayDiscardShare(ctx, q.GroupID, &g); err != nil {
+		return nil, err
+	}
+	for in := range distinct(q.Topics, func(t kmsg.DeleteShareGroupOffsetsRequestTopic) string { return t.Topic }) {
+		out := kmsg.DeleteShareGroupOffsetsResponseTopic{Topic: in.Topic}
+		i := slices.IndexFunc(g.Topics, func(t groupcall.ShareTopic) bool { return t.Name == in.Topic })
+		_, err := c.broker.idleShareQueue(ctx, q.GroupID, in.Topic)
+		switch {
+		case i < 0 && !errors.Is(err, protocol.Denied):
+			err = refuse(kerr.UnknownTopicOrPartition, "the group has no offsets in this topic")
+		case err == nil:
+			out.TopicID = topicUUID(g.Topics[i].ID)
+			err = c.broker.ask(ctx, protocol.OpSubscriptionDelete, 0, in.Topic, &protocol.SubscriptionName{Name: q.GroupID}, nil)
+		}
+		if concernsGroup(err) {
+			return nil, err
+		}
+		out.ErrorCode, out.ErrorMessage = errorCode(err), errorMessage(err)
+		list = append(list, out)
+	}
+	return list, nil
+}
