@@ -331,16 +331,16 @@ type produceRun struct {
 	batchSlot wire.Slot[*batch]
 	sentAt    int64 // by the producer's clock
 
-	compressible bool    // its topic asks for compression
-	compressed   *[]byte // the buffer for its compressed frames, or nil
+	codecs     uint32  // the bits of wire.TopicRules.Compress that apply
+	compressed *[]byte // the buffer for its compressed frames, or nil
 }
 
-// seal makes the run's frames ready for c.
-func (r *produceRun) seal(c *wire.Conn) {
+// seal makes the run's frames ready to be sent.
+func (r *produceRun) seal() {
 	r.Size = 0
 	for _, b := range r.batches {
 		b.seal()
-		if r.compressible && c.Hello.Features&protocol.FeatureCompress != 0 {
+		if r.codecs != 0 {
 			r.Add(r.compress(b.sealed))
 		} else {
 			r.Add(b.sealed)

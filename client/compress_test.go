@@ -129,10 +129,34 @@ func (j jsonTopic) group(n int) (values []string) {
 	return values
 }
 
-func TestCompressedTopicIsReadEveryWay(t *testing.T) {
+func eachCodec(t *testing.T, test func(*testing.T, client.TopicOption)) {
+	for name, codec := range map[string]client.TopicOption{"deflate": client.TopicCompress(true), "lz4": client.TopicCompression(protocol.CompressionLZ4)} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) { test(t, codec) })
+		})
+	}
+}
+
+func TestCompressingSeveralRunsAtOnceKeepsTheirOrder(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		j := newJSONTopic(t, b.Client(), client.TopicCompress(true))
+		j := newJSONTopic(t, b.Client(), client.TopicCompression(protocol.CompressionLZ4))
+		want := jsonValues(0, 10_000)
+		j.send(0, 0, 1, 1)
+		b.DropAnswersAfter(0) // all batches are ready when the producer reconnects
+		for _, value := range want[1:] {
+			require.NoError(t, j.p.Async(client.Message{Topic: "t", Value: []byte(value)}, nil))
+		}
+		require.NoError(t, j.p.Flush(t.Context()))
+		require.Equal(t, want, j.read("t", client.From(protocol.Start)))
+		require.Less(t, j.stored(), len(want)*len(want[0])/2)
+	})
+}
+
+func TestCompressedTopicIsReadEveryWay(t *testing.T) {
+	eachCodec(t, func(t *testing.T, codec client.TopicOption) {
+		b := testenv.Start(t)
+		j := newJSONTopic(t, b.Client(), codec)
 		require.True(t, j.send(0, 0, 50, 50))
 		b.DropAnswersAfter(0) // the next batch is sent twice
 		require.True(t, j.send(0, 50, 100, 50))
@@ -178,8 +202,8 @@ func TestCompressSettingIsFollowedByProducers(t *testing.T) {
 }
 
 func TestCompressedBatchesSupportOrderedKeysAndDeadLetters(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		j := newJSONTopic(t, testenv.Start(t).Client(), client.TopicCompress(true))
+	eachCodec(t, func(t *testing.T, codec client.TopicOption) {
+		j := newJSONTopic(t, testenv.Start(t).Client(), codec)
 		require.True(t, j.send(0, 0, 40, 2))
 		require.Equal(t, jsonValues(0, 2), j.takeUnsettled(client.Ordered(), client.Visibility(2*time.Second), client.MaxAttempts(1)), "one message of each key")
 		testenv.Sleep(time.Minute)
@@ -192,8 +216,8 @@ func TestCompressedBatchesSupportOrderedKeysAndDeadLetters(t *testing.T) {
 }
 
 func TestCompressedBatchesSupportDelayAndPriority(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		j := newJSONTopic(t, testenv.Start(t).Client(), client.TopicCompress(true))
+	eachCodec(t, func(t *testing.T, codec client.TopicOption) {
+		j := newJSONTopic(t, testenv.Start(t).Client(), codec)
 		require.True(t, j.send(0, 0, 20, 1))
 		large, before := fmt.Sprint(jsonValues(0, 50)), j.stored()
 		_, err := j.p.Send(t.Context(), client.Message{Topic: "t", Key: []byte("late"), Value: []byte(large), Delay: time.Minute, Lane: client.Critical})
@@ -211,8 +235,8 @@ func TestCompressedBatchesSupportDelayAndPriority(t *testing.T) {
 }
 
 func TestCompressedBatchesAreCompacted(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		j := newJSONTopic(t, testenv.Start(t).Client(), client.TopicCompress(true), client.TopicCleanup(protocol.CleanupCompact), client.TopicSegmentAge(time.Second))
+	eachCodec(t, func(t *testing.T, codec client.TopicOption) {
+		j := newJSONTopic(t, testenv.Start(t).Client(), codec, client.TopicCleanup(protocol.CleanupCompact), client.TopicSegmentAge(time.Second))
 		require.True(t, j.send(0, 0, 100, 100))
 		require.True(t, j.send(0, 100, 140, 100)) // replaces the first 40
 		testenv.Sleep(time.Minute)
@@ -229,9 +253,9 @@ func TestCompressedBatchesAreCompacted(t *testing.T) {
 }
 
 func TestCompressedBatchesSupportIDsAndTargetedRedrive(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
+	eachCodec(t, func(t *testing.T, codec client.TopicOption) {
 		b := testenv.Start(t)
-		j := newJSONTopic(t, b.Client(), client.TopicCompress(true))
+		j := newJSONTopic(t, b.Client(), codec)
 		var large []string
 		for i := range 15 {
 			large = append(large, fmt.Sprint(jsonValues(20*i, 20*i+20)))
@@ -261,9 +285,9 @@ func TestCompressedBatchesSupportIDsAndTargetedRedrive(t *testing.T) {
 }
 
 func TestCompressionOnACluster(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
+	eachCodec(t, func(t *testing.T, codec client.TopicOption) {
 		c := clustertest.Start(t)
-		j := newJSONTopic(t, c.Nodes[0].Client(), client.TopicPartitions(2), client.TopicCompress(true))
+		j := newJSONTopic(t, c.Nodes[0].Client(), client.TopicPartitions(2), codec)
 		c.Settle()
 		c.Transfer("t", 0, c.Nodes[1])
 		c.Transfer("t", 1, c.Nodes[2])

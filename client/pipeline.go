@@ -343,7 +343,7 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	if l.empty() {
 		l.lingerExpired, l.flushed = false, false
 	}
-	r.compressible = l.topic.compress.Load()
+	r.codecs = l.topic.compress.Load() & acceptedCodecs(l.conn)
 	return r
 }
 

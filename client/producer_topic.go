@@ -22,7 +22,7 @@ type topic struct {
 	known      atomic.Uint32 // the same number, but set before the waiting messages are routed
 	maxMessage atomic.Uint32 // bytes
 
-	compress atomic.Bool   // the topic's setting, as of the last OPEN
+	compress atomic.Uint32 // wire.TopicRules.Compress, as of the last OPEN
 	keyHash  atomic.Uint32 // likewise; a protocol.KeyHash
 
 	// atomic

@@ -6,7 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/wire"
 )
 
-// sender builds a producer's requests for one connection. A request has one run of each pipeline that is ready. It is
+// sender builds a producer's requests for one connection. A request has a run of each pipeline that is ready. It is
 // taken under one acquisition of Producer.mu and leaves in one write, and the ACKs that arrive together complete
 // together.
 type sender struct {
@@ -58,7 +58,9 @@ func (s *sender) add(l *pipeline) {
 func (s *sender) Take(request []*wire.Run, limit int, draining bool) []*wire.Run {
 	s.p.mu.Lock()
 	visited, size, now := 0, 0, s.p.now()
-	for n := len(s.ready); visited < n && size < limit; visited++ {
+	compressible := 0
+	// Runs to compress are taken in several rounds, so that even one partition has work for several cores.
+	for n := len(s.ready); visited < len(s.ready) && (visited < n || compressible > 0) && size < limit; visited++ {
 		l := s.ready[visited]
 		if l.sender != s {
 			continue
@@ -70,6 +72,9 @@ func (s *sender) Take(request []*wire.Run, limit int, draining bool) []*wire.Run
 		r := l.takeRun(now)
 		s.taken = append(s.taken, r)
 		size += r.Size
+		if r.codecs != 0 {
+			compressible += r.Size
+		}
 		if l.sendable() {
 			s.add(l)
 		}
@@ -79,8 +84,8 @@ func (s *sender) Take(request []*wire.Run, limit int, draining bool) []*wire.Run
 		s.conn.Enqueue(s)
 	}
 	s.p.unlock(byWriter)
-	for _, r := range s.taken { // outside mu: hashing a large frame takes as long as adding a hundred messages
-		r.seal(s.conn)
+	sealAll(s.taken, compressible) // outside mu: hashing a large frame takes as long as adding a hundred messages
+	for _, r := range s.taken {
 		request = append(request, &r.Run)
 	}
 	clear(s.taken)

@@ -40,7 +40,7 @@ func TestTopicOptionsCoverEverySetting(t *testing.T) {
 		client.TopicRetentionBytes(1<<30), client.TopicRetentionPolicy(protocol.RetainInterest), client.TopicSegmentBytes(1<<20),
 		client.TopicSegmentAge(time.Hour), client.TopicDurability(protocol.LevelWritten), client.TopicMaxMessageBytes(1<<20),
 		client.TopicTTL(time.Minute), client.TopicRequireSubscription(true), client.TopicCleanup(protocol.CleanupCompact),
-		client.TopicDeleteRetention(time.Hour), client.TopicMinDirty(10), client.TopicCompress(true), client.TopicArchive(true),
+		client.TopicDeleteRetention(time.Hour), client.TopicMinDirty(10), client.TopicCompress(true), client.TopicCompression(protocol.CompressionLZ4), client.TopicArchive(true),
 		client.TopicMaxBacklog(10), client.TopicArchiveRetention(time.Hour), client.TopicArchiveBytes(1<<30),
 		client.TopicIDWindow(time.Hour), client.TopicMaxIDs(10), client.TopicReplicaAck(protocol.ReplicaAckLeader), client.TopicLogAppendTime(true),
 		client.TopicMinCompactionLag(time.Minute), client.TopicMaxCompactionLag(time.Hour), client.TopicKeyHash(protocol.KeyHashMurmur2))

@@ -148,6 +148,13 @@ func TopicMinDirty(percent int) TopicOption {
 	return topicCount(protocol.SettingMinDirty, int64(percent))
 }
 
+// TopicCompression with protocol.CompressionLZ4 makes producers compress their batches with LZ4, which is faster than
+// TopicCompress and replaces it. Running producers follow a change within 5 s. Consumers of every version can read
+// the topic.
+func TopicCompression(c protocol.Compression) TopicOption {
+	return topicValue(protocol.SettingCompression, uint64(c))
+}
+
 // TopicCompress makes producers compress their batches with DEFLATE. Running producers follow a change within 5 s.
 // While it is on, the broker refuses consumers that cannot decompress.
 func TopicCompress(on bool) TopicOption { return topicSwitch(protocol.SettingCompress, on) }

@@ -23,9 +23,10 @@ const (
 	LayoutCompressedSparse Layout = 4 // sparse records, compressed; written by compaction only
 
 	// MaxDecompressed bounds the records of one compressed frame, and of all compressed frames of a run, in bytes.
+	// See MaxLZ4Run for the exception.
 	MaxDecompressed = MaxRun
 
-	// FeatureCompress in HELLO: the client reads compressed frames. A broker that accepts them repeats the bit.
+	// FeatureCompress in HELLO: the client reads DEFLATE frames. A broker that accepts them repeats the bit.
 	FeatureCompress uint64 = 1 << 13
 
 	// SettingCompress makes the producers of a topic compress their batches.
@@ -35,7 +36,7 @@ const (
 	// that announced FeatureCompress gets it.
 	OpenedCompress uint32 = 1
 
-	codecDeflate  = 1
+	codecBuiltIn  = 1
 	sizePrefix    = 4   // bytes
 	minCompressed = 256 // bytes of records; fewer rarely shrink
 
@@ -43,10 +44,10 @@ const (
 	maxSparseDecompressed = MaxDecompressed + MaxDecompressed/recordPrefix*sparsePrefix
 )
 
-// Compressed reports whether f has one of the two compressed layouts. It is false for the codecs of applications.
+// Compressed reports whether f has a DEFLATE or an LZ4 layout. It is false for the codecs of applications.
 func (f Frame) Compressed() bool {
 	format := f[HeaderSize+int(f.Header().KeySize())]
-	return format == codecDeflate<<4|uint8(LayoutCompressed) || format == codecDeflate<<4|uint8(LayoutCompressedSparse)
+	return format >= codecBuiltIn<<4|uint8(LayoutCompressed) && format <= codecBuiltIn<<4|uint8(LayoutLZ4Sparse)
 }
 
 // DecompressedSize is the length of what AppendDecompressed makes of f, without decompressing it. It reads only the
@@ -63,31 +64,58 @@ func (f Frame) DecompressedSize() int {
 	return at + int(min(binary.BigEndian.Uint32(f[at:]), maxSparseDecompressed)) + TailSize
 }
 
-// AppendCompressed appends to dst the compressed form of f, with the same prelude fields and stamp. It returns dst
+// AppendCompressed appends to dst the DEFLATE form of f, with the same prelude fields and stamp. It returns dst
 // and false if f is to be used as it is: it is not a frame of plain or sparse records, is very small, exceeds
 // MaxDecompressed, or does not shrink.
 //
 // Bounds: a compressor of about 1 MiB is borrowed from a pool during the call.
 func AppendCompressed(dst []byte, f Frame) (out []byte, ok bool) {
-	p, records, limit := f.Prelude(), f.Body(), MaxDecompressed
-	switch p.Layout {
-	case LayoutPlain:
-		p.Layout = LayoutCompressed
-	case LayoutSparse:
-		p.Layout, limit = LayoutCompressedSparse, maxSparseDecompressed
-	default:
+	p, ok := compressedPrelude(f, LayoutCompressed, LayoutCompressedSparse)
+	if !ok {
 		return dst, false
 	}
-	if p.Opcode != 0 || p.Codec != 0 || f.Header().KeySize() != 0 || len(records) < minCompressed || len(records) > limit {
-		return dst, false
-	}
-	p.Codec = codecDeflate
-	var head Header
-	out = deflate(appendU32(p.AppendTo(append(dst, head[:]...)), uint32(len(records))), records)
+	out = deflate(appendCompressedHead(dst, p, f), f.Body())
 	if len(out)-len(dst)+TailSize >= len(f) {
 		return out[:len(dst)], false
 	}
 	return finishAs(out, len(dst), f), true
+}
+
+// compressedPrelude returns the prelude that f has in one of a codec's two layouts, and whether f may be compressed.
+func compressedPrelude(f Frame, plain, sparse Layout) (p Prelude, ok bool) {
+	p, size, limit := f.Prelude(), len(f.Body()), MaxDecompressed
+	switch p.Layout {
+	case LayoutPlain:
+		p.Layout = plain
+	case LayoutSparse:
+		p.Layout, limit = sparse, maxSparseDecompressed
+	default:
+		return p, false
+	}
+	ok = p.Opcode == 0 && p.Codec == 0 && f.Header().KeySize() == 0 && size >= minCompressed && size <= limit
+	p.Codec = codecBuiltIn
+	return p, ok
+}
+
+// appendCompressedHead appends what precedes the compressed records of f.
+func appendCompressedHead(dst []byte, p Prelude, f Frame) []byte {
+	var head Header
+	return appendU32(p.AppendTo(append(dst, head[:]...)), uint32(len(f.Body())))
+}
+
+// AppendLike appends the plain or sparse frame f to dst, compressed like original if that makes it smaller.
+func AppendLike(dst []byte, f, original Frame) []byte {
+	compressed := false
+	switch {
+	case original.LZ4():
+		dst, compressed = AppendLZ4(dst, f, nil)
+	case original.Compressed():
+		dst, compressed = AppendCompressed(dst, f)
+	}
+	if compressed {
+		return dst
+	}
+	return append(dst, f...)
 }
 
 // AppendDecompressed appends to dst the plain or sparse frame that the compressed frame f holds, with the same prelude
@@ -95,13 +123,18 @@ func AppendCompressed(dst []byte, f Frame) (out []byte, ok bool) {
 //
 // Bounds: 4 MiB of records, or 6 MiB in a compacted frame. Errors: BadFrame, TooLarge; dst is unchanged then.
 func AppendDecompressed(dst []byte, f Frame) ([]byte, error) {
+	return AppendDecompressedWith(dst, f, nil)
+}
+
+// AppendDecompressedWith is AppendDecompressed with the caller's decoder for LZ4 blocks.
+func AppendDecompressedWith(dst []byte, f Frame, decompress BlockFunc) ([]byte, error) {
 	if !f.Compressed() {
 		return append(dst, f...), nil
 	}
 	p := f.Prelude()
 	p.Layout, p.Codec = p.Layout.decompressed(), 0
 	var head Header
-	out, err := appendInflated(p.AppendTo(append(dst, head[:]...)), f)
+	out, err := appendRecordsOf(p.AppendTo(append(dst, head[:]...)), f, decompress)
 	if err != nil {
 		return dst, err
 	}
@@ -110,7 +143,7 @@ func AppendDecompressed(dst []byte, f Frame) ([]byte, error) {
 
 // decompressed is the layout of the records inside a compressed layout.
 func (l Layout) decompressed() Layout {
-	if l == LayoutCompressedSparse {
+	if l == LayoutCompressedSparse || l == LayoutLZ4Sparse {
 		return LayoutSparse
 	}
 	return LayoutPlain
@@ -174,7 +207,7 @@ func declaredSize(f Frame) (int, error) {
 	if len(body) < sizePrefix || f.Header().KeySize() != 0 {
 		return 0, &Error{Code: BadFrame, Detail: "compressed frame with a frame key or without a size"}
 	}
-	if Layout(f[HeaderSize]&0x0F) == LayoutCompressedSparse {
+	if Layout(f[HeaderSize]&0x0F).decompressed() == LayoutSparse {
 		limit = maxSparseDecompressed
 	}
 	size := binary.BigEndian.Uint32(body)
@@ -222,8 +255,11 @@ func badStream(err error) error {
 	return &Error{Code: BadFrame, Detail: "compressed records: " + err.Error()}
 }
 
-// appendInflated appends the records of the compressed frame f to dst, and leaves room for a tail.
-func appendInflated(dst []byte, f Frame) ([]byte, error) {
+// appendRecordsOf appends the records of the compressed frame f to dst, and leaves room for a tail.
+func appendRecordsOf(dst []byte, f Frame, decompress BlockFunc) ([]byte, error) {
+	if f.LZ4() {
+		return appendLZ4Records(dst, f, decompress)
+	}
 	z, err := openInflater(f)
 	if err != nil {
 		return nil, err
@@ -237,7 +273,7 @@ func appendInflated(dst []byte, f Frame) ([]byte, error) {
 	return out, z.end()
 }
 
-// checkCompressed is checkRecords for a compressed frame. It reads the records through a window, so its memory does
+// checkCompressed is checkRecords for a DEFLATE frame. It reads the records through a window, so its memory does
 // not depend on their size.
 func checkCompressed(f Frame, maxMessage uint32) error {
 	z, err := openInflater(f)
@@ -298,7 +334,7 @@ func checkStreamedRecord(r *bufio.Reader, i, maxMessage uint32) (size uint64, er
 // decompress makes the iterator walk the records of the compressed frame f, in memory of their own.
 func (it *RecordIter) decompress(f Frame) {
 	var err error
-	it.b, err = appendInflated(nil, f)
+	it.b, err = appendRecordsOf(nil, f, nil)
 	it.left, it.layout, it.bad = it.count, it.layout.decompressed(), err != nil
 }
 
@@ -312,9 +348,5 @@ func appendSparseCompressed(dst []byte, f Frame, keep func(*Record) bool) (out [
 	if err != nil {
 		return dst, 0, err
 	}
-	out, ok := AppendCompressed(dst, sparse)
-	if !ok {
-		out = append(out, sparse...)
-	}
-	return out, n, nil
+	return AppendLike(dst, sparse, f), n, nil
 }

@@ -302,7 +302,8 @@ func CheckStored(b []byte, limit uint64) (int, error) {
 // CheckFrame verifies the frame at the start of b as it comes from a producer: all of
 // CheckStored, and that it is a message frame whose recordCount agrees with its bytes.
 // maxMessage bounds key + headers + value of each record, and the body of an opaque frame. A
-// compressed frame is decompressed and checked like a plain one. It returns the frame's size.
+// compressed frame is decompressed and checked like a plain one, except that an LZ4 frame whose
+// body is within maxMessage may hold larger records. It returns the frame's size.
 //
 // Errors: those of CheckStored; BadFrame, TooLarge, Unsupported; Denied (a control record or a
 // ticket, which are the broker's); BadRequest (a lane or time that cannot be).
@@ -328,7 +329,7 @@ func CheckFrame(b []byte, maxMessage uint32) (int, error) {
 	switch layout := Layout(f[at] & 0x0F); {
 	case layout == LayoutOpaque:
 		err = checkOpaque(f, maxMessage)
-	case layout != LayoutPlain && (layout != LayoutCompressed || codec != codecDeflate):
+	case layout != LayoutPlain && (layout != LayoutCompressed && layout != LayoutLZ4 || codec != codecBuiltIn):
 		err = &Error{Code: Unsupported, Detail: fmt.Sprintf("layout %d from a client", layout)}
 	case f.Header().KeySize() != 0:
 		err = &Error{Code: BadFrame, Detail: "plain frame with a frame key: keys are per record"}
@@ -338,6 +339,8 @@ func CheckFrame(b []byte, maxMessage uint32) (int, error) {
 		err = checkRecords(f.Body(), f.Header().RecordCount(), maxMessage)
 	case layout == LayoutCompressed:
 		err = checkCompressed(f, maxMessage)
+	case layout == LayoutLZ4:
+		err = checkLZ4(f, maxMessage)
 	}
 	if err == nil && f.HasIDs() {
 		err = checkIDs(f)
@@ -406,6 +409,7 @@ type Run struct {
 	Resumes bool  // its header has the flag RunResume
 
 	Decompressed uint32 // bytes of records in its compressed frames; 0 = it has none
+	LZ4          uint32 // the part of Decompressed that is in LZ4 frames
 }
 
 // CheckRun verifies every frame of a PRODUCE run. No part of a refused run may be appended.
@@ -429,8 +433,15 @@ func CheckRun(b []byte, maxMessage uint32) (Run, error) {
 		r.Flags |= f[HeaderSize+int(f.Header().KeySize())+1]
 		pos += n
 		if f.Compressed() {
-			if r.Decompressed += binary.BigEndian.Uint32(f.Body()); r.Decompressed > MaxDecompressed {
-				return Run{}, &Error{Code: TooLarge, Detail: "compressed records of one run", Actual: uint64(r.Decompressed), Limit: MaxDecompressed, Setting: "decompressed"}
+			size := binary.BigEndian.Uint32(f.Body())
+			r.Decompressed += size
+			if f.LZ4() {
+				r.LZ4 += size
+			}
+		}
+		if r.Decompressed > MaxDecompressed {
+			if err := r.checkExpansion(); err != nil {
+				return Run{}, err
 			}
 		}
 	}

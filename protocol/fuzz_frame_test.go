@@ -123,6 +123,8 @@ func requireStampable(t *testing.T, f Frame) {
 	require.NoError(t, err)
 	p := f.Prelude()
 	switch {
+	case f.Compressed():
+		require.Equal(t, int(f.Header().RecordCount()), n)
 	case p.Codec != 0:
 		require.Zero(t, n)
 	case p.Layout == LayoutOpaque:

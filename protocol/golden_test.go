@@ -185,6 +185,7 @@ func plainVectors() []vector {
 		{"data-producer", "an idempotent producer's batch", data{RecordCount: 1, Prelude: Prelude{Flags: FlagProducer, ProducerID: 9, ProducerEpoch: 1, FirstSequence: 5}, Records: value}},
 		{"data-lane", "the fields of a prelude close ranks: lane alone", data{RecordCount: 1, Prelude: Prelude{Flags: FlagLane, Lane: 1}, Records: value}},
 		{"data-codec", "codec 5: the body is compressed by the client and not looked into", data{RecordCount: 100, Prelude: Prelude{Codec: 5}, Body: []byte("\x28\xb5\x2f\xfd…")}},
+		{"data-lz4", "one record of 20 bytes as an LZ4 block", data{RecordCount: 1, Prelude: Prelude{Layout: LayoutLZ4, Codec: 1}, Body: []byte("\x00\x00\x00\x1c\x9a\xff\xff\x00\x00\x00\x00\x00\x14a\x01\x00\x50aaaaa")}},
 		{"data-opaque", "a message of the legacy protocol: one body under a frame key, three offsets", data{RecordCount: 3, Key: []byte("key"), Prelude: Prelude{Layout: LayoutOpaque},
 			Body: []byte("three records in a form that only the client knows")}},
 		{"data-opaque-stamped", "the same in a log", data{Timestamp: at, Offset: 5000, RecordCount: 1, Prelude: Prelude{Layout: LayoutOpaque}, Body: []byte("x"), Index: 5, Term: 1}},

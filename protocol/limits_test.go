@@ -88,7 +88,7 @@ func TestSettingDefaultsLieWithinTheirBounds(t *testing.T) {
 		} else {
 			require.NotEmpty(t, s.Zero, "%s says what 0 means", s.Name)
 		}
-		require.Contains(t, []string{"count", "ms", "bytes", "percent", "level", "cleanup", "policy", "replicas", "hash", "per day"}, s.Unit)
+		require.Contains(t, []string{"count", "ms", "bytes", "percent", "level", "cleanup", "policy", "replicas", "hash", "codec", "per day"}, s.Unit)
 		require.NotEmpty(t, s.Text)
 		require.Same(t, row, s.ID.Spec())
 		require.Same(t, row, byName(s.Name))

@@ -196,6 +196,7 @@ func frameRejects() []reject {
 		{"control-unknown-from-client", "so are those that nobody has defined", "frame", Denied, wiretest.Frame(Prelude{Opcode: 0xFFFF}, "", nil, 0)},
 		{"sparse-from-client", "compaction is the broker's", "frame", Unsupported, wiretest.Frame(Prelude{Layout: LayoutSparse}, "", append(make([]byte, 4), one...), 1)},
 		{"layout-unknown", "layout 3", "frame", Unsupported, wiretest.Frame(Prelude{Layout: 3}, "", one, 1)},
+		{"lz4-distance", "a match that starts before the block", "frame", BadFrame, wiretest.Frame(Prelude{Layout: LayoutLZ4, Codec: 1}, "", []byte("\x00\x00\x00\x0d\x13a\x02\x00\x50aaaaa"), 1)},
 		{"layout-largest", "layout 15", "frame", Unsupported, wiretest.Frame(Prelude{Layout: 15}, "", one, 1)},
 		{"plain-with-frame-key", "keys of plain frames are per record", "frame", BadFrame, wiretest.Frame(Prelude{}, "key", one, 1)},
 		{"codec-with-frame-key", "compressed or not", "frame", BadFrame, wiretest.Frame(Prelude{Codec: 1}, "key", one, 1)},

@@ -83,7 +83,7 @@ func restamp(to, of Frame) {
 // Live is the number of records in the stored frame f: its recordCount, or the number that compaction left.
 func (f Frame) Live() uint32 {
 	p := f.Prelude()
-	if sparse := p.Layout == LayoutSparse && p.Codec == 0 || p.Layout == LayoutCompressedSparse; !sparse || p.Opcode != 0 {
+	if sparse := p.Layout == LayoutSparse && p.Codec == 0 || p.Layout.decompressed() == LayoutSparse; !sparse || p.Opcode != 0 {
 		return f.Header().RecordCount()
 	}
 	n := uint32(0)

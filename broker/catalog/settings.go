@@ -44,9 +44,11 @@ type Settings struct {
 	MinCompactionLag time.Duration
 	MaxCompactionLag time.Duration // 0 = no limit
 
+	Compression protocol.Compression
+
 	Compress bool
 
-	// EverCompressed is true if Compress is or was on, so that the logs may hold compressed frames. It is stored as the
+	// EverCompressed is true if Compress is or was on, so that the logs may hold DEFLATE frames. It is stored as the
 	// presence of the setting in List.
 	EverCompressed bool
 }
@@ -94,6 +96,7 @@ func SettingsOf(list, defaults protocol.TopicSettings) (Settings, error) {
 
 		LogAppendTime: value(protocol.SettingLogAppendTime) != 0,
 		KeyHash:       protocol.KeyHash(value(protocol.SettingKeyHash)),
+		Compression:   protocol.Compression(value(protocol.SettingCompression)),
 
 		MinCompactionLag: Millis(value(protocol.SettingMinCompactionLag)),
 		MaxCompactionLag: Millis(value(protocol.SettingMaxCompactionLag)),
@@ -171,6 +174,9 @@ func (s *Settings) List() protocol.TopicSettings {
 	}
 	if s.KeyHash != protocol.KeyHashXXH64 {
 		list = append(list, protocol.Setting{ID: protocol.SettingKeyHash, Value: uint64(s.KeyHash)})
+	}
+	if s.Compression != protocol.CompressionProducer {
+		list = append(list, protocol.Setting{ID: protocol.SettingCompression, Value: uint64(s.Compression)})
 	}
 	return list
 }

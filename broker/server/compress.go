@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
@@ -17,6 +18,12 @@ func (c *conn) withSettings(t *broker.Topic, reply message) message {
 	items := t.Settings().KeyHash.Opened()
 	if c.decompresses.Load() && t.Settings().Compress {
 		items |= protocol.OpenedCompress
+	}
+	if c.readsLZ4.Load() && c.server.keepsLZ4(t.Settings()) {
+		items |= protocol.OpenedKeepsLZ4
+		if t.Settings().Compression == protocol.CompressionLZ4 {
+			items |= protocol.OpenedLZ4
+		}
 	}
 	if t.Settings().LogAppendTime {
 		items |= protocol.OpenedLogAppendTime
@@ -58,9 +65,26 @@ func (c *conn) mayReadLegacy(t *broker.Topic, group string) error {
 	return err
 }
 
-// decompressRun returns a verified run without compressed frames, for a topic that does not have the compress setting.
-// Its producer has not yet seen that the setting was turned off, or that the topic was created again.
-func decompressRun(r protocol.Run) (protocol.Run, error) {
+// keepsLZ4 reports whether a topic may store LZ4 frames.
+func (s *Server) keepsLZ4(topic *broker.Settings) bool {
+	if !s.lz4Allowed.Load() && seam.Of(s.broker).Level() >= meta.LevelLZ4 {
+		s.lz4Allowed.Store(true)
+	}
+	return s.lz4Allowed.Load() && topic.Compression != protocol.CompressionNone
+}
+
+// storesAsSent reports whether a topic may store every layout in a run.
+func (s *Server) storesAsSent(r *protocol.Run, topic *broker.Settings) bool {
+	return (r.Decompressed == r.LZ4 || topic.Compress) && (r.LZ4 == 0 || s.keepsLZ4(topic))
+}
+
+// decompressRun returns a verified run without compressed frames, for a topic that does not store them. Its producer
+// has not yet seen that a setting was changed, or that the topic was created again.
+func decompressRun(r protocol.Run, check func([]byte, uint32) (protocol.Run, error), maxMessage uint32) (protocol.Run, error) {
+	if r.Decompressed > protocol.MaxDecompressed {
+		return protocol.Run{}, &protocol.Error{Code: protocol.TooLarge, Detail: "records of a run that the topic stores decompressed",
+			Actual: uint64(r.Decompressed), Limit: protocol.MaxDecompressed, Setting: "decompressed"}
+	}
 	out := make([]byte, 0, len(r.Bytes)+int(r.Decompressed))
 	for rest := r.Bytes; len(rest) > 0; {
 		f := protocol.Frame(rest[:protocol.HeaderOf(rest).FrameSize()])
@@ -70,8 +94,7 @@ func decompressRun(r protocol.Run) (protocol.Run, error) {
 		}
 		rest = rest[len(f):]
 	}
-	r.Bytes, r.Decompressed = out, 0
-	return r, nil
+	return check(out, maxMessage) // an LZ4 frame may have held a larger message
 }
 
 // frameHead has room for a frame's header, its longest prelude and the size of its compressed records.

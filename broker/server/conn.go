@@ -87,6 +87,7 @@ type conn struct {
 	closesAfterGoAway atomic.Bool   // the client disconnects by itself after GOAWAY, once its work is done
 
 	decompresses atomic.Bool // the client sent protocol.FeatureCompress
+	readsLZ4     atomic.Bool // the client sent protocol.FeatureLZ4
 	obeysKeyHash atomic.Bool // the client sent protocol.FeatureKeyHash
 
 	// atomic, written by any goroutine

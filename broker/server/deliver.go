@@ -60,10 +60,10 @@ func (c *conn) deliver(s *subscription) error {
 		credit = min(credit, protocol.MaxDeliver) + index.BlockBytes
 	}
 	seen, before := s.source().Visible(), s.cursor.Offset
-	section, err := s.source().Next(&s.cursor, s.stop, min(credit, protocol.MaxDeliver, s.maxFrame))
-	if err == nil && section.Size > s.maxFrame { // Next exceeds the limit only for a single frame
+	section, err := s.nextSection(&s.cursor, s.stop, min(credit, protocol.MaxDeliver, s.maxFrame))
+	if size := s.view.size(&section); err == nil && size > s.maxFrame { // Next exceeds the limit only for a single frame
 		section.Release()
-		err = &protocol.Error{Code: protocol.TooLarge, Detail: "frame at offset " + strconv.FormatUint(before, 10), Actual: uint64(section.Size),
+		err = &protocol.Error{Code: protocol.TooLarge, Detail: "frame at offset " + strconv.FormatUint(before, 10), Actual: uint64(size),
 			Limit: uint64(s.maxFrame), Setting: "maxFrame of HELLO", From: before, To: s.cursor.Offset}
 	}
 	if err != nil {
@@ -145,7 +145,7 @@ type streamRun struct {
 // sendRun starts a DELIVER run for a section that begins at offset from. It completes the run only if the run is short
 // and the socket accepts it without blocking. Otherwise sendRest must follow.
 func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, last bool) error {
-	size, end := section.Size, s.source().Visible().Offset
+	size, end := s.view.size(section), s.source().Visible().Offset
 	var flags protocol.DeliverFlags
 	if s.cursor.Offset >= end {
 		flags |= protocol.DeliverEnd
@@ -166,6 +166,10 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 	o.mu.Lock()
 	removed := last && s.remove() // the client may reuse the id as soon as it reads the last run
 	o.mu.Unlock()
+	if s.view.differs() {
+		c.sending = streamRun{sub: s, section: *section, removed: removed}
+		return nil
+	}
 	sent, err := c.copyNow(c.sendHead[:], section, 0, size)
 	c.sending = streamRun{sub: s, section: *section, sent: sent, removed: removed}
 	if err == nil && int64(sent) < protocol.HeaderSize+size {
@@ -180,12 +184,15 @@ func (c *conn) sendRest() error {
 	if r.sub == nil {
 		return nil
 	}
+	if view := &r.sub.view; view.differs() {
+		return c.endRun(c.copySection(c.sendHead[:], view, &r.section, 0, view.size(&r.section)))
+	}
 	return c.endRun(c.sendFrom(r.sent, c.sendHead[:], &r.section, 0, r.section.Size))
 }
 
 // endRun releases the run's section. Unless the write failed with err, it subtracts the run's size from the credit.
 func (c *conn) endRun(err error) error {
-	o, s, size, removed := &c.out, c.sending.sub, c.sending.section.Size, c.sending.removed
+	o, s, size, removed := &c.out, c.sending.sub, c.sending.sub.view.size(&c.sending.section), c.sending.removed
 	c.sending.section.Release()
 	c.sending = streamRun{}
 	if removed {
@@ -224,7 +231,7 @@ func (c *conn) sendSection(head []byte, section *storage.Section, skip, size int
 func (c *conn) sendFrom(sent int, head []byte, section *storage.Section, skip, size int64) error {
 	fd, ok := section.File().Fd()
 	if !ok || !c.sock.Direct() {
-		return c.copySection(head, section, skip, size)
+		return c.copySection(head, new(plainView), section, skip, size)
 	}
 	if sent < len(head) {
 		if err := c.sock.WriteMore(head[sent:]); err != nil {
@@ -260,8 +267,8 @@ func (c *conn) copyNow(head []byte, section *storage.Section, skip, size int64) 
 	return sent, err
 }
 
-// copySection is sendSection without sendfile. It waits for a buffer if none is free.
-func (c *conn) copySection(head []byte, section *storage.Section, skip, size int64) error {
+// copySection is sendSection for a view, without sendfile. It waits for a buffer if none is free.
+func (c *conn) copySection(head []byte, view *plainView, section *storage.Section, skip, size int64) error {
 	want := copyBuffer
 	if int64(len(head))+size > copyBuffer {
 		want = buffer.Busy
@@ -276,7 +283,7 @@ func (c *conn) copySection(head []byte, section *storage.Section, skip, size int
 	n := copy(buf, head)
 	for {
 		chunk := min(size, int64(len(buf)-n))
-		if err := readSection(section, buf[n:n+int(chunk)], skip); err != nil {
+		if err := view.read(section, buf[n:n+int(chunk)], skip); err != nil {
 			return err
 		}
 		c.server.counts.copyBytes.Add(uint64(chunk))

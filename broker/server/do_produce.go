@@ -122,8 +122,8 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 		err = c.gate.Spend(uint64(len(whole.Bytes)), whole.Records)
 	}
 	c.appendDue = err == nil && amplifies(&whole)
-	if err == nil && whole.Decompressed != 0 && !settings.Compress {
-		whole, err = decompressRun(whole)
+	if err == nil && !c.server.storesAsSent(&whole, settings) {
+		whole, err = decompressRun(whole, check, settings.MaxMessageBytes)
 		c.appendDue = true // so that a connection holds one decompressed run at most
 	}
 	if err != nil {

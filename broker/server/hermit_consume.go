@@ -49,7 +49,7 @@ func newLegacyConsumer(c *conn, group string, from uint64) *legacyConsumer {
 
 // startAt makes from the first offset that is sent.
 func (l *legacyConsumer) startAt(c *conn, from uint64) {
-	l.writer.frames = hermit.NewReader(from, readSection, func(offset uint64, codec uint8) {
+	l.writer.frames = hermit.NewReader(from, l.writer.read, func(offset uint64, codec uint8) {
 		c.log().Warn("skipping compressed batches for a legacy consumer", "offset", offset, "codec", codec)
 	})
 }
@@ -158,7 +158,7 @@ func (l *legacyConsumer) unreachable(c *conn, now time.Duration) bool {
 // deliverLegacy is deliver for a legacy consumer.
 func (c *conn) deliverLegacy(s *subscription) error {
 	seen, from := s.part.Visible(), s.cursor.Offset
-	section, err := s.part.Next(&s.cursor, s.stop, protocol.MaxDeliver)
+	section, err := s.nextSection(&s.cursor, s.stop, protocol.MaxDeliver)
 	// The start equals the cursor's offset when only control records were removed.
 	if gone, ok := errors.AsType[*storage.RangeError](err); ok && (gone.Start > from || gone.Start == from && !s.legacy.skipped) {
 		return c.skipRemoved(s, from, gone.Start)
@@ -176,8 +176,8 @@ func (c *conn) deliverLegacy(s *subscription) error {
 		c.parkSubscription(s, seen)
 		return nil
 	}
-	s.part.Sending(from, s.cursor.Offset, s.cursor.Offset-from, section.Size)
-	err = s.legacy.writer.send(&section)
+	s.part.Sending(from, s.cursor.Offset, s.cursor.Offset-from, s.view.size(&section))
+	err = s.legacy.writer.send(&section, &s.view)
 	section.Release()
 	if err != nil {
 		if left := errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, net.ErrClosed); !left {

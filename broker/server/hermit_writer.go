@@ -36,6 +36,8 @@ type legacyWriter struct {
 	tryFunc func(fd uintptr) bool // w.try, cached because a method value allocates
 
 	section *storage.Section
+	view    *plainView
+	viewed  storage.Section // has only the size of view, for frames
 	frames  hermit.Reader
 	sent    int         // bytes already sent of the output that starts at the position of frames
 	filled  int         // bytes in own, in state legacyFilled
@@ -61,9 +63,10 @@ const (
 // send sends the section.
 //
 // Errors: socket and disk errors; malformed stored frames.
-func (w *legacyWriter) send(section *storage.Section) error {
-	w.section, w.sent = section, 0
-	w.frames.Begin(section)
+func (w *legacyWriter) send(section *storage.Section, view *plainView) error {
+	w.section, w.view, w.sent = section, view, 0
+	w.viewed.Size = view.size(section)
+	w.frames.Begin(&w.viewed)
 	c := w.conn
 	for {
 		if err := c.sock.WhenWritable(w.tryFunc); err != nil {
@@ -88,6 +91,11 @@ func (w *legacyWriter) send(section *storage.Section) error {
 			}
 		}
 	}
+}
+
+// read fills the window of w.frames.
+func (w *legacyWriter) read(_ *storage.Section, b []byte, pos int64) error {
+	return w.view.read(w.section, b, pos)
 }
 
 // try is the WhenWritable callback of send. It returns false to be called again when the socket is writable, and true
@@ -222,13 +230,13 @@ func (w *legacyWriter) sendLarge() error {
 
 // sendRange sends head and then size bytes of the section, starting at pos.
 func (w *legacyWriter) sendRange(head []byte, pos, size int64) error {
-	if _, file := w.section.File().Fd(); file && w.conn.sock.Direct() {
+	if _, file := w.section.File().Fd(); file && w.conn.sock.Direct() && !w.view.differs() {
 		return w.conn.sendSection(head, w.section, pos, size)
 	}
 	buf := w.ownBuffer()
 	for n := copy(buf, head); size > 0; n = 0 {
 		chunk := min(size, int64(len(buf)-n))
-		if err := readSection(w.section, buf[n:n+int(chunk)], pos); err != nil {
+		if err := w.view.read(w.section, buf[n:n+int(chunk)], pos); err != nil {
 			return err
 		}
 		if err := w.writeOwn(n + int(chunk)); err != nil {

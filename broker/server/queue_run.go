@@ -32,7 +32,7 @@ type queueRun struct {
 	messages   uint64 // number of granted messages in the run
 	slice      bool   // a single frame to slice: few of its messages are granted, or it must be decompressed
 	size       int64  // bytes of a single frame: the larger of its stored and decompressed sizes
-	decompress bool   // the frame is compressed, and the client cannot decompress
+	decompress bool   // the frame has a DEFLATE layout, which the client lacks
 }
 
 // nextRun fills r with the run for the first unsent grants.
@@ -48,7 +48,7 @@ func (s *subscription) nextRun(r *queueRun) error {
 		return &storage.RangeError{Offset: base, Start: at.Offset, End: s.part.Visible().Offset}
 	}
 	cursor := at
-	section, err := s.part.Next(&cursor, protocol.NoStop, 1)
+	section, err := s.nextSection(&cursor, protocol.NoStop, 1)
 	compressed, decompresses := s.part.Topic().Settings().EverCompressed, s.conn.decompresses.Load()
 	switch {
 	case err != nil:
@@ -65,20 +65,21 @@ func (s *subscription) nextRun(r *queueRun) error {
 		return fmt.Errorf("server: found the frame of offsets [%d, %d) when seeking offset %d", r.base, r.end, base)
 	}
 	var plain int64
-	if compressed {
+	few := 2*r.messages < r.end-r.base
+	if compressed || few { // any topic may have LZ4 frames
 		if plain, err = s.queue.head.decompressedSize(&r.section); err != nil {
 			section.Release()
 			return err
 		}
 	}
-	r.size, r.decompress = max(section.Size, plain), plain > 0 && !decompresses
+	r.size, r.decompress = max(section.Size, plain), plain > 0 && !decompresses && !protocol.Frame(s.queue.head[:]).LZ4()
 	fits := sliceBuffer(r) <= s.conn.server.buffers.OutLimit()
 	if r.decompress && !fits {
 		section.Release()
 		return &protocol.Error{Code: protocol.Unsupported, Setting: "compress", From: r.base, To: r.end,
 			Detail: fmt.Sprintf("the batch at offset %d is compressed and too large to be decompressed for this client; upgrade the client", r.base)}
 	}
-	r.slice = r.decompress || fits && r.size > smallFrame && (r.size <= maxSliced || plain > 0) && 2*r.messages < r.end-r.base
+	r.slice = r.decompress || fits && r.size > smallFrame && (r.size <= maxSliced || plain > 0) && few
 	if r.slice {
 		r.grants, r.messages = s.queue.countWithin(r.end, maxSliceGap*(r.end-r.base)/uint64(r.size))
 	}
@@ -104,7 +105,7 @@ func (s *subscription) wholeFrames(r *queueRun, at storage.Cursor, stop uint64) 
 		file, stop = nil, base
 	}
 	cursor = at
-	section, err := s.part.Next(&cursor, stop, min(protocol.MaxDeliver, s.maxFrame))
+	section, err := s.nextSection(&cursor, stop, min(protocol.MaxDeliver, s.maxFrame))
 	switch {
 	case err != nil:
 		return err
@@ -137,8 +138,9 @@ func (c *conn) sendGrants(s *subscription) error {
 		s.skipUnreadable(err)
 		return nil
 	}
-	if r.section.Size > s.maxFrame { // Next exceeds the limit only for a single frame
-		e := &protocol.Error{Code: protocol.TooLarge, Detail: "frame at offset " + strconv.FormatUint(r.base, 10), Actual: uint64(r.section.Size),
+	size := s.view.size(&r.section)
+	if size > s.maxFrame { // Next exceeds the limit only for a single frame
+		e := &protocol.Error{Code: protocol.TooLarge, Detail: "frame at offset " + strconv.FormatUint(r.base, 10), Actual: uint64(size),
 			Limit: uint64(s.maxFrame), Setting: "maxFrame of HELLO", From: r.base, To: r.end}
 		r.section.Release()
 		s.endWith(e)
@@ -149,7 +151,7 @@ func (c *conn) sendGrants(s *subscription) error {
 		sliced, err = q.slicer.send()
 	}
 	if err == nil && !sliced {
-		s.part.Sending(r.base, r.end, r.messages, r.section.Size)
+		s.part.Sending(r.base, r.end, r.messages, size)
 		err = c.sendWhole(s, r)
 	}
 	r.section.Release()
@@ -170,15 +172,15 @@ func (c *conn) sendGrants(s *subscription) error {
 	return nil
 }
 
-// sendWhole sends the run's frames as they are stored. For a long run, the lease table's buffer is recycled before
+// sendWhole sends the run's frames without slicing them. For a long run, the lease table's buffer is recycled before
 // sendfile, which may block.
 func (c *conn) sendWhole(s *subscription, r *queueRun) error {
 	spares := &c.server.spares
-	c.sendHead.PutDeliver(s.id, 0, uint16(s.part.Epoch()), s.part.Visible().Offset, uint32(r.section.Size))
+	c.sendHead.PutDeliver(s.id, 0, uint16(s.part.Epoch()), s.part.Visible().Offset, uint32(s.view.size(&r.section)))
 	c.sendHead.SetLeases(r.grants * protocol.GrantSize)
 	head := append(spares.frameBuffer(), c.sendHead[:]...)
 	head = s.queue.appendTable(head, r.grants, r.end)
-	if r.section.Size < copyBelow {
+	if r.section.Size < copyBelow && !s.view.differs() {
 		err := c.sendSection(head, &r.section, 0, r.section.Size)
 		spares.keepFrameBuffer(head)
 		return err
@@ -187,6 +189,9 @@ func (c *conn) sendWhole(s *subscription, r *queueRun) error {
 	spares.keepFrameBuffer(head)
 	if err != nil {
 		return err
+	}
+	if s.view.differs() {
+		return c.copySection(nil, &s.view, &r.section, 0, s.view.size(&r.section))
 	}
 	return c.sendSection(nil, &r.section, 0, r.section.Size)
 }

@@ -36,8 +36,9 @@ type subscription struct {
 
 	// owned by the owner of the write side
 	cursor storage.Cursor
-	gaps   bool // offsets may be missing before the next run
-	parked bool // waiter may be registered: for the visible end (stream) or the durable end (queue)
+	view   plainView // of the section that nextSection returned last
+	gaps   bool      // offsets may be missing before the next run
+	parked bool      // waiter may be registered: for the visible end (stream) or the durable end (queue)
 
 	// guarded by outbox.mu
 	credit      int64 // bytes for a stream, where one run may exceed it; messages for a queue

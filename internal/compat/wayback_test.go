@@ -25,6 +25,7 @@ var gatedCommands = []struct {
 	{meta.LevelCompactionLags, "topics set held min_compaction_lag=1h"},
 	{meta.LevelUnderscores, "topics create _held"},
 	{meta.LevelKeyHash, "topics set held key_hash=murmur2"},
+	{meta.LevelLZ4, "topics set held compression=lz4"},
 	{meta.LevelExtendedSchemas, "schema set held - --yes"},
 	{meta.LevelRates, "subs set held workers rate=5/s"},
 	{meta.LevelJobControl, "subs set held workers fair=yes retain=yes"},

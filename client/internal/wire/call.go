@@ -81,13 +81,13 @@ func (k *Call) Opened() (reply protocol.OpenReply, err error) {
 
 // TopicRules are the settings of a topic that producers apply.
 type TopicRules struct {
-	Compress bool
+	Compress uint32 // the bits protocol.OpenedCompress and OpenedLZ4
 	KeyHash  protocol.KeyHash
 }
 
 // Rules returns those in the answer to OPEN.
 func (k *Call) Rules() TopicRules {
-	return TopicRules{Compress: k.items&protocol.OpenedCompress != 0, KeyHash: protocol.OpenedKeyHash(k.items)}
+	return TopicRules{Compress: k.items & (protocol.OpenedCompress | protocol.OpenedLZ4), KeyHash: protocol.OpenedKeyHash(k.items)}
 }
 
 // AwaitOpened waits for the answer to OPEN.

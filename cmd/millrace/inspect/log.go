@@ -201,6 +201,8 @@ func kindOfFrame(f protocol.Frame) string {
 	switch {
 	case p.Opcode != protocol.ControlNone:
 		return p.Opcode.String()
+	case f.LZ4():
+		return "lz4"
 	case f.Compressed():
 		return "compressed"
 	case p.Codec != 0:

@@ -207,7 +207,7 @@ func topicFactsOf(info protocol.TopicInfo) Facts {
 		switch {
 		case spec == nil:
 			f.Settings[fmt.Sprintf("setting_%d", s.ID)] = s.Value // of a newer broker
-		case spec.Unit == "level", spec.Unit == "cleanup", spec.Unit == "policy", spec.Unit == "replicas", spec.Unit == "hash":
+		case spec.Unit == "level", spec.Unit == "cleanup", spec.Unit == "policy", spec.Unit == "replicas", spec.Unit == "hash", spec.Unit == "codec":
 			f.Settings[spec.Name] = verb.SettingText(spec, s.Value)
 		default:
 			f.Settings[spec.Name] = s.Value

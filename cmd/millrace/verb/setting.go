@@ -162,6 +162,8 @@ func settingArgument(spec *protocol.SettingSpec) string {
 		return "WHO"
 	case "hash":
 		return "HASH"
+	case "codec":
+		return "CODEC"
 	case "per day":
 		return "RATE"
 	case "percent":

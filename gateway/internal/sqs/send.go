@@ -291,10 +291,8 @@ func (x *exchange) produce(ctx context.Context, q *queue, partition uint32, mess
 			continue
 		}
 		frame := batch.Seal()
-		if q.topic.Compress {
-			if smaller, ok := protocol.AppendCompressed(nil, frame); ok {
-				frame = smaller
-			}
+		if smaller, ok := protocol.AppendAsOpened(nil, frame, q.topic.Items); ok {
+			frame = smaller
 		}
 		frames, batch = append(frames, frame...), protocol.Batch{}
 	}

@@ -10,8 +10,13 @@ import (
 )
 
 func TestCompressedTopic(t *testing.T) {
+	testCompressedTopic(t, "compress", "true", "yes")
+	testCompressedTopic(t, "compression", `"lz4"`, "lz4")
+}
+
+func testCompressedTopic(t *testing.T, setting, value, shown string) {
 	run(t, func(t *testing.T, a *api) {
-		a.ok("POST /v1/topics", `{"name":"t","settings":{"compress":true}}`).has("settings.compress", "yes")
+		a.ok("POST /v1/topics", fmt.Sprintf(`{"name":"t","settings":{%q:%s}}`, setting, value)).has("settings."+setting, shown)
 		var body strings.Builder
 		text := strings.Repeat("compressible ", 10)
 		for i := range 100 {

@@ -112,10 +112,8 @@ func encodeRun(indexes []int, messages []outgoing, facts native.TopicFacts) (run
 		}
 		frame := batch.Seal()
 		runSize += len(frame)
-		if facts.Compress {
-			if smaller, ok := protocol.AppendCompressed(nil, frame); ok {
-				frame = smaller
-			}
+		if smaller, ok := protocol.AppendAsOpened(nil, frame, facts.Items); ok {
+			frame = smaller
 		}
 		if run.frames == nil {
 			run.frames = frame

@@ -88,7 +88,7 @@ type Session struct {
 type TopicFacts struct {
 	Partitions uint32
 	MaxMessage uint32
-	Compress   bool
+	Items      uint32 // of the response to OPEN
 	KeyHash    protocol.KeyHash
 	Led        clusterinfo.Led
 	Grown      <-chan struct{} // closed when the topic may have gained partitions
@@ -344,7 +344,7 @@ func (s *Session) Inspect(ctx context.Context, topic string, create bool) (facts
 	facts.at, facts.epoch = time.Now(), s.topicEpoch.Load()
 	err = s.onLink(ctx, func(l *sharedLink) error {
 		reply, err := l.inspect(ctx, topic, create)
-		facts.Partitions, facts.MaxMessage, facts.Compress, facts.Led = reply.Partitions, reply.MaxMessage, reply.compress, reply.led
+		facts.Partitions, facts.MaxMessage, facts.Items, facts.Led = reply.Partitions, reply.MaxMessage, reply.items, reply.led
 		facts.isolate, facts.KeyHash = reply.isolate, reply.keyHash
 		return err
 	})

@@ -121,7 +121,7 @@ func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) 
 	if ok {
 		return l, nil
 	}
-	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress | protocol.FeatureKeyHash, Client: client}
+	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKeyHash, Client: client}
 	payload, err := l.ask(ctx, protocol.OpHello, 0, "", &hello)
 	if err == nil {
 		err = l.hello.Decode(payload)
@@ -373,10 +373,10 @@ const maxProbes = 16
 // openReply is what OPEN reports about a topic.
 type openReply struct {
 	protocol.OpenReply
-	compress bool
-	keyHash  protocol.KeyHash
-	isolate  bool
-	led      clusterinfo.Led
+	items   uint32
+	keyHash protocol.KeyHash
+	isolate bool
+	led     clusterinfo.Led
 }
 
 // inspect returns what OPEN reports about a topic, without keeping a handle. Any partition that can be opened tells.
@@ -438,7 +438,7 @@ func (l *sharedLink) probe(ctx context.Context, topic string, m protocol.Open) (
 		return openReply{}, err
 	}
 	p.Close()
-	return openReply{OpenReply: p.OpenReply, keyHash: protocol.OpenedKeyHash(p.Items), compress: p.Items&protocol.OpenedCompress != 0, isolate: p.Items&schemawire.OpenedIsolate != 0}, nil
+	return openReply{OpenReply: p.OpenReply, keyHash: protocol.OpenedKeyHash(p.Items), items: p.Items, isolate: p.Items&schemawire.OpenedIsolate != 0}, nil
 }
 
 // open returns the handle of a partition, which the caller releases. cached reports that it was open before.

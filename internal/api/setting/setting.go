@@ -86,6 +86,8 @@ func Words(spec *protocol.SettingSpec) []string {
 		return protocol.PolicyNames
 	case "hash":
 		return topicsettings.KeyHashNames
+	case "codec":
+		return []string{protocol.CompressionProducer.String(), protocol.CompressionNone.String(), protocol.CompressionLZ4.String()}
 	case "replicas":
 		return []string{protocol.ReplicaAckQuorum.String(), protocol.ReplicaAckLeader.String()}
 	}
@@ -117,6 +119,8 @@ func Text(spec *protocol.SettingSpec, value uint64) string {
 		return protocol.ReplicaAck(value).String()
 	case "hash":
 		return protocol.KeyHash(value).String()
+	case "codec":
+		return protocol.Compression(value).String()
 	case "per day":
 		return parse.FormatRate(value)
 	case "percent":

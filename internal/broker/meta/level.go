@@ -49,6 +49,9 @@ const LevelShareGroups Level = 4
 // LevelAtomicRedrives allows frames for one subscription in a transaction. An older target would store them again.
 const LevelAtomicRedrives Level = 4
 
+// LevelLZ4 allows LZ4 frames in logs, and the topic setting compression.
+const LevelLZ4 Level = 4
+
 // The levels of topic names and key hashes.
 const (
 	LevelUnderscores Level = 4 // topic names with a leading underscore
@@ -159,6 +162,8 @@ func (c *Command) kindLevel() Level {
 func levelOf(settings protocol.TopicSettings) (level Level) {
 	for _, s := range settings {
 		switch {
+		case s.ID == protocol.SettingCompression:
+			level = max(level, LevelLZ4)
 		case s.ID == protocol.SettingKeyHash:
 			level = max(level, LevelKeyHash)
 		case s.ID > protocol.SettingLogAppendTime:

@@ -71,7 +71,7 @@ func (p *Partition) recordWithout(t schedule.Ticket, idHash uint64) ([]byte, err
 	case rest.Len() == 0:
 		return nil, nil
 	}
-	record, err := protocol.AppendSchedule(nil, appendLike(nil, rest.Seal(), f))
+	record, err := protocol.AppendSchedule(nil, protocol.AppendLike(nil, rest.Seal(), f))
 	if err != nil {
 		return nil, err
 	}

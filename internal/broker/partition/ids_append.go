@@ -180,23 +180,13 @@ func (r *idRun) newRecords(run protocol.Run) (protocol.Run, error) {
 		if r.batch.Len() == int(f.Header().RecordCount()) {
 			r.frames = append(r.frames, f...)
 		} else {
-			r.frames = appendLike(r.frames, r.batch.Seal(), f)
+			r.frames = protocol.AppendLike(r.frames, r.batch.Seal(), f)
 		}
 		kept.Frames++
 		return nil
 	})
 	kept.Bytes = r.frames
 	return kept, err
-}
-
-// appendLike appends the plain frame f, compressed if original is.
-func appendLike(dst []byte, f, original protocol.Frame) []byte {
-	if original.Compressed() {
-		if out, ok := protocol.AppendCompressed(dst, f); ok {
-			return out
-		}
-	}
-	return append(dst, f...)
 }
 
 // parts describes where each record is, and counts repeats and conflicts. Within a part, offsets rise by one with

@@ -108,10 +108,11 @@ func (q *queueState) applySweep(s *sweep, now int64) {
 // compaction removed them. It verifies a frame before it reports it as expired, and reads only the head of others.
 func expiryAt(log *storage.Log, r *storage.FrameReader, offset uint64, now int64) (end uint64, expireAt int64, err error) {
 	end, prelude, err := r.Head(offset)
-	sparse := prelude.Layout == protocol.LayoutSparse || prelude.Layout == protocol.LayoutCompressedSparse
+	compressedSparse := prelude.Layout == protocol.LayoutCompressedSparse || prelude.Layout == protocol.LayoutLZ4Sparse
+	sparse := prelude.Layout == protocol.LayoutSparse || compressedSparse
 	if err == nil && (sparse || prelude.Flags&protocol.FlagExpireAt != 0 && prelude.ExpireAt <= uint64(now)) {
 		var f protocol.Frame
-		if prelude.Layout == protocol.LayoutCompressedSparse {
+		if compressedSparse {
 			f, err = r.Excerpt(offset) // the whole frame, decompressed once
 		} else {
 			f, err = r.Offset(offset)

@@ -1,0 +1,209 @@
+package server_test
+
+import (
+	"bytes"
+	"runtime"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func (p *peer) greetWith(features uint64, maxFrame uint32) *peer {
+	p.must(p.call(protocol.OpHello, 0, 0, "", &protocol.Hello{MinVersion: 1, MaxVersion: 1, Features: features, MaxFrame: maxFrame}))
+	return p
+}
+
+func asLZ4(t *testing.T, plain protocol.Frame) protocol.Frame {
+	f, ok := protocol.AppendLZ4(nil, plain, nil)
+	require.True(t, ok)
+	return f
+}
+
+// sendFrames publishes a run to the topic t.
+func (p *peer) sendFrames(frames []byte) *protocol.Error {
+	handle := p.open("t", 0).Handle
+	p.write(run(protocol.LevelTopic, handle, 1, frames))
+	_, refused := p.ack(handle)
+	return refused
+}
+
+// streamAll subscribes to the topic t from its start.
+func (p *peer) streamAll() *peer {
+	p.subscribe(p.open("t", 0).Handle, 1, protocol.Subscribe{From: protocol.Start, Credit: 1 << 30})
+	return p
+}
+
+// publishMixed publishes texts(0, n, size) in frames of ten records, of which every third is plain.
+func (p *peer) publishMixed(t *testing.T, n, size int) {
+	for at := 0; at < n; at += 10 {
+		f := protocol.Frame(batch(texts(at, 10, size)...))
+		if at%30 != 10 {
+			f = asLZ4(t, f)
+		}
+		require.Nil(t, p.sendFrames(f))
+	}
+}
+
+func TestLZ4IsStoredUnlessTheTopicOrAHoldForbidsIt(t *testing.T) {
+	for _, c := range []struct {
+		hold    string
+		setting protocol.Compression
+		items   uint32
+	}{
+		{"", protocol.CompressionProducer, protocol.OpenedKeepsLZ4},
+		{"", protocol.CompressionLZ4, protocol.OpenedKeepsLZ4 | protocol.OpenedLZ4},
+		{"", protocol.CompressionNone, 0},
+		{"0.4.0", protocol.CompressionProducer, 0},
+	} {
+		testenv.Run(t, func(t *testing.T) {
+			b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = c.hold }})
+			p := dial(t, b.Addr()).greetWith(protocol.FeatureLZ4, 0)
+			p.create("t", protocol.Setting{ID: protocol.SettingMaxMessageBytes, Value: 1024})
+			h, _ := p.call(protocol.OpTopicAlter, 0, 0, "t", protocol.TopicSettings{{ID: protocol.SettingCompression, Value: uint64(c.setting)}})
+			require.True(t, c.hold != "" || h.Status() == 0)
+			h, _ = p.call(protocol.OpOpen, 0, 0, "t", &protocol.Open{})
+			require.Equal(t, c.items, h.RecordCount())
+			h, _ = connect(t, b).call(protocol.OpOpen, 0, 0, "t", &protocol.Open{})
+			require.Zero(t, h.RecordCount())
+
+			kept := c.items != 0
+			p.publishMixed(t, 10, 100)
+			largeRecord := asLZ4(t, batch(texts(0, 1, 2000)...))
+			largeRun := bytes.Repeat(asLZ4(t, batch(texts(0, 100, 1000)...)), 42)
+			for _, frames := range [][]byte{largeRecord, largeRun} {
+				if refused := p.sendFrames(frames); kept {
+					require.Nil(t, refused)
+				} else {
+					require.Equal(t, protocol.TooLarge, refused.Code)
+				}
+			}
+			require.Equal(t, kept, p.streamAll().deliver().frames[0].LZ4())
+		})
+	}
+}
+
+// It uses real sockets and files, because the stored bytes must not reach sendfile.
+func TestLZ4IsDecompressedForOlderReaders(t *testing.T) {
+	for size, n := range map[int]int{100: 300, 70_000: 40} {
+		b := brokertest.Start(t)
+		connect(t, b).publishMixed(t, n, size)
+		limit := 35 * size
+		requirePlain := func(frames []protocol.Frame) {
+			require.False(t, slices.ContainsFunc(frames, protocol.Frame.Compressed))
+			require.LessOrEqual(t, len(slices.Concat(frames...)), min(limit, protocol.MaxDeliver))
+		}
+		older := func() *peer { return dial(t, b.Addr()).greetWith(protocol.FeatureCompress, uint32(limit)) }
+
+		got, runs := older().streamAll().collect(0, n)
+		require.Equal(t, listed(0, n, size), got)
+		for _, d := range runs {
+			requirePlain(d.frames)
+		}
+
+		worker, at := older(), 0
+		worker.queueSubscribe(worker.open("t", 0).Handle, 1, "q", 0)
+		for _, credit := range []int{1, 8, n - 9} { // a slice, most of a frame, and whole frames
+			worker.credit(1, uint32(credit))
+			got, runs := worker.collectHandouts(credit)
+			require.Equal(t, listed(at, credit, size), got)
+			for _, d := range runs {
+				requirePlain(d.frames)
+			}
+			at += credit
+		}
+
+		legacy := dialHermit(t, b.Addr(), protocol.LegacyHello{Kind: protocol.LegacyConsume, Topic: "t", Group: "g"})
+		runtime.GC() // it may take the decompressed frame
+		for _, want := range texts(0, n, size) {
+			_, _, payload, _ := legacy.frame()
+			require.Equal(t, want, payload)
+		}
+	}
+}
+
+func TestLZ4CountsDecompressedAgainstAnOlderReadersLimits(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		p := connect(t, b)
+		p.publishMixed(t, 30, 1000)
+		p.subscribe(p.open("t", 0).Handle, 1, protocol.Subscribe{From: protocol.Start, Credit: 2000})
+		require.Len(t, p.deliver().frames, 1)
+		p.quiet()
+
+		stream, worker := dial(t, b.Addr()).greetWith(0, 5000), dial(t, b.Addr()).greetWith(0, 5000)
+		worker.queueSubscribe(worker.open("t", 0).Handle, 1, "q", 10)
+		require.Equal(t, protocol.TooLarge, stream.refused(stream.streamAll().frame()).Code)
+		require.Equal(t, protocol.TooLarge, worker.refused(worker.frame()).Code)
+	})
+}
+
+func TestLZ4IsSlicedForAQueueOnAnyTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		p := dial(t, testenv.Start(t).Addr()).greetWith(protocol.FeatureLZ4, 0)
+		p.publishMixed(t, 10, 1000)
+		p.queueSubscribe(p.open("t", 0).Handle, 1, "q", 2)
+		d := p.handout()
+		require.Equal(t, listed(0, 2, 1000), d.records(0))
+	})
+}
+
+func TestLZ4DamageStaysVisibleToAnOlderReader(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()})
+		p := connect(t, b)
+		p.publishMixed(t, 10, 100)
+		stored := asLZ4(t, batch(texts(0, 10, 100)...))
+		overwrite(t, walOf(t, b.Dir()), int64(len(stored)-protocol.TailSize-1), "!") // a literal, so the block stays valid
+		deliver, _ := p.streamAll().frame()
+		h, payload := p.frame()
+		require.EqualValues(t, deliver.RunBytes(), h.FrameSize())
+		_, err := protocol.CheckStored(append(h[:], payload...), protocol.MaxDataFrame)
+		require.ErrorIs(t, err, protocol.BadChecksum)
+		p.quiet()
+	})
+}
+
+func TestLZ4CompactedFramesReachEveryReaderOfACluster(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		viaFollower := func(features uint64) *peer {
+			nc, err := c.Dial(t.Context(), "tcp", c.Nodes[0].Addr)
+			require.NoError(t, err)
+			t.Cleanup(func() { nc.Close() })
+			return newPeer(t, nc).greetWith(features, 0)
+		}
+		p := viaFollower(protocol.FeatureLZ4)
+		p.create("t", protocol.Setting{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}, protocol.Setting{ID: protocol.SettingSegmentAge, Value: 1000})
+		c.Settle()
+		var keyed protocol.Batch
+		for i, text := range texts(0, 50, 100) {
+			require.NoError(t, keyed.Add([]byte{byte(i % 40)}, []byte(text), nil))
+		}
+		require.Nil(t, p.sendFrames(asLZ4(t, keyed.Seal())))
+		testenv.Sleep(time.Minute) // the segment is sealed and compacted
+		c.Transfer("t", 0, c.Nodes[1])
+
+		for features, want := range map[uint64]protocol.Layout{0: protocol.LayoutSparse, protocol.FeatureLZ4: protocol.LayoutLZ4Sparse} {
+			for _, flags := range []uint16{0, protocol.SubscribeFollower} {
+				p := viaFollower(features)
+				p.subscribe(p.open("t", 0).Handle, 1, protocol.Subscribe{From: protocol.Start, Credit: 1 << 20, Flags: flags})
+				d := p.deliver()
+				require.Equal(t, want, d.frames[0].Prelude().Layout)
+				require.Equal(t, listed(10, 40, 100), d.records(0))
+			}
+		}
+		worker := viaFollower(0)
+		worker.queueSubscribe(worker.open("t", 0).Handle, 1, "q", 2)
+		got, runs := worker.collectHandouts(2)
+		require.Equal(t, listed(10, 2, 100), got)
+		require.Equal(t, protocol.LayoutSparse, runs[0].frames[0].Prelude().Layout)
+	})
+}

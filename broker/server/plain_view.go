@@ -1,0 +1,176 @@
+package server
+
+import (
+	"slices"
+	"sort"
+	"sync"
+	"weak"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// plainView presents a section with its LZ4 frames decompressed, for a reader that lacks the layout. Sizes come from
+// the heads of the frames, so a run's header can be sent before anything is decompressed. The zero value presents a
+// section as it is stored.
+//
+// Bounds: one decompressed frame, which the garbage collector may take between two reads. A stalled reader therefore
+// holds none. Ownership: the owner of the write side.
+type plainView struct {
+	frames []viewedFrame // the section's LZ4 frames
+	last   weak.Pointer[decodedFrame]
+}
+
+// viewedFrame is the range of an LZ4 frame in the section and in the view.
+type viewedFrame struct {
+	storedPos, storedEnd int64
+	pos, end             int64
+}
+
+// decodedFrame is the frame that a view read last.
+type decodedFrame struct {
+	of            viewedFrame // zero = none
+	stored, plain []byte
+}
+
+// nextSection is source.Next for the reader of s. If that lacks the LZ4 layout, limit applies to the decompressed
+// size, and the section must be read through s.view.
+func (s *subscription) nextSection(cursor *storage.Cursor, stop uint64, limit int64) (storage.Section, error) {
+	start := *cursor
+	for stored := limit; ; {
+		section, err := s.source().Next(cursor, stop, stored)
+		if err != nil || s.conn.readsLZ4.Load() {
+			return section, err
+		}
+		allowed := limit
+		if section.Size > stored { // the log cannot return less
+			allowed = protocol.MaxSegmentBytes
+		}
+		stored, err = s.view.scan(&section, allowed)
+		if err == nil && stored == section.Size {
+			return section, nil
+		}
+		section.Release()
+		*cursor = start
+		if err != nil {
+			return storage.Section{}, err
+		}
+	}
+}
+
+// scanWindow holds the heads of many small frames.
+type scanWindow [32 << 10]byte
+
+var scanWindows = sync.Pool{New: func() any { return new(scanWindow) }}
+
+// scan finds the LZ4 frames of a section. It returns the stored size of the frames, at least one, that fit limit after
+// decompression. The view is valid only if that is the whole section.
+func (v *plainView) scan(section *storage.Section, limit int64) (fits int64, err error) {
+	v.frames = v.frames[:0]
+	if last := v.last.Value(); last != nil {
+		last.of = viewedFrame{}
+	}
+	window := scanWindows.Get().(*scanWindow)
+	defer scanWindows.Put(window)
+	var ahead []byte // what was read from pos on
+	readSize := len(frameHead{})
+	for pos, viewPos := int64(0), int64(0); pos < section.Size; {
+		left := section.Size - pos
+		if len(ahead) < len(frameHead{}) && int64(len(ahead)) < left {
+			ahead = window[:min(int64(readSize), left)]
+			if err := readSection(section, ahead, pos); err != nil {
+				return 0, err
+			}
+		}
+		n, err := protocol.SizeStored(ahead, uint64(left))
+		if n == 0 || err != nil { // the reader gets the damaged header, and reports it
+			break
+		}
+		size := int64(n)
+		if f := protocol.Frame(ahead); f.Header().KeySize() == 0 && f.LZ4() {
+			size = int64(f.DecompressedSize())
+			v.frames = append(v.frames, viewedFrame{pos, pos + int64(n), viewPos, viewPos + size})
+		}
+		if pos > 0 && viewPos+size > limit {
+			return pos, nil
+		}
+		pos, viewPos = pos+int64(n), viewPos+size
+		ahead, readSize = ahead[min(n, len(ahead)):], len(window)
+		if n > smallFrame {
+			readSize = len(frameHead{})
+		}
+	}
+	return section.Size, nil
+}
+
+// differs reports whether the view is anything but the stored bytes.
+func (v *plainView) differs() bool { return len(v.frames) > 0 }
+
+// size returns the length of the view in bytes.
+func (v *plainView) size(section *storage.Section) int64 {
+	return section.Size + v.growth(len(v.frames))
+}
+
+// growth returns the bytes that decompression adds to the first n LZ4 frames.
+func (v *plainView) growth(n int) int64 {
+	if n == 0 {
+		return 0
+	}
+	return v.frames[n-1].end - v.frames[n-1].storedEnd
+}
+
+// read is readSection for a position in the view.
+func (v *plainView) read(section *storage.Section, b []byte, pos int64) error {
+	for len(b) > 0 {
+		i := sort.Search(len(v.frames), func(i int) bool { return v.frames[i].end > pos })
+		if i == len(v.frames) {
+			return readSection(section, b, pos-v.growth(i))
+		}
+		f := v.frames[i]
+		n := int(min(int64(len(b)), f.pos-pos))
+		if n > 0 {
+			if err := readSection(section, b[:n], pos-v.growth(i)); err != nil {
+				return err
+			}
+		} else {
+			plain, err := v.decode(section, f)
+			if err != nil {
+				return err
+			}
+			n = copy(b, plain[pos-f.pos:])
+		}
+		b, pos = b[n:], pos+int64(n)
+	}
+	return nil
+}
+
+// decode returns the decompressed form of f. A damaged frame becomes one of the announced size with a wrong checksum,
+// which the reader handles like any other damage.
+func (v *plainView) decode(section *storage.Section, f viewedFrame) ([]byte, error) {
+	d := v.last.Value()
+	if d == nil {
+		d = new(decodedFrame)
+		v.last = weak.Make(d)
+	}
+	if d.of == f {
+		return d.plain, nil
+	}
+	stored, size := int(f.storedEnd-f.storedPos), int(f.end-f.pos)
+	d.stored = slices.Grow(d.stored[:0], stored)[:stored]
+	if err := readSection(section, d.stored, f.storedPos); err != nil {
+		return nil, err
+	}
+	_, err := protocol.CheckStored(d.stored, protocol.MaxDataFrame)
+	if err == nil {
+		d.plain, err = protocol.AppendDecompressed(d.plain[:0], d.stored)
+	}
+	if err != nil || len(d.plain) != size {
+		d.plain = make([]byte, size)
+		copy(d.plain, d.stored[:protocol.HeaderSize])
+		protocol.HeaderOf(d.plain).SetSizes(0, uint32(size-protocol.HeaderSize))
+		protocol.Frame(d.plain).Seal()
+		d.plain[size-1]++
+	}
+	d.of = f
+	return d.plain, nil
+}

@@ -1,0 +1,129 @@
+// Package lz4 implements the LZ4 block format. A block is a list of sequences:
+//
+//	token u8 | more literal length | literals | distance u16, little-endian | more match length
+//
+// The token holds the number of literals in its high nibble, and the match length minus 4 in its low one. A nibble of
+// 15 is continued by bytes that are added to it, up to the first below 255. The last sequence ends after its literals.
+package lz4
+
+import (
+	"encoding/binary"
+	"errors"
+)
+
+const (
+	minMatch  = 4
+	continued = 15 // the nibble of a length that has further bytes
+
+	// Other decoders rely on these distances from the end of the output.
+	lastLiterals = 5  // to the end of the last match
+	lastMatch    = 12 // to its start
+
+	// MaxRatio bounds the output of a block, as a multiple of its size.
+	MaxRatio = 255
+)
+
+// ErrMalformed reports a block that is invalid or does not have the expected size.
+var ErrMalformed = errors.New("malformed LZ4 block")
+
+// Decode expands the block src, which must fill dst exactly, and returns len(dst).
+func Decode(src, dst []byte) (int, error) {
+	s, d := 0, 0
+	for {
+		s, d = decodeShort(src, dst, s, d)
+		if s >= len(src) {
+			return 0, ErrMalformed
+		}
+		token := int(src[s])
+		var n int
+		n, s = readLength(src, s+1, token>>4, len(dst))
+		if n > len(src)-s || n > len(dst)-d {
+			return 0, ErrMalformed
+		}
+		copy(dst[d:], src[s:s+n])
+		s, d = s+n, d+n
+		if s == len(src) && d == len(dst) && token&15 == 0 {
+			return d, nil
+		}
+		if len(src)-s < 2 || len(dst)-d < lastMatch {
+			return 0, ErrMalformed
+		}
+		from := d - int(binary.LittleEndian.Uint16(src[s:]))
+		n, s = readLength(src, s+2, token&15, len(dst))
+		if from < 0 || from == d || n > len(dst)-d-minMatch-lastLiterals {
+			return 0, ErrMalformed
+		}
+		for end := d + n + minMatch; d < end; { // a match that overlaps itself doubles with each copy
+			d += copy(dst[d:end], dst[from:d])
+		}
+	}
+}
+
+// readLength completes the length that a nibble begins, and returns it with the position after it. The length is
+// above limit if src ends first.
+func readLength(src []byte, s, nibble, limit int) (n, next int) {
+	if nibble < continued {
+		return nibble, s
+	}
+	for n = nibble; s < len(src) && n <= limit; s++ {
+		n += int(src[s])
+		if src[s] != 255 {
+			return n, s + 1
+		}
+	}
+	return limit + 1, s
+}
+
+// chunk is the unit of decodeShort's copies, which compile to one load and one store.
+type chunk = [16]byte
+
+// The bytes that decodeShort may touch for one sequence, whose lengths have at most one further byte each.
+const (
+	srcWindow = 320
+	dstWindow = 640
+)
+
+// decodeShort decodes sequences from src[s] to dst[d], and returns the positions of the first one that is long, invalid,
+// near an end, or has a close match. It copies whole chunks; the next sequence overwrites the excess. Windows of a fixed
+// size let the compiler drop most bounds checks, and without calls the state stays in registers.
+func decodeShort(src, dst []byte, s, d int) (int, int) {
+	src, dst = src[:len(src):len(src)], dst[:len(dst):len(dst)]
+	for s+srcWindow <= len(src) && d+dstWindow <= len(dst) {
+		in := (*[srcWindow]byte)(src[s : s+srcWindow : s+srcWindow])
+		out := (*[dstWindow]byte)(dst[d : d+dstWindow : d+dstWindow])
+		token := int(in[0])
+		literals := token >> 4
+		used := 1 + literals
+		if literals < continued {
+			*(*chunk)(out[:]) = *(*chunk)(in[1:])
+		} else {
+			if in[1] == 255 {
+				break
+			}
+			literals += int(in[1])
+			used = 2 + literals
+			for i := 0; i < literals; i += 16 {
+				*(*chunk)(out[i : i+16 : i+16]) = *(*chunk)(in[i+2 : i+18 : i+18])
+			}
+		}
+		rest := (*[4]byte)(in[used : used+4 : used+4])
+		distance := int(binary.LittleEndian.Uint16(rest[:]))
+		from := d + literals - distance
+		more := (token&15 + 1) >> 4 // 1 if the length is continued; a branch would often be mispredicted
+		n := token&15 + minMatch + int(rest[2])&-more
+		if from < 0 || n == continued+minMatch+255 || distance < 16 && distance < n {
+			break
+		}
+		match := (*[srcWindow]byte)(dst[from : from+srcWindow : from+srcWindow])
+		to := (*[srcWindow]byte)(out[literals : literals+srcWindow : literals+srcWindow])
+		*(*chunk)(to[:]) = *(*chunk)(match[:])
+		*(*chunk)(to[16:]) = *(*chunk)(match[16:])
+		for i := 32; i < n; i += 32 {
+			a, b := (*[32]byte)(to[i:i+32:i+32]), (*[32]byte)(match[i:i+32:i+32])
+			*(*chunk)(a[:]) = *(*chunk)(b[:])
+			*(*chunk)(a[16:]) = *(*chunk)(b[16:])
+		}
+		s, d = s+used+2+more, d+literals+n
+	}
+	return s, d
+}
