@@ -20,6 +20,8 @@ func apis() []api {
 		serve(4, 12, (*conn).fetch),
 		serve(1, 9, (*conn).listOffsets),
 		serve(0, 1, (*conn).describeCluster),
+		serve(1, 2, (*conn).shareFetch),
+		serve(1, 2, (*conn).shareAcknowledge),
 
 		serve(0, 4, (*conn).findCoordinator),
 		serve(0, 9, (*conn).joinGroup),

@@ -58,7 +58,8 @@ type conn struct {
 	doubted memberKey // the member whose commit was last refused, until it is named again; its client may forget its ID
 
 	producer producer
-	consumer *consumer // nil before the first Fetch
+	consumer *consumer     // nil before the first Fetch
+	share    *shareSession // nil unless one is open
 }
 
 // exchange is a request, its response and the memory that they hold. It belongs to the goroutine that reads the
@@ -92,6 +93,7 @@ func (s *Server) serve(nc net.Conn, from *origin) {
 	c.reading.stop()
 	c.producer.close()
 	c.consumer.close()
+	c.dropShareSession()
 	c.unkeep(c.kept)
 	if c.broker != nil {
 		c.broker.leaders.close()

@@ -207,6 +207,11 @@ func firstBatch(batches []byte) (batch []byte, end uint64) {
 // appendBatch appends the records of a frame, from an offset on, as one uncompressed batch. It appends nothing if
 // there are none.
 func appendBatch(out []byte, f protocol.Frame, from uint64) ([]byte, error) {
+	return appendRange(out, f, from, protocol.NoStop)
+}
+
+// appendRange is appendBatch for the records before the offset to.
+func appendRange(out []byte, f protocol.Frame, from, to uint64) ([]byte, error) {
 	if f.Compressed() {
 		plain := newBuffer(f.DecompressedSize())
 		defer plain.free()
@@ -216,13 +221,13 @@ func appendBatch(out []byte, f protocol.Frame, from uint64) ([]byte, error) {
 		}
 	}
 	base, end := f.Span()
-	base = max(base, from)
+	base, end = max(base, from), min(end, to)
 	b, at := batchOf(base, end), len(out)
 	b.Attributes = appendTimeBit // unless a record has its producer's time
 	out = b.AppendTo(out)
 	scratch := make([]byte, 0, 256)
 	it := protocol.Records(f)
-	for r := &it.Record; it.Next(); {
+	for r := &it.Record; it.Next() && r.Offset < end; {
 		if r.Offset < base {
 			continue
 		}

@@ -109,20 +109,30 @@ func (p *Partition) adopt(ctx context.Context, again *Partition) bool {
 
 // Subscribe starts a stream that delivers to in. UnsubscribeAll ends it.
 func (p *Partition) Subscribe(ctx context.Context, in *Inbox, m protocol.Subscribe) (sub *Subscription, reply protocol.SubscribeReply, err error) {
+	build := func(id uint32) Message {
+		m.Subscription = id
+		return &m
+	}
+	sub, err = p.subscribe(ctx, in, protocol.OpSubscribe, build, reply.Decode)
+	return sub, reply, err
+}
+
+// subscribe starts a subscription of any kind, and passes the response to decode.
+func (p *Partition) subscribe(ctx context.Context, in *Inbox, op protocol.Opcode, build func(id uint32) Message, decode func([]byte) error) (*Subscription, error) {
 	l := p.handle.link
 	l.mu.Lock()
 	p.handle.users++
 	l.mu.Unlock()
-	sub = &Subscription{handle: p.handle, Inbox: in}
-	payload, err := sub.start(ctx, protocol.OpSubscribe, func(id uint32) Message { m.Subscription = id; return &m })
+	sub := &Subscription{handle: p.handle, Inbox: in}
+	payload, err := sub.start(ctx, op, build)
 	if err == nil {
-		err = reply.Decode(payload)
+		err = decode(payload)
 	}
 	if err != nil {
 		sub.unsubscribe()
-		return nil, reply, err
+		return nil, err
 	}
-	return sub, reply, nil
+	return sub, nil
 }
 
 // Err returns the error with which the subscription has ended, or nil.

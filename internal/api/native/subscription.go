@@ -43,7 +43,7 @@ type Delivery struct {
 	free func()
 }
 
-// MaxInbox is how many bytes of leased messages an inbox takes before it drops the frames of further ones.
+// MaxInbox is how many bytes of leased messages an inbox without Allocate takes before it drops further frames.
 const MaxInbox = 8 << 20
 
 // Inbox queues the deliveries of a request's subscriptions.
@@ -73,9 +73,11 @@ func (in *Inbox) put(d Delivery) {
 		in.Admit(&d)
 	}
 	in.mu.Lock()
-	if len(d.Grants) > 0 && in.room <= 0 {
+	switch {
+	case len(d.Grants) == 0 || in.Allocate != nil:
+	case in.room <= 0:
 		d.Frames = nil
-	} else if len(d.Grants) > 0 {
+	default:
 		in.room -= len(d.Frames)
 	}
 	in.queue = append(in.queue, d)
@@ -279,21 +281,9 @@ func (s *Subscription) unsubscribe() *pending {
 // Settle sends one SETTLE, calls sent, and waits for the response. If the subscription has ended, the error is the
 // reason for that.
 func (s *Subscription) Settle(ctx context.Context, items []protocol.SettleItem, reply *protocol.SettleReply, sent func()) error {
-	response := s.handle.link.post(protocol.OpSettle, 0, "", &protocol.Settle{Subscription: s.id, Items: items})
+	settling := s.StartSettle(items)
 	sent()
-	payload, err := response.wait(ctx)
-	if err == nil {
-		return reply.Decode(payload)
-	}
-	if errors.Is(err, ErrLinkClosed) || ctx.Err() != nil {
-		return unknownOutcome(err)
-	}
-	if errors.Is(err, protocol.UnknownSubscription) {
-		for _, d := range s.Inbox.Take() {
-			err = cmp.Or(d.Err, err)
-		}
-	}
-	return err
+	return settling.Wait(ctx, reply)
 }
 
 // UnsubscribeAll ends the subscriptions that are not nil. After wait has returned nil, every delivery is in its inbox.

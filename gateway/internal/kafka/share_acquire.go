@@ -1,0 +1,198 @@
+package kafka
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/lanes"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	maxAcquired  = 10_000          // records of a response
+	maxShareWait = 5 * time.Second // for records; the rest of requestTimeout is for acknowledgements
+	firstCredit  = 16              // records that are requested while their size is unknown
+)
+
+// acquisition leases the records of one ShareFetch. It works in rounds: it divides the room in the response among the
+// partitions that have reported messages, asks them all at once, and waits for their answers. A busy queue takes one
+// round, and nothing is leased ahead of a request.
+type acquisition struct {
+	*shareSession
+	request *exchange
+
+	missing int  // records that the response still takes
+	room    int  // bytes that it still takes; its first batch may be larger
+	starved bool // a delivery was dropped for lack of memory
+
+	awaited map[*sharePartition]bool // the partitions of this round
+	short   map[*sharePartition]int  // records that a partition was asked for and has not delivered
+	results map[*sharePartition]*acquired
+	out     *buffer // the batches, in the order of their arrival; nil before the first
+	taken   int
+}
+
+// acquire returns when it has records and no more are ready, or after wait.
+func (s *shareSession) acquire(ctx context.Context, records, bytes int, wait time.Duration) *acquisition {
+	a := &acquisition{shareSession: s, request: s.conn.request, missing: min(records, maxAcquired), room: min(bytes, window),
+		awaited: map[*sharePartition]bool{}, short: map[*sharePartition]int{}, results: map[*sharePartition]*acquired{}}
+	if records <= 0 || bytes <= 0 {
+		return a
+	}
+	for a.missing > 0 && !s.reserve(a.missing) {
+		a.missing /= 2
+	}
+	s.resolveTopics(ctx)
+	began, timer := time.Now(), time.NewTimer(maxShareWait)
+	defer timer.Stop()
+	for time.Since(began) < maxShareWait && s.conn.closing.Err() == nil {
+		pause := s.conn.broker.waitForLeaders(leaderWait)
+		if !a.advance(ctx) {
+			pause = min(wait-time.Since(began), resubscribePause)
+			if a.taken > 0 || pause <= 0 {
+				break
+			}
+		}
+		timer.Reset(pause)
+		paused := time.Now()
+		arrived, _ := s.inbox.Wait(s.conn.closing, timer.C, s.starter.finished) // the loop checks the context
+		s.accept(arrived, a)
+		if len(arrived) == 0 && time.Since(paused) >= pause { // continue without the partitions that do not answer
+			clear(a.awaited)
+		}
+	}
+	return a
+}
+
+// advance starts the next round if the last one is complete, and reports whether there are answers to wait for.
+func (a *acquisition) advance(ctx context.Context) bool {
+	for _, p := range a.partitions {
+		a.adopt(p)
+		switch {
+		case !p.wanted || p.topic.name == "":
+		case p.due():
+			a.startJoin(p)
+			if p.err == nil { // only the first attempt delays the other partitions
+				a.awaited[p] = true
+			}
+		case p.sub != nil && !p.known && !p.asking:
+			a.ask(p, 0, 0)
+		}
+	}
+	maps.DeleteFunc(a.awaited, func(p *sharePartition, _ bool) bool { return !p.asking && p.joining == nil })
+	if len(a.awaited) > 0 {
+		return true
+	}
+	if a.starved && (a.taken > 0 || a.memory.borrow(ctx, a.request) != nil) {
+		return false
+	}
+	a.starved = false
+	if a.missing > 0 && a.room > 0 && !a.askForSuspect() {
+		records, bytes := a.missing, a.room
+		for i := range a.topics { // each request begins with another topic
+			t := a.topics[(a.requests+uint64(i))%uint64(len(a.topics))]
+			n := a.askTopic(t, min(records, a.fitting(t, bytes)))
+			records -= n
+			bytes -= n * t.recordSize
+		}
+	}
+	return len(a.awaited) > 0
+}
+
+// fitting estimates how many records of a topic fit in a number of bytes. The broker counts credit only in messages.
+func (a *acquisition) fitting(t *shareTopic, bytes int) int {
+	switch {
+	case t.recordSize == 0:
+		return firstCredit
+	case a.taken == 0 && len(a.awaited) == 0:
+		return max(bytes/t.recordSize, 1)
+	}
+	return bytes / t.recordSize
+}
+
+// askForSuspect reports whether a message is next that has to be alone in its response. It asks for the message if the
+// response is empty.
+func (a *acquisition) askForSuspect() bool {
+	for _, p := range a.partitions {
+		if p.suspect && p.wanted && !p.asking {
+			if a.taken == 0 {
+				a.missing = 1
+				a.ask(p, 1, protocol.CreditSuspect)
+			}
+			return true
+		}
+	}
+	return false
+}
+
+// offers reports whether a partition has messages of a lane for this response. One that has delivered less than it was
+// asked for is saving the rest for other consumers.
+func (a *acquisition) offers(p *sharePartition, lane protocol.Lane) bool {
+	if p.asking {
+		return a.awaited[p] && p.ready[lane] > 0
+	}
+	return p.wanted && p.ready[lane] > 0 && (a.taken == 0 || a.short[p] <= 0 || p.topic.strict)
+}
+
+// askTopic requests at most limit records of a queue, in the order of its priorities, and returns their number.
+func (a *acquisition) askTopic(t *shareTopic, limit int) (asked int) {
+	for asked < limit {
+		var present [protocol.Lanes]bool
+		for _, p := range t.partitions {
+			for l := range protocol.Lanes {
+				present[l] = present[l] || a.offers(p, l)
+			}
+		}
+		lane, alone := t.lanes.Pick(present, t.strict)
+		if lane == protocol.Lanes {
+			break
+		}
+		p, n := a.pick(t, lane, limit-asked)
+		if p == nil {
+			break
+		}
+		if len(t.partitions) == 1 { // it chooses the lanes itself
+			a.ask(p, n, 0)
+			return n
+		}
+		n = min(n, int(min(p.ready[lane], maxAcquired)))
+		if !alone && !t.strict {
+			n = min(n, lanes.Share(lane, a.taken+a.missing))
+		}
+		if t.fair {
+			t.rounds.Charge(lane, p.index, n)
+		}
+		t.lanes.Charge(lane, n)
+		a.ask(p, n, lanes.Only(lane))
+		asked += n
+	}
+	return asked
+}
+
+// pick returns the partition whose turn it is in a lane, or nil, and how many of n records it may deliver.
+func (a *acquisition) pick(t *shareTopic, lane protocol.Lane, n int) (*sharePartition, int) {
+	if t.fair {
+		i, most := t.rounds.Pick(lane, len(t.partitions), a.taken+a.missing, func(i int) (ready, busy bool) {
+			return a.offers(t.partitions[i], lane), t.partitions[i].asking
+		})
+		if most == 0 {
+			return nil, 0
+		}
+		return t.partitions[i], min(n, most)
+	}
+	for i := range t.partitions {
+		if p := t.partitions[(t.next[lane]+i)%len(t.partitions)]; !p.asking && a.offers(p, lane) {
+			t.next[lane] = p.index + 1
+			return p, n
+		}
+	}
+	return nil, 0
+}
+
+// ask requests n records. After its answer, the partition reports when it has new ones.
+func (a *acquisition) ask(p *sharePartition, n int, flags uint32) {
+	p.asking, p.turn = true, false
+	a.awaited[p], a.short[p] = true, n
+	p.sub.Request(n, flags|protocol.CreditWatch)
+}

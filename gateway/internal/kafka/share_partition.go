@@ -1,0 +1,233 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// resubscribePause is the least time between two attempts to subscribe to a partition.
+const resubscribePause = 250 * time.Millisecond
+
+type sharePartitionID struct {
+	topic  [16]byte
+	number int32
+}
+
+// sharePartition is a partition of a share session. Its locks outlast its subscriptions.
+type sharePartition struct {
+	id     sharePartitionID
+	topic  *shareTopic
+	index  int  // in topic.partitions
+	wanted bool // the client fetches from it
+
+	locks        recordLocks
+	generation   uint32         // of the queue that granted them
+	last         protocol.Grant // the newest that has arrived
+	acknowledged uint64         // the number of the last request with acknowledgements
+
+	poolState
+	joining chan poolJoin // capacity 1; nil unless a subscription is being started
+	tried   time.Time     // when the last one was
+	err     error         // why there is none
+}
+
+// poolState is a subscription and what the broker has reported on it.
+type poolState struct {
+	handle  *native.Partition
+	sub     *native.Subscription
+	ready   [protocol.Lanes]uint32
+	known   bool // ready was reported
+	asking  bool // a request for messages is unanswered
+	turn    bool // other consumers wait until it asks or passes
+	suspect bool // the next message may have killed a worker, and is leased only alone
+}
+
+// poolJoin is the result of an attempt to subscribe.
+type poolJoin struct {
+	handle *native.Partition
+	sub    *native.Subscription
+	reply  protocol.QueueSubscribeReply
+	err    error
+}
+
+func (j poolJoin) close() {
+	native.UnsubscribeAll([]*native.Subscription{j.sub})
+	j.handle.Close()
+}
+
+// due reports whether a subscription should be started.
+func (p *sharePartition) due() bool {
+	return p.sub == nil && p.joining == nil && time.Since(p.tried) >= resubscribePause
+}
+
+func (p *sharePartition) passTurn() {
+	if p.turn {
+		p.turn = false
+		p.sub.Request(0, protocol.CreditCancel)
+	}
+}
+
+// startJoin subscribes in the background, so that a partition without a leader does not hold up the others. The
+// session keeps its leases, except those whose delivery was lost with the last subscription.
+func (s *shareSession) startJoin(p *sharePartition) {
+	m := protocol.PoolSubscribe{Lease: p.last.Lease, Offset: p.last.End()}
+	m.Consumer, m.Holder = s.consumer, s.holder
+	name, result := p.topic.name, make(chan poolJoin, 1)
+	p.joining, p.tried = result, time.Now()
+	s.starter.running.Go(func() {
+		s.starter.slots <- struct{}{}
+		defer func() { <-s.starter.slots }()
+		ctx, cancel := context.WithTimeout(s.ctx, subscribeTimeout)
+		defer cancel()
+		var j poolJoin
+		err := patience{ctx, time.Now().Add(subscribeTimeout)}.repeat(func() error {
+			j = s.join(ctx, name, p.id, m)
+			return j.err
+		})
+		j.err = err
+		result <- j
+		wakeup.Send(s.starter.finished)
+	})
+}
+
+// join makes one attempt to subscribe. It uses no field that the session's lock guards.
+func (s *shareSession) join(ctx context.Context, topic string, id sharePartitionID, m protocol.PoolSubscribe) (j poolJoin) {
+	b := s.conn.broker
+	if id.number < 0 {
+		return poolJoin{err: kerr.UnknownTopicOrPartition}
+	}
+	j.handle, j.err = b.open(ctx, partitionName{topic, id.number})
+	if j.err != nil {
+		return j
+	}
+	current, err := b.topicID(ctx, topic)
+	if err == nil && topicUUID(current) != id.topic { // it was deleted and created again
+		err = kerr.UnknownTopicID
+	}
+	if err == nil {
+		m.Spec.Name = s.group
+		j.sub, j.reply, err = j.handle.JoinPool(ctx, s.inbox, m)
+	}
+	if errors.Is(err, protocol.Fenced) { // the leader has not yet noticed the end of the last subscription
+		err = kerr.NotLeaderForPartition
+	}
+	if err != nil {
+		j.close()
+		return poolJoin{err: err}
+	}
+	return j
+}
+
+// adopt takes the result of startJoin if it is ready.
+func (s *shareSession) adopt(p *sharePartition) {
+	if len(p.joining) == 0 {
+		return
+	}
+	j := <-p.joining
+	p.joining, p.err = nil, j.err
+	if j.err != nil {
+		return
+	}
+	if j.reply.Generation != p.generation { // a new queue uses the same lease numbers again
+		p.generation, p.locks, p.last = j.reply.Generation, recordLocks{}, protocol.Grant{}
+	}
+	p.topic.setLockDuration(j.reply)
+	p.handle, p.sub = j.handle, j.sub
+	s.bySub[p.sub] = p
+	if err := p.sub.Err(); err != nil { // accept has ignored the subscription until now
+		s.disconnect(p, err)
+	}
+}
+
+// disconnect ends the partition's subscription.
+func (s *shareSession) disconnect(p *sharePartition, why error) {
+	delete(s.bySub, p.sub)
+	poolJoin{handle: p.handle, sub: p.sub}.close()
+	p.poolState, p.err = poolState{}, why
+}
+
+func (t *shareTopic) setLockDuration(reply protocol.QueueSubscribeReply) {
+	t.lock = time.Duration(reply.VisibilityMillis) * time.Millisecond
+	t.longestLock = max(t.longestLock, t.lock)
+}
+
+// readLockDuration subscribes briefly as another consumer, because describing a queue needs a further right. After an
+// error the duration stays as it was.
+func (s *shareSession) readLockDuration(ctx context.Context, t *shareTopic) {
+	i := slices.IndexFunc(t.partitions, func(p *sharePartition) bool { return p.sub != nil })
+	if i < 0 {
+		return
+	}
+	m := protocol.PoolSubscribe{Lease: math.MaxUint64}
+	m.Consumer, m.Flags = s.consumer^2, protocol.QueueDetached
+	if j := s.join(ctx, t.name, t.partitions[i].id, m); j.err == nil {
+		t.setLockDuration(j.reply)
+		j.close()
+	}
+}
+
+// accept applies what the broker has sent. Leased records go to a, or back to the queue if a is nil.
+func (s *shareSession) accept(deliveries []native.Delivery, a *acquisition) {
+	for i := range deliveries {
+		d := &deliveries[i]
+		switch p := s.bySub[d.Sub]; {
+		case p == nil:
+		case d.Err != nil:
+			s.disconnect(p, d.Err)
+		case d.Flags&protocol.DeliverStatus != 0:
+			p.report(&d.Status)
+		default:
+			p.noteGrants(d.Grants)
+			surplus := d.Grants
+			if a != nil {
+				surplus = a.take(p, d)
+			}
+			p.giveBack(surplus)
+		}
+		d.Free()
+	}
+}
+
+func (p *sharePartition) report(status *protocol.PoolStatus) {
+	t := p.topic
+	t.strict, t.fair = status.Flags&protocol.PoolStrict != 0, status.Flags&protocol.PoolFair != 0
+	p.ready, p.known = status.Ready, true
+	if t.fair {
+		p.ready = t.rounds.Report(p.index, status)
+	}
+	p.turn = p.turn || status.Flags&protocol.PoolTurn != 0
+	if status.Flags&protocol.PoolAnswer != 0 {
+		p.asking, p.suspect = false, status.Flags&protocol.PoolSuspect != 0
+	}
+	if !p.wanted {
+		p.passTurn()
+	}
+}
+
+func (p *sharePartition) noteGrants(grants []protocol.Grant) {
+	for _, g := range grants {
+		if g.Lease >= p.last.Lease {
+			p.last = g
+		}
+	}
+}
+
+// giveBack releases records that the client has not seen, which counts no delivery. If that fails, their leases expire.
+func (p *sharePartition) giveBack(grants []protocol.Grant) {
+	for chunk := range slices.Chunk(grants, settleChunk) {
+		items := make([]protocol.SettleItem, len(chunk))
+		for i, g := range chunk {
+			items[i] = protocol.SettleItem{Verb: protocol.SettleRelease, Lease: g.Lease, Base: g.Base, Records: g.Records}
+		}
+		p.sub.StartSettle(items)
+	}
+}

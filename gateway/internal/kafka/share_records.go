@@ -1,0 +1,149 @@
+package kafka
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// acquired is a partition's part of a ShareFetch response.
+type acquired struct {
+	batches []acquiredBatch
+	err     error // of records that cannot be read
+}
+
+// acquiredBatch is the records of one lease in one frame.
+type acquiredBatch struct {
+	base, end uint64
+	attempt   uint16
+	from, to  int // its bytes in acquisition.out
+}
+
+// take adds the records of a delivery to the response, and returns the grants that it has no room for.
+func (a *acquisition) take(p *sharePartition, d *native.Delivery) (surplus []protocol.Grant) {
+	grants, records := d.Grants, 0
+	for _, g := range grants {
+		records += int(g.Records)
+	}
+	a.short[p] -= records
+	if d.Frames == nil {
+		a.starved = true
+		p.topic.recordSize = max(p.topic.recordSize, d.Size/max(records, 1))
+		return grants
+	}
+	if a.results[p] == nil {
+		a.results[p] = &acquired{}
+	}
+	room, taken := a.room, a.taken
+	err := d.EachFrame(func(f protocol.Frame) (more bool, err error) {
+		if f.Opcode() != 0 {
+			return true, nil
+		}
+		grants, err = a.takeFrame(p, f, grants)
+		return len(grants) > 0 && a.missing > 0, err
+	})
+	if a.taken > taken {
+		p.topic.recordSize = 1 + (room-a.room)/(a.taken-taken)
+	}
+	if err != nil { // released, these records would return at once; their leases expire and count a delivery
+		a.results[p].err = refuse(kerr.CorruptMessage, "%v", err)
+		a.conn.warn("cannot serve a ShareFetch", "topic", p.topic.name, err)
+		return nil
+	}
+	return grants
+}
+
+// takeFrame converts the granted records of a frame, and returns the remaining grants.
+func (a *acquisition) takeFrame(p *sharePartition, f protocol.Frame, grants []protocol.Grant) (_ []protocol.Grant, err error) {
+	if f.Compressed() { // once for all grants
+		plain := newBuffer(f.DecompressedSize())
+		defer plain.free()
+		if f, err = protocol.AppendDecompressed(plain.bytes, f); err != nil {
+			return nil, err
+		}
+	}
+	_, frameEnd := f.Span()
+	for len(grants) > 0 && grants[0].Base < frameEnd && a.missing > 0 {
+		g := &grants[0]
+		end := min(g.End(), frameEnd, g.Base+uint64(a.missing))
+		if a.has(p, g.Base, end) || a.makeRoom(len(f)) != nil {
+			a.missing = 0
+			break
+		}
+		from := len(a.out.bytes)
+		longer, err := appendRange(a.out.bytes, f, g.Base, end)
+		if err != nil {
+			return nil, err
+		}
+		if a.taken > 0 && len(longer)-from > a.room {
+			a.missing = 0
+			break
+		}
+		a.out.bytes = longer
+		a.add(p, g.Lease, acquiredBatch{g.Base, end, g.Attempt, from, len(longer)})
+		g.Base, g.Records = end, uint32(g.End()-end)
+		if g.Records == 0 {
+			grants = grants[1:]
+		}
+	}
+	return grants, nil
+}
+
+// has reports whether the response has some of the offsets already, under a lease that has ended since.
+func (a *acquisition) has(p *sharePartition, base, end uint64) bool {
+	return slices.ContainsFunc(p.locks.overlapping(base, end), func(r lockedRange) bool { return r.request == a.requests })
+}
+
+// makeRoom reserves the memory for the records of a frame of n bytes.
+func (a *acquisition) makeRoom(n int) (err error) {
+	n += n/16 + frameOverhead
+	if a.out == nil {
+		a.out, err = a.request.borrow(a.request.ctx, n)
+	} else {
+		a.out, err = a.request.grow(a.request.ctx, a.out, n)
+	}
+	return err
+}
+
+func (a *acquisition) add(p *sharePartition, lease uint64, b acquiredBatch) {
+	p.locks.add(lockedRange{b.base, b.end, lease, a.requests, time.Since(a.began)})
+	a.results[p].batches = append(a.results[p].batches, b)
+	a.taken += int(b.end - b.base)
+	a.missing -= int(b.end - b.base)
+	a.room -= b.to - b.from
+}
+
+// fill sets the records of a partition. Clients need them in the order of their offsets, which priorities and retries
+// do not follow.
+func (a *acquisition) fill(res *kmsg.ShareFetchResponseTopicPartition, batches []acquiredBatch) {
+	slices.SortFunc(batches, func(x, y acquiredBatch) int { return cmp.Compare(x.base, y.base) })
+	size, inPlace := 0, true
+	for i, b := range batches {
+		inPlace = inPlace && b.from == batches[0].from+size
+		size += b.to - b.from
+		if i > 0 && batches[i-1].end == b.base && batches[i-1].attempt == b.attempt {
+			res.AcquiredRecords[len(res.AcquiredRecords)-1].LastOffset = int64(b.end - 1)
+			continue
+		}
+		res.AcquiredRecords = append(res.AcquiredRecords, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{
+			FirstOffset: int64(b.base), LastOffset: int64(b.end - 1), DeliveryCount: int16(min(b.attempt, math.MaxInt16))})
+	}
+	a.request.count(len(batches) * 2 * encodedItemSize)
+	a.request.responseSize += size + len(res.AcquiredRecords)*encodedItemSize
+	if inPlace {
+		res.Records = a.out.bytes[batches[0].from:][:size]
+		return
+	}
+	a.request.count(size)
+	res.Records = make([]byte, 0, size)
+	for _, b := range batches {
+		res.Records = append(res.Records, a.out.bytes[b.from:b.to]...)
+	}
+}
