@@ -124,7 +124,7 @@ func (f *followBench) measure() {
 	f.run("backups ls %s", f.store)
 }
 
-// BenchmarkFollow measures the costs that docs/operations/backup.md states. Run it with -benchtime 1x.
+// BenchmarkFollow measures the costs that docs/reference/backup.md states. Run it with -benchtime 1x.
 func BenchmarkFollow(b *testing.B) {
 	b.Run("data", func(b *testing.B) {
 		size, err := parse.Size(*benchSize)
