@@ -68,6 +68,12 @@ func TestAScanPointNeverChangesWhatIsRecovered(t *testing.T) {
 	for name, change := range map[string]func(*testing.T, *vfs.Mem){
 		"torn point":    func(t *testing.T, disk *vfs.Mem) { flip(t, disk, testScanPoint, 55, 0) },
 		"missing index": func(t *testing.T, disk *vfs.Mem) { require.NoError(t, disk.Remove(o.idx)) },
+		"point of another segment": func(t *testing.T, disk *vfs.Mem) {
+			body, _, err := sealed.Read(disk, testScanPoint, scanPointKind, scanPointVersion)
+			require.NoError(t, err)
+			body[0]++ // scanPoint.Segment
+			require.NoError(t, sealed.Write(disk, testScanPoint, scanPointKind, scanPointVersion, body))
+		},
 		"short segment": func(t *testing.T, disk *vfs.Mem) {
 			edit(t, disk, o.wal, func(f vfs.File) { require.NoError(t, f.Truncate(o.middle)) })
 		},

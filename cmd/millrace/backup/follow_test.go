@@ -438,3 +438,31 @@ func TestProgressOfARestoreEndsAtItsTotal(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(lines[len(lines)-1]), &last))
 	require.Equal(t, last.Total, last.Done)
 }
+
+func TestFollowerReportsASealedSegmentThatLacksItsLastFrame(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := standaloneSite(t, nil)
+		made(t, s.cl, "bad", partitions(1), protocol.Setting{ID: protocol.SettingSegmentBytes, Value: 64 << 10})
+		for range 5 {
+			sent(t, s.cl, "bad", strings.Repeat("x", 25<<10))
+		}
+		testenv.Sleep(time.Second)
+		info, err := s.cl.DescribeTopic(t.Context(), "bad")
+		require.NoError(t, err)
+		disk, dir := s.disks()[0], path.Join(catalog.Dir("bad", info.ID), "0")
+		m, err := backupfile.ReadManifest(disk, dir)
+		require.NoError(t, err)
+		file, err := disk.OpenWrite(path.Join(dir, m.Segments[0].Stem()+backupfile.LogSuffix))
+		require.NoError(t, err)
+		var first protocol.Header
+		_, err = file.ReadAt(first[:], 0)
+		require.NoError(t, err)
+		require.NoError(t, file.Truncate(int64(first.FrameSize())))
+		require.NoError(t, file.Close())
+
+		f, said := s.follower(t.TempDir()), new(strings.Builder)
+		f.c.Stderr = said
+		f.report(f.round(t.Context()))
+		require.Regexp(t, "the points lack bad: .*the manifest says", said.String())
+	})
+}

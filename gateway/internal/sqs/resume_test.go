@@ -12,6 +12,7 @@ import (
 	sdk "github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/gateway/internal/sqs"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/message/labels"
@@ -121,5 +122,47 @@ func TestAtomicRedriveToOneQueueNeedsTheRightToAlter(t *testing.T) {
 		require.Equal(t, "FAILED 0/1", s.as("worker", secret).move(""))
 		require.Contains(t, *e.taskAfter(0).FailureReason, "alter")
 		require.Equal(t, "1 0 0", e.counts(dead))
+	})
+}
+
+// abandonedMove returns a gateway and the queues of a task whose gateway stopped after moving the first of a, b and c.
+func abandonedMove(t *testing.T, b *brokertest.Broker) (e endpoint, dead, q *string) {
+	broker := upstream.Config{Addr: b.Addr(), Dial: b.Dial}
+	first := serve(t, broker, nil)
+	e = serve(t, broker, nil)
+	dead, q = e.withDeadLetters()
+	e.fail(q, "a", "b", "c")
+	must(first.startMove("jobs", 1))
+	testenv.Sleep(time.Second / 2)
+	require.NoError(t, first.server.Shutdown(t.Context()))
+	return e, dead, q
+}
+
+func TestMoveTaskIsNotResumedWhileALetterIsLeased(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e, dead, q := abandonedMove(t, testenv.Start(t))
+		must(e.ReceiveMessage(t.Context(), &sdk.ReceiveMessageInput{QueueUrl: dead, MaxNumberOfMessages: 1, VisibilityTimeout: 60}))
+		e.taskAfter(0)
+		require.Equal(t, "RUNNING", *e.taskAfter(30 * time.Second).Status)
+		e.taskAfter(time.Minute)
+		require.Equal(t, "COMPLETED", *e.taskAfter(10 * time.Second).Status)
+		require.Equal(t, []string{"a", "b", "c"}, e.drain(q))
+	})
+}
+
+func TestGatewayWithoutKeysDoesNotResumeTheMoveTaskOfAKey(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		e, dead, _ := abandonedMove(t, b)
+		cl := b.Client()
+		var stored labels.Reply
+		require.NoError(t, cl.Ask(t.Context(), protocol.OpSubscriptionLabels, "dead", &protocol.SubscriptionName{Name: "sqs"}, &stored))
+		for name, value := range stored.Labels {
+			stored.Labels[name] = strings.Replace(value, `"Runner"`, `"KeyID":"owner","Runner"`, 1)
+		}
+		require.NoError(t, cl.Ask(t.Context(), protocol.OpSubscriptionLabel, "dead", &labels.Change{Name: "sqs", Set: stored.Labels}, nil))
+		e.taskAfter(0)
+		require.Equal(t, "FAILED", *e.taskAfter(10 * time.Second).Status)
+		require.Equal(t, "2 0 0", e.counts(dead))
 	})
 }

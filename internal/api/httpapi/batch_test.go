@@ -4,13 +4,18 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 const postBatch = "POST /v1/topics/t/batch"
@@ -159,5 +164,40 @@ func TestAnUnpairedSurrogateFailsOnlyTheTextThatIsDecoded(t *testing.T) {
 		a.do("POST"+q+"/settle", leased.items(0, `"ack"`, `"nack","reason":"\ud83d"`)).has("results.*.ok", "true false")
 		a.ok("POST /v1/jobs/wait", waitBody("1s", `"id":"\ud83d"`, `"offset":0`)).has("*.error.code", "BAD_REQUEST").has("*.status.state", "acked")
 		a.do("POST /v1/topics/t/publish", `{"text":1,"headers":{"h":"\ud83d"}}`).problem(400, "BAD_REQUEST", "unpaired surrogate")
+	})
+}
+
+func TestASettleRefusesTheReceiptOfAnotherQueue(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.fill("t", 1)
+		a.createQueue("t", "other")
+		leased := a.ok("POST" + q + "/receive")
+		a.ok("POST /v1/topics/t/queues/other/receive")
+		r := a.do("POST /v1/topics/t/queues/other/settle", leased.items(0, `"ack"`))
+		require.Contains(t, r.body, "is not from queue")
+		a.ok("GET /v1/topics/t/queues/other/job?offset=0").has("state", "leased")
+	})
+}
+
+func TestAPartlyStoredBatchIsNotSentAgain(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var refuseNext atomic.Pointer[brokertest.Broker]
+		onFlush := func(op vfs.Op) error {
+			if op.Kind != vfs.OpSync {
+				return nil
+			}
+			if b := refuseNext.Swap(nil); b != nil {
+				b.Fail("PRODUCE", 1, protocol.UnknownPartition) // as if the cached facts of the topic were outdated
+			}
+			return nil
+		}
+		a := serve(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = vfs.Fault(o.FS, onFlush) }}))
+		a.topic("t", 1)
+		a.ok(postBatch, `{"value":0}`)
+		testenv.Sleep(130 * time.Millisecond)
+		refuseNext.Store(a.broker)
+		r := a.do(postBatch, `{"value":1}`, `{"value":2,"delay":"1h"}`)
+		a.ok("GET /v1/topics/t/messages").has("*.value", "0 1")
+		r.has("results.*.ok", "true false")
 	})
 }

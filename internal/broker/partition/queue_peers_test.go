@@ -245,3 +245,28 @@ func TestTheClientWarnsOfARoundedRate(t *testing.T) {
 		require.Contains(t, log.String(), "rounded down to 1/d")
 	})
 }
+
+// failingBucket answers every request for tokens with an error.
+type failingBucket struct {
+	seam.QueuePeers
+	err error
+}
+
+func (b failingBucket) Tokens(seam.TokenRequest) (seam.TokenGrant, error) {
+	return seam.TokenGrant{}, b.err
+}
+
+func TestAPartitionUsesItsShareOfARateOnlyIfTheBucketIsKnownToBeUnavailable(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		c := createJobs(t, b.Client())
+		seam.Of(b.Broker).UseQueuePeers(failingBucket{err: protocol.UnknownOutcome})
+		publishTo(t, c, 1, 1, 50)
+		started := startWorkers(t, jobQueue(t, c, 0, client.Rate(120, time.Second), client.QueuePartition(1)), 1, nil)
+		testenv.Sleep(2 * time.Second)
+		require.Zero(t, started.Load(), "the other partitions may be using the whole rate")
+		seam.Of(b.Broker).UseQueuePeers(failingBucket{err: protocol.NotLeader})
+		testenv.Sleep(2 * time.Second)
+		require.Positive(t, started.Load())
+	})
+}
