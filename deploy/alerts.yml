@@ -199,7 +199,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the oldest ready message in queue {{ $labels.subscription }} of {{ $labels.topic }} has waited {{ $value | humanizeDuration }}"
-          action: "Run millrace subs show to check the workers, and add more if needed."
+          action: "Run millrace queues show to check the workers, and add more if needed."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#find-the-cause"
 
       - alert: MillraceMessagesDie
@@ -584,4 +584,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps refusing SQS requests with {{ $labels.error }}"
           action: "The gateway's log names the access key and the client. Check its secret, its clock and --sqs-keys."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#clients-get-errors"
+
+      - alert: MillraceGatewaySQSErrors
+        expr: sum by (instance, error) (rate(millrace_gateway_sqs_errors_total{error=~"ServiceUnavailable|InternalFailure|RequestThrottled|OverLimit"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps answering SQS clients with {{ $labels.error }}"
+          action: "Run millrace health. The error that the client gets has the cause."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#clients-get-errors"

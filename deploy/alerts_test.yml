@@ -400,6 +400,9 @@ tests:
       - {series: 'millrace_gateway_kafka_connections_failed_total{instance="b"}', values: 0+1x20}
       - {series: 'millrace_gateway_sqs_auth_failures_total{instance="a", error="SignatureDoesNotMatch"}', values: 0+60x20}
       - {series: 'millrace_gateway_sqs_auth_failures_total{instance="b", error="SignatureDoesNotMatch"}', values: 0+1x20}
+      - {series: 'millrace_gateway_sqs_errors_total{instance="a", action="SendMessage", error="ServiceUnavailable"}', values: 0+5x20}
+      - {series: 'millrace_gateway_sqs_errors_total{instance="b", action="SendMessage", error="ServiceUnavailable"}', values: 0x16 500x3}
+      - {series: 'millrace_gateway_sqs_errors_total{instance="b", action="DeleteMessage", error="ReceiptHandleIsInvalid"}', values: 0+60x20}
       - {series: 'up{instance="c", job="pods"}', values: 1x5 0x14}
       - {series: 'millrace_gateway_build_info{instance="c", job="pods"}', values: 1x5}
       - {series: 'up{instance="unrelated", job="pods"}', values: 0x20}
@@ -456,4 +459,12 @@ tests:
             exp_annotations:
               summary: "a keeps refusing SQS requests with SignatureDoesNotMatch"
               action: "The gateway's log names the access key and the client. Check its secret, its clock and --sqs-keys."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#clients-get-errors"
+      - alertname: MillraceGatewaySQSErrors
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, error: ServiceUnavailable, severity: warning}
+            exp_annotations:
+              summary: "a keeps answering SQS clients with ServiceUnavailable"
+              action: "Run millrace health. The error that the client gets has the cause."
               runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#clients-get-errors"

@@ -293,7 +293,7 @@ func purgeQueue(x *exchange, in *queueInput) (none, error) {
 		return none{}, err
 	}
 	if delayed > 0 {
-		return none{}, unsupportedOperation.errorf("The topic also has %s, which would lose the delayed messages. Repeat this when none is delayed, or purge the others with: millrace subs purge %s %s",
+		return none{}, unsupportedOperation.errorf("The topic also has %s, which would lose the delayed messages. Repeat this when none is delayed, or purge the others with: millrace queues purge %s %s",
 			cmp.Or(other, keptLog), q.name, subscription)
 	}
 	return none{}, lease.Purge(x.context(), x.session, queueNamed(q.name), 0)

@@ -16,8 +16,10 @@ type failedEntry struct {
 	Code, Message string
 }
 
-func failure(id entryID, err error) failedEntry {
+// failEntry converts the error of an entry, and notes it for the metrics.
+func (x *exchange) failEntry(id entryID, err error) failedEntry {
 	e := errorOf(err)
+	x.failures = append(x.failures, e.code)
 	return failedEntry{id, e.senderFault(), e.code, e.message}
 }
 

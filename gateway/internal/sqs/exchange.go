@@ -87,7 +87,8 @@ type exchange struct {
 	signature signature
 	key       *accessKey // nil without a file of keys
 	session   *native.Session
-	unsent    func() // called if the response cannot be written
+	unsent    func()   // called if the response cannot be written
+	failures  []string // the error codes in the response
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -226,6 +227,7 @@ func (x *exchange) respond(result any, err error) {
 	if err != nil {
 		e := errorOf(err)
 		status = e.status
+		x.failures = []string{e.code} // the entries of a batch are not sent
 		x.noteRefusal(e)
 		if !e.senderFault() {
 			x.options.Log.Debug("SQS request failed", "action", x.action, "error", err)
@@ -236,6 +238,7 @@ func (x *exchange) respond(result any, err error) {
 			x.options.Log.Error("cannot encode an SQS error", "error", err)
 		}
 	}
+	x.counters.count(x.action, x.failures)
 	h["Content-Type"] = x.encoding.contentType()
 	h.Set("X-Amzn-Requestid", requestID)
 	h.Set("X-Content-Type-Options", "nosniff")

@@ -5,8 +5,6 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
-
-	"github.com/millrace-mq/millrace/broker/metrics"
 )
 
 // refusalKinds are the errors of requests that fail authentication. The broker sees few of them, so it cannot audit them.
@@ -33,13 +31,4 @@ func (x *exchange) noteRefusal(e *apiError) {
 		key = fmt.Sprintf("%.8s...", key)
 	}
 	x.options.Log.Warn("SQS authentication failed", "error", e.code, "access_key", key, "peer", x.peer.addr.String(), "total", total)
-}
-
-// WriteMetrics writes the metrics of the SQS listener.
-func (s *Server) WriteMetrics(out *metrics.Writer) {
-	out.Begin(&metrics.Family{Name: "millrace_gateway_sqs_auth_failures_total", Kind: metrics.KindCounter,
-		Help: "Requests that were refused for their access key or signature.", Labels: []string{"error"}})
-	for i, kind := range refusalKinds {
-		out.Uint(s.refusals[i].count.Load(), kind.code)
-	}
 }

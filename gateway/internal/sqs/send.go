@@ -105,7 +105,7 @@ func sendMessageBatch(x *exchange, in *sendBatchInput) (out sendBatchResult, err
 	for i, m := range sent {
 		errs[i] = m.err
 		if m.err != nil {
-			out.Failed = append(out.Failed, failure(in.Entries[i].entryID, m.err))
+			out.Failed = append(out.Failed, x.failEntry(in.Entries[i].entryID, m.err))
 		} else {
 			out.Successful = append(out.Successful, sentEntry{in.Entries[i].entryID, m.result})
 		}

@@ -65,6 +65,7 @@ type Server struct {
 	changes     atomic.Uint64 // of queues, through this gateway
 	moves       atomic.Int32  // move tasks that this gateway runs
 	refusals    refusals
+	counters    counters
 	suspension  suspend.Detector
 	checks      lines           // of signatures
 	unverified  fairshare.Usage // bytes of bodies from connections without a right signature so far, by host
@@ -84,6 +85,7 @@ func New(c Config) *Server {
 	s := &Server{options: c, sessions: native.NewSessions[sessionKey](c.Broker.SessionOptions())}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.checks.byName = map[lineName]*line{}
+	s.counters = newCounters()
 	s.receiver.Log = c.Log
 	s.connections = httplimit.Connections{Limit: c.MaxConnections, Strangers: c.MaxConnections, Setting: "--sqs-connections"}
 	s.budget = httplimit.Budget{Limit: cmp.Or(c.Memory, DefaultMemory), Setting: "--sqs-memory", Stop: s.stopping.Done()}

@@ -89,7 +89,7 @@ func (x *exchange) settleBatch(in queueInput, entries []settleEntry, parse func(
 	out, errs := deleteBatchResult{[]entryID{}, []failedEntry{}}, x.settle(queueNamed(name), entries, parse)
 	for i, err := range errs {
 		if err != nil {
-			out.Failed = append(out.Failed, failure(entries[i].entryID, err))
+			out.Failed = append(out.Failed, x.failEntry(entries[i].entryID, err))
 		} else {
 			out.Successful = append(out.Successful, entries[i].entryID)
 		}

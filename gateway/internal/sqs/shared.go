@@ -123,7 +123,7 @@ func (x *exchange) checkDeletion(name string) error {
 			return err
 		}
 	}
-	return unsupportedOperation.errorf("The topic also has %s. Empty the queue with PurgeQueue, remove only the queue with \"millrace subs rm %s %s\", or delete everything with \"millrace topics rm %[2]s\".",
+	return unsupportedOperation.errorf("The topic also has %s. Empty the queue with PurgeQueue, remove only the queue with \"millrace queues rm %s %s\", or delete everything with \"millrace topics rm %[2]s\".",
 		other, name, subscription)
 }
 
