@@ -131,7 +131,7 @@ func (t *Topic) createIfMissing(ctx context.Context, spec *protocol.Subscription
 func (t *Topic) differs(s *subscription, spec *protocol.SubscriptionSpec) error {
 	refuse := func(what string, has, asked any) error {
 		return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %s of topic %s exists with %s = %v, not the requested %v",
-			spec.Name, t.name, what, has, asked), Hint: fmt.Sprintf("omit the setting, or change it with: millrace subs set %s %s NAME=VALUE", t.name, spec.Name)}
+			spec.Name, t.name, what, has, asked), Hint: fmt.Sprintf("omit the setting, or change it with: millrace queues set %s %s NAME=VALUE", t.name, spec.Name)}
 	}
 	if spec.Kind != s.spec.Kind {
 		return refuse("kind", s.spec.Kind, spec.Kind)
@@ -319,7 +319,7 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 			return err
 		case s != nil:
 			return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %s of topic %s", spec.Name, t.name),
-				Hint: fmt.Sprintf("change it with: millrace subs set %s %s NAME=VALUE", t.name, spec.Name)}
+				Hint: fmt.Sprintf("change it with: millrace queues set %s %s NAME=VALUE", t.name, spec.Name)}
 		}
 		return t.createSubscription(ctx, spec)
 	}, func(s *subscription) error {

@@ -121,7 +121,7 @@ func settingsDoc() string {
 	return "# Topic and queue settings\n\n" + cli.GeneratedNote +
 		"Write durations as `30s` or `7d`, and sizes as `64MiB`. The [glossary](glossary.md) explains the terms.\n" +
 		"\n## Queue settings\n\n" +
-		"Set them with `millrace subs set TOPIC QUEUE NAME=VALUE`, with `ensure_queue` in Python and `ensureQueue` in TypeScript, " +
+		"Set them with `millrace queues set TOPIC QUEUE NAME=VALUE`, with `ensure_queue` in Python and `ensureQueue` in TypeScript, " +
 		"or in `settings` over HTTP. In Go they are options of `Client.Queue`.\n\n" +
 		settingsTable(protocol.QueueSettings) +
 		"\n## Topic settings\n\n" +

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	twoJobs    = `millrace produce emails hi ho -q; millrace subs create emails mailer`
-	failingJob = `millrace produce emails hi -q; millrace subs create emails mailer backoff_min=1h backoff_max=1h; ` +
+	twoJobs    = `millrace produce emails hi ho -q; millrace queues create emails mailer`
+	failingJob = `millrace produce emails hi -q; millrace queues create emails mailer backoff_min=1h backoff_max=1h; ` +
 		`millrace consume emails --queue mailer --exec 'exit 1' -n 1 --idle 1s -q > failed 2>&1 || true`
 )
 
@@ -30,7 +30,7 @@ var (
 	jobsPurgeCommand = jobsCommand("purge", protocol.OpMessagePurge, "Discard messages of a queue",
 		"Each ready or retrying message counts as expired and gets no dead letter. It stays in the topic and in other queues. "+
 			"Asks for the queue's name on standard input, unless --yes is given.", twoJobs,
-		"millrace jobs purge mailer emails/0@1 --yes # subs purge discards all of them")
+		"millrace jobs purge mailer emails/0@1 --yes # queues purge discards all of them")
 )
 
 func jobsCommand(name string, op protocol.Opcode, summary, help, prepare, examples string) cli.Command {

@@ -19,7 +19,7 @@ var peekCommand = cli.Command{
 		"of the next attempt). It leases nothing and uses no attempt. delay ls shows delayed messages, and dlq ls dead ones.\n" +
 		`-o json prints one object per line, as consume does, plus "state","attempts","until" (lease expiry or next attempt) ` +
 		`and "holder", and "error" after a failed attempt. A message that was removed meanwhile has no timestamp.`,
-	Prepare: `millrace produce emails hi -q; millrace subs create emails mailer`,
+	Prepare: `millrace produce emails hi -q; millrace queues create emails mailer`,
 	Examples: "millrace peek emails --queue mailer # ready, leased and retrying messages\n" +
 		"millrace peek emails --queue mailer --state retrying -n 5 # five messages that failed",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

@@ -28,7 +28,7 @@ func TestBacklogPauseAndOnlyFailedFromTheCommandLine(t *testing.T) {
 
 		require.Equal(t, "paused other of t\n", must(t, b, "", "subs", "pause", "t", "other"))
 		require.Regexp(t, `\nfailing .* false +0 +failing\nother .* true +0 +paused\n`, must(t, b, "", "subs", "ls", "t"))
-		require.Contains(t, must(t, b, "", "subs", "show", "t", "other"), "millrace subs resume t other")
+		require.Contains(t, must(t, b, "", "subs", "show", "t", "other"), "millrace queues resume t other")
 		require.Regexp(t, `The queue is paused, and \d+ jobs? waits?\.\n\n  per second +[\d.]+ published, 0 acked, 0 failed\n`, must(t, b, "", "subs", "show", "t", "other"))
 		require.Contains(t, talk(b, "", "consume", "t", "--queue", "other", "--idle", "1s").stderr, "queue other is paused")
 		require.Equal(t, cli.ExitUsage, talk(b, "", "dlq", "redrive", "t", "--only-failed", "--into", "u").code)

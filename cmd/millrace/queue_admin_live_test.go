@@ -54,11 +54,11 @@ func TestSubscriptionsAreCreatedShownChangedAndRemoved(t *testing.T) {
 
 		got := talk(b, "", "subs", "create", "emails", "mailer")
 		require.Equal(t, cli.ExitRuntime, got.code)
-		require.Contains(t, got.stderr, "millrace subs set emails mailer")
+		require.Contains(t, got.stderr, "millrace queues set emails mailer")
 		must(t, b, "", "subs", "create", "emails", "mailer", "--if-missing", "max_attempts=3")
 		got = talk(b, "", "consume", "emails", "--queue", "mailer", "--max-attempts", "9", "-n", "1")
 		require.Equal(t, cli.ExitRuntime, got.code)
-		require.Contains(t, got.stderr, "millrace subs set emails mailer")
+		require.Contains(t, got.stderr, "millrace queues set emails mailer")
 
 		must(t, b, "", "subs", "create", "emails", "audit", "--kind", "subscriber", "--dead-letters", "none")
 		require.Equal(t, "subscriber", parsed(t, must(t, b, "", "subs", "show", "emails", "audit", "-o", "json"))["kind"])
@@ -92,7 +92,7 @@ func TestMissingDestinationErrorHasAdvice(t *testing.T) {
 `, must(t, b, "", "topics", "show", "d"))
 		got := talk(b, "", "produce", "d", "a")
 		require.Equal(t, cli.ExitRuntime, got.code)
-		require.Contains(t, got.stderr, "millrace subs create d QUEUE")
+		require.Contains(t, got.stderr, "millrace queues create d QUEUE")
 		must(t, b, "", "subs", "create", "d", "g")
 		must(t, b, "", "produce", "d", "a")
 		require.Contains(t, must(t, b, "", "topics", "set", "d", "destination=no"), "yes     no")

@@ -103,7 +103,7 @@ func TestWorkerRejectsIncompatibleFlags(t *testing.T) {
 			"produce t a --at soon":                     "not a time",
 			"produce t a --delay 4000d":                 "the maximum delay is 3650d",
 			"produce t a --lane hihg":                   "did you mean high?",
-			"produce t a --delay -1s":                   "not a duration",
+			"produce t a --delay -1s":                   "must not be negative",
 			"consume t --queue --workers 3 --exec true": "",
 			"consume t -g g --queue g":                  "cannot be used together",
 			"consume t -g g --follow":                   "--follow cannot be used with -g",
@@ -127,6 +127,6 @@ func TestWorkerRejectsIncompatibleFlags(t *testing.T) {
 		must(t, b, "", "produce", "t", "a")
 		got = talk(b, "", "consume", "t", "--queue", "g", "--no-create", "-n", "1")
 		require.Equal(t, cli.ExitNotFound, got.code, got.stderr)
-		require.Contains(t, got.stderr, "millrace subs create t g")
+		require.Contains(t, got.stderr, "millrace queues create t g")
 	})
 }

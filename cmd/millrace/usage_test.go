@@ -104,3 +104,48 @@ func TestACLAddSaysWhatItReplaces(t *testing.T) {
 	require.Regexp(t, "replaced.*no longer denies delete", add("alter", "topic:a", "--deny"))
 	require.Regexp(t, "replaced[^;]*$", add("all", "topic:a"))
 }
+
+func TestReferencesUseTheNameQueues(t *testing.T) {
+	document := cli.Document(commands)
+	require.Contains(t, document, "### millrace queues create\n")
+	require.NotRegexp(t, `\bsubs [a-z]`, document)
+}
+
+func TestEmptyAndNegativeValuesAreRefusedWithTheReason(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		for line, want := range map[string]string{
+			"produce t x --at=":                  "--at: the value is empty",
+			"dlq drop t --yes --since=":          "--since: the value is empty",
+			"dlq redrive t --yes --since=":       "--since: the value is empty",
+			"user token app --revoke=":           "--revoke: the value is empty",
+			"debug log-level debug --for=":       "--for: the value is empty",
+			"queues create t q key_in_flight=-1": `queues create: key_in_flight = "-1": out of range: 0 to 1000000; 0 = no limit`,
+			"queues create t q rate=-1/s":        "out of range",
+			"topics create t retention=-1":       "out of range",
+			"topics create t retention_bytes=-1": "out of range",
+			"produce t x --count=-1":             "--count: must not be negative",
+			"user set app --bytes=-1":            "--bytes: must not be negative",
+		} {
+			got := talk(b, "", strings.Fields(line)...)
+			require.Equal(t, cli.ExitUsage, got.code, line)
+			require.Contains(t, got.stderr, want, line)
+		}
+	})
+}
+
+func TestEmptyAndReplacedValuesCauseAWarning(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		for line, want := range map[string]string{
+			"queues create t a -q --from=":                               "millrace: warning: --from has an empty value\n",
+			"queues create t b -q --set dead_letters=x --dead-letters y": "millrace: warning: dead_letters is given more than once; only the last value is used\n",
+			"queues create t c -q --set dead_letters=x --user=":          "",
+		} {
+			got := talk(b, "", strings.Fields(line)...)
+			require.Equal(t, cli.ExitOK, got.code, got.stderr)
+			require.Equal(t, want, got.stderr, line)
+		}
+		require.NotContains(t, talk(b, "", "dlq", "redrive", "t", "--yes", "--rate=").stderr, "warning")
+	})
+}

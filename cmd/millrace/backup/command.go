@@ -101,9 +101,6 @@ var Restore = cli.Command{
 		settings := verb.NewSettings(protocol.Settings)
 		fs.Var(settings, "set", "change retention or ttl of all restored topics, as `NAME=VALUE`; repeatable")
 		return func(ctx context.Context, c *cli.Call) error {
-			if err := o.point.check(fs); err != nil {
-				return err
-			}
 			o.settings = settings.List
 			for _, s := range o.settings {
 				if s.ID != protocol.SettingRetention && s.ID != protocol.SettingTTL {

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/emptyflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/pace"
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
@@ -35,14 +36,7 @@ type pointOptions struct {
 
 func (o *pointOptions) define(fs *flag.FlagSet) {
 	fs.StringVar(&o.at, "at", "", "restore from a STORE as of `TIME`: "+atForms)
-}
-
-// check refuses an empty --at. It comes from an unset variable, and would select the newest point.
-func (o *pointOptions) check(fs *flag.FlagSet) error {
-	if o.at == "" && cli.Given(fs, "at") {
-		return badAt(errors.New("the value is empty"))
-	}
-	return nil
+	emptyflag.Refuse(fs, "at")
 }
 
 func badAt(why error) error {

@@ -46,7 +46,7 @@ var RestoreTopic = cli.Command{
 		fs.Var(settings, "set", "change a topic setting, as `NAME=VALUE`; repeatable")
 		return func(ctx context.Context, c *cli.Call) error {
 			name := cmp.Or(*as, c.Args[0])
-			if err := cmp.Or(point.check(fs), protocol.ValidClientTopic(c.Args[0]), protocol.ValidClientTopic(name)); err != nil {
+			if err := cmp.Or(protocol.ValidClientTopic(c.Args[0]), protocol.ValidClientTopic(name)); err != nil {
 				return err
 			}
 			from, err := openInput(ctx, c, c.Args[1], c.Args[:1], point)

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/config"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/emptyflag"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/base/repeatedflag"
 )
@@ -73,7 +74,7 @@ func (c *Call) dispatch(ctx context.Context, args []string) error {
 	case cmd.MaxArgs >= 0 && len(c.Args) > cmd.MaxArgs:
 		return Usagef("%s: unexpected argument %q; usage: millrace %s [flags] %s", cmd.Name, c.Args[cmd.MaxArgs], cmd.Name, cmd.Args)
 	}
-	for _, warning := range repeatedflag.Warnings(fs, rest) {
+	for _, warning := range slices.Concat(repeatedflag.Warnings(fs, rest), emptyflag.Warnings(fs)) {
 		fmt.Fprintln(c.Stderr, "millrace: warning:", warning) // even with --quiet
 	}
 	if !cmd.Offline {
@@ -176,6 +177,15 @@ func preferredName(name string) string {
 	return name
 }
 
+// documented returns the commands that are not hidden, under their preferred names.
+func documented(table []Command) []Command {
+	list := slices.Clone(visible(table))
+	for i := range list {
+		list[i].Name = preferredName(list[i].Name)
+	}
+	return list
+}
+
 // namesOf returns a command's name, and its preferred name if that differs.
 func namesOf(cmd Command) []string {
 	return slices.Compact([]string{cmd.Name, preferredName(cmd.Name)})
@@ -191,7 +201,7 @@ func (c *Call) lookup(name string) (Command, bool) {
 		return Command{}, false
 	}
 	cmd := c.Commands[i]
-	cmd.Examples = strings.ReplaceAll(cmd.Examples, cmd.Name, name) // help uses the name that was typed
+	cmd.Examples = strings.ReplaceAll(cmd.Examples, preferredName(cmd.Name), name) // help uses the name that was typed
 	cmd.Name = name
 	return cmd, true
 }

@@ -17,8 +17,9 @@ func Document(table []Command, topics ...Topic) string {
 		"progress to standard error. With `-o json` every command prints one JSON object per line, and errors go to standard " +
 		"error as `{\"error\":\"…\",\"code\":\"UNKNOWN_TOPIC\",\"exit\":3}`.\n" +
 		"\n" +
-		"`millrace queues` and `millrace subs` are the same commands.\n\n" +
-		"A flag that is marked repeatable collects its values. A topic or queue setting is refused if it is given twice. " +
+		"`millrace subs` is an alias of `millrace queues`.\n\n" +
+		"A flag that is marked repeatable collects its values. A topic or queue setting is refused if it is given twice, " +
+		"except with `--dead-letters`. " +
 		"Any other flag takes its last value, and prints a warning, even with `--quiet`, if an earlier one differs.\n\n")
 	b.WriteString("## Flags of every command\n\n")
 	writeFlagTable(&b, globalFacts())
@@ -35,15 +36,10 @@ func Document(table []Command, topics ...Topic) string {
 		fmt.Fprintf(&b, "\n## millrace help %s\n\n%s.\n\n%s\n", t.Name, t.Summary, MarkdownText(t.Text))
 	}
 	b.WriteString("\n## Commands\n\n| command | what it does |\n|---|---|\n")
-	for _, cmd := range table {
-		if !cmd.Hidden {
-			fmt.Fprintf(&b, "| [`%s`](#%s) | %s |\n", cmd.Name, strings.ReplaceAll("millrace "+cmd.Name, " ", "-"), MarkdownCell(cmd.Summary))
-		}
+	for _, cmd := range documented(table) {
+		fmt.Fprintf(&b, "| [`%s`](#%s) | %s |\n", cmd.Name, strings.ReplaceAll("millrace "+cmd.Name, " ", "-"), MarkdownCell(cmd.Summary))
 	}
-	for _, cmd := range table {
-		if cmd.Hidden {
-			continue
-		}
+	for _, cmd := range documented(table) {
 		facts := factsOf(cmd)
 		fmt.Fprintf(&b, "\n### millrace %s\n\n%s.\n\n```\n%s\n```\n", facts.Command, facts.Summary, facts.Usage)
 		if facts.Help != "" {

@@ -22,7 +22,7 @@ func ManPage(table []Command, version string, topics ...Topic) string {
 	manFlags(&b, ".SH OPTIONS OF EVERY COMMAND\n", globalFacts())
 	manFlags(&b, ".SH OPTIONS OF COMMANDS THAT CONNECT TO A BROKER\n", brokerFacts())
 	b.WriteString(".SH COMMANDS\n")
-	for _, cmd := range visible(table) {
+	for _, cmd := range documented(table) {
 		facts := factsOf(cmd)
 		fmt.Fprintf(&b, ".SS %s\n%s.\n.PP\n.B %s\n", quoted("millrace "+cmd.Name), manText(facts.Summary), manText(facts.Usage))
 		manParagraphs(&b, facts.Help)

@@ -43,7 +43,7 @@ var Command = cli.Command{
 		"even if the topic is created again.\n" +
 		historyHelp +
 		groupHelp +
-		"With --queue NAME it is a queue worker (millrace subs). Each message is leased to one worker, printed and then acknowledged. A " +
+		"With --queue NAME it is a queue worker (millrace queues). Each message is leased to one worker, printed and then acknowledged. A " +
 		"missing queue is created unless --no-create is given, starting at --from or the start of the topic. It runs until " +
 		"it is interrupted, has -n messages, or has been idle for --idle; in the last case it exits 4 if it has fewer than " +
 		"-n messages. To take only some messages use -n, because with | head the worker acknowledges more than you see. With " +

@@ -139,7 +139,7 @@ func (w *worker) makeGroup(ctx context.Context) error {
 		w.remember(info)
 	}
 	if err == nil && info.Spec.Settings.Paused() {
-		w.c.Notice("queue %s is paused and delivers nothing until: millrace subs resume %s %s", group, topic, group)
+		w.c.Notice("queue %s is paused and delivers nothing until: millrace queues resume %s %s", group, topic, group)
 	}
 	fresh := errors.Is(err, protocol.UnknownTopic)
 	if w.o.queue.noCreate || !fresh && !errors.Is(err, protocol.UnknownSubscription) {

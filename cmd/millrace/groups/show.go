@@ -27,7 +27,7 @@ var Ls = cli.Command{
 	MaxArgs: 1,
 	Summary: "List consumer groups",
 	Help: "Lists the consumer groups (consume -g) that have members or committed offsets. PATTERN is a name with * ? and [a-z]. The " +
-		"topics and partitions shown are those that members are reading now. subs ls lists queues.",
+		"topics and partitions shown are those that members are reading now. queues ls lists queues.",
 	Prepare:  `seq 1 9 | millrace produce orders -q; millrace consume orders -g billing -n 3 > seen`,
 	Examples: `millrace groups ls # with the number of their members`,
 	Setup: func(*flag.FlagSet) cli.RunFunc {

@@ -156,7 +156,7 @@ func (m *DeadMove) move(ctx context.Context, cl *client.Client, topic string, co
 		n, err = cl.DropDeadLetters(ctx, topic, filter, most)
 	}
 	if tooMany, ok := errors.AsType[*protocol.Error](err); ok && tooMany.Code == protocol.TooLarge && tooMany.Setting == "consumer_in_flight" {
-		err = fmt.Errorf("%w; raise it with: millrace subs set %s %s consumer_in_flight=100000 max_in_flight=100000", err, topic, client.DeadLetterSubscription)
+		err = fmt.Errorf("%w; raise it with: millrace queues set %s %s consumer_in_flight=100000 max_in_flight=100000", err, topic, client.DeadLetterSubscription)
 	}
 	return n, err
 }

@@ -11,32 +11,32 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 )
 
-// Pause is the command subs pause.
+// Pause is the command queues pause.
 var Pause = cli.Command{
 	Name:    "subs pause",
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Stop delivering a queue's messages",
-	Help: "No message is leased until subs resume, in any partition and also after a restart. Consumers stay connected and can " +
+	Help: "No message is leased until queues resume, in any partition and also after a restart. Consumers stay connected and can " +
 		"settle the messages that they hold. Publishing continues, and messages still expire.",
-	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
-	Examples: "millrace subs pause emails mailer # workers finish what they hold, then wait",
+	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
+	Examples: "millrace queues pause emails mailer # workers finish what they hold, then wait",
 	Setup:    func(*flag.FlagSet) cli.RunFunc { return setPaused(true) },
 }
 
-// Resume is the command subs resume.
+// Resume is the command queues resume.
 var Resume = cli.Command{
 	Name:    "subs resume",
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary:  "Deliver a paused queue's messages again",
 	Help:     "Succeeds also if the subscription is not paused.",
-	Prepare:  `millrace topics create emails; millrace subs create emails mailer; millrace subs pause emails mailer`,
-	Examples: "millrace subs resume emails mailer # waiting workers continue",
+	Prepare:  `millrace topics create emails; millrace queues create emails mailer; millrace queues pause emails mailer`,
+	Examples: "millrace queues resume emails mailer # waiting workers continue",
 	Setup:    func(*flag.FlagSet) cli.RunFunc { return setPaused(false) },
 }
 
-// pauseFacts is what "subs pause" and "subs resume" did.
+// pauseFacts is what "queues pause" and "queues resume" did.
 type pauseFacts struct {
 	Topic        string `json:"topic"`
 	Subscription string `json:"subscription"`

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Purge is the command subs purge.
+// Purge is the command queues purge.
 var Purge = cli.Command{
 	Name:    "subs purge",
 	Args:    "TOPIC QUEUE",
@@ -23,8 +23,8 @@ var Purge = cli.Command{
 	Help: "Ready, leased and retrying messages count as expired and get no dead letter. They stay in the topic and in other subscriptions. " +
 		"A worker's later ack gets LEASE_LOST. Delayed messages that are not due yet are kept, and so are messages that arrive after the command has started. Asks for the subscription's name on " +
 		"standard input, unless --yes is given. --dry-run shows what would be purged.",
-	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
-	Examples: `millrace subs purge emails mailer --yes # workers continue with new messages`,
+	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
+	Examples: `millrace queues purge emails mailer --yes # workers continue with new messages`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		agree := verb.ConsentFlags(fs, "purged")
 		return func(ctx context.Context, c *cli.Call) error {
@@ -33,7 +33,7 @@ var Purge = cli.Command{
 	},
 }
 
-// purgeFacts is the result or preview of subs purge.
+// purgeFacts is the result or preview of queues purge.
 type purgeFacts struct {
 	Topic        string `json:"topic"`
 	Subscription string `json:"subscription"`

@@ -12,18 +12,18 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Create is the command subs create.
+// Create is the command queues create.
 var Create = cli.Command{
 	Name:    "subs create",
 	Args:    "TOPIC QUEUE [NAME=VALUE ...]",
 	MinArgs: 2, MaxArgs: -1,
 	Summary: "Create a queue on a topic",
-	Help: "Settings are given as --NAME VALUE, --set NAME=VALUE or NAME=VALUE: millrace subs create emails mailer --visibility 1m " +
+	Help: "Settings are given as --NAME VALUE, --set NAME=VALUE or NAME=VALUE: millrace queues create emails mailer --visibility 1m " +
 		"max_attempts=10. Omitted settings take their defaults. The queue starts at the start of the topic, or at --from " +
-		"(millrace help positions), which is resolved once in each partition. Prints the subscription as subs show does.",
+		"(millrace help positions), which is resolved once in each partition. Prints the queue as queues show does.",
 	Prepare: `millrace topics create emails`,
-	Examples: "millrace subs create emails mailer --visibility 1m --max-attempts 10 # gets existing and new messages\n" +
-		"millrace subs create emails audit --from end --if-missing # gets only new messages",
+	Examples: "millrace queues create emails mailer --visibility 1m --max-attempts 10 # gets existing and new messages\n" +
+		"millrace queues create emails audit --from end --if-missing # gets only new messages",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		settings := verb.SettingFlags(fs, protocol.QueueSettings, "default")
 		settings.Later = true
@@ -34,7 +34,7 @@ var Create = cli.Command{
 		fs.StringVar(&o.dead, "dead-letters", "", "`TOPIC` for dead letters; none = only count them (default TOPIC"+protocol.DeadLetterSuffix+")")
 		missing := fs.Bool("if-missing", false, "succeed if it already exists with the given settings")
 		return func(ctx context.Context, c *cli.Call) error {
-			spec, err := o.spec("subs create", c)
+			spec, err := o.spec("queues create", c)
 			if err != nil {
 				return err
 			}
@@ -92,17 +92,17 @@ func (o *subscriptionOptions) spec(name string, c *cli.Call) (protocol.Subscript
 	return spec, nil
 }
 
-// Set is the command subs set.
+// Set is the command queues set.
 var Set = cli.Command{
 	Name:    "subs set",
 	Args:    "TOPIC QUEUE [NAME=VALUE ...]",
 	MinArgs: 2, MaxArgs: -1,
 	Summary: "Change settings of a queue",
-	Help: "Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace subs set emails mailer max_attempts=10. Prints " +
+	Help: "Settings are given as NAME=VALUE, --NAME VALUE or --set NAME=VALUE: millrace queues set emails mailer max_attempts=10. Prints " +
 		"the old and new values. Running consumers continue with the new settings, and existing leases keep their deadlines. " +
 		"A consumer that starts with a different value is refused, so update or remove the setting in your programs too.",
-	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
-	Examples: "millrace subs set emails mailer max_attempts=10 backoff_max=5m # prints the old and new values",
+	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
+	Examples: "millrace queues set emails mailer max_attempts=10 backoff_max=5m # prints the old and new values",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		o := subscriptionOptions{settings: verb.SettingFlags(fs, protocol.QueueSettings, "default")}
 		o.settings.Later = true
@@ -110,12 +110,12 @@ var Set = cli.Command{
 		fs.StringVar(&o.dead, "dead-letters", "", "`TOPIC` for dead letters; none = only count them")
 		dry := fs.Bool("dry-run", false, "show what would change, and do nothing")
 		return func(ctx context.Context, c *cli.Call) error {
-			spec, err := o.spec("subs set", c)
+			spec, err := o.spec("queues set", c)
 			if err != nil {
 				return err
 			}
 			if len(spec.Settings) == 0 && spec.DeadLetter == "" {
-				return cli.Usagef("subs set: no setting to change; give NAME=VALUE")
+				return cli.Usagef("queues set: no setting to change; give NAME=VALUE")
 			}
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
 				return verb.AdviseSubscription(c.Args[0], c.Args[1], alterSubscription(ctx, c, cl, spec, *dry))

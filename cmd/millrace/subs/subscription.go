@@ -18,16 +18,16 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Ls is the command subs ls.
+// Ls is the command queues ls.
 var Ls = cli.Command{
 	Name:    "subs ls",
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "List the queues of a topic",
 	Help: "A subscription is a queue on a topic, whose consumers share one backlog. Each message that it accepted is ready, leased, " +
-		"retrying, acked, dead or expired. state is the kind of the diagnosis that subs show prints; CSV has neither it nor workers.",
-	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
-	Examples: "millrace subs ls emails # with each one's backlog",
+		"retrying, acked, dead or expired. state is the kind of the diagnosis that queues show prints; CSV has neither it nor workers.",
+	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
+	Examples: "millrace queues ls emails # with each one's backlog",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {
 			return verb.WithClient(ctx, c, func(cl *client.Client) error { return listSubscriptions(ctx, c, cl) })
@@ -78,7 +78,7 @@ func warn(ctx context.Context, c *cli.Call, cl *client.Client, view *partial.Vie
 	return err
 }
 
-// Show is the command subs show.
+// Show is the command queues show.
 var Show = cli.Command{
 	Name:    "subs show",
 	Args:    "TOPIC QUEUE",
@@ -88,8 +88,8 @@ var Show = cli.Command{
 		"\"created\",\"consumers\",\"paused\",\"dead_letters\",\"settings\":{…},\"partitions\":[{\"partition\",\"consumers\",\"start\",\"floor\",\"end\",\"accepted\",…}],\"activity\":{…}}. " +
 		"activity is what GET /v1/topics/TOPIC/queues/QUEUE/activity returns: state, diagnosis, rates and workers. " +
 		"accepted is always the sum of the six others. Below floor everything is settled.",
-	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
-	Examples: `millrace subs show emails mailer # accepted = ready + leased + retrying + acked + dead + expired`,
+	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
+	Examples: `millrace queues show emails mailer # accepted = ready + leased + retrying + acked + dead + expired`,
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
@@ -188,7 +188,7 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		n := facts.queueFacts
 		fmt.Fprintf(w, "%s of %s   queue, %s   created %s\n\n", facts.Subscription, topic, cli.Plural(int(facts.Consumers), "consumer"), facts.Created)
 		if facts.Paused {
-			fmt.Fprintf(w, "paused: no message is delivered until millrace subs resume %s %s\n\n", topic, facts.Subscription)
+			fmt.Fprintf(w, "paused: no message is delivered until millrace queues resume %s %s\n\n", topic, facts.Subscription)
 		}
 		if len(unavailable) > 0 {
 			fmt.Fprintf(w, "without %s: ", partial.Name(unavailable))
@@ -222,7 +222,7 @@ func placeRows(c *cli.Call, list []subscriptionPlace) error {
 	return out.Flush()
 }
 
-// Rm is the command subs rm.
+// Rm is the command queues rm.
 var Rm = cli.Command{
 	Name:    "subs rm",
 	Args:    "TOPIC QUEUE",
@@ -230,8 +230,8 @@ var Rm = cli.Command{
 	Summary: "Remove a queue and its backlog",
 	Help: "The messages stay in the topic and in other subscriptions. Asks for the subscription's name on standard input, unless --yes " +
 		"is given. --dry-run shows what would be removed.",
-	Prepare:  `millrace topics create emails; millrace subs create emails mailer`,
-	Examples: `millrace subs rm emails mailer --yes # the messages stay in the topic`,
+	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
+	Examples: `millrace queues rm emails mailer --yes # the messages stay in the topic`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		agree := verb.ConsentFlags(fs, "removed")
 		return func(ctx context.Context, c *cli.Call) error {
@@ -240,7 +240,7 @@ var Rm = cli.Command{
 	},
 }
 
-// unsubscription is the result or preview of subs rm.
+// unsubscription is the result or preview of queues rm.
 type unsubscription struct {
 	Topic        string `json:"topic"`
 	Subscription string `json:"subscription"`

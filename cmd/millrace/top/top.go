@@ -29,7 +29,7 @@ var Top = cli.Command{
 		"With -o json, one line per sample: " +
 		`{"rates":{…},"groups":[{"group","members","lag","lag_seconds","unreadable"}],"queues":[{"topic","subscription","consumers","ready","leased","retrying","dead"}],"cut","groups_incomplete","topics_skipped","no_quorum","problems"}; ` +
 		"rates are those of stat.",
-	Prepare: "seq 1 9 | millrace produce orders -q; millrace subs create orders mailer",
+	Prepare: "seq 1 9 | millrace produce orders -q; millrace queues create orders mailer",
 	Examples: `millrace top -b -n 1 -i 200ms # once, for a file
 millrace top -b -n 2 -i 100ms -o json # for programs`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

@@ -31,7 +31,8 @@ type Settings struct {
 	Texts map[string]*string     // settings outside the table, with unparsed values
 	bad   []error                // those
 
-	warning string
+	warning  string
+	setTexts map[string]string // what Set stored in Texts
 }
 
 // NewSettings returns an empty collection for a table.
@@ -53,8 +54,13 @@ func (v *Settings) put(spec *protocol.SettingSpec, text string) error {
 	return nil
 }
 
-// Warn reports a value that was rounded.
+// Warn reports a value that was rounded, and one of Texts that a later flag has replaced.
 func (v *Settings) Warn(c *cli.Call) {
+	for name, text := range v.setTexts {
+		if *v.Texts[name] != text { // printed even with --quiet, as for any repeated flag
+			fmt.Fprintf(c.Stderr, "millrace: warning: %s is given more than once; only the last value is used\n", name)
+		}
+	}
 	if v.warning != "" {
 		c.Notice("warning: %s", v.warning)
 	}
@@ -72,6 +78,10 @@ func (v *Settings) Set(text string) error {
 			return fmt.Errorf("%s is given twice", name)
 		}
 		*text = strings.TrimSpace(value)
+		if v.setTexts == nil {
+			v.setTexts = map[string]string{}
+		}
+		v.setTexts[name] = *text
 		return nil
 	}
 	names := slices.Collect(maps.Keys(v.Texts))

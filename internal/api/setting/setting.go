@@ -2,6 +2,7 @@
 package setting
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -65,10 +66,11 @@ func Parse(spec *protocol.SettingSpec, text string) (protocol.Setting, error) {
 		n, err = config.ParseCount(text)
 		value = uint64(n)
 	}
-	if err != nil {
+	negative := errors.Is(err, parse.ErrNegative)
+	if err != nil && !negative {
 		return protocol.Setting{}, fmt.Errorf("%s = %q: %w", spec.Name, text, err)
 	}
-	if value < spec.Min || value > spec.Max {
+	if negative || value < spec.Min || value > spec.Max {
 		return protocol.Setting{}, fmt.Errorf("%s = %q: out of range: %s", spec.Name, text, Bounds(spec))
 	}
 	return protocol.Setting{ID: spec.ID, Value: value}, nil

@@ -16,6 +16,9 @@ const day = 24 * time.Hour
 // hours. Weeks and days come before smaller units. M means minutes only after hours, since it often means months.
 func Duration(text string) (time.Duration, error) {
 	d, err := sumDuration(strings.TrimSpace(text))
+	if errors.Is(err, ErrNegative) {
+		return 0, ErrNegative
+	}
 	if err != nil {
 		return 0, fmt.Errorf("not a duration (%w)", err)
 	}

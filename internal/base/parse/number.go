@@ -13,6 +13,9 @@ import (
 // maxDigits bounds the work for one number.
 const maxDigits = 100
 
+// ErrNegative is the error for a count, size, duration or rate with a minus sign.
+var ErrNegative = errors.New("must not be negative")
+
 // cutNumber reads the non-negative decimal number that text starts with: 12, 1_000, 1.5 or .5.
 func cutNumber(text string) (n *big.Rat, digits, rest string, err error) {
 	rest = strings.TrimLeft(text, "0123456789_.")
@@ -20,7 +23,7 @@ func cutNumber(text string) (n *big.Rat, digits, rest string, err error) {
 	whole, fraction, _ := strings.Cut(digits, ".")
 	switch {
 	case strings.HasPrefix(text, "-"):
-		err = errors.New("it is negative")
+		err = ErrNegative
 	case whole+fraction == "":
 		err = errors.New("it does not start with a digit")
 	case len(rest) > 1 && rest[0] == ',' && isDigit(rune(rest[1])):

@@ -1,6 +1,7 @@
 package parse
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"strings"
@@ -21,6 +22,9 @@ var countUnits = map[string]int64{"": 1, "k": 1e3, "m": 1e6, "g": 1e9, "b": 1e9}
 // byte and is rounded down to whole bytes, but never to 0, which often means "no limit".
 func Size(text string) (int64, error) {
 	n, digits, rest, err := cutNumber(strings.TrimSpace(text))
+	if errors.Is(err, ErrNegative) {
+		return 0, ErrNegative
+	}
 	if err != nil {
 		return 0, fmt.Errorf(`not a size (%w; write it as "1GiB")`, err)
 	}
@@ -48,6 +52,9 @@ func Size(text string) (int64, error) {
 func Count(text string) (int64, error) {
 	const example = `write it as "1_000_000" or "1M"`
 	n, digits, rest, err := cutNumber(strings.TrimSpace(text))
+	if errors.Is(err, ErrNegative) {
+		return 0, ErrNegative
+	}
 	if err != nil {
 		return 0, fmt.Errorf("not a number (%w; %s)", err, example)
 	}

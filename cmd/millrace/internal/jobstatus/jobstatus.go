@@ -48,7 +48,7 @@ var CancelCommand = cli.Command{
 	Help: "Names the job and prints its status as jobs status does. A running handler is told when its lease is next extended. " +
 		"A delayed job is cancelled for every queue of the topic.\n" +
 		"The command can be repeated. The exit code is 3 if there is no such job, and 1 if it had already ended in another way.",
-	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace subs create emails mailer`,
+	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace queues create emails mailer`,
 	Examples: "millrace jobs cancel mailer emails/0@0 # by its address\n" +
 		"millrace jobs cancel mailer emails --id welcome-7 # by its ID",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
