@@ -267,7 +267,7 @@ func calledMethod(e ast.Expr) string {
 }
 
 // checkPublished: a variable whose address went into an atomic pointer is read by others without a lock, and is
-// not assigned to further down. The race detector sees that only in the few runs in which somebody looks just then.
+// not assigned to further down. The race detector sees that only in the few runs in which another goroutine reads it just then.
 func checkPublished(tree []*source) []string {
 	var findings []string
 	for _, s := range tree {

@@ -421,7 +421,7 @@ func waiting2(t testing.TB, p *Partition) (list []uint64) {
 	}
 }
 
-// TestCancelsAndMovesRaceWithCarrying: whoever is told that it took effect is right.
+// TestCancelsAndMovesRaceWithCarrying: a call that reports success has taken effect.
 func TestCancelsAndMovesRaceWithCarrying(t *testing.T) {
 	ctx := context.Background()
 	disk := vfs.NewMem()

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// keepBusy has somebody do everything that a broker is asked for, over and over, until it is closed.
+// keepBusy repeats every kind of request until the broker is closed.
 func keepBusy(b *Broker, n uint64, entries func() []protocol.SettleItem) error {
 	ctx := context.Background()
 	for {

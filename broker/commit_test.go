@@ -293,7 +293,7 @@ func (s *groupScript) step(name string, next offset.State, do func()) {
 	s.mu.Unlock()
 }
 
-// own gives the partition to somebody else.
+// own gives the partition to another member.
 func (s *groupScript) own(name string, round int) {
 	next := s.life[name].sure
 	next.Owner = offset.Owner{Member: uint64(round) + 1, Epoch: s.part.GroupEpoch(name) + 1, Instance: fmt.Sprint("i", round)}

@@ -116,7 +116,7 @@ func TestOpaqueFrameHasOneLetter(t *testing.T) {
 	})
 }
 
-// After a crash the dead letters are looked through, while somebody else publishes to them: what is written
+// After a crash the dead letters are looked through, while another client publishes to them: what is written
 // there and cannot be read yet is waited for.
 func TestSearchOfTheDeadLettersWaitsForWhatIsWritten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -28,7 +28,7 @@ func spoil(t *testing.T, disk vfs.FS, dir string) {
 	}
 }
 
-// Whoever held a partition of a topic that was deleted holds nothing of the topic that has its name now: no epoch is
+// A member that held a partition of a topic that was deleted holds nothing of the topic that has its name now: no epoch is
 // given twice, also when the broker was restarted, or lost power, in between.
 func TestOwnerEpochsOfATopicMadeAgainBeginBehindThoseOfTheFormer(t *testing.T) {
 	for name, again := range map[string]func(*testing.T, *vfs.Mem, *Broker) (*vfs.Mem, *Broker){

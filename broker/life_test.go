@@ -40,7 +40,7 @@ func TestMessageWhoseLifeEndedWhileItWasOutExpiresWhenItComesBack(t *testing.T) 
 	}
 }
 
-// Nobody consumes: whoever asks is told all the same.
+// The answer is current even without a consumer.
 func TestAccountAndPeekNoticeWhatHasExpired(t *testing.T) {
 	var c clock
 	b := open(t, at(vfs.NewMem(), &c))

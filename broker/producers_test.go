@@ -312,7 +312,7 @@ func TestANameIsNotForgottenByRetentionAndACrash(t *testing.T) {
 	}
 	older, newer := begin(1), begin(2)
 	send(t, p, plainly(t, 7, newer, 0, 10))
-	fill(t, p, "f", 10) // 700 KB of somebody else
+	fill(t, p, "f", 10) // 700 KB from another producer
 	for range 4 {       // two checkpoints come first
 		tend(b)
 	}

@@ -469,7 +469,7 @@ func dropCheckpoints(t *testing.T, disk vfs.FS, dir string) {
 	eachCheckpoint(t, disk, dir, disk.Remove)
 }
 
-// TestOneMessageAtATimeReachesSomeWaitingConsumer looks for lost wake-ups: whoever is woken leases
+// TestOneMessageAtATimeReachesSomeWaitingConsumer looks for lost wake-ups: a woken consumer leases
 // what is there, and nobody sleeps over a message.
 func TestOneMessageAtATimeReachesSomeWaitingConsumer(t *testing.T) {
 	b := open(t, options(vfs.NewMem()))

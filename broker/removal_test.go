@@ -143,7 +143,7 @@ func TestRemovalWhoseWaitWasCutShortLeavesTheNameFree(t *testing.T) {
 }
 
 // While a topic gets more partitions, between their records and the TOPIC file that has them,
-// somebody creates a subscription.
+// a client creates a subscription.
 func TestSubscriptionThatIsMadeDuringARaiseIsInEveryPartition(t *testing.T) {
 	disk := vfs.NewMem()
 	var armed atomic.Bool

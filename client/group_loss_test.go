@@ -66,7 +66,7 @@ func TestGroupRedeliversTheBatchOfAKilledMember(t *testing.T) {
 }
 
 // TestGroupCommitAfterReassignmentIsFenced: a member whose handler takes longer than the hand-over commits when the partition is
-// somebody else's: by its batch, by the group, and under no epoch at all. What the new owner committed stands.
+// another member's: by its batch, by the group, and under no epoch at all. What the new owner committed stands.
 func TestGroupCommitAfterReassignmentIsFenced(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

@@ -196,7 +196,7 @@ func TestGroupMemberDropsItsStateForAnotherDataDirectory(t *testing.T) {
 }
 
 // One of its topics is deleted, and its connection breaks: a member goes on with the others, does not make the topic
-// again, and gets it when somebody does.
+// again, and gets it when a client does.
 func TestGroupMemberSurvivesADeletedTopicAndGetsItBack(t *testing.T) {
 	for _, create := range []bool{true, false} {
 		runSubtest(t, fmt.Sprint("auto_create=", create), func(t *testing.T) {

@@ -60,7 +60,7 @@ type Producer struct {
 	topicsMu sync.RWMutex
 	topics   map[string]*topic // guarded by topicsMu
 
-	// mu guards the fields below, and all pipelines and senders. It is acquired after topicsMu and topic.mu. Whoever
+	// mu guards the fields below, and all pipelines and senders. It is acquired after topicsMu and topic.mu. Code that
 	// may have added to due releases it with unlock.
 	mu      sync.Mutex
 	due     effects

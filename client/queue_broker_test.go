@@ -181,7 +181,7 @@ func TestQueueLeasesSurviveABrokerRestart(t *testing.T) {
 	}
 }
 
-// Settings that are changed while somebody consumes do not end him when his connection is lost, days later; who
+// Settings that are changed while a consumer runs do not end it when its connection is lost, days later; one that
 // begins with others is told.
 func TestQueueAcceptsAChangedSubscriptionAfterAReconnect(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
@@ -219,7 +219,7 @@ func TestQueueAcceptsAChangedSubscriptionAfterAReconnect(t *testing.T) {
 	})
 }
 
-// Partitions that a topic gets are consumed by whoever works on it, without a new connection: what is in hand stays.
+// Partitions that a topic gets are consumed by its running workers, without a new connection: what is in hand stays.
 func TestQueueConsumesNewPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

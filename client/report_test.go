@@ -70,8 +70,8 @@ func TestWorkReportsFailedHandlersWithTheirVerdict(t *testing.T) {
 }
 
 // TestWorkGetsNoRedeliveriesWhileDraining: one handler is slow when Work is told to end, another one
-// gives its message back, and so does the client with what no handler saw. All of that is somebody
-// else's, without a bounce to the consumer that drains.
+// gives its message back, and so does the client with what no handler saw. All of that goes to
+// other consumers, without a bounce to the consumer that drains.
 func TestWorkGetsNoRedeliveriesWhileDraining(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

@@ -128,7 +128,7 @@ func TestWorkReportsAHandlerThatCallsGoexit(t *testing.T) {
 }
 
 func TestWorkLostLeaseCancelsTheHandlerAndCallsTheHook(t *testing.T) {
-	runSubtest(t, "somebody else has it", func(t *testing.T) {
+	runSubtest(t, "another consumer has it", func(t *testing.T) {
 		lostLease(t, func(conn *clienttest.Conn, extend clienttest.Request) {
 			conn.Reply(extend, &protocol.SettleReply{Refused: []protocol.SettleRefusal{{Item: 0, Status: protocol.LeaseLost}}})
 		})
@@ -149,7 +149,7 @@ func lostLease(t *testing.T, refuse func(conn *clienttest.Conn, extend clienttes
 		begun <- struct{}{}
 		<-ctx.Done()
 		causes <- context.Cause(ctx)
-		causes <- d.Ack(ctx) // and whoever settles with it learns why it ended
+		causes <- d.Ack(ctx) // and settling with it reports why it ended
 		return ctx.Err()
 	}, client.WithQueueHooks(client.QueueHooks{LeaseLost: func(d *client.Delivery, err error) {
 		require.ErrorIs(t, err, protocol.LeaseLost)

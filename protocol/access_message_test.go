@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// accessVectors are how somebody shows who he is, and how that is arranged.
+// accessVectors are the messages that authenticate clients and manage their access.
 func accessVectors() []vector {
 	call := func(op Opcode, id uint64, key string, m message) request {
 		return request{Opcode: op, Correlation: id, Key: key, Message: m}

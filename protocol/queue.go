@@ -29,7 +29,7 @@ const (
 )
 
 // AnyLease is the lease of a SettleItem with which a consumer with QueueLateAcks acks, nacks or extends one message,
-// whoever holds it now. In an ordered subscription, other consumers keep their messages. Extending a ready message
+// whichever consumer holds it. In an ordered subscription, other consumers keep their messages. Extending a ready message
 // leases it without counting an attempt. The answer is LEASE_LOST if nothing changed. Until every node runs 0.4.0, it
 // counts as a lease that has ended.
 const AnyLease uint64 = 1<<64 - 1

@@ -105,7 +105,7 @@ func (t *Table) Verifier(name string) (v scram.Verifier, known bool) {
 	return *u.Verifier, true
 }
 
-// fake is the verifier of somebody who does not exist.
+// fake is the verifier of a user who does not exist.
 func (t *Table) fake(name string) scram.Verifier {
 	derive := func(what string) (out [sha256.Size]byte) {
 		m := hmac.New(sha256.New, t.secret[:])

@@ -3,7 +3,7 @@ package brokertest
 import "sync"
 
 // leasing keeps the granting of leases and the passing of time apart. It is no sync.RWMutex, because
-// the time of a testing/synctest bubble stands still while somebody waits for one of those.
+// the time of a testing/synctest bubble stands still while a goroutine waits for one of those.
 type leasing struct {
 	changed *sync.Cond // immutable
 

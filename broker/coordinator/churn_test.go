@@ -123,7 +123,7 @@ func (m *churner) stopAll(killed bool) {
 	m.gone = true
 }
 
-// BenchmarkChurn is a group of 20 members of 64 partitions in which somebody joins, leaves or is
+// BenchmarkChurn is a group of 20 members of 64 partitions in which one joins, leaves or is
 // killed every 200 ms, on a real disk: how long partitions that moved had nobody at work.
 func BenchmarkChurn(b *testing.B) {
 	disk, err := vfs.OS(b.TempDir())

@@ -29,8 +29,8 @@ type coordinator struct {
 	groups *Groups
 	name   string
 
-	due  atomic.Int64 // when the machine wants a Tick, ns; published by whoever holds mu
-	gone atomic.Bool  // it was idle and is forgotten; published by whoever holds mu
+	due  atomic.Int64 // when the machine wants a Tick, ns; written under mu
+	gone atomic.Bool  // it was idle and is forgotten; written under mu
 
 	mu sync.Mutex
 
@@ -43,7 +43,7 @@ type coordinator struct {
 	awaited map[string]bool          // topics of members that were deleted
 	queue   []groupEvent
 	used    bool   // it has had members
-	busy    bool   // somebody carries events out
+	busy    bool   // a goroutine is carrying out events
 	founder string // the user for whose share of maxCoordinators it counts
 
 	counted bool // guarded by the groups' mu: its counts are in retired
@@ -399,7 +399,7 @@ func (g *coordinator) settle(list []*ownerWrite) {
 			}
 		case seen == w.grant.Epoch && broker.CodeOf(w.err).Code != protocol.Fenced: // the same record may be tried again
 			g.add(g.machine.Failed(now, w.grant, 0))
-		default: // somebody else was faster
+		default: // another goroutine was first
 			g.add(g.machine.Failed(now, w.grant, seen))
 		}
 	}

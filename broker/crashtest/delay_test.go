@@ -84,7 +84,7 @@ func TestStoppedBrokerIsNeverEarlyAndCatchesUp(t *testing.T) {
 }
 
 // TestRandomDelaysAreKeptByConsumersThatStayConnected sends keyed messages with random delays while
-// four consumers wait: none is early, none waits for somebody to connect, and who is due first
+// four consumers wait: none is early, none waits for a consumer to connect, and the one due first
 // comes first.
 func TestRandomDelaysAreKeptByConsumersThatStayConnected(t *testing.T) {
 	t.Parallel()

@@ -5,7 +5,7 @@ import "github.com/millrace-mq/millrace/protocol"
 // producer is one producer in one partition.
 type producer struct {
 	id         uint64
-	claim      uint64    // of whoever began its epoch by a PRODUCER record; 0 = nobody did
+	claim      uint64    // of the client that began its epoch by a PRODUCER record; 0 = none
 	at         uint64    // append time of what it sent last, ns since 1970
 	prev, next *producer // ring by use; nil = not in it
 	kept       [protocol.RememberedBatches]stretch

@@ -22,7 +22,7 @@ func (t *Table) Replay(f protocol.Frame) (changed bool, err error) {
 		}
 		held, err := protocol.Scheduled(f)
 		if err != nil {
-			return false, nil // whoever fires it reports that
+			return false, nil // that is reported when it fires
 		}
 		if id, epoch, first, ok := held.Producer(); ok {
 			t.replayed(id, epoch, f.Header().Timestamp(), stretch{base: f.Index(), first: first, count: held.Header().RecordCount(), ticket: true, each: held.Header().RecordCount() == 1})

@@ -164,7 +164,7 @@ func TestScheduledBatchesOfOneRecordAreOneStretch(t *testing.T) {
 	}
 	p.note(0, stretch{base: 19, first: 9, count: 2, ticket: true})
 	p.note(0, stretch{base: 20, first: 11, count: 1, ticket: true, each: true})
-	p.note(0, stretch{base: 22, first: 12, count: 1, ticket: true, each: true}) // somebody else's is between
+	p.note(0, stretch{base: 22, first: 12, count: 1, ticket: true, each: true}) // another producer's is between
 	require.Equal(t, []stretch{{base: 10, count: 9, ticket: true, each: true}, {base: 19, first: 9, count: 2, ticket: true},
 		{base: 20, first: 11, count: 1, ticket: true, each: true}, {base: 22, first: 12, count: 1, ticket: true, each: true}}, p.kept[:p.stretches])
 	var parts []Part
@@ -404,7 +404,7 @@ func TestForgottenNamesBeginAboveWhatAnybodyHas(t *testing.T) {
 	restored.Limit = 3
 	require.NoError(t, restored.Restore(o.AppendSnapshot(nil)))
 	for _, o := range []*owner{&o, &restored} {
-		require.Equal(t, "3", o.begin(t, 7, 0, 100), "the earlier one comes back: 2 is somebody's")
+		require.Equal(t, "3", o.begin(t, 7, 0, 100), "the earlier one comes back: 2 is taken")
 		require.Equal(t, []string{"FENCED"}, o.send(t, batch(t, 7, 2, 10, 1)), "who had it is told")
 	}
 }

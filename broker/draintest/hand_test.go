@@ -122,7 +122,7 @@ func TestWhatAWorkerHoldsIsSettledBeforeTheBrokerIsGone(t *testing.T) {
 }
 
 // TestWhatAMemberFinishedIsCommittedBeforeTheBrokerIsGone stops a broker while a member has a batch in hand. The member
-// ends while the broker is away: whoever comes next begins behind the batch.
+// ends while the broker is away: the next consumer begins after the batch.
 func TestWhatAMemberFinishedIsCommittedBeforeTheBrokerIsGone(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const messages = 10

@@ -91,7 +91,7 @@ func (g *Group) settle(p *partition, now int64) {
 		if p.target != nil {
 			g.write(p, p.target)
 		} else if p.recorded != 0 && !g.stale {
-			g.write(p, nil) // fences whoever had it last, and says after a restart that nobody has it
+			g.write(p, nil) // fences the last owner, and records for a restart that there is none
 		}
 	case owned:
 		if p.target == p.owner {

@@ -93,7 +93,7 @@ type judge struct {
 	*Log
 	byValue map[string]*Publish
 	acked   map[place]*Publish
-	seen    map[place]string // values that somebody read
+	seen    map[place]string // values that a client read
 	found   []Violation
 }
 

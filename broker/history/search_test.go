@@ -100,7 +100,7 @@ func TestLeasesAreJudged(t *testing.T) {
 	assert.True(t, explained(t, Lease, take(1), restart, take(2)))
 	lost := take(9)
 	lost.Known, lost.Returned = false, NoReturn
-	assert.True(t, explained(t, Lease, lost, take(0)), "somebody was given it and was not told")
+	assert.True(t, explained(t, Lease, lost, take(0)), "a consumer was given it and was not told")
 	assert.True(t, explained(t, Lease,
 		Op[LeaseIn, LeaseOut]{Out: LeaseOut{Lease: 1}, Invoked: 0, Returned: 1, Known: true},
 		Op[LeaseIn, LeaseOut]{In: LeaseIn{Verb: Ack, Lease: 1}, Invoked: 2, Returned: NoReturn},

@@ -449,7 +449,7 @@ func stacks() string {
 	return string(buf[:runtime.Stack(buf, true)])
 }
 
-// TestWhoLooksDoesNotKeepTheBrokerFromStopping: many ask for everything while the broker goes and comes. Somebody who
+// TestWhoLooksDoesNotKeepTheBrokerFromStopping: many ask for everything while the broker goes and comes. A handler that
 // took a lock for reading twice would wait for ever, with one who wants it for writing in between, and this test too.
 func TestWhoLooksDoesNotKeepTheBrokerFromStopping(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {

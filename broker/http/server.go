@@ -79,7 +79,7 @@ type Server struct {
 
 	abandoned atomic.Int32 // collections of scrapes that still wait for the disk
 
-	using   sync.RWMutex // read-held while somebody looks at the broker; never over I/O to a peer
+	using   sync.RWMutex // read-held while a handler uses the broker; never over I/O to a peer
 	broker  *broker.Broker
 	clients Clients
 

@@ -89,7 +89,7 @@ func TestLeasesAreSeparatePerSubscription(t *testing.T) {
 	require.Equal(t, uint64(3), b.Counts().Leased)
 }
 
-// N3: after its backoff a nacked message goes to somebody, with the next attempt and a new lease.
+// N3: after its backoff a nacked message is delivered again, with the next attempt and a new lease.
 func TestRetryFollowsNackAfterBackoff(t *testing.T) {
 	q := New(1, 0, plain())
 	q.Extend(1)
@@ -546,7 +546,7 @@ func TestResumeRepeatedlyDoesNotKeepLeaseForever(t *testing.T) {
 		require.LessOrEqual(t, extended, 1, "what does not change is not logged")
 		tick(q, now+second)
 		again := take(q, 2, 1, now+second)
-		require.Len(t, again, 1, "somebody else gets it")
+		require.Len(t, again, 1, "another consumer gets it")
 		require.Equal(t, g[0].Attempt+1, again[0].Attempt)
 	}
 }

@@ -158,7 +158,7 @@ func (r *modelCheck) lease() {
 	if got > max(room, 0) {
 		r.fatalf("%d messages were handed out with room for %d", got, room)
 	}
-	if met&MetScanLimit == 0 && len(rec.Grants) < protocol.MaxGrants && len(settled.Items) < RecordItems { // a record holds no more: whoever has room leases again
+	if met&MetScanLimit == 0 && len(rec.Grants) < protocol.MaxGrants && len(settled.Items) < RecordItems { // after a full record, a consumer with room leases again
 		r.left(&rec, got, room)
 	}
 }

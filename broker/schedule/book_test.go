@@ -63,7 +63,7 @@ func TestBookSortsABurstInSteps(t *testing.T) {
 			if !b.Sorting() || len(got) > had {
 				continue
 			}
-			require.LessOrEqual(t, b.Next(), due, "whoever sleeps until Next comes back at once")
+			require.LessOrEqual(t, b.Next(), due, "a sleep until Next ends at once")
 			if sorted++; sorted == 2 { // the first are in the due list, the last in the bucket
 				for _, index := range []uint64{1, 3, count, count - 1} {
 					require.True(t, b.Cancel(index))

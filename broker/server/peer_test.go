@@ -198,7 +198,7 @@ func run(level protocol.Level, handle uint32, sequence uint64, frames ...[]byte)
 }
 
 // ack reads the next answer, which must be an ACK of that handle. A message may be delivered before
-// it is acknowledged: such runs are kept for whoever reads next.
+// it is acknowledged: such runs are kept for the next read.
 func (p *peer) ack(handle uint32) (*protocol.Header, *protocol.Error) {
 	var early [][]byte
 	h, b := p.frame()

@@ -17,9 +17,9 @@ const (
 	factWritten               // value is at offset, as far as a killed process goes
 	factDurable               // value is at offset, also after a power cut
 	factDelayed               // value waits for its time, durably: it fires once, not before due
-	factCalling               // somebody calls value off
+	factCalling               // a client cancels value
 	factCalledOff             // value never fires
-	factSettling              // somebody acks offset, or declares it dead
+	factSettling              // a client acks offset, or declares it dead
 	factAcked                 // offset is acked, durably
 	factDead                  // offset is to become a dead letter, durably
 	factCommitted             // the group's position in topic is offset, durably
@@ -51,7 +51,7 @@ type image struct {
 // journal is what the clients of a world were told, in the order in which they were. An operation
 // is noted before it begins, as something that may happen, and its answer afterwards.
 type journal struct {
-	mu     sync.Mutex // images are taken by whoever works on the disk
+	mu     sync.Mutex // images are taken by any goroutine that uses the disk
 	facts  []fact
 	images []image
 }

@@ -102,7 +102,7 @@ func (p *program) starts(through string, args ...string) bool {
 	return p.pid != 0
 }
 
-// kill ends the broker, and whoever watches it, and waits until it is gone.
+// kill ends the broker, and any process that watches it, and waits until it is gone.
 func (p *program) kill() {
 	if p.pid == 0 { // it ended before it was ready
 		return

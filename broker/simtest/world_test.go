@@ -64,7 +64,7 @@ type world struct {
 	step    string            // what is being done
 	start   map[string]uint64 // greatest first offsets, by topic
 
-	// Called before each operation of the disk, by whoever does it; nil = nothing is.
+	// Called before each operation of the disk, on its goroutine; may be nil.
 	camera func(disk *vfs.Mem, op vfs.Op)
 	fail   func(op vfs.Op) error
 

@@ -30,7 +30,7 @@ type Waiter struct {
 //
 // Ownership: safe for concurrent use. Bounds: Most waiters.
 type List struct {
-	parked atomic.Int32 // length of list, published by whoever holds mu
+	parked atomic.Int32 // length of list, written under mu
 
 	mu    sync.Mutex
 	list  []*Waiter

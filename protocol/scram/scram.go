@@ -113,7 +113,7 @@ func salted(password string, salt []byte, iterations uint32) (key [KeySize]byte,
 	return key, err
 }
 
-// work counts what was hashed: that a stranger costs as much as somebody known is shown by it.
+// work counts what was hashed: tests use it to show that an unknown user costs as much as a known one.
 type work struct{ hashes int }
 
 func (w *work) mac(key [KeySize]byte, text string) (out [KeySize]byte) {

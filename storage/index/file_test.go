@@ -95,7 +95,7 @@ func TestIndexAndItsFileAgreeWithOneInMemory(t *testing.T) {
 	})
 }
 
-// A copy that the process kept would hide what somebody else writes to the file.
+// A copy that the process kept would hide what another process writes to the file.
 func TestIndexReleasesPrivateCopiesOfWrittenPages(t *testing.T) {
 	if runtime.GOOS != "linux" || os.Getpagesize() != pageSize {
 		t.Skip("copies may stay here, or are larger than the pages of an index")

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// An archive carries the level of its source, so that upgrade.hold cannot promise a way back for restored data that has
+// An archive carries the level of its source, so that upgrade.hold cannot promise a rollback for restored data that has
 // none. The level is read after the cut, because a broker records it before using it. In doubt it is the current one.
 
 func levelOfDirectory(tree vfs.FS) meta.Level {
@@ -53,7 +53,7 @@ func levelOfStatus(s *clusterinfo.Status) meta.Level {
 	return previous.Level
 }
 
-// passOnLevel gives a new, locked directory the level of an archive. It refuses to end the way back of an existing one.
+// passOnLevel gives a new, locked directory the level of an archive. It refuses to prevent the rollback of an existing one.
 func passOnLevel(tree vfs.FS, level meta.Level) error {
 	if level <= meta.AssumedLevel {
 		return nil

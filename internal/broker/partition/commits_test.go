@@ -186,7 +186,7 @@ func TestOwnersOfAGroupThatComesBackBeginBehindThoseItHad(t *testing.T) {
 	require.Zero(t, b.Epoch("g"))
 	require.NoError(t, own(9, 7))
 	_, err := b.Forget("g")
-	require.ErrorIs(t, err, protocol.Exists, "somebody owns it")
+	require.ErrorIs(t, err, protocol.Exists, "a member owns it")
 	require.NoError(t, own(0, 8))
 	_, err = b.Forget("g")
 	require.NoError(t, err)

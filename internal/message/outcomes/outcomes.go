@@ -24,7 +24,7 @@ func Changes(op protocol.Opcode, flags uint16, args []byte) bool {
 	return row.Repeat != operation.Always || row.RepeatableWrite() || row.Audit == operation.Changes
 }
 
-// Interrupted reports whether err only says that somebody stopped waiting.
+// Interrupted reports whether err only says that the caller stopped waiting.
 func Interrupted(err error) bool {
 	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) || errors.Is(err, protocol.Timeout)
 }
