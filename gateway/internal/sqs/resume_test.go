@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/sqs"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/message/labels"
@@ -140,8 +141,15 @@ func abandonedMove(t *testing.T, b *brokertest.Broker) (e endpoint, dead, q *str
 
 func TestMoveTaskIsNotResumedWhileALetterIsLeased(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e, dead, q := abandonedMove(t, testenv.Start(t))
-		must(e.ReceiveMessage(t.Context(), &sdk.ReceiveMessageInput{QueueUrl: dead, MaxNumberOfMessages: 1, VisibilityTimeout: 60}))
+		b := testenv.Start(t)
+		e, _, q := abandonedMove(t, b)
+		cl := b.Client()
+		hold := func(*client.Record) (bool, error) {
+			time.Sleep(time.Minute)
+			return false, net.ErrClosed
+		}
+		go func() { _, _ = cl.Redrive(t.Context(), "dead", client.RedriveOptions{Confirm: hold}) }()
+		testenv.Sleep(time.Second)
 		e.taskAfter(0)
 		require.Equal(t, "RUNNING", *e.taskAfter(30 * time.Second).Status)
 		e.taskAfter(time.Minute)

@@ -170,7 +170,7 @@ func TestAnUnpairedSurrogateFailsOnlyTheTextThatIsDecoded(t *testing.T) {
 func TestASettleRefusesTheReceiptOfAnotherQueue(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.fill("t", 1)
-		a.createQueue("t", "other")
+		a.createQueue("t", "other", `"visibility":"1m"`)
 		leased := a.ok("POST" + q + "/receive")
 		a.ok("POST /v1/topics/t/queues/other/receive")
 		r := a.do("POST /v1/topics/t/queues/other/settle", leased.items(0, `"ack"`))
