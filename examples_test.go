@@ -122,6 +122,7 @@ func requireCompletion(t *testing.T, program, addr, secret string) {
 
 func runExamples(t *testing.T, dir string, env []string, form, name, prepare, examples string) {
 	require.NotEmpty(t, examples, "%s has no example", name)
+	name = strings.Replace(name, "subs ", "queues ", 1) // examples use the preferred name
 	require.True(t, strings.HasPrefix(examples, "millrace "+name) || strings.Contains(examples, " millrace "+name), name)
 	for line := range strings.Lines(examples) {
 		require.Contains(t, line, " # ", "an example of %s says nothing", name)
