@@ -135,7 +135,7 @@ func addGroupChange(q *groupcall.ShareRequest, change configChange) error {
 		}
 		return nil
 	case strings.HasPrefix(change.name, "errors.deadletterqueue."):
-		return errors.New("millrace has its own dead letters: use millrace subs set TOPIC GROUP --dead-letters NAME")
+		return errors.New("millrace has its own dead letters: use millrace queues set TOPIC GROUP --dead-letters NAME")
 	case config == nil:
 		return errors.New("millrace does not support this group config")
 	case change.op != kmsg.IncrementalAlterConfigOpSet:

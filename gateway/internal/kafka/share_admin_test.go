@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"encoding/json"
+	"iter"
 	"strings"
 	"testing"
 	"time"
@@ -209,6 +210,24 @@ func TestShareOffsetsAreResetAndDeletedOnlyWithoutMembers(t *testing.T) {
 	}
 	testenv.Run(t, func(t *testing.T) { check(t, start(t).shareAdmin()) })
 	testenv.Run(t, func(t *testing.T) { check(t, startCluster(t, 1).shareAdmin()) })
+}
+
+func TestShareAdministrationSparesTheQueueOfANativeWorker(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a := start(t).shareAdmin()
+		a.createTopic("orders", 1)
+		a.visit("orders")
+		a.fill(0, 1)
+		worker, err := a.native.Queue("orders", "jobs")
+		require.NoError(t, err)
+		next, stop := iter.Pull2(worker.Deliveries(t.Context()))
+		defer stop()
+		_, err, _ = next()
+		require.NoError(t, err)
+		for _, err := range []error{a.reset(0, 1), a.deleteOffsets("orders"), a.delete()} {
+			require.ErrorIs(t, err, kerr.NonEmptyGroup)
+		}
+	})
 }
 
 func TestShareAdministrationNeedsRights(t *testing.T) {

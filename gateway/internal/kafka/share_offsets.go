@@ -157,7 +157,7 @@ func (c *conn) resetShareQueue(ctx context.Context, group string, configs groupV
 	if errors.Is(err, protocol.Fenced) || errors.Is(err, protocol.Exists) {
 		return refuse(kerr.NonEmptyGroup, "another client has created queue %s of topic %s meanwhile", group, in.Topic)
 	}
-	return err
+	return groupConfigError(err) // the reset is stored with the configs
 }
 
 func (c *conn) deleteShareGroupOffsets(ctx context.Context, q *kmsg.DeleteShareGroupOffsetsRequest, r *kmsg.DeleteShareGroupOffsetsResponse) (err error) {

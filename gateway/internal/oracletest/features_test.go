@@ -33,12 +33,12 @@ var featureScenarios = []scenario{
 		row: "`group.protocol=consumer`", kafka: "ok", gateway: "UNSUPPORTED_VERSION",
 	},
 	missingAPI(kmsg.StreamsGroupHeartbeat, "`group.protocol=streams`"),
-	missingAPI(kmsg.DescribeACLs, "share groups"),
-	missingAPI(kmsg.DescribeClientQuotas, "share groups"),
-	missingAPI(kmsg.DescribeUserSCRAMCredentials, "share groups"),
-	missingAPI(kmsg.AlterPartitionAssignments, "share groups"),
-	missingAPI(kmsg.ElectLeaders, "share groups"),
-	missingAPI(kmsg.DescribeQuorum, "share groups"),
+	missingAPI(kmsg.DescribeACLs, "APIs for ACLs"),
+	missingAPI(kmsg.DescribeClientQuotas, "APIs for ACLs"),
+	missingAPI(kmsg.DescribeUserSCRAMCredentials, "APIs for ACLs"),
+	missingAPI(kmsg.AlterPartitionAssignments, "APIs for ACLs"),
+	missingAPI(kmsg.ElectLeaders, "APIs for ACLs"),
+	missingAPI(kmsg.DescribeQuorum, "APIs for ACLs"),
 	missingAPI(kmsg.DescribeProducers, "`group.protocol=streams`"),
 }
 
