@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -51,6 +52,7 @@ func (s *Groups) execute(ctx context.Context, name string, q *groupcall.Request,
 	decide := func(f func(g *coordinator, now int64) groupcall.Outcome) (groupcall.Reply, error) {
 		return s.poll(ctx, name, func(g *coordinator, now int64) groupcall.Reply { return groupcall.Reply{Outcome: f(g, now)} })
 	}
+	hidden := func(topic string) bool { return allow(topic) != nil }
 	switch q.Verb {
 	case groupcall.Join:
 		if err := s.prepareJoin(name, q, allow); err != nil {
@@ -77,14 +79,18 @@ func (s *Groups) execute(ctx context.Context, name string, q *groupcall.Request,
 			return r, err
 		}
 		return decide(func(g *coordinator, now int64) groupcall.Outcome { return g.remove(now, q.Caller) })
+	case groupcall.Find:
+		if err := s.restoreNatives(name); err != nil {
+			return r, err
+		}
+		return s.poll(ctx, name, func(g *coordinator, _ int64) groupcall.Reply { return g.findMember(q.Caller, hidden) })
 	case groupcall.Commit:
 		return s.commit(ctx, name, q, allow)
 	case groupcall.Offsets:
 		r.Offsets = s.eachOffset(ctx, call{Verb: verbOffsets, Name: []byte(name)}, q.Offsets, allow)
 		return r, nil
 	case groupcall.Describe:
-		hidden := func(topic string) bool { return allow(topic) != nil }
-		return s.poll(ctx, name, func(g *coordinator, _ int64) groupcall.Reply { return g.inspect(hidden) })
+		return s.poll(ctx, name, func(g *coordinator, _ int64) groupcall.Reply { return g.inspect(hidden, q.Brief) })
 	}
 	return r, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("GROUP_CALL with the verb %.20q", q.Verb)}
 }
@@ -113,9 +119,14 @@ func (s *Groups) restoreNatives(name string) error {
 }
 
 // inspect describes the group for the gateway; mu is held.
-func (g *coordinator) inspect(hidden func(topic string) bool) groupcall.Reply {
+func (g *coordinator) inspect(hidden func(topic string) bool, brief bool) groupcall.Reply {
 	status := g.classic.Status()
 	r := groupcall.Reply{State: status.State, Type: status.Type, Protocol: status.Protocol}
+	members, _ := g.machine.View()
+	r.HasConsumers = slices.ContainsFunc(members, func(m group.MemberView) bool { return m.Details != "" })
+	if brief {
+		return r
+	}
 	for _, m := range g.classic.View() {
 		concealed := slices.ContainsFunc(m.Topics, hidden)
 		for topic := range m.Partitions {
@@ -131,7 +142,6 @@ func (g *coordinator) inspect(hidden func(topic string) bool) groupcall.Reply {
 		return r
 	}
 	r.Protocol = g.machine.Assignor()
-	members, _ := g.machine.View()
 	hosts := map[uint64]string{}
 	for _, k := range g.members {
 		hosts[k.member] = k.options.Host
@@ -144,7 +154,7 @@ func (g *coordinator) inspect(hidden func(topic string) bool) groupcall.Reply {
 		if room < 0 { // the gateway then shows the topics in which the member owns partitions
 			m.Topics = nil
 		}
-		r.Members = append(r.Members, groupcall.Member{ID: m.ID, Host: hosts[m.ID], Topics: slices.DeleteFunc(m.Topics, hidden)})
+		r.Members = append(r.Members, describeNative(m, hosts[m.ID], hidden))
 	}
 	return r
 }

@@ -506,6 +506,13 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	if err := g.admitNative(now, o.OldGateway); err != nil {
 		return nil, none, err
 	}
+	var kept string
+	if details.Consumer.ID != "" {
+		if err := g.checkReleased(m); err != nil {
+			return nil, none, err
+		}
+		kept = m.Client
+	}
 	if err := g.charge(o.User); err != nil {
 		return nil, none, err
 	}
@@ -521,7 +528,8 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	k.times.HandoffMillis = cmp.Or(millis(int64(details.Handoff)), k.times.HandoffMillis)
 	g.members[k.number] = k
 	events, err := g.machine.Join(now, group.Join{Member: m.Member, Connection: k.number, Instance: m.Instance, Client: details.Client, Handoff: int64(details.Handoff), Assignors: details.Assignors,
-		Topics: m.Topics, Returns: returns, Session: int64(m.SessionMillis) * int64(time.Millisecond), Patient: m.Flags&protocol.GroupPatient != 0, Held: grantsOf(m.Held), Flags: m.Flags})
+		Topics: m.Topics, Returns: returns, Session: int64(m.SessionMillis) * int64(time.Millisecond), Patient: m.Flags&protocol.GroupPatient != 0, Held: grantsOf(m.Held), Flags: m.Flags,
+		Details: kept, Replaces: details.Replaces})
 	if err != nil {
 		delete(g.members, k.number)
 		return nil, none, err

@@ -56,6 +56,7 @@ type MemberView struct {
 	Session  int64 // how long it may be silent, ns
 	Owned    int   // partitions
 	Topics   []string
+	Details  string // of its last Join
 }
 
 // PartitionView describes a partition.
@@ -88,7 +89,7 @@ func (g *Group) View() ([]MemberView, []PartitionView) {
 	})
 	members := make([]MemberView, len(g.members))
 	for i, m := range g.members {
-		members[i] = MemberView{ID: m.id, Instance: m.instance, Client: m.client, Phase: PhaseStable,
+		members[i] = MemberView{ID: m.id, Instance: m.instance, Client: m.client, Details: m.details, Phase: PhaseStable,
 			Since: m.since, Deadline: m.deadline, Heard: m.heard, Session: g.silence(m), Owned: m.holds, Topics: slices.Clone(m.topics)}
 		switch {
 		case !m.connected:

@@ -13,6 +13,7 @@ type memberState struct {
 	id         uint64
 	instance   string // empty = it does not come back under another id
 	client     string // how it calls itself, for people
+	details    string // as in Join
 	topics     []string
 	connection uint64
 	previous   []uint64 // members that had the instance before, the latest last; at most maxPrevious
@@ -52,6 +53,8 @@ type Join struct {
 	Flags      uint16   // of GROUP_JOIN, for the assignor, protocol.GroupPartial and protocol.GroupContinues
 	Handoff    int64    // ns that replace Config.Patient; 0 = none
 	Assignors  []uint16 // the flags of those that it supports, the preferred one first; none = it does not vote
+	Details    string   // kept for View. A member with details may have no topics
+	Replaces   bool     // it takes its instance name from another member even if Returns is set
 }
 
 // Join adds a member, or lets one rejoin on another connection or with other topics. Its assignment is compared with
@@ -89,6 +92,7 @@ func (g *Group) Join(now int64, j Join) ([]Event, error) {
 	}
 	m.connected, m.restored, m.flags, m.assignors = false, false, flags, assignors
 	m.client, m.patient, m.session, m.handoff = j.Client, j.Patient, j.Session, j.Handoff
+	m.details = j.Details
 	g.subscribe(m, topics, now)
 	g.hear(m, now)
 	g.catchUp(now)
@@ -121,7 +125,7 @@ func (g *Group) admit(j *Join) ([]string, error) {
 	switch {
 	case j.Member == 0 || j.Member == unknownMember:
 		return nil, bad("the member id is unknown")
-	case len(j.Topics) == 0:
+	case len(j.Topics) == 0 && j.Details == "":
 		return nil, bad("no topics")
 	case len(j.Topics) > maxTopics:
 		return nil, &protocol.Error{Code: protocol.TooLarge, Detail: "topics of a member", Actual: uint64(len(j.Topics)), Limit: uint64(maxTopics), Setting: "member_topics"}
@@ -143,7 +147,7 @@ func (g *Group) admit(j *Join) ([]string, error) {
 		return nil, bad(fmt.Sprintf("it joined as instance %q", m.instance))
 	case m == nil && old == nil && len(g.members) >= MaxMembers:
 		return nil, &protocol.Error{Code: protocol.Quota, Detail: fmt.Sprintf("members of group %q", g.name), Actual: MaxMembers + 1, Limit: MaxMembers, Setting: "group_members"}
-	case old != nil && old != m && old.connected && (j.Returns || slices.Contains(old.previous, j.Member)):
+	case old != nil && old != m && old.connected && !j.Replaces && (j.Returns || slices.Contains(old.previous, j.Member)):
 		return nil, &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("group %q: member %d took over instance %q", g.name, old.id, j.Instance),
 			Hint: "stop one of the two processes, or give it another instance name"}
 	}

@@ -52,7 +52,7 @@ func upgrade(t *testing.T, version string, old, current programs, size int) {
 		for turn, g := range []clients{todays, released} {
 			name := fmt.Sprintf("step %d, turn %d", step, turn)
 			values := g.produce(name)
-			g.consume("active", values)
+			g.consume("active", values, kgo.ServerSideBalancer()) // it falls back until broker and gateway are new
 			unread = append(unread, values...)
 			g.settle(queue, receipt)
 			receipt = g.sendAndReceive(queue, name)
@@ -84,6 +84,9 @@ func upgrade(t *testing.T, version string, old, current programs, size int) {
 	}
 
 	shareOwnAssignor(t, released, todays)
+	if size == 1 {
+		failOverToRelease(t, old, current, nodes[0].Client)
+	}
 	todays.consume("dormant", unread)
 	todays.settle(queue, first)
 	todays.settle(queue, receipt)
@@ -203,11 +206,11 @@ func (c clients) produce(name string) (values []string) {
 }
 
 // consume joins a group, which must get exactly the values in want, and commits.
-func (c clients) consume(group string, want []string) {
+func (c clients) consume(group string, want []string, options ...kgo.Opt) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), system.Patience)
 	defer cancel()
-	member := c.kafka(kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
-		kgo.HeartbeatInterval(100*time.Millisecond), kgo.FetchMaxWait(100*time.Millisecond))
+	member := c.kafka(append(options, kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
+		kgo.HeartbeatInterval(100*time.Millisecond), kgo.FetchMaxWait(100*time.Millisecond))...)
 	defer member.Close()
 	var got []string
 	for len(got) < len(want) && ctx.Err() == nil {

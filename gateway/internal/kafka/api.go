@@ -28,13 +28,14 @@ func apis() []api {
 		serve(0, 5, (*conn).syncGroup),
 		serve(0, 4, (*conn).heartbeat),
 		serve(0, 5, (*conn).leaveGroup),
-		serve(1, 8, (*conn).offsetCommit),
-		serve(1, 8, (*conn).offsetFetch),
-		serve(0, 4, (*conn).listGroups),
+		serve(1, 9, (*conn).offsetCommit),
+		serve(1, 9, (*conn).offsetFetch),
+		serve(0, 5, (*conn).listGroups),
 		serve(0, 6, (*conn).describeGroups),
 		serve(0, 2, (*conn).deleteGroups),
 		serve(0, 0, (*conn).offsetDelete),
-		serve(0, 1, (*conn).consumerGroupHeartbeat), // only to refuse it
+		serve(0, 1, (*conn).consumerGroupHeartbeat),
+		serve(0, 1, (*conn).consumerGroupDescribe),
 
 		serve(0, 7, (*conn).createTopics),
 		serve(0, 6, (*conn).deleteTopics),
@@ -90,6 +91,7 @@ func pipeline[Q kmsg.Request, R kmsg.Response](min, max int16, start func(*conn,
 
 func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kmsg.ApiVersionsResponse) error {
 	c.named, c.java = q.ClientSoftwareName != "", q.ClientSoftwareName == javaClient
+	c.librdkafka = isLibrdkafka(q.ClientSoftwareName)
 	for _, key := range slices.Sorted(maps.Keys(c.server.apis)) {
 		a := c.server.apis[key]
 		r.ApiKeys = append(r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MinVersion: a.min, MaxVersion: a.max})

@@ -76,7 +76,8 @@ func (g grants) topics() (names []string) {
 }
 
 // assignment relates what the coordinator has granted to a member to what its Kafka client reads. The coordinator changes
-// grants at any time, and the client learns of it only by joining again. It does no I/O.
+// grants at any time, and the client learns of it only by joining again, or by a heartbeat of the consumer protocol.
+// It does no I/O.
 type assignment struct {
 	owned   grants                 // granted, and neither lost nor released
 	revoked map[partitionName]bool // those of owned that the coordinator wants back
@@ -84,6 +85,10 @@ type assignment struct {
 
 	share      grants // what the last JoinGroup gave to the client; nil = it must join
 	generation int32  // of the client
+
+	// of the consumer protocol
+	epochs    epochs
+	confirmed bool // the client has listed exactly its share
 }
 
 func newAssignment() assignment {

@@ -22,6 +22,8 @@ func (c *conn) brokerConfigs(ctx context.Context) (configs []describedConfig, er
 	add("broker.id", numberForm, uint64(self.id))
 	add("connections.max.idle.ms", numberForm, uint64(idleTimeout.Milliseconds()))
 	add("fetch.max.bytes", numberForm, window)
+	add("group.consumer.heartbeat.interval.ms", numberForm, uint64(consumerInterval.Milliseconds()))
+	add("group.consumer.session.timeout.ms", numberForm, uint64(consumerSession.Milliseconds()))
 	add("group.max.session.timeout.ms", numberForm, protocol.MaxSession)
 	add("group.min.session.timeout.ms", numberForm, protocol.MinSession)
 	add("max.connections", numberForm, uint64(c.server.config.MaxConnections))

@@ -65,13 +65,17 @@ func (c *conn) offsetCommit(ctx context.Context, q *kmsg.OffsetCommitRequest, r 
 		}
 	}
 	due := c.resolveNegative(ctx, q.Group, all)
+	// With the consumer protocol, a client has an ID even if it never joins.
+	unjoined := isConsumerID(q.MemberID) && c.server.members.find(c.consumerKey(q.Group, q.MemberID)) == nil
 	switch {
+	case q.Generation < 0 && (q.MemberID == "" || unjoined):
+		c.commitWithoutMember(ctx, q.Group, due)
+	case isConsumerID(q.MemberID):
+		c.commitAsConsumer(ctx, q, due)
 	case isClassicID(q.MemberID):
 		c.commitAsClassicMember(ctx, q, due)
-	case q.Generation >= 0 || q.MemberID != "":
-		c.commitAsMember(ctx, q, due)
 	default:
-		c.commitWithoutMember(ctx, q.Group, due)
+		c.commitAsMember(ctx, q, due)
 	}
 	for _, p := range all.with(protocol.Quota) {
 		p.err = refuse(kerr.InvalidCommitOffsetSize, "%s/%d has no room for another group: %v", p.Topic, p.Partition, p.err)
@@ -127,19 +131,24 @@ func (c *conn) commitAsMember(ctx context.Context, q *kmsg.OffsetCommitRequest, 
 			}
 		}
 	})
-	if slices.ContainsFunc(all, func(p *position) bool { return len(p.Metadata) > 0 }) {
-		c.commitAtCoordinator(ctx, q.Group, all)
-	} else {
-		c.broker.commit(ctx, q.Group, all)
-	}
-	for _, p := range foreign.with(protocol.Fenced) {
-		p.err = nil
-	}
+	c.commitUnderEpochs(ctx, q.Group, all, foreign)
 	for _, p := range all.with(protocol.Fenced) {
 		p.err = kerr.RebalanceInProgress
 	}
 	if len(all.with(kerr.RebalanceInProgress)) > 0 {
 		c.doubted = m.key
+	}
+}
+
+// commitUnderEpochs commits a native member's positions. It hides the fencing of the foreign ones among them.
+func (c *conn) commitUnderEpochs(ctx context.Context, group string, all, foreign positions) {
+	if slices.ContainsFunc(all, func(p *position) bool { return len(p.Metadata) > 0 }) {
+		c.commitAtCoordinator(ctx, group, all)
+	} else {
+		c.broker.commit(ctx, group, all)
+	}
+	for _, p := range foreign.with(protocol.Fenced) {
+		p.err = nil
 	}
 }
 

@@ -48,6 +48,8 @@ type conn struct {
 	request  *exchange // the one whose handler runs
 	clientID string    // of that request
 
+	librdkafka bool // the client's software is built on it
+
 	login, reading, writing deadline
 	held                    atomic.Int64 // bytes that its requests have reserved
 	kept                    int          // bytes; guarded by the budget's mu
@@ -117,6 +119,9 @@ func (c *conn) run() (err error) {
 	}
 	for err == nil && c.closing.Err() == nil {
 		err = c.next()
+	}
+	if err == io.EOF && c.broker == nil && c.in.Buffered() == 0 {
+		answerProbe(c.nc)
 	}
 	if c.closing.Err() != nil {
 		err = nil // the read was interrupted

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 )
 
@@ -48,9 +49,10 @@ type gateways struct {
 
 type gateway struct {
 	node
-	addr string
-	self bool
-	down atomic.Bool
+	addr    string
+	self    bool
+	down    atomic.Bool
+	current atomic.Bool // it answered the last probe, which release 0.4.0 does not
 }
 
 func newGateways(config Config, log *slog.Logger) (*gateways, error) {
@@ -94,30 +96,67 @@ func (g *gateways) watch(ctx context.Context, running *sync.WaitGroup) {
 
 // check notes whether another gateway is up.
 func (g *gateways) check(ctx context.Context, other *gateway) {
-	err := g.probe(ctx, other.addr)
+	answered, err := g.probe(ctx, other.addr)
+	if err == nil {
+		other.current.Store(answered)
+	}
 	if down := err != nil; ctx.Err() == nil && other.down.Swap(down) != down {
 		g.log.Info("another gateway changed its state", "gateway", other.addr, "up", !down, "error", err)
 	}
 }
 
-// probe ends its half of a new connection, and waits for the other half to end. The kernel accepts connections also for a
-// process that hangs. A request would need TLS and perhaps a client certificate.
-func (g *gateways) probe(ctx context.Context, addr string) error {
+// checkAll checks the other gateways that were up.
+func (g *gateways) checkAll(ctx context.Context) {
+	native.InParallel(len(g.all), 1, func(i int) {
+		if other := g.all[i]; !other.self && !other.down.Load() {
+			g.check(ctx, other)
+		}
+	})
+}
+
+// findOld returns a running gateway of release 0.4.0 or older, or nil.
+func (g *gateways) findOld(ctx context.Context) *gateway {
+	old := func(other *gateway) bool { return !other.self && !other.down.Load() && !other.current.Load() }
+	if slices.ContainsFunc(g.all, old) { // its first probe may still be running
+		g.checkAll(ctx)
+	}
+	if i := slices.IndexFunc(g.all, old); i >= 0 {
+		return g.all[i]
+	}
+	return nil
+}
+
+// probeAnswer is sent to a connection that ends without a request. The probe of release 0.4.0 accepts any byte.
+const probeAnswer = 1
+
+// probe ends its half of a new connection, and waits for probeAnswer or the end of the other half. The kernel accepts
+// connections also for a process that hangs. A request would need TLS and perhaps a client certificate.
+func (g *gateways) probe(ctx context.Context, addr string) (answered bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	nc, err := g.dial(ctx, addr)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer nc.Close()
 	defer context.AfterFunc(ctx, func() { _ = nc.Close() })() // Read reports it
 	if err := nc.(halfCloser).CloseWrite(); err != nil {
-		return err
+		return false, err
 	}
-	if _, err := nc.Read(make([]byte, 1)); err != io.EOF {
-		return cmp.Or(ctx.Err(), err)
+	var answer [1]byte
+	if _, err := nc.Read(answer[:]); err != nil && err != io.EOF {
+		return false, cmp.Or(ctx.Err(), err)
 	}
-	return nil
+	return answer[0] == probeAnswer, nil
+}
+
+// answerProbe writes below TLS, because a probe makes no handshake.
+func answerProbe(nc net.Conn) {
+	if layer, ok := nc.(interface{ NetConn() net.Conn }); ok {
+		answerProbe(layer.NetConn())
+		return
+	}
+	_, _ = nc.Write([]byte{probeAnswer}) // a port check has closed its connection already
 }
 
 // nodes is a list of gateways that is not empty.

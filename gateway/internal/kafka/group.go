@@ -64,12 +64,7 @@ func checkGroup(name string) error {
 // asks when its coordinator has just failed, and gives up its partitions if it is sent back there a few times. So the other
 // gateways are probed first.
 func (c *conn) findCoordinator(ctx context.Context, q *kmsg.FindCoordinatorRequest, r *kmsg.FindCoordinatorResponse) error {
-	gateways := c.server.gateways
-	native.InParallel(len(gateways.all), 1, func(i int) {
-		if g := gateways.all[i]; !g.self && !g.down.Load() {
-			gateways.check(ctx, g)
-		}
-	})
+	c.server.gateways.checkAll(ctx)
 	up, _ := c.nodes()
 	find := func(key string) (node, error) {
 		switch q.CoordinatorType {
@@ -194,15 +189,11 @@ func (c *conn) heartbeatNative(ctx context.Context, q *kmsg.HeartbeatRequest) er
 	return nil
 }
 
-// consumerGroupHeartbeat refuses the protocol of KIP-848 as a Kafka broker does that has it switched off. If the API were
-// not advertised, librdkafka would wait for ever without an error.
-func (c *conn) consumerGroupHeartbeat(_ context.Context, _ *kmsg.ConsumerGroupHeartbeatRequest, r *kmsg.ConsumerGroupHeartbeatResponse) error {
-	r.ErrorCode, r.ErrorMessage = kerr.UnsupportedVersion.Code, new("millrace does not support group.protocol=consumer; use group.protocol=classic")
-	return nil
-}
-
 // leave removes a member, for itself or for an operator.
 func (c *conn) leave(ctx context.Context, group, name string, instance *string) error {
+	if isConsumerID(name) {
+		name = consumerID(name).String()
+	}
 	caller, err := callerOf(group, name, instance, noGeneration)
 	if err != nil {
 		return err

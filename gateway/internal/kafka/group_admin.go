@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -80,43 +79,6 @@ func groupState(s protocol.GroupSummary, membersWithoutTopics int) string {
 	return "PreparingRebalance"
 }
 
-// listGroups lists the groups for which FindCoordinator names this gateway, because clients join the lists of all gateways.
-func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kmsg.ListGroupsResponse) error {
-	up, self := c.nodes()
-	idle := c.server.members.withoutTopics()
-	for after := ""; ; {
-		var page protocol.GroupListReply
-		if err := c.broker.askGroups(ctx, protocol.OpGroupList, protocol.GroupsComplete, "", &protocol.TopicList{After: after}, &page); err != nil {
-			r.Groups = nil
-			if transient(err) {
-				r.ErrorCode = kerr.CoordinatorNotAvailable.Code
-			} else if !errors.Is(err, protocol.Denied) { // Kafka lists nothing for such a user
-				r.ErrorCode = groupCode(err)
-			}
-			return nil
-		}
-		if err := c.request.reserveItems(ctx, len(page.Items), len(page.Items)*protocol.MaxGroup); err != nil {
-			return err
-		}
-		for _, g := range page.Items {
-			state := groupState(g, len(idle[g.Name]))
-			wanted := len(q.StatesFilter) == 0 || slices.ContainsFunc(q.StatesFilter, func(s string) bool { return strings.EqualFold(s, state) })
-			after = g.Name
-			if wanted && up.choose(g.Name, 0) == self {
-				kind, err := c.typeOf(ctx, g)
-				if err != nil {
-					r.Groups, r.ErrorCode = nil, kerr.CoordinatorNotAvailable.Code
-					return nil
-				}
-				r.Groups = append(r.Groups, kmsg.ListGroupsResponseGroup{Group: g.Name, ProtocolType: kind, GroupState: state})
-			}
-		}
-		if !page.More || len(page.Items) == 0 {
-			return nil
-		}
-	}
-}
-
 func (c *conn) describeGroups(ctx context.Context, q *kmsg.DescribeGroupsRequest, r *kmsg.DescribeGroupsResponse) error {
 	idle := c.server.members.withoutTopics()
 	for name := range distinct(q.Groups, func(name string) string { return name }) { // repeating a name must not multiply the response
@@ -142,15 +104,6 @@ func (c *conn) inspect(ctx context.Context, group string) (groupcall.Reply, erro
 		return groupcall.Reply{State: groupcall.Empty}, err
 	}
 	return c.callGroup(ctx, group, groupcall.Request{Verb: groupcall.Describe})
-}
-
-// typeOf returns the protocol type of a listed group. Only one that has members and no partitions needs a request.
-func (c *conn) typeOf(ctx context.Context, g protocol.GroupSummary) (string, error) {
-	if g.Members == 0 || g.Partitions > 0 {
-		return consumerProtocol, nil
-	}
-	details, err := c.inspect(ctx, g.Name)
-	return cmp.Or(details.Type, consumerProtocol), err
 }
 
 // describe fills in a group. idle is its members without topics.
@@ -222,6 +175,7 @@ func describeMember(k protocol.GroupMember, details groupcall.Member, owned gran
 	if k.Instance != "" && k.Instance != out.MemberID {
 		out.InstanceID = &k.Instance
 	}
+	out.MemberID = cmp.Or(details.Consumer.ID, out.MemberID)
 	return out
 }
 

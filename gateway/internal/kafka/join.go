@@ -183,9 +183,7 @@ func checkJoin(q *kmsg.JoinGroupRequest) error {
 // subscriptionOf reads one of a member's protocols, and returns also the partitions that a cooperative client goes on
 // reading. After INCONSISTENT_GROUP_PROTOCOL, sub lacks only the topics.
 func (c *conn) subscriptionOf(ctx context.Context, q *kmsg.JoinGroupRequest, p kmsg.JoinGroupRequestProtocol, upgraded bool) (sub subscription, kept []kmsg.ConsumerMemberMetadataOwnedPartition, err error) {
-	client := strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxMemberName)], "")
-	client = strings.Join(strings.FieldsFunc(client, unicode.IsControl), " ")
-	sub = subscription{client: strings.Clone(client), session: time.Duration(q.SessionTimeoutMillis) * time.Millisecond, protocol: p.Name}
+	sub = subscription{client: c.clientName(), session: time.Duration(q.SessionTimeoutMillis) * time.Millisecond, protocol: p.Name}
 	sub.host, sub.rebalance = c.host(), sub.session
 	if q.Version > 0 {
 		sub.rebalance = time.Duration(max(q.RebalanceTimeoutMillis, 0)) * time.Millisecond
@@ -208,16 +206,29 @@ func (c *conn) subscriptionOf(ctx context.Context, q *kmsg.JoinGroupRequest, p k
 		}
 		meta.OwnedPartitions = nil
 	}
-	topics := slices.DeleteFunc(meta.Topics, func(name string) bool { return checkTopic(name) != nil }) // Metadata reports those
-	slices.Sort(topics)
-	if topics = slices.Compact(topics); len(topics) > limit {
+	topics := validTopics(meta.Topics)
+	if len(topics) > limit {
 		return sub, nil, refuse(kerr.InvalidRequest, "the member subscribes to %d topics, and the limit is %d", len(topics), limit)
 	}
 	if n := len(meta.OwnedPartitions); n > maxOwnedEntries {
 		return sub, nil, refuse(kerr.InvalidRequest, "the member's list of owned partitions has %d entries, and the limit is %d", n, maxOwnedEntries)
 	}
-	sub.topics = slices.Clone(topics)
+	sub.topics = topics
 	return sub, meta.OwnedPartitions, nil
+}
+
+// clientName returns the client's ID in a form that the coordinator accepts.
+func (c *conn) clientName() string {
+	client := strings.ToValidUTF8(c.clientID[:min(len(c.clientID), maxMemberName)], "")
+	client = strings.Join(strings.FieldsFunc(client, unicode.IsControl), " ")
+	return strings.Clone(client)
+}
+
+// validTopics returns a sorted copy of the distinct valid names, and overwrites its argument. Metadata reports the others.
+func validTopics(names []string) []string {
+	names = slices.DeleteFunc(names, func(name string) bool { return checkTopic(name) != nil })
+	slices.Sort(names)
+	return slices.Clone(slices.Compact(names))
 }
 
 // joinNative makes the client a member whose partitions the broker assigns.

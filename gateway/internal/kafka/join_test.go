@@ -113,14 +113,6 @@ func TestDenialsNameTheGroupOrTheTopic(t *testing.T) {
 	}
 }
 
-func TestNewGroupProtocolIsRefusedWithAnError(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		r := start(t).socket().ask(&kmsg.ConsumerGroupHeartbeatRequest{Version: 1, Group: "billing"}).(*kmsg.ConsumerGroupHeartbeatResponse)
-		require.Equal(t, kerr.UnsupportedVersion.Code, r.ErrorCode)
-		require.Contains(t, *r.ErrorMessage, "group.protocol=classic")
-	})
-}
-
 func TestMembersVoteAmongTheirCommonAssignors(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g := start(t).team("billing", 4)

@@ -30,8 +30,9 @@ type memberKey struct {
 // members holds the members whose clients use this gateway, at most Config.MaxConnections. They outlive their clients'
 // connections. The zero value is empty.
 type members struct {
-	mu    sync.Mutex
-	byKey map[memberKey]*kafkaMember
+	mu      sync.Mutex
+	byKey   map[memberKey]*kafkaMember
+	charged int // the sum of kafkaMember.charged
 }
 
 func (t *members) find(key memberKey) *kafkaMember {
@@ -46,7 +47,7 @@ type idleMember struct {
 	assignor    string
 }
 
-// withoutTopics returns, by group, the members that subscribe to no topic. The coordinator does not know them, but admin
+// withoutTopics returns, by group, the classic members without a topic. The coordinator does not know them, but admin
 // clients ask the same gateway about a group as its members do.
 func (t *members) withoutTopics() map[string][]idleMember {
 	t.mu.Lock()
@@ -55,7 +56,7 @@ func (t *members) withoutTopics() map[string][]idleMember {
 	found := map[string][]idleMember{}
 	for _, m := range all {
 		m.locked(func() {
-			if len(m.topics) == 0 {
+			if len(m.topics) == 0 && !m.isConsumer() {
 				member := protocol.GroupMember{Member: uint64(m.key.id), Client: m.client, Instance: m.instance}
 				found[m.key.group] = append(found[m.key.group], idleMember{describeMember(member, groupcall.Member{Host: m.host}, nil), m.protocol})
 			}
@@ -96,6 +97,11 @@ type subscription struct {
 	protocol  string   // the name of its assignor
 	assignors []uint16 // the flags of its standard assignors, the preferred one first
 	flags     uint16   // of GROUP_JOIN; 0 = the cluster was not upgraded when it joined
+
+	// of the consumer protocol
+	declared groupcall.Consumer
+	named    []string  // sorted: the topics that do not depend on the pattern
+	matched  time.Time // when the pattern was last matched
 }
 
 // kafkaMember is a Kafka consumer as a member of a native group (decision 125).
@@ -120,8 +126,10 @@ type kafkaMember struct {
 	joined   bool      // the coordinator has the member with this subscription, on this broker connection
 	sequence uint64    // of the last push
 	heard    time.Time // from the client
-	warned   time.Time // when a heartbeat first told it to rejoin; zero = none has since it joined
+	warned   time.Time // when a heartbeat first told it to rejoin or to give up partitions; zero = none has since it joined
 	gone     error     // why it has ended
+	changed  time.Time // when a member of the consumer protocol last joined or changed its subscription
+	charged  int       // bytes of the budget
 }
 
 // newMember returns a member for addMember. Every member has an instance name, because the coordinator then keeps its
@@ -160,6 +168,8 @@ func (m *kafkaMember) end(why error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.byKey, m.key)
+	t.charged -= m.charged
+	m.server.memory.add(-m.charged)
 	wakeup.Send(m.wake)
 }
 
@@ -268,7 +278,7 @@ func (m *kafkaMember) reconcile(ctx context.Context, spare *broker) (err error) 
 		m.broker = spare.hold()
 		wakeup.Send(m.wake)
 	}
-	if len(sub.topics) == 0 { // the coordinator takes no such member
+	if len(sub.topics) == 0 && !sub.isConsumer() { // the coordinator takes no such member
 		return m.depart(ctx)
 	}
 	if !joined {
@@ -308,6 +318,9 @@ func (m *kafkaMember) tell(ctx context.Context, op protocol.Opcode, request nati
 func (m *kafkaMember) join(ctx context.Context, sub subscription) error {
 	err := m.follow(ctx, sub, protocol.GroupReturns)
 	if errors.Is(err, protocol.Exists) && m.restarts {
+		if sub.isConsumer() { // its details have asked to replace the other process
+			return refuse(kerr.UnreleasedInstanceID, "%v", err)
+		}
 		existing := sub
 		existing.topics = slices.DeleteFunc(slices.Clone(sub.topics), func(topic string) bool {
 			_, err := m.broker.topicID(ctx, topic)
@@ -333,7 +346,8 @@ func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16
 	request := protocol.GroupJoin{Flags: flags | sub.flags | protocol.GroupPatient, Member: uint64(m.key.id), Instance: m.instance,
 		SessionMillis: uint32(sub.session.Milliseconds()), Client: sub.client}
 	if sub.flags != 0 {
-		details := groupcall.Details{Client: sub.client, Host: sub.host, Assignors: sub.assignors}
+		details := groupcall.Details{Client: sub.client, Host: sub.host, Assignors: sub.assignors,
+			Consumer: sub.declared, Named: sub.namedIndexes(), Replaces: m.restarts && sub.isConsumer()}
 		if sub.rebalance > 0 { // the client may need a session to learn of a rebalance
 			details.Handoff = max(sub.rebalance, minRebalance) + sub.session
 		}
@@ -346,11 +360,13 @@ func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16
 	for topics := sub.topics; ; request.Flags |= protocol.GroupContinues {
 		n := min(len(topics), protocol.MaxGroupTopics)
 		request.Topics, topics, request.Held = topics[:n], topics[n:], held.take()
-		if len(topics)+len(held) == 0 {
+		fits := n+len(request.Held) == 0 || sub.flags == 0 || len(request.AppendTo(nil)) <= protocol.MaxControlBody
+		if len(topics)+len(held) == 0 && fits {
 			break
 		}
 		part := request
 		part.Flags |= protocol.GroupMore
+		part.Client = "" // only the details of the last part count
 		if err := m.broker.ask(ctx, protocol.OpGroupJoin, 0, m.key.group, &part, nil); err != nil {
 			return err
 		}
@@ -395,7 +411,8 @@ func (m *kafkaMember) follow(ctx context.Context, sub subscription, flags uint16
 }
 
 func (s subscription) equal(o subscription) bool {
-	return s.session == o.session && s.rebalance == o.rebalance && s.flags == o.flags && slices.Equal(s.assignors, o.assignors) && slices.Equal(s.topics, o.topics)
+	return s.session == o.session && s.rebalance == o.rebalance && s.flags == o.flags && slices.Equal(s.assignors, o.assignors) && slices.Equal(s.topics, o.topics) &&
+		s.declared == o.declared && slices.Equal(s.named, o.named)
 }
 
 // beat renews the member's session; the turn is held. The coordinator thus hears exactly what the gateway hears.

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -38,6 +39,15 @@ func (id memberID) String() string  { return fmt.Sprintf("%s%016x", nativePrefix
 func (id memberID) classic() string { return fmt.Sprintf("%s%016x", classicPrefix, uint64(id)) }
 
 func isClassicID(text string) bool { return strings.HasPrefix(text, classicPrefix) }
+
+// isConsumerID reports whether a client of the consumer protocol may have chosen the text.
+func isConsumerID(text string) bool {
+	_, err := parseMemberID(text)
+	return text != "" && err != nil
+}
+
+// consumerID returns the number of such a member, which is neither 0 nor protocol.NoStop.
+func consumerID(text string) memberID { return memberID(xxhash.Sum64String(text)>>1 + 1) }
 
 func parseMemberID(text string) (memberID, error) {
 	_, digits, _ := strings.Cut(text, "-")

@@ -73,6 +73,9 @@ func (c *conn) offsetFetch(ctx context.Context, q *kmsg.OffsetFetchRequest, r *k
 // took the offset -1 at its word would reset its position.
 func (c *conn) offsetsOf(ctx context.Context, g kmsg.OffsetFetchRequestGroup, seen map[groupPartition]bool) kmsg.OffsetFetchResponseGroup {
 	failed := checkGroup(g.Group)
+	if failed == nil && g.MemberID != nil && g.MemberEpoch > 0 && isConsumerID(*g.MemberID) {
+		_, failed = c.consumerAt(ctx, g.Group, *g.MemberID, g.MemberEpoch)
+	}
 	if g.Topics == nil && failed == nil {
 		g.Topics, failed = c.broker.committedTopics(ctx, g.Group)
 		for _, t := range g.Topics {

@@ -23,15 +23,6 @@ var featureScenarios = []scenario{
 		},
 		row: "transactions", kafka: "ok", gateway: "TRANSACTIONAL_ID_AUTHORIZATION_FAILED",
 	},
-	{
-		name: "the consumer protocol",
-		run: func(s *side) {
-			q := &kmsg.ConsumerGroupHeartbeatRequest{Version: 1, Group: s.group, MemberID: "member", RebalanceTimeoutMillis: timeoutMillis,
-				SubscribedTopicNames: []string{s.topic}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{}}
-			s.note(code(s.ask(q).(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode))
-		},
-		row: "`group.protocol=consumer`", kafka: "ok", gateway: "UNSUPPORTED_VERSION",
-	},
 	missingAPI(kmsg.StreamsGroupHeartbeat, "`group.protocol=streams`"),
 	missingAPI(kmsg.DescribeACLs, "APIs for ACLs"),
 	missingAPI(kmsg.DescribeClientQuotas, "APIs for ACLs"),

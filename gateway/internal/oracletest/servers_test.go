@@ -93,6 +93,7 @@ func startStandalone(t *testing.T) endpoint {
 // cluster is three nodes and two gateways. Every connection has TLS, and every client logs in.
 type cluster struct {
 	nodes    []*system.Server
+	gateways []*system.Server
 	gateway  string
 	ca       string
 	adminEnv []string // for the millrace command
@@ -122,8 +123,8 @@ func startCluster(t *testing.T) *cluster {
 
 	gateways := system.FreeAddrs(t, loopback, 2)
 	for _, addr := range gateways {
-		system.Serve(t, gateway, "--addr", nodes, "--tls-ca", cert, "--listen-cert", cert, "--listen-key", key,
-			"--kafka", addr, "--kafka-advertise", addr, "--kafka-gateways", strings.Join(gateways, ","))
+		c.gateways = append(c.gateways, system.Serve(t, gateway, "--addr", nodes, "--tls-ca", cert, "--listen-cert", cert, "--listen-key", key,
+			"--kafka", addr, "--kafka-advertise", addr, "--kafka-gateways", strings.Join(gateways, ",")))
 	}
 	c.gateway = gateways[0]
 	return c

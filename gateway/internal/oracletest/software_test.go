@@ -24,6 +24,7 @@ func TestJavaSoftware(t *testing.T) {
 	j := findJDK(t, "kafka").withPrograms(t)
 	c := startCluster(t)
 	t.Run("clients", func(t *testing.T) { succeed(t, j.command("Clients", writeFile(t, c.properties("")))) })
+	t.Run("consumer protocol", func(t *testing.T) { testConsumerProtocol(t, j, c) })
 	t.Run("streams", func(t *testing.T) { testStreams(t, j, c) })
 	t.Run("connect", func(t *testing.T) { testConnect(t, j, c) })
 }

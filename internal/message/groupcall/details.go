@@ -24,6 +24,10 @@ type Details struct {
 
 	// Assignors has the join flag of each standard assignor that the member supports, the preferred one first.
 	Assignors []uint16 `json:"assignors,omitempty"`
+
+	Consumer Consumer `json:"consumer,omitzero"`  // zero unless the member uses Kafka's consumer protocol
+	Named    []int    `json:"named,omitempty"`    // with a pattern: the ascending indexes of the sorted topics that it also names
+	Replaces bool     `json:"replaces,omitempty"` // it is a new process of its instance, in spite of protocol.GroupReturns
 }
 
 // AddTo puts the details into a join.
@@ -38,7 +42,8 @@ func DetailsOf(m *protocol.GroupJoin) (d Details, err error) {
 	if m.Flags&protocol.GroupDetails == 0 {
 		return Details{Client: m.Client}, nil
 	}
-	if json.Unmarshal([]byte(m.Client), &d) != nil || len(d.Host) > MaxHost || len(d.Assignors) > maxAssignors || d.Handoff < 0 || d.Handoff > maxHandoff {
+	if json.Unmarshal([]byte(m.Client), &d) != nil || len(d.Host) > MaxHost || len(d.Assignors) > maxAssignors || d.Handoff < 0 || d.Handoff > maxHandoff ||
+		!d.Consumer.withinLimits() {
 		return d, &protocol.Error{Code: protocol.BadRequest, Detail: "the details of GROUP_JOIN are malformed or out of range"}
 	}
 	return d, nil

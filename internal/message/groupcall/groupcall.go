@@ -41,6 +41,9 @@ const (
 type Request struct {
 	User string `json:"-"` // who sent it; set by the broker
 	Verb Verb   `json:"verb"`
+
+	Brief bool `json:"brief,omitempty"` // of Describe: without the members
+
 	Caller
 	Joining *Joining         `json:"joining,omitempty"`
 	Shares  map[uint64]Share `json:"shares,omitempty"` // of the leader's Sync, by member
@@ -136,6 +139,8 @@ const (
 
 // Reply is the answer to a Request.
 type Reply struct {
+	HasConsumers bool `json:"has_consumers,omitempty"` // of Describe: a member uses Kafka's consumer protocol
+
 	Outcome    Outcome  `json:"outcome,omitempty"`
 	State      State    `json:"state,omitempty"` // of Describe; Empty unless the group has classic members
 	Type       string   `json:"type,omitempty"`
@@ -149,7 +154,7 @@ type Reply struct {
 	Sharing ShareReply `json:"sharing,omitzero"`
 }
 
-// Member describes a member. A native one has only ID, Host and Topics.
+// Member describes a member. A native one has no Client, Metadata or Assignment.
 type Member struct {
 	ID         uint64   `json:"id"`
 	Instance   string   `json:"instance,omitempty"`
@@ -158,4 +163,8 @@ type Member struct {
 	Topics     []string `json:"topics,omitempty"`
 	Metadata   []byte   `json:"metadata,omitempty"`
 	Assignment []byte   `json:"assignment,omitempty"`
+
+	Consumer Consumer `json:"consumer,omitzero"`
+	Named    []string `json:"named,omitempty"` // with a pattern: those of Topics that it also names
+	Owned    []Offset `json:"owned,omitempty"` // of Find: its partitions and their owner epochs
 }

@@ -1,0 +1,70 @@
+package coordinator
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A member of Kafka's consumer protocol is a native member whose details the machine keeps (decision 290).
+
+// consumerDetails returns the details of such a member, and the zero value for any other.
+func consumerDetails(m group.MemberView) groupcall.Details {
+	if m.Details == "" {
+		return groupcall.Details{}
+	}
+	d, _ := groupcall.DetailsOf(&protocol.GroupJoin{Flags: protocol.GroupDetails, Client: m.Details}) // Join has checked them
+	return d
+}
+
+// checkReleased refuses to replace a static member of the consumer protocol that has not stopped; mu is held.
+func (g *coordinator) checkReleased(join *protocol.GroupJoin) error {
+	members, _ := g.machine.View()
+	for _, m := range members {
+		if m.Instance == "" || m.Instance != join.Instance || m.ID == join.Member {
+			continue
+		}
+		if c := consumerDetails(m).Consumer; c.ID != "" && !c.Released {
+			return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("member %q of group %q still has the instance name %q", c.ID, g.name, m.Instance),
+				Hint: "stop that process, or wait until its session expires"}
+		}
+	}
+	return nil
+}
+
+// describeNative describes a member without its hidden topics.
+func describeNative(m group.MemberView, host string, hidden func(topic string) bool) groupcall.Member {
+	details := consumerDetails(m)
+	out := groupcall.Member{ID: m.ID, Host: host, Consumer: details.Consumer}
+	for i, topic := range m.Topics {
+		if hidden(topic) {
+			continue
+		}
+		out.Topics = append(out.Topics, topic)
+		if _, named := slices.BinarySearch(details.Named, i); named {
+			out.Named = append(out.Named, topic)
+		}
+	}
+	return out
+}
+
+// findMember answers groupcall.Find; mu is held.
+func (g *coordinator) findMember(c groupcall.Caller, hidden func(topic string) bool) groupcall.Reply {
+	id, outcome := g.findNative(c)
+	if outcome != groupcall.OK {
+		return groupcall.Reply{Outcome: outcome}
+	}
+	members, partitions := g.machine.View()
+	m := members[slices.IndexFunc(members, func(m group.MemberView) bool { return m.ID == id })]
+	out := describeNative(m, "", hidden)
+	out.Instance = m.Instance
+	for _, p := range partitions {
+		if p.Owner == id && !hidden(p.Topic) {
+			out.Owned = append(out.Owned, groupcall.Offset{Topic: p.Topic, Partition: p.Number, Epoch: p.Epoch})
+		}
+	}
+	return groupcall.Reply{Members: []groupcall.Member{out}}
+}

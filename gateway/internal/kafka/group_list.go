@@ -1,0 +1,92 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// The types of groups in ListGroups.
+const (
+	typeClassic  = "classic"
+	typeConsumer = "consumer"
+)
+
+// listGroups lists the groups for which FindCoordinator names this gateway, because clients join the lists of all gateways.
+func (c *conn) listGroups(ctx context.Context, q *kmsg.ListGroupsRequest, r *kmsg.ListGroupsResponse) error {
+	up, self := c.nodes()
+	here := func(group string) bool { return up.choose(group, 0) == self }
+	groups, err := c.listConsumerGroups(ctx, q, here)
+	if err == nil && passesFilter(q.TypesFilter, shareGroupType) {
+		var shares []kmsg.ListGroupsResponseGroup
+		shares, err = c.shareGroups(ctx)
+		groups = append(groups, shares...)
+	}
+	switch {
+	case err == nil:
+		r.Groups = slices.DeleteFunc(groups, func(g kmsg.ListGroupsResponseGroup) bool {
+			return !here(g.Group) || !passesFilter(q.StatesFilter, g.GroupState) || !passesFilter(q.TypesFilter, g.GroupType)
+		})
+	case transient(err):
+		r.ErrorCode = kerr.CoordinatorNotAvailable.Code
+	case !errors.Is(err, protocol.Denied): // Kafka lists nothing for such a user
+		r.ErrorCode = groupCode(err)
+	}
+	return nil
+}
+
+func passesFilter(filter []string, value string) bool {
+	return len(filter) == 0 || slices.ContainsFunc(filter, func(s string) bool { return strings.EqualFold(s, value) })
+}
+
+// listConsumerGroups returns the groups of the classic and the consumer protocol.
+func (c *conn) listConsumerGroups(ctx context.Context, q *kmsg.ListGroupsRequest, wanted func(group string) bool) (groups []kmsg.ListGroupsResponseGroup, err error) {
+	if !passesFilter(q.TypesFilter, typeClassic) && !passesFilter(q.TypesFilter, typeConsumer) {
+		return nil, nil
+	}
+	upgraded, err := c.broker.servesGroupCalls(ctx)
+	if err != nil {
+		return nil, err
+	}
+	idle := c.server.members.withoutTopics()
+	for after := ""; ; {
+		var page protocol.GroupListReply
+		if err := c.broker.askGroups(ctx, protocol.OpGroupList, protocol.GroupsComplete, "", &protocol.TopicList{After: after}, &page); err != nil {
+			return nil, err
+		}
+		if err := c.request.reserveItems(ctx, len(page.Items), len(page.Items)*protocol.MaxGroup); err != nil {
+			return nil, err
+		}
+		for _, g := range page.Items {
+			after = g.Name
+			if !wanted(g.Name) {
+				continue
+			}
+			// A group with partitions has the protocol type "consumer", and only version 5 needs more than that.
+			var details groupcall.Reply
+			if upgraded && g.Members > 0 && (g.Partitions == 0 || q.Version >= 5) {
+				details, err = c.callGroup(ctx, g.Name, groupcall.Request{Verb: groupcall.Describe, Brief: true})
+				if err != nil {
+					return nil, kerr.CoordinatorNotAvailable
+				}
+			}
+			out := kmsg.ListGroupsResponseGroup{Group: g.Name, ProtocolType: cmp.Or(details.Type, consumerProtocol),
+				GroupType: typeClassic, GroupState: groupState(g, len(idle[g.Name]))}
+			if details.HasConsumers {
+				out.GroupType, out.GroupState = typeConsumer, consumerGroupState(g)
+			}
+			groups = append(groups, out)
+		}
+		if !page.More || len(page.Items) == 0 {
+			return groups, nil
+		}
+	}
+}

@@ -1,0 +1,197 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// In Kafka's consumer protocol (KIP-848), heartbeats carry the subscription and the assignment. Its members are native
+// members, like those with a standard assignor (decision 290).
+
+const (
+	consumerSession = 45 * time.Second // librdkafka assumes this value
+
+	// consumerInterval is well below the 10 s for which a new coordinator waits for a member.
+	consumerInterval = 3 * time.Second
+	// joiningInterval applies for shareWait after a change of subscription, while the others give up partitions.
+	joiningInterval = 500 * time.Millisecond
+)
+
+// The epochs with which a member joins and leaves.
+const (
+	epochJoin    = 0
+	epochLeave   = -1
+	epochRelease = -2 // a static member stops, and its next process gets its partitions
+)
+
+func (c *conn) consumerGroupHeartbeat(ctx context.Context, q *kmsg.ConsumerGroupHeartbeatRequest, r *kmsg.ConsumerGroupHeartbeatResponse) error {
+	var err error
+	if q.MemberEpoch == epochJoin {
+		// After any other code than UNSUPPORTED_VERSION, franz-go would never fall back. So this check comes first, and
+		// closes the connection if it has no answer.
+		err = c.checkConsumerProtocol(ctx)
+		if err != nil && !errors.Is(err, kerr.UnsupportedVersion) {
+			return err
+		}
+	}
+	if err == nil {
+		err = c.serveHeartbeat(ctx, q, r)
+	}
+	if isClassicGroup(err) {
+		code := kerr.GroupIDNotFound
+		if c.mayFallBack() {
+			code = kerr.UnsupportedVersion
+		}
+		err = refuse(code, "group %s has members with a custom assignor; use group.protocol=classic", q.Group)
+	}
+	r.ErrorCode, r.ErrorMessage = groupCode(err), errorMessage(err)
+	if r.ErrorCode == kerr.GroupMaxSizeReached.Code || r.ErrorCode == kerr.UnsupportedVersion.Code {
+		c.warn("refused a member with group.protocol=consumer", "group", q.Group[:min(len(q.Group), protocol.MaxGroup)], err)
+	}
+	return nil
+}
+
+func (c *conn) serveHeartbeat(ctx context.Context, q *kmsg.ConsumerGroupHeartbeatRequest, r *kmsg.ConsumerGroupHeartbeatResponse) (err error) {
+	generated := q.Version == 0 && q.MemberEpoch == epochJoin && q.MemberID == ""
+	if generated {
+		q.MemberID = rand.Text()
+	}
+	if err := checkHeartbeat(q); err != nil {
+		return err
+	}
+	r.MemberID, r.MemberEpoch = &q.MemberID, q.MemberEpoch
+	var m *kafkaMember
+	switch q.MemberEpoch {
+	case epochLeave:
+		return c.leave(ctx, q.Group, q.MemberID, q.InstanceID)
+	case epochRelease:
+		return c.releaseInstance(ctx, q)
+	case epochJoin:
+		m, err = c.joinConsumer(ctx, q)
+	default:
+		m, err = c.continueConsumer(ctx, q)
+	}
+	if err != nil {
+		return err
+	}
+	err = m.do(ctx, c.broker, m.beat)
+	if err == nil {
+		err = c.assign(ctx, m, q, r)
+	}
+	if err != nil && generated { // the client does not learn this ID
+		_ = m.inTurn(ctx, func() error { return m.leave(ctx) }) // otherwise its session ends
+	}
+	return err
+}
+
+func checkHeartbeat(q *kmsg.ConsumerGroupHeartbeatRequest) error {
+	invalid := func(name *string) bool {
+		return name != nil && (strings.TrimSpace(*name) == "" || len(*name) > groupcall.MaxConsumerName ||
+			!utf8.ValidString(*name) || strings.ContainsFunc(*name, unicode.IsControl))
+	}
+	switch joins := q.MemberEpoch == epochJoin; {
+	case q.Group == "":
+		return refuse(kerr.InvalidRequest, "the group ID is empty")
+	case invalid(&q.MemberID), invalid(q.InstanceID), invalid(q.RackID):
+		return refuse(kerr.InvalidRequest, "the IDs of a member, an instance and a rack must be 1 to %d bytes of printable text", groupcall.MaxConsumerName)
+	case !isConsumerID(q.MemberID):
+		return refuse(kerr.InvalidRequest, "the member ID belongs to the classic protocol")
+	case q.MemberEpoch < epochRelease, q.MemberEpoch == epochRelease && q.InstanceID == nil:
+		return refuse(kerr.InvalidRequest, "the epoch %d is invalid for this member", q.MemberEpoch)
+	case joins && (q.RebalanceTimeoutMillis < 0 || q.SubscribedTopicNames == nil && q.SubscribedTopicRegex == nil):
+		return refuse(kerr.InvalidRequest, "a joining member needs a rebalance timeout, and topics or a pattern")
+	case joins && (q.Topics == nil || len(q.Topics) > 0):
+		return refuse(kerr.InvalidRequest, "a joining member needs an empty list of owned partitions")
+	case q.ServerAssignor != nil && serverAssignors[*q.ServerAssignor] == nil:
+		return refuse(kerr.UnsupportedAssignor, "the assignor %.40q is neither uniform nor range", *q.ServerAssignor)
+	}
+	return checkGroup(q.Group)
+}
+
+// assign answers the heartbeat of a joined member. It repeats the assignment until the client has listed it.
+func (c *conn) assign(ctx context.Context, m *kafkaMember, q *kmsg.ConsumerGroupHeartbeatRequest, r *kmsg.ConsumerGroupHeartbeatResponse) error {
+	var unchanged, overdue bool
+	var topics []string
+	var partitions int
+	m.locked(func() {
+		r.HeartbeatIntervalMillis = int32(consumerInterval.Milliseconds())
+		if time.Since(m.changed) < shareWait {
+			r.HeartbeatIntervalMillis = int32(joiningInterval.Milliseconds())
+		}
+		unchanged = q.Topics == nil && m.confirmed && m.settled() && m.epochs.isCurrent(q.MemberEpoch)
+		if !unchanged {
+			topics, partitions = append(m.owned.topics(), m.reading.topics()...), len(m.owned)
+		}
+	})
+	if unchanged {
+		return nil
+	}
+	if err := c.request.reserveItems(ctx, len(topics)+partitions, 0); err != nil {
+		return err
+	}
+	ids, err := c.broker.topicIDs(ctx, topics)
+	if err != nil {
+		return err
+	}
+	var share []kmsg.AssignmentTopicPartition
+	var full error
+	m.locked(func() {
+		if err = m.exchange(q.MemberEpoch, ids.resolve(q.Topics), m.topics, ids); err != nil {
+			return
+		}
+		if len(m.reading) == len(m.share) {
+			m.warned = time.Time{}
+		} else if m.warned.IsZero() {
+			m.warned = time.Now()
+		} else {
+			overdue = time.Since(m.warned) > m.rebalance
+		}
+		r.MemberEpoch, share, full = m.epochs.recent[0], ids.byTopic(m.share), m.charge(m.subscription)
+	})
+	if err != nil {
+		return err
+	}
+	if overdue || full != nil {
+		return cmp.Or(m.do(ctx, c.broker, m.leave), full, refuse(kerr.UnknownMemberID, "the member kept revoked partitions beyond its rebalance timeout"))
+	}
+	// Partitions are released before the client learns its epoch, so that another gateway would compute the same one.
+	if err := m.do(ctx, c.broker, func(context.Context) error { return nil }); err != nil {
+		return err
+	}
+	r.Assignment = &kmsg.ConsumerGroupHeartbeatResponseAssignment{}
+	for _, t := range share {
+		r.Assignment.Topics = append(r.Assignment.Topics, kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{TopicID: t.TopicID, Partitions: t.Partitions})
+	}
+	return nil
+}
+
+// topicIDs looks up topics, which may be repeated.
+func (b *broker) topicIDs(ctx context.Context, topics []string) (topicIDs, error) {
+	topics = slices.Compact(slices.Sorted(slices.Values(topics)))
+	found, errs := make([]uint64, len(topics)), make([]error, len(topics))
+	native.InParallel(len(topics), 1, func(i int) { found[i], errs[i] = b.topicID(ctx, topics[i]) })
+	ids := topicIDs{}
+	for i, err := range errs {
+		switch {
+		case err == nil:
+			ids[topics[i]] = topicUUID(found[i])
+		case !errors.Is(err, protocol.UnknownTopic) && !errors.Is(err, protocol.Denied):
+			return nil, err
+		}
+	}
+	return ids, nil
+}

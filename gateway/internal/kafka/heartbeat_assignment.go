@@ -1,0 +1,117 @@
+package kafka
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// maxEpochs is how many of a member's epochs are accepted, for requests that were sent before its assignment changed.
+const maxEpochs = 16
+
+// memberEpoch is the epoch of a member of the consumer protocol that may be reading these grants. Its first byte is
+// zero, because librdkafka takes that byte as the end of the member ID before it.
+func (g grants) memberEpoch() int32 { return max(g.generation()>>7, 1) }
+
+// epochs is the recent history of a member's epoch. An epoch is a checksum, so steps are numbered to order them.
+type epochs struct {
+	recent []int32               // the current one first
+	step   int                   // of the current one
+	began  map[partitionName]int // the step that gave the client each partition that it may be reading
+}
+
+// advance makes the epoch of reading the current one.
+func (e *epochs) advance(reading grants) {
+	if epoch := reading.memberEpoch(); !e.isCurrent(epoch) {
+		e.recent = slices.Insert(e.recent[:min(len(e.recent), maxEpochs-1)], 0, epoch)
+		e.step++
+	}
+	began := make(map[partitionName]int, len(reading))
+	for p := range reading {
+		began[p] = e.step
+		if earlier, ok := e.began[p]; ok {
+			began[p] = earlier
+		}
+	}
+	e.began = began
+}
+
+func (e *epochs) isCurrent(epoch int32) bool { return len(e.recent) > 0 && e.recent[0] == epoch }
+
+// covers reports whether the client has had a partition without interruption since an epoch.
+func (e *epochs) covers(epoch int32, p partitionName) bool {
+	age := slices.Index(e.recent, epoch)
+	began, reads := e.began[p]
+	return reads && age >= 0 && began <= e.step-age
+}
+
+// topicIDs has Kafka's IDs of topics that exist.
+type topicIDs map[string][16]byte
+
+// ownedList is the partitions that a heartbeat lists. nil = it has no list. Those of unknown topics have an empty name.
+type ownedList map[partitionName]bool
+
+func (ids topicIDs) resolve(topics []kmsg.ConsumerGroupHeartbeatRequestTopic) ownedList {
+	if topics == nil {
+		return nil
+	}
+	names := map[[16]byte]string{}
+	for name, id := range ids {
+		names[id] = name
+	}
+	list := ownedList{}
+	for _, t := range topics {
+		for _, n := range t.Partitions {
+			list[partitionName{names[t.TopicID], n}] = true
+		}
+	}
+	return list
+}
+
+// byTopic lists the partitions of the grants whose topics exist.
+func (ids topicIDs) byTopic(g grants) (topics []kmsg.AssignmentTopicPartition) {
+	for _, p := range g.sorted() {
+		id, exists := ids[p.topic]
+		if !exists {
+			continue
+		}
+		if len(topics) == 0 || topics[len(topics)-1].Topic != p.topic {
+			topics = append(topics, kmsg.AssignmentTopicPartition{TopicID: id, Topic: p.topic})
+		}
+		last := &topics[len(topics)-1]
+		last.Partitions = append(last.Partitions, p.partition)
+	}
+	return topics
+}
+
+// stopReading notes that a client of the consumer protocol has given up everything. Its epochs become invalid.
+func (a *assignment) stopReading() {
+	a.reading, a.share, a.epochs, a.confirmed = grants{}, nil, epochs{}, false
+}
+
+// exchange notes what a client of the consumer protocol has given up, and decides its share of the subscribed topics.
+// The epoch changes only with what it may be reading, so it commits revoked partitions under the epoch that it has.
+func (a *assignment) exchange(epoch int32, listed ownedList, subscribed []string, ids topicIDs) error {
+	for p, began := range a.reading {
+		_, offered := a.share[p]
+		_, exists := ids[p.topic]
+		kept := listed == nil || listed[p] || !exists && listed[partitionName{"", p.partition}]
+		switch {
+		case !a.epochs.covers(epoch, p), !offered && !kept: // the response that gave it was lost, or it has stopped
+			delete(a.reading, p)
+			delete(a.epochs.began, p)
+		case began == noEpoch && exists: // after a revocation, clients would repeat a commit that cannot succeed
+			return refuse(kerr.FencedMemberEpoch, "the member has lost %s/%d, or the group's offset there was changed", p.topic, p.partition)
+		}
+	}
+	before := a.share
+	a.offer(slices.DeleteFunc(slices.Clone(subscribed), func(topic string) bool { return ids[topic] == [16]byte{} }))
+	a.epochs.advance(a.reading)
+	a.confirmed = a.confirmed && maps.Equal(before, a.share)
+	if listed != nil {
+		a.confirmed = maps.EqualFunc(listed, a.share, func(bool, uint32) bool { return true })
+	}
+	return nil
+}

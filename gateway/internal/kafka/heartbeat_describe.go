@@ -1,0 +1,108 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"math"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// consumerMemberType marks a described member that uses the consumer protocol.
+const consumerMemberType = 1
+
+// consumerGroupState is groupState under the names of the consumer protocol.
+func consumerGroupState(s protocol.GroupSummary) string {
+	switch s.Phase {
+	case protocol.GroupGathering:
+		return "Assigning"
+	case protocol.GroupReconciling:
+		return "Reconciling"
+	}
+	return groupState(s, 0)
+}
+
+func (c *conn) consumerGroupDescribe(ctx context.Context, q *kmsg.ConsumerGroupDescribeRequest, r *kmsg.ConsumerGroupDescribeResponse) error {
+	for name := range distinct(q.Groups, func(name string) string { return name }) {
+		out := kmsg.NewConsumerGroupDescribeResponseGroup()
+		out.Group = name
+		err := c.describeConsumers(ctx, &out)
+		if err == nil && q.IncludeAuthorizedOperations {
+			out.AuthorizedOperations, err = c.broker.operations(ctx, access.ResourceGroup, name)
+		}
+		out.ErrorCode, out.ErrorMessage = groupCode(err), errorMessage(err)
+		r.Groups = append(r.Groups, out)
+	}
+	return nil
+}
+
+func (c *conn) describeConsumers(ctx context.Context, out *kmsg.ConsumerGroupDescribeResponseGroup) error {
+	details, err := c.inspect(ctx, out.Group)
+	if err != nil {
+		return err
+	}
+	if !details.HasConsumers { // clients then send DescribeGroups
+		return refuse(kerr.GroupIDNotFound, "group %s has no member with group.protocol=consumer", out.Group)
+	}
+	info, err := c.broker.describeGroup(ctx, out.Group, 0)
+	if err != nil {
+		return err
+	}
+	var topics []string
+	text := len(info.Members) * 2 * maxMemberName
+	targets := map[uint64]grants{}
+	for _, p := range info.Partitions {
+		topics = append(topics, p.Topic)
+		text += 2 * len(p.Topic)
+		if targets[p.Target] == nil {
+			targets[p.Target] = grants{}
+		}
+		targets[p.Target][partitionName{p.Topic, int32(p.Partition)}] = p.Epoch
+	}
+	if err := c.request.reserveItems(ctx, len(info.Members)+2*len(info.Partitions), text); err != nil {
+		return err
+	}
+	ids, err := c.broker.topicIDs(ctx, topics)
+	if err != nil {
+		return err
+	}
+	out.State, out.AssignorName = consumerGroupState(info.Summary), details.Protocol
+	if out.AssignorName == "sticky" {
+		out.AssignorName = "uniform"
+	}
+	out.Epoch = int32(min(info.Summary.Epoch, math.MaxInt32))
+	out.AssignmentEpoch = out.Epoch
+	byID := map[uint64]groupcall.Member{}
+	for _, m := range details.Members {
+		byID[m.ID] = m
+	}
+	for _, k := range info.Members {
+		member := describeConsumer(k, byID[k.Member], ownedBy(info, k.Member), ids)
+		member.TargetAssignment.TopicPartitions = ids.byTopic(targets[k.Member])
+		out.Members = append(out.Members, member)
+	}
+	return nil
+}
+
+func describeConsumer(k protocol.GroupMember, details groupcall.Member, owned grants, ids topicIDs) kmsg.ConsumerGroupDescribeResponseGroupMember {
+	declared, number := details.Consumer, memberID(k.Member).String()
+	out := kmsg.ConsumerGroupDescribeResponseGroupMember{MemberID: cmp.Or(declared.ID, number), MemberEpoch: owned.generation(),
+		RackID: nullIfEmpty(declared.Rack), ClientID: k.Client, ClientHost: clientHost(details),
+		SubscribedTopics: namedTopics(details), SubscribedTopicRegex: &declared.Pattern}
+	out.Assignment.TopicPartitions = ids.byTopic(owned)
+	if k.Instance != number {
+		out.InstanceID = nullIfEmpty(k.Instance)
+	}
+	if declared.ID != "" {
+		out.MemberType, out.MemberEpoch = consumerMemberType, owned.memberEpoch()
+	}
+	if declared.Released {
+		out.MemberEpoch = epochRelease
+	}
+	return out
+}

@@ -1,0 +1,58 @@
+package kafka
+
+import (
+	"context"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// consumerAt returns the member of the consumer protocol that a request about offsets names, if its epoch is valid.
+func (c *conn) consumerAt(ctx context.Context, group, name string, epoch int32) (*kafkaMember, error) {
+	if m := c.localConsumer(group, name, nil, epoch); m != nil {
+		return m, nil
+	}
+	m, err := c.remoteConsumer(ctx, group, name, nil)
+	if err == nil && !m.epochs.isCurrent(epoch) {
+		return nil, kerr.StaleMemberEpoch
+	}
+	return m, err
+}
+
+// commitAsConsumer is commitAsMember for the consumer protocol. An earlier epoch is valid for the partitions that the
+// member has had since then.
+func (c *conn) commitAsConsumer(ctx context.Context, q *kmsg.OffsetCommitRequest, all positions) {
+	m, err := c.consumerAt(ctx, q.Group, q.MemberID, q.Generation)
+	if err == nil && q.Version < 9 {
+		err = kerr.UnsupportedVersion
+	}
+	if err != nil {
+		all.fail(err)
+		return
+	}
+	var foreign positions
+	m.locked(func() {
+		for _, p := range all.with(nil) {
+			epoch, reads := m.reading[p.name()]
+			_, subscribed := slices.BinarySearch(m.topics, p.Topic)
+			switch {
+			case !m.epochs.isCurrent(q.Generation) && !m.epochs.covers(q.Generation, p.name()):
+				p.err = kerr.StaleMemberEpoch
+			case reads && epoch == noEpoch:
+				p.Epoch = impossibleEpoch
+			case reads:
+				p.Epoch = epoch
+			case subscribed:
+				p.Epoch, foreign = impossibleEpoch, append(foreign, p)
+			}
+		}
+	})
+	c.commitUnderEpochs(ctx, q.Group, all, foreign)
+	// After STALE_MEMBER_EPOCH, clients would repeat the commit under their next epoch, and could undo a seek.
+	for _, p := range all.with(protocol.Fenced) {
+		p.err = kerr.UnknownMemberID
+	}
+}
