@@ -106,10 +106,15 @@ func countProduce(q *kmsg.ProduceRequest, body []byte) (items int, err error) {
 
 // shape has the indexes of some fields of one of kmsg's structs; -1 for one that it lacks.
 type shape struct {
-	lists     []int // all slices except bytes
-	nested    []int // structs, pointers to them and slices of them
+	lists     []int         // all slices except bytes
+	nested    []nestedField // structs, pointers to them and slices of them
 	tags      int
 	errorCode int
+}
+
+type nestedField struct {
+	index int
+	shape func() *shape // of its structs
 }
 
 var shapes sync.Map // reflect.Type to *shape
@@ -134,7 +139,7 @@ func shapeOf(t reflect.Type) *shape {
 		case f.Name == "ErrorCode":
 			s.errorCode = i
 		case inner.Kind() == reflect.Struct:
-			s.nested = append(s.nested, i)
+			s.nested = append(s.nested, nestedField{i, sync.OnceValue(func() *shape { return shapeOf(inner) })})
 		}
 	}
 	shapes.Store(t, s)
@@ -143,18 +148,22 @@ func shapeOf(t reflect.Type) *shape {
 
 // walk visits every struct of a request or a response.
 func walk(v reflect.Value, visit func(reflect.Value, *shape)) {
+	shapeOf(reflect.Indirect(v).Type()).walk(v, visit)
+}
+
+// walk visits the structs of shape s in v, and those within them.
+func (s *shape) walk(v reflect.Value, visit func(reflect.Value, *shape)) {
 	switch v.Kind() {
 	case reflect.Pointer:
-		walk(v.Elem(), visit)
+		s.walk(v.Elem(), visit)
 	case reflect.Slice:
 		for i := range v.Len() {
-			walk(v.Index(i), visit)
+			s.walk(v.Index(i), visit)
 		}
 	case reflect.Struct:
-		s := shapeOf(v.Type())
 		visit(v, s)
-		for _, i := range s.nested {
-			walk(v.Field(i), visit)
+		for _, f := range s.nested {
+			f.shape().walk(v.Field(f.index), visit)
 		}
 	}
 }

@@ -142,6 +142,7 @@ func (k *consumer) convertAhead(cursors []*cursor) {
 func (k *consumer) position(q *kmsg.FetchRequest) (cursors []*cursor, err error) {
 	now := time.Now()
 	k.fetches++
+	cursors = make([]*cursor, 0, len(k.cursors))
 	for _, t := range q.Topics {
 		for _, p := range t.Partitions {
 			name := partitionName{t.Topic, p.Partition}
