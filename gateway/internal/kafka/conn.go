@@ -94,6 +94,7 @@ func (s *Server) serve(nc net.Conn, from *origin) {
 	_ = nc.Close() // everything was written, or the reason is known
 	c.reading.stop()
 	c.producer.close()
+	s.pools.leave(c.producer.pooling.pool)
 	c.consumer.close()
 	c.dropShareSession()
 	c.unkeep(c.kept)

@@ -40,6 +40,13 @@ func (b *broker) route(as upstream.Credentials) {
 	<-b.leaders.lock
 }
 
+// credentials returns those of route, or nil.
+func (b *broker) credentials() *upstream.Credentials {
+	b.leaders.lock <- struct{}{}
+	defer func() { <-b.leaders.lock }()
+	return b.leaders.as
+}
+
 func (b *broker) clustered() bool { return b.Hello().Features&protocol.FeatureRoutes != 0 }
 
 // open opens a partition, at its leader if possible. The caller closes it.

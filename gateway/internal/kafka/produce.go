@@ -35,6 +35,7 @@ type producer struct {
 	lines    map[partitionName]*line
 	requests uint64
 	upgrade  upgradeWatch
+	pooling  pooling
 
 	// disturbed means that a batch was not stored at the first attempt. The reader then lets all requests finish before
 	// it starts another, which would only be refused for its sequence.
@@ -119,13 +120,17 @@ type publication struct {
 }
 
 func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.ProduceResponse) (finish, error) {
-	named := 0
+	named, size := 0, 0
 	for _, t := range q.Topics {
 		named += len(t.Partitions)
+		for _, in := range t.Partitions {
+			size += len(in.Records)
+		}
 	}
 	if named > maxLines {
 		return nil, refuse(kerr.InvalidRequest, "a Produce request names %d partitions, and the limit is %d", named, maxLines)
 	}
+	c.choosePool(ctx, size)
 	if c.producer.disturbed.Load() || len(c.producer.lines) > maxLines {
 		c.unanswered.Wait()
 		c.producer.restart()
@@ -214,6 +219,9 @@ func (p *publication) open(ctx context.Context, batches []*batch) {
 			b.line.changes = changes
 			due = append(due, b)
 		}
+	}
+	if len(due) == 0 {
+		return
 	}
 	native.InParallel(len(due), 1, func(i int) {
 		if b := due[i]; b.line.partition != nil {

@@ -113,7 +113,7 @@ func (p *publication) resend(ctx context.Context, batches []*batch) {
 		b.Run, b.err, b.repeated = nil, nil, true
 		if b.reopen {
 			b.own.Close()
-			b.own, b.topicID, b.err = p.broker.openIdentified(ctx, b.name)
+			b.own, b.topicID, b.err = p.broker.openIdentified(ctx, b.name, nil)
 			b.Partition, b.reopen = b.own, b.err != nil
 		}
 	})

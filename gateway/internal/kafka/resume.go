@@ -59,7 +59,7 @@ func (t *closedLines) find(key lineKey) progress {
 func (p *publication) openLine(ctx context.Context, b *batch) {
 	l := b.line
 	b.err = p.patience.repeat(func() (err error) {
-		l.partition, l.topicID, err = p.broker.openIdentified(ctx, b.name)
+		l.partition, l.topicID, err = p.broker.openIdentified(ctx, b.name, p.producer.pooling.link)
 		return err
 	})
 	in, err := readBatch(b.records)
@@ -76,8 +76,8 @@ func (p *publication) openLine(ctx context.Context, b *batch) {
 
 // openIdentified opens a partition and returns the ID of its topic. The ID is read last: if it is that of a later topic,
 // the partition is deleted and stores nothing.
-func (b *broker) openIdentified(ctx context.Context, name partitionName) (*native.Partition, uint64, error) {
-	partition, err := b.open(ctx, name)
+func (b *broker) openIdentified(ctx context.Context, name partitionName, pooled *native.Conn) (*native.Partition, uint64, error) {
+	partition, err := b.openPooled(ctx, name, pooled)
 	if err != nil {
 		return nil, 0, err
 	}

@@ -1,5 +1,6 @@
 // Package kafka serves Kafka's protocol for a broker. It stores nothing. Each client connection has its own
-// connection to the broker, on which the client logs in as its own user, and ends when that one does.
+// connection to the broker, on which the client logs in as its own user, and ends when that one does. Small producers
+// also share connections (see pooling.go).
 //
 // An API is a row in api.go and a method of conn. Requests of a connection start and are answered in order.
 package kafka
@@ -66,6 +67,7 @@ type Server struct {
 	timeIndexes native.Table[logName, atomic.Pointer[timeIndex]]
 	warnings    native.Table[warning, atomic.Int64] // when each may be logged again, in Unix ns
 	closedLines closedLines
+	pools       pools
 
 	topicChanges atomic.Uint64 // counts the requests that have created, deleted or reconfigured a topic
 

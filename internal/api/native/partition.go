@@ -153,14 +153,17 @@ type Outgoing struct {
 
 // Send writes runs at the level of their topics, with one write for each connection, and does not wait for the
 // acknowledgements. It does not copy the bytes, and has finished with them when it returns. If ctx ends during a write,
-// that connection ends.
+// that connection ends. ConnectShared describes the exception.
 func Send(ctx context.Context, runs []*Outgoing) {
 	for _, o := range runs {
 		o.Run = nil
 	}
 	for i, o := range runs {
-		if o.Run == nil {
-			o.Partition.handle.link.sendRuns(ctx, runs[i:])
+		switch l := o.Partition.handle.link; {
+		case l.gathers.Load():
+			l.gather(ctx, o)
+		case o.Run == nil:
+			l.sendRuns(ctx, runs[i:])
 		}
 	}
 }
@@ -181,19 +184,10 @@ func (l *sharedLink) sendRuns(ctx context.Context, runs []*Outgoing) {
 		out, l.out = append(out, l.out), nil
 	}
 	for _, o := range runs {
-		h := o.Partition.handle
-		if h.link != l {
-			continue
+		if o.Partition.handle.link == l {
+			l.startRun(o, unsent)
+			out = append(out, o.Bytes)
 		}
-		h.users++
-		o.Run = (&Run{handle: h, sequence: l.nextSequence(), size: len(o.Bytes), done: make(chan struct{}), err: unsent})
-		if unsent != nil {
-			close(o.Run.done)
-			continue
-		}
-		protocol.HeaderOf(o.Bytes).PutProduce(protocol.LevelTopic, h.id, o.Run.sequence, uint32(len(o.Bytes)-protocol.HeaderSize))
-		protocol.HeaderOf(o.Bytes).SetRunFlags(o.Flags)
-		h.runs, out = append(h.runs, o.Run), append(out, o.Bytes)
 	}
 	l.mu.Unlock()
 	if unsent != nil {
@@ -203,6 +197,20 @@ func (l *sharedLink) sendRuns(ctx context.Context, runs []*Outgoing) {
 	if _, err := out.WriteTo(l.conn); err != nil {
 		l.fail(err)
 	}
+}
+
+// startRun sets o.Run and writes its header, or fails it with unsent; mu is held.
+func (l *sharedLink) startRun(o *Outgoing, unsent error) {
+	h := o.Partition.handle
+	h.users++
+	o.Run = &Run{handle: h, sequence: l.nextSequence(), size: len(o.Bytes), done: make(chan struct{}), err: unsent}
+	if unsent != nil {
+		close(o.Run.done)
+		return
+	}
+	protocol.HeaderOf(o.Bytes).PutProduce(protocol.LevelTopic, h.id, o.Run.sequence, uint32(len(o.Bytes)-protocol.HeaderSize))
+	protocol.HeaderOf(o.Bytes).SetRunFlags(o.Flags)
+	h.runs = append(h.runs, o.Run)
 }
 
 // Wait waits for the acknowledgement of a run from Send.

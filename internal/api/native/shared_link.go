@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -41,7 +42,8 @@ type sharedLink struct {
 	conn    net.Conn
 	writing chan struct{} // capacity 1: held during a write
 	running sync.WaitGroup
-	member  bool // the broker is a member of a cluster
+	member  bool        // the broker is a member of a cluster
+	gathers atomic.Bool // see ConnectShared
 	hello   protocol.HelloReply
 	retire  chan struct{} // closed when the broker has sent GOAWAY, or the link has ended
 	ended   chan struct{} // closed when err is set
@@ -184,6 +186,9 @@ func unknownOutcome(cause error) error {
 // is left, so that an idle link has only its reader's stack.
 func (l *sharedLink) write() {
 	for more := true; more; {
+		if l.gathers.Load() {
+			runtime.Gosched() // callers that are ready to run add to this write
+		}
 		l.writing <- struct{}{}
 		l.mu.Lock()
 		out := l.out

@@ -1,0 +1,171 @@
+package kafka
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
+)
+
+// Producers that send small requests to a standalone broker share a connection to it, so that one system call carries the
+// batches or acknowledgements of many (decision 331).
+const (
+	minPooled = 4  // producers for which a pool connects
+	maxPooled = 64 // producers of a pool
+
+	maxPooledRequest = 4 << 10 // bytes of batches
+	maxPooledLines   = 128     // of a producer, which keeps a full pool within the broker's default limit on handles
+
+	// A producer joins after poolStreak small requests in a row. Moving opens its partitions again, so the number doubles
+	// each time that it leaves.
+	poolStreak    = 16
+	maxDepartures = 10
+)
+
+// pool is a set of producers that have logged in with the same credentials.
+type pool struct {
+	as   upstream.Credentials
+	link atomic.Pointer[native.Conn] // nil until it has connected
+
+	// guarded by pools.mu
+	members int
+	dialed  bool
+}
+
+// retired reports whether the pool's connection has ended, or the broker drains.
+func (p *pool) retired() bool {
+	link := p.link.Load()
+	if link == nil {
+		return false
+	}
+	select {
+	case <-link.Retired():
+		return true
+	default:
+		return false
+	}
+}
+
+// pools has the pools that take new members. The zero value is empty. It is safe for concurrent use.
+type pools struct {
+	mu     sync.Mutex
+	newest map[upstream.Credentials]*pool
+}
+
+// join adds a member to a pool, and reports whether that member has to connect it.
+func (t *pools) join(as upstream.Credentials) (p *pool, dial bool) {
+	as.Memory = nil // each client has its own
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.newest == nil {
+		t.newest = map[upstream.Credentials]*pool{}
+	}
+	p = t.newest[as]
+	if p == nil || p.members == maxPooled || p.retired() {
+		p = &pool{as: as}
+		t.newest[as] = p
+	}
+	p.members++
+	dial = !p.dialed && p.members >= minPooled
+	p.dialed = p.dialed || dial
+	return p, dial
+}
+
+// leave removes a member. The last one closes the connection. p may be nil.
+func (t *pools) leave(p *pool) {
+	if p == nil {
+		return
+	}
+	t.mu.Lock()
+	p.members--
+	empty := p.members == 0
+	if empty && t.newest[p.as] == p {
+		delete(t.newest, p.as)
+	}
+	t.mu.Unlock()
+	if link := p.link.Load(); empty && link != nil {
+		link.Close()
+	}
+}
+
+// pooling is a producer's use of a pool. It belongs to the goroutine that reads the client's connection.
+type pooling struct {
+	pool       *pool        // nil = it is no member
+	link       *native.Conn // on which its lines are opened; nil = its own
+	streak     int          // small requests in a row
+	departures int
+}
+
+// choosePool moves the producer to the connection that suits a request with the given bytes of batches.
+func (c *conn) choosePool(ctx context.Context, size int) {
+	m := &c.producer.pooling
+	m.streak++
+	if size > maxPooledRequest || len(c.producer.lines) > maxPooledLines || m.pool != nil && m.pool.retired() {
+		m.streak = 0
+	}
+	switch {
+	case m.pool == nil:
+		if m.streak == poolStreak<<m.departures {
+			m.pool = c.joinPool(ctx)
+		}
+	case m.streak == 0:
+		c.moveLines(nil)
+		c.server.pools.leave(m.pool)
+		*m = pooling{departures: min(m.departures+1, maxDepartures)}
+	default:
+		c.moveLines(m.pool.link.Load())
+	}
+}
+
+// joinPool returns nil if the client needs a connection of its own.
+func (c *conn) joinPool(ctx context.Context) *pool {
+	as, target := c.broker.credentials(), c.server.config.Broker
+	if as == nil || c.broker.clustered() || target.NamesClients() {
+		return nil
+	}
+	p, dial := c.server.pools.join(*as)
+	if !dial {
+		return p
+	}
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
+	defer cancel()
+	var link *native.Conn
+	nc, err := target.Open(ctx, upstream.AnyNode, *as)
+	if err == nil {
+		link, err = native.ConnectShared(ctx, nc, clientName)
+	}
+	if err != nil {
+		c.server.log.Info("cannot open a shared connection, so these producers keep their own", "user", c.user, "error", err)
+	}
+	p.link.Store(link)
+	return p
+}
+
+// moveLines makes the producer open its lines on another connection.
+func (c *conn) moveLines(link *native.Conn) {
+	if link == c.producer.pooling.link {
+		return
+	}
+	c.unanswered.Wait() // the broker keeps the order of batches only within a connection
+	c.producer.pooling.link = link
+	for _, l := range c.producer.lines {
+		l.partition.Close()
+		l.partition = nil
+	}
+}
+
+// openPooled is open, on the connection of a pool if that is not nil. A topic whose runs are costly to check would delay
+// the other members, and stays on the client's own connection.
+func (b *broker) openPooled(ctx context.Context, name partitionName, pooled *native.Conn) (*native.Partition, error) {
+	if pooled != nil {
+		p, err := pooled.Open(ctx, name.topic, uint32(name.partition))
+		if err == nil && p.Items&schemawire.OpenedIsolate == 0 {
+			return p, nil
+		}
+		p.Close()
+	}
+	return b.open(ctx, name)
+}
