@@ -92,6 +92,7 @@ func pipeline[Q kmsg.Request, R kmsg.Response](min, max int16, start func(*conn,
 func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kmsg.ApiVersionsResponse) error {
 	c.named, c.java = q.ClientSoftwareName != "", q.ClientSoftwareName == javaClient
 	c.librdkafka = isLibrdkafka(q.ClientSoftwareName)
+	c.codec = fetchCodec(q.ClientSoftwareName)
 	for _, key := range slices.Sorted(maps.Keys(c.server.apis)) {
 		a := c.server.apis[key]
 		r.ApiKeys = append(r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MinVersion: a.min, MaxVersion: a.max})

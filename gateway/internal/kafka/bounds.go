@@ -59,7 +59,7 @@ func maxBatchOf(set labels.Set, brokerLimit uint32) int {
 	return max(int(n), 1)
 }
 
-// renewBounds reads the bounds of the batches' topics. After an error a line keeps those that it had.
+// renewBounds reads the bounds and the compression of the batches' topics. After an error a line keeps those that it had.
 func (p *publication) renewBounds(ctx context.Context, batches []*batch) {
 	var topic string
 	var reply labels.TopicReply
@@ -74,6 +74,7 @@ func (p *publication) renewBounds(ctx context.Context, batches []*batch) {
 		}
 		if err == nil {
 			b.line.bounds = timeBoundsOf(reply.Labels)
+			b.line.compression = compressionOf(reply.Labels)
 			b.line.maxBatch = maxBatchOf(reply.Labels, b.line.partition.MaxMessage)
 		}
 	}

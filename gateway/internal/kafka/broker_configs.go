@@ -80,6 +80,8 @@ func documentation(name string) string {
 		return "A value of the millrace gateway, or a default of the broker. Kafka clients cannot change it."
 	case t.setting != 0:
 		return "The millrace topic setting " + t.setting.Spec().Name + "."
+	case name == compressionType:
+		return "The millrace topic setting compression. Every codec is stored as LZ4."
 	case name == minInSync:
 		return "Accepted up to a majority of the replicas. The topic's own acknowledgement rule applies."
 	case name == timeBefore, name == timeAfter, name == timeDifference:

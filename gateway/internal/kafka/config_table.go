@@ -51,7 +51,8 @@ var topicConfigs = []topicConfig{
 	{name: "segment.bytes", synonym: "log.segment.bytes", form: numberForm, setting: protocol.SettingSegmentBytes, brokerDefault: true},
 	{name: "segment.ms", synonym: "log.roll.ms", form: limitForm(math.MaxInt64), setting: protocol.SettingSegmentAge, brokerDefault: true},
 
-	// The gateway checks these.
+	// The gateway applies these.
+	{name: compressionType, form: wordForm("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"), implied: []string{"producer", "uncompressed"}},
 	{name: minInSync, form: rangeForm(1, math.MaxInt32)},
 	{name: timeAfter, form: numberForm, implied: unlimited},
 	{name: timeBefore, form: numberForm, implied: unlimited},
@@ -60,7 +61,6 @@ var topicConfigs = []topicConfig{
 	// These have no effect, and kafka.md lists them.
 	{name: "compression.gzip.level", form: rangeForm(-1, 9)},
 	{name: "compression.lz4.level", form: rangeForm(1, 17)},
-	{name: "compression.type", form: wordForm("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"), implied: []string{"producer", "uncompressed"}},
 	{name: "compression.zstd.level", form: rangeForm(-131072, 22)},
 	{name: "errors.deadletterqueue.group.enable", form: switchForm},
 	{name: "file.delete.delay.ms", form: numberForm},

@@ -92,6 +92,9 @@ func (c *conn) replicas(settings protocol.TopicSettings) uint64 {
 func (c *conn) configsOf(d definition) (configs []describedConfig) {
 	for _, t := range topicConfigs {
 		text, labeled := d.Labels[labelPrefix+t.name]
+		if t.name == compressionType {
+			text, labeled = d.describeCompression()
+		}
 		source := kmsg.ConfigSourceDefaultConfig
 		switch {
 		case t.setting != 0:
@@ -153,6 +156,9 @@ func (b *broker) revise(ctx context.Context, now definition, changes []configCha
 		}
 	}
 	r.encodeEmptyPolicy()
+	if err := r.encodeCompression(ctx, b); err != nil {
+		return r.Definition, err
+	}
 	if err := cmp.Or(r.Settings.Check(), r.Set.Check(), topicsettings.CheckLags(slices.Concat(r.Settings, now.settings))); err != nil {
 		return r.Definition, refuse(kerr.InvalidConfig, "%v", err)
 	}

@@ -43,6 +43,7 @@ type conn struct {
 	user     string  // empty without authentication
 	named    bool    // the client has named its software in ApiVersions
 	java     bool    // that software is javaClient
+	codec    codec   // for the batches that it fetches
 	stranger bool    // it holds one of origin.strangers
 	sasl     login
 	request  *exchange // the one whose handler runs
@@ -82,7 +83,7 @@ type exchange struct {
 }
 
 func (s *Server) serve(nc net.Conn, from *origin) {
-	c := &conn{server: s, origin: from, nc: nc, in: bufio.NewReaderSize(nc, readBuffer)}
+	c := &conn{server: s, origin: from, nc: nc, codec: fetchCodec(""), in: bufio.NewReaderSize(nc, readBuffer)}
 	c.login.conn, c.reading.conn, c.writing.conn = c, c, c
 	c.ctx, c.end = context.WithCancelCause(s.ctx)
 	c.closing, c.stopReading = context.WithCancel(c.ctx)

@@ -144,7 +144,7 @@ func (cur *cursor) accept(d native.Delivery) {
 
 // convertAhead converts about limit bytes of the queue, unless it is short or there is no memory. It returns the
 // bytes that it allocated.
-func (cur *cursor) convertAhead(memory *readAhead, limit int) int {
+func (cur *cursor) convertAhead(memory *readAhead, limit int, with codec) int {
 	if cur.converted != nil || cur.expanded < frameSize || limit < frameSize {
 		return 0
 	}
@@ -154,7 +154,7 @@ func (cur *cursor) convertAhead(memory *readAhead, limit int) int {
 		return 0
 	}
 	next := cur.next
-	cur.converted, cur.free = cur.take(room[:1], size)[1:], free // after one byte, no batch is the first of a response
+	cur.converted, cur.free = cur.take(room[:1], size, with)[1:], free // after one byte, no batch is the first of a response
 	cur.next, cur.queued, cur.expanded = next, cur.queued+len(cur.converted), cur.expanded+len(cur.converted)
 	if len(cur.converted) == 0 {
 		cur.freeConverted()
@@ -164,8 +164,9 @@ func (cur *cursor) convertAhead(memory *readAhead, limit int) int {
 	return cur.held
 }
 
-// take appends batches to out while it stays within limit. The first batch of a response may be larger.
-func (cur *cursor) take(out []byte, limit int) []byte {
+// take appends batches to out while it stays within limit. The first batch of a response may be larger. Frames that are
+// stored compressed become batches with the given codec.
+func (cur *cursor) take(out []byte, limit int, with codec) []byte {
 	for len(cur.converted) > 0 {
 		batch, end := firstBatch(cur.converted)
 		if len(out) > 0 && len(out)+len(batch) > limit {
@@ -189,6 +190,9 @@ func (cur *cursor) take(out []byte, limit int) []byte {
 				cur.err = &protocol.Error{Code: protocol.Corrupt, Detail: err.Error()}
 				cur.discard()
 				break
+			}
+			if f.Compressed() && len(longer) > len(out) {
+				longer = longer[:len(out)+compressBatch(longer[len(out):], with)]
 			}
 			if len(out) > 0 && len(longer) > limit {
 				break

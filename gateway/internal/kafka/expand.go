@@ -14,8 +14,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// codecs has the decoders by their number in a batch's attributes. Each fills the capacity of dst, or returns errNoRoom.
-var codecs = [codecBits + 1]func(dst, src []byte) ([]byte, error){1: expandGzip, 2: expandSnappy, 3: expandLZ4, 4: expandZstd}
+// codec is the compression of a Kafka batch, by its number in the attributes.
+type codec uint8
+
+const (
+	codecNone codec = iota
+	codecGzip
+	codecSnappy
+	codecLZ4
+	codecZstd
+)
+
+// codecs has the decoders. Each fills the capacity of dst, or returns errNoRoom.
+var codecs = [codecBits + 1]func(dst, src []byte) ([]byte, error){codecGzip: expandGzip, codecSnappy: expandSnappy, codecLZ4: expandLZ4, codecZstd: expandZstd}
 
 var (
 	errNoRoom = xerial.ErrDstTooSmall
@@ -27,12 +38,15 @@ var (
 
 // expand decompresses the records of a batch into at most limit bytes. Not every codec states the size, so it starts
 // again with more room when it has to.
-func (x *exchange) expand(ctx context.Context, codec int16, src []byte, limit int) (*buffer, error) {
-	decode := codecs[codec]
+func (x *exchange) expand(ctx context.Context, sent codec, src []byte, limit int) (*buffer, error) {
+	decode := codecs[sent]
 	if decode == nil {
-		return nil, refuse(kerr.UnsupportedCompressionType, "compression type %d is not supported", codec)
+		return nil, refuse(kerr.UnsupportedCompressionType, "compression type %d is not supported", sent)
 	}
 	for room := 8 * len(src); ; room *= 8 {
+		if err := ctx.Err(); err != nil { // a small request can hold minutes of work
+			return nil, err
+		}
 		b, err := x.borrow(ctx, min(room, limit))
 		if err != nil {
 			return nil, err

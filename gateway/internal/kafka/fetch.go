@@ -120,12 +120,12 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 		k.dropAll()
 	}
 	k.grant(cursors)
-	c.request.afterwards = func() { k.convertAhead(cursors) }
+	c.request.afterwards = func() { k.convertAhead(cursors, c.codec) }
 	return nil
 }
 
 // convertAhead prepares the next response while the client decodes the last one. It keeps at most one window converted.
-func (k *consumer) convertAhead(cursors []*cursor) {
+func (k *consumer) convertAhead(cursors []*cursor, with codec) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.accept(k.inbox.Take())
@@ -134,7 +134,7 @@ func (k *consumer) convertAhead(cursors []*cursor) {
 		room -= cur.held
 	}
 	for _, cur := range cursors {
-		room -= cur.convertAhead(&k.memory, min(cur.limit, room))
+		room -= cur.convertAhead(&k.memory, min(cur.limit, room), with)
 	}
 }
 
@@ -255,7 +255,7 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 		for j, p := range t.Partitions {
 			cur, res, at := cursors[0], &r.Topics[i].Partitions[j], len(out)
 			cursors = cursors[1:]
-			out, cur.limit = cur.take(out, min(at+int(p.PartitionMaxBytes), limit)), min(int(p.PartitionMaxBytes), limit)
+			out, cur.limit = cur.take(out, min(at+int(p.PartitionMaxBytes), limit), c.codec), min(int(p.PartitionMaxBytes), limit)
 			res.Default()
 			res.Partition, res.HighWatermark, res.LastStableOffset = p.Partition, int64(cur.end), int64(cur.end)
 			res.RecordBatches = out[at:]

@@ -55,7 +55,7 @@ type fetched struct {
 func (s *socket) fetched(q *kmsg.FetchRequest) (partitions []fetched) {
 	for i, p := range s.receive(q).(*kmsg.FetchResponse).Topics[0].Partitions {
 		var f fetched
-		f.FetchPartition, f.next = kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: q.Topics[0].Partitions[i].FetchOffset}, &p, nil, nil)
+		f.FetchPartition, f.next = kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: q.Topics[0].Partitions[i].FetchOffset}, &p, kgo.DefaultDecompressor(), nil)
 		partitions = append(partitions, f)
 	}
 	return partitions
@@ -176,31 +176,22 @@ func TestFetchServesBatchesConvertedAheadAtAnyLimitAndOffset(t *testing.T) {
 }
 
 func TestFetchConvertsOneWindowAheadOverAllPartitions(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		const partitions = 16
-		e := start(t)
-		e.createTopic("orders", partitions, client.TopicCompress(true))
-		p, err := e.native.NewProducer()
-		require.NoError(t, err)
-		for i := range partitions * 200 { // the compressed frames take almost no memory
-			require.NoError(t, p.Async(client.Message{Topic: "orders", Key: fmt.Append(nil, i), Value: make([]byte, 10<<10)}, func(client.Ack, error) {}))
-		}
-		require.NoError(t, p.Close(t.Context()))
-		s, offsets := e.socket(), make([]int64, partitions)
-		var peak int
-		for range 4 {
-			q := fetchFrom(offsets...)
-			s.send(q)
-			for _, f := range s.fetched(q) {
-				require.NoError(t, f.Err)
-				offsets[f.Partition] = f.next
-			}
-			synctest.Wait()
-			used, _ := e.gateways[0].memory.state()
-			peak = max(peak, used)
-		}
-		require.InDelta(t, window, peak, window/2)
-	})
+	var plain protocol.Batch
+	require.NoError(t, plain.Add(nil, make([]byte, 600<<10), nil))
+	frame := protocol.Frame(appendFrame(nil, plain.Seal(), protocol.LayoutLZ4)) // it takes almost no memory
+	c := &conn{server: &Server{memory: budget{limit: DefaultMemory}}}
+	k := c.newConsumer()
+	defer k.close()
+	var cursors []*cursor
+	for i := range int32(16) {
+		cur := &cursor{name: partitionName{"orders", i}, limit: 1 << 20, queue: []native.Delivery{{Frames: frame}}, expanded: frame.DecompressedSize()}
+		k.cursors[cur.name] = cur
+		cursors = append(cursors, cur)
+	}
+	for range 2 {
+		k.convertAhead(cursors, codecLZ4)
+		require.Equal(t, window, k.memory.used())
+	}
 }
 
 func TestCursorWithoutMemoryNoticesTheEndOfItsSubscription(t *testing.T) {

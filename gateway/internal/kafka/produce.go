@@ -45,14 +45,15 @@ type producer struct {
 // line is a partition to which a connection publishes.
 type line struct {
 	// These belong to the reader.
-	partition *native.Partition // nil = not open
-	topicID   uint64            // of partition
-	bounds    *timeBounds       // of its topic; nil = none
-	maxBatch  int               // bytes; 0 = only the broker has a limit
-	changes   uint64            // Server.topicChanges when its settings were read
-	request   uint64            // the number of the last one that named it
-	client    protocol.Prelude  // the number that an idempotent producer's next batch should have
-	own       protocol.Prelude  // the same for another producer, once it has had several batches in flight
+	partition   *native.Partition    // nil = not open
+	topicID     uint64               // of partition
+	bounds      *timeBounds          // of its topic; nil = none
+	maxBatch    int                  // bytes; 0 = only the broker has a limit
+	compression protocol.Compression // by the label of its topic
+	changes     uint64               // Server.topicChanges when its settings were read
+	request     uint64               // the number of the last one that named it
+	client      protocol.Prelude     // the number that an idempotent producer's next batch should have
+	own         protocol.Prelude     // the same for another producer, once it has had several batches in flight
 
 	unnumbered atomic.Bool // a batch without a number is in flight
 
@@ -261,7 +262,7 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 	case l.own.ProducerID != 0:
 		b.numbering, number = byGateway, &l.own
 	}
-	if b.buffer, err = p.x.toRun(ctx, &in, *number, l.partition, l.bounds); err != nil {
+	if b.buffer, err = p.x.toRun(ctx, &in, *number, l); err != nil {
 		return err
 	}
 	b.Partition, b.Bytes, b.first, b.count = l.partition, b.buffer.bytes, number.FirstSequence, uint32(in.NumRecords)

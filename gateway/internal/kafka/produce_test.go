@@ -333,7 +333,7 @@ func TestProduceToAFullTopicIsRefusedAtOnceOnlyIfIdempotent(t *testing.T) {
 func TestProduceRefusesBadBatchesAndStoresNothingOfThem(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
-		e.createTopic("orders", 1)
+		e.createTopic("orders", 1, client.TopicCompression(protocol.CompressionNone))
 		s := e.socket()
 		refused := func(code *kerr.Error, text string, b *rawBatch, change func(*rawBatch)) kmsg.ProduceResponseTopicPartition {
 			t.Helper()
@@ -397,7 +397,7 @@ func TestProduceStoresARequestThatExpandsFarInParts(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const partitions = 40
 		e := start(t)
-		e.createTopic("orders", partitions)
+		e.createTopic("orders", partitions, client.TopicCompression(protocol.CompressionNone))
 		s, g := e.socket(), e.gateways[0]
 		e.broker.Fail("PRODUCE", math.MaxInt, protocol.Throttled)
 		q := batchWith(strings.Repeat("0", 900<<10)).compressed(t, kgo.ZstdCompression()).request(partitions)

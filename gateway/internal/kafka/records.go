@@ -8,11 +8,11 @@ import (
 	"hash/crc32"
 	"sync"
 
+	"github.com/pierrec/lz4/v4"
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -29,7 +29,9 @@ const (
 	lengthEnd = 12
 	magicAt   = 16
 	checkedAt = 21 // its CRC covers the bytes from here
+	codecAt   = 22 // the lower byte of its attributes
 	lastAt    = 23 // the distance from its first offset to its last
+	recordsAt = 61
 
 	// Attributes of a Kafka batch.
 	codecBits       = 0x07
@@ -70,14 +72,20 @@ func readBatch(raw []byte) (in kmsg.RecordBatch, err error) {
 
 // toRun converts a batch to the bytes of a native.Outgoing. It is one run, so that the broker stores all records at
 // consecutive offsets or none. The first frame gets the prelude, and the others continue its sequence.
-func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude protocol.Prelude, to *native.Partition, bounds *timeBounds) (*buffer, error) {
-	limit := protocol.MaxRun
+func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude protocol.Prelude, to *line) (*buffer, error) {
+	sent := codec(in.Attributes & codecBits)
+	layout := to.layoutFor(sent)
+	storedLimit := protocol.MaxRun
 	if in.NumRecords == 1 {
-		limit = max(limit, int(to.MaxMessage)+frameOverhead)
+		storedLimit = max(storedLimit, int(to.partition.MaxMessage)+frameOverhead)
+	}
+	limit := storedLimit // without compression
+	if layout == protocol.LayoutLZ4 {
+		limit = protocol.MaxLZ4Run
 	}
 	records := kbin.Reader{Src: in.Records}
-	if codec := in.Attributes & codecBits; codec != 0 {
-		expanded, err := x.expand(ctx, codec, in.Records, limit)
+	if sent != codecNone {
+		expanded, err := x.expand(ctx, sent, in.Records, limit)
 		if err != nil {
 			return nil, err
 		}
@@ -91,7 +99,10 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 		return nil, tooLarge(limit)
 	}
 	size := len(records.Src) + int(in.NumRecords)*(minStored-minRecord)
-	run, err := x.borrow(ctx, min(size+(size/frameSize+2)*frameOverhead, limit))
+	if layout != protocol.LayoutPlain {
+		size = min(size, len(in.Records)+2*frameSize) // a guess; the buffer grows
+	}
+	run, err := x.borrow(ctx, min(size+(size/frameSize+2)*frameOverhead, storedLimit))
 	if err != nil {
 		return nil, err
 	}
@@ -102,19 +113,22 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 			frames.Put(frame)
 		}
 	}()
-	keep := extras{time: to.Items&protocol.OpenedLogAppendTime == 0, nulls: x.conn.producer.upgrade.complete}
+	keep := extras{time: to.partition.Items&protocol.OpenedLogAppendTime == 0, nulls: x.conn.producer.upgrade.complete}
 	for done, size := int32(0), 0; done < in.NumRecords && err == nil; {
 		frame.Reset()
 		frame.Prelude = prelude
 		frame.Prelude.FirstSequence += uint32(done)
-		if err = fillFrame(frame, in, &records, done, keep, bounds); err != nil {
+		if err = fillFrame(frame, in, &records, done, keep, to.bounds); err != nil {
 			break
 		}
 		done += int32(frame.Len())
 		if size += frame.Size(); size > limit {
 			err = tooLarge(limit)
 		} else if run, err = x.grow(ctx, run, frame.Size()); err == nil {
-			run.bytes = appendFrame(run.bytes, frame.Seal(), to.Items&protocol.OpenedCompress != 0)
+			run.bytes = appendFrame(run.bytes, frame.Seal(), layout)
+		}
+		if len(run.bytes)-protocol.HeaderSize > storedLimit {
+			err = refuse(kerr.MessageTooLarge, "the batch takes more than %d bytes as it is stored; send smaller batches", storedLimit)
 		}
 	}
 	if err == nil && len(records.Src) > 0 {
@@ -143,15 +157,6 @@ func (x *exchange) grow(ctx context.Context, b *buffer, n int) (*buffer, error) 
 	larger.bytes = append(larger.bytes, b.bytes...)
 	x.giveBack(b)
 	return larger, nil
-}
-
-func appendFrame(run []byte, f protocol.Frame, compress bool) []byte {
-	if compress {
-		if longer, ok := protocol.AppendCompressed(run, f); ok {
-			return longer
-		}
-	}
-	return append(run, f...)
 }
 
 // fillFrame moves records to a frame until it is complete. first is the index of the next record.
@@ -216,7 +221,7 @@ func appendRange(out []byte, f protocol.Frame, from, to uint64) ([]byte, error) 
 		plain := newBuffer(f.DecompressedSize())
 		defer plain.free()
 		var err error
-		if f, err = protocol.AppendDecompressed(plain.bytes, f); err != nil {
+		if f, err = protocol.AppendDecompressedWith(plain.bytes, f, lz4.UncompressBlock); err != nil {
 			return out, err
 		}
 	}

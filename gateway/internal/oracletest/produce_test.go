@@ -103,7 +103,14 @@ var produceScenarios = []scenario{
 			s.note(s.produce(batchOf(strings.Repeat("v", 2<<20)).compressed(kgo.ZstdCompression())))
 			s.note(s.produce(batchOf(slices.Repeat([]string{strings.Repeat("v", 500_000)}, 10)...).compressed(kgo.ZstdCompression())))
 		},
-		row: "size limits that count", kafka: "at 0; at 1", gateway: "MESSAGE_TOO_LARGE; MESSAGE_TOO_LARGE",
+	},
+	{
+		name: "beyond the bound on expansion",
+		run: func(s *side) {
+			s.create(1)
+			s.note(s.produce(batchOf(strings.Repeat("v", 5<<20)).compressed(kgo.ZstdCompression())))
+		},
+		row: "[unlimited expansion]", kafka: "at 0", gateway: "MESSAGE_TOO_LARGE",
 	},
 	{
 		name: "compression in storage and in responses",
@@ -115,7 +122,15 @@ var produceScenarios = []scenario{
 			stored := s.ask(q).(*kmsg.DescribeLogDirsResponse).Dirs[0].Topics[0].Partitions[0].Size
 			s.note("stored", stored < size, "fetched", len(s.fetch(0).RecordBatches) < size)
 		},
-		row: "storing and fetching batches", kafka: "at 0; stored true fetched true", gateway: "at 0; stored false fetched false",
+	},
+	{
+		name: "the codec of a response",
+		run: func(s *side) {
+			s.create(1)
+			s.note(s.produce(batchOf(strings.Repeat("v", 1000)).compressed(kgo.ZstdCompression())))
+			s.note("zstd", s.fetch(0).records[0].Attrs.CompressionType() == uint8(kgo.CodecZstd))
+		},
+		row: "keeping the producer's codec", kafka: "at 0; zstd true", gateway: "at 0; zstd false",
 	},
 }
 

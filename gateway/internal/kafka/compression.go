@@ -1,0 +1,91 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file decides how the batches of producers are stored (decision 330).
+
+const (
+	compressionType = "compression.type"
+
+	// compressionLevel is the metadata level from which a broker has protocol.SettingCompression.
+	compressionLevel preflight.Level = 4
+)
+
+// compressionOf returns what the label of compression.type asks for. LZ4 stands for every codec.
+func compressionOf(set labels.Set) protocol.Compression {
+	switch set[labelPrefix+compressionType] {
+	case "", "producer":
+		return protocol.CompressionProducer
+	case "uncompressed":
+		return protocol.CompressionNone
+	}
+	return protocol.CompressionLZ4
+}
+
+// describeCompression returns the value of compression.type, and whether the topic has one. The label applies while the
+// setting has its default, because it may have been set before the broker had the setting.
+func (d *definition) describeCompression() (text string, set bool) {
+	switch protocol.Compression(settingOf(d.settings, protocol.SettingCompression)) {
+	case protocol.CompressionProducer, compressionOf(d.Labels):
+		text, set = d.Labels[labelPrefix+compressionType]
+		return text, set
+	case protocol.CompressionNone:
+		return "uncompressed", true
+	}
+	return "lz4", true
+}
+
+// encodeCompression changes the setting together with the label of compression.type, if the broker has the setting.
+func (r *revision) encodeCompression(ctx context.Context, b *broker) error {
+	_, named := r.Set[labelPrefix+compressionType]
+	named = named || slices.Contains(r.Remove, labelPrefix+compressionType)
+	if !named || b.Hello().Features&protocol.FeatureLZ4 == 0 {
+		return nil
+	}
+	var reply preflight.Reply
+	err := b.ask(ctx, protocol.OpPreflight, 0, "", &preflight.Request{}, &reply)
+	if err == nil && reply.Level >= compressionLevel {
+		r.Settings = append(r.Settings, protocol.Setting{ID: protocol.SettingCompression, Value: uint64(compressionOf(r.Set))})
+	}
+	return err
+}
+
+// layoutFor returns the layout for a batch that its producer has compressed with the given codec.
+func (l *line) layoutFor(sent codec) protocol.Layout {
+	byProducer := protocol.CompressionLZ4
+	if sent == codecNone {
+		byProducer = protocol.CompressionNone
+	}
+	switch items := l.partition.Items; {
+	case items&protocol.OpenedLZ4 != 0:
+		return protocol.LayoutLZ4
+	case items&protocol.OpenedCompress != 0:
+		return protocol.LayoutCompressed
+	case items&protocol.OpenedKeepsLZ4 != 0 && cmp.Or(l.compression, byProducer) == protocol.CompressionLZ4:
+		return protocol.LayoutLZ4
+	}
+	return protocol.LayoutPlain
+}
+
+// appendFrame appends a plain frame in the given layout, or as it is if that would not shrink it.
+func appendFrame(run []byte, f protocol.Frame, layout protocol.Layout) []byte {
+	shrunk := false
+	switch layout {
+	case protocol.LayoutLZ4:
+		run, shrunk = protocol.AppendLZ4(run, f, nil)
+	case protocol.LayoutCompressed:
+		run, shrunk = protocol.AppendCompressed(run, f)
+	}
+	if shrunk {
+		return run
+	}
+	return append(run, f...)
+}

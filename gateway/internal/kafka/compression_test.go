@@ -1,0 +1,148 @@
+package kafka
+
+import (
+	"context"
+	"encoding/binary"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// storesCompressed publishes a batch of two frames to orders, and reports whether it takes little space.
+func (e *env) storesCompressed(s *socket, with kgo.CompressionCodec) bool {
+	size := func() uint64 {
+		info, err := e.native.DescribeTopic(e.t.Context(), "orders")
+		require.NoError(e.t, err)
+		return info.Partitions[0].Bytes
+	}
+	before, values := size(), numbers(0, 100, 1000)
+	b := batchWith(values...)
+	if with != kgo.NoCompression() {
+		b.compressed(e.t, with)
+	}
+	r := s.produce(b)
+	require.Zero(e.t, r.ErrorCode)
+	require.Equal(e.t, values, valuesOf(s.fetch(fetchFrom(r.BaseOffset)).Records))
+	return size()-before < 10_000
+}
+
+func noise(n int) []byte {
+	b := make([]byte, n)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(b) // never fails
+	return b
+}
+
+func TestCompressionTypeDecidesHowABatchIsStored(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1, client.TopicCompression(protocol.CompressionLZ4))
+		require.Equal(t, "lz4", e.overrides()[compressionType])
+		s := e.socket()
+		require.True(t, e.storesCompressed(s, kgo.NoCompression()))
+
+		require.NoError(t, e.alterOrders(kadm.AlterConfig{Name: compressionType, Value: new("uncompressed")}))
+		require.False(t, e.storesCompressed(s, kgo.Lz4Compression()))
+
+		require.NoError(t, e.alterOrders(kadm.AlterConfig{Name: compressionType, Value: new("zstd")}))
+		require.EqualValues(t, protocol.CompressionLZ4, e.setting("orders", protocol.SettingCompression))
+		require.Equal(t, "zstd", e.overrides()[compressionType])
+
+		require.NoError(t, e.alterOrders(kadm.AlterConfig{Name: compressionType, Op: kadm.DeleteConfig}))
+		require.NotContains(t, e.overrides(), compressionType)
+		require.False(t, e.storesCompressed(s, kgo.NoCompression()))
+		for _, with := range []kgo.CompressionCodec{kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
+			require.True(t, e.storesCompressed(s, with))
+		}
+	})
+}
+
+func TestCompressionTypeOfAHeldClusterAppliesAfterTheUpgrade(t *testing.T) {
+	require.EqualValues(t, meta.LevelLZ4, compressionLevel)
+	testenv.Run(t, func(t *testing.T) {
+		hold := meta.LevelLZ4 - 1
+		e := startCluster(t, 1, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) {
+			o.Build = peer.Build{Level: meta.CurrentLevel, Hold: hold}
+		}})
+		require.NoError(t, e.define("orders", map[string]string{compressionType: "lz4"}))
+		e.cluster.Settle()
+		s := e.socket()
+		require.False(t, e.storesCompressed(s, kgo.Lz4Compression()))
+		s.Close()
+		hold = 0
+		for _, n := range e.cluster.Nodes {
+			n.Stop()
+			n.Start()
+			e.cluster.Settle()
+		}
+		testenv.Sleep(settingsAge)
+		require.Equal(t, "lz4", e.overrides()[compressionType])
+		require.True(t, e.storesCompressed(e.socket(), kgo.NoCompression()))
+	})
+}
+
+func TestSizeLimitsCountCompressedBytes(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		s, values := e.socket(), numbers(0, 3, 3<<19)
+		large := batchWith(values...).numbered(0).compressed(t, kgo.SnappyCompression())
+		for range 2 {
+			requireStoredAt(t, 0, s.produce(large))
+		}
+		require.True(t, slices.Equal(values, e.stored()))
+		refused := func(b *rawBatch, text string) {
+			r := s.produce(b)
+			require.Equal(t, kerr.MessageTooLarge.Code, r.ErrorCode)
+			require.Contains(t, *r.ErrorMessage, text)
+		}
+		refused(batchWith(string(noise(1<<20))).compressed(t, kgo.SnappyCompression()), "max_message_bytes")
+		refused(batchWith(slices.Repeat([]string{string(noise(900_000))}, 5)...).compressed(t, kgo.SnappyCompression()), "as it is stored")
+		bomb := batchWith("a")
+		bomb.Attributes, bomb.Records = int16(codecSnappy), binary.AppendUvarint(nil, protocol.MaxLZ4Run+1)
+		refused(bomb, "67108864 bytes without compression")
+		e.requireNoMemoryInUse()
+	})
+}
+
+func TestARequestThatHasEndedDecompressesNothing(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, err := new(exchange).expand(ctx, codecLZ4, []byte(lz4Header), protocol.MaxLZ4Run)
+	require.ErrorIs(t, err, context.Canceled)
+}
+
+func TestFetchCompressesWithACodecThatTheClientHas(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		values := []string{"skipped", string(noise(lz4BlockSize)) + strings.Repeat("v", lz4BlockSize), strings.Repeat("w", 1000), "x", strings.Repeat("y", 1000)}
+		requireStoredAt(t, 0, e.socket().produce(batchWith(values[:4]...).compressed(t, kgo.SnappyCompression())))
+		requireStoredAt(t, 4, e.socket().produce(batchWith(values[4])))
+		for software, want := range map[string]codec{"": codecGzip, "kafka-python": codecGzip, javaClient: codecLZ4, "librdkafka": codecLZ4} {
+			s := e.socket()
+			if software != "" {
+				s.ask(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: software})
+			}
+			records := s.fetch(fetchFrom(1)).Records
+			require.True(t, slices.Equal(values[1:], valuesOf(records)))
+			require.EqualValues(t, want, records[0].Attrs.CompressionType(), software)
+			require.EqualValues(t, codecNone, records[3].Attrs.CompressionType(), "it is stored plain")
+			require.EqualValues(t, codecNone, s.fetch(fetchFrom(3)).Records[0].Attrs.CompressionType(), "it would grow")
+		}
+	})
+}
