@@ -81,6 +81,9 @@ func expandGzip(dst, src []byte) ([]byte, error) {
 }
 
 func expandLZ4(dst, src []byte) ([]byte, error) {
+	if out, ok := expandLZ4Blocks(dst, src); ok {
+		return out, nil
+	}
 	r := lz4Readers.Get().(*lz4.Reader)
 	defer lz4Readers.Put(r)
 	r.Reset(bytes.NewReader(src))

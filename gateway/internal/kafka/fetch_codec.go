@@ -10,19 +10,9 @@ import (
 	"sync"
 
 	"github.com/klauspost/compress/gzip"
-
-	"github.com/millrace-mq/millrace/internal/base/lz4"
 )
 
 // This file compresses the batches of Fetch responses.
-
-const (
-	// lz4Header starts an LZ4 frame of independent blocks of up to lz4BlockSize, without checksums: the magic number, the
-	// flags, the block size and the checksum of those two.
-	lz4Header    = "\x04\x22\x4d\x18\x60\x50\xfb"
-	lz4BlockSize = 256 << 10
-	lz4Stored    = 1 << 31 // in the length of a block that is not compressed
-)
 
 var gzipWriters = sync.Pool{New: func() any {
 	w, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // fails only for an unknown level
@@ -58,21 +48,6 @@ func compressBatch(batch []byte, with codec) int {
 	binary.BigEndian.PutUint32(batch[lengthEnd-4:], uint32(len(batch)-lengthEnd))
 	binary.BigEndian.PutUint32(batch[magicAt+1:], crc32.Checksum(batch[checkedAt:], castagnoli))
 	return len(batch)
-}
-
-func appendLZ4Frame(dst, src []byte) []byte {
-	dst = append(dst, lz4Header...)
-	for block := range slices.Chunk(src, lz4BlockSize) {
-		dst = slices.Grow(dst, 4+len(block))
-		at := len(dst) + 4
-		n, err := lz4.Encode(block, dst[at:at+len(block)])
-		if err != nil { // it does not shrink
-			dst = append(binary.LittleEndian.AppendUint32(dst, lz4Stored|uint32(len(block))), block...)
-		} else {
-			dst = binary.LittleEndian.AppendUint32(dst, uint32(n))[:at+n]
-		}
-	}
-	return binary.LittleEndian.AppendUint32(dst, 0) // the end mark
 }
 
 func appendGzip(dst, src []byte) ([]byte, error) {
