@@ -6,7 +6,6 @@ import (
 	"errors"
 	"hash/crc32"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/klauspost/compress/gzip"
@@ -22,7 +21,7 @@ var gzipWriters = sync.Pool{New: func() any {
 // fetchCodec returns the codec for the software that a client has named in ApiVersions. The producer's codec is not
 // stored, and KafkaJS, kafka-python and others read only gzip without an extra package.
 func fetchCodec(software string) codec {
-	if slices.Contains([]string{javaClient, "kgo", "sarama"}, software) || strings.HasSuffix(software, "rdkafka") || strings.HasPrefix(software, "confluent-kafka-") {
+	if slices.Contains([]string{javaClient, "kgo", "sarama"}, software) || isLibrdkafka(software) {
 		return codecLZ4
 	}
 	return codecGzip
