@@ -29,6 +29,8 @@ type consumerJob struct {
 	Partitions int    `json:"partitions"`
 	Limit      uint64 `json:"limit"`  // messages of one producer at most
 	Follow     bool   `json:"follow"` // read until the end mark of each partition, not the end as of now
+
+	Start runStart `json:"start,omitzero"`
 }
 
 type consumerEnd struct {
@@ -102,7 +104,7 @@ func (j *consumerJob) run(ctx context.Context, news *json.Encoder, login []clien
 	}
 	var untold uint64
 	var failed error
-	r := reader{topic: j.Topic, see: ledger{account}.observe, add: func(n uint64) {
+	r := reader{topic: j.Topic, since: j.Start, see: ledger{account}.observe, add: func(n uint64) {
 		if untold += n; untold >= newsEvery && failed == nil {
 			failed, untold = news.Encode(consumerNews{Read: untold}), 0
 		}

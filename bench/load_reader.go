@@ -1,9 +1,11 @@
 package bench
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -14,6 +16,40 @@ import (
 // endKey marks the end of a partition for a following consumer. Ordinary payloads have no key.
 const endKey = "bench-end"
 
+// runStart separates the messages of a run from those that its topic already had.
+type runStart struct {
+	Ends []uint64 `json:"ends,omitempty"` // by partition, before the run
+	From uint64   `json:"from,omitempty"` // an offset that every partition has, and that is after no end; 0 = none
+}
+
+// follows reports whether the run started after rec was stored.
+func (s *runStart) follows(rec *client.Record) bool {
+	return int(rec.Partition) < len(s.Ends) && rec.Offset < s.Ends[rec.Partition]
+}
+
+// markStart notes where the partitions end, if the user named the topic.
+func (s *stage) markStart(ctx context.Context) error {
+	if s.shape.Topic == "" {
+		return nil
+	}
+	list, err := s.admin.Offsets(ctx, s.topic, protocol.End)
+	if err != nil {
+		return err
+	}
+	var retained uint64
+	for _, p := range list {
+		if p.Status != protocol.OK {
+			return fmt.Errorf("end of %s/%d: %w", s.topic, p.Partition, p.Status)
+		}
+		s.start.Ends = append(s.start.Ends, p.Offset)
+		retained = max(retained, p.Start)
+	}
+	if lowest := slices.Min(s.start.Ends); lowest >= retained {
+		s.start.From = lowest
+	}
+	return nil
+}
+
 // reader is one consuming client: it decodes every record and passes it to see.
 type reader struct {
 	// immutable
@@ -21,6 +57,9 @@ type reader struct {
 	see   func(partition int, offset uint64, value []byte)
 	add   func(uint64) // progress
 	ends  int          // partitions whose end mark is waited for; 0 = the read ends by itself
+	since runStart     // the zero value reads the whole topic
+	key   []byte       // if not nil, records with another key are skipped
+	limit uint64       // records to pass to see; 0 = all
 
 	// owned by the goroutine of read
 	records uint64
@@ -40,11 +79,18 @@ func (r *reader) read(ctx context.Context, b *Bench, name string, opts ...client
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
-	opts = append(opts, client.From(protocol.Start), client.CreditBytes(readCredit))
+	from := protocol.Start
+	if r.since.From > 0 {
+		from = protocol.At(r.since.From)
+	}
+	opts = append(opts, client.From(from), client.CreditBytes(readCredit))
 	left := r.ends
 	for rec, err := range c.Read(ctx, r.topic, opts...) {
 		if err != nil {
 			return errors.Join(context.Cause(ctx), fmt.Errorf("after %s: %w", plural.Count(r.records, "record"), err))
+		}
+		if r.since.follows(rec) || r.key != nil && !bytes.Equal(rec.Key, r.key) {
+			continue
 		}
 		if rec.Key != nil && string(rec.Key) == endKey {
 			if left--; left == 0 {
@@ -59,6 +105,9 @@ func (r *reader) read(ctx context.Context, b *Bench, name string, opts ...client
 		r.bytes += uint64(len(rec.Value))
 		if r.records++; r.records%progressEvery == 0 {
 			r.add(progressEvery)
+		}
+		if r.records == r.limit {
+			break
 		}
 	}
 	r.add(r.records % progressEvery)

@@ -194,6 +194,7 @@ type stage struct {
 	meter *meter
 	topic string
 	own   bool // topic is ours to delete
+	start runStart
 }
 
 // set connects, makes the topic if create says so, and readies the meters.

@@ -27,6 +27,9 @@ func (b *Bench) E2E(ctx context.Context, shape Shape, simultaneous bool, argv ..
 	if err != nil {
 		return nil, err
 	}
+	if err := s.markStart(ctx); err != nil {
+		return nil, s.strike(ctx, err)
+	}
 	run := &Run{Messages: shape.Messages, Place: s.meter.place}
 	if simultaneous {
 		err = s.measureBoth(ctx, payloads, run, argv)
@@ -39,7 +42,7 @@ func (b *Bench) E2E(ctx context.Context, shape Shape, simultaneous bool, argv ..
 // job is what the consumer process of this stage has to do.
 func (s *stage) job(follow bool) consumerJob {
 	return consumerJob{Addr: s.Addr, Topic: s.topic, Seed: s.shape.Seed, Size: s.shape.Size, Producers: s.shape.Clients,
-		Partitions: s.shape.Partitions, Limit: max(s.shape.share(s.shape.Messages, 0), 1), Follow: follow}
+		Partitions: s.shape.Partitions, Limit: max(s.shape.share(s.shape.Messages, 0), 1), Follow: follow, Start: s.start}
 }
 
 // measureTurns publishes and then consumes.

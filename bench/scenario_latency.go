@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"sync"
@@ -41,6 +42,9 @@ func (b *Bench) Latency(ctx context.Context, shape Shape) (_ *Run, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := s.markStart(ctx); err != nil {
+		return nil, s.strike(ctx, err)
+	}
 	run := &Run{Messages: shape.Messages, Place: s.meter.place}
 	err = s.measureLatency(ctx, payloads, run)
 	return run, s.strike(ctx, err)
@@ -52,6 +56,7 @@ type pulse struct {
 
 	// immutable
 	payloads *Payloads
+	key      []byte  // marks the messages of this run in a topic that others may use; nil in its own topic
 	interval float64 // ns
 	greeted  chan struct{}
 	started  chan struct{} // closed when began is set
@@ -84,6 +89,9 @@ func (s *stage) measureLatency(ctx context.Context, payloads *Payloads, run *Run
 	p, err := s.newPulse(payloads, func(_, took int64) { run.Latency.Record(took) })
 	if err != nil {
 		return err
+	}
+	if s.shape.Topic != "" {
+		p.key = []byte(rand.Text())
 	}
 	return p.measure(ctx, run)
 }
@@ -171,7 +179,7 @@ func (p *pulse) send(ctx context.Context, cancel context.CancelCauseFunc, phase 
 func (p *pulse) greet(ctx context.Context, producer *client.Producer) error {
 	value := make([]byte, p.shape.Size)
 	p.payloads.Fill(value, greeter, 0)
-	if _, err := producer.Send(ctx, client.Message{Topic: p.topic, Value: value}); err != nil {
+	if _, err := producer.Send(ctx, client.Message{Topic: p.topic, Key: p.key, Value: value}); err != nil {
 		return err
 	}
 	select {
@@ -187,7 +195,7 @@ func (p *pulse) publish(ctx context.Context, cancel context.CancelCauseFunc, pro
 	pace := newPace(p.began, p.interval, 0)
 	defer pace.end()
 	value := make([]byte, p.shape.Size)
-	m := client.Message{Topic: p.topic, Value: value}
+	m := client.Message{Topic: p.topic, Key: p.key, Value: value}
 	done := func(_ client.Ack, err error) {
 		if err != nil {
 			cancel(err)
@@ -231,7 +239,7 @@ func (p *pulse) awaitArrivals(cancel context.CancelCauseFunc) {
 
 // receive reads until all messages have arrived, or until the end marker of a run that was stopped through enough.
 func (p *pulse) receive(ctx context.Context, add func(uint64)) error {
-	r := reader{topic: p.topic, add: add, see: func(partition int, _ uint64, value []byte) {
+	r := reader{topic: p.topic, since: p.start, key: p.key, add: add, see: func(partition int, _ uint64, value []byte) {
 		now := time.Since(p.began)
 		p.account.Observe(partition, value)
 		producer, seq, ok := p.payloads.Check(value)
@@ -247,7 +255,8 @@ func (p *pulse) receive(ctx context.Context, add func(uint64)) error {
 	}}
 	if p.enough != nil {
 		r.ends = 1
-		return r.read(ctx, p.Bench, "consumer")
+	} else {
+		r.limit = p.shape.Messages + 1
 	}
-	return r.read(ctx, p.Bench, "consumer", client.MaxRecords(p.shape.Messages+1))
+	return r.read(ctx, p.Bench, "consumer")
 }

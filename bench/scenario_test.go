@@ -282,6 +282,42 @@ func TestLatencyTimesEveryMessage(t *testing.T) {
 	require.Empty(t, topics(t, b.Addr()))
 }
 
+func TestLatencyIgnoresOtherMessagesOfItsTopic(t *testing.T) {
+	system.Test(t)
+	b := &Bench{Addr: brokertest.Start(t).Addr()}
+	shape := Shape{Topic: "used", Messages: 50, Size: 64, Clients: 2, Batch: 1, Partitions: 1, Level: protocol.LevelWritten, Rate: 20_000}
+	measure := func(b *Bench) {
+		run, err := b.Latency(t.Context(), shape)
+		require.NoError(t, err)
+		require.Zero(t, run.Verify)
+		require.Equal(t, shape.Messages, run.Latency.Count())
+	}
+	_, err := b.Produce(t.Context(), shape)
+	require.NoError(t, err)
+	measure(b)
+	// Another run publishes after this one has looked up the topic's end.
+	overlapped := *b
+	overlapped.Progress = func(string, uint64) (func(uint64), func()) {
+		shape.Seed++
+		measure(b)
+		return func(uint64) {}, func() {}
+	}
+	measure(&overlapped)
+}
+
+func TestE2EIgnoresEarlierRunsOnItsTopic(t *testing.T) {
+	b := &Bench{Addr: startBroker(t).Addr()}
+	shape := small()
+	shape.Topic = "used"
+	for _, simultaneous := range []bool{true, true, false} {
+		run, err := b.E2E(t.Context(), shape, simultaneous, os.Args[0], consumerVerb)
+		require.NoError(t, err)
+		require.Zero(t, run.Verify)
+		require.Equal(t, shape.Messages, run.Phases[1].Messages)
+		shape.Seed++
+	}
+}
+
 func TestIdleCountsConnections(t *testing.T) {
 	b := startBroker(t)
 	run, err := (&Bench{Addr: b.Addr(), Rest: time.Millisecond}).Idle(t.Context(), Shape{Clients: 50, Size: 100, Batch: 1, Partitions: 1})
