@@ -29,6 +29,7 @@ VERSION     ?= 0.5.0-dev
 CACHE       ?= yes
 REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 BENCHMARKS  ?= docs/operations/benchmarks.md
+COSTS       ?= docs/reference/costs.md
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
 
 # One set of build settings, so that the binary, the tests and the linters share the build cache.
@@ -299,29 +300,33 @@ peers: peers-build ## Run the same workloads on millrace and the installed broke
 	rm -f bench/receipts/peers.jsonl
 	bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
 	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,stream,latency,connections -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
-	bin/peers report -docs $(BENCHMARKS) -html docs/operations/peers.html bench/receipts/peers.jsonl
+	bin/peers report bench/receipts/peers.jsonl
+	bin/peers docs
 
 peers-headline: peers-build ## Compare one node with Redis and HermitMQ, and update docs/operations/benchmarks.md (five minutes, a quiet machine)
 	rm -f bench/receipts/peers.jsonl
 	bin/peers run -rows headline -turns 7 -out bench/receipts/peers.jsonl
-	bin/peers report -docs $(BENCHMARKS) -html docs/operations/peers.html bench/receipts/peers.jsonl
-	bin/peers insert $(BENCHMARKS) bulk bench/tables.sh bulk
+	bin/peers report bench/receipts/peers.jsonl
+	bin/peers docs
+	bin/peers insert $(COSTS) bulk bench/tables.sh bulk
 
-peers-scenarios: peers-build ## Measure slow handlers and delayed links, and update docs/operations/benchmarks.md (a quiet machine)
+peers-scenarios: peers-build ## Measure slow handlers and delayed links, and update the costs page (a quiet machine)
 	rm -f bench/receipts/scenarios.jsonl
 	bin/peers run -rows scenarios -repeat $(REPEAT) -out bench/receipts/scenarios.jsonl
-	bin/peers report -docs $(BENCHMARKS) bench/receipts/scenarios.jsonl
+	bin/peers report bench/receipts/scenarios.jsonl
+	bin/peers docs
 
-# Each measures one table of the benchmarks page, whose name is the first argument.
-scale_table = bin/peers insert $(BENCHMARKS) $(1) bin/peers scale -scale $(SCALE) $(2) $(1)
+# Each measures one table of the manual, whose name is the first argument.
+scale_table = bin/peers insert $(COSTS) $(1) bin/peers scale -scale $(SCALE) $(2) $(1)
 define rows_table
 rm -f bench/receipts/$(1).jsonl
 bin/peers run -rows $(1) -turns 5 -scale $(SCALE) -out bench/receipts/$(1).jsonl
-bin/peers report -docs $(BENCHMARKS) bench/receipts/$(1).jsonl
+bin/peers report bench/receipts/$(1).jsonl
+bin/peers docs
 endef
 
 .PHONY: cluster-figures idle-figures http-figures sqs-figures scale-figures
-http-figures: peers-build ## Compare the HTTP API with an empty handler and Redis, and update the benchmarks page (half a minute, a quiet machine)
+http-figures: peers-build ## Compare the HTTP API with an empty handler and Redis, and update the costs page (half a minute, a quiet machine)
 	$(call rows_table,http)
 	$(call scale_table,http-idle)
 
@@ -338,14 +343,21 @@ client-figures: build-broker $(CLIENT_BENCH)/.installed ## Compare the TypeScrip
 	$(NODE_TOOLS)/tsc -p client/typescript/tsconfig.build.json
 	$(CLIENT_BENCH)/bin/python3 bench/clients/compare.py bin/millrace --page $(BENCHMARKS) $(CLIENT_BENCH_FLAGS)
 
-kafka-bench: peers-build ## Compare the gateway with a null Kafka server and the Go client, and update the benchmarks page (three minutes, a quiet machine)
-	$(call rows_table,kafka)
+.PHONY: bench-docs bin/peers
+bin/peers:
+	cd bench/peers && $(GO) build -o ../../bin/ .
 
-sqs-figures: peers-build ## Compare SQS with the HTTP API, and update the benchmarks page (half a minute, a quiet machine)
+bench-docs: bin/peers ## Rewrite the tables of the README and the manual from bench/receipts
+	bin/peers docs
+
+kafka-bench: build bin/peers ## Compare with Apache Kafka, and update the README and the benchmarks page (11 minutes, a quiet machine; ROWS=LIST; needs .ci/tools kafka)
+	status=0; bin/peers kafka -rows '$(ROWS)' || status=$$?; bin/peers docs; exit $$status
+
+sqs-figures: peers-build ## Compare SQS with the HTTP API, and update the costs page (half a minute, a quiet machine)
 	$(call rows_table,sqs)
 	$(call scale_table,sqs-idle)
 
-scale-figures: peers-build ## Measure large backlogs, catching up and 10,000 partitions, and update the benchmarks page (ten minutes, ulimit -n 20000)
+scale-figures: peers-build ## Measure large backlogs, catching up and 10,000 partitions, and update the costs page (ten minutes, ulimit -n 20000)
 	$(call scale_table,backlog,-dir /dev/shm)
 	$(call scale_table,catch-up)
 	$(call scale_table,cost,-dir /dev/shm)
@@ -353,25 +365,27 @@ scale-figures: peers-build ## Measure large backlogs, catching up and 10,000 par
 cluster-figures: peers-build ## Compare three nodes with NATS, and update the benchmarks page (five minutes, a quiet machine)
 	$(call rows_table,cluster)
 	bin/peers insert $(BENCHMARKS) failover bin/peers cluster -rows kill,freeze,transfer -trials 20 -limit 10s
-	bin/peers insert $(BENCHMARKS) acks bench/tables.sh acks
-	bin/peers insert $(BENCHMARKS) routing bench/tables.sh routing
+	bin/peers insert $(COSTS) acks bench/tables.sh acks
+	bin/peers insert $(COSTS) routing bench/tables.sh routing
 
 .PHONY: slow-disk-figures
 slow-disk-figures: peers-build ## Compare with Redis and NATS when each fsync takes 2 ms longer, and update the benchmarks page (two minutes, a quiet machine)
 	rm -f bench/receipts/slow-disk.jsonl
 	bin/peers run -fsync-delay 2ms -turns 5 -scale $(SCALE) -out bench/receipts/slow-disk.jsonl \
 	  -rows durable-1,durable-12,durable-120,durable-waiting,work-durable,cluster-1,cluster-120,cluster-waiting
-	bin/peers report -docs $(BENCHMARKS) bench/receipts/slow-disk.jsonl
+	bin/peers report bench/receipts/slow-disk.jsonl
+	bin/peers docs
 
 # The three measurements mostly wait, so they run at the same time.
-idle-figures: peers-build ## Measure idle workers and Kafka consumers, and update the benchmarks page (three minutes, ulimit -n 20000)
+idle-figures: peers-build ## Measure idle workers and Kafka consumers, and update the costs page (three minutes, ulimit -n 20000)
 	rm -f bench/receipts/idle*.jsonl
 	$(call scale_table,kafka-idle) & pids=$$!; \
 	for row in idle idle-forwarded; do \
 	  bin/peers run -rows $$row -peers millrace -scale $(SCALE) -out bench/receipts/$$row.jsonl & pids+=" $$!"; \
 	done; \
 	status=0; for pid in $$pids; do wait $$pid || status=1; done; exit $$status
-	bin/peers report -docs $(BENCHMARKS) bench/receipts/idle*.jsonl
+	bin/peers report bench/receipts/idle*.jsonl
+	bin/peers docs
 
 profiles: peers-build ## Profile millrace under each of those workloads into bench/receipts (8 minutes; needs curl, perf and strace)
 	for tool in $(TOOLS); do \

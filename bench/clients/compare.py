@@ -127,15 +127,15 @@ class Comparison:
     def tables(self) -> str:
         text = ""
         for name, side in self.ours.items():
-            text += f"| {name} | jobs/s | {self.peer}, `always` | ratio | {self.peer}, `everysec` | ratio |\n"
-            text += "|---|---|---|---|---|---|\n"
+            text += f"| {name} | jobs/s | ratio to {self.peer}, `always` | to `everysec` |\n"
+            text += "|---|---|---|---|\n"
             for load in self.loads:
                 text += f"| {TITLES[load[0]].format(load[1])} | {median(side.rates[load]):,.0f} |"
                 for peer in self.peers:
                     ratios = [a / b for a, b in zip(side.rates[load], peer.rates[load], strict=True)]
                     spread = f"{min(ratios):.1f}\N{EN DASH}{max(ratios):.1f}"
                     slower = ", slower" if median(ratios) < 1 else ""
-                    text += f" {median(peer.rates[load]):,.0f} | **{median(ratios):.2f}** ({spread}){slower} |"
+                    text += f" **{median(ratios):.2f}** ({spread}){slower} |"
                 text += "\n"
             text += "\n"
         return text

@@ -58,7 +58,7 @@ func reading(partitions int, name string) side {
 func authRow(name, text string, off side) row {
 	on := off
 	on.peer = peer.Authenticated.Name
-	return row{name, text + ", durable, authentication on", on, off, "authentication off", 0.95}
+	return row{name, text + ", authentication on", on, off, "authentication off", 0.95}
 }
 
 // measure returns the metric that the row compares.
@@ -66,7 +66,7 @@ func (r row) measure() measure {
 	switch r.ours.item {
 	case Latency:
 		return p99
-	case Steady, Light, Echo:
+	case Steady, Light:
 		return p50
 	}
 	return rate
@@ -78,21 +78,21 @@ var (
 )
 
 var headline = []row{
-	{"durable-1", "1 partition, durable", async(peer.Strongest, 1, "millrace"), redisAlways, "Redis `appendfsync always`", 3.5},
-	{"durable-12", "distinct keys over 12 partitions, durable", async(peer.Strongest, 12, "millrace"), redisAlways, "Redis `appendfsync always`", 3},
-	{"durable-120", "distinct keys over 120 partitions, durable", async(peer.Strongest, 120, "millrace"), redisAlways, "Redis `appendfsync always`", 1.6},
-	{"durable-waiting", "64 clients that each send one message and wait, durable", plain(Waiting, peer.Strongest, "millrace"), plain(Waiting, peer.Strongest, "redis"), "Redis `appendfsync always`", 1.35},
+	{"durable-1", "batches, 1 partition", async(peer.Strongest, 1, "millrace"), redisAlways, "Redis `always`", 3.5},
+	{"durable-12", "batches, 12 partitions", async(peer.Strongest, 12, "millrace"), redisAlways, "Redis `always`", 3},
+	{"durable-120", "batches, 120 partitions", async(peer.Strongest, 120, "millrace"), redisAlways, "Redis `always`", 1.6},
+	{"durable-waiting", "single messages", plain(Waiting, peer.Strongest, "millrace"), plain(Waiting, peer.Strongest, "redis"), "Redis `always`", 1.35},
 	authRow("auth-12", "12 partitions", async(peer.Strongest, 12, "millrace")),
 	authRow("auth-120", "120 partitions", async(peer.Strongest, 120, "millrace")),
-	authRow("auth-waiting", "64 waiting clients", plain(Waiting, peer.Strongest, "millrace")),
+	authRow("auth-waiting", "single messages", plain(Waiting, peer.Strongest, "millrace")),
 	{"written-1", "1 partition, `written`", async(peer.Default, 1, "millrace"), async(peer.Default, 1, "hermitmq"), "HermitMQ", 1.15},
-	{"written-120", "distinct keys over 120 partitions, `written`", async(peer.Default, 120, "millrace"), redisEverysec, "Redis `appendfsync everysec`", 1.5},
-	{"catch-up", "reading those 120 partitions", reading(120, "millrace"), reading(1, "hermitmq"), "HermitMQ, 1 partition", 1.8},
-	{"read-120", "reading those 120 partitions", reading(120, "millrace"), reading(1, "millrace"), "reading 1 partition", 0.4},
-	{"work-written", "four clients, each `Work(ctx, 1, …)`, `written`", plain(Handle, peer.Default, "millrace"), plain(Handle, peer.Default, "redis"), "Redis `everysec`, 100 per read", 2},
-	{"work-durable", "four clients, each `Work(ctx, 1, …)`, durable", plain(Handle, peer.Strongest, "millrace"), plain(Handle, peer.Strongest, "redis"), "Redis `always`, 100 per read", 2},
+	{"written-120", "120 partitions, `written`", async(peer.Default, 120, "millrace"), redisEverysec, "Redis `everysec`", 1.5},
+	{"catch-up", "reading 120 partitions", reading(120, "millrace"), reading(1, "hermitmq"), "HermitMQ, 1 partition", 1.8},
+	{"read-120", "reading 120 partitions", reading(120, "millrace"), reading(1, "millrace"), "reading 1 partition", 0.4},
+	{"work-written", "four workers, `written`", plain(Handle, peer.Default, "millrace"), plain(Handle, peer.Default, "redis"), "Redis `everysec`", 2},
+	{"work-durable", "four workers", plain(Handle, peer.Strongest, "millrace"), plain(Handle, peer.Strongest, "redis"), "Redis `always`", 2},
 	{"connections", "1,000 connections publishing singly, `written`", plain(Connections, peer.Default, "millrace"), plain(Connections, peer.Default, "hermitmq"), "HermitMQ", 1},
-	{"latency", "durable latency at 5,000 msg/s", plain(Latency, peer.Strongest, "millrace"), plain(Latency, peer.Strongest, peer.FlushLoop), "a bare write-and-flush loop", 2},
+	{"latency", "latency at 5,000 msg/s", plain(Latency, peer.Strongest, "millrace"), plain(Latency, peer.Strongest, peer.FlushLoop), "a bare write-and-flush loop", 2},
 }
 
 var idleRows = []row{
@@ -107,7 +107,7 @@ type table struct {
 }
 
 var tables = []table{{"headline", headline}, {"cluster", replication}, {"scenarios", scenarios}, {"idle-workers", idleRows},
-	{"http", httpRows}, {"kafka", kafkaRows()}, {"sqs", sqsRows}}
+	{"http", httpRows}, {"sqs", sqsRows}}
 
 // allRows is the value of -rows that selects all tables.
 const allRows = "all"

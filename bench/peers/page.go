@@ -38,7 +38,7 @@ func (r *report) page(name string) error {
 	}
 	charts = append(charts, r.growthCharts()...)
 	var out bytes.Buffer
-	if err := pageTemplate.Execute(&out, map[string]any{"Sitting": r.sitting, "Charts": charts, "Peers": r.peers(), "Small": r.small, "Doubts": r.doubts(), "Versions": strings.Join(r.versions, ", ")}); err != nil {
+	if err := pageTemplate.Execute(&out, map[string]any{"Sitting": r.sitting, "Charts": charts, "Peers": r.peers(), "Small": r.small, "Doubts": r.doubts(), "Versions": strings.Join(r.versionsOf(r.groups), ", ")}); err != nil {
 		return err
 	}
 	return os.WriteFile(name, out.Bytes(), 0o644)

@@ -71,12 +71,12 @@ func TestEveryItemRuns(t *testing.T) {
 			t.Errorf("%+v", one)
 		}
 	}
-	for _, item := range []Item{Async, AsyncRead, Waiting, Busy, Connect, Idle, Requests, Pipelined, PipelinedRead, Echo, Handle, Publish, Read, FanOut, Stream, Latency, Work, Delay, Connections, Growth, GrowthRead} {
+	for _, item := range []Item{Async, AsyncRead, Waiting, Busy, Connect, Idle, Requests, Handle, Publish, Read, FanOut, Stream, Latency, Work, Delay, Connections, Growth, GrowthRead} {
 		if !done[item] {
 			t.Errorf("%s did not run:\n%s", item, &out)
 		}
 	}
-	if err := os.WriteFile(docs, []byte("before\n"+oldBlocks("headline", "scenarios", "idle-workers", "http", "kafka", "sqs", "tuned")+"after\n"), 0o600); err != nil {
+	if err := os.WriteFile(docs, []byte("before\n"+oldBlocks("headline", "scenarios", "idle-workers", "http", "sqs")+"after\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := command([]string{"report", "-docs", docs, "-html", page, receipt}, &out); err != nil {
@@ -86,9 +86,9 @@ func TestEveryItemRuns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	requireAll(t, string(text), "before\n", "| handlers busy, round trip of 30 ms |", "| the same, forwarded: the sum of three nodes |", "| 120 partitions, durable, authentication on |",
-		"| reading those 120 partitions |", "| durable latency at 5,000 msg/s |", "### J. ", "Versions: millrace 0.", "1000 partitions", "-->\nafter\n")
-	requireAll(t, out.String(), "| null | A lockstep", "rate, both unflushed |", "D p99, both flushed |", "| H 16 consumers, broker CPU s / GB |", "not judged", "| F lateness, p50, ms |", "| J read, 100 GiB |")
+	requireAll(t, string(text), "before\n", "| handlers busy, round trip of 30 ms |", "| the same, forwarded: the sum of three nodes |", "| 120 partitions, authentication on |",
+		"| reading 120 partitions |", "| latency at 5,000 msg/s |", ": millrace 0.", "-->\nafter\n")
+	requireAll(t, out.String(), "### J. ", "1000 partitions", "| null | A lockstep", "rate, both unflushed |", "D p99, both flushed |", "| H 16 consumers, broker CPU s / GB |", "not judged", "| F lateness, p50, ms |", "| J read, 100 GiB |")
 	if strings.Contains(string(text), "target") {
 		t.Error("the document for users has targets")
 	}
@@ -172,11 +172,11 @@ func TestRunWithIncompatibleReceiptIsRefused(t *testing.T) {
 func TestBusyMachineIsReported(t *testing.T) {
 	var r report
 	r.add(Result{BrokerCPU: 1, ClientCPU: 1, OtherCPU: 1.5})
-	if got := r.doubts(); got != nil {
+	if got := r.disturbances(); got != "" {
 		t.Fatal(got)
 	}
 	r.add(Result{BrokerCPU: 1, ClientCPU: 1, OtherCPU: 2.5})
-	if got := r.doubts(); len(got) != 1 || !strings.HasPrefix(got[0], "In 1 of 2 measurements") {
+	if got := r.disturbances(); !strings.HasPrefix(got, "In 1 of 2 measurements") {
 		t.Fatal(got)
 	}
 }

@@ -25,10 +25,8 @@ const (
 	Connect   Item = "connect"    // round trips to connect, publish one message and close
 	Idle      Item = "idle"       // the broker's CPU time while 5,000 workers wait
 
-	Requests      Item = "requests"       // 64 connections each send one message per request
-	Bulk          Item = "bulk"           // four connections each send 1,000 messages per request
-	PipelinedRead Item = "pipelined-read" // one consumer reads what Pipelined has published
-	Echo          Item = "echo"           // one message at a time to a waiting consumer, the next after its arrival
+	Requests Item = "requests" // 64 connections each send one message per request
+	Bulk     Item = "bulk"     // four connections each send 1,000 messages per request
 
 	Publish     Item = "publish"     // 10 producers, a batch of 100, the next one after its response
 	Read        Item = "read"        // one consumer reads everything and hashes each message

@@ -9,6 +9,7 @@ import (
 	"math"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
@@ -63,7 +64,6 @@ func (r *report) blocks() (list []block) {
 	for _, t := range tables {
 		list = append(list, block{t.name, r.table(t)})
 	}
-	list = append(list, block{"tuned", r.tuned()})
 	if r.sitting.FsyncDelay > 0 {
 		for i := range list {
 			list[i].name += "-slow-disk"
@@ -75,12 +75,13 @@ func (r *report) blocks() (list []block) {
 // print prints the tables and the targets.
 func (r *report) print(w io.Writer) {
 	blocks := r.blocks()
-	if len(blocks) == 0 {
+	if len(blocks) == 0 && !r.hasTuned() {
 		r.warnings(w)
 	}
 	for _, b := range blocks {
 		fmt.Fprintln(w, b.text)
 	}
+	fmt.Fprint(w, r.tuned(), r.disturbances())
 	if r.sitting.FsyncDelay == 0 { // the targets are for the undelayed disk
 		r.targets(w)
 	}
@@ -140,6 +141,11 @@ func (r *report) doubts() (list []string) {
 	if r.sitting.FsyncDelay > 0 {
 		list = append(list, fmt.Sprintf("Every fsync and fdatasync was delayed by %v.", r.sitting.FsyncDelay))
 	}
+	return list
+}
+
+// disturbances tells whoever ran the benchmark if the machine was busy.
+func (r *report) disturbances() string {
 	all, disturbed := 0, 0
 	for _, g := range r.groups {
 		for _, one := range g {
@@ -149,10 +155,18 @@ func (r *report) doubts() (list []string) {
 			}
 		}
 	}
-	if disturbed > 0 {
-		list = append(list, fmt.Sprintf("In %d of %d measurements, other processes used more CPU time than broker and client together.", disturbed, all))
+	if disturbed == 0 {
+		return ""
 	}
-	return list
+	return fmt.Sprintf("In %d of %d measurements, other processes used more CPU time than broker and client together.\n\n", disturbed, all)
+}
+
+// versionsOf returns the versions of millrace and of the peers that have results in groups.
+func (r *report) versionsOf(groups []group) []string {
+	return slices.DeleteFunc(slices.Clone(r.versions), func(version string) bool {
+		name, _, _ := strings.Cut(version, " ")
+		return name != "millrace" && !slices.ContainsFunc(groups, func(g group) bool { return g != nil && strings.Contains(g[0].Peer, name) })
+	})
 }
 
 // peers are those that have results.
@@ -179,8 +193,9 @@ func (r *report) find(item Item, level peer.Level, size, consumers int, name str
 
 // against returns the median of the per-repeat ratios of g to o. Background load varies more between repeats than
 // within one.
-func (g group) against(o group, of measure) float64 {
-	var list []float64
+func (g group) against(o group, of measure) float64 { return middleOf(g.ratios(o, of)) }
+
+func (g group) ratios(o group, of measure) (list []float64) {
 	left := slices.Clone(o)
 	for i := range g {
 		k := slices.IndexFunc(left, func(r Result) bool { return r.Repeat == g[i].Repeat })
@@ -190,7 +205,7 @@ func (g group) against(o group, of measure) float64 {
 		list = append(list, of(&g[i])/of(&left[k]))
 		left = slices.Delete(left, k, k+1)
 	}
-	return middleOf(list)
+	return list
 }
 
 // measure extracts a metric from a result.

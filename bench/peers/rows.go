@@ -41,16 +41,28 @@ func (m measuredRow) ratio() float64 { return m.own.against(m.other, m.measure()
 
 func ownFigure(r *Result) float64 { return r.Figure }
 
-// result formats one side.
-func (m measuredRow) result(g group) string {
+func (m measuredRow) ratioText() string {
+	return ratioText(m.ratio(), m.timed() && m.ratio() > 1 || !m.timed() && m.ratio() < 1)
+}
+
+func ratioText(ratio float64, slower bool) string {
+	if slower {
+		return "**" + figure(ratio) + "**, slower"
+	}
+	return "**" + figure(ratio) + "**"
+}
+
+// result formats millrace's side. The ratio compares the bold latency.
+func (m measuredRow) result() string {
 	if !m.timed() {
-		return g.text(rate, figure) + " msg/s"
+		return figure(m.own.middle(rate))
 	}
-	text := "p50 " + g.text(p50, micros) + ", p99 " + micros(g.middle(p99))
+	form := "p50 **%s**, p99 %s"
 	if m.ours.item == Latency {
-		text = "p50 " + micros(g.middle(p50)) + ", p99 " + g.text(p99, micros)
+		form = "p50 %s, p99 **%s**"
 	}
-	if g.lost() {
+	text := fmt.Sprintf(form, micros(m.own.middle(p50)), micros(m.own.middle(p99)))
+	if m.own.lost() || m.other.lost() {
 		text += ", **some messages never arrived**"
 	}
 	return text
@@ -67,7 +79,11 @@ func (r *report) table(t table) string {
 		return ""
 	}
 	var w strings.Builder
-	r.origin(&w)
+	var baselines []group
+	for _, m := range rows {
+		baselines = append(baselines, m.other)
+	}
+	r.origin(&w, baselines)
 	if rows[0].other == nil {
 		w.WriteString("| work | result |\n|---|---|\n")
 		for _, m := range rows {
@@ -75,19 +91,18 @@ func (r *report) table(t table) string {
 		}
 		return w.String()
 	}
-	w.WriteString("| work | millrace | baseline | its result | ratio | broker CPU per message, ours and theirs | our peak memory |\n|---|---|---|---|---|---|---|\n")
+	w.WriteString("| load | millrace, msg/s | baseline | ratio |\n|---|---|---|---|\n")
+	memory := 0.0
 	for _, m := range rows {
-		ratio, theirCPU := "**"+figure(m.ratio())+"**", "–"
-		if m.timed() && m.ratio() > 1 || !m.timed() && m.ratio() < 1 {
-			ratio += ", slower"
+		ratio := m.ratioText()
+		if turns := m.own.ratios(m.other, m.measure()); len(turns) > 1 {
+			ratio += fmt.Sprintf(" (%.1f–%.1f)", slices.Min(turns), slices.Max(turns))
 		}
-		if spent := m.other.middle(cpu); spent > 0 { // otherwise it has no process
-			theirCPU = figure(spent) + " µs"
-		}
-		_, _, memory := m.own.spread(peak)
-		fmt.Fprintf(&w, "| %s | %s | %s | %s | %s | %s µs, %s | %.0f MiB |\n",
-			m.text, m.result(m.own), m.baseline, m.result(m.other), ratio, figure(m.own.middle(cpu)), theirCPU, memory)
+		fmt.Fprintf(&w, "| %s | %s | %s | %s |\n", m.text, m.result(), m.baseline, ratio)
+		_, _, highest := m.own.spread(peak)
+		memory = max(memory, highest)
 	}
+	fmt.Fprintf(&w, "\nmillrace's peak memory: %.0f MiB.\n", memory)
 	return w.String()
 }
 

@@ -27,12 +27,12 @@ func count(n int, noun string) string {
 
 // replication are the rows with three nodes.
 var replication = []row{
-	replicatedRow("cluster-1", "flushes of 100", Async, 1, 1, 7.6),
-	replicatedRow("cluster-12", "flushes of 100", Async, 12, 1, 3.6),
-	replicatedRow("streams-12", "flushes of 100", Async, 12, 12, 0),
-	replicatedRow("cluster-120", "flushes of 100", Async, 120, 1, 1.6),
-	replicatedRow("streams-120", "flushes of 100", Async, 120, 120, 0),
-	replicatedRow("cluster-waiting", "64 clients that each send one message and wait", Waiting, 1, 1, 2.5),
+	replicatedRow("cluster-1", "batches", Async, 1, 1, 7.6),
+	replicatedRow("cluster-12", "batches", Async, 12, 1, 3.6),
+	replicatedRow("streams-12", "batches", Async, 12, 12, 0),
+	replicatedRow("cluster-120", "batches", Async, 120, 1, 1.6),
+	replicatedRow("streams-120", "batches", Async, 120, 120, 0),
+	replicatedRow("cluster-waiting", "single messages", Waiting, 1, 1, 2.5),
 	replicatedRow("cluster-pipelined", "one pipelined producer", Pipelined, 120, 1, 9),
 	replicatedRow("cluster-steady", "a steady 10,000 msg/s", Steady, 120, 1, 0),
 	replicatedRow("cluster-light", "a steady 500 msg/s", Light, 120, 1, 0),

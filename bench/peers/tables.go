@@ -5,7 +5,9 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/millrace-mq/millrace/bench/gauge"
 	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
 
@@ -85,10 +87,13 @@ func (r *report) of(s *section, name string) group {
 	return r.find(s.item, s.level, s.size, s.consumers, name)
 }
 
-// origin prints when and on what the figures were measured.
-func (r *report) origin(w io.Writer) {
-	m := r.sitting.Machine
-	fmt.Fprintf(w, "Measured on %s: %s, %d CPUs. Versions: %s.\n\n", r.sitting.Began.Format("2006-01-02"), m.CPUModel, m.Cores, strings.Join(r.versions, ", "))
+func caption(began time.Time, m gauge.Machine, versions []string) string {
+	return fmt.Sprintf("%s, %d × %s: %s.", began.Format(time.DateOnly), m.Cores, m.CPUModel, strings.Join(versions, ", "))
+}
+
+// origin prints when and on what the figures of groups were measured.
+func (r *report) origin(w io.Writer, groups []group) {
+	fmt.Fprintf(w, "%s\n\n", caption(r.sitting.Began, r.sitting.Machine, r.versionsOf(groups)))
 	if r.small {
 		fmt.Fprint(w, "**The loads were scaled down.**\n\n")
 	}
@@ -110,7 +115,7 @@ func (r *report) tuned() string {
 	}
 	var w strings.Builder
 	w.WriteString("## Hand-built batches and tuned options\n\nEach repeat has a fresh broker, and a ratio is the median of the ratios within a repeat. null is a minimal broker in Go. RabbitMQ's streams are driven over AMQP 0-9-1, not their own, faster protocol.\n\n")
-	r.origin(&w)
+	r.origin(&w, r.groups)
 	r.levels(&w)
 	for i := range sections {
 		r.section(&w, &sections[i])

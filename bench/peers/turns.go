@@ -84,18 +84,13 @@ func (c *contender) connect(p driver) (err error) {
 		c.turn, err = load{producers: 64, batch: 1, n: math.MaxInt, warm: 2, limit: window}.connect(messageSize, lockstep(p.(peer.Batcher)))
 	case Bulk:
 		c.turn, err = load{producers: 4, batch: 1000, n: math.MaxInt, warm: 2, limit: window}.connect(messageSize, lockstep(p.(peer.Batcher)))
-	case Echo:
-		c.turn, err = echo(p, window)
 	case Connections:
 		c.turn, err = load{producers: 1000, batch: 1, n: math.MaxInt, warm: 1, limit: window}.connect(messageSize, lockstep(p.(peer.Batcher)))
 	case Latency:
 		c.turn, err = follow(p.(peer.Follower), int(window.Seconds()*latencyRate), 0)
-	case AsyncRead, PipelinedRead:
+	case AsyncRead:
 		filled := Result{Size: messageSize}
 		fill, connect := load{producers: 10, batch: 100, n: int(readBacklog * c.scale), limit: patience}, lockstep(flushing(p))
-		if c.item == PipelinedRead {
-			fill.producers, connect = 1, pipelining(p.(peer.Pipeliner), nil)
-		}
 		err = fill.run(&filled, connect)
 		c.prepare = func(int) error { return nil }
 		c.turn = func(r *Result) error { return reread(p.(peer.Reader), r, filled.Messages, window) }
@@ -144,8 +139,7 @@ func (s *session) compareRows(rows, items string, makers []peer.Maker) error {
 		return nil
 	}
 	if find("millrace") != nil {
-		makers = append(slices.Clip(makers), peer.Authenticated, peer.HTTPAPI, peer.EmptyHandler,
-			peer.KafkaGateway, peer.NullKafka, peer.NullKafkaSink, peer.SQSGateway, peer.HTTPQueue)
+		makers = append(slices.Clip(makers), peer.Authenticated, peer.HTTPAPI, peer.EmptyHandler, peer.SQSGateway, peer.HTTPQueue)
 	}
 	if find("redis") != nil {
 		makers = append(slices.Clip(makers), peer.RawRedis)

@@ -31,7 +31,7 @@ func (p *beanstalkPeer) Start(level Level, dir string) (*Process, error) {
 	if level == Strongest {
 		args = append(args, "-f0")
 	}
-	proc, err := launch(dir, nil, "beanstalkd", args...)
+	proc, err := Launch(dir, nil, "beanstalkd", args...)
 	if err != nil {
 		return nil, err
 	}

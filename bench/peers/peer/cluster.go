@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -45,15 +44,9 @@ type Nodes struct {
 
 // prepare makes a directory for each node, and returns two free addresses for each.
 func (n *Nodes) prepare(dir string, size int) (clients, peers []string, err error) {
-	var addrs []string
-	for len(addrs) < 2*size {
-		addr, _, err := freePort()
-		if err != nil {
-			return nil, nil, err
-		}
-		if !slices.Contains(addrs, addr) { // the kernel may choose a released port again
-			addrs = append(addrs, addr)
-		}
+	addrs, err := FreeAddrs(2 * size)
+	if err != nil {
+		return nil, nil, err
 	}
 	n.dirs, n.commands, n.Processes = make([]string, size), make([][]string, size), make([]*Process, size)
 	for i := range size {
@@ -79,7 +72,7 @@ func (n *Nodes) Start(i int) (err error) {
 	if n.Processes[i] != nil {
 		n.Processes[i].Stop()
 	}
-	n.Processes[i], err = launch(n.dirs[i], nil, n.commands[i][0], n.commands[i][1:]...)
+	n.Processes[i], err = Launch(n.dirs[i], nil, n.commands[i][0], n.commands[i][1:]...)
 	return err
 }
 

@@ -40,7 +40,7 @@ func (p *hermitPeer) Start(level Level, dir string) (*Process, error) {
 	if err := os.WriteFile(filepath.Join(dir, "hermitmq.json"), fmt.Appendf(nil, hermitConfig, port), 0o600); err != nil {
 		return nil, err
 	}
-	proc, err := launch(dir, nil, "hermitmq")
+	proc, err := Launch(dir, nil, "hermitmq")
 	if err != nil {
 		return nil, err
 	}

@@ -81,7 +81,7 @@ func (p *millracePeer) Start(level Level, dir string) (*Process, error) {
 		p.level = protocol.LevelDurable
 	}
 	ports := filepath.Join(dir, "ports.json")
-	proc, err := launch(dir, p.env, p.binary, "server", "--data-dir", cmp.Or(p.data, filepath.Join(dir, "data")), "--listen", "127.0.0.1:0", "--listen.http", "127.0.0.1:0", "--port-file", ports)
+	proc, err := Launch(dir, p.env, p.binary, "server", "--data-dir", cmp.Or(p.data, filepath.Join(dir, "data")), "--listen", "127.0.0.1:0", "--listen.http", "127.0.0.1:0", "--port-file", ports)
 	if err != nil {
 		return nil, err
 	}

@@ -51,7 +51,7 @@ func (p *natsPeer) Start(level Level, dir string) (*Process, error) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		return nil, err
 	}
-	proc, err := launch(dir, nil, "nats-server", "-c", file)
+	proc, err := Launch(dir, nil, "nats-server", "-c", file)
 	if err != nil {
 		return nil, err
 	}

@@ -30,7 +30,7 @@ func (p *nsqPeer) Start(level Level, dir string) (*Process, error) {
 	if level == Strongest {
 		args = append(args, "-mem-queue-size", "0", "-sync-every", "1")
 	}
-	proc, err := launch(dir, nil, "nsqd", args...)
+	proc, err := Launch(dir, nil, "nsqd", args...)
 	if err != nil {
 		return nil, err
 	}

@@ -76,7 +76,7 @@ func (p *nullPeer) Start(level Level, dir string) (*Process, error) {
 	if level == Strongest {
 		p.mode = null.Group
 	}
-	proc, err := launch(dir, nil, self, NullArg, nullAddr, filepath.Join(dir, "log"), string(p.mode))
+	proc, err := Launch(dir, nil, self, NullArg, nullAddr, filepath.Join(dir, "log"), string(p.mode))
 	if err != nil {
 		return nil, err
 	}

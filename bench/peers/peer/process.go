@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -26,10 +27,10 @@ type Process struct {
 // stopPatience is the timeout of a graceful stop.
 const stopPatience = 5 * time.Second
 
-// launch starts a program in dir, with its output in dir/NAME.log.
+// Launch starts a program in dir, with its output in dir/NAME.log.
 //
 // Ownership: the calling goroutine must stay on its thread, with which the process dies.
-func launch(dir string, env []string, name string, args ...string) (*Process, error) {
+func Launch(dir string, env []string, name string, args ...string) (*Process, error) {
 	p := &Process{}
 	return p, p.add(dir, env, name, args...)
 }
@@ -43,7 +44,7 @@ func launchSelf(dir, verb string, args ...string) (p *Process, addr string, err 
 	if addr, _, err = freePort(); err != nil {
 		return nil, "", err
 	}
-	if p, err = launch(dir, nil, self, append([]string{verb, addr}, args...)...); err != nil {
+	if p, err = Launch(dir, nil, self, append([]string{verb, addr}, args...)...); err != nil {
 		return nil, "", err
 	}
 	return p, addr, listening(addr, time.Minute)
@@ -141,6 +142,20 @@ func freePort() (addr string, port int, err error) {
 		return "", 0, err
 	}
 	return l.Addr().String(), l.Addr().(*net.TCPAddr).Port, l.Close()
+}
+
+// FreeAddrs returns n distinct loopback addresses with free ports.
+func FreeAddrs(n int) (addrs []string, err error) {
+	for len(addrs) < n {
+		addr, _, err := freePort()
+		if err != nil {
+			return nil, err
+		}
+		if !slices.Contains(addrs, addr) { // the kernel may choose a released port again
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs, nil
 }
 
 // listening waits until addr takes connections.

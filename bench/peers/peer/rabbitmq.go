@@ -49,7 +49,7 @@ func (p *rabbitPeer) Start(_ Level, dir string) (*Process, error) {
 		"RABBITMQ_CONFIG_FILE=" + conf, "RABBITMQ_ENABLED_PLUGINS_FILE=" + plugins, "RABBITMQ_CONF_ENV_FILE=/dev/null",
 		"RABBITMQ_DIST_PORT=15673", "ERL_EPMD_PORT=" + rabbitEpmd, "ERL_EPMD_ADDRESS=127.0.0.1",
 		"RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=-kernel inet_dist_use_interface {127,0,0,1}"}
-	proc, err := launch(dir, env, "epmd", "-address", "127.0.0.1", "-port", rabbitEpmd)
+	proc, err := Launch(dir, env, "epmd", "-address", "127.0.0.1", "-port", rabbitEpmd)
 	if err != nil {
 		return nil, err
 	}

@@ -31,7 +31,7 @@ func (p *redisPeer) Start(level Level, dir string) (*Process, error) {
 		return nil, err
 	}
 	p.addr = addr
-	proc, err := launch(dir, nil, "redis-server", "--bind", "127.0.0.1", "--port", strconv.Itoa(port), "--dir", dir,
+	proc, err := Launch(dir, nil, "redis-server", "--bind", "127.0.0.1", "--port", strconv.Itoa(port), "--dir", dir,
 		"--appendonly", "yes", "--appendfsync", sync, "--save", "", "--auto-aof-rewrite-percentage", "0")
 	if err != nil {
 		return nil, err

@@ -1,0 +1,177 @@
+package kafkabench
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/bench/peers/peer"
+)
+
+// javaVersions returns the versions of Kafka and Java, or an error if one is not installed.
+func javaVersions(jars string) ([]string, error) {
+	prefix := filepath.Join(jars, "kafka-clients-")
+	found, err := filepath.Glob(prefix + "*.jar")
+	if err != nil || len(found) == 0 {
+		return nil, fmt.Errorf("%s does not have Apache Kafka: run .ci/tools kafka", jars)
+	}
+	text, err := exec.Command("java", "--version").Output()
+	if err != nil {
+		return nil, fmt.Errorf("%w: run .ci/tools kafka", err)
+	}
+	kafka := strings.TrimSuffix(strings.TrimPrefix(found[0], prefix), ".jar")
+	return []string{"Kafka " + kafka, "Java " + string(regexp.MustCompile(`\d[\d.]*`).Find(text))}, nil
+}
+
+// javaArgs puts the tuning options of Kafka's start scripts before args.
+func javaArgs(jars string, args ...string) []string {
+	return append([]string{"-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35", "-cp", filepath.Join(jars, "*")}, args...)
+}
+
+func runJava(ctx context.Context, jars string, args ...string) (string, error) {
+	text, err := exec.CommandContext(ctx, "java", javaArgs(jars, args...)...).CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("java %s: %w: %.2000s", strings.Join(args, " "), err, text)
+	}
+	return string(text), nil
+}
+
+// kafkaSettings are the same on every node.
+var kafkaSettings = []string{
+	"controller.listener.names=CONTROLLER",
+	"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SSL:SSL,CONTROLLER:PLAINTEXT",
+	"ssl.keystore.type=PEM",
+	// The kernel sizes the socket buffers, as it does for millrace.
+	"socket.send.buffer.bytes=-1",
+	"socket.receive.buffer.bytes=-1",
+	"replica.socket.receive.buffer.bytes=-1",
+	// Groups are measured only on one node.
+	"offsets.topic.replication.factor=1",
+	"offsets.topic.num.partitions=1",
+	"share.coordinator.state.topic.replication.factor=1",
+	"share.coordinator.state.topic.min.isr=1",
+	// These shorten the waits between turns.
+	"auto.create.topics.enable=false",
+	"log.segment.delete.delay.ms=50",
+	"log.initial.task.delay.ms=100",
+	"group.initial.rebalance.delay.ms=0",
+	"group.share.min.heartbeat.interval.ms=1000",
+	"group.share.heartbeat.interval.ms=1000",
+	"replica.fetch.backoff.ms=50",
+}
+
+// startApacheKafka starts Kafka with its default heap. The first node is also the controller.
+func (r *run) startApacheKafka(ctx context.Context, nodes int) (*server, error) {
+	return startServer(ctx, r.Dir, func(ctx context.Context, s *server) error {
+		addrs, err := peer.FreeAddrs(1 + 2*nodes)
+		if err != nil {
+			return err
+		}
+		controller := addrs[0]
+		for i := range nodes {
+			s.kafka.addr = addrs[1+2*i]
+			s.kafkaTLS = endpoint{addrs[2+2*i], r.cert.client}
+			name, roles := fmt.Sprint("kafka", i), "broker"
+			listeners := "PLAINTEXT://" + s.kafka.addr + ",SSL://" + s.kafkaTLS.addr
+			if i == 0 {
+				roles += ",controller"
+				listeners += ",CONTROLLER://" + controller
+			}
+			settings := slices.Concat(kafkaSettings, []string{
+				fmt.Sprint("node.id=", i),
+				"process.roles=" + roles,
+				"listeners=" + listeners,
+				"controller.quorum.voters=0@" + controller,
+				"log.dirs=" + filepath.Join(s.dir, name, "data"),
+				"ssl.keystore.location=" + r.cert.file,
+				fmt.Sprint("min.insync.replicas=", nodes/2+1),
+			})
+			if err := s.launchKafka(ctx, r.Jars, name, settings); err != nil {
+				return err
+			}
+		}
+		return s.awaitKafka(ctx)
+	})
+}
+
+func (s *server) launchKafka(ctx context.Context, jars, name string, settings []string) error {
+	file := filepath.Join(s.dir, name+".properties")
+	if err := os.WriteFile(file, []byte(strings.Join(settings, "\n")), 0o600); err != nil {
+		return err
+	}
+	if _, err := runJava(ctx, jars, "-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool", "format", "-t", "AAAAAAAAAAAAAAAAAAAABw", "-c", file); err != nil {
+		return err
+	}
+	pid, err := s.launch(name, "java", javaArgs(jars, "-Xms1g", "-Xmx1g", "kafka.Kafka", file)...)
+	if err == nil {
+		s.brokers = append(s.brokers, pid)
+	}
+	return err
+}
+
+func (s *server) awaitKafka(ctx context.Context) error {
+	c, err := franz{endpoint: s.kafka}.open()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return s.retry(ctx, func() error {
+		metadata, err := kmsg.NewPtrMetadataRequest().RequestWith(ctx, c)
+		if err == nil && len(metadata.Brokers) < s.nodes() {
+			return fmt.Errorf("%d of Kafka's %d nodes are ready", len(metadata.Brokers), s.nodes())
+		}
+		return err
+	})
+}
+
+// The summaries of the tools. Each captures the number of records and the rate, which for the consumer leaves out
+// joining its group.
+var (
+	producerSummary = regexp.MustCompile(`(?m)^(\d+) records sent, ([\d.]+) records/sec.*99\.9th`)
+	consumerSummary = regexp.MustCompile(`(?m)^(?:[^,\n]+, ){4}(\d+), (?:[^,\n]+, ){4}([\d.]+)$`)
+)
+
+// toolRate returns the rate that a tool printed. The tools succeed even if records are missing, so it checks that.
+func toolRate(output string, summary *regexp.Regexp, records int) (float64, error) {
+	match := summary.FindStringSubmatch(output)
+	if match == nil || match[1] != strconv.Itoa(records) {
+		return 0, fmt.Errorf("no summary of %d records in: %.2000s", records, output)
+	}
+	return strconv.ParseFloat(match[2], 64)
+}
+
+// runTools runs Kafka's performance tools with the Java client's defaults.
+func (c *contender) runTools(ctx context.Context) (t Turn, err error) {
+	records := int(c.window.Microseconds()) // a million for each second of a turn
+	payloads := filepath.Join(c.server.dir, "payloads")
+	if err := os.WriteFile(payloads, bytes.Join(c.values[:1000], []byte("\n")), 0o600); err != nil {
+		return t, err
+	}
+	tool := func(class string, summary *regexp.Regexp, flags ...string) (Speed, error) {
+		args := []string{"-Xmx512m", "-Duser.language=en", "org.apache.kafka.tools." + class,
+			"--bootstrap-server", c.franz.addr, "--topic", c.topic, "--num-records", strconv.Itoa(records)}
+		var output string
+		speed, err := c.timed(func() (n int, err error) {
+			output, err = runJava(ctx, c.jars, append(args, flags...)...)
+			return records, err
+		})
+		if err == nil {
+			speed.Rate, err = toolRate(output, summary, records)
+		}
+		return speed, err
+	}
+	if t.Load, err = tool("ProducerPerformance", producerSummary, "--throughput", "-1", "--payload-file", payloads); err != nil {
+		return t, err
+	}
+	t.Read, err = tool("ConsumerPerformance", consumerSummary, "--timeout", strconv.FormatInt(patience.Milliseconds(), 10))
+	return t, err
+}

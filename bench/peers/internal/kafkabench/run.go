@@ -1,0 +1,175 @@
+package kafkabench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/bench/gauge"
+	"github.com/millrace-mq/millrace/bench/peers/peer"
+)
+
+// patience limits one step, such as a start or a turn, so that a row that hangs does not hold up the others.
+const patience = time.Minute
+
+// Options configures a run. Dir and Jars are absolute paths.
+type Options struct {
+	Rows     []Row
+	File     string // of the results
+	Dir      string // for the servers' data
+	Jars     string // directory of Apache Kafka's jars
+	Turns    int
+	TurnTime time.Duration
+	Budget   time.Duration           // for the whole run; only warm-ups are shortened to meet it
+	Prepare  func(bytes int64) error // readies the machine for a turn that writes about so much
+	Log      io.Writer
+}
+
+type run struct {
+	Options
+	base       Result // what all results have in common
+	cert       *certificate
+	startKafka func(ctx context.Context, nodes int) (*server, error)
+	kafka      *server // nil if none is running
+}
+
+// Run measures the rows and saves each at once. A row that fails keeps its earlier result, and the run continues.
+func Run(ctx context.Context, o Options) error {
+	if _, err := Read(o.File); err != nil {
+		return err
+	}
+	versions, err := javaVersions(o.Jars)
+	if err != nil {
+		return err
+	}
+	r := &run{Options: o}
+	r.startKafka = r.startApacheKafka
+	r.base.Versions = append([]string{peer.All[0].Version()}, versions...)
+	return r.measureAll(ctx)
+}
+
+func (r *run) measureAll(ctx context.Context) (err error) {
+	runtime.LockOSThread() // the servers die with the thread that started them
+	defer runtime.UnlockOSThread()
+	if r.base.Machine, err = gauge.ReadMachine(); err != nil {
+		return err
+	}
+	if r.cert, err = newCertificate(r.Dir); err != nil {
+		return err
+	}
+	var failures []error
+	end := time.Now().Add(r.Budget)
+	for i, row := range r.Rows {
+		began := time.Now()
+		allowed := time.Duration(float64(time.Until(end)) * shareOfTime(r.Rows[i:], r.kafka.nodes()))
+		result, err := r.measure(ctx, row, began.Add(allowed))
+		if err == nil {
+			err = save(r.File, result)
+		}
+		if err != nil {
+			fmt.Fprintf(r.Log, "%s FAILED: %v\n", row.Name, err)
+			failures = append(failures, fmt.Errorf("%s: %w", row.Name, err))
+		}
+		fmt.Fprintf(r.Log, "%s took %.0f s\n", row.Name, time.Since(began).Seconds())
+		if ctx.Err() != nil {
+			break
+		}
+	}
+	return errors.Join(append(failures, context.Cause(ctx), r.kafka.stop())...)
+}
+
+// ensureKafka starts Kafka unless it is running with that many nodes.
+func (r *run) ensureKafka(ctx context.Context, nodes int) error {
+	if r.kafka.nodes() == nodes && r.kafka.checkRunning() == nil {
+		return nil
+	}
+	stopErr := r.kafka.stop()
+	started, err := r.startKafka(ctx, nodes)
+	r.kafka = started
+	return errors.Join(stopErr, err)
+}
+
+// measure warms Kafka up and then alternates between the sides. It tries to finish by end.
+func (r *run) measure(ctx context.Context, row Row, end time.Time) (result Result, err error) {
+	result = r.base
+	result.Row = row.Name
+	result.Began = time.Now().UTC().Truncate(time.Second)
+	result.TurnTime = r.TurnTime
+	result.Turns = map[Side][]Turn{}
+	if err := r.ensureKafka(ctx, row.Nodes); err != nil {
+		return result, err
+	}
+	var order []*contender
+	defer func() {
+		for _, c := range order {
+			err = errors.Join(err, c.closeTopic(ctx))
+			if c.server != r.kafka {
+				err = errors.Join(err, c.server.stop())
+			}
+		}
+	}()
+	values := events(row.size)
+	for _, side := range row.sides {
+		c, err := r.newContender(ctx, row, side, values)
+		if err != nil {
+			return result, fmt.Errorf("%s: %w", side, err)
+		}
+		order = append(order, c)
+	}
+
+	kafka, turns, reserved := order[0], r.Turns, r.Turns*len(order)
+	if row.kind == tools {
+		// A turn starts two JVMs, so there is only one, and franz-go warms Kafka up with a similar load.
+		kafka.kind, turns, reserved = streaming, 1, 20
+	}
+	if result.WarmUp, err = kafka.warmUp(ctx, end, reserved); err != nil {
+		return result, fmt.Errorf("warm-up: %w", err)
+	}
+	kafka.kind = row.kind
+	fmt.Fprintf(r.Log, "%s warm-up: steady %t, µs %.3g, compiling %.2f\n", row.Name, result.WarmUp.Steady, result.WarmUp.CPU, result.WarmUp.Compiling)
+
+	for range turns {
+		for _, c := range order {
+			if c.written == 0 {
+				c.written = kafka.written
+			}
+			turn, err := c.turn(ctx)
+			if err != nil {
+				return result, fmt.Errorf("%s: %w", c.side, err)
+			}
+			result.Turns[c.side] = append(result.Turns[c.side], turn)
+			fmt.Fprintf(r.Log, "%s %-11s %9.0f msg/s %8.2f µs\n", row.Name, c.side, turn.Load.Rate, turn.Load.CPU)
+		}
+		slices.Reverse(order)
+	}
+	return result, nil
+}
+
+// newContender gives each side of millrace its own processes, so that their peak memory is that of the row.
+func (r *run) newContender(ctx context.Context, row Row, side Side, values [][]byte) (*contender, error) {
+	row.tls = row.tls || side == GoTLS
+	if side == KafkaFsync {
+		row.ReadText = "" // fsync does not affect reading
+	}
+	c := &contender{Row: row, side: side, server: r.kafka, values: values, window: r.TurnTime, prepare: r.Prepare, jars: r.Jars}
+	if side != Kafka && side != KafkaFsync {
+		own, err := r.startMillrace(ctx, row, side == Gateway)
+		if err != nil {
+			return nil, err
+		}
+		c.server = own
+	}
+	c.franz = franz{endpoint: c.server.kafka, row: row, fsync: side == KafkaFsync}
+	if row.tls {
+		c.franz.endpoint = c.server.kafkaTLS
+	}
+	c.driver = c.franz
+	if side == Go || side == GoTLS {
+		c.driver = native{c.server.native, row}
+	}
+	return c, nil
+}
