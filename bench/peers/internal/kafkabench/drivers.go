@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // driver is a client library, configured for a row.
@@ -166,7 +167,7 @@ func (m native) with(ctx context.Context, f func(*client.Client) error) error {
 func (m native) create(ctx context.Context, topic string) error {
 	options := []client.TopicOption{client.TopicPartitions(m.row.partitions), client.TopicReplicas(m.row.Nodes)}
 	if m.row.compressed {
-		options = append(options, client.TopicCompress(true))
+		options = append(options, client.TopicCompression(protocol.CompressionLZ4))
 	}
 	return m.with(ctx, func(c *client.Client) error {
 		_, err := c.EnsureTopic(ctx, topic, options...)
