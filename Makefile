@@ -350,8 +350,8 @@ bin/peers:
 bench-docs: bin/peers ## Rewrite the tables of the README and the manual from bench/receipts
 	bin/peers docs
 
-kafka-bench: build bin/peers ## Compare with Apache Kafka, and update the README and the benchmarks page (11 minutes, a quiet machine; ROWS=LIST; needs .ci/tools kafka)
-	status=0; bin/peers kafka -rows '$(ROWS)' || status=$$?; bin/peers docs; exit $$status
+kafka-bench: build bin/peers ## Compare with Apache Kafka, and update the README and the benchmarks page (11 minutes, a quiet machine; ROWS=LIST, BUDGET=DURATION; needs .ci/tools kafka)
+	status=0; bin/peers kafka -rows '$(ROWS)' $(if $(BUDGET),-budget $(BUDGET)) || status=$$?; bin/peers docs; exit $$status
 
 sqs-figures: peers-build ## Compare SQS with the HTTP API, and update the costs page (half a minute, a quiet machine)
 	$(call rows_table,sqs)

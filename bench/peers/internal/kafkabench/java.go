@@ -151,7 +151,7 @@ func toolRate(output string, summary *regexp.Regexp, records int) (float64, erro
 
 // runTools runs Kafka's performance tools with the Java client's defaults.
 func (c *contender) runTools(ctx context.Context) (t Turn, err error) {
-	records := int(c.window.Microseconds()) // a million for each second of a turn
+	records := int(500_000 * c.window.Seconds())
 	payloads := filepath.Join(c.server.dir, "payloads")
 	if err := os.WriteFile(payloads, bytes.Join(c.values[:1000], []byte("\n")), 0o600); err != nil {
 		return t, err
