@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures what the topic setting compress saves and costs, for docs/operations/benchmarks.md. Needs bin/millrace and Linux.
+# Measures what the topic settings compress and compression save and cost, for docs/operations/benchmarks.md. Needs bin/millrace and Linux.
 # Each run prints the bytes stored, the messages per second of three commands, and the broker's CPU time for the first.
 set -euo pipefail
 millrace=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)/bin/millrace
@@ -24,15 +24,15 @@ rate() { # COUNT COMMAND...
 }
 cpu() { awk -v ticks="$(getconf CLK_TCK)" '{ print int(($14 + $15) * 1000 / ticks) }' /proc/$broker/stat; }
 
-echo partitions compress bytes publish read work cpu_ms
+echo partitions setting bytes publish read work cpu_ms
 for partitions in 1 12; do
-  for compress in no yes no yes no yes; do
-    "$millrace" topics create views -p $partitions compress=$compress > /dev/null
+  for setting in {,,}{compress=no,compress=yes,compression=lz4}; do
+    "$millrace" topics create views -p $partitions "$setting" > /dev/null
     before=$(cpu)
     publish=$(rate $messages produce views - --split-key '\t' < input)
     used=$(($(cpu) - before))
     bytes=$("$millrace" topics ls views -o json | grep -o '"bytes":[0-9]*' | cut -d: -f2)
-    echo $partitions $compress "$bytes" "$publish" "$(rate $messages consume views --to end)" "$(rate $jobs consume views --queue q -n $jobs)" $used
+    echo $partitions "$setting" "$bytes" "$publish" "$(rate $messages consume views --to end)" "$(rate $jobs consume views --queue q -n $jobs)" $used
     "$millrace" topics rm views --yes > /dev/null
   done
 done

@@ -81,6 +81,7 @@ func testReleasedPrograms(t *testing.T, r Release) {
 		requireNone(t, Missing(released(t, r, "session.txt"), got))
 	})
 	t.Run("today's client on the release's broker", func(t *testing.T) { followReleasedBroker(t, filepath.Join(bin, "millrace")) })
+	t.Run("LZ4 frames", func(t *testing.T) { readLZ4WithRelease(t, filepath.Join(bin, "millrace")) })
 	t.Run("Go client", func(t *testing.T) {
 		dir := t.TempDir()
 		broker, err := startServer(system.Binary(t), dir)

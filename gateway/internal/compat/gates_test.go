@@ -82,6 +82,7 @@ func TestProgramsOfTheReleaseWorkWithTodays(t *testing.T) {
 		for name, test := range map[string]func(*testing.T){
 			"released gateway":   func(t *testing.T) { requireKept(t, r, list(t, r, programs{current.broker, old.gateway})) },
 			"released broker":    func(t *testing.T) { requireKept(t, r, list(t, r, programs{old.broker, current.gateway})) },
+			"LZ4 frames":         func(t *testing.T) { readLZ4(t, old, current) },
 			"standalone upgrade": func(t *testing.T) { upgrade(t, r.Version, old, current, 1) },
 			"rolling upgrade":    func(t *testing.T) { upgrade(t, r.Version, old, current, 3) },
 		} {

@@ -1,0 +1,71 @@
+package compat
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/backup"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// paddedNumbers returns the values [from, to) of make-lz4.sh.
+func paddedNumbers(from, to int) (values []string) {
+	for n := from; n < to; n++ {
+		values = append(values, fmt.Sprintf("%0300d", n))
+	}
+	return values
+}
+
+// storedLayouts returns the layout of each frame in a data directory.
+func storedLayouts(t *testing.T, data string) (layouts []protocol.Layout) {
+	segments, err := filepath.Glob(filepath.Join(data, "topics", "*", "*", "*.wal"))
+	require.NoError(t, err)
+	for _, name := range segments {
+		rest, err := os.ReadFile(name)
+		require.NoError(t, err)
+		for len(rest) > 0 && rest[0] != 0 {
+			n, err := protocol.CheckStored(rest, protocol.MaxDataFrame)
+			require.NoError(t, err)
+			layouts, rest = append(layouts, protocol.Frame(rest[:n]).Prelude().Layout), rest[n:]
+		}
+	}
+	return layouts
+}
+
+func TestStoredLZ4FramesOpenWhole(t *testing.T) {
+	for _, name := range []string{"data", "restored"} {
+		testenv.Run(t, func(t *testing.T) {
+			dir := unpack(t, "lz4")
+			afterStop(t, dir)
+			data := filepath.Join(dir, name)
+			if name == "restored" {
+				var out strings.Builder
+				exit := cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", filepath.Join(dir, "data.tar"), data}, cli.World{Stdout: &out, Stderr: &out, Now: time.Now})
+				require.Zero(t, exit, out.String())
+			}
+			requireSound(t, data, 1)
+			require.Subset(t, storedLayouts(t, data), []protocol.Layout{protocol.LayoutLZ4, protocol.LayoutLZ4Sparse})
+			testenv.Sleep(10 * time.Minute) // the delayed batch is due
+			c := testenv.Start(t, brokertest.Options{Dir: data}).Client()
+			testenv.Sleep(time.Second)
+			for topic, want := range map[string][]string{"mixed": paddedNumbers(0, 30), "compacted": paddedNumbers(5, 20)} {
+				var got []string
+				for r, err := range c.Read(t.Context(), topic, client.From(protocol.Start), client.Until(protocol.End)) {
+					require.NoError(t, err)
+					got = append(got, string(r.Value))
+				}
+				require.Equal(t, want, got, topic)
+			}
+		})
+	}
+}
