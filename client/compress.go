@@ -1,9 +1,7 @@
 package client
 
 import (
-	"runtime"
 	"sync"
-	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -11,9 +9,6 @@ import (
 
 // compressedBuffers hold the compressed frames of runs in flight. They are shared, so an idle partition has none.
 var compressedBuffers = sync.Pool{New: func() any { return new([]byte) }}
-
-// bytesPerCore is the least input for which starting another goroutine costs less than compressing.
-const bytesPerCore = 64 << 10
 
 // acceptedCodecs returns the bits of wire.TopicRules.Compress whose layouts the broker of c accepts.
 func acceptedCodecs(c *wire.Conn) (codecs uint32) {
@@ -24,31 +19,6 @@ func acceptedCodecs(c *wire.Conn) (codecs uint32) {
 		codecs |= protocol.OpenedLZ4
 	}
 	return codecs
-}
-
-// sealAll seals the runs of a request, on several cores if they have enough bytes to compress.
-func sealAll(runs []*produceRun, compressible int) {
-	cores := min(len(runs), compressible/bytesPerCore)
-	if cores < 2 {
-		for _, r := range runs {
-			r.seal()
-		}
-		return
-	}
-	var taken atomic.Int32
-	var unsealed sync.WaitGroup // counts runs, so that a goroutine that finds no free core delays nothing
-	unsealed.Add(len(runs))
-	work := func() {
-		for n := taken.Add(1); int(n) <= len(runs); n = taken.Add(1) {
-			runs[n-1].seal()
-			unsealed.Done()
-		}
-	}
-	for range min(cores, runtime.GOMAXPROCS(0)) - 1 {
-		go work()
-	}
-	work()
-	unsealed.Wait()
 }
 
 // compress returns the compressed form of a sealed frame, or the frame itself if it does not shrink. The batch keeps

@@ -84,7 +84,8 @@ func (s *sender) Take(request []*wire.Run, limit int, draining bool) []*wire.Run
 		s.conn.Enqueue(s)
 	}
 	s.p.unlock(byWriter)
-	sealAll(s.taken, compressible) // outside mu: hashing a large frame takes as long as adding a hundred messages
+	// Outside mu: hashing a large frame takes as long as adding a hundred messages.
+	wire.InParallel(s.taken, compressible, func(r **produceRun) { (*r).seal() })
 	for _, r := range s.taken {
 		request = append(request, &r.Run)
 	}

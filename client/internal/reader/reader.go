@@ -162,7 +162,7 @@ type reader struct {
 	pos     int          // bytes consumed of the current piece
 	lastSub uint32
 
-	plain []byte // the last frame that was decompressed
+	decompressor decompressor
 }
 
 // canContinue reports whether the reader continues after it has yielded err.
@@ -244,7 +244,7 @@ func (r *reader) frame(p *part, pc *wire.Piece) (protocol.Frame, error) {
 		return nil, nil
 	}
 	if wire.CodecOf(f) != 0 {
-		if f, err = r.decode(p, f); err != nil {
+		if f, err = r.decode(p, f, b[n:]); err != nil {
 			return nil, err
 		}
 	}
@@ -253,7 +253,7 @@ func (r *reader) frame(p *part, pc *wire.Piece) (protocol.Frame, error) {
 }
 
 // decode handles a frame with a codec. A compressed one is decompressed; the result is valid until the next call.
-func (r *reader) decode(p *part, f protocol.Frame) (_ protocol.Frame, err error) {
+func (r *reader) decode(p *part, f protocol.Frame, following []byte) (protocol.Frame, error) {
 	base, end := f.Span()
 	switch {
 	case f.Compressed():
@@ -262,12 +262,13 @@ func (r *reader) decode(p *part, f protocol.Frame) (_ protocol.Frame, err error)
 	default:
 		return nil, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("%s/%d: frame at offset %d is compressed with codec %d", r.cfg.Topic, p.number, base, wire.CodecOf(f))}
 	}
-	if r.plain, err = protocol.AppendDecompressed(r.plain[:0], f); err != nil {
+	plain, err := r.decompressor.take(f, following)
+	if err != nil {
 		damage := &wire.CorruptError{Topic: r.cfg.Topic, Partition: p.number, From: p.next, To: min(end, p.stop), Err: err}
 		p.next = damage.To
 		return nil, damage
 	}
-	return r.plain, nil
+	return plain, nil
 }
 
 // handleEnd handles the error with which the broker ended a subscription. It returns nil if the reader will

@@ -1,0 +1,27 @@
+package wire
+
+import (
+	"runtime"
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestInParallelOverlapsItsCalls(t *testing.T) {
+	if runtime.GOMAXPROCS(0) < 2 {
+		t.Skip("needs two cores")
+	}
+	synctest.Test(t, func(t *testing.T) {
+		var started sync.WaitGroup
+		started.Add(2)
+		calls := make([]int, 2)
+		InParallel(calls, 2*bytesPerCore, func(n *int) {
+			started.Done()
+			started.Wait()
+			*n++
+		})
+		require.Equal(t, []int{1, 1}, calls)
+	})
+}
