@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -448,4 +449,32 @@ func TestShareConsumerHasTheRightsOfItsSCRAMLogin(t *testing.T) {
 		require.Empty(t, fetches.Records())
 		require.ErrorIs(t, fetches.Err(), kerr.TopicAuthorizationFailed)
 	})
+}
+
+func TestShareSessionReadsMoreThanAnInboxHolds(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const size = 512 << 10
+		e := start(t).withJobs(0)
+		k := e.taker()
+		for i := range native.MaxInbox/size + 2 {
+			e.publish(client.Message{Value: make([]byte, size)})
+			require.Equal(t, fmt.Sprintf("%d-%d#1", i, i), k.take(1))
+		}
+	})
+}
+
+func TestShareFetchTakesPartsOfACompressedBatch(t *testing.T) {
+	for _, codec := range []string{"gzip", "lz4"} {
+		testenv.Run(t, func(t *testing.T) {
+			e, values := start(t), numbers(0, 5, 200)
+			require.NoError(t, e.define("orders", map[string]string{"compression.type": codec}))
+			e.ensureWorkers(client.RetryBackoff(0, 0))
+			requireStoredAt(t, 0, e.socket().produce(batchWith(values...)))
+			k := e.taker()
+			require.Equal(t, "0-2#1", k.take(3))
+			require.NoError(t, k.settle(ackOf(1, 1, ackRelease)))
+			require.Equal(t, "1-1#2 3-3#1", k.take(2))
+			require.Equal(t, []string{values[1], values[3]}, k.values)
+		})
+	}
 }

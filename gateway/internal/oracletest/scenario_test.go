@@ -22,7 +22,8 @@ type scenario struct {
 }
 
 func scenarios() []scenario {
-	return slices.Concat(topicScenarios, configScenarios, produceScenarios, fetchScenarios, offsetScenarios, groupScenarios, consumerScenarios, featureScenarios)
+	return slices.Concat(topicScenarios, configScenarios, produceScenarios, fetchScenarios, shareDeliveryScenarios,
+		offsetScenarios, groupScenarios, consumerScenarios, featureScenarios)
 }
 
 // unobserved has the rows of the manual that no scenario can show, with the reason.
