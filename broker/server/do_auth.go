@@ -47,7 +47,7 @@ func (c *conn) authByTransport() (bool, error) {
 		}
 		return c.gate.ByCertificate(o.CommonName)
 	}
-	encrypted, ok := c.sock.Net().(*tls.Conn)
+	encrypted, ok := c.sock.Net().(interface{ ConnectionState() tls.ConnectionState })
 	if !ok {
 		return false, nil
 	}

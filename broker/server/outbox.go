@@ -161,7 +161,7 @@ func (c *conn) flush() {
 func (c *conn) flushNow() {
 	o := &c.out
 	o.mu.Lock()
-	if o.owned || !o.hasWork() || o.readyHead != nil || o.finishing || !c.sock.Direct() {
+	if o.owned || !o.hasWork() || o.readyHead != nil || o.finishing || !c.canWriteNow() {
 		c.startPump()
 		o.mu.Unlock()
 		return
@@ -172,7 +172,7 @@ func (c *conn) flushNow() {
 	buf := o.takePending()
 	o.mu.Unlock()
 
-	n, err := c.sock.WriteNow(buf)
+	n, err := c.writeNow(buf)
 	if err != nil {
 		c.abort(err)
 	}

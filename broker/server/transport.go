@@ -1,12 +1,12 @@
 package server
 
 import (
-	"crypto/tls"
 	"fmt"
 	"net"
 
 	"github.com/millrace-mq/millrace/broker/server/socket"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/broker/poll"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -15,7 +15,25 @@ func (s *Server) wrapTLS(nc net.Conn) net.Conn {
 	if _, local := nc.(*inproc.Conn); local || s.options.TLS == nil {
 		return nc
 	}
-	return tls.Server(nc, s.options.TLS)
+	return poll.TLSServer(nc, s.options.TLS)
+}
+
+// canWriteNow reports whether the connection can be written without waiting for the peer.
+func (c *conn) canWriteNow() bool {
+	_, encrypted := c.sock.Net().(*poll.TLSConn)
+	return encrypted || c.sock.Direct()
+}
+
+// writeNow writes as much of b as the socket accepts at once. The next write must begin with the rest. It requires
+// canWriteNow.
+func (c *conn) writeNow(b []byte) (int, error) {
+	encrypted, ok := c.sock.Net().(*poll.TLSConn)
+	if !ok {
+		return c.sock.WriteNow(b)
+	}
+	n, err := encrypted.WriteNow(b)
+	c.server.counts.bytesOut.Add(uint64(n))
+	return n, err
 }
 
 // tooManyStrangers returns an error if the number of connections that have not completed the handshake is at its limit.

@@ -2,7 +2,6 @@ package socket
 
 import (
 	"context"
-	"crypto/tls"
 	"net"
 	"net/netip"
 	"time"
@@ -31,9 +30,14 @@ func ProxiedFrom(nc net.Conn, peer netip.Addr, listed []netip.Prefix) (netip.Add
 	return netip.AddrPort{}, nil
 }
 
+// tlsConn is a *tls.Conn or a *poll.TLSConn.
+type tlsConn interface {
+	HandshakeContext(context.Context) error
+}
+
 // ShakeHands performs the TLS handshake within the given time. Without TLS it does nothing.
 func ShakeHands(ctx context.Context, nc net.Conn, most time.Duration) error {
-	encrypted, ok := nc.(*tls.Conn)
+	encrypted, ok := nc.(tlsConn)
 	if !ok {
 		return nil
 	}

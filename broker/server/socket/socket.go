@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/millrace-mq/millrace/internal/broker/poll"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -144,6 +145,10 @@ func (s *Socket) CloseWrite() error {
 		return err
 	}
 	if half, ok := s.net.(interface{ CloseWrite() error }); ok {
+		if _, polled := half.(*poll.TLSConn); polled { // its close alert has no deadline
+			s.stalled.Store(s.clock.Load())
+			defer s.stalled.Store(0)
+		}
 		return half.CloseWrite()
 	}
 	return s.net.Close()
@@ -176,6 +181,18 @@ func (s *Socket) Write(b []byte) error {
 	return err
 }
 
+// readSpace reads into the input's space. With TLS it takes all records that have arrived, where Read returns one.
+func (s *Socket) readSpace() (int, error) {
+	if encrypted, ok := s.net.(*poll.TLSConn); ok {
+		n, err := encrypted.ReadNow(s.input.Space())
+		if n > 0 || err != nil {
+			return n, err
+		}
+		s.input.Idle()
+	}
+	return s.net.Read(s.input.Space())
+}
+
 // readNet reads once through the net.Conn, which needs a buffer while it blocks. If no input is left over, it releases
 // the buffer and reads a single byte. The read after that always uses the full buffer, even if the caller has discarded
 // the byte: otherwise a refused run would be discarded one byte per read.
@@ -187,7 +204,7 @@ func (s *Socket) readNet() (n int, err error) {
 		s.busy.Store(true)
 		copy(s.input.Space(), s.first[:n])
 	} else {
-		n, err = s.net.Read(s.input.Space())
+		n, err = s.readSpace()
 		s.busy.Store(true)
 	}
 	switch {

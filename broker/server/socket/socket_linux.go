@@ -1,7 +1,6 @@
 package socket
 
 import (
-	"crypto/tls"
 	"errors"
 	"io"
 	"log/slog"
@@ -14,7 +13,7 @@ import (
 // tune sets the socket options and, for plaintext TCP, enables raw system calls. The callbacks are cached because a
 // method value allocates.
 func (s *Socket) tune(log func() *slog.Logger) {
-	_, encrypted := s.net.(*tls.Conn)
+	_, encrypted := s.net.(tlsConn)
 	tcp, ok := s.Under().(tcpConn)
 	if !ok {
 		return

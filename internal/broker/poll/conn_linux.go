@@ -26,7 +26,11 @@ func Accept(l net.Listener) (net.Conn, error) {
 	if err != nil {
 		return nil, errors.Join(err, tcp.Close())
 	}
-	return &conn{Conn: tcp, file: tcp, raw: raw}, nil
+	c := &conn{Conn: tcp, file: tcp, raw: raw}
+	if err := raw.Control(func(fd uintptr) { c.fd = int(fd) }); err != nil {
+		return nil, errors.Join(err, tcp.Close())
+	}
+	return c, nil
 }
 
 // conn is a TCP connection that leaves Go's poller while it is in a Set. Otherwise every packet would also wake an idle
@@ -40,7 +44,7 @@ type conn struct {
 	mu      sync.Mutex         // held across system calls that do not wait for the peer
 	file    io.ReadWriteCloser // nil while detached
 	raw     syscall.RawConn    // of file
-	fd      int                // the descriptor while detached
+	fd      int                // the descriptor; valid until closed is set
 	waiting int                // calls that use file without mu
 	closed  bool
 	onClose func()
@@ -59,13 +63,12 @@ func (c *conn) detach() error {
 	case c.waiting > 0:
 		return errWriting
 	}
-	var dupErr error
-	err := c.raw.Control(func(fd uintptr) { c.fd, dupErr = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) })
-	if err = errors.Join(err, dupErr); err != nil {
+	duplicate, err := unix.FcntlInt(uintptr(c.fd), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
 		return err
 	}
 	err = c.file.Close()
-	c.file, c.raw = nil, nil
+	c.file, c.raw, c.fd = nil, nil, duplicate
 	return err
 }
 
@@ -107,7 +110,7 @@ func (c *conn) tryDetached(f func(fd uintptr) bool) bool {
 	return c.file == nil && !c.closed && f(uintptr(c.fd))
 }
 
-// ReadNow implements Source for a connection that is in a Set.
+// ReadNow implements Source.
 func (c *conn) ReadNow(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -124,6 +127,20 @@ func (c *conn) ReadNow(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	return n, nil
+}
+
+// WriteNow writes as much of p as the socket accepts without waiting.
+func (c *conn) WriteNow(p []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return 0, net.ErrClosed
+	}
+	n, err := unix.Write(c.fd, p)
+	if err == unix.EAGAIN || err == unix.EINTR {
+		return 0, nil
+	}
+	return max(n, 0), err
 }
 
 // Notify implements Source. The kernel signals everything but Close.

@@ -102,3 +102,11 @@ func TestClosedConnectionIsReportedAndNoLongerUsed(t *testing.T) {
 	_, err := peer.Read(b)
 	require.ErrorIs(t, err, io.EOF, "a duplicate of the descriptor is still open")
 }
+
+func TestInterruptedWaitStillReportsSockets(t *testing.T) {
+	s, _, peer := watched(t)
+	require.NoError(t, peer.Close())
+	requireReady(t, s)
+	s.waiter.interrupt()
+	requireReady(t, s)
+}

@@ -75,9 +75,11 @@ func (w *epollWaiter) remove(s Source) {
 
 func (w *epollWaiter) wait(ids []uint64) ([]uint64, error) {
 	err := w.raw.Read(w.pollFunc)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		// Poll anyway, so that a source that interrupts every wait cannot starve the others.
+		err = errors.Join(w.outer.SetReadDeadline(time.Time{}), w.raw.Control(w.pollInner))
+	}
 	switch {
-	case errors.Is(err, os.ErrDeadlineExceeded):
-		return ids, w.outer.SetReadDeadline(time.Time{})
 	case err != nil:
 		return ids, err
 	case w.err != nil:
@@ -98,7 +100,7 @@ func (w *epollWaiter) poll(outer uintptr) bool {
 		}
 		w.armed = false
 	}
-	w.ready, w.err = unix.EpollWait(w.inner, w.events[:], 0)
+	w.pollInner(outer)
 	if w.ready != 0 {
 		return true
 	}
@@ -106,6 +108,9 @@ func (w *epollWaiter) poll(outer uintptr) bool {
 	w.err = unix.EpollCtl(int(outer), unix.EPOLL_CTL_MOD, w.inner, &unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLONESHOT})
 	return w.err != nil
 }
+
+// pollInner collects the ready sockets. It runs in a callback of raw, so that close waits for it.
+func (w *epollWaiter) pollInner(uintptr) { w.ready, w.err = unix.EpollWait(w.inner, w.events[:], 0) }
 
 func (w *epollWaiter) interrupt() {
 	_ = w.outer.SetReadDeadline(time.Unix(1, 0)) // fails only after close

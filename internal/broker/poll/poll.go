@@ -1,5 +1,5 @@
 // Package poll lets one goroutine wait for input on many connections: TCP on Linux, and connections in memory, which
-// tests use in virtual time.
+// tests use in virtual time. Either kind can carry TLS.
 package poll
 
 import (
@@ -34,7 +34,7 @@ type Set struct {
 type waiter interface {
 	add(s Source, id uint64) error
 	remove(s Source)
-	// wait appends the sources that the kernel signals. It returns early after interrupt.
+	// wait appends the sources that the kernel signals. It does not wait for any after interrupt.
 	wait(ids []uint64) ([]uint64, error)
 	interrupt()
 	close() error
@@ -43,7 +43,7 @@ type waiter interface {
 // NewSet returns an empty set for sources of the same kind as like.
 func NewSet(like Source) (*Set, error) {
 	s := &Set{waiter: make(memoryWaiter, 1), notified: make(map[uint64]struct{})}
-	if k, ok := like.(kernelSource); ok {
+	if k, ok := socketOf(like).(kernelSource); ok {
 		w, err := k.newWaiter()
 		if err != nil {
 			return nil, err
@@ -58,7 +58,7 @@ type kernelSource interface{ newWaiter() (waiter, error) }
 
 // Add watches src. After an error the connection works as before.
 func (s *Set) Add(src Source, id uint64) error {
-	if err := s.waiter.add(src, id); err != nil {
+	if err := s.waiter.add(socketOf(src), id); err != nil {
 		return err
 	}
 	src.Notify(func() {
@@ -73,7 +73,7 @@ func (s *Set) Add(src Source, id uint64) error {
 // Remove stops watching src. Wait may still report it.
 func (s *Set) Remove(src Source) {
 	src.Notify(nil)
-	s.waiter.remove(src)
+	s.waiter.remove(socketOf(src))
 }
 
 // Wait blocks until sources may have input or have ended, and appends their numbers to ids. A number can appear twice.

@@ -107,7 +107,12 @@ func (c *Conn) announce() {
 
 // Write blocks while the peer's buffer is full. As with TCP, the first write after the peer has closed
 // cleanly succeeds and is discarded; later writes fail with EPIPE.
-func (c *Conn) Write(p []byte) (n int, err error) {
+func (c *Conn) Write(p []byte) (int, error) { return c.write(p, true) }
+
+// WriteNow writes as much of p as the peer's buffer has room for. No Write may be in progress.
+func (c *Conn) WriteNow(p []byte) (int, error) { return c.write(p, false) }
+
+func (c *Conn) write(p []byte, wait bool) (n int, err error) {
 	c.pair.mu.Lock()
 	defer c.pair.mu.Unlock()
 	for c.writing {
@@ -139,7 +144,7 @@ func (c *Conn) Write(p []byte) (n int, err error) {
 			n += fits
 			c.announce()
 		}
-		if n == len(p) {
+		if n == len(p) || !wait {
 			return n, nil
 		}
 		c.wait(&c.writeDeadline)

@@ -1,0 +1,147 @@
+package poll
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"sync/atomic"
+)
+
+// maxRecord is the most plaintext in one TLS record, in bytes.
+const maxRecord = 16 << 10
+
+// TLSConn is the server side of a TLS connection that can also be read and written without waiting. It is a Source.
+// HandshakeContext must succeed first. Write deadlines have no effect.
+//
+// Ownership: one goroutine at a time reads or adds it to a Set, and one at a time writes.
+type TLSConn struct {
+	*tls.Conn
+	transport tlsTransport
+	ready     atomic.Pointer[func()] // see Notify
+
+	readErr   error // owned by the reader; ends the input. crypto/tls reports some errors only once.
+	encrypted int   // owned by the writer; bytes at the start of the next write that are in transport.unsent already
+}
+
+// TLSServer is tls.Server. It returns a *TLSConn if nc can be used without waiting, and otherwise a *tls.Conn.
+func TLSServer(nc net.Conn, config *tls.Config) net.Conn {
+	socket, ok := nc.(nonblockingConn)
+	if !ok {
+		return tls.Server(nc, config)
+	}
+	c := &TLSConn{transport: tlsTransport{nonblockingConn: socket}}
+	c.Conn = tls.Server(&c.transport, config)
+	return c
+}
+
+// NetConn returns the connection below TLS.
+func (c *TLSConn) NetConn() net.Conn { return c.transport.nonblockingConn }
+
+// HandshakeContext is that of tls.Conn.
+func (c *TLSConn) HandshakeContext(ctx context.Context) error {
+	err := c.Conn.HandshakeContext(ctx)
+	c.transport.established.Store(err == nil)
+	return err
+}
+
+// Read is that of tls.Conn, but also returns an error that ReadNow has met.
+func (c *TLSConn) Read(p []byte) (int, error) {
+	if c.readErr != nil {
+		return 0, c.readErr
+	}
+	return c.Conn.Read(p)
+}
+
+// ReadNow implements Source. It decrypts as many complete records as fit into p.
+func (c *TLSConn) ReadNow(p []byte) (int, error) {
+	total := 0
+	c.transport.noWait = true
+	for total < len(p) && c.readErr == nil {
+		n, err := c.Conn.Read(p[total:])
+		total += n
+		if errors.Is(err, noInputError{}) {
+			break
+		}
+		c.readErr = err
+	}
+	c.transport.noWait, c.transport.drained = false, false
+	if total == 0 {
+		return 0, c.readErr
+	}
+	if total == len(p) || c.readErr != nil {
+		c.announce()
+	}
+	return total, nil
+}
+
+// Notify implements Source.
+func (c *TLSConn) Notify(ready func()) {
+	c.transport.Notify(ready)
+	if ready == nil {
+		c.ready.Store(nil)
+		return
+	}
+	c.ready.Store(&ready)
+	c.transport.drained = false
+	c.announce()
+}
+
+// announce reports that crypto/tls may hold input, which the socket does not signal.
+func (c *TLSConn) announce() {
+	if ready := c.ready.Load(); ready != nil {
+		(*ready)()
+	}
+}
+
+// WriteNow writes as much of p as the socket accepts without waiting, and returns that count. The caller must pass
+// the rest to Write next, because its first record may be partly sent.
+func (c *TLSConn) WriteNow(p []byte) (int, error) {
+	sent := 0
+	for sent < len(p) && c.encrypted == 0 {
+		n, err := c.Conn.Write(p[sent:min(sent+maxRecord, len(p))])
+		if err != nil {
+			return sent, err
+		}
+		if c.transport.hasUnsent() {
+			c.encrypted = n
+		} else {
+			sent += n
+		}
+	}
+	return sent, nil
+}
+
+// Write waits for the peer without holding a lock of crypto/tls.
+func (c *TLSConn) Write(p []byte) (int, error) {
+	sent := 0
+	for {
+		n, err := c.WriteNow(p[sent:])
+		sent += n
+		if err != nil || sent == len(p) {
+			return sent, err
+		}
+		if err := c.transport.flush(); err != nil {
+			return sent, err
+		}
+		n = min(c.encrypted, len(p)-sent)
+		c.encrypted -= n
+		sent += n
+	}
+}
+
+// CloseWrite sends the close alert. It waits like Write.
+func (c *TLSConn) CloseWrite() error {
+	if err := c.Conn.CloseWrite(); err != nil {
+		return err
+	}
+	return c.transport.flush()
+}
+
+// socketOf returns the source that receives the bytes of src from the network.
+func socketOf(src Source) Source {
+	if c, ok := src.(*TLSConn); ok {
+		return c.transport.nonblockingConn
+	}
+	return src
+}

@@ -1,0 +1,102 @@
+package poll
+
+import (
+	"errors"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// maxUnsent limits the encrypted bytes that wait for a full socket: one record of data, and replies to key updates.
+const maxUnsent = 2 * maxRecord
+
+var errUnreadKeyUpdates = errors.New("poll: the TLS peer requests key updates and does not read the replies")
+
+// nonblockingConn is a connection that can be read and written without waiting.
+type nonblockingConn interface {
+	net.Conn
+	Source
+	WriteNow(p []byte) (int, error)
+}
+
+// noInputError is a temporary net.Error, after which crypto/tls keeps a partial record and can be read again.
+type noInputError struct{}
+
+func (noInputError) Error() string   { return "poll: no input" }
+func (noInputError) Timeout() bool   { return true }
+func (noInputError) Temporary() bool { return true }
+
+// tlsTransport is the connection that crypto/tls uses. After the handshake its Write never waits, because a read of
+// crypto/tls can write too: an alert, or the reply to a key update.
+type tlsTransport struct {
+	nonblockingConn
+	established atomic.Bool // the handshake is complete
+
+	// owned by the reader
+	noWait  bool // Read returns noInputError instead of waiting
+	drained bool // the last read emptied the socket, so another without waiting would be a wasted system call
+
+	mu     sync.Mutex // never held while waiting for the peer
+	unsent []byte     // what the socket has not accepted yet
+}
+
+func (t *tlsTransport) Read(p []byte) (n int, err error) {
+	switch {
+	case !t.noWait:
+		n, err = t.nonblockingConn.Read(p)
+	case !t.drained:
+		n, err = t.ReadNow(p)
+	}
+	t.drained = n < len(p)
+	if n == 0 && err == nil {
+		return 0, noInputError{}
+	}
+	return n, err
+}
+
+// Write keeps what the socket does not accept, because crypto/tls cannot continue after any write error.
+func (t *tlsTransport) Write(p []byte) (sent int, err error) {
+	if !t.established.Load() {
+		return t.nonblockingConn.Write(p)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.unsent) == 0 {
+		sent, err = t.WriteNow(p)
+	} else if len(t.unsent)+len(p) > maxUnsent {
+		err = errUnreadKeyUpdates
+	}
+	if err != nil {
+		return sent, err
+	}
+	t.unsent = append(t.unsent, p[sent:]...)
+	return len(p), nil
+}
+
+func (t *tlsTransport) hasUnsent() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.unsent) > 0
+}
+
+// flush waits until the socket has accepted unsent. The bytes stay there meanwhile, so that no Write overtakes them.
+func (t *tlsTransport) flush() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for len(t.unsent) > 0 {
+		unsent := t.unsent
+		t.mu.Unlock()
+		n, err := t.nonblockingConn.Write(unsent)
+		t.mu.Lock()
+		t.unsent = t.unsent[n:]
+		if err != nil {
+			return err
+		}
+	}
+	t.unsent = nil
+	return nil
+}
+
+// SetWriteDeadline does nothing. crypto/tls lets the deadline expire after its close alert, which may still be unsent.
+func (t *tlsTransport) SetWriteDeadline(time.Time) error { return nil }
