@@ -1,13 +1,10 @@
 package wire
 
-import "github.com/millrace-mq/millrace/protocol"
-
 // inFlightRuns is a hash table of a connection's unanswered runs by handle. Brokers number handles consecutively, so
 // the low bits are the hash. A map would cost an insertion and a deletion for each partition of each request.
 type inFlightRuns struct {
 	buckets []runList // a power of two, and no fewer than the runs
 	runs    int
-	loaded  int // keeps the compiler from dropping the loads of prefetch
 }
 
 // runList is runs that Run.next links, oldest first.
@@ -64,17 +61,4 @@ func (f *inFlightRuns) oldest(handle uint32, remove bool) *Run {
 		}
 	}
 	return r
-}
-
-// prefetch loads the runs of the ACKs at the start of b into the CPU cache, so that their misses overlap.
-func (f *inFlightRuns) prefetch(b []byte) {
-	for n := f.runs; n > 0 && len(b) >= protocol.HeaderSize; n, b = n-1, b[protocol.HeaderSize:] {
-		h := protocol.HeaderOf(b)
-		if h.Magic() != protocol.MagicAck || h.PayloadSize() != 0 {
-			return
-		}
-		if r := f.bucket(h.Handle()).head; r != nil {
-			f.loaded += int(r.Handle) + len(r.Parts) + r.answered + r.part[0].Records
-		}
-	}
 }

@@ -143,9 +143,6 @@ func (c *Conn) response(h *protocol.Header, payload []byte) error {
 func (c *Conn) ack(h *protocol.Header, payload []byte) error {
 	more := h.AckFlags()&protocol.AckMore != 0
 	c.mu.Lock()
-	if len(c.answered) == 0 && !more { // the first of those that arrived together
-		c.sent.prefetch(c.frames.cur.buf[c.frames.pos:c.frames.end])
-	}
 	r := c.sent.oldest(h.Handle(), !more)
 	c.mu.Unlock()
 	if r == nil {
