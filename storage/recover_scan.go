@@ -81,9 +81,6 @@ func (s *segment) scanFrom(f vfs.File, kept []index.Entry, limit int64) (segment
 		return segmentScan{}, err
 	}
 	sc := segmentScan{s.scannerFrom(f, start, limit), kept, b}
-	if err := f.ReadAhead(start.Pos, max(1, limit-start.Pos)); err != nil {
-		return sc, err
-	}
 	sc.Entries = sc.index.Frame
 	err = sc.Run()
 	if len(kept) > 0 {

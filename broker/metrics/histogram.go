@@ -7,14 +7,11 @@ import (
 
 // Histogram counts observations by buckets.
 //
-// Ownership: safe for concurrent use. Bounds: two atomic additions and no allocation an observation; it
-// shares no cache line with its neighbours.
+// Ownership: safe for concurrent use. Bounds: two atomic additions and no allocation an observation.
 type Histogram struct {
-	_       [64]byte
 	scale   Scale // immutable
 	sum     atomic.Uint64
 	buckets [MaxBounds + 1]atomic.Uint64 // observations in each; the last one is that without an end
-	_       [64]byte
 }
 
 // NewHistogram returns an empty one with the scale of a family.

@@ -51,7 +51,6 @@ type topicEntries struct {
 type shard struct {
 	mu      sync.Mutex
 	entries map[string]*Entry // guarded by mu; nil before the first
-	_       [40]byte          // a cache line of its own
 }
 
 // NewTable returns an empty table.

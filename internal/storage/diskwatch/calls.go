@@ -48,7 +48,6 @@ type callTable [16]callShard
 type callShard struct {
 	mu    sync.Mutex
 	slots []call
-	_     [32]byte // fills the cache line
 }
 
 // Timer is the entry of a running call. The zero value records nothing.
