@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/emptyflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
@@ -135,7 +134,6 @@ func moveDeadCommand(name, summary, help, examples string, back bool) cli.Comman
 		Setup: func(fs *flag.FlagSet) cli.RunFunc {
 			d := registerDead(fs)
 			m := queues.DeadMove{Back: back}
-			emptyflag.Refuse(fs, "since")
 			rate := new(string)
 			if back {
 				fs.StringVar(rate, "rate", "", "at most `N` per second, such as 100 or 100/s; empty = no limit")

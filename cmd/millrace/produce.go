@@ -13,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/emptyflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
@@ -81,7 +80,6 @@ var produceCommand = cli.Command{
 		cli.CountVar(fs, &o.count, "count", 1, "send each message `N` times")
 		cli.DurationVar(fs, &o.delay, "delay", 0, "deliver after `DURATION`, at most 10 years")
 		fs.StringVar(&o.at, "at", "", "deliver at `TIME`: "+parse.MomentForms)
-		emptyflag.Refuse(fs, "at")
 		fs.Var(&o.lane, "lane", "priority in queues, a `LANE`: critical, high, normal, low or background")
 		cli.Alias(fs, "priority", "lane")
 		cli.DurationVar(fs, &o.ttl, "ttl", 0, "expire in queues `DURATION` after the message is due; 0 = the topic's ttl")

@@ -111,15 +111,10 @@ func TestReferencesUseTheNameQueues(t *testing.T) {
 	require.NotRegexp(t, `\bsubs [a-z]`, document)
 }
 
-func TestEmptyAndNegativeValuesAreRefusedWithTheReason(t *testing.T) {
+func TestNegativeValuesAreRefusedWithTheReason(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		for line, want := range map[string]string{
-			"produce t x --at=":                  "--at: the value is empty",
-			"dlq drop t --yes --since=":          "--since: the value is empty",
-			"dlq redrive t --yes --since=":       "--since: the value is empty",
-			"user token app --revoke=":           "--revoke: the value is empty",
-			"debug log-level debug --for=":       "--for: the value is empty",
 			"queues create t q key_in_flight=-1": `queues create: key_in_flight = "-1": out of range: 0 to 1000000; 0 = no limit`,
 			"queues create t q rate=-1/s":        "out of range",
 			"topics create t retention=-1":       "out of range",
@@ -145,6 +140,9 @@ func TestEmptyAndReplacedValuesCauseAWarning(t *testing.T) {
 			got := talk(b, "", strings.Fields(line)...)
 			require.Equal(t, cli.ExitOK, got.code, got.stderr)
 			require.Equal(t, want, got.stderr, line)
+		}
+		for _, line := range []string{"produce t x --at=", "dlq drop t --yes --since=", "user token app --revoke=", "debug log-level info --for="} {
+			require.Contains(t, talk(b, "", strings.Fields(line)...).stderr, "has an empty value", line)
 		}
 		require.NotContains(t, talk(b, "", "dlq", "redrive", "t", "--yes", "--rate=").stderr, "warning")
 	})

@@ -12,7 +12,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/emptyflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/base/textfile"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -185,7 +184,6 @@ var UserToken = cli.Command{
 		var lasts time.Duration
 		cli.DurationVar(fs, &lasts, "expires", 0, "the token expires after `DURATION`; 0 = never")
 		revoke := fs.String("revoke", "", "revoke the token with this `ID`")
-		emptyflag.Refuse(fs, "revoke")
 		return func(ctx context.Context, c *cli.Call) error {
 			return with(ctx, c, *dir, func(b book) error {
 				if *revoke != "" {

@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/internal/emptyflag"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -109,7 +108,6 @@ var LogLevel = cli.Command{
 		"millrace debug log-level                  # print the current level\n",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		how := fs.String("for", "", "restore the configured level after `DURATION`")
-		emptyflag.Refuse(fs, "for")
 		return func(ctx context.Context, c *cli.Call) error {
 			var m operate.LogLevel
 			if len(c.Args) > 0 {

@@ -9,7 +9,7 @@ import (
 )
 
 // Refuse makes an empty value of the named flags an error. It is for flags that have no valid empty value, and whose
-// omission changes what a command stores or removes.
+// omission changes what a command stores or removes. A flag that accepted one in a release can only warn.
 func Refuse(fs *flag.FlagSet, names ...string) {
 	for _, name := range names {
 		f := fs.Lookup(name)
