@@ -23,7 +23,7 @@ type scenario struct {
 
 func scenarios() []scenario {
 	return slices.Concat(topicScenarios, configScenarios, produceScenarios, fetchScenarios, shareDeliveryScenarios,
-		offsetScenarios, groupScenarios, consumerScenarios, featureScenarios)
+		offsetScenarios, groupScenarios, consumerScenarios, shareAdminScenarios, featureScenarios)
 }
 
 // unobserved has the rows of the manual that no scenario can show, with the reason.

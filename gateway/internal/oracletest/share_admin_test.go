@@ -1,0 +1,184 @@
+package oracletest
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+)
+
+var shareAdminScenarios = []scenario{
+	{name: "share heartbeats that are invalid", run: func(s *side) {
+		topics := []string{s.topic}
+		for _, q := range []kmsg.ShareGroupHeartbeatRequest{
+			{MemberID: "m", SubscribedTopicNames: topics},
+			{GroupID: s.group, SubscribedTopicNames: topics},
+			{GroupID: s.group, MemberID: "m"},
+			{GroupID: s.group, MemberID: "m", MemberEpoch: -2},
+			{GroupID: s.group, MemberID: "m", SubscribedTopicNames: topics, RackID: new("")},
+			{GroupID: s.group, MemberID: "m", SubscribedTopicNames: topics},
+			{GroupID: s.group, MemberID: "m", MemberEpoch: 99},
+			{GroupID: s.group, MemberID: "other", MemberEpoch: 1},
+			{GroupID: s.group, MemberID: "other", MemberEpoch: -1},
+		} {
+			q.Version = 1
+			s.note(code(s.ask(&q).(*kmsg.ShareGroupHeartbeatResponse).ErrorCode))
+		}
+	}},
+	{name: "share group from its first member to its deletion", run: func(s *side) {
+		s.createForShareAdmin(2)
+		s.noteShareGroup()
+		s.note(s.deleteShareOffsets(), s.shareStart())
+		s.enterShareGroup()
+		s.noteShareGroup()
+		s.note(s.deleteGroup(), s.deleteShareOffsets(), s.resetShare(0, 0))
+		s.note(s.sendShareHeartbeat(-1).MemberEpoch)
+		s.noteShareGroup()
+		s.note(s.deleteGroup(), s.deleteGroup())
+		s.noteShareGroup()
+	}},
+	{name: "share offsets", run: func(s *side) {
+		s.createForShareAdmin(1)
+		s.publish("a", "b", "c")
+		s.note(s.resetShare(0, 1), s.shareStart())
+		s.note(s.resetShare(7, 0), s.resetShare(0, 3), s.shareStart())
+		s.noteShareGroup()
+		s.note(s.deleteShareOffsets(), s.shareStart())
+	}},
+	{name: "share member in a consumer group", run: func(s *side) {
+		s.createForShareAdmin(1)
+		s.must(s.commit(0, 0))
+		s.note(code(s.sendShareHeartbeat(0, s.topic).ErrorCode), s.resetShare(0, 0))
+		s.noteShareGroup()
+	}},
+	{name: "share configs", run: func(s *side) {
+		s.note(s.setGroupConfig("nonsense", "1"), s.setGroupConfig("share.auto.offset.reset", "none"), s.setGroupConfig("share.delivery.count.limit", "0"))
+		names := []string{"share.auto.offset.reset", "share.delivery.count.limit", "share.heartbeat.interval.ms", "share.isolation.level",
+			"share.partition.max.record.locks", "share.record.lock.duration.ms", "share.renew.acknowledge.enable", "share.session.timeout.ms"}
+		s.must(s.setGroupConfig(names[0], "by_duration:PT1H"))
+		system.Await(s.t, "the config", func() bool { return s.groupConfig(names[0]).Source == kmsg.ConfigSourceGroupConfig })
+		for _, name := range names {
+			s.note(*s.groupConfig(name).Value)
+		}
+	}},
+	{
+		name: "share configs that are missing",
+		run:  func(s *side) { s.note(s.setGroupConfig("share.renew.acknowledge.enable", "false")) },
+		row:  "group configs other than", kafka: "ok", gateway: "INVALID_CONFIG",
+	},
+	{
+		name: "share configs with long locks",
+		run:  func(s *side) { s.note(s.setGroupConfig("share.record.lock.duration.ms", "3600000")) },
+		row:  "the ranges of group configs", kafka: "INVALID_CONFIG", gateway: "ok",
+	},
+	{
+		name: "share offset beyond the end",
+		run: func(s *side) {
+			s.createForShareAdmin(1)
+			s.note(s.resetShare(0, 5))
+		},
+		row: "a commit beyond the end", kafka: "ok", gateway: "OFFSET_OUT_OF_RANGE",
+	},
+	{
+		name: "share group without members and offsets",
+		run: func(s *side) {
+			s.must(code(s.sendShareHeartbeat(0, s.topic).ErrorCode))
+			s.must(code(s.sendShareHeartbeat(-1).ErrorCode))
+			s.note(s.deleteGroup())
+		},
+		row: "a share group without members", kafka: "ok", gateway: "GROUP_ID_NOT_FOUND",
+	},
+	{
+		name: "share group and a commit under its ID",
+		run: func(s *side) {
+			s.createForShareAdmin(1)
+			s.must(code(s.sendShareHeartbeat(0, s.topic).ErrorCode))
+			s.note("stored:", s.commit(0, 0) == 0)
+		},
+		row: "a consumer group with the ID", kafka: "stored: false", gateway: "stored: true",
+	},
+}
+
+func (s *side) sendShareHeartbeat(epoch int32, topics ...string) *kmsg.ShareGroupHeartbeatResponse {
+	q := &kmsg.ShareGroupHeartbeatRequest{Version: 1, GroupID: s.group, MemberID: "m", MemberEpoch: epoch, SubscribedTopicNames: topics}
+	return s.ask(q).(*kmsg.ShareGroupHeartbeatResponse)
+}
+
+// enterShareGroup returns when a new member has its partitions.
+func (s *side) enterShareGroup() {
+	var epoch int32
+	system.Await(s.t, "an assignment", func() bool {
+		r := s.sendShareHeartbeat(epoch, s.topic)
+		s.must(code(r.ErrorCode))
+		epoch = r.MemberEpoch
+		return r.Assignment != nil && len(r.Assignment.TopicPartitions) > 0
+	})
+}
+
+func (s *side) noteShareGroup() {
+	g := s.ask(&kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: []string{s.group}}).(*kmsg.ShareGroupDescribeResponse).Groups[0]
+	s.note(code(g.ErrorCode), g.GroupState, g.Assignor)
+	for _, m := range g.Members {
+		s.note(m.MemberID, m.ClientID, m.ClientHost, m.SubscribedTopicNames, slices.Sorted(slices.Values(m.Assignment.TopicPartitions[0].Partitions)))
+	}
+	for _, listed := range s.ask(&kmsg.ListGroupsRequest{Version: s.newest(kmsg.ListGroups), TypesFilter: []string{"Share"}}).(*kmsg.ListGroupsResponse).Groups {
+		if listed.Group == s.group {
+			s.note(listed.GroupType, listed.ProtocolType, listed.GroupState)
+		}
+	}
+}
+
+// shareStart returns the group's start offset in partition 0.
+func (s *side) shareStart() int64 {
+	g := s.describeShareOffsets()
+	s.must(code(g.ErrorCode))
+	return g.Topics[0].Partitions[0].StartOffset
+}
+
+// createForShareAdmin also waits until Kafka's coordinators have started and know the topic.
+func (s *side) createForShareAdmin(partitions int32) {
+	s.create(partitions)
+	system.Await(s.t, "the share coordinator", func() bool {
+		g := s.describeShareOffsets()
+		return g.ErrorCode == 0 && g.Topics[0].TopicID != [16]byte{} && g.Topics[0].Partitions[0].ErrorCode == 0
+	})
+}
+
+func (s *side) describeShareOffsets() kmsg.DescribeShareGroupOffsetsResponseGroup {
+	q := &kmsg.DescribeShareGroupOffsetsRequest{Version: 1, Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{
+		{GroupID: s.group, Topics: []kmsg.DescribeShareGroupOffsetsRequestGroupTopic{{Topic: s.topic, Partitions: []int32{0}}}}}}
+	return s.ask(q).(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0]
+}
+
+func (s *side) resetShare(partition int32, offset int64) code {
+	q := &kmsg.AlterShareGroupOffsetsRequest{GroupID: s.group, Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{
+		{Topic: s.topic, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{Partition: partition, StartOffset: offset}}}}}
+	r := s.ask(q).(*kmsg.AlterShareGroupOffsetsResponse)
+	for _, t := range r.Topics {
+		r.ErrorCode = cmp.Or(r.ErrorCode, t.Partitions[0].ErrorCode)
+	}
+	return code(r.ErrorCode)
+}
+
+func (s *side) deleteShareOffsets() code {
+	q := &kmsg.DeleteShareGroupOffsetsRequest{GroupID: s.group, Topics: []kmsg.DeleteShareGroupOffsetsRequestTopic{{Topic: s.topic}}}
+	r := s.ask(q).(*kmsg.DeleteShareGroupOffsetsResponse)
+	for _, t := range r.Topics {
+		r.ErrorCode = cmp.Or(r.ErrorCode, t.ErrorCode)
+	}
+	return code(r.ErrorCode)
+}
+
+func (s *side) setGroupConfig(name, value string) code {
+	return s.alter(kmsg.ConfigResourceTypeGroupConfig, s.group, configChange{Name: name, Value: &value})
+}
+
+func (s *side) groupConfig(name string) kmsg.DescribeConfigsResponseResourceConfig {
+	q := &kmsg.DescribeConfigsRequest{Version: 4, Resources: []kmsg.DescribeConfigsRequestResource{
+		{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: s.group, ConfigNames: []string{name}}}}
+	r := s.ask(q).(*kmsg.DescribeConfigsResponse).Resources[0]
+	s.must(code(r.ErrorCode))
+	return r.Configs[0]
+}
