@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"os"
-	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -17,7 +16,6 @@ const (
 	minGarbage      = 4 << 20          // bytes of growth for which an idle gateway collects
 	releaseInterval = 30 * time.Second // it also collects this often, because pooled buffers survive one collection
 	runtimeOverhead = 32 << 20         // bytes that count against Go's limit besides the heap and the stacks
-	ballastSize     = 16 << 20         // bytes
 )
 
 // memoryUse is a sample of the Go runtime's memory, in bytes.
@@ -49,10 +47,6 @@ func (m memoryUse) releaseDue(previous, released memoryUse, age time.Duration) b
 
 // manageMemory bounds the garbage of the process until ctx ends. budget is the largest of the listeners'.
 func manageMemory(ctx context.Context, budget int64) {
-	// A gateway with a small heap would collect many times a second, and scan the stacks of all connections each time. The
-	// ballast delays collections. It is never written, so the system gives it no pages.
-	ballast := make([]byte, ballastSize)
-	defer runtime.KeepAlive(ballast)
 	previous := readMemoryUse()
 	released, releasedAt := previous, time.Now()
 	for {
