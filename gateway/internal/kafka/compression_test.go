@@ -112,6 +112,7 @@ func TestSizeLimitsCountCompressedBytes(t *testing.T) {
 		}
 		refused(batchWith(string(noise(1<<20))).compressed(t, kgo.SnappyCompression()), "max_message_bytes")
 		refused(batchWith(slices.Repeat([]string{string(noise(900_000))}, 5)...).compressed(t, kgo.SnappyCompression()), "as it is stored")
+		refused(batchWith("a", strings.Repeat("b", protocol.MaxRun)).compressed(t, kgo.SnappyCompression()), "a record takes")
 		bomb := batchWith("a")
 		bomb.Attributes, bomb.Records = int16(codecSnappy), binary.AppendUvarint(nil, protocol.MaxLZ4Run+1)
 		refused(bomb, "67108864 bytes without compression")
@@ -144,5 +145,22 @@ func TestFetchCompressesWithACodecThatTheClientHas(t *testing.T) {
 			require.EqualValues(t, codecNone, records[3].Attrs.CompressionType(), "it is stored plain")
 			require.EqualValues(t, codecNone, s.fetch(fetchFrom(3)).Records[0].Attrs.CompressionType(), "it would grow")
 		}
+	})
+}
+
+func TestShareFetchCompressesWhatIsStoredCompressed(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		e.ensureWorkers(client.RetryBackoff(0, 0))
+		values := numbers(0, 4, 1000)
+		requireStoredAt(t, 0, e.socket().produce(batchWith(values...).compressed(t, kgo.SnappyCompression())))
+		k := e.taker()
+		require.Equal(t, "0-2#1", k.take(3))
+		require.Equal(t, values[:3], k.values)
+		require.NoError(t, k.settle(ackOf(0, 2, ackAccept, ackRelease, ackAccept)))
+		require.Equal(t, "1-1#2 3-3#1", k.take(9))
+		require.Equal(t, []string{values[1], values[3]}, k.values)
+		require.Less(t, len(k.last.Topics[0].Partitions[0].Records), 1000)
 	})
 }

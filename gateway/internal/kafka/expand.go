@@ -11,6 +11,7 @@ import (
 	"github.com/klauspost/compress/snappy/xerial"
 	"github.com/klauspost/compress/zstd"
 	"github.com/pierrec/lz4/v4"
+	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
@@ -67,6 +68,17 @@ func (x *exchange) expand(ctx context.Context, sent codec, src []byte, limit int
 			return nil, tooLarge(limit)
 		}
 	}
+}
+
+// checkRecordSizes refuses a decompressed record that is too large to be stored. That saves copying it to a frame, whose
+// memory is outside the budget.
+func checkRecordSizes(records kbin.Reader, limit int) error {
+	for len(records.Src) > limit && records.Ok() {
+		if size := len(records.VarintBytes()); size > limit {
+			return refuse(kerr.MessageTooLarge, "a record takes %d bytes without compression, and the limit is %d", size, limit)
+		}
+	}
+	return nil
 }
 
 func expandSnappy(dst, src []byte) ([]byte, error) { return xerial.DecodeCapped(dst, src) }

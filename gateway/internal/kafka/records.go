@@ -91,6 +91,9 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 		}
 		defer x.giveBack(expanded)
 		records.Src = expanded.bytes
+		if err := checkRecordSizes(records, storedLimit); err != nil {
+			return nil, err
+		}
 	}
 	if int(in.NumRecords) > len(records.Src)/minRecord {
 		return nil, refuse(kerr.InvalidRecord, "the batch counts %d records in %d bytes", in.NumRecords, len(records.Src))

@@ -62,7 +62,8 @@ func (a *acquisition) take(p *sharePartition, d *native.Delivery) (surplus []pro
 
 // takeFrame converts the granted records of a frame, and returns the remaining grants.
 func (a *acquisition) takeFrame(p *sharePartition, f protocol.Frame, grants []protocol.Grant) (_ []protocol.Grant, err error) {
-	if f.Compressed() { // once for all grants
+	compressed := f.Compressed()
+	if compressed { // once for all grants
 		plain := newBuffer(f.DecompressedSize())
 		defer plain.free()
 		if f, err = protocol.AppendDecompressed(plain.bytes, f); err != nil {
@@ -81,6 +82,9 @@ func (a *acquisition) takeFrame(p *sharePartition, f protocol.Frame, grants []pr
 		longer, err := appendRange(a.out.bytes, f, g.Base, end)
 		if err != nil {
 			return nil, err
+		}
+		if compressed && len(longer) > from {
+			longer = longer[:from+compressBatch(longer[from:], a.conn.codec)]
 		}
 		if a.taken > 0 && len(longer)-from > a.room {
 			a.missing = 0
