@@ -28,7 +28,9 @@ func (c *conn) withSettings(t *broker.Topic, reply message) message {
 	if t.Settings().LogAppendTime {
 		items |= protocol.OpenedLogAppendTime
 	}
-	if schemas, _ := seam.Of(c.server.broker).Schema(t.Name()); len(schemas) > 0 && !c.hasConnectionQuota() {
+	if c.hasConnectionQuota() {
+		items |= schemawire.OpenedConnectionQuota
+	} else if schemas, _ := seam.Of(c.server.broker).Schema(t.Name()); len(schemas) > 0 {
 		items |= schemawire.OpenedIsolate
 	}
 	if items == 0 {

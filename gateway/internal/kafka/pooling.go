@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Producers that send small requests to a standalone broker share a connection to it, so that one system call carries the
@@ -16,8 +17,9 @@ const (
 	minPooled = 4  // producers for which a pool connects
 	maxPooled = 64 // producers of a pool
 
-	maxPooledRequest = 4 << 10 // bytes of batches
-	maxPooledLines   = 128     // of a producer, which keeps a full pool within the broker's default limit on handles
+	maxPooledRequest  = 4 << 10  // bytes of batches
+	maxPooledExpanded = 64 << 10 // bytes of their frames without compression
+	maxPooledLines    = 128      // of a producer, which keeps a full pool within the broker's default limit on handles
 
 	// A producer joins after poolStreak small requests in a row. Moving opens its partitions again, so the number doubles
 	// each time that it leaves.
@@ -27,19 +29,20 @@ const (
 
 // pool is a set of producers that have logged in with the same credentials.
 type pool struct {
-	as   upstream.Credentials
-	link atomic.Pointer[native.Conn] // nil until it has connected
+	as     upstream.Credentials
+	link   atomic.Pointer[native.Conn] // nil until it has connected
+	failed atomic.Bool                 // it could not connect
 
 	// guarded by pools.mu
 	members int
 	dialed  bool
 }
 
-// retired reports whether the pool's connection has ended, or the broker drains.
+// retired reports whether the pool's connection has failed or ended, or the broker drains.
 func (p *pool) retired() bool {
 	link := p.link.Load()
 	if link == nil {
-		return false
+		return p.failed.Load()
 	}
 	select {
 	case <-link.Retired():
@@ -97,15 +100,33 @@ type pooling struct {
 	link       *native.Conn // on which its lines are opened; nil = its own
 	streak     int          // small requests in a row
 	departures int
+
+	// Of the last request:
+	expanded int  // bytes of its frames without compression
+	excluded bool // by a schema or a quota of connections
+}
+
+// observe notes what is known only once a batch is converted. It takes effect with the next request.
+func (m *pooling) observe(b *batch) {
+	m.excluded = m.excluded || b.Partition.Items&(schemawire.OpenedIsolate|schemawire.OpenedConnectionQuota) != 0
+	for rest := b.Bytes[protocol.HeaderSize:]; len(rest) > 0 && m.expanded <= maxPooledExpanded; {
+		f := firstFrame(rest)
+		m.expanded += f.DecompressedSize()
+		rest = rest[len(f):]
+	}
 }
 
 // choosePool moves the producer to the connection that suits a request with the given bytes of batches.
 func (c *conn) choosePool(ctx context.Context, size int) {
 	m := &c.producer.pooling
 	m.streak++
-	if size > maxPooledRequest || len(c.producer.lines) > maxPooledLines || m.pool != nil && m.pool.retired() {
+	// A request without a converted batch has not shown whether the user has a quota.
+	unknown := m.pool == nil && m.expanded == 0
+	large := size > maxPooledRequest || m.expanded > maxPooledExpanded || len(c.producer.lines) > maxPooledLines
+	if unknown || large || m.excluded || m.pool != nil && m.pool.retired() {
 		m.streak = 0
 	}
+	m.expanded, m.excluded = 0, false
 	switch {
 	case m.pool == nil:
 		if m.streak == poolStreak<<m.departures {
@@ -126,6 +147,9 @@ func (c *conn) joinPool(ctx context.Context) *pool {
 	if as == nil || c.broker.clustered() || target.NamesClients() {
 		return nil
 	}
+	if c.broker.transport.NeedsAuth() && c.broker.Hello().Features&protocol.FeatureLZ4 == 0 {
+		return nil // release 0.4.0 does not report a quota of connections
+	}
 	p, dial := c.server.pools.join(*as)
 	if !dial {
 		return p
@@ -138,6 +162,7 @@ func (c *conn) joinPool(ctx context.Context) *pool {
 		link, err = native.ConnectShared(ctx, nc, clientName)
 	}
 	if err != nil {
+		p.failed.Store(true)
 		c.server.log.Info("cannot open a shared connection, so these producers keep their own", "user", c.user, "error", err)
 	}
 	p.link.Store(link)

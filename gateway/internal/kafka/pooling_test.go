@@ -7,9 +7,13 @@ import (
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // pooledProducers returns producers of orders that have moved to the connection of a pool.
@@ -18,7 +22,7 @@ func (e *env) pooledProducers() (sockets []*socket, p *pool) {
 	for range minPooled {
 		sockets = append(sockets, e.socket())
 	}
-	for i := range (poolStreak + 1) * minPooled {
+	for i := range (poolStreak + 2) * minPooled {
 		requireStoredAt(e.t, int64(i), sockets[i%minPooled].produce(batchWith("early")))
 	}
 	synctest.Wait()
@@ -121,5 +125,51 @@ func TestSomeClientsNeverJoinAPool(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		_, p := startCluster(t, 1).pooledProducers()
 		require.Nil(t, p)
+	})
+}
+
+func TestAProducerThatCouldDelayOthersLeavesItsPool(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		sockets, p := e.pooledProducers()
+		requireMembersAfter := func(want int, s *socket, b *rawBatch) {
+			require.Less(t, len(b.Records), maxPooledRequest/2)
+			for range 2 {
+				require.Zero(t, s.produce(b).ErrorCode)
+			}
+			synctest.Wait()
+			require.Equal(t, want, p.members)
+		}
+		requireMembersAfter(minPooled, sockets[0], batchWith(numbers(0, 1, 1000)...).compressed(t, kgo.GzipCompression()))
+		requireMembersAfter(minPooled-1, sockets[0], batchWith(numbers(0, 1, maxPooledExpanded)...).compressed(t, kgo.GzipCompression()))
+
+		_, _, err := e.native.SetSchema(t.Context(), "orders", []byte(`{"type":"integer"}`), client.SchemaEnforce)
+		require.NoError(t, err)
+		testenv.Sleep(2 * settingsAge)
+		requireMembersAfter(minPooled-2, sockets[1], batchWith("1"))
+	})
+}
+
+func TestAPoolOutlivesARefusedBatchAndItsTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		sockets, p := e.pooledProducers()
+		require.Zero(t, sockets[0].produce(batchWith("old").numbered(0)).ErrorCode)
+		sockets[1].send(batchWith("gap").numbered(5).request())
+		require.Zero(t, sockets[2].produce(batchWith("old")).ErrorCode)
+		require.Equal(t, kerr.OutOfOrderSequenceNumber.Code, sockets[1].produced().ErrorCode)
+
+		require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
+		e.createTopic("orders", 1, client.TopicCompression(protocol.CompressionNone))
+		values := numbers(0, 3, 1000)
+		for i, value := range values {
+			sockets[0].send(batchWith(value).numbered(int32(1+i)).compressed(t, kgo.SnappyCompression()).request())
+		}
+		for i := range values {
+			requireStoredAt(t, int64(i), sockets[0].produced())
+		}
+		requireStoredAt(t, 3, sockets[2].produce(batchWith("new")))
+		require.Equal(t, append(values, "new"), e.stored())
+		require.False(t, p.retired())
 	})
 }

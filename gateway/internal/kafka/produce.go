@@ -152,6 +152,7 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 			p.answer(b)
 			continue
 		}
+		c.producer.pooling.observe(b)
 		ready = append(ready, b)
 		if converted += cap(b.Bytes); converted > maxConverted {
 			c.unanswered.Wait()

@@ -79,15 +79,7 @@ func startGuarded(t *testing.T, proxy bool) *guarded {
 				return nil
 			}
 		},
-		Prepare: func(disk vfs.FS) {
-			users, err := guard.Open(disk, func() int64 { return 1 }, slog.New(slog.DiscardHandler))
-			require.NoError(t, err)
-			require.NoError(t, users.Change(func(table *auth.Table) (*auth.Table, error) {
-				table, _, err := table.PutUser("root", &access.UserPut{What: access.UserNew | access.UserRoles, Roles: access.RoleAdmin}, 1)
-				require.NoError(t, err)
-				return table.PutToken("root", &put, 1)
-			}))
-		}})
+		Prepare: func(disk vfs.FS) { addRoot(t, disk, &put) }})
 	g.native = g.cluster.Client(client.Token(token))
 	g.createTopic("orders", 3)
 	_, err := g.native.PutUser(t.Context(), "ann", access.UserChange{New: true, Password: new(annsPassword)})
@@ -101,6 +93,18 @@ func startGuarded(t *testing.T, proxy bool) *guarded {
 		c.Broker, c.Log = upstream.New(to), slog.New(slog.NewTextHandler(g, nil))
 	})
 	return g
+}
+
+// addRoot stores an admin with a token in a new data directory.
+func addRoot(t *testing.T, disk vfs.FS, put *access.TokenPut) *guard.Guard {
+	users, err := guard.Open(disk, func() int64 { return 1 }, slog.New(slog.DiscardHandler))
+	require.NoError(t, err)
+	require.NoError(t, users.Change(func(table *auth.Table) (*auth.Table, error) {
+		table, _, err := table.PutUser("root", &access.UserPut{What: access.UserNew | access.UserRoles, Roles: access.RoleAdmin}, 1)
+		require.NoError(t, err)
+		return table.PutToken("root", put, 1)
+	}))
+	return users
 }
 
 func (g *guarded) allow(topic string, rights ...protocol.Right) {
@@ -123,8 +127,8 @@ func withPlain(user, password string) kgo.Opt {
 	return kgo.SASL(saslplain.Auth{User: user, Pass: password}.AsMechanism())
 }
 
-// encrypt restarts the gateway with TLS, and returns the option for a client on another machine.
-func (e *env) encrypt() kgo.Opt {
+// selfSigned returns the TLS configurations of a server and of a client that trusts it.
+func (e *env) selfSigned() (serve, trust *tls.Config) {
 	public, private, err := ed25519.GenerateKey(nil)
 	require.NoError(e.t, err)
 	template := &x509.Certificate{DNSNames: []string{"gateway"}, NotAfter: time.Now().Add(time.Hour)}
@@ -132,14 +136,19 @@ func (e *env) encrypt() kgo.Opt {
 	require.NoError(e.t, err)
 	certificate, err := x509.ParseCertificate(der)
 	require.NoError(e.t, err)
-	trust := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "gateway"}
+	trust = &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "gateway"}
 	trust.RootCAs.AddCert(certificate)
+	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private}}}, trust
+}
 
+// encrypt restarts the gateway with TLS, and returns the option for a client on another machine.
+func (e *env) encrypt() kgo.Opt {
+	serve, trust := e.selfSigned()
 	g := e.gateways[0]
 	g.kill()
 	l, err := memnet.Listen(g.addr)
 	require.NoError(e.t, err)
-	g.serveOn(tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private}}}))
+	g.serveOn(tls.NewListener(l, serve))
 	return kgo.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) {
 		nc, err := memnet.DialFrom(ctx, netip.MustParseAddr("192.0.2.7"), addr)
 		if err != nil {

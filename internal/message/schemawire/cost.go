@@ -6,6 +6,9 @@ import "github.com/millrace-mq/millrace/protocol"
 // connections. A connection's runs are validated in order, so a proxy should send Costly ones on another connection.
 const OpenedIsolate uint32 = 1 << 7
 
+// OpenedConnectionQuota is another such bit: the user has a quota of connections, so a proxy should open no optional one.
+const OpenedConnectionQuota uint32 = 1 << 6
+
 // CheapBytes is the size up to which a run or a value is validated without waiting for others.
 const CheapBytes = 8 << 10
 
