@@ -167,7 +167,7 @@ kafka-proof: ## Kill nodes and gateways KILLS times under Kafka producers and a 
 
 .PHONY: kafka-group-proof
 kafka-group-proof: ## Kill and freeze members, gateways and leaders under Kafka 4's group protocols (needs .ci/tools kafka)
-	cd gateway && $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -run '^TestFaults' ./internal/oracletest -faults
+	cd gateway && $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -parallel 3 -run '^TestFaults' ./internal/oracletest -faults
 
 cluster-trials: ## Run the directed fault tests on real clusters (needs root and .ci/tools soak)
 	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 30m -v -skip '^TestProof$$' -parallel $(CLUSTERS)

@@ -23,53 +23,66 @@ func TestFaultsUnderTheConsumerProtocol(t *testing.T) {
 	if !*faults {
 		t.Skip("run make kafka-group-proof")
 	}
-	c := startCluster(t)
-	g := newMixedGroup(t, findJDK(t, "kafka").withPrograms(t), c)
-	java, librdkafka := g.startJava(), g.startLibrdkafka()
-	g.startFranz()
-	recovers := func(after string, members int) {
-		t.Helper()
-		g.awaitMembers(members)
-		g.flow()
-		t.Logf("%s: %d values, %d repeats", after, len(g.sent), len(g.read())-len(g.sent))
+	j := findJDK(t, "kafka").withPrograms(t)
+	for _, victim := range []string{"gateway", "leader", "members"} {
+		t.Run(victim, func(t *testing.T) {
+			t.Parallel()
+			g := newMixedGroup(t, j, startCluster(t))
+			java, librdkafka := g.startJava(), g.startLibrdkafka()
+			g.startFranz()
+			g.recovers("the start", 3)
+			switch victim {
+			case "gateway":
+				i := slices.Index(g.cluster.gateways, g.coordinator())
+				g.failServer(g.cluster.gateways[i], func() *system.Server { return g.cluster.gateways[1-i] })
+			case "leader":
+				g.failServer(g.cluster.awaitLeader(t), func() *system.Server { return g.cluster.awaitLeader(t) })
+			default:
+				g.failMembers(java, librdkafka)
+			}
+		})
 	}
-	recovers("the start", 3)
+}
 
-	for _, role := range []struct {
-		name string
-		find func() *system.Server
-	}{{"gateway", g.coordinator}, {"leader", func() *system.Server { return c.awaitLeader(t) }}} {
-		victim := role.find()
-		g.publish()
-		victim.Kill()
-		recovers("a killed "+role.name, 3)
-		restart(t, victim)
-
-		victim = role.find()
-		g.publish()
-		victim.Signal(t, syscall.SIGSTOP)
-		recovers("a frozen "+role.name, 3)
-		victim.Signal(t, syscall.SIGCONT)
-		recovers("its return", 3)
-	}
-
-	g.publish()
-	java.Signal(t, syscall.SIGSTOP)
-	librdkafka.Signal(t, syscall.SIGSTOP)
-	recovers("frozen members", 1)
+func (g *mixedGroup) recovers(after string, members int) {
+	g.t.Helper()
+	g.awaitMembers(members)
 	g.flow()
-	// Java commits its old positions in each round. If one were stored, the next owner would repeat values.
-	java.Signal(t, syscall.SIGCONT)
-	librdkafka.Signal(t, syscall.SIGCONT)
-	g.awaitMembers(3, func() { require.True(t, g.isCommitted(), "a fenced member has moved an offset back") })
-	recovers("their return", 3)
+	g.t.Logf("after %s: %d values, %d repeats", after, len(g.sent), len(g.read())-len(g.sent))
+}
+
+// failServer freezes a server, and later kills the one that took over.
+func (g *mixedGroup) failServer(victim *system.Server, next func() *system.Server) {
+	g.publish()
+	victim.Signal(g.t, syscall.SIGSTOP)
+	g.recovers("a freeze", 3)
+	victim.Signal(g.t, syscall.SIGCONT)
+	g.recovers("its end", 3)
+
+	successor := next()
+	g.publish()
+	successor.Kill()
+	g.recovers("a kill", 3)
+	restart(g.t, successor)
+	g.recovers("a restart", 3)
+}
+
+func (g *mixedGroup) failMembers(java, librdkafka memberProcess) {
+	g.publish()
+	java.Signal(g.t, syscall.SIGSTOP)
+	librdkafka.Signal(g.t, syscall.SIGSTOP)
+	g.recovers("a freeze", 1)
+	java.Signal(g.t, syscall.SIGCONT) // it commits its old positions in each round
+	librdkafka.Signal(g.t, syscall.SIGCONT)
+	g.awaitMembers(3, func() { require.True(g.t, g.isCommitted(), "a fenced member has moved an offset back") })
+	g.recovers("its end", 3)
 
 	g.publish()
 	java.Kill()
-	recovers("a killed member", 2)
+	g.recovers("a kill", 2)
 }
 
-// coordinator returns the gateway that the group's members use.
+// coordinator returns the gateway that FindCoordinator names.
 func (g *mixedGroup) coordinator() *system.Server {
 	found := g.admin.FindGroupCoordinators(patient(g.t), mixedName)[mixedName]
 	require.NoError(g.t, found.Err)

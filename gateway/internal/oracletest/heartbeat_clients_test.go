@@ -3,6 +3,8 @@
 package oracletest
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"os/exec"
@@ -28,8 +30,9 @@ type mixedGroup struct {
 	t       *testing.T
 	jdk     jdk
 	cluster *cluster
+	seeds   []string // the addresses of all gateways
 	client  *kgo.Client
-	admin   *kadm.Client
+	admin   *kadm.Client // nil until ask needs it
 
 	sent    []string
 	outputs []*system.Output // of the members: a line for each value
@@ -63,21 +66,50 @@ func testConsumerProtocol(t *testing.T, j jdk, c *cluster) {
 func newMixedGroup(t *testing.T, j jdk, c *cluster) *mixedGroup {
 	gateway := c.login(t, "admin", adminPassword)
 	createTopic(t, gateway, mixedName, mixedPartitions)
-	client := gateway.client(t)
-	return &mixedGroup{t: t, jdk: j, cluster: c, client: client, admin: kadm.NewClient(client)}
+	g := &mixedGroup{t: t, jdk: j, cluster: c}
+	for _, s := range c.gateways {
+		g.seeds = append(g.seeds, s.Kafka)
+	}
+	g.client = g.connect()
+	return g
 }
 
-var mixedOptions = []string{"group.id=" + mixedName, "group.protocol=consumer", "auto.offset.reset=earliest", "auto.commit.interval.ms=200"}
+func (g *mixedGroup) connect(options ...kgo.Opt) *kgo.Client {
+	return g.cluster.login(g.t, "admin", adminPassword).client(g.t, slices.Insert(options, 0, kgo.SeedBrokers(g.seeds...))...)
+}
+
+// ask repeats a request of g.admin until it succeeds. It replaces that client after a failure, because franz-go would
+// keep sending such requests to a coordinator that is down.
+func (g *mixedGroup) ask(request func(context.Context) error) {
+	system.Await(g.t, "an answer to the admin client", func() bool {
+		if g.admin == nil {
+			g.admin = kadm.NewClient(g.connect(kgo.SeedBrokers(g.seeds[0]))) // with several, it would use each in turn
+		}
+		ctx, cancel := context.WithTimeout(g.t.Context(), 10*time.Second)
+		defer cancel()
+		if err := request(ctx); err != nil {
+			g.t.Log(err)
+			g.admin = nil
+			slices.Reverse(g.seeds)
+		}
+		return g.admin != nil
+	})
+}
+
+func (g *mixedGroup) options() []string {
+	return []string{"bootstrap.servers=" + strings.Join(g.seeds, ","),
+		"group.id=" + mixedName, "group.protocol=consumer", "auto.offset.reset=earliest", "auto.commit.interval.ms=200"}
+}
 
 func (g *mixedGroup) startJava() memberProcess {
-	config := writeFile(g.t, g.cluster.properties(""), strings.Join(mixedOptions, "\n"))
+	config := writeFile(g.t, g.cluster.properties(""), strings.Join(g.options(), "\n"))
 	return g.start("Java", g.jdk.command("GroupMember", config, mixedName+".*"))
 }
 
 func (g *mixedGroup) startLibrdkafka() memberProcess {
-	args := []string{"testdata/group_member.py", mixedName, "bootstrap.servers=" + g.cluster.gateway, "security.protocol=sasl_ssl",
+	args := []string{"testdata/group_member.py", mixedName, "security.protocol=sasl_ssl",
 		"ssl.ca.location=" + g.cluster.ca, "sasl.mechanism=SCRAM-SHA-256", "sasl.username=admin", "sasl.password=" + adminPassword}
-	return g.start("librdkafka", exec.Command(repository+"bin/tools/.confluent/bin/python3", append(args, mixedOptions...)...))
+	return g.start("librdkafka", exec.Command(repository+"bin/tools/.confluent/bin/python3", append(args, g.options()...)...))
 }
 
 func (g *mixedGroup) start(name string, cmd *exec.Cmd) memberProcess {
@@ -90,7 +122,7 @@ func (g *mixedGroup) start(name string, cmd *exec.Cmd) memberProcess {
 }
 
 func (g *mixedGroup) startFranz() {
-	member := g.cluster.login(g.t, "admin", adminPassword).client(g.t, kgo.ConsumerGroup(mixedName), kgo.ConsumeTopics(mixedName),
+	member := g.connect(kgo.ConsumerGroup(mixedName), kgo.ConsumeTopics(mixedName),
 		kgo.ServerSideBalancer(), kgo.AutoCommitInterval(200*time.Millisecond))
 	output, ctx := new(system.Output), g.t.Context()
 	g.outputs = append(g.outputs, output)
@@ -108,8 +140,12 @@ func (g *mixedGroup) awaitMembers(n int, checks ...func()) {
 		for _, check := range checks {
 			check()
 		}
-		groups, _ := g.admin.DescribeConsumerGroups(patient(g.t), mixedName) // after an error it has no members
-		members := groups[mixedName].Members
+		var members []kadm.ConsumerGroupMember
+		g.ask(func(ctx context.Context) error {
+			groups, err := g.admin.DescribeConsumerGroups(ctx, mixedName)
+			members = groups[mixedName].Members
+			return err
+		})
 		return len(members) == n && !slices.ContainsFunc(members, func(m kadm.ConsumerGroupMember) bool {
 			return m.MemberType != 1 || len(m.Assignment[mixedName]) != mixedPartitions/n
 		})
@@ -139,12 +175,12 @@ func (g *mixedGroup) flow() {
 
 // isCommitted reports whether the group has no lag.
 func (g *mixedGroup) isCommitted() bool {
-	offsets, err := g.admin.FetchOffsets(patient(g.t), mixedName)
-	if err != nil || offsets.Error() != nil {
-		return false
-	}
 	var committed [mixedPartitions]int64
-	offsets.Each(func(o kadm.OffsetResponse) { committed[o.Partition] = o.At })
+	g.ask(func(ctx context.Context) error {
+		offsets, err := g.admin.FetchOffsets(ctx, mixedName)
+		offsets.Each(func(o kadm.OffsetResponse) { committed[o.Partition] = o.At })
+		return cmp.Or(err, offsets.Error())
+	})
 	return slices.Min(committed[:]) == int64(len(g.sent)/mixedPartitions)
 }
 
