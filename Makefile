@@ -114,7 +114,7 @@ clients-test: ## Test the gateway with kcat, confluent-kafka, kafka-python and K
 	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '^TestClients' ./cmd/millrace-gateway
 
 .PHONY: kafka-test
-kafka-test: ## Compare the gateway with Apache Kafka, and run the Java client, Streams, Connect and MirrorMaker (needs .ci/tools kafka)
+kafka-test: ## Compare the gateway with Apache Kafka, and run the Java client, Streams, Connect and MirrorMaker (needs .ci/tools kafka and sdk)
 	cd gateway && $(GOTEST) -tags clients -parallel 4 -run '$(ONLY)' ./internal/oracletest
 
 .PHONY: packages sdk-lint sdk-test tasks-test

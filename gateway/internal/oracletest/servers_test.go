@@ -107,7 +107,7 @@ func startCluster(t *testing.T) *cluster {
 	var clients []string
 	for i := range 3 {
 		dir := t.TempDir()
-		args := []string{"server", "--data-dir", dir, "--auth", "on", "--listen", anyPort, "--peer", anyPort, "--http", "off",
+		args := []string{"server", "--data-dir", dir, "--auth", "on", "--listen", anyPort, "--peer", anyPort, "--http", "off", "--api", anyPort,
 			"--tls.cert", cert, "--tls.key", key, "--cluster.tls_ca", cert}
 		if i == 0 {
 			succeed(t, exec.Command(broker, "user", "add", "admin", "--role", "admin", "--new-password", password, "--data-dir", dir))

@@ -27,6 +27,7 @@ func TestJavaSoftware(t *testing.T) {
 	t.Run("consumer protocol", func(t *testing.T) { testConsumerProtocol(t, j, c) })
 	t.Run("streams", func(t *testing.T) { testStreams(t, j, c) })
 	t.Run("connect", func(t *testing.T) { testConnect(t, j, c) })
+	t.Run("share group", func(t *testing.T) { testShareGroup(t, j, c) })
 }
 
 // testStreams runs an application twice, each time with an empty state directory. The counts can continue only if
