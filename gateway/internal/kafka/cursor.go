@@ -288,9 +288,10 @@ func (m *readAhead) endLoan() bool {
 	return m.lent > 0
 }
 
-// close precedes the end of the connection, which returns what is still kept.
+// close returns the bytes that are still kept, including those of a delivery that is arriving.
 func (m *readAhead) close() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.closed = true
+	m.conn.unkeep(m.kept)
 }

@@ -178,7 +178,7 @@ func appendSettleItem(items []protocol.SettleItem, item protocol.SettleItem) []p
 	return append(items, item)
 }
 
-// releaseAll makes the records of a closing session available at once, and unsubscribes, which ends any leases that remain.
+// releaseAll makes the records of a closing session available at once.
 func (s *shareSession) releaseAll(ctx context.Context) {
 	var all []*settlement
 	for _, p := range s.partitions {
@@ -191,14 +191,6 @@ func (s *shareSession) releaseAll(ctx context.Context) {
 		all = append(all, st)
 	}
 	s.complete(ctx, all)
-	var closed []*native.Partition
-	for _, p := range s.partitions {
-		if p.handle != nil {
-			closed = append(closed, p.handle)
-		}
-		s.disconnect(p, nil)
-	}
-	native.Refresh(ctx, closed...) // after this round trip the leaders count no consumer, so the group can be deleted
 }
 
 // send sends the items if the partition has a subscription.

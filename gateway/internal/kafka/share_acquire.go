@@ -46,17 +46,27 @@ func (s *shareSession) acquire(ctx context.Context, records, bytes int, wait tim
 	s.resolveTopics(ctx)
 	began, timer := time.Now(), time.NewTimer(maxShareWait)
 	defer timer.Stop()
-	for time.Since(began) < maxShareWait && s.conn.closing.Err() == nil {
+	present := s.conn.closing
+	var stopWatching func()
+	defer func() {
+		if stopWatching != nil {
+			stopWatching()
+		}
+	}()
+	for time.Since(began) < maxShareWait && present.Err() == nil {
 		pause := s.conn.broker.waitForLeaders(leaderWait)
 		if !a.advance(ctx) {
 			pause = min(wait-time.Since(began), resubscribePause)
 			if a.taken > 0 || pause <= 0 {
 				break
 			}
+			if stopWatching == nil { // a record that is leased for a client that has gone would lose a delivery
+				present, stopWatching = s.conn.watchClient()
+			}
 		}
 		timer.Reset(pause)
 		paused := time.Now()
-		arrived, _ := s.inbox.Wait(s.conn.closing, timer.C, s.starter.finished) // the loop checks the context
+		arrived, _ := s.inbox.Wait(present, timer.C, s.starter.finished) // the loop checks the context
 		s.accept(arrived, a)
 		if len(arrived) == 0 && time.Since(paused) >= pause { // continue without the partitions that do not answer
 			clear(a.awaited)

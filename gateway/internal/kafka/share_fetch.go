@@ -54,6 +54,9 @@ func (c *conn) serveShareFetch(ctx context.Context, q *kmsg.ShareFetchRequest, r
 	if q.ShareSessionEpoch == closingEpoch {
 		records = 0
 	}
+	if records > 0 && !s.reserve(1) { // the acknowledgements free the memory for the next records
+		s.complete(ctx, acks)
+	}
 	a := s.acquire(ctx, records, int(q.MaxBytes), time.Duration(q.MaxWaitMillis)*time.Millisecond)
 	r.AcquisitionLockTimeoutMillis = s.lockMillis()
 	if a.taken > 0 { // their locks are running

@@ -30,9 +30,9 @@ type sharePartition struct {
 	wanted bool // the client fetches from it
 
 	locks        recordLocks
-	generation   uint32         // of the queue that granted them
-	last         protocol.Grant // the newest that has arrived
-	acknowledged uint64         // the number of the last request with acknowledgements
+	generation   uint32      // of the queue that granted them
+	last         lockedRange // the newest that the client got
+	acknowledged uint64      // the number of the last request with acknowledgements
 
 	poolState
 	joining chan poolJoin // capacity 1; nil unless a subscription is being started
@@ -77,9 +77,9 @@ func (p *sharePartition) passTurn() {
 }
 
 // startJoin subscribes in the background, so that a partition without a leader does not hold up the others. The
-// session keeps its leases, except those whose delivery was lost with the last subscription.
+// session keeps its leases, except those after the last record that the client got.
 func (s *shareSession) startJoin(p *sharePartition) {
-	m := protocol.PoolSubscribe{Lease: p.last.Lease, Offset: p.last.End()}
+	m := protocol.PoolSubscribe{Lease: p.last.lease, Offset: p.last.end}
 	m.Consumer, m.Holder = s.consumer, s.holder
 	name, result := p.topic.name, make(chan poolJoin, 1)
 	p.joining, p.tried = result, time.Now()
@@ -138,7 +138,7 @@ func (s *shareSession) adopt(p *sharePartition) {
 		return
 	}
 	if j.reply.Generation != p.generation { // a new queue uses the same lease numbers again
-		p.generation, p.locks, p.last = j.reply.Generation, recordLocks{}, protocol.Grant{}
+		p.generation, p.locks, p.last = j.reply.Generation, recordLocks{}, lockedRange{}
 	}
 	p.topic.setLockDuration(j.reply)
 	p.handle, p.sub = j.handle, j.sub
@@ -177,6 +177,7 @@ func (s *shareSession) readLockDuration(ctx context.Context, t *shareTopic) {
 
 // accept applies what the broker has sent. Leased records go to a, or back to the queue if a is nil.
 func (s *shareSession) accept(deliveries []native.Delivery, a *acquisition) {
+	s.unread.Add(-int64(len(deliveries)))
 	for i := range deliveries {
 		d := &deliveries[i]
 		switch p := s.bySub[d.Sub]; {
@@ -186,7 +187,6 @@ func (s *shareSession) accept(deliveries []native.Delivery, a *acquisition) {
 		case d.Flags&protocol.DeliverStatus != 0:
 			p.report(&d.Status)
 		default:
-			p.noteGrants(d.Grants)
 			surplus := d.Grants
 			if a != nil {
 				surplus = a.take(p, d)
@@ -213,15 +213,16 @@ func (p *sharePartition) report(status *protocol.PoolStatus) {
 	}
 }
 
-func (p *sharePartition) noteGrants(grants []protocol.Grant) {
-	for _, g := range grants {
-		if g.Lease >= p.last.Lease {
-			p.last = g
-		}
+// hold records a range that the client gets.
+func (p *sharePartition) hold(r lockedRange) {
+	p.locks.add(r)
+	if r.lease > p.last.lease || r.lease == p.last.lease && r.end > p.last.end {
+		p.last = r
 	}
 }
 
-// giveBack releases records that the client has not seen, which counts no delivery. If that fails, their leases expire.
+// giveBack releases records that the client has not seen, which counts no delivery. If the subscription ends
+// first, the next one releases them.
 func (p *sharePartition) giveBack(grants []protocol.Grant) {
 	for chunk := range slices.Chunk(grants, settleChunk) {
 		items := make([]protocol.SettleItem, len(chunk))

@@ -117,7 +117,7 @@ func (a *acquisition) makeRoom(n int) (err error) {
 }
 
 func (a *acquisition) add(p *sharePartition, lease uint64, b acquiredBatch) {
-	p.locks.add(lockedRange{b.base, b.end, lease, a.requests, time.Since(a.began)})
+	p.hold(lockedRange{b.base, b.end, lease, a.requests, time.Since(a.began)})
 	a.results[p].batches = append(a.results[p].batches, b)
 	a.taken += int(b.end - b.base)
 	a.missing -= int(b.end - b.base)

@@ -49,8 +49,9 @@ type shareSession struct {
 	memory        readAhead
 	inbox         *native.Inbox
 	starter       starter
-	idle          *time.Timer // runs serveIdle
-	busy          atomic.Bool // a request is in progress, and will empty the inbox
+	idle          *time.Timer  // runs serveIdle
+	busy          atomic.Bool  // a request is in progress, and will empty the inbox
+	unread        atomic.Int64 // deliveries that are in the inbox or about to enter it
 
 	mu         sync.Mutex // held during a request
 	epoch      int32      // of the next request
@@ -129,7 +130,10 @@ func (c *conn) openShareSession(group, member string) error {
 	s.ctx, s.cancel = context.WithCancel(c.ctx)
 	s.idle = time.AfterFunc(idleTimeout, s.serveIdle)
 	s.inbox.Allocate = s.memory.allocate
-	s.inbox.Admit = func(*native.Delivery) { s.wakeIdle() }
+	s.inbox.Admit = func(*native.Delivery) {
+		s.unread.Add(1)
+		s.wakeIdle()
+	}
 	c.share = s
 	return nil
 }
@@ -160,7 +164,7 @@ func (s *shareSession) leave() {
 // wakeIdle schedules serveIdle, unless a request will do its work.
 func (s *shareSession) wakeIdle() {
 	if !s.busy.Load() && s.ctx.Err() == nil {
-		s.idle.Reset(time.Millisecond) // by then a delivery is in the inbox, and a fast client is back
+		s.idle.Reset(time.Millisecond) // by then a fast client is back
 	}
 }
 
@@ -190,6 +194,9 @@ func (s *shareSession) decline() {
 			s.startJoin(p)
 		}
 		s.idle.Reset(resubscribePause)
+	}
+	if s.unread.Load() > 0 {
+		s.wakeIdle()
 	}
 }
 
@@ -321,12 +328,45 @@ func (c *conn) dropShareSession() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.starter.running.Wait()
-	for _, p := range s.partitions {
-		s.adopt(p)
-		s.disconnect(p, nil)
-	}
+	s.unsubscribe()
 	s.accept(s.inbox.Take(), nil)
 	s.idle.Stop()
 	s.memory.close()
-	c.unkeep(s.kept + s.memory.kept) // a delivery may still be arriving
+	c.unkeep(s.kept)
+}
+
+// unsubscribe ends all subscriptions. It first releases the records that are still on their way from the broker, which
+// would otherwise lose a delivery.
+func (s *shareSession) unsubscribe() {
+	ctx, cancel := context.WithTimeout(s.conn.server.ctx, subscribeTimeout)
+	defer cancel()
+	var closed []*native.Partition
+	for _, p := range s.partitions {
+		s.adopt(p)
+		for p.asking && ctx.Err() == nil {
+			arrived, _ := s.inbox.Wait(ctx, nil, nil) // the loop checks the context
+			s.accept(arrived, nil)
+		}
+		if p.handle != nil {
+			closed = append(closed, p.handle)
+		}
+		s.disconnect(p, nil)
+	}
+	// After this round trip the leaders have the releases and count no consumer, so the group can be deleted.
+	native.Refresh(ctx, closed...)
+}
+
+// longestHeldLock is how long the client may work on its records without a request. s may be nil.
+func (s *shareSession) longestHeldLock() (longest time.Duration) {
+	if s == nil {
+		return 0
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range s.partitions {
+		if p.locks.records > 0 {
+			longest = max(longest, p.topic.longestLock)
+		}
+	}
+	return longest
 }

@@ -1,11 +1,13 @@
 package kafka
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"math"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -27,7 +29,7 @@ const (
 
 // receive reads and decodes the next request into x, and returns its API.
 func (c *conn) receive(x *exchange) (api, error) {
-	c.reading.set(idleTimeout, errIdle)
+	c.reading.set(idleTimeout+c.share.longestHeldLock(), errIdle)
 	defer c.reading.stop()
 	prefix, err := c.in.Peek(8)
 	if err != nil {
@@ -88,6 +90,25 @@ func (c *conn) receive(x *exchange) (api, error) {
 		return a, fmt.Errorf("decoding version %d of %s: %w", version, kmsg.NameForKey(key), err)
 	}
 	return a, nil
+}
+
+// watchClient returns a context that ends with c.closing, or when the client closes the connection. The handler calls
+// stop before it returns.
+func (c *conn) watchClient() (present context.Context, stop func()) {
+	present, cancel := context.WithCancel(c.closing)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if _, err := c.in.Peek(1); err != nil {
+			cancel()
+		}
+	}()
+	return present, func() {
+		cancel()
+		_ = c.nc.SetReadDeadline(time.Now()) // fails only if the connection has ended
+		<-done
+		_ = c.nc.SetReadDeadline(time.Time{}) // run checks c.closing before it reads again
+	}
 }
 
 // read returns the size bytes of a request. Its buffer grows as they arrive, so a false size holds little memory.

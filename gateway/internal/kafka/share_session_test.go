@@ -1,0 +1,94 @@
+package kafka
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv"
+)
+
+func TestShareFetchOfAClosedConnectionTakesNothing(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t).withJobs(0, client.MaxAttempts(1))
+		k := e.taker()
+		k.send(k.request(1))
+		testenv.Sleep(100 * time.Millisecond)
+		require.NoError(t, k.Close())
+		testenv.Sleep(100 * time.Millisecond)
+		e.publishJobs("0")
+		testenv.Sleep(time.Minute)
+		require.Equal(t, "0-0#1", e.taker().take(1))
+	})
+}
+
+func TestShareRecordsThatArriveAfterTheirSessionCountNoDelivery(t *testing.T) {
+	for _, end := range []string{"session", "connection"} {
+		t.Run(end, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				e := startCluster(t, 1).withJobs(2, client.MaxAttempts(1))
+				leader := e.cluster.Nodes[1]
+				e.cluster.Settle()
+				e.cluster.Transfer("orders", 0, leader)
+				e.cluster.Settle()
+				k := e.taker()
+				require.Equal(t, "0-0#1", k.take(1))
+				require.NoError(t, k.settle(ackOf(0, 0, ackAccept)))
+
+				leader.Freeze()
+				defer e.cluster.Heal()
+				q := k.request(1)
+				q.MaxWaitMillis = 0
+				require.Empty(t, k.result(k.ask(q)))
+				if end == "session" {
+					k.epoch = closingEpoch
+					k.send(k.request(0))
+				} else {
+					require.NoError(t, k.Close())
+				}
+				testenv.Sleep(time.Millisecond)
+				e.cluster.Heal()
+				testenv.Sleep(2 * time.Second)
+				require.Equal(t, "1-1#1", e.taker().take(1))
+			})
+		})
+	}
+}
+
+func TestShareLocksOutlastTheIdleTimeout(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t).withJobs(1, client.Visibility(time.Hour))
+		k := e.taker()
+		require.Equal(t, "0-0#1", k.take(1))
+		testenv.Sleep(idleTimeout + time.Minute)
+		require.NoError(t, k.settle(ackOf(0, 0, ackAccept)))
+		testenv.Sleep(idleTimeout + time.Minute)
+		e.requireNoMemoryInUse()
+	})
+}
+
+func TestShareFetchReusesTheMemoryOfItsAcknowledgements(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t).withJobs(2 * freeLocks)
+		e.limitMemory(2 * (shareSessionSize + sharePartitionSize))
+		k := e.taker()
+		require.Equal(t, "0-15#1", k.take(freeLocks))
+		require.Equal(t, "16-31#1", k.take(freeLocks, ackOf(0, 15, ackAccept)))
+	})
+}
+
+func TestShareMemberCannotAcknowledgeAfterItsLockExpired(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t).withJobs(2)
+		slow, next := e.taker(), e.taker()
+		require.Equal(t, "0-1#1", slow.take(2))
+		testenv.Sleep(31 * time.Second)
+		require.Equal(t, "0-0#2", next.take(1))
+		require.NoError(t, next.settle(ackOf(0, 0, ackAccept)))
+		require.Equal(t, kerr.InvalidRecordState, slow.settle(ackOf(0, 0, ackAccept)), "another member has accepted it")
+		require.Equal(t, kerr.InvalidRecordState, slow.settle(ackOf(1, 1, ackAccept)), "it is available again")
+	})
+}
