@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pierrec/lz4/v4"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -42,22 +43,41 @@ func (a *acquisition) take(p *sharePartition, d *native.Delivery) (surplus []pro
 		a.results[p] = &acquired{}
 	}
 	room, taken := a.room, a.taken
+	unread := d.Frames
 	err := d.EachFrame(func(f protocol.Frame) (more bool, err error) {
-		if f.Opcode() != 0 {
-			return true, nil
+		if f.Opcode() == 0 {
+			grants, err = a.takeFrame(p, f, grants)
 		}
-		grants, err = a.takeFrame(p, f, grants)
+		if err == nil {
+			unread = unread[len(f):]
+		}
 		return len(grants) > 0 && a.missing > 0, err
 	})
 	if a.taken > taken {
 		p.topic.recordSize = 1 + (room-a.room)/(a.taken-taken)
 	}
-	if err != nil { // released, these records would return at once; their leases expire and count a delivery
+	if err != nil { // released, that frame's records would return at once; their leases expire and count a delivery
 		a.results[p].err = refuse(kerr.CorruptMessage, "%v", err)
 		a.conn.warn("cannot serve a ShareFetch", "topic", p.topic.name, err)
-		return nil
+		return grantsBehind(unread, grants)
 	}
 	return grants
+}
+
+// grantsBehind returns the grants after the first of some frames. Its header may be damaged, so at least one record is
+// left out.
+func grantsBehind(frames []byte, grants []protocol.Grant) (behind []protocol.Grant) {
+	if len(frames) < protocol.HeaderSize {
+		return nil
+	}
+	_, end := protocol.Frame(frames).Span()
+	for _, g := range grants {
+		if base := max(g.Base, end, grants[0].Base+1); base < g.End() {
+			g.Base, g.Records = base, uint32(g.End()-base)
+			behind = append(behind, g)
+		}
+	}
+	return behind
 }
 
 // takeFrame converts the granted records of a frame, and returns the remaining grants.
@@ -66,8 +86,8 @@ func (a *acquisition) takeFrame(p *sharePartition, f protocol.Frame, grants []pr
 	if compressed { // once for all grants
 		plain := newBuffer(f.DecompressedSize())
 		defer plain.free()
-		if f, err = protocol.AppendDecompressed(plain.bytes, f); err != nil {
-			return nil, err
+		if f, err = protocol.AppendDecompressedWith(plain.bytes, f, lz4.UncompressBlock); err != nil {
+			return grants, err
 		}
 	}
 	_, frameEnd := f.Span()
@@ -81,7 +101,7 @@ func (a *acquisition) takeFrame(p *sharePartition, f protocol.Frame, grants []pr
 		from := len(a.out.bytes)
 		longer, err := appendRange(a.out.bytes, f, g.Base, end)
 		if err != nil {
-			return nil, err
+			return grants, err
 		}
 		if compressed && len(longer) > from {
 			longer = longer[:from+compressBatch(longer[from:], a.conn.codec)]

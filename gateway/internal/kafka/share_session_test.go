@@ -1,6 +1,10 @@
 package kafka
 
 import (
+	"context"
+	"net"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -8,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
@@ -25,21 +30,38 @@ func TestShareFetchOfAClosedConnectionTakesNothing(t *testing.T) {
 	})
 }
 
+// lateReader delays what it reads while slow is set.
+type lateReader struct {
+	net.Conn
+	slow *atomic.Bool
+}
+
+func (c lateReader) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if c.slow.Load() {
+		time.Sleep(2 * leaderWait)
+	}
+	return n, err
+}
+
 func TestShareRecordsThatArriveAfterTheirSessionCountNoDelivery(t *testing.T) {
 	for _, end := range []string{"session", "connection"} {
 		t.Run(end, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				e := startCluster(t, 1).withJobs(2, client.MaxAttempts(1))
-				leader := e.cluster.Nodes[1]
-				e.cluster.Settle()
-				e.cluster.Transfer("orders", 0, leader)
+				var slow atomic.Bool
+				dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+					nc, err := e.cluster.Dial(ctx, network, addr)
+					return lateReader{nc, &slow}, err
+				}
+				e.gateways[0].config.Broker = upstream.New(upstream.Config{Addr: e.cluster.Nodes[0].Addr, Dial: dial})
+				e.gateways[0].restart()
 				e.cluster.Settle()
 				k := e.taker()
 				require.Equal(t, "0-0#1", k.take(1))
 				require.NoError(t, k.settle(ackOf(0, 0, ackAccept)))
 
-				leader.Freeze()
-				defer e.cluster.Heal()
+				slow.Store(true)
 				q := k.request(1)
 				q.MaxWaitMillis = 0
 				require.Empty(t, k.result(k.ask(q)))
@@ -49,13 +71,22 @@ func TestShareRecordsThatArriveAfterTheirSessionCountNoDelivery(t *testing.T) {
 				} else {
 					require.NoError(t, k.Close())
 				}
-				testenv.Sleep(time.Millisecond)
-				e.cluster.Heal()
+				slow.Store(false)
 				testenv.Sleep(2 * time.Second)
 				require.Equal(t, "1-1#1", e.taker().take(1))
 			})
 		})
 	}
+}
+
+func TestShareRecordsBehindAnUnreadableBatchAreDelivered(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t).withJobs(1, client.MaxAttempts(1))
+		e.skipSequences(0, 2)
+		e.publishJobs("3", "4")
+		k := e.taker()
+		require.Equal(t, []string{"0-0#1", "3-4#1"}, strings.Fields(k.take(9)+" "+k.take(9)))
+	})
 }
 
 func TestShareLocksOutlastTheIdleTimeout(t *testing.T) {
