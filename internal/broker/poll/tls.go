@@ -53,10 +53,11 @@ func (c *TLSConn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// ReadNow implements Source. It decrypts as many complete records as fit into p.
+// ReadNow implements Source. It decrypts as many complete records as fit into p. It also limits the encrypted bytes
+// that it reads, because tiny records, padding and key updates take time and hardly fill p.
 func (c *TLSConn) ReadNow(p []byte) (int, error) {
 	total := 0
-	c.transport.noWait = true
+	c.transport.noWait, c.transport.quota = true, len(p)+maxRecord
 	for total < len(p) && c.readErr == nil {
 		n, err := c.Conn.Read(p[total:])
 		total += n
@@ -66,10 +67,10 @@ func (c *TLSConn) ReadNow(p []byte) (int, error) {
 		c.readErr = err
 	}
 	c.transport.noWait, c.transport.drained = false, false
-	if total == 0 {
+	if total == 0 && c.readErr != nil {
 		return 0, c.readErr
 	}
-	if total == len(p) || c.readErr != nil {
+	if total == len(p) || c.readErr != nil || c.transport.quota <= 0 {
 		c.announce()
 	}
 	return total, nil

@@ -190,6 +190,18 @@ func TestTLSAnnouncesInputThatAReadLeftBehind(t *testing.T) {
 	})
 }
 
+func TestTLSReadsTinyRecordsInSeveralCalls(t *testing.T) {
+	withEachVersion(t, func(t *testing.T, p *tlsPair) {
+		text := strings.Repeat("abc", 500)
+		p.deliver(p.encrypt(strings.Split(text, "")...))
+		p.notified.Store(false)
+		n, err := p.server.ReadNow(make([]byte, len(text)))
+		require.NoError(t, err)
+		require.Less(t, n, len(text))
+		p.requireInput(text[n:])
+	})
+}
+
 func TestTLSReturnsDataBeforeTheCloseAlert(t *testing.T) {
 	withEachVersion(t, func(t *testing.T, p *tlsPair) {
 		data := p.encrypt("a")

@@ -36,6 +36,7 @@ type tlsTransport struct {
 	// owned by the reader
 	noWait  bool // Read returns noInputError instead of waiting
 	drained bool // the last read emptied the socket, so another without waiting would be a wasted system call
+	quota   int  // encrypted bytes after which Read takes no more without waiting
 
 	mu     sync.Mutex // never held while waiting for the peer
 	unsent []byte     // what the socket has not accepted yet
@@ -45,8 +46,9 @@ func (t *tlsTransport) Read(p []byte) (n int, err error) {
 	switch {
 	case !t.noWait:
 		n, err = t.nonblockingConn.Read(p)
-	case !t.drained:
+	case !t.drained && t.quota > 0:
 		n, err = t.ReadNow(p)
+		t.quota -= n
 	}
 	t.drained = n < len(p)
 	if n == 0 && err == nil {
