@@ -28,8 +28,6 @@ const (
 // (answered, onOpen) and writer (takeRun), the link (Rerouted, Lost) and the producer's timer (tick). All pipelines
 // share Producer.mu, which is never held while blocking: a method changes the state under mu and ends with advance,
 // which schedules the I/O that the new state requires. Times are ns of the producer's clock.
-//
-// The fields that every request uses come first, because it finds few of its pipelines in the CPU cache.
 type pipeline struct {
 	// immutable
 	p         *Producer
