@@ -44,7 +44,7 @@ type conn struct {
 	cluster *clusterConn // nil on a standalone server
 
 	pumps    sync.WaitGroup // counts the pump, an appender in serveInline, and transaction goroutines
-	pumpFunc func()         // c.pump, cached because a method value allocates
+	pumpFunc func()         // c.pump or c.pumpTLS, cached because a method value allocates
 
 	// owned by the reader
 	restarted     bool            // the reader restarted on a new goroutine after the handshake
@@ -121,6 +121,9 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	c.out.init(&s.spares)
 	c.sock.Init(nc, socket.Options{Input: &c.in, Clock: &s.tick, Out: &s.counts.bytesOut, Sendfile: &s.counts.sendfileBytes, Copied: &s.counts.copyBytes, Wide: &s.counts.wide, Log: c.log})
 	c.pumpFunc = c.pump
+	if _, encrypted := nc.(*poll.TLSConn); encrypted {
+		c.pumpFunc = c.pumpTLS
+	}
 	if s.router != nil {
 		c.cluster = &clusterConn{Session: s.router.NewSession(downstream{c}), writeTurn: make(chan struct{}, 1)}
 	}

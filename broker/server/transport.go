@@ -36,6 +36,21 @@ func (c *conn) writeNow(b []byte) (int, error) {
 	return n, err
 }
 
+// pumpTLS is pump for a TLS connection. A write of crypto/tls outgrows the smallest stack of a new goroutine, and
+// moving a stack is cheapest while it has few frames. Decision 320 has the measurement.
+func (c *conn) pumpTLS() {
+	growStack(0)
+	c.pump()
+}
+
+// growStack uses 2 KiB of stack. Its argument and result keep the compiler from removing the array.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [2 << 10]byte
+	return frame[i]
+}
+
 // tooManyStrangers returns an error if the number of connections that have not completed the handshake is at its limit.
 func (s *Server) tooManyStrangers() *protocol.Error {
 	n, limit := s.strangers.Load(), int64(s.options.Strangers)
