@@ -32,6 +32,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"strconv"
 
 	"github.com/millrace-mq/millrace/bench/peers/null"
 	"github.com/millrace-mq/millrace/bench/peers/peer"
@@ -70,6 +71,10 @@ func command(args []string, out io.Writer) error {
 		return insert(args[0], args[1], args[2:], out)
 	case verb == peer.EmptyArg && len(args) == 1:
 		return http.ListenAndServe(args[0], http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	case verb == peer.NullKafkaArg && len(args) == 2:
+		if partitions, err := strconv.Atoi(args[1]); err == nil {
+			return null.ServeKafka(args[0], partitions)
+		}
 	case verb == peer.NullArg && len(args) == 3:
 		return null.Serve(args[0], args[1], null.Mode(args[2]))
 	}

@@ -55,17 +55,17 @@ func longPolls(partitions int) func(*trial) string {
 // idleConsumers makes each consumer the only member of its group, so that it reads every partition.
 func idleConsumers(t *trial) string {
 	const together, messages = 50, 100
-	p, n := &kafkaGateway{millracePeer: newMillrace()}, t.scaled(idleClients)
+	p, n := newKafkaGateway(), t.scaled(idleClients)
 	p.partitions = 12
 	return t.with(p, func(gateway *Process) string {
-		must(get(p.Async(0))(slices.Repeat([][]byte{make([]byte, 100)}, messages)))
+		must(get(p.Batch(0))(slices.Repeat([][]byte{make([]byte, 100)}, messages)))
 		for i := 0; i < n; i += together {
 			var starting []*kgo.Client
 			for j := i; j < min(i+together, n); j++ {
-				starting = append(starting, get(p.join(fmt.Sprint("group", j))))
+				starting = append(starting, get(p.open(kgo.ConsumeTopics(p.topic), kgo.ConsumerGroup(fmt.Sprint("group", j)))))
 			}
 			for _, c := range starting {
-				must(pollRecords(c, messages))
+				must(pollRecords(c, messages, func([]byte) {}))
 			}
 		}
 		samples := make([]int, 120) // Go collects an idle heap only every two minutes
