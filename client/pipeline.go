@@ -341,7 +341,11 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	if l.empty() {
 		l.lingerExpired, l.flushed = false, false
 	}
-	r.codecs = l.topic.compress.Load() & acceptedCodecs(l.conn)
+	r.codecs = l.topic.compress.Load()
+	if l.p.cfg.oversized {
+		r.codecs = protocol.OpenedLZ4
+	}
+	r.codecs &= acceptedCodecs(l.conn)
 	return r
 }
 

@@ -64,8 +64,8 @@ type RedriveOptions struct {
 	OnlyFailed bool
 
 	// Atomic acks letters and publishes their copies in transactions, so that no crash can move one twice. A letter of
-	// about 4 MiB or more moves as without Atomic. With OnlyFailed it needs brokers whose upgrade from release 0.4.0 is
-	// finished.
+	// about 4 MiB or more, or one that fits max_message_bytes only when compressed, moves as without Atomic. With
+	// OnlyFailed it needs brokers whose upgrade from release 0.4.0 is finished.
 	Atomic bool
 
 	// Confirm, if it is not nil, is called just before a selected letter is republished, which may be long after
@@ -139,7 +139,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	r.window = int(min(settings.Get(protocol.SettingConsumerInFlight), settings.Get(protocol.SettingMaxInFlight), queue.MaxPrefetch))
 	r.ascending = settings.Get(protocol.SettingOrdered) == 0
 	r.finished = make(chan struct{}, r.window)
-	r.producers, r.addressees = make(map[uint32]*Producer), make(map[[2]string]addressee)
+	r.producers, r.addressees = make(map[producerKind]*Producer), make(map[[2]string]addressee)
 	r.begun = c.peer.Now()
 	for i := range info.Partitions {
 		if err = r.partition(ctx, &info.Partitions[i]); err != nil || r.limitReached() {
@@ -178,8 +178,8 @@ type redrive struct {
 	// owned by the caller of Redrive
 	ascending  bool                     // the broker can lease from a given offset
 	targets    map[string]redriveTarget // by topic
-	producers  map[uint32]*Producer     // by the generation that they address; 0 = all subscriptions
-	addressees map[[2]string]addressee  // by topic and subscription
+	producers  map[producerKind]*Producer
+	addressees map[[2]string]addressee // by topic and subscription
 	sent       uint64
 	scope      *binding.Scope // of a drop: the topic at its start
 	newest     uint64         // of a drop: the latest timestamp of a selected letter
@@ -225,9 +225,25 @@ func (r *redrive) checkTopic(ctx context.Context) error {
 // redriveTarget describes a destination topic.
 type redriveTarget struct {
 	maxMessage uint64
+	keepsLZ4   bool
 	partitions uint64
 	schema     schemawire.Enforced
 	err        error // why the topic could not be described
+}
+
+// fitsOnlyAsLZ4 reports whether m exceeds the size limit, but is accepted in an LZ4 frame of its own. A Kafka producer
+// can store such a message.
+func (t redriveTarget) fitsOnlyAsLZ4(m *Message) bool {
+	if uint64(m.size()) <= t.maxMessage || !t.keepsLZ4 {
+		return false
+	}
+	var alone protocol.Batch
+	headers, err := appendHeaders(nil, m.Headers)
+	if err != nil || alone.Add(m.Key, m.Value, headers) != nil {
+		return false
+	}
+	frame, ok := protocol.AppendLZ4(nil, alone.Seal(), nil)
+	return ok && uint64(len(protocol.Frame(frame).Body())) <= t.maxMessage
 }
 
 // partition redrives the letters of a partition that were ready at the start, a page at a time.
@@ -320,7 +336,7 @@ func (r *redrive) check(ctx context.Context, rec *Record) (topic string, err err
 		return "", err
 	}
 	target := r.target(ctx, m.Topic)
-	if uint64(m.size()) > target.maxMessage {
+	if uint64(m.size()) > target.maxMessage && !target.fitsOnlyAsLZ4(&m) {
 		return "", tooLarge(m.size(), uint32(target.maxMessage))
 	}
 	return m.Topic, target.schema.Check(m.Value)
@@ -502,7 +518,7 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 	var p *Producer
 	if !r.drop {
 		if m, err = r.message(ctx, &d.Record); err == nil {
-			p, err = r.producer(ctx, m.Topic, &d.Record)
+			p, err = r.producer(ctx, &m, &d.Record)
 		}
 		if err != nil {
 			r.fail(d, letterError(&d.Record, err))
@@ -515,7 +531,10 @@ func (r *redrive) move(ctx context.Context, d *Delivery) error {
 			return err
 		}
 	}
-	if r.o.Atomic && m.size() <= maxAtomicLetter {
+	if p != nil && p.cfg.oversized { // it must be alone in its frame, and keep its place between the other letters
+		r.awaitMoves(ctx)
+		defer r.awaitMoves(ctx)
+	} else if r.o.Atomic && m.size() <= maxAtomicLetter {
 		return r.addToBatch(ctx, d, p, m)
 	}
 	r.sent++
@@ -607,6 +626,12 @@ func (r *redrive) awaitMove(ctx context.Context) error {
 	}
 }
 
+// awaitMoves waits until no move is in flight, or ctx ends.
+func (r *redrive) awaitMoves(ctx context.Context) {
+	for r.inFlight > 0 && r.awaitMove(ctx) == nil {
+	}
+}
+
 // fail counts a letter that could not be moved. If d is not nil, releaseHeld releases it later.
 func (r *redrive) fail(d *Delivery, err error) {
 	r.mu.Lock()
@@ -640,12 +665,10 @@ func (r *redrive) throttle(ctx context.Context) error {
 // releaseHeld waits for the moves in flight, and releases the held and failed letters. A letter that cannot be
 // released becomes ready when its lease expires.
 func (r *redrive) releaseHeld(ctx context.Context) error {
-	for r.inFlight > 0 && r.awaitMove(ctx) == nil {
-	}
+	r.awaitMoves(ctx)
 	grace, end := context.WithTimeout(context.WithoutCancel(ctx), redriveGrace)
 	defer end()
-	for r.inFlight > 0 && r.awaitMove(grace) == nil {
-	}
+	r.awaitMoves(grace)
 	r.mu.Lock()
 	list := append(r.held, r.failed...)
 	r.held, r.failed = nil, nil
@@ -707,8 +730,11 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 	}
 	target := r.target(ctx, m.Topic)
 	own, count := deadheader.CutRedriven(own)
-	m.Headers = append(headerList(own), Header{HeaderRedriven, strconv.AppendUint(nil, count+1, 10)})
-	if headersSize(m.Headers) > protocol.MaxHeaders || uint64(m.size()) > target.maxMessage {
+	m.Headers = headerList(own)
+	oversized := uint64(m.size()) > target.maxMessage
+	m.Headers = append(m.Headers, Header{HeaderRedriven, strconv.AppendUint(nil, count+1, 10)})
+	fits := uint64(m.size()) <= target.maxMessage || oversized && target.fitsOnlyAsLZ4(&m)
+	if headersSize(m.Headers) > protocol.MaxHeaders || !fits {
 		m.Headers = m.Headers[:len(m.Headers)-1]
 	}
 	return m, target.err
@@ -743,6 +769,8 @@ func (r *redrive) target(ctx context.Context, topic string) redriveTarget {
 		var info protocol.TopicInfo
 		info, t.err = r.c.DescribeTopic(ctx, topic)
 		t.maxMessage, _ = info.Settings.Get(protocol.SettingMaxMessageBytes) // absent only with an error
+		compression, _ := info.Settings.Get(protocol.SettingCompression)
+		t.keepsLZ4 = protocol.Compression(compression) != protocol.CompressionNone
 		t.partitions = uint64(len(info.Partitions))
 		if t.err == nil {
 			var err error

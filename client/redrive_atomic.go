@@ -55,8 +55,7 @@ func (r *redrive) commitBatch(ctx context.Context) error {
 		return nil
 	}
 	r.batch = atomicBatch{unmoved: b.unmoved}
-	for r.inFlight > 0 && r.awaitMove(ctx) == nil { // a letter above maxAtomicLetter must not be overtaken
-	}
+	r.awaitMoves(ctx) // a letter above maxAtomicLetter must not be overtaken
 	if err := ctx.Err(); err != nil {
 		r.putBack(b.letters...)
 		return err

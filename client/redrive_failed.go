@@ -35,17 +35,24 @@ func (r *redrive) addressee(ctx context.Context, topic string, letter *Record) (
 	return to.generation, to.err
 }
 
-// producer returns the producer for a letter's message. Each addressee has its own.
-func (r *redrive) producer(ctx context.Context, topic string, letter *Record) (*Producer, error) {
-	generation, err := r.addressee(ctx, topic, letter)
+// producerKind is what differs between the producers of a redrive.
+type producerKind struct {
+	generation uint32 // of the addressee; 0 = all subscriptions
+	oversized  bool
+}
+
+// producer returns the producer for a letter's message.
+func (r *redrive) producer(ctx context.Context, m *Message, letter *Record) (*Producer, error) {
+	generation, err := r.addressee(ctx, m.Topic, letter)
 	if err != nil {
 		return nil, err
 	}
-	if p := r.producers[generation]; p != nil {
+	kind := producerKind{generation, r.target(ctx, m.Topic).fitsOnlyAsLZ4(m)}
+	if p := r.producers[kind]; p != nil {
 		return p, nil
 	}
 	p, err := r.c.NewProducer(Durable(protocol.LevelDurable), WaitOnBacklog(), func(c *producerConfig) error {
-		c.redriveTo = generation
+		c.redriveTo, c.oversized = generation, kind.oversized
 		c.openFlags = protocol.OpenNoCreate // the topic may be deleted during the redrive
 		return nil
 	})
@@ -53,6 +60,6 @@ func (r *redrive) producer(ctx context.Context, topic string, letter *Record) (*
 		return nil, err
 	}
 	p.sendInterceptors = nil // dead letters are republished unchanged
-	r.producers[generation] = p
+	r.producers[kind] = p
 	return p, nil
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math/rand/v2"
 	"regexp"
 	"slices"
 	"strings"
@@ -354,7 +355,8 @@ func TestALimitBoundsTheCopiesThatAreSent(t *testing.T) {
 				case protocol.SchemaViolation:
 					_, _, err = c.SetSchema(t.Context(), "t", []byte("false"), client.SchemaEnforce)
 				case protocol.TooLarge:
-					_, err = c.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingMaxMessageBytes, Value: 1024}})
+					_, err = c.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingMaxMessageBytes, Value: 1024},
+						{ID: protocol.SettingCompression, Value: uint64(protocol.CompressionNone)}})
 				default:
 					want = 1
 				}
@@ -380,4 +382,38 @@ func TestAnOrderedSubscriptionWithSeveralLanesIsRedriven(t *testing.T) {
 		publish(t, c, 3, "", letters[20:])
 		mustMove(t, c, len(letters), queues.DeadMove{Back: true})
 	})
+}
+
+func TestALetterThatFitsOnlyCompressedIsRedriven(t *testing.T) {
+	for _, atomically := range []bool{false, true} {
+		testenv.Run(t, func(t *testing.T) {
+			c := testenv.Start(t).Client()
+			noise := rand.NewChaCha8([32]byte{})
+			padded := func(random int) string {
+				value := make([]byte, 3000)
+				_, _ = noise.Read(value[:random]) // never fails
+				return string(value)
+			}
+			want := []string{"first", padded(600), padded(600), padded(600), "last"} // no two fit one frame
+			var letters []client.Message
+			for _, value := range want {
+				letters = append(letters, letterOf(0, value))
+			}
+			store(t, c, append(letters, letterOf(0, padded(2000))))
+			_, err := c.AlterTopic(t.Context(), "t", protocol.TopicSettings{{ID: protocol.SettingMaxMessageBytes, Value: 1024}})
+			require.NoError(t, err)
+
+			stats, err := c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{Atomic: atomically})
+			require.ErrorIs(t, err, protocol.TooLarge)
+			require.EqualValues(t, 1, stats.Failed)
+			var got []string
+			for r, err := range c.Read(t.Context(), "t", client.From(protocol.Start), client.Until(protocol.End)) {
+				require.NoError(t, err)
+				_, counted := r.Headers.Get(client.HeaderRedriven)
+				require.True(t, counted)
+				got = append(got, string(r.Value))
+			}
+			require.Equal(t, want, got)
+		})
+	}
 }
