@@ -46,6 +46,9 @@ func (s *Section) Pos() int64 { return s.pos }
 // history lacks them.
 func (s *Section) Gaps() bool { return s.gaps }
 
+// MayHaveLZ4 reports whether the section's segment has an LZ4 frame. It reads nothing.
+func (s *Section) MayHaveLZ4() bool { return s.Size > 0 && s.seg.index.Has(index.LZ4) }
+
 // Release releases the segment. The section must not be used afterwards.
 func (s *Section) Release() {
 	if s.seg != nil {

@@ -185,7 +185,7 @@ func (c *conn) sendRest() error {
 		return nil
 	}
 	if view := &r.sub.view; view.differs() {
-		return c.endRun(c.copySection(c.sendHead[:], view, &r.section, 0, view.size(&r.section)))
+		return c.endRun(c.sendView(c.sendHead[:], view, &r.section))
 	}
 	return c.endRun(c.sendFrom(r.sent, c.sendHead[:], &r.section, 0, r.section.Size))
 }
@@ -265,6 +265,50 @@ func (c *conn) copyNow(head []byte, section *storage.Section, skip, size int64) 
 	}
 	c.server.counts.copyBytes.Add(uint64(max(0, sent-n)))
 	return sent, err
+}
+
+// sendView sends head and then a whole view. Like sendSection, it holds no buffer while a direct socket is full, so
+// that stalled readers cannot use up the delivery budget.
+func (c *conn) sendView(head []byte, view *plainView, section *storage.Section) error {
+	size, pool := view.size(section), c.server.buffers
+	if !c.sock.Direct() {
+		return c.copySection(head, view, section, 0, size)
+	}
+	var sent int64
+	var failed error
+	try := func(fd uintptr) bool {
+		buf := pool.TakeOut(buffer.Busy)
+		if buf == nil {
+			return true
+		}
+		defer pool.GiveOut(buf)
+		for sent < size {
+			start := copy(buf, head)
+			chunk := buf[:min(int64(len(buf)), int64(start)+size-sent)]
+			if failed = view.read(section, chunk[start:], sent); failed != nil {
+				return true
+			}
+			var n int
+			n, failed = c.sock.WriteFd(fd, chunk)
+			head, sent = head[min(n, start):], sent+int64(max(0, n-start))
+			if n < len(chunk) {
+				return failed != nil
+			}
+		}
+		return true
+	}
+	for {
+		if err := c.sock.WhenWritable(try); err != nil {
+			return err
+		}
+		if failed != nil || sent == size {
+			c.server.counts.copyBytes.Add(uint64(sent))
+			return failed
+		}
+		if !pool.AwaitOut(buffer.Busy, c.isClosing) {
+			return net.ErrClosed
+		}
+	}
 }
 
 // copySection is sendSection for a view, without sendfile. It waits for a buffer if none is free.

@@ -14,7 +14,6 @@ import (
 type source interface {
 	Epoch() uint32
 	Visible() storage.End
-	Next(c *storage.Cursor, stop uint64, size int64) (storage.Section, error)
 	AwaitVisible(w *broker.Waiter, seen storage.End) (parked bool, err error)
 	LeaveVisible(w *broker.Waiter) bool
 }
@@ -24,6 +23,14 @@ func (s *subscription) source() source {
 		return s.follower
 	}
 	return s.part
+}
+
+// nextStored returns the source's next section. A call through the interface would move the cursor to the heap.
+func (s *subscription) nextStored(cursor *storage.Cursor, stop uint64, limit int64) (storage.Section, error) {
+	if s.follower != nil {
+		return s.follower.Next(cursor, stop, limit)
+	}
+	return s.part.Next(cursor, stop, limit)
 }
 
 // subscribeAtFollower starts a SUBSCRIBE with protocol.SubscribeFollower on this node's replica. It returns nil if the

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -205,5 +206,68 @@ func TestLZ4CompactedFramesReachEveryReaderOfACluster(t *testing.T) {
 		got, runs := worker.collectHandouts(2)
 		require.Equal(t, listed(10, 2, 100), got)
 		require.Equal(t, protocol.LayoutSparse, runs[0].frames[0].Prelude().Layout)
+	})
+}
+
+func TestLZ4StalledOlderReadersHoldNoBuffer(t *testing.T) {
+	system.Test(t)
+	if runtime.GOOS != "linux" {
+		t.Skip("needs non-blocking writes")
+	}
+	const n, size = 150, 40_000
+	b := brokertest.Start(t)
+	p := connect(t, b)
+	for at := 0; at < n; at += 10 {
+		require.Nil(t, p.sendFrames(asLZ4(t, batch(texts(at, 10, size)...))))
+	}
+	stream := newPeer(t, dialNarrow(t, b.Addr())).greetWith(0, 0).streamAll()
+	worker := newPeer(t, dialNarrow(t, b.Addr())).greetWith(0, 0)
+	worker.queueSubscribe(worker.open("t", 0).Handle, 1, "q", n)
+	stalled(t, b, 2, 64<<20)
+	runtime.GC() // it takes the decompressed frames
+	got, _ := stream.collect(0, n)
+	require.Equal(t, listed(0, n, size), got)
+	got, _ = worker.collectHandouts(n)
+	require.Equal(t, listed(0, n, size), got)
+}
+
+func TestLZ4IsFoundBetweenPlainSegments(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b, p, _ := queueOn(t, protocol.Setting{ID: protocol.SettingSegmentAge, Value: 1000})
+		older := connect(t, b).streamAll() // before the first LZ4 frame
+		for at := 0; at < 30; at += 10 {
+			f := protocol.Frame(batch(texts(at, 10, 100)...))
+			if at == 10 {
+				f = asLZ4(t, f)
+			}
+			require.Nil(t, p.sendFrames(f))
+			d := older.deliver()
+			require.False(t, d.frames[0].Compressed())
+			require.Equal(t, listed(at, 10, 100), d.records(0))
+
+			part := partition(t, b, "t", 0)
+			cursor, err := part.Seek(uint64(at))
+			require.NoError(t, err)
+			section, err := part.Next(&cursor, protocol.NoStop, 1)
+			require.NoError(t, err)
+			require.Equal(t, f.LZ4(), section.MayHaveLZ4())
+			section.Release()
+			testenv.Sleep(5 * time.Second) // the segment is sealed
+		}
+	})
+}
+
+func TestLZ4DelayedFrameIsDecompressedForAnOlderReader(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b, p, _ := queueOn(t)
+		delayed := protocol.Batch{Prelude: protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Now().Add(time.Second).UnixNano())}}
+		require.NoError(t, delayed.Add(nil, []byte(texts(0, 1, 1000)[0]), nil))
+		require.Nil(t, p.sendFrames(asLZ4(t, delayed.Seal())))
+		testenv.Sleep(2 * time.Second)
+		for _, features := range []uint64{0, protocol.FeatureLZ4} {
+			d := dial(t, b.Addr()).greetWith(features, 0).streamAll().deliver()
+			require.Equal(t, features != 0, slices.ContainsFunc(d.frames, protocol.Frame.LZ4))
+			require.Equal(t, listed(0, 1, 1000), d.records(0))
+		}
 	})
 }

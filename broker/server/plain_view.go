@@ -33,13 +33,14 @@ type decodedFrame struct {
 	stored, plain []byte
 }
 
-// nextSection is source.Next for the reader of s. If that lacks the LZ4 layout, limit applies to the decompressed
+// nextSection is nextStored for the reader of s. If that lacks the LZ4 layout, limit applies to the decompressed
 // size, and the section must be read through s.view.
 func (s *subscription) nextSection(cursor *storage.Cursor, stop uint64, limit int64) (storage.Section, error) {
 	start := *cursor
 	for stored := limit; ; {
-		section, err := s.source().Next(cursor, stop, stored)
-		if err != nil || s.conn.readsLZ4.Load() {
+		s.view.frames = s.view.frames[:0]
+		section, err := s.nextStored(cursor, stop, stored)
+		if err != nil || s.conn.readsLZ4.Load() || !section.MayHaveLZ4() {
 			return section, err
 		}
 		allowed := limit
@@ -63,10 +64,9 @@ type scanWindow [32 << 10]byte
 
 var scanWindows = sync.Pool{New: func() any { return new(scanWindow) }}
 
-// scan finds the LZ4 frames of a section. It returns the stored size of the frames, at least one, that fit limit after
-// decompression. The view is valid only if that is the whole section.
+// scan adds the LZ4 frames of a section to an empty view. It returns the stored size of the frames, at least one, that
+// fit limit after decompression. The view is valid only if that is the whole section.
 func (v *plainView) scan(section *storage.Section, limit int64) (fits int64, err error) {
-	v.frames = v.frames[:0]
 	if last := v.last.Value(); last != nil {
 		last.of = viewedFrame{}
 	}

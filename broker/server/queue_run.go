@@ -66,7 +66,7 @@ func (s *subscription) nextRun(r *queueRun) error {
 	}
 	var plain int64
 	few := 2*r.messages < r.end-r.base
-	if compressed || few { // any topic may have LZ4 frames
+	if compressed || few && section.MayHaveLZ4() {
 		if plain, err = s.queue.head.decompressedSize(&r.section); err != nil {
 			section.Release()
 			return err
@@ -80,7 +80,7 @@ func (s *subscription) nextRun(r *queueRun) error {
 			Detail: fmt.Sprintf("the batch at offset %d is compressed and too large to be decompressed for this client; upgrade the client", r.base)}
 	}
 	r.slice = r.decompress || fits && r.size > smallFrame && (r.size <= maxSliced || plain > 0) && few
-	if r.slice {
+	if r.slice && !r.decompress { // for decompress, each run would repeat a compacted frame
 		r.grants, r.messages = s.queue.countWithin(r.end, maxSliceGap*(r.end-r.base)/uint64(r.size))
 	}
 	return nil
@@ -151,6 +151,9 @@ func (c *conn) sendGrants(s *subscription) error {
 		sliced, err = q.slicer.send()
 	}
 	if err == nil && !sliced {
+		if r.slice { // the whole frame also serves the distant grants
+			r.grants, r.messages = q.countWithin(r.end, math.MaxUint64)
+		}
 		s.part.Sending(r.base, r.end, r.messages, size)
 		err = c.sendWhole(s, r)
 	}
@@ -191,7 +194,7 @@ func (c *conn) sendWhole(s *subscription, r *queueRun) error {
 		return err
 	}
 	if s.view.differs() {
-		return c.copySection(nil, &s.view, &r.section, 0, s.view.size(&r.section))
+		return c.sendView(nil, &s.view, &r.section)
 	}
 	return c.sendSection(nil, &r.section, 0, r.section.Size)
 }

@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -27,5 +28,29 @@ func TestDistantSlicesOfABatchAreReadSeparately(t *testing.T) {
 		require.Equal(t, want, list)
 		require.Len(t, runs, 2)
 		require.Len(t, runs[0].grants, 2)
+	})
+}
+
+func TestCompactedBatchIsSentOnceForDistantGrants(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b, p, _ := queueOn(t, protocol.Setting{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)},
+			protocol.Setting{ID: protocol.SettingSegmentAge, Value: 1000})
+		var keyed protocol.Batch
+		for i, text := range texts(0, 100, 1000) {
+			require.NoError(t, keyed.Add([]byte{byte(i % 90)}, []byte(text), nil))
+		}
+		require.Nil(t, p.sendFrames(keyed.Seal()))
+		testenv.Sleep(time.Minute) // the segment is sealed and compacted
+		p = connect(t, b)
+		p.queueSubscribe(p.open("t", 0).Handle, 1, "q", 90)
+		_, runs := p.collectHandouts(90)
+		for _, offset := range []uint64{20, 50, 80} {
+			release := protocol.SettleItem{Verb: protocol.SettleRelease, Lease: runs[0].grants[0].Lease, Base: offset, Records: 1}
+			require.Empty(t, p.settle(1, release))
+		}
+		p.credit(1, 100)
+		d := p.handout()
+		require.Equal(t, protocol.LayoutSparse, d.frames[0].Prelude().Layout)
+		require.Len(t, d.grants, 3)
 	})
 }

@@ -48,6 +48,8 @@ const (
 	// Producer: the block holds a message frame with producer fields. With idempotent producers nearly every block does,
 	// so this is a separate flag, used only to rebuild the producer table.
 	Producer uint32 = 4
+	// LZ4: the block holds an LZ4 frame, which is decompressed for readers that lack the layout.
+	LZ4 uint32 = 8
 
 	// HiddenBytes is the size from which any control record is hidden. Readers would skip it, and sending it would cost
 	// more than splitting the range.
@@ -58,7 +60,11 @@ const (
 // frame's prelude.
 func Flags(h *protocol.Header, prelude []byte) uint32 {
 	if h.RecordCount() > 0 {
-		return messageFlags[prelude[1]]
+		flags := messageFlags[prelude[1]]
+		if layout := protocol.Layout(prelude[0] & 0x0F); layout == protocol.LayoutLZ4 || layout == protocol.LayoutLZ4Sparse {
+			flags |= LZ4
+		}
+		return flags
 	}
 	switch op := opcodeOf(prelude); {
 	case op == protocol.ControlSchedule, op == protocol.ControlTxn, op == protocol.ControlOffsetMetadata, h.FrameSize() >= HiddenBytes:
