@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/topicsettings"
@@ -281,8 +282,23 @@ func (b *Broker) create(name string, settings protocol.TopicSettings, set labels
 	return b.catalog.createTopic(name, &s, set)
 }
 
-// requireName refuses a topic name that the previous release, or another node, could not serve.
+// CreateConfigTopic implements seam.Internals.
+func (b internals) CreateConfigTopic() error {
+	s, err := catalog.SettingsOf(protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}}, b.live.Load().Topic)
+	if err != nil {
+		return err
+	}
+	s.EverCompressed = s.Compress
+	_, err = b.catalog.createTopic(groupcall.ConfigTopic, &s, nil)
+	return err
+}
+
+// requireName refuses a topic name that the previous release, or another node, could not serve, or that the broker keeps
+// for itself.
 func (b *Broker) requireName(name string) error {
+	if err := groupcall.RefuseConfigTopic(name); err != nil {
+		return err
+	}
 	if level := meta.NameLevel(name); level > 0 {
 		return b.requireLevel(level)
 	}

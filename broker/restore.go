@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -18,6 +19,9 @@ import (
 
 func (b internals) CheckRestore(ctx context.Context, r *seam.Restore) error {
 	if err := cmp.Or(protocol.ValidClientTopic(r.Name), protocol.ValidClientTopic(r.Source), r.Settings.Check()); err != nil {
+		return err
+	}
+	if err := groupcall.RefuseConfigTopic(r.Name); err != nil && r.Source != r.Name {
 		return err
 	}
 	if _, set := r.Settings.Get(protocol.SettingPartitions); set {

@@ -3,6 +3,7 @@ package auth
 import (
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -127,7 +128,7 @@ func (v *View) Rights(resource access.Resource, name string) access.Rights {
 }
 
 // match returns what roles and rules give and take on a name. A hidden name is allowed only by rules that name
-// the underscore.
+// the underscore. The topic of group configs needs an exact rule, because it holds data of all users.
 func (s *scope) match(name string, hidden bool) grant {
 	allow, deny := s.role, access.Rights(0)
 	if hidden {
@@ -141,7 +142,7 @@ func (s *scope) match(name string, hidden bool) grant {
 		p := &s.patterns[i]
 		if p.covers(name) {
 			deny |= p.deny
-			if !hidden || p.match == access.MatchPrefix && internal(p.text) {
+			if !hidden || p.match == access.MatchPrefix && internal(p.text) && name != groupcall.ConfigTopic {
 				allow |= p.allow
 			}
 		}

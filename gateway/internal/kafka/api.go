@@ -93,6 +93,9 @@ func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kms
 	c.named, c.java = q.ClientSoftwareName != "", q.ClientSoftwareName == javaClient
 	c.librdkafka = isLibrdkafka(q.ClientSoftwareName)
 	c.codec = fetchCodec(q.ClientSoftwareName)
+	r.SupportedFeatures = []kmsg.ApiVersionsResponseSupportedFeature{{Name: shareFeature, MinVersion: shareVersion, MaxVersion: shareVersion}}
+	r.FinalizedFeatures = []kmsg.ApiVersionsResponseFinalizedFeature{{Name: shareFeature, MinVersionLevel: shareVersion, MaxVersionLevel: shareVersion}}
+	r.FinalizedFeaturesEpoch = 0 // the default means that they are unknown
 	for _, key := range slices.Sorted(maps.Keys(c.server.apis)) {
 		a := c.server.apis[key]
 		r.ApiKeys = append(r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MinVersion: a.min, MaxVersion: a.max})

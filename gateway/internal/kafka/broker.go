@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -89,10 +90,13 @@ func (b *broker) eachTopic(ctx context.Context, visit func(protocol.TopicSummary
 			return err
 		}
 		for _, t := range page.Items {
+			after = t.Name
+			if t.Name == groupcall.ConfigTopic {
+				continue
+			}
 			if err := visit(t); err != nil {
 				return err
 			}
-			after = t.Name
 		}
 		if !page.More || len(page.Items) == 0 {
 			return nil

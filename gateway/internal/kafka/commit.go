@@ -69,6 +69,7 @@ func (c *conn) offsetCommit(ctx context.Context, q *kmsg.OffsetCommitRequest, r 
 	unjoined := isConsumerID(q.MemberID) && c.server.members.find(c.consumerKey(q.Group, q.MemberID)) == nil
 	switch {
 	case q.Generation < 0 && (q.MemberID == "" || unjoined):
+		due.fail(c.refuseShareGroup(ctx, q.Group))
 		c.commitWithoutMember(ctx, q.Group, due)
 	case isConsumerID(q.MemberID):
 		c.commitAsConsumer(ctx, q, due)

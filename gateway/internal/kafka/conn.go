@@ -59,6 +59,7 @@ type conn struct {
 	unanswered sync.WaitGroup // those requests
 
 	doubted memberKey // the member whose commit was last refused, until it is named again; its client may forget its ID
+	checked checkedGroup
 
 	producer producer
 	consumer *consumer     // nil before the first Fetch

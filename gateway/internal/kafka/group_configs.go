@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -30,8 +31,31 @@ func groupConfigError(err error) error {
 	return err
 }
 
+// inspectConfigs is inspectShare with the configs that are in effect. A setting on which all queues of the group agree
+// replaces the stored value, because native clients can change the queues.
+func (c *conn) inspectConfigs(ctx context.Context, group string) (groupcall.ShareReply, error) {
+	g, err := c.callShare(ctx, groupcall.ShareDescribe, group, groupcall.ShareRequest{Settings: true})
+	if err != nil || len(g.Topics) == 0 {
+		return g, err
+	}
+	values := groupValues{}
+	maps.Copy(values, g.Configs)
+	for _, config := range groupConfigs {
+		if config.setting == 0 {
+			continue
+		}
+		value := g.Topics[0].Settings.Get(config.setting)
+		differs := func(t groupcall.ShareTopic) bool { return t.Settings.Get(config.setting) != value }
+		if value != values.number(config.name) && !slices.ContainsFunc(g.Topics, differs) {
+			values[config.name] = strconv.FormatUint(value, 10)
+		}
+	}
+	g.Configs = values
+	return g, nil
+}
+
 func (c *conn) describeGroupConfigs(ctx context.Context, group string) (configs []describedConfig, err error) {
-	g, err := c.inspectShare(ctx, group)
+	g, err := c.inspectConfigs(ctx, group)
 	if err != nil {
 		return nil, groupConfigError(err)
 	}
@@ -41,7 +65,7 @@ func (c *conn) describeGroupConfigs(ctx context.Context, group string) (configs 
 		if set {
 			source = kmsg.ConfigSourceGroupConfig
 		}
-		configs = append(configs, describedConfig{Name: config.name, Value: new(groupValues(g.Configs).text(config.name)),
+		configs = append(configs, describedConfig{Name: config.name, Value: new(cmp.Or(g.Configs[config.name], config.standard)),
 			ConfigType: config.form.kind, IsDefault: !set, Source: source})
 	}
 	return configs, nil
@@ -50,7 +74,7 @@ func (c *conn) describeGroupConfigs(ctx context.Context, group string) (configs 
 // alterGroupConfigs stores all changes or none, and then applies them to the group's queues. Repeating the request
 // completes that. With replace, it also resets the other configs.
 func (c *conn) alterGroupConfigs(ctx context.Context, group string, changes []configChange, replace, validateOnly bool) error {
-	g, err := c.inspectShare(ctx, group)
+	g, err := c.inspectConfigs(ctx, group)
 	if err != nil {
 		return err
 	}

@@ -20,6 +20,9 @@ func (c *conn) joinConsumer(ctx context.Context, q *kmsg.ConsumerGroupHeartbeatR
 	if _, err := c.broker.mayJoin(ctx, q.Group); err != nil {
 		return nil, err
 	}
+	if err := c.refuseShareGroup(ctx, q.Group); err != nil {
+		return nil, err
+	}
 	sub, err := c.amend(ctx, subscription{}, q)
 	if err != nil {
 		return nil, err

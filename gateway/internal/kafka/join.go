@@ -75,6 +75,14 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 	if err != nil {
 		return err
 	}
+	if q.MemberID == "" {
+		switch err := c.refuseShareGroup(ctx, q.Group); {
+		case err == errShareGroup:
+			return refuse(kerr.InconsistentGroupProtocol, "%v", err)
+		case err != nil:
+			return err
+		}
+	}
 	consumer := q.ProtocolType == consumerProtocol
 	if !consumer && !upgraded {
 		return refuse(kerr.InconsistentGroupProtocol, "the protocol type %.40q cannot be used: %v", q.ProtocolType, c.broker.upgradeObstacle(ctx))

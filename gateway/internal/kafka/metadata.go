@@ -19,7 +19,7 @@ import (
 
 // checkTopic refuses the names that Kafka clients cannot use.
 func checkTopic(name string) error {
-	return protocol.ValidClientTopic(name)
+	return cmp.Or(protocol.ValidClientTopic(name), groupcall.RefuseConfigTopic(name))
 }
 
 // creationError turns a broker's refusal of a leading underscore, which lasts until its upgrade is complete, into an
@@ -73,7 +73,6 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 		out.Topic, out.ErrorCode = new(t.Name), metadataErrorCode(refusal)
 		if refusal == nil {
 			out.TopicID = topicUUID(t.ID)
-			out.IsInternal = t.Name == groupcall.ConfigTopic
 		}
 		out.Partitions = make([]kmsg.MetadataResponseTopicPartition, len(t.Partitions))
 		for i, count := range t.Partitions {
@@ -164,10 +163,13 @@ func (c *conn) describeAll(ctx context.Context, visit func(clusterinfo.TopicRepl
 			return false, err
 		}
 		for _, t := range reply.Topics {
+			after = t.Name
+			if t.Name == groupcall.ConfigTopic { // the patterns of many clients also match internal topics
+				continue
+			}
 			if err := visit(t); err != nil {
 				return false, err
 			}
-			after = t.Name
 		}
 		return reply.More && len(reply.Topics) > 0, nil
 	}

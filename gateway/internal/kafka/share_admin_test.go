@@ -69,6 +69,12 @@ func (a shareAdmin) configure(changes ...string) error {
 	return kerr.ErrorForCode(r.(*kmsg.IncrementalAlterConfigsResponse).Resources[0].ErrorCode)
 }
 
+func (a shareAdmin) config(name string) string {
+	q := &kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{
+		{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "jobs", ConfigNames: []string{name}}}}
+	return *a.ask(q).(*kmsg.DescribeConfigsResponse).Resources[0].Configs[0].Value
+}
+
 func (a shareAdmin) configured() []kmsg.ListConfigResourcesResponseConfigResource {
 	r := a.ask(&kmsg.ListConfigResourcesRequest{ResourceTypes: []int8{int8(kmsg.ConfigResourceTypeGroupConfig)}}).(*kmsg.ListConfigResourcesResponse)
 	require.Zero(a.t, r.ErrorCode)
@@ -174,6 +180,10 @@ func TestShareConfigsSurviveAFailoverAndReachTheQueue(t *testing.T) {
 		a.visit("orders")
 		require.EqualValues(t, 5, a.setting(protocol.SettingMaxAttempts))
 		require.EqualValues(t, 777, a.setting(protocol.SettingVisibility))
+		require.Equal(t, "777", a.config("share.record.lock.duration.ms"))
+		a.createTopic("other", 1)
+		a.visit("other")
+		require.Equal(t, "30000", a.config("share.record.lock.duration.ms"), "the queues differ")
 		require.Empty(t, a.configured())
 	})
 }
@@ -257,8 +267,14 @@ func TestShareAdministrationNeedsRights(t *testing.T) {
 
 		grant("jobs", protocol.RightRead, protocol.RightDescribe, protocol.RightCreate)
 		require.NoError(t, a.configure("share.delivery.count.limit=3"))
-		_, err := g.native.CreateSubscription(t.Context(), groupcall.ConfigTopic, protocol.SubscriptionSpec{Name: "hidden"}, false)
+		hidden, err := json.Marshal(groupcall.Request{Verb: groupcall.ShareConfigure, Sharing: &groupcall.ShareRequest{Set: labels.Set{"a": "b"}}})
 		require.NoError(t, err)
+		require.NoError(t, g.native.Ask(t.Context(), protocol.OpGroupCall, "hidden", &txn.Part{Total: uint32(len(hidden)), Data: hidden}, &txn.Part{}))
+		underscores := access.Rule{Name: "ann", Match: access.MatchPrefix, Pattern: "_", Rights: access.RightsOf(protocol.RightDescribe)}
+		require.NoError(t, g.native.PutRule(t.Context(), underscores))
+		g.cluster.Settle()
+		_, err = g.cluster.Client(client.User("ann", annsPassword)).DescribeTopic(t.Context(), groupcall.ConfigTopic)
+		require.ErrorIs(t, err, protocol.Denied)
 		require.Len(t, a.configured(), 1)
 		forged := &labels.Change{Name: "jobs", Set: labels.Set{"a": "b"}}
 		require.ErrorIs(t, g.native.Ask(t.Context(), protocol.OpSubscriptionLabel, groupcall.ConfigTopic, forged, nil), protocol.BadRequest)
@@ -300,4 +316,81 @@ func TestShareOffsetResetReadsDurations(t *testing.T) {
 		_, err := parseOffsetReset("by_duration:"+bad, now)
 		require.Error(t, err, bad)
 	}
+}
+
+func TestShareResetRepeatsNothingInOtherPartitions(t *testing.T) {
+	check := func(t *testing.T, a shareAdmin) {
+		a.createTopic("orders", 2)
+		a.fill(1, 2)
+		a.visit("orders")
+		a.fill(1, 3)
+		worker, err := a.native.Queue("orders", "jobs")
+		require.NoError(t, err)
+		accept := func(offset uint64) {
+			for d, err := range worker.Deliveries(t.Context()) {
+				require.NoError(t, err)
+				if d.Offset == offset {
+					require.NoError(t, d.Ack(t.Context()))
+					break
+				}
+			}
+			time.Sleep(35 * time.Second) // the other locks expire
+		}
+		accept(3)
+		require.ErrorIs(t, a.reset(0, 0), kerr.PolicyViolation)
+		require.Equal(t, [][2]int64{{0, 0}, {2, 2}}, a.offsets())
+		require.NoError(t, a.reset(1, 2))
+		accept(2)
+		require.NoError(t, a.reset(0, 0))
+		require.Equal(t, [][2]int64{{0, 0}, {3, 2}}, a.offsets())
+	}
+	testenv.Run(t, func(t *testing.T) { check(t, start(t).shareAdmin()) })
+	testenv.Run(t, func(t *testing.T) { check(t, startCluster(t, 1).shareAdmin()) })
+}
+
+func TestShareGroupKeepsItsIDFromConsumerGroups(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a := start(t).shareAdmin()
+		a.createTopic("orders", 1)
+		a.visit("orders")
+		commit := func() error {
+			q := &kmsg.OffsetCommitRequest{Group: "jobs", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
+				{Topic: "orders", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}}}}
+			return kerr.ErrorForCode(a.ask(q).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode)
+		}
+		require.ErrorIs(t, commit(), kerr.GroupIDNotFound)
+		join := &kmsg.JoinGroupRequest{Group: "jobs", SessionTimeoutMillis: 10_000, ProtocolType: "connect", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "a"}}}
+		require.Equal(t, kerr.InconsistentGroupProtocol.Code, a.ask(join).(*kmsg.JoinGroupResponse).ErrorCode)
+		beat := &heartbeat{Group: "jobs", MemberID: "m", SubscribedTopicNames: []string{"orders"}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{}}
+		require.Equal(t, kerr.GroupIDNotFound.Code, a.ask(beat).(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode)
+
+		native := &protocol.Commit{Group: "jobs", Items: []protocol.GroupStart{{}}}
+		require.NoError(t, a.native.Ask(t.Context(), protocol.OpCommit, "orders", native, &protocol.SettleReply{}))
+		require.NoError(t, commit(), "a native client has created the consumer group")
+		require.Equal(t, kerr.MemberIDRequired.Code, a.ask(join).(*kmsg.JoinGroupResponse).ErrorCode)
+	})
+}
+
+func TestShareConfigTopicIsHiddenFromClients(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a := start(t).shareAdmin()
+		require.NoError(t, a.configure("share.delivery.count.limit=3"))
+		require.Empty(t, a.ask(&kmsg.MetadataRequest{}).(*kmsg.MetadataResponse).Topics)
+		topics := &kmsg.ListConfigResourcesRequest{ResourceTypes: []int8{int8(kmsg.ConfigResourceTypeTopic)}}
+		require.Empty(t, a.ask(topics).(*kmsg.ListConfigResourcesResponse).ConfigResources)
+		a.ask(&kmsg.DeleteTopicsRequest{TimeoutMillis: 1000, Topics: []kmsg.DeleteTopicsRequestTopic{{Topic: new(groupcall.ConfigTopic)}}})
+		require.Equal(t, "3", a.config("share.delivery.count.limit"))
+		_, err := a.connect().Probe(t.Context(), groupcall.ConfigTopic, true) // as a native producer opens it
+		require.ErrorIs(t, err, protocol.BadName)
+		_, err = a.native.CreateSubscription(t.Context(), groupcall.ConfigTopic, protocol.SubscriptionSpec{Name: "q"}, false)
+		require.ErrorIs(t, err, protocol.BadName)
+	})
+}
+
+func TestShareVersionIsAdvertised(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		r := start(t).shareAdmin().ask(&kmsg.ApiVersionsRequest{}).(*kmsg.ApiVersionsResponse)
+		require.Zero(t, r.FinalizedFeaturesEpoch)
+		require.Equal(t, []kmsg.ApiVersionsResponseFinalizedFeature{{Name: "share.version", MinVersionLevel: 1, MaxVersionLevel: 1}}, r.FinalizedFeatures)
+	})
 }

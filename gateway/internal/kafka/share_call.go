@@ -16,6 +16,12 @@ import (
 // shareGroupLevel is the level at which a cluster serves the verbs of share groups.
 const shareGroupLevel preflight.Level = 4
 
+// The feature that tells clients of share groups. Version 2 would promise Kafka's dead-letter configs.
+const (
+	shareFeature = "share.version"
+	shareVersion = 1
+)
+
 var errNotShareGroup = refuse(kerr.GroupIDNotFound, "the group is a consumer group, not a share group")
 
 // checkShareGroup refuses a name that no share group can have.
@@ -55,6 +61,8 @@ func (c *conn) callShare(ctx context.Context, verb groupcall.Verb, group string,
 		err = kerr.FencedMemberEpoch
 	case groupcall.ConsumerGroup:
 		err = errNotShareGroup
+	case groupcall.ShareGroup:
+		err = errShareGroup
 	case groupcall.NotEmpty:
 		err = kerr.NonEmptyGroup
 	}

@@ -59,13 +59,20 @@ func (c *conn) shareOffsets(ctx context.Context, in kmsg.DescribeShareGroupOffse
 			p := kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{Partition: n, StartOffset: -1, LeaderEpoch: -1, Lag: -1, ErrorCode: errorCode(err)}
 			if err == nil && n >= 0 && int(n) < len(queue.Partitions) {
 				state := queue.Partitions[n]
-				p.StartOffset, p.Lag = int64(state.Floor), int64(state.Counts.Ready+state.Counts.Leased+state.Counts.Retrying)
+				p.StartOffset, p.Lag = int64(state.Floor), int64(unsettled(state.Counts))
 			}
 			out.Partitions = append(out.Partitions, p)
 		}
 		list = append(list, out)
 	}
 	return list, nil
+}
+
+func unsettled(c protocol.QueueCounts) uint64 { return c.Ready + c.Leased + c.Retrying }
+
+// settledAhead returns the number of settled messages after a partition's first unsettled one.
+func settledAhead(p protocol.SubscriptionPartition) uint64 {
+	return p.Start + p.Counts.Accepted - p.Floor - unsettled(p.Counts)
 }
 
 // mayDiscardShare checks that a group has no members, and that the user may delete its queues.
@@ -117,7 +124,7 @@ func (c *conn) resetShare(ctx context.Context, q *kmsg.AlterShareGroupOffsetsReq
 }
 
 // resetShareQueue notes invalid partitions and offsets in out, and applies the rest. A partition that is not named
-// starts again at its first unsettled message.
+// starts again at its first unsettled message, so the reset is refused if a later one is settled.
 func (c *conn) resetShareQueue(ctx context.Context, group string, configs groupValues, in kmsg.AlterShareGroupOffsetsRequestTopic, out *kmsg.AlterShareGroupOffsetsResponseTopic) error {
 	topic, err := c.describeTopic(ctx, in.Topic)
 	if err != nil {
@@ -149,6 +156,10 @@ func (c *conn) resetShareQueue(ctx context.Context, group string, configs groupV
 	for n, p := range queue.Partitions {
 		start, named := starts[n]
 		if !named {
+			if ahead := settledAhead(p); ahead > 0 {
+				return refuse(kerr.PolicyViolation, "the reset would repeat %d settled messages after offset %d in partition %d of topic %s: "+
+					"let consumers finish that partition first, or reset it too", ahead, p.Floor, n, in.Topic)
+			}
 			start = p.Floor
 		}
 		reset.Starts = append(reset.Starts, start)

@@ -13,7 +13,7 @@ import (
 
 // kmsg omits the plain fields that a version lacks, but writes every tagged field that differs from its default, and
 // some defaults are not Go's zero values. Java's client refuses a tag of a later version, and librdkafka crashes. The
-// gateway needs no tagged field, so it must send none.
+// gateway must send none but the features of ApiVersions, which every version with tags has.
 func TestNoResponseHasAFieldThatItsVersionLacks(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
@@ -74,6 +74,10 @@ func requireOnlyPlainFields(t *testing.T, q kmsg.Request, frame []byte) {
 	}
 	require.NoError(t, r.ReadFrom(body), what)
 	require.Equal(t, r.AppendTo(nil), body, "%s has bytes that are no field of it", what)
+	if versions, ok := r.(*kmsg.ApiVersionsResponse); ok {
+		versions.SupportedFeatures, versions.FinalizedFeatures, versions.FinalizedFeaturesEpoch = nil, nil, -1
+		body = r.AppendTo(nil)
+	}
 	walk(reflect.ValueOf(r), func(v reflect.Value, s *shape) {
 		if s.tags < 0 {
 			return

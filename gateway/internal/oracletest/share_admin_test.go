@@ -91,13 +91,16 @@ var shareAdminScenarios = []scenario{
 		row: "a share group without members", kafka: "ok", gateway: "GROUP_ID_NOT_FOUND",
 	},
 	{
-		name: "share group and a commit under its ID",
+		name: "share group and consumers under its ID",
 		run: func(s *side) {
 			s.createForShareAdmin(1)
 			s.must(code(s.sendShareHeartbeat(0, s.topic).ErrorCode))
-			s.note("stored:", s.commit(0, 0) == 0)
+			s.note(s.commit(0, 0))
+			join := &kmsg.JoinGroupRequest{Version: 5, Group: s.group, SessionTimeoutMillis: 10_000, ProtocolType: "connect", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "a"}}}
+			s.note(code(s.ask(join).(*kmsg.JoinGroupResponse).ErrorCode))
+			beat := &kmsg.ConsumerGroupHeartbeatRequest{Version: 1, Group: s.group, MemberID: "m", SubscribedTopicNames: []string{s.topic}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{}}
+			s.note(code(s.ask(beat).(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode))
 		},
-		row: "a consumer group with the ID", kafka: "stored: false", gateway: "stored: true",
 	},
 }
 

@@ -31,6 +31,8 @@ type Internals interface {
 	// TopicLabels returns a topic's labels, which must not be modified, and this node's default settings. The
 	// empty name returns only those.
 	TopicLabels(topic string) (*labels.TopicReply, error)
+	// CreateConfigTopic creates groupcall.ConfigTopic, which Create refuses. The caller has checked the level.
+	CreateConfigTopic() error
 	// CreateSubscriptionAt creates a subscription from the complete spec of an earlier one, with a first offset for each
 	// partition. An offset outside the log is moved to its nearer end. The subscription is not paused.
 	CreateSubscriptionAt(ctx context.Context, topic string, spec protocol.SubscriptionSpec, starts []uint64) error

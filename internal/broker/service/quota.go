@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -23,6 +24,9 @@ const reservationLife = time.Minute
 
 // obtainWithinQuota is Broker.Obtain, and counts a new topic against the user's quota.
 func (s Session) obtainWithinQuota(name string) (*broker.Topic, error) {
+	if err := groupcall.RefuseConfigTopic(name); err != nil {
+		return nil, err
+	}
 	if !seam.Of(s.Broker).AutoCreates(name) { // so that a client that waits for the topic does not rewrite the table
 		return s.Broker.Obtain(name)
 	}

@@ -2,6 +2,7 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -35,6 +36,9 @@ func (s Session) visible(on access.Resource) func(name string) bool {
 
 // Obtain returns a topic for OPEN, and creates it if the user's rights and the broker's policy allow that.
 func (s Session) Obtain(name string) (*broker.Topic, error) {
+	if err := groupcall.RefuseConfigTopic(name); err != nil {
+		return nil, err
+	}
 	t, err := s.Broker.Topic(name)
 	if err == nil || broker.CodeOf(err).Code != protocol.UnknownTopic {
 		return t, err

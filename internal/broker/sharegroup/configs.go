@@ -35,7 +35,7 @@ func (s *Groups) hasConfigTopic() bool {
 	return seam.Of(s.broker).LocalTopic(groupcall.ConfigTopic).ID != 0
 }
 
-// load returns a copy of what is stored for a group: its configs, and resetLabel.
+// load returns a copy of what is stored for a group: its configs, resetLabel and userLabel.
 func (s *Groups) load(name string) (labels.Set, error) {
 	if !s.hasConfigTopic() {
 		return nil, nil
@@ -50,6 +50,7 @@ func (s *Groups) load(name string) (labels.Set, error) {
 func (s *Groups) configs(name string) (labels.Set, error) {
 	set, err := s.load(name)
 	delete(set, resetLabel)
+	delete(set, userLabel)
 	return set, err
 }
 
@@ -66,14 +67,20 @@ func (s *Groups) configure(ctx context.Context, c caller, name string, remove []
 	if err := c.require(protocol.RightCreate, access.ResourceGroup, name); err != nil {
 		return err
 	}
-	if _, named := set[resetLabel]; named || slices.Contains(remove, resetLabel) {
-		return badRequest("%s is not a config", resetLabel)
+	for _, label := range []string{resetLabel, userLabel} {
+		if _, named := set[label]; named || slices.Contains(remove, label) {
+			return badRequest("%s is not a config", label)
+		}
 	}
 	if err := s.lock(ctx); err != nil {
 		return err
 	}
 	defer s.unlock()
-	if err := s.store(ctx, name, remove, set); err != nil {
+	charged, err := s.charge(c.user, name, set)
+	if err != nil {
+		return err
+	}
+	if err := s.store(ctx, name, remove, charged); err != nil {
 		return err
 	}
 	c.audit(name, fmt.Sprintf("set %q, removed %d configs", set, len(remove)))
@@ -92,6 +99,7 @@ func (s *Groups) store(ctx context.Context, name string, remove []string, set la
 		delete(next, label)
 	}
 	maps.Copy(next, set)
+	delete(next, userLabel)
 	if err := checkConfigs(next); err != nil {
 		return err
 	}
@@ -122,7 +130,7 @@ func checkConfigs(set labels.Set) error {
 // createEntry creates the subscription that holds a group's labels, unless it exists.
 func (s *Groups) createEntry(ctx context.Context, name string) error {
 	if !s.hasConfigTopic() {
-		if _, err := s.broker.Create(groupcall.ConfigTopic, protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 1}}); err != nil {
+		if err := seam.Of(s.broker).CreateConfigTopic(); err != nil {
 			return err
 		}
 	}

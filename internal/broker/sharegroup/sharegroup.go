@@ -61,6 +61,13 @@ func (s *Groups) Serve(ctx context.Context, name string, q *groupcall.Request) (
 		r.Outcome, err = s.reset(ctx, c, name, q.Sharing.Reset)
 	case groupcall.ShareDescribe:
 		r.Sharing, err = s.describe(ctx, c, name)
+		if err == nil && q.Sharing.Settings {
+			err = s.addSettings(name, r.Sharing.Topics)
+		}
+	case groupcall.ShareCheckName:
+		if s.exists(name) && !s.isConsumerGroup(name) { // native clients can create both
+			r.Outcome = groupcall.ShareGroup
+		}
 	case groupcall.ShareList:
 		r.Sharing = s.list(c, q.Sharing)
 	default:
@@ -126,7 +133,11 @@ func (s *Groups) heartbeat(ctx context.Context, c caller, name string, m groupca
 
 // isTaken reports whether a share group would be new, and have the name of a consumer group.
 func (s *Groups) isTaken(name string) bool {
-	return s.members.count(s.broker.Steady(), name) == 0 && len(s.topicsOf(name)) == 0 && s.isConsumerGroup(name)
+	return !s.exists(name) && s.isConsumerGroup(name)
+}
+
+func (s *Groups) exists(name string) bool {
+	return s.members.count(s.broker.Steady(), name) > 0 || len(s.topicsOf(name)) > 0
 }
 
 // findQueues divides existing topics into r.Topics and r.Missing, and marks the queues that it finds.
@@ -169,7 +180,8 @@ func isMarked(t *broker.Topic, name string) bool {
 // topicsOf returns the topics that have a marked queue of the group.
 func (s *Groups) topicsOf(name string) (list []groupcall.ShareTopic) {
 	for _, t := range s.broker.Topics() {
-		if isMarked(t, name) {
+		// Generation takes no lock, so an unrelated topic that waits for its disk delays no group.
+		if seam.Of(s.broker).Generation(t.ID(), name) != 0 && isMarked(t, name) {
 			list = append(list, groupcall.ShareTopic{Name: t.Name(), ID: t.ID(), Partitions: uint32(len(t.Partitions()))})
 		}
 	}
@@ -195,6 +207,22 @@ func (s *Groups) describe(ctx context.Context, c caller, name string) (r groupca
 	}
 	r.Configs, err = s.configs(name)
 	return r, err
+}
+
+// addSettings fills in the settings of the group's queues.
+func (s *Groups) addSettings(name string, topics []groupcall.ShareTopic) error {
+	for i := range topics {
+		t, err := s.broker.Topic(topics[i].Name)
+		if err != nil {
+			return err
+		}
+		info, err := t.Subscription(&protocol.SubscriptionName{Name: name})
+		if err != nil {
+			return err
+		}
+		topics[i].Settings = info.Spec.Settings
+	}
+	return nil
 }
 
 // names returns the groups that have members or marked queues, with repeats.

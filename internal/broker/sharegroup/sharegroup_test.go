@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
@@ -121,4 +122,35 @@ func TestMembersAreBounded(t *testing.T) {
 	require.True(t, joins(0, "bob", "own", 0, large))
 	require.True(t, joins(int64(time.Second), "ann", "new", 0, large), "expired members make room")
 	require.Len(t, l.groups, 1)
+}
+
+func TestOneUserCannotFillTheTableOfConfigs(t *testing.T) {
+	s := open(t, vfs.NewMem(), "")
+	defer s.broker.Close()
+	ann, large := caller{user: "ann"}, labels.Set{"a": strings.Repeat("x", maxConfigBytes-1)}
+	var err error
+	for i := 0; err == nil; i++ {
+		err = s.configure(t.Context(), ann, strconv.Itoa(i), nil, large)
+	}
+	require.ErrorIs(t, err, protocol.Quota)
+	require.NoError(t, s.configure(t.Context(), caller{user: "bob"}, "own", nil, large))
+	require.NoError(t, s.configure(t.Context(), ann, "0", nil, large), "it does not grow")
+	require.ErrorIs(t, s.configure(t.Context(), ann, "0", []string{userLabel}, nil), protocol.BadRequest)
+	require.NoError(t, s.configure(t.Context(), ann, "0", []string{"a"}, nil))
+	stored, err := s.load("0")
+	require.NoError(t, err)
+	require.Empty(t, stored)
+}
+
+func TestNoOtherTopicBecomesTheConfigTopic(t *testing.T) {
+	s, _ := withQueue(t, vfs.NewMem())
+	defer s.broker.Close()
+	_, err := s.broker.Create(groupcall.ConfigTopic, nil)
+	require.ErrorIs(t, err, protocol.BadName)
+	_, err = s.broker.CreateSubscription(t.Context(), "orders", &protocol.SubscriptionSpec{Name: "q", DeadLetter: groupcall.ConfigTopic}, 0)
+	require.ErrorIs(t, err, protocol.BadName)
+	restore := &seam.Restore{Name: groupcall.ConfigTopic}
+	restore.Source = "orders"
+	err = seam.Of(s.broker).CheckRestore(t.Context(), restore)
+	require.ErrorIs(t, err, protocol.BadName)
 }

@@ -1,12 +1,17 @@
 package groupcall
 
-import "time"
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
 
 // The verbs of Kafka's share groups. Their requests and replies have Sharing.
 const (
 	ShareHeartbeat Verb = "share_heartbeat"
 	ShareConfigure Verb = "share_configure"
 	ShareReset     Verb = "share_reset"
+	ShareCheckName Verb = "share_check_name" // whether a consumer group may have the name
 	ShareDescribe  Verb = "share_describe"
 	ShareList      Verb = "share_list" // without a key
 )
@@ -17,11 +22,20 @@ func (v Verb) Inspects() bool { return v == Describe || v == ShareDescribe || v 
 // The outcomes that only share groups have.
 const (
 	ConsumerGroup Outcome = "consumer_group" // the name belongs to one
+	ShareGroup    Outcome = "share_group"    // likewise
 	NotEmpty      Outcome = "not_empty"
 )
 
 // ConfigTopic has a subscription for each group with configs, which are that subscription's labels (decision 296).
 const ConfigTopic = "__group_configs"
+
+// RefuseConfigTopic returns an error for ConfigTopic, which clients must not use as a topic of their own.
+func RefuseConfigTopic(topic string) error {
+	if topic != ConfigTopic {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadName, Detail: "topic name " + topic + " is reserved for the configs of Kafka groups"}
+}
 
 // The config that the coordinator itself reads, in ms, and its default.
 const (
@@ -43,6 +57,8 @@ type ShareRequest struct {
 	Reset  QueueReset        `json:"reset,omitzero"`   // of ShareReset
 	After  string            `json:"after,omitempty"`  // of ShareList
 	Stored bool              `json:"stored,omitempty"` // likewise: list the names that have configs instead
+
+	Settings bool `json:"settings,omitempty"` // of ShareDescribe: include those of the queues
 }
 
 // ShareMember is a member of a share group.
@@ -85,6 +101,8 @@ type ShareTopic struct {
 	Name       string `json:"name"`
 	ID         uint64 `json:"id"`
 	Partitions uint32 `json:"partitions"`
+
+	Settings protocol.SubscriptionSettings `json:"settings,omitempty"` // of the queue, on request
 }
 
 // ShareSummary is a share group in a list.

@@ -1,0 +1,35 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+var errShareGroup = refuse(kerr.GroupIDNotFound, "the group is a share group, not a consumer group")
+
+// checkedGroup is the ID that last passed refuseShareGroup.
+type checkedGroup struct {
+	name string
+	at   time.Time
+}
+
+// refuseShareGroup returns errShareGroup if a new consumer group would have the ID of a share group. The coordinator
+// searches all topics, so a connection that commits often does not ask each time.
+func (c *conn) refuseShareGroup(ctx context.Context, group string) error {
+	if c.checked.name == group && time.Since(c.checked.at) < settingsAge || checkShareGroup(group) != nil {
+		return nil
+	}
+	_, err := c.callShare(ctx, groupcall.ShareCheckName, group, groupcall.ShareRequest{})
+	upgrading := errors.Is(err, kerr.UnsupportedVersion) || errors.Is(err, protocol.Unsupported)
+	if err != nil && !upgrading {
+		return err
+	}
+	c.checked = checkedGroup{group, time.Now()}
+	return nil
+}

@@ -1,0 +1,54 @@
+package sharegroup
+
+import (
+	"maps"
+
+	"github.com/millrace-mq/millrace/internal/base/fairshare"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// userLabel names the user who last set a config of the group.
+const userLabel = "millrace.user"
+
+// cost returns the bytes that a group's labels count. The minimum also divides the number of subscriptions among users.
+func cost(set labels.Set) (n int) {
+	for name, value := range set {
+		n += len(name) + len(value)
+	}
+	return max(n, labels.MaxTopicBytes/meta.MaxSubscriptions)
+}
+
+// charge returns set with userLabel, or refuses it beyond the user's share of the table. One user could otherwise
+// prevent all others from storing configs and resetting offsets. The lock is held.
+func (s *Groups) charge(user, name string, set labels.Set) (labels.Set, error) {
+	if user == "" || len(set) == 0 {
+		return set, nil
+	}
+	var usage fairshare.Usage
+	var held int // what the group already costs this user
+	next, b := labels.Set{}, seam.Of(s.broker)
+	for group := range b.Generations(b.LocalTopic(groupcall.ConfigTopic).ID) {
+		stored, err := s.load(group)
+		if err != nil {
+			return nil, err
+		}
+		usage.Add(stored[userLabel], cost(stored))
+		if group == name {
+			maps.Copy(next, stored)
+		}
+	}
+	if next[userLabel] == user {
+		held = cost(next)
+	}
+	set = maps.Clone(set)
+	set[userLabel] = user
+	maps.Copy(next, set)
+	if cost(next)-held > max(usage.Room(user, labels.MaxTopicBytes), 0) {
+		return nil, &protocol.Error{Code: protocol.Quota, Detail: "user " + user + " has no room for more group configs", Hint: "delete the configs of unused groups"}
+	}
+	return set, nil
+}
