@@ -92,7 +92,7 @@ func pipeline[Q kmsg.Request, R kmsg.Response](min, max int16, start func(*conn,
 func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kmsg.ApiVersionsResponse) error {
 	c.named, c.java = q.ClientSoftwareName != "", q.ClientSoftwareName == javaClient
 	c.librdkafka = isLibrdkafka(q.ClientSoftwareName)
-	c.codec = fetchCodec(addrOf(c.nc), q.ClientSoftwareName)
+	c.codec = fetchCodec(q.ClientSoftwareName)
 	r.SupportedFeatures = []kmsg.ApiVersionsResponseSupportedFeature{{Name: shareFeature, MinVersion: shareVersion, MaxVersion: shareVersion}}
 	r.FinalizedFeatures = []kmsg.ApiVersionsResponseFinalizedFeature{{Name: shareFeature, MinVersionLevel: shareVersion, MaxVersionLevel: shareVersion}}
 	r.FinalizedFeaturesEpoch = 0 // the default means that they are unknown

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"math/rand/v2"
-	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -23,9 +22,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// remoteHost is an address in the in-memory network whose responses are compressed.
-var remoteHost = netip.MustParseAddr("192.0.2.1")
 
 // storesCompressed publishes a batch of two frames to orders, and reports whether it takes little space.
 func (e *env) storesCompressed(s *socket, with kgo.CompressionCodec) bool {
@@ -139,7 +135,7 @@ func TestFetchCompressesWithACodecThatTheClientHas(t *testing.T) {
 		requireStoredAt(t, 0, e.socket().produce(batchWith(values[:4]...).compressed(t, kgo.SnappyCompression())))
 		requireStoredAt(t, 4, e.socket().produce(batchWith(values[4])))
 		for software, want := range map[string]codec{"": codecGzip, "kafka-python": codecGzip, javaClient: codecLZ4, "librdkafka": codecLZ4} {
-			s := e.socketAt(remoteHost)
+			s := e.socket()
 			if software != "" {
 				s.ask(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: software})
 			}
@@ -152,29 +148,6 @@ func TestFetchCompressesWithACodecThatTheClientHas(t *testing.T) {
 	})
 }
 
-func TestLoopbackConsumersGetTheSameRecordsUncompressed(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t)
-		e.createTopic("orders", 1)
-		random, values := rand.New(rand.NewPCG(1, 2)), make([]string, 100)
-		for i := range values {
-			values[i] = strings.Repeat(string(noise(50+random.IntN(200))), 3+random.IntN(10))
-		}
-		requireStoredAt(t, 0, e.socket().produce(batchWith(values...).compressed(t, kgo.Lz4Compression())))
-		for _, host := range []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.IPv6Loopback(), remoteHost} {
-			for _, named := range []bool{false, true} {
-				s, from := e.socketAt(host), random.Int64N(int64(len(values)))
-				if named {
-					s.ask(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: javaClient})
-				}
-				records := s.fetch(fetchFrom(from)).Records
-				require.True(t, slices.Equal(values[from:], valuesOf(records)), host)
-				require.Equal(t, host == remoteHost, codec(records[0].Attrs.CompressionType()) != codecNone, host)
-			}
-		}
-	})
-}
-
 func TestShareFetchCompressesWhatIsStoredCompressed(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
@@ -183,7 +156,6 @@ func TestShareFetchCompressesWhatIsStoredCompressed(t *testing.T) {
 		values := numbers(0, 4, 1000)
 		requireStoredAt(t, 0, e.socket().produce(batchWith(values...).compressed(t, kgo.SnappyCompression())))
 		k := e.taker()
-		k.socket = e.socketAt(remoteHost)
 		require.Equal(t, "0-2#1", k.take(3))
 		require.Equal(t, values[:3], k.values)
 		require.NoError(t, k.settle(ackOf(0, 2, ackAccept, ackRelease, ackAccept)))

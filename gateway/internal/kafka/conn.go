@@ -84,7 +84,7 @@ type exchange struct {
 }
 
 func (s *Server) serve(nc net.Conn, from *origin) {
-	c := &conn{server: s, origin: from, nc: nc, codec: fetchCodec(addrOf(nc), ""), in: bufio.NewReaderSize(nc, readBuffer)}
+	c := &conn{server: s, origin: from, nc: nc, codec: fetchCodec(""), in: bufio.NewReaderSize(nc, readBuffer)}
 	c.login.conn, c.reading.conn, c.writing.conn = c, c, c
 	c.ctx, c.end = context.WithCancelCause(s.ctx)
 	c.closing, c.stopReading = context.WithCancel(c.ctx)

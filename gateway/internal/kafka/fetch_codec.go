@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
-	"net/netip"
 	"slices"
 	"sync"
 
@@ -21,10 +20,7 @@ var gzipWriters = sync.Pool{New: func() any {
 
 // fetchCodec returns the codec for the software that a client has named in ApiVersions. The producer's codec is not
 // stored, and KafkaJS, kafka-python and others read only gzip without an extra package.
-func fetchCodec(client netip.Addr, software string) codec {
-	if client.IsLoopback() { // compression would cost both sides CPU time, and save no network traffic
-		return codecNone
-	}
+func fetchCodec(software string) codec {
 	if slices.Contains([]string{javaClient, "kgo", "sarama"}, software) || isLibrdkafka(software) {
 		return codecLZ4
 	}
@@ -33,9 +29,6 @@ func fetchCodec(client netip.Addr, software string) codec {
 
 // compressBatch compresses a batch of appendBatch in place if that shrinks it, and returns its size.
 func compressBatch(batch []byte, with codec) int {
-	if with == codecNone {
-		return len(batch)
-	}
 	records := batch[recordsAt:]
 	scratch := newBuffer(len(batch))
 	defer scratch.free()

@@ -14,11 +14,7 @@ import (
 
 // socketFrom connects from another host of the in-memory network. Its address is a loopback one, so it may use PLAIN.
 func (e *env) socketFrom(host int) *socket {
-	return e.socketAt(netip.AddrFrom4([4]byte{127, 1, byte(host >> 8), byte(host)}))
-}
-
-func (e *env) socketAt(host netip.Addr) *socket {
-	nc, err := memnet.DialFrom(e.t.Context(), host, e.gateways[0].addr)
+	nc, err := memnet.DialFrom(e.t.Context(), netip.AddrFrom4([4]byte{127, 1, byte(host >> 8), byte(host)}), e.gateways[0].addr)
 	require.NoError(e.t, err)
 	e.t.Cleanup(func() { nc.Close() })
 	return &socket{Conn: nc, t: e.t}

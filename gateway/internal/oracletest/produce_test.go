@@ -122,7 +122,6 @@ var produceScenarios = []scenario{
 			stored := s.ask(q).(*kmsg.DescribeLogDirsResponse).Dirs[0].Topics[0].Partitions[0].Size
 			s.note("stored", stored < size, "fetched", len(s.fetch(0).RecordBatches) < size)
 		},
-		row: "compressed responses over loopback", kafka: "at 0; stored true fetched true", gateway: "at 0; stored true fetched false",
 	},
 	{
 		name: "the codec of a response",
