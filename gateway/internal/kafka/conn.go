@@ -51,6 +51,8 @@ type conn struct {
 
 	librdkafka bool // the client's software is built on it
 
+	sentHeartbeat bool // the client has sent a ConsumerGroupHeartbeat
+
 	login, reading, writing deadline
 	held                    atomic.Int64 // bytes that its requests have reserved
 	kept                    int          // bytes; guarded by the budget's mu

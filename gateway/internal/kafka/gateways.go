@@ -52,7 +52,7 @@ type gateway struct {
 	addr    string
 	self    bool
 	down    atomic.Bool
-	current atomic.Bool // it answered the last probe, which release 0.4.0 does not
+	current atomic.Bool // it answered the last probe that reached it, which release 0.4.0 does not
 }
 
 func newGateways(config Config, log *slog.Logger) (*gateways, error) {
@@ -114,12 +114,15 @@ func (g *gateways) checkAll(ctx context.Context) {
 	})
 }
 
-// findOld returns a running gateway of release 0.4.0 or older, or nil.
+// findOld returns a gateway that may have release 0.4.0 or older, or nil. One that is down counts as it was last seen,
+// and as old if it was never seen.
 func (g *gateways) findOld(ctx context.Context) *gateway {
-	old := func(other *gateway) bool { return !other.self && !other.down.Load() && !other.current.Load() }
-	if slices.ContainsFunc(g.all, old) { // its first probe may still be running
-		g.checkAll(ctx)
-	}
+	old := func(other *gateway) bool { return !other.self && !other.current.Load() }
+	native.InParallel(len(g.all), 1, func(i int) {
+		if old(g.all[i]) { // it may have started since its last probe
+			g.check(ctx, g.all[i])
+		}
+	})
 	if i := slices.IndexFunc(g.all, old); i >= 0 {
 		return g.all[i]
 	}

@@ -48,6 +48,7 @@ func (c *conn) consumerGroupHeartbeat(ctx context.Context, q *kmsg.ConsumerGroup
 			return err
 		}
 	}
+	c.sentHeartbeat = true
 	if err == nil {
 		err = c.serveHeartbeat(ctx, q, r)
 	}

@@ -19,6 +19,7 @@ func (g grants) memberEpoch() int32 { return max(g.generation()>>7, 1) }
 type epochs struct {
 	recent []int32               // the current one first
 	step   int                   // of the current one
+	heard  int                   // the latest step whose epoch came in a heartbeat
 	began  map[partitionName]int // the step that gave the client each partition that it may be reading
 }
 
@@ -39,6 +40,16 @@ func (e *epochs) advance(reading grants) {
 }
 
 func (e *epochs) isCurrent(epoch int32) bool { return len(e.recent) > 0 && e.recent[0] == epoch }
+
+// hear notes the epoch of a heartbeat. It returns false if the client has since sent a later one, or has joined again.
+func (e *epochs) hear(epoch int32) bool {
+	age := slices.Index(e.recent, epoch)
+	if age < 0 || e.step-age < e.heard {
+		return false
+	}
+	e.heard = e.step - age
+	return true
+}
 
 // covers reports whether the client has had a partition without interruption since an epoch.
 func (e *epochs) covers(epoch int32, p partitionName) bool {
@@ -94,6 +105,10 @@ func (a *assignment) stopReading() {
 // exchange notes what a client of the consumer protocol has given up, and decides its share of the subscribed topics.
 // The epoch changes only with what it may be reading, so it commits revoked partitions under the epoch that it has.
 func (a *assignment) exchange(epoch int32, listed ownedList, subscribed []string, ids topicIDs) error {
+	// A heartbeat that was delayed on an abandoned connection would release partitions that the client is reading.
+	if epoch != epochJoin && !a.epochs.hear(epoch) {
+		return refuse(kerr.FencedMemberEpoch, "the member has used a later epoch than %d", epoch)
+	}
 	for p, began := range a.reading {
 		_, offered := a.share[p]
 		_, exists := ids[p.topic]

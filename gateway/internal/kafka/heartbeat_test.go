@@ -141,7 +141,8 @@ func TestConsumerProtocolMovesAPartitionOnlyWhenAListOmitsIt(t *testing.T) {
 		require.Equal(t, "Reconciling", g.describeConsumers().State)
 
 		a.receives(a.listing)
-		moved := b.receives()[0]
+		require.NoError(t, b.beat())
+		moved := b.assigned[0].Partitions[0]
 		require.NoError(t, a.commit(both.epoch, kept))
 		require.Equal(t, kerr.StaleMemberEpoch, a.commit(both.epoch, moved))
 		require.Equal(t, kerr.StaleMemberEpoch, b.commit(waiting, moved))
@@ -159,13 +160,73 @@ func TestConsumerProtocolMovesAPartitionOnlyWhenAListOmitsIt(t *testing.T) {
 	})
 }
 
+func TestConsumerProtocolReleasesNothingForADelayedHeartbeat(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 2)
+		a, b := g.raw("a"), g.raw("b")
+		a.receives(func(q *heartbeat) { q.SubscribedTopicNames = []string{} })
+		delayed := *a
+		require.Len(t, a.receives(func(q *heartbeat) { q.SubscribedTopicNames = []string{"orders"} }), 2)
+		a.receives(a.listing)
+		require.Empty(t, b.receives())
+		err := delayed.beat()
+		require.Empty(t, b.receives(), "a still reads both partitions")
+		require.Equal(t, kerr.FencedMemberEpoch, err)
+		require.Len(t, a.receives(), 1)
+	})
+}
+
+func TestConsumerProtocolLetsAMemberSeekAndCommitBackwards(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 1)
+		m := g.join("a", kgo.ServerSideBalancer(), kgo.DisableAutoCommit())
+		g.flow()
+		g.flow()
+		require.NoError(t, m.CommitUncommittedOffsets(t.Context()))
+		require.NoError(t, m.CommitRecords(t.Context(), &kgo.Record{Topic: "orders", LeaderEpoch: -1}))
+		require.EqualValues(t, 1, g.describe().Partitions[0].Committed)
+		m.SetOffsets(map[string]map[int32]kgo.EpochOffset{"orders": {0: {Epoch: -1, Offset: 0}}})
+		g.sent = append(g.sent, g.sent...)
+		testenv.Sleep(2 * consumerInterval)
+		g.flow()
+		g.requireType(typeConsumer)
+	})
+}
+
+func TestConsumerProtocolSplitsAJoinWhosePatternOverflowsAFrame(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			g := begin(t).team("billing", 1)
+			a := g.raw("a")
+			require.Len(t, a.receives(), 1)
+			epoch := a.epoch
+			m := g.gateways[0].members.find(memberKey{group: g.name, id: consumerID(a.id)})
+			m.locked(func() { // real partitions would be expensive
+				for n := range int32(protocol.MaxGroupHeld - 1) {
+					m.owned[partitionName{"deleted", n}] = 1
+				}
+			})
+			topics := []string{"orders"}
+			for i := range protocol.MaxGroupTopics - 1 {
+				topics = append(topics, fmt.Sprintf("t%0*d", protocol.MaxName-1, i))
+			}
+			pattern := strings.Repeat("<", groupcall.MaxPattern) // six bytes each in JSON
+			a.receives(func(q *heartbeat) { q.SubscribedTopicNames, q.SubscribedTopicRegex = topics, &pattern })
+			require.Equal(t, epoch, a.epoch)
+			described := g.describeConsumers().Members[0]
+			require.Equal(t, topics, described.SubscribedTopics)
+			require.Equal(t, pattern, *described.SubscribedTopicRegex)
+		})
+	}
+}
+
 func TestConsumerProtocolFencesAMember(t *testing.T) {
 	for name, test := range map[string]struct {
 		cause func(*rawConsumer)
 		want  error
 	}{
 		"silence": {func(*rawConsumer) { testenv.Sleep(consumerSession) }, kerr.UnknownMemberID},
-		"a seek": {func(m *rawConsumer) {
+		"an operator's seek": {func(m *rawConsumer) {
 			_, err := m.native.SeekGroup(m.t.Context(), m.name, "orders", []protocol.OffsetsItem{{Position: protocol.Start}}, false)
 			require.NoError(m.t, err)
 		}, kerr.FencedMemberEpoch},
@@ -338,6 +399,25 @@ func TestConsumerProtocolFallsBackInAGroupWithACustomAssignor(t *testing.T) {
 		g.flow()
 		g.join("b", kgo.ServerSideBalancer(), kgo.Balancers(kgo.RangeBalancer(), own))
 		g.awaitShares(map[string]int{"a": 1, "b": 1})
+	})
+}
+
+func TestConsumerProtocolTakesAGatewayThatWasNeverSeenAsOld(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := startCluster(t, 2).team("billing", 1)
+		g.gateways[1].kill()
+		g.gateways[0].restart()
+		s := g.socket()
+		join := &heartbeat{Group: g.name, SubscribedTopicNames: []string{}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{}}
+		require.Equal(t, kerr.UnsupportedVersion.Code, s.ask(join).(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode)
+		require.Zero(t, s.ask(join).(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode, "the client did not fall back")
+
+		g.gateways[1].restart()
+		require.NoError(t, g.raw("a").beat())
+		testenv.Sleep(probeInterval / 7) // a probe during the kill would get no answer
+		g.gateways[1].kill()
+		testenv.Sleep(2 * probeInterval)
+		require.NoError(t, g.raw("b").beat(), "it was new when it was last seen")
 	})
 }
 

@@ -31,11 +31,11 @@ func (c *conn) checkConsumerProtocol(ctx context.Context) error {
 	if r.Level < consumerProtocolLevel {
 		return unsupported("every node must run a release after 0.4.0, without upgrade.hold")
 	}
-	if !c.mayFallBack() {
+	if !c.mayFallBack() || c.sentHeartbeat { // a client that joins again has chosen its protocol, and would only wait
 		return nil
 	}
 	if old := c.server.gateways.findOld(ctx); old != nil {
-		return unsupported("the gateway " + old.addr + " runs release 0.4.0 or older, or is behind a proxy that hides its release")
+		return unsupported("the gateway " + old.addr + " runs release 0.4.0 or older, is down, or is behind a proxy that hides its release")
 	}
 	return nil
 }
