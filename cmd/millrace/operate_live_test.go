@@ -64,6 +64,7 @@ func TestConnectionsAreListedAndKilled(t *testing.T) {
 	table := must(t, b, "", "conns")
 	require.Regexp(t, `^ID +PEER +CLIENT +USER +AGE SECONDS`, table)
 	require.Equal(t, cli.ExitNotFound, talk(b, "", "kill", "99999").code)
+	require.Contains(t, talk(b, "", "kill", "99999", "-a", b.Addr()+","+b.Addr()).stderr, "applies only to node")
 	require.Equal(t, cli.ExitUsage, talk(b, "", "kill", "orders").code)
 	must(t, b, "", "kill", fmt.Sprint(reading["id"]))
 	must(t, b, "", "produce", "orders", "b")

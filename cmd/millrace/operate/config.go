@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -30,7 +29,7 @@ var Reload = cli.Command{
 		return func(ctx context.Context, c *cli.Call) error {
 			ctx, cancel := c.Deadline(ctx)
 			defer cancel()
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return reload(ctx, c, cl) })
+			return withNode(ctx, c, func(cl *client.Client) error { return reload(ctx, c, cl) })
 		}
 	},
 }
@@ -127,7 +126,7 @@ var LogLevel = cli.Command{
 			}
 			ctx, cancel := c.Deadline(ctx)
 			defer cancel()
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return logLevel(ctx, c, cl, &m) })
+			return withNode(ctx, c, func(cl *client.Client) error { return logLevel(ctx, c, cl, &m) })
 		}
 	},
 }
@@ -169,7 +168,7 @@ var Log = cli.Command{
 			}
 			ctx, cancel := c.Deadline(ctx)
 			defer cancel()
-			return verb.WithClient(ctx, c, func(cl *client.Client) error {
+			return withNode(ctx, c, func(cl *client.Client) error {
 				lines, err := LogLines(ctx, cl)
 				if err != nil {
 					return err

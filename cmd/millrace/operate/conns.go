@@ -13,7 +13,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -34,7 +33,7 @@ var Conns = cli.Command{
 		return func(ctx context.Context, c *cli.Call) error {
 			ctx, cancel := c.Deadline(ctx)
 			defer cancel()
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return listConns(ctx, c, cl) })
+			return withNode(ctx, c, func(cl *client.Client) error { return listConns(ctx, c, cl) })
 		}
 	},
 }
@@ -109,7 +108,7 @@ var Kill = cli.Command{
 	Help: "Closes the connections with the IDs that millrace conns prints. Appended messages are acknowledged, the client is notified, " +
 		"and it is disconnected after one second. Client libraries reconnect; to keep a client out, change or remove its " +
 		"credentials (millrace user).\n" +
-		"The exit code is 3 for an unknown ID. Kills are audited.",
+		"Each node has its own IDs, so give both commands the same single address. The exit code is 3 for an unknown ID. Kills are audited.",
 	Prepare: `(sleep 5 | millrace nc) > nc.txt 2>&1 &
 until ID=$(millrace conns -o csv | grep millrace-nc) && ID=${ID%%,*} && test -n "$ID"; do sleep 0.05; done`,
 	Examples: "millrace kill $ID # an ID that millrace conns prints",
@@ -125,7 +124,7 @@ until ID=$(millrace conns -o csv | grep millrace-nc) && ID=${ID%%,*} && test -n 
 			}
 			ctx, cancel := c.Deadline(ctx)
 			defer cancel()
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return kill(ctx, c, cl, ids) })
+			return withNode(ctx, c, func(cl *client.Client) error { return kill(ctx, c, cl, ids) })
 		}
 	},
 }

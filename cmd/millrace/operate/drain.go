@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -31,12 +30,12 @@ var Drain = cli.Command{
 		status := fs.Bool("status", false, "report progress without starting a drain")
 		return func(ctx context.Context, c *cli.Call) error {
 			if *status {
-				return verb.WithClient(ctx, c, func(cl *client.Client) error { return drainStatus(ctx, c, cl) })
+				return withNode(ctx, c, func(cl *client.Client) error { return drainStatus(ctx, c, cl) })
 			}
 			ctx, gone := context.WithCancelCause(ctx)
 			defer gone(nil)
 			hooks := client.Hooks{Disconnected: func(string, error, time.Duration) { gone(errGone) }}
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return drain(ctx, c, cl) }, client.WithHooks(hooks))
+			return withNode(ctx, c, func(cl *client.Client) error { return drain(ctx, c, cl) }, client.WithHooks(hooks))
 		}
 	},
 }
