@@ -42,6 +42,21 @@ func storedLayouts(t *testing.T, data string) (layouts []protocol.Layout) {
 	return layouts
 }
 
+// requireLZ4Flag checks the index flag of a topic's first segment, without which older readers would get LZ4 frames.
+// The fixture's indexes lack it, like one that release 0.4.0 has rebuilt.
+func requireLZ4Flag(t *testing.T, b *brokertest.Broker, name string) {
+	topic, err := b.Broker.Topic(name)
+	require.NoError(t, err)
+	part, err := topic.Partition(0)
+	require.NoError(t, err)
+	cursor, err := part.Seek(10)
+	require.NoError(t, err)
+	section, err := part.Next(&cursor, protocol.NoStop, 1)
+	require.NoError(t, err)
+	defer section.Release()
+	require.True(t, section.MayHaveLZ4(), name)
+}
+
 func TestStoredLZ4FramesOpenWhole(t *testing.T) {
 	for _, name := range []string{"data", "restored"} {
 		testenv.Run(t, func(t *testing.T) {
@@ -56,7 +71,8 @@ func TestStoredLZ4FramesOpenWhole(t *testing.T) {
 			requireSound(t, data, 1)
 			require.Subset(t, storedLayouts(t, data), []protocol.Layout{protocol.LayoutLZ4, protocol.LayoutLZ4Sparse})
 			testenv.Sleep(10 * time.Minute) // the delayed batch is due
-			c := testenv.Start(t, brokertest.Options{Dir: data}).Client()
+			b := testenv.Start(t, brokertest.Options{Dir: data})
+			c := b.Client()
 			testenv.Sleep(time.Second)
 			for topic, want := range map[string][]string{"mixed": paddedNumbers(0, 30), "compacted": paddedNumbers(5, 20)} {
 				var got []string
@@ -65,6 +81,7 @@ func TestStoredLZ4FramesOpenWhole(t *testing.T) {
 					got = append(got, string(r.Value))
 				}
 				require.Equal(t, want, got, topic)
+				requireLZ4Flag(t, b, topic)
 			}
 		})
 	}
