@@ -257,6 +257,12 @@ func (s *stage) publish(ctx context.Context, payloads *Payloads) (done published
 	add, end := s.phase(ScenarioProduce, s.shape.Messages)
 	defer end()
 	l := &load{topic: s.topic, shape: s.shape, payloads: payloads, add: add, start: make(chan struct{}), failed: make(chan struct{})}
+	var before extent
+	if s.shape.Level == protocol.LevelNone {
+		if before, err = s.extent(ctx); err != nil {
+			return done, err
+		}
+	}
 	conns, publishers, err := s.gather(ctx, l)
 	if err != nil {
 		l.fail(err)
@@ -272,7 +278,7 @@ func (s *stage) publish(ctx context.Context, payloads *Payloads) (done published
 	group.Wait()
 	done.elapsed = time.Since(l.began)
 	if s.shape.Level == protocol.LevelNone && len(publishers) == s.shape.Clients {
-		done.elapsed, err = s.arrived(ctx, l)
+		done.elapsed, err = s.arrived(ctx, l, before)
 	}
 	if err != nil {
 		l.fail(err)
@@ -320,7 +326,7 @@ const arrivalTimeout = 30 * time.Second
 
 // arrived waits until the broker has all messages of a load that asked for no
 // acknowledgement, whose producers only know that they wrote them to a socket.
-func (s *stage) arrived(ctx context.Context, l *load) (time.Duration, error) {
+func (s *stage) arrived(ctx context.Context, l *load, before extent) (time.Duration, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, arrivalTimeout,
 		fmt.Errorf("the broker did not receive all messages within %v", arrivalTimeout))
 	defer cancel()
@@ -332,15 +338,11 @@ func (s *stage) arrived(ctx context.Context, l *load) (time.Duration, error) {
 			return time.Since(l.began), context.Cause(ctx)
 		case <-time.After(time.Millisecond):
 		}
-		ends, err := s.admin.Offsets(ctx, s.topic, protocol.End)
+		now, err := s.extent(ctx)
 		if err != nil {
 			return time.Since(l.began), err
 		}
-		var have uint64
-		for i := range ends {
-			have += ends[i].End
-		}
-		if have >= s.shape.Messages {
+		if now.ever >= before.ever+s.shape.Messages {
 			return time.Since(l.began), nil
 		}
 	}

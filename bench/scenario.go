@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -60,7 +61,7 @@ type Shape struct {
 	Batch      int            // records of a frame
 	Window     int            // batches a producer may have unanswered; 0 = as many as hold 1 MiB, at least 64 and at most 1024
 	Lockstep   bool           // the next batch is sent after the response to the last: Window 1
-	Partitions int            // of the topic
+	Partitions int            // of a new topic; of an existing one, the first so many are used
 	Level      protocol.Level // floor of the topic and level asked for
 	Linger     time.Duration  // of the producers
 	Unnumbered bool           // batches have no sequence numbers, and are not retried
@@ -219,7 +220,7 @@ func (b *Bench) set(ctx context.Context, scenario string, shape Shape, create bo
 	return s, nil
 }
 
-// create makes the topic of a run.
+// create makes the topic of a run, unless it exists.
 func (s *stage) create(ctx context.Context, scenario string) error {
 	if s.topic == "" {
 		name, err := newName("bench-" + scenario + "-")
@@ -227,6 +228,8 @@ func (s *stage) create(ctx context.Context, scenario string) error {
 			return err
 		}
 		s.topic, s.own = name, !s.shape.Keep
+	} else if info, err := s.admin.DescribeTopic(ctx, s.topic); err == nil { // CreateTopic reports any failure
+		return s.shape.checkTopic(&info)
 	}
 	settings := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: uint64(s.shape.Partitions)}}
 	if s.shape.Level != protocol.LevelTopic {
@@ -237,6 +240,18 @@ func (s *stage) create(ctx context.Context, scenario string) error {
 	}
 	_, err := s.admin.CreateTopic(ctx, s.topic, settings, s.shape.Topic != "")
 	return err
+}
+
+// checkTopic checks that the shape can be measured in an existing topic. Another durability would falsify the result.
+func (s *Shape) checkTopic(topic *protocol.TopicInfo) error {
+	if n := len(topic.Partitions); n < s.Partitions {
+		return fmt.Errorf("%w: %s has partitions = %d, not the requested %d", client.ErrTopicDiffers, s.Topic, n, s.Partitions)
+	}
+	level, differs := topicsettings.Differs(topic.Settings, protocol.Setting{ID: protocol.SettingDurability, Value: uint64(s.Level)})
+	if differs && s.Level != protocol.LevelTopic {
+		return fmt.Errorf("%w: %s has the durability %s, not %s; use --durable %[3]s", client.ErrTopicDiffers, s.Topic, protocol.Level(level), s.Level)
+	}
+	return nil
 }
 
 // newName returns a unique name.

@@ -179,7 +179,7 @@ func (p *pulse) send(ctx context.Context, cancel context.CancelCauseFunc, phase 
 func (p *pulse) greet(ctx context.Context, producer *client.Producer) error {
 	value := make([]byte, p.shape.Size)
 	p.payloads.Fill(value, greeter, 0)
-	if _, err := producer.Send(ctx, client.Message{Topic: p.topic, Key: p.key, Value: value}); err != nil {
+	if _, err := producer.Send(ctx, client.Message{Topic: p.topic, Partition: client.Partition(0), Key: p.key, Value: value}); err != nil {
 		return err
 	}
 	select {
@@ -195,7 +195,7 @@ func (p *pulse) publish(ctx context.Context, cancel context.CancelCauseFunc, pro
 	pace := newPace(p.began, p.interval, 0)
 	defer pace.end()
 	value := make([]byte, p.shape.Size)
-	m := client.Message{Topic: p.topic, Key: p.key, Value: value}
+	m := client.Message{Topic: p.topic, Partition: client.Partition(0), Key: p.key, Value: value}
 	done := func(_ client.Ack, err error) {
 		if err != nil {
 			cancel(err)

@@ -318,6 +318,30 @@ func TestE2EIgnoresEarlierRunsOnItsTopic(t *testing.T) {
 	}
 }
 
+func TestScenariosUseATopicWithMorePartitions(t *testing.T) {
+	b := &Bench{Addr: startBroker(t).Addr()}
+	shape := Shape{Topic: "wide", Messages: 50, Size: 64, Clients: 1, Batch: 1, Partitions: 8, Level: protocol.LevelWritten, Rate: 20_000}
+	verified := func(run *Run, err error) {
+		t.Helper()
+		require.NoError(t, err)
+		require.Zero(t, run.Verify)
+		require.Equal(t, shape.Messages, run.Acked)
+	}
+	verified(b.Produce(t.Context(), shape))
+	shape.Partitions = 2
+	verified(b.Produce(t.Context(), shape))
+	verified(b.Latency(t.Context(), shape))
+	verified(b.E2E(t.Context(), shape, true, os.Args[0], consumerVerb))
+	verified(b.Queue(t.Context(), QueueShape{Shape: shape, Workers: 1, Prefetch: 10}))
+
+	shape.Partitions = 9
+	_, err := b.Produce(t.Context(), shape)
+	require.ErrorContains(t, err, "partitions = 8")
+	shape.Partitions, shape.Level = 2, protocol.LevelDurable
+	_, err = b.Produce(t.Context(), shape)
+	require.ErrorContains(t, err, "durability written, not durable")
+}
+
 func TestIdleCountsConnections(t *testing.T) {
 	b := startBroker(t)
 	run, err := (&Bench{Addr: b.Addr(), Rest: time.Millisecond}).Idle(t.Context(), Shape{Clients: 50, Size: 100, Batch: 1, Partitions: 1})

@@ -16,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/bench"
 	"github.com/millrace-mq/millrace/bench/gauge"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
@@ -75,6 +76,13 @@ func TestBenchE2EWritesStableJSON(t *testing.T) {
 	lines, err := bench.ReadReceipts(receipts)
 	require.NoError(t, err)
 	require.Len(t, lines, 1)
+}
+
+func TestLatencyUsesATopicAsItIs(t *testing.T) {
+	system.Test(t)
+	b := brokertest.Start(t)
+	must(t, b, "", "topics", "create", "t", "partitions=3", "durability=written")
+	require.Contains(t, must(t, b, "", "latency", "--topic", "t", "--duration", "20ms", "-o", "csv"), "received,20,")
 }
 
 func TestBenchRunsEachScenario(t *testing.T) {

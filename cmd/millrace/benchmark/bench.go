@@ -61,7 +61,7 @@ func (f *benchFlags) registerLoad(fs *flag.FlagSet) {
 	cli.DurationVar(fs, &f.shape.Linger, "linger", 0, "wait up to `DURATION` for more messages before sending a batch")
 	fs.BoolVar(&f.shape.Unnumbered, "unnumbered", false, "turn off producer idempotence, to measure its cost")
 	f.level = cli.ChoiceVar(fs, "durable", "durable", "`LEVEL` of the topic and of acknowledgements: durable, written, none or quorum", "written", "none", "quorum")
-	fs.IntVar(&f.shape.Partitions, "partitions", 1, "`N` partitions of the topic")
+	fs.IntVar(&f.shape.Partitions, "partitions", 1, "`N` partitions of the topic; of an existing --topic, the first N are used")
 	cli.CountVar(fs, &f.rate, "rate", int64(f.shape.Rate), "`N` messages per second of all clients together; 0 = as fast as they are acknowledged")
 	fs.StringVar(&f.shape.Topic, "topic", "", "`TOPIC` to use, created if missing; by default a temporary topic, which is deleted even if the run is interrupted")
 	fs.BoolVar(&f.shape.Keep, "keep", false, "do not delete the topic")
