@@ -113,6 +113,10 @@ func TestSizeLimitsCountCompressedBytes(t *testing.T) {
 		refused(batchWith(string(noise(1<<20))).compressed(t, kgo.SnappyCompression()), "max_message_bytes")
 		refused(batchWith(slices.Repeat([]string{string(noise(900_000))}, 5)...).compressed(t, kgo.SnappyCompression()), "as it is stored")
 		refused(batchWith("a", strings.Repeat("b", protocol.MaxRun)).compressed(t, kgo.SnappyCompression()), "a record takes")
+		for _, size := range []int{protocol.MaxRun - 20, 5_000_000} {
+			refused(batchWith(strings.Repeat("b", size)), "a record takes")
+			refused(batchWith(strings.Repeat("b", size)).compressed(t, kgo.SnappyCompression()), "a record takes")
+		}
 		bomb := batchWith("a")
 		bomb.Attributes, bomb.Records = int16(codecSnappy), binary.AppendUvarint(nil, protocol.MaxLZ4Run+1)
 		refused(bomb, "67108864 bytes without compression")

@@ -37,8 +37,8 @@ var (
 	zstdDecoders sync.Pool
 )
 
-// expand decompresses the records of a batch into at most limit bytes. Not every codec states the size, so it starts
-// again with more room when it has to.
+// expand decompresses the records of a batch into at most limit bytes, or returns errNoRoom. Not every codec states the
+// size, so it starts again with more room when it has to.
 func (x *exchange) expand(ctx context.Context, sent codec, src []byte, limit int) (*buffer, error) {
 	decode := codecs[sent]
 	if decode == nil {
@@ -65,7 +65,7 @@ func (x *exchange) expand(ctx context.Context, sent codec, src []byte, limit int
 			return nil, refuse(kerr.InvalidRecord, "decompressing the batch: %v", err)
 		}
 		if room == limit {
-			return nil, tooLarge(limit)
+			return nil, errNoRoom
 		}
 	}
 }

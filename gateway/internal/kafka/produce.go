@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -54,6 +55,7 @@ type line struct {
 	request     uint64               // the number of the last one that named it
 	client      protocol.Prelude     // the number that an idempotent producer's next batch should have
 	own         protocol.Prelude     // the same for another producer, once it has had several batches in flight
+	last        arrival
 
 	unnumbered atomic.Bool // a batch without a number is in flight
 
@@ -62,8 +64,9 @@ type line struct {
 	failed    error // the client will send a batch again after this error
 	progress
 
-	// An idempotent producer's batch that it will send again. Those that it had sent behind it get the same error.
+	// An idempotent producer's batch that it may send again. Those that it had sent behind it get the same error.
 	retry         error
+	retryFrom     identity
 	retrySequence uint32
 }
 
@@ -84,6 +87,7 @@ type batch struct {
 
 	topicID      uint64 // of Partition
 	appendTime   bool   // its topic has log_append_time
+	oldest       bool   // its producer will send no earlier batch again
 	numbering    numbering
 	from         identity
 	first, count uint32 // its native sequence, and its records
@@ -145,7 +149,7 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 	var ready []*batch
 	converted := 0
 	for _, b := range batches {
-		if b.err == nil {
+		if b.line != nil {
 			b.err = p.convert(ctx, b)
 		}
 		if b.err != nil {
@@ -235,10 +239,11 @@ func (p *publication) open(ctx context.Context, batches []*batch) {
 	p.renewBounds(ctx, due)
 }
 
-// convert numbers a batch and makes its run.
+// convert numbers a batch and makes its run. It only records the arrival of one that has already failed.
 func (p *publication) convert(ctx context.Context, b *batch) error {
 	in, err := readBatch(b.records)
-	if err != nil {
+	b.oldest = b.line.arrive(&in, err == nil)
+	if err = cmp.Or(b.err, err); err != nil {
 		return err
 	}
 	l, number := b.line, new(protocol.Prelude)

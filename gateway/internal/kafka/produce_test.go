@@ -364,7 +364,7 @@ func TestProduceRefusesBadBatchesAndStoresNothingOfThem(t *testing.T) {
 			refused(kerr.MessageTooLarge, "smaller batches", batchWith(zeros, zeros).compressed(t, codec), nil)
 			refused(kerr.InvalidRecord, "decompressing", batchWith(numbers(0, 50, 50)...).compressed(t, codec), func(b *rawBatch) { b.Records = b.Records[:len(b.Records)/2] })
 		}
-		refused(kerr.MessageTooLarge, "smaller batches", batchWith("a"), func(b *rawBatch) { b.Attributes, b.Records = 2, binary.AppendUvarint(nil, 1<<30) })
+		refused(kerr.MessageTooLarge, "smaller records", batchWith("a"), func(b *rawBatch) { b.Attributes, b.Records = 2, binary.AppendUvarint(nil, 1<<30) })
 
 		damaged := batchWith("a").request()
 		damaged.Topics[0].Partitions[0].Records[checkedAt+5]++
@@ -588,7 +588,7 @@ func TestProduceFollowsATopicThatIsCreatedAgain(t *testing.T) {
 		require.Equal(t, kerr.UnknownTopicOrPartition.Code, e.socket().produce(batchWith("lost")).ErrorCode)
 		e.createTopic("orders", 1)
 		requireStoredAt(t, 0, plain.produce(batchWith("new")))
-		require.Equal(t, kerr.UnknownProducerID.Code, idempotent.produce(batchWith("gap").numbered(2)).ErrorCode)
+		require.Equal(t, kerr.NotEnoughReplicas.Code, idempotent.produce(batchWith("gap").numbered(2)).ErrorCode)
 		require.Equal(t, []string{"new"}, e.stored())
 	})
 }
@@ -637,7 +637,7 @@ func TestProduceResumesInATopicThatHasOnlyItsEarlierBatches(t *testing.T) {
 		require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
 		e.createTopic("orders", 1)
 		requireStoredAt(t, 0, e.socket().produce(batchWith("saved").numbered(0))) // as a restore leaves it
-		require.Equal(t, kerr.OutOfOrderSequenceNumber.Code, s.produce(batchWith("b").numbered(3)).ErrorCode, "it must not overtake a")
+		require.Equal(t, kerr.NotEnoughReplicas.Code, s.produce(batchWith("b").numbered(3)).ErrorCode, "it must not overtake a")
 		for _, clean := range []bool{false, true, true} { // then as duplicates, from the log and from a checkpoint
 			s.send(batchWith("a").numbered(2).request())
 			s.send(batchWith("b").numbered(3).request())

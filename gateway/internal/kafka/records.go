@@ -86,6 +86,9 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 	records := kbin.Reader{Src: in.Records}
 	if sent != codecNone {
 		expanded, err := x.expand(ctx, sent, in.Records, limit)
+		if errors.Is(err, errNoRoom) {
+			err = tooLarge(in, limit, "without compression")
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -99,7 +102,7 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 		return nil, refuse(kerr.InvalidRecord, "the batch counts %d records in %d bytes", in.NumRecords, len(records.Src))
 	}
 	if len(records.Src) > limit {
-		return nil, tooLarge(limit)
+		return nil, tooLarge(in, limit, "without compression")
 	}
 	size := len(records.Src) + int(in.NumRecords)*(minStored-minRecord)
 	if layout != protocol.LayoutPlain {
@@ -126,12 +129,12 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 		}
 		done += int32(frame.Len())
 		if size += frame.Size(); size > limit {
-			err = tooLarge(limit)
+			err = tooLarge(in, limit, "without compression")
 		} else if run, err = x.grow(ctx, run, frame.Size()); err == nil {
 			run.bytes = appendFrame(run.bytes, frame.Seal(), layout)
 		}
 		if len(run.bytes)-protocol.HeaderSize > storedLimit {
-			err = refuse(kerr.MessageTooLarge, "the batch takes more than %d bytes as it is stored; send smaller batches", storedLimit)
+			err = tooLarge(in, storedLimit, "as it is stored")
 		}
 	}
 	if err == nil && len(records.Src) > 0 {
@@ -144,8 +147,12 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 	return run, nil
 }
 
-func tooLarge(limit int) error {
-	return refuse(kerr.MessageTooLarge, "the batch takes more than %d bytes without compression; send smaller batches", limit)
+// tooLarge refuses a batch for its size. Smaller batches are no remedy if it has only one record.
+func tooLarge(in *kmsg.RecordBatch, limit int, measured string) error {
+	if in.NumRecords == 1 {
+		return refuse(kerr.MessageTooLarge, "a record takes more than %d bytes %s; send smaller records", limit, measured)
+	}
+	return refuse(kerr.MessageTooLarge, "the batch takes more than %d bytes %s; send smaller batches", limit, measured)
 }
 
 // grow returns a buffer with the bytes of b and room for n more, or b and an error.

@@ -183,7 +183,9 @@ func (b *batch) judgeStored() (again bool) {
 //	client       duplicate; the other top bit is far off     the duplicate was real           success, at its offset
 //	either       first attempt, or the wrong top bit         the answer proves nothing        send with the nearest top bit
 //	client       next of a forgotten producer, new topic ID  the topic was created again      send with RunResume
-//	client       follows a batch that the client repeats     it must wait for that batch      that batch's retriable error
+//	client       oldest, after a gap that hides no loss      the client gave up the others    send with RunResume
+//	client       not oldest, follows a refused batch         it must wait for that batch      that batch's retriable error
+//	client       not oldest, after a gap, new topic ID       the retry will show the oldest   NOT_ENOUGH_REPLICAS
 //	client       unknown producer                            earlier batches may be lost      UNKNOWN_PRODUCER_ID
 //	either       any other                                   a gap, or a forgotten duplicate  OUT_OF_ORDER_SEQUENCE_NUMBER
 func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
@@ -195,11 +197,15 @@ func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	if forgotten {
 		expected = b.line.next
 	}
+	recreated := forgotten && b.topicID != b.line.storedIn // in the same topic, batches may have been lost
+	gap := int32(b.first-expected) > 0
+	afterRefused := gap && b.line.retry != nil && b.from == b.line.retryFrom && expected == b.line.retrySequence
+	neverStored := afterRefused && expected == 0 && b.Flags == 0
 	want := nearest(b.first, expected)
 	switch {
 	case b.numbering == byGateway && !b.repeated: // earlier batches may have been stored since this answer
 		return true
-	case b.numbering == byGateway && (expected == 0 || int32(b.first-expected) > 0):
+	case b.numbering == byGateway && (expected == 0 || gap):
 		b.renumber(expected) // an earlier batch was refused for good, or the partition does not know the producer
 		return true
 	case b.numbering == byGateway && b.doubtful: // it is stored, and the broker no longer knows where
@@ -209,11 +215,13 @@ func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	case want != b.first || !b.repeated:
 		b.renumber(want)
 		return true
-	case forgotten && b.first == expected && b.topicID != b.line.storedIn: // in the same topic, batches may have been lost
+	case recreated && b.first == expected, b.oldest && gap && (recreated || neverStored):
 		b.Flags = protocol.RunResume
 		return true
-	case b.line.retry != nil && expected == b.line.retrySequence && int32(b.first-expected) > 0:
+	case afterRefused && !b.oldest:
 		b.err = b.line.retry
+	case recreated && gap: // every client retries after this code, and knows that nothing was stored
+		b.err = refuse(kerr.NotEnoughReplicas, "the topic was created again and earlier batches are missing; retry from the oldest batch")
 	case e.From == 0:
 		b.err = refuse(kerr.UnknownProducerID, "%v", e)
 	default:
@@ -253,8 +261,8 @@ func (p *publication) settle(b *batch) {
 	} else {
 		p.disturb(l)
 		if kafkaError(b.err).Retriable {
-			if l.retry == nil && b.numbering == byClient {
-				l.retry, l.retrySequence = b.err, b.first
+			if b.numbering == byClient {
+				l.awaitRetry(b.from, b.first, b.err)
 			}
 			l.failed = b.err
 			if b.doubtful || b.duplicate { // other codes say that it was not stored

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/millrace-mq/millrace/internal/api/native"
 )
 
@@ -15,6 +17,35 @@ type progress struct {
 	next     uint32   // the sequence after it
 	stored   identity // its producer
 	storedIn uint64   // the ID of its topic
+}
+
+// arrival is a batch that a line has received, whatever its outcome.
+type arrival struct {
+	from     identity
+	sequence uint32
+}
+
+func producerOf(in *kmsg.RecordBatch) identity {
+	return identity{uint64(in.ProducerID), uint16(in.ProducerEpoch)}
+}
+
+// arrive records a batch, and reports whether it is known to be the oldest that an idempotent producer still has.
+// Clients retry in order, so that is the case when the sequence does not advance.
+func (l *line) arrive(in *kmsg.RecordBatch, valid bool) (oldest bool) {
+	if !valid || in.ProducerID <= 0 {
+		l.last = arrival{}
+		return false
+	}
+	previous := l.last
+	l.last = arrival{producerOf(in), uint32(in.FirstSequence)}
+	return previous.from == l.last.from && (previous.sequence-l.last.sequence)%topBit < topBit/2
+}
+
+// awaitRetry records the first batch of a producer's epoch that has a retriable error.
+func (l *line) awaitRetry(from identity, sequence uint32, err error) {
+	if l.retry == nil || l.retryFrom != from {
+		l.retry, l.retryFrom, l.retrySequence = err, from, sequence
+	}
 }
 
 type lineKey struct {
@@ -67,10 +98,10 @@ func (p *publication) openLine(ctx context.Context, b *batch) {
 		return
 	}
 	if l.stored.id == 0 {
-		l.progress = p.x.conn.server.closedLines.find(lineKey{identity{uint64(in.ProducerID), uint16(in.ProducerEpoch)}, b.name})
+		l.progress = p.x.conn.server.closedLines.find(lineKey{producerOf(&in), b.name})
 	}
-	if b.err != nil && kafkaError(b.err).Retriable && l.retry == nil {
-		l.retry, l.retrySequence = b.err, nearest(uint32(in.FirstSequence), l.next)
+	if b.err != nil && kafkaError(b.err).Retriable {
+		l.awaitRetry(producerOf(&in), nearest(uint32(in.FirstSequence), l.next), b.err)
 	}
 }
 
