@@ -166,6 +166,7 @@ func (b *batch) judgeStored() (again bool) {
 		b.offset = offset
 	default:
 		b.offset, b.duplicate = offset, true
+		b.Flags = 0 // with RunResume, the broker would skip to the other sequence and store the batch again
 		b.renumber(b.first ^ topBit)
 		return true
 	}

@@ -74,6 +74,28 @@ func TestProduceReportsAGapInTheSameTopicAfterABatchThatTheClientGaveUp(t *testi
 	})
 }
 
+func TestProduceStoresABatchThatResumesTwiceOnlyOnce(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		abandoned, current := e.socket(), e.socket()
+		requireStoredAt(t, 0, abandoned.produce(batchWith("old").numbered(0)))
+		requireStoredAt(t, 0, current.produce(batchWith("old").numbered(0)))
+		require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
+		abandoned.requireRetriable(t, 1)
+		current.requireRetriable(t, 1)
+		e.createTopic("orders", 1)
+
+		// Both are refused for their sequence, and resume after the same pause.
+		abandoned.send(batchWith("a").numbered(1).request())
+		current.send(batchWith("a").numbered(1).request())
+		requireStoredAt(t, 0, abandoned.produced())
+		requireStoredAt(t, 0, current.produced())
+		requireStoredAt(t, 1, current.produce(batchWith("b").numbered(2)))
+		require.Equal(t, []string{"a", "b"}, e.stored())
+	})
+}
+
 func TestProduceAwaitsTheRetryOfANewEpoch(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
