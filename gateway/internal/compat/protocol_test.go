@@ -40,7 +40,10 @@ func failOverToRelease(t *testing.T, old, current programs, broker string) {
 	})
 	member := c.kafka(kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.ServerSideBalancer(), kgo.HeartbeatInterval(100*time.Millisecond))
 	defer member.Close()
-	records := member.PollRecords(ctx, 1).Records()
+	var records []*kgo.Record
+	for len(records) == 0 && ctx.Err() == nil { // a poll may return only an error, after which the client continues
+		records = member.PollRecords(ctx, 1).Records()
+	}
 	require.NotEmpty(t, records)
 	todays.Kill()
 	system.Await(t, "a commit through the released gateway", func() bool { return member.CommitRecords(ctx, records...) == nil })

@@ -130,12 +130,16 @@ func (n *node) start(t *testing.T, binary, listen, peer string, flags ...string)
 	n.process = start(t, binary, args...)
 }
 
+// subnets counts the calls of startBrokers.
+var subnets atomic.Uint32
+
 // startBrokers runs a standalone broker, or a cluster. Each has its own loopback address, so that no other test takes
 // its ports while it restarts.
 func startBrokers(t *testing.T, binary string, size int) (nodes []*node) {
 	secret := writeFile(t, password)
+	subnet := 1 + subnets.Add(1)%255
 	for i := range size {
-		dir, listen, peer := t.TempDir(), fmt.Sprintf("127.0.%d.%d:0", size, 1+i), ""
+		dir, listen, peer := t.TempDir(), fmt.Sprintf("127.0.%d.%d:0", subnet, 1+i), ""
 		n := &node{flags: []string{"--data-dir", dir}}
 		if i == 0 {
 			output(t, binary, "user", "add", "admin", "--role", "admin", "--new-password", secret, "--data-dir", dir)

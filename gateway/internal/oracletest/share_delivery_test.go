@@ -117,8 +117,9 @@ type taker struct {
 
 // jobs creates the topic with one batch, and returns the first member of a group that starts before it.
 func (s *side) jobs(values ...string) *taker {
+	// Kafka applies changes in the background, in order. So it has the config by the time that it assigns the topic.
+	s.must(s.setGroupConfig("share.auto.offset.reset", "earliest"))
 	s.create(1)
-	s.must(s.alter(kmsg.ConfigResourceTypeGroupConfig, s.group, configChange{Name: "share.auto.offset.reset", Value: new("earliest")}))
 	s.publish(values...)
 	return s.taker("A")
 }
