@@ -194,6 +194,22 @@ func (c *frameMaps) forget(l *Log) {
 	})
 }
 
+// mappedEnd returns the end of the frame at pos without reading its header. ok is false unless the frame has a map,
+// starts with offset, and ends at or before the position limit.
+func (s *segment) mappedEnd(pos int64, offset uint64, limit int64) (endPos int64, endOffset uint64, ok bool) {
+	log := s.log
+	if !log.hasFrameMaps.Load() {
+		return 0, 0, false
+	}
+	m := log.store.frameMaps.get(frameKey{s, pos, log.visibleMark().truncations})
+	if m == nil || m.stamp.Offset != offset {
+		return 0, 0, false
+	}
+	last := m.blocks[len(m.blocks)-1]
+	endPos = m.body + int64(last.start) + protocol.TailSize
+	return endPos, offset + uint64(last.first), endPos <= limit
+}
+
 // Excerpt returns a verified frame that holds at least the records [from, to) of a section of exactly one frame.
 // It is the stored frame the first time, and usually a small part of it afterwards. The result is built in buf,
 // which must have room for the section. The excerpt of a compressed frame is decompressed. It may be larger than buf and

@@ -107,6 +107,33 @@ func TestExcerptOfALargeFrameCostsASmallRead(t *testing.T) {
 	}
 }
 
+func TestMappedFrameIsLocatedWithoutARead(t *testing.T) {
+	const offset = batchRecords + 7
+	l := newBatchLog(t, 3)
+	locate := func() (start, end Cursor) {
+		start, err := l.Seek(offset)
+		require.NoError(t, err)
+		end = start
+		s, err := l.Next(&end, protocol.NoStop, 1)
+		require.NoError(t, err)
+		s.Release()
+		return start, end
+	}
+	wantStart, wantEnd := locate()
+	_, err := l.excerpt(t, offset, offset+1)
+	require.NoError(t, err)
+	l.read.Store(0)
+	start, end := locate()
+	require.Equal(t, wantStart, start)
+	require.Equal(t, wantEnd, end)
+	require.Zero(t, l.read.Load())
+
+	_, _, ok := start.seg.mappedEnd(start.pos, start.Offset, end.pos-1)
+	require.False(t, ok, "the reader cannot see all of the frame")
+	_, _, ok = start.seg.mappedEnd(start.pos, start.Offset-1, end.pos)
+	require.False(t, ok, "compaction left a gap before the frame")
+}
+
 func TestFrameReaderHeadReadsNoBody(t *testing.T) {
 	l := newBatchLog(t, 5)
 	r := l.FrameReader()

@@ -125,6 +125,9 @@ func (l *Log) seekIn(seg *segment, offset uint64, end mark, history bool) (Curso
 	if c, ok := seg.damagedAt(offset); ok { // found by the lookup
 		return c, nil
 	}
+	if _, endOffset, ok := seg.mappedEnd(e.Pos, e.Offset, seg.limit(end)); ok && offset < endOffset {
+		return Cursor{Offset: e.Offset, seg: seg, pos: e.Pos}, nil
+	}
 	h := headerWalker{file: seg.file, pos: e.Pos, limit: seg.limit(end), damage: seg.damaged(), contiguous: !seg.gaps, offset: e.Offset, single: true}
 	defer h.release()
 	base := e.Offset
@@ -401,6 +404,11 @@ func (l *Log) sectionAt(c *Cursor, end mark, here int64, stop uint64, limit int6
 // index entry within limit bytes and not past stop. If there is no such entry after c, it walks the headers to the last
 // frame boundary that fits, and includes at least one frame.
 func (s *segment) boundary(c *Cursor, here int64, endOffset, stop uint64, limit int64) (int64, uint64, error) {
+	if limit <= 1 {
+		if pos, offset, ok := s.mappedEnd(c.pos, c.Offset, here); ok {
+			return pos, offset, nil
+		}
+	}
 	want := min(here, c.pos+max(limit, 1))
 	e, at, err := s.floor(index.ByPos, uint64(want))
 	if err == nil && at >= 0 && endOffset > stop && e.Offset > stop {
