@@ -41,5 +41,5 @@ func TestDelayedResultsStayApartFromOthers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	requireAll(t, string(text), oldBlocks("headline"), "delayed by 2ms", "durable latency")
+	requireAll(t, string(text), oldBlocks("headline"), "delayed by 2ms", "latency at 5,000 msg/s")
 }
