@@ -29,7 +29,8 @@ type endpoint struct {
 // client sends each record to the partition that it names.
 func (e endpoint) client(t *testing.T, options ...kgo.Opt) *kgo.Client {
 	defaults := []kgo.Opt{kgo.SeedBrokers(e.addr), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DisableClientMetrics(),
-		kgo.MetadataMinAge(100 * time.Millisecond), kgo.FetchMaxWait(500 * time.Millisecond)}
+		kgo.MetadataMinAge(100 * time.Millisecond), kgo.FetchMaxWait(500 * time.Millisecond),
+		kgo.UnknownTopicRetries(-1)} // Kafka confirms a new topic before its broker knows it
 	c, err := kgo.NewClient(slices.Concat(defaults, e.login, options)...)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)

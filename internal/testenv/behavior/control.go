@@ -25,6 +25,7 @@ var controlCases = []testCase{
 		s.putKeyed("a1", "a2", "a3", "b1")
 		s.work(Worker{Slots: 4, Drain: moment, Start: steps{"a1": endless, "a2": endless}.start})
 		s.awaitCounts("q", counts{Acked: 1, Leased: 2, Ready: 1})
+		s.awaitRuns(3)
 		s.sleep(moment)
 		s.ran("a1#1", "a2#1", "b1#1")
 	}},

@@ -2,9 +2,12 @@ package system
 
 import (
 	"net"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 )
@@ -79,11 +82,24 @@ func (p *Process) Stop(t testing.TB) {
 	}
 }
 
+// The ports of FreeAddrs lie below the ephemeral range, so the kernel gives them to no other socket before they are used.
+const (
+	firstPort  = 12_000
+	portCount  = 20_000
+	portStride = 251 // between the first ports of consecutive processes
+)
+
+var portsTried atomic.Int32
+
 // FreeAddrs returns n distinct unused addresses of a local host, for programs that need their port in advance.
 func FreeAddrs(t testing.TB, host string, n int) (addrs []string) {
 	t.Helper()
-	for range n {
-		l, err := net.Listen("tcp", host+":0")
+	for tries := 0; len(addrs) < n; tries++ {
+		port := firstPort + (os.Getpid()*portStride+int(portsTried.Add(1)))%portCount
+		l, err := net.Listen("tcp", host+":"+strconv.Itoa(port))
+		if err != nil && tries < portCount {
+			continue
+		}
 		if err != nil {
 			t.Fatal(err)
 		}
