@@ -49,6 +49,7 @@ type shared struct {
 	options    Options
 	topicEpoch atomic.Uint64
 	rotations  Table[string, atomic.Uint32] // by topic
+	done       chan struct{}                // closed by Sessions.Close
 
 	workMu   sync.Mutex
 	work     sync.WaitGroup // of Session.Go
@@ -65,7 +66,7 @@ type Sessions[K comparable] struct {
 
 // NewSessions returns an empty table. Its owner calls Sweep periodically, and Close in the end.
 func NewSessions[K comparable](o Options) *Sessions[K] {
-	return &Sessions[K]{shared: shared{options: o}, byKey: map[K]*Session{}}
+	return &Sessions[K]{shared: shared{options: o, done: make(chan struct{})}, byKey: map[K]*Session{}}
 }
 
 // Session is the links of one identity at one address. It usually has one, and opens another when that reaches the
@@ -170,7 +171,10 @@ func (s *shared) awaitWork() {
 // Close closes every link, refuses new ones, and waits for the work of Session.Go.
 func (all *Sessions[K]) Close() {
 	all.mu.Lock()
-	all.closed = true
+	if !all.closed {
+		all.closed = true
+		close(all.done)
+	}
 	all.mu.Unlock()
 	all.closeLinks(func(*sharedLink) bool { return true })
 	all.awaitWork()
@@ -234,9 +238,13 @@ func (s *Session) acquire(ctx context.Context, name partitionName, only string) 
 	s.mu.Unlock()
 	if closed {
 		l.close()
-		return nil, &protocol.Error{Code: protocol.ShuttingDown, Detail: "the broker is stopping"}
+		return nil, stoppingError()
 	}
 	return l, nil
+}
+
+func stoppingError() error {
+	return &protocol.Error{Code: protocol.ShuttingDown, Detail: "the broker is stopping"}
 }
 
 // pick returns an open link with room, or nil. Each user of a link adds at most one handle and one subscription. A
@@ -285,7 +293,10 @@ func Transient(err error) bool {
 }
 
 // Repeat calls try until it returns an error that is not transient, or ctx ends.
-func Repeat(ctx context.Context, try func() error) error {
+func Repeat(ctx context.Context, try func() error) error { return repeatUntil(ctx, nil, try) }
+
+// repeatUntil is Repeat that also gives up when done is closed.
+func repeatUntil(ctx context.Context, done <-chan struct{}, try func() error) error {
 	for pause := time.Duration(0); ; pause = min(2*pause+time.Millisecond, 200*time.Millisecond) {
 		err := try()
 		if err == nil || !Transient(err) {
@@ -293,15 +304,17 @@ func Repeat(ctx context.Context, try func() error) error {
 		}
 		select {
 		case <-time.After(pause):
+		case <-done:
+			return stoppingError()
 		case <-ctx.Done():
 			return &protocol.Error{Code: protocol.NotLeader, Detail: "no leader served the request in time: " + err.Error()}
 		}
 	}
 }
 
-// onLink runs a repeatable request.
+// onLink runs a repeatable request. Close ends its retries, because the requests of Jobs outlast their callers.
 func (s *Session) onLink(ctx context.Context, use func(*sharedLink) error) error {
-	return Repeat(ctx, func() error {
+	return repeatUntil(ctx, s.done, func() error {
 		l, err := s.acquire(ctx, partitionName{}, "")
 		if err != nil {
 			return err
@@ -403,7 +416,7 @@ func (s *Session) Recent(ctx context.Context, topic string, create bool) (TopicF
 
 // onHandle calls use with the handle of a partition until the outcome is final. use releases the handle and its link.
 func (s *Session) onHandle(ctx context.Context, name partitionName, only string, use func(*handle) error) error {
-	return Repeat(ctx, func() error {
+	return repeatUntil(ctx, s.done, func() error {
 		l, err := s.acquire(ctx, name, only)
 		if err != nil && only != "" { // the server may have no room for another connection
 			l, err = s.acquire(ctx, name, "")
