@@ -10,9 +10,8 @@ import (
 )
 
 func TestInParallelOverlapsItsCalls(t *testing.T) {
-	if runtime.GOMAXPROCS(0) < 2 {
-		t.Skip("needs two cores")
-	}
+	previous := runtime.GOMAXPROCS(2) // make test runs each package on one thread
+	defer runtime.GOMAXPROCS(previous)
 	synctest.Test(t, func(t *testing.T) {
 		var started sync.WaitGroup
 		started.Add(2)
