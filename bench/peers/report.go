@@ -144,7 +144,7 @@ func (r *report) doubts() (list []string) {
 	return list
 }
 
-// disturbances tells whoever ran the benchmark if the machine was busy.
+// disturbances warns the user if the machine was busy.
 func (r *report) disturbances() string {
 	all, disturbed := 0, 0
 	for _, g := range r.groups {
