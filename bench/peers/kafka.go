@@ -28,6 +28,7 @@ func runKafka(args []string, out io.Writer) (err error) {
 	rows := fs.String("rows", "", "measure only this comma-separated `LIST` of: "+strings.Join(names, ", "))
 	parent := fs.String("dir", os.TempDir(), "`DIR` for the brokers' data; the disk matters")
 	jars := fs.String("jars", "bin/tools/.kafka/kafka", "`DIR` of Apache Kafka's jars")
+	against := fs.String("against", "", "compare with the millrace and millrace-gateway in `DIR` instead of Kafka, and save nothing")
 	printOnly := fs.Bool("print", false, "print the saved results without measuring")
 	fs.StringVar(&o.File, "out", kafkaReceipt, "`FILE` of results, in which each measured row replaces its earlier result")
 	fs.IntVar(&o.Turns, "turns", 3, "`NUMBER` of measured turns of each side")
@@ -46,8 +47,17 @@ func runKafka(args []string, out io.Writer) (err error) {
 		return err
 	}
 	o.Rows = slices.DeleteFunc(kafkabench.Rows(), func(r kafkabench.Row) bool { return !chosen(*rows, r.Name) })
+	if *against != "" {
+		if *printOnly {
+			return errors.New("-print cannot be used with -against, which saves no results")
+		}
+		return compareBuilds(o, *parent, *against)
+	}
+	if o.Jars, err = filepath.Abs(*jars); err != nil {
+		return err
+	}
 	if !*printOnly {
-		err = measureKafka(o, *parent, *jars)
+		err = inTempDir(o, *parent, kafkabench.Run)
 	}
 	report, readErr := readKafkaReport(o.File)
 	if len(report) > 0 {
@@ -56,10 +66,25 @@ func runKafka(args []string, out io.Writer) (err error) {
 	return cmp.Or(err, readErr)
 }
 
-func measureKafka(o kafkabench.Options, parent, jars string) (err error) {
-	if o.Jars, err = filepath.Abs(jars); err != nil {
+// compareBuilds prints the ratios of this build to the one in the directory other.
+func compareBuilds(o kafkabench.Options, parent, other string) (err error) {
+	if other, err = filepath.Abs(other); err != nil {
 		return err
 	}
+	for _, name := range []string{"millrace", "millrace-gateway"} {
+		if _, err := os.Stat(filepath.Join(other, name)); err != nil {
+			return fmt.Errorf("-against: %w", err)
+		}
+	}
+	return inTempDir(o, parent, func(ctx context.Context, o kafkabench.Options) error {
+		pairs, err := kafkabench.Against(ctx, o, other)
+		fmt.Fprintf(o.Log, "\nRatios to %s: median (range).\n\n%s", other, pairTable(pairs))
+		return err
+	})
+}
+
+// inTempDir calls measure with a new directory for data, and deletes that even after an interrupt.
+func inTempDir(o kafkabench.Options, parent string, measure func(context.Context, kafkabench.Options) error) (err error) {
 	if parent, err = filepath.Abs(parent); err != nil {
 		return err
 	}
@@ -70,5 +95,5 @@ func measureKafka(o kafkabench.Options, parent, jars string) (err error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal skips the cleanup
-	return errors.Join(kafkabench.Run(ctx, o), os.RemoveAll(o.Dir))
+	return errors.Join(measure(ctx, o), os.RemoveAll(o.Dir))
 }

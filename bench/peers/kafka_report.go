@@ -64,12 +64,31 @@ func (r kafkaRow) medians(of turnMetric, sides ...kafkabench.Side) string {
 
 // ratio returns the median of the ratios within a turn, or 0 if the row lacks a side.
 func (r kafkaRow) ratio(of turnMetric, side, baseline kafkabench.Side) float64 {
-	ours, theirs := r.result.Turns[side], r.result.Turns[baseline]
-	var ratios []float64
+	return middleOf(turnRatios(of, r.result.Turns[side], r.result.Turns[baseline]))
+}
+
+func turnRatios(of turnMetric, ours, theirs []kafkabench.Turn) (ratios []float64) {
 	for i := range min(len(ours), len(theirs)) {
 		ratios = append(ratios, of(ours[i])/of(theirs[i]))
 	}
-	return middleOf(ratios)
+	return ratios
+}
+
+// pairTable formats a comparison of two builds.
+func pairTable(pairs []kafkabench.Pair) string {
+	var w strings.Builder
+	w.WriteString("| row | side | rate | server CPU per message |\n|---|---|---|---|\n")
+	for _, p := range pairs {
+		cell := func(of turnMetric) string {
+			ratios := turnRatios(of, p.Ours, p.Other)
+			return fmt.Sprintf("%.2f (%.2f–%.2f)", middleOf(ratios), slices.Min(ratios), slices.Max(ratios))
+		}
+		fmt.Fprintf(&w, "| %s | %s | %s | %s |\n", p.Row.Name, p.Side, cell(loadRate), cell(loadCPU))
+		if p.Row.ReadText != "" {
+			fmt.Fprintf(&w, "| %s, reading | %s | %s | %s |\n", p.Row.Name, p.Side, cell(readRate), cell(readCPU))
+		}
+	}
+	return w.String()
 }
 
 // rateCells formats Kafka's rate and the ratios of the other sides to it.

@@ -60,8 +60,39 @@ func TestKafkaTablesSayWhereKafkaWinsAndWhereItWasCold(t *testing.T) {
 	requireAll(t, report.targets(), "1.25 | ≥ 1.1 | reached", "1.25 | ≥ 1.5 | **missed**", "0.80 | ≤ 1.2 | reached", "200 | ≤ 100 | **missed**", "≤ 1.25 | not measured")
 }
 
+func TestPairTableDividesOursByTheOther(t *testing.T) {
+	turn := func(rate float64) kafkabench.Turn {
+		return kafkabench.Turn{Load: kafkabench.Speed{Rate: rate, CPU: 1 / rate}}
+	}
+	pair := kafkabench.Pair{Ours: []kafkabench.Turn{turn(4), turn(4), turn(4)}, Other: []kafkabench.Turn{turn(1), turn(4), turn(2)}}
+	requireAll(t, pairTable([]kafkabench.Pair{pair}), "| 2.00 (1.00–4.00) | 0.50 (0.25–1.00) |")
+}
+
+func TestKafkaAgainstRunsTheOtherBuildAndSavesNothing(t *testing.T) {
+	bin, err := filepath.Abs("../../bin")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PEERS_BIN", bin)
+	other, dir := t.TempDir(), t.TempDir()
+	for _, name := range []string{"millrace", "millrace-gateway"} { // the gateway is the wrong program, and exits
+		if err := os.Symlink(filepath.Join(bin, "millrace"), filepath.Join(other, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var out strings.Builder
+	err = command([]string{"kafka", "-against", other, "-rows=batches-1,tools", "-turns=1", "-turn=1ms", "-dir", dir, "-out", filepath.Join(dir, "r")}, &out)
+	if err == nil || !strings.Contains(err.Error(), "millrace-gateway") {
+		t.Errorf("the other gateway did not fail: %v", err)
+	}
+	requireAll(t, out.String(), "| batches-1 | go | ", "tools is skipped")
+	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
+		t.Error(left, err)
+	}
+}
+
 func TestKafkaRefusesBadArguments(t *testing.T) {
-	for arg, want := range map[string]string{"-rows=lz5": "not one of", "lz4": "-rows", "-turns=0": "at least 1", "-turn=0": "1ms", "-rows=lz4": ".ci/tools kafka"} {
+	for arg, want := range map[string]string{"-rows=lz5": "not one of", "lz4": "-rows", "-against=missing": "missing/millrace", "-turns=0": "at least 1", "-turn=0": "1ms", "-rows=lz4": ".ci/tools kafka"} {
 		if err := command([]string{"kafka", "-jars", t.TempDir(), arg}, io.Discard); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", arg, err)
 		}

@@ -3,7 +3,7 @@
 //
 //	peers run -out FILE [-rows LIST] [-items LIST] [-peers LIST] [-growths LIST] [-turns N] [-against PATH] [-repeat N] [-scale F] [-link D] [-node-link D] [-fsync-delay D] [-beside COMMAND]
 //	peers cluster [-rows LIST] [-peers LIST] [-trials N] [-duration D] [-link D] [-dir DIR]
-//	peers kafka [-rows LIST] [-out FILE] [-turns N] [-turn D] [-budget D] [-print]
+//	peers kafka [-rows LIST] [-out FILE] [-turns N] [-turn D] [-budget D] [-print] [-against DIR]
 //	peers docs
 //	peers scale [-dir DIR] [-scale F] TABLE
 //	peers report [-docs FILE] [-html FILE] FILE...

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"io"
 	"runtime"
-	"slices"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
@@ -104,17 +104,10 @@ func (r *run) measure(ctx context.Context, row Row, end time.Time) (result Resul
 		return result, err
 	}
 	var order []*contender
-	defer func() {
-		for _, c := range order {
-			err = errors.Join(err, c.closeTopic(ctx))
-			if c.server != r.kafka {
-				err = errors.Join(err, c.server.stop())
-			}
-		}
-	}()
+	defer func() { err = errors.Join(err, r.release(ctx, order)) }()
 	values := events(row.size)
 	for _, side := range row.sides {
-		c, err := r.newContender(ctx, row, side, values)
+		c, err := r.newContender(ctx, row, side, values, "")
 		if err != nil {
 			return result, fmt.Errorf("%s: %w", side, err)
 		}
@@ -132,32 +125,57 @@ func (r *run) measure(ctx context.Context, row Row, end time.Time) (result Resul
 	kafka.kind = row.kind
 	fmt.Fprintf(r.Log, "%s warm-up: steady %t, µs %.3g, compiling %.2f\n", row.Name, result.WarmUp.Steady, result.WarmUp.CPU, result.WarmUp.Compiling)
 
-	for range turns {
-		for _, c := range order {
-			if c.written == 0 {
-				c.written = kafka.written
+	for _, c := range order {
+		c.written = kafka.written
+	}
+	measured, err := r.alternate(ctx, order, turns)
+	for i, turns := range measured {
+		result.Turns[order[i].side] = turns
+	}
+	return result, err
+}
+
+// alternate returns the turns of each contender. Every second round runs in reverse order.
+func (r *run) alternate(ctx context.Context, all []*contender, rounds int) ([][]Turn, error) {
+	turns := make([][]Turn, len(all))
+	for round := range rounds {
+		for i := range all {
+			if round%2 == 1 {
+				i = len(all) - 1 - i
 			}
+			c := all[i]
+			name := strings.TrimSpace(string(c.side) + " " + c.server.programs)
 			turn, err := c.turn(ctx)
 			if err != nil {
-				return result, fmt.Errorf("%s: %w", c.side, err)
+				return nil, fmt.Errorf("%s: %w", name, err)
 			}
-			result.Turns[c.side] = append(result.Turns[c.side], turn)
-			fmt.Fprintf(r.Log, "%s %-11s %9.0f msg/s %8.2f µs\n", row.Name, c.side, turn.Load.Rate, turn.Load.CPU)
+			turns[i] = append(turns[i], turn)
+			fmt.Fprintf(r.Log, "%s %9.0f msg/s %8.2f µs %s\n", c.Name, turn.Load.Rate, turn.Load.CPU, name)
 		}
-		slices.Reverse(order)
 	}
-	return result, nil
+	return turns, nil
+}
+
+// release deletes the topics of a row and stops its servers, except Kafka.
+func (r *run) release(ctx context.Context, all []*contender) (err error) {
+	for _, c := range all {
+		err = errors.Join(err, c.closeTopic(ctx))
+		if c.server != r.kafka {
+			err = errors.Join(err, c.server.stop())
+		}
+	}
+	return err
 }
 
 // newContender gives each side of millrace its own processes, so that their peak memory is that of the row.
-func (r *run) newContender(ctx context.Context, row Row, side Side, values [][]byte) (*contender, error) {
+func (r *run) newContender(ctx context.Context, row Row, side Side, values [][]byte, programs string) (*contender, error) {
 	row.tls = row.tls || side == GoTLS
 	if side == KafkaFsync {
 		row.ReadText = "" // fsync does not affect reading
 	}
 	c := &contender{Row: row, side: side, server: r.kafka, values: values, window: r.TurnTime, prepare: r.Prepare, jars: r.Jars}
 	if side != Kafka && side != KafkaFsync {
-		own, err := r.startMillrace(ctx, row, side == Gateway)
+		own, err := r.startMillrace(ctx, row, side == Gateway, programs)
 		if err != nil {
 			return nil, err
 		}

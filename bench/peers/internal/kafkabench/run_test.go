@@ -29,7 +29,7 @@ func TestRunMergesResultsAndContinuesAfterAFailure(t *testing.T) {
 			return nil, noCluster
 		}
 		starts++
-		return r.startMillrace(ctx, Row{Nodes: 1}, true)
+		return r.startMillrace(ctx, Row{Nodes: 1}, true, "")
 	}
 	if err := r.measureAll(t.Context()); !errors.Is(err, noCluster) || starts != 1 {
 		t.Fatal(err, starts)

@@ -25,6 +25,7 @@ type endpoint struct {
 // server is Apache Kafka, or millrace with or without a gateway.
 type server struct {
 	dir                     string
+	programs                string // directory of another build of millrace; empty for ours
 	processes               []*peer.Process
 	brokers, gateways       []int // process IDs
 	native, kafka, kafkaTLS endpoint
@@ -137,7 +138,7 @@ type ports struct {
 // serve starts one of our programs and waits until it is ready.
 func (s *server) serve(ctx context.Context, program string, args ...string) (p ports, err error) {
 	file := filepath.Join(s.dir, program+".json")
-	if p.PID, err = s.launch(program, program, append(args, "--port-file", file)...); err != nil {
+	if p.PID, err = s.launch(program, filepath.Join(s.programs, program), append(args, "--port-file", file)...); err != nil {
 		return p, err
 	}
 	err = s.retry(ctx, func() error {
@@ -151,8 +152,9 @@ func (s *server) serve(ctx context.Context, program string, args ...string) (p p
 }
 
 // startMillrace starts the nodes of a row. With TLS, the gateway uses it on both of its sides.
-func (r *run) startMillrace(ctx context.Context, row Row, withGateway bool) (*server, error) {
+func (r *run) startMillrace(ctx context.Context, row Row, withGateway bool, programs string) (*server, error) {
 	return startServer(ctx, r.Dir, func(ctx context.Context, s *server) error {
+		s.programs = programs
 		const anyPort = "127.0.0.1:0"
 		brokerArgs := []string{"dev", "--data", "data", "--listen", anyPort, "--http", "off", "--api", "off"}
 		gatewayArgs := []string{"--kafka", anyPort}
