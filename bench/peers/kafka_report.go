@@ -259,11 +259,14 @@ func (k kafkaReport) targets() string {
 		fmt.Fprintf(&w, "| %s | %s | %s %g | %s |\n", text, result, sign, bound, verdict)
 	}
 	for _, t := range kafkaTargets {
-		value := 0.0
+		value, note := 0.0, ""
 		for _, r := range k.only(t.row) {
 			value = r.ratio(t.of, t.side, t.baseline)
+			if t.baseline == kafkabench.Kafka && !r.result.WarmUp.Steady {
+				note = " (not steady)"
+			}
 		}
-		judge(fmt.Sprintf("%s, %s: %s to %s", t.row, t.what, t.side, t.baseline), value, t.bound, t.atMost)
+		judge(fmt.Sprintf("%s, %s: %s to %s", t.row, t.what, t.side, t.baseline)+note, value, t.bound, t.atMost)
 	}
 	judge("the broker's peak on one node, MiB", k.brokerPeak(1), 100, true)
 	return w.String()

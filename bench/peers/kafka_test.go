@@ -57,6 +57,7 @@ func TestKafkaTablesSayWhereKafkaWinsAndWhereItWasCold(t *testing.T) {
 		t.Error("the README has a row that is neither a main one nor the worst")
 	}
 	requireAll(t, report.tables(), "| reading 1 KiB, LZ4 | 100 | – | **1.25** | **0.80**, slower | 10.0, 8.00, 12.5 |\n", "Kafka 100, Go client 125, gateway 80.0")
+	requireAll(t, kafkaReport{row("lz4", false, 125, 80)}.targets(), "go to kafka (not steady) | 1.25")
 	requireAll(t, report.targets(), "1.25 | ≥ 1.1 | reached", "1.25 | ≥ 1.5 | **missed**", "0.80 | ≤ 1.2 | reached", "200 | ≤ 100 | **missed**", "≤ 1.25 | not measured")
 }
 

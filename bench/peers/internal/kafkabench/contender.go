@@ -52,6 +52,7 @@ func events(size int) [][]byte {
 func (c *contender) turn(ctx context.Context) (t Turn, err error) {
 	ctx, cancel := context.WithTimeout(ctx, patience+20*c.window)
 	defer cancel()
+	compilerBefore, allBefore := threadTimes(c.server.brokers)
 	if c.topic == "" {
 		if err := c.openTopic(ctx); err != nil {
 			return t, fmt.Errorf("preparing the topic: %w", err)
@@ -74,8 +75,10 @@ func (c *contender) turn(ctx context.Context) (t Turn, err error) {
 		return t, err
 	}
 	if c.kind == streaming || c.kind == tools {
-		err = c.closeTopic(ctx)
+		err = errors.Join(c.checkCount(ctx), c.closeTopic(ctx))
 	}
+	compiler, all := threadTimes(c.server.brokers)
+	t.Compiling = float64(compiler-compilerBefore) / float64(max(all-allBefore, 1))
 	brokers, brokerErr := usage(c.server.brokers)
 	gateways, gatewayErr := usage(c.server.gateways)
 	t.BrokerPeak, t.GatewayPeak = brokers.RSSPeak, gateways.RSSPeak
@@ -158,6 +161,24 @@ func (c *contender) sent() (n int) {
 		n += p.sent
 	}
 	return n
+}
+
+// checkCount fails unless the open topic has as many messages as its producers sent.
+func (c *contender) checkCount(ctx context.Context) error {
+	if len(c.producers) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	var stored int
+	err := c.server.retry(ctx, func() (err error) {
+		stored, err = c.driver.count(ctx, c.topic)
+		return err
+	})
+	if err == nil && stored != c.sent() {
+		return fmt.Errorf("%d messages were acknowledged, but the topic has %d", c.sent(), stored)
+	}
+	return err
 }
 
 // timed measures work, which returns its number of messages.

@@ -20,6 +20,8 @@ type driver interface {
 	create(ctx context.Context, topic string) error
 	remove(ctx context.Context, topic string) error
 	producer(ctx context.Context, topic string) (*producer, error)
+	// count returns the sum of the end offsets.
+	count(ctx context.Context, topic string) (int, error)
 	// read passes the first n values to see.
 	read(ctx context.Context, topic string, n int, see func(value []byte)) error
 }
@@ -126,6 +128,28 @@ func (f franz) producer(_ context.Context, topic string) (*producer, error) {
 	return p, nil
 }
 
+func (f franz) count(ctx context.Context, topic string) (n int, err error) {
+	t := kmsg.ListOffsetsRequestTopic{Topic: topic}
+	for i := range f.row.partitions {
+		p := kmsg.NewListOffsetsRequestTopicPartition()
+		p.Partition, p.Timestamp = int32(i), -1 // the end
+		t.Partitions = append(t.Partitions, p)
+	}
+	request := kmsg.NewPtrListOffsetsRequest()
+	request.Topics = append(request.Topics, t)
+	response, err := ask(ctx, f, request.RequestWith)
+	if err != nil {
+		return 0, err
+	}
+	for _, t := range response.Topics {
+		for _, p := range t.Partitions {
+			n += int(p.Offset)
+			err = cmp.Or(err, kerr.ErrorForCode(p.ErrorCode))
+		}
+	}
+	return n, err
+}
+
 func (f franz) read(ctx context.Context, topic string, n int, see func([]byte)) error {
 	c, err := f.open(kgo.ConsumeTopics(topic))
 	if err != nil {
@@ -194,6 +218,20 @@ func (m native) producer(ctx context.Context, topic string) (*producer, error) {
 		p.failed.set(sender.Async(client.Message{Topic: topic, Key: key, Value: value}, done))
 	}
 	return p, nil
+}
+
+func (m native) count(ctx context.Context, topic string) (n int, err error) {
+	err = m.with(ctx, func(c *client.Client) error {
+		partitions, err := c.Offsets(ctx, topic, protocol.End)
+		for _, p := range partitions {
+			if p.Status != protocol.OK {
+				return p.Status
+			}
+			n += int(p.End)
+		}
+		return err
+	})
+	return n, err
 }
 
 func (m native) read(ctx context.Context, topic string, n int, see func([]byte)) error {

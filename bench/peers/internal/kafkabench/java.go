@@ -111,7 +111,8 @@ func (s *server) launchKafka(ctx context.Context, jars, name string, settings []
 	if _, err := runJava(ctx, jars, "-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool", "format", "-t", "AAAAAAAAAAAAAAAAAAAABw", "-c", file); err != nil {
 		return err
 	}
-	pid, err := s.launch(name, "java", javaArgs(jars, "-Xms1g", "-Xmx1g", "kafka.Kafka", file)...)
+	// threadTimes would miss the time of a compiler thread that has ended.
+	pid, err := s.launch(name, "java", javaArgs(jars, "-Xms1g", "-Xmx1g", "-XX:-UseDynamicNumberOfCompilerThreads", "kafka.Kafka", file)...)
 	if err == nil {
 		s.brokers = append(s.brokers, pid)
 	}

@@ -29,6 +29,7 @@ type Turn struct {
 	Load        Speed   `json:"load"`
 	Read        Speed   `json:"read,omitzero"`
 	Stored      float64 `json:"stored_bytes,omitempty"` // per message, without preallocated space; only with Read
+	Compiling   float64 `json:"compiling,omitempty"`    // the share of the JIT compiler in Kafka's CPU time
 	BrokerPeak  int64   `json:"broker_peak_bytes"`      // resident memory since the start, summed over the nodes
 	GatewayPeak int64   `json:"gateway_peak_bytes,omitempty"`
 }

@@ -1,6 +1,7 @@
 package kafkabench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -93,7 +94,8 @@ func (r *run) ensureKafka(ctx context.Context, nodes int) error {
 	return errors.Join(stopErr, err)
 }
 
-// measure warms Kafka up and then alternates between the sides. It tries to finish by end.
+// measure warms Kafka up and then alternates between the sides. It repeats both if Kafka did not stay steady,
+// and tries to finish by end.
 func (r *run) measure(ctx context.Context, row Row, end time.Time) (result Result, err error) {
 	result = r.base
 	result.Row = row.Name
@@ -114,25 +116,54 @@ func (r *run) measure(ctx context.Context, row Row, end time.Time) (result Resul
 		order = append(order, c)
 	}
 
-	kafka, turns, reserved := order[0], r.Turns, r.Turns*len(order)
-	if row.kind == tools {
-		// A turn starts two JVMs, so there is only one, and franz-go warms Kafka up with a similar load.
-		kafka.kind, turns, reserved = streaming, 1, 20
+	for {
+		if err := r.warmUp(ctx, order, &result.WarmUp, end); err != nil {
+			return result, fmt.Errorf("warm-up: %w", err)
+		}
+		rounds, began := r.Turns, time.Now()
+		if row.kind == tools {
+			rounds = 1 // a turn starts two JVMs
+		}
+		measured, err := r.alternate(ctx, order, rounds)
+		if err != nil {
+			return result, err
+		}
+		for i, c := range order {
+			result.Turns[c.side] = measured[i]
+		}
+		result.WarmUp.confirm(result.Turns[Kafka])
+		fmt.Fprintf(r.Log, "%s measured: steady %t\n", row.Name, result.WarmUp.Steady)
+		if result.WarmUp.Steady || time.Until(end) < time.Since(began) {
+			return result, nil
+		}
 	}
-	if result.WarmUp, err = kafka.warmUp(ctx, end, reserved); err != nil {
-		return result, fmt.Errorf("warm-up: %w", err)
-	}
-	kafka.kind = row.kind
-	fmt.Fprintf(r.Log, "%s warm-up: steady %t, µs %.3g, compiling %.2f\n", row.Name, result.WarmUp.Steady, result.WarmUp.CPU, result.WarmUp.Compiling)
+}
 
-	for _, c := range order {
-		c.written = kafka.written
+// warmUp gives each new side of millrace one turn, and then warms up Kafka, which is the first contender.
+func (r *run) warmUp(ctx context.Context, all []*contender, w *WarmUp, end time.Time) error {
+	kafka, reserved := all[0], r.Turns*len(all)
+	if kafka.kind == tools { // franz-go warms Kafka up with a similar load
+		kafka.kind, reserved = streaming, 20
+		defer func() { kafka.kind = tools }()
 	}
-	measured, err := r.alternate(ctx, order, turns)
-	for i, turns := range measured {
-		result.Turns[order[i].side] = turns
+	var withFsync turnFunc
+	for _, c := range all[1:] {
+		if c.side == KafkaFsync {
+			withFsync = c.turn
+		} else if c.kind != tools && len(w.CPU) == 0 {
+			if _, err := c.turn(ctx); err != nil {
+				return fmt.Errorf("%s: %w", c.side, err)
+			}
+		}
 	}
-	return result, err
+	if err := w.extend(ctx, kafka.turn, withFsync, end, reserved); err != nil {
+		return err
+	}
+	for _, c := range all {
+		c.written = cmp.Or(c.written, kafka.written)
+	}
+	fmt.Fprintf(r.Log, "%s warm-up: steady %t, µs %.3g, compiling %.2f\n", kafka.Name, w.Steady, w.CPU, w.Compiling)
+	return nil
 }
 
 // alternate returns the turns of each contender. Every second round runs in reverse order.
@@ -151,6 +182,11 @@ func (r *run) alternate(ctx context.Context, all []*contender, rounds int) ([][]
 			}
 			turns[i] = append(turns[i], turn)
 			fmt.Fprintf(r.Log, "%s %9.0f msg/s %8.2f µs %s\n", c.Name, turn.Load.Rate, turn.Load.CPU, name)
+		}
+	}
+	for _, c := range all {
+		if err := c.checkCount(ctx); err != nil {
+			return nil, fmt.Errorf("%s: %w", c.side, err)
 		}
 	}
 	return turns, nil

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -64,10 +65,10 @@ func TestSteadyNeedsLevelCostAndAnIdleCompiler(t *testing.T) {
 		compiling float64
 		steady    bool
 	}{
-		{[]float64{10, 10, 10}, 0, false},
-		{[]float64{12, 11, 10, 10}, 0, false},
-		{[]float64{10, 10, 10, 10}, 0.3, false},
-		{[]float64{90, 10, 10, 10, 9.8}, 0.05, true},
+		{[]float64{10, 10, 10, 10, 10}, 0, false},
+		{[]float64{12, 11, 10, 10, 10, 10}, 0, false},
+		{[]float64{10, 10, 10, 10, 10, 10}, 0.3, false},
+		{[]float64{90, 10, 10, 10, 10, 10, 9.8}, 0.05, true},
 	} {
 		var w WarmUp
 		for _, cpu := range test.cpu {
@@ -75,6 +76,58 @@ func TestSteadyNeedsLevelCostAndAnIdleCompiler(t *testing.T) {
 		}
 		if w.Steady != test.steady {
 			t.Errorf("%+v", w)
+		}
+	}
+}
+
+func TestCompilingInTheMeasuredTurnsIsNotSteady(t *testing.T) {
+	for compiling, want := range map[float64]bool{0.05: true, 0.3: false} {
+		w := WarmUp{Steady: true}
+		w.confirm([]Turn{{}, {Compiling: compiling}, {Compiling: 0.4}})
+		if w.Steady != want {
+			t.Errorf("%v: steady is %t", compiling, w.Steady)
+		}
+	}
+}
+
+func TestWarmUpIncludesFsyncAndLeavesTimeToMeasure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		order := ""
+		side := func(letter string) turnFunc {
+			return func(context.Context) (Turn, error) {
+				order += letter
+				time.Sleep(4 * time.Second)
+				return Turn{Compiling: 0.5}, nil
+			}
+		}
+		var w WarmUp
+		err := w.extend(t.Context(), side("k"), side("F"), time.Now().Add(85*time.Second), 12)
+		if err != nil || w.Steady || order != "FkkkkkkFkk" {
+			t.Error(err, w.Steady, order)
+		}
+	})
+}
+
+// miscounting acknowledges every message, and stores extra more than it was sent.
+type miscounting struct {
+	driver
+	p     *producer
+	extra int
+}
+
+func (m miscounting) count(context.Context, string) (int, error) { return m.p.sent + m.extra, nil }
+func (miscounting) remove(context.Context, string) error         { return nil }
+
+func TestALostOrDuplicatedMessageFailsTheRow(t *testing.T) {
+	r := &run{Options: Options{Log: t.Output()}}
+	for _, load := range []kind{streaming, waiting} {
+		for _, extra := range []int{-1, 0, 1} {
+			p := &producer{send: func(context.Context, []byte, []byte) {}, wait: func(context.Context) error { return nil }, close: func() {}}
+			c := &contender{Row: Row{kind: load, clients: 1, batch: 2}, server: &server{}, driver: miscounting{p: p, extra: extra},
+				values: [][]byte{nil}, prepare: func(int64) error { return nil }, topic: "t", producers: []*producer{p}}
+			if _, err := r.alternate(t.Context(), []*contender{c}, 1); (err == nil) != (extra == 0) {
+				t.Errorf("kind %d, %+d messages: %v", load, extra, err)
+			}
 		}
 	}
 }

@@ -9,44 +9,76 @@ import (
 	"time"
 )
 
+const (
+	steadyTurns  = 3   // turns that are averaged
+	idleCompiler = 0.1 // of Kafka's CPU time
+	fsyncEvery   = 6   // turns of a warm-up for each one with fsync
+)
+
 // WarmUp records Kafka's turns before a row was measured.
 type WarmUp struct {
-	Steady    bool      `json:"steady"`    // false if the time ran out first
+	Steady    bool      `json:"steady"`    // false if the time ran out first, or the measured turns were not steady
 	CPU       []float64 `json:"cpu_us"`    // per message
 	Compiling []float64 `json:"compiling"` // the share of the JIT compiler in Kafka's CPU time
 }
 
-// add records a turn. Kafka is steady when two turns cost at least 95 % of the two before them. Noise can cause that
+// add records a turn. Kafka is steady when its last turns cost at least 95 % of those before them. Noise can cause that
 // early, so its compiler must also be nearly idle.
 func (w *WarmUp) add(cpu, compiling float64) {
 	w.CPU = append(w.CPU, cpu)
 	w.Compiling = append(w.Compiling, compiling)
-	n := len(w.CPU)
-	if n < 4 {
+	last := len(w.CPU) - steadyTurns
+	if last < steadyTurns {
 		return
 	}
-	falling := w.CPU[n-1]+w.CPU[n-2] < 0.95*(w.CPU[n-3]+w.CPU[n-4])
-	w.Steady = !falling && (w.Compiling[n-1]+w.Compiling[n-2])/2 < 0.1
+	falling := mean(w.CPU[last:]) < 0.95*mean(w.CPU[last-steadyTurns:last])
+	w.Steady = !falling && mean(w.Compiling[last:]) < idleCompiler
 }
 
-// warmUp takes turns until Kafka is steady, or until only the time for a number of further turns is left before end.
-func (c *contender) warmUp(ctx context.Context, end time.Time, reserved int) (WarmUp, error) {
-	var w WarmUp
-	shortest := patience
-	for {
-		began := time.Now()
-		compilerBefore, allBefore := threadTimes(c.server.brokers)
-		turn, err := c.turn(ctx)
-		if err != nil {
-			return w, err
+// confirm withdraws Steady unless the compiler stayed idle in most of the measured turns, whose median is published.
+// A warm-up can end in a pause of the compiler.
+func (w *WarmUp) confirm(measured []Turn) {
+	idle := 0
+	for _, t := range measured {
+		if t.Compiling < idleCompiler {
+			idle++
 		}
-		compiler, all := threadTimes(c.server.brokers)
-		w.add(turn.Load.CPU+turn.Read.CPU, float64(compiler-compilerBefore)/float64(max(all-allBefore, 1)))
+	}
+	w.Steady = w.Steady && 2*idle > len(measured)
+}
+
+func mean(values []float64) float64 {
+	sum := 0.0
+	for _, v := range values {
+		sum += v
+	}
+	return sum / float64(len(values))
+}
+
+type turnFunc func(context.Context) (Turn, error)
+
+// extend takes turns until Kafka is steady, or until only the time for a number of further turns is left before end.
+// withFsync is nil if the row has no such side. It takes part because the JVM discards compiled code when that first
+// reaches a new branch.
+func (w *WarmUp) extend(ctx context.Context, plain, withFsync turnFunc, end time.Time, reserved int) error {
+	shortest := patience
+	for n := 1; ; n++ {
+		if withFsync != nil && n%fsyncEvery == 1 {
+			if _, err := withFsync(ctx); err != nil {
+				return err
+			}
+		}
+		began := time.Now()
+		turn, err := plain(ctx)
+		if err != nil {
+			return err
+		}
+		w.add(turn.Load.CPU+turn.Read.CPU, turn.Compiling)
 		shortest = min(shortest, time.Since(began))
+		left := time.Until(end)
 		// The first turns are slow, and say little about the time that later ones need.
-		needed := time.Duration(reserved) * min(shortest, 2*c.window)
-		if w.Steady || time.Until(end) < needed {
-			return w, nil
+		if left <= 0 || n >= steadyTurns && (w.Steady || left < time.Duration(reserved)*shortest) {
+			return nil
 		}
 	}
 }
