@@ -80,6 +80,7 @@ func (m *member) settle(partitions int) *member {
 		switch result := m.rebalance(); {
 		case result.is(kerr.UnknownMemberID): // a short session on a busy machine
 			m.id = ""
+		case result.is(kerr.NotCoordinator) && m.session < system.Patience: // the gateway waits half a session for the broker
 		case !result.is(kerr.RebalanceInProgress):
 			m.must(result)
 			return m.heartbeat() == 0 && m.partitions == partitions

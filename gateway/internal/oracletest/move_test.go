@@ -57,10 +57,13 @@ func testMove(t *testing.T, kafka endpoint) {
 		return err == nil && len(offsets["orders"]) == shopPartitions
 	})
 	require.Regexp(t, `billing +orders +2 +\d+`, p.follow("Switch consumers"))
-	shop.bill(gateway)
+	// The member outlasts MirrorMaker, which can overwrite the offsets of a group that has just become empty.
+	member := shop.join(gateway)
+	shop.billAs(member)
 
 	shop.publish(kafka.client(t), 20)
 	p.follow("Switch producers")
+	member.Close()
 	require.NotContains(t, p.file("mirror.log"), "Could not alter configuration")
 	c.nodes[0].Stop(t) // two replicas, which MirrorMaker asked for, would not survive this
 	switched := time.Now().Unix()
@@ -125,10 +128,19 @@ func (s *shop) publish(producer *kgo.Client, n int) {
 	send(s.t, producer, records...)
 }
 
-// bill runs the group to the end of the topic, and returns how many records it repeated. It must skip none.
+func (s *shop) join(e endpoint) *kgo.Client {
+	return e.client(s.t, kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+}
+
+// bill is billAs with a new member, which then leaves.
 func (s *shop) bill(e endpoint) (repeated int) {
-	member := e.client(s.t, kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	member := s.join(e)
 	defer member.Close()
+	return s.billAs(member)
+}
+
+// billAs runs the group to the end of the topic, and returns how many records it repeated. It must skip none.
+func (s *shop) billAs(member *kgo.Client) (repeated int) {
 	unfinished := shopPartitions
 	consume(s.t, member, func(r *kgo.Record) bool {
 		orders, billed := s.orders[r.Partition], &s.billed[r.Partition]

@@ -40,8 +40,11 @@ var shareDeliveryScenarios = []scenario{
 	{name: "share delivery: a connection ends", run: func(s *side) {
 		k := s.jobs("a")
 		s.note(k.take(1))
+		// Kafka unloads a group without sessions, and could load it again before the delivery count is stored.
+		second := s.taker("B")
+		s.note(second.send(second.request(1)))
 		k.conn.Close()
-		s.note(s.taker("B").take(1))
+		s.note(second.take(1))
 		k.reconnect()
 		s.note(k.settle(ack(0, 0, accept)))
 	}},
