@@ -17,8 +17,9 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// The old data: enough for a checkpoint and two scan points.
-const messages, size = 210, 100_000
+// The old data: enough for a checkpoint and two scan points. A message has twice the size from which flushes get no
+// zeros, because preallocation may run before or after the latest flush and so miscount the flushes by one.
+const messages, size = 105, 200_000
 
 // diskBytes counts what one node reads and writes.
 type diskBytes struct{ read, written atomic.Int64 }
@@ -118,12 +119,12 @@ func TestDiskBytesOfAQueueWithAnIdempotentProducer(t *testing.T) {
 				m.restart(true)
 				work("old")
 				work("new")
-				m.requireAtMost(t, "the first old jobs", 4<<20, 8<<20)
+				m.requireAtMost(t, "the first old jobs", 8<<20, 8<<20)
 				for record, err := range c.Read(t.Context(), "t", client.From(protocol.At(90)), client.Until(protocol.At(91))) {
 					require.NoError(t, err)
 					require.Len(t, record.Value, size)
 				}
-				m.requireAtMost(t, "one old message", 2<<20, 8<<20)
+				m.requireAtMost(t, "one old message", 4<<20, 8<<20)
 			})
 		})
 	}
