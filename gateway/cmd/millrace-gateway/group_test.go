@@ -82,6 +82,7 @@ func mixedGroup(t *testing.T, nodes string, gateways []string) {
 
 	config := sarama.NewConfig()
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
+	config.Producer.Compression = sarama.CompressionZSTD // so that each member decodes compressed batches
 	config.Producer.Return.Successes, config.Producer.Partitioner = true, sarama.NewManualPartitioner
 	viaSarama, err := sarama.NewConsumerGroup(gateways, name, config)
 	require.NoError(t, err)
@@ -139,7 +140,7 @@ func mixedGroup(t *testing.T, nodes string, gateways []string) {
 		clear(read.by)
 		read.mu.Unlock()
 		for p := range int32(partitions) {
-			_, _, err := producer.SendMessage(&sarama.ProducerMessage{Topic: "orders", Partition: p, Value: sarama.StringEncoder(fmt.Sprint(partitions, p))})
+			_, _, err := producer.SendMessage(&sarama.ProducerMessage{Topic: "orders", Partition: p, Value: sarama.StringEncoder(strings.Repeat(fmt.Sprint(partitions, p), 200))})
 			require.NoError(t, err)
 		}
 		require.NoError(t, producer.Close())

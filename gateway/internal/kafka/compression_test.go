@@ -138,7 +138,7 @@ func TestFetchCompressesWithACodecThatTheClientHas(t *testing.T) {
 		values := []string{"skipped", string(noise(lz4BlockSize)) + strings.Repeat("v", lz4BlockSize), strings.Repeat("w", 1000), "x", strings.Repeat("y", 1000)}
 		requireStoredAt(t, 0, e.socket().produce(batchWith(values[:4]...).compressed(t, kgo.SnappyCompression())))
 		requireStoredAt(t, 4, e.socket().produce(batchWith(values[4])))
-		for software, want := range map[string]codec{"": codecGzip, "kafka-python": codecGzip, javaClient: codecLZ4, "librdkafka": codecLZ4} {
+		for software, want := range map[string]codec{"": codecGzip, "kafka-python": codecGzip, javaClient: codecLZ4, "librdkafka": codecLZ4, "kgo": codecSnappy, "sarama": codecSnappy} {
 			s := e.socket()
 			if software != "" {
 				s.ask(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: software})

@@ -5,10 +5,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
-	"slices"
 	"sync"
 
 	"github.com/klauspost/compress/gzip"
+	"github.com/klauspost/compress/s2"
 )
 
 // This file compresses the batches of Fetch responses.
@@ -21,8 +21,11 @@ var gzipWriters = sync.Pool{New: func() any {
 // fetchCodec returns the codec for the software that a client has named in ApiVersions. The producer's codec is not
 // stored, and KafkaJS, kafka-python and others read only gzip without an extra package.
 func fetchCodec(software string) codec {
-	if slices.Contains([]string{javaClient, "kgo", "sarama"}, software) || isLibrdkafka(software) {
-		return codecLZ4
+	switch {
+	case software == "kgo" || software == "sarama":
+		return codecSnappy // it takes the least CPU time
+	case software == javaClient || isLibrdkafka(software):
+		return codecLZ4 // Java's Snappy needs a native library, and some Windows builds of librdkafka have none
 	}
 	return codecGzip
 }
@@ -34,9 +37,12 @@ func compressBatch(batch []byte, with codec) int {
 	defer scratch.free()
 	var packed []byte
 	var err error
-	if with == codecLZ4 {
+	switch with {
+	case codecSnappy:
+		packed = s2.EncodeSnappy(scratch.bytes, records)
+	case codecLZ4:
 		packed = appendLZ4Frame(scratch.bytes, records)
-	} else {
+	default:
 		packed, err = appendGzip(scratch.bytes, records)
 	}
 	if err != nil || len(packed) >= len(records) {
