@@ -72,7 +72,7 @@ func (cur *cursor) stop() {
 	native.UnsubscribeAll([]*native.Subscription{cur.sub})
 	cur.partition.Close()
 	cur.discard()
-	*cur = cursor{name: cur.name, used: cur.used, request: cur.request, topicID: cur.topicID, next: cur.next, end: cur.end}
+	*cur = cursor{name: cur.name, used: cur.used, request: cur.request, limit: cur.limit, topicID: cur.topicID, next: cur.next, end: cur.end}
 }
 
 func (cur *cursor) discard() {
@@ -142,26 +142,31 @@ func (cur *cursor) accept(d native.Delivery) {
 	cur.queue, cur.queued = append(cur.queue, d), cur.queued+sound
 }
 
-// convertAhead converts about limit bytes of the queue, unless it is short or there is no memory. It returns the
-// bytes that it allocated.
-func (cur *cursor) convertAhead(memory *readAhead, limit int, with codec) int {
+// reserve allocates up to limit bytes for convert, and reports whether it did. It leaves a short queue alone.
+func (cur *cursor) reserve(memory *readAhead, limit int) bool {
 	if cur.converted != nil || cur.expanded < frameSize || limit < frameSize {
-		return 0
+		return false
 	}
 	size := min(cur.expanded+cur.expanded/16, limit)
 	room, free := memory.allocate(size)
 	if room == nil {
-		return 0
+		return false
 	}
-	next := cur.next
-	cur.converted, cur.free = cur.take(room[:1], size, with)[1:], free // after one byte, no batch is the first of a response
-	cur.next, cur.queued, cur.expanded = next, cur.queued+len(cur.converted), cur.expanded+len(cur.converted)
-	if len(cur.converted) == 0 {
+	cur.converted, cur.held, cur.free = room, 1<<sizeClass(size), free
+	return true
+}
+
+// convert fills the reserved memory with batches from the queue. Different cursors may do so concurrently.
+func (cur *cursor) convert(with codec) {
+	room, held, free, next := cur.converted, cur.held, cur.free, cur.next
+	cur.converted, cur.free = nil, nil                 // take must neither serve nor free the memory
+	batches := cur.take(room[:1], len(room), with)[1:] // after one byte, no batch is the first of a response
+	cur.converted, cur.held, cur.free, cur.next = batches, held, free, next
+	cur.queued += len(batches)
+	cur.expanded += len(batches)
+	if len(batches) == 0 {
 		cur.freeConverted()
-		return 0
 	}
-	cur.held = 1 << sizeClass(size)
-	return cur.held
 }
 
 // take appends batches to out while it stays within limit. The first batch of a response may be larger. Frames that are
@@ -182,17 +187,14 @@ func (cur *cursor) take(out []byte, limit int, with codec) []byte {
 		f := firstFrame(d.Frames)
 		_, end := f.Span()
 		if f.Opcode() == 0 {
-			if len(out) > 0 && len(out)+f.DecompressedSize() > limit {
+			if len(out) > 0 && !mayFit(f, len(out), limit) {
 				break
 			}
-			longer, err := appendBatch(out, f, cur.next)
+			longer, err := appendFetched(out, f, cur.next, with)
 			if err != nil {
 				cur.err = &protocol.Error{Code: protocol.Corrupt, Detail: err.Error()}
 				cur.discard()
 				break
-			}
-			if f.Compressed() && len(longer) > len(out) {
-				longer = longer[:len(out)+compressBatch(longer[len(out):], with)]
 			}
 			if len(out) > 0 && len(longer) > limit {
 				break

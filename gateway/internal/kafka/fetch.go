@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -16,6 +17,9 @@ const (
 	window   = 4 << 20   // bytes that a connection reads ahead, and that a response carries
 	minShare = 256 << 10 // the part of the window for a partition that is behind; also the highest effective MinBytes
 	maxShare = 2 << 20
+
+	maxConverters     = 4         // goroutines that convert the frames of one connection
+	bytesPerConverter = 256 << 10 // the growth by decompression that justifies one
 
 	maxCursors       = 4096                   // partitions of a Fetch; the broker's default limit on subscriptions
 	cursorIdle       = 10 * time.Second       // how long a cursor is kept without a Fetch that names it
@@ -113,6 +117,9 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 	if err := c.awaitRecords(ctx, q, cursors); err != nil {
 		return err
 	}
+	if converters(cursors) > 1 { // fill would use one core
+		k.convert(cursors, c.codec)
+	}
 	if err := c.fill(q, r, cursors); err != nil {
 		return err
 	}
@@ -124,18 +131,39 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 	return nil
 }
 
-// convertAhead prepares the next response while the client decodes the last one. It keeps at most one window converted.
+// convertAhead prepares the next response while the client decodes the last one.
 func (k *consumer) convertAhead(cursors []*cursor, with codec) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.accept(k.inbox.Take())
+	k.convert(cursors, with)
+}
+
+// convert turns the queues of the cursors into batches. It keeps at most one window converted.
+func (k *consumer) convert(cursors []*cursor, with codec) {
 	room := window
 	for _, cur := range k.cursors {
 		room -= cur.held
 	}
+	share := max(window/len(cursors), minShare)
+	var due []*cursor
 	for _, cur := range cursors {
-		room -= cur.convertAhead(&k.memory, min(cur.limit, room), with)
+		if cur.reserve(&k.memory, min(cur.limit, share, room)) {
+			room -= cur.held
+			due = append(due, cur)
+		}
 	}
+	parallel.Range(len(due), converters(due), func(i int) { due[i].convert(with) })
+}
+
+// converters returns the number of goroutines that should convert the queues. Only compressed frames are slow enough
+// for several.
+func converters(cursors []*cursor) int {
+	saved := 0
+	for _, cur := range cursors {
+		saved += cur.expanded - cur.queued
+	}
+	return max(1, min(saved/bytesPerConverter, len(cursors), maxConverters))
 }
 
 // position returns the cursors of a request in its order, each at the requested offset.
@@ -158,6 +186,7 @@ func (k *consumer) position(q *kmsg.FetchRequest) (cursors []*cursor, err error)
 				k.stop(cur)
 				cur.next = uint64(p.FetchOffset)
 			}
+			cur.limit = min(int(p.PartitionMaxBytes), int(q.MaxBytes), window)
 			cur.request, cur.used, cursors = k.fetches, now, append(cursors, cur)
 		}
 	}
@@ -255,7 +284,7 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 		for j, p := range t.Partitions {
 			cur, res, at := cursors[0], &r.Topics[i].Partitions[j], len(out)
 			cursors = cursors[1:]
-			out, cur.limit = cur.take(out, min(at+int(p.PartitionMaxBytes), limit), c.codec), min(int(p.PartitionMaxBytes), limit)
+			out = cur.take(out, min(at+cur.limit, limit), c.codec)
 			res.Default()
 			res.Partition, res.HighWatermark, res.LastStableOffset = p.Partition, int64(cur.end), int64(cur.end)
 			res.RecordBatches = out[at:]

@@ -9,6 +9,8 @@ import (
 
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/s2"
+
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // This file compresses the batches of Fetch responses.
@@ -28,6 +30,30 @@ func fetchCodec(software string) codec {
 		return codecLZ4 // Java's Snappy needs a native library, and some Windows builds of librdkafka have none
 	}
 	return codecGzip
+}
+
+// mayFit guesses whether the batch of a frame fits between used and limit, which saves converting one that does not.
+func mayFit(f protocol.Frame, used, limit int) bool {
+	if !f.Compressed() {
+		return used+len(f) <= limit
+	}
+	// The limit also bounds the temporary memory of appendFetched, which is outside the budget.
+	return used+len(f)+len(f)/8 <= limit && f.DecompressedSize() <= limit
+}
+
+// appendFetched is appendBatch, but compresses the batch if the frame is compressed.
+func appendFetched(out []byte, f protocol.Frame, from uint64, with codec) ([]byte, error) {
+	if !f.Compressed() {
+		return appendBatch(out, f, from)
+	}
+	size := f.DecompressedSize()
+	scratch := newBuffer(size + size/16)
+	defer scratch.free()
+	batch, err := appendBatch(scratch.bytes, f, from)
+	if err != nil || len(batch) == 0 {
+		return out, err
+	}
+	return append(out, batch[:compressBatch(batch, with)]...), nil
 }
 
 // compressBatch compresses a batch of appendBatch in place if that shrinks it, and returns its size.

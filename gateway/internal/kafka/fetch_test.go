@@ -175,23 +175,62 @@ func TestFetchServesBatchesConvertedAheadAtAnyLimitAndOffset(t *testing.T) {
 	})
 }
 
-func TestFetchConvertsOneWindowAheadOverAllPartitions(t *testing.T) {
+// withCompressedBacklogs returns a consumer whose cursors have each queued LZ4 frames with one value of the given size.
+func withCompressedBacklogs(t *testing.T, partitions int32, frames, size int) (*consumer, []*cursor) {
 	var plain protocol.Batch
-	require.NoError(t, plain.Add(nil, make([]byte, 600<<10), nil))
+	require.NoError(t, plain.Add(nil, make([]byte, size), nil))
 	frame := protocol.Frame(appendFrame(nil, plain.Seal(), protocol.LayoutLZ4)) // it takes almost no memory
+	var run []byte
+	for offset := range uint64(frames) {
+		stamp := protocol.Stamp{Offset: offset}
+		stamp.Apply(frame)
+		run = append(run, frame...)
+	}
 	c := &conn{server: &Server{memory: budget{limit: DefaultMemory}}}
 	k := c.newConsumer()
-	defer k.close()
+	t.Cleanup(k.close)
 	var cursors []*cursor
-	for i := range int32(16) {
-		cur := &cursor{name: partitionName{"orders", i}, limit: 1 << 20, queue: []native.Delivery{{Frames: frame}}, expanded: frame.DecompressedSize()}
+	for i := range partitions {
+		cur := &cursor{name: partitionName{"orders", i}, limit: 1 << 20}
+		cur.accept(native.Delivery{Frames: run})
+		require.NoError(t, cur.err)
 		k.cursors[cur.name] = cur
 		cursors = append(cursors, cur)
 	}
+	return k, cursors
+}
+
+func TestFetchConvertsOneWindowAheadOverAllPartitions(t *testing.T) {
+	k, cursors := withCompressedBacklogs(t, 32, 1, 200<<10)
 	for range 2 {
 		k.convertAhead(cursors, codecLZ4)
 		require.Equal(t, window, k.memory.used())
 	}
+}
+
+func TestFetchConvertsCompressedBacklogsAheadInParallel(t *testing.T) {
+	const frames = 12
+	k, cursors := withCompressedBacklogs(t, 16, frames, frameSize)
+	require.Equal(t, maxConverters, converters(cursors))
+	k.convertAhead(cursors, codecSnappy)
+	require.Equal(t, 1, converters(cursors))
+	for _, cur := range cursors {
+		require.Empty(t, cur.queue)
+		require.Zero(t, cur.next, "nothing was sent yet")
+		response := kmsg.FetchResponseTopicPartition{RecordBatches: cur.take(nil, window, codecSnappy)}
+		got, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{}, &response, kgo.DefaultDecompressor(), nil)
+		require.NoError(t, got.Err)
+		require.Equal(t, frames, len(got.Records))
+		require.EqualValues(t, frames, next)
+	}
+	require.Zero(t, k.memory.used())
+}
+
+func TestFetchConvertsNoFrameAheadThatExpandsBeyondItsShare(t *testing.T) {
+	k, cursors := withCompressedBacklogs(t, 16, 1, minShare)
+	k.convertAhead(cursors, codecLZ4)
+	require.Len(t, cursors[0].queue, 1)
+	require.Zero(t, k.memory.used())
 }
 
 func TestCursorWithoutMemoryNoticesTheEndOfItsSubscription(t *testing.T) {
