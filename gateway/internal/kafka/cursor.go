@@ -144,11 +144,14 @@ func (cur *cursor) accept(d native.Delivery) {
 
 // reserve allocates up to limit bytes for convert, and reports whether it did. It leaves a short queue alone.
 func (cur *cursor) reserve(memory *readAhead, limit int) bool {
-	if cur.converted != nil || cur.expanded < frameSize || limit < frameSize {
+	if cur.converted != nil || len(cur.queue) == 0 || cur.expanded < frameSize || limit < frameSize {
 		return false
 	}
 	size := min(cur.expanded+cur.expanded/16, limit)
-	room, free := memory.allocate(size)
+	if f := firstFrame(cur.queue[0].Frames); f.Opcode() == 0 && !mayFit(f, 1, size) {
+		return false
+	}
+	room, free := memory.allocateSpare(size)
 	if room == nil {
 		return false
 	}
@@ -187,16 +190,13 @@ func (cur *cursor) take(out []byte, limit int, with codec) []byte {
 		f := firstFrame(d.Frames)
 		_, end := f.Span()
 		if f.Opcode() == 0 {
-			if len(out) > 0 && !mayFit(f, len(out), limit) {
+			longer, err := appendFetched(out, limit, f, cur.next, with)
+			if errors.Is(err, errNoRoom) {
 				break
 			}
-			longer, err := appendFetched(out, f, cur.next, with)
 			if err != nil {
 				cur.err = &protocol.Error{Code: protocol.Corrupt, Detail: err.Error()}
 				cur.discard()
-				break
-			}
-			if len(out) > 0 && len(longer) > limit {
 				break
 			}
 			cur.next, cur.expanded = max(cur.next, end), cur.expanded-f.DecompressedSize()
@@ -231,7 +231,12 @@ type readAhead struct {
 }
 
 // allocate is native.Inbox.Allocate.
-func (m *readAhead) allocate(size int) (frames []byte, free func()) {
+func (m *readAhead) allocate(size int) (frames []byte, free func()) { return m.acquire(size, true) }
+
+// allocateSpare is allocate for memory that only saves time. It neither uses a loan nor asks for one.
+func (m *readAhead) allocateSpare(size int) (room []byte, free func()) { return m.acquire(size, false) }
+
+func (m *readAhead) acquire(size int, needed bool) (room []byte, free func()) {
 	n, from := 1<<sizeClass(size), &m.kept
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -239,6 +244,8 @@ func (m *readAhead) allocate(size int) (frames []byte, free func()) {
 	case m.closed:
 		return nil, nil
 	case m.kept+n <= maxReadAhead && m.conn.keep(n):
+	case !needed:
+		return nil, nil
 	case n <= m.loan:
 		m.loan, from = m.loan-n, &m.lent
 	default:

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"math"
 	"sync"
 
 	"github.com/klauspost/compress/gzip"
@@ -41,10 +42,21 @@ func mayFit(f protocol.Frame, used, limit int) bool {
 	return used+len(f)+len(f)/8 <= limit && f.DecompressedSize() <= limit
 }
 
-// appendFetched is appendBatch, but compresses the batch if the frame is compressed.
-func appendFetched(out []byte, f protocol.Frame, from uint64, with codec) ([]byte, error) {
+// appendFetched appends the batch of a frame, compressed if the frame is. It returns errNoRoom if out is not empty and
+// would exceed limit.
+func appendFetched(out []byte, limit int, f protocol.Frame, from uint64, with codec) ([]byte, error) {
+	if len(out) == 0 {
+		limit = math.MaxInt
+	}
+	if !mayFit(f, len(out), limit) {
+		return nil, errNoRoom
+	}
 	if !f.Compressed() {
-		return appendBatch(out, f, from)
+		longer, err := appendBatch(out, f, from)
+		if len(longer) > limit {
+			return nil, errNoRoom
+		}
+		return longer, err
 	}
 	size := f.DecompressedSize()
 	scratch := newBuffer(size + size/16)
@@ -53,7 +65,11 @@ func appendFetched(out []byte, f protocol.Frame, from uint64, with codec) ([]byt
 	if err != nil || len(batch) == 0 {
 		return out, err
 	}
-	return append(out, batch[:compressBatch(batch, with)]...), nil
+	batch = batch[:compressBatch(batch, with)]
+	if len(out)+len(batch) > limit {
+		return nil, errNoRoom
+	}
+	return append(out, batch...), nil
 }
 
 // compressBatch compresses a batch of appendBatch in place if that shrinks it, and returns its size.

@@ -228,9 +228,28 @@ func TestFetchConvertsCompressedBacklogsAheadInParallel(t *testing.T) {
 
 func TestFetchConvertsNoFrameAheadThatExpandsBeyondItsShare(t *testing.T) {
 	k, cursors := withCompressedBacklogs(t, 16, 1, minShare)
+	require.False(t, cursors[0].reserve(&k.memory, minShare))
 	k.convertAhead(cursors, codecLZ4)
 	require.Len(t, cursors[0].queue, 1)
 	require.Zero(t, k.memory.used())
+}
+
+func TestFetchLeavesALoanToDeliveries(t *testing.T) {
+	k, cursors := withCompressedBacklogs(t, 1, 8, frameSize)
+	k.memory.conn.server.memory.limit = 0
+	k.memory.loan = window
+	k.convertAhead(cursors, codecLZ4)
+	require.False(t, k.memory.endLoan())
+	require.Zero(t, k.memory.dropped)
+}
+
+func TestFetchKeepsItsLimitWhenABatchIsLargerThanItsFrame(t *testing.T) {
+	_, cursors := withCompressedBacklogs(t, 1, 2, frameSize)
+	cur := cursors[0]
+	first := cur.take(nil, 1, codecSnappy) // Snappy takes ten times the bytes of LZ4 for zeros
+	response := make([]byte, window-len(first)+1)
+	require.Equal(t, len(response), len(cur.take(response, window, codecSnappy)))
+	require.Equal(t, window, len(cur.take(response[1:], window, codecSnappy)))
 }
 
 func TestCursorWithoutMemoryNoticesTheEndOfItsSubscription(t *testing.T) {
