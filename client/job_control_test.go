@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -145,6 +146,7 @@ func publishTogether(t *testing.T, c *client.Client, messages ...client.Message)
 		m.Topic = "t"
 		require.NoError(t, p.Async(m, nil))
 	}
+	synctest.Wait() // Close ends the linger, also while the topic's first messages are still being batched
 	require.NoError(t, p.Close(t.Context()))
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -192,6 +193,7 @@ func settleGroup(t testing.TB, b *world, c *clock, alive []*fakeMember, so func(
 	limit := time.Now().Add(patient)
 	for !so() {
 		require.True(t, time.Now().Before(limit), "it never is so")
+		runtime.Gosched() // otherwise the clock advances by many minutes before the coordinator's goroutines run
 		c.ns.Add(int64(20 * time.Millisecond))
 		b.Groups.Tick()
 		for _, m := range alive {

@@ -3,6 +3,7 @@ package coordinator
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -42,10 +43,11 @@ func TestAFullPartitionRefusesNewGroups(t *testing.T) {
 	addGroups(t, p, 8000, partition.MaxGroups)
 	b.turn.Unlock()
 	require.Contains(t, crowded, "at least 8000 of the 10000 consumer groups allowed [t]")
+	// The warning expires, and any amount of the clock's time can pass before the group is gone.
+	settleGroup(t, b, &c, []*fakeMember{early}, func() bool { return strings.Contains(warnings(), `refused at the limit "groups"`) })
 	settleGroup(t, b, &c, []*fakeMember{early}, func() bool { return b.Len() == 0 })
 	require.ErrorIs(t, early.over(), protocol.Quota)
 	require.Contains(t, warnings(), "at the limit of 10000 [t]")
-	require.Contains(t, warnings(), `refused at the limit "groups"`)
 
 	_, _, err = b.Join("new", &protocol.GroupJoin{Member: 1, Topics: []string{"t"}}, MemberOptions{})
 	require.ErrorIs(t, err, protocol.Quota)
