@@ -138,7 +138,7 @@ func (k kafkaReport) rates(withCPU bool) string {
 			line(r.ReadText, readRate, readCPU)
 		}
 		if !r.result.WarmUp.Steady {
-			footnote = "\n† Kafka was not yet steady when its warm-up ended, so it can be faster than shown.\n"
+			footnote = "\n† Kafka was not yet steady, so it can be faster than shown.\n"
 		}
 	}
 	return w.String() + footnote

@@ -133,7 +133,7 @@ func (r *run) measure(ctx context.Context, row Row, end time.Time) (result Resul
 		}
 		result.WarmUp.confirm(result.Turns[Kafka])
 		fmt.Fprintf(r.Log, "%s measured: steady %t\n", row.Name, result.WarmUp.Steady)
-		if result.WarmUp.Steady || time.Until(end) < time.Since(began) {
+		if result.WarmUp.Steady || time.Until(end) < 2*time.Since(began) { // a repeat also warms up
 			return result, nil
 		}
 	}
