@@ -155,6 +155,11 @@ func (r *run) warmUp(ctx context.Context, all []*contender, w *WarmUp, end time.
 				return fmt.Errorf("%s: %w", c.side, err)
 			}
 		}
+		if c.kind == sharing { // the locks of the records that its members have prefetched would expire meanwhile
+			if err := c.closeTopic(ctx); err != nil {
+				return fmt.Errorf("%s: %w", c.side, err)
+			}
+		}
 	}
 	if err := w.extend(ctx, kafka.turn, withFsync, end, reserved); err != nil {
 		return err
