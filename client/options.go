@@ -291,8 +291,8 @@ func BatchRecords(n int) ProducerOption {
 
 // MaxBuffered limits the producer's pending messages and their bytes; the last accepted message may exceed
 // the byte limit. The default is 1,048,576 messages and 8 MiB, and the maximum is 8,388,607 messages and
-// 512 GiB. A larger buffer covers longer broker pauses, or networks with more than 8 MiB in flight.
-// Otherwise it is not faster, because the buffered data falls out of the CPU caches.
+// 512 GiB. A larger buffer covers longer broker pauses, or more than 8 MiB in flight, counted before
+// compression. Otherwise it is not faster, because the buffered data falls out of the CPU caches.
 func MaxBuffered(records, bytes int) ProducerOption {
 	return func(c *producerConfig) error {
 		c.maxRecords, c.maxBytes = records, bytes
