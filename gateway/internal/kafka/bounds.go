@@ -2,7 +2,6 @@ package kafka
 
 import (
 	"cmp"
-	"context"
 	"math"
 	"strconv"
 	"time"
@@ -20,11 +19,13 @@ const (
 	timeAfter      = "message.timestamp.after.max.ms"
 )
 
-// timeBounds is how far a record's timestamp may be from the gateway's clock, in ms.
-type timeBounds struct{ before, after int64 }
+// timeBounds is how far a record's timestamp may be from the gateway's clock, in ms. The zero value allows any.
+type timeBounds struct {
+	limited       bool
+	before, after int64
+}
 
-// timeBoundsOf returns nil if a topic has none.
-func timeBoundsOf(set labels.Set) *timeBounds {
+func timeBoundsOf(set labels.Set) timeBounds {
 	bound := func(config string) int64 {
 		n, err := strconv.ParseInt(cmp.Or(set[labelPrefix+config], set[labelPrefix+timeDifference]), 10, 64)
 		if err != nil || n < 0 {
@@ -32,15 +33,12 @@ func timeBoundsOf(set labels.Set) *timeBounds {
 		}
 		return n
 	}
-	b := timeBounds{bound(timeBefore), bound(timeAfter)}
-	if min(b.before, b.after) == math.MaxInt64 {
-		return nil
-	}
-	return &b
+	before, after := bound(timeBefore), bound(timeAfter)
+	return timeBounds{limited: min(before, after) < math.MaxInt64, before: before, after: after}
 }
 
 // check refuses a timestamp out of bounds. -1 means that the record has no timestamp.
-func (b *timeBounds) check(millis int64) error {
+func (b timeBounds) check(millis int64) error {
 	if millis == -1 {
 		return nil
 	}
@@ -57,25 +55,4 @@ func maxBatchOf(set labels.Set, brokerLimit uint32) int {
 		return 0
 	}
 	return max(int(n), 1)
-}
-
-// renewBounds reads the bounds and the compression of the batches' topics. After an error a line keeps those that it had.
-func (p *publication) renewBounds(ctx context.Context, batches []*batch) {
-	var topic string
-	var reply labels.TopicReply
-	var err error
-	for _, b := range batches {
-		if b.err != nil {
-			continue
-		}
-		if b.name.topic != topic {
-			topic = b.name.topic
-			reply, err = p.broker.topicLabels(ctx, topic)
-		}
-		if err == nil {
-			b.line.bounds = timeBoundsOf(reply.Labels)
-			b.line.compression = compressionOf(reply.Labels)
-			b.line.maxBatch = maxBatchOf(reply.Labels, b.line.partition.MaxMessage)
-		}
-	}
 }

@@ -69,7 +69,7 @@ func (l *line) layoutFor(sent codec) protocol.Layout {
 		return protocol.LayoutLZ4
 	case items&protocol.OpenedCompress != 0:
 		return protocol.LayoutCompressed
-	case items&protocol.OpenedKeepsLZ4 != 0 && cmp.Or(l.compression, byProducer) == protocol.CompressionLZ4:
+	case items&protocol.OpenedKeepsLZ4 != 0 && cmp.Or(l.configs.compression, byProducer) == protocol.CompressionLZ4:
 		return protocol.LayoutLZ4
 	}
 	return protocol.LayoutPlain

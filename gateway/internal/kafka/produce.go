@@ -17,9 +17,8 @@ import (
 )
 
 const (
-	maxLines     = 4096            // partitions that a connection keeps open for publishing
-	maxConverted = 16 << 20        // bytes of a request's runs beyond which they are stored before more are converted
-	settingsAge  = 5 * time.Second // how long a producer relies on the settings of a topic, unless this gateway changes them
+	maxLines     = 4096     // partitions that a connection keeps open for publishing
+	maxConverted = 16 << 20 // bytes of a request's runs beyond which they are stored before more are converted
 )
 
 type partitionName struct {
@@ -34,6 +33,7 @@ type partitionName struct {
 // behind another has a sequence number, so none overtakes a refused one.
 type producer struct {
 	lines    map[partitionName]*line
+	topics   map[string]readSettings // the latest of each topic in lines
 	requests uint64
 	upgrade  upgradeWatch
 	pooling  pooling
@@ -46,16 +46,14 @@ type producer struct {
 // line is a partition to which a connection publishes.
 type line struct {
 	// These belong to the reader.
-	partition   *native.Partition    // nil = not open
-	topicID     uint64               // of partition
-	bounds      *timeBounds          // of its topic; nil = none
-	maxBatch    int                  // bytes; 0 = only the broker has a limit
-	compression protocol.Compression // by the label of its topic
-	changes     uint64               // Server.topicChanges when its settings were read
-	request     uint64               // the number of the last one that named it
-	client      protocol.Prelude     // the number that an idempotent producer's next batch should have
-	own         protocol.Prelude     // the same for another producer, once it has had several batches in flight
-	last        arrival
+	partition *native.Partition // nil = not open
+	topicID   uint64            // of partition
+	configs   produceConfigs    // of its topic
+	changes   uint64            // Server.topicChanges when its settings were read
+	request   uint64            // the number of the last one that named it
+	client    protocol.Prelude  // the number that an idempotent producer's next batch should have
+	own       protocol.Prelude  // the same for another producer, once it has had several batches in flight
+	last      arrival
 
 	unnumbered atomic.Bool // a batch without a number is in flight
 
@@ -189,6 +187,7 @@ func (p *publication) list(q *kmsg.ProduceRequest) (batches []*batch) {
 	p.producer.requests++
 	if p.producer.lines == nil {
 		p.producer.lines = map[partitionName]*line{}
+		p.producer.topics = map[string]readSettings{}
 	}
 	for _, t := range q.Topics {
 		responses := make([]kmsg.ProduceResponseTopicPartition, len(t.Partitions))
@@ -216,29 +215,6 @@ func (p *publication) list(q *kmsg.ProduceRequest) (batches []*batch) {
 	return batches
 }
 
-// open opens the lines that are not open, and renews what the others know of their topics.
-func (p *publication) open(ctx context.Context, batches []*batch) {
-	var due []*batch
-	changes := p.x.conn.server.topicChanges.Load()
-	for _, b := range batches {
-		if b.err == nil && (b.line.partition == nil || b.line.partition.Older(settingsAge) || b.line.changes != changes) {
-			b.line.changes = changes
-			due = append(due, b)
-		}
-	}
-	if len(due) == 0 {
-		return
-	}
-	native.InParallel(len(due), 1, func(i int) {
-		if b := due[i]; b.line.partition != nil {
-			native.Refresh(ctx, b.line.partition) // after a failure, the batch meets the same error
-		} else {
-			p.openLine(ctx, b)
-		}
-	})
-	p.renewBounds(ctx, due)
-}
-
 // convert numbers a batch and makes its run. It only records the arrival of one that has already failed.
 func (p *publication) convert(ctx context.Context, b *batch) error {
 	in, err := readBatch(b.records)
@@ -247,8 +223,8 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 		return err
 	}
 	l, number := b.line, new(protocol.Prelude)
-	if l.maxBatch > 0 && len(b.records) > l.maxBatch {
-		return refuse(kerr.MessageTooLarge, "the batch has %d bytes, and the topic's %s is %d", len(b.records), maxMessageBytes, l.maxBatch)
+	if l.configs.maxBatch > 0 && len(b.records) > l.configs.maxBatch {
+		return refuse(kerr.MessageTooLarge, "the batch has %d bytes, and the topic's %s is %d", len(b.records), maxMessageBytes, l.configs.maxBatch)
 	}
 	if l.unnumbered.Load() {
 		p.x.conn.unanswered.Wait()
@@ -342,5 +318,5 @@ func (p *producer) close() {
 	for _, l := range p.lines {
 		l.partition.Close()
 	}
-	p.lines = nil
+	p.lines, p.topics = nil, nil
 }

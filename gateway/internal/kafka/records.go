@@ -124,7 +124,7 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 		frame.Reset()
 		frame.Prelude = prelude
 		frame.Prelude.FirstSequence += uint32(done)
-		if err = fillFrame(frame, in, &records, done, keep, to.bounds); err != nil {
+		if err = fillFrame(frame, in, &records, done, keep, to.configs.bounds); err != nil {
 			break
 		}
 		done += int32(frame.Len())
@@ -170,7 +170,7 @@ func (x *exchange) grow(ctx context.Context, b *buffer, n int) (*buffer, error) 
 }
 
 // fillFrame moves records to a frame until it is complete. first is the index of the next record.
-func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32, keep extras, bounds *timeBounds) error {
+func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader, first int32, keep extras, bounds timeBounds) error {
 	headers := make(protocol.Headers, 0, 256)
 	for i := first; i < in.NumRecords && frame.Size() < frameSize; i++ {
 		r := kbin.Reader{Src: records.VarintBytes()}
@@ -189,7 +189,7 @@ func fillFrame(frame *protocol.Batch, in *kmsg.RecordBatch, records *kbin.Reader
 		if err != nil {
 			return &recordError{i, err}
 		}
-		if keep.time && bounds != nil {
+		if keep.time && bounds.limited {
 			if err := bounds.check(millis); err != nil {
 				return err
 			}
