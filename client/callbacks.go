@@ -100,6 +100,9 @@ func (p *Producer) runTimers() {
 		topics := p.allTopics()
 		p.alarm.At(p.refresh(now, topics))
 		p.alarm.At(p.trimSpares(now))
+		p.mu.Lock()
+		p.resizeBuffer(now, 0)
+		p.mu.Unlock()
 		for _, q := range topics {
 			p.alarm.At(q.tick(now))
 			for _, l := range q.allPipelines() {

@@ -189,6 +189,7 @@ type producerConfig struct {
 	batchRecords  int
 	maxRecords    int
 	maxBytes      int
+	maxBytesLZ4   int // up to which bufferGrowth raises maxBytes
 	failWhenFull  bool
 	level         protocol.Level
 	timeout       time.Duration
@@ -214,6 +215,7 @@ func newProducerConfig(opts []ProducerOption) (producerConfig, error) {
 		batchRecords: protocol.MaxRecords,
 		maxRecords:   1 << 20,
 		maxBytes:     8 << 20,
+		maxBytesLZ4:  32 << 20,
 		level:        protocol.LevelTopic,
 		timeout:      30 * time.Second,
 		maxInFlight:  16,
@@ -291,11 +293,14 @@ func BatchRecords(n int) ProducerOption {
 
 // MaxBuffered limits the producer's pending messages and their bytes; the last accepted message may exceed
 // the byte limit. The default is 1,048,576 messages and 8 MiB, and the maximum is 8,388,607 messages and
-// 512 GiB. A larger buffer covers longer broker pauses, or more than 8 MiB in flight, counted before
-// compression. Otherwise it is not faster, because the buffered data falls out of the CPU caches.
+// 512 GiB. A larger buffer covers longer broker pauses, or more than 8 MiB in flight. Otherwise it is not
+// faster, because the buffered data falls out of the CPU caches.
+//
+// Bytes are counted before compression. So with protocol.CompressionLZ4, the default grows up to 32 MiB
+// while the broker acknowledges that much in a second, or in a thirtieth of a shorter DeliveryTimeout.
 func MaxBuffered(records, bytes int) ProducerOption {
 	return func(c *producerConfig) error {
-		c.maxRecords, c.maxBytes = records, bytes
+		c.maxRecords, c.maxBytes, c.maxBytesLZ4 = records, bytes, bytes
 		if records > wire.BudgetRecords || uint64(bytes) > wire.BudgetBytes {
 			return &protocol.Error{Code: protocol.TooLarge, Detail: fmt.Sprintf("MaxBuffered(%d, %d)", records, bytes),
 				Actual: uint64(records), Limit: wire.BudgetRecords, Setting: "MaxBuffered"}

@@ -377,6 +377,11 @@ func (l *pipeline) answered(result *wire.Run, now int64) {
 	}
 	if r.Refused == nil {
 		l.topic.pacer.observe(r.sentAt, now)
+		if r.codecs&protocol.OpenedLZ4 != 0 {
+			for _, b := range r.batches {
+				l.p.resizeBuffer(now, b.bytes)
+			}
+		}
 		l.acked(r)
 	} else {
 		l.refused(r, r.Refused)

@@ -64,6 +64,7 @@ type Producer struct {
 	// may have added to due releases it with unlock.
 	mu      sync.Mutex
 	due     effects
+	growth  bufferGrowth
 	senders []*sender // one for each connection that a pipeline uses
 
 	// guarded by mu: pending counts the unresolved batches and waiting messages by their flush epoch. Flush changes to
@@ -105,12 +106,13 @@ func (c *Client) NewProducer(opts ...ProducerOption) (*Producer, error) {
 	}
 	p := &Producer{
 		c: c, cfg: cfg, start: time.Now(), created: creationTime(), sendInterceptors: c.intercept.sends,
-		budget:   wire.Budget{MaxRecords: cfg.maxRecords, MaxBytes: cfg.maxBytes},
+		budget:   wire.Budget{MaxRecords: cfg.maxRecords},
 		eager:    min(cfg.batchBytes, eagerBytes),
 		flushing: make(chan struct{}, 1), idle: make(chan struct{}, 1),
 		closing: make(chan struct{}), closeDone: make(chan struct{}), room: make(chan struct{}),
 		topics: make(map[string]*topic),
 	}
+	p.budget.MaxBytes.Store(int64(cfg.maxBytes))
 	p.alarm.Start()
 	p.callbacks.wake = make(chan struct{}, 1)
 	if err := c.register(p); err != nil {

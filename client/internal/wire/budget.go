@@ -12,9 +12,10 @@ const budgetShift = 40
 
 // Budget counts the records that a producer holds, and their bytes.
 //
-// Ownership: safe for concurrent use once the limits are set.
+// Ownership: safe for concurrent use once MaxRecords is set.
 type Budget struct {
-	MaxRecords, MaxBytes int
+	MaxRecords int
+	MaxBytes   atomic.Int64
 
 	held atomic.Uint64 // records in the high bits, bytes in the low ones, so that one operation changes both
 }
@@ -25,7 +26,7 @@ func (b *Budget) Take(n, bytes int) bool {
 	for {
 		v := b.held.Load()
 		next := v + uint64(n)<<budgetShift + uint64(bytes)
-		if next>>budgetShift > uint64(b.MaxRecords) || v&(1<<budgetShift-1) >= uint64(b.MaxBytes) {
+		if next>>budgetShift > uint64(b.MaxRecords) || v&(1<<budgetShift-1) >= uint64(b.MaxBytes.Load()) {
 			return false
 		}
 		if b.held.CompareAndSwap(v, next) {
