@@ -253,8 +253,9 @@ type batch struct {
 	cancelled bool
 	err       error
 
-	unreported int  // failed records without a recipient
-	aborted    bool // Close failed the batch, and counts all of its records as undelivered
+	unreported  int  // failed records without a recipient
+	growsBuffer bool // the broker has acknowledged it, and it counts for bufferGrowth
+	aborted     bool // Close failed the batch, and counts all of its records as undelivered
 }
 
 // put appends a validated record.

@@ -6,16 +6,17 @@ import "time"
 const intervalsPerTimeout = 30
 
 // bufferGrowth sizes the buffer of a producer that sends LZ4. The buffer counts uncompressed bytes, so the default keeps
-// too little in flight. But time in the buffer counts toward DeliveryTimeout, so the buffer grows only to what the
-// broker has recently acknowledged within one short interval.
+// too little in flight. But time in the buffer counts toward DeliveryTimeout, so the buffer grows only to the bytes that
+// were recently delivered within one short interval. A topic with max_backlog does not count, because it is fast only
+// until it is full.
 //
 // Ownership: guarded by Producer.mu. Times are ns of the producer's clock.
 type bufferGrowth struct {
-	previous, current int64 // acknowledged bytes of the last two intervals
+	previous, current int64 // bytes delivered in the last two intervals
 	until             int64 // the end of the current one
 }
 
-// add counts acknowledged bytes, and returns the buffer's limit in bytes.
+// add counts delivered bytes, and returns the size in bytes that the buffer should have.
 func (g *bufferGrowth) add(cfg *producerConfig, now int64, bytes int) int {
 	if now >= g.until {
 		interval := min(time.Second, cfg.timeout/intervalsPerTimeout)
@@ -26,10 +27,29 @@ func (g *bufferGrowth) add(cfg *producerConfig, now int64, bytes int) int {
 	return max(cfg.maxBytes, int(recent))
 }
 
-// resizeBuffer counts the uncompressed bytes of an acknowledged LZ4 batch. The timer calls it with none, so that the
-// buffer of an idle producer shrinks. The caller holds mu.
-func (p *Producer) resizeBuffer(now int64, bytes int) {
-	limit := p.growth.add(&p.cfg, now, bytes)
+// resizesBuffer reports whether noteReleased is needed for a resolved batch. It does not need mu.
+func (p *Producer) resizesBuffer(b *batch) bool {
+	return b.growsBuffer || p.budget.MaxBytes.Load() > int64(p.cfg.maxBytes)
+}
+
+// noteReleased counts a batch that is about to leave the buffer. That is after its callbacks, so slow ones prevent
+// growth. The caller holds mu.
+func (p *Producer) noteReleased(b *batch) {
+	delivered := 0
+	if b.growsBuffer {
+		delivered = b.bytes
+	}
+	p.resizeBuffer(p.now(), b.bytes, delivered)
+}
+
+// resizeBuffer sets the buffer's limit. delivered is the part of the released bytes that counts for growth. The caller
+// holds mu.
+func (p *Producer) resizeBuffer(now int64, released, delivered int) {
+	limit := p.growth.add(&p.cfg, now, delivered)
+	if _, held := p.budget.Held(); held >= limit {
+		// Callers get half of the released space. Otherwise none would get any until the whole excess has drained.
+		limit = max(limit, int(p.budget.MaxBytes.Load())-released/2)
+	}
 	p.budget.MaxBytes.Store(int64(limit))
 	if limit > p.cfg.maxBytes {
 		p.alarm.At(p.growth.until)

@@ -2,65 +2,117 @@ package client_test
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func TestTheDefaultBufferGrowsOnlyWhileLZ4IsAcknowledgedQuickly(t *testing.T) {
-	const perMiB = 2 // messages
+// growingProducer sends messages of half a MiB to a topic with LZ4, and fails when its buffer is full.
+type growingProducer struct {
+	jsonTopic
+	broker  *brokertest.Broker
+	message client.Message
+}
+
+func newGrowingProducer(t *testing.T, options ...client.ProducerOption) growingProducer {
+	b := testenv.Start(t)
+	j := newJSONTopic(t, b.Client(), client.TopicCompression(protocol.CompressionLZ4))
+	var err error
+	j.p, err = j.c.NewProducer(append(options, client.FailWhenFull())...)
+	require.NoError(t, err)
+	return growingProducer{j, b, client.Message{Topic: "t", Value: make([]byte, 512<<10)}}
+}
+
+// deliver sends n messages, each after the callback of the one before.
+func (g growingProducer) deliver(n int, callbackTime time.Duration) {
+	for range n {
+		require.NoError(g, g.p.Async(g.message, func(client.Ack, error) { time.Sleep(callbackTime) }))
+		require.NoError(g, g.p.Flush(g.Context()))
+	}
+}
+
+// fill returns the number of messages that the buffer accepts. Each stays in it until its callback receives from gate.
+func (g growingProducer) fill(gate <-chan struct{}) int {
+	for n := 0; ; n++ {
+		if err := g.p.Async(g.message, func(client.Ack, error) { <-gate }); err != nil {
+			require.ErrorIs(g, err, client.ErrBufferFull)
+			return n
+		}
+		synctest.Wait()
+	}
+}
+
+func TestTheDefaultBufferGrowsOnlyWhileLZ4IsDeliveredQuickly(t *testing.T) {
+	const byDefault = 16 // messages
 	for name, c := range map[string]struct {
-		plain            bool
-		options          []client.ProducerOption
-		between, after   time.Duration // pauses between the messages, and after the last
-		sentMiB, wantMiB int
+		topic           *client.TopicOption
+		option          client.ProducerOption
+		refused         bool
+		callback, pause time.Duration
+		sent, want      int // messages
 	}{
-		"fast":             {sentMiB: 10, wantMiB: 10},
-		"the maximum":      {sentMiB: 33, wantMiB: 32},
-		"a short pause":    {after: 1500 * time.Millisecond, sentMiB: 10, wantMiB: 10},
-		"idle":             {after: 2500 * time.Millisecond, sentMiB: 10, wantMiB: 8},
-		"not compressed":   {plain: true, sentMiB: 10, wantMiB: 8},
-		"an explicit size": {options: []client.ProducerOption{client.MaxBuffered(1000, 8<<20)}, sentMiB: 10, wantMiB: 8},
-		"slow": {
-			options: []client.ProducerOption{client.DeliveryTimeout(2 * time.Minute)},
-			between: 100 * time.Millisecond, sentMiB: 10, wantMiB: 8,
-		},
-		"slow for a short timeout": {
-			options: []client.ProducerOption{client.DeliveryTimeout(3 * time.Second)},
-			between: 10 * time.Millisecond, sentMiB: 10, wantMiB: 8,
-		},
+		"fast":                     {sent: 18, want: 18},
+		"the maximum":              {sent: 66, want: 64},
+		"a short pause":            {pause: 1500 * time.Millisecond, sent: 18, want: 18},
+		"idle":                     {pause: 2500 * time.Millisecond, sent: 18, want: byDefault},
+		"not compressed":           {topic: new(client.TopicCompression(protocol.CompressionProducer)), sent: 18, want: byDefault},
+		"max_backlog":              {topic: new(client.TopicMaxBacklog(1000)), sent: 18, want: byDefault},
+		"refused":                  {refused: true, sent: 18, want: byDefault},
+		"level none":               {topic: new(client.TopicDurability(protocol.LevelNone)), option: client.Durable(protocol.LevelNone), sent: 18, want: byDefault},
+		"an explicit size":         {option: client.MaxBuffered(1000, 8<<20), sent: 18, want: byDefault},
+		"slow":                     {option: client.DeliveryTimeout(2 * time.Minute), callback: 100 * time.Millisecond, sent: 18, want: byDefault},
+		"slow for a short timeout": {option: client.DeliveryTimeout(3 * time.Second), callback: 10 * time.Millisecond, sent: 18, want: byDefault},
 	} {
+		if testing.Short() && name != "idle" {
+			continue
+		}
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
-				b := testenv.Start(t)
-				j := newJSONTopic(t, b.Client())
-				if !c.plain {
-					j.ensure(client.TopicCompression(protocol.CompressionLZ4))
+				var options []client.ProducerOption
+				if c.option != nil {
+					options = append(options, c.option)
 				}
-				p, err := j.c.NewProducer(append(c.options, client.FailWhenFull())...)
-				require.NoError(t, err)
-				m := client.Message{Topic: "t", Value: make([]byte, 1<<20/perMiB)}
-				for range c.sentMiB * perMiB {
-					_, err = p.Send(t.Context(), m)
-					require.NoError(t, err)
-					testenv.Sleep(c.between)
+				g := newGrowingProducer(t, options...)
+				if c.topic != nil {
+					g.ensure(*c.topic)
 				}
-				testenv.Sleep(c.after)
-
-				b.Fail("PRODUCE", 1<<30, protocol.Throttled)
-				for err == nil {
-					err = p.Async(m, nil)
+				if c.refused {
+					g.broker.Fail("PRODUCE", c.sent, protocol.BadRequest)
 				}
-				require.ErrorIs(t, err, client.ErrBufferFull)
-				records, _ := p.Buffered()
-				require.Equal(t, c.wantMiB*perMiB, records)
-				b.Stop()
-				require.Error(t, p.Close(t.Context()))
+				g.deliver(c.sent, c.callback)
+				testenv.Sleep(c.pause)
+				gate := make(chan struct{})
+				defer close(gate)
+				require.Equal(t, c.want, g.fill(gate))
 			})
+		})
+	}
+}
+
+func TestAFullBufferAcceptsMessagesWhileItShrinks(t *testing.T) {
+	for _, topic := range []string{"t", "plain"} {
+		testenv.Run(t, func(t *testing.T) {
+			g := newGrowingProducer(t)
+			for range 20 {
+				_, err := g.p.Send(t.Context(), g.message)
+				require.NoError(t, err)
+			}
+			g.message.Topic = topic
+			gate := make(chan struct{})
+			defer close(gate)
+			require.Equal(t, 20, g.fill(gate))
+			testenv.Sleep(3 * time.Second)
+			for range 3 {
+				gate <- struct{}{}
+			}
+			synctest.Wait()
+			require.Equal(t, 2, g.fill(gate), "half of the three that have left, rounded up")
 		})
 	}
 }

@@ -60,6 +60,11 @@ func (p *Producer) completeEpoch(list []completion) []completion {
 	for ; n < len(list) && list[n].b.flushEpoch == epoch; n++ {
 		c := list[n]
 		p.runBatchCallbacks(c.l, c.b)
+		if p.resizesBuffer(c.b) {
+			p.mu.Lock()
+			p.noteReleased(c.b)
+			p.mu.Unlock()
+		}
 		p.release(c.b.records, c.b.bytes) // the next callback may wait for room
 	}
 	p.mu.Lock()
@@ -101,7 +106,7 @@ func (p *Producer) runTimers() {
 		p.alarm.At(p.refresh(now, topics))
 		p.alarm.At(p.trimSpares(now))
 		p.mu.Lock()
-		p.resizeBuffer(now, 0)
+		p.resizeBuffer(now, 0, 0) // the buffer of an idle producer shrinks
 		p.mu.Unlock()
 		for _, q := range topics {
 			p.alarm.At(q.tick(now))

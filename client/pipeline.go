@@ -377,11 +377,6 @@ func (l *pipeline) answered(result *wire.Run, now int64) {
 	}
 	if r.Refused == nil {
 		l.topic.pacer.observe(r.sentAt, now)
-		if r.codecs&protocol.OpenedLZ4 != 0 {
-			for _, b := range r.batches {
-				l.p.resizeBuffer(now, b.bytes)
-			}
-		}
 		l.acked(r)
 	} else {
 		l.refused(r, r.Refused)
@@ -443,6 +438,7 @@ func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
 		return
 	}
 	b.base, b.level, b.duplicate, b.err = at.Base, at.Level, at.Duplicate, err
+	b.growsBuffer = err == nil && at.Base != NoOffset && l.topic.growsBuffer.Load()
 	if at.Ticket {
 		b.base, b.ticket, b.cancelled = 0, at.Base, at.Cancelled
 	}
@@ -465,6 +461,9 @@ func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
 	if b.hasCallback || b.unreported > 0 || b.aborted {
 		l.queueCallbacks(b)
 		return
+	}
+	if l.p.resizesBuffer(b) {
+		l.p.noteReleased(b)
 	}
 	l.p.free(b.records, b.bytes, b.flushEpoch)
 	l.recycle(b)

@@ -22,8 +22,9 @@ type topic struct {
 	known      atomic.Uint32 // the same number, but set before the waiting messages are routed
 	maxMessage atomic.Uint32 // bytes
 
-	compress atomic.Uint32 // wire.TopicRules.Compress, as of the last OPEN
-	keyHash  atomic.Uint32 // likewise; a protocol.KeyHash
+	compress    atomic.Uint32 // wire.TopicRules.Compress, as of the last OPEN
+	growsBuffer atomic.Bool   // see bufferGrowth
+	keyHash     atomic.Uint32 // likewise; a protocol.KeyHash
 
 	// atomic
 	sticky    atomic.Uint32               // the current partition for messages without a key
@@ -220,6 +221,7 @@ func (t *topic) probe(partition uint32) {
 // setRules must precede setMetadata, which routes messages by them.
 func (t *topic) setRules(r wire.TopicRules) {
 	t.compress.Store(r.Compress)
+	t.growsBuffer.Store(r.Compress&protocol.OpenedLZ4 != 0 && !r.MaxBacklog)
 	t.keyHash.Store(uint32(r.KeyHash))
 }
 

@@ -31,6 +31,9 @@ const (
 const (
 	OpenedKeepsLZ4 uint32 = 4 // LZ4 frames are stored as they are sent
 	OpenedLZ4      uint32 = 8 // producers should send LZ4 frames, regardless of OpenedCompress
+
+	// OpenedMaxBacklog accompanies OpenedLZ4 if the topic has max_backlog, so its producers can be slowed at any time.
+	OpenedMaxBacklog uint32 = 16
 )
 
 // Compression is the value of SettingCompression.

@@ -25,6 +25,9 @@ func (c *conn) withSettings(t *broker.Topic, reply message) message {
 			items |= protocol.OpenedLZ4
 		}
 	}
+	if items&protocol.OpenedLZ4 != 0 && t.Settings().MaxBacklog > 0 {
+		items |= protocol.OpenedMaxBacklog
+	}
 	if t.Settings().LogAppendTime {
 		items |= protocol.OpenedLogAppendTime
 	}

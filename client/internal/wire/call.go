@@ -81,13 +81,18 @@ func (k *Call) Opened() (reply protocol.OpenReply, err error) {
 
 // TopicRules are the settings of a topic that producers apply.
 type TopicRules struct {
-	Compress uint32 // the bits protocol.OpenedCompress and OpenedLZ4
-	KeyHash  protocol.KeyHash
+	Compress   uint32 // the bits protocol.OpenedCompress and OpenedLZ4
+	KeyHash    protocol.KeyHash
+	MaxBacklog bool // see protocol.OpenedMaxBacklog
 }
 
 // Rules returns those in the answer to OPEN.
 func (k *Call) Rules() TopicRules {
-	return TopicRules{Compress: k.items & (protocol.OpenedCompress | protocol.OpenedLZ4), KeyHash: protocol.OpenedKeyHash(k.items)}
+	return TopicRules{
+		Compress:   k.items & (protocol.OpenedCompress | protocol.OpenedLZ4),
+		KeyHash:    protocol.OpenedKeyHash(k.items),
+		MaxBacklog: k.items&protocol.OpenedMaxBacklog != 0,
+	}
 }
 
 // AwaitOpened waits for the answer to OPEN.
