@@ -48,6 +48,12 @@ func (g growingProducer) fill(gate <-chan struct{}) int {
 	}
 }
 
+// drain lets the messages of fill leave the buffer.
+func (g growingProducer) drain(gate chan<- struct{}) {
+	close(gate)
+	require.NoError(g, g.p.Flush(g.Context()))
+}
+
 func TestTheDefaultBufferGrowsOnlyWhileLZ4IsDeliveredQuickly(t *testing.T) {
 	const byDefault = 16 // messages
 	for name, c := range map[string]struct {
@@ -88,7 +94,7 @@ func TestTheDefaultBufferGrowsOnlyWhileLZ4IsDeliveredQuickly(t *testing.T) {
 				g.deliver(c.sent, c.callback)
 				testenv.Sleep(c.pause)
 				gate := make(chan struct{})
-				defer close(gate)
+				defer g.drain(gate)
 				require.Equal(t, c.want, g.fill(gate))
 			})
 		})
@@ -105,7 +111,7 @@ func TestAFullBufferAcceptsMessagesWhileItShrinks(t *testing.T) {
 			}
 			g.message.Topic = topic
 			gate := make(chan struct{})
-			defer close(gate)
+			defer g.drain(gate)
 			require.Equal(t, 20, g.fill(gate))
 			testenv.Sleep(3 * time.Second)
 			for range 3 {
@@ -113,6 +119,13 @@ func TestAFullBufferAcceptsMessagesWhileItShrinks(t *testing.T) {
 			}
 			synctest.Wait()
 			require.Equal(t, 2, g.fill(gate), "half of the three that have left, rounded up")
+			for range 10 {
+				gate <- struct{}{}
+				synctest.Wait()
+				g.fill(gate)
+			}
+			records, _ := g.p.Buffered()
+			require.Equal(t, 16, records, "the default")
 		})
 	}
 }

@@ -296,10 +296,10 @@ func BatchRecords(n int) ProducerOption {
 // 512 GiB. A larger buffer covers longer broker pauses, or more than 8 MiB in flight. Otherwise it is not
 // faster, because the buffered data falls out of the CPU caches.
 //
-// Bytes are counted before compression. So for topics with protocol.CompressionLZ4 and without max_backlog,
-// the default grows to the bytes that are delivered per second, at most 32 MiB. It grows less with a
-// DeliveryTimeout below 30 s. If the broker suddenly slows down, a larger buffer takes longer to drain, and
-// that time counts toward DeliveryTimeout. MaxBuffered sets a fixed size.
+// Bytes are counted before compression. So the default grows to the bytes that are acknowledged per second
+// for topics with protocol.CompressionLZ4 and without max_backlog, at most 32 MiB. It grows less with a
+// DeliveryTimeout below 30 s. All topics of the producer share the buffer. If one suddenly slows down, a
+// larger buffer takes longer to drain, which counts toward DeliveryTimeout. MaxBuffered sets a fixed size.
 func MaxBuffered(records, bytes int) ProducerOption {
 	return func(c *producerConfig) error {
 		c.maxRecords, c.maxBytes, c.maxBytesLZ4 = records, bytes, bytes
