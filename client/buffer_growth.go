@@ -47,8 +47,12 @@ func (p *Producer) noteReleased(b *batch) {
 func (p *Producer) resizeBuffer(now int64, released, delivered int) {
 	limit := p.growth.add(&p.cfg, now, delivered)
 	if _, held := p.budget.Held(); held >= limit {
+		previous := int(p.budget.MaxBytes.Load())
+		if released == 0 { // the timer withdraws unused room, or the buffer would keep filling after delivery has slowed
+			previous = min(previous, held)
+		}
 		// Callers get half of the released space. Otherwise none would get any until the whole excess has drained.
-		limit = max(limit, int(p.budget.MaxBytes.Load())-released/2)
+		limit = max(limit, previous-released/2)
 	}
 	p.budget.MaxBytes.Store(int64(limit))
 	if limit > p.cfg.maxBytes {

@@ -129,3 +129,17 @@ func TestAFullBufferAcceptsMessagesWhileItShrinks(t *testing.T) {
 		})
 	}
 }
+
+func TestAGrownBufferStopsFillingWhenDeliveryStalls(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := newGrowingProducer(t)
+		g.deliver(24, 0)
+		gate := make(chan struct{})
+		defer g.drain(gate)
+		for range 17 { // one more than the default holds
+			require.NoError(t, g.p.Async(g.message, func(client.Ack, error) { <-gate }))
+		}
+		testenv.Sleep(3 * time.Second)
+		require.Zero(t, g.fill(gate))
+	})
+}

@@ -91,6 +91,21 @@ func TestLZ4IsStoredUnlessTheTopicOrAHoldForbidsIt(t *testing.T) {
 	}
 }
 
+func TestOpenReportsMaxBacklogOnlyWithLZ4(t *testing.T) {
+	for setting, want := range map[protocol.Compression]uint32{
+		protocol.CompressionProducer: protocol.OpenedKeepsLZ4,
+		protocol.CompressionLZ4:      protocol.OpenedKeepsLZ4 | protocol.OpenedLZ4 | protocol.OpenedMaxBacklog,
+	} {
+		testenv.Run(t, func(t *testing.T) {
+			p := dial(t, testenv.Start(t).Addr()).greetWith(protocol.FeatureLZ4, 0)
+			p.create("t", protocol.Setting{ID: protocol.SettingMaxBacklog, Value: 1000},
+				protocol.Setting{ID: protocol.SettingCompression, Value: uint64(setting)})
+			h, _ := p.call(protocol.OpOpen, 0, 0, "t", &protocol.Open{})
+			require.Equal(t, want, h.RecordCount())
+		})
+	}
+}
+
 // It uses real sockets and files, because the stored bytes must not reach sendfile.
 func TestLZ4IsDecompressedForOlderReaders(t *testing.T) {
 	for size, n := range map[int]int{100: 300, 70_000: 40} {
