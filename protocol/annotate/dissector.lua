@@ -23,6 +23,8 @@ local tcp_stream = Field.new("tcp.stream")
 local asked, answered, known = {}, {}, {} -- by stream and correlation, packet, opcode
 
 local HEADER, PRELUDE, TAIL, LARGEST = 29, 4, 28, 52559872
+local LZ4, LZ4_SPARSE = 0x15, 0x16 -- the first byte of a prelude: codec 1 and the layout
+local LARGEST_RECORDS = 6 * 1024 * 1024 -- decompressed bytes of a compacted frame
 local MANY = 4096 -- items of one message that are shown
 
 -- A cursor walks a stretch of a tvb: at is the next byte, stop the first one behind it.
@@ -140,6 +142,74 @@ local function record(c, sparse)
   if n[3] ~= 4294967295 then bytes(c, "record.value", n[3]) end
 end
 
+-- records shows the records up to the end of the cursor. Sparse ones are not counted by the frame's header.
+local function records(c, count, sparse)
+  local i, tree = 0, c.tree
+  while c.at < c.stop and not c.bad and i < MANY and (sparse or i < count) do
+    local start = c.at
+    c.tree = tree:add(millrace, c.tvb(start, 0), "records[" .. i .. "]")
+    record(c, sparse)
+    c.tree:set_len(c.at - start)
+    i = i + 1
+  end
+  c.tree = tree
+end
+
+-- lz4_length completes the length that a nibble begins, and returns it with the position after it.
+local function lz4_length(block, at, nibble)
+  local n, continued = nibble, nibble == 15
+  while continued do
+    local more = block:byte(at) or 0 -- the caller notices a position beyond the block
+    n = n + more
+    at = at + 1
+    continued = more == 255
+  end
+  return n, at
+end
+
+-- lz4_decode returns the string that an LZ4 block holds, or nil unless that has exactly size bytes. Wireshark has no
+-- such function for Lua.
+local function lz4_decode(block, size)
+  local out, written, at = {}, 0, 1
+  while at <= #block do
+    local token = block:byte(at)
+    local n
+    n, at = lz4_length(block, at + 1, math.floor(token / 16))
+    if at + n > #block + 1 then return nil end
+    for i = 1, n do
+      out[written + i] = block:sub(at + i - 1, at + i - 1)
+    end
+    written = written + n
+    at = at + n
+    if at >= #block then break end -- the last sequence has no match
+    local distance = block:byte(at) + 256 * block:byte(at + 1)
+    n, at = lz4_length(block, at + 2, token % 16)
+    n = n + 4
+    if distance == 0 or distance > written or written + n > size then return nil end
+    for i = written + 1, written + n do
+      out[i] = out[i - distance]
+    end
+    written = written + n
+  end
+  if written ~= size or at ~= #block + 1 then return nil end
+  return table.concat(out)
+end
+
+-- lz4_records shows the records of an LZ4 body, which is their size and one block. The body lies from at to c.stop.
+local function lz4_records(c, at, count, sparse)
+  local block_size, plain = c.stop - at - 4, nil
+  if block_size > 0 then
+    local size = c.tvb(at, 4):uint()
+    plain = size <= LARGEST_RECORDS and lz4_decode(c.tvb:raw(at + 4, block_size), size)
+  end
+  if not plain then
+    c.tree:add_proto_expert_info(malformed, "the body is not an LZ4 block of its declared size")
+    return
+  end
+  local tvb = ByteArray.new(plain, true):tvb("Decompressed records")
+  records(cursor(tvb, 0, #plain, c.tree), count, sparse)
+end
+
 local function data(c, tvb, at, key, payload)
   bytes(c, "key", key)
   if payload < PRELUDE + TAIL then
@@ -166,17 +236,10 @@ local function data(c, tvb, at, key, payload)
       bytes(c, "body", c.stop - c.at)
     end
   elseif layout >= 16 then
-    bytes(c, "compressed", c.stop - c.at)
+    local body = bytes(c, "compressed", c.stop - c.at)
+    if body and (layout == LZ4 or layout == LZ4_SPARSE) then lz4_records(c, body, count, layout == LZ4_SPARSE) end
   elseif layout == 0 or layout == 2 then
-    local i, tree = 0, c.tree
-    while c.at < c.stop and not c.bad and i < MANY and (layout == 2 or i < count) do
-      local start = c.at
-      c.tree = tree:add(millrace, tvb(start, 0), "records[" .. i .. "]")
-      record(c, layout == 2)
-      c.tree:set_len(c.at - start)
-      i = i + 1
-    end
-    c.tree = tree
+    records(c, count, layout == 2)
   else
     bytes(c, "body", c.stop - c.at)
   end

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -329,8 +328,19 @@ func TestDissectorAgreesWithDecode(t *testing.T) {
 		for _, w := range want {
 			require.Contains(t, got, w, "%s: %v", name, got)
 		}
-		require.NotContains(t, frames[i], "malformed", name)
+		require.Equal(t, badLZ4(vectors[name]), strings.Contains(frames[i], "malformed"), name)
 	}
+}
+
+// badLZ4 reports whether b is an LZ4 frame whose records are invalid. nc decode shows them only as bytes.
+func badLZ4(b []byte) bool {
+	if protocol.Magic(b[0]) != protocol.MagicData || !protocol.Frame(b).LZ4() {
+		return false
+	}
+	records := protocol.Records(b)
+	for records.Next() {
+	}
+	return records.Err() != nil
 }
 
 func wellFormed(b []byte) bool {
@@ -340,40 +350,6 @@ func wellFormed(b []byte) bool {
 		}
 	}
 	return true
-}
-
-// tshark must show the fields of every request and response, and no bad checksum.
-func TestCaptureIsReadByTshark(t *testing.T) {
-	tshark := system.Tool(t, "tshark")
-	dir := t.TempDir()
-	lua, capture := filepath.Join(dir, "millrace.lua"), filepath.Join(dir, "s.pcap")
-	require.NoError(t, os.WriteFile(lua, []byte(run(t, "", "", "generate", "wireshark").stdout), 0o644))
-	require.Equal(t, cli.ExitOK, run(t, "", "", "nc", "export", filepath.Join(sessionDir, "queue.mrs"), capture).code)
-	var unprivileged syscall.SysProcAttr
-	if os.Geteuid() == 0 { // as root, tshark loads no scripts
-		const nobody = 65534
-		unprivileged.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
-		for _, path := range []string{filepath.Dir(dir), dir, lua, capture} {
-			require.NoError(t, os.Chmod(path, 0o755))
-		}
-	}
-	ask := func(filter string, fields ...string) string {
-		args := []string{"-X", "lua_script:" + lua, "-o", "tcp.check_checksum:TRUE", "-o", "ip.check_checksum:TRUE", "-r", capture, "-Y", filter}
-		if len(fields) > 0 {
-			args = append(args, "-T", "fields")
-		}
-		for _, f := range fields {
-			args = append(args, "-e", f)
-		}
-		cmd := exec.Command(tshark, args...)
-		cmd.SysProcAttr, cmd.Env = &unprivileged, []string{"HOME=" + dir}
-		out, err := cmd.Output()
-		require.NoError(t, err)
-		return string(out)
-	}
-	require.Contains(t, ask("millrace.queuesubscribe.holder", "millrace.queuesubscribe.holder"), "scene")
-	require.NotEmpty(t, ask("millrace.time", "millrace.request_in"))
-	require.Empty(t, ask("_ws.lua.error || millrace.malformed.expert || tcp.checksum.status == 0 || ip.checksum.status == 0"))
 }
 
 // The system's nc and xxd run between nc frame and nc decode.

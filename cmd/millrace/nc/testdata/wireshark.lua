@@ -40,11 +40,17 @@ function range:string() return self.bytes end
 local tvb = {}
 tvb.__index = tvb
 function tvb:len() return #self.bytes end
+function tvb:raw(at, n) return self(at, n).bytes end
 function tvb:__call(at, n)
   at = at or 0
   n = n or #self.bytes - at
   assert(at + n <= #self.bytes, "read behind the end")
   return setmetatable({ at = at, bytes = self.bytes:sub(at + 1, at + n) }, range)
+end
+
+ByteArray = {}
+function ByteArray.new(bytes)
+  return { tvb = function() return setmetatable({ bytes = bytes }, tvb) end }
 end
 
 function dissect_tcp_pdus(t, root, head, length, one)
