@@ -117,9 +117,13 @@ func TestSizeLimitsCountCompressedBytes(t *testing.T) {
 			refused(batchWith(strings.Repeat("b", size)), "a record takes")
 			refused(batchWith(strings.Repeat("b", size)).compressed(t, kgo.SnappyCompression()), "a record takes")
 		}
-		bomb := batchWith("a")
-		bomb.Attributes, bomb.Records = int16(codecSnappy), binary.AppendUvarint(nil, protocol.MaxLZ4Run+1)
-		refused(bomb, "67108864 bytes without compression")
+		for text, bomb := range map[string]*rawBatch{
+			"a record takes more than 4194304 bytes without compression":   batchWith("a"),
+			"the batch takes more than 67108864 bytes without compression": batchWith("a", "b"),
+		} {
+			bomb.Attributes, bomb.Records = int16(codecSnappy), binary.AppendUvarint(nil, protocol.MaxLZ4Run+1)
+			refused(bomb, text)
+		}
 		e.requireNoMemoryInUse()
 	})
 }

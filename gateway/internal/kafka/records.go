@@ -87,6 +87,9 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 	if sent != codecNone {
 		expanded, err := x.expand(ctx, sent, in.Records, limit)
 		if errors.Is(err, errNoRoom) {
+			if in.NumRecords == 1 {
+				limit = storedLimit // the larger limit of a batch is not that of a record
+			}
 			err = tooLarge(in, limit, "without compression")
 		}
 		if err != nil {
