@@ -21,8 +21,9 @@ var Probe = cli.Command{
 		"them. Times count from when each message should have been sent, so a stall delays all later ones (no coordinated " +
 		"omission). ACKNOWLEDGED is the time to the acknowledgement, RECEIVED the time until a waiting consumer has verified " +
 		"the message, and SEND LATENESS this program's own delay.\n" +
-		"With --topic, it publishes to partition 0, and --durable defaults to the topic's durability. With auth = on, it also " +
-		"needs the describe right on the cluster.\n" +
+		"With --topic, it publishes to partition 0, and --durable defaults to the topic's durability. The messages stay there, " +
+		"so the topic's consumers and queue workers receive them too. With auth = on, it also needs the describe right on the " +
+		"cluster.\n" +
 		"bench latency makes the same measurement with repeats and report files.\n" +
 		`With -o json, one line per row: {"what","messages","p50_us","p90_us","p99_us","p999_us","max_us"}. The exit code is ` +
 		"1 if a message was lost, duplicated or altered.",
@@ -35,7 +36,7 @@ var Probe = cli.Command{
 		cli.DurationVar(fs, &duration, "duration", 10*time.Second, "`DURATION` of the measurement")
 		cli.SizeVar(fs, &f.size, "size", 100, "`SIZE` of a message: 100, 1KiB")
 		f.level = cli.ChoiceVar(fs, "durable", "durable", "`LEVEL` of acknowledgements: durable, written or quorum", "written", "quorum")
-		fs.StringVar(&f.shape.Topic, "topic", "", "`TOPIC` to publish to, which is kept; by default a temporary topic")
+		fs.StringVar(&f.shape.Topic, "topic", "", "`TOPIC` to publish to, which is created if missing and kept; by default a temporary topic")
 		fs.Uint64Var(&f.shape.Seed, "seed", 1, "`SEED` of the payloads")
 		return func(ctx context.Context, c *cli.Call) error {
 			if f.shape.Topic != "" && !cli.Given(fs, "durable") {
