@@ -26,10 +26,11 @@ local HEADER, PRELUDE, TAIL, LARGEST = 29, 4, 28, 52559872
 local LZ4, LZ4_SPARSE = 0x15, 0x16 -- the first byte of a prelude: codec 1 and the layout
 local LARGEST_RECORDS = 6 * 1024 * 1024 -- decompressed bytes of a compacted frame
 local MANY = 4096 -- items of one message that are shown
+local MANY_HEADERS = 8 * MANY -- headers of one frame that are shown; a small LZ4 frame can hold millions
 
 -- A cursor walks a stretch of a tvb: at is the next byte, stop the first one behind it.
 local function cursor(tvb, at, stop, tree)
-  return { tvb = tvb, at = at, stop = stop, tree = tree, items = 0 }
+  return { tvb = tvb, at = at, stop = stop, tree = tree, items = 0, headers = 0 }
 end
 
 local function take(c, name, n)
@@ -136,6 +137,11 @@ local function record(c, sparse)
   local stop = c.at + n[2]
   if stop > c.stop then take(c, "record.headers", n[2]) return end
   while c.at < stop and not c.bad do
+    c.headers = c.headers + 1
+    if c.headers > MANY_HEADERS then
+      c.at = stop
+      break
+    end
     local k, v = number(c, "record.header.namelen", 1, ""), number(c, "record.header.valuelen", 2, "")
     if k and v then bytes(c, "record.header.name", k) bytes(c, "record.header.value", v) end
   end
@@ -167,15 +173,16 @@ local function lz4_length(block, at, nibble)
   return n, at
 end
 
--- lz4_decode returns the string that an LZ4 block holds, or nil unless that has exactly size bytes. Wireshark has no
--- such function for Lua.
+-- lz4_decode returns the string that an LZ4 block holds, which must have exactly size bytes, or nil and the reason.
+-- Wireshark has no such function for Lua.
 local function lz4_decode(block, size)
+  if size > LARGEST_RECORDS then return nil, "declares too many bytes" end
   local out, written, at = {}, 0, 1
   while at <= #block do
     local token = block:byte(at)
     local n
     n, at = lz4_length(block, at + 1, math.floor(token / 16))
-    if at + n > #block + 1 then return nil end
+    if written + n > size then return nil, "has literals beyond its declared size" end
     for i = 1, n do
       out[written + i] = block:sub(at + i - 1, at + i - 1)
     end
@@ -185,25 +192,26 @@ local function lz4_decode(block, size)
     local distance = block:byte(at) + 256 * block:byte(at + 1)
     n, at = lz4_length(block, at + 2, token % 16)
     n = n + 4
-    if distance == 0 or distance > written or written + n > size then return nil end
+    if distance == 0 or distance > written then return nil, "has a match with an invalid distance" end
+    if written + n > size then return nil, "has a match beyond its declared size" end
     for i = written + 1, written + n do
       out[i] = out[i - distance]
     end
     written = written + n
   end
-  if written ~= size or at ~= #block + 1 then return nil end
+  if written < size or at ~= #block + 1 then return nil, "is incomplete" end
   return table.concat(out)
 end
 
 -- lz4_records shows the records of an LZ4 body, which is their size and one block. The body lies from at to c.stop.
 local function lz4_records(c, at, count, sparse)
-  local block_size, plain = c.stop - at - 4, nil
+  local block_size = c.stop - at - 4
+  local plain, reason = nil, "is missing"
   if block_size > 0 then
-    local size = c.tvb(at, 4):uint()
-    plain = size <= LARGEST_RECORDS and lz4_decode(c.tvb:raw(at + 4, block_size), size)
+    plain, reason = lz4_decode(c.tvb:raw(at + 4, block_size), c.tvb(at, 4):uint())
   end
   if not plain then
-    c.tree:add_proto_expert_info(malformed, "the body is not an LZ4 block of its declared size")
+    c.tree:add_proto_expert_info(malformed, "the LZ4 block " .. reason)
     return
   end
   local tvb = ByteArray.new(plain, true):tvb("Decompressed records")

@@ -18,6 +18,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc/session"
+	"github.com/millrace-mq/millrace/internal/base/lz4"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -99,25 +100,54 @@ func TestTsharkShowsTheRecordsOfLZ4Frames(t *testing.T) {
 		ask("millrace && !_ws.lua.error && !millrace.malformed.expert", "millrace.record.value"))
 }
 
+// frameWithBody returns an LZ4 frame of count records whose body is a size and a block, whether or not they are valid.
+func frameWithBody(t *testing.T, count, size uint32, block string) protocol.Frame {
+	var batch protocol.Batch
+	require.NoError(t, batch.Add(nil, make([]byte, 1000), nil))
+	valid, ok := protocol.AppendLZ4(nil, batch.Seal(), nil)
+	require.True(t, ok)
+	f := binary.BigEndian.AppendUint32(valid[:protocol.HeaderSize+protocol.PreludeSize], size)
+	f = append(f, block...)
+	f = append(f, make([]byte, protocol.TailSize)...)
+	protocol.HeaderOf(f).SetSizes(0, uint32(len(f)-protocol.HeaderSize))
+	protocol.HeaderOf(f).SetRecordCount(count)
+	return f
+}
+
 func TestTsharkReportsMalformedLZ4Frames(t *testing.T) {
 	var frames []protocol.Frame
-	add := func(size uint32, block string) {
-		var batch protocol.Batch
-		require.NoError(t, batch.Add(nil, make([]byte, 1000+len(block)), nil))
-		f, ok := protocol.AppendLZ4(nil, batch.Seal(), func(_, dst []byte) (int, error) { return copy(dst, block), nil })
-		require.True(t, ok)
-		binary.BigEndian.PutUint32(protocol.Frame(f).Body(), size)
-		frames = append(frames, f)
+	var want strings.Builder
+	for _, c := range []struct {
+		size          uint32
+		block, reason string
+	}{
+		{1, "", "is missing"},
+		{7 << 20, "\x10a", "declares too many bytes"},
+		{2, "\x10a", "is incomplete"},
+		{2, "\x20a", "is incomplete"},
+		{1, "\x10a\x01", "is incomplete"},
+		{20, "\x1fa\x01\x00", "is incomplete"},
+		{1, "\x20ab", "has literals beyond its declared size"},
+		{4, "\x10a\x01\x00\x00", "has a match beyond its declared size"},
+		{5, "\x10a\x00\x00\x00", "has a match with an invalid distance"},
+		{5, "\x10a\x02\x00\x00", "has a match with an invalid distance"},
+	} {
+		frames = append(frames, frameWithBody(t, 1, c.size, c.block))
+		want.WriteString("the LZ4 block " + c.reason + "\n")
 	}
-	add(2, "\x10a")             // fewer bytes than declared
-	add(2, "\x20a")             // literals beyond the block
-	add(1, "\x10a\x01")         // half of a distance
-	add(5, "\x10a\x00\x00\x00") // a distance of 0
-	add(5, "\x10a\x02\x00\x00") // a match before the start
-	add(20, "\x1fa\x01\x00")    // the block ends within a length
-	// This block is valid, but expands to 7 MB.
-	add(20+255*27500, "\x1fa\x01\x00"+strings.Repeat("\xff", 27500)+"\x00\x00")
-
 	ask := readWithTshark(t, recordFrames(t, frames...))
-	require.Equal(t, strings.Repeat("the body is not an LZ4 block of its declared size\n", len(frames)), ask("millrace", "_ws.expert.message"))
+	require.Equal(t, want.String(), ask("millrace", "_ws.expert.message"))
+}
+
+func TestTsharkShowsALimitedNumberOfHeaders(t *testing.T) {
+	// A null key, 21,845 empty headers of three bytes, and the value "v".
+	record := slices.Concat([]byte("\xff\xff\xff\xff\x00\x00\x00\x01"), make([]byte, 0xffff), []byte("v"))
+	records := bytes.Repeat(record, 2)
+	block := make([]byte, len(records))
+	n, err := lz4.Encode(records, block)
+	require.NoError(t, err)
+
+	ask := readWithTshark(t, recordFrames(t, frameWithBody(t, 2, uint32(len(records)), string(block[:n]))))
+	shown := ask("count(millrace.record.header.namelen) == 32768", "millrace.record.value")
+	require.Equal(t, "76,76\n", shown)
 }
