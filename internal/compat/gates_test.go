@@ -35,7 +35,7 @@ func releasesSince(version string) []Release {
 	return slices.DeleteFunc(slices.Clone(Releases), func(r Release) bool { return !r.Since(version) })
 }
 
-// listed reads a listing in testdata.
+// listed reads a file in testdata that has only facts, without releases.
 func listed(t *testing.T, name string) Listing {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("testdata", name))
@@ -46,7 +46,9 @@ func listed(t *testing.T, name string) Listing {
 // released reads a listing of a release.
 func released(t *testing.T, r Release, name string) Listing {
 	t.Helper()
-	l := listed(t, filepath.Join(r.Version, name))
+	h, err := ReadHistory(filepath.Join("testdata", name))
+	require.NoError(t, err)
+	l := h.Of(r)
 	require.Greater(t, len(l), 100, "%s is nearly empty", name)
 	return l
 }

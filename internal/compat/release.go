@@ -2,7 +2,7 @@ package compat
 
 import "github.com/millrace-mq/millrace/internal/base/releases"
 
-// Release is a published version. Its listings and stored data are in testdata/VERSION.
+// Release is a published version. Its stored data is in testdata/VERSION.
 type Release releases.Release
 
 // Since reports whether r is the release with that version, or a later one.

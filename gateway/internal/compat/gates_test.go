@@ -6,7 +6,6 @@ package compat_test
 
 import (
 	"flag"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -21,11 +20,14 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-const testdata = "../../../internal/compat/testdata"
+const (
+	testdata    = "../../../internal/compat/testdata"
+	listingFile = testdata + "/gateway.txt"
+)
 
 var newest = compat.Release(releases.Latest())
 
-var writeListing = flag.String("write-listing", "", "write gateway.txt for the release with this version")
+var writeListing = flag.String("write-listing", "", "add the release with this version to gateway.txt")
 
 // programs are the paths of two binaries.
 type programs struct{ broker, gateway string }
@@ -47,13 +49,11 @@ func eachRelease(t *testing.T, test func(*testing.T, compat.Release)) {
 	}
 }
 
-func listingFile(r compat.Release) string { return filepath.Join(testdata, r.Version, "gateway.txt") }
-
 func requireKept(t *testing.T, r compat.Release, got compat.Listing) {
-	text, err := os.ReadFile(listingFile(r))
+	h, err := compat.ReadHistory(listingFile)
 	require.NoError(t, err)
-	require.NotEmpty(t, text)
-	if missing := compat.Missing(compat.Parse(string(text)), got); len(missing) > 0 {
+	require.NotEmpty(t, h.Of(r))
+	if missing := compat.Missing(h.Of(r), got); len(missing) > 0 {
 		t.Errorf("true of the release, but no longer. Change the code, not the listing:\n%s", strings.Join(missing, "\n"))
 	}
 }
@@ -65,7 +65,7 @@ func TestWriteListing(t *testing.T) {
 	i := slices.IndexFunc(compat.Releases, func(r compat.Release) bool { return r.Version == *writeListing })
 	require.NotEqual(t, -1, i, "the version is not in releases.txt")
 	r := compat.Releases[i]
-	require.NoError(t, os.WriteFile(listingFile(r), []byte(list(t, r, build(t, r)).String()), 0o644))
+	require.NoError(t, compat.WriteListing(listingFile, r, list(t, r, build(t, r))))
 }
 
 func TestInterfacesOfTheReleaseAreKept(t *testing.T) {

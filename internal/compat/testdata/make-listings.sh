@@ -1,5 +1,5 @@
 #!/bin/bash
-# Writes the listings of a release into the directory VERSION. Those of the clients need .ci/tools sdk.
+# Adds the facts of a release to the listings, or replaces them. Those of the clients need .ci/tools sdk.
 #
 #   make-listings.sh VERSION
 set -euo pipefail
@@ -14,9 +14,11 @@ cp -r "$root/internal/compat" internal
 # The generator needs today's list of releases, but the code that it lists must keep its own.
 cp -r "$root/internal/base/releases" internal/compat
 sed -i 's|internal/base/releases|internal/compat/releases|' internal/compat/release.go
-go run -trimpath -buildvcs=false ./internal/compat/generate "$version" "$tree" "$tree/bin/millrace" "$here"
+clients=()
 if [ -d client/python ]; then
-	PYTHONPATH=client/python "$root/bin/tools/.python/bin/python3" "$here/clients/list_python.py" >"$here/$version/python.txt"
-	node "$here/clients/list-typescript.mjs" client/typescript >"$here/$version/typescript.txt"
+	PYTHONPATH=client/python "$root/bin/tools/.python/bin/python3" "$here/clients/list_python.py" >python.txt
+	node "$here/clients/list-typescript.mjs" client/typescript >typescript.txt
+	clients=(python.txt typescript.txt)
 fi
+go run -trimpath -buildvcs=false ./internal/compat/generate "$version" "$tree" "$tree/bin/millrace" "$here" "${clients[@]}"
 [ ! -d gateway ] || go -C "$root/gateway" test -count=1 -vet=off -tags compat -run '^TestWriteListing$' ./internal/compat -write-listing "$version"
