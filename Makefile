@@ -25,7 +25,7 @@ ONLY        ?=
 RUNS        ?= 20
 TIMEOUT     ?= 10m
 CPU         ?= 1
-VERSION     ?= 0.5.0-dev
+VERSION     ?= 0.6.0-dev
 CACHE       ?= yes
 REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 BENCHMARKS  ?= docs/operations/benchmarks.md

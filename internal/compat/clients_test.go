@@ -87,6 +87,25 @@ option extendForMs defaults to 600000`,
 	}
 }
 
+// The worker has today's client, and so has the program that reads the stored handles.
+func TestSDKRunsTheStoredTasksOfTheRelease(t *testing.T) {
+	for _, r := range releasesSince("0.5.0") {
+		t.Run(r.Version, func(t *testing.T) {
+			dir := unpack(t, r.Version+"/tasks")
+			broker, err := launch(system.Binary(t), dir, append(apiFlags, "--auth", "off")...)
+			require.NoError(t, err)
+			defer func() { require.NoError(t, broker.stop()) }()
+			got := shell(t, dir, `
+export PYTHONPATH="$ROOT/client/python"
+cp "$ROOT/internal/compat/testdata/clients/shop.py" .
+"$PYTHON" -B -m millrace shop --threads >&2 &
+trap 'kill $!; wait' EXIT
+"$PYTHON" -B shop.py report`, "MILLRACE_URL=http://"+broker.API)
+			require.Equal(t, "done 5\nready 25\nfailed dead\ncancelled cancelled\n", got)
+		})
+	}
+}
+
 // releasedTests run the tests of a client. Inside its package, the name millrace-client refers to the package itself.
 var releasedTests = map[string]string{
 	"python": `PYTHONPATH=client/python exec "$PYTHON" client/python/tests/test_client.py`,

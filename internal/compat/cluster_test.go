@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 var withAuth = clustertest.Options{Server: func(o *brokerserver.Options) { o.Auth = true }}
@@ -26,24 +25,7 @@ var withAuth = clustertest.Options{Server: func(o *brokerserver.Options) { o.Aut
 func nodeFrom(t *testing.T, c *clustertest.Cluster, kind string) *clustertest.Node {
 	dir := unpack(t, kind)
 	afterStop(t, dir)
-	return nodeWith(t, c, filepath.Join(dir, "data"))
-}
-
-// nodeWith adds a node whose disk holds a copy of a data directory.
-func nodeWith(t *testing.T, c *clustertest.Cluster, dir string) *clustertest.Node {
-	n, data := c.NewNode(), os.DirFS(dir)
-	require.NoError(t, fs.WalkDir(data, ".", func(name string, e fs.DirEntry, err error) error {
-		if err != nil || name == "." {
-			return err
-		}
-		if e.IsDir() {
-			return n.Disk.MkdirAll(name)
-		}
-		body, err := fs.ReadFile(data, name)
-		require.NoError(t, err)
-		return sealed.WriteFile(n.Disk, name, body)
-	}))
-	return n
+	return c.NewNodeWith(filepath.Join(dir, "data"))
 }
 
 func TestDataOfTheReleaseBecomesAClusterOfThree(t *testing.T) {
@@ -78,7 +60,7 @@ func openCluster(t *testing.T, dir string) *clustertest.Cluster {
 	require.NoError(t, err)
 	for _, peer := range peers {
 		data := filepath.Join(dir, strings.TrimSuffix(peer, ".peer"))
-		nodeWith(t, c, data).Peer = firstLine(t, dir, peer)
+		c.NewNodeWith(data).Peer = firstLine(t, dir, peer)
 	}
 	for _, n := range c.Nodes {
 		n.Start()
@@ -120,7 +102,7 @@ func TestClustersOfTheReleaseOpenWhole(t *testing.T) {
 func TestMembersDirectoryOpensWhole(t *testing.T) {
 	requireWhole := func(t *testing.T, dir string) {
 		c := clustertest.New(t, withAuth)
-		n := nodeWith(t, c, filepath.Join(dir, "data"))
+		n := c.NewNodeWith(filepath.Join(dir, "data"))
 		n.Start()
 		c.Settle()
 		cl := n.Client(client.User("ann", "ann-fixture-password"))

@@ -104,6 +104,31 @@ func requireSound(t *testing.T, data string, format int) {
 	require.Empty(t, report.Damage)
 }
 
+// restore restores an archive or a store into a new data directory, and returns that.
+func restore(t *testing.T, source string, flags ...string) string {
+	t.Helper()
+	data := filepath.Join(t.TempDir(), "data")
+	restoreInto(t, source, data, flags...)
+	return data
+}
+
+func restoreInto(t *testing.T, source, data string, flags ...string) {
+	t.Helper()
+	var out strings.Builder
+	args := append([]string{"restore", source, data}, flags...)
+	require.Zero(t, cli.Run(t.Context(), []cli.Command{backup.Restore}, args, cli.World{Stdout: &out, Stderr: &out, Now: time.Now}), out.String())
+}
+
+// values returns the values of all messages in a topic.
+func values(t *testing.T, c *client.Client, topic string) (got []string) {
+	t.Helper()
+	for r, err := range c.Read(t.Context(), topic, client.From(protocol.Start), client.Until(protocol.End)) {
+		require.NoError(t, err)
+		got = append(got, string(r.Value))
+	}
+	return got
+}
+
 // openFixture starts today's broker on the data directory of an unpacked fixture.
 func openFixture(t *testing.T, dir string) *brokertest.Broker {
 	t.Helper()
@@ -384,9 +409,7 @@ func TestBackupsOfTheReleaseRestore(t *testing.T) {
 				require.NoError(t, err)
 				require.NoError(t, os.RemoveAll(data))
 
-				var out strings.Builder
-				exit := cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", archive, data}, cli.World{Stdout: &out, Stderr: &out, Now: time.Now})
-				require.Zero(t, exit, out.String())
+				restoreInto(t, archive, data)
 				requireSound(t, data, 4)
 				if !slices.Contains(clusterFixtures, f) { // only the backup of a cluster includes the users
 					require.NoError(t, os.WriteFile(filepath.Join(data, "ACCESS"), users, 0o600))

@@ -4,16 +4,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"path/filepath"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/cmd/millrace/backup"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -64,7 +60,7 @@ func TestKafkaDataOpensWhole(t *testing.T) {
 
 		requireSound(t, member, 2)
 		c := clustertest.New(t, clustertest.Options{})
-		nodeWith(t, c, member).Start()
+		c.NewNodeWith(member).Start()
 		c.Settle()
 		requireKafkaData(t, c.Client(), 1)
 	})
@@ -73,10 +69,7 @@ func TestKafkaDataOpensWhole(t *testing.T) {
 func TestBackupsWithKafkaDataRestoreAllButTheMembers(t *testing.T) {
 	for _, archive := range []string{"data.tar", "member.tar"} {
 		eachArchive(t, "0.4.0", "kafka", func(t *testing.T, dir string) {
-			data := filepath.Join(dir, "restored")
-			var out strings.Builder
-			exit := cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", filepath.Join(dir, archive), data}, cli.World{Stdout: &out, Stderr: &out, Now: time.Now})
-			require.Zero(t, exit, out.String())
+			data := restore(t, filepath.Join(dir, archive))
 			requireKafkaData(t, testenv.Start(t, brokertest.Options{Dir: data}).Client(), 0)
 		})
 	}

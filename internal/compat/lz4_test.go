@@ -4,21 +4,17 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
-	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/cmd/millrace/backup"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// paddedNumbers returns the values [from, to) of make-lz4.sh.
+// paddedNumbers returns the values [from, to) of padded in make-data.sh.
 func paddedNumbers(from, to int) (values []string) {
 	for n := from; n < to; n++ {
 		values = append(values, fmt.Sprintf("%0300d", n))
@@ -43,7 +39,7 @@ func storedLayouts(t *testing.T, data string) (layouts []protocol.Layout) {
 }
 
 // requireLZ4Flag checks the index flag of a topic's first segment, without which older readers would get LZ4 frames.
-// The fixture's indexes lack it, like one that release 0.4.0 has rebuilt.
+// The indexes of testdata/lz4.tar.gz lack it, like one that release 0.4.0 has rebuilt.
 func requireLZ4Flag(t *testing.T, b *brokertest.Broker, name string) {
 	topic, err := b.Broker.Topic(name)
 	require.NoError(t, err)
@@ -57,32 +53,27 @@ func requireLZ4Flag(t *testing.T, b *brokertest.Broker, name string) {
 	require.True(t, section.MayHaveLZ4(), name)
 }
 
-func TestStoredLZ4FramesOpenWhole(t *testing.T) {
-	for _, name := range []string{"data", "restored"} {
-		testenv.Run(t, func(t *testing.T) {
-			dir := unpack(t, "lz4")
-			afterStop(t, dir)
-			data := filepath.Join(dir, name)
-			if name == "restored" {
-				var out strings.Builder
-				exit := cli.Run(t.Context(), []cli.Command{backup.Restore}, []string{"restore", filepath.Join(dir, "data.tar"), data}, cli.World{Stdout: &out, Stderr: &out, Now: time.Now})
-				require.Zero(t, exit, out.String())
-			}
-			requireSound(t, data, 1)
-			require.Subset(t, storedLayouts(t, data), []protocol.Layout{protocol.LayoutLZ4, protocol.LayoutLZ4Sparse})
-			testenv.Sleep(10 * time.Minute) // the delayed batch is due
-			b := testenv.Start(t, brokertest.Options{Dir: data})
-			c := b.Client()
-			testenv.Sleep(time.Second)
-			for topic, want := range map[string][]string{"mixed": paddedNumbers(0, 30), "compacted": paddedNumbers(5, 20)} {
-				var got []string
-				for r, err := range c.Read(t.Context(), topic, client.From(protocol.Start), client.Until(protocol.End)) {
-					require.NoError(t, err)
-					got = append(got, string(r.Value))
-				}
-				require.Equal(t, want, got, topic)
-				requireLZ4Flag(t, b, topic)
-			}
-		})
+func requireLZ4Data(t *testing.T, dir string) {
+	data, restored := filepath.Join(dir, "data"), restore(t, filepath.Join(dir, "data.tar"))
+	testenv.Sleep(10 * time.Minute) // the delayed batch is due
+	for _, data := range []string{data, restored} {
+		requireSound(t, data, 1)
+		require.Subset(t, storedLayouts(t, data), []protocol.Layout{protocol.LayoutLZ4, protocol.LayoutLZ4Sparse})
+		b := testenv.Start(t, brokertest.Options{Dir: data})
+		c := b.Client()
+		testenv.Sleep(time.Second)
+		for topic, want := range map[string][]string{"mixed": paddedNumbers(0, 30), "compacted": paddedNumbers(5, 20)} {
+			require.Equal(t, want, values(t, c, topic), topic)
+			requireLZ4Flag(t, b, topic)
+		}
 	}
+}
+
+func TestStoredLZ4FramesOpenWhole(t *testing.T) {
+	eachArchive(t, "0.5.0", "lz4", requireLZ4Data)
+	testenv.Run(t, func(t *testing.T) {
+		dir := unpack(t, "lz4")
+		afterStop(t, dir)
+		requireLZ4Data(t, dir)
+	})
 }

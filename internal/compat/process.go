@@ -159,3 +159,25 @@ func (s *server) stop() error {
 	}
 	return nil
 }
+
+// storePoint backs up dir/data continuously, until dir/store has its first point.
+func storePoint(binary, dir string) error {
+	var log bytes.Buffer
+	cmd := exec.Command(binary, "backup", "data", "--follow", "store", "--every", "1h")
+	cmd.Dir, cmd.Env, cmd.Stderr = dir, []string{}, &log
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	var stored bool
+	for deadline := time.Now().Add(patience); !stored && time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+		got, err := run(binary, dir, nil, "", "backups", "ls", "store")
+		stored = err == nil && got.exit == 0
+	}
+	if err := errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()); err != nil {
+		return fmt.Errorf("backup --follow: %w: %s", err, &log)
+	}
+	if !stored {
+		return fmt.Errorf("backup --follow stored no point: %s", &log)
+	}
+	return nil
+}

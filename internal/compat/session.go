@@ -157,6 +157,25 @@ var onlineSince040 = []string{
 	"jobs status senders mail --id missing -o json",
 }
 
+// onlineSince050 follows requestsSince040, with what 0.5.0 added.
+var onlineSince050 = []string{
+	"topics create edits --compression lz4 --key-hash murmur2 -o json",
+	"topics create _private -o json",
+	"queues create edits editors --fair --key-in-flight 2 --latest --quiet-period 1ms --retain -o json",
+	"queues set edits editors rate=1k/s -o json",
+	"queues pause edits editors -o json",
+	"queues resume edits editors -o json",
+	"produce edits old new -k page -o json",
+	"consume edits --queue editors -n 1 -f %s",
+	"jobs status editors edits/0@0 -o json",
+	"produce edits unwanted --id unwanted -o json",
+	"jobs cancel editors edits --id unwanted -o json",
+	"jobs cancel editors edits/0@1 -o json",
+	"jobs cancel editors edits --id missing -o json",
+	"queues purge edits editors --yes -o json",
+	"queues rm edits editors --yes -o json",
+}
+
 // onMemberSince040 follows onMember.
 var onMemberSince040 = []string{
 	"topics restore replicated cluster.tar -o json",
@@ -188,6 +207,14 @@ var offlineSince020 = []string{
 	"cron next @daily -o json",
 	"repair data --dry-run -o json",
 	"cluster init --data-dir restored -o json",
+}
+
+// offlineSince050 follows offlineSince020. The directory store has one point of a continuous backup.
+var offlineSince050 = []string{
+	"backups ls store -o json",
+	"backups verify store -o json",
+	"backups verify store --max-age 1ms -o json",
+	"restore store from-store --at 1/1 -o json",
 }
 
 // onMember is run against the only member of a cluster. NODE stands for its client address.
@@ -258,8 +285,19 @@ func (s *session) standalone(r Release, brokerBinary, cli string) (err error) {
 			return err
 		}
 	}
+	if r.Since("0.5.0") {
+		if err := errors.Join(s.commands(cli, onlineSince050), s.requests(broker.API, requestsSince050)); err != nil {
+			return err
+		}
+	}
 	if err := errors.Join(s.commands(cli, cleanup), broker.stop()); err != nil {
 		return err
+	}
+	if r.Since("0.5.0") {
+		afterwards = slices.Concat(afterwards, offlineSince050)
+		if err := storePoint(brokerBinary, s.dir); err != nil {
+			return err
+		}
 	}
 	damaged := filepath.Join(s.dir, "damaged")
 	if err := errors.Join(os.Mkdir(damaged, 0o700), os.WriteFile(filepath.Join(damaged, "NODE"), []byte("garbage"), 0o600)); err != nil {
@@ -283,9 +321,12 @@ func (s *session) member(r Release, brokerBinary, cli string) (err error) {
 	if r.Since("0.4.0") {
 		later = onMemberSince040
 	}
+	stopped := []string{"cluster recover --data-dir data -o json"}
+	if r.Since("0.5.0") {
+		stopped = slices.Insert(stopped, 0, "backup data survivor.tar --survivor -o json")
+	}
 	return errors.Join(node.await("/syncz"), s.connect(node), s.commands(cli, onMember), s.requests(node.API, memberRequests),
-		s.get("member: GET ", node.HTTP, memberRoutes), s.commands(cli, later), node.stop(),
-		s.commands(brokerBinary, []string{"cluster recover --data-dir data -o json"}))
+		s.get("member: GET ", node.HTTP, memberRoutes), s.commands(cli, later), node.stop(), s.commands(brokerBinary, stopped))
 }
 
 type session struct {

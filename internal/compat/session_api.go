@@ -118,6 +118,20 @@ var requestsSince040 = []string{
 	`GET /groups/billing/activity`,
 }
 
+// requestsSince050 uses the routes that 0.5.0 added.
+var requestsSince050 = []string{
+	`POST /topics/edits/queues {"name":"web"}`,
+	`POST /topics/edits/batch {"value":"one","id":"one"}`,
+	`POST /topics/edits/queues/web/receive {"max":1,"wait":"30s"}`,
+	`POST /topics/edits/queues/web/settle {"max":1,"items":[{"receipt":"RECEIPT","action":"ack","result_error":"too large"}]}`,
+	`POST /jobs/wait {"wait":"30s","jobs":[{"topic":"edits","queue":"web","partition":0,"offset":0}]}`,
+	`POST /topics/edits/queues/web/job/cancel {"id":"one"}`,
+	`POST /topics/edits/queues/web/messages/cancel {"messages":["edits/0@2"]}`,
+	`POST /topics/edits/messages?key=page&header=source:web&delay=1h later`,
+	`GET /topics/edits/delayed/0/TICKET`,
+	`GET /binding?operation=purgeQueue&topic=edits&name=web`,
+}
+
 // memberRequests are the routes that need a cluster. NODE stands for the member's client address.
 var memberRequests = []string{`GET /cluster`, `POST /cluster/transfer {"topic":"replicated","partition":0,"to":"NODE"}`}
 

@@ -48,7 +48,12 @@ func start(t *testing.T, options ...brokertest.Options) *env {
 
 // startCluster runs three nodes. Gateway i uses node i, or the next one that runs.
 func startCluster(t *testing.T, gateways int, options ...clustertest.Options) *env {
-	e := &env{t: t, cluster: clustertest.Start(t, options...)}
+	return inFrontOf(t, clustertest.Start(t, options...), gateways)
+}
+
+// inFrontOf adds gateways to a running cluster.
+func inFrontOf(t *testing.T, nodes *clustertest.Cluster, gateways int) *env {
+	e := &env{t: t, cluster: nodes}
 	e.native = e.cluster.Client()
 	e.addGateways(gateways, func(i int, c *Config) {
 		var addrs []string

@@ -1,12 +1,12 @@
 #!/bin/bash
 # Writes the data directories of a release into the directory VERSION. data_test.go asserts what they hold, and
 # docs/contributing/compatibility-gates.md describes each archive.
-# It needs curl, and kafka-python 2.0 in $PYTHON. The version "unreleased" is the commit HEAD.
+# It needs curl and the Python environments of .ci/tools. The version "unreleased" is the commit HEAD.
 #
 #   make-data.sh VERSION [ARCHIVE...]
 set -euo pipefail
 here=$(dirname "$(realpath "$0")") work=$(mktemp -d)
-version=$1 out=$here/$1 bin=$work/bin/millrace
+version=$1 out=$here/$1 bin=$work/bin/millrace tools=$here/../../../bin/tools
 shift
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT
 
@@ -230,12 +230,19 @@ store_jobs() {
 	stop KILL
 }
 
-# kafka_round NUMBER: sets configs, trims a partition, and commits in the partition with that number.
-kafka_round() {
+# kafka_script ENVIRONMENT ARGUMENT: runs the Python on standard input with the address of a gateway and the argument.
+kafka_script() {
 	"$work/bin/millrace-gateway" --kafka 127.0.0.1:0 --port-file gateway.ports 2>>log >/dev/null &
 	local gateway=$!
 	await test -s gateway.ports
-	"${PYTHON:-/usr/bin/python3}" - "$(port gateway kafka)" "$1" <<'PY'
+	"$tools/$1/bin/python3" - "$(port gateway kafka)" "$2"
+	kill $gateway
+	wait $gateway
+}
+
+# kafka_round NUMBER: sets configs, trims a partition, and commits in the partition with that number.
+kafka_round() {
+	kafka_script .old-clients "$1" <<'PY'
 import os, socket, struct, sys
 from kafka import KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartition
 from kafka.admin import ConfigResource, KafkaAdminClient, NewTopic
@@ -264,8 +271,6 @@ next(c)
 c.commit({TopicPartition("prices", n): OffsetAndMetadata(1, f"round {n}")})
 os._exit(0)  # the member stays in the roster
 PY
-	kill $gateway
-	wait $gateway
 }
 
 # restore BACKUP_COMMAND...: restores events as copy. A second restore is abandoned, because its name is taken meanwhile.
@@ -315,6 +320,171 @@ store_metadata() {
 	stop KILL
 }
 
+# padded TOPIC FIRST LAST FLAG...: publishes numbers that compress well, with 15 keys.
+padded() {
+	for n in $(seq "$2" "$3"); do printf '%d=%0300d\n' $((n % 15)) "$n"; done >input
+	m produce "$1" - --split-key = "${@:4}" <input
+	rm input
+}
+
+has_messages() { [ "$("$bin" consume "$1" --from start --to end -q | wc -l)" = "$2" ]; }
+
+# store_lz4: stores ordinary, delayed and compacted LZ4 frames, and writes data.tar.
+store_lz4() {
+	start
+	m topics create mixed
+	padded mixed 0 9
+	m topics set mixed compression=lz4
+	padded mixed 10 19
+	padded mixed 20 29 --delay 10m
+	m topics set mixed compression=producer
+	m topics create compacted compression=lz4 cleanup=compact
+	padded compacted 0 19
+	m topics compact compacted --wait
+	await has_messages compacted 15
+	stop TERM
+	m backup data data.tar
+}
+
+# store_scan_point: kills a broker whose active segment has a scan point, and one message after it.
+store_scan_point() {
+	start
+	m topics create large --segment-bytes 16MiB
+	for n in $(seq 0 89); do printf '%0100000d\n' "$n" | m produce large; done
+	await compgen -G 'data/topics/large.*/0/SCANPOINT' >/dev/null
+	m produce large last
+	stop KILL
+}
+
+# in_two_rounds ROUND DIR MEMBERS BACKUP_COMMAND...: runs the function ROUND with 0, which is then in checkpoints, and
+# with 1, which is only in the logs. It writes DIR.tar before it kills the broker.
+in_two_rounds() {
+	local round=$1 dirs=$2 members=$3
+	shift 3
+	[ "$members" -eq 0 ] || m cluster init --data-dir "$dirs"
+	start
+	"$round" 0
+	stop TERM
+	start
+	"$round" 1
+	m "$@" "$dirs.tar"
+	stop KILL
+}
+
+# keys_round NUMBER: fills a fair queue and cancels two of its jobs, and lets a job of a debounced queue replace another.
+keys_round() {
+	if [ "$1" = 0 ]; then
+		m topics create tenants
+		m queues create tenants q fair=yes key_in_flight=2 retain=yes
+		m topics create edits
+		m queues create edits q latest=yes quiet=100ms
+		m topics create _hashed -p 4 key_hash=murmur2
+		settle
+	fi
+	m produce tenants -k big "big-$1-"{0,1,2}
+	m produce tenants -k big unwanted --id "ready-$1"
+	m produce tenants -k big unwanted --id "delayed-$1" --delay 1h
+	m produce tenants -k small "small-$1"
+	m jobs cancel q tenants --id "ready-$1"
+	m jobs cancel q tenants --id "delayed-$1"
+
+	m produce edits -k "page-$1" old new
+	m consume edits --queue q -n 1
+	m produce _hashed -k "key-$1" "key-$1"
+	if [ "$1" = 1 ]; then
+		m queues set edits q quiet=1h
+		m produce edits -k draft first second
+	fi
+}
+
+# share_round NUMBER: sets configs of the share group workers. It accepts, rejects and releases one of three new records
+# each, which a Kafka producer has compressed. Round 1 also releases the last record of round 0 again.
+share_round() {
+	kafka_script .confluent "$1" <<'PY'
+import sys
+from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
+
+broker, n = {"bootstrap.servers": sys.argv[1], "log_level": 3}, int(sys.argv[2])
+admin = AdminClient(broker)
+
+def configure(group, configs):
+    entries = [ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET) for name, value in configs.items()]
+    for done in admin.incremental_alter_configs([ConfigResource(ResourceType.GROUP, group, incremental_configs=entries)]).values():
+        done.result()
+
+if n == 0:
+    admin.create_topics([NewTopic("orders", 1, 1)])["orders"].result()
+    configure("workers", {"share.auto.offset.reset": "earliest", "share.delivery.count.limit": "9"})
+else:
+    configure("workers", {"share.record.lock.duration.ms": "60000", "share.heartbeat.interval.ms": "6000"})
+    configure("unused", {"share.delivery.count.limit": "3"})
+
+producer = Producer({**broker, "compression.type": "lz4", "linger.ms": 1000})
+for outcome in "ACCEPT", "REJECT", "RELEASE":
+    producer.produce("orders", f"{outcome} {n}".ljust(300))
+assert producer.flush(20) == 0
+
+member = ShareConsumer({**broker, "group.id": "workers", "share.acknowledgement.mode": "explicit"})
+member.subscribe(["orders"])
+records = []
+while not records:
+    records = member.poll(1)
+assert len(records) == 3 + n, len(records)
+for record in records:
+    member.acknowledge(record, AcknowledgeType[record.value().split()[0].decode()])
+assert not any(member.commit_sync().values())
+member.close()
+PY
+}
+
+# store_tasks: stores calls of the Python tasks in shop.py, and their handles in the files NAME.handle.
+store_tasks() {
+	local PYTHONPATH=$work/client/python python=("$tools/.python/bin/python3" -B)
+	cp "$here/clients/shop.py" .
+	MILLRACE_LISTEN_API=127.0.0.1:0 start
+	MILLRACE_URL=http://$(port data api)
+	export PYTHONPATH MILLRACE_URL
+	m topics create tasks.default retention=0 # a test opens it in real time
+	"${python[@]}" -m millrace shop --threads 2>>log &
+	local worker=$!
+	"${python[@]}" shop.py finish
+	kill $worker
+	wait $worker
+	"${python[@]}" shop.py enqueue
+	stop KILL
+	unset MILLRACE_URL
+	rm shop.py
+}
+
+# follow POINT COMMAND...: runs a continuous backup into the directory $dirs.store until it has stored that point.
+follow() {
+	"$bin" "${@:2}" --follow "$dirs.store" --every 1h --keep 0 2>>log >/dev/null &
+	local backup=$!
+	await shows "\"point\":\"$1\"" backups ls "$dirs.store" 2>/dev/null
+	kill $backup
+	wait $backup
+}
+
+# store_points DIR MEMBERS BACKUP_COMMAND...: writes a store with two chains. Each point has one more message and ack.
+store_points() {
+	local dirs=$1 members=$2
+	shift 2
+	[ "$members" -eq 0 ] || m cluster init --data-dir "$dirs"
+	start
+	m produce events first
+	m queues create events q
+	follow 1/1 "$@"
+	m produce events second
+	m consume events --queue q -n 1
+	follow 1/2 "$@"
+	m produce events third
+	m consume events --queue q -n 1
+	follow 2/1 "$@" --new-chain
+	stop TERM
+	[ "$members" -eq 0 ] || m backup "$dirs" survivor.tar --survivor
+}
+
 # archive NAME: writes NAME.tar.gz.
 archive() {
 	local kind=$1 dirs=data members=0 auth=off
@@ -336,6 +506,17 @@ archive() {
 	*/kafka)
 		store_kafka data 0 backup data
 		store_kafka member 1 cluster backup
+		;;
+	*/lz4) store_lz4 ;;
+	*/scan-point) store_scan_point ;;
+	*/keys | */share)
+		in_two_rounds "${kind}_round" data 0 backup data
+		in_two_rounds "${kind}_round" member 1 cluster backup
+		;;
+	*/tasks) store_tasks ;;
+	*/store)
+		store_points data 0 backup data
+		store_points member 1 cluster backup
 		;;
 	*)
 		echo "unknown archive: $kind" >&2
@@ -361,6 +542,9 @@ if since 0.3.0; then
 fi
 if since 0.4.0; then
 	archives+=(jobs kafka metadata)
+fi
+if since 0.5.0; then
+	archives+=(keys lz4 scan-point share store tasks)
 fi
 [ $# -eq 0 ] || archives=("$@")
 
