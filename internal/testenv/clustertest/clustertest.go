@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
@@ -54,6 +55,9 @@ type Options struct {
 	Prepare  func(vfs.FS)                  // fills the first node's disk before the cluster is founded, such as with users
 	Log      io.Writer                     // nil = nowhere; t.Output() shows the nodes' logs
 	NoTunnel bool                          // nodes do not tunnel around a Cut, like those of release 0.3.0
+
+	Latency    func() time.Duration // of each write to a connection; nil = none
+	Standalone bool                 // with New: a node is a standalone broker, and has no Member
 }
 
 // Cluster is a running cluster. Its methods are called from the test's goroutine.
@@ -63,6 +67,7 @@ type Cluster struct {
 	t       *testing.T
 	options Options
 	fabric  memnet.Fabric
+	skipped atomic.Int64 // ns; see Advance
 }
 
 // Node is one member. Process, Broker, Server and Member are nil while it is not running.
@@ -111,6 +116,7 @@ func New(t *testing.T, options ...Options) *Cluster {
 	if len(options) > 0 {
 		c.options = options[0]
 	}
+	c.fabric.Latency = c.options.Latency
 	if c.options.Nodes == 0 {
 		c.options.Nodes = 3
 	}
@@ -146,6 +152,10 @@ func (n *Node) Removed() bool { return n.removed.Load() }
 
 // SkewClock sets the node's wall clock ahead of the test's by d, or behind it. The skew lasts over restarts.
 func (n *Node) SkewClock(d time.Duration) { n.skew.Store(int64(d)) }
+
+// Advance moves the clocks of all brokers forward by d at once, which is faster than letting hours pass. Timers and
+// clients do not notice it.
+func (c *Cluster) Advance(d time.Duration) { c.skipped.Add(int64(d)) }
 
 // Start starts a node that is not running. It does not wait for a quorum.
 func (n *Node) Start() {
@@ -196,17 +206,24 @@ func (n *Node) TryStart() (err error) {
 	m := &member.Member{Options: co, Listener: n.listeners[1], Advertise: net.Addr.String}
 	m.Listen = func(addr string) (net.Listener, error) { return c.fabric.Listen(n.Index, addr) }
 	started, meters := time.Now(), metrics.NewMeters()
+	skippedBefore := c.skipped.Load()
 	o := node.Options{
 		Dir: fmt.Sprint("of node ", n.Index),
 		Broker: broker.Options{FS: disk, Log: log, Meters: meters,
-			Now:     func() int64 { return time.Now().UnixNano() + n.skew.Load() },
-			Elapsed: func() int64 { return int64(time.Since(started)) }},
+			Now:     func() int64 { return time.Now().UnixNano() + n.skew.Load() + c.skipped.Load() },
+			Elapsed: func() int64 { return int64(time.Since(started)) + c.skipped.Load() - skippedBefore }},
 		Server: server.Options{Log: log, Meters: meters},
 		Listen: func(*server.Options) (net.Listener, error) { return n.listeners[0], nil },
 	}
 	ctx, cancel := context.WithTimeout(life, patience)
 	defer cancel()
-	if err := m.Join(ctx, &o); err != nil {
+	if c.options.Standalone {
+		_ = n.listeners[1].Close() // it has no peers
+		o.Server.Guard, err = guard.Open(disk, o.Broker.Now, log)
+	} else {
+		err = m.Join(ctx, &o)
+	}
+	if err != nil {
 		return err
 	}
 	n.listeners[1] = m.Listener
@@ -248,9 +265,15 @@ func (n *Node) crash(image func(*vfs.Mem) *vfs.Mem) {
 // Stop ends the node as SIGTERM does: it hands its leaderships over and lets its clients finish.
 func (n *Node) Stop() {
 	n.cluster.t.Helper()
+	n.cluster.must("stop", n.TryStop())
+}
+
+// TryStop is Stop for a node whose disk may fail.
+func (n *Node) TryStop() error {
 	_ = n.Process.Drain(context.Background(), 0, 10*time.Second, nil) // late clients are disconnected, as with drain.timeout
-	n.cluster.must("stop", n.close())
+	err := n.close()
 	n.die()
+	return err
 }
 
 func (n *Node) close() error {
@@ -277,6 +300,9 @@ func (n *Node) Freeze() {
 	n.cluster.fabric.Cut(n.Index, clientHost)
 	n.cluster.fabric.Cut(clientHost, n.Index)
 }
+
+// Disconnect closes all connections of the node, which keeps running.
+func (n *Node) Disconnect() { n.cluster.fabric.Drop(n.Index) }
 
 // Heal ends all cuts.
 func (c *Cluster) Heal() { c.fabric.Heal() }

@@ -26,6 +26,7 @@ type Conn struct {
 	closed, writeClosed         bool
 	refused                     bool // data was written after the peer closed
 	held                        bool // a Fabric holds back what arrives at this end
+	inTransit                   bool // the unread bytes have not arrived yet
 	writing                     bool // a Write is in progress; concurrent writes do not interleave
 	readDeadline, writeDeadline deadline
 	ready                       func() // see Notify
@@ -36,6 +37,7 @@ type pairState struct {
 	mu      sync.Mutex
 	changed sync.Cond
 	reset   bool
+	latency func() time.Duration // nil = none
 }
 
 func newPair(client, server *net.TCPAddr) (*Conn, *Conn) {
@@ -74,7 +76,7 @@ func (c *Conn) Notify(ready func()) {
 
 // readable reports whether Read would not wait. The caller holds pair.mu.
 func (c *Conn) readable() bool {
-	return c.closed || c.readDeadline.expired() || !c.held && (c.pair.reset || c.unread.Len() > 0 || c.peer.writeClosed)
+	return c.closed || c.readDeadline.expired() || !c.held && !c.inTransit && (c.pair.reset || c.unread.Len() > 0 || c.peer.writeClosed)
 }
 
 // read is ReadNow for a caller that holds pair.mu.
@@ -140,6 +142,7 @@ func (c *Conn) write(p []byte, wait bool) (n int, err error) {
 			return len(p), nil
 		}
 		if fits := min(len(p)-n, c.peer.capacity-c.peer.unread.Len()); fits > 0 {
+			c.peer.delayArrival()
 			c.peer.unread.Write(p[n : n+fits])
 			n += fits
 			c.announce()
@@ -149,6 +152,21 @@ func (c *Conn) write(p []byte, wait bool) (n int, err error) {
 		}
 		c.wait(&c.writeDeadline)
 	}
+}
+
+// delayArrival applies the latency to the bytes that are about to be written to this end. Bytes that follow unread ones
+// arrive with them. The caller holds pair.mu.
+func (c *Conn) delayArrival() {
+	if c.pair.latency == nil || c.unread.Len() > 0 {
+		return
+	}
+	c.inTransit = true
+	time.AfterFunc(c.pair.latency(), func() {
+		c.pair.mu.Lock()
+		defer c.pair.mu.Unlock()
+		c.inTransit = false
+		c.announce()
+	})
 }
 
 // Close ends the connection. The peer still reads what was written before.

@@ -5,11 +5,15 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"time"
 )
 
 // Fabric is a network of numbered hosts whose links can be cut, one direction at a time. A cut link is silent, like
 // one that drops packets: bytes and hang-ups arrive after it is healed, and dialing waits. The zero value is ready.
 type Fabric struct {
+	// Latency, if it is set before the first Dial, returns the time that a write takes to arrive.
+	Latency func() time.Duration
+
 	mu      sync.Mutex
 	hosts   map[string]int // by listening address
 	cuts    map[[2]int]bool
@@ -60,6 +64,7 @@ func (f *Fabric) Dial(ctx context.Context, host int, addr string) (net.Conn, err
 		return nil, err
 	}
 	c := nc.(*Conn)
+	_ = c.update("set", func() { c.pair.latency = f.Latency }) // a new connection is open
 	f.ends = append(slices.DeleteFunc(f.ends, end.isClosed), end{c, to, host}, end{c.peer, host, to})
 	return c, nil
 }

@@ -1,0 +1,360 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/sim/workload"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// standalone, as a number of nodes, is one broker that is no member of a cluster.
+const standalone = 0
+
+// simCluster is the nodes of a run, and the supervisor that restarts them.
+type simCluster struct {
+	*clustertest.Cluster
+	run      *run
+	size     int // at the start
+	security security
+	hold     string
+
+	nodes    []*node // by index, including removed ones
+	starting *node   // the node whose options are being made
+	exits    chan exit
+}
+
+// node is one broker process and its machine.
+type node struct {
+	*clustertest.Node
+	disk    *disk
+	life    int    // counts its starts
+	hold    string // its upgrade.hold
+	retired bool   // it was removed from the cluster
+}
+
+// String names the node in the history.
+func (n *node) String() string { return fmt.Sprint("node-", n.Index) }
+
+// exit is the wish of a node's process to end.
+type exit struct {
+	node  *node
+	life  int
+	cause error
+}
+
+// historyLog adds the lines of a log to the history.
+type historyLog struct{ *workload.History }
+
+// Write implements io.Writer.
+func (l historyLog) Write(line []byte) (int, error) {
+	_, text, _ := strings.Cut(strings.TrimSpace(string(line)), " ") // without its time
+	l.Note("log", "%s", text)
+	return len(line), nil
+}
+
+func newCluster(r *run, logged bool) *simCluster {
+	var log io.Writer
+	if logged {
+		log = historyLog{r.History}
+	}
+	c := &simCluster{run: r, exits: make(chan exit, 1000)}
+	c.size = workload.Pick(r.Choices, "nodes", 85, standalone, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5)
+	c.hold = workload.Pick(r.Choices, "upgrade_hold", 12, "", heldReleases()...)
+	c.security = newSecurity(r)
+	c.Cluster = clustertest.New(r.t, clustertest.Options{
+		Standalone: c.size == standalone,
+		Log:        log,
+		Latency:    c.chooseLatency(),
+		Broker:     c.configureBroker,
+		Server:     c.configureServer,
+		Cluster:    c.configureMember,
+		Fault:      func(n *clustertest.Node, op vfs.Op) error { return c.nodes[n.Index].disk.decide(op) },
+	})
+	return c
+}
+
+func (c *simCluster) chooseLatency() func() time.Duration {
+	longest := workload.Pick(c.run.Choices, "network_latency", 60, 0, time.Millisecond, 8*time.Millisecond)
+	if longest == 0 {
+		return nil
+	}
+	c.run.AddSlack(8 * longest)
+	var mu sync.Mutex
+	rng := c.run.Rand("network")
+	return func() time.Duration {
+		mu.Lock()
+		defer mu.Unlock()
+		return workload.Between(rng, 0, longest)
+	}
+}
+
+func (c *simCluster) configureBroker(o *broker.Options) {
+	choices := c.run.Choices
+	o.JournalBytes = workload.Pick[int64](choices, "journal_bytes", 60, 0, -1, 64<<10, 64<<10)
+	o.WriteBehind = workload.Pick[int64](choices, "write_behind", 30, 0, 64<<10)
+	o.ParallelSyncs = workload.Pick(choices, "parallel_syncs", 20, 0, 1)
+	o.OpenFiles = workload.Pick(choices, "open_files", 20, 0, 2)
+	o.Upkeep = workload.Pick(choices, "maintenance_interval", 60, 0, time.Second, 3*time.Second)
+	o.UpgradeHold = c.starting.hold
+	o.OnStorageError = c.exitOf(c.starting)
+}
+
+func (c *simCluster) configureServer(o *server.Options) {
+	o.Auth, o.TLS = c.security.auth, c.security.server
+	o.Refuse = func(operation string) error {
+		c.run.Reach("operation " + operation)
+		return nil
+	}
+}
+
+func (c *simCluster) configureMember(n *clustertest.Node, o *cluster.Options) {
+	choices := c.run.Choices
+	hold, err := meta.HoldLevel(c.starting.hold)
+	c.run.Require(err == nil, "simulation", "upgrade hold: %v", err)
+	o.Build = peer.Build{Level: meta.CurrentLevel, Hold: hold}
+	o.Auth, o.TLS = c.security.auth, c.security.peers
+	o.Balance = workload.Pick(choices, "balance", 30, cluster.BalanceAll, cluster.BalanceLeaders, cluster.BalanceOff)
+	o.Fail = c.exitOf(c.starting)
+	if c.enabled(damage) {
+		o.ScrubInterval = 4 * time.Second
+	}
+	if choices.On("zones", 15) {
+		o.Zone = fmt.Sprint("zone-", n.Index%3)
+	}
+}
+
+// exitOf returns the function with which the next process of a node reports a fatal error.
+func (c *simCluster) exitOf(n *node) func(error) {
+	life := n.life
+	return func(cause error) {
+		select {
+		case c.exits <- exit{n, life, cause}:
+		default:
+		}
+	}
+}
+
+// addNode adds a node with an empty disk, without starting it.
+func (c *simCluster) addNode() *node {
+	n := &node{Node: c.NewNode(), hold: c.hold}
+	n.Addr = fmt.Sprint("127.0.0.1:", 7000+n.Index)
+	n.Peer = fmt.Sprint("127.0.0.1:", 8000+n.Index)
+	n.disk = newDisk(c.run, n.String())
+	c.nodes = append(c.nodes, n)
+	return n
+}
+
+func (c *simCluster) start(ctx context.Context) error {
+	var disks []vfs.FS
+	for range max(c.size, 1) {
+		disks = append(disks, c.addNode().Disk)
+	}
+	c.run.AddSlack(timeResolution + 8*c.nodes[0].disk.latency)
+	if c.security.auth {
+		clustertest.WithAuth(c.run.t).Prepare(disks[0])
+	}
+	if c.size != standalone {
+		if err := cluster.Found(disks...); err != nil {
+			return err
+		}
+	}
+	return c.recover(ctx)
+}
+
+// timeResolution covers the rounding of times to milliseconds.
+const timeResolution = 2 * time.Millisecond
+
+func (c *simCluster) brokers() workload.Brokers {
+	b := workload.Brokers{Dial: c.Dial, Standalone: c.size == standalone, Auth: c.security.auth, Hold: c.hold}
+	b.LosesDisks = c.enabled(diskLoss) || c.enabled(damage)
+	for _, n := range c.nodes {
+		b.Addrs = append(b.Addrs, n.Addr)
+	}
+	if c.security.client != nil {
+		b.TLS = c.security.client
+		b.Options = append(b.Options, client.TLS(c.security.client))
+	}
+	if c.security.auth {
+		b.Options = append(b.Options, client.User(workload.AdminUser, workload.AdminPassword))
+	}
+	return b
+}
+
+// members returns the nodes that were not removed.
+func (c *simCluster) members() []*node {
+	return slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n.retired })
+}
+
+// running returns the nodes that have a process.
+func (c *simCluster) running() []*node {
+	return slices.DeleteFunc(c.members(), func(n *node) bool { return !n.Running() })
+}
+
+// restart starts a node that is not running. Only a failing disk may prevent that.
+func (c *simCluster) restart(n *node) {
+	n.life++
+	c.starting = n
+	err := n.TryStart()
+	c.run.Note(n.String(), "starts, error %v", err)
+	c.run.Require(err == nil || n.disk.isFailing(), "node/start", "%v does not start: %v", n, err)
+}
+
+// end ends the process of a node with crash, such as its Kill.
+func (c *simCluster) end(n *node, crash func()) {
+	if !n.Running() {
+		return
+	}
+	c.countStatsOf(n)
+	crash()
+	n.life++
+}
+
+func (c *simCluster) cutAllPower(rng *rand.Rand) {
+	c.run.Note("fault", "all nodes lose power")
+	for _, n := range c.running() {
+		n.Freeze()
+	}
+	for _, n := range c.members() {
+		c.countStatsOf(n)
+		n.PowerCut(rng)
+		n.life++
+	}
+}
+
+// pass lets time pass, and ends the processes that exit meanwhile, or whose crash is due.
+func (c *simCluster) pass(d time.Duration) {
+	for deadline := time.After(d); ; {
+		select {
+		case e := <-c.exits:
+			c.handleExit(e)
+		case <-deadline:
+			return
+		}
+	}
+}
+
+func (c *simCluster) handleExit(e exit) {
+	n := e.node
+	if e.life != n.life {
+		return
+	}
+	c.run.Note(n.String(), "exits: %v", e.cause)
+	switch {
+	case errors.Is(e.cause, errPowerCut):
+		c.end(n, func() { n.PowerCut(c.run.Rand(fmt.Sprint(n, n.life))) })
+	case errors.Is(e.cause, errKilled):
+		c.end(n, n.Kill)
+	default:
+		c.run.Reach("exit after a storage failure")
+		c.run.Require(n.disk.hasFailed(), "node/exit", "%v exits although its disk has not failed: %v", n, e.cause)
+		c.end(n, n.Kill)
+	}
+}
+
+// heal ends all faults, and starts the nodes that are down.
+func (c *simCluster) heal() {
+	c.Heal()
+	for _, n := range c.members() {
+		n.SkewClock(0)
+		n.disk.repair()
+		n.Disk.SetSpace(diskSize, diskSize)
+	}
+	c.pass(0)
+	for _, n := range c.members() {
+		if n.Running() && n.Removed() {
+			c.run.Note(n.String(), "was removed")
+			c.run.Reach("node removed")
+			c.end(n, n.Kill)
+			n.retired = true
+		} else if !n.Running() {
+			c.restart(n)
+		}
+	}
+}
+
+// recover heals, and waits until every node reports that all is well.
+func (c *simCluster) recover(ctx context.Context) error {
+	for {
+		c.heal()
+		err := c.problem(ctx)
+		if err == nil || ctx.Err() != nil || c.run.Failed() {
+			return err
+		}
+		c.pass(500 * time.Millisecond)
+	}
+}
+
+// problem returns what keeps the nodes from being healthy, or nil.
+func (c *simCluster) problem(ctx context.Context) error {
+	all := func(string) bool { return true }
+	for _, n := range c.members() {
+		if !n.Running() {
+			return fmt.Errorf("%v is down", n)
+		}
+		report := n.Broker.Health()
+		if problems := report.Problems(all); len(problems) > 0 {
+			return fmt.Errorf("the health of %v: %+v", n, problems)
+		}
+		if c.size == standalone {
+			continue
+		}
+		s, err := n.Member.Status(context.WithoutCancel(ctx), "", 0, all)
+		if err != nil {
+			return fmt.Errorf("the status of %v: %w", n, err)
+		}
+		settled := len(s.Nodes) == len(c.members()) && s.Metadata.Leader != "" && s.WithoutLeader+s.UnderReplicated+s.Moving == 0
+		for _, r := range s.Metadata.Replicas {
+			settled = settled && r.State.Current()
+		}
+		if !settled {
+			return fmt.Errorf("the status of %v: %+v", n, s)
+		}
+	}
+	return nil
+}
+
+// countStats adds the counters of the running nodes to the paths that the run has reached.
+func (c *simCluster) countStats() {
+	for _, n := range c.running() {
+		c.countStatsOf(n)
+	}
+}
+
+func (c *simCluster) countStatsOf(n *node) {
+	// The counters take locks, which a call to a stalled disk may hold.
+	if !n.Running() || n.disk.isFailing() {
+		return
+	}
+	stats := n.Broker.Stats()
+	if n.Member != nil {
+		stats = append(stats, n.Member.Stats()...)
+	}
+	for _, s := range stats {
+		if s.Value > 0 {
+			c.run.Reach("counter " + s.Name)
+		}
+	}
+}
+
+// diskDigest sums up every call to a disk.
+func (c *simCluster) diskDigest() (digests []uint64) {
+	for _, n := range c.nodes {
+		digests = append(digests, n.disk.usage().digest)
+	}
+	return digests
+}

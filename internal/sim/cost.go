@@ -1,0 +1,154 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/sim/model"
+	"github.com/millrace-mq/millrace/internal/sim/workload"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// maxRequestBytes is how much all nodes together may read for a request about one job.
+	maxRequestBytes = 3 << 20
+	// laterBytes is how much is stored after the job. A request that reads it all exceeds maxRequestBytes.
+	laterBytes = 2 * maxRequestBytes
+)
+
+// checkRequestCost requires that requests about one old job do not read the log that follows it.
+func (r *run) checkRequestCost(ctx context.Context) error {
+	const topic, queue = "history", "work"
+	p, err := r.env.Connect(ctx, "inspector")
+	if err != nil {
+		return err
+	}
+	q, err := p.Queue(topic, queue)
+	if err != nil {
+		return err
+	}
+	first, err := storeFinishedJobs(ctx, p, q, topic)
+	if err != nil {
+		return err
+	}
+	status := func(ask func(context.Context, client.Job) (client.JobStatus, error), job client.Job) func() error {
+		return func() error {
+			_, err := ask(ctx, job)
+			return err
+		}
+	}
+	trace := func() error {
+		for _, err := range p.Trace(ctx, topic, protocol.Trace{Offset: first.Offset}) {
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	for _, request := range []struct {
+		name string
+		send func() error
+	}{
+		{"status", status(q.Status, first.Job())},
+		{"status-by-id", status(q.Status, client.JobWithID("0"))},
+		{"wait", status(q.Wait, first.Job())},
+		{"trace", trace},
+	} {
+		before := r.cluster.bytesRead()
+		if err := request.send(); err != nil {
+			return fmt.Errorf("%s: %w", request.name, err)
+		}
+		read := r.cluster.bytesRead() - before
+		r.Note("inspector", "a %s reads %d bytes", request.name, read)
+		r.Require(read <= maxRequestBytes, model.Rule("cost/"+request.name), "a %s of one job reads %d bytes", request.name, read)
+	}
+	return nil
+}
+
+// storeFinishedJobs publishes and acks jobs until laterBytes follow the first, which it returns.
+func storeFinishedJobs(ctx context.Context, p *workload.Process, q *client.Queue, topic string) (first client.Ack, err error) {
+	const jobBytes = 64 << 10
+	producer, err := p.NewProducer()
+	if err != nil {
+		return first, err
+	}
+	publish := func(n int) (client.Ack, error) {
+		return producer.Send(ctx, client.Message{Topic: topic, ID: fmt.Sprint(n), Value: make([]byte, jobBytes)})
+	}
+	if first, err = publish(0); err != nil {
+		return first, err
+	}
+	published := 1
+	for d, err := range q.Deliveries(ctx) {
+		if err == nil {
+			err = d.Ack(ctx)
+		}
+		if err != nil || published*jobBytes > laterBytes {
+			return first, err
+		}
+		if _, err := publish(published); err != nil {
+			return first, err
+		}
+		published++
+	}
+	return first, ctx.Err()
+}
+
+func (c *simCluster) bytesRead() (total int64) {
+	for _, n := range c.nodes {
+		total += n.disk.usage().bytesRead
+	}
+	return total
+}
+
+// footprint is what the nodes have used so far.
+type footprint struct {
+	changes, files, goroutines int
+	heapBytes                  uint64
+}
+
+func (c *simCluster) footprint() (f footprint) {
+	for _, n := range c.members() {
+		f.changes += n.disk.usage().changes
+		f.files += len(filesBelow(n.Disk, "."))
+	}
+	runtime.GC()
+	runtime.GC() // the first only moves the contents of pools aside
+	var memory runtime.MemStats
+	runtime.ReadMemStats(&memory)
+	f.goroutines, f.heapBytes = runtime.NumGoroutine(), memory.HeapAlloc
+	return f
+}
+
+// idle lets days pass without clients. The clocks skip most of each day, and every skip is followed by maintenance.
+func (c *simCluster) idle(days int) {
+	for range days {
+		c.Advance(24 * time.Hour)
+		c.pass(12 * time.Second)
+	}
+}
+
+// checkIdle requires that nodes without clients stop writing, and gain no files or memory.
+func (r *run) checkIdle() {
+	// By then, retention has removed everything that it ever will: dead letters stay for 14 days.
+	const settlingDays, maxHeapGrowth = 15, 256 << 10
+	r.Note("simulation", "idle")
+	c := r.cluster
+	c.Advance(settlingDays * 24 * time.Hour)
+	c.idle(6)
+	before := c.footprint()
+	c.idle(4)
+	after := c.footprint()
+	r.Reach("idle days")
+	var lastWrites []string
+	for _, n := range c.members() {
+		lastWrites = append(lastWrites, n.disk.usage().lastWrite.String())
+	}
+	r.Require(after.changes == before.changes, "idle/writes", "idle nodes wrote %d times, last: %q", after.changes-before.changes, lastWrites)
+	r.Require(after.files <= before.files, "idle/files", "idle nodes gained %d files", after.files-before.files)
+	r.Require(after.goroutines <= before.goroutines+len(c.nodes), "idle/memory", "idle nodes gained %d goroutines", after.goroutines-before.goroutines)
+	r.Require(after.heapBytes <= before.heapBytes+maxHeapGrowth, "idle/memory", "idle nodes gained %d bytes", after.heapBytes-before.heapBytes)
+}

@@ -1,0 +1,163 @@
+package sim
+
+import (
+	"errors"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/millrace-mq/millrace/internal/sim/seeded"
+	"github.com/millrace-mq/millrace/internal/sim/workload"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// diskSize is the capacity that a disk reports.
+const diskSize = 1 << 40
+
+// The causes with which a disk ends its node in the middle of an operation.
+var (
+	errKilled   = errors.New("killed during a disk call")
+	errPowerCut = errors.New("power cut during a disk call")
+)
+
+// Kinds of disk calls.
+var (
+	readCalls  = []vfs.OpKind{vfs.OpRead}
+	writeCalls = []vfs.OpKind{vfs.OpWrite, vfs.OpWritev, vfs.OpCreate, vfs.OpAllocate, vfs.OpMkdirAll}
+	syncCalls  = []vfs.OpKind{vfs.OpSync, vfs.OpSyncDir}
+	nameCalls  = []vfs.OpKind{vfs.OpCreate, vfs.OpRename, vfs.OpRemove, vfs.OpRemoveAll, vfs.OpTruncate}
+)
+
+// disk decides what happens to each call to the disk of a node, and measures its use.
+type disk struct {
+	history *workload.History
+	owner   string
+	latency time.Duration // of the slowest flush
+
+	mu     sync.Mutex
+	rng    *rand.Rand
+	fault  *diskFault // nil = none
+	failed bool       // a call has ever failed
+	used   diskUsage
+}
+
+// diskFault affects calls of some kinds, after a number of them have succeeded.
+type diskFault struct {
+	kinds  []vfs.OpKind
+	skip   int
+	once   bool
+	effect func(vfs.Op) error // may block
+}
+
+// diskUsage counts the calls to a disk.
+type diskUsage struct {
+	bytesRead int64
+	changes   int // calls that write, flush or rename
+	lastWrite vfs.Op
+	digest    uint64
+}
+
+func newDisk(r *run, owner string) *disk {
+	d := &disk{history: r.History, owner: owner, rng: r.Rand(owner + " disk")}
+	if seeded.Active() { // with the ordinary runtime, a sleep under a lock stops virtual time
+		d.latency = workload.Pick(r.Choices, "disk_latency", 50, 0, time.Millisecond, 10*time.Millisecond)
+	}
+	return d
+}
+
+// decide returns the error of a call, after any delay.
+func (d *disk) decide(op vfs.Op) error {
+	delay, fault := d.observe(op)
+	if delay > 0 {
+		time.Sleep(delay)
+	}
+	if fault == nil {
+		return nil
+	}
+	err := fault.effect(op)
+	if err != nil {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.failed = true
+	}
+	return err
+}
+
+// observe counts a call, and returns its latency and the fault that applies to it.
+func (d *disk) observe(op vfs.Op) (delay time.Duration, fault *diskFault) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	const prime = 1099511628211
+	for _, n := range [...]uint64{uint64(d.history.Now()), uint64(op.Kind), xxhash.Sum64String(op.Name), uint64(op.Pos), uint64(op.Size)} {
+		d.used.digest = (d.used.digest ^ n) * prime
+	}
+	switch {
+	case op.Kind == vfs.OpRead:
+		d.used.bytesRead += op.Size
+	case slices.Contains(syncCalls, op.Kind):
+		delay = workload.Between(d.rng, 0, d.latency)
+	case slices.Contains(writeCalls, op.Kind), slices.Contains(nameCalls, op.Kind):
+		d.used.changes++
+		d.used.lastWrite = op
+	}
+	f := d.fault
+	if f == nil || !slices.Contains(f.kinds, op.Kind) {
+		return delay, nil
+	}
+	f.skip--
+	if f.skip == -1 {
+		d.history.Note(d.owner, "the disk fault begins with %v", op)
+	}
+	if f.skip >= 0 || f.once && f.skip < -1 {
+		return delay, nil
+	}
+	return delay, f
+}
+
+func (d *disk) inject(f diskFault) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.fault = &f
+}
+
+func (d *disk) repair() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.fault = nil
+}
+
+func (d *disk) isFailing() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.fault != nil
+}
+
+func (d *disk) hasFailed() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.failed
+}
+
+func (d *disk) usage() diskUsage {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.used
+}
+
+// filesBelow returns the paths of all files below a directory. A missing directory has none.
+func filesBelow(fsys vfs.FS, dir string) (names []string) {
+	entries, _ := fsys.ReadDir(dir)
+	for _, e := range entries {
+		name := path.Join(dir, e.Name)
+		if e.Dir {
+			names = append(names, filesBelow(fsys, name)...)
+		} else {
+			names = append(names, name)
+		}
+	}
+	return names
+}

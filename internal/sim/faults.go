@@ -1,0 +1,226 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/releases"
+	"github.com/millrace-mq/millrace/internal/sim/seeded"
+	"github.com/millrace-mq/millrace/internal/sim/workload"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// fault is something that can happen to a node. It lasts until the cluster is healed.
+type fault struct {
+	name     string
+	percent  int // of the seeds
+	minNodes int
+	// A fault that destroys data stays within the guarantees only if it happens alone, between two healthy states.
+	alone bool
+	// A fault that blocks a disk call needs the seeded runtime.
+	blocks bool
+	inject func(c *simCluster, n *node, rng *rand.Rand)
+}
+
+// The faults that other settings depend on.
+const (
+	diskLoss = "disk_loss"
+	damage   = "damage"
+)
+
+func allFaults() []fault {
+	return []fault{
+		{name: "kill", percent: 50, inject: kill},
+		{name: "power_cut", percent: 50, inject: powerCut},
+		{name: "power_cut_all", percent: 30, inject: func(c *simCluster, _ *node, rng *rand.Rand) { c.cutAllPower(rng) }},
+		{name: "crash_in_disk_call", percent: 50, blocks: true, inject: crashInDiskCall},
+		{name: "stop", percent: 30, inject: stop},
+		{name: "disconnect", percent: 30, inject: func(_ *simCluster, n *node, _ *rand.Rand) { n.Disconnect() }},
+		{name: "freeze", percent: 40, inject: func(_ *simCluster, n *node, _ *rand.Rand) { n.Freeze() }},
+		{name: "isolate", percent: 50, minNodes: 2, inject: func(_ *simCluster, n *node, _ *rand.Rand) { n.Isolate() }},
+		{name: "cut_link", percent: 25, minNodes: 2, inject: cutLink},
+		{name: "split", percent: 50, minNodes: 4, inject: split},
+		{name: "disk_full", percent: 20, inject: fillDisk},
+		{name: "write_error", percent: 15, inject: failCalls(writeCalls, nameCalls)},
+		{name: "flush_error", percent: 15, inject: failCalls(syncCalls)},
+		{name: "read_error", percent: 10, inject: failCalls(readCalls)},
+		{name: "disk_stall", percent: 12, blocks: true, inject: stallDisk},
+		{name: "clock_drift", percent: 10, inject: driftClock},
+		{name: "clock_jump", percent: 6, minNodes: 3, inject: jumpClock},
+		{name: "transfer", percent: 40, minNodes: 2, inject: transferLeader},
+		{name: "move", percent: 40, minNodes: 3, inject: moveReplica},
+		{name: "add_node", percent: 10, minNodes: 1, alone: true, inject: addMember},
+		{name: "remove_node", percent: 50, minNodes: 4, alone: true, inject: removeMember},
+		{name: diskLoss, percent: 12, minNodes: 3, alone: true, inject: loseDisk},
+		{name: damage, percent: 10, minNodes: 3, alone: true, inject: damageSegment},
+		{name: "end_hold", percent: 80, inject: endHold},
+	}
+}
+
+// enabled reports whether the seed uses a fault.
+func (c *simCluster) enabled(name string) bool {
+	faults := allFaults()
+	f := faults[slices.IndexFunc(faults, func(f fault) bool { return f.name == name })]
+	possible := c.size >= f.minNodes && (seeded.Active() || !f.blocks) && (name != "end_hold" || c.hold != "")
+	return possible && c.run.On("faults", 80) && c.run.On(f.name, f.percent)
+}
+
+// injectFaults lets the load run, with one fault after another. Some overlap.
+func (r *run) injectFaults() {
+	c := r.cluster
+	end := r.Now() + workload.Between(r.Rand("duration"), 8*time.Second, 20*time.Second)
+	c.pass(workload.Between(r.Rand("first fault"), 0, 6*time.Second))
+	for step := 0; r.Now() < end && !r.Failed(); step++ {
+		rng := r.Rand(fmt.Sprint("fault ", step))
+		faults := allFaults()
+		rng.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
+		if i := slices.IndexFunc(faults, func(f fault) bool { return c.enabled(f.name) }); i >= 0 {
+			r.injectFault(faults[i], rng)
+		}
+		c.pass(workload.Between(rng, 0, 1500*time.Millisecond))
+	}
+}
+
+func (r *run) injectFault(f fault, rng *rand.Rand) {
+	c := r.cluster
+	if f.alone && !r.phase("heal before "+f.name, c.recover) {
+		return
+	}
+	if len(c.running()) == 0 {
+		c.heal()
+		return
+	}
+	n := workload.OneOf(rng, c.running()...)
+	r.Note("fault", "%s of %v", f.name, n)
+	r.Reach("fault " + f.name)
+	r.Disturb()
+	f.inject(c, n, rng)
+	c.pass(workload.Between(rng, 0, workload.OneOf(rng, 500*time.Millisecond, 3*time.Second, 6*time.Second)))
+	overlaps := rng.IntN(3) == 0
+	switch {
+	case f.alone:
+		r.phase("heal after "+f.name, c.recover)
+	case overlaps && r.On("overlapping_faults", 60):
+	default:
+		r.Note("fault", "all faults end")
+		c.heal()
+	}
+}
+
+func kill(c *simCluster, n *node, _ *rand.Rand) { c.end(n, n.Kill) }
+
+func powerCut(c *simCluster, n *node, rng *rand.Rand) {
+	if rng.IntN(2) == 0 { // a machine without power does not close its connections
+		n.Freeze()
+	}
+	c.end(n, func() { n.PowerCut(rng) })
+}
+
+func stop(c *simCluster, n *node, _ *rand.Rand) {
+	c.end(n, func() {
+		err := n.TryStop()
+		c.run.Require(err == nil || n.disk.hasFailed(), "node/stop", "%v stops with an error: %v", n, err)
+	})
+}
+
+// crashInDiskCall ends the node between two steps of whatever it is storing.
+func crashInDiskCall(c *simCluster, n *node, rng *rand.Rand) {
+	cause, exit := workload.OneOf(rng, errKilled, errPowerCut, errPowerCut), c.exitOf(n)
+	f := diskFault{kinds: workload.OneOf(rng, syncCalls, writeCalls, nameCalls), skip: rng.IntN(8), once: true}
+	f.effect = func(vfs.Op) error {
+		exit(cause)
+		time.Sleep(time.Nanosecond) // the supervisor takes the disk's image meanwhile
+		return nil
+	}
+	n.disk.inject(f)
+}
+
+func cutLink(c *simCluster, n *node, rng *rand.Rand) {
+	other := workload.OneOf(rng, slices.DeleteFunc(c.members(), func(o *node) bool { return o == n })...)
+	c.Cut(n.Node, other.Node)
+}
+
+// split cuts two nodes off from the others.
+func split(c *simCluster, _ *node, rng *rand.Rand) {
+	nodes := c.members()
+	rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+	for _, a := range nodes[:2] {
+		for _, b := range nodes[2:] {
+			c.Cut(a.Node, b.Node)
+			c.Cut(b.Node, a.Node)
+		}
+	}
+}
+
+func fillDisk(_ *simCluster, n *node, rng *rand.Rand) {
+	n.Disk.SetSpace(0, diskSize)
+	n.disk.inject(diskFault{kinds: writeCalls, skip: rng.IntN(4), effect: func(vfs.Op) error { return syscall.ENOSPC }})
+}
+
+// failCalls returns a fault that fails one call of the given kinds, or all of them.
+func failCalls(kinds ...[]vfs.OpKind) func(*simCluster, *node, *rand.Rand) {
+	return func(_ *simCluster, n *node, rng *rand.Rand) {
+		fail := func(vfs.Op) error { return syscall.EIO }
+		n.disk.inject(diskFault{kinds: workload.OneOf(rng, kinds...), skip: rng.IntN(8), once: rng.IntN(2) == 0, effect: fail})
+	}
+}
+
+func stallDisk(c *simCluster, n *node, rng *rand.Rand) {
+	duration := workload.Between(rng, time.Second, 6*time.Second)
+	c.run.AddSlack(duration)
+	until := time.Now().Add(duration)
+	n.disk.inject(diskFault{kinds: workload.OneOf(rng, syncCalls, syncCalls, writeCalls, readCalls), effect: func(vfs.Op) error {
+		time.Sleep(time.Until(until))
+		return nil
+	}})
+}
+
+// driftClock sets a clock wrong by so little that the cluster accepts it.
+func driftClock(c *simCluster, n *node, rng *rand.Rand) {
+	skew := workload.Between(rng, -2*time.Second, 2*time.Second)
+	c.run.AddSlack(2 * skew.Abs())
+	n.SkewClock(skew)
+}
+
+// jumpClock sets one clock wrong by so much that the cluster must not use it.
+func jumpClock(c *simCluster, n *node, rng *rand.Rand) {
+	for _, other := range c.members() { // the majority keeps the right time
+		other.SkewClock(0)
+	}
+	skew := workload.OneOf(rng, -time.Hour, -time.Minute, time.Minute, time.Hour)
+	c.run.AddSlack(skew.Abs())
+	n.SkewClock(skew)
+}
+
+// heldReleases returns the two newest releases, at which an upgrade can be held.
+func heldReleases() (versions []string) {
+	all := releases.All()
+	for _, r := range all[len(all)-2:] {
+		if r.Version >= "0.4.0" { // the workloads need its features
+			versions = append(versions, r.Version)
+		}
+	}
+	return versions
+}
+
+// endHold restarts the nodes without upgrade.hold, one at a time.
+func endHold(c *simCluster, _ *node, rng *rand.Rand) {
+	for _, n := range c.running() {
+		if n.hold == "" {
+			continue
+		}
+		n.hold = ""
+		workload.OneOf(rng, stop, kill)(c, n, rng)
+		c.restart(n)
+		c.pass(workload.Between(rng, 0, time.Second))
+	}
+}
+
+// requestTimeout bounds a request of the operator who changes the cluster.
+func requestTimeout() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.Background(), 5*time.Second)
+}

@@ -1,0 +1,159 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/sim/workload"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// administer makes the requests of an operator. They may fail.
+func (c *simCluster) administer(what string, requests func(context.Context, *workload.Process) error) error {
+	ctx, cancel := requestTimeout()
+	defer cancel()
+	p, err := c.run.env.Connect(ctx, fmt.Sprint("admin-", c.run.Now().Milliseconds()))
+	if err == nil {
+		defer p.Exit()
+		err = requests(ctx, p)
+	}
+	c.run.Note("fault", "%s, error %v", what, err)
+	return err
+}
+
+// anyPartition returns the state of a random partition.
+func anyPartition(ctx context.Context, p *workload.Process, rng *rand.Rand) (clusterinfo.Partition, error) {
+	var topics []string
+	for t, err := range p.Topics(ctx) {
+		if err != nil {
+			return clusterinfo.Partition{}, err
+		}
+		topics = append(topics, t.Name)
+	}
+	if len(topics) == 0 {
+		return clusterinfo.Partition{}, errors.New("there is no topic")
+	}
+	s, err := clusterinfo.AskStatus(ctx, p.Client, workload.OneOf(rng, topics...))
+	if err != nil || len(s.Partitions) == 0 {
+		return clusterinfo.Partition{}, errors.Join(err, errors.New("no partition is known"))
+	}
+	return workload.OneOf(rng, s.Partitions...), nil
+}
+
+// transferLeader makes the node the leader of a partition, or of the metadata.
+func transferLeader(c *simCluster, n *node, rng *rand.Rand) {
+	_ = c.administer("transfer", func(ctx context.Context, p *workload.Process) (err error) {
+		var target clusterinfo.Partition
+		if rng.IntN(4) > 0 {
+			if target, err = anyPartition(ctx, p, rng); err != nil {
+				return err
+			}
+		}
+		request := &clusterinfo.Transfer{Partition: target.Partition, To: n.Addr}
+		return p.Ask(ctx, protocol.OpClusterTransfer, target.Topic, request, nil)
+	}) // the node may have no replica
+}
+
+// moveReplica moves a replica to the node, or copies it afresh if the node has one.
+func moveReplica(c *simCluster, n *node, rng *rand.Rand) {
+	_ = c.administer("move", func(ctx context.Context, p *workload.Process) error {
+		target, err := anyPartition(ctx, p, rng)
+		if err != nil {
+			return err
+		}
+		move := &clusterinfo.Change{Action: clusterinfo.Move, Partition: target.Partition, To: n.Addr}
+		move.Node = workload.OneOf(rng, target.Replicas...).Client
+		if slices.ContainsFunc(target.Replicas, func(r clusterinfo.Replica) bool { return r.Client == n.Addr }) {
+			move.Node = n.Addr
+		}
+		return p.Ask(ctx, protocol.OpClusterChange, target.Topic, move, new(clusterinfo.ChangeReply))
+	}) // a refused move changes nothing
+}
+
+func addMember(c *simCluster, _ *node, _ *rand.Rand) {
+	const maxNodes = 5
+	if len(c.members()) < maxNodes {
+		c.restart(c.addNode())
+	}
+}
+
+// removeMember removes a node and waits for that. Three nodes remain, and the first, whose address all clients have.
+func removeMember(c *simCluster, n *node, _ *rand.Rand) {
+	if n.Index == 0 || len(c.members()) <= 3 {
+		return
+	}
+	err := c.administer("remove", func(ctx context.Context, p *workload.Process) error {
+		return p.Ask(ctx, protocol.OpClusterChange, "", &clusterinfo.Change{Action: clusterinfo.Shrink, Node: n.Addr}, new(clusterinfo.ChangeReply))
+	})
+	for deadline := time.Now().Add(patience); err == nil && !n.Removed() && time.Now().Before(deadline); {
+		c.pass(500 * time.Millisecond)
+	}
+	c.run.Require(err != nil || n.Removed(), "progress", "%v is still a member", n)
+}
+
+// loseDisk restarts the node with an empty disk, with an older copy of it, or without one of its directories.
+func loseDisk(c *simCluster, n *node, rng *rand.Rand) {
+	older := n.Disk.CrashClean()
+	c.pass(3 * time.Second) // a rollback is noticed only if it loses more than an election timeout
+	c.end(n, n.Kill)
+	dirs := []string{"raft", "meta"}
+	for _, segment := range segmentsOf(n.Disk) {
+		dirs = append(dirs, path.Dir(segment))
+	}
+	switch dir := workload.OneOf(rng, dirs...); rng.IntN(3) {
+	case 0:
+		c.run.Note(n.String(), "is restored from an older copy")
+		n.Disk = older
+	case 1:
+		c.run.Note(n.String(), "gets an empty disk")
+		n.Disk = vfs.NewMem()
+	default:
+		c.run.Note(n.String(), "loses %s", dir)
+		c.run.Require(n.Disk.RemoveAll(dir) == nil, "simulation", "cannot remove %s", dir)
+	}
+	c.restart(n)
+	c.pass(2 * time.Second) // the loss is noticed when the others connect
+}
+
+func segmentsOf(disk vfs.FS) []string {
+	return slices.DeleteFunc(filesBelow(disk, "."), func(name string) bool {
+		return !strings.HasSuffix(name, ".wal") || !strings.HasPrefix(name, "topics/") || strings.Contains(name, "/archive/")
+	})
+}
+
+// damageSegment inverts a byte of a segment's first frame, and waits for the scrub to find it.
+func damageSegment(c *simCluster, n *node, rng *rand.Rand) {
+	segments := segmentsOf(n.Disk)
+	if len(segments) == 0 {
+		return
+	}
+	name := workload.OneOf(rng, segments...)
+	err := invertByte(n.Disk, name, protocol.HeaderSize+4)
+	c.run.Note(n.String(), "%s is damaged, error %v", name, err)
+	c.pass(10 * time.Second)
+}
+
+// invertByte changes a byte of a file, unless that is in the unused space at its end.
+func invertByte(disk vfs.FS, name string, position int64) (err error) {
+	f, err := disk.OpenWrite(name)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	head := make([]byte, position+1)
+	if _, err := f.ReadAt(head, 0); err != nil || head[0] == 0 {
+		return err
+	}
+	if _, err := f.WriteAt([]byte{^head[position]}, position); err != nil {
+		return err
+	}
+	return f.Sync()
+}

@@ -1,0 +1,20 @@
+package model
+
+// exceptions are the rules that the product is known to break, each with the reason. Their violations are counted, and
+// fail no run. Each is as narrow as its fault, so that it hides no other.
+var exceptions = map[Rule]string{
+	"cost/trace": "a trace reads the log from its message to the end",
+}
+
+// IsKnown reports whether the violation is a listed exception.
+func (v Violation) IsKnown() bool { return exceptions[v.Rule] != "" }
+
+// Failed reports whether there is a violation that is no listed exception.
+func (v Verdict) Failed() bool {
+	for _, violation := range v {
+		if !violation.IsKnown() {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,89 @@
+package model
+
+import (
+	"slices"
+	"time"
+)
+
+// timerResolution is how late a timer of a broker may be.
+const timerResolution = 50 * time.Millisecond
+
+// checkPublishes compares what producers were told with what the topic holds.
+func (t *JobTopic) checkPublishes(v *Verdict) {
+	type stream struct {
+		producer, priority int
+		partition          uint32
+	}
+	newest := map[stream]int{}
+	partitionOfKey := map[string]uint32{}
+	nextOffset := map[uint32]uint64{}
+	copies := make([]int, len(t.Publishes))
+	for _, m := range t.Stored {
+		v.Require(m.Offset == nextOffset[m.Partition], "log/offsets", "%v follows offset %d", m.Address, nextOffset[m.Partition]-1)
+		nextOffset[m.Partition] = m.Offset + 1
+		v.Require(m.Intact, "log/intact", "%v is not what was published", m.Address)
+		if !m.Intact || m.Redriven {
+			continue
+		}
+		p := t.Publishes[m.Number]
+		copies[m.Number]++
+		if first, seen := partitionOfKey[p.Key]; seen && p.Key != "" {
+			v.Require(first == m.Partition, "publish/key", "key %s is in partitions %d and %d", p.Key, first, m.Partition)
+		}
+		partitionOfKey[p.Key] = m.Partition
+		if p.Due != 0 {
+			t.checkDue(v, p, m)
+			continue
+		}
+		v.Require(p.Outcome != Done || p.Address == m.Address, "publish/position", "job %d was confirmed at %v, and is at %v", p.Number, p.Address, m.Address)
+		s := stream{p.Producer, p.Priority, m.Partition}
+		v.Require(p.Number >= newest[s], "publish/order", "job %d at %v follows job %d of its producer", p.Number, m.Address, newest[s])
+		newest[s] = p.Number
+	}
+	for _, p := range t.Publishes {
+		t.checkCopies(v, p, copies[p.Number])
+		for _, r := range p.Repeats {
+			recognized := r.Duplicate && !r.OtherValue || r.Conflict && r.OtherValue
+			v.Require(r.Outcome != Done || recognized, "publish/id", "the repeat of job %d got %+v", p.Number, r)
+		}
+	}
+}
+
+func (t *JobTopic) checkCopies(v *Verdict, p *Publish, copies int) {
+	cancelled := p.Change != nil && p.Change.Due == Never && p.Change.Outcome == Done
+	switch {
+	case cancelled:
+		v.Require(copies == 0, "delay/cancel", "job %d was released although it was cancelled", p.Number)
+	case copies == 0 && t.mayBeCancelledWhileDelayed(p):
+	default:
+		v.Require(p.AllowsCount(copies), "publish/once", "job %d is stored %d times; its publish was %v", p.Number, copies, p.Outcome)
+	}
+}
+
+// mayBeCancelledWhileDelayed reports whether a client tried to cancel a delayed job. That applies to every queue.
+func (t *JobTopic) mayBeCancelledWhileDelayed(p *Publish) bool {
+	if p.Due == 0 {
+		return false
+	}
+	if p.Change != nil && p.Change.Due == Never && p.Change.Outcome != Refused {
+		return true
+	}
+	cancels := func(a *Action) bool { return a.Kind == Cancel && a.Number == p.Number && a.Outcome != Refused }
+	return slices.ContainsFunc(t.Queues, func(q *Queue) bool { return slices.ContainsFunc(q.Actions, cancels) })
+}
+
+// checkDue checks the time at which a delayed job was released.
+func (t *JobTopic) checkDue(v *Verdict, p *Publish, m *Message) {
+	earliest, latest := p.Due, max(p.Due, p.End)
+	if c := p.Change; c != nil && c.Due != Never {
+		switch c.Outcome {
+		case Done:
+			earliest, latest = c.Due, max(c.Due, c.End)
+		case Unknown:
+			earliest, latest = min(earliest, c.Due), Never
+		}
+	}
+	v.Require(m.At+t.Slack >= earliest, "delay/early", "job %d was due at %v, and released at %v", p.Number, earliest, m.At)
+	late := t.Calm(latest) && m.At > latest+t.Slack+timerResolution
+	v.Require(!late, "delay/late", "job %d was due at %v, and released at %v", p.Number, latest, m.At)
+}

@@ -1,0 +1,144 @@
+package model
+
+import "time"
+
+// maxQuietPeriods is how many quiet periods a key waits at most.
+const maxQuietPeriods = 10
+
+// checkLease decides whether the queue may lease j now. It is called before the lease changes the job.
+func (r *replay) checkLease(j *job, e Event) {
+	slack := r.topic.Slack
+	r.require(j.state != StateLeased, "queue/lease", j, "it was leased already")
+	r.require(!r.exhausted(j), "queue/attempts", j, "it had no attempt left")
+	r.require(e.Attempt == j.attempts+1, "queue/attempts", j, "this is attempt %d", j.attempts+1)
+	r.require(j.state != StateRetrying || e.At+slack >= j.readyAt, "queue/backoff", j, "it had to wait until %v", j.readyAt)
+	r.require(e.At <= j.latestExpiry()+slack, "queue/ttl", j, "it had expired at %v", j.latestExpiry())
+	r.require((e.Until-e.At-r.Visibility).Abs() <= slack, "queue/visibility", j, "a lease lasts %v", r.Visibility)
+	for _, p := range r.Pauses {
+		paused := p.From+slack < e.At && e.At+slack < p.Until
+		r.require(!paused || !r.topic.Calm(e.At), "queue/pause", j, "the queue was paused from %v to %v", p.From, p.Until)
+	}
+	r.checkInFlight(j, e)
+	r.checkPriority(j, e)
+	if j.publish.Key == "" {
+		return
+	}
+	r.checkKeyLimit(j, e)
+	if r.Latest {
+		r.checkNotReplaced(j, e)
+		r.checkQuiet(j, e)
+	}
+}
+
+func (r *replay) checkInFlight(j *job, e Event) {
+	all, ofWorker := 1, 1
+	for _, other := range r.partitions[j.Partition] {
+		if other.state != StateLeased {
+			continue
+		}
+		all++
+		if other.lease.Worker == e.Worker {
+			ofWorker++
+		}
+	}
+	r.require(all <= r.MaxInFlight, "queue/in-flight", j, "%d jobs of its partition are leased", all)
+	// A worker that reconnects can count as a new consumer.
+	r.require(ofWorker <= r.ConsumerInFlight || !r.topic.Calm(e.At), "queue/in-flight", j, "its worker holds %d jobs of the partition", ofWorker)
+}
+
+// visibleBefore reports whether the queue certainly had the job before t.
+func (r *replay) visibleBefore(j *job, t time.Duration) bool {
+	if j.Redriven || j.publish.Due != 0 { // no client was told when
+		return r.topic.Calm(t) && j.At+r.topic.Slack+timerResolution < t
+	}
+	return j.publish.DoneBefore(t - r.topic.Slack)
+}
+
+// awaitsFirstLease reports whether a job is certainly waiting for its first delivery at t.
+func (r *replay) awaitsFirstLease(j *job, t time.Duration) bool {
+	return !j.started && j.state == StateReady && t+r.topic.Slack < j.earliestExpiry() && r.visibleBefore(j, t)
+}
+
+// checkPriority requires that no job of the partition had to go first.
+func (r *replay) checkPriority(j *job, e Event) {
+	keysCanWait := r.KeyInFlight > 0 || r.Latest
+	for _, other := range r.partitions[j.Partition] {
+		sameKey := other.publish.Key == j.publish.Key
+		if other == j || !r.awaitsFirstLease(other, e.At) || keysCanWait && other.publish.Key != "" && !sameKey {
+			continue
+		}
+		earlier := other.publish.Priority == j.publish.Priority && other.Offset < j.Offset
+		r.require(!earlier || r.Fair && !sameKey, "queue/order", j, "it overtook %v", other)
+		higher := other.publish.Priority < j.publish.Priority
+		r.require(!higher || !r.StrictPriorities, "queue/priority", j, "it overtook %v", other)
+	}
+}
+
+// sameKey returns the jobs of the partition that have the key of j, including j.
+func (r *replay) sameKey(j *job) (jobs []*job) {
+	for _, other := range r.partitions[j.Partition] {
+		if other.publish.Key == j.publish.Key {
+			jobs = append(jobs, other)
+		}
+	}
+	return jobs
+}
+
+func (r *replay) checkKeyLimit(j *job, e Event) {
+	if r.KeyInFlight == 0 {
+		return
+	}
+	held := 1
+	for _, other := range r.sameKey(j) {
+		mayHaveExpired := e.At+r.topic.Slack >= other.earliestExpiry()
+		backingOff := other.state == StateRetrying && e.At+r.topic.Slack < other.readyAt && !mayHaveExpired
+		if other != j && (other.state == StateLeased || backingOff) {
+			held++
+		}
+		unfinished := !other.state.Ended() && other.state != StateDying && !mayHaveExpired
+		earlier := other.publish.Priority == j.publish.Priority && other.Offset < j.Offset
+		r.require(!r.Ordered || !earlier || !unfinished, "queue/ordered", j, "it overtook %v, which is %s", other, other.state)
+	}
+	r.require(held <= r.KeyInFlight, "queue/key-in-flight", j, "%d jobs of its key are leased or retrying", held)
+}
+
+// replaces reports whether a job replaces another of its key that is ready.
+func replaces(newer, older *job) bool {
+	return !newer.Redriven && newer.Offset > older.Offset && (older.Redriven || newer.Sequence >= older.Sequence)
+}
+
+// checkNotReplaced requires that no newer job of the key arrived while j was ready.
+func (r *replay) checkNotReplaced(j *job, e Event) {
+	for _, other := range r.sameKey(j) {
+		// A job that has run may be retried after a newer one has started or ended.
+		metWhileReady := !j.started || r.awaitsFirstLease(other, e.At)
+		replaced := replaces(other, j) && metWhileReady && r.visibleBefore(other, e.At)
+		r.require(!replaced, "queue/latest", j, "it was replaced by %v, which is %s", other, other.state)
+	}
+}
+
+// checkReplacement decides whether the queue may replace j with the job that the event names.
+func (r *replay) checkReplacement(j *job, e Event) {
+	newer := r.jobs[Address{j.Partition, j.supersededBy}]
+	sameKey := newer != nil && newer.publish.Key == j.publish.Key && j.publish.Key != ""
+	r.require(r.Latest && sameKey && replaces(newer, j), "queue/latest", j, "it cannot be replaced by %v", newer)
+	waiting := j.state == StateReady || j.state == StateRetrying && e.At+r.topic.Slack >= j.readyAt
+	r.require(waiting, "queue/latest", j, "it was replaced while it was %s", j.state)
+}
+
+// checkQuiet requires that the key has had no new job for the quiet period, or has waited for the longest time allowed.
+func (r *replay) checkQuiet(j *job, e Event) {
+	if r.Quiet == 0 || j.started {
+		return
+	}
+	// The key has waited since the first of the jobs whose lives overlap, up to this one.
+	since := j.At
+	jobs := r.sameKey(j)
+	for i := len(jobs) - 1; i >= 0; i-- {
+		if other := jobs[i]; !other.state.Ended() || other.endedAt+r.topic.Slack >= since {
+			since = min(since, other.At)
+		}
+	}
+	due := min(j.At+r.Quiet, since+maxQuietPeriods*r.Quiet)
+	r.require(e.At+r.topic.Slack >= due, "queue/quiet", j, "it had to wait until %v", due)
+}

@@ -1,0 +1,98 @@
+package model
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// fairRatio is how many more deliveries than another a key of a fair queue may get in the long run. Shares across
+// partitions are averages.
+const fairRatio = 1.25
+
+// leases returns the deliveries of all partitions, by time.
+func (r *replay) leases() []Event {
+	events := slices.DeleteFunc(slices.Clone(r.Trace), func(e Event) bool { return e.Kind != Delivered })
+	slices.SortStableFunc(events, func(a, b Event) int { return cmp.Compare(a.At, b.At) })
+	return events
+}
+
+// checkRate requires that no period has more deliveries than the rate and a burst allow.
+func (r *replay) checkRate() {
+	if r.RatePerSecond == 0 {
+		return
+	}
+	leases := r.leases()
+	for last := range leases {
+		burst := r.RatePerSecond
+		if !r.topic.Calm(leases[last].At) { // each partition may limit itself
+			burst += len(r.partitions)
+		}
+		for first := range last {
+			period := leases[last].At - leases[first].At
+			allowed := float64(burst) + float64(r.RatePerSecond)*(period+r.topic.Slack).Seconds()
+			if count := last - first + 1; float64(count) > allowed {
+				r.verdict.Require(false, "queue/rate", "queue %s leased %d jobs in the %v from %v, at a rate of %d/s",
+					r.Name, count, period, leases[first].At, r.RatePerSecond)
+				return
+			}
+		}
+	}
+}
+
+// tenant is the jobs of one key and priority.
+type tenant struct {
+	key      string
+	priority int
+}
+
+// checkFairness requires that two keys get about equal shares for as long as both have jobs waiting.
+func (r *replay) checkFairness() {
+	if !r.Fair || r.KeyInFlight > 0 || r.Latest { // with those, a key that has jobs may not be able to take its turn
+		return
+	}
+	var tenants []tenant
+	jobsOf := map[tenant][]*job{}
+	for _, j := range slices.Concat(r.partitions...) {
+		t := tenant{j.publish.Key, j.publish.Priority}
+		if t.key == "" {
+			continue
+		}
+		if jobsOf[t] == nil {
+			tenants = append(tenants, t)
+		}
+		jobsOf[t] = append(jobsOf[t], j)
+	}
+	// A key can get ahead by what the workers take at once, and by a burst of the rate.
+	tolerance := float64(4 + r.Slots)
+	lead := map[[2]tenant]float64{}
+	for _, e := range r.leases() {
+		j := r.jobs[e.Address]
+		served := tenant{j.publish.Key, j.publish.Priority}
+		if served.key == "" || !r.topic.Calm(e.At) {
+			continue
+		}
+		for _, other := range tenants {
+			if other == served || other.priority != served.priority {
+				continue
+			}
+			ahead, behind := [2]tenant{served, other}, [2]tenant{other, served}
+			lead[behind] = max(0, lead[behind]-fairRatio)
+			lead[ahead]++
+			if !slices.ContainsFunc(jobsOf[other], func(o *job) bool { return r.wasWaiting(o, e.At) }) {
+				lead[ahead] = 0
+			}
+			if lead[ahead] > tolerance {
+				r.verdict.Require(false, "queue/fair", "queue %s, at %v: key %s is %.0f deliveries ahead of key %s, which had jobs waiting all the time",
+					r.Name, e.At, served.key, lead[ahead], other.key)
+				return
+			}
+		}
+	}
+}
+
+// wasWaiting is awaitsFirstLease for a replay that has ended.
+func (r *replay) wasWaiting(j *job, t time.Duration) bool {
+	untouched := len(j.events) > 0 && j.events[0].At >= t
+	return untouched && t+r.topic.Slack < j.earliestExpiry() && r.visibleBefore(j, t)
+}

@@ -1,0 +1,62 @@
+package sim
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"math/big"
+	"net"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+)
+
+// security is the authentication and encryption of a run. The configurations are nil without TLS.
+type security struct {
+	auth                  bool
+	server, client, peers *tls.Config
+}
+
+func newSecurity(r *run) security {
+	s := security{auth: r.On("auth", 15)}
+	if !r.On("tls", 10) {
+		return s
+	}
+	certificate, err := selfSignedCertificate()
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	authorities := x509.NewCertPool()
+	authorities.AddCert(certificate.Leaf)
+	// The default key exchange would take most of a seed's time.
+	curves := []tls.CurveID{tls.X25519}
+	s.server = &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{certificate}, CurvePreferences: curves}
+	s.client = &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: authorities, CurvePreferences: curves}
+	s.peers = peer.MutualTLS(func() (*tls.Certificate, error) { return &certificate, nil }, func() *x509.CertPool { return authorities })
+	s.peers.CurvePreferences = curves
+	return s
+}
+
+// selfSignedCertificate returns a certificate for the loopback address.
+func selfSignedCertificate() (tls.Certificate, error) {
+	public, private, err := ed25519.GenerateKey(rand.Reader)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	template := &x509.Certificate{
+		SerialNumber:          big.NewInt(1),
+		NotBefore:             time.Now().AddDate(-1, 0, 0),
+		NotAfter:              time.Now().AddDate(1, 0, 0),
+		IPAddresses:           []net.IP{net.IPv4(127, 0, 0, 1)},
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	leaf, err := x509.ParseCertificate(der)
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private, Leaf: leaf}, err
+}

@@ -1,0 +1,153 @@
+package sim
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/millrace-mq/millrace/internal/sim/model"
+	"github.com/millrace-mq/millrace/internal/sim/seeded"
+	"github.com/millrace-mq/millrace/internal/sim/workload"
+)
+
+// Suite runs seeds as tests, with the workloads of one module.
+type Suite struct {
+	Workloads []workload.Kind
+	Seeds     uint64 // how many run without flags, from 1
+	Command   string // replays a seed, such as "make sim"
+
+	first, count  uint64
+	without, only string
+	shrink        bool
+	nodeLog       bool
+	reached       bool
+}
+
+// RegisterFlags adds the flags that select seeds to the test binary.
+func (s *Suite) RegisterFlags() {
+	flag.Uint64Var(&s.first, "seed", 0, "run this seed and print its history; with -seeds, the first seed")
+	flag.Uint64Var(&s.count, "seeds", 0, "run this many seeds")
+	flag.StringVar(&s.without, "without", "", "turn off these choices, separated by commas")
+	flag.StringVar(&s.only, "only", "", "run only these workloads, in every seed")
+	flag.BoolVar(&s.shrink, "shrink", false, "turn off every choice that the failure does not need")
+	flag.BoolVar(&s.nodeLog, "nodelog", false, "add the logs of the nodes to the history")
+	flag.BoolVar(&s.reached, "reached", false, "print how often each path was reached")
+}
+
+// Selected reports whether flags choose the seeds or their features.
+func (s *Suite) Selected() bool {
+	return s.first != 0 || s.count != 0 || s.without != "" || s.only != ""
+}
+
+// Run runs the seeds, and returns in how many of them each path was reached.
+func (s *Suite) Run(t *testing.T) map[string]int {
+	if !seeded.Active() {
+		t.Log("seeds do not replay with the ordinary runtime; use", s.Command)
+	}
+	first, count := max(s.first, 1), s.count
+	switch {
+	case count == 0 && s.first != 0:
+		count = 1
+	case count == 0:
+		count = s.Seeds
+	}
+	reached := map[string]int{}
+	for seed := first; seed < first+count; seed++ {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			for path := range s.runSeed(t, seed, count == 1).Reached {
+				reached[path]++
+			}
+		})
+	}
+	if s.reached {
+		for _, path := range slices.Sorted(maps.Keys(reached)) {
+			fmt.Fprintf(t.Output(), "%6d %s\n", reached[path], path)
+		}
+	}
+	return reached
+}
+
+// Options returns the options of a seed.
+func (s *Suite) Options(seed uint64) Options {
+	o := Options{Seed: seed, Workloads: s.Workloads, Without: splitList(s.without), NodeLog: s.nodeLog}
+	if s.only == "" {
+		return o
+	}
+	o.Workloads = nil
+	for _, kind := range s.Workloads {
+		if kind.Percent = 100; slices.Contains(splitList(s.only), kind.Name) {
+			o.Workloads = append(o.Workloads, kind)
+		}
+	}
+	return o
+}
+
+func splitList(list string) []string {
+	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' })
+}
+
+func (s *Suite) runSeed(t *testing.T, seed uint64, printHistory bool) Result {
+	o := s.Options(seed)
+	if len(o.Workloads) == 0 {
+		t.Fatalf("no workload is named %s", s.only)
+	}
+	result := Run(t, o)
+	if s.shrink && len(result.Violations) > 0 {
+		o, result = shrink(t, o, result)
+	}
+	if printHistory {
+		fmt.Fprintln(t.Output(), strings.Join(result.History, "\n"))
+		fmt.Fprintf(t.Output(), "digest: %016x\n", result.Digest)
+	}
+	if printHistory || len(result.Violations) > 0 {
+		fmt.Fprintln(t.Output(), "choices:", strings.Join(result.Described, " "))
+	}
+	if len(result.Violations) > 0 {
+		t.Errorf("%s\nreplay: %s", describe(result.Violations), s.replayCommand(o))
+	}
+	return result
+}
+
+func (s *Suite) replayCommand(o Options) string {
+	command := fmt.Sprintf("%s SEED=%d", s.Command, o.Seed)
+	if s.only != "" {
+		command += " ONLY=" + s.only
+	}
+	if len(o.Without) > 0 {
+		command += " WITHOUT=" + strings.Join(o.Without, ",")
+	}
+	return command
+}
+
+// describe returns the first violations.
+func describe(violations model.Verdict) string {
+	const shown = 3
+	var lines []string
+	for _, v := range violations[:min(shown, len(violations))] {
+		lines = append(lines, "VIOLATION "+v.String())
+	}
+	if len(violations) > shown {
+		lines = append(lines, fmt.Sprintf("and %d more", len(violations)-shown))
+	}
+	return strings.Join(lines, "\n")
+}
+
+// shrink turns off one choice after another, and keeps it off if the same rule is still broken.
+func shrink(t *testing.T, o Options, failure Result) (Options, Result) {
+	rule := failure.Violations[0].Rule
+	for _, name := range failure.Choices {
+		if !slices.Contains(failure.Choices, name) { // it depended on one that is off now
+			continue
+		}
+		smaller := o
+		smaller.Without = append(slices.Clone(o.Without), name)
+		result := Run(t, smaller)
+		if len(result.Violations) > 0 && result.Violations[0].Rule == rule {
+			o, failure = smaller, result
+		}
+	}
+	return o, failure
+}

@@ -1,0 +1,74 @@
+package workload
+
+import (
+	"fmt"
+	"hash/fnv"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+)
+
+// Choices are the features, settings and faults that a seed selects. Each depends only on the seed and its own name, so
+// adding or turning off one choice leaves the others as they were.
+type Choices struct {
+	seed    uint64
+	without []string
+
+	mu     sync.Mutex
+	chosen map[string]string // the values that differ from the plain one; empty for a switch
+}
+
+// NewChoices returns the choices of a seed. Those that without names get their plain value.
+func NewChoices(seed uint64, without []string) *Choices {
+	return &Choices{seed: seed, without: without, chosen: map[string]string{}}
+}
+
+// Rand returns a new generator whose numbers depend only on the seed and the name.
+func (c *Choices) Rand(name string) *rand.Rand {
+	h := fnv.New64a()
+	h.Write([]byte(name))
+	return rand.New(rand.NewPCG(c.seed, h.Sum64()))
+}
+
+// Drawn is On for a caller that does not use the feature: it ignores what is turned off, and records nothing.
+func (c *Choices) Drawn(name string, percent int) bool { return c.Rand(name).IntN(100) < percent }
+
+// On reports whether a feature is on, which it is for the given percentage of seeds.
+func (c *Choices) On(name string, percent int) bool {
+	if slices.Contains(c.without, name) || !c.Drawn(name, percent) {
+		return false
+	}
+	c.record(name, "")
+	return true
+}
+
+// Pick returns one of the values for the given percentage of seeds, and otherwise the plain one.
+func Pick[T any](c *Choices, name string, percent int, plain T, values ...T) T {
+	if !c.On(name, percent) {
+		return plain
+	}
+	value := OneOf(c.Rand(name+" value"), values...)
+	c.record(name, fmt.Sprint("=", value))
+	return value
+}
+
+// OneOf returns a random one of the values.
+func OneOf[T any](rng *rand.Rand, values ...T) T { return values[rng.IntN(len(values))] }
+
+func (c *Choices) record(name, value string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.chosen[name] = value
+}
+
+// Chosen returns the sorted names of the choices so far that are not plain, and the same with their values.
+func (c *Choices) Chosen() (names, described []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	names = slices.Sorted(maps.Keys(c.chosen))
+	for _, name := range names {
+		described = append(described, name+c.chosen[name])
+	}
+	return names, described
+}

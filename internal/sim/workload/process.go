@@ -1,0 +1,95 @@
+package workload
+
+import (
+	"context"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/millrace-mq/millrace/client"
+)
+
+// Process is a client program, which can lose its connections or be killed.
+type Process struct {
+	*client.Client
+	Name  string
+	Alive context.Context // ends when it is killed, or with the run
+
+	env  *Env
+	kill context.CancelFunc
+
+	mu    sync.Mutex
+	conns []net.Conn
+}
+
+// Connect starts a process, and waits until it reaches a node. It prefers a random node, and may route to leaders.
+func (e *Env) Connect(ctx context.Context, name string, options ...client.Option) (*Process, error) {
+	p := &Process{Name: name, env: e}
+	p.Alive, p.kill = context.WithCancel(e.running)
+	rng := e.Rand("process " + name)
+	first := rng.IntN(len(e.Addrs))
+	addrs := strings.Join(slices.Concat(e.Addrs[first:], e.Addrs[:first]), ",")
+	routing := e.On("routing", 70) && rng.IntN(4) > 0
+	options = slices.Concat([]client.Option{client.Name(name), client.Dialer(p.dial), client.Routing(routing)}, e.Options, options)
+	err := Eventually(ctx, func() (err error) {
+		p.Client, err = client.Open(ctx, addrs, options...)
+		return err
+	})
+	if err != nil {
+		p.kill()
+		return nil, err
+	}
+	e.goroutines.Go(func() {
+		<-p.Alive.Done()
+		p.Exit()
+		_ = p.Close() // it has no connection left
+	})
+	return p, nil
+}
+
+func (p *Process) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := p.env.Dial(ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.Alive.Err() != nil {
+		_ = conn.Close() // nothing was written
+		return nil, net.ErrClosed
+	}
+	p.conns = append(p.conns, conn)
+	return conn, nil
+}
+
+// Disconnect closes the connections of the process, which then reconnects.
+func (p *Process) Disconnect() {
+	p.env.Disturb()
+	p.env.Note(p.Name, "loses its connections")
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.closeConnsLocked()
+}
+
+// Kill ends the process as kill -9 does: it sends nothing more.
+func (p *Process) Kill() {
+	p.env.Disturb()
+	p.env.Note(p.Name, "is killed")
+	p.Exit()
+}
+
+// Exit is Kill for a process that has finished its work, so that it is no fault.
+func (p *Process) Exit() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.closeConnsLocked()
+	p.kill()
+}
+
+func (p *Process) closeConnsLocked() {
+	for _, conn := range p.conns {
+		_ = conn.Close() // the client may have closed it
+	}
+	p.conns = nil
+}

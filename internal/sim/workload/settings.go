@@ -1,0 +1,102 @@
+package workload
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/setting"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Settings are the settings of a topic or a queue, chosen by the seed.
+type Settings struct {
+	env   *Env
+	owner string // begins the names of its choices
+	table []protocol.SettingSpec
+	List  []protocol.Setting
+}
+
+// TopicSettings returns the settings of a topic. The seed has chosen those that change no rule.
+func (e *Env) TopicSettings(topic string) *Settings {
+	s := &Settings{env: e, owner: topic, table: protocol.Settings}
+	s.Maybe("segment_bytes", 70, "64KiB")
+	s.Maybe("segment_age", 20, "2s", "15s")
+	if !s.Maybe("compress", 10, "yes") && !e.HeldBefore("0.5.0") {
+		s.Maybe("compression", 35, "lz4")
+	}
+	if !e.HeldBefore("0.5.0") {
+		s.Maybe("key_hash", 20, "murmur2", "crc32")
+	}
+	switch {
+	case e.Standalone:
+	case e.LosesDisks:
+		s.Maybe("replicas", 15, "5")
+	default:
+		s.Maybe("replicas", 25, "1", "2", "5")
+	}
+	return s
+}
+
+// HeldBefore reports whether the features of a release are refused at the start, because the upgrade is held.
+func (e *Env) HeldBefore(release string) bool { return e.Hold != "" && e.Hold < release }
+
+// QueueSettings returns the default settings of a queue.
+func (e *Env) QueueSettings(queue string) *Settings {
+	return &Settings{env: e, owner: queue, table: protocol.QueueSettings}
+}
+
+// Set sets a value, written as on the command line. It panics if the value is invalid.
+func (s *Settings) Set(name, text string) {
+	value, err := setting.Parse(s.spec(name), text)
+	if err != nil {
+		panic(fmt.Sprintf("%s=%s: %v", name, text, err))
+	}
+	s.List = slices.DeleteFunc(s.List, func(old protocol.Setting) bool { return old.ID == value.ID })
+	s.List = append(s.List, value)
+	s.env.Reach("setting " + name)
+}
+
+// Maybe sets one of the values for the given percentage of seeds, and reports whether it did.
+func (s *Settings) Maybe(name string, percent int, texts ...string) bool {
+	text := Pick(s.env.Choices, s.owner+"."+name, percent, "", texts...)
+	if text != "" {
+		s.Set(name, text)
+	}
+	return text != ""
+}
+
+// Get returns a value in the protocol's unit, or its default.
+func (s *Settings) Get(name string) int {
+	spec := s.spec(name)
+	if value, isSet := protocol.TopicSettings(s.List).Get(spec.ID); isSet {
+		return int(value)
+	}
+	return int(spec.Default)
+}
+
+// IsOn reports whether a setting is not 0.
+func (s *Settings) IsOn(name string) bool { return s.Get(name) != 0 }
+
+// Duration returns a value that is a time.
+func (s *Settings) Duration(name string) time.Duration {
+	return time.Duration(s.Get(name)) * time.Millisecond
+}
+
+func (s *Settings) spec(name string) *protocol.SettingSpec {
+	i := slices.IndexFunc(s.table, func(spec protocol.SettingSpec) bool { return spec.Name == name })
+	if i < 0 {
+		panic("unknown setting " + name)
+	}
+	return &s.table[i]
+}
+
+// CreateTopic creates the topic that the settings were made for.
+func (s *Settings) CreateTopic(ctx context.Context, p *Process) error {
+	_, err := p.CreateTopic(ctx, s.owner, s.List, true)
+	if err != nil {
+		return fmt.Errorf("create topic %s: %w", s.owner, err)
+	}
+	return nil
+}
