@@ -39,6 +39,10 @@ type Kind struct {
 func Native() []Kind {
 	return []Kind{
 		{"jobs", 70, newJobs},
+		{"admin", 25, newAdmin},
+		{"access", 60, newAccess},
+		{"cron", 20, newCron},
+		{"schemas", 15, newSchemas},
 	}
 }
 

@@ -25,11 +25,20 @@ type Process struct {
 
 // Connect starts a process, and waits until it reaches a node. It prefers a random node, and may route to leaders.
 func (e *Env) Connect(ctx context.Context, name string, options ...client.Option) (*Process, error) {
+	return e.connect(ctx, name, e.Addrs, options...)
+}
+
+// ConnectTo starts a process that uses only the node with the given address.
+func (e *Env) ConnectTo(ctx context.Context, name, addr string) (*Process, error) {
+	return e.connect(ctx, name, []string{addr}, client.Routing(false))
+}
+
+func (e *Env) connect(ctx context.Context, name string, nodes []string, options ...client.Option) (*Process, error) {
 	p := &Process{Name: name, env: e}
 	p.Alive, p.kill = context.WithCancel(e.running)
 	rng := e.Rand("process " + name)
-	first := rng.IntN(len(e.Addrs))
-	addrs := strings.Join(slices.Concat(e.Addrs[first:], e.Addrs[:first]), ",")
+	first := rng.IntN(len(nodes))
+	addrs := strings.Join(slices.Concat(nodes[first:], nodes[:first]), ",")
 	routing := e.On("routing", 70) && rng.IntN(4) > 0
 	options = slices.Concat([]client.Option{client.Name(name), client.Dialer(p.dial), client.Routing(routing)}, e.Options, options)
 	err := Eventually(ctx, func() (err error) {

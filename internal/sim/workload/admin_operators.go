@@ -1,0 +1,150 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/sim/model"
+)
+
+// Operators make administrative requests through different nodes, and give up on some of them early.
+type Operators struct {
+	*Env
+	Admin *Process // moves to another node when its node fails
+
+	name     string
+	pinned   []*Process // one for each node; a request to a frozen node arrives after its caller has left
+	timeouts []time.Duration
+	expected []error // the refusals that healthy brokers may give
+
+	mu     sync.Mutex
+	healed time.Duration
+}
+
+// patientTimeout is long enough for healthy brokers, and for a retry at another node.
+const patientTimeout = 6 * time.Second
+
+// StartOperators connects the operators of a workload.
+func (e *Env) StartOperators(ctx context.Context, name string, expected ...error) (o *Operators, err error) {
+	o = &Operators{Env: e, name: name, expected: expected, healed: model.Never, timeouts: []time.Duration{patientTimeout}}
+	if e.On(name+".impatient", 80) {
+		o.timeouts = append(o.timeouts, 15*time.Millisecond, 100*time.Millisecond, 300*time.Millisecond, 700*time.Millisecond)
+	}
+	if o.Admin, err = e.Connect(ctx, name); err != nil || !e.On(name+".pinned", 75) {
+		return o, err
+	}
+	for i, addr := range e.Addrs {
+		p, err := e.ConnectTo(ctx, fmt.Sprint(name, "@", i), addr)
+		if err != nil {
+			return nil, err
+		}
+		o.pinned = append(o.pinned, p)
+	}
+	return o, nil
+}
+
+// Request sends something through a process. It returns a description of the answer for the history.
+type Request func(ctx context.Context, p *Process) (answer string, err error)
+
+// Try makes a request through a random node, with a random timeout.
+func (o *Operators) Try(ctx context.Context, rng *rand.Rand, what string, request Request) (model.Call, error) {
+	p, timeout := o.Admin, OneOf(rng, o.timeouts...)
+	if len(o.pinned) > 0 && rng.IntN(3) > 0 {
+		p = OneOf(rng, o.pinned...)
+	}
+	return o.Do(ctx, p, timeout, what, request)
+}
+
+// Do makes a request. Healthy brokers must give it a definite answer.
+func (o *Operators) Do(ctx context.Context, p *Process, timeout time.Duration, what string, request Request) (model.Call, error) {
+	Sleep(ctx, time.Microsecond) // the model orders requests by their times, which may otherwise be equal
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var answer string
+	call, err := o.Call(func() (err error) {
+		answer, err = request(limited, p)
+		return err
+	})
+	if err == nil {
+		o.Note(p.Name, "%s since %.4f: %s", what, call.Start.Seconds(), answer)
+	} else {
+		o.Note(p.Name, "%s since %.4f: %v, error %v", what, call.Start.Seconds(), call.Outcome, err)
+	}
+	if call.Outcome == model.Unknown {
+		o.Reach(o.name + " request with an unknown outcome")
+	}
+	answered := err == nil || slices.ContainsFunc(o.expected, func(e error) bool { return errors.Is(err, e) })
+	mayFail := timeout < patientTimeout || ctx.Err() != nil || o.Conditions().FirstFault <= call.End
+	o.Require(answered || mayFail, model.Rule(o.name+"/available"), "%s fails without a fault: %v", what, err)
+	return call, err
+}
+
+// Healed records that the faults are over, and that every node has caught up.
+func (o *Operators) Healed() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.healed = o.Now()
+}
+
+// Look returns what the answer to a call must reflect. During faults, a node may answer from an older state.
+func (o *Operators) Look(call model.Call) model.Look {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if call.End < o.Conditions().FirstFault || call.Start >= o.healed {
+		return model.Look{Since: call.Start, At: call.End}
+	}
+	return model.Look{At: call.End}
+}
+
+// Members returns the client addresses of the present nodes.
+func (o *Operators) Members(ctx context.Context) (addrs []string, err error) {
+	if o.Standalone {
+		return o.Addrs, nil
+	}
+	status, err := clusterinfo.AskStatus(ctx, o.Admin.Client, "")
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range status.Nodes {
+		addrs = append(addrs, n.Client)
+	}
+	return addrs, nil
+}
+
+// AtEachNode repeats look at each node until it succeeds.
+func (o *Operators) AtEachNode(ctx context.Context, look func(p *Process) error) error {
+	var addrs []string
+	err := Eventually(ctx, func() (err error) {
+		addrs, err = o.Members(ctx)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for _, addr := range addrs {
+		p, err := o.ConnectTo(ctx, o.name+"@"+addr, addr)
+		if err != nil {
+			return err
+		}
+		err = Eventually(ctx, func() error { return look(p) })
+		p.Exit()
+		if err != nil {
+			return fmt.Errorf("at %s: %w", addr, err)
+		}
+	}
+	return nil
+}
+
+// unless returns nil if err is one of the given errors, and otherwise err.
+func unless(err error, tolerated ...error) error {
+	if slices.ContainsFunc(tolerated, func(e error) bool { return errors.Is(err, e) }) {
+		return nil
+	}
+	return err
+}
