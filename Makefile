@@ -69,7 +69,13 @@ dev: build ## Like run, with the gateway for Kafka clients at 127.0.0.1:9092
 # Twice as many packages as cores run at once, because the real-system tests mostly wait. Each package runs on one
 # thread (decision 0091).
 UNCACHED := -count=1
-GOTEST = $(GO) test $(UNCACHED) -vet=off -cpu $(CPU) -timeout $(TIMEOUT) -p $$((2 * $$(getconf _NPROCESSORS_ONLN)))
+TESTFLAGS = $(UNCACHED) -vet=off -cpu $(CPU) -timeout $(TIMEOUT) -p $$((2 * $$(getconf _NPROCESSORS_ONLN)))
+GOTEST    = $(GO) test $(TESTFLAGS)
+
+# The simulation runs with a changed Go runtime, in which a seed replays. This command takes the arguments of go test.
+SEEDED      = $(GO) run ./internal/sim/seeded/gotest
+SIM_MODULES = $(patsubst %/internal/sim,%,$(wildcard ./internal/sim gateway/internal/sim))
+NOT_SIM     = $$($(GO) list ./... | grep -v -E '/internal/sim(/|$$)')
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
 LONGEST := . ./internal/storage/diskwatch ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
@@ -81,8 +87,15 @@ test: export TEST_SOURCES = $(shell .ci/checksum .)
 test: export TEST_GATEWAY_SOURCES = $(shell .ci/checksum gateway)
 test: ## Run the virtual-time and real-system tests whose inputs have changed (CACHE=no: all)
 	@mkdir -p bin
-	$(GOTEST) -parallel 4 $(LONGEST) ./...
-	cd gateway && $(GOTEST) ./...
+	$(GOTEST) -parallel 4 $(LONGEST) $(NOT_SIM)
+	cd gateway && $(GOTEST) $(NOT_SIM)
+	for module in $(SIM_MODULES); do $(SEEDED) -C $$module $(TESTFLAGS) ./internal/sim/...; done
+
+.PHONY: sim
+sim: TIMEOUT := 3h
+sim: ## Replay SEED of the cluster simulation and print its history (SEEDS=COUNT, WITHOUT=LIST, ONLY=LIST, SHRINK=1, NODELOG=1, MODULE=gateway)
+	$(SEEDED) -C $(or $(MODULE),.) -count=1 -vet=off -timeout $(TIMEOUT) -v -run '^TestSimulation$$' ./internal/sim \
+	  -seed $(SEED) -seeds $(or $(SEEDS),1) -without '$(WITHOUT)' -only '$(ONLY)' $(if $(SHRINK),-shrink) $(if $(NODELOG),-nodelog)
 
 .PHONY: quick
 quick: ## Vet and test the packages that differ from BASE (default: the upstream branch), and their importers
@@ -184,7 +197,7 @@ stress: ## Run make test RUNS times beside two busy loops and count the failures
 	echo "$$failed of $(RUNS) runs failed"; [ "$$failed" -eq 0 ]
 
 # The nightly workflow runs these parts as separate jobs.
-SOAK := soak-tests soak-clients soak-cluster soak-faults soak-race
+SOAK := soak-tests soak-sim soak-clients soak-cluster soak-faults soak-race
 .PHONY: $(SOAK) soak-tools
 $(SOAK): soak-tools
 
@@ -198,6 +211,11 @@ soak-tests:
 	TEST_SOAK=1 $(GO) test -count=1 -timeout 1h -tags compat ./internal/compat
 	TEST_SOAK=1 $(GO) -C gateway test -count=1 -timeout 1h -tags compat ./internal/compat
 	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h ./broker/draintest
+
+# The first seed comes from the clock, so that no two runs share a seed.
+soak-sim:
+	TEST_SOAK=1 $(SEEDED) -count=1 -timeout 1h ./internal/sim/seeded
+	for module in $(SIM_MODULES); do $(MAKE) sim MODULE=$$module SEED=$$(date +%s)0000 SEEDS=$(or $(SEEDS),3000); done
 
 soak-clients:
 	TEST_SOAK=1 $(MAKE) sdk-test TIMEOUT=1h

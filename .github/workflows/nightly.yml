@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, clients, cluster, faults, race] # the parts of make soak
+        part: [tests, sim, clients, cluster, faults, race] # the parts of make soak
     container:
       image: golang:1.26-bookworm
       options: --privileged --init
