@@ -11,6 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -31,6 +33,30 @@ func levelOfCluster(ctx context.Context, cl clusterinfo.Asker) meta.Level {
 		return meta.CurrentLevel
 	}
 	return levelOfStatus(s)
+}
+
+// followedLevel is levelOfCluster for a continuous backup, which may run across several upgrades.
+type followedLevel struct {
+	upgraded meta.Level // the level of an upgrade that is known to be complete, or 0
+}
+
+// ask avoids the cluster's status, which involves every node, while the level in use has not risen.
+func (f *followedLevel) ask(ctx context.Context, cl clusterinfo.Asker) meta.Level {
+	if f.upgraded != 0 {
+		var reply preflight.Reply
+		if err := cl.Ask(ctx, protocol.OpPreflight, "", &preflight.Request{}, &reply); err == nil && meta.Level(reply.Level) <= f.upgraded {
+			return f.upgraded
+		}
+	}
+	status, err := clusterinfo.AskStatus(ctx, cl, "")
+	if err != nil {
+		return max(f.upgraded, meta.CurrentLevel)
+	}
+	level := max(f.upgraded, levelOfStatus(status))
+	if level >= meta.CurrentLevel && clusterinfo.UpgradeState(status.Upgrade) == clusterinfo.UpgradeComplete {
+		f.upgraded = level
+	}
+	return level
 }
 
 // levelOfStatus returns 0 instead of meta.AssumedLevel, like a directory. The node may run any release.

@@ -1,16 +1,20 @@
 package backup
 
 import (
+	"context"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -25,6 +29,8 @@ func TestAnArchiveHasTheLevelOfItsCluster(t *testing.T) {
 		{clusterinfo.UpgradeComplete, "0.3.0", 3},
 		{clusterinfo.UpgradeRolling, "0.4.0", 3},
 		{clusterinfo.UpgradeComplete, "0.4.0", 4},
+		{clusterinfo.UpgradeHeld, "0.5.0", 4},
+		{clusterinfo.UpgradeComplete, "0.5.0", 5},
 		{clusterinfo.UpgradeUnknown, "0.3.0", meta.CurrentLevel},
 		{clusterinfo.UpgradeHeld, "99.0.0", meta.CurrentLevel},
 		{clusterinfo.UpgradeComplete, "99.0.0", meta.CurrentLevel + 1},
@@ -32,6 +38,37 @@ func TestAnArchiveHasTheLevelOfItsCluster(t *testing.T) {
 		status := &clusterinfo.Status{Upgrade: string(c.state), PreviousRelease: c.release, CanReturn: new(c.state.CanReturn())}
 		require.Equal(t, c.want, levelOfStatus(status), c)
 	}
+}
+
+// upgradedCluster has completed the upgrade from a release to a level.
+type upgradedCluster struct {
+	from     string
+	level    meta.Level
+	statuses int // how often it was asked for its status
+}
+
+func (c *upgradedCluster) Ask(_ context.Context, _ protocol.Opcode, _ string, _ interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error {
+	switch answer := answer.(type) {
+	case *preflight.Reply:
+		answer.Level = preflight.Level(c.level)
+	case *clusterinfo.Status:
+		c.statuses++
+		*answer = clusterinfo.Status{Upgrade: string(clusterinfo.UpgradeComplete), PreviousRelease: c.from, CanReturn: new(false)}
+	}
+	return nil
+}
+
+func TestAContinuousBackupNoticesALaterUpgrade(t *testing.T) {
+	var followed followedLevel
+	c := &upgradedCluster{from: releases.Latest().Version, level: meta.CurrentLevel}
+	for range 2 {
+		require.Equal(t, meta.CurrentLevel, followed.ask(t.Context(), c))
+	}
+	c.from, c.level = "99.0.0", meta.CurrentLevel+1
+	for range 2 {
+		require.Equal(t, meta.CurrentLevel+1, followed.ask(t.Context(), c))
+	}
+	require.Equal(t, 2, c.statuses, "one for each level")
 }
 
 func TestADirectoryRefusesAnArchiveOfAHigherLevel(t *testing.T) {

@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
-	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
@@ -111,8 +110,7 @@ type clusterSource struct {
 	now   func() time.Time
 
 	troubled bool // the last cut failed, or was partial
-	upgraded bool // the cluster is known to have reached the current level, which is final
-	level    meta.Level
+	level    followedLevel
 }
 
 func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *moment, err error) {
@@ -131,14 +129,7 @@ func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *moment, err e
 	if err != nil {
 		return nil, err
 	}
-	if !s.upgraded {
-		s.level = meta.CurrentLevel
-		if status, err := clusterinfo.AskStatus(ctx, s.cl, ""); err == nil {
-			s.level = levelOfStatus(status)
-			s.upgraded = s.level >= meta.CurrentLevel
-		}
-	}
-	m.missing, m.head.Level = missing, s.level
+	m.missing, m.head.Level = missing, s.level.ask(ctx, s.cl)
 	return m, nil
 }
 
