@@ -424,7 +424,7 @@ var Messages = append([]MessageSpec{
 		{"requestFlags", "u16", "", "of that request", nil},
 		{"args", "str", "", "its payload; with that of TOPIC_CREATE or TOPIC_ALTER, the quotas on topics and partitions are checked too", nil}}},
 	{"PreflightReply", "the caller has the rights", []MessageField{
-		{"level", "u32", "", "the lowest metadata level among the nodes: 1 for release 0.2.0, 2 for 0.3.0, 3 for 0.4.0", nil},
+		{"level", "u32", "", "the lowest metadata level among the nodes: 1 for release 0.2.0, 2 for 0.3.0, 3 for 0.4.0, 4 for 0.5.0", nil},
 		{"topicRights", "u16", "", "the caller's rights on a topic with the key as its name, as in a Rule", nil},
 		{"groupRights", "u16", "", "the same for a group", nil},
 		{"clusterRights", "u16", "", "the caller's rights on the cluster", nil},
