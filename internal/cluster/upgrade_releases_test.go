@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -28,6 +29,30 @@ func requireHeldAt040(t *testing.T, nodes ...*clustertest.Node) {
 		require.Equal(t, "0.4.0", n.Status("").PreviousRelease)
 		require.NoError(t, useNewFeature(n))
 		require.ErrorContains(t, n.Member.RequireLevel(build040.Level+1), "release 0.4.0 does not support this")
+	}
+}
+
+func TestAHeldUpgradeReturnsToEachRelease(t *testing.T) {
+	for _, version := range releases.Holdable() {
+		t.Run(version, func(t *testing.T) {
+			r, _ := releases.Find(version)
+			released, held := peer.Build{Level: r.Level}, peer.Build{Level: meta.CurrentLevel, Hold: r.Level}
+			upgrading(t, func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node)) {
+				for range 2 { // the second round begins with the rollback
+					restart(released, c.Nodes...)
+					restart(held, c.Nodes...)
+					requireUpgrade(t, clusterinfo.UpgradeHeld, true, c.Nodes...)
+					for _, n := range c.Nodes {
+						require.Equal(t, version, n.Status("").PreviousRelease)
+						require.NoError(t, n.Member.RequireLevel(r.Level))
+						require.ErrorContains(t, n.Member.RequireLevel(r.Level+1), "release "+version+" does not support this")
+					}
+				}
+				restart(newBuild, c.Nodes...)
+				requireUpgrade(t, clusterinfo.UpgradeComplete, false, c.Nodes...)
+				require.NoError(t, c.Nodes[0].Member.RequireLevel(meta.CurrentLevel))
+			})
+		})
 	}
 }
 

@@ -160,24 +160,26 @@ func (s *server) stop() error {
 	return nil
 }
 
-// storePoint backs up dir/data continuously, until dir/store has its first point.
-func storePoint(binary, dir string) error {
+// storePoint runs a backup command continuously, until dir/store has its first point.
+func storePoint(binary, dir string, env []string, command string) error {
 	var log bytes.Buffer
-	cmd := exec.Command(binary, "backup", "data", "--follow", "store", "--every", "1h")
-	cmd.Dir, cmd.Env, cmd.Stderr = dir, []string{}, &log
+	cmd := exec.Command(binary, strings.Fields(command+" --follow store --every 1h")...)
+	cmd.Dir, cmd.Env, cmd.Stderr = dir, append([]string{"HOME=" + dir}, env...), &log
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	var stored bool
-	for deadline := time.Now().Add(patience); !stored && time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
-		got, err := run(binary, dir, nil, "", "backups", "ls", "store")
-		stored = err == nil && got.exit == 0
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	overdue := time.AfterFunc(patience, func() { _ = cmd.Process.Kill() }) // Wait reports it
+	defer overdue.Stop()
+	for {
+		select {
+		case err := <-ended:
+			return errors.Join(fmt.Errorf("backup --follow stored no point: %s", &log), err)
+		case <-time.After(20 * time.Millisecond):
+		}
+		if got, err := run(binary, dir, nil, "", "backups", "ls", "store"); err == nil && got.exit == 0 {
+			return errors.Join(cmd.Process.Signal(syscall.SIGTERM), <-ended)
+		}
 	}
-	if err := errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()); err != nil {
-		return fmt.Errorf("backup --follow: %w: %s", err, &log)
-	}
-	if !stored {
-		return fmt.Errorf("backup --follow stored no point: %s", &log)
-	}
-	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -19,6 +20,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
+
+func init() { skipStoredData = true }
 
 func TestCommandsAndFlagsOfTheReleaseAreKept(t *testing.T) {
 	t.Parallel()
@@ -42,14 +45,17 @@ func edited(t *testing.T, command, script string) string {
 	return path
 }
 
-// It is not parallel: a process that is started while the scripts are open for writing would make them busy.
 func TestCommandGatesFailOnChangedOutput(t *testing.T) {
-	today, err := Commands(edited(t, "produce", `s/"--ttl"/"--expire"/`), t.TempDir())
+	renamedFlag := edited(t, "produce", `s/"--ttl"/"--expire"/`)
+	changedFields := edited(t, "check lag billing --crit", `s/"worst"/"most"/; s/"lag":6/"lag":"6"/`)
+	t.Parallel() // not earlier: a process that is started while the scripts are open for writing would make them busy
+
+	today, err := Commands(renamedFlag, t.TempDir())
 	require.NoError(t, err)
 	require.Equal(t, []string{`command produce: flag --ttl takes a value: true, default "0"`}, Missing(released(t, newest, "commands.txt"), today))
 
 	// The pipe also turns every exit code of the command into 0.
-	today, err = Session(oldest, system.Binary(t), edited(t, "check lag billing --crit", `s/"worst"/"most"/; s/"lag":6/"lag":"6"/`), t.TempDir())
+	today, err = Session(oldest, system.Binary(t), changedFields, t.TempDir())
 	require.NoError(t, err)
 	const line = "check lag billing --crit 6: "
 	require.Equal(t, []string{line + ".lag float64", line + ".worst string", line + "exit 2"}, Missing(released(t, oldest, "session.txt"), today))
@@ -72,17 +78,25 @@ func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
 	eachRelease(t, testReleasedPrograms)
 }
 
+// inParallel runs a subtest beside the others, which all mostly wait.
+func inParallel(t *testing.T, name string, test func(*testing.T)) {
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		test(t)
+	})
+}
+
 func testReleasedPrograms(t *testing.T, r Release) {
 	t.Parallel()
 	bin := buildRelease(t, r)
-	t.Run("CLI", func(t *testing.T) {
+	inParallel(t, "CLI", func(t *testing.T) {
 		got, err := Session(r, system.Binary(t), filepath.Join(bin, "millrace"), t.TempDir())
 		require.NoError(t, err)
 		requireNone(t, Missing(released(t, r, "session.txt"), got))
 	})
-	t.Run("today's client on the release's broker", func(t *testing.T) { followReleasedBroker(t, filepath.Join(bin, "millrace")) })
-	t.Run("LZ4 frames", func(t *testing.T) { readLZ4WithRelease(t, filepath.Join(bin, "millrace")) })
-	t.Run("Go client", func(t *testing.T) {
+	inParallel(t, "today's client on the release's broker", func(t *testing.T) { followReleasedBroker(t, filepath.Join(bin, "millrace")) })
+	inParallel(t, "LZ4 frames", func(t *testing.T) { readLZ4WithRelease(t, filepath.Join(bin, "millrace")) })
+	inParallel(t, "Go client", func(t *testing.T) {
 		dir := t.TempDir()
 		broker, err := startServer(system.Binary(t), dir)
 		require.NoError(t, err)
@@ -96,15 +110,15 @@ func testReleasedPrograms(t *testing.T, r Release) {
 		return
 	}
 	if r.Since("0.2.0") {
-		t.Run("rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, r, filepath.Join(bin, "millrace")) })
+		inParallel(t, "rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, r, filepath.Join(bin, "millrace")) })
 	}
 	if r.Level >= meta.AssumedLevel {
 		old := filepath.Join(bin, "millrace")
-		t.Run("upgrade with a member down", func(t *testing.T) { upgradeWithAMemberDown(t, r, old) })
-		t.Run("way back of a broker", func(t *testing.T) { holdAndGoBack(t, r, old, startStandalone(t, old)) })
-		t.Run("way back of a cluster", func(t *testing.T) { holdAndGoBack(t, r, old, startCluster(t, old, t.TempDir())) })
+		inParallel(t, "upgrade with a member down", func(t *testing.T) { upgradeWithAMemberDown(t, r, old) })
+		inParallel(t, "way back of a broker", func(t *testing.T) { holdAndGoBack(t, r, old, startStandalone(t, old)) })
+		inParallel(t, "way back of a cluster", func(t *testing.T) { holdAndGoBack(t, r, old, startCluster(t, old, t.TempDir())) })
 	}
-	t.Run("on a cluster", func(t *testing.T) {
+	inParallel(t, "on a cluster", func(t *testing.T) {
 		if !soak.Enabled() {
 			t.Skip("needs TEST_SOAK: on a busy machine, elections between real processes change the output")
 		}
@@ -135,13 +149,19 @@ type nodeProcess struct {
 	flags []string
 }
 
-// startCluster runs three nodes until the test ends, the first one in dir. Each has its own loopback address, so that
-// no other test takes its ports while it restarts.
+// hosts counts the calls of ownLoopback.
+var hosts atomic.Uint32
+
+// ownLoopback returns any port of a new loopback address, so that no other test takes the ports of a node while it
+// restarts.
+func ownLoopback() string { return fmt.Sprintf("127.1.0.%d:0", 1+hosts.Add(1)%254) }
+
+// startCluster runs three nodes until the test ends, the first one in dir.
 func startCluster(t *testing.T, binary, dir string) (nodes []*nodeProcess) {
 	flags, err := foundCluster(binary, dir)
 	require.NoError(t, err)
 	for i := range 3 {
-		n, anyPort := &nodeProcess{dir: dir, flags: flags}, fmt.Sprintf("127.0.0.%d:0", 2+i)
+		n, anyPort := &nodeProcess{dir: dir, flags: flags}, ownLoopback()
 		n.start(t, binary, anyPort, anyPort)
 		if i == 0 {
 			flags = append(flags, "--join", n.Peer)

@@ -295,7 +295,7 @@ func (s *session) standalone(r Release, brokerBinary, cli string) (err error) {
 	}
 	if r.Since("0.5.0") {
 		afterwards = slices.Concat(afterwards, offlineSince050)
-		if err := storePoint(brokerBinary, s.dir); err != nil {
+		if err := storePoint(brokerBinary, s.dir, nil, "backup data"); err != nil {
 			return err
 		}
 	}

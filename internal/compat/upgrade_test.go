@@ -4,7 +4,9 @@ package compat
 
 import (
 	"context"
+	"encoding/hex"
 	"fmt"
+	"math/rand/v2"
 	"strconv"
 	"strings"
 	"sync"
@@ -59,7 +61,7 @@ func upgradeOneNodeAtATime(t *testing.T, r Release, old string) {
 		require.NoError(t, err)
 		require.Contains(t, got.stderr, "does not match version 1 of the schema")
 	}
-	l := startLoad(t, c)
+	l := startLoad(t, r, c)
 	defer l.stop()
 
 	var topics []string
@@ -120,12 +122,19 @@ type load struct {
 	worked, group [loadPartitions]map[uint64]bool
 }
 
-func startLoad(t *testing.T, c *client.Client) *load {
+// startLoad uses LZ4 and a fair queue if release r has them.
+func startLoad(t *testing.T, r Release, c *client.Client) *load {
 	ctx, cancel := context.WithCancel(t.Context())
 	l := &load{cancel: cancel, finish: make(chan struct{})}
-	_, err := c.EnsureTopic(ctx, loadTopic, client.TopicPartitions(loadPartitions), client.TopicSegmentBytes(64<<10))
+	topicOptions := []client.TopicOption{client.TopicPartitions(loadPartitions), client.TopicSegmentBytes(64 << 10)}
+	var queueOptions []client.QueueOption
+	if r.Since("0.5.0") {
+		topicOptions = append(topicOptions, client.TopicCompression(protocol.CompressionLZ4))
+		queueOptions = append(queueOptions, client.Fair())
+	}
+	_, err := c.EnsureTopic(ctx, loadTopic, topicOptions...)
 	require.NoError(t, err)
-	q, err := c.Queue(loadTopic, "workers")
+	q, err := c.Queue(loadTopic, "workers", queueOptions...)
 	require.NoError(t, err)
 	_, err = q.Ensure(ctx)
 	require.NoError(t, err)
@@ -163,7 +172,12 @@ func (l *load) saw(by *[loadPartitions]map[uint64]bool, partition uint32, offset
 	by[partition][offset] = true
 }
 
-func loadValue(n int) string { return strconv.Itoa(n) + strings.Repeat(".", 500) }
+// loadValue compresses to about 500 bytes, so that segments also roll with LZ4.
+func loadValue(n int) string {
+	noise := make([]byte, 250)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it cannot fail
+	return strconv.Itoa(n) + strings.Repeat(hex.EncodeToString(noise), 2)
+}
 
 // publish sends one message at a time until the load finishes. No send may fail.
 func (l *load) publish(ctx context.Context, c *client.Client, partition uint32) error {
@@ -177,7 +191,7 @@ func (l *load) publish(ctx context.Context, c *client.Client, partition uint32) 
 			return p.Close(ctx)
 		case <-time.After(2 * time.Millisecond):
 		}
-		m := client.Message{Topic: loadTopic, Partition: client.Partition(partition), Value: []byte(loadValue(n))}
+		m := client.Message{Topic: loadTopic, Partition: client.Partition(partition), Key: []byte(strconv.Itoa(n % 3)), Value: []byte(loadValue(n))}
 		ack := client.Ack{Offset: client.NoOffset}
 		switch partition {
 		case withIDs:

@@ -4,6 +4,7 @@ package compat
 
 import (
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -43,6 +44,18 @@ var ungatedCommands = []string{
 	"subs rm gone workers --yes",
 	"topics trim gone --to end --yes",
 	"topics rm gone --yes",
+}
+
+// heldSince050 store a replaced job and cancelled ones during a hold. The release must find them after the rollback.
+var heldSince050 = []string{
+	"topics create edits",
+	"queues create edits editors latest=yes",
+	"produce edits old new -k page",
+	"consume edits --queue editors -n 1",
+	"produce edits unwanted --id unwanted",
+	"produce edits delayed --id delayed --delay 1h",
+	"jobs cancel editors edits --id unwanted",
+	"jobs cancel editors edits --id delayed",
 }
 
 // prepareGated creates the topic held with a queue, and the backup held.tar.
@@ -114,7 +127,7 @@ func holdAndGoBack(t *testing.T, r Release, old string, nodes []*nodeProcess) {
 	c, err := client.Open(t.Context(), strings.Join(addrs, ","), client.User("admin", adminPassword))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
-	l := startLoad(t, c)
+	l := startLoad(t, r, c)
 	defer l.stop()
 
 	restartAll(t, nodes, current, holdFlags...)
@@ -130,6 +143,12 @@ func holdAndGoBack(t *testing.T, r Release, old string, nodes []*nodeProcess) {
 	for _, line := range ungatedCommands {
 		first.command(t, current, line, true)
 	}
+	if r.Since("0.5.0") {
+		for _, line := range heldSince050 {
+			first.command(t, current, line, true)
+		}
+		require.NoError(t, storePoint(current, first.dir, adminEnv(first.Client), backup))
+	}
 
 	// The old release gets a crashed node, and in a cluster also stopped ones.
 	require.NoError(t, first.cmd.Process.Kill())
@@ -143,6 +162,14 @@ func holdAndGoBack(t *testing.T, r Release, old string, nodes []*nodeProcess) {
 	first.command(t, old, "health", true)
 	first.command(t, old, "restore held.tar restored", true)
 	first.command(t, old, "verify restored", true)
+	if r.Since("0.5.0") {
+		require.Contains(t, first.command(t, old, "jobs status editors edits/0@0 -o json", true), `"superseded_by":1`)
+		require.Contains(t, first.command(t, old, "jobs status editors edits --id unwanted -o json", true), `"state":"cancelled"`)
+		require.Contains(t, first.command(t, old, "jobs status editors edits --id delayed -o json", true), `"state":"cancelled"`)
+		first.command(t, old, "topics restore edits store --as from-store", true)
+		require.Equal(t, "old;new;unwanted;", first.command(t, old, "consume from-store --to end -f %s; -q", true))
+		require.Contains(t, storedLayouts(t, filepath.Join(first.dir, "restored")), protocol.LayoutLZ4)
+	}
 	if clustered {
 		first.command(t, old, "cluster verify", true)
 	}
@@ -204,6 +231,6 @@ func upgradeWithAMemberDown(t *testing.T, r Release, old string) {
 func startStandalone(t *testing.T, binary string) []*nodeProcess {
 	n := &nodeProcess{dir: t.TempDir()}
 	require.NoError(t, addAdmin(binary, n.dir))
-	n.start(t, binary, "127.0.0.5:0", "")
+	n.start(t, binary, ownLoopback(), "")
 	return []*nodeProcess{n}
 }

@@ -69,11 +69,13 @@ func TestWriteListing(t *testing.T) {
 }
 
 func TestInterfacesOfTheReleaseAreKept(t *testing.T) {
+	t.Parallel()
 	got := list(t, newest, today(t))
 	eachRelease(t, func(t *testing.T, r compat.Release) { requireKept(t, r, got) })
 }
 
 func TestProgramsOfTheReleaseWorkWithTodays(t *testing.T) {
+	t.Parallel()
 	eachRelease(t, func(t *testing.T, r compat.Release) {
 		if r != newest && !soak.Enabled() {
 			t.Skip("needs TEST_SOAK")
@@ -83,8 +85,8 @@ func TestProgramsOfTheReleaseWorkWithTodays(t *testing.T) {
 			"released gateway":   func(t *testing.T) { requireKept(t, r, list(t, r, programs{current.broker, old.gateway})) },
 			"released broker":    func(t *testing.T) { requireKept(t, r, list(t, r, programs{old.broker, current.gateway})) },
 			"LZ4 frames":         func(t *testing.T) { readLZ4(t, old, current) },
-			"standalone upgrade": func(t *testing.T) { upgrade(t, r.Version, old, current, 1) },
-			"rolling upgrade":    func(t *testing.T) { upgrade(t, r.Version, old, current, 3) },
+			"standalone upgrade": func(t *testing.T) { upgrade(t, r, old, current, 1) },
+			"rolling upgrade":    func(t *testing.T) { upgrade(t, r, old, current, 3) },
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"github.com/millrace-mq/millrace/internal/compat"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
@@ -30,9 +31,10 @@ const (
 )
 
 // upgrade replaces the brokers of a release one at a time, behind a gateway of each version. Before and after each
-// step, each gateway continues a Kafka group and deletes an SQS message where the other one left off. A held
-// upgrade and the way back come first: franz-go sends commit metadata, which release 0.3.0 could not read.
-func upgrade(t *testing.T, version string, old, current programs, size int) {
+// step, each gateway continues a Kafka group, a share group if the release has them, and deletes an SQS message where
+// the other one left off. A held upgrade and the way back come first: franz-go sends commit metadata, which release
+// 0.3.0 could not read.
+func upgrade(t *testing.T, r compat.Release, old, current programs, size int) {
 	nodes := startBrokers(t, old.broker, size)
 	released, todays := connect(t, old.gateway, nodes), connect(t, current.gateway, nodes)
 
@@ -47,12 +49,20 @@ func upgrade(t *testing.T, version string, old, current programs, size int) {
 	released.consume("dormant", values)
 	released.consume("active", values)
 	first, receipt := released.sendAndReceive(queue, "first"), released.sendAndReceive(queue, "second")
+	hasShareGroups := r.Since("0.5.0")
+	if hasShareGroups {
+		released.configureShareGroup("share.auto.offset.reset", "earliest")
+		released.share(values)
+	}
 	var unread []string
 	takeTurns := func(step int) {
 		for turn, g := range []clients{todays, released} {
 			name := fmt.Sprintf("step %d, turn %d", step, turn)
 			values := g.produce(name)
-			g.consume("active", values, kgo.ServerSideBalancer()) // it falls back until broker and gateway are new
+			g.consume("active", values, kgo.ServerSideBalancer()) // it falls back until broker and gateway have the protocol
+			if hasShareGroups {
+				g.share(values)
+			}
 			unread = append(unread, values...)
 			g.settle(queue, receipt)
 			receipt = g.sendAndReceive(queue, name)
@@ -66,14 +76,20 @@ func upgrade(t *testing.T, version string, old, current programs, size int) {
 		awaitSynced(t, nodes)
 	}
 	for _, n := range nodes {
-		replace(n, current.broker, "--upgrade.hold", version)
+		replace(n, current.broker, "--upgrade.hold", r.Version)
 	}
 	takeTurns(1)
 	todays.consume("held", slices.Concat(values, unread)) // its last commit is through today's gateway
 	_, err = kadm.NewClient(todays.producer).CreateTopic(t.Context(), 1, -1, map[string]*string{"retention.ms": new("3600000")}, "configured")
 	require.NoError(t, err)
+	if hasShareGroups {
+		todays.configureShareGroup("share.heartbeat.interval.ms", "4000")
+	}
 	for _, n := range nodes {
 		replace(n, old.broker)
+	}
+	if hasShareGroups {
+		require.Subset(t, released.shareGroupConfigs(), map[string]string{"share.auto.offset.reset": "earliest", "share.heartbeat.interval.ms": "4000"})
 	}
 	read := len(unread)
 	takeTurns(2)
