@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -87,7 +86,7 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 	}
 	code := protocol.OK
 	if err != nil {
-		refused := broker.CodeOf(err)
+		refused := refusalOf(r.opcode, err)
 		code = refused.Code
 		c.stopHTTPRetries(refused)
 		c.server.counts.refusedRequests.Add(1)

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"sync"
 	"time"
 
@@ -236,7 +237,7 @@ func (s *subscription) endWith(err error) {
 		s.conn.abort(err)
 		return
 	}
-	e := broker.CodeOf(err)
+	e := refusalOf(s.opcode(), err)
 	if m := s.conn.cluster; m != nil && s.follower == nil && lostLeadership(err) {
 		e = errLeaderChanged
 		m.lostLeader.Store(true)
@@ -257,6 +258,18 @@ func (s *subscription) endWith(err error) {
 	if first {
 		s.release()
 	}
+}
+
+// refusalOf returns the error that ends a request. Workers and group members give up after STORAGE_FAILED, so they get
+// THROTTLED for a disk failure that a retry, a restart or another leader can overcome.
+func refusalOf(op protocol.Opcode, err error) *protocol.Error {
+	e := broker.CodeOf(err)
+	consumes := op == protocol.OpQueueSubscribe || op == protocol.OpPoolSubscribe || op == protocol.OpGroupSubscribe
+	mayPass := errors.Is(err, storage.ErrRefused) || errors.Is(err, storage.ErrFailed)
+	if consumes && mayPass && e.Code == protocol.StorageFailed {
+		return &protocol.Error{Code: protocol.Throttled, Detail: e.Detail, Hint: e.Hint}
+	}
+	return e
 }
 
 // putError appends an error response to pending; mu is held.
