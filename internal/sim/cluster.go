@@ -285,6 +285,7 @@ func (c *simCluster) heal() {
 			c.restart(n)
 		}
 	}
+	c.run.EndOutages()
 }
 
 // recover heals, and waits until every node reports that all is well.

@@ -138,9 +138,12 @@ func (r *run) checkIdle() {
 	r.Note("simulation", "idle")
 	c := r.cluster
 	c.Advance(settlingDays * 24 * time.Hour)
-	c.idle(6)
+	c.idle(3)
+	c.Advance(settlingDays * 24 * time.Hour) // the balancer may have moved a leader meanwhile, which appends a record
+	c.idle(5)
 	before := c.footprint()
-	c.idle(4)
+	c.Advance(settlingDays * 24 * time.Hour)
+	c.idle(2)
 	after := c.footprint()
 	r.Reach("idle days")
 	var lastWrites []string

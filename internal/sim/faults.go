@@ -66,7 +66,7 @@ func (c *simCluster) enabled(name string) bool {
 	faults := allFaults()
 	f := faults[slices.IndexFunc(faults, func(f fault) bool { return f.name == name })]
 	possible := c.size >= f.minNodes && (seeded.Active() || !f.blocks) && (name != "end_hold" || c.hold != "")
-	return possible && c.run.On("faults", 80) && c.run.On(f.name, f.percent)
+	return possible && c.run.Fault(f.name, f.percent)
 }
 
 // injectFaults lets the load run, with one fault after another. Some overlap.
@@ -97,7 +97,7 @@ func (r *run) injectFault(f fault, rng *rand.Rand) {
 	n := workload.OneOf(rng, c.running()...)
 	r.Note("fault", "%s of %v", f.name, n)
 	r.Reach("fault " + f.name)
-	r.Disturb()
+	r.BeginOutage()
 	f.inject(c, n, rng)
 	c.pass(workload.Between(rng, 0, workload.OneOf(rng, 500*time.Millisecond, 3*time.Second, 6*time.Second)))
 	overlaps := rng.IntN(3) == 0

@@ -27,6 +27,7 @@ const patience = 5 * time.Minute
 // Options select a run.
 type Options struct {
 	Seed      uint64
+	With      []string // choices that are turned on
 	Without   []string // choices that are turned off
 	Workloads []workload.Kind
 	NodeLog   bool // add the logs of the nodes to the history
@@ -55,7 +56,7 @@ type run struct {
 func Run(t *testing.T, o Options) (result Result) {
 	t.Helper()
 	seeded.Run(t, o.Seed, func(t *testing.T) {
-		r := &run{Choices: workload.NewChoices(o.Seed, o.Without), History: workload.NewHistory(), t: t}
+		r := &run{Choices: workload.NewChoices(o.Seed, o.With, o.Without), History: workload.NewHistory(), t: t}
 		r.cluster = newCluster(r, o.NodeLog)
 		defer func() { result = r.result() }()
 		r.execute(o.Workloads)
@@ -148,7 +149,7 @@ func (r *run) phase(name string, step func(context.Context) error) bool {
 
 // powerCycle cuts the power of all nodes at once, and starts them again.
 func (r *run) powerCycle(ctx context.Context) error {
-	r.Disturb()
+	r.BeginOutage()
 	r.cluster.cutAllPower(r.Rand("final power cut"))
 	return r.cluster.recover(ctx)
 }

@@ -20,7 +20,8 @@ type Suite struct {
 	Command   string // replays a seed, such as "make sim"
 
 	first, count  uint64
-	without, only string
+	with, without string
+	only          string
 	shrink        bool
 	nodeLog       bool
 	reached       bool
@@ -30,6 +31,7 @@ type Suite struct {
 func (s *Suite) RegisterFlags() {
 	flag.Uint64Var(&s.first, "seed", 0, "run this seed and print its history; with -seeds, the first seed")
 	flag.Uint64Var(&s.count, "seeds", 0, "run this many seeds")
+	flag.StringVar(&s.with, "with", "", "turn on these choices, separated by commas")
 	flag.StringVar(&s.without, "without", "", "turn off these choices, separated by commas")
 	flag.StringVar(&s.only, "only", "", "run only these workloads, in every seed")
 	flag.BoolVar(&s.shrink, "shrink", false, "turn off every choice that the failure does not need")
@@ -39,7 +41,7 @@ func (s *Suite) RegisterFlags() {
 
 // Selected reports whether flags choose the seeds or their features.
 func (s *Suite) Selected() bool {
-	return s.first != 0 || s.count != 0 || s.without != "" || s.only != ""
+	return s.first != 0 || s.count != 0 || s.with != "" || s.without != "" || s.only != ""
 }
 
 // Run runs the seeds, and returns in how many of them each path was reached.
@@ -72,7 +74,7 @@ func (s *Suite) Run(t *testing.T) map[string]int {
 
 // Options returns the options of a seed.
 func (s *Suite) Options(seed uint64) Options {
-	o := Options{Seed: seed, Workloads: s.Workloads, Without: splitList(s.without), NodeLog: s.nodeLog}
+	o := Options{Seed: seed, Workloads: s.Workloads, With: splitList(s.with), Without: splitList(s.without), NodeLog: s.nodeLog}
 	if s.only == "" {
 		return o
 	}
@@ -115,6 +117,9 @@ func (s *Suite) replayCommand(o Options) string {
 	command := fmt.Sprintf("%s SEED=%d", s.Command, o.Seed)
 	if s.only != "" {
 		command += " ONLY=" + s.only
+	}
+	if s.with != "" {
+		command += " WITH=" + s.with
 	}
 	if len(o.Without) > 0 {
 		command += " WITHOUT=" + strings.Join(o.Without, ",")

@@ -3,7 +3,8 @@ package model
 // exceptions are the rules that the product is known to break, each with the reason. Their violations are counted, and
 // fail no run. Each is as narrow as its fault, so that it hides no other.
 var exceptions = map[Rule]string{
-	"cost/trace": "a trace reads the log from its message to the end",
+	"queue/fair-under-rate": "the partitions of a queue get equal shares of its rate, however many keys each has",
+	"cost/trace":            "a trace reads the log from its message to the end",
 }
 
 // IsKnown reports whether the violation is a listed exception.

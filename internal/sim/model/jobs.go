@@ -18,6 +18,7 @@ type Publish struct {
 	Call
 	Number   int
 	Producer int
+	HasID    bool
 	Key      string        // empty = none
 	Priority int           // 0 is the highest
 	Due      time.Duration // 0 = not delayed
@@ -82,7 +83,7 @@ type Queue struct {
 	Deliveries []*Delivery
 	Actions    []*Action
 	Statuses   []Status
-	Pauses     []*Pause
+	Pauses     []Period // in which it was certainly paused
 
 	// These are read after the work has ended.
 	Trace       []Event
@@ -130,9 +131,6 @@ type Action struct {
 	Kind   ActionKind
 	Number int // not for PurgeAll
 }
-
-// Pause is a time in which a queue is certainly paused.
-type Pause struct{ From, Until time.Duration }
 
 // State is the state of a job, as its status names it.
 type State string

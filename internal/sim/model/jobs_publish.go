@@ -36,6 +36,9 @@ func (t *JobTopic) checkPublishes(v *Verdict) {
 			continue
 		}
 		v.Require(p.Outcome != Done || p.Address == m.Address, "publish/position", "job %d was confirmed at %v, and is at %v", p.Number, p.Address, m.Address)
+		if p.HasID && p.Outcome != Done { // it has no sequence number, so it can arrive after its producer has given up
+			continue
+		}
 		s := stream{p.Producer, p.Priority, m.Partition}
 		v.Require(p.Number >= newest[s], "publish/order", "job %d at %v follows job %d of its producer", p.Number, m.Address, newest[s])
 		newest[s] = p.Number

@@ -75,11 +75,28 @@ func (c Call) AllowsCount(n int) bool {
 // Conditions are the faults of a run, as far as they weaken a rule.
 type Conditions struct {
 	FirstFault time.Duration // when a node, link or client first failed; Never if none did
+	Outages    []Period      // the faults of nodes and links, each until they were healed
 	Slack      time.Duration // how far wrong clocks and slow disks can shift a time that a broker records
 }
 
 // Calm reports whether what happened at t was complete before the first fault.
 func (c Conditions) Calm(t time.Duration) bool { return t+c.Slack+time.Second < c.FirstFault }
+
+// recoveryTime is how long after an outage the nodes may still be electing leaders and comparing clocks.
+const recoveryTime = 5 * time.Second
+
+// Healthy reports whether no node or link was failing at t, or had just been.
+func (c Conditions) Healthy(t time.Duration) bool {
+	for _, outage := range c.Outages {
+		if outage.From <= t+c.Slack && t-c.Slack <= outage.Until+recoveryTime {
+			return false
+		}
+	}
+	return true
+}
+
+// Period is a stretch of time.
+type Period struct{ From, Until time.Duration }
 
 // Address is the place of a message in its topic.
 type Address struct {

@@ -121,6 +121,9 @@ func (r *replay) checkTotals() {
 		if j.state == StateDead && r.DeadLetters {
 			wantLetters = 1
 		}
+		if j.letterPurged {
+			wantLetters = min(wantLetters, letters[j.Address])
+		}
 		if j.hasOutput {
 			wantOutputs = 1
 		}

@@ -1,6 +1,9 @@
 package model
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // maxQuietPeriods is how many quiet periods a key waits at most.
 const maxQuietPeriods = 10
@@ -12,11 +15,12 @@ func (r *replay) checkLease(j *job, e Event) {
 	r.require(!r.exhausted(j), "queue/attempts", j, "it had no attempt left")
 	r.require(e.Attempt == j.attempts+1, "queue/attempts", j, "this is attempt %d", j.attempts+1)
 	r.require(j.state != StateRetrying || e.At+slack >= j.readyAt, "queue/backoff", j, "it had to wait until %v", j.readyAt)
-	r.require(e.At <= j.latestExpiry()+slack, "queue/ttl", j, "it had expired at %v", j.latestExpiry())
+	// A node that cannot confirm its clock lets nothing expire.
+	r.require(e.At <= j.latestExpiry()+slack || !r.topic.Healthy(e.At), "queue/ttl", j, "it had expired at %v", j.latestExpiry())
 	r.require((e.Until-e.At-r.Visibility).Abs() <= slack, "queue/visibility", j, "a lease lasts %v", r.Visibility)
 	for _, p := range r.Pauses {
 		paused := p.From+slack < e.At && e.At+slack < p.Until
-		r.require(!paused || !r.topic.Calm(e.At), "queue/pause", j, "the queue was paused from %v to %v", p.From, p.Until)
+		r.require(!paused || !r.topic.Healthy(p.From), "queue/pause", j, "the queue was paused from %v to %v", p.From, p.Until)
 	}
 	r.checkInFlight(j, e)
 	r.checkPriority(j, e)
@@ -70,8 +74,24 @@ func (r *replay) checkPriority(j *job, e Event) {
 		earlier := other.publish.Priority == j.publish.Priority && other.Offset < j.Offset
 		r.require(!earlier || r.Fair && !sameKey, "queue/order", j, "it overtook %v", other)
 		higher := other.publish.Priority < j.publish.Priority
-		r.require(!higher || !r.StrictPriorities, "queue/priority", j, "it overtook %v", other)
+		// A worker chooses a priority before it asks, and so can miss a job whose key has just become free.
+		if higher && r.StrictPriorities {
+			justFreed := keysCanWait && r.keyChangedSince(other, j, e.At-r.topic.Slack)
+			r.require(justFreed, "queue/priority", j, "it overtook %v", other)
+		}
 	}
+}
+
+// keyChangedSince reports whether a job with the key of j has had an event, or reached the end of a delay, since t. The
+// last event of leasing, which is being checked, does not count.
+func (r *replay) keyChangedSince(j, leasing *job, t time.Duration) bool {
+	return slices.ContainsFunc(r.sameKey(j), func(other *job) bool {
+		events := other.events
+		if other == leasing {
+			events = events[:len(events)-1]
+		}
+		return other.readyAt >= t || len(events) > 0 && events[len(events)-1].At >= t
+	})
 }
 
 // sameKey returns the jobs of the partition that have the key of j, including j.

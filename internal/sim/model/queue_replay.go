@@ -22,6 +22,7 @@ type job struct {
 	endedAt      time.Duration
 	result       string
 	hasOutput    bool // its ack was a transaction
+	letterPurged bool // a purge ended its wait for a dead letter, which may have been written
 	supersededBy uint64
 	events       []Event
 }
@@ -233,6 +234,9 @@ func (r *replay) release(j *job, e Event) {
 func (r *replay) die(j *job, e Event) {
 	cause, text, _ := strings.Cut(e.Reason, ": ")
 	switch {
+	case j.state == StateDying && cause == "purged":
+		r.requireAction(j, e, PurgeAll)
+		j.letterPurged = true
 	case j.state == StateDying:
 	case cause == "max-attempts" && text == "lease lost":
 		r.require(j.state == StateLeased && r.exhausted(j), "queue/attempts", j, "it had attempts left")

@@ -63,7 +63,11 @@ func (r *replay) checkFairness() {
 		}
 		jobsOf[t] = append(jobsOf[t], j)
 	}
-	// A key can get ahead by what the workers take at once, and by a burst of the rate.
+	rule := Rule("queue/fair")
+	if r.RatePerSecond > 0 && len(r.partitions) > 1 {
+		rule = "queue/fair-under-rate"
+	}
+	// A key can get ahead by what the workers take at once.
 	tolerance := float64(4 + r.Slots)
 	lead := map[[2]tenant]float64{}
 	for _, e := range r.leases() {
@@ -83,7 +87,7 @@ func (r *replay) checkFairness() {
 				lead[ahead] = 0
 			}
 			if lead[ahead] > tolerance {
-				r.verdict.Require(false, "queue/fair", "queue %s, at %v: key %s is %.0f deliveries ahead of key %s, which had jobs waiting all the time",
+				r.verdict.Require(false, rule, "queue %s, at %v: key %s is %.0f deliveries ahead of key %s, which had jobs waiting all the time",
 					r.Name, e.At, served.key, lead[ahead], other.key)
 				return
 			}

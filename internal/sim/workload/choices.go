@@ -12,16 +12,16 @@ import (
 // Choices are the features, settings and faults that a seed selects. Each depends only on the seed and its own name, so
 // adding or turning off one choice leaves the others as they were.
 type Choices struct {
-	seed    uint64
-	without []string
+	seed          uint64
+	with, without []string
 
 	mu     sync.Mutex
 	chosen map[string]string // the values that differ from the plain one; empty for a switch
 }
 
-// NewChoices returns the choices of a seed. Those that without names get their plain value.
-func NewChoices(seed uint64, without []string) *Choices {
-	return &Choices{seed: seed, without: without, chosen: map[string]string{}}
+// NewChoices returns the choices of a seed. Those in with are turned on, and those in without get their plain value.
+func NewChoices(seed uint64, with, without []string) *Choices {
+	return &Choices{seed: seed, with: with, without: without, chosen: map[string]string{}}
 }
 
 // Rand returns a new generator whose numbers depend only on the seed and the name.
@@ -36,11 +36,17 @@ func (c *Choices) Drawn(name string, percent int) bool { return c.Rand(name).Int
 
 // On reports whether a feature is on, which it is for the given percentage of seeds.
 func (c *Choices) On(name string, percent int) bool {
-	if slices.Contains(c.without, name) || !c.Drawn(name, percent) {
+	wanted := c.Drawn(name, percent) || slices.Contains(c.with, name)
+	if !wanted || slices.Contains(c.without, name) {
 		return false
 	}
 	c.record(name, "")
 	return true
+}
+
+// Fault is On for a fault. A fifth of the seeds have none at all, because some rules hold only then.
+func (c *Choices) Fault(name string, percent int) bool {
+	return c.On("faults", 80) && c.On(name, percent)
 }
 
 // Pick returns one of the values for the given percentage of seeds, and otherwise the plain one.

@@ -81,6 +81,25 @@ func (h *History) Disturb() {
 	h.conditions.FirstFault = min(h.conditions.FirstFault, h.Now())
 }
 
+// BeginOutage is Disturb for a fault of a node or a link, which lasts until EndOutages.
+func (h *History) BeginOutage() {
+	h.Disturb()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.conditions.Outages = append(h.conditions.Outages, model.Period{From: h.Now(), Until: model.Never})
+}
+
+// EndOutages records that all nodes and links work again.
+func (h *History) EndOutages() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	outages := slices.Clone(h.conditions.Outages) // callers of Conditions may be reading them
+	for i := range outages {
+		outages[i].Until = min(outages[i].Until, h.Now())
+	}
+	h.conditions.Outages = outages
+}
+
 // AddSlack records that the times that brokers report can be wrong by d more.
 func (h *History) AddSlack(d time.Duration) {
 	h.mu.Lock()

@@ -193,7 +193,7 @@ func (w *jobs) pause(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 	q.resume = true
 	paused := w.admin.PauseSubscription(ctx, jobsTopic, q.Name)
 	w.Note("operator", "pauses %s, error %v", q.Name, paused)
-	p := &model.Pause{From: w.Now()}
+	p := model.Period{From: w.Now()}
 	Sleep(ctx, Between(rng, 0, 2*time.Second))
 	p.Until = w.Now()
 	resumed := w.admin.ResumeSubscription(ctx, jobsTopic, q.Name)

@@ -60,11 +60,11 @@ func (w *jobs) startProducers(ctx context.Context) error {
 		w.producers = append(w.producers, p)
 		style := style
 		style.ids = w.On(name+".ids", 40)
-		w.Repeat(name, 120*time.Millisecond, func(_ context.Context, rng *rand.Rand) { w.publish(rng, i, style, rng.IntN(style.keys)) })
+		w.Repeat(name, Pick(w.Choices, "jobs.interval", 30, 120*time.Millisecond, 10*time.Millisecond), func(_ context.Context, rng *rand.Rand) { w.publish(rng, i, style, rng.IntN(style.keys)) })
 		if i == 0 && w.On("jobs.floods", 50) {
 			w.Repeat("floods", 2*time.Second, func(_ context.Context, rng *rand.Rand) { w.flood(rng, style) })
 		}
-		if w.On(name+".disconnects", 15) {
+		if w.Fault(name+".disconnects", 15) {
 			w.Repeat(name+" disconnects", 3*time.Second, func(context.Context, *rand.Rand) { process.Disconnect() })
 		}
 	}
@@ -134,7 +134,7 @@ func (w *jobs) newJob(rng *rand.Rand, producer int, style jobStyle, key int) *se
 		m.TTL = p.TTL
 	}
 	if style.ids {
-		m.ID = fmt.Sprint("id-", p.Number)
+		m.ID, p.HasID = fmt.Sprint("id-", p.Number), true
 	}
 	j := &sentJob{Publish: p, message: m}
 	w.sent = append(w.sent, j)

@@ -53,7 +53,7 @@ func (w *jobs) startWorkers(q *jobQueue) {
 			}
 		})
 	}
-	if w.On(q.Name+".worker_faults", 35) {
+	if w.Fault(q.Name+".worker_faults", 35) {
 		w.Repeat(q.Name+" worker faults", 3*time.Second, func(_ context.Context, rng *rand.Rand) {
 			w.mu.Lock()
 			p := OneOf(rng, q.workers...)
