@@ -25,15 +25,22 @@ func (q *Queue) grantAscending(g *leaseCall) {
 
 // canLease reports whether the call may lease more.
 func (g *leaseCall) canLease(q *Queue) bool {
-	return g.left > 0 && len(g.rec.Grants) < protocol.MaxGrants && len(g.settled.Items) < RecordItems && q.holds < MaxHolds
+	return g.left > 0 && len(g.rec.Grants) < protocol.MaxGrants && len(g.settled.Items) < RecordItems && q.holds < MaxHolds && !g.readFailed()
 }
 
-// expireStale shortens p to the messages that share one expiry time, and expires them if that time has passed.
-func (q *Queue) expireStale(g *leaseCall, p *piece) (expired bool) {
+// readFailed reports whether the answer of Fresh or Key must not be used.
+func (g *leaseCall) readFailed() bool { return g.ReadError != nil && *g.ReadError != nil }
+
+// expireStale shortens p to the messages that share one expiry time, and expires them if that time has passed. It
+// reports whether p must not be leased, which is also so if it could not be read.
+func (q *Queue) expireStale(g *leaseCall, p *piece) (skip bool) {
 	if g.Fresh == nil {
 		return false
 	}
 	stop, expireAt := g.Fresh(p.base)
+	if g.readFailed() {
+		return true
+	}
 	p.end = min(p.end, max(stop, p.base+1))
 	if expireAt == 0 || expireAt > g.now {
 		return false

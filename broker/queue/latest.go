@@ -1,11 +1,13 @@
 package queue
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"strconv"
 
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // maxQuietPeriods is how many periods of Config.Quiet a key waits at most, however often it gets new messages.
@@ -23,13 +25,68 @@ func (t *turns) noteArrival(g *leaseCall, k *keyState, hash, offset uint64) {
 		k.since, k.last = at, at
 	}
 	k.since, k.last = min(k.since, at), max(k.last, at)
-	// Offsets alone would let an old change that was delayed or redriven replace the last one.
-	if published > k.published || published != 0 && published == k.published && offset > k.newest {
-		k.newest, k.published = offset, published
+	if published != 0 {
+		k.rank(arrival{offset, published})
 	}
-	if !alone || offset < k.newest {
+	if !alone || k.replacement(offset) != 0 {
 		t.outdated = append(t.outdated, hash)
 	}
+}
+
+// arrival is a message of a key, with its index from LeaseRequest.Arrival. It replaces those that have a lower offset and
+// were not published later. Offsets alone would let an old change that was delayed replace the last one.
+type arrival struct{ offset, published uint64 }
+
+// find returns the position in k.newest of the first message at or after offset.
+func (k *keyState) find(offset uint64) (i int, found bool) {
+	return slices.BinarySearchFunc(k.newest, offset, func(a arrival, offset uint64) int { return cmp.Compare(a.offset, offset) })
+}
+
+// rank adds a message to k.newest unless one there replaces it, and drops those that it replaces. Along the list, offsets
+// rise and the order of publishing falls, so it has several entries only while delayed messages wait behind a newer one.
+func (k *keyState) rank(a arrival) {
+	next, _ := k.find(a.offset)
+	if next < len(k.newest) && k.newest[next].published >= a.published {
+		return
+	}
+	first := next
+	for first > 0 && k.newest[first-1].published <= a.published {
+		first--
+	}
+	k.newest = slices.Replace(k.newest, first, next, a)
+}
+
+// forget is called for a message that no longer waits or is held.
+func (k *keyState) forget(offset uint64) {
+	if i, found := k.find(offset); found {
+		k.newest = slices.Delete(k.newest, i, i+1)
+	}
+}
+
+// replacement returns the offset of the message that replaces a waiting one, or 0.
+func (k *keyState) replacement(offset uint64) uint64 {
+	i, isNewest := k.find(offset)
+	if isNewest || i == len(k.newest) {
+		return 0
+	}
+	return k.newest[i].offset
+}
+
+// Supersede reads the keys of a queue with Config.Latest as Lease does, and discards the replaced messages without
+// leasing any. Call it before a ready message ends in another way, or those that it has replaced would be delivered. It
+// uses only the functions of r, and reports whether it has finished.
+//
+// Bounds: RecordItems; MaxAside.
+func (q *Queue) Supersede(r LeaseRequest, now int64, rec *protocol.SettleRecord) (done bool) {
+	if !q.c.Latest || r.Key == nil {
+		return true
+	}
+	rec.Generation = q.generation
+	done = q.readKeys(&leaseCall{LeaseRequest: r, now: now, settled: rec})
+	if done {
+		q.turns().unserved = 0
+	}
+	return done
 }
 
 // supersede discards the waiting messages that newer ones have replaced, and reports whether it has finished.
@@ -45,21 +102,36 @@ func (q *Queue) supersede(g *leaseCall) bool {
 }
 
 func (q *Queue) supersedeKey(g *leaseCall, k *keyState) bool {
-	_, held := q.ordered.locks[k.newest]
-	if !held && q.ordered.aside[k.newest] == nil { // it may have been cancelled, and then replaces nothing
-		return true
-	}
-	reason := ""
+	var reason string
+	var named uint64 // the offset in reason
 	for {
-		i := slices.IndexFunc(k.waitLists, func(l *waitList) bool { return l.waiting()[0] < k.newest })
-		if i < 0 || len(g.settled.Items) >= RecordItems {
-			return i < 0
+		p, newer := q.nextReplaced(k)
+		if newer == 0 || len(g.settled.Items) >= RecordItems || g.readFailed() {
+			return newer == 0
 		}
-		if reason == "" {
-			reason = jobwire.ReasonSuperseded + strconv.FormatUint(k.newest, 10)
+		if q.expireStale(g, &p) {
+			continue
 		}
-		q.Discard(k.waitLists[i].waiting()[0], reason, g.now, g.settled)
+		if newer != named {
+			reason, named = jobwire.ReasonSuperseded+strconv.FormatUint(newer, 10), newer
+		}
+		q.Discard(p.base, reason, g.now, g.settled)
 	}
+}
+
+// nextReplaced returns a waiting message of the key and the offset that replaces it, which is 0 if there is none.
+func (q *Queue) nextReplaced(k *keyState) (p piece, newer uint64) {
+	for _, l := range k.waitLists {
+		for _, offset := range l.waiting() {
+			if newer = k.replacement(offset); newer != 0 {
+				return q.pieceOf(l, offset), newer
+			}
+			if _, isNewest := k.find(offset); !isNewest { // it is beyond the last of them
+				break
+			}
+		}
+	}
+	return piece{}, 0
 }
 
 // quietUntil returns when the quiet period of k ends.

@@ -31,9 +31,8 @@ type keyState struct {
 	waitLists []*waitList // none is empty
 
 	// With Config.Latest. Times are ns since 1970.
-	newest      uint64 // the message that replaces the older ones
-	published   uint64 // its index from LeaseRequest.Arrival
-	since, last int64  // when the first and the last of the messages arrived that have waited without a break
+	newest      []arrival // the waiting and held messages that no other replaces, by offset
+	since, last int64     // when the first and the last of the messages arrived that have waited without a break
 }
 
 func newOrdered(rules keyRules) *ordered {
@@ -115,6 +114,9 @@ func (q *Queue) acquireKey(g *leaseCall, p *piece) bool {
 	o := q.ordered
 	p.end = p.base + 1
 	hash, keyed := g.Key(p.base)
+	if g.readFailed() {
+		return false
+	}
 	if !keyed {
 		return q.admit(g, p)
 	}
@@ -197,6 +199,7 @@ func (q *Queue) unlock(base, end uint64) {
 			delete(o.locks, offset)
 			k := o.keys[hash]
 			k.locks--
+			k.forget(offset)
 			if o.turns != nil {
 				o.prune(hash, k)
 			} else if k.locks == 0 {
@@ -207,6 +210,7 @@ func (q *Queue) unlock(base, end uint64) {
 		if l, waits := o.aside[offset]; waits {
 			delete(o.aside, offset)
 			l.remove(offset)
+			o.keys[l.hash].forget(offset)
 			o.prune(l.hash, o.keys[l.hash])
 			continue
 		}

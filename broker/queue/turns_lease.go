@@ -40,12 +40,7 @@ func (q *Queue) listsFull(lane protocol.Lane) bool {
 // grantInTurns leases nothing until it has seen the keys of the backlog, which may take several calls.
 func (q *Queue) grantInTurns(g *leaseCall) {
 	t := q.turns()
-	q.endQuietPeriods(g.now)
-	done := q.supersede(g)
-	for lane := range protocol.Lanes {
-		done = done && q.fillLists(g, lane)
-	}
-	if !q.supersede(g) || !done {
+	if !q.readKeys(g) {
 		g.met |= MetScanLimit
 		return
 	}
@@ -73,6 +68,16 @@ func (q *Queue) grantInTurns(g *leaseCall) {
 	}
 }
 
+// readKeys sets the ready messages aside and discards the replaced ones. It reports whether it has finished.
+func (q *Queue) readKeys(g *leaseCall) bool {
+	q.endQuietPeriods(g.now)
+	done := q.supersede(g)
+	for lane := range protocol.Lanes {
+		done = done && q.fillLists(g, lane)
+	}
+	return q.supersede(g) && done
+}
+
 // fillLists sets the lane's ready messages aside, and reports whether it has finished. Returned messages are exempt
 // from the bounds, because they must precede the later messages of their keys.
 func (q *Queue) fillLists(g *leaseCall, lane protocol.Lane) bool {
@@ -82,7 +87,7 @@ func (q *Queue) fillLists(g *leaseCall, lane protocol.Lane) bool {
 		if l.returned == 0 && (enough || q.listsFull(lane)) {
 			break
 		}
-		if g.setAside >= MaxAside || len(g.settled.Items) >= RecordItems {
+		if g.setAside >= MaxAside || len(g.settled.Items) >= RecordItems || g.readFailed() {
 			return false
 		}
 		p := piece{lane: lane, state: stateReturned}
@@ -93,24 +98,37 @@ func (q *Queue) fillLists(g *leaseCall, lane protocol.Lane) bool {
 			p.base, p.end = q.nextFresh(lane, 0, q.end)
 			p.state, l.scan = stateFresh, p.base
 		}
-		if q.expireStale(g, &p) {
+		if !q.replacesAlthoughStale(g, &p) && q.expireStale(g, &p) {
 			continue
 		}
 		if p.state == stateFresh { // the bounds are checked for each
 			p.end = p.base + 1
 		}
-		for ; p.base < p.end && g.setAside < MaxAside; p.base++ {
+		for ; p.base < p.end && g.setAside < MaxAside && !g.readFailed(); p.base++ {
 			q.enlist(g, p)
 		}
 	}
 	return true
 }
 
-// enlist sets the first message of p aside.
+// replacesAlthoughStale reports whether p must be set aside even if its time to live has ended, because it has replaced
+// older messages. It then expires when its turn comes.
+func (q *Queue) replacesAlthoughStale(g *leaseCall, p *piece) bool {
+	if !q.c.Latest || g.Fresh == nil || p.state != stateFresh {
+		return false
+	}
+	_, expireAt := g.Fresh(p.base)
+	return expireAt != Vanished
+}
+
+// enlist sets the first message of p aside, unless its key cannot be read.
 func (q *Queue) enlist(g *leaseCall, p piece) {
 	t := q.turns()
 	p.end = p.base + 1
 	hash, keyed := g.Key(p.base)
+	if g.readFailed() {
+		return
+	}
 	if !keyed {
 		hash = noKey
 	}
@@ -139,8 +157,10 @@ func (q *Queue) grantFirst(g *leaseCall, lane protocol.Lane) {
 }
 
 // firstOf returns the first message of a wait list.
-func (q *Queue) firstOf(l *waitList) piece {
-	offset := l.waiting()[0]
+func (q *Queue) firstOf(l *waitList) piece { return q.pieceOf(l, l.waiting()[0]) }
+
+// pieceOf returns a message of a wait list.
+func (q *Queue) pieceOf(l *waitList, offset uint64) piece {
 	return piece{base: offset, end: offset + 1, lane: l.lane, state: stateAside, attempts: q.chunkOf(offset).attemptsOf(int(offset % chunkSize))}
 }
 
@@ -172,7 +192,7 @@ func (q *Queue) reletInTurns(g *leaseCall, p *piece) bool {
 		p.state = stateAside
 	}
 	l := o.aside[p.base]
-	if l.standing == atLimit || q.c.Ordered && l.hash != noKey && l.waiting()[0] != p.base {
+	if l == nil || l.standing == atLimit || q.c.Ordered && l.hash != noKey && l.waiting()[0] != p.base {
 		return false
 	}
 	p.attempts = max(p.attempts, 1) - 1 // grantPiece adds one

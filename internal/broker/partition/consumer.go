@@ -171,14 +171,14 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 	} else {
 		credit = min(credit, q.allowance())
 	}
-	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Credit: int(min(uint64(credit), q.consumerShare())),
-		Term: p.writer.Term(), Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), Ascending: c.options.Ascending, From: c.next}
+	r := c.leaseRequest(log)
+	r.Credit, r.Ascending, r.From = int(min(uint64(credit), q.consumerShare())), c.options.Ascending, c.next
 	filter.Detached = c.options.Detached
 	for round, again := 1, true; again; round++ {
 		st.leases.Grants = st.leases.Grants[:0]
 		met = q.machine.LeaseFiltered(r, filter, st.now, &st.leases, &st.record)
 		again = len(st.leases.Grants) == 0 && len(st.record.Items) > 0 // the record filled up with expiries
-		again = again && (met&queue.MetScanLimit == 0 || round < scanRounds)
+		again = again && (met&queue.MetScanLimit == 0 || round < scanRounds) && st.readError == nil
 		p.rt.Counts.noteSuperseded(st.record.Items)
 		st.collect()
 	}
@@ -211,7 +211,17 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 		q.limiter.spend(st.leases.Grants, drawn, index, st.now)
 		drawn.keepTurn = len(st.leases.Grants) == 0 && met&(queue.MetLastAttempt|queue.MetScanLimit) != 0
 	}
+	if len(st.leases.Grants) == 0 {
+		return dst, 0, met, p.readRefusal()
+	}
 	return append(dst, st.leases.Grants...), index, met, nil
+}
+
+// leaseRequest returns a request of the consumer, without credit. state.mu is held.
+func (c *Consumer) leaseRequest(log *storage.Log) queue.LeaseRequest {
+	r := c.queue.messageReads(log)
+	r.Consumer, r.Holder, r.Term = c.options.Consumer, c.options.Holder, c.queue.part.writer.Term()
+	return r
 }
 
 // Settle applies the items in order and lists the refused ones in reply. The others are in the log up to index, which

@@ -1,8 +1,10 @@
 package partition
 
 import (
+	"errors"
 	"hash/maphash"
 
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -23,6 +25,7 @@ func (q *queueState) keys(log *storage.Log) func(uint64) (uint64, bool) {
 	c := recordCursor{reader: q.part.state.reader(log)}
 	return func(offset uint64) (uint64, bool) {
 		key := c.at(offset).Key
+		q.part.state.noteRead(c.err)
 		return maphash.Bytes(keySeed, key), key != nil
 	}
 }
@@ -42,6 +45,59 @@ func (q *queueState) arrivals(log *storage.Log) func(uint64) (int64, uint64) {
 	}
 }
 
+// messageReads returns a lease request with only the functions that read messages. After its use, state.readError has
+// any failure of the disk. state.mu is held.
+func (q *queueState) messageReads(log *storage.Log) queue.LeaseRequest {
+	st := &q.part.state
+	st.readError = nil
+	if q.keysUnknown {
+		q.part.lockKeys(log, q)
+	}
+	return queue.LeaseRequest{Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), ReadError: &st.readError}
+}
+
+// noteRead records a failure of the disk. Damaged and removed messages are no such failure: delivery reports them.
+// state.mu is held.
+func (st *state) noteRead(err error) {
+	if err == nil {
+		return
+	}
+	_, damaged := errors.AsType[*storage.CorruptError](err)
+	_, removed := errors.AsType[*storage.RangeError](err)
+	_, compacted := errors.AsType[*storage.GapError](err)
+	if !damaged && !removed && !compacted {
+		st.readError = err
+	}
+}
+
+// readRefusal returns the error for a request that stopped at a message that it could not read, or nil.
+func (p *Partition) readRefusal() error {
+	if p.state.readError == nil {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.Throttled, Detail: p.at(p.state.readError).Error(), Hint: "the disk could not read a job; see the broker's log"}
+}
+
+// supersede discards the jobs that newer ones have replaced, which otherwise happens only when a worker asks. It reports
+// whether it has finished, and leaves its decisions in state.out. state.mu is held.
+//
+// Bounds: scanRounds.
+func (q *queueState) supersede(log *storage.Log, now int64) (done bool) {
+	if q.spec.Settings.Get(protocol.SettingLatest) == 0 {
+		return true
+	}
+	st := &q.part.state
+	defer st.closeReader()
+	r := q.messageReads(log)
+	for round := 0; round < scanRounds && !done && st.readError == nil; round++ {
+		st.collect()
+		done = q.machine.Supersede(r, now, &st.record)
+		q.part.rt.Counts.noteSuperseded(st.record.Items)
+	}
+	st.collect()
+	return done
+}
+
 // keyAt returns the key of a message, which is valid until the next read; nil if it has none or cannot be read.
 func keyAt(r *storage.FrameReader, offset uint64) []byte {
 	c := recordCursor{reader: r}
@@ -56,12 +112,13 @@ type recordCursor struct {
 	base, end uint64 // the frame's offsets
 	appended  int64  // the frame's time, ns since 1970
 	published uint64 // see publishedAt
+	err       error  // of the last read
 }
 
 // at returns a record that is valid until the next read. It is empty if it cannot be read, which delivery reports.
 func (c *recordCursor) at(offset uint64) protocol.Record {
 	f, err := c.reader.Excerpt(offset)
-	if err != nil {
+	if c.err = err; err != nil {
 		return protocol.Record{}
 	}
 	rec := &c.records.Record
@@ -88,8 +145,11 @@ func publishedAt(f protocol.Frame) uint64 {
 	return protocol.TicketOf(f)
 }
 
-// lockKeys tells a restored queue which keys its unsettled messages hold. state.mu is held.
+// lockKeys tells a restored queue which keys its unsettled messages hold. If one cannot be read, the next lease
+// request tries again. state.mu is held.
 func (p *Partition) lockKeys(log *storage.Log, q *queueState) {
+	p.state.readError = nil
+	defer func() { q.keysUnknown = p.state.readError != nil }()
 	key := q.keys(log)
 	if key == nil {
 		return

@@ -3,7 +3,6 @@ package partition
 import (
 	"fmt"
 
-	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -56,8 +55,7 @@ func (c *Consumer) relet(offset uint64, now int64) {
 	p := c.queue.part
 	st := &p.state
 	defer st.closeReader()
-	r := queue.LeaseRequest{Consumer: c.options.Consumer, Holder: c.options.Holder, Term: p.writer.Term(), Key: c.queue.keys(p.log), Arrival: c.queue.arrivals(p.log)}
-	if c.queue.machine.Relet(r, offset, now, &st.leases) {
+	if c.queue.machine.Relet(c.leaseRequest(p.log), offset, now, &st.leases) {
 		st.collect() // earlier decisions come first in the log
 		st.collectLeases()
 	}

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // Act executes MESSAGE_RETRY, MESSAGE_DEAD, MESSAGE_PURGE or MESSAGE_CANCEL and waits for the commit. Only the last
@@ -26,21 +28,11 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 			return report, err
 		}
 	}
-	st, err := p.openStateForChange(log)
+	q, err := p.openForAction(ctx, log, op, m.Name)
 	if err != nil {
 		return report, err
 	}
-	q, err := p.boundQueue(ctx, st, m.Name)
-	if err == nil && op == protocol.OpMessageDead && q.spec.DeadLetter == protocol.NoDeadLetter {
-		err = &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("subscription %q of %s keeps no dead letters", m.Name, p.topic.Name()),
-			Hint: "purge the messages to discard them"}
-	}
-	if err != nil {
-		p.unlockState()
-		return report, err
-	}
-	q.advanceAndExpire(log, st.now)
-	st.collect()
+	st := &p.state
 	by, done := " by an operator", uint64(0)
 	if user != "" {
 		by = " by " + user
@@ -80,4 +72,36 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	}
 	log.RequestSync()
 	return report, p.WaitDurable(ctx, index)
+}
+
+// openForAction takes state.mu and brings a queue up to date. A job that an operator ends has then replaced the older
+// ones of its key. Reading the keys of a long backlog releases the lock between its steps.
+func (p *Partition) openForAction(ctx context.Context, log *storage.Log, op protocol.Opcode, name string) (*queueState, error) {
+	for {
+		st, err := p.openStateForChange(log)
+		if err != nil {
+			return nil, err
+		}
+		q, err := p.boundQueue(ctx, st, name)
+		if err == nil && op == protocol.OpMessageDead && q.spec.DeadLetter == protocol.NoDeadLetter {
+			err = &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("subscription %q of %s keeps no dead letters", name, p.topic.Name()),
+				Hint: "purge the messages to discard them"}
+		}
+		if err != nil {
+			p.unlockState()
+			return nil, err
+		}
+		q.advanceAndExpire(log, st.now)
+		st.collect()
+		if q.supersede(log, st.now) {
+			return q, nil
+		}
+		refusal := p.readRefusal()
+		_, ready, err := p.appendSettled(log, q)
+		p.unlockState(q)
+		if err = cmp.Or(err, refusal, ctx.Err()); err != nil {
+			return nil, err
+		}
+		q.refresh(ready)
+	}
 }

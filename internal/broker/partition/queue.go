@@ -46,6 +46,7 @@ type queueState struct {
 	waiting wait.Turns
 
 	loggedRemedy string // guarded by state.mu; see reportDamage
+	keysUnknown  bool   // likewise; see lockKeys
 	damagedAt    int64  // likewise; steady time, 0 = never
 }
 
@@ -127,7 +128,8 @@ func (q *queueState) fresh(log *storage.Log) func(uint64) (uint64, int64) {
 		if !st.expires && offset >= gaps {
 			return math.MaxUint64, 0
 		}
-		end, expireAt, _ := expiryAt(log, st.reader(log), offset, st.now) // delivery reports an error
+		end, expireAt, err := expiryAt(log, st.reader(log), offset, st.now)
+		st.noteRead(err)
 		return end, expireAt
 	}
 }

@@ -30,24 +30,25 @@ type state struct {
 	mu sync.Mutex // held across appends, never across a wait for a commit or a socket
 
 	// guarded by mu
-	queues  map[uint32]*queueState // by generation
-	newest  uint32                 // highest generation that this log has seen
-	delays  delayQueue
-	cron    cronState
-	twins   twins
-	expires bool                  // a message with an expiry was seen
-	frames  *storage.FrameReader  // created on first use
-	record  protocol.SettleRecord // decisions of the queues that collect has not encoded yet
-	part    protocol.SettleRecord // scratch: as much of record as fits in one frame
-	now     int64                 // ns since 1970, when the lock was taken
-	offset  int64                 // wall clock minus monotonic clock at the last clock step, ns
-	body    []byte                // scratch: the body of a record
-	leases  protocol.LeaseRecord
-	dying   bool   // out marks messages for dead-lettering
-	out     []byte // control records for the next append
-	runs    []storage.Entry
-	saved   savedState
-	trim    protocol.TrimRecord // the last one
+	queues    map[uint32]*queueState // by generation
+	newest    uint32                 // highest generation that this log has seen
+	delays    delayQueue
+	cron      cronState
+	twins     twins
+	expires   bool                  // a message with an expiry was seen
+	frames    *storage.FrameReader  // created on first use
+	readError error                 // see queueState.messageReads
+	record    protocol.SettleRecord // decisions of the queues that collect has not encoded yet
+	part      protocol.SettleRecord // scratch: as much of record as fits in one frame
+	now       int64                 // ns since 1970, when the lock was taken
+	offset    int64                 // wall clock minus monotonic clock at the last clock step, ns
+	body      []byte                // scratch: the body of a record
+	leases    protocol.LeaseRecord
+	dying     bool   // out marks messages for dead-lettering
+	out       []byte // control records for the next append
+	runs      []storage.Entry
+	saved     savedState
+	trim      protocol.TrimRecord // the last one
 
 	tickets  logindex.Index // where the log has the end of each ticket
 	mentions []mention      // of the records in out

@@ -94,6 +94,10 @@ func (q *queueState) applySweep(s *sweep, now int64) {
 	if s == nil {
 		return
 	}
+	// A job replaces older ones even if it expires. A later sweep continues if there are too many keys to read now.
+	if len(s.found) > 0 && !q.supersede(q.part.log, now) {
+		return
+	}
 	for _, r := range s.found {
 		if r.vanished {
 			q.vanish(r.base, r.end, now)

@@ -1,0 +1,103 @@
+package client_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// segmentFault fails one call to a segment file.
+type segmentFault struct {
+	kind      vfs.OpKind
+	countdown atomic.Int64 // the call that brings it to 0 fails
+}
+
+func (f *segmentFault) start(t *testing.T) *brokertest.Broker {
+	return testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+		o.JournalBytes = -1
+		o.FS = vfs.Fault(o.FS, func(op vfs.Op) error {
+			if op.Kind == f.kind && strings.HasSuffix(op.Name, ".wal") && f.countdown.Add(-1) == 0 {
+				return syscall.EIO
+			}
+			return nil
+		})
+	}})
+}
+
+func TestWorkerOutlastsAFailedWriteOfItsLease(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		fault := segmentFault{kind: vfs.OpWritev}
+		c := fault.start(t).Client()
+		q := controlledQueue(t, c, "t")
+		_, err := q.Ensure(t.Context())
+		require.NoError(t, err)
+		sendWithKey(t, c, client.Message{Value: []byte("job")})
+		fault.countdown.Store(1)
+		require.Equal(t, []string{"job"}, valuesRun(t, q))
+		require.Negative(t, fault.countdown.Load())
+	})
+}
+
+func TestGroupMemberOutlastsAFailedWriteOfItsClaim(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		fault := segmentFault{kind: vfs.OpWritev}
+		c := fault.start(t).Client()
+		sendWithKey(t, c, client.Message{Value: []byte("event")})
+		fault.countdown.Store(1)
+		g, err := c.JoinGroup("g", []string{"t"})
+		require.NoError(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for _, err := range g.Batches(ctx) {
+			require.NoError(t, err)
+			break
+		}
+		require.Negative(t, fault.countdown.Load())
+	})
+}
+
+func TestFailedReadSuspendsNoRuleOfAQueue(t *testing.T) {
+	large := strings.Repeat(".", 100<<10) // so that each job takes a read of its own
+	for name, test := range map[string]struct {
+		options []client.QueueOption
+		ttl     time.Duration
+		want    []string
+	}{
+		"latest":       {options: []client.QueueOption{client.Latest()}, want: []string{"2"}},
+		"time to live": {ttl: time.Millisecond},
+	} {
+		for failing := range int64(4) {
+			t.Run(fmt.Sprint(name, ", read ", failing+1), func(t *testing.T) {
+				testenv.Run(t, func(t *testing.T) {
+					fault := segmentFault{kind: vfs.OpRead}
+					c := fault.start(t).Client()
+					q := controlledQueue(t, c, "t", test.options...)
+					_, err := q.Ensure(t.Context())
+					require.NoError(t, err)
+					for i := range 3 {
+						sendWithKey(t, c, client.Message{Value: fmt.Append(nil, i, large), TTL: test.ttl})
+					}
+					testenv.Sleep(10 * time.Millisecond)
+					fault.countdown.Store(failing + 1)
+					var ran []string
+					for _, value := range valuesRun(t, controlledQueue(t, c, "t", client.NoCreate())) {
+						ran = append(ran, value[:1])
+					}
+					require.Equal(t, test.want, ran)
+				})
+			})
+		}
+	}
+}
