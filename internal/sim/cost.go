@@ -123,26 +123,24 @@ func (c *simCluster) footprint() (f footprint) {
 	return f
 }
 
-// idle lets days pass without clients. The clocks skip most of each day, and every skip is followed by maintenance.
-func (c *simCluster) idle(days int) {
-	for range days {
-		c.Advance(24 * time.Hour)
-		c.pass(12 * time.Second)
+// idle lets periods pass without clients, each longer than any retention. The clocks skip most of each period, and every
+// skip is followed by maintenance.
+func (c *simCluster) idle(periods int) {
+	const period = 15 * 24 * time.Hour // dead letters stay for 14 days
+	for range periods {
+		c.Advance(period)
+		c.pass(22 * time.Second)
 	}
 }
 
 // checkIdle requires that nodes without clients stop writing, and gain no files or memory.
 func (r *run) checkIdle() {
-	// By then, retention has removed everything that it ever will: dead letters stay for 14 days.
-	const settlingDays, maxHeapGrowth = 15, 256 << 10
+	const maxHeapGrowth = 256 << 10
 	r.Note("simulation", "idle")
 	c := r.cluster
-	c.Advance(settlingDays * 24 * time.Hour)
-	c.idle(3)
-	c.Advance(settlingDays * 24 * time.Hour) // the balancer may have moved a leader meanwhile, which appends a record
-	c.idle(5)
+	// Retention removes the messages, then its own records, and then those of the leaders that the balancer has moved.
+	c.idle(6)
 	before := c.footprint()
-	c.Advance(settlingDays * 24 * time.Hour)
 	c.idle(2)
 	after := c.footprint()
 	r.Reach("idle days")
