@@ -1,7 +1,6 @@
 package client_test
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -46,24 +45,6 @@ func TestWorkerOutlastsAFailedWriteOfItsLease(t *testing.T) {
 		sendWithKey(t, c, client.Message{Value: []byte("job")})
 		fault.countdown.Store(1)
 		require.Equal(t, []string{"job"}, valuesRun(t, q))
-		require.Negative(t, fault.countdown.Load())
-	})
-}
-
-func TestGroupMemberOutlastsAFailedWriteOfItsClaim(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		fault := segmentFault{kind: vfs.OpWritev}
-		c := fault.start(t).Client()
-		sendWithKey(t, c, client.Message{Value: []byte("event")})
-		fault.countdown.Store(1)
-		g, err := c.JoinGroup("g", []string{"t"})
-		require.NoError(t, err)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		for _, err := range g.Batches(ctx) {
-			require.NoError(t, err)
-			break
-		}
 		require.Negative(t, fault.countdown.Load())
 	})
 }

@@ -260,13 +260,13 @@ func (s *subscription) endWith(err error) {
 	}
 }
 
-// refusalOf returns the error that ends a request. Workers and group members give up after STORAGE_FAILED, so they get
-// THROTTLED for a disk failure that a retry, a restart or another leader can overcome.
+// refusalOf returns the error that ends a request. Workers give up after STORAGE_FAILED, so they get THROTTLED for a
+// disk failure that a retry, a restart or another leader can overcome.
 func refusalOf(op protocol.Opcode, err error) *protocol.Error {
 	e := broker.CodeOf(err)
-	consumes := op == protocol.OpQueueSubscribe || op == protocol.OpPoolSubscribe || op == protocol.OpGroupSubscribe
+	ofWorker := op == protocol.OpQueueSubscribe || op == protocol.OpPoolSubscribe
 	mayPass := errors.Is(err, storage.ErrRefused) || errors.Is(err, storage.ErrFailed)
-	if consumes && mayPass && e.Code == protocol.StorageFailed {
+	if ofWorker && mayPass && e.Code == protocol.StorageFailed {
 		return &protocol.Error{Code: protocol.Throttled, Detail: e.Detail, Hint: e.Hint}
 	}
 	return e
