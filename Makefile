@@ -93,9 +93,9 @@ test: ## Run the virtual-time and real-system tests whose inputs have changed (C
 
 .PHONY: sim
 sim: TIMEOUT := 3h
-sim: ## Replay SEED of the cluster simulation and print its history (SEEDS=COUNT, WITHOUT=LIST, ONLY=LIST, SHRINK=1, NODELOG=1, MODULE=gateway)
+sim: ## Replay SEED of the cluster simulation and print its history (SEEDS=COUNT, WITH=LIST, WITHOUT=LIST, ONLY=LIST, SHRINK=1, NODELOG=1, MODULE=gateway)
 	$(SEEDED) -C $(or $(MODULE),.) -count=1 -vet=off -timeout $(TIMEOUT) -v -run '^TestSimulation$$' ./internal/sim \
-	  -seed $(SEED) -seeds $(or $(SEEDS),1) -without '$(WITHOUT)' -only '$(ONLY)' $(if $(SHRINK),-shrink) $(if $(NODELOG),-nodelog)
+	  -seed $(SEED) -seeds $(or $(SEEDS),1) -with '$(WITH)' -without '$(WITHOUT)' -only '$(ONLY)' $(if $(SHRINK),-shrink) $(if $(NODELOG),-nodelog)
 
 .PHONY: quick
 quick: ## Vet and test the packages that differ from BASE (default: the upstream branch), and their importers

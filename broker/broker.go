@@ -37,6 +37,8 @@ type Options struct {
 	ParallelSyncs       int           // 0 = storage's default
 	JournalBytes        int64         // size of the shared journal; 0 = storage's default, negative = none is used
 	OpenFiles           int           // sealed segment files kept open; 0 = storage's default
+	ScanPointBytes      int64         // see storage.StoreOptions
+	CheckpointBytes     int64         // least growth of a log between the checkpoints of its queues and groups; 0 = 1 MiB
 	HoldReserve         bool          // see storage.StoreOptions
 
 	Topic      protocol.TopicSettings // defaults for new topics; other settings get the protocol's defaults
@@ -165,8 +167,9 @@ func openIdle(o Options) (*Broker, error) {
 		Now: clock.Latest, Elapsed: reference, Unconfirmed: clock.Unconfirmed, Level: uint32(level),
 		Holder: o.Holder, WriteBehind: o.WriteBehind, WriteBehindInterval: o.WriteBehindInterval,
 		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, HoldReserve: o.HoldReserve,
-		OnError: func(err error) { o.Log.Error("storage", "error", err) },
-		OnFlush: func(frames uint64, took int64) { o.Meters.Flushed(frames, took, o.Now()) },
+		ScanPointBytes: o.ScanPointBytes,
+		OnError:        func(err error) { o.Log.Error("storage", "error", err) },
+		OnFlush:        func(frames uint64, took int64) { o.Meters.Flushed(frames, took, o.Now()) },
 		OnSpace: func(full bool, free uint64) {
 			if full && vfs.VolatileSize(o.FS) > 0 {
 				o.Log.Warn("storage.in_memory is full: messages are refused; the remaining space is reserved for control records", "free_bytes", free)
@@ -187,7 +190,8 @@ func openIdle(o Options) (*Broker, error) {
 	b := &Broker{options: o, upgrade: upgrade, log: o.Log, disk: disk, store: store, ids: make(map[uint64]bool)}
 	b.brokerHandle = seam.NewHandle(internals{b})
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
-		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
+		CheckpointBytes: o.CheckpointBytes,
+		CompactRate:     func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate})
 	b.catalog = (standalone{b})
 	if o.Cluster != nil {

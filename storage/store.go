@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -33,6 +34,7 @@ type StoreOptions struct {
 	Reserve             int64         // bytes of the disk reserved for control records; default 16 MiB
 	HoldReserve         bool          // keep half of Reserve allocated in a file, so that other processes cannot take it
 	JournalBytes        int64         // size of the shared journal, 64 KiB to 1 GiB; default 64 MiB; negative = no journal, no write buffers
+	ScanPointBytes      int64         // growth of a log between the points from which recovery scans; default 8 MiB
 	OnError             func(error)   // called for failures that no caller waits for, possibly under a log's lock; must not block; default none
 
 	// Level is recorded in NODE, unless that has a higher one. The store gives it no meaning.
@@ -102,7 +104,7 @@ type Store struct {
 	stop   chan struct{}
 
 	scanPointsDue  chan struct{}
-	scanPointBytes atomic.Int64 // the constant scanPointBytes; lower in tests
+	scanPointBytes atomic.Int64 // StoreOptions.ScanPointBytes; tests change it
 
 	journal sharedJournal
 	pages   pagePool
@@ -194,7 +196,7 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	}
 	s := &Store{fs: fsys, opts: o, memory: memoryBudget{size: memory}, lock: lock, logs: map[*Log]struct{}{}, awake: map[*Log]struct{}{}, stop: make(chan struct{})}
 	s.scanPointsDue = make(chan struct{}, 1)
-	s.scanPointBytes.Store(scanPointBytes)
+	s.scanPointBytes.Store(cmp.Or(s.opts.ScanPointBytes, scanPointBytes))
 	s.files.limit = o.OpenFiles
 	s.journal = sharedJournal{store: s, after: journalAfter, due: make(chan struct{}, 1), wanted: make(chan struct{}, 1), closed: map[string]redo.Generation{}}
 	if o.Elapsed != nil {
@@ -393,7 +395,7 @@ func (s *Store) tick(seconds ...chan<- time.Duration) {
 			s.watchSpace()
 			s.renewLock()
 		}
-		if total := s.count.appendedBytes.Load(); n%40 == 0 || n%4 == 0 && total-appended >= scanPointBytes {
+		if total := s.count.appendedBytes.Load(); n%40 == 0 || n%4 == 0 && total-appended >= uint64(s.scanPointBytes.Load()) {
 			appended = total
 			wakeup.Send(s.scanPointsDue)
 		}

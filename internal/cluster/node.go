@@ -47,6 +47,7 @@ type Options struct {
 	ElectionTimeout time.Duration // 0 = 1 s; a node that is silent for 40 % of it is down
 	CopyRate        int64         // bytes per second of file transfers; 0 = no limit
 
+	SnapshotBytes int           // least growth of the metadata log between snapshots; 0 = 1 MiB
 	ScrubInterval time.Duration // between the passes that verify all replicas; 0 = none
 	Balance       BalanceMode   // see also Node.SetBalance
 

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -43,7 +44,7 @@ func (s *snapshots) lend(log *storage.Log) {
 func (n *Node) trimMetadata() {
 	a := &n.applier
 	s := &a.snapshots
-	if s.grown < max(s.size, snapshotBytes) {
+	if s.grown < max(s.size, cmp.Or(n.options.SnapshotBytes, snapshotBytes)) {
 		return
 	}
 	s.mu.Lock()

@@ -107,6 +107,8 @@ func (c *simCluster) configureBroker(o *broker.Options) {
 	choices := c.run.Choices
 	o.JournalBytes = workload.Pick[int64](choices, "journal_bytes", 60, 0, -1, 64<<10, 64<<10)
 	o.WriteBehind = workload.Pick[int64](choices, "write_behind", 30, 0, 64<<10)
+	o.ScanPointBytes = workload.Pick[int64](choices, "scan_point_bytes", 60, 0, 16<<10)
+	o.CheckpointBytes = workload.Pick[int64](choices, "checkpoint_bytes", 70, 0, 512, 4<<10)
 	o.ParallelSyncs = workload.Pick(choices, "parallel_syncs", 20, 0, 1)
 	o.OpenFiles = workload.Pick(choices, "open_files", 20, 0, 2)
 	o.Upkeep = workload.Pick(choices, "maintenance_interval", 60, 0, time.Second, 3*time.Second)
@@ -129,6 +131,7 @@ func (c *simCluster) configureMember(n *clustertest.Node, o *cluster.Options) {
 	o.Build = peer.Build{Level: meta.CurrentLevel, Hold: hold}
 	o.Auth, o.TLS = c.security.auth, c.security.peers
 	o.Balance = workload.Pick(choices, "balance", 30, cluster.BalanceAll, cluster.BalanceLeaders, cluster.BalanceOff)
+	o.SnapshotBytes = workload.Pick(choices, "snapshot_bytes", 50, 0, 1)
 	o.Fail = c.exitOf(c.starting)
 	if c.enabled(damage) {
 		o.ScrubInterval = 4 * time.Second

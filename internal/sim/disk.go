@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"path"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/sim/seeded"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
+	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -103,6 +105,7 @@ func (d *disk) observe(op vfs.Op) (delay time.Duration, fault *diskFault) {
 	case slices.Contains(writeCalls, op.Kind), slices.Contains(nameCalls, op.Kind):
 		d.used.changes++
 		d.used.lastWrite = op
+		d.countFile(op)
 	}
 	f := d.fault
 	if f == nil || !slices.Contains(f.kinds, op.Kind) {
@@ -116,6 +119,19 @@ func (d *disk) observe(op vfs.Op) (delay time.Duration, fault *diskFault) {
 		return delay, nil
 	}
 	return delay, f
+}
+
+// countFile counts the writing of files that only some runs have.
+func (d *disk) countFile(op vfs.Op) {
+	switch {
+	case op.Kind == vfs.OpWrite && path.Base(op.Name) == "SCANPOINT":
+		d.history.Reach("scan point")
+	case path.Ext(op.To) != state.Suffix: // a checkpoint gets its name by a rename
+	case strings.HasPrefix(op.To, "meta/"):
+		d.history.Reach("metadata snapshot")
+	default:
+		d.history.Reach("checkpoint")
+	}
 }
 
 func (d *disk) inject(f diskFault) {

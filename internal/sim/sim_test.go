@@ -1,11 +1,16 @@
 package sim_test
 
 import (
+	"context"
 	"os"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/millrace-mq/millrace/internal/sim"
+	"github.com/millrace-mq/millrace/internal/sim/seeded"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
+	"github.com/millrace-mq/millrace/internal/testenv/soak"
 )
 
 var suite = sim.Suite{Workloads: workload.Native(), Seeds: 3, Command: "make sim"}
@@ -17,4 +22,42 @@ func TestMain(m *testing.M) {
 
 func TestSimulation(t *testing.T) {
 	suite.Run(t)
+}
+
+func TestFailedSeeds(t *testing.T) { suite.RunFailedSeeds(t, "testdata/failed-seeds.txt") }
+
+func TestSeedsReplay(t *testing.T) {
+	if !seeded.Active() {
+		t.Skip("seeds do not replay with the ordinary runtime")
+	}
+	var digests []uint64
+	for seed := range uint64(soak.Size(2, 20)) {
+		digests = append(digests, sim.Run(t, suite.Options(seed)).Digest)
+	}
+	for seed, digest := range digests {
+		require.Equal(t, digest, sim.Run(t, suite.Options(uint64(seed))).Digest, "seed %d", seed)
+	}
+	require.NotEqual(t, digests[0], digests[1])
+}
+
+// plantedFault breaks a rule if two of its three features are on.
+type plantedFault struct{ *workload.Env }
+
+func (plantedFault) Start(context.Context) error { return nil }
+func (plantedFault) Drain(context.Context) error { return nil }
+
+func (w plantedFault) Check(context.Context) error {
+	first, bystander, second := w.On("first", 100), w.On("bystander", 100), w.On("second", 100)
+	w.Require(!first || !second, "planted", "bystander: %v", bystander)
+	return nil
+}
+
+func TestShrinkKeepsOnlyTheChoicesThatAFailureNeeds(t *testing.T) {
+	planted := workload.Kind{Name: "planted", Percent: 100, New: func(e *workload.Env) workload.Workload { return plantedFault{e} }}
+	o := sim.Options{Seed: 1, Workloads: []workload.Kind{planted}, Without: []string{"nodes"}}
+	failure := sim.Run(t, o)
+	require.Contains(t, failure.Choices, "bystander")
+	_, shrunk := sim.Shrink(t, o, failure)
+	require.Equal(t, []string{"first", "planted", "second"}, shrunk.Choices)
+	require.Equal(t, "planted: bystander: false", shrunk.Violations[0].String())
 }

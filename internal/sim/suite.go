@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -72,6 +73,26 @@ func (s *Suite) Run(t *testing.T) map[string]int {
 	return reached
 }
 
+// RunFailedSeeds runs the seeds that have found a fault. Each line of the file has a seed, the workloads to run or "-"
+// for the seed's own, and what it found.
+func (s *Suite) RunFailedSeeds(t *testing.T, file string) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(string(text)) {
+		if strings.HasPrefix(line, "#") {
+			continue
+		}
+		one := Suite{Workloads: s.Workloads, Command: s.Command}
+		if _, err := fmt.Sscan(line, &one.first, &one.only); err != nil {
+			t.Fatalf("%s: %q: %v", file, line, err)
+		}
+		one.only = strings.TrimPrefix(one.only, "-")
+		t.Run(fmt.Sprint("seed=", one.first), func(t *testing.T) { one.runSeed(t, one.first, false) })
+	}
+}
+
 // Options returns the options of a seed.
 func (s *Suite) Options(seed uint64) Options {
 	o := Options{Seed: seed, Workloads: s.Workloads, With: splitList(s.with), Without: splitList(s.without), NodeLog: s.nodeLog}
@@ -98,7 +119,7 @@ func (s *Suite) runSeed(t *testing.T, seed uint64, printHistory bool) Result {
 	}
 	result := Run(t, o)
 	if s.shrink && len(result.Violations) > 0 {
-		o, result = shrink(t, o, result)
+		o, result = Shrink(t, o, result)
 	}
 	if printHistory {
 		fmt.Fprintln(t.Output(), strings.Join(result.History, "\n"))
@@ -140,8 +161,8 @@ func describe(violations model.Verdict) string {
 	return strings.Join(lines, "\n")
 }
 
-// shrink turns off one choice after another, and keeps it off if the same rule is still broken.
-func shrink(t *testing.T, o Options, failure Result) (Options, Result) {
+// Shrink turns off one choice after another, and keeps it off if the same rule is still broken.
+func Shrink(t *testing.T, o Options, failure Result) (Options, Result) {
 	rule := failure.Violations[0].Rule
 	for _, name := range failure.Choices {
 		if !slices.Contains(failure.Choices, name) { // it depended on one that is off now

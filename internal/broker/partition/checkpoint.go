@@ -10,6 +10,8 @@ import (
 )
 
 const (
+	// minCheckpointBytes is how much a log grows between checkpoints at least.
+	minCheckpointBytes = 1 << 20
 	// checkpointBytes is how much a log with only producer state grows between checkpoints.
 	checkpointBytes = 16 << 20
 
@@ -19,10 +21,18 @@ const (
 	restartBytes   = 256 << 20
 )
 
+// scaled applies Config.CheckpointBytes to an interval between checkpoints.
+func (rt *Runtime) scaled(interval int64) int64 {
+	if rt.CheckpointBytes == 0 {
+		return interval
+	}
+	return interval / minCheckpointBytes * rt.CheckpointBytes
+}
+
 // grew counts bytes that a takeover or a restart would have to replay, and requests a checkpoint that cannot wait for
 // the next round of maintenance.
 func (p *Partition) grew(bytes uint64) {
-	if total := p.appendedBytes.Add(bytes); total >= p.checkpointed.Load()+takeoverBytes {
+	if total := p.appendedBytes.Add(bytes); total >= p.checkpointed.Load()+uint64(p.rt.scaled(takeoverBytes)) {
 		p.checkpointed.Store(total)
 		p.rt.urgent.Put(p)
 	}
@@ -103,9 +113,15 @@ func (p *Partition) SaveCheckpoint(force bool) error {
 	index, bytes := log.Written().Index, p.appendedBytes.Load()
 	grown := int64(bytes - st.saved.bytes)
 	changed := st.saved.dirty || p.commits.Newer(st.saved.index)
-	if st.broken != nil || index <= st.saved.index ||
-		!(force || changed && grown >= max(1<<20, st.saved.body) || d.dirty && grown >= max(checkpointBytes, st.saved.body) ||
-			grown >= max(takeoverBytes, st.saved.body)) {
+	interval := int64(takeoverBytes)
+	switch {
+	case changed:
+		interval = minCheckpointBytes
+	case d.dirty:
+		interval = checkpointBytes
+	}
+	due := force || grown >= max(p.rt.scaled(interval), st.saved.body)
+	if st.broken != nil || index <= st.saved.index || !due {
 		d.mu.Unlock()
 		p.unlockState()
 		return nil

@@ -21,6 +21,8 @@ type Config struct {
 	Log    *slog.Logger
 	Meters *metrics.Meters
 
+	CheckpointBytes int64 // scales all intervals between checkpoints; 0 = minCheckpointBytes
+
 	CompactRate func() int64                      // bytes per second; negative = no limit
 	OnFail      func(error)                       // the disk failed under a log; called with the log's locks held
 	Held        func() (partitions, bytes uint64) // what retention cannot remove, for the log line of a full disk

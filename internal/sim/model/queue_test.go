@@ -1,0 +1,75 @@
+package model
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+const ms = time.Millisecond
+
+// twoJobs returns a correct history of two jobs with one key. The first fails once. The second runs meanwhile.
+func twoJobs() (*JobTopic, *Queue) {
+	q := &Queue{Name: "q", Counts: Counts{Accepted: 2, Acked: 2}, QueueSettings: QueueSettings{
+		Visibility: time.Second, MaxAttempts: 2, BackoffMin: 500 * ms, BackoffMax: time.Second, MaxInFlight: 9, ConsumerInFlight: 9}}
+	t := &JobTopic{Conditions: Conditions{FirstFault: Never}, Queues: []*Queue{q}}
+	for n := range 2 {
+		address := Address{Offset: uint64(n)}
+		t.Publishes = append(t.Publishes, &Publish{Call: Call{End: ms, Outcome: Done}, Number: n, Key: "k", Address: address})
+		t.Stored = append(t.Stored, &Message{Address: address, Number: n, Intact: true, Sequence: uint64(n)})
+	}
+	run := func(number, attempt int, at time.Duration, kind EventKind, until time.Duration) {
+		address, end := Address{Offset: uint64(number)}, at+10*ms
+		s := &Settlement{Call: Call{Start: end, End: end, Outcome: Done}, Kind: kind}
+		q.Deliveries = append(q.Deliveries, &Delivery{Address: address, Number: number, Intact: true, Worker: "w", Attempt: attempt, At: at, Settlement: s})
+		q.Trace = append(q.Trace,
+			Event{Address: address, Kind: Delivered, Sequence: uint64(at), At: at, Until: at + time.Second, Attempt: attempt, Worker: "w"},
+			Event{Address: address, Kind: kind, Sequence: uint64(end), At: end, Until: until, Attempt: attempt, Worker: "w"})
+	}
+	run(0, 1, 100*ms, Nacked, 610*ms)
+	run(1, 1, 200*ms, Acked, 0)
+	run(0, 2, 700*ms, Acked, 0)
+	return t, q
+}
+
+func TestCorrectHistoryPasses(t *testing.T) {
+	topic, _ := twoJobs()
+	require.Empty(t, topic.Check())
+}
+
+func TestEachRuleNoticesItsViolation(t *testing.T) {
+	for rule, plant := range map[Rule]func(*JobTopic, *Queue){
+		"log/intact":          func(t *JobTopic, _ *Queue) { t.Stored[0].Intact = false },
+		"publish/once":        func(t *JobTopic, _ *Queue) { t.Stored = t.Stored[:1] },
+		"publish/position":    func(t *JobTopic, _ *Queue) { t.Publishes[0].Address.Offset = 7 },
+		"publish/id":          func(t *JobTopic, _ *Queue) { t.Publishes[0].Repeats = []Repeat{{Call: Call{Outcome: Done}}} },
+		"delay/early":         func(t *JobTopic, _ *Queue) { t.Publishes[0].Due = time.Second },
+		"delay/cancel":        func(t *JobTopic, _ *Queue) { t.Publishes[0].Change = &DelayChange{Call{Outcome: Done}, Never} },
+		"queue/attempts":      func(_ *JobTopic, q *Queue) { q.MaxAttempts = 1 },
+		"queue/backoff":       func(_ *JobTopic, q *Queue) { q.BackoffMin = time.Second },
+		"queue/visibility":    func(_ *JobTopic, q *Queue) { q.Visibility = time.Minute },
+		"queue/in-flight":     func(_ *JobTopic, q *Queue) { q.MaxInFlight = 0 },
+		"queue/key-in-flight": func(_ *JobTopic, q *Queue) { q.KeyInFlight = 1 },
+		"queue/ordered":       func(_ *JobTopic, q *Queue) { q.KeyInFlight, q.Ordered = 1, true },
+		"queue/latest":        func(_ *JobTopic, q *Queue) { q.Latest = true },
+		"queue/quiet":         func(t *JobTopic, q *Queue) { t.Publishes[1].Key, q.Latest, q.Quiet = "other", true, time.Second },
+		"queue/priority":      func(t *JobTopic, q *Queue) { t.Publishes[0].Priority, q.StrictPriorities = 1, true },
+		"queue/ttl":           func(t *JobTopic, _ *Queue) { t.Publishes[0].TTL = 300 * ms },
+		"queue/rate":          func(_ *JobTopic, q *Queue) { q.RatePerSecond = 1 },
+		"queue/pause":         func(_ *JobTopic, q *Queue) { q.Pauses = []Period{{150 * ms, 250 * ms}} },
+		"queue/settlement":    func(_ *JobTopic, q *Queue) { q.Deliveries[1].Settlement.Outcome = Refused },
+		"queue/lease":         func(_ *JobTopic, q *Queue) { q.Deliveries = append(q.Deliveries, q.Deliveries[1]) },
+		"queue/operator":      func(_ *JobTopic, q *Queue) { q.Actions = []*Action{{Call{Outcome: Done}, Cancel, 1}} },
+		"queue/status":        func(_ *JobTopic, q *Queue) { q.Statuses = []Status{{Number: 1, State: StateDead}} },
+		"queue/dead-letter":   func(_ *JobTopic, q *Queue) { q.Letters = []Letter{{Intact: true, Attempts: 2}} },
+		"queue/counts":        func(_ *JobTopic, q *Queue) { q.Counts.Acked++ },
+		"transaction/once":    func(_ *JobTopic, q *Queue) { q.Deliveries[1].Settlement.Atomic = true },
+	} {
+		topic, q := twoJobs()
+		plant(topic, q)
+		verdict := topic.Check()
+		require.NotEmpty(t, verdict, rule)
+		require.Equal(t, rule, verdict[0].Rule, verdict)
+	}
+}
