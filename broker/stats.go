@@ -84,6 +84,7 @@ func (b *Broker) Stats() []protocol.Stat {
 		{Name: "messages_purged", Value: c.Purged.Load()},
 		{Name: "messages_cancelled", Value: c.Cancelled.Load()},
 		{Name: "messages_superseded", Value: c.Superseded.Load()},
+		{Name: "messages_discarded", Value: c.Discarded.Load()},
 		{Name: "records_sent", Value: c.SentRecords.Load()},
 		{Name: "bytes_sent", Value: c.SentBytes.Load()},
 		{Name: "recovery_nanos", Value: uint64(max(0, b.counts.recovery.Load()))},

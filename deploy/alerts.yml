@@ -210,6 +210,14 @@ groups:
           action: "Run millrace dlq ls to see the reasons. After fixing the cause, run millrace dlq redrive."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#jobs-become-dead-letters"
 
+      - alert: MillraceMessagesDiscarded
+        expr: increase(millrace_queue_discarded_total[10m]) > 0 or (millrace_queue_discarded_total > 0 and time() - millrace_start_time_seconds < 600)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $value | humanize }} messages were discarded without a dead letter in 10 minutes"
+          action: "The broker's log names the queue and the last message. Run millrace trace on it, and give the queue a dead-letter topic to keep such messages."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/reference/queues.md#queues-without-dead-letters"
+
       - alert: MillraceMessagesExpireSoon
         expr: millrace_queue_retention_used_ratio > 0.5
         labels: {severity: warning}

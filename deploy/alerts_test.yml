@@ -216,6 +216,9 @@ tests:
       - {series: 'millrace_queue_dead_total{instance="new"}', values: _x100 1x99}
       - {series: 'millrace_queue_dead_total{instance="again"}', values: 1x199}
       - {series: 'millrace_queue_dead_total{instance="old"}', values: 1x29 _x70 1x99}
+      - {series: 'millrace_queue_discarded_total{instance="new"}', values: _x100 1x99}
+      - {series: 'millrace_queue_discarded_total{instance="again"}', values: 1x199}
+      - {series: 'millrace_queue_discarded_total{instance="old"}', values: 1x29 _x70 1x99}
       - {series: 'millrace_retention_expired_messages_total{instance="new"}', values: _x100 1x99}
       - {series: 'millrace_retention_expired_messages_total{instance="again"}', values: 1x199}
       - {series: 'millrace_retention_expired_messages_total{instance="old"}', values: 1x29 _x70 1x99}
@@ -248,6 +251,7 @@ tests:
         eval_time: 102m
         exp_samples: &counted
           - {labels: '{alertname="MillraceMessagesDie"}', value: 1}
+          - {labels: '{alertname="MillraceMessagesDiscarded"}', value: 1}
           - {labels: '{alertname="MillraceMessagesExpireUnsettled"}', value: 1}
           - {labels: '{alertname="MillraceDueRefused"}', value: 1}
           - {labels: '{alertname="MillraceSlowConsumers"}', value: 1}

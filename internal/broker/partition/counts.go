@@ -26,6 +26,7 @@ type Counts struct {
 	Unlaned           atomic.Uint64 // messages whose priority a queue had no room to track
 	Dead, DeadLetters atomic.Uint64
 	DeadLetterErrors  atomic.Uint64
+	Discarded         atomic.Uint64 // messages that died in a queue without dead letters
 
 	// Times that a consumer got no message because of a limit.
 	HoldLimit, KeyWaitLimit, MaxInFlight, ConsumerInFlight atomic.Uint64

@@ -9,52 +9,71 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// expiredQuiet is the least time between two warnings about one queue.
-const expiredQuiet = time.Minute
+// lossQuiet is the least time between two warnings of one kind about one queue.
+const lossQuiet = time.Minute
 
-// expiredWork counts the unsettled messages that retention removed until they are logged.
+// lostWork counts the messages that queues lost in one way, until they are logged.
 //
-// Bounds: one entry for each queue that lost messages in the last two expiredQuiet.
-type expiredWork struct {
+// Bounds: one entry for each queue that lost messages in the last two lossQuiet.
+type lostWork struct {
 	mu     sync.Mutex
-	queues map[queueName]expiredCount
+	queues map[queueName]lossCount
 }
 
 type queueName struct{ topic, subscription string }
 
-type expiredCount struct {
+type lossCount struct {
 	messages   uint64 // not logged yet
 	quietUntil int64  // steady time
+
+	// only for discarded messages
+	rejected  uint64 // of messages; the others ran out of attempts
+	partition uint32 // of the last one
+	offset    uint64
 }
 
-func (e *expiredWork) add(q queueName, messages uint64) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.queues == nil {
-		e.queues = make(map[queueName]expiredCount)
+func (w *lostWork) add(q queueName, lost lossCount) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.queues == nil {
+		w.queues = make(map[queueName]lossCount)
 	}
-	c := e.queues[q]
-	c.messages += messages
-	e.queues[q] = c
+	before := w.queues[q]
+	lost.messages += before.messages
+	lost.rejected += before.rejected
+	lost.quietUntil = before.quietUntil
+	w.queues[q] = lost
 }
 
-// ReportExpired warns of the unsettled messages that retention removed, summed over each queue's partitions. Unless
-// final is set, a queue that was reported within the last minute waits for a later call.
-func (rt *Runtime) ReportExpired(final bool) {
-	e, now, due := &rt.expired, rt.Clock.Steady(), map[queueName]uint64{}
-	e.mu.Lock()
-	for q, c := range e.queues {
+// takeDue returns the counts that are to be logged at a steady time.
+func (w *lostWork) takeDue(now int64, final bool) map[queueName]lossCount {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	due := map[queueName]lossCount{}
+	for q, c := range w.queues {
 		switch {
 		case !final && c.quietUntil != 0 && now < c.quietUntil:
 		case c.messages == 0:
-			delete(e.queues, q)
+			delete(w.queues, q)
 		default:
-			due[q], e.queues[q] = c.messages, expiredCount{quietUntil: now + int64(expiredQuiet)}
+			due[q], w.queues[q] = c, lossCount{quietUntil: now + int64(lossQuiet)}
 		}
 	}
-	e.mu.Unlock()
-	for q, messages := range due {
-		rt.Log.Warn("retention removed messages that a queue had not settled", "topic", q.topic, "subscription", q.subscription, "messages", messages)
+	return due
+}
+
+// ReportExpired warns of the unsettled messages that retention removed, and of those that were discarded without a dead
+// letter, summed over each queue's partitions. Unless final is set, a queue that was reported within the last minute
+// waits for a later call.
+func (rt *Runtime) ReportExpired(final bool) {
+	now := rt.Clock.Steady()
+	for q, c := range rt.expired.takeDue(now, final) {
+		rt.Log.Warn("retention removed messages that a queue had not settled", "topic", q.topic, "subscription", q.subscription, "messages", c.messages)
+	}
+	for q, c := range rt.discarded.takeDue(now, final) {
+		last := protocol.Address{Topic: q.topic, Partition: c.partition, Offset: c.offset}
+		rt.Log.Warn("a queue discarded messages without a dead letter", "topic", q.topic, "subscription", q.subscription,
+			"messages", c.messages, "out_of_attempts", c.messages-c.rejected, "rejected", c.rejected, "last", last.String())
 	}
 }
 

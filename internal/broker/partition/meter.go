@@ -22,6 +22,7 @@ type meter struct {
 	past     *[pastIntervals]interval // the newest first; nil = nothing happened in them
 
 	failure, death typicalError
+	discards       discards
 	slowest        slowestJob
 	firstDying     uint64 // at the last sample, plus 1; 0 = none
 	unwritten      uint64 // see noteDying
@@ -217,6 +218,7 @@ func (m *meter) shift(by int64) {
 	if m.finished != 0 {
 		m.finished += by
 	}
+	m.discards.at += by
 }
 
 func age(since, now int64) time.Duration { return time.Duration(max(0, now-since)) }

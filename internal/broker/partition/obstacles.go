@@ -65,6 +65,7 @@ func (q *queueState) readFindings(r *activity.Reading, window *interval) {
 	p, m := q.part, &q.meter
 	r.Measured = max(window.length, time.Second)
 	r.Refused = p.refusals.read()
+	r.Discarded = m.discards.read(p.number, p.state.now)
 	r.Slowest = max(m.slowest.current, m.slowest.previous)
 	r.Unwritten = min(m.unwritten, r.Retrying)
 	if p.state.late.Load() != 0 {

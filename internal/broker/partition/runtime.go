@@ -47,7 +47,8 @@ type Runtime struct {
 	preparing   chan struct{} // a semaphore of MaxPreparations
 	relays      relays
 	groupLimits groupLimits
-	expired     expiredWork
+	expired     lostWork
+	discarded   lostWork
 	validation  atomic.Pointer[validationMemory] // nil = not counted
 	rosters     atomic.Pointer[seam.RosterStore] // nil = there are no classic groups
 	queuePeers  atomic.Pointer[seam.QueuePeers]  // nil = each partition decides alone

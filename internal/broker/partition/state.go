@@ -225,6 +225,7 @@ func (st *state) encode(record *protocol.SettleRecord) {
 		q.meter.count(record.Items, st.now)
 		q.countExpired(record.Items)
 		q.countUnreported(record.Items)
+		q.countDiscarded(record.Items, st.now)
 		st.mentionOutcomes(q, record.Items)
 	}
 	for i := range record.Items {

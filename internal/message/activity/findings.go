@@ -44,7 +44,7 @@ func (e *evidence) findings(base State) []finding {
 		// repeats
 		e.failingJob(), e.retried(base), e.returned(base),
 		// ends without an ack
-		e.expired(), e.died(), e.withdrawn(), e.superseded(),
+		e.expired(), e.discarded(), e.died(), e.withdrawn(), e.superseded(),
 	}
 	list = slices.DeleteFunc(list, func(f finding) bool { return f.jobs == 0 })
 	weight := func(f finding) float64 {
@@ -175,6 +175,17 @@ func (e *evidence) died() finding {
 	dead := r.Dead + r.Damaged
 	share := dead / (dead + r.Acked)
 	return finding{Dying, e.within(dead), share >= lossShare, percent(share) + " of the jobs die" + e.culprit() + e.example(e.Death), e.Death}
+}
+
+// discarded finds dead jobs that cannot be redriven. Even one is significant, and it is mentioned for longer than Window.
+func (e *evidence) discarded() finding {
+	d := e.Discarded
+	if d.Last == nil {
+		return finding{}
+	}
+	clause := fmt.Sprintf("%s %s discarded without a dead letter, most recently %s, %s ago",
+		count(d.Jobs, "job"), plural.Choose(d.Jobs, "was", "were"), e.address(d.Last), span(d.Ago.Seconds()))
+	return finding{Dying, float64(d.Jobs), d.Ago < Window, clause, d.Last}
 }
 
 // withdrawn finds jobs that users have ended. That is deliberate, so it is significant only if most jobs end that way.

@@ -77,6 +77,7 @@ type Reading struct {
 	Shared  int    // partitions that can use all of it
 
 	Refused   Refusals      `json:",omitzero"`
+	Discarded Discards      `json:",omitzero"`
 	Late      uint64        // delayed and retrying jobs whose timers cannot be logged
 	Unwritten uint64        // of Retrying, those whose dead letters have made no progress for an Interval
 	Failure   *Job          `json:",omitempty"` // an example of a job that was to be tried again
@@ -112,6 +113,20 @@ type Reading struct {
 type Refusals struct {
 	Messages     uint64
 	Code, Detail string // of the last one; Detail as QuoteRefusal returns it
+}
+
+// Discards are the jobs that have recently died in a queue without dead letters.
+type Discards struct {
+	Jobs uint64
+	Last *Job          // nil if there are none
+	Ago  time.Duration // since Last died
+}
+
+func (d *Discards) add(o Discards) {
+	d.Jobs += o.Jobs
+	if o.Last != nil && (d.Last == nil || o.Ago < d.Ago) {
+		d.Last, d.Ago = o.Last, o.Ago
+	}
 }
 
 // Outcomes counts attempts.
@@ -158,6 +173,7 @@ func (r *Reading) Add(o *Reading) {
 		r.Refused.Code, r.Refused.Detail = o.Refused.Code, o.Refused.Detail
 	}
 	r.Refused.Messages += o.Refused.Messages
+	r.Discarded.add(o.Discarded)
 	for lane := range protocol.Lanes {
 		r.StrictReady[lane] += o.StrictReady[lane]
 		r.StrictLeased[lane] += o.StrictLeased[lane]
