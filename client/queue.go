@@ -88,6 +88,9 @@ func (c *Client) autoCreate(ctx context.Context, topic string) error {
 // enough to start them soon. A loop that is faster than the broker's disk needs a larger Prefetch.
 // Memory use is the prefetched messages plus at most 3 MiB or three messages.
 //
+// A loop that collects deliveries may fail them together. So while it holds an unsettled retry, it gets no
+// message on its last attempt, for up to 5 s.
+//
 // When the loop ends, messages that it has not received are released without using an attempt, and pending
 // settlements are awaited, both for up to DrainTimeout. Unsettled deliveries are not awaited: they are
 // redelivered, and settling them later returns ErrClosed.

@@ -48,7 +48,7 @@ const (
 	CreditWait                              // do not answer while nothing is ready
 	CreditWatch                             // after the answer, send a PoolStatus when a higher lane becomes ready
 	CreditCancel                            // not a request: answer one that waits, and pass the turn to another consumer
-	CreditSuspect                           // a message may be leased for its last attempt after a lost lease
+	CreditSuspect                           // a message may be leased for its last attempt after a lost lease; see also QueueBatches
 
 	// CreditSkip<<lane excludes that lane.
 	CreditSkip uint32 = 1 << 16
@@ -69,7 +69,7 @@ func (h *Header) PutStatus(sub uint32) {
 // Bits of PoolStatus.Flags.
 const (
 	PoolAnswer      uint8 = 1 << iota // it ends a request; credit that was not used is void
-	PoolLastAttempt                   // the request met a message on its last attempt
+	PoolLastAttempt                   // the request met a message on its last attempt, or near it
 	PoolStrict                        // the subscription has strict lanes
 	PoolTurn                          // other consumers were not notified: send a request or CreditCancel
 	PoolSuspect                       // the request met a message that needs CreditSuspect

@@ -26,6 +26,11 @@ const (
 	// QueueWillExtend announces that the consumer sets the length of each lease with an extension. Its leases start with
 	// at least 5 seconds, so that a short visibility cannot use up an attempt before that.
 	QueueWillExtend uint16 = 1 << 6
+
+	// QueueBatches announces that all messages of a pool consumer can fail together, and those of other consumers with
+	// its name too. Every retry on its last attempt then needs CreditSuspect, and waits while they hold another message
+	// that is near its limit. Release 0.5.0 answers UNSUPPORTED.
+	QueueBatches uint16 = 1 << 7
 )
 
 // AnyLease is the lease of a SettleItem with which a consumer with QueueLateAcks acks, nacks or extends one message,
@@ -84,7 +89,7 @@ func (m *QueueSubscribe) Check() error {
 			return &Error{Code: BadRequest, Detail: fmt.Sprintf("consumer name %q has a control character at %d", m.Holder, i), Setting: "holder"}
 		}
 	}
-	if unknown := m.Flags &^ (QueueNoCreate | QueueAscending | QueueDetached | QueueLateAcks | QueueWillExtend); unknown != 0 {
+	if unknown := m.Flags &^ (QueueNoCreate | QueueAscending | QueueDetached | QueueLateAcks | QueueWillExtend | QueueBatches); unknown != 0 {
 		return &Error{Code: Unsupported, Detail: fmt.Sprintf("undefined flags 0x%04x of QUEUE_SUBSCRIBE's arguments", unknown)}
 	}
 	if m.Flags&QueueAscending != 0 && (m.Flags&QueueNoCreate == 0 || m.Spec.From.Kind != PositionOffset) {

@@ -12,7 +12,7 @@ type Filter struct {
 	// Detached gives each message a lease of its own. It also exempts first deliveries from Prefetch: with one attempt,
 	// a consumer that cannot say how many workers are idle would otherwise never get a batch.
 	Detached bool
-	// Isolation is read and updated by the call; nil = any messages may share a worker.
+	// Isolation is read and updated by the call; nil = any messages may share a call or a worker.
 	Isolation *Isolation
 }
 
@@ -21,8 +21,8 @@ type Outcome uint8
 
 // The bits of an Outcome.
 const (
-	MetLastAttempt      Outcome = 1 << iota // a message on its last attempt was leased or, with Filter.Prefetch, ended the call
-	MetSuspect                              // the same for Filter.NoSuspects
+	MetLastAttempt      Outcome = 1 << iota // a message on its last attempt, or with Isolation one near its limit, was leased or ended the call
+	MetSuspect                              // the same for a message at which Filter.NoSuspects stops, or that must wait for Isolation.Batches
 	MetScanLimit                            // MaxAside messages were set aside; another call continues
 	MetWaitingLimit                         // too many messages of an ordered queue wait for their keys
 	MetHoldLimit                            // MaxHolds
@@ -76,7 +76,8 @@ func (q *Queue) passesFilter(g *leaseCall, p *piece) bool {
 		return true
 	}
 	g.met |= MetLastAttempt
-	suspect := p.attempts > 0 && q.history[p.base].lost
+	batches := g.filter.Isolation != nil && g.filter.Isolation.Batches
+	suspect := p.attempts > 0 && (batches || q.history[p.base].lost)
 	if suspect {
 		g.met |= MetSuspect
 	}

@@ -11,7 +11,7 @@ const (
 	minPostponement = 20 * time.Millisecond
 	maxPostponement = time.Second
 	// maxPresumed is the size of the history up to which failures of unknown cause count as lost leases. A snapshot
-	// has no causes, and isolating every retry after a mass failure would take too long.
+	// has no causes, and isolating every retry after a mass failure would take too long. Last attempts are exempt.
 	maxPresumed = 64
 	// exposedPatience is how long suspects and exposed messages wait for each other. Without a limit, a steady flow of
 	// one kind would starve the other.
@@ -24,15 +24,21 @@ type Suspects struct {
 	Last    int           // of All, those that run apart from all others: see classify
 	Exposed int           // not of All: messages on their last attempt after a nack
 	Age     time.Duration // of their oldest lease
+
+	// For Isolation.Batches. These are counted whatever ended the earlier attempts.
+	NearLimit int // messages that have used half of their attempts
+	AtLimit   int // of NearLimit, those on their last attempt
 }
 
 // Plus returns the sum of two counts.
 func (s Suspects) Plus(o Suspects) Suspects {
-	return Suspects{All: s.All + o.All, Last: s.Last + o.Last, Exposed: s.Exposed + o.Exposed, Age: max(s.Age, o.Age)}
+	return Suspects{All: s.All + o.All, Last: s.Last + o.Last, Exposed: s.Exposed + o.Exposed, Age: max(s.Age, o.Age),
+		NearLimit: s.NearLimit + o.NearLimit, AtLimit: s.AtLimit + o.AtLimit}
 }
 
 // Isolation keeps a suspect on its last attempt from sharing a worker with any other suspect, and exposed messages
-// from sharing one with suspects.
+// from sharing one with suspects. It also makes a lease call smaller if it has a message that is near its limit, and
+// gives a retry on its last attempt a call of its own.
 //
 // With the zero value, a lease call stops at the first suspect and sets Met and Wanted. The owner then finds out what
 // the worker holds in all partitions, sets Checked and Held, and calls again. That call leases what was wanted, or
@@ -42,6 +48,10 @@ type Isolation struct {
 	Wanted  Suspects // the first suspect, or nothing if the filter refuses it
 	Checked bool
 	Held    Suspects
+
+	// Batches says that all messages of the worker can fail together. Filter.NoSuspects then stops at every retry on its
+	// last attempt, and a call ends instead of bringing such a retry together with another message near its limit.
+	Batches bool
 }
 
 // isSuspect reports whether a message with that many failed attempts is a suspect.
@@ -50,19 +60,18 @@ func (q *Queue) isSuspect(offset uint64, failures uint16) bool {
 		return false
 	}
 	last, tracked := q.history[offset]
-	return last.lost || tracked && !last.known && len(q.history) <= maxPresumed
+	presumed := len(q.history) <= maxPresumed || q.nextIsLastAttempt(failures)
+	return last.lost || tracked && !last.known && presumed
 }
 
 // SuspectsOf counts the suspects that are leased to consumers with a display name. A consumer other than 0 selects
 // one of them.
 func (q *Queue) SuspectsOf(holder string, consumer uint64, now int64) (held Suspects) {
-	if len(q.history) == 0 {
-		return held
-	}
 	for _, h := range q.leases {
 		if h.attempts < 2 || h.consumer.holder != holder || consumer != 0 && h.consumer != q.consumers[consumer] {
 			continue
 		}
+		held = held.Plus(q.heldNearLimit(h, now))
 		for offset := h.base; offset < h.end(); offset++ {
 			kind := q.classify(offset, h.attempts-1)
 			if h.has(offset, offset+1) && kind != (Suspects{}) {
@@ -102,8 +111,11 @@ func (q *Queue) admit(g *leaseCall, p *piece) bool {
 			p.end = offset
 		}
 	}
+	if iso.Batches {
+		wanted = wanted.Plus(q.countNearLimit(p.attempts, 1))
+	}
 	if wanted == (Suspects{}) {
-		return q.passesFilter(g, p)
+		return q.passesFilter(g, p) && q.fitsSet(g, p)
 	}
 	if q.conflicts(g, p) {
 		return true // grantPiece postpones it
@@ -119,17 +131,22 @@ func (q *Queue) admit(g *leaseCall, p *piece) bool {
 		g.left = 0
 		return false
 	}
+	if sharesLastAttempt(wanted, iso.Held) { // nothing is postponed: the worker is busy, and others may take p
+		g.left = 0
+		g.met |= MetLastAttempt | MetSuspect
+		return false
+	}
 	if wanted.Last > 0 {
 		p.end = p.base + 1
 		g.left = 1
 	}
-	return true
+	return q.fitsSet(g, p)
 }
 
 // conflicts reports whether p must not join what the worker holds.
 func (q *Queue) conflicts(g *leaseCall, p *piece) bool {
 	iso := g.filter.Isolation
-	if iso == nil || iso.Held == (Suspects{}) {
+	if iso == nil || iso.Held.All+iso.Held.Exposed == 0 {
 		return false
 	}
 	own, held := q.classify(p.base, p.attempts), iso.Held

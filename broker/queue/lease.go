@@ -43,6 +43,8 @@ type leaseCall struct {
 	LeaseRequest
 	now      int64
 	left     int // messages that the call may still lease
+	granted  int // messages that it has leased
+	fullSet  int // messages that it could lease if none were near its limit
 	consumer *consumer
 	rec      *protocol.LeaseRecord
 	settled  *protocol.SettleRecord
@@ -79,6 +81,7 @@ func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol
 		return met
 	}
 	g := leaseCall{LeaseRequest: r, now: now, left: n, consumer: q.ensureConsumer(r.Consumer), rec: rec, settled: settled, blocked: f.Skip, filter: f}
+	g.fullSet = int(min(uint64(n), q.ready))
 	defer q.dropIfIdle(g.consumer)
 	if r.Ascending && q.ordered == nil {
 		q.grantAscending(&g)
@@ -186,6 +189,7 @@ func (q *Queue) grantPiece(g *leaseCall, p *piece) {
 	q.advanceCursor(p.lane, p.base, p.end)
 	q.leased += n
 	g.left -= int(n)
+	g.granted += int(n)
 	g.consumer.held += int(n)
 	h := g.latest[p.lane]
 	if h != nil && !g.filter.Detached && h.end() == p.base && h.attempts == p.attempts+1 && uint64(h.size)+n <= MaxLease {

@@ -68,6 +68,7 @@ type consumer struct {
 	parts        []*queuePart
 	pool         pool
 	window       window
+	batch        openBatch
 	busy         int         // workers that have a message
 	timer        *time.Timer // runs returnWaiting
 	timerSet     bool        // timer is running
@@ -154,6 +155,7 @@ func start(peer *wire.Peer, cfg *Config, w window, cancelled func()) *consumer {
 	}
 	c.changed.L = &c.mu
 	c.pickAgainFunc = c.pickAgain
+	c.batch.end = c.endBatchWait
 	c.progress = c.now()
 	c.life, c.end = context.WithCancel(peer.Life)
 	go c.run()
@@ -216,6 +218,9 @@ func (c *consumer) handOver(a *arrival, w *worker, now int64) {
 		d.handed, c.progress = now, now
 		d.lease.part.started = position{d.lease.id, d.base + uint64(d.n)}
 		w.bytes = len(d.Key) + len(d.Headers) + len(d.Value)
+		if d.Attempt > 1 {
+			c.noteRetry(d)
+		}
 	}
 	w.busy, w.since = true, now
 	c.busy++

@@ -59,7 +59,7 @@ type poolPart struct {
 
 // head describes a lane's next message, according to the response to the last request for that lane.
 type head struct {
-	last    bool // probably on its last attempt
+	last    bool // probably on its last attempt, or near it
 	suspect bool // also a suspect
 }
 
@@ -160,12 +160,17 @@ func (c *consumer) choose() (*queuePart, request) {
 		w.reset() // handlers or messages have become slow
 	}
 	r := request{n: c.room(w.size), lane: lane, flags: protocol.CreditPrefetch}
+	wait := c.batchWait()
 	switch {
 	case p.ready == [protocol.Lanes]uint32{}:
 		r.flags |= protocol.CreditWait // it may wait on a dead connection, so it never gets a last attempt
 		if w.adaptive {
 			r.n = min(r.n, w.workers)
 		}
+	case wait > 0 && p.heads[lane].last:
+		c.refillAfterBatchWait(wait)
+		return nil, request{}
+	case wait > 0: // a prefetch, which stops at a last attempt
 	case p.heads[lane].suspect:
 		if o.suspect || c.busy+c.ready.Len() > 0 && c.now() < o.suspectAt {
 			return nil, request{}

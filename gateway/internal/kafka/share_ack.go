@@ -119,6 +119,7 @@ func (s *shareSession) acknowledge(id sharePartitionID, batches []ackBatch, rene
 	default:
 		p.acknowledged, st.generation = s.requests, p.generation
 		st.items, st.err = p.locks.translate(batches)
+		s.inHand.acknowledge(&p.locks, st.items)
 		s.conn.request.count(len(st.items) * lockSize)
 		st.send()
 	}

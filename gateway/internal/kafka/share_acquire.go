@@ -26,6 +26,11 @@ type acquisition struct {
 	room    int  // bytes that it still takes; its first batch may be larger
 	starved bool // a delivery was dropped for lack of memory
 
+	alone     bool // the response has a record that must be its only one
+	retries   bool // it has records that were delivered before
+	nearLimit bool // it has records near their delivery limit, so no further round starts
+	yields    bool // it stays empty, because the member must first acknowledge what it holds
+
 	awaited map[*sharePartition]bool // the partitions of this round
 	short   map[*sharePartition]int  // records that a partition was asked for and has not delivered
 	results map[*sharePartition]*acquired
@@ -44,6 +49,8 @@ func (s *shareSession) acquire(ctx context.Context, records, bytes int, wait tim
 		a.missing /= 2
 	}
 	s.resolveTopics(ctx)
+	s.fetches++
+	defer a.remember()
 	began, timer := time.Now(), time.NewTimer(maxShareWait)
 	defer timer.Stop()
 	present := s.conn.closing
@@ -56,6 +63,10 @@ func (s *shareSession) acquire(ctx context.Context, records, bytes int, wait tim
 	for time.Since(began) < maxShareWait && present.Err() == nil {
 		pause := s.conn.broker.waitForLeaders(leaderWait)
 		if !a.advance(ctx) {
+			if a.yields {
+				a.pauseBeforeYielding(wait - time.Since(began))
+				break
+			}
 			pause = min(wait-time.Since(began), resubscribePause)
 			if a.taken > 0 || pause <= 0 {
 				break
@@ -98,10 +109,11 @@ func (a *acquisition) advance(ctx context.Context) bool {
 		return false
 	}
 	a.starved = false
-	if a.missing > 0 && a.room > 0 && !a.askForSuspect() {
+	full := a.missing <= 0 || a.room <= 0 || a.nearLimit
+	if !full && !a.askForSuspect() {
 		records, bytes := a.missing, a.room
 		for i := range a.topics { // each request begins with another topic
-			t := a.topics[(a.requests+uint64(i))%uint64(len(a.topics))]
+			t := a.topics[(a.fetches+uint64(i))%uint64(len(a.topics))]
 			n := a.askTopic(t, min(records, a.fitting(t, bytes)))
 			records -= n
 			bytes -= n * t.recordSize
@@ -119,21 +131,6 @@ func (a *acquisition) fitting(t *shareTopic, bytes int) int {
 		return max(bytes/t.recordSize, 1)
 	}
 	return bytes / t.recordSize
-}
-
-// askForSuspect reports whether a message is next that has to be alone in its response. It asks for the message if the
-// response is empty.
-func (a *acquisition) askForSuspect() bool {
-	for _, p := range a.partitions {
-		if p.suspect && p.wanted && !p.asking {
-			if a.taken == 0 {
-				a.missing = 1
-				a.ask(p, 1, protocol.CreditSuspect)
-			}
-			return true
-		}
-	}
-	return false
 }
 
 // offers reports whether a partition has messages of a lane for this response. One that has delivered less than it was
@@ -202,7 +199,7 @@ func (a *acquisition) pick(t *shareTopic, lane protocol.Lane, n int) (*sharePart
 
 // ask requests n records. After its answer, the partition reports when it has new ones.
 func (a *acquisition) ask(p *sharePartition, n int, flags uint32) {
-	p.asking, p.turn = true, false
+	p.asking, p.turn, p.flags = true, false, flags
 	a.awaited[p], a.short[p] = true, n
 	p.sub.Request(n, flags|protocol.CreditWatch)
 }

@@ -201,7 +201,7 @@ func TestShareLastDeliveryAfterACrashComesAlone(t *testing.T) {
 		require.Equal(t, "0-0#2", k.take(9))
 		require.NoError(t, k.settle(ackOf(0, 0, ackAccept)))
 		require.Equal(t, "1-1#2", k.take(9))
-		require.Equal(t, "2-2#1", k.take(9))
+		require.Equal(t, "2-2#1", k.take(9, ackOf(1, 1, ackAccept)))
 	})
 }
 

@@ -48,8 +48,13 @@ type poolState struct {
 	known   bool // ready was reported
 	asking  bool // a request for messages is unanswered
 	turn    bool // other consumers wait until it asks or passes
-	suspect bool // the next message may have killed a worker, and is leased only alone
+	suspect bool // the next message is leased only alone, usually because it is on its last attempt
+
+	flags uint32 // of the last request
 }
+
+// askedAlone reports whether the last request was for a message that needs a response of its own.
+func (p *poolState) askedAlone() bool { return p.flags&protocol.CreditSuspect != 0 }
 
 // poolJoin is the result of an attempt to subscribe.
 type poolJoin struct {
@@ -80,7 +85,7 @@ func (p *sharePartition) passTurn() {
 // session keeps its leases, except those after the last record that the client got.
 func (s *shareSession) startJoin(p *sharePartition) {
 	m := protocol.PoolSubscribe{Lease: p.last.lease, Offset: p.last.end}
-	m.Consumer, m.Holder = s.consumer, s.holder
+	m.Consumer, m.Holder, m.Flags = s.consumer, s.holder, protocol.QueueBatches
 	name, result := p.topic.name, make(chan poolJoin, 1)
 	p.joining, p.tried = result, time.Now()
 	s.starter.running.Go(func() {
@@ -115,6 +120,10 @@ func (s *shareSession) join(ctx context.Context, topic string, id sharePartition
 	}
 	if err == nil {
 		m.Spec.Name = s.group
+		j.sub, j.reply, err = j.handle.JoinPool(ctx, s.inbox, m)
+	}
+	if errors.Is(err, protocol.Unsupported) && m.Flags&protocol.QueueBatches != 0 { // the answer of release 0.5.0
+		m.Flags &^= protocol.QueueBatches
 		j.sub, j.reply, err = j.handle.JoinPool(ctx, s.inbox, m)
 	}
 	if errors.Is(err, protocol.Fenced) { // the leader has not yet noticed the end of the last subscription
@@ -186,6 +195,9 @@ func (s *shareSession) accept(deliveries []native.Delivery, a *acquisition) {
 			s.disconnect(p, d.Err)
 		case d.Flags&protocol.DeliverStatus != 0:
 			p.report(&d.Status)
+			if a != nil && d.Status.Flags&protocol.PoolAnswer != 0 {
+				a.noteAnswer(p, d.Status.Flags)
+			}
 		default:
 			surplus := d.Grants
 			if a != nil {
@@ -206,7 +218,9 @@ func (p *sharePartition) report(status *protocol.PoolStatus) {
 	}
 	p.turn = p.turn || status.Flags&protocol.PoolTurn != 0
 	if status.Flags&protocol.PoolAnswer != 0 {
-		p.asking, p.suspect = false, status.Flags&protocol.PoolSuspect != 0
+		p.asking = false
+		// An ordinary request follows each one for a suspect, so that many of them do not hold up other partitions.
+		p.suspect = status.Flags&protocol.PoolSuspect != 0 && !p.askedAlone()
 	}
 	if !p.wanted {
 		p.passTurn()

@@ -39,6 +39,9 @@ func (a *acquisition) take(p *sharePartition, d *native.Delivery) (surplus []pro
 		p.topic.recordSize = max(p.topic.recordSize, d.Size/max(records, 1))
 		return grants
 	}
+	if p.askedAlone() && a.taken > 0 { // a late answer
+		return grants
+	}
 	if a.results[p] == nil {
 		a.results[p] = &acquired{}
 	}
@@ -55,6 +58,9 @@ func (a *acquisition) take(p *sharePartition, d *native.Delivery) (surplus []pro
 	})
 	if a.taken > taken {
 		p.topic.recordSize = 1 + (room-a.room)/(a.taken-taken)
+	}
+	if a.taken > taken && p.askedAlone() {
+		a.alone, a.missing = true, 0
 	}
 	if err != nil { // released, that frame's records would return at once; their leases expire and count a delivery
 		a.results[p].err = refuse(kerr.CorruptMessage, "%v", err)
@@ -139,6 +145,7 @@ func (a *acquisition) makeRoom(n int) (err error) {
 func (a *acquisition) add(p *sharePartition, lease uint64, b acquiredBatch) {
 	p.hold(lockedRange{b.base, b.end, lease, a.requests, time.Since(a.began)})
 	a.results[p].batches = append(a.results[p].batches, b)
+	a.retries = a.retries || b.attempt > 1
 	a.taken += int(b.end - b.base)
 	a.missing -= int(b.end - b.base)
 	a.room -= b.to - b.from

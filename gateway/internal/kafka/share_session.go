@@ -56,6 +56,8 @@ type shareSession struct {
 	mu         sync.Mutex // held during a request
 	epoch      int32      // of the next request
 	requests   uint64
+	fetches    uint64 // requests that asked for records
+	inHand     lastResponse
 	topics     []*shareTopic
 	partitions map[sharePartitionID]*sharePartition
 	bySub      map[*native.Subscription]*sharePartition

@@ -28,6 +28,14 @@ var shareDeliveryScenarios = []scenario{
 		s.publish("d")
 		s.note(k.take(3), k.settle(ack(3, 3, renew)), k.send(k.request(3, ack(3, 3, accept))))
 	}},
+	{name: "share delivery: smaller sets near the delivery limit", run: func(s *side) {
+		k := s.jobs("a", "b", "c", "d")
+		for _, last := range []int64{3, 3, 3, 1} {
+			s.note(k.take(9), k.settle(ack(0, last, release)))
+		}
+		s.note(k.take(9), k.settle(ack(0, 0, release)))
+		s.note(k.take(9), k.settle(ack(1, 1, accept)))
+	}},
 	{name: "share delivery: two members", run: func(s *side) {
 		first := s.jobs("a", "b", "c", "d")
 		second := s.taker("B")

@@ -12,7 +12,7 @@ import (
 
 type receiveInput struct {
 	queuePath
-	Max        uint32   `query:"max" json:"max" default:"1" range:"1-1000" doc:"Messages. There may be fewer although more are ready: a retry on its last attempt comes alone."`
+	Max        uint32   `query:"max" json:"max" default:"1" range:"1-1000" doc:"Messages. There may be fewer although more are ready: retries near their limit come in smaller sets, and a last attempt alone."`
 	Wait       duration `query:"wait" json:"wait" doc:"If no message is ready, wait this long for one. At most 5m."`
 	Visibility duration `query:"visibility" json:"visibility" doc:"How long the messages stay leased, at most 12h. Default: the queue's setting."`
 	Consumer   string   `query:"consumer" json:"consumer" doc:"The worker's name in traces and dead letters. Default: its address."`

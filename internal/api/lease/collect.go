@@ -197,8 +197,10 @@ func (c *collector) lease(ctx context.Context, next turn) (contended bool, err e
 	if err := c.await(ctx); err != nil || p.met&protocol.PoolLastAttempt == 0 {
 		return false, err
 	}
-	if len(c.taken) > 0 { // the next receive begins with the last attempt
-		c.turns.putBack(next)
+	if len(c.taken) > 0 { // a message near its limit ends the response, whether it is in it or not
+		if len(c.taken) == before { // the partition has not had its turn, so the next receive begins with it
+			c.turns.putBack(next)
+		}
 		c.closed = true
 		return false, nil
 	}

@@ -4,7 +4,8 @@
 // The broker gives each message of such a worker a lease of its own, and counts the worker as a consumer while it holds
 // one. This package has the rules that span partitions, which no single broker can apply: it chooses lanes strictly or
 // by weight, serves partitions in turn, and hands out a retry that is on its last attempt alone, so that it is neither
-// lost with a job that kills its worker nor takes others with it.
+// lost with a job that kills its worker nor takes others with it. The smaller sets that a partition delivers near
+// the limit are not filled up.
 package lease
 
 import (

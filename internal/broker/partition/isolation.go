@@ -37,6 +37,9 @@ func (c *Consumer) process() uint64 {
 func (c *Consumer) checkSuspects(iso *queue.Isolation) (done func()) {
 	q, p := c.queue, c.queue.part
 	own := claim{c.options.Holder, c.process(), iso.Wanted}
+	if iso.Batches { // a share consumer has one number for each gateway
+		own.consumer = 0
+	}
 	p.lockState()
 	iso.Checked, iso.Held = true, q.suspectsOf(own.holder, own.consumer)
 	q.claims = append(q.claims, own)

@@ -27,6 +27,7 @@ type PoolConsumer struct {
 	// immutable
 	consumer     *Consumer
 	subscription uint32
+	batches      bool      // protocol.QueueBatches
 	watch        wait.Turn // in the watching list
 
 	// guarded by state.mu
@@ -63,7 +64,8 @@ func JoinPool(c *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held ui
 	for _, other := range older {
 		other.pool.superseded = true
 	}
-	c.pool = &PoolConsumer{consumer: c, subscription: m.Subscription, watch: wait.Turn{Wake: c.options.Wake}, reported: protocol.Lanes}
+	c.pool = &PoolConsumer{consumer: c, subscription: m.Subscription, watch: wait.Turn{Wake: c.options.Wake}, reported: protocol.Lanes,
+		batches: m.Flags&protocol.QueueBatches != 0}
 	q.machine.ReleaseAfter(number, m.Lease, m.Offset, st.now, &st.record)
 	held = uint32(q.machine.InFlight(number))
 	_, ready, err := p.appendSettled(p.log, q)
@@ -103,7 +105,7 @@ func (pc *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (PoolResult
 	c := pc.consumer
 	drawn := c.drawTokens(pc.usableCredit(r))
 	defer c.queue.returnTokens(&drawn)
-	var iso queue.Isolation
+	iso := queue.Isolation{Batches: pc.batches}
 	result, err := pc.request(r, &drawn, &iso, dst)
 	if !iso.Met {
 		return result, err

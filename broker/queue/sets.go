@@ -1,0 +1,61 @@
+package queue
+
+// One event can fail all messages that were delivered together: a consumer closes, or gives up on a whole batch. The
+// rules in this file keep that from taking a message's last attempt. They depend only on attempt counts, which are
+// logged, so they hold after a restart and for any number of messages.
+
+// halvings returns how often a set is halved for a message with that many failed attempts: once when half of its
+// attempts are used, as in Kafka, and once more for each further failure. A message is near its limit if that is not 0.
+func (q *Queue) halvings(failures uint16) int {
+	if q.c.MaxAttempts == 0 {
+		return 0
+	}
+	half := (int(q.c.MaxAttempts) + 1) / 2
+	return max(0, int(failures)-half+1)
+}
+
+// fitsSet reports whether p may join the messages of this call. If p is near its limit, it shortens p and the call. A
+// refusal ends the call.
+func (q *Queue) fitsSet(g *leaseCall, p *piece) bool {
+	halvings := q.halvings(p.attempts)
+	if halvings == 0 {
+		return true
+	}
+	size := max(1, g.fullSet>>halvings)
+	if q.nextIsLastAttempt(p.attempts) {
+		size = 1
+	}
+	g.met |= MetLastAttempt
+	g.left = max(0, min(g.left, size-g.granted))
+	if g.left == 0 {
+		return false
+	}
+	p.end = min(p.end, p.base+uint64(g.left))
+	return true
+}
+
+// countNearLimit counts n messages with that many failed attempts.
+func (q *Queue) countNearLimit(failures uint16, n int) Suspects {
+	switch {
+	case q.halvings(failures) == 0:
+		return Suspects{}
+	case q.nextIsLastAttempt(failures):
+		return Suspects{NearLimit: n, AtLimit: n}
+	}
+	return Suspects{NearLimit: n}
+}
+
+// heldNearLimit counts the messages of a lease, unless it has outlasted the visibility timeout. A consumer that keeps
+// extending one job would otherwise wait at every last attempt.
+func (q *Queue) heldNearLimit(h *hold, now int64) Suspects {
+	if now-h.since >= q.c.Visibility {
+		return Suspects{}
+	}
+	return q.countNearLimit(h.attempts-1, int(h.left))
+}
+
+// sharesLastAttempt reports whether leasing wanted would put a last attempt and another message near its limit in one
+// batch. It only applies with Isolation.Batches.
+func sharesLastAttempt(wanted, held Suspects) bool {
+	return wanted.AtLimit > 0 && held.NearLimit > 0 || wanted.NearLimit > 0 && held.AtLimit > 0
+}

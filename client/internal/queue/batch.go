@@ -1,0 +1,58 @@
+package queue
+
+import "time"
+
+// batchPatience is how long an unsettled retry keeps a loop from getting messages near their limit. It is bounded,
+// because the loop may settle nothing before it has more.
+const batchPatience = 5 * time.Second
+
+// openBatch is the deliveries that a loop over Deliveries has received and not settled. The loop may fail them all at
+// once, so it is not idle for a last attempt while a retry is among them. First deliveries do not count: with one
+// attempt or a rate, every message is requested like a last attempt.
+//
+// Ownership: guarded by the consumer's mu.
+type openBatch struct {
+	retry *Delivery // the oldest retry; nil = none. It may have been settled since.
+	waits bool      // a timer will run end
+	end   func()    // endBatchWait; constant, for the same reason as consumer.pickAgainFunc
+}
+
+// noteRetry records a retry that is handed to the application. The caller holds mu.
+func (c *consumer) noteRetry(d *Delivery) {
+	isLoop := c.cancelled == nil
+	if isLoop && c.batch.retry == nil {
+		c.batch.retry = d
+	}
+}
+
+// batchWait returns for how long no message near its limit may be requested. The caller holds mu.
+func (c *consumer) batchWait() time.Duration {
+	b := &c.batch
+	if b.retry != nil && (b.retry.state != seen || b.retry.freed) {
+		b.retry = nil
+		for _, d := range c.held {
+			if d.state == seen && d.Attempt > 1 && (b.retry == nil || d.handed < b.retry.handed) {
+				b.retry = d
+			}
+		}
+	}
+	if b.retry == nil {
+		return 0
+	}
+	return max(0, batchPatience-time.Duration(c.now()-b.retry.handed))
+}
+
+// refillAfterBatchWait requests messages once the wait is over. A settlement does that earlier. The caller holds mu.
+func (c *consumer) refillAfterBatchWait(wait time.Duration) {
+	if !c.batch.waits {
+		c.batch.waits = true
+		time.AfterFunc(wait, c.batch.end)
+	}
+}
+
+func (c *consumer) endBatchWait() {
+	c.mu.Lock()
+	c.batch.waits = false
+	c.mu.Unlock()
+	c.refill()
+}

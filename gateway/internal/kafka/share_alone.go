@@ -1,0 +1,90 @@
+package kafka
+
+import (
+	"math/rand/v2"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A member that closes or dies fails all records that it holds, so a record's last delivery gets a response of its own.
+// The broker decides which records those are, and reports each as a suspect (protocol.QueueBatches).
+
+// The bounds of the pause before a response that yields, before jitter.
+const (
+	minYieldPause = time.Millisecond
+	maxYieldPause = 100 * time.Millisecond
+)
+
+// lastResponse is the last response that had records. Some clients, such as franz-go, fetch the next one while the
+// application works on it, and a last delivery must not wait in such a client.
+type lastResponse struct {
+	request uint64
+	sent    time.Time
+	pending int           // records that the client has neither acknowledged nor renewed
+	alone   bool          // its record had to be alone
+	pause   time.Duration // before the last response that has yielded since
+}
+
+// acknowledge counts the items of a request. locks still has their records.
+func (r *lastResponse) acknowledge(locks *recordLocks, items []protocol.SettleItem) {
+	for _, item := range items {
+		if locks.overlapping(item.Base, item.Base+1)[0].request == r.request {
+			r.pending -= int(item.Records)
+		}
+	}
+}
+
+// remember makes the response the session's last one, if it has records.
+func (a *acquisition) remember() {
+	if a.taken > 0 {
+		a.inHand = lastResponse{request: a.requests, sent: time.Now(), pending: a.taken, alone: a.alone}
+	}
+}
+
+// memberIsBusy reports whether the member may still be working on its last response.
+func (s *shareSession) memberIsBusy() bool {
+	return s.inHand.pending > 0 && time.Since(s.inHand.sent) < time.Duration(s.lockMillis())*time.Millisecond
+}
+
+// askForSuspect reports whether a record that has to be alone keeps the response from taking others: it is next, or the
+// member is working on it. It asks for the record if the response is empty and the member is idle.
+func (a *acquisition) askForSuspect() bool {
+	var next *sharePartition
+	for _, p := range a.partitions {
+		if p.suspect && p.wanted && !p.asking {
+			next = p
+			break
+		}
+	}
+	switch {
+	case a.taken > 0:
+	case a.memberIsBusy() && (next != nil || a.inHand.alone):
+		a.yields = true
+	case next != nil && !a.yields:
+		a.ask(next, 1, next.flags|protocol.CreditSuspect) // in the lane in which it was met
+	}
+	return next != nil || a.yields
+}
+
+// noteAnswer applies the flags of a partition's answer, which follows its records.
+func (a *acquisition) noteAnswer(p *sharePartition, flags uint8) {
+	if a.taken > 0 {
+		// With a limit of 1 or a rate, first deliveries have the flag too.
+		a.nearLimit = a.nearLimit || a.retries && flags&protocol.PoolLastAttempt != 0
+		a.yields = false
+		return
+	}
+	if p.askedAlone() && flags&protocol.PoolSuspect != 0 { // the member holds other records, perhaps through another gateway
+		a.yields = true
+	}
+}
+
+// pauseBeforeYielding keeps the client from asking again at once. Waiting for longer would delay its acknowledgements,
+// which need the same connection. The jitter separates gateways that yield to each other.
+func (a *acquisition) pauseBeforeYielding(limit time.Duration) {
+	pause := min(max(2*a.inHand.pause, minYieldPause), maxYieldPause)
+	a.inHand.pause = pause
+	_ = sleep.For(a.conn.closing, min(pause+rand.N(pause), limit)) // a shorter pause is harmless
+}
