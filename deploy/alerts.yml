@@ -216,7 +216,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanize }} messages were discarded without a dead letter in 10 minutes"
           action: "The broker's log names the queue and the last message. Run millrace trace on it, and give the queue a dead-letter topic to keep such messages."
-          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/reference/queues.md#queues-without-dead-letters"
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#jobs-are-discarded"
 
       - alert: MillraceMessagesExpireSoon
         expr: millrace_queue_retention_used_ratio > 0.5
