@@ -333,6 +333,7 @@ type produceRun struct {
 	sentAt    int64 // by the producer's clock
 
 	codecs     uint32  // the bits of wire.TopicRules.Compress that apply
+	maxMessage int     // the topic's limit in bytes; 0 = unknown
 	compressed *[]byte // the buffer for its compressed frames, or nil
 }
 
@@ -341,7 +342,8 @@ func (r *produceRun) seal() {
 	r.Size = 0
 	for _, b := range r.batches {
 		b.seal()
-		if r.codecs != 0 {
+		// The broker accepts a larger message in a small LZ4 frame, as Kafka does. It refuses an uncompressed one.
+		if r.codecs != 0 && !(b.userBuilt && hasLargerMessage(b.sealed, r.maxMessage)) {
 			r.Add(r.compress(b.sealed))
 		} else {
 			r.Add(b.sealed)

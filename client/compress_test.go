@@ -153,6 +153,24 @@ func TestCompressingSeveralRunsAtOnceKeepsTheirOrder(t *testing.T) {
 	})
 }
 
+func TestCompressionDoesNotHideAnOversizedMessageOfABatch(t *testing.T) {
+	eachCodec(t, func(t *testing.T, codec client.TopicOption) {
+		const limit = 2 << 10
+		j := newJSONTopic(t, testenv.Start(t).Client(), codec, client.TopicMaxMessageBytes(limit))
+		send := func(size int) error {
+			var b client.Batch
+			require.NoError(t, b.Add(nil, make([]byte, 100)))
+			require.NoError(t, b.Add(nil, make([]byte, size)))
+			_, err := j.p.SendBatch(t.Context(), "t", 0, &b)
+			return err
+		}
+		require.ErrorIs(t, send(limit+1), protocol.TooLarge)
+		require.NoError(t, send(limit))
+		require.Len(t, j.read("t"), 2)
+		require.Less(t, j.stored(), limit/2, "a batch within the limit is compressed")
+	})
+}
+
 func TestCompressedTopicIsReadEveryWay(t *testing.T) {
 	eachCodec(t, func(t *testing.T, codec client.TopicOption) {
 		b := testenv.Start(t)

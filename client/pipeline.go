@@ -341,7 +341,7 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	if l.empty() {
 		l.lingerExpired, l.flushed = false, false
 	}
-	r.codecs = l.topic.compress.Load()
+	r.codecs, r.maxMessage = l.topic.compress.Load(), int(l.topic.maxMessage.Load())
 	if l.p.cfg.oversized {
 		r.codecs = protocol.OpenedLZ4
 	}
@@ -360,6 +360,11 @@ func (l *pipeline) fits(r *produceRun) bool {
 	}
 	if len(r.batches) == 0 {
 		return true
+	}
+	// A partition below its share of max_backlog accepts a whole run, so BatchRecords must limit that too. A run that
+	// is sent again stays as it was.
+	if r.Records+b.records > l.p.cfg.batchRecords && !b.numbered && l.topic.hasBacklogLimit.Load() {
+		return false
 	}
 	limit := l.p.cfg.batchBytes
 	if b.attr.ids { // a run with IDs is in flight alone, so it may fill the whole window

@@ -22,9 +22,10 @@ type topic struct {
 	known      atomic.Uint32 // the same number, but set before the waiting messages are routed
 	maxMessage atomic.Uint32 // bytes
 
-	compress    atomic.Uint32 // wire.TopicRules.Compress, as of the last OPEN
-	growsBuffer atomic.Bool   // see bufferGrowth
-	keyHash     atomic.Uint32 // likewise; a protocol.KeyHash
+	compress        atomic.Uint32 // wire.TopicRules.Compress, as of the last OPEN
+	hasBacklogLimit atomic.Bool
+	growsBuffer     atomic.Bool   // see bufferGrowth
+	keyHash         atomic.Uint32 // likewise; a protocol.KeyHash
 
 	// atomic
 	sticky    atomic.Uint32               // the current partition for messages without a key
@@ -222,6 +223,7 @@ func (t *topic) probe(partition uint32) {
 func (t *topic) setRules(r wire.TopicRules) {
 	t.compress.Store(r.Compress)
 	t.growsBuffer.Store(r.Compress&protocol.OpenedLZ4 != 0 && !r.MaxBacklog)
+	t.hasBacklogLimit.Store(r.MaxBacklog)
 	t.keyHash.Store(uint32(r.KeyHash))
 }
 

@@ -32,7 +32,8 @@ const (
 	OpenedKeepsLZ4 uint32 = 4 // LZ4 frames are stored as they are sent
 	OpenedLZ4      uint32 = 8 // producers should send LZ4 frames, regardless of OpenedCompress
 
-	// OpenedMaxBacklog accompanies OpenedLZ4 if the topic has max_backlog, so its producers can be slowed at any time.
+	// OpenedMaxBacklog says that the topic has max_backlog, so its producers can be slowed at any time. Only a client
+	// with FeatureLZ4 is told, and by release 0.5.0 only together with OpenedLZ4.
 	OpenedMaxBacklog uint32 = 16
 )
 

@@ -25,7 +25,7 @@ func (c *conn) withSettings(t *broker.Topic, reply message) message {
 			items |= protocol.OpenedLZ4
 		}
 	}
-	if items&protocol.OpenedLZ4 != 0 && t.Settings().MaxBacklog > 0 {
+	if c.readsLZ4.Load() && t.Settings().MaxBacklog > 0 { // older clients do not know the bit
 		items |= protocol.OpenedMaxBacklog
 	}
 	if t.Settings().LogAppendTime {

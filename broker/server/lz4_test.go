@@ -91,9 +91,9 @@ func TestLZ4IsStoredUnlessTheTopicOrAHoldForbidsIt(t *testing.T) {
 	}
 }
 
-func TestOpenReportsMaxBacklogOnlyWithLZ4(t *testing.T) {
+func TestOpenReportsMaxBacklog(t *testing.T) {
 	for setting, want := range map[protocol.Compression]uint32{
-		protocol.CompressionProducer: protocol.OpenedKeepsLZ4,
+		protocol.CompressionProducer: protocol.OpenedKeepsLZ4 | protocol.OpenedMaxBacklog,
 		protocol.CompressionLZ4:      protocol.OpenedKeepsLZ4 | protocol.OpenedLZ4 | protocol.OpenedMaxBacklog,
 	} {
 		testenv.Run(t, func(t *testing.T) {
