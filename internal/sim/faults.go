@@ -97,7 +97,7 @@ func (r *run) injectFault(f fault, rng *rand.Rand) {
 	n := workload.OneOf(rng, c.running()...)
 	r.Note("fault", "%s of %v", f.name, n)
 	r.Reach("fault " + f.name)
-	r.BeginOutage()
+	r.BeginOutage(f.name)
 	f.inject(c, n, rng)
 	c.pass(workload.Between(rng, 0, workload.OneOf(rng, 500*time.Millisecond, 3*time.Second, 6*time.Second)))
 	overlaps := rng.IntN(3) == 0

@@ -149,7 +149,7 @@ func (r *run) phase(name string, step func(context.Context) error) bool {
 
 // powerCycle cuts the power of all nodes at once, and starts them again.
 func (r *run) powerCycle(ctx context.Context) error {
-	r.BeginOutage()
+	r.BeginOutage("power_cut_all")
 	r.cluster.cutAllPower(r.Rand("final power cut"))
 	return r.cluster.recover(ctx)
 }

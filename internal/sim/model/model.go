@@ -8,6 +8,7 @@ package model
 import (
 	"fmt"
 	"math"
+	"slices"
 	"time"
 )
 
@@ -77,6 +78,12 @@ type Conditions struct {
 	FirstFault time.Duration // when a node, link or client first failed; Never if none did
 	Outages    []Period      // the faults of nodes and links, each until they were healed
 	Slack      time.Duration // how far wrong clocks and slow disks can shift a time that a broker records
+	Faults     []string      // the names of the faults of nodes and links so far
+}
+
+// Had reports whether one of the named faults has happened.
+func (c Conditions) Had(names ...string) bool {
+	return slices.ContainsFunc(c.Faults, func(name string) bool { return slices.Contains(names, name) })
 }
 
 // Calm reports whether what happened at t was complete before the first fault.

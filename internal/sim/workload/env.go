@@ -43,6 +43,9 @@ func Native() []Kind {
 		{"access", 60, newAccess},
 		{"cron", 20, newCron},
 		{"schemas", 15, newSchemas},
+		{"streams", 35, newStreams},
+		{"groups", 35, newGroups},
+		{"cleanup", 35, newCleanup},
 	}
 }
 

@@ -82,10 +82,11 @@ func (h *History) Disturb() {
 }
 
 // BeginOutage is Disturb for a fault of a node or a link, which lasts until EndOutages.
-func (h *History) BeginOutage() {
+func (h *History) BeginOutage(fault string) {
 	h.Disturb()
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.conditions.Faults = append(h.conditions.Faults, fault)
 	h.conditions.Outages = append(h.conditions.Outages, model.Period{From: h.Now(), Until: model.Never})
 }
 

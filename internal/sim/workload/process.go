@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/millrace-mq/millrace/client"
 )
@@ -19,8 +20,9 @@ type Process struct {
 	env  *Env
 	kill context.CancelFunc
 
-	mu    sync.Mutex
-	conns []net.Conn
+	mu               sync.Mutex
+	conns            []*delayingConn
+	unreachableUntil time.Time
 }
 
 // Connect starts a process, and waits until it reaches a node. It prefers a random node, and may route to leaders.
@@ -64,12 +66,13 @@ func (p *Process) dial(ctx context.Context, network, addr string) (net.Conn, err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.Alive.Err() != nil {
+	if p.Alive.Err() != nil || time.Now().Before(p.unreachableUntil) {
 		_ = conn.Close() // nothing was written
 		return nil, net.ErrClosed
 	}
-	p.conns = append(p.conns, conn)
-	return conn, nil
+	delaying := &delayingConn{Conn: conn}
+	p.conns = append(p.conns, delaying)
+	return delaying, nil
 }
 
 // Disconnect closes the connections of the process, which then reconnects.
