@@ -34,7 +34,9 @@ func (c *consumer) noteLeaderChange(cause error) {
 func (c *consumer) reroute(away bool) bool {
 	c.mu.Lock()
 	deposed := c.leaderErr
-	if c.fan.Misrouted() && !away && !c.stopping {
+	// A consumer that stops gains nothing from better routes, but it must still reach the partitions that it left out.
+	stranded := func(p *queuePart) bool { return p.sub == 0 && p.pending.Len() > 0 }
+	if c.fan.Misrouted() && !away && (!c.stopping || slices.ContainsFunc(c.parts, stranded)) {
 		c.sendConn = nil
 	}
 	due := c.sendConn == nil && c.flights == 0 && (deposed != nil || c.fan.Misrouted())
