@@ -53,6 +53,10 @@ func (l *Log) Gaps() uint64 { return l.gaps.Load() }
 // Compacted is the offset up to which compaction has examined the log.
 func (l *Log) Compacted() uint64 { return l.clean.Load() }
 
+// fewControlBytes is more than compaction itself causes to be appended. A smaller segment without messages is no reason
+// to compact, or each compaction of an idle log would cause the next.
+const fewControlBytes = 4 << 10
+
 // Dirty returns the bytes of sealed segments that were never compacted, and the bytes of all sealed segments. The
 // caller compacts when the ratio is high. Segments with a frame at or after pin are not counted.
 func (l *Log) Dirty(pin uint64) (dirty, sealed int64) {
@@ -62,7 +66,7 @@ func (l *Log) Dirty(pin uint64) (dirty, sealed int64) {
 	for _, s := range *l.segments.Load() {
 		if e := s.sealed.Load(); e != nil && e.Index < pin {
 			sealed += e.size
-			if e.Offset > clean || s.cleanSince == 0 && e.size >= 4<<10 { // only control records, and more of them than compaction itself appends
+			if e.Offset > clean || s.cleanSince == 0 && e.size >= fewControlBytes {
 				dirty += e.size
 			}
 		}
@@ -76,7 +80,13 @@ func (l *Log) Ripe(now int64, grace time.Duration, pin uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c := compaction{log: l, o: CompactOptions{Now: now, DeleteRetention: grace, Pin: pin}}
-	return slices.ContainsFunc(*l.segments.Load(), c.hasExpiredTombstones)
+	return slices.ContainsFunc(*l.segments.Load(), func(s *segment) bool {
+		if !c.hasExpiredTombstones(s) {
+			return false
+		}
+		end := s.sealed.Load()
+		return end.Offset > s.base || end.size >= fewControlBytes
+	})
 }
 
 // Compact rewrites the sealed segments so that only the latest record of each key remains. Offsets and indexes do not
