@@ -329,7 +329,8 @@ func (h *Cleanup) Overdue(scan *Scan) (Entry, bool) {
 	replaced := map[string]bool{}
 	for _, e := range slices.Backward(scan.Entries) {
 		m := h.Sends[e.Number]
-		if expires || compacts && m.Key != "" && (replaced[m.Key] || m.Tombstone && passes(h.DeleteRetention)) {
+		isLast := e.Offset+1 == scan.Until // compaction keeps the last message of a partition
+		if expires || compacts && m.Key != "" && (replaced[m.Key] || m.Tombstone && passes(h.DeleteRetention) && !isLast) {
 			return e, true
 		}
 		replaced[m.Key] = true
