@@ -81,7 +81,9 @@ func (w *cleanup) chooseSettings() {
 		s.Maybe("max_compaction_lag", 35, "5s")
 	}
 	if s.Maybe("archive", 40, "yes") {
-		s.Maybe("archive_retention", 30, "8s")
+		if policy != protocol.CleanupDelete || s.Duration("retention") < time.Minute { // it must exceed retention
+			s.Maybe("archive_retention", 30, "8s")
+		}
 		s.Maybe("archive_bytes", 30, "130KiB")
 	}
 	w.history.CleanupSettings = model.CleanupSettings{

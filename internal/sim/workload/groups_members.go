@@ -31,6 +31,7 @@ type memberStyle struct {
 	options  []client.GroupOption
 	static   bool // each slot has an Instance name
 	stalls   bool // some batches take longer than a rebalance waits, or than MaxHold
+	maxHold  bool // it is short
 	partials bool // some batches are processed only in part
 }
 
@@ -44,7 +45,6 @@ type member struct {
 	owned   map[uint32]bool // as its hooks were told
 
 	producer   *client.Producer
-	stalled    bool
 	lastCommit <-chan struct{} // closed when the newest background commit has ended; they keep their order
 }
 
@@ -52,7 +52,7 @@ func (w *groups) chooseStyle() {
 	w.style = memberStyle{
 		commits:  Pick(w.Choices, "groups.commits", 70, automaticCommits, manualCommits, backgroundCommits, atomicCommits, atomicCommits),
 		static:   w.On("groups.instances", 25),
-		stalls:   w.On("groups.stalls", 30),
+		stalls:   w.Fault("groups.stalls", 30),
 		partials: w.On("groups.partial_batches", 40),
 	}
 	maybe := func(on bool, option client.GroupOption) {
@@ -63,7 +63,8 @@ func (w *groups) chooseStyle() {
 	maybe(w.style.commits == manualCommits || w.style.commits == backgroundCommits, client.ManualCommit())
 	maybe(w.On("groups.short_sessions", 60), client.SessionTimeout(1500*time.Millisecond))
 	maybe(w.On("groups.patient", 15), client.Patient())
-	maybe(w.style.stalls && w.On("groups.max_hold", 50), client.MaxHold(time.Second))
+	w.style.maxHold = w.style.stalls && w.On("groups.max_hold", 50)
+	maybe(w.style.maxHold, client.MaxHold(time.Second))
 	w.history.CommitsAll = w.style.commits != backgroundCommits
 }
 
@@ -77,8 +78,8 @@ func (w *groups) startMembers() {
 			}
 		})
 	}
-	anyMember := func(name string, percent int, step func(context.Context, *rand.Rand, *member)) {
-		if !w.On(name, percent) {
+	anyMember := func(name string, on bool, step func(context.Context, *rand.Rand, *member)) {
+		if !on {
 			return
 		}
 		w.Repeat(name, 2*time.Second, func(ctx context.Context, rng *rand.Rand) {
@@ -87,9 +88,9 @@ func (w *groups) startMembers() {
 			}
 		})
 	}
-	anyMember("groups.leaves", 60, func(_ context.Context, _ *rand.Rand, m *member) { m.leave() })
-	anyMember("groups.kills", 30, func(_ context.Context, _ *rand.Rand, m *member) { m.Kill() })
-	anyMember("groups.network", 35, func(ctx context.Context, rng *rand.Rand, m *member) { m.troubleNetwork(ctx, rng) })
+	anyMember("groups leaves", w.On("groups.leaves", 60), func(_ context.Context, _ *rand.Rand, m *member) { m.leave() })
+	anyMember("groups kills", w.Fault("groups.kills", 35), func(_ context.Context, _ *rand.Rand, m *member) { m.Kill() })
+	anyMember("groups network", w.Fault("groups.network", 40), func(ctx context.Context, rng *rand.Rand, m *member) { m.troubleNetwork(ctx, rng) })
 }
 
 func (w *groups) presentMembers() []*member {
@@ -126,7 +127,7 @@ func (w *groups) runMember(ctx context.Context, slot int, name string) {
 	afterFault := !w.Conditions().Calm(w.Now())
 	switch {
 	case ctx.Err() != nil, w.mayBeDamage(err):
-	case m.stalled && errors.Is(err, client.ErrStuck):
+	case afterFault && w.style.maxHold && errors.Is(err, client.ErrStuck):
 		w.Reach("member stuck")
 	case afterFault && w.style.commits == atomicCommits && errors.Is(err, protocol.UnknownOutcome):
 		w.Reach("member ends with an unknown transaction")
@@ -201,7 +202,6 @@ func (m *member) process(batch *client.GroupBatch) *model.Batch {
 		if w.style.stalls && w.Loaded() && m.rng.IntN(50) == 0 {
 			w.Disturb()
 			w.Note(m.Name, "stalls")
-			m.stalled = true
 			Sleep(m.Alive, Between(m.rng, 300*time.Millisecond, 3*time.Second))
 		}
 		Sleep(m.Alive, Between(m.rng, 0, OneOf(m.rng, 0, 30*time.Millisecond)))

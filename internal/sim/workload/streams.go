@@ -118,7 +118,7 @@ func (w *streams) startReader(ctx context.Context, name string) error {
 			w.follow(ctx, r, options)
 		}
 	})
-	if w.On("streams."+name+".network", 20) {
+	if w.Fault("streams."+name+".network", 20) {
 		w.Repeat(name+" network", 3*time.Second, process.troubleNetwork)
 	}
 	return nil

@@ -57,7 +57,7 @@ func (w *streams) startProducers(ctx context.Context) error {
 				kind.step(ctx, rng, p)
 			}
 		})
-		if w.On("streams."+kind.name+".network", 20) {
+		if w.Fault("streams."+kind.name+".network", 20) {
 			w.Repeat(kind.name+" network", 3*time.Second, p.process.troubleNetwork)
 		}
 	}
@@ -112,7 +112,7 @@ func (w *streams) newProducer(ctx context.Context, kind producerKind, label stri
 func (w *streams) startNamedProducers() {
 	kind := producerKind{name: "named", traits: model.Producer{Idempotent: true, Retries: true, Named: true}, option: client.ProducerName("leader")}
 	claims := w.On("streams.named.claims", 50)
-	troubled := w.On("streams.named.network", 30)
+	troubled := w.Fault("streams.named.network", 30)
 	var lives []*streamProducer
 	w.Repeat("streams named", 200*time.Millisecond, func(ctx context.Context, rng *rand.Rand) {
 		if w.isFull() {
