@@ -33,6 +33,7 @@ type CleanupSettings struct {
 type Scan struct {
 	Call
 	Partition uint32
+	LogStart  uint64 // just before the scan
 	Until     uint64 // it covers the offsets before this one
 	Archive   bool   // it includes the archive
 	Final     bool   // the cluster was healthy
@@ -65,6 +66,7 @@ type Ack struct {
 type Cleanup struct {
 	Conditions
 	CleanupSettings
+	Standalone bool
 
 	Sends     []*Send
 	Scans     []*Scan
@@ -168,8 +170,7 @@ func (c *cleanupCheck) mayBeTrimmed(a Address, t time.Duration) bool {
 func (c *cleanupCheck) checkRemovals(scan *Scan) {
 	// A replica can lead while it still copies its archive.
 	archived := scan.Archive && c.Archive && (scan.Final || c.Calm(scan.End))
-	// The archive has gaps where compaction has not archived a range, and its reader skips what is removed meanwhile.
-	isOldest := true
+	isOldest := true   // no earlier message is left; a reader of the archive also skips what is removed meanwhile
 	unsettled := false // the queue still needs this message or an earlier one
 	messages := c.byPartition[scan.Partition]
 	for i, m := range messages {
@@ -261,12 +262,14 @@ func (c *cleanupCheck) checkReturns(scan *Scan) {
 	}
 	deletedAt := map[string]uint64{} // the offset of each key's newest tombstone that is gone
 	for _, m := range c.byPartition[scan.Partition] {
-		if m.Tombstone && earlier.lacks(m.Address.Offset) {
+		if m.Tombstone && earlier.lacks(m.Address.Offset) && scan.lacks(m.Address.Offset) {
 			deletedAt[m.Key] = m.Address.Offset
 		}
 	}
 	for _, e := range scan.Entries {
-		c.Require(!earlier.lacks(e.Offset), "cleanup/return", "%v was gone at %v, and back at %v", e.Address, earlier.End, scan.Start)
+		// A new leader may not have copied the latest compaction.
+		mayReturn := c.Compacts && !c.Standalone && e.Offset >= earlier.LogStart
+		c.Require(!earlier.lacks(e.Offset) || mayReturn, "cleanup/return", "%v was gone at %v, and back at %v", e.Address, earlier.End, scan.Start)
 		c.Require(e.Offset >= deletedAt[c.Sends[e.Number].Key], "compaction/tombstone", "%v has outlasted the tombstone of its key", e.Address)
 	}
 }

@@ -86,6 +86,7 @@ func (w *cleanup) chooseSettings() {
 		}
 		s.Maybe("archive_bytes", 30, "130KiB")
 	}
+	w.history.Standalone = w.Standalone
 	w.history.CleanupSettings = model.CleanupSettings{
 		Deletes:          policy != protocol.CleanupCompact,
 		Compacts:         policy != protocol.CleanupDelete,
@@ -143,6 +144,7 @@ func (w *cleanup) scan(ctx context.Context, scan *model.Scan, fromFollower bool)
 		return err
 	}
 	end := ends[0].End
+	scan.LogStart = ends[0].Start
 	if ends[0].Start == end && !scan.Archive { // an end before the start is out of range
 		scan.Call, scan.Until = model.Call{Start: w.Now(), End: w.Now(), Outcome: model.Done}, end
 	} else {
