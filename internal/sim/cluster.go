@@ -36,6 +36,8 @@ type simCluster struct {
 	nodes    []*node // by index, including removed ones
 	starting *node   // the node whose options are being made
 	exits    chan exit
+
+	directory dataDirectory // of a standalone broker, for its backups
 }
 
 // node is one broker process and its machine.
@@ -213,6 +215,9 @@ func (c *simCluster) restart(n *node) {
 	n.life++
 	c.starting = n
 	err := n.TryStart()
+	if err == nil && c.size == standalone {
+		c.directory.mount(n.Disk)
+	}
 	c.run.Note(n.String(), "starts, error %v", err)
 	c.run.Require(err == nil || n.disk.isFailing(), "node/start", "%v does not start: %v", n, err)
 }
@@ -223,12 +228,14 @@ func (c *simCluster) end(n *node, crash func()) {
 		return
 	}
 	c.countStatsOf(n)
+	c.directory.unmount()
 	crash()
 	n.life++
 }
 
 func (c *simCluster) cutAllPower(rng *rand.Rand) {
 	c.run.Note("fault", "all nodes lose power")
+	c.directory.unmount()
 	for _, n := range c.running() {
 		n.Freeze()
 	}

@@ -131,7 +131,11 @@ func (r *run) chooseWorkloads(kinds []workload.Kind) (chosen []namedWorkload) {
 			percent = 100
 		}
 		if r.On(kind.Name, percent) {
-			chosen = append(chosen, namedWorkload{kind.New(r.env), kind.Name})
+			w := kind.New(r.env)
+			if b, needsDisks := w.(*backups); needsDisks {
+				b.cluster = r.cluster
+			}
+			chosen = append(chosen, namedWorkload{w, kind.Name})
 		}
 	}
 	return chosen

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 )
 
-var suite = sim.Suite{Workloads: workload.Native(), Seeds: 3, Command: "make sim"}
+var suite = sim.Suite{Workloads: append(workload.Native(), sim.Backups()), Seeds: 3, Command: "make sim"}
 
 func TestMain(m *testing.M) {
 	suite.RegisterFlags()

@@ -205,22 +205,18 @@ func (o *backupOptions) define(fs *flag.FlagSet) {
 // backup copies the directory c.Args[0].
 func backup(ctx context.Context, c *cli.Call, o *backupOptions) (err error) {
 	dir := c.Args[0]
-	if info, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
-		return cli.WithCode(cli.ExitNotFound, err)
-	} else if err != nil {
+	tree, err := openDirectory(ctx, dir)
+	if err != nil {
 		return err
-	} else if !info.IsDir() {
-		return cli.Usagef("backup: %s is not a directory", dir)
 	}
 	if o.follow != "" {
+		if err := tree.Close(); err != nil { // each round opens it again
+			return err
+		}
 		if isInside(o.follow, dir) {
 			warn(c, "the store %s is inside the data directory, and would be lost with it; choose another disk", o.follow)
 		}
 		return follow(ctx, c, pathSource(dir, c.Now), o)
-	}
-	tree, err := vfs.OS(dir)
-	if err != nil {
-		return err
 	}
 	work := backupStandalone
 	if o.survivor {

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -53,13 +55,27 @@ func directorySource(tree vfs.FS, topics []string, now func() time.Time) source 
 	}
 }
 
+// openDirectory opens a data directory, which must exist.
+func openDirectory(ctx context.Context, dir string) (vfs.FS, error) {
+	if tree := backupfile.Mounted(ctx, dir); tree != nil {
+		return tree, nil
+	}
+	info, err := os.Stat(dir) // vfs.OS would create it
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, cli.WithCode(cli.ExitNotFound, err)
+	case err != nil:
+		return nil, err
+	case !info.IsDir():
+		return nil, cli.Usagef("backup: %s is not a directory", dir)
+	}
+	return vfs.OS(dir)
+}
+
 // pathSource opens a data directory for each cut, so that it does not follow one that was moved away and replaced.
 func pathSource(dir string, now func() time.Time) source {
 	return func(ctx context.Context, resume resumeFunc) (*moment, error) {
-		if _, err := os.Stat(dir); err != nil { // vfs.OS would create it
-			return nil, err
-		}
-		tree, err := vfs.OS(dir)
+		tree, err := openDirectory(ctx, dir)
 		if err != nil {
 			return nil, err
 		}

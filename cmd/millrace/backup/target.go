@@ -54,6 +54,9 @@ type restoreOptions struct {
 // created it. The exceptions are a killed process, and a disk failure while several topics are added: those already
 // added remain, complete.
 func restore(ctx context.Context, from io.Reader, dir string, o restoreOptions) (report *Report, err error) {
+	if tree := backupfile.Mounted(ctx, dir); tree != nil {
+		return restoreInto(ctx, from, tree, dir, o)
+	}
 	made, err := missing(dir)
 	if err != nil {
 		return nil, err
@@ -70,6 +73,11 @@ func restore(ctx context.Context, from io.Reader, dir string, o restoreOptions) 
 			}
 		}
 	}()
+	return restoreInto(ctx, from, tree, dir, o)
+}
+
+// restoreInto is restore for a directory that is open as tree.
+func restoreInto(ctx context.Context, from io.Reader, tree vfs.FS, dir string, o restoreOptions) (report *Report, err error) {
 	lock, existing, err := prepare(tree, dir, &o)
 	if err != nil {
 		return nil, err

@@ -2,7 +2,6 @@ package workload
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -79,6 +78,7 @@ func (w *accessControl) Start(ctx context.Context) (err error) {
 		OneOf(rng, w.addGuest, w.addGuest, w.addToken, w.addToken, w.addToken, w.revokeToken, w.deleteGuest)(ctx, rng)
 	})
 	w.Repeat("access logins", time.Second, w.tryToken)
+	w.operators.Watch(w.lookAtRules)
 	return nil
 }
 
@@ -210,7 +210,7 @@ func (w *accessControl) Check(ctx context.Context) error {
 	if !w.Auth {
 		return nil
 	}
-	err := w.operators.AtEachNode(ctx, func(p *Process) error { return errors.Join(w.lookAtRules(ctx, p), w.lookAtRights(ctx, p)) })
+	err := w.operators.AtEachNode(ctx, w.lookAtRules, w.lookAtRights)
 	if err != nil {
 		return err
 	}
@@ -232,7 +232,7 @@ func (w *accessControl) Check(ctx context.Context) error {
 	return nil
 }
 
-func (w *accessControl) lookAtRules(ctx context.Context, p *Process) error {
+func (w *accessControl) lookAtRules(ctx context.Context, p *Process, current currency) error {
 	var listed []access.Rule
 	call, err := w.operators.Do(ctx, p, patientTimeout, "list the rules", func(ctx context.Context, p *Process) (string, error) {
 		for rule, err := range p.Rules(ctx) {
@@ -246,7 +246,7 @@ func (w *accessControl) lookAtRules(ctx context.Context, p *Process) error {
 	if err != nil {
 		return err
 	}
-	look := w.operators.Look(call)
+	look := current(call)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, r := range w.history.Rules {
@@ -260,7 +260,7 @@ func (w *accessControl) lookAtRules(ctx context.Context, p *Process) error {
 }
 
 // lookAtRights asks a node about every right of every user.
-func (w *accessControl) lookAtRights(ctx context.Context, p *Process) error {
+func (w *accessControl) lookAtRights(ctx context.Context, p *Process, _ currency) error {
 	for _, user := range w.users {
 		for _, topic := range append(accessTopics(), "_access") {
 			for bit, right := range accessRights() {

@@ -2,7 +2,6 @@ package workload
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -63,7 +62,9 @@ func (w *admin) Start(ctx context.Context) (err error) {
 	if w.On("admin.inspections", 60) {
 		w.Repeat("admin inspections", 500*time.Millisecond, w.inspectAnything)
 		w.Repeat("admin labels", time.Second, w.changeLabel)
+		w.operators.Watch(w.lookAtLabel)
 	}
+	w.operators.Watch(w.lookAtNames)
 	return w.startBacklog()
 }
 
@@ -179,7 +180,7 @@ func (w *admin) startBacklog() error {
 	})
 	w.Repeat("admin removals", time.Second, func(ctx context.Context, rng *rand.Rand) { OneOf(rng, w.purge, w.trim)(ctx, rng) })
 	w.Repeat("admin backlog", 300*time.Millisecond, func(ctx context.Context, _ *rand.Rand) {
-		_ = w.lookAtBacklog(ctx, w.operators.Admin) // it is repeated
+		_ = w.lookAtBacklog(ctx, w.operators.Admin, w.operators.Look) // it is repeated
 	})
 	return nil
 }
@@ -214,7 +215,7 @@ func (w *admin) trim(ctx context.Context, rng *rand.Rand) {
 	w.backlog.Trims = append(w.backlog.Trims, model.Change[uint64]{Call: call, Value: item.Start})
 }
 
-func (w *admin) lookAtBacklog(ctx context.Context, p *Process) error {
+func (w *admin) lookAtBacklog(ctx context.Context, p *Process, current currency) error {
 	var expired, start uint64
 	call, err := w.operators.Do(ctx, p, patientTimeout, "describe the backlog", func(ctx context.Context, p *Process) (string, error) {
 		queue, err := p.DescribeSubscription(ctx, adminTopic, idleQueue)
@@ -234,7 +235,7 @@ func (w *admin) lookAtBacklog(ctx context.Context, p *Process) error {
 	if err != nil {
 		return err
 	}
-	look := w.operators.Look(call)
+	look := current(call)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.backlog.Expired = append(w.backlog.Expired, model.View[uint64]{Look: look, Value: expired})
@@ -251,9 +252,7 @@ func (w *admin) Drain(ctx context.Context) error {
 
 // Check implements Workload.
 func (w *admin) Check(ctx context.Context) error {
-	err := w.operators.AtEachNode(ctx, func(p *Process) error {
-		return errors.Join(w.lookAtNames(ctx, p), w.lookAtBacklog(ctx, p), w.lookAtLabel(ctx, p))
-	})
+	err := w.operators.AtEachNode(ctx, w.lookAtNames, w.compareLists, w.lookAtBacklog, w.lookAtLabel)
 	if err != nil {
 		return err
 	}
@@ -270,15 +269,28 @@ func (w *admin) Check(ctx context.Context) error {
 	return Eventually(ctx, func() error { return w.compareReplicas(ctx) })
 }
 
-// lookAtNames describes each name, and requires that the lists agree.
-func (w *admin) lookAtNames(ctx context.Context, p *Process) error {
+func (w *admin) lookAtNames(ctx context.Context, p *Process, current currency) error {
 	for _, n := range w.names {
 		var s model.Sighting
 		call, err := w.operators.Do(ctx, p, patientTimeout, "describe "+n.Name.Name, n.describeInto(&s))
 		if err != nil {
 			return err
 		}
-		w.saw(n, call, s, nil)
+		s.Look = current(call)
+		w.mu.Lock()
+		n.Saw(s)
+		w.mu.Unlock()
+	}
+	return nil
+}
+
+// compareLists requires that the lists of topics and queues agree with their descriptions.
+func (w *admin) compareLists(ctx context.Context, p *Process, _ currency) error {
+	for _, n := range w.names {
+		s, err := n.describe(ctx, p)
+		if err != nil {
+			return err
+		}
 		listed, err := n.listedID(ctx, p)
 		if err != nil {
 			return err

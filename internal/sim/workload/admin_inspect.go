@@ -129,7 +129,7 @@ func (w *admin) changeLabel(ctx context.Context, rng *rand.Rand) {
 	w.label.Set(call, value)
 }
 
-func (w *admin) lookAtLabel(ctx context.Context, p *Process) error {
+func (w *admin) lookAtLabel(ctx context.Context, p *Process, current currency) error {
 	var reply labels.Reply
 	call, err := w.operators.Do(ctx, p, patientTimeout, "read the label", func(ctx context.Context, p *Process) (string, error) {
 		err := p.Ask(ctx, protocol.OpSubscriptionLabels, adminTopic, &protocol.SubscriptionName{Name: idleQueue}, &reply)
@@ -138,7 +138,7 @@ func (w *admin) lookAtLabel(ctx context.Context, p *Process) error {
 	if err != nil {
 		return err
 	}
-	look := w.operators.Look(call)
+	look := current(call)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.label.Saw(look, reply.Labels[labelName])

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/sim/model"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Operators make administrative requests through different nodes, and give up on some of them early.
@@ -20,6 +21,7 @@ type Operators struct {
 
 	name     string
 	pinned   []*Process // one for each node; a request to a frozen node arrives after its caller has left
+	watches  int
 	timeouts []time.Duration
 	expected []error // the refusals that healthy brokers may give
 
@@ -71,6 +73,10 @@ func (o *Operators) Do(ctx context.Context, p *Process, timeout time.Duration, w
 		answer, err = request(limited, p)
 		return err
 	})
+	// An attempt that may take effect must be reported as UNKNOWN_OUTCOME, so a plain timeout promises no effect.
+	if _, fromProtocol := errors.AsType[*protocol.Error](err); err != nil && !fromProtocol {
+		call.Outcome = model.Refused
+	}
 	if err == nil {
 		o.Note(p.Name, "%s since %.4f: %s", what, call.Start.Seconds(), answer)
 	} else {
@@ -96,10 +102,37 @@ func (o *Operators) Healed() {
 func (o *Operators) Look(call model.Call) model.Look {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if call.End < o.Conditions().FirstFault || call.Start >= o.healed {
+	if o.Standalone || call.End < o.Conditions().FirstFault || call.Start >= o.healed {
 		return model.Look{Since: call.Start, At: call.End}
 	}
 	return model.Look{At: call.End}
+}
+
+// inspector records some state as a node shows it. current says what an answer must reflect.
+type inspector func(ctx context.Context, p *Process, current currency) error
+
+// currency returns what the answer to a call must reflect.
+type currency func(model.Call) model.Look
+
+// Watch repeats look during the faults, at nodes that have just brought their metadata up to date. Its answers must
+// reflect what was confirmed before that, so a change that is undone is noticed before the next one hides it.
+func (o *Operators) Watch(look inspector) {
+	const timeout = 400 * time.Millisecond
+	if len(o.pinned) == 0 {
+		return
+	}
+	o.watches++
+	o.Repeat(fmt.Sprint(o.name, " watch ", o.watches), 500*time.Millisecond, func(ctx context.Context, rng *rand.Rand) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		p, since := OneOf(rng, o.pinned...), o.Now()
+		if !o.Standalone {
+			if status, err := clusterinfo.AskStatus(ctx, p.Client, ""); err != nil || status.Stale {
+				return
+			}
+		}
+		_ = look(ctx, p, func(c model.Call) model.Look { return model.Look{Since: since, At: c.End} }) // it is repeated
+	})
 }
 
 // Members returns the client addresses of the present nodes.
@@ -117,8 +150,8 @@ func (o *Operators) Members(ctx context.Context) (addrs []string, err error) {
 	return addrs, nil
 }
 
-// AtEachNode repeats look at each node until it succeeds.
-func (o *Operators) AtEachNode(ctx context.Context, look func(p *Process) error) error {
+// AtEachNode repeats each look at each node until it succeeds.
+func (o *Operators) AtEachNode(ctx context.Context, looks ...inspector) error {
 	var addrs []string
 	err := Eventually(ctx, func() (err error) {
 		addrs, err = o.Members(ctx)
@@ -132,11 +165,12 @@ func (o *Operators) AtEachNode(ctx context.Context, look func(p *Process) error)
 		if err != nil {
 			return err
 		}
-		err = Eventually(ctx, func() error { return look(p) })
-		p.Exit()
-		if err != nil {
-			return fmt.Errorf("at %s: %w", addr, err)
+		for _, look := range looks {
+			if err := Eventually(ctx, func() error { return look(ctx, p, o.Look) }); err != nil {
+				return fmt.Errorf("at %s: %w", addr, err)
+			}
 		}
+		p.Exit()
 	}
 	return nil
 }

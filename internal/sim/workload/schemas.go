@@ -77,6 +77,7 @@ func (w *schemas) Start(ctx context.Context) (err error) {
 		defer w.mu.Unlock()
 		w.history.Schema.Set(call, next)
 	})
+	w.operators.Watch(w.lookAtSchema)
 	producer, err := w.operators.Admin.NewProducer(client.Linger(20 * time.Millisecond))
 	if err != nil {
 		return err
@@ -155,7 +156,7 @@ func (w *schemas) Drain(ctx context.Context) error {
 
 // Check implements Workload.
 func (w *schemas) Check(ctx context.Context) error {
-	if err := w.operators.AtEachNode(ctx, func(p *Process) error { return w.lookAtSchema(ctx, p) }); err != nil {
+	if err := w.operators.AtEachNode(ctx, w.lookAtSchema, w.compareList); err != nil {
 		return err
 	}
 	// A delayed value or a transaction may still be on its way.
@@ -173,7 +174,7 @@ func (w *schemas) Check(ctx context.Context) error {
 	return nil
 }
 
-func (w *schemas) lookAtSchema(ctx context.Context, p *Process) error {
+func (w *schemas) lookAtSchema(ctx context.Context, p *Process, current currency) error {
 	var found client.Schema
 	call, err := w.operators.Do(ctx, p, patientTimeout, "describe the schema", func(ctx context.Context, p *Process) (_ string, err error) {
 		found, err = p.DescribeSchema(ctx, schemasTopic, 0)
@@ -189,7 +190,19 @@ func (w *schemas) lookAtSchema(ctx context.Context, p *Process) error {
 		}
 	}
 	schema := model.Schema{Number: document.Number, Minimum: document.Properties.Level.Minimum, Enforced: found.Mode == client.SchemaEnforce}
-	w.history.Schema.Saw(w.operators.Look(call), schema)
+	look := current(call)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.history.Schema.Saw(look, schema)
+	return nil
+}
+
+// compareList requires that the list of schemas has the latest version.
+func (w *schemas) compareList(ctx context.Context, p *Process, _ currency) error {
+	found, err := p.DescribeSchema(ctx, schemasTopic, 0)
+	if unless(err, protocol.UnknownSchema) != nil {
+		return err
+	}
 	var listed uint32
 	for s, err := range p.Schemas(ctx, "") {
 		if err != nil {

@@ -1,0 +1,229 @@
+package sim
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/backup"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/internal/sim/workload"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// The names by which commands know the store, the standalone broker's directory, and the target of a restore.
+const storeURL, sourceDir, targetDir = "s3://simulation", "data", "restored"
+
+// dataDirectory is the disk of a standalone broker, as a backup on its machine sees it. A crash replaces the disk by
+// an image, so the backup ends with the broker.
+type dataDirectory struct {
+	mu    sync.Mutex
+	disk  vfs.FS // nil = the broker is down
+	kills []context.CancelFunc
+}
+
+func (d *dataDirectory) mount(disk vfs.FS) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.disk = disk
+}
+
+func (d *dataDirectory) unmount() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, kill := range d.kills {
+		kill()
+	}
+	d.disk, d.kills = nil, nil
+}
+
+// open returns the disk, or nil, and calls kill when the broker ends.
+func (d *dataDirectory) open(kill context.CancelFunc) vfs.FS {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.kills = append(d.kills, kill)
+	return d.disk
+}
+
+// command is one run of a command of millrace.
+type command struct {
+	args   []string
+	stdin  []byte
+	stdout bytes.Buffer
+}
+
+// backUp runs the backup command that fits the brokers. The end of ctx kills it.
+func (w *backups) backUp(ctx context.Context, args ...string) (output []byte, err error) {
+	c := &command{args: slices.Concat([]string{"cluster", "backup"}, args)}
+	if w.Standalone {
+		var kill context.CancelFunc
+		ctx, kill = context.WithCancel(ctx)
+		defer kill()
+		disk := w.cluster.directory.open(kill)
+		if disk == nil {
+			return nil, errors.New("the broker's machine is down")
+		}
+		ctx, c.args = backupfile.WithMount(ctx, sourceDir, disk), slices.Concat([]string{"backup", sourceDir}, args)
+	}
+	err = w.execute(ctx, c)
+	return c.stdout.Bytes(), err
+}
+
+// execute runs a command. The end of ctx kills it: its connections close, and it stores nothing more.
+func (w *backups) execute(ctx context.Context, c *command) error {
+	ctx, exit := context.WithCancel(ctx)
+	defer exit()
+	dial := func(dialing context.Context, network, addr string) (net.Conn, error) {
+		conn, err := w.Dial(dialing, network, addr)
+		if err != nil {
+			return nil, err
+		}
+		context.AfterFunc(ctx, func() { _ = conn.Close() }) // the command may have closed it
+		if w.TLS == nil {
+			return conn, nil
+		}
+		config := w.TLS.Clone()
+		config.ServerName, _, err = net.SplitHostPort(addr)
+		return tls.Client(conn, config), err
+	}
+	line := strings.Join(c.args, " ")
+	w.Note("backup", "runs %s", line)
+	world := cli.World{Env: w.environment(), Stdin: bytes.NewReader(c.stdin), Stdout: &c.stdout, Stderr: noteWriter{w.History}, Now: time.Now, Dialer: dial}
+	commands := []cli.Command{backup.Backup, backup.Cluster, backup.Restore, backup.RestoreTopic}
+	withStore := backupstore.WithS3(ctx, func(context.Context, string) (backupstore.Store, error) { return w.store, nil })
+	code := cli.Run(withStore, commands, c.args, world)
+	w.Note("backup", "%s exits with %d, killed %v", line, code, ctx.Err() != nil)
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	w.Require(code != cli.ExitDamage || w.LosesDisks, "backup/damage", "%s reports damage", line)
+	w.Require(code != cli.ExitConfig && code != cli.ExitUsage, "backup/refused", "%s exits with %d", line, code)
+	if code != cli.ExitOK {
+		return fmt.Errorf("%s exits with %d", line, code)
+	}
+	return nil
+}
+
+// environment gives a command the addresses, in turns, and the login.
+func (w *backups) environment() []string {
+	first := w.Rand(fmt.Sprint("backup address ", w.Now())).IntN(len(w.Addrs))
+	addrs := slices.Concat(w.Addrs[first:], w.Addrs[:first])
+	// Without GOMEMLIMIT, a continuous backup would limit the memory of the whole simulation.
+	env := []string{"MILLRACE_ADDR=" + strings.Join(addrs, ","), "GOMEMLIMIT=off"}
+	if w.Auth {
+		env = append(env, "MILLRACE_USER="+workload.AdminUser, "MILLRACE_PASSWORD_FILE="+w.passwordFile)
+	}
+	return env
+}
+
+// noteWriter adds the messages of a command to the history.
+type noteWriter struct{ *workload.History }
+
+// Write implements io.Writer.
+func (n noteWriter) Write(text []byte) (int, error) {
+	n.Note("backup", "%s", bytes.TrimSpace(text))
+	return len(text), nil
+}
+
+// bucket is a store in memory. It can be slow, and fail before or after a write has taken effect.
+type bucket struct {
+	env     *workload.Env
+	latency time.Duration // of the slowest write
+	flaky   bool
+
+	mu      sync.Mutex
+	rng     *rand.Rand
+	objects map[string]object
+}
+
+type object struct {
+	data   []byte
+	stored time.Duration
+}
+
+var errStore = errors.New("the store has failed")
+
+// Create implements backupstore.Store.
+func (b *bucket) Create(ctx context.Context, name string, data []byte) error {
+	b.mu.Lock()
+	delay, fails, losesReply := workload.Between(b.rng, 0, b.latency), b.rng.IntN(12) == 0, b.rng.IntN(12) == 0
+	b.mu.Unlock()
+	if !workload.Sleep(ctx, delay) {
+		return ctx.Err()
+	}
+	flaky := b.flaky && b.env.Loaded()
+	if flaky && fails {
+		return errStore
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if _, taken := b.objects[name]; taken {
+		return fs.ErrExist
+	}
+	b.objects[name] = object{bytes.Clone(data), b.env.Now()}
+	if flaky && losesReply {
+		b.env.Reach("lost reply of a backup store")
+		return errStore
+	}
+	return nil
+}
+
+// Read implements backupstore.Store.
+func (b *bucket) Read(_ context.Context, name string, pos int64, p []byte) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	o, exists := b.objects[name]
+	switch {
+	case !exists:
+		return fs.ErrNotExist
+	case pos+int64(len(p)) > int64(len(o.data)):
+		return io.ErrUnexpectedEOF
+	}
+	copy(p, o.data[pos:])
+	return nil
+}
+
+// List implements backupstore.Store.
+func (b *bucket) List(_ context.Context, prefix string, each func(name string, size int64)) error {
+	b.mu.Lock()
+	objects := maps.Clone(b.objects)
+	b.mu.Unlock()
+	for name, o := range objects {
+		if strings.HasPrefix(name, prefix) {
+			each(name, int64(len(o.data)))
+		}
+	}
+	return nil
+}
+
+// Delete implements backupstore.Store.
+func (b *bucket) Delete(ctx context.Context, name string) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	b.env.Reach("pruned backup chain")
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	delete(b.objects, name)
+	return nil
+}
+
+// storedAt returns when the record of a point was stored.
+func (b *bucket) storedAt(id backupstore.ID) time.Duration {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.objects[fmt.Sprintf("chain-%08d/%09d.record", id.Chain, id.Number)].stored
+}
