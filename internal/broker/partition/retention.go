@@ -29,6 +29,9 @@ type retention struct {
 	part *Partition
 	turn longLock // held during a round
 	held atomic.Pointer[protocol.PartitionHold]
+
+	// emptyAt is the log's last index when it was found to hold nothing but bookkeeping; 0 = never. Guarded by turn.
+	emptyAt uint64
 }
 
 // Held reports what keeps retention from removing segments, or nil.
@@ -40,6 +43,10 @@ func (p *Partition) Held() *protocol.PartitionHold { return p.retention.held.Loa
 func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Settings, age time.Duration, size int64) error {
 	r.turn.Lock()
 	defer r.turn.Unlock()
+	// A removal appends records. If those were removed in turn, an idle partition would write for ever.
+	if r.emptyAt != 0 && r.emptyAt == log.Written().Index {
+		return nil
+	}
 	if _, err := r.retain(log, age, size, 0); err != nil { // seals an old active segment
 		return err
 	}
@@ -87,6 +94,7 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 			return err
 		case removed > 0:
 			stuck = false
+			r.emptyAt = endOfBookkeeping(log)
 			continue
 		case !stuck:
 			stuck = true
@@ -100,6 +108,28 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 		r.hold(cmp.Or(h, retained), over)
 		return nil
 	}
+}
+
+// endOfBookkeeping returns the last index of a log that holds only a few records without users' data, and otherwise 0.
+func endOfBookkeeping(log *storage.Log) uint64 {
+	const fewRecords = 64
+	end := log.Written()
+	if log.Start() != end.Offset {
+		return 0
+	}
+	records := 0
+	err := log.Replay(0, func(f protocol.Frame) error {
+		records++
+		op := f.Opcode()
+		if records > fewRecords || op != protocol.ControlNoop && op != protocol.ControlTrim && op != protocol.ControlConf {
+			return errors.ErrUnsupported // ends the replay
+		}
+		return nil
+	})
+	if err != nil {
+		return 0
+	}
+	return end.Index
 }
 
 // releaseHolds expires or relocates what holds the segments up to end. stuck means that it made no progress.

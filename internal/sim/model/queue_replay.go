@@ -91,15 +91,19 @@ func (j *job) String() string {
 // run applies the events in the broker's order, until one is not allowed.
 func (r *replay) run() {
 	events := slices.Clone(r.Trace)
-	slices.SortStableFunc(events, func(a, b Event) int {
-		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Sequence, b.Sequence), cmp.Compare(a.Offset, b.Offset))
-	})
 	for _, e := range events {
-		j := r.jobs[e.Address]
-		if j == nil {
+		if r.jobs[e.Address] == nil {
 			r.verdict.Require(false, "queue/trace", "queue %s has an event for %v, which is not stored: %v", r.Name, e.Address, e)
 			return
 		}
+	}
+	// What was decided together counts in the order that the rules ask for.
+	slices.SortStableFunc(events, func(a, b Event) int {
+		priority := cmp.Compare(r.jobs[a.Address].publish.Priority, r.jobs[b.Address].publish.Priority)
+		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Sequence, b.Sequence), priority, cmp.Compare(a.Offset, b.Offset))
+	})
+	for _, e := range events {
+		j := r.jobs[e.Address]
 		j.events = append(j.events, e)
 		r.require(!j.state.Ended(), "queue/ended", j, "it was %s already", j.state)
 		r.apply(j, e)

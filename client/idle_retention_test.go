@@ -1,0 +1,45 @@
+package client_test
+
+import (
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+func TestPartitionStopsWritingOnceRetentionHasEmptiedIt(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var segments atomic.Int64
+		c := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+			o.FS = vfs.Fault(o.FS, func(op vfs.Op) error {
+				if op.Kind == vfs.OpCreate && strings.HasSuffix(op.Name, ".wal") {
+					segments.Add(1)
+				}
+				return nil
+			})
+		}}).Client()
+		_, err := c.EnsureTopic(t.Context(), "t", client.TopicRetention(time.Second))
+		require.NoError(t, err)
+		_, err = controlledQueue(t, c, "t").Ensure(t.Context())
+		require.NoError(t, err)
+		sendWithKey(t, c, client.Message{Value: []byte("first")})
+		testenv.Sleep(time.Minute)
+		before := segments.Load()
+		testenv.Sleep(time.Minute)
+		require.Equal(t, before, segments.Load())
+
+		sendWithKey(t, c, client.Message{Value: []byte("second")})
+		testenv.Sleep(time.Minute)
+		info, err := c.DescribeTopic(t.Context(), "t")
+		require.NoError(t, err)
+		require.EqualValues(t, 2, info.Partitions[0].Start, "retention continues with the next message")
+	})
+}
