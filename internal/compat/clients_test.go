@@ -124,6 +124,7 @@ func TestSDKsOfTheReleasePassTheirTestsOnTodaysBroker(t *testing.T) {
 				if r != newest && !soak.Enabled() {
 					t.Skip("needs TEST_SOAK")
 				}
+				t.Parallel() // they mostly wait
 				dir := checkOutClients(t, r)
 				broker, err := startServer(binary, dir, apiFlags...)
 				require.NoError(t, err)

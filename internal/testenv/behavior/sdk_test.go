@@ -76,19 +76,28 @@ func TestSDK(t *testing.T) {
 			k.testBehavior(t, i)
 		}
 	})
-	t.Run("0.4.0", func(t *testing.T) {
-		release, _ := releases.Find("0.4.0")
-		if exec.Command("git", "cat-file", "-e", release.Commit).Run() != nil {
-			t.Skip("needs the git history")
+	for _, release := range releases.All() {
+		// Only 0.4.0 makes the clients fall back to older routes, so the later brokers are left to the long run.
+		wanted := release.Level == levelOf040 || release.Level > levelOf040 && soak.Enabled()
+		if !wanted {
+			continue
 		}
-		tree := t.TempDir()
-		out, err := exec.Command(root+"/internal/compat/testdata/build-release.sh", release.Version, tree).CombinedOutput()
-		require.NoError(t, err, "%s", out)
-		for _, k := range sdks {
-			k.testOldBroker(t, tree+"/bin/millrace")
-		}
-	})
+		t.Run(release.Version, func(t *testing.T) {
+			if exec.Command("git", "cat-file", "-e", release.Commit).Run() != nil {
+				t.Skip("needs the git history")
+			}
+			tree := t.TempDir()
+			out, err := exec.Command(root+"/internal/compat/testdata/build-release.sh", release.Version, tree).CombinedOutput()
+			require.NoError(t, err, "%s", out)
+			for _, k := range sdks {
+				k.testOldBroker(t, release, tree+"/bin/millrace")
+			}
+		})
+	}
 }
+
+// levelOf040 is that of the first release with these clients. Its broker lacks the routes for batches, and JobControl.
+const levelOf040 releases.Level = 3
 
 func (k sdk) startDriver(t *testing.T, handler string) Interface {
 	p := system.Start(t, k.command(nil, k.driver, handler))
@@ -101,12 +110,14 @@ func (k sdk) startDriver(t *testing.T, handler string) Interface {
 	return sdkDriver("127.0.0.1:" + strings.TrimSpace(p.Stdout.String())).asInterface()
 }
 
-// testOldBroker runs cases against a broker that lacks the routes for batches.
-func (k sdk) testOldBroker(t *testing.T, binary string) {
+// testOldBroker runs cases against the broker of a release.
+func (k sdk) testOldBroker(t *testing.T, release releases.Release, binary string) {
 	in := k.startDriver(t, k.handlers[0])
 	cases := slices.Concat(batchCases, handlerCases, queueCases[:2]) // the last one extends a lease
 	if soak.Enabled() {
 		cases = slices.Concat(batchCases, in.cases())
+	}
+	if release.Level == levelOf040 {
 		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, JobControl) })
 	}
 	for _, c := range cases {
