@@ -75,7 +75,9 @@ GOTEST    = $(GO) test $(TESTFLAGS)
 # The simulation runs with a changed Go runtime, in which a seed replays. This command takes the arguments of go test.
 SEEDED      = $(GO) run ./internal/sim/seeded/gotest
 SIM_MODULES = $(patsubst %/internal/sim,%,$(wildcard ./internal/sim gateway/internal/sim))
-NOT_SIM     = $$($(GO) list ./... | grep -v -E '/internal/sim(/|$$)')
+
+# The packages of the current module that make test runs with the ordinary runtime. EXCEPT names one more tree to leave out.
+ORDINARY = $$($(GO) list ./... | grep -v -E '/(internal/sim$(if $(EXCEPT),|$(EXCEPT)))(/|$$)')
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
 LONGEST := . ./internal/storage/diskwatch ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
@@ -87,8 +89,8 @@ test: export TEST_SOURCES = $(shell .ci/checksum .)
 test: export TEST_GATEWAY_SOURCES = $(shell .ci/checksum gateway)
 test: ## Run the virtual-time and real-system tests whose inputs have changed (CACHE=no: all)
 	@mkdir -p bin
-	$(GOTEST) -parallel 4 $(LONGEST) $(NOT_SIM)
-	cd gateway && $(GOTEST) $(NOT_SIM)
+	$(GOTEST) -parallel 4 $(LONGEST) $(ORDINARY)
+	cd gateway && $(GOTEST) $(ORDINARY)
 	for module in $(SIM_MODULES); do $(SEEDED) -C $$module $(TESTFLAGS) ./internal/sim/...; done
 
 .PHONY: sim
@@ -101,15 +103,19 @@ sim: ## Replay SEED of the cluster simulation and print its history (SEEDS=COUNT
 quick: ## Vet and test the packages that differ from BASE (default: the upstream branch), and their importers
 	@.ci/quick '$(BASE)' $(GOTEST)
 
+race: ## Run the tests in .ci/race.txt under the race detector (needs a C compiler)
+	@CGO_ENABLED=1 .ci/race $(GOTEST) -race -short
+
 # Left out: state machines, codecs and source checks, which run on one goroutine.
 SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|base/parse)$$
-# Left to make soak, because of their cost: simulations, offline tools, and tests that watch a cluster for many minutes.
+# Left to the single run in soak-race, because of their cost: simulations, offline tools, and tests that watch a cluster for many minutes.
 RACE_SLOW_PACKAGES := /broker/(simtest|faultnet)$$|/testenv/slowdisk$$|/cmd/millrace/(replay|internal/repair)$$|/bench$$
 RACE_SLOW_TESTS    := ^Test(IncidentsAreDiagnosed|ActivityIsTheSame|ActivityDiagnoses|OverviewDoesNotCount|OverviewAndActivityCost|SlowRestore|LargeTopicIsOnEvery)
 
 # With the race detector, the largest packages need five minutes of CPU time, and each gets half a core.
-race: TIMEOUT := 30m
-race: ## Run the virtual-time tests under the race detector (needs a C compiler)
+.PHONY: race-all
+race-all: TIMEOUT := 30m
+race-all: ## Run nearly all virtual-time tests under the race detector (40 minutes of CPU time)
 	CGO_ENABLED=1 $(GOTEST) -race -short -skip '$(RACE_SLOW_TESTS)' $$($(GO) list ./... | grep -v -E '$(SERIAL)|$(RACE_SLOW_PACKAGES)')
 	cd gateway && CGO_ENABLED=1 $(GOTEST) -race -short ./...
 
@@ -236,7 +242,7 @@ soak-faults:
 
 soak-race:
 	CGO_ENABLED=1 $(GO) test -count=1 -timeout 1h -race ./...
-	$(MAKE) race CPU=2,4,8 TIMEOUT=1h
+	$(MAKE) race-all CPU=1,2,4,8 TIMEOUT=1h
 
 tools: ## Install the programs that some tests need: promtool, PostgreSQL, tshark, lua, nc, xxd and others (Debian)
 	.ci/tools
@@ -255,6 +261,10 @@ vet: ## Run go vet on every module
 
 lint: ## Run staticcheck on every module
 	for module in $(MODULES); do $(GO) -C $$module run $(STATICCHECK) -tags compat,soak,clients ./...; done
+
+.PHONY: go-lint
+go-lint: fmt vet
+	$(MAKE) lint
 
 .PHONY: vulncheck
 vulncheck: ## Check the broker and the gateway for known vulnerabilities (needs access to vuln.go.dev)
