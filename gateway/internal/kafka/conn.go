@@ -166,6 +166,18 @@ func (c *conn) linger() {
 	}
 }
 
+// reset closes a connection with a TCP reset, below TLS.
+func reset(nc net.Conn) {
+	if layer, ok := nc.(interface{ NetConn() net.Conn }); ok {
+		reset(layer.NetConn())
+		return
+	}
+	if tcp, ok := nc.(interface{ SetLinger(seconds int) error }); ok {
+		_ = tcp.SetLinger(0) // fails only if the connection has ended
+	}
+	_ = nc.Close() // it may be closed already
+}
+
 // connect opens the connection to the broker. It waits for the first request, so that a port check costs the broker nothing.
 func (c *conn) connect() (err error) {
 	if err := c.origin.strangers.acquire(c.closing); err != nil {
@@ -173,6 +185,9 @@ func (c *conn) connect() (err error) {
 	}
 	c.stranger = true
 	if c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String())); err != nil {
+		// franz-go takes an orderly close before the first response for a wrong TLS or SASL setting, and fails its
+		// buffered records. After a reset it tries again, as it does while a Kafka broker is down.
+		reset(c.nc)
 		return err
 	}
 	c.broker.leaders.client = c.nc.RemoteAddr().String()

@@ -721,3 +721,20 @@ func TestProduceCompressesForATopicThatAsksForIt(t *testing.T) {
 		require.Less(t, info.Partitions[0].Bytes, uint64(30_000))
 	})
 }
+
+func TestProducerKeepsItsRecordsWhileTheBrokerIsDown(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		producer := e.franz(kgo.DefaultProduceTopic("orders"))
+		require.NoError(t, producer.ProduceSync(t.Context(), kgo.StringRecord("before")).FirstErr())
+
+		e.broker.Stop()
+		testenv.Sleep(time.Minute) // the client has noticed that its connections have ended
+		stored := make(chan error, 1)
+		producer.Produce(t.Context(), kgo.StringRecord("during"), func(_ *kgo.Record, err error) { stored <- err })
+		testenv.Sleep(time.Minute)
+		e.broker.Resume()
+		require.NoError(t, <-stored)
+	})
+}

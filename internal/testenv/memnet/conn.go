@@ -24,6 +24,7 @@ type Conn struct {
 	unread                      bytes.Buffer
 	capacity                    int
 	closed, writeClosed         bool
+	resetOnClose                bool
 	refused                     bool // data was written after the peer closed
 	held                        bool // a Fabric holds back what arrives at this end
 	inTransit                   bool // the unread bytes have not arrived yet
@@ -171,7 +172,15 @@ func (c *Conn) delayArrival() {
 
 // Close ends the connection. The peer still reads what was written before.
 func (c *Conn) Close() error {
-	return c.update("close", func() { c.closed, c.writeClosed = true, true })
+	return c.update("close", func() {
+		c.closed, c.writeClosed = true, true
+		c.pair.reset = c.pair.reset || c.resetOnClose
+	})
+}
+
+// SetLinger with 0 makes Close reset the connection, as for a net.TCPConn.
+func (c *Conn) SetLinger(seconds int) error {
+	return c.update("set", func() { c.resetOnClose = seconds == 0 })
 }
 
 // CloseWrite half-closes the connection: the peer reads io.EOF after the buffered bytes.
@@ -241,6 +250,9 @@ func (c *Conn) wait(d *deadline) {
 }
 
 func (c *Conn) opError(op string, err error) error {
+	if errno, ok := err.(syscall.Errno); ok { // franz-go retries only such an error
+		err = os.NewSyscallError(op, errno)
+	}
 	return &net.OpError{Op: op, Net: "tcp", Source: c.local, Addr: c.remote, Err: err}
 }
 
