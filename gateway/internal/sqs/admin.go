@@ -286,7 +286,7 @@ func purgeQueue(x *exchange, in *queueInput) (none, error) {
 		return none{}, err
 	}
 	if other == "" && own {
-		return none{}, lease.Purge(x.context(), x.session, queueNamed(q.name), protocol.PurgeDelayed)
+		return none{}, x.purgeWithDelayed(queueNamed(q.name))
 	}
 	delayed, err := x.countDelayed(q.name, int(q.topic.Partitions))
 	if err != nil {
@@ -297,6 +297,22 @@ func purgeQueue(x *exchange, in *queueInput) (none, error) {
 			cmp.Or(other, keptLog), q.name, subscription)
 	}
 	return none{}, lease.Purge(x.context(), x.session, queueNamed(q.name), 0)
+}
+
+// purgeWithDelayed purges twice. A purge is bound to the end offsets from before it reaches the broker, so the first one
+// misses a delayed message that comes due in between.
+func (x *exchange) purgeWithDelayed(q lease.Queue) error {
+	if err := lease.Purge(x.context(), x.session, q, protocol.PurgeDelayed); err != nil {
+		return err
+	}
+	err := x.checkResumed()
+	if err == nil {
+		err = lease.Purge(x.context(), x.session, q, 0)
+	}
+	if err != nil { // its code would say that the request had no effect
+		return serviceUnavailable.errorf("The queue may not be purged completely: %v", err)
+	}
+	return nil
 }
 
 type pageInput struct {
