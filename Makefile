@@ -99,6 +99,10 @@ sim: ## Replay SEED of the cluster simulation and print its history (SEEDS=COUNT
 	$(SEEDED) -C $(or $(MODULE),.) -count=1 -vet=off -timeout $(TIMEOUT) -v -run '^TestSimulation$$' ./internal/sim \
 	  -seed $(SEED) -seeds $(or $(SEEDS),1) -with '$(WITH)' -without '$(WITHOUT)' -only '$(ONLY)' $(if $(SHRINK),-shrink) $(if $(NODELOG),-nodelog)
 
+.PHONY: sim-gateway
+sim-gateway: ## Like sim, with Kafka and SQS clients behind gateways
+	$(MAKE) sim MODULE=gateway
+
 .PHONY: quick
 quick: ## Vet and test the packages that differ from BASE (default: the upstream branch), and their importers
 	@.ci/quick '$(BASE)' $(GOTEST)

@@ -32,7 +32,7 @@ var rules = []rule{
 // layers is the order of imports, from the top: a package may import its own layer and those below it. A package
 // belongs to the longest entry that its path starts with. A package whose name ends in "test" is test support.
 var layers = [][]string{
-	{"internal/testenv", "internal/compat", "internal/sim"},
+	{"internal/testenv", "internal/compat", "internal/sim", "gateway/internal/sim"},
 	{"gateway"},
 	{".", "cmd", "bench", "deploy"},
 	{"internal/node"},

@@ -23,7 +23,7 @@ func newSecurity(r *run) security {
 	if !r.On("tls", 10) {
 		return s
 	}
-	certificate, err := selfSignedCertificate()
+	certificate, err := SelfSignedCertificate()
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -38,8 +38,8 @@ func newSecurity(r *run) security {
 	return s
 }
 
-// selfSignedCertificate returns a certificate for the loopback address.
-func selfSignedCertificate() (tls.Certificate, error) {
+// SelfSignedCertificate returns a certificate for the loopback address.
+func SelfSignedCertificate() (tls.Certificate, error) {
 	public, private, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		return tls.Certificate{}, err

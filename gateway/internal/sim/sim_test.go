@@ -1,0 +1,75 @@
+package sim
+
+import (
+	"go/build"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/sim"
+	"github.com/millrace-mq/millrace/internal/sim/seeded"
+)
+
+var suite = sim.Suite{Workloads: Workloads(), Seeds: 12, Command: "make sim-gateway"}
+
+// requiredPaths are what the default seeds must reach.
+var requiredPaths = []string{
+	"TLS to a gateway", "login through a gateway",
+	"fault kill_gateway", "fault stop_gateway", "fault disconnect_broker", "fault isolate_process",
+
+	"codec none", "codec gzip", "codec snappy", "codec lz4", "codec zstd", "offset lookup",
+	"group protocol cooperative", "group protocol custom", "group protocol consumer", "member killed", "stale commit",
+
+	"share accept", "share release", "share reject", "share renew", "share lock lost", "share last delivery", "share library",
+	"share consumer killed", "share consumer closes with records",
+
+	"sqs duplicate", "sqs visibility change", "sqs late receipt", "sqs dead letter", "sqs purge",
+}
+
+func TestMain(m *testing.M) {
+	suite.RegisterFlags()
+	os.Exit(m.Run())
+}
+
+func TestSimulation(t *testing.T) {
+	if !seeded.Active() {
+		t.Log("the Kafka clients do not run in the ordinary runtime")
+		suite.Seeds = 3
+	}
+	reached := suite.Run(t)
+	if !seeded.Active() || suite.Selected() {
+		return
+	}
+	for _, path := range requiredPaths {
+		assert.NotZero(t, reached[path], "no seed has reached %q", path)
+	}
+}
+
+func TestFailedSeeds(t *testing.T) {
+	if !seeded.Active() {
+		t.Skip("seeds do not replay with the ordinary runtime")
+	}
+	suite.RunFailedSeeds(t, "testdata/failed-seeds.txt")
+}
+
+func TestSeedReplays(t *testing.T) {
+	if !seeded.Active() {
+		t.Skip("seeds do not replay with the ordinary runtime")
+	}
+	o := sim.Options{Seed: 2, Workloads: Workloads(), With: []string{"kafka", "share", "sqs"}, Without: []string{"nodes"}}
+	first, second := sim.Run(t, o), sim.Run(t, o)
+	require.Equal(t, first.History, second.History)
+	require.Equal(t, first.Digest, second.Digest)
+}
+
+func TestModelSharesNoCodeWithTheProduct(t *testing.T) {
+	model, err := build.ImportDir("model", 0)
+	require.NoError(t, err)
+	for _, path := range model.Imports {
+		isStandard := !strings.Contains(path, ".")
+		assert.True(t, isStandard || path == "github.com/millrace-mq/millrace/internal/sim/model", "the model imports %s", path)
+	}
+}
