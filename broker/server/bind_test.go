@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -15,6 +16,22 @@ func resumedServer() *Server {
 	s := &Server{}
 	s.suspension.Tick(time.Now().Add(-time.Minute))
 	return s
+}
+
+// A scope describes what its own request would remove, and so would not limit another.
+func TestABindingServesOnlyItsOwnOpcode(t *testing.T) {
+	table, now := &bindings{byHandle: map[uint32]bound{}}, time.Now()
+	trim := &binding.Scope{Opcode: protocol.OpTopicTrim}
+	takeAs := func(op protocol.Opcode) (*binding.Scope, error) {
+		handle, err := table.add(trim, now)
+		require.NoError(t, err)
+		return table.take(handle, op, now)
+	}
+	_, err := takeAs(protocol.OpTopicDelete)
+	require.ErrorIs(t, err, protocol.UnknownHandle)
+	scope, err := takeAs(protocol.OpTopicTrim)
+	require.NoError(t, err)
+	require.Same(t, trim, scope)
 }
 
 // Any other refusal would become the status of one partition, which no client retries.
