@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -73,6 +74,13 @@ func (t topicHooks) HasSubscriptions() bool { return t.subs.count.Load() > 0 }
 func (t topicHooks) SubscriptionName(generation uint32) string {
 	if s := t.subscriptionOf(generation); s != nil {
 		return s.name
+	}
+	return ""
+}
+
+func (t topicHooks) ShareMark(generation uint32) string {
+	if s := t.subscriptionOf(generation); s != nil {
+		return t.labelTable()[s.labelKey()][labels.ShareGroup]
 	}
 	return ""
 }

@@ -87,8 +87,10 @@ func (t *Topic) Info() protocol.TopicInfo {
 	info := protocol.TopicInfo{Name: t.name, ID: t.id, Settings: t.Settings().List()}
 	for _, p := range t.Partitions() {
 		info.Partitions = append(info.Partitions, p.Info())
-		if h := p.Held(); h != nil && len(info.Holds) < protocol.MaxHolds {
-			info.Holds = append(info.Holds, *h)
+		for h := range partition.Holds(p.core) {
+			if len(info.Holds) < protocol.MaxHolds {
+				info.Holds = append(info.Holds, h.PartitionHold)
+			}
 		}
 		if p.Unavailable() == nil {
 			bytes, n := p.core.Log().Archived()

@@ -17,20 +17,21 @@ func (p RetentionPolicy) String() string {
 	return enumName(p, "policy", PolicyNames)
 }
 
-// HeldBy is what keeps retention from removing segments.
+// HeldBy is what keeps retention from removing segments, or compaction from rewriting them.
 type HeldBy uint8
 
 // The reasons for which segments are kept.
 const (
-	HeldByDelayed  HeldBy = 1 + iota // pending delayed messages make up more than half of the bytes
-	HeldByInterest                   // messages that a subscription has not settled, under the policy interest or with SettingRetain
-	HeldByLetters                    // messages must be dead-lettered first, but they are leased or the letters cannot be written
+	HeldByDelayed    HeldBy = 1 + iota // pending delayed messages make up more than half of the bytes
+	HeldByInterest                     // messages that a subscription has not settled, under the policy interest or with SettingRetain
+	HeldByLetters                      // messages must be dead-lettered first, but they are leased or the letters cannot be written
+	HeldByCompaction                   // compaction, not retention, waits for messages that a subscription has not settled
 )
 
 // String names the reason.
 func (h HeldBy) String() string {
-	if h >= HeldByDelayed && h <= HeldByLetters {
-		return [...]string{HeldByDelayed: "delayed messages", HeldByInterest: "interest", HeldByLetters: "dead letters"}[h]
+	if h >= HeldByDelayed && h <= HeldByCompaction {
+		return [...]string{HeldByDelayed: "delayed messages", HeldByInterest: "interest", HeldByLetters: "dead letters", HeldByCompaction: "compaction"}[h]
 	}
 	return "held by " + itoa(uint64(h))
 }
@@ -38,14 +39,14 @@ func (h HeldBy) String() string {
 // MaxHolds is the maximum number of holds in a TopicInfo.
 const MaxHolds = 50
 
-// PartitionHold describes what kept retention from removing segments of a partition in its last round.
+// PartitionHold describes what held back the retention or the compaction of a partition in its last round.
 type PartitionHold struct {
 	Partition    uint32
 	By           HeldBy
 	Subscription string // the slowest one; empty = delayed messages
 	Offset       uint64 // its oldest unsettled message; for delayed messages, a ticket
 	Since        uint64 // when that was appended, ns since 1970; 0 = unknown
-	Bytes        uint64 // that retention would otherwise remove
+	Bytes        uint64 // that retention would otherwise remove, or that compaction skips
 	Delayed      uint64 // delayed batches among them
 	Consumers    uint32 // of the subscription in that partition
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	status "github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/monitor"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 )
@@ -119,6 +120,10 @@ func (s *Server) health() health {
 		hidden := hiddenTopics(c)
 		named := func(topic string) bool { return hidden == nil || !hidden(topic) }
 		h.Notices = append(h.Notices, status.Describe(seam.Of(b).Warnings(), named, true)...)
+		if m := monitor.Of(c); m != nil {
+			everyQueue := func(string) bool { return true }
+			h.Notices = append(h.Notices, status.DescribeHolds(m.Holds(), named, everyQueue, true)...)
+		}
 		if b.InMemory() > 0 {
 			h.Notice = status.InMemoryNotice
 		}

@@ -323,3 +323,23 @@ func BenchmarkScrape10000Topics(b *testing.B) {
 		})
 	}
 }
+
+func TestHealthNamesAQueueThatHoldsBackCompaction(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := fallSick(t, vfs.NewMem())
+		s.Attach(s.broker, s.server) // it has the monitor
+		topic, err := s.broker.Create("users", protocol.TopicSettings{
+			{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}, {ID: protocol.SettingMaxCompactionLag, Value: 1000}})
+		require.NoError(t, err)
+		_, err = s.broker.CreateSubscription(t.Context(), "users", &protocol.SubscriptionSpec{Name: "mailer"}, 0)
+		require.NoError(t, err)
+		require.NoError(t, publish(topic.Partitions()[0], true))
+		synctest.Wait()
+		s.now.Add(int64(time.Minute))
+		s.passed.Add(int64(time.Minute))
+		s.broker.Tend(t.Context())
+		code, body := s.get("/healthz")
+		require.Equal(t, 200, code)
+		require.Contains(t, body, "queue mailer holds back the compaction of topic users")
+	})
+}

@@ -316,6 +316,8 @@ func (q *queueDelivery) unreadable(err error) (n int, lost bool) {
 	var outside *storage.RangeError
 	var end uint64
 	switch {
+	case errors.Is(err, errCompacted): // the next lease skips the missing messages
+		return len(q.unsent()), false
 	case errors.As(err, &corrupt):
 		end = corrupt.To
 	case errors.As(err, &outside) && outside.Offset < outside.Start:

@@ -1,10 +1,12 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"strconv"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -35,10 +37,29 @@ type queueRun struct {
 	decompress bool   // the frame has a DEFLATE layout, which the client lacks
 }
 
+var errCompacted = errors.New("server: compaction has removed a message since it was leased")
+
 // nextRun fills r with the run for the first unsent grants.
 //
-// Ownership: the caller releases r.section. Errors: those of Partition.Seek and Next.
+// The leases of a share group do not hold back compaction, and clients expect every granted message in the frames. So a
+// run from a compacted segment is checked after its section is open, when its bytes can no longer change.
+//
+// Ownership: the caller releases r.section. Errors: errCompacted; those of Partition.Seek and Next.
 func (s *subscription) nextRun(r *queueRun) error {
+	core, unsent := partition.Core(s.part), s.queue.unsent()
+	err := s.findRun(r)
+	switch {
+	case err != nil && partition.NoticeCompacted(core, unsent, protocol.NoStop):
+		return errCompacted
+	case err == nil && r.section.Gaps() && partition.NoticeCompacted(core, unsent[:r.grants], r.end):
+		r.section.Release()
+		return errCompacted
+	}
+	return err
+}
+
+// findRun is nextRun for grants whose messages all exist.
+func (s *subscription) findRun(r *queueRun) error {
 	base, stop := s.queue.unsent()[0].Base, s.queue.contiguousEnd()
 	at, err := s.part.Seek(base)
 	if err != nil {

@@ -8,11 +8,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
 func TestSchedulePeekShowsContentOnlyToReaders(t *testing.T) {
@@ -82,10 +84,15 @@ func TestBacklogAndHoldsNameOnlyQueuesThatTheUserMayDescribe(t *testing.T) {
 			var info protocol.TopicInfo
 			require.NoError(t, info.Decode(p.must(p.call(protocol.OpTopicDescribe, 0, 0, "t", nil))))
 			require.Len(t, info.Holds, 1)
-			return []string{backlog.Subscription, info.Holds[0].Subscription}
+			var reply operate.HealthReply
+			require.NoError(t, reply.Decode(p.must(p.call(protocol.OpHealth, 0, 0, health.NoticeCheck, &operate.Health{}))))
+			notices := health.TakeWarnings(&reply)
+			require.Len(t, notices, 1)
+			holder, _, _ := strings.Cut(notices[0], " holds back the retention of topic t")
+			return []string{backlog.Subscription, info.Holds[0].Subscription, holder}
 		}
-		require.Equal(t, []string{"q", "q"}, names(s.as("root")))
-		require.Equal(t, []string{"?", ""}, names(s.withToken("app", everythingBut(access.ResourceGroup, protocol.RightDescribe))))
+		require.Equal(t, []string{"q", "q", "queue q"}, names(s.as("root")))
+		require.Equal(t, []string{"?", "", "a queue"}, names(s.withToken("app", everythingBut(access.ResourceGroup, protocol.RightDescribe))))
 	})
 }
 

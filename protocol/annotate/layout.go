@@ -106,13 +106,13 @@ var Messages = append([]MessageSpec{
 			{"bytes", "u64", "", "of retained log", nil},
 			{"segments", "u32", "", "", nil},
 			{"newest", "u64", "time", "append time of the newest frame; 0 = empty", nil}}},
-		{"holds", "list", "", "what blocked retention in its last round, by partition", []MessageField{
+		{"holds", "list", "", "what held back retention or compaction in its last round, by partition", []MessageField{
 			{"partition", "u32", "", "", nil},
 			{"by", "u8", "held by", "", nil},
 			{"subscription", "str", "", "the slowest one; empty = delayed messages", nil},
 			{"offset", "u64", "", "its oldest unsettled message; for delayed messages, a ticket", nil},
 			{"since", "u64", "time", "when that was appended; 0 = unknown", nil},
-			{"bytes", "u64", "", "that retention would otherwise remove", nil},
+			{"bytes", "u64", "", "that retention would otherwise remove, or that compaction skips", nil},
 			{"delayed", "u64", "", "delayed batches among them", nil},
 			{"consumers", "u32", "", "of the subscription in that partition", nil}}},
 		{"archived", "u32", "", "archived segments of all partitions", nil},

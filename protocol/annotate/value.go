@@ -122,6 +122,7 @@ var Values = []ValueSpec{
 	{"held by", false, uint64(protocol.HeldByDelayed), "delayed", "pending delayed messages make up more than half of the bytes"},
 	{"held by", false, uint64(protocol.HeldByInterest), "interest", "a subscription has unsettled messages, and it has retain or the topic's retention_policy is interest"},
 	{"held by", false, uint64(protocol.HeldByLetters), "letters", "messages must be dead-lettered first, but they are leased or the letters cannot be written"},
+	{"held by", false, uint64(protocol.HeldByCompaction), "compaction", "compaction, not retention, waits for messages that a subscription has not settled"},
 	{"purge flags", true, uint64(protocol.PurgeDelayed), "delayed", "first cancel the topic's delayed messages; needs the right write"},
 	{"subscription create flags", true, uint64(protocol.SubscriptionIfMissing), "ifMissing", "an existing subscription with the same settings is not an error"},
 	{"subscription create flags", true, uint64(protocol.SubscriptionAlter), "alter", "an existing subscription gets the given settings"},

@@ -8,10 +8,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// HoldFacts is the JSON form of the reason why retention keeps segments.
+// HoldFacts is the JSON form of the reason why retention keeps segments, or compaction skips them.
 type HoldFacts struct {
 	Partition    uint32 `json:"partition"`
-	By           string `json:"by"` // delayed messages, interest, dead letters
+	By           string `json:"by"` // delayed messages, interest, dead letters, compaction
 	Subscription string `json:"subscription"`
 	Offset       uint64 `json:"offset"` // a ticket for delayed messages
 	Since        string `json:"since"`  // RFC 3339; empty = unknown
@@ -30,7 +30,11 @@ func holdFactsOf(h *protocol.PartitionHold) HoldFacts {
 
 // holdLine formats a hold as text.
 func holdLine(topic string, h *protocol.PartitionHold) string {
-	head := fmt.Sprintf("retention keeps %s in %s/%d: ", cli.HumanSize(int64(h.Bytes)), topic, h.Partition)
+	effect := "retention keeps"
+	if h.By == protocol.HeldByCompaction {
+		effect = "compaction skips"
+	}
+	head := fmt.Sprintf("%s %s in %s/%d: ", effect, cli.HumanSize(int64(h.Bytes)), topic, h.Partition)
 	if h.By == protocol.HeldByDelayed {
 		return head + fmt.Sprintf("pending delayed batches take more than half of it, %d starting at ticket %s/%d#%d", h.Delayed, topic, h.Partition, h.Offset)
 	}

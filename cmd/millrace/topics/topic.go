@@ -119,8 +119,8 @@ var Show = cli.Command{
 		"settings are numbers (sizes in bytes, times in milliseconds) except durability, cleanup and retention_policy, which " +
 		"are names. records is the number of offsets from start to end; a compacted topic may have fewer messages. end is " +
 		"the offset after the last visible record, durable the offset after the last flushed one, and newest the time of the " +
-		"last append. held lists what kept the last retention round from removing segments: delayed messages (offset is then " +
-		"a ticket), interest or dead letters, with the subscription, its oldest message, that message's time and the number " +
+		"last append. held lists what held back retention or compaction in the last round: delayed messages (offset is then " +
+		"a ticket), interest, dead letters or compaction, with the subscription, its oldest message, that message's time and the number " +
 		"of consumers. archived counts segments in the archives of all partitions. A topic with max_backlog also has " +
 		`"backlog":{"messages","partition_limit","full_partitions","partition","largest","subscription","group"}, ` +
 		"whose last four fields describe the partition with the largest backlog. A topic with a schema has " + `"schema":{"version","mode"}` + ". Problems of the topic are printed on standard error.",

@@ -172,7 +172,7 @@ type topic struct {
 	ArchivedBytes uint64            `json:"archived_bytes"`
 	Settings      map[string]string `json:"settings"`
 	Partitions    []partition       `json:"partitions"`
-	Holds         []hold            `json:"holds" doc:"What keeps retention from removing segments."`
+	Holds         []hold            `json:"holds" doc:"What holds back retention or compaction."`
 }
 
 type partition struct {
@@ -188,7 +188,7 @@ type partition struct {
 
 type hold struct {
 	Partition uint32  `json:"partition"`
-	By        string  `json:"by"`
+	By        string  `json:"by" doc:"For retention: delayed messages, interest or dead letters. Otherwise compaction."`
 	Queue     string  `json:"queue,omitzero"`
 	Offset    uint64  `json:"offset"`
 	Since     instant `json:"since,omitzero"`

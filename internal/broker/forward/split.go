@@ -340,7 +340,7 @@ func (q *request) topicChange() (Result, error) {
 		info.Archived += s.reply.Archived
 		info.ArchivedBytes += s.reply.ArchivedBytes
 	}
-	slices.SortFunc(info.Holds, func(a, b protocol.PartitionHold) int { return cmp.Compare(a.Partition, b.Partition) })
+	slices.SortStableFunc(info.Holds, func(a, b protocol.PartitionHold) int { return cmp.Compare(a.Partition, b.Partition) })
 	info.Holds = info.Holds[:min(len(info.Holds), protocol.MaxHolds)]
 	return result(&info, 0)
 }

@@ -59,7 +59,10 @@ type Monitor struct {
 
 	expiring chan []partitionQueue // capacity 1; from a sample to RunExpiry
 
+	sentHolds bool // the last report had holds; owned by Run
+
 	mu       sync.Mutex
+	holds    map[uint64]receivedHolds // by node
 	latest   *sample
 	loads    []activity.Load // of the last hour, the oldest first
 	queues   histories
@@ -71,6 +74,7 @@ type Monitor struct {
 func New(o Options) *Monitor {
 	m := &Monitor{options: o, expiring: make(chan []partitionQueue, 1), sampling: make(chan struct{}, 1), counters: counters{at: o.Broker.Steady()}}
 	m.unsent = map[string]refusal{}
+	m.holds = map[uint64]receivedHolds{}
 	m.stepCounters = m.counters
 	if o.Cluster != nil {
 		o.Cluster.Handle(nodeop.Activity, leadercall.Handler(func(ctx context.Context, q *query, _ []byte) (answer, error) { return m.answer(ctx, q) }))
@@ -91,6 +95,7 @@ func (m *Monitor) Run(ctx context.Context) {
 		m.sampling <- struct{}{}
 		m.sample(true)
 		<-m.sampling
+		m.sendHolds(ctx)
 		m.sendRefusals(ctx)
 	}
 }

@@ -30,6 +30,7 @@ type query struct {
 	Groups   [][]byte    `json:",omitempty"` // names, which need not be UTF-8
 	Lags     []groupPart `json:",omitempty"`
 	Refused  []refusal   `json:",omitempty"` // a report, which has no answer
+	Holds    *holdReport `json:",omitempty"` // likewise; release 0.5.0 ignores it
 }
 
 // queuePart is a queue in the partitions that the asking node believes the other to lead. Because one node decides
@@ -63,6 +64,9 @@ const listed, offered = 10, 20
 func (m *Monitor) answer(ctx context.Context, q *query) (a answer, err error) {
 	for _, r := range q.Refused {
 		m.NoteRefusal(r.Topic, r.Messages, &protocol.Error{Code: r.Code, Detail: r.Detail})
+	}
+	if q.Holds != nil {
+		m.receiveHolds(q.Holds)
 	}
 	var p patience
 	for i := range q.Readings {

@@ -196,8 +196,8 @@ func (p *Partition) saved(log *storage.Log) uint64 {
 }
 
 // compactPin is the first index that compaction must leave alone. Unsettled messages stay so that queue counts remain
-// exact, and messages after the older checkpoint stay because recovery rebuilds the producer table from them. Delayed
-// messages are control records, which Spent protects.
+// exact, except those of share groups. Messages after the older checkpoint stay because recovery rebuilds the producer
+// table from them. Delayed messages are control records, which Spent protects.
 //
 //	                 older checkpoint        floor of the slowest queue
 //	log  ┌──────────────────┴───────────────────────┴──────────────────▶
@@ -219,7 +219,9 @@ func (p *Partition) compactPin(log *storage.Log) (uint64, error) {
 	}
 	floor := uint64(math.MaxUint64)
 	for _, q := range st.queues {
-		floor = min(floor, max(q.machine.Floor(), log.Start()))
+		if q.holdsCompaction() {
+			floor = min(floor, max(q.machine.Floor(), log.Start()))
+		}
 	}
 	index, _, err := p.placeOf(log, floor)
 	return min(pin, index), err

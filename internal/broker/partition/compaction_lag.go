@@ -7,12 +7,21 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// laggedPin is compactPin, lowered to the first message that is younger than min_compaction_lag.
+// laggedPin is compactPin, lowered to minLagPin.
 func (p *Partition) laggedPin(log *storage.Log) (uint64, error) {
 	pin, err := p.compactPin(log)
+	if err != nil {
+		return 0, err
+	}
+	young, err := p.minLagPin(log)
+	return min(pin, young), err
+}
+
+// minLagPin is the index of the first message that is younger than min_compaction_lag.
+func (p *Partition) minLagPin(log *storage.Log) (uint64, error) {
 	lag := p.topic.Settings().MinCompactionLag
-	if err != nil || lag == 0 {
-		return pin, err
+	if lag == 0 {
+		return math.MaxUint64, nil
 	}
 	now := p.rt.Now()
 	if log.ClockAhead() { // no age is known, so every frame stays
@@ -25,7 +34,7 @@ func (p *Partition) laggedPin(log *storage.Log) (uint64, error) {
 	p.lockState()
 	defer p.unlockState()
 	index, _, err := p.placeOf(log, young)
-	return min(pin, max(index, 1)), err
+	return max(index, 1), err
 }
 
 // sealOverdue reports whether a message has waited for its first compaction for longer than max_compaction_lag. If that

@@ -106,6 +106,7 @@ func (p *Partition) compact(ctx context.Context) {
 	}
 	if r.Rewritten > 0 {
 		p.writer.FilesChanged()
+		p.forgetSweeps()
 		rt.Log.Info("compacted", "topic", p.topic.Name(), "partition", p.number, "segments", r.Rewritten, "records", r.Records,
 			"bytes_before", r.Before, "bytes_after", r.After)
 	}
@@ -174,8 +175,18 @@ func (p *Partition) dirtyEnough(log *storage.Log, s *catalog.Settings, overdue b
 	if err != nil {
 		return false // the damage is reported when the message is delivered
 	}
+	return p.dueBefore(log, s, overdue, pin)
+}
+
+// dueBefore reports whether the segments before pin need a compaction.
+func (p *Partition) dueBefore(log *storage.Log, s *catalog.Settings, overdue bool, pin uint64) bool {
 	dirty, sealed := log.Dirty(pin)
-	return dirty > 0 && (overdue || dirty >= sealed/100*s.MinDirty) || log.Ripe(p.rt.Now(), max(s.DeleteRetention, 1), pin)
+	return dirty > 0 && (overdue || dirty >= sealed/100*s.MinDirty) || p.tombstonesDue(log, s, pin)
+}
+
+// tombstonesDue reports whether a segment before pin has tombstones that have outlived delete_retention.
+func (p *Partition) tombstonesDue(log *storage.Log, s *catalog.Settings, pin uint64) bool {
+	return log.Ripe(p.rt.Now(), max(s.DeleteRetention, 1), pin)
 }
 
 // Cleanup describes the partition and its last compaction.

@@ -262,7 +262,9 @@ func (s *letterSender) compose(dying []queue.Dying) (frames []byte, n int, err e
 		case err != nil && !unreadable(err), s.from.handOverUnlessLost(dying[n].Offset, err):
 			return nil, 0, err
 		case err != nil:
-			s.from.rt.Log.Error("cannot read a dead message; its dead letter has no value", "offset", dying[n].Offset, "error", s.from.at(err))
+			if !s.from.compacted([]protocol.Grant{{Base: dying[n].Offset, Records: 1}}, protocol.NoStop) { // expected in a share group
+				s.from.rt.Log.Error("cannot read a dead message; its dead letter has no value", "offset", dying[n].Offset, "error", s.from.at(err))
+			}
 			rec = protocol.Record{Headers: s.source.Unreadable(&dying[n], now)}
 		case rec.Span > 1 && rec.Offset != dying[n].Offset: // an opaque frame has one letter, that of its first offset
 			continue

@@ -32,6 +32,9 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	if age == 0 && size == 0 {
 		p.retention.hold(nil, 0)
 	}
+	if s.Cleanup&protocol.CleanupCompact == 0 {
+		p.compactionHold.Store(nil)
+	}
 	err = p.SaveCheckpoint(false)
 	if err != nil || age == 0 && size == 0 && s.SegmentAge == 0 && s.Cleanup == protocol.CleanupDelete {
 		return errors.Join(err, p.retention.retainArchive(log))
@@ -44,10 +47,14 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	if err == nil {
 		err = p.advanceBoth(log, true, 0)
 	}
-	if err == nil && p.dirtyEnough(log, s, overdue) {
+	if err != nil {
+		return err
+	}
+	if p.dirtyEnough(log, s, overdue) {
 		p.rt.compactor.want(p, false)
 	}
-	return err
+	p.compactionHold.Store(p.findCompactionHold(log, s, overdue))
+	return nil
 }
 
 // shrink releases the memory of idle queues and expired message IDs.

@@ -44,6 +44,8 @@ type Partition struct {
 	compaction CompactionRuns
 	sealWanted atomic.Bool // the next compaction seals the active segment first
 
+	compactionHold atomic.Pointer[Hold] // as of the last round of maintenance; nil = no queue holds compaction back
+
 	commits   Commits
 	state     state
 	producers producers

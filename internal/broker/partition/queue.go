@@ -27,7 +27,7 @@ type queueState struct {
 	consumers map[*Consumer]struct{}
 	numbers   map[uint64]int // connections by consumer number
 	below     uint64         // the topic's TTL has expired the offsets below this
-	whole     uint64         // compaction gaps below this offset have been recorded
+	whole     uint64         // compaction gaps below this offset have been recorded; see forgetSweeps
 	uncounted uint64         // messages that were removed with their segments and are not in Counts yet
 	notifier  notifier
 	meter     meter

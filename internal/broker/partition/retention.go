@@ -28,14 +28,19 @@ const (
 type retention struct {
 	part *Partition
 	turn longLock // held during a round
-	held atomic.Pointer[protocol.PartitionHold]
+	held atomic.Pointer[Hold]
 
 	// emptyAt is the log's last index when it was found to hold nothing but bookkeeping; 0 = never. Guarded by turn.
 	emptyAt uint64
 }
 
 // Held reports what keeps retention from removing segments, or nil.
-func (p *Partition) Held() *protocol.PartitionHold { return p.retention.held.Load() }
+func (p *Partition) Held() *protocol.PartitionHold {
+	if h := p.retention.held.Load(); h != nil {
+		return &h.PartitionHold
+	}
+	return nil
+}
 
 // enforce removes what nothing holds, releases the holds that it can, and publishes the rest.
 //
@@ -152,12 +157,12 @@ func (r *retention) releaseHolds(ctx context.Context, log *storage.Log, end stor
 
 // hold publishes what holds that many bytes, and logs when the cause changes.
 func (r *retention) hold(h *protocol.PartitionHold, bytes int64) {
-	old := r.held.Load()
-	if h != nil {
-		h.Partition, h.Bytes = r.part.number, uint64(bytes)
+	if h == nil {
+		r.held.Store(nil)
+		return
 	}
-	r.held.Store(h)
-	if h != nil && (old == nil || old.By != h.By || old.Subscription != h.Subscription) {
+	old := r.held.Swap(r.part.newHold(h, bytes))
+	if old == nil || old.By != h.By || old.Subscription != h.Subscription {
 		r.part.rt.Log.Info("retention is blocked", "topic", r.part.topic.Name(), "partition", r.part.number, "held_by", h.By.String(),
 			"subscription", h.Subscription, "offset", h.Offset, "bytes", h.Bytes)
 	}
@@ -237,7 +242,8 @@ func (p *Partition) oldestUnsettled(log *storage.Log, by protocol.HeldBy, match 
 		if !match(q) {
 			continue
 		}
-		if f := max(q.machine.Floor(), log.Start()); f < floor {
+		f := max(q.machine.Floor(), log.Start())
+		if slowest == nil || f < floor || f == floor && q.generation < slowest.generation {
 			slowest, floor = q, f
 		}
 	}

@@ -88,6 +88,7 @@ type Topic interface {
 	Schema() *Schema // nil = none
 	HasSubscriptions() bool
 	SubscriptionName(generation uint32) string        // empty if it was removed
+	ShareMark(generation uint32) string               // the subscription's label labels.ShareGroup
 	SubscriptionUsed(generation uint32)               // a consumer came or left
 	DeadLetterMark(target string, from uint32) uint64 // a LetterMark at or before the end of the target; 0 = none
 

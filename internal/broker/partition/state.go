@@ -54,6 +54,8 @@ type state struct {
 	mentions []mention      // of the records in out
 	watched  bool           // some queue may have changes
 
+	sweepEpoch uint64 // number of calls of forgetSweeps
+
 	built   int      // number of rebuilds
 	broken  error    // why the last rebuild failed
 	refused bool     // the last append failed

@@ -15,10 +15,11 @@ const sweepFrames = 10_000
 // sweep is a search for expired and compacted messages at the head of a queue, so that its counts are current.
 // It reads the log without state.mu, because publishers of marked frames need that lock.
 type sweep struct {
-	from, to uint64 // offsets to search; afterwards, to is how far the search got
-	expiries bool   // false: look for compaction gaps only
-	found    []expiredRange
-	next     int64 // the earliest expiry still to come; 0 = none was seen
+	from, to   uint64 // offsets to search; afterwards, to is how far the search got
+	expiries   bool   // false: look for compaction gaps only
+	sweepEpoch uint64 // state.sweepEpoch when it began
+	found      []expiredRange
+	next       int64 // the earliest expiry still to come; 0 = none was seen
 }
 
 // expiredRange is a range of offsets that expired, or that compaction removed.
@@ -64,6 +65,7 @@ func (p *Partition) sweepQueue(log *storage.Log, generation uint32) map[*queueSt
 // neededSweep returns the sweep that the queue needs, whose range may be empty. state.mu is held.
 func (q *queueState) neededSweep(log *storage.Log) sweep {
 	s := sweep{from: q.machine.Floor(), to: log.Visible().Offset, expiries: q.part.state.expires && !log.ClockAhead()}
+	s.sweepEpoch = q.part.state.sweepEpoch
 	if !s.expiries {
 		s.from, s.to = max(s.from, q.whole), min(s.to, log.Gaps())
 	}
@@ -105,7 +107,53 @@ func (q *queueState) applySweep(s *sweep, now int64) {
 			q.expire(r.base, r.end, now)
 		}
 	}
-	q.whole = max(q.whole, s.to)
+	if s.sweepEpoch == q.part.state.sweepEpoch {
+		q.whole = max(q.whole, s.to)
+	}
+}
+
+// forgetSweeps makes the queues look for gaps again. Compaction removes unsettled messages of share groups, also where
+// a sweep has been, and a sweep records no gap under a lease.
+func (p *Partition) forgetSweeps() {
+	st := p.lockState()
+	defer p.unlockState()
+	st.sweepEpoch++
+	for _, q := range st.queues {
+		q.whole = 0
+	}
+}
+
+// NoticeCompacted reports whether compaction has removed one of the granted messages before end. The caller then
+// releases the grants, and the next lease skips the missing messages. state.mu is not held.
+func NoticeCompacted(p *Partition, grants []protocol.Grant, end uint64) bool {
+	found := p.compacted(grants, end)
+	if found {
+		p.forgetSweeps()
+	}
+	return found
+}
+
+// compacted is NoticeCompacted without its effect. A message that cannot be read counts as present.
+func (p *Partition) compacted(grants []protocol.Grant, end uint64) bool {
+	log, err := p.ready()
+	if err != nil {
+		return false
+	}
+	r := log.FrameReader()
+	defer r.Close()
+	for _, g := range grants {
+		for offset := g.Base; offset < min(g.End(), end); {
+			next, expireAt, err := expiryAt(log, r, offset, 0)
+			if err != nil {
+				return false
+			}
+			if expireAt == queue.Vanished {
+				return true
+			}
+			offset = next
+		}
+	}
+	return false
 }
 
 // expiryAt returns when the messages in [offset, end) expire, as queue.LeaseRequest.Fresh does; queue.Vanished if

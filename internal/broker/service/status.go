@@ -28,7 +28,10 @@ var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error)
 		}
 	}
 	if c.key == health.NoticeCheck {
-		for _, text := range health.Describe(seam.Of(c.Broker).Warnings(), named, whole) {
+		namedQueue := func(queue string) bool { return c.may(protocol.RightDescribe, access.ResourceGroup, queue) }
+		notices := health.Describe(seam.Of(c.Broker).Warnings(), named, whole)
+		notices = append(notices, health.DescribeHolds(c.Monitor.Holds(), named, namedQueue, whole)...)
+		for _, text := range notices {
 			reply.Problems = append(reply.Problems, operate.HealthProblem{Check: health.NoticeCheck, Text: text})
 		}
 	}

@@ -74,7 +74,7 @@ func (s *Groups) prepare(ctx context.Context, name string, q groupcall.QueueRese
 	if err != nil {
 		return nil, err
 	}
-	next := &replacement{QueueReset: q, Spec: info.Spec, Labels: labels.Set{queueLabel: "true"}}
+	next := &replacement{QueueReset: q, Spec: info.Spec, Labels: labels.Set{labels.ShareGroup: labels.ShareMark(&info.Spec)}}
 	maps.Copy(next.Labels, set)
 	encoded, err := json.Marshal(next)
 	if err != nil {

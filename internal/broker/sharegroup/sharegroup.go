@@ -22,9 +22,6 @@ import (
 )
 
 const (
-	// queueLabel marks a queue that a share group has used. Other queues are not shown to Kafka's tools.
-	queueLabel = "kafka.share"
-
 	maxText  = 255  // bytes of a member's ID, client, host and rack
 	listPage = 1000 // groups
 )
@@ -148,8 +145,8 @@ func (s *Groups) findQueues(ctx context.Context, name string, topics []string, r
 			continue
 		}
 		set, err := s.labelsOf(topic, name)
-		if err == nil && set[queueLabel] == "" {
-			err = s.broker.LabelSubscription(ctx, topic, name, nil, labels.Set{queueLabel: "true"})
+		if err == nil && set[labels.ShareGroup] == "" {
+			err = s.mark(ctx, topic, name)
 		}
 		switch {
 		case err == nil:
@@ -163,6 +160,24 @@ func (s *Groups) findQueues(ctx context.Context, name string, topics []string, r
 	return nil
 }
 
+// mark records that a share group uses a queue.
+func (s *Groups) mark(ctx context.Context, topic, name string) error {
+	spec, err := s.specOf(topic, name)
+	if err != nil {
+		return err
+	}
+	return s.broker.LabelSubscription(ctx, topic, name, nil, labels.Set{labels.ShareGroup: labels.ShareMark(&spec)})
+}
+
+func (s *Groups) specOf(topic, name string) (protocol.SubscriptionSpec, error) {
+	t, err := s.broker.Topic(topic)
+	if err != nil {
+		return protocol.SubscriptionSpec{}, err
+	}
+	info, err := t.Subscription(&protocol.SubscriptionName{Name: name})
+	return info.Spec, err
+}
+
 func (s *Groups) labelsOf(topic, name string) (labels.Set, error) {
 	t, err := s.broker.Topic(topic)
 	if err != nil {
@@ -174,7 +189,7 @@ func (s *Groups) labelsOf(topic, name string) (labels.Set, error) {
 
 func isMarked(t *broker.Topic, name string) bool {
 	set, _, err := t.SubscriptionLabels(name)
-	return err == nil && set[queueLabel] != "" && t.Name() != groupcall.ConfigTopic
+	return err == nil && set[labels.ShareGroup] != "" && t.Name() != groupcall.ConfigTopic
 }
 
 // topicsOf returns the topics that have a marked queue of the group.
@@ -212,15 +227,11 @@ func (s *Groups) describe(ctx context.Context, c caller, name string) (r groupca
 // addSettings fills in the settings of the group's queues.
 func (s *Groups) addSettings(name string, topics []groupcall.ShareTopic) error {
 	for i := range topics {
-		t, err := s.broker.Topic(topics[i].Name)
+		spec, err := s.specOf(topics[i].Name, name)
 		if err != nil {
 			return err
 		}
-		info, err := t.Subscription(&protocol.SubscriptionName{Name: name})
-		if err != nil {
-			return err
-		}
-		topics[i].Settings = info.Spec.Settings
+		topics[i].Settings = spec.Settings
 	}
 	return nil
 }

@@ -86,10 +86,15 @@ function partitionList(view, name) {
     ['Messages', p => count(p.end - p.start), 'number'], ['Size', p => bytes(p.bytes), 'number'], ['Segments', p => count(p.segments), 'number'],
     ['Last append', p => relative(p.newest), 'number']];
   const known = columns.map(([title, cell, kind]) => [title, p => (kind === 'number' && unreadable(p) ? '–' : cell(p)), kind]);
-  const holds = [['Partition', x => x.partition], ['Held by', x => [x.by, ' ', x.queue]], ['Offset', x => count(x.offset), 'number'],
+  const ofCompaction = x => x.by === 'compaction';
+  const holder = x => (ofCompaction(x) ? x.queue : [x.by, ' ', x.queue]);
+  const holds = [['Partition', x => x.partition], ['Held by', holder], ['Offset', x => count(x.offset), 'number'],
     ['Since', x => relative(x.since), 'number'], ['Size', x => bytes(x.bytes), 'number']];
-  return view.live(3, () => view.get(path`/topics/${name}`), topic =>
-    [card('', table(known, topic.partitions)), topic.holds.length > 0 && card('Retention is held back', table(holds, topic.holds))]);
+  const heldBack = (title, list) => list.length > 0 && card(title, table(holds, list));
+  return view.live(3, () => view.get(path`/topics/${name}`), topic => [
+    card('', table(known, topic.partitions)),
+    heldBack('Retention is held back', topic.holds.filter(x => !ofCompaction(x))),
+    heldBack('Compaction is held back', topic.holds.filter(ofCompaction))]);
 }
 
 export async function topicPage(view, name, tab = '') {

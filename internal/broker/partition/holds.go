@@ -1,0 +1,75 @@
+package partition
+
+import (
+	"iter"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// A queue counts as behind once its oldest unsettled message has one of these ages. A queue that keeps up also holds a
+// segment for a moment after it is sealed.
+const (
+	behindWithConsumers    = 5 * time.Minute
+	behindWithoutConsumers = 10 * time.Second
+)
+
+// Hold is what held back retention or compaction in the last round of maintenance. It is immutable.
+type Hold struct {
+	protocol.PartitionHold
+	Lasting bool // the work is due, and it waits for a queue that is behind
+}
+
+// Holds yields what holds back the partition's retention, and then what holds back its compaction. It takes no lock.
+func Holds(p *Partition) iter.Seq[*Hold] {
+	return func(yield func(*Hold) bool) {
+		for _, h := range [...]*Hold{p.retention.held.Load(), p.compactionHold.Load()} {
+			if h != nil && !yield(h) {
+				return
+			}
+		}
+	}
+}
+
+// newHold completes a hold of that many bytes.
+func (p *Partition) newHold(h *protocol.PartitionHold, bytes int64) *Hold {
+	h.Partition, h.Bytes = p.number, uint64(bytes)
+	limit := behindWithConsumers
+	if h.Consumers == 0 {
+		limit = behindWithoutConsumers
+	}
+	// The time is 0 for a message that is damaged or was compacted, which a queue that keeps up does not wait at.
+	behind := time.Duration(p.rt.Now()-int64(h.Since)) >= limit
+	return &Hold{PartitionHold: *h, Lasting: h.Subscription != "" && behind}
+}
+
+// holdsCompaction reports whether compaction must keep the queue's unsettled messages. A share group's own queue lets
+// them go, because in Kafka no reader changes what a topic keeps. state.mu is held.
+func (q *queueState) holdsCompaction() bool {
+	wantsEveryMessage := q.retains() || q.machine.KeepsExpired()
+	return wantsEveryMessage || !labels.CreatedByShareGroup(q.part.topic.ShareMark(q.generation), &q.spec)
+}
+
+// findCompactionHold returns the slowest queue if compaction skips segments only because of it, and otherwise nil.
+func (p *Partition) findCompactionHold(log *storage.Log, s *catalog.Settings, overdue bool) *Hold {
+	pin, slowest, err := p.oldestUnsettled(log, protocol.HeldByCompaction, (*queueState).holdsCompaction)
+	if err != nil || slowest == nil { // a compaction or a delivery reports the error
+		return nil
+	}
+	withoutQueues, err := p.minLagPin(log)
+	if err != nil || withoutQueues <= pin {
+		return nil
+	}
+	allDirty, allSealed := log.Dirty(withoutQueues)
+	dirty, sealed := log.Dirty(pin)
+	holdsTombstones := p.tombstonesDue(log, s, withoutQueues) && !p.tombstonesDue(log, s, pin)
+	if allDirty <= dirty && !holdsTombstones {
+		return nil
+	}
+	h := p.newHold(slowest, allSealed-sealed)
+	h.Lasting = h.Lasting && p.dueBefore(log, s, overdue, withoutQueues)
+	return h
+}
