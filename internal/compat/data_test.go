@@ -72,15 +72,9 @@ func eachArchive(t *testing.T, since, name string, test func(t *testing.T, dir s
 	}
 }
 
-// skipStoredData is true with the tag compat, so that CI does not open every archive in two stages.
-var skipStoredData bool
-
 // unpack extracts an archive in testdata and returns its directory.
 func unpack(t *testing.T, kind string) string {
 	t.Helper()
-	if skipStoredData {
-		t.Skip("stored data is tested without the tag compat")
-	}
 	dir := t.TempDir()
 	require.NoError(t, Unpack(filepath.Join("testdata", kind+".tar.gz"), dir))
 	return dir

@@ -21,8 +21,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
-func init() { skipStoredData = true }
-
 func TestCommandsAndFlagsOfTheReleaseAreKept(t *testing.T) {
 	t.Parallel()
 	today, err := Commands(system.Binary(t), t.TempDir())

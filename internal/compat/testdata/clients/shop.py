@@ -3,6 +3,7 @@
 The argument is a step. Each call's handle is kept in the file NAME.handle.
 """
 
+import contextlib
 import sys
 from pathlib import Path
 
@@ -29,10 +30,8 @@ def finish() -> None:
     keep("failed", failed.id)
     keep("done", done.id)
     done.result(timeout=20)
-    try:
+    with contextlib.suppress(millrace.TaskFailed):
         failed.result(timeout=20)
-    except millrace.TaskFailed:
-        pass
 
 
 def enqueue() -> None:
