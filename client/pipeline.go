@@ -503,7 +503,8 @@ func (l *pipeline) refused(r *produceRun, cause error) {
 		return
 	}
 	follows := e.Code == protocol.OutOfSequence && (len(l.failed) > 0 || l.num.gap) // caused by the refusal of an earlier run
-	if !follows {
+	// lastErr explains the timeouts of other batches, which must not look like a fault in their own messages.
+	if !follows && !blamesMessages(e.Code) {
 		l.lastErr = cause
 	}
 	if (e.Code == protocol.UnknownHandle || e.Code == protocol.UnknownTopic) && r.Handle == l.handle {
@@ -531,6 +532,11 @@ func (l *pipeline) refused(r *produceRun, cause error) {
 	case retry && !follows:
 		l.p.later(func() { l.p.c.reportRefusal(l.topic.name, l.partition, cause) })
 	}
+}
+
+// blamesMessages reports whether a refusal is about the contents of one batch, and not about the partition.
+func blamesMessages(code protocol.Code) bool {
+	return code == protocol.TooLarge || code == protocol.BadFrame || code == protocol.BadRequest
 }
 
 // shouldRetry reports whether to retry a refused run, and marks its batches for the retry. The caller holds mu.

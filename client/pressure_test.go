@@ -135,6 +135,25 @@ func TestBacklogExceedsItsLimitByLessThanBatchRecords(t *testing.T) {
 	})
 }
 
+func TestTimeoutDoesNotCarryTheRefusalOfAnotherBatch(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client(client.Backoff(time.Minute, time.Minute))
+		p := pressedTopic(t, c, client.TopicMaxBacklog(1), client.TopicMaxMessageBytes(1<<10))
+		producer := p.producer(client.Unnumbered(), client.BatchBytes(1<<10), client.DeliveryTimeout(time.Second))
+		results := make([]error, 3)
+		for i, size := range []int{900, 900, 2000} { // each is sent by itself, before any answer
+			var batch client.Batch
+			require.NoError(t, batch.Add(nil, make([]byte, size)))
+			require.NoError(t, producer.AsyncBatch("t", 0, &batch, func(_ client.Ack, err error) { results[i] = err }))
+		}
+		require.NoError(t, producer.Close(t.Context()))
+		require.NoError(t, results[0])
+		require.True(t, client.IsBacklogFull(results[1]), "%v", results[1])
+		require.NotErrorIs(t, results[1], protocol.TooLarge)
+		require.ErrorIs(t, results[2], protocol.TooLarge)
+	})
+}
+
 func TestBacklogCountingRules(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
