@@ -49,7 +49,7 @@ func newShare(e *workload.Env) workload.Workload {
 // Start implements Workload.
 func (w *shareWorkload) Start(ctx context.Context) error {
 	settings := w.TopicSettings(w.name)
-	if w.log.Compacted = settings.Maybe("cleanup", 0, "compact"); w.log.Compacted {
+	if w.log.Compacted = settings.Maybe("cleanup", 30, "compact"); w.log.Compacted {
 		settings.Maybe("max_compaction_lag", 60, "2s")
 		w.absentFrom = w.Now() + workload.Between(w.Rand("absence"), 2*time.Second, 15*time.Second)
 	}

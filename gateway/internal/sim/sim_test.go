@@ -24,7 +24,7 @@ var requiredPaths = []string{
 	"group protocol cooperative", "group protocol custom", "group protocol consumer", "member killed", "stale commit",
 
 	"share accept", "share release", "share reject", "share renew", "share lock lost", "share last delivery", "share library",
-	"share consumer killed", "share consumer closes with records",
+	"share consumer killed", "share consumer closes with records", "share group skips compacted records",
 
 	"sqs duplicate", "sqs visibility change", "sqs late receipt", "sqs dead letter", "sqs purge",
 }
