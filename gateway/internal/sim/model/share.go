@@ -11,6 +11,12 @@ import (
 // timerResolution is how late a broker may notice that a lock or a visibility timeout has ended.
 const timerResolution = 300 * time.Millisecond
 
+// mayBeDeposed reports whether a former leader can have answered a request. Until it notices that it was replaced, it
+// delivers messages that are settled at its successor, unless the queue has lease_committed.
+func mayBeDeposed(c model.Conditions, start, end time.Duration) bool {
+	return !c.Healthy(start) || !c.Healthy(end)
+}
+
 // ShareGroup is the history of a share group.
 type ShareGroup struct {
 	Lock           time.Duration
@@ -169,7 +175,9 @@ func (s *shareCheck) checkPair(a, b *Acquisition) {
 		if b.Count > a.Count && s.durable(b) {
 			s.require(b.Fetch.End >= ack.Start, "share/lock", "%v of delivery %d was confirmed at %v, after delivery %d", ack.Type, a.Count, ack.End, b.Count)
 		}
-		switch afterwards := b.Fetch.Start > ack.End; ack.Type {
+		fromLeader := s.LeaseCommitted || !mayBeDeposed(s.Conditions, b.Fetch.Start, b.Fetch.End)
+		afterwards := fromLeader && b.Fetch.Start > ack.End
+		switch ack.Type {
 		case Accept, Reject:
 			again := afterwards || b.Count > a.Count && s.durable(b)
 			s.require(!again, "share/settled", "%v was confirmed at %v, and delivery %d came at %v", ack.Type, ack.End, b.Count, b.Fetch.End)

@@ -136,10 +136,12 @@ func (m *messageCheck) checkReceive(r *Receive) {
 	q := m.queue
 	m.checkID(r.ID)
 	m.require(r.End+m.Slack >= m.Sends[0].Start+m.Delay, "sqs/delay", "it arrived at %v, during its delay", r.End)
-	m.require(r.Start <= m.deleted(), "sqs/deleted", "it arrived at %v, after its deletion at %v", r.End, m.deleted())
+	fromLeader := q.FIFO || !mayBeDeposed(m.Conditions, r.Start, r.End)
+	m.require(!fromLeader || r.Start <= m.deleted(), "sqs/deleted", "it arrived at %v, after its deletion at %v", r.End, m.deleted())
 	m.require(r.Count >= 1 && (q.MaxReceives == 0 || r.Count <= q.MaxReceives), "sqs/max-receives", "it arrived at %v with the count %d", r.End, r.Count)
 	for _, p := range q.Purges {
-		m.require(!p.DoneBefore(r.Start) || p.Start <= m.confirmed(), "sqs/purge", "it arrived at %v, after the purge at %v", r.End, p.End)
+		purged := m.confirmed() < p.Start && p.DoneBefore(r.Start)
+		m.require(!fromLeader || !purged, "sqs/purge", "it arrived at %v, after the purge at %v", r.End, p.End)
 	}
 	for _, earlier := range m.Receives {
 		if earlier == r || !m.durable(earlier) || !m.durable(r) {
