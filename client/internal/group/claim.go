@@ -63,6 +63,7 @@ type claim struct {
 	wants     bool   // want is set
 	want      uint64 // offset of the latest commit requested
 	highest   uint64 // maximum of the initial committed offset and all commits sent
+	doubts    uint64 // COMMITs that ended with an unknown outcome
 	queued    bool   // in dirty
 	flights   int    // unanswered commits
 	committed uint64

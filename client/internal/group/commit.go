@@ -110,6 +110,7 @@ func (c *claim) commit(ctx context.Context, offset uint64) error {
 		return failed(false, ErrFenced)
 	}
 	m.enqueue(c, offset, wait)
+	doubts := c.doubts
 	if offset <= c.next { // an offset beyond what was read may be refused
 		c.explicit = max(c.explicit, offset)
 	}
@@ -117,12 +118,12 @@ func (c *claim) commit(ctx context.Context, offset uint64) error {
 	m.send()
 	select {
 	case err := <-wait:
-		if err != nil {
-			return failed(errors.Is(err, wire.ErrClosed), err)
-		}
 		m.mu.Lock()
+		defer m.mu.Unlock()
+		if err != nil { // a refusal of the last attempt says nothing about an earlier one
+			return failed(c.doubts != doubts || errors.Is(err, wire.ErrClosed), err)
+		}
 		c.explicit = max(c.explicit, offset)
-		m.mu.Unlock()
 		return nil
 	case <-ctx.Done():
 		return failed(true, ctx.Err())
@@ -269,12 +270,21 @@ func (m *Member) handleCommitResponse(r *commitRequest) {
 	m.send()
 }
 
+// mayBeStored reports whether an item that failed with cause may have taken effect.
+func (r *commitRequest) mayBeStored(cause error) bool {
+	unanswered := errors.Is(cause, wire.ErrDisconnected) && r.Sent()
+	return unanswered || errors.Is(cause, protocol.UnknownOutcome) || errors.Is(cause, protocol.Timeout) || errors.Is(cause, protocol.StorageFailed)
+}
+
 // completeItem applies the outcome of one item, and reports whether it is to be sent again. The caller holds mu.
 func (m *Member) completeItem(c *claim, r *commitRequest, item int, waiting []chan error, cause error) (again bool) {
 	tell := func(err error) {
 		for _, w := range waiting {
 			r.outs = append(r.outs, outcome{w, err})
 		}
+	}
+	if r.mayBeStored(cause) {
+		c.doubts++
 	}
 	switch {
 	case cause == nil:
