@@ -102,6 +102,11 @@ func (c Conditions) Healthy(t time.Duration) bool {
 	return true
 }
 
+// OutageBefore reports whether a node or link had failed by t.
+func (c Conditions) OutageBefore(t time.Duration) bool {
+	return len(c.Outages) > 0 && c.Outages[0].From <= t+c.Slack
+}
+
 // Period is a stretch of time.
 type Period struct{ From, Until time.Duration }
 

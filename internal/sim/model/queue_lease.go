@@ -23,6 +23,7 @@ func (r *replay) checkLease(j *job, e Event) {
 		r.require(!paused || !r.topic.Healthy(p.From), "queue/pause", j, "the queue was paused from %v to %v", p.From, p.Until)
 	}
 	r.checkInFlight(j, e)
+	r.checkLastAttempt(j, e)
 	r.checkPriority(j, e)
 	if j.publish.Key == "" {
 		return
@@ -48,6 +49,21 @@ func (r *replay) checkInFlight(j *job, e Event) {
 	r.require(all <= r.MaxInFlight, "queue/in-flight", j, "%d jobs of its partition are leased", all)
 	// A worker that reconnects can count as a new consumer.
 	r.require(ofWorker <= r.ConsumerInFlight || !r.topic.Calm(e.At), "queue/in-flight", j, "its worker holds %d jobs of the partition", ofWorker)
+}
+
+// checkLastAttempt requires that a retry on its last attempt comes alone, and that it shares no worker with another job
+// if both may have killed their last one.
+func (r *replay) checkLastAttempt(j *job, e Event) {
+	for _, other := range r.partitions[j.Partition] {
+		if other.state != StateLeased || other.lease.Worker != e.Worker {
+			continue
+		}
+		eitherIsLast := r.MaxAttempts > 1 && max(e.Attempt, other.attempts) == r.MaxAttempts
+		r.require(!eitherIsLast || other.lease.Sequence != e.Sequence, "queue/last-attempt", j, "it was leased together with %v", other)
+		// A new leader may not know how the earlier attempts ended.
+		bothSuspect := j.lostLease && other.lostLease && !r.topic.OutageBefore(e.At)
+		r.require(!eitherIsLast || !bothSuspect, "queue/last-attempt", j, "its worker holds %v, which also lost its last lease", other)
+	}
 }
 
 // visibleBefore reports whether the queue certainly had the job before t.

@@ -17,6 +17,7 @@ type job struct {
 	attempts     int           // that count
 	started      bool          // it was leased at least once
 	lease        Event         // the last delivery
+	lostLease    bool          // that is how its previous delivery ended
 	deadline     time.Duration // of that lease
 	readyAt      time.Duration // the end of its backoff or snooze
 	endedAt      time.Duration
@@ -116,6 +117,9 @@ func (r *replay) run() {
 func (r *replay) apply(j *job, e Event) {
 	if j.state == StateDying && e.Kind != Dead {
 		r.require(false, "queue/ended", j, "it was waiting for its dead letter")
+	}
+	if e.Kind != Delivered && e.Kind != Extended {
+		j.lostLease = e.Kind == LeaseLost
 	}
 	switch e.Kind {
 	case Delivered:
