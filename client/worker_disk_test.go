@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -13,25 +14,32 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// segmentFault fails one call to a segment file.
+// segmentFault fails one call to a segment file, or all calls of a kind to the first segment.
 type segmentFault struct {
-	kind      vfs.OpKind
-	countdown atomic.Int64 // the call that brings it to 0 fails
+	kind         vfs.OpKind
+	countdown    atomic.Int64 // the call that brings it to 0 fails
+	firstSegment atomic.Bool
 }
 
 func (f *segmentFault) start(t *testing.T) *brokertest.Broker {
 	return testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
 		o.JournalBytes = -1
-		o.FS = vfs.Fault(o.FS, func(op vfs.Op) error {
-			if op.Kind == f.kind && strings.HasSuffix(op.Name, ".wal") && f.countdown.Add(-1) == 0 {
+		o.FS = diskwatch.New(vfs.Fault(o.FS, func(op vfs.Op) error {
+			if op.Kind != f.kind || !strings.HasSuffix(op.Name, ".wal") {
+				return nil
+			}
+			if f.countdown.Add(-1) == 0 || f.firstSegment.Load() && strings.HasSuffix(op.Name, "-0.wal") {
 				return syscall.EIO
 			}
 			return nil
-		})
+		}))
 	}})
 }
 
@@ -81,4 +89,24 @@ func TestFailedReadSuspendsNoRuleOfAQueue(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestJobThatStaysUnreadableIsReportedAndCanBePurged(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		fault := segmentFault{kind: vfs.OpRead}
+		c := fault.start(t).Client()
+		_, err := c.EnsureTopic(t.Context(), "t", client.TopicSegmentBytes(64<<10))
+		require.NoError(t, err)
+		sendWithKey(t, c, client.Message{Value: make([]byte, 60<<10)}, client.Message{Value: make([]byte, 60<<10)})
+		q := controlledQueue(t, c, "t", client.Latest())
+		_, err = q.Ensure(t.Context())
+		require.NoError(t, err)
+		fault.firstSegment.Store(true)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.ErrorIs(t, q.Work(ctx, 1, func(context.Context, *client.Delivery) error { return nil }), protocol.StorageFailed)
+		results, err := jobs.Act(t.Context(), c, protocol.OpMessagePurge, "t", "q", []protocol.Address{{Topic: "t"}})
+		require.NoError(t, err)
+		require.Equal(t, jobs.Done, results[0].Outcome)
+	})
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"hash/maphash"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -75,7 +76,7 @@ func (p *Partition) readRefusal() error {
 	if p.state.readError == nil {
 		return nil
 	}
-	return &protocol.Error{Code: protocol.Throttled, Detail: p.at(p.state.readError).Error(), Hint: "the disk could not read a job; see the broker's log"}
+	return p.at(p.state.readError)
 }
 
 // supersede discards the jobs that newer ones have replaced, which otherwise happens only when a worker asks. It reports
@@ -95,7 +96,9 @@ func (q *queueState) supersede(log *storage.Log, now int64) (done bool) {
 		q.part.rt.Counts.noteSuperseded(st.record.Items)
 	}
 	st.collect()
-	return done
+	// A job that stays unreadable must not keep an operator from purging it, nor other jobs from expiring.
+	unreadable := st.readError != nil && !code.CodeOf(st.readError).Retriable()
+	return done || unreadable
 }
 
 // keyAt returns the key of a message, which is valid until the next read; nil if it has none or cannot be read.

@@ -98,6 +98,7 @@ func (q *queueState) applySweep(s *sweep, now int64) {
 	}
 	// A job replaces older ones even if it expires. A later sweep continues if there are too many keys to read now.
 	if len(s.found) > 0 && !q.supersede(q.part.log, now) {
+		s.next = now
 		return
 	}
 	for _, r := range s.found {
