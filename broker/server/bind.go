@@ -90,13 +90,10 @@ func (c *conn) bind(r *request) (message, error) {
 	return &binding.Reply{Handle: handle, Scope: scope.String()}, err
 }
 
-// admitDestructive gives a bound request its scope, and refuses any destructive request that is known to be late.
+// admitDestructive gives a bound request its scope, and refuses any harmful request that may be late.
 // Without an earlier BIND the handle is ignored, as it is by older brokers.
 func (c *conn) admitDestructive(r *request) (err error) {
-	if _, listed := binding.Rules[r.opcode]; !listed {
-		return nil
-	}
-	if c.bindings != nil && r.handle != 0 {
+	if _, listed := binding.Rules[r.opcode]; listed && c.bindings != nil && r.handle != 0 {
 		if r.scope, err = c.bindings.take(r.handle, r.opcode, time.Now()); err != nil {
 			return err
 		}
@@ -104,7 +101,7 @@ func (c *conn) admitDestructive(r *request) (err error) {
 			return err
 		}
 	}
-	if r.opcode != protocol.OpCommit && binding.Destructive(r.opcode, r.flags, r.args) { // see admitCommit
+	if r.opcode != protocol.OpCommit && binding.HarmfulIfLate(r.opcode, r.flags, r.args) { // see admitCommit
 		return c.server.checkResumed()
 	}
 	return nil

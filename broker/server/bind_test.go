@@ -41,6 +41,22 @@ func TestResumedLeaderMakesTheForwardingNodeRetry(t *testing.T) {
 	require.True(t, leadercall.NotSent(err))
 }
 
+// The client has repeated such a change at another node, and may have made newer ones since.
+func TestResumedServerRefusesChangesThatCanUndoNewerOnes(t *testing.T) {
+	resumed, running := &conn{server: resumedServer()}, &conn{server: &Server{}}
+	for _, op := range []protocol.Opcode{
+		protocol.OpUserPut, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLDelete,
+		protocol.OpSchemaPut, protocol.OpCronPut, protocol.OpCronPause,
+		protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionLabel,
+	} {
+		require.ErrorIs(t, resumed.admitDestructive(&request{opcode: op}), protocol.Throttled, "%v", op)
+		require.NoError(t, running.admitDestructive(&request{opcode: op}), "%v", op)
+	}
+	require.NoError(t, resumed.admitDestructive(&request{opcode: protocol.OpACLList}))
+	_, err := resumed.server.runExecution(t.Context(), &forward.Execution{Opcode: protocol.OpCronPut})
+	require.ErrorContains(t, err, "resumed from a pause")
+}
+
 func TestResumedServerRefusesOnlyCommitsWithoutAnEpoch(t *testing.T) {
 	c := &conn{server: resumedServer()}
 	commit := protocol.Commit{Group: "g", Items: []protocol.GroupStart{{Committed: 3}}}

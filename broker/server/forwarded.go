@@ -187,7 +187,7 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 		return result, &protocol.Error{Code: protocol.NotLeader, Detail: "this node is not the metadata leader"}
 	}
 	scope, err := binding.Parse(e.Opcode, e.Scope)
-	if err == nil && binding.Destructive(e.Opcode, e.Flags, e.Args) && s.checkResumed() != nil {
+	if err == nil && binding.HarmfulIfLate(e.Opcode, e.Flags, e.Args) && s.checkResumed() != nil {
 		err = binding.ErrLeaderResumed
 	}
 	if err != nil {

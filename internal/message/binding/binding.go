@@ -66,9 +66,20 @@ func Destructive(op protocol.Opcode, flags uint16, args []byte) bool {
 	return listed && outcomes.Changes(op, flags, args)
 }
 
-// ErrResumed refuses a destructive request that may have waited in the socket of a suspended process.
+// HarmfulIfLate reports whether a request that arrives late can remove data, or undo a newer change.
+func HarmfulIfLate(op protocol.Opcode, flags uint16, args []byte) bool {
+	switch op {
+	case protocol.OpUserPut, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLDelete,
+		protocol.OpSchemaPut, protocol.OpCronPut, protocol.OpCronPause,
+		protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionLabel:
+		return true
+	}
+	return Destructive(op, flags, args)
+}
+
+// ErrResumed refuses a harmful request that may have waited in the socket of a suspended process.
 var ErrResumed = &protocol.Error{Code: protocol.Throttled, Hint: "repeat it in a few seconds",
-	Detail: "the server has just resumed from a pause, and refuses a request that removes data because it may be out of date"}
+	Detail: "the server has just resumed from a pause, and refuses a request that removes or replaces data because it may be out of date"}
 
 // ErrLeaderResumed is ErrResumed for senders that retry only while they look for a leader: other nodes, and Kafka's
 // admin clients.
