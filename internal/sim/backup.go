@@ -107,9 +107,9 @@ func (w *backups) Start(ctx context.Context) (err error) {
 // startFollower runs a continuous backup, and starts it again whenever it ends.
 func (w *backups) startFollower() {
 	args := []string{"--follow", storeURL, "--every", workload.Pick(w.Choices, "backup.every", 40, "2s", "700ms")}
-	// Pruning during a restore is reported as damage, so the two are not combined.
 	if w.On("backup.new_chains", 40) {
 		args = append(args, "--full-every", "6s")
+		// Pruning during a restore is reported as damage, so the two are not combined.
 		if !w.Drawn("backup.topic_restores", 40) && w.On("backup.prune", 50) {
 			args = append(args, "--keep", "8s")
 		}

@@ -88,10 +88,21 @@ func (n *Name) instances(v *Verdict) (all []*instance) {
 		v.Require(i.creator == s.Creator, "admin/id", "%s: creation %d has the same ID as %v", n.Name, s.Creator, i)
 		v.Require(i.id == 0 || i.id == s.ID, "admin/once", "%s: %v took effect again, with ID %x", n.Name, i, s.ID)
 		i.id, i.createdBy, i.aliveAt = s.ID, min(i.createdBy, s.At), max(i.aliveAt, s.Since)
-		late := slices.ContainsFunc(n.Setting.Changes, func(c Change[int]) bool { return c.Value == s.Setting && c.End < i.notBefore })
-		v.Require(!late || s.Setting == 0, "admin/late-change", "%s: change %d has reached the newer %v", n.Name, s.Setting, i)
+		late := slices.ContainsFunc(n.Setting.Changes, func(c Change[int]) bool {
+			return c.Value == s.Setting && c.End < i.notBefore && n.isBound(c.Call, all)
+		})
+		v.Require(!late, "admin/late-change", "%s: change %d has reached the newer %v", n.Name, s.Setting, i)
 	}
 	return all
+}
+
+// isBound reports whether a change is bound to an instance. One that creates what is missing may have found none.
+func (n *Name) isBound(change Call, all []*instance) bool {
+	existed := func(i *instance) bool {
+		mayDelete := func(d Call) bool { return d.PossibleBy(change.End) && d.End >= i.notBefore }
+		return i.createdBy < change.Start && !slices.ContainsFunc(n.Deletes, mayDelete)
+	}
+	return len(n.Uses) == 0 || slices.ContainsFunc(all, existed)
 }
 
 // firstUse returns the start of the first use that can have created an ID.

@@ -199,8 +199,7 @@ func (w *accessControl) decide(ctx context.Context, p *Process, what string, d m
 // Drain implements Workload.
 func (w *accessControl) Drain(ctx context.Context) error {
 	if w.Auth {
-		Sleep(ctx, 3*time.Second) // the requests that nodes still hold end
-		w.operators.Healed()
+		w.operators.Settle(ctx)
 	}
 	return nil
 }

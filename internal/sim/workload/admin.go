@@ -100,6 +100,7 @@ func (w *admin) create(ctx context.Context, rng *rand.Rand, n *managedName) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n.Creates = append(n.Creates, model.Change[int]{Call: call, Value: number})
+	call.Repeated = false // a client never repeats a creation
 	n.Setting.Set(call, number)
 }
 
@@ -118,6 +119,9 @@ func (w *admin) alter(ctx context.Context, rng *rand.Rand, n *managedName) {
 	n.Setting.Set(call, number)
 	if _, createsMissing := n.managed.(managedQueue); createsMissing {
 		n.Uses = append(n.Uses, model.Change[uint64]{Call: call, Value: s.ID})
+		if call.Repeated { // its first attempt may still arrive
+			n.Uses = append(n.Uses, model.Change[uint64]{Call: call})
+		}
 	}
 }
 
@@ -245,8 +249,7 @@ func (w *admin) lookAtBacklog(ctx context.Context, p *Process, current currency)
 
 // Drain implements Workload.
 func (w *admin) Drain(ctx context.Context) error {
-	Sleep(ctx, 3*time.Second) // the requests that nodes still hold end
-	w.operators.Healed()
+	w.operators.Settle(ctx)
 	return nil
 }
 

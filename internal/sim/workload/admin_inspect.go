@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -56,6 +57,8 @@ func inspections() []inspection {
 		{protocol.OpSubscriptionHistory, adminTopic, queue, jsonAnswer{}},
 		{protocol.OpOverview, "", nil, jsonAnswer{}},
 		{protocol.OpOverviewHistory, "", nil, jsonAnswer{}},
+		{protocol.OpRecordTimes, adminTopic, new(recordtime.Request), nil},
+		{protocol.OpDrain, "", new(operate.Drain), new(operate.DrainReply)}, // only asks whether the node drains
 		{protocol.OpStats, "", nil, new(protocol.Stats)},
 		{protocol.OpHealth, "", new(operate.Health), new(operate.HealthReply)},
 		{protocol.OpConns, "", new(operate.ConnsList), new(operate.ConnsReply)},

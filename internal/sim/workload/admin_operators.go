@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/protocol"
@@ -21,6 +22,8 @@ type Operators struct {
 
 	name     string
 	pinned   []*Process // one for each node; a request to a frozen node arrives after its caller has left
+	proxy    *slowProxy
+	proxied  *Process // nil = none
 	watches  int
 	timeouts []time.Duration
 	expected []error // the refusals that healthy brokers may give
@@ -37,6 +40,12 @@ func (e *Env) StartOperators(ctx context.Context, name string, expected ...error
 	o = &Operators{Env: e, name: name, expected: expected, healed: model.Never, timeouts: []time.Duration{patientTimeout}}
 	if e.On(name+".impatient", 80) {
 		o.timeouts = append(o.timeouts, 15*time.Millisecond, 100*time.Millisecond, 300*time.Millisecond, 700*time.Millisecond)
+	}
+	o.proxy = &slowProxy{env: e, name: name + "-proxy", rng: e.Rand(name + " proxy")}
+	if e.On(name+".slow_proxy", 50) {
+		if o.proxied, err = e.Connect(ctx, name+"-proxied", client.Dialer(o.proxy.dial)); err != nil {
+			return nil, err
+		}
 	}
 	if o.Admin, err = e.Connect(ctx, name); err != nil || !e.On(name+".pinned", 75) {
 		return o, err
@@ -60,6 +69,9 @@ func (o *Operators) Try(ctx context.Context, rng *rand.Rand, what string, reques
 	if len(o.pinned) > 0 && rng.IntN(3) > 0 {
 		p = OneOf(rng, o.pinned...)
 	}
+	if o.proxied != nil && rng.IntN(2) == 0 {
+		p, timeout = o.proxied, OneOf(rng, timeout, patientTimeout)
+	}
 	return o.Do(ctx, p, timeout, what, request)
 }
 
@@ -69,10 +81,12 @@ func (o *Operators) Do(ctx context.Context, p *Process, timeout time.Duration, w
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var answer string
+	dials := o.dialsOf(p)
 	call, err := o.Call(func() (err error) {
 		answer, err = request(limited, p)
 		return err
 	})
+	call.Repeated = o.dialsOf(p) > dials
 	// An attempt that may take effect must be reported as UNKNOWN_OUTCOME, so a plain timeout promises no effect.
 	if _, fromProtocol := errors.AsType[*protocol.Error](err); err != nil && !fromProtocol {
 		call.Outcome = model.Refused
@@ -86,13 +100,27 @@ func (o *Operators) Do(ctx context.Context, p *Process, timeout time.Duration, w
 		o.Reach(o.name + " request with an unknown outcome")
 	}
 	answered := err == nil || slices.ContainsFunc(o.expected, func(e error) bool { return errors.Is(err, e) })
-	mayFail := timeout < patientTimeout || ctx.Err() != nil || o.Conditions().FirstFault <= call.End
+	mayFail := timeout < patientTimeout || p == o.proxied || ctx.Err() != nil || o.Conditions().FirstFault <= call.End
 	o.Require(answered || mayFail, model.Rule(o.name+"/available"), "%s fails without a fault: %v", what, err)
 	return call, err
 }
 
-// Healed records that the faults are over, and that every node has caught up.
-func (o *Operators) Healed() {
+// dialsOf returns how many connections a process has made.
+func (o *Operators) dialsOf(p *Process) int {
+	if p == o.proxied {
+		o.proxy.mu.Lock()
+		defer o.proxy.mu.Unlock()
+		return o.proxy.dials
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.dials
+}
+
+// Settle waits, after the faults, until the requests that are still on their way have ended. Later answers are current.
+func (o *Operators) Settle(ctx context.Context) {
+	o.proxy.holding.Wait()
+	Sleep(ctx, 3*time.Second)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.healed = o.Now()

@@ -198,8 +198,7 @@ func (w *cron) Drain(ctx context.Context) error {
 			return err
 		}
 	}
-	Sleep(ctx, 3*time.Second) // the requests that nodes still hold end
-	w.operators.Healed()
+	w.operators.Settle(ctx)
 	return nil
 }
 

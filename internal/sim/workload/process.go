@@ -22,6 +22,7 @@ type Process struct {
 
 	mu               sync.Mutex
 	conns            []*delayingConn
+	dials            int // that have succeeded
 	unreachableUntil time.Time
 }
 
@@ -72,6 +73,7 @@ func (p *Process) dial(ctx context.Context, network, addr string) (net.Conn, err
 	}
 	delaying := &delayingConn{Conn: conn}
 	p.conns = append(p.conns, delaying)
+	p.dials++
 	return delaying, nil
 }
 

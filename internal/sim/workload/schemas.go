@@ -149,8 +149,7 @@ func (w *schemas) firstSchemaKnown() time.Duration {
 
 // Drain implements Workload.
 func (w *schemas) Drain(ctx context.Context) error {
-	Sleep(ctx, 3*time.Second) // the requests that nodes still hold end
-	w.operators.Healed()
+	w.operators.Settle(ctx)
 	return nil
 }
 
@@ -165,7 +164,7 @@ func (w *schemas) Check(ctx context.Context) error {
 		if err := Eventually(ctx, func() error { return w.countValues(ctx) }); err != nil {
 			return err
 		}
-		if verdict = w.history.Check(); len(verdict) == 0 {
+		if verdict = w.history.Check(); !verdict.Failed() {
 			break
 		}
 		Sleep(ctx, time.Second)
