@@ -342,3 +342,22 @@ func TestVerifyIgnoresAnUnfinishedCopy(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(log, "00000000000000000000-0.wal"), []byte("half"), 0o600))
 	verified(t, dir)
 }
+
+func TestFailedReadOfTheTargetIsNoDamageOfTheArchive(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var readsLeft atomic.Int64
+		s := standaloneSite(t, func(op vfs.Op) error {
+			if op.Kind == vfs.OpRead && strings.Contains(op.Name, ".new/") && readsLeft.Add(-1) == 0 {
+				return syscall.EIO
+			}
+			return nil
+		})
+		archive := s.deleted(1)
+		for read := int64(1); readsLeft.Load() <= 0; read++ {
+			readsLeft.Store(read)
+			got := s.restore(archive, "orders", "--as", fmt.Sprint("copy", read))
+			require.NotEqual(t, cli.ExitDamage, got.code, got.stderr)
+			require.True(t, read > 1 || got.code != cli.ExitOK, "the first read fails")
+		}
+	})
+}

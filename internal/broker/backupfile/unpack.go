@@ -13,6 +13,7 @@ import (
 	"path"
 	"slices"
 	"strconv"
+	"syscall"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/auth"
@@ -277,7 +278,7 @@ func (r *restorer) settle(ctx context.Context) error {
 func (r *restorer) topic(t *restored) (err error) {
 	stage := vfs.Folder(r.tree, r.stage)
 	if t.known, err = catalog.Read(stage, t.dir, t.was.Topic, t.was.id); err != nil {
-		if errors.Is(err, storage.ErrNewer) {
+		if errors.Is(err, storage.ErrNewer) || isDiskFailure(err) {
 			return err
 		}
 		return refuse("%s: %w", t.was.Topic, err)
@@ -298,11 +299,17 @@ func (r *restorer) topic(t *restored) (err error) {
 	return stage.Remove(path.Join(t.dir, catalog.File) + ".prev")
 }
 
+// isDiskFailure reports whether the disk could not read an unpacked file, which says nothing about the archive.
+func isDiskFailure(err error) bool {
+	_, fromSystem := errors.AsType[syscall.Errno](err)
+	return fromSystem && !errors.Is(err, fs.ErrNotExist)
+}
+
 // raise increments a log's epoch, because readers and producers may have seen frames after the cut.
 func (r *restorer) raise(dir string) error {
 	name := path.Join(dir, ManifestName)
 	body, version, err := sealed.Read(r.tree, name, "manifest", MaxManifest)
-	if errors.Is(err, storage.ErrNewer) {
+	if errors.Is(err, storage.ErrNewer) || isDiskFailure(err) {
 		return err
 	}
 	var m Manifest
