@@ -169,7 +169,7 @@ func (c *simCluster) start(ctx context.Context) error {
 	for range max(c.size, 1) {
 		disks = append(disks, c.addNode().Disk)
 	}
-	c.run.AddSlack(timeResolution + 8*c.nodes[0].disk.latency)
+	c.run.AddSlack(workload.TimeResolution + 8*c.nodes[0].disk.latency)
 	if c.security.auth {
 		clustertest.WithAuth(c.run.t).Prepare(disks[0])
 	}
@@ -180,9 +180,6 @@ func (c *simCluster) start(ctx context.Context) error {
 	}
 	return c.recover(ctx)
 }
-
-// timeResolution covers the rounding of times to milliseconds.
-const timeResolution = 2 * time.Millisecond
 
 func (c *simCluster) brokers() workload.Brokers {
 	b := workload.Brokers{Dial: c.Dial, Standalone: c.size == standalone, Auth: c.security.auth, Hold: c.hold}

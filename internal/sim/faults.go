@@ -87,7 +87,7 @@ func (r *run) injectFaults() {
 
 func (r *run) injectFault(f fault, rng *rand.Rand) {
 	c := r.cluster
-	if f.alone && !r.phase("heal before "+f.name, c.recover) {
+	if f.alone && !r.Phase("heal before "+f.name, c.recover) {
 		return
 	}
 	if len(c.running()) == 0 {
@@ -103,7 +103,7 @@ func (r *run) injectFault(f fault, rng *rand.Rand) {
 	overlaps := rng.IntN(3) == 0
 	switch {
 	case f.alone:
-		r.phase("heal after "+f.name, c.recover)
+		r.Phase("heal after "+f.name, c.recover)
 	case overlaps && r.On("overlapping_faults", 60):
 	default:
 		r.Note("fault", "all faults end")

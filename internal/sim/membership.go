@@ -93,7 +93,7 @@ func removeMember(c *simCluster, n *node, _ *rand.Rand) {
 	err := c.administer("remove", func(ctx context.Context, p *workload.Process) error {
 		return p.Ask(ctx, protocol.OpClusterChange, "", &clusterinfo.Change{Action: clusterinfo.Shrink, Node: n.Addr}, new(clusterinfo.ChangeReply))
 	})
-	for deadline := time.Now().Add(patience); err == nil && !n.Removed() && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(workload.Patience); err == nil && !n.Removed() && time.Now().Before(deadline); {
 		c.pass(500 * time.Millisecond)
 	}
 	c.run.Require(err != nil || n.Removed(), "progress", "%v is still a member", n)

@@ -14,15 +14,11 @@ import (
 	"fmt"
 	"hash/fnv"
 	"testing"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/seeded"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
 )
-
-// patience is the virtual time within which each phase after the faults must end.
-const patience = 5 * time.Minute
 
 // Options select a run.
 type Options struct {
@@ -75,35 +71,27 @@ func (r *run) result() (result Result) {
 
 // execute runs the phases, until one fails.
 func (r *run) execute(kinds []workload.Kind) {
-	if !r.phase("start the nodes", r.cluster.start) {
+	if !r.Phase("start the nodes", r.cluster.start) {
 		return
 	}
 	r.env = workload.NewEnv(r.Choices, r.History, r.cluster.brokers())
 	defer r.env.Close()
-	workloads := r.chooseWorkloads(kinds)
-	each := func(verb string, step func(workload.Workload, context.Context) error) bool {
-		for _, w := range workloads {
-			if !r.phase(verb+" "+w.name, func(ctx context.Context) error { return step(w, ctx) }) {
-				return false
-			}
-		}
-		return true
-	}
-	if !each("start", workload.Workload.Start) {
+	load := r.chooseWorkloads(kinds)
+	if !load.Start() {
 		return
 	}
 	r.injectFaults()
-	if !r.phase("heal", r.cluster.recover) || !r.phase("stop the load", r.env.StopLoad) || !each("drain", workload.Workload.Drain) {
+	if !r.Phase("heal", r.cluster.recover) || !load.Drain() {
 		return
 	}
-	if r.On("final_power_cut", 30) && !r.phase("cut all power", r.powerCycle) {
+	if r.On("final_power_cut", 30) && !r.Phase("cut all power", r.powerCycle) {
 		return
 	}
-	if !each("check", workload.Workload.Check) {
+	if !load.Check() {
 		return
 	}
 	r.cluster.countStats()
-	if r.On("request_cost", 4) && !r.phase("measure requests", r.checkRequestCost) {
+	if r.On("request_cost", 4) && !r.Phase("measure requests", r.checkRequestCost) {
 		return
 	}
 	r.env.Close()
@@ -112,14 +100,9 @@ func (r *run) execute(kinds []workload.Kind) {
 	}
 }
 
-// namedWorkload is a workload that the seed has selected.
-type namedWorkload struct {
-	workload.Workload
-	name string
-}
-
 // chooseWorkloads selects at least one, unless all are turned off.
-func (r *run) chooseWorkloads(kinds []workload.Kind) (chosen []namedWorkload) {
+func (r *run) chooseWorkloads(kinds []workload.Kind) *workload.Load {
+	load := workload.NewLoad(r.env)
 	always := workload.OneOf(r.Rand("workloads"), kinds...)
 	anyDrawn := false
 	for _, kind := range kinds {
@@ -135,20 +118,10 @@ func (r *run) chooseWorkloads(kinds []workload.Kind) (chosen []namedWorkload) {
 			if b, needsDisks := w.(*backups); needsDisks {
 				b.cluster = r.cluster
 			}
-			chosen = append(chosen, namedWorkload{w, kind.Name})
+			load.Add(kind.Name, w)
 		}
 	}
-	return chosen
-}
-
-// phase runs one step, which must succeed in time. It reports whether the run has broken no rule so far.
-func (r *run) phase(name string, step func(context.Context) error) bool {
-	r.Note("simulation", "%s", name)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	err := step(ctx)
-	r.Require(err == nil, "progress", "%s: %v", name, err)
-	return !r.Failed()
+	return load
 }
 
 // powerCycle cuts the power of all nodes at once, and starts them again.

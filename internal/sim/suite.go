@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/seeded"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
 )
@@ -129,7 +128,7 @@ func (s *Suite) runSeed(t *testing.T, seed uint64, printHistory bool) Result {
 		fmt.Fprintln(t.Output(), "choices:", strings.Join(result.Described, " "))
 	}
 	if len(result.Violations) > 0 {
-		t.Errorf("%s\nreplay: %s", describe(result.Violations), s.replayCommand(o))
+		t.Errorf("%s\nreplay: %s", result.Violations.Describe(), s.replayCommand(o))
 	}
 	return result
 }
@@ -146,19 +145,6 @@ func (s *Suite) replayCommand(o Options) string {
 		command += " WITHOUT=" + strings.Join(o.Without, ",")
 	}
 	return command
-}
-
-// describe returns the first violations.
-func describe(violations model.Verdict) string {
-	const shown = 3
-	var lines []string
-	for _, v := range violations[:min(shown, len(violations))] {
-		lines = append(lines, "VIOLATION "+v.String())
-	}
-	if len(violations) > shown {
-		lines = append(lines, fmt.Sprintf("and %d more", len(violations)-shown))
-	}
-	return strings.Join(lines, "\n")
 }
 
 // Shrink turns off one choice after another, and keeps it off if the same rule is still broken.

@@ -86,7 +86,7 @@ func (t *JobTopic) checkDue(v *Verdict, p *Publish, m *Message) {
 			earliest, latest = min(earliest, c.Due), Never
 		}
 	}
-	v.Require(m.At+t.Slack >= earliest, "delay/early", "job %d was due at %v, and released at %v", p.Number, earliest, m.At)
+	v.Require(m.At+t.Slack-t.Stalls >= earliest, "delay/early", "job %d was due at %v, and released at %v", p.Number, earliest, m.At)
 	late := t.Calm(latest) && m.At > latest+t.Slack+timerResolution
 	v.Require(!late, "delay/late", "job %d was due at %v, and released at %v", p.Number, latest, m.At)
 }

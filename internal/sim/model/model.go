@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -35,6 +36,19 @@ func (v *Verdict) Require(holds bool, rule Rule, format string, args ...any) {
 	if !holds {
 		*v = append(*v, Violation{rule, fmt.Sprintf(format, args...)})
 	}
+}
+
+// Describe returns the first violations.
+func (v Verdict) Describe() string {
+	const shown = 3
+	var lines []string
+	for _, violation := range v[:min(shown, len(v))] {
+		lines = append(lines, "VIOLATION "+violation.String())
+	}
+	if len(v) > shown {
+		lines = append(lines, fmt.Sprintf("and %d more", len(v)-shown))
+	}
+	return strings.Join(lines, "\n")
 }
 
 // Outcome is what a client was told about a request.
@@ -79,6 +93,7 @@ type Conditions struct {
 	FirstFault time.Duration // when a node, link or client first failed; Never if none did
 	Outages    []Period      // the faults of nodes and links, each until they were healed
 	Slack      time.Duration // how far wrong clocks and slow disks can shift a time that a broker records
+	Stalls     time.Duration // the part of Slack that makes things late, and nothing early
 	Faults     []string      // the names of the faults of nodes and links so far
 }
 

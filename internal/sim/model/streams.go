@@ -233,11 +233,12 @@ func (s *Stream) checkLookups(v *Verdict) {
 		for want < l.LogEnd && entries[want].At < l.Time {
 			want++
 		}
-		// The end may have moved between the two parts of the answer.
+		// The end may have moved between the two parts of the answer, in either order.
 		movedOn := want == l.LogEnd && l.Offset > want && l.Offset <= uint64(len(entries)) && entries[l.Offset-1].At < l.Time
-		v.Require(l.Offset == want || movedOn, "read/time", "the time %v is at %v instead of offset %d", l.Time, l.Address, want)
+		wasEnd := l.Offset < want && !s.Sends[entries[l.Offset].Number].DoneBefore(l.Start)
+		v.Require(l.Offset == want || movedOn || wasEnd, "read/time", "the time %v is at %v instead of offset %d", l.Time, l.Address, want)
 		for _, m := range s.Sends {
-			visible := m.Located && m.Partition == l.Partition && m.DoneBefore(l.Start) && !s.LeaderAck && s.Calm(l.End)
+			visible := m.Located && m.Partition == l.Partition && m.DoneBefore(l.Start) && !s.LeaderAck && (s.Standalone || s.Calm(l.End))
 			v.Require(!visible || m.Offset < l.LogEnd, "read/visible", "%v was confirmed, and then the partition ended at %d", m.Address, l.LogEnd)
 		}
 	}

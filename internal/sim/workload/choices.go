@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 )
 
@@ -14,6 +15,7 @@ import (
 type Choices struct {
 	seed          uint64
 	with, without []string
+	fixed         map[string]string // if not nil, only these are on; the seed picks a value that is empty
 
 	mu     sync.Mutex
 	chosen map[string]string // the values that differ from the plain one; empty for a switch
@@ -22,6 +24,18 @@ type Choices struct {
 // NewChoices returns the choices of a seed. Those in with are turned on, and those in without get their plain value.
 func NewChoices(seed uint64, with, without []string) *Choices {
 	return &Choices{seed: seed, with: with, without: without, chosen: map[string]string{}}
+}
+
+// fixedChoices returns choices of which only the listed ones are on. An entry is "name" or "name=value", and replaces
+// an earlier one with that name.
+func fixedChoices(seed uint64, list []string) *Choices {
+	c := NewChoices(seed, nil, nil)
+	c.fixed = map[string]string{}
+	for _, entry := range list {
+		name, value, _ := strings.Cut(entry, "=")
+		c.fixed[name] = value
+	}
+	return c
 }
 
 // Rand returns a new generator whose numbers depend only on the seed and the name.
@@ -37,6 +51,9 @@ func (c *Choices) Drawn(name string, percent int) bool { return c.Rand(name).Int
 // On reports whether a feature is on, which it is for the given percentage of seeds.
 func (c *Choices) On(name string, percent int) bool {
 	wanted := c.Drawn(name, percent) || slices.Contains(c.with, name)
+	if c.fixed != nil {
+		_, wanted = c.fixed[name]
+	}
 	if !wanted || slices.Contains(c.without, name) {
 		return false
 	}
@@ -49,12 +66,20 @@ func (c *Choices) Fault(name string, percent int) bool {
 	return c.On("faults", 80) && c.On(name, percent)
 }
 
-// Pick returns one of the values for the given percentage of seeds, and otherwise the plain one.
+// Pick returns one of the values for the given percentage of seeds, and otherwise the plain one. It panics if a
+// test has fixed the choice at another value.
 func Pick[T any](c *Choices, name string, percent int, plain T, values ...T) T {
 	if !c.On(name, percent) {
 		return plain
 	}
 	value := OneOf(c.Rand(name+" value"), values...)
+	if text := c.fixed[name]; text != "" {
+		i := slices.IndexFunc(values, func(v T) bool { return fmt.Sprint(v) == text })
+		if i < 0 {
+			panic(fmt.Sprintf("the choice %s has no value %s", name, text))
+		}
+		value = values[i]
+	}
 	c.record(name, fmt.Sprint("=", value))
 	return value
 }

@@ -238,7 +238,7 @@ func (w *cleanup) Drain(ctx context.Context) error {
 		return fmt.Errorf("close the producer: %w", err)
 	}
 	return Eventually(ctx, func() error {
-		Sleep(ctx, time.Second)
+		Sleep(ctx, w.paced(time.Second))
 		delayed, err := w.admin.ScheduleStats(ctx, w.topic)
 		if err != nil || delayed.Waiting > 0 {
 			return errors.Join(err, fmt.Errorf("delayed messages are left: %+v", delayed))
@@ -255,7 +255,7 @@ func (w *cleanup) Check(ctx context.Context) error {
 	overdue := Eventually(ctx, func() error {
 		err := w.requireCleaned(ctx)
 		if err != nil {
-			Sleep(ctx, 3*time.Second) // fewer scans keep the seed fast
+			Sleep(ctx, w.paced(3*time.Second)) // fewer scans keep the seed fast
 		}
 		return err
 	})

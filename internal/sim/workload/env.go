@@ -11,6 +11,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -71,6 +72,10 @@ type Env struct {
 	*History
 	Brokers
 
+	speedup   int          // divides the pauses of clients
+	patient   bool         // producers never give up, and wait for answers instead of stopping at a number of messages
+	confirmed atomic.Int64 // publishes
+
 	running    context.Context // ends with Close
 	stop       context.CancelFunc
 	goroutines sync.WaitGroup
@@ -82,7 +87,7 @@ type Env struct {
 
 // NewEnv returns an environment, which the caller must close.
 func NewEnv(c *Choices, h *History, b Brokers) *Env {
-	e := &Env{Choices: c, History: h, Brokers: b}
+	e := &Env{Choices: c, History: h, Brokers: b, speedup: 1}
 	e.running, e.stop = context.WithCancel(context.Background())
 	e.loaded, e.stopLoad = context.WithCancel(e.running)
 	return e
@@ -95,10 +100,31 @@ func (e *Env) Go(f func(ctx context.Context)) { e.goroutines.Go(func() { f(e.run
 func (e *Env) Repeat(name string, pause time.Duration, step func(ctx context.Context, rng *rand.Rand)) {
 	rng := e.Rand(name)
 	e.loops.Go(func() {
-		for Sleep(e.loaded, Between(rng, 0, 2*pause)) {
+		for Sleep(e.loaded, Between(rng, 0, e.paced(2*pause))) {
 			step(e.running, rng)
 		}
 	})
+}
+
+// paced shortens a pause for a run in real time.
+func (e *Env) paced(d time.Duration) time.Duration { return d / time.Duration(e.speedup) }
+
+// mayPublish reports whether a workload may send another message. The limit keeps a seed fast. A patient run has a
+// window instead, so that an outage does not use up the load before the next fault.
+func (e *Env) mayPublish(sent, answered, limit int) bool {
+	const window = 40
+	if e.patient {
+		return sent-answered < window
+	}
+	return sent < limit
+}
+
+// countPublish counts a confirmed message, and requires that a producer that never gives up got no error.
+func (e *Env) countPublish(number int, err error) {
+	e.Require(err == nil || !e.patient, "publish/retry", "message %d failed although its producer had time: %v", number, err)
+	if err == nil {
+		e.confirmed.Add(1)
+	}
 }
 
 // Loaded reports whether the load is still running.

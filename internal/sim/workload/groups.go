@@ -207,7 +207,7 @@ func (w *groups) Drain(ctx context.Context) error {
 		return fmt.Errorf("close the producer: %w", err)
 	}
 	return Eventually(ctx, func() error {
-		Sleep(ctx, time.Second) // messages without an answer may be on their way
+		Sleep(ctx, w.paced(time.Second)) // messages without an answer may be on their way
 		return errors.Join(w.requireEvenAssignment(ctx), w.requireNoLag(ctx))
 	})
 }

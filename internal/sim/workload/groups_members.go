@@ -73,7 +73,7 @@ func (w *groups) startMembers() {
 	for slot := range w.members {
 		w.Go(func(ctx context.Context) {
 			rng := w.Rand(fmt.Sprint("member slot ", slot))
-			for life := 0; Sleep(ctx, Between(rng, 0, OneOf(rng, 100*time.Millisecond, 2*time.Second))); life++ {
+			for life := 0; Sleep(ctx, Between(rng, 0, w.paced(OneOf(rng, 100*time.Millisecond, 2*time.Second)))); life++ {
 				w.runMember(ctx, slot, fmt.Sprintf("member-%d.%d", slot, life))
 			}
 		})
@@ -204,7 +204,7 @@ func (m *member) process(batch *client.GroupBatch) *model.Batch {
 			w.Note(m.Name, "stalls")
 			Sleep(m.Alive, Between(m.rng, 300*time.Millisecond, 3*time.Second))
 		}
-		Sleep(m.Alive, Between(m.rng, 0, OneOf(m.rng, 0, 30*time.Millisecond)))
+		Sleep(m.Alive, Between(m.rng, 0, OneOf(m.rng, 0, w.paced(30*time.Millisecond))))
 		if w.style.partials && m.rng.IntN(4) == 0 {
 			break
 		}

@@ -101,11 +101,22 @@ func (h *History) EndOutages() {
 	h.conditions.Outages = outages
 }
 
+// TimeResolution is the slack that covers the rounding of times to milliseconds.
+const TimeResolution = 2 * time.Millisecond
+
 // AddSlack records that the times that brokers report can be wrong by d more.
 func (h *History) AddSlack(d time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.conditions.Slack += d
+}
+
+// allowStalls is AddSlack for a machine that can stand still for d.
+func (h *History) allowStalls(d time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.conditions.Slack += d
+	h.conditions.Stalls += d
 }
 
 // Conditions returns the faults so far, for the model.

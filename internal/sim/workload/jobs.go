@@ -24,9 +24,10 @@ type jobs struct {
 
 	publishing sync.Mutex
 
-	mu      sync.Mutex // guards what follows, and the history of each queue
-	history model.JobTopic
-	sent    []*sentJob // by number
+	mu       sync.Mutex // guards what follows, and the history of each queue
+	history  model.JobTopic
+	sent     []*sentJob // by number
+	answered int
 }
 
 // jobQueue is one queue of the topic.

@@ -91,8 +91,10 @@ func (w *jobs) publish(rng *rand.Rand, producer int, style jobStyle, key int) {
 	w.Note(actor, "publishes job %d: key %q, priority %d, due %v, ttl %v", j.Number, j.Key, j.Priority, j.Due, j.TTL)
 	done := func(ack client.Ack, err error) {
 		w.Note(actor, "job %d is %v, error %v", j.Number, ack, err)
+		w.countPublish(j.Number, err)
 		w.mu.Lock()
 		defer w.mu.Unlock()
+		w.answered++
 		j.End, j.Outcome = w.Now(), OutcomeOf(err)
 		j.ack, j.Address = ack, model.Address{Partition: ack.Partition, Offset: ack.Offset}
 		w.Reach("publish " + j.Outcome.String())
@@ -105,11 +107,11 @@ func (w *jobs) publish(rng *rand.Rand, producer int, style jobStyle, key int) {
 	}
 }
 
-// newJob returns nil once the run has enough jobs.
+// newJob returns nil if the run has enough jobs.
 func (w *jobs) newJob(rng *rand.Rand, producer int, style jobStyle, key int) *sentJob {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.sent) >= maxJobs {
+	if !w.mayPublish(len(w.sent), w.answered, maxJobs) {
 		return nil
 	}
 	p := &model.Publish{Number: len(w.sent), Producer: producer, Priority: int(protocol.LaneNormal), TTL: w.settings.Duration("ttl")}
@@ -125,7 +127,7 @@ func (w *jobs) newJob(rng *rand.Rand, producer int, style jobStyle, key int) *se
 		p.Priority, m.Lane = int(lane), client.LaneOf(lane)
 	}
 	if style.delays && rng.IntN(5) == 0 {
-		p.Due = p.Start + Between(rng, time.Millisecond, 4*time.Second)
+		p.Due = p.Start + Between(rng, time.Millisecond, w.paced(4*time.Second))
 		m.DeliverAt = w.Time(p.Due)
 	}
 	// The topic's time to live stays the only one, so that a redriven job has the same.

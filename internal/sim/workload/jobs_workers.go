@@ -130,13 +130,14 @@ func (k *worker) handle(_ context.Context, d *client.Delivery) error {
 	label := fmt.Sprint("delivery ", len(k.queue.Deliveries))
 	w.mu.Unlock()
 	w.Note(k.Name, "starts job %d at %v, attempt %d", seen.Number, seen.Address, d.Attempt)
+	w.Reach("job started")
 
 	rng := w.Rand(k.queue.Name + label)
 	duration := Between(rng, 0, k.style.longestJob)
 	if rng.IntN(60) == 0 && w.Loaded() {
 		duration = Between(rng, 0, min(2*k.queue.Visibility, 3*time.Second))
 	}
-	if !Sleep(k.Alive, duration) {
+	if !Sleep(k.Alive, w.paced(duration)) {
 		return nil
 	}
 	s := k.chooseSettlement(rng, seen.Number, label)
@@ -154,6 +155,7 @@ func (k *worker) handle(_ context.Context, d *client.Delivery) error {
 	if err != nil && !w.Conditions().Calm(s.End) {
 		s.Outcome = model.Unknown
 	}
+	w.Reach("settlement " + s.Outcome.String())
 	if errors.Is(err, protocol.LeaseLost) {
 		w.Reach("settlement of a lost lease")
 	}

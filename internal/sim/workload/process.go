@@ -77,6 +77,14 @@ func (p *Process) dial(ctx context.Context, network, addr string) (net.Conn, err
 	return delaying, nil
 }
 
+// NewProducer is that of the client, for a producer that never gives up if the run says so.
+func (p *Process) NewProducer(options ...client.ProducerOption) (*client.Producer, error) {
+	if p.env.patient {
+		options = append(slices.Clip(options), client.DeliveryTimeout(longestStall))
+	}
+	return p.Client.NewProducer(options...)
+}
+
 // Disconnect closes the connections of the process, which then reconnects.
 func (p *Process) Disconnect() {
 	p.env.Disturb()

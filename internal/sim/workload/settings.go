@@ -60,7 +60,11 @@ func (s *Settings) Set(name, text string) {
 
 // Maybe sets one of the values for the given percentage of seeds, and reports whether it did.
 func (s *Settings) Maybe(name string, percent int, texts ...string) bool {
-	text := Pick(s.env.Choices, s.owner+"."+name, percent, "", texts...)
+	choice := s.owner + "." + name
+	if fixed := s.env.fixed[choice]; fixed != "" { // a test may set any value
+		texts = []string{fixed}
+	}
+	text := Pick(s.env.Choices, choice, percent, "", texts...)
 	if text != "" {
 		s.Set(name, text)
 	}

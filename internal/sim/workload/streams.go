@@ -114,7 +114,7 @@ func (w *streams) startReader(ctx context.Context, name string) error {
 	r := &streamReader{Process: process}
 	w.readers = append(w.readers, r)
 	w.Go(func(ctx context.Context) {
-		for Sleep(ctx, 300*time.Millisecond) {
+		for Sleep(ctx, w.paced(300*time.Millisecond)) {
 			w.follow(ctx, r, options)
 		}
 	})
@@ -220,7 +220,7 @@ func (w *streams) Drain(ctx context.Context) error {
 		return err
 	}
 	return Eventually(ctx, func() (err error) {
-		Sleep(ctx, time.Second) // messages without an answer may be on their way
+		Sleep(ctx, w.paced(time.Second)) // messages without an answer may be on their way
 		log, err := w.readLog(ctx)
 		if err != nil {
 			return err

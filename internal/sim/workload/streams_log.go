@@ -35,6 +35,7 @@ type numberedTopic struct {
 	mu       sync.Mutex // guards what follows, and the history of the workload
 	sends    []*model.Send
 	messages []client.Message // by number
+	answered int
 }
 
 // open connects the administrator. The caller completes the settings, and creates the topic.
@@ -55,7 +56,7 @@ func (t *numberedTopic) locked(f func()) {
 func (t *numberedTopic) isFull() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return len(t.sends) >= maxSends
+	return !t.mayPublish(len(t.sends), t.answered, maxSends)
 }
 
 // randomValue returns a value that compression shrinks by about a quarter.
@@ -98,6 +99,9 @@ func (t *numberedTopic) answer(s *model.Send, ack client.Ack, err error) {
 		s.Number, s.Start.Seconds(), s.Key, s.ID, s.Tombstone, s.Due, ack, ack.Level, ack.Duplicate, err)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.Require(s.End == model.Never, "publish/answer", "message %d was answered twice", s.Number)
+	t.countPublish(s.Number, err)
+	t.answered++
 	s.End, s.Outcome, s.Refusal = t.Now(), OutcomeOf(err), refusalOf(err)
 	if failed, is := errors.AsType[*client.DeliveryError](err); is && !failed.Sent {
 		s.Outcome = model.Refused
