@@ -16,21 +16,14 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// TestRebuildsUnderLoad checks streams, queues, delays and groups while nodes lose data, and a node loses power during
-// each rebuild.
+// TestRebuildsUnderLoad checks queues, delays and groups while nodes lose data, and a node loses power during each
+// rebuild.
 func TestRebuildsUnderLoad(t *testing.T) {
-	seeds := *workloads
-	if seeds == 0 {
-		seeds = 1
-		if soak.Enabled() {
-			seeds = 100
-		}
-	}
-	for seed := range seeds {
+	for seed := range uint64(soak.Size(1, 100)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			run(t, func(t *testing.T, c *clustertest.Cluster) {
 				rng := rand.New(rand.NewPCG(seed, 20))
-				(&workload{t: t, c: c}).during(func() {
+				underLoad(t, c, seed, func() {
 					for round := range uint64(2) {
 						loseData(t, c, c.Nodes[rng.IntN(len(c.Nodes))], 2*seed+round)
 						testenv.Sleep(time.Duration(rng.IntN(2500)) * time.Millisecond)

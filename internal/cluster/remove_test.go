@@ -46,8 +46,7 @@ func metadataVoters(n *clustertest.Node) int {
 
 func TestTheMetadataLeaderRemovesItselfUnderLoad(t *testing.T) {
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
-		w := &workload{t: t, c: c}
-		w.during(func() {
+		underLoad(t, c, 1, func() {
 			testenv.Sleep(time.Second)
 			gone := c.Leader("", 0)
 			require.NoError(t, change(t, gone.Client(), "", clusterinfo.Change{Action: clusterinfo.Remove, Node: gone.Addr}))
@@ -306,7 +305,39 @@ func TestRemovalSurvivesACrashAtEachStep(t *testing.T) {
 	}
 }
 
-// TestMovesUnderFaults moves, redirects, cancels and renews replicas at random between the faults of a workload.
+// breakSomething injects a random fault for a few seconds.
+func breakSomething(c *clustertest.Cluster, rng *rand.Rand) {
+	testenv.Sleep(time.Duration(300+rng.IntN(1500)) * time.Millisecond)
+	n, other := c.Nodes[rng.IntN(len(c.Nodes))], c.Nodes[rng.IntN(len(c.Nodes))]
+	switch rng.IntN(7) {
+	case 0:
+		n.Kill()
+	case 1:
+		n.PowerCut(rng)
+	case 2:
+		n.Stop()
+	case 3, 4:
+		n.Isolate()
+	case 5:
+		c.Cut(n, other)
+	case 6:
+		for _, n := range c.Nodes {
+			n.Isolate()
+		}
+		for _, n := range c.Nodes {
+			n.PowerCut(rng)
+		}
+	}
+	testenv.Sleep(time.Duration(rng.IntN(3000)) * time.Millisecond)
+	c.Heal()
+	for _, n := range c.Nodes {
+		if !n.Running() {
+			n.Start()
+		}
+	}
+}
+
+// TestMovesUnderFaults moves, redirects, cancels and renews replicas at random between faults, under load.
 func TestMovesUnderFaults(t *testing.T) {
 	seeds := uint64(1)
 	if soak.Enabled() {
@@ -315,12 +346,12 @@ func TestMovesUnderFaults(t *testing.T) {
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			run(t, func(t *testing.T, c *clustertest.Cluster) {
-				w, rng, cl, accepted := &workload{t: t, c: c}, rand.New(rand.NewPCG(seed, 20)), c.Client(), 0
-				w.during(func() {
+				rng, cl, accepted := rand.New(rand.NewPCG(seed, 20)), c.Client(), 0
+				underLoad(t, c, seed, func() {
 					for range 4 {
 						c.Settle()
 						for range 6 {
-							topic := []string{"jobs", "letters", "later"}[rng.IntN(3)]
+							topic := loadTopics[rng.IntN(len(loadTopics))]
 							m := clusterinfo.Change{Action: clusterinfo.Move, Node: c.Nodes[rng.IntN(4)].Addr, To: c.Nodes[rng.IntN(4)].Addr}
 							if change(t, cl, topic, m) == nil { // many make no sense, and are refused
 								accepted++
@@ -333,11 +364,11 @@ func TestMovesUnderFaults(t *testing.T) {
 						victim := c.Nodes[rng.IntN(4)]
 						victim.PowerCut(rng) // while the last changes are in progress
 						victim.Start()
-						w.fault(rng)
+						breakSomething(c, rng)
 					}
 				})
 				require.Positive(t, accepted)
-				for _, topic := range []string{"jobs", "letters", "later"} {
+				for _, topic := range loadTopics {
 					awaitMoved(c, topic)
 					_, p := placementOf(t, c.Nodes[0], topic)
 					for _, n := range c.Nodes {

@@ -30,7 +30,7 @@ import (
 //	12  A replica knows every CONF record of its log, and has applied all but the last.
 //	13  After the faults end, there is a leader, every member catches up, and the group goes quiet.
 //
-// TestBrokersUnderFaults in internal/cluster checks the invariants that need whole brokers.
+// The simulation in internal/sim checks the rules that need whole brokers.
 
 // model is the one true history.
 type model struct {
