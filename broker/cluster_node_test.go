@@ -76,6 +76,23 @@ func TestAResignedPartitionRefusesAndConfirmsNothingMore(t *testing.T) {
 	})
 }
 
+func TestALeaseThatAFailoverLostDoesNotShareItsIDWithALaterOne(t *testing.T) {
+	scripted(t, func(t *testing.T, c *scriptedCluster) {
+		g := c.create("t")
+		publish(t, g.leader(), "a")
+		seen := map[uint64]bool{}
+		for _, next := range []int{0, 1, 1, 0, 0} {
+			w, _ := consume(t, g.leader(), group("g"), 1)
+			g.hold(true)
+			grants := lease(t, w, 1)
+			require.Len(t, grants, 1, "the lease of the term before was not committed")
+			require.NotContains(t, seen, grants[0].Lease)
+			seen[grants[0].Lease] = true
+			g.failOver(next, 0)
+		}
+	})
+}
+
 func TestACheckpointWaitsForTheCommitOfWhatItHolds(t *testing.T) {
 	scripted(t, func(t *testing.T, c *scriptedCluster) {
 		g := c.create("t")
