@@ -303,7 +303,7 @@ corpus: ## Update the checked-in corpus with the inputs that fuzzing has found o
 models: ## Compare queues and delays with naive models, step by step (TIMES=15: over a million steps of each; SEED=N)
 	MILLRACE_TIMES=$(TIMES) MILLRACE_SEED=$(SEED) $(GO) test -count=1 -timeout 0 -v -run '^(TestQueueMatchesPerMessageModel|TestWheelAgreesWithASortedSlice|TestBookAgreesWithAMap)$$' ./broker/queue ./broker/schedule
 
-torture: ## Kill a broker LIVES times under every kind of load and account for all messages (default 5000: an hour)
+torture: ## Kill a broker LIVES times under the simulation's workloads, with a new broker after every 20 (default 5000)
 	MILLRACE_TORTURE_LIVES=$(LIVES) MILLRACE_TORTURE_SEED=$(SEED) $(GO) test -tags faults -count=1 -timeout 0 -v -run '^TestNothingIsLostByABrokerThatIsTortured$$' ./broker/crashtest
 
 powercuts: ## Simulate IMAGES power cuts of a whole broker, and fail each disk operation (default 100000: a few minutes)
