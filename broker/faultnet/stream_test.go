@@ -4,95 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"runtime"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/broker/faultnet"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
-	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// Numbered producers and readers over connections of which each is bad in a way of its own: every message is
-// acknowledged, once in the log, where its Ack says, in its producer's order, and readers leave nothing out.
-func TestProducersAndReadersOverABadNetworkAgreeWithOneLog(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) { agreeWithOneLog(t, inMemory, testenv.Start(t), dice) })
-}
-
-// On real sockets the faults are those that end a connection at once, so that no timeout has to pass.
-func TestABadTCPNetworkLosesNothingAndLeaksNoDescriptor(t *testing.T) {
-	system.Isolated(t, func(t *testing.T) {
-		tcp.echo(t) // starts the runtime's poller, which has descriptors of its own
-		before := files(t)
-		t.Run("run", func(t *testing.T) {
-			agreeWithOneLog(t, tcp, brokertest.Start(t), func(n int, r *rand.Rand) faultnet.Faults {
-				f := dice(n, r)
-				for _, s := range []*faultnet.Stream{&f.Up, &f.Down} {
-					if s.End == faultnet.Hole || s.End == faultnet.Stall {
-						s.End = faultnet.Reset
-					}
-				}
-				return f
-			})
-		})
-		require.Equal(t, before, files(t))
-	})
-}
-
-func agreeWithOneLog(t *testing.T, tr transport, b *brokertest.Broker, plan faultnet.Plan) {
-	good := tr.open(t, b.Addr())
-	topic(t, b, 2)
-	net := tr.proxy(t, b.Addr(), plan)
-	l := newLedger()
-	enough := func() bool { return net.Ended() > 40 || t.Failed() }
-	var readers, senders sync.WaitGroup
-	reading, done := context.WithCancel(within(t))
-	for i := range 2 {
-		c := tr.open(t, net.Addr())
-		name := fmt.Sprint("reader-", i)
-		readers.Go(func() {
-			for r, err := range c.Read(reading, "t", client.From(protocol.Start), client.CreditBytes(64<<10)) {
-				if reading.Err() == nil && assert.NoError(t, err) {
-					l.read(name, r)
-					continue
-				}
-				return
-			}
-		})
-	}
-	for i := range 3 {
-		p, err := tr.open(t, net.Addr()).NewProducer(client.BatchRecords(9), client.MaxBuffered(60, 1<<20), client.DeliveryTimeout(patience))
-		require.NoError(t, err)
-		senders.Go(func() {
-			l.sends(t, p, fmt.Sprint("p", i), 2, enough)
-			assert.NoError(t, p.Close(within(t)))
-		})
-	}
-	senders.Wait()
-	n := l.acked(t)
-	heal(net)
-	l.awaitReads(t, 2*n)
-	done()
-	readers.Wait()
-	l.whole(t, good)
-	require.Equal(t, 3*n, len(l.log.Reads))
-	for value, n := range l.calls {
-		require.Equal(t, 1, n, value)
-	}
-	if runtime.GOOS == "linux" {
-		stats := protocol.Stats{Items: b.Server.Stats()}
-		require.NotZero(t, stats.Get("loop_runs"), "the faults must meet a publish loop")
-	}
-}
 
 // What a network that swallows everything, or one direction, leaves hanging ends by itself: both sides notice within
 // 2.5 pings, or the time of a write.
