@@ -18,6 +18,26 @@ import (
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
 
+const (
+	logTopic = "log"
+	jobTopic = "jobs"
+	group    = "workers"
+	members  = "members"
+)
+
+// patience is how long things that must happen may take on a busy machine.
+const patience = 2 * time.Minute
+
+// quickBackoff makes a client reconnect at once.
+func quickBackoff() client.Option { return client.Backoff(2*time.Millisecond, 20*time.Millisecond) }
+
+// open connects a client, which the caller closes.
+func open(t *testing.T, b *brokertest.Broker) *client.Client {
+	c, err := client.Open(context.Background(), b.Addr(), client.Dialer(b.Dial), quickBackoff())
+	require.NoError(t, err)
+	return c
+}
+
 // leaving begins to stop a broker and returns when its clients are asked to leave; stopped is closed at the end.
 func leaving(t *testing.T, b *brokertest.Broker) (stopped chan struct{}) {
 	t.Helper()
@@ -39,7 +59,7 @@ func clocked(t *testing.T) (b *brokertest.Broker, ahead *atomic.Int64) {
 
 func publish(t *testing.T, b *brokertest.Broker, topic string, n int) {
 	t.Helper()
-	c := (&load{t: t, b: b}).open()
+	c := open(t, b)
 	p, err := c.NewProducer()
 	require.NoError(t, err)
 	for i := range n {
@@ -57,7 +77,7 @@ func TestWhatAWorkerHoldsIsSettledBeforeTheBrokerIsGone(t *testing.T) {
 		const messages, visibility = 12, time.Hour
 		b, ahead := clocked(t)
 		publish(t, b, jobTopic, messages)
-		c := (&load{t: t, b: b}).open()
+		c := open(t, b)
 		q, err := c.Queue(jobTopic, group, client.Prefetch(8), client.Visibility(visibility))
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(context.Background())
@@ -128,7 +148,7 @@ func TestWhatAMemberFinishedIsCommittedBeforeTheBrokerIsGone(t *testing.T) {
 		const messages = 10
 		b := testenv.Start(t)
 		publish(t, b, logTopic, messages)
-		c := (&load{t: t, b: b}).open()
+		c := open(t, b)
 		g, err := c.JoinGroup(members, []string{logTopic}, client.InitialPosition(protocol.Start))
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(context.Background())
@@ -168,7 +188,7 @@ func TestWhatAMemberFinishedIsCommittedBeforeTheBrokerIsGone(t *testing.T) {
 		<-over
 		require.NoError(t, c.Close())
 		b.Resume()
-		c = (&load{t: t, b: b}).open()
+		c = open(t, b)
 		list, err := c.Committed(context.Background(), members, logTopic)
 		require.NoError(t, err)
 		require.Len(t, list, 1)
@@ -183,7 +203,7 @@ func TestAWorkerThatNeverSettlesIsCutInTime(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		publish(t, b, jobTopic, 1)
-		c := (&load{t: t, b: b}).open()
+		c := open(t, b)
 		q, err := c.Queue(jobTopic, group)
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(context.Background())
