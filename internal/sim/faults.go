@@ -61,6 +61,14 @@ func allFaults() []fault {
 	}
 }
 
+// FaultNames returns the choices that select the faults of nodes.
+func FaultNames() (names []string) {
+	for _, f := range allFaults() {
+		names = append(names, f.name)
+	}
+	return names
+}
+
 // enabled reports whether the seed uses a fault.
 func (c *simCluster) enabled(name string) bool {
 	faults := allFaults()

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 )
 
-var suite = sim.Suite{Workloads: append(workload.Native(), sim.Backups()), Seeds: 3, Command: "make sim"}
+var suite = sim.Suite{Workloads: append(workload.Native(), sim.Backups()), Seeds: 32, Command: "make sim"}
 
 func TestMain(m *testing.M) {
 	suite.RegisterFlags()
@@ -21,7 +21,15 @@ func TestMain(m *testing.M) {
 }
 
 func TestSimulation(t *testing.T) {
-	suite.Run(t)
+	if testing.Short() {
+		suite.Seeds = 2
+	}
+	reached := suite.Run(t)
+	// With the ordinary runtime, what a seed reaches differs from run to run.
+	if seeded.Active() && !suite.Selected() && !testing.Short() {
+		requireEverythingUsed(t, reached)
+		runRemainingFaults(t, reached)
+	}
 }
 
 func TestFailedSeeds(t *testing.T) { suite.RunFailedSeeds(t, "testdata/failed-seeds.txt") }

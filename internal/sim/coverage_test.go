@@ -1,0 +1,81 @@
+package sim_test
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
+	"github.com/millrace-mq/millrace/internal/sim"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// unused has the reason for each setting and operation that the simulation does not use.
+var unused = map[string]string{
+	"operation VERIFY":           "reserved",
+	"operation JOBS":             "reserved",
+	"operation CONFIG":           "served by the command, whose process the simulated nodes lack",
+	"operation LOG_LEVEL":        "served by the command, whose process the simulated nodes lack",
+	"operation LOG_LINES":        "served by the command, whose process the simulated nodes lack",
+	"operation GROUP_CALL":       "only the gateway sends it; its simulation uses it",
+	"operation GROUP_INSPECT":    "only the gateway sends it; its simulation uses it",
+	"operation OFFSET_DELETE":    "only the gateway sends it, for a Kafka admin call that has no workload yet",
+	"operation GROUP_LIST":       "a listing that may be incomplete during faults, and has no rule in the model yet",
+	"operation GROUP_ACTIVITY":   "a diagnosis for people, which has no rule in the model",
+	"operation DEAD_LETTER_LIST": "a listing for the console; the model reads the dead letters from their topic",
+	"operation SCHEDULE_READ":    "a listing for the console; the model follows delayed messages through their traces",
+}
+
+// rarePaths are what the fixed seeds must reach. Most counters are the brokers' own.
+var rarePaths = []string{
+	"checkpoint", "scan point", "metadata snapshot", "idle days",
+	"counter journal_overflows", "counter journal_replayed_bytes", "counter index_rebuilds", "counter append_errors",
+	"counter cluster_snapshots", "counter cluster_rebuilds", "counter cluster_balance_transfers", "counter upgrade_held",
+	"counter segments_removed", "counter segments_compacted", "counter segments_archived",
+	"counter duplicates", "counter sequence_refusals", "counter transaction_repeats", "counter id_conflicts", "publish unknown",
+	"counter messages_superseded", "counter messages_expired", "counter messages_expired_trim", "counter dead_letters",
+	"event LEASE_LOST", "event CANCELLED", "event SNOOZED", "settlement of a lost lease", "settlement unknown",
+	"member has lost", "member stuck", "atomic commit refused", "send refused: fenced",
+	"admin request with an unknown outcome", "request delivered after its client has left",
+	"counter cron_published", "schema violation", "restore of a directory", "restore of a topic",
+}
+
+// requireEverythingUsed checks that each setting and operation was used or has a reason, and not both.
+func requireEverythingUsed(t *testing.T, reached map[string]int) {
+	var all []string
+	for _, spec := range slices.Concat(protocol.Settings, protocol.QueueSettings) {
+		all = append(all, "setting "+spec.Name)
+	}
+	for _, row := range operation.Table {
+		all = append(all, "operation "+row.Name)
+	}
+	for _, name := range all {
+		assert.True(t, reached[name] > 0 || unused[name] != "", "no seed uses the %s: use it in a workload, or list it with a reason", name)
+	}
+	for name := range unused {
+		assert.Contains(t, all, name)
+		assert.Zero(t, reached[name], "the %s is used: remove it from the list", name)
+	}
+	for _, path := range rarePaths {
+		assert.NotZero(t, reached[path], "no seed has reached %q", path)
+	}
+}
+
+// runRemainingFaults runs a seed for each fault that is too rare for the fixed seeds.
+func runRemainingFaults(t *testing.T, reached map[string]int) {
+	const seedWithFiveNodes = 1
+	for _, name := range sim.FaultNames() {
+		if reached["fault "+name] > 0 {
+			continue
+		}
+		t.Run(name, func(t *testing.T) {
+			o := suite.Options(seedWithFiveNodes)
+			o.With = []string{"faults", "upgrade_hold", name}
+			o.Without = slices.DeleteFunc(sim.FaultNames(), func(other string) bool { return other == name })
+			result := sim.Run(t, o)
+			assert.Empty(t, result.Violations)
+			assert.NotZero(t, result.Reached["fault "+name])
+		})
+	}
+}
