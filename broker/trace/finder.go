@@ -197,7 +197,7 @@ func (f *Finder) add(e protocol.TraceEvent) {
 	if e.Offset != protocol.NoStop && e.Offset >= f.cut {
 		return
 	}
-	if f.known(&e) {
+	if f.known(&e) || e.Kind == protocol.TraceExtended && f.hasLeftLease(&e) {
 		return
 	}
 	e.Reason, e.Actor = bounded(e.Reason, protocol.MaxReason), bounded(e.Actor, protocol.MaxHolder)
@@ -243,6 +243,16 @@ func (f *Finder) known(e *protocol.TraceEvent) bool {
 		}
 	}
 	return false
+}
+
+// hasLeftLease reports whether a message was settled before an extension of its lease, which names all messages that
+// the lease ever had.
+func (f *Finder) hasLeftLease(extension *protocol.TraceEvent) bool {
+	return slices.ContainsFunc(f.events, func(e protocol.TraceEvent) bool {
+		sameLease := e.Offset == extension.Offset && e.Lease == extension.Lease && e.Subscription == extension.Subscription
+		settles := e.Kind != protocol.TraceDelivered && e.Kind != protocol.TraceExtended
+		return sameLease && settles && e.Index <= extension.Index
+	})
 }
 
 // last returns the position of the last event of a message, or -1.

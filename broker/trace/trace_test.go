@@ -421,3 +421,18 @@ func TestMatchFindsKeysAndHeaders(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, found, "no key is not an empty key")
 }
+
+func TestExtensionIsNotToldForAMessageThatHasLeftTheLease(t *testing.T) {
+	w := &written{t: t}
+	w.batch(protocol.Prelude{}, message{value: "a"}, message{value: "b"}, message{value: "c"})
+	w.lease(3, "w-1", 30*second, protocol.Grant{Lease: 11, Records: 3, Attempt: 1})
+	w.settle(3, protocol.Settled{Verb: protocol.SettledAcked, Lease: 11, Base: 1, Records: 1, Attempts: 1})
+	w.settle(3, protocol.Settled{Verb: protocol.SettledExtended, Lease: 11, Records: 3, Attempts: 1, At: 60 * second})
+	for offset, want := range []protocol.TraceEventKind{protocol.TraceExtended, protocol.TraceAcked, protocol.TraceExtended} {
+		f := New(0)
+		f.Watch(uint64(offset))
+		events := w.feed(f).Events()
+		require.Len(t, events, 3)
+		require.Equal(t, want, events[2].Kind)
+	}
+}
