@@ -19,7 +19,8 @@ type fault struct {
 	name     string
 	percent  int // of the seeds
 	minNodes int
-	// A fault that destroys data stays within the guarantees only if it happens alone, between two healthy states.
+	// A fault that destroys data, or a clock that only a majority can overrule, stays within
+	// the guarantees only if it happens alone, between two healthy states.
 	alone bool
 	// A fault that blocks a disk call needs the seeded runtime.
 	blocks bool
@@ -50,7 +51,7 @@ func allFaults() []fault {
 		{name: "read_error", percent: 10, inject: failCalls(readCalls)},
 		{name: "disk_stall", percent: 12, blocks: true, inject: stallDisk},
 		{name: "clock_drift", percent: 10, inject: driftClock},
-		{name: "clock_jump", percent: 6, minNodes: 3, inject: jumpClock},
+		{name: "clock_jump", percent: 20, minNodes: 3, alone: true, inject: jumpClock},
 		{name: "transfer", percent: 40, minNodes: 2, inject: transferLeader},
 		{name: "move", percent: 40, minNodes: 3, inject: moveReplica},
 		{name: "add_node", percent: 10, minNodes: 1, alone: true, inject: addMember},
@@ -166,14 +167,13 @@ func split(c *simCluster, _ *node, rng *rand.Rand) {
 
 func fillDisk(_ *simCluster, n *node, rng *rand.Rand) {
 	n.Disk.SetSpace(0, diskSize)
-	n.disk.inject(diskFault{kinds: writeCalls, skip: rng.IntN(4), effect: func(vfs.Op) error { return syscall.ENOSPC }})
+	n.disk.inject(diskFault{kinds: writeCalls, skip: rng.IntN(4), effect: partialFailure(rng, syscall.ENOSPC)})
 }
 
 // failCalls returns a fault that fails one call of the given kinds, or all of them.
 func failCalls(kinds ...[]vfs.OpKind) func(*simCluster, *node, *rand.Rand) {
 	return func(_ *simCluster, n *node, rng *rand.Rand) {
-		fail := func(vfs.Op) error { return syscall.EIO }
-		n.disk.inject(diskFault{kinds: workload.OneOf(rng, kinds...), skip: rng.IntN(8), once: rng.IntN(2) == 0, effect: fail})
+		n.disk.inject(diskFault{kinds: workload.OneOf(rng, kinds...), skip: rng.IntN(8), once: rng.IntN(2) == 0, effect: partialFailure(rng, syscall.EIO)})
 	}
 }
 
@@ -196,12 +196,8 @@ func driftClock(c *simCluster, n *node, rng *rand.Rand) {
 
 // jumpClock sets one clock wrong by so much that the cluster must not use it.
 func jumpClock(c *simCluster, n *node, rng *rand.Rand) {
-	for _, other := range c.members() { // the majority keeps the right time
-		other.SkewClock(0)
-	}
-	skew := workload.OneOf(rng, -time.Hour, -time.Minute, time.Minute, time.Hour)
-	c.run.AddSlack(skew.Abs())
-	n.SkewClock(skew)
+	c.pass(2 * time.Second) // the nodes have compared their clocks since the last start
+	n.SkewClock(workload.OneOf(rng, -time.Hour, -time.Minute, time.Minute, time.Hour))
 }
 
 // heldReleases returns the two newest releases, at which an upgrade can be held.

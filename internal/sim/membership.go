@@ -8,6 +8,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -64,6 +65,7 @@ func transferLeader(c *simCluster, n *node, rng *rand.Rand) {
 
 // moveReplica moves a replica to the node, or copies it afresh if the node has one.
 func moveReplica(c *simCluster, n *node, rng *rand.Rand) {
+	stalls := rng.IntN(2) == 0
 	_ = c.administer("move", func(ctx context.Context, p *workload.Process) error {
 		target, err := anyPartition(ctx, p, rng)
 		if err != nil {
@@ -74,8 +76,46 @@ func moveReplica(c *simCluster, n *node, rng *rand.Rand) {
 		if slices.ContainsFunc(target.Replicas, func(r clusterinfo.Replica) bool { return r.Client == n.Addr }) {
 			move.Node = n.Addr
 		}
-		return p.Ask(ctx, protocol.OpClusterChange, target.Topic, move, new(clusterinfo.ChangeReply))
+		if move.Node == n.Addr || !stalls {
+			return p.Ask(ctx, protocol.OpClusterChange, target.Topic, move, new(clusterinfo.ChangeReply))
+		}
+		return c.moveToFailingNode(ctx, p, target, move, n)
 	}) // a refused move changes nothing
+}
+
+// moveToFailingNode starts a move that cannot finish yet, and requires that the partition keeps its voters meanwhile.
+func (c *simCluster) moveToFailingNode(ctx context.Context, p *workload.Process, before clusterinfo.Partition, move *clusterinfo.Change, to *node) error {
+	refuseReplica := func(op vfs.Op) error {
+		if strings.HasPrefix(op.Name, "topics/"+before.Topic+".") {
+			return syscall.EIO
+		}
+		return nil
+	}
+	to.disk.inject(diskFault{kinds: writeCalls, effect: refuseReplica})
+	if err := p.Ask(ctx, protocol.OpClusterChange, before.Topic, move, new(clusterinfo.ChangeReply)); err != nil {
+		return err
+	}
+	c.pass(time.Second)
+	s, err := clusterinfo.AskStatus(ctx, p.Client, before.Topic)
+	if err != nil || len(s.Partitions) <= int(before.Partition) {
+		return err
+	}
+	after := s.Partitions[before.Partition]
+	if before.Moving || before.Leader == "" || after.Leader == "" { // only a leader knows the voters
+		return nil
+	}
+	c.run.Reach("stalled move")
+	c.run.Require(voters(after) >= voters(before), "cluster/voters", "a move has reduced %+v to %+v", before, after)
+	return nil
+}
+
+func voters(p clusterinfo.Partition) (count int) {
+	for _, r := range slices.Concat(p.Replicas, p.Leaving) {
+		if r.Voter {
+			count++
+		}
+	}
+	return count
 }
 
 func addMember(c *simCluster, _ *node, _ *rand.Rand) {

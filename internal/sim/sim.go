@@ -94,6 +94,10 @@ func (r *run) execute(kinds []workload.Kind) {
 	if r.On("request_cost", 4) && !r.Phase("measure requests", r.checkRequestCost) {
 		return
 	}
+	if r.cluster.size == standalone && r.On("recovery", 50) {
+		r.Phase("crash after a refused write", r.checkRecovery)
+		return
+	}
 	r.env.Close()
 	if r.On("idle", 5) {
 		r.checkIdle()

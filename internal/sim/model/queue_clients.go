@@ -78,6 +78,9 @@ func (r *replay) checkStatus(s Status) {
 	}
 	if !s.State.Ended() {
 		stale := j.state.Ended() && r.topic.Calm(s.End) && j.endedAt+r.topic.Slack+timerResolution < s.Start
+		stale = stale || slices.ContainsFunc(r.deliveries[j.Address], func(d *Delivery) bool {
+			return d.Settlement != nil && d.Settlement.Kind == Acked && d.Settlement.DoneBefore(s.Start)
+		})
 		r.require(!stale && !s.Waited, "queue/status", j, "its status at %v was %s", s.End, s.State)
 		return
 	}

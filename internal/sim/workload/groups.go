@@ -49,15 +49,32 @@ func (w *groups) Start(ctx context.Context) error {
 			return err
 		}
 	}
+	grows := w.On("groups.more_partitions", 25)
+	if grows && !w.On("groups.deletions", 20) && w.On("groups.initial_position", 70) {
+		if err := w.beginAtTheEnd(ctx); err != nil {
+			return err
+		}
+	}
 	w.startMembers()
 	w.operate("groups.positions", 70, 400*time.Millisecond, w.askPositions)
 	w.operate("groups.seeks", 30, 2*time.Second, w.seek)
 	w.operate("groups.deletions", 20, 4*time.Second, w.delete)
 	w.operate("groups.intrusions", 40, time.Second, w.intrude)
-	w.operate("groups.more_partitions", 15, 4*time.Second, func(ctx context.Context, _ *rand.Rand) {
+	w.operate("groups.more_partitions", 25, 4*time.Second, func(ctx context.Context, _ *rand.Rand) {
 		w.hasGrown = w.hasGrown || w.addPartitions(ctx).Outcome == model.Done
 	})
 	return w.startProducer(ctx)
+}
+
+// beginAtTheEnd gives the members an initial position that must never apply: the group has a position in each of the
+// first partitions, and reads later ones from their start.
+func (w *groups) beginAtTheEnd(ctx context.Context) error {
+	w.style.options = append(w.style.options, client.InitialPosition(protocol.End))
+	starts := map[uint32]uint64{}
+	for partition := range uint32(w.settings.Get("partitions")) {
+		starts[partition] = 0
+	}
+	return w.admin.CommitGroup(ctx, groupName, w.topic, starts)
 }
 
 func (w *groups) startProducer(ctx context.Context) error {
