@@ -97,7 +97,7 @@ func TestSDKRunsTheStoredTasksOfTheRelease(t *testing.T) {
 			defer func() { require.NoError(t, broker.stop()) }()
 			got := shell(t, dir, `
 export PYTHONPATH="$ROOT/client/python"
-cp "$ROOT/internal/compat/testdata/clients/shop.py" .
+cp "$ROOT/internal/compat/testdata/clients/stored_tasks.py" shop.py
 "$PYTHON" -B -m millrace shop --threads >&2 &
 trap 'kill $!; wait' EXIT
 "$PYTHON" -B shop.py report`, "MILLRACE_URL=http://"+broker.API)

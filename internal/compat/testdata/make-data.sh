@@ -438,10 +438,10 @@ member.close()
 PY
 }
 
-# store_tasks: stores calls of the Python tasks in shop.py, and their handles in the files NAME.handle.
+# store_tasks: stores calls of the Python tasks in stored_tasks.py, and their handles in the files NAME.handle.
 store_tasks() {
 	local PYTHONPATH=$work/client/python python=("$tools/.python/bin/python3" -B)
-	cp "$here/clients/shop.py" .
+	cp "$here/clients/stored_tasks.py" shop.py
 	MILLRACE_LISTEN_API=127.0.0.1:0 start
 	MILLRACE_URL=http://$(port data api)
 	export PYTHONPATH MILLRACE_URL
