@@ -136,7 +136,7 @@ func hostileQueues(handle uint32) map[string]attack {
 	m := map[string]attack{
 		"QUEUE_SUBSCRIBE without OPEN":    {request(protocol.OpQueueSubscribe, 0, 0, 1, 55, "", &protocol.QueueSubscribe{Consumer: 1, Spec: *spec(func(*protocol.SubscriptionSpec) {})}), protocol.UnknownHandle},
 		"QUEUE_SUBSCRIBE as nobody":       {subscribe(func(m *protocol.QueueSubscribe) { m.Consumer = 0 }), protocol.BadRequest},
-		"QUEUE_SUBSCRIBE with flags":      {subscribe(func(m *protocol.QueueSubscribe) { m.Flags = 0x80 }), protocol.Unsupported},
+		"QUEUE_SUBSCRIBE with flags":      {subscribe(func(m *protocol.QueueSubscribe) { m.Flags = 1 << 15 }), protocol.Unsupported},
 		"QUEUE_SUBSCRIBE of a long name":  {subscribe(func(m *protocol.QueueSubscribe) { m.Holder = strings.Repeat("h", 201) }), protocol.TooLarge},
 		"QUEUE_SUBSCRIBE without a queue": {subscribe(func(m *protocol.QueueSubscribe) { m.Spec.Name = "" }), protocol.BadName},
 		"QUEUE_SUBSCRIBE beyond the end":  {subscribe(func(m *protocol.QueueSubscribe) { m.Spec.From = protocol.At(1 << 60) }), protocol.OffsetOutOfRange},
