@@ -353,6 +353,27 @@ func TestADeletedGroupBeginsAnewAndFencesItsPast(t *testing.T) {
 	require.ErrorIs(t, err, protocol.BadName)
 }
 
+func TestARefusedDeletionKeepsTheOffsetsOfEveryPartition(t *testing.T) {
+	var c clock
+	b := groupBroker(t, vfs.NewMem(), &c, 2)
+	topic, err := b.Topic("t")
+	require.NoError(t, err)
+	released, owned := topic.Partitions()[0], topic.Partitions()[1]
+	require.NoError(t, commit(released, "g", 0, 0))
+	_, err = owned.Own(&protocol.OwnerRecord{Group: "g", Epoch: 1, Member: 7})
+	require.NoError(t, err)
+
+	_, err = b.Groups.Delete(t.Context(), "g")
+	require.ErrorIs(t, err, protocol.Exists)
+	_, err = b.Groups.DeleteOffsets(t.Context(), topic, "g", nil)
+	require.ErrorIs(t, err, protocol.Exists)
+	require.True(t, released.Knows("g"))
+
+	deleted, err := b.Groups.DeleteOffsets(t.Context(), topic, "g", []uint32{0})
+	require.NoError(t, err)
+	require.Equal(t, 1, deleted)
+}
+
 func TestAStubbornMemberLosesWhatItDoesNotRelease(t *testing.T) {
 	var c clock
 	b := groupBroker(t, vfs.NewMem(), &c, 2)

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/sharegroup"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -346,16 +347,45 @@ func (s *Groups) deleteIdle(ctx context.Context, name string, minIdle time.Durat
 	if s.leaders != nil {
 		return s.deleteRemote(ctx, name, minIdle)
 	}
+	topics := s.broker.Topics()
+	if err := s.requireReleased(name, nil, topics...); err != nil {
+		return 0, err
+	}
 	var failed error
-	for _, t := range s.broker.Topics() {
+	for _, t := range topics {
 		n, err := forgetIdle(ctx, t, t.Partitions(), name, minIdle)
 		partitions += n
 		if errors.Is(err, protocol.Exists) {
-			return partitions, err
+			return partitions, partlyDeleted(err)
 		}
 		failed = errors.Join(failed, err)
 	}
 	return partitions, failed
+}
+
+// requireReleased returns protocol.Exists if a former member still owns one of the partitions, or any if none is given.
+// That partition would refuse a deletion after the others had lost their offsets.
+func (s *Groups) requireReleased(name string, partitions []uint32, topics ...*broker.Topic) error {
+	states := s.snapshot(name, topics...)
+	for _, t := range topics {
+		for n, state := range states(t) {
+			selected := len(partitions) == 0 || slices.Contains(partitions, uint32(n))
+			if selected && state.Member != 0 {
+				return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("group %q: member %d owns the partition %s/%d", name, state.Member, t.Name(), n),
+					Hint: "stop it, or wait until its session expires"}
+			}
+		}
+	}
+	return nil
+}
+
+// partlyDeleted returns the error of a deletion that has begun. If a member has joined meanwhile, some partitions may
+// have deleted the group, so that is no refusal.
+func partlyDeleted(err error) error {
+	if errors.Is(err, protocol.Exists) {
+		return outcomes.Unknown(err)
+	}
+	return err
 }
 
 // DeleteOffsets removes a group's offsets from partitions of a topic, or from all if none is given, and returns how many had
@@ -387,13 +417,20 @@ func (s *Groups) DeleteOffsets(ctx context.Context, t *broker.Topic, name string
 			return 0, err
 		}
 	}
-	if s.leaders == nil {
-		return t.ForgetGroupIn(ctx, name, parts)
+	if s.leaders != nil {
+		if err := s.restoreOwners(name, t); err != nil {
+			return 0, err
+		}
 	}
-	if err := s.restoreOwners(name, t); err != nil {
+	if err := s.requireReleased(name, partitions, t); err != nil {
 		return 0, err
 	}
-	return s.leaders.forget(ctx, t, partitions, call{Verb: verbClear, Group: name})
+	if s.leaders == nil {
+		deleted, err := t.ForgetGroupIn(ctx, name, parts)
+		return deleted, partlyDeleted(err)
+	}
+	deleted, err := s.leaders.forget(ctx, t, partitions, call{Verb: verbClear, Group: name})
+	return deleted, partlyDeleted(err)
 }
 
 // MemberOptions say how a member is reached.

@@ -173,16 +173,20 @@ func (s *Groups) deleteRemote(ctx context.Context, name string, minIdle time.Dur
 	if err != nil {
 		return 0, err
 	}
-	err = s.restoreOwners(name, topics...)
-	for _, t := range topics {
-		if err != nil {
-			break
-		}
-		var n int
-		n, err = s.leaders.forget(ctx, t, ref(t).All(), call{Verb: verbForget, Group: name, MinIdle: minIdle})
-		partitions += n
+	if err := s.restoreOwners(name, topics...); err != nil {
+		return 0, err
 	}
-	return partitions, err
+	if err := s.requireReleased(name, nil, topics...); err != nil {
+		return 0, err
+	}
+	for _, t := range topics {
+		n, err := s.leaders.forget(ctx, t, ref(t).All(), call{Verb: verbForget, Group: name, MinIdle: minIdle})
+		partitions += n
+		if err != nil {
+			return partitions, partlyDeleted(err)
+		}
+	}
+	return partitions, nil
 }
 
 // Restore makes members of a group's recorded owners if this node has taken over from another coordinator, as the first
