@@ -139,10 +139,16 @@ func (r *run) checkIdle() {
 	r.Note("simulation", "idle")
 	c := r.cluster
 	// Retention removes the messages, then its own records, and then those of the leaders that the balancer has moved.
-	c.idle(6)
+	c.idle(4)
 	before := c.footprint()
 	c.idle(2)
 	after := c.footprint()
+	// A log that was busy is closed later, which writes once more.
+	for tries := 0; tries < 3 && after.changes != before.changes; tries++ {
+		before = after
+		c.idle(2)
+		after = c.footprint()
+	}
 	r.Reach("idle days")
 	var lastWrites []string
 	for _, n := range c.members() {
