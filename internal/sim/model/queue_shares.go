@@ -48,7 +48,10 @@ type tenant struct {
 
 // checkFairness requires that two keys get about equal shares for as long as both have jobs waiting.
 func (r *replay) checkFairness() {
-	if !r.Fair || r.KeyInFlight > 0 || r.Latest { // with those, a key that has jobs may not be able to take its turn
+	// With these, a key that has jobs may not be able to take its turn. Limits on jobs in flight count in each partition.
+	const defaultInFlight = 1000
+	partitionsCanBlock := len(r.partitions) > 1 && min(r.MaxInFlight, r.ConsumerInFlight) < defaultInFlight
+	if !r.Fair || r.KeyInFlight > 0 || r.Latest || partitionsCanBlock {
 		return
 	}
 	var tenants []tenant
