@@ -183,7 +183,7 @@ func (c *cleanupCheck) checkRemovals(scan *Scan) {
 		expired := isOldest && c.mayExpire(messages[i:], scan.End, unsettled)
 		compacted := !unsettled && c.mayBeCompacted(messages[i:], scan.End)
 		c.Require(isOldest && trimmed || expired || compacted, "cleanup/early", "message %d at %v was removed by %v without a cause; the queue needed it: %v", m.Number, m.Address, scan.End, unsettled)
-		mayLeave := trimmed || c.ArchiveBytes > 0 && c.mayExceed(messages[i:], c.ArchiveBytes-smallestSegment, scan.End) || c.ArchiveRetention > 0 && m.earliest+c.ArchiveRetention <= scan.End+c.Slack
+		mayLeave := trimmed || c.ArchiveBytes > 0 && c.mayExceed(messages[c.firstOfAppend(messages, i):], c.ArchiveBytes-smallestSegment, scan.End) || c.ArchiveRetention > 0 && m.earliest+c.ArchiveRetention <= scan.End+c.Slack
 		c.Require(!archived || mayLeave, "archive/complete", "message %d at %v is neither in the log nor in the archive at %v", m.Number, m.Address, scan.End)
 	}
 }
@@ -199,6 +199,16 @@ func (c *cleanupCheck) mayExpire(messages []*placed, t time.Duration, needed boo
 	byAge := c.Retention > 0 && m.earliest+c.Retention <= t+c.Slack && !(c.Retain && needed)
 	byBytes := c.RetentionBytes > 0 && (c.Had("disk_full") || c.mayExceed(messages[1:], c.RetentionBytes/2, t))
 	return byAge || byBytes
+}
+
+// firstOfAppend returns the first of the messages that may have been appended together with the one at i. One append
+// stays in one segment, which can therefore exceed its size after an outage.
+func (c *cleanupCheck) firstOfAppend(messages []*placed, i int) int {
+	first := i
+	for first > 0 && messages[first-1].End+c.Slack >= messages[i].Start {
+		first--
+	}
+	return first
 }
 
 // mayExceed reports whether the messages that were sent by t can take so many bytes of their partition.
