@@ -355,6 +355,9 @@ func (s *Groups) deleteIdle(ctx context.Context, name string, minIdle time.Durat
 	for _, t := range topics {
 		n, err := forgetIdle(ctx, t, t.Partitions(), name, minIdle)
 		partitions += n
+		if errors.Is(err, protocol.Exists) && partitions == 0 {
+			return 0, err
+		}
 		if errors.Is(err, protocol.Exists) {
 			return partitions, partlyDeleted(err)
 		}
@@ -427,6 +430,9 @@ func (s *Groups) DeleteOffsets(ctx context.Context, t *broker.Topic, name string
 	}
 	if s.leaders == nil {
 		deleted, err := t.ForgetGroupIn(ctx, name, parts)
+		if deleted == 0 {
+			return 0, err
+		}
 		return deleted, partlyDeleted(err)
 	}
 	deleted, err := s.leaders.forget(ctx, t, partitions, call{Verb: verbClear, Group: name})
