@@ -316,6 +316,11 @@ func (c *simCluster) problem(ctx context.Context) error {
 		}
 		report := n.Broker.Health()
 		if problems := report.Problems(all); len(problems) > 0 {
+			// If a disk fails both a change and its undoing, health asks the operator for a restart.
+			if n.disk.hasFailed() && strings.HasSuffix(problems[0].Text, "then restart the broker") {
+				c.run.Reach("restart that health asks for")
+				c.end(n, n.Kill)
+			}
 			return fmt.Errorf("the health of %v: %+v", n, problems)
 		}
 		if c.size == standalone {
