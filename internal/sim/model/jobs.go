@@ -11,6 +11,8 @@ type JobTopic struct {
 	Publishes []*Publish // by number
 	Stored    []*Message // what a reader found at the end, in the order of each partition
 	Queues    []*Queue
+
+	TraceIncomplete bool // the rules of queues cannot be checked
 }
 
 // Publish is a job that a producer sent.
@@ -211,7 +213,7 @@ func (e Event) String() string {
 // Check returns the rules that the history breaks.
 func (t *JobTopic) Check() (v Verdict) {
 	t.checkPublishes(&v)
-	if v.Failed() { // the rules of queues assume a correct log
+	if v.Failed() || t.TraceIncomplete { // the rules of queues assume a correct log
 		return v
 	}
 	for _, q := range t.Queues {

@@ -74,9 +74,13 @@ func (w *jobs) readJobs(ctx context.Context) (map[model.Address]*model.Message, 
 	})
 }
 
+// longestTrace is below the most events that the trace of one message has, which include some that are not about queues.
+const longestTrace = protocol.MaxTraceEvents - 10
+
 // readTraces gives each queue its events, and each message the place of its publish.
 func (w *jobs) readTraces(ctx context.Context, stored map[model.Address]*model.Message) error {
 	traces := map[string][]model.Event{}
+	lengths := map[model.Address]int{}
 	for partition := range uint32(w.settings.Get("partitions")) {
 		search := protocol.Trace{Partition: partition, Kind: protocol.TraceHeader, Name: traceHeader, Value: traceValue, From: protocol.Start, To: protocol.End}
 		for e, err := range w.admin.Trace(ctx, jobsTopic, search) {
@@ -84,6 +88,11 @@ func (w *jobs) readTraces(ctx context.Context, stored map[model.Address]*model.M
 				return err
 			}
 			address := model.Address{Partition: partition, Offset: e.Offset}
+			// A trace leaves out the middle of a longer history, such as that of a job that cannot be read for a while.
+			if lengths[address]++; lengths[address] == longestTrace {
+				w.Reach("trace too long")
+				w.history.TraceIncomplete = true
+			}
 			switch m := stored[address]; {
 			case e.Subscription != "":
 				traces[e.Subscription] = append(traces[e.Subscription], w.eventOf(address, e))
