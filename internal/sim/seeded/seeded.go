@@ -13,6 +13,7 @@
 //
 // These still break a replay if they influence what the test does:
 //   - global variables that an earlier run changed, or that were initialized from the real time or a random number
+//   - the name of the test binary, after which workers name themselves
 //   - goroutines outside the bubble, finalizers, real files, and the runtime's statistics
 //   - the address in a pointer, whether it is printed or is a key of a sync.Map that is iterated
 //
