@@ -40,6 +40,7 @@ type scratchTopic struct {
 }
 
 func (*scratchTopic) ID() uint64                    { return 0 }
+func (*scratchTopic) Name() string                  { return "" }
 func (t *scratchTopic) Settings() *catalog.Settings { return &t.settings }
 
 // CheckCheckpoint restores the body of a checkpoint and discards the state.

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -68,6 +69,7 @@ type scope struct {
 	rt     *Runtime
 	topic  Topic
 	number uint32
+	memory *budget.Account // the partition's part of Runtime.Memory; closed when it is retired
 }
 
 // Handle is embedded in broker.Partition. It has no exported field or method, so it adds nothing to the public API.
@@ -83,7 +85,7 @@ func Core(p interface{ unwrap() *Partition }) *Partition { return p.unwrap() }
 
 // New returns partition n of t, not yet opened. Owner epochs of its groups start above ownerEpoch.
 func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
-	p := &Partition{scope: scope{rt, t, n}, flow: new(metrics.Flow), saving: newLongLock()}
+	p := &Partition{scope: scope{rt, t, n, rt.Memory.Open(t.ID(), t.Name())}, flow: new(metrics.Flow), saving: newLongLock()}
 	p.retention = retention{part: p, turn: newLongLock()}
 	p.ids.scope, p.transactions.scope = &p.scope, &p.scope
 	p.state.cron.part = p
@@ -104,6 +106,7 @@ func (p *Partition) Open(log *storage.Log, s *catalog.Settings) error {
 	if err := p.restore(log); err != nil {
 		p.log, p.refused = nil, err
 		p.commits.Drop()
+		p.memory.Close()
 		return errors.Join(err, log.Close())
 	}
 	return nil
@@ -303,6 +306,7 @@ func (p *Partition) Info() protocol.PartitionInfo {
 // Retire makes every further request fail with why, and wakes all waiters.
 func (p *Partition) Retire(why error) {
 	p.Reject(why)
+	p.memory.Close()
 	p.endConsumers()
 	p.tail.End()
 	p.durable.End()

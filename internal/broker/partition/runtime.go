@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -38,6 +39,7 @@ type Runtime struct {
 	Config
 	Counts  Counts
 	Offsets *offset.Table
+	Memory  *budget.Budget // without a limit until the broker sets one
 
 	scheduler   *scheduler
 	deadLetters deadLetters
@@ -63,6 +65,7 @@ type Runtime struct {
 // NewRuntime returns a Runtime without partitions.
 func NewRuntime(c Config) *Runtime {
 	return &Runtime{Config: c, Offsets: offset.NewTable(), compactor: newCompactor(), urgent: wait.NewPool[*Partition](),
+		Memory:      budget.New(budget.Unlimited),
 		preparing:   make(chan struct{}, MaxPreparations),
 		relays:      relays{starting: wait.NewPool[lane]()},
 		scheduler:   &scheduler{armed: wait.NewPool[*Partition]()},
