@@ -133,17 +133,38 @@ func (f *bufferedFile) empty() {
 	f.from.Store(emptyBuffer)
 }
 
+// ReadAt does not fail because the buffer cannot be written. The next flush tries that again, and reports the error.
 func (f *bufferedFile) ReadAt(p []byte, pos int64) (int, error) {
-	if pos+int64(len(p)) > f.from.Load() {
-		if err := f.drain(); err != nil {
-			return 0, err
-		}
+	reachesBuffer := pos+int64(len(p)) > f.from.Load()
+	if reachesBuffer && f.drain() != nil {
+		return f.readThroughBuffer(p, pos)
 	}
 	return f.File.ReadAt(p, pos)
 }
 
-// Fd returns no descriptor if the buffer cannot be drained. The caller then falls back to ReadAt, which returns the
-// error.
+// readThroughBuffer reads the file as it will be once the buffer is written.
+func (f *bufferedFile) readThroughBuffer(p []byte, pos int64) (n int, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	from := f.from.Load()
+	if pos < from {
+		written := min(from-pos, int64(len(p)))
+		if n, err = f.File.ReadAt(p[:written], pos); err != nil {
+			return n, err
+		}
+	}
+	for n < len(p) {
+		at := pos + int64(n) - from
+		if at >= int64(f.size) {
+			rest, err := f.File.ReadAt(p[n:], pos+int64(n))
+			return n + rest, err
+		}
+		n += copy(p[n:], f.pages[at/pageBytes][at%pageBytes:])
+	}
+	return n, nil
+}
+
+// Fd returns no descriptor if the buffer cannot be drained. The caller then falls back to ReadAt.
 func (f *bufferedFile) Fd() (uintptr, bool) {
 	if f.drain() != nil {
 		return 0, false
