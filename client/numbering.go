@@ -214,14 +214,17 @@ func (l *pipeline) dropNumbered() {
 }
 
 // newEpoch restarts the sequence at 0. Numbered batches are numbered again, except that abandoned ones are dropped and
-// those that the broker may have stored and forgotten fail. An unnamed producer is the only user of its id, so it
-// raises the epoch itself, and gets a new id when no epoch is left. A named one sends PRODUCER_INIT. The preconditions
-// are those of renumber.
+// those that may be stored under their old numbers fail. An unnamed producer is the only user of its id, so it raises
+// the epoch itself, and gets a new id when no epoch is left. A named one sends PRODUCER_INIT. The preconditions are
+// those of renumber.
 func (l *pipeline) newEpoch() {
 	n := &l.num
+	// If the batch before them was given up, its earlier attempt may still be on its way, with theirs behind it. The
+	// new epoch stops those only once the broker has stored something in it.
+	oldNumbersCount := n.forgotten || n.lastUnknown
 	for i := 0; i < l.queue.Len() && l.queue.All()[i].numbered; {
 		b := l.queue.All()[i]
-		if !b.abandoned && !(n.forgotten && b.maybeStored) {
+		if !b.abandoned && !(oldNumbersCount && b.maybeStored) {
 			b.unnumber()
 			i++
 			continue

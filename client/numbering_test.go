@@ -284,6 +284,26 @@ func TestNumberingStartsAnEpochAfterAnUnknownOutcome(t *testing.T) {
 	})
 }
 
+// The first attempts of a and b may still arrive, in that order. Under a new number, b would then be stored twice, or
+// be stored although it was refused.
+func TestNumberingDoesNotRenumberABatchWhoseFirstAttemptMayArrive(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, l := knowing(t), newLedger()
+		conn, _, _, _ := numbered(t, s, l, []string{"a", "b"})
+		conn.Drop()
+		conn = s.Greet()
+		conn.Open(1)
+		a, b := conn.Run(), conn.Run()
+		conn.RefuseRun(a, &protocol.Error{Code: protocol.ReadOnly})
+		conn.RefuseRun(b, outOfSequence(0, 1))
+		l.await(t, 2)
+		require.ErrorIs(t, l.errs["a"], protocol.UnknownOutcome)
+		failed, ok := errors.AsType[*client.DeliveryError](l.errs["b"])
+		require.True(t, ok)
+		require.True(t, failed.Sent)
+	})
+}
+
 // TestNumberingResendsAnAbandonedBatchBeforeLaterOnes: b may be in the log, and so may c behind it. c can
 // only be sent again behind b, though the time of b is over.
 func TestNumberingResendsAnAbandonedBatchBeforeLaterOnes(t *testing.T) {
