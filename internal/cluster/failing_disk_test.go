@@ -96,6 +96,34 @@ func TestUnreadableReplicasAreKeptWithoutASoundMajority(t *testing.T) {
 	}, clustertest.Options{Fault: bad.fault})
 }
 
+func TestMetadataThatCanBeReadAgainNeedsNoRebuild(t *testing.T) {
+	var failing [3]atomic.Bool
+	fault := func(n *clustertest.Node, op vfs.Op) error {
+		if failing[n.Index].Load() && op.Kind == vfs.OpRead && strings.HasPrefix(op.Name, "meta/") {
+			return syscall.EIO
+		}
+		return nil
+	}
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		storeOrders(t, c)
+		leader := c.Leader("", 0)
+		for _, n := range c.Others(leader) {
+			failing[n.Index].Store(true)
+		}
+		_, err := leader.Client().CreateTopic(t.Context(), "more", nil, false)
+		require.NoError(t, err)
+		testenv.Sleep(3 * time.Second)
+		for _, n := range c.Others(leader) {
+			require.NotEmpty(t, n.Member.Problems())
+			failing[n.Index].Store(false)
+		}
+		for _, n := range c.Nodes {
+			c.Await("the damage to end", func() bool { return len(n.Member.Problems()) == 0 })
+			require.Zero(t, statOf(n, "cluster_rebuilds"))
+		}
+	}, clustertest.Options{Fault: fault})
+}
+
 // readFirst tries for 20 s to read one message.
 func readFirst(t *testing.T, c *clustertest.Cluster) error {
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)

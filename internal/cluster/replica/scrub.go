@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/state"
@@ -25,8 +26,12 @@ func IsDamage(err error) bool {
 }
 
 // MarkDamaged records damage that a reader of the log has found. The replica goes on taking part, and reports
-// ErrDamaged until it is stopped.
-func (g *Group) MarkDamaged(err error) { g.post(func() { g.found(err) }) }
+// ErrDamaged until it is stopped. A failed read of a segment is damage only while the disk keeps failing.
+func (g *Group) MarkDamaged(err error) {
+	if !diskwatch.IsReadError(err) {
+		g.post(func() { g.found(err) })
+	}
+}
 
 func (g *Group) found(err error) {
 	if g.failure == nil && !g.marked {
