@@ -20,6 +20,7 @@ type Batch struct {
 	At        time.Duration
 	Entries   []Entry // those that the member processed
 	Rewinds   bool    // its transaction failed, so it may come again
+	Turn      int     // how often its member had been assigned the partition
 }
 
 // end returns the offset after what the member processed.
@@ -111,9 +112,20 @@ func (c *groupCheck) checkBatches() {
 			continue
 		}
 		c.Require(before.Member == b.Member, "group/one-owner", "%s and %s owned partition %d in epoch %d", before.Member.Name, b.Member.Name, b.Partition, b.Epoch)
-		continues := b.First == before.end() || before.Rewinds && b.First == before.First
+		continues := b.First == before.end() || before.Rewinds && b.First == before.First || c.resumes(before, b)
 		c.Require(continues, "group/order", "%s went from offset %d to %d of partition %d in epoch %d", b.Member.Name, before.end(), b.First, b.Partition, b.Epoch)
 	}
+}
+
+// resumes reports whether a member got a partition back before a failed coordinator had recorded its release, and so
+// goes on from the committed offset in the same epoch.
+func (c *groupCheck) resumes(before, b *Batch) bool {
+	if b.Turn == before.Turn || c.Calm(b.At) {
+		return false
+	}
+	possible := func(commit *Commit) bool { return commit.PossibleBy(b.At) }
+	settled := func(commit *Commit) bool { return commit.DoneBefore(before.At) }
+	return slices.Contains(c.allowedOffsets(b.Partition, possible, settled), b.First)
 }
 
 // checkEpoch checks the number of an epoch, and where it began.

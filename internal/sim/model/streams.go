@@ -61,6 +61,7 @@ type Send struct {
 	Reached   Level
 	Duplicate bool
 	Refusal   Refusal
+	TimedOut  bool // Refusal is the last one that its partition gave, perhaps to another message
 }
 
 // Entry is a message as a reader got it.

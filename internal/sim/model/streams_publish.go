@@ -27,7 +27,8 @@ func (s *Stream) checkAnswer(v *Verdict, m *Send) {
 	case BacklogFull:
 		justified = s.MaxBacklog > 0 && (!s.Calm(m.End) || s.mayBeFull(m.Call))
 	case TooManyIDs:
-		justified = m.ID != "" && (!s.Calm(m.End) || s.mayHaveAllIDs(m))
+		waited := m.ID != "" || m.TimedOut // a message without an ID keeps its place behind those that have one
+		justified = waited && (!s.Calm(m.End) || s.mayHaveAllIDs(m))
 	}
 	v.Require(justified, "publish/refusal", "message %d failed without a cause: %s", m.Number, m.Refusal)
 

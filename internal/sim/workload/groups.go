@@ -16,6 +16,9 @@ import (
 
 const (
 	groupName = "billing"
+	// bookmarkGroup has no members. Its only client reads the position before each commit, so no later commit hides
+	// the loss of one.
+	bookmarkGroup = "bookmark"
 	// groupOutputs is the topic that the transactions of members write to. Each message has the index of its commit.
 	groupOutputs = "invoices"
 )
@@ -27,9 +30,11 @@ type groups struct {
 	style    memberStyle
 	producer *client.Producer
 
-	members   []*member // the present life in each slot; nil = none yet
-	dismissed bool      // no member may start
-	hasGrown  bool
+	members    []*member // the present life in each slot; nil = none yet
+	dismissals int       // no member may start while it is above 0
+	hasGrown   bool
+
+	bookmark model.Group // the history of bookmarkGroup
 }
 
 func newGroups(e *Env) Workload { return &groups{numberedTopic: numberedTopic{Env: e}} }
@@ -60,10 +65,30 @@ func (w *groups) Start(ctx context.Context) error {
 	w.operate("groups.seeks", 30, 2*time.Second, w.seek)
 	w.operate("groups.deletions", 20, 4*time.Second, w.delete)
 	w.operate("groups.intrusions", 40, time.Second, w.intrude)
-	w.operate("groups.more_partitions", 25, 4*time.Second, func(ctx context.Context, _ *rand.Rand) {
-		w.hasGrown = w.hasGrown || w.addPartitions(ctx).Outcome == model.Done
-	})
+	w.operate("groups.more_partitions", 25, 4*time.Second, w.grow)
+	w.operate("groups.bookmarks", 50, 150*time.Millisecond, w.moveBookmark)
 	return w.startProducer(ctx)
+}
+
+// grow adds partitions once, sometimes while the group has no members.
+func (w *groups) grow(ctx context.Context, rng *rand.Rand) {
+	if w.hasGrown {
+		return
+	}
+	if rng.IntN(2) == 0 {
+		defer w.dismissMembers()()
+		defer Sleep(ctx, Between(rng, 0, 2*time.Second))
+	}
+	w.hasGrown = w.addPartitions(ctx).Outcome == model.Done
+}
+
+// dismissMembers tells all members to leave. No new one starts until readmit is called.
+func (w *groups) dismissMembers() (readmit func()) {
+	w.locked(func() { w.dismissals++ })
+	for _, m := range w.presentMembers() {
+		m.leave()
+	}
+	return func() { w.locked(func() { w.dismissals-- }) }
 }
 
 // beginAtTheEnd gives the members an initial position that must never apply: the group has a position in each of the
@@ -97,31 +122,31 @@ func (w *groups) startProducer(ctx context.Context) error {
 }
 
 func (w *groups) askPositions(ctx context.Context, _ *rand.Rand) {
-	_, _ = w.readPositions(ctx) // the history has the answer
+	_, _ = w.readPositions(ctx, groupName, &w.history) // the history has the answer
 }
 
-func (w *groups) readPositions(ctx context.Context) (offsets map[uint32]uint64, err error) {
+func (w *groups) readPositions(ctx context.Context, group string, history *model.Group) (offsets map[uint32]uint64, err error) {
 	call, err := w.Call(func() (err error) {
-		offsets, err = w.committed(ctx, groupName)
+		offsets, err = w.committed(ctx, group)
 		return err
 	})
-	w.Note(w.admin.Name, "finds the group at %v, error %v", offsets, err)
+	w.Note(w.admin.Name, "finds the group %s at %v, error %v", group, offsets, err)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for partition := range uint32(len(offsets)) {
-		w.history.Positions = append(w.history.Positions, model.Position{Call: call, Address: model.Address{Partition: partition, Offset: offsets[partition]}})
+		history.Positions = append(history.Positions, model.Position{Call: call, Address: model.Address{Partition: partition, Offset: offsets[partition]}})
 	}
 	return offsets, err
 }
 
 // move records a request that sets the group to the given offsets.
-func (w *groups) move(to []model.Address, request func() error) (model.Call, error) {
+func (w *groups) move(history *model.Group, to []model.Address, request func() error) (model.Call, error) {
 	var commits []*model.Commit
 	w.locked(func() {
 		for _, address := range to {
 			commits = append(commits, &model.Commit{Address: address, Call: model.Call{Start: w.Now()}})
 		}
-		w.history.Commits = append(w.history.Commits, commits...)
+		history.Commits = append(history.Commits, commits...)
 	})
 	call, err := w.Call(request)
 	w.locked(func() {
@@ -132,21 +157,40 @@ func (w *groups) move(to []model.Address, request func() error) (model.Call, err
 	return call, err
 }
 
+// recentAddress returns the address of a recent message or of the one after it. It is nil if there is none.
+func (w *groups) recentAddress(rng *rand.Rand) *model.Address {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.sends) == 0 {
+		return nil
+	}
+	s := w.sends[len(w.sends)-1-rng.IntN(min(len(w.sends), 30))]
+	if !s.Located {
+		return nil
+	}
+	return &model.Address{Partition: s.Partition, Offset: s.Offset + uint64(rng.IntN(2))}
+}
+
+// moveBookmark reads the positions of bookmarkGroup, and then commits another one.
+func (w *groups) moveBookmark(ctx context.Context, rng *rand.Rand) {
+	to := w.recentAddress(rng)
+	if _, err := w.readPositions(ctx, bookmarkGroup, &w.bookmark); err != nil || to == nil {
+		return
+	}
+	_, err := w.move(&w.bookmark, []model.Address{*to}, func() error {
+		return w.admin.CommitGroup(ctx, bookmarkGroup, w.topic, map[uint32]uint64{to.Partition: to.Offset})
+	})
+	w.Note(w.admin.Name, "commits %v for the group %s, error %v", to, bookmarkGroup, err)
+}
+
 // seek moves one partition to a recent message, before or after the position of the group.
 func (w *groups) seek(ctx context.Context, rng *rand.Rand) {
-	var to *model.Address
-	w.locked(func() {
-		if len(w.sends) > 0 {
-			if s := w.sends[len(w.sends)-1-rng.IntN(min(len(w.sends), 30))]; s.Located {
-				to = &model.Address{Partition: s.Partition, Offset: s.Offset + uint64(rng.IntN(2))}
-			}
-		}
-	})
+	to := w.recentAddress(rng)
 	if to == nil {
 		return
 	}
 	w.Note(w.admin.Name, "begins to seek to %v", to)
-	call, err := w.move([]model.Address{*to}, func() error {
+	call, err := w.move(&w.history, []model.Address{*to}, func() error {
 		_, err := w.admin.SeekGroup(ctx, groupName, w.topic, []protocol.OffsetsItem{{Partition: to.Partition, Position: protocol.At(to.Offset)}}, false)
 		return err
 	})
@@ -157,11 +201,7 @@ func (w *groups) seek(ctx context.Context, rng *rand.Rand) {
 // delete tries to delete the group, usually after it has stopped the members.
 func (w *groups) delete(ctx context.Context, rng *rand.Rand) {
 	if rng.IntN(3) > 0 {
-		w.locked(func() { w.dismissed = true })
-		defer w.locked(func() { w.dismissed = false })
-		for _, m := range w.presentMembers() {
-			m.leave()
-		}
+		defer w.dismissMembers()()
 		Sleep(ctx, Between(rng, 0, 1500*time.Millisecond))
 	}
 	var starts []model.Address
@@ -169,7 +209,7 @@ func (w *groups) delete(ctx context.Context, rng *rand.Rand) {
 		starts = append(starts, model.Address{Partition: partition})
 	}
 	w.Note(w.admin.Name, "begins to delete the group")
-	call, err := w.move(starts, func() error {
+	call, err := w.move(&w.history, starts, func() error {
 		_, err := w.admin.DeleteGroup(ctx, groupName)
 		if err != nil && !errors.Is(err, protocol.Exists) { // some partitions may have deleted it
 			return errors.Join(err, protocol.UnknownOutcome)
@@ -234,7 +274,7 @@ func (w *groups) requireNoLag(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	committed, err := w.readPositions(ctx)
+	committed, err := w.readPositions(ctx, groupName, &w.history)
 	for _, p := range ends {
 		if err == nil && committed[p.Partition] != p.End {
 			return fmt.Errorf("the group is at %d@%d, and the partition ends at %d", p.Partition, committed[p.Partition], p.End)
@@ -295,6 +335,8 @@ func (w *groups) Check(ctx context.Context) error {
 	w.history.Conditions, w.history.Log = w.Conditions(), log
 	w.history.ResolveTransactions()
 	w.Report(w.history.Check())
+	w.bookmark.Conditions, w.bookmark.Log = w.Conditions(), log
+	w.Report(w.bookmark.Check())
 	return nil
 }
 

@@ -43,6 +43,7 @@ type member struct {
 	rng     *rand.Rand
 	stop    context.CancelFunc
 	owned   map[uint32]bool // as its hooks were told
+	turns   map[uint32]int  // how often it was assigned each partition
 
 	producer   *client.Producer
 	lastCommit <-chan struct{} // closed when the newest background commit has ended; they keep their order
@@ -108,11 +109,11 @@ func (w *groups) runMember(ctx context.Context, slot int, name string) {
 	defer process.Exit()
 	ctx, stop := context.WithCancel(process.Alive)
 	defer stop()
-	m := &member{Process: process, groups: w, rng: w.Rand(name), stop: stop, owned: map[uint32]bool{}}
+	m := &member{Process: process, groups: w, rng: w.Rand(name), stop: stop, owned: map[uint32]bool{}, turns: map[uint32]int{}}
 	m.history = &model.Member{Name: name, Joined: w.Now(), Left: model.Never}
 	admitted := false
 	w.locked(func() {
-		if admitted = !w.dismissed; admitted {
+		if admitted = w.dismissals == 0; admitted {
 			w.members[slot] = m
 		}
 	})
@@ -183,7 +184,10 @@ func (m *member) hook(verb string, owns bool) func(string, []uint32) {
 		for _, partition := range partitions {
 			// A partition that is being released can still be lost before its last commit is answered.
 			w.Require(m.owned[partition] != owns || verb == lostVerb, "group/hooks", "%s %s partition %d twice", m.Name, verb, partition)
-			if m.owned[partition] = owns; !owns {
+			if owns {
+				m.owned[partition] = true
+				m.turns[partition]++
+			} else {
 				delete(m.owned, partition)
 			}
 		}
@@ -194,7 +198,10 @@ func (m *member) hook(verb string, owns bool) func(string, []uint32) {
 func (m *member) process(batch *client.GroupBatch) *model.Batch {
 	w := m.groups
 	b := &model.Batch{Member: m.history, Partition: batch.Partition(), Epoch: batch.Epoch(), First: batch.First(), At: w.Now()}
-	w.locked(func() { w.history.Batches = append(w.history.Batches, b) })
+	w.locked(func() {
+		b.Turn = m.turns[b.Partition]
+		w.history.Batches = append(w.history.Batches, b)
+	})
 	w.Note(m.Name, "gets %d@%d to %d in epoch %d", b.Partition, b.First, batch.End(), b.Epoch)
 	for r := range batch.Records() {
 		e := w.entryOf(r)

@@ -106,6 +106,7 @@ func (t *numberedTopic) answer(s *model.Send, ack client.Ack, err error) {
 	if failed, is := errors.AsType[*client.DeliveryError](err); is && !failed.Sent {
 		s.Outcome = model.Refused
 	}
+	s.TimedOut = errors.Is(err, context.DeadlineExceeded)
 	if conflict, is := errors.AsType[*client.IDConflictError](err); is {
 		ack = conflict.First
 	}
