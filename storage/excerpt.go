@@ -44,6 +44,8 @@ type frameMap struct {
 	blocks  []recordBlock // the last one marks the end
 
 	plain protocol.Frame // the decompressed form of a compressed frame; blocks is nil if it cannot be split
+
+	starts []uint16 // set only in the map of a block; see seekInBlock
 }
 
 // recordBlock is a range of whole records in a frame's body.
@@ -52,7 +54,7 @@ type recordBlock struct {
 	sum          uint64
 }
 
-func (m *frameMap) memory() int { return 256 + 16*cap(m.blocks) + cap(m.plain) }
+func (m *frameMap) memory() int { return 256 + 16*cap(m.blocks) + cap(m.plain) + 2*cap(m.starts) }
 
 // newFrameMap returns the map of a verified frame, or nil if the frame cannot be split.
 func newFrameMap(key frameKey, f protocol.Frame) *frameMap {

@@ -255,10 +255,17 @@ func (r *FrameReader) find(by index.Column, v uint64) (protocol.Frame, error) {
 			if err != nil {
 				return nil, err
 			}
+			jumped := r.needsLookup
 			if at >= 0 && e.Pos > r.pos {
 				r.setPosition(e)
+				jumped = true
 			}
 			r.needsLookup = false
+			if jumped && by == index.ByIndex {
+				if err := r.seekInBlock(v, limit); err != nil {
+					return nil, err
+				}
+			}
 		}
 		if err := r.seg.verifyRange(r.pos, r.pos+1); err != nil {
 			return nil, err
@@ -408,22 +415,34 @@ func (r *FrameReader) bytes(n int, limit int64) ([]byte, error) {
 		return r.big[:n:n], r.readAt(r.big[:n])
 	}
 	want := headBytes
-	if r.pos >= r.at && r.pos <= r.at+int64(len(r.buf))+index.BlockBytes && len(r.buf) > 0 { // sequential access
+	if r.sequential() {
 		want = min(max(walkBytes, 4*len(r.buf)), frameWindow)
 		if r.extent == headOnly { // read ahead only as far as small frames continue
 			want = max(headBytes, min(2*len(r.buf)-int(r.pos-r.at)/2, frameWindow))
 		}
 	}
-	size := int(min(int64(max(n, want)), limit-r.pos))
+	if err := r.fill(int(min(int64(max(n, want)), limit-r.pos))); err != nil {
+		return nil, err
+	}
+	return r.buf[:n:n], nil
+}
+
+// sequential reports whether the position is in the window or soon after it.
+func (r *FrameReader) sequential() bool {
+	return r.pos >= r.at && r.pos <= r.at+int64(len(r.buf))+index.BlockBytes && len(r.buf) > 0
+}
+
+// fill reads size bytes from the position into the window.
+func (r *FrameReader) fill(size int) error {
 	if cap(r.buf) < size { // many readers are made for one small frame
 		r.buf = make([]byte, min(max(size, 2*cap(r.buf)), frameWindow))
 	}
 	r.buf, r.at = r.buf[:size], r.pos
-	if err := r.readAt(r.buf); err != nil {
+	err := r.readAt(r.buf)
+	if err != nil {
 		r.buf = r.buf[:0]
-		return nil, err
 	}
-	return r.buf[:n:n], nil
+	return err
 }
 
 // readAt fills b from the position.

@@ -82,7 +82,10 @@ type replay struct {
 	from  uint64 // indexes up to this one are skipped
 	marks uint32 // flags of the blocks that are read
 	f     func(protocol.Frame) error
-	w     *window.Window // its Size is the end of the current range of marked blocks, so that nothing after it is read
+	w     *window.Window // its Size is the end of the last read; see prepare
+
+	marked int64 // the end of the current range of marked blocks; nothing after it is read
+	ahead  int64 // the size of the last read
 
 	start  int64 // position of the first block
 	damage error // found by this walk
@@ -123,8 +126,8 @@ func (r *replay) run(limit int64) error {
 			}
 			continue // the index may have been replaced
 		}
-		if r.w.Size < to {
-			if r.w.Size, err = r.markedEnd(to, limit); err != nil {
+		if r.marked < to {
+			if r.marked, err = r.markedEnd(to, limit); err != nil {
 				return err
 			}
 		}
@@ -171,6 +174,7 @@ func (r *replay) block(e index.Entry, to int64) error {
 			return nil
 		}
 		if wanted {
+			r.prepare(pos, int(h.FrameSize()))
 			if err := r.frame(pos, offset); err != nil {
 				return err
 			}
@@ -180,8 +184,24 @@ func (r *replay) block(e index.Entry, to int64) error {
 	}
 }
 
+// prepare sizes the window's next read, unless it has the n bytes at pos. Reads grow while they are consecutive, and
+// start small again after a gap. So a replay that ends early, or that passes large unmarked frames, reads little.
+func (r *replay) prepare(pos int64, n int) {
+	const firstRead, longGap = 512, 4 << 10
+	end := min(pos+int64(n), r.marked)
+	if end <= r.w.Size {
+		return
+	}
+	r.ahead = min(2*r.ahead, window.Step)
+	if r.ahead == 0 || pos-r.w.Size >= longGap {
+		r.ahead = firstRead
+	}
+	r.w.Size = max(end, min(pos+r.ahead, r.marked))
+}
+
 // peek returns the header of the frame at pos, and whether the frame is marked.
 func (r *replay) peek(pos, to int64) (h protocol.Header, wanted bool, why, err error) {
+	r.prepare(pos, protocol.MinFrame)
 	b, err := r.w.Bytes(pos, protocol.MinFrame)
 	if err != nil {
 		return h, false, nil, err
@@ -196,9 +216,12 @@ func (r *replay) peek(pos, to int64) (h protocol.Header, wanted bool, why, err e
 	prelude := b[protocol.HeaderSize:]
 	h = *protocol.HeaderOf(b)
 	if h.KeySize() > 0 {
-		if prelude, err = r.w.Bytes(pos+protocol.HeaderSize+int64(h.KeySize()), protocol.PreludeSize); err != nil {
+		preludeAt := protocol.HeaderSize + int(h.KeySize())
+		r.prepare(pos, preludeAt+protocol.PreludeSize)
+		if b, err = r.w.Bytes(pos, preludeAt+protocol.PreludeSize); err != nil {
 			return h, false, nil, err
 		}
+		prelude = b[preludeAt:]
 	}
 	return h, index.Flags(&h, prelude)&r.marks != 0, nil, nil
 }

@@ -99,6 +99,7 @@ type Store struct {
 
 	frameMaps    frameMaps
 	decompressed frameMaps // of compressed frames
+	blockMaps    frameMaps // of index blocks
 
 	ticker sync.WaitGroup
 	stop   chan struct{}
