@@ -231,6 +231,7 @@ func (b *Broker) startWorkers() {
 		defer b.joined.Done()
 		b.rt.RunCompactor(ctx)
 	}()
+	b.joined.Go(func() { b.rt.RunBackfills(ctx) })
 	b.joined.Go(func() { b.rt.RunRelays(ctx, b.catalog.relay) })
 	select {
 	case <-swept:

@@ -20,7 +20,7 @@ type diskCost struct {
 	onRead                   atomic.Pointer[func()]
 }
 
-func (d *diskCost) open(t *testing.T, disk vfs.FS, c *clock) *Broker {
+func (d *diskCost) open(t testing.TB, disk vfs.FS, c *clock) *Broker {
 	o := at(vfs.Fault(disk, func(op vfs.Op) error {
 		switch op.Kind {
 		case vfs.OpRead:

@@ -52,6 +52,7 @@ func (b *Broker) Stats() []protocol.Stat {
 		{Name: "bytes_carried", Value: c.CarriedBytes.Load()},
 		{Name: "carry_errors", Value: c.CarryErrors.Load()},
 		{Name: "messages_without_lane", Value: c.Unlaned.Load()},
+		{Name: "queue_backfill_steps", Value: c.BackfillSteps.Load()},
 		{Name: "queue_hold_limit", Value: c.HoldLimit.Load()},
 		{Name: "queue_key_wait_limit", Value: c.KeyWaitLimit.Load()},
 		{Name: "queue_max_in_flight", Value: c.MaxInFlight.Load()},

@@ -77,10 +77,7 @@ func (b *Broker) Due() int64 { return b.rt.Due() }
 
 // Tick does one step of the work that is due in every partition, and reports whether more is due. The broker calls
 // it by itself.
-func (b *Broker) Tick() (more bool) {
-	more, _ = b.rt.Tick()
-	return more
-}
+func (b *Broker) Tick() (more bool) { return b.rt.Tick() }
 
 // Bury moves every pending dead letter to its topic, and reports whether some could not be moved now. The broker
 // calls it by itself.

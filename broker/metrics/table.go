@@ -176,6 +176,7 @@ var (
 	_               = counter("millrace_queue_discarded_total", "Messages that ran out of attempts or were rejected, in queues that keep no dead letters, such as those of Kafka share groups.").of("messages_discarded")
 	QueueLetters    = counter("millrace_queue_dead_letters_total", "Messages moved to a dead-letter topic.").of("dead_letters")
 	QueueRefusals   = counter("millrace_queue_settle_refusals_total", "Refused settlements, for example of an expired lease.").of("settle_refusals")
+	_               = counter("millrace_queue_backfill_steps_total", "Steps, of at most 1 MiB of records, in which new queues have read the older messages of their topics.").of("queue_backfill_steps")
 	_               = counter("millrace_queue_hold_limit_total", "Times that a consumer got no message because the queue has 1,000,000 leases, retry timers and pending dead letters in the partition.").of("queue_hold_limit")
 	_               = counter("millrace_queue_key_wait_limit_total", "Times that a consumer got no message because 2,000,000 messages of an ordered queue wait for their keys in the partition.").of("queue_key_wait_limit")
 	_               = counter("millrace_queue_max_in_flight_limit_total", "Times that a consumer got no message because of max_in_flight.").of("queue_max_in_flight")

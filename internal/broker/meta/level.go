@@ -58,6 +58,9 @@ const (
 	LevelKeyHash     Level = 4 // the topic setting key_hash
 )
 
+// LevelBackfills allows a checkpoint while a new queue is still reading the older messages.
+const LevelBackfills Level = 5
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 

@@ -44,14 +44,14 @@ func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSamp
 	}
 	if st.twins.stale() && st.due.Load() > st.now { // the scheduler reconciles twins that no request looks at
 		st.due.Store(st.now)
-		p.rt.scheduler.armed.Put(p)
+		p.rt.scheduler.arm(p)
 	}
 	troubled := p.refusals.read().Messages > 0 || st.late.Load() != 0
 	p.refusals.rotate()
 	for _, q := range st.queues {
-		q.machine.Extend(end)
+		q.extend(end)
 		step := q.meter.last(int(activity.Step/activity.Interval)-1, end, st.now)
-		counts, window := q.machine.Counts(), q.meter.last(pastIntervals, end, st.now)
+		counts, window := q.counts(), q.meter.last(pastIntervals, end, st.now)
 		waiting := counts.Ready + counts.Retrying
 		dst = append(dst, QueueSample{Generation: q.generation, Name: q.spec.Name, Counts: counts, Rates: step.rates(), Twin: q == st.twins.sqs,
 			Eventful: troubled || waiting+counts.Leased+window.failed+window.expired+window.withdrawn+window.damaged > 0, MayExpire: q.mayExpire()})
@@ -84,8 +84,8 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	if q == nil || p.state.broken != nil {
 		return r
 	}
-	q.machine.Extend(end)
-	counts, settings, window := q.machine.Counts(), q.spec.Settings, q.meter.last(pastIntervals, end, now)
+	q.extend(end)
+	counts, settings, window := q.counts(), q.spec.Settings, q.meter.last(pastIntervals, end, now)
 	r = activity.Reading{Partitions: 1, Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
 		Rates: window.rates(), Recent: q.meter.last(1, end, now).rates(), Handled: window.handled, HandlerSeconds: window.handlerNanos / 1e9,
 		LastFinish: q.meter.ago(q.meter.finished, now), LastWorker: q.meter.ago(q.workers.left, now),

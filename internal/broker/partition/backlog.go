@@ -17,7 +17,7 @@ import (
 func (p *Partition) backlog() (b protocol.Backlog) {
 	end, start, readers := p.written().Offset, p.Start(), false
 	for _, q := range p.state.queues {
-		q.machine.Extend(p.Visible().Offset)
+		q.extend(p.Visible().Offset)
 		c := q.machine.Counts()
 		n := c.Ready + c.Leased + c.Retrying + end - min(end, q.machine.End())
 		if !readers || n > b.Largest || n == b.Largest && q.spec.Name < b.Subscription {

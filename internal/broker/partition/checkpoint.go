@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"math"
 
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -121,7 +122,9 @@ func (p *Partition) SaveCheckpoint(force bool) error {
 		interval = checkpointBytes
 	}
 	due := force || grown >= max(p.rt.scaled(interval), st.saved.body)
-	if st.broken != nil || index <= st.saved.index || !due {
+	// Release 0.5.0 would not continue a backfill, and would lose the priorities of the older messages.
+	postponed := st.oldestBackfill() != nil && !p.allows(meta.LevelBackfills)
+	if st.broken != nil || index <= st.saved.index || !due || postponed {
 		d.mu.Unlock()
 		p.unlockState()
 		return nil

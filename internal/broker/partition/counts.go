@@ -24,6 +24,7 @@ type Counts struct {
 	Cancelled         atomic.Uint64 // the same
 	Superseded        atomic.Uint64 // the same
 	Unlaned           atomic.Uint64 // messages whose priority a queue had no room to track
+	BackfillSteps     atomic.Uint64
 	Dead, DeadLetters atomic.Uint64
 	DeadLetterErrors  atomic.Uint64
 	Discarded         atomic.Uint64 // messages that died in a queue without dead letters

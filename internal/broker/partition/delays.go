@@ -114,7 +114,7 @@ func (d *delayQueue) histogram(now int64) schedule.Histogram {
 
 // dueBatches is the delayed batches that one step of the scheduler fires.
 //
-// Ownership: guarded by scheduler.turn.
+// Ownership: guarded by timer.turn.
 type dueBatches struct {
 	tickets []schedule.Ticket
 	run     protocol.Run // their frames

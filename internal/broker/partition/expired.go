@@ -79,6 +79,9 @@ func (rt *Runtime) ReportExpired(final bool) {
 
 // trimTo expires the messages before start, which the log no longer has. Partition.trimmed counts them. state.mu is held.
 func (q *queueState) trimTo(start uint64) {
+	if q.backfill != nil { // trimmed when that ends
+		return
+	}
 	before := q.machine.Counts().Expired
 	q.noteChange(jobwire.OffsetsRemoved, q.machine.Floor(), start)
 	q.machine.Trim(start)

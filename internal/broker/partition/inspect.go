@@ -58,11 +58,12 @@ func (i Inspector) Rebuild() error {
 	return i.p.rebuildState(i.p.log)
 }
 
-// Step calls before with the scheduler stopped, then runs one scheduler step for the partition.
+// Step calls before with the partition's timers stopped, then runs one scheduler step for the partition.
 func (i Inspector) Step(before func()) error {
 	rt := i.p.rt
-	rt.scheduler.turn.Lock()
-	defer rt.scheduler.turn.Unlock()
+	i.p.timer.turn.Lock()
+	defer i.p.timer.turn.Unlock()
+	defer rt.scheduler.arm(i.p)
 	before()
 	_, err := i.p.step(rt.Now())
 	if err != nil {

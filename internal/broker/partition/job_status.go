@@ -39,6 +39,9 @@ func JobStatus(ctx context.Context, p *Partition, m *jobwire.Lookup) (jobwire.St
 // Errors: protocol.UnknownSubscription; those of the log and of ctx.
 func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwire.Finding, error) {
 	log, err := p.ready()
+	if err == nil {
+		err = p.awaitBackfill(ctx, m.Name)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -20,13 +20,15 @@ const maxRecallBytes = 64 << 20
 func InspectMessages(ctx context.Context, p *Partition, m *jobwire.Selection) (report jobwire.Report, err error) {
 	log, err := p.ready()
 	if err == nil {
+		err = p.awaitBackfill(ctx, m.Name)
+	}
+	if err == nil {
 		err = p.recallErrors(ctx, log, m)
 	}
 	if err != nil {
 		return report, err
 	}
 	return report, p.withQueue(log, m.Name, func(q *queue.Queue) {
-		q.Extend(log.Visible().Offset)
 		for _, offset := range m.Offsets {
 			last, _ := q.LastFailure(offset)
 			report.Items = append(report.Items, jobwire.Item{State: q.State(offset), Error: last.Error})
@@ -45,6 +47,7 @@ func (p *Partition) withQueue(log *storage.Log, name string, f func(*queue.Queue
 	if q == nil {
 		return NoSubscription(p.topic.Name(), name)
 	}
+	q.extend(log.Visible().Offset)
 	f(q.machine)
 	return nil
 }

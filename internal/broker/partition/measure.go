@@ -102,8 +102,8 @@ func (p *Partition) EachQueue(wait func() bool, f func(subscription string, c pr
 	}
 	end := log.Visible().Offset
 	for _, q := range st.queues {
-		q.machine.Extend(end)
-		f(q.spec.Name, q.machine.Counts(), q.oldestReady(log))
+		q.extend(end)
+		f(q.spec.Name, q.counts(), q.oldestReady(log))
 	}
 	return st.delays.Len(), true
 }

@@ -17,6 +17,9 @@ import (
 // changes leased messages. The records are those that a queue writes by itself, with the user in their reason.
 func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selection, user string) (report jobwire.Report, err error) {
 	log, err := p.ready()
+	if err == nil {
+		err = p.awaitBackfill(ctx, m.Name)
+	}
 	if err != nil {
 		return report, err
 	}

@@ -50,6 +50,7 @@ type Partition struct {
 	commits   Commits
 	state     state
 	producers producers
+	timer     timer
 	due       dueBatches
 	ids       messageIDs
 	retention retention
@@ -384,7 +385,10 @@ func (p *Partition) Unavailable() error {
 }
 
 // Reject makes new requests fail with why, ahead of Close.
-func (p *Partition) Reject(why error) { p.gone.CompareAndSwap(nil, &why) }
+func (p *Partition) Reject(why error) {
+	p.gone.CompareAndSwap(nil, &why)
+	p.rt.scheduler.arm(p) // a distant timer would keep the partition in memory
+}
 
 // Failed reports whether err, from background work on the partition, is worth reporting. It is not once the
 // partition is being closed or handed over.

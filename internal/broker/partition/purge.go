@@ -28,6 +28,9 @@ type Purged struct {
 // It is not a method, because the methods of Partition are public API.
 func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done Purged, err error) {
 	log, err := p.ready()
+	if err == nil {
+		err = p.awaitBackfill(ctx, name)
+	}
 	if err != nil {
 		return done, err
 	}
@@ -66,7 +69,7 @@ func (p *Partition) purgeOnce(ctx context.Context, log *storage.Log, name string
 		p.unlockState()
 		return false, err
 	}
-	q.machine.Extend(end)
+	q.extend(end)
 	n := q.machine.Purge(min(end, q.machine.Floor()+purgeStep), st.now, &st.record)
 	more = q.machine.Floor() < end
 	index, ready, err := p.appendSettled(log, q)
@@ -106,8 +109,8 @@ func (p *Partition) cancelDelayed(ctx context.Context, log *storage.Log, name st
 
 // cancelOnce cancels some of the tickets in (after, last], and returns the last one that it has dealt with.
 func (p *Partition) cancelOnce(ctx context.Context, log *storage.Log, name string, after, last uint64, done *Purged) (uint64, error) {
-	p.rt.scheduler.turn.Lock() // a ticket that is firing cannot be cancelled
-	defer p.rt.scheduler.turn.Unlock()
+	p.timer.turn.Lock() // a ticket that is firing cannot be cancelled
+	defer p.timer.turn.Unlock()
 	st, err := p.openStateForChange(log)
 	if err != nil {
 		return 0, err

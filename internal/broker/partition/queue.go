@@ -22,6 +22,7 @@ type queueState struct {
 
 	// guarded by state.mu
 	machine   *queue.Queue
+	backfill  *backfill // nil = the machine may take messages
 	spec      protocol.SubscriptionSpec
 	removed   bool
 	consumers map[*Consumer]struct{}
@@ -59,9 +60,12 @@ func (q *queueState) place() seam.QueuePlace {
 func (q *queueState) advanceAndExpire(log *storage.Log, now int64) (seen storage.End) {
 	st := &q.part.state
 	seen = log.Visible()
-	q.machine.Extend(seen.Offset)
+	q.extend(seen.Offset)
 	q.machine.Mark = q.part.deadLetterMark(q)
 	st.record.Generation = q.generation
+	if q.backfill != nil {
+		return seen
+	}
 	if ttl := int64(q.part.topic.Settings().TTL); ttl > 0 && now > ttl && !log.ClockAhead() {
 		if below, err := log.SeekTime(now - ttl); err == nil && below > q.below {
 			q.below = min(below, seen.Offset)

@@ -106,7 +106,7 @@ func (c *Consumer) wantedTokens(credit int) int {
 	if q.removed || !q.sharesRate() {
 		return 0
 	}
-	q.machine.Extend(p.log.Visible().Offset)
+	q.extend(p.log.Visible().Offset)
 	ready, _ := q.leasable(c.options.Consumer)
 	var total uint64
 	for _, n := range ready {

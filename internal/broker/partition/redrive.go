@@ -30,15 +30,7 @@ func (p *Partition) checkRedriven(runs []storage.Entry) error {
 		}
 	}
 	for _, q := range p.state.queues { // so that an idle queue does not collect ranges to skip
-		q.machine.Extend(p.Visible().Offset)
+		q.extend(p.Visible().Offset)
 	}
 	return p.rt.RaiseFormat()
-}
-
-// skipRedriven makes q skip f if that is addressed to another subscription. state.mu is held.
-func (q *queueState) skipRedriven(f protocol.Frame, prelude *protocol.Prelude) {
-	if generation, ok := prelude.RedrivenTo(); ok && generation != q.generation {
-		q.machine.Skip(f.Span())
-		q.meter.skip(f.Span())
-	}
 }

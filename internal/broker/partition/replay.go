@@ -39,6 +39,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		if err := p.restoreWithProducers(body); err != nil {
 			return p.fallBack(log, index, err)
 		}
+		p.restartBackfills(log, index)
 	}
 	var replayed uint64
 	err = p.replayState(log, index, log.ReplayProducers, func(f protocol.Frame) error {
@@ -69,8 +70,12 @@ func (p *Partition) finishReplay(log *storage.Log) {
 		p.term.trimPending.Store(true)
 	}
 	for _, q := range st.queues {
-		q.machine.Extend(log.Visible().Offset)
-		q.machine.Trim(p.Start())
+		if q.backfill == nil {
+			q.machine.Extend(log.Visible().Offset)
+			q.machine.Trim(p.Start())
+		} else {
+			p.rt.backfills.Put(p)
+		}
 		q.meter.begin(log.Visible().Offset, st.now)
 		q.limiter.empty(st.now)
 		p.lockKeys(log, q)
@@ -163,13 +168,15 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 		if err := r.Decode(f.Body()); err != nil {
 			return err
 		}
-		_, err := p.applySubscription(log, &r, f.Index())
-		return err
+		p.applySubscription(log, &r, f.Index())
 	case protocol.ControlLease:
 		if err := st.leases.Decode(f.Body()); err != nil {
 			return err
 		}
 		if q := st.queues[st.leases.Generation]; q != nil {
+			if err := p.completeBackfill(log, q); err != nil {
+				return err
+			}
 			q.machine.Extend(f.Header().Offset())
 			st.leases.Deadline = wall.Until(st.leases.Deadline, at, st.now)
 			q.machine.ApplyLease(&st.leases, at)
@@ -179,6 +186,9 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 			return err
 		}
 		if q := st.queues[st.record.Generation]; q != nil {
+			if err := p.completeBackfill(log, q); err != nil {
+				return err
+			}
 			q.machine.Extend(f.Header().Offset())
 			for i := range st.record.Items {
 				it := &st.record.Items[i]
@@ -246,6 +256,7 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 		_, err = p.restoreCheckpoint(body) // producers are never ahead of the log
 	}
 	if err == nil {
+		p.restartBackfills(log, index)
 		err = p.replayState(log, index, log.Replay, func(f protocol.Frame) error { return p.replay(log, f) })
 		p.handOverFor(err)
 	}
@@ -258,6 +269,7 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	for g, q := range old {
 		if fresh := st.queues[g]; fresh != nil {
 			q.machine, q.below, q.whole = fresh.machine, 0, 0
+			q.backfill = fresh.backfill
 			q.setSpec(fresh.spec)
 			st.queues[g] = q
 		} else {

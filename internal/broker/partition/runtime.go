@@ -32,7 +32,8 @@ type Config struct {
 }
 
 // Runtime is the state that all partitions of a broker share: counters, the offset table, and the work lists of
-// the background loops. It starts no goroutine; the broker runs RunScheduler, RunDeadLetters, RunCron, RunRelays and RunCompactor.
+// the background loops. It starts no goroutine; the broker runs RunScheduler, RunBackfills, RunDeadLetters, RunCron,
+// RunRelays and RunCompactor.
 //
 // Ownership: safe for concurrent use.
 type Runtime struct {
@@ -42,6 +43,7 @@ type Runtime struct {
 	Memory  *budget.Budget // without a limit until the broker sets one
 
 	scheduler   *scheduler
+	backfills   *wait.Pool[*Partition] // partitions that may have a queue to backfill
 	deadLetters deadLetters
 	cron        cronPublisher
 	compactor   *compactor
@@ -68,7 +70,8 @@ func NewRuntime(c Config) *Runtime {
 		Memory:      budget.New(budget.Unlimited),
 		preparing:   make(chan struct{}, MaxPreparations),
 		relays:      relays{starting: wait.NewPool[lane]()},
-		scheduler:   &scheduler{armed: wait.NewPool[*Partition]()},
+		scheduler:   &scheduler{changed: make(chan struct{}, 1)},
+		backfills:   wait.NewPool[*Partition](),
 		cron:        cronPublisher{pending: wait.NewPool[*Partition]()},
 		deadLetters: deadLetters{pending: wait.NewPool[*Partition](), turn: newLongLock()}}
 }

@@ -155,7 +155,7 @@ func (p *Partition) fire(now int64) (more bool, err error) {
 	due.tickets = st.delays.Take(now, fireBatch, due.tickets[:0])
 	built, sorting := st.built, st.delays.Sorting()
 	p.unlockState()
-	pace := &p.rt.scheduler.pace
+	pace := &p.timer.pace
 	pace.Full = pace.Full || len(due.tickets) == fireBatch
 	pace.Crowd = pace.Crowd || sorting
 	if len(due.tickets) == 0 {

@@ -1,191 +1,238 @@
 package partition
 
 import (
+	"container/heap"
 	"context"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/schedule"
-	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/broker/wall"
-	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
 )
 
 const (
 	// longestSleep bounds the scheduler's sleep while anything is pending, so that it notices a clock step.
 	longestSleep = 100 * time.Millisecond
-	// tickItems bounds the leases and retries that one step ends.
-	tickItems = 1000
-	// retryPause is the pause after an append of due messages or dead letters failed.
-	retryPause = time.Second
+	// maxSteps bounds the partitions whose timers run at one time. Fewer slow or locked partitions delay no others.
+	maxSteps = 16
 )
 
-// scheduler ends leases, readies retries and fires delayed messages. It sleeps until the earliest armed partition is
-// due, so other partitions cost nothing. It works off a burst in steps, pausing for longer than each step took.
+// scheduler starts the steps that end leases, ready retries and fire delayed messages. It keeps the partitions in a
+// heap by due time, so distant timers cost nothing. It takes no lock of a partition, and each step has its own goroutine.
 type scheduler struct {
-	armed *wait.Pool[*Partition]
+	changed chan struct{} // the first due time has fallen, or a step has ended
 
-	turn   sync.Mutex    // held during a step
-	offset int64         // guarded by turn: wall clock minus monotonic clock at the last clock step, ns
-	pace   schedule.Pace // guarded by turn
+	mu      sync.Mutex   // a leaf
+	armed   timerHeap    // guarded by mu: the partitions that have a timer and are not running
+	running []*Partition // guarded by mu
+	offset  int64        // guarded by mu: wall clock minus monotonic clock at the last clock step, ns
 }
 
-// next is when the first armed partition is due. It disarms partitions with nothing pending.
-func (c *scheduler) next() int64 {
-	first := int64(math.MaxInt64)
-	c.armed.Keep(func(p *Partition) bool {
-		due := p.state.due.Load()
-		if due == math.MaxInt64 || p.gone.Load() != nil {
-			return false
-		}
-		first = min(first, due)
-		return true
-	})
-	return first
+// timer is a partition's part of the scheduler.
+type timer struct {
+	turn sync.Mutex    // held during a step
+	pace schedule.Pace // guarded by turn
+
+	// guarded by scheduler.mu
+	at      int64 // its key in the heap
+	place   int   // its position in the heap plus one; 0 = it is not there
+	stepped int64 // when a step ended with more due, which puts it behind the partitions that were due by then
+	running bool
+	stale   bool // the clock was set, and only a step corrects the due time
 }
 
-// due lists the armed partitions that are due; after a clock step, all of them, because their times are stale.
-func (c *scheduler) due(now, offset int64) (list []*Partition) {
-	set := wall.WasSet(offset - c.offset)
-	if set {
-		c.offset = offset
+// timerHeap implements heap.Interface.
+type timerHeap []*Partition
+
+func (h timerHeap) Len() int           { return len(h) }
+func (h timerHeap) Less(i, j int) bool { return h[i].timer.at < h[j].timer.at }
+
+func (h timerHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].timer.place, h[j].timer.place = i+1, j+1
+}
+
+func (h *timerHeap) Push(x any) {
+	p := x.(*Partition)
+	*h = append(*h, p)
+	p.timer.place = len(*h)
+}
+
+func (h *timerHeap) Pop() any {
+	last := len(*h) - 1
+	p := (*h)[last]
+	(*h)[last], p.timer.place = nil, 0
+	*h = (*h)[:last]
+	return p
+}
+
+// appendDue appends the partitions that are due in the subtree at position i.
+func (h timerHeap) appendDue(dst []*Partition, i int, now int64) []*Partition {
+	if i >= len(h) || h[i].timer.at > now {
+		return dst
 	}
-	c.armed.Keep(func(p *Partition) bool {
-		if set || p.state.due.Load() <= now {
-			list = append(list, p)
-		}
-		return true
-	})
-	return list
+	dst = h.appendDue(append(dst, h[i]), 2*i+1, now)
+	return h.appendDue(dst, 2*i+2, now)
 }
 
-// RunScheduler calls Tick whenever something is due, until ctx ends.
+// arm must follow every change of state.due, and the retirement of a partition.
+func (c *scheduler) arm(p *Partition) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.place(p)
+}
+
+// place moves p to its position in the heap, or removes it. mu is held.
+func (c *scheduler) place(p *Partition) {
+	t := &p.timer
+	due := p.state.due.Load()
+	if t.running || due == math.MaxInt64 || p.gone.Load() != nil {
+		if t.place != 0 {
+			heap.Remove(&c.armed, t.place-1)
+		}
+		t.stepped = 0
+		return
+	}
+	first := c.first()
+	t.at = max(due, t.stepped)
+	if t.stale {
+		t.at = 0
+	}
+	if t.place == 0 {
+		heap.Push(&c.armed, p)
+	} else {
+		heap.Fix(&c.armed, t.place-1)
+	}
+	if t.at < first {
+		wakeup.Send(c.changed)
+	}
+}
+
+// first is when the first armed partition is due. mu is held.
+func (c *scheduler) first() int64 {
+	if len(c.armed) == 0 {
+		return math.MaxInt64
+	}
+	return c.armed[0].timer.at
+}
+
+// readClock returns the time. After a clock step it makes all partitions due. mu is held.
+func (c *scheduler) readClock(clock *wall.Clock) int64 {
+	now, offset := clock.Read()
+	if wall.WasSet(offset - c.offset) {
+		c.offset = offset
+		for _, p := range slices.Concat(c.armed, c.running) {
+			p.timer.stale, p.timer.at = true, 0
+		}
+	}
+	return now
+}
+
+// start marks the partitions that are due as running, as far as there is room, and appends them to dst. It also
+// returns how long the scheduler may sleep; 0 = until it is woken.
+func (c *scheduler) start(clock *wall.Clock, dst []*Partition) ([]*Partition, time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.readClock(clock)
+	for len(c.running) < maxSteps && c.first() <= now {
+		p := heap.Pop(&c.armed).(*Partition)
+		p.timer.running = true
+		c.running = append(c.running, p)
+		dst = append(dst, p)
+	}
+	if len(c.armed) == 0 || len(c.running) == maxSteps {
+		return dst, 0
+	}
+	return dst, min(longestSleep, time.Duration(c.first()-now))
+}
+
+// finish arms a partition that start returned again.
+func (c *scheduler) finish(p *Partition, now int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.running) == maxSteps {
+		wakeup.Send(c.changed)
+	}
+	i := slices.Index(c.running, p)
+	c.running = slices.Delete(c.running, i, i+1)
+	p.timer.running = false
+	if p.state.due.Load() <= now {
+		p.timer.stepped = now
+	}
+	c.place(p)
+}
+
+// beginStep reports whether p needs a step now, and how many partitions are running.
+func (c *scheduler) beginStep(p *Partition, now int64) (needed bool, running int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	needed = p.timer.stale || p.state.due.Load() <= now
+	p.timer.stale, p.timer.stepped = false, 0
+	return needed, len(c.running)
+}
+
+// RunScheduler runs the timers that are due, until ctx ends.
 func (rt *Runtime) RunScheduler(ctx context.Context) {
-	sleep := time.NewTimer(0)
-	defer sleep.Stop()
+	c := rt.scheduler
+	var steps sync.WaitGroup
+	defer steps.Wait()
+	alarm := time.NewTimer(0)
+	defer alarm.Stop()
+	var due []*Partition
 	for {
-		wait := longestSleep
-		first := rt.scheduler.next()
-		if first != math.MaxInt64 {
-			wait = min(wait, time.Duration(max(0, first-rt.Now())))
-		}
-		sleep.Reset(wait)
-		if first == math.MaxInt64 {
-			sleep.Stop()
-		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-rt.scheduler.armed.Filled:
-			continue
-		case <-sleep.C:
+		case <-c.changed:
+		case <-alarm.C:
 		}
-		for {
-			more, pause := rt.Tick()
-			if !more || ctx.Err() != nil {
-				break
-			}
-			sleep.Reset(pause)
-			select {
-			case <-ctx.Done():
-				return
-			case <-sleep.C:
-			}
+		var wait time.Duration
+		due, wait = c.start(rt.Clock, due[:0])
+		for _, p := range due {
+			steps.Go(func() {
+				if _, pause := p.runTimers(); p.state.due.Load() <= rt.Now() {
+					_ = sleep.For(ctx, pause) // the loop above sees the end of ctx
+				}
+				c.finish(p, rt.Now())
+			})
+		}
+		clear(due)
+		if wait == 0 {
+			alarm.Stop()
+		} else {
+			alarm.Reset(wait)
 		}
 	}
 }
 
 // Due is when the next timer of any partition is due, in ns since 1970; math.MaxInt64 if there is none.
-func (rt *Runtime) Due() int64 { return rt.scheduler.next() }
-
-// Tick does one step in every partition that is due. It reports whether more is due and how long to pause first.
-func (rt *Runtime) Tick() (more bool, pause time.Duration) {
+func (rt *Runtime) Due() int64 {
 	c := rt.scheduler
-	c.turn.Lock()
-	defer c.turn.Unlock()
-	now, offset := rt.Clock.Read()
-	for _, p := range c.due(now, offset) {
-		again, err := p.step(now)
-		if p.Failed(err) {
-			rt.Counts.ClockErrors.Add(1)
-			p.late(now, err)
-		} else if err != nil {
-			p.state.due.Store(math.MaxInt64) // the next leader runs the timers
-		}
-		more = more || again
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	first := c.first()
+	for _, p := range c.running {
+		first = min(first, p.state.due.Load())
 	}
-	return more, c.pace.End(time.Duration(rt.Now() - now))
+	return first
 }
 
-// late postpones the partition's timers after a failed append.
-func (p *Partition) late(now int64, err error) {
-	if p.state.late.Swap(now) == 0 {
-		p.rt.Log.Error("due messages are late", "topic", p.topic.Name(), "partition", p.number, "error", err)
-	}
-	p.state.due.Store(now + int64(retryPause))
-}
-
-// step ends leases, readies retries and fires delayed messages that are due.
-func (p *Partition) step(now int64) (more bool, err error) {
-	log, err := p.ready()
-	if err != nil {
-		p.state.due.Store(math.MaxInt64)
-		return false, nil // reported when the log could not be opened or was closed
-	}
-	ready, more, err := p.endLeases(log, now)
-	for _, q := range ready {
-		q.refresh(true)
-	}
-	if err != nil {
-		return false, err
-	}
-	if more {
-		p.rt.scheduler.pace.Full = true
-	}
-	again, err := p.fire(now)
-	if err == nil {
-		more = more || again
-		again, err = p.fireCron(log)
-	}
-	if err == nil {
-		p.state.late.Store(0)
-	}
-	return more || again, err
-}
-
-// endLeases processes the lease and retry timers that are due, and lists the queues that then have ready messages.
-func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState, more bool, err error) {
-	st, err := p.openStateForChange(log)
-	if err != nil {
-		return nil, false, err
-	}
-	defer p.unlockStateAll()
-	built := st.built
-	for _, q := range st.queues {
-		if q == st.twins.letters && st.twins.stale() {
-			q.advanceAndExpire(log, now)
-		} else if q.next() > now {
-			continue
-		}
-		q.limiter.waiting = q.limiter.waiting && q.limiter.wake > now
-		q.machine.Mark = p.deadLetterMark(q)
-		st.record.Generation = q.generation
-		again := q.machine.Tick(now, tickItems, &st.record)
-		if len(st.record.Items) > 0 { // their holders were consumers until now
-			p.topic.SubscriptionUsed(q.generation)
-		}
-		_, able, err := p.appendSettled(log, q)
-		if err != nil {
-			return ready, false, err
-		}
-		if able {
-			ready = append(ready, q)
-		}
+// Tick does one step in every partition that is due, and reports whether more is due. It may run beside RunScheduler,
+// and then waits for the steps that have begun.
+func (rt *Runtime) Tick() (more bool) {
+	c := rt.scheduler
+	c.mu.Lock()
+	now := c.readClock(rt.Clock)
+	due := c.armed.appendDue(slices.Clone(c.running), 0, now)
+	c.mu.Unlock()
+	for _, p := range due {
+		again, _ := p.runTimers()
+		c.arm(p)
 		more = more || again
 	}
-	if st.built != built {
-		return nil, true, nil
-	}
-	return ready, more, nil
+	return more
 }

@@ -3,7 +3,6 @@ package partition
 import (
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -118,7 +117,7 @@ func (p *Partition) unlockState(touched ...*queueState) {
 	st.due.Store(due)
 	st.unlock()
 	if due < old {
-		p.rt.scheduler.armed.Put(p)
+		p.rt.scheduler.arm(p)
 	}
 }
 
@@ -130,10 +129,10 @@ func (p *Partition) unlockStateAll() {
 		q.noteReturned(st.now)
 		due = min(due, q.next())
 	}
-	st.due.Store(due)
+	old := st.due.Swap(due)
 	st.unlock()
-	if due != math.MaxInt64 {
-		p.rt.scheduler.armed.Put(p)
+	if due != old {
+		p.rt.scheduler.arm(p)
 	}
 }
 
@@ -290,18 +289,14 @@ func (st *state) frame(f protocol.Frame) {
 		st.tickets.Add(p.Ticket, p.Ticket, logindex.Range{First: f.Index(), Last: f.Index()})
 		st.noteTicket(p.Ticket)
 	}
-	if _, redriven := p.RedrivenTo(); redriven {
-		for _, q := range st.queues {
-			q.skipRedriven(f, &p)
-		}
-	}
-	if lane := p.EffectiveLane(); lane != protocol.LaneNormal {
+	lane := p.EffectiveLane()
+	if lane != protocol.LaneNormal {
 		base, end := f.Span()
 		st.meters.Laned(lane, end-base)
+	}
+	if _, redriven := p.RedrivenTo(); redriven || lane != protocol.LaneNormal {
 		for _, q := range st.queues {
-			if !q.machine.Lane(base, end, lane) {
-				q.part.rt.Counts.Unlaned.Add(end - base)
-			}
+			q.noteMarked(f, &p)
 		}
 	}
 	st.saved.dirty = true

@@ -1,7 +1,7 @@
 package partition
 
 import (
-	"errors"
+	"context"
 	"fmt"
 	"slices"
 
@@ -19,7 +19,7 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 	index, err := p.appendControl(protocol.ControlSubscr, r.AppendTo(nil))
 	var over *queueState
 	if err == nil {
-		over, err = p.applySubscription(p.log, r, index)
+		over = p.applySubscription(p.log, r, index)
 		st.findTwins()
 	}
 	changed := st.queues[r.Generation]
@@ -36,7 +36,7 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 
 // applySubscription applies the record at index, live or during replay. over is a removed queue whose consumers must
 // be woken. state.mu is held.
-func (p *Partition) applySubscription(log *storage.Log, r *protocol.SubscriptionRecord, index uint64) (over *queueState, err error) {
+func (p *Partition) applySubscription(log *storage.Log, r *protocol.SubscriptionRecord, index uint64) (over *queueState) {
 	st := &p.state
 	st.newest = max(st.newest, r.Generation)
 	st.saved.dirty = true
@@ -49,7 +49,7 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 			q.removed = true
 			delete(st.queues, r.Generation)
 		}
-		return q, nil
+		return q
 	case r.Action == protocol.SubscriptionAltered && q != nil:
 		usedKeys := q.machine.UsesKeys()
 		q.setSpec(r.Spec)
@@ -64,9 +64,9 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 		q.meter.begin(log.Visible().Offset, st.now)
 		q.limiter.join(int64(r.At), st.now)
 		st.queues[r.Generation] = q
-		return nil, p.backfill(log, q, r.Start, index)
+		p.startBackfill(log, q, index-1)
 	}
-	return nil, nil
+	return nil
 }
 
 // newQueue returns a queue without its state machine.
@@ -80,44 +80,6 @@ func (p *Partition) newQueue(r *protocol.SubscriptionRecord) *queueState {
 	}
 	return q
 }
-
-// backfill gives a queue that starts in the past the priorities and addressees of the messages before index.
-func (p *Partition) backfill(log *storage.Log, q *queueState, start, index uint64) error {
-	if start >= log.Written().Offset {
-		return nil
-	}
-	st := &p.state
-	f, err := st.reader(log).Offset(start)
-	from := uint64(0)
-	var gap *storage.GapError
-	switch {
-	case err == nil:
-		from = f.Index() - 1
-	case errors.As(err, &gap):
-		from = gap.Index - 1
-	}
-	st.closeReader()
-	err = log.Replay(from, func(f protocol.Frame) error {
-		if f.Index() >= index {
-			return errBackfilled
-		}
-		pre := f.Prelude()
-		if lane := pre.EffectiveLane(); pre.Opcode == protocol.ControlNone && lane != protocol.LaneNormal {
-			base, end := f.Span()
-			q.machine.Lane(base, end, lane)
-		}
-		if pre.Opcode == protocol.ControlNone && !p.compacts() { // in a compacted topic it may have replaced the original
-			q.skipRedriven(f, &pre)
-		}
-		return nil
-	})
-	if errors.Is(err, errBackfilled) {
-		return nil
-	}
-	return err
-}
-
-var errBackfilled = errors.New("partition: backfilled")
 
 // StartFrom resolves the start of a subscription that was created earlier, at created. Positions relative to the end
 // refer to the end at that time.
@@ -152,7 +114,7 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 		return info, false
 	}
 	end, ready := log.Visible().Offset, false
-	q.machine.Extend(end)
+	q.extend(end)
 	if err = p.probe(); err == nil { // otherwise expiries are recorded later
 		now := p.rt.Now()
 		q.advanceAndExpire(log, now)
@@ -160,7 +122,7 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 		_, ready, err = p.appendSettled(log, q)
 	}
 	info = protocol.SubscriptionPartition{Partition: p.number, Consumers: q.countConsumers(seen), Start: q.machine.Start(),
-		Floor: q.machine.Floor(), End: end, Counts: q.machine.Counts()}
+		Floor: q.machine.Floor(), End: end, Counts: q.counts()}
 	p.unlockState(q)
 	if err == nil {
 		q.wakeNext(ready)
@@ -171,6 +133,9 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 // Peek lists a subscription's unsettled messages.
 func (p *Partition) Peek(m *protocol.Peek) (reply protocol.PeekReply, err error) {
 	log, err := p.ready()
+	if err == nil {
+		err = p.awaitBackfill(context.Background(), m.Name)
+	}
 	if err != nil {
 		return reply, err
 	}

@@ -64,6 +64,9 @@ func (p *Partition) sweepQueue(log *storage.Log, generation uint32) map[*queueSt
 
 // neededSweep returns the sweep that the queue needs, whose range may be empty. state.mu is held.
 func (q *queueState) neededSweep(log *storage.Log) sweep {
+	if q.backfill != nil {
+		return sweep{}
+	}
 	s := sweep{from: q.machine.Floor(), to: log.Visible().Offset, expiries: q.part.state.expires && !log.ClockAhead()}
 	s.sweepEpoch = q.part.state.sweepEpoch
 	if !s.expiries {

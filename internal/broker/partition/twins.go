@@ -27,11 +27,11 @@ type twins struct {
 	freedKeys bool // the consumers of sqs must be woken when state.mu is released
 }
 
-// findTwins is called when queues were added, removed or rebuilt. mu is held.
+// findTwins is called when queues were added, removed, backfilled or rebuilt. mu is held.
 func (st *state) findTwins() {
 	letters, sqs := st.queueNamed(DeadLetterSubscription), st.queueNamed(jobwire.SQSSubscription)
 	st.twins = twins{}
-	if letters != nil && sqs != nil {
+	if letters != nil && sqs != nil && letters.backfill == nil && sqs.backfill == nil {
 		st.twins = twins{letters: letters, sqs: sqs, staleTo: math.MaxUint64}
 	}
 	for _, q := range st.queues {

@@ -1,0 +1,303 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+const (
+	// backfillStepBytes bounds the records and marked frames that one step reads. A log of up to a quarter of that is
+	// read at once, under state.mu.
+	backfillStepBytes = 1 << 20
+	// backfillStepMarks bounds the marks of newer frames that one step applies.
+	backfillStepMarks = 16384
+	// backfillPause follows each round of steps.
+	backfillPause = time.Millisecond
+	// backfillPatience is how long a request about the messages of a queue waits for its backfill.
+	backfillPatience = 5 * time.Second
+)
+
+// backfill is the progress of a queue that starts in the past. The queue must know the priorities and addressees of
+// its messages before it takes them, so its state machine stays empty until they have been read from the log.
+//
+// The progress is not stored. A checkpoint shows a queue that has taken no message, and recovery starts again.
+//
+// Ownership: guarded by state.mu.
+type backfill struct {
+	after, last uint64      // the frames with indexes in (after, last] are still to be read
+	newer       []frameMark // of the frames after last, which were appended meanwhile
+	bytes       uint64      // read so far
+}
+
+// frameMark is what a frame's prelude tells a queue.
+type frameMark struct {
+	base, end uint64
+	lane      protocol.Lane
+	skip      bool // it was redriven to another queue
+}
+
+// markFor returns what the frame tells the queue of a generation, and whether that is anything.
+func markFor(generation uint32, f protocol.Frame, prelude *protocol.Prelude) (frameMark, bool) {
+	addressee, redriven := prelude.RedrivenTo()
+	m := frameMark{lane: prelude.EffectiveLane(), skip: redriven && addressee != generation}
+	m.base, m.end = f.Span()
+	return m, m.skip || m.lane != protocol.LaneNormal
+}
+
+// applyMark passes a mark to the state machine. state.mu is held.
+func (q *queueState) applyMark(m frameMark) {
+	if m.skip {
+		q.machine.Skip(m.base, m.end)
+		q.meter.skip(m.base, m.end)
+	}
+	if m.lane != protocol.LaneNormal && !q.machine.Lane(m.base, m.end, m.lane) {
+		q.part.rt.Counts.Unlaned.Add(m.end - m.base)
+	}
+}
+
+// noteMarked tells the queue about a frame that was just appended or replayed. state.mu is held.
+func (q *queueState) noteMarked(f protocol.Frame, prelude *protocol.Prelude) {
+	m, matters := markFor(q.generation, f, prelude)
+	switch {
+	case !matters:
+	case q.backfill != nil:
+		q.backfill.newer = append(q.backfill.newer, m)
+	default:
+		q.applyMark(m)
+	}
+}
+
+// extend gives the queue the messages before end, unless it is being backfilled. state.mu is held.
+func (q *queueState) extend(end uint64) {
+	if q.backfill == nil {
+		q.machine.Extend(end)
+	}
+}
+
+// counts returns the queue's counts. The messages that wait for its backfill count as ready. state.mu is held.
+func (q *queueState) counts() protocol.QueueCounts {
+	c := q.machine.Counts()
+	if q.backfill != nil {
+		first := q.machine.Start()
+		end := max(first, q.part.Visible().Offset)
+		c.Accepted = end - first
+		c.Expired = max(first, q.part.Start()) - first
+		c.Ready = c.Accepted - min(c.Accepted, c.Expired)
+	}
+	return c
+}
+
+// startBackfill begins to read the frames of a queue up to the index last. state.mu is held.
+func (p *Partition) startBackfill(log *storage.Log, q *queueState, last uint64) {
+	start := q.machine.Start()
+	if start >= log.Written().Offset {
+		return
+	}
+	next, _, err := p.placeOf(log, start)
+	if err != nil { // removed or damaged, so the whole log is read
+		next = 1
+	}
+	if next > last {
+		return
+	}
+	q.backfill = &backfill{after: next - 1, last: last}
+	segment, later := log.SizeAround(start)
+	short := segment+later <= p.rt.scaled(backfillStepBytes)/4
+	if !short || p.completeBackfill(log, q) != nil {
+		p.rt.backfills.Put(p)
+	}
+}
+
+// restartBackfills backfills the queues that had taken no message at the checkpoint with that index. state.mu is held.
+func (p *Partition) restartBackfills(log *storage.Log, checkpoint uint64) {
+	for _, q := range p.state.queues {
+		if q.machine.End() == q.machine.Start() {
+			p.startBackfill(log, q, checkpoint)
+		}
+	}
+}
+
+// completeBackfill does the rest of a queue's backfill at once. state.mu is held.
+func (p *Partition) completeBackfill(log *storage.Log, q *queueState) error {
+	for q.backfill != nil {
+		read, err := p.readMarks(log, q.generation, q.backfill.after, q.backfill.last)
+		if err != nil {
+			return err
+		}
+		q.advanceBackfill(read)
+	}
+	return nil
+}
+
+// marksRead is the result of reading one step of a backfill.
+type marksRead struct {
+	marks []frameMark
+	last  uint64 // the index up to which the log was read
+	bytes int64
+}
+
+// readMarks reads one step of the frames with indexes in (after, last]. It needs no lock.
+func (p *Partition) readMarks(log *storage.Log, generation uint32, after, last uint64) (marksRead, error) {
+	read := marksRead{last: last}
+	if after >= last {
+		return read, nil
+	}
+	err := log.Replay(after, func(f protocol.Frame) error {
+		if f.Index() > last {
+			return errSearchEnded
+		}
+		if prelude := f.Prelude(); prelude.Opcode == protocol.ControlNone {
+			if m, matters := markFor(generation, f, &prelude); matters {
+				m.skip = m.skip && !p.compacts() // in a compacted topic it may have replaced the original
+				read.marks = append(read.marks, m)
+			}
+		}
+		read.bytes += int64(len(f))
+		if read.bytes >= p.rt.scaled(backfillStepBytes) {
+			read.last = f.Index()
+			return errSearchEnded
+		}
+		return nil
+	})
+	if errors.Is(err, errSearchEnded) {
+		err = nil
+	}
+	return read, err
+}
+
+// advanceBackfill applies a step, and ends the backfill if that was the last. state.mu is held.
+func (q *queueState) advanceBackfill(read marksRead) {
+	b := q.backfill
+	for _, m := range read.marks {
+		q.applyMark(m)
+	}
+	b.after = read.last
+	if b.after < b.last {
+		return
+	}
+	n := min(len(b.newer), backfillStepMarks)
+	for _, m := range b.newer[:n] {
+		q.applyMark(m)
+	}
+	b.newer = b.newer[n:]
+	if len(b.newer) == 0 {
+		q.backfill = nil
+	}
+}
+
+// oldestBackfill returns the oldest queue that is being backfilled, or nil. mu is held.
+func (st *state) oldestBackfill() (oldest *queueState) {
+	for _, q := range st.queues {
+		if q.backfill != nil && (oldest == nil || q.generation < oldest.generation) {
+			oldest = q
+		}
+	}
+	return oldest
+}
+
+// stepBackfill does one step for one queue, and reports whether there was any. It reads without state.mu.
+func (p *Partition) stepBackfill() (more bool, err error) {
+	st, err := p.openServed()
+	if err != nil {
+		return true, err
+	}
+	q := st.oldestBackfill()
+	if q == nil {
+		p.unlockState()
+		return false, nil
+	}
+	b := q.backfill
+	after, last := b.after, b.last
+	p.unlockState()
+
+	read, err := p.readMarks(p.log, q.generation, after, last)
+	if err != nil {
+		return true, err
+	}
+	p.rt.Counts.BackfillSteps.Add(1)
+
+	p.lockState()
+	if q.backfill != b || q.removed || st.broken != nil { // a rebuild starts the backfill again
+		p.unlockState()
+		return true, nil
+	}
+	q.advanceBackfill(read)
+	b.bytes += uint64(read.bytes)
+	if q.backfill != nil {
+		p.unlockState()
+		return true, nil
+	}
+	q.machine.Extend(p.log.Visible().Offset)
+	q.trimTo(p.Start())
+	st.findTwins()
+	// Until the next checkpoint, recovery would have to read all of this before it could apply the queue's records.
+	st.saved.dirty = true
+	p.grew(b.bytes)
+	p.unlockState(q)
+	q.refresh(true)
+	return true, nil
+}
+
+// RunBackfills backfills queues until ctx ends. Their partitions take turns.
+func (rt *Runtime) RunBackfills(ctx context.Context) {
+	var retry <-chan time.Time
+	var failed []*Partition
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-rt.backfills.Filled:
+		case <-retry:
+			rt.backfills.PutBack(failed)
+			retry, failed = nil, nil
+		}
+		for _, p := range rt.backfills.Take() {
+			if ctx.Err() != nil {
+				return
+			}
+			more, err := p.stepBackfill()
+			if p.Failed(err) {
+				rt.Log.Warn("a new queue cannot read its backlog now", "error", p.at(err))
+				failed = append(failed, p)
+			} else if more && p.gone.Load() == nil {
+				rt.backfills.Put(p)
+			}
+		}
+		if len(failed) > 0 && retry == nil {
+			retry = time.After(retryPause)
+		}
+		if sleep.For(ctx, backfillPause) != nil {
+			return
+		}
+	}
+}
+
+// awaitBackfill waits until the named queue has its messages. state.mu is not held.
+//
+// Errors: protocol.Throttled after backfillPatience; those of ctx.
+func (p *Partition) awaitBackfill(ctx context.Context, name string) error {
+	const poll = 10 * time.Millisecond
+	for waited := time.Duration(0); ; waited += poll {
+		q := p.lockState().queueNamed(name)
+		waiting := q != nil && q.backfill != nil
+		p.unlockState()
+		switch {
+		case !waiting:
+			return nil
+		case p.gone.Load() != nil:
+			return p.Gone()
+		case waited >= backfillPatience:
+			return p.at(&protocol.Error{Code: protocol.Throttled, Hint: "retry later",
+				Detail: fmt.Sprintf("queue %s is new, and is still reading the topic's older messages", name)})
+		}
+		if err := sleep.For(ctx, poll); err != nil {
+			return err
+		}
+	}
+}

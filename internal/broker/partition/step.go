@@ -1,0 +1,109 @@
+package partition
+
+import (
+	"math"
+	"time"
+
+	"github.com/millrace-mq/millrace/storage"
+)
+
+const (
+	// tickItems bounds the leases and retries that one step ends.
+	tickItems = 1000
+	// retryPause is the pause after an append of due messages or dead letters failed.
+	retryPause = time.Second
+)
+
+// runTimers does one step if the partition is due. It reports whether more may be due, and how long to pause first. The
+// caller arms the partition again.
+func (p *Partition) runTimers() (more bool, pause time.Duration) {
+	p.timer.turn.Lock()
+	defer p.timer.turn.Unlock()
+	now := p.rt.Now()
+	needed, running := p.rt.scheduler.beginStep(p, now)
+	if !needed {
+		return false, 0
+	}
+	more, err := p.step(now)
+	if p.Failed(err) {
+		p.rt.Counts.ClockErrors.Add(1)
+		p.late(now, err)
+	} else if err != nil {
+		p.state.due.Store(math.MaxInt64) // the next leader runs the timers
+	}
+	// The bursts of several partitions together get the share of the processor that one would get.
+	took := time.Duration(p.rt.Now()-now) * time.Duration(max(1, running))
+	return more, p.timer.pace.End(took)
+}
+
+// late postpones the partition's timers after a failed append.
+func (p *Partition) late(now int64, err error) {
+	if p.state.late.Swap(now) == 0 {
+		p.rt.Log.Error("due messages are late", "topic", p.topic.Name(), "partition", p.number, "error", err)
+	}
+	p.state.due.Store(now + int64(retryPause))
+}
+
+// step ends leases, readies retries and fires delayed messages that are due.
+func (p *Partition) step(now int64) (more bool, err error) {
+	log, err := p.ready()
+	if err != nil {
+		p.state.due.Store(math.MaxInt64)
+		return false, nil // reported when the log could not be opened or was closed
+	}
+	ready, more, err := p.endLeases(log, now)
+	for _, q := range ready {
+		q.refresh(true)
+	}
+	if err != nil {
+		return false, err
+	}
+	if more {
+		p.timer.pace.Full = true
+	}
+	again, err := p.fire(now)
+	if err == nil {
+		more = more || again
+		again, err = p.fireCron(log)
+	}
+	if err == nil {
+		p.state.late.Store(0)
+	}
+	return more || again, err
+}
+
+// endLeases processes the lease and retry timers that are due, and lists the queues that then have ready messages.
+func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState, more bool, err error) {
+	st, err := p.openStateForChange(log)
+	if err != nil {
+		return nil, false, err
+	}
+	defer p.unlockStateAll()
+	built := st.built
+	for _, q := range st.queues {
+		if q == st.twins.letters && st.twins.stale() {
+			q.advanceAndExpire(log, now)
+		} else if q.next() > now {
+			continue
+		}
+		q.limiter.waiting = q.limiter.waiting && q.limiter.wake > now
+		q.machine.Mark = p.deadLetterMark(q)
+		st.record.Generation = q.generation
+		again := q.machine.Tick(now, tickItems, &st.record)
+		if len(st.record.Items) > 0 { // their holders were consumers until now
+			p.topic.SubscriptionUsed(q.generation)
+		}
+		_, able, err := p.appendSettled(log, q)
+		if err != nil {
+			return ready, false, err
+		}
+		if able {
+			ready = append(ready, q)
+		}
+		more = more || again
+	}
+	if st.built != built {
+		return nil, true, nil
+	}
+	return ready, more, nil
+}
