@@ -301,6 +301,7 @@ func TestNumberingDoesNotRenumberABatchWhoseFirstAttemptMayArrive(t *testing.T) 
 		failed, ok := errors.AsType[*client.DeliveryError](l.errs["b"])
 		require.True(t, ok)
 		require.True(t, failed.Sent)
+		require.NotErrorIs(t, failed, context.DeadlineExceeded, "it was sent again")
 	})
 }
 

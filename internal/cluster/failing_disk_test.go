@@ -117,8 +117,11 @@ func TestMetadataThatCanBeReadAgainNeedsNoRebuild(t *testing.T) {
 			require.NotEmpty(t, n.Member.Problems())
 			failing[n.Index].Store(false)
 		}
+		testenv.Sleep(time.Minute)
+		for _, r := range leader.Status("").Metadata.Replicas {
+			require.True(t, r.State.Current(), "%+v", r)
+		}
 		for _, n := range c.Nodes {
-			c.Await("the damage to end", func() bool { return len(n.Member.Problems()) == 0 })
 			require.Zero(t, statOf(n, "cluster_rebuilds"))
 		}
 	}, clustertest.Options{Fault: fault})
