@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"strconv"
 	"strings"
 	"sync"
@@ -16,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/history"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/cluster/prooftest/check"
+	"github.com/millrace-mq/millrace/internal/sim/workload"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -27,11 +29,11 @@ type topic struct {
 }
 
 var (
-	events  = topic{"events", 4, 1 << 20}    // two producers, a reader and a group of three
-	jobs    = topic{"jobs", 2, 128 << 10}    // a producer and three queues with two consumers each
-	later   = topic{"later", 2, 64 << 10}    // delayed messages, some of them cancelled
-	marks   = topic{"marks", 2, 1024 << 20}  // its committed offsets are the registers
-	results = topic{"results", 2, 128 << 10} // transactions copy each job to every partition
+	events  = topic{"bulk", 4, 1 << 20}     // two producers, a reader and a group of three
+	jobs    = topic{"tasks", 2, 128 << 10}  // a producer and three queues with two consumers each
+	later   = topic{"later", 2, 64 << 10}   // delayed messages, some of them cancelled
+	marks   = topic{"marks", 2, 1024 << 20} // its committed offsets are the registers
+	results = topic{"copies", 2, 128 << 10} // transactions copy each job to every partition
 	topics  = []topic{events, jobs, later, marks, results}
 )
 
@@ -66,9 +68,11 @@ func valueIn(r *client.Record) string {
 	return payload
 }
 
-// load runs streams, a group, queues, transactions, delays and registers against a cluster, and records their histories.
+// load runs the simulation's workloads against a cluster. Beside them it keeps every partition of its own topics busy
+// with streams, a group, queues, transactions, delays and registers, for the checks that the model does not have.
 type load struct {
 	*cluster
+	shared   *workload.Test
 	progress progress
 	clients  int
 	acked    atomic.Int64
@@ -113,10 +117,23 @@ func startLoad(c *cluster, rate int) *load {
 	l.delay()
 	l.delayLong()
 	l.follow(later, &l.delays.Reads)
+	l.shared = startSharedLoad(c)
 	l.awaitProgress()
 	c.settle()
 	l.progress.takeGaps()
 	return l
+}
+
+// startSharedLoad starts the simulation's clients with the queue rules, cleanup and commits that the other load lacks.
+func startSharedLoad(c *cluster) *workload.Test {
+	return workload.StartTest(c.t, workload.TestOptions{
+		Seed:      *seed,
+		Brokers:   workload.Brokers{Addrs: strings.Split(c.addrs(0), ","), Dial: new(net.Dialer).DialContext},
+		Workloads: []string{"jobs", "streams", "groups", "cleanup"},
+		With: []string{"routing", "work.fair", "work.settle_NACKED", "work.settle_SNOOZED", "work.settle_DYING",
+			"streams.batches", "groups.commits=atomic", "states.cleanup=compact", "cleanup.compactions"},
+		Stalls: true,
+	})
 }
 
 // awaitProgress waits until every activity has completed an operation that began after this call.

@@ -142,6 +142,7 @@ func (r *round) step() {
 func (r *round) inject(f fault, n *node) (heal func()) {
 	r.injected++
 	r.note("fault %d: %s, %s", r.injected, f.name, n)
+	r.shared.Note("%s of %s", f.name, n)
 	return f.inject(r, n)
 }
 

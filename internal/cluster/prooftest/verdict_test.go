@@ -25,6 +25,7 @@ func (l *load) finish() {
 	l.stopSending()
 	l.senders.Wait()
 	l.settle()
+	l.shared.Finish()
 	await(l.t, "the consumers to finish", l.drained)
 	l.stopReceiving()
 	l.receivers.Wait()
