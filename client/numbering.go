@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/distincttime"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -306,24 +306,9 @@ func (p *Producer) nameClaim(c *wire.Conn) uint64 {
 // claimRandom is the number of random low bits in a claim, whose unit is ns.
 const claimRandom = 16
 
-// lastCreation is the last result of creationTime. It orders the producers of a process.
-var lastCreation struct {
-	mu   sync.Mutex // held briefly
-	last time.Time  // guarded by mu
-}
-
 // creationTime returns the current time, moved far enough past its previous result for the new producer's claim to be
 // the later one.
-func creationTime() time.Time {
-	lastCreation.mu.Lock()
-	defer lastCreation.mu.Unlock()
-	now := time.Now()
-	if least := lastCreation.last.Add(2 << claimRandom); now.Before(least) {
-		now = least
-	}
-	lastCreation.last = now
-	return now
-}
+func creationTime() time.Time { return distincttime.Now(2 << claimRandom) }
 
 // onInit handles the response to PRODUCER_INIT on c.
 func (l *pipeline) onInit(c *wire.Conn, k *wire.Call) {

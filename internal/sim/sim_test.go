@@ -38,12 +38,18 @@ func TestSeedsReplay(t *testing.T) {
 	if !seeded.Active() {
 		t.Skip("seeds do not replay with the ordinary runtime")
 	}
-	var digests []uint64
-	for seed := range uint64(soak.Size(2, 20)) {
-		digests = append(digests, sim.Run(t, suite.Options(seed)).Digest)
+	// The claims of named producers depend on a variable of the process.
+	named := sim.Options{Seed: 1, Workloads: workload.Native(), With: []string{"streams", "streams.named", "streams.named.claims"}}
+	runs := []sim.Options{named}
+	for seed := range uint64(soak.Size(1, 20)) {
+		runs = append(runs, suite.Options(seed))
 	}
-	for seed, digest := range digests {
-		require.Equal(t, digest, sim.Run(t, suite.Options(uint64(seed))).Digest, "seed %d", seed)
+	var digests []uint64
+	for _, o := range runs {
+		digests = append(digests, sim.Run(t, o).Digest)
+	}
+	for i, o := range runs {
+		require.Equal(t, digests[i], sim.Run(t, o).Digest, "seed %d", o.Seed)
 	}
 	require.NotEqual(t, digests[0], digests[1])
 }

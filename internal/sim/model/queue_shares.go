@@ -100,6 +100,6 @@ func (r *replay) checkFairness() {
 
 // wasWaiting is awaitsFirstLease for a replay that has ended.
 func (r *replay) wasWaiting(j *job, t time.Duration) bool {
-	untouched := len(j.events) > 0 && j.events[0].At >= t
+	untouched := len(j.events) > 0 && j.events[0].At > t // without latency, it may have been earlier in the same instant
 	return untouched && t+r.topic.Slack < j.earliestExpiry() && r.visibleBefore(j, t)
 }

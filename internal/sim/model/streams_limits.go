@@ -46,10 +46,16 @@ func (s *Stream) checkIDs(v *Verdict) {
 	}
 }
 
-// mayHaveAllIDs reports whether a partition may have been at its limit of IDs while a message was sent.
+// mayHaveAllIDs reports whether a partition may have lacked room for the IDs of the request that had a message.
 func (s *Stream) mayHaveAllIDs(m *Send) bool {
+	companions := 0
+	for _, other := range s.Sends {
+		if other != m && other.ID != "" && other.Producer == m.Producer && other.Start <= m.End && other.End >= m.End {
+			companions++
+		}
+	}
 	return slices.ContainsFunc(s.Log.partitions(), func(partition uint32) bool {
-		remembered := 0
+		remembered := companions
 		for _, e := range s.entriesWithIDs(partition) {
 			if e.At <= m.End+s.Slack && e.At+s.IDWindow+s.Slack+idResolution >= m.Start {
 				remembered++

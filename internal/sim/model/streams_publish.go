@@ -19,7 +19,7 @@ func (s *Stream) checkAnswer(v *Verdict, m *Send) {
 	justified := true
 	switch m.Refusal {
 	case OtherFailure:
-		justified = !s.Calm(m.End)
+		justified = !s.Calm(m.End) || m.TimedOut && s.MaxBacklog > 0 && s.mayBeFull(m.Call)
 	case NewPartition:
 		justified = s.Growth != nil && s.Growth.PossibleBy(m.End)
 	case Fenced:
@@ -134,6 +134,11 @@ func (s *Stream) checkOrder(v *Verdict, copies map[int][]Entry) {
 			m := s.Sends[e.Number]
 			keepsOrder := m.Producer.Idempotent || s.MaxBacklog == 0 && s.Calm(max(m.End, e.At))
 			if m.Atomic || !keepsOrder || copies[m.Number][0] != e || s.outlivedWindow(m, e) {
+				continue
+			}
+			// The next numbered message stops one that was given up, but a message with an ID has no number.
+			givenUp := m.Outcome == Unknown && e.At+s.Slack >= m.End
+			if givenUp && s.Sends[newest[m.Producer]].ID != "" {
 				continue
 			}
 			v.Require(m.Number >= newest[m.Producer], "publish/order", "message %d at %v follows message %d of %s", m.Number, e.Address, newest[m.Producer], m.Producer.Label)

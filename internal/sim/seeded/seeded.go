@@ -26,6 +26,7 @@ import (
 	"testing/cryptotest"
 	"testing/synctest"
 
+	"github.com/millrace-mq/millrace/internal/base/distincttime"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 )
 
@@ -50,6 +51,7 @@ func Run(t *testing.T, seed uint64, f func(t *testing.T)) {
 	if Active() {
 		cryptotest.SetGlobalRandom(t, seed)
 		memnet.ResetPorts()
+		distincttime.Reset()
 		threads := runtime.GOMAXPROCS(1)
 		defer runtime.GOMAXPROCS(threads)
 		end := any(t).(seeder).SeedRuntime(seed)
