@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/base/releases"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
@@ -78,7 +79,11 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 	}
 
 	// The logs are opened under their old id, because a topic ignores the transactions that another id decided.
-	staged, err := openIdle(Options{FS: vfs.Folder(disk, s.root), Now: b.Now, Holder: "a restore", JournalBytes: -1})
+	options := Options{FS: vfs.Folder(disk, s.root), Now: b.Now, Holder: "a restore", JournalBytes: -1}
+	if b.upgrade.Level() < meta.LevelChunks { // the staged broker saves checkpoints, which this one inherits
+		options.UpgradeHold = releases.At(meta.LevelChunks - 1).Version
+	}
+	staged, err := openIdle(options)
 	if err != nil {
 		return err
 	}

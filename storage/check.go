@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/internal/format/redo"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/manifest"
@@ -262,7 +263,7 @@ func (c *checker) index(e *segmentEntry, b *index.Builder) error {
 	return nil
 }
 
-// checkOtherFiles adds notes for unlisted segment files, unusable checkpoints and quarantine/.
+// checkOtherFiles adds notes for unlisted segment files, unusable checkpoints and chunks, and quarantine/.
 func (c *checker) checkOtherFiles(a manifest.Archive) error {
 	list, err := c.fs.ReadDir(".")
 	if err != nil {
@@ -275,12 +276,18 @@ func (c *checker) checkOtherFiles(a manifest.Archive) error {
 	for _, id := range slices.Concat(c.m.Removing, a.Removing) {
 		known[id] = true
 	}
+	chunks := checkpointfile.ChunkReader{Log: c.fs}
 	for _, f := range list {
 		if _, id, ok := parseStem(f.Name, walSuffix); ok && !known[id] {
 			c.r.Notes = append(c.r.Notes, f.Name+": not listed in a manifest; the next start adopts or quarantines it")
 		}
 		if _, ok := state.Index(f.Name); ok {
 			if _, err := state.Read(c.fs, c.dir, f.Name); err != nil {
+				c.r.Notes = append(c.r.Notes, err.Error())
+			}
+		}
+		if _, ok := checkpointfile.ParseChunkName(f.Name); ok {
+			if _, err := chunks.ReadCopy(f.Name); err != nil {
 				c.r.Notes = append(c.r.Notes, err.Error())
 			}
 		}

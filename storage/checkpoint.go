@@ -6,15 +6,20 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/state"
 )
 
 // SaveCheckpoint stores body as the state that the control records up to index produce. The previous checkpoint is
-// also kept.
+// also kept. Appends do not wait for it.
 //
 // Durability: the log and the checkpoint are durable when it returns nil, so a checkpoint never covers frames that a
-// power loss can remove. A Replica refuses an index that is not committed.
+// power loss can remove. A Replica refuses an index that is not committed. Bounds: 256 MiB.
 func (l *Log) SaveCheckpoint(index uint64, body []byte) error {
+	return l.saveCheckpoint(index, &checkpointfile.File{Rest: body})
+}
+
+func (l *Log) saveCheckpoint(index uint64, file *checkpointfile.File) error {
 	if l.replica != nil && index > l.replica.Committed() {
 		return fmt.Errorf("storage: %s: checkpoint of index %d, committed up to %d", l.dir, index, l.replica.Committed())
 	}
@@ -24,10 +29,16 @@ func (l *Log) SaveCheckpoint(index uint64, body []byte) error {
 	if end := l.Durable().Index; index > end {
 		panic(fmt.Sprintf("storage: checkpoint of index %d in a log of %d", index, end))
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.checkpointMu.Lock()
+	defer l.checkpointMu.Unlock()
+	if l.shut.Load() {
+		return ErrClosed
+	}
+	if err := l.secureChunks(file.Chunks()); err != nil {
+		return err
+	}
 	l.knownCheckpoints.Store(nil)
-	if err := state.Write(l.fs, l.dir, index, body); err != nil {
+	if err := file.Write(l.fs, l.dir, state.Name(index)); err != nil {
 		return err
 	}
 	if err := l.pruneCheckpoints(); err != nil {
@@ -36,18 +47,25 @@ func (l *Log) SaveCheckpoint(index uint64, body []byte) error {
 	return ignoreMissing(l.fs.Remove(state.Name(index) + ".prev"))
 }
 
-// pruneCheckpoints removes all but the newest two; mu is held.
+// pruneCheckpoints removes all but the newest two, and then the chunks that those do not need. checkpointMu is held.
 func (l *Log) pruneCheckpoints() error {
-	list, err := state.List(l.fs)
+	files, err := l.fs.ReadDir(".")
 	if err != nil {
 		return err
 	}
-	for _, old := range list[min(2, len(list)):] {
-		if err := l.fs.Remove(state.Name(old)); err != nil {
+	var kept []uint64
+	for _, f := range slices.Backward(files) {
+		index, ok := state.Index(f.Name)
+		if !ok {
+			continue
+		}
+		if len(kept) < 2 {
+			kept = append(kept, index)
+		} else if err := l.fs.Remove(f.Name); err != nil {
 			return err
 		}
 	}
-	return nil
+	return l.pruneChunks(files, kept)
 }
 
 // checkpoints lists the indexes of the checkpoints, newest first. A start reads each directory only once.
@@ -102,8 +120,8 @@ func (l *Log) RejectCheckpoint(index uint64) error {
 			return err
 		}
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.checkpointMu.Lock()
+	defer l.checkpointMu.Unlock()
 	l.knownCheckpoints.Store(nil)
 	return (&recovery{log: l}).quarantine(state.Name(index))
 }

@@ -15,6 +15,7 @@
 //	    <base>-<seg>.wal         DATA frames only, followed by preallocated zeros
 //	    <base>-<seg>.idx         sparse index; derived, and rebuilt if in doubt
 //	    <index>.state            checkpoint of the state that control records produce
+//	    <hash>-a.chunk, -b.chunk the two copies of a part of that state, which checkpoints share
 //	    ARCHIVE  archive/        segments that retention and compaction removed, with LogOptions.Archive
 //	    incoming/                files being copied from the leader, in a Replica
 //	    quarantine/              unreadable bytes and files, which are never deleted

@@ -84,6 +84,8 @@ type Log struct {
 	// the last one that a flush of the segment covered
 	journaled, bypassed, stored uint64
 
+	checkpointMu sync.Mutex // owner of the files of checkpoints; held across disk I/O, and taken before mu
+
 	mu            sync.Mutex // the append lock: owner of the tail, the manifest and the segment list; held across disk I/O
 	active        *segment   // acquired; nil until the first append
 	manifest      manifest.Manifest
@@ -379,6 +381,8 @@ func (l *Log) syncLocked() error {
 //
 // Errors: the first failure; the log is closed anyway.
 func (l *Log) Close() error {
+	l.checkpointMu.Lock() // no checkpoint is written once Close has returned
+	defer l.checkpointMu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {

@@ -9,6 +9,7 @@ import (
 	"path"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -80,13 +81,7 @@ func (r *Replica) fetchListing(ask func([]byte) ([]byte, error)) (*listing, erro
 		return files, err
 	}
 	name := path.Join(incomingDir, state.Name(files.Checkpoint))
-	err = r.fetch(ask, requestCheckpoint, files.Checkpoint, name+".part", files.CheckpointSize, func(vfs.File) error {
-		body, err := state.Read(l.fs, l.dir, name+".part")
-		if err == nil && r.checkCheckpoint != nil {
-			err = r.checkCheckpoint(body)
-		}
-		return err
-	})
+	err = r.fetchCheckpoint(ask, files, name+".part")
 	if err == nil {
 		err = l.fs.Rename(name+".part", name)
 	}
@@ -100,6 +95,27 @@ func (r *Replica) fetchListing(ask func([]byte) ([]byte, error)) (*listing, erro
 		err = l.fs.Remove(path.Join(incomingDir, state.Name(older)))
 	}
 	return files, err
+}
+
+// fetchCheckpoint copies the checkpoint of a listing to name, with its chunks, and checks it.
+func (r *Replica) fetchCheckpoint(ask func([]byte) ([]byte, error), files *listing, name string) error {
+	l := r.log
+	var file checkpointfile.File
+	err := r.fetch(ask, requestCheckpoint, files.Checkpoint, name, files.CheckpointSize, func(vfs.File) (err error) {
+		file, err = checkpointfile.Read(l.fs, l.dir, name)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	body, err := r.fetchChunks(ask, &file)
+	if err == nil && r.checkCheckpoint != nil {
+		err = r.checkCheckpoint(body)
+	}
+	if err != nil {
+		return errors.Join(fmt.Errorf("storage: copy of %s: %w", path.Join(l.dir, name), err), l.fs.Remove(name))
+	}
+	return nil
 }
 
 // fetch copies a file of the other replica to name, continuing an earlier attempt, and flushes it. A copy that fails
@@ -215,8 +231,8 @@ func (r *Replica) InstallCheckpoint() error {
 	if err := l.Sync(context.Background()); err != nil {
 		return err
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.checkpointMu.Lock()
+	defer l.checkpointMu.Unlock()
 	l.knownCheckpoints.Store(nil)
 	if err := l.fs.Rename(path.Join(incomingDir, state.Name(index)), state.Name(index)); err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/state"
@@ -17,7 +18,7 @@ import (
 // Replica.Image opens the checkpoints and segments, Cut then chooses the end, and Files completes it. The checkpoints
 // are older than the end, as they must be.
 //
-// Ownership: one goroutine. Bounds: a descriptor for each segment and checkpoint.
+// Ownership: one goroutine. Bounds: a descriptor for each segment, checkpoint and copy of a chunk.
 type Image struct {
 	replica  *Replica
 	files    []ImageFile
@@ -38,23 +39,60 @@ type ImageFile struct {
 // Image opens the log's files, unless there are more than limit.
 func (r *Replica) Image(limit int) (*Image, error) {
 	l := r.log
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.closed {
+	l.checkpointMu.Lock() // until the segments are open, so that they have all frames after the older checkpoint
+	defer l.checkpointMu.Unlock()
+	if l.shut.Load() {
 		return nil, ErrClosed
 	}
-	list, archived := *l.segments.Load(), l.inArchive()
-	checkpoints, err := state.List(l.fs)
+	m := &Image{replica: r}
+	err := m.holdCheckpoints(limit)
+	if err == nil {
+		err = m.holdSegments(limit)
+	}
 	if err != nil {
-		return nil, err
+		return nil, errors.Join(err, m.Close())
 	}
-	if n := len(list) + len(archived) + len(checkpoints); n > limit {
-		return nil, fmt.Errorf("storage: %s: %d more files would be open, and only %d more may be", l.dir, n, limit)
+	return m, nil
+}
+
+// checkRoom refuses more open files than limit.
+func (m *Image) checkRoom(more, limit int) error {
+	if n := m.Len() + more; n > limit {
+		return fmt.Errorf("storage: %s: %d more files would be open, and only %d more may be", m.replica.log.dir, n, limit)
 	}
-	m := &Image{replica: r, manifest: manifest.Manifest{Clean: l.clean.Load()}}
-	for _, index := range checkpoints {
-		err = errors.Join(err, m.hold(state.Name(index), state.Name(index), -1))
+	return nil
+}
+
+// holdCheckpoints opens the checkpoints and their chunks. checkpointMu is held.
+func (m *Image) holdCheckpoints(limit int) error {
+	files, err := m.replica.log.fs.ReadDir(".")
+	if err != nil {
+		return err
 	}
+	files = slices.DeleteFunc(files, func(f vfs.Entry) bool {
+		_, isCheckpoint := state.Index(f.Name)
+		_, isChunk := checkpointfile.ParseChunkName(f.Name)
+		return !isCheckpoint && !isChunk
+	})
+	if err := m.checkRoom(len(files), limit); err != nil {
+		return err
+	}
+	for _, f := range files {
+		err = errors.Join(err, m.hold(f.Name, f.Name, -1))
+	}
+	return err
+}
+
+// holdSegments opens the segments of the archive and of the log.
+func (m *Image) holdSegments(limit int) (err error) {
+	l := m.replica.log
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	list, archived := *l.segments.Load(), l.inArchive()
+	if err := m.checkRoom(len(list)+len(archived), limit); err != nil {
+		return err
+	}
+	m.manifest.Clean = l.clean.Load()
 	for _, s := range archived {
 		if !slices.Contains(list, s) {
 			m.archive.Segments, m.archive.Damage = append(m.archive.Segments, entryOf(s)), append(m.archive.Damage, s.damaged()...)
@@ -64,10 +102,7 @@ func (r *Replica) Image(limit int) (*Image, error) {
 	for _, s := range list {
 		err = errors.Join(err, m.holdSegment(s))
 	}
-	if err != nil {
-		return nil, errors.Join(err, m.Close())
-	}
-	return m, nil
+	return err
 }
 
 // hold opens a file. A negative size means all of it.

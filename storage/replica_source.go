@@ -8,12 +8,14 @@ import (
 	"path"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// A request between replicas is kind u8 | file u64 | position u64. file is a checkpoint's index or a segment's id.
+// A request between replicas is kind u8 | file u64 | position u64. file is a checkpoint's index, or the ID of a
+// segment or a chunk.
 const (
 	requestListing byte = iota + 1
 	requestCheckpoint
@@ -21,6 +23,7 @@ const (
 	requestArchive       // file is the first index to list
 	requestArchived      // requestSegment for an archived segment
 	requestArchivedCheck // has the source verify an archived segment
+	requestChunk         // a whole chunk of a checkpoint
 
 	requestSize = 17
 	chunkBytes  = 1 << 20 // of a file, in one reply
@@ -51,7 +54,7 @@ func (f *listing) start() uint64 {
 
 // Serve answers a request that Mirror, Stage or CopyArchive made on another replica of the same log.
 //
-// Bounds: a reply holds the list of compacted segments, that of 4,096 archived ones, or 1 MiB of a file.
+// Bounds: a reply holds the list of compacted segments, that of 4,096 archived ones, or about 1 MiB of a file.
 func (r *Replica) Serve(request []byte) ([]byte, error) {
 	l := r.log
 	if len(request) != requestSize || request[9] > 0x7f {
@@ -76,6 +79,9 @@ func (r *Replica) Serve(request []byte) ([]byte, error) {
 		}
 		chunk, err := readChunk(f, pos, size)
 		return chunk, errors.Join(err, f.Close())
+	case requestChunk:
+		reader := checkpointfile.ChunkReader{Log: l.fs}
+		return reader.Read(file)
 	case requestSegment:
 		list := *l.segments.Load()
 		i := slices.IndexFunc(list, func(s *segment) bool { return s.id == file && s.sealed.Load() != nil })
@@ -109,7 +115,8 @@ func readChunk(f vfs.File, pos, size int64) ([]byte, error) {
 	return chunk, err
 }
 
-// list builds the log's listing. The append lock keeps checkpoint and segments consistent with each other.
+// list builds the log's listing. The append lock keeps segments from being removed, so the checkpoint covers all that
+// are gone.
 func (r *Replica) list() (*listing, error) {
 	l := r.log
 	l.mu.Lock()

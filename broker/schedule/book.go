@@ -53,6 +53,9 @@ func (s State) String() string {
 // limits Len and Bytes, and limits firing tickets with the argument of Take. A pending ticket takes 48 to 56 bytes,
 // and a firing one about 120. The rows shrink with Len; the wheel keeps its peak memory until no ticket is pending.
 type Book struct {
+	// OnChange, if not nil, is called when a ticket is added, carried, moved or removed. Restore resets it.
+	OnChange func(index uint64)
+
 	wheel      Wheel
 	rows       []row
 	head       int // all rows before it are removed
@@ -103,6 +106,13 @@ func (b *Book) Add(t Ticket) {
 		b.carried++
 	}
 	b.oldest = min(b.oldest, t.Place())
+	b.changed(t.Index)
+}
+
+func (b *Book) changed(index uint64) {
+	if b.OnChange != nil {
+		b.OnChange(index)
+	}
 }
 
 // insert puts a pending ticket into the wheel. The wheel orders equal due times by value, so the bits of the insertion
@@ -141,6 +151,7 @@ func (b *Book) carry(i int, t *Ticket) {
 	e.mark = e.mark&whereMask | (t.Carried-t.Index+1)<<whereBits
 	b.bytes += int64(t.Size) - int64(r.size)
 	r.size = t.Size
+	b.changed(t.Index)
 }
 
 // Cancel removes a pending ticket, so that it never fires. It returns false if the ticket is unknown, fired or firing.
@@ -160,6 +171,7 @@ func (b *Book) Move(index uint64, due int64) bool {
 		t.Due = due
 		b.wheel.cancel(b.rows[i].slot)
 		b.rows[i].slot = b.insert(&t)
+		b.changed(index)
 	}
 	return ok
 }
@@ -373,6 +385,7 @@ func (b *Book) drop(i int) {
 		b.wheel.cancel(r.slot)
 	}
 	r.slot = slotGone
+	b.changed(r.index)
 	b.live--
 	b.bytes -= int64(b.rows[i].size)
 	for b.head < len(b.rows) && b.rows[b.head].slot == slotGone {

@@ -12,6 +12,7 @@ import (
 	topicdir "github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -21,6 +22,9 @@ import (
 
 // snapshotBytes is the least that the metadata log grows between two snapshots.
 const snapshotBytes = 1 << 20
+
+// minChunkBytes bounds the number of files when Options.SnapshotBytes is tiny.
+const minChunkBytes = 1 << 10
 
 // snapshots bounds the metadata log. A snapshot is a checkpoint of that log. The leader writes it and trims the log;
 // the other nodes copy both steps, as they do for a partition.
@@ -55,7 +59,7 @@ func (n *Node) trimMetadata() {
 	}
 	body := n.catalog.state.Snapshot()
 	s.grown, s.size = 0, len(body)
-	if err := replaceFrames(s.log, a.index, body); err != nil {
+	if err := n.replaceFrames(s.log, a.index, body); err != nil {
 		n.log.Warn("the metadata log was not trimmed; that is tried again when it has grown further", "error", err)
 		return
 	}
@@ -64,11 +68,11 @@ func (n *Node) trimMetadata() {
 }
 
 // replaceFrames stores a snapshot. It removes only what the previous one covers, which therefore stays usable.
-func replaceFrames(log *storage.Log, index uint64, body []byte) error {
+func (n *Node) replaceFrames(log *storage.Log, index uint64, body []byte) error {
 	if err := log.Seal(); err != nil {
 		return err
 	}
-	if err := log.SaveCheckpoint(index, body); err != nil {
+	if err := n.saveSnapshot(log, index, body); err != nil {
 		return err
 	}
 	older, err := log.OlderCheckpoint()
@@ -76,6 +80,15 @@ func replaceFrames(log *storage.Log, index uint64, body []byte) error {
 		_, err = log.Trim(math.MaxUint64, older+1, false)
 	}
 	return err
+}
+
+// saveSnapshot stores a large snapshot in chunks, which have no limit on its size, if every member can read those.
+func (n *Node) saveSnapshot(log *storage.Log, index uint64, body []byte) error {
+	if !n.allAtLevel(meta.LevelChunks) {
+		return log.SaveCheckpoint(index, body)
+	}
+	chunkBytes := min(max(cmp.Or(n.options.SnapshotBytes, snapshotBytes), minChunkBytes), checkpointfile.ChunkBytes)
+	return log.SaveChunkedCheckpoint(index, body, nil, chunkBytes)
 }
 
 // allReadSnapshots reports whether every member is known to run a version that can start from a snapshot. An existing

@@ -31,6 +31,9 @@ func (w *backups) startClients(ctx context.Context) (err error) {
 	for _, topic := range []string{backupTopic, backupResults, backupLetters} {
 		settings := w.TopicSettings(topic)
 		settings.Maybe("partitions", 40, "2")
+		if topic == backupTopic && w.hasIDs() {
+			settings.Set("id_window", "24h")
+		}
 		if err := settings.CreateTopic(ctx, w.admin); err != nil {
 			return err
 		}
@@ -56,6 +59,9 @@ func (w *backups) startClients(ctx context.Context) (err error) {
 	return nil
 }
 
+// hasIDs reports whether each job has its key as its ID.
+func (w *backups) hasIDs() bool { return w.Choices.On("backup.ids", 60) }
+
 func (w *backups) publish(ctx context.Context, rng *rand.Rand) model.Call {
 	job := new(model.OriginalJob)
 	m := client.Message{Topic: backupTopic, Value: make([]byte, rng.IntN(workload.OneOf(rng, 100, 100, 12<<10)))}
@@ -69,6 +75,9 @@ func (w *backups) publish(ctx context.Context, rng *rand.Rand) model.Call {
 	m.Key = []byte(strconv.Itoa(len(w.original.Jobs)))
 	w.original.Jobs = append(w.original.Jobs, job)
 	w.mu.Unlock()
+	if w.hasIDs() {
+		m.ID = string(m.Key)
+	}
 	call, err := w.Call(func() error {
 		_, err := w.producer.Send(ctx, m)
 		return err

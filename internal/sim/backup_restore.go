@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -72,6 +73,9 @@ func (w *backups) compare(ctx context.Context, p *workload.Process, topic string
 		}
 		return errors.Join(readJobs(ctx, p, topic, c), readOutputs(ctx, p, c))
 	})
+	if err == nil && w.hasIDs() {
+		err = repeatJobs(ctx, p, topic, c)
+	}
 	if err != nil {
 		return err
 	}
@@ -138,6 +142,24 @@ func readJobs(ctx context.Context, p *workload.Process, topic string, c *model.C
 		job := c.Job(numberOf(string(r.Key)))
 		job.Stored = append(job.Stored, model.Address{Partition: r.Partition, Offset: r.Offset})
 	})
+}
+
+// repeatJobs publishes the ID of each job in a copy again, with a value that no job has.
+func repeatJobs(ctx context.Context, p *workload.Process, topic string, c *model.Copy) error {
+	producer, err := p.NewProducer()
+	if err != nil {
+		return err
+	}
+	var repeats sync.WaitGroup
+	for number, job := range c.Jobs {
+		id := strconv.Itoa(number)
+		repeats.Go(func() {
+			_, err := producer.Send(ctx, client.Message{Topic: topic, Key: []byte(id), ID: id, Value: []byte("repeat")})
+			job.Repeated = err == nil
+		})
+	}
+	repeats.Wait()
+	return producer.Close(ctx)
 }
 
 // readOutputs counts the results and the dead letters of each job.

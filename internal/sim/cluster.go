@@ -211,6 +211,7 @@ func (c *simCluster) running() []*node {
 func (c *simCluster) restart(n *node) {
 	n.life++
 	c.starting = n
+	n.disk.beginProcess(n.hold != "")
 	err := n.TryStart()
 	if err == nil && c.size == standalone {
 		c.directory.mount(n.Disk)

@@ -11,6 +11,8 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
+	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/seeded"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
 	"github.com/millrace-mq/millrace/storage/state"
@@ -37,6 +39,7 @@ var (
 // disk decides what happens to each call to the disk of a node, and measures its use.
 type disk struct {
 	history *workload.History
+	report  func(model.Verdict)
 	owner   string
 	latency time.Duration // of the slowest flush
 
@@ -45,6 +48,7 @@ type disk struct {
 	fault  *diskFault // nil = none
 	failed bool       // a call has ever failed
 	used   diskUsage
+	files  model.StateFiles
 }
 
 // diskFault affects calls of some kinds, after a number of them have succeeded.
@@ -64,7 +68,7 @@ type diskUsage struct {
 }
 
 func newDisk(r *run, owner string) *disk {
-	d := &disk{history: r.History, owner: owner, rng: r.Rand(owner + " disk")}
+	d := &disk{history: r.History, report: r.Report, owner: owner, rng: r.Rand(owner + " disk")}
 	if seeded.Active() { // with the ordinary runtime, a sleep under a lock stops virtual time
 		d.latency = workload.Pick(r.Choices, "disk_latency", 50, 0, time.Millisecond, 10*time.Millisecond)
 	}
@@ -126,12 +130,25 @@ func (d *disk) countFile(op vfs.Op) {
 	switch {
 	case op.Kind == vfs.OpWrite && path.Base(op.Name) == "SCANPOINT":
 		d.history.Reach("scan point")
+	case path.Ext(op.To) == checkpointfile.ChunkSuffix:
+		d.history.Reach("checkpoint chunk")
+		d.files.Chunks++
+		d.report(d.files.Check())
+	case op.Kind == vfs.OpRemove && path.Ext(op.Name) == checkpointfile.ChunkSuffix:
+		d.history.Reach("removed chunk")
 	case path.Ext(op.To) != state.Suffix: // a checkpoint gets its name by a rename
 	case strings.HasPrefix(op.To, "meta/"):
 		d.history.Reach("metadata snapshot")
 	default:
 		d.history.Reach("checkpoint")
 	}
+}
+
+// beginProcess notes that a new process of the node uses the disk.
+func (d *disk) beginProcess(held bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.files = model.StateFiles{Node: d.owner, Held: held}
 }
 
 func (d *disk) inject(f diskFault) {

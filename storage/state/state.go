@@ -1,31 +1,20 @@
-// Package state is the format of a log's checkpoints: sealed files named <index, 20 digits>.state, each with the
-// state built by the frames up to that index. The first line of the body is the log's directory, so that a log does
-// not load the checkpoint of another log or of an earlier topic with the same name:
-//
-//	millrace state 2 <bytes of body> <xxhash64 of body>\n
-//	topics/orders.00c5…/0\n
-//	the caller's state
-//
-// Format 1 has no such line and is accepted without that check.
+// Package state names, reads and writes a log's checkpoints: sealed files named <index, 20 digits>.state, each with the
+// state built by the frames up to that index. A checkpoint names its log's directory, so that a log does not load the
+// checkpoint of another log or of an earlier topic with the same name. A large one has chunks in the same directory.
 //
 // Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package state
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
-)
-
-const (
-	kind    = "state"
-	version = 2
 )
 
 // Suffix ends the names of checkpoints.
@@ -60,35 +49,29 @@ func List(log vfs.FS) (indexes []uint64, err error) {
 //
 // Durability, bounds and errors: as sealed.Write.
 func Write(log vfs.FS, dir string, index uint64, body []byte) error {
-	return sealed.Write(log, Name(index), kind, version, []byte(dir+"\n"), body)
+	file := checkpointfile.File{Rest: body}
+	return file.Write(log, dir, Name(index))
 }
 
 // Read reads a checkpoint of the log in dir. A caller that inspects part of a data directory may know only the end
 // of that path.
 //
-// Errors: fs.ErrNotExist; *sealed.Error for damage, the checkpoint of another log, or sealed.ErrNewer.
+// Errors: fs.ErrNotExist; *sealed.Error for damage, a lost chunk, the checkpoint of another log, or sealed.ErrNewer.
 func Read(log vfs.FS, dir, name string) (body []byte, err error) {
-	all, err := sealed.ReadFile(log, name)
-	if err != nil {
-		return nil, err
-	}
-	return Decode(dir, name, all)
+	return checkpointfile.Load(log, dir, name)
 }
 
 // Decode returns the body of all, the bytes of the checkpoint file name, after checking that it belongs to the log in
 // dir.
 //
-// Ownership: the body aliases all. Errors: those of Read, except fs.ErrNotExist.
+// Ownership: the body aliases all. Errors: those of Read, except fs.ErrNotExist. A body that is stored in
+// chunks is an error, because only Read finds them.
 func Decode(dir, name string, all []byte) (body []byte, err error) {
-	body, v, err := sealed.Decode(name, all, kind, version)
-	if err != nil || v < version {
-		return body, err
+	file, err := checkpointfile.Decode(dir, name, all)
+	if len(file.Leading) > 0 {
+		return nil, fmt.Errorf("%s: its body is stored in chunks", name)
 	}
-	whose, body, _ := bytes.Cut(body, []byte{'\n'})
-	if string(whose) != dir && dir != "." && !strings.HasSuffix(string(whose), "/"+dir) {
-		return nil, &sealed.Error{Path: name, Err: fmt.Errorf("is a checkpoint of %q, want %q", whose, dir)}
-	}
-	return body, nil
+	return file.Rest, err
 }
 
 // Move rewrites the checkpoints of a log that was moved from the directory from to the directory to, so that they
@@ -99,12 +82,12 @@ func Move(log vfs.FS, from, to string) error {
 	indexes, err := List(log)
 	for _, index := range indexes {
 		name := Name(index)
-		body, rerr := Read(log, from, name)
+		file, rerr := checkpointfile.Read(log, from, name)
 		if _, bad := errors.AsType[*sealed.Error](rerr); bad && !errors.Is(rerr, sealed.ErrNewer) {
 			continue
 		}
 		if rerr == nil {
-			rerr = errors.Join(Write(log, to, index, body), log.Remove(name+".prev"))
+			rerr = errors.Join(file.Write(log, to, name), log.Remove(name+".prev"))
 		}
 		err = errors.Join(err, rerr)
 	}

@@ -9,6 +9,9 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
+// The header of the newest format.
+const kind, version = "state", 3
+
 func TestCheckpointBelongsToOneLog(t *testing.T) {
 	m := vfs.NewMem()
 	require.NoError(t, Write(m, "topics/a.1/0", 7, []byte("body\nof two lines")))

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/state"
 )
@@ -173,7 +174,7 @@ func (c *copier) archived(ctx context.Context, p *partition, facts *PartitionCop
 	return c.w.file(ctx, path.Join(p.dir, backupfile.ArchiveName), body)
 }
 
-// states copies the checkpoints. It skips unreadable ones, as a broker does.
+// states copies the checkpoints and their chunks. It skips unreadable ones, as a broker does.
 func (c *copier) states(ctx context.Context, p *partition) error {
 	for _, h := range p.states {
 		name := path.Join(p.dir, h.name)
@@ -184,7 +185,7 @@ func (c *copier) states(ctx context.Context, p *partition) error {
 		if _, err := h.file.ReadAt(body, 0); err != nil && h.size > 0 {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		if _, err := state.Decode(p.dir, h.name, body); err != nil {
+		if err := checkState(p.dir, h.name, body); err != nil {
 			if errors.Is(err, storage.ErrNewer) {
 				return err
 			}
@@ -199,6 +200,16 @@ func (c *copier) states(ctx context.Context, p *partition) error {
 		}
 	}
 	return nil
+}
+
+// checkState checks the file of a checkpoint or of a chunk.
+func checkState(dir, name string, content []byte) (err error) {
+	if _, isChunk := checkpointfile.ParseChunkName(name); isChunk {
+		_, err = checkpointfile.DecodeChunk(name, content)
+	} else {
+		_, err = checkpointfile.Decode(dir, name, content)
+	}
+	return err
 }
 
 // segment copies a sealed segment and its index, or the active segment up to the cut. It returns the final state of the

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/state"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -21,7 +22,7 @@ type partition struct {
 	dir      string // below the data directory
 	manifest backupfile.Manifest
 	logs     []held              // the segments of the manifest; without a file where that is missing
-	states   []held              // checkpoints
+	states   []held              // checkpoints, each after the chunks that it needs
 	archive  backupfile.Manifest // ARCHIVE; without segments where there is none
 	archived []held              // the segments that it names, in archive/
 	scanned  bool                // newest and reach are set
@@ -177,12 +178,13 @@ func (p *partition) scan(resume resumeFunc) error {
 	return err
 }
 
-// openStates opens the checkpoints.
+// openStates opens the checkpoints and their chunks.
 func (p *partition) openStates(tree vfs.FS) error {
 	list, err := tree.ReadDir(p.dir)
 	if err != nil {
 		return err
 	}
+	opened := map[checkpointfile.ChunkID]bool{}
 	for _, e := range list {
 		if _, ok := state.Index(e.Name); !ok {
 			continue
@@ -194,7 +196,38 @@ func (p *partition) openStates(tree vfs.FS) error {
 		if err != nil {
 			return err
 		}
+		err = p.openChunks(tree, h, opened)
 		p.states = append(p.states, h)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// openChunks opens the chunks of a checkpoint that are not open yet. A copy that is lost is left out: the other one
+// replaces it, or the checkpoint is as unusable in the backup as it is in the source.
+func (p *partition) openChunks(tree vfs.FS, checkpoint held, opened map[checkpointfile.ChunkID]bool) error {
+	ids, err := checkpointfile.ChunksOf(checkpoint.file)
+	if err != nil {
+		return err
+	}
+	for _, id := range ids {
+		if opened[id] {
+			continue
+		}
+		opened[id] = true
+		for _, name := range checkpointfile.ChunkNames(id) {
+			h, err := openHeld(tree, p.dir, name)
+			switch {
+			case err == nil:
+				p.states = append(p.states, h)
+			case !errors.Is(err, fs.ErrNotExist):
+				return err
+			case !backupfile.Exists(tree, path.Join(p.dir, checkpoint.name)): // a broker removes the checkpoint first
+				return errReplaced
+			}
+		}
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/window"
 )
@@ -133,7 +134,9 @@ func (n *increment) partition(ctx context.Context, p *partition) error {
 	}
 	for _, h := range p.states {
 		v := n.versionOf(p, &h)
-		v.logSum = logSum
+		if _, isChunk := checkpointfile.ParseChunkName(h.name); !isChunk { // the name of a chunk tells its content
+			v.logSum = logSum
+		}
 		if err := n.unlessSeen(v.name, v, func() error { return n.checkpoint(ctx, v.name, h) }); err != nil {
 			return err
 		}
@@ -278,7 +281,7 @@ func (n *increment) write(ctx context.Context, key string, file backupstore.File
 // checkpointHead covers the first line of a checkpoint, which has the length and the checksum of the rest.
 const checkpointHead = 128
 
-// checkpoint stores what the chain lacks of a checkpoint.
+// checkpoint stores what the chain lacks of a checkpoint or a chunk.
 func (n *increment) checkpoint(ctx context.Context, name string, h held) error {
 	if h.size > backupfile.MaxSmall {
 		return &Damage{File: name, Why: fmt.Sprintf("%d bytes, at most %d", h.size, backupfile.MaxSmall)}

@@ -23,7 +23,7 @@ import (
 
 // snapshot holds the files of a data directory open.
 //
-// Ownership: one goroutine. Bounds: a descriptor for each segment and two for checkpoints of each partition, until it
+// Ownership: one goroutine. Bounds: a descriptor for each segment and each file of the checkpoints of each partition, until it
 // is copied.
 type snapshot struct {
 	// immutable

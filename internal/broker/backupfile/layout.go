@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/state"
 )
@@ -112,7 +113,7 @@ const (
 	KindArchive
 	KindLog
 	KindIndex
-	KindState
+	KindState // a checkpoint, or one of its chunks
 	KindAside // in quarantine/
 	KindAccess
 )
@@ -167,6 +168,7 @@ func PlaceOf(name string) (p Place, err error) {
 	last := parts[len(parts)-1]
 	inArchive := len(parts) == 5 && parts[3] == ArchiveDir
 	_, isState := state.Index(last)
+	_, isChunk := checkpointfile.ParseChunkName(last)
 	switch {
 	case len(parts) == 5 && parts[3] == QuarantineDir && plainName.MatchString(last):
 		p.Kind = KindAside
@@ -182,7 +184,7 @@ func PlaceOf(name string) (p Place, err error) {
 		p.Kind = KindManifest
 	case last == ArchiveName:
 		p.Kind = KindArchive
-	case isState:
+	case isState, isChunk:
 		p.Kind = KindState
 	default:
 		return bad("not a partition file")

@@ -17,17 +17,19 @@ const (
 func (p Position) Number() uint64 { return uint64(p &^ (Ticket | Cancelled | freed)) }
 
 // noteTicket records entry n if it is the first of a ticket. Tickets rise with the log, so the list stays sorted.
-func (t *Table) noteTicket(n uint32) {
-	p := t.entry(n).position
-	if last := len(t.tickets) - 1; p&Ticket != 0 && (last < 0 || t.entry(t.tickets[last]).position.Number() < p.Number()) {
+func (t *Table) noteTicket(n number, p Position) {
+	if p&Ticket == 0 {
+		return
+	}
+	if last := len(t.tickets) - 1; last < 0 || t.entries.position(t.tickets[last]).Number() < p.Number() {
 		t.tickets = append(t.tickets, n)
 	}
 }
 
 // firstOf returns the first entry of a ticket.
-func (t *Table) firstOf(ticket uint64) (n uint32, found bool) {
-	i, found := slices.BinarySearchFunc(t.tickets, ticket, func(n uint32, ticket uint64) int {
-		return cmp.Compare(t.entry(n).position.Number(), ticket)
+func (t *Table) firstOf(ticket uint64) (n number, found bool) {
+	i, found := slices.BinarySearchFunc(t.tickets, ticket, func(n number, ticket uint64) int {
+		return cmp.Compare(t.entries.position(n).Number(), ticket)
 	})
 	if !found {
 		return 0, false
@@ -38,21 +40,30 @@ func (t *Table) firstOf(ticket uint64) (n uint32, found bool) {
 // HoldsCancelled reports whether a ticket was cancelled and its IDs are still taken.
 func (t *Table) HoldsCancelled(ticket uint64) bool {
 	n, found := t.firstOf(ticket)
-	return found && t.entry(n).position&(Cancelled|freed) == Cancelled
+	return found && t.entries.position(n)&(Cancelled|freed) == Cancelled
 }
 
 // Cancel marks the IDs of a ticket as Cancelled or, with free, forgets them. Nothing is pending.
 func (t *Table) Cancel(ticket uint64, free bool) {
 	n, found := t.firstOf(ticket)
-	for ; found && n-t.head < t.count; n++ {
-		e := t.entry(n)
-		if e.position&Ticket == 0 || e.position.Number() != ticket {
+	if !found {
+		return
+	}
+	marks := Cancelled
+	if free {
+		marks |= freed
+	}
+	if t.entries.rank(n) < t.saved { // its chunk cannot change, so a later one says it
+		t.cancelled = append(t.cancelled, Position(ticket)|marks)
+	}
+	for ; t.entries.rank(n) < t.Len(); n++ {
+		position := t.entries.position(n)
+		if position&Ticket == 0 || position.Number() != ticket {
 			return
 		}
-		e.position |= Cancelled
+		t.entries.markPosition(n, marks)
 		if free {
-			t.unindex(n)
-			e.position |= freed
+			t.index.remove(&t.entries, n)
 		}
 	}
 }

@@ -6,7 +6,6 @@ package idtable
 
 import (
 	"encoding/binary"
-	"hash/maphash"
 
 	"github.com/cespare/xxhash/v2"
 )
@@ -52,101 +51,102 @@ const (
 	Conflict                // the ID is known with other content
 )
 
-// entry takes 32 bytes.
-type entry struct {
-	Fingerprint
-	position Position
-	at       int64 // ns
-}
-
-const (
-	chunkEntries = 128 // one chunk is 4 KiB
-	minSlots     = 16
-)
-
 // Table maps IDs to positions. The zero value is empty. A message is entered in two steps, because its position is
 // known only after its append, which may fail:
 //
 //	Offer … Offer ──▶ append ──┬─▶ Commit
 //	                           └─▶ Rollback
 //
-// Ownership: not safe for concurrent use. Bounds: 32 bytes for each entry and, with the index between 30% and 75%
-// full, 11 to 27 for its slot; 4 to 5 for each ticket; plus two partly filled chunks.
-// The caller bounds Len.
+// Ownership: not safe for concurrent use. Bounds: 22 to 38 bytes for each entry (see block) and, with the index between
+// 30% and 75% full, 8 to 20 for its slot; 4 to 5 for each ticket; plus two partly filled blocks. The caller bounds Len.
 type Table struct {
-	chunks  []*[chunkEntries]entry // the first one holds the entry head
-	head    uint32                 // number of the oldest entry; numbers wrap around
-	count   uint32
-	pending uint32 // the newest entries, whose positions are still relative
+	entries entries
+	index   index
+	pending []Position // the relative positions of the newest entries, which are not committed
+	tickets []number   // the first entry of each ticket, ascending
+	latest  int64      // the highest time of any entry
 
-	tickets []uint32 // the first entry of each ticket, ascending
-
-	slots []uint64 // hash with bit 31 set u32 | entry number u32; 0 = free
-	seed  maphash.Seed
+	saved     int        // how many of the oldest entries are in chunks
+	cancelled []Position // tickets that were cancelled since their entries were saved, with their marks
 }
+
+// keptPending bounds the scratch memory that a table keeps between appends.
+const keptPending = 1024
 
 // Len is the number of entries.
-func (t *Table) Len() int { return int(t.count) }
+func (t *Table) Len() int { return t.entries.count }
+
+// Bytes is the memory that the table takes.
+func (t *Table) Bytes() int64 {
+	return int64(t.entries.bytes() + t.index.bytes() + 4*len(t.tickets) + 8*cap(t.cancelled))
+}
 
 // Newest is the time of the last entry. The table must not be empty.
-func (t *Table) Newest() int64 { return t.entry(t.head + t.count - 1).at }
+func (t *Table) Newest() int64 { return t.entries.time(t.entries.end() - 1) }
 
 // Oldest is the time of the first entry. The table must not be empty.
-func (t *Table) Oldest() int64 { return t.entry(t.head).at }
+func (t *Table) Oldest() int64 { return t.entries.time(t.entries.head) }
 
-func (t *Table) entry(n uint32) *entry {
-	return &t.chunks[(n-t.head+t.head%chunkEntries)/chunkEntries][n%chunkEntries]
-}
+// firstPending is the number of the oldest pending entry.
+func (t *Table) firstPending() number { return t.entries.end() - number(len(t.pending)) }
 
 // Offer looks a message up. A New one becomes a pending entry at the relative position next. pending reports that
 // the returned position is relative to the base that Commit will be given.
 func (t *Table) Offer(f Fingerprint, next Position) (v Verdict, at Position, pending bool) {
-	slot, hash := t.find(f)
-	if t.slots[slot] == 0 {
-		t.push(slot, hash, entry{Fingerprint: f, position: next})
-		t.pending++
+	s, tag := t.index.find(&t.entries, &f)
+	if s.free() {
+		t.index.fill(s, tag, t.entries.push(f))
+		t.pending = append(t.pending, next)
 		return New, next, true
 	}
-	n := uint32(t.slots[slot])
-	e := t.entry(n)
+	n := s.number()
 	v = Repeat
-	if e.content != f.content {
+	if t.entries.fingerprint(n).content != f.content {
 		v = Conflict
 	}
-	return v, e.position, n-t.head >= t.count-t.pending
+	if i := n - t.firstPending(); i < number(len(t.pending)) {
+		return v, t.pending[i], true
+	}
+	return v, t.entries.position(n), false
 }
 
 // Lookup returns the position of the message with an ID. Nothing is pending.
 func (t *Table) Lookup(id []byte) (at Position, found bool) {
-	if t.count == 0 {
+	if t.Len() == 0 {
 		return 0, false
 	}
-	slot, _ := t.find(FingerprintOf(id, nil, nil))
-	if t.slots[slot] == 0 {
+	f := FingerprintOf(id, nil, nil)
+	s, _ := t.index.find(&t.entries, &f)
+	if s.free() {
 		return 0, false
 	}
-	return t.entry(uint32(t.slots[slot])).position, true
+	return t.entries.position(s.number()), true
 }
 
 // Commit adds base to the positions of the pending entries, which were appended at now.
 func (t *Table) Commit(base Position, now int64) {
-	for end := t.head + t.count; t.pending > 0; t.pending-- {
-		e := t.entry(end - t.pending)
-		e.position, e.at = e.position+base, now
-		t.noteTicket(end - t.pending)
+	first := t.firstPending()
+	for i, position := range t.pending {
+		t.place(first+number(i), position+base, now)
 	}
+	t.clearPending()
 }
 
 // Rollback removes the pending entries.
 func (t *Table) Rollback() {
-	for ; t.pending > 0; t.pending-- {
-		t.unindex(t.head + t.count - 1)
-		t.count--
+	for range t.pending {
+		t.index.remove(&t.entries, t.entries.end()-1)
+		t.entries.dropNewest()
 	}
-	used := (t.head%chunkEntries + t.count + chunkEntries - 1) / chunkEntries
-	clear(t.chunks[used:])
-	t.chunks = t.chunks[:used]
+	t.clearPending()
 	t.shrink()
+}
+
+func (t *Table) clearPending() {
+	t.pending = t.pending[:0]
+	if cap(t.pending) > keptPending {
+		t.pending = nil
+	}
 }
 
 // Put enters a message that is in the log. If its ID was used before, the later message wins. It also takes the
@@ -156,31 +156,56 @@ func (t *Table) Put(f Fingerprint, position Position, at int64) {
 		t.Cancel(position.Number(), false)
 		return
 	}
-	slot, hash := t.find(f)
-	t.push(slot, hash, entry{f, position, at})
-	t.noteTicket(t.head + t.count - 1)
+	t.put(f, position, at)
+}
+
+func (t *Table) put(f Fingerprint, position Position, at int64) {
+	s, tag := t.index.find(&t.entries, &f)
+	n := t.entries.push(f)
+	t.index.fill(s, tag, n)
+	t.place(n, position, at)
+	if position&freed != 0 {
+		t.index.remove(&t.entries, n)
+	}
+}
+
+// place completes entry n. Entries are completed in order.
+func (t *Table) place(n number, position Position, at int64) {
+	t.entries.setPosition(n, position)
+	t.entries.setTime(n, at)
+	if n == t.entries.head || at > t.latest {
+		t.latest = at
+	}
+	t.noteTicket(n, position)
 }
 
 // Expire removes the entries from the front whose time is at most limit. Nothing is pending.
-func (t *Table) Expire(limit int64) {
-	for t.count > 0 && t.Oldest() <= limit {
-		t.unindex(t.head)
-		if len(t.tickets) > 0 && t.tickets[0] == t.head {
+func (t *Table) Expire(limit int64) { t.ExpireSome(limit, t.Len()) }
+
+// ExpireSome is Expire that visits no more than most entries, and reports whether it stopped early.
+func (t *Table) ExpireSome(limit int64, most int) (more bool) {
+	if t.latest <= limit {
+		*t = Table{}
+	}
+	expired := func() bool { return t.Len() > 0 && t.Oldest() <= limit }
+	for ; most > 0 && expired(); most-- {
+		oldest := t.entries.head
+		t.index.remove(&t.entries, oldest)
+		if len(t.tickets) > 0 && t.tickets[0] == oldest {
 			t.tickets = t.tickets[1:]
 		}
-		if t.head, t.count = t.head+1, t.count-1; t.head%chunkEntries == 0 {
-			t.chunks[0], t.chunks = nil, t.chunks[1:]
-		}
+		t.entries.dropOldest()
+		t.saved = max(0, t.saved-1)
 	}
 	t.shrink()
+	return expired()
 }
 
-// push appends an entry and points a slot at it.
-func (t *Table) push(slot int, hash uint32, e entry) {
-	if int(t.head%chunkEntries+t.count) == len(t.chunks)*chunkEntries {
-		t.chunks = append(t.chunks, new([chunkEntries]entry))
+// shrink releases all memory of an empty table, and the shards that a small one does not need.
+func (t *Table) shrink() {
+	if t.Len() == 0 {
+		*t = Table{}
+		return
 	}
-	n := t.head + t.count
-	*t.entry(n), t.slots[slot] = e, uint64(hash)<<32|uint64(n)
-	t.count++
+	t.index.merge(&t.entries)
 }

@@ -24,7 +24,7 @@ func TestTheTableAgreesWithAMap(t *testing.T) {
 		at       int64
 	}
 	rng := rand.New(rand.NewPCG(1, 2))
-	table, model, end := Table{head: math.MaxUint32 - 3*chunkEntries + 1}, map[int]stored{}, Position(0) // entry numbers wrap around
+	table, model, end := Table{entries: entries{head: math.MaxUint32 - 500}}, map[int]stored{}, Position(0) // entry numbers wrap around
 	for now := range int64(1500) {
 		pending := map[int]stored{}
 		for range 1 + rng.IntN(20) {
@@ -79,15 +79,15 @@ func TestAReusedIDOutlivesItsFirstUse(t *testing.T) {
 	require.EqualValues(t, 20, at)
 }
 
-func TestAnIDTakesAtMost64BytesWhileTheTableGrowsAndShrinks(t *testing.T) {
+func TestAnIDTakesAtMost48BytesWhileTheTableGrowsAndShrinks(t *testing.T) {
 	var table Table
 	check := func() {
-		const chunk = int(unsafe.Sizeof(*table.chunks[0]))
-		if size := len(table.chunks)*chunk + 8*cap(table.chunks) + 8*cap(table.slots); size > 64*table.Len()+2*chunk+256 {
+		if size := int(table.Bytes()); size > 48*table.Len()+2*blockBytes+256 {
 			t.Fatalf("%d bytes for %d IDs", size, table.Len())
 		}
 	}
-	const n = 30_000
+	require.LessOrEqual(t, int(unsafe.Sizeof(block{}))+8, blockBytes, "with the allocator's header")
+	const n = 2 * splitAt
 	for i := range n {
 		table.Put(message(i, 0), 0, int64(i))
 		check()
@@ -95,6 +95,9 @@ func TestAnIDTakesAtMost64BytesWhileTheTableGrowsAndShrinks(t *testing.T) {
 	for i := range n {
 		table.Expire(int64(i))
 		check()
+		if _, found := table.Lookup([]byte(strconv.Itoa(n - 1 - i/2))); found != (n-1-i/2 > i) {
+			t.Fatalf("after %d expired IDs: found is %v", i+1, found)
+		}
 	}
 	require.Zero(t, table)
 }
@@ -138,8 +141,8 @@ func TestCancelledAndFreedTicketsSurviveASnapshot(t *testing.T) {
 	table.Cancel(2, false)
 	table.Cancel(3, true)
 	b := table.AppendSnapshot(nil, 0)
-	require.Len(t, b, 6*snapshotEntry)
-	require.Equal(t, "43414e43"+"0000000000000002"+"00000000"+"8000000000000002"+"0000000000000003", hex.EncodeToString(b[3*snapshotEntry:][:snapshotEntry]))
+	require.Len(t, b, 6*SnapshotEntryBytes)
+	require.Equal(t, "43414e43"+"0000000000000002"+"00000000"+"8000000000000002"+"0000000000000003", hex.EncodeToString(b[3*SnapshotEntryBytes:][:SnapshotEntryBytes]))
 	require.NoError(t, ReadSnapshot(b, restored.Put))
 	for _, table := range []*Table{&table, &restored} {
 		require.Equal(t, []bool{true, false, false}, []bool{table.HoldsCancelled(2), table.HoldsCancelled(3), table.HoldsCancelled(4)})

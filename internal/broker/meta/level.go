@@ -61,6 +61,9 @@ const (
 // LevelBackfills allows a checkpoint while a new queue is still reading the older messages.
 const LevelBackfills Level = 5
 
+// LevelChunks allows checkpoints and metadata snapshots that are stored in chunks.
+const LevelChunks Level = 5
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 

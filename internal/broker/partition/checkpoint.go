@@ -3,9 +3,11 @@ package partition
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"math"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -73,7 +75,7 @@ func (p *Partition) checkpoint() (body []byte) {
 	if st.expires {
 		body[len(body)-1] = 1
 	}
-	body = AppendCheckpointPart(body, st.delays.AppendSnapshot)
+	body = AppendCheckpointPart(body, st.delays.appendSnapshot)
 	body = binary.BigEndian.AppendUint32(body, uint32(len(st.queues)))
 	for _, q := range st.queues {
 		r := q.record()
@@ -103,53 +105,113 @@ func appendCheckpointTail(body []byte, trim protocol.TrimRecord, sections []sect
 	return body
 }
 
-// SaveCheckpoint writes a checkpoint if enough was appended since the last one; with force, if anything was. Changes
-// to producers alone count less, because every batch causes one and they replay quickly.
+// SaveCheckpoint writes a checkpoint if enough was appended since the last one; with force, if anything was.
 func (p *Partition) SaveCheckpoint(force bool) error {
-	log := p.log
 	p.saving.Lock()
 	defer p.saving.Unlock()
+	if !p.checkpointDue(force) {
+		return nil
+	}
+	c, err := p.encodeCheckpoint()
+	if c == nil {
+		return err
+	}
+	err = p.writeCheckpoint(c)
+	st := p.lockState()
+	defer p.unlockState()
+	if errors.Is(err, checkpointfile.ErrChunkLost) {
+		p.forgetChunks()
+	}
+	if err != nil {
+		st.saved.dirty = true
+		return err
+	}
+	st.saved.older, st.saved.index, st.saved.bytes, st.saved.body = st.saved.index, c.index, c.bytes, int64(len(c.body))
+	p.checkpointed.Store(c.bytes)
+	return nil
+}
+
+// checkpointDue applies the rule of SaveCheckpoint. Changes to producers alone count less, because every batch causes
+// one and they replay quickly.
+func (p *Partition) checkpointDue(force bool) bool {
 	st, d := p.lockState(), &p.producers
+	defer p.unlockState()
 	d.mu.Lock()
-	index, bytes := log.Written().Index, p.appendedBytes.Load()
-	grown := int64(bytes - st.saved.bytes)
-	changed := st.saved.dirty || p.commits.Newer(st.saved.index)
+	defer d.mu.Unlock()
+	grown := int64(p.appendedBytes.Load() - st.saved.bytes)
 	interval := int64(takeoverBytes)
 	switch {
-	case changed:
+	case st.saved.dirty || p.commits.Newer(st.saved.index):
 		interval = minCheckpointBytes
 	case d.dirty:
 		interval = checkpointBytes
 	}
 	due := force || grown >= max(p.rt.scaled(interval), st.saved.body)
+	return due && p.canBeSaved() && p.log.Written().Index > st.saved.index
+}
+
+// canBeSaved reports whether a checkpoint of the present state would be complete. state.mu is held.
+func (p *Partition) canBeSaved() bool {
 	// Release 0.5.0 would not continue a backfill, and would lose the priorities of the older messages.
-	postponed := st.oldestBackfill() != nil && !p.allows(meta.LevelBackfills)
-	if st.broken != nil || index <= st.saved.index || !due || postponed {
-		d.mu.Unlock()
-		p.unlockState()
-		return nil
-	}
-	body := p.checkpoint()
-	newest := p.written().Index // committed offsets in the body can be newer than index
-	st.saved.dirty, d.dirty = false, false
-	d.mu.Unlock()
-	p.unlockState()
-	var err error
-	if p.term != nil { // a failover could truncate what the body describes
-		err = p.WaitDurable(context.Background(), newest)
-	}
-	if err == nil {
-		err = p.changeFiles(func() (bool, error) { return true, log.SaveCheckpoint(index, body) })
-	}
-	st = p.lockState()
-	defer p.unlockState()
+	postponed := p.state.oldestBackfill() != nil && !p.allows(meta.LevelBackfills)
+	return p.state.broken == nil && !postponed
+}
+
+// encodedCheckpoint is the state at one moment.
+type encodedCheckpoint struct {
+	index   uint64 // that it covers
+	newest  uint64 // index that it depends on: committed offsets in the body can be newer than index
+	bytes   uint64 // appendedBytes
+	body    []byte
+	chunked bool      // it may have chunks
+	chunks  []chunkID // that body refers to
+}
+
+// encodeCheckpoint saves the new chunks and encodes the rest of the state. It returns nil if the state cannot be saved
+// now, or with an error. saving is held.
+func (p *Partition) encodeCheckpoint() (*encodedCheckpoint, error) {
+	st, err := p.lockForCheckpoint()
 	if err != nil {
-		st.saved.dirty = true
+		return nil, err
+	}
+	defer p.unlockState()
+	if !p.canBeSaved() {
+		return nil, nil
+	}
+	c := &encodedCheckpoint{chunked: p.usesChunks()}
+	if !c.chunked && !p.fitsWithoutChunks() {
+		return nil, errTooLargeForRelease
+	}
+	d := &p.producers
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	c.index, c.bytes = p.log.Written().Index, p.appendedBytes.Load()
+	c.body = p.checkpoint()
+	c.chunks = p.referencedChunks()
+	c.newest = p.written().Index
+	st.saved.dirty, d.dirty = false, false
+	return c, nil
+}
+
+// writeCheckpoint stores what encodeCheckpoint has returned. saving is held.
+func (p *Partition) writeCheckpoint(c *encodedCheckpoint) error {
+	if !c.chunked && len(c.body) > maxUnchunked {
+		return errTooLargeForRelease
+	}
+	if err := p.writeChunks(); err != nil {
 		return err
 	}
-	st.saved.older, st.saved.index, st.saved.bytes, st.saved.body = st.saved.index, index, bytes, int64(len(body))
-	p.checkpointed.Store(bytes)
-	return nil
+	if p.term != nil { // a failover could truncate what the body describes
+		if err := p.WaitDurable(context.Background(), c.newest); err != nil {
+			return err
+		}
+	}
+	return p.changeFiles(func() (bool, error) {
+		if c.chunked {
+			return true, p.log.SaveChunkedCheckpoint(c.index, c.body, c.chunks, p.rt.chunkBytes())
+		}
+		return true, p.log.SaveCheckpoint(c.index, c.body)
+	})
 }
 
 // mayLackRecords reports whether the log is read-only, as it is while a segment is missing. A checkpoint would then

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/manifest"
 	checkpoints "github.com/millrace-mq/millrace/storage/state"
@@ -22,7 +23,8 @@ var ErrFellBack = errors.New("a checkpoint was moved to quarantine")
 
 // fallBack handles why, the failure to restore the checkpoint at index. It returns the error for Open or Lead.
 func (p *Partition) fallBack(log *storage.Log, index uint64, why error) error {
-	if errors.Is(why, storage.ErrNewer) { // so may be the records that it covers
+	// The records that a newer checkpoint covers may be newer too, and the next read of a chunk may succeed.
+	if errors.Is(why, storage.ErrNewer) || errors.Is(why, errChunkUnread) {
 		return fmt.Errorf("checkpoint at index %d: %w", index, why)
 	}
 	if err := log.RejectCheckpoint(index); err != nil {
@@ -43,12 +45,15 @@ func (*scratchTopic) ID() uint64                    { return 0 }
 func (*scratchTopic) Name() string                  { return "" }
 func (t *scratchTopic) Settings() *catalog.Settings { return &t.settings }
 
-// CheckCheckpoint restores the body of a checkpoint and discards the state.
+// CheckCheckpoint restores the body of a checkpoint, without the chunks that it refers to, and discards the state.
 //
 // Errors: storage.ErrNewer; otherwise why no version can restore it.
-func CheckCheckpoint(body []byte) error {
+func CheckCheckpoint(body []byte) error { return checkCheckpoint(body, nil) }
+
+func checkCheckpoint(body []byte, chunks chunkLoader) error {
 	now := func() int64 { return 1 }
 	p := New(NewRuntime(Config{Now: now, Clock: wall.New(now, nil), Time: seam.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &scratchTopic{}, 0, 0)
+	p.scratchChunks = chunks
 	p.commits.BeginRestore(1)
 	st := p.lockState()
 	defer st.mu.Unlock()
@@ -78,6 +83,7 @@ func CheckpointFaults(disk vfs.FS, dir string) (faults []CheckpointFault, err er
 	if err != nil {
 		return nil, err
 	}
+	chunks := checkpointfile.ChunkReader{Log: log}
 	usable, needed := uint64(0), 0 // the newest checkpoint that can be restored, and how many faults are newer
 	for _, index := range list {
 		name := checkpoints.Name(index)
@@ -87,10 +93,10 @@ func CheckpointFaults(disk vfs.FS, dir string) (faults []CheckpointFault, err er
 		} else if err != nil {
 			return nil, err
 		}
-		switch err := CheckCheckpoint(body); {
+		switch err := checkCheckpoint(body, chunks.Read); {
 		case err == nil:
 			usable = max(usable, index)
-		case errors.Is(err, storage.ErrNewer):
+		case errors.Is(err, storage.ErrNewer), errors.Is(err, errChunkUnread):
 			return nil, fmt.Errorf("%s: %w", name, err)
 		default:
 			faults = append(faults, CheckpointFault{File: name, Err: fmt.Errorf("%w: %w", seam.ErrCheckpoint, err)})

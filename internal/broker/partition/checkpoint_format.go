@@ -161,6 +161,27 @@ func (c *checkpointReader) u32() uint32 {
 	return 0
 }
 
+func (c *checkpointReader) u64() uint64 {
+	if b := c.take(8); b != nil {
+		return binary.BigEndian.Uint64(b)
+	}
+	return 0
+}
+
+func (c *checkpointReader) uvarint() uint64 {
+	v, n := binary.Uvarint(c.b)
+	c.bad = c.bad || n <= 0
+	c.take(n)
+	return v
+}
+
+func (c *checkpointReader) varint() int64 {
+	v, n := binary.Varint(c.b)
+	c.bad = c.bad || n <= 0
+	c.take(n)
+	return v
+}
+
 // count reads how many items of at least size bytes follow.
 func (c *checkpointReader) count(size int) uint32 {
 	n := c.u32()

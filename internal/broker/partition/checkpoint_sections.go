@@ -42,6 +42,12 @@ func (p *Partition) sections() []section {
 
 		// 7: where the records of jobs are
 		{7, p.saveJobIndexes, p.state.restoreJobIndexes},
+
+		// 8: message IDs in chunks, in place of section 1
+		{8, p.ids.saveChunked, func(b []byte) error { return p.ids.restoreChunked(b, p.chunkLoader()) }},
+
+		// 9: delayed messages in chunks, in place of the book part
+		{9, p.state.delays.saveChunked, func(b []byte) error { return p.state.delays.restoreChunked(b, p.chunkLoader(), p.rt.Now()) }},
 	}
 }
 

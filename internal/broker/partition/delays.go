@@ -22,6 +22,7 @@ const (
 // Ownership: guarded by state.mu.
 type delayQueue struct {
 	schedule.Book
+	saved   savedDelays
 	records []byte // scratch: SCHEDULE records
 
 	bars   schedule.Histogram
@@ -30,7 +31,7 @@ type delayQueue struct {
 
 // reset empties the queue and sets the time of its timing wheel.
 func (d *delayQueue) reset(now int64) {
-	d.Book = schedule.Book{}
+	d.Book, d.saved = schedule.Book{}, savedDelays{}
 	d.Take(now, 0, nil)
 }
 

@@ -78,5 +78,6 @@
 // replay the control records and marked frames after it. Two checkpoints are kept, and retention and compaction
 // leave the records after the older one alone. Queues change before their record is appended, so a failed append
 // also triggers this rebuild. A leader that steps down discards its Partition, because the new leader may truncate
-// records that the state already includes.
+// records that the state already includes. Large state is in chunks that consecutive checkpoints share; see
+// checkpoint_chunks.go.
 package partition

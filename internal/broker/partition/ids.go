@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -18,6 +19,7 @@ import (
 type messageIDs struct {
 	*scope
 	table    idtable.Table // its times are those of the steady clock, so setting the wall clock expires nothing
+	chunks   []idChunk     // hold the oldest part of table
 	restored bool          // the partition is open; the table is never ahead of the log, so a rebuild leaves it alone
 
 	size atomic.Int64 // table.Len(), so that metrics do not wait for a slow append
@@ -26,7 +28,10 @@ type messageIDs struct {
 // freeIDsKey is the key of a CANCEL record that also frees the IDs of its messages. Version 0.2.0 ignores the key.
 const freeIDsKey = "free"
 
-func (m *messageIDs) publish() { m.size.Store(int64(m.table.Len())) }
+func (m *messageIDs) publish() {
+	m.size.Store(int64(m.table.Len()))
+	m.memory.Set(budget.IDs, m.table.Bytes())
+}
 
 // expire forgets the IDs whose window has passed, and returns the steady time.
 func (m *messageIDs) expire() (now int64) {
@@ -34,6 +39,19 @@ func (m *messageIDs) expire() (now int64) {
 	m.table.Expire(now - int64(m.topic.Settings().IDWindow))
 	m.publish()
 	return now
+}
+
+// expiryStep is how many IDs maintenance forgets before it lets appends in.
+const expiryStep = 16 << 10
+
+// expireIDs is expire for maintenance, which finds any number of expired IDs after id_window was shortened.
+func (p *Partition) expireIDs() {
+	for m, more := &p.ids, true; more; {
+		p.lockState()
+		more = m.table.ExpireSome(m.rt.Clock.Steady()-int64(m.topic.Settings().IDWindow), expiryStep)
+		m.publish()
+		p.unlockState()
+	}
 }
 
 // RememberedIDs is the number of message IDs that the partition holds.
@@ -80,14 +98,21 @@ func (m *messageIDs) commit(r *idRun, base uint64) []Part {
 	return r.parts(base, &m.rt.Counts)
 }
 
-// save appends the checkpoint section, with wall-clock times. A clock that was set back does not make the IDs
-// look older to the next reader.
+// wallShift converts the table's times to those of the wall clock. A clock that was set back does not make the IDs look
+// older to the next reader.
+func (m *messageIDs) wallShift() int64 {
+	return max(m.rt.Time.Latest(), m.rt.Time.Reference()) - m.rt.Clock.Steady()
+}
+
+// save appends the checkpoint section of a table without chunks, with wall-clock times.
 func (m *messageIDs) save(dst []byte) []byte {
-	if m.table.Len() == 0 {
+	if m.table.Len() > 0 {
+		m.expire()
+	}
+	if m.dropExpiredChunks(); len(m.chunks) > 0 || m.table.Len() == 0 {
 		return dst
 	}
-	now := m.expire()
-	return m.table.AppendSnapshot(dst, max(m.rt.Time.Latest(), m.rt.Time.Reference())-now)
+	return m.table.AppendSnapshot(dst, m.wallShift())
 }
 
 // restore reads the checkpoint section.
@@ -98,17 +123,27 @@ func (m *messageIDs) restore(b []byte) error {
 	return idtable.ReadSnapshot(b, m.recaller())
 }
 
-// recaller returns a function that enters a stored message, given its wall-clock time, unless its window has passed.
-// A forward jump of the clock does not count as age. By an unconfirmed clock the age is unknown, so the window restarts.
-func (m *messageIDs) recaller() func(idtable.Fingerprint, idtable.Position, int64) {
+// steadyTimes returns a function that converts the wall-clock time of a stored message, and reports whether it is within
+// its window. A forward jump of the clock does not count as age. By an unconfirmed clock the age is unknown, so the
+// window restarts.
+func (m *messageIDs) steadyTimes() func(stored int64) (at int64, inWindow bool) {
 	var wall int64
 	if c := m.rt.Time; !c.Unconfirmed() {
 		wall = min(c.Now(), c.Reference())
 	}
 	steady, window := m.rt.Clock.Steady(), int64(m.topic.Settings().IDWindow)
-	return func(f idtable.Fingerprint, position idtable.Position, at int64) {
-		if age := max(0, wall-at); age < window {
-			m.table.Put(f, position, steady-age)
+	return func(stored int64) (int64, bool) {
+		age := max(0, wall-stored)
+		return steady - age, age < window
+	}
+}
+
+// recaller returns a function that enters a stored message, given its wall-clock time, unless its window has passed.
+func (m *messageIDs) recaller() func(idtable.Fingerprint, idtable.Position, int64) {
+	convert := m.steadyTimes()
+	return func(f idtable.Fingerprint, position idtable.Position, stored int64) {
+		if at, inWindow := convert(stored); inWindow {
+			m.table.Put(f, position, at)
 		}
 	}
 }

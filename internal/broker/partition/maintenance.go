@@ -59,9 +59,9 @@ func (p *Partition) Maintain(ctx context.Context) error {
 
 // shrink releases the memory of idle queues and expired message IDs.
 func (p *Partition) shrink() {
+	p.expireIDs()
 	st := p.lockState()
 	defer p.unlockState()
-	p.ids.expire()
 	for _, q := range st.queues {
 		if q.machine.Ready() == 0 && len(q.consumers) == 0 {
 			q.machine.Shrink()

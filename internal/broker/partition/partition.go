@@ -31,6 +31,8 @@ type Partition struct {
 	term    *term        // nil = standalone
 	refused error        // why log is nil
 
+	scratchChunks chunkLoader // replaces the log in a partition that only checks a checkpoint
+
 	visibleWhenDurable atomic.Bool
 	gone               atomic.Pointer[error] // why the partition was retired
 	failed             atomic.Pointer[error] // set by the log's failure callback
@@ -41,7 +43,8 @@ type Partition struct {
 	tail    wait.List // waiters for the visible end
 	durable wait.List // waiters for the commit index
 
-	saving     longLock // held while a checkpoint is built and written
+	saving     longLock  // held while a checkpoint is built and written
+	unwritten  []*[]byte // guarded by saving: chunks that were cut but not stored
 	compaction CompactionRuns
 	sealWanted atomic.Bool // the next compaction seals the active segment first
 

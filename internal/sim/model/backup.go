@@ -36,6 +36,7 @@ type CopiedJob struct {
 	Stored                       []Address
 	Waiting                      int // as a delayed message
 	Results, Letters, Deliveries int
+	Repeated                     bool // another message with its ID was accepted
 }
 
 // Job returns the entry of a job, which it adds if necessary.
@@ -67,6 +68,7 @@ func (j *OriginalJob) check(v *Verdict, c *Copy, number int) {
 	require(copies > 0 || !j.Publish.DoneBefore(began), "backup/complete", "was confirmed, but is missing")
 	require(copies == 0 || j.Publish.PossibleBy(ended), "backup/invented", "was refused or not yet published")
 	require(copies <= 1, "backup/once", "is there more than once")
+	require(copies == 0 || !got.Repeated, "backup/ids", "is there, but its ID is not remembered")
 	require(got.Waiting == 0 || j.Waits, "backup/delays", "is not released")
 	require(len(got.Stored) == 0 || !j.Waits, "backup/delays", "is released early")
 	// A delayed message that was released after the cut is released again, at another offset.

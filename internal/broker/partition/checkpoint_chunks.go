@@ -1,0 +1,145 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
+)
+
+// Message IDs and delayed messages can be too many to encode at once, and few of them change between two checkpoints.
+// They are therefore saved as a sequence of chunks, each with the changes since the one before. A checkpoint lists the
+// chunks, and holds the changes that do not fill another one.
+//
+//	lock ─ cut a chunk ─ unlock ─ write it ─┬─▶ lock ─ encode the rest ─ unlock ─ write the checkpoint
+//	▲───────────────────────────────────────┘
+
+// chunkID is the hash of a chunk's content.
+type chunkID = checkpointfile.ChunkID
+
+// chunkLoader returns the content of a chunk, which is valid until its next call.
+type chunkLoader func(chunkID) ([]byte, error)
+
+// errChunkUnread marks a failure to read a chunk, which says nothing against the checkpoint's format.
+var errChunkUnread = errors.New("cannot read a chunk of the checkpoint")
+
+// read passes the content of a chunk to use. A nil loader, which checks a checkpoint without its chunks, skips it.
+func (load chunkLoader) read(id chunkID, use func([]byte) error) error {
+	if load == nil {
+		return nil
+	}
+	data, err := load(id)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errChunkUnread, err)
+	}
+	return use(data)
+}
+
+// chunkLoader returns the loader for the checkpoint that is being restored.
+func (p *Partition) chunkLoader() chunkLoader {
+	if p.log == nil {
+		return p.scratchChunks
+	}
+	return p.log.ChunkLoader()
+}
+
+// leastChunk is the size from which changes are worth a file, given the full size of a chunk.
+func leastChunk(size int) int { return size / 4 }
+
+// chunkBuffers keeps the garbage of a large checkpoint from growing the heap.
+var chunkBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// chunkBytes is the size of a full chunk.
+func (rt *Runtime) chunkBytes() int {
+	return int(min(rt.scaled(checkpointfile.ChunkBytes), checkpointfile.ChunkBytes))
+}
+
+// usesChunks reports whether checkpoints may have chunks. state.mu is held.
+func (p *Partition) usesChunks() bool {
+	return len(p.ids.chunks) > 0 || len(p.state.delays.saved.chunks) > 0 || p.allows(meta.LevelChunks)
+}
+
+// referencedChunks lists the chunks that the body of a checkpoint refers to. state.mu is held.
+func (p *Partition) referencedChunks() []chunkID {
+	list := slices.Clone(p.state.delays.saved.chunks)
+	for _, c := range p.ids.chunks {
+		list = append(list, c.id)
+	}
+	return list
+}
+
+// forgetChunks makes the next checkpoint write all state again. state.mu is held.
+func (p *Partition) forgetChunks() {
+	p.ids.table.ForgetChunks()
+	p.ids.chunks = nil
+	p.state.delays.forgetChunks()
+}
+
+// cutChunk encodes one more chunk into p.unwritten, and reports false if too little has changed for that. saving and
+// state.mu are held.
+func (p *Partition) cutChunk() bool {
+	size := p.rt.chunkBytes()
+	buf := chunkBuffers.Get().(*[]byte)
+	cut := p.ids.cutChunk(buf, size) || p.state.delays.cutChunk(buf, size)
+	if cut {
+		p.unwritten = append(p.unwritten, buf)
+	} else {
+		chunkBuffers.Put(buf)
+	}
+	return cut
+}
+
+// writeChunks stores the chunks that were cut. Those that it cannot store wait for the next call. saving is held.
+func (p *Partition) writeChunks() error {
+	for len(p.unwritten) > 0 {
+		buf := p.unwritten[0]
+		if err := p.changeFiles(func() (bool, error) { return false, p.log.SaveChunk(*buf) }); err != nil {
+			return err
+		}
+		p.unwritten = slices.Delete(p.unwritten, 0, 1)
+		chunkBuffers.Put(buf)
+	}
+	return nil
+}
+
+// lockForCheckpoint saves chunks, one at a time, until the rest of the state is small. It then returns with state.mu
+// held, unless it fails. saving is held.
+func (p *Partition) lockForCheckpoint() (*state, error) {
+	if err := p.writeChunks(); err != nil {
+		return nil, err
+	}
+	st := p.lockState()
+	if !p.usesChunks() {
+		return st, nil
+	}
+	st.delays.dropStaleChunks()
+	// If the state changes faster than the disk takes chunks, the steps run out and the last one cuts all that is left.
+	stateBytes := p.ids.table.Bytes() + int64(st.delays.Len())*ticketBytes
+	for steps := 2*stateBytes/int64(p.rt.chunkBytes()) + 2; st.broken == nil && p.cutChunk(); steps-- {
+		if steps <= 0 {
+			continue
+		}
+		p.unlockState()
+		if err := p.writeChunks(); err != nil {
+			return nil, err
+		}
+		p.lockState()
+	}
+	return st, nil
+}
+
+// errTooLargeForRelease is why no checkpoint is saved while the data must stay readable for release 0.5.0.
+var errTooLargeForRelease = errors.New("the state needs more than the 256 MiB that release 0.5.0 can read; " +
+	"complete the upgrade of all nodes and remove upgrade.hold, or shorten id_window")
+
+// maxUnchunked is the size of the largest body that release 0.5.0 reads, with room for the header of its file.
+const maxUnchunked = 256<<20 - 1024
+
+// fitsWithoutChunks spares the encoding of a checkpoint that its message IDs alone make too large. state.mu is held.
+func (p *Partition) fitsWithoutChunks() bool {
+	return p.ids.table.Len()*idtable.SnapshotEntryBytes <= maxUnchunked
+}

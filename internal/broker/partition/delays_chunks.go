@@ -1,0 +1,195 @@
+package partition
+
+import (
+	"encoding/binary"
+	"math"
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
+)
+
+// A chunk of delayed messages is a sequence of records. A later record of a ticket replaces an earlier one.
+//
+//	ticket varint | size + 1 uvarint, or 0 if the ticket has left and nothing follows | place − ticket uvarint | due u64
+//
+// The ticket is the difference from that of the previous record.
+const (
+	// ticketBytes is what a record counts for in a chunk. Most take 12 bytes and none over 30, so a chunk stays below
+	// twice its nominal size.
+	ticketBytes = 16
+
+	// staleFactor is how many records there may be for each waiting ticket before all are written anew. A queue that
+	// drains is rewritten each time that half of it has left, so rewriting never costs more records than the changes did.
+	staleFactor = 3
+
+	// ticketPage is how many tickets are listed at a time.
+	ticketPage = 256
+)
+
+// savedDelays is what the chunks have of a delay queue.
+type savedDelays struct {
+	chunks  []chunkID
+	records int      // in the chunks
+	upTo    uint64   // the chunks have the tickets up to this one
+	changed []uint64 // those of them that have changed since; a ticket may repeat
+}
+
+// noteChange is the book's OnChange.
+func (s *savedDelays) noteChange(ticket uint64) {
+	if ticket <= s.upTo {
+		s.changed = append(s.changed, ticket)
+	}
+}
+
+// forgetChunks makes all tickets unsaved.
+func (d *delayQueue) forgetChunks() { d.saved, d.OnChange = savedDelays{}, nil }
+
+// dropStaleChunks begins anew if most of the saved records are about tickets that have left.
+func (d *delayQueue) dropStaleChunks() {
+	if d.saved.records+len(d.saved.changed) > staleFactor*d.Len() {
+		d.forgetChunks()
+	}
+}
+
+// ticketWriter encodes the records of one chunk.
+type ticketWriter struct {
+	b        []byte
+	previous uint64
+	records  int
+}
+
+func (w *ticketWriter) add(ticket uint64, t *schedule.Ticket, waiting bool) {
+	w.b = binary.AppendVarint(w.b, int64(ticket-w.previous))
+	w.previous = ticket
+	w.records++
+	if !waiting {
+		w.b = append(w.b, 0)
+		return
+	}
+	w.b = binary.AppendUvarint(w.b, uint64(t.Size)+1)
+	w.b = binary.AppendUvarint(w.b, t.Place()-ticket)
+	w.b = binary.BigEndian.AppendUint64(w.b, uint64(t.Due))
+}
+
+// appendUnsaved encodes the changed tickets and then the new ones, in no more than most records. It returns how many of
+// the changes it has taken, and the last ticket that is then saved.
+func (d *delayQueue) appendUnsaved(w *ticketWriter, most int) (changes int, upTo uint64) {
+	changes = min(len(d.saved.changed), most)
+	for _, ticket := range d.saved.changed[:changes] {
+		t, _, waiting := d.Get(ticket)
+		w.add(ticket, &t, waiting)
+	}
+	upTo = d.saved.upTo
+	var page [ticketPage]schedule.Ticket
+	for w.records < most {
+		tickets := d.List(upTo, 0, min(ticketPage, most-w.records), page[:0])
+		if len(tickets) == 0 {
+			break
+		}
+		for i := range tickets {
+			upTo = tickets[i].Index
+			w.add(upTo, &tickets[i], true)
+		}
+	}
+	return changes, upTo
+}
+
+// cutChunk encodes the next chunk into buf, unless too little has changed.
+func (d *delayQueue) cutChunk(buf *[]byte, size int) bool {
+	s := &d.saved
+	if (d.Len()+len(s.changed))*ticketBytes <= leastChunk(size) {
+		return false
+	}
+	w := ticketWriter{b: (*buf)[:0]}
+	changes, upTo := d.appendUnsaved(&w, size/ticketBytes+1)
+	*buf = w.b
+	if w.records*ticketBytes <= leastChunk(size) {
+		return false
+	}
+	s.chunks = append(s.chunks, checkpointfile.IDOf(w.b))
+	s.records += w.records
+	s.upTo = upTo
+	s.changed = s.changed[changes:]
+	if len(s.changed) <= ticketPage { // releases the memory of those that were saved
+		s.changed = slices.Clone(s.changed)
+	}
+	d.OnChange = s.noteChange
+	return true
+}
+
+// appendSnapshot encodes the queue for the body of a checkpoint, where one with chunks appears empty.
+func (d *delayQueue) appendSnapshot(dst []byte) []byte {
+	if len(d.saved.chunks) > 0 {
+		return new(schedule.Book).AppendSnapshot(dst)
+	}
+	return d.AppendSnapshot(dst)
+}
+
+// saveChunked appends the checkpoint section of a queue that has chunks.
+//
+//	count u32 | count × ( ID u64 ) | the last ticket of the chunks u64 | the rest, as a chunk
+func (d *delayQueue) saveChunked(dst []byte) []byte {
+	if len(d.saved.chunks) == 0 {
+		return dst
+	}
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(d.saved.chunks)))
+	for _, id := range d.saved.chunks {
+		dst = binary.BigEndian.AppendUint64(dst, id)
+	}
+	w := ticketWriter{b: binary.BigEndian.AppendUint64(dst, d.saved.upTo)}
+	d.appendUnsaved(&w, math.MaxInt)
+	return w.b
+}
+
+// restoreChunked reads the section that saveChunked appended, and its chunks one at a time.
+func (d *delayQueue) restoreChunked(b []byte, load chunkLoader, now int64) error {
+	d.reset(now)
+	s, r := &d.saved, checkpointReader{b: b}
+	for range r.count(8) {
+		id := r.u64()
+		err := load.read(id, func(data []byte) error {
+			records, err := d.applyChunk(data)
+			s.records += records
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		s.chunks = append(s.chunks, id)
+	}
+	s.upTo = r.u64()
+	if r.bad {
+		return ErrCheckpointFormat
+	}
+	d.OnChange = s.noteChange // the rest is not in the chunks
+	_, err := d.applyChunk(r.b)
+	return err
+}
+
+// applyChunk applies the records of a chunk, and counts them.
+func (d *delayQueue) applyChunk(b []byte) (records int, err error) {
+	r := checkpointReader{b: b}
+	var ticket uint64
+	for ; len(r.b) > 0; records++ {
+		ticket += uint64(r.varint())
+		size := r.uvarint()
+		if size == 0 && !r.bad {
+			d.Fired(ticket)
+			continue
+		}
+		t := schedule.Ticket{Index: ticket, Size: uint32(size - 1)}
+		if distance := r.uvarint(); distance > 0 {
+			t.Carried = ticket + distance
+		}
+		t.Due = int64(r.u64())
+		if r.bad || size-1 > math.MaxUint32 {
+			return records, ErrCheckpointFormat
+		}
+		known := d.Len()
+		if d.Add(t); d.Len() == known { // Add has only updated its place
+			d.Move(ticket, t.Due)
+		}
+	}
+	return records, nil
+}

@@ -1,0 +1,85 @@
+package partition
+
+import (
+	"encoding/binary"
+
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
+)
+
+// idChunk is a saved chunk of message IDs. Its time is that of the steady clock.
+type idChunk struct {
+	idtable.Chunk
+	id chunkID
+}
+
+// cutChunk encodes the next chunk into buf, unless too little has changed.
+func (m *messageIDs) cutChunk(buf *[]byte, size int) bool {
+	m.expire()
+	if m.table.UnsavedBytes() <= leastChunk(size) {
+		return false
+	}
+	var c idChunk
+	*buf, c.Chunk = m.table.CutChunk((*buf)[:0], size)
+	c.id = checkpointfile.IDOf(*buf)
+	m.chunks = append(m.chunks, c)
+	return true
+}
+
+// dropExpiredChunks forgets the chunks whose IDs have all expired, and returns how many of the next one have.
+func (m *messageIDs) dropExpiredChunks() (expired int) {
+	expired = -m.table.Saved()
+	for _, c := range m.chunks {
+		expired += c.Entries
+	}
+	for len(m.chunks) > 0 && m.chunks[0].Entries <= expired {
+		expired -= m.chunks[0].Entries
+		m.chunks = m.chunks[1:]
+	}
+	return expired
+}
+
+// saveChunked appends the checkpoint section of a table that has chunks. Its times are those of the wall clock.
+//
+//	expired u32 | count u32 | count × ( ID u64 | entries u32 | time i64 ) | time i64 | the rest, as a chunk
+func (m *messageIDs) saveChunked(dst []byte) []byte {
+	if len(m.chunks) == 0 {
+		return dst
+	}
+	be, shift := binary.BigEndian, m.wallShift()
+	dst = be.AppendUint32(dst, uint32(m.dropExpiredChunks()))
+	dst = be.AppendUint32(dst, uint32(len(m.chunks)))
+	for _, c := range m.chunks {
+		dst = be.AppendUint64(dst, c.id)
+		dst = be.AppendUint32(dst, uint32(c.Entries))
+		dst = be.AppendUint64(dst, uint64(c.Time+shift))
+	}
+	timeAt := len(dst)
+	dst, rest := m.table.AppendRest(be.AppendUint64(dst, 0))
+	be.PutUint64(dst[timeAt:], uint64(rest.Time+shift))
+	return dst
+}
+
+// restoreChunked reads the section that saveChunked appended, and its chunks one at a time.
+func (m *messageIDs) restoreChunked(b []byte, load chunkLoader) error {
+	if m.restored {
+		return nil
+	}
+	r := checkpointReader{b: b}
+	loader := idtable.Loader{Table: &m.table, Skip: int(r.u32()), Recall: m.steadyTimes()}
+	for range r.count(8 + 4 + 8) {
+		c := idChunk{id: r.u64()}
+		c.Entries = int(r.u32())
+		stored := int64(r.u64())
+		if err := load.read(c.id, func(data []byte) error { return loader.Load(data, stored, true) }); err != nil {
+			return err
+		}
+		c.Time, _ = loader.Recall(stored)
+		m.chunks = append(m.chunks, c)
+	}
+	stored := int64(r.u64())
+	if r.bad {
+		return ErrCheckpointFormat
+	}
+	return loader.Load(r.b, stored, false)
+}
