@@ -46,6 +46,10 @@ type Options struct {
 	Topics     int                    // maximum number of topics; 0 = 10,000
 	Partitions int                    // maximum number of partitions of all topics; 0 = 100,000
 
+	// StateBytes is the memory budget for state such as message IDs, delayed messages and keys. Requests that would
+	// exceed it are refused. 0 = half of the process's memory limit, negative = no limit.
+	StateBytes int64
+
 	GroupExpiry time.Duration // a consumer group that is unused for this long is deleted; 0 = never
 
 	// Progress is called from several goroutines as Open opens partitions. It may be nil.
@@ -111,8 +115,9 @@ type Broker struct {
 	ids    map[uint64]bool // of every directory below topics, deleted ones included
 	epochs *catalog.Epochs
 
-	damaged unservedTopics
-	origins originWatch
+	damaged     unservedTopics
+	origins     originWatch
+	coordinator coordinatorMemory
 
 	stopWatch func() // ends the goroutines of disk
 
@@ -192,7 +197,8 @@ func openIdle(o Options) (*Broker, error) {
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CheckpointBytes: o.CheckpointBytes,
 		CompactRate:     func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
-	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate})
+	b.coordinator.open(b.rt.Memory)
+	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate, StateBytes: o.StateBytes})
 	b.catalog = (standalone{b})
 	if o.Cluster != nil {
 		b.catalog = &clusterNode{Broker: b, cluster: o.Cluster}

@@ -267,6 +267,27 @@ func (b *Broker) Create(name string, settings protocol.TopicSettings) (*Topic, e
 }
 
 func (b *Broker) create(name string, settings protocol.TopicSettings, set labels.Set) (*Topic, error) {
+	s, err := b.newSettings(name, settings, set)
+	if err != nil {
+		return nil, err
+	}
+	if err := b.admitNewTopic(name, s.Partitions); err != nil {
+		return nil, err
+	}
+	return b.catalog.createTopic(name, s, set)
+}
+
+// createForDeadLetters is Create that the memory budget does not refuse, because jobs could not die without the topic.
+func (b *Broker) createForDeadLetters(name string, settings protocol.TopicSettings) (*Topic, error) {
+	s, err := b.newSettings(name, settings, nil)
+	if err != nil {
+		return nil, err
+	}
+	return b.catalog.createTopic(name, s, nil)
+}
+
+// newSettings checks the definition of a new topic, and completes its settings.
+func (b *Broker) newSettings(name string, settings protocol.TopicSettings, set labels.Set) (*Settings, error) {
 	if err := cmp.Or(protocol.ValidClientTopic(name), set.Check(), topicsettings.CheckLags(settings)); err != nil {
 		return nil, err
 	}
@@ -279,7 +300,7 @@ func (b *Broker) create(name string, settings protocol.TopicSettings, set labels
 		return nil, err
 	}
 	s.EverCompressed = s.Compress
-	return b.catalog.createTopic(name, &s, set)
+	return &s, nil
 }
 
 // CreateConfigTopic implements seam.Internals.
@@ -547,6 +568,9 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 	}
 	if err == nil {
 		err = cmp.Or(t.schemas().CheckFloor(s.Floor), topicsettings.CheckLags(s.List()))
+	}
+	if err == nil {
+		err = t.admitPartitions(s.Partitions)
 	}
 	return s, err
 }

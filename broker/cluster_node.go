@@ -147,6 +147,7 @@ func (t *Topic) placeholder(n uint32, why error) *Partition {
 	p := t.successor(n)
 	p.core.Refuse(why)
 	p.core.Retire(why)
+	p.reserve = t.broker.rt.Memory.OpenReserve(t.id, t.name)
 	return p
 }
 
@@ -155,6 +156,7 @@ func (t *Topic) replace(p *Partition) (old *Partition) {
 	parts := slices.Clone(t.Partitions())
 	old, parts[p.number] = parts[p.number], p
 	t.parts.Store(&parts)
+	old.releaseReserve()
 	return old
 }
 
@@ -175,6 +177,9 @@ func (m *clusterNode) DropTopic(name string, id uint64) error {
 		for _, p := range t.Partitions() {
 			t.resign(p.number, ErrDeleted)
 		}
+		for _, p := range t.Partitions() {
+			p.releaseReserve()
+		}
 		m.byID.Delete(id)
 		m.topics.remove(t)
 		m.counts.topicCount.Add(-1)
@@ -193,11 +198,13 @@ func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer)
 	if t == nil || int(id.Partition) >= len(t.Partitions()) {
 		return fmt.Errorf("%w: %s", ErrUnknownPartition, id)
 	}
+	t.Partitions()[id.Partition].releaseReserve() // the state that is about to be loaded takes its place
 	p := t.successor(id.Partition)
 	if err := p.core.Lead(log, w, t.meta.Load().Partitions[id.Partition].Epoch); errors.Is(err, partition.ErrFellBack) {
 		return m.Lead(id, log, w)
 	} else if err != nil {
 		m.log.Error("partition is not served", "topic", t.name, "partition", p.number, "error", err)
+		t.resign(id.Partition, seam.ErrNotLeader) // a new placeholder has a new reserve
 		return err
 	}
 	p.core.FenceOwners(t.epochs)

@@ -57,7 +57,7 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (partition
 		if s.Replicas != 0 {
 			settings = append(settings, protocol.Setting{ID: protocol.SettingReplicas, Value: uint64(s.Replicas)})
 		}
-		if to, err = b.Create(name, settings); errors.Is(err, ErrTopicExists) {
+		if to, err = b.createForDeadLetters(name, settings); errors.Is(err, ErrTopicExists) {
 			to, err = b.Topic(name)
 		}
 	}

@@ -2,14 +2,15 @@ package broker
 
 import "github.com/millrace-mq/millrace/protocol"
 
-// Live are the options that can change while the broker runs. They apply to topics created, and compactions started,
-// afterwards.
+// Live are the options that can change while the broker runs. They apply to topics created, compactions started and
+// state added afterwards.
 type Live struct {
 	Topic       protocol.TopicSettings // as Options.Topic
 	AutoCreate  func(name string) bool // as Options.AutoCreate
 	Topics      int                    // as Options.Topics
 	Partitions  int                    // as Options.Partitions
 	CompactRate int64                  // as Options.CompactRate
+	StateBytes  int64                  // as Options.StateBytes
 }
 
 func (l *Live) complete() {
@@ -31,6 +32,7 @@ func (l *Live) complete() {
 func (b *Broker) Reconfigure(l Live) {
 	l.complete()
 	b.live.Store(&l)
+	b.rt.Memory.SetLimit(b.memoryBudget(l.StateBytes))
 }
 
 func (b internals) AutoCreates(topic string) bool { return b.live.Load().AutoCreate(topic) }

@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -23,6 +24,8 @@ type Partition struct {
 	dir        string // below the data directory
 	core       *partition.Partition
 	coreHandle // of core
+
+	reserve *budget.Account // in a cluster: memory for the state that another node holds; nil unless it is a placeholder
 
 	checkedIndex atomic.Uint64 // the visible index when the directory was last checked
 	unreconciled atomic.Bool   // in a cluster: its queues differ from the metadata

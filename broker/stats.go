@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"slices"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/base/bit"
@@ -96,7 +97,7 @@ func (b *Broker) Stats() []protocol.Stat {
 	if b.catalog.replicated() {
 		list = append(list, protocol.Stat{Name: "cluster_lossy_failovers", Value: c.LossyFailovers.Load()})
 	}
-	return append(list, b.storageStats()...)
+	return slices.Concat(list, b.memoryStats(), b.storageStats())
 }
 
 // storageStats are the statistics of the disk.

@@ -220,6 +220,9 @@ func (t *Topic) createSubscription(ctx context.Context, spec *protocol.Subscript
 	if err != nil {
 		return err
 	}
+	if err := t.admitQueue(spec.Name); err != nil {
+		return err
+	}
 	return t.broker.catalog.createSubscription(ctx, t, full, nil)
 }
 

@@ -56,6 +56,7 @@ func (b *Broker) Tend(ctx context.Context) {
 			turn++
 		}
 	}
+	b.coordinator.update()
 	b.rt.ReportExpired(false)
 }
 

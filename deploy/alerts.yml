@@ -113,6 +113,23 @@ groups:
           action: "Lower retention_bytes of the largest topics, or add disk space."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#a-full-disk"
 
+      - alert: MillraceMemoryBudgetFillsUp
+        expr: millrace_state_full_ratio >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the memory budget is {{ $value | humanizePercentage }} full"
+          action: "Run millrace health on that node, which names the largest users. Reduce them, or give the broker more memory."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#the-memory-budget-is-full"
+
+      - alert: MillraceMemoryBudgetFull
+        expr: increase(millrace_state_refusals_total[5m]) > 0 or (millrace_state_refusals_total > 0 and time() - millrace_start_time_seconds < 300)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: the memory budget is full, and requests that add state are refused"
+          action: "Run millrace health on that node, which names the largest users. Reduce them, or give the broker more memory."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#the-memory-budget-is-full"
+
       - alert: MillraceFlushStuck
         expr: millrace_storage_fsync_running_seconds > 5
         for: 1m

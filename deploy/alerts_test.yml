@@ -472,3 +472,26 @@ tests:
               summary: "a keeps answering SQS clients with ServiceUnavailable"
               action: "Run millrace health. The error that the client gets has the cause."
               runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/gateway.md#clients-get-errors"
+  - interval: 1m
+    input_series:
+      - {series: 'millrace_state_full_ratio{instance="a"}', values: 0.95x20}
+      - {series: 'millrace_state_full_ratio{instance="b"}', values: 0.5x17 0.9x2}
+      - {series: 'millrace_state_refusals_total{instance="a"}', values: 0x17 4x2}
+      - {series: 'millrace_state_refusals_total{instance="b"}', values: 7x20}
+    alert_rule_test:
+      - alertname: MillraceMemoryBudgetFillsUp
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a: the memory budget is 95% full"
+              action: "Run millrace health on that node, which names the largest users. Reduce them, or give the broker more memory."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#the-memory-budget-is-full"
+      - alertname: MillraceMemoryBudgetFull
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations:
+              summary: "a: the memory budget is full, and requests that add state are refused"
+              action: "Run millrace health on that node, which names the largest users. Reduce them, or give the broker more memory."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#the-memory-budget-is-full"

@@ -79,6 +79,7 @@ type Limits struct {
 	Strangers         int
 	InflightBytes     int64
 	ConnInflightBytes int64
+	StateBytes        int64 // 0 = half of the memory limit
 	Topics            int
 	Partitions        int
 	Subscriptions     int

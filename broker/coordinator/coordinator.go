@@ -391,7 +391,7 @@ func (g *coordinator) settle(list []*ownerWrite) {
 		}
 		switch {
 		case errors.Is(w.err, protocol.Quota):
-			g.refuseReaders(now, w.grant.Topic, noRoom(w.grant.Topic, w.grant.Number))
+			g.refuseReaders(now, w.grant.Topic, ownerRefusal(w.err, w.grant.Topic, w.grant.Number))
 			owned = append(owned, w.grant) // no member is left to get it, and a failed record would be retried forever
 		case w.err == nil && seen == w.grant.Epoch:
 			owned = append(owned, w.grant)

@@ -98,6 +98,7 @@ func newGroups(b *broker.Broker, log *slog.Logger) *Groups {
 	s.life, s.stop = context.WithCancel(context.Background())
 	s.shares = sharegroup.New(b, s.isConsumerGroup)
 	b.OnTopics(s.touch)
+	seam.Of(b).MeasureCoordinator(s.memory)
 	return s
 }
 
@@ -534,7 +535,7 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 		return nil, none, err
 	}
 	read := s.snapshot(name, topics...)
-	if err := checkRoom(topics, read); err != nil {
+	if err := s.checkRoom(topics, read); err != nil {
 		return nil, none, err
 	}
 	g, err := s.obtain(name)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
@@ -24,11 +25,24 @@ func noRoom(topic string, number uint32) *protocol.Error {
 	return e
 }
 
+// ownerRefusal is the error for members whose OWNER record a partition has refused with QUOTA.
+func ownerRefusal(err error, topic string, number uint32) *protocol.Error {
+	if budget.IsRefusal(err) {
+		return broker.CodeOf(err)
+	}
+	return noRoom(topic, number)
+}
+
 // checkRoom refuses a group that could neither own nor commit in some partition of the topics.
-func checkRoom(topics []*broker.Topic, read snapshot) error {
+func (s *Groups) checkRoom(topics []*broker.Topic, read snapshot) error {
 	for _, t := range topics {
-		if n := slices.IndexFunc(read(t), func(s state) bool { return s.Full }); n >= 0 {
+		states := read(t)
+		if n := slices.IndexFunc(states, func(s state) bool { return s.Full }); n >= 0 {
 			return noRoom(t.Name(), uint32(n))
+		}
+		if slices.ContainsFunc(states, func(s state) bool { return s.NoMemory }) {
+			seam.Of(s.broker).Memory().NoteRefusal(budget.Groups)
+			return budget.Refusal(budget.Groups, t.Name())
 		}
 	}
 	return nil
@@ -46,7 +60,7 @@ func (s *Groups) checkClassicRoom(name string, subscribed []string) error {
 			topics = append(topics, t)
 		}
 	}
-	return checkRoom(topics, s.snapshot(name, topics...))
+	return s.checkRoom(topics, s.snapshot(name, topics...))
 }
 
 // refuseReaders ends the memberships that read a topic, part of which a limit keeps from the group; mu is held.

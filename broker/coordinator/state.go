@@ -18,8 +18,9 @@ type state struct {
 	Instance  []byte `json:"instance,omitempty"`
 	Spent     uint32 `json:"spent"` // the next owner's epoch must be higher
 
-	Full bool          `json:"full,omitempty"` // the partition has no room for the group
-	Idle time.Duration `json:"idle,omitempty"` // see partition.GroupIdle; older nodes report 0
+	Full     bool          `json:"full,omitempty"`      // the partition has no room for the group
+	NoMemory bool          `json:"no_memory,omitempty"` // likewise, the memory budget of its leader
+	Idle     time.Duration `json:"idle,omitempty"`      // see partition.GroupIdle; older nodes report 0
 
 	Lag *partition.Lag `json:"lag,omitempty"` // only for Describe, and only if the partition can be read
 }
@@ -31,7 +32,8 @@ var unknown = state{Committed: offset.None}
 func stateOf(p *broker.Partition, group string) state {
 	s := p.GroupState(group)
 	return state{Committed: s.Committed, Epoch: s.Owner.Epoch, Member: s.Owner.Member, Instance: []byte(s.Owner.Instance), Spent: p.GroupEpoch(group),
-		Full: partition.RefusesGroup(partition.Core(p), group), Idle: partition.GroupIdle(partition.Core(p), group)}
+		Full: partition.RefusesGroup(partition.Core(p), group), NoMemory: !partition.GroupFitsMemory(partition.Core(p), group),
+		Idle: partition.GroupIdle(partition.Core(p), group)}
 }
 
 // knows reports whether the group has committed in the partition or owned it.

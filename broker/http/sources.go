@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/process"
 	"github.com/millrace-mq/millrace/internal/base/bit"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -45,6 +46,12 @@ var sources = map[*metrics.Family]source{
 			sc.w.Uint(m.Refused(metrics.Wrong(kind)), name)
 		}
 	}),
+
+	metrics.StateBytes: {false, func(sc *scrape) {
+		for kind := range budget.Kinds {
+			sc.w.Uint(sc.stats[kind.Stat()], kind.String())
+		}
+	}},
 
 	metrics.TopicRecords: perTopic(func(sc *scrape, t *topicRow) {
 		sc.w.Uint(t.records, t.name, "in")

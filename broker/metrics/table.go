@@ -209,6 +209,13 @@ var (
 	SlowConsumers     = counter("millrace_slow_consumers_total", "Connections closed because they read nothing for too long.").of("connections_cut_stalled")
 	BufferedBytes     = gauge("millrace_buffered_bytes", "Bytes of limits.inflight_bytes in use.").of("bytes_buffered")
 
+	StateBytes = gauge("millrace_state_bytes", "Bytes that count against the memory budget, including those reserved for partitions that this node follows.", "kind")
+
+	_ = gauge("millrace_state_limit_bytes", "Size of the memory budget, limits.state_bytes.").of("state_limit_bytes")
+	_ = gauge("millrace_state_reserved_bytes", "Bytes of the memory budget that are reserved for state that other nodes hold now.").of("state_reserved_bytes")
+	_ = gauge("millrace_state_full_ratio", "How full the memory budget is; at 1, the largest topic can add no more state.").in("state_full_percent", 100)
+	_ = counter("millrace_state_refusals_total", "Requests that were refused because their state did not fit in the memory budget.").of("state_refusals")
+
 	_ = counter("millrace_transactions_total", "Transactions that partitions of this node decided.").of("transactions")
 	_ = counter("millrace_transaction_repeats_total", "Transactions that were sent again and answered with their first outcome.").of("transaction_repeats")
 	_ = gauge("millrace_transactions_pending", "Decided transactions whose messages have not all reached their targets.").of("transactions_pending")

@@ -51,7 +51,8 @@ func (s State) String() string {
 // Ownership: not safe for concurrent use; the owner holds the partition's lock. Durability: none; the owner appends
 // SCHEDULE and CANCEL records and the fired frames, and replays them here. Bounds: those of a Wheel; the owner
 // limits Len and Bytes, and limits firing tickets with the argument of Take. A pending ticket takes 48 to 56 bytes,
-// and a firing one about 120. The rows shrink with Len; the wheel keeps its peak memory until no ticket is pending.
+// and a firing one about 120. The rows shrink with Len; the wheel keeps its peak memory until no ticket is pending,
+// or until Shrink.
 type Book struct {
 	// OnChange, if not nil, is called when a ticket is added, carried, moved or removed. Restore resets it.
 	OnChange func(index uint64)
@@ -408,4 +409,43 @@ func (b *Book) compact() {
 		}
 	}
 	b.rows, b.head = kept, 0
+}
+
+// TicketMemory is what a pending ticket takes, in bytes.
+const TicketMemory = 52
+
+const (
+	emptyWheelMemory = 6 << 10 // the buckets and the first chunk of the slab
+	entryMemory      = 32
+	shrinkLimit      = 1 << 14 // tickets that Shrink moves at most: about a millisecond
+)
+
+// Memory estimates the bytes of the book in constant time. It includes the wheel's free entries if they are many.
+func (b *Book) Memory() int64 {
+	if b.live == 0 {
+		return 0
+	}
+	free := max(0, int(b.wheel.used)-b.live-releaseCap)
+	return emptyWheelMemory + int64(b.live)*TicketMemory + int64(free)*entryMemory
+}
+
+// Shrink releases the memory that a peak has left behind, if few tickets remain.
+func (b *Book) Shrink() {
+	mostlyFree := int(b.wheel.used) > 2*b.live+1<<chunkBits
+	if !mostlyFree || b.live > shrinkLimit {
+		return
+	}
+	old := *b
+	b.wheel, b.rows, b.head = Wheel{}, make([]row, 0, b.live), 0
+	b.wheel.set(old.wheel.now)
+	for i := old.head; i < len(old.rows); i++ {
+		r := old.rows[i]
+		if r.slot == slotGone {
+			continue
+		}
+		if t, state := old.ticket(i); state == Pending {
+			r.slot = b.insert(&t)
+		}
+		b.rows = append(b.rows, r)
+	}
 }

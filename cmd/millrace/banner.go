@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
 	report "github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/node/member"
 	"github.com/millrace-mq/millrace/protocol"
@@ -113,7 +114,7 @@ func (s *summary) banner(warnings []string, took time.Duration) string {
 		line("api", "%s  HTTP API and console", apiURL(s.config, s.api))
 	}
 	memory := "none"
-	if s.host.memoryLimit != unlimitedMemory {
+	if s.host.memoryLimit != memlimit.None {
 		memory = cli.HumanSize(s.host.memoryLimit)
 	}
 	line("limits", "open files %d, GOMAXPROCS %d, memory limit %s", s.host.openFiles, runtime.GOMAXPROCS(0), memory)

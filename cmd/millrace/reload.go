@@ -87,7 +87,8 @@ func serverLimits(cfg *config.Config) server.Limits {
 
 // liveOptions returns the broker options that can be reloaded.
 func liveOptions(cfg *config.Config) broker.Live {
-	l := broker.Live{Topic: topicDefaults(cfg), AutoCreate: cfg.AutoCreate.Match, Topics: cfg.Limits.Topics, Partitions: cfg.Limits.Partitions, CompactRate: cfg.Storage.CompactRate}
+	l := broker.Live{Topic: topicDefaults(cfg), AutoCreate: cfg.AutoCreate.Match, Topics: cfg.Limits.Topics, Partitions: cfg.Limits.Partitions, CompactRate: cfg.Storage.CompactRate,
+		StateBytes: cfg.Limits.StateBytes}
 	if l.CompactRate == 0 {
 		l.CompactRate = -1
 	}

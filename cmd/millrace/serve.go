@@ -233,6 +233,7 @@ func brokerOptions(c *cli.Call, cfg *config.Config, log *slog.Logger, r *running
 	}
 	live := liveOptions(cfg)
 	o.Topic, o.AutoCreate, o.Topics, o.Partitions, o.CompactRate = live.Topic, live.AutoCreate, live.Topics, live.Partitions, live.CompactRate
+	o.StateBytes = live.StateBytes
 	o.GroupExpiry = cfg.GroupExpiry
 	if cfg.OnStorageError == "exit" {
 		o.OnStorageError = r.fail

@@ -7,32 +7,50 @@
 //   - State that the broker can do without, such as the keys of a backlog, grows only by Room. Room can be 0, so the
 //     owner needs a small minimum of its own with which it still makes progress.
 //
+// State that draining needs, such as leases, is never refused. Its owner stops its growth once it is Overdrawn.
+//
 // A topic may hold three quarters of what the rest of the node leaves free. One topic therefore cannot take the whole
 // budget, and several that keep growing end up with equal parts.
+//
+// In a cluster, a node also has an account for each partition that it follows, with the sizes that the leader reports.
+// It therefore has room for every partition that it may have to lead.
 package budget
 
 import (
-	"fmt"
 	"math"
 	"sync"
 	"sync/atomic"
-
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Setting is the configuration key of the limit.
 const Setting = "limits.state_bytes"
 
+// NoTopic is the topic ID of state that belongs to the node as a whole.
+const NoTopic = 0
+
 // Unlimited is the limit of a budget that refuses nothing.
 const Unlimited = math.MaxInt64
+
+// Default returns the limit for a process with a memory limit, of which a broker in memory takes inMemory bytes for its
+// logs. The other half is for buffers, checkpoints that are being read or written, and the garbage collector.
+func Default(memoryLimit, inMemory int64) int64 {
+	return max(memoryLimit-inMemory, memoryLimit/4) / 2
+}
 
 // Budget is the memory for the state of one node.
 //
 // Ownership: safe for concurrent use. Its locks are leaves.
 type Budget struct {
+	// Clock is a monotonic clock, in ns, that dates refusals. It is set before the first use, and may be nil.
+	Clock func() int64
+
 	limit    atomic.Int64
 	used     atomic.Int64
-	refusals [Kinds]atomic.Uint64
+	byKind   [Kinds]atomic.Int64
+	reserved atomic.Int64 // the part of used that is in accounts of OpenReserve
+
+	refusals  [Kinds]atomic.Uint64
+	refusedAt atomic.Int64 // by Clock; 0 = never
 
 	mu     sync.Mutex
 	topics map[uint64]*topic // guarded by mu; by ID
@@ -63,6 +81,15 @@ func (b *Budget) Limit() int64 { return b.limit.Load() }
 // Used returns the bytes of all accounts.
 func (b *Budget) Used() int64 { return b.used.Load() }
 
+// Free returns the bytes that no account has. It is negative while the budget is exceeded.
+func (b *Budget) Free() int64 { return b.Limit() - b.Used() }
+
+// Bytes returns the part of Used that is of one kind.
+func (b *Budget) Bytes(kind Kind) int64 { return b.byKind[kind].Load() }
+
+// Reserved returns the part of Used that is kept free for state that other nodes hold now.
+func (b *Budget) Reserved() int64 { return b.reserved.Load() }
+
 // Refusals returns how often Admit has refused state of a kind.
 func (b *Budget) Refusals(kind Kind) uint64 { return b.refusals[kind].Load() }
 
@@ -71,8 +98,11 @@ func (b *Budget) Refusals(kind Kind) uint64 { return b.refusals[kind].Load() }
 // Ownership: safe for concurrent use. No method allocates, except to return an error.
 type Account struct {
 	// immutable
-	budget *Budget
-	topic  *topic
+	budget  *Budget
+	topic   *topic
+	reserve bool
+
+	followersFree atomic.Int64 // see SetFollowersFree
 
 	mu     sync.Mutex
 	closed bool                // guarded by mu
@@ -89,7 +119,16 @@ func (b *Budget) Open(topicID uint64, name string) *Account {
 		b.topics[topicID] = t
 	}
 	t.accounts++
-	return &Account{budget: b, topic: t}
+	a := &Account{budget: b, topic: t}
+	a.SetFollowersFree(Unlimited)
+	return a
+}
+
+// OpenReserve is Open for a partition that another node leads.
+func (b *Budget) OpenReserve(topicID uint64, name string) *Account {
+	a := b.Open(topicID, name)
+	a.reserve = true
+	return a
 }
 
 // Close returns the account's bytes to the budget. Later changes, and a second Close, have no effect.
@@ -115,6 +154,24 @@ func (a *Account) Close() {
 
 // Bytes returns the size of the account's state of one kind.
 func (a *Account) Bytes(kind Kind) int64 { return a.byKind[kind].Load() }
+
+// Sizes are the bytes of each kind.
+type Sizes [Kinds]int64
+
+// Sizes returns the account's bytes of every kind.
+func (a *Account) Sizes() (sizes Sizes) {
+	for kind := range Kinds {
+		sizes[kind] = a.Bytes(kind)
+	}
+	return sizes
+}
+
+// SetSizes is Set for every kind.
+func (a *Account) SetSizes(sizes Sizes) {
+	for kind := range Kinds {
+		a.Set(kind, sizes[kind])
+	}
+}
 
 // Set reports the size of the state of one kind. It costs one load if the size has not changed.
 func (a *Account) Set(kind Kind, bytes int64) {
@@ -144,31 +201,9 @@ func (a *Account) add(kind Kind, change int64) {
 	a.byKind[kind].Add(change)
 	a.topic.byKind[kind].Add(change)
 	a.topic.used.Add(change)
+	a.budget.byKind[kind].Add(change)
 	a.budget.used.Add(change)
-}
-
-// share returns how much the topic holds, and how much it may hold beside the rest of the node's state.
-func (a *Account) share() (held, allowed int64) {
-	held = a.topic.used.Load()
-	others := max(0, a.budget.Used()-held)
-	return held, max(0, a.budget.Limit()-others) / 4 * 3
-}
-
-// Room returns by how many bytes the account may grow now. It is never negative.
-func (a *Account) Room() int64 {
-	held, allowed := a.share()
-	return max(0, allowed-held)
-}
-
-// Admit returns a QUOTA error, with the remedy, unless there is room for more bytes of a kind. It reserves nothing: the
-// caller reports the new size once the state has grown. A request that adds nothing is always admitted.
-func (a *Account) Admit(kind Kind, bytes int64) error {
-	held, allowed := a.share()
-	if bytes <= 0 || bytes <= allowed-held {
-		return nil
+	if a.reserve {
+		a.budget.reserved.Add(change)
 	}
-	a.budget.refusals[kind].Add(1)
-	return &protocol.Error{Code: protocol.Quota, Setting: Setting, Actual: uint64(held + bytes), Limit: uint64(allowed),
-		Detail: fmt.Sprintf("the memory budget has no room for more %s: bytes of state of topic %s", kind.Noun(), a.topic.name),
-		Hint:   "nothing was stored; " + kind.Remedy() + ", or give the broker more memory; millrace health names the largest users"}
 }

@@ -1,6 +1,8 @@
 package budget
 
 import (
+	"encoding/binary"
+	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -44,4 +46,49 @@ func TestOneTopicLeavesRoomForTheNext(t *testing.T) {
 	require.Zero(t, other.Room())
 	first.Set(IDs, 0)
 	require.NoError(t, sibling.Admit(Delays, 1))
+}
+
+func TestDefaultIsHalfOfWhatTheLogsLeave(t *testing.T) {
+	require.EqualValues(t, 400, Default(800, 0))
+	require.EqualValues(t, 300, Default(800, 200))
+	require.EqualValues(t, 100, Default(800, 900))
+}
+
+func TestOverdrawnNeedsAFullTopicAndAQuarterOfTheBudget(t *testing.T) {
+	const mib = 1 << 20
+	b := New(16 * mib)
+	large, small := b.Open(1, "a"), b.Open(1, "a")
+	small.Set(Leases, overdraftFloor)
+	large.Set(Leases, 5*mib)
+	require.False(t, large.Overdrawn(Leases), "the topic has room")
+	large.Set(IDs, 20*mib)
+	require.True(t, large.Overdrawn(Leases))
+	require.False(t, small.Overdrawn(Leases), "every partition makes progress")
+	large.Set(Leases, 3*mib)
+	require.False(t, large.Overdrawn(Leases), "other state has filled the budget")
+}
+
+func TestLargestAndPercent(t *testing.T) {
+	b := New(1000)
+	first, second := b.Open(1, "a"), b.OpenReserve(2, "b")
+	first.SetSizes(Sizes{IDs: 100, Keys: 10})
+	second.SetSizes(Sizes{Delays: 250, IDs: 50})
+	require.Equal(t, []User{{"b", Delays, 250}, {"a", IDs, 100}}, b.Largest(2))
+	require.EqualValues(t, 300, b.Reserved())
+	require.Equal(t, 51, b.Percent())
+	second.Add(Delays, second.Room())
+	require.InDelta(t, 100, b.Percent(), 1)
+}
+
+func TestReportRoundTrip(t *testing.T) {
+	sent := Report{Free: -5, Coordinator: 7, Led: []Led{{Topic: math.MaxUint64, Partition: 3, Sizes: Sizes{IDs: 1 << 40, Partitions: 9}}}}
+	encoded := sent.AppendTo(nil)
+	var got Report
+	require.NoError(t, got.Decode(encoded))
+	require.Equal(t, sent, got)
+	require.ErrorIs(t, got.Decode(encoded[:len(encoded)-1]), ErrReport)
+
+	binary.PutVarint(encoded[2:], int64(Kinds)+1) // as a later release with one more kind would send it
+	require.NoError(t, got.Decode(binary.AppendVarint(encoded, 100)))
+	require.EqualValues(t, 109, got.Led[0].Sizes[Partitions])
 }

@@ -3,7 +3,7 @@ package budget
 // Kind is a class of state that grows with use.
 type Kind uint8
 
-// The kinds of state.
+// The kinds of state. Nodes exchange their numbers, so a new kind goes last.
 const (
 	IDs          Kind = iota // message IDs within id_window
 	Delays                   // delayed batches that have not fired
@@ -39,6 +39,9 @@ var kinds = [Kinds]struct{ label, noun, remedy string }{
 
 // String returns the kind's label in metrics.
 func (k Kind) String() string { return kinds[k].label }
+
+// Stat returns the name under which STATS has the bytes of the kind.
+func (k Kind) Stat() string { return "state_" + k.String() + "_bytes" }
 
 // Noun returns what a message to a user calls the kind.
 func (k Kind) Noun() string { return kinds[k].noun }

@@ -106,15 +106,19 @@ type Report struct {
 	Beat       time.Duration // since the server's clock last advanced
 	Cluster    []string      // what is wrong with the cluster, on a member
 
-	disk diskwatch.Status
+	disk       diskwatch.Status
+	memoryFull bool
 }
 
 // SetDisk adds the failed and blocked calls to a report.
 func SetDisk(r *Report, s diskwatch.Status) { r.disk = s }
 
+// SetMemoryFull notes in a report whether the memory budget has recently refused a request.
+func SetMemoryFull(r *Report, full bool) { r.memoryFull = full }
+
 // Problem is one line of a report.
 type Problem struct {
-	Check string // process, disk, flush, clock, cluster, topic, storage, damage or transaction
+	Check string // process, disk, flush, memory, clock, cluster, topic, storage, damage or transaction
 	Topic string // empty where the problem is about no single topic
 	Text  string
 }
@@ -159,6 +163,9 @@ func (r *Report) general() (list []Problem) {
 	}
 	if c := r.disk.Oldest; c.Age > diskwatch.BlockedAfter && (c.Op != diskwatch.Flush || !flushBlocked) {
 		add("disk", fmt.Sprintf("a disk call is blocked (%s, for %s); the broker's log names the file", c.Op, c.Age.Round(time.Second)))
+	}
+	if r.memoryFull {
+		add("memory", "the memory budget (limits.state_bytes) refused a request that adds state a moment ago; reduce the largest users, which the notices name, or give the broker more memory")
 	}
 	if r.ClockAhead {
 		add("clock", "the clock is more than an hour ahead of the time that passed since the start: retention by age and time to live are paused until the clock is set back or the broker is restarted")

@@ -47,6 +47,19 @@ func (x *Index) Block(key uint64) uint64 { return key >> (minShift + x.doubled) 
 // Len is the number of blocks.
 func (x *Index) Len() int { return len(x.blocks) }
 
+// blockMemory is what a block with two ranges takes, in bytes. Most have one.
+const blockMemory = 64
+
+// Memory estimates the bytes of the index.
+func (x *Index) Memory() int64 { return int64(len(x.blocks)) * blockMemory }
+
+// Coarsen about halves the memory of an index with several blocks. Find then returns longer ranges.
+func (x *Index) Coarsen() {
+	if len(x.blocks) > 1 {
+		x.double()
+	}
+}
+
 func (x *Index) search(number uint64) (int, bool) {
 	if last := len(x.blocks) - 1; last >= 0 && x.blocks[last].number == number {
 		return last, true

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -58,6 +59,8 @@ type Commits struct {
 	rt      *Runtime       // nil outside a Partition
 	opened  int64          // steady time
 
+	memory *budget.Account // immutable; nil outside a Partition
+
 	mu sync.Mutex // held across appends of OFFSET and OWNER records, so that log and table agree in order
 
 	// guarded by mu
@@ -77,7 +80,8 @@ type Commits struct {
 
 	floors map[string]protocol.GroupOffset // guarded by mu: the last transaction of each group
 
-	metadata metadataTable // guarded by mu
+	metadata  metadataTable // guarded by mu
+	nameBytes int           // guarded by mu: of the groups in table
 
 	used  map[*offset.Entry]int64 // guarded by mu: steady time of each group's last use
 	holds map[string]int          // guarded by mu: by group, the readers that have no claim
@@ -179,7 +183,7 @@ func (c *Commits) start(g protocol.GroupOffset, metadata string, mode CommitMode
 		err = c.checkFloor(&g)
 	}
 	if err == nil && metadata != "" {
-		err = c.metadata.admit(g.Group, metadata)
+		err = c.admitMetadata(g.Group, metadata)
 	}
 	drive := false
 	if err == nil {
@@ -217,10 +221,7 @@ func (c *Commits) enter(group string, epoch uint32) (*offset.Entry, error) {
 		return nil, fenced(group, epoch, newest)
 	}
 	if e == nil {
-		e = c.table.Obtain(group, MaxGroups)
-	}
-	if e == nil {
-		return nil, TooManyGroups()
+		return c.admit(group)
 	}
 	c.touch(e)
 	return e, nil
@@ -274,6 +275,7 @@ func (c *Commits) send() {
 			c.metadata.set(at.record())
 		}
 	}
+	c.measure()
 }
 
 // append appends the records in out; mu is held.
@@ -357,7 +359,10 @@ func (c *Commits) Newer(index uint64) bool {
 func (c *Commits) BeginRestore(index uint64) { c.index, c.restoring = index, true }
 
 // EndRestore ends the rebuild.
-func (c *Commits) EndRestore() { c.restoring = false }
+func (c *Commits) EndRestore() {
+	c.restoring = false
+	c.measure()
+}
 
 // At notes the index of a record that is replayed.
 func (c *Commits) At(index uint64) *Commits {
@@ -375,11 +380,11 @@ func (c *Commits) RestoreOffset(g protocol.GroupOffset) {
 	c.dropFloor(g.Group, g.Offset)
 	c.metadata.moved(g.Group, g.Offset)
 	if g.Offset == offset.None {
-		c.table.Remove(g.Group)
+		c.remove(g.Group)
 		c.spent = max(c.spent, g.Epoch)
 		return
 	}
-	if e := c.table.Obtain(g.Group, MaxGroups); e != nil {
+	if e := c.obtain(g.Group); e != nil {
 		e.Commit(g.Offset, g.Epoch)
 	}
 }

@@ -151,7 +151,8 @@ func (p *Partition) compactLog(ctx context.Context) (r storage.CompactReport, er
 		pin = held + 1
 	}
 	rate := max(0, p.rt.CompactRate())
-	return log.Compact(ctx, storage.CompactOptions{DeleteRetention: max(p.topic.Settings().DeleteRetention, 1), Pin: pin, Rate: rate, Wait: sleep.For, Spent: spent.Record})
+	return log.Compact(ctx, storage.CompactOptions{DeleteRetention: max(p.topic.Settings().DeleteRetention, 1), Pin: pin, Rate: rate, Wait: sleep.For, Spent: spent.Record,
+		MapBytes: p.rt.compactionMapBytes()})
 }
 
 // spent identifies the control records that are obsolete once both checkpoints cover the current end of the log.

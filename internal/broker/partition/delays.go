@@ -5,12 +5,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 const (
-	// maxScheduled bounds the delayed batches of a partition.
+	// maxScheduled bounds the delayed batches of a partition, and so the time for which a checkpoint holds its lock.
 	maxScheduled = 2_000_000
 	// fireBatch and fireBatchBytes bound what one step of firing appends.
 	fireBatch      = 256
@@ -52,12 +53,13 @@ func (d *delayQueue) cancel(r *protocol.CancelRecord) bool {
 	return d.Move(r.Index, int64(min(r.Due, math.MaxInt64)))
 }
 
-// checkRoom refuses more batches than fit.
-func (d *delayQueue) checkRoom(batches uint32) error {
+// checkRoom refuses more batches than fit in the partition or in the memory budget.
+func (d *delayQueue) checkRoom(batches uint32, memory *budget.Account) error {
 	if n := d.Len() + int(batches); n > maxScheduled {
-		return &protocol.Error{Code: protocol.Quota, Detail: "delayed batches of the partition", Actual: uint64(n), Limit: maxScheduled, Setting: "scheduled"}
+		return &protocol.Error{Code: protocol.Quota, Detail: "delayed batches that wait in the partition", Actual: uint64(n), Limit: maxScheduled,
+			Hint: "nothing was stored; no setting raises this limit: add partitions to the topic, or cancel delayed messages"}
 	}
-	return nil
+	return memory.Admit(budget.Delays, int64(batches)*schedule.TicketMemory)
 }
 
 // toRecords replaces the frames of runs with SCHEDULE records, which are valid until the next call.

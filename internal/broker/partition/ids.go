@@ -74,8 +74,15 @@ func (m *messageIDs) check(r *idRun, run *protocol.Run) error {
 func (m *messageIDs) offer(r *idRun, delayed bool) error {
 	s, now := m.topic.Settings(), m.expire()
 	r.fresh = len(r.records)
-	if s.IDWindow <= 0 || r.offer(&m.table, delayed, s.MaxIDs) {
+	if s.IDWindow <= 0 {
 		return nil
+	}
+	if r.offer(&m.table, delayed, s.MaxIDs) {
+		err := m.memory.Admit(budget.IDs, int64(r.fresh)*idMemory)
+		if err != nil {
+			m.table.Rollback()
+		}
+		return err
 	}
 	m.table.Rollback()
 	m.rt.Counts.IDRefusals.Add(1)

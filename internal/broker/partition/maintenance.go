@@ -62,6 +62,7 @@ func (p *Partition) shrink() {
 	p.expireIDs()
 	st := p.lockState()
 	defer p.unlockState()
+	p.releaseMemory()
 	for _, q := range st.queues {
 		if q.machine.Ready() == 0 && len(q.consumers) == 0 {
 			q.machine.Shrink()

@@ -85,10 +85,12 @@ func (c *Commits) Own(r *protocol.OwnerRecord, to *uint64) (index uint64, before
 		c.mu.Unlock()
 		return 0, before, c.log.At(storage.ErrClosed)
 	}
-	e := c.table.Obtain(r.Group, MaxGroups)
+	e := c.table.Find(r.Group)
 	if e == nil {
-		c.mu.Unlock()
-		return 0, before, c.refused(r.Group, TooManyGroups())
+		if e, err = c.admit(r.Group); err != nil {
+			c.mu.Unlock()
+			return 0, before, c.refused(r.Group, err)
+		}
 	}
 	c.touch(e)
 	before = e.State()
@@ -207,10 +209,10 @@ func (c *Commits) forget(group string, minIdle time.Duration) (index uint64, err
 	c.out = protocol.AppendControl(c.out[:0], protocol.ControlOffset, nil, body)
 	var over []*Claim
 	if index, err = c.append(); err == nil {
-		c.table.Remove(group)
 		delete(c.used, e)
 		c.dropFloor(group, offset.None)
 		c.metadata.moved(group, offset.None)
+		c.remove(group)
 		c.spent = max(c.spent, now.Epoch)
 		if i, gathered := c.next.place[e]; gathered {
 			c.next.places[i].gone = true
@@ -235,7 +237,7 @@ func (c *Commits) RestoreOwner(r *protocol.OwnerRecord) {
 		c.spent = max(c.spent, r.Epoch)
 		return
 	}
-	if e := c.table.Obtain(r.Group, MaxGroups); e != nil && r.Epoch >= e.State().Owner.Epoch {
+	if e := c.obtain(r.Group); e != nil && r.Epoch >= e.State().Owner.Epoch {
 		e.Own(offset.Owner{Member: r.Member, Epoch: r.Epoch, Instance: r.Instance})
 	}
 }

@@ -94,6 +94,7 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.ids.scope, p.transactions.scope = &p.scope, &p.scope
 	p.state.cron.part = p
 	p.producers.table.Limit = protocol.MaxProducers
+	p.producers.memory, p.commits.memory = p.memory, p.memory
 	p.state.due.Store(math.MaxInt64)
 	p.state.outcomes, p.state.meters = &rt.Counts.Outcomes, rt.Meters
 	p.commits.Init(&groupLog{Partition: p}, rt.Offsets.Partition(t.ID(), n), &rt.Counts.Commits, &rt.Counts.CommitRecords)

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/dedupe"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -21,6 +22,8 @@ type Part = dedupe.Part
 // producers is the table of idempotent producers. Batches and PRODUCER records are checked, appended and entered under
 // mu, so that table and log agree in order.
 type producers struct {
+	memory *budget.Account // immutable
+
 	// Appends without producer fields do not take mu.
 	mu sync.Mutex
 
@@ -36,6 +39,7 @@ type producers struct {
 
 // takeAll passes runs to the table until one repeats an earlier run of the same call, and appends their receipts.
 func (d *producers) takeAll(entries []storage.Entry, receipts []Receipt, now uint64) []Receipt {
+	d.followBudget()
 	for i := range entries {
 		parts, err := d.table.Take(&entries[i].Run, false, now)
 		if i > 0 && errors.Is(err, dedupe.ErrRepeats) {
@@ -49,6 +53,7 @@ func (d *producers) takeAll(entries []storage.Entry, receipts []Receipt, now uin
 
 // takeDelayed passes a run of delayed batches to the table.
 func (d *producers) takeDelayed(run *protocol.Run, now uint64) Receipt {
+	d.followBudget()
 	parts, err := d.table.Take(run, true, now)
 	d.gather()
 	return Receipt{Parts: parts, Err: refusal(err)}
@@ -90,6 +95,16 @@ func (d *producers) changed(did bool) {
 func (d *producers) publish() {
 	d.size.Store(int64(d.table.Len()))
 	d.named.Store(d.table.Named())
+	d.memory.Set(budget.Producers, producerMemory*int64(d.table.Len()))
+}
+
+// followBudget keeps the table at its size while producers have outgrown the memory budget. A new producer then replaces
+// the idlest, as it does at protocol.MaxProducers.
+func (d *producers) followBudget() {
+	d.table.Limit = protocol.MaxProducers
+	if d.memory.Overdrawn(budget.Producers) {
+		d.table.Limit = d.table.Len()
+	}
 }
 
 // answer completes the receipts after the append up to index succeeded or failed.

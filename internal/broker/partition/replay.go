@@ -86,6 +86,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 	}
 	st.findTwins()
 	st.closeReader()
+	st.delays.Shrink()
 	st.cron.changed(st.now)
 }
 

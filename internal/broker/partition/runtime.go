@@ -66,8 +66,10 @@ type Runtime struct {
 
 // NewRuntime returns a Runtime without partitions.
 func NewRuntime(c Config) *Runtime {
+	memory := budget.New(budget.Unlimited)
+	memory.Clock = c.Clock.Steady
 	return &Runtime{Config: c, Offsets: offset.NewTable(), compactor: newCompactor(), urgent: wait.NewPool[*Partition](),
-		Memory:      budget.New(budget.Unlimited),
+		Memory:      memory,
 		preparing:   make(chan struct{}, MaxPreparations),
 		relays:      relays{starting: wait.NewPool[lane]()},
 		scheduler:   &scheduler{changed: make(chan struct{}, 1)},

@@ -89,7 +89,7 @@ func (p *Partition) scheduleTaken(sync bool) (end storage.End, err error) {
 	for i := range runs {
 		frames, size = frames+runs[i].Run.Frames, size+uint64(len(runs[i].Run.Bytes))
 	}
-	if err := p.state.delays.checkRoom(frames); err != nil {
+	if err := p.state.delays.checkRoom(frames, p.memory); err != nil {
 		return p.written(), p.at(err)
 	}
 	records, err := p.state.delays.toRecords(runs)

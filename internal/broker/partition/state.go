@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -115,6 +116,7 @@ func (p *Partition) unlockState(touched ...*queueState) {
 		due = min(due, q.next())
 	}
 	st.due.Store(due)
+	p.memory.Set(budget.Delays, st.delays.Memory())
 	st.unlock()
 	if due < old {
 		p.rt.scheduler.arm(p)
@@ -130,6 +132,8 @@ func (p *Partition) unlockStateAll() {
 		due = min(due, q.next())
 	}
 	old := st.due.Swap(due)
+	p.memory.Set(budget.Delays, st.delays.Memory())
+	p.measureSmallState()
 	st.unlock()
 	if due != old {
 		p.rt.scheduler.arm(p)

@@ -240,7 +240,7 @@ func (p *Partition) Admits(run protocol.Run) error {
 	}
 	st := p.lockState()
 	defer p.unlockState()
-	if err := st.delays.checkRoom(run.Frames); err != nil {
+	if err := st.delays.checkRoom(run.Frames, p.memory); err != nil {
 		return p.at(err)
 	}
 	return nil

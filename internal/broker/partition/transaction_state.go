@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -79,6 +80,10 @@ func (x *transactions) admit(m *txn.Request, now int64) (serial uint64, err erro
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the broker's transactions that have not reached their targets",
 			Actual: uint64(total), Limit: maxPendingBytes, Setting: "transaction_pending_broker"}
 	}
+	if x.outbox.Len() > 0 && x.memory.Overdrawn(budget.Transactions) {
+		return 0, &protocol.Error{Code: protocol.Throttled, Setting: budget.Setting,
+			Detail: "transactions that have not reached their targets fill the broker's memory budget"}
+	}
 	return x.outbox.Admit(m, now)
 }
 
@@ -148,6 +153,12 @@ func (x *transactions) publish(retired bool) {
 	x.pending.Store(int64(count))
 	x.rt.relays.bytes.Add(bytes - x.charged)
 	x.charged = bytes
+	x.measure()
+}
+
+// measure reports the size of the outbox and the marks to the memory budget.
+func (x *transactions) measure() {
+	x.memory.Set(budget.Transactions, x.outbox.Bytes()+sessionMemory*int64(x.outbox.Sessions()+x.marks.Len()))
 }
 
 // stuck returns why a target has failed for stuckAfter, or nil. It takes no lock.

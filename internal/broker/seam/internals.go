@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -59,6 +60,10 @@ type Internals interface {
 	GroupExpiry() time.Duration
 	// NoteGroupLimit logs err and adds it to the Warnings, if it says that a consumer group has reached a limit.
 	NoteGroupLimit(group string, err error)
+	// Memory returns the node's memory budget.
+	Memory() *budget.Budget
+	// MeasureCoordinator sets the function that tells each round of maintenance how many bytes the members of groups take.
+	MeasureCoordinator(bytes func() int64)
 	// Warnings returns the risks that this node knows of. It never waits for the disk.
 	Warnings() []health.Warning
 	// OpenRosters reads the rosters of a standalone broker. Only one result may be in use.

@@ -11,6 +11,7 @@ import (
 	"errors"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
@@ -137,6 +138,15 @@ type DiskHost interface {
 	Disk() *diskwatch.Disk
 	// StorageFailed applies on_storage_error to a log that is stopped until the next start. It does not block.
 	StorageFailed(err error)
+}
+
+// MemoryHost is implemented by every Host, like DiskHost.
+type MemoryHost interface {
+	// MemoryReport describes this node's memory budget, and the partitions that it leads and another node follows.
+	MemoryReport(follower meta.NodeID) budget.Report
+	// ApplyMemoryReports reserves memory for the partitions that this node follows, and keeps those that it leads within
+	// the budgets of their followers. reports has the nodes that answered.
+	ApplyMemoryReports(self meta.NodeID, reports map[meta.NodeID]budget.Report)
 }
 
 // RollBytes is the size at which a segment is sealed: SegmentBytes, or a quarter of RetentionBytes if that is less,

@@ -171,3 +171,15 @@ func (l *members) names(now int64) []string {
 	l.sweep(now)
 	return slices.Collect(maps.Keys(l.groups))
 }
+
+// Memory drops the members that have expired, and returns the bytes of the others.
+func (s *Groups) Memory(now int64) (bytes int) {
+	l := &s.members
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.sweep(now)
+	for _, g := range l.groups {
+		bytes += g.bytes
+	}
+	return bytes
+}

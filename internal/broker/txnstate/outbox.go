@@ -57,6 +57,9 @@ func (o *Outbox) Len() int { return len(o.open) }
 // Bytes is the Cost of all pending shares.
 func (o *Outbox) Bytes() int64 { return o.bytes }
 
+// Sessions is the number of sessions that are remembered.
+func (o *Outbox) Sessions() int { return len(o.sessions) }
+
 // Pending reports whether a transaction has a pending share.
 func (o *Outbox) Pending(serial uint64) bool { return o.open[serial] > 0 }
 

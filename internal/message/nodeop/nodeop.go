@@ -53,6 +53,8 @@ const (
 	Tokens   protocol.Opcode = 0xF0 // a seam.TokenRequest
 	Suspects protocol.Opcode = 0xF1 // a seam.SuspectQuery
 
+	Memory protocol.Opcode = 0xF8 // the reply is a budget.Report. Release 0.5.0 answers UNSUPPORTED
+
 	// Tunnel names a member. As a call it asks whether the node reaches that member directly; release 0.3.0 answers
 	// UNSUPPORTED. After a handshake it turns the connection into one to that member.
 	Tunnel protocol.Opcode = 0xE2

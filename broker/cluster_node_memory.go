@@ -1,0 +1,92 @@
+package broker
+
+import (
+	"iter"
+
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+)
+
+// Only the leader of a partition holds its state, but any follower may become the leader. Each placeholder therefore
+// has an account with the sizes that the leader last reported. It keeps them while the partition has no leader.
+
+// placements yields every partition with its replicas.
+func (m *clusterNode) placements() iter.Seq2[*Partition, *meta.Partition] {
+	return func(yield func(*Partition, *meta.Partition) bool) {
+		m.byID.Range(func(_, value any) bool {
+			t := value.(*Topic)
+			parts, placed := t.Partitions(), t.meta.Load().Partitions
+			for n := range min(len(parts), len(placed)) { // they differ while the topic grows
+				if !yield(parts[n], &placed[n]) {
+					return false
+				}
+			}
+			return true
+		})
+	}
+}
+
+// MemoryReport implements seam.MemoryHost.
+func (m *clusterNode) MemoryReport(follower meta.NodeID) budget.Report {
+	r := budget.Report{Free: m.rt.Memory.Free(), Coordinator: m.coordinator.own.Bytes(budget.Groups)}
+	for p, placed := range m.placements() {
+		if _, follows := placed.On(follower); !follows || p.reserve != nil {
+			continue
+		}
+		sizes := partition.Memory(p.core).Sizes()
+		if p.Gone() == nil { // checked afterwards, because the end of a term empties the account
+			r.Led = append(r.Led, budget.Led{Topic: p.topic.id, Partition: p.number, Sizes: sizes})
+		}
+	}
+	return r
+}
+
+// ApplyMemoryReports implements seam.MemoryHost.
+func (m *clusterNode) ApplyMemoryReports(self meta.NodeID, reports map[meta.NodeID]budget.Report) {
+	var coordinator int64
+	for _, r := range reports {
+		coordinator = max(coordinator, r.Coordinator)
+		for i := range r.Led {
+			m.reserveFor(&r.Led[i])
+		}
+	}
+	m.coordinator.reserve.Set(budget.Groups, max(0, coordinator-m.coordinator.own.Bytes(budget.Groups)))
+
+	for p, placed := range m.placements() {
+		if p.reserve == nil {
+			partition.Memory(p.core).SetFollowersFree(leastFree(placed, reports))
+		} else if _, follows := placed.On(self); !follows { // its replica has moved to another node
+			p.reserve.SetSizes(budget.Sizes{})
+		}
+	}
+}
+
+// reserveFor applies a leader's report of a partition, unless this node leads it by now.
+func (m *clusterNode) reserveFor(led *budget.Led) {
+	t := m.topicByID(led.Topic)
+	if t == nil {
+		return
+	}
+	if parts := t.Partitions(); int(led.Partition) < len(parts) && parts[led.Partition].reserve != nil {
+		parts[led.Partition].reserve.SetSizes(led.Sizes)
+	}
+}
+
+// leastFree returns the least free memory that the nodes of a partition's replicas have reported.
+func leastFree(placed *meta.Partition, reports map[meta.NodeID]budget.Report) int64 {
+	least := int64(budget.Unlimited)
+	for _, replica := range placed.Replicas {
+		if r, answered := reports[replica.Node]; answered {
+			least = min(least, r.Free)
+		}
+	}
+	return least
+}
+
+// releaseReserve ends the reserve of a placeholder.
+func (p *Partition) releaseReserve() {
+	if p.reserve != nil {
+		p.reserve.Close()
+	}
+}

@@ -1,0 +1,127 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/memlimit"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// memoryWarningPercent is how full the memory budget is when health begins to warn.
+	memoryWarningPercent = 80
+	// namedMemoryUsers is how many of the largest users that warning names.
+	namedMemoryUsers = 3
+	// memoryRefusalReported is how long health reports a refusal as a problem.
+	memoryRefusalReported = 30 * time.Second
+)
+
+// memoryBudget returns the limit that Options.StateBytes stands for.
+func (b *Broker) memoryBudget(stateBytes int64) int64 {
+	switch {
+	case stateBytes < 0:
+		return budget.Unlimited
+	case stateBytes == 0:
+		return budget.Default(memlimit.Current(), b.InMemory())
+	}
+	return stateBytes
+}
+
+// admitNewTopic refuses a topic whose partitions do not fit in the memory budget. One that exists is left to the
+// catalog, so that a client which makes sure of its topics still gets ErrTopicExists.
+func (b *Broker) admitNewTopic(name string, partitions int) error {
+	bytes := int64(partitions) * partition.PartitionMemory
+	if b.rt.Memory.FitsNewTopic(bytes) {
+		return nil
+	}
+	if _, err := b.catalog.current(context.Background(), name); !errors.Is(err, ErrUnknownTopic) {
+		return err
+	}
+	return b.rt.Memory.Admit(budget.NoTopic, name, budget.Partitions, bytes)
+}
+
+// admitPartitions refuses to raise the number of the topic's partitions to total, if the new ones and their queues do not
+// fit in the memory budget.
+func (t *Topic) admitPartitions(total int) error {
+	each := partition.PartitionMemory + int64(t.subs.count.Load())*partition.QueueMemory
+	return t.broker.rt.Memory.Admit(t.id, t.name, budget.Partitions, int64(total-t.Settings().Partitions)*each)
+}
+
+// admitQueue refuses a new queue that does not fit in the memory budget. Jobs cannot die without the queue of a
+// dead-letter topic, so that one is always admitted.
+func (t *Topic) admitQueue(name string) error {
+	if name == partition.DeadLetterSubscription {
+		return nil
+	}
+	return t.broker.rt.Memory.Admit(t.id, t.name, budget.Queues, int64(t.Settings().Partitions)*partition.QueueMemory)
+}
+
+// coordinatorMemory counts the members of groups, which belong to no partition.
+type coordinatorMemory struct {
+	own     *budget.Account
+	reserve *budget.Account // for the coordinator on another node
+	measure atomic.Pointer[func() int64]
+}
+
+func (c *coordinatorMemory) open(memory *budget.Budget) {
+	c.own = memory.Open(budget.NoTopic, "")
+	c.reserve = memory.OpenReserve(budget.NoTopic, "")
+}
+
+func (c *coordinatorMemory) update() {
+	if measure := c.measure.Load(); measure != nil {
+		c.own.Set(budget.Groups, (*measure)())
+	}
+}
+
+func (b internals) MeasureCoordinator(bytes func() int64) { b.coordinator.measure.Store(&bytes) }
+
+func (b internals) Memory() *budget.Budget { return b.rt.Memory }
+
+// memoryWarnings says that the memory budget is nearly used up, and names its largest users.
+func (b *Broker) memoryWarnings() []health.Warning {
+	memory := b.rt.Memory
+	percent := memory.Percent()
+	if percent < memoryWarningPercent && !memory.RefusedWithin(memoryRefusalReported) {
+		return nil
+	}
+	list := []health.Warning{{
+		Text: fmt.Sprintf("the memory budget is %d %% full: state takes %s of %s, and a topic may have three quarters of what the others leave",
+			percent, mebibytes(memory.Used()), mebibytes(memory.Limit())),
+		Advice: "at 100 %, requests that add state are refused; reduce the largest users, or give the broker more memory",
+	}}
+	for _, u := range memory.Largest(namedMemoryUsers) {
+		w := health.Warning{Text: fmt.Sprintf("%s take %s of the memory budget", u.Kind.Noun(), mebibytes(u.Bytes)), Advice: u.Kind.Remedy()}
+		if u.Topic != "" {
+			w.Text += " in topic"
+			w.Topics = []string{u.Topic}
+		}
+		list = append(list, w)
+	}
+	return list
+}
+
+func mebibytes(n int64) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }
+
+// memoryStats are the statistics of the memory budget.
+func (b *Broker) memoryStats() []protocol.Stat {
+	memory := b.rt.Memory
+	list := []protocol.Stat{
+		{Name: "state_limit_bytes", Value: uint64(memory.Limit())},
+		{Name: "state_reserved_bytes", Value: uint64(max(0, memory.Reserved()))},
+		{Name: "state_full_percent", Value: uint64(max(0, memory.Percent()))},
+	}
+	var refusals uint64
+	for kind := range budget.Kinds {
+		refusals += memory.Refusals(kind)
+		list = append(list, protocol.Stat{Name: kind.Stat(), Value: uint64(max(0, memory.Bytes(kind)))})
+	}
+	return append(list, protocol.Stat{Name: "state_refusals", Value: refusals})
+}

@@ -1,0 +1,109 @@
+package budget
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// overdraftFloor is how much of a kind a partition may always hold, so that every queue and producer makes progress.
+const overdraftFloor = 64 << 10
+
+// allowance returns how much a topic may hold before it is refused more state of a kind, given what it holds and
+// what is free.
+func allowance(kind Kind, held, free int64) int64 {
+	left := max(0, min(free, Unlimited-held)+held) // by the rest of the node
+	if kind == Groups || kind == Queues || kind == Partitions {
+		return left / 8 * 7 // a topic that its messages have filled can still get the consumers that drain it
+	}
+	return left / 4 * 3
+}
+
+// SetFollowersFree tells a leader's account the least Free among the nodes that follow its partition. They reserve what
+// the partition holds, so it may not outgrow their budgets either.
+func (a *Account) SetFollowersFree(free int64) { a.followersFree.Store(free) }
+
+// share returns how much the topic holds, and its allowance for a kind.
+func (a *Account) share(kind Kind) (held, allowed int64) {
+	held = a.topic.used.Load()
+	return held, allowance(kind, held, min(a.budget.Free(), a.followersFree.Load()))
+}
+
+// Room returns by how many bytes the state of the account's messages may grow now. It is never negative.
+func (a *Account) Room() int64 {
+	held, allowed := a.share(Keys)
+	return max(0, allowed-held)
+}
+
+// Fits reports whether Admit would accept more bytes of a kind.
+func (a *Account) Fits(kind Kind, bytes int64) bool {
+	held, allowed := a.share(kind)
+	return bytes <= 0 || bytes <= allowed-held
+}
+
+// Admit returns a QUOTA error, with the remedy, unless there is room for more bytes of a kind. It reserves nothing: the
+// caller reports the new size once the state has grown. A request that adds nothing is always admitted.
+func (a *Account) Admit(kind Kind, bytes int64) error {
+	held, allowed := a.share(kind)
+	return a.budget.admit(kind, a.topic.name, bytes, held, allowed)
+}
+
+// FitsNewTopic reports whether Admit would accept the partitions of a new topic.
+func (b *Budget) FitsNewTopic(bytes int64) bool { return bytes <= allowance(Partitions, 0, b.Free()) }
+
+// Admit is Account.Admit for a whole topic. A topic that does not exist yet has the ID NoTopic.
+func (b *Budget) Admit(topicID uint64, name string, kind Kind, bytes int64) error {
+	var held int64
+	b.mu.Lock()
+	if t := b.topics[topicID]; t != nil && topicID != NoTopic {
+		held = t.used.Load()
+	}
+	b.mu.Unlock()
+	return b.admit(kind, name, bytes, held, allowance(kind, held, b.Free()))
+}
+
+func (b *Budget) admit(kind Kind, topic string, bytes, held, allowed int64) error {
+	if bytes <= 0 || bytes <= allowed-held {
+		return nil
+	}
+	b.NoteRefusal(kind)
+	err := Refusal(kind, topic)
+	err.Detail += "; bytes of the topic's state"
+	err.Actual, err.Limit = uint64(held+bytes), uint64(max(1, allowed)) // a limit of 0 would not be shown
+	return err
+}
+
+// Refusal returns the error for state of a kind that does not fit.
+func Refusal(kind Kind, topic string) *protocol.Error {
+	return &protocol.Error{Code: protocol.Quota, Setting: Setting,
+		Detail: fmt.Sprintf("the broker's memory budget (%s) has no room for more %s in topic %s", Setting, kind.Noun(), topic),
+		Hint:   "nothing was stored; " + kind.Remedy() + ", or give the broker more memory; millrace health names the largest users"}
+}
+
+// IsRefusal reports whether err is a Refusal. It reads the text, because some replies carry only a code and a text.
+func IsRefusal(err error) bool {
+	return errors.Is(err, protocol.Quota) && strings.Contains(err.Error(), Setting)
+}
+
+// NoteRefusal counts a refusal that did not come from Admit.
+func (b *Budget) NoteRefusal(kind Kind) {
+	b.refusals[kind].Add(1)
+	if b.Clock != nil {
+		b.refusedAt.Store(b.Clock())
+	}
+}
+
+// RefusedWithin reports whether state was refused within a time before now.
+func (b *Budget) RefusedWithin(d time.Duration) bool {
+	at := b.refusedAt.Load()
+	return at != 0 && time.Duration(b.Clock()-at) < d
+}
+
+// Overdrawn reports whether state of a kind that is never refused has to stop growing in this partition. That is so
+// when the topic has no room, and the kind takes more than a quarter of the node's budget.
+func (a *Account) Overdrawn(kind Kind) bool {
+	return a.Bytes(kind) > overdraftFloor && a.budget.Bytes(kind) > a.budget.Limit()/4 && a.Room() == 0
+}

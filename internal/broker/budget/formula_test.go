@@ -1,0 +1,158 @@
+package budget_test
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"regexp"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// formulaRow adds count items of one row of the manual's formula to a broker.
+type formulaRow struct {
+	name  string
+	count int
+	add   func(t *testing.T, c *client.Client, count int)
+}
+
+// widePartitions is the size of the topic "wide", which the first row creates and later ones use.
+const widePartitions = 64
+
+var formulaRows = []formulaRow{
+	{"partition", widePartitions, func(t *testing.T, c *client.Client, count int) {
+		createTopic(t, c, "wide", count)
+		publish(t, c, count, func(n int) client.Message {
+			return client.Message{Topic: "wide", Partition: client.Partition(uint32(n))}
+		})
+	}},
+	{"queue in a partition", 4 * widePartitions, func(t *testing.T, c *client.Client, count int) {
+		for i := range count / widePartitions {
+			_, err := c.CreateSubscription(t.Context(), "wide", protocol.SubscriptionSpec{Name: fmt.Sprint("q", i)}, false)
+			require.NoError(t, err)
+		}
+	}},
+	{"group in a partition", 30 * widePartitions, func(t *testing.T, c *client.Client, count int) {
+		positions := map[uint32]uint64{}
+		for n := range uint32(widePartitions) {
+			positions[n] = 0
+		}
+		for i := range count / widePartitions {
+			require.NoError(t, c.CommitGroup(t.Context(), fmt.Sprint("group-", i), "wide", positions))
+		}
+	}},
+	{"producer in a partition", 2000, func(t *testing.T, c *client.Client, count int) { addProducers(t, c, "delays", count) }},
+	{"message ID within `id_window`", 100_000, func(t *testing.T, c *client.Client, count int) {
+		publish(t, c, count, func(n int) client.Message { return client.Message{Topic: "ids", ID: strconv.Itoa(n)} })
+	}},
+	{"delayed message", 30_000, func(t *testing.T, c *client.Client, count int) {
+		publish(t, c, count, func(int) client.Message { return client.Message{Topic: "delays", Delay: time.Hour} })
+	}},
+}
+
+func addProducers(t *testing.T, c *client.Client, topic string, count int) {
+	const concurrent = 10 // they share flushes
+	var producers sync.WaitGroup
+	for range concurrent {
+		producers.Go(func() {
+			for range count / concurrent {
+				p, err := c.NewProducer(client.BatchBytes(1 << 10))
+				if assert.NoError(t, err) {
+					_, err = p.Send(t.Context(), client.Message{Topic: topic})
+					assert.NoError(t, err)
+				}
+			}
+		})
+	}
+	producers.Wait()
+}
+
+// publish sends count messages with a new producer, which it leaves open.
+func publish(t *testing.T, c *client.Client, count int, message func(i int) client.Message) {
+	p, err := c.NewProducer()
+	require.NoError(t, err)
+	for i := range count {
+		require.NoError(t, p.Async(message(i), nil))
+	}
+	require.NoError(t, p.Flush(t.Context()))
+}
+
+// documentedBytes returns the table of the manual's formula.
+func documentedBytes(t *testing.T) map[string]float64 {
+	page, err := fs.ReadFile(system.Repository("../../.."), "docs/operations/operations.md")
+	require.NoError(t, err)
+	table := map[string]float64{}
+	for _, row := range regexp.MustCompile(`(?m)^\| (.+) \| ([0-9,.]+) \|$`).FindAllStringSubmatch(sectionOf(string(page), "## Memory"), -1) {
+		table[row[1]], err = strconv.ParseFloat(strings.ReplaceAll(row[2], ",", ""), 64)
+		require.NoError(t, err)
+	}
+	return table
+}
+
+func sectionOf(page, heading string) string {
+	_, rest, _ := strings.Cut(page, "\n"+heading+"\n")
+	section, _, _ := strings.Cut(rest, "\n#")
+	return section
+}
+
+func liveHeap() float64 {
+	runtime.GC()
+	runtime.GC() // the first one only moves what sync.Pool holds
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return float64(stats.HeapAlloc)
+}
+
+// The broker runs on a real disk, because a disk in memory would count as heap.
+func TestTheFormulaOfTheManualMatchesTheHeapAndTheBudget(t *testing.T) {
+	n, stop, err := node.Embed(t.TempDir(), "127.0.0.1:0", server.Options{})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, stop()) }()
+	memory := seam.Of(n.Broker).Memory()
+	measureAfter := func(add func(c *client.Client)) (heap, counted float64) {
+		c, err := client.Open(t.Context(), n.Addr)
+		require.NoError(t, err)
+		add(c)
+		require.NoError(t, c.Close())
+		system.Await(t, "the end of the connection", func() bool {
+			return slices.Contains(n.Server.Stats(), protocol.Stat{Name: "connections", Value: 0})
+		})
+		n.Broker.Tend(context.Background())
+		return liveHeap(), float64(memory.Used())
+	}
+
+	documented := documentedBytes(t)
+	heapBefore, countedBefore := measureAfter(func(c *client.Client) {
+		for _, topic := range []string{"delays", "ids"} {
+			createTopic(t, c, topic, 1)
+			publish(t, c, 100_000, func(n int) client.Message { // so that buffers exist
+				return client.Message{Topic: topic, ID: fmt.Sprint("first-", n)}
+			})
+		}
+		addProducers(t, c, "ids", 2000) // likewise
+	})
+	for _, row := range formulaRows {
+		heap, counted := measureAfter(func(c *client.Client) { row.add(t, c, row.count) })
+		heapEach, countedEach := (heap-heapBefore)/float64(row.count), (counted-countedBefore)/float64(row.count)
+		t.Logf("%s: %.1f bytes of heap, %.1f in the budget, %v in the manual", row.name, heapEach, countedEach, documented[row.name])
+		assert.InEpsilon(t, documented[row.name], countedEach, 0.15, "the budget: %s", row.name)
+		assert.Less(t, heapEach, documented[row.name]*1.25, "the heap: %s", row.name)
+		assert.Greater(t, heapEach, documented[row.name]/2, "the heap: %s", row.name)
+		heapBefore, countedBefore = heap, counted
+	}
+}

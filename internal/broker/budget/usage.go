@@ -1,0 +1,54 @@
+package budget
+
+import (
+	"cmp"
+	"slices"
+)
+
+// User is the state of one kind in one topic.
+type User struct {
+	Topic string // empty for NoTopic
+	Kind  Kind
+	Bytes int64
+}
+
+// Largest returns the n largest users, the largest first.
+func (b *Budget) Largest(n int) []User {
+	var users []User
+	for _, t := range b.topicList() {
+		for kind := range Kinds {
+			u := User{Topic: t.name, Kind: kind, Bytes: t.byKind[kind].Load()}
+			if at, _ := slices.BinarySearchFunc(users, u, largerFirst); at < n && u.Bytes > 0 {
+				users = slices.Insert(users, at, u)
+				users = users[:min(n, len(users))]
+			}
+		}
+	}
+	return users
+}
+
+func largerFirst(x, y User) int {
+	return cmp.Or(cmp.Compare(y.Bytes, x.Bytes), cmp.Compare(x.Topic, y.Topic), cmp.Compare(x.Kind, y.Kind))
+}
+
+// Percent returns how full the budget is. It reaches 100 when the largest topic has no more room.
+func (b *Budget) Percent() int {
+	var largest int64
+	for _, t := range b.topicList() {
+		if t.id != NoTopic {
+			largest = max(largest, t.used.Load())
+		}
+	}
+	needed := float64(b.Used()) + float64(largest)/3 // three quarters for the topic leave a third of its size free
+	return int(100 * needed / float64(max(1, b.Limit())))
+}
+
+func (b *Budget) topicList() []*topic {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	list := make([]*topic, 0, len(b.topics))
+	for _, t := range b.topics {
+		list = append(list, t)
+	}
+	return list
+}

@@ -1,0 +1,66 @@
+package partition
+
+import (
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/storage/offset"
+)
+
+// The methods of Commits in this file require its mu, or that the table is being restored.
+
+// groupBytes is what a group counts against the memory budget in one partition.
+func groupBytes(group string) int64 { return groupMemory + 2*int64(len(group)) }
+
+// GroupFitsMemory reports whether a partition knows a group, or the memory budget has room for it there.
+func GroupFitsMemory(p *Partition, group string) bool {
+	return p.memory.Fits(budget.Groups, groupBytes(group)) || p.commits.table.Find(group) != nil
+}
+
+// admit enters a group that is new to the partition, if the limits allow it.
+func (c *Commits) admit(group string) (*offset.Entry, error) {
+	if c.memory != nil {
+		if err := c.memory.Admit(budget.Groups, groupBytes(group)); err != nil {
+			return nil, err
+		}
+	}
+	e := c.obtain(group)
+	if e == nil {
+		return nil, TooManyGroups()
+	}
+	c.touch(e)
+	c.measure()
+	return e, nil
+}
+
+// admitMetadata refuses the text of a commit if it exceeds a limit, or grows while groups have outgrown the budget.
+func (c *Commits) admitMetadata(group, text string) error {
+	if err := c.metadata.admit(group, text); err != nil {
+		return err
+	}
+	if c.memory == nil || !c.memory.Overdrawn(budget.Groups) {
+		return nil
+	}
+	return c.memory.Admit(budget.Groups, int64(len(text)-len(c.metadata.byGroup[group].text)))
+}
+
+// obtain returns the entry of a group, which it creates if needed; nil if the partition has MaxGroups others.
+func (c *Commits) obtain(group string) *offset.Entry {
+	before := c.table.Len()
+	e := c.table.Obtain(group, MaxGroups)
+	c.nameBytes += (c.table.Len() - before) * len(group)
+	return e
+}
+
+// remove deletes the entry of a group, if it has one.
+func (c *Commits) remove(group string) {
+	before := c.table.Len()
+	c.table.Remove(group)
+	c.nameBytes -= (before - c.table.Len()) * len(group)
+	c.measure()
+}
+
+// measure reports the size of the groups to the memory budget.
+func (c *Commits) measure() {
+	if c.memory != nil {
+		c.memory.Set(budget.Groups, int64(groupMemory*c.table.Len()+2*c.nameBytes+c.metadata.bytes))
+	}
+}

@@ -1,0 +1,72 @@
+package partition
+
+import (
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+)
+
+// What the partition's structures count against the memory budget, in bytes. A test compares these with the heap and
+// with the formula in docs/operations/operations.md.
+const (
+	// PartitionMemory is an open partition with its log, and QueueMemory an idle queue in it.
+	PartitionMemory = 12 << 10
+	QueueMemory     = 3 << 10
+
+	idMemory       = 30  // to admit one; the table reports its exact size
+	consumerMemory = 512 // of a queue, with its entry among the workers
+	producerMemory = 256
+	groupMemory    = 256 // plus twice its name
+	sessionMemory  = 64  // of transactions; also the mark of a source
+)
+
+const (
+	// keptScratch is the size of the scratch buffers that maintenance leaves to a partition.
+	keptScratch = 4 << 10
+
+	// The bounds of compactionMapBytes.
+	minCompactionMap = 1 << 20
+	maxCompactionMap = 64 << 20
+)
+
+// Memory returns the partition's account in the memory budget.
+func Memory(p *Partition) *budget.Account { return p.memory }
+
+// measureSmallState reports the state that grows slowly, and is therefore not reported at each change. state.mu is held.
+func (p *Partition) measureSmallState() {
+	st := &p.state
+	queues, indexes := int64(0), st.tickets.Memory()
+	for _, q := range st.queues {
+		queues += QueueMemory + consumerMemory*int64(len(q.consumers)+q.workers.absent)
+		indexes += q.worked.Memory()
+	}
+	p.memory.Set(budget.Queues, queues)
+	p.memory.Set(budget.JobIndexes, indexes)
+	p.memory.Set(budget.Partitions, PartitionMemory)
+	p.transactions.measure()
+}
+
+// releaseMemory frees what a peak of activity has left behind, and makes the job indexes coarser if they have outgrown
+// the budget. state.mu is held.
+func (p *Partition) releaseMemory() {
+	st := &p.state
+	st.delays.Shrink()
+	for _, scratch := range []*[]byte{&st.out, &st.body, &st.delays.records} {
+		if cap(*scratch) > keptScratch {
+			*scratch = nil
+		}
+	}
+	st.closeReader()
+	st.frames = nil
+	if p.memory.Overdrawn(budget.JobIndexes) {
+		st.tickets.Coarsen()
+		for _, q := range st.queues {
+			q.worked.Coarsen()
+		}
+	}
+	p.measureSmallState()
+}
+
+// compactionMapBytes is the memory for the keys of a compaction. Only one runs at a time and it needs the memory only
+// while it runs, so that comes from outside the budget, in proportion to it.
+func (rt *Runtime) compactionMapBytes() int64 {
+	return min(max(rt.Memory.Limit()/4, minCompactionMap), maxCompactionMap)
+}

@@ -1,0 +1,78 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"sync"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/nodeop"
+)
+
+// memoryInterval is the pause between two exchanges of memory reports, and how long one may take. State can exceed a
+// node's budget by what the other nodes add in that time.
+const memoryInterval = time.Second
+
+// serveMemory answers with this node's report. The request is the digest of the last one that the caller has, and the
+// reply is empty if that is still current, so that idle nodes send little.
+func (n *Node) serveMemory(_ context.Context, from meta.NodeID, request []byte) ([]byte, error) {
+	report := n.host.(seam.MemoryHost).MemoryReport(from)
+	encoded := report.AppendTo(nil)
+	if bytes.Equal(request, reportDigest(encoded)) {
+		return nil, nil
+	}
+	return encoded, nil
+}
+
+func reportDigest(encoded []byte) []byte {
+	return binary.BigEndian.AppendUint64(nil, xxhash.Sum64(encoded))
+}
+
+// exchangeMemory keeps the broker informed of the state that the other nodes hold, and of the room that they have.
+func (n *Node) exchangeMemory() {
+	var replies map[meta.NodeID][]byte
+	for sleep.For(n.life, memoryInterval) == nil {
+		replies = n.askMemory(replies)
+		reports := make(map[meta.NodeID]budget.Report, len(replies))
+		for node, reply := range replies {
+			var report budget.Report
+			if report.Decode(reply) == nil {
+				reports[node] = report
+			}
+		}
+		n.host.(seam.MemoryHost).ApplyMemoryReports(n.self, reports)
+	}
+}
+
+// askMemory returns the encoded reports of the other nodes that answer in time, given their last ones.
+func (n *Node) askMemory(last map[meta.NodeID][]byte) map[meta.NodeID][]byte {
+	ctx, cancel := context.WithTimeout(n.life, memoryInterval)
+	defer cancel()
+	var mu sync.Mutex
+	replies := make(map[meta.NodeID][]byte)
+	members := n.peers()
+	parallel.Each(members, len(members), func(m meta.Node) {
+		if m.ID == n.self || !n.net.Up(m.ID) {
+			return
+		}
+		reply, err := n.net.Call(ctx, m.ID, nodeop.Memory, reportDigest(last[m.ID]))
+		if err != nil {
+			return // what was reserved for its partitions stays reserved
+		}
+		if len(reply) == 0 {
+			reply = last[m.ID]
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		replies[m.ID] = reply
+	})
+	return replies
+}
