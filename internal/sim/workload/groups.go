@@ -16,7 +16,7 @@ import (
 
 const (
 	groupName = "billing"
-	// bookmarkGroup has no members. Its only client reads the position before each commit, so no later commit hides
+	// bookmarkGroup has no members. Its only client reads the position after each commit, so no later commit hides
 	// the loss of one.
 	bookmarkGroup = "bookmark"
 	// groupOutputs is the topic that the transactions of members write to. Each message has the index of its commit.
@@ -171,16 +171,20 @@ func (w *groups) recentAddress(rng *rand.Rand) *model.Address {
 	return &model.Address{Partition: s.Partition, Offset: s.Offset + uint64(rng.IntN(2))}
 }
 
-// moveBookmark reads the positions of bookmarkGroup, and then commits another one.
+// moveBookmark commits a position of bookmarkGroup, and reads it back.
 func (w *groups) moveBookmark(ctx context.Context, rng *rand.Rand) {
 	to := w.recentAddress(rng)
-	if _, err := w.readPositions(ctx, bookmarkGroup, &w.bookmark); err != nil || to == nil {
+	if to == nil {
 		return
 	}
 	_, err := w.move(&w.bookmark, []model.Address{*to}, func() error {
 		return w.admin.CommitGroup(ctx, bookmarkGroup, w.topic, map[uint32]uint64{to.Partition: to.Offset})
 	})
 	w.Note(w.admin.Name, "commits %v for the group %s, error %v", to, bookmarkGroup, err)
+	_ = Eventually(ctx, func() error { // it fails only when the run ends
+		_, err := w.readPositions(ctx, bookmarkGroup, &w.bookmark)
+		return err
+	})
 }
 
 // seek moves one partition to a recent message, before or after the position of the group.
