@@ -123,6 +123,16 @@ func (c Conditions) OutageBefore(t time.Duration) bool {
 	return len(c.Outages) > 0 && c.Outages[0].From <= t+c.Slack
 }
 
+// outagesBetween counts the outages that overlap a period.
+func (c Conditions) outagesBetween(from, until time.Duration) (n int) {
+	for _, outage := range c.Outages {
+		if outage.From <= until && outage.Until >= from {
+			n++
+		}
+	}
+	return n
+}
+
 // Period is a stretch of time.
 type Period struct{ From, Until time.Duration }
 

@@ -24,11 +24,11 @@ func (r *replay) checkRate() {
 	}
 	leases := r.leases()
 	for last := range leases {
-		burst := r.RatePerSecond
-		if !r.topic.Calm(leases[last].At) { // each partition may limit itself
-			burst += len(r.partitions)
-		}
 		for first := range last {
+			burst := r.RatePerSecond
+			if !r.topic.Calm(leases[last].At) { // each partition may limit itself, and does so anew in each outage
+				burst += len(r.partitions) * max(1, r.topic.outagesBetween(leases[first].At, leases[last].At))
+			}
 			period := leases[last].At - leases[first].At
 			allowed := float64(burst) + float64(r.RatePerSecond)*(period+r.topic.Slack).Seconds()
 			if count := last - first + 1; float64(count) > allowed {

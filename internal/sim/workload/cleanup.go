@@ -110,7 +110,7 @@ func (w *cleanup) startProducer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if w.producer, err = process.NewProducer(client.DeliveryTimeout(2 * time.Minute)); err != nil {
+	if w.producer, err = process.NewProducer(client.DeliveryTimeout(2*time.Minute), client.BatchBytes(segmentBytes/2)); err != nil {
 		return err
 	}
 	history := &model.Producer{Label: process.Name}
@@ -322,7 +322,7 @@ func (w *cleanup) requireWithinSizes(ctx context.Context) error {
 		return fmt.Errorf("the archive has %d bytes", info.ArchivedBytes)
 	}
 	for i, p := range info.Partitions {
-		// A segment stays if less than half of the limit follows it, and one batch can exceed the size of a segment.
+		// A segment stays if less than half of the limit follows it. The producer's batches fit in a segment.
 		if h.Deletes && h.RetentionBytes > 0 && p.Bytes > uint64(h.RetentionBytes+segmentBytes) && p.Segments > 2 {
 			return fmt.Errorf("partition %d has %d bytes in %d segments", i, p.Bytes, p.Segments)
 		}
