@@ -36,7 +36,7 @@ type topicCatalog interface {
 	sync(ctx context.Context) error
 	// current is find after the changes in progress.
 	current(ctx context.Context, name string) (*Topic, error)
-	createTopic(name string, s *Settings, set labels.Set) (*Topic, error)
+	createTopic(name string, s *Settings, set labels.Set, scope *binding.Scope) (*Topic, error)
 	alterTopic(name string, changes *labels.Definition, scope *binding.Scope) (*Topic, error)
 	// deleteTopic with force also discards the messages of transactions that have not reached other topics.
 	deleteTopic(name string, force bool, scope *binding.Scope) error
@@ -263,10 +263,10 @@ func (b *Broker) Obtain(name string) (*Topic, error) {
 // Durability: durable when it returns. Errors: protocol.BadName, BadRequest and Quota, ErrTopicExists,
 // ErrDamagedTopic, ErrClosed, those of the disk; nothing is created then.
 func (b *Broker) Create(name string, settings protocol.TopicSettings) (*Topic, error) {
-	return b.create(name, settings, nil)
+	return b.create(name, settings, nil, nil)
 }
 
-func (b *Broker) create(name string, settings protocol.TopicSettings, set labels.Set) (*Topic, error) {
+func (b *Broker) create(name string, settings protocol.TopicSettings, set labels.Set, scope *binding.Scope) (*Topic, error) {
 	s, err := b.newSettings(name, settings, set)
 	if err != nil {
 		return nil, err
@@ -274,7 +274,7 @@ func (b *Broker) create(name string, settings protocol.TopicSettings, set labels
 	if err := b.admitNewTopic(name, s.Partitions); err != nil {
 		return nil, err
 	}
-	return b.catalog.createTopic(name, s, set)
+	return b.catalog.createTopic(name, s, set, scope)
 }
 
 // createForDeadLetters is Create that the memory budget does not refuse, because jobs could not die without the topic.
@@ -283,7 +283,7 @@ func (b *Broker) createForDeadLetters(name string, settings protocol.TopicSettin
 	if err != nil {
 		return nil, err
 	}
-	return b.catalog.createTopic(name, s, nil)
+	return b.catalog.createTopic(name, s, nil, nil)
 }
 
 // newSettings checks the definition of a new topic, and completes its settings.
@@ -310,7 +310,7 @@ func (b internals) CreateConfigTopic() error {
 		return err
 	}
 	s.EverCompressed = s.Compress
-	_, err = b.catalog.createTopic(groupcall.ConfigTopic, &s, nil)
+	_, err = b.catalog.createTopic(groupcall.ConfigTopic, &s, nil, nil)
 	return err
 }
 
@@ -326,7 +326,7 @@ func (b *Broker) requireName(name string) error {
 	return nil
 }
 
-func (b standalone) createTopic(name string, s *Settings, set labels.Set) (*Topic, error) {
+func (b standalone) createTopic(name string, s *Settings, set labels.Set, _ *binding.Scope) (*Topic, error) {
 	if err := b.requireLevel(meta.TopicLevel(s.List(), len(set))); err != nil {
 		return nil, err
 	}

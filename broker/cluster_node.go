@@ -258,10 +258,10 @@ func (m *clusterNode) propose(ctx context.Context, topic string, c meta.Command)
 	return err
 }
 
-func (m *clusterNode) createTopic(name string, s *Settings, set labels.Set) (*Topic, error) {
+func (m *clusterNode) createTopic(name string, s *Settings, set labels.Set, scope *binding.Scope) (*Topic, error) {
 	live := m.live.Load()
 	c := meta.CreateTopic{Name: name, ID: randomID(), Settings: s.List(), Labels: set, MaxTopics: live.Topics, MaxPartitions: live.Partitions}
-	if err := m.propose(context.Background(), name, meta.Command{CreateTopic: &c}); err != nil {
+	if err := m.propose(binding.With(context.Background(), scope), name, meta.Command{CreateTopic: &c}); err != nil {
 		return nil, err
 	}
 	m.counts.created.Add(1)
@@ -278,7 +278,7 @@ func (m *clusterNode) current(ctx context.Context, name string) (*Topic, error) 
 }
 
 func (m *clusterNode) alterTopic(name string, changes *labels.Definition, scope *binding.Scope) (*Topic, error) {
-	ctx, settings := context.Background(), changes.Settings
+	ctx, settings := binding.With(context.Background(), scope), changes.Settings
 	t, err := m.current(ctx, name)
 	if err == nil {
 		err = scope.CheckTopic(name, t.id)

@@ -137,7 +137,7 @@ func firstOf(err error) *protocol.Error {
 // deleteTopic asks the leaders twice. The first round can be refused without any effect, but its
 // holds end with a change of leader. The mark in the metadata binds every later leader, and cannot be undone.
 func (m *clusterNode) deleteTopic(name string, force bool, scope *binding.Scope) error {
-	ctx := context.Background()
+	ctx := binding.With(context.Background(), scope)
 	t, err := m.current(ctx, name)
 	if err == nil {
 		err = scope.CheckTopic(name, t.id)

@@ -95,8 +95,8 @@ func (t *Topic) liveLabels() labels.Table {
 	return t.labelTable().Only(func(key labels.Key) bool { return live[key] || key == labels.TopicKey })
 }
 
-func (b internals) Define(topic string, m *labels.Definition) error {
-	_, err := b.create(topic, m.Settings, m.Set)
+func (b internals) Define(ctx context.Context, topic string, m *labels.Definition) error {
+	_, err := b.create(topic, m.Settings, m.Set, binding.From(ctx))
 	return err
 }
 

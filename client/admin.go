@@ -7,6 +7,7 @@ import (
 	"iter"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/protocol"
@@ -55,12 +56,13 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 	}
 	c.warnOfNanoseconds(name, settings)
 	payload := settings.AppendTo(nil)
-	info, err := c.topicInfo(ctx, protocol.OpTopicCreate, name, payload)
+	attempts := binding.NewSender(ctx, protocol.OpTopicCreate, 0, payload).Share(ctx) // the second supersedes the first
+	info, err := c.topicInfo(attempts, protocol.OpTopicCreate, name, payload)
 	if !ifMissing {
 		return info, err
 	}
 	if errors.Is(err, protocol.UnknownOutcome) {
-		info, err = c.topicInfo(ctx, protocol.OpTopicCreate, name, payload)
+		info, err = c.topicInfo(attempts, protocol.OpTopicCreate, name, payload)
 		err = outcomes.Unknown(err) // a refusal of the second attempt says nothing about the first
 	}
 	if !errors.Is(err, protocol.Exists) {

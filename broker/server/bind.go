@@ -4,6 +4,7 @@ import (
 	"maps"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -54,20 +55,43 @@ func (t *bindings) take(handle uint32, op protocol.Opcode, now time.Time) (*bind
 		delete(t.byHandle, handle)
 		t.size -= b.size()
 	}
-	if !ok || b.expired(now) || b.scope.Opcode != op {
+	if !ok || b.expired(now) || b.scope.Opcode != op && b.scope.Opcode != 0 {
 		return nil, &protocol.Error{Code: protocol.UnknownHandle, Detail: "the request's binding has expired or is unknown", Hint: "send BIND again"}
 	}
 	return b.scope, nil
 }
 
-// bind serves BIND, which needs the rights of the request that it describes.
+// bind serves BIND.
 func (c *conn) bind(r *request) (message, error) {
 	var m binding.Request
 	if err := m.Decode(r.args); err != nil {
 		return nil, err
 	}
-	if err := c.server.checkResumed(); err != nil || m.Opcode == 0 {
-		return &binding.Reply{}, err
+	attempt := m.Attempt
+	if m.Opcode == 0 && attempt.Request == 0 {
+		return &binding.Reply{}, c.server.checkResumed()
+	}
+	scope, err := c.observe(r, m)
+	if err == nil && attempt.Number > 0 {
+		err = c.supersede(r, attempt)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if c.bindings == nil {
+		c.bindings = &bindings{byHandle: map[uint32]bound{}}
+	}
+	handle, err := c.bindings.add(scope.WithAttempt(attempt), time.Now())
+	return &binding.Reply{Handle: handle, Scope: scope.String()}, err
+}
+
+// observe returns the scope of the request that m describes, and needs its rights. It returns nil if m describes none.
+func (c *conn) observe(r *request, m binding.Request) (*binding.Scope, error) {
+	if m.Opcode == 0 {
+		return nil, nil
+	}
+	if err := c.server.checkResumed(); err != nil {
+		return nil, err
 	}
 	if _, listed := binding.Rules[m.Opcode]; !listed {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "BIND cannot bind " + m.Opcode.String()}
@@ -75,25 +99,26 @@ func (c *conn) bind(r *request) (message, error) {
 	if err := c.authorize(&request{opcode: m.Opcode, flags: m.Flags, key: r.key, args: []byte(m.Args)}); err != nil {
 		return nil, err
 	}
+	m.Attempt = binding.Attempt{} // the other nodes may be too old to read it
+	r.args = m.AppendTo(nil)
 	observed, err := c.route(r, doService)
 	if err != nil {
 		return nil, err
 	}
-	scope, err := binding.ParseReply(m.Opcode, observed.AppendTo(nil))
-	if err != nil {
-		return nil, err
-	}
-	if c.bindings == nil {
-		c.bindings = &bindings{byHandle: map[uint32]bound{}}
-	}
-	handle, err := c.bindings.add(scope, time.Now())
-	return &binding.Reply{Handle: handle, Scope: scope.String()}, err
+	return binding.ParseReply(m.Opcode, observed.AppendTo(nil))
 }
 
-// admitDestructive gives a bound request its scope, and refuses any harmful request that may be late.
+func (c *conn) supersede(r *request, attempt binding.Attempt) error {
+	ctx, done := c.waitContext(r)
+	defer done()
+	return service.Interrupted(ctx, c.server.service.Supersede(ctx, attempt))
+}
+
+// admitChange gives a bound request its scope, and refuses any harmful request that may be late.
 // Without an earlier BIND the handle is ignored, as it is by older brokers.
-func (c *conn) admitDestructive(r *request) (err error) {
-	if _, listed := binding.Rules[r.opcode]; listed && c.bindings != nil && r.handle != 0 {
+func (c *conn) admitChange(r *request) (err error) {
+	_, listed := binding.Rules[r.opcode]
+	if c.bindings != nil && r.handle != 0 && (listed || binding.Numbered(r.opcode, r.flags, r.args)) {
 		if r.scope, err = c.bindings.take(r.handle, r.opcode, time.Now()); err != nil {
 			return err
 		}

@@ -49,10 +49,10 @@ func TestResumedServerRefusesChangesThatCanUndoNewerOnes(t *testing.T) {
 		protocol.OpSchemaPut, protocol.OpCronPut, protocol.OpCronPause,
 		protocol.OpSubscriptionPause, protocol.OpSubscriptionResume, protocol.OpSubscriptionLabel,
 	} {
-		require.ErrorIs(t, resumed.admitDestructive(&request{opcode: op}), protocol.Throttled, "%v", op)
-		require.NoError(t, running.admitDestructive(&request{opcode: op}), "%v", op)
+		require.ErrorIs(t, resumed.admitChange(&request{opcode: op}), protocol.Throttled, "%v", op)
+		require.NoError(t, running.admitChange(&request{opcode: op}), "%v", op)
 	}
-	require.NoError(t, resumed.admitDestructive(&request{opcode: protocol.OpACLList}))
+	require.NoError(t, resumed.admitChange(&request{opcode: protocol.OpACLList}))
 	_, err := resumed.server.runExecution(t.Context(), &forward.Execution{Opcode: protocol.OpCronPut})
 	require.ErrorContains(t, err, "resumed from a pause")
 }
@@ -61,7 +61,7 @@ func TestResumedServerRefusesOnlyCommitsWithoutAnEpoch(t *testing.T) {
 	c := &conn{server: resumedServer()}
 	commit := protocol.Commit{Group: "g", Items: []protocol.GroupStart{{Committed: 3}}}
 	r := &request{opcode: protocol.OpCommit, args: commit.AppendTo(nil)}
-	require.NoError(t, c.admitDestructive(r))
+	require.NoError(t, c.admitChange(r))
 	require.NoError(t, c.admitCommit(true))
 	_, err := doCommit(c, r)
 	require.ErrorIs(t, err, protocol.Throttled)

@@ -145,7 +145,7 @@ func (c *conn) dispatch(r *request) (message, error) {
 	if r.opcode == protocol.OpBind {
 		return c.bind(r)
 	}
-	if err := c.admitDestructive(r); err != nil {
+	if err := c.admitChange(r); err != nil {
 		return nil, err
 	}
 	return c.route(r, do)

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -192,6 +193,11 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 	}
 	if err != nil {
 		return result, err
+	}
+	// The leaders of a merged request only read, and the node that asks them makes the change.
+	if e.Attempt.Request != 0 && operation.Of(e.Opcode).Route != operation.Merged && binding.Numbered(e.Opcode, e.Flags, e.Args) {
+		forward.Refresh(ctx, s.options.Cluster) // another leader may have executed a repeat
+		scope = scope.WithAttempt(e.Attempt)
 	}
 	ctx = binding.With(ctx, scope)
 	var g *gate.Gate

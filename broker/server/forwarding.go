@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -218,6 +219,7 @@ func (c *conn) execute(r *request) (message, error) {
 	ctx, done := c.waitContext(r)
 	defer done()
 	e := forward.Execution{User: c.user(), Opcode: r.opcode, Flags: r.flags, Key: r.key, Args: r.args, Scope: r.scope.String()}
+	e.Attempt = binding.AttemptOf(ctx)
 	result, err := c.cluster.Execute(ctx, e, func() (forward.Result, error) {
 		return encodeResult(c.session().Execute(ctx, r.forService()))
 	})

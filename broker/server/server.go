@@ -28,6 +28,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/restore"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -175,6 +176,7 @@ func New(b *broker.Broker, o Options) *Server {
 	s.loops = map[traffic][]*publishLoop{writtenRuns: newLoops(s, writtenRuns), durableRuns: newLoops(s, durableRuns)}
 	s.inMemory = b.InMemory()
 	s.service = service.Service{Broker: b, Groups: s.groups, Guard: o.Guard, Process: o.Process, Health: s.health, Stats: s.Stats, AccessChanged: s.applyRights}
+	s.service.Attempts = new(binding.Gate)
 	s.service.Cluster, _ = o.Cluster.(clusterinfo.Admin)
 	s.Reconfigure(Limits{Connections: o.Connections, Handles: o.Handles, Subscriptions: o.Subscriptions})
 	s.maxRead = max(buffer.Busy, buffer.LargestWithin(min(maxReadBuffer, o.ConnInflightBytes)))

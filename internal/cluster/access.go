@@ -19,8 +19,8 @@ const accessTimeout = 10 * time.Second
 
 // changeAccess replaces the table of users and rules by compare-and-set. When it returns, the change is in force on
 // every node that this one can reach, unless that node needs longer than the election timeout to apply it.
-func (n *Node) changeAccess(change func(*auth.Table) (*auth.Table, error)) error {
-	ctx, cancel := context.WithTimeout(n.life, accessTimeout)
+func (n *Node) changeAccess(ctx context.Context, change func(*auth.Table) (*auth.Table, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, accessTimeout)
 	defer cancel()
 	err := error(protocol.Fenced)
 	for errors.Is(err, protocol.Fenced) {

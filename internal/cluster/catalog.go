@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -111,6 +112,9 @@ func (n *Node) Propose(ctx context.Context, c meta.Command) error {
 		}
 	}
 	c.Request = rand.Uint64() | 1
+	if a := binding.AttemptOf(ctx); a.Request != 0 && n.Level() >= meta.LevelAttempts {
+		c.Attempt = a
+	}
 	index, err := n.askIndex(ctx, nodeop.Propose, c.Encode())
 	if err != nil {
 		return err
@@ -286,6 +290,7 @@ func (n *Node) servePropose(ctx context.Context, _ meta.NodeID, request []byte) 
 		err = n.keepsArchives(ctx, &c)
 	}
 	if err == nil && !repeated {
+		c.Attempt = binding.Attempt{} // it has been checked
 		index, err = n.commit(ctx, w, &c)
 	}
 	return binary.BigEndian.AppendUint64(nil, index), err

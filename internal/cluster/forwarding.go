@@ -24,6 +24,7 @@ func (n *Node) Forwarding() forward.Cluster { return forwarding{n, n} }
 var (
 	_ seam.Timekeeper   = (*Node)(nil)
 	_ seam.RelayMarker  = (*Node)(nil)
+	_ seam.Changer      = forwarding{}
 	_ clusterinfo.Admin = forwarding{}
 	_ monitor.Cluster   = forwarding{}
 	_ forward.Monitor   = forwarding{}

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
@@ -156,7 +157,7 @@ func New(o Options) (*Node, error) {
 	n.learn(news{Nodes: f.Members}, false)
 	_, err = o.Disk.Stat(editedFile)
 	n.edited.Store(err == nil)
-	o.Guard.Replicate(n.changeAccess)
+	o.Guard.Replicate(func(change func(*auth.Table) (*auth.Table, error)) error { return n.changeAccess(n.life, change) })
 	return n, nil
 }
 

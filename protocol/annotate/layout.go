@@ -430,10 +430,10 @@ var Messages = append([]MessageSpec{
 		{"clusterRights", "u16", "", "the caller's rights on the cluster", nil},
 		{"obstacle", "str", "", "why the newest features are refused, such as a held upgrade; empty if they are not", nil}}},
 	{"Bind", "limits a request that removes or skips data to what exists now; it needs the rights of that request", []MessageField{
-		{"requestOpcode", "u16", "", "0 binds nothing", nil},
+		{"requestOpcode", "u16", "", "0 sets no limit", nil},
 		{"requestFlags", "u16", "", "of that request", nil},
 		{"args", "str", "", "its payload", nil},
-		{"scope", "str", "", "from the reply for an earlier attempt; empty for the first", nil}}},
+		{"scope", "str", "", "from the reply for an earlier attempt; empty for the first. With the feature attempts, @REQUEST.NUMBER may follow: a random hexadecimal ID of any change, and a decimal number from 0. A higher number keeps the lower ones of that ID from taking effect", nil}}},
 	{"BindReply", "what the request may affect", []MessageField{
 		{"binding", "u32", "", "the handle to send the request with: once, on this connection, within 10 s; otherwise it gets UNKNOWN_HANDLE", nil},
 		{"scope", "str", "", "opaque; valid on every node", nil}}},

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +30,7 @@ type request struct {
 // Request sends a request and returns the response, within ctx and RequestTimeout. It retries after a retriable
 // refusal, and after a lost connection if the request is safe to repeat. flags are specific to the opcode. The
 // creation of a topic returns NO_SPACE at once, because a full disk usually needs an operator. A request that removes
-// or skips data is bound to what exists at its first attempt.
+// or skips data is bound to what exists at its first attempt, and the repeat of a change supersedes the earlier attempts.
 //
 // Errors: UnknownOutcome if any attempt may have taken effect, or still can; otherwise the broker's refusal, or
 // those of Conn.
@@ -79,8 +80,9 @@ func (r *request) attempt(ctx context.Context, c *Conn) (reply []byte, pause tim
 	k := NewCall()
 	k.Flags = r.flags
 	reply, pause, err = awaitAnswer(ctx, c.Start(k, r.op, handle, r.key, r.payload))
-	if err != nil && r.doubt == nil && k.Sent() && !refused(err) && outcomes.Changes(r.op, r.flags, r.payload) {
-		r.doubt = err
+	if err != nil && k.Sent() && !refused(err) && outcomes.Changes(r.op, r.flags, r.payload) {
+		r.doubt = cmp.Or(r.doubt, err)
+		r.binder.Doubt()
 	}
 	return reply, pause, err
 }

@@ -5,6 +5,7 @@ import contextlib
 import functools
 import json
 import math
+import os
 import random
 import ssl
 import threading
@@ -56,6 +57,7 @@ class Request:
     reserved: bool = False  # it does not queue for a connection; its sender limits the number of such requests
     new_route: bool = False  # added in 0.5.0
     on_line: Callable[[bytearray], None] | None = None
+    attempt: str = ""  # the header Millrace-Attempt
 
 
 class RouteMissing(Exception):
@@ -119,8 +121,9 @@ class Node:
         body = b"" if request.body is None else request.body
         if not isinstance(body, bytes):
             body = to_ascii_json(present(body)).encode()
+        attempt = f"Millrace-Attempt: {request.attempt}\r\n" if request.attempt else ""
         return (
-            f"{request.method} {target} HTTP/1.1\r\n{self._headers}"
+            f"{request.method} {target} HTTP/1.1\r\n{self._headers}{attempt}"
             f"Content-Type: {request.content_type}\r\nContent-Length: {len(body)}\r\n\r\n"
         ).encode() + body
 
@@ -168,12 +171,17 @@ class Transport:
         deadline = time.monotonic() + self.timeout
         pauses = backoff()
         unknown = None
+        # A repeat has a higher number, so the broker refuses an earlier attempt that arrives after it.
+        request_id, number = os.urandom(8).hex(), 0
         while True:
+            if idempotent and request.method != "GET":
+                request.attempt = f"{request_id}.{number}"
             try:
                 return self.send_once(request)
             except MillraceError as error:
                 if isinstance(error, UnknownOutcomeError) and request.method != "GET":
                     unknown = unknown or error
+                    number += 1
                 pause = next(pauses) + (1 if error.status == 429 else 0)
                 if (
                     (unknown and not idempotent)

@@ -109,6 +109,21 @@ class CurrentBroker(Case):
         self.proxy.faults["daily"] = [Exchange.lose_answer, refuse(403, "DENIED")]
         self.assertRaises(UnknownOutcomeError, self.client.ensure_schedule, self.topic, "daily", every="1d")
 
+    def test_late_first_attempt_undoes_no_newer_change(self) -> None:
+        late: list[Exchange] = []
+
+        def keep(exchange: Exchange) -> None:
+            exchange.close_connection = True
+            late.append(exchange)
+
+        self.direct.publish(self.topic, "a")
+        self.proxy.faults["daily"] = [keep]
+        self.client.ensure_schedule(self.topic, "daily", every="1d")
+        path = f"/v1/topics/{self.topic}/cron/daily"
+        self.direct.request("DELETE", path)
+        late[0].forward()
+        self.assertRaisesRegex(MillraceError, "UNKNOWN_CRON", self.direct.request, "GET", path)
+
     async def test_waits_share_connections_and_fail_alone(self) -> None:
         self.direct.ensure_queue(self.topic, "q")
         jobs = self.direct.publish_many(self.topic, range(100))

@@ -1,4 +1,5 @@
 // Requests with a bounded number of connections, failover and backoff.
+import { randomBytes } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 
 import { abortable } from './abort.js';
@@ -41,6 +42,8 @@ export interface Request {
   signal?: AbortSignal;
   /** Gets the lines of the response as they arrive. */
   onLine?: (line: string) => void;
+  /** The header Millrace-Attempt. */
+  attempt?: string;
 }
 
 /** Requests at a time, not counting those of workers and those that the broker holds. */
@@ -131,7 +134,10 @@ export class Transport {
   /** Retries until the timeout. A request that may have taken effect is repeated only if it is idempotent. */
   async send(request: Request, { idempotent = true } = {}): Promise<Exchange> {
     const deadline = performance.now() + this.timeoutMs;
-    const attempt = (): Promise<Exchange> => this.sendOnce(request);
+    // A repeat has a higher number, so the broker refuses an earlier attempt that arrives after it.
+    const id = idempotent && request.method !== 'GET' && randomBytes(8).toString('hex');
+    let number = 0;
+    const attempt = (): Promise<Exchange> => this.sendOnce(id ? { ...request, attempt: `${id}.${number}` } : request);
     let unknown: UnknownOutcomeError | undefined;
     for (let failures = 0; ; failures++) {
       try {
@@ -140,7 +146,10 @@ export class Transport {
         request.signal?.throwIfAborted();
         if (!(error instanceof MillraceError)) throw error;
         const pause = this.pauseAfter(error, failures);
-        if (request.method !== 'GET' && error instanceof UnknownOutcomeError) unknown ??= error;
+        if (request.method !== 'GET' && error instanceof UnknownOutcomeError) {
+          unknown ??= error;
+          number++;
+        }
         if ((unknown && !idempotent) || performance.now() + pause >= deadline) throw stillUnknown(unknown, error);
         await sleep(pause, request.signal);
       }
@@ -213,7 +222,8 @@ export class Transport {
   #exchange(node: Node, request: Request, timeoutMs: number): Promise<Exchange> {
     const body = request.lines ?? (typeof request.body === 'string' ? request.body : request.body && JSON.stringify(request.body));
     // A copy, because a dispatcher or a replacement of fetch may add to it, for example the Host of this node.
-    const headers = { ...this.#headers, 'Content-Type': request.lines ? 'application/x-ndjson' : 'application/json' };
+    const headers: Record<string, string> = { ...this.#headers, 'Content-Type': request.lines ? 'application/x-ndjson' : 'application/json' };
+    if (request.attempt) headers['Millrace-Attempt'] = request.attempt;
     const path = node.prefix + target(request);
     let exchange: Exchange;
     const ended = new Promise<Exchange>(resolve => {

@@ -44,6 +44,21 @@ await test('publishes of one turn share requests, without those that were aborte
   assert.deepEqual(sizes, [900, 500]);
 });
 
+await test('only the repeat of an unanswered change has a higher attempt number', async () => {
+  const answers = [problem(503, 'NO_QUORUM'), problem(504, 'UNKNOWN_OUTCOME'), json({}), json({})];
+  const attempts: string[][] = [];
+  const client = clientOf(() => json({}), {
+    fetch: (_, init) => {
+      attempts.push((new Headers(init?.headers).get('Millrace-Attempt') ?? '').split('.'));
+      return Promise.resolve(answers.shift() ?? json({}));
+    },
+  });
+  await client.ensureSchedule('t', 'daily', 1, { everyMs: 1000 });
+  await client.ensureSchedule('t', 'daily', 2, { everyMs: 1000 });
+  const firstId = attempts[0]?.[0];
+  assert.deepEqual(attempts.map(([id, number]) => [id === firstId, number]), [[true, '0'], [true, '0'], [true, '1'], [false, '0']]);
+});
+
 await test('the pool is bounded, and a stuck topic leaves room in it', async () => {
   const unstick = new AbortController();
   let open = 0;

@@ -1,7 +1,10 @@
 package httpapi
 
 import (
+	"context"
 	"maps"
+	"math"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -70,4 +73,20 @@ func (rt *route) scopeOf(values []string) (*binding.Scope, error) {
 		return nil, badRequest(`"binding": give one value from GET /v1/binding`)
 	}
 	return binding.Parse(bindable[rt.id], values[0])
+}
+
+// attemptHeader numbers the attempts of a change that its client repeats after a lost answer.
+const attemptHeader = "Millrace-Attempt"
+
+// continueAttempt returns the context for the requests to the broker that carry out x.
+func (x *exchange) continueAttempt(ctx context.Context, c binding.Client) (context.Context, error) {
+	text := x.r.Header.Get(attemptHeader)
+	if text == "" || x.r.Method == http.MethodGet {
+		return ctx, nil
+	}
+	attempt, err := binding.ParseAttempt(text)
+	if err != nil || attempt.Number > math.MaxUint32 {
+		return ctx, badRequest("%s: %.40q is not up to 16 hexadecimal digits, a dot and a number below 2^32, such as 5f3a9c0e71b2d648.0", attemptHeader, text)
+	}
+	return binding.Continue(ctx, c, attempt)
 }

@@ -68,3 +68,24 @@ func TestBindingOfAnotherTopic(t *testing.T) {
 		a.do("DELETE /v1/topics/t?"+a.binding("operation=deleteTopic&topic=other")).problem(409, "FENCED", "for another topic")
 	})
 }
+
+func TestLateAttemptUndoesNoNewerChange(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		const schedule, body = " /v1/topics/t/cron/daily", `{"every":"1d","value":1}`
+		attempt := func(text string) *api { return a.with("Millrace-Attempt", text) }
+		a.topic("t", 1)
+		attempt("5f.1").ok("PUT"+schedule, body)
+		a.ok("DELETE" + schedule)
+		attempt("5f.0").do("PUT"+schedule, body).problem(400, "BAD_REQUEST", "had repeated it")
+		a.do("GET"+schedule).problem(404, "UNKNOWN_CRON", "")
+
+		// A repeat supersedes the first attempt even if it sends no change to the broker.
+		attempt("60.1").do("PUT"+schedule, `{"value":1}`)
+		attempt("60.0").do("PUT"+schedule, body).problem(400, "BAD_REQUEST", "had repeated it")
+		attempt("61.0").ok("PUT"+schedule, body)
+
+		for _, bad := range []string{"5f", "0.1", "xyz.0", "5f.-1", "5f.4294967296"} {
+			attempt(bad).do("PUT"+schedule, body).problem(400, "BAD_REQUEST", "Millrace-Attempt")
+		}
+	})
+}

@@ -155,7 +155,10 @@ func withClient[In, Out any](serve func(admin, *In) (Out, error)) func(*exchange
 		if err != nil {
 			return out, err
 		}
-		out, err = serve(admin{x, c, ctx, new(partial.View)}, in)
+		ctx, err = x.continueAttempt(ctx, c)
+		if err == nil {
+			out, err = serve(admin{x, c, ctx, new(partial.View)}, in)
+		}
 		if errors.Is(err, context.Canceled) && !errors.Is(err, protocol.UnknownOutcome) {
 			err = cmp.Or(context.Cause(ctx), err)
 		}

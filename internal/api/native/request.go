@@ -52,6 +52,7 @@ func (r *request) attempt(ctx context.Context, l *sharedLink) ([]byte, error) {
 	payload, err := p.wait(ctx)
 	if sent && r.changes && (errors.Is(err, ErrLinkClosed) || outcomes.Interrupted(err)) {
 		r.doubt = true
+		r.binder.Doubt()
 	}
 	return payload, err
 }

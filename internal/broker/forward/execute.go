@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
@@ -23,6 +24,8 @@ type Execution struct {
 	Key    []byte          `json:"key"`
 	Args   []byte          `json:"args"`
 	Scope  string          `json:"scope,omitempty"` // a binding.Scope, which nodes up to release 0.4.0 ignore
+
+	Attempt binding.Attempt `json:"attempt,omitzero"` // nodes up to release 0.5.0 ignore it
 
 	// The node answers NOT_LEADER unless the key names the topic with this id and it leads these partitions of it.
 	Topic      uint64   `json:"topic,omitempty"`

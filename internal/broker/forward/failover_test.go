@@ -245,7 +245,7 @@ func TestAWriteThatReachedItsLeaderDoesNotReportNoQuorum(t *testing.T) {
 func TestAWriteWhoseConnectionEndedKeepsItsUnknownOutcome(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := start(t)
-		cl := c.Nodes[1].Client()
+		cl, other := c.Nodes[1].Client(), c.Nodes[1].Client() // on one connection, the second request would wait unsent
 		_, err := cl.CreateSubscription(t.Context(), "t", protocol.SubscriptionSpec{Name: "q"}, false)
 		require.NoError(t, err)
 		c.Nodes[1].Isolate()
@@ -254,7 +254,7 @@ func TestAWriteWhoseConnectionEndedKeepsItsUnknownOutcome(t *testing.T) {
 		results := make(chan error, 2)
 		go func() { results <- cl.PauseSubscription(ctx, "t", "q") }()
 		go func() {
-			_, err := cl.PutCron(ctx, client.Cron{Topic: "t", Name: "s", Every: time.Hour})
+			_, err := other.PutCron(ctx, client.Cron{Topic: "t", Name: "s", Every: time.Hour})
 			results <- err
 		}()
 		testenv.Sleep(100 * time.Millisecond)

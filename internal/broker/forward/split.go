@@ -70,9 +70,11 @@ func (s *Session) Execute(ctx context.Context, e Execution, local Local) (Result
 	}
 	q := &request{Router: s.router, Execution: e, session: s, ctx: ctx, local: local}
 	row, repeat := operation.Of(e.Opcode), leadercall.Once
+	// A late change of a schedule could undo a newer one. A client that numbers its attempts repeats it safely.
+	clientRepeats := e.Attempt.Request != 0 && row.Route == operation.FirstPartition
 	if !outcomes.Changes(e.Opcode, e.Flags, e.Args) {
 		repeat = leadercall.ReadOnly
-	} else if row.Repeatable(e.Flags) {
+	} else if row.Repeatable(e.Flags) && !clientRepeats {
 		repeat = leadercall.Repeatable
 	}
 	switch row.Route {

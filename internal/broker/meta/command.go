@@ -5,14 +5,17 @@ import (
 	"encoding/json"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Command is one change of the metadata. Exactly one field besides Request is set. Its stored form is JSON.
+// Command is one change of the metadata. Exactly one field besides Request and Attempt is set. Its stored form is JSON.
 type Command struct {
 	// Request identifies the proposal, so that repeating it after a change of leader has no second effect.
 	Request uint64 `json:"request,omitempty"`
+	// Attempt is that of the client's request. The command is refused if it is superseded. The leader does not store it.
+	Attempt binding.Attempt `json:"attempt,omitzero"`
 
 	CreateTopic        *CreateTopic        `json:"create_topic,omitempty"`
 	AlterTopic         *AlterTopic         `json:"alter_topic,omitempty"`
@@ -38,6 +41,8 @@ type Command struct {
 
 	// AbandonRestore keeps a topic with this id from being created. It changes nothing if there is one.
 	AbandonRestore uint64 `json:"abandon_restore,omitempty"`
+	// Supersede records the attempt with which a client repeats a request.
+	Supersede binding.Attempt `json:"supersede,omitzero"`
 }
 
 // CreateTopic creates a topic.

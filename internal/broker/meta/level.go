@@ -64,6 +64,9 @@ const LevelBackfills Level = 5
 // LevelChunks allows checkpoints and metadata snapshots that are stored in chunks.
 const LevelChunks Level = 5
 
+// LevelAttempts allows Command.Attempt and Command.Supersede.
+const LevelAttempts Level = 5
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 
@@ -138,6 +141,8 @@ func (c *Command) Level() Level {
 // kindLevel is Level regardless of the names in the command.
 func (c *Command) kindLevel() Level {
 	switch {
+	case c.Supersede.Request != 0:
+		return LevelAttempts
 	case c.AbandonRestore != 0, c.CreateTopic != nil && c.CreateTopic.Restored != nil:
 		return LevelRestores
 	case c.SetRoster != nil:

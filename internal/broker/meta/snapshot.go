@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/binding"
 )
 
 // snapshot is the stored form of a State, as JSON.
@@ -22,6 +24,8 @@ type snapshot struct {
 
 	Logins  []Login `json:"logins,omitempty"`
 	Rosters Rosters `json:"rosters,omitempty"`
+
+	Repeats binding.Repeats `json:"repeats,omitempty"`
 }
 
 // Tombstones returns the deleted topics that are remembered, oldest first.
@@ -35,7 +39,8 @@ func (s *State) Tombstones() (list []Tombstone) {
 // Snapshot returns the stored form of the state, which replaces the commands applied so far.
 func (s *State) Snapshot() []byte {
 	b, err := json.Marshal(snapshot{Nodes: s.nodes, Removed: s.removed, Group: s.group, Topics: s.Topics(), Spent: s.spent,
-		Generation: s.generation, Access: s.access, Tombstones: s.Tombstones(), Requests: s.requests.order, Logins: s.logins, Rosters: s.rosters})
+		Generation: s.generation, Access: s.access, Tombstones: s.Tombstones(), Requests: s.requests.order, Logins: s.logins, Rosters: s.rosters,
+		Repeats: s.repeats})
 	if err != nil {
 		panic(err) // a State holds only strings, numbers and slices
 	}
@@ -56,7 +61,7 @@ func FromSnapshot(b []byte) (*State, error) {
 	}
 	s := New(Genesis{Nodes: stored.Nodes, Topics: stored.Topics, Spent: stored.Spent})
 	s.removed, s.group, s.generation, s.access = stored.Removed, stored.Group, stored.Generation, stored.Access
-	s.logins, s.rosters = stored.Logins, stored.Rosters
+	s.logins, s.rosters, s.repeats = stored.Logins, stored.Rosters, stored.Repeats
 	for _, t := range stored.Tombstones {
 		s.tombstones.add(t.ID, t)
 	}

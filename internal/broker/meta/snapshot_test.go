@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -24,6 +25,7 @@ func fullState(t *testing.T) *State {
 		{AddNode: &AddNode{Node: Node{ID: 4}}},
 		{AddLogin: &AddLogin{Login: Login{ID: "hash", User: "alice", Credential: "password", Expires: 9}}},
 		(&SetRoster{"g", Roster{Version: 1, Members: []RosterMember{{ID: 1}}}}).Command(),
+		{Supersede: binding.Attempt{Request: 8, Number: 1}},
 		{Reassign: []Move{{PartitionID: PartitionID{Topic: 7}, Nodes: []NodeID{1, 2, 4}}}},
 	} {
 		c.Request = uint64(100 - i)
@@ -66,4 +68,20 @@ func TestAStoredSnapshotStaysReadable(t *testing.T) {
 		_, err := FromSnapshot([]byte(bad))
 		require.ErrorContains(t, err, "damaged or from a newer version")
 	}
+}
+
+func TestStoredRepeatsOfLevel5StayReadable(t *testing.T) {
+	stored, err := os.ReadFile("testdata/snapshot-5.json")
+	require.NoError(t, err)
+	s, err := FromSnapshot(stored)
+	require.NoError(t, err)
+	require.JSONEq(t, string(stored), string(s.Snapshot()))
+
+	late := Command{RemoveLogin: "hash", Attempt: binding.Attempt{Request: 8, Number: 1}}
+	require.NoError(t, s.Check(&late))
+	c, err := Decode([]byte(`{"request":5,"supersede":{"request":8,"number":2}}`))
+	require.NoError(t, err)
+	require.Equal(t, LevelAttempts, c.Level())
+	require.NoError(t, apply(t, s, c))
+	require.ErrorIs(t, s.Check(&late), binding.ErrSuperseded)
 }

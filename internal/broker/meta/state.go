@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -38,6 +39,7 @@ type State struct {
 	rosters    Rosters
 	tombstones recent[Tombstone]
 	requests   recent[struct{}]
+	repeats    binding.Repeats
 }
 
 // Genesis is the state that a cluster starts with. Its topics, spent epochs and users are those of the standalone
@@ -117,6 +119,9 @@ func (s *State) Applied(request uint64) bool {
 	return ok
 }
 
+// Superseded reports whether a client has repeated the request of an attempt since.
+func (s *State) Superseded(a binding.Attempt) bool { return s.repeats.Supersedes(a) }
+
 // Change is the effect of a command.
 type Change struct {
 	Topics  []*Topic // created or changed
@@ -150,6 +155,7 @@ func (s *State) Apply(c *Command) (Change, error) {
 	if c.Request != 0 {
 		s.requests.add(c.Request, struct{}{})
 	}
+	s.repeats.Add(c.Supersede)
 	for _, t := range change.Topics {
 		s.put(t)
 	}
@@ -192,8 +198,10 @@ func (s *State) put(t *Topic) {
 // plan validates a command and computes its effect.
 func (s *State) plan(c *Command) (Change, error) {
 	switch {
-	case s.Applied(c.Request):
+	case s.Applied(c.Request), c.Supersede.Request != 0:
 		return Change{}, nil
+	case s.Superseded(c.Attempt):
+		return Change{}, binding.ErrSuperseded
 	case c.CreateTopic != nil:
 		return s.createTopic(c.CreateTopic)
 	case c.AlterTopic != nil:

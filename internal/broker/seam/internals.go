@@ -25,8 +25,8 @@ type Internals interface {
 	// Transact runs a decoded transaction whose source is a partition of topic, on the node that leads the source.
 	// After an error other than protocol.UnknownOutcome the request had no effect.
 	Transact(ctx context.Context, topic string, m *txn.Request, encoded []byte) error
-	// Define is Create for a topic with labels.
-	Define(topic string, m *labels.Definition) error
+	// Define is Create for a topic with labels, on behalf of the binding.Attempt of ctx.
+	Define(ctx context.Context, topic string, m *labels.Definition) error
 	// Redefine is Alter that changes the topic's labels in the same step. It obeys the binding.Scope of ctx.
 	Redefine(ctx context.Context, topic string, m *labels.Definition) error
 	// TopicLabels returns a topic's labels, which must not be modified, and this node's default settings. The

@@ -2,6 +2,7 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -12,13 +13,19 @@ func (c *call) changeAccess(f func(*auth.Table) (*auth.Table, error)) error {
 	if err := c.requireAuth(); err != nil {
 		return err
 	}
-	err := c.Guard.Change(func(t *auth.Table) (*auth.Table, error) {
+	checked := func(t *auth.Table) (*auth.Table, error) {
 		next, err := f(t)
 		if err == nil && next.Admins() == 0 && t.Admins() > 0 {
 			return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "no admin with a password or token would remain", Hint: "create another admin first"}
 		}
 		return next, err
-	})
+	}
+	var err error
+	if member, ok := c.Cluster.(seam.Changer); ok {
+		err = member.ChangeAccess(c.ctx, checked)
+	} else {
+		err = c.Guard.Change(checked)
+	}
 	if err == nil {
 		c.AccessChanged()
 	}

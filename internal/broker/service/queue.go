@@ -32,7 +32,7 @@ var _ = serve(protocol.OpSubscriptionCreate, func(c *call, m *protocol.Subscript
 	if c.denied(protocol.RightCreate, topic) && !c.TopicExists(topic) {
 		return nil, c.gate.Denied(c.opcode.String(), protocol.RightCreate, access.ResourceTopic, topic)
 	}
-	if _, err := c.obtainWithinQuota(topic); err != nil {
+	if err := c.obtain(); err != nil {
 		return nil, err
 	}
 	info, err := c.Broker.CreateSubscription(c.ctx, topic, m, c.flags)

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -99,4 +100,17 @@ func (s *Service) counts(record string) bool {
 	}
 	_, err := s.Broker.Topic(topic)
 	return !errors.Is(err, broker.ErrUnknownTopic)
+}
+
+// obtain is obtainWithinQuota for the request's topic, on behalf of its attempt.
+func (c *call) obtain() error {
+	_, err := c.Broker.Topic(c.key)
+	if errors.Is(err, broker.ErrUnknownTopic) && seam.Of(c.Broker).AutoCreates(c.key) {
+		_, err = c.define(new(labels.Definition))
+		if !errors.Is(err, broker.ErrTopicExists) {
+			return err
+		}
+	}
+	_, err = c.obtainWithinQuota(c.key)
+	return err
 }

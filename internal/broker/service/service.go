@@ -23,6 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/monitor"
 	"github.com/millrace-mq/millrace/internal/broker/restore"
+	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
@@ -38,6 +39,7 @@ type Service struct {
 	Monitor *monitor.Monitor
 
 	Restores *restore.Table
+	Attempts *binding.Gate
 
 	Health        func() health.Report
 	Stats         func() []protocol.Stat
@@ -100,6 +102,11 @@ func (s Session) Execute(ctx context.Context, r Request) (Reply, error) {
 	if err := s.checkLevel(r.Opcode); err != nil {
 		return nil, err
 	}
+	leave, err := s.enterAttempt(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
 	reply, err := execute(&call{Session: s, ctx: ctx, opcode: r.Opcode, flags: r.Flags, key: string(r.Key)})
 	interrupted := outcomes.Interrupted(err) || ctx.Err() != nil && errors.Is(err, protocol.ShuttingDown)
 	if interrupted && outcomes.Changes(r.Opcode, r.Flags, r.Args) {

@@ -35,7 +35,7 @@ func (c *call) topicInfo(t *broker.Topic) Reply {
 }
 
 var _ = serve(protocol.OpTopicCreate, func(c *call, m *protocol.TopicSettings) (Reply, error) {
-	t, err := c.createWithinQuota(c.key, func(name string) (*broker.Topic, error) { return c.Broker.Create(name, *m) })
+	t, err := c.define(&labels.Definition{Settings: *m})
 	if err != nil && c.flags&protocol.CreateIfMissing != 0 && broker.CodeOf(err).Code == protocol.Exists {
 		t, err = c.topic()
 	}

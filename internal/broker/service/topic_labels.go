@@ -4,16 +4,23 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/labels"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-var _ = serve(protocol.OpTopicDefine, func(c *call, m *labels.Definition) (Reply, error) {
-	t, err := c.createWithinQuota(c.key, func(name string) (*broker.Topic, error) {
-		if err := seam.Of(c.Broker).Define(name, m); err != nil {
+// define creates the request's topic.
+func (c *call) define(m *labels.Definition) (*broker.Topic, error) {
+	return c.createWithinQuota(c.key, func(name string) (*broker.Topic, error) {
+		if err := seam.Of(c.Broker).Define(c.ctx, name, m); err != nil {
 			return nil, err
 		}
-		return c.Broker.Topic(name)
+		t, err := c.Broker.Topic(name)
+		return t, outcomes.Unknown(err) // it was created
 	})
+}
+
+var _ = serve(protocol.OpTopicDefine, func(c *call, m *labels.Definition) (Reply, error) {
+	t, err := c.define(m)
 	if err != nil {
 		return nil, err
 	}

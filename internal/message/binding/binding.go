@@ -3,10 +3,13 @@
 // The sender first describes the request in a BIND. The broker records what it would affect in a Scope, and returns that
 // with a handle. The request then follows with that handle, on the same connection and within Lifetime. A context carries
 // the Scope: in the broker to the place of the change, and in a client from a confirmation to the request.
+//
+// BIND also numbers the attempts of every change, so that a repeat keeps the earlier attempts from taking effect later.
 package binding
 
 import (
 	"encoding/binary"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
@@ -89,25 +92,39 @@ var ErrLeaderResumed = &protocol.Error{Code: protocol.NotLeader, Detail: ErrResu
 // refused with ErrResumed.
 //
 //	requestOpcode u16 | requestFlags u16 | args str | scope str
+//
+// The attempt, if there is one, follows the scope in its string, after "@".
 type Request struct {
 	Opcode protocol.Opcode
 	Flags  uint16
 	Args   string
 	Scope  string // from an earlier reply; empty = what exists now
+
+	Attempt Attempt // needs protocol.FeatureAttempts
 }
 
 // AppendTo appends the message to dst.
 func (m *Request) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, uint16(m.Opcode))
 	dst = binary.BigEndian.AppendUint16(dst, m.Flags)
-	return protocol.AppendStr(protocol.AppendStr(dst, m.Args), m.Scope)
+	scope := m.Scope
+	if m.Attempt.Request != 0 {
+		scope += "@" + formatAttempt(m.Attempt)
+	}
+	return protocol.AppendStr(protocol.AppendStr(dst, m.Args), scope)
 }
 
 // Decode reads the message from src.
 func (m *Request) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
-	*m = Request{protocol.Opcode(f.U16()), f.U16(), f.Str(), f.Str()}
-	return f.Done("BIND")
+	*m = Request{Opcode: protocol.Opcode(f.U16()), Flags: f.U16(), Args: f.Str()}
+	scope, attempt, numbered := strings.Cut(f.Str(), "@")
+	m.Scope = scope
+	err := f.Done("BIND")
+	if err == nil && numbered {
+		m.Attempt, err = ParseAttempt(attempt)
+	}
+	return err
 }
 
 // Name returns the queue, schedule or group in a request's arguments.

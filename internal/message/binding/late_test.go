@@ -30,6 +30,7 @@ type scene struct {
 	admin  *client.Client
 	open   func(...client.Option) *client.Client
 	dial   func(ctx context.Context, network, addr string) (net.Conn, error)
+	addr   string // for dial
 	ticket uint64
 }
 
@@ -206,7 +207,7 @@ func inEachLayout(t *testing.T, test func(*scene)) {
 	t.Run("cluster", func(t *testing.T) {
 		testenv.Run(t, func(t *testing.T) {
 			c := clustertest.Start(t)
-			test(&scene{T: t, admin: c.Nodes[0].Client(), open: c.Nodes[1].Client, dial: c.Dial})
+			test(&scene{T: t, admin: c.Nodes[0].Client(), open: c.Nodes[1].Client, dial: c.Dial, addr: c.Nodes[1].Addr})
 		})
 	})
 }

@@ -21,6 +21,29 @@ type Scope struct {
 	Topic     uint64
 	Version   uint64 // see Versioned; 0 = it did not exist
 	Ends      []End  // by partition
+
+	Attempt Attempt // of the request; String leaves it out
+}
+
+// WithAttempt returns s for one attempt of its request. A nil s becomes a Scope that sets no limit.
+func (s *Scope) WithAttempt(a Attempt) *Scope {
+	if a.Request == 0 {
+		return s
+	}
+	numbered := Scope{Topic: Any, Version: Any}
+	if s != nil {
+		numbered = *s
+	}
+	numbered.Attempt = a
+	return &numbered
+}
+
+// AttemptOf returns the attempt that a broker executes in ctx, or the zero value.
+func AttemptOf(ctx context.Context) Attempt {
+	if s := From(ctx); s != nil {
+		return s.Attempt
+	}
+	return Attempt{}
 }
 
 // End is where a partition ended.
@@ -91,7 +114,7 @@ func (s *Scope) CheckVersion(name string, version uint64) error {
 // End returns where a partition ended. One that was added later was empty.
 func (s *Scope) End(partition uint32) (End, error) {
 	switch {
-	case s == nil:
+	case s == nil || s.Opcode == 0:
 		return Unlimited, nil
 	case uint64(partition) >= uint64(len(s.Ends)):
 		return End{Known: true}, nil
@@ -111,9 +134,9 @@ func (s *Scope) refuse(code protocol.Code, format, name string) error {
 		Hint: "check the present state before you repeat it"}
 }
 
-// String encodes the Scope as URL-safe text. That of a nil Scope is empty.
+// String encodes the Scope as URL-safe text. That of a Scope that is nil or has only an attempt is empty.
 func (s *Scope) String() string {
-	if s == nil {
+	if s == nil || s.Opcode == 0 {
 		return ""
 	}
 	b := binary.BigEndian.AppendUint16(nil, uint16(s.Opcode))

@@ -7,10 +7,12 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Sender binds all attempts of one request to the same Scope. A nil Sender binds nothing.
+// Sender binds all attempts of one request to the same Scope, and numbers them. A nil Sender binds nothing.
 type Sender struct {
 	request   Request
 	confirmed bool
+	attempts  *sequence // nil = they are not numbered
+	doubt     bool      // the last attempt may still take effect
 }
 
 // NewSender returns nil for a request that needs no binding. A preview gets one only from ctx.
@@ -18,13 +20,41 @@ func NewSender(ctx context.Context, op protocol.Opcode, flags uint16, args []byt
 	if shared, ok := ctx.Value(senderKey{}).(*Sender); ok {
 		return shared
 	}
-	if s := From(ctx); s != nil && s.Opcode == op {
-		return &Sender{Request{op, flags, string(args), s.String()}, true}
-	}
-	if !Destructive(op, flags, args) {
+	scope := From(ctx)
+	confirmed, numbered := scope != nil && scope.Opcode == op, Numbered(op, flags, args)
+	if !confirmed && !numbered && !Destructive(op, flags, args) {
 		return nil
 	}
-	return &Sender{request: Request{Opcode: op, Flags: flags, Args: string(args)}}
+	s := &Sender{confirmed: confirmed}
+	if confirmed || Destructive(op, flags, args) { // otherwise BIND carries only the attempt
+		s.request = Request{Opcode: op, Flags: flags, Args: string(args)}
+	}
+	if confirmed {
+		s.request.Scope = scope.String()
+	}
+	if numbered {
+		s.attempts = sequenceOf(ctx)
+	}
+	return s
+}
+
+// Doubt notes that an attempt got no definite answer, so that the next one supersedes it.
+func (s *Sender) Doubt() {
+	if s != nil {
+		s.doubt = true
+	}
+}
+
+// nextAttempt returns the attempt to send to a broker with these features.
+func (s *Sender) nextAttempt(features uint64) Attempt {
+	if s.attempts == nil || features&protocol.FeatureAttempts == 0 {
+		return Attempt{}
+	}
+	if s.doubt {
+		s.doubt = false
+		s.attempts.number.Add(1)
+	}
+	return Attempt{s.attempts.request, s.attempts.number.Load()}
 }
 
 type senderKey struct{}
@@ -46,6 +76,10 @@ func (s *Sender) Bind(hello *protocol.HelloReply, ask func(*Request) ([]byte, er
 				Detail: "the connection has moved to an older node, which cannot limit the request to what was confirmed"}
 		}
 		return 0, err
+	}
+	s.request.Attempt = s.nextAttempt(hello.Features)
+	if s.request == (Request{}) {
+		return 0, nil
 	}
 	payload, err := ask(&s.request)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"strconv"
@@ -356,9 +357,13 @@ func withoutScope(frame []byte) []byte {
 	if m.Decode(frame[args:]) != nil {
 		return frame
 	}
-	h.SetSizes(h.KeySize(), h.PayloadSize()-uint32(len(m.Scope)))
-	m.Scope = ""
-	return m.AppendTo(frame[:args])
+	m.Scope, m.Attempt.Number = "", 0
+	if m.Attempt.Request != 0 { // the broker may remember the recorded one
+		m.Attempt.Request = rand.Uint64() | 1
+	}
+	payload := m.AppendTo(nil)
+	h.SetSizes(h.KeySize(), uint32(len(payload)))
+	return append(frame[:args], payload...)
 }
 
 // translate replaces recorded ids and times with those of this run.

@@ -1,0 +1,38 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+
+	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Supersede implements seam.Changer.
+func (f forwarding) Supersede(ctx context.Context, a binding.Attempt) error {
+	if f.Superseded(binding.Attempt{Request: a.Request, Number: a.Number - 1}) { // it is recorded already
+		return nil
+	}
+	err := f.n.Propose(ctx, meta.Command{Supersede: a})
+	switch {
+	case errors.Is(err, protocol.Unsupported): // an upgrade is held or incomplete, and repeats must still work
+		return nil
+	case err != nil: // the repeat itself has not been sent, so it has no effect and can be tried again
+		return &protocol.Error{Code: protocol.NoQuorum, Detail: "cannot record that the request is repeated: " + protocol.AsError(err).Detail,
+			Hint: "see millrace cluster status"}
+	}
+	return nil
+}
+
+// Superseded implements seam.Changer.
+func (f forwarding) Superseded(a binding.Attempt) (superseded bool) {
+	f.n.read(func(s *meta.State) { superseded = s.Superseded(a) })
+	return superseded
+}
+
+// ChangeAccess implements seam.Changer.
+func (f forwarding) ChangeAccess(ctx context.Context, change func(*auth.Table) (*auth.Table, error)) error {
+	return f.n.changeAccess(binding.With(f.n.life, binding.From(ctx)), change)
+}
