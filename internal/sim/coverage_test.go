@@ -13,18 +13,13 @@ import (
 
 // unused has the reason for each setting and operation that the simulation does not use.
 var unused = map[string]string{
-	"operation VERIFY":           "reserved",
-	"operation JOBS":             "reserved",
-	"operation CONFIG":           "served by the command, whose process the simulated nodes lack",
-	"operation LOG_LEVEL":        "served by the command, whose process the simulated nodes lack",
-	"operation LOG_LINES":        "served by the command, whose process the simulated nodes lack",
-	"operation GROUP_CALL":       "only the gateway sends it; its simulation uses it",
-	"operation GROUP_INSPECT":    "only the gateway sends it; its simulation uses it",
-	"operation OFFSET_DELETE":    "only the gateway sends it, for a Kafka admin call that has no workload yet",
-	"operation GROUP_LIST":       "a listing that may be incomplete during faults, and has no rule in the model yet",
-	"operation GROUP_ACTIVITY":   "a diagnosis for people, which has no rule in the model",
-	"operation DEAD_LETTER_LIST": "a listing for the console; the model reads the dead letters from their topic",
-	"operation SCHEDULE_READ":    "a listing for the console; the model follows delayed messages through their traces",
+	"operation VERIFY":        "reserved",
+	"operation JOBS":          "reserved",
+	"operation CONFIG":        "served by the command, whose process the simulated nodes lack",
+	"operation LOG_LEVEL":     "served by the command, whose process the simulated nodes lack",
+	"operation LOG_LINES":     "served by the command, whose process the simulated nodes lack",
+	"operation GROUP_CALL":    "only the gateway sends it; its simulation uses it",
+	"operation GROUP_INSPECT": "only the gateway sends it; its simulation uses it",
 }
 
 // rarePaths are what the fixed seeds must reach. Most counters are the brokers' own.
@@ -37,7 +32,7 @@ var rarePaths = []string{
 	"counter messages_superseded", "counter messages_expired", "counter messages_expired_trim", "counter dead_letters",
 	"event LEASE_LOST", "event CANCELLED", "event SNOOZED", "settlement of a lost lease", "settlement unknown",
 	"member has lost", "member stuck", "atomic commit refused", "send refused: fenced",
-	"admin request with an unknown outcome", "request delivered after its client has left",
+	"admin request with an unknown outcome", "request delivered after its client has left", "request repeated on another connection",
 	"counter cron_published", "schema violation", "restore of a directory", "restore of a topic",
 }
 

@@ -54,6 +54,7 @@ type disk struct {
 // diskFault affects calls of some kinds, after a number of them have succeeded.
 type diskFault struct {
 	kinds  []vfs.OpKind
+	prefix string // of the names of the files; empty = all
 	skip   int
 	once   bool
 	effect func(vfs.Op) error // may block
@@ -112,7 +113,7 @@ func (d *disk) observe(op vfs.Op) (delay time.Duration, fault *diskFault) {
 		d.countFile(op)
 	}
 	f := d.fault
-	if f == nil || !slices.Contains(f.kinds, op.Kind) {
+	if f == nil || !slices.Contains(f.kinds, op.Kind) || !strings.HasPrefix(op.Name, f.prefix) {
 		return delay, nil
 	}
 	f.skip--

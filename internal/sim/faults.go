@@ -43,6 +43,8 @@ func allFaults() []fault {
 		{name: "disconnect", percent: 30, inject: func(_ *simCluster, n *node, _ *rand.Rand) { n.Disconnect() }},
 		{name: "freeze", percent: 40, inject: func(_ *simCluster, n *node, _ *rand.Rand) { n.Freeze() }},
 		{name: "isolate", percent: 50, minNodes: 2, inject: func(_ *simCluster, n *node, _ *rand.Rand) { n.Isolate() }},
+		{name: "reset", percent: 50, minNodes: 3, inject: func(_ *simCluster, n *node, _ *rand.Rand) { n.Reset() }},
+		{name: "cut_in_commit", percent: 40, minNodes: 2, inject: cutInCommit},
 		{name: "cut_link", percent: 25, minNodes: 2, inject: cutLink},
 		{name: "split", percent: 50, minNodes: 4, inject: split},
 		{name: "disk_full", percent: 20, inject: fillDisk},
@@ -146,6 +148,31 @@ func crashInDiskCall(c *simCluster, n *node, rng *rand.Rand) {
 		return nil
 	}
 	n.disk.inject(f)
+}
+
+// cutInCommit cuts a node off while it stores a change, so that the change can commit without its reply. It prefers
+// the metadata and its leader, because their changes are rare.
+func cutInCommit(c *simCluster, n *node, rng *rand.Rand) {
+	f := diskFault{kinds: workload.OneOf(rng, writeCalls, syncCalls), once: true}
+	if rng.IntN(4) > 0 {
+		f.prefix = "meta/"
+		if i := slices.IndexFunc(c.running(), (*node).leadsMetadata); i >= 0 {
+			n = c.running()[i]
+		}
+	}
+	cut := workload.OneOf(rng, n.Disconnect, n.Disconnect, n.Isolate, n.Reset)
+	f.effect = func(vfs.Op) error {
+		c.run.Reach("cut during a commit")
+		cut()
+		return nil
+	}
+	n.disk.inject(f)
+	c.pass(time.Second) // for the next change
+}
+
+func (n *node) leadsMetadata() bool {
+	cluster := n.Member.Forwarding()
+	return cluster.MetaLeader() == cluster.Self()
 }
 
 func cutLink(c *simCluster, n *node, rng *rand.Rand) {

@@ -38,10 +38,7 @@ func (r *Register[V]) Set(c Call, value V) { r.Changes = append(r.Changes, Chang
 func (r *Register[V]) Saw(l Look, value V) { r.Views = append(r.Views, View[V]{l, value}) }
 
 // Possible returns the values that the register may have had at some moment of a look.
-func (r *Register[V]) Possible(l Look) []V { return r.possible(l, true) }
-
-// possible is Possible. With lateAttempts, a repeated change may take effect again at any later time.
-func (r *Register[V]) possible(l Look, lateAttempts bool) (values []V) {
+func (r *Register[V]) Possible(l Look) (values []V) {
 	// Whatever had ended when the last effective change began is replaced.
 	replacedBefore := time.Duration(-1)
 	for _, c := range r.Changes {
@@ -53,7 +50,7 @@ func (r *Register[V]) possible(l Look, lateAttempts bool) (values []V) {
 		values = append(values, *new(V))
 	}
 	for _, c := range r.Changes {
-		replaced := c.DoneBefore(replacedBefore) && !(lateAttempts && c.Repeated)
+		replaced := c.DoneBefore(replacedBefore) && !c.MayRecur
 		if c.PossibleBy(l.At) && !replaced && !slices.Contains(values, c.Value) {
 			values = append(values, c.Value)
 		}
@@ -76,11 +73,8 @@ func (r *Register[V]) tookEffectBefore(c Change[V], t time.Duration) bool {
 // Check requires that every view shows a possible value: none that was refused, and none that was replaced.
 func (r *Register[V]) Check(rule Rule, name string) (v Verdict) {
 	for _, view := range r.Views {
-		possible, broken := r.possible(view.Look, false), rule
-		if slices.Contains(r.Possible(view.Look), view.Value) {
-			broken = "admin/repeated"
-		}
-		v.Require(slices.Contains(possible, view.Value), broken, "%s is %v at %v, but must be one of %v", name, view.Value, view.At, possible)
+		possible := r.Possible(view.Look)
+		v.Require(slices.Contains(possible, view.Value), rule, "%s is %v at %v, but must be one of %v", name, view.Value, view.At, possible)
 	}
 	return v
 }

@@ -3,7 +3,6 @@ package model
 // exceptions are the rules that the product is known to break, each with the reason. Their violations are counted, and
 // fail no run. Each is as narrow as its fault, so that it hides no other.
 var exceptions = map[Rule]string{
-	"admin/repeated":        "the delayed first attempt of a change that the client has repeated undoes a newer change",
 	"queue/fair-under-rate": "the partitions of a queue get equal shares of its rate, however many keys each has",
 	"cost/trace":            "a trace reads the log from its message to the end",
 }

@@ -68,7 +68,7 @@ func (o Outcome) String() string { return [...]string{"unknown", "done", "refuse
 type Call struct {
 	Start, End time.Duration
 	Outcome    Outcome
-	Repeated   bool // the client may have sent it again, while an earlier attempt was on its way
+	MayRecur   bool // the client has repeated it in a cluster whose upgrade is held, so an earlier attempt may arrive later
 }
 
 // DoneBefore reports whether the request was confirmed before t.

@@ -15,6 +15,9 @@ import (
 // The topic that is never deleted, and its queue that is never deleted.
 const adminTopic, idleQueue = "admin", "idle"
 
+// idleGroup has an offset in adminTopic, and no members.
+const idleGroup = "idle-group"
+
 // admin creates, changes and deletes topics and queues under the same names, and purges and trims a backlog.
 type admin struct {
 	*Env
@@ -46,7 +49,12 @@ func (w *admin) Start(ctx context.Context) (err error) {
 	if err := settings.CreateTopic(ctx, w.operators.Admin); err != nil {
 		return err
 	}
-	if _, err := w.operators.Admin.CreateSubscription(ctx, adminTopic, protocol.SubscriptionSpec{Name: idleQueue}, true); err != nil {
+	for _, name := range []string{idleQueue, client.DeadLetterSubscription} {
+		if _, err := w.operators.Admin.CreateSubscription(ctx, adminTopic, protocol.SubscriptionSpec{Name: name}, true); err != nil {
+			return err
+		}
+	}
+	if err := w.operators.Admin.CommitGroup(ctx, idleGroup, adminTopic, map[uint32]uint64{0: 0}); err != nil {
 		return err
 	}
 	for i := range Pick(w.Choices, "admin.topics", 85, 0, 1, 2) {
@@ -100,7 +108,7 @@ func (w *admin) create(ctx context.Context, rng *rand.Rand, n *managedName) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n.Creates = append(n.Creates, model.Change[int]{Call: call, Value: number})
-	call.Repeated = false // a client never repeats a creation
+	call.MayRecur = false // a client never repeats a creation
 	n.Setting.Set(call, number)
 }
 
@@ -119,7 +127,7 @@ func (w *admin) alter(ctx context.Context, rng *rand.Rand, n *managedName) {
 	n.Setting.Set(call, number)
 	if _, createsMissing := n.managed.(managedQueue); createsMissing {
 		n.Uses = append(n.Uses, model.Change[uint64]{Call: call, Value: s.ID})
-		if call.Repeated { // its first attempt may still arrive
+		if call.MayRecur { // its first attempt may still arrive
 			n.Uses = append(n.Uses, model.Change[uint64]{Call: call})
 		}
 	}

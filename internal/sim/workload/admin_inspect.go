@@ -3,6 +3,7 @@ package workload
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
@@ -57,6 +59,9 @@ func inspections() []inspection {
 		{protocol.OpSubscriptionHistory, adminTopic, queue, jsonAnswer{}},
 		{protocol.OpOverview, "", nil, jsonAnswer{}},
 		{protocol.OpOverviewHistory, "", nil, jsonAnswer{}},
+		{protocol.OpGroupList, "", new(protocol.TopicList), new(protocol.GroupListReply)},
+		{protocol.OpGroupActivity, idleGroup, nil, jsonAnswer{}},
+		{protocol.OpDeadLetterList, adminTopic, &protocol.Peek{Name: client.DeadLetterSubscription}, new(protocol.PeekReply)},
 		{protocol.OpRecordTimes, adminTopic, new(recordtime.Request), nil},
 		{protocol.OpDrain, "", new(operate.Drain), new(operate.DrainReply)}, // only asks whether the node drains
 		{protocol.OpStats, "", nil, new(protocol.Stats)},
@@ -84,7 +89,61 @@ func (w *admin) inspectEverything(ctx context.Context) error {
 			return err
 		}
 	}
-	return Eventually(ctx, func() error { return w.killConnection(ctx) })
+	for _, check := range []func(context.Context) error{w.deleteOffsets, w.readDelayed, w.killConnection} {
+		if err := Eventually(ctx, func() error { return check(ctx) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readDelayed requires that a delayed message can be read while it waits.
+func (w *admin) readDelayed(ctx context.Context) error {
+	if w.HeldBefore("0.5.0") {
+		return nil
+	}
+	const value = "read before it is due"
+	p := w.operators.Admin
+	producer, err := p.NewProducer()
+	if err != nil {
+		return err
+	}
+	ack, err := producer.Send(ctx, client.Message{Topic: adminTopic, Value: []byte(value), Delay: time.Hour})
+	if err := errors.Join(err, producer.Close(ctx)); err != nil {
+		return err
+	}
+	var page jobwire.DelayedPage
+	if err := p.Ask(ctx, protocol.OpScheduleRead, adminTopic, &jobwire.DelayedRead{Index: ack.Ticket}, &page); err != nil {
+		return err
+	}
+	found := len(page.Items) == 1 && page.Items[0].Index == ack.Ticket && page.Items[0].Records == 1 && page.Items[0].Due != 0
+	w.Require(found, "admin/list", "delayed message %d is read as %+v", ack.Ticket, page.Items)
+	_, err = p.CancelScheduled(ctx, adminTopic, 0, ack.Ticket)
+	return err
+}
+
+// deleteOffsets requires that a group is listed while it has an offset, and that deleting the offset removes it.
+func (w *admin) deleteOffsets(ctx context.Context) error {
+	const group = "forgotten"
+	p := w.operators.Admin
+	if err := p.CommitGroup(ctx, group, adminTopic, map[uint32]uint64{0: 0}); err != nil {
+		return err
+	}
+	var groups protocol.GroupListReply
+	if err := p.Ask(ctx, protocol.OpGroupList, "", new(protocol.TopicList), &groups); err != nil {
+		return err
+	}
+	listed := slices.ContainsFunc(groups.Items, func(g protocol.GroupSummary) bool { return g.Name == group })
+	w.Require(listed, "admin/list", "a group with an offset is not among %+v", groups.Items)
+	if err := p.Ask(ctx, protocol.OpOffsetDelete, adminTopic, &protocol.Committed{Group: group}, nil); err != nil {
+		return err
+	}
+	offsets, err := p.Committed(ctx, group, adminTopic, 0)
+	if err != nil {
+		return err
+	}
+	w.Require(offsets[0].Committed == protocol.NoStop, "admin/deleted", "a deleted offset is %+v", offsets[0])
+	return nil
 }
 
 // killConnection finds a new client among the connections of its node, and closes that connection.

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/protocol"
@@ -43,9 +42,10 @@ func (e *Env) StartOperators(ctx context.Context, name string, expected ...error
 	}
 	o.proxy = &slowProxy{env: e, name: name + "-proxy", rng: e.Rand(name + " proxy")}
 	if e.On(name+".slow_proxy", 50) {
-		if o.proxied, err = e.Connect(ctx, name+"-proxied", client.Dialer(o.proxy.dial)); err != nil {
+		if o.proxied, err = e.Connect(ctx, name+"-proxied"); err != nil {
 			return nil, err
 		}
+		o.proxied.proxy.Store(o.proxy)
 	}
 	if o.Admin, err = e.Connect(ctx, name); err != nil || !e.On(name+".pinned", 75) {
 		return o, err
@@ -86,7 +86,10 @@ func (o *Operators) Do(ctx context.Context, p *Process, timeout time.Duration, w
 		answer, err = request(limited, p)
 		return err
 	})
-	call.Repeated = o.dialsOf(p) > dials
+	if o.dialsOf(p) > dials {
+		o.Reach("request repeated on another connection")
+		call.MayRecur = o.Hold != "" && !o.Standalone // a held cluster cannot record the repeat
+	}
 	// An attempt that may take effect must be reported as UNKNOWN_OUTCOME, so a plain timeout promises no effect.
 	if _, fromProtocol := errors.AsType[*protocol.Error](err); err != nil && !fromProtocol {
 		call.Outcome = model.Refused
@@ -107,11 +110,6 @@ func (o *Operators) Do(ctx context.Context, p *Process, timeout time.Duration, w
 
 // dialsOf returns how many connections a process has made.
 func (o *Operators) dialsOf(p *Process) int {
-	if p == o.proxied {
-		o.proxy.mu.Lock()
-		defer o.proxy.mu.Unlock()
-		return o.proxy.dials
-	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.dials

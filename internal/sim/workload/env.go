@@ -47,6 +47,7 @@ func Native() []Kind {
 		{"streams", 35, newStreams},
 		{"groups", 35, newGroups},
 		{"cleanup", 35, newCleanup},
+		{"current", 30, newCurrent},
 	}
 }
 

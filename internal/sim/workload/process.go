@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -17,8 +18,9 @@ type Process struct {
 	Name  string
 	Alive context.Context // ends when it is killed, or with the run
 
-	env  *Env
-	kill context.CancelFunc
+	env   *Env
+	kill  context.CancelFunc
+	proxy atomic.Pointer[slowProxy] // nil = none
 
 	mu               sync.Mutex
 	conns            []*delayingConn
@@ -71,7 +73,7 @@ func (p *Process) dial(ctx context.Context, network, addr string) (net.Conn, err
 		_ = conn.Close() // nothing was written
 		return nil, net.ErrClosed
 	}
-	delaying := &delayingConn{Conn: conn}
+	delaying := &delayingConn{Conn: conn, proxy: &p.proxy}
 	p.conns = append(p.conns, delaying)
 	p.dials++
 	return delaying, nil

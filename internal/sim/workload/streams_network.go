@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -13,6 +14,8 @@ import (
 // has closed the connection and repeated its requests on another one.
 type delayingConn struct {
 	net.Conn
+	proxy  *atomic.Pointer[slowProxy] // of its process
+	writes atomic.Int64               // through the proxy
 
 	mu      sync.Mutex
 	holding bool
@@ -22,6 +25,9 @@ type delayingConn struct {
 
 // Write implements net.Conn.
 func (c *delayingConn) Write(b []byte) (int, error) {
+	if proxy := c.proxy.Load(); proxy != nil {
+		proxy.beforeWrite(c)
+	}
 	c.mu.Lock()
 	closed, holding := c.closed, c.holding
 	if holding && !closed {

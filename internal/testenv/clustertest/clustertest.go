@@ -294,6 +294,17 @@ func (n *Node) Isolate() {
 	}
 }
 
+// Reset is Isolate by a firewall that resets the other nodes' connections. They notice it at once, and can elect other
+// leaders before this node notices their silence.
+func (n *Node) Reset() {
+	n.Isolate()
+	for _, other := range n.cluster.Nodes {
+		if other != n {
+			n.cluster.fabric.DropFrom(n.Index, other.Index)
+		}
+	}
+}
+
 // Freeze is Isolate that also cuts the clients off. To all others the node hangs without closing its connections.
 func (n *Node) Freeze() {
 	n.Isolate()

@@ -106,10 +106,19 @@ func (f *Fabric) hold() {
 
 // Drop closes a host's end of all its connections, as the kernel does when a process dies.
 func (f *Fabric) Drop(host int) {
+	f.drop(func(e end) bool { return e.at == host })
+}
+
+// DropFrom is Drop for the connections that a host has with one other host.
+func (f *Fabric) DropFrom(other, host int) {
+	f.drop(func(e end) bool { return e.at == host && e.from == other })
+}
+
+func (f *Fabric) drop(selected func(end) bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, e := range f.ends {
-		if e.at == host {
+		if selected(e) {
 			_ = e.Close() // it may be closed already
 		}
 	}
