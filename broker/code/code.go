@@ -141,6 +141,10 @@ func CodeOf(err error) *protocol.Error {
 		}
 		return e
 	}
+	if errors.Is(err, syscall.ENOMEM) { // of a read: the table has matched a failed write
+		return &protocol.Error{Code: protocol.Throttled, Detail: withoutPackages.Replace(err.Error()),
+			Hint: "the broker's host is short of memory; retry later"}
+	}
 	if vfs.NoSpace(err) {
 		return &protocol.Error{Code: protocol.NoSpace, Detail: err.Error()}
 	}
