@@ -162,6 +162,11 @@ var sources = map[*metrics.Family]source{
 		sc.w.Float(f.Failed, topic, queue, "failed")
 		sc.w.Float(f.Expired, topic, queue, "expired")
 	}),
+	metrics.QueueSuspended: perFigures(func(sc *scrape, f *activity.Figures, topic, queue string) {
+		for _, rule := range f.Suspended {
+			sc.w.Uint(1, topic, queue, string(rule))
+		}
+	}),
 	metrics.QueueWorkers: perFigures(func(sc *scrape, f *activity.Figures, topic, queue string) {
 		sc.w.Uint(uint64(f.WorkerCount), topic, queue)
 	}),

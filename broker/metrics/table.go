@@ -156,11 +156,12 @@ var (
 
 	QueueRetentionUsed = gauge("millrace_queue_retention_used_ratio", "How much of the topic's retention limit (age or size) the oldest unsettled message has used, in the worst partition. From 1 on, retention can remove it; 0 = the limit cannot remove any.", "topic", "subscription", "limit").detailed()
 
-	QueueState   = gauge("millrace_queue_state", "1 for the kind of the queue's diagnosis, such as healthy, no_worker, stalled, failing or falling_behind. Like the next four, it exists only with metrics.detail = topic, and one node of a cluster exports it for the whole queue.", "topic", "subscription", "state").detailed()
-	QueueRate    = gauge("millrace_queue_records_per_second", "Messages that were published, acked, failed or expired, as the mean of the last minute.", "topic", "subscription", "event").detailed()
-	QueueWorkers = gauge("millrace_queue_workers", "Workers that are connected, poll or hold a lease, counted by name.", "topic", "subscription").detailed()
-	QueueHandler = gauge("millrace_queue_handler_seconds", "Mean time from lease to ack or failure in the last minute; absent if workers settled nothing.", "topic", "subscription").detailed()
-	QueueDrain   = gauge("millrace_queue_drain_seconds", "Estimated time until no message waits; absent if the backlog does not shrink.", "topic", "subscription").detailed()
+	QueueState     = gauge("millrace_queue_state", "1 for the kind of the queue's diagnosis, such as healthy, no_worker, stalled, failing or falling_behind. Like the next five, it exists only with metrics.detail = topic, and one node of a cluster exports it for the whole queue.", "topic", "subscription", "state").detailed()
+	QueueSuspended = gauge("millrace_queue_rule_suspended", "1 for each rule that is suspended, or was in the last 10 s, because the backlog has outgrown the memory budget: fair, independent_keys, latest or priorities. Otherwise absent.", "topic", "subscription", "rule").detailed()
+	QueueRate      = gauge("millrace_queue_records_per_second", "Messages that were published, acked, failed or expired, as the mean of the last minute.", "topic", "subscription", "event").detailed()
+	QueueWorkers   = gauge("millrace_queue_workers", "Workers that are connected, poll or hold a lease, counted by name.", "topic", "subscription").detailed()
+	QueueHandler   = gauge("millrace_queue_handler_seconds", "Mean time from lease to ack or failure in the last minute; absent if workers settled nothing.", "topic", "subscription").detailed()
+	QueueDrain     = gauge("millrace_queue_drain_seconds", "Estimated time until no message waits; absent if the backlog does not shrink.", "topic", "subscription").detailed()
 
 	QueueDeliveries = counter("millrace_queue_deliveries_total", "Messages delivered to queue consumers, including redeliveries.").of("queue_messages_delivered")
 	QueueAcks       = counter("millrace_queue_acks_total", "Messages acknowledged by consumers.").of("messages_acked")
@@ -177,11 +178,11 @@ var (
 	QueueLetters    = counter("millrace_queue_dead_letters_total", "Messages moved to a dead-letter topic.").of("dead_letters")
 	QueueRefusals   = counter("millrace_queue_settle_refusals_total", "Refused settlements, for example of an expired lease.").of("settle_refusals")
 	_               = counter("millrace_queue_backfill_steps_total", "Steps, of at most 1 MiB of records, in which new queues have read the older messages of their topics.").of("queue_backfill_steps")
-	_               = counter("millrace_queue_hold_limit_total", "Times that a consumer got no message because the queue has 1,000,000 leases, retry timers and pending dead letters in the partition.").of("queue_hold_limit")
-	_               = counter("millrace_queue_key_wait_limit_total", "Times that a consumer got no message because 2,000,000 messages of an ordered queue wait for their keys in the partition.").of("queue_key_wait_limit")
+	_               = counter("millrace_queue_hold_limit_total", "Times that a consumer got no message because the queue has 1,000,000 leases, retry timers and pending dead letters in the partition, or they overdraw the memory budget.").of("queue_hold_limit")
+	_               = counter("millrace_queue_key_wait_limit_total", "Times that a consumer got no message because the memory budget had no room for more messages to wait for their keys.").of("queue_key_wait_limit")
 	_               = counter("millrace_queue_max_in_flight_limit_total", "Times that a consumer got no message because of max_in_flight.").of("queue_max_in_flight")
 	_               = counter("millrace_queue_consumer_in_flight_limit_total", "Times that a consumer got no message because of consumer_in_flight.").of("queue_consumer_in_flight")
-	_               = counter("millrace_queue_lane_limit_total", "Messages that a queue treats as normal because it already tracks 1,048,576 ranges of other lanes in the partition.").of("messages_without_lane")
+	_               = counter("millrace_queue_lane_limit_total", "Messages that a queue treats as normal because the memory budget had no room for their priorities.").of("messages_without_lane")
 	QueueConsumers  = gauge("millrace_queue_consumers", "Connected queue consumers.").of("queue_subscriptions")
 
 	_ = gauge("millrace_cron_schedules", "Recurring schedules that this broker runs, including paused ones.").of("cron_schedules")

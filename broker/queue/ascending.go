@@ -46,5 +46,6 @@ func (q *Queue) expireStale(g *leaseCall, p *piece) (skip bool) {
 		return false
 	}
 	q.expirePiece(p, g.now, q.c.DeadExpired && expireAt != Vanished, ReasonExpired, g.settled)
+	g.stepOrStop()
 	return true
 }

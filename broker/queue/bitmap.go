@@ -64,21 +64,41 @@ func (b *bitmap) count(from, to int) int {
 	return n
 }
 
-// asideRow is the index in chunk.returned, after the lanes, of the messages that wait for their keys.
-const asideRow = int(protocol.Lanes)
+// add sets the bits of other, which may be nil.
+func (b *bitmap) add(other *bitmap) {
+	for w := 0; other != nil && w < chunkWords; w++ {
+		b[w] |= other[w]
+	}
+}
+
+// runs returns the number of ranges of set bits.
+func (b *bitmap) runs() (n int) {
+	carry := uint64(0)
+	for _, word := range b {
+		n += bits.OnesCount64(word &^ (word<<1 | carry))
+		carry = word >> 63
+	}
+	return n
+}
+
+// asideRow returns the index in chunk.returned of the lane's messages that wait for their keys.
+func asideRow(lane protocol.Lane) int { return int(protocol.Lanes + lane) }
+
+// chunkBase returns the first offset of the chunk that contains offset.
+func chunkBase(offset uint64) uint64 { return offset &^ (chunkSize - 1) }
 
 // chunk holds the state of 4,096 offsets: which are settled, which are ready but not fresh, and which are held. The
 // attempt count of the returned messages is one number if they all have the same, and otherwise a set of bit planes:
 // bit i of plane p is bit p of the count of offset i. Bitmaps are allocated on demand and recycled when empty.
 //
 //	done         0 1 0 1 1 …   settled
-//	returned[l]  1 0 0 0 0 …   ready again in lane l; returned[asideRow]: waits for its key
+//	returned[l]  1 0 0 0 0 …   ready again in lane l; returned[asideRow(l)]: waits for its key
 //	planes       0 …           bit 0 of the attempt counts
 //	             1 …           bit 1
 //	holds ──▶ lease ──▶ delay ──▶ …    the holds that begin in this chunk
 type chunk struct {
 	done     *bitmap
-	returned [protocol.Lanes + 1]*bitmap
+	returned [2 * protocol.Lanes]*bitmap
 	planes   []*bitmap
 	holds    *hold
 	settled  uint16 // number of bits set in done
@@ -123,6 +143,7 @@ type freeLists struct {
 	holds     []*hold
 	gaps      []*gaps
 	consumers []*consumer
+	runs      []*run
 	pieces    []piece // scratch buffer of piecesIn
 }
 
@@ -152,7 +173,13 @@ func (q *Queue) spares() *freeLists {
 	return q.spare
 }
 
+func (q *Queue) newBitmap() *bitmap {
+	q.bitmaps++
+	return takeSpare(&q.spares().bitmaps)
+}
+
 func (q *Queue) dropBitmap(b *bitmap) {
+	q.bitmaps--
 	*b = bitmap{}
 	keepSpare(&q.spares().bitmaps, b)
 }
@@ -238,7 +265,7 @@ func (q *Queue) markSettled(base, end uint64) {
 		from, to, next := clipToChunk(base, end)
 		c := q.makeChunk(base)
 		if c.done == nil {
-			c.done = takeSpare(&q.spares().bitmaps)
+			c.done = q.newBitmap()
 		}
 		c.done.set(from, to)
 		if c.settled += uint16(to - from); c.settled == chunkSize {
@@ -313,7 +340,7 @@ func (q *Queue) dropChunk(c *chunk) {
 	keepSpare(&q.spares().chunks, c)
 }
 
-// addReturned marks positions [from, to) of c as returned in row, which is a lane or asideRow.
+// addReturned marks positions [from, to) of c as returned in row, which is a lane or its asideRow.
 func (q *Queue) addReturned(c *chunk, row, from, to int, attempts uint16) {
 	if c.ready == 0 {
 		c.attempts = attempts
@@ -321,7 +348,7 @@ func (q *Queue) addReturned(c *chunk, row, from, to int, attempts uint16) {
 		q.splitIntoPlanes(c)
 	}
 	if c.returned[row] == nil {
-		c.returned[row] = takeSpare(&q.spares().bitmaps)
+		c.returned[row] = q.newBitmap()
 	}
 	c.returned[row].set(from, to)
 	c.ready += uint16(to - from)
@@ -338,7 +365,7 @@ func (q *Queue) plane(c *chunk, p int) *bitmap {
 		c.planes = append(c.planes, nil)
 	}
 	if c.planes[p] == nil {
-		c.planes[p] = takeSpare(&q.spares().bitmaps)
+		c.planes[p] = q.newBitmap()
 	}
 	return c.planes[p]
 }
@@ -352,17 +379,20 @@ func (q *Queue) splitIntoPlanes(c *chunk) {
 		}
 		plane := q.plane(c, p)
 		for _, b := range c.returned {
-			for w := 0; b != nil && w < chunkWords; w++ {
-				plane[w] |= b[w]
-			}
+			plane.add(b)
 		}
 	}
 }
 
-// removeReturned clears positions [from, to), which must all be set, in a row of c.returned.
-func (q *Queue) removeReturned(c *chunk, row, from, to int) {
+// removeReturned clears positions [from, to) in a row of c.returned, and returns how many were set. It also clears their
+// attempt counts, so the caller removes the other positions from their row too.
+func (q *Queue) removeReturned(c *chunk, row, from, to int) (removed int) {
+	if c.returned[row] == nil {
+		return 0
+	}
+	removed = c.returned[row].count(from, to)
 	c.returned[row].clear(from, to)
-	c.ready -= uint16(to - from)
+	c.ready -= uint16(removed)
 	for _, plane := range c.planes {
 		if plane != nil {
 			plane.clear(from, to)
@@ -380,6 +410,7 @@ func (q *Queue) removeReturned(c *chunk, row, from, to int) {
 		}
 		c.planes, c.mixed, c.attempts = nil, false, 0
 	}
+	return removed
 }
 
 // attemptsOf returns the attempt count of the returned message at position i.

@@ -49,6 +49,9 @@ type keyRules struct {
 	fair, latest bool
 }
 
+// locksKeys reports whether the queue must know the keys of its held messages.
+func (r keyRules) locksKeys() bool { return r.limit != 0 || r.latest }
+
 func (c *Config) keyRules() keyRules {
 	rules := keyRules{limit: c.KeyInFlight, quiet: c.Quiet, fair: c.Fair, latest: c.Latest}
 	if c.Ordered {

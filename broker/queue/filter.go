@@ -23,8 +23,8 @@ type Outcome uint8
 const (
 	MetLastAttempt      Outcome = 1 << iota // a message on its last attempt, or with Isolation one near its limit, was leased or ended the call
 	MetSuspect                              // the same for a message at which Filter.NoSuspects stops, or that must wait for Isolation.Batches
-	MetScanLimit                            // MaxAside messages were set aside; another call continues
-	MetWaitingLimit                         // too many messages of an ordered queue wait for their keys
+	MetScanLimit                            // LeaseRequest.Steps or RecordItems are used up; another call continues
+	MetWaitingLimit                         // there is no memory for more messages to wait for their keys
 	MetHoldLimit                            // MaxHolds
 	MetMaxInFlight                          // Config.MaxInFlight
 	MetConsumerInFlight                     // Config.ConsumerInFlight

@@ -49,21 +49,21 @@ func TestOrderedKeysFlowPastHotKey(t *testing.T) {
 
 func TestOrderedWaitListStaysSorted(t *testing.T) {
 	r := rand.New(rand.NewPCG(modeltest.Seed(t), 3))
-	var l waitList
+	q, l := New(1, 0, Config{Ordered: true}), new(waitList)
 	want := []uint64{}
 	for step := range uint64(20_000) {
-		offset := step/8 + r.Uint64N(300)
+		offset := chunkSize/2 + step/8 + r.Uint64N(300)
 		if len(want) > 100 && r.IntN(3) == 0 {
 			offset = want[0]
 		}
 		if i, found := slices.BinarySearch(want, offset); found {
-			l.remove(offset)
+			q.removeWaiting(offset, offset+1)
 			want = slices.Delete(want, i, i+1)
 		} else {
-			l.insert(offset)
+			q.addWaiting(l, offset, offset+1)
 			want = slices.Insert(want, i, offset)
 		}
-		require.True(t, slices.Equal(want, l.waiting()), "step %d", step)
+		require.True(t, l.count == len(want) && (l.count == 0 || l.first() == want[0]), "step %d", step)
 	}
 }
 

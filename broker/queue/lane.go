@@ -1,8 +1,7 @@
 package queue
 
 import (
-	"slices"
-	"sort"
+	"math"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -26,114 +25,105 @@ type laneState struct {
 
 func (p *laneState) available() uint64 { return p.fresh + p.returned }
 
-// MaxSpans limits the ranges in lanes other than normal that a queue tracks: 24 bytes each, less than 30 MiB in
-// total.
+// MaxSpans was the limit on the ranges in lanes other than normal. Only Priorities.MayGrow limits them now.
 const MaxSpans = 1 << 20
 
-// span is a range of messages in a lane other than normal. Adjacent spans of one lane are merged.
+// span is a range of messages in a lane other than normal.
 type span struct {
 	base, end uint64
 	lane      protocol.Lane
 }
 
-// Lane sets the lane of [base, end) if it is not normal. Call it in ascending order, before Extend covers the range.
-// Offsets below the highest end so far are ignored, so replay may repeat a call. It returns false if MaxSpans is
-// reached; the queue then treats the messages as normal.
+// Lane sets the lane of [base, end) if it is not normal. Call it before Extend covers the range; replay may repeat a
+// call. It returns false if Priorities.MayGrow refuses; the queue then treats the messages as normal.
 func (q *Queue) Lane(base, end uint64, lane protocol.Lane) bool {
-	base = max(base, q.spansEnd, q.end)
+	base = max(base, q.end)
 	if lane >= protocol.Lanes || lane == protocol.LaneNormal || base >= end {
 		return true
 	}
-	q.spansEnd = end
-	if n := len(q.spans); n > 0 && q.spans[n-1].end == base && q.spans[n-1].lane == lane {
-		q.spans[n-1].end = end
-		return true
-	}
-	if n := len(q.spans); n == cap(q.spans) || n >= MaxSpans {
-		if q.pruneBackoff > 0 { // amortize pruning over many refused calls
-			q.pruneBackoff--
-			return false
-		}
-		q.pruneSpans()
-		if len(q.spans) >= MaxSpans {
-			q.pruneBackoff = MaxSpans/16 - 1
-			return false
-		}
-		if len(q.spans) > n/2 { // little was freed: grow, to amortize the next pruning
-			q.spans = slices.Grow(q.spans, min(n+8, MaxSpans-len(q.spans)))
-		}
-	}
-	q.spans = append(q.spans, span{base, end, lane})
-	return true
+	q.setOwnLanes(base, end, lane)
+	return end <= q.sharedFrom || q.shared.set(max(base, q.sharedFrom), end, lane) == 0
 }
 
-// spanNeededFrom returns the offset below which s is no longer needed, because neither its lane nor the normal lane has
-// fresh messages there.
-func (q *Queue) spanNeededFrom(s *span) uint64 {
-	return max(q.floor, min(q.lanes[s.lane].top, q.lanes[protocol.LaneNormal].top))
+// setOwnLanes stores the part of a range for which the queue does not use shared lanes.
+func (q *Queue) setOwnLanes(base, end uint64, lane protocol.Lane) {
+	base, end = max(base, q.end), min(end, q.sharedFrom)
+	if base >= end {
+		return
+	}
+	if !q.ownLanes.covers(base) {
+		q.pruneOwnLanes()
+	}
+	if q.ownLanes == nil {
+		q.ownLanes = new(laneMap)
+	}
+	q.ownLanes.set(base, end, lane)
 }
 
-func (q *Queue) pruneSpans() {
-	kept := q.spans[:0]
-	for _, s := range q.spans {
-		if s.end > q.spanNeededFrom(&s) {
-			kept = append(kept, s)
-		}
+func (q *Queue) pruneOwnLanes() {
+	if q.ownLanes == nil {
+		return
 	}
-	q.spans = kept
+	q.ownLanes.prune(q.floor, q.chunkSettled)
+	if q.ownLanes.empty() {
+		q.ownLanes = nil
+	}
 }
 
-// spanAt returns the index of the first span that ends after offset.
-func (q *Queue) spanAt(offset uint64) int {
-	if len(q.spans) == 0 {
-		return 0
-	}
-	return sort.Search(len(q.spans), func(i int) bool { return q.spans[i].end > offset })
+// chunkSettled reports whether the queue is done with every offset of the chunk that contains offset.
+func (q *Queue) chunkSettled(offset uint64) bool {
+	return offset>>chunkShift < q.firstChunk || q.chunkOf(offset) == fullChunk
 }
 
-// laneOf returns the lane of the fresh message at offset, and the end of that lane's range, at most limit.
-func (q *Queue) laneOf(offset, limit uint64) (protocol.Lane, uint64) {
-	i := q.spanAt(offset)
-	switch {
-	case i == len(q.spans) || q.spans[i].base >= limit:
-		return protocol.LaneNormal, limit
-	case q.spans[i].base > offset:
-		return protocol.LaneNormal, q.spans[i].base
+// lanesOf returns the map that has the lane of base, and up to where in [base, end) it applies.
+func (q *Queue) lanesOf(base, end uint64) (*laneMap, uint64) {
+	if base < q.sharedFrom {
+		return q.ownLanes, min(end, q.sharedFrom)
 	}
-	return q.spans[i].lane, min(q.spans[i].end, limit)
+	return &q.shared.lanes, end
+}
+
+// allNormal reports whether no message of the queue has another lane.
+func (q *Queue) allNormal() bool {
+	return q.ownLanes == nil && (q.shared == nil || q.shared.lanes.empty())
+}
+
+// countInLane returns how many messages of [base, end) are in the lane, whatever their state.
+func (q *Queue) countInLane(lane protocol.Lane, base, end uint64) (n uint64) {
+	for base < end {
+		lanes, next := q.lanesOf(base, end)
+		n += lanes.count(lane, base, next)
+		base = next
+	}
+	return n
 }
 
 // countFresh adds [base, end) to the fresh messages of their lanes.
 func (q *Queue) countFresh(base, end uint64) {
-	for base < end {
-		lane, next := q.laneOf(base, end)
-		q.lanes[lane].fresh += next - base
-		base = next
+	if q.allNormal() {
+		q.lanes[protocol.LaneNormal].fresh += end - base
+		return
+	}
+	for lane := range protocol.Lanes {
+		q.lanes[lane].fresh += q.countInLane(lane, base, end)
 	}
 }
 
-// nextInLane returns the lane's first range in [offset, end), whatever its state, or (end, end) if there is none.
+// nextInLane returns the lane's first range in [offset, end), whatever its state, or (end, end) if there is none. The
+// range may be cut at the end of a chunk.
 func (q *Queue) nextInLane(lane protocol.Lane, offset, end uint64) (uint64, uint64) {
-	i := q.spanAt(offset)
-	if lane != protocol.LaneNormal {
-		for ; i < len(q.spans) && q.spans[i].base < end && q.spans[i].lane != lane; i++ {
+	for offset < end {
+		lanes, next := q.lanesOf(offset, end)
+		if base, stop := lanes.next(lane, offset, next); base < stop {
+			return base, stop
 		}
-		if i == len(q.spans) || q.spans[i].base >= end {
-			return end, end
-		}
-		return max(offset, q.spans[i].base), min(q.spans[i].end, end)
+		offset = next
 	}
-	for ; i < len(q.spans) && q.spans[i].base <= offset; i++ {
-		offset = q.spans[i].end
-	}
-	if offset >= end {
-		return end, end
-	}
-	if i < len(q.spans) {
-		end = min(end, q.spans[i].base)
-	}
-	return offset, end
+	return end, end
 }
+
+// noSharedLanes is Queue.sharedFrom of a queue without Priorities.
+const noSharedLanes = math.MaxUint64
 
 // nextFresh returns the lane's first range of fresh messages in [offset, end), cut at the end of its chunk, or (end,
 // end) if there is none.

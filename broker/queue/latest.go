@@ -20,7 +20,8 @@ func (t *turns) noteArrival(g *leaseCall, k *keyState, hash, offset uint64) {
 		at, published = g.Arrival(offset)
 		at = min(at, g.now) // another leader's clock may have been ahead
 	}
-	alone := len(k.waitLists) == 1 && len(k.waitLists[0].waiting()) == 1
+	at = shiftTime(at, -t.shift)
+	alone := len(k.waitLists) == 1 && k.waitLists[0].count == 1
 	if alone {
 		k.since, k.last = at, at
 	}
@@ -56,10 +57,12 @@ func (k *keyState) rank(a arrival) {
 	k.newest = slices.Replace(k.newest, first, next, a)
 }
 
-// forget is called for a message that no longer waits or is held.
-func (k *keyState) forget(offset uint64) {
-	if i, found := k.find(offset); found {
-		k.newest = slices.Delete(k.newest, i, i+1)
+// forget is called for messages that no longer wait or are held.
+func (k *keyState) forget(base, end uint64) {
+	if len(k.newest) > 0 {
+		from, _ := k.find(base)
+		to, _ := k.find(end)
+		k.newest = slices.Delete(k.newest, from, to)
 	}
 }
 
@@ -76,16 +79,20 @@ func (k *keyState) replacement(offset uint64) uint64 {
 // leasing any. Call it before a ready message ends in another way, or those that it has replaced would be delivered. It
 // uses only the functions of r, and reports whether it has finished.
 //
-// Bounds: RecordItems; MaxAside.
+// Bounds: RecordItems; LeaseRequest.Steps.
 func (q *Queue) Supersede(r LeaseRequest, now int64, rec *protocol.SettleRecord) (done bool) {
 	if !q.c.Latest || r.Key == nil {
 		return true
 	}
 	rec.Generation = q.generation
-	done = q.readKeys(&leaseCall{LeaseRequest: r, now: now, settled: rec})
+	g := leaseCall{LeaseRequest: r, now: now, settled: rec}
+	done = q.lockHeldKeys(&g) && q.readKeys(&g)
 	if done {
-		q.turns().unserved = 0
+		q.turns().race.finish()
+	} else if !g.hasSteps() {
+		q.turns().race.observe(q.unread())
 	}
+	q.noteCaughtUp()
 	return done
 }
 
@@ -106,7 +113,7 @@ func (q *Queue) supersedeKey(g *leaseCall, k *keyState) bool {
 	var named uint64 // the offset in reason
 	for {
 		p, newer := q.nextReplaced(k)
-		if newer == 0 || len(g.settled.Items) >= RecordItems || g.readFailed() {
+		if newer == 0 || !g.hasSteps() || len(g.settled.Items) >= RecordItems || g.readFailed() {
 			return newer == 0
 		}
 		if q.expireStale(g, &p) {
@@ -116,22 +123,39 @@ func (q *Queue) supersedeKey(g *leaseCall, k *keyState) bool {
 			reason, named = jobwire.ReasonSuperseded+strconv.FormatUint(newer, 10), newer
 		}
 		q.Discard(p.base, reason, g.now, g.settled)
+		g.step()
 	}
 }
 
 // nextReplaced returns a waiting message of the key and the offset that replaces it, which is 0 if there is none.
 func (q *Queue) nextReplaced(k *keyState) (p piece, newer uint64) {
 	for _, l := range k.waitLists {
-		for _, offset := range l.waiting() {
-			if newer = k.replacement(offset); newer != 0 {
-				return q.pieceOf(l, offset), newer
-			}
-			if _, isNewest := k.find(offset); !isNewest { // it is beyond the last of them
-				break
-			}
+		if offset, newer := k.replacedIn(l.runs, 0); newer != 0 {
+			return q.pieceOf(l, offset), newer
 		}
 	}
 	return piece{}, 0
+}
+
+// replacedIn searches the part of a heap from index i down for a replaced message. It passes over none but those in
+// k.newest, because all runs below one begin after it.
+func (k *keyState) replacedIn(runs runHeap, i int) (offset, newer uint64) {
+	if i >= len(runs) || len(k.newest) == 0 {
+		return 0, 0
+	}
+	last := k.newest[len(k.newest)-1].offset
+	for offset = runs[i].base; offset < runs[i].end(); offset++ {
+		if offset >= last {
+			return 0, 0
+		}
+		if newer = k.replacement(offset); newer != 0 {
+			return offset, newer
+		}
+	}
+	if offset, newer = k.replacedIn(runs, 2*i+1); newer != 0 {
+		return offset, newer
+	}
+	return k.replacedIn(runs, 2*i+2)
 }
 
 // quietUntil returns when the quiet period of k ends.
@@ -147,30 +171,27 @@ func (t *turns) next() int64 {
 	if t == nil || len(t.resting) == 0 {
 		return math.MaxInt64
 	}
-	return t.resting[0].rank
+	return shiftTime(t.resting[0].rank, t.shift)
 }
 
-func (q *Queue) endQuietPeriods(now int64) {
+// endQuietPeriods ends up to most quiet periods, and reports whether more are due.
+func (q *Queue) endQuietPeriods(now int64, most int) (more bool) {
 	t := q.turns()
 	if t == nil {
-		return
+		return false
 	}
-	t.now = now
-	for len(t.resting) > 0 && t.next() <= now {
+	t.now = shiftTime(now, -t.shift)
+	for ; len(t.resting) > 0 && t.resting[0].rank <= t.now; most-- {
+		if most <= 0 {
+			return true
+		}
 		t.place(q.ordered.keys[t.resting[0].hash])
 	}
+	return false
 }
 
 func (q *Queue) shiftQuietPeriods(by int64) {
-	t := q.turns()
-	if t == nil || t.quiet == 0 {
-		return
-	}
-	t.now = shiftTime(t.now, by)
-	for _, k := range q.ordered.keys {
-		k.since, k.last = shiftTime(k.since, by), shiftTime(k.last, by)
-	}
-	for _, l := range t.resting {
-		l.rank = shiftTime(l.rank, by)
+	if t := q.turns(); t != nil {
+		t.shift = shiftTime(t.shift, by)
 	}
 }

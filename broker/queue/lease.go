@@ -32,6 +32,9 @@ type LeaseRequest struct {
 	// ReadError, if it is not nil, is set by Fresh and Key when they cannot read a message. The call then stops before
 	// that message, because it cannot tell which rules apply to it.
 	ReadError *error
+	// Steps is the work that the call may still do besides leasing; nil = MaxAside. The call subtracts 1 for each key that
+	// it reads and each range that it discards, and stops with MetScanLimit at 0. Key may subtract more for a long read.
+	Steps *int
 
 	// Ascending leases in offset order from From on, whatever the lanes. It is ignored if UsesKeys.
 	Ascending bool
@@ -48,13 +51,36 @@ type leaseCall struct {
 	consumer *consumer
 	rec      *protocol.LeaseRecord
 	settled  *protocol.SettleRecord
-	latest   [protocol.Lanes]*hold  // the lane's last lease of this call, which may still grow
-	entry    [protocol.Lanes]int    // index of that lease in rec.Grants
-	blocked  [protocol.Lanes]bool   // the lane has nothing more for this call
-	resumeAt [protocol.Lanes]uint64 // offset at which the search for returned messages resumes
+	latest   [protocol.Lanes]*hold // the lane's last lease of this call, which may still grow
+	entry    [protocol.Lanes]int   // index of that lease in rec.Grants
+	blocked  [protocol.Lanes]bool  // the lane has nothing more for this call
 	filter   Filter
-	setAside int // number of messages set aside
+	steps    int                        // that the call has taken
+	lastKey  struct{ end, hash uint64 } // of the message before end
 	met      Outcome
+}
+
+// hasSteps reports whether the call may read or discard another message.
+func (g *leaseCall) hasSteps() bool {
+	if g.Steps == nil {
+		return g.steps < MaxAside
+	}
+	return *g.Steps > 0
+}
+
+func (g *leaseCall) step() {
+	g.steps++
+	if g.Steps != nil {
+		*g.Steps--
+	}
+}
+
+// stepOrStop takes a step, and ends the call if that was the last.
+func (g *leaseCall) stepOrStop() {
+	g.step()
+	if !g.hasSteps() {
+		g.left, g.met = 0, g.met|MetScanLimit
+	}
 }
 
 // Lease leases ready messages, from the lanes by their shares and within a lane by offset. It overwrites rec with
@@ -63,7 +89,7 @@ type leaseCall struct {
 //
 // Bounds: Credit; Config.ConsumerInFlight minus what the consumer holds; Config.MaxInFlight minus all leased
 // messages; protocol.MaxGrants grants, each of one range, lane and attempt and at most MaxLease messages;
-// RecordItems; MaxHolds; MaxAside.
+// RecordItems; MaxHolds; LeaseRequest.Steps.
 func (q *Queue) Lease(r LeaseRequest, now int64, rec *protocol.LeaseRecord, settled *protocol.SettleRecord) {
 	q.LeaseFiltered(r, Filter{}, now, rec, settled)
 }
@@ -83,22 +109,43 @@ func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol
 	g := leaseCall{LeaseRequest: r, now: now, left: n, consumer: q.ensureConsumer(r.Consumer), rec: rec, settled: settled, blocked: f.Skip, filter: f}
 	g.fullSet = int(min(uint64(n), q.ready))
 	defer q.dropIfIdle(g.consumer)
-	if r.Ascending && q.ordered == nil {
+	switch {
+	case r.Ascending && q.ordered == nil:
 		q.grantAscending(&g)
-		return g.met
+	case q.ordered != nil && r.Key != nil:
+		q.grantByKeys(&g)
+	default:
+		q.grantByLanes(&g)
 	}
-	if q.turns() != nil && r.Key != nil {
-		q.grantInTurns(&g)
-		return g.met
+	if len(settled.Items) >= RecordItems {
+		g.met |= MetScanLimit
 	}
+	if g.met&MetScanLimit != 0 { // the consumer must ask again, even if one lane is at the limit
+		g.met &^= MetWaitingLimit
+	}
+	return g.met
+}
+
+func (q *Queue) grantByKeys(g *leaseCall) {
+	switch {
+	case !q.lockHeldKeys(g):
+		g.met |= MetScanLimit
+	case q.turns() != nil:
+		q.grantInTurns(g)
+	default:
+		q.grantByLanes(g)
+	}
+	q.noteCaughtUp()
+}
+
+func (q *Queue) grantByLanes(g *leaseCall) {
 	for g.canLease(q) {
-		lane, most := q.pickLane(&g)
+		lane, most := q.pickLane(g)
 		if lane == protocol.Lanes {
 			break
 		}
-		q.grantFrom(&g, lane, min(most, MaxLease))
+		q.grantFrom(g, lane, min(most, MaxLease))
 	}
-	return g.met
 }
 
 // pickLane returns the lane to serve next and how many messages it may lease, or protocol.Lanes if no lane has any. It
@@ -148,7 +195,7 @@ func (q *Queue) spendShare(lane protocol.Lane, n int) {
 // grantFrom processes the lane's next ready range: it leases up to most messages, expires them, sets one aside, or
 // marks the lane as blocked.
 func (q *Queue) grantFrom(g *leaseCall, lane protocol.Lane, most int) {
-	base, end, attempts := q.nextReturned(lane, g.resumeAt[lane])
+	base, end, attempts := q.nextReturned(lane, 0)
 	fresh := base == end
 	if fresh {
 		if base, end = q.nextFresh(lane, 0, q.end); base == end {
@@ -156,7 +203,7 @@ func (q *Queue) grantFrom(g *leaseCall, lane protocol.Lane, most int) {
 			return
 		}
 		q.lanes[lane].scan = base
-	} else if g.resumeAt[lane] == 0 {
+	} else {
 		q.lanes[lane].low = base
 	}
 	p := piece{base: base, end: end, lane: lane, attempts: attempts, state: stateReturned}
@@ -168,7 +215,11 @@ func (q *Queue) grantFrom(g *leaseCall, lane protocol.Lane, most int) {
 	}
 	p.end = min(p.end, base+uint64(most))
 	if q.ordered != nil && g.Key != nil {
-		if !q.acquireKey(g, &p) {
+		acquired := q.acquireKey(g, &p)
+		if !g.blocked[lane] && !g.readFailed() {
+			q.ordered.read[lane] = max(q.ordered.read[lane], p.end)
+		}
+		if !acquired {
 			return
 		}
 	} else if !q.admit(g, &p) {
@@ -231,6 +282,9 @@ func (q *Queue) Relet(r LeaseRequest, offset uint64, now int64, rec *protocol.Le
 	p := found[0]
 	g := leaseCall{LeaseRequest: r, now: now, left: 1, consumer: q.ensureConsumer(r.Consumer), rec: rec}
 	defer q.dropIfIdle(g.consumer)
+	if q.ordered != nil && r.Key != nil && !q.lockHeldKeys(&g) {
+		return false
+	}
 	if q.turns() != nil && r.Key != nil {
 		return q.reletInTurns(&g, &p)
 	}
@@ -284,6 +338,7 @@ func (q *Queue) ApplyLease(rec *protocol.LeaseRecord, at int64) {
 		q.applyGrant(rec, &rec.Grants[i], k, at)
 	}
 	q.dropIfIdle(k)
+	q.forgetHeldKeys()
 }
 
 func (q *Queue) applyGrant(rec *protocol.LeaseRecord, g *protocol.Grant, k *consumer, at int64) {

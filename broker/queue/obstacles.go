@@ -24,7 +24,7 @@ func (q *Queue) OldestFresh() uint64 {
 	if t := q.turns(); t != nil {
 		for _, lists := range t.ready {
 			for _, l := range lists[:min(len(lists), maxExamined)] {
-				oldest = min(oldest, l.waiting()[0])
+				oldest = min(oldest, l.first())
 			}
 		}
 	}
@@ -63,7 +63,7 @@ func (q *Queue) MostFailed(before int64) (offset uint64, failures uint16) {
 // first is the oldest of those that wait for it. It returns the number of messages that wait for any key.
 func (q *Queue) EachBusyKey(f func(head, first, waiting uint64, failed bool)) (total uint64) {
 	o := q.ordered
-	if o == nil || len(o.aside) == 0 {
+	if o == nil || o.waiting == 0 {
 		return 0
 	}
 	left := maxExamined
@@ -82,7 +82,7 @@ func (q *Queue) EachBusyKey(f func(head, first, waiting uint64, failed bool)) (t
 			}
 			first, waiting := q.end, 0
 			for _, l := range k.waitLists {
-				first, waiting = min(first, l.waiting()[0]), waiting+len(l.waiting())
+				first, waiting = min(first, l.first()), waiting+l.count
 			}
 			_, failed := q.history[head]
 			f(head, first, uint64(waiting), failed)
@@ -105,7 +105,7 @@ func (q *Queue) KeyWaits() (w KeyWaits) {
 			w.Quiet += uint64(counts[inQuiet])
 		}
 	} else if q.ordered != nil {
-		w.AtLimit = uint64(len(q.ordered.aside))
+		w.AtLimit = q.ordered.waiting
 	}
 	return w
 }

@@ -1,28 +1,45 @@
 package queue
 
-import "slices"
+import (
+	"maps"
+	"math"
+	"slices"
 
-// MaxAside bounds the messages that one call of Lease sets aside to wait for their keys, and so the time it takes. The
-// next call continues.
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// MaxAside bounds the messages that one call of Lease reads or discards without leasing them, and so the time it takes.
+// The next call continues. LeaseRequest.Steps replaces it.
 const MaxAside = 10_000
 
-// maxWaiting bounds the messages of an ordered queue that wait for their keys, at about 45 bytes each. At the bound a
-// lane stops at the first fresh message whose key is locked.
-const maxWaiting = 2_000_000
+// allLocked is ordered.lockFrom when the keys of all held messages are known.
+const allLocked = math.MaxUint64
 
-// ordered tracks the keys of a queue that has keyRules. All of it is volatile: after a replay the owner supplies the keys of
-// held messages through Lock, and leasing sets the waiting messages aside again.
+// ordered tracks the keys of a queue that has keyRules. All of it is volatile: after a replay, leasing reads the keys of
+// the held messages and sets the waiting messages aside again.
 //
 //	keys[hash] ──▶ locks (held messages of the key) · waitLists (offsets set aside, one list per lane)
-//	locks[offset], offered[offset] ──▶ hash      aside[offset] ──▶ waitList
+//	locks[offset], offered[offset] ──▶ hash      chunks[number] ──▶ run ──▶ waitList
 type ordered struct {
-	limit   int   // maxWaiting
-	lanes   uint8 // a bit for each lane that has had a message in aside since it was last empty
+	keyRules
 	keys    map[uint64]*keyState
-	locks   map[uint64]uint64    // leased, retrying or dying messages
-	aside   map[uint64]*waitList // ready messages that wait for their keys
-	offered map[uint64]uint64    // messages that were set aside, and became leasable when their key was unlocked
-	turns   *turns               // nil if the only rule is a limit of 1; otherwise offered stays empty
+	locks   map[uint64]uint64     // leased, retrying or dying messages; empty unless locksKeys
+	offered map[uint64]uint64     // messages that were set aside, and became leasable when their key was unlocked
+	chunks  map[uint64]*chunkRuns // by the number of the chunk
+	turns   *turns                // nil if the only rule is a limit of 1; otherwise offered stays empty
+
+	waiting     uint64 // messages in wait lists
+	lists, runs int
+	mostEntries int   // in the maps, since they were allocated
+	memory      int64 // see SetKeyMemory
+
+	lockFrom uint64 // the keys of the held messages from this offset on have not been read
+
+	// Each lane reads keys in the order of the offsets. A returned message below read is a retry, which may have to
+	// precede messages that wait already. A ready message from read on is later than all that wait.
+	read          [protocol.Lanes]uint64
+	stoppedBefore [protocol.Lanes]uint64 // the queue's end when the lane last stopped reading
+	stops         uint64
 }
 
 // keyState is the state of one keyState hash. The keyState is locked while locks > 0.
@@ -36,8 +53,8 @@ type keyState struct {
 }
 
 func newOrdered(rules keyRules) *ordered {
-	o := &ordered{limit: maxWaiting, keys: make(map[uint64]*keyState), locks: make(map[uint64]uint64),
-		aside: make(map[uint64]*waitList), offered: make(map[uint64]uint64)}
+	o := &ordered{keyRules: rules, memory: defaultKeyMemory, lockFrom: allLocked}
+	o.reallocate()
 	if rules != (keyRules{limit: 1}) {
 		o.turns = &turns{keyRules: rules}
 	}
@@ -50,26 +67,42 @@ func (q *Queue) UsesKeys() bool { return q.ordered != nil }
 // LimitsKeys reports whether the messages of a key can wait for each other.
 func (q *Queue) LimitsKeys() bool { return q.c.keyRules().limit != 0 }
 
-// resetKeys applies new rules. Held messages keep their keys, and leasing sets the waiting ones aside again.
+// resetKeys applies new rules. Leasing then reads all keys again.
 func (q *Queue) resetKeys(rules keyRules) {
-	var locks map[uint64]uint64
 	if q.ordered != nil {
 		q.offerAll()
-		locks, q.ordered = q.ordered.locks, nil
+		q.ordered = nil
 	}
-	if rules == (keyRules{}) {
-		return
-	}
-	q.ordered = newOrdered(rules)
-	for offset, hash := range locks {
-		q.ordered.lock(offset, hash)
+	if rules != (keyRules{}) {
+		q.ordered = newOrdered(rules)
+		q.forgetHeldKeys()
 	}
 }
 
-func (o *ordered) shrink(rules keyRules) {
-	if len(o.keys)+len(o.locks)+len(o.aside)+len(o.offered) == 0 {
-		*o = *newOrdered(rules)
+func (o *ordered) entries() int { return len(o.keys) + len(o.locks) + len(o.offered) }
+
+func (o *ordered) shrink() {
+	if o.entries() == 0 {
+		o.reallocate()
 	}
+}
+
+// shrinkAfterBacklog releases the memory of the maps, which deleting does not, once that takes little copying.
+func (o *ordered) shrinkAfterBacklog() {
+	const worthwhile = 4096
+	n := o.entries()
+	o.mostEntries = max(o.mostEntries, n)
+	if o.mostEntries >= worthwhile && n <= min(o.mostEntries/8, MaxAside) {
+		o.reallocate()
+	}
+}
+
+func (o *ordered) reallocate() {
+	o.keys = maps.Collect(maps.All(o.keys))
+	o.locks = maps.Collect(maps.All(o.locks))
+	o.offered = maps.Collect(maps.All(o.offered))
+	o.chunks = maps.Collect(maps.All(o.chunks))
+	o.mostEntries = o.entries()
 }
 
 func (o *ordered) key(hash uint64) *keyState {
@@ -83,15 +116,50 @@ func (o *ordered) key(hash uint64) *keyState {
 
 // lock records that the message at offset holds its key. Repeated calls have no effect.
 func (o *ordered) lock(offset, hash uint64) {
-	if _, twice := o.locks[offset]; !twice {
+	if _, twice := o.locks[offset]; !twice && o.locksKeys() {
 		o.locks[offset] = hash
 		o.key(hash).locks++
 	}
 }
 
-// Holding calls f for every leased, retrying or dying message, by offset. After a restart the owner of an ordered queue
-// reads their keys and calls Lock, before the first Lease.
+// forgetHeldKeys makes the next lease requests read the keys of the held messages first.
+func (q *Queue) forgetHeldKeys() {
+	if o := q.ordered; o != nil && o.locksKeys() && q.holds > 0 {
+		o.lockFrom = q.floor
+	}
+}
+
+// lockHeldKeys reads the keys that forgetHeldKeys asked for, and reports whether it has finished. Nothing may be leased
+// or set aside until then.
+func (q *Queue) lockHeldKeys(g *leaseCall) bool {
+	o := q.ordered
+	for base, stop := q.nextWindow(o.lockFrom, q.end, stateHeld); base < q.end; base, stop = q.nextWindow(stop, q.end, stateHeld) {
+		for _, p := range q.piecesIn(base, stop, stateHeld) {
+			for o.lockFrom = p.base; o.lockFrom < p.end; o.lockFrom++ {
+				if !g.hasSteps() {
+					return false
+				}
+				g.step()
+				hash, keyed := g.Key(o.lockFrom)
+				if g.readFailed() {
+					return false
+				}
+				if keyed {
+					o.lock(o.lockFrom, hash)
+				}
+			}
+		}
+	}
+	o.lockFrom = allLocked
+	return true
+}
+
+// Holding calls f for every leased, retrying or dying message, by offset. After a restart, an owner may read their keys
+// and call Lock before the first Lease. Otherwise Lease reads them, in steps.
 func (q *Queue) Holding(f func(offset uint64)) {
+	if q.ordered != nil {
+		q.ordered.lockFrom = allLocked
+	}
 	for _, h := range q.holdsByOffset() {
 		for b, e := h.nextRange(h.base, h.end()); b < e; b, e = h.nextRange(e, h.end()) {
 			for o := b; o < e; o++ {
@@ -109,7 +177,7 @@ func (q *Queue) Lock(offset, hash uint64) {
 }
 
 // acquireKey shortens p to its first message, locks the message's key, and reports whether p may be leased. If the key
-// is already locked, the message is set aside, unless too many are waiting.
+// is already locked, the message is set aside, unless there is no memory for that.
 func (q *Queue) acquireKey(g *leaseCall, p *piece) bool {
 	o := q.ordered
 	p.end = p.base + 1
@@ -128,62 +196,68 @@ func (q *Queue) acquireKey(g *leaseCall, p *piece) bool {
 		o.lock(p.base, hash)
 		return true
 	}
-	if _, known := o.offered[p.base]; !known && len(o.aside)+len(o.offered) >= o.limit {
+	if o.full() && p.base >= o.read[p.lane] {
 		g.met |= MetWaitingLimit
-		if p.state == stateFresh {
-			g.blocked[p.lane] = true
-		} else {
-			g.resumeAt[p.lane] = p.end
-		}
+		g.blocked[p.lane] = true
+		q.stopReading(p.lane)
 		return false
 	}
 	q.setAside(p, hash)
-	if g.setAside++; g.setAside == MaxAside {
-		g.left, g.met = 0, g.met|MetScanLimit
-	}
+	g.stepOrStop()
 	return false
 }
 
-// setAside moves p, a single message, to the wait list of its key, and returns the key.
+// setAside moves p to the wait list of its key, and returns the key.
 func (q *Queue) setAside(p *piece, hash uint64) *keyState {
+	o := q.ordered
 	q.detach(p)
 	q.lanes[p.lane].scan = max(q.lanes[p.lane].scan, p.end)
 	from, to, _ := clipToChunk(p.base, p.end)
-	q.addReturned(q.makeChunk(p.base), asideRow, from, to, p.attempts)
-	q.ready++
-	delete(q.ordered.offered, p.base)
-	k := q.ordered.key(hash)
+	q.addReturned(q.makeChunk(p.base), asideRow(p.lane), from, to, p.attempts)
+	q.ready += p.end - p.base
+	delete(o.offered, p.base) // an offered message is set aside alone
+	k := o.key(hash)
 	i := slices.IndexFunc(k.waitLists, func(l *waitList) bool { return l.lane == p.lane })
 	if i < 0 {
 		i, k.waitLists = len(k.waitLists), append(k.waitLists, &waitList{hash: hash, lane: p.lane})
+		o.lists++
 	}
-	k.waitLists[i].insert(p.base)
-	if len(q.ordered.aside) == 0 {
-		q.ordered.lanes = 0
-	}
-	q.ordered.lanes |= 1 << p.lane
-	q.ordered.aside[p.base] = k.waitLists[i]
+	q.addWaiting(k.waitLists[i], p.base, p.end)
 	return k
 }
 
-// offer makes a message that waited in l leasable again. The caller removes it from l.
-func (q *Queue) offer(offset uint64, l *waitList) {
-	delete(q.ordered.aside, offset)
+// offer makes the first message of l leasable again.
+func (q *Queue) offer(l *waitList) {
+	offset := l.first()
+	q.removeWaiting(offset, offset+1)
 	q.ordered.offered[offset] = l.hash
 	c := q.chunkOf(offset)
 	i := int(offset % chunkSize)
 	attempts := c.attemptsOf(i)
-	q.removeReturned(c, asideRow, i, i+1)
+	q.removeReturned(c, asideRow(l.lane), i, i+1)
 	q.addReturned(c, int(l.lane), i, i+1, attempts)
 	p := &q.lanes[l.lane]
 	p.low = min(p.low, offset)
 	p.returned++
 }
 
-// offerAll offers every waiting message, when the rules change.
+// offerAll makes every waiting message leasable, a chunk at a time. The caller discards q.ordered.
 func (q *Queue) offerAll() {
-	for offset, l := range q.ordered.aside {
-		q.offer(offset, l)
+	for number, c := q.nextChunk(q.firstChunk); c != nil; number, c = q.nextChunk(number + 1) {
+		for lane := range protocol.Lanes {
+			waiting := c.returned[asideRow(lane)]
+			if waiting == nil {
+				continue
+			}
+			p := &q.lanes[lane]
+			p.low = min(p.low, number<<chunkShift)
+			p.returned += uint64(waiting.count(0, chunkSize))
+			if returned := c.returned[lane]; returned != nil {
+				waiting.add(returned)
+				q.dropBitmap(returned)
+			}
+			c.returned[lane], c.returned[asideRow(lane)] = waiting, nil
+		}
 	}
 }
 
@@ -191,27 +265,18 @@ func (q *Queue) offerAll() {
 // of each lane. If an offered message is removed without having been leased, the next waiting messages are offered.
 func (q *Queue) unlock(base, end uint64) {
 	o := q.ordered
-	if len(o.locks)+len(o.aside)+len(o.offered) == 0 {
-		return
-	}
-	for offset := base; offset < end; offset++ {
+	q.stopWaiting(base, end) // first, so that none of these messages is offered
+	for offset := base; offset < end && len(o.locks)+len(o.offered) > 0; offset++ {
 		if hash, locked := o.locks[offset]; locked {
 			delete(o.locks, offset)
 			k := o.keys[hash]
 			k.locks--
-			k.forget(offset)
+			k.forget(offset, offset+1)
 			if o.turns != nil {
 				o.prune(hash, k)
 			} else if k.locks == 0 {
 				q.offerFirst(hash, k)
 			}
-			continue
-		}
-		if l, waits := o.aside[offset]; waits {
-			delete(o.aside, offset)
-			l.remove(offset)
-			o.keys[l.hash].forget(offset)
-			o.prune(l.hash, o.keys[l.hash])
 			continue
 		}
 		if hash, offered := o.offered[offset]; offered {
@@ -223,12 +288,29 @@ func (q *Queue) unlock(base, end uint64) {
 	}
 }
 
+// stopWaiting removes those messages of [base, end) from their lists that are in one.
+func (q *Queue) stopWaiting(base, end uint64) {
+	o := q.ordered
+	for base < end && o.waiting > 0 {
+		_, _, next := clipToChunk(base, end)
+		r := o.firstRun(base, next)
+		if r == nil {
+			base = next
+			continue
+		}
+		hash, from, to := r.list.hash, max(base, r.base), min(end, r.end())
+		q.removeWaiting(from, to)
+		k := o.keys[hash]
+		k.forget(from, to)
+		o.prune(hash, k)
+		base = to
+	}
+}
+
 // offerFirst offers the first waiting message of each lane of a key that is free.
 func (q *Queue) offerFirst(hash uint64, k *keyState) {
 	for _, l := range k.waitLists {
-		first := l.waiting()[0]
-		l.remove(first)
-		q.offer(first, l)
+		q.offer(l)
 	}
 	q.ordered.prune(hash, k)
 }
@@ -238,8 +320,11 @@ func (o *ordered) prune(hash uint64, k *keyState) {
 	if o.turns != nil {
 		o.turns.place(k)
 	}
-	k.waitLists = slices.DeleteFunc(k.waitLists, func(l *waitList) bool { return len(l.waiting()) == 0 })
+	before := len(k.waitLists)
+	k.waitLists = slices.DeleteFunc(k.waitLists, func(l *waitList) bool { return l.count == 0 })
+	o.lists -= before - len(k.waitLists)
 	if k.locks == 0 && len(k.waitLists) == 0 {
 		delete(o.keys, hash)
+		o.shrinkAfterBacklog()
 	}
 }

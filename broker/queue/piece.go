@@ -19,7 +19,8 @@ const (
 	stateDying
 
 	stateReady     = stateFresh | stateReturned | stateAside
-	stateUnsettled = stateReady | stateLease | stateDelay | stateDying
+	stateHeld      = stateLease | stateDelay | stateDying
+	stateUnsettled = stateReady | stateHeld
 )
 
 // piece is a range of unsettled messages in one chunk that have the same lane, state and attempt count.
@@ -76,7 +77,7 @@ func (q *Queue) piecesIn(base, end uint64, states pieceState) []piece {
 	if c != nil && c != fullChunk {
 		list = q.appendReturnedPieces(list, c, base, end, states)
 	}
-	if states&^stateReady != 0 {
+	if states&stateHeld != 0 {
 		list = appendHeldPieces(list, c, base, end, states)
 		if base>>chunkShift > q.firstChunk { // a hold may begin in the previous chunk, but no earlier
 			list = appendHeldPieces(list, q.chunkOf(base-chunkSize), base, end, states)
@@ -91,21 +92,16 @@ func (q *Queue) appendReturnedPieces(list []piece, c *chunk, base, end uint64, s
 	from, to, _ := clipToChunk(base, end)
 	first := base - uint64(from)
 	for row, b := range c.returned {
-		state := stateReturned
-		if row == asideRow {
-			state = stateAside
+		lane, state := protocol.Lane(row), stateReturned
+		if lane >= protocol.Lanes {
+			lane, state = lane-protocol.Lanes, stateAside
 		}
 		if b == nil || states&state == 0 {
 			continue
 		}
 		for i := b.next(from, to, true); i < to; {
 			stop := c.sameAttemptsEnd(i, b.next(i, to, false))
-			p := piece{base: first + uint64(i), end: first + uint64(stop), lane: protocol.Lane(row), attempts: c.attemptsOf(i), state: state}
-			if row == asideRow { // one piece per message, because their lanes may differ
-				stop = i + 1
-				p.end, p.lane = p.base+1, q.ordered.aside[p.base].lane
-			}
-			list = append(list, p)
+			list = append(list, piece{base: first + uint64(i), end: first + uint64(stop), lane: lane, attempts: c.attemptsOf(i), state: state})
 			i = b.next(stop, to, true)
 		}
 	}
@@ -140,25 +136,19 @@ func (h *hold) piece(base, end uint64) piece {
 // state, usually with transition.
 func (q *Queue) detach(p *piece) {
 	n := p.end - p.base
-	if p.state == stateAside {
-		if _, waits := q.ordered.aside[p.base]; !waits { // offered while earlier pieces of the same list were processed
-			p.state = stateReturned
-		}
-	}
 	switch p.state {
 	case stateFresh:
 		q.lanes[p.lane].fresh -= n
 		q.ready -= n
 	case stateReturned, stateAside:
-		row := int(p.lane)
-		if p.state == stateAside {
-			row = asideRow
-		} else {
-			q.lanes[p.lane].returned -= n
-		}
 		for b := p.base; b < p.end; {
 			from, to, next := clipToChunk(b, p.end)
-			q.removeReturned(q.chunkOf(b), row, from, to)
+			c := q.chunkOf(b)
+			if p.state == stateAside {
+				q.removeReturned(c, asideRow(p.lane), from, to)
+			}
+			// This includes those of stateAside that were offered while earlier pieces of the same list were processed.
+			q.lanes[p.lane].returned -= uint64(q.removeReturned(c, int(p.lane), from, to))
 			b = next
 		}
 		q.ready -= n

@@ -16,7 +16,7 @@ import (
 // call order, before it reveals any later decision. A SETTLE record may be split, because its items are independent.
 //
 // Bounds: at most Config.MaxInFlight leased messages; 1,024 messages per lease; 10,000 tracked first deliveries;
-// 2,000,000 messages that wait for their keys; 4,096 tracked ranges of lost leases; MaxHolds. An idle queue takes at
+// SetKeyMemory; 4,096 tracked ranges of lost leases; MaxHolds. An idle queue takes at
 // most 512 bytes after Shrink.
 type Queue struct {
 	// Mark is the end offset of the dead-letter partition, which the owner keeps current. It is recorded for messages
@@ -27,21 +27,23 @@ type Queue struct {
 	start      uint64
 	generation uint32
 
-	holds        uint32                // number of leases, retry timers and dying ranges
-	pruneBackoff uint16                // calls of Lane to refuse before spans is pruned again
-	share        [protocol.Lanes]uint8 // messages that each lane may still lease in this round; volatile
-	c            Config
+	holds   uint32                // number of leases, retry timers and dying ranges
+	bitmaps uint32                // number of bitmaps in chunks
+	share   [protocol.Lanes]uint8 // messages that each lane may still lease in this round; volatile
+	c       Config
 
 	// offsets and message counts; retrying includes dying messages
 	end, floor              uint64
 	acked, dead, expired    uint64
 	ready, leased, retrying uint64
 
-	// lanes
-	spansEnd uint64 // end of the highest range passed to Lane
-
 	lanes [protocol.Lanes]laneState
-	spans []span // ascending
+
+	// The lanes of the offsets below sharedFrom are in ownLanes, which may be nil. A queue with Priorities has such
+	// offsets only if it was restored from a snapshot that has its own lanes.
+	ownLanes   *laneMap
+	shared     *Priorities
+	sharedFrom uint64
 
 	// state of the offsets above the floor
 	firstChunk uint64 // number of the floor's chunk, which is in pages[0]
@@ -78,7 +80,7 @@ func (q *Queue) needRare() *rare {
 // New returns the state machine of a subscription that begins at start. Lease ids start at a value that depends on
 // the generation, so a lease of an earlier subscription of the same name is unknown to it.
 func New(generation uint32, start uint64, c Config) *Queue {
-	q := &Queue{generation: generation, start: start, end: start, floor: start, spansEnd: start,
+	q := &Queue{generation: generation, start: start, end: start, floor: start, sharedFrom: noSharedLanes,
 		sequence: uint64(generation&0xFFFF)<<32 + 1, firstChunk: start >> chunkShift}
 	for l := range q.lanes {
 		q.lanes[l] = laneState{top: start, scan: start, low: math.MaxUint64}
@@ -87,8 +89,7 @@ func New(generation uint32, start uint64, c Config) *Queue {
 	return q
 }
 
-// SetConfig changes the settings for later decisions. Existing leases and retry delays keep their deadlines. After
-// UsesKeys has become true, the owner calls Holding and Lock as after a restart.
+// SetConfig changes the settings for later decisions. Existing leases and retry delays keep their deadlines.
 func (q *Queue) SetConfig(c Config) {
 	before := q.c.keyRules()
 	q.c = c
@@ -153,6 +154,9 @@ func (q *Queue) Trim(start uint64) {
 	q.Extend(start)
 	for q.floor < start {
 		_, _, next := clipToChunk(q.floor, start)
+		if q.expireUntouched(q.floor, next) {
+			continue
+		}
 		for _, p := range q.piecesIn(q.floor, next, stateUnsettled) {
 			q.detach(&p)
 			q.forgetFailures(p.base, p.end)
@@ -163,6 +167,21 @@ func (q *Queue) Trim(start uint64) {
 			panic("queue: a trim did not raise the floor")
 		}
 	}
+}
+
+// expireUntouched counts [base, end), a range within one chunk, as expired if the whole chunk is fresh. With mixed lanes,
+// that is far cheaper than a piece for each range.
+func (q *Queue) expireUntouched(base, end uint64) bool {
+	if q.chunkOf(base) != nil || len(q.piecesIn(base, end, stateHeld)) > 0 {
+		return false
+	}
+	for lane := range protocol.Lanes {
+		q.lanes[lane].fresh -= q.countInLane(lane, base, end)
+	}
+	q.ready -= end - base
+	q.expired += end - base
+	q.markSettled(base, end)
+	return true
 }
 
 // Shrink releases memory that is kept for reuse. The owner calls it for an idle queue.
@@ -180,13 +199,10 @@ func (q *Queue) Shrink() {
 			q.rare = nil
 		}
 	}
-	q.pruneSpans()
-	if len(q.spans) == 0 {
-		q.spans = nil
-	}
+	q.pruneOwnLanes()
 	q.deadlines.shrink(&q.deadlines)
 	q.delays.shrink(&q.delays)
 	if q.ordered != nil {
-		q.ordered.shrink(q.c.keyRules())
+		q.ordered.shrink()
 	}
 }

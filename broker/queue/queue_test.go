@@ -472,25 +472,34 @@ func TestLeaseStopsAtMaxHolds(t *testing.T) {
 }
 
 func TestOrderedWaitingMessagesAreBounded(t *testing.T) {
-	c := wide()
-	c.Ordered = true
-	q := New(1, 0, c)
-	const limit, many = 1000, 3000
-	q.ordered.limit = limit
-	q.Extend(many)
-	looked := 0
-	request := LeaseRequest{Consumer: 1, Credit: many, Term: 1, Key: func(uint64) (uint64, bool) { looked++; return 5, true }}
-	var rec protocol.LeaseRecord
-	var settled protocol.SettleRecord
-	for want := range uint64(2 * limit) {
-		q.Lease(request, 0, &rec, &settled)
-		require.Len(t, rec.Grants, 1)
-		require.Equal(t, want, rec.Grants[0].Base, "in the order of the key")
-		require.LessOrEqual(t, len(q.ordered.aside)+len(q.ordered.offered), limit)
-		settled.Items = settled.Items[:0]
-		require.NoError(t, q.Settle(1, &protocol.SettleItem{Verb: protocol.SettleAck, Lease: rec.Grants[0].Lease, Base: want, Records: 1}, 0, &settled))
+	const memory, many = 2000, 1000
+	q := newKeyed(t, func(c *Config) { c.Ordered = true })
+	q.SetKeyMemory(memory)
+	for range many {
+		q.publish(1, 2)
 	}
-	require.Less(t, looked, 3*many, "it does not look at the same ones again and again")
+	looked := 0
+	for want := uint64(0); want < 2*many; want += 2 {
+		grants, met, reads := q.leaseOnce(many)
+		looked += reads
+		require.Len(t, grants, 2)
+		require.Equal(t, want, grants[0].Base, "in the order of the key")
+		require.Less(t, q.Memory().Keys, int64(memory+400))
+		if want < many {
+			require.Equal(t, MetWaitingLimit, met)
+			require.True(t, q.Suspended().Keys)
+		}
+		q.end(protocol.SettleAck, want)
+		q.end(protocol.SettleAck, want+1)
+	}
+	require.Less(t, looked, 6*many, "it does not look at the same ones again and again")
+
+	for range many {
+		q.publish(1, 2)
+	}
+	q.leaseOnce(many)
+	q.SetKeyMemory(10 * memory)
+	require.False(t, q.Suspended().Keys)
 }
 
 // Whatever is cut or flipped in a snapshot is refused, or makes a machine that balances; it never makes a panic.

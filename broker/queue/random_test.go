@@ -108,10 +108,14 @@ func (r *modelCheck) extend() {
 		if r.IntN(4) == 0 {
 			expire = r.now + r.Int64N(100)
 		}
+		flood, floodKey := r.q.c.Ordered && r.IntN(3) == 0, 1+r.Uint64N(3)
 		for range size {
 			x := modelMessage{lane: lane, expireAt: expire}
 			if r.q.c.Ordered && r.IntN(4) > 0 {
 				x.key = 1 + r.Uint64N(r.backlog/10)
+			}
+			if flood {
+				x.key = floodKey
 			}
 			r.m.add(x)
 		}
@@ -493,11 +497,23 @@ func (r *modelCheck) leasesOf(consumer uint64, held int, f func(*modelLease)) {
 	}
 }
 
+// restore restores the queue from either form of its snapshot.
+func (r *modelCheck) restore() (*Queue, error) {
+	var p Priorities
+	if r.IntN(4) == 0 {
+		return p.Restore(r.q.AppendSnapshot(nil), r.q.c)
+	}
+	if shared := r.q.shared.AppendSnapshot(nil); len(shared) > 0 {
+		require.NoError(r.T, p.Load(shared))
+	}
+	return p.Restore(r.q.AppendSharedSnapshot(nil), r.q.c)
+}
+
 // restart goes on with a machine that was restored, or replayed from the beginning.
 func (r *modelCheck) restart(replay bool) {
-	q, err := Restore(r.q.AppendSnapshot(nil), r.q.c)
+	q, err := r.restore()
 	if replay {
-		q = New(r.q.generation, r.q.start, r.q.c)
+		q = new(Priorities).New(r.q.generation, r.q.start, r.q.c)
 		for _, l := range r.log {
 			l(q)
 		}
@@ -597,7 +613,7 @@ func TestQueueMatchesPerMessageModel(t *testing.T) {
 
 func randomRun(t *testing.T, c Config, seed, backlog uint64, steps int) {
 	const start = 1<<18 - 5000 // a page ends soon
-	r := &modelCheck{T: t, Rand: rand.New(rand.NewPCG(seed, backlog)), q: New(5, start, c), shadow: New(5, start, c), m: newModel(start, c),
+	r := &modelCheck{T: t, Rand: rand.New(rand.NewPCG(seed, backlog)), q: new(Priorities).New(5, start, c), shadow: New(5, start, c), m: newModel(start, c),
 		now: 1000, backlog: backlog, busy: map[uint64]uint64{}}
 	operations := []struct {
 		name string

@@ -18,33 +18,40 @@ const maxSections = 1 << 28
 
 // restorer decodes a snapshot. The first invalid value sets err, and every later read returns zero.
 type restorer struct {
-	b     []byte
-	size  int
-	err   error
-	q     *Queue
-	done  uint64             // settled messages above the floor
-	taken map[uint64]*bitmap // by chunk number: the offsets decoded so far as settled, returned or held
+	b        []byte
+	size     int
+	err      error
+	q        *Queue
+	spansEnd uint64
+	done     uint64             // settled messages above the floor
+	taken    map[uint64]*bitmap // by chunk number: the offsets decoded so far as settled, returned or held
 }
 
-// Restore rebuilds the queue that AppendSnapshot wrote, with the settings c. The owner of an ordered queue then
-// calls Holding and Lock.
+// Restore rebuilds the queue that AppendSnapshot wrote, with the settings c.
 //
 // Bounds: src is untrusted; memory is proportional to its length, plus at most 32 MiB for a range of settled
 // messages. Errors: ErrSnapshot.
-func Restore(src []byte, c Config) (*Queue, error) {
+func Restore(src []byte, c Config) (*Queue, error) { return restore(src, c, nil) }
+
+// restore is Restore for a queue that uses shared, unless that is nil.
+func restore(src []byte, c Config, shared *Priorities) (*Queue, error) {
+	newest := byte(snapshotShared)
+	if shared == nil {
+		newest = snapshotSkips
+	}
 	r := restorer{b: src, size: len(src), taken: make(map[uint64]*bitmap)}
 	version := r.byte()
-	if r.err == nil && (version < snapshotVersion || version > snapshotSkips) {
-		return nil, fmt.Errorf("%w: version %d, not %d to %d", ErrSnapshot, version, snapshotVersion, snapshotSkips)
+	if r.err == nil && (version < snapshotVersion || version > newest) {
+		return nil, fmt.Errorf("%w: version %d, not %d to %d", ErrSnapshot, version, snapshotVersion, newest)
 	}
 	r.header(c)
-	r.spans()
+	r.lanes(version, shared)
 	r.sections()
 	r.leases()
 	r.delays(version)
 	r.dying()
 	r.history()
-	if version == snapshotSkips {
+	if version >= snapshotSkips {
 		r.skips()
 	}
 	if r.err == nil && len(r.b) > 0 {
@@ -56,6 +63,7 @@ func Restore(src []byte, c Config) (*Queue, error) {
 	if r.err != nil {
 		return nil, r.err
 	}
+	r.q.forgetHeldKeys()
 	return r.q, nil
 }
 
@@ -115,14 +123,14 @@ func (r *restorer) text() string {
 
 func (r *restorer) header(c Config) {
 	generation := r.number(math.MaxUint32)
-	start := r.number(math.MaxUint64 - 1<<32)
+	start := r.number(maxOffset)
 	q := New(uint32(generation), start, c)
 	r.q = q
-	accepted := r.number(math.MaxUint64 - 1<<32 - start)
+	accepted := r.number(maxOffset - start)
 	q.end = start + accepted
 	q.floor = start + r.number(accepted)
 	q.firstChunk = q.floor >> chunkShift
-	q.spansEnd = r.number(math.MaxUint64)
+	r.spansEnd = r.number(maxOffset)
 	q.acked, q.dead, q.expired = r.number(accepted), r.number(accepted), r.number(accepted)
 	q.sequence = r.number(math.MaxUint64)
 	for l := range q.lanes {
@@ -132,41 +140,56 @@ func (r *restorer) header(c Config) {
 	}
 }
 
-func (r *restorer) spans() {
+// lanes decodes the lanes of the messages, and counts all from each lane's cursor on as fresh.
+func (r *restorer) lanes(version byte, shared *Priorities) {
+	q := r.q
+	var own laneMap
+	if version == snapshotShared {
+		q.sharedFrom = r.number(maxOffset)
+		own = r.laneMap()
+	} else {
+		own = r.spans()
+	}
+	if version != snapshotShared && shared != nil {
+		// Queues of one partition can disagree about the lanes so far, because each had its own limit.
+		q.sharedFrom = max(q.end, r.spansEnd)
+	}
+	q.shared = shared
+	if !own.empty() {
+		q.ownLanes = &own
+	}
+	for lane := range protocol.Lanes {
+		q.lanes[lane].fresh = q.countInLane(lane, q.lanes[lane].top, q.end)
+	}
+}
+
+func (r *restorer) spans() (m laneMap) {
 	q := r.q
 	last := q.floor
 	for range r.count(3) {
 		base := last + r.number(math.MaxUint64-last)
 		end := base + r.number(math.MaxUint64-base)
 		lane := protocol.Lane(r.byte())
-		if r.err == nil && (base >= end || lane >= protocol.Lanes || lane == protocol.LaneNormal || end > q.spansEnd) {
+		if r.err == nil && (base >= end || lane >= protocol.Lanes || lane == protocol.LaneNormal || end > r.spansEnd) {
 			r.fail("invalid lanes")
 		}
 		if r.err != nil {
-			return
+			return laneMap{}
 		}
-		q.spans = append(q.spans, span{base, end, lane})
+		m.set(base, end, lane)
 		last = end
 	}
-	for b := q.floor; b < q.end; {
-		lane, next := q.laneOf(b, q.end)
-		if from := max(b, q.lanes[lane].top); from < next {
-			q.lanes[lane].fresh += next - from
-		}
-		b = next
-	}
+	return m
 }
 
 // settled counts [base, end) as settled, and subtracts it from the lanes' fresh messages.
 func (r *restorer) settled(base, end uint64) {
 	q := r.q
 	r.done += end - base
-	for base < end {
-		lane, next := q.laneOf(base, end)
-		if from := max(base, q.lanes[lane].top); from < next {
-			q.lanes[lane].fresh -= next - from
+	for lane := range protocol.Lanes {
+		if l := &q.lanes[lane]; l.fresh > 0 {
+			l.fresh -= q.countInLane(lane, max(base, l.top), end)
 		}
-		base = next
 	}
 }
 
@@ -257,7 +280,7 @@ func (r *restorer) installChunk(number uint64, rows *[1 + protocol.Lanes]bitmap,
 		r.fail("a full chunk that is not marked as full")
 		return
 	} else if n > 0 {
-		c.done, c.settled = new(bitmap), uint16(n)
+		c.done, c.settled = q.newBitmap(), uint16(n)
 		*c.done = rows[0]
 	}
 	for i := rows[0].next(0, chunkSize, true); i < chunkSize; {
@@ -277,7 +300,8 @@ func (r *restorer) installChunk(number uint64, rows *[1 + protocol.Lanes]bitmap,
 			continue
 		}
 		b := rows[1+l]
-		c.returned[l] = &b
+		c.returned[l] = q.newBitmap()
+		*c.returned[l] = b
 		c.ready += uint16(n)
 		p := &q.lanes[l]
 		p.returned += uint64(n)

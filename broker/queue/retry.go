@@ -13,19 +13,19 @@ import (
 // if that was its last attempt; both are appended to rec. The end of a delay is not logged: the first Tick after a
 // replay repeats it.
 //
-// Bounds: a call ends up to most delays and up to most leases, and stops at RecordItems; more reports that others are
+// Bounds: a call ends up to most each of delays, quiet periods and leases, and stops at RecordItems; more reports that others are
 // due.
 func (q *Queue) Tick(now int64, most int, rec *protocol.SettleRecord) (more bool) {
 	rec.Generation = q.generation
 	q.endDueDelays(now, most)
-	q.endQuietPeriods(now)
+	moreQuiet := q.endQuietPeriods(now, most)
 	for ; q.deadlines.anyDue(now); most-- {
 		if most <= 0 || len(rec.Items) >= RecordItems {
 			return true
 		}
 		q.expireLease((*q.deadlines)[0], now, rec)
 	}
-	return q.delays.anyDue(now)
+	return moreQuiet || q.delays.anyDue(now)
 }
 
 // Shift moves the deadlines of leases and retry delays by the given ns after a clock step, so that their durations

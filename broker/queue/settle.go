@@ -230,7 +230,17 @@ func (q *Queue) applyUnleased(s *protocol.Settled) {
 //
 // Bounds: next is end, or where to continue with another record because this one has RecordItems.
 func (q *Queue) Expire(base, end uint64, now int64, rec *protocol.SettleRecord) (next uint64) {
-	return q.sweep(base, end, stateReady|stateDelay, rec, func(p *piece) { q.expirePiece(p, now, q.c.DeadExpired, ReasonExpired, rec) })
+	rec.Generation = q.generation
+	expire := func(p *piece) { q.expirePiece(p, now, q.c.DeadExpired, ReasonExpired, rec) }
+	stop := min(end, q.end)
+	for b, e := q.nextWindow(base, stop, stateReady|stateDelay); b < stop; b, e = q.nextWindow(e, stop, stateReady|stateDelay) {
+		if !q.c.DeadExpired && len(rec.Items) < RecordItems && q.expireUntouched(b, e) {
+			appendItem(rec, &protocol.Settled{Verb: protocol.SettledExpired, Base: b, Records: uint32(e - b), At: uint64(now)})
+		} else if next := q.sweep(b, e, stateReady|stateDelay, rec, expire); next < e {
+			return next
+		}
+	}
+	return end
 }
 
 // Retire is Expire for messages that retention will remove once their dead letters are written.

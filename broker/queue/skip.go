@@ -47,10 +47,10 @@ func (q *Queue) settleSkips() {
 	}
 }
 
-// appendSkips writes the end of a snapshot of version snapshotSkips: skips × ( gap | length ).
+// appendSkips writes the end of a snapshot from version snapshotSkips on: skips × ( gap | length ).
 func (q *Queue) appendSkips(dst []byte) []byte {
 	if !q.hasSkips() {
-		return dst
+		return append(dst, 0)
 	}
 	dst = binary.AppendUvarint(dst, uint64(len(q.rare.skips)))
 	last := q.end

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"maps"
-	"math/bits"
 	"slices"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -15,6 +14,7 @@ const (
 	snapshotVersion = 1
 	snapshotGaps    = 2 // each retry delay is followed by its gaps
 	snapshotSkips   = 3 // like 2, and the ranges to skip follow the history
+	snapshotShared  = 4 // like 3, but it refers to Priorities; see AppendSharedSnapshot
 )
 
 // AppendSnapshot appends the queue's state to dst: everything that records determine, and nothing volatile (keys,
@@ -30,7 +30,20 @@ const (
 //
 //	chunk: rows in use, a bit each: done, returned by lane | their sets | planes | attempts, or planes × set
 //	set:   0 and 512 bytes, or the number of runs × ( gap | length )
-func (q *Queue) AppendSnapshot(dst []byte) []byte {
+func (q *Queue) AppendSnapshot(dst []byte) []byte { return q.appendSnapshot(dst, q.lowestVersion()) }
+
+// AppendSharedSnapshot is AppendSnapshot without the lanes that the queue's Priorities have, which the owner stores
+// once. Release 0.5.0 cannot read it. In place of the spans, it has:
+//
+//	sharedFrom | the queue's own lanes, as laneMap.append writes them
+func (q *Queue) AppendSharedSnapshot(dst []byte) []byte {
+	if q.shared == nil || q.shared.unused() && q.ownLanes == nil {
+		return q.AppendSnapshot(dst)
+	}
+	return q.appendSnapshot(dst, snapshotShared)
+}
+
+func (q *Queue) lowestVersion() byte {
 	version := byte(snapshotVersion)
 	if q.delays != nil && slices.ContainsFunc(*q.delays, func(h *hold) bool { return h.left != h.records }) {
 		version = snapshotGaps
@@ -38,40 +51,86 @@ func (q *Queue) AppendSnapshot(dst []byte) []byte {
 	if q.hasSkips() {
 		version = snapshotSkips
 	}
+	return version
+}
+
+func (q *Queue) appendSnapshot(dst []byte, version byte) []byte {
+	spansEnd := q.spansEnd()
+	var lanes []byte
+	if version == snapshotShared {
+		lanes = q.ownLanes.append(binary.AppendUvarint(nil, q.sharedFrom))
+	} else {
+		lanes = q.appendSpans(nil, spansEnd)
+	}
+	if noSpans := len(lanes) == 1; noSpans && spansEnd == q.end {
+		spansEnd = q.start // as every release writes it for a queue without priorities
+	}
 	dst = append(dst, version)
-	for _, v := range []uint64{uint64(q.generation), q.start, q.end - q.start, q.floor - q.start, q.spansEnd,
+	for _, v := range []uint64{uint64(q.generation), q.start, q.end - q.start, q.floor - q.start, spansEnd,
 		q.acked, q.dead, q.expired, q.sequence} {
 		dst = binary.AppendUvarint(dst, v)
 	}
 	for l := range q.lanes {
 		dst = binary.AppendUvarint(dst, q.cursor(protocol.Lane(l))-q.floor)
 	}
-	dst = q.appendSpans(dst)
+	dst = append(dst, lanes...)
 	dst = q.appendSections(dst)
 	dst = q.appendLeases(dst)
 	dst = q.appendDelays(dst, version)
 	dst = q.appendDying(dst)
-	return q.appendSkips(q.appendHistory(dst))
+	dst = q.appendHistory(dst)
+	if version >= snapshotSkips {
+		dst = q.appendSkips(dst)
+	}
+	return dst
+}
+
+// spansEnd returns an offset from which no lane has been set or refused.
+func (q *Queue) spansEnd() uint64 {
+	end := q.end
+	if q.ownLanes != nil {
+		end = max(end, q.ownLanes.end)
+	}
+	if q.shared != nil {
+		end = max(end, q.sharedFrom, q.shared.lanes.end)
+	}
+	return end
 }
 
 // cursor returns the offset at which the lane's fresh messages begin, according to the log.
 func (q *Queue) cursor(lane protocol.Lane) uint64 { return max(q.lanes[lane].top, q.floor) }
 
-func (q *Queue) appendSpans(dst []byte) []byte {
-	var kept []span
-	for _, s := range q.spans {
-		if s.base = max(s.base, q.spanNeededFrom(&s)); s.base < s.end {
-			kept = append(kept, s)
+// appendSpans writes the ranges below end that are not normal, from where they can have fresh messages.
+func (q *Queue) appendSpans(dst []byte, end uint64) []byte {
+	var list []byte
+	var open span // it is written once the next one does not continue it
+	count, last := uint64(0), q.floor
+	flush := func() {
+		if open.base < open.end {
+			list = binary.AppendUvarint(binary.AppendUvarint(list, open.base-last), open.end-open.base)
+			list = append(list, byte(open.lane))
+			count, last = count+1, open.end
 		}
 	}
-	dst = binary.AppendUvarint(dst, uint64(len(kept)))
-	last := q.floor
-	for _, s := range kept {
-		dst = binary.AppendUvarint(binary.AppendUvarint(dst, s.base-last), s.end-s.base)
-		dst = append(dst, byte(s.lane))
-		last = s.end
+	add := func(s span) {
+		// Below both cursors, it makes no difference if the messages are restored as normal.
+		s.base = max(s.base, min(q.cursor(s.lane), q.cursor(protocol.LaneNormal)))
+		switch {
+		case s.base >= s.end:
+		case s.base == open.end && s.lane == open.lane && open.base < open.end:
+			open.end = s.end
+		default:
+			flush()
+			open = s
+		}
 	}
-	return dst
+	for base := q.floor; base < end; {
+		lanes, next := q.lanesOf(base, end)
+		lanes.each(base, next, q.chunkSettled, add)
+		base = next
+	}
+	flush()
+	return append(binary.AppendUvarint(dst, count), list...)
 }
 
 // appendSections writes the chunks from the floor on: consecutive full chunks as a count, and others one by one. Chunks
@@ -137,12 +196,8 @@ func (s *snapshotChunk) read(q *Queue, c *chunk, number uint64) bool {
 		s.rows[0] = *c.done
 	}
 	for l := range protocol.Lanes {
-		if c.returned[l] != nil {
-			s.rows[1+l] = *c.returned[l]
-		}
-	}
-	if c.returned[asideRow] != nil {
-		s.readAside(q.ordered, c.returned[asideRow], first)
+		s.rows[1+l].add(c.returned[l])
+		s.rows[1+l].add(c.returned[asideRow(l)])
 	}
 	for row := range s.rows {
 		s.rows[row].clear(0, from)
@@ -156,20 +211,6 @@ func (s *snapshotChunk) read(q *Queue, c *chunk, number uint64) bool {
 	}
 	s.readAttempts(c)
 	return s.used != 0
-}
-
-// readAside adds the messages that wait for their keys to the rows of their lanes.
-func (s *snapshotChunk) readAside(o *ordered, waiting *bitmap, first uint64) {
-	if bits.OnesCount8(o.lanes) == 1 { // all are in one lane, so no lookup per message is needed
-		row := &s.rows[1+bits.TrailingZeros8(o.lanes)]
-		for w := range waiting {
-			row[w] |= waiting[w]
-		}
-		return
-	}
-	for i := waiting.next(0, chunkSize, true); i < chunkSize; i = waiting.next(i+1, chunkSize, true) {
-		s.rows[1+o.aside[first+uint64(i)].lane].set(i, i+1)
-	}
 }
 
 // readAttempts sets s.same if all returned messages in s have the same attempt count, and otherwise builds s.planes.
@@ -227,16 +268,17 @@ func (s *snapshotChunk) append(dst []byte) []byte {
 
 // append writes b run-length encoded, or as raw words if that is shorter.
 func (b *bitmap) append(dst []byte) []byte {
-	var runs []byte
-	count, last := uint64(0), 0
-	for i := b.next(0, chunkSize, true); i < chunkSize && len(runs) < chunkSize/8; count++ {
-		stop := b.next(i, chunkSize, false)
-		runs = binary.AppendUvarint(binary.AppendUvarint(runs, uint64(i-last)), uint64(stop-i))
-		last = stop
-		i = b.next(stop, chunkSize, true)
-	}
-	if len(runs) < chunkSize/8 && count > 0 {
-		return append(binary.AppendUvarint(dst, count), runs...)
+	const rawBytes = chunkSize / 8
+	if count := b.runs(); count > 0 && 2*count < rawBytes { // a run takes at least two bytes
+		var runs []byte
+		for i, last := b.next(0, chunkSize, true), 0; i < chunkSize; i = b.next(last, chunkSize, true) {
+			stop := b.next(i, chunkSize, false)
+			runs = binary.AppendUvarint(binary.AppendUvarint(runs, uint64(i-last)), uint64(stop-i))
+			last = stop
+		}
+		if len(runs) < rawBytes {
+			return append(binary.AppendUvarint(dst, uint64(count)), runs...)
+		}
 	}
 	dst = append(dst, 0)
 	for _, w := range b {

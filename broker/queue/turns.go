@@ -14,11 +14,15 @@ type turns struct {
 	ready    [protocol.Lanes]listHeap // by turn if fair, otherwise by first offset
 	resting  listHeap                 // by the end of the quiet period
 	counts   [protocol.Lanes][standings]int
-	lists    int      // wait lists
 	clock    int64    // the last turn that was assigned
-	now      int64    // of the last Lease or Tick, ns since 1970
-	outdated []uint64 // keys that may have messages to supersede; at most MaxAside
-	unserved int      // messages set aside since leasing last got past that step
+	outdated []uint64 // keys that may have messages to supersede; at most one for each step of a call
+
+	// Quiet periods are measured in ns since 1970 minus shift, so that a clock step changes no key.
+	shift int64
+	now   int64 // of the last Lease or Tick
+
+	unfinished [protocol.Lanes]*firstRound // nil unless the lane's last reading of keys was interrupted
+	race       race
 
 	batch, movable []uint64 // scratch space of grantBatch
 }
@@ -73,16 +77,14 @@ func (t *turns) place(k *keyState) {
 	room, due := t.room(k), t.quietUntil(k)
 	for _, l := range k.waitLists {
 		if l.standing == unplaced {
-			t.lists++
-			t.sendToBack(l)
+			t.giveFirstTurn(l)
 		}
-		n := len(l.waiting())
+		n := l.count
 		if l.hash == noKey {
 			room = n
 		}
 		switch {
 		case n == 0:
-			t.lists--
 			t.move(l, unplaced, 0, 0)
 		case room <= 0:
 			t.move(l, atLimit, 0, n)
@@ -91,7 +93,7 @@ func (t *turns) place(k *keyState) {
 		case t.fair:
 			t.move(l, inLine, l.turn, min(n, room))
 		default:
-			t.move(l, inLine, int64(l.waiting()[0]), min(n, room))
+			t.move(l, inLine, int64(l.first()), min(n, room))
 		}
 	}
 }
@@ -149,10 +151,4 @@ func (h *listHeap) Push(x any) {
 }
 
 // Pop implements heap.Interface.
-func (h *listHeap) Pop() any {
-	last := len(*h) - 1
-	l := (*h)[last]
-	(*h)[last] = nil
-	*h = (*h)[:last]
-	return l
-}
+func (h *listHeap) Pop() any { return popLast((*[]*waitList)(h)) }

@@ -13,25 +13,25 @@ const longList = 100
 // grantFirst would lease one by one, but the messages of long lists are sorted by offset among their places. Neighbors
 // in the log then share a lease, a read and a write, which would otherwise cost more than all else.
 func (q *Queue) grantBatch(g *leaseCall, lane protocol.Lane, most int) bool {
-	o, t := q.ordered, q.ordered.turns
+	t := q.turns()
 	if !t.fair || q.nextIsLastAttempt(0) { // otherwise admit passes every first delivery
 		return false
 	}
 	const movable = protocol.NoStop
 	most = min(most, protocol.MaxGrants-len(g.rec.Grants), MaxHolds-int(q.holds))
 	t.batch, t.movable = t.batch[:0], t.movable[:0]
-	for len(t.batch) < most && len(t.ready[lane]) > 0 {
+	for len(t.batch) < most && q.mayServe(lane) {
 		l := t.ready[lane][0]
 		p := q.firstOf(l)
 		if p.attempts > 0 || q.expireStale(g, &p) {
 			break
 		}
-		if len(l.waiting()) > longList {
+		if l.count > longList {
 			t.batch, t.movable = append(t.batch, movable), append(t.movable, p.base)
 		} else {
 			t.batch = append(t.batch, p.base)
 		}
-		o.takeTurn(l, p.base)
+		q.takeTurn(l, p.base)
 	}
 	slices.Sort(t.movable)
 	sorted := t.movable
@@ -40,7 +40,6 @@ func (q *Queue) grantBatch(g *leaseCall, lane protocol.Lane, most int) bool {
 			offset, sorted = sorted[0], sorted[1:]
 		}
 		q.grantPiece(g, &piece{base: offset, end: offset + 1, lane: lane, state: stateAside})
-		delete(o.aside, offset)
 	}
 	q.spendShare(lane, len(t.batch))
 	return len(t.batch) > 0

@@ -6,13 +6,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const (
-	// maxKeys bounds the wait lists of a queue with turns, at about 250 bytes each. At the bound, later messages stay
-	// fresh until a list is empty.
-	maxKeys = 100_000
-	// noKey is the hash under which messages without a key wait. They share one turn, and no other rule applies to them.
-	noKey = math.MaxUint64
-)
+// noKey is the hash under which messages without a key wait. They share one turn, and no other rule applies to them.
+const noKey = math.MaxUint64
 
 // available returns how many messages of a lane may be leasable.
 func (q *Queue) available(lane protocol.Lane) uint64 {
@@ -20,34 +15,48 @@ func (q *Queue) available(lane protocol.Lane) uint64 {
 	if t == nil {
 		return l.available()
 	}
-	n := l.returned + uint64(t.counts[lane][inLine])
+	n := uint64(t.counts[lane][inLine])
 	if len(t.outdated) > 0 { // another call must finish superseding
 		n += uint64(t.counts[lane][inQuiet] + t.counts[lane][atLimit])
 	}
 	if !q.listsFull(lane) {
-		n += l.fresh
+		n += l.available()
+	} else if q.mustReadRetries(lane) {
+		n += l.returned
 	}
 	return n
 }
 
-// listsFull reports whether the lane's fresh messages must stay fresh. Each lane may set one aside, so that none
-// starves. The bound on unserved lets workers get messages while publishers supersede them faster than they are read.
+// listsFull reports whether there is no memory for more messages of the lane. Each lane may set one aside, so that none
+// starves.
 func (q *Queue) listsFull(lane protocol.Lane) bool {
-	o, t := q.ordered, q.ordered.turns
-	return (len(o.aside) >= o.limit || t.lists >= maxKeys || t.unserved >= o.limit) && t.counts[lane] != [standings]int{}
+	return q.turns().hasLists(lane) && q.ordered.full()
 }
 
-// grantInTurns leases nothing until it has seen the keys of the backlog, which may take several calls.
+func (t *turns) hasLists(lane protocol.Lane) bool { return t.counts[lane] != [standings]int{} }
+
+// mustReadRetries reports whether the lane may have a retry that must precede waiting messages of its key. Such a
+// message is set aside whatever the memory, which its key has taken while it was held.
+func (q *Queue) mustReadRetries(lane protocol.Lane) bool {
+	l := &q.lanes[lane]
+	return l.returned > 0 && l.low < q.ordered.read[lane] && q.ordered.locksKeys()
+}
+
+// grantInTurns reads the keys of the backlog, which may take several calls. Until it has seen them all, it leases only
+// what the unread messages cannot change.
 func (q *Queue) grantInTurns(g *leaseCall) {
 	t := q.turns()
 	if !q.readKeys(g) {
 		g.met |= MetScanLimit
-		return
-	}
-	if t.unserved >= q.ordered.limit {
+		if !g.hasSteps() {
+			t.race.observe(q.unread())
+		}
+		if t.latest { // any unread message may replace the next one
+			return
+		}
+	} else if t.race.finish() {
 		g.met |= MetScanLimit
 	}
-	t.unserved = 0
 	for g.canLease(q) {
 		lane, most := q.pickLane(g)
 		if lane == protocol.Lanes {
@@ -55,60 +64,84 @@ func (q *Queue) grantInTurns(g *leaseCall) {
 		}
 		if len(t.ready[lane]) == 0 && (!q.fillLists(g, lane) || !q.supersede(g)) { // the lists were full
 			g.met |= MetScanLimit
-			return
+			if t.latest || g.readFailed() {
+				return
+			}
 		}
-		if !q.grantBatch(g, lane, most) {
-			q.grantFirst(g, lane)
+		switch {
+		case q.mayServe(lane):
+			if !q.grantBatch(g, lane, most) {
+				q.grantFirst(g, lane)
+			}
+		case q.c.Strict && t.unfinished[lane] != nil: // lower lanes wait for its unread messages
+			return
+		default:
+			g.blocked[lane] = true
 		}
 	}
 	for lane := range protocol.Lanes {
-		if g.left > 0 && len(g.rec.Grants) == 0 && q.lanes[lane].fresh > 0 && q.listsFull(lane) {
+		if g.left > 0 && len(g.rec.Grants) == 0 && q.hasUnread(lane) && q.listsFull(lane) {
 			g.met |= MetWaitingLimit
 		}
 	}
 }
 
+// unread counts the ready messages of a queue with turns that are in no wait list.
+func (q *Queue) unread() uint64 { return q.ready - q.ordered.waiting }
+
 // readKeys sets the ready messages aside and discards the replaced ones. It reports whether it has finished.
 func (q *Queue) readKeys(g *leaseCall) bool {
-	q.endQuietPeriods(g.now)
-	done := q.supersede(g)
+	if q.endQuietPeriods(g.now, MaxAside) || !q.supersede(g) {
+		return false
+	}
+	done := true
 	for lane := range protocol.Lanes {
-		done = done && q.fillLists(g, lane)
+		done = q.fillLists(g, lane) && done
 	}
 	return q.supersede(g) && done
 }
 
-// fillLists sets the lane's ready messages aside, and reports whether it has finished. Returned messages are exempt
-// from the bounds, because they must precede the later messages of their keys.
+// fillLists sets the lane's ready messages aside as far as it should, and reports whether it has finished.
 func (q *Queue) fillLists(g *leaseCall, lane protocol.Lane) bool {
-	t, l := q.turns(), &q.lanes[lane]
-	for l.available() > 0 {
+	o, t := q.ordered, q.ordered.turns
+	for q.lanes[lane].available() > 0 {
+		p := q.firstUnread(lane)
 		enough := !t.fair && !t.latest && t.counts[lane][inLine] >= g.left // later messages cannot change the choice
-		if l.returned == 0 && (enough || q.listsFull(lane)) {
+		optional := !q.mustReadRetries(lane)
+		if optional && enough {
 			break
 		}
-		if g.setAside >= MaxAside || len(g.settled.Items) >= RecordItems || g.readFailed() {
-			return false
+		if optional && (q.listsFull(lane) || t.race.lost && t.hasLists(lane)) {
+			q.stopReading(lane)
+			break
 		}
-		p := piece{lane: lane, state: stateReturned}
-		if l.returned > 0 {
-			p.base, p.end, p.attempts = q.nextReturned(lane, 0)
-			l.low = p.base
-		} else {
-			p.base, p.end = q.nextFresh(lane, 0, q.end)
-			p.state, l.scan = stateFresh, p.base
+		if !g.hasSteps() || len(g.settled.Items) >= RecordItems || g.readFailed() {
+			t.interrupt(lane, q.lanes[lane].available())
+			return false
 		}
 		if !q.replacesAlthoughStale(g, &p) && q.expireStale(g, &p) {
 			continue
 		}
-		if p.state == stateFresh { // the bounds are checked for each
-			p.end = p.base + 1
-		}
-		for ; p.base < p.end && g.setAside < MaxAside && !g.readFailed(); p.base++ {
-			q.enlist(g, p)
+		if q.enlist(g, &p) {
+			o.read[lane] = max(o.read[lane], p.end)
 		}
 	}
+	t.unfinished[lane] = nil
 	return true
+}
+
+// firstUnread returns the lane's first ready range that is in no wait list. There must be one.
+func (q *Queue) firstUnread(lane protocol.Lane) piece {
+	l := &q.lanes[lane]
+	p := piece{lane: lane, state: stateReturned}
+	if l.returned > 0 {
+		p.base, p.end, p.attempts = q.nextReturned(lane, 0)
+		l.low = p.base
+	} else {
+		p.base, p.end = q.nextFresh(lane, 0, q.end)
+		p.state, l.scan = stateFresh, p.base
+	}
+	return p
 }
 
 // replacesAlthoughStale reports whether p must be set aside even if its time to live has ended, because it has replaced
@@ -121,34 +154,49 @@ func (q *Queue) replacesAlthoughStale(g *leaseCall, p *piece) bool {
 	return expireAt != Vanished
 }
 
-// enlist sets the first message of p aside, unless its key cannot be read.
-func (q *Queue) enlist(g *leaseCall, p piece) {
+// enlist shortens p to its first messages that share a key, and sets them aside. It reports false if the first key
+// cannot be read.
+func (q *Queue) enlist(g *leaseCall, p *piece) bool {
 	t := q.turns()
-	p.end = p.base + 1
-	hash, keyed := g.Key(p.base)
+	hash := g.listHash(p.base)
 	if g.readFailed() {
-		return
+		return false
 	}
-	if !keyed {
-		hash = noKey
+	g.step()
+	end := p.base + 1
+	for ; !t.latest && end < p.end && g.hasSteps(); end++ { // with latest, each message has an arrival of its own
+		if g.listHash(end) != hash || g.readFailed() {
+			break
+		}
+		g.step()
 	}
-	k := q.setAside(&p, hash)
-	if t.latest && keyed {
+	p.end = end
+	k := q.setAside(p, hash)
+	if t.latest && hash != noKey {
 		t.noteArrival(g, k, hash, p.base)
 	}
 	t.place(k)
-	t.unserved++
-	g.setAside++
+	return true
 }
 
-// grantFirst leases or expires the message whose turn it is, or marks the lane as blocked.
+// listHash returns the hash under which a message waits. It remembers the last one, which enlist reads twice.
+func (g *leaseCall) listHash(offset uint64) uint64 {
+	if g.lastKey.end != offset+1 {
+		hash, keyed := g.Key(offset)
+		if !keyed {
+			hash = noKey
+		}
+		g.lastKey.end, g.lastKey.hash = offset+1, hash
+	}
+	return g.lastKey.hash
+}
+
+// grantFirst leases or expires the message whose turn it is.
 func (q *Queue) grantFirst(g *leaseCall, lane protocol.Lane) {
-	lists := q.turns().ready[lane]
-	if len(lists) == 0 {
-		g.blocked[lane] = true
+	if !q.mayServe(lane) { // grantBatch has expired the last one
 		return
 	}
-	l := lists[0]
+	l := q.turns().ready[lane][0]
 	p := q.firstOf(l)
 	if !q.expireStale(g, &p) && q.admit(g, &p) {
 		q.spendShare(lane, 1)
@@ -157,7 +205,7 @@ func (q *Queue) grantFirst(g *leaseCall, lane protocol.Lane) {
 }
 
 // firstOf returns the first message of a wait list.
-func (q *Queue) firstOf(l *waitList) piece { return q.pieceOf(l, l.waiting()[0]) }
+func (q *Queue) firstOf(l *waitList) piece { return q.pieceOf(l, l.first()) }
 
 // pieceOf returns a message of a wait list.
 func (q *Queue) pieceOf(l *waitList, offset uint64) piece {
@@ -167,13 +215,14 @@ func (q *Queue) pieceOf(l *waitList, offset uint64) piece {
 // grantWaiting leases p, which waits in l.
 func (q *Queue) grantWaiting(g *leaseCall, p *piece, l *waitList) {
 	q.grantPiece(g, p)
-	delete(q.ordered.aside, p.base)
-	q.ordered.takeTurn(l, p.base)
+	q.takeTurn(l, p.base)
 }
 
 // takeTurn moves a message from l to the holders of its key.
-func (o *ordered) takeTurn(l *waitList, offset uint64) {
-	l.remove(offset)
+func (q *Queue) takeTurn(l *waitList, offset uint64) {
+	o := q.ordered
+	q.removeWaiting(offset, offset+1)
+	o.turns.noteServed(l)
 	if l.hash != noKey {
 		o.lock(offset, l.hash)
 	}
@@ -188,11 +237,17 @@ func (q *Queue) reletInTurns(g *leaseCall, p *piece) bool {
 		q.advanceCursor(p.lane, p.base, p.base) // setting it aside must not hide the fresh messages before it
 	}
 	if p.state != stateAside {
-		q.enlist(g, *p)
+		if !q.enlist(g, p) {
+			return false
+		}
 		p.state = stateAside
 	}
-	l := o.aside[p.base]
-	if l == nil || l.standing == atLimit || q.c.Ordered && l.hash != noKey && l.waiting()[0] != p.base {
+	l := o.firstRun(p.base, p.end).list
+	// In an ordered queue, an unread message may be an earlier one of the key.
+	unreadBefore := q.lanes[p.lane].returned > 0 && q.firstUnread(p.lane).base < p.base
+	outOfOrder := q.c.Ordered && l.hash != noKey && (l.first() != p.base || unreadBefore)
+	if l.standing == atLimit || outOfOrder {
+		o.read[p.lane] = max(o.read[p.lane], p.end) // it now waits, so the unread messages before it cannot
 		return false
 	}
 	p.attempts = max(p.attempts, 1) - 1 // grantPiece adds one

@@ -18,6 +18,7 @@ type keyedQueue struct {
 	times    []int64
 	redriven map[uint64]bool
 	now      int64
+	steps    int // of each call; 0 = MaxAside
 }
 
 func newKeyed(t *testing.T, change func(*Config)) *keyedQueue {
@@ -34,7 +35,11 @@ func (q *keyedQueue) publish(keys ...uint64) {
 }
 
 func (q *keyedQueue) request(n int) LeaseRequest {
-	return LeaseRequest{Consumer: 1, Credit: n,
+	var steps *int
+	if q.steps > 0 {
+		steps = new(q.steps)
+	}
+	return LeaseRequest{Consumer: 1, Credit: n, Steps: steps,
 		Key: func(o uint64) (uint64, bool) { return q.keys[o], q.keys[o] != 0 },
 		Arrival: func(o uint64) (int64, uint64) {
 			if q.redriven[o] {
@@ -64,11 +69,6 @@ func (q *keyedQueue) restart() {
 	restored, err := Restore(q.AppendSnapshot(nil), q.c)
 	require.NoError(q.t, err)
 	q.Queue = restored
-	q.Holding(func(o uint64) {
-		if q.keys[o] != 0 {
-			q.Lock(o, q.keys[o])
-		}
-	})
 }
 
 func TestFairQueueFindsASmallKeyBehindMoreThanOneScan(t *testing.T) {
@@ -78,7 +78,11 @@ func TestFairQueueFindsASmallKeyBehindMoreThanOneScan(t *testing.T) {
 	}
 	q.publish(99, 99, 99, 99)
 	for i := range uint64(4) {
-		require.Contains(t, q.take(26), 25*500+i)
+		var round []uint64
+		for len(round) < 26 {
+			round = append(round, q.take(26-len(round))...)
+		}
+		require.Contains(t, round, 25*500+i)
 		if i == 1 {
 			q.restart()
 		}
@@ -99,21 +103,6 @@ func TestLoneKeyUsesAllCreditUpToItsLimit(t *testing.T) {
 	require.True(t, q.Cancel(0, "", q.now, new(protocol.SettleRecord)))
 	require.True(t, q.Relet(q.request(1), 5, q.now, new(protocol.LeaseRecord)))
 	require.Empty(t, q.take(1))
-}
-
-func TestFairQueueWithAMillionKeysIsBounded(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills the wait lists")
-	}
-	q := newKeyed(t, func(c *Config) { c.Fair = true })
-	for key := range uint64(1_000_000) {
-		q.publish(1 + key)
-	}
-	for offset := range uint64(3) {
-		require.Equal(t, []uint64{offset}, q.take(1))
-		require.Equal(t, maxKeys, len(q.ordered.keys))
-		q.end(protocol.SettleAck, offset)
-	}
 }
 
 func TestQuietPeriodRestartsAtMostTenTimes(t *testing.T) {
@@ -146,7 +135,7 @@ func TestLatestKeepsTheLastChange(t *testing.T) {
 
 func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
 	r := rand.New(rand.NewPCG(modeltest.Seed(t), 0))
-	for range 60 {
+	for range 200 {
 		q := newKeyed(t, func(c *Config) {
 			c.Fair, c.Latest, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, r.IntN(2) == 0, 1+r.IntN(3), 0
 			if c.Latest && r.IntN(2) == 0 {
@@ -155,14 +144,18 @@ func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
 		})
 		var running []uint64
 		held, last, acked := map[uint64]int{}, map[uint64]uint64{}, map[uint64]bool{}
-		limit := 3 + r.IntN(50)
+		memory := r.Int64N(4000)
+		q.steps = r.IntN(6)
+		q.c.Ordered = q.c.KeyInFlight == 1
+		lanes := map[uint64]protocol.Lane{}
 		for ; q.now < 100 || q.Floor() < q.End(); q.now++ {
 			require.Less(t, q.now, int64(5000), "the queue is stuck: %+v", q.c)
-			q.ordered.limit = limit
+			q.SetKeyMemory(memory)
 			for n := r.IntN(3); n > 0 && q.now < 100; n-- {
 				key := r.Uint64N(5)
 				last[key] = q.End()
-				q.Lane(q.End(), q.End()+1, protocol.Lane(r.IntN(int(protocol.Lanes))))
+				lanes[q.End()] = protocol.Lane(r.IntN(int(protocol.Lanes)))
+				q.Lane(q.End(), q.End()+1, lanes[q.End()])
 				q.publish(key)
 			}
 			q.Tick(q.now, 100, new(protocol.SettleRecord))
@@ -172,6 +165,10 @@ func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
 				held[key]++
 				require.True(t, ready != [protocol.Lanes]uint64{} && (key == 0 || held[key] <= q.c.KeyInFlight))
 				running = append(running, offset)
+				for earlier := q.Floor(); earlier < offset && q.c.Ordered && key != 0; earlier++ {
+					overtaken := q.keys[earlier] == key && lanes[earlier] == lanes[offset] && q.State(earlier) != protocol.StateSettled
+					require.False(t, overtaken, "%d overtook %d: %+v", offset, earlier, q.c)
+				}
 			}
 			if len(running) > 0 {
 				offset, verb := running[0], []protocol.SettleVerb{protocol.SettleAck, protocol.SettleNack}[r.IntN(2)]
@@ -189,6 +186,8 @@ func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
 		}
 		require.Empty(t, q.ordered.keys)
 		require.Zero(t, q.KeyWaits())
+		require.Zero(t, q.Memory().Keys)
+		require.False(t, q.Suspended().Keys)
 	}
 }
 

@@ -41,6 +41,9 @@ func printActivity(w io.Writer, q *activity.Queue) {
 	figures.Add([]string{"  oldest ready job", span(q.OldestReady)})
 	figures.Add([]string{"  time in handler", span(q.Handler)})
 	figures.Add([]string{"  time to drain", span(q.Drain)})
+	for _, rule := range q.Suspended {
+		figures.Add([]string{"  suspended rule", string(rule)})
+	}
 	if q.Job != "" {
 		figures.Add([]string{"  job to trace", q.Job})
 	}

@@ -49,6 +49,9 @@ const LevelShareGroups Level = 4
 // LevelAtomicRedrives allows frames for one subscription in a transaction. An older target would store them again.
 const LevelAtomicRedrives Level = 4
 
+// LevelSharedPriorities allows checkpoints that store the priorities of a partition once for all of its queues.
+const LevelSharedPriorities Level = 5
+
 // LevelLZ4 allows LZ4 frames in logs, and the topic setting compression.
 const LevelLZ4 Level = 4
 

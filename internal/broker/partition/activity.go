@@ -94,6 +94,7 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	if window.length < activity.Interval {
 		r.Unmeasured = r.Ready
 	}
+	r.Suspended = q.suspendedRules()
 	q.readFindings(&r, &window)
 	q.readWorkers(&r, now)
 	if detail == ForState && (len(r.Workers) == 0 || r.Paused) {

@@ -61,11 +61,12 @@ func (q *queueState) applyMark(m frameMark) {
 	}
 }
 
-// noteMarked tells the queue about a frame that was just appended or replayed. state.mu is held.
-func (q *queueState) noteMarked(f protocol.Frame, prelude *protocol.Prelude) {
-	m, matters := markFor(q.generation, f, prelude)
+// noteRedriven tells the queue about a redriven frame that was just appended or replayed. state.mu is held.
+func (q *queueState) noteRedriven(f protocol.Frame, prelude *protocol.Prelude) {
+	m, _ := markFor(q.generation, f, prelude)
+	m.lane = protocol.LaneNormal // state.setPriority tells all queues at once
 	switch {
-	case !matters:
+	case !m.skip:
 	case q.backfill != nil:
 		q.backfill.newer = append(q.backfill.newer, m)
 	default:

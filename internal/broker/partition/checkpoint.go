@@ -58,6 +58,7 @@ func (p *Partition) saveUrgent() error {
 // checkpoint encodes the state. state.mu and producers.mu are held, so neither changes meanwhile.
 func (p *Partition) checkpoint() (body []byte) {
 	st := &p.state
+	st.savesPrioritiesOnce = p.allows(meta.LevelSharedPriorities)
 	offsets, owners := p.commits.Snapshot()
 	body = AppendCheckpointPart(AppendCheckpointHead(nil), func(dst []byte) []byte { return protocol.AppendGroupOffsets(dst, offsets) })
 	body = AppendCheckpointPart(body, func(dst []byte) []byte {
@@ -80,7 +81,7 @@ func (p *Partition) checkpoint() (body []byte) {
 	for _, q := range st.queues {
 		r := q.record()
 		body = AppendCheckpointPart(body, r.AppendTo)
-		body = AppendCheckpointPart(body, q.machine.AppendSnapshot)
+		body = AppendCheckpointPart(body, q.appendSnapshot)
 	}
 	body = AppendCheckpointPart(body, p.producers.appendSnapshot)
 	body = binary.BigEndian.AppendUint64(body, uint64(st.now))

@@ -9,6 +9,8 @@ import (
 // sectionTag identifies an optional section of a checkpoint. Tags are stored, so they are never reused.
 type sectionTag uint8
 
+const prioritiesSection sectionTag = 10
+
 // section is state that a checkpoint holds only while a feature is in use.
 type section struct {
 	tag sectionTag
@@ -48,6 +50,9 @@ func (p *Partition) sections() []section {
 
 		// 9: delayed messages in chunks, in place of the book part
 		{9, p.state.delays.saveChunked, func(b []byte) error { return p.state.delays.restoreChunked(b, p.chunkLoader(), p.rt.Now()) }},
+
+		// 10: the priorities of all queues, which restorePriorities reads before the queues
+		{prioritiesSection, p.state.savePriorities, func([]byte) error { return nil }},
 	}
 }
 

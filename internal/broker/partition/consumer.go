@@ -171,14 +171,18 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 	} else {
 		credit = min(credit, q.allowance())
 	}
+	var limits queue.Outcome
+	if q.holdsTooMuch() {
+		credit, limits = 0, queue.MetHoldLimit
+	}
 	r := c.leaseRequest(log)
 	r.Credit, r.Ascending, r.From = int(min(uint64(credit), q.consumerShare())), c.options.Ascending, c.next
 	filter.Detached = c.options.Detached
-	for round, again := 1, true; again; round++ {
+	for again := true; again; {
 		st.leases.Grants = st.leases.Grants[:0]
-		met = q.machine.LeaseFiltered(r, filter, st.now, &st.leases, &st.record)
+		met = limits | q.machine.LeaseFiltered(r, filter, st.now, &st.leases, &st.record)
 		again = len(st.leases.Grants) == 0 && len(st.record.Items) > 0 // the record filled up with expiries
-		again = again && (met&queue.MetScanLimit == 0 || round < scanRounds) && st.readError == nil
+		again = again && st.steps > 0 && st.readError == nil
 		p.rt.Counts.noteSuperseded(st.record.Items)
 		st.collect()
 	}

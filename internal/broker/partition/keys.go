@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"errors"
 	"hash/maphash"
 
@@ -12,8 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// scanRounds bounds the SETTLE records that one lease request fills with superseded messages while it holds state.mu.
-const scanRounds = 8
+// bytesPerStep is how much reading counts as one of queue.LeaseRequest.Steps, which bound the time under state.mu.
+const bytesPerStep = 1 << 10
 
 // keySeed is random, so that nobody can choose a key that supersedes the jobs of another. Hashes are never stored.
 var keySeed = maphash.MakeSeed()
@@ -27,6 +28,8 @@ func (q *queueState) keys(log *storage.Log) func(uint64) (uint64, bool) {
 	return func(offset uint64) (uint64, bool) {
 		key := c.at(offset).Key
 		q.part.state.noteRead(c.err)
+		q.part.state.steps -= c.bytes / bytesPerStep
+		c.bytes %= bytesPerStep
 		return maphash.Bytes(keySeed, key), key != nil
 	}
 }
@@ -47,14 +50,15 @@ func (q *queueState) arrivals(log *storage.Log) func(uint64) (int64, uint64) {
 }
 
 // messageReads returns a lease request with only the functions that read messages. After its use, state.readError has
-// any failure of the disk. state.mu is held.
+// any failure of the disk, and state.steps what remains of the work that one hold of the lock allows.
+// state.mu is held.
 func (q *queueState) messageReads(log *storage.Log) queue.LeaseRequest {
 	st := &q.part.state
 	st.readError = nil
-	if q.keysUnknown {
-		q.part.lockKeys(log, q)
-	}
-	return queue.LeaseRequest{Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), ReadError: &st.readError}
+	st.steps = cmp.Or(q.part.rt.ScanSteps, queue.MaxAside)
+	q.limitKeys()
+	q.noteSuspension()
+	return queue.LeaseRequest{Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), ReadError: &st.readError, Steps: &st.steps}
 }
 
 // noteRead records a failure of the disk. Damaged and removed messages are no such failure: delivery reports them.
@@ -82,7 +86,7 @@ func (p *Partition) readRefusal() error {
 // supersede discards the jobs that newer ones have replaced, which otherwise happens only when a worker asks. It reports
 // whether it has finished, and leaves its decisions in state.out. state.mu is held.
 //
-// Bounds: scanRounds.
+// Bounds: state.steps.
 func (q *queueState) supersede(log *storage.Log, now int64) (done bool) {
 	if q.spec.Settings.Get(protocol.SettingLatest) == 0 {
 		return true
@@ -90,10 +94,11 @@ func (q *queueState) supersede(log *storage.Log, now int64) (done bool) {
 	st := &q.part.state
 	defer st.closeReader()
 	r := q.messageReads(log)
-	for round := 0; round < scanRounds && !done && st.readError == nil; round++ {
+	for !done && st.steps > 0 && st.readError == nil {
 		st.collect()
 		done = q.machine.Supersede(r, now, &st.record)
 		q.part.rt.Counts.noteSuperseded(st.record.Items)
+		st.steps-- // a call that only ends quiet periods takes none
 	}
 	st.collect()
 	// A job that stays unreadable must not keep an operator from purging it, nor other jobs from expiring.
@@ -116,6 +121,7 @@ type recordCursor struct {
 	appended  int64  // the frame's time, ns since 1970
 	published uint64 // see publishedAt
 	err       error  // of the last read
+	bytes     int    // of the frames that it has read
 }
 
 // at returns a record that is valid until the next read. It is empty if it cannot be read, which delivery reports.
@@ -130,6 +136,7 @@ func (c *recordCursor) at(offset uint64) protocol.Record {
 		c.records, c.appended = protocol.Records(f), int64(f.Header().Timestamp())
 		c.first, c.base, c.end = &f[0], base, end
 		c.published = publishedAt(f)
+		c.bytes += len(f)
 	}
 	for c.records.Next() {
 		if offset >= rec.Offset && offset < rec.Offset+uint64(rec.Span) {
@@ -146,22 +153,6 @@ func publishedAt(f protocol.Frame) uint64 {
 		return 0
 	}
 	return protocol.TicketOf(f)
-}
-
-// lockKeys tells a restored queue which keys its unsettled messages hold. If one cannot be read, the next lease
-// request tries again. state.mu is held.
-func (p *Partition) lockKeys(log *storage.Log, q *queueState) {
-	p.state.readError = nil
-	defer func() { q.keysUnknown = p.state.readError != nil }()
-	key := q.keys(log)
-	if key == nil {
-		return
-	}
-	q.machine.Holding(func(offset uint64) {
-		if hash, keyed := key(offset); keyed {
-			q.machine.Lock(offset, hash)
-		}
-	})
 }
 
 // noteSuperseded counts the superseded messages among items.

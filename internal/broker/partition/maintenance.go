@@ -19,6 +19,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	}
 	p.applyReplicaAck()
 	p.shrink()
+	p.resumeQueues()
 	p.reviewCron()
 	p.logDone()
 	p.expireBacklog()

@@ -93,6 +93,7 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.retention = retention{part: p, turn: newLongLock()}
 	p.ids.scope, p.transactions.scope = &p.scope, &p.scope
 	p.state.cron.part = p
+	p.resetPriorities()
 	p.producers.table.Limit = protocol.MaxProducers
 	p.producers.memory, p.commits.memory = p.memory, p.memory
 	p.state.due.Store(math.MaxInt64)

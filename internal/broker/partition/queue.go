@@ -40,6 +40,10 @@ type queueState struct {
 	worked    logindex.Index // where the log has the failures and the end of each offset
 	changes   *jobChanges    // nil unless a client waits for jobs
 
+	reported   queue.Memory // guarded by state.mu; what the budget was last told
+	overdrawn  bool         // likewise; the last answer of holdsTooMuch
+	suspension suspension   // likewise
+
 	rated           atomic.Bool // it has a rate
 	holdsLetters    atomic.Bool // it is the subscription dead-letters or its twin
 	lettersMayExist atomic.Bool // an earlier attempt may have written the letters of pending messages
@@ -47,7 +51,6 @@ type queueState struct {
 	waiting wait.Turns
 
 	loggedRemedy string // guarded by state.mu; see reportDamage
-	keysUnknown  bool   // likewise; see lockKeys
 	damagedAt    int64  // likewise; steady time, 0 = never
 }
 

@@ -141,6 +141,9 @@ func (q *queueState) commitStalled() bool {
 
 // leasable is queue.Queue.Leasable within the allowance. state.mu is held.
 func (q *queueState) leasable(consumer uint64) (ready [protocol.Lanes]uint64, met queue.Outcome) {
+	if q.holdsTooMuch() {
+		return ready, queue.MetHoldLimit
+	}
 	ready, met = q.machine.Leasable(consumer)
 	allowed := uint64(q.allowance())
 	for lane := range ready {

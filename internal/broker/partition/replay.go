@@ -78,7 +78,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 		}
 		q.meter.begin(log.Visible().Offset, st.now)
 		q.limiter.empty(st.now)
-		p.lockKeys(log, q)
+		q.reportMemory()
 		if len(q.machine.Dying(1, nil)) > 0 {
 			q.lettersMayExist.Store(true)
 			p.rt.deadLetters.pending.Put(p)
@@ -130,12 +130,15 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 			return nil, err
 		}
 	}
+	if err := st.restorePriorities(c.sections); err != nil {
+		return nil, err
+	}
 	for _, b := range c.Queues {
 		var r protocol.SubscriptionRecord
 		if err := r.Decode(b.Subscription); err != nil {
 			return nil, err
 		}
-		machine, err := queue.Restore(b.State, queue.ConfigOf(r.Spec.Settings, r.Spec.DeadLetter != protocol.NoDeadLetter))
+		machine, err := st.priorities.Restore(b.State, queue.ConfigOf(r.Spec.Settings, r.Spec.DeadLetter != protocol.NoDeadLetter))
 		if err != nil {
 			return nil, err
 		}
@@ -246,7 +249,8 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 		st.broken = seam.ErrNotLeader
 		return st.broken
 	}
-	old := st.queues
+	old, oldPriorities := st.queues, st.priorities
+	p.resetPriorities()
 	st.built++
 	st.cron.reset()
 	st.queues, st.expires, st.out = make(map[uint32]*queueState), false, st.out[:0]
@@ -264,17 +268,19 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	p.stateBroken.Store(new(err))
 	st.broken = err
 	if err != nil {
-		st.queues = old
+		st.queues, st.priorities = old, oldPriorities
 		return err
 	}
 	for g, q := range old {
 		if fresh := st.queues[g]; fresh != nil {
 			q.machine, q.below, q.whole = fresh.machine, 0, 0
 			q.backfill = fresh.backfill
+			q.suspension.last.Stops = 0
 			q.setSpec(fresh.spec)
 			st.queues[g] = q
 		} else {
 			q.removed = true
+			q.reportMemory()
 		}
 	}
 	p.finishReplay(log)

@@ -23,6 +23,8 @@ type Config struct {
 	Meters *metrics.Meters
 
 	CheckpointBytes int64 // scales all intervals between checkpoints; 0 = minCheckpointBytes
+	ScanSteps       int   // keys that a queue reads while it holds state.mu; 0 = queue.MaxAside
+	BacklogBytes    int64 // lowers the memory for the keys of a queue, and for the priorities of a partition; 0 = by Memory
 
 	CompactRate func() int64                      // bytes per second; negative = no limit
 	OnFail      func(error)                       // the disk failed under a log; called with the log's locks held

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
@@ -38,6 +39,7 @@ type state struct {
 	expires   bool                  // a message with an expiry was seen
 	frames    *storage.FrameReader  // created on first use
 	readError error                 // see queueState.messageReads
+	steps     int                   // likewise
 	record    protocol.SettleRecord // decisions of the queues that collect has not encoded yet
 	part      protocol.SettleRecord // scratch: as much of record as fits in one frame
 	now       int64                 // ns since 1970, when the lock was taken
@@ -53,6 +55,10 @@ type state struct {
 	tickets  logindex.Index // where the log has the end of each ticket
 	mentions []mention      // of the records in out
 	watched  bool           // some queue may have changes
+
+	priorities          *queue.Priorities // of all queues
+	reportedPriorities  int64             // their bytes in the budget
+	savesPrioritiesOnce bool              // the checkpoint that is being encoded has them in a section
 
 	sweepEpoch uint64 // number of calls of forgetSweeps
 
@@ -113,10 +119,12 @@ func (p *Partition) unlockState(touched ...*queueState) {
 	due := min(old, st.delays.Next(), st.cron.table.Next())
 	for _, q := range touched {
 		q.noteReturned(st.now)
+		q.reportMemory()
 		due = min(due, q.next())
 	}
 	st.due.Store(due)
 	p.memory.Set(budget.Delays, st.delays.Memory())
+	p.reportPriorities()
 	st.unlock()
 	if due < old {
 		p.rt.scheduler.arm(p)
@@ -129,11 +137,13 @@ func (p *Partition) unlockStateAll() {
 	due := min(st.delays.Next(), st.cron.table.Next())
 	for _, q := range st.queues {
 		q.noteReturned(st.now)
+		q.reportMemory()
 		due = min(due, q.next())
 	}
 	old := st.due.Swap(due)
 	p.memory.Set(budget.Delays, st.delays.Memory())
 	p.measureSmallState()
+	p.reportPriorities()
 	st.unlock()
 	if due != old {
 		p.rt.scheduler.arm(p)
@@ -297,10 +307,11 @@ func (st *state) frame(f protocol.Frame) {
 	if lane != protocol.LaneNormal {
 		base, end := f.Span()
 		st.meters.Laned(lane, end-base)
+		st.setPriority(base, end, lane)
 	}
-	if _, redriven := p.RedrivenTo(); redriven || lane != protocol.LaneNormal {
+	if _, redriven := p.RedrivenTo(); redriven {
 		for _, q := range st.queues {
-			q.noteMarked(f, &p)
+			q.noteRedriven(f, &p)
 		}
 	}
 	st.saved.dirty = true

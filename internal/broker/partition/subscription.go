@@ -48,19 +48,17 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 		if q != nil {
 			q.removed = true
 			delete(st.queues, r.Generation)
+			st.priorities.Remove(q.machine)
+			q.reportMemory()
 		}
 		return q
 	case r.Action == protocol.SubscriptionAltered && q != nil:
-		usedKeys := q.machine.UsesKeys()
 		q.setSpec(r.Spec)
 		q.machine.SetConfig(config)
-		if !usedKeys {
-			p.lockKeys(log, q)
-			st.closeReader()
-		}
+		q.noteSuspension()
 	case r.Action == protocol.SubscriptionCreated && q == nil:
 		q = p.newQueue(r)
-		q.machine = queue.New(r.Generation, r.Start, config)
+		q.machine = st.priorities.New(r.Generation, r.Start, config)
 		q.meter.begin(log.Visible().Offset, st.now)
 		q.limiter.join(int64(r.At), st.now)
 		st.queues[r.Generation] = q

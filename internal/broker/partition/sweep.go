@@ -12,6 +12,9 @@ import (
 // sweepFrames bounds the frames that one sweep looks at. Expired messages beyond them are found at delivery.
 const sweepFrames = 10_000
 
+// sweepKeySteps bounds how often one sweep takes state.mu to read the keys of a queue with the setting latest.
+const sweepKeySteps = 8
+
 // sweep is a search for expired and compacted messages at the head of a queue, so that its counts are current.
 // It reads the log without state.mu, because publishers of marked frames need that lock.
 type sweep struct {
@@ -41,8 +44,9 @@ func (p *Partition) sweepQueues(log *storage.Log, match func(*queueState) bool) 
 		}
 	}
 	p.unlockState()
-	for _, s := range sweeps {
+	for q, s := range sweeps {
 		s.run(log, p.rt.Now())
+		q.prepareSweep(log, s)
 	}
 	return sweeps
 }
@@ -59,6 +63,7 @@ func (p *Partition) sweepQueue(log *storage.Log, generation uint32) map[*queueSt
 		return nil
 	}
 	s.run(log, p.rt.Now())
+	q.prepareSweep(log, &s)
 	return map[*queueState]*sweep{q: &s}
 }
 
@@ -92,6 +97,30 @@ func (s *sweep) run(log *storage.Log, now int64) {
 		offset = end
 	}
 	s.to = min(offset, s.to)
+}
+
+// prepareSweep does the first steps of the superseding that applySweep must finish, and releases state.mu between them.
+// After an error, it leaves the rest to applySweep. state.mu is not held.
+func (q *queueState) prepareSweep(log *storage.Log, s *sweep) {
+	p := q.part
+	for step := 0; len(s.found) > 0 && step < sweepKeySteps; step++ {
+		st, err := p.openStateForChange(log)
+		if err != nil {
+			return
+		}
+		if q.removed || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
+			p.unlockState()
+			return
+		}
+		q.advanceAndExpire(log, st.now)
+		done := q.supersede(log, st.now) || st.readError != nil
+		_, ready, err := p.appendSettled(log, q)
+		p.unlockState(q)
+		q.wakeNext(ready)
+		if done || err != nil {
+			return
+		}
+	}
 }
 
 // applySweep records the result of a sweep, which may be nil, after advanceAndExpire. state.mu is held.

@@ -371,6 +371,17 @@ in_two_rounds() {
 	stop KILL
 }
 
+# priorities_round NUMBER: publishes a job of each priority to two queues, one of which runs the critical job.
+priorities_round() {
+	if [ "$1" = 0 ]; then
+		m topics create ranked
+		m queues create ranked started strict_lanes=yes
+		m queues create ranked waiting strict_lanes=yes
+	fi
+	for lane in background low normal high critical; do m produce ranked "$lane-$1" --lane "$lane"; done
+	m consume ranked --queue started -n 1
+}
+
 # keys_round NUMBER: fills a fair queue and cancels two of its jobs, and lets a job of a debounced queue replace another.
 keys_round() {
 	if [ "$1" = 0 ]; then
@@ -513,6 +524,7 @@ archive() {
 		in_two_rounds "${kind}_round" data 0 backup data
 		in_two_rounds "${kind}_round" member 1 cluster backup
 		;;
+	*/priorities) in_two_rounds priorities_round data 0 backup data ;;
 	*/tasks) store_tasks ;;
 	*/store)
 		store_points data 0 backup data
@@ -544,7 +556,7 @@ if since 0.4.0; then
 	archives+=(jobs kafka metadata)
 fi
 if since 0.5.0; then
-	archives+=(keys lz4 scan-point share store tasks)
+	archives+=(keys lz4 priorities scan-point share store tasks)
 fi
 [ $# -eq 0 ] || archives=("$@")
 

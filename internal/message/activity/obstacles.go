@@ -109,6 +109,9 @@ func (e *evidence) refine(state State, sentence string) (State, string) {
 			}
 		}
 	}
+	if clause := e.suspendedClause(); clause != "" {
+		clauses = append(clauses, clause)
+	}
 	sentence = strings.Join(clauses, "; ")
 	return state, strings.ToUpper(sentence[:1]) + sentence[1:]
 }

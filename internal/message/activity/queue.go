@@ -22,6 +22,8 @@ type Figures struct {
 	Diagnosis string `json:"diagnosis" doc:"One sentence for people."`
 	Job       string `json:"job,omitzero" doc:"The address of the job that the diagnosis names, or of an example."`
 
+	Suspended []Rule `json:"suspended,omitempty" doc:"The rules that are suspended, or were in the last 10 s, because the backlog has outgrown the memory budget: fair, independent_keys, latest or priorities."`
+
 	Ready    uint64 `json:"ready"`
 	Leased   uint64 `json:"leased"`
 	Retrying uint64 `json:"retrying"`
@@ -117,7 +119,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 	q.Workers, q.WorkerCount = q.Workers[:min(len(q.Workers), maxWorkers)], e.workers
 
 	q.State, q.Diagnosis = e.diagnose(c)
-	q.Job = e.named
+	q.Job, q.Suspended = e.named, r.Suspended
 	switch {
 	case r.Partitions < c.Partitions:
 	case q.State == Draining:

@@ -86,6 +86,8 @@ type Reading struct {
 
 	StrictReady, StrictLeased [protocol.Lanes]uint64 `json:",omitzero"` // only with strict_lanes
 
+	Suspended []Rule `json:",omitempty"` // now or within the last Interval; sorted
+
 	KeyInFlight uint64 // the setting
 	Quiet       uint64 // of Ready, those in the quiet period of their key
 	BehindKeys  uint64 // of Ready, those that a worker passed over because their key was in use
@@ -174,6 +176,7 @@ func (r *Reading) Add(o *Reading) {
 	}
 	r.Refused.Messages += o.Refused.Messages
 	r.Discarded.add(o.Discarded)
+	r.Suspended = mergeRules(r.Suspended, o.Suspended)
 	for lane := range protocol.Lanes {
 		r.StrictReady[lane] += o.StrictReady[lane]
 		r.StrictLeased[lane] += o.StrictLeased[lane]

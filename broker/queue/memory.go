@@ -1,0 +1,128 @@
+package queue
+
+import "github.com/millrace-mq/millrace/protocol"
+
+// What each object takes, in bytes, including its entries in tables and heaps and their usual spare capacity.
+const (
+	keyBytes     = 128
+	arrivalBytes = 16 // more for each key, with Config.Latest
+	listBytes    = 92
+	runBytes     = 44
+	chunkBytes   = 64  // of chunkRuns
+	entryBytes   = 36  // in ordered.locks or ordered.offered
+	bitmapBytes  = 640 // with its share of the chunk
+	holdBytes    = 160
+	historyBytes = 200
+)
+
+// defaultKeyMemory applies until SetKeyMemory is called.
+const defaultKeyMemory = 128 << 20
+
+// Memory is an estimate of the bytes that a queue takes for its messages.
+type Memory struct {
+	Keys       int64 // the keys of waiting and held messages
+	Priorities int64 // lanes that are not in a shared Priorities
+	Leases     int64 // leases, retry timers, failures, and the states of the messages above the floor
+}
+
+// Memory returns the estimate in constant time.
+func (q *Queue) Memory() Memory {
+	return Memory{
+		Keys:       q.ordered.bytes(),
+		Priorities: q.ownLanes.bytes(),
+		Leases:     int64(q.holds)*holdBytes + int64(q.bitmaps)*bitmapBytes + int64(len(q.history))*historyBytes,
+	}
+}
+
+// bytes accepts a nil receiver.
+func (o *ordered) bytes() int64 {
+	if o == nil {
+		return 0
+	}
+	perKey := int64(keyBytes)
+	if o.latest {
+		perKey += arrivalBytes
+	}
+	entries := int64(len(o.locks) + len(o.offered))
+	waiting := int64(o.lists)*listBytes + int64(o.runs)*runBytes + int64(len(o.chunks))*chunkBytes
+	return int64(len(o.keys))*perKey + waiting + entries*entryBytes
+}
+
+// SetKeyMemory sets the value of Memory.Keys at which the queue stops reading the keys of its backlog; initially, and
+// after its rules for keys change, 128 MiB. It continues as messages leave. The keys of held messages, of their retries
+// and of one message in each lane may exceed the limit, so the queue always drains and Config.Ordered and
+// Config.KeyInFlight always hold.
+func (q *Queue) SetKeyMemory(bytes int64) {
+	if q.ordered != nil {
+		q.ordered.memory = bytes
+	}
+}
+
+// full reports whether the limit of SetKeyMemory is reached.
+func (o *ordered) full() bool { return o.bytes() >= o.memory }
+
+// Suspension says which rules do not apply to all of a queue's ready messages.
+type Suspension struct {
+	// Keys means that the queue has stopped reading keys, at the limit of SetKeyMemory or because messages arrive faster
+	// than it reads them, and has not caught up since. The unread messages take no turn, replace nothing, and wait
+	// behind those of busy keys.
+	Keys bool
+	// Stops counts the times that it has stopped reading, because it may catch up within the same call.
+	Stops uint64
+	// Priorities means that it may have ready messages that count as normal because Priorities.MayGrow refused.
+	Priorities bool
+}
+
+// Suspended returns the suspended rules in constant time.
+func (q *Queue) Suspended() Suspension {
+	s := Suspension{Priorities: q.prioritiesSuspended()}
+	if q.ordered != nil {
+		s.Keys, s.Stops = q.keysSuspended(), q.ordered.stops
+	}
+	return s
+}
+
+func (q *Queue) keysSuspended() bool {
+	o := q.ordered
+	// Without these rules, the queue reads only until it finds a free key, so it would take long to catch up.
+	if !o.fair && !o.latest && o.bytes() < o.memory/2 {
+		return false
+	}
+	for lane := range protocol.Lanes {
+		if q.hasUnread(lane) && max(o.read[lane], q.floor) < o.stoppedBefore[lane] {
+			return true
+		}
+	}
+	return false
+}
+
+// hasUnread reports whether the lane has ready messages that are in no table of keys.
+func (q *Queue) hasUnread(lane protocol.Lane) bool {
+	return q.lanes[lane].available() > uint64(len(q.ordered.offered))
+}
+
+// stopReading records that the lane has ready messages whose keys are not read for now.
+func (q *Queue) stopReading(lane protocol.Lane) {
+	q.ordered.stoppedBefore[lane] = q.end
+	q.ordered.stops++
+}
+
+// noteCaughtUp ends the suspension of the lanes that have no unread messages, before new ones arrive.
+func (q *Queue) noteCaughtUp() {
+	for lane := range protocol.Lanes {
+		if !q.hasUnread(lane) {
+			q.ordered.stoppedBefore[lane] = 0
+		}
+	}
+}
+
+func (q *Queue) prioritiesSuspended() bool {
+	if q.shared == nil || q.shared.lostEnd <= q.floor {
+		return false
+	}
+	lostEnd, normal := q.shared.lostEnd, &q.lanes[protocol.LaneNormal]
+	fresh := normal.fresh > 0 && normal.scan < lostEnd
+	returned := normal.returned > 0 && normal.low < lostEnd
+	waiting := q.ordered != nil && q.ordered.waiting > 0
+	return fresh || returned || waiting
+}

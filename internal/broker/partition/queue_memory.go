@@ -1,0 +1,195 @@
+package partition
+
+import (
+	"cmp"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// The keys and priorities of a backlog take their memory from the node's budget. When it has no room, the rules that
+// need them are suspended, and no request is refused.
+
+const (
+	// guaranteedBytes is the memory that the keys of a queue and the priorities of a partition get even from a full
+	// budget, so that a short backlog keeps its rules. A small budget guarantees less.
+	guaranteedBytes = 16 << 10
+	// priorityStep is about what queue.Priorities takes at a time.
+	priorityStep = 1600
+	// leaseGranularity keeps most leases and acks from changing the budget's counters, which all cores share.
+	leaseGranularity = 4 << 10
+	// guaranteedHeld is how many jobs of a queue may be leased or retrying even if their memory overdraws the budget.
+	guaranteedHeld = 1000
+)
+
+// backlogLimit returns how much memory keys or priorities that now take held bytes may have.
+func (p *Partition) backlogLimit(held int64) int64 {
+	// They leave a quarter of the room, or a long backlog would get the topic's IDs and delays refused.
+	limit := (held/4 + p.memory.Room()/4) * 3
+	limit = max(limit, min(guaranteedBytes, p.rt.Memory.Limit()/1024))
+	return min(limit, cmp.Or(p.rt.BacklogBytes, limit))
+}
+
+// resetPriorities starts without priorities, before the queues are built. state.mu is held.
+func (p *Partition) resetPriorities() {
+	p.state.priorities = &queue.Priorities{MayGrow: p.hasRoomForPriorities}
+}
+
+// hasRoomForPriorities is queue.Priorities.MayGrow. state.mu is held.
+func (p *Partition) hasRoomForPriorities() bool {
+	p.reportPriorities()
+	if held := p.state.priorities.Bytes(); held+priorityStep <= p.backlogLimit(held) {
+		return true
+	}
+	for _, q := range p.state.queues {
+		if q.spec.Settings.Get(protocol.SettingOrdered) != 0 {
+			return true // a job that lost its priority could overtake an earlier one of its key
+		}
+	}
+	return false
+}
+
+// setPriority gives all queues the priority of a frame that was just appended or replayed. state.mu is held.
+func (st *state) setPriority(base, end uint64, lane protocol.Lane) {
+	refused := st.priorities.Set(base, end, lane)
+	if refused == 0 {
+		return
+	}
+	for _, q := range st.queues {
+		q.part.rt.Counts.Unlaned.Add(refused)
+	}
+}
+
+// restorePriorities reads the checkpoint's section, which the queues need before they can be restored.
+func (st *state) restorePriorities(sections []storedSection) error {
+	for _, s := range sections {
+		if s.tag == prioritiesSection {
+			return st.priorities.Load(s.body)
+		}
+	}
+	return nil
+}
+
+// savePriorities appends the checkpoint's section. state.mu is held.
+func (st *state) savePriorities(dst []byte) []byte {
+	if !st.savesPrioritiesOnce {
+		return dst
+	}
+	return st.priorities.AppendSnapshot(dst)
+}
+
+// appendSnapshot appends the queue's part of a checkpoint. state.mu is held.
+func (q *queueState) appendSnapshot(dst []byte) []byte {
+	if q.part.state.savesPrioritiesOnce {
+		return q.machine.AppendSharedSnapshot(dst)
+	}
+	return q.machine.AppendSnapshot(dst)
+}
+
+// reportPriorities tells the budget the size of the priorities. state.mu is held.
+func (p *Partition) reportPriorities() {
+	st := &p.state
+	bytes := st.priorities.Bytes()
+	p.memory.Add(budget.Priorities, bytes-st.reportedPriorities)
+	st.reportedPriorities = bytes
+}
+
+// reportMemory tells the budget the size of the queue, and notes which of its rules are suspended. state.mu is held.
+func (q *queueState) reportMemory() {
+	var size queue.Memory
+	if !q.removed {
+		size = q.machine.Memory()
+		size.Leases -= size.Leases % leaseGranularity
+		q.noteSuspension()
+	}
+	if size == q.reported {
+		return
+	}
+	q.part.memory.Add(budget.Keys, size.Keys-q.reported.Keys)
+	q.part.memory.Add(budget.Priorities, size.Priorities-q.reported.Priorities)
+	q.part.memory.Add(budget.Leases, size.Leases-q.reported.Leases)
+	q.reported = size
+}
+
+// limitKeys gives the queue the memory that the budget has for its keys now. state.mu is held.
+func (q *queueState) limitKeys() {
+	if q.machine.UsesKeys() {
+		q.machine.SetKeyMemory(q.part.backlogLimit(q.reported.Keys))
+	}
+}
+
+// holdsTooMuch reports whether the queue must lease nothing until some of its leases or retry timers have ended.
+// state.mu is held.
+func (q *queueState) holdsTooMuch() bool {
+	q.overdrawn = false
+	if q.part.memory.Overdrawn(budget.Leases) {
+		counts := q.machine.Counts()
+		q.overdrawn = counts.Leased+counts.Retrying >= guaranteedHeld
+	}
+	return q.overdrawn
+}
+
+// resumeQueues wakes the consumers of queues that have stopped for lack of memory, in case other state has freed some.
+func (p *Partition) resumeQueues() {
+	var stopped []*queueState
+	st := p.lockState()
+	st.priorities.Prune()
+	for _, q := range st.queues {
+		if q.machine.Suspended().Keys || q.overdrawn {
+			q.limitKeys()
+			stopped = append(stopped, q)
+		}
+	}
+	p.unlockStateAll()
+	for _, q := range stopped {
+		q.refresh(true)
+	}
+}
+
+// suspension is when the rules of a queue were last suspended.
+type suspension struct {
+	last             queue.Suspension
+	keys, priorities int64 // steady times until which they are reported
+}
+
+// noteSuspension is called before and after the queue leases. A suspension is reported for an activity.Interval after its
+// end, so that one which comes and goes is seen. state.mu is held.
+func (q *queueState) noteSuspension() {
+	s := &q.suspension
+	before, now := s.last, q.machine.Suspended()
+	s.last = now
+	keys := now.Keys || before.Keys || now.Stops > before.Stops
+	priorities := now.Priorities || before.Priorities
+	if !keys && !priorities {
+		return
+	}
+	until := q.part.rt.Clock.Steady() + int64(activity.Interval)
+	if keys {
+		s.keys = until
+	}
+	if priorities {
+		s.priorities = until
+	}
+}
+
+// suspendedRules returns the rules that are suspended, or recently were. state.mu is held.
+func (q *queueState) suspendedRules() (rules []activity.Rule) {
+	q.noteSuspension()
+	now, settings := q.part.rt.Clock.Steady(), q.spec.Settings
+	keys := now < q.suspension.keys
+	if keys && settings.Get(protocol.SettingFair) != 0 {
+		rules = append(rules, activity.RuleFair)
+	}
+	if keys && q.machine.LimitsKeys() {
+		rules = append(rules, activity.RuleIndependentKeys)
+	}
+	if keys && settings.Get(protocol.SettingLatest) != 0 {
+		rules = append(rules, activity.RuleLatest)
+	}
+	if now < q.suspension.priorities {
+		rules = append(rules, activity.RulePriorities)
+	}
+	return rules
+}

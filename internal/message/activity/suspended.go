@@ -1,0 +1,48 @@
+package activity
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/base/plural"
+)
+
+// Rule is a rule of queues that needs memory for the backlog, and is suspended without it.
+type Rule string
+
+// The rules that can be suspended.
+const (
+	RuleFair            Rule = "fair"
+	RuleIndependentKeys Rule = "independent_keys" // with ordered or key_in_flight, a busy key holds up no other
+	RuleLatest          Rule = "latest"
+	RulePriorities      Rule = "priorities"
+)
+
+var consequences = map[Rule]string{
+	RuleFair:            "keys far back in the backlog get no turn",
+	RuleIndependentKeys: "jobs wait behind busy keys of other jobs",
+	RuleLatest:          "jobs run although newer ones should replace them",
+	RulePriorities:      "some jobs count as normal",
+}
+
+// mergeRules returns the rules that are in either list, sorted.
+func mergeRules(a, b []Rule) []Rule {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(a, b))))
+}
+
+// suspendedClause names the suspended rules, or is empty.
+func (e *evidence) suspendedClause() string {
+	if len(e.Suspended) == 0 {
+		return ""
+	}
+	var rules []string
+	for _, rule := range e.Suspended {
+		text := string(rule)
+		if consequence, known := consequences[rule]; known { // a newer node may know more rules
+			text += " (" + consequence + ")"
+		}
+		rules = append(rules, text)
+	}
+	return "the backlog has outgrown the broker's memory budget or arrives too fast, which suspends the " +
+		plural.Choose(len(rules), "rule ", "rules ") + strings.Join(rules, " and ")
+}
