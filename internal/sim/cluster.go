@@ -111,6 +111,8 @@ func (c *simCluster) configureBroker(o *broker.Options) {
 	o.WriteBehind = workload.Pick[int64](choices, "write_behind", 30, 0, 64<<10)
 	o.ScanPointBytes = workload.Pick[int64](choices, "scan_point_bytes", 60, 0, 16<<10)
 	o.CheckpointBytes = workload.Pick[int64](choices, "checkpoint_bytes", 70, 0, 512, 4<<10)
+	o.ScanSteps = workload.ScanSteps(choices)
+	o.BacklogBytes = workload.BacklogBytes(choices)
 	o.ParallelSyncs = workload.Pick(choices, "parallel_syncs", 20, 0, 1)
 	o.OpenFiles = workload.Pick(choices, "open_files", 20, 0, 2)
 	o.Upkeep = workload.Pick(choices, "maintenance_interval", 60, 0, time.Second, 3*time.Second)

@@ -12,6 +12,8 @@ type JobTopic struct {
 	Stored    []*Message // what a reader found at the end, in the order of each partition
 	Queues    []*Queue
 
+	ShortOfMemory   bool // the brokers may have to suspend rules
+	ReadsInSteps    bool // a burst has more keys than a partition reads at a time
 	TraceIncomplete bool // the rules of queues cannot be checked
 }
 
@@ -85,7 +87,8 @@ type Queue struct {
 	Deliveries []*Delivery
 	Actions    []*Action
 	Statuses   []Status
-	Pauses     []Period // in which it was certainly paused
+	Diagnoses  []Diagnosis // in order
+	Pauses     []Period    // in which it was certainly paused
 
 	// These are read after the work has ended.
 	Trace       []Event
@@ -222,6 +225,7 @@ func (t *JobTopic) Check() (v Verdict) {
 		if v.Failed() { // the replay has stopped early
 			return v
 		}
+		r.checkSuspensions()
 		r.checkRate()
 		r.checkFairness()
 		r.checkDeliveries()

@@ -81,7 +81,12 @@ func (r *replay) awaitsFirstLease(j *job, t time.Duration) bool {
 
 // checkPriority requires that no job of the partition had to go first.
 func (r *replay) checkPriority(j *job, e Event) {
+	if r.suspended(e.At, e.At, SuspendedPriorities) {
+		return
+	}
 	keysCanWait := r.KeyInFlight > 0 || r.Latest
+	// A job of a higher priority may be unread behind jobs that wait for their keys.
+	strict := r.StrictPriorities && !r.suspended(e.At, e.At, SuspendedIndependentKeys, SuspendedLatest)
 	for _, other := range r.partitions[j.Partition] {
 		sameKey := other.publish.Key == j.publish.Key
 		if other == j || !r.awaitsFirstLease(other, e.At) || keysCanWait && other.publish.Key != "" && !sameKey {
@@ -91,7 +96,7 @@ func (r *replay) checkPriority(j *job, e Event) {
 		r.require(!earlier || r.Fair && !sameKey, "queue/order", j, "it overtook %v", other)
 		higher := other.publish.Priority < j.publish.Priority
 		// A worker chooses a priority before it asks, and so can miss a job whose key has just become free.
-		if higher && r.StrictPriorities {
+		if higher && strict {
 			justFreed := keysCanWait && r.keyChangedSince(other, j, e.At-r.topic.Slack)
 			r.require(justFreed, "queue/priority", j, "it overtook %v", other)
 		}
@@ -149,6 +154,7 @@ func (r *replay) checkNotReplaced(j *job, e Event) {
 		// A job that has run may be retried after a newer one has started or ended.
 		metWhileReady := !j.started || r.awaitsFirstLease(other, e.At)
 		replaced := replaces(other, j) && metWhileReady && r.visibleBefore(other, e.At)
+		replaced = replaced && !r.suspended(other.At, e.At, SuspendedLatest)
 		r.require(!replaced, "queue/latest", j, "it was replaced by %v, which is %s", other, other.state)
 	}
 }

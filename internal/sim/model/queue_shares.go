@@ -79,8 +79,16 @@ func (r *replay) checkFairness() {
 		if served.key == "" || !r.topic.Calm(e.At) {
 			continue
 		}
+		if r.suspended(e.At, e.At, SuspendedFair, SuspendedPriorities) {
+			clear(lead)
+			continue
+		}
 		for _, other := range tenants {
 			if other == served || other.priority != served.priority {
+				continue
+			}
+			// While one partition reads the keys of a burst, workers take jobs from the others.
+			if r.topic.ReadsInSteps && jobsOf[other][0].Partition != j.Partition {
 				continue
 			}
 			ahead, behind := [2]tenant{served, other}, [2]tenant{other, served}

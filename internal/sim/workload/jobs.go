@@ -49,6 +49,8 @@ func (w *jobs) Start(ctx context.Context) (err error) {
 	if w.admin, err = w.Connect(ctx, "operator"); err != nil {
 		return err
 	}
+	w.history.ShortOfMemory = BacklogBytes(w.Choices) != 0
+	w.history.ReadsInSteps = ScanSteps(w.Choices) != 0
 	w.settings = w.TopicSettings(jobsTopic)
 	w.settings.Maybe("partitions", 70, "2", "3", "4")
 	w.settings.Maybe("ttl", 12, "4s", "9s")
@@ -174,15 +176,16 @@ func (w *jobs) Drain(ctx context.Context) error {
 	})
 }
 
-// requireNoWork returns an error while a job is delayed or unsettled.
+// requireNoWork returns an error while a job is delayed or unsettled, or a rule has not resumed.
 func (w *jobs) requireNoWork(ctx context.Context) error {
 	delayed, err := w.admin.ScheduleStats(ctx, jobsTopic)
 	if err != nil || delayed.Waiting > 0 {
 		return errors.Join(err, fmt.Errorf("delayed jobs are left: %+v", delayed))
 	}
 	for _, q := range w.queues {
+		suspended := w.diagnose(ctx, q)
 		counts, err := w.counts(ctx, q)
-		if err != nil || counts.Unsettled > 0 {
+		if err = errors.Join(err, suspended); err != nil || counts.Unsettled > 0 {
 			return errors.Join(err, fmt.Errorf("queue %s has %+v", q.Name, counts))
 		}
 	}

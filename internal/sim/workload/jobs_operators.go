@@ -29,6 +29,9 @@ func (w *jobs) startOperators(q *jobQueue) {
 			step(ctx, rng, q)
 		})
 	}
+	w.Repeat(q.Name+".diagnoses", time.Second, func(ctx context.Context, _ *rand.Rand) {
+		_ = w.diagnose(ctx, q) // the model judges the answer
+	})
 	maybe("statuses", 50, 300*time.Millisecond, w.askStatus)
 	maybe("waits", 40, 500*time.Millisecond, w.waitForJob)
 	maybe("actions", 30, 400*time.Millisecond, w.actOnJob)

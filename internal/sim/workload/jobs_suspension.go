@@ -1,0 +1,45 @@
+package workload
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/sim/model"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// BacklogBytes chooses broker.Options.BacklogBytes: enough for two keys and no priorities, or for some of both.
+func BacklogBytes(c *Choices) int64 { return Pick[int64](c, "backlog_bytes", 15, 0, 600, 2500) }
+
+// ScanSteps chooses broker.Options.ScanSteps.
+func ScanSteps(c *Choices) int { return Pick(c, "scan_steps", 30, 0, 3, 20) }
+
+// diagnose records which rules of a queue are suspended. It returns an error if any is, or if the broker cannot tell.
+func (w *jobs) diagnose(ctx context.Context, q *jobQueue) error {
+	ctx, cancel := context.WithTimeout(ctx, operatorPatience)
+	defer cancel()
+	var answer activity.Queue
+	call, err := w.Call(func() error {
+		return w.admin.Ask(ctx, protocol.OpSubscriptionActivity, jobsTopic, &protocol.SubscriptionName{Name: q.Name}, &answer)
+	})
+	if err != nil {
+		return err
+	}
+	if answer.Measured < answer.Partitions {
+		return fmt.Errorf("queue %s: %s", q.Name, answer.Diagnosis)
+	}
+	d := model.Diagnosis{Call: call}
+	for _, rule := range answer.Suspended {
+		d.Suspended = append(d.Suspended, string(rule))
+		w.Reach("suspended " + string(rule))
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	q.Diagnoses = append(q.Diagnoses, d)
+	if len(d.Suspended) > 0 {
+		w.Note("operator", "queue %s has suspended %v", q.Name, d.Suspended)
+		return fmt.Errorf("queue %s: %s", q.Name, answer.Diagnosis)
+	}
+	return nil
+}
