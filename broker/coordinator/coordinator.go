@@ -198,8 +198,7 @@ func (g *coordinator) tell(now int64, t *broker.Topic, read snapshot, restored b
 // their start, wherever its members begin elsewhere. A topic that was made again while the group had members is all
 // new. mu is held.
 func (g *coordinator) noteLate(topic string, states []state, first int) {
-	hasRead := slices.ContainsFunc(states, func(s state) bool { return s.Epoch != 0 && s.hasPosition() })
-	began := g.awaited[topic] || hasRead || positionsPrecedeGrowth(states)
+	began := g.awaited[topic] || slices.ContainsFunc(states, func(s state) bool { return s.Epoch != 0 && s.Committed != offset.None })
 	delete(g.awaited, topic)
 	for n := first; began && n < len(states); n++ {
 		if !states[n].knows() {

@@ -68,33 +68,6 @@ func TestAPartitionBornAfterItsGroupBeginsAtItsStart(t *testing.T) {
 	}
 }
 
-func TestAGroupThatWasOnlyGivenPositionsReadsAddedPartitionsFromTheirStart(t *testing.T) {
-	cases := map[string]struct {
-		positioned []int
-		want       uint64
-	}{
-		"in all partitions that the topic had": {[]int{0, 1}, 0},
-		"in one of them":                       {[]int{1}, offset.None},
-	}
-	for name, tc := range cases {
-		t.Run(name, func(t *testing.T) {
-			var c clock
-			b := groupBroker(t, vfs.NewMem(), &c, 2)
-			topic, err := b.Topic("t")
-			require.NoError(t, err)
-			for _, n := range tc.positioned {
-				require.NoError(t, commit(topic.Partitions()[n], "g", 0, 0))
-			}
-			topic, err = b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}})
-			require.NoError(t, err)
-			publish(t, topic.Partitions()[2], "first")
-			one := member(t, b, "g", 1, "t")
-			settleGroup(t, b, &c, []*fakeMember{one}, func() bool { return len(one.own()) == 3 })
-			require.Equal(t, tc.want, one.at("t/2").Committed)
-		})
-	}
-}
-
 // The same for a topic that is made again while the group has members: what was published before they notice is theirs.
 func TestATopicMadeAgainWhileItsGroupLivesBeginsAtItsStart(t *testing.T) {
 	var c clock

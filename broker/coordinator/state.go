@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
@@ -37,16 +36,7 @@ func stateOf(p *broker.Partition, group string) state {
 }
 
 // knows reports whether the group has committed in the partition or owned it.
-func (s state) knows() bool { return s.hasPosition() || s.Epoch != 0 }
-
-func (s state) hasPosition() bool { return s.Committed != offset.None }
-
-// positionsPrecedeGrowth reports whether the group has positions in the first partitions and in no others. That is how
-// a group looks that was given all its positions, without members, before the topic grew.
-func positionsPrecedeGrowth(states []state) bool {
-	positioned := slices.IndexFunc(states, func(s state) bool { return !s.hasPosition() })
-	return positioned > 0 && !slices.ContainsFunc(states[positioned:], state.hasPosition)
-}
+func (s *state) knows() bool { return s.Committed != offset.None || s.Epoch != 0 }
 
 // snapshot returns a group's state in each partition of a topic. It is called under the coordinator's lock, so on a
 // member it returns what was fetched before.

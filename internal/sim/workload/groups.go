@@ -34,6 +34,8 @@ type groups struct {
 	dismissals int       // no member may start while it is above 0
 	hasGrown   bool
 
+	beginsAtTheEnd bool
+
 	bookmark model.Group // the history of bookmarkGroup
 }
 
@@ -72,7 +74,9 @@ func (w *groups) Start(ctx context.Context) error {
 
 // grow adds partitions once, sometimes while the group has no members.
 func (w *groups) grow(ctx context.Context, rng *rand.Rand) {
-	if w.hasGrown {
+	var hasRead bool
+	w.locked(func() { hasRead = len(w.history.Batches) > 0 })
+	if w.hasGrown || w.beginsAtTheEnd && !hasRead { // the initial position applies to all partitions of a new group
 		return
 	}
 	if rng.IntN(2) == 0 {
@@ -94,6 +98,7 @@ func (w *groups) dismissMembers() (readmit func()) {
 // beginAtTheEnd gives the members an initial position that must never apply: the group has a position in each of the
 // first partitions, and reads later ones from their start.
 func (w *groups) beginAtTheEnd(ctx context.Context) error {
+	w.beginsAtTheEnd = true
 	w.style.options = append(w.style.options, client.InitialPosition(protocol.End))
 	starts := map[uint32]uint64{}
 	for partition := range uint32(w.settings.Get("partitions")) {
