@@ -123,10 +123,11 @@ type Broker struct {
 
 	stopWatch func() // ends the goroutines of disk
 
-	closed   atomic.Bool
-	onTopics atomic.Pointer[func()]
-	stop     context.CancelFunc // ends the background goroutines
-	joined   sync.WaitGroup     // maintenance, scheduler, dead-lettering, compactor
+	closed       atomic.Bool
+	onTopics     atomic.Pointer[func()]
+	topicWatcher atomic.Pointer[func(name string)]
+	stop         context.CancelFunc // ends the background goroutines
+	joined       sync.WaitGroup     // maintenance, scheduler, dead-lettering, compactor
 }
 
 type (
@@ -291,10 +292,24 @@ func (b *Broker) WasClean() bool { return b.store.WasClean() }
 // block or call the broker. A second call replaces the function.
 func (b *Broker) OnTopics(f func()) { b.onTopics.Store(&f) }
 
-// topicsChanged calls what OnTopics set.
-func (b *Broker) topicsChanged() {
+// WatchTopics implements seam.Internals.
+func (b internals) WatchTopics(f func(name string)) { b.topicWatcher.Store(&f) }
+
+// AppliedTopic implements seam.Internals.
+func (b internals) AppliedTopic(name string) seam.Topic {
+	if t, ok := b.topics.get(name); ok {
+		return t
+	}
+	return nil
+}
+
+// topicChanged calls what OnTopics and WatchTopics have set.
+func (b *Broker) topicChanged(t *Topic) {
 	if f := b.onTopics.Load(); f != nil {
 		(*f)()
+	}
+	if f := b.topicWatcher.Load(); f != nil {
+		(*f)(t.name)
 	}
 }
 

@@ -177,11 +177,12 @@ func (b *Broker) loadTopic(entry string) []*Partition {
 	schemas, _ := schemawire.Parse(saved.Schemas) // likewise
 	t.applySchemas(schemas)
 	t.parts.Store(&parts)
-	if !b.topics.putNew(t) {
+	if _, taken := b.topics.get(name); taken {
 		b.damaged.set(name, atTopic(name, fmt.Errorf("%w: %s is a second directory of the topic, and only the first is used", ErrDamagedTopic, dir)))
 		b.log.Error("ignoring a second directory of the same topic; see millrace repair", "topic", name, "dir", dir)
 		return nil
 	}
+	b.topics.put(t)
 	b.counts.topicCount.Add(1)
 	return parts
 }
@@ -355,7 +356,7 @@ func (b standalone) createTopic(name string, s *Settings, set labels.Set, _ *bin
 	b.topics.put(t)
 	b.counts.topicCount.Add(1)
 	b.counts.created.Add(1)
-	b.topicsChanged()
+	b.topicChanged(t)
 	b.log.Info("topic created", "topic", name, "id", catalog.FormatID(t.id), "partitions", s.Partitions, "durability", s.Floor.String())
 	return t, nil
 }
@@ -411,19 +412,15 @@ func (b internals) CheckRoom(topic string, settings protocol.TopicSettings) erro
 	if err != nil {
 		return err
 	}
-	total := s.Partitions
-	for _, t := range b.topics.inOrder() {
-		if t.name != topic {
-			total += t.Settings().Partitions
-		}
-	}
-	if _, exists := b.topics.get(topic); !exists {
+	total := int(b.counts.partitions.Load()) + s.Partitions
+	t, exists := b.topics.get(topic)
+	if !exists {
 		return cmp.Or(b.checkTopicLimit(), b.checkPartitionLimit(total))
 	}
 	if _, set := settings.Get(protocol.SettingPartitions); !set {
 		return nil
 	}
-	return b.checkPartitionLimit(total)
+	return b.checkPartitionLimit(total - t.Settings().Partitions)
 }
 
 // newID draws an id that no directory has.
@@ -546,7 +543,7 @@ func (b standalone) alterTopic(name string, changes *labels.Definition, scope *b
 	if len(more) > 0 {
 		t.announceGrowth()
 	}
-	b.topicsChanged()
+	b.topicChanged(t)
 	return t, nil
 }
 
@@ -621,7 +618,7 @@ func (b standalone) deleteTopic(name string, force bool, scope *binding.Scope) e
 	b.topics.remove(t)
 	b.counts.topicCount.Add(-1)
 	b.counts.partitions.Add(-int64(len(t.Partitions())))
-	b.topicsChanged()
+	b.topicChanged(t)
 	b.log.Info("topic deleted", "topic", name, "id", catalog.FormatID(t.id))
 	return err
 }

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
@@ -33,20 +32,12 @@ const clusterTimeout = 5 * time.Second
 type clusterNode struct {
 	*Broker
 	cluster seam.Cluster
-	byID    sync.Map // topic id → *Topic; written under admin
 }
 
 func (m *clusterNode) Store() *storage.Store { return m.store }
 func (m *clusterNode) start()                { m.cluster.Attach(m) }
 func (m *clusterNode) shutDown()             {}
 func (m *clusterNode) replicated() bool      { return true }
-
-// topicByID returns a topic that this node has applied, or nil.
-func (m *clusterNode) topicByID(id uint64) *Topic {
-	v, _ := m.byID.Load(id)
-	t, _ := v.(*Topic)
-	return t
-}
 
 func (m *clusterNode) ApplyTopic(mt *meta.Topic) error {
 	s, err := catalog.SettingsOf(mt.Settings, nil)
@@ -71,7 +62,7 @@ func (m *clusterNode) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, 
 	if err := m.saveTopic(mt, s); err != nil {
 		return false, atTopic(mt.Name, err)
 	}
-	t := m.topicByID(mt.ID)
+	t := m.topics.withID(mt.ID)
 	known := t != nil
 	if !known {
 		t = &Topic{broker: m.Broker, name: mt.Name, id: mt.ID, dir: catalog.Dir(mt.Name, mt.ID), epochs: mt.Epochs}
@@ -83,7 +74,6 @@ func (m *clusterNode) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, 
 	added := t.applyMetadata(mt, s)
 	m.counts.partitions.Add(int64(added))
 	if !known {
-		m.byID.Store(t.id, t)
 		m.topics.put(t)
 		m.counts.topicCount.Add(1)
 	}
@@ -91,7 +81,7 @@ func (m *clusterNode) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, 
 		t.announceGrowth()
 	}
 	if added > 0 {
-		m.topicsChanged()
+		m.topicChanged(t)
 	}
 	return newOrigins, nil
 }
@@ -161,7 +151,7 @@ func (t *Topic) replace(p *Partition) (old *Partition) {
 }
 
 func (m *clusterNode) TopicDeleted(id uint64) {
-	if t := m.topicByID(id); t != nil {
+	if t := m.topics.withID(id); t != nil {
 		for _, p := range t.Partitions() {
 			p.core.Reject(ErrDeleted)
 		}
@@ -169,7 +159,7 @@ func (m *clusterNode) TopicDeleted(id uint64) {
 }
 
 func (m *clusterNode) DropTopic(name string, id uint64) error {
-	t := m.topicByID(id)
+	t := m.topics.withID(id)
 	defer m.forgetOrigins(t) // after admin is released
 	m.admin.Lock()
 	defer m.admin.Unlock()
@@ -180,11 +170,10 @@ func (m *clusterNode) DropTopic(name string, id uint64) error {
 		for _, p := range t.Partitions() {
 			p.releaseReserve()
 		}
-		m.byID.Delete(id)
 		m.topics.remove(t)
 		m.counts.topicCount.Add(-1)
 		m.counts.partitions.Add(-int64(len(t.Partitions())))
-		m.topicsChanged()
+		m.topicChanged(t)
 	}
 	dir := catalog.Dir(name, id)
 	if _, err := m.store.FS().Stat(dir); errors.Is(err, fs.ErrNotExist) {
@@ -194,7 +183,7 @@ func (m *clusterNode) DropTopic(name string, id uint64) error {
 }
 
 func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer) error {
-	t := m.topicByID(id.Topic)
+	t := m.topics.withID(id.Topic)
 	if t == nil || int(id.Partition) >= len(t.Partitions()) {
 		return fmt.Errorf("%w: %s", ErrUnknownPartition, id)
 	}
@@ -219,7 +208,7 @@ func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer)
 }
 
 func (m *clusterNode) Resign(id meta.PartitionID) {
-	if t := m.topicByID(id.Topic); t != nil && int(id.Partition) < len(t.Partitions()) {
+	if t := m.topics.withID(id.Topic); t != nil && int(id.Partition) < len(t.Partitions()) {
 		t.resign(id.Partition, seam.ErrNotLeader)
 	}
 }

@@ -114,7 +114,7 @@ func (m *clusterNode) callAll(ctx context.Context, t *Topic, r *leaderRequest) (
 
 func (m *clusterNode) Serve(ctx context.Context, id meta.PartitionID, request []byte) ([]byte, error) {
 	return leadercall.Handler(func(ctx context.Context, r *leaderRequest, frames []byte) (reply leaderReply, err error) {
-		t := m.topicByID(id.Topic)
+		t := m.topics.withID(id.Topic)
 		if t == nil {
 			return reply, seam.ErrNotLeader
 		}

@@ -179,7 +179,7 @@ func (c *scriptedCluster) group(topic string, n uint32) *scriptedGroup {
 
 // leader returns the partition of the current term.
 func (g *scriptedGroup) leader() *Partition {
-	return g.c.nodes[g.w.Load().node].catalog.(*clusterNode).topicByID(g.id.Topic).Partitions()[g.id.Partition]
+	return g.c.nodes[g.w.Load().node].catalog.(*clusterNode).topics.withID(g.id.Topic).Partitions()[g.id.Partition]
 }
 
 // hold stops or resumes commits, and waits until the brokers are idle.

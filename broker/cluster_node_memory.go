@@ -14,16 +14,14 @@ import (
 // placements yields every partition with its replicas.
 func (m *clusterNode) placements() iter.Seq2[*Partition, *meta.Partition] {
 	return func(yield func(*Partition, *meta.Partition) bool) {
-		m.byID.Range(func(_, value any) bool {
-			t := value.(*Topic)
+		for _, t := range m.topics.inOrder() {
 			parts, placed := t.Partitions(), t.meta.Load().Partitions
 			for n := range min(len(parts), len(placed)) { // they differ while the topic grows
 				if !yield(parts[n], &placed[n]) {
-					return false
+					return
 				}
 			}
-			return true
-		})
+		}
 	}
 }
 
@@ -64,7 +62,7 @@ func (m *clusterNode) ApplyMemoryReports(self meta.NodeID, reports map[meta.Node
 
 // reserveFor applies a leader's report of a partition, unless this node leads it by now.
 func (m *clusterNode) reserveFor(led *budget.Led) {
-	t := m.topicByID(led.Topic)
+	t := m.topics.withID(led.Topic)
 	if t == nil {
 		return
 	}

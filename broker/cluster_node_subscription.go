@@ -91,7 +91,7 @@ func (p *Partition) finishReconciling(ctx context.Context) error {
 }
 
 func (m *clusterNode) Reconcile(ctx context.Context, id meta.PartitionID) error {
-	t := m.topicByID(id.Topic)
+	t := m.topics.withID(id.Topic)
 	if t == nil || int(id.Partition) >= len(t.Partitions()) {
 		return seam.ErrNotLeader
 	}

@@ -12,7 +12,7 @@ import (
 
 func (m *clusterNode) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
 	err := m.deliver(ctx, to, d)
-	if source := m.topicByID(d.Source.Topic); err != nil && to.ID != d.Source.Topic && source != nil {
+	if source := m.topics.withID(d.Source.Topic); err != nil && to.ID != d.Source.Topic && source != nil {
 		_ = source.markRelaying() // version 0.2.0 may have decided them; the next attempt tries again
 	}
 	return err
@@ -21,7 +21,7 @@ func (m *clusterNode) relay(ctx context.Context, to txn.Target, d *txn.Delivery)
 // deliver passes shares to their target. Only the committed metadata can tell that a topic is deleted: this node may
 // not have applied its creation.
 func (m *clusterNode) deliver(ctx context.Context, to txn.Target, d *txn.Delivery) error {
-	t := m.topicByID(to.ID)
+	t := m.topics.withID(to.ID)
 	if t == nil || !m.cluster.HasTopic(to.ID) {
 		if err := m.sync(ctx); err != nil {
 			return err
@@ -29,7 +29,7 @@ func (m *clusterNode) deliver(ctx context.Context, to txn.Target, d *txn.Deliver
 		if !m.cluster.HasTopic(to.ID) {
 			return partition.ErrTargetDeleted
 		}
-		if t = m.topicByID(to.ID); t == nil {
+		if t = m.topics.withID(to.ID); t == nil {
 			return atTopic(to.Topic, errors.New("this node could not create the topic yet"))
 		}
 	}

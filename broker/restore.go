@@ -153,7 +153,7 @@ func (b standalone) restoreTopic(_ context.Context, s *stagedTopic) error {
 	t.parts.Store(&parts)
 	b.topics.put(t)
 	b.counts.topicCount.Add(1)
-	b.topicsChanged()
+	b.topicChanged(t)
 	return nil
 }
 
@@ -184,7 +184,7 @@ func (m *clusterNode) restoreTopic(ctx context.Context, s *stagedTopic) error {
 	if err := m.propose(ctx, s.Name, meta.Command{CreateTopic: &c}); err != nil {
 		return err
 	}
-	if t := m.topicByID(s.ID); t != nil {
+	if t := m.topics.withID(s.ID); t != nil {
 		m.awaitLeaders(ctx, t, &leaderRequest{Op: opReconcile})
 	}
 	return nil

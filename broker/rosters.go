@@ -6,6 +6,9 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
+	"maps"
+	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -15,11 +18,21 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// rosterFile is the seam.RosterStore of a standalone broker.
+// rosterFile is the seam.RosterStore of a standalone broker. The file is written whole, so the changes that arrive
+// during one write share the next.
 type rosterFile struct {
 	disk    vfs.FS
-	writing chan struct{} // capacity 1: full during a change
-	current atomic.Pointer[meta.Rosters]
+	writing chan struct{}                    // capacity 1: full during a write
+	current atomic.Pointer[meta.RosterTable] // immutable
+
+	mu      sync.Mutex
+	waiting []*rosterChange
+}
+
+// rosterChange is a call of SetRoster.
+type rosterChange struct {
+	*meta.SetRoster
+	done chan error // capacity 1
 }
 
 // OpenRosters implements seam.Internals.
@@ -40,32 +53,75 @@ func openRosters(disk vfs.FS, log *slog.Logger) *rosterFile {
 		log.Warn("the members of groups with a custom assignor are not restored, and will join as new ones", "error", err)
 		rosters = nil
 	}
-	f.current.Store(&rosters)
+	f.current.Store(new(meta.NewRosterTable(rosters)))
 	return f
 }
 
-// Rosters implements seam.RosterStore.
-func (f *rosterFile) Rosters() meta.Rosters { return *f.current.Load() }
+// Roster implements seam.RosterStore.
+func (f *rosterFile) Roster(group string) meta.Roster { return f.current.Load().All()[group] }
+
+// RosterGroups implements seam.RosterStore.
+func (f *rosterFile) RosterGroups() []string {
+	return slices.Collect(maps.Keys(f.current.Load().All()))
+}
 
 // SetRoster implements seam.RosterStore.
 func (f *rosterFile) SetRoster(ctx context.Context, c *meta.SetRoster) error {
+	change := &rosterChange{c, make(chan error, 1)}
+	f.mu.Lock()
+	f.waiting = append(f.waiting, change)
+	f.mu.Unlock()
 	select {
 	case f.writing <- struct{}{}:
-		defer func() { <-f.writing }()
+		f.writeWaiting()
+		<-f.writing
+		return <-change.done
+	case err := <-change.done:
+		return err
 	case <-ctx.Done():
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.waiting = slices.DeleteFunc(f.waiting, func(other *rosterChange) bool { return other == change })
 		return ctx.Err()
 	}
-	next, err := f.Rosters().With(c)
-	if err != nil {
-		return err
+}
+
+// writeWaiting stores the waiting changes, and answers each of them. The caller has filled f.writing.
+func (f *rosterFile) writeWaiting() {
+	f.mu.Lock()
+	changes := f.waiting
+	f.waiting = nil
+	f.mu.Unlock()
+	if len(changes) == 0 {
+		return
 	}
-	body, err := json.Marshal(next)
+	next := f.current.Load().Clone()
+	var accepted []*rosterChange
+	for _, change := range changes {
+		if err := next.Check(change.SetRoster); err != nil {
+			change.done <- err
+			continue
+		}
+		next.Set(change.SetRoster)
+		accepted = append(accepted, change)
+	}
+	if len(accepted) == 0 {
+		return
+	}
+	err := f.store(&next)
+	for _, change := range accepted {
+		change.done <- err
+	}
+}
+
+func (f *rosterFile) store(table *meta.RosterTable) error {
+	body, err := json.Marshal(table.All())
 	if err != nil {
 		return err
 	}
 	if err := storage.WriteSealed(f.disk, meta.RostersFile, meta.RostersKind, meta.RostersVersion, body); err != nil {
 		return err
 	}
-	f.current.Store(&next)
+	f.current.Store(table)
 	return nil
 }

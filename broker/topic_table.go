@@ -4,21 +4,16 @@ import (
 	"cmp"
 	"slices"
 	"sync"
-	"sync/atomic"
 )
 
-// topicTable has a broker's topics by name. It sorts them once after a change instead of for every page of a list.
+// topicTable has a broker's topics by name, by ID and in the order of their names. Lookups take no lock.
 type topicTable struct {
-	byName  sync.Map // name → *Topic
-	changes atomic.Uint64
-	sorted  atomic.Pointer[sortedTopics]
-}
+	byName sync.Map // name → *Topic; written under mu
+	byID   sync.Map // ID → *Topic; written under mu
 
-// sortedTopics is the table after at least so many changes.
-type sortedTopics struct {
-	changes uint64
-	list    []*Topic
-	byID    map[uint64]*Topic
+	mu     sync.Mutex
+	sorted []*Topic // the values of byName
+	shared []*Topic // the copy of sorted that inOrder returns; nil after a change
 }
 
 func (all *topicTable) get(name string) (*Topic, bool) {
@@ -27,44 +22,50 @@ func (all *topicTable) get(name string) (*Topic, bool) {
 	return t, ok
 }
 
+// withID returns the topic that has an ID, or nil.
+func (all *topicTable) withID(id uint64) *Topic {
+	v, _ := all.byID.Load(id)
+	t, _ := v.(*Topic)
+	return t
+}
+
+// position returns where a name is in sorted, or where it belongs; mu is held.
+func (all *topicTable) position(name string) (i int, taken bool) {
+	return slices.BinarySearchFunc(all.sorted, name, func(t *Topic, name string) int { return cmp.Compare(t.name, name) })
+}
+
+// put adds a topic. An earlier one with its name is then found only by its ID, until it is removed.
 func (all *topicTable) put(t *Topic) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if i, taken := all.position(t.name); taken {
+		all.sorted[i] = t
+	} else {
+		all.sorted = slices.Insert(all.sorted, i, t)
+	}
+	all.shared = nil
+	all.byID.Store(t.id, t)
 	all.byName.Store(t.name, t)
-	all.changes.Add(1)
 }
 
-// putNew adds a topic unless its name is taken, and reports whether it did.
-func (all *topicTable) putNew(t *Topic) bool {
-	_, taken := all.byName.LoadOrStore(t.name, t)
-	all.changes.Add(1)
-	return !taken
-}
-
-// remove removes a topic, unless another one has taken its name.
+// remove removes a topic, but not another one that has taken its name.
 func (all *topicTable) remove(t *Topic) {
-	all.byName.CompareAndDelete(t.name, t)
-	all.changes.Add(1)
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.byID.CompareAndDelete(t.id, t)
+	if all.byName.CompareAndDelete(t.name, t) {
+		i, _ := all.position(t.name)
+		all.sorted = slices.Delete(all.sorted, i, i+1)
+		all.shared = nil
+	}
 }
 
 // inOrder returns the topics by name. The list is shared and must not be changed.
-func (all *topicTable) inOrder() []*Topic { return all.snapshot().list }
-
-// withID returns the topic that has an ID, or nil.
-func (all *topicTable) withID(id uint64) *Topic { return all.snapshot().byID[id] }
-
-func (all *topicTable) snapshot() *sortedTopics {
-	changes := all.changes.Load()
-	if s := all.sorted.Load(); s != nil && s.changes == changes {
-		return s
+func (all *topicTable) inOrder() []*Topic {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if all.shared == nil {
+		all.shared = slices.Clone(all.sorted)
 	}
-	var list []*Topic
-	for _, v := range all.byName.Range {
-		list = append(list, v.(*Topic))
-	}
-	slices.SortFunc(list, func(x, y *Topic) int { return cmp.Compare(x.name, y.name) })
-	s := &sortedTopics{changes, list, make(map[uint64]*Topic, len(list))}
-	for _, t := range list {
-		s.byID[t.id] = t
-	}
-	all.sorted.Store(s)
-	return s
+	return all.shared
 }

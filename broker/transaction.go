@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -109,9 +110,7 @@ func (p *Partition) receive(ctx context.Context, d *txn.Delivery) error {
 }
 
 func (b standalone) deletedTopics(_ context.Context, ids map[uint64]bool) map[uint64]bool {
-	for _, t := range b.Topics() {
-		delete(ids, t.id)
-	}
+	maps.DeleteFunc(ids, func(id uint64, _ bool) bool { return b.topics.withID(id) != nil })
 	b.damaged.reasons.Range(func(_, _ any) bool { // any of them may return after a repair
 		ids = nil
 		return false

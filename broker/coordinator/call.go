@@ -112,7 +112,7 @@ func (s *Groups) prepareJoin(name string, q *groupcall.Request, allow func(strin
 
 // restoreNatives is Restore for a group that is not known to be a classic one.
 func (s *Groups) restoreNatives(name string) error {
-	if s.storedRosters()[name].Version != 0 {
+	if s.storedRoster(name).Version != 0 {
 		return nil
 	}
 	return s.Restore(name)

@@ -45,29 +45,37 @@ type classicGroup struct {
 	changed chan struct{}            // closed when that changes; nil = nobody waits
 }
 
-func (s *Groups) storedRosters() meta.Rosters {
+// storedRoster returns a group's roster. Its Version is 0 if there is none.
+func (s *Groups) storedRoster(name string) meta.Roster {
 	if s.rosters == nil {
-		return nil
+		return meta.Roster{}
 	}
-	return s.rosters.Rosters()
+	return s.rosters.Roster(name)
 }
 
 // restoreRosters starts the coordinators of classic groups, so that members expire even if none of them returns.
 func (s *Groups) restoreRosters() {
-	for name := range s.storedRosters() {
+	if s.rosters == nil {
+		return
+	}
+	for _, name := range s.rosters.RosterGroups() {
 		g, err := s.obtain(name)
 		if err != nil {
 			s.log.Warn("cannot restore the members of a group", "group", name, "error", err)
 			continue
 		}
 		g.unlock()
+		if !s.coordinates() { // followLeadership may have missed this coordinator
+			g.resign()
+			return
+		}
 	}
 }
 
 // loadRoster starts again from the stored roster if another coordinator has written it; mu is held.
 func (g *coordinator) loadRoster() {
 	c := &g.classic
-	if stored := g.groups.storedRosters()[g.name]; !c.saving && stored.Version != c.version {
+	if stored := g.groups.storedRoster(g.name); !c.saving && stored.Version != c.version {
 		c.Group, c.version, c.failure = classic.New(g.groups.broker.Steady(), stored), stored.Version, nil
 	}
 }
@@ -344,7 +352,7 @@ func (s *Groups) checkUnread(name, topic string) error {
 
 // lockExisting returns the locked coordinator of a group that has one or has a roster, and otherwise nil.
 func (s *Groups) lockExisting(name string) *coordinator {
-	if s.find(name) == nil && (s.storedRosters()[name].Version == 0 || !s.coordinates()) {
+	if s.find(name) == nil && (s.storedRoster(name).Version == 0 || !s.coordinates()) {
 		return nil
 	}
 	g, err := s.obtain(name)

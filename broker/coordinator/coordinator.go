@@ -3,7 +3,6 @@ package coordinator
 import (
 	"errors"
 	"maps"
-	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -29,8 +28,8 @@ type coordinator struct {
 	groups *Groups
 	name   string
 
-	due  atomic.Int64 // when the machine wants a Tick, ns; written under mu
-	gone atomic.Bool  // it was idle and is forgotten; written under mu
+	timer timer       // guarded by the lock of the groups' timers
+	gone  atomic.Bool // it was idle and is forgotten; written under mu
 
 	mu sync.Mutex
 
@@ -41,10 +40,16 @@ type coordinator struct {
 	members map[uint64]*Membership   // by the number of their JOIN
 	late    map[group.Partition]bool // came to be after the group began in their topics, and were not owned yet
 	awaited map[string]bool          // topics of members that were deleted
+	watched map[string]bool          // the topics for which it is in the groups' watchers
 	queue   []groupEvent
 	used    bool   // it has had members
 	busy    bool   // a goroutine is carrying out events
 	founder string // the user for whose share of maxCoordinators it counts
+
+	accounted  int   // its part of the groups' coordinatorBytes
+	due        int64 // the deadline that the groups' timers have
+	returnedAt int64 // when the groups' returns last counted it; 0 = never
+	waitUntil  int64 // the end of its last wait for absent members
 
 	counted bool // guarded by the groups' mu: its counts are in retired
 }
@@ -78,8 +83,8 @@ func (g *coordinator) lock() bool {
 func (g *coordinator) unlock() {
 	g.tendClassic()
 	g.used = g.used || g.machine.Members()+g.classic.status.Members > 0
-	due := min(g.machine.Next(), g.classic.Next())
-	earlier := due < g.due.Swap(due)
+	g.account(g.memory())
+	earliest := g.schedule(g.deadline())
 	if g.groups.leaders != nil {
 		g.dispatch()
 	} else if !g.busy {
@@ -93,9 +98,18 @@ func (g *coordinator) unlock() {
 	switch {
 	case idle:
 		g.groups.forget(g)
-	case earlier:
+	case earliest:
 		g.groups.ring()
 	}
+}
+
+// schedule sets the time of the next tick, and reports whether the clock must wake sooner for it; mu is held.
+func (g *coordinator) schedule(due int64) (earliest bool) {
+	if due == g.due {
+		return false
+	}
+	g.due = due
+	return g.groups.timers.set(g, due)
 }
 
 // charge counts the group for the user of its first member; mu is held.
@@ -118,6 +132,11 @@ func (g *coordinator) discard() {
 		g.groups.expiry.forget(g.name)
 	}
 	g.gone.Store(true)
+	g.account(0)
+	g.schedule(never)
+	for topic := range g.watched {
+		g.groups.watchers.remove(topic, g)
+	}
 	if g.founder != "" {
 		g.groups.founded.Add(g.founder, -1)
 		g.founder = ""
@@ -163,6 +182,10 @@ func (g *coordinator) add(events []group.Event) {
 // tell tells the machine of a topic, unless it knows how it is now; mu is held. restored tells that
 // the broker has just started: owners may come back.
 func (g *coordinator) tell(now int64, t *broker.Topic, read snapshot, restored bool) error {
+	g.watch(t.Name())
+	if g.groups.current(t.Name()) != t { // it was deleted after the caller looked it up
+		g.groups.touch(t.Name())
+	}
 	told, known := g.topics[t.Name()]
 	if known && told.topic != t { // it was deleted and made again
 		g.untell(now, t.Name())
@@ -172,7 +195,7 @@ func (g *coordinator) tell(now int64, t *broker.Topic, read snapshot, restored b
 	}
 	states := read(t)
 	if len(states) < len(t.Partitions()) { // it grew after the snapshot
-		g.groups.touch()
+		g.groups.touch(t.Name())
 	}
 	if known && told.topic == t && len(states) < told.count {
 		return nil
@@ -207,8 +230,17 @@ func (g *coordinator) noteLate(topic string, states []state, first int) {
 	}
 }
 
+// watch has the coordinator review a topic whenever it changes; mu is held.
+func (g *coordinator) watch(topic string) {
+	if !g.watched[topic] {
+		g.watched[topic] = true
+		g.groups.watchers.add(topic, g)
+	}
+}
+
 // await notes that the group had members in a topic that is gone; mu is held.
 func (g *coordinator) await(name string) {
+	g.watch(name)
 	g.awaited[name] = true
 	maps.DeleteFunc(g.late, func(at group.Partition, _ bool) bool { return at.Topic == name })
 }
@@ -265,7 +297,13 @@ func (g *coordinator) reviewNames() (changed []*broker.Topic) {
 			wanted[name] = true
 		}
 	}
-	maps.DeleteFunc(g.awaited, func(name string, _ bool) bool { return !wanted[name] })
+	for name := range g.watched {
+		if !wanted[name] {
+			delete(g.awaited, name)
+			delete(g.watched, name)
+			g.groups.watchers.remove(name, g)
+		}
+	}
 	for name := range wanted {
 		told, known := g.topics[name]
 		switch t := g.groups.current(name); {
@@ -284,7 +322,10 @@ func (g *coordinator) tick() {
 		return
 	}
 	now := g.groups.broker.Steady()
-	g.add(g.machine.Tick(now))
+	g.schedule(never) // the timers have dropped it, even if its deadline stays the same
+	if !g.waitForReturns(now) {
+		g.add(g.machine.Tick(now))
+	}
 	g.classic.Tick(now)
 	g.unlock()
 }
@@ -437,10 +478,9 @@ func (g *coordinator) newer(t *broker.Topic, read snapshot) {
 
 // newCoordinator makes the coordinator of a group without members.
 func newCoordinator(s *Groups, name string) *coordinator {
-	g := &coordinator{groups: s, name: name, machine: group.New(name, s.config), topics: make(map[string]toldTopic), members: make(map[uint64]*Membership),
-		late: make(map[group.Partition]bool), awaited: make(map[string]bool)}
+	g := &coordinator{groups: s, name: name, due: never, machine: group.New(name, s.config), topics: make(map[string]toldTopic), members: make(map[uint64]*Membership),
+		late: make(map[group.Partition]bool), awaited: make(map[string]bool), watched: make(map[string]bool)}
 	g.classic.Group = classic.New(0, meta.Roster{})
-	g.due.Store(math.MaxInt64)
 	return g
 }
 

@@ -241,12 +241,7 @@ func (s *Groups) topicsToDescribe(name string, owned map[group.Partition]group.P
 		names = append(names, p.Topic)
 	}
 	slices.Sort(names)
-	for _, topic := range slices.Compact(names) {
-		if t := s.current(topic); t != nil {
-			topics = append(topics, t)
-		}
-	}
-	return topics, err
+	return appliedTopics(s.broker, slices.Compact(names)), err
 }
 
 // lags returns a group's state in each partition of a topic, and a function for its lag there; nil = unreadable.

@@ -61,12 +61,12 @@ type Groups struct {
 
 	joins   atomic.Uint64 // numbers of JOINs
 	reviews atomic.Int64  // on a member: reviews that were asked for and are not done
-	changed atomic.Bool   // topics were made, raised or deleted
 
-	// On a member, Broker.Topic waits for the cluster when a name is unknown, so current has its own index.
-	index   sync.Mutex
-	byTopic map[string]*broker.Topic // guarded by index
-	stale   atomic.Bool              // topics changed since byTopic was built
+	coordinatorBytes atomic.Int64 // the sum of what they have accounted
+
+	timers   timers
+	watchers watchers
+	returns  returns
 
 	closing sync.Mutex // orders spawn and Close
 	turn    sync.Mutex // held over a round
@@ -97,7 +97,8 @@ func newGroups(b *broker.Broker, log *slog.Logger) *Groups {
 	s := &Groups{broker: b, log: log, config: group.DefaultConfig(), wake: make(chan struct{}, 1), byName: make(map[string]*coordinator)}
 	s.life, s.stop = context.WithCancel(context.Background())
 	s.shares = sharegroup.New(b, s.isConsumerGroup)
-	b.OnTopics(s.touch)
+	s.watchers.byTopic, s.watchers.changed = make(map[string]map[*coordinator]struct{}), make(map[string]struct{})
+	seam.Of(b).WatchTopics(s.touch)
 	seam.Of(b).MeasureCoordinator(s.memory)
 	return s
 }
@@ -117,23 +118,21 @@ func (s *Groups) spawn(f func()) {
 }
 
 // current returns the topic of a name as this node knows it now, or nil. It never waits for the cluster.
-func (s *Groups) current(name string) *broker.Topic {
-	if s.leaders == nil {
-		t, err := s.broker.Topic(name)
-		if err != nil {
-			return nil
-		}
-		return t
-	}
-	s.index.Lock()
-	defer s.index.Unlock()
-	if s.stale.Swap(false) || s.byTopic == nil {
-		s.byTopic = make(map[string]*broker.Topic)
-		for _, t := range s.broker.Topics() {
-			s.byTopic[t.Name()] = t
+func (s *Groups) current(name string) *broker.Topic { return appliedTopic(s.broker, name) }
+
+func appliedTopic(b *broker.Broker, name string) *broker.Topic {
+	t, _ := seam.Of(b).AppliedTopic(name).(*broker.Topic)
+	return t
+}
+
+// appliedTopics returns the topics of those names that this node knows.
+func appliedTopics(b *broker.Broker, names []string) (topics []*broker.Topic) {
+	for _, name := range names {
+		if t := appliedTopic(b, name); t != nil {
+			topics = append(topics, t)
 		}
 	}
-	return s.byTopic[name]
+	return topics
 }
 
 // Close stops the groups' timers. Members are not notified; they rejoin after the restart.
@@ -149,11 +148,11 @@ func (s *Groups) ring() {
 	wakeup.Send(s.wake)
 }
 
-// touch says that topics were made, raised or deleted.
-func (s *Groups) touch() {
-	s.stale.Store(true)
-	s.changed.Store(true)
-	s.ring()
+// touch says that a topic was created, gained partitions or was deleted.
+func (s *Groups) touch(topic string) {
+	if s.watchers.noteChange(topic) {
+		s.ring()
+	}
 }
 
 // report hands over what became of an OWNER record. It is called from the disk's syncer, too.
@@ -251,17 +250,10 @@ func (s *Groups) run() {
 	sleep := time.NewTimer(0)
 	defer sleep.Stop()
 	for {
-		first := int64(math.MaxInt64)
-		for _, g := range s.list() {
-			first = min(first, g.due.Load())
-		}
-		wait := longestSleep
-		if first != math.MaxInt64 {
-			wait = min(max(time.Duration(first-s.broker.Steady()), groupPause), longestSleep)
-		}
-		sleep.Reset(wait)
-		if first == math.MaxInt64 {
+		if first := s.timers.next(); first == never {
 			sleep.Stop()
+		} else {
+			sleep.Reset(min(max(time.Duration(first-s.broker.Steady()), groupPause), longestSleep))
 		}
 		select {
 		case <-s.life.Done():
@@ -289,19 +281,20 @@ func (s *Groups) Tick() {
 	for g, list := range byGroup {
 		g.settle(list)
 	}
-	changed := s.changed.Swap(false)
-	if changed && s.leaders != nil {
+	if s.leaders == nil {
+		s.reviewChanged()
+	} else if s.watchers.hasChanges() {
 		s.reviewSoon()
-		changed = false
 	}
-	now := s.broker.Steady()
-	for _, g := range s.list() {
-		if changed {
-			g.review()
-		}
-		if g.due.Load() <= now {
-			g.tick()
-		}
+	for _, g := range s.timers.takeDue(s.broker.Steady()) {
+		g.tick()
+	}
+}
+
+// reviewChanged tells the coordinators whose topics have changed.
+func (s *Groups) reviewChanged() {
+	for _, g := range s.watchers.takeChanged() {
+		g.review()
 	}
 }
 
@@ -534,7 +527,10 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	if err != nil {
 		return nil, none, err
 	}
-	read := s.snapshot(name, topics...)
+	read, err := s.trySnapshot(name, topics...)
+	if err != nil && returns && s.broker.Steady() < s.returns.end() { // the member would lose what cannot be confirmed
+		return nil, none, errOwnersUnknown
+	}
 	if err := s.checkRoom(topics, read); err != nil {
 		return nil, none, err
 	}
@@ -567,6 +563,9 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	}
 	for _, topic := range missing {
 		g.await(topic)
+		if s.current(topic) != nil { // it was created before the coordinator watched it
+			s.touch(topic)
+		}
 	}
 	k := &Membership{group: g, member: m.Member, number: s.joins.Add(1), flags: m.Flags, options: o, times: s.timesOf(m)}
 	k.times.HandoffMillis = cmp.Or(millis(int64(details.Handoff)), k.times.HandoffMillis)
@@ -577,6 +576,9 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	if err != nil {
 		delete(g.members, k.number)
 		return nil, none, err
+	}
+	if returns {
+		g.noteReturn(now)
 	}
 	g.add(events)
 	reply := k.times

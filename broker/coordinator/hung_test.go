@@ -35,6 +35,7 @@ type hungCluster struct {
 func (c *hungCluster) Self() uint64                 { return hungNode }
 func (c *hungCluster) MetaLeader() uint64           { return hungNode }
 func (c *hungCluster) Leader(uint64, uint32) uint64 { return c.leader.Load() }
+func (c *hungCluster) Sync(context.Context) error   { return nil }
 func (c *hungCluster) Changed() <-chan struct{}     { return nil }
 
 func (c *hungCluster) Handle(_ protocol.Opcode, handler func(context.Context, []byte) ([]byte, error)) {

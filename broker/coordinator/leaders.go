@@ -22,17 +22,31 @@ import (
 const (
 	// callTimeout bounds one call to a leader.
 	callTimeout = 5 * time.Second
-	// maxLocalCalls bounds the running calls to this node, including those that have timed out.
-	maxLocalCalls = 4096
+	// maxCalls bounds the running calls to one node. Further ones wait, because the node would refuse them, and with
+	// them the other calls of this node. Calls to this node count until their handler returns, even after a timeout.
+	maxCalls = 2048
 )
 
 // leaders is how the coordinators of a cluster reach partitions. No method is called under a coordinator's lock.
 type leaders struct {
 	broker  *broker.Broker
 	cluster forward.Cluster
+	index   forward.LeaderIndex
 	life    context.Context
-	spawn   func(func())  // Groups.spawn
-	local   chan struct{} // one element for each running call to this node
+	spawn   func(func()) // Groups.spawn
+
+	mu      sync.Mutex
+	running map[uint64]chan struct{} // by node: one element for each running call
+}
+
+// callsTo returns the semaphore of the calls to a node.
+func (l *leaders) callsTo(node uint64) chan struct{} {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.running[node] == nil {
+		l.running[node] = make(chan struct{}, maxCalls)
+	}
+	return l.running[node]
 }
 
 // verb is what a call asks of a leader.
@@ -107,20 +121,22 @@ func (l *leaders) call(ctx context.Context, node uint64, c call) (r reply, err e
 // goroutine, and a hung disk blocks that regardless of ctx. The group must go on with the partitions' new leaders then.
 func (l *leaders) send(ctx context.Context, node uint64, op protocol.Opcode, request []byte) (_ []byte, err error) {
 	defer func() { err = leadercall.Interrupted(fmt.Sprintf("node %016x", node), err) }()
-	if node != l.cluster.Self() {
-		return l.cluster.Call(ctx, node, op, request)
-	}
+	running := l.callsTo(node)
 	select {
-	case l.local <- struct{}{}:
+	case running <- struct{}{}:
 	case <-ctx.Done():
 		return nil, ctx.Err()
+	}
+	if node != l.cluster.Self() {
+		defer func() { <-running }()
+		return l.cluster.Call(ctx, node, op, request)
 	}
 	var encoded []byte
 	done := make(chan error, 1)
 	l.spawn(func() {
 		var err error
 		encoded, err = l.cluster.Call(ctx, node, op, request)
-		<-l.local
+		<-running
 		done <- err
 	})
 	select {
@@ -187,17 +203,17 @@ func (l *leaders) states(t *broker.Topic, c call, partitions []uint32) ([]state,
 
 // snapshot fetches a group's state in some topics. A partition that stays unknown gets its right epoch when its
 // leader refuses the first OWNER record.
-func (l *leaders) snapshot(group string, topics []*broker.Topic) snapshot {
+func (l *leaders) snapshot(group string, topics []*broker.Topic) (snapshot, error) {
 	var mu sync.Mutex
 	states := make(map[*broker.Topic][]state)
-	_ = forward.Concurrently(topics, func(t *broker.Topic) error {
+	err := forward.Concurrently(topics, func(t *broker.Topic) error {
 		list, err := l.states(t, call{Group: group}, nil)
 		mu.Lock()
 		defer mu.Unlock()
 		states[t] = list
 		return err
-	}) // the group works in the other partitions meanwhile
-	return func(t *broker.Topic) []state { return states[t] }
+	})
+	return func(t *broker.Topic) []state { return states[t] }, err
 }
 
 // own appends OWNER records and reports each outcome. The group's machine retries those that fail.
@@ -284,19 +300,9 @@ func (l *leaders) forget(ctx context.Context, t *broker.Topic, in []uint32, c ca
 // names asks every node that leads a partition, and returns the sorted union of their answers. With an error that
 // lacks what a partition without a reachable leader knows.
 func (l *leaders) names(c call) (names []string, err error) {
-	var nodes []uint64
-	for _, t := range l.broker.Topics() {
-		topic := ref(t)
-		for n := range topic.Partitions {
-			if node := l.cluster.Leader(topic.ID, n); node == 0 {
-				err = forward.Leaderless(topic, n)
-			} else if !slices.Contains(nodes, node) {
-				nodes = append(nodes, node)
-			}
-		}
-	}
+	err = forward.RequireLeaders(l.index)
 	var mu sync.Mutex
-	failed := forward.Concurrently(nodes, func(node uint64) error {
+	failed := forward.Concurrently(l.index.Leaders(), func(node uint64) error {
 		r, err := l.call(l.life, node, c)
 		mu.Lock()
 		defer mu.Unlock()
@@ -310,12 +316,15 @@ func (l *leaders) names(c call) (names []string, err error) {
 // topicsOf returns the topics that know a group, in the order of their names.
 func (l *leaders) topicsOf(group string) (topics []*broker.Topic, err error) {
 	names, err := l.names(call{Verb: verbTopics, Group: group})
+	return appliedTopics(l.broker, names), err
+}
+
+// topics returns all topics.
+func (l *leaders) topics() (all []forward.Topic) {
 	for _, t := range l.broker.Topics() {
-		if _, found := slices.BinarySearch(names, t.Name()); found {
-			topics = append(topics, t)
-		}
+		all = append(all, ref(t))
 	}
-	return topics, err
+	return all
 }
 
 // lags returns a group's state and lag in each partition of a topic.

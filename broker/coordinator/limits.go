@@ -51,15 +51,10 @@ func (s *Groups) checkRoom(topics []*broker.Topic, read snapshot) error {
 // checkClassicRoom is checkRoom for the first members of a classic group. Later ones are not delayed by calls to the
 // leaders; a full partition refuses their commits.
 func (s *Groups) checkClassicRoom(name string, subscribed []string) error {
-	if s.storedRosters()[name].Version != 0 {
+	if s.storedRoster(name).Version != 0 {
 		return nil
 	}
-	var topics []*broker.Topic
-	for _, topic := range subscribed {
-		if t := s.current(topic); t != nil {
-			topics = append(topics, t)
-		}
-	}
+	topics := appliedTopics(s.broker, subscribed)
 	return s.checkRoom(topics, s.snapshot(name, topics...))
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/classic"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
@@ -25,7 +26,8 @@ import (
 // metadata leader within their session keep their partitions.
 func NewMember(b *broker.Broker, log *slog.Logger, c forward.Cluster) *Groups {
 	s := newGroups(b, log)
-	s.leaders = &leaders{broker: b, cluster: c, life: s.life, spawn: s.spawn, local: make(chan struct{}, maxLocalCalls)}
+	s.leaders = &leaders{broker: b, cluster: c, life: s.life, spawn: s.spawn, running: make(map[uint64]chan struct{})}
+	s.leaders.index = forward.IndexOf(c, s.leaders.topics)
 	if store, ok := c.(seam.RosterStore); ok {
 		s.rosters = store
 		seam.Of(b).FenceByRosters(store)
@@ -44,24 +46,37 @@ func (s *Groups) coordinates() bool {
 	return s.leaders == nil || s.leaders.cluster.MetaLeader() == s.leaders.cluster.Self()
 }
 
-// followLeadership discards all coordinators whenever this node is not the metadata leader.
+// followLeadership discards all coordinators whenever this node is not the metadata leader, and restores those of classic
+// groups when it has become that.
 func (s *Groups) followLeadership() {
-	for {
+	for coordinated := false; ; {
 		changed := s.leaders.cluster.Changed()
-		if !s.coordinates() {
+		coordinates := s.coordinates()
+		if !coordinates {
 			s.expiry.keep(nil) // this node no longer sees members come and go
 			for _, g := range s.list() {
 				g.resign()
 			}
-		} else {
-			s.restoreRosters()
+		} else if !coordinated {
+			s.spawn(s.takeOverRosters)
 		}
+		coordinated = coordinates
 		select {
 		case <-changed:
 		case <-s.life.Done():
 			return
 		}
 	}
+}
+
+// takeOverRosters calls restoreRosters once this node has applied all that the former coordinator stored.
+func (s *Groups) takeOverRosters() {
+	for s.confirmCoordinator(s.life) != nil {
+		if sleep.For(s.life, time.Duration(s.config.Retry)) != nil || !s.coordinates() {
+			return
+		}
+	}
+	s.restoreRosters()
 }
 
 // resign discards the coordinator. Its members are told to join again, which takes them to the new metadata leader.
@@ -149,7 +164,7 @@ func (g *coordinator) remoteStarts(list []group.Grant) ([]protocol.GroupAssigned
 	}), nil
 }
 
-// reviewSoon has all coordinators review their topics, in one goroutine at a time and without holding up the clock.
+// reviewSoon calls reviewChanged in one goroutine at a time and without holding up the clock.
 func (s *Groups) reviewSoon() {
 	if s.reviews.Add(1) > 1 {
 		return
@@ -157,9 +172,7 @@ func (s *Groups) reviewSoon() {
 	s.spawn(func() {
 		for {
 			asked := s.reviews.Load()
-			for _, g := range s.list() {
-				g.review()
-			}
+			s.reviewChanged()
 			if s.reviews.Add(-asked) == 0 {
 				return
 			}

@@ -10,16 +10,19 @@ const (
 // memory estimates the bytes that all groups take in the coordinator. Members are never refused for memory, because they
 // have to rejoin after a restart or a failover; the partitions refuse new groups.
 func (s *Groups) memory() int64 {
-	bytes := s.shares.Memory(s.broker.Steady())
-	for _, g := range s.list() {
-		bytes += g.memory()
-	}
-	return int64(bytes)
+	return int64(s.shares.Memory(s.broker.Steady())) + s.coordinatorBytes.Load()
 }
 
+// account replaces the coordinator's part of the groups' memory; mu is held.
+func (g *coordinator) account(bytes int) {
+	if bytes != g.accounted {
+		g.groups.coordinatorBytes.Add(int64(bytes - g.accounted))
+		g.accounted = bytes
+	}
+}
+
+// memory estimates the bytes of one group; mu is held.
 func (g *coordinator) memory() int {
-	g.mu.Lock()
-	defer g.mu.Unlock()
 	bytes := coordinatorMemory + memberMemory*(g.machine.Members()+g.classic.status.Members)
 	for _, t := range g.topics {
 		bytes += partitionMemory * t.count

@@ -44,6 +44,12 @@ type snapshot func(t *broker.Topic) []state
 
 // snapshot prepares to read the state of a group in some topics. On a member it asks their leaders.
 func (s *Groups) snapshot(group string, topics ...*broker.Topic) snapshot {
+	read, _ := s.trySnapshot(group, topics...) // the group works in the other partitions meanwhile
+	return read
+}
+
+// trySnapshot is snapshot that also returns an error if the state of a partition is unknown.
+func (s *Groups) trySnapshot(group string, topics ...*broker.Topic) (snapshot, error) {
 	if s.leaders != nil {
 		return s.leaders.snapshot(group, topics)
 	}
@@ -54,7 +60,7 @@ func (s *Groups) snapshot(group string, topics ...*broker.Topic) snapshot {
 			list[i] = stateOf(p, group)
 		}
 		return list
-	}
+	}, nil
 }
 
 // lagOf measures a group's lag in a partition that this node serves, or returns nil if that cannot be read. A group

@@ -183,6 +183,7 @@ func (n *Node) updateBroker() (topics []*meta.Topic, failed error) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(a.changed)) {
+		n.leaders.expect(a.changed[id])
 		if err := n.host.ApplyTopic(a.changed[id]); err != nil {
 			failed = errors.Join(failed, err)
 		} else {
@@ -241,6 +242,7 @@ func (n *Node) eachPartition(topics []*meta.Topic, f func(placed) error) map[uin
 // dropTopic removes a deleted topic's replicas, and then its directory.
 func (n *Node) dropTopic(t *meta.Topic) error {
 	n.host.TopicDeleted(t.ID)
+	n.leaders.forget(t.ID)
 	// The directory goes last, so without it this is the replay of a deletion that was completed.
 	if _, err := n.options.Disk.Stat(topicdir.Dir(t.Name, t.ID)); !errors.Is(err, fs.ErrNotExist) {
 		if err := n.eachPartition([]*meta.Topic{t}, n.dropReplica)[t.ID]; err != nil {

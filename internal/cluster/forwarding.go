@@ -22,14 +22,15 @@ func (n *Node) Forwarding() forward.Cluster { return forwarding{n, n} }
 // The broker finds these abilities by type assertion, because released interfaces cannot gain methods. Without these
 // lines, a changed signature would compile and silently turn the ability off.
 var (
-	_ seam.Timekeeper   = (*Node)(nil)
-	_ seam.RelayMarker  = (*Node)(nil)
-	_ seam.Changer      = forwarding{}
-	_ clusterinfo.Admin = forwarding{}
-	_ monitor.Cluster   = forwarding{}
-	_ forward.Monitor   = forwarding{}
-	_ forward.Replicas  = forwarding{}
-	_ forward.Versioned = forwarding{}
+	_ seam.Timekeeper     = (*Node)(nil)
+	_ seam.RelayMarker    = (*Node)(nil)
+	_ seam.Changer        = forwarding{}
+	_ clusterinfo.Admin   = forwarding{}
+	_ monitor.Cluster     = forwarding{}
+	_ forward.LeaderIndex = forwarding{}
+	_ forward.Monitor     = forwarding{}
+	_ forward.Replicas    = forwarding{}
+	_ forward.Versioned   = forwarding{}
 )
 
 type forwarding struct {

@@ -3,9 +3,9 @@ package cluster
 import (
 	"context"
 	"encoding/binary"
-	"maps"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -24,6 +24,7 @@ type leaders struct {
 
 	mu    sync.RWMutex
 	table map[meta.PartitionID]claim
+	index leaderIndex
 	own   map[meta.PartitionID]uint32 // terms
 	told  map[meta.NodeID]bool        // nodes that have this node's list
 }
@@ -53,6 +54,7 @@ func appendClaim(dst []byte, p meta.PartitionID, term uint32) []byte {
 
 func newLeaders(self meta.NodeID, net *peer.Net) *leaders {
 	l := &leaders{self: self, net: net, table: map[meta.PartitionID]claim{}, own: map[meta.PartitionID]uint32{}, told: map[meta.NodeID]bool{}}
+	l.index = leaderIndex{topics: map[uint64]forward.Topic{}, byNode: map[meta.NodeID]map[meta.PartitionID]struct{}{}}
 	net.Receive(nodeop.Leaders, l.receive)
 	net.Watch(l.peerChanged)
 	return l
@@ -131,8 +133,21 @@ func (l *leaders) announce(p meta.PartitionID, term uint32) {
 func (l *leaders) record(p meta.PartitionID, c claim) {
 	switch old := l.table[p]; {
 	case c.term == 0 && old.node == c.node:
-		delete(l.table, p)
+		l.set(p, claim{})
 	case c.term != 0 && c.term >= old.term:
+		l.set(p, c)
+	}
+}
+
+// set replaces the claim on a partition, or removes it if c is zero. The caller holds mu.
+func (l *leaders) set(p meta.PartitionID, c claim) {
+	if l.index.has(p) {
+		l.index.remove(p, l.table[p].node)
+		l.index.add(p, c.node)
+	}
+	if c.node == 0 {
+		delete(l.table, p)
+	} else {
 		l.table[p] = c
 	}
 }
@@ -158,7 +173,11 @@ func (l *leaders) receive(from meta.NodeID, head, body []byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(head) > 0 {
-		maps.DeleteFunc(l.table, func(_ meta.PartitionID, c claim) bool { return c.node == from })
+		for p, c := range l.table {
+			if c.node == from {
+				l.set(p, claim{})
+			}
+		}
 	}
 	for ; len(body) >= claimSize; body = body[claimSize:] {
 		l.record(partitionAt(body), claim{from, binary.BigEndian.Uint32(body[partitionSize:])})

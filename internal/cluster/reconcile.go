@@ -160,7 +160,7 @@ func (n *Node) reconcile() {
 	var proposeAt time.Time
 	proposing, soon := false, false
 	scan := time.After(0)
-	hurry := func() { // scans are spaced, because each one visits every group that this node leads
+	hurry := func() { // scans are spaced, because each one visits every group that moves
 		if !soon {
 			scan, soon, leaders, applied = time.After(n.options.ElectionTimeout/10), true, nil, nil
 		}
@@ -204,7 +204,9 @@ func (r *reconciler) scan() (moving bool) {
 	now := time.Now()
 	planned, reports, retries := map[meta.PartitionID]*job{}, map[meta.PartitionID]meta.FinishMove{}, map[meta.PartitionID]retry{}
 	r.waiting = nil
-	for _, id := range r.leaders.led() {
+	var candidates []meta.PartitionID
+	r.read(func(s *meta.State) { candidates = s.Moving() })
+	for _, id := range candidates {
 		j := r.plan(id)
 		if j == nil {
 			continue
@@ -231,7 +233,7 @@ func (r *reconciler) scan() (moving bool) {
 	}
 	slices.SortFunc(r.waiting, func(a, b *job) int {
 		return cmp.Or(cmp.Compare(bit.Of[uint64](a.id != meta.Group), bit.Of[uint64](b.id != meta.Group)), cmp.Compare(bit.Of[uint64](!a.started), bit.Of[uint64](!b.started)), a.safety-b.safety,
-			cmp.Compare(a.id.Topic, b.id.Topic), cmp.Compare(a.id.Partition, b.id.Partition))
+			meta.ComparePartitions(a.id, b.id))
 	})
 	return moving
 }

@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"context"
+	"maps"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -9,10 +11,16 @@ import (
 
 var _ seam.RosterStore = forwarding{}
 
-// Rosters implements seam.RosterStore.
-func (f forwarding) Rosters() (r meta.Rosters) {
-	f.n.read(func(s *meta.State) { r = s.Rosters() })
+// Roster implements seam.RosterStore.
+func (f forwarding) Roster(group string) (r meta.Roster) {
+	f.n.read(func(s *meta.State) { r = s.Rosters()[group] })
 	return r
+}
+
+// RosterGroups implements seam.RosterStore.
+func (f forwarding) RosterGroups() (groups []string) {
+	f.n.read(func(s *meta.State) { groups = slices.Collect(maps.Keys(s.Rosters())) })
+	return groups
 }
 
 // SetRoster implements seam.RosterStore.

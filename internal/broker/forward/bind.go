@@ -77,7 +77,7 @@ func (q *request) observe(m *binding.Request) (*binding.Scope, error) {
 	case versioned == binding.Group:
 		own, err = q.askCoordinator(leadercall.ReadOnly)
 		if errors.Is(err, protocol.NoQuorum) { // the coordinator does not name the partition
-			err = cmp.Or(q.firstLeaderless(), err)
+			err = cmp.Or(RequireLeaders(q.leaders), err)
 		}
 	case versioned == binding.Schedule:
 		own, err = q.askLeader(0, q.Args, leadercall.ReadOnly)
@@ -131,16 +131,4 @@ func (q *request) addEnds(m binding.Request, s *binding.Scope) error {
 		}
 		return nil
 	})
-}
-
-// firstLeaderless returns the refusal for a partition of any topic that has no leader, or nil.
-func (q *request) firstLeaderless() error {
-	for _, t := range q.options.Topics() {
-		for n := range t.Partitions {
-			if q.cluster.Leader(t.ID, n) == 0 {
-				return Leaderless(t, n)
-			}
-		}
-	}
-	return nil
 }

@@ -78,7 +78,7 @@ func (d *downstream) begin(b []byte) (own bool, err error) {
 	}
 	d.rest = uint64(size)
 	l, h := d.link, protocol.HeaderOf(b)
-	if m := h.Magic(); m != protocol.MagicPing && m != protocol.MagicPong && !l.probe.used.Load() {
+	if !l.probe.used.Load() && !isKeepAlive(h) {
 		l.probe.used.Store(true)
 	}
 	switch h.Magic() {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"math/rand/v2"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -145,4 +146,31 @@ func TestLegacyStreamDoesNotSpliceTwoMessages(t *testing.T) {
 	require.EqualValues(t, 3, *stream.rewind())
 	_, err = stream.take(frame(9)) // retention removed offset 3 meanwhile
 	require.ErrorIs(t, err, errClient)
+}
+
+func TestALinkThatCarriesHeartbeatsIsPingedOnlyWhenOneIsUnanswered(t *testing.T) {
+	const review = 250 * time.Millisecond
+	l := &leaderLink{session: New(Options{}).NewSession(&recorder{})}
+	d, now := downstream{link: l}, time.Unix(1e9, 0)
+	pinged := func(reviews int) (pings int) {
+		for range reviews {
+			now = now.Add(review)
+			if ping, _ := l.probe.step(now, time.Second); ping {
+				pings++
+			}
+		}
+		return pings
+	}
+	var answer protocol.Header
+	answer.PutResponse(protocol.OpGroupHeartbeat, protocol.OK, 0, 1, 0, 0)
+	for beat := range 10 {
+		l.probe.received()
+		_, err := d.take(answer[:])
+		require.NoError(t, err)
+		if pings := pinged(int(2 * time.Second / review)); beat > 2 { // the link is idle by then
+			require.Zero(t, pings)
+		}
+	}
+	l.probe.ahead.Add(protocol.HeaderSize)
+	require.Equal(t, 1, pinged(1))
 }

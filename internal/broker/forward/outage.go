@@ -3,6 +3,7 @@ package forward
 import (
 	"context"
 	"maps"
+	"math"
 	"sync"
 	"time"
 
@@ -11,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// outageScan is the least time between two scans of all partitions.
+// outageScan is the least time between two searches for partitions without a leader.
 const outageScan = 200 * time.Millisecond
 
 type partitionID struct {
@@ -47,7 +48,7 @@ func (o *outages) noteQuorum(has bool) {
 func (r *Router) WatchLeaders(ctx context.Context) {
 	for {
 		changed := r.cluster.Changed()
-		current := r.leaderless(r.options.Topics())
+		current := r.leaderless(r.leaders)
 		r.outages.mu.Lock()
 		maps.DeleteFunc(r.outages.since, func(id partitionID, _ time.Time) bool { return current[id].IsZero() })
 		r.outages.mu.Unlock()
@@ -62,23 +63,18 @@ func (r *Router) WatchLeaders(ctx context.Context) {
 	}
 }
 
-// leaderless returns the partitions of some topics that have no leader, and since when.
-func (r *Router) leaderless(topics []Topic) map[partitionID]time.Time {
+// leaderless returns the partitions of an index that have no leader, and since when.
+func (r *Router) leaderless(index LeaderIndex) map[partitionID]time.Time {
 	found, o := map[partitionID]time.Time{}, &r.outages
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.noteQuorum(r.cluster.MetaLeader() != 0)
-	for _, t := range topics {
-		for n := range t.Partitions {
-			if r.cluster.Leader(t.ID, n) != 0 {
-				continue
-			}
-			id := partitionID{t.ID, n}
-			if o.since[id].IsZero() {
-				o.since[id] = time.Now()
-			}
-			found[id] = o.since[id]
+	for _, p := range index.Leaderless(math.MaxInt) {
+		id := partitionID{p.Topic.ID, p.Number}
+		if o.since[id].IsZero() {
+			o.since[id] = time.Now()
 		}
+		found[id] = o.since[id]
 	}
 	return found
 }
@@ -98,13 +94,15 @@ func (r *Router) givenUp(topic uint64, partition uint32) bool {
 
 // unavailable answers once the elections that are under way have had their time.
 func (q *request) unavailable() (Result, error) {
-	var topics []Topic
-	if len(q.Key) == 0 {
-		topics = q.options.Topics()
-	} else if t, err := q.topic(); err == nil {
-		topics = []Topic{t}
+	index := q.leaders
+	if len(q.Key) > 0 {
+		var topics []Topic
+		if t, err := q.topic(); err == nil {
+			topics = []Topic{t}
+		}
+		index = leaderScan{q.cluster, func() []Topic { return topics }}
 	}
-	for id, since := range q.leaderless(topics) {
+	for id, since := range q.leaderless(index) {
 		for q.cluster.Leader(id.topic, id.number) == 0 && time.Since(since) < Patience {
 			if !leadercall.Wait(q.ctx, q.cluster.Changed()) {
 				return Result{}, q.ctx.Err()

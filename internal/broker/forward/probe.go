@@ -4,6 +4,8 @@ import (
 	"errors"
 	"sync/atomic"
 	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // A link is a TCP connection of its own, and can stall while the node at its other end answers the failure detector.
@@ -15,7 +17,7 @@ const (
 	maxStep = 300 * time.Millisecond
 	// slowLink is the rate, in bytes per second, at which frames ahead of a ping are assumed to reach the leader.
 	slowLink = 4 << 20
-	// A link that has carried only pings for idleAfter is pinged after idlePing of silence. By default the client's
+	// A link that has carried only keep-alives for idleAfter is pinged after idlePing of silence. By default the client's
 	// own pings come sooner.
 	idleAfter = 5 * time.Second
 	idlePing  = 12 * time.Second
@@ -26,7 +28,7 @@ var errSilent = errors.New("the node did not answer a ping")
 // probe tracks the silence of a link.
 type probe struct {
 	heard      atomic.Bool  // something arrived since the last review
-	used       atomic.Bool  // something other than PING and PONG did
+	used       atomic.Bool  // something that is not a keep-alive did
 	forwarding atomic.Bool  // the link's reader waits for the client, and reads nothing
 	ahead      atomic.Int64 // bytes of the client that were written since something arrived
 
@@ -36,6 +38,13 @@ type probe struct {
 	idle     time.Duration // since the link was last used
 	pinged   bool
 	writing  bool // a ping waits for the link's write side
+}
+
+// isKeepAlive reports whether a frame from the leader is a ping, or the answer to a ping or to a group's heartbeat. A link
+// that carries heartbeats needs no pings between them, because it is pinged as soon as one goes unanswered.
+func isKeepAlive(h *protocol.Header) bool {
+	m := h.Magic()
+	return m == protocol.MagicPing || m == protocol.MagicPong || m == protocol.MagicResponse && h.Opcode() == protocol.OpGroupHeartbeat
 }
 
 // received notes input.

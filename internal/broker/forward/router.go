@@ -32,6 +32,7 @@ type Options struct {
 type Router struct {
 	cluster Cluster
 	options Options
+	leaders LeaderIndex
 	fitness fitness
 	outages outages
 
@@ -42,7 +43,7 @@ type Router struct {
 
 // New returns a router.
 func New(o Options) *Router {
-	r := &Router{cluster: o.Cluster, options: o}
+	r := &Router{cluster: o.Cluster, options: o, leaders: IndexOf(o.Cluster, o.Topics)}
 	r.outages.since = map[partitionID]time.Time{}
 	r.fitness.init(o.Cluster)
 	return r

@@ -56,23 +56,14 @@ type load struct {
 
 type placer []*load
 
-// placer counts what the nodes hold. It leaves out those that are being removed.
+// placer returns what the nodes hold. It leaves out those that are being removed.
 func (s *State) placer(nodes []Node, up func(NodeID) bool) placer {
 	loads := make(placer, len(nodes))
-	byID := make(map[NodeID]*load, len(nodes))
 	for i, node := range nodes {
-		loads[i] = &load{Node: node}
+		held := s.tally.byNode[node.ID]
+		loads[i] = &load{Node: node, replicas: held.replicas, leaders: held.leaders}
 		if !up(node.ID) {
 			loads[i].down = 1
-		}
-		byID[node.ID] = loads[i]
-	}
-	for _, t := range s.byID {
-		for _, p := range t.Partitions {
-			byID[p.Replicas[0].Node].leaders++
-			for _, r := range p.Replicas {
-				byID[r.Node].replicas++
-			}
 		}
 	}
 	return slices.DeleteFunc(loads, func(l *load) bool { return l.Removing })

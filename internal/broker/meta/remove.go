@@ -39,14 +39,8 @@ func (s *State) Drained(node NodeID) bool {
 	if i := s.nodeIndex(node); i < 0 || !s.nodes[i].Removing || s.group.Moving() {
 		return false
 	}
-	for _, t := range s.byID {
-		for i := range t.Partitions {
-			if _, has := t.Partitions[i].Local(node); has {
-				return false
-			}
-		}
-	}
-	return true
+	held := s.tally.byNode[node]
+	return held.replicas+held.leaving == 0
 }
 
 // mark returns the members with a node's Removing set.

@@ -70,39 +70,64 @@ func (s *State) setRoster(encoded []byte) (Change, error) {
 	if err := json.Unmarshal(encoded, &c); err != nil {
 		return Change{}, refuse(protocol.BadRequest, "roster: %v", err)
 	}
-	rosters, err := s.rosters.With(&c)
-	return Change{rosters: rosters}, err
+	return Change{roster: &c}, s.rosters.Check(&c)
 }
 
-// Rosters are the rosters by group. They are immutable.
+// Rosters are the rosters by group, as they are stored.
 type Rosters map[string]Roster
 
-// With returns the rosters after a change.
+// RosterTable holds the rosters of all groups. The zero value is empty.
+//
+// Ownership: not safe for concurrent use. The rosters in it are immutable.
+type RosterTable struct {
+	rosters Rosters
+	members int // of all rosters
+}
+
+// NewRosterTable returns a table that owns rosters.
+func NewRosterTable(rosters Rosters) RosterTable {
+	t := RosterTable{rosters: rosters}
+	for _, roster := range rosters {
+		t.members += len(roster.Members)
+	}
+	return t
+}
+
+// All returns the rosters, which must not be modified and are valid until the next Set.
+func (t *RosterTable) All() Rosters { return t.rosters }
+
+// Clone returns a table that can be changed independently.
+func (t *RosterTable) Clone() RosterTable { return RosterTable{maps.Clone(t.rosters), t.members} }
+
+// Check refuses a change that Set must not be given.
 //
 // Errors: protocol.Fenced if another coordinator has changed the roster; protocol.Quota.
-func (r Rosters) With(c *SetRoster) (Rosters, error) {
-	if c.Roster.Version != r[c.Group].Version+1 {
-		return nil, refuse(protocol.Fenced, "another coordinator has changed group %q", c.Group)
+func (t *RosterTable) Check(c *SetRoster) error {
+	if c.Roster.Version != t.rosters[c.Group].Version+1 {
+		return refuse(protocol.Fenced, "another coordinator has changed group %q", c.Group)
 	}
-	next := Rosters{}
-	maps.Copy(next, r)
-	next[c.Group] = c.Roster
+	if n := t.membersAfter(c); n > MaxRosterMembers {
+		return &protocol.Error{Code: protocol.Quota, Detail: "members of groups with a custom assignor", Actual: uint64(n), Limit: MaxRosterMembers, Setting: "classic_members"}
+	}
+	return nil
+}
+
+// Set makes a change that Check has accepted.
+func (t *RosterTable) Set(c *SetRoster) {
+	t.members = t.membersAfter(c)
 	if len(c.Roster.Members) == 0 {
-		delete(next, c.Group)
+		delete(t.rosters, c.Group)
+		return
 	}
-	if n := next.Members(); n > MaxRosterMembers {
-		return nil, &protocol.Error{Code: protocol.Quota, Detail: "members of groups with a custom assignor", Actual: uint64(n), Limit: MaxRosterMembers, Setting: "classic_members"}
+	if t.rosters == nil {
+		t.rosters = Rosters{}
 	}
-	return next, nil
+	t.rosters[c.Group] = c.Roster
 }
 
-// Members counts the members of all rosters.
-func (r Rosters) Members() (n int) {
-	for _, roster := range r {
-		n += len(roster.Members)
-	}
-	return n
+func (t *RosterTable) membersAfter(c *SetRoster) int {
+	return t.members - len(t.rosters[c.Group].Members) + len(c.Roster.Members)
 }
 
-// Rosters returns the rosters of the classic groups.
-func (s *State) Rosters() Rosters { return s.rosters }
+// Rosters returns the rosters of the classic groups. Unlike other results, the map changes with the state.
+func (s *State) Rosters() Rosters { return s.rosters.All() }

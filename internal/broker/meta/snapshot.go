@@ -39,7 +39,7 @@ func (s *State) Tombstones() (list []Tombstone) {
 // Snapshot returns the stored form of the state, which replaces the commands applied so far.
 func (s *State) Snapshot() []byte {
 	b, err := json.Marshal(snapshot{Nodes: s.nodes, Removed: s.removed, Group: s.group, Topics: s.Topics(), Spent: s.spent,
-		Generation: s.generation, Access: s.access, Tombstones: s.Tombstones(), Requests: s.requests.order, Logins: s.logins, Rosters: s.rosters,
+		Generation: s.generation, Access: s.access, Tombstones: s.Tombstones(), Requests: s.requests.order, Logins: s.logins, Rosters: s.Rosters(),
 		Repeats: s.repeats})
 	if err != nil {
 		panic(err) // a State holds only strings, numbers and slices
@@ -61,7 +61,7 @@ func FromSnapshot(b []byte) (*State, error) {
 	}
 	s := New(Genesis{Nodes: stored.Nodes, Topics: stored.Topics, Spent: stored.Spent})
 	s.removed, s.group, s.generation, s.access = stored.Removed, stored.Group, stored.Generation, stored.Access
-	s.logins, s.rosters, s.repeats = stored.Logins, stored.Rosters, stored.Repeats
+	s.logins, s.rosters, s.repeats = stored.Logins, NewRosterTable(stored.Rosters), stored.Repeats
 	for _, t := range stored.Tombstones {
 		s.tombstones.add(t.ID, t)
 	}

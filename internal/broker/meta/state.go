@@ -31,12 +31,12 @@ type State struct {
 	group      Partition // the metadata group, with one replica on each node
 	byName     map[string]*Topic
 	byID       map[uint64]*Topic
-	partitions int
+	tally      tally
 	spent      uint32
 	generation uint32 // highest of all deleted topics
 	access     Access
 	logins     []Login // oldest first
-	rosters    Rosters
+	rosters    RosterTable
 	tombstones recent[Tombstone]
 	requests   recent[struct{}]
 	repeats    binding.Repeats
@@ -58,7 +58,7 @@ type Genesis struct {
 func New(g Genesis) *State {
 	s := &State{
 		nodes: g.Nodes, access: Access{Table: g.Access}, spent: g.Spent, generation: g.Generation,
-		byName: map[string]*Topic{}, byID: map[uint64]*Topic{},
+		byName: map[string]*Topic{}, byID: map[uint64]*Topic{}, tally: newTally(),
 		tombstones: recent[Tombstone]{limit: maxTombstones}, requests: recent[struct{}]{limit: maxRequests},
 	}
 	for i, node := range g.Nodes {
@@ -133,7 +133,7 @@ type Change struct {
 	group   *Partition
 	removed NodeID
 	logins  *[]Login
-	rosters Rosters
+	roster  *SetRoster
 
 	abandoned uint64
 }
@@ -162,7 +162,7 @@ func (s *State) Apply(c *Command) (Change, error) {
 	switch {
 	case change.Deleted != nil:
 		t := change.Deleted
-		s.partitions -= len(t.Partitions)
+		s.tally.remove(t)
 		s.spent, s.generation = max(s.spent, change.spent), max(s.generation, t.Generation)
 		delete(s.byName, t.Name)
 		delete(s.byID, t.ID)
@@ -171,8 +171,8 @@ func (s *State) Apply(c *Command) (Change, error) {
 		s.tombstones.add(change.abandoned, Tombstone{ID: change.abandoned})
 	case change.Access != nil:
 		s.access = *change.Access
-	case change.rosters != nil:
-		s.rosters = change.rosters
+	case change.roster != nil:
+		s.rosters.Set(change.roster)
 	case change.logins != nil:
 		s.logins = *change.logins
 	case change.Nodes != nil:
@@ -189,9 +189,9 @@ func (s *State) Apply(c *Command) (Change, error) {
 
 func (s *State) put(t *Topic) {
 	if old := s.byID[t.ID]; old != nil {
-		s.partitions -= len(old.Partitions)
+		s.tally.remove(old)
 	}
-	s.partitions += len(t.Partitions)
+	s.tally.add(t)
 	s.byName[t.Name], s.byID[t.ID] = t, t
 }
 

@@ -130,8 +130,8 @@ func (s *State) grow(t *Topic, placement []Partition, limit int) error {
 	switch more := int(want) - len(t.Partitions); {
 	case want == 0 || more < 0:
 		return refuse(protocol.BadRequest, "topic %s: partitions can only be raised: %d to %d", t.Name, len(t.Partitions), want)
-	case more > 0 && limit > 0 && s.partitions+more > limit:
-		return &protocol.Error{Code: protocol.Quota, Detail: "partitions of all topics", Actual: uint64(s.partitions + more), Limit: uint64(limit), Setting: "limits.partitions"}
+	case more > 0 && limit > 0 && s.tally.partitions+more > limit:
+		return &protocol.Error{Code: protocol.Quota, Detail: "partitions of all topics", Actual: uint64(s.tally.partitions + more), Limit: uint64(limit), Setting: "limits.partitions"}
 	case more != len(placement):
 		return refuse(protocol.BadRequest, "topic %s: %d new partitions, %d placed", t.Name, more, len(placement))
 	}

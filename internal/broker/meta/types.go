@@ -34,6 +34,11 @@ func (p PartitionID) String() string {
 	return fmt.Sprintf("%016x/%d", p.Topic, p.Partition)
 }
 
+// ComparePartitions orders partitions by topic id and number.
+func ComparePartitions(p, q PartitionID) int {
+	return cmp.Or(cmp.Compare(p.Topic, q.Topic), cmp.Compare(p.Partition, q.Partition))
+}
+
 // Node is a member of the cluster.
 type Node struct {
 	ID     NodeID `json:"id"`

@@ -14,7 +14,7 @@ func FenceByRosters(rt *Runtime, store seam.RosterStore) { rt.rosters.Store(&sto
 // records, so epochs do not protect it. No lock of the partition may be held.
 func (p *Partition) checkNotClassic(group string) error {
 	store := p.rt.rosters.Load()
-	if store == nil || !(*store).Rosters()[group].Reads(p.topic.Name()) || p.GroupState(group).Owner.Member != 0 {
+	if store == nil || !(*store).Roster(group).Reads(p.topic.Name()) || p.GroupState(group).Owner.Member != 0 {
 		return nil
 	}
 	return &protocol.Error{Code: protocol.Fenced, Detail: fmt.Sprintf("group %q has Kafka members that use a custom assignor", group),

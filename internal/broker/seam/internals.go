@@ -76,6 +76,10 @@ type Internals interface {
 	SetCronOwners(o cron.Owners)
 	// LocalTopic returns what this node has applied of a topic, without waiting. It is zero for an unknown topic.
 	LocalTopic(name string) LocalTopic
+	// AppliedTopic is Topic without waiting for the cluster or for a creation in progress. It is nil for an unknown topic.
+	AppliedTopic(name string) Topic
+	// WatchTopics is OnTopics with the name of the topic. Neither replaces the other's function.
+	WatchTopics(f func(name string))
 	// Growths counts how often an existing topic has got more partitions on this node.
 	Growths() uint64
 	// HasSubscription reports whether the topic with that id has a subscription of that generation. It takes no lock.
@@ -98,6 +102,9 @@ type Budget interface {
 	Charge(bytes int64) // negative = refund
 	Wake()              // those who wait for a refund
 }
+
+// Topic is a *broker.Topic, which this package cannot name.
+type Topic interface{ Name() string }
 
 // LocalTopic is a topic in a node's own copy of the metadata.
 type LocalTopic struct {
