@@ -531,7 +531,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is still rebuilding {{ $value }} replicas after 30 minutes"
-          action: "Run millrace cluster status to see their lag. If it falls too slowly, raise cluster.copy_rate."
+          action: "Run millrace cluster status to see the remaining time. If it is too long, set a higher cluster.copy_rate."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-replica-lags"
 
       - alert: MillraceClusterLossyFailover

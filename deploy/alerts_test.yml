@@ -195,7 +195,7 @@ tests:
           - exp_labels: {instance: a, severity: warning}
             exp_annotations:
               summary: "a is still rebuilding 5 replicas after 30 minutes"
-              action: "Run millrace cluster status to see their lag. If it falls too slowly, raise cluster.copy_rate."
+              action: "Run millrace cluster status to see the remaining time. If it is too long, set a higher cluster.copy_rate."
               runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/cluster-failures.md#a-replica-lags"
       - alertname: MillraceClusterLossyFailover
         eval_time: 45m

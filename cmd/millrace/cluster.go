@@ -1,15 +1,18 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -73,7 +76,7 @@ var clusterStatusCommand = cli.Command{
 	Summary: "Show the nodes of a cluster, and the leaders and replicas of partitions",
 	Help: "Any node answers, also without a quorum, with what it can learn from the nodes that it reaches. " +
 		"With a topic it lists all partitions of the topic, without one the partitions that are moving, have no leader, or have a replica that is not in sync. " +
-		"It also says whether the data can return to the previous release, and which partitions depend on one zone.\n" +
+		"It also says whether the data can return to the previous release, which partitions depend on one zone, and how long each node that is catching up still needs.\n" +
 		"A replica is the leader, in-sync, behind (catching up), copying (receiving a snapshot), joining (not yet a voter), disk-full, damaged, rebuilding, down, or no-leader; one that is moving away is also leaving. Its lag counts frames.",
 	Prepare: prepareCluster,
 	Examples: `millrace cluster status # nodes, and partitions that need attention
@@ -150,6 +153,11 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 		add(nodes, n.ID, n.Client, n.Peer, n.Zone, n.Version, strconv.Itoa(n.Leaders), strconv.Itoa(n.Replicas), state)
 	}
 	fmt.Fprint(w, nodes)
+	for _, n := range s.Nodes {
+		if p := clusterinfo.CopyProgressOf(&n); p != nil {
+			fmt.Fprintf(w, "catching up: %s %s\n", cli.Printable(cmp.Or(n.Client, n.ID)), describeCopying(p))
+		}
+	}
 	for _, link := range s.CutLinks {
 		fmt.Fprintln(w, "cut link:", cli.Printable(link))
 	}
@@ -181,6 +189,17 @@ func printClusterStatus(w io.Writer, s *clusterinfo.Status) {
 	if s.More {
 		fmt.Fprintln(w, "more partitions need attention; name a topic to see all of its partitions")
 	}
+}
+
+// describeCopying says how far a node has caught up, and how long the rest will take.
+func describeCopying(p *clusterinfo.CopyProgress) string {
+	held := p.BytesTotal - p.BytesLeft
+	text := fmt.Sprintf("has %s of %s (%d%%)", cli.HumanSize(int64(held)), cli.HumanSize(int64(p.BytesTotal)), 100*held/max(p.BytesTotal, 1))
+	if p.SecondsLeft == 0 {
+		return text + "; the remaining time is not known yet"
+	}
+	left := time.Duration(min(p.SecondsLeft, math.MaxInt32)) * time.Second
+	return fmt.Sprintf("%s; about %s left at %s/s", text, cli.HumanSpan(left), cli.HumanSize(int64(p.BytesPerSecond)))
 }
 
 // printCriticalZones continues the summary with the groups that depend on one zone.

@@ -77,3 +77,15 @@ func TestStatusNamesFullFollowersAndCriticalZones(t *testing.T) {
 	require.Contains(t, out.String(), "h:1 disk-full")
 	require.Contains(t, out.String(), "upgrade: unknown", "release 0.3.0 sends no state")
 }
+
+func TestStatusShowsHowFarNodesHaveCaughtUp(t *testing.T) {
+	var out strings.Builder
+	printClusterStatus(&out, &clusterinfo.Status{Nodes: []clusterinfo.Node{
+		{Client: "a:1"},
+		{Client: "b:1", CopyBytesLeft: 3 << 30, CopyBytesTotal: 4 << 30, CopyBytesPerSecond: 64 << 20, CopySecondsLeft: 48},
+		{Client: "c:1", CopyBytesLeft: 1 << 20, CopyBytesTotal: 1 << 20},
+	}})
+	require.Equal(t, 2, strings.Count(out.String(), "catching up: "))
+	require.Contains(t, out.String(), "catching up: b:1 has 1.00 GiB of 4.00 GiB (25%); about 48s left at 64.0 MiB/s\n")
+	require.Contains(t, out.String(), "(0%); the remaining time is not known yet\n")
+}

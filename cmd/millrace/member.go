@@ -39,7 +39,8 @@ func (r *running) join(ctx context.Context, cfg *config.Config, to *node.Options
 	}
 	m := &member.Member{
 		Options: cluster.Options{Disk: disk, Seeds: seeds, Auth: cfg.Security.AuthOn(), ElectionTimeout: cfg.Cluster.ElectionTimeout,
-			CopyRate: cfg.Cluster.CopyRate, ScrubInterval: cfg.Cluster.ScrubInterval, Log: to.Broker.Log, Fail: r.fail},
+			CopyRate: cfg.Cluster.CopyRate, AdaptiveCopy: cfg.Origin("cluster.copy_rate").Source == config.SourceDefault,
+			ScrubInterval: cfg.Cluster.ScrubInterval, Log: to.Broker.Log, Fail: r.fail},
 		Listen: func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
 		Advertise: func(actual net.Addr) string {
 			return advertised(cfg.Cluster.AdvertiseClient, cfg.Listen.Client, actual)

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -95,9 +94,7 @@ func (n *Node) copyArchives() {
 	for n.life.Err() == nil {
 		added := a.added.next()
 		due, later := a.due()
-		for _, id := range slices.SortedFunc(maps.Keys(due), func(a, b meta.PartitionID) int {
-			return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-		}) {
+		for _, id := range slices.SortedFunc(maps.Keys(due), meta.ComparePartitions) {
 			n.attemptArchive(id, due[id])
 		}
 		var retry <-chan time.Time

@@ -44,7 +44,7 @@ func (s *survey) describe(id meta.PartitionID, placement *meta.Partition, voters
 		if nodes[r.Node] == nil {
 			nodes[r.Node] = &clusterinfo.Node{ID: r.Node.String()}
 		}
-		row := clusterinfo.Replica{Node: r.Node.String(), Client: nodes[r.Node].Client, State: r.State, Lag: r.Lag, Voter: r.Voter}
+		row := clusterinfo.Replica{Node: r.Node.String(), Client: nodes[r.Node].Client, State: r.State, Lag: r.Lag, LagBytes: s.lackingBytes(id, r), Voter: r.Voter}
 		row.Problem = s.problems[replicaOn{id, r.Node}]
 		if r.State == clusterinfo.Leader {
 			p.Leader = row.Client

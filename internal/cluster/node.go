@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -46,10 +47,12 @@ type Options struct {
 	NoTunnel bool                                                     // see peer.Options
 
 	ElectionTimeout time.Duration // 0 = 1 s; a node that is silent for 40 % of it is down
-	CopyRate        int64         // bytes per second of file transfers; 0 = no limit
+	CopyRate        int64         // bytes per second at which replicas catch up; 0 = no limit
+	AdaptiveCopy    bool          // CopyRate is only the least, and is raised while disks and network have room
 
 	SnapshotBytes int           // least growth of the metadata log between snapshots; 0 = 1 MiB
 	ScrubInterval time.Duration // between the passes that verify all replicas; 0 = none
+	ScrubRate     int64         // bytes per second; 0 = 16 MiB
 	Balance       BalanceMode   // see also Node.SetBalance
 
 	Log *slog.Logger // nil = discard
@@ -114,6 +117,9 @@ type Node struct {
 
 	upgrade upgrade
 
+	scrubbed scrubCounts
+	copying  atomic.Pointer[clusterinfo.CopyProgress] // of this node, as of the last survey; nil = it lacks nothing
+
 	lockedOut sync.Once
 	takeovers takeovers
 	backups   backups
@@ -169,7 +175,7 @@ func (n *Node) Open() (err error) {
 	_ = n.storeLevel() // gives a new cluster its features from the start; keepLevel repeats it and reports a failure
 	host := n.host.(seam.DiskHost)
 	n.raft, err = replica.Open(replica.Config{Store: n.host.Store(), Self: n.self, Transport: n.net,
-		ElectionTimeout: n.options.ElectionTimeout, CopyRate: n.options.CopyRate,
+		ElectionTimeout: n.options.ElectionTimeout, CopyRate: n.options.CopyRate, AdaptiveCopy: n.options.AdaptiveCopy,
 		OnRebuilt: n.rebuilt, OnUnfit: n.announceFitness,
 		Disk: host.Disk(), OnFail: host.StorageFailed, Damaged: n.announced.isDamaged, Lacks: n.lacks,
 		NodeName: func(id meta.NodeID) string { return cmp.Or(n.member(id).Client, id.String()) },
@@ -236,6 +242,7 @@ func (n *Node) Start(l net.Listener, client string, serve func(net.Conn)) {
 	n.joined.Go(n.rebuild)
 	n.joined.Go(n.checkFiles)
 	n.joined.Go(n.copyArchives)
+	n.joined.Go(n.watchCopying)
 	n.joined.Go(n.sweepSeeds)
 	stored := n.raft.Groups()
 	n.joined.Go(func() { n.scrub(stored) })

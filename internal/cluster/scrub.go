@@ -2,10 +2,18 @@ package cluster
 
 import (
 	"cmp"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 const (
@@ -13,28 +21,113 @@ const (
 	scrubDelay = 5 * time.Second  // before the first pass, so that elections and catching up come first
 	scrubPause = time.Millisecond // between replicas
 
+	// scrubSaveInterval separates the writes of scrubFile. A shorter pass writes nothing.
+	scrubSaveInterval = 10 * time.Second
+
 	// fileCheckInterval separates the checks for files that have disappeared, unless the scrub is more frequent.
 	fileCheckInterval = time.Minute
 )
 
-// scrub reads the replicas that the node started with, and then all of them once per interval.
+// The sealed file that holds a scrubPosition as JSON. Releases up to 0.5.0 ignore it, and it can be deleted.
+const (
+	scrubFile    = "SCRUB"
+	scrubKind    = "scrub"
+	scrubVersion = 1
+)
+
+// scrubPosition is the next frame of a pass, which takes the replicas in the order of their ids. The zero value is its
+// beginning.
+type scrubPosition struct {
+	meta.PartitionID
+	Index  uint64 `json:"index"`
+	Offset uint64 `json:"offset"`
+}
+
+// scrubCounts are the scrub's totals since the node started.
+type scrubCounts struct{ passes, bytes atomic.Uint64 }
+
+// scrub finishes the pass that the last stop interrupted. Then it reads the replicas that the node started with, and
+// all of them once per interval.
 func (n *Node) scrub(groups []*replica.Group) {
 	interval := n.options.ScrubInterval
 	if interval <= 0 || sleep.For(n.life, scrubDelay) != nil {
 		return
 	}
+	if from := n.loadScrubPosition(); from != (scrubPosition{}) {
+		n.scrubFrom(from, groups)
+		groups = n.raft.Groups()
+	}
 	for ; ; groups = n.raft.Groups() {
 		next := time.Now().Add(interval)
-		for _, g := range groups {
-			_ = n.checkCheckpoints(g) // the replica reports it
-			g.Scrub(n.life, scrubRate)
-			if sleep.For(n.life, scrubPause) != nil {
-				return
-			}
-		}
-		if sleep.For(n.life, time.Until(next)) != nil {
+		n.scrubFrom(scrubPosition{}, groups)
+		if sleep.For(n.life, time.Until(next)) != nil || n.life.Err() != nil {
 			return
 		}
+	}
+}
+
+// scrubFrom runs a pass from a position to its end, or until the node is closed.
+func (n *Node) scrubFrom(from scrubPosition, groups []*replica.Group) {
+	slices.SortFunc(groups, func(a, b *replica.Group) int { return meta.ComparePartitions(a.ID(), b.ID()) })
+	savedAt, stored := time.Now(), from != scrubPosition{}
+	reached := func(id meta.PartitionID, next storage.End) {
+		if time.Since(savedAt) >= scrubSaveInterval {
+			n.saveScrubPosition(scrubPosition{id, next.Index, next.Offset})
+			savedAt, stored = time.Now(), true
+		}
+	}
+	for _, g := range groups {
+		var at storage.End
+		if order := meta.ComparePartitions(g.ID(), from.PartitionID); order < 0 {
+			continue
+		} else if order == 0 {
+			at = storage.End{Index: from.Index, Offset: from.Offset}
+		}
+		_ = n.checkCheckpoints(g) // the replica reports it
+		g.Scrub(n.life, at, cmp.Or(n.options.ScrubRate, scrubRate), func(next storage.End, size int) {
+			n.scrubbed.bytes.Add(uint64(size))
+			reached(g.ID(), next)
+		})
+		if sleep.For(n.life, scrubPause) != nil {
+			return
+		}
+	}
+	n.scrubbed.passes.Add(1)
+	if stored {
+		n.saveScrubPosition(scrubPosition{})
+	}
+}
+
+// loadScrubPosition returns where the last pass stopped. If that is unknown, the scrub begins again.
+func (n *Node) loadScrubPosition() (p scrubPosition) {
+	body, _, err := storage.ReadSealed(n.options.Disk, scrubFile, scrubKind, scrubVersion)
+	if err == nil {
+		err = json.Unmarshal(body, &p)
+	}
+	if err == nil {
+		return p
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		n.log.Warn("the scrub begins again, because its position cannot be read", "file", scrubFile, "error", err)
+		n.saveScrubPosition(scrubPosition{})
+	}
+	return scrubPosition{}
+}
+
+func (n *Node) saveScrubPosition(p scrubPosition) {
+	body, err := json.Marshal(p)
+	if err == nil {
+		err = storage.WriteSealed(n.options.Disk, scrubFile, scrubKind, scrubVersion, body)
+	}
+	if err != nil {
+		n.log.Warn("cannot store the position of the scrub; after a restart it continues from an earlier one", "file", scrubFile, "error", err)
+	}
+}
+
+func (n *Node) scrubStats() []protocol.Stat {
+	return []protocol.Stat{
+		{Name: "cluster_scrub_passes", Value: n.scrubbed.passes.Load()},
+		{Name: "cluster_scrubbed_bytes", Value: n.scrubbed.bytes.Load()},
 	}
 }
 

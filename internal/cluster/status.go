@@ -55,10 +55,17 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 	status.Stale, status.ZoneExamples = stale, map[string]string{}
 	status.Balancing = n.balanceActivity(ctx)
 	nodes := map[meta.NodeID]*clusterinfo.Node{}
+	var copying map[meta.NodeID]*clusterinfo.CopyProgress
+	if topic == "" { // a node's rate is shared by all topics
+		copying = s.copyProgress(topics)
+	}
 	members := n.peers()
 	status.Nodes = make([]clusterinfo.Node, len(members))
 	for i, m := range members {
 		status.Nodes[i] = clusterinfo.Node{ID: m.ID.String(), Client: m.Client, Peer: m.Peer, Zone: m.Zone, Removing: m.Removing, Up: s.silent[m.ID] == nil}
+		if progress := copying[m.ID]; progress != nil {
+			progress.AddTo(&status.Nodes[i])
+		}
 		n.describeClock(m.ID, &status.Nodes[i])
 		if b, ok := n.net.Build(m.ID); ok {
 			status.Nodes[i].Version, status.Nodes[i].Holds = b.Release, b.Hold != 0
@@ -225,7 +232,7 @@ func (n *Node) Stats() []protocol.Stat {
 		raft = n.raft.Stats()
 	}
 	leader, _ := n.Leader(meta.Group)
-	return append(slices.Concat(n.balanceStats(), n.clockStats(), n.zoneStats()), []protocol.Stat{
+	return append(slices.Concat(n.balanceStats(), n.clockStats(), n.zoneStats(), n.copyStats(), n.scrubStats()), []protocol.Stat{
 		{Name: "cluster_nodes", Value: l.nodes},
 		{Name: "cluster_nodes_down", Value: uint64(len(l.down))},
 		{Name: "cluster_nodes_relayed", Value: uint64(len(l.CutLinks))},
@@ -248,6 +255,7 @@ func (n *Node) Stats() []protocol.Stat {
 		{Name: "cluster_leader_changes", Value: raft.LeaderChanges},
 		{Name: "cluster_snapshots", Value: raft.Snapshots},
 		{Name: "cluster_copied_bytes", Value: raft.CopiedBytes},
+		{Name: "cluster_copy_limit", Value: raft.CopyLimit},
 		{Name: "cluster_peer_bytes", Value: net.SentBytes},
 		{Name: "cluster_peer_bytes_sendfile", Value: net.SendfileBytes},
 		{Name: "cluster_peer_disconnects", Value: net.Downs},

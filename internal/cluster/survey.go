@@ -26,6 +26,9 @@ type report struct {
 
 	CutLinks []cutLink `json:"cut_links,omitempty"`
 
+	CopyRate uint64           `json:"copy_rate,omitempty"` // bytes per second that the node has copied recently
+	Staged   []stagedSnapshot `json:"staged,omitempty"`
+
 	replicas, damaged, noQuorum, noSpace uint64 // of partitions; for the node's own metrics and health
 }
 
@@ -35,6 +38,7 @@ type view struct {
 	Term     uint32           `json:"term"`
 	Commit   uint64           `json:"commit"`
 	Replicas []replicaView    `json:"replicas"`
+	Bytes    uint64           `json:"bytes,omitempty"` // of its log; releases up to 0.5.0 leave it out
 }
 
 type replicaView struct {
@@ -43,11 +47,13 @@ type replicaView struct {
 	State clusterinfo.State `json:"state"`
 	Lag   uint64            `json:"lag,omitempty"`
 	Voter bool              `json:"voter,omitempty"`
+
+	LagBytes uint64 `json:"lag_bytes,omitempty"`
 }
 
 // report describes this node's replicas of a topic, or of all topics if it is 0, and of the metadata.
 func (n *Node) report(topic uint64) (r report) {
-	r.CutLinks = n.cutLinks()
+	r.CutLinks, r.CopyRate = n.cutLinks(), n.raft.Stats().CopyRate
 	for _, g := range n.raft.Groups() {
 		s := g.Status()
 		if topic != 0 && s.ID.Topic != topic && s.ID != meta.Group {
@@ -57,8 +63,11 @@ func (n *Node) report(topic uint64) (r report) {
 			r.Damaged = append(r.Damaged, s.ID)
 		}
 		n.reportRebuild(&r, &s)
+		if bytes := g.StagedBytes(); bytes > 0 {
+			r.Staged = append(r.Staged, stagedSnapshot{s.ID, bytes})
+		}
 		if s.Serving {
-			r.Led = append(r.Led, n.viewOf(s, s.Commit))
+			r.Led = append(r.Led, n.viewOf(g, s, s.Commit))
 		}
 		if s.ID != meta.Group {
 			r.replicas++
@@ -90,7 +99,7 @@ func (n *Node) serveReport(ctx context.Context, _ meta.NodeID, request []byte) (
 		for i, v := range r.Led {
 			if g := n.raft.Group(v.ID); behind(v) && g != nil {
 				if s := g.Status(); s.Serving && s.Term == v.Term {
-					r.Led[i] = n.viewOf(s, v.Commit)
+					r.Led[i] = n.viewOf(g, s, v.Commit)
 				}
 			}
 		}
@@ -106,8 +115,8 @@ func (n *Node) serveReport(ctx context.Context, _ meta.NodeID, request []byte) (
 }
 
 // viewOf compares the replicas of a group that this node leads with a commit index.
-func (n *Node) viewOf(s replica.Status, commit uint64) view {
-	v := view{ID: s.ID, Term: s.Term, Commit: commit}
+func (n *Node) viewOf(g *replica.Group, s replica.Status, commit uint64) view {
+	v := view{ID: s.ID, Term: s.Term, Commit: commit, Bytes: g.BytesAfter(0)}
 	for _, m := range s.Members {
 		r := replicaView{ID: m.ID, Node: m.Node, State: clusterinfo.InSync, Lag: commit - min(commit, m.Match), Voter: !m.Learner}
 		switch {
@@ -119,6 +128,9 @@ func (n *Node) viewOf(s replica.Status, commit uint64) view {
 			r.State = clusterinfo.Copying
 		case m.Behind && r.Lag > 0 || !m.Reachable:
 			r.State = clusterinfo.Behind
+		}
+		if r.Lag > 0 {
+			r.LagBytes = g.BytesAfter(m.Match)
 		}
 		v.Replicas = append(v.Replicas, r)
 	}
@@ -133,10 +145,14 @@ type survey struct {
 	rebuildSurvey
 
 	cutLinks []cutLink
+
+	copyRates map[meta.NodeID]uint64
+	staged    map[replicaOn]uint64
 }
 
 func newSurvey() *survey {
-	return &survey{views: map[meta.PartitionID]view{}, damaged: map[meta.PartitionID][]meta.NodeID{}, silent: map[meta.NodeID]error{}}
+	return &survey{views: map[meta.PartitionID]view{}, damaged: map[meta.PartitionID][]meta.NodeID{}, silent: map[meta.NodeID]error{},
+		copyRates: map[meta.NodeID]uint64{}, staged: map[replicaOn]uint64{}}
 }
 
 func (s *survey) add(node meta.NodeID, r *report) {
@@ -146,6 +162,10 @@ func (s *survey) add(node meta.NodeID, r *report) {
 		}
 	}
 	s.cutLinks = append(s.cutLinks, r.CutLinks...)
+	s.copyRates[node] = r.CopyRate
+	for _, snapshot := range r.Staged {
+		s.staged[replicaOn{snapshot.ID, node}] = snapshot.Bytes
+	}
 	s.addRebuilds(node, r)
 	for _, id := range r.Damaged {
 		s.damaged[id] = append(s.damaged[id], node)
@@ -187,7 +207,7 @@ func (s *survey) replicas(id meta.PartitionID, want []meta.Replica, voters int) 
 		if at := slices.IndexFunc(v.Replicas, func(r replicaView) bool { return r.Node == w.Node && (r.ID == w.ID || r.ID == 0) }); at >= 0 {
 			r = v.Replicas[at]
 		} else if led {
-			r.State, r.Lag = clusterinfo.Joining, v.Commit
+			r.State, r.Lag, r.LagBytes = clusterinfo.Joining, v.Commit, v.Bytes
 			if s.silent[w.Node] != nil {
 				r.State = clusterinfo.Down
 			}

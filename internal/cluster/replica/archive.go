@@ -88,7 +88,7 @@ func (g *Group) AdoptArchives(ctx context.Context) (behind bool, err error) {
 			}
 			left, err := g.replica.CopyArchive(func(request []byte) ([]byte, error) {
 				reply, err := ask(request)
-				return reply, errors.Join(err, g.n.copy.pace(ctx, len(reply), g.n.cfg.CopyRate), ctx.Err())
+				return reply, errors.Join(err, g.n.copy.pacer.pace(ctx, len(reply)), ctx.Err())
 			})
 			if behind = left > 0; behind || err != nil {
 				return err

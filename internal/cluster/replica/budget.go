@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"sync"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -20,6 +21,9 @@ const (
 
 	// minPermit is the least that a permit takes of the window, which bounds their number.
 	minPermit = 64 << 10
+
+	// With an adaptive rate, one reservation covers at least this much time, so that its round trip does not limit the rate.
+	reservationTime = 5 * time.Millisecond
 )
 
 // permit allows a leader to send one piece of old frames.
@@ -31,9 +35,10 @@ type permit struct {
 	gone    bool // likewise; released before it was granted
 
 	// owned by the group's worker
-	first, last uint64 // indexes of the piece
-	end         uint64 // of the log at the time of the request
-	expires     uint64 // tick; 0 until the group has seen that the permit is granted
+	first, last uint64    // indexes of the piece
+	end         uint64    // of the log at the time of the request
+	expires     uint64    // tick; 0 until the group has seen that the permit is granted
+	sentAt      time.Time // set with expires
 }
 
 // sendBudget grants the permits for one node, in the order of their requests. The balance comes from reservations at
@@ -51,6 +56,10 @@ type sendBudget struct {
 	balance   int64
 	inFlight  int64
 	reserving bool
+
+	adaptiveRate uint64 // of the other node, as of its last reply; 0 = its rate is fixed
+	delays       delayMeter
+	congestion   congestion // not reported yet
 }
 
 // budget returns the budget of what this node sends to another.
@@ -87,6 +96,14 @@ func (b *sendBudget) release(permits []*permit) {
 	b.grant()
 }
 
+// acknowledged takes the time from sending a piece until the other node had stored it.
+func (b *sendBudget) acknowledged(p *permit) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	now := time.Now()
+	b.congestion = max(b.congestion, b.delays.add(now, now.Sub(p.sentAt)))
+}
+
 // credit adds the size of live frames that were not sent.
 func (b *sendBudget) credit(size int64) {
 	b.mu.Lock()
@@ -118,28 +135,41 @@ func (b *sendBudget) reserve(size int64) {
 		return
 	}
 	b.reserving = true
+	size = max(size, min(int64(float64(b.adaptiveRate)*reservationTime.Seconds()), catchUpWindow))
+	request := binary.BigEndian.AppendUint32(nil, uint32(size))
+	if b.adaptiveRate != 0 {
+		request = append(request, byte(b.congestion))
+	}
+	b.congestion = congestionUnknown
 	b.n.spawn(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), fileCallTimeout)
 		defer cancel()
-		request := binary.BigEndian.AppendUint32(nil, uint32(size))
-		_, _ = b.n.cfg.Transport.Call(ctx, b.to, nodeop.Reserve, request) // the node is down, so nothing is sent, or its version has no limit
+		reply, _ := b.n.cfg.Transport.Call(ctx, b.to, nodeop.Reserve, request) // the node is down, so nothing is sent, or its version has no limit
 		b.mu.Lock()
 		defer b.mu.Unlock()
+		b.adaptiveRate = 0
+		if len(reply) == 8 {
+			b.adaptiveRate = binary.BigEndian.Uint64(reply)
+		}
 		b.reserving, b.balance = false, b.balance+size
 		b.grant()
 	})
 }
 
-// ServeReserve answers a nodeop.Reserve call, whose request is a number of bytes as u32, once this node's copy rate allows
-// the caller to send that many.
+// ServeReserve answers a nodeop.Reserve call once this node's copy rate allows the caller to send so many bytes.
+//
+//	request: bytes u32 | congestion u8, only after a reply that was not empty
+//	reply:   bytes per second u64 if the rate is adaptive; otherwise empty, as from releases up to 0.5.0
 func (n *Node) ServeReserve(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
-	if len(request) != 4 {
+	if len(request) != 4 && len(request) != 5 {
 		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "malformed reservation of copy rate"}
 	}
-	size := binary.BigEndian.Uint32(request)
-	err := n.copy.pace(ctx, int(size), n.cfg.CopyRate)
-	if err == nil {
-		n.copied.Add(uint64(size))
+	p := &n.copy.pacer
+	if len(request) == 5 {
+		p.adapt(time.Now(), congestion(request[4]))
 	}
-	return nil, err
+	if err := n.PaceCopy(ctx, int(binary.BigEndian.Uint32(request))); err != nil || !p.adaptive {
+		return nil, err
+	}
+	return binary.BigEndian.AppendUint64(nil, uint64(p.limit(time.Now()))), nil
 }

@@ -3,6 +3,7 @@ package replica
 import (
 	"math"
 	"slices"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -122,13 +123,13 @@ func (g *Group) votes(id uint64) bool {
 // advancePermits releases a follower's used permits and requests the next. It reports whether one was granted.
 func (g *Group) advancePermits(f *follower) (granted bool) {
 	c, now := &f.catchUp, g.n.now.Load()
-	if len(c.permits) > 0 {
-		if done := slices.IndexFunc(c.permits, func(p *permit) bool { return p.last > f.match }); done < 0 {
-			c.release(len(c.permits))
-		} else {
-			c.release(done)
+	done := 0
+	for ; done < len(c.permits) && c.permits[done].last <= f.match; done++ {
+		if p := c.permits[done]; p.expires != 0 {
+			c.budget.acknowledged(p)
 		}
 	}
+	c.release(done)
 	if n := len(c.permits); n > 0 {
 		oldest, newest := c.permits[0], c.permits[n-1]
 		switch {
@@ -140,6 +141,7 @@ func (g *Group) advancePermits(f *follower) (granted bool) {
 			c.permits = c.permits[:n-1]
 		case c.budget.granted(newest):
 			newest.expires, c.from, c.to = now+permitTicks, oldest.first, newest.last
+			newest.sentAt = time.Now()
 			if newest.last >= newest.end { // the rest was appended while it waited, so it is live
 				c.to = math.MaxUint64
 			}

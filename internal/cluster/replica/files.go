@@ -5,12 +5,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
-	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -34,6 +35,8 @@ type fileState struct {
 	retryAt             uint64 // tick before which a failed copy is not repeated
 	failures            int    // in a row
 	staged              uint64 // index of the snapshot that is ready to be installed
+
+	stagedBytes atomic.Uint64 // copied since the last snapshot was installed; read by anyone
 }
 
 // copyLimits bounds the copying of a node.
@@ -41,27 +44,8 @@ type copyLimits struct {
 	mirrors, snapshots chan struct{}
 	budgets            sync.Map // meta.NodeID → *sendBudget
 
-	mu   sync.Mutex
-	free time.Time // when the bytes copied so far are paid for
-}
-
-// pace waits until size more bytes are within the rate.
-func (c *copyLimits) pace(ctx context.Context, size int, rate int64) error {
-	if rate <= 0 {
-		return nil
-	}
-	c.mu.Lock()
-	now := time.Now()
-	if c.free.Before(now) {
-		c.free = now
-	}
-	wait := c.free.Sub(now)
-	c.free = c.free.Add(time.Duration(int64(size) * int64(time.Second) / rate))
-	c.mu.Unlock()
-	if wait == 0 {
-		return nil
-	}
-	return sleep.For(ctx, wait)
+	pacer      pacer
+	throughput throughput
 }
 
 // ServeFiles answers a nodeop.Files call: topic u64 | partition u32 | a request for storage.Replica.Serve.
@@ -84,21 +68,52 @@ func (g *Group) askFiles(ctx context.Context, node meta.NodeID, request []byte) 
 	return g.n.cfg.Transport.Call(ctx, node, nodeop.Files, append(head, request...))
 }
 
-// copier returns askFiles at the node's CopyRate.
+// copier returns askFiles at the node's CopyRate. Its calls must not overlap.
 func (g *Group) copier(ctx context.Context, node meta.NodeID) func([]byte) ([]byte, error) {
+	var delays delayMeter
+	returned := time.Now()
 	return func(request []byte) ([]byte, error) {
 		reply, err := g.askFiles(ctx, node, request)
 		if err != nil {
 			return nil, err
 		}
-		return reply, g.n.PaceCopy(ctx, len(reply))
+		if len(reply) >= permitBytes { // a listing or the end of a file would lower the delay that is taken as normal
+			now := time.Now()
+			g.n.copy.pacer.adapt(now, delays.add(now, now.Sub(returned))) // includes the write of the piece before
+		}
+		err = g.n.PaceCopy(ctx, len(reply))
+		returned = time.Now()
+		return reply, err
 	}
 }
 
-// PaceCopy counts bytes that were copied from another node, and waits until they are within the CopyRate.
+// PaceCopy waits until bytes from another node are within the CopyRate, and counts them.
 func (n *Node) PaceCopy(ctx context.Context, size int) error {
-	n.copied.Add(uint64(size))
-	return n.copy.pace(ctx, size, n.cfg.CopyRate)
+	err := n.copy.pacer.pace(ctx, size)
+	if err == nil {
+		n.copied.Add(uint64(size))
+		n.copy.throughput.add(time.Now(), size)
+	}
+	return err
+}
+
+// StagedBytes returns how much this replica has copied of a snapshot that it has not installed.
+func (g *Group) StagedBytes() uint64 { return g.files.stagedBytes.Load() }
+
+// BytesAfter estimates how much a replica has to copy from this one if it holds the frames up to an index. It does no I/O.
+func (g *Group) BytesAfter(index uint64) (bytes uint64) {
+	if index == 0 || index+1 < g.replica.First() { // a snapshot replaces all that it has
+		all, _ := g.log.Size()
+		return uint64(all)
+	}
+	for end := g.log.Written().Index; index < end; {
+		last, size := g.replica.Estimate(index+1, math.MaxInt32)
+		if size == 0 {
+			break
+		}
+		index, bytes = last, bytes+uint64(size)
+	}
+	return bytes
 }
 
 // copyFrom starts a job that copies files from a node, when one of slots is free. succeeded runs on the group's worker.
@@ -135,8 +150,9 @@ func (g *Group) copyFrom(node meta.NodeID, slots chan struct{}, work func(ask fu
 // advanceFiles starts to mirror the leader's files if they have changed.
 func (g *Group) advanceFiles() {
 	f := &g.files
-	if f.staged <= g.applied {
-		f.staged = 0 // the log caught up without it
+	if f.staged != 0 && f.staged <= g.applied { // the log caught up without it
+		f.staged = 0
+		f.stagedBytes.Store(0)
 	}
 	due := f.announced != f.mirrored || f.retryIndex != 0 && g.applied >= f.retryIndex
 	if !due || !g.active() || g.job != nil || g.lead != nil || g.leader == 0 || f.staged != 0 || g.n.now.Load() < f.retryAt {
@@ -175,7 +191,11 @@ func (g *Group) offerSnapshot(m *message) *pb.Snapshot {
 		var index uint64
 		f.staged = 0
 		g.copyFrom(m.node, g.n.copy.snapshots, func(ask func([]byte) ([]byte, error)) (err error) {
-			index, err = g.replica.Stage(ask)
+			index, err = g.replica.Stage(func(request []byte) ([]byte, error) {
+				reply, err := ask(request)
+				f.stagedBytes.Add(uint64(len(reply)))
+				return reply, err
+			})
 			return err
 		}, func() {
 			f.staged = index
@@ -190,6 +210,7 @@ func (g *Group) offerSnapshot(m *message) *pb.Snapshot {
 // restore installs the staged snapshot.
 func (g *Group) restore() error {
 	g.files.staged = 0
+	g.files.stagedBytes.Store(0)
 	if err := g.replica.Restore(); err != nil {
 		return err
 	}

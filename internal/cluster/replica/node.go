@@ -34,6 +34,7 @@ type Config struct {
 	Transport       Transport
 	ElectionTimeout time.Duration // ten ticks; default 1 s
 	CopyRate        int64         // bytes per second that this node copies from others; 0 = no limit
+	AdaptiveCopy    bool          // CopyRate is only the least, and is raised while that causes no congestion
 
 	NodeName func(meta.NodeID) string // names nodes in traces; default: the id in hexadecimal
 	OnChange func(Status)             // role, term, leader, Serving, Quorum, membership or Err changed; must not block
@@ -54,6 +55,8 @@ type Stats struct {
 	LeaderChanges   uint64 // terms in which this node became a leader
 	Snapshots       uint64 // installed
 	CopiedBytes     uint64 // of checkpoints and segments
+	CopyRate        uint64 // bytes per second that were copied recently
+	CopyLimit       uint64 // bytes per second that may be copied now; 0 = any
 	DroppedMessages uint64 // not sent, invalid, or beyond a mailbox's limit
 }
 
@@ -144,6 +147,7 @@ func newNode(cfg Config) (*Node, error) {
 	n.up.Store(&map[meta.NodeID]bool{cfg.Self: true})
 	n.unfit.Store(&map[meta.NodeID]Unfit{})
 	n.queue.ready.L, n.inbox.freed.L = &n.queue.mu, &n.inbox.mu
+	n.copy.pacer.least, n.copy.pacer.adaptive = cfg.CopyRate, cfg.AdaptiveCopy && cfg.CopyRate > 0
 	n.leading = make(chan struct{}, maxLeads)
 	n.copy.mirrors, n.copy.snapshots = make(chan struct{}, maxMirrors), make(chan struct{}, maxSnapshots)
 	return n, nil
@@ -261,8 +265,9 @@ func (n *Node) Groups() []*Group {
 
 // Stats returns the node's counters.
 func (n *Node) Stats() Stats {
+	now := time.Now()
 	return Stats{Elections: n.elections.Load(), LeaderChanges: n.leaderChanges.Load(), Snapshots: n.snapshots.Load(),
-		CopiedBytes: n.copied.Load(), DroppedMessages: n.dropped.Load()}
+		CopiedBytes: n.copied.Load(), CopyRate: n.copy.throughput.perSecond(now), CopyLimit: uint64(n.copy.pacer.limit(now)), DroppedMessages: n.dropped.Load()}
 }
 
 // Remove stops a group if it runs, and deletes its log in dir, the copies set aside and its Raft state. Repeating it does nothing. The

@@ -38,7 +38,7 @@ func TestFollowersDamageIsFoundByTheChecks(t *testing.T) {
 		require.NoError(t, c.node(3).mem.Remove(firstSegment))
 		for _, n := range c.nodes {
 			n.group(0).CheckFiles()
-			n.group(0).Scrub(context.Background(), 1<<20)
+			n.group(0).Scrub(context.Background(), storage.End{}, 1<<20, func(storage.End, int) {})
 		}
 		synctest.Wait()
 		require.Empty(t, c.node(1).Troubled())

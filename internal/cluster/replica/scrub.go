@@ -93,22 +93,26 @@ func segmentFiles(entries []vfs.Entry) []vfs.Entry {
 	return slices.DeleteFunc(entries, func(e vfs.Entry) bool { return !strings.HasSuffix(e.Name, ".wal") })
 }
 
-// Scrub verifies the newest checkpoint and every committed frame, at rate bytes per second. A follower reads nothing
-// otherwise, so its damage would be found only when it is needed.
-func (g *Group) Scrub(ctx context.Context, rate int64) {
-	var at storage.End // of the next frame
+// Scrub verifies the newest checkpoint and the committed frames from at on, at rate bytes per second. The zero value of at
+// is the first frame. It calls progress after each piece, with the next frame and the size of the piece. A follower reads
+// nothing otherwise, so its damage would be found only when it is needed.
+func (g *Group) Scrub(ctx context.Context, at storage.End, rate int64, progress func(next storage.End, size int)) {
 	var last uint64
 	ok := g.examine(func() error {
 		last = g.replica.Committed()
 		return g.checkCheckpoint()
 	})
-	var limit copyLimits
+	limit := pacer{least: rate}
 	for ok && at.Index <= last && ctx.Err() == nil {
 		size := 0
 		ok = g.examine(func() (err error) {
 			size, err = g.readPiece(&at, last)
 			return err
-		}) && limit.pace(ctx, size, rate) == nil
+		})
+		if ok {
+			progress(at, size)
+			ok = limit.pace(ctx, size) == nil
+		}
 	}
 }
 

@@ -56,6 +56,9 @@ type Member struct {
 	Behind    bool   // it has lacked committed frames for longer than syncTicks
 }
 
+// ID names the replica's group.
+func (g *Group) ID() meta.PartitionID { return g.cfg.ID }
+
 // Status returns the replica's state after its last run. Under load, Behind and Reachable of its members can be a tick old.
 func (g *Group) Status() Status {
 	g.mu.Lock()

@@ -127,6 +127,12 @@ type Node struct {
 
 	Clock            string `json:"clock,omitempty"`          // a ClockState
 	ClockAheadMillis int64  `json:"clock_ahead_ms,omitempty"` // see Clock.AheadMillis
+
+	// The CopyProgress of a node that is catching up; only in the status of all topics.
+	CopyBytesLeft      uint64 `json:"copy_bytes_left,omitempty"`
+	CopyBytesTotal     uint64 `json:"copy_bytes_total,omitempty"`
+	CopyBytesPerSecond uint64 `json:"copy_bytes_per_second,omitempty"`
+	CopySecondsLeft    uint64 `json:"copy_seconds_left,omitempty"`
 }
 
 // Partition is the state of one Raft group.
@@ -150,6 +156,8 @@ type Replica struct {
 	Client string `json:"client"` // the node's client address
 	State  State  `json:"state"`
 	Lag    uint64 `json:"lag"` // committed frames that it lacks
+
+	LagBytes uint64 `json:"lag_bytes,omitempty"` // what it has to copy; 0 while it is in sync or down
 
 	Problem  string `json:"problem,omitempty"`   // its damage, and why it is not being rebuilt
 	DiskFull bool   `json:"disk_full,omitempty"` // it takes no messages, even if it has all that are committed

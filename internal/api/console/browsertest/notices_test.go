@@ -18,6 +18,7 @@ import (
 func TestPagesShowNoticesAndCutLinks(t *testing.T) {
 	server := startBroker(t, t.TempDir(), []string{"--upgrade.hold", "0.3.0"})
 	status := clusterinfo.Status{Stale: true, CutLinks: []string{"a reaches b only through c"}, ZoneExamples: map[string]string{"orders/1": "east"},
+		Nodes: []clusterinfo.Node{{Client: "c", CopyBytesLeft: 3 << 30, CopyBytesTotal: 4 << 30, CopyBytesPerSecond: 64 << 20, CopySecondsLeft: 48}},
 		Partitions: []clusterinfo.Partition{{Topic: "orders", Leader: "a", CriticalZone: "west",
 			Replicas: []clusterinfo.Replica{{Client: "b", State: clusterinfo.InSync, DiskFull: true}}}}}
 	target, err := url.Parse(server.url())
@@ -36,7 +37,8 @@ func TestPagesShowNoticesAndCutLinks(t *testing.T) {
 	b.see("main .note", "the upgrade is held")
 	b.see(".tiles", "Healthy")
 	b.open("/cluster")
-	for _, text := range []string{"a reaches b only through c", "the upgrade is held", "may be out of date", "orders/1Needs zone east", "orders/0Needs zone west", "disk full"} {
+	for _, text := range []string{"a reaches b only through c", "the upgrade is held", "may be out of date", "orders/1Needs zone east", "orders/0Needs zone west", "disk full",
+		"1 GiB of 4 GiB", "64 MiB/s", "48 s"} {
 		b.see("main", text)
 	}
 	b.screenshot("notices")

@@ -1,7 +1,7 @@
 // The nodes of a cluster, and the leaders and replicas of its partitions.
 import { path, send } from '../api.js';
 import { actions, ask, badge, button, card, empty, field, h, heading, link, mono, muted, note, notify, table, tiles } from '../dom.js';
-import { bytes, compact, count } from '../format.js';
+import { bytes, compact, count, duration } from '../format.js';
 import { findingList, notices } from './overview.js';
 
 const shownPartitions = 200;
@@ -61,6 +61,15 @@ function placementStatus({ stale, cut_links: cutLinks = [], critical_zones: exam
     rows.length > 0 && card('Links and zones', findingList(rows))];
 }
 
+function copyStatus({ nodes }) {
+  const copying = nodes.filter(n => n.copy_bytes_left);
+  const progress = ({ copy_bytes_left: left, copy_bytes_total: total }) =>
+    h('div.usage', {}, `${bytes(total - left)} of ${bytes(total)}`, h('meter', { max: total, value: total - left, 'aria-label': 'Copied' }));
+  const columns = [['Node', n => n.client || mono(n.id)], ['Progress', progress], ['Rate', n => `${bytes(n.copy_bytes_per_second ?? 0)}/s`, 'number'],
+    ['Time left', n => (n.copy_seconds_left ? duration(n.copy_seconds_left) : 'not known yet'), 'number']];
+  return copying.length > 0 && card('Catching up', table(columns, copying));
+}
+
 function partitionStatus(view, status, denied) {
   const replica = r => [badge([r.client, !healthy(r) && ` ${r.state}`, r.disk_full && ', disk full', r.lag > 0 && `, ${count(r.lag)} behind`], r.state === 'leader' ? 'accent' : healthy(r) ? 'good' : 'bad'), ' '];
   const problems = p => p.replicas.filter(r => r.problem).map(r => h('div.muted', {}, `${r.client}: ${r.problem}`));
@@ -91,6 +100,6 @@ export async function clusterPage(view) {
     notices(view),
     !lacks('cluster', 'describe') &&
       view.live(3, () => view.get('/cluster', { topic }),
-        ({ status }) => status && [placementStatus(status), partitionStatus(view, status, lacks('cluster', 'admin'))], { scans: !topic }),
+        ({ status }) => status && [placementStatus(status), copyStatus(status), partitionStatus(view, status, lacks('cluster', 'admin'))], { scans: !topic }),
   ];
 }
