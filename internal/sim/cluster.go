@@ -37,6 +37,9 @@ type simCluster struct {
 	starting *node   // the node whose options are being made
 	exits    chan exit
 
+	slowScrub, slowCopy bool          // a node that starts does that at slowRate
+	networkLatency      time.Duration // the longest
+
 	directory dataDirectory // of a standalone broker, for its backups
 }
 
@@ -92,6 +95,7 @@ func newCluster(r *run, logged bool) *simCluster {
 
 func (c *simCluster) chooseLatency() func() time.Duration {
 	longest := workload.Pick(c.run.Choices, "network_latency", 60, 0, time.Millisecond, 8*time.Millisecond)
+	c.networkLatency = longest
 	if longest == 0 {
 		return nil
 	}
@@ -140,10 +144,22 @@ func (c *simCluster) configureMember(n *clustertest.Node, o *cluster.Options) {
 	if c.enabled(damage) {
 		o.ScrubInterval = 4 * time.Second
 	}
+	if c.slowScrub {
+		o.ScrubInterval, o.ScrubRate = 24*time.Hour, slowRate
+	}
+	if c.slowCopy || choices.On("copy_rate", 30) {
+		o.CopyRate, o.AdaptiveCopy = slowRate, c.adaptiveCopy()
+	}
 	if choices.On("zones", 15) {
 		o.Zone = fmt.Sprint("zone-", n.Index%3)
 	}
 }
+
+// adaptiveCopy reports whether the nodes copy as they do when cluster.copy_rate is not set.
+func (c *simCluster) adaptiveCopy() bool { return c.run.On("adaptive_copy", 60) }
+
+// hasLatency reports whether the network or the disks take time.
+func (c *simCluster) hasLatency() bool { return c.networkLatency > 0 || c.nodes[0].disk.latency > 0 }
 
 // exitOf returns the function with which the next process of a node reports a fatal error.
 func (c *simCluster) exitOf(n *node) func(error) {
@@ -185,7 +201,7 @@ func (c *simCluster) start(ctx context.Context) error {
 
 func (c *simCluster) brokers() workload.Brokers {
 	b := workload.Brokers{Dial: c.Dial, Standalone: c.size == standalone, Auth: c.security.auth, Hold: c.hold}
-	b.LosesDisks = c.enabled(diskLoss) || c.enabled(damage)
+	b.LosesDisks = c.enabled(diskLoss) || c.enabled(damage) || c.hasLongTask(slowReplacement)
 	for _, n := range c.nodes {
 		b.Addrs = append(b.Addrs, n.Addr)
 	}

@@ -94,6 +94,9 @@ func (r *run) execute(kinds []workload.Kind) {
 	if r.On("request_cost", 4) && !r.Phase("measure requests", r.checkRequestCost) {
 		return
 	}
+	if !r.checkLongTasks() {
+		return
+	}
 	if r.cluster.size == standalone && r.On("recovery", 50) {
 		r.Phase("crash after a refused write", r.checkRecovery)
 		return

@@ -32,6 +32,20 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
+// The fixed seeds may not choose these checks.
+func TestLongTasks(t *testing.T) {
+	if testing.Short() || !seeded.Active() {
+		t.Skip("needs the seeded runtime, and takes two seconds")
+	}
+	const seedWithThreeNodes = 10
+	with := []string{"interrupted_scrub", "slow_replacement", "many_groups"}
+	result := sim.Run(t, sim.Options{Seed: seedWithThreeNodes, With: with, Without: []string{"faults", "disk_latency"}, Workloads: suite.Workloads[:1]})
+	require.Empty(t, result.Violations)
+	for _, path := range []string{"scrub resumed", "adaptive copy", "failover of many groups"} {
+		require.NotZero(t, result.Reached[path], path)
+	}
+}
+
 func TestFailedSeeds(t *testing.T) { suite.RunFailedSeeds(t, "testdata/failed-seeds.txt") }
 
 func TestSeedsReplay(t *testing.T) {
