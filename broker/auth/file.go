@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
@@ -63,27 +65,36 @@ type ruleBody struct {
 
 // Encode returns the table in its stored form.
 func (t *Table) Encode() ([]byte, error) {
-	b := body{Secret: hex.EncodeToString(t.secret[:]), Users: []userBody{}, Rules: []ruleBody{}, Topics: t.topics}
+	b := body{Secret: hex.EncodeToString(t.secret[:]), Users: []userBody{}, Rules: []ruleBody{}, Topics: maps.Collect(t.topics.all())}
 	for _, u := range t.Users() {
-		row := userBody{Name: u.Name, Roles: u.Roles.String(), Changed: u.Changed, Bytes: u.Quotas.Bytes, Messages: u.Quotas.Messages,
-			Connections: u.Quotas.Connections, Topics: u.Quotas.Topics}
-		if v := u.Verifier; v != nil {
-			row.Iterations, row.Salt, row.StoredKey, row.ServerKey = v.Iterations, hex.EncodeToString(v.Salt), hex.EncodeToString(v.StoredKey[:]), hex.EncodeToString(v.ServerKey[:])
-		}
-		for _, k := range u.Tokens {
-			row.Tokens = append(row.Tokens, tokenBody{k.ID, hex.EncodeToString(k.Hash[:]), k.Created, k.Expires})
-		}
-		b.Users = append(b.Users, row)
+		b.Users = append(b.Users, bodyOfUser(u))
 	}
 	for _, r := range t.rules {
-		b.Rules = append(b.Rules, ruleBody{r.Deny, r.Subject, r.Name, r.Resource, r.Match, r.Pattern, r.Rights.String()})
+		b.Rules = append(b.Rules, bodyOfRule(r))
 	}
 	return json.MarshalIndent(&b, "", " ")
 }
 
-// Decode parses a table. Every row is validated like a request, so editing the file cannot bypass the checks.
-// Unknown content is an error, so that a misspelling cannot grant access or drop a deny rule.
+func bodyOfUser(u *User) userBody {
+	row := userBody{Name: u.Name, Roles: u.Roles.String(), Changed: u.Changed, Bytes: u.Quotas.Bytes, Messages: u.Quotas.Messages,
+		Connections: u.Quotas.Connections, Topics: u.Quotas.Topics}
+	if v := u.Verifier; v != nil {
+		row.Iterations, row.Salt, row.StoredKey, row.ServerKey = v.Iterations, hex.EncodeToString(v.Salt), hex.EncodeToString(v.StoredKey[:]), hex.EncodeToString(v.ServerKey[:])
+	}
+	for _, k := range u.Tokens {
+		row.Tokens = append(row.Tokens, tokenBody{k.ID, hex.EncodeToString(k.Hash[:]), k.Created, k.Expires})
+	}
+	return row
+}
+
+func bodyOfRule(r access.Rule) ruleBody {
+	return ruleBody{r.Deny, r.Subject, r.Name, r.Resource, r.Match, r.Pattern, r.Rights.String()}
+}
+
+// Decode parses a table and the edits that follow it. Every row is validated like a request, so editing the file cannot
+// bypass the checks. Unknown content is an error, so that a misspelling cannot grant access or drop a deny rule.
 func Decode(text []byte) (*Table, error) {
+	text, edits := SplitEdits(text)
 	var b body
 	if err := decodeStrictly(text, &b); err != nil {
 		return nil, err
@@ -93,14 +104,23 @@ func Decode(text []byte) (*Table, error) {
 		return nil, fmt.Errorf("secret: %w", err)
 	}
 	t := New(secret)
-	var err error
 	for i := range b.Users {
-		if t, err = b.Users[i].addTo(t); err != nil {
+		if _, err := b.Users[i].addTo(t); err != nil {
 			return nil, fmt.Errorf("user %q: %w", b.Users[i].Name, err)
 		}
 	}
-	t = t.rebuilt()
-	for i, r := range b.Rules {
+	var err error
+	if t.rules, err = parseRules(b.Rules); err != nil {
+		return nil, err
+	}
+	for topic, creator := range b.Topics {
+		t.topics.set(topic, creator)
+	}
+	return t.Edited(edits)
+}
+
+func parseRules(rows []ruleBody) (rules []access.Rule, err error) {
+	for i, r := range rows {
 		rights, err := access.ParseRights(r.Rights)
 		if err != nil {
 			return nil, fmt.Errorf("rule %d: %w", i, err)
@@ -109,19 +129,20 @@ func Decode(text []byte) (*Table, error) {
 		if err := rule.Check(); err != nil {
 			return nil, fmt.Errorf("rule %d: %w", i, err)
 		}
-		t.rules = append(t.rules, rule)
+		rules = append(rules, rule)
 	}
-	if len(t.rules) > access.MaxRules || len(t.users) > access.MaxUsers {
-		return nil, fmt.Errorf("%d users and %d rules; the limits are %d and %d", len(t.users), len(t.rules), access.MaxUsers, access.MaxRules)
+	return rules, nil
+}
+
+func (t *Table) checkLimits() error {
+	if len(t.rules) > access.MaxRules || t.users.len > access.MaxUsers {
+		return fmt.Errorf("%d users and %d rules; the limits are %d and %d", t.users.len, len(t.rules), access.MaxUsers, access.MaxRules)
 	}
-	if b.Topics != nil {
-		t.topics = b.Topics
-	}
-	return t, nil
+	return nil
 }
 
 // addTo puts the user into a table that is being made.
-func (r *userBody) addTo(t *Table) (*Table, error) {
+func (r *userBody) addTo(t *Table) (*User, error) {
 	roles, err := access.ParseRoles(r.Roles)
 	if err != nil {
 		return nil, err
@@ -129,7 +150,7 @@ func (r *userBody) addTo(t *Table) (*Table, error) {
 	if err := access.ValidUser(r.Name); err != nil {
 		return nil, err
 	}
-	if t.users[r.Name] != nil || len(r.Tokens) > access.MaxTokens {
+	if t.users.get(r.Name) != nil || len(r.Tokens) > access.MaxTokens {
 		return nil, fmt.Errorf("is a duplicate, or has %d tokens", len(r.Tokens))
 	}
 	u := &User{Name: r.Name, Roles: roles, Changed: r.Changed, Quotas: access.Quotas{Bytes: r.Bytes, Messages: r.Messages, Connections: r.Connections, Topics: r.Topics}}
@@ -147,14 +168,13 @@ func (r *userBody) addTo(t *Table) (*Table, error) {
 		if err := errorsOf((&access.TokenPut{ID: k.ID}).Check(), unhex(token.Hash[:], k.Hash)); err != nil {
 			return nil, err
 		}
-		if t.tokens[k.ID] != nil {
+		if t.tokens.get(k.ID) != nil || slices.ContainsFunc(u.Tokens, func(own Token) bool { return own.ID == k.ID }) {
 			return nil, fmt.Errorf("duplicate token %s", k.ID)
 		}
 		u.Tokens = append(u.Tokens, token)
-		t.tokens[k.ID] = u
 	}
-	t.users[r.Name] = u
-	return t, nil
+	t.setUser(r.Name, u)
+	return u, nil
 }
 
 // unhex reads exactly len(dst) bytes.

@@ -40,11 +40,14 @@ const SecretSize = 32
 // Ownership: immutable, with everything that it holds; safe for concurrent use.
 type Table struct {
 	secret [SecretSize]byte
-	users  map[string]*User
-	tokens map[string]*User // by id of the token
+	users  cowMap[*User]
+	tokens cowMap[*User] // by id of the token
 	rules  []access.Rule
-	counts []uint32 // iterations of all passwords, ascending
-	topics map[string]string
+	topics cowMap[string]
+
+	iterations map[uint32]int // how many passwords have each count
+	passwords  int
+	admins     int
 
 	origins map[string][]string // by topic: whose dead letters it holds
 }
@@ -52,37 +55,31 @@ type Table struct {
 // New returns an empty table. The secret must be random and is stored with the table. It makes the responses for
 // unknown users unpredictable.
 func New(secret [SecretSize]byte) *Table {
-	return &Table{secret: secret, users: map[string]*User{}, tokens: map[string]*User{}, topics: map[string]string{}}
+	return &Table{secret: secret}
 }
 
 // Users returns all users by name.
 func (t *Table) Users() []*User {
-	list := make([]*User, 0, len(t.users))
-	for _, name := range slices.Sorted(maps.Keys(t.users)) {
-		list = append(list, t.users[name])
+	list := make([]*User, 0, t.users.len)
+	for _, u := range t.users.all() {
+		list = append(list, u)
 	}
+	slices.SortFunc(list, func(a, b *User) int { return strings.Compare(a.Name, b.Name) })
 	return list
 }
 
 // Len counts the users.
-func (t *Table) Len() int { return len(t.users) }
+func (t *Table) Len() int { return t.users.len }
 
 // User returns the user with that name, or nil.
-func (t *Table) User(name string) *User { return t.users[name] }
+func (t *Table) User(name string) *User { return t.users.get(name) }
 
 // Rules returns the rules, the oldest first. The caller does not change them.
 func (t *Table) Rules() []access.Rule { return t.rules }
 
 // Admins counts the admins that have a password or a token. A table without one can be changed only by writing its
 // file.
-func (t *Table) Admins() (n int) {
-	for _, u := range t.users {
-		if u.Roles&access.RoleAdmin != 0 && (u.Verifier != nil || len(u.Tokens) > 0) {
-			n++
-		}
-	}
-	return n
-}
+func (t *Table) Admins() (n int) { return t.admins }
 
 // Info describes the user, without secrets.
 func (u *User) Info() access.UserInfo {
@@ -98,7 +95,7 @@ func (u *User) Info() access.UserInfo {
 // work is the same in all cases.
 func (t *Table) Verifier(name string) (v scram.Verifier, known bool) {
 	fake := t.fake(name)
-	u := t.users[name]
+	u := t.users.get(name)
 	if u == nil || u.Verifier == nil {
 		return fake, false
 	}
@@ -116,30 +113,64 @@ func (t *Table) fake(name string) scram.Verifier {
 	}
 	salt := derive("salt ")
 	v := scram.Verifier{Salt: salt[:scram.SaltSize], Iterations: scram.Iterations, StoredKey: derive("stored "), ServerKey: derive("server ")}
-	if n := uint64(len(t.counts)); n > 0 {
-		v.Iterations = t.counts[binary.BigEndian.Uint64(salt[scram.SaltSize:])%n]
+	if t.passwords == 0 {
+		return v
+	}
+	rank := int(binary.BigEndian.Uint64(salt[scram.SaltSize:]) % uint64(t.passwords))
+	for _, count := range slices.Sorted(maps.Keys(t.iterations)) {
+		if rank -= t.iterations[count]; rank < 0 {
+			v.Iterations = count
+			break
+		}
 	}
 	return v
 }
 
-// rebuilt computes what follows from the users.
-func (t *Table) rebuilt() *Table {
-	t.tokens, t.counts = make(map[string]*User), nil
-	for _, u := range t.users {
-		for i := range u.Tokens {
-			t.tokens[u.Tokens[i].ID] = u
-		}
-		if u.Verifier != nil {
-			t.counts = append(t.counts, u.Verifier.Iterations)
-		}
-	}
-	slices.Sort(t.counts)
-	return t
+// copied is a table whose fields may be replaced, and whose copy-on-write maps may be changed.
+func (t *Table) copied() *Table {
+	next := *t
+	return &next
 }
 
-// copied is a table that may be changed: its maps are its own, the users are not.
-func (t *Table) copied() *Table {
-	return &Table{secret: t.secret, users: maps.Clone(t.users), tokens: t.tokens, rules: t.rules, counts: t.counts, topics: t.topics, origins: t.origins}
+// withUser returns a table in which a user is replaced, or removed if u is nil.
+func (t *Table) withUser(name string, u *User) *Table {
+	next := t.copied()
+	next.setUser(name, u)
+	return next
+}
+
+// setUser is withUser for a table that is being made.
+func (t *Table) setUser(name string, u *User) {
+	if old := t.users.get(name); old != nil {
+		t.count(old, -1)
+		for _, k := range old.Tokens {
+			t.tokens.set(k.ID, nil)
+		}
+	}
+	t.users.set(name, u)
+	if u != nil {
+		t.count(u, 1)
+		for _, k := range u.Tokens {
+			t.tokens.set(k.ID, u)
+		}
+	}
+}
+
+// count adds a user to the totals, or subtracts it.
+func (t *Table) count(u *User, delta int) {
+	if u.Roles&access.RoleAdmin != 0 && (u.Verifier != nil || len(u.Tokens) > 0) {
+		t.admins += delta
+	}
+	if u.Verifier == nil {
+		return
+	}
+	t.passwords += delta
+	iterations := map[uint32]int{u.Verifier.Iterations: delta}
+	for count, n := range t.iterations {
+		iterations[count] += n
+	}
+	maps.DeleteFunc(iterations, func(_ uint32, n int) bool { return n == 0 })
+	t.iterations = iterations
 }
 
 // PutUser returns a table with the user created or changed, and the user.
@@ -149,14 +180,14 @@ func (t *Table) PutUser(name string, m *access.UserPut, now int64) (*Table, *Use
 	if err := errorsOf(access.ValidUser(name), m.Check()); err != nil {
 		return nil, nil, err
 	}
-	old := t.users[name]
+	old := t.users.get(name)
 	switch isNew := m.What&access.UserNew != 0; {
 	case isNew && old != nil:
 		return nil, nil, &protocol.Error{Code: protocol.Exists, Detail: "user " + name}
 	case !isNew && old == nil:
 		return nil, nil, unknownUser(name)
-	case isNew && len(t.users) >= access.MaxUsers:
-		return nil, nil, &protocol.Error{Code: protocol.Quota, Detail: "users", Actual: uint64(len(t.users)) + 1, Limit: access.MaxUsers, Setting: "users"}
+	case isNew && t.users.len >= access.MaxUsers:
+		return nil, nil, &protocol.Error{Code: protocol.Quota, Detail: "users", Actual: uint64(t.users.len) + 1, Limit: access.MaxUsers, Setting: "users"}
 	}
 	u := User{Name: name}
 	if old != nil {
@@ -176,9 +207,7 @@ func (t *Table) PutUser(name string, m *access.UserPut, now int64) (*Table, *Use
 		}
 		u.Verifier = v
 	}
-	next := t.copied()
-	next.users[name] = &u
-	return next.rebuilt(), &u, nil
+	return t.withUser(name, &u), &u, nil
 }
 
 // verifierOf reads what is kept of a password; nil for none.
@@ -202,12 +231,10 @@ func verifierOf(m *access.UserPut) (*scram.Verifier, error) {
 //
 // Errors: UnknownUser.
 func (t *Table) DeleteUser(name string) (*Table, error) {
-	if t.users[name] == nil {
+	if t.users.get(name) == nil {
 		return nil, unknownUser(name)
 	}
-	next := t.copied()
-	delete(next.users, name)
-	return next.rebuilt(), nil
+	return t.withUser(name, nil), nil
 }
 
 // PutToken returns a table in which the user's token is added or revoked.
@@ -218,13 +245,13 @@ func (t *Table) PutToken(name string, m *access.TokenPut, now int64) (*Table, er
 	if err := m.Check(); err != nil {
 		return nil, err
 	}
-	u := t.users[name]
+	u := t.users.get(name)
 	if u == nil {
 		return nil, unknownUser(name)
 	}
 	changed := *u
 	changed.Changed = now
-	holder := t.tokens[m.ID]
+	holder := t.tokens.get(m.ID)
 	switch {
 	case m.Hash == "" && holder != u:
 		return nil, &protocol.Error{Code: protocol.UnknownUser, Detail: fmt.Sprintf("user %s has no token %s", name, m.ID)}
@@ -241,9 +268,7 @@ func (t *Table) PutToken(name string, m *access.TokenPut, now int64) (*Table, er
 		copy(k.Hash[:], m.Hash)
 		changed.Tokens = append(slices.Clone(u.Tokens), k)
 	}
-	next := t.copied()
-	next.users[name] = &changed
-	return next.rebuilt(), nil
+	return t.withUser(name, &changed), nil
 }
 
 // PutRule returns a table with the rule, replacing one that differs only in its rights.
@@ -284,11 +309,11 @@ func (t *Table) ruleLike(r *access.Rule) int {
 }
 
 // Creator returns the user who created a topic, if that was recorded for a quota, and otherwise "".
-func (t *Table) Creator(topic string) string { return t.topics[topic] }
+func (t *Table) Creator(topic string) string { return t.topics.get(topic) }
 
 // Created counts the topics that a user created and that still exist.
 func (t *Table) Created(user string, exists func(topic string) bool) (n int) {
-	for topic, creator := range t.topics {
+	for topic, creator := range t.topics.all() {
 		if creator == user && exists(topic) {
 			n++
 		}
@@ -299,17 +324,19 @@ func (t *Table) Created(user string, exists func(topic string) bool) (n int) {
 // NoteTopic returns a table that records who created a topic, and drops the records of deleted topics.
 func (t *Table) NoteTopic(topic, user string, exists func(topic string) bool) *Table {
 	next := t.copied()
-	next.topics = maps.Clone(t.topics)
-	maps.DeleteFunc(next.topics, func(name, _ string) bool { return !exists(name) })
-	next.topics[topic] = user
+	for name := range t.topics.all() {
+		if !exists(name) {
+			next.topics.set(name, "")
+		}
+	}
+	next.topics.set(topic, user)
 	return next
 }
 
 // ForgetTopic returns a table without the record of who created a topic.
 func (t *Table) ForgetTopic(topic string) *Table {
 	next := t.copied()
-	next.topics = maps.Clone(t.topics)
-	delete(next.topics, topic)
+	next.topics.set(topic, "")
 	return next
 }
 

@@ -8,7 +8,7 @@ import (
 
 // Expired reports whether a token has expired. It is false for an unknown token.
 func (t *Table) Expired(id string, now int64) bool {
-	if u := t.tokens[id]; u != nil {
+	if u := t.tokens.get(id); u != nil {
 		for i := range u.Tokens {
 			if k := &u.Tokens[i]; k.ID == id {
 				return k.Expires != 0 && now >= k.Expires
@@ -24,7 +24,7 @@ func (t *Table) Token(token string, now int64) (u *User, id string) {
 	hash := access.HashToken(token)
 	kept, expires := t.fake("").StoredKey, int64(1) // compared with where there is nothing
 	id = access.TokenID(token)
-	u = t.tokens[id]
+	u = t.tokens.get(id)
 	if u != nil {
 		for i := range u.Tokens {
 			if k := &u.Tokens[i]; k.ID == id {

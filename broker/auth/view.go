@@ -53,7 +53,7 @@ var roleRights = []struct {
 
 // View returns a user's rights, or nil for an unknown user.
 func (t *Table) View(name string) *View {
-	u := t.users[name]
+	u := t.users.get(name)
 	if u == nil {
 		return nil
 	}

@@ -15,7 +15,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"net/netip"
-	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,10 +22,12 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // The ACCESS file of a data directory is a sealed file of this kind, whose body is that of auth.Table.Encode.
+// In NewestVersion, edits follow it.
 const (
 	File = "ACCESS" // its name
 	Kind = "access" // of sealed file
@@ -41,10 +42,12 @@ type Guard struct {
 	now  func() int64
 	log  *slog.Logger
 
-	table atomic.Pointer[auth.Table]
+	stored atomic.Pointer[stored]
 
 	changes sync.Mutex          // held from a table to the next one, over the write of the file
 	origins map[string][]string // guarded by changes
+	mayEdit bool                // guarded by changes: the file may have NewestVersion
+	file    *sealed.Growing     // guarded by changes; nil = the next save replaces the file
 
 	// set before the guard is shared
 	replicate func(change func(*auth.Table) (*auth.Table, error)) error // nil = standalone
@@ -68,28 +71,28 @@ type Guard struct {
 // Errors: *storage.SealedError for a file that is damaged or of a newer version; an error for invalid rows.
 func Open(disk vfs.FS, now func() int64, log *slog.Logger) (*Guard, error) {
 	g := &Guard{disk: disk, now: now, log: log, usage: make(map[string]*Usage)}
-	body, _, err := storage.ReadSealed(disk, File, Kind, auth.Version)
+	body, _, err := storage.ReadSealed(disk, File, Kind, NewestVersion)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		var secret [auth.SecretSize]byte
 		if _, err := rand.Read(secret[:]); err != nil {
 			return nil, err
 		}
-		g.table.Store(auth.New(secret))
+		g.stored.Store(&stored{table: auth.New(secret)})
 		return g, nil
 	case err != nil:
 		return nil, err
 	}
-	t, err := auth.Decode(body)
+	s, err := decode(body)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", File, err)
 	}
-	g.table.Store(t)
+	g.stored.Store(s)
 	return g, nil
 }
 
 // Table returns the current table. Every change gives a new pointer.
-func (g *Guard) Table() *auth.Table { return g.table.Load() }
+func (g *Guard) Table() *auth.Table { return g.stored.Load().table }
 
 // Change applies change to the current table, and stores and publishes the result.
 //
@@ -111,61 +114,12 @@ func (g *Guard) Replicate(commit func(change func(*auth.Table) (*auth.Table, err
 // OnInstall sets the function that is called after Install has published a table. It is set before the first Install.
 func (g *Guard) OnInstall(f func()) { g.installed = f }
 
-// Install stores and publishes a table that a cluster has committed, given in the form of auth.Table.Encode. It
-// publishes the table even if it cannot store it, so that a full disk does not keep a removed user valid.
-func (g *Guard) Install(body []byte) error {
-	t, err := auth.Decode(body)
-	if err != nil {
-		return err
-	}
-	g.changes.Lock()
-	for _, was := range g.Table().Users() { // connections recognize an unchanged password by its pointer
-		if u := t.User(was.Name); u != nil && reflect.DeepEqual(u.Verifier, was.Verifier) {
-			u.Verifier = was.Verifier
-		}
-	}
-	err = g.save(t)
-	g.table.Store(t.WithOrigins(g.origins))
-	g.changes.Unlock()
-	if g.installed != nil {
-		g.installed()
-	}
-	return err
-}
-
-// store is Change on this node alone.
-func (g *Guard) store(change func(*auth.Table) (*auth.Table, error)) error {
-	g.changes.Lock()
-	defer g.changes.Unlock()
-	next, err := change(g.Table())
-	if err != nil {
-		return err
-	}
-	if err := g.save(next); err != nil {
-		return err
-	}
-	g.table.Store(next)
-	return nil
-}
-
-// save replaces the file; changes is held.
-func (g *Guard) save(t *auth.Table) error {
-	body, err := t.Encode()
-	if err != nil {
-		return err
-	}
-	if err := storage.WriteSealed(g.disk, File, Kind, auth.Version, body); err != nil {
-		return &protocol.Error{Code: protocol.StorageFailed, Detail: "cannot write users and rules: " + err.Error()}
-	}
-	return nil
-}
-
 // SetOrigins publishes a table that knows whose dead letters each topic holds (auth.Table.WithOrigins). Nothing is written.
 func (g *Guard) SetOrigins(origins map[string][]string) {
 	g.changes.Lock()
 	defer g.changes.Unlock()
 	g.origins = origins
-	g.table.Store(g.Table().WithOrigins(origins))
+	g.publish(g.stored.Load())
 }
 
 // Usage is the combined quota usage of a user's connections.

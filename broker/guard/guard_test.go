@@ -91,7 +91,7 @@ func TestADamagedOrForeignFileIsNotAnEmptyOne(t *testing.T) {
 	require.NoError(t, open(t, disk).Change(put("app")))
 	body, _, err := storage.ReadSealed(disk, File, Kind, auth.Version)
 	require.NoError(t, err)
-	require.NoError(t, storage.WriteSealed(disk, File, Kind, auth.Version+1, body))
+	require.NoError(t, storage.WriteSealed(disk, File, Kind, NewestVersion+1, body))
 	_, err = Open(disk, nil, discard)
 	require.ErrorIs(t, err, storage.ErrNewer)
 	require.NoError(t, storage.WriteSealed(disk, File, Kind, auth.Version, bytes.Replace(body, []byte(`"app"`), []byte(`"a p"`), 1)))

@@ -24,6 +24,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/suspend"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/poll"
 	"github.com/millrace-mq/millrace/internal/broker/restore"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -176,6 +177,9 @@ func New(b *broker.Broker, o Options) *Server {
 	s.loops = map[traffic][]*publishLoop{writtenRuns: newLoops(s, writtenRuns), durableRuns: newLoops(s, durableRuns)}
 	s.inMemory = b.InMemory()
 	s.service = service.Service{Broker: b, Groups: s.groups, Guard: o.Guard, Process: o.Process, Health: s.health, Stats: s.Stats, AccessChanged: s.applyRights}
+	if o.Guard != nil && o.Cluster == nil && seam.Of(b).Level() >= meta.LevelAccessEdits {
+		o.Guard.AllowEdits()
+	}
 	s.service.Attempts = new(binding.Gate)
 	s.service.Cluster, _ = o.Cluster.(clusterinfo.Admin)
 	s.Reconfigure(Limits{Connections: o.Connections, Handles: o.Handles, Subscriptions: o.Subscriptions})

@@ -17,14 +17,14 @@ import (
 // accessTimeout bounds a change of users or rules.
 const accessTimeout = 10 * time.Second
 
-// changeAccess replaces the table of users and rules by compare-and-set. When it returns, the change is in force on
+// changeAccess changes the table of users and rules by compare-and-set. When it returns, the change is in force on
 // every node that this one can reach, unless that node needs longer than the election timeout to apply it.
 func (n *Node) changeAccess(ctx context.Context, change func(*auth.Table) (*auth.Table, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, accessTimeout)
 	defer cancel()
 	err := error(protocol.Fenced)
 	for errors.Is(err, protocol.Fenced) {
-		err = n.tryAccess(ctx, change)
+		err = n.tryAccess(ctx, n.Level() >= meta.LevelAccessEdits, change)
 	}
 	if err == nil {
 		n.awaitEverywhere(ctx, n.catalog.applied.Load(), n.options.ElectionTimeout)
@@ -32,26 +32,37 @@ func (n *Node) changeAccess(ctx context.Context, change func(*auth.Table) (*auth
 	return err
 }
 
-func (n *Node) tryAccess(ctx context.Context, change func(*auth.Table) (*auth.Table, error)) (err error) {
+func (n *Node) tryAccess(ctx context.Context, mayEdit bool, change func(*auth.Table) (*auth.Table, error)) error {
 	if err := n.Sync(ctx); err != nil {
 		return err
 	}
 	var current meta.Access
 	n.read(func(s *meta.State) { current = s.Access() })
-	table := n.options.Guard.Table() // empty while the cluster has none
-	if len(current.Table) > 0 {
-		if table, err = auth.Decode(current.Table); err != nil {
-			return err
-		}
-	}
-	if table, err = change(table); err != nil {
-		return err
-	}
-	body, err := table.Encode()
+	text, isEdit, err := n.options.Guard.Plan(current.Table, mayEdit, change)
 	if err != nil {
 		return err
 	}
-	return n.Propose(ctx, meta.Command{SetAccess: &meta.SetAccess{Version: current.Version, Table: body}})
+	next := &meta.SetAccess{Version: current.Version, Table: text}
+	if !isEdit {
+		return n.Propose(ctx, meta.Command{SetAccess: next})
+	}
+	err = n.Propose(ctx, meta.Command{EditAccess: next})
+	if errors.Is(err, protocol.Unsupported) && !errors.Is(err, protocol.UnknownOutcome) { // the leader has not reached the level yet
+		return n.tryAccess(ctx, false, change)
+	}
+	return err
+}
+
+// withoutEdits returns a stored table in the form of auth.Version, which every release reads.
+func withoutEdits(body []byte) ([]byte, error) {
+	if _, edits := auth.SplitEdits(body); edits == nil {
+		return body, nil
+	}
+	table, err := auth.Decode(body)
+	if err != nil {
+		return nil, err
+	}
+	return table.Encode()
 }
 
 // editedFile marks a member's ACCESS file as changed while the node was stopped. That is how a cluster gets its first

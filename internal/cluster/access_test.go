@@ -26,7 +26,7 @@ func TestAUserIsRemovedOnANodeThatCannotWriteItsAccessFile(t *testing.T) {
 	var full atomic.Bool
 	options := clustertest.WithAuth(t)
 	options.Fault = func(n *clustertest.Node, op vfs.Op) error {
-		if full.Load() && n.Index == 2 && op.Kind == vfs.OpCreate && strings.Contains(op.Name, guard.File) {
+		if full.Load() && n.Index == 2 && (op.Kind == vfs.OpCreate || op.Kind == vfs.OpWrite) && strings.Contains(op.Name, guard.File) {
 			return syscall.ENOSPC
 		}
 		return nil

@@ -218,7 +218,11 @@ func metadataFiles(topics []*meta.Topic, access []byte) (files []storage.ImageFi
 		add(path.Join(topicdir.Dir(t.Name, t.ID), topicdir.File), data)
 	}
 	if len(access) > 0 {
-		add(guard.File, sealed.Encode(guard.Kind, auth.Version, access))
+		body, err := withoutEdits(access)
+		if err != nil {
+			return nil, err
+		}
+		add(guard.File, sealed.Encode(guard.Kind, auth.Version, body))
 	}
 	return files, nil
 }

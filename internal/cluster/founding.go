@@ -107,6 +107,10 @@ func enroll(disk vfs.FS, f *founding) error {
 	if len(table) == 0 {
 		table = f.Genesis.Access
 	}
+	table, err := withoutEdits(table)
+	if err != nil {
+		return err
+	}
 	if len(table) > 0 {
 		if err := storage.WriteSealed(disk, guard.File, guard.Kind, auth.Version, table); err != nil {
 			return err
@@ -153,13 +157,16 @@ func claimEmpty(disk vfs.FS, holder string) (self meta.NodeID, unlock func() err
 	return meta.NodeID(node.ID), lock.Close, err
 }
 
-// readAccess returns the body of a directory's ACCESS file, or nil if it has none.
+// readAccess returns the body of a directory's ACCESS file without edits, or nil if it has none.
 func readAccess(disk vfs.FS) ([]byte, error) {
-	body, _, err := storage.ReadSealed(disk, guard.File, guard.Kind, auth.Version)
+	body, _, err := storage.ReadSealed(disk, guard.File, guard.Kind, guard.NewestVersion)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	return body, err
+	if err != nil {
+		return nil, err
+	}
+	return withoutEdits(body)
 }
 
 // Found makes directories without topics the members of a new cluster, with the users of the first one. The nodes

@@ -24,7 +24,7 @@ var unused = map[string]string{
 
 // rarePaths are what the fixed seeds must reach. Most counters are the brokers' own.
 var rarePaths = []string{
-	"checkpoint", "checkpoint chunk", "removed chunk", "scan point", "metadata snapshot", "idle days",
+	"checkpoint", "checkpoint chunk", "removed chunk", "scan point", "metadata snapshot", "edit of users or rules", "idle days",
 	"counter journal_overflows", "counter journal_replayed_bytes", "counter index_rebuilds", "counter append_errors",
 	"counter cluster_snapshots", "counter cluster_rebuilds", "counter cluster_balance_transfers", "counter upgrade_held",
 	"counter segments_removed", "counter segments_compacted", "counter segments_archived",

@@ -137,6 +137,8 @@ func (d *disk) countFile(op vfs.Op) {
 		d.report(d.files.Check())
 	case op.Kind == vfs.OpRemove && path.Ext(op.Name) == checkpointfile.ChunkSuffix:
 		d.history.Reach("removed chunk")
+	case op.Kind == vfs.OpWrite && op.Name == "ACCESS": // a whole table is written under another name
+		d.history.Reach("edit of users or rules")
 	case path.Ext(op.To) != state.Suffix: // a checkpoint gets its name by a rename
 	case strings.HasPrefix(op.To, "meta/"):
 		d.history.Reach("metadata snapshot")

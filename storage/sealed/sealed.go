@@ -3,6 +3,8 @@
 //	millrace <kind> <version> <bytes of body> <xxhash64 of body, 16 hex digits>\n
 //	body
 //
+// A [Growing] file has its header twice, and is also extended in place.
+//
 // Applications do not need this package. They use [github.com/millrace-mq/millrace/client].
 package sealed
 
@@ -45,13 +47,21 @@ func (e *Error) Unwrap() error { return e.Err }
 // new content under name, or the old content under name.prev. Bounds: as for ReadFile. Errors: *Error for a larger
 // body, and nothing is changed; those of the disk.
 func Write(fsys vfs.FS, name, kind string, version int, parts ...[]byte) error {
-	parts = append([][]byte{head(kind, version, parts...)}, parts...)
+	return replace(fsys, name, append([][]byte{head(kind, version, parts...)}, parts...)...)
+}
+
+func tooLarge(name string, size int) error {
+	return &Error{name, fmt.Errorf("%d bytes; the readable limit is %d", size, maxBytes)}
+}
+
+// replace is Write for parts that begin with the header.
+func replace(fsys vfs.FS, name string, parts ...[]byte) error {
 	size := 0
 	for _, b := range parts {
 		size += len(b)
 	}
 	if size > maxBytes {
-		return &Error{name, fmt.Errorf("%d bytes; the readable limit is %d", size, maxBytes)}
+		return tooLarge(name, size)
 	}
 	tmp := name + ".tmp"
 	if err := fsys.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -141,6 +151,12 @@ func Decode(name string, all []byte, kind string, maxVersion int) ([]byte, int, 
 	}
 	if version > maxVersion {
 		return nil, 0, &Error{name, fmt.Errorf("%w: format %d, this version supports %d", ErrNewer, version, maxVersion)}
+	}
+	if len(f[3]) == growingDigits {
+		if body, ok = growingBody(head, body); !ok {
+			return bad("neither copy of the header has the size and checksum of the body")
+		}
+		return body, version, nil
 	}
 	if string(f[3]) != strconv.Itoa(len(body)) {
 		return bad(fmt.Sprintf("body has %d bytes, header says %s", len(body), f[3]))

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -17,6 +18,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/storage/sealed"
 )
 
 // mostSealed bounds what is read of a sealed file, in bytes.
@@ -49,6 +51,9 @@ func readSealedFacts(f io.ReaderAt, size int64) (sealedFacts, error) {
 	fields := strings.Fields(string(head))
 	if !found || len(fields) != 5 || fields[0]+" " != sealedMagic {
 		return sealedFacts{Bytes: n, Check: "not a checksummed file: invalid header"}, nil
+	}
+	if covered, _, err := sealed.Decode("", all[:n], fields[1], math.MaxInt); err == nil { // it also reads files that grow
+		return sealedFacts{Kind: fields[1], Version: fields[2], Bytes: len(covered), Check: checkHolds, Body: string(covered)}, nil
 	}
 	facts := sealedFacts{Kind: fields[1], Version: fields[2], Bytes: len(body), Check: checkHolds, Body: string(body)}
 	sum := fmt.Sprintf("%016x", xxhash.Sum64(body))

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/health"
@@ -286,6 +287,9 @@ func (f *Report) checkSealed(tree vfs.FS, name string) error {
 	version := storage.Version
 	if kind == nodefile.Kind {
 		version = nodefile.Version
+	}
+	if kind == guard.Kind {
+		version = guard.NewestVersion
 	}
 	if kind == catalog.Kind {
 		version = catalog.NewestVersion

@@ -70,6 +70,9 @@ const LevelChunks Level = 5
 // LevelAttempts allows Command.Attempt and Command.Supersede.
 const LevelAttempts Level = 5
 
+// LevelAccessEdits allows edits after the table of users and rules, in the metadata and in the file ACCESS.
+const LevelAccessEdits Level = 5
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 
@@ -146,6 +149,8 @@ func (c *Command) kindLevel() Level {
 	switch {
 	case c.Supersede.Request != 0:
 		return LevelAttempts
+	case c.EditAccess != nil:
+		return LevelAccessEdits
 	case c.AbandonRestore != 0, c.CreateTopic != nil && c.CreateTopic.Restored != nil:
 		return LevelRestores
 	case c.SetRoster != nil:

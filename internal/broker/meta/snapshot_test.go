@@ -85,3 +85,16 @@ func TestStoredRepeatsOfLevel5StayReadable(t *testing.T) {
 	require.NoError(t, apply(t, s, c))
 	require.ErrorIs(t, s.Check(&late), binding.ErrSuperseded)
 }
+
+func TestStoredEditOfUsersAndRulesStaysReadable(t *testing.T) {
+	s := fullState(t)
+	before := s.Access()
+	c, err := Decode([]byte(`{"request":5,"edit_access":{"version":1,"table":"K2VkaXQ="}}`))
+	require.NoError(t, err)
+	require.Equal(t, LevelAccessEdits, c.Level())
+	require.NoError(t, apply(t, s, c))
+	require.Equal(t, Access{Version: 2, Table: []byte("users+edit")}, s.Access())
+	require.Equal(t, "users", string(before.Table))
+	c.Request++
+	require.ErrorIs(t, s.Check(&c), protocol.Fenced)
+}

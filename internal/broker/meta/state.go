@@ -57,7 +57,7 @@ type Genesis struct {
 // New returns the state before the first command.
 func New(g Genesis) *State {
 	s := &State{
-		nodes: g.Nodes, access: Access{Table: g.Access}, spent: g.Spent, generation: g.Generation,
+		nodes: g.Nodes, access: Access{Table: slices.Clip(g.Access)}, spent: g.Spent, generation: g.Generation,
 		byName: map[string]*Topic{}, byID: map[uint64]*Topic{}, tally: newTally(),
 		tombstones: recent[Tombstone]{limit: maxTombstones}, requests: recent[struct{}]{limit: maxRequests},
 	}
@@ -135,7 +135,8 @@ type Change struct {
 	logins  *[]Login
 	roster  *SetRoster
 
-	abandoned uint64
+	abandoned  uint64
+	accessEdit []byte // to append to Access.Table
 }
 
 // Check returns the error that Apply would return, and changes nothing.
@@ -170,6 +171,7 @@ func (s *State) Apply(c *Command) (Change, error) {
 	case change.abandoned != 0:
 		s.tombstones.add(change.abandoned, Tombstone{ID: change.abandoned})
 	case change.Access != nil:
+		change.Access.Table = append(change.Access.Table, change.accessEdit...) // earlier values end before the new bytes
 		s.access = *change.Access
 	case change.roster != nil:
 		s.rosters.Set(change.roster)
@@ -231,10 +233,9 @@ func (s *State) plan(c *Command) (Change, error) {
 	case c.DeleteSubscription != nil:
 		return s.edit(c.DeleteSubscription.Topic, c.DeleteSubscription.apply)
 	case c.SetAccess != nil:
-		if c.SetAccess.Version != s.access.Version {
-			return Change{}, refuse(protocol.Fenced, "users and rules were changed at the same time through another node")
-		}
-		return Change{Access: &Access{Version: s.access.Version + 1, Table: c.SetAccess.Table}}, nil
+		return s.changeAccess(c.SetAccess.Version, slices.Clip(c.SetAccess.Table), nil)
+	case c.EditAccess != nil:
+		return s.changeAccess(c.EditAccess.Version, s.access.Table, c.EditAccess.Table)
 	case c.SetRoster != nil:
 		return s.setRoster(c.SetRoster)
 	case c.AddLogin != nil:
@@ -262,6 +263,13 @@ func (s *State) plan(c *Command) (Change, error) {
 		return s.finishMoves(c.FinishMoves), nil
 	}
 	return Change{}, refuse(protocol.BadRequest, "empty metadata command")
+}
+
+func (s *State) changeAccess(version uint64, table, edit []byte) (Change, error) {
+	if version != s.access.Version {
+		return Change{}, refuse(protocol.Fenced, "users and rules were changed at the same time through another node")
+	}
+	return Change{Access: &Access{Version: version + 1, Table: table}, accessEdit: edit}, nil
 }
 
 func (s *State) addNode(c *AddNode) (Change, error) {

@@ -166,6 +166,6 @@ type Tombstone struct {
 
 // Access is the table of users, tokens and rules.
 type Access struct {
-	Version uint64 // number of replacements
+	Version uint64 // number of changes
 	Table   []byte // body of the ACCESS file; empty until the first user is added
 }

@@ -11,7 +11,6 @@ import (
 	"path"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -127,7 +126,7 @@ func (p *plan) node() error {
 
 // access sets a damaged ACCESS file aside. The previous copy goes too: it may admit a user who was removed.
 func (p *plan) access() error {
-	_, _, err := sealed.ReadEither(p.disk, guard.File, guard.Kind, auth.Version)
+	_, _, err := sealed.ReadEither(p.disk, guard.File, guard.Kind, guard.NewestVersion)
 	if !damaged(err) {
 		return ignoreMissing(err)
 	}
