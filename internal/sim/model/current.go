@@ -2,9 +2,14 @@ package model
 
 // Current is the history of a client that makes one change at a time, and is the only one to use its topic.
 type Current struct {
+	Logs   []CurrentLog // by partition
+	Queues []QueueLife
+}
+
+// CurrentLog is the history of one partition.
+type CurrentLog struct {
 	Publishes []Change[uint64] // the confirmed ones, with their offsets
 	Ends      []View[uint64]   // the end offset, as any node reported it
-	Queues    []QueueLife
 }
 
 // QueueLife is the one creation of a queue, and its one deletion if the creation was confirmed.
@@ -17,10 +22,12 @@ type QueueLife struct {
 // Check requires that no node answers from an outdated state, even during faults, and that no change is refused because
 // of its own effect.
 func (c *Current) Check() (v Verdict) {
-	for _, end := range c.Ends {
-		for _, p := range c.Publishes {
-			outdated := p.DoneBefore(end.Since) && end.Value <= p.Value
-			v.Require(!outdated, "cluster/current", "offset %d was confirmed at %v, but a request of %v gets the end %d", p.Value, p.End, end.Since, end.Value)
+	for partition, log := range c.Logs {
+		for _, end := range log.Ends {
+			for _, p := range log.Publishes {
+				outdated := p.DoneBefore(end.Since) && end.Value <= p.Value
+				v.Require(!outdated, "cluster/current", "%d@%d was confirmed at %v, but a request of %v gets the end %d", partition, p.Value, p.End, end.Since, end.Value)
+			}
 		}
 	}
 	for _, q := range c.Queues {

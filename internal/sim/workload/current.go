@@ -15,7 +15,10 @@ import (
 
 const currentTopic = "current"
 
-// current makes one change at a time through a random node, and reads it back through every node. Its partition is
+// currentPartitions gives most nodes one to lead.
+const currentPartitions = 3
+
+// current makes one change at a time through a random node, and reads it back through every node. Its partitions are
 // otherwise idle, so a leader that was cut off has no pending write that would keep it from answering.
 type current struct {
 	*Env
@@ -26,7 +29,9 @@ type current struct {
 	history model.Current
 }
 
-func newCurrent(e *Env) Workload { return &current{Env: e} }
+func newCurrent(e *Env) Workload {
+	return &current{Env: e, history: model.Current{Logs: make([]model.CurrentLog, currentPartitions)}}
+}
 
 // Start implements Workload.
 func (w *current) Start(ctx context.Context) error {
@@ -41,11 +46,17 @@ func (w *current) Start(ctx context.Context) error {
 		}
 		w.nodes, w.producers = append(w.nodes, p), append(w.producers, producer)
 	}
-	if err := w.TopicSettings(currentTopic).CreateTopic(ctx, w.nodes[0]); err != nil {
+	settings := w.TopicSettings(currentTopic)
+	settings.Set("partitions", fmt.Sprint(currentPartitions))
+	if err := settings.CreateTopic(ctx, w.nodes[0]); err != nil {
 		return err
 	}
 	if w.On("current.reads", 90) {
-		w.Repeat("current reads", 100*time.Millisecond, w.publishAndRead)
+		for partition := range uint32(currentPartitions) {
+			w.Repeat(fmt.Sprint("current reads ", partition), 150*time.Millisecond, func(ctx context.Context, rng *rand.Rand) {
+				w.publishAndRead(ctx, rng, partition)
+			})
+		}
 	}
 	if w.On("current.queues", 70) {
 		w.Repeat("current queues", 500*time.Millisecond, w.createAndDelete)
@@ -53,42 +64,44 @@ func (w *current) Start(ctx context.Context) error {
 	return nil
 }
 
-func (w *current) publishAndRead(ctx context.Context, rng *rand.Rand) {
+func (w *current) publishAndRead(ctx context.Context, rng *rand.Rand, partition uint32) {
 	limited, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	var ack client.Ack
 	node := rng.IntN(len(w.nodes))
 	call, err := w.Call(func() (err error) {
-		ack, err = w.producers[node].Send(limited, client.Message{Topic: currentTopic})
+		ack, err = w.producers[node].Send(limited, client.Message{Topic: currentTopic, Partition: client.Partition(partition)})
 		return err
 	})
-	w.Note(w.nodes[node].Name, "publishes offset %d, error %v", ack.Offset, err)
+	w.Note(w.nodes[node].Name, "publishes %d@%d, error %v", partition, ack.Offset, err)
 	if err != nil {
 		return
 	}
 	w.mu.Lock()
-	w.history.Publishes = append(w.history.Publishes, model.Change[uint64]{Call: call, Value: ack.Offset})
+	log := &w.history.Logs[partition]
+	log.Publishes = append(log.Publishes, model.Change[uint64]{Call: call, Value: ack.Offset})
 	w.mu.Unlock()
 	Sleep(ctx, time.Microsecond) // the model orders requests by their times
 	var reads sync.WaitGroup
 	for _, p := range w.nodes {
-		reads.Go(func() { w.readEnd(ctx, p) })
+		reads.Go(func() { w.readEnd(ctx, p, partition) })
 	}
 	reads.Wait()
 }
 
-func (w *current) readEnd(ctx context.Context, p *Process) {
+func (w *current) readEnd(ctx context.Context, p *Process, partition uint32) {
 	ctx, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 	defer cancel()
 	since := w.Now()
-	offsets, err := p.Offsets(ctx, currentTopic, protocol.End, 0)
+	offsets, err := p.Offsets(ctx, currentTopic, protocol.End, partition)
 	if err != nil || offsets[0].Status != protocol.OK {
 		return // a node may refuse, but must not be wrong
 	}
-	w.Note(p.Name, "sees the end %d", offsets[0].Offset)
+	w.Note(p.Name, "sees the end %d@%d", partition, offsets[0].Offset)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.history.Ends = append(w.history.Ends, model.View[uint64]{Look: model.Look{Since: since, At: w.Now()}, Value: offsets[0].Offset})
+	log := &w.history.Logs[partition]
+	log.Ends = append(log.Ends, model.View[uint64]{Look: model.Look{Since: since, At: w.Now()}, Value: offsets[0].Offset})
 }
 
 func (w *current) createAndDelete(ctx context.Context, rng *rand.Rand) {
