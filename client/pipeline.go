@@ -536,7 +536,7 @@ func (l *pipeline) refused(r *produceRun, cause error) {
 
 // blamesMessages reports whether a refusal is about the contents of one batch, and not about the partition.
 func blamesMessages(code protocol.Code) bool {
-	return code == protocol.TooLarge || code == protocol.BadFrame || code == protocol.BadRequest
+	return code == protocol.TooLarge || code == protocol.BadFrame || code == protocol.BadRequest || code == protocol.Quota
 }
 
 // shouldRetry reports whether to retry a refused run, and marks its batches for the retry. The caller holds mu.

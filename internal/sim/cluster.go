@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
@@ -25,6 +26,9 @@ import (
 // standalone, as a number of nodes, is one broker that is no member of a cluster.
 const standalone = 0
 
+// ampleBudget is a memory budget that no workload fills. The default would depend on the machine.
+const ampleBudget = 1 << 30
+
 // simCluster is the nodes of a run, and the supervisor that restarts them.
 type simCluster struct {
 	*clustertest.Cluster
@@ -32,6 +36,8 @@ type simCluster struct {
 	size     int // at the start
 	security security
 	hold     string
+
+	stateBytes int64 // the memory budget of each node
 
 	nodes    []*node // by index, including removed ones
 	starting *node   // the node whose options are being made
@@ -77,7 +83,7 @@ func newCluster(r *run, logged bool) *simCluster {
 	if logged {
 		log = historyLog{r.History}
 	}
-	c := &simCluster{run: r, exits: make(chan exit, 1000)}
+	c := &simCluster{run: r, exits: make(chan exit, 1000), stateBytes: ampleBudget}
 	c.size = workload.Pick(r.Choices, "nodes", 85, standalone, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5)
 	c.hold = workload.Pick(r.Choices, "upgrade_hold", 12, "", heldReleases()...)
 	c.security = newSecurity(r)
@@ -120,9 +126,12 @@ func (c *simCluster) configureBroker(o *broker.Options) {
 	o.ParallelSyncs = workload.Pick(choices, "parallel_syncs", 20, 0, 1)
 	o.OpenFiles = workload.Pick(choices, "open_files", 20, 0, 2)
 	o.Upkeep = workload.Pick(choices, "maintenance_interval", 60, 0, time.Second, 3*time.Second)
+	o.StateBytes = c.stateBytes
 	o.UpgradeHold = c.starting.hold
 	o.OnStorageError = c.exitOf(c.starting)
 }
+
+func (c *simCluster) hasTinyBudget() bool { return c.stateBytes < ampleBudget }
 
 func (c *simCluster) configureServer(o *server.Options) {
 	o.Auth, o.TLS = c.security.auth, c.security.server
@@ -334,6 +343,9 @@ func (c *simCluster) problem(ctx context.Context) error {
 			return fmt.Errorf("%v is down", n)
 		}
 		report := n.Broker.Health()
+		if c.hasTinyBudget() { // the load causes refusals, which no healing ends
+			health.SetMemoryFull(&report, false)
+		}
 		if problems := report.Problems(all); len(problems) > 0 {
 			// If a disk fails both a change and its undoing, health asks the operator for a restart.
 			if n.disk.hasFailed() && strings.HasSuffix(problems[0].Text, "then restart the broker") {

@@ -34,6 +34,7 @@ var rarePaths = []string{
 	"suspended fair", "suspended independent_keys", "suspended latest", "suspended priorities",
 	"member has lost", "member stuck", "atomic commit refused", "send refused: fenced",
 	"admin request with an unknown outcome", "request delivered after its client has left", "request repeated on another connection",
+	"ID refused for memory", "delay refused for memory", "dead letter with a tiny budget",
 	"counter cron_published", "schema violation", "restore of a directory", "restore of a topic",
 }
 

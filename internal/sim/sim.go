@@ -71,6 +71,7 @@ func (r *run) result() (result Result) {
 
 // execute runs the phases, until one fails.
 func (r *run) execute(kinds []workload.Kind) {
+	kinds = r.chooseBudget(kinds)
 	if !r.Phase("start the nodes", r.cluster.start) {
 		return
 	}
@@ -91,6 +92,9 @@ func (r *run) execute(kinds []workload.Kind) {
 		return
 	}
 	r.cluster.countStats()
+	if r.cluster.hasTinyBudget() { // the topics of the other phases would not fit
+		return
+	}
 	if r.On("request_cost", 4) && !r.Phase("measure requests", r.checkRequestCost) {
 		return
 	}
@@ -105,6 +109,24 @@ func (r *run) execute(kinds []workload.Kind) {
 	if r.On("idle", 5) {
 		r.checkIdle()
 	}
+}
+
+// chooseBudget decides whether the seed runs a workload that needs a memory budget of its own, and returns the workloads
+// that remain to choose from.
+func (r *run) chooseBudget(kinds []workload.Kind) []workload.Kind {
+	var others []workload.Kind
+	for _, kind := range kinds {
+		if kind.StateBytes == 0 {
+			others = append(others, kind)
+		} else if r.On(kind.Name, kind.Percent) {
+			r.cluster.stateBytes = kind.StateBytes
+			return []workload.Kind{kind}
+		}
+	}
+	if len(others) == 0 {
+		return kinds
+	}
+	return others
 }
 
 // chooseWorkloads selects at least one, unless all are turned off.

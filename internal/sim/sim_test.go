@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 )
 
-var suite = sim.Suite{Workloads: append(workload.Native(), sim.Backups()), Seeds: 32, Command: "make sim"}
+var suite = sim.Suite{Workloads: append(workload.Native(), sim.Backups(), workload.Memory()), Seeds: 32, Command: "make sim"}
 
 func TestMain(m *testing.M) {
 	suite.RegisterFlags()

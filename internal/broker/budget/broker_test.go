@@ -139,6 +139,24 @@ func TestNewIDsAreRefusedAndRepeatsStillRecognized(t *testing.T) {
 	})
 }
 
+func TestATimeoutIsNotBlamedOnTheRefusalOfAnotherMessage(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		n, c := startStandalone(t)
+		createTopic(t, c, "t", 1)
+		n.Broker.Reconfigure(broker.Live{StateBytes: 1})
+		p, err := c.NewProducer(client.DeliveryTimeout(time.Second))
+		require.NoError(t, err)
+		_, err = p.Send(t.Context(), client.Message{Topic: "t", ID: "a"})
+		requireRefusal(t, err, budget.IDs)
+
+		n.Freeze()
+		require.NoError(t, p.Async(client.Message{Topic: "t", ID: "b"}, func(client.Ack, error) {})) // the next one waits for its answer
+		_, err = p.Send(t.Context(), client.Message{Topic: "t"})
+		require.Error(t, err)
+		require.NotErrorIs(t, err, protocol.Quota)
+	})
+}
+
 func TestHealthNamesTheLargestUsers(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		n, c := startStandalone(t)

@@ -155,4 +155,5 @@ func TestTheFormulaOfTheManualMatchesTheHeapAndTheBudget(t *testing.T) {
 		assert.Greater(t, heapEach, documented[row.name]/2, "the heap: %s", row.name)
 		heapBefore, countedBefore = heap, counted
 	}
+	assert.Len(t, documented, len(formulaRows), "every row of the manual is measured")
 }

@@ -34,20 +34,24 @@ type Kind struct {
 	Name    string
 	Percent int // of the seeds
 	New     func(*Env) Workload
+
+	// StateBytes is the memory budget that the workload needs the brokers to have; 0 = any. Such a workload runs alone,
+	// because the others do not expect refusals.
+	StateBytes int64
 }
 
 // Native returns the workloads of the native protocol.
 func Native() []Kind {
 	return []Kind{
-		{"jobs", 70, newJobs},
-		{"admin", 25, newAdmin},
-		{"access", 60, newAccess},
-		{"cron", 20, newCron},
-		{"schemas", 15, newSchemas},
-		{"streams", 35, newStreams},
-		{"groups", 35, newGroups},
-		{"cleanup", 35, newCleanup},
-		{"current", 30, newCurrent},
+		{Name: "jobs", Percent: 70, New: newJobs},
+		{Name: "admin", Percent: 25, New: newAdmin},
+		{Name: "access", Percent: 60, New: newAccess},
+		{Name: "cron", Percent: 20, New: newCron},
+		{Name: "schemas", Percent: 15, New: newSchemas},
+		{Name: "streams", Percent: 35, New: newStreams},
+		{Name: "groups", Percent: 35, New: newGroups},
+		{Name: "cleanup", Percent: 35, New: newCleanup},
+		{Name: "current", Percent: 30, New: newCurrent},
 	}
 }
 

@@ -1,0 +1,32 @@
+package kafka
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	core "github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/testenv"
+)
+
+func TestAFullMemoryBudgetOfTheBrokerRefusesNewTopicsAndGroups(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		g := e.team("new", 1)
+		e.broker.Broker.Reconfigure(core.Live{StateBytes: 1})
+		g.publish()
+
+		create := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "other", NumPartitions: 1, ReplicationFactor: -1}}}
+		created := e.socket().ask(create).(*kmsg.CreateTopicsResponse).Topics[0]
+		require.Equal(t, kerr.PolicyViolation.Code, created.ErrorCode)
+		require.Contains(t, *created.ErrorMessage, "limits.state_bytes")
+		for _, assignor := range []string{"range", "own"} {
+			q := joinRequest(assignor, nil, "orders")
+			q.Protocols[0].Name = assignor
+			require.Equal(t, kerr.GroupMaxSizeReached.Code, e.socket().ask(q).(*kmsg.JoinGroupResponse).ErrorCode)
+		}
+		require.Equal(t, kerr.InvalidCommitOffsetSize, g.commitAs(&kmsg.JoinGroupResponse{Generation: -1}, nil))
+	})
+}

@@ -1,0 +1,21 @@
+package httpapi_test
+
+import (
+	"testing"
+
+	"github.com/millrace-mq/millrace/broker"
+)
+
+func TestAFullMemoryBudgetRefusesOnlyWhatAddsState(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		const post = "POST /v1/topics/t/messages"
+		a.with("Idempotency-Key", "old").ok(post, "v")
+		a.broker.Broker.Reconfigure(broker.Live{StateBytes: 1})
+
+		a.with("Idempotency-Key", "new").do(post, "v").problem(429, "QUOTA", "shorten id_window")
+		a.do(post+"?delay=1h", "v").problem(429, "QUOTA", "limits.state_bytes")
+		a.do("POST /v1/topics/new/messages", "v").problem(429, "QUOTA", "delete unused topics")
+		a.with("Idempotency-Key", "old").ok(post, "v").has("duplicate", "true")
+		a.ok(post, "v").has("offset", "1")
+	})
+}
