@@ -18,7 +18,7 @@ func TestAFullMemoryBudgetOfTheBrokerRefusesNewTopicsAndGroups(t *testing.T) {
 		e.broker.Broker.Reconfigure(core.Live{StateBytes: 1})
 		g.publish()
 
-		create := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "other", NumPartitions: 1, ReplicationFactor: -1}}}
+		create := &kmsg.CreateTopicsRequest{Version: 4, Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "other", NumPartitions: 1, ReplicationFactor: -1}}}
 		created := e.socket().ask(create).(*kmsg.CreateTopicsResponse).Topics[0]
 		require.Equal(t, kerr.PolicyViolation.Code, created.ErrorCode)
 		require.Contains(t, *created.ErrorMessage, "limits.state_bytes")

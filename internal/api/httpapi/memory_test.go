@@ -12,9 +12,9 @@ func TestAFullMemoryBudgetRefusesOnlyWhatAddsState(t *testing.T) {
 		a.with("Idempotency-Key", "old").ok(post, "v")
 		a.broker.Broker.Reconfigure(broker.Live{StateBytes: 1})
 
-		a.with("Idempotency-Key", "new").do(post, "v").problem(429, "QUOTA", "shorten id_window")
+		a.with("Idempotency-Key", "new").do(post, "v").problem(429, "QUOTA", "more message IDs")
 		a.do(post+"?delay=1h", "v").problem(429, "QUOTA", "limits.state_bytes")
-		a.do("POST /v1/topics/new/messages", "v").problem(429, "QUOTA", "delete unused topics")
+		a.do("POST /v1/topics/new/messages", "v").problem(429, "QUOTA", "more partitions")
 		a.with("Idempotency-Key", "old").ok(post, "v").has("duplicate", "true")
 		a.ok(post, "v").has("offset", "1")
 	})

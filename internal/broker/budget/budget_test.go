@@ -78,6 +78,8 @@ func TestLargestAndPercent(t *testing.T) {
 	require.Equal(t, 51, b.Percent())
 	second.Add(Delays, second.Room())
 	require.InDelta(t, 100, b.Percent(), 1)
+	second.Add(Delays, 100)
+	require.Equal(t, 100, b.Percent())
 }
 
 func TestReportRoundTrip(t *testing.T) {

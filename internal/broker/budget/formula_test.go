@@ -63,6 +63,20 @@ var formulaRows = []formulaRow{
 	{"delayed message", 30_000, func(t *testing.T, c *client.Client, count int) {
 		publish(t, c, count, func(int) client.Message { return client.Message{Topic: "delays", Delay: time.Hour} })
 	}},
+	{"key with waiting jobs", 20_000, func(t *testing.T, c *client.Client, count int) {
+		publish(t, c, count, func(n int) client.Message { return client.Message{Topic: "keys", Key: fmt.Append(nil, n)} })
+		q, err := c.Queue("keys", "q", client.Latest(), client.Prefetch(1))
+		require.NoError(t, err)
+		for d, err := range q.Deliveries(t.Context()) { // the queue reads all keys before the first delivery
+			require.NoError(t, err)
+			require.NoError(t, d.Ack(t.Context()))
+			break
+		}
+	}},
+	{"waiting job among mixed priorities", 1_000_000, func(t *testing.T, c *client.Client, count int) {
+		lanes := []client.Lane{client.Normal, client.LaneOf(protocol.LaneHigh)}
+		publish(t, c, count, func(n int) client.Message { return client.Message{Topic: "priorities", Lane: lanes[n/1000%2]} })
+	}},
 }
 
 func addProducers(t *testing.T, c *client.Client, topic string, count int) {
@@ -92,13 +106,14 @@ func publish(t *testing.T, c *client.Client, count int, message func(i int) clie
 	require.NoError(t, p.Flush(t.Context()))
 }
 
-// documentedBytes returns the table of the manual's formula.
+// documentedBytes returns the table of the manual's formula. A row's name ends before its first comma.
 func documentedBytes(t *testing.T) map[string]float64 {
 	page, err := fs.ReadFile(system.Repository("../../.."), "docs/operations/operations.md")
 	require.NoError(t, err)
 	table := map[string]float64{}
 	for _, row := range regexp.MustCompile(`(?m)^\| (.+) \| ([0-9,.]+) \|$`).FindAllStringSubmatch(sectionOf(string(page), "## Memory"), -1) {
-		table[row[1]], err = strconv.ParseFloat(strings.ReplaceAll(row[2], ",", ""), 64)
+		name, _, _ := strings.Cut(row[1], ",")
+		table[name], err = strconv.ParseFloat(strings.ReplaceAll(row[2], ",", ""), 64)
 		require.NoError(t, err)
 	}
 	return table
@@ -145,6 +160,10 @@ func TestTheFormulaOfTheManualMatchesTheHeapAndTheBudget(t *testing.T) {
 			})
 		}
 		addProducers(t, c, "ids", 2000) // likewise
+		createTopic(t, c, "keys", 1)
+		createTopic(t, c, "priorities", 1)
+		_, err := c.CreateSubscription(t.Context(), "priorities", protocol.SubscriptionSpec{Name: "q"}, false)
+		require.NoError(t, err)
 	})
 	for _, row := range formulaRows {
 		heap, counted := measureAfter(func(c *client.Client) { row.add(t, c, row.count) })

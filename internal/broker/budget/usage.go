@@ -31,7 +31,7 @@ func largerFirst(x, y User) int {
 	return cmp.Or(cmp.Compare(y.Bytes, x.Bytes), cmp.Compare(x.Topic, y.Topic), cmp.Compare(x.Kind, y.Kind))
 }
 
-// Percent returns how full the budget is. It reaches 100 when the largest topic has no more room.
+// Percent returns how full the budget is. It is 100 while the largest topic has no more room.
 func (b *Budget) Percent() int {
 	var largest int64
 	for _, t := range b.topicList() {
@@ -40,7 +40,7 @@ func (b *Budget) Percent() int {
 		}
 	}
 	needed := float64(b.Used()) + float64(largest)/3 // three quarters for the topic leave a third of its size free
-	return int(100 * needed / float64(max(1, b.Limit())))
+	return int(min(100, 100*needed/float64(max(1, b.Limit()))))
 }
 
 func (b *Budget) topicList() []*topic {

@@ -11,7 +11,7 @@ const (
 	PartitionMemory = 12 << 10
 	QueueMemory     = 3 << 10
 
-	idMemory       = 30  // to admit one; the table reports its exact size
+	idMemory       = 35  // to admit one; the table reports its exact size
 	consumerMemory = 512 // of a queue, with its entry among the workers
 	producerMemory = 256
 	groupMemory    = 256 // plus twice its name
