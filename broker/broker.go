@@ -41,6 +41,7 @@ type Options struct {
 	CheckpointBytes     int64         // least growth of a log between the checkpoints of its queues and groups; 0 = 1 MiB
 	ScanSteps           int           // keys that a queue reads at a time; 0 = 10,000
 	BacklogBytes        int64         // most memory in a partition for priorities, and for the keys of each queue; 0 = what the memory budget has
+	ClosedProducers     int           // how many closed producers a partition forgets together; 0 = 64
 	HoldReserve         bool          // see storage.StoreOptions
 
 	Topic      protocol.TopicSettings // defaults for new topics; other settings get the protocol's defaults
@@ -198,7 +199,7 @@ func openIdle(o Options) (*Broker, error) {
 	b := &Broker{options: o, upgrade: upgrade, log: o.Log, disk: disk, store: store, ids: make(map[uint64]bool)}
 	b.brokerHandle = seam.NewHandle(internals{b})
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
-		CheckpointBytes: o.CheckpointBytes, ScanSteps: o.ScanSteps, BacklogBytes: o.BacklogBytes,
+		CheckpointBytes: o.CheckpointBytes, ScanSteps: o.ScanSteps, BacklogBytes: o.BacklogBytes, ClosedProducers: o.ClosedProducers,
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
 	b.coordinator.open(b.rt.Memory)
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate, StateBytes: o.StateBytes})

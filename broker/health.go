@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/health"
@@ -54,9 +55,16 @@ func (b *Broker) health(s storage.StoreStats) health.Report {
 			r.Findings[i].Advice = cmp.Or(f.Advice, health.RebuildAdvice)
 		}
 	}
+	b.rt.Maintenance.AddTo(&r, func(cause error) bool {
+		return r.DiskFull && (errors.Is(cause, storage.ErrNoSpace) || errors.Is(cause, syscall.ENOSPC))
+	})
 	slices.SortStableFunc(r.Findings, func(x, y health.Finding) int { return cmp.Compare(x.Topic, y.Topic) })
 	return r
 }
+
+func (b internals) Maintenance() *health.Maintenance { return b.rt.Maintenance }
+
+func (m *clusterNode) Maintenance() *health.Maintenance { return m.rt.Maintenance }
 
 // checkDirectory takes the partition out of service if its directory was removed while the broker runs. Its open
 // files would still accept appends, and the next start would find none of them.

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -434,7 +435,9 @@ func (t *Topic) dropIdle(ctx context.Context) {
 			} else if !idle {
 				continue
 			}
-			if err := c.dropSubscription(ctx, t, s); err != nil {
+			err := c.dropSubscription(ctx, t, s)
+			t.broker.rt.Maintenance.Note(health.IdleSubscriptions, health.Place{Topic: t.name}, err)
+			if err != nil {
 				t.broker.log.Error("cannot remove an idle subscription", "topic", t.name, "subscription", s.name, "error", err)
 			}
 		}

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
 
 // firstSweepWait is how long Open waits for the first round of upkeep; a longer one goes on while the broker serves.
@@ -68,7 +71,8 @@ func (p *Partition) upkeep(ctx context.Context, checkIdle bool) {
 	if index := p.Visible().Index; p.checkedIndex.Swap(index) != index || checkIdle {
 		p.checkDirectory()
 	}
-	if err := errors.Join(p.finishReconciling(ctx), p.core.Maintain(ctx)); p.core.Failed(err) && ctx.Err() == nil {
+	reconciling := partition.Attempted(p.core, health.Subscriptions, p.finishReconciling(ctx))
+	if err := errors.Join(reconciling, p.core.Maintain(ctx)); p.core.Failed(err) && ctx.Err() == nil {
 		p.topic.broker.log.Error("maintenance failed", "topic", p.topic.name, "partition", p.number, "error", err)
 	}
 }

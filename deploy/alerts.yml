@@ -96,6 +96,15 @@ groups:
           action: "millrace health names the target; restore its leader, disk or free space, and the transactions complete"
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#transactions-are-stuck"
 
+      - alert: MillraceMaintenanceFails
+        expr: millrace_maintenance_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $value }} background tasks, such as checkpoints or retention, keep failing"
+          action: "Run millrace health for each task and its cause. The broker repeats the tasks by itself once that is corrected."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#maintenance-keeps-failing"
+
       - alert: MillraceDiskFull
         expr: millrace_storage_read_only == 1
         labels: {severity: critical}

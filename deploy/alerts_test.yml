@@ -495,3 +495,17 @@ tests:
               summary: "a: the memory budget is full, and requests that add state are refused"
               action: "Run millrace health on that node, which names the largest users. Reduce them, or give the broker more memory."
               runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#the-memory-budget-is-full"
+
+  - interval: 1m
+    input_series:
+      - {series: 'millrace_maintenance_failing{instance="a"}', values: 2x10}
+      - {series: 'millrace_maintenance_failing{instance="b"}', values: 0x7 1x2}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MillraceMaintenanceFails
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: "a: 2 background tasks, such as checkpoints or retention, keep failing"
+              action: "Run millrace health for each task and its cause. The broker repeats the tasks by itself once that is corrected."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#maintenance-keeps-failing"

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
@@ -60,22 +61,23 @@ func (s *Groups) runExpiry() {
 	limit := seam.Of(s.broker).GroupExpiry()
 	for limit > 0 && sleep.For(s.life, min(limit/10, maxExpiryInterval)) == nil {
 		if s.coordinates() {
-			s.expire(limit)
+			seam.Of(s.broker).Maintenance().Note(health.GroupExpiry, health.Place{}, s.expire(limit))
 		}
 	}
 }
 
-// expire deletes the groups that have had no member, and were not used in any partition, for limit.
-func (s *Groups) expire(limit time.Duration) {
+// expire deletes the groups that have had no member, and were not used in any partition, for limit. It logs its
+// failures, and returns one of them without the names that it may have.
+func (s *Groups) expire(limit time.Duration) (failed error) {
 	names, err := s.allNames()
 	if err != nil {
 		s.log.Warn("groups do not expire while a partition cannot be asked", "error", err)
-		return
+		return protocol.AsError(err).Code
 	}
 	s.expiry.keep(names)
 	for _, name := range names {
 		if s.life.Err() != nil || !s.coordinates() {
-			return
+			return nil
 		}
 		if s.find(name) != nil || s.expiry.age(name, s.broker.Steady()) < limit || !s.idleFor(name, limit) {
 			continue
@@ -83,10 +85,12 @@ func (s *Groups) expire(limit time.Duration) {
 		partitions, err := s.deleteIdle(s.life, name, limit)
 		if err != nil {
 			s.log.Warn("cannot delete an expired group", "group", name, "error", err)
+			failed = protocol.AsError(err).Code
 		} else if partitions > 0 {
 			s.log.Info("group expired", "group", name, "partitions", partitions, "expiry", limit)
 		}
 	}
+	return failed
 }
 
 // forgetIdle is t.ForgetGroupIn. With minIdle, each partition checks under its lock that the group is still unused.

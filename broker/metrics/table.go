@@ -39,6 +39,7 @@ var (
 	_ = gauge("millrace_partitions_failed", "Partitions in which a write or fsync failed; they serve reads until the broker is restarted.").of("partitions_failed")
 	_ = gauge("millrace_partitions_unavailable", "Partitions that serve neither reads nor writes: the directory is missing or the log cannot be opened. Lag and queue depth leave them out.").of("partitions_unavailable")
 	_ = gauge("millrace_topics_unserved", "Topics with a directory that is not served, for example because its TOPIC file cannot be read.").of("topics_unserved")
+	_ = gauge("millrace_maintenance_failing", "Background tasks, such as the checkpoints or the retention of a partition, that keep failing; health names them.").of("maintenance_failing")
 	_ = gauge("millrace_problems", "Problems of all kinds; 0 exactly when /healthz lists none.").of("problems")
 	_ = gauge("millrace_upgrade_held", "1 while upgrade.hold, on any node, keeps the data readable by the previous release.").of("upgrade_held")
 

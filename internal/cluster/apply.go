@@ -65,7 +65,7 @@ func (a *applier) wake() {
 func (n *Node) follow() {
 	for {
 		var retry <-chan time.Time
-		if n.applier.failure.Load() != nil {
+		if n.applier.failure.Load() != nil || n.applier.snapshots.retryAt.Load() != nil {
 			retry = time.After(applyRetry)
 		}
 		select {

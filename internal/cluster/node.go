@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -170,13 +171,29 @@ func New(o Options) (*Node, error) {
 // Attach is called by broker.Open.
 func (n *Node) Attach(h seam.Host) { n.host = h }
 
+// attempted records the result of background work of the node as a whole.
+func (n *Node) attempted(task health.Task, err error) {
+	n.host.(seam.DiskHost).Maintenance().Note(task, health.Place{}, err)
+}
+
+// copiedFiles records the result of a replica's attempt to copy files from its leader.
+func (n *Node) copiedFiles(id meta.PartitionID, err error) {
+	var topic *meta.Topic
+	n.read(func(s *meta.State) { topic = s.TopicByID(id.Topic) })
+	if topic != nil {
+		n.host.(seam.DiskHost).Maintenance().Note(health.ReplicaFiles, health.Place{Topic: topic.Name, Partition: id.Partition}, err)
+	} else if id == meta.Group {
+		n.attempted(health.ReplicaFiles, err)
+	}
+}
+
 // Open recovers the metadata and this node's replicas. Close is needed also after an error.
 func (n *Node) Open() (err error) {
 	_ = n.storeLevel() // gives a new cluster its features from the start; keepLevel repeats it and reports a failure
 	host := n.host.(seam.DiskHost)
 	n.raft, err = replica.Open(replica.Config{Store: n.host.Store(), Self: n.self, Transport: n.net,
 		ElectionTimeout: n.options.ElectionTimeout, CopyRate: n.options.CopyRate, AdaptiveCopy: n.options.AdaptiveCopy,
-		OnRebuilt: n.rebuilt, OnUnfit: n.announceFitness,
+		OnRebuilt: n.rebuilt, OnCopy: n.copiedFiles, OnUnfit: n.announceFitness,
 		Disk: host.Disk(), OnFail: host.StorageFailed, Damaged: n.announced.isDamaged, Lacks: n.lacks,
 		NodeName: func(id meta.NodeID) string { return cmp.Or(n.member(id).Client, id.String()) },
 		OnError:  func(err error) { n.log.Error("replication", "error", err) }})

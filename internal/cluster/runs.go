@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -157,6 +158,7 @@ func (r *runs) keep() {
 			n.log.Warn("cannot record this node's progress, so a rollback to this time would go unnoticed", "error", err)
 		}
 		failing = err != nil
+		n.attempted(health.Progress, err)
 		r.announce()
 	}
 }

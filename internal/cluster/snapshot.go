@@ -8,8 +8,11 @@ import (
 	"math"
 	"path"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	topicdir "github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster/replica"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
@@ -23,6 +26,9 @@ import (
 // snapshotBytes is the least that the metadata log grows between two snapshots.
 const snapshotBytes = 1 << 20
 
+// snapshotRetry is the pause after a snapshot has failed.
+const snapshotRetry = 10 * time.Second
+
 // minChunkBytes bounds the number of files when Options.SnapshotBytes is tiny.
 const minChunkBytes = 1 << 10
 
@@ -32,6 +38,8 @@ type snapshots struct {
 	// owned by the applier
 	grown int // bytes of frames applied since the last snapshot that this node wrote or read
 	size  int // of that snapshot
+
+	retryAt atomic.Pointer[time.Time] // nil unless this node's last snapshot has failed
 
 	mu  sync.Mutex   // held while the log is used
 	log *storage.Log // nil unless this node leads the metadata group
@@ -48,19 +56,26 @@ func (s *snapshots) lend(log *storage.Log) {
 func (n *Node) trimMetadata() {
 	a := &n.applier
 	s := &a.snapshots
-	if s.grown < max(s.size, cmp.Or(n.options.SnapshotBytes, snapshotBytes)) {
+	retryAt := s.retryAt.Load()
+	retry := retryAt != nil && !time.Now().Before(*retryAt)
+	if !retry && s.grown < max(s.size, cmp.Or(n.options.SnapshotBytes, snapshotBytes)) {
 		return
 	}
+	s.retryAt.Store(nil)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	w := n.catalog.writer.Load()
 	if s.log == nil || w == nil || !n.allReadSnapshots() {
+		n.attempted(health.MetadataSnapshot, nil) // it is not this node's task
 		return
 	}
 	body := n.catalog.state.Snapshot()
 	s.grown, s.size = 0, len(body)
-	if err := n.replaceFrames(s.log, a.index, body); err != nil {
-		n.log.Warn("the metadata log was not trimmed; that is tried again when it has grown further", "error", err)
+	err := n.replaceFrames(s.log, a.index, body)
+	n.attempted(health.MetadataSnapshot, err)
+	if err != nil {
+		n.log.Warn("the metadata log was not trimmed; that will be tried again", "error", err)
+		s.retryAt.Store(new(time.Now().Add(snapshotRetry)))
 		return
 	}
 	(*w).FilesChanged()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/base/releases"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -121,6 +122,7 @@ func (n *Node) keepLevel() {
 			n.log.Warn("cannot store the metadata level of the cluster", "error", err)
 		}
 		warned = err != nil
+		n.attempted(health.MetadataLevel, err)
 		if stopping {
 			return
 		}

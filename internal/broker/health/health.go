@@ -39,23 +39,25 @@ type Kind uint8
 
 // The kinds of findings.
 const (
-	Unserved    Kind = iota // a directory of the topic is not served
-	Unavailable             // the partition serves neither reads nor writes
-	Failed                  // a write or fsync failed: the partition serves reads
-	ReadOnly                // part of the log is missing: the partition serves reads
-	Damaged                 // some stored bytes cannot be read
-	Undelivered             // a target does not accept the messages of the partition's transactions
+	Unserved     Kind = iota // a directory of the topic is not served
+	Unavailable              // the partition serves neither reads nor writes
+	Failed                   // a write or fsync failed: the partition serves reads
+	ReadOnly                 // part of the log is missing: the partition serves reads
+	Damaged                  // some stored bytes cannot be read
+	Undelivered              // a target does not accept the messages of the partition's transactions
+	Unmaintained             // background work on the partition keeps failing
 	kinds
 )
 
 // wording is how each kind is shown. The states of partitions are those of TOPIC_DESCRIBE.
 var wording = [kinds]struct{ check, state, one, another, more, advice string }{
-	Unserved:    {"topic", "unserved", "is not served", "topic is not served", "topics are not served", RepairAdvice},
-	Unavailable: {"storage", "failed", "takes no messages and cannot be read", "partition cannot be read", "partitions cannot be read", RepairAdvice},
-	Failed:      {"storage", "failed", "takes no messages", "partition takes no messages", "partitions take no messages", "check the disk, then restart the broker"},
-	ReadOnly:    {"storage", "read-only", "takes no messages", "partition is read-only", "partitions are read-only", RepairAdvice},
-	Damaged:     {"damage", "damaged", "is damaged", "partition is damaged", "partitions are damaged", "stop the broker; millrace verify shows the damage, millrace repair accepts the loss"},
-	Undelivered: {"transaction", "stuck", "has stuck transactions", "partition has stuck transactions", "partitions have stuck transactions", "they complete when the target accepts messages again, or is deleted"},
+	Unserved:     {"topic", "unserved", "is not served", "topic is not served", "topics are not served", RepairAdvice},
+	Unavailable:  {"storage", "failed", "takes no messages and cannot be read", "partition cannot be read", "partitions cannot be read", RepairAdvice},
+	Failed:       {"storage", "failed", "takes no messages", "partition takes no messages", "partitions take no messages", "check the disk, then restart the broker"},
+	ReadOnly:     {"storage", "read-only", "takes no messages", "partition is read-only", "partitions are read-only", RepairAdvice},
+	Damaged:      {"damage", "damaged", "is damaged", "partition is damaged", "partitions are damaged", "stop the broker; millrace verify shows the damage, millrace repair accepts the loss"},
+	Undelivered:  {"transaction", "stuck", "has stuck transactions", "partition has stuck transactions", "partitions have stuck transactions", "they complete when the target accepts messages again, or is deleted"},
+	Unmaintained: {"maintenance", "unmaintained", "is not maintained", "task of maintenance keeps failing", "tasks of maintenance keep failing", ""},
 }
 
 // State names the kind in one word.
@@ -106,8 +108,9 @@ type Report struct {
 	Beat       time.Duration // since the server's clock last advanced
 	Cluster    []string      // what is wrong with the cluster, on a member
 
-	disk       diskwatch.Status
-	memoryFull bool
+	disk        diskwatch.Status
+	memoryFull  bool
+	maintenance []string // tasks of the node as a whole that keep failing
 }
 
 // SetDisk adds the failed and blocked calls to a report.
@@ -118,7 +121,7 @@ func SetMemoryFull(r *Report, full bool) { r.memoryFull = full }
 
 // Problem is one line of a report.
 type Problem struct {
-	Check string // process, disk, flush, memory, clock, cluster, topic, storage, damage or transaction
+	Check string // process, disk, flush, memory, clock, cluster, topic, storage, damage, transaction or maintenance
 	Topic string // empty where the problem is about no single topic
 	Text  string
 }
@@ -169,6 +172,9 @@ func (r *Report) general() (list []Problem) {
 	}
 	if r.ClockAhead {
 		add("clock", "the clock is more than an hour ahead of the time that passed since the start: retention by age and time to live are paused until the clock is set back or the broker is restarted")
+	}
+	for _, text := range r.maintenance {
+		add("maintenance", text)
 	}
 	for _, text := range r.Cluster {
 		add("cluster", text)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math"
 
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/protocol"
@@ -114,15 +115,18 @@ func (p *Partition) SaveCheckpoint(force bool) error {
 		return nil
 	}
 	c, err := p.encodeCheckpoint()
-	if c == nil {
-		return err
+	if c == nil && err == nil {
+		return nil
 	}
-	err = p.writeCheckpoint(c)
+	if err == nil {
+		err = p.writeCheckpoint(c)
+	}
 	st := p.lockState()
 	defer p.unlockState()
 	if errors.Is(err, checkpointfile.ErrChunkLost) {
 		p.forgetChunks()
 	}
+	st.saved.failed = Attempted(p, health.Checkpoint, err) != nil
 	if err != nil {
 		st.saved.dirty = true
 		return err
@@ -147,7 +151,7 @@ func (p *Partition) checkpointDue(force bool) bool {
 	case d.dirty:
 		interval = checkpointBytes
 	}
-	due := force || grown >= max(p.rt.scaled(interval), st.saved.body)
+	due := force || st.saved.failed || grown >= max(p.rt.scaled(interval), st.saved.body)
 	return due && p.canBeSaved() && p.log.Written().Index > st.saved.index
 }
 

@@ -27,11 +27,15 @@ import (
 // chunkBytes makes chunks of about 230 IDs or 256 delayed messages.
 const chunkBytes = 4 << 10
 
+// closedTogether is how many closed producers a chunkSite forgets at once.
+const closedTogether = 4
+
 // chunkSite is a broker or a cluster with a topic "t" whose state is saved in small chunks. Only the test runs its
 // maintenance.
 type chunkSite struct {
 	*site
 	hold    string
+	latency atomic.Int64                       // of the network, ns
 	written atomic.Int64                       // bytes of checkpoints and chunks, on all nodes
 	onWrite atomic.Pointer[func(vfs.Op) error] // called for those writes
 
@@ -43,8 +47,9 @@ func onChunkSite(t *testing.T, nodes int, hold string, test func(s *chunkSite)) 
 	testenv.Run(t, func(t *testing.T) {
 		s := &chunkSite{site: &site{T: t}, hold: hold, delayed: map[uint64]time.Time{}}
 		o := clustertest.Options{Nodes: nodes, Standalone: nodes == 1, Fault: s.observe, Broker: func(o *broker.Options) {
-			o.CheckpointBytes, o.Upkeep, o.UpgradeHold = chunkBytes, -1, s.hold
+			o.CheckpointBytes, o.ClosedProducers, o.Upkeep, o.UpgradeHold = chunkBytes, closedTogether, -1, s.hold
 		}}
+		o.Latency = func() time.Duration { return time.Duration(s.latency.Load()) }
 		if o.Standalone {
 			s.Cluster = clustertest.New(t, o)
 			s.NewNode().Start()

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/base/wakeup"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -93,6 +94,9 @@ func (p *Partition) compact(ctx context.Context) {
 	rt.Counts.CompactedRecords.Add(uint64(r.Records))
 	if p.compaction.Ended(r, err) {
 		rt.compactor.want(p, false)
+	}
+	if !ended {
+		err = Attempted(p, health.Compaction, err)
 	}
 	switch {
 	case err == nil:

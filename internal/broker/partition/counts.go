@@ -52,6 +52,7 @@ type Counts struct {
 
 	LossyFailovers atomic.Uint64 // takeovers from a leader that acknowledged before the commit and did not hand over
 
+	ProducersClosed    atomic.Uint64 // forgotten because they have closed
 	ProducersForgotten atomic.Uint64 // evicted from a full table, or idle for too long
 	Duplicates         atomic.Uint64 // ranges of batches that were already stored
 	SequenceRefusals   atomic.Uint64 // runs refused as out of sequence or fenced

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -102,7 +103,7 @@ func (rt *Runtime) DeadLetter(ctx context.Context) (left bool) {
 	defer rt.HoldDeadLetters()()
 	var again []*Partition
 	for _, p := range rt.deadLetters.pending.Take() {
-		if err := p.deadLetter(ctx); p.Failed(err) && ctx.Err() == nil {
+		if err := Attempted(p, health.DeadLetters, p.deadLetter(ctx)); p.Failed(err) && ctx.Err() == nil {
 			rt.Counts.DeadLetterErrors.Add(1)
 			rt.Log.Warn("cannot move dead messages to the dead-letter topic now", "error", p.at(err))
 			again = append(again, p)

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -63,7 +64,9 @@ func (st *state) indexMentions(first, last uint64) {
 func (p *Partition) saveJobIndexes(dst []byte) []byte {
 	st, first := &p.state, uint64(0)
 	if start := p.log.Start(); start > 0 {
-		first, _, _ = p.placeOf(p.log, start) // 0 after an error, which forgets nothing
+		var err error
+		first, _, err = p.placeOf(p.log, start) // 0 after an error, which forgets nothing
+		_ = Attempted(p, health.JobIndex, err)  // the checkpoint is complete without it
 	}
 	st.tickets.Trim(first)
 	needed := false

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -107,7 +108,7 @@ func (p *Partition) applyReplicaAck() {
 		return leaderAckRecord{losses: a.losses}.frame()
 	})
 	end, err := p.write([]storage.Entry{{Run: protocol.Run{Bytes: want.frame()}}}, reserveSpace, true)
-	if err != nil {
+	if Attempted(p, health.ReplicaAck, err) != nil {
 		if p.Failed(err) {
 			p.rt.Log.Warn("replica_ack could not be applied and will be retried", "topic", p.topic.Name(), "partition", p.number, "error", err)
 		}

@@ -4,8 +4,21 @@ import (
 	"context"
 	"errors"
 
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+// place names the partition in the record of maintenance.
+func (s *scope) place() health.Place { return health.Place{Topic: s.topic.Name(), Partition: s.number} }
+
+// Attempted records the result of background work for the health report, and returns err. Work that was interrupted,
+// because the partition or the broker is closing, has not failed.
+func Attempted(p *Partition, task health.Task, err error) error {
+	if err == nil || p.Failed(err) && !errors.Is(err, context.Canceled) {
+		p.rt.Maintenance.Note(task, p.place(), err)
+	}
+	return err
+}
 
 // Maintain saves a checkpoint if one is due, applies retention, and queues a compaction if one is due.
 func (p *Partition) Maintain(ctx context.Context) error {
@@ -23,7 +36,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	p.reviewCron()
 	p.logDone()
 	p.expireBacklog()
-	if err := p.completeTrim(ctx); err != nil {
+	if err := Attempted(p, health.Trim, p.completeTrim(ctx)); err != nil {
 		return err
 	}
 	age, size := s.Retention, s.RetentionBytes
@@ -37,10 +50,11 @@ func (p *Partition) Maintain(ctx context.Context) error {
 		p.compactionHold.Store(nil)
 	}
 	err = p.SaveCheckpoint(false)
-	if err != nil || age == 0 && size == 0 && s.SegmentAge == 0 && s.Cleanup == protocol.CleanupDelete {
-		return errors.Join(err, p.retention.retainArchive(log))
+	if err == nil && (age != 0 || size != 0 || s.SegmentAge != 0 || s.Cleanup != protocol.CleanupDelete) {
+		err = Attempted(p, health.Retention, p.retention.enforce(ctx, log, s, age, size))
 	}
-	err = errors.Join(p.retention.enforce(ctx, log, s, age, size), p.retention.retainArchive(log)) // what was just archived may be too old already
+	// The archive comes second, because what was just archived may be too old already.
+	err = errors.Join(err, Attempted(p, health.ArchiveRetention, p.retention.retainArchive(log)))
 	if err != nil || s.Cleanup&protocol.CleanupCompact == 0 {
 		return err
 	}
@@ -48,8 +62,8 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	if err == nil {
 		err = p.advanceBoth(log, true, 0)
 	}
-	if err != nil {
-		return err
+	if err != nil { // only the compactor can report a success
+		return Attempted(p, health.Compaction, err)
 	}
 	if p.dirtyEnough(log, s, overdue) {
 		p.rt.compactor.want(p, false)

@@ -313,6 +313,7 @@ func (p *Partition) Info() protocol.PartitionInfo {
 func (p *Partition) Retire(why error) {
 	p.Reject(why)
 	p.memory.Close()
+	p.rt.Maintenance.Forget(p.place())
 	p.endConsumers()
 	p.tail.End()
 	p.durable.End()

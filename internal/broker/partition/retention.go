@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"sync/atomic"
 	"time"
@@ -149,6 +150,9 @@ func (r *retention) releaseHolds(ctx context.Context, log *storage.Log, end stor
 		}
 	}
 	moved, delayed, err := r.part.relocate(ctx, log, end.Offset, min(keep, r.part.savedPin(log), end.Index+1))
+	if err != nil {
+		err = fmt.Errorf("relocate delayed messages: %w", err)
+	}
 	if h == nil {
 		h = delayed
 	}

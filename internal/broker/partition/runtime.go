@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -25,6 +26,7 @@ type Config struct {
 	CheckpointBytes int64 // scales all intervals between checkpoints; 0 = minCheckpointBytes
 	ScanSteps       int   // keys that a queue reads while it holds state.mu; 0 = queue.MaxAside
 	BacklogBytes    int64 // lowers the memory for the keys of a queue, and for the priorities of a partition; 0 = by Memory
+	ClosedProducers int   // how many closed producers are forgotten together; 0 = closedProducers
 
 	CompactRate func() int64                      // bytes per second; negative = no limit
 	OnFail      func(error)                       // the disk failed under a log; called with the log's locks held
@@ -42,7 +44,9 @@ type Runtime struct {
 	Config
 	Counts  Counts
 	Offsets *offset.Table
-	Memory  *budget.Budget // without a limit until the broker sets one
+
+	Maintenance *health.Maintenance
+	Memory      *budget.Budget // without a limit until the broker sets one
 
 	scheduler   *scheduler
 	backfills   *wait.Pool[*Partition] // partitions that may have a queue to backfill
@@ -72,6 +76,7 @@ func NewRuntime(c Config) *Runtime {
 	memory.Clock = c.Clock.Steady
 	return &Runtime{Config: c, Offsets: offset.NewTable(), compactor: newCompactor(), urgent: wait.NewPool[*Partition](),
 		Memory:      memory,
+		Maintenance: health.NewMaintenance(func() int64 { return c.Clock.Steady() }),
 		preparing:   make(chan struct{}, MaxPreparations),
 		relays:      relays{starting: wait.NewPool[lane]()},
 		scheduler:   &scheduler{changed: make(chan struct{}, 1)},

@@ -80,6 +80,8 @@ type savedState struct {
 	bytes uint64 // appendedBytes when it was saved
 	body  int64  // its size
 	dirty bool   // the state changed since
+
+	failed bool // the last attempt did, so the next is due
 }
 
 // lockState takes state.mu and reads the clock.

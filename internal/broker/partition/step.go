@@ -4,6 +4,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -25,7 +26,7 @@ func (p *Partition) runTimers() (more bool, pause time.Duration) {
 		return false, 0
 	}
 	more, err := p.step(now)
-	if p.Failed(err) {
+	if p.Failed(Attempted(p, health.Timers, err)) {
 		p.rt.Counts.ClockErrors.Add(1)
 		p.late(now, err)
 	} else if err != nil {

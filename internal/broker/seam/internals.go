@@ -92,6 +92,8 @@ type Internals interface {
 	Space() (free, total uint64, err error)
 	// Disk observes the calls to the data directory.
 	Disk() *diskwatch.Disk
+	// Maintenance is told the results of background work.
+	Maintenance() *health.Maintenance
 
 	Restorer
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
@@ -136,6 +137,8 @@ type Host interface {
 type DiskHost interface {
 	// Disk observes the calls to the data directory.
 	Disk() *diskwatch.Disk
+	// Maintenance is told the results of background work.
+	Maintenance() *health.Maintenance
 	// StorageFailed applies on_storage_error to a log that is stopped until the next start. It does not block.
 	StorageFailed(err error)
 }

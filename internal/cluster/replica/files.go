@@ -116,6 +116,11 @@ func (g *Group) BytesAfter(index uint64) (bytes uint64) {
 	return bytes
 }
 
+// lostSource reports whether a copy ended because it was cancelled or its source could not be reached.
+func lostSource(err error) bool {
+	return errors.Is(err, context.Canceled) || errors.Is(err, protocol.NoQuorum) || errors.Is(err, protocol.UnknownOutcome)
+}
+
 // copyFrom starts a job that copies files from a node, when one of slots is free. succeeded runs on the group's worker.
 func (g *Group) copyFrom(node meta.NodeID, slots chan struct{}, work func(ask func([]byte) ([]byte, error)) error, succeeded func()) {
 	n, f := g.n, &g.files
@@ -132,7 +137,11 @@ func (g *Group) copyFrom(node meta.NodeID, slots chan struct{}, work func(ask fu
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		return work(g.copier(ctx, node))
+		err := work(g.copier(ctx, node))
+		if n.cfg.OnCopy != nil && !lostSource(err) {
+			n.cfg.OnCopy(g.cfg.ID, err)
+		}
+		return err
 	}, func(err error) {
 		if err == nil {
 			f.failures = 0
@@ -140,8 +149,7 @@ func (g *Group) copyFrom(node meta.NodeID, slots chan struct{}, work func(ask fu
 			return
 		}
 		f.retryAt = n.now.Load() + idleTicks<<min(f.failures, 5)
-		lost := errors.Is(err, context.Canceled) || errors.Is(err, protocol.NoQuorum) || errors.Is(err, protocol.UnknownOutcome)
-		if f.failures++; f.failures > 2 && !lost { // single failures are normal: files and leaders change
+		if f.failures++; f.failures > 2 && !lostSource(err) { // single failures are normal: files and leaders change
 			g.reportOnce(fmt.Errorf("copy files from node %s: %w", n.cfg.NodeName(node), err))
 		}
 	})

@@ -40,6 +40,9 @@ type Config struct {
 	OnChange func(Status)             // role, term, leader, Serving, Quorum, membership or Err changed; must not block
 	OnError  func(error)              // failures that no caller waits for; must not block
 
+	// OnCopy, if not nil, is told the result of each attempt to copy the files of a leader that can be reached.
+	OnCopy func(meta.PartitionID, error)
+
 	OnRebuilt func(meta.PartitionID) // a replica that replaced a copy on this node has caught up; must not block
 	OnUnfit   func()                 // this node's Unfit changed; must not block
 	OnFail    func(error)            // the disk has stopped a replica or the state log until the next start; must not block
