@@ -137,9 +137,11 @@ func (c *Client) Close() error {
 	c.mu.Unlock()
 	now, cancel := context.WithCancel(context.Background())
 	cancel()
+	announcing, stop := context.WithTimeout(context.Background(), closeNoticeWait)
+	defer stop()
 	var errs []error
 	for _, p := range producers {
-		errs = append(errs, p.Close(now))
+		errs = append(errs, p.close(now, announcing))
 	}
 	c.peer.Close()
 	c.link.Close()

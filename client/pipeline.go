@@ -78,6 +78,8 @@ type pipeline struct {
 	maxRunBytes int            // the broker's limit
 	claims      []chan<- claim // Claim calls that wait for PRODUCER_INIT
 
+	unansweredAttempt bool // guarded by mu: a run was once lost or had an unknown outcome, so it may still arrive
+
 	leaderlessUntil atomic.Int64 // messages without a key avoid the partition until then; 0 = it has a leader
 }
 
@@ -512,6 +514,7 @@ func (l *pipeline) refused(r *produceRun, cause error) {
 	}
 	retry := l.shouldRetry(r, e, cause)
 	if mayBeStored(e.Code) {
+		l.unansweredAttempt = true
 		for _, b := range r.batches {
 			b.maybeStored = b.maybeStored || b.numbered || b.attr.ids
 		}

@@ -25,6 +25,7 @@ func (l *pipeline) Lost(c *wire.Conn, err error) {
 	l.lastErr = err
 	for l.inFlight.Len() > 0 {
 		r := l.inFlight.Pop()
+		l.unansweredAttempt = true
 		for _, b := range r.batches {
 			b.maybeStored = b.maybeStored || !l.num.needsEpoch // with needsEpoch, b was refused like the runs before it
 		}

@@ -438,11 +438,15 @@ func (p *Producer) flushQueued() writer {
 
 // Close stops accepting messages, sends the buffered ones and waits for their outcomes. If ctx ends first,
 // the rest are reported as not sent or of unknown outcome. Every callback has returned when Close does.
-// The producer's handles in the broker are released.
+// The producer's handles in the broker are released. So is its place among a partition's producers, if the
+// broker has answered every attempt; Close waits up to 250 ms to write that, and not for an answer.
 //
 // It returns an *UndeliveredError for messages that were still pending, or that failed earlier without a
 // callback. Later calls return the same result.
-func (p *Producer) Close(ctx context.Context) error {
+func (p *Producer) Close(ctx context.Context) error { return p.close(ctx, ctx) }
+
+// close is Close with a context of its own for announceClose.
+func (p *Producer) close(ctx, announcing context.Context) error {
 	p.mu.Lock()
 	if p.closed {
 		p.mu.Unlock()
@@ -468,6 +472,7 @@ func (p *Producer) Close(ctx context.Context) error {
 	p.stopCallbacks()
 	p.alarm.Stop()
 	p.wg.Wait()
+	announceClose(announcing, topics)
 	for _, t := range topics {
 		t.abort()
 		for _, l := range t.allPipelines() {

@@ -158,6 +158,8 @@ func produceVectors() []vector {
 		{"ack-duplicate", "it is at its old offset", ack{Level: LevelDurable, Flags: AckDuplicate | AckMore, Handle: 1, Offset: 4990, Records: 1}},
 		{"ack-behind", "the second one got a new offset", ack{Level: LevelDurable, Handle: 1, Offset: 5003, Records: 1}},
 		{"producer-init", "a program takes over from an earlier one of the same name", request{Opcode: OpProducerInit, Correlation: 5, Handle: 1, Message: &ProducerInit{ProducerID: 9, Claim: 1796000000000000000}}},
+		{"producer-close", "a producer has ended, and the partition may forget it", request{Opcode: OpProducerClose, Correlation: 6, Handle: 1, Message: &ProducerClose{9}}},
+		{"producer-close-reply", "success without payload", response{Opcode: OpProducerClose, Correlation: 6}},
 		{"producer-init-reply", "epochs before 2 are fenced", response{Opcode: OpProducerInit, Correlation: 5, Message: &ProducerInitReply{9, 2}}},
 		{"ack-refused-bare", "a refusal may come without payload", ack{Status: UnknownHandle, Handle: 7, Offset: 44}},
 	}

@@ -88,7 +88,7 @@ var Limits = []LimitSpec{
 	{"group_items", MaxGroupItems, "items", "per page; fewer if their names are long"},
 	{"session_min", MinSession, "ms", "that a group member may request"},
 	{"session_max", MaxSession, "ms", "that a group member may request"},
-	{"producers", MaxProducers, "producers", "tracked per partition; beyond it, the one idle longest is forgotten"},
+	{"producers", MaxProducers, "producers", "tracked per partition; beyond it, the one idle longest is forgotten, or new ones get THROTTLED if all have published within a minute and not closed"},
 	{"producer_batches", RememberedBatches, "batches", "tracked per producer and partition, at least; this many may be in flight"},
 	{"user_name", 100, "bytes", "of a user name"},
 	{"users", 10_000, "users", "all are kept in memory, and rewritten together on each change"},

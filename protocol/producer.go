@@ -78,8 +78,32 @@ func (m *ProducerInitReply) Decode(src []byte) error {
 	return c.done("PRODUCER_INIT reply")
 }
 
+// FeatureProducerClose in the reply to HELLO means that the broker answers OpProducerClose.
+const FeatureProducerClose uint64 = 1 << 44
+
+// OpProducerClose lets the handle's partition forget a producer, which makes room for another.
+const OpProducerClose Opcode = 0x25
+
+// ProducerClose says that a producer has ended, and that every attempt at each of its batches was answered. It has no
+// effect on a producer whose epoch is above 0.
+//
+//	producerID u64
+type ProducerClose struct {
+	ProducerID uint64
+}
+
+// AppendTo appends the message to dst.
+func (m *ProducerClose) AppendTo(dst []byte) []byte { return appendU64(dst, m.ProducerID) }
+
+// Decode reads the message from src.
+func (m *ProducerClose) Decode(src []byte) error {
+	c := cursor{b: src}
+	*m = ProducerClose{ProducerID: c.u64()}
+	return c.done("PRODUCER_CLOSE")
+}
+
 // ProducerRecord is the body of a PRODUCER control record. After it, only this epoch or a newer one is accepted,
-// starting with sequence 0.
+// starting with sequence 0. With the key "closed", the record removes the producer instead.
 //
 //	producerID u64 | epoch u16 | claim u64
 type ProducerRecord struct {

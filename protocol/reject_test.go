@@ -102,7 +102,7 @@ func otherMessages() map[string]message {
 		"GroupHeartbeat": new(GroupHeartbeat), "GroupReleased": new(GroupReleased), "GroupSubscribe": new(GroupSubscribe), "GroupDeleted": new(GroupDeleted), "Commit": new(Commit), "Committed": new(Committed),
 		"CommittedReply": new(CommittedReply), "Seek": new(Seek), "SeekReply": new(SeekReply), "GroupSummary": new(GroupSummary), "GroupListReply": new(GroupListReply),
 		"GroupDescribe": new(GroupDescribe), "GroupInfo": new(GroupInfo), "OwnerRecord": new(OwnerRecord),
-		"ProducerInit": new(ProducerInit), "ProducerInitReply": new(ProducerInitReply), "ProducerRecord": new(ProducerRecord),
+		"ProducerClose": new(ProducerClose), "ProducerInit": new(ProducerInit), "ProducerInitReply": new(ProducerInitReply), "ProducerRecord": new(ProducerRecord),
 	}
 }
 
@@ -269,7 +269,7 @@ func otherSamples() map[string]message {
 		"Trace":             &Trace{1, TraceHeader, 2, "n", "v", At(3), End, 4}, "TraceReply": &TraceReply{true, 1, []TraceEvent{{TraceAcked, 1, 2, 3, 4, 5, 6, "s", "a", "r"}}},
 		"LeaseRecord": &LeaseRecord{1, 2, "h", 3, []Grant{{1, 2, 3, 4}}}, "SettleRecord": &SettleRecord{Generation: 1, Items: []Settled{{SettledDead, 1, 2, 3, 4, 5, "r"}}},
 		"SubscriptionRecord": &SubscriptionRecord{SubscriptionAltered, 1, 2, 3, spec}, "CancelRecord": &CancelRecord{1, 2}, "TrimRecord": &TrimRecord{1, 2, 3},
-		"ProducerInit": &ProducerInit{1, 2, 3}, "ProducerInitReply": &ProducerInitReply{1, 2}, "ProducerRecord": &ProducerRecord{1, 2, 3},
+		"ProducerClose": &ProducerClose{1}, "ProducerInit": &ProducerInit{1, 2, 3}, "ProducerInitReply": &ProducerInitReply{1, 2}, "ProducerRecord": &ProducerRecord{1, 2, 3},
 
 		"Hello": &Hello{1, 1, 2, 3, "client", "1"}, "HelloReply": &HelloReply{1, 2, 3, 4, 5, 6, 7, 8, "c", "s", "v"},
 		"Open": &Open{1, 1}, "OpenReply": &OpenReply{1, 2, 3, 4, 5, 6, 7}, "Settings": &TopicSettings{{SettingPartitions, 1}, {SettingRetention, 2}},

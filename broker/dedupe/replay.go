@@ -33,6 +33,9 @@ func (t *Table) Replay(f protocol.Frame) (changed bool, err error) {
 		if err := r.Decode(f.Body()); err != nil {
 			return false, err
 		}
+		if string(f.Key()) == closedKey {
+			return t.removeClosed(r.ProducerID), nil
+		}
 		p := t.obtain(r.ProducerID, r.Epoch)
 		t.use(p, f.Header().Timestamp())
 		p.begin(r.Epoch)

@@ -192,18 +192,23 @@ func (t *Table) touch(p *producer, at uint64) {
 	p.prev, p.next = &t.used, t.used.next
 	p.prev.next, p.next.prev = p, p
 	for old := t.used.prev; old != p && (t.known > t.Limit || old.at+uint64(Idle) < at); old = t.used.prev {
-		old.prev.next, old.next.prev = old.next, old.prev
-		old.prev, old.next, old.stretches = nil, nil, 0
-		if old.claim != 0 {
-			t.spent = max(t.spent, old.state.epoch)
-			t.named--
-			old.claim = 0
-		}
-		t.known--
-		t.fresh++
-		t.drop(old)
+		t.forget(old)
 		t.forgotten++
 	}
+}
+
+// forget removes a producer that is in the ring.
+func (t *Table) forget(p *producer) {
+	p.prev.next, p.next.prev = p.next, p.prev
+	p.prev, p.next, p.stretches = nil, nil, 0
+	if p.claim != 0 {
+		t.spent = max(t.spent, p.state.epoch)
+		t.named--
+		p.claim = 0
+	}
+	t.known--
+	t.fresh++
+	t.drop(p)
 }
 
 // Commit records what was taken, after it was appended. changed is false if none of it has a producer.

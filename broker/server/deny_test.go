@@ -164,7 +164,7 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(byKey, protocol.OpTopicDefine, protocol.OpTopicRedefine, protocol.OpTopicLabels, protocol.OpTopicReplicas)
 		classify(filtersFaults, protocol.OpGroupCall, protocol.OpGroupInspect) // TestGroupCallNeedsRightsOnTopics
 		classify(byKey, protocol.OpRoutes, protocol.OpSubscriptionLabel, protocol.OpSubscriptionLabels, protocol.OpOtherReaders, protocol.OpJobStatus, protocol.OpJobWatch, protocol.OpJobLookup, protocol.OpRecordTimes)
-		classify(byHandle, protocol.OpSubscribe, protocol.OpGroupSubscribe, protocol.OpProducerInit)
+		classify(byHandle, protocol.OpSubscribe, protocol.OpGroupSubscribe, protocol.OpProducerInit, protocol.OpProducerClose)
 		classify(filtered, protocol.OpTopicList, protocol.OpGroupList, protocol.OpGroupDescribe, protocol.OpStats)
 		classify(byKey, protocol.OpClusterStatus) // without a key: TestStatusNamesOnlyTopicsThatTheUserMayDescribe
 		classify(func(op protocol.Opcode, topic string) {

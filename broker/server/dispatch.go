@@ -59,6 +59,7 @@ var handlers = map[protocol.Opcode]handler{
 	protocol.OpGroupReleased:  doGroupReleased,
 	protocol.OpGroupLeave:     doGroupLeave,
 	protocol.OpGroupSubscribe: doGroupSubscribe,
+	protocol.OpProducerClose:  doProducerClose,
 	protocol.OpProducerInit:   doProducerInit,
 	protocol.OpTransact:       doTransact,
 	protocol.OpConns:          doConns,

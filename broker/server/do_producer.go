@@ -3,6 +3,7 @@ package server
 import (
 	"math/rand/v2"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -33,4 +34,17 @@ func doProducerInit(c *conn, r *request) (message, error) {
 		return nil, service.Interrupted(ctx, err)
 	}
 	return &reply, nil
+}
+
+// doProducerClose lets a partition forget a producer.
+func doProducerClose(c *conn, r *request) (message, error) {
+	var m protocol.ProducerClose
+	if err := m.Decode(r.args); err != nil {
+		return nil, err
+	}
+	d, err := c.lookupHandle(r)
+	if err != nil {
+		return nil, err
+	}
+	return nil, partition.CloseProducer(partition.Core(d.part), m.ProducerID)
 }

@@ -73,7 +73,7 @@ func doHello(c *conn, r *request) (message, error) {
 
 // features are the HELLO features that this server always offers.
 const features = protocol.FeaturePressure | protocol.FeatureProducer | protocol.FeatureDelay | protocol.FeatureExpire | protocol.FeatureLanes | protocol.FeatureQueues | protocol.FeatureGroups | protocol.FeatureLeave | protocol.FeaturePool | protocol.FeatureTransactions | protocol.FeatureIDs | protocol.FeatureMonotonicCommit |
-	protocol.FeatureTopicLabels | protocol.FeatureUserThrottle | protocol.FeaturePartial | protocol.FeatureBind | protocol.FeatureAttempts | protocol.FeatureJobControl
+	protocol.FeatureTopicLabels | protocol.FeatureUserThrottle | protocol.FeaturePartial | protocol.FeatureBind | protocol.FeatureProducerClose | protocol.FeatureAttempts | protocol.FeatureJobControl
 
 // doOpen opens a handle on a partition, and creates the topic if policy allows.
 func doOpen(c *conn, r *request) (message, error) {

@@ -9,6 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
@@ -192,6 +194,8 @@ func (c *conn) dispatchByHandle(r *request, do handler) (message, error) {
 		m.CloseHandle(remote, r.frame)
 	case remote.Retired():
 		return nil, errStaleHandle
+	case r.opcode == protocol.OpProducerClose && seam.Of(c.server.broker).Level() < meta.LevelClosedProducers:
+		return nil, nil // it would have no effect, and the leader may not know it
 	case subscribes:
 		if err := c.maySubscribe(id); err != nil {
 			return nil, err

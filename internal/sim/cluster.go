@@ -123,6 +123,7 @@ func (c *simCluster) configureBroker(o *broker.Options) {
 	o.CheckpointBytes = workload.Pick[int64](choices, "checkpoint_bytes", 70, 0, 512, 4<<10)
 	o.ScanSteps = workload.ScanSteps(choices)
 	o.BacklogBytes = workload.BacklogBytes(choices)
+	o.ClosedProducers = workload.Pick(choices, "closed_producers", 80, 0, 1, 3)
 	o.ParallelSyncs = workload.Pick(choices, "parallel_syncs", 20, 0, 1)
 	o.OpenFiles = workload.Pick(choices, "open_files", 20, 0, 2)
 	o.Upkeep = workload.Pick(choices, "maintenance_interval", 60, 0, time.Second, 3*time.Second)

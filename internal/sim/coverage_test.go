@@ -28,7 +28,7 @@ var rarePaths = []string{
 	"counter journal_overflows", "counter journal_replayed_bytes", "counter index_rebuilds", "counter append_errors",
 	"counter cluster_snapshots", "counter cluster_rebuilds", "counter cluster_balance_transfers", "counter upgrade_held",
 	"counter segments_removed", "counter segments_compacted", "counter segments_archived",
-	"counter duplicates", "counter sequence_refusals", "counter transaction_repeats", "counter id_conflicts", "publish unknown",
+	"counter duplicates", "counter producers_closed", "counter sequence_refusals", "counter transaction_repeats", "counter id_conflicts", "publish unknown",
 	"counter messages_superseded", "counter messages_expired", "counter messages_expired_trim", "counter dead_letters",
 	"event LEASE_LOST", "event CANCELLED", "event SNOOZED", "settlement of a lost lease", "settlement unknown",
 	"suspended fair", "suspended independent_keys", "suspended latest", "suspended priorities",

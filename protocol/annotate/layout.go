@@ -585,7 +585,9 @@ var Messages = append([]MessageSpec{
 	{"ProducerInitReply", "the id and epoch for the following batches, which start with sequence 0", []MessageField{
 		{"producerID", "u64", "", "", nil},
 		{"epoch", "u16", "", "older ones are FENCED", nil}}},
-	{"ProducerRecord", "body of a PRODUCER control record: older epochs are fenced, and sequences restart at 0", []MessageField{
+	{"ProducerClose", "lets the handle's partition forget a producer of epoch 0, all of whose attempts were answered", []MessageField{
+		{"producerID", "u64", "", "", nil}}},
+	{"ProducerRecord", "body of a PRODUCER control record: older epochs are fenced, and sequences restart at 0; with the key closed, the producer is forgotten instead", []MessageField{
 		{"producerID", "u64", "", "", nil},
 		{"epoch", "u16", "", "", nil},
 		{"claim", "u64", "time", "of the request", nil}}},

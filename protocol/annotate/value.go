@@ -208,6 +208,7 @@ var Values = []ValueSpec{
 	{"features", true, protocol.FeaturePartial, "partial", "UNAVAILABLE, GROUP_ACTIVITY and the requests that end in _PARTIAL"},
 	{"features", true, protocol.FeatureBind, "bind", "BIND"},
 	{"features", true, protocol.FeatureAttempts, "attempts", "set by the broker: the scope of BIND can name an attempt"},
+	{"features", true, protocol.FeatureProducerClose, "producer-close", "set by the broker: PRODUCER_CLOSE"},
 	{"features", true, protocol.FeatureKeyHash, "key-hash", "the client obeys the topic setting key_hash"},
 	{"features", true, protocol.FeatureLZ4, "lz4", "the LZ4 layouts"},
 	{"features", true, protocol.FeatureJobControl, "job-control", "MESSAGE_CANCEL; a client that sends it gets the settings fair, key_in_flight, latest, quiet and retain of a subscription that has them"},

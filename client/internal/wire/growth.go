@@ -90,12 +90,15 @@ func (c *Conn) Release(handle uint32) {
 	}
 }
 
-// postClose sends CLOSE. The answer is not awaited, so closing thousands of handles does not use up maxCalls.
-// The bytes are bounded by the handles that the broker gave.
-func (c *Conn) postClose(handle uint32) {
+// postClose sends CLOSE.
+func (c *Conn) postClose(handle uint32) { c.PostRequest(protocol.OpClose, handle, nil) }
+
+// PostRequest sends a request that ends the use of a handle. The answer is not awaited, so closing thousands of handles does
+// not use up maxCalls. The bytes are bounded by the handles that the broker gave.
+func (c *Conn) PostRequest(op protocol.Opcode, handle uint32, payload []byte) {
 	c.mu.Lock()
 	if c.err == nil {
-		c.control = appendRequest(c.control, protocol.OpClose, 0, c.nextCall(), handle, "", nil)
+		c.control = appendRequest(c.control, op, 0, c.nextCall(), handle, "", payload)
 	}
 	c.mu.Unlock()
 	Signal(c.wake)

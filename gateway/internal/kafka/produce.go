@@ -316,7 +316,17 @@ func (p *producer) restart() {
 
 func (p *producer) close() {
 	for _, l := range p.lines {
+		if l.ownIsDone() {
+			l.partition.CloseProducer(l.own.ProducerID)
+		}
 		l.partition.Close()
 	}
 	p.lines, p.topics = nil, nil
+}
+
+// ownIsDone reports whether every batch that the gateway has numbered was stored at its first attempt, so that none can
+// still arrive. No request is in flight. An idempotent client's ID is never done: it may retry on a new connection.
+func (l *line) ownIsDone() bool {
+	first := identity{id: l.own.ProducerID} // a disturbance begins a new epoch
+	return first.id != 0 && l.own.ProducerEpoch == 0 && !l.disturbed && l.stored == first && l.next == l.own.FirstSequence
 }

@@ -289,6 +289,53 @@ func TestProduceKeepsTheOrderOfRequestsInFlightWhenOneIsRefused(t *testing.T) {
 	}
 }
 
+func TestAClosedConnectionGivesUpTheProducerThatTheGatewayMadeForIt(t *testing.T) {
+	for name, c := range map[string]struct {
+		idempotent, repeated bool
+		closes               int
+	}{"all stored at once": {closes: 1}, "after a repeat": {repeated: true}, "idempotent": {idempotent: true}} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				var closes atomic.Int64
+				var refuse atomic.Bool
+				e := start(t, brokertest.Options{Server: func(o *server.Options) {
+					o.Refuse = func(operation string) error {
+						if operation == "PRODUCER_CLOSE" {
+							closes.Add(1)
+						}
+						if operation == "PRODUCE" && refuse.Swap(false) {
+							return protocol.UnknownOutcome
+						}
+						return nil
+					}
+				}})
+				e.createTopic("orders", 1)
+				s := e.socket()
+				for round := range 2 {
+					refuse.Store(c.repeated && round == 1)
+					var requests []byte
+					for i := 3 * round; i < 3*round+3; i++ {
+						b := batchWith("v")
+						if c.idempotent {
+							b.numbered(int32(i))
+						}
+						s.sent++
+						requests = append(requests, encodeRequest(b.request(), s.sent)...)
+					}
+					_, err := s.Write(requests)
+					require.NoError(t, err)
+					for range 3 {
+						require.Zero(t, s.produced().ErrorCode)
+					}
+				}
+				require.NoError(t, s.Close())
+				testenv.Sleep(time.Second)
+				require.EqualValues(t, c.closes, closes.Load())
+			})
+		})
+	}
+}
+
 func TestProduceWithoutIdempotenceContinuesBehindABatchThatIsRefusedForGood(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)

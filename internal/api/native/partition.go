@@ -227,3 +227,14 @@ func (r *Run) Wait(ctx context.Context) error {
 		return unknownOutcome(ctx.Err())
 	}
 }
+
+// CloseProducer lets the partition forget a producer, all of whose attempts were answered. It does not wait. p may be nil.
+func (p *Partition) CloseProducer(id uint64) {
+	if p == nil || p.handle.link.hello.Features&protocol.FeatureProducerClose == 0 {
+		return
+	}
+	l := p.handle.link
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.request(l.nextSequence(), protocol.OpProducerClose, 0, p.handle.id, "", &protocol.ProducerClose{ProducerID: id}, nil)
+}

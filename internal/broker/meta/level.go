@@ -73,6 +73,9 @@ const LevelAttempts Level = 5
 // LevelAccessEdits allows edits after the table of users and rules, in the metadata and in the file ACCESS.
 const LevelAccessEdits Level = 5
 
+// LevelClosedProducers allows PRODUCER records that remove their producer.
+const LevelClosedProducers Level = 5
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 

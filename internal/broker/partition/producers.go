@@ -28,9 +28,10 @@ type producers struct {
 	mu sync.Mutex
 
 	// guarded by mu
-	table dedupe.Table
-	runs  []storage.Entry // accepted batches that are about to be appended
-	dirty bool            // it changed since the last checkpoint
+	table  dedupe.Table
+	runs   []storage.Entry // accepted batches that are about to be appended
+	closed protocol.Run    // records that remove closed producers, and are not appended yet
+	dirty  bool            // it changed since the last checkpoint
 
 	// written under mu
 	size  atomic.Int64 // known producers

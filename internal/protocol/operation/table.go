@@ -29,6 +29,7 @@ var Table = []Row{
 	{0x22, "COMMITTED", Service, 0, Read, None, Topic, ReadGroup, Unaudited, Merged, Always, 0, "key topic, Committed", "CommittedReply"},
 	{0x23, "SEEK", Service, 0, Read, None, Topic, ReadGroup, Destroys, Coordinator, Never, 0, "key topic, Seek", "SeekReply, when it is durable"},
 	{0x24, "RECORD_TIMES", Service, 0, Describe, None, Topic, NoName, Unaudited, OnePartition, Always, 3, "key topic, RecordTimes", "RecordTimesPage"},
+	{0x25, "PRODUCER_CLOSE", Connection, 0, Write, None, HandleTopic, NoName, Unaudited, ByHandle, Never, 0, "handle, ProducerClose", ""},
 	{0x30, "SUBSCRIBE", Connection, 0, Read, None, HandleTopic, NoName, Unaudited, ByHandle, Never, 0, "handle, Subscribe", "SubscribeReply, then DELIVER runs; a second response with a status ends it"},
 	{0x31, "UNSUBSCRIBE", Connection, 0, Read, None, Unscoped, NoName, Unaudited, Local, Never, 0, "Unsubscribe", ""},
 	{0x40, "GROUP_JOIN", Connection, 0, Read, None, Group, Custom, Unaudited, Local, Never, 0, "key group, GroupJoin", "GroupPush, and further ones; a response with a status ends it"},

@@ -43,6 +43,7 @@ func (w *streams) startProducers(ctx context.Context) error {
 		{"batches", 30, rarely, idempotent, nil, w.sendBatch},
 		{"ids", 40, often, idempotent, nil, w.sendWithID},
 		{"atomic", 40, rarely, idempotent, nil, w.sendAtomic},
+		{"short_lived", 40, rarely, idempotent, nil, w.sendAndClose},
 	}
 	for _, kind := range kinds {
 		if !w.On("streams."+kind.name, kind.percent) {
@@ -72,6 +73,14 @@ func (w *streams) newProducer(ctx context.Context, kind producerKind, label stri
 	if err != nil {
 		return nil, err
 	}
+	p, err := w.newProducerIn(process, kind, label)
+	if err == nil {
+		w.locked(func() { w.producers = append(w.producers, p) })
+	}
+	return p, err
+}
+
+func (w *streams) newProducerIn(process *Process, kind producerKind, label string) (_ *streamProducer, err error) {
 	prefix := "streams." + kind.name
 	h := &kind.traits
 	h.Label, h.Warnings = label, map[uint32][]time.Duration{}
@@ -101,10 +110,7 @@ func (w *streams) newProducer(ctx context.Context, kind producerKind, label stri
 	if p.Producer, err = process.NewProducer(options...); err != nil {
 		return nil, err
 	}
-	w.locked(func() {
-		w.producers = append(w.producers, p)
-		w.history.Producers = append(w.history.Producers, h)
-	})
+	w.locked(func() { w.history.Producers = append(w.history.Producers, h) })
 	return p, nil
 }
 
@@ -164,6 +170,18 @@ func (w *streams) sendSome(ctx context.Context, rng *rand.Rand, p *streamProduce
 		w.publish(p.Producer, s, m)
 		Sleep(ctx, Between(rng, 0, time.Millisecond))
 	}
+}
+
+// sendAndClose publishes with a new producer in the process of p, and closes it. The partitions may then forget it, and
+// must still store none of its messages twice.
+func (w *streams) sendAndClose(ctx context.Context, rng *rand.Rand, p *streamProducer) {
+	kind := producerKind{name: "short_lived", traits: model.Producer{Idempotent: true, Retries: true}}
+	once, err := w.newProducerIn(p.process, kind, fmt.Sprint(p.history.Label, "-", w.Now().Milliseconds()))
+	if err != nil {
+		return
+	}
+	w.sendSome(ctx, rng, once)
+	w.Note(once.history.Label, "has closed: %v", once.Close(ctx))
 }
 
 // newUnit returns the messages of a batch or a transaction.

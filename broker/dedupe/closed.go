@@ -1,0 +1,28 @@
+package dedupe
+
+import "github.com/millrace-mq/millrace/protocol"
+
+// closedKey is the key of a PRODUCER record that removes its producer, instead of beginning an epoch.
+const closedKey = "closed"
+
+// AppendClosed appends the record that removes a closed producer from t, unless t must keep it or does not have it.
+func AppendClosed(dst []byte, t *Table, id uint64) (_ []byte, ok bool) {
+	if !t.find(id).removable() {
+		return dst, false
+	}
+	r := protocol.ProducerRecord{ProducerID: id}
+	return protocol.AppendControl(dst, protocol.ControlProducer, []byte(closedKey), r.AppendTo(nil)), true
+}
+
+// removable reports whether p exists and fences nothing. A later epoch must keep refusing the batches of earlier ones.
+func (p *producer) removable() bool { return p != nil && p.claim == 0 && p.state.epoch == 0 }
+
+// removeClosed applies the record of AppendClosed.
+func (t *Table) removeClosed(id uint64) (changed bool) {
+	p := t.find(id)
+	if !p.removable() {
+		return false
+	}
+	t.forget(p)
+	return true
+}

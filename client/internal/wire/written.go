@@ -1,0 +1,36 @@
+package wire
+
+import "context"
+
+// AwaitWritten returns when the requests that are queued now have been written, or when the connection or ctx ends.
+// It waits for no answer.
+func (c *Conn) AwaitWritten(ctx context.Context) {
+	m := &writeMarker{conn: c, written: make(chan struct{})}
+	c.Enqueue(m)
+	c.Send(m, false)
+	select {
+	case <-m.written:
+	case <-c.closed:
+	case <-ctx.Done():
+	}
+}
+
+// writeMarker is a Sender without runs. The writer asks its senders before it writes, so the marker waits for a second
+// turn.
+type writeMarker struct {
+	conn    *Conn
+	asked   bool
+	written chan struct{}
+}
+
+func (m *writeMarker) Take(request []*Run, _ int, _ bool) []*Run {
+	if m.asked {
+		close(m.written)
+	} else {
+		m.asked = true
+		m.conn.Enqueue(m)
+	}
+	return request
+}
+
+func (m *writeMarker) Answered([]*Run) {}
