@@ -107,7 +107,10 @@ func (l *Loader) Load(b []byte, first int64, saved bool) error {
 		b = b[cancelBytes:]
 	}
 	position, stored := uint64(0), first
-	for len(b) > 0 {
+	for read := 0; len(b) > 0; read++ {
+		if read%prefetchEntries == 0 && t.Len() > 0 {
+			t.prefetch(b)
+		}
 		f, moved, passed, rest, ok := cutEntry(b)
 		if !ok {
 			return errChunk
@@ -124,6 +127,29 @@ func (l *Loader) Load(b []byte, first int64, saved bool) error {
 		t.saved, t.cancelled = t.Len(), nil
 	}
 	return nil
+}
+
+// prefetchEntries is how many slots a Loader fetches at once.
+const prefetchEntries = 32
+
+// prefetch reads the slots of the next entries of a chunk. Each is a cache miss in a large index, and the processor
+// overlaps these reads, whereas it waits for each search in turn.
+func (t *Table) prefetch(b []byte) {
+	var slots [prefetchEntries]*slot
+	count := 0
+	for ; count < len(slots); count++ {
+		f, _, _, rest, ok := cutEntry(b)
+		if !ok {
+			break
+		}
+		tag := t.index.tagOf(&f)
+		slots[count], b = &tag.shard.slots[tag.shard.home(tag.hash)], rest
+	}
+	var sum uint16
+	for _, s := range slots[:count] {
+		sum += s.hash
+	}
+	t.index.prefetched = sum
 }
 
 func cutEntry(b []byte) (f Fingerprint, position, time int64, rest []byte, ok bool) {

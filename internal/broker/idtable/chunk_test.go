@@ -87,3 +87,21 @@ func TestExpiryCanBeDoneInSteps(t *testing.T) {
 	require.False(t, table.ExpireSome(9, 0), "a table that has expired as a whole is dropped without a visit")
 	require.Zero(t, table)
 }
+
+// BenchmarkLoad restores a table of b.N IDs from its chunks.
+func BenchmarkLoad(b *testing.B) {
+	var table Table
+	var chunks [][]byte
+	for i := range b.N {
+		table.Put(message(i, 0), Position(i), 0)
+		if table.UnsavedBytes() > 1<<20 || i == b.N-1 {
+			data, _ := table.CutChunk(nil, 2<<20)
+			chunks, table = append(chunks, data), Table{}
+		}
+	}
+	loader := Loader{Table: &table, Recall: func(at int64) (int64, bool) { return at, true }}
+	b.ResetTimer()
+	for _, data := range chunks {
+		require.NoError(b, loader.Load(data, 0, true))
+	}
+}

@@ -20,6 +20,8 @@ type index struct {
 	shards []shard
 	slots  int // of all shards
 	seed   maphash.Seed
+
+	prefetched uint16 // keeps the compiler from removing the reads of prefetch
 }
 
 type shard struct {
