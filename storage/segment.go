@@ -377,6 +377,8 @@ type fileCache struct {
 	queue  []lruEntry
 	lruSeq uint64
 	live   int // segments with a current entry
+
+	forgotten int // calls of forget since the stale entries were removed
 }
 
 type lruEntry struct {
@@ -405,7 +407,7 @@ func (c *fileCache) idle(s *segment) {
 		}
 	}
 	if len(c.queue) > 64+4*c.live {
-		c.queue = slices.DeleteFunc(c.queue, func(p lruEntry) bool { return p.seg.lruSeq != p.lruSeq })
+		c.removeStale()
 	}
 	c.mu.Unlock()
 	if victim != nil {
@@ -423,5 +425,15 @@ func (c *fileCache) forget(list ...*segment) {
 			c.live--
 		}
 	}
+	// A stale entry keeps its log in memory, but removing each at once would visit the segments of all other logs.
+	const entriesPerCall = 64
+	if c.forgotten++; c.forgotten*entriesPerCall >= len(c.queue) {
+		c.removeStale()
+	}
+}
+
+// removeStale visits the whole queue; mu is held.
+func (c *fileCache) removeStale() {
 	c.queue = slices.DeleteFunc(c.queue, func(p lruEntry) bool { return p.seg.lruSeq != p.lruSeq })
+	c.forgotten = 0
 }
