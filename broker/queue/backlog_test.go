@@ -232,7 +232,7 @@ func TestMemoryOfKeysIsEstimatedAndReleased(t *testing.T) {
 				q.Expire(0, messages-1, 0, new(protocol.SettleRecord))
 				return nil
 			})
-			require.Less(t, math.Abs(float64(full+released)), float64(full)/4, "%d keys", keys)
+			require.Less(t, math.Abs(float64(full+released)), float64(full)/12, "%d keys", keys)
 			runtime.KeepAlive(q)
 		}
 	})

@@ -31,7 +31,6 @@ var rarePaths = []string{
 	"counter duplicates", "counter producers_closed", "counter sequence_refusals", "counter transaction_repeats", "counter id_conflicts", "publish unknown",
 	"counter messages_superseded", "counter messages_expired", "counter messages_expired_trim", "counter dead_letters",
 	"event LEASE_LOST", "event CANCELLED", "event SNOOZED", "settlement of a lost lease", "settlement unknown",
-	"suspended fair", "suspended independent_keys", "suspended latest", "suspended priorities",
 	"member has lost", "member stuck", "atomic commit refused", "send refused: fenced",
 	"admin request with an unknown outcome", "request delivered after its client has left", "request repeated on another connection",
 	"ID refused for memory", "delay refused for memory", "dead letter with a tiny budget",

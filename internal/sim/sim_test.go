@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/sim"
+	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/seeded"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
@@ -29,6 +30,22 @@ func TestSimulation(t *testing.T) {
 	if seeded.Active() && !suite.Selected() && !testing.Short() {
 		requireEverythingUsed(t, reached)
 		runRemainingFaults(t, reached)
+	}
+}
+
+// The fixed seeds may not combine these settings with a lack of memory.
+func TestSuspendedRules(t *testing.T) {
+	if testing.Short() || !seeded.Active() {
+		t.Skip("needs the seeded runtime")
+	}
+	const seedWithoutMemoryForPriorities = 2
+	o := sim.Options{Seed: seedWithoutMemoryForPriorities, Workloads: suite.Workloads[:1]}
+	o.With = []string{"jobs", "backlog_bytes", "jobs.floods", "jobs.priorities", "work.fair", "work.latest", "work.key_in_flight"}
+	o.Without = []string{"faults", "upgrade_hold", "work.ordered", "jobs.second_queue"}
+	result := sim.Run(t, o)
+	require.Empty(t, result.Violations)
+	for _, rule := range []string{model.SuspendedFair, model.SuspendedIndependentKeys, model.SuspendedLatest, model.SuspendedPriorities} {
+		require.NotZero(t, result.Reached["suspended "+rule], rule)
 	}
 }
 
