@@ -150,7 +150,9 @@ func BenchmarkScaleFairFailover(b *testing.B) {
 		nodes := startBrokers(b, 3)
 		c := nodes.client(b, 0)
 		q := ensureQueue(b, c, "q", client.Fair())
-		publishJobs(b, c, jobs, func(i int) client.Message { return client.Message{Key: fmt.Append(nil, i%tenants), ID: strconv.Itoa(i)} })
+		publishJobs(b, c, jobs, func(i int) client.Message {
+			return client.Message{Key: fmt.Append(nil, i%tenants), ID: strconv.Itoa(i)}
+		})
 		workUntil(b, q, 8, func(d *client.Delivery) bool { return d.Offset >= 4*tenants })
 		nodes.awaitInSync(b)
 
