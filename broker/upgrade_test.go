@@ -43,7 +43,7 @@ func TestAStandaloneBrokerHoldsAnUpgradeUntilItStartsWithoutTheHold(t *testing.T
 		lag := &labels.Definition{Settings: protocol.TopicSettings{{ID: protocol.SettingMinCompactionLag, Value: 1000}}}
 		label := &labels.Definition{Set: labels.Set{"a": "b"}}
 		for i, err := range []error{
-			in.Define(run.topic+"-lag", lag), in.Define(run.topic+"-label", label),
+			in.Define(t.Context(), run.topic+"-lag", lag), in.Define(t.Context(), run.topic+"-label", label),
 			in.Redefine(t.Context(), run.topic, lag), in.Redefine(t.Context(), run.topic, label), schema(`{"dependencies":{"a":["b"]}}`),
 		} {
 			if run.want == clusterinfo.UpgradeHeld {
