@@ -214,7 +214,9 @@ func ShowDead(ctx context.Context, c *cli.Call, cl *client.Client, a protocol.Ad
 			return show(&d)
 		})
 	default:
-		err = deadletter.EachIn(ctx, cl, view, topics, f.chooses(), func(d *deadletter.Letter) error {
+		filter := f.chooses()
+		filter.Only = deadletter.Locate(ctx, cl, view, topics, a)
+		err = deadletter.EachIn(ctx, cl, view, topics, filter, func(d *deadletter.Letter) error {
 			if d.Origin == a {
 				return show(d)
 			}

@@ -3,7 +3,7 @@ package deadletter
 import (
 	"bytes"
 	"context"
-	"strconv"
+	"slices"
 	"strings"
 	"time"
 
@@ -23,46 +23,47 @@ type Fate struct {
 	movedTo string // the topic of the copy, if a transaction made it and so recorded no address
 }
 
-// clockSkew widens the search for a letter, which another node may have stamped.
-const clockSkew = time.Minute
-
 // Fates finds the dead letters that the trace of one message mentions, by subscription. It omits those that it cannot
 // read, whatever the reason, so that the message can be traced without them. mayRead spares requests that would be denied.
 func Fates(ctx context.Context, cl *client.Client, topic string, partition uint32, life []protocol.TraceEvent, mayRead func(topic string) bool) map[string]Fate {
-	fates, dying := map[string]Fate{}, map[string]uint64{}
-	for _, e := range life {
-		if e.Kind == protocol.TraceDying {
-			dying[e.Subscription] = e.At
-		}
-		since, died := dying[e.Subscription]
-		if e.Kind != protocol.TraceDead || !died {
+	fates := map[string]Fate{}
+	for _, d := range deathsIn(life, topic, partition) {
+		if d.dead.IsZero() {
 			continue
 		}
 		view, _ := partial.Look(ctx, cl, "") // after an error, it skips nothing
 		holder := topic + protocol.DeadLetterSuffix
-		if info, err := view.DescribeSubscription(ctx, cl, topic, e.Subscription); err == nil && info.Spec.DeadLetter != "" && info.Spec.DeadLetter != protocol.NoDeadLetter {
+		if info, err := view.DescribeSubscription(ctx, cl, topic, d.subscription); err == nil && info.Spec.DeadLetter != "" && info.Spec.DeadLetter != protocol.NoDeadLetter {
 			holder = info.Spec.DeadLetter
 		}
 		if !mayRead(holder) {
 			continue
 		}
-		ask := protocol.Trace{Kind: protocol.TraceHeader, Name: deadheader.OriginOffset, Value: strconv.FormatUint(e.Offset, 10),
-			From: protocol.Since(time.Unix(0, int64(since)).Add(-clockSkew)), To: protocol.Since(time.Unix(0, int64(e.At)).Add(clockSkew))}
-		origin := protocol.Address{Topic: topic, Partition: partition, Offset: e.Offset}
-		matches := func(d Letter) bool { return d.Origin == origin && d.Subscription == e.Subscription }
-		if fate, err := findFate(ctx, cl, view, holder, ask, matches); err == nil && fate.State != "" {
+		if fate, err := d.find(ctx, cl, view, holder); err == nil && fate.State != "" {
 			if fate.movedTo != "" && mayRead(fate.movedTo) {
 				fate.Copy = findCopy(ctx, cl, view, fate)
 			}
-			fates[e.Subscription] = fate
+			fates[d.subscription] = fate
 		}
 	}
 	return fates
 }
 
-// Find looks in the topic holder for the letter of a message, and returns the zero Fate if there is none. Unlike Fates it
-// needs no trace of the message, which reads the whole backlog.
+// Find looks in the topic holder for the letter of a message, and returns the zero Fate if there is none.
 func Find(ctx context.Context, cl *client.Client, holder string, origin protocol.Address, subscription string) (Fate, error) {
+	life, _ := traceOf(ctx, cl, origin) // without it, all letters since the message are searched
+	life = slices.DeleteFunc(life, func(e protocol.TraceEvent) bool { return e.Subscription != subscription })
+	if len(life) > 0 {
+		switch deaths := deathsIn(life, origin.Topic, origin.Partition); life[len(life)-1].Kind {
+		case protocol.TraceDying: // the trace has no time for the letter yet
+		case protocol.TraceDead:
+			if len(deaths) > 0 {
+				return deaths[len(deaths)-1].find(ctx, cl, new(partial.View), holder)
+			}
+		default:
+			return Fate{}, nil
+		}
+	}
 	var published time.Time
 	var value []byte
 	err := ReadAt(ctx, cl, origin.Topic, origin.Partition, []uint64{origin.Offset}, func(_ int, r *client.Record) error {
@@ -74,8 +75,7 @@ func Find(ctx context.Context, cl *client.Client, holder string, origin protocol
 	if err != nil || published.IsZero() {
 		return Fate{}, err
 	}
-	ask := protocol.Trace{Kind: protocol.TraceHeader, Name: deadheader.OriginOffset, Value: strconv.FormatUint(origin.Offset, 10),
-		From: protocol.Since(published.Add(-clockSkew)), To: protocol.End}
+	ask := searchFor(origin, protocol.Since(published.Add(-clockSkew)), protocol.End)
 	return findFate(ctx, cl, new(partial.View), holder, ask, func(d Letter) bool {
 		sameMessage := !d.DiedAt().Before(published) && bytes.Equal(d.Record.Value, value) // a deleted topic may have had this address
 		return d.Origin == origin && d.Subscription == subscription && sameMessage

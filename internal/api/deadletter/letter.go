@@ -107,6 +107,8 @@ type Filter struct {
 
 	Pattern  string // equals the letter's Pattern
 	Contains string // occurs in its error, key, value or a header's value, in any case
+
+	Only Locations // Each reads no other letters; nil = all. Match ignores it
 }
 
 // Match reports whether the filter selects a letter.

@@ -97,24 +97,39 @@ func EachFrom(ctx context.Context, cl *client.Client, topic string, partition ui
 		offsets = offsets[:0]
 		return err
 	}
+	pages := pager{cl: cl, topic: topic, partition: partition, op: protocol.OpDeadLetterList}
+	if f.Only != nil {
+		for _, offset := range f.Only[place{topic, partition}] {
+			if offset < from || offset == protocol.NoStop {
+				continue
+			}
+			page, err := pages.read(ctx, offset, 1)
+			if err != nil {
+				return err
+			}
+			if len(page.Items) == 0 || page.Items[0].Offset != offset {
+				continue
+			}
+			const near = 64 // a read of several letters also reads those between them
+			if len(offsets) > 0 && offset-offsets[len(offsets)-1] > near {
+				if err := read(); err != nil {
+					return err
+				}
+			}
+			offsets = append(offsets, offset)
+		}
+		return read()
+	}
 	batch := protocol.MaxPeekItems // it grows, so that a caller who stops early has not paid for many more
-	ask := protocol.Peek{Partition: partition, Name: client.DeadLetterSubscription, State: protocol.StateAny, From: from}
-	for op := protocol.OpDeadLetterList; ask.From != protocol.NoStop; {
-		var page protocol.PeekReply
-		err := cl.Ask(ctx, op, topic, &ask, &page)
-		switch {
-		case op != protocol.OpPeek && (errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied)):
-			op = protocol.OpPeek // for version 0.2.0, and for a user who may read the queue but not describe it
-			continue
-		case err != nil:
+	for from != protocol.NoStop {
+		page, err := pages.read(ctx, from, 0)
+		if err != nil {
 			return err
-		case page.Next <= ask.From:
-			return &protocol.Error{Code: protocol.BadFrame, Detail: op.String() + ": a page does not advance"}
 		}
 		for _, item := range page.Items {
 			offsets = append(offsets, item.Offset)
 		}
-		ask.From = page.Next
+		from = page.Next
 		if len(offsets) >= batch {
 			batch = min(2*batch, 10*protocol.MaxPeekItems)
 			if err := read(); err != nil {
@@ -123,4 +138,26 @@ func EachFrom(ctx context.Context, cl *client.Client, topic string, partition ui
 		}
 	}
 	return read()
+}
+
+// pager lists the offsets of the waiting letters of a partition.
+type pager struct {
+	cl        *client.Client
+	topic     string
+	partition uint32
+	op        protocol.Opcode
+}
+
+// read returns up to limit letters from an offset on; 0 = a full page.
+func (p *pager) read(ctx context.Context, from uint64, limit uint32) (page protocol.PeekReply, err error) {
+	ask := protocol.Peek{Partition: p.partition, Name: client.DeadLetterSubscription, State: protocol.StateAny, From: from, Limit: limit}
+	err = p.cl.Ask(ctx, p.op, p.topic, &ask, &page)
+	if p.op != protocol.OpPeek && (errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.Denied)) {
+		p.op = protocol.OpPeek // for version 0.2.0, and for a user who may read the queue but not describe it
+		return p.read(ctx, from, limit)
+	}
+	if err == nil && page.Next <= from {
+		err = &protocol.Error{Code: protocol.BadFrame, Detail: p.op.String() + ": a page does not advance"}
+	}
+	return page, err
 }

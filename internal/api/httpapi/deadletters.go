@@ -3,6 +3,7 @@ package httpapi
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"math"
 	"regexp"
 	"slices"
@@ -59,6 +60,9 @@ func (a admin) selectLetters(in *letterFilter) (s letterSelection, err error) {
 	}
 	s.topics, s.Origin, err = deadletter.Topics(a.ctx, a.Client, in.Topic)
 	slices.Sort(s.topics)
+	if err == nil && len(s.addresses) > 0 {
+		s.Only = deadletter.Locate(a.ctx, a.Client, a.available, s.topics, slices.Collect(maps.Keys(s.addresses))...)
+	}
 	return s, err
 }
 
@@ -93,7 +97,7 @@ func (a admin) examineLetters(s *letterSelection, from protocol.Address, take fu
 			} else if topic == from.Topic && n == from.Partition {
 				offset = from.Offset
 			}
-			err := deadletter.EachFrom(a.ctx, a.Client, topic, n, offset, &deadletter.Filter{}, take)
+			err := deadletter.EachFrom(a.ctx, a.Client, topic, n, offset, &deadletter.Filter{Only: s.Only}, take)
 			if err != nil && !errors.Is(err, protocol.UnknownSubscription) { // without its queue a topic has no waiting letters
 				return err
 			}

@@ -1,0 +1,140 @@
+package deadletter
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// clockSkew widens the search for a letter, which another node may have stamped.
+const clockSkew = time.Minute
+
+// death is when a queue gave up a message, according to its trace. The letter was stored between the two times.
+type death struct {
+	origin       protocol.Address
+	subscription string
+	dying, dead  time.Time // dead is zero while the letter is being written
+}
+
+// deathsIn returns the deaths in the trace of one message.
+func deathsIn(life []protocol.TraceEvent, topic string, partition uint32) (list []death) {
+	for _, e := range life {
+		at := time.Unix(0, int64(e.At))
+		switch e.Kind {
+		case protocol.TraceDying:
+			origin := protocol.Address{Topic: topic, Partition: partition, Offset: e.Offset}
+			list = append(list, death{origin: origin, subscription: e.Subscription, dying: at})
+		case protocol.TraceDead:
+			i := slices.IndexFunc(list, func(d death) bool { return d.subscription == e.Subscription && d.dead.IsZero() })
+			if i >= 0 {
+				list[i].dead = at
+			}
+		}
+	}
+	return list
+}
+
+// traceOf returns the events of a message.
+func traceOf(ctx context.Context, cl *client.Client, a protocol.Address) (life []protocol.TraceEvent, err error) {
+	for e, err := range cl.Trace(ctx, a.Topic, protocol.Trace{Partition: a.Partition, Offset: a.Offset}) {
+		if err != nil {
+			return nil, err
+		}
+		life = append(life, e)
+	}
+	return life, nil
+}
+
+// matches reports whether a letter is of this death. A trace gives a removed queue a number in place of its name.
+func (d *death) matches(letter Letter) bool {
+	return letter.Origin == d.origin && (letter.Subscription == d.subscription || strings.HasPrefix(d.subscription, "#"))
+}
+
+// find looks for the letter in the topics, and returns the zero Fate if there is none. The letter is usually stored just
+// before the queue records the end, so the search starts there and widens.
+func (d *death) find(ctx context.Context, cl *client.Client, view *partial.View, topics ...string) (Fate, error) {
+	if d.dead.IsZero() {
+		return Fate{}, nil
+	}
+	earliest := d.dying.Add(-clockSkew)
+	for margin := time.Millisecond; ; margin *= 4 {
+		from, to := d.dead.Add(-margin), protocol.Since(d.dead.Add(min(margin, clockSkew)))
+		widest := !from.After(earliest)
+		if widest {
+			from = earliest
+		}
+		for _, topic := range topics {
+			fate, err := findFate(ctx, cl, view, topic, searchFor(d.origin, protocol.Since(from), to), d.matches)
+			if err != nil || fate.State != "" {
+				return fate, err
+			}
+		}
+		if widest {
+			return Fate{}, nil
+		}
+	}
+}
+
+// searchFor returns the search for the letters with the offset of origin.
+func searchFor(origin protocol.Address, from, to protocol.Position) protocol.Trace {
+	return protocol.Trace{Kind: protocol.TraceHeader, Name: deadheader.OriginOffset, Value: strconv.FormatUint(origin.Offset, 10), From: from, To: to}
+}
+
+// Locations are the offsets of some letters, in ascending order for each partition of a dead-letter topic.
+type Locations map[place][]uint64
+
+type place struct {
+	topic     string
+	partition uint32
+}
+
+// Locate finds the letters in the topics that have one of the addresses, or whose original message has. It reads only
+// near each letter. It returns nil if the trace of an original message does not lead to its letters, for example because
+// retention has removed the message. Only reading all letters can then tell.
+func Locate(ctx context.Context, cl *client.Client, view *partial.View, topics []string, addresses ...protocol.Address) Locations {
+	found := Locations{}
+	for _, a := range addresses {
+		letters := []protocol.Address{a}
+		if !slices.Contains(topics, a.Topic) {
+			letters = lettersOf(ctx, cl, view, topics, a)
+		}
+		if len(letters) == 0 {
+			return nil
+		}
+		for _, letter := range letters {
+			at := place{letter.Topic, letter.Partition}
+			found[at] = append(found[at], letter.Offset)
+		}
+	}
+	for at, offsets := range found {
+		slices.Sort(offsets)
+		found[at] = slices.Compact(offsets)
+	}
+	return found
+}
+
+// lettersOf returns the address of a letter for each death of a message, or nothing.
+func lettersOf(ctx context.Context, cl *client.Client, view *partial.View, topics []string, origin protocol.Address) (letters []protocol.Address) {
+	if slices.Contains(view.Unavailable(origin.Topic), origin.Partition) {
+		return nil
+	}
+	life, err := traceOf(ctx, cl, origin)
+	if err != nil {
+		return nil
+	}
+	for _, d := range deathsIn(life, origin.Topic, origin.Partition) {
+		fate, err := d.find(ctx, cl, view, topics...)
+		if err != nil || fate.State == "" || slices.Contains(letters, fate.Letter) {
+			return nil
+		}
+		letters = append(letters, fate.Letter)
+	}
+	return letters
+}
