@@ -186,6 +186,18 @@ func schedules(t *testing.T, b *browser, c *client.Client) {
 	b.see("#notices", "digest is paused.")
 	b.click("td button", "Resume")
 	b.see("#notices", "digest runs next")
+
+	for i := range 250 {
+		_, err := c.PutCron(t.Context(), client.Cron{Topic: "emails", Name: fmt.Sprintf("user-%03d", i), Expression: "@yearly"})
+		require.NoError(t, err)
+	}
+	b.enter("contains", "user")
+	b.click("form.filters button", "Search")
+	b.see("tr", "user-199")
+	b.seeNo("tr", "user-200")
+	b.click("a", "Next page")
+	b.see("tr", "user-249")
+	b.seeNo("tr", "user-199")
 }
 
 func phone(_ *testing.T, b *browser, _ *client.Client) {

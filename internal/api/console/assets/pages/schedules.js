@@ -1,5 +1,5 @@
 // The recurring schedules of all topics.
-import { getAll, path, send } from '../api.js';
+import { path, send } from '../api.js';
 import { actions, ask, badge, button, card, empty, field, h, heading, link, mono, muted, note, notify, table } from '../dom.js';
 import { count, plural, relative, time } from '../format.js';
 import { content } from '../message.js';
@@ -7,6 +7,11 @@ import { unreadable } from '../partial.js';
 
 // Only so many topics with schedules are read again while the page is open.
 const refreshedTopics = 20;
+// A page shows so many schedules, and a search examines so many replies of up to 1,000 for it.
+const pageSize = 200;
+const searchedReplies = 50;
+
+const cursorOf = s => `${s.topic}/${s.name}`;
 
 const targetOf = s => path`/topics/${s.topic}/cron/${s.name}`;
 const hasMessage = s => 'headers' in s;
@@ -51,25 +56,36 @@ export async function schedulesPage(view) {
   const rights = new Map();
   let scan, turn = 0, stale = [];
 
+  // startOf is the name after which this page shows a topic's schedules.
+  const startOf = topic => (view.query.after?.startsWith(`${topic}/`) ? view.query.after.slice(topic.length + 1) : undefined);
+
   const readAll = async () => {
-    const found = { schedules: [], unavailable: [] };
-    for (let n = 0; n < 50 && (n === 0 || found.next); n++) {
-      const page = await view.get('/cron', { limit: 1000, after: found.next });
+    const found = { schedules: [], unavailable: [], next: view.query.after };
+    for (let n = 0; n === 0 || (n < searchedReplies && found.next && found.schedules.length < pageSize); n++) {
+      const page = await view.get('/cron', { limit: text ? 1000 : pageSize, after: found.next });
       found.schedules.push(...page.schedules.filter(matches));
       found.unavailable.push(...page.unavailable);
       found.next = page.next;
+    }
+    if (found.schedules.length > pageSize) {
+      found.schedules.length = pageSize;
+      found.next = cursorOf(found.schedules.at(-1));
     }
     for (const [topic, list] of Map.groupBy(found.schedules, s => s.topic)) byTopic.set(topic, list);
     for (const topic of found.unavailable) byTopic.set(topic, []);
     return found;
   };
+  // readAgain reads one reply of a topic. What a search has found beyond that stays as it is.
   const readAgain = async topic => {
     const down = unreadable((await view.get(path`/topics/${topic}`)).partitions[0]);
     scan.unavailable = [...scan.unavailable.filter(name => name !== topic), ...(down ? [topic] : [])];
-    byTopic.set(topic, down ? [] : (await getAll(path`/topics/${topic}/cron`, 'schedules', view.signal)).items.filter(matches));
+    const { schedules, next } = down ? { schedules: [] } : await view.get(path`/topics/${topic}/cron`, { limit: text ? 1000 : pageSize, after: startOf(topic) });
+    const onThisPage = s => !scan.next?.startsWith(`${topic}/`) || cursorOf(s) <= scan.next;
+    const beyond = next ? byTopic.get(topic).filter(s => s.name > next) : [];
+    byTopic.set(topic, [...schedules.filter(s => matches(s) && onThisPage(s)), ...beyond]);
   };
   const readTopic = topic => readAgain(topic).catch(error => (error.status === 404 || error.status === 403 ? byTopic.delete(topic) : Promise.reject(error)));
-  // All topics are read once. After that the cost does not depend on their number.
+  // The page is read once. After that the cost does not depend on the number of topics or schedules.
   const load = async () => {
     const topics = [...byTopic.keys()];
     const some = Array.from({ length: Math.min(topics.length, refreshedTopics) }, () => topics[turn++ % topics.length]);
@@ -82,6 +98,7 @@ export async function schedulesPage(view) {
   const change = (s, action) => async () => {
     const result = await action();
     if (result) notify(`${s.name} ${result.paused ? 'is paused' : result.next_times[0] ? `runs next ${relative(result.next_times[0])}` : 'has no next run'}.`);
+    if (result) byTopic.set(s.topic, (byTopic.get(s.topic) ?? []).map(shown => (shown.name === s.name ? result : shown)));
     stale.push(s.topic);
     view.refresh();
   };
@@ -98,9 +115,9 @@ export async function schedulesPage(view) {
     view.filters('Search', field('Name contains', 'contains', { value: view.query.contains })),
     view.live(5, load, ({ schedules }) => [
       scan.unavailable.length > 0 && note(`The schedules of ${scan.unavailable.join(', ')} could not be read.`, 'warn'),
-      scan.next && note(`Only the topics up to ${scan.next} were read.`, 'warn'),
+      text && scan.next && note(`The search has reached ${scan.next}, and continues on the next page.`),
       card(plural(schedules.length, 'schedule'), schedules.length > 0 ? table(columns, schedules, undefined, detail)
-        : empty(text ? 'No schedule matches.' : 'There are no recurring schedules. millrace cron set creates one.')),
+        : empty(text ? 'No schedule matches.' : scan.next || view.query.after ? 'This page has no schedules.' : 'There are no recurring schedules. millrace cron set creates one.'), view.pager(scan.next)),
     ]),
   ];
 }
