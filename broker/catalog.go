@@ -592,7 +592,9 @@ func (b standalone) deleteTopic(name string, force bool, scope *binding.Scope) e
 		return err
 	}
 	var t *Topic
-	defer func() { b.forgetOrigins(t) }() // after admin is released
+	var files unlistedFiles
+	defer files.remove(b.Broker)          // after admin is released
+	defer func() { b.forgetOrigins(t) }() // likewise
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	t, err := b.findBound(name, scope)
@@ -607,7 +609,7 @@ func (b standalone) deleteTopic(name string, force bool, scope *binding.Scope) e
 		b.log.Warn("cannot close a deleted topic", "topic", name, "error", closing)
 	}
 	if err = b.epochs.Spend(t.spent()); err == nil {
-		err = b.removeDir(t.dir)
+		err = files.unlist(b.Broker, t.dir)
 	}
 	if err != nil {
 		err = atTopic(name, fmt.Errorf("%w: %s could not be removed: %w", ErrDamagedTopic, t.dir, err))
@@ -625,9 +627,29 @@ func (b standalone) deleteTopic(name string, force bool, scope *binding.Scope) e
 
 // removeDir removes the topic's directory, so that it is not found again.
 func (b *Broker) removeDir(dir string) error {
-	gone, left, err := catalog.Bury(b.store.FS(), dir)
-	if left != nil {
-		b.log.Warn("a deleted topic's files remain until the next start", "dir", gone, "error", left)
+	var files unlistedFiles
+	defer files.remove(b)
+	return files.unlist(b, dir)
+}
+
+// unlistedFiles is the directory of a deleted topic. Removing its files takes long, so that needs no lock.
+type unlistedFiles struct{ dir string }
+
+// unlist makes the deletion of a topic's directory durable.
+func (f *unlistedFiles) unlist(b *Broker, dir string) error {
+	gone, err := catalog.Unlist(b.store.FS(), dir)
+	if err == nil {
+		f.dir = gone
 	}
 	return err
+}
+
+// remove removes the files, if unlist has succeeded.
+func (f *unlistedFiles) remove(b *Broker) {
+	if f.dir == "" {
+		return
+	}
+	if err := b.store.FS().RemoveAll(f.dir); err != nil {
+		b.log.Warn("a deleted topic's files remain until the next start", "dir", f.dir, "error", err)
+	}
 }

@@ -160,7 +160,9 @@ func (m *clusterNode) TopicDeleted(id uint64) {
 
 func (m *clusterNode) DropTopic(name string, id uint64) error {
 	t := m.topics.withID(id)
-	defer m.forgetOrigins(t) // after admin is released
+	var files unlistedFiles
+	defer files.remove(m.Broker) // after admin is released
+	defer m.forgetOrigins(t)     // likewise
 	m.admin.Lock()
 	defer m.admin.Unlock()
 	if t != nil {
@@ -179,7 +181,7 @@ func (m *clusterNode) DropTopic(name string, id uint64) error {
 	if _, err := m.store.FS().Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return m.removeDir(dir)
+	return files.unlist(m.Broker, dir)
 }
 
 func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer) error {

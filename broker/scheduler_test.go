@@ -136,3 +136,21 @@ func processTime(t testing.TB) time.Duration {
 	require.NoError(t, err)
 	return user + system
 }
+
+func TestRemovingTheFilesOfATopicDelaysNoOtherChange(t *testing.T) {
+	var b *Broker
+	removals, deleting := 0, false
+	b = open(t, options(vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
+		if op.Kind == vfs.OpRemoveAll && deleting {
+			removals++
+			require.True(t, b.admin.TryLock())
+			b.admin.Unlock()
+		}
+		return nil
+	})))
+	obtain(t, b, "t")
+	deleting = true
+	require.NoError(t, b.Delete("t"))
+	deleting = false
+	require.Equal(t, 1, removals)
+}

@@ -73,7 +73,7 @@ var Limits = []LimitSpec{
 	{"subscription_partitions", MaxSubscriptionPartitions, "partitions", "per SubscriptionInfo; request further ones by partition number"},
 	{"schedule_items", MaxScheduleItems, "items", "per page"},
 	{"schedule_key", MaxScheduleKey, "bytes", "of a key in a page; longer keys are truncated"},
-	{"cron_schedules", 1000, "schedules", "recurring schedules of one topic; they are kept in memory and in checkpoints"},
+	{"cron_schedules", 250_000, "schedules", "recurring schedules of one topic; they are kept in memory and in checkpoints"},
 	{"cron_message", 16 << 10, "bytes", "key, headers and value of a recurring schedule"},
 	{"cron_expression", 512, "bytes", "of a cron expression, and of the name of its zone"},
 	{"cron_times", 100, "items", "upcoming occurrences in the description of a recurring schedule"},

@@ -26,6 +26,9 @@ type CompactOptions struct {
 	// Spent reports whether a control record, or the ticket of a released frame, is no longer needed. Those are removed
 	// like tombstones.
 	Spent func(protocol.Frame) bool
+	// Needed, if set, replaces compaction by key and requires Spent. The segments that end before Pin keep only the records
+	// for whose offsets [base, end) it is true, and lose their spent control records at once.
+	Needed func(base, end uint64) bool
 	// Wait pauses to enforce Rate, and is required with it. An error from it ends the compaction.
 	Wait     func(context.Context, time.Duration) error
 	Progress func(done, total int64) // called with the bytes read in the round; default none
@@ -118,7 +121,10 @@ func (l *Log) Compact(ctx context.Context, o CompactOptions) (CompactReport, err
 	defer l.compacting.Store(false)
 	judge, err := latest.NewJudge(o.Spent)
 	c := compaction{log: l, o: o, judge: judge, agePaused: paused}
-	for err == nil {
+	if err == nil && o.Needed != nil {
+		err = c.thin(ctx)
+	}
+	for err == nil && o.Needed == nil {
 		var full bool
 		if full, err = c.round(ctx); !full {
 			break

@@ -187,12 +187,12 @@ func (r *replay) block(e index.Entry, to int64) error {
 // prepare sizes the window's next read, unless it has the n bytes at pos. Reads grow while they are consecutive, and
 // start small again after a gap. So a replay that ends early, or that passes large unmarked frames, reads little.
 func (r *replay) prepare(pos int64, n int) {
-	const firstRead, longGap = 512, 4 << 10
+	const firstRead, longGap = 512, 2 << 10
 	end := min(pos+int64(n), r.marked)
 	if end <= r.w.Size {
 		return
 	}
-	r.ahead = min(2*r.ahead, window.Step)
+	r.ahead = min(r.ahead+r.ahead/2, window.Step)
 	if r.ahead == 0 || pos-r.w.Size >= longGap {
 		r.ahead = firstRead
 	}

@@ -217,12 +217,17 @@ func (t *Topic) Make(disk vfs.FS, dir string) error {
 //
 // Durability: the deletion is durable if err is nil.
 func Bury(disk vfs.FS, dir string) (gone string, left, err error) {
-	gone = dir + suffixGone
-	if err := disk.Rename(dir, gone); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return gone, nil, err
-	}
-	if err := disk.SyncDir(Root); err != nil {
+	if gone, err = Unlist(disk, dir); err != nil {
 		return gone, nil, err
 	}
 	return gone, disk.RemoveAll(gone), nil
+}
+
+// Unlist is Bury that leaves the removal of gone to the caller.
+func Unlist(disk vfs.FS, dir string) (gone string, err error) {
+	gone = dir + suffixGone
+	if err := disk.Rename(dir, gone); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return gone, err
+	}
+	return gone, disk.SyncDir(Root)
 }

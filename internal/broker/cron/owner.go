@@ -1,6 +1,7 @@
 package cron
 
 import (
+	"container/heap"
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -38,14 +39,16 @@ func (t *Table) chargeOwner(e *entry, now int64) error {
 		return nil
 	}
 	if e.refusal = t.owners.Charge(e.owner, t.topic, uint64(MessageSize(&e.Spec)+protocol.MinFrame)); e.refusal != nil {
-		e.retry, t.valid = now+int64(ownerRetry), false
+		e.retry = now + int64(ownerRetry)
 	}
+	t.changed(e)
 	return e.refusal
 }
 
 // RetryNow ends the waits of postponed occurrences. The caller uses it after a step of the clock.
 func (t *Table) RetryNow() {
-	for _, e := range t.entries {
-		e.retry, t.valid = 0, false
+	for _, e := range t.byDue {
+		e.retry = 0
 	}
+	heap.Init(&t.byDue)
 }

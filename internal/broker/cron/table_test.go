@@ -3,6 +3,9 @@ package cron
 import (
 	"encoding/hex"
 	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -186,12 +189,14 @@ func TestAPauseCountsTheOverdueOccurrencesThatItDrops(t *testing.T) {
 	require.Equal(t, []string{"01 00:01:40 +2"}, r.jump(5*time.Second))
 }
 
-func TestAFullTableIsPagedAndPublishedInTicketOrder(t *testing.T) {
+func TestALargeTableIsPagedAndPublishedInTicketOrder(t *testing.T) {
+	const schedules = 2500
 	r := newRig(t)
-	for i := range cronwire.MaxSchedules {
+	for i := range schedules {
 		r.put(cronwire.Spec{Name: fmt.Sprint(i), Expression: "@daily", HasValue: true, Value: fmt.Sprintf("%-500d", i)})
 	}
-	_, _, err := r.Put(&cronwire.Spec{Name: "more"}, r.now)
+	full := Table{byName: byName{chunks: r.byName.chunks, len: cronwire.MaxSchedules}}
+	_, _, err := full.Put(&cronwire.Spec{Name: "more"}, r.now)
 	require.ErrorIs(t, err, protocol.Quota)
 	names := map[string]bool{}
 	for after, more := "", true; more; {
@@ -202,15 +207,90 @@ func TestAFullTableIsPagedAndPublishedInTicketOrder(t *testing.T) {
 		}
 		more = page.More
 	}
-	require.Len(t, names, cronwire.MaxSchedules)
+	require.Len(t, names, schedules)
 
 	for r.now += int64(24 * time.Hour); r.Next() <= r.now; {
 		r.fire()
 	}
 	first, last := r.pending()
-	require.Less(t, len(first), cronwire.MaxSchedules)
+	require.Less(t, len(first), schedules)
 	r.Published(0, last)
-	require.Len(t, r.jump(0), cronwire.MaxSchedules-len(first))
+	restored := &rig{t: t, now: r.now}
+	require.NoError(t, restored.Restore(r.AppendSnapshot(nil)))
+	rest := r.jump(0)
+	require.Len(t, rest, schedules-len(first))
+	require.Equal(t, rest, restored.jump(0))
+}
+
+// The table keeps its order, its next time and its counts up to date; here they are compared with a scan.
+func TestRandomChangesKeepTheIndexesOfTheTable(t *testing.T) {
+	r, rng := newRig(t), rand.New(rand.NewPCG(1, 1))
+	names := map[string]bool{}
+	for step := range 6000 {
+		name := fmt.Sprint(rng.IntN(1500))
+		switch choice := rng.IntN(100); {
+		case choice < 60 && step < 4000:
+			r.put(cronwire.Spec{Name: name, Expression: fmt.Sprintf("@every %ds", 1+rng.IntN(50))})
+			names[name] = true
+		case choice < 80 && names[name]:
+			r.apply(r.Delete(name))
+			delete(names, name)
+		case choice < 90 && names[name]:
+			r.apply(r.Pause(name, rng.IntN(2) == 0, r.now))
+		case choice == 97:
+			r.now += int64(time.Second)
+			r.fire()
+		case choice == 98:
+			r.Refused(0, "full")
+		case choice == 99:
+			_, last := r.pending()
+			r.Published(0, last-uint64(rng.IntN(20)))
+		}
+		if step%50 != 0 {
+			continue
+		}
+		var listed []string
+		next, problems, bytes := int64(Never), 0, int64(0)
+		for e := range r.byName.after("") {
+			listed, next, bytes = append(listed, e.Spec.Name), min(next, e.due()), bytes+bytesOf(&e.Spec)
+			if r.problem(e, r.now) != "" {
+				problems++
+			}
+		}
+		require.Equal(t, slices.Sorted(maps.Keys(names)), listed)
+		schedules, blocked := r.Counts(r.now)
+		require.Equal(t, []int64{next, bytes, int64(len(names)), int64(problems)}, []int64{r.Next(), r.Bytes(), int64(schedules), int64(blocked)})
+	}
+}
+
+// checkCounter allows every owner, and counts how often it is asked.
+type checkCounter struct{ calls int }
+
+func (c *checkCounter) Check(string, string) error          { c.calls++; return nil }
+func (c *checkCounter) Charge(string, string, uint64) error { c.calls++; return nil }
+
+func TestChangingAndFiringOneScheduleLooksAtNoOther(t *testing.T) {
+	r, owners := newRig(t), new(checkCounter)
+	r.Bind("t", owners)
+	set := func(name, expression string) {
+		record, _, err := r.Put(new(cronwire.WithOwner(cronwire.Spec{Name: name, Expression: expression, Zone: "UTC"}, "ann")), r.now)
+		r.apply(record, err)
+		r.Counts(r.now)
+	}
+	for i := range 2 * reviewBatch {
+		set(fmt.Sprint(i), "@daily")
+	}
+	owners.calls = 0
+	set("often", "@every 1s")
+	require.Len(t, r.jump(time.Second), 1)
+	r.apply(r.Delete("often"))
+	r.Counts(r.now)
+	require.Less(t, owners.calls, 5)
+
+	owners.calls = 0
+	require.NotEmpty(t, r.Review(""))
+	r.Counts(r.now)
+	require.Equal(t, reviewBatch, owners.calls)
 }
 
 func TestLimitsAreThoseOfTheProtocol(t *testing.T) {
@@ -262,7 +342,7 @@ func TestAHeaderThatVersion020StoredNamesNoOwner(t *testing.T) {
 	spec := cronwire.Spec{Name: "s", Expression: "@every 1s", Zone: "UTC", Headers: string(headers)}
 	var table Table
 	table.Apply(&cronwire.Record{Spec: spec}, 1)
-	require.Empty(t, table.entries[0].owner)
+	require.Empty(t, table.byName.get("s").owner)
 	info, err := table.Describe("s", 0, Routing{Partitions: 1}, 1)
 	require.NoError(t, err)
 	described, owner := cronwire.SplitOwner(info.Spec)

@@ -104,12 +104,24 @@ func extend(list []Range, r Range) []Range {
 
 // union returns a new list that covers both.
 func union(a, b []Range) (list []Range) {
-	all := slices.Concat(a, b)
-	slices.SortFunc(all, func(a, b Range) int { return cmp.Compare(a.First, b.First) })
-	for _, r := range all {
+	for _, r := range Merge(slices.Concat(a, b)) {
 		list = extend(list, r)
 	}
 	return list
+}
+
+// Merge sorts ranges and joins those that overlap. It reuses the list.
+func Merge(list []Range) []Range {
+	slices.SortFunc(list, func(a, b Range) int { return cmp.Compare(a.First, b.First) })
+	merged := list[:0]
+	for _, r := range list {
+		if last := len(merged) - 1; last >= 0 && r.First <= merged[last].Last {
+			merged[last].Last = max(merged[last].Last, r.Last)
+		} else {
+			merged = append(merged, r)
+		}
+	}
+	return merged
 }
 
 // double joins the blocks in pairs.

@@ -76,6 +76,12 @@ const LevelAccessEdits Level = 5
 // LevelClosedProducers allows PRODUCER records that remove their producer.
 const LevelClosedProducers Level = 5
 
+// LevelTraceIndex allows the index of traces in checkpoints.
+const LevelTraceIndex Level = 5
+
+// LevelManySchedules allows more than 1,000 recurring schedules in a topic.
+const LevelManySchedules Level = 5
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 

@@ -53,6 +53,9 @@ func (p *Partition) sections() []section {
 
 		// 10: the priorities of all queues, which restorePriorities reads before the queues
 		{prioritiesSection, p.state.savePriorities, func([]byte) error { return nil }},
+
+		// 12: where the records of traces are
+		{12, p.saveTraceIndex, p.state.restoreTraceIndex},
 	}
 }
 

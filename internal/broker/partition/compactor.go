@@ -83,12 +83,17 @@ func (rt *Runtime) Compact(ctx context.Context) {
 // compact runs one compaction and reports its result.
 func (p *Partition) compact(ctx context.Context) {
 	rt := p.rt
-	ctx, ok := p.compaction.Begin(ctx, p.compacts)
+	run, wanted := p.compactLog, p.compacts
+	if !p.compacts() {
+		run = p.thinLog
+		wanted = func() bool { return p.Held() != nil && thins(p.topic.Settings()) }
+	}
+	ctx, ok := p.compaction.Begin(ctx, wanted)
 	if !ok {
 		return
 	}
 	began := rt.Now()
-	r, err := p.compactLog(ctx)
+	r, err := run(ctx)
 	ended := ctx.Err() != nil // cancelled by End, Hold or Drop
 	rt.Meters.Compacted(r.Read, r.After, rt.Now()-began)
 	rt.Counts.CompactedRecords.Add(uint64(r.Records))
@@ -165,13 +170,15 @@ func (p *Partition) spent(log *storage.Log) (*Spent, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer p.unlockState()
 	s := &Spent{Upto: log.Written().Index, Newest: st.newest, Live: make(map[uint32]bool), Group: p.commits.Newest, cron: st.cron.table.Needed()}
 	s.pending = p.transactions.outbox.Serials()
 	for g := range st.queues {
 		s.Live[g] = true
 	}
-	return s, s.Waiting(st.delays.AppendSnapshot(nil))
+	book := st.delays.AppendSnapshot(nil)
+	p.unlockState()
+	slices.Sort(s.cron)
+	return s, s.Waiting(book)
 }
 
 // dirtyEnough reports whether a compaction is due.

@@ -7,7 +7,10 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -52,9 +55,30 @@ func PutCronAs(ctx context.Context, p *Partition, spec *cronwire.Spec, user stri
 		if reply.Changed = r != nil; v != nil && v.refuses(func(uint64) bool { return !reply.Changed }) != nil {
 			return nil, errViolates
 		}
+		if r != nil {
+			if err := p.admitCron(r, reply.Created); err != nil {
+				return nil, err
+			}
+		}
 		return r, err
 	})
 	return reply, p.conclude(v, err)
+}
+
+// fewSchedules is how many schedules of a topic the releases before meta.LevelManySchedules can read.
+const fewSchedules = 1000
+
+// admitCron refuses a new or larger schedule for which there is no room. state.mu is held.
+func (p *Partition) admitCron(r *cronwire.Record, created bool) error {
+	table := &p.state.cron.table
+	if created && table.Len() >= fewSchedules {
+		if err := p.requireLevel(meta.LevelManySchedules); err != nil {
+			refusal := *code.CodeOf(err)
+			refusal.Detail = fmt.Sprintf("more than %d recurring schedules in a topic: %s", fewSchedules, refusal.Detail)
+			return &refusal
+		}
+	}
+	return p.memory.Admit(budget.Schedules, table.Growth(r))
 }
 
 // PauseCron pauses or resumes a recurring schedule and waits for the commit.
@@ -130,8 +154,15 @@ func (p *Partition) fireCron(log *storage.Log) (more bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	defer p.unlockStateAll()
-	return st.cron.step(st.now, st.offset)
+	owners := p.rt.cron.owners.server.Load()
+	outdated := st.cron.offset != st.offset || st.cron.owners != owners // the clock was set, or the server has started
+	st.cron.owners = owners
+	more, err = st.cron.step(st.now, st.offset)
+	p.unlockStateAll()
+	if outdated {
+		p.reviewCron()
+	}
+	return more, err
 }
 
 // AppendOccurrences appends the frames of occurrences, except those that the partition already has, and waits until

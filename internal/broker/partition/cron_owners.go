@@ -32,7 +32,10 @@ func (c *cronOwners) Charge(user, topic string, bytes uint64) error {
 
 // reviewCron updates the gauge of blocked schedules, because their owners' rights may have changed.
 func (p *Partition) reviewCron() {
-	st := p.lockState()
-	defer p.unlockState()
-	st.cron.changed(st.now)
+	for after, more := "", true; more; more = after != "" {
+		st := p.lockState()
+		after = st.cron.table.Review(after)
+		st.cron.changed(st.now)
+		p.unlockState()
+	}
 }

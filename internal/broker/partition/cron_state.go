@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -17,11 +18,12 @@ type cronState struct {
 	part *Partition // immutable
 
 	// guarded by state.mu
-	table      cron.Table // only in CronPartition
-	accepted   uint64     // the highest ticket of an occurrence that was appended here
-	offset     int64      // state.offset at the last step
-	fullAt     uint64     // the end offset when max_backlog last refused occurrences; 0 once any were appended
-	quietUntil int64      // steady time until which no further refusal of an owner is logged
+	table      cron.Table   // only in CronPartition
+	accepted   uint64       // the highest ticket of an occurrence that was appended here
+	offset     int64        // state.offset at the last step
+	owners     *cron.Owners // the server's at the last step
+	fullAt     uint64       // the end offset when max_backlog last refused occurrences; 0 once any were appended
+	quietUntil int64        // steady time until which no further refusal of an owner is logged
 
 	// written under state.mu
 	schedules, blocked atomic.Int64
@@ -75,6 +77,7 @@ func (c *cronState) changed(now int64) {
 	schedules, blocked := c.table.Counts(now)
 	c.schedules.Store(int64(schedules))
 	c.blocked.Store(int64(blocked))
+	c.part.memory.Set(budget.Schedules, c.table.Bytes())
 	if schedules > 0 {
 		c.part.rt.cron.pending.Put(c.part)
 	}
@@ -93,7 +96,7 @@ func (c *cronState) write(r *cronwire.Record, now int64) (index uint64, err erro
 	if index, err = c.part.appendControl(protocol.ControlCron, r.AppendTo(nil)); err != nil {
 		return 0, err
 	}
-	c.noteSkipped(r.Spec.Name, c.table.Apply(r, index))
+	c.noteSkipped(cronwire.FireRecord{Name: r.Spec.Name, Skipped: c.table.Apply(r, index)})
 	c.changed(now)
 	return index, nil
 }
@@ -112,7 +115,6 @@ func (c *cronState) step(now, offset int64) (more bool, err error) {
 	if c.offset != offset {
 		c.offset = offset
 		c.table.RetryNow()
-		c.changed(now)
 	}
 	err = c.fireDue(now, "")
 	return err == nil && c.table.Next() <= now, err
@@ -139,16 +141,27 @@ func (c *cronState) fireDue(now int64, name string) error {
 	boundary.Reached("cron-fired")
 	for i := range due {
 		c.table.ApplyFire(&due[i], last-uint64(len(due)-1-i))
-		c.noteSkipped(due[i].Name, due[i].Skipped)
 	}
+	c.noteSkipped(due...)
 	c.changed(now)
 	return nil
 }
 
-func (c *cronState) noteSkipped(name string, n uint64) {
-	if n > 0 {
-		c.part.rt.Counts.CronSkipped.Add(n)
-		c.part.rt.Log.Warn("a recurring schedule skipped occurrences", "topic", c.part.topic.Name(), "schedule", name, "skipped", n)
+// noteSkipped counts skipped occurrences. After an outage all schedules have some, so it logs only a few of each step.
+func (c *cronState) noteSkipped(records ...cronwire.FireRecord) {
+	const mostLogged = 10
+	skipping := 0
+	for _, r := range records {
+		if r.Skipped == 0 {
+			continue
+		}
+		c.part.rt.Counts.CronSkipped.Add(r.Skipped)
+		if skipping++; skipping <= mostLogged {
+			c.part.rt.Log.Warn("a recurring schedule skipped occurrences", "topic", c.part.topic.Name(), "schedule", r.Name, "skipped", r.Skipped)
+		}
+	}
+	if skipping > mostLogged {
+		c.part.rt.Log.Warn("more recurring schedules skipped occurrences", "topic", c.part.topic.Name(), "schedules", skipping-mostLogged)
 	}
 }
 

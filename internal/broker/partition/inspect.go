@@ -1,6 +1,9 @@
 package partition
 
-import "github.com/millrace-mq/millrace/broker/dedupe"
+import (
+	"github.com/millrace-mq/millrace/broker/dedupe"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+)
 
 // Inspector exposes a partition's private state to the tests of package broker, which run whole brokers. Product
 // code does not use it.
@@ -77,3 +80,6 @@ func Of(c *Consumer) *Partition { return c.queue.part }
 
 // Grow counts bytes as appended without writing them.
 func (i Inspector) Grow(bytes uint64) { i.p.grew(bytes) }
+
+// Budget returns the memory budget of the partition's node.
+func (i Inspector) Budget() *budget.Budget { return i.p.rt.Memory }

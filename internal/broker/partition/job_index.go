@@ -31,8 +31,13 @@ func (st *state) mention(x *logindex.Index, first, last uint64) {
 	st.mentions = append(st.mentions, mention{x, first, last})
 }
 
-// mentionOutcomes mentions the messages that failed or ended.
+// mentionOutcomes mentions the messages of a SETTLE record for traces, and those that failed or ended for their status.
 func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
+	for i := range items {
+		if it := &items[i]; it.Records > 0 {
+			st.mention(&st.traces.offsets, traceKey(it.Base), traceKey(it.End()-1))
+		}
+	}
 	for i := range items {
 		if it := &items[i]; it.Records > 0 && stateAfter(it.Verb) != protocol.StateAny {
 			st.mention(&q.worked, it.Base, it.End()-1)
@@ -46,6 +51,7 @@ func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
 // mentionTicket mentions a ticket of a CANCEL record.
 func (st *state) mentionTicket(ticket uint64) {
 	st.mention(&st.tickets, ticket, ticket)
+	st.mention(&st.traces.tickets, ticket, ticket)
 	st.noteTicket(ticket)
 }
 
@@ -69,6 +75,8 @@ func (p *Partition) saveJobIndexes(dst []byte) []byte {
 		_ = Attempted(p, health.JobIndex, err)  // the checkpoint is complete without it
 	}
 	st.tickets.Trim(first)
+	st.traces.offsets.Trim(first)
+	st.traces.tickets.Trim(first)
 	needed := false
 	for _, q := range st.queues {
 		q.worked.Trim(first)
@@ -84,10 +92,14 @@ func (p *Partition) saveJobIndexes(dst []byte) []byte {
 	return dst
 }
 
-// assumeNoJobIndexes prepares for a checkpoint without the section. A rebuild keeps the indexes that it has.
+// assumeNoJobIndexes prepares for a checkpoint without their sections. A rebuild keeps the indexes that it has.
 func (st *state) assumeNoJobIndexes() {
 	if st.built > 0 {
 		return
+	}
+	st.traces = traceIndex{unindexed: st.saved.index}
+	if len(st.removed) > 0 {
+		st.traces.lastRemoval = st.saved.index
 	}
 	st.tickets = logindex.Unknown(st.saved.index, st.saved.index)
 	for _, q := range st.queues {

@@ -355,14 +355,22 @@ func stateAfter(verb protocol.SettledVerb) protocol.MessageState {
 	return protocol.StateAny
 }
 
-// scan passes the control records and marked frames of the ranges, cut to within, to match until it returns true.
+// scan is scanRanges in the job's partition.
 func (j *jobSearch) scan(ctx context.Context, ranges []logindex.Range, within logindex.Range, match func(protocol.Frame) (bool, error)) (found bool, err error) {
+	if found, err = scanRanges(ctx, j.log, ranges, within, match); err != nil {
+		return false, j.part.at(err)
+	}
+	return found, nil
+}
+
+// scanRanges passes the control records and marked frames of the ranges, cut to within, to match until it returns true.
+func scanRanges(ctx context.Context, log *storage.Log, ranges []logindex.Range, within logindex.Range, match func(protocol.Frame) (bool, error)) (found bool, err error) {
 	for _, r := range ranges {
 		first, last := max(r.First, within.First), min(r.Last, within.Last)
 		if first > last {
 			continue
 		}
-		err := j.log.Replay(first-1, func(f protocol.Frame) (err error) {
+		err := log.Replay(first-1, func(f protocol.Frame) (err error) {
 			if found, err = match(f); err != nil {
 				return err
 			}
@@ -372,7 +380,7 @@ func (j *jobSearch) scan(ctx context.Context, ranges []logindex.Range, within lo
 			return ctx.Err()
 		})
 		if err != nil && !errors.Is(err, errSearchEnded) {
-			return false, j.part.at(err)
+			return false, err
 		}
 		if found {
 			break

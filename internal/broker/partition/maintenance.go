@@ -55,6 +55,9 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	}
 	// The archive comes second, because what was just archived may be too old already.
 	err = errors.Join(err, Attempted(p, health.ArchiveRetention, p.retention.retainArchive(log)))
+	if err == nil {
+		p.wantThinning(s)
+	}
 	if err != nil || s.Cleanup&protocol.CleanupCompact == 0 {
 		return err
 	}

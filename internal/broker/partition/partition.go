@@ -46,7 +46,8 @@ type Partition struct {
 	saving     longLock  // held while a checkpoint is built and written
 	unwritten  []*[]byte // guarded by saving: chunks that were cut but not stored
 	compaction CompactionRuns
-	sealWanted atomic.Bool // the next compaction seals the active segment first
+	sealWanted atomic.Bool  // the next compaction seals the active segment first
+	thinnedAt  atomic.Int64 // when the last thinning began, ns since 1970
 
 	compactionHold atomic.Pointer[Hold] // as of the last round of maintenance; nil = no queue holds compaction back
 

@@ -92,7 +92,12 @@ func (c relocation) Append(records []byte, frames int, reserve bool) (uint64, er
 	c.grew(uint64(len(records)))
 	c.rt.Counts.Carried.Add(uint64(frames))
 	c.rt.Counts.CarriedBytes.Add(uint64(len(records)))
-	return end.Index, nil
+	index := end.Index - uint64(frames)
+	return end.Index, eachFrame(records, func(f protocol.Frame) error {
+		index++
+		st.traces.noteSchedule(protocol.TicketOf(f), index)
+		return nil
+	})
 }
 
 // Lose cancels a ticket whose record is damaged.

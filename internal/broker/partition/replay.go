@@ -184,6 +184,7 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 			q.machine.Extend(f.Header().Offset())
 			st.leases.Deadline = wall.Until(st.leases.Deadline, at, st.now)
 			q.machine.ApplyLease(&st.leases, at)
+			st.mentionLeases()
 		}
 	case protocol.ControlSettle:
 		if err := st.record.Decode(f.Body()); err != nil {
@@ -216,6 +217,7 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 		return st.cron.replay(f)
 	case protocol.ControlSchedule:
 		st.delays.add(f)
+		st.traces.noteSchedule(protocol.TicketOf(f), f.Index())
 	case protocol.ControlCancel:
 		var r protocol.CancelRecord
 		if err := r.Decode(f.Body()); err != nil {

@@ -22,7 +22,7 @@ import (
 // Even if both checkpoints are then lost, the compacted log still has every waiting delayed message, no fired or
 // cancelled one twice, every subscription and every group's position. Settled messages are delivered again.
 //
-// Ownership: one goroutine; created under state.mu.
+// Ownership: one goroutine.
 type Spent struct {
 	Upto   uint64                                             // index of the last record that it accounts for
 	Newest uint32                                             // the highest generation; its record stays so that it is not reused
@@ -30,7 +30,7 @@ type Spent struct {
 	Group  func(name string) (committed uint64, epoch uint32) // newest position and owner epoch of a group
 
 	book    schedule.Book
-	cron    map[uint64]bool   // indexes of the records that recurring schedules need
+	cron    []uint64          // sorted indexes of the records that recurring schedules need
 	pending []uint64          // serials of transactions
 	kept    map[string]uint64 // by group: the record that keeps its newest position
 }
@@ -74,7 +74,8 @@ func (s *Spent) Record(f protocol.Frame) bool {
 		t, _, here := s.book.Get(protocol.TicketOf(f))
 		return !here || t.Place() != f.Index()
 	case protocol.ControlCron, protocol.ControlCronFire:
-		return !s.cron[f.Index()]
+		_, needed := slices.BinarySearch(s.cron, f.Index())
+		return !needed
 	case protocol.ControlCancel:
 		var r protocol.CancelRecord
 		return r.Decode(f.Body()) == nil && !s.waits(r.Index)

@@ -53,8 +53,9 @@ type state struct {
 	trim      protocol.TrimRecord // the last one
 
 	tickets  logindex.Index // where the log has the end of each ticket
-	mentions []mention      // of the records in out
-	watched  bool           // some queue may have changes
+	traces   traceIndex
+	mentions []mention // of the records in out
+	watched  bool      // some queue may have changes
 
 	priorities          *queue.Priorities // of all queues
 	reportedPriorities  int64             // their bytes in the budget
@@ -231,6 +232,7 @@ func (st *state) collect() {
 
 // collectLeases encodes leases into out.
 func (st *state) collectLeases() {
+	st.mentionLeases()
 	st.body = st.leases.AppendTo(st.body[:0])
 	st.out = protocol.AppendControl(st.out, protocol.ControlLease, nil, st.body)
 }

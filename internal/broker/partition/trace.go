@@ -10,7 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/broker/trace"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -22,7 +21,7 @@ func (p *Partition) Trace(ctx context.Context, m *protocol.Trace) (reply protoco
 		return reply, err
 	}
 	s := TraceSource{Log: log, Retention: p.topic.Settings().Retention, Resolve: p.Resolve, ResolveStop: p.ResolveStop,
-		Name: p.topic.SubscriptionName, holders: p.writer.Holders, waiting: p.eachSearchedTicket,
+		Name: p.topic.SubscriptionName, part: p, holders: p.writer.Holders, waiting: p.eachSearchedTicket,
 		NoTicket: func(index uint64) error {
 			end := log.Written().Index
 			return &protocol.Error{Code: protocol.OffsetOutOfRange, Actual: index, To: end + 1,
@@ -58,6 +57,8 @@ type TraceSource struct {
 	ResolveStop func(protocol.Position) (uint64, error)
 	NoTicket    func(index uint64) error // the error for an unknown ticket
 
+	part *Partition // has the indexes; nil = the log is read to its end
+
 	holders func(index uint64) []string // the nodes that store a frame; may be nil
 
 	waiting func(context.Context, func(schedule.Ticket) bool) error // lists the delayed batches to search; may be nil
@@ -84,14 +85,12 @@ func (s *TraceSource) Trace(ctx context.Context, m *protocol.Trace) (reply proto
 	}
 	f := trace.New(limit)
 	f.Names(s.Name)
-	from, next, err := s.watch(ctx, f, m)
+	found, next, err := s.watch(ctx, f, m)
+	if err == nil {
+		err = s.feedHistory(ctx, f, found)
+	}
 	if err != nil {
 		return reply, err
-	}
-	if from != math.MaxUint64 {
-		if err := s.replay(ctx, f, from); err != nil {
-			return reply, err
-		}
 	}
 	if _, more := f.More(); m.Kind >= protocol.TraceKey && !more && next == math.MaxUint64 && m.To == protocol.End && s.waiting != nil {
 		if err := s.feedDelayed(ctx, f, m); err != nil {
@@ -156,60 +155,63 @@ func (s *TraceSource) tell(reply *protocol.TraceReply, events []protocol.TraceEv
 	return true
 }
 
-// watch tells f which messages to follow and feeds it their frames. It returns the index to replay from, and the
+// watch tells f which messages to follow and feeds it their frames. It returns them, and the
 // offset at which a further request continues (MaxUint64 if none is needed).
-func (s *TraceSource) watch(ctx context.Context, f *trace.Finder, m *protocol.Trace) (from, next uint64, err error) {
+func (s *TraceSource) watch(ctx context.Context, f *trace.Finder, m *protocol.Trace) (w watched, next uint64, err error) {
 	r := s.Log.FrameReader()
 	defer r.Close()
 	switch m.Kind {
 	case protocol.TraceOffset:
 		frame, err := r.Offset(m.Offset)
 		if _, gap := errors.AsType[*storage.GapError](err); gap {
-			return 0, 0, &protocol.Error{Code: protocol.OffsetOutOfRange, Detail: fmt.Sprintf("compaction or a repair left no message at offset %d", m.Offset),
+			return w, 0, &protocol.Error{Code: protocol.OffsetOutOfRange, Detail: fmt.Sprintf("compaction or a repair left no message at offset %d", m.Offset),
 				Actual: m.Offset, From: s.Log.Start(), To: s.Log.Visible().Offset}
 		}
 		if err != nil {
-			return 0, 0, err
+			return w, 0, err
 		}
-		f.Watch(m.Offset)
-		return frame.Index(), math.MaxUint64, f.Feed(frame)
+		w.add(f, m.Offset, frame.Index())
+		return w, math.MaxUint64, f.Feed(frame)
 	case protocol.TraceTicket:
 		f.WatchTicket(m.Offset)
 		frame, err := r.Read(m.Offset)
 		switch {
 		case errors.Is(err, storage.ErrNoFrame) && m.Offset > 0 && m.Offset <= s.Log.Written().Index: // it may have been relocated
-			return 0, math.MaxUint64, nil
 		case errors.Is(err, storage.ErrNoFrame) || err == nil && (frame.Opcode() != protocol.ControlSchedule || protocol.TicketOf(frame) != m.Offset):
-			return 0, 0, s.NoTicket(m.Offset)
+			return w, 0, s.NoTicket(m.Offset)
 		case err != nil:
-			return 0, 0, err
+			return w, 0, err
+		default:
+			if err := f.Feed(frame); err != nil {
+				return w, 0, err
+			}
 		}
-		return frame.Index() - 1, math.MaxUint64, nil
+		w, err = s.followTicket(ctx, f, m.Offset)
+		return w, math.MaxUint64, err
 	case protocol.TraceKey, protocol.TraceHeader:
 		return s.watchMatches(ctx, r, f, m)
 	}
-	return 0, 0, &protocol.Error{Code: protocol.BadRequest, Detail: "unknown trace kind", Actual: uint64(m.Kind), Limit: uint64(protocol.TraceHeader), Setting: "kind"}
+	return w, 0, &protocol.Error{Code: protocol.BadRequest, Detail: "unknown trace kind", Actual: uint64(m.Kind), Limit: uint64(protocol.TraceHeader), Setting: "kind"}
 }
 
 // watchMatches looks for messages by key or header.
-func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, f *trace.Finder, m *protocol.Trace) (from, next uint64, err error) {
+func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, f *trace.Finder, m *protocol.Trace) (w watched, next uint64, err error) {
 	offset, err := s.Resolve(m.From)
 	if err != nil {
-		return 0, 0, err
+		return w, 0, err
 	}
 	stop, err := s.ResolveStop(m.To)
 	if err != nil {
-		return 0, 0, err
+		return w, 0, err
 	}
 	stop = min(stop, s.Log.Visible().Offset)
-	from = math.MaxUint64
 	var found []uint64
 	for looked := 0; offset < stop; looked++ {
 		if err := ctx.Err(); err != nil {
-			return 0, 0, err
+			return w, 0, err
 		}
 		if looked == maxTraceFrames || f.Watching() >= maxTraced {
-			return from, offset, nil
+			return w, offset, nil
 		}
 		frame, err := r.Offset(offset)
 		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
@@ -221,26 +223,24 @@ func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, 
 			continue
 		}
 		if err != nil {
-			return 0, 0, err
+			return w, 0, err
 		}
 		if found, err = trace.Match(found[:0], frame, m.Kind, m.Name, m.Value); err != nil {
-			return 0, 0, err
+			return w, 0, err
 		}
 		for _, o := range found {
 			if o >= offset && o < stop {
-				f.Watch(o)
-				from = min(from, frame.Index()-1)
+				w.add(f, o, frame.Index())
 			}
 		}
 		if len(found) > 0 {
 			if err := f.Feed(frame); err != nil {
-				return 0, 0, err
+				return w, 0, err
 			}
-			from = min(from, frame.Index())
 		}
 		_, offset = frame.Span()
 	}
-	return from, math.MaxUint64, nil
+	return w, math.MaxUint64, nil
 }
 
 // feedDelayed feeds f the first maxTraced waiting batches with a key or header. It does not read the log after them,
@@ -266,54 +266,6 @@ func (s *TraceSource) feedDelayed(ctx context.Context, f *trace.Finder, m *proto
 		}
 	}
 	return err
-}
-
-// replay feeds f the log after an index, and the delays of the messages that it finds.
-func (s *TraceSource) replay(ctx context.Context, f *trace.Finder, from uint64) error {
-	err := s.Log.Replay(from, func(frame protocol.Frame) (err error) {
-		if frame.Opcode() == protocol.ControlTxn {
-			if frame, err = txn.InputOf(frame); err != nil {
-				return err
-			}
-		}
-		if err := f.Feed(frame); err != nil {
-			return err
-		}
-		return ctx.Err()
-	})
-	if err != nil {
-		return err
-	}
-	return s.feedTickets(ctx, f)
-}
-
-// feedTickets feeds f the SCHEDULE records of the fired messages that it found. If retention removed one, it searches
-// for the relocated copy.
-func (s *TraceSource) feedTickets(ctx context.Context, f *trace.Finder) error {
-	r := s.Log.FrameReader()
-	defer r.Close()
-	gone := false
-	for _, index := range f.Tickets(nil) {
-		frame, err := r.Read(index)
-		if err != nil {
-			gone = gone || errors.Is(err, storage.ErrNoFrame)
-			continue // removed or damaged: the trace omits the delay
-		}
-		if err := f.Feed(frame); err != nil {
-			return err
-		}
-	}
-	if !gone {
-		return nil
-	}
-	return s.Log.Replay(0, func(frame protocol.Frame) error {
-		if op := frame.Opcode(); op == protocol.ControlSchedule || op == protocol.ControlCancel {
-			if err := f.Feed(frame); err != nil {
-				return err
-			}
-		}
-		return ctx.Err()
-	})
 }
 
 // tellReplicas follows the event that stored a message with one that names the nodes holding it now. It reports

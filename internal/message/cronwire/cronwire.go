@@ -15,11 +15,14 @@ import (
 
 // Limits. Each is a row of protocol.Limits.
 const (
-	MaxSchedules  = 1000     // of one topic
+	MaxSchedules  = 250_000  // of one topic
 	MaxMessage    = 16 << 10 // bytes of key, headers and value
 	MaxExpression = 512      // bytes of the expression, and of the zone
 	MaxTimes      = 100      // upcoming times in a reply, for each schedule
 )
+
+// MaxPage bounds the schedules of one reply. Clients of release 0.5.0 and older refuse more.
+const MaxPage = 1000
 
 // Headers that the broker adds to the message of an occurrence.
 const (
@@ -250,7 +253,7 @@ func (m *ListReply) Decode(src []byte) error {
 	const minInfo = 60 // bytes
 	f := protocol.FieldsOf(src)
 	*m = ListReply{More: f.U8() != 0}
-	for range protocol.Room(&m.Items, f.Count(MaxSchedules, minInfo)) {
+	for range protocol.Room(&m.Items, f.Count(MaxPage, minInfo)) {
 		m.Items = append(m.Items, readInfo(&f))
 	}
 	return f.Done("CRON_LIST reply")

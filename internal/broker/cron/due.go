@@ -1,0 +1,136 @@
+package cron
+
+import (
+	"cmp"
+	"container/heap"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/cronwire"
+)
+
+// fireBatch bounds the schedules that one call of Due handles.
+const fireBatch = 256
+
+// byDue is a heap of all entries, with the one that fires next at the top. It implements heap.Interface.
+type byDue []*entry
+
+func (h byDue) Len() int { return len(h) }
+
+func (h byDue) Less(i, j int) bool {
+	if a, b := h[i].due(), h[j].due(); a != b {
+		return a < b
+	}
+	return oldestFirst(h[i], h[j]) < 0
+}
+
+func (h byDue) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].place, h[j].place = i, j
+}
+
+func (h *byDue) Push(x any) {
+	e := x.(*entry)
+	e.place = len(*h)
+	*h = append(*h, e)
+}
+
+func (h *byDue) Pop() any {
+	last := len(*h) - 1
+	e := (*h)[last]
+	(*h)[last] = nil
+	*h = (*h)[:last]
+	return e
+}
+
+func oldestFirst(a, b *entry) int {
+	if a.next != b.next {
+		return cmp.Compare(a.next, b.next)
+	}
+	return strings.Compare(a.Spec.Name, b.Spec.Name)
+}
+
+// due is when the schedule fires next.
+func (e *entry) due() int64 {
+	if e.Paused || e.pending != nil {
+		return Never
+	}
+	return max(e.next, e.retry)
+}
+
+// Next is when Due has something to return, or Never.
+func (t *Table) Next() int64 {
+	if len(t.byDue) == 0 {
+		return Never
+	}
+	return t.byDue[0].due()
+}
+
+// dueEntries returns the schedule with a name if it is due. With the empty name it returns up to fireBatch of those that
+// are due, oldest first.
+func (t *Table) dueEntries(now int64, name string) (due []*entry) {
+	if name != "" {
+		if e := t.byName.get(name); e != nil && e.due() <= now {
+			return []*entry{e}
+		}
+		return nil
+	}
+	for t.Next() <= now && len(due) < fireBatch {
+		due = append(due, heap.Pop(&t.byDue).(*entry))
+	}
+	for _, e := range due { // they stay due until their records are applied
+		heap.Push(&t.byDue, e)
+	}
+	slices.SortFunc(due, oldestFirst)
+	return due
+}
+
+// Due returns the records of the schedules that are due, oldest first, or of as many as one step may handle. With a
+// name it looks only at that schedule. The caller appends the records and applies them in order. It charges the
+// owners; refused is the first reason for which an occurrence was postponed instead.
+func (t *Table) Due(now int64, routing Routing, name string) (list []cronwire.FireRecord, refused error) {
+	// Tickets follow the clock, so that they still rise after a repair has removed records.
+	ticket, skipped := max(t.ticket, cronwire.TicketBit|uint64(now/int64(time.Microsecond))), uint64(0)
+	for _, e := range t.dueEntries(now, name) {
+		if err := t.chargeOwner(e, now); err != nil {
+			refused = cmp.Or(refused, err)
+			continue
+		}
+		r, publish := e.choose(now)
+		if publish {
+			ticket++
+			r.Ticket, r.Partition = ticket, e.partition(routing)
+		}
+		list, skipped = append(list, r), skipped+r.Skipped
+		if skipped >= countLimit {
+			break
+		}
+	}
+	return list, refused
+}
+
+// choose applies the policy for missed occurrences to a schedule that is due.
+func (e *entry) choose(now int64) (r cronwire.FireRecord, publish bool) {
+	r = cronwire.FireRecord{Name: e.Spec.Name, Time: uint64(e.next)}
+	s, after, missedUntil := e.schedule, int64(e.After), now-int64(Grace)
+	if e.next >= missedUntil {
+		return r, true
+	}
+	missedUntil--
+	keep, timely := 1, s.Next(missedUntil)
+	switch {
+	case e.Spec.Missed == cronwire.MissedAll:
+		keep = MaxCatchUp
+	case timely <= now:
+		r.Time, r.Skipped = uint64(timely), uint64(s.count(after, missedUntil))
+		return r, true
+	}
+	first := s.latest(after, missedUntil, keep)[0]
+	r.Time, r.Skipped = uint64(first), uint64(s.count(after, first-1))
+	if e.Spec.Missed == cronwire.MissedSkip {
+		r.Skipped++
+		return r, false
+	}
+	return r, true
+}

@@ -1,0 +1,149 @@
+package partition
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/offset"
+)
+
+// Retention removes only the oldest segments, so one job that waits for months would keep all later ones. Thinning
+// rewrites the segments that are past the topic's retention with only their unsettled messages. Those keep their offsets,
+// and with them their leases, attempts and addresses. It runs as a compaction, and leaves the same kind of gaps.
+
+const (
+	// thinningsPerRetention is how often a partition is thinned at most within the topic's retention.
+	thinningsPerRetention = 8
+	// Segments are thinned only if at most one in thinShare of their messages is unsettled, and at most maxThinKept.
+	thinShare, maxThinKept = 4, 1 << 20
+)
+
+// thins reports whether the topic's settings allow thinning. An archive must get every message, and in a compacted topic
+// an unsettled message would outlast its tombstone.
+func thins(s *catalog.Settings) bool {
+	return s.Cleanup == protocol.CleanupDelete && s.Retention > 0 && !s.Archive
+}
+
+// wantThinning queues a thinning if unsettled messages hold back retention, and the last one was long enough ago.
+func (p *Partition) wantThinning(s *catalog.Settings) {
+	held := p.Held()
+	if held == nil || held.By != protocol.HeldByInterest || !thins(s) {
+		return
+	}
+	if time.Duration(p.rt.Now()-p.thinnedAt.Load()).Abs() >= s.Retention/thinningsPerRetention {
+		p.rt.compactor.want(p, false)
+	}
+}
+
+// thinLog thins the segments that are past the topic's retention.
+func (p *Partition) thinLog(ctx context.Context) (r storage.CompactReport, err error) {
+	log, err := p.ready()
+	if err != nil {
+		return r, err
+	}
+	began := p.rt.Now()
+	defer func() {
+		if err == nil {
+			p.thinnedAt.Store(began)
+		}
+	}()
+	end, over := overdue(log, p.topic.Settings().Retention, 0, false)
+	if over == 0 {
+		return r, nil
+	}
+	pin, stop, err := p.thinningEnd(log, end)
+	if err != nil {
+		return r, err
+	}
+	kept, few, err := p.unsettledBefore(log, stop)
+	if err != nil || !few {
+		return r, err
+	}
+	spent, err := p.spent(log)
+	if err == nil { // what has ended the other messages must be committed before they are removed
+		err = p.flush(ctx)
+	}
+	if err != nil {
+		return r, err
+	}
+	return log.Compact(ctx, storage.CompactOptions{
+		Pin:    min(pin, p.savedPin(log), min(p.writer.Replicated(), math.MaxUint64-1)+1), // a follower that lags would need a snapshot
+		Needed: kept.overlaps,
+		Spent:  func(f protocol.Frame) bool { return spent.Record(f) && !kept.hasHistoryIn(f) },
+		Rate:   max(0, p.rt.CompactRate()), Wait: sleep.For})
+}
+
+// thinningEnd returns the index and the offset at which thinning stops: after the overdue segments, or where a group has
+// not read yet. It would take a gap for compaction, and never learn that it has missed messages.
+func (p *Partition) thinningEnd(log *storage.Log, overdue storage.End) (index, stop uint64, err error) {
+	stop = overdue.Offset
+	for _, e := range p.commits.Entries() {
+		if committed := e.State().Committed; committed != offset.None {
+			stop = min(stop, max(committed, log.Start()))
+		}
+	}
+	if stop == overdue.Offset {
+		return overdue.Index + 1, stop, nil
+	}
+	p.lockState()
+	defer p.unlockState()
+	index, _, err = p.placeOf(log, stop)
+	return max(index, 1), stop, err
+}
+
+// keptOffsets is the messages that a thinning keeps, in ascending order.
+type keptOffsets []uint64
+
+// overlaps reports whether one of them is in [base, end).
+func (k keptOffsets) overlaps(base, end uint64) bool {
+	i, _ := slices.BinarySearch(k, base)
+	return i < len(k) && k[i] < end
+}
+
+// hasHistoryIn reports whether f is a LEASE or SETTLE record about one of them, which its trace and its status read.
+func (k keptOffsets) hasHistoryIn(f protocol.Frame) bool {
+	switch f.Opcode() {
+	case protocol.ControlLease:
+		var r protocol.LeaseRecord
+		return r.Decode(f.Body()) == nil && slices.ContainsFunc(r.Grants, func(g protocol.Grant) bool { return k.overlaps(g.Base, g.End()) })
+	case protocol.ControlSettle:
+		var r protocol.SettleRecord
+		return r.Decode(f.Body()) == nil && slices.ContainsFunc(r.Items, func(it protocol.Settled) bool { return k.overlaps(it.Base, it.End()) })
+	}
+	return false
+}
+
+// unsettledBefore lists the messages before an offset that any queue has not settled, if they are few. It holds state.mu
+// for one page at a time.
+func (p *Partition) unsettledBefore(log *storage.Log, stop uint64) (kept keptOffsets, few bool, err error) {
+	const pageSize = 4096
+	most := min((stop-min(stop, log.Start()))/thinShare, maxThinKept)
+	var page []protocol.PeekItem
+	for _, q := range p.state.list() {
+		for from := uint64(0); from < stop; {
+			if _, err := p.openState(log); err != nil {
+				return nil, false, err
+			}
+			q.extend(log.Visible().Offset)
+			known := q.backfill == nil
+			page, from = q.machine.Peek(protocol.StateAny, from, pageSize, page[:0])
+			p.unlockState()
+			for _, m := range page {
+				if m.Offset < stop {
+					kept = append(kept, m.Offset)
+				}
+			}
+			if !known || uint64(len(kept)) > most {
+				return nil, false, nil
+			}
+		}
+	}
+	slices.Sort(kept)
+	return kept, true, nil
+}

@@ -1,0 +1,133 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/trace"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// watched is the messages whose frames a Finder has been fed.
+type watched struct {
+	offsets []uint64 // ascending
+	first   uint64   // the index of the first one's frame
+}
+
+func (w *watched) add(f *trace.Finder, offset, index uint64) {
+	if len(w.offsets) == 0 {
+		w.first = index
+	}
+	w.offsets = append(w.offsets, offset)
+	f.Watch(offset)
+}
+
+// after is the range of the frames after an index.
+func after(index uint64) logindex.Range {
+	return logindex.Range{First: index + 1, Last: math.MaxUint64}
+}
+
+// feedHistory feeds f what the queues did with the messages, and the delays of those that had one.
+func (s *TraceSource) feedHistory(ctx context.Context, f *trace.Finder, w watched) error {
+	if len(w.offsets) == 0 {
+		return nil
+	}
+	ranges, open := s.recordsOfMessages(w.offsets)
+	_, err := scanRanges(ctx, s.Log, ranges, after(w.first), func(frame protocol.Frame) (done bool, err error) {
+		if frame.Opcode() == protocol.ControlTxn {
+			if frame, err = txn.InputOf(frame); err != nil {
+				return false, err
+			}
+		}
+		return open.endWith(frame), f.Feed(frame)
+	})
+	if err != nil {
+		return err
+	}
+	return s.feedTickets(ctx, f)
+}
+
+// feedTickets feeds f the SCHEDULE records of the fired messages that it found. If retention removed one, it feeds the
+// relocated copies.
+func (s *TraceSource) feedTickets(ctx context.Context, f *trace.Finder) error {
+	r := s.Log.FrameReader()
+	defer r.Close()
+	var copies []logindex.Range
+	for _, ticket := range f.Tickets(nil) {
+		frame, err := r.Read(ticket)
+		if errors.Is(err, storage.ErrNoFrame) {
+			changes, _ := s.recordsOfTicket(ticket)
+			copies = slices.Concat(copies, changes)
+		}
+		if err != nil {
+			continue // if it is damaged, the trace omits the delay
+		}
+		if err := f.Feed(frame); err != nil {
+			return err
+		}
+	}
+	return s.feedChanges(ctx, f, logindex.Merge(copies), 0)
+}
+
+// feedChanges feeds f the SCHEDULE and CANCEL records of the ranges that follow an index.
+func (s *TraceSource) feedChanges(ctx context.Context, f *trace.Finder, ranges []logindex.Range, index uint64) error {
+	_, err := scanRanges(ctx, s.Log, ranges, after(index), func(frame protocol.Frame) (bool, error) {
+		if op := frame.Opcode(); op == protocol.ControlSchedule || op == protocol.ControlCancel {
+			return false, f.Feed(frame)
+		}
+		return false, nil
+	})
+	return err
+}
+
+// followTicket feeds f the records of a ticket after its first, and returns the message that it became, if any.
+func (s *TraceSource) followTicket(ctx context.Context, f *trace.Finder, ticket uint64) (w watched, err error) {
+	changes, firing := s.recordsOfTicket(ticket)
+	if err := s.feedChanges(ctx, f, changes, ticket); err != nil {
+		return w, err
+	}
+	var due uint64
+	for _, e := range f.Events() {
+		switch {
+		case e.Kind == protocol.TraceScheduled, e.Kind == protocol.TraceMoved:
+			due = e.Until
+		case e.Kind == protocol.TraceCancelled && e.Reason == "": // a reason names the one message that was cancelled
+			return w, nil
+		}
+	}
+	// Neighboring tickets may be due at any time, so the search starts where this one was due.
+	start := max(ticket, s.indexBeforeMessagesAt(due))
+	for _, within := range []logindex.Range{after(start), {First: ticket, Last: start}} {
+		found, err := scanRanges(ctx, s.Log, firing, within, func(frame protocol.Frame) (bool, error) {
+			if frame.Opcode() != protocol.ControlNone || frame.Prelude().Ticket != ticket {
+				return false, nil
+			}
+			w.add(f, frame.Header().Offset(), frame.Index())
+			return true, f.Feed(frame)
+		})
+		if found || err != nil {
+			return w, err
+		}
+	}
+	return w, nil
+}
+
+// indexBeforeMessagesAt returns the index before the first message that was stored at or after a time; 0 if unknown.
+func (s *TraceSource) indexBeforeMessagesAt(at uint64) uint64 {
+	offset, err := s.Log.SeekTime(int64(min(at, math.MaxInt64)))
+	if err != nil {
+		return 0
+	}
+	r := s.Log.FrameReader()
+	defer r.Close()
+	frame, err := r.Offset(offset)
+	if err != nil {
+		return 0
+	}
+	return frame.Index() - 1
+}

@@ -1,0 +1,101 @@
+package storage
+
+import (
+	"context"
+	"errors"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// thin is Compact with CompactOptions.Needed. It goes from the oldest segment on and stops at one that it cannot read,
+// so a record that ends another, such as a CANCEL, is never removed before that one.
+func (c *compaction) thin(ctx context.Context) error {
+	if err := c.begin(); err != nil {
+		return err
+	}
+	c.report.Rounds++
+	for _, s := range c.list {
+		if s.sealed.Load().Index >= c.o.Pin {
+			break
+		}
+		replaced, err := c.thinSegment(ctx, s)
+		if err = c.ignoreSegmentError(err); c.damaged {
+			c.report.Damaged++
+		}
+		if err != nil || !replaced {
+			return err
+		}
+	}
+	return nil
+}
+
+// thinSegment rewrites s unless all of it is needed. done reports that the log has nothing else of it any more.
+func (c *compaction) thinSegment(ctx context.Context, s *segment) (done bool, err error) {
+	end := s.sealed.Load()
+	changed := false
+	err = c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
+		_, changed = c.neededPart(f, end.Index)
+		return !changed, nil
+	})
+	if err != nil || !changed {
+		return err == nil, err
+	}
+	out, err := c.create(s)
+	if err != nil {
+		return false, err
+	}
+	var removed int64
+	err = c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
+		part, _ := c.neededPart(f, end.Index)
+		removed += int64(f.Live())
+		if part == nil {
+			return true, nil
+		}
+		removed -= int64(part.Live())
+		return true, out.add(part)
+	})
+	if err == nil {
+		err = out.finish(end)
+	}
+	c.out = out.buf
+	if err != nil {
+		return false, errors.Join(err, out.discard())
+	}
+	if ok, err := c.log.replace(s, out.seg); !ok {
+		return false, err
+	}
+	c.report.Rewritten++
+	c.report.Before += end.size
+	c.report.After += out.pos
+	c.report.Records += removed
+	return true, nil
+}
+
+// neededPart returns what stays of a frame, or nil. The frame with the index last ends its segment, so it leaves at least
+// a placeholder.
+func (c *compaction) neededPart(f protocol.Frame, last uint64) (part protocol.Frame, changed bool) {
+	isLast := f.Index() == last
+	if f.Header().RecordCount() == 0 {
+		switch {
+		case !c.o.Spent(f), isLast && f.Opcode() == protocol.ControlNoop:
+			return f, false
+		case isLast:
+			c.sparse = protocol.AppendPlace(c.sparse[:0], f)
+			return c.sparse, true
+		}
+		return nil, true
+	}
+	if !isLast && !c.o.Needed(f.Span()) {
+		return nil, true
+	}
+	if f.Prelude().Codec != 0 && !f.Compressed() { // only the application can separate its records
+		return f, false
+	}
+	needed := func(r *protocol.Record) bool { return c.o.Needed(r.Offset, r.Offset+uint64(r.Span)) }
+	sparse, _, err := protocol.AppendSparse(c.sparse[:0], f, needed)
+	if err != nil || protocol.Frame(sparse).Live() == f.Live() {
+		return f, false
+	}
+	c.sparse = sparse
+	return sparse, true
+}
