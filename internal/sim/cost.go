@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/api/deadletter"
+	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
 	"github.com/millrace-mq/millrace/protocol"
@@ -48,6 +50,22 @@ func (r *run) checkRequestCost(ctx context.Context) error {
 		}
 		return nil
 	}
+	rejected, err := storeDeadLetters(ctx, p)
+	if err != nil {
+		return err
+	}
+	deadLetter := func() error {
+		topics, found := []string{rejected.Topic + protocol.DeadLetterSuffix}, 0
+		filter := deadletter.Filter{Only: deadletter.Locate(ctx, p.Client, new(partial.View), topics, rejected)}
+		err := deadletter.Each(ctx, p.Client, topics, &filter, func(d *deadletter.Letter) error {
+			if d.Origin == rejected {
+				found++
+			}
+			return nil
+		})
+		r.Require(err != nil || found == 1, "cost/dead-letter", "%v has %d dead letters", rejected, found)
+		return err
+	}
 	for _, request := range []struct {
 		name string
 		send func() error
@@ -56,6 +74,7 @@ func (r *run) checkRequestCost(ctx context.Context) error {
 		{"status-by-id", status(q.Status, client.JobWithID("0"))},
 		{"wait", status(q.Wait, first.Job())},
 		{"trace", trace},
+		{"dead-letter", deadLetter},
 	} {
 		before := r.cluster.bytesRead()
 		if err := request.send(); err != nil {
@@ -66,6 +85,39 @@ func (r *run) checkRequestCost(ctx context.Context) error {
 		r.Require(read <= maxRequestBytes, model.Rule("cost/"+request.name), "a %s of one job reads %d bytes", request.name, read)
 	}
 	return nil
+}
+
+// storeDeadLetters rejects jobs until their letters take laterBytes, and returns the address of one in the middle.
+func storeDeadLetters(ctx context.Context, p *workload.Process) (middle protocol.Address, err error) {
+	const topic, jobBytes = "rejected", 32 << 10
+	const jobs = laterBytes / jobBytes
+	q, err := p.Queue(topic, "work")
+	if err != nil {
+		return middle, err
+	}
+	producer, err := p.NewProducer()
+	if err != nil {
+		return middle, err
+	}
+	for range jobs {
+		if _, err := producer.Send(ctx, client.Message{Topic: topic, Value: make([]byte, jobBytes)}); err != nil {
+			return middle, err
+		}
+	}
+	rejected := 0
+	for d, err := range q.Deliveries(ctx) {
+		if err == nil {
+			err = d.Dead(ctx, "rejected")
+		}
+		if err != nil {
+			return middle, err
+		}
+		workload.Sleep(ctx, 100*time.Millisecond) // the search goes by time, which the clocks' errors blur
+		if rejected++; rejected == jobs {
+			break
+		}
+	}
+	return protocol.Address{Topic: topic, Offset: jobs / 2}, ctx.Err()
 }
 
 // storeFinishedJobs publishes and acks jobs until laterBytes follow the first, which it returns.

@@ -34,7 +34,7 @@ var rarePaths = []string{
 	"member has lost", "member stuck", "atomic commit refused", "send refused: fenced",
 	"admin request with an unknown outcome", "request delivered after its client has left", "request repeated on another connection",
 	"ID refused for memory", "delay refused for memory", "dead letter with a tiny budget",
-	"counter cron_published", "schema violation", "restore of a directory", "restore of a topic",
+	"counter queue_backfill_steps", "counter cron_published", "schema violation", "restore of a directory", "restore of a topic",
 }
 
 // requireEverythingUsed checks that each setting and operation was used or has a reason, and not both.

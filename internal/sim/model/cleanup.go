@@ -182,10 +182,16 @@ func (c *cleanupCheck) checkRemovals(scan *Scan) {
 		}
 		expired := isOldest && c.mayExpire(messages[i:], scan.End, unsettled)
 		compacted := !unsettled && c.mayBeCompacted(messages[i:], scan.End)
-		c.Require(isOldest && trimmed || expired || compacted, "cleanup/early", "message %d at %v was removed by %v without a cause; the queue needed it: %v", m.Number, m.Address, scan.End, unsettled)
+		thinned := c.thins() && m.acked <= scan.End && m.earliest+c.Retention <= scan.End+c.Slack
+		c.Require(isOldest && trimmed || expired || compacted || thinned, "cleanup/early", "message %d at %v was removed by %v without a cause; the queue needed it: %v", m.Number, m.Address, scan.End, unsettled)
 		mayLeave := trimmed || c.ArchiveBytes > 0 && c.mayExceed(messages[c.firstOfAppend(messages, i):], c.ArchiveBytes-smallestSegment, scan.End) || c.ArchiveRetention > 0 && m.earliest+c.ArchiveRetention <= scan.End+c.Slack
 		c.Require(!archived || mayLeave, "archive/complete", "message %d at %v is neither in the log nor in the archive at %v", m.Number, m.Address, scan.End)
 	}
+}
+
+// thins reports whether settled messages that are past the retention can be removed from behind an unsettled one.
+func (s *CleanupSettings) thins() bool {
+	return !s.Compacts && !s.Archive && s.Retention > 0 && s.HasQueue && (s.Retain || s.Interest)
 }
 
 // mayExpire reports whether retention may have removed the first of the messages by t. If it is not known to be needed
@@ -278,9 +284,9 @@ func (c *cleanupCheck) checkReturns(scan *Scan) {
 	}
 	for _, e := range scan.Entries {
 		// A new leader may not have copied the latest compaction.
-		mayReturn := c.Compacts && !c.Standalone && e.Offset >= earlier.LogStart
+		mayReturn := (c.Compacts || c.thins()) && !c.Standalone && e.Offset >= earlier.LogStart
 		c.Require(!earlier.lacks(e.Offset) || mayReturn, "cleanup/return", "%v was gone at %v, and back at %v", e.Address, earlier.End, scan.Start)
-		c.Require(e.Offset >= deletedAt[c.Sends[e.Number].Key], "compaction/tombstone", "%v has outlasted the tombstone of its key", e.Address)
+		c.Require(!c.Compacts || e.Offset >= deletedAt[c.Sends[e.Number].Key], "compaction/tombstone", "%v has outlasted the tombstone of its key", e.Address)
 	}
 }
 

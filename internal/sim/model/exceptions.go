@@ -4,7 +4,6 @@ package model
 // fail no run. Each is as narrow as its fault, so that it hides no other.
 var exceptions = map[Rule]string{
 	"queue/fair-under-rate": "the partitions of a queue get equal shares of its rate, however many keys each has",
-	"cost/trace":            "a trace reads the log from its message to the end",
 }
 
 // IsKnown reports whether the violation is a listed exception.

@@ -25,6 +25,7 @@ type cleanup struct {
 	history  model.Cleanup
 	producer *client.Producer
 	scanner  *Process
+	thinning bool // snoozed messages hold back a short retention
 
 	abandoned time.Duration // the disconnect_timeout of the queue that has no worker; 0 = there is none
 	created   time.Duration // before that queue was created
@@ -67,9 +68,13 @@ func (w *cleanup) chooseSettings() {
 	s.Set("segment_bytes", "64KiB")
 	s.Maybe("partitions", 40, "2")
 	s.Maybe("segment_age", 50, "1s", "3s")
-	s.Maybe("cleanup", 60, "compact", "compact", "compact,delete")
+	if w.thinning = !w.HeldBefore("0.5.0") && w.On("cleanup.thinning", 20); w.thinning {
+		s.Set("retention", "2s")
+	} else {
+		s.Maybe("cleanup", 60, "compact", "compact", "compact,delete")
+		s.Maybe("retention", 70, "2s", "5s")
+	}
 	policy := protocol.Cleanup(s.Get("cleanup"))
-	s.Maybe("retention", 70, "2s", "5s")
 	s.Maybe("retention_bytes", 35, "100KiB", "160KiB")
 	s.Maybe("retention_policy", 30, "interest")
 	if policy != protocol.CleanupDelete {
@@ -80,7 +85,7 @@ func (w *cleanup) chooseSettings() {
 		s.Maybe("min_compaction_lag", 35, "1s", "4s")
 		s.Maybe("max_compaction_lag", 35, "5s")
 	}
-	if s.Maybe("archive", 40, "yes") {
+	if !w.thinning && s.Maybe("archive", 40, "yes") {
 		if policy != protocol.CleanupDelete || s.Duration("retention") < time.Minute { // it must exceed retention
 			s.Maybe("archive_retention", 30, "8s")
 		}
@@ -154,7 +159,9 @@ func (w *cleanup) scan(ctx context.Context, scan *model.Scan, fromFollower bool)
 	if len(scan.Entries) > 0 {
 		first, last := scan.Entries[0].Offset, scan.Entries[len(scan.Entries)-1].Offset
 		w.reachIf(first > 0, "scan of a log without its start")
-		w.reachIf(last-first >= uint64(len(scan.Entries)), "scan of a log with gaps")
+		gaps := last-first >= uint64(len(scan.Entries))
+		w.reachIf(gaps, "scan of a log with gaps")
+		w.reachIf(gaps && !w.history.Compacts && !scan.Archive, "scan of a thinned log")
 		w.reachIf(scan.Archive && first < ends[0].Start, "scan of an archive")
 	}
 	w.locked(func() { w.history.Scans = append(w.history.Scans, scan) })

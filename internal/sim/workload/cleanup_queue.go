@@ -31,7 +31,7 @@ func (w *cleanup) startQueues(ctx context.Context) error {
 			_ = w.requireAbandonedQueueRemoved(ctx) // it only must not be removed early
 		})
 	}
-	if !w.On("cleanup.queue", 65) {
+	if !w.thinning && !w.On("cleanup.queue", 65) {
 		return nil
 	}
 	s := w.QueueSettings(indexQueue)
@@ -40,7 +40,9 @@ func (w *cleanup) startQueues(ctx context.Context) error {
 	s.Set("backoff_max", "1s")
 	s.Maybe("dead_expired", 40, "yes")
 	s.Maybe("disconnect_timeout", 20, "10m")
-	if !w.HeldBefore("0.5.0") {
+	if w.thinning {
+		s.Set("retain", "yes")
+	} else if !w.HeldBefore("0.5.0") {
 		s.Maybe("retain", 35, "yes")
 	}
 	w.history.HasQueue, w.history.Retain, w.history.DeadExpired = true, s.IsOn("retain"), s.IsOn("dead_expired")
@@ -68,7 +70,7 @@ func (w *cleanup) createQueue(ctx context.Context, name string, s *Settings, let
 // work consumes the queue. During the load, the worker may take breaks, and put some messages off again and again.
 func (w *cleanup) work(ctx context.Context, q *client.Queue) {
 	breaks := w.On("cleanup.worker_breaks", 50)
-	putsOff := w.On("cleanup.snoozes", 40)
+	putsOff := w.thinning || w.On("cleanup.snoozes", 40)
 	rng := w.Rand("indexer")
 	for ctx.Err() == nil {
 		shift, end := context.WithCancel(ctx)
@@ -88,7 +90,7 @@ func (w *cleanup) work(ctx context.Context, q *client.Queue) {
 
 func (w *cleanup) handle(ctx context.Context, d *client.Delivery, putsOff bool) error {
 	ack := &model.Ack{Entry: w.entryOf(&d.Record), Call: model.Call{Start: w.Now()}}
-	snoozes := putsOff && ack.Number%70 == 45 && w.Loaded()
+	snoozes := putsOff && (ack.Number%70 == 45 || w.thinning && ack.Number == 3) && w.Loaded()
 	w.locked(func() {
 		w.history.Delivered = append(w.history.Delivered, ack.Entry)
 		if !snoozes {

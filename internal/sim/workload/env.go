@@ -52,6 +52,7 @@ func Native() []Kind {
 		{Name: "groups", Percent: 35, New: newGroups},
 		{Name: "cleanup", Percent: 35, New: newCleanup},
 		{Name: "current", Percent: 30, New: newCurrent},
+		{Name: "backfill", Percent: 20, New: newBackfill},
 	}
 }
 
