@@ -1,13 +1,17 @@
 package sim_test
 
 import (
+	"go/build"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/internal/sim"
+	"github.com/millrace-mq/millrace/internal/sim/model"
+	"github.com/millrace-mq/millrace/internal/sim/seeded"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -73,5 +77,43 @@ func runRemainingFaults(t *testing.T, reached map[string]int) {
 			assert.Empty(t, result.Violations)
 			assert.NotZero(t, result.Reached["fault "+name])
 		})
+	}
+}
+
+// The fixed seeds need not reach these paths, so each gets the choices that lead to it. An exception of the model that
+// no seed needs any more would hide the return of its fault.
+func TestRarePathsAndKnownFaultsAreReached(t *testing.T) {
+	if !seeded.Active() || testing.Short() {
+		t.Skip("needs seeds that replay")
+	}
+	choicesFor := map[string]sim.Options{
+		"request cost":                    {With: []string{"request_cost"}, Without: []string{"faults"}},
+		"recovery after a refused write":  {With: []string{"recovery"}, Without: []string{"faults", "nodes"}},
+		"exception queue/fair-under-rate": {With: []string{"jobs", "jobs.partitions", "work.fair", "work.rate"}, Without: []string{"faults", "nodes"}},
+	}
+	for _, rule := range model.Exceptions() {
+		require.Contains(t, choicesFor, "exception "+string(rule))
+	}
+	const mostSeeds = 40
+	for path, o := range choicesFor {
+		t.Run(path, func(t *testing.T) {
+			o.Workloads = suite.Workloads[:1]
+			for o.Seed = 1; o.Seed <= mostSeeds; o.Seed++ {
+				result := sim.Run(t, o)
+				require.Empty(t, result.Violations, "seed %d", o.Seed)
+				if result.Reached[path] > 0 {
+					return
+				}
+			}
+			t.Error("no seed has reached it")
+		})
+	}
+}
+
+func TestModelSharesNoCodeWithTheProduct(t *testing.T) {
+	rules, err := build.ImportDir("model", 0)
+	require.NoError(t, err)
+	for _, path := range rules.Imports {
+		assert.NotContains(t, path, ".", "the model imports more than the standard library")
 	}
 }

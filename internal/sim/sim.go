@@ -95,8 +95,11 @@ func (r *run) execute(kinds []workload.Kind) {
 	if r.cluster.hasTinyBudget() { // the topics of the other phases would not fit
 		return
 	}
-	if r.On("request_cost", 4) && !r.Phase("measure requests", r.checkRequestCost) {
-		return
+	if r.On("request_cost", 4) {
+		r.Reach("request cost")
+		if !r.Phase("measure requests", r.checkRequestCost) {
+			return
+		}
 	}
 	if !r.checkLongTasks() {
 		return

@@ -8,6 +8,9 @@ import (
 // maxQuietPeriods is how many quiet periods a key waits at most.
 const maxQuietPeriods = 10
 
+// pauseDelay is how long after an election a partition may apply a pause that it has missed.
+const pauseDelay = 10 * time.Second
+
 // checkLease decides whether the queue may lease j now. It is called before the lease changes the job.
 func (r *replay) checkLease(j *job, e Event) {
 	slack := r.topic.Slack
@@ -20,7 +23,8 @@ func (r *replay) checkLease(j *job, e Event) {
 	r.require((e.Until-e.At-r.Visibility).Abs() <= slack, "queue/visibility", j, "a lease lasts %v", r.Visibility)
 	for _, p := range r.Pauses {
 		paused := p.From+slack < e.At && e.At+slack < p.Until
-		r.require(!paused || !r.topic.Healthy(p.From), "queue/pause", j, "the queue was paused from %v to %v", p.From, p.Until)
+		mayNotKnow := !r.topic.Healthy(p.From) && r.topic.outagesBetween(e.At-recoveryTime-pauseDelay, e.At+slack) > 0
+		r.require(!paused || mayNotKnow, "queue/pause", j, "the queue was paused from %v to %v", p.From, p.Until)
 	}
 	r.checkInFlight(j, e)
 	r.checkLastAttempt(j, e)
