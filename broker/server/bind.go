@@ -111,7 +111,7 @@ func (c *conn) observe(r *request, m binding.Request) (*binding.Scope, error) {
 func (c *conn) supersede(r *request, attempt binding.Attempt) error {
 	ctx, done := c.waitContext(r)
 	defer done()
-	return service.Interrupted(ctx, c.server.service.Supersede(ctx, attempt))
+	return service.Interrupted(ctx, c.session().Supersede(ctx, attempt))
 }
 
 // admitChange gives a bound request its scope, and refuses any harmful request that may be late.

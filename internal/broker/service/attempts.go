@@ -2,13 +2,19 @@ package service
 
 import (
 	"context"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 // Supersede returns when the earlier attempts of a request can no longer take effect, on any node.
-func (s *Service) Supersede(ctx context.Context, a binding.Attempt) error {
+func (s Session) Supersede(ctx context.Context, a binding.Attempt) error {
+	if !s.mayChangeAnything() { // every attempt is denied, and such a user must not write to the metadata
+		return nil
+	}
 	if member, ok := s.Cluster.(seam.Changer); ok {
 		if err := member.Supersede(ctx, a); err != nil {
 			return err
@@ -19,6 +25,18 @@ func (s *Service) Supersede(ctx context.Context, a binding.Attempt) error {
 		leave()
 	}
 	return err
+}
+
+// mayChangeAnything reports whether the user has a right with which some request changes stored state.
+func (s Session) mayChangeAnything() bool {
+	if s.gate == nil {
+		return true
+	}
+	view := s.gate.View()
+	changing := []protocol.Right{protocol.RightRead, protocol.RightWrite, protocol.RightCreate, protocol.RightAlter, protocol.RightDelete, protocol.RightAdmin}
+	return slices.ContainsFunc(changing, func(right protocol.Right) bool {
+		return view.Some(access.ResourceTopic, right) || view.Some(access.ResourceGroup, right) || view.Some(access.ResourceCluster, right)
+	})
 }
 
 // enterAttempt admits the attempt of ctx, if it has one, unless a repeat has superseded it. The metadata leader checks

@@ -27,10 +27,14 @@ type Attempt = struct {
 var ErrSuperseded = &protocol.Error{Code: protocol.BadRequest, Detail: "the request arrived after its sender had repeated it, and was not applied"}
 
 // Numbered reports whether the attempts of a request are numbered. Those of a backup are not, because it must work
-// without a quorum.
+// without a quorum. Nor are those of a change of jobs that clients never repeat, which would only cost it time.
 func Numbered(op protocol.Opcode, flags uint16, args []byte) bool {
 	row := operation.Of(op)
 	changesStoredState := row.Handler == operation.Service && row.Route != operation.ThisNode && outcomes.Changes(op, flags, args)
+	ofJobs := row.Route == operation.OnePartition || row.Route == operation.EachPartition
+	if ofJobs && !row.Repeatable(flags) {
+		return false
+	}
 	return changesStoredState && op != protocol.OpClusterBackup
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -295,4 +296,28 @@ func TestOnlyTheNewestRepeatsAreRemembered(t *testing.T) {
 	require.False(t, r.Supersedes(binding.Attempt{Request: 1}))
 	require.True(t, r.Supersedes(binding.Attempt{Request: 2, Number: 1}))
 	require.False(t, r.Supersedes(binding.Attempt{Request: 2, Number: 2}))
+}
+
+func TestUserWithoutRightsRecordsNoRepeat(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c, s := startSecured(t, clustertest.Options{})
+		must(s.admin.PutUser(t.Context(), "guest", access.UserChange{New: true, Password: new("a long password")}))
+		guest := c.Nodes[0].Client(client.User("guest", "a long password"))
+		commit := func() uint64 {
+			testenv.Sleep(time.Second)
+			return must(clusterinfo.AskStatus(t.Context(), s.admin, "")).Metadata.Commit
+		}
+		before := commit()
+		must(binding.Continue(t.Context(), guest, binding.Attempt{Request: 7, Number: 1}))
+		require.Equal(t, before, commit())
+		must(binding.Continue(t.Context(), s.admin, binding.Attempt{Request: 7, Number: 1}))
+		require.Equal(t, before+1, commit())
+	})
+}
+
+func TestChangesOfJobsThatAreNeverRepeatedAreNotNumbered(t *testing.T) {
+	for _, op := range []protocol.Opcode{protocol.OpMessageCancel, protocol.OpMessageRetry, protocol.OpScheduleMove} {
+		require.False(t, binding.Numbered(op, 0, nil), "%v", op)
+	}
+	require.True(t, binding.Numbered(protocol.OpCronPut, 0, nil))
 }

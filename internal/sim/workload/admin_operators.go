@@ -86,10 +86,12 @@ func (o *Operators) Do(ctx context.Context, p *Process, timeout time.Duration, w
 		answer, err = request(limited, p)
 		return err
 	})
-	if o.dialsOf(p) > dials {
+	reconnected := o.dialsOf(p) > dials
+	if reconnected {
 		o.Reach("request repeated on another connection")
-		call.MayRecur = o.Hold != "" && !o.Standalone // a held cluster cannot record the repeat
 	}
+	mayBeRepeated := reconnected || !o.Conditions().Healthy(call.End)
+	call.MayRecur = mayBeRepeated && o.Hold != "" && !o.Standalone // a held cluster cannot record the repeat
 	// An attempt that may take effect must be reported as UNKNOWN_OUTCOME, so a plain timeout promises no effect.
 	if _, fromProtocol := errors.AsType[*protocol.Error](err); err != nil && !fromProtocol {
 		call.Outcome = model.Refused

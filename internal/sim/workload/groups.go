@@ -186,10 +186,11 @@ func (w *groups) moveBookmark(ctx context.Context, rng *rand.Rand) {
 		return w.admin.CommitGroup(ctx, bookmarkGroup, w.topic, map[uint32]uint64{to.Partition: to.Offset})
 	})
 	w.Note(w.admin.Name, "commits %v for the group %s, error %v", to, bookmarkGroup, err)
-	_ = Eventually(ctx, func() error { // it fails only when the run ends
+	readBack := func() error {
 		_, err := w.readPositions(ctx, bookmarkGroup, &w.bookmark)
 		return err
-	})
+	}
+	_ = Eventually(ctx, readBack) // it fails only when the run ends
 }
 
 // seek moves one partition to a recent message, before or after the position of the group.
