@@ -62,16 +62,47 @@ const (
 type Table struct {
 	entries entries
 	index   index
-	pending []Position // the relative positions of the newest entries, which are not committed
-	tickets []number   // the first entry of each ticket, ascending
-	latest  int64      // the highest time of any entry
+	pending pendingPositions
+	tickets []number // the first entry of each ticket, ascending
+	latest  int64    // the highest time of any entry
 
 	saved     int        // how many of the oldest entries are in chunks
 	cancelled []Position // tickets that were cancelled since their entries were saved, with their marks
 }
 
+// pendingPositions is the relative positions of the newest entries, which are not committed. Those of messages that are
+// not delayed count from 0, and take no memory.
+type pendingPositions struct {
+	count     int
+	counted   int        // the first so many are 0, 1, 2 and so on
+	irregular []Position // the others
+}
+
 // keptPending bounds the scratch memory that a table keeps between appends.
 const keptPending = 1024
+
+func (p *pendingPositions) add(position Position) {
+	if p.counted == p.count && position == Position(p.count) {
+		p.counted++
+	} else {
+		p.irregular = append(p.irregular, position)
+	}
+	p.count++
+}
+
+func (p *pendingPositions) at(i int) Position {
+	if i < p.counted {
+		return Position(i)
+	}
+	return p.irregular[i-p.counted]
+}
+
+func (p *pendingPositions) clear() {
+	*p = pendingPositions{irregular: p.irregular[:0]}
+	if cap(p.irregular) > keptPending {
+		p.irregular = nil
+	}
+}
 
 // Len is the number of entries.
 func (t *Table) Len() int { return t.entries.count }
@@ -88,7 +119,7 @@ func (t *Table) Newest() int64 { return t.entries.time(t.entries.end() - 1) }
 func (t *Table) Oldest() int64 { return t.entries.time(t.entries.head) }
 
 // firstPending is the number of the oldest pending entry.
-func (t *Table) firstPending() number { return t.entries.end() - number(len(t.pending)) }
+func (t *Table) firstPending() number { return t.entries.end() - number(t.pending.count) }
 
 // Offer looks a message up. A New one becomes a pending entry at the relative position next. pending reports that
 // the returned position is relative to the base that Commit will be given.
@@ -96,7 +127,7 @@ func (t *Table) Offer(f Fingerprint, next Position) (v Verdict, at Position, pen
 	s, tag := t.index.find(&t.entries, &f)
 	if s.free() {
 		t.index.fill(s, tag, t.entries.push(f))
-		t.pending = append(t.pending, next)
+		t.pending.add(next)
 		return New, next, true
 	}
 	n := s.number()
@@ -104,8 +135,8 @@ func (t *Table) Offer(f Fingerprint, next Position) (v Verdict, at Position, pen
 	if t.entries.fingerprint(n).content != f.content {
 		v = Conflict
 	}
-	if i := n - t.firstPending(); i < number(len(t.pending)) {
-		return v, t.pending[i], true
+	if i := n - t.firstPending(); i < number(t.pending.count) {
+		return v, t.pending.at(int(i)), true
 	}
 	return v, t.entries.position(n), false
 }
@@ -126,27 +157,20 @@ func (t *Table) Lookup(id []byte) (at Position, found bool) {
 // Commit adds base to the positions of the pending entries, which were appended at now.
 func (t *Table) Commit(base Position, now int64) {
 	first := t.firstPending()
-	for i, position := range t.pending {
-		t.place(first+number(i), position+base, now)
+	for i := range t.pending.count {
+		t.place(first+number(i), t.pending.at(i)+base, now)
 	}
-	t.clearPending()
+	t.pending.clear()
 }
 
 // Rollback removes the pending entries.
 func (t *Table) Rollback() {
-	for range t.pending {
+	for range t.pending.count {
 		t.index.remove(&t.entries, t.entries.end()-1)
 		t.entries.dropNewest()
 	}
-	t.clearPending()
+	t.pending.clear()
 	t.shrink()
-}
-
-func (t *Table) clearPending() {
-	t.pending = t.pending[:0]
-	if cap(t.pending) > keptPending {
-		t.pending = nil
-	}
 }
 
 // Put enters a message that is in the log. If its ID was used before, the later message wins. It also takes the

@@ -102,6 +102,15 @@ func TestAnIDTakesAtMost48BytesWhileTheTableGrowsAndShrinks(t *testing.T) {
 	require.Zero(t, table)
 }
 
+// Garbage in proportion to the IDs would double the memory of a process that holds many.
+func TestALargeAppendAllocatesNothingButItsEntries(t *testing.T) {
+	var table Table
+	for i := range 10_000 {
+		table.Offer(message(i, 0), Position(i))
+	}
+	require.Zero(t, cap(table.pending.irregular))
+}
+
 func TestContentIsKeyAndValue(t *testing.T) {
 	seen, e, a := map[Fingerprint]bool{}, []byte{}, []byte("a")
 	for _, m := range [][2][]byte{{nil, nil}, {e, nil}, {nil, e}, {e, e}, {a, nil}, {nil, a}, {a, e}, {e, a}, {a, a}} {
