@@ -314,10 +314,15 @@ func (p *producer) restart() {
 	}
 }
 
+// closeNoticeWait bounds how long the end of a connection waits for partitions to forget the gateway's producers.
+const closeNoticeWait = time.Second
+
 func (p *producer) close() {
+	ctx, cancel := context.WithTimeout(context.Background(), closeNoticeWait)
+	defer cancel()
 	for _, l := range p.lines {
 		if l.ownIsDone() {
-			l.partition.CloseProducer(l.own.ProducerID)
+			_ = l.partition.CloseProducer(ctx, l.own.ProducerID) // otherwise it is forgotten later
 		}
 		l.partition.Close()
 	}

@@ -228,13 +228,16 @@ func (r *Run) Wait(ctx context.Context) error {
 	}
 }
 
-// CloseProducer lets the partition forget a producer, all of whose attempts were answered. It does not wait. p may be nil.
-func (p *Partition) CloseProducer(id uint64) {
+// CloseProducer lets the partition forget a producer, all of whose attempts were answered. It waits for the answer,
+// because closing the connection would drop the request. p may be nil.
+func (p *Partition) CloseProducer(ctx context.Context, id uint64) error {
 	if p == nil || p.handle.link.hello.Features&protocol.FeatureProducerClose == 0 {
-		return
+		return nil
 	}
-	l := p.handle.link
+	l, reply := p.handle.link, &pending{done: make(chan struct{})}
 	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.request(l.nextSequence(), protocol.OpProducerClose, 0, p.handle.id, "", &protocol.ProducerClose{ProducerID: id}, nil)
+	l.request(l.nextSequence(), protocol.OpProducerClose, 0, p.handle.id, "", &protocol.ProducerClose{ProducerID: id}, reply.answer)
+	l.mu.Unlock()
+	_, err := reply.wait(ctx)
+	return err
 }
