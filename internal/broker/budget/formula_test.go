@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
+	"net"
 	"regexp"
 	"runtime"
 	"slices"
@@ -62,6 +63,12 @@ var formulaRows = []formulaRow{
 	}},
 	{"delayed message", 30_000, func(t *testing.T, c *client.Client, count int) {
 		publish(t, c, count, func(int) client.Message { return client.Message{Topic: "delays", Delay: time.Hour} })
+	}},
+	{"recurring schedule", 3000, func(t *testing.T, c *client.Client, count int) {
+		for i := range count {
+			_, err := c.PutCron(t.Context(), client.Cron{Topic: "delays", Name: strconv.Itoa(i), Expression: "@yearly"})
+			require.NoError(t, err)
+		}
 	}},
 	{"key with waiting jobs", 20_000, func(t *testing.T, c *client.Client, count int) {
 		publish(t, c, count, func(n int) client.Message { return client.Message{Topic: "keys", Key: fmt.Append(nil, n)} })
@@ -125,6 +132,17 @@ func sectionOf(page, heading string) string {
 	return section
 }
 
+// dialWhile returns a dialer whose connections end with life.
+func dialWhile(life context.Context) func(context.Context, string, string) (net.Conn, error) {
+	return func(_ context.Context, network, addr string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(life, network, addr)
+		if err == nil {
+			context.AfterFunc(life, func() { conn.Close() })
+		}
+		return conn, err
+	}
+}
+
 func liveHeap() float64 {
 	runtime.GC()
 	runtime.GC() // the first one only moves what sync.Pool holds
@@ -140,14 +158,16 @@ func TestTheFormulaOfTheManualMatchesTheHeapAndTheBudget(t *testing.T) {
 	defer func() { require.NoError(t, stop()) }()
 	memory := seam.Of(n.Broker).Memory()
 	measureAfter := func(add func(c *client.Client)) (heap, counted float64) {
-		c, err := client.Open(t.Context(), n.Addr)
+		connected, disconnect := context.WithCancel(t.Context())
+		c, err := client.Open(t.Context(), n.Addr, client.Dialer(dialWhile(connected)))
 		require.NoError(t, err)
 		add(c)
-		require.NoError(t, c.Close())
+		disconnect() // after an orderly Close, the broker would forget the producers
 		system.Await(t, "the end of the connection", func() bool {
 			return slices.Contains(n.Server.Stats(), protocol.Stat{Name: "connections", Value: 0})
 		})
-		n.Broker.Tend(context.Background())
+		_ = c.Close() // it has no connection
+		n.Broker.Tend(t.Context())
 		return liveHeap(), float64(memory.Used())
 	}
 
