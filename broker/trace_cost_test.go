@@ -25,15 +25,18 @@ func traceKinds(t testing.TB, p *Partition, m protocol.Trace) (list []string) {
 	return list
 }
 
-// finishJobs publishes jobs, and acks each when backlog more have followed it.
+// finishJobs publishes jobs, and acks each when backlog more have followed it. It waits for no flush.
 func finishJobs(t testing.TB, p *Partition, w *Consumer, jobs, backlog, valueBytes int) {
 	value := strings.Repeat("x", valueBytes)
 	for i := range jobs + backlog {
 		if i < jobs {
-			publish(t, p, value)
+			_, err := p.Append(entry(t, value), false)
+			require.NoError(t, err)
 		}
 		if i >= backlog {
-			settle(t, w, protocol.SettleAck, lease(t, w, 1)[0], 0)
+			g := lease(t, w, 1)[0]
+			_, err := w.Settle([]protocol.SettleItem{{Verb: protocol.SettleAck, Lease: g.Lease, Base: g.Base, Records: 1}}, new(protocol.SettleReply))
+			require.NoError(t, err)
 		}
 	}
 }
@@ -44,6 +47,8 @@ func mostReadByATrace(t testing.TB, jobs, backlog, valueBytes int) (most int64) 
 	var cost diskCost
 	disk := vfs.NewMem()
 	b := cost.open(t, disk, &c)
+	_, err := b.Create("t", protocol.TopicSettings{{ID: protocol.SettingDurability, Value: uint64(protocol.LevelWritten)}})
+	require.NoError(t, err)
 	w, _ := consume(t, obtain(t, b, "t"), group("g"), 1)
 	finishJobs(t, obtain(t, b, "t"), w, jobs, backlog, valueBytes)
 	for range 2 {
