@@ -53,7 +53,7 @@ func (w *jobs) Start(ctx context.Context) (err error) {
 	w.history.ReadsInSteps = ScanSteps(w.Choices) != 0
 	w.settings = w.TopicSettings(jobsTopic)
 	w.settings.Maybe("partitions", 70, "2", "3", "4")
-	w.settings.Maybe("ttl", 12, "4s", "9s")
+	w.settings.Maybe("ttl", 25, "4s", "9s")
 	w.settings.Maybe("max_backlog", 10, "40", "150")
 	w.settings.Maybe("destination", 15, "yes")
 	if err := w.settings.CreateTopic(ctx, w.admin); err != nil {
