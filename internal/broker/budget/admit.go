@@ -38,6 +38,14 @@ func (a *Account) Room() int64 {
 	return max(0, allowed-held)
 }
 
+// BacklogRoom returns by how many bytes the keys and priorities of the account's topic may grow now. Together they
+// leave a quarter of their room, or a long backlog would get the topic's IDs and delays refused.
+func (a *Account) BacklogRoom() int64 {
+	total := a.topic.byKind[Keys].Load() + a.topic.byKind[Priorities].Load()
+	allowed := (total/4 + a.Room()/4) * 3
+	return max(0, allowed-total)
+}
+
 // Fits reports whether Admit would accept more bytes of a kind.
 func (a *Account) Fits(kind Kind, bytes int64) bool {
 	held, allowed := a.share(kind)

@@ -48,6 +48,19 @@ func TestOneTopicLeavesRoomForTheNext(t *testing.T) {
 	require.NoError(t, sibling.Admit(Delays, 1))
 }
 
+func TestTheBacklogsOfATopicTogetherLeaveAQuarterOfItsRoom(t *testing.T) {
+	b := New(1600)
+	first, second := b.Open(1, "a"), b.Open(1, "a")
+	require.EqualValues(t, 900, first.BacklogRoom())
+	first.Set(Keys, 600)
+	require.EqualValues(t, 300, second.BacklogRoom())
+	second.Set(Priorities, 300)
+	require.Zero(t, first.BacklogRoom())
+	require.NoError(t, first.Admit(IDs, 300))
+	first.Set(IDs, 300)
+	require.Zero(t, second.BacklogRoom())
+}
+
 func TestDefaultIsHalfOfWhatTheLogsLeave(t *testing.T) {
 	require.EqualValues(t, 400, Default(800, 0))
 	require.EqualValues(t, 300, Default(800, 200))
