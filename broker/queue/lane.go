@@ -25,7 +25,7 @@ type laneState struct {
 
 func (p *laneState) available() uint64 { return p.fresh + p.returned }
 
-// MaxSpans was the limit on the ranges in lanes other than normal. Only Priorities.MayGrow limits them now.
+// MaxSpans is the limit of release 0.5.0 on a queue's ranges in lanes other than normal. See Priorities.MaxRanges.
 const MaxSpans = 1 << 20
 
 // span is a range of messages in a lane other than normal.
@@ -35,14 +35,24 @@ type span struct {
 }
 
 // Lane sets the lane of [base, end) if it is not normal. Call it before Extend covers the range; replay may repeat a
-// call. It returns false if Priorities.MayGrow refuses; the queue then treats the messages as normal.
+// call. It returns false if its Priorities refuse; the queue then treats the messages as normal.
 func (q *Queue) Lane(base, end uint64, lane protocol.Lane) bool {
 	base = max(base, q.end)
 	if lane >= protocol.Lanes || lane == protocol.LaneNormal || base >= end {
 		return true
 	}
+	if base < q.sharedFrom && q.atMaxRanges() {
+		q.shared.lostEnd = max(q.shared.lostEnd, end)
+		return false
+	}
 	q.setOwnLanes(base, end, lane)
 	return end <= q.sharedFrom || q.shared.set(max(base, q.sharedFrom), end, lane) == 0
+}
+
+// atMaxRanges reports whether Priorities.MaxRanges allows the queue no further range of its own.
+func (q *Queue) atMaxRanges() bool {
+	p := q.shared
+	return p != nil && p.MaxRanges != nil && q.ownLanes.ranges()+p.lanes.ranges() >= p.MaxRanges()
 }
 
 // setOwnLanes stores the part of a range for which the queue does not use shared lanes.

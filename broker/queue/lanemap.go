@@ -16,6 +16,7 @@ import (
 type laneMap struct {
 	blocks []laneBlock // ascending
 	mixed  int         // blocks that have planes
+	starts int         // of the ranges in those blocks that are not normal
 	end    uint64      // of the highest range that was set
 	cursor int         // the block at which prune continues
 }
@@ -76,6 +77,23 @@ func (p *lanePlanes) count(lane protocol.Lane, from, to int) (n int) {
 	return n
 }
 
+// starts counts the ranges that are not normal and begin in the words that hold the positions [from, to].
+func (p *lanePlanes) starts(from, to int) (n int) {
+	for w := from / 64; w <= min(to, chunkSize-1)/64; w++ {
+		var notNormal, changes uint64
+		for i := range p {
+			previous := p[i][w] << 1
+			if w > 0 {
+				previous |= p[i][w-1] >> 63
+			}
+			notNormal |= p[i][w]
+			changes |= p[i][w] ^ previous
+		}
+		n += bits.OnesCount64(notNormal & changes)
+	}
+	return n
+}
+
 // next returns the lane's first range in [base, end), which lies in the block, or (end, end) if there is none.
 func (b *laneBlock) next(lane protocol.Lane, base, end uint64) (uint64, uint64) {
 	if b.planes == nil && b.lane == lane {
@@ -101,9 +119,11 @@ func (b *laneBlock) count(lane protocol.Lane, base, end uint64) uint64 {
 	return uint64(b.planes.count(lane, from, to))
 }
 
-// fill moves the normal offsets of [base, end) to the lane. The block has planes.
-func (b *laneBlock) fill(base, end uint64, lane protocol.Lane) {
+// fill moves the normal offsets of [base, end) to the lane. The block has planes. It returns the change in the
+// number of ranges.
+func (b *laneBlock) fill(base, end uint64, lane protocol.Lane) int {
 	from, to, _ := clipToChunk(base, end)
+	before := b.planes.starts(from, to)
 	for w := from / 64; w*64 < to; w++ {
 		changed := b.planes.word(protocol.LaneNormal, w) & wordMask(w, from, to)
 		for i := range b.planes {
@@ -115,6 +135,7 @@ func (b *laneBlock) fill(base, end uint64, lane protocol.Lane) {
 		b.counts[protocol.LaneNormal] -= n
 		b.counts[lane] += n
 	}
+	return b.planes.starts(from, to) - before
 }
 
 func (m *laneMap) empty() bool { return m == nil || len(m.blocks) == 0 }
@@ -124,6 +145,14 @@ func (m *laneMap) bytes() int64 {
 		return 0
 	}
 	return int64(len(m.blocks))*int64(unsafe.Sizeof(laneBlock{})) + int64(m.mixed)*int64(unsafe.Sizeof(lanePlanes{}))
+}
+
+// ranges returns the number of ranges that are not normal. One that crosses the end of a chunk may count twice.
+func (m *laneMap) ranges() int {
+	if m == nil {
+		return 0
+	}
+	return m.starts + len(m.blocks) - m.mixed
 }
 
 // search returns the index of the first block that ends after offset.
@@ -225,11 +254,11 @@ func (m *laneMap) set(base, end uint64, lane protocol.Lane) {
 		b := &m.blocks[i]
 		next := min(end, b.end)
 		if b.planes != nil {
-			b.fill(base, next, lane)
+			m.starts += b.fill(base, next, lane)
 		}
 		if b.counts[lane] == chunkSize {
+			m.forget(b)
 			*b = laneBlock{base: b.base, end: b.end, lane: lane}
-			m.mixed--
 		}
 		m.join(i)
 		base = next
@@ -288,9 +317,10 @@ func (m *laneMap) prune(floor uint64, settled func(offset uint64) bool) {
 	m.blocks = slices.Delete(m.blocks, m.cursor, stop)
 }
 
-// forget frees the planes of a block that is being dropped.
+// forget frees the planes of a block that no longer needs them.
 func (m *laneMap) forget(b *laneBlock) {
 	if b.planes != nil {
+		m.starts -= b.planes.starts(0, chunkSize)
 		b.planes = nil
 		m.mixed--
 	}
@@ -338,6 +368,7 @@ func (r *restorer) laneMap() (m laneMap) {
 		} else {
 			valid = r.planes(&b)
 			m.mixed++
+			m.starts += b.planes.starts(0, chunkSize)
 		}
 		if r.err != nil || !valid || b.base >= m.end {
 			r.fail("invalid lanes")

@@ -81,9 +81,10 @@ func (k *keyState) replacement(offset uint64) uint64 {
 //
 // Bounds: RecordItems; LeaseRequest.Steps.
 func (q *Queue) Supersede(r LeaseRequest, now int64, rec *protocol.SettleRecord) (done bool) {
-	if !q.c.Latest || r.Key == nil {
+	if !q.effectiveKeyRules().latest || r.Key == nil {
 		return true
 	}
+	q.updateKeyRules()
 	rec.Generation = q.generation
 	g := leaseCall{LeaseRequest: r, now: now, settled: rec}
 	done = q.lockHeldKeys(&g) && q.readKeys(&g)

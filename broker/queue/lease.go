@@ -100,6 +100,9 @@ func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol
 		Deadline: uint64(addSaturating(now, q.c.Visibility)), Grants: rec.Grants[:0]}
 	settled.Generation = q.generation
 	n := min(r.Credit, q.c.ConsumerInFlight-q.InFlight(r.Consumer), q.c.MaxInFlight-int(q.leased))
+	if q.ordered != nil {
+		q.updateKeyRules()
+	}
 	if r.Credit <= 0 || q.ready == 0 {
 		return 0
 	}
@@ -130,6 +133,8 @@ func (q *Queue) grantByKeys(g *leaseCall) {
 	switch {
 	case !q.lockHeldKeys(g):
 		g.met |= MetScanLimit
+	case q.needsOffsetOrder():
+		q.grantByOffsets(g)
 	case q.turns() != nil:
 		q.grantInTurns(g)
 	default:

@@ -69,7 +69,8 @@ type Suspension struct {
 	Keys bool
 	// Stops counts the times that it has stopped reading, because it may catch up within the same call.
 	Stops uint64
-	// Priorities means that it may have ready messages that count as normal because Priorities.MayGrow refused.
+	// Priorities means that it may have ready messages that count as normal because its Priorities refused them. A queue
+	// that keeps the order of keys then ignores all lanes; Keys is also set if that suspends Config.Fair or Config.Latest.
 	Priorities bool
 }
 
@@ -84,6 +85,9 @@ func (q *Queue) Suspended() Suspension {
 
 func (q *Queue) keysSuspended() bool {
 	o := q.ordered
+	if q.effectiveKeyRules() != q.c.keyRules() {
+		return true
+	}
 	// Without these rules, the queue reads only until it finds a free key, so it would take long to catch up.
 	if !o.fair && !o.latest && o.bytes() < o.memory/2 {
 		return false
@@ -124,5 +128,5 @@ func (q *Queue) prioritiesSuspended() bool {
 	fresh := normal.fresh > 0 && normal.scan < lostEnd
 	returned := normal.returned > 0 && normal.low < lostEnd
 	waiting := q.ordered != nil && q.ordered.waiting > 0
-	return fresh || returned || waiting
+	return fresh || returned || waiting || q.needsOffsetOrder()
 }

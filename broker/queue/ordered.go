@@ -55,7 +55,7 @@ type keyState struct {
 func newOrdered(rules keyRules) *ordered {
 	o := &ordered{keyRules: rules, memory: defaultKeyMemory, lockFrom: allLocked}
 	o.reallocate()
-	if rules != (keyRules{limit: 1}) {
+	if rules != orderOnly {
 		o.turns = &turns{keyRules: rules}
 	}
 	return o

@@ -14,10 +14,13 @@ import (
 type Priorities struct {
 	// MayGrow is asked before more memory is taken; nil = always. If it refuses, the messages count as normal.
 	MayGrow func() bool
+	// MaxRanges limits the ranges that are not normal in what Queue.AppendSnapshot writes for any of the queues; nil = no
+	// limit. Further messages count as normal.
+	MaxRanges func() int
 
 	lanes   laneMap
 	queues  []*Queue
-	lostEnd uint64 // the end of the highest range that MayGrow refused; 0 = no queue has such messages
+	lostEnd uint64 // the end of the highest range that was refused; 0 = no queue has such messages
 }
 
 // New is the function New for a queue that uses p.
@@ -43,7 +46,8 @@ func (p *Priorities) Remove(q *Queue) {
 	p.queues = slices.DeleteFunc(p.queues, func(other *Queue) bool { return other == q })
 }
 
-// Set is Queue.Lane for all queues. It returns the number of messages that count as normal because MayGrow refused.
+// Set is Queue.Lane for all queues. It returns the number of messages that count as normal because of MayGrow or
+// MaxRanges.
 func (p *Priorities) Set(base, end uint64, lane protocol.Lane) (refused uint64) {
 	if lane >= protocol.Lanes || lane == protocol.LaneNormal || len(p.queues) == 0 {
 		return 0
@@ -61,7 +65,7 @@ func (p *Priorities) set(base, end uint64, lane protocol.Lane) (refused uint64) 
 		stop := p.firstCounted(base, next)
 		switch {
 		case stop == base:
-		case p.hasRoomFor(base):
+		case p.hasRoomFor(base) && p.mayAddRange(base):
 			p.lanes.set(base, stop, lane)
 		default:
 			refused += stop - base
@@ -90,6 +94,29 @@ func (p *Priorities) hasRoomFor(offset uint64) bool {
 	}
 	p.Prune()
 	return p.MayGrow == nil || p.MayGrow()
+}
+
+// mayAddRange reports whether MaxRanges allows another shared range at offset.
+func (p *Priorities) mayAddRange(offset uint64) bool {
+	if p.MaxRanges == nil {
+		return true
+	}
+	limit := p.MaxRanges()
+	if p.mostRanges(offset) >= limit {
+		p.Prune()
+	}
+	return p.mostRanges(offset) < limit
+}
+
+// mostRanges returns an upper bound of the ranges of each queue that uses the shared lanes at offset.
+func (p *Priorities) mostRanges(offset uint64) int {
+	own := 0
+	for _, q := range p.queues {
+		if offset >= q.sharedFrom {
+			own = max(own, q.ownLanes.ranges())
+		}
+	}
+	return own + p.lanes.ranges()
 }
 
 // Prune releases the lanes of messages that all queues have settled. Behind an unsettled message, each call releases

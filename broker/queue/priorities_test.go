@@ -2,6 +2,7 @@ package queue
 
 import (
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -34,6 +35,10 @@ func TestLaneMapMatchesALanePerOffset(t *testing.T) {
 		restored := decoder.laneMap()
 		require.NoError(t, decoder.err)
 		require.Equal(t, m.bytes(), restored.bytes())
+		ranges := 0
+		m.each(0, size, func(uint64) bool { return false }, func(span) { ranges++ })
+		require.Equal(t, ranges, m.ranges())
+		require.Equal(t, ranges, restored.ranges())
 
 		from := r.Uint64N(size)
 		for lane := range protocol.Lanes {
@@ -197,5 +202,92 @@ func TestDamagedPrioritiesAreRefusedOrUsable(t *testing.T) {
 			q.Purge(q.End(), 0, new(protocol.SettleRecord))
 			require.Zero(t, q.Ready())
 		}
+	}
+}
+
+func TestMaxRangesBoundsEverySnapshotAcrossRestarts(t *testing.T) {
+	const most = 100
+	limited := func() *Priorities { return &Priorities{MaxRanges: func() int { return most }} }
+	storedRanges := func(q *Queue) int {
+		old, err := Restore(q.AppendSnapshot(nil), strict())
+		require.NoError(t, err)
+		return old.ownLanes.ranges()
+	}
+	p := limited()
+	q := p.New(1, 0, strict())
+	require.Zero(t, alternate(p, 0, 120))
+	backfilling := q.AppendSnapshot(nil)
+	q.Extend(120)
+
+	p = limited()
+	q, err := p.Restore(q.AppendSnapshot(nil), strict())
+	require.NoError(t, err)
+	require.EqualValues(t, 20, alternate(p, 120, 240))
+	q.Extend(chunkSize)
+	require.Equal(t, most, storedRanges(q))
+	require.True(t, q.Suspended().Priorities)
+
+	q.Trim(chunkSize)
+	require.Zero(t, alternate(p, chunkSize, chunkSize+2*most), "settled ranges do not count")
+
+	q, err = limited().Restore(backfilling, strict())
+	require.NoError(t, err)
+	for o := uint64(1); o < 120; o += 2 {
+		q.Lane(o, o+1, protocol.LaneLow)
+	}
+	q.Extend(120)
+	require.Equal(t, most, storedRanges(q))
+	require.True(t, q.Suspended().Priorities)
+}
+
+func TestRefusedPrioritiesKeepTheOrderOfAKey(t *testing.T) {
+	const size, keys = 60, 4
+	r := rand.New(rand.NewPCG(modeltest.Seed(t), 0))
+	request := LeaseRequest{Consumer: 1, Credit: 3, Key: func(offset uint64) (uint64, bool) { return 1 + offset/2%keys, true }}
+	for range 100 {
+		limit := 0
+		p := Priorities{MaxRanges: func() int { return limit }}
+		q := p.New(1, 0, wide())
+		for o := range uint64(size) {
+			limit = r.IntN(2) * size
+			p.Set(o, o+1, []protocol.Lane{protocol.LaneHigh, protocol.LaneLow}[o%2])
+		}
+		limit = 0
+		p.Set(size-1, size, protocol.LaneLow)
+		q.Extend(size)
+		c := wide()
+		c.KeyInFlight, c.Strict, c.Fair, c.Latest = 1, r.IntN(2) == 0, r.IntN(2) == 0, r.IntN(2) == 0
+		c.MaxAttempts, c.BackoffMin = 0, 0
+		q.SetConfig(c)
+		q.SetKeyMemory([]int64{0, 1 << 20}[r.IntN(2)])
+		require.True(t, q.Suspended().Priorities)
+		require.Equal(t, c.Fair || c.Latest, q.Suspended().Keys)
+
+		var acked [size]bool
+		var held []protocol.Grant
+		var rec protocol.LeaseRecord
+		for q.Floor() < size {
+			var filter Filter
+			filter.Skip[r.IntN(int(protocol.Lanes))] = true
+			q.LeaseFiltered(request, filter, 0, &rec, new(protocol.SettleRecord))
+			for _, g := range rec.Grants {
+				for o := g.Base; o < g.End(); o++ {
+					require.True(t, o < 2*keys || acked[o-2*keys], "%d overtook a message of its key and priority", o)
+					held = append(held, protocol.Grant{Lease: g.Lease, Base: o, Records: 1})
+				}
+			}
+			require.NotEmpty(t, held, "the queue drains")
+			_, fair := q.FairKeys()
+			require.False(t, fair)
+			i := r.IntN(len(held))
+			verb := []protocol.SettleVerb{protocol.SettleAck, protocol.SettleRelease}[r.IntN(2)]
+			say(t, q, 1, verb, held[i], 0, 0)
+			acked[held[i].Base] = verb == protocol.SettleAck
+			held = slices.Delete(held, i, i+1)
+		}
+		require.False(t, q.Suspended().Priorities)
+		require.False(t, q.Suspended().Keys)
+		q.Lease(request, 0, &rec, new(protocol.SettleRecord))
+		require.Equal(t, c.keyRules(), q.ordered.keyRules)
 	}
 }

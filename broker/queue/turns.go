@@ -47,9 +47,9 @@ func (q *Queue) turns() *turns {
 }
 
 // FairKeys returns how many keys of each lane wait for their turn, as far as leasing has found them, and whether the
-// queue has Config.Fair.
+// queue applies Config.Fair.
 func (q *Queue) FairKeys() (keys [protocol.Lanes]int, fair bool) {
-	if !q.c.Fair {
+	if t := q.turns(); t == nil || !t.fair {
 		return keys, false
 	}
 	for l, lists := range q.turns().ready {

@@ -2,9 +2,11 @@ package partition
 
 import (
 	"cmp"
+	"math"
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -18,6 +20,8 @@ const (
 	guaranteedBytes = 16 << 10
 	// priorityStep is about what queue.Priorities takes at a time.
 	priorityStep = 1600
+	// rangeBytes is what release 0.5.0 takes for a range of jobs with one priority.
+	rangeBytes = 24
 	// leaseGranularity keeps most leases and acks from changing the budget's counters, which all cores share.
 	leaseGranularity = 4 << 10
 	// guaranteedHeld is how many jobs of a queue may be leased or retrying even if their memory overdraws the budget.
@@ -26,15 +30,26 @@ const (
 
 // backlogLimit returns how much memory keys or priorities that now take held bytes may have.
 func (p *Partition) backlogLimit(held int64) int64 {
-	// They leave a quarter of the room, or a long backlog would get the topic's IDs and delays refused.
-	limit := (held/4 + p.memory.Room()/4) * 3
+	limit := held + p.memory.BacklogRoom()
 	limit = max(limit, min(guaranteedBytes, p.rt.Memory.Limit()/1024))
 	return min(limit, cmp.Or(p.rt.BacklogBytes, limit))
 }
 
 // resetPriorities starts without priorities, before the queues are built. state.mu is held.
 func (p *Partition) resetPriorities() {
-	p.state.priorities = &queue.Priorities{MayGrow: p.hasRoomForPriorities}
+	p.state.priorities = &queue.Priorities{MayGrow: p.hasRoomForPriorities, MaxRanges: p.maxPriorityRanges}
+}
+
+// maxPriorityRanges is queue.Priorities.MaxRanges. While checkpoints store the ranges for each queue, it is the limit
+// of release 0.5.0, which may have to load them. state.mu is held.
+func (p *Partition) maxPriorityRanges() int {
+	switch {
+	case p.allows(meta.LevelSharedPriorities):
+		return math.MaxInt
+	case p.rt.BacklogBytes != 0:
+		return int(min(queue.MaxSpans, p.rt.BacklogBytes/rangeBytes))
+	}
+	return queue.MaxSpans
 }
 
 // hasRoomForPriorities is queue.Priorities.MayGrow. state.mu is held.
@@ -44,8 +59,8 @@ func (p *Partition) hasRoomForPriorities() bool {
 		return true
 	}
 	for _, q := range p.state.queues {
-		if q.spec.Settings.Get(protocol.SettingOrdered) != 0 {
-			return true // a job that lost its priority could overtake an earlier one of its key
+		if q.machine.LimitsKeys() {
+			return true // to keep the order of a key, the queue would have to give up all priorities and turns
 		}
 	}
 	return false

@@ -143,15 +143,15 @@ func TestAWaitingWorkerPassesBusyKeysOnceThereIsMemory(t *testing.T) {
 }
 
 func TestPrioritiesAreSuspendedWithoutMemoryUnlessAQueueIsOrdered(t *testing.T) {
-	for name, ordered := range map[string]bool{"plain": false, "ordered": true} {
+	for name, ordered := range map[string]client.QueueOption{"plain": nil, "ordered": client.Ordered(), "key_in_flight": client.KeyInFlight(1)} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				b := testenv.Start(t)
 				c := b.Client()
 				options := []client.QueueOption{client.StrictLanes()}
 				want, suspended := []uint64{0, 1, 2, 3}, []activity.Rule{activity.RulePriorities}
-				if ordered {
-					options, want, suspended = append(options, client.Ordered()), []uint64{1, 3, 0, 2}, nil
+				if ordered != nil {
+					options, want, suspended = append(options, ordered), []uint64{1, 3, 0, 2}, nil
 				}
 				jobQueue(t, c, 0, options...)
 				release := exhaustBudget(b)
@@ -169,6 +169,72 @@ func TestPrioritiesAreSuspendedWithoutMemoryUnlessAQueueIsOrdered(t *testing.T) 
 			})
 		})
 	}
+}
+
+func TestAQueueThatIsOrderedAfterPrioritiesWereRefusedKeepsTheOrderOfAKey(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		c := b.Client()
+		high := func(int) client.Message { return client.Message{Key: []byte("k"), Lane: client.High} }
+		jobQueue(t, c, 0, client.StrictLanes())
+		release := exhaustBudget(b)
+		publishEach(t, c, 2, high)
+		release()
+		publishEach(t, c, 2, high)
+
+		late, err := c.Queue("jobs", "late", client.StrictLanes(), client.Ordered(), client.Fair())
+		require.NoError(t, err)
+		_, err = late.Ensure(t.Context())
+		require.NoError(t, err)
+		ordered := protocol.SubscriptionSettings{{ID: protocol.SettingOrdered, Value: 1}}
+		_, err = c.AlterSubscription(t.Context(), "jobs", protocol.SubscriptionSpec{Name: "q", Settings: ordered})
+		require.NoError(t, err)
+		b.Restart(true)
+		require.Equal(t, []activity.Rule{activity.RulePriorities}, diagnose(t, c).Suspended)
+		for _, name := range []string{"q", "late"} {
+			require.Equal(t, []uint64{0, 1, 2, 3}, runJobs(t, c, name, 4), name)
+		}
+
+		publishEach(t, c, 2, everySecondIsHigh)
+		require.Equal(t, []uint64{5, 4}, runJobs(t, c, "late", 2))
+	})
+}
+
+func TestAHeldUpgradeLimitsTheRangesOfPriorities(t *testing.T) {
+	for hold, suspended := range map[string][]activity.Rule{"0.5.0": {activity.RulePriorities}, "": nil} {
+		testenv.Run(t, func(t *testing.T) {
+			const ranges = 150 // their bytes are enough for the bits of all jobs
+			b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold, o.BacklogBytes = hold, 24*ranges }})
+			c := b.Client()
+			jobQueue(t, c, 0, client.Ordered())
+			publishEach(t, c, 2*ranges, everySecondIsHigh)
+			require.Empty(t, diagnose(t, c).Suspended)
+			publishEach(t, c, 2, everySecondIsHigh)
+			require.Equal(t, suspended, diagnose(t, c).Suspended, "hold %q", hold)
+		})
+	}
+}
+
+func TestTheKeysOfSeveralQueuesLeaveRoomForIDsAndDelays(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const keys = 3000
+		b := testenv.Start(t)
+		c := b.Client()
+		jobQueue(t, c, 0)
+		publishEach(t, c, keys, keyedBy(keys))
+		seam.Of(b.Broker).Memory().SetLimit(1 << 20)
+		account := partition.Memory(jobsPartition(t, b))
+		room := account.Room()
+		for _, name := range []string{"a", "b", "c"} {
+			q, err := c.Queue("jobs", name, client.Fair())
+			require.NoError(t, err)
+			_, err = q.Ensure(t.Context())
+			require.NoError(t, err)
+			require.Len(t, runJobs(t, c, name, 1), 1)
+		}
+		require.Greater(t, account.Bytes(budget.Keys), room/2)
+		require.Greater(t, account.Room(), room/5)
+	})
 }
 
 func TestQueuesShareTheirPrioritiesAndAHeldUpgradeStoresThemAsBefore(t *testing.T) {

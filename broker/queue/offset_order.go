@@ -1,0 +1,53 @@
+package queue
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// orderOnly are the rules of a queue that leases one message of a key at a time, and has no other rule for keys.
+var orderOnly = keyRules{limit: 1}
+
+// needsOffsetOrder reports whether the queue must ignore lanes to keep the order of each key. That is so until it has
+// settled the messages whose priorities were refused, because it cannot tell which later ones have the same priority.
+func (q *Queue) needsOffsetOrder() bool {
+	return q.shared != nil && q.floor < q.shared.lostEnd && q.c.keyRules().limit == 1
+}
+
+// effectiveKeyRules returns the rules that apply now. Turns are taken within a lane, so offset order suspends them.
+func (q *Queue) effectiveKeyRules() keyRules {
+	if q.needsOffsetOrder() {
+		return orderOnly
+	}
+	return q.c.keyRules()
+}
+
+// updateKeyRules suspends or resumes the rules that need turns. The queue uses keys.
+func (q *Queue) updateKeyRules() {
+	if rules := q.effectiveKeyRules(); rules != q.ordered.keyRules {
+		memory := q.ordered.memory
+		q.resetKeys(rules)
+		q.SetKeyMemory(memory)
+	}
+}
+
+// grantByOffsets leases the oldest messages whose keys are free, whatever their lanes and Filter.Skip.
+func (q *Queue) grantByOffsets(g *leaseCall) {
+	clear(g.blocked[:])
+	for g.canLease(q) && !slices.Contains(g.blocked[:], true) { // no message may pass one that blocks its lane
+		next, oldest := protocol.Lanes, q.end
+		for lane := range protocol.Lanes {
+			if q.lanes[lane].available() == 0 {
+				continue
+			}
+			if first := q.firstUnread(lane).base; first < oldest {
+				next, oldest = lane, first
+			}
+		}
+		if next == protocol.Lanes {
+			return
+		}
+		q.grantFrom(g, next, 1)
+	}
+}
