@@ -131,7 +131,7 @@ func (l *Log) markClean() error {
 	}
 	err := l.writeClosed() // even after an error the manifest may be on disk, so the next append rewrites it
 	l.active.release()
-	l.active = nil
+	l.active, l.idleEnd = nil, l.writtenMark()
 	l.buffer.Store(nil)
 	return err
 }

@@ -88,6 +88,7 @@ type Log struct {
 
 	mu            sync.Mutex // the append lock: owner of the tail, the manifest and the segment list; held across disk I/O
 	active        *segment   // acquired; nil until the first append
+	idleEnd       mark       // the end when the log last became idle; term is at least that of the frame before it
 	manifest      manifest.Manifest
 	warnedSegment uint64           // 1 + id of the last segment that atSegmentLimit warned about
 	manifestDirty bool             // recovery could not write the manifest

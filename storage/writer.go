@@ -209,9 +209,11 @@ func (l *Log) openActive() error {
 	if last, at, err := end.seg.index.Floor(index.ByPos, math.MaxUint32); err == nil && at >= 0 {
 		end.seg.lastEntry = last.Pos
 	}
-	if err := l.restoreTerm(end.seg, end.pos); err != nil {
-		end.seg.release()
-		return err
+	if end != l.idleEnd { // otherwise the term is known, and an unreadable tail need not stop appends
+		if err := l.restoreTerm(end.seg, end.pos); err != nil {
+			end.seg.release()
+			return err
+		}
 	}
 	l.active = end.seg
 	return nil
