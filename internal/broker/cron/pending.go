@@ -82,6 +82,7 @@ func (t *Table) Published(partition uint32, last uint64) {
 			return
 		}
 		t.dropPending(e)
+		t.saved.noteChange(e.Spec.Name)
 		t.changed(e)
 	}
 }

@@ -17,40 +17,72 @@ import (
 func (t *Table) AppendSnapshot(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(cronwire.AppendU64s(dst, t.ticket), uint32(t.Len()))
 	for e := range t.byName.after("") {
-		dst = cronwire.AppendU64s(e.Record.AppendTo(dst), e.index, e.fireIndex, e.last, e.fired, e.skipped, e.gap)
-		if o := e.pending; o != nil {
-			dst = o.spec.AppendTo(o.FireRecord.AppendTo(append(dst, 1)))
-		} else {
-			dst = append(dst, 0)
-		}
+		dst = e.appendTo(dst)
 	}
 	return dst
+}
+
+func (e *entry) appendTo(dst []byte) []byte {
+	dst = cronwire.AppendU64s(e.Record.AppendTo(dst), e.index, e.fireIndex, e.last, e.fired, e.skipped, e.gap)
+	if o := e.pending; o != nil {
+		return o.spec.AppendTo(o.FireRecord.AppendTo(append(dst, 1)))
+	}
+	return append(dst, 0)
 }
 
 // Restore replaces the table with a snapshot.
 func (t *Table) Restore(b []byte) error {
 	f := protocol.FieldsOf(b)
-	t.Reset()
-	t.ticket = f.U64()
-	pending := make(map[*occurrence]*entry)
+	l := t.NewLoader()
+	ticket := f.U64()
 	for range f.Count(cronwire.MaxSchedules, 1) {
-		r := cronwire.ReadRecord(&f)
-		r.Removed = false
-		t.Apply(&r, f.U64())
-		e := t.byName.get(r.Spec.Name)
-		e.fireIndex, e.last, e.fired, e.skipped, e.gap = f.U64(), f.U64(), f.U64(), f.U64(), f.U64()
-		if f.U8() != 0 {
-			o := &occurrence{FireRecord: cronwire.ReadFireRecord(&f), spec: cronwire.ReadSpec(&f)}
-			if o.spec == e.Spec { // share its texts
-				o.spec = e.Spec
-			}
-			pending[o] = e
-		}
+		l.readEntry(cronwire.ReadRecord(&f), &f)
 	}
-	for _, o := range slices.SortedFunc(maps.Keys(pending), func(a, b *occurrence) int { return cmp.Compare(a.Ticket, b.Ticket) }) {
-		t.dropPending(pending[o]) // a damaged snapshot may repeat a name
-		t.addPending(pending[o], o)
-		t.changed(pending[o])
-	}
+	l.finish(ticket)
 	return f.Done("recurring schedules of a checkpoint")
+}
+
+// Loader restores a table.
+type Loader struct {
+	table   *Table
+	pending map[*entry]*occurrence // they enter their outboxes last, in the order of their tickets
+}
+
+// NewLoader empties the table and returns its loader.
+func (t *Table) NewLoader() *Loader {
+	t.Reset()
+	return &Loader{table: t, pending: make(map[*entry]*occurrence)}
+}
+
+// readEntry reads what follows a schedule's record, and replaces any schedule of that name.
+func (l *Loader) readEntry(r cronwire.Record, f *protocol.Fields) {
+	l.remove(r.Spec.Name)
+	r.Removed = false
+	l.table.Apply(&r, f.U64())
+	e := l.table.byName.get(r.Spec.Name)
+	e.fireIndex, e.last, e.fired, e.skipped, e.gap = f.U64(), f.U64(), f.U64(), f.U64(), f.U64()
+	if f.U8() != 0 {
+		o := &occurrence{FireRecord: cronwire.ReadFireRecord(f), spec: cronwire.ReadSpec(f)}
+		if o.spec == e.Spec { // share its texts
+			o.spec = e.Spec
+		}
+		l.pending[e] = o
+	}
+}
+
+func (l *Loader) remove(name string) {
+	if e := l.table.byName.get(name); e != nil {
+		delete(l.pending, e)
+		l.table.remove(e)
+	}
+}
+
+func (l *Loader) finish(ticket uint64) {
+	t := l.table
+	t.ticket = max(t.ticket, ticket)
+	byTicket := func(a, b *entry) int { return cmp.Compare(l.pending[a].Ticket, l.pending[b].Ticket) }
+	for _, e := range slices.SortedFunc(maps.Keys(l.pending), byTicket) {
+		t.addPending(e, l.pending[e])
+		t.changed(e)
+	}
 }

@@ -36,6 +36,7 @@ type Table struct {
 	outboxes map[uint32]*outbox // by partition
 	ticket   uint64             // the last one issued; 0 = never used
 	bytes    int64              // see Bytes
+	saved    saved
 
 	blocked   int      // entries that had a problem when they were last counted
 	uncounted []*entry // see recount
@@ -185,11 +186,13 @@ func (t *Table) Apply(r *cronwire.Record, index uint64) (skipped uint64) {
 	e.refusal, e.retry = nil, 0
 	e.schedule, e.invalid = Parse(r.Spec.Expression, r.Spec.Zone)
 	e.advance(r.After)
+	t.saved.noteChange(e.Spec.Name)
 	t.changed(e)
 	return skipped
 }
 
 func (t *Table) remove(e *entry) {
+	t.saved.noteChange(e.Spec.Name)
 	t.byName.remove(e)
 	heap.Remove(&t.byDue, e.place)
 	t.dropPending(e)
@@ -220,6 +223,7 @@ func (t *Table) ApplyFire(r *cronwire.FireRecord, index uint64) {
 		e.pending.Skipped = e.gap
 		e.last, e.fired, e.gap = r.Time, e.fired+1, 0
 	}
+	t.saved.noteChange(e.Spec.Name)
 	t.changed(e)
 }
 

@@ -11,9 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 )
 
-// Message IDs and delayed messages can be too many to encode at once, and few of them change between two checkpoints.
-// They are therefore saved as a sequence of chunks, each with the changes since the one before. A checkpoint lists the
-// chunks, and holds the changes that do not fill another one.
+// Message IDs, delayed messages and recurring schedules can be too many to encode at once, and few of them change between
+// two checkpoints. They are therefore saved as a sequence of chunks, each with the changes since the one before. A
+// checkpoint lists the chunks, and holds the changes that do not fill another one.
 //
 //	lock ─ cut a chunk ─ unlock ─ write it ─┬─▶ lock ─ encode the rest ─ unlock ─ write the checkpoint
 //	▲───────────────────────────────────────┘
@@ -60,12 +60,13 @@ func (rt *Runtime) chunkBytes() int {
 
 // usesChunks reports whether checkpoints may have chunks. state.mu is held.
 func (p *Partition) usesChunks() bool {
-	return len(p.ids.chunks) > 0 || len(p.state.delays.saved.chunks) > 0 || p.allows(meta.LevelChunks)
+	hasChunks := len(p.ids.chunks) > 0 || len(p.state.delays.saved.chunks) > 0 || len(p.state.cron.chunks) > 0
+	return hasChunks || p.allows(meta.LevelChunks)
 }
 
 // referencedChunks lists the chunks that the body of a checkpoint refers to. state.mu is held.
 func (p *Partition) referencedChunks() []chunkID {
-	list := slices.Clone(p.state.delays.saved.chunks)
+	list := slices.Concat(p.state.delays.saved.chunks, p.state.cron.chunks)
 	for _, c := range p.ids.chunks {
 		list = append(list, c.id)
 	}
@@ -77,6 +78,7 @@ func (p *Partition) forgetChunks() {
 	p.ids.table.ForgetChunks()
 	p.ids.chunks = nil
 	p.state.delays.forgetChunks()
+	p.state.cron.forgetChunks()
 }
 
 // cutChunk encodes one more chunk into p.unwritten, and reports false if too little has changed for that. saving and
@@ -84,7 +86,7 @@ func (p *Partition) forgetChunks() {
 func (p *Partition) cutChunk() bool {
 	size := p.rt.chunkBytes()
 	buf := chunkBuffers.Get().(*[]byte)
-	cut := p.ids.cutChunk(buf, size) || p.state.delays.cutChunk(buf, size)
+	cut := p.ids.cutChunk(buf, size) || p.state.delays.cutChunk(buf, size) || p.state.cron.cutChunk(buf, size)
 	if cut {
 		p.unwritten = append(p.unwritten, buf)
 	} else {
@@ -117,8 +119,9 @@ func (p *Partition) lockForCheckpoint() (*state, error) {
 		return st, nil
 	}
 	st.delays.dropStaleChunks()
+	st.cron.dropStaleChunks()
 	// If the state changes faster than the disk takes chunks, the steps run out and the last one cuts all that is left.
-	stateBytes := p.ids.table.Bytes() + int64(st.delays.Len())*ticketBytes
+	stateBytes := p.ids.table.Bytes() + int64(st.delays.Len())*ticketBytes + st.cron.table.StoredBytes()
 	for steps := 2*stateBytes/int64(p.rt.chunkBytes()) + 2; st.broken == nil && p.cutChunk(); steps-- {
 		if steps <= 0 {
 			continue

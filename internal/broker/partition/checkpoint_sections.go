@@ -56,6 +56,9 @@ func (p *Partition) sections() []section {
 
 		// 12: where the records of traces are
 		{12, p.saveTraceIndex, p.state.restoreTraceIndex},
+
+		// 13: recurring schedules in chunks, in place of section 3
+		{13, p.state.cron.saveChunked, func(b []byte) error { return p.state.cron.restoreChunked(b, p.chunkLoader()) }},
 	}
 }
 

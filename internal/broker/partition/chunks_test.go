@@ -373,3 +373,25 @@ func TestReplicasCopyOnlyNewChunksAndLeadFromThem(t *testing.T) {
 		}
 	})
 }
+
+func TestUnchangedSchedulesAreNotSavedAgain(t *testing.T) {
+	onChunkSite(t, 1, "", func(s *chunkSite) {
+		const schedules = 130 // too few for the checkpoint's own file to be split
+		for i := range schedules {
+			_, err := s.cl.PutCron(s.Context(), client.Cron{Topic: "t", Name: fmt.Sprint("user-", i), Expression: "@yearly"})
+			require.NoError(s, err)
+		}
+		require.Greater(s, s.save(), int64(2*chunkBytes))
+		for round := range 3 {
+			require.NoError(s, s.cl.DeleteCron(s.Context(), "t", fmt.Sprint("user-", round)))
+			require.Less(s, s.save(), int64(chunkBytes/2))
+			s.restart()
+			count := 0
+			for _, err := range s.cl.Crons(s.Context(), "t") {
+				require.NoError(s, err)
+				count++
+			}
+			require.Equal(s, schedules-round-1, count)
+		}
+	})
+}

@@ -19,6 +19,7 @@ type cronState struct {
 
 	// guarded by state.mu
 	table      cron.Table   // only in CronPartition
+	chunks     []chunkID    // in which the table is saved
 	accepted   uint64       // the highest ticket of an occurrence that was appended here
 	offset     int64        // state.offset at the last step
 	owners     *cron.Owners // the server's at the last step
@@ -33,14 +34,14 @@ type cronState struct {
 func (c *cronState) reset() {
 	c.table.Reset()
 	c.table.Bind(c.part.topic.Name(), &c.part.rt.cron.owners)
-	c.accepted = 0
+	c.accepted, c.chunks = 0, nil
 }
 
 func (c *cronState) used() bool { return c.table.Used() || c.accepted != 0 }
 
-// appendSnapshot encodes the section of a checkpoint: accepted u64 | table.
+// appendSnapshot encodes the checkpoint section of a table without chunks: accepted u64 | table.
 func (c *cronState) appendSnapshot(dst []byte) []byte {
-	if !c.used() {
+	if !c.used() || len(c.chunks) > 0 {
 		return dst
 	}
 	return c.table.AppendSnapshot(binary.BigEndian.AppendUint64(dst, c.accepted))

@@ -1,0 +1,62 @@
+package partition
+
+import (
+	"encoding/binary"
+
+	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
+)
+
+// forgetChunks makes all schedules unsaved.
+func (c *cronState) forgetChunks() {
+	c.table.ForgetChunks()
+	c.chunks = nil
+}
+
+// dropStaleChunks begins anew if most of what is saved has been replaced or removed.
+func (c *cronState) dropStaleChunks() {
+	if c.table.ChunksAreStale() {
+		c.forgetChunks()
+	}
+}
+
+// cutChunk encodes the next chunk into buf, unless too little has changed.
+func (c *cronState) cutChunk(buf *[]byte, size int) (cut bool) {
+	*buf, cut = c.table.CutChunk(*buf, leastChunk(size), size)
+	if cut {
+		c.chunks = append(c.chunks, checkpointfile.IDOf(*buf))
+	}
+	return cut
+}
+
+// saveChunked appends the checkpoint section of a table that has chunks.
+//
+//	accepted u64 | count u32 | count × ( ID u64 ) | the rest of the table
+func (c *cronState) saveChunked(dst []byte) []byte {
+	if len(c.chunks) == 0 {
+		return dst
+	}
+	dst = binary.BigEndian.AppendUint64(dst, c.accepted)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(c.chunks)))
+	for _, id := range c.chunks {
+		dst = binary.BigEndian.AppendUint64(dst, id)
+	}
+	return c.table.AppendRest(dst)
+}
+
+// restoreChunked reads the section that saveChunked appended, and its chunks one at a time.
+func (c *cronState) restoreChunked(b []byte, load chunkLoader) error {
+	r := checkpointReader{b: b}
+	loader := c.table.NewLoader()
+	c.accepted, c.chunks = r.u64(), nil
+	for range r.count(8) {
+		id := r.u64()
+		if err := load.read(id, loader.LoadChunk); err != nil {
+			return err
+		}
+		c.chunks = append(c.chunks, id)
+	}
+	if r.bad {
+		return ErrCheckpointFormat
+	}
+	return loader.LoadRest(r.b)
+}
