@@ -1,8 +1,10 @@
 package broker
 
 import (
+	"path"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,15 +22,29 @@ type snoozedAmongFinished struct {
 	p     *Partition
 	disk  *vfs.Mem
 	clock clock
+
+	slowRewrite atomic.Bool // the next rewrite of the first segment signals rewriting, and takes a second
+	rewriting   chan struct{}
 }
+
+// firstSegment begins the names of all versions of a log's first segment.
+const firstSegment = "00000000000000000000-"
 
 const day = 24 * 3600 * second
 
-func newSnoozedAmongFinished(t *testing.T, retain uint64, settings ...protocol.Setting) *snoozedAmongFinished {
-	k := &snoozedAmongFinished{disk: vfs.NewMem()}
-	k.b = open(t, at(k.disk, &k.clock))
-	k.p = small(t, k.b, time.Hour, 0, settings...)
-	w, _ := consume(t, k.p, group("g", uint64(protocol.SettingRetain), retain), 1)
+func newSnoozedAmongFinished(t *testing.T, hold string) *snoozedAmongFinished {
+	k := &snoozedAmongFinished{disk: vfs.NewMem(), rewriting: make(chan struct{}, 1)}
+	o := at(vfs.Fault(k.disk, func(op vfs.Op) error {
+		if op.Kind == vfs.OpCreate && strings.HasPrefix(path.Base(op.Name), firstSegment) && k.slowRewrite.Swap(false) {
+			k.rewriting <- struct{}{}
+			time.Sleep(time.Second)
+		}
+		return nil
+	}), &k.clock)
+	o.UpgradeHold = hold
+	k.b = open(t, o)
+	k.p = small(t, k.b, time.Hour, 0)
+	w, _ := consume(t, k.p, group("g", uint64(protocol.SettingRetain), 1), 1)
 	publish(t, k.p, "finished", "snoozed", "finished")
 	settle(t, w, protocol.SettleAck, lease(t, w, 1)[0], 0)
 	settle(t, w, protocol.SettleSnooze, lease(t, w, 1)[0], uint32(20*day/1e6))
@@ -59,28 +75,25 @@ func (k *snoozedAmongFinished) age(t *testing.T) int64 {
 }
 
 func TestSnoozedJobKeepsOnlyItselfPastRetention(t *testing.T) {
-	interest := protocol.Setting{ID: protocol.SettingRetentionPolicy, Value: uint64(protocol.RetainInterest)}
-	for retain, settings := range [][]protocol.Setting{{interest}, nil} {
-		synctest.Test(t, func(t *testing.T) {
-			k := newSnoozedAmongFinished(t, uint64(retain), settings...)
-			require.Less(t, k.age(t), int64(8<<10), "the jobs took 720 kB")
-			require.Equal(t, []string{"snoozed"}, contents(t, k.p))
-			require.Equal(t, []string{"PUBLISHED", "DELIVERED g", "SNOOZED g"}, traceKinds(t, k.p, protocol.Trace{Offset: 1}))
-			before := account(t, k.p, "g")
+	synctest.Test(t, func(t *testing.T) {
+		k := newSnoozedAmongFinished(t, "")
+		require.Less(t, k.age(t), int64(8<<10), "the jobs took 720 kB")
+		require.Equal(t, []string{"snoozed"}, contents(t, k.p))
+		require.Equal(t, []string{"PUBLISHED", "DELIVERED g", "SNOOZED g"}, traceKinds(t, k.p, protocol.Trace{Offset: 1}))
+		before := account(t, k.p, "g")
 
-			k.clock.ns.Add(20 * day)
-			o := at(k.disk.CrashClean(), &k.clock)
-			o.Upkeep = -1
-			b := open(t, o)
-			p := obtain(t, b, "t")
-			until(t, "fired", func() bool { b.Tick(); return len(contents(t, p)) == 2 })
-			require.Equal(t, []string{"snoozed", "delayed"}, contents(t, p))
-			w, _ := consume(t, p, group("g"), 2)
-			require.Equal(t, []uint64{1, before.Accepted}, slices.Sorted(slices.Values(offsets(leaseAll(t, w)))))
-			require.Equal(t, before.Acked, account(t, p, "g").Acked)
-			require.Zero(t, account(t, p, "g").Expired)
-		})
-	}
+		k.clock.ns.Add(20 * day)
+		o := at(k.disk.CrashClean(), &k.clock)
+		o.Upkeep = -1
+		b := open(t, o)
+		p := obtain(t, b, "t")
+		until(t, "fired", func() bool { b.Tick(); return len(contents(t, p)) == 2 })
+		require.Equal(t, []string{"snoozed", "delayed"}, contents(t, p))
+		w, _ := consume(t, p, group("g"), 2)
+		require.Equal(t, []uint64{1, before.Accepted}, slices.Sorted(slices.Values(offsets(leaseAll(t, w)))))
+		require.Equal(t, before.Acked, account(t, p, "g").Acked)
+		require.Zero(t, account(t, p, "g").Expired)
+	})
 }
 
 func TestThinningLeavesWhatOthersStillNeed(t *testing.T) {
@@ -91,17 +104,57 @@ func TestThinningLeavesWhatOthersStillNeed(t *testing.T) {
 			start(k.p, answers, 0, "readers", 0, 3)
 			answers.wait(t, 1)
 		},
+		"the interest policy": func(t *testing.T, k *snoozedAmongFinished) {
+			_, err := k.b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingRetentionPolicy, Value: uint64(protocol.RetainInterest)}})
+			require.NoError(t, err)
+		},
 		"an archive": func(t *testing.T, k *snoozedAmongFinished) {
 			_, err := k.b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingArchive, Value: 1}})
 			require.NoError(t, err)
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			k := newSnoozedAmongFinished(t, 1)
+			k := newSnoozedAmongFinished(t, "")
 			prepare(t, k)
 			k.age(t)
-			jobs := slices.DeleteFunc(contents(t, k.p), func(v string) bool { return !strings.HasPrefix(v, "job") })
-			require.Len(t, jobs, 90, name)
+			require.Equal(t, 90, k.finishedJobs(t), name)
+		})
+	}
+}
+
+func (k *snoozedAmongFinished) finishedJobs(t *testing.T) int {
+	return len(slices.DeleteFunc(contents(t, k.p), func(v string) bool { return !strings.HasPrefix(v, "job") }))
+}
+
+func TestNothingIsThinnedDuringAnUpgradeHold(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newSnoozedAmongFinished(t, "0.5.0")
+		k.age(t)
+		require.Equal(t, 90, k.finishedJobs(t))
+	})
+}
+
+func TestChangeEndsARunningThinning(t *testing.T) {
+	for name, change := range map[string]func(t *testing.T, k *snoozedAmongFinished){
+		"a new queue": func(t *testing.T, k *snoozedAmongFinished) { consume(t, k.p, group("idle"), 2) },
+		"compaction": func(t *testing.T, k *snoozedAmongFinished) {
+			_, err := k.b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact)}})
+			require.NoError(t, err)
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			k := newSnoozedAmongFinished(t, "")
+			k.slowRewrite.Store(true)
+			k.clock.ns.Add(day)
+			tend(k.b)
+			select {
+			case <-k.rewriting:
+			case <-time.After(time.Minute):
+				t.Fatal("no thinning has begun")
+			}
+			change(t, k)
+			time.Sleep(time.Minute)
+			require.Equal(t, 90, k.finishedJobs(t), name)
 		})
 	}
 }

@@ -64,6 +64,9 @@ const (
 // LevelBackfills allows a checkpoint while a new queue is still reading the older messages.
 const LevelBackfills Level = 5
 
+// LevelThinning allows the removal of settled messages that follow an unsettled one, which release 0.5.0 keeps.
+const LevelThinning Level = 5
+
 // LevelChunks allows checkpoints and metadata snapshots that are stored in chunks.
 const LevelChunks Level = 5
 

@@ -47,7 +47,7 @@ func (c *compactor) next() (p *Partition) {
 	return p
 }
 
-// drop unqueues p and cancels its compaction. The topic's settings already exclude compaction.
+// drop unqueues p and cancels its compaction. The topic has already published the settings that end it.
 func (c *compactor) drop(p *Partition) {
 	c.mu.Lock()
 	c.list = slices.DeleteFunc(c.list, func(o *Partition) bool { return o == p })
@@ -86,7 +86,9 @@ func (p *Partition) compact(ctx context.Context) {
 	run, wanted := p.compactLog, p.compacts
 	if !p.compacts() {
 		run = p.thinLog
-		wanted = func() bool { return p.Held() != nil && thins(p.topic.Settings()) }
+		wanted = func() bool { return p.Held() != nil && p.thins(p.topic.Settings()) }
+		p.thinning.Store(true) // before Begin, so that either it or SetSettings notices a change
+		defer p.thinning.Store(false)
 	}
 	ctx, ok := p.compaction.Begin(ctx, wanted)
 	if !ok {

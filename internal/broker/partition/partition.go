@@ -48,6 +48,9 @@ type Partition struct {
 	compaction CompactionRuns
 	sealWanted atomic.Bool  // the next compaction seals the active segment first
 	thinnedAt  atomic.Int64 // when the last thinning began, ns since 1970
+	thinning   atomic.Bool  // the compaction that runs, or is about to, is a thinning
+
+	backfillFails atomic.Bool // the last step of a backfill has failed
 
 	compactionHold atomic.Pointer[Hold] // as of the last round of maintenance; nil = no queue holds compaction back
 
@@ -136,9 +139,10 @@ func (p *Partition) SetSettings(s *catalog.Settings) {
 	if p.log == nil {
 		return
 	}
-	if p.term != nil { // the cluster sets the log's options
+	outdated := !p.compacts() || p.thinning.Load() // a thinning has chosen its messages by the earlier settings
+	if p.term != nil {                             // the cluster sets the log's options
 		p.applyReplicaAck()
-		if !p.compacts() {
+		if outdated {
 			p.compaction.interrupt()
 		}
 		return
@@ -146,7 +150,7 @@ func (p *Partition) SetSettings(s *catalog.Settings) {
 	p.log.SetOptions(p.LogOptions(s))
 	p.visibleWhenDurable.Store(s.Durable())
 	p.tail.Wake(^uint64(0)) // the visible end may have jumped
-	if !p.compacts() {
+	if outdated {
 		p.rt.compactor.drop(p)
 	}
 }

@@ -24,6 +24,9 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 	}
 	changed := st.queues[r.Generation]
 	p.unlockStateAll()
+	if r.Action == protocol.SubscriptionCreated && p.thinning.Load() { // it would remove the new queue's messages
+		p.compaction.interrupt()
+	}
 	switch {
 	case over != nil:
 		over.notifier.stop()

@@ -8,14 +8,16 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
 
-// Retention removes only the oldest segments, so one job that waits for months would keep all later ones. Thinning
-// rewrites the segments that are past the topic's retention with only their unsettled messages. Those keep their offsets,
-// and with them their leases, attempts and addresses. It runs as a compaction, and leaves the same kind of gaps.
+// Retention removes only the oldest segments, so one job that waits for months in a queue with retain would
+// keep all later ones. Thinning rewrites the segments that are past the topic's retention with only their unsettled
+// messages. Those keep their offsets, and with them their leases, attempts and addresses. It runs as a compaction, and
+// leaves the same kind of gaps.
 
 const (
 	// thinningsPerRetention is how often a partition is thinned at most within the topic's retention.
@@ -25,15 +27,16 @@ const (
 )
 
 // thins reports whether the topic's settings allow thinning. An archive must get every message, and in a compacted topic
-// an unsettled message would outlast its tombstone.
-func thins(s *catalog.Settings) bool {
-	return s.Cleanup == protocol.CleanupDelete && s.Retention > 0 && !s.Archive
+// an unsettled message would outlast its tombstone. The interest policy keeps everything after an unsettled message.
+func (p *Partition) thins(s *catalog.Settings) bool {
+	onlyExpires := s.Cleanup == protocol.CleanupDelete && s.Retention > 0 && !s.Archive
+	return onlyExpires && s.Policy != protocol.RetainInterest && p.allows(meta.LevelThinning)
 }
 
 // wantThinning queues a thinning if unsettled messages hold back retention, and the last one was long enough ago.
 func (p *Partition) wantThinning(s *catalog.Settings) {
 	held := p.Held()
-	if held == nil || held.By != protocol.HeldByInterest || !thins(s) {
+	if held == nil || held.By != protocol.HeldByInterest || !p.thins(s) {
 		return
 	}
 	if time.Duration(p.rt.Now()-p.thinnedAt.Load()).Abs() >= s.Retention/thinningsPerRetention {

@@ -27,6 +27,7 @@ type CleanupSettings struct {
 	ArchiveBytes     int
 
 	HasQueue, Retain, DeadExpired bool
+	Held                          bool // the run begins with upgrade.hold
 }
 
 // Scan is one read of a partition from its start.
@@ -190,8 +191,9 @@ func (c *cleanupCheck) checkRemovals(scan *Scan) {
 }
 
 // thins reports whether settled messages that are past the retention can be removed from behind an unsettled one.
-func (s *CleanupSettings) thins() bool {
-	return !s.Compacts && !s.Archive && s.Retention > 0 && s.HasQueue && (s.Retain || s.Interest)
+func (c *cleanupCheck) thins() bool {
+	upgraded := !c.Held || c.Had("end_hold")
+	return upgraded && !c.Compacts && !c.Archive && c.Retention > 0 && c.HasQueue && c.Retain && !c.Interest
 }
 
 // mayExpire reports whether retention may have removed the first of the messages by t. If it is not known to be needed

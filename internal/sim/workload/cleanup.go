@@ -97,6 +97,7 @@ func (w *cleanup) chooseSettings() {
 		Compacts:         policy != protocol.CleanupDelete,
 		Retention:        s.Duration("retention"),
 		RetentionBytes:   s.Get("retention_bytes"),
+		Held:             w.Hold != "",
 		Interest:         s.IsOn("retention_policy"),
 		DeleteRetention:  s.Duration("delete_retention"),
 		MinLag:           s.Duration("min_compaction_lag"),
