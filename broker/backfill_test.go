@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"context"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -54,6 +56,44 @@ func strict(name string) *protocol.SubscriptionSpec {
 	return group(name, uint64(protocol.SettingStrictLanes), 1)
 }
 
+// begin creates the queue "new", and returns a consumer that has not waited for its backfill.
+func (k *backlogWithPriorities) begin(t *testing.T) (*Consumer, *bells) {
+	s, _, err := k.p.topic.subscribe(t.Context(), strict("new"), true)
+	require.NoError(t, err)
+	rung := new(bells)
+	c, _, err := k.p.core.Consume(s.generation, strict("new"), ConsumerOptions{Consumer: 2, Wake: func() { rung.n.Add(1) }})
+	require.NoError(t, err)
+	return c, rung
+}
+
+// diagnosis explains the queue "new".
+func (k *backlogWithPriorities) diagnosis() activity.Queue {
+	r := partition.ReadQueue(k.p.core, k.p.topic.subs.byName["new"].generation, partition.ForState, func() bool { return true })
+	var sum activity.Reading
+	sum.Add(&r)
+	return activity.Explain(&sum, activity.Coverage{Partitions: 1}, activity.Subject{Topic: "t"})
+}
+
+// problems returns the health report's lines about maintenance.
+func (k *backlogWithPriorities) problems() (lines string) {
+	report := k.b.Health()
+	for _, p := range report.Problems(nil) {
+		if p.Check == "maintenance" {
+			lines += p.Text + "\n"
+		}
+	}
+	return lines
+}
+
+// pass lets time pass on the broker's clock too.
+func (k *backlogWithPriorities) pass(seconds int) {
+	for range seconds {
+		k.clock.ns.Add(second)
+		k.b.Tend(context.Background())
+		time.Sleep(time.Second)
+	}
+}
+
 func (k *backlogWithPriorities) restart(t *testing.T) {
 	require.NoError(t, k.b.Close())
 	k.b = open(t, k.options)
@@ -73,10 +113,11 @@ func (k *backlogWithPriorities) requireFirst(t *testing.T, want ...uint64) {
 func TestOnlyTheNewQueueWaitsForItsBackfill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newBacklogWithPriorities(t, "")
-		w, rung := consume(t, k.p, strict("new"), 2)
+		w, rung := k.begin(t)
 		time.Sleep(5 * time.Millisecond)
 		require.Empty(t, lease(t, w, 1), "it has not reached the critical job")
-		require.EqualValues(t, 2*criticalOffset+1, account(t, k.p, "new").Ready)
+		require.EqualValues(t, 2*criticalOffset+1, k.diagnosis().Ready)
+		require.Contains(t, k.diagnosis().Diagnosis, "still reading the topic's older messages in 1 partition")
 		require.Equal(t, []uint64{criticalOffset}, offsets(lease(t, k.old, 1)))
 		put(t, k.p, inLane(t, protocol.LaneHigh, "meanwhile"))
 		require.Empty(t, lease(t, w, 1))
@@ -95,7 +136,7 @@ func TestBackfillStartsAgainAfterARestart(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			k := newBacklogWithPriorities(t, hold)
 			synctest.Wait()
-			consume(t, k.p, strict("new"), 2)
+			k.begin(t)
 			put(t, k.p, inLane(t, protocol.LaneHigh, "meanwhile"))
 			require.NoError(t, k.p.core.SaveCheckpoint(true))
 			saved := k.p.internals().Checkpoint == k.p.core.Log().Written().Index
@@ -119,14 +160,65 @@ func TestReplayCompletesABackfillBeforeTheLeasesOfItsQueue(t *testing.T) {
 func TestBackfillSurvivesReadErrorsAndRequestsWaitForIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newBacklogWithPriorities(t, "")
-		consume(t, k.p, strict("new"), 2)
+		k.begin(t)
 		k.badReads.Store(true)
 		_, err := partition.Purge(t.Context(), k.p.core, "new", false)
-		require.ErrorIs(t, err, protocol.Throttled)
+		require.ErrorIs(t, err, syscall.EIO)
 		k.badReads.Store(false)
 		page, err := k.p.core.Peek(&protocol.Peek{Name: "new", State: protocol.StateAny, Limit: 1})
 		require.NoError(t, err)
 		require.Len(t, page.Items, 1)
 		k.requireFirst(t, criticalOffset, 0)
+	})
+}
+
+func TestFirstLeaseOfANewQueueFindsItsJobs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newBacklogWithPriorities(t, "")
+		w, _ := consume(t, k.p, strict("new"), 2)
+		require.NoError(t, partition.Inspect(k.p.core).Rebuild()) // which must not empty the queue again
+		require.Equal(t, []uint64{criticalOffset}, offsets(lease(t, w, 1)))
+	})
+}
+
+func TestCountsOfANewQueueWaitForItsBackfill(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newBacklogWithPriorities(t, "")
+		_, err := k.b.Alter("t", protocol.TopicSettings{{ID: protocol.SettingTTL, Value: 1000}})
+		require.NoError(t, err)
+		k.clock.ns.Add(2 * second)
+		put(t, k.p, entry(t, "fresh"))
+		info, err := k.b.CreateSubscription(t.Context(), "t", strict("created"), 0)
+		require.NoError(t, err)
+		require.EqualValues(t, 1, info.Counts.Ready)
+		k.begin(t)
+		require.EqualValues(t, 1, account(t, k.p, "new").Ready)
+	})
+}
+
+func TestLongBackfillRefusesConsumersWithoutBlockingTheirConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newBacklogWithPriorities(t, "")
+		k.begin(t)
+		k.clock.ns.Add(6 * second)
+		_, _, err := k.p.Consume(t.Context(), strict("new"), ConsumerOptions{Consumer: 3, Wake: func() {}})
+		require.ErrorIs(t, err, protocol.Throttled)
+	})
+}
+
+func TestFailingBackfillAndItsPostponedCheckpointsAreReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newBacklogWithPriorities(t, "0.5.0")
+		k.begin(t)
+		k.badReads.Store(true)
+		require.NoError(t, k.p.core.SaveCheckpoint(true))
+		k.pass(35)
+		require.Contains(t, k.problems(), "reading the older messages for a new queue has failed")
+		require.Contains(t, k.problems(), "which release 0.5.0 could not continue")
+		require.Equal(t, activity.Stalled, k.diagnosis().State)
+		require.Contains(t, k.diagnosis().Diagnosis, "cannot read the topic's older messages")
+		k.badReads.Store(false)
+		k.pass(15)
+		require.Empty(t, k.problems())
 	})
 }

@@ -65,7 +65,8 @@ func (p *Partition) Replicated() bool { return p.core.Replicated() }
 // the call began, and everything written before it is committed. On a standalone broker it returns at once.
 func (p *Partition) Barrier(ctx context.Context) error { return p.core.Barrier(ctx) }
 
-// Consume adds a consumer to the subscription that spec names.
+// Consume adds a consumer to the subscription that spec names. It waits until a new one has read the older messages, and
+// fails with protocol.Throttled if that has taken more than 5 s.
 //
 // Durability: a subscription that it creates is durable on return. Bounds: 10,000 consumers. Errors:
 // protocol.UnknownSubscription, Exists (it has other settings), Quota, BadRequest; those of the log.
@@ -84,6 +85,9 @@ func (p *Partition) Consume(ctx context.Context, spec *protocol.SubscriptionSpec
 		if err != nil {
 			return nil, protocol.QueueSubscribeReply{}, err
 		}
+	}
+	if _, err := partition.AwaitNewQueue(ctx, p.core, spec.Name); err != nil { // a consumer would take the queue for empty
+		return nil, protocol.QueueSubscribeReply{}, err
 	}
 	c, reply, err := p.core.Consume(s.generation, spec, o)
 	reply.Created = created && err == nil

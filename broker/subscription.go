@@ -333,6 +333,13 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 		info = t.describe(s, protocol.MaxSubscriptionPartitions)
 		return nil
 	})
+	if err == nil && t.awaitExactCounts(ctx, spec.Name) {
+		t.subs.mu.Lock()
+		defer t.subs.mu.Unlock()
+		if s := t.subs.byName[spec.Name]; s != nil {
+			info = t.describe(s, protocol.MaxSubscriptionPartitions)
+		}
+	}
 	return info, err
 }
 

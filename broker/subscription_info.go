@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -25,6 +26,18 @@ func (t *Topic) describe(s *subscription, parts int) protocol.SubscriptionInfo {
 		}
 	}
 	return info
+}
+
+// awaitExactCounts gives a new queue time to read the older messages, and reports whether it was reading. mu is not held.
+func (t *Topic) awaitExactCounts(ctx context.Context, name string) (wasReading bool) {
+	for _, p := range t.Partitions() {
+		found, err := partition.AwaitNewQueue(ctx, p.core, name)
+		wasReading = wasReading || found
+		if err != nil { // until it has finished, all its messages count as ready
+			break
+		}
+	}
+	return wasReading
 }
 
 // Subscriptions lists the topic's subscriptions by name, one page.
@@ -55,6 +68,7 @@ func (t *Topic) Subscriptions(m *protocol.SubscriptionList, shown func(name stri
 //
 // Errors: protocol.UnknownSubscription.
 func (t *Topic) Subscription(m *protocol.SubscriptionName) (info protocol.SubscriptionInfo, err error) {
+	t.awaitExactCounts(context.Background(), m.Name)
 	err = t.withSubscription(m.Name, func() error { return t.syncIfMissing(context.Background(), m.Name) }, func(s *subscription) error {
 		info = t.describe(s, protocol.MaxPartitions)
 		return nil

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -200,5 +201,20 @@ func TestGroupWithAnEndFailsWhenItsTopicIsRecreated(t *testing.T) {
 		<-recreated
 		require.Equal(t, cli.ExitNotFound, code, stderr)
 		require.Contains(t, stderr, "UNKNOWN_TOPIC")
+	})
+}
+
+func TestQueueThatThrottlesItsWorkersIsNotTakenForEmpty(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		refuse := func(op string) error {
+			if op == "POOL_SUBSCRIBE" {
+				return &protocol.Error{Code: protocol.Throttled, Detail: "the queue is new"}
+			}
+			return nil
+		}
+		f := &fixture{t: t, Broker: testenv.Start(t, brokertest.Options{Server: func(o *server.Options) { o.Refuse = refuse }})}
+		code, stderr := f.consume(t.Context(), io.Discard, "--queue q --idle 1s")
+		require.Equal(t, cli.ExitTimeout, code, stderr)
+		require.Contains(t, stderr, "the queue is new")
 	})
 }

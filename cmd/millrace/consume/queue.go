@@ -300,10 +300,12 @@ func (w *worker) giveBack(parent context.Context) error {
 
 // reason converts the loop's error, failed, to the command's result. It returns nil for a requested stop.
 func (w *worker) reason(ctx, parent context.Context, timeout time.Duration, failed error, done int64) error {
-	cause := context.Cause(ctx)
+	cause, throttled := context.Cause(ctx), w.link.Throttled()
 	switch {
 	case errors.Is(cause, errIdle) && w.link.NoQuorum():
 		return errIdleWithoutQuorum
+	case errors.Is(cause, errIdle) && done == 0 && throttled != nil: // the queue may not be empty
+		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("%w: %w", errIdle, throttled))
 	case failed != nil && disconnected(ctx, w.client, w.link):
 		return cli.WithCode(cli.ExitUnreachable, fmt.Errorf("no broker at %s: the connection was lost and not restored within %s; %s before that",
 			w.c.Addr, timeout, cli.Plural(int(done), "message")))

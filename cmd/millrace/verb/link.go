@@ -33,6 +33,9 @@ type Link struct {
 	since   time.Time // of refusal
 
 	noQuorum time.Time // when a consumer was last refused with NO_QUORUM
+
+	throttled   error // the last refusal of a consumer with THROTTLED
+	throttledAt time.Time
 }
 
 // settling is how long after the connection came back another failure belongs to the same outage: the client has a
@@ -51,6 +54,11 @@ func (l *Link) disconnected(addr string, err error, _ time.Duration) {
 		defer l.mu.Unlock()
 		l.noQuorum = l.c.Now()
 		return
+	}
+	if errors.Is(err, protocol.Throttled) {
+		l.mu.Lock()
+		l.throttled, l.throttledAt = err, l.c.Now()
+		l.mu.Unlock()
 	}
 	var wire *protocol.Error
 	if errors.As(err, &wire) && !errors.Is(err, client.ErrDisconnected) {
@@ -123,6 +131,16 @@ func (l *Link) NoQuorum() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return !l.noQuorum.IsZero() && l.c.Now().Sub(l.noQuorum) < quorumRetry
+}
+
+// Throttled returns why a consumer is still told to come back later, as by a new queue that reads its backlog; or nil.
+func (l *Link) Throttled() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.c.Now().Sub(l.throttledAt) >= quorumRetry {
+		return nil
+	}
+	return l.throttled
 }
 
 // Down reports whether there is no connection.

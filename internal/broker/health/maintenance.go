@@ -30,6 +30,7 @@ const (
 	MetadataLevel
 	Progress
 	GroupExpiry
+	Backfill
 	tasks
 )
 
@@ -61,6 +62,7 @@ var taskWording = [tasks]struct{ name, effect string }{
 	MetadataLevel:     {"storing the metadata level", "newer features stay refused"},
 	Progress:          {"recording this node's progress", "a rollback of its directory would go unnoticed"},
 	GroupExpiry:       {"deleting expired groups", "unused groups stay"},
+	Backfill:          {"reading the older messages for a new queue", "that queue delivers nothing"},
 }
 
 func (t Task) memory() time.Duration {

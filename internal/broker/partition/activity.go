@@ -95,6 +95,9 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 		r.Unmeasured = r.Ready
 	}
 	r.Suspended = q.suspendedRules()
+	if q.backfill != nil {
+		r.Backfills, r.BackfillFails = 1, p.backfillFails.Load()
+	}
 	q.readFindings(&r, &window)
 	q.readWorkers(&r, now)
 	if detail == ForState && (len(r.Workers) == 0 || r.Paused) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -33,6 +34,7 @@ type backfill struct {
 	after, last uint64      // the frames with indexes in (after, last] are still to be read
 	newer       []frameMark // of the frames after last, which were appended meanwhile
 	bytes       uint64      // read so far
+	began       int64       // steady time
 }
 
 // frameMark is what a frame's prelude tells a queue.
@@ -107,7 +109,7 @@ func (p *Partition) startBackfill(log *storage.Log, q *queueState, last uint64) 
 	if next > last {
 		return
 	}
-	q.backfill = &backfill{after: next - 1, last: last}
+	q.backfill = &backfill{after: next - 1, last: last, began: p.rt.Clock.Steady()}
 	segment, later := log.SizeAround(start)
 	short := segment+later <= p.rt.scaled(backfillStepBytes)/4
 	if !short || p.completeBackfill(log, q) != nil {
@@ -202,6 +204,13 @@ func (st *state) oldestBackfill() (oldest *queueState) {
 	return oldest
 }
 
+// attemptBackfill is stepBackfill that records the result for health and for diagnoses.
+func (p *Partition) attemptBackfill() (more bool, err error) {
+	more, err = p.stepBackfill()
+	p.backfillFails.Store(err != nil)
+	return more, Attempted(p, health.Backfill, err)
+}
+
 // stepBackfill does one step for one queue, and reports whether there was any. It reads without state.mu.
 func (p *Partition) stepBackfill() (more bool, err error) {
 	st, err := p.openServed()
@@ -224,7 +233,8 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 	p.rt.Counts.BackfillSteps.Add(1)
 
 	p.lockState()
-	if q.backfill != b || q.removed || st.broken != nil { // a rebuild starts the backfill again
+	overtaken := q.backfill != b || b.after != after // by a rebuild, or by the step of a request
+	if overtaken || q.removed || st.broken != nil {
 		p.unlockState()
 		return true, nil
 	}
@@ -262,7 +272,7 @@ func (rt *Runtime) RunBackfills(ctx context.Context) {
 			if ctx.Err() != nil {
 				return
 			}
-			more, err := p.stepBackfill()
+			more, err := p.attemptBackfill()
 			if p.Failed(err) {
 				rt.Log.Warn("a new queue cannot read its backlog now", "error", p.at(err))
 				failed = append(failed, p)
@@ -279,21 +289,53 @@ func (rt *Runtime) RunBackfills(ctx context.Context) {
 	}
 }
 
+// AwaitNewQueue is awaitBackfill for requests that are repeated, or sent for many partitions at once. A request blocks
+// its connection, so these wait only during the first backfillPatience of the backfill. It reports whether there was one.
+func AwaitNewQueue(ctx context.Context, p *Partition, name string) (found bool, err error) {
+	if _, err := p.ready(); err != nil {
+		return false, nil // the request itself reports that
+	}
+	age, running := p.backfillAge(name)
+	if !running {
+		return false, nil
+	}
+	return true, p.awaitBackfillFor(ctx, name, backfillPatience-age)
+}
+
+// backfillAge returns for how long the named queue's backfill has run. state.mu is not held.
+func (p *Partition) backfillAge(name string) (age time.Duration, running bool) {
+	q := p.lockState().queueNamed(name)
+	defer p.unlockState()
+	if q == nil || q.backfill == nil {
+		return 0, false
+	}
+	return time.Duration(p.rt.Clock.Steady() - q.backfill.began), true
+}
+
 // awaitBackfill waits until the named queue has its messages. state.mu is not held.
 //
-// Errors: protocol.Throttled after backfillPatience; those of ctx.
+// Errors: protocol.Throttled after backfillPatience; those of the log and of ctx.
 func (p *Partition) awaitBackfill(ctx context.Context, name string) error {
+	return p.awaitBackfillFor(ctx, name, backfillPatience)
+}
+
+func (p *Partition) awaitBackfillFor(ctx context.Context, name string, patience time.Duration) error {
 	const poll = 10 * time.Millisecond
 	for waited := time.Duration(0); ; waited += poll {
-		q := p.lockState().queueNamed(name)
-		waiting := q != nil && q.backfill != nil
-		p.unlockState()
+		_, running := p.backfillAge(name)
+		if running && p.backfillFails.Load() { // try now, so that the request does not get an outdated error
+			if _, err := p.attemptBackfill(); err != nil {
+				return p.at(err)
+			}
+			p.rt.backfills.Put(p)
+			_, running = p.backfillAge(name)
+		}
 		switch {
-		case !waiting:
+		case !running:
 			return nil
 		case p.gone.Load() != nil:
 			return p.Gone()
-		case waited >= backfillPatience:
+		case waited >= patience:
 			return p.at(&protocol.Error{Code: protocol.Throttled, Hint: "retry later",
 				Detail: fmt.Sprintf("queue %s is new, and is still reading the topic's older messages", name)})
 		}

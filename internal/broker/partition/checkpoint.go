@@ -129,6 +129,11 @@ func (p *Partition) SaveCheckpoint(force bool) error {
 	st.saved.failed = Attempted(p, health.Checkpoint, err) != nil
 	if err != nil {
 		st.saved.dirty = true
+	}
+	if errors.Is(err, errBackfillRuns) { // only health needs to know; the log has the state
+		return nil
+	}
+	if err != nil {
 		return err
 	}
 	st.saved.older, st.saved.index, st.saved.bytes, st.saved.body = st.saved.index, c.index, c.bytes, int64(len(c.body))
@@ -152,15 +157,12 @@ func (p *Partition) checkpointDue(force bool) bool {
 		interval = checkpointBytes
 	}
 	due := force || st.saved.failed || grown >= max(p.rt.scaled(interval), st.saved.body)
-	return due && p.canBeSaved() && p.log.Written().Index > st.saved.index
+	return due && st.broken == nil && p.log.Written().Index > st.saved.index
 }
 
-// canBeSaved reports whether a checkpoint of the present state would be complete. state.mu is held.
-func (p *Partition) canBeSaved() bool {
-	// Release 0.5.0 would not continue a backfill, and would lose the priorities of the older messages.
-	postponed := p.state.oldestBackfill() != nil && !p.allows(meta.LevelBackfills)
-	return p.state.broken == nil && !postponed
-}
+// errBackfillRuns postpones a checkpoint. Release 0.5.0 would not continue a backfill, and would lose the priorities of
+// the older messages.
+var errBackfillRuns = errors.New("a new queue is still reading the topic's older messages, which release 0.5.0 could not continue")
 
 // encodedCheckpoint is the state at one moment.
 type encodedCheckpoint struct {
@@ -180,8 +182,11 @@ func (p *Partition) encodeCheckpoint() (*encodedCheckpoint, error) {
 		return nil, err
 	}
 	defer p.unlockState()
-	if !p.canBeSaved() {
+	if st.broken != nil {
 		return nil, nil
+	}
+	if st.oldestBackfill() != nil && !p.allows(meta.LevelBackfills) {
+		return nil, errBackfillRuns
 	}
 	c := &encodedCheckpoint{chunked: p.usesChunks()}
 	if !c.chunked && !p.fitsWithoutChunks() {

@@ -280,6 +280,9 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 			q.suspension.last.Stops = 0
 			q.setSpec(fresh.spec)
 			st.queues[g] = q
+			if len(q.consumers) > 0 { // they have waited for the backfill once, and would take the queue for empty
+				_ = p.completeBackfill(log, q) // RunBackfills tries again, and reports the error
+			}
 		} else {
 			q.removed = true
 			q.reportMemory()

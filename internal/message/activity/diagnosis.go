@@ -143,6 +143,10 @@ func (e *evidence) cause() (State, string) {
 		return DeadLetters, waiting(e.backlog(), "dead letter") + " to be redriven or dropped"
 	case e.Paused:
 		return Paused, "The queue is paused, and " + waiting(e.Ready+e.Retrying, "job")
+	case e.BackfillFails:
+		return Stalled, "The queue is new, and cannot read the topic's older messages; millrace health has the cause"
+	case e.Backfills > 0:
+		return Measuring, "The queue is new, and is still reading the topic's older messages in " + plural.Count(e.Backfills, "partition")
 	case e.workers == 0 && e.backlog() > 0:
 		return NoWorker, fmt.Sprintf("No worker for %s, and %s", e.LastWorker, waiting(e.backlog(), "job"))
 	case rates.Failed > 0 && rates.Failed >= failingShare*attempts:

@@ -88,6 +88,9 @@ type Reading struct {
 
 	Suspended []Rule `json:",omitempty"` // now or within the last Interval; sorted
 
+	Backfills     int  `json:",omitzero"` // partitions in which a new queue still reads the older messages
+	BackfillFails bool `json:",omitzero"`
+
 	KeyInFlight uint64 // the setting
 	Quiet       uint64 // of Ready, those in the quiet period of their key
 	BehindKeys  uint64 // of Ready, those that a worker passed over because their key was in use
@@ -176,6 +179,8 @@ func (r *Reading) Add(o *Reading) {
 	}
 	r.Refused.Messages += o.Refused.Messages
 	r.Discarded.add(o.Discarded)
+	r.Backfills += o.Backfills
+	r.BackfillFails = r.BackfillFails || o.BackfillFails
 	r.Suspended = mergeRules(r.Suspended, o.Suspended)
 	for lane := range protocol.Lanes {
 		r.StrictReady[lane] += o.StrictReady[lane]
