@@ -180,6 +180,7 @@ func TestAQueueThatIsOrderedAfterPrioritiesWereRefusedKeepsTheOrderOfAKey(t *tes
 		release := exhaustBudget(b)
 		publishEach(t, c, 2, high)
 		release()
+		require.Equal(t, []uint64{0}, runJobs(t, c, "q", 1)) // q now counts job 1 as normal, which no backfill can change
 		publishEach(t, c, 2, high)
 
 		late, err := c.Queue("jobs", "late", client.StrictLanes(), client.Ordered(), client.Fair())
@@ -191,9 +192,8 @@ func TestAQueueThatIsOrderedAfterPrioritiesWereRefusedKeepsTheOrderOfAKey(t *tes
 		require.NoError(t, err)
 		b.Restart(true)
 		require.Equal(t, []activity.Rule{activity.RulePriorities}, diagnose(t, c).Suspended)
-		for _, name := range []string{"q", "late"} {
-			require.Equal(t, []uint64{0, 1, 2, 3}, runJobs(t, c, name, 4), name)
-		}
+		require.Equal(t, []uint64{0, 1, 2, 3}, runJobs(t, c, "late", 4))
+		require.Equal(t, []uint64{1, 2, 3}, runJobs(t, c, "q", 3))
 
 		publishEach(t, c, 2, everySecondIsHigh)
 		require.Equal(t, []uint64{5, 4}, runJobs(t, c, "late", 2))
