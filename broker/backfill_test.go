@@ -176,6 +176,9 @@ func TestFirstLeaseOfANewQueueFindsItsJobs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newBacklogWithPriorities(t, "")
 		w, _ := consume(t, k.p, strict("new"), 2)
+		require.Equal(t, []uint64{criticalOffset}, offsets(lease(t, w, 1)))
+
+		w, _ = consume(t, k.p, strict("rebuilt"), 3)
 		require.NoError(t, partition.Inspect(k.p.core).Rebuild()) // which must not empty the queue again
 		require.Equal(t, []uint64{criticalOffset}, offsets(lease(t, w, 1)))
 	})
