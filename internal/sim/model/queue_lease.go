@@ -174,7 +174,8 @@ func (r *replay) checkReplacement(j *job, e Event) {
 
 // checkQuiet requires that the key has had no new job for the quiet period, or has waited for the longest time allowed.
 func (r *replay) checkQuiet(j *job, e Event) {
-	if r.Quiet == 0 || j.started {
+	inOffsetOrder := r.KeyInFlight == 1 && r.suspended(e.At, e.At, SuspendedPriorities)
+	if r.Quiet == 0 || j.started || inOffsetOrder {
 		return
 	}
 	// The key has waited since the first of the jobs whose lives overlap, up to this one.
