@@ -114,6 +114,7 @@ func (p *Partition) lockForCheckpoint() (*state, error) {
 	if err := p.writeChunks(); err != nil {
 		return nil, err
 	}
+	p.expireIDs() // so that they are not saved
 	st := p.lockState()
 	if !p.usesChunks() {
 		return st, nil

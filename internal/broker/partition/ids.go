@@ -6,10 +6,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // messageIDs is the IDs of the messages that were appended within the topic's id_window. The frames hold the IDs
@@ -18,9 +20,10 @@ import (
 // Ownership: guarded by state.mu.
 type messageIDs struct {
 	*scope
-	table    idtable.Table // its times are those of the steady clock, so setting the wall clock expires nothing
-	chunks   []idChunk     // hold the oldest part of table
-	restored bool          // the partition is open; the table is never ahead of the log, so a rebuild leaves it alone
+	table    idtable.Table     // its times are those of the steady clock, so setting the wall clock expires nothing
+	chunks   []idChunk         // hold the oldest part of table
+	settings *catalog.Settings // that the last expiry used, so that offer takes id_window and max_ids from one version
+	restored bool              // the partition is open; the table is never ahead of the log, so a rebuild leaves it alone
 
 	size atomic.Int64 // table.Len(), so that metrics do not wait for a slow append
 }
@@ -33,23 +36,33 @@ func (m *messageIDs) publish() {
 	m.memory.Set(budget.IDs, m.table.Bytes())
 }
 
-// expire forgets the IDs whose window has passed, and returns the steady time.
-func (m *messageIDs) expire() (now int64) {
-	now = m.rt.Clock.Steady()
-	m.table.Expire(now - int64(m.topic.Settings().IDWindow))
-	m.publish()
-	return now
-}
-
-// expiryStep is how many IDs maintenance forgets before it lets appends in.
+// expiryStep is how many IDs are forgotten in one hold of state.mu. Any number can be due after id_window was shortened.
 const expiryStep = 16 << 10
 
-// expireIDs is expire for maintenance, which finds any number of expired IDs after id_window was shortened.
+// expireSome forgets up to expiryStep IDs whose window has passed, and reports whether more are left.
+func (m *messageIDs) expireSome() (more bool) {
+	m.settings = m.topic.Settings()
+	more = m.table.ExpireSome(m.rt.Clock.Steady()-int64(m.settings.IDWindow), expiryStep)
+	m.publish()
+	return more
+}
+
+// expireIDs forgets all IDs whose window has passed. state.mu is not held.
 func (p *Partition) expireIDs() {
-	for m, more := &p.ids, true; more; {
+	for more := true; more; {
 		p.lockState()
-		more = m.table.ExpireSome(m.rt.Clock.Steady()-int64(m.topic.Settings().IDWindow), expiryStep)
-		m.publish()
+		more = p.ids.expireSome()
+		p.unlockState()
+	}
+}
+
+// openStateForIDs is openState for callers that look IDs up. When it returns, the table has no expired ID.
+func (p *Partition) openStateForIDs(log *storage.Log) (*state, error) {
+	for {
+		st, err := p.openState(log)
+		if err != nil || !p.ids.expireSome() {
+			return st, err
+		}
 		p.unlockState()
 	}
 }
@@ -70,9 +83,10 @@ func (m *messageIDs) check(r *idRun, run *protocol.Run) error {
 	return nil
 }
 
-// offer gives each record of r its verdict, or refuses if the new IDs do not fit. After nil, commit or Rollback follows.
+// offer gives each record of r its verdict, or refuses if the new IDs do not fit. It follows openStateForIDs.
+// After nil, commit or Rollback follows.
 func (m *messageIDs) offer(r *idRun, delayed bool) error {
-	s, now := m.topic.Settings(), m.expire()
+	s := m.settings
 	r.fresh = len(r.records)
 	if s.IDWindow <= 0 {
 		return nil
@@ -88,7 +102,7 @@ func (m *messageIDs) offer(r *idRun, delayed bool) error {
 	m.rt.Counts.IDRefusals.Add(1)
 	hint := "raise max_ids or shorten id_window"
 	if m.table.Len() > 0 {
-		left := s.IDWindow - time.Duration(now-m.table.Oldest())
+		left := max(0, s.IDWindow-time.Duration(m.rt.Clock.Steady()-m.table.Oldest()))
 		hint += fmt.Sprintf("; the oldest ID expires within %v", left.Truncate(time.Second)+time.Second)
 	}
 	return &protocol.Error{Code: protocol.Quota, Detail: "message IDs of the partition within id_window",
@@ -113,9 +127,6 @@ func (m *messageIDs) wallShift() int64 {
 
 // save appends the checkpoint section of a table without chunks, with wall-clock times.
 func (m *messageIDs) save(dst []byte) []byte {
-	if m.table.Len() > 0 {
-		m.expire()
-	}
 	if m.dropExpiredChunks(); len(m.chunks) > 0 || m.table.Len() == 0 {
 		return dst
 	}

@@ -50,7 +50,7 @@ func (p *Partition) appendWithIDs(e *storage.Entry, v *violations, delayed, sync
 	if err := p.rt.RaiseFormat(); err != nil { // an older version would forget the IDs
 		return Receipt{Err: p.at(err)}
 	}
-	if _, err := p.openState(log); err != nil {
+	if _, err := p.openStateForIDs(log); err != nil {
 		return Receipt{Err: err}
 	}
 	p.producers.mu.Lock()

@@ -15,7 +15,6 @@ type idChunk struct {
 
 // cutChunk encodes the next chunk into buf, unless too little has changed.
 func (m *messageIDs) cutChunk(buf *[]byte, size int) bool {
-	m.expire()
 	if m.table.UnsavedBytes() <= leastChunk(size) {
 		return false
 	}

@@ -107,7 +107,7 @@ func (j *jobSearch) unknown(format string, args ...any) error {
 
 // lockQueue takes state.mu, unless it fails.
 func (j *jobSearch) lockQueue() (*state, *queueState, error) {
-	st, err := j.part.openState(j.log)
+	st, err := j.part.openStateForIDs(j.log)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -142,10 +142,9 @@ func (j *jobSearch) findOffset(ctx context.Context) error {
 	return j.followTicket(ctx, ranges)
 }
 
-// resolveID sets the offset or the ticket. state.mu is held.
+// resolveID sets the offset or the ticket. It follows lockQueue.
 func (j *jobSearch) resolveID() error {
 	ids := &j.part.ids
-	ids.expire()
 	at, found := ids.table.Lookup([]byte(j.id))
 	switch {
 	case !found:

@@ -1,0 +1,70 @@
+package partition
+
+import (
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
+	const expired = 2*expiryStep + 1
+	lastExpired := strconv.Itoa(expired - 1)
+	publish := func(t *testing.T, p *Partition, id string) Receipt {
+		var batch protocol.Batch
+		batch.Prelude.MarkIDs(1)
+		headers, err := protocol.Headers(nil).Append(protocol.IDHeader, []byte(id))
+		require.NoError(t, err)
+		require.NoError(t, batch.Add(nil, nil, headers))
+		run, err := protocol.CheckRun(batch.Seal(), protocol.DefaultMessageBytes)
+		require.NoError(t, err)
+		return p.AppendOnce([]storage.Entry{{Run: run}}, false, nil)[0]
+	}
+	for name, request := range map[string]func(t *testing.T, p *Partition){
+		"publish": func(t *testing.T, p *Partition) {
+			receipt := publish(t, p, lastExpired)
+			require.NoError(t, receipt.Err, "expired IDs do not count against max_ids")
+			require.Empty(t, receipt.Parts, "it is no duplicate")
+		},
+		"checkpoint": func(t *testing.T, p *Partition) { require.NoError(t, p.SaveCheckpoint(true)) },
+		"status": func(t *testing.T, p *Partition) {
+			p.state.queues[1] = p.newQueue(&protocol.SubscriptionRecord{Generation: 1})
+			j := jobSearch{part: p, log: p.log, id: lastExpired}
+			_, _, err := j.lockQueue()
+			require.NoError(t, err)
+			err = j.resolveID()
+			delete(p.state.queues, 1)
+			p.unlockState()
+			require.ErrorContains(t, err, "remembers no message")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := openPartitionWith(t, vfs.NewMem(), 0, protocol.TopicSettings{{ID: protocol.SettingMaxIDs, Value: 2}})
+			p.rt.RaiseFormat = func() error { return nil }
+			table := &p.ids.table
+			for id := range expired {
+				table.Put(idtable.FingerprintOf([]byte(strconv.Itoa(id)), nil, nil), 0, -int64(24*time.Hour))
+			}
+			table.Put(idtable.FingerprintOf([]byte("recent"), nil, nil), 0, p.rt.Clock.Steady())
+			require.NoError(t, p.AppendOnce([]storage.Entry{batchOf(t, protocol.Prelude{})}, false, nil)[0].Err)
+
+			before, largestStep := table.Len(), 0
+			endStep := func() int64 { // lockState reads the wall clock
+				largestStep, before = max(largestStep, before-table.Len()), table.Len()
+				return p.rt.Now()
+			}
+			p.rt.Clock = wall.New(endStep, p.rt.Now)
+			request(t, p)
+			endStep()
+			require.Equal(t, expiryStep, largestStep)
+			require.LessOrEqual(t, table.Len(), 2)
+		})
+	}
+}
