@@ -49,8 +49,7 @@ func (t *Table) judge(f protocol.Frame, at spot, resumes bool) (*stretch, error)
 	case t.fresh >= MaxFresh:
 		return nil, &protocol.Error{Code: protocol.Quota, Detail: "new producers in one run", Actual: MaxFresh + 1, Limit: MaxFresh, Setting: "producers of a run"}
 	case t.full(t.now):
-		return nil, &protocol.Error{Code: protocol.Throttled, Detail: "recently active producers of the partition", Actual: uint64(t.Limit) + 1, Limit: uint64(t.Limit),
-			Setting: "producers of a partition", Hint: "reuse producers instead of creating new ones, close those that are done, or use Unnumbered"}
+		return nil, t.fullError()
 	default:
 		t.step(t.obtain(id, epoch), epoch, first, count, at)
 		return nil, nil

@@ -47,7 +47,7 @@ const (
 // bytes each, evicting the one idle longest. A producer that was idle for Idle while the partition accepted batches
 // is removed with another producer's next batch. If all have sent within Settle, new producers are refused.
 type Table struct {
-	Limit int // immutable: the maximum number of producers, at least 1; protocol.MaxProducers for a partition
+	Limit int // changed only between appends: the maximum number of producers, at least 1; protocol.MaxProducers for a partition
 
 	byID  map[uint64]*producer
 	last  *producer // that find returned last; nil = none
@@ -108,6 +108,21 @@ func (t *Table) Named() bool { return t.named > 0 || t.spent > 0 }
 // what it sent, by now.
 func (t *Table) full(now uint64) bool {
 	return t.known+t.fresh >= t.Limit && t.known > 0 && t.used.prev.at+uint64(Settle) > now
+}
+
+// fullError is the refusal of a new producer while the table is full.
+func (t *Table) fullError() error {
+	return &protocol.Error{Code: protocol.Throttled, Detail: "recently active producers of the partition", Actual: uint64(t.Limit) + 1, Limit: uint64(t.Limit),
+		Setting: "producers of a partition", Hint: "reuse producers instead of creating new ones, close those that are done, or use Unnumbered"}
+}
+
+// Admit returns protocol.Throttled if a PRODUCER record for an id would evict a producer that has sent within Settle
+// before now.
+func (t *Table) Admit(id, now uint64) error {
+	if t.find(id) == nil && t.full(now) {
+		return t.fullError()
+	}
+	return nil
 }
 
 // claimed notes who began the epoch that p is in.

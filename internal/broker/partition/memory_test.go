@@ -7,10 +7,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // overdrawnBudget is a limit that each test exceeds with one kind of state.
@@ -70,4 +72,51 @@ func TestTheMapOfCompactionFollowsTheBudget(t *testing.T) {
 		rt.Memory.SetLimit(limit)
 		require.Equal(t, want, rt.compactionMapBytes())
 	}
+}
+
+// overdrawnProducers is how many producers overdrawProducers adds.
+const overdrawnProducers = 500
+
+// overdrawProducers returns a partition whose producers, with IDs from 1, have just sent and exceed the budget.
+func overdrawProducers(t *testing.T) *Partition {
+	p := openPartition(t)
+	for id := range uint64(overdrawnProducers) {
+		require.NoError(t, sendFirst(t, p, id+1))
+	}
+	p.rt.Memory.SetLimit(overdrawnBudget)
+	return p
+}
+
+// sendFirst appends the first batch of a producer.
+func sendFirst(t *testing.T, p *Partition, id uint64) error {
+	return p.AppendOnce([]storage.Entry{batchOf(t, protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: id})}, false, nil)[0].Err
+}
+
+func TestAClosedProducerFreesItsPlaceInAnOverdraft(t *testing.T) {
+	p := overdrawProducers(t)
+	p.rt.ClosedProducers = 1
+	require.ErrorIs(t, sendFirst(t, p, 1001), protocol.Throttled)
+	_, err := p.noteClosed(1)
+	require.NoError(t, err)
+	require.NoError(t, sendFirst(t, p, 1001))
+	require.ErrorIs(t, sendFirst(t, p, 1002), protocol.Throttled)
+	p.rt.Memory.SetLimit(budget.Unlimited)
+	require.NoError(t, sendFirst(t, p, 1002))
+}
+
+func TestANamedProducerDoesNotEvictAnActiveOne(t *testing.T) {
+	p := overdrawProducers(t)
+	named := protocol.ProducerInit{ProducerID: 1001, Claim: 1}
+	_, _, err := p.beginEpoch(named)
+	require.ErrorIs(t, err, protocol.Throttled)
+	require.NoError(t, sendFirst(t, p, 1))
+	require.EqualValues(t, overdrawnProducers, p.log.Written().Offset, "the retry was recognized")
+	_, _, err = p.beginEpoch(protocol.ProducerInit{ProducerID: 2, Claim: 1})
+	require.NoError(t, err, "a known producer needs no new place")
+
+	later := p.rt.Now() + int64(dedupe.Settle)
+	p.rt.Now = func() int64 { return later }
+	_, _, err = p.beginEpoch(named)
+	require.NoError(t, err)
+	require.Equal(t, overdrawnProducers, p.Producers())
 }

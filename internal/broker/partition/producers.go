@@ -28,10 +28,11 @@ type producers struct {
 	mu sync.Mutex
 
 	// guarded by mu
-	table  dedupe.Table
-	runs   []storage.Entry // accepted batches that are about to be appended
-	closed protocol.Run    // records that remove closed producers, and are not appended yet
-	dirty  bool            // it changed since the last checkpoint
+	table     dedupe.Table
+	runs      []storage.Entry // accepted batches that are about to be appended
+	closed    protocol.Run    // records that remove closed producers, and are not appended yet
+	dirty     bool            // it changed since the last checkpoint
+	overdrawn bool            // followBudget has lowered the table's limit
 
 	// written under mu
 	size  atomic.Int64 // known producers
@@ -99,11 +100,16 @@ func (d *producers) publish() {
 	d.memory.Set(budget.Producers, producerMemory*int64(d.table.Len()))
 }
 
-// followBudget keeps the table at its size while producers have outgrown the memory budget. A new producer then replaces
-// the idlest, as it does at protocol.MaxProducers.
+// followBudget limits the table to the size at which producers outgrew the memory budget. A new producer then takes the
+// place of a closed one or replaces the idlest, as it does at protocol.MaxProducers.
 func (d *producers) followBudget() {
+	overdrawn := d.memory.Overdrawn(budget.Producers)
+	if overdrawn == d.overdrawn {
+		return
+	}
+	d.overdrawn = overdrawn
 	d.table.Limit = protocol.MaxProducers
-	if d.memory.Overdrawn(budget.Producers) {
+	if overdrawn {
 		d.table.Limit = d.table.Len()
 	}
 }
@@ -161,6 +167,10 @@ func (p *Partition) beginEpoch(m protocol.ProducerInit) (epoch uint16, index uin
 	epoch, record, err := d.table.Begin(m)
 	if err != nil || !record {
 		return epoch, p.written().Index, err
+	}
+	d.followBudget()
+	if err := d.table.Admit(m.ProducerID, uint64(p.rt.Now())); err != nil {
+		return 0, 0, err
 	}
 	r := protocol.ProducerRecord{ProducerID: m.ProducerID, Epoch: epoch, Claim: m.Claim}
 	frame := protocol.AppendControl(nil, protocol.ControlProducer, nil, r.AppendTo(nil))
