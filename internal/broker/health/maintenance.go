@@ -3,6 +3,7 @@ package health
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -42,6 +43,8 @@ const (
 	// A failure is forgotten when its task has not been tried again for this long: the work is no longer needed.
 	usualMemory       = 2 * time.Minute
 	groupExpiryMemory = 25 * time.Minute // it runs only every 10 minutes
+	// Compactions and copies can take or wait any time, so their owners note a success once they are no longer needed.
+	endlessMemory = time.Duration(math.MaxInt64)
 )
 
 // taskWording names each task, and says what its failure means.
@@ -66,7 +69,10 @@ var taskWording = [tasks]struct{ name, effect string }{
 }
 
 func (t Task) memory() time.Duration {
-	if t == GroupExpiry {
+	switch t {
+	case Compaction, ReplicaFiles:
+		return endlessMemory
+	case GroupExpiry:
 		return groupExpiryMemory
 	}
 	return usualMemory
@@ -100,7 +106,8 @@ func NewMaintenance(steady func() int64) *Maintenance {
 	return &Maintenance{now: func() time.Duration { return time.Duration(steady()) }, streaks: map[Place]map[Task]streak{}}
 }
 
-// Note records the result of an attempt. A caller that had nothing to try need not call it.
+// Note records the result of an attempt. A caller that had nothing to try need not call it, unless its task has
+// endlessMemory.
 func (m *Maintenance) Note(task Task, at Place, err error) {
 	if err == nil && !m.failing.Load() {
 		return

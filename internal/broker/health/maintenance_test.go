@@ -39,3 +39,17 @@ func TestOnlyATaskThatKeepsFailingIsAProblem(t *testing.T) {
 	now += usualMemory + 1
 	require.Empty(t, problems(), "it is no longer tried")
 }
+
+func TestSlowTasksKeepFailingHoweverLongAnAttemptTakes(t *testing.T) {
+	for _, task := range []Task{Compaction, ReplicaFiles} {
+		var now time.Duration
+		m, at := NewMaintenance(func() int64 { return int64(now) }), Place{"t", 1}
+		for range 2 {
+			m.Note(task, at, errors.New("no luck"))
+			now += time.Hour
+		}
+		require.Len(t, m.failures(), 1)
+		m.Note(task, at, nil)
+		require.Empty(t, m.failures())
+	}
+}

@@ -48,6 +48,9 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	}
 	if s.Cleanup&protocol.CleanupCompact == 0 {
 		p.compactionHold.Store(nil)
+		if !p.thinningDue(s) {
+			p.forgetCompactionFailures()
+		}
 	}
 	err = p.SaveCheckpoint(false)
 	if err == nil && (age != 0 || size != 0 || s.SegmentAge != 0 || s.Cleanup != protocol.CleanupDelete) {
@@ -55,8 +58,8 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	}
 	// The archive comes second, because what was just archived may be too old already.
 	err = errors.Join(err, Attempted(p, health.ArchiveRetention, p.retention.retainArchive(log)))
-	if err == nil {
-		p.wantThinning(s)
+	if err == nil && p.thinningDue(s) {
+		p.rt.compactor.want(p, false)
 	}
 	if err != nil || s.Cleanup&protocol.CleanupCompact == 0 {
 		return err
@@ -65,14 +68,23 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	if err == nil {
 		err = p.advanceBoth(log, true, 0)
 	}
-	if err != nil { // only the compactor can report a success
+	if err != nil { // the compaction itself may still fail, so nil would be no success
 		return Attempted(p, health.Compaction, err)
 	}
 	if p.dirtyEnough(log, s, overdue) {
 		p.rt.compactor.want(p, false)
+	} else {
+		p.forgetCompactionFailures()
 	}
 	p.compactionHold.Store(p.findCompactionHold(log, s, overdue))
 	return nil
+}
+
+// forgetCompactionFailures is called when no compaction is due. One that is queued or running reports its own result.
+func (p *Partition) forgetCompactionFailures() {
+	if state, _, _, _ := p.compaction.Last(); state == protocol.CleanupIdle {
+		p.rt.Maintenance.Note(health.Compaction, p.place(), nil)
+	}
 }
 
 // shrink releases the memory of idle queues and expired message IDs.

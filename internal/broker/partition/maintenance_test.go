@@ -123,3 +123,62 @@ func TestFailingRetentionIsAProblemUntilTheTopicIsDeleted(t *testing.T) {
 		require.Empty(t, lines)
 	})
 }
+
+func TestAFailingCompactionIsAProblemUntilItIsNotNeeded(t *testing.T) {
+	for name, setting := range map[string]protocol.Setting{
+		"the topic is not compacted": {ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupDelete)},
+		"the segments have expired":  {ID: protocol.SettingRetention, Value: 1000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var broken atomic.Bool
+			o := clustertest.Options{Fault: func(_ *clustertest.Node, op vfs.Op) error {
+				if broken.Load() && op.Kind == vfs.OpCreate && strings.HasPrefix(path.Base(op.Name), "00000000000000000000-") {
+					return errors.New("the cause")
+				}
+				return nil
+			}}
+			onClusterWith(t, o, nil, func(s *site) {
+				s.send(client.Message{Key: []byte("k")})
+				s.send(client.Message{Key: []byte("k")})
+				broken.Store(true)
+				_, err := s.cl.AlterTopic(s.Context(), "t", protocol.TopicSettings{
+					{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact | protocol.CleanupDelete)}, {ID: protocol.SettingSegmentAge, Value: 1000}})
+				require.NoError(s, err)
+				testenv.Sleep(time.Minute)
+				lines, _ := s.maintenanceProblems()
+				require.Contains(s, lines, "compaction has failed")
+
+				_, err = s.cl.AlterTopic(s.Context(), "t", protocol.TopicSettings{setting})
+				require.NoError(s, err)
+				testenv.Sleep(time.Minute)
+				lines, _ = s.maintenanceProblems()
+				require.Empty(s, lines)
+			})
+		})
+	}
+}
+
+func TestAFailingCopyIsAProblemUntilTheReplicaLeads(t *testing.T) {
+	var broken atomic.Pointer[clustertest.Node]
+	o := clustertest.Options{
+		Broker: func(o *broker.Options) { o.CheckpointBytes = chunkBytes },
+		Fault: func(n *clustertest.Node, op vfs.Op) error {
+			if n == broken.Load() && op.Kind == vfs.OpCreate && strings.HasSuffix(op.Name, ".state.part") {
+				return errors.New("the cause")
+			}
+			return nil
+		}}
+	onClusterWith(t, o, nil, func(s *site) {
+		s.send(client.Message{})
+		broken.Store(s.Others(s.Leader("t", 0))[0])
+		require.NoError(s, s.cl.CommitGroup(s.Context(), "g", "t", map[uint32]uint64{0: 1}))
+		s.send(client.Message{Value: make([]byte, 2*chunkBytes)})
+		testenv.Sleep(time.Minute)
+		lines, _ := s.maintenanceProblems()
+		require.Contains(s, lines, "copying files from the leader has failed")
+
+		s.Transfer("t", 0, broken.Load())
+		lines, _ = s.maintenanceProblems()
+		require.Empty(s, lines)
+	})
+}

@@ -33,15 +33,13 @@ func (p *Partition) thins(s *catalog.Settings) bool {
 	return onlyExpires && s.Policy != protocol.RetainInterest && p.allows(meta.LevelThinning)
 }
 
-// wantThinning queues a thinning if unsettled messages hold back retention, and the last one was long enough ago.
-func (p *Partition) wantThinning(s *catalog.Settings) {
+// thinningDue reports whether unsettled messages hold back retention, and the last thinning was long enough ago.
+func (p *Partition) thinningDue(s *catalog.Settings) bool {
 	held := p.Held()
 	if held == nil || held.By != protocol.HeldByInterest || !p.thins(s) {
-		return
+		return false
 	}
-	if time.Duration(p.rt.Now()-p.thinnedAt.Load()).Abs() >= s.Retention/thinningsPerRetention {
-		p.rt.compactor.want(p, false)
-	}
+	return time.Duration(p.rt.Now()-p.thinnedAt.Load()).Abs() >= s.Retention/thinningsPerRetention
 }
 
 // thinLog thins the segments that are past the topic's retention.

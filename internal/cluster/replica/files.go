@@ -34,6 +34,7 @@ type fileState struct {
 	retryIndex          uint64 // mirror again when this is committed; 0 = not needed
 	retryAt             uint64 // tick before which a failed copy is not repeated
 	failures            int    // in a row
+	offered             uint64 // index of the last snapshot that it began to copy
 	staged              uint64 // index of the snapshot that is ready to be installed
 
 	stagedBytes atomic.Uint64 // copied since the last snapshot was installed; read by anyone
@@ -163,6 +164,7 @@ func (g *Group) advanceFiles() {
 		f.stagedBytes.Store(0)
 	}
 	due := f.announced != f.mirrored || f.retryIndex != 0 && g.applied >= f.retryIndex
+	g.forgetFailedCopies(due)
 	if !due || !g.active() || g.job != nil || g.lead != nil || g.leader == 0 || f.staged != 0 || g.n.now.Load() < f.retryAt {
 		return
 	}
@@ -172,6 +174,23 @@ func (g *Group) advanceFiles() {
 		retryIndex, err = g.replica.Mirror(ask)
 		return err
 	}, func() { f.mirrored, f.retryIndex = version, retryIndex })
+}
+
+// forgetFailedCopies ends a series of failed copies that will not be repeated.
+func (g *Group) forgetFailedCopies(mirrorDue bool) {
+	f := &g.files
+	if f.failures == 0 || g.job != nil {
+		return
+	}
+	follows := g.lead == nil && !g.stopping
+	lacksFiles := mirrorDue || f.offered > g.applied
+	if follows && lacksFiles {
+		return
+	}
+	f.failures = 0
+	if g.n.cfg.OnCopy != nil {
+		g.n.cfg.OnCopy(g.cfg.ID, nil)
+	}
 }
 
 // offerSnapshot handles the leader's announcement of a snapshot. It returns what Raft is to step, or nil while the
@@ -197,7 +216,7 @@ func (g *Group) offerSnapshot(m *message) *pb.Snapshot {
 		return g.snapshotAt(m.index, m.logTerm)
 	case g.n.now.Load() >= f.retryAt:
 		var index uint64
-		f.staged = 0
+		f.offered, f.staged = m.index, 0
 		g.copyFrom(m.node, g.n.copy.snapshots, func(ask func([]byte) ([]byte, error)) (err error) {
 			index, err = g.replica.Stage(func(request []byte) ([]byte, error) {
 				reply, err := ask(request)

@@ -40,7 +40,8 @@ type Config struct {
 	OnChange func(Status)             // role, term, leader, Serving, Quorum, membership or Err changed; must not block
 	OnError  func(error)              // failures that no caller waits for; must not block
 
-	// OnCopy, if not nil, is told the result of each attempt to copy the files of a leader that can be reached.
+	// OnCopy, if not nil, is told the result of each attempt to copy the files of a leader that can be reached. It
+	// also gets nil when a copy that has failed is no longer needed.
 	OnCopy func(meta.PartitionID, error)
 
 	OnRebuilt func(meta.PartitionID) // a replica that replaced a copy on this node has caught up; must not block
