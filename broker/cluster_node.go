@@ -189,8 +189,8 @@ func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer)
 	if t == nil || int(id.Partition) >= len(t.Partitions()) {
 		return fmt.Errorf("%w: %s", ErrUnknownPartition, id)
 	}
-	t.Partitions()[id.Partition].releaseReserve() // the state that is about to be loaded takes its place
 	p := t.successor(id.Partition)
+	loaded := p.takeOverReserve(t.Partitions()[id.Partition])
 	if err := p.core.Lead(log, w, t.meta.Load().Partitions[id.Partition].Epoch); errors.Is(err, partition.ErrFellBack) {
 		return m.Lead(id, log, w)
 	} else if err != nil {
@@ -198,6 +198,7 @@ func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer)
 		t.resign(id.Partition, seam.ErrNotLeader) // a new placeholder has a new reserve
 		return err
 	}
+	loaded()
 	p.core.FenceOwners(t.epochs)
 	t.subs.mu.Lock()
 	defer t.subs.mu.Unlock()
@@ -218,7 +219,9 @@ func (m *clusterNode) Resign(id meta.PartitionID) {
 // resign replaces partition n with a placeholder, and retires it if this node led it.
 func (t *Topic) resign(n uint32, why error) {
 	t.subs.mu.Lock()
-	old := t.replace(t.placeholder(n, why))
+	p := t.placeholder(n, why)
+	p.reserve.SetSizes(t.Partitions()[n].lastSizes()) // the next leader reports only after it has loaded the state
+	old := t.replace(p)
 	t.subs.mu.Unlock()
 	if old.core.Replicated() {
 		old.core.Reject(why)

@@ -88,3 +88,19 @@ func (p *Partition) releaseReserve() {
 		p.reserve.Close()
 	}
 }
+
+// lastSizes returns the memory that a partition or a placeholder counts, or counted until its end.
+func (p *Partition) lastSizes() budget.Sizes {
+	if p.reserve != nil {
+		return p.reserve.LastSizes()
+	}
+	return partition.Memory(p.core).LastSizes()
+}
+
+// takeOverReserve keeps the memory of a placeholder reserved for p, until loaded is called or p is retired.
+func (p *Partition) takeOverReserve(placeholder *Partition) (loaded func()) {
+	memory := partition.Memory(p.core)
+	memory.Expect(placeholder.lastSizes())
+	placeholder.releaseReserve()
+	return func() { memory.Expect(budget.Sizes{}) }
+}

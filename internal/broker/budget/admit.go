@@ -12,12 +12,24 @@ import (
 // overdraftFloor is how much of a kind a partition may always hold, so that every queue and producer makes progress.
 const overdraftFloor = 64 << 10
 
-// allowance returns how much a topic may hold before it is refused more state of a kind, given what it holds and
-// what is free.
+// isStructure reports whether a kind is the partitions, queues or groups of a topic, rather than state of its messages.
+func (k Kind) isStructure() bool { return k == Groups || k == Queues || k == Partitions }
+
+// held returns the bytes that count against the topic's allowance for a kind. The state of messages does not count against
+// that of its structure, so a topic that its messages have filled can still get the consumers that drain it.
+func (t *topic) held(kind Kind) int64 {
+	if kind.isStructure() {
+		return t.byKind[Groups].Load() + t.byKind[Queues].Load() + t.byKind[Partitions].Load()
+	}
+	return t.used.Load()
+}
+
+// allowance returns how much a topic may hold before it is refused more state of a kind, given topic.held and what is
+// free.
 func allowance(kind Kind, held, free int64) int64 {
 	left := max(0, min(free, Unlimited-held)+held) // by the rest of the node
-	if kind == Groups || kind == Queues || kind == Partitions {
-		return left / 8 * 7 // a topic that its messages have filled can still get the consumers that drain it
+	if kind.isStructure() {
+		return left / 8 * 7
 	}
 	return left / 4 * 3
 }
@@ -28,22 +40,34 @@ func (a *Account) SetFollowersFree(free int64) { a.followersFree.Store(free) }
 
 // share returns how much the topic holds, and its allowance for a kind.
 func (a *Account) share(kind Kind) (held, allowed int64) {
-	held = a.topic.used.Load()
+	held = a.topic.held(kind)
 	return held, allowance(kind, held, min(a.budget.Free(), a.followersFree.Load()))
 }
 
 // Room returns by how many bytes the state of the account's messages may grow now. It is never negative.
 func (a *Account) Room() int64 {
-	held, allowed := a.share(Keys)
-	return max(0, allowed-held)
+	awaited := a.awaited.Load() // it is kept free for this account
+	held := a.topic.used.Load() - awaited
+	free := min(a.budget.Free()+awaited, a.followersFree.Load())
+	return max(0, allowance(Keys, held, free)-held)
 }
 
 // BacklogRoom returns by how many bytes the keys and priorities of the account's topic may grow now. Together they
 // leave a quarter of their room, or a long backlog would get the topic's IDs and delays refused.
 func (a *Account) BacklogRoom() int64 {
-	total := a.topic.byKind[Keys].Load() + a.topic.byKind[Priorities].Load()
+	total := a.topic.byKind[Keys].Load() + a.topic.byKind[Priorities].Load() - a.awaitedBacklog()
 	allowed := (total/4 + a.Room()/4) * 3
 	return max(0, allowed-total)
+}
+
+// awaitedBacklog returns the memory that is kept free for the keys and priorities that the account is loading.
+func (a *Account) awaitedBacklog() int64 {
+	if a.awaited.Load() == 0 {
+		return 0
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.missing(Keys) + a.missing(Priorities)
 }
 
 // Fits reports whether Admit would accept more bytes of a kind.
@@ -67,7 +91,7 @@ func (b *Budget) Admit(topicID uint64, name string, kind Kind, bytes int64) erro
 	var held int64
 	b.mu.Lock()
 	if t := b.topics[topicID]; t != nil && topicID != NoTopic {
-		held = t.used.Load()
+		held = t.held(kind)
 	}
 	b.mu.Unlock()
 	return b.admit(kind, name, bytes, held, allowance(kind, held, b.Free()))
@@ -79,7 +103,11 @@ func (b *Budget) admit(kind Kind, topic string, bytes, held, allowed int64) erro
 	}
 	b.NoteRefusal(kind)
 	err := Refusal(kind, topic)
-	err.Detail += "; bytes of the topic's state"
+	if kind.isStructure() {
+		err.Detail += "; bytes of the topic's partitions, queues and groups"
+	} else {
+		err.Detail += "; bytes of the topic's state"
+	}
 	err.Actual, err.Limit = uint64(held+bytes), uint64(max(1, allowed)) // a limit of 0 would not be shown
 	return err
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -354,5 +355,35 @@ func TestALeaderKeepsToTheBudgetOfItsSmallestFollower(t *testing.T) {
 		})
 		testenv.Sleep(2 * time.Second)
 		require.Less(t, memoryOf(small).Used(), int64(smallBudget))
+	})
+}
+
+func TestAPartitionStaysCountedWhileItsLeaderChanges(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var watched atomic.Pointer[budget.Budget]
+		var uncounted atomic.Bool
+		cluster := clustertest.Start(t, clustertest.Options{Broker: func(o *broker.Options) {
+			now := o.Now
+			o.Now = func() int64 { // a partition reads the clock when it begins to load its state
+				if memory := watched.Load(); memory != nil && memory.Bytes(budget.Delays) == 0 {
+					uncounted.Store(true)
+				}
+				return now()
+			}
+		}})
+		c := cluster.Client()
+		createTopic(t, c, "t", 1)
+		_, err := send(t, c, client.Message{Topic: "t", Delay: time.Hour})
+		require.NoError(t, err)
+		testenv.Sleep(maintenance)
+		former := cluster.Leader("t", 0)
+		heir, delays := cluster.Others(former)[0], memoryOf(former).Bytes(budget.Delays)
+
+		watched.Store(memoryOf(heir))
+		cluster.Transfer("t", 0, heir)
+		watched.Store(nil)
+		require.False(t, uncounted.Load(), "on the new leader")
+		require.Equal(t, delays, memoryOf(former).Bytes(budget.Delays), "on the former leader")
+		require.Zero(t, memoryOf(heir).Reserved())
 	})
 }

@@ -47,7 +47,7 @@ type Budget struct {
 	limit    atomic.Int64
 	used     atomic.Int64
 	byKind   [Kinds]atomic.Int64
-	reserved atomic.Int64 // the part of used that is in accounts of OpenReserve
+	reserved atomic.Int64 // the part of used that is in accounts of OpenReserve, or that accounts still await
 
 	refusals  [Kinds]atomic.Uint64
 	refusedAt atomic.Int64 // by Clock; 0 = never
@@ -107,6 +107,10 @@ type Account struct {
 	mu     sync.Mutex
 	closed bool                // guarded by mu
 	byKind [Kinds]atomic.Int64 // written under mu
+	final  Sizes               // guarded by mu; its sizes when it was closed
+
+	expected Sizes        // guarded by mu; see Expect
+	awaited  atomic.Int64 // written under mu; the part of expected that has not been reported yet
 }
 
 // Open returns an empty account for a partition of a topic.
@@ -138,6 +142,8 @@ func (a *Account) Close() {
 	if a.closed {
 		return
 	}
+	a.final = a.counted()
+	a.expect(Sizes{})
 	for kind := range Kinds {
 		a.add(kind, -a.Bytes(kind))
 	}
@@ -164,6 +170,56 @@ func (a *Account) Sizes() (sizes Sizes) {
 		sizes[kind] = a.Bytes(kind)
 	}
 	return sizes
+}
+
+// LastSizes returns what the account counts against the budget, or what it counted when it was closed.
+func (a *Account) LastSizes() Sizes {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.closed {
+		return a.final
+	}
+	return a.counted()
+}
+
+// counted returns Sizes with the bytes that are still awaited. mu is held.
+func (a *Account) counted() (sizes Sizes) {
+	for kind := range Kinds {
+		sizes[kind] = a.Bytes(kind) + a.missing(kind)
+	}
+	return sizes
+}
+
+// Expect reserves memory for state that is being loaded. Each kind then counts with its expected or its reported size,
+// whichever is larger. Expect(Sizes{}) ends the reservation.
+func (a *Account) Expect(sizes Sizes) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !a.closed {
+		a.expect(sizes)
+	}
+}
+
+// expect is Expect when mu is held.
+func (a *Account) expect(sizes Sizes) {
+	for kind := range Kinds {
+		before := a.missing(kind)
+		a.expected[kind] = sizes[kind]
+		a.await(kind, a.missing(kind)-before)
+	}
+}
+
+// missing returns by how much a kind is below its expected size. mu is held.
+func (a *Account) missing(kind Kind) int64 { return max(0, a.expected[kind]-max(0, a.Bytes(kind))) }
+
+// await applies a change of the missing bytes of a kind. mu is held.
+func (a *Account) await(kind Kind, change int64) {
+	if change == 0 {
+		return
+	}
+	a.awaited.Add(change)
+	a.budget.reserved.Add(change)
+	a.count(kind, change)
 }
 
 // SetSizes is Set for every kind.
@@ -198,12 +254,19 @@ func (a *Account) add(kind Kind, change int64) {
 	if a.closed || change == 0 {
 		return
 	}
+	missing := a.missing(kind)
 	a.byKind[kind].Add(change)
+	a.count(kind, change)
+	a.await(kind, a.missing(kind)-missing)
+	if a.reserve {
+		a.budget.reserved.Add(change)
+	}
+}
+
+// count applies a change to the sums of the account's topic and of the node.
+func (a *Account) count(kind Kind, change int64) {
 	a.topic.byKind[kind].Add(change)
 	a.topic.used.Add(change)
 	a.budget.byKind[kind].Add(change)
 	a.budget.used.Add(change)
-	if a.reserve {
-		a.budget.reserved.Add(change)
-	}
 }

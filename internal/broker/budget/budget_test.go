@@ -107,3 +107,45 @@ func TestReportRoundTrip(t *testing.T) {
 	require.NoError(t, got.Decode(binary.AppendVarint(encoded, 100)))
 	require.EqualValues(t, 109, got.Led[0].Sizes[Partitions])
 }
+
+func TestAFullTopicGetsConsumersBesideAnotherTopic(t *testing.T) {
+	const mib = 1 << 20
+	b := New(400 * mib)
+	full, other := b.Open(1, "a"), b.Open(2, "b")
+	full.Set(IDs, 300*mib)
+	other.Set(IDs, 75*mib)
+	for _, kind := range []Kind{Groups, Queues, Partitions} {
+		require.True(t, full.Fits(kind, 3<<10))
+		require.NoError(t, full.Admit(kind, 3<<10))
+		require.NoError(t, b.Admit(1, "a", kind, 3<<10))
+	}
+	require.False(t, full.Fits(IDs, 1))
+
+	const third = 25 * mib / 8 * 7 / 3 // of seven eighths of what was free
+	full.SetSizes(Sizes{IDs: 300 * mib, Groups: third, Queues: third, Partitions: third})
+	require.ErrorContains(t, full.Admit(Groups, 3<<10), "partitions, queues and groups")
+	require.True(t, other.Fits(Groups, 3<<10))
+}
+
+func TestExpectedStateCountsUntilItIsReported(t *testing.T) {
+	b := New(1600)
+	loading, other := b.Open(1, "a"), b.Open(2, "b")
+	loading.Expect(Sizes{IDs: 700, Priorities: 100})
+	require.EqualValues(t, 600, other.Room())
+	require.EqualValues(t, 1200, loading.Room(), "its own reserve does not keep it from loading priorities")
+	require.EqualValues(t, 900, loading.BacklogRoom())
+
+	loading.Add(Priorities, 60)
+	require.EqualValues(t, 800, b.Used())
+	require.EqualValues(t, 740, b.Reserved())
+	loading.Set(IDs, 750)
+	require.EqualValues(t, 850, b.Used())
+	loading.Expect(Sizes{})
+	require.EqualValues(t, 810, b.Used())
+
+	loading.Expect(Sizes{Delays: 5})
+	loading.Close()
+	require.Zero(t, b.Used())
+	require.Zero(t, b.Reserved())
+	require.Equal(t, Sizes{IDs: 750, Priorities: 60, Delays: 5}, loading.LastSizes())
+}
