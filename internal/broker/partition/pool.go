@@ -33,6 +33,7 @@ type PoolConsumer struct {
 	// guarded by state.mu
 	reported   protocol.Lane        // the highest lane of the last status; protocol.Lanes = none
 	stalled    [protocol.Lanes]bool // lanes in which a request ran into the limit of waiting messages
+	stalledAt  protocol.QueueCounts // of the queue, when stalled was decided
 	hasTurn    bool
 	superseded bool
 }
@@ -170,7 +171,8 @@ func (pc *PoolConsumer) request(r PoolRequest, drawn *permit, iso *queue.Isolati
 		p.rt.Counts.noteLimits(met | limits)
 	}
 	best := highestLane(&ready)
-	total := pc.describe(&result.Status, &ready, met, leased || r.Credit == 0 && !r.Asked, &filter)
+	pc.noteStalls(r, leased, met, &filter)
+	total := pc.describe(&result.Status, &ready, met)
 	reported := pc.reported
 	pc.reported = highestLane(&ready)
 
@@ -203,11 +205,28 @@ func (pc *PoolConsumer) request(r PoolRequest, drawn *permit, iso *queue.Isolati
 	return result, err
 }
 
+// noteStalls updates the lanes in which no message can be leased although some are ready. state.mu is held.
+func (pc *PoolConsumer) noteStalls(r PoolRequest, leased bool, met queue.Outcome, filter *queue.Filter) {
+	counts := pc.consumer.queue.machine.Counts()
+	progress := leased || r.Credit == 0 && !r.Asked
+	// A request that could lease nothing has not tried the lanes. If it ended their stall, the client would ask again.
+	if !progress && pc.usableCredit(r) == 0 && counts == pc.stalledAt {
+		return
+	}
+	pc.stalledAt = counts
+	for l := range protocol.Lanes {
+		stalls := met&queue.MetWaitingLimit != 0
+		if filter.Skip[l] {
+			stalls = pc.stalled[l]
+		}
+		pc.stalled[l] = stalls && !progress
+	}
+}
+
 // describe fills in status and returns the number of messages in it. A lane in which a request stalled is reported as
 // empty, and removed from ready, until there is progress: the client would otherwise ask again at once. state.mu is held.
-func (pc *PoolConsumer) describe(status *protocol.PoolStatus, ready *[protocol.Lanes]uint64, met queue.Outcome, progress bool, filter *queue.Filter) (total uint64) {
+func (pc *PoolConsumer) describe(status *protocol.PoolStatus, ready *[protocol.Lanes]uint64, met queue.Outcome) (total uint64) {
 	for l := range protocol.Lanes {
-		pc.stalled[l] = !progress && (pc.stalled[l] && filter.Skip[l] || met&queue.MetWaitingLimit != 0 && !filter.Skip[l])
 		if pc.stalled[l] {
 			ready[l] = 0
 		}
