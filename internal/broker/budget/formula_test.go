@@ -32,6 +32,10 @@ type formulaRow struct {
 	add   func(t *testing.T, c *client.Client, count int)
 }
 
+// bufferVariation is by how many bytes the broker's buffers may change between two measurements. Their sizes depend on
+// how requests were batched, and so on the machine's load.
+const bufferVariation = 1 << 20
+
 // widePartitions is the size of the topic "wide", which the first row creates and later ones use.
 const widePartitions = 64
 
@@ -80,7 +84,7 @@ var formulaRows = []formulaRow{
 			break
 		}
 	}},
-	{"waiting job among mixed priorities", 1_000_000, func(t *testing.T, c *client.Client, count int) {
+	{"waiting job among mixed priorities", 3_000_000, func(t *testing.T, c *client.Client, count int) {
 		lanes := []client.Lane{client.Normal, client.LaneOf(protocol.LaneHigh)}
 		publish(t, c, count, func(n int) client.Message { return client.Message{Topic: "priorities", Lane: lanes[n/1000%2]} })
 	}},
@@ -190,8 +194,9 @@ func TestTheFormulaOfTheManualMatchesTheHeapAndTheBudget(t *testing.T) {
 		heapEach, countedEach := (heap-heapBefore)/float64(row.count), (counted-countedBefore)/float64(row.count)
 		t.Logf("%s: %.1f bytes of heap, %.1f in the budget, %v in the manual", row.name, heapEach, countedEach, documented[row.name])
 		assert.InEpsilon(t, documented[row.name], countedEach, 0.15, "the budget: %s", row.name)
-		assert.Less(t, heapEach, documented[row.name]*1.25, "the heap: %s", row.name)
-		assert.Greater(t, heapEach, documented[row.name]/2, "the heap: %s", row.name)
+		buffersEach := bufferVariation / float64(row.count)
+		assert.Less(t, heapEach, documented[row.name]*1.25+buffersEach, "the heap: %s", row.name)
+		assert.Greater(t, heapEach, documented[row.name]/2-buffersEach, "the heap: %s", row.name)
 		heapBefore, countedBefore = heap, counted
 	}
 	assert.Len(t, documented, len(formulaRows), "every row of the manual is measured")
