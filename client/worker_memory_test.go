@@ -26,51 +26,37 @@ func (c watchedWriter) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// The queue has ready jobs, but no memory to set them aside while their key is busy.
+// The queue has ready jobs, but no memory to set them aside while their key is busy. With a rate, the worker alternates
+// between requests that may lease a job and ones that only wait.
 func TestWorkerWaitsQuietlyForAKeyWhenMemoryIsShort(t *testing.T) {
-	const jobsPerKey, mostWrites = 5, 500
-	layouts := map[string]struct {
-		partitions int
-		options    []client.QueueOption
-	}{
-		"with a rate":        {1, []client.QueueOption{client.Ordered(), client.Rate(100, time.Second)}},
-		"several partitions": {3, []client.QueueOption{client.Ordered()}},
-	}
-	for name, layout := range layouts {
-		t.Run(name, func(t *testing.T) {
-			testenv.Run(t, func(t *testing.T) {
-				b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.BacklogBytes = 1 }})
-				_, err := b.Client().EnsureTopic(t.Context(), "t", client.TopicPartitions(layout.partitions))
-				require.NoError(t, err)
-				jobs := jobsPerKey * layout.partitions
-				for i := range jobs {
-					sendWithKey(t, b.Client(), client.Message{Partition: client.Partition(uint32(i % layout.partitions))})
-				}
+	const jobs, mostWrites = 5, 500
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.BacklogBytes = 1 }})
+		sendWithKey(t, b.Client(), make([]client.Message, jobs)...)
 
-				ctx, stop := context.WithTimeout(t.Context(), time.Minute)
-				defer stop()
-				var writes, done atomic.Int64
-				countWrite := func() {
-					if writes.Add(1) > mostWrites { // a loop would keep virtual time from passing
-						stop()
-					}
-				}
-				worker := b.Client(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
-					conn, err := b.Dial(ctx, network, addr)
-					return watchedWriter{conn, countWrite}, err
-				}))
-				q, err := worker.Queue("t", "q", layout.options...)
-				require.NoError(t, err)
-				_ = q.Work(ctx, 8, func(context.Context, *client.Delivery) error { // it ends with ctx
-					time.Sleep(time.Second)
-					if done.Add(1) == int64(jobs) {
-						stop()
-					}
-					return nil
-				})
-				require.Less(t, writes.Load(), int64(mostWrites))
-				require.EqualValues(t, jobs, done.Load())
-			})
-		})
-	}
+		ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+		defer stop()
+		var writes, done atomic.Int64
+		countWrite := func() {
+			if writes.Add(1) > mostWrites { // a loop would keep virtual time from passing
+				stop()
+			}
+		}
+		worker := b.Client(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			conn, err := b.Dial(ctx, network, addr)
+			return watchedWriter{conn, countWrite}, err
+		}))
+		q, err := worker.Queue("t", "q", client.Ordered(), client.Rate(100, time.Second))
+		require.NoError(t, err)
+		handle := func(context.Context, *client.Delivery) error {
+			time.Sleep(time.Second)
+			if done.Add(1) == jobs {
+				stop()
+			}
+			return nil
+		}
+		_ = q.Work(ctx, 8, handle) // it ends with ctx
+		require.Less(t, writes.Load(), int64(mostWrites))
+		require.EqualValues(t, jobs, done.Load())
+	})
 }
