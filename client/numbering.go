@@ -46,6 +46,7 @@ type numbering struct {
 	forgotten   bool // with needsEpoch: the broker no longer remembers the producer or its runs
 
 	lastUnknown bool // the batch with the newest number was given up, and may be stored
+	gapMayClose bool // a refused batch has an earlier attempt that may still be stored, and those of later batches behind it
 }
 
 // producerID derives the id of a named producer. It returns 0 for an empty name.
@@ -219,9 +220,8 @@ func (l *pipeline) dropNumbered() {
 // those of renumber.
 func (l *pipeline) newEpoch() {
 	n := &l.num
-	// If the batch before them was given up, its earlier attempt may still be on its way, with theirs behind it. The
-	// new epoch stops those only once the broker has stored something in it.
-	oldNumbersCount := n.forgotten || n.lastUnknown
+	// The new epoch stops earlier attempts only once the broker has stored something in it.
+	oldNumbersCount := n.forgotten || n.gapMayClose
 	for i := 0; i < l.queue.Len() && l.queue.All()[i].numbered; {
 		b := l.queue.All()[i]
 		if !b.abandoned && !(oldNumbersCount && b.maybeStored) {

@@ -406,7 +406,8 @@ func (l *pipeline) acked(r *produceRun) {
 		return
 	}
 	if b := r.batches[len(r.batches)-1]; b.numbered {
-		l.num.acked, l.num.lastUnknown = b.firstSeq+uint32(b.records), false
+		l.num.acked = b.firstSeq + uint32(b.records)
+		l.num.lastUnknown, l.num.gapMayClose = false, false
 	}
 	batches := r.batches
 	for _, part := range r.Parts {
@@ -574,7 +575,9 @@ func (l *pipeline) shouldRetry(r *produceRun, e *protocol.Error, cause error) bo
 
 // failRun fails the batches of a run that will not be retried. The caller holds mu.
 func (l *pipeline) failRun(r *produceRun, err error) {
+	refusalMayPass := !blamesMessages(protocol.AsError(err).Code)
 	for _, b := range r.batches {
+		l.num.gapMayClose = l.num.gapMayClose || b.numbered && b.maybeStored && refusalMayPass
 		l.num.gap = l.num.gap || b.numbered
 		l.num.lastUnknown = l.num.lastUnknown || b.numbered && b.maybeStored
 		l.resolve(b, wire.Part{}, l.refusalError(b, err))
