@@ -23,6 +23,7 @@ func (t *Table) removeClosed(id uint64) (changed bool) {
 	if !p.removable() {
 		return false
 	}
+	t.closedAt = max(t.closedAt, p.at)
 	t.forget(p)
 	return true
 }

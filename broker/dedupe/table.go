@@ -49,6 +49,8 @@ const (
 type Table struct {
 	Limit int // changed only between appends: the maximum number of producers, at least 1; protocol.MaxProducers for a partition
 
+	closedAt uint64 // the last use of any closed producer; no checkpoint has it, so the others may age an hour less
+
 	byID  map[uint64]*producer
 	last  *producer // that find returned last; nil = none
 	used  producer  // ring by use: next is the newest, prev the oldest
@@ -179,13 +181,21 @@ func (t *Table) drop(p *producer) {
 
 // use is touch at the time of a record. Time that passed without any ages nobody by more than maxLeap.
 func (t *Table) use(p *producer, at uint64) {
-	if t.known > 0 && at > t.used.next.at && at-t.used.next.at > uint64(maxLeap) {
-		by := at - t.used.next.at - uint64(maxLeap)
+	if last := t.lastUse(); t.known > 0 && at > last && at-last > uint64(maxLeap) {
+		by := at - last - uint64(maxLeap)
 		for old := t.used.next; old != &t.used; old = old.next {
 			old.at += by
 		}
 	}
 	t.touch(p, at)
+}
+
+// lastUse returns the time of the newest record, including those of producers that have closed since.
+func (t *Table) lastUse() uint64 {
+	if t.known == 0 {
+		return t.closedAt
+	}
+	return max(t.used.next.at, t.closedAt)
 }
 
 // touch makes p the one that was used last, at that time, and forgets those for which there is no
