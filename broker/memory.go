@@ -1,9 +1,12 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -11,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -19,6 +23,9 @@ const (
 	memoryWarningPercent = 80
 	// namedMemoryUsers is how many of the largest users that warning names.
 	namedMemoryUsers = 3
+	// negligibleUserRatio is how many times smaller than the largest user one must be to be left out. Its remedy would
+	// remove data and gain nearly nothing.
+	negligibleUserRatio = 10
 	// memoryRefusalReported is how long health reports a refusal as a problem.
 	memoryRefusalReported = 30 * time.Second
 )
@@ -93,16 +100,54 @@ func (b *Broker) memoryWarnings() []health.Warning {
 		return nil
 	}
 	list := []health.Warning{{
-		Text: fmt.Sprintf("the memory budget is %d %% full: state takes %s of %s, and a topic may have three quarters of what the others leave",
-			percent, mebibytes(memory.Used()), mebibytes(memory.Limit())),
+		Text: fmt.Sprintf("the memory budget is %d %% full for the largest topic, which may have three quarters of what other state leaves of %s",
+			percent, mebibytes(memory.Limit())),
 		Advice: "at 100 %, requests that add state are refused; reduce the largest users, or give the broker more memory",
 	}}
-	for _, u := range memory.Largest(namedMemoryUsers) {
+	if t := memory.LargestTopic(); t.Bytes > 0 {
+		list = append(list, health.Warning{
+			Text:   fmt.Sprintf("the largest topic takes %s, and its limit is %s", mebibytes(t.Bytes), mebibytes(t.Limit)),
+			Topics: []string{t.Name},
+			Advice: "the limit rises when other topics take less",
+		})
+	}
+	users := memory.Largest(namedMemoryUsers)
+	for _, u := range users {
+		if u.Bytes < users[0].Bytes/negligibleUserRatio {
+			break
+		}
 		w := health.Warning{Text: fmt.Sprintf("%s take %s of the memory budget", u.Kind.Noun(), mebibytes(u.Bytes)), Advice: u.Kind.Remedy()}
 		if u.Topic != "" {
 			w.Text += " in topic"
 			w.Topics = []string{u.Topic}
 		}
+		list = append(list, w)
+	}
+	return list
+}
+
+// suspensionWarnings has a warning for each rule that queues have suspended in the partitions that this node leads.
+func (b *Broker) suspensionWarnings() (list []health.Warning) {
+	byRule := map[activity.Rule]health.Warning{}
+	for _, t := range b.topics.inOrder() {
+		var suspended []partition.SuspendedRule
+		for _, p := range t.Partitions() {
+			suspended = append(suspended, partition.SuspendedRules(p.core)...)
+		}
+		slices.SortFunc(suspended, func(x, y partition.SuspendedRule) int {
+			return cmp.Or(cmp.Compare(x.Queue, y.Queue), cmp.Compare(x.Rule, y.Rule))
+		})
+		for _, s := range slices.Compact(suspended) {
+			w := byRule[s.Rule]
+			w.Topics = append(w.Topics, t.name)
+			w.Queues = append(w.Queues, s.Queue)
+			byRule[s.Rule] = w
+		}
+	}
+	for _, rule := range slices.Sorted(maps.Keys(byRule)) {
+		w := byRule[rule]
+		w.Text = "queues that have suspended the rule " + rule.Describe()
+		w.Advice = "add workers, or give the broker more memory"
 		list = append(list, w)
 	}
 	return list

@@ -42,7 +42,7 @@ func (b internals) Warnings() []health.Warning {
 		}
 	}
 	list := slices.DeleteFunc([]health.Warning{full, crowded, fragile}, func(w health.Warning) bool { return len(w.Topics) == 0 })
-	return slices.Concat(list, partition.GroupLimitWarnings(b.rt), b.memoryWarnings())
+	return slices.Concat(list, partition.GroupLimitWarnings(b.rt), b.memoryWarnings(), b.suspensionWarnings())
 }
 
 // needsEveryReplica also considers the former replicas, on which a partition depends until its move has finished.

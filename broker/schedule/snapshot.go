@@ -149,14 +149,21 @@ var HistogramBounds = [8]int64{
 // those due later than the bound before and not later than HistogramBounds[i]; those due later.
 type Histogram [len(HistogramBounds) + 1]uint64
 
-// Histogram counts the tickets. It reads the wheel's memory once in order, O(n): some
-// milliseconds for a million.
+// Histogram counts the tickets, at the cost of Summary.
 func (b *Book) Histogram(now int64) Histogram {
+	h, _ := b.Summary(now)
+	return h
+}
+
+// Summary counts the tickets, and returns the exact time at which the first pending one is due, or math.MaxInt64 if
+// there is none. It reads the wheel's memory once in order, O(n): some milliseconds for a million.
+func (b *Book) Summary(now int64) (h Histogram, first int64) {
 	var bounds [len(HistogramBounds)]int64
 	for i, d := range HistogramBounds {
 		bounds[i] = now + min(d, math.MaxInt64-max(now, 0))
 	}
-	h := Histogram{0: uint64(len(b.firing))}
+	h[0] = uint64(len(b.firing))
+	first = math.MaxInt64
 	for _, c := range b.wheel.chunks {
 		for i := range c {
 			if c[i].mark == 0 {
@@ -167,7 +174,8 @@ func (b *Book) Histogram(now int64) Histogram {
 				at++
 			}
 			h[at]++
+			first = min(first, c[i].due)
 		}
 	}
-	return h
+	return h, first
 }

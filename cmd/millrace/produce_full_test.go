@@ -94,6 +94,17 @@ func TestStoppedProduceNamesTheStoredLines(t *testing.T) {
 	})
 }
 
+func TestStoppedProduceGivesTheReasonBeforeALongListOfLines(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "topics", "create", "t", "-p", "2", "--max-backlog", "2000")
+		must(t, b, numberedLines(1000, 1), "produce", "t", "--atomic", "--partition", "0")
+		got := talk(b, numberedLines(500, 1), "produce", "t", "--split-key", " ", "-q")
+		require.Equal(t, cli.ExitTimeout, got.code, got.stderr)
+		require.Regexp(t, `^reason: .*max_backlog.*\nstored: lines [-,\d]+\nnot stored: lines [-,\d]+\n`, got.stderr)
+	})
+}
+
 func TestProduceEndsSoonAfterItsFirstTimeout(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

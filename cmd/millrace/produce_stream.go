@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
+	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -70,7 +71,7 @@ type streamFacts struct {
 const lastAnswers = time.Second
 
 // run sends values, or lines of standard input, and waits for the last response.
-func (s *stream) run(parent context.Context, values [][]byte, lines bool) error {
+func (s *stream) run(parent context.Context, values [][]byte, lines bool) (failure error) {
 	began := s.c.Now()
 	total := int64(len(values)) * s.o.count
 	s.errors, s.lines = map[string]int64{}, lineFailures{}
@@ -126,7 +127,7 @@ func (s *stream) run(parent context.Context, values [][]byte, lines bool) error 
 			unit = "lines"
 		}
 		if s.c.Output != cli.OutputJSON { // also with -q: it is part of the error
-			defer fmt.Fprint(s.c.Stderr, facts.text(unit))
+			defer func() { s.printOutcomes(facts.text(unit), failure) }()
 		}
 	}
 	if perr := s.report(facts); perr != nil {
@@ -146,6 +147,18 @@ func (s *stream) run(parent context.Context, values [][]byte, lines bool) error 
 		return s.stopped(s.given+1, lines, errors.Join(err, cerr))
 	}
 	return cerr
+}
+
+// longOutcomes is the size in bytes from which a list of outcomes can hide the error that follows it.
+const longOutcomes = 500
+
+// printOutcomes prints what happened to each line, and before a long list also the reason. The list is never cut,
+// because nothing else tells which lines to send again.
+func (s *stream) printOutcomes(text string, reason error) {
+	if len(text) > longOutcomes && reason != nil {
+		fmt.Fprintf(s.c.Stderr, "reason: %s\n", safetext.Escape(reason.Error()))
+	}
+	fmt.Fprint(s.c.Stderr, text)
 }
 
 // lastWait returns the context of the wait for the last acknowledgements, and sets s.expire. Each message has its own

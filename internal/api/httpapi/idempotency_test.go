@@ -61,7 +61,7 @@ func TestEachLineOfABatchHasItsOwnID(t *testing.T) {
 		batch.ok(post, `{"value":"4"}`, `{"value":"4"}`).has("results.*.offset", "4 5").has("results.*.duplicate", "true")
 
 		a.ok("PATCH /v1/topics/t", `{"settings":{"max_ids":5}}`)
-		a.with("Idempotency-Key", "c").do(post, "v").problem(429, "QUOTA", "max_ids")
+		a.with("Idempotency-Key", "c").do(post, "v").problem(429, "QUOTA", "max_ids").has("retriable", "false")
 	})
 }
 

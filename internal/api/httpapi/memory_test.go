@@ -3,6 +3,8 @@ package httpapi_test
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/millrace-mq/millrace/broker"
 )
 
@@ -12,9 +14,11 @@ func TestAFullMemoryBudgetRefusesOnlyWhatAddsState(t *testing.T) {
 		a.with("Idempotency-Key", "old").ok(post, "v")
 		a.broker.Broker.Reconfigure(broker.Live{StateBytes: 1})
 
-		a.with("Idempotency-Key", "new").do(post, "v").problem(429, "QUOTA", "more message IDs")
-		a.do(post+"?delay=1h", "v").problem(429, "QUOTA", "limits.state_bytes")
-		a.do("POST /v1/topics/new/messages", "v").problem(429, "QUOTA", "more partitions")
+		refused := a.with("Idempotency-Key", "new").do(post, "v").problem(429, "QUOTA", "more message IDs").has("retriable", "true")
+		require.Equal(t, "1", refused.Header.Get("Retry-After"))
+		require.Contains(t, refused.get("hint"), "repeats of older messages are then stored again")
+		a.do(post+"?delay=1h", "v").problem(429, "QUOTA", "limits.state_bytes").has("retriable", "true")
+		a.do("POST /v1/topics/new/messages", "v").problem(429, "QUOTA", "more partitions").has("retriable", "true")
 		a.with("Idempotency-Key", "old").ok(post, "v").has("duplicate", "true")
 		a.ok(post, "v").has("offset", "1")
 	})

@@ -87,6 +87,7 @@ func TestLargestAndPercent(t *testing.T) {
 	first.SetSizes(Sizes{IDs: 100, Keys: 10})
 	second.SetSizes(Sizes{Delays: 250, IDs: 50})
 	require.Equal(t, []User{{"b", Delays, 250}, {"a", IDs, 100}}, b.Largest(2))
+	require.Equal(t, TopicUsage{Name: "b", Bytes: 300, Limit: (1000 - 110) / 4 * 3}, b.LargestTopic())
 	require.EqualValues(t, 300, b.Reserved())
 	require.Equal(t, 51, b.Percent())
 	second.Add(Delays, second.Room())

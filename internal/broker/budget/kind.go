@@ -22,8 +22,11 @@ const (
 	Kinds
 )
 
+// ShortenIDWindow is the remedy for too many message IDs, with its price.
+const ShortenIDWindow = "shorten id_window (repeats of older messages are then stored again)"
+
 var kinds = [Kinds]struct{ label, noun, remedy string }{
-	IDs:          {"ids", "message IDs", "shorten id_window"},
+	IDs:          {"ids", "message IDs", ShortenIDWindow},
 	Delays:       {"delays", "delayed messages", "cancel delayed messages or wait until they are due"},
 	Keys:         {"keys", "keys of waiting jobs", "add workers or purge the queue"},
 	Priorities:   {"priorities", "priorities of waiting jobs", "add workers or purge the queue"},

@@ -14,7 +14,16 @@ const NoticeCheck = "notice"
 type Warning struct {
 	Text   string
 	Topics []string // empty if it concerns the broker as a whole
+	Queues []string // empty, or a queue of each of Topics, which is named only if its topic is
 	Advice string
+}
+
+// name returns the name of the topic with index i, or of its queue.
+func (w *Warning) name(i int) string {
+	if len(w.Queues) == 0 {
+		return w.Topics[i]
+	}
+	return w.Queues[i] + " of " + w.Topics[i]
 }
 
 // Describe puts warnings into words. It names up to MaxNamed of the topics that named accepts. Only with whole does
@@ -23,10 +32,10 @@ func Describe(warnings []Warning, named func(topic string) bool, whole bool) (li
 	for _, w := range warnings {
 		var names []string
 		more := 0
-		for _, topic := range w.Topics {
+		for i, topic := range w.Topics {
 			switch visible := named(topic); {
 			case visible && len(names) < MaxNamed:
-				names = append(names, topic)
+				names = append(names, w.name(i))
 			case visible || whole:
 				more++
 			}

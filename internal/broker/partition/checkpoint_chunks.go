@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
@@ -138,7 +139,7 @@ func (p *Partition) lockForCheckpoint() (*state, error) {
 
 // errTooLargeForRelease is why no checkpoint is saved while the data must stay readable for release 0.5.0.
 var errTooLargeForRelease = errors.New("the state needs more than the 256 MiB that release 0.5.0 can read; " +
-	"complete the upgrade of all nodes and remove upgrade.hold, or shorten id_window")
+	"complete the upgrade of all nodes and remove upgrade.hold, or " + budget.ShortenIDWindow)
 
 // maxUnchunked is the size of the largest body that release 0.5.0 reads, with room for the header of its file.
 const maxUnchunked = 256<<20 - 1024

@@ -26,8 +26,9 @@ type delayQueue struct {
 	saved   savedDelays
 	records []byte // scratch: SCHEDULE records
 
-	bars   schedule.Histogram
-	barsAt int64 // when bars was computed for a long queue
+	bars         schedule.Histogram
+	first        int64 // the earliest due time
+	summarizedAt int64 // when bars and first were computed for a long queue
 }
 
 // reset empties the queue and sets the time of its timing wheel.
@@ -90,9 +91,9 @@ func (d *delayQueue) toRecords(runs []storage.Entry) (records []byte, err error)
 
 // list summarizes the queue and returns up to limit of the tickets that m selects.
 func (d *delayQueue) list(m *protocol.ScheduleList, now int64, limit int) (reply protocol.ScheduleListReply, list []schedule.Ticket) {
-	h := d.histogram(now)
+	h, next := d.summary(now)
 	reply = protocol.ScheduleListReply{Waiting: uint64(d.Len()), Bytes: uint64(d.Bytes()), Bars: h[:]}
-	if next := d.Next(); next != math.MaxInt64 {
+	if next != math.MaxInt64 {
 		reply.Next = uint64(next)
 	}
 	if m.Flags&protocol.ScheduleCountsOnly == 0 {
@@ -101,18 +102,20 @@ func (d *delayQueue) list(m *protocol.ScheduleList, now int64, limit int) (reply
 	return reply, list
 }
 
-// longDelayQueue is the length from which a histogram is reused for a second. Computing it reads every message, and
+// longDelayQueue is the length from which a summary is reused for a second. Computing it reads every message, and
 // each page of a list has one.
 const longDelayQueue = 10_000
 
-func (d *delayQueue) histogram(now int64) schedule.Histogram {
+// summary returns the histogram and the earliest due time. Next is only a lower bound of that, and can be hours early.
+func (d *delayQueue) summary(now int64) (schedule.Histogram, int64) {
 	if d.Len() < longDelayQueue {
-		return d.Histogram(now)
+		return d.Summary(now)
 	}
-	if time.Duration(now-d.barsAt).Abs() >= time.Second {
-		d.bars, d.barsAt = d.Histogram(now), now
+	if time.Duration(now-d.summarizedAt).Abs() >= time.Second {
+		d.bars, d.first = d.Summary(now)
+		d.summarizedAt = now
 	}
-	return d.bars
+	return d.bars, max(d.first, d.Next()) // the first one may have fired since
 }
 
 // dueBatches is the delayed batches that one step of the scheduler fires.

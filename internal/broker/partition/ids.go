@@ -100,7 +100,7 @@ func (m *messageIDs) offer(r *idRun, delayed bool) error {
 	}
 	m.table.Rollback()
 	m.rt.Counts.IDRefusals.Add(1)
-	hint := "raise max_ids or shorten id_window"
+	hint := "raise max_ids or " + budget.ShortenIDWindow
 	if m.table.Len() > 0 {
 		left := max(0, s.IDWindow-time.Duration(m.rt.Clock.Steady()-m.table.Oldest()))
 		hint += fmt.Sprintf("; the oldest ID expires within %v", left.Truncate(time.Second)+time.Second)

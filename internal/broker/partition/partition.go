@@ -52,6 +52,8 @@ type Partition struct {
 
 	backfillFails atomic.Bool // the last step of a backfill has failed
 
+	suspended atomic.Pointer[suspensionReport] // nil = the last maintenance found no suspended rule
+
 	compactionHold atomic.Pointer[Hold] // as of the last round of maintenance; nil = no queue holds compaction back
 
 	commits   Commits

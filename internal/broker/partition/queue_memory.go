@@ -157,6 +157,7 @@ func (p *Partition) resumeQueues() {
 			stopped = append(stopped, q)
 		}
 	}
+	p.reportSuspensions()
 	p.unlockStateAll()
 	for _, q := range stopped {
 		q.refresh(true)
@@ -207,4 +208,44 @@ func (q *queueState) suspendedRules() (rules []activity.Rule) {
 		rules = append(rules, activity.RulePriorities)
 	}
 	return rules
+}
+
+// SuspendedRule is a rule that a queue has suspended.
+type SuspendedRule struct {
+	Queue string
+	Rule  activity.Rule
+}
+
+// suspensionReport is what a round of maintenance has found. It is immutable.
+type suspensionReport struct {
+	rules []SuspendedRule
+	at    int64 // steady time
+}
+
+// suspensionReportLife ends a report that maintenance no longer renews, as after a change of leader.
+const suspensionReportLife = 3 * activity.Interval
+
+// reportSuspensions saves the result of SuspendedRules. state.mu is held.
+func (p *Partition) reportSuspensions() {
+	var rules []SuspendedRule
+	for _, q := range p.state.queues {
+		for _, rule := range q.suspendedRules() {
+			rules = append(rules, SuspendedRule{Queue: q.spec.Name, Rule: rule})
+		}
+	}
+	if len(rules) == 0 {
+		p.suspended.Store(nil)
+		return
+	}
+	p.suspended.Store(&suspensionReport{rules: rules, at: p.rt.Clock.Steady()})
+}
+
+// SuspendedRules returns the rules that were suspended at the last maintenance, in no order. It takes no lock, so that
+// health does not wait for a busy partition. The caller must not change the result.
+func SuspendedRules(p *Partition) []SuspendedRule {
+	report := p.suspended.Load()
+	if report == nil || age(report.at, p.rt.Clock.Steady()) > suspensionReportLife {
+		return nil
+	}
+	return report.rules
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -91,6 +92,11 @@ func exhaustBudget(b *brokertest.Broker) (release func()) {
 	return other.Close
 }
 
+// notices returns the notices of health, with or without the names of topics.
+func notices(b *brokertest.Broker, named bool) string {
+	return strings.Join(health.Describe(seam.Of(b.Broker).Warnings(), func(string) bool { return named }, true), "\n")
+}
+
 func TestLatestIsSuspendedWithoutMemoryAndResumes(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const keys = 50
@@ -105,17 +111,21 @@ func TestLatestIsSuspendedWithoutMemoryAndResumes(t *testing.T) {
 		require.Equal(t, []activity.Rule{activity.RuleFair, activity.RuleLatest}, d.Suspended)
 		require.Contains(t, d.Diagnosis, "memory budget")
 		require.Contains(t, d.Diagnosis, "latest (jobs run although newer ones should replace them)")
+		require.Contains(t, notices(b, true), "suspended the rule latest (jobs run although newer ones should replace them): q of jobs;")
+		require.Contains(t, notices(b, false), "replace them): 1 not shown;")
 		require.Len(t, runJobs(t, c, "q", 2*keys), 2*keys-1, "the queue drains")
 		require.NotEmpty(t, diagnose(t, c).Suspended, "it has only just ended")
 
 		release()
 		testenv.Sleep(afterMaintenance)
+		require.NotContains(t, notices(b, true), "suspended")
 		publishEach(t, c, 2*keys, keyedBy(keys))
 		require.Len(t, runJobs(t, c, "q", 1), 1)
 		account := partition.Memory(jobsPartition(t, b))
 		require.Greater(t, account.Bytes(budget.Keys), int64(200*keys))
 		require.Empty(t, diagnose(t, c).Suspended)
 		require.Len(t, runJobs(t, c, "q", 2*keys), keys-1)
+		require.Contains(t, diagnose(t, c).Diagnosis, "replaced 50 jobs")
 		require.Zero(t, account.Bytes(budget.Keys))
 	})
 }

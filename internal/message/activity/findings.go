@@ -57,12 +57,12 @@ func (e *evidence) findings(base State) []finding {
 	return list
 }
 
-// within turns a rate into a number of jobs.
-func (e *evidence) within(rate float64) float64 {
-	if rate < 1e-9 { // a difference of equal rates need not be exactly 0
+// wholeJobs rounds a number of Totals.
+func wholeJobs(n float64) float64 {
+	if n < 1e-3 { // a difference of equal totals need not be exactly 0
 		return 0
 	}
-	return max(1, math.Round(rate*cmp.Or(e.Measured, Window).Seconds()))
+	return max(1, math.Round(n))
 }
 
 func (e *evidence) refused() finding {
@@ -71,7 +71,7 @@ func (e *evidence) refused() finding {
 		return finding{}
 	}
 	n := float64(r.Messages)
-	share := n / (n + e.within(e.Rates.Published))
+	share := n / (n + wholeJobs(e.totals().Published))
 	clause := percent(share) + " of the publishes are refused, last with " + r.Code
 	if e.Readable && r.Detail != "" {
 		clause += " " + r.Detail
@@ -93,7 +93,7 @@ func (e *evidence) snoozed(base State) finding {
 // backedOff finds failures that are too old for the rates to show.
 func (e *evidence) backedOff(base State) finding {
 	n := e.awaitingRetry()
-	if base == Failing || n < enoughJobs || float64(n) <= e.within(e.Rates.Failed) || float64(n) < repeatShare*e.within(e.Rates.Acked) {
+	if base == Failing || n < enoughJobs || float64(n) <= wholeJobs(e.totals().Failed) || float64(n) < repeatShare*wholeJobs(e.totals().Acked) {
 		return finding{}
 	}
 	return finding{Repeating, float64(n), true, waiting(n, "failed job") + " for the next attempt" + e.example(e.Failure), e.Failure}
@@ -140,7 +140,7 @@ func (e *evidence) failingJob() finding {
 
 func (e *evidence) retried(base State) finding {
 	r := e.Rates
-	n := e.within(r.Failed - r.Dead)
+	n := wholeJobs(e.totals().Failed - e.totals().Dead)
 	others := n
 	if e.Failing != nil {
 		others -= float64(e.Failing.Failures)
@@ -155,26 +155,26 @@ func (e *evidence) retried(base State) finding {
 // returned finds jobs that circle without using attempts. With a backlog, releases are usual: they end a prefetch.
 func (e *evidence) returned(base State) finding {
 	r := e.Rates
-	back, verb := r.Released, "release"
+	back, jobs, verb := r.Released, wholeJobs(e.totals().Released), "release"
 	if r.Snoozed > back {
-		back, verb = r.Snoozed, "snooze"
+		back, jobs, verb = r.Snoozed, wholeJobs(e.totals().Snoozed), "snooze"
 	}
-	if base.NeedsAttention() || e.mostlySnoozed() || e.backlog() == 0 || back <= r.Acked+r.Failed || e.within(back) < enoughJobs {
+	if base.NeedsAttention() || e.mostlySnoozed() || e.backlog() == 0 || back <= r.Acked+r.Failed || jobs < enoughJobs {
 		return finding{}
 	}
-	return finding{Repeating, e.within(back), true, percent(back/(r.Released+r.Snoozed+r.Acked+r.Failed)) + " of the deliveries end in a " + verb, nil}
+	return finding{Repeating, jobs, true, percent(back/(r.Released+r.Snoozed+r.Acked+r.Failed)) + " of the deliveries end in a " + verb, nil}
 }
 
 func (e *evidence) expired() finding {
 	r := e.Rates
-	return finding{Expiring, e.within(r.Expired), true, percent(r.Expired/(r.Expired+r.finished())) + " of the jobs expire before a worker finishes them", nil}
+	return finding{Expiring, wholeJobs(e.totals().Expired), true, percent(r.Expired/(r.Expired+r.finished())) + " of the jobs expire before a worker finishes them", nil}
 }
 
 func (e *evidence) died() finding {
 	r := e.Rates
 	dead := r.Dead + r.Damaged
 	share := dead / (dead + r.Acked)
-	return finding{Dying, e.within(dead), share >= lossShare, percent(share) + " of the jobs die" + e.culprit() + e.example(e.Death), e.Death}
+	return finding{Dying, wholeJobs(e.totals().Dead + e.totals().Damaged), share >= lossShare, percent(share) + " of the jobs die" + e.culprit() + e.example(e.Death), e.Death}
 }
 
 // discarded finds dead jobs that cannot be redriven. Even one is significant, and it is mentioned for longer than Window.
@@ -191,7 +191,7 @@ func (e *evidence) discarded() finding {
 // withdrawn finds jobs that users have ended. That is deliberate, so it is significant only if most jobs end that way.
 func (e *evidence) withdrawn() finding {
 	r := e.Rates
-	n := e.within(r.Withdrawn)
+	n := wholeJobs(e.totals().Withdrawn)
 	clause := "users cancelled, purged or dead-lettered " + count(uint64(n), "job") + " in the last minute"
 	return finding{Discarding, n, n >= enoughJobs && r.Withdrawn > r.finished(), clause, nil}
 }
@@ -203,7 +203,7 @@ func (e *evidence) quiet() finding {
 
 // superseded is never significant either.
 func (e *evidence) superseded() finding {
-	n := e.within(e.Rates.Superseded)
+	n := wholeJobs(e.totals().Superseded)
 	return finding{jobs: n, clause: "newer jobs replaced " + count(uint64(n), "job") + " in the last minute"}
 }
 

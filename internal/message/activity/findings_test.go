@@ -1,7 +1,9 @@
 package activity
 
 import (
+	"encoding/json"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -38,4 +40,18 @@ func TestLostLeaseIsNotBlamedOnTheJobAlone(t *testing.T) {
 	e.Readable = true
 	require.Contains(t, e.failures(&Job{Failures: 3, Error: Quote(queue.ReasonLost)}), "another job")
 	require.NotContains(t, e.failures(&Job{Failures: 3, Error: Quote("timeout")}), "another job")
+}
+
+func TestJobsAreCountedOverTheTimeThatEachPartitionWasMeasured(t *testing.T) {
+	var node Reading
+	node.Add(&Reading{Partitions: 1, Measured: Window, Rates: Rates{Superseded: 1}})
+	node.Add(&Reading{Partitions: 1, Measured: 5 * time.Second, Rates: Rates{Superseded: 20}}) // it has a new leader
+	sent, err := json.Marshal(&node)
+	require.NoError(t, err)
+	var received, sum Reading
+	require.NoError(t, json.Unmarshal(sent, &received))
+	sum.Add(&received)
+	sum.Add(&Reading{Partitions: 2, Measured: 10 * time.Second, Rates: Rates{Superseded: 4}}) // from release 0.5.0
+	sum.AddWorker("w", WorkerReading{Connected: true})
+	require.Contains(t, Explain(&sum, Coverage{Partitions: 4}, Subject{}).Diagnosis, "replaced 200 jobs in the last minute")
 }

@@ -4,6 +4,7 @@
 package activity
 
 import (
+	"cmp"
 	"strings"
 	"time"
 
@@ -38,6 +39,22 @@ type Rates struct {
 func (r *Rates) Add(o Rates) {
 	*r = Rates{r.Published + o.Published, r.Acked + o.Acked, r.Dead + o.Dead, r.Failed + o.Failed, r.Lost + o.Lost, r.Expired + o.Expired, r.Snoozed + o.Snoozed,
 		r.Released + o.Released, r.Withdrawn + o.Withdrawn, r.Superseded + o.Superseded, r.Damaged + o.Damaged}
+}
+
+// over returns the numbers of jobs that the rates amount to in a time.
+func (r Rates) over(d time.Duration) Totals {
+	s := d.Seconds()
+	return Totals{r.Published * s, r.Acked * s, r.Dead * s, r.Failed * s, r.Lost * s, r.Expired * s, r.Snoozed * s,
+		r.Released * s, r.Withdrawn * s, r.Superseded * s, r.Damaged * s}
+}
+
+// Totals are numbers of messages, by the outcomes of Rates.
+type Totals Rates
+
+func (t Totals) plus(o Totals) Totals {
+	sum := Rates(t)
+	sum.Add(Rates(o))
+	return Totals(sum)
 }
 
 // arriving is the rate of the jobs that will need a worker.
@@ -102,6 +119,7 @@ type Reading struct {
 	Unmeasured     uint64        // of Ready, those in partitions that have been measured for less than an Interval
 	Measured       time.Duration // the time that Rates cover; 0 from release 0.4.0
 	Rates          Rates         // within Window
+	Totals         Totals        `json:",omitzero"` // only in a sum of readings; see totals
 	Recent         Rates         // within the last one or two Intervals
 	Handled        uint64        // messages that workers settled within Window
 	HandlerSeconds float64       // the sum of their times from lease to settlement
@@ -163,6 +181,7 @@ func (r *Reading) Add(o *Reading) {
 	if o.Partitions == 0 {
 		return
 	}
+	r.Totals = r.totals().plus(o.totals()) // before Rates and Measured change
 	r.Partitions += o.Partitions
 	r.Ready, r.Leased, r.Retrying = r.Ready+o.Ready, r.Leased+o.Leased, r.Retrying+o.Retrying
 	r.NotReady = max(r.Oldest, o.Oldest) - max(r.waited(), o.waited())
@@ -222,6 +241,15 @@ func (w *WorkerReading) holdsLonger(o *WorkerReading) bool {
 		return w.HeldFor > o.HeldFor
 	}
 	return w.Partition < o.Partition || w.Partition == o.Partition && w.Offset < o.Offset
+}
+
+// totals returns the numbers of messages within Window. A sum cannot derive them from its rates, because a partition
+// with a new leader has been measured for a shorter time than the others. Release 0.5.0 sends only the rates.
+func (r *Reading) totals() Totals {
+	if r.Totals != (Totals{}) {
+		return r.Totals
+	}
+	return r.Rates.over(cmp.Or(r.Measured, Window))
 }
 
 func (r *Reading) backlog() uint64 { return r.Ready + r.Leased + r.Retrying }

@@ -25,6 +25,15 @@ var consequences = map[Rule]string{
 	RulePriorities:      "some jobs count as normal",
 }
 
+// Describe returns the name of the rule, and what its suspension leads to.
+func (r Rule) Describe() string {
+	consequence, known := consequences[r]
+	if !known { // a newer node may know more rules
+		return string(r)
+	}
+	return string(r) + " (" + consequence + ")"
+}
+
 // mergeRules returns the rules that are in either list, sorted.
 func mergeRules(a, b []Rule) []Rule {
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(a, b))))
@@ -37,11 +46,7 @@ func (e *evidence) suspendedClause() string {
 	}
 	var rules []string
 	for _, rule := range e.Suspended {
-		text := string(rule)
-		if consequence, known := consequences[rule]; known { // a newer node may know more rules
-			text += " (" + consequence + ")"
-		}
-		rules = append(rules, text)
+		rules = append(rules, rule.Describe())
 	}
 	return "the backlog has outgrown the broker's memory budget or arrives too fast, which suspends the " +
 		plural.Choose(len(rules), "rule ", "rules ") + strings.Join(rules, " and ")
