@@ -287,6 +287,12 @@ func TestNumberingStartsAnEpochAfterAnUnknownOutcome(t *testing.T) {
 // The first attempts of a and b may still arrive, in that order. Under a new number, b would then be stored twice, or
 // be stored although it was refused.
 func TestNumberingDoesNotRenumberABatchWhoseFirstAttemptMayArrive(t *testing.T) {
+	for _, refusal := range []protocol.Code{protocol.ReadOnly, protocol.Quota} {
+		t.Run(refusal.Name(), func(t *testing.T) { testRefusalBeforeAResentBatch(t, refusal) })
+	}
+}
+
+func testRefusalBeforeAResentBatch(t *testing.T, refusal protocol.Code) {
 	testenv.Run(t, func(t *testing.T) {
 		s, l := knowing(t), newLedger()
 		conn, _, _, _ := numbered(t, s, l, []string{"a", "b"})
@@ -294,7 +300,7 @@ func TestNumberingDoesNotRenumberABatchWhoseFirstAttemptMayArrive(t *testing.T) 
 		conn = s.Greet()
 		conn.Open(1)
 		a, b := conn.Run(), conn.Run()
-		conn.RefuseRun(a, &protocol.Error{Code: protocol.ReadOnly})
+		conn.RefuseRun(a, &protocol.Error{Code: refusal})
 		conn.RefuseRun(b, outOfSequence(0, 1))
 		l.await(t, 2)
 		require.ErrorIs(t, l.errs["a"], protocol.UnknownOutcome)

@@ -575,7 +575,8 @@ func (l *pipeline) shouldRetry(r *produceRun, e *protocol.Error, cause error) bo
 
 // failRun fails the batches of a run that will not be retried. The caller holds mu.
 func (l *pipeline) failRun(r *produceRun, err error) {
-	refusalMayPass := !blamesMessages(protocol.AsError(err).Code)
+	code := protocol.AsError(err).Code
+	refusalMayPass := code == protocol.Quota || !blamesMessages(code)
 	for _, b := range r.batches {
 		l.num.gapMayClose = l.num.gapMayClose || b.numbered && b.maybeStored && refusalMayPass
 		l.num.gap = l.num.gap || b.numbered
