@@ -129,3 +129,30 @@ func TestGapIsReportedByTheNextSection(t *testing.T) {
 	}
 	require.Positive(t, seen)
 }
+
+func TestGapIsReportedWithTheNextMessageAfterASegmentOfControlRecords(t *testing.T) {
+	c := newClock()
+	_, l, _ := testLog(t, vfs.NewMem(), c, LogOptions{SegmentBytes: 64 << 10, SegmentAge: time.Second})
+	k := newKeyedLog(1, 20)
+	noop := func() {
+		_, err := appendControl(l, protocol.AppendControl(nil, protocol.ControlNoop, nil, nil), true)
+		require.NoError(t, err)
+	}
+	k.fill(t, l, 50)
+	noop()
+	c.ns.Add(int64(time.Minute)) // the next append begins a segment
+	noop()
+	c.ns.Add(int64(time.Minute))
+	k.fill(t, l, 200)
+	list := *l.segments.Load()
+	compact(t, l, CompactOptions{Pin: list[1].firstIndex})
+
+	cursor, err := l.Seek(l.Start())
+	require.NoError(t, err)
+	for cursor.Offset <= list[2].base {
+		s, err := l.Next(&cursor, protocol.NoStop, 1<<20)
+		require.NoError(t, err)
+		require.True(t, s.Gaps(), "before offset %d", cursor.Offset)
+		s.Release()
+	}
+}

@@ -181,7 +181,9 @@ func (l *Log) rollAged(now uint64, age time.Duration) error {
 	if l.replica != nil && end.Index == end.seg.firstIndex && end.Offset == end.seg.base {
 		return nil // only the record that announced the last roll; an idle log would roll forever
 	}
-	if limit := l.opts.Load().SegmentAge; limit > 0 && (age <= 0 || limit < age) && len(*l.segments.Load()) < l.maxSegments {
+	// A roll leads to checkpoints, and so to control records. If those were sealed in turn, an idle log would grow forever.
+	hasMessages := end.Offset > end.seg.base
+	if limit := l.opts.Load().SegmentAge; limit > 0 && hasMessages && (age <= 0 || limit < age) && len(*l.segments.Load()) < l.maxSegments {
 		age = limit
 	}
 	first := end.seg.firstTS

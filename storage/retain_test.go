@@ -312,3 +312,15 @@ func TestRetentionOverdueMatchesRetainWithoutAPin(t *testing.T) {
 	_, size := l.Overdue(time.Minute, 0)
 	require.Zero(t, size, "the clock is ahead")
 }
+
+func TestSegmentAgeSealsNoSegmentOfControlRecordsInAnIdleLog(t *testing.T) {
+	c := newClock()
+	_, l, _ := testLog(t, vfs.NewMem(), c, LogOptions{SegmentAge: time.Second})
+	_, err := appendControl(l, protocol.AppendControl(nil, protocol.ControlNoop, nil, nil), true)
+	require.NoError(t, err)
+	c.ns.Add(int64(time.Minute))
+	_, err = l.Retain(0, 0, 0)
+	require.NoError(t, err)
+	_, segments := l.Size()
+	require.Equal(t, 1, segments)
+}

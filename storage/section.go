@@ -396,7 +396,8 @@ func (l *Log) sectionAt(c *Cursor, end mark, here int64, stop uint64, limit int6
 		return Section{}, err
 	}
 	s := Section{Size: pos - c.pos, pos: c.pos, seg: seg, gaps: seg.gaps || c.history || c.gaps}
-	c.pos, c.Offset, c.gaps = pos, offset, false
+	c.gaps = c.gaps && offset == c.Offset // readers skip control records, so they meet the gap at the next message
+	c.pos, c.Offset = pos, offset
 	return s, nil
 }
 
