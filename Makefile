@@ -318,6 +318,10 @@ house: ## Check the source rules (layers, dependencies, pure packages, ignored e
 bench: ## Run the Go benchmarks
 	$(GO) test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
 
+.PHONY: state-figures
+state-figures: ## Measure memory and costs at the usual size and at ten times that (a quiet machine; ulimit -n 65536)
+	$(GO) test -p 1 -run '^$$' -bench '^BenchmarkScale' -benchtime 1x -timeout 2h ./broker/... ./internal/...
+
 check: fmt vet lint test race compat ## All of fmt, vet, lint, test, race and compat
 
 figures: build-broker ## Measure millrace alone, and the limits of this machine (a few minutes, a quiet machine)
