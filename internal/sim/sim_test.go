@@ -39,14 +39,18 @@ func TestSuspendedRules(t *testing.T) {
 		t.Skip("needs the seeded runtime")
 	}
 	const seedWithoutMemoryForPriorities = 2
-	o := sim.Options{Seed: seedWithoutMemoryForPriorities, Workloads: suite.Workloads[:1]}
-	o.With = []string{"jobs", "backlog_bytes", "jobs.floods", "jobs.priorities", "work.fair", "work.latest", "work.key_in_flight"}
-	o.Without = []string{"faults", "upgrade_hold", "work.ordered", "jobs.second_queue"}
-	result := sim.Run(t, o)
-	require.Empty(t, result.Violations)
-	for _, rule := range []string{model.SuspendedFair, model.SuspendedIndependentKeys, model.SuspendedLatest, model.SuspendedPriorities} {
-		require.NotZero(t, result.Reached["suspended "+rule], rule)
+	reach := func(with, without []string, rules ...string) {
+		o := sim.Options{Seed: seedWithoutMemoryForPriorities, Workloads: suite.Workloads[:1]}
+		o.With = append(with, "jobs", "backlog_bytes", "jobs.floods", "jobs.priorities")
+		o.Without = append(without, "faults", "upgrade_hold", "work.ordered", "jobs.second_queue")
+		result := sim.Run(t, o)
+		require.Empty(t, result.Violations)
+		for _, rule := range rules {
+			require.NotZero(t, result.Reached["suspended "+rule], rule)
+		}
 	}
+	reach([]string{"work.fair", "work.latest", "work.key_in_flight"}, nil, model.SuspendedFair, model.SuspendedIndependentKeys, model.SuspendedLatest)
+	reach(nil, []string{"work.key_in_flight"}, model.SuspendedPriorities) // a limit for each key keeps all priorities
 }
 
 // The fixed seeds may not choose these checks.
