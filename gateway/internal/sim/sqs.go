@@ -137,7 +137,7 @@ func (w *sqsWorkload) finish(call *model.Call, err error, expected ...string) {
 	switch {
 	case err == nil:
 		call.Outcome = model.Done
-	case !answered, refusal.ErrorCode() == "ServiceUnavailable", refusal.ErrorCode() == "InternalFailure":
+	case !answered, slices.Contains([]string{"ServiceUnavailable", "InternalFailure", "RequestThrottled"}, refusal.ErrorCode()):
 	case slices.Contains(expected, refusal.ErrorCode()):
 		call.Outcome = model.Refused
 	default:

@@ -20,7 +20,10 @@ func (r *replay) checkLease(j *job, e Event) {
 	r.require(j.state != StateRetrying || e.At+slack >= j.readyAt, "queue/backoff", j, "it had to wait until %v", j.readyAt)
 	// A node that cannot confirm its clock lets nothing expire.
 	r.require(e.At <= j.latestExpiry()+slack || !r.topic.Healthy(e.At), "queue/ttl", j, "it had expired at %v", j.latestExpiry())
-	r.require((e.Until-e.At-r.Visibility).Abs() <= slack, "queue/visibility", j, "a lease lasts %v", r.Visibility)
+	// The trace has the time at which the lease's record was appended, which can wait for a follower during an outage.
+	excess := e.Until - e.At - r.Visibility
+	recordWaited := excess < 0 && !r.topic.Healthy(e.At)
+	r.require(excess.Abs() <= slack || recordWaited, "queue/visibility", j, "its lease lasts %v instead of %v", e.Until-e.At, r.Visibility)
 	for _, p := range r.Pauses {
 		paused := p.From+slack < e.At && e.At+slack < p.Until
 		mayNotKnow := !r.topic.Healthy(p.From) && r.topic.outagesBetween(e.At-recoveryTime-pauseDelay, e.At+slack) > 0
