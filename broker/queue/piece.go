@@ -166,7 +166,7 @@ func (q *Queue) transition(s *protocol.Settled, p *piece) {
 	case protocol.SettledDead:
 		q.dead += n
 	case protocol.SettledExpired:
-		q.expired += n
+		q.countExpired(s, n)
 	case protocol.SettledDying:
 		q.advanceCursor(p.lane, p.base, p.end)
 		if q.ordered != nil && p.state&stateReady != 0 {

@@ -56,17 +56,19 @@ type Queue struct {
 	history           map[uint64]failureInfo // by offset; at most maxHistory
 	deadlines, delays *timers                // timers of leases, and of retry delays
 
-	rare    *rare    // nil = its lists are empty
+	rare    *rare    // nil = it is empty
 	ordered *ordered // nil = keys are ignored
 	spare   *freeLists
 }
 
-// rare holds lists that most queues never need, so that an idle queue stays small.
+// rare holds state that most queues never need, so that an idle queue stays small.
 type rare struct {
 	lost  []lostRange // oldest first
 	skips []skip      // ascending, at or beyond the queue's end
 
 	firstDying, lastDying *dyingEntry // list of dying ranges, oldest first
+
+	withdrawn withdrawals
 }
 
 // needRare returns q.rare, allocating it first if necessary.
@@ -195,8 +197,11 @@ func (q *Queue) Shrink() {
 	}
 	if q.Floor() == q.end {
 		q.pages = nil
-		if !q.hasSkips() {
+		if withdrawn := q.withdrawn(); !q.hasSkips() {
 			q.rare = nil
+			if withdrawn != (withdrawals{}) {
+				q.needRare().withdrawn = withdrawn
+			}
 		}
 	}
 	q.pruneOwnLanes()

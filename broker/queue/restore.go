@@ -35,7 +35,7 @@ func Restore(src []byte, c Config) (*Queue, error) { return restore(src, c, nil)
 
 // restore is Restore for a queue that uses shared, unless that is nil.
 func restore(src []byte, c Config, shared *Priorities) (*Queue, error) {
-	newest := byte(snapshotShared)
+	newest := byte(snapshotCounts)
 	if shared == nil {
 		newest = snapshotSkips
 	}
@@ -53,6 +53,9 @@ func restore(src []byte, c Config, shared *Priorities) (*Queue, error) {
 	r.history()
 	if version >= snapshotSkips {
 		r.skips()
+	}
+	if version >= snapshotCounts {
+		r.withdrawals()
 	}
 	if r.err == nil && len(r.b) > 0 {
 		r.fail("trailing bytes")
@@ -144,13 +147,13 @@ func (r *restorer) header(c Config) {
 func (r *restorer) lanes(version byte, shared *Priorities) {
 	q := r.q
 	var own laneMap
-	if version == snapshotShared {
+	if version >= snapshotShared {
 		q.sharedFrom = r.number(maxOffset)
 		own = r.laneMap()
 	} else {
 		own = r.spans()
 	}
-	if version != snapshotShared && shared != nil {
+	if version < snapshotShared && shared != nil {
 		// Queues of one partition can disagree about the lanes so far, because each had its own limit.
 		q.sharedFrom = max(q.end, r.spansEnd)
 	}
@@ -513,6 +516,12 @@ func (r *restorer) history() {
 	if len(q.history) > maxHistory {
 		r.fail("history too long")
 	}
+}
+
+func (r *restorer) withdrawals() {
+	w := &r.q.needRare().withdrawn
+	w.cancelled = r.number(r.q.expired)
+	w.superseded = r.number(r.q.expired - w.cancelled)
 }
 
 // checkCounts computes the ready count, and verifies that the counts add up and that the floor is unsettled.

@@ -15,6 +15,7 @@ const (
 	snapshotGaps    = 2 // each retry delay is followed by its gaps
 	snapshotSkips   = 3 // like 2, and the ranges to skip follow the history
 	snapshotShared  = 4 // like 3, but it refers to Priorities; see AppendSharedSnapshot
+	snapshotCounts  = 5 // like 4, and cancelled | superseded follow the ranges to skip
 )
 
 // AppendSnapshot appends the queue's state to dst: everything that records determine, and nothing volatile (keys,
@@ -33,10 +34,13 @@ const (
 func (q *Queue) AppendSnapshot(dst []byte) []byte { return q.appendSnapshot(dst, q.lowestVersion()) }
 
 // AppendSharedSnapshot is AppendSnapshot without the lanes that the queue's Priorities have, which the owner stores
-// once. Release 0.5.0 cannot read it. In place of the spans, it has:
+// once, and with the Withdrawals. Release 0.5.0 cannot read it. In place of the spans, it has:
 //
 //	sharedFrom | the queue's own lanes, as laneMap.append writes them
 func (q *Queue) AppendSharedSnapshot(dst []byte) []byte {
+	if q.shared != nil && q.withdrawn() != (withdrawals{}) {
+		return q.appendSnapshot(dst, snapshotCounts)
+	}
 	if q.shared == nil || q.shared.unused() && q.ownLanes == nil {
 		return q.AppendSnapshot(dst)
 	}
@@ -57,7 +61,7 @@ func (q *Queue) lowestVersion() byte {
 func (q *Queue) appendSnapshot(dst []byte, version byte) []byte {
 	spansEnd := q.spansEnd()
 	var lanes []byte
-	if version == snapshotShared {
+	if version >= snapshotShared {
 		lanes = q.ownLanes.append(binary.AppendUvarint(nil, q.sharedFrom))
 	} else {
 		lanes = q.appendSpans(nil, spansEnd)
@@ -81,6 +85,10 @@ func (q *Queue) appendSnapshot(dst []byte, version byte) []byte {
 	dst = q.appendHistory(dst)
 	if version >= snapshotSkips {
 		dst = q.appendSkips(dst)
+	}
+	if version >= snapshotCounts {
+		dst = binary.AppendUvarint(dst, q.withdrawn().cancelled)
+		dst = binary.AppendUvarint(dst, q.withdrawn().superseded)
 	}
 	return dst
 }

@@ -95,3 +95,14 @@ func TestExecFailsAJobAtTheTimeoutInItsHeader(t *testing.T) {
 	must(t, b, "", "consume", "t", "--queue", "q", "--max-attempts", "1", "--exec", "sleep 600", "-n", "1", "-q")
 	require.Contains(t, talk(b, "", "jobs", "status", "q", "t/0@0", "--wait", "1m").stdout, "timed out after 50ms")
 }
+
+func TestShowCountsCancelledAndReplacedJobs(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "t", "--key", "k", "v1", "v2", "v3")
+		must(t, b, "", "queues", "create", "t", "q", "latest=yes")
+		must(t, b, "", "jobs", "cancel", "q", "t/0@2")
+		require.Contains(t, must(t, b, "", "queues", "show", "t", "q"), "3 expired (of which 1 cancelled, 2 replaced)")
+		require.Contains(t, must(t, b, "", "queues", "show", "t", "q", "-o", "json"), `"cancelled":1,"superseded":2`)
+	})
+}

@@ -193,8 +193,8 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		if len(unavailable) > 0 {
 			fmt.Fprintf(w, "without %s: ", partial.Name(unavailable))
 		}
-		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %d acked + %d dead + %d expired\n\n",
-			n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired)
+		fmt.Fprintf(w, "%d accepted = %d ready + %d leased + %d retrying + %d acked + %d dead + %d expired%s\n\n",
+			n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, withdrawnText(explained))
 		if explained != nil {
 			printActivity(w, explained)
 		}
@@ -212,6 +212,14 @@ func printSubscription(c *cli.Call, topic string, info protocol.SubscriptionInfo
 		inner := &cli.Call{World: cli.World{Stdout: w}}
 		_ = placeRows(inner, facts.Partitions) // w keeps its error
 	})
+}
+
+// withdrawnText names the expired jobs that were cancelled or replaced, if there are any. q may be nil.
+func withdrawnText(q *activity.Queue) string {
+	if q == nil || q.Cancelled+q.Superseded == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (of which %d cancelled, %d replaced)", q.Cancelled, q.Superseded)
 }
 
 func placeRows(c *cli.Call, list []subscriptionPlace) error {

@@ -94,6 +94,7 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	if window.length < activity.Interval {
 		r.Unmeasured = r.Ready
 	}
+	r.Cancelled, r.Superseded = q.machine.Withdrawals()
 	r.Suspended = q.suspendedRules()
 	if q.backfill != nil {
 		r.Backfills, r.BackfillFails = 1, p.backfillFails.Load()

@@ -33,7 +33,7 @@ const pastIntervals = int(activity.Window/activity.Interval) - 1
 // tally counts messages.
 type tally struct {
 	published, acked, dead, failed, lost, expired, snoozed, handled uint64
-	released, withdrawn, superseded, damaged                        uint64
+	released, withdrawn, superseded, damaged, cancelled             uint64
 	handlerNanos                                                    float64
 }
 
@@ -117,6 +117,9 @@ func (q *queueState) countUnreported(items []protocol.Settled) {
 			if w := q.workers.byName[q.machine.LastHolder(it.Base)]; w != nil {
 				w.recent[0].Failed += n
 			}
+		case it.Verb == protocol.SettledExpired && strings.HasPrefix(it.Reason, jobwire.ReasonCancelled):
+			t.withdrawn += n
+			t.cancelled += n
 		case it.Verb == protocol.SettledExpired && strings.HasPrefix(it.Reason, queue.ReasonPurged),
 			dies && it.Lease == 0 && strings.HasPrefix(it.Reason, queue.ReasonRejected):
 			t.withdrawn += n
@@ -188,7 +191,7 @@ func (m *meter) last(n int, end uint64, now int64) interval {
 		p := &m.past[i]
 		sum = interval{tally{sum.published + p.published, sum.acked + p.acked, sum.dead + p.dead, sum.failed + p.failed, sum.lost + p.lost,
 			sum.expired + p.expired, sum.snoozed + p.snoozed, sum.handled + p.handled,
-			sum.released + p.released, sum.withdrawn + p.withdrawn, sum.superseded + p.superseded, sum.damaged + p.damaged, sum.handlerNanos + p.handlerNanos}, sum.length + p.length}
+			sum.released + p.released, sum.withdrawn + p.withdrawn, sum.superseded + p.superseded, sum.damaged + p.damaged, sum.cancelled + p.cancelled, sum.handlerNanos + p.handlerNanos}, sum.length + p.length}
 	}
 	sum.length = min(sum.length, age(m.began, now))
 	return sum
@@ -198,7 +201,8 @@ func (i interval) rates() activity.Rates {
 	seconds := max(i.length, time.Second).Seconds()
 	return activity.Rates{Published: float64(i.published) / seconds, Acked: float64(i.acked) / seconds, Dead: float64(i.dead) / seconds,
 		Failed: float64(i.failed) / seconds, Lost: float64(i.lost) / seconds, Expired: float64(i.expired) / seconds, Snoozed: float64(i.snoozed) / seconds,
-		Released: float64(i.released) / seconds, Withdrawn: float64(i.withdrawn) / seconds, Superseded: float64(i.superseded) / seconds, Damaged: float64(i.damaged) / seconds}
+		Released: float64(i.released) / seconds, Withdrawn: float64(i.withdrawn) / seconds, Superseded: float64(i.superseded) / seconds, Damaged: float64(i.damaged) / seconds,
+		Cancelled: float64(i.cancelled) / seconds}
 }
 
 // ago returns the time since an event, which is 0 if the meter has not seen it.

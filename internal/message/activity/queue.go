@@ -13,7 +13,9 @@ import (
 type Queue struct {
 	Time time.Time `json:"time" doc:"By the broker's clock."`
 	Figures
-	Workers []Worker `json:"workers" doc:"At most 100: first those that are present, then by the age of their oldest lease."`
+	Cancelled  uint64   `json:"cancelled" doc:"Of the jobs that the queue counts as expired, those that were cancelled."`
+	Superseded uint64   `json:"superseded" doc:"Of the same jobs, those that a newer job of their key replaced."`
+	Workers    []Worker `json:"workers" doc:"At most 100: first those that are present, then by the age of their oldest lease."`
 }
 
 // Figures explain the backlog of a queue.
@@ -94,6 +96,7 @@ func (w *WorkerReading) state() WorkerState {
 func Explain(r *Reading, c Coverage, of Subject) Queue {
 	q := Queue{Workers: []Worker{}, Figures: Figures{Ready: r.Ready, Leased: r.Leased, Retrying: r.Retrying, Partitions: c.Partitions, Measured: r.Partitions,
 		Published: Round(r.Rates.Published), Acked: Round(r.Rates.Acked), Failed: Round(r.Rates.Failed), Expired: Round(r.Rates.Expired)}}
+	q.Cancelled, q.Superseded = r.Cancelled, r.Superseded
 	if r.Ready > 0 && !r.DeadLetters {
 		q.OldestReady = new(Round(r.Oldest.Seconds()))
 	}

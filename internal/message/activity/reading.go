@@ -33,19 +33,20 @@ type Rates struct {
 	Withdrawn              float64 // jobs that a user cancelled, purged or dead-lettered
 	Superseded             float64 // by a newer job of their key
 	Damaged                float64 // jobs that died because they cannot be read
+	Cancelled              float64 // of Withdrawn, those that a user cancelled
 }
 
 // Add adds the rates of another partition.
 func (r *Rates) Add(o Rates) {
 	*r = Rates{r.Published + o.Published, r.Acked + o.Acked, r.Dead + o.Dead, r.Failed + o.Failed, r.Lost + o.Lost, r.Expired + o.Expired, r.Snoozed + o.Snoozed,
-		r.Released + o.Released, r.Withdrawn + o.Withdrawn, r.Superseded + o.Superseded, r.Damaged + o.Damaged}
+		r.Released + o.Released, r.Withdrawn + o.Withdrawn, r.Superseded + o.Superseded, r.Damaged + o.Damaged, r.Cancelled + o.Cancelled}
 }
 
 // over returns the numbers of jobs that the rates amount to in a time.
 func (r Rates) over(d time.Duration) Totals {
 	s := d.Seconds()
 	return Totals{r.Published * s, r.Acked * s, r.Dead * s, r.Failed * s, r.Lost * s, r.Expired * s, r.Snoozed * s,
-		r.Released * s, r.Withdrawn * s, r.Superseded * s, r.Damaged * s}
+		r.Released * s, r.Withdrawn * s, r.Superseded * s, r.Damaged * s, r.Cancelled * s}
 }
 
 // Totals are numbers of messages, by the outcomes of Rates.
@@ -87,6 +88,8 @@ type Reading struct {
 	Ready, Leased, Retrying uint64
 	Oldest                  time.Duration // since the oldest ready message was appended
 	NotReady                time.Duration // by how much Oldest exceeds the longest wait, because of earlier attempts and quiet periods
+
+	Cancelled, Superseded uint64 `json:",omitzero"` // of the jobs that have ever counted as expired
 
 	Snoozed uint64 // of Retrying, those that have never failed
 	AtRate  int    // partitions in which the queue's rate is the limit
@@ -186,6 +189,7 @@ func (r *Reading) Add(o *Reading) {
 	r.Ready, r.Leased, r.Retrying = r.Ready+o.Ready, r.Leased+o.Leased, r.Retrying+o.Retrying
 	r.NotReady = max(r.Oldest, o.Oldest) - max(r.waited(), o.waited())
 	r.Snoozed, r.AtRate, r.Rate = r.Snoozed+o.Snoozed, r.AtRate+o.AtRate, max(r.Rate, o.Rate)
+	r.Cancelled, r.Superseded = r.Cancelled+o.Cancelled, r.Superseded+o.Superseded
 	r.BehindKeys, r.Returned = r.BehindKeys+o.BehindKeys, r.Returned+o.Returned
 	r.Failing, r.Busiest, r.Blocking = worse(r.Failing, o.Failing), worse(r.Busiest, o.Busiest), worse(r.Blocking, o.Blocking)
 	r.Oldest, r.Unmeasured = max(r.Oldest, o.Oldest), r.Unmeasured+o.Unmeasured

@@ -63,7 +63,8 @@ export function queueActivity(view, topic, target) {
   return [
     view.live(2, load, ({ q, counts: c }) => [figures(q),
       tiles(['Ready', c.ready], ['Leased', c.leased], ['Retrying', c.retrying, q.retrying && 'warn'],
-        ['Acked', c.acked ?? '–'], ['Dead', link(`${target}/dead-letters`, c.dead ?? '–')], ['Expired', c.expired ?? '–', q.expired_per_second && 'bad']),
+        ['Acked', c.acked ?? '–'], ['Dead', link(`${target}/dead-letters`, c.dead ?? '–')], ['Expired', c.expired ?? '–', q.expired_per_second && 'bad'],
+        ...(q.cancelled || q.superseded ? [['Of these cancelled', count(q.cancelled)], ['Of these replaced', count(q.superseded)]] : [])),
       columns, workerTable(topic, q)]),
     followHistory(view, `${target}/history`, charts),
   ];

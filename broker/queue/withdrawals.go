@@ -1,0 +1,36 @@
+package queue
+
+import (
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// withdrawals counts the messages that count as expired although they outlived nothing.
+type withdrawals struct{ cancelled, superseded uint64 }
+
+// Withdrawals returns how many of the expired messages were cancelled, and how many were replaced by newer ones. Only
+// AppendSharedSnapshot stores these numbers.
+func (q *Queue) Withdrawals() (cancelled, superseded uint64) {
+	w := q.withdrawn()
+	return w.cancelled, w.superseded
+}
+
+func (q *Queue) withdrawn() withdrawals {
+	if q.rare == nil {
+		return withdrawals{}
+	}
+	return q.rare.withdrawn
+}
+
+// countExpired counts n messages that s ends as expired.
+func (q *Queue) countExpired(s *protocol.Settled, n uint64) {
+	q.expired += n
+	switch {
+	case strings.HasPrefix(s.Reason, jobwire.ReasonCancelled):
+		q.needRare().withdrawn.cancelled += n
+	case strings.HasPrefix(s.Reason, jobwire.ReasonSuperseded):
+		q.needRare().withdrawn.superseded += n
+	}
+}

@@ -1,0 +1,46 @@
+package queue
+
+import (
+	"os"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func requireWithdrawals(t *testing.T, q *Queue) {
+	t.Helper()
+	require.Equal(t, protocol.QueueCounts{Accepted: 4, Expired: 4}, q.Counts())
+	require.Equal(t, withdrawals{cancelled: 1, superseded: 2}, q.withdrawn())
+}
+
+func TestCancelledAndReplacedMessagesAreCountedOnTheirOwn(t *testing.T) {
+	var rec protocol.SettleRecord
+	q := new(Priorities).New(1, 0, wide())
+	q.Extend(4)
+	require.True(t, q.Discard(0, jobwire.ReasonSuperseded+"2", second, &rec))
+	require.True(t, q.Discard(1, jobwire.ReasonSuperseded+"2", second, &rec))
+	require.True(t, q.Cancel(2, jobwire.ReasonCancelled+" by ann", second, &rec))
+	require.True(t, q.Discard(3, ReasonPurged+" by ann", second, &rec))
+	q.Shrink()
+	requireWithdrawals(t, q)
+
+	replayed := New(1, 0, wide())
+	replayed.Extend(4)
+	replayed.ApplySettle(&rec, second)
+	requireWithdrawals(t, replayed)
+
+	require.EqualValues(t, snapshotVersion, q.AppendSnapshot(nil)[0], "release 0.5.0 must be able to read it")
+	fixture, err := os.ReadFile("testdata/snapshot-v5.bin")
+	require.NoError(t, err)
+	require.Equal(t, fixture, q.AppendSharedSnapshot(nil))
+	restored, err := new(Priorities).Restore(fixture, wide())
+	require.NoError(t, err)
+	requireWithdrawals(t, restored)
+
+	fixture[len(fixture)-1] = 4
+	_, err = new(Priorities).Restore(fixture, wide())
+	require.ErrorIs(t, err, ErrSnapshot, "more were withdrawn than expired")
+}
