@@ -2,6 +2,7 @@
 
 import json
 import secrets
+import time
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, TypedDict, TypeVar, Unpack
 
@@ -63,7 +64,10 @@ class TaskCall(NamedTuple):
 
 
 def new_id() -> str:
-    return secrets.token_hex(10)
+    """Returns a UUID of version 7 as 32 hexadecimal digits. It has the time, so the broker finds it after id_window."""
+    milliseconds = time.time_ns() // 1_000_000
+    version, variant = 7, 2
+    return f"{milliseconds:012x}{version}{secrets.randbits(12):03x}{variant << 62 | secrets.randbits(62):016x}"
 
 
 def result_of(status: Status) -> Any:
