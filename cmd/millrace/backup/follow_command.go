@@ -67,7 +67,7 @@ func (o *backupOptions) check(fs *flag.FlagSet, file []string) error {
 
 // follow backs up a source until ctx ends.
 func follow(ctx context.Context, c *cli.Call, from source, o *backupOptions) (err error) {
-	store, err := openStore(ctx, o.follow)
+	store, err := openStore(ctx, c, o.follow)
 	if err != nil {
 		return err
 	}
@@ -90,8 +90,8 @@ func follow(ctx context.Context, c *cli.Call, from source, o *backupOptions) (er
 	return f.run(ctx)
 }
 
-func openStore(ctx context.Context, location string) (backupstore.Store, error) {
-	store, err := backupstore.Open(ctx, location)
+func openStore(ctx context.Context, c *cli.Call, location string) (backupstore.Store, error) {
+	store, err := backupstore.Open(ctx, location, func(err error) { warn(c, "%v", err) })
 	if err != nil {
 		return nil, cli.WithCode(cli.ExitUsage, err)
 	}

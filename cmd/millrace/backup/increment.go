@@ -82,6 +82,13 @@ func (n *increment) copy(ctx context.Context) (missing []string, damage, err err
 	if len(n.journalDamage) > 0 {
 		return nil, nil, &n.journalDamage[0]
 	}
+	defer func() {
+		if err == nil {
+			err = n.to.Flush(ctx)
+		} else if failed := n.to.Wait(); failed != nil && errors.Is(err, errTimeUp) {
+			err = failed
+		}
+	}()
 	n.to.Head, n.keys = n.head, map[string]bool{}
 	if n.access != nil {
 		if err := n.put(ctx, guard.File, n.access); err != nil {
@@ -244,6 +251,12 @@ func (n *increment) segment(ctx context.Context, key string, p *partition, h *he
 		k.again(size)
 	}
 	n.buf = n.buf[:0]
+	write := func() error {
+		if len(n.buf) > 0 { // it ends with the frame at SumPos
+			file.Sum = frameSum(n.buf[int64(len(n.buf))-(file.Size-file.SumPos):])
+		}
+		return n.write(ctx, key, file)
+	}
 	for k.Pos < size {
 		f, why, err := k.next()
 		if err != nil {
@@ -253,19 +266,19 @@ func (n *increment) segment(ctx context.Context, key string, p *partition, h *he
 			return &Damage{File: file.Name, Pos: k.Pos, Why: why.Error()}
 		}
 		if len(n.buf) > 0 && len(n.buf)+len(f) > writeBytes {
-			if err := n.write(ctx, key, file); err != nil {
+			if err := write(); err != nil {
 				return err
 			}
 		}
 		n.buf = append(n.buf, f...)
-		file.SumPos, file.Sum = k.Pos, frameSum(f)
+		file.SumPos = k.Pos
 		k.take(f)
 		file.Size = k.Pos
 	}
 	if damage := k.wrongEnd(file.Name, s); damage != nil {
 		return damage
 	}
-	return n.write(ctx, key, file)
+	return write()
 }
 
 // write stores and empties buf, which is the end of file.

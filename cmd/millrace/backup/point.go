@@ -110,7 +110,7 @@ func openPoint(ctx context.Context, c *cli.Call, location string, topics []strin
 	if err != nil {
 		return nil, err
 	}
-	store, err := openStore(ctx, location)
+	store, err := openStore(ctx, c, location)
 	if err != nil {
 		return nil, err
 	}

@@ -100,7 +100,7 @@ var VerifyStore = cli.Command{
 
 // verifyStore is backupstore.Verify for the store c.Args[0], with exit codes.
 func verifyStore(ctx context.Context, c *cli.Call, readData bool, each func(backupstore.Point, int64) error) error {
-	store, err := openStore(ctx, c.Args[0])
+	store, err := openStore(ctx, c, c.Args[0])
 	if err != nil {
 		return err
 	}

@@ -1,16 +1,21 @@
 // Package s3store keeps a continuous backup in a bucket of S3, or of a service with the same API.
+//
+// The SDK decides which errors are temporary, but backupstore repeats the requests. The SDK's own retries end once the
+// headers of a download have arrived, and do not limit the concurrency.
 package s3store
 
 import (
 	"bytes"
 	"context"
+	"crypto/md5"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"net/http"
+	"slices"
 	"strings"
-	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/aws/retry"
@@ -22,16 +27,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 )
 
-const (
-	// callTimeout bounds a call with its retries, because the SDK would wait forever. An object of 8 MiB needs 28 kB/s.
-	callTimeout = 5 * time.Minute
-	// replyTimeout bounds the wait for a reply once a request is sent. The request is then repeated.
-	replyTimeout = 30 * time.Second
-	// bodyAttempts is how often a download that breaks off is tried. The SDK retries only until the headers arrive.
-	bodyAttempts = 3
-	// idleConnections covers the concurrent reads of a restore.
-	idleConnections = 128
-)
+// idleConnections covers the requests that backupstore has in flight.
+const idleConnections = 64
 
 type store struct {
 	client *s3.Client
@@ -49,92 +46,167 @@ func Open(ctx context.Context, url string) (backupstore.Store, error) {
 		prefix += "/"
 	}
 	transport := awshttp.NewBuildableClient().WithTransportOptions(func(t *http.Transport) {
-		t.ResponseHeaderTimeout, t.MaxIdleConnsPerHost = replyTimeout, idleConnections
+		t.MaxIdleConnsPerHost = idleConnections
+		// HTTP/2 would put all transfers on one connection, and repeat a stalled one there.
+		t.ForceAttemptHTTP2, t.TLSClientConfig.NextProtos = false, []string{"http/1.1"}
 	})
 	settings, err := config.LoadDefaultConfig(ctx, config.WithHTTPClient(transport), config.WithDefaultRegion("us-east-1"))
 	if err != nil {
 		return nil, err
 	}
 	return &store{s3.NewFromConfig(settings, func(o *s3.Options) {
-		o.UsePathStyle = o.BaseEndpoint != nil // other services rarely have a host name for each bucket
-		o.Retryer = retry.AddWithErrorCodes(o.Retryer, "ConditionalRequestConflict")
+		o.UsePathStyle = o.BaseEndpoint != nil                                    // other services rarely have a host name for each bucket
+		o.RetryMaxAttempts = max(1, o.RetryMaxAttempts)                           // 0 unless the operator has set AWS_MAX_ATTEMPTS
+		o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired // no trailer; see Create
 		o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired // ranges have none, and the format has its own
 	}), bucket, prefix}, nil
 }
 
-// translate names the object, and gives an error of S3 the meaning that backupstore.Store requires.
-func (s *store) translate(name string, err error) error {
+var (
+	throttles  = retry.IsErrorThrottles(retry.DefaultThrottles)
+	retryables = retry.IsErrorRetryables(retry.DefaultRetryables)
+
+	// alsoTemporary are a race between conditional writes, and an upload that was damaged or cut short on its way.
+	alsoTemporary = []string{"ConditionalRequestConflict", "BadDigest", "IncompleteBody"}
+)
+
+// statusOf returns the HTTP status of a failed request, or 0.
+func statusOf(err error) int {
+	if reply, ok := errors.AsType[*awshttp.ResponseError](err); ok {
+		return reply.HTTPStatusCode()
+	}
+	return 0
+}
+
+// translate names the object, and gives an error of the SDK the meaning that backupstore.Store requires.
+func (s *store) translate(ctx context.Context, name string, err error) error {
 	if err == nil {
 		return nil
 	}
-	if e, ok := errors.AsType[smithy.APIError](err); ok {
-		switch e.ErrorCode() {
-		case "PreconditionFailed":
-			err = fs.ErrExist
-		case "NoSuchKey":
-			err = fs.ErrNotExist
-		case "InvalidRange":
-			err = io.ErrUnexpectedEOF
-		default:
-			err = e // without the request's ID, so that a repeated failure is reported once
-		}
-	} else if !errors.Is(err, context.Canceled) {
-		err = errors.New(err.Error()) // a broken connection is neither a short object nor a failure of the broker
+	if ctx.Err() != nil {
+		return ctx.Err()
 	}
+	code, cause := "", errors.New(err.Error()) // a broken connection is neither a short object nor a failure of the broker
+	if e, ok := errors.AsType[smithy.APIError](err); ok {
+		code, cause = e.ErrorCode(), e // without the request's ID, so that a repeated failure is reported once
+	}
+	status := statusOf(err)
+	brokenReply := status/100 == 2 // its body could not be read or parsed
+	switch {
+	case code == "PreconditionFailed":
+		cause = fs.ErrExist
+	case code == "NoSuchKey":
+		cause = fs.ErrNotExist
+	case code == "InvalidRange":
+		cause = io.ErrUnexpectedEOF
+	case throttles.IsErrorThrottle(err).Bool(), status == http.StatusServiceUnavailable, status == http.StatusTooManyRequests:
+		cause = backupstore.Throttled(cause)
+	case retryables.IsErrorRetryable(err).Bool(), slices.Contains(alsoTemporary, code), brokenReply:
+		cause = backupstore.Temporary(cause)
+	}
+	return s.named(name, cause)
+}
+
+func (s *store) named(name string, err error) error {
 	return fmt.Errorf("s3://%s/%s%s: %w", s.bucket, s.prefix, name, err)
 }
 
+// translateMissing is translate for a request whose object may not exist. A service answers 403 instead of 404 if the
+// caller may list only a prefix of the bucket, so a listing decides what that means.
+func (s *store) translateMissing(ctx context.Context, name string, err error) error {
+	if statusOf(err) != http.StatusForbidden || retryables.IsErrorRetryable(err).Bool() {
+		return s.translate(ctx, name, err)
+	}
+	exists := false
+	if _, err := s.ListPage(ctx, name, "", func(listed string, _ int64) { exists = exists || listed == name }); err != nil {
+		return err
+	}
+	if !exists {
+		return s.named(name, fs.ErrNotExist)
+	}
+	return s.translate(ctx, name, err)
+}
+
+// progressReader reports the progress of a request.
+type progressReader struct {
+	io.Reader
+	ctx context.Context
+}
+
+// Read implements io.Reader.
+func (r progressReader) Read(p []byte) (int, error) {
+	backupstore.Progress(r.ctx)
+	return r.Reader.Read(p)
+}
+
 // Create implements backupstore.Store. Objects are far below the 5 GB that one PutObject may have.
+//
+// A bucket with Object Lock demands a checksum. Over HTTPS the SDK would send one as a trailer, which some services
+// refuse and others store as part of the object. Content-MD5 is the one that S3 has always had.
 func (s *store) Create(ctx context.Context, name string, data []byte) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	_, err := s.client.PutObject(ctx, &s3.PutObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name), Body: bytes.NewReader(data), IfNoneMatch: new("*")})
-	return s.translate(name, err)
+	sum, content := md5.Sum(data), bytes.NewReader(data)
+	body := struct {
+		io.Reader
+		io.Seeker
+	}{progressReader{content, ctx}, content}
+	_, err := s.client.PutObject(ctx, &s3.PutObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name), Body: body,
+		ContentMD5: new(base64.StdEncoding.EncodeToString(sum[:])), IfNoneMatch: new("*")})
+	return s.translate(ctx, name, err)
 }
 
 // Read implements backupstore.Store.
 func (s *store) Read(ctx context.Context, name string, pos int64, p []byte) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
 	size := int64(len(p))
-	request := &s3.GetObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name), Range: new(fmt.Sprintf("bytes=%d-%d", pos, pos+size-1))}
-	for attempt := 1; ; attempt++ {
-		reply, err := s.client.GetObject(ctx, request)
-		if err != nil {
-			return s.translate(name, err)
-		}
-		_, err = io.ReadFull(reply.Body, p)
-		err = errors.Join(err, reply.Body.Close())
-		if reply.ContentLength != nil && *reply.ContentLength < size {
-			return io.ErrUnexpectedEOF
-		}
-		if err == nil || attempt == bodyAttempts {
-			return s.translate(name, err)
-		}
+	reply, err := s.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name), Range: new(fmt.Sprintf("bytes=%d-%d", pos, pos+size-1))})
+	if err != nil {
+		return s.translateMissing(ctx, name, err)
 	}
+	_, err = io.ReadFull(progressReader{reply.Body, ctx}, p)
+	err = errors.Join(err, reply.Body.Close())
+	switch {
+	case reply.ContentLength != nil && *reply.ContentLength < size:
+		return io.ErrUnexpectedEOF
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return ctx.Err()
+	}
+	return s.named(name, backupstore.Temporary(errors.New("the download broke off: "+err.Error())))
 }
 
-// List implements backupstore.Store. A page has at most 1,000 objects.
+// List implements backupstore.Store.
 func (s *store) List(ctx context.Context, prefix string, each func(name string, size int64)) error {
-	pages := s3.NewListObjectsV2Paginator(s.client, &s3.ListObjectsV2Input{Bucket: &s.bucket, Prefix: new(s.prefix + prefix)})
-	for pages.HasMorePages() {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
-		page, err := pages.NextPage(ctx)
-		cancel()
-		if err != nil {
-			return s.translate("", err)
-		}
-		for _, o := range page.Contents {
-			each(strings.TrimPrefix(aws.ToString(o.Key), s.prefix), aws.ToInt64(o.Size))
-		}
+	token, err := s.ListPage(ctx, prefix, "", each)
+	for err == nil && token != "" {
+		token, err = s.ListPage(ctx, prefix, token, each)
 	}
-	return nil
+	return err
+}
+
+// ListPage implements backupstore.Pager. A page has at most 1,000 objects.
+func (s *store) ListPage(ctx context.Context, prefix, token string, each func(name string, size int64)) (next string, err error) {
+	request := &s3.ListObjectsV2Input{Bucket: &s.bucket, Prefix: new(s.prefix + prefix)}
+	if token != "" {
+		request.ContinuationToken = &token
+	}
+	page, err := s.client.ListObjectsV2(ctx, request)
+	if err != nil {
+		return "", s.translate(ctx, "", err)
+	}
+	for _, o := range page.Contents {
+		each(strings.TrimPrefix(aws.ToString(o.Key), s.prefix), aws.ToInt64(o.Size))
+	}
+	if !aws.ToBool(page.IsTruncated) {
+		return "", nil
+	}
+	return aws.ToString(page.NextContinuationToken), nil
 }
 
 // Delete implements backupstore.Store.
 func (s *store) Delete(ctx context.Context, name string) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
 	_, err := s.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name)})
-	return s.translate(name, err)
+	if err = s.translateMissing(ctx, name, err); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }

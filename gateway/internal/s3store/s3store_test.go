@@ -7,16 +7,12 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"os/exec"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/stretchr/testify/require"
 
@@ -35,6 +31,7 @@ func useEndpoint(t *testing.T, url string) []string {
 		}
 	}
 	env := []string{"AWS_ENDPOINT_URL=" + url, "AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test-secret", "AWS_EC2_METADATA_DISABLED=true",
+		"AWS_REGION=us-east-1",
 		"AWS_CONFIG_FILE=" + os.DevNull, "AWS_SHARED_CREDENTIALS_FILE=" + os.DevNull}
 	for _, line := range env {
 		name, value, _ := strings.Cut(line, "=")
@@ -49,41 +46,8 @@ func open(t *testing.T, url string) *store {
 	return s.(*store)
 }
 
-func TestFailuresAreRetriedAndAreNoDamage(t *testing.T) {
-	replies := make(chan http.HandlerFunc, 3)
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { (<-replies)(w, r) }))
-	defer server.Close()
-	useEndpoint(t, server.URL)
-	s := open(t, "s3://bucket")
-	s.client = s3.New(s.client.Options(), func(o *s3.Options) { o.Retryer = retry.AddWithMaxBackoffDelay(o.Retryer, time.Millisecond) })
-	refuse := func(status int, code string) {
-		replies <- func(w http.ResponseWriter, _ *http.Request) {
-			http.Error(w, "<Error><Code>"+code+"</Code></Error>", status)
-		}
-	}
-	send := func(bodies ...string) {
-		for _, body := range bodies {
-			replies <- func(w http.ResponseWriter, _ *http.Request) {
-				w.Header().Set("Content-Length", "4")
-				fmt.Fprint(w, body)
-			}
-		}
-	}
-	refuse(http.StatusConflict, "ConditionalRequestConflict")
-	refuse(http.StatusServiceUnavailable, "SlowDown")
-	refuse(http.StatusPreconditionFailed, "PreconditionFailed")
-	require.ErrorIs(t, s.Create(t.Context(), "a", []byte("data")), fs.ErrExist)
-
-	p := make([]byte, 4)
-	send("da", "data")
-	require.NoError(t, s.Read(t.Context(), "a", 0, p))
-	require.Equal(t, "data", string(p))
-	send("da", "da", "da")
-	err := s.Read(t.Context(), "a", 0, p)
-	require.Error(t, err)
-	require.NotErrorIs(t, err, io.ErrUnexpectedEOF)
-
-	_, err = Open(t.Context(), "s3://key:secret@bucket")
+func TestURLWithCredentialsIsRefused(t *testing.T) {
+	_, err := Open(t.Context(), "s3://key:secret@bucket")
 	require.ErrorContains(t, err, "s3://BUCKET/PREFIX")
 }
 

@@ -7,21 +7,39 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/millrace-mq/millrace/internal/base/dirsync"
 )
 
-// Directory is a Store at a path, on a file system with hard links. Names have one slash.
+// Directory is a Store at a path, on a file system with hard links. Names have one slash. A system call that hangs
+// cannot be canceled.
 type Directory string
 
 func (d Directory) path(name string) string {
 	return filepath.Join(string(d), filepath.FromSlash(name))
 }
 
-// Create implements Store. A link, unlike a rename, fails if the name is taken.
+// networkErrors are how a network file system reports that its server is away. A soft NFS mount gives EIO.
+var networkErrors = []syscall.Errno{syscall.EIO, syscall.ESTALE, syscall.ETIMEDOUT, syscall.EAGAIN, syscall.EHOSTDOWN, syscall.ENOTCONN}
+
+// classify marks the errors that are temporary.
+func classify(err error) error {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok && slices.Contains(networkErrors, errno) {
+		return Temporary(err)
+	}
+	return err
+}
+
+// Create implements Store.
 func (d Directory) Create(_ context.Context, name string, data []byte) error {
-	name = d.path(name)
+	return classify(createFile(d.path(name), data))
+}
+
+// createFile uses a link, which unlike a rename fails if the name is taken.
+func createFile(name string, data []byte) error {
 	dir := filepath.Dir(name)
 	if err := makeDir(dir); err != nil {
 		return err
@@ -66,21 +84,24 @@ func syncDir(dir string) error {
 
 // Read implements Store.
 func (d Directory) Read(ctx context.Context, name string, pos int64, p []byte) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	f, err := os.Open(d.path(name))
 	if err != nil {
-		return err
+		return classify(err)
 	}
 	if _, err = f.ReadAt(p, pos); errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
-	return errors.Join(err, f.Close(), ctx.Err())
+	return classify(errors.Join(err, f.Close()))
 }
 
 // List implements Store, for a prefix that ends at or before the slash.
 func (d Directory) List(_ context.Context, prefix string, each func(name string, size int64)) error {
 	dirs, err := os.ReadDir(string(d))
 	if err != nil {
-		return unlessGone(err)
+		return classify(unlessGone(err))
 	}
 	for _, dir := range dirs {
 		if !dir.IsDir() || !strings.HasPrefix(dir.Name()+"/", prefix) {
@@ -88,12 +109,12 @@ func (d Directory) List(_ context.Context, prefix string, each func(name string,
 		}
 		files, err := os.ReadDir(d.path(dir.Name()))
 		if unlessGone(err) != nil {
-			return err
+			return classify(err)
 		}
 		for _, file := range files {
 			info, err := file.Info()
 			if unlessGone(err) != nil {
-				return err
+				return classify(err)
 			}
 			if err == nil && info.Mode().IsRegular() {
 				each(dir.Name()+"/"+file.Name(), info.Size())
@@ -106,7 +127,7 @@ func (d Directory) List(_ context.Context, prefix string, each func(name string,
 // Delete implements Store.
 func (d Directory) Delete(ctx context.Context, name string) error {
 	if err := unlessGone(os.Remove(d.path(name))); err != nil {
-		return err
+		return classify(err)
 	}
 	_ = os.Remove(filepath.Dir(d.path(name))) // succeeds only once it is empty
 	return ctx.Err()

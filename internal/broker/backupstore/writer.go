@@ -19,13 +19,13 @@ var ErrSecondWriter = errors.New("another backup is writing to this store")
 
 // A long copy is saved as an unfinished record when it reaches one of these, which bounds memory and repeated work.
 const (
-	saveObjects = 16
+	saveData    = 128 << 20 // bytes
 	saveChanges = 10_000
 	saveInline  = 4 << 20 // bytes
 )
 
 // Writer appends to a chain. After an error of the store it keeps what it has accepted, so that the caller can go on
-// with a newer state of the files.
+// with a newer state of the files. Data is stored in the background, until Flush, Wait or Commit returns.
 //
 // Ownership: one goroutine.
 type Writer struct {
@@ -37,15 +37,15 @@ type Writer struct {
 	tip     record // the last stored record, without its changes
 	files   map[string]File
 	next    record
-	inline  int      // bytes of Data in next
-	data    [][]byte // the objects of next that are not stored yet; all but the last are full
-	spare   []byte
-	encoded []byte // next, once an attempt to store it may have succeeded
+	inline  int       // bytes of Data in next
+	data    *uploader // has the objects of next
+	encoded []byte    // next, once an attempt to store it may have succeeded
 }
 
 // NewWriter returns the writer of a chain without records.
 func NewWriter(store Store, number int) *Writer {
-	return &Writer{chain: &chain{store: store, number: number, sizes: map[string]int64{}}, files: map[string]File{}}
+	c := &chain{store: store, number: number, sizes: map[string]int64{}}
+	return &Writer{chain: c, files: map[string]File{}, data: newUploader(c)}
 }
 
 // Resumed is the state in which a store was left.
@@ -156,13 +156,8 @@ func (w *Writer) Write(ctx context.Context, key string, f File, data []byte) err
 	}
 	c := change{Key: key, File: f, Append: f.Size > int64(len(data))}
 	for part := range slices.Chunk(data, maxExtent) {
-		if len(w.data) == 0 || len(w.data[len(w.data)-1])+len(part) > maxData {
-			w.data = append(w.data, w.spare[:0])
-			w.spare = nil
-		}
-		last := len(w.data) - 1
-		c.Extents = append(c.Extents, extent{len(w.next.Objects) + last, int64(len(w.data[last])), int64(len(part)), xxhash.Sum64(part)})
-		w.data[last] = append(w.data[last], part...)
+		index, pos := w.data.add(ctx, part)
+		c.Extents = append(c.Extents, extent{index, pos, int64(len(part)), xxhash.Sum64(part)})
 	}
 	w.add(c)
 	return nil
@@ -192,11 +187,17 @@ func (w *Writer) makeRoom(ctx context.Context) error {
 	if err := w.storeRecord(ctx); err != nil {
 		return err
 	}
-	if len(w.next.Objects) < saveObjects && len(w.next.Changes) < saveChanges && w.inline < saveInline {
-		return w.storeData(ctx, 1)
+	if w.data.bytes < saveData && len(w.next.Changes) < saveChanges && w.inline < saveInline {
+		return w.data.start(ctx)
 	}
 	return w.finish(ctx, record{Unfinished: true})
 }
+
+// Flush stores the data that has been written, but no record. Nothing is in flight when it returns, even with an error.
+func (w *Writer) Flush(ctx context.Context) error { return w.data.flush(ctx) }
+
+// Wait returns when nothing is in flight. A later call of another method repeats the uploads that have failed.
+func (w *Writer) Wait() error { return w.data.wait() }
 
 // heartbeat is how often a point is stored while nothing changes.
 const heartbeat = time.Minute
@@ -215,37 +216,20 @@ func (w *Writer) Commit(ctx context.Context, missing []string, replaces ID) erro
 
 // finish stores the changes as r, after their data.
 func (w *Writer) finish(ctx context.Context, r record) error {
-	if err := w.storeData(ctx, 0); err != nil {
+	if err := w.Flush(ctx); err != nil {
 		return err
 	}
 	r.ID = ID{w.chain.number, w.tip.Number + 1}
 	r.Head, r.Previous = w.Head, w.tip.sum
-	r.Objects, r.Changes = w.next.Objects, w.next.Changes
+	r.Objects, r.Changes = w.data.objects(), w.next.Changes
 	encoded, err := r.encode()
 	if err != nil {
 		return err
 	}
 	r.sum, r.size = digest(encoded), int64(len(encoded))
 	w.next, w.encoded = r, encoded
+	w.data.reset()
 	return w.storeRecord(ctx)
-}
-
-// storeData stores all but the last few data objects.
-func (w *Writer) storeData(ctx context.Context, leave int) error {
-	for len(w.data) > leave {
-		data := w.data[0]
-		o := object{digest(data), int64(len(data))}
-		err := w.chain.store.Create(ctx, o.name(w.chain.number), data)
-		if errors.Is(err, fs.ErrExist) {
-			err = w.chain.checkData(ctx, o, dataIntact)
-		}
-		if err != nil {
-			return err
-		}
-		w.next.Objects = append(w.next.Objects, o)
-		w.data, w.spare = slices.Delete(w.data, 0, 1), data
-	}
-	return nil
 }
 
 // storeRecord stores the encoded record, if there is one. Every attempt sends the same bytes, which tells a lost reply

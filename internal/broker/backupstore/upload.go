@@ -1,0 +1,176 @@
+package backupstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"sync"
+	"time"
+)
+
+const (
+	// uploadBytes bounds the data objects that are in flight.
+	uploadBytes = 64 << 20
+
+	// Objects are half of maxData, which gives a slow store more connections and shorter rounds. While a store takes a
+	// full one within fastUpload, they are maxData, which saves requests.
+	fastUpload = 2 * time.Second
+	slowUpload = 5 * time.Second
+)
+
+type objectBytesKey struct{}
+
+// WithObjectBytes makes writers end a data object at a size, so that the simulation has many in flight.
+func WithObjectBytes(ctx context.Context, size int) context.Context {
+	return context.WithValue(ctx, objectBytesKey{}, size)
+}
+
+// upload is a data object of the next record.
+type upload struct {
+	object
+	data []byte // until it is stored
+
+	// of the last attempt
+	err  error
+	took time.Duration
+}
+
+// buffers holds the memory of stored objects, each a *[]byte.
+var buffers sync.Pool
+
+// uploader packs data into the objects of one record, and stores several of them at a time while it accepts more.
+//
+// Ownership: one goroutine. It shares an upload with another goroutine only until that is received from finished.
+type uploader struct {
+	chain *chain
+
+	all      []*upload
+	bytes    int     // of all
+	open     *upload // the last one, while it accepts data
+	queued   []*upload
+	running  int
+	inFlight int // bytes
+	finished chan *upload
+	fast     bool // the store gets large objects
+}
+
+func newUploader(c *chain) *uploader {
+	return &uploader{chain: c, finished: make(chan *upload, mostRequests)}
+}
+
+func (u *uploader) objectBytes(ctx context.Context) int {
+	if size, ok := ctx.Value(objectBytesKey{}).(int); ok {
+		return size
+	}
+	if u.fast {
+		return maxData
+	}
+	return maxData / 2
+}
+
+// add accepts at most maxExtent bytes without I/O, and returns their object's index and their position in it.
+func (u *uploader) add(ctx context.Context, part []byte) (index int, pos int64) {
+	if u.open != nil && len(u.open.data)+len(part) > u.objectBytes(ctx) {
+		u.seal()
+	}
+	if u.open == nil {
+		u.open = &upload{}
+		if buf, ok := buffers.Get().(*[]byte); ok {
+			u.open.data = (*buf)[:0]
+		}
+		u.all = append(u.all, u.open)
+	}
+	data := u.open.data
+	if size := len(data) + len(part); size > cap(data) && size > maxExtent/2 { // append would copy it many times
+		data = append(make([]byte, 0, max(size, u.objectBytes(ctx))), data...)
+	}
+	u.open.data = append(data, part...)
+	u.bytes += len(part)
+	return len(u.all) - 1, int64(len(data))
+}
+
+func (u *uploader) seal() {
+	if u.open != nil {
+		u.queued, u.open = append(u.queued, u.open), nil
+	}
+}
+
+// start begins to store the objects that are full, and waits only if too many are in flight. After an error, none is.
+func (u *uploader) start(ctx context.Context) error {
+	for len(u.queued) > 0 {
+		next := u.queued[0]
+		if u.running == cap(u.finished) || u.inFlight+len(next.data) > uploadBytes {
+			if err := u.collect(); err != nil {
+				return cmp.Or(err, u.wait())
+			}
+			continue
+		}
+		u.queued = u.queued[1:]
+		u.running++
+		u.inFlight += len(next.data)
+		go func() {
+			began := time.Now()
+			next.err = u.store(ctx, next)
+			next.took = time.Since(began)
+			u.finished <- next
+		}()
+	}
+	return nil
+}
+
+func (u *uploader) store(ctx context.Context, o *upload) error {
+	o.object = object{digest(o.data), int64(len(o.data))}
+	err := u.chain.store.Create(ctx, o.name(u.chain.number), o.data)
+	if errors.Is(err, fs.ErrExist) {
+		return u.chain.checkData(ctx, o.object, dataIntact)
+	}
+	return err
+}
+
+// collect waits for one upload. If that has failed, it is queued again.
+func (u *uploader) collect() error {
+	o := <-u.finished
+	u.running--
+	u.inFlight -= len(o.data)
+	if o.err != nil {
+		u.queued = append(u.queued, o)
+		return o.err
+	}
+	if o.took > slowUpload {
+		u.fast = false
+	} else if o.took < fastUpload && len(o.data) > maxData/2-maxExtent {
+		u.fast = true
+	}
+	buffers.Put(new(o.data))
+	o.data = nil
+	return nil
+}
+
+// wait returns when no upload is in flight, with the first error.
+func (u *uploader) wait() (err error) {
+	for u.running > 0 {
+		err = cmp.Or(err, u.collect())
+	}
+	return err
+}
+
+// flush stores all accepted data.
+func (u *uploader) flush(ctx context.Context) error {
+	u.seal()
+	if err := u.start(ctx); err != nil {
+		return err
+	}
+	return u.wait()
+}
+
+// objects describes the objects, which must be stored.
+func (u *uploader) objects() (list []object) {
+	for _, o := range u.all {
+		list = append(list, o.object)
+	}
+	return list
+}
+
+// reset begins the objects of another record.
+func (u *uploader) reset() { u.all, u.bytes = nil, 0 }

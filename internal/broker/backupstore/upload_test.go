@@ -1,0 +1,84 @@
+package backupstore
+
+import (
+	"context"
+	"encoding/binary"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+)
+
+// discard is a Store that keeps nothing.
+type discard struct{ Store }
+
+func (discard) Create(context.Context, string, []byte) error { return nil }
+
+// limited allows bytesPerSecond on each connection, with a round trip of 20 ms.
+func limited(store Store, bytesPerSecond time.Duration) *remote {
+	return &remote{Store: store, before: func(ctx context.Context, bytes int) error {
+		return sleep.For(ctx, 20*time.Millisecond+time.Duration(bytes)*time.Second/bytesPerSecond)
+	}}
+}
+
+// writeLog appends pieces that all differ to the file "log", and commits.
+func writeLog(ctx context.Context, w *Writer, pieces, size int) error {
+	data := make([]byte, size)
+	for range pieces {
+		before := w.File("log").Size
+		binary.BigEndian.PutUint64(data, uint64(before))
+		if err := w.Write(ctx, "log", File{Name: "log", Size: before + int64(size)}, data); err != nil {
+			return err
+		}
+	}
+	return w.Commit(ctx, nil, ID{})
+}
+
+func TestUploadsFillTheirBudgetAndGrowOnAFastStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := limited(discard{}, 1e6)
+		require.NoError(t, writeLog(t.Context(), NewWriter(slow, 1), 72, 1<<20))
+		require.Equal(t, 16, slow.peak)
+		require.Equal(t, 72/4+1, slow.requests)
+
+		fast := limited(discard{}, 50e6)
+		w := NewWriter(fast, 1)
+		require.NoError(t, writeLog(t.Context(), w, 8, 1<<20))
+		require.Len(t, w.tip.Objects, 2)
+		require.NoError(t, writeLog(t.Context(), w, 8, 1<<20))
+		require.Len(t, w.tip.Objects, 1)
+		fast.before = slow.before
+		require.NoError(t, writeLog(t.Context(), w, 8, 1<<20))
+		require.NoError(t, writeLog(t.Context(), w, 8, 1<<20))
+		require.Len(t, w.tip.Objects, 2)
+	})
+}
+
+func TestFailedUploadsAreRepeatedBeforeTheirRecord(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var requests atomic.Int64
+		objects := newMemory()
+		store := &remote{Store: objects, before: func(ctx context.Context, _ int) error {
+			n := requests.Add(1)
+			if n%7 == 0 {
+				return errBusy
+			}
+			return sleep.For(ctx, time.Duration(n%5)*time.Second) // they end out of order
+		}}
+		ctx, w := WithObjectBytes(t.Context(), 8), NewWriter(store, 1)
+		const pieces = 300
+		for writeLog(ctx, w, pieces-int(w.File("log").Size/8), 8) != nil {
+			require.Zero(t, store.active)
+		}
+		got, err := readAt(t, objects, time.Time{})
+		require.NoError(t, err)
+		require.Len(t, got, pieces*8)
+		for pos := 0; pos < len(got); pos += 8 {
+			require.EqualValues(t, pos, binary.BigEndian.Uint64(got[pos:]))
+		}
+	})
+}
