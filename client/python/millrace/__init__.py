@@ -8,6 +8,7 @@ from ._hook import Hook
 from ._pool import Processes
 from ._queues import ResultUnavailable, TaskFailed
 from ._runner import Handler
+from ._schedules import Schedule
 from ._tasks import Task, TaskHandle, Tasks, current_job
 from ._types import Job, Message, Outgoing, Page, Priority, Published, Status
 
@@ -30,6 +31,7 @@ __all__ = [
     "Release",
     "ResultUnavailable",
     "RetryIn",
+    "Schedule",
     "Snooze",
     "Status",
     "Task",

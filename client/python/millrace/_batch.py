@@ -5,7 +5,7 @@ import math
 from collections.abc import Sequence
 
 from ._connection import Response
-from ._durations import encode_duration, encode_ttl, milliseconds
+from ._durations import Duration, encode_duration, encode_ttl, milliseconds
 from ._errors import MillraceError, from_problem, not_sent
 from ._http import JSON_LINES, Request, RouteMissing, Transport, parse, refusal, topic_path
 from ._types import (
@@ -57,6 +57,15 @@ def itemized(response: Response, count: int) -> Fields:
     return body
 
 
+def timeout_header(job_timeout: Duration | None) -> dict[str, str]:
+    if job_timeout is None:
+        return {}
+    timeout = milliseconds(job_timeout)
+    if not 0 < timeout <= MAX_TIMEOUT_MS:
+        raise ValueError("job_timeout must be positive, and at most 24 days")
+    return {TIMEOUT_HEADER: str(timeout)}
+
+
 class Line:
     """An encoded message."""
 
@@ -73,10 +82,7 @@ class Line:
             self.content += ',"id":' + to_ascii_json(m.id)
         headers = m.headers
         if m.job_timeout is not None:
-            timeout = milliseconds(m.job_timeout)
-            if not 0 < timeout <= MAX_TIMEOUT_MS:
-                raise ValueError("job_timeout must be positive, and at most 24 days")
-            headers = {**(headers or {}), TIMEOUT_HEADER: str(timeout)}
+            headers = {**(headers or {}), **timeout_header(m.job_timeout)}
         if headers:
             self.content += ',"headers":' + to_ascii_json(encode_headers(headers))
         self.options: Fields | None = None  # the old route takes them in its query

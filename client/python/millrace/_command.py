@@ -18,6 +18,7 @@ from ._errors import MillraceError
 from ._pool import Processes
 from ._queues import QUEUE, Queues
 from ._runner import Handler
+from ._schedules import Schedules, keep_in_sync
 from ._signals import stop_on_signal
 from ._tasks import Tasks
 from ._threads import Callback, log
@@ -66,7 +67,14 @@ def configure_logging() -> None:
         logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s[%(process)d] %(message)s")
 
 
-def serve(queues: Queues, names: Collection[str], handler: Handler, setup: Callback, args: argparse.Namespace) -> None:
+def serve(
+    queues: Queues,
+    names: Collection[str],
+    schedules: Schedules,
+    handler: Handler,
+    setup: Callback,
+    args: argparse.Namespace,
+) -> None:
     """Runs a worker for each queue, until a signal comes or one of them fails."""
     if args.threads and (args.max_jobs or args.max_memory):
         sys.exit("--max-jobs and --max-memory replace processes, so they cannot be used with --threads")
@@ -96,6 +104,7 @@ def serve(queues: Queues, names: Collection[str], handler: Handler, setup: Callb
     try:
         for name in chosen:
             _prepare(queues, name)
+        keep_in_sync(queues, chosen, schedules, stop)
         with stop_on_signal() as signalled, ThreadPoolExecutor(len(chosen)) as threads:
             try:
                 workers = [threads.submit(work, name) for name in chosen]
@@ -144,4 +153,4 @@ def main() -> None:
     sys.path.insert(0, os.getcwd())
     load = functools.partial(_load, args.target)
     app = load()
-    serve(app._queues, app._queue_names, functools.partial(_run, args.target), load, args)
+    serve(app._queues, app._queue_names, app._schedules, functools.partial(_run, args.target), load, args)

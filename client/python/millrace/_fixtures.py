@@ -11,11 +11,15 @@ import pytest
 
 from ._client import Client
 from ._http import topic_path
+from ._queues import TEST_URL
 
 
 @pytest.fixture(scope="session")
 def millrace_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Starts an in-memory broker, and points MILLRACE_URL at it. It is shared, because clients outlive a test."""
+    """Starts an in-memory broker, and points MILLRACE_URL and all tasks at it.
+
+    It is shared, because clients outlive a test.
+    """
     binary = shutil.which("millrace")
     if not binary:
         pytest.fail("the program millrace is not on PATH", pytrace=False)
@@ -31,6 +35,7 @@ def millrace_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
                 time.sleep(0.01)
             with pytest.MonkeyPatch.context() as patch:
                 patch.setenv("MILLRACE_URL", "http://" + json.loads(ports.read_text())["api"])
+                patch.setenv(TEST_URL, os.environ["MILLRACE_URL"])
                 patch.delenv("MILLRACE_TOKEN", raising=False)
                 yield os.environ["MILLRACE_URL"]
         finally:

@@ -11,11 +11,12 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
-from ._connection import Connection, Response, Silence, connect, current_scope, raise_if_interruption
+from ._connection import TICK, Connection, Response, Silence, connect, current_scope, raise_if_interruption
 from ._errors import MillraceError, UnknownOutcomeError, from_problem, not_sent, still_unknown, unknown_outcome
 from ._threads import log
 from ._types import Fields, present, to_ascii_json
@@ -30,6 +31,22 @@ CONNECT_TIMEOUT = 3.0
 PROBE_AFTER = 2.25  # longer than a worker's receive
 PROBE_TIMEOUT = 1.25
 ROUTE_MEMORY = 60.0  # how long it is assumed that a broker still has, or lacks, the routes of 0.5.0
+
+_deadline = ContextVar("millrace_deadline", default=math.inf)
+
+
+@contextlib.contextmanager
+def time_limit(limit: float) -> Iterator[None]:
+    """Limits the seconds of all requests in the block together. Unlike a client's timeout, it ends an attempt."""
+    token = _deadline.set(time.monotonic() + limit)
+    try:
+        yield
+    finally:
+        _deadline.reset(token)
+
+
+def time_left() -> float:
+    return _deadline.get() - time.monotonic()
 
 
 @functools.lru_cache(1024)
@@ -168,7 +185,7 @@ class Transport:
 
     def send(self, request: Request, *, idempotent: bool = True) -> Response:
         """Retries until the timeout. A request that may have taken effect is repeated only if it is idempotent."""
-        deadline = time.monotonic() + self.timeout
+        deadline = time.monotonic() + min(self.timeout, time_left())
         pauses = backoff()
         unknown = None
         # A repeat has a higher number, so the broker refuses an earlier attempt that arrives after it.
@@ -204,7 +221,9 @@ class Transport:
         """Makes one attempt, and returns the response whatever its status."""
         if request.new_route and time.monotonic() < self._lacked_routes_at + ROUTE_MEMORY:
             raise RouteMissing
-        timeout = min(timeout, self.timeout / 2, ANSWER_TIMEOUT)
+        timeout = min(timeout, self.timeout / 2, ANSWER_TIMEOUT, time_left())
+        if timeout <= 0:
+            raise not_sent("earlier requests used up the timeout")
         pooled = not (request.reserved or request.wait)
         if pooled and not self._pool.acquire(timeout=timeout):
             raise not_sent(f"all {POOL_SIZE} connections are busy")
@@ -233,9 +252,9 @@ class Transport:
         def on_silence(silence: float) -> None:
             if node.frozen_at > began:
                 raise Silence("it is silent while another node answers")
-            if silence >= timeout:
+            if silence >= timeout or time_left() <= 0:
                 raise Silence(f"timed out after {silence:.1f}s")
-            if silence >= PROBE_AFTER:
+            if silence >= PROBE_AFTER and time_left() > PROBE_TIMEOUT:
                 self._check_frozen(node)
 
         response = self._transfer(node, data, on_silence, request.on_line)
@@ -281,6 +300,7 @@ class Transport:
         return response
 
     def _connect(self, node: Node, timeout: float) -> Connection:
+        timeout = min(timeout, max(time_left(), 2 * TICK))  # its first try takes one TICK
         if not node.secure:
             return connect(node.host, node.port, None, timeout)
         with self._tls_lock:  # loading the system's authorities is slow
@@ -298,7 +318,7 @@ class Transport:
                 node.probe_at = time.monotonic() + PROBE_AFTER
                 return
             for other in self._nodes:
-                if other is not node and self._probe(other) is None:
+                if other is not node and time_left() > 0 and self._probe(other) is None:
                     node.frozen_at = time.monotonic()
                     self.node = other
                     return
@@ -310,7 +330,7 @@ class Transport:
         """Returns why the node does not answer. Any status will do."""
 
         def on_silence(silence: float) -> None:
-            if silence >= PROBE_TIMEOUT:
+            if silence >= PROBE_TIMEOUT or time_left() <= 0:
                 raise Silence
 
         try:

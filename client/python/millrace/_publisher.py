@@ -5,6 +5,7 @@ Each topic has one request in flight. What is published meanwhile forms the next
 
 import collections
 import copy
+import math
 import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -21,7 +22,7 @@ from ._errors import (
     still_unknown,
     unknown_outcome,
 )
-from ._http import POOL_SIZE, Request, Transport, backoff, parse, topic_path
+from ._http import POOL_SIZE, Request, Transport, backoff, parse, time_left, time_limit, topic_path
 from ._threads import Callback, Threads, log
 from ._types import ID, Outgoing, Published
 
@@ -159,7 +160,9 @@ class Publisher:
                 pass
             if topic:
                 self._hand_over(topic)
-            pending.acquire()
+            left = max(0, time_left())
+            if not pending.acquire(timeout=left if left < threading.TIMEOUT_MAX else -1):
+                raise unknown_outcome("the publish timed out")  # another thread may be sending it
         except BaseException:  # such as KeyboardInterrupt or gevent.Timeout
             self._withdraw(call)
             raise
@@ -175,7 +178,7 @@ class Publisher:
 
     def _join(self, call: Call) -> _Topic | None:
         """Queues the call, and returns its topic if that needs a sender."""
-        call.deadline = time.monotonic() + self._transport.timeout
+        call.deadline = time.monotonic() + min(self._transport.timeout, time_left())
         with self._lock:
             topic = self._topics.get(call.topic)
             if topic is None:
@@ -208,7 +211,8 @@ class Publisher:
 
     def _step_in_background(self, topic: _Topic) -> Callback:
         topic.sender = threading.get_ident()
-        self._step(topic, alone=False)
+        with time_limit(math.inf):  # a thread may have inherited the context of the caller that started it
+            self._step(topic, alone=False)
         return lambda: self._hand_over(topic)
 
     def _step(self, topic: _Topic, *, alone: bool) -> bool:

@@ -1,6 +1,7 @@
 """What tasks and the Django backend share: the message, the queues and the results."""
 
 import json
+import os
 import secrets
 import time
 from collections.abc import Mapping, Sequence
@@ -8,7 +9,7 @@ from typing import Any, NamedTuple, TypedDict, TypeVar, Unpack
 
 from ._client import Client, encode_settings
 from ._durations import Duration
-from ._errors import Dead, MillraceError, says_exists
+from ._errors import Dead, MillraceError, not_sent, says_exists
 from ._http import Request, topic_path
 from ._threads import log
 from ._types import ID, Fields, Key, Priority, Published, Status, to_plain_json
@@ -18,6 +19,7 @@ Settings = Mapping[str, Duration | int | bool]
 
 QUEUE = "workers"  # the broker's queue on each topic of tasks
 DEFAULTS: Settings = {"retain": True, "max_attempts": 20, "backoff_min": 2, "backoff_max": "1h", "backoff_jitter": 20}
+TEST_URL = "MILLRACE_TEST_URL"  # set by the pytest fixture; in the environment, so that it reaches worker processes
 
 
 class TaskFailed(Exception):
@@ -56,11 +58,21 @@ class TaskCall(NamedTuple):
                 return TaskCall(task, args, kwargs, more)
         raise Dead('the message is not JSON of the form {"task": "name", "args": [], "kwargs": {}}')
 
+    def encode(self) -> str:
+        return to_plain_json({"task": self.task, **self.more, "args": self.args, "kwargs": self.kwargs})
+
     def find(self, registered: Mapping[str, T]) -> T:
         """An unknown task fails like any other, so a worker with newer code can get the retry."""
         if self.task not in registered:
             raise LookupError(f"the task {self.task[:200]!r} is not registered in this process")
         return registered[self.task]
+
+
+def checked_aliases(aliases: Sequence[str]) -> tuple[str, ...]:
+    """A string would pass for a sequence of its characters."""
+    if isinstance(aliases, str) or not all(isinstance(alias, str) for alias in aliases):
+        raise TypeError("aliases must be a list of names")
+    return tuple(aliases)
 
 
 def new_id() -> str:
@@ -80,18 +92,40 @@ def result_of(status: Status) -> Any:
 
 
 class Queues:
-    def __init__(self, client: Client, prefix: str, settings: Mapping[str, Settings], defaults: Settings) -> None:
-        self.client = client
+    def __init__(
+        self,
+        client: Client,
+        prefix: str,
+        settings: Mapping[str, Settings],
+        defaults: Settings,
+        topic_settings: Mapping[str, Settings],
+    ) -> None:
+        self._client = client
+        self._test_clients: dict[str, Client] = {}  # by URL
         self._prefix = prefix
         self._settings = settings
         self._defaults = defaults
         self._topic_ids: dict[str, str | None] = {}  # of the queues that need no creating
+        self._topic_settings = topic_settings
+        self._topics_to_create = set(topic_settings)
+
+    @property
+    def client(self) -> Client:
+        """A test must not reach the broker that the application is configured for."""
+        url = os.environ.get(TEST_URL)
+        if not url:
+            return self._client
+        if url not in self._test_clients:
+            self._test_clients[url] = Client(url, token="", hook=self._client._hook)
+        return self._test_clients[url]
 
     def topic(self, queue: str) -> str:
         return f"{self._prefix}.{queue}"
 
     def enqueue(self, queue: str, call: TaskCall, **options: Unpack[PublishOptions]) -> Published:
-        value = to_plain_json({"task": call.task, **call.more, "args": call.args, "kwargs": call.kwargs})
+        value = call.encode()
+        if queue in self._topics_to_create:  # the publish would create it with the broker's defaults
+            self._create_topic(queue)
         options.setdefault("id", new_id())
         published = self.client.publish(self.topic(queue), value, **options)
         if self._topic_ids.get(queue, "") == published.topic_id:
@@ -109,10 +143,37 @@ class Queues:
 
     def prepare(self, queue: str) -> None:
         """Applies the settings in the code. The defaults never undo an operator's change."""
+        if queue in self._topic_settings and not self._create_topic(queue):
+            self._alter_topic(queue)
         self._create(queue)
         if settings := self._settings.get(queue):
             path = topic_path(self.topic(queue), "queues", QUEUE)
             self.client._session().http.send(Request("PATCH", path, {"settings": encode_settings(settings)}))
+
+    def _create_topic(self, queue: str) -> bool:
+        """Returns whether the topic is known to have the settings in the code."""
+        body = {"name": self.topic(queue), "settings": encode_settings(self._topic_settings[queue]), "if_missing": True}
+        try:
+            self.client._session().http.send(Request("POST", "/v1/topics", body))
+            matches = True
+        except MillraceError as error:
+            matches = False
+            if not says_exists(error) and error.code != "DENIED":
+                if error.retriable:  # whatever became of the topic, the caller's job is not stored
+                    raise not_sent(f"creating {self.topic(queue)} failed: {error}") from error
+                raise
+        self._topics_to_create.discard(queue)
+        return matches
+
+    def _alter_topic(self, queue: str) -> None:
+        """Only warns if it is refused: few workers have the right, and a busy topic cannot gain partitions."""
+        body = {"settings": encode_settings(self._topic_settings[queue])}
+        try:
+            self.client._session().http.send(Request("PATCH", topic_path(self.topic(queue)), body))
+        except MillraceError as error:
+            if error.retriable:
+                raise
+            log.warning("cannot apply the topic settings in the code to %s: %s", self.topic(queue), error)
 
     def _create(self, queue: str) -> None:
         body = {"name": QUEUE, "settings": encode_settings({**self._defaults, **self._settings.get(queue, {})})}

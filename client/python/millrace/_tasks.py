@@ -6,7 +6,7 @@ import functools
 import inspect
 import re
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
 
@@ -14,8 +14,9 @@ from ._async import AsyncClient
 from ._client import Client
 from ._durations import Duration
 from ._outcome import AsJSON
-from ._queues import DEFAULTS, QUEUE, PublishOptions, Queues, Settings, TaskCall, result_of
+from ._queues import DEFAULTS, QUEUE, PublishOptions, Queues, Settings, TaskCall, checked_aliases, result_of
 from ._runner import check_handler
+from ._schedules import Schedule, Schedules
 from ._types import Job, Published, Status
 
 P = ParamSpec("P")
@@ -31,15 +32,25 @@ def current_job() -> Job:
 
 
 class Tasks:
-    """The tasks of an application. `queues` has queue settings by name, such as {"mail": {"rate": "5/s"}}."""
+    """The tasks of an application.
+
+    `queues` has queue settings by name, such as {"mail": {"rate": "5/s"}}. `topics` has the settings of their topics
+    by the same names, such as {"mail": {"partitions": 4}}.
+    """
 
     def __init__(
-        self, client: Client | None = None, *, prefix: str = "tasks", queues: Mapping[str, Settings] | None = None
+        self,
+        client: Client | None = None,
+        *,
+        prefix: str = "tasks",
+        queues: Mapping[str, Settings] | None = None,
+        topics: Mapping[str, Settings] | None = None,
     ) -> None:
         if not isinstance(client, Client | None):
             raise TypeError("Tasks takes a Client, also in async code")
-        self._queues = Queues(client or Client(), prefix, queues or {}, DEFAULTS)
-        self._queue_names = set(queues or ())
+        self._queues = Queues(client or Client(), prefix, queues or {}, DEFAULTS, topics or {})
+        self._queue_names = {*(queues or ()), *(topics or ())}
+        self._schedules = Schedules()
         self._functions: dict[str, Callable[..., object]] = {}
 
     @overload
@@ -52,6 +63,7 @@ class Tasks:
         /,
         *,
         name: str | None = None,
+        aliases: Sequence[str] = (),
         queue: str = "default",
         **options: Unpack[PublishOptions],
     ) -> Callable[[Callable[P, T]], "Task[P, T]"]: ...
@@ -62,17 +74,22 @@ class Tasks:
         /,
         *,
         name: str | None = None,
+        aliases: Sequence[str] = (),
         queue: str = "default",
         **options: Unpack[PublishOptions],
     ) -> object:
-        """Registers a function, by default as module.function. The other options are those of `publish`."""
+        """Registers a function, by default as module.function. The other options are those of `publish`.
+
+        A worker also runs it for calls that have one of the `aliases`, such as its former names.
+        """
 
         def register(function: Callable[P, T]) -> Task[P, T]:
             check_handler(function)
             task = Task(self, function, name or _name_of(function), queue, options)
-            if task.name in self._functions:
-                raise ValueError(f"a task named {task.name!r} is already registered")
-            self._functions[task.name] = function
+            names = task.name, *checked_aliases(aliases)
+            if taken := self._functions.keys() & names:
+                raise ValueError(f"a task named {min(taken)!r} is already registered")
+            self._functions.update(dict.fromkeys(names, function))
             self._queue_names.add(queue)
             return task
 
@@ -103,7 +120,7 @@ def _name_of(function: Callable[..., object]) -> str:
     return f"{module}.{function.__qualname__}"
 
 
-def _signature(function: Callable[..., object]) -> inspect.Signature:
+def signature_of(function: Callable[..., object]) -> inspect.Signature:
     """A decorator may supply arguments, and an annotation may name what only a type checker imports."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
@@ -127,7 +144,7 @@ class Task(Generic[P, R]):
         self.queue = queue
         self._app = app
         self._function = function
-        self._signature = _signature(function)
+        self._signature = signature_of(function)
         self._options = options
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -150,6 +167,12 @@ class Task(Generic[P, R]):
 
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskHandle[R]":
         return await asyncio.to_thread(self.enqueue, *args, **kwargs)
+
+    def schedule(self, schedule: Schedule, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Declares a recurring call. The workers of its queue create, update and delete the broker's schedule."""
+        self._signature.bind(*args, **kwargs)
+        self._app._schedules.declare(self.queue, schedule, TaskCall(self.name, args, kwargs, {}), self._options)
+        self._app._queue_names.add(self.queue)
 
 
 @dataclass(frozen=True)

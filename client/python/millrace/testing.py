@@ -1,14 +1,20 @@
 """Helpers for the tests of applications."""
 
 import contextlib
+import functools
 import threading
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
-from ._queues import QUEUE
+from ._queues import QUEUE, Queues
+from ._runner import Handler
 from ._tasks import Tasks
 from ._types import Job, Priority, to_bytes
+
+if TYPE_CHECKING:
+    from django.tasks.backends.base import BaseTaskBackend
 
 __all__ = ["make_job", "working"]
 
@@ -27,15 +33,21 @@ def make_job(
 
 
 @contextlib.contextmanager
-def working(app: Tasks, queue: str = "default") -> Iterator[None]:
-    """Runs the tasks of a queue on a thread, so that they see the test's mocks."""
-    queues = app._queues
+def working(app: "Tasks | BaseTaskBackend", queue: str = "default") -> Iterator[None]:
+    """Runs the tasks of a queue on a thread, so that they see the test's mocks. `app` may be a Django backend."""
+    queues, handler = (app._queues, app._run) if isinstance(app, Tasks) else _django_worker(app.alias)
     queues.prepare(queue)
     stop = threading.Event()
     with ThreadPoolExecutor(1) as thread:
-        worker = thread.submit(queues.client.work, queues.topic(queue), QUEUE, app._run, stop=stop)
+        worker = thread.submit(queues.client.work, queues.topic(queue), QUEUE, handler, stop=stop)
         try:
             yield
         finally:
             stop.set()
             worker.result()
+
+
+def _django_worker(alias: str) -> tuple[Queues, Handler]:
+    from .django._execute import load, run_in_test  # Django is optional
+
+    return load(alias)._queues, functools.partial(run_in_test, alias)

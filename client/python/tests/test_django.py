@@ -9,27 +9,33 @@ import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, assert_type
 
 import django
 import pytest
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
+from django.db import transaction
 from django.tasks import TaskResult, default_task_backend
-from django.tasks.exceptions import TaskResultDoesNotExist
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
+from django.test import override_settings
 from django.utils import timezone
 from test_processes import until
 from test_tasks import HERE, running
 
-from millrace import Client, ResultUnavailable, TaskFailed
-from millrace.django import Backend
+from millrace import Client, MillraceError, ResultUnavailable, Schedule, TaskFailed
+from millrace.django import Backend, task
+from millrace.testing import working
+
+ROOT = HERE.parents[2]
 
 
 @pytest.fixture(scope="module")
@@ -43,7 +49,6 @@ def tasks(millrace_url: str) -> Iterator[Any]:
         django.setup()
         from django_site import tasks
 
-        Client().request("POST", "/v1/topics", {"name": "site.default", "settings": {"partitions": 4}})
         # It has forgotten every ID, as any topic has after ten minutes.
         Client().request("POST", "/v1/topics", {"name": "site.idle", "settings": {"id_window": "0"}})
         with running(sys.executable, "-m", "django", "millrace_worker", "--queue", "default=1"):
@@ -153,6 +158,161 @@ def test_a_deferred_result_outlasts_its_message_id(tasks: Any) -> None:
         assert tasks.echo.get_result(result.id).args == [1]
 
 
+def double(number: int) -> int:
+    return 2 * number
+
+
+def test_options_and_their_types(tasks: Any) -> None:
+    result = finish(tasks.describe.using(key=7, headers={"colour": "red"}, ttl="1h").enqueue())
+    assert result.return_value == [result.id, "7", "60000", "red"]
+    assert finish(tasks.describe.using(job_timeout=None).enqueue()).return_value[1:] == [None, None, None]
+    assert "timed out" in finish(tasks.too_slow.enqueue()).errors[0].traceback
+    assert finish(tasks.describe.using(queue_name="idle", ttl=0.001).enqueue()).status == "FAILED"
+    assert len(Client().request("GET", "/v1/topics/site.default")["partitions"]) == 4
+
+    # mypy reports a needless ignore, so these also show that it checks the calls.
+    typed = task(backend="immediate", key=1)(double).using(id=2)
+    assert assert_type(typed.enqueue(2).return_value, int) == 4
+    with pytest.raises(TypeError, match="unknown option: countdown"):
+        typed.using(countdown=1)  # type: ignore[call-arg]
+    with pytest.raises(TypeError, match="unknown option: run_after"):
+        task(run_after=timezone.now())  # type: ignore[call-overload]
+    with pytest.raises(TypeError, match="missing"):
+        typed.schedule(Schedule("a", every=1))  # type: ignore[call-arg]
+    with pytest.raises(ValueError, match="run_after"):
+        tasks.describe.using(run_after=timezone.now()).schedule(Schedule("a", every=1))
+    with pytest.raises(NotImplementedError, match="'immediate' cannot cancel"):
+        typed.cancel("a")
+
+
+@pytest.mark.parametrize("id", ["order-7", 7, "é/" * 200])
+def test_an_own_id_stores_a_call_once(tasks: Any, id: str | int) -> None:
+    once = tasks.describe.using(id=id)
+    result = finish(once.enqueue())
+    assert result.return_value[0] == result.id == once.enqueue().id
+    assert len(result.id) < 64 and "/" not in result.id
+    with pytest.raises(MillraceError, match="ID_CONFLICT"):
+        once.enqueue(1)
+    deferred = tasks.describe.using(id=f"later-{id}")
+    first, second = (deferred.using(run_after=timezone.now() + timedelta(days=days)).enqueue() for days in (1, 2))
+    Client().request("POST", delayed_path(first) + "/deliver")
+    assert finish(second).return_value[0] == first.id == second.id
+
+
+def test_cancelling(tasks: Any, tmp_path: Path) -> None:
+    started = tasks.await_file.enqueue(str(tmp_path / "never"))
+    until(lambda: tasks.await_file.get_result(started.id).status == "RUNNING")
+    ready = tasks.echo.enqueue(1)
+    deferred = tasks.echo.using(run_after=timezone.now() + timedelta(days=1)).enqueue(2)
+    with pytest.raises(TaskResultMismatch):
+        tasks.describe.cancel(ready.id)
+    with pytest.raises(TaskResultDoesNotExist):
+        tasks.echo.get_backend().cancel(ready.id + "0")
+    with pytest.raises(TimeoutError):
+        tasks.echo.wait_result(ready.id, 0)
+    cancelled = [tasks.echo.cancel(ready.id), asyncio.run(tasks.echo.acancel(deferred.id))]
+    cancelled.append(asyncio.run(tasks.echo.get_backend().acancel(started.id)))
+    (tmp_path / "never").touch()
+    for result in cancelled:
+        assert (result.status, [error.exception_class for error in result.errors]) == ("FAILED", [TaskFailed])
+    done = asyncio.run(tasks.echo.await_result(tasks.echo.enqueue(3).id, 60))
+    assert tasks.echo.cancel(done.id).return_value == 3
+    assert tasks.echo.wait_result(ready.id, 60).attempts == 0
+
+
+@pytest.mark.parametrize("id", [None, "on-commit"])
+def test_on_commit(tasks: Any, id: str | None) -> None:
+    call = tasks.describe.using(on_commit="local", id=id)
+    with transaction.atomic("local"):
+        with contextlib.suppress(KeyError), transaction.atomic("local"):
+            rolled_back = call.using(id=id and "rolled-back").enqueue()
+            raise KeyError
+        result = call.enqueue()
+        early_id = result.id
+        later = call.using(id=id and "deferred", run_after=timezone.now() + timedelta(days=1)).enqueue()
+        with pytest.raises(TaskResultDoesNotExist):
+            result.refresh()
+        with pytest.raises(ValueError, match="job_timeout"):
+            call.using(job_timeout=-1).enqueue()
+        with pytest.raises(ValueError, match="float"):
+            call.enqueue(float("nan"))
+        assert result.enqueued_at is None
+        assert finish(call.using(on_commit=False, id=None).enqueue()).status == "SUCCESSFUL"
+    assert result.enqueued_at and len(early_id) < 64
+    assert call.wait_result(early_id, 60).return_value[0] == call.get_result(early_id).id == result.id == early_id
+    assert signals(result) == ["started RUNNING", "finished SUCCESSFUL"]
+    assert call.get_result(later.id).status == "READY"
+    assert call.cancel(later.id).status == "FAILED"
+    with pytest.raises(TaskResultDoesNotExist):
+        call.get_result(rolled_back.id)
+    assert finish(call.using(id=None).enqueue()).status == "SUCCESSFUL"  # without a transaction
+
+
+@pytest.mark.parametrize("id", ["forgotten"])
+def test_an_id_from_before_the_commit_outlasts_id_window(tasks: Any, id: str | None) -> None:
+    call = tasks.describe.using(on_commit="local", queue_name="idle", id=id)
+    with transaction.atomic("local"):
+        result = call.enqueue(1)
+    with working(default_task_backend, "idle"):
+        finish(result)
+        finish(call.enqueue(2))
+    assert call.get_result(result.id).args == [1]
+
+
+def test_moved_and_renamed_tasks(tasks: Any) -> None:
+    """The messages and result IDs are those of version 0.5.0."""
+    for name, now in ("moved", tasks.moved), ("former", tasks.describe):
+        message = {"task": f"django_site.tasks.{name}", "priority": 0, "args": [], "kwargs": {}}
+        token = name.encode().hex().zfill(20)
+        at = Client().publish("site.default", message, id=token, headers={"tenant": "a"})
+        assert now.wait_result(f"default:{at.partition}:{at.offset}:{token}", 60).status == "SUCCESSFUL"
+    with pytest.raises(InvalidTask, match=r"both django_site\.tasks\.echo and test_django\.double"):
+        task(aliases=["django_site.tasks.echo"])(double)
+    with pytest.raises(TypeError, match="list of names"):
+        task(aliases="a.b")(double)
+
+
+def test_the_worker_sets_a_declared_schedule(tasks: Any) -> None:
+    finish(tasks.echo.enqueue(1))  # so the worker has started
+    client = Client()
+    nightly = client.request("GET", "/v1/topics/site.default/cron/declared.nightly")
+    assert (nightly["cron"], nightly["zone"], nightly["key"]) == ("0 3 1 1 *", "Asia/Tokyo", "night")
+    headers = {header["name"]: header["value"] for header in nightly["headers"]}
+    at = client.publish("site.default", nightly["value"], headers={**headers, "tenant": "a"})  # as an occurrence
+    result = tasks.describe.wait_result(f"default:{at.partition}:{at.offset}:", 60)
+    assert (result.kwargs, result.return_value[2]) == ({"number": 3}, "60000")
+
+
+@contextlib.contextmanager
+def silent_broker(**options: object) -> Iterator[None]:
+    """Configures a broker that accepts connections, but never answers."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        options = {"URL": f"http://127.0.0.1:{server.getsockname()[1]}", **options}
+        with override_settings(TASKS={"default": {"BACKEND": "millrace.django.Backend", "OPTIONS": options}}):
+            yield
+
+
+def test_the_fixture_replaces_the_configured_broker(tasks: Any) -> None:
+    with silent_broker(PREFIX="redirected"), working(default_task_backend):
+        assert finish(tasks.echo.enqueue(1)).return_value == 1
+
+
+def test_the_timeout(tasks: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("MILLRACE_TEST_URL")
+    # The first check of the connection ends the attempt, unless a slow machine has not even begun it.
+    # Without the option, the error would say 12 s.
+    first_pause = r"^[^;]*(timed out after 0\.2s|not sent)"
+    with silent_broker(TIMEOUT="100ms"):
+        with pytest.raises(MillraceError, match=first_pause):
+            tasks.echo.enqueue(1)
+        for method in tasks.echo.get_result, tasks.echo.get_backend().cancel:
+            with pytest.raises(MillraceError, match=first_pause):
+                method("default:0:0:a")
+    for timeout in 0, "soon", None, float("inf"):
+        with pytest.raises(ImproperlyConfigured, match="TIMEOUT"):
+            Backend("default", {"OPTIONS": {"TIMEOUT": timeout}})
+
+
 def test_bad_input(tasks: Any) -> None:
     other_job = finish(tasks.echo.enqueue(1)).id + "0"
     deferred = [f"default:0:t{digit * 10}:a" for digit in "029"]
@@ -189,26 +349,43 @@ def postgresql(directory: str) -> Iterator[None]:
 
 
 def test_a_restart_of_postgresql_fails_no_job(tasks: Any) -> None:
-    for task in tasks.session, tasks.async_session, tasks.session:
+    for query in tasks.session, tasks.async_session, tasks.session:
         with postgresql(os.environ["PGHOST"]):
-            first, second = finish(task.enqueue()), finish(task.enqueue())
+            first, second = finish(query.enqueue()), finish(query.enqueue())
         assert first.errors == []
         assert first.return_value == second.return_value  # a sound connection is kept
 
 
 @pytest.mark.usefixtures("millrace_url")
-def test_the_example(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_example(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
-    manage = str(HERE.parents[2] / "examples/django/manage.py")
+    example = shutil.copytree(
+        ROOT / "examples/django", tmp_path / "example", ignore=shutil.ignore_patterns("*.sqlite3")
+    )
+    subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=example, check=True, timeout=120)
+    manage = str(example / "manage.py")
     visit = """
 import time
 from django.test import Client
 browser = Client(SERVER_NAME="localhost")
-url = browser.post("/quotes", {"quantity": 3}).url
-while (answer := browser.get(url).json())["status"] in ("READY", "RUNNING"):
+url = browser.post("/orders", {"email": "ada@example.com", "cents": 750}).url
+while (answer := browser.get(url).json())["invoice"] in ("READY", "RUNNING"):
     time.sleep(0.05)
-assert answer == {"status": "SUCCESSFUL", "cents": 750}, answer
-assert browser.get("/quotes/unknown").status_code == 404
+assert answer == {"paid": False, "invoice": "INV-00001"}, answer
+assert browser.post(url + "/pay", follow=True).json()["paid"]
+assert browser.post("/orders", {"cents": "many"}).status_code == 400
 """
+    subprocess.run([sys.executable, manage, "migrate", "--run-syncdb"], check=True, timeout=60)
     with running(sys.executable, manage, "millrace_worker", "--concurrency", "1"):
         subprocess.run([sys.executable, manage, "shell", "-c", visit], check=True, timeout=60)
+    cleanup = Client().request("GET", "/v1/topics/shop.default/cron/declared.nightly-cleanup")
+    assert (cleanup["cron"], cleanup["zone"], cleanup["lane"]) == ("30 3 * * *", "Europe/Berlin", "background")
+
+
+@pytest.mark.usefixtures("millrace_url")
+def test_djangos_own_tests(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
+    directory = Path(os.environ.get("TEST_DJANGO_SUITE", ROOT / "bin/tools/.django/task-tests"))
+    if not directory.exists() and not os.environ.get("TEST_REQUIRE_TOOLS"):
+        pytest.skip("needs .ci/tools sdk")
+    subprocess.run([sys.executable, HERE / "django_suite.py", directory], check=True, timeout=300)

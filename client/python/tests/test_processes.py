@@ -81,7 +81,7 @@ class Tenants(millrace.Hook):
     @contextlib.contextmanager
     def publish(self, topic: str, messages: Sequence[Outgoing]) -> Iterator[None]:
         for message in messages:
-            message.headers = {"tenant": "acme"}
+            message.headers = {**(message.headers or {}), "tenant": "acme"}
         with contextlib.suppress(MillraceError):
             yield
 

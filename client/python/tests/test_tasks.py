@@ -2,9 +2,11 @@
 
 import asyncio
 import os
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, assert_type
@@ -15,6 +17,7 @@ from test_processes import until
 
 import millrace
 from millrace import Client, ResultUnavailable, TaskFailed, Tasks
+from millrace._http import time_limit
 from millrace.testing import working
 
 WORKER = Path(sys.executable).with_name("millrace-worker")
@@ -110,6 +113,56 @@ def test_only_registered_tasks_run(millrace_client: Client) -> None:
         assert "not registered" in str(millrace_client.status("tasks.default", "workers", unknown).error)
         deployed.task(name="os.getpid")(lambda: "new")
         assert millrace_client.wait("tasks.default", "workers", unknown, timeout=60).result == '"new"'
+
+
+def test_a_renamed_task_runs_under_its_aliases() -> None:
+    before, after = Tasks(), Tasks()
+    pending = before.task(name="old")(abs).enqueue(-1)
+    after.task(name="new", aliases=["old"])(abs)
+    with working(after):
+        assert pending.result(60) == 1
+    with pytest.raises(ValueError, match="'old' is already registered"):
+        after.task(aliases=["old"])(until)
+    with pytest.raises(TypeError, match="list of names"):
+        after.task(aliases="older")(until)
+
+
+def test_topic_settings(millrace_client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    def deploy(**settings: int | str) -> Tasks:
+        return Tasks(topics={"default": settings})
+
+    def topic() -> tuple[str, str]:
+        settings = millrace_client.request("GET", "/v1/topics/tasks.default")["settings"]
+        return settings["partitions"], settings["retention"]
+
+    deploy(partitions=3).task(abs).enqueue(1)
+    deploy(partitions=3, retention="1d").task(abs).enqueue(1)
+    assert topic() == ("3", "7d")
+    deploy(partitions=3, retention="1d")._queues.prepare("default")
+    deploy(partitions=4)._queues.prepare("default")  # refused, because the topic remembers IDs
+    assert topic() == ("3", "1d") and "cannot apply the topic settings" in caplog.text
+    with pytest.raises(millrace.MillraceError, match="partitons"):
+        deploy(partitons=3).task(abs).enqueue(1)
+
+
+def test_the_fixture_replaces_the_configured_broker(millrace_client: Client) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as production:
+        configured = Tasks(Client(f"http://127.0.0.1:{production.getsockname()[1]}", timeout=1))
+        configured.task(abs).enqueue(1)
+    assert len(millrace_client.read("tasks.default").messages) == 1
+
+
+def test_a_time_limit_ends_the_wait_behind_another_thread() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as thread:
+        client = Client(f"http://127.0.0.1:{server.getsockname()[1]}")
+        earlier = thread.submit(client.publish, "topic", "without a limit")
+        with (
+            server.accept()[0],
+            time_limit(0.01),
+            pytest.raises(millrace.UnknownOutcomeError, match="publish timed out"),
+        ):
+            client.publish("topic", "with a limit")
+        assert isinstance(earlier.exception(), millrace.UnknownOutcomeError)
 
 
 def test_a_script_enqueues_under_its_module_name(millrace_client: Client, tmp_path: Path) -> None:

@@ -1,5 +1,6 @@
 """A backend for django.tasks. As an installed app, it adds the command millrace_worker."""
 
 from ._backend import Backend
+from ._task import Task, task
 
-__all__ = ["Backend"]
+__all__ = ["Backend", "Task", "task"]

@@ -3,59 +3,70 @@
 from __future__ import annotations  # Django's classes are generic only in its type stubs
 
 import functools
-import importlib
-import sys
-import time
-from collections.abc import Sequence
+import hashlib
+import math
+import re
+from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Any
 
-from django.apps import apps
+from asgiref.sync import sync_to_async
+from django import tasks
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
+from django.db import transaction
 from django.dispatch import receiver
-from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks import TaskResult, TaskResultStatus
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import TaskResultDoesNotExist
 from django.tasks.signals import task_enqueued
 from django.utils import timezone
-from django.utils.json import normalize_json
-from django.utils.module_loading import autodiscover_modules, import_string
+from django.utils.module_loading import import_string
 
+from .._async import AsyncClient
+from .._batch import Line
 from .._client import Client
+from .._durations import Duration, seconds
 from .._errors import Dead, MillraceError
-from .._queues import DEFAULTS, PublishOptions, Queues, TaskCall, new_id
+from .._http import time_limit
+from .._queues import DEFAULTS, QUEUE, PublishOptions, Queues, TaskCall, new_id
 from .._runner import check_handler
-from .._types import Priority
+from .._types import ID, Fields, Outgoing, Published
+from ._commit import RESULT_HEADER, EarlyID, open_transaction
 from ._lookup import ResultID, history, read_call, read_status
+from ._registry import discover, register, registered
 from ._result import Result, local_time
+from ._task import Task, call_of, options_of
 
-OPTIONS = {"URL", "TOKEN", "SSL", "HOOK", "PREFIX", "QUEUE_SETTINGS", "IMPORTS"}
+OPTIONS = {
+    "URL",
+    "TOKEN",
+    "SSL",
+    "HOOK",
+    "PREFIX",
+    "QUEUE_SETTINGS",
+    "TOPIC_SETTINGS",
+    "IMPORTS",
+    "TIMEOUT",
+    "ON_COMMIT",
+}
 NOT_FOUND = {"UNKNOWN_JOB", "UNKNOWN_TOPIC", "UNKNOWN_PARTITION", "OFFSET_OUT_OF_RANGE", "BAD_NAME"}
 
-# Shared by all backends: Django creates one for each thread, and using(backend=) sends a task to any alias.
-_registered: dict[str, Task[..., Any]] = {}
+# In seconds.
+DEFAULT_TIMEOUT = 5  # a web request is waiting
+WORKER_TIMEOUT = 30  # of the worker's own requests, which should outlast an election
 
 
 @functools.cache
 def _open(alias: str) -> Queues:
     options = settings.TASKS[alias].get("OPTIONS", {})
     hook = import_string(options["HOOK"])() if "HOOK" in options else None
-    client = Client(options.get("URL"), token=options.get("TOKEN"), ssl=options.get("SSL"), hook=hook)
+    timeout = max(WORKER_TIMEOUT, _timeout_of(alias, options))
+    client = Client(options.get("URL"), token=options.get("TOKEN"), ssl=options.get("SSL"), timeout=timeout, hook=hook)
     defaults = {**DEFAULTS, "strict_lanes": True}  # supports_priority promises an order
-    return Queues(client, options.get("PREFIX", "tasks"), options.get("QUEUE_SETTINGS", {}), defaults)
-
-
-@functools.cache
-def _discover(*modules: str) -> None:
-    autodiscover_modules("tasks")
-    for module in modules:
-        importlib.import_module(module)
-    # A task that is declared for another kind of backend has not passed validate_task.
-    for name in sys.modules.keys() & {*modules, *(f"{app.name}.tasks" for app in apps.get_app_configs())}:
-        for value in list(vars(sys.modules[name]).values()):
-            if issubclass(type(value), Task):  # isinstance would evaluate Django's lazy objects
-                _registered.setdefault(value.module_path, value)
+    prefix = options.get("PREFIX", "tasks")
+    return Queues(client, prefix, options.get("QUEUE_SETTINGS", {}), defaults, options.get("TOPIC_SETTINGS", {}))
 
 
 @receiver(setting_changed)
@@ -64,15 +75,32 @@ def _forget_clients(setting: str, **_: object) -> None:
         _open.cache_clear()
 
 
-def _lane(priority: int) -> Priority:
-    if priority > 0:
-        return "critical" if priority >= 50 else "high"
-    if priority < 0:
-        return "background" if priority <= -50 else "low"
-    return "normal"
+def _timeout_of(alias: str, options: Fields) -> float:
+    try:
+        timeout = seconds(options.get("TIMEOUT", DEFAULT_TIMEOUT))
+    except (TypeError, ValueError) as error:
+        raise ImproperlyConfigured(f"the TIMEOUT of TASKS[{alias!r}]: {error}") from error
+    if not 0 < timeout < math.inf:
+        raise ImproperlyConfigured(f"the TIMEOUT of TASKS[{alias!r}] must be positive and finite")
+    return timeout
+
+
+def _message_id(own: ID) -> str:
+    """It becomes part of the result ID, which Django limits to 63 characters and applications put into URLs."""
+    text = str(own)
+    return text if re.fullmatch(r"[\w.-]{1,32}", text, re.ASCII) else hashlib.sha256(text.encode()).hexdigest()[:32]
+
+
+def _times(task: tasks.Task[..., Any], now: datetime, has_own_id: bool) -> Fields:
+    """Returns fields of the message. The broker refuses a repeated ID with another value, so that has no times."""
+    if has_own_id:
+        return {"deferred": True} if task.run_after else {}
+    run_after = {"run_after": task.run_after.timestamp()} if task.run_after else {}
+    return {**run_after, "enqueued_at": now.timestamp()}
 
 
 class Backend(BaseTaskBackend):
+    task_class = Task
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
@@ -82,45 +110,98 @@ class Backend(BaseTaskBackend):
         super().__init__(alias, params)
         if unknown := self.options.keys() - OPTIONS:
             raise ImproperlyConfigured(f"TASKS[{alias!r}] has the options {sorted(unknown)}; use {sorted(OPTIONS)}")
+        self._timeout = _timeout_of(alias, self.options)
 
     @property
     def _queues(self) -> Queues:
         return _open(self.alias)
 
-    def _tasks(self) -> dict[str, Task[..., Any]]:
-        _discover(*self.options.get("IMPORTS", ()))
-        return _registered
+    def _tasks(self) -> Mapping[str, tasks.Task[..., Any]]:
+        discover(*self.options.get("IMPORTS", ()))
+        return registered
 
-    def validate_task(self, task: Task[..., Any]) -> None:
+    def validate_task(self, task: tasks.Task[..., Any]) -> None:
         """Also registers the task: Django has no registry, but calls this from @task."""
         super().validate_task(task)
         check_handler(task.func)
-        _registered.setdefault(task.module_path, task)
+        register(task)
 
-    def enqueue(self, task: Task[..., Any], args: Sequence[Any], kwargs: dict[str, Any]) -> Result:
+    def enqueue(self, task: tasks.Task[..., Any], args: Sequence[Any], kwargs: dict[str, Any]) -> Result:
         self.validate_task(task)
-        token, now = new_id(), timezone.now()
-        options = PublishOptions(id=token, priority=_lane(task.priority))
-        more: dict[str, float] = {"priority": task.priority}
-        if task.run_after:
-            more["run_after"] = task.run_after.timestamp()
-            if (delay := more["run_after"] - time.time()) > 0:
-                options["delay"] = delay
-                more["enqueued_at"] = now.timestamp()  # the trace loses it if the wait outlasts the retention
-        named = {name: normalize_json(value) for name, value in kwargs.items()}
-        call = TaskCall(task.module_path, [normalize_json(v) for v in args], named, more)
-        at = self._queues.enqueue(task.queue_name, call, **options)
-        result = Result.of(task, str(ResultID(task.queue_name, at, token)), call)
-        result.update(enqueued_at=now)
-        task_enqueued.send(type(self), task_result=result)
+        options = options_of(task)
+        has_own_id = "id" in options
+        token = _message_id(options["id"]) if has_own_id else new_id()
+        call = call_of(task, args, kwargs, {})
+        result = Result.of(task, "", call)
+
+        def publish(early_id: EarlyID | None) -> None:
+            now = timezone.now()
+            final = options_of(task) | PublishOptions(id=token)  # again, because the delay counts from now
+            if early_id:
+                final["headers"] = {**options.get("headers", {}), RESULT_HEADER: str(early_id)}
+            timed = call._replace(more={**call.more, **_times(task, now, has_own_id)})
+            with time_limit(self._timeout):
+                at = self._queues.enqueue(task.queue_name, timed, **final)
+            result.update(id=str(early_id or ResultID(task.queue_name, at, token)), enqueued_at=now)
+            task_enqueued.send(type(self), task_result=result)
+
+        if database := open_transaction(self._on_commit(task)):
+            Line(Outgoing(call.encode(), **options))  # a bad argument or option must raise before the commit
+            early_id = EarlyID(task.queue_name, token, int(timezone.now().timestamp()) if has_own_id else None)
+            result.update(id=str(early_id))
+            transaction.on_commit(lambda: publish(early_id), using=database)
+        else:
+            publish(None)
         return result
 
+    def _on_commit(self, task: tasks.Task[..., Any]) -> bool | str:
+        default: bool | str = self.options.get("ON_COMMIT", False)
+        return task.on_commit if isinstance(task, Task) and task.on_commit is not None else default
+
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
+        self._tasks()  # imports, which must not use up the timeout
+        with time_limit(self._timeout):
+            return self._read(result_id)[1]
+
+    def cancel(self, result_id: str) -> TaskResult[..., Any]:
+        """Cancels a call unless it has finished, and returns its result. Raises as `get_result` does."""
+        self._tasks()
+        with time_limit(self._timeout):
+            id, result = self._read(result_id)  # which checks that the job at that position is this call
+            if result.is_finished:
+                return result
+            self._queues.client.cancel(*self._job(id))
+            return self._read(result_id)[1]
+
+    async def acancel(self, result_id: str) -> TaskResult[..., Any]:
+        return await sync_to_async(self.cancel)(result_id)
+
+    def wait_result(self, result_id: str, timeout: Duration | None = None) -> TaskResult[..., Any]:
+        """Returns the result once the call has finished, successfully or not, or raises TimeoutError."""
+        self._queues.client.wait(*self._checked_job(result_id), timeout=timeout)
+        return self.get_result(result_id)
+
+    async def await_result(self, result_id: str, timeout: Duration | None = None) -> TaskResult[..., Any]:
+        job = await sync_to_async(self._checked_job)(result_id)
+        await AsyncClient._sharing(self._queues.client).wait(*job, timeout=timeout)
+        return await self.aget_result(result_id)
+
+    def _checked_job(self, result_id: str) -> tuple[str, str, Published]:
+        self._tasks()
+        with time_limit(self._timeout):
+            return self._job(self._read(result_id)[0])
+
+    def _job(self, id: ResultID) -> tuple[str, str, Published]:
+        return self._queues.topic(id.queue), QUEUE, id.at
+
+    def _read(self, result_id: str) -> tuple[ResultID, Result]:
         try:
-            id = ResultID.parse(result_id)
+            id = EarlyID.parse(result_id) or ResultID.parse(result_id)
             if self.queues and id.queue not in self.queues:
                 raise LookupError("the backend has no such queue")
             client, topic = self._queues.client, self._queues.topic(id.queue)
+            if isinstance(id, EarlyID):
+                id = id.locate(client, topic)
             status = read_status(client, topic, id.at)  # first, so that a finished job has all its events
             events = history(client, topic, id.at)
             result = self._result(id, read_call(client, topic, id, events))
@@ -128,12 +209,13 @@ class Backend(BaseTaskBackend):
             if isinstance(error, MillraceError) and error.code not in NOT_FOUND:
                 raise
             raise TaskResultDoesNotExist(f"{result_id}: {error}") from error
+        result.update(id=result_id)
         result.add_history(events)
         if status and status.ended and not result.is_finished:
             result.end(status)
         elif status and status.state == "leased":
             result.update(status=TaskResultStatus.RUNNING)
-        return result
+        return id, result
 
     def _result(self, id: ResultID, call: TaskCall) -> Result:
         run_after = local_time(call.more["run_after"]) if "run_after" in call.more else None

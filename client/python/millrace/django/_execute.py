@@ -20,8 +20,17 @@ from .._tasks import running_job
 from .._threads import log
 from .._types import Fields, Job, Published
 from ._backend import Backend
+from ._commit import RESULT_HEADER
 from ._lookup import ID_HEADER, ResultID, get, history
 from ._result import Result, class_path, local_time, to_reason
+
+
+class NotJSON(Dead):
+    """Django counts such a return value as a failure with the original error. No retry cures it."""
+
+    def __init__(self, original: Exception) -> None:
+        super().__init__(f"the return value is not JSON: {original}")
+        self.original = original
 
 
 def load(alias: str) -> Backend:
@@ -42,10 +51,11 @@ def run(alias: str, worker: str, job: Job) -> AsJSON:
     backend = load(alias)
     call = TaskCall.decode(job.value)
     queue = job.topic.removeprefix(backend._queues.topic(""))
-    events = _history(backend, job, deferred="run_after" in call.more)
+    events = _history(backend, job, deferred="run_after" in call.more or "deferred" in call.more)
     ticket = next((event["from_ticket"] for event in events if "from_ticket" in event), None)
     id = ResultID(queue, Published(job.partition, job.offset, ticket), str(job.headers.get(ID_HEADER, "")))
     result = backend._result(id, call)
+    result.update(id=str(job.headers.get(RESULT_HEADER, id)))
     result.add_history(events)
     enqueued_at = result.enqueued_at or local_time(job.timestamp.timestamp())
     result.update(status=TaskResultStatus.RUNNING, enqueued_at=enqueued_at)
@@ -57,6 +67,14 @@ def run(alias: str, worker: str, job: Job) -> AsJSON:
     finally:
         db.reset_queries()
         db.close_old_connections()
+
+
+def run_in_test(alias: str, job: Job) -> AsJSON:
+    """A connection that stayed open in the worker's thread would keep the test database from being dropped."""
+    try:
+        return run(alias, "test", job)
+    finally:
+        db.connections.close_all()
 
 
 def _history(backend: Backend, job: Job, deferred: bool) -> list[Fields]:
@@ -90,8 +108,9 @@ def _call(backend: Backend, result: Result, job: Job) -> object:
     except BaseException as error:
         result.update(status=TaskResultStatus.READY)
         if not isinstance(error, Release | Snooze):
-            set_reason(error, to_reason(error))
-            result.errors.append(TaskError(exception_class_path=class_path(error), traceback=traceback.format_exc()))
+            shown = error.original if isinstance(error, NotJSON) else error
+            set_reason(error, to_reason(shown))
+            result.errors.append(TaskError(exception_class_path=class_path(shown), traceback=traceback.format_exc()))
             if isinstance(error, Dead) or _is_last_attempt(backend, job):
                 result.update(status=TaskResultStatus.FAILED, finished_at=timezone.now())
         task_finished.send_robust(type(backend), task_result=result)  # here, because receivers read sys.exc_info()
@@ -104,8 +123,9 @@ def _call(backend: Backend, result: Result, job: Job) -> object:
 def _normalize(value: object) -> object:
     try:
         return normalize_json(value)
-    except (TypeError, ValueError, RecursionError) as error:  # Django counts it as a failure, which no retry cures
-        raise Dead(f"the return value is not JSON: {error}") from error
+    except (TypeError, ValueError, RecursionError) as error:
+        error.add_note("the return value is not JSON")
+        raise NotJSON(error) from error
 
 
 def _is_last_attempt(backend: Backend, job: Job) -> bool:

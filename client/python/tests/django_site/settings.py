@@ -1,7 +1,10 @@
 import os
 
 INSTALLED_APPS = ["millrace.django", "django_site"]
-DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "CONN_MAX_AGE": None}}
+DATABASES = {
+    "default": {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "CONN_MAX_AGE": None},
+    "local": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
+}
 SIGNALS_FILE = os.environ.get("SIGNALS_FILE", os.devnull)
 TASKS = {
     "immediate": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"},
@@ -10,6 +13,7 @@ TASKS = {
         "QUEUES": ["default", "idle"],
         "OPTIONS": {
             "PREFIX": "site",
+            "TOPIC_SETTINGS": {"default": {"partitions": 4}},
             "HOOK": "test_processes.Tenants",
             "QUEUE_SETTINGS": {"default": {"max_attempts": 2, "backoff_min": 0}},
         },

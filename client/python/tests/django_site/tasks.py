@@ -13,6 +13,10 @@ from django.tasks import TaskContext, TaskResult, task
 from django.tasks.signals import task_enqueued, task_finished, task_started
 from test_processes import tenant, until
 
+import millrace.django
+
+from .billing import moved as moved  # it was defined here once
+
 
 @receiver([task_enqueued, task_started, task_finished])
 def record(signal: object, task_result: TaskResult[..., Any], **_: object) -> None:
@@ -65,3 +69,17 @@ async def async_session() -> object:
 @task(backend="immediate", takes_context=True)
 def elsewhere(context: TaskContext[Any, Any]) -> str:
     return context.task_result.backend
+
+
+@millrace.django.task(takes_context=True, job_timeout="1m", aliases=["django_site.tasks.former"])
+def describe(context: TaskContext[Any, Any], number: float = 0) -> list[object]:
+    job = millrace.current_job()
+    return [context.task_result.id, job.key, job.headers.get("x-timeout-ms"), job.headers.get("colour")]
+
+
+@task(job_timeout=0.1)  # Django's own decorator passes the option on
+def too_slow() -> None:
+    millrace.current_job().cancelled.wait()
+
+
+describe.using(key="night").schedule(millrace.Schedule("nightly", cron="0 3 1 1 *", zone="Asia/Tokyo"), number=3)

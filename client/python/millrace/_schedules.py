@@ -1,0 +1,179 @@
+"""Schedules that are declared beside a task, and how workers keep the broker's schedules equal to them.
+
+During a rolling deploy, workers with different declarations run side by side, and none can tell which is newer.
+So a worker renews a timestamp on the schedules that match its code, and it replaces or deletes another schedule only
+after the renewals have stopped.
+"""
+
+import hashlib
+import re
+import threading
+import time
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import KW_ONLY, dataclass
+from typing import Literal, NamedTuple
+
+from ._batch import timeout_header
+from ._durations import Duration, seconds
+from ._errors import MillraceError
+from ._http import Request, parse, time_limit, topic_path
+from ._queues import PublishOptions, Queues, TaskCall
+from ._threads import log, spawn
+from ._types import Fields
+
+PREFIX = "declared."  # of the names in the broker, so that a worker need not list a topic's other schedules
+HEADER = "x-declared"  # DIGEST:TIME
+
+# In seconds.
+SYNC_INTERVAL = 30
+RENEW_AFTER = 120
+EXPIRE_AFTER = 300
+FIRST_SYNC_LIMIT = 5  # a worker does not wait longer than this for the partition that has the schedules
+
+
+@dataclass(frozen=True)
+class Schedule:
+    """When a task runs. Give either `cron` or `every`. The name identifies it within its queue."""
+
+    name: str
+    _: KW_ONLY
+    cron: str | None = None
+    zone: str | None = None
+    every: Duration | None = None
+    missed: Literal["latest", "all", "skip"] | None = None
+
+    def __post_init__(self) -> None:
+        if not re.fullmatch(r"[\w.-]{1,190}", self.name, re.ASCII):
+            raise ValueError("a schedule's name has 1 to 190 letters, digits, periods, hyphens and underscores")
+        if (self.cron is None) == (self.every is None):
+            raise ValueError("give either cron or every")
+
+
+class Declaration(NamedTuple):
+    schedule: Schedule
+    value: str
+    options: PublishOptions  # only those that a schedule can have
+
+    def digest(self) -> str:
+        """Is the same in every process that has the same declaration."""
+        when, options = self.schedule, self.options
+        times = when.cron, when.zone, when.every and seconds(when.every), when.missed
+        message = self.value, options.get("key"), options.get("priority"), sorted(options["headers"].items())
+        return hashlib.sha256(repr((times, message)).encode()).hexdigest()[:16]
+
+
+class Schedules:
+    """The declarations of one application."""
+
+    def __init__(self) -> None:
+        self.by_queue: dict[str, dict[str, Declaration]] = {}
+
+    def declare(self, queue: str, schedule: Schedule, call: TaskCall, options: PublishOptions) -> None:
+        if unsupported := [name for name in ("id", "delay", "ttl") if options.get(name) is not None]:
+            raise ValueError(f"a schedule cannot have the option {unsupported[0]}")
+        headers = {**(options.get("headers") or {}), **timeout_header(options.get("job_timeout"))}
+        declaration = Declaration(schedule, call.encode(), options | {"headers": headers})
+        if self.by_queue.setdefault(queue, {}).setdefault(PREFIX + schedule.name, declaration) != declaration:
+            raise ValueError(f"the queue {queue!r} already has another schedule named {schedule.name!r}")
+
+
+class Stamp(NamedTuple):
+    """Which declaration a schedule in the broker has, and when a worker last confirmed it."""
+
+    digest: str
+    renewed_at: int
+
+    @staticmethod
+    def of(schedule: Fields) -> "Stamp":
+        """A schedule that was set by hand has no stamp, and counts as expired."""
+        for header in schedule.get("headers", ()):
+            if header.get("name") == HEADER and (match := re.fullmatch(r"(\w+):(\d{1,18})", header.get("value", ""))):
+                return Stamp(match[1], int(match[2]))
+        return Stamp("", 0)
+
+
+class Synchronizer:
+    """Applies one worker's declarations to one queue."""
+
+    def __init__(self, queues: Queues, queue: str, declared: Mapping[str, Declaration]) -> None:
+        self._client = queues.client
+        self._topic = queues.topic(queue)
+        self._declared = declared
+        self._starting = True  # a deploy takes effect at once, so the first pass overrides other workers
+
+    def sync(self, now: float) -> None:
+        stamps = {schedule["name"]: Stamp.of(schedule) for schedule in self._list()}
+        for name, declaration in self._declared.items():
+            stamp = stamps.get(name)
+            if stamp and stamp.digest == declaration.digest():
+                if now - stamp.renewed_at >= RENEW_AFTER:
+                    self._put(name, declaration, now)
+            elif stamp is None or self._starting or now - stamp.renewed_at >= EXPIRE_AFTER:
+                self._put(name, declaration, now)
+                log.info("set the schedule %s of %s", name, self._topic)
+        for name in stamps.keys() - self._declared.keys():
+            if now - stamps[name].renewed_at >= EXPIRE_AFTER:
+                self._delete(name)
+            elif self._starting:
+                log.info("the schedule %s of %s will be deleted unless another worker declares it", name, self._topic)
+        self._starting = False
+
+    def try_sync(self, *, strict: bool) -> None:
+        """With `strict`, it raises an error that shows the declarations or the worker's rights to be wrong."""
+        try:
+            self.sync(time.time())
+        except MillraceError as error:
+            if strict and self._declared and not error.retriable:
+                raise
+            if self._declared or error.code != "DENIED":  # a worker without schedules needs no rights for them
+                log.warning("cannot update the schedules of %s: %s", self._topic, error)
+
+    def _list(self) -> Iterator[Fields]:
+        """The broker lists schedules in the order of their names."""
+        after = PREFIX
+        while after.startswith(PREFIX):
+            request = Request("GET", topic_path(self._topic, "cron"), query={"after": after})
+            page = parse(self._client._session().http.send(request).body)
+            yield from (schedule for schedule in page["schedules"] if schedule["name"].startswith(PREFIX))
+            after = page.get("next") or ""
+
+    def _put(self, name: str, declaration: Declaration, now: float) -> None:
+        when, options = declaration.schedule, declaration.options
+        try:
+            self._client.ensure_schedule(
+                self._topic,
+                name,
+                declaration.value,
+                cron=when.cron,
+                zone=when.zone,
+                every=when.every,
+                missed=when.missed,
+                key=options.get("key"),
+                priority=options.get("priority"),
+                headers={**options["headers"], HEADER: f"{declaration.digest()}:{int(now)}"},
+            )
+        except MillraceError as error:
+            raise MillraceError(error.code, f"the schedule {when.name}: {error.detail}", error.status) from error
+
+    def _delete(self, name: str) -> None:
+        try:
+            self._client.request("DELETE", topic_path(self._topic, "cron", name))
+        except MillraceError as error:
+            if error.status != 404:  # another worker was faster
+                raise
+        log.info("deleted the schedule %s of %s, which no worker declares", name, self._topic)
+
+
+def keep_in_sync(queues: Queues, names: Collection[str], schedules: Schedules, stop: threading.Event) -> None:
+    """Applies the declarations of these queues now, and then in the background until `stop` is set."""
+    synchronizers = [Synchronizer(queues, name, schedules.by_queue.get(name, {})) for name in names]
+    for synchronizer in synchronizers:
+        with time_limit(FIRST_SYNC_LIMIT):
+            synchronizer.try_sync(strict=True)
+
+    def repeat() -> None:
+        while not stop.wait(SYNC_INTERVAL):
+            for synchronizer in synchronizers:
+                synchronizer.try_sync(strict=False)
+
+    spawn("millrace-schedules", repeat)
