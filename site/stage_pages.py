@@ -41,6 +41,7 @@ READERS = {
     "For operators": "operations",
     "Reference": "reference",
     "For contributors": "contributing",
+    "Design": "design",
 }
 
 Files = dict[Path, Path]  # from the path in the repository to the path in the site
@@ -89,10 +90,11 @@ def navigation(files: Files) -> Navigation:
                 tab.append({subject[0].upper() + subject[1:]: pages})
         if directory == "reference":
             tab.append({"Client APIs": [unplaced.pop(source) for source in API_PAGES]})
+        if directory == "design":
+            tab.append({"Decisions": decisions(files)})
         if unplaced:
             tab.append({"More": list(unplaced.values())})
         tabs.append({heading: tab})
-    tabs.append({"Decisions": decisions(files)})
     return tabs
 
 
