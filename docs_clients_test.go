@@ -3,6 +3,8 @@
 package millrace_test
 
 import (
+	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -37,6 +39,38 @@ export npm_config_prefer_offline=true npm_config_audit=false npm_config_update_n
 	r.follow(strings.ReplaceAll(tutorialIn(t, "JavaScript"), "../millrace/client/", "../"))
 }
 
+// runExample runs a program against a new broker, beside its workers. Each command is a program and its arguments.
+// It returns what the program printed.
+func runExample(t *testing.T, env, program []string, workers ...[]string) string {
+	t.Helper()
+	dir := t.TempDir()
+	build(t, filepath.Join(dir, "bin", "millrace"))
+	at := startBroker(t, dir, "--api", "127.0.0.1:0")
+	start := func(command []string) *system.Process {
+		cmd := exec.Command(command[0], command[1:]...)
+		cmd.Dir = dir
+		cmd.Env = append([]string{"MILLRACE_ADDR=" + at.Client, "MILLRACE_URL=http://" + at.API, "PATH=" + dir + "/bin"}, env...)
+		return system.Start(t, cmd)
+	}
+	for _, worker := range workers {
+		defer start(worker).Stop(t)
+	}
+	p := start(program)
+	require.Zero(t, p.Wait(t), "%s", &p.Stderr)
+	return p.Stdout.String()
+}
+
+var commentedPrint = regexp.MustCompile(`(?m)^\s*(?:print\(.*  #|console\.log\(.* //|fmt\.Print.* //) (.*\n)`)
+
+// expectedOutput joins the comments that follow the print statements of a program.
+func expectedOutput(program string) string {
+	var want strings.Builder
+	for _, m := range commentedPrint.FindAllStringSubmatch(program, -1) {
+		want.WriteString(m[1])
+	}
+	return want.String()
+}
+
 // TestManualPythonExamples runs the python blocks of each page as one program, beside the page's workers.
 func TestManualPythonExamples(t *testing.T) {
 	t.Parallel()
@@ -49,25 +83,90 @@ func TestManualPythonExamples(t *testing.T) {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
-			dir := t.TempDir()
-			build(t, filepath.Join(dir, "bin", "millrace"))
-			at := startBroker(t, dir, "--api", "127.0.0.1:0")
-			start := func(program string) *system.Process {
-				cmd := exec.Command(python, "-B", "-c", program)
-				cmd.Dir = dir
-				cmd.Env = []string{"PYTHONPATH=" + source, "MILLRACE_URL=http://" + at.API, "PATH=" + dir + "/bin"}
-				return system.Start(t, cmd)
-			}
+			var workers [][]string
 			for _, worker := range blocks(text, "python worker") {
-				defer start(worker).Stop(t)
+				workers = append(workers, []string{python, "-B", "-c", worker})
 			}
-			var want strings.Builder
-			for _, m := range regexp.MustCompile(`(?m)^ *print\(.*  # (.*\n)`).FindAllStringSubmatch(program, -1) {
-				want.WriteString(m[1])
-			}
-			p := start(program)
-			require.Zero(t, p.Wait(t), "%s", &p.Stderr)
-			require.Equal(t, want.String(), p.Stdout.String())
+			out := runExample(t, []string{"PYTHONPATH=" + source}, []string{python, "-B", "-c", program}, workers...)
+			require.Equal(t, expectedOutput(program), out)
 		})
 	}
+}
+
+const recipes = "docs/applications/recipes.md"
+
+// recipesIn returns the blocks of one kind on the page of recipes as one text.
+func recipesIn(t *testing.T, kind string) string {
+	t.Helper()
+	found := blocks(documents(t)[recipes], kind)
+	require.NotEmpty(t, found, kind)
+	return strings.Join(found, "\n")
+}
+
+func TestManualRecipesInTypeScript(t *testing.T) {
+	t.Parallel()
+	node := system.Tool(t, "node")
+	tools, err := filepath.Abs("client/typescript/node_modules")
+	require.NoError(t, err)
+	program := recipesIn(t, "ts")
+
+	// A package can import itself by its name, so the client is compiled with the recipes and need not be installed.
+	dir := t.TempDir()
+	require.NoError(t, os.CopyFS(filepath.Join(dir, "src"), os.DirFS("client/typescript/src")))
+	for name, text := range map[string]string{
+		"package.json": `{"name": "millrace-client", "type": "module", "exports": "./src/index.js"}`,
+		"recipes.ts":   program,
+		"worker.ts":    recipesIn(t, "ts worker"),
+	} {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	}
+	compile := exec.Command(system.Tool(t, tools+"/.bin/tsc"), "--strict", "--skipLibCheck", "--module", "nodenext",
+		"--lib", "es2023", "--typeRoots", tools+"/@types", "--types", "node", "recipes.ts", "worker.ts")
+	compile.Dir = dir
+	report, err := compile.CombinedOutput()
+	require.NoError(t, err, "%s", report)
+
+	out := runExample(t, nil, []string{node, dir + "/recipes.js"}, []string{node, dir + "/worker.js"})
+	require.Equal(t, expectedOutput(program), out)
+}
+
+// goRecipes is the program around the Go recipes.
+const goRecipes = `package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func main() {
+%s
+}
+`
+
+func TestManualRecipesInGo(t *testing.T) {
+	t.Parallel()
+	steps := recipesIn(t, "go steps")
+	binary := filepath.Join(t.TempDir(), "recipes")
+	require.NoError(t, os.WriteFile(binary+".go", fmt.Appendf(nil, goRecipes, steps), 0o600))
+	report, err := exec.Command("go", "build", "-o", binary, binary+".go").CombinedOutput()
+	require.NoError(t, err, "%s", report)
+
+	require.Equal(t, expectedOutput(steps), runExample(t, nil, []string{binary}))
 }
