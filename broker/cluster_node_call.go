@@ -25,6 +25,7 @@ const (
 	opEnd           leaderOp = "end"            // the committed end offset
 	opFindLetters   leaderOp = "find_letters"   // partition.Partition.FindLetters
 	opAppendLetters leaderOp = "append_letters" // partition.Partition.AppendLetters
+	opLetterFate    leaderOp = "letter_fate"    // partition.Partition.FindLetterFate. Release 0.5.0 answers UNSUPPORTED
 
 	opAppendOccurrences leaderOp = "append_occurrences" // partition.Partition.AppendOccurrences
 
@@ -38,7 +39,7 @@ func (o leaderOp) repeat() leadercall.Repeat {
 	switch o {
 	case opTransact: // only the client knows whether the transaction can be repeated
 		return leadercall.Once
-	case opResolve, opIdle, opOwnerEpoch, opEnd, opFindLetters, opAdmit:
+	case opResolve, opIdle, opOwnerEpoch, opEnd, opFindLetters, opLetterFate, opAdmit:
 		return leadercall.ReadOnly
 	}
 	return leadercall.Repeatable
@@ -58,6 +59,7 @@ type leaderRequest struct {
 
 	Position protocol.Position     `json:"position,omitzero"`
 	Letters  partition.LetterQuery `json:"letters,omitzero"`
+	Death    partition.Death       `json:"death,omitzero"`
 	Share    protocol.Run          `json:"share,omitzero"`
 	frames   []byte
 }
@@ -70,6 +72,8 @@ type leaderReply struct {
 	Found      []uint64      `json:"found,omitempty"`
 	Appended   bool          `json:"appended,omitempty"`
 	Waiting    *txn.Target   `json:"waiting,omitempty"`
+
+	Fate partition.LetterFate `json:"fate,omitzero"`
 }
 
 // call looks for a leader until ctx ends. A request that is sent once does so for a second, because its client retries.
@@ -161,6 +165,8 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 		reply.Offset = p.Visible().Offset
 	case opFindLetters:
 		reply.Found, err = p.core.FindLetters(ctx, &r.Letters)
+	case opLetterFate:
+		reply.Fate, err = p.core.FindLetterFate(ctx, r.Death)
 	case opAppendLetters:
 		if len(t.Partitions()) != r.Partitions { // a later leader of the source may have chosen another partition
 			return reply, &protocol.Error{Code: protocol.Fenced, Detail: "topic " + t.name + " has gained partitions"}

@@ -74,6 +74,30 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (partition
 	return b.catalog.letters(to, t.Topic), nil
 }
 
+// LetterFate asks the partition that gets the job's letters now, and then those that did while the topic had fewer.
+func (t topicHooks) LetterFate(ctx context.Context, name string, d partition.Death) (partition.LetterFate, error) {
+	holder, exists := t.broker.topics.get(name)
+	if !exists {
+		return partition.LetterFate{}, nil
+	}
+	asked := map[uint32]bool{}
+	for partitions := len(holder.Partitions()); partitions > 0; partitions-- {
+		n := partition.LetterPartition(d.Source.Partition, partitions)
+		if asked[n] {
+			continue
+		}
+		asked[n] = true
+		reply, err := t.broker.catalog.call(ctx, holder, n, &leaderRequest{Op: opLetterFate, Death: d})
+		if errors.Is(err, protocol.Unsupported) { // during an upgrade, the job stays dead as it did before
+			break
+		}
+		if err != nil || reply.Fate.Found {
+			return reply.Fate, err
+		}
+	}
+	return partition.LetterFate{}, nil
+}
+
 func (m *clusterNode) letters(t, source *Topic) partition.DeadLetterTopic {
 	return clusterLetters{t, t.meta.Load(), source.meta.Load()}
 }

@@ -11,11 +11,16 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// HeaderJobType is the header that names the type of a job, such as the function that it calls. With Latest, a job
+// replaces only those with the same key and type. The other rules for keys ignore it, and so does version 0.5.0.
+const HeaderJobType = jobwire.TypeHeader
+
 // Job names one message for Queue.Status and Queue.Wait. Ack.Job, JobAt, JobWithTicket and JobWithID return one.
 type Job struct {
 	lookup jobwire.Lookup
 	topic  string // empty = that of the queue
 	named  bool   // false for the zero value
+	follow jobwire.Search
 }
 
 // JobAt names the message at an offset.
@@ -30,7 +35,8 @@ func JobWithTicket(partition uint32, ticket uint64) Job {
 }
 
 // JobWithID names a message by its Message.ID, for as long as the topic's id_window, and after that while it is among
-// the oldest unfinished jobs. Every partition is asked for it, unless InPartition chooses one.
+// the oldest unfinished jobs. A UUID of version 7 that was made just before the publish lasts as long as the message.
+// Every partition is asked for it, unless InPartition chooses one.
 func JobWithID(id string) Job {
 	return Job{lookup: jobwire.Lookup{Partition: protocol.AllPartitions, Offset: NoOffset, ID: id}, named: id != ""}
 }
@@ -52,6 +58,14 @@ func (j Job) WithID(id string) Job {
 // deleted and created again, its status is protocol.UnknownJob instead of that of the new job at the same position.
 func (j Job) InTopic(id uint64) Job {
 	j.lookup.TopicID = id
+	return j
+}
+
+// Follow makes Status answer as Wait does: for the job that replaced this one under Latest, or for the copy that a
+// redrive made of it, however often that has happened. The status has the offset of that job. Brokers up to version
+// 0.5.0 follow no redrives.
+func (j Job) Follow() Job {
+	j.follow = jobwire.AllMoves
 	return j
 }
 
@@ -90,7 +104,7 @@ type JobStatus struct {
 	SupersededBy uint64 // the offset of the job that replaced this expired one, see Latest; 0 = none
 }
 
-// Ended reports whether the queue will not deliver the job again. A redrive creates another job.
+// Ended reports whether the queue will not deliver the job again. A redrive creates another job; see Job.Follow.
 func (s JobStatus) Ended() bool { return jobwire.Ended(s.State) }
 
 // Status returns the status of a job, for as long as the topic retains it. It needs the right to read the topic, and
@@ -105,7 +119,8 @@ func (q *Queue) Status(ctx context.Context, job Job) (JobStatus, error) {
 // Wait returns a job's status when it has ended, whether it was acked or not. The broker reports the end, so idle waits
 // cost next to nothing; version 0.4.0 is polled instead. Once it has found the job, it waits through outages of the
 // broker. If the topic is deleted meanwhile, it fails, even if the topic is created again. If retention removes the job
-// meanwhile, its state is expired. For a superseded job, it waits for the newer one and returns that status.
+// meanwhile, its state is expired. For a job that was superseded or has been redriven, it waits for the newer one
+// and returns that status.
 //
 // Errors: those of Status and of ctx, together with the last status that was seen.
 func (q *Queue) Wait(ctx context.Context, job Job) (JobStatus, error) {
@@ -123,6 +138,7 @@ func (q *Queue) track(ctx context.Context, job Job, get func(context.Context, jo
 	status, err := get(ctx, jobtrack.Job{
 		Queue:    jobtrack.Queue{Topic: q.cfg.Topic, Queue: jobwire.Queue{Partition: m.Partition, Name: q.cfg.Spec.Name, TopicID: m.TopicID}},
 		Selector: jobwire.Selector{Offset: m.Offset, Ticket: m.Ticket, ID: m.ID},
+		Follow:   job.follow,
 	})
 	return JobStatus(status.Public()), err
 }

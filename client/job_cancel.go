@@ -20,13 +20,15 @@ const (
 
 // Cancel ends a job in any state, and returns its status afterwards: cancelled, or the state in which it had already
 // ended. It is safe to repeat. The context of a running handler ends when its lease is next extended; its key is free
-// at once. A delayed job is cancelled for every queue of the topic.
+// at once. A delayed job is cancelled for every queue of the topic. For a job that was redriven, the copy is cancelled.
+// A job that replaced this one under Latest is another request, and stays.
 //
 // It needs the rights of Status, and delete on the queue, or for a delayed job, write and describe on the topic.
 //
 // Errors: those of Status; protocol.BadRequest for a delayed job that shares its ticket and is not named by its ID;
 // Unsupported with version 0.4.0, unless the job is delayed and has its own ticket; UnknownOutcome.
 func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
+	job.follow = jobwire.Redrives
 	status, err := q.Status(ctx, job)
 	for try := 0; err == nil && !status.Ended(); try++ {
 		if try == cancelTries {

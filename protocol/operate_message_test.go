@@ -63,7 +63,7 @@ func operateVectors() []vector {
 		{"message-dead-reply", "the second was leased", response{Opcode: OpMessageDead, Correlation: 7, Items: 2, Message: &jobwire.Report{Items: []jobwire.Item{{State: StateRetrying, Done: true}, {State: StateLeased}}}}},
 		{"other-readers", "besides one subscription", request{Opcode: OpOtherReaders, Correlation: 7, Key: "orders", Message: &jobwire.OtherReaders{Partition: 1, Name: "q"}}},
 		{"other-readers-reply", "the group's name is hidden", answer(OpOtherReaders, 7, &jobwire.Readers{Subscription: "billing", Group: "?"})},
-		{"job-lookup", "one job", request{Opcode: OpJobLookup, Correlation: 7, Key: "orders", Message: &jobwire.Lookups{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Search: true, Jobs: []jobwire.Selector{{Offset: 17, Ticket: 3, ID: "i"}}}}},
+		{"job-lookup", "one job", request{Opcode: OpJobLookup, Correlation: 7, Key: "orders", Message: &jobwire.Lookups{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Search: jobwire.ForgottenIDs, Jobs: []jobwire.Selector{{Offset: 17, Ticket: 3, ID: "i"}}}}},
 		{"job-lookup-reply", "acked without its result", answer(OpJobLookup, 7, &jobwire.Findings{Jobs: []jobwire.Finding{{Status: jobwire.Status{Offset: 17, State: StateAcked, Attempts: 1, TopicID: 6}, ResultError: "too large"}}})},
 		{"job-watch", "for up to 5 s", request{Opcode: OpJobWatch, Correlation: 7, Key: "orders", Message: &jobwire.Watch{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Cursor: 8, HoldMillis: 5000}}},
 		{"job-watch-reply", "two jobs ended", answer(OpJobWatch, 7, &jobwire.Changes{Cursor: 9, List: []jobwire.Change{{Kind: jobwire.OffsetsEnded, From: 17, To: 19}}})},
@@ -160,7 +160,7 @@ func operateSamples() map[string]message {
 
 		"ClusterVerify": &clusterinfo.VerifyRequest{Partition: 1, From: 2, To: 3, Wait: true}, "ClusterVerifyReply": &clusterinfo.StatusReply{JSON: "{}"},
 		"OtherReaders": &jobwire.OtherReaders{Partition: 1, Name: "q"}, "OtherReadersReply": &jobwire.Readers{Subscription: "s", Group: "g"},
-		"JobLookups":       &jobwire.Lookups{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Search: true, Jobs: []jobwire.Selector{{Offset: 17, Ticket: 3, ID: "i"}}},
+		"JobLookups":       &jobwire.Lookups{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Search: jobwire.ForgottenIDs, Jobs: []jobwire.Selector{{Offset: 17, Ticket: 3, ID: "i"}}},
 		"JobFindings":      &jobwire.Findings{Jobs: []jobwire.Finding{{Status: jobwire.Status{Offset: 17, State: StateAcked, Attempts: 1, TopicID: 6}, ResultError: "too large"}}},
 		"JobWatch":         &jobwire.Watch{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Cursor: 8, HoldMillis: 5000},
 		"JobChanges":       &jobwire.Changes{Cursor: 9, List: []jobwire.Change{{Kind: jobwire.OffsetsEnded, From: 17, To: 19}}},

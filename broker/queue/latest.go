@@ -13,6 +13,20 @@ import (
 // maxQuietPeriods is how many periods of Config.Quiet a key waits at most, however often it gets new messages.
 const maxQuietPeriods = 10
 
+// maxTypes is how many messages of a key with types may wait without replacing each other. The work for each arrival
+// grows with their number, so at this limit the queue stops reading keys, as it does for lack of memory.
+const maxTypes = 256
+
+// crowded reports whether the key is at maxTypes. k may be nil.
+func (k *keyState) crowded() bool { return k != nil && k.typed && len(k.newest) >= maxTypes }
+
+func (g *leaseCall) jobType(offset uint64) uint64 {
+	if g.JobType == nil {
+		return 0
+	}
+	return g.JobType(offset)
+}
+
 // noteArrival records a message that was just set aside in a queue with Config.Latest.
 func (t *turns) noteArrival(g *leaseCall, k *keyState, hash, offset uint64) {
 	at, published := g.now, uint64(1)
@@ -26,35 +40,57 @@ func (t *turns) noteArrival(g *leaseCall, k *keyState, hash, offset uint64) {
 		k.since, k.last = at, at
 	}
 	k.since, k.last = min(k.since, at), max(k.last, at)
-	if published != 0 {
-		k.rank(arrival{offset, published})
+	a := arrival{offset, published, g.jobType(offset)}
+	k.typed = k.typed || a.jobType != 0
+	if published != 0 || k.typed { // with types, replacement would read an unranked message again and again
+		k.rank(a)
 	}
-	if !alone || k.replacement(offset) != 0 {
+	if k.crowded() {
+		t.crowded = hash
+	}
+	noted := len(t.outdated) > 0 && t.outdated[len(t.outdated)-1] == hash
+	if !noted && (!alone || k.replacement(g, offset) != 0) {
 		t.outdated = append(t.outdated, hash)
 	}
 }
 
-// arrival is a message of a key, with its index from LeaseRequest.Arrival. It replaces those that have a lower offset and
-// were not published later. Offsets alone would let an old change that was delayed replace the last one.
-type arrival struct{ offset, published uint64 }
+// arrival is a message of a key, with its index from LeaseRequest.Arrival. It replaces those of its type that have a lower
+// offset and were not published later. Offsets alone would let an old change that was delayed replace the last one.
+type arrival struct{ offset, published, jobType uint64 }
+
+// replaces reports whether a replaces a message with a lower offset.
+func (a arrival) replaces(older arrival) bool {
+	return a.jobType == older.jobType && a.published != 0 && a.published >= older.published
+}
 
 // find returns the position in k.newest of the first message at or after offset.
 func (k *keyState) find(offset uint64) (i int, found bool) {
 	return slices.BinarySearchFunc(k.newest, offset, func(a arrival, offset uint64) int { return cmp.Compare(a.offset, offset) })
 }
 
-// rank adds a message to k.newest unless one there replaces it, and drops those that it replaces. Along the list, offsets
-// rise and the order of publishing falls, so it has several entries only while delayed messages wait behind a newer one.
+// rank adds a message to k.newest unless one there replaces it, and drops those that it replaces. Within a type, offsets
+// rise and the order of publishing falls, so a type has several entries only while delayed messages wait behind a newer one.
 func (k *keyState) rank(a arrival) {
-	next, _ := k.find(a.offset)
-	if next < len(k.newest) && k.newest[next].published >= a.published {
+	next, ranked := k.find(a.offset)
+	if ranked || k.firstOfType(next, a.jobType).replaces(a) {
 		return
 	}
 	first := next
-	for first > 0 && k.newest[first-1].published <= a.published {
+	for first > 0 && (k.newest[first-1].jobType != a.jobType || a.replaces(k.newest[first-1])) {
 		first--
 	}
-	k.newest = slices.Replace(k.newest, first, next, a)
+	otherTypes := slices.DeleteFunc(k.newest[first:next], a.replaces)
+	k.newest = slices.Replace(k.newest, first+len(otherTypes), next, a)
+}
+
+// firstOfType returns the first message of a type in k.newest from position i on, or the zero value, which replaces none.
+func (k *keyState) firstOfType(i int, jobType uint64) arrival {
+	for _, a := range k.newest[i:] {
+		if a.jobType == jobType && a.published != 0 {
+			return a
+		}
+	}
+	return arrival{}
 }
 
 // forget is called for messages that no longer wait or are held.
@@ -67,12 +103,15 @@ func (k *keyState) forget(base, end uint64) {
 }
 
 // replacement returns the offset of the message that replaces a waiting one, or 0.
-func (k *keyState) replacement(offset uint64) uint64 {
+func (k *keyState) replacement(g *leaseCall, offset uint64) uint64 {
 	i, isNewest := k.find(offset)
 	if isNewest || i == len(k.newest) {
 		return 0
 	}
-	return k.newest[i].offset
+	if !k.typed {
+		return k.newest[i].offset
+	}
+	return k.firstOfType(i, g.jobType(offset)).offset
 }
 
 // Supersede reads the keys of a queue with Config.Latest as Lease does, and discards the replaced messages without
@@ -113,9 +152,9 @@ func (q *Queue) supersedeKey(g *leaseCall, k *keyState) bool {
 	var reason string
 	var named uint64 // the offset in reason
 	for {
-		p, newer := q.nextReplaced(k)
+		p, newer := q.nextReplaced(g, k)
 		if newer == 0 || !g.hasSteps() || len(g.settled.Items) >= RecordItems || g.readFailed() {
-			return newer == 0
+			return newer == 0 && !g.readFailed() // the type may not have been read
 		}
 		if q.expireStale(g, &p) {
 			continue
@@ -129,9 +168,9 @@ func (q *Queue) supersedeKey(g *leaseCall, k *keyState) bool {
 }
 
 // nextReplaced returns a waiting message of the key and the offset that replaces it, which is 0 if there is none.
-func (q *Queue) nextReplaced(k *keyState) (p piece, newer uint64) {
+func (q *Queue) nextReplaced(g *leaseCall, k *keyState) (p piece, newer uint64) {
 	for _, l := range k.waitLists {
-		if offset, newer := k.replacedIn(l.runs, 0); newer != 0 {
+		if offset, newer := k.replacedIn(g, l.runs, 0); newer != 0 {
 			return q.pieceOf(l, offset), newer
 		}
 	}
@@ -140,7 +179,7 @@ func (q *Queue) nextReplaced(k *keyState) (p piece, newer uint64) {
 
 // replacedIn searches the part of a heap from index i down for a replaced message. It passes over none but those in
 // k.newest, because all runs below one begin after it.
-func (k *keyState) replacedIn(runs runHeap, i int) (offset, newer uint64) {
+func (k *keyState) replacedIn(g *leaseCall, runs runHeap, i int) (offset, newer uint64) {
 	if i >= len(runs) || len(k.newest) == 0 {
 		return 0, 0
 	}
@@ -149,14 +188,14 @@ func (k *keyState) replacedIn(runs runHeap, i int) (offset, newer uint64) {
 		if offset >= last {
 			return 0, 0
 		}
-		if newer = k.replacement(offset); newer != 0 {
+		if newer = k.replacement(g, offset); newer != 0 {
 			return offset, newer
 		}
 	}
-	if offset, newer = k.replacedIn(runs, 2*i+1); newer != 0 {
+	if offset, newer = k.replacedIn(g, runs, 2*i+1); newer != 0 {
 		return offset, newer
 	}
-	return k.replacedIn(runs, 2*i+2)
+	return k.replacedIn(g, runs, 2*i+2)
 }
 
 // quietUntil returns when the quiet period of k ends.

@@ -29,6 +29,9 @@ type LeaseRequest struct {
 	// which for a delayed message is its ticket. The index of a redriven message is 0: it replaces no other.
 	// It is called only with Config.Latest, right after Key; nil = now, and in the order of the offsets.
 	Arrival func(offset uint64) (at int64, published uint64)
+	// JobType returns the hash of a message's type, or 0 if it has none. A message replaces only those of its type.
+	// It is called only with Config.Latest; nil = no message has a type.
+	JobType func(offset uint64) uint64
 	// ReadError, if it is not nil, is set by Fresh and Key when they cannot read a message. The call then stops before
 	// that message, because it cannot tell which rules apply to it.
 	ReadError *error

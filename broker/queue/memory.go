@@ -5,7 +5,7 @@ import "github.com/millrace-mq/millrace/protocol"
 // What each object takes, in bytes, including its entries in tables and heaps and their usual spare capacity.
 const (
 	keyBytes     = 128
-	arrivalBytes = 16 // more for each key, with Config.Latest
+	arrivalBytes = 24 // more for each key, with Config.Latest
 	listBytes    = 92
 	runBytes     = 44
 	chunkBytes   = 64  // of chunkRuns

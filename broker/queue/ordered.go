@@ -50,6 +50,7 @@ type keyState struct {
 	// With Config.Latest. Times are ns since 1970.
 	newest      []arrival // the waiting and held messages that no other replaces, by offset
 	since, last int64     // when the first and the last of the messages arrived that have waited without a break
+	typed       bool      // one of its messages has had a type
 }
 
 func newOrdered(rules keyRules) *ordered {

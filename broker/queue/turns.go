@@ -16,6 +16,7 @@ type turns struct {
 	counts   [protocol.Lanes][standings]int
 	clock    int64    // the last turn that was assigned
 	outdated []uint64 // keys that may have messages to supersede; at most one for each step of a call
+	crowded  uint64   // the hash of the last key that has reached maxTypes
 
 	// Quiet periods are measured in ns since 1970 minus shift, so that a clock step changes no key.
 	shift int64

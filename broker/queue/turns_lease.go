@@ -30,7 +30,7 @@ func (q *Queue) available(lane protocol.Lane) uint64 {
 // listsFull reports whether there is no memory for more messages of the lane. Each lane may set one aside, so that none
 // starves.
 func (q *Queue) listsFull(lane protocol.Lane) bool {
-	return q.turns().hasLists(lane) && q.ordered.full()
+	return q.turns().hasLists(lane) && (q.ordered.full() || q.ordered.keys[q.turns().crowded].crowded())
 }
 
 func (t *turns) hasLists(lane protocol.Lane) bool { return t.counts[lane] != [standings]int{} }

@@ -17,6 +17,7 @@ type keyedQueue struct {
 	keys     []uint64
 	times    []int64
 	redriven map[uint64]bool
+	types    map[uint64]uint64
 	now      int64
 	steps    int // of each call; 0 = MaxAside
 }
@@ -40,7 +41,8 @@ func (q *keyedQueue) request(n int) LeaseRequest {
 		steps = new(q.steps)
 	}
 	return LeaseRequest{Consumer: 1, Credit: n, Steps: steps,
-		Key: func(o uint64) (uint64, bool) { return q.keys[o], q.keys[o] != 0 },
+		Key:     func(o uint64) (uint64, bool) { return q.keys[o], q.keys[o] != 0 },
+		JobType: func(o uint64) uint64 { return q.types[o] },
 		Arrival: func(o uint64) (int64, uint64) {
 			if q.redriven[o] {
 				return q.times[o], 0
@@ -143,7 +145,9 @@ func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
 			}
 		})
 		var running []uint64
-		held, last, acked := map[uint64]int{}, map[uint64]uint64{}, map[uint64]bool{}
+		held, last, acked := map[uint64]int{}, map[[2]uint64]uint64{}, map[uint64]bool{}
+		q.types = map[uint64]uint64{}
+		types := 1 + r.Uint64N(3)
 		memory := r.Int64N(4000)
 		q.steps = r.IntN(6)
 		q.c.Ordered = q.c.KeyInFlight == 1
@@ -153,7 +157,8 @@ func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
 			q.SetKeyMemory(memory)
 			for n := r.IntN(3); n > 0 && q.now < 100; n-- {
 				key := r.Uint64N(5)
-				last[key] = q.End()
+				q.types[q.End()] = r.Uint64N(types)
+				last[[2]uint64{key, q.types[q.End()]}] = q.End()
 				lanes[q.End()] = protocol.Lane(r.IntN(int(protocol.Lanes)))
 				q.Lane(q.End(), q.End()+1, lanes[q.End()])
 				q.publish(key)
@@ -182,7 +187,7 @@ func TestKeyRulesHoldUnderRandomOperations(t *testing.T) {
 			}
 		}
 		for offset, key := range q.keys {
-			require.True(t, acked[uint64(offset)] || q.c.Latest && key != 0 && last[key] != uint64(offset))
+			require.True(t, acked[uint64(offset)] || q.c.Latest && key != 0 && last[[2]uint64{key, q.types[uint64(offset)]}] != uint64(offset))
 		}
 		require.Empty(t, q.ordered.keys)
 		require.Zero(t, q.KeyWaits())
@@ -198,4 +203,34 @@ func TestLargeRequestJoinsNeighborsAndKeepsThePlacesOfSmallKeys(t *testing.T) {
 	}
 	q.publish(9, 9, 9)
 	require.Equal(t, []uint64{0, 1, 400, 2, 200, 401, 201, 202, 402}, q.take(9))
+}
+
+func TestLatestReplacesOnlyWithinAType(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.Latest, c.KeyInFlight = true, 2 })
+	q.types = map[uint64]uint64{0: 1, 1: 2, 3: 1, 5: 3, 6: 2, 7: 2}
+	q.redriven = map[uint64]bool{7: true}
+	q.publish(1, 1, 1, 1, 1, 1, 1, 1)
+	for _, want := range [][]uint64{{3, 4}, {5, 6}, {7}} {
+		require.Equal(t, want, q.take(9), "the limit is that of the key")
+		for _, offset := range want {
+			q.end(protocol.SettleAck, offset)
+		}
+	}
+	require.Empty(t, q.ordered.keys)
+}
+
+func TestKeyWithTooManyTypesSuspendsLatestAndDrains(t *testing.T) {
+	q := newKeyed(t, func(c *Config) { c.Latest = true })
+	q.types = map[uint64]uint64{}
+	for offset := range uint64(2 * maxTypes) {
+		q.types[offset] = offset + 1
+		q.publish(1)
+	}
+	for offset := range uint64(2 * maxTypes) {
+		require.Equal(t, []uint64{offset}, q.take(1))
+		require.LessOrEqual(t, len(q.ordered.keys[1].newest), maxTypes)
+		require.True(t, offset > 0 || q.Suspended().Keys)
+		q.end(protocol.SettleAck, offset)
+	}
+	require.False(t, q.Suspended().Keys)
 }

@@ -357,7 +357,7 @@ var Messages = append([]MessageSpec{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "of the subscription", nil},
 		{"topicID", "u64", "", "UNKNOWN_JOB if the topic has another id; 0 = any", nil},
-		{"search", "u8", "bool", "look for forgotten ids among the unfinished jobs", nil},
+		{"search", "u8", "", "flags. 1: look for forgotten ids around their times and among the unfinished jobs; 2: only close to their times; 4: follow redrives; 8: follow replacements. Release 0.5.0 takes any flag for 1", nil},
 		{"jobs", "list", "", "at most 32", []MessageField{
 			{"offset", "u64", "", "", nil},
 			{"ticket", "u64", "", "", nil},

@@ -196,9 +196,13 @@ class Client:
             if page.messages:
                 yield page
 
-    def status(self, topic: str, queue: str, job: JobName) -> Status:
-        """Returns the status of a job, which is given by its position or its ID."""
-        return Status._decode(parse(self._session().http.send(status_request(topic, queue, selector(job))).body))
+    def status(self, topic: str, queue: str, job: JobName, *, follow: bool = False) -> Status:
+        """Returns the status of a job, which is given by its position or its ID.
+
+        With `follow` it answers as `wait` does: for the last job that replacements and redrives lead to.
+        """
+        query = {**selector(job), "follow": "true"} if follow else selector(job)
+        return Status._decode(parse(self._session().http.send(status_request(topic, queue, query)).body))
 
     def cancel(self, topic: str, queue: str, job: JobName) -> Status:
         """Ends a job in any state. Returns its status: cancelled, or the state in which it had already ended."""

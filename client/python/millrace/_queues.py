@@ -18,6 +18,7 @@ T = TypeVar("T")
 Settings = Mapping[str, Duration | int | bool]
 
 QUEUE = "workers"  # the broker's queue on each topic of tasks
+TYPE_HEADER = "x-job-type"  # with latest, a call replaces only those of its key that have the same value here
 DEFAULTS: Settings = {"retain": True, "max_attempts": 20, "backoff_min": 2, "backoff_max": "1h", "backoff_jitter": 20}
 TEST_URL = "MILLRACE_TEST_URL"  # set by the pytest fixture; in the environment, so that it reaches worker processes
 
@@ -127,6 +128,8 @@ class Queues:
         if queue in self._topics_to_create:  # the publish would create it with the broker's defaults
             self._create_topic(queue)
         options.setdefault("id", new_id())
+        if options.get("key") is not None:
+            options["headers"] = {TYPE_HEADER: call.task, **options.get("headers", {})}
         published = self.client.publish(self.topic(queue), value, **options)
         if self._topic_ids.get(queue, "") == published.topic_id:
             return published

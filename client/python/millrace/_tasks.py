@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
 
 from ._async import AsyncClient
+from ._calls import final_status, unless_another_task
 from ._client import Client
 from ._durations import Duration
 from ._outcome import AsJSON
@@ -194,7 +195,16 @@ class TaskHandle(Generic[R]):
         return self._queues.topic(self.queue), QUEUE, self.published
 
     def status(self) -> Status:
-        return self._queues.client.status(*self._job())
+        """Returns the status of the call. After a replacement or a redrive, that is the status of the newer job."""
+        return final_status(self._queues.client, self._queues.topic(self.queue), self.published)
+
+    def _result_of(self, last: Status) -> object:
+        """Takes the answer of a wait, which may be about a later job."""
+        at, client = self.published, self._queues.client
+        moved = last.ticket != at.ticket if at.offset is None else last.offset != at.offset
+        if moved:
+            last = unless_another_task(client, self._queues.topic(self.queue), client.status(*self._job()), last)
+        return result_of(last)
 
     def cancel(self) -> Status:
         """Cancels the call unless it has ended, and returns its status."""
@@ -208,7 +218,7 @@ class TaskHandle(Generic[R]):
 
     def result(self, timeout: Duration | None = None) -> object:
         """Waits for the result. Raises TaskFailed, ResultUnavailable or TimeoutError."""
-        return result_of(self._queues.client.wait(*self._job(), timeout=timeout))
+        return self._result_of(self._queues.client.wait(*self._job(), timeout=timeout))
 
     async def astatus(self) -> Status:
         return await asyncio.to_thread(self.status)
@@ -223,4 +233,5 @@ class TaskHandle(Generic[R]):
     async def aresult(self, timeout: Duration | None = None) -> R: ...
 
     async def aresult(self, timeout: Duration | None = None) -> object:
-        return result_of(await AsyncClient._sharing(self._queues.client).wait(*self._job(), timeout=timeout))
+        last = await AsyncClient._sharing(self._queues.client).wait(*self._job(), timeout=timeout)
+        return await asyncio.to_thread(self._result_of, last)

@@ -104,6 +104,8 @@ class Call(socketserver.StreamRequestHandler):
                         return asdict(client.wait("t", a["queue"], job, timeout=a["wait"]))
                 except TimeoutError:
                     pass
+                if a.get("follow"):
+                    return asdict(client.status("t", a["queue"], job, follow=True))
                 return asdict(client.status("t", a["queue"], job))
             case "work":
                 self.work(client, a)

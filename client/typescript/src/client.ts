@@ -15,6 +15,11 @@ export interface Abortable {
 
 export interface PublishOptions extends MessageOptions, Abortable {}
 
+export interface StatusOptions extends Abortable {
+  /** Answer as `wait` does: for the last job that replacements and redrives lead to. */
+  follow?: boolean;
+}
+
 export interface QueueOptions extends Abortable {
   /** Where a new queue starts. Default: 'start'. */
   start?: string;
@@ -147,9 +152,9 @@ export class Client {
   }
 
   /** Returns the status of a job, which is given by its position or its ID. */
-  async status(topic: string, queue: string, job: Position | string, { signal, ...rest }: Abortable = {}): Promise<Status> {
+  async status(topic: string, queue: string, job: Position | string, { signal, follow, ...rest }: StatusOptions = {}): Promise<Status> {
     refuseUnknown(rest);
-    return fetchStatus(this.#http, selectorOf(topic, queue, job), 0, signal);
+    return fetchStatus(this.#http, selectorOf(topic, queue, job), 0, signal, follow);
   }
 
   /** Ends a job in any state. Returns its status: cancelled, or the state in which it had already ended. */

@@ -62,8 +62,8 @@ export function selectorOf(topic: string, queue: string, job: (Position & { topi
   return offset == null ? { topic, queue, partition, topic_id, ticket, id } : { topic, queue, partition, topic_id, offset };
 }
 
-export async function fetchStatus(http: Transport, { topic, queue, ...job }: Selector, waitMs: number, signal?: AbortSignal): Promise<Status> {
-  const query = { ...job, wait: `${waitMs}ms` };
+export async function fetchStatus(http: Transport, { topic, queue, ...job }: Selector, waitMs: number, signal?: AbortSignal, follow = false): Promise<Status> {
+  const query = { ...job, wait: `${waitMs}ms`, ...(follow && { follow: 'true' }) }; // release 0.5.0 refuses the parameter
   const { text } = await http.send({ method: 'GET', path: topicPath(topic, 'queues', queue, 'job'), query, waitMs, signal });
   return decodeStatus(JSON.parse(text) as StatusJSON);
 }

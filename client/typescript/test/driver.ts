@@ -16,7 +16,7 @@ type Call = { urls: string[] } & (
   | { method: 'wait_many'; args: { queue: string; jobs: Position[] } }
   | { method: 'request'; args: { method: Method; path: string; body?: object } }
   | { method: 'read' | 'follow'; args: { cursor?: string; limit?: number } }
-  | { method: 'status'; args: { queue: string; job: Position | string; wait: number; cancel?: boolean } }
+  | { method: 'status'; args: { queue: string; job: Position | string; wait: number; cancel?: boolean; follow?: boolean } }
   | { method: 'work'; args: WorkArgs }
 );
 
@@ -99,7 +99,7 @@ async function run({ urls, method, args }: Call, lines: Interface, send: Send): 
       return;
     case 'status': {
       if (args.cancel) return statusFields(await client.cancel('t', args.queue, args.job));
-      const now = () => client.status('t', args.queue, args.job);
+      const now = () => client.status('t', args.queue, args.job, args.follow ? { follow: true } : {});
       const signal = AbortSignal.timeout(args.wait * 1000);
       const status = await (args.wait ? client.wait('t', args.queue, args.job, { signal }) : now()).catch((error: unknown) => {
         if (error === signal.reason) return now();

@@ -16,9 +16,10 @@ type jobInput struct {
 	Partition *uint32  `query:"partition" doc:"Required with offset or ticket if the topic has several partitions."`
 	Offset    *uint64  `query:"offset"`
 	Ticket    *uint64  `query:"ticket" doc:"Of a delayed message, before or after it is due."`
-	ID        *string  `query:"id" doc:"The message's ID or Idempotency-Key, within the topic's id_window. With ticket, it chooses among the messages that share the ticket, at any time."`
+	ID        *string  `query:"id" doc:"The message's ID or Idempotency-Key, within the topic's id_window, or longer if it is a UUID of version 7. With ticket, it chooses among the messages that share the ticket, at any time."`
 	TopicID   string   `query:"topic_id" doc:"From the publish or an earlier status, or in hexadecimal from the command line. With it, a job from before the topic was deleted and created again is UNKNOWN_JOB."`
 	Wait      duration `query:"wait" doc:"Wait this long for the job to end, and then answer with its status either way. At most 5m."`
+	Follow    bool     `query:"follow" doc:"If the job was replaced under latest or redriven, answer for the last job that this leads to. A wait always does."`
 }
 
 type jobStatus struct {
@@ -93,12 +94,10 @@ func getJob(x *exchange, s *session, in *jobInput) (jobStatus, error) {
 	if err := cmp.Or(in.Wait.atMost("wait", maxWait), err); err != nil {
 		return jobStatus{}, err
 	}
-	status, err := jobs.Await(x.r.Context(), x.stopping, s.Jobs(), job, x.waitTime(in.Wait))
-	for err == nil && in.Wait != 0 && status.SupersededBy != 0 { // the wait was too short to follow it
-		job = job.At(status)
-		job.Selector = jobwire.Selector{Offset: status.SupersededBy}
-		status, err = s.Jobs().Status(x.r.Context(), job)
+	if in.Follow || in.Wait != 0 { // a wait may be too short to answer by itself
+		job.Follow = jobwire.AllMoves
 	}
+	status, err := jobs.Await(x.r.Context(), x.stopping, s.Jobs(), job, x.waitTime(in.Wait))
 	if err != nil {
 		return jobStatus{}, err
 	}

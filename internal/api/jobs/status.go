@@ -17,6 +17,9 @@ func Status(ctx, stop context.Context, cl *client.Client, topic, queue string, j
 	if err != nil {
 		return client.JobStatus{}, err
 	}
+	if wait != 0 { // also if it is too short for the wait itself to answer
+		job = job.Follow()
+	}
 	return Await(ctx, stop, q, job, wait)
 }
 

@@ -426,6 +426,14 @@ func ScanRecords(ctx context.Context, log *storage.Log, offset uint64, f func(*p
 // scanRecords calls f for the records in [offset, end), which are visible. It skips each damaged offset unless stopAt
 // says otherwise.
 func scanRecords(log *storage.Log, offset, end uint64, stopAt func(uint64, error) bool, f func(*protocol.Record)) error {
+	return scanRecordsUntil(log, offset, end, stopAt, func(r *protocol.Record) bool {
+		f(r)
+		return false
+	})
+}
+
+// scanRecordsUntil is scanRecords that ends when done returns true.
+func scanRecordsUntil(log *storage.Log, offset, end uint64, stopAt func(uint64, error) bool, done func(*protocol.Record) bool) error {
 	r := log.FrameReader()
 	defer r.Close()
 	for offset = max(offset, log.Start()); offset < end; {
@@ -449,7 +457,9 @@ func scanRecords(log *storage.Log, offset, end uint64, stopAt func(uint64, error
 			return err
 		}
 		for it := protocol.Records(frame); it.Next(); {
-			f(&it.Record)
+			if done(&it.Record) {
+				return nil
+			}
 		}
 		_, offset = frame.Span()
 	}

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"context"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -15,7 +16,10 @@ const (
 	searchBytes  = 16 << 20
 )
 
-// idSearch finds unfinished jobs that have waited for longer than the topic remembers their IDs.
+// nearBytes replaces searchBytes in the first search around the time of an ID, which asks all partitions of a topic.
+const nearBytes = 256 << 10
+
+// idSearch finds jobs whose IDs the topic no longer remembers: unfinished ones, and those whose ID has a time.
 type idSearch struct {
 	jobSearch
 	reader  *storage.FrameReader
@@ -40,16 +44,51 @@ func (p *Partition) searchIDs(ctx context.Context, log *storage.Log, m *jobwire.
 		}
 	}
 	p.unlockState()
-	if len(s.missing) == 0 {
-		return nil, nil
+	limit, thorough := nearBytes, m.Search.Has(jobwire.ForgottenIDs)
+	if thorough {
+		limit = searchBytes
+	}
+	for _, job := range m.Jobs {
+		if at, timed := jobwire.TimeOfID(job.ID); timed && s.missing[job.ID] {
+			if err := s.searchNear(ctx, job.ID, at, limit); err != nil {
+				return nil, p.at(err)
+			}
+		}
+	}
+	if len(s.missing) == 0 || !thorough {
+		return s.found, nil
 	}
 	s.reader = log.FrameReader()
 	defer s.reader.Close()
+	s.bytes = 0
 	if err := p.eachTicket(ctx, 0, s.searchTicket); err != nil { // first, because a ticket may fire meanwhile
 		return nil, err
 	}
 	s.frames, s.bytes = 0, 0
 	return s.found, s.searchBacklog(ctx, floor)
+}
+
+// searchNear looks for the message with an ID among those that were published around a time.
+func (s *idSearch) searchNear(ctx context.Context, id string, at time.Time, limit int) error {
+	return scanFramesNear(ctx, s.log, at.UnixNano(), limit, func(f protocol.Frame) bool {
+		messages, delayed := f, f.Opcode() == protocol.ControlSchedule
+		if delayed {
+			var err error
+			if messages, err = protocol.Scheduled(f); err != nil { // the scheduler reports it
+				return false
+			}
+		}
+		if messages.Opcode() != protocol.ControlNone || !messages.HasIDs() { // a dead letter or a copy has only the header
+			return false
+		}
+		s.searchFrame(messages, func(offset uint64) (jobwire.Selector, bool) {
+			if delayed {
+				return jobwire.Selector{Offset: protocol.NoStop, Ticket: protocol.TicketOf(f)}, true
+			}
+			return jobwire.Selector{Offset: offset}, true
+		})
+		return !s.missing[id]
+	})
 }
 
 func (s *idSearch) goesOn() bool {

@@ -51,33 +51,45 @@ func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwir
 		}
 	}
 	var forgotten map[string]jobwire.Selector
-	if m.Search && slices.ContainsFunc(m.Jobs, jobwire.Selector.ByID) {
+	if m.Search.Has(jobwire.ForgottenIDs|jobwire.NearbyIDs) && slices.ContainsFunc(m.Jobs, jobwire.Selector.ByID) {
 		if forgotten, err = p.searchIDs(ctx, log, m); err != nil {
 			return nil, err
 		}
 	}
 	found, decided := make([]jobwire.Finding, len(m.Jobs)), uint64(0)
+	moves := follower{moves: m.Search}
 	for i, job := range m.Jobs {
 		if at, ok := forgotten[job.ID]; ok && job.ByID() {
 			job = at
 		}
 		j := jobSearch{part: p, log: log, queue: m.Name, id: job.ID}
 		j.Offset, j.Ticket = job.Offset, job.Ticket
-		switch failed := code.CodeOf(j.run(ctx)); {
+		err := j.run(ctx)
+		if err == nil {
+			err = moves.follow(ctx, &j)
+		}
+		switch failed := code.CodeOf(err); {
 		case failed == nil:
 			found[i], decided = j.Finding, max(decided, j.decided)
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
+		case errors.Is(err, moves.unavailable):
+			found[i].Code, found[i].Error = protocol.NoQuorum, string(jobwire.Prefix([]byte(err.Error()), protocol.MaxReason))
 		case failed.Code == protocol.UnknownJob || failed.Code == protocol.Corrupt && len(m.Jobs) > 1:
 			found[i].Code, found[i].Error = failed.Code, string(jobwire.Prefix([]byte(failed.Detail), protocol.MaxReason))
 		default:
 			return nil, failed
 		}
 	}
-	if decided > 0 && (p.Replicated() || p.visibleWhenDurable.Load()) {
-		err = p.WaitDurable(ctx, decided)
+	return found, p.awaitDecision(ctx, decided)
+}
+
+// awaitDecision waits until the record at an index, which ended a job, may be reported. 0 is no record.
+func (p *Partition) awaitDecision(ctx context.Context, index uint64) error {
+	if index > 0 && (p.Replicated() || p.visibleWhenDurable.Load()) {
+		return p.WaitDurable(ctx, index)
 	}
-	return found, err
+	return nil
 }
 
 // jobSearch is the lookup of one job, which fills in its Finding step by step.
@@ -86,9 +98,11 @@ type jobSearch struct {
 	part      *Partition
 	log       *storage.Log
 	queue, id string
+	notBefore uint64 // the records before this index are not read
 
 	generation uint32
 	decided    uint64 // the index of the record that ended the job; 0 = none was read
+	ackReason  string
 }
 
 func (j *jobSearch) run(ctx context.Context) (err error) {
@@ -227,6 +241,7 @@ func (j *jobSearch) describe(ctx context.Context) error {
 			return j.unknown("has offset %d only for another queue, to which it was redriven", j.Offset)
 		}
 	}
+	within.First = max(within.First, j.notBefore)
 	var record protocol.SettleRecord
 	_, err = j.scan(ctx, ranges, within, func(f protocol.Frame) (bool, error) { return j.endsJob(f, &record) })
 	return err
@@ -316,6 +331,7 @@ func (j *jobSearch) endsJob(f protocol.Frame, record *protocol.SettleRecord) (en
 			continue
 		}
 		if state == protocol.StateAcked {
+			j.ackReason = it.Reason
 			if result, has := strings.CutPrefix(it.Reason, protocol.ResultPrefix); has {
 				j.Result = result
 			} else if why, has := strings.CutPrefix(it.Reason, jobwire.NoResultPrefix); has {

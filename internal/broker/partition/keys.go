@@ -49,6 +49,22 @@ func (q *queueState) arrivals(log *storage.Log) func(uint64) (int64, uint64) {
 	}
 }
 
+// jobTypes returns queue.LeaseRequest.JobType; nil without the setting latest.
+func (q *queueState) jobTypes(log *storage.Log) func(uint64) uint64 {
+	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
+		return nil
+	}
+	c := recordCursor{reader: q.part.state.reader(log)}
+	return func(offset uint64) uint64 {
+		name, _ := c.at(offset).Headers.Get(jobwire.TypeHeader)
+		q.part.state.noteRead(c.err)
+		if len(name) == 0 {
+			return 0
+		}
+		return maphash.Bytes(keySeed, name) | 1
+	}
+}
+
 // messageReads returns a lease request with only the functions that read messages. After its use, state.readError has
 // any failure of the disk, and state.steps what remains of the work that one hold of the lock allows.
 // state.mu is held.
@@ -58,7 +74,8 @@ func (q *queueState) messageReads(log *storage.Log) queue.LeaseRequest {
 	st.steps = cmp.Or(q.part.rt.ScanSteps, queue.MaxAside)
 	q.limitKeys()
 	q.noteSuspension()
-	return queue.LeaseRequest{Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), ReadError: &st.readError, Steps: &st.steps}
+	return queue.LeaseRequest{Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), JobType: q.jobTypes(log),
+		ReadError: &st.readError, Steps: &st.steps}
 }
 
 // noteRead records a failure of the disk. Damaged and removed messages are no such failure: delivery reports them.

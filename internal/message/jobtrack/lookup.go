@@ -68,6 +68,7 @@ type Queue struct {
 type Job struct {
 	Queue
 	jobwire.Selector
+	Follow jobwire.Search // the moves that Status follows; a wait follows all
 }
 
 func (j Job) check() error {
@@ -85,6 +86,20 @@ func (j Job) At(s Status) Job {
 	j.Partition, j.TopicID = s.Partition, s.TopicID
 	j.Offset, j.Ticket = s.Offset, s.Ticket
 	return j
+}
+
+// next returns the job to look up in place of j, if the broker may not have followed all its moves.
+func (j Job) next(a Answer) (next Job, moved bool) {
+	next = j.At(a.Status)
+	switch {
+	case a.Err != nil:
+		return j, false
+	case a.Status.SupersededBy != 0 && j.Follow.Has(jobwire.Replacements):
+		next.Selector = jobwire.Selector{Offset: a.Status.SupersededBy}
+		return next, true
+	}
+	mayBeRedriven := a.Status.State == protocol.StateDead && j.Follow.Has(jobwire.Redrives)
+	return next, mayBeRedriven && j.Partition == protocol.AllPartitions
 }
 
 // Status is what has become of a job.
@@ -136,8 +151,13 @@ func (t *Tracker) Status(ctx context.Context, job Job) (Status, error) {
 	if err := job.check(); err != nil {
 		return Status{}, err
 	}
-	a := t.lookUp(ctx, job.Queue, []jobwire.Selector{job.Selector})[0]
-	return a.Status, a.Err
+	for {
+		a := t.lookUp(ctx, job.Queue, []jobwire.Selector{job.Selector}, job.Follow)[0]
+		var moved bool
+		if job, moved = job.next(a); !moved {
+			return a.Status, a.Err
+		}
+	}
 }
 
 func (t *Tracker) ask(ctx context.Context, op protocol.Opcode, topic string, request Request) ([]byte, error) {
@@ -158,10 +178,10 @@ func (t *Tracker) legacy() bool {
 
 func allFailed(n int, err error) []Answer { return slices.Repeat([]Answer{{Err: err}}, n) }
 
-// lookUp answers for at most jobwire.MaxLookups jobs.
-func (t *Tracker) lookUp(ctx context.Context, q Queue, jobs []jobwire.Selector) []Answer {
+// lookUp answers for at most jobwire.MaxLookups jobs. It follows no moves while their partition is not known.
+func (t *Tracker) lookUp(ctx context.Context, q Queue, jobs []jobwire.Selector, follow jobwire.Search) []Answer {
 	if q.Partition != protocol.AllPartitions {
-		return t.inPartition(ctx, q, jobs, true)
+		return t.inPartition(ctx, q, jobs, jobwire.ForgottenIDs|follow)
 	}
 	available, err := t.broker.Partitions(ctx, q.Topic)
 	switch {
@@ -169,12 +189,12 @@ func (t *Tracker) lookUp(ctx context.Context, q Queue, jobs []jobwire.Selector) 
 		return allFailed(len(jobs), err)
 	case len(available) == 1:
 		q.Partition = 0
-		return t.inPartition(ctx, q, jobs, true)
+		return t.inPartition(ctx, q, jobs, jobwire.ForgottenIDs)
 	}
 	return t.inAllPartitions(ctx, q, jobs, available)
 }
 
-func (t *Tracker) inPartition(ctx context.Context, q Queue, jobs []jobwire.Selector, search bool) []Answer {
+func (t *Tracker) inPartition(ctx context.Context, q Queue, jobs []jobwire.Selector, search jobwire.Search) []Answer {
 	if t.legacy() {
 		return t.oneByOne(ctx, q, jobs)
 	}
@@ -226,20 +246,28 @@ func (t *Tracker) mayPass(err error) bool {
 }
 
 // inAllPartitions asks every partition for IDs, because a message's key or its producer may have chosen any. Only
-// for an ID that no available partition remembers does it search, and then wait for the unavailable ones.
+// for an ID that no available partition remembers does it search, and then wait for the unavailable ones. The search
+// for an ID with a time is short at first, because all partitions but one read in vain.
 func (t *Tracker) inAllPartitions(ctx context.Context, q Queue, jobs []jobwire.Selector, available []bool) []Answer {
 	var mu sync.Mutex
 	matches := make([]idMatches, len(jobs))
-	for _, pass := range []struct{ available, search bool }{{true, false}, {true, true}, {false, true}} {
+	passes := []struct {
+		available bool
+		search    jobwire.Search
+	}{{true, 0}, {true, jobwire.NearbyIDs}, {true, jobwire.ForgottenIDs}, {false, jobwire.ForgottenIDs}}
+	for _, pass := range passes {
 		var missing []jobwire.Selector
 		var indexes []int
 		for i, j := range jobs {
+			if _, timed := jobwire.TimeOfID(j.ID); pass.search == jobwire.NearbyIDs && !timed {
+				continue
+			}
 			if j.ByID() && len(matches[i].partitions) == 0 && matches[i].failed == nil {
 				missing, indexes = append(missing, j), append(indexes, i)
 			}
 		}
 		if len(missing) == 0 {
-			break
+			continue
 		}
 		parallel.Range(len(available), fanOut, func(n int) {
 			if available[n] != pass.available {
@@ -294,6 +322,6 @@ func (m *idMatches) answer(q Queue, id string) Answer {
 	case m.failed != nil:
 		return Answer{Err: m.failed}
 	}
-	return Answer{Err: &protocol.Error{Code: protocol.UnknownJob, Hint: "an ID is remembered for the topic's id_window; an address or ticket lasts longer",
+	return Answer{Err: &protocol.Error{Code: protocol.UnknownJob, Hint: "an ID is remembered for the topic's id_window; an address, a ticket or a UUID of version 7 lasts longer",
 		Detail: fmt.Sprintf("queue %q of %s has no job with the ID %q", q.Name, q.Topic, id)}}
 }

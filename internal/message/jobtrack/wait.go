@@ -21,6 +21,7 @@ func (t *Tracker) Wait(ctx context.Context, job Job) (Status, error) {
 	if err := ctx.Err(); err != nil {
 		return Status{}, err
 	}
+	job.Follow = jobwire.AllMoves
 	var last Answer
 	done := make(chan struct{})
 	stop := t.Follow(job, func(a Answer) {
@@ -37,7 +38,7 @@ func (t *Tracker) Wait(ctx context.Context, job Job) (Status, error) {
 	if !last.Final() && last.Status.State != protocol.StateAny && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		brief, cancel := context.WithTimeout(context.WithoutCancel(ctx), longestPause)
 		defer cancel()
-		if status, err := t.Status(brief, job.At(last.Status)); err == nil && status.SupersededBy == 0 {
+		if status, err := t.Status(brief, job.At(last.Status)); err == nil {
 			last.Status = status
 		}
 	}
@@ -48,13 +49,14 @@ func (t *Tracker) Wait(ctx context.Context, job Job) (Status, error) {
 }
 
 // Follow reports a job's first status and its final answer, which may be the same. Once it has found the job, it waits
-// through outages. For a superseded job it waits for the newer one.
+// through outages. For a job that was superseded or redriven, it waits for the newer one.
 // report must not block or use the Tracker, and is not called after stop has returned.
 func (t *Tracker) Follow(job Job, report func(Answer)) (stop func()) {
 	if err := job.check(); err != nil {
 		report(Answer{Err: err})
 		return func() {}
 	}
+	job.Follow = jobwire.AllMoves
 	w := &wait{job: job, report: report}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -188,7 +190,7 @@ func (g *group) lookUpDue() {
 	defer g.mu.Unlock()
 	for batch, jobs := g.takeDue(); len(batch) > 0; batch, jobs = g.takeDue() {
 		g.mu.Unlock()
-		answers := g.lookUp(context.Background(), g.queue, jobs)
+		answers := g.lookUp(context.Background(), g.queue, jobs, jobwire.AllMoves)
 		g.mu.Lock()
 		for i, w := range batch {
 			if w.group == g {
@@ -213,10 +215,9 @@ func (g *group) takeDue() (batch []*wait, jobs []jobwire.Selector) {
 // apply acts on the answer of a lookup.
 func (g *group) apply(w *wait, a Answer) {
 	found := w.last.State != protocol.StateAny
-	if a.Err == nil && a.Status.SupersededBy != 0 {
+	if next, moved := w.job.next(a); moved {
 		w.remove()
-		w.job = w.job.At(a.Status)
-		w.job.Selector = jobwire.Selector{Offset: a.Status.SupersededBy}
+		w.job = next
 		g.add(w)
 		return
 	}

@@ -5,7 +5,6 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/millrace-mq/millrace/internal/base/bit"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -42,18 +41,34 @@ type Selector struct {
 // ByID reports whether the job has no position.
 func (s Selector) ByID() bool { return s.Offset == protocol.NoStop && s.Ticket == 0 }
 
+// Search is a set of flags that say how far a lookup goes. Release 0.5.0 takes any of them for ForgottenIDs.
+type Search uint8
+
+// The flags.
+const (
+	ForgottenIDs Search = 1 << iota // look for them around their times, and among the unfinished jobs
+	NearbyIDs                       // look for forgotten IDs only close to their times
+	Redrives                        // go from a dead job to its copy in the same partition
+	Replacements                    // go from a job to the one that superseded it
+
+	AllMoves = Redrives | Replacements
+)
+
+// Has reports whether s has any of the flags.
+func (s Search) Has(flags Search) bool { return s&flags != 0 }
+
 // Lookups is the payload of JOB_LOOKUP.
 //
 //	queue | search u8 | count u32 | ( offset u64 | ticket u64 | id str )…
 type Lookups struct {
 	Queue
-	Search bool // look for forgotten IDs among the unfinished jobs
+	Search Search
 	Jobs   []Selector
 }
 
 // AppendTo appends the message to dst.
 func (m *Lookups) AppendTo(dst []byte) []byte {
-	dst = append(m.appendTo(dst), bit.Of[uint8](m.Search))
+	dst = append(m.appendTo(dst), uint8(m.Search))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Jobs)))
 	for _, j := range m.Jobs {
 		dst = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(dst, j.Offset), j.Ticket)
@@ -65,7 +80,7 @@ func (m *Lookups) AppendTo(dst []byte) []byte {
 // Decode reads the message from src.
 func (m *Lookups) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
-	*m = Lookups{Queue: Queue{f.U32(), f.Str(), f.U64()}, Search: f.U8() != 0}
+	*m = Lookups{Queue: Queue{f.U32(), f.Str(), f.U64()}, Search: Search(f.U8())}
 	for range f.Count(MaxLookups, 18) {
 		m.Jobs = append(m.Jobs, Selector{f.U64(), f.U64(), f.Str()})
 	}

@@ -5,6 +5,9 @@ import (
 	"strings"
 )
 
+// TypeHeader is the header with a job's type. With the setting latest, a job replaces only those of its key and type.
+const TypeHeader = "x-job-type"
+
 // The beginnings of the reasons of jobs that count as expired, although they were ended on purpose.
 const (
 	ReasonCancelled  = "purged: cancelled" // followed by the user; whatever applies to purged jobs applies to these

@@ -104,6 +104,7 @@ const (
 	Snoozing   Feature = "snoozing"                // Snooze
 	Statuses   Feature = "statuses"                // Interface.Status and Worker.Results
 	JobControl Feature = "job control"             // what 0.4.0 lacks: Lookup.Cancel, and the settings from fair to retain
+	Following  Feature = "following a job"         // what 0.5.0 lacks: Lookup.Follow, IDs with a time, and the types of jobs
 )
 
 // Message is what a driver publishes.
@@ -197,6 +198,7 @@ type Lookup struct {
 	Queue, ID string
 	Wait      time.Duration // for the job to end; then the status is returned either way
 	Cancel    bool          // cancel the job, and return the status that this answers
+	Follow    bool          // without Wait, answer for the last job that replacements and redrives lead to
 }
 
 // Status is what has become of a job.

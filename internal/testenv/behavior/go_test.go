@@ -207,6 +207,9 @@ func statusInGo(ctx context.Context, e Endpoint, l Lookup) (Status, error) {
 	if l.ID != "" {
 		job = client.JobWithID(l.ID)
 	}
+	if l.Follow {
+		job = job.Follow()
+	}
 	var s client.JobStatus
 	err := withClient(ctx, e, func(c *client.Client) error {
 		q, err := c.Queue(Topic, l.Queue)

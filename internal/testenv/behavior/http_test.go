@@ -337,6 +337,9 @@ func statusOverHTTP(ctx context.Context, e Endpoint, l Lookup) (s Status, err er
 	} else if l.Ticket != 0 {
 		query = fmt.Sprintf("partition=%d&ticket=%d", l.Partition, l.Ticket)
 	}
+	if l.Follow {
+		query += "&follow=true"
+	}
 	err = request{method: "GET", path: fmt.Sprintf("%s/queues/%s/job?%s&wait=%s", topicPath, l.Queue, query, l.Wait)}.call(ctx, e, &s)
 	return s, err
 }

@@ -215,7 +215,7 @@ func (d sdkDriver) Resume(ctx context.Context, e Endpoint, position string, n in
 }
 
 func (d sdkDriver) status(ctx context.Context, e Endpoint, l Lookup) (status Status, err error) {
-	args := fields{"queue": l.Queue, "wait": l.Wait.Seconds(), "cancel": l.Cancel}
+	args := fields{"queue": l.Queue, "wait": l.Wait.Seconds(), "cancel": l.Cancel, "follow": l.Follow}
 	switch {
 	case l.ID != "":
 		args["job"] = l.ID

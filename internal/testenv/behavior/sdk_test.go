@@ -99,6 +99,9 @@ func TestSDK(t *testing.T) {
 // levelOf040 is that of the first release with these clients. Its broker lacks the routes for batches, and JobControl.
 const levelOf040 releases.Level = 3
 
+// levelOf050 is that of the last release without Following.
+const levelOf050 releases.Level = 4
+
 func (k sdk) startDriver(t *testing.T, handler string) Interface {
 	p := system.Start(t, k.command(nil, k.driver, handler))
 	system.Await(t, "the driver's port", func() bool { return p.Exited() || strings.HasSuffix(p.Stdout.String(), "\n") })
@@ -119,6 +122,9 @@ func (k sdk) testOldBroker(t *testing.T, release releases.Release, binary string
 	}
 	if release.Level == levelOf040 {
 		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, JobControl) })
+	}
+	if release.Level <= levelOf050 {
+		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, Following) })
 	}
 	for _, c := range cases {
 		t.Run(k.name+"/"+c.name, func(t *testing.T) {

@@ -3,9 +3,11 @@
 import re
 from typing import NamedTuple
 
+from .._calls import final_status
+from .._calls import get as get
 from .._client import Client
 from .._errors import MillraceError
-from .._http import Request, parse, topic_path
+from .._http import topic_path
 from .._queues import QUEUE, TaskCall
 from .._types import Fields, Published, Status, decode
 
@@ -32,22 +34,25 @@ class ResultID(NamedTuple):
         return f"{self.queue}:{self.at.partition}:{position}:{self.token}"
 
 
-def get(client: Client, path: str, query: Fields) -> Fields:
-    body = client._session().http.send(Request("GET", path, query=query)).body
-    answer: Fields = parse(body) if body else {}
-    return answer
-
-
 def history(client: Client, topic: str, at: Published) -> list[Fields]:
+    """Returns the events of a job. If it was replaced or redriven, those of the last job follow."""
+    events = _events(client, topic, at)
+    end = next((event for event in events if event["event"] in ("DEAD", "EXPIRED")), None)
+    if end and (last := read_status(client, topic, at)) and last.offset != end["offset"]:
+        events += _events(client, topic, Published(last.partition, last.offset))
+    return events
+
+
+def _events(client: Client, topic: str, at: Published) -> list[Fields]:
     query = {"partition": at.partition, "offset": at.offset, "ticket": at.ticket, "limit": 10_000}
     events = get(client, topic_path(topic, "trace"), query)["events"]
     return [event for event in events if event.get("queue", QUEUE) == QUEUE]
 
 
 def read_status(client: Client, topic: str, at: Published) -> Status | None:
-    """Returns None if no worker has created the queue yet."""
+    """Follows replacements and redrives. Returns None if no worker has created the queue yet."""
     try:
-        return client.status(topic, QUEUE, at)
+        return final_status(client, topic, at)
     except MillraceError as error:
         if error.code != "UNKNOWN_SUBSCRIPTION":
             raise

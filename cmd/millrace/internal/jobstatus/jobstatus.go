@@ -23,7 +23,7 @@ var Command = cli.Command{
 	Args:    "QUEUE ADDRESS | QUEUE TICKET | QUEUE TOPIC",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Show the state and result of a job, or wait for its end",
-	Help: "Name the job by the address (emails/0@17) or ticket (emails/0#4) that produce printed, or by TOPIC and --id within the topic's id_window. " +
+	Help: "Name the job by the address (emails/0@17) or ticket (emails/0#4) that produce printed, or by TOPIC and --id within the topic's id_window, or longer if the ID is a UUID of version 7. " +
 		"With a ticket, --id chooses among the messages that share it. " +
 		"Its state is delayed, ready, leased or retrying, and at its end acked, dead, expired or cancelled (settled if compaction has removed the outcome).\n" +
 		`With -o json: {"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id","result_error","redriven_to","superseded_by"}. ` +
@@ -35,6 +35,7 @@ var Command = cli.Command{
 		o := options{command: "jobs status"}
 		o.register(fs)
 		cli.DurationVar(fs, &o.wait, "wait", 0, "wait up to `DURATION` for the job to end")
+		fs.BoolVar(&o.follow, "follow", false, "if the job was replaced or redriven, show the last job that this leads to, as --wait does")
 		return o.run
 	},
 }
@@ -46,7 +47,7 @@ var CancelCommand = cli.Command{
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Cancel a job in any state",
 	Help: "Names the job and prints its status as jobs status does. A running handler is told when its lease is next extended. " +
-		"A delayed job is cancelled for every queue of the topic.\n" +
+		"A delayed job is cancelled for every queue of the topic. For a job that was redriven, the copy is cancelled.\n" +
 		"The command can be repeated. The exit code is 3 if there is no such job, and 1 if it had already ended in another way.",
 	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace queues create emails mailer`,
 	Examples: "millrace jobs cancel mailer emails/0@0 # by its address\n" +
@@ -61,6 +62,7 @@ var CancelCommand = cli.Command{
 type options struct {
 	command   string
 	cancel    bool
+	follow    bool
 	id        string
 	topicID   string
 	partition verb.Partition
@@ -109,6 +111,9 @@ func (o *options) run(ctx context.Context, c *cli.Call) error {
 		})
 		if o.cancel {
 			return cancel(ctx, c, cl, topic, queue, job.InTopic(topicID))
+		}
+		if o.follow {
+			job = job.Follow()
 		}
 		s, err := jobs.Status(ctx, ctx, cl, topic, queue, job.InTopic(topicID), o.wait)
 		if err == nil {

@@ -1,0 +1,243 @@
+package partition
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A job's work can continue at another offset in two ways. A replacement under latest is named in the job's last SETTLE
+// record. The copy that a redrive made is named in the ack of the job's dead letter, so the leader of the dead-letter
+// partition is asked. Nothing else is stored for this, and it works for the redrives of every release.
+
+const (
+	// maxReplacements bounds the replacements that one lookup follows. The client continues from the last one.
+	maxReplacements = 1024
+	// redriveTimeout bounds the wait for the dead-letter topic in one request.
+	redriveTimeout = 3 * time.Second
+)
+
+// follower follows the moves of the jobs of one JOB_LOOKUP.
+type follower struct {
+	moves       jobwire.Search
+	unavailable error // why the dead-letter topic did not answer; the other jobs do not wait for it again
+}
+
+// follow changes j into the search of the job in which its work has continued.
+func (f *follower) follow(ctx context.Context, j *jobSearch) error {
+	for replaced := 0; ; {
+		var next uint64
+		var err error
+		switch {
+		case j.SupersededBy != 0 && f.moves.Has(jobwire.Replacements) && replaced < maxReplacements:
+			next, err = j.lastReplacement(ctx, &replaced)
+		case j.State == protocol.StateDead && f.moves.Has(jobwire.Redrives):
+			next, err = f.copyOf(ctx, j)
+		}
+		if next == 0 || err != nil {
+			return err
+		}
+		*j = j.movedTo(next)
+		if err := j.describe(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// movedTo returns a new search for an offset of the same queue.
+func (j *jobSearch) movedTo(offset uint64) jobSearch {
+	next := jobSearch{part: j.part, log: j.log, queue: j.queue}
+	next.Offset = offset
+	return next
+}
+
+// lastReplacement returns the offset at the end of a chain of replacements, and adds their number to count. A job is
+// replaced after those that it replaced, so each step reads on from the previous one.
+func (j *jobSearch) lastReplacement(ctx context.Context, count *int) (uint64, error) {
+	for at := *j; ; {
+		next := at.movedTo(at.SupersededBy)
+		next.notBefore = at.decided
+		*count++
+		if err := next.describe(ctx); err != nil || next.SupersededBy == 0 || *count == maxReplacements {
+			return next.Offset, err
+		}
+		at = next
+	}
+}
+
+// copyOf returns the offset of the copy that a redrive has made of a dead job in its partition, or 0.
+func (f *follower) copyOf(ctx context.Context, j *jobSearch) (uint64, error) {
+	death, holder, err := j.death(ctx)
+	if err != nil || death.At == 0 {
+		return 0, err
+	}
+	if f.unavailable != nil {
+		return 0, f.unavailable
+	}
+	brief, cancel := context.WithTimeout(ctx, redriveTimeout)
+	defer cancel()
+	fate, err := j.part.topic.LetterFate(brief, holder, death)
+	if err != nil {
+		f.unavailable = fmt.Errorf("the job is dead, and %s cannot tell now whether it was redriven: %w", holder, err)
+		return 0, f.unavailable
+	}
+	// A deleted topic of the same name may have left a letter with this address.
+	if fate.RedrivenTo == "" || !j.mayHold(j.Offset, fate.Content) {
+		return 0, nil
+	}
+	topic := j.part.topic.Name()
+	if fate.RedrivenTo == topic {
+		return j.searchCopy(ctx, fate)
+	}
+	to, err := protocol.ParseAddress(fate.RedrivenTo)
+	inPartition := err == nil && to.Topic == topic && to.Partition == j.part.number
+	if !inPartition || to.Offset <= j.Offset || to.Offset >= j.log.Written().Offset || !j.mayHold(to.Offset, fate.Content) {
+		return 0, nil
+	}
+	return to.Offset, nil
+}
+
+// Death describes a dead job to the topic that has its letter.
+type Death struct {
+	Source LetterSource
+	Offset uint64
+	At     int64 // when the queue recorded that the letter is stored, in ns since 1970
+}
+
+// death returns what finds the letter of a dead job, and the topic that holds it. At is 0 while there is no letter.
+func (j *jobSearch) death(ctx context.Context) (d Death, holder string, err error) {
+	_, q, err := j.lockQueue()
+	if err != nil {
+		return d, "", err
+	}
+	d, holder = Death{Source: q.source(), Offset: j.Offset}, q.spec.DeadLetter
+	dying := q.machine.State(j.Offset) == protocol.StateDead
+	ranges := q.worked.Find(j.Offset)
+	j.part.unlockState()
+	if dying || holder == protocol.NoDeadLetter {
+		return d, holder, nil
+	}
+	var record protocol.SettleRecord
+	_, err = j.scan(ctx, ranges, logindex.Range{First: max(j.decided, 1), Last: math.MaxUint64}, func(f protocol.Frame) (bool, error) {
+		if f.Opcode() != protocol.ControlSettle {
+			return false, nil
+		}
+		if err := record.Decode(f.Body()); err != nil || record.Generation != j.generation {
+			return false, err
+		}
+		for _, it := range record.Items {
+			if it.Verb == protocol.SettledDead && it.Base <= j.Offset && j.Offset < it.End() {
+				d.At = int64(f.Header().Timestamp())
+			}
+		}
+		return d.At != 0, nil
+	})
+	return d, holder, err
+}
+
+// mayHold reports whether the message at an offset has the key and value of c, or cannot be read. Compaction may have
+// removed it.
+func (j *jobSearch) mayHold(offset uint64, c Content) bool {
+	frames := j.log.FrameReader()
+	defer frames.Close()
+	r, _, err := readRecord(frames, offset)
+	return err != nil || contentOf(&r, nil).Body == c.Body
+}
+
+// searchCopy finds the copy that a transaction made, whose offset was not known when the letter was acked. It returns 0
+// if the transaction may have had two messages with the same content.
+func (j *jobSearch) searchCopy(ctx context.Context, fate LetterFate) (found uint64, err error) {
+	want := fate.Content
+	want.Redrives++
+	isCopy := func(r *protocol.Record) bool { return r.Offset > j.Offset && contentOf(r, r.Headers) == want }
+	err = scanRecordsNear(ctx, j.log, fate.At, func(r *protocol.Record) bool {
+		if isCopy(r) {
+			found = r.Offset
+		}
+		return found != 0
+	})
+	if found == 0 || err != nil {
+		return 0, err
+	}
+	unique := true
+	around := logRange{found - min(found, txn.MaxRedriven), min(found+txn.MaxRedriven, j.log.Visible().Offset)}
+	err = scanRecordsWhile(j.log, around, func(r *protocol.Record) bool {
+		unique = r.Offset == found || !isCopy(r)
+		return unique
+	})
+	if !unique {
+		return 0, err
+	}
+	return found, err
+}
+
+// Content tells messages apart by hashes.
+type Content struct {
+	Body     uint64 // of the key and the value
+	Headers  uint64 // without the counter of redrives
+	Redrives uint64
+}
+
+// contentOf takes the message's own headers separately, because a letter has others before them.
+func contentOf(r *protocol.Record, own protocol.Headers) Content {
+	own, redrives := deadheader.CutRedriven(own)
+	both := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, xxhash.Sum64(r.Key)), xxhash.Sum64(r.Value))
+	return Content{Body: xxhash.Sum64(both), Headers: xxhash.Sum64(own), Redrives: redrives}
+}
+
+// LetterFate is what a dead-letter partition knows about the letter of a job.
+type LetterFate struct {
+	Found      bool
+	Content    Content // of the job
+	RedrivenTo string  // the address of the copy, or only its topic after a transaction; empty = it was not redriven
+	At         int64   // when it was redriven, in ns since 1970
+}
+
+// FindLetterFate looks for the letter of a dead job in this partition.
+//
+// Durability: a redrive that it reports is committed. Bounds: searchBytes.
+func (p *Partition) FindLetterFate(ctx context.Context, d Death) (fate LetterFate, err error) {
+	log, err := p.ready()
+	if err != nil {
+		return fate, err
+	}
+	if p.Replicated() {
+		if _, err := ReadBarrier(ctx, p); err != nil { // a former leader may not know of the redrive
+			return fate, seam.ErrNotLeader
+		}
+	}
+	letter := jobSearch{part: p, log: log, queue: DeadLetterSubscription}
+	err = scanRecordsNear(ctx, log, d.At, func(r *protocol.Record) bool {
+		if offset, mine := d.Source.Offset(r.Headers); mine && offset == d.Offset {
+			_, own := deadheader.Split(r.Headers)
+			fate.Found, fate.Content, letter.Offset = true, contentOf(r, own), r.Offset
+		}
+		return fate.Found
+	})
+	if err != nil || !fate.Found {
+		return fate, err
+	}
+	err = letter.describe(ctx)
+	if errors.Is(err, protocol.UnknownJob) || errors.Is(err, protocol.UnknownSubscription) { // the subscription was removed since
+		return fate, nil
+	}
+	to, redriven := strings.CutPrefix(letter.ackReason, deadheader.AckRedriven)
+	if err != nil || !redriven {
+		return fate, err
+	}
+	fate.RedrivenTo, fate.At = to, int64(letter.At)
+	return fate, p.awaitDecision(ctx, letter.decided)
+}
