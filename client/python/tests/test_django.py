@@ -28,6 +28,7 @@ from django.tasks import TaskResult, default_task_backend
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
 from django.utils import timezone
+from test_handles import redrive
 from test_processes import until
 from test_tasks import HERE, running
 
@@ -257,6 +258,31 @@ def test_an_id_from_before_the_commit_outlasts_id_window(tasks: Any, id: str | N
         finish(result)
         finish(call.enqueue(2))
     assert call.get_result(result.id).args == [1]
+
+
+@pytest.mark.parametrize("id", [None, "due-soon"])
+def test_a_deferred_result_follows_a_redrive(tasks: Any, id: str | None) -> None:
+    call = tasks.needs_a_redrive.using(queue_name="idle", run_after=timezone.now() + timedelta(seconds=0.5))
+    with transaction.atomic("local"):
+        saved = call.using(on_commit="local", id=id).enqueue().id
+    with working(default_task_backend, "idle"):
+        assert call.wait_result(saved, 60).status == "FAILED"
+        redrive(Client(), "site.idle")
+        result = call.wait_result(saved, 60)
+    assert (result.id, result.return_value, len(result.errors)) == (saved, "at last", 1)
+
+
+def test_a_replaced_result_is_that_of_the_same_task(tasks: Any) -> None:
+    first, other, _ = (
+        task.using(queue_name="idle", key="k").enqueue(n)
+        for n, task in enumerate((tasks.echo, tasks.describe, tasks.echo))
+    )
+    settings_path = "/v1/topics/site.idle/queues/workers"
+    Client().request("PATCH", settings_path, {"settings": {"latest": True}})
+    with working(default_task_backend, "idle"):
+        assert (finish(first).args, first.return_value, first.attempts) == ([0], 2, 1)
+        assert finish(other).return_value[0] == other.id
+    Client().request("PATCH", settings_path, {"settings": {"latest": False}})
 
 
 def test_moved_and_renamed_tasks(tasks: Any) -> None:

@@ -147,7 +147,8 @@ class Backend(BaseTaskBackend):
 
         if database := open_transaction(self._on_commit(task)):
             Line(Outgoing(call.encode(), **options))  # a bad argument or option must raise before the commit
-            early_id = EarlyID(task.queue_name, token, int(timezone.now().timestamp()) if has_own_id else None)
+            due_at = int(timezone.now().timestamp() + seconds(options.get("delay", 0)))
+            early_id = EarlyID(task.queue_name, token, due_at if has_own_id or "delay" in options else None)
             result.update(id=str(early_id))
             transaction.on_commit(lambda: publish(early_id), using=database)
         else:

@@ -15,7 +15,7 @@ from ._lookup import ID_HEADER, ResultID, get
 
 RESULT_HEADER = "x-result-id"  # tells the worker; in the value, it would make a repeat of an own ID a conflict
 
-# The seconds before and after the call of `enqueue` in which an own ID is searched. Most transactions are short.
+# The seconds before and after its due time in which a call is searched. Most transactions are short.
 SEARCH_RADII = 5, 600
 
 
@@ -33,7 +33,7 @@ class EarlyID(NamedTuple):
 
     queue: str
     token: str  # the message ID
-    called_at: int | None  # Unix seconds, only for an own ID; a generated one contains its time
+    due_at: int | None  # Unix seconds; None if a generated ID contains that time
 
     @staticmethod
     def parse(text: str) -> "EarlyID | None":
@@ -44,7 +44,7 @@ class EarlyID(NamedTuple):
         return None
 
     def __str__(self) -> str:
-        return f"{self.queue}:{self.token}" + (f":{self.called_at}" if self.called_at else "")
+        return f"{self.queue}:{self.token}" + (f":{self.due_at}" if self.due_at else "")
 
     def locate(self, client: Client, topic: str) -> ResultID:
         """The search by time comes first, because a later call may have used an own ID again."""
@@ -52,21 +52,21 @@ class EarlyID(NamedTuple):
         return ResultID(self.queue, at, self.token)
 
     def _search_by_time(self, client: Client, topic: str) -> Published | None:
-        called_at = self.called_at
-        if called_at is None:
+        due_at = self.due_at
+        if due_at is None:
             return None
 
         def distance(event: Fields) -> float:
-            return abs(datetime.fromisoformat(event["at"]).timestamp() - called_at)
+            return abs(datetime.fromisoformat(event["at"]).timestamp() - due_at)
 
         for radius in SEARCH_RADII:
             query = {
                 "header": f"{ID_HEADER}:{self.token}",
-                "from": f"@{called_at - radius}",
-                "to": f"@{called_at + radius}",
+                "from": f"@{due_at - radius}",
+                "to": f"@{due_at + radius}",
             }
             events = get(client, topic_path(topic, "trace"), query)["events"]
-            if published := [event for event in events if event["event"] == "PUBLISHED"]:
+            if published := [event for event in events if event["event"] in ("PUBLISHED", "FIRED")]:
                 nearest = min(published, key=distance)
                 return Published(nearest["partition"], nearest["offset"])
         return None

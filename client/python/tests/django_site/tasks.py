@@ -50,6 +50,13 @@ def own_id(context: TaskContext[Any, Any]) -> str:
 
 
 @task
+def needs_a_redrive() -> str:
+    if "x-redriven" not in millrace.current_job().headers:
+        raise millrace.Dead("not yet")
+    return "at last"
+
+
+@task
 def await_file(file: str) -> None:
     until(Path(file).exists)
 
