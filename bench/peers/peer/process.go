@@ -8,12 +8,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"syscall"
 	"time"
 
 	"github.com/millrace-mq/millrace/bench/gauge"
+	"github.com/millrace-mq/millrace/internal/testenv/freeport"
 )
 
 // Process is a broker with its child and auxiliary processes.
@@ -23,6 +23,8 @@ type Process struct {
 	cmds []*exec.Cmd
 	logs []*os.File
 }
+
+const loopback = "127.0.0.1"
 
 // stopPatience is the timeout of a graceful stop.
 const stopPatience = 5 * time.Second
@@ -135,28 +137,14 @@ func (p *Process) pids() (all []int) {
 	return all
 }
 
-// freePort has the kernel choose a loopback port for a broker that cannot do so itself.
+// freePort chooses a loopback port for a broker that cannot do so itself.
 func freePort() (addr string, port int, err error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", 0, err
-	}
-	return l.Addr().String(), l.Addr().(*net.TCPAddr).Port, l.Close()
+	port, err = freeport.Next(loopback)
+	return net.JoinHostPort(loopback, strconv.Itoa(port)), port, err
 }
 
 // FreeAddrs returns n distinct loopback addresses with free ports.
-func FreeAddrs(n int) (addrs []string, err error) {
-	for len(addrs) < n {
-		addr, _, err := freePort()
-		if err != nil {
-			return nil, err
-		}
-		if !slices.Contains(addrs, addr) { // the kernel may choose a released port again
-			addrs = append(addrs, addr)
-		}
-	}
-	return addrs, nil
-}
+func FreeAddrs(n int) ([]string, error) { return freeport.Addrs(loopback, n) }
 
 // listening waits until addr takes connections.
 func listening(addr string, patience time.Duration) error {

@@ -1,15 +1,13 @@
 package system
 
 import (
-	"net"
-	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
+
+	"github.com/millrace-mq/millrace/internal/testenv/freeport"
 )
 
 // Ports is the content of the port file of a broker or gateway.
@@ -82,29 +80,12 @@ func (p *Process) Stop(t testing.TB) {
 	}
 }
 
-// The ports of FreeAddrs lie below the ephemeral range, so the kernel gives them to no other socket before they are used.
-const (
-	firstPort  = 12_000
-	portCount  = 20_000
-	portStride = 251 // between the first ports of consecutive processes
-)
-
-var portsTried atomic.Int32
-
 // FreeAddrs returns n distinct unused addresses of a local host, for programs that need their port in advance.
-func FreeAddrs(t testing.TB, host string, n int) (addrs []string) {
+func FreeAddrs(t testing.TB, host string, n int) []string {
 	t.Helper()
-	for tries := 0; len(addrs) < n; tries++ {
-		port := firstPort + (os.Getpid()*portStride+int(portsTried.Add(1)))%portCount
-		l, err := net.Listen("tcp", host+":"+strconv.Itoa(port))
-		if err != nil && tries < portCount {
-			continue
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close()
-		addrs = append(addrs, l.Addr().String())
+	addrs, err := freeport.Addrs(host, n)
+	if err != nil {
+		t.Fatal(err)
 	}
 	return addrs
 }
