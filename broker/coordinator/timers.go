@@ -20,8 +20,7 @@ type timers struct {
 // timer is the place of a coordinator in timers, whose lock guards it.
 type timer struct {
 	queued bool
-	index  int   // in the queue
-	due    int64 // steady time
+	index  int // in the queue
 }
 
 // set gives a coordinator its deadline, and reports whether no other is due before the new one.
@@ -29,14 +28,14 @@ func (t *timers) set(g *coordinator, due int64) (earliest bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	earliest = due < t.queue.first()
-	g.timer.due = due
 	switch {
 	case g.timer.queued && due == never:
 		heap.Remove(&t.queue, g.timer.index)
 	case g.timer.queued:
+		t.queue[g.timer.index].due = due
 		heap.Fix(&t.queue, g.timer.index)
 	case due != never:
-		heap.Push(&t.queue, g)
+		heap.Push(&t.queue, timerEntry{due: due, group: g})
 	}
 	return earliest
 }
@@ -58,34 +57,40 @@ func (t *timers) takeDue(now int64) (due []*coordinator) {
 	return due
 }
 
+// timerEntry holds the deadline itself, so that a comparison reads no coordinator from memory.
+type timerEntry struct {
+	due   int64 // steady time
+	group *coordinator
+}
+
 // timerQueue implements heap.Interface.
-type timerQueue []*coordinator
+type timerQueue []timerEntry
 
 func (q timerQueue) first() int64 {
 	if len(q) == 0 {
 		return never
 	}
-	return q[0].timer.due
+	return q[0].due
 }
 
 func (q timerQueue) Len() int           { return len(q) }
-func (q timerQueue) Less(i, j int) bool { return q[i].timer.due < q[j].timer.due }
+func (q timerQueue) Less(i, j int) bool { return q[i].due < q[j].due }
 
 func (q timerQueue) Swap(i, j int) {
 	q[i], q[j] = q[j], q[i]
-	q[i].timer.index, q[j].timer.index = i, j
+	q[i].group.timer.index, q[j].group.timer.index = i, j
 }
 
 func (q *timerQueue) Push(v any) {
-	g := v.(*coordinator)
-	g.timer.queued, g.timer.index = true, len(*q)
-	*q = append(*q, g)
+	entry := v.(timerEntry)
+	entry.group.timer = timer{queued: true, index: len(*q)}
+	*q = append(*q, entry)
 }
 
 func (q *timerQueue) Pop() any {
 	last := len(*q) - 1
-	g := (*q)[last]
-	(*q)[last] = nil
+	g := (*q)[last].group
+	(*q)[last] = timerEntry{}
 	*q = (*q)[:last]
 	g.timer.queued = false
 	return g

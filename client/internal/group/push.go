@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -32,7 +33,7 @@ func (m *Member) join() {
 		m.unansweredSince = m.now()
 	}
 	m.mu.Unlock()
-	m.heartbeatAt = m.now() + int64(m.times.HeartbeatMillis)*1e6
+	m.heartbeatAt = m.nextHeartbeat()
 	m.conn.Enter(m.joins, m.cfg.Group, msg.AppendTo(nil))
 }
 
@@ -43,7 +44,7 @@ func (m *Member) rejoin(now int64) {
 }
 
 // heldPartitions lists the member's partitions, including revoked ones that are not yet released. all is false if they
-// do not fit into one message. The caller heldPartitions mu.
+// do not fit into one message. The caller holds mu.
 func (m *Member) heldPartitions() (list []protocol.GroupHeld, all bool) {
 	if len(m.order) > protocol.MaxGroupHeld {
 		return nil, false
@@ -62,9 +63,25 @@ func (m *Member) heldPartitions() (list []protocol.GroupHeld, all bool) {
 	return list, len(list) <= protocol.MaxGroupTopics
 }
 
+// heartbeatSlots is the number of instants within a heartbeat interval at which members send their heartbeats.
+const heartbeatSlots = 20
+
+// nextHeartbeat returns the time of the next heartbeat: one interval from now, rounded down to a slot of the wall
+// clock. The heartbeats of many members, also of different processes, then arrive together. That saves the broker most
+// of its wake-ups, which cost it more than the heartbeats do.
+func (m *Member) nextHeartbeat() int64 {
+	interval := time.Duration(m.times.HeartbeatMillis) * time.Millisecond
+	return m.now() + int64(untilSlot(time.Now(), interval))
+}
+
+// untilSlot returns the time from now to the last slot that begins within the interval.
+func untilSlot(now time.Time, interval time.Duration) time.Duration {
+	return now.Add(interval).Truncate(interval / heartbeatSlots).Sub(now)
+}
+
 // sendHeartbeat sends GROUP_HEARTBEAT.
 func (m *Member) sendHeartbeat(now int64) {
-	m.heartbeatAt = now + int64(m.times.HeartbeatMillis)*1e6
+	m.heartbeatAt = m.nextHeartbeat()
 	if !m.joined || m.leaveSent {
 		return
 	}
@@ -127,11 +144,11 @@ func (m *Member) handleJoinResponse(p *wire.Piece) error {
 		m.mu.Lock()
 		m.unansweredSince, m.heartbeatFenced = 0, false
 		m.mu.Unlock()
-		m.heartbeatAt = m.now() + int64(m.times.HeartbeatMillis)*1e6
+		m.heartbeatAt = m.nextHeartbeat()
 		return nil
 	}
 	m.sequence = push.Sequence
-	m.heartbeatAt = min(m.heartbeatAt, m.now()+int64(m.times.HeartbeatMillis)*1e6)
+	m.heartbeatAt = min(m.heartbeatAt, m.nextHeartbeat())
 	m.backoff.Reset()
 	m.applyPush(&push)
 	return nil

@@ -141,8 +141,14 @@ func saveProfile(n *system.Server, file string) error {
 	return os.WriteFile(file, profile, 0o600)
 }
 
-// idlePercent returns the share of a core that the processes use in ten seconds without a request.
+// idlePercent returns the share of a core that the processes use without a request. It is the median of three periods,
+// because the logs that were written last are flushed and closed once, during one of them.
 func (nodes brokers) idlePercent(b *testing.B) float64 {
-	const period = 10 * time.Second
-	return 100 * nodes.cost(b, "idle", func() { time.Sleep(period) }).Seconds() / period.Seconds()
+	const period = 6 * time.Second
+	var costs []time.Duration
+	for range 3 {
+		costs = append(costs, nodes.cost(b, "idle", func() { time.Sleep(period) }))
+	}
+	slices.Sort(costs)
+	return 100 * costs[1].Seconds() / period.Seconds()
 }
