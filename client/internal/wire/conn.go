@@ -278,12 +278,11 @@ func (c *Conn) keepAlive() {
 	}
 	tick := time.NewTicker(max(step, time.Millisecond))
 	defer tick.Stop()
-	var probe prober
-	var probeTick <-chan time.Time
+	var verdicts <-chan verdict
 	if c.Hello.Cluster != "" && (c.node != 0 || c.replaceable()) {
-		t := time.NewTicker(probeStep)
-		defer t.Stop()
-		probeTick = t.C
+		probe := c.peer.prober.add(c)
+		defer c.peer.prober.remove(probe)
+		verdicts = probe.verdicts
 	}
 	var drained <-chan time.Time
 	var reads, writes uint64
@@ -298,8 +297,8 @@ func (c *Conn) keepAlive() {
 			drained = t.C
 		case <-drained:
 			c.Fail(errDrained)
-		case <-probeTick:
-			probe.step(c)
+		case v := <-verdicts:
+			c.obey(v)
 		case <-tick.C:
 			ticks++
 			if ticks%protocol.RestFactor != 0 && c.rests() {

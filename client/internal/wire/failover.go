@@ -10,13 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// A connection to one of several nodes of a cluster is probed in steps of probeStep, because another node can take over.
-const (
-	probeStep    = 200 * time.Millisecond
-	probeIdle    = 10 // silent steps before a ping while no answer is due; otherwise one
-	probeTimeout = 4  // silent steps after the ping
-)
-
 // A busy connection that is left after NO_QUORUM has drainTime to get its answers.
 const (
 	drainTime     = time.Second
@@ -116,35 +109,5 @@ func (l *Link) failIdleConns(c *Conn) {
 		if other != nil && other.node == c.node && other.idle() {
 			other.Fail(errNodeSilent)
 		}
-	}
-}
-
-// prober detects a frozen node of a cluster within about a second while an answer is due, and within three otherwise.
-// It waits longer if the handshake was slow: on an overloaded machine, connecting again only makes things worse.
-type prober struct {
-	reads  uint64
-	silent int // steps without input
-	pinged int // steps since the ping; 0 = none was sent
-}
-
-// step is called every probeStep.
-func (p *prober) step(c *Conn) {
-	if n := c.reads.Load(); n != p.reads || c.waiting.Load() {
-		*p = prober{reads: n}
-		return
-	}
-	p.silent++
-	due := !c.idle()
-	switch {
-	case !c.replaceable():
-		p.pinged = 0
-	case p.pinged >= probeTimeout && time.Duration(p.pinged)*probeStep >= max(c.uploadTime(), 3*c.took):
-		c.overdue = due
-		c.Fail(errNodeSilent)
-	case p.pinged > 0:
-		p.pinged++
-	case due || p.silent >= probeIdle:
-		p.pinged = 1
-		c.postPing(0)
 	}
 }

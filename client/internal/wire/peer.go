@@ -50,7 +50,10 @@ type Peer struct {
 	end   context.CancelFunc
 	start time.Time
 
+	connecting chan struct{} // has an element for each stream that is connecting
+
 	nodes   nodes
+	prober  prober
 	took    atomic.Int64   // ns that the last handshake of Connect with a cluster took
 	dialing sync.WaitGroup // the goroutines of dialNodeAsync
 
@@ -66,6 +69,7 @@ type Peer struct {
 // but ignores its cancellation.
 func NewPeer(ctx context.Context, cfg Config, addrs ...string) *Peer {
 	p := &Peer{Config: cfg, Addr: strings.Join(addrs, ","), nodes: nodes{given: addrs}, start: time.Now(), streams: make(map[*Conn]struct{})}
+	p.connecting = make(chan struct{}, maxConnecting)
 	p.Life, p.end = context.WithCancel(context.WithoutCancel(ctx))
 	return p
 }
@@ -97,7 +101,7 @@ func (p *Peer) Close() {
 //
 // Errors: those of Connect; ErrClosed.
 func (p *Peer) Stream(ctx context.Context, in *Inbox) (*Conn, error) {
-	c, err := p.Connect(ctx, in)
+	c, err := p.connectInTurn(ctx, in)
 	if err != nil {
 		return nil, err
 	}
@@ -114,6 +118,23 @@ func (p *Peer) Stream(ctx context.Context, in *Inbox) (*Conn, error) {
 	}
 	p.Greeted(c)
 	return c, nil
+}
+
+// maxConnecting bounds the streams of a Peer that connect at once. After a failover, thousands of handshakes would
+// delay each other until the client takes the nodes for frozen, and starts again.
+const maxConnecting = 128
+
+// connectInTurn is Connect that waits while maxConnecting other streams are connecting.
+func (p *Peer) connectInTurn(ctx context.Context, in *Inbox) (*Conn, error) {
+	select {
+	case p.connecting <- struct{}{}:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case <-p.Life.Done():
+		return nil, ErrClosed
+	}
+	defer func() { <-p.connecting }()
+	return p.Connect(ctx, in)
 }
 
 // EndStream ends the connection of a stream, with the others of its Fan, and joins them.

@@ -1,0 +1,186 @@
+package wire
+
+import (
+	"sync"
+	"time"
+)
+
+// A connection to one of several nodes of a cluster is probed in steps of probeStep, because another node can take over.
+const (
+	probeStep    = 200 * time.Millisecond
+	probeIdle    = 10 // silent steps before a ping while no answer is due; otherwise one
+	probeTimeout = 4  // silent steps after the ping
+)
+
+// verdict is what a step of the prober has decided for a connection.
+type verdict uint8
+
+const (
+	verdictNone    verdict = iota
+	verdictPing            // it is silent
+	verdictSilent          // it has not answered the ping
+	verdictOverdue         // the same, while another answer was due
+)
+
+// obey carries out a verdict. The connection's own goroutine calls it, because closing a TLS connection can block.
+func (c *Conn) obey(v verdict) {
+	if v == verdictPing {
+		c.postPing(0)
+		return
+	}
+	c.overdue = v == verdictOverdue
+	c.Fail(errNodeSilent)
+}
+
+// prober detects a frozen node of a cluster within about a second while an answer is due, and within three otherwise.
+// One timer serves all connections of a Peer, since a gateway has thousands.
+//
+// On an overloaded node, connecting again only makes things worse. The prober therefore waits longer if the handshake
+// was slow, and ends only one connection in a step while their node still answers others.
+//
+// Ownership: safe for concurrent use. Its lock is taken before a connection's.
+type prober struct {
+	mu     sync.Mutex
+	probes []*probe
+	timer  *time.Timer // nil without probes
+	nodes  silentNodes
+}
+
+// add starts to probe a connection.
+func (p *prober) add(c *Conn) *probe {
+	// There is room for a ping and for the verdict that follows it.
+	added := &probe{conn: c, verdicts: make(chan verdict, 2)}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	added.index = len(p.probes)
+	p.probes = append(p.probes, added)
+	if p.timer == nil {
+		p.timer = time.AfterFunc(probeStep, p.step)
+	}
+	return added
+}
+
+// remove stops probing a connection.
+func (p *prober) remove(ended *probe) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	last := len(p.probes) - 1
+	p.probes[ended.index] = p.probes[last]
+	p.probes[ended.index].index = ended.index
+	p.probes[last] = nil
+	p.probes = p.probes[:last]
+	if len(p.probes) == 0 {
+		p.timer.Stop()
+		p.timer = nil
+	}
+}
+
+// step is called every probeStep.
+func (p *prober) step() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.timer == nil {
+		return
+	}
+	p.nodes.nextStep()
+	for _, each := range p.probes {
+		if each.observe() {
+			p.nodes.heard(each.conn.addr)
+		}
+	}
+	for _, each := range p.probes {
+		v := each.judge()
+		if v == verdictNone || v != verdictPing && !p.nodes.mayEnd(each.conn.addr) {
+			continue
+		}
+		select {
+		case each.verdicts <- v:
+		default: // the connection has not yet acted on the earlier ones
+		}
+	}
+	p.timer.Reset(probeStep)
+}
+
+// silentNodes tells a frozen node from a slow one. It does no I/O. The zero value is ready.
+type silentNodes struct {
+	answering map[string]answeringNode // by address; those with input in the last probeTimeout steps
+}
+
+type answeringNode struct {
+	silent int  // steps since its last input
+	ended  bool // one of its connections was ended in this step
+}
+
+func (n *silentNodes) nextStep() {
+	for addr, node := range n.answering {
+		n.answering[addr] = answeringNode{silent: node.silent + 1}
+		if node.silent+1 >= probeTimeout {
+			delete(n.answering, addr)
+		}
+	}
+}
+
+// heard records input from a node in this step.
+func (n *silentNodes) heard(addr string) {
+	if n.answering == nil {
+		n.answering = make(map[string]answeringNode)
+	}
+	n.answering[addr] = answeringNode{}
+}
+
+// mayEnd reports whether a silent connection to a node is ended in this step.
+func (n *silentNodes) mayEnd(addr string) bool {
+	node, answers := n.answering[addr]
+	if !answers {
+		return true
+	}
+	n.answering[addr] = answeringNode{silent: node.silent, ended: true}
+	return !node.ended
+}
+
+// probe is the silence of one connection. The prober's lock guards it.
+type probe struct {
+	conn     *Conn
+	verdicts chan verdict
+
+	index  int // in the prober's list
+	reads  uint64
+	silent int // steps without input
+	pinged int // steps since the ping; 0 = none was sent
+}
+
+// observe counts a step, and reports whether the connection has had input since the last one.
+func (p *probe) observe() (heard bool) {
+	reads := p.conn.reads.Load()
+	heard = reads != p.reads
+	p.reads = reads
+	p.silent++
+	if heard || p.conn.waiting.Load() {
+		p.silent, p.pinged = 0, 0
+	}
+	return heard
+}
+
+// judge follows observe.
+func (p *probe) judge() verdict {
+	c := p.conn
+	if p.silent == 0 {
+		return verdictNone
+	}
+	due := !c.idle()
+	unanswered := p.pinged >= probeTimeout && time.Duration(p.pinged)*probeStep >= max(c.uploadTime(), 3*c.took)
+	switch {
+	case !c.replaceable():
+		p.pinged = 0
+	case unanswered && due:
+		return verdictOverdue
+	case unanswered:
+		return verdictSilent
+	case p.pinged > 0:
+		p.pinged++
+	case due || p.silent >= probeIdle:
+		p.pinged = 1
+		return verdictPing
+	}
+	return verdictNone
+}
