@@ -157,8 +157,8 @@ func TestAbsentMembersKeepTheirPartitionsWhileManyOthersReturn(t *testing.T) {
 		pause time.Duration // between the returns
 		keeps bool
 	}{
-		"200 a second": {5 * time.Millisecond, true},
-		"20 a second":  {50 * time.Millisecond, false},
+		"50 a second": {20 * time.Millisecond, true},
+		"10 a second": {100 * time.Millisecond, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, []string{"t"}, func(t *testing.T, w *world, c *fakeCluster) {

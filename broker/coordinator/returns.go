@@ -11,8 +11,8 @@ import (
 // While that lasts, a member that is still absent is probably waiting for its turn, so it does not expire.
 const (
 	// returnCredit is how much each returning group prolongs the wait. A few returns therefore change nothing, and the
-	// wait grows only while more than 100 arrive in a second.
-	returnCredit = int64(10 * time.Millisecond)
+	// wait grows only while more than 25 arrive in a second.
+	returnCredit = int64(40 * time.Millisecond)
 	// maxReturnWait is the longest that one group waits, and the time after which its return counts again.
 	maxReturnWait = int64(time.Minute)
 )
