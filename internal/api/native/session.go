@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/jobtrack"
+	"github.com/millrace-mq/millrace/internal/message/newqueue"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -292,14 +293,16 @@ func Transient(err error) bool {
 	return errors.Is(err, ErrLinkClosed)
 }
 
-// Repeat calls try until it returns an error that is not transient, or ctx ends.
+// Repeat calls try until it returns an error that is not transient, or ctx ends. It also waits for a new queue to
+// read its topic's older messages.
 func Repeat(ctx context.Context, try func() error) error { return repeatUntil(ctx, nil, try) }
 
 // repeatUntil is Repeat that also gives up when done is closed.
 func repeatUntil(ctx context.Context, done <-chan struct{}, try func() error) error {
 	for pause := time.Duration(0); ; pause = min(2*pause+time.Millisecond, 200*time.Millisecond) {
 		err := try()
-		if err == nil || !Transient(err) {
+		backfills := newqueue.Refused(err)
+		if err == nil || !Transient(err) && !backfills {
 			return err
 		}
 		select {
@@ -307,6 +310,9 @@ func repeatUntil(ctx context.Context, done <-chan struct{}, try func() error) er
 		case <-done:
 			return stoppingError()
 		case <-ctx.Done():
+			if backfills {
+				return err
+			}
 			return &protocol.Error{Code: protocol.NotLeader, Detail: "no leader served the request in time: " + err.Error()}
 		}
 	}

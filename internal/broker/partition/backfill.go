@@ -3,11 +3,11 @@ package partition
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/message/newqueue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -336,8 +336,7 @@ func (p *Partition) awaitBackfillFor(ctx context.Context, name string, patience 
 		case p.gone.Load() != nil:
 			return p.Gone()
 		case waited >= patience:
-			return p.at(&protocol.Error{Code: protocol.Throttled, Hint: "retry later",
-				Detail: fmt.Sprintf("queue %s is new, and is still reading the topic's older messages", name)})
+			return p.at(newqueue.Refusal(name))
 		}
 		if err := sleep.For(ctx, poll); err != nil {
 			return err
