@@ -33,6 +33,14 @@ func (rt *Runtime) scaled(interval int64) int64 {
 	return interval / minCheckpointBytes * rt.CheckpointBytes
 }
 
+// scaledCount is scaled for the size of a step, which is at least 1 and never grows.
+func (rt *Runtime) scaledCount(n uint64) uint64 {
+	if rt.CheckpointBytes == 0 {
+		return n
+	}
+	return min(n, max(1, n*uint64(rt.CheckpointBytes)/minCheckpointBytes))
+}
+
 // grew counts bytes that a takeover or a restart would have to replay, and requests a checkpoint that cannot wait for
 // the next round of maintenance.
 func (p *Partition) grew(bytes uint64) {

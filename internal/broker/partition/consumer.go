@@ -328,6 +328,11 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	if recoverable {
 		p.Verify(corrupt.From) // slicing a frame does not record its damage
 	}
+	if outside != nil {
+		if err := q.catchUpWithTrim(log); err != nil {
+			return err
+		}
+	}
 	st, err := p.openStateForChange(log)
 	if err != nil {
 		return err

@@ -88,6 +88,36 @@ func (q *queueState) trimTo(start uint64) {
 	q.uncounted += q.machine.Counts().Expired - before
 }
 
+// trimStep bounds the offsets that a queue drops while it holds state.mu. Each may be a lease, or wait for its key.
+const trimStep = 16384
+
+// catchUpWithTrim is trimTo the start of the log, in steps. Meanwhile the queue may lease removed messages, which
+// Consumer.Undeliverable takes back. state.mu is not held.
+func (q *queueState) catchUpWithTrim(log *storage.Log) error {
+	for {
+		more, err := q.trimOnce(log, q.part.Start())
+		if !more {
+			return err
+		}
+	}
+}
+
+// trimOnce does one step towards start, and reports whether another is needed. state.mu is not held.
+func (q *queueState) trimOnce(log *storage.Log, start uint64) (more bool, err error) {
+	p := q.part
+	if _, err := p.openState(log); err != nil {
+		return false, err
+	}
+	if q.removed || q.backfill != nil {
+		p.unlockState()
+		return false, nil
+	}
+	end := min(start, q.machine.Floor()+p.rt.scaledCount(trimStep))
+	q.trimTo(end)
+	p.unlockState(q)
+	return end < start, nil
+}
+
 // RetentionUsed is how close a queue's oldest unsettled message is to each retention limit. Retention may remove the
 // message from 1 on. A limit that cannot remove it has 0.
 type RetentionUsed struct{ Age, Size float64 }

@@ -342,12 +342,17 @@ const (
 
 // trimmed tells the queues the new start of the log and counts the messages that they lose.
 func (p *Partition) trimmed(log *storage.Log, cause removal) {
+	for _, q := range p.state.list() {
+		if q.catchUpWithTrim(log) != nil {
+			return // the rebuild trims them
+		}
+	}
 	st, err := p.openState(log)
 	if err != nil {
-		return // the rebuild trims them
+		return
 	}
 	for _, q := range st.queues {
-		q.trimTo(p.Start())
+		q.trimTo(p.Start()) // it may have been created meanwhile
 		if cause == byTrim {
 			p.rt.Counts.ExpiredTrim.Add(q.uncounted)
 		} else if q.uncounted > 0 {
