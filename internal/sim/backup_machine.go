@@ -68,6 +68,9 @@ type command struct {
 // backUp runs the backup command that fits the brokers. The end of ctx kills it.
 func (w *backups) backUp(ctx context.Context, args ...string) (output []byte, err error) {
 	c := &command{args: slices.Concat([]string{"cluster", "backup"}, args)}
+	if size := workload.Pick(w.Choices, "backup.object_bytes", 30, 0, 1<<10, 16<<10); size > 0 {
+		ctx = backupstore.WithObjectBytes(ctx, size)
+	}
 	if w.Standalone {
 		var kill context.CancelFunc
 		ctx, kill = context.WithCancel(ctx)

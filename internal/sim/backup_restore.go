@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -22,7 +21,7 @@ func (w *backups) checkNewBroker(ctx context.Context, from restorable) error {
 	spare := clustertest.New(w.cluster.run.t, clustertest.Options{Standalone: true})
 	n := spare.NewNode()
 	restore := &command{args: slices.Concat([]string{"restore"}, from.source(), []string{targetDir}), stdin: from.archive}
-	if err := w.execute(backupfile.WithMount(ctx, targetDir, n.Disk), restore); err != nil {
+	if err := w.restoreOnto(ctx, n, restore); err != nil {
 		return err
 	}
 	n.Disk = n.Disk.Crash(w.Rand("power cut after a restore"))

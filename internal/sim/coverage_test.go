@@ -37,7 +37,7 @@ var rarePaths = []string{
 	"event LEASE_LOST", "event CANCELLED", "event SNOOZED", "settlement of a lost lease", "settlement unknown",
 	"member has lost", "member stuck", "atomic commit refused", "send refused: fenced",
 	"admin request with an unknown outcome", "request delivered after its client has left", "request repeated on another connection",
-	"ID refused for memory", "delay refused for memory", "dead letter with a tiny budget",
+	"ID refused for memory", "delay refused for memory", "dead letter with a tiny budget", "interrupted restore",
 	"counter queue_backfill_steps", "counter cron_published", "schema violation", "restore of a directory", "restore of a topic",
 }
 

@@ -82,7 +82,7 @@ var Restore = cli.Command{
 	Help: "DATA_DIR must be missing or empty. The archive is unpacked into DATA_DIR/restore-*.unfinished, where every file's SHA-256, " +
 		"every log and every frame is checked. One rename then completes the restore. An archive that is damaged, truncated, " +
 		"of a newer format or holds foreign files is refused, and nothing is left. A killed restore leaves only " +
-		"DATA_DIR/restore-*.unfinished.\n" +
+		"DATA_DIR/restore-*.unfinished. A restore from a STORE that was interrupted continues when it is run again.\n" +
 		"With --topic, only those topics are restored, and DATA_DIR may also be the data directory of a stopped standalone broker that " +
 		"has no topic of that name. For a cluster or a running broker, use topics restore. --as renames the topic. An archive of cluster backup gives a standalone broker's directory, with the users if that is new.\n" +
 		"The data directory gets a new identity. Its logs continue from the end of the backup under the next epoch, so " +
@@ -365,9 +365,13 @@ func restoreFile(ctx context.Context, c *cli.Call, o restoreOptions) (report *Re
 		return nil, "", err
 	}
 	began := c.Now()
-	p := c.StartProgress("restore", "bytes", from.size)
-	defer p.Finish()
-	report, err = restore(ctx, &counted{from, p}, dir, o)
+	archive := from.Reader
+	if o.stored = from.stored; o.stored == nil { // otherwise the download shows its progress
+		p := c.StartProgress("restore", "bytes", from.size)
+		defer p.Finish()
+		archive = &counted{from, p}
+	}
+	report, err = restore(ctx, archive, dir, o)
 	err = from.finish(err)
 	if report != nil {
 		report.File, report.Seconds = name, c.Now().Sub(began).Seconds()

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,6 +30,8 @@ type copier struct {
 	w      *writer
 	allow  bool // copy damaged data instead of failing
 	report *Report
+
+	omitFrames bool // verify each segment, and then write an empty entry for it
 }
 
 // Report is the result of a backup or restore.
@@ -249,10 +252,14 @@ func (c *copier) segment(ctx context.Context, p *partition, h *held, s *backupfi
 // frames copies the first size bytes of a segment and verifies each frame. raw means that the segment is known to be
 // damaged, and is copied unchanged.
 func (c *copier) frames(ctx context.Context, name string, h *held, s *backupfile.Segment, size int64, raw bool) (*walk, error) {
+	k := newWalk(h.file, size, s)
+	defer k.w.Release()
+	if c.omitFrames {
+		return k, c.verifyFrames(ctx, name, k)
+	}
 	if err := c.w.begin(name, size); err != nil {
 		return nil, err
 	}
-	k := newWalk(h.file, size, s)
 	counted := int64(0)
 	for k.Pos < size {
 		f, why, err := k.next()
@@ -282,6 +289,21 @@ func (c *copier) frames(ctx context.Context, name string, h *held, s *backupfile
 		}
 	}
 	return k, c.w.end(ctx)
+}
+
+// verifyFrames is frames with omitFrames. The entry comes last, because the archive's reader then moves the file.
+func (c *copier) verifyFrames(ctx context.Context, name string, k *walk) error {
+	for k.Pos < k.w.Size {
+		f, why, err := k.next()
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		if why != nil {
+			return cli.WithCode(cli.ExitDamage, &Damage{File: name, Pos: k.Pos, Why: why.Error()})
+		}
+		k.take(f)
+	}
+	return c.w.file(ctx, name, nil)
 }
 
 // index copies the index of a sealed segment, if it exists. An index can be rebuilt, and the broker may be truncating

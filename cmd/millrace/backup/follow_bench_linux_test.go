@@ -13,15 +13,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
 var (
-	benchSize    = flag.String("backup.size", "1GB", "data that BenchmarkFollow stores first")
-	benchNodes   = flag.Int("backup.nodes", 3, "its nodes; 0 = a standalone broker")
-	benchDivisor = flag.Int("backup.divisor", 1, "divides its other sizes and times, for a trial")
+	benchSize    = flag.String("backup.size", "1GB", "data that a benchmark stores")
+	benchNodes   = flag.Int("backup.nodes", 3, "the nodes of a benchmark; 0 = a standalone broker")
+	benchDivisor = flag.Int("backup.divisor", 1, "divides BenchmarkFollow's other sizes and times, for a trial")
 )
 
 // followBench is real brokers and a real continuous backup.
@@ -127,14 +126,9 @@ func (f *followBench) measure() {
 // BenchmarkFollow measures the costs that docs/reference/backup.md states. Run it with -benchtime 1x.
 func BenchmarkFollow(b *testing.B) {
 	b.Run("data", func(b *testing.B) {
-		size, err := parse.Size(*benchSize)
-		require.NoError(b, err)
 		f := newFollowBench(b)
 		f.run("topics create t")
-		if *benchNodes > 0 { // a backup reads only the leader, so more replicas would only slow the preparation
-			f.run("topics create bulk --partitions 1 --replicas 1")
-		}
-		f.run("bench produce --topic bulk --keep --size 10000 --clients 4 --timeout 2m -n %d", size/10_000)
+		f.fill()
 		f.measure()
 	})
 	b.Run("partitions", func(b *testing.B) {

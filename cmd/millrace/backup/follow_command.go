@@ -32,8 +32,8 @@ type followOptions struct {
 
 const (
 	shortestRound = 100 * time.Millisecond
-	// followMemory makes the garbage collector work harder before the process reaches 256 MiB.
-	followMemory = 192 << 20
+	// storeMemory makes the garbage collector work harder before the process reaches 256 MiB.
+	storeMemory = 192 << 20
 )
 
 func (o *followOptions) define(fs *flag.FlagSet) {
@@ -71,10 +71,7 @@ func follow(ctx context.Context, c *cli.Call, from source, o *backupOptions) (er
 	if err != nil {
 		return err
 	}
-	if c.Getenv("GOMEMLIMIT", "") == "" {
-		before := debug.SetMemoryLimit(followMemory)
-		defer debug.SetMemoryLimit(before)
-	}
+	defer limitMemory(c)()
 	f := &follower{c: c, o: *o, store: store, source: from}
 	if o.http != "" {
 		socket, failed := net.Listen("tcp", o.http)
@@ -88,6 +85,15 @@ func follow(ctx context.Context, c *cli.Call, from source, o *backupOptions) (er
 		defer func() { err = errors.Join(err, server.Close()) }()
 	}
 	return f.run(ctx)
+}
+
+// limitMemory sets storeMemory until the returned function is called, unless the operator has set a limit.
+func limitMemory(c *cli.Call) (undo func()) {
+	if c.Getenv("GOMEMLIMIT", "") != "" {
+		return func() {}
+	}
+	before := debug.SetMemoryLimit(storeMemory)
+	return func() { debug.SetMemoryLimit(before) }
 }
 
 func openStore(ctx context.Context, c *cli.Call, location string) (backupstore.Store, error) {

@@ -16,11 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/emptyflag"
-	"github.com/millrace-mq/millrace/cmd/millrace/pace"
 	"github.com/millrace-mq/millrace/internal/base/parse"
-	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
-	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 const storeHelp = "STORE comes from backup --follow or cluster backup --follow. The last point at or before --at is used, or else the newest one. " +
@@ -76,9 +73,10 @@ func (o *pointOptions) query(topics []string, now time.Time) (q backupstore.Quer
 // input is an archive that is being restored.
 type input struct {
 	io.Reader
-	size  int64  // 0 = unknown
-	point string // of a store
-	notes []string
+	size   int64  // 0 = unknown
+	point  string // of a store
+	notes  []string
+	stored *pointArchive // the Reader, if it comes from a store
 
 	// finish releases it, and completes notes. It takes the restore's error, and returns that or its cause.
 	finish func(error) error
@@ -104,7 +102,7 @@ func openInput(ctx context.Context, c *cli.Call, name string, topics []string, o
 	return &input{Reader: from, size: size, finish: finish}, nil
 }
 
-// openPoint makes an archive of a point while it is read, so that all checks of an archive apply.
+// openPoint selects a point of a store.
 func openPoint(ctx context.Context, c *cli.Call, location string, topics []string, o pointOptions) (*input, error) {
 	q, err := o.query(topics, c.Now())
 	if err != nil {
@@ -129,30 +127,17 @@ func openPoint(ctx context.Context, c *cli.Call, location string, topics []strin
 		return nil, explain(err)
 	}
 	c.Notice("using point %s", view.Point)
-	in := &input{point: view.ID.String(), notes: pointNotes(view, q.At)}
-	copying, stop := context.WithCancel(ctx)
-	s, err := snapshotOf(copying, view, topics, c.Now)
+	archive, err := newPointArchive(ctx, c, view, topics)
 	if err != nil {
-		stop()
-		return nil, explain(err)
+		return nil, err
 	}
-	from, to := io.Pipe()
-	in.Reader, in.size = from, s.total()
-	copied, report := make(chan error, 1), &Report{}
-	go func() {
-		cp := copier{snapshot: s, report: report, w: newWriter(to, view.Head.Created, pace.New(0, c.Now), func(int64) {})}
-		err := cp.copy(copying, view.Head)
-		copied <- errors.Join(err, to.CloseWithError(err), s.release())
-	}()
+	in := &input{Reader: archive, stored: archive, size: archive.size, point: view.ID.String(), notes: pointNotes(view, q.At)}
+	undoLimit := limitMemory(c)
 	in.finish = func(err error) error {
-		stop()
-		err = errors.Join(err, from.CloseWithError(context.Canceled))
-		cause := <-copied
-		in.notes = append(in.notes, report.Notes...)
-		if err != nil && cause != nil && !errors.Is(cause, context.Canceled) {
-			return explain(cause)
-		}
-		return err
+		defer undoLimit()
+		err = archive.close(err)
+		in.notes = append(in.notes, archive.report.Notes...)
+		return explain(err)
 	}
 	return in, nil
 }
@@ -182,51 +167,3 @@ func pointNotes(v *backupstore.View, at time.Time) (notes []string) {
 	}
 	return notes
 }
-
-// snapshotOf opens the files of a point. Topics that are not selected keep only their settings, from which a restore
-// learns that they exist.
-func snapshotOf(ctx context.Context, view *backupstore.View, topics []string, now func() time.Time) (*snapshot, error) {
-	tree, err := newVirtualTree()
-	if err != nil {
-		return nil, err
-	}
-	for _, f := range view.Files {
-		place, err := backupfile.PlaceOf(f.Name)
-		if err != nil {
-			return nil, cli.WithCode(cli.ExitDamage, err)
-		}
-		if slices.Contains(view.Missing, place.Topic) {
-			continue
-		}
-		err = tree.add(f.Name, f.Data, func(empty vfs.File) (vfs.File, error) {
-			r := f.Reader()
-			return storedFile{empty, f.Size, func(p []byte, pos int64) (int, error) { return r.ReadAt(ctx, p, pos) }}, nil
-		})
-		if err != nil {
-			return nil, err
-		}
-	}
-	s, err := tree.snapshot(ctx, snapshot{now: now, exact: true})
-	if err != nil {
-		return nil, err
-	}
-	for _, t := range s.topics {
-		if len(topics) > 0 && !slices.Contains(topics, t.Name) {
-			t.parts = nil
-		}
-	}
-	return s, nil
-}
-
-// storedFile is a file of a point. The embedded file is empty.
-type storedFile struct {
-	vfs.File
-	size int64
-	read func(p []byte, pos int64) (int, error)
-}
-
-// Size implements vfs.File.
-func (f storedFile) Size() (int64, error) { return f.size, nil }
-
-// ReadAt implements vfs.File.
-func (f storedFile) ReadAt(p []byte, pos int64) (int, error) { return f.read(p, pos) }

@@ -44,6 +44,7 @@ type restoreOptions struct {
 	allow  bool     // damage
 	now    func() time.Time
 
+	stored   *pointArchive // the archive, if it comes from a store
 	point    pointOptions
 	settings protocol.TopicSettings // retention and ttl
 }
@@ -51,8 +52,8 @@ type restoreOptions struct {
 // restore creates a data directory from an archive, or adds topics to an existing one.
 //
 // Durability: everything is durable when it returns nil. Errors leave the directory unchanged, or remove it if restore
-// created it. The exceptions are a killed process, and a disk failure while several topics are added: those already
-// added remain, complete.
+// created it. The exceptions are a killed process, an interrupted restore from a store, and a disk failure while several
+// topics are added: those already added remain, complete.
 func restore(ctx context.Context, from io.Reader, dir string, o restoreOptions) (report *Report, err error) {
 	if tree := backupfile.Mounted(ctx, dir); tree != nil {
 		return restoreInto(ctx, from, tree, dir, o)
@@ -66,9 +67,10 @@ func restore(ctx context.Context, from io.Reader, dir string, o restoreOptions) 
 		return nil, err
 	}
 	defer func() {
+		resumable := backupfile.Exists(tree, storeStage)
 		err = errors.Join(err, tree.Close())
 		for _, d := range made {
-			if err != nil {
+			if err != nil && !resumable {
 				err = errors.Join(err, os.Remove(d))
 			}
 		}
@@ -86,23 +88,32 @@ func restoreInto(ctx context.Context, from io.Reader, tree vfs.FS, dir string, o
 		defer func() { err = errors.Join(err, lock.Close()) }()
 	}
 	r := restorer{tree: tree, stage: fmt.Sprintf("%s%08x%s", stagePrefix, rand.Uint32(), stageSuffix)}
-	defer func() { err = errors.Join(err, tree.RemoveAll(r.stage)) }()
-	if err := r.unpack(ctx, from, backupfile.Options{Only: o.topics, As: o.as, NewIDs: existing || o.as != "", AllowDamage: o.allow, Now: o.now, Lifetimes: o.settings}); err != nil {
-		return nil, err
-	}
-	if existing {
+	options := backupfile.Options{Only: o.topics, As: o.as, NewIDs: existing || o.as != "", AllowDamage: o.allow, Now: o.now, Lifetimes: o.settings}
+	finish := func() error {
+		if err := r.unpack(ctx, from, options); err != nil {
+			return err
+		}
+		if !existing {
+			return r.place(dir)
+		}
 		if r.access != nil {
 			r.report.note("the archive's users, tokens and rules are not restored into an existing data directory")
 		}
-		return r.report, r.join()
+		return r.join()
 	}
-	return r.report, r.place(dir)
+	if o.stored != nil {
+		r.stage, options.Logs = storeStage, downloadDir
+		err = r.fromStore(ctx, o.stored, dir, o.as, finish)
+	} else {
+		err = errors.Join(finish(), tree.RemoveAll(r.stage))
+	}
+	return r.report, err
 }
 
 // restorer unpacks an archive into a staging directory, validates it there, and moves it into place with one rename.
 //
-//	DATA_DIR/restore-<8 hex digits>.unfinished/topics/…      until everything is checked and durable
-//	DATA_DIR/topics/…                                        then
+//	DATA_DIR/restore-<8 hex digits or store>.unfinished/topics/…  until everything is checked and durable
+//	DATA_DIR/topics/…                                             then
 type restorer struct {
 	tree  vfs.FS // of the data directory
 	stage string // below it
@@ -167,7 +178,11 @@ func prepare(tree vfs.FS, dir string, o *restoreOptions) (lock io.Closer, existi
 	if err := nodefile.RefuseMember(tree, "restore the topic into the running cluster with millrace topics restore TOPIC FILE"); err != nil {
 		return nil, false, fmt.Errorf("%s: %w", dir, err)
 	}
-	err = vacant(tree, dir, "")
+	resumed := ""
+	if o.stored != nil {
+		resumed = storeStage
+	}
+	err = vacant(tree, dir, resumed)
 	if err == nil || len(o.topics) == 0 || !backupfile.Exists(tree, catalog.Root) {
 		return nil, false, err
 	}

@@ -36,6 +36,10 @@ type Options struct {
 	Now         func() time.Time
 	Lifetimes   protocol.TopicSettings // retention and ttl for all topics, where it has them
 
+	// Logs, if not empty, is a directory that has the segments under their names in the archive, whose entries are empty
+	// then. The caller has verified every frame of those files.
+	Logs string
+
 	// Room, if not nil, can refuse the bytes of a file that are still to be written.
 	Room func(bytes int64) error
 }
@@ -112,12 +116,12 @@ func (r *restorer) wanted(name string) bool { return len(r.Only) == 0 || slices.
 //
 // Errors: those of Read and of the disk.
 func (r *restorer) unpack(ctx context.Context, from io.Reader) error {
-	got, err := Read(ctx, from, func(p Place, _ string, size int64, body io.Reader) error {
+	got, err := Read(ctx, from, func(p Place, name string, size int64, body io.Reader) error {
 		if p.Kind == KindAccess {
 			return r.readAccess(body)
 		}
 		if r.wanted(p.Topic) {
-			return r.write(ctx, &p, size, body)
+			return r.write(ctx, &p, name, size, body)
 		}
 		if p.Kind == KindTopic {
 			r.report.Skipped = append(r.report.Skipped, p.Topic)
@@ -167,7 +171,7 @@ func (r *restorer) readAccess(body io.Reader) error {
 }
 
 // write writes one file, durably.
-func (r *restorer) write(ctx context.Context, p *Place, size int64, body io.Reader) error {
+func (r *restorer) write(ctx context.Context, p *Place, entry string, size int64, body io.Reader) error {
 	t := r.topics[p.dir]
 	if t == nil {
 		t = &restored{was: *p, name: cmp.Or(r.As, p.Topic), id: p.id, parts: map[int]bool{}}
@@ -186,8 +190,31 @@ func (r *restorer) write(ctx context.Context, p *Place, size int64, body io.Read
 		return err
 	}
 	r.report.Files++
+	if r.Logs != "" && p.Kind == KindLog {
+		return r.move(path.Join(r.Logs, entry), name)
+	}
 	r.report.Bytes += size
 	return broken(WriteFile(ctx, r.tree, name, size, body, r.Room))
+}
+
+// move takes a file from Logs, and flushes its content.
+func (r *restorer) move(from, to string) error {
+	if err := r.tree.Rename(from, to); err != nil {
+		return err
+	}
+	size, err := flush(r.tree, to)
+	r.report.Bytes += size
+	return err
+}
+
+// flush makes the content of a file durable, and returns its size.
+func flush(tree vfs.FS, name string) (int64, error) {
+	f, err := tree.OpenWrite(name)
+	if err != nil {
+		return 0, err
+	}
+	size, err := f.Size()
+	return size, errors.Join(err, f.Sync(), f.Close())
 }
 
 // flushBytes bounds what WriteFile leaves unflushed, because a long flush would delay those of a running broker.
@@ -335,7 +362,7 @@ func (r *restorer) raise(dir string) error {
 // open recovers, verifies and closes every log, so that the broker finds a clean shutdown.
 func (r *restorer) open(ctx context.Context, logs []string, owners map[string]*restored) (err error) {
 	stage := vfs.Folder(r.tree, r.stage)
-	store, err := storage.OpenStore(stage, storage.StoreOptions{Now: func() int64 { return r.Now().UnixNano() }, Holder: "millrace restore"})
+	store, err := storage.OpenStore(flushed{stage}, storage.StoreOptions{Now: func() int64 { return r.Now().UnixNano() }, Holder: "millrace restore"})
 	if err != nil {
 		return err
 	}
@@ -366,6 +393,9 @@ func (r *restorer) open(ctx context.Context, logs []string, owners map[string]*r
 		if err := r.compare(dir, end); err != nil {
 			return err
 		}
+		if r.Logs != "" { // these very files have been verified
+			continue
+		}
 		checked, err := storage.Check(stage, dir, nil)
 		if err != nil {
 			return err
@@ -379,7 +409,26 @@ func (r *restorer) open(ctx context.Context, logs []string, owners map[string]*r
 	return nil
 }
 
-// indexes rebuilds missing indexes. A segment has none if retention or compaction removed it during the backup.
+// flushed is a directory whose files were just written and flushed without an error. Recovery drops the page cache of
+// a last segment in case a flush has failed, which here would only read all of it from the disk again.
+type flushed struct{ vfs.FS }
+
+// Open implements vfs.FS.
+func (t flushed) Open(name string) (vfs.File, error) {
+	f, err := t.FS.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	return flushedFile{f}, nil
+}
+
+type flushedFile struct{ vfs.File }
+
+// DropCache implements vfs.File.
+func (flushedFile) DropCache() error { return nil }
+
+// indexes rebuilds missing indexes, and flushes them. A store has none, and an archive lacks those that retention or
+// compaction removed during the backup.
 func (r *restorer) indexes(log *storage.Log, stage vfs.FS, dir string) error {
 	m, err := ReadManifest(stage, dir)
 	if err != nil {
@@ -394,10 +443,15 @@ func (r *restorer) indexes(log *storage.Log, stage vfs.FS, dir string) error {
 		if Exists(stage, path.Join(dir, ArchiveDir, s.Stem()+LogSuffix)) {
 			at = path.Join(dir, ArchiveDir, s.Stem())
 		}
-		if !s.Sealed || Exists(stage, at+IndexSuffix) || !Exists(stage, at+LogSuffix) {
+		if !s.Sealed || !Exists(stage, at+LogSuffix) {
 			continue
 		}
-		if err := readOnce(log, &s); err != nil {
+		if !Exists(stage, at+IndexSuffix) { // an earlier read may have rebuilt it
+			if err := readOnce(log, &s); err != nil {
+				return err
+			}
+		}
+		if _, err := flush(stage, at+IndexSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) { // a damaged segment may have none
 			return err
 		}
 	}

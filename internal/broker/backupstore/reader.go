@@ -72,7 +72,6 @@ func Find(ctx context.Context, store Store, q Query) (*View, error) {
 // replay moves v to the chain's last point that q accepts. It returns the point that ended the search, if one did.
 func (v *View) replay(ctx context.Context, c *chain, q Query) (*record, error) {
 	pending := map[string]*Content{} // the files that changed after the last usable point; nil = removed
-	defer v.shareCache()
 	for r, err := range c.records(ctx, noData) {
 		if err != nil {
 			return nil, err
@@ -118,10 +117,6 @@ func (v *View) replay(ctx context.Context, c *chain, q Query) (*record, error) {
 
 // apply adds the changes of r to pending. It leaves v as it is.
 func (v *View) apply(pending map[string]*Content, from *chain, r *record) error {
-	objects := make([]*cachedObject, len(r.Objects))
-	for i, o := range r.Objects {
-		objects[i] = &cachedObject{object: o}
-	}
 	for _, c := range r.Changes {
 		if c.Name == "" {
 			pending[c.Key] = nil
@@ -138,7 +133,7 @@ func (v *View) apply(pending map[string]*Content, from *chain, r *record) error 
 		pending[c.Key] = f
 		f.Name = c.Name
 		for _, e := range c.Extents {
-			f.pieces = append(f.pieces, piece{objects[e.Object], f.Size, e.Sum, int32(e.Pos), int32(e.Size)})
+			f.pieces = append(f.pieces, piece{&r.Objects[e.Object], f.Size, e.Sum, int32(e.Pos), int32(e.Size)})
 			f.Size += e.Size
 		}
 		if f.Size != c.Size || len(f.Data) > 0 && len(f.pieces) > 0 {
@@ -160,7 +155,7 @@ type Content struct {
 
 // piece is an extent at a position of its file.
 type piece struct {
-	object    *cachedObject
+	object    *object
 	start     int64
 	sum       uint64
 	pos, size int32
@@ -168,7 +163,7 @@ type piece struct {
 
 const readAhead = 16 << 20 // bytes
 
-// Reader reads a file of a View, and verifies what it returns.
+// Reader reads a file of a View with one request for each piece, and verifies what it returns. See also Download.
 //
 // Ownership: one goroutine.
 type Reader struct {
@@ -216,7 +211,7 @@ func (r *Reader) fill(ctx context.Context, from, to int64) error {
 	defer fail(nil)
 	parallel.Each(pieces, readsAtOnce, func(p piece) {
 		name, part := p.object.name(c.number), r.buf[p.start-r.start : size][:p.size]
-		if err := p.object.read(ctx, c, int64(p.pos), part); err != nil {
+		if err := c.read(ctx, name, int64(p.pos), part); err != nil {
 			fail(err)
 		} else if xxhash.Sum64(part) != p.sum {
 			fail(c.damage(name, isChanged))

@@ -123,6 +123,13 @@ func readAt(t *testing.T, store Store, at time.Time) ([]byte, error) {
 	}
 	content := make([]byte, v.Files["log"].Size)
 	_, err = v.Files["log"].Reader().ReadAt(t.Context(), content, 0)
+	var download Download
+	downloaded := make(buffer, len(content))
+	download.Add(v.Files["log"], downloaded)
+	require.Equal(t, err != nil, download.Run(t.Context(), func(int64) {}) != nil, "a download finds the same damage")
+	if err == nil {
+		require.Equal(t, buffer(content), downloaded)
+	}
 	return content, err
 }
 
@@ -330,12 +337,21 @@ func TestRequestsOfARestoreDoNotGrowWithPartitions(t *testing.T) {
 	}
 	v, err := Find(t.Context(), store, Query{Usable: func(p Point) bool { return p.Number <= points && p.Number%3 != 0 }, Wanted: func(string) bool { return true }})
 	require.NoError(t, err)
+	var download Download
+	got := map[string]buffer{}
+	for name, f := range v.Files {
+		got[name] = make(buffer, f.Size)
+		download.Add(f, got[name])
+	}
 	store.reads = 0
-	for name := range strings.SplitSeq(names, "") {
-		got := make([]byte, v.Files[name].Size)
-		_, err := v.Files[name].Reader().ReadAt(t.Context(), got, 0)
-		require.NoError(t, err)
-		require.Equal(t, want[name], string(got))
+	require.NoError(t, download.Run(t.Context(), func(int64) {}))
+	for name, content := range want {
+		require.Equal(t, content, string(got[name]))
 	}
 	require.Equal(t, points, store.reads)
 }
+
+// buffer is a file in memory.
+type buffer []byte
+
+func (b buffer) WriteAt(p []byte, pos int64) (int, error) { return copy(b[pos:], p), nil }

@@ -82,3 +82,17 @@ func TestFailedUploadsAreRepeatedBeforeTheirRecord(t *testing.T) {
 		}
 	})
 }
+
+func TestDownloadFillsItsBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		objects := newMemory()
+		require.NoError(t, writeLog(WithObjectBytes(t.Context(), 8), NewWriter(objects, 1), 100, 8))
+		store := limited(objects, 1e6)
+		v, err := Find(t.Context(), store, Query{Usable: func(Point) bool { return true }, Wanted: func(string) bool { return true }})
+		require.NoError(t, err)
+		var download Download
+		download.Add(v.Files["log"], make(buffer, 800))
+		require.NoError(t, download.Run(t.Context(), func(int64) {}))
+		require.Equal(t, mostRequests, store.peak)
+	})
+}

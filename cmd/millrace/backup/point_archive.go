@@ -1,0 +1,150 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/pace"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// pointArchive makes an archive of a point while it is read, so that all checks of an archive apply.
+//
+// Ownership: one goroutine.
+type pointArchive struct {
+	c      *cli.Call
+	ctx    context.Context
+	stop   context.CancelFunc
+	view   *backupstore.View
+	topics []string    // selected; empty = all
+	small  []pointFile // have their content in a record
+	large  []pointFile // have it in data objects
+	size   int64       // of large
+
+	staged bool // large is in the target directory already, and the archive has empty entries for the logs
+
+	// set by the first Read
+	pipe   *io.PipeReader
+	made   chan error
+	report Report
+}
+
+// pointFile is a file of a point.
+type pointFile struct {
+	*backupstore.Content
+	place backupfile.Place
+	local io.ReaderAt // a complete copy; nil = it is read from the store
+}
+
+func newPointArchive(ctx context.Context, c *cli.Call, view *backupstore.View, topics []string) (*pointArchive, error) {
+	a := &pointArchive{c: c, view: view, topics: topics}
+	for _, f := range view.Files {
+		place, err := backupfile.PlaceOf(f.Name)
+		switch {
+		case err != nil:
+			return nil, cli.WithCode(cli.ExitDamage, err)
+		case slices.Contains(view.Missing, place.Topic):
+		case f.Data != nil:
+			a.small = append(a.small, pointFile{Content: f, place: place})
+		default:
+			a.large = append(a.large, pointFile{Content: f, place: place})
+			a.size += f.Size
+		}
+	}
+	slices.SortFunc(a.large, func(f, g pointFile) int { return strings.Compare(f.Name, g.Name) })
+	a.ctx, a.stop = context.WithCancel(ctx)
+	return a, nil
+}
+
+// Read implements io.Reader.
+func (a *pointArchive) Read(p []byte) (int, error) {
+	if a.pipe == nil {
+		from, to := io.Pipe()
+		a.pipe, a.made = from, make(chan error, 1)
+		go func() {
+			err := a.write(to)
+			a.made <- errors.Join(err, to.CloseWithError(err))
+		}()
+	}
+	return a.pipe.Read(p)
+}
+
+// close takes the error of the archive's reader, and returns that or its cause.
+func (a *pointArchive) close(err error) error {
+	a.stop()
+	if a.pipe == nil {
+		return err
+	}
+	err = errors.Join(err, a.pipe.CloseWithError(context.Canceled))
+	if cause := <-a.made; err != nil && cause != nil && !errors.Is(cause, context.Canceled) {
+		return cause
+	}
+	return err
+}
+
+func (a *pointArchive) write(to io.Writer) error {
+	if !a.staged {
+		remove, err := a.spool()
+		if err != nil {
+			return err
+		}
+		defer remove()
+	}
+	s, err := a.snapshot()
+	if err != nil {
+		return err
+	}
+	w := newWriter(to, a.view.Head.Created, pace.New(0, a.c.Now), func(int64) {})
+	cp := copier{snapshot: s, report: &a.report, w: w, omitFrames: a.staged}
+	return errors.Join(cp.copy(a.ctx, a.view.Head), s.release())
+}
+
+// snapshot opens the files. Topics that are not selected keep only their settings, from which a restore learns that
+// they exist.
+func (a *pointArchive) snapshot() (*snapshot, error) {
+	tree, err := newVirtualTree()
+	if err != nil {
+		return nil, err
+	}
+	for _, f := range slices.Concat(a.small, a.large) {
+		err := tree.add(f.Name, f.Data, func(empty vfs.File) (vfs.File, error) {
+			if f.local != nil {
+				return storedFile{empty, f.Size, f.local.ReadAt}, nil
+			}
+			r := f.Reader()
+			return storedFile{empty, f.Size, func(p []byte, pos int64) (int, error) { return r.ReadAt(a.ctx, p, pos) }}, nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	s, err := tree.snapshot(a.ctx, snapshot{now: a.c.Now, exact: true})
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range s.topics {
+		if len(a.topics) > 0 && !slices.Contains(a.topics, t.Name) {
+			t.parts = nil
+		}
+	}
+	return s, nil
+}
+
+// storedFile is a file of a point. The embedded file is empty.
+type storedFile struct {
+	vfs.File
+	size int64
+	read func(p []byte, pos int64) (int, error)
+}
+
+// Size implements vfs.File.
+func (f storedFile) Size() (int64, error) { return f.size, nil }
+
+// ReadAt implements vfs.File.
+func (f storedFile) ReadAt(p []byte, pos int64) (int, error) { return f.read(p, pos) }

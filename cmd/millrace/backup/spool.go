@@ -1,0 +1,76 @@
+package backup
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// A temporary file is used if it saves more than spoolSaves requests, and those would be smaller than spoolPiece.
+const (
+	spoolSaves = 1000
+	spoolPiece = 256 << 10 // bytes, on average
+)
+
+// spool downloads the large files into one temporary file, if reading them in order would take many small requests.
+// The caller calls remove after it has read them.
+func (a *pointArchive) spool() (remove func(), err error) {
+	var download backupstore.Download
+	var spooled struct{ *os.File } // set once it is known to be needed
+	local := make([]io.ReaderAt, len(a.large))
+	var pos int64
+	for i, f := range a.large {
+		download.Add(f.Content, io.NewOffsetWriter(&spooled, pos))
+		local[i] = io.NewSectionReader(&spooled, pos, f.Size)
+		pos += f.Size
+	}
+	few, many := download.Requests()
+	if many-few <= spoolSaves || a.size/int64(many) >= spoolPiece {
+		return func() {}, nil
+	}
+	if spooled.File, err = createTemporary(a.size); err != nil {
+		a.c.Notice("making %d requests to the store instead of %d, because there is no room for a temporary file (see TMPDIR): %v", many, few, err)
+		return func() {}, nil
+	}
+	name := spooled.Name()
+	unlinked := os.Remove(name) == nil // so that a kill leaves nothing; Windows refuses this
+	remove = func() {
+		_ = spooled.Close() // its content is no longer needed
+		if !unlinked {
+			_ = os.Remove(name) // it is in the temporary directory
+		}
+	}
+	a.c.Notice("downloading %s to a temporary file", cli.HumanSize(a.size))
+	if err := download.Run(a.ctx, func(int64) {}); err != nil {
+		remove()
+		return nil, err
+	}
+	for i := range a.large {
+		a.large[i].local = local[i]
+	}
+	return remove, nil
+}
+
+// createTemporary creates a file for size bytes, which may take half of the free space.
+func createTemporary(size int64) (*os.File, error) {
+	if _, err := os.Stat(os.TempDir()); err != nil { // vfs.OS would create it
+		return nil, err
+	}
+	dir, err := vfs.OS(os.TempDir())
+	if err != nil {
+		return nil, err
+	}
+	free, _, err := dir.Space()
+	if err = errors.Join(err, dir.Close()); err != nil {
+		return nil, err
+	}
+	if uint64(size) > free/2 {
+		return nil, fmt.Errorf("%s is more than half of the free space in %s", cli.HumanSize(size), os.TempDir())
+	}
+	return os.CreateTemp("", "millrace-restore-")
+}

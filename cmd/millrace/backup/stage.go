@@ -1,0 +1,184 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+	"sync"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// A restore from a store always uses the same staging directory, so that the next one finds what it has downloaded.
+// Nothing there is trusted: a piece of a file is kept only if it has the checksum that the store's record gives.
+const (
+	storeStage  = stagePrefix + "store" + stageSuffix
+	stageLock   = storeStage + "/RUNNING"
+	downloadDir = storeStage + "/download" // has the files under their names in the point
+)
+
+// fromStore downloads a point into storeStage, and then calls finish, which unpacks and moves it. It removes the
+// directory, unless the error is an interruption. as is the new name of the only topic, or empty.
+func (r *restorer) fromStore(ctx context.Context, a *pointArchive, dir, as string, finish func() error) error {
+	if err := r.tree.MkdirAll(downloadDir); err != nil {
+		return err
+	}
+	stage := filepath.Join(dir, storeStage)
+	lock, err := r.tree.Lock(stageLock, fmt.Sprintf("millrace restore, pid %d", os.Getpid()))
+	if err != nil {
+		return fmt.Errorf("another restore may be using %s: %w", stage, err)
+	}
+	err = r.download(ctx, a, as)
+	interrupted := err != nil && !errors.As(err, new(*backupstore.Damage)) && !vfs.NoSpace(err)
+	if err == nil {
+		err = finish()
+		interrupted = err != nil && ctx.Err() != nil
+	}
+	if interrupted {
+		warn(a.c, "%s keeps what was downloaded; run the command again to continue, or remove it", stage)
+		return errors.Join(err, lock.Close())
+	}
+	return errors.Join(err, prune(r.tree, storeStage, map[string]bool{stageLock: true}), lock.Close(), r.tree.RemoveAll(storeStage))
+}
+
+// download completes the large files of the point in downloadDir, and makes the archive use them.
+func (r *restorer) download(ctx context.Context, a *pointArchive, as string) error {
+	progress := a.c.StartProgress("restore", "bytes", a.size)
+	defer progress.Finish()
+	if err := r.reclaim(a.large, as); err != nil {
+		return err
+	}
+	var download backupstore.Download
+	var kept int64
+	for i, f := range a.large {
+		file := &stagedFile{tree: r.tree, name: path.Join(downloadDir, f.Name)}
+		n, err := file.addTo(ctx, &download, f.Content)
+		if err != nil {
+			return err
+		}
+		progress.Add(n)
+		kept += n
+		a.large[i].local = file
+	}
+	if kept > 0 {
+		a.c.Notice("continuing an interrupted restore, which has downloaded %s of %s", cli.HumanSize(kept), cli.HumanSize(a.size))
+	}
+	a.staged = true
+	return download.Run(ctx, progress.Add)
+}
+
+// reclaim leaves only the files of a point in storeStage. It moves logs back that an earlier restore was checking.
+func (r *restorer) reclaim(files []pointFile, as string) error {
+	topics := path.Join(storeStage, catalog.Root)
+	entries, err := r.tree.ReadDir(topics)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	unpacked := map[string]string{} // directories by topic, whose ID may be a new one
+	for _, e := range entries {
+		if topic, _, ok := catalog.Split(e.Name); ok {
+			unpacked[topic] = path.Join(topics, e.Name)
+		}
+	}
+	keep := map[string]bool{stageLock: true}
+	for _, f := range files {
+		name := path.Join(downloadDir, f.Name)
+		for parent := name; parent != storeStage; parent = path.Dir(parent) {
+			keep[parent] = true
+		}
+		if err := r.tree.MkdirAll(path.Dir(name)); err != nil {
+			return err
+		}
+		if dir, ok := unpacked[cmp.Or(as, f.place.Topic)]; ok && f.place.Kind == backupfile.KindLog {
+			_, belowTopic, _ := strings.Cut(strings.TrimPrefix(f.Name, catalog.Root+"/"), "/")
+			if err := r.tree.Rename(path.Join(dir, belowTopic), name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return err
+			}
+		}
+	}
+	return prune(r.tree, storeStage, keep)
+}
+
+// prune removes everything below dir whose name is not in keep.
+func prune(tree vfs.FS, dir string, keep map[string]bool) error {
+	entries, err := tree.ReadDir(dir)
+	for _, e := range entries {
+		switch name := path.Join(dir, e.Name); {
+		case !keep[name]:
+			err = errors.Join(err, tree.RemoveAll(name))
+		case e.Dir:
+			err = errors.Join(err, prune(tree, name, keep))
+		}
+	}
+	return err
+}
+
+// stagedFile is a file in downloadDir. It is open only during a call, so that a restore needs few descriptors.
+type stagedFile struct {
+	tree vfs.FS
+	name string
+
+	writing sync.Mutex // the kernel allows one writer of a file, and lets the others spin
+}
+
+// addTo gives the file the size of content, and adds what it lacks to a download. It returns the bytes that it has.
+func (s *stagedFile) addTo(ctx context.Context, download *backupstore.Download, content *backupstore.Content) (kept int64, err error) {
+	f, err := s.tree.Create(s.name)
+	existed := errors.Is(err, fs.ErrExist)
+	if existed {
+		f, err = s.tree.OpenWrite(s.name)
+	}
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	if err := f.Truncate(content.Size); err != nil {
+		return 0, err
+	}
+	if !existed {
+		download.Add(content, s)
+		return 0, nil
+	}
+	if err := f.DropCache(); err != nil { // after a failed flush, the page cache has what the disk lacks
+		return 0, err
+	}
+	return download.Resume(ctx, content, s, f)
+}
+
+// writebackBytes is the size from which a write goes to the disk at once, so that little is left for the flush.
+const writebackBytes = 256 << 10
+
+// WriteAt implements io.WriterAt.
+func (s *stagedFile) WriteAt(p []byte, pos int64) (int, error) {
+	f, err := s.tree.OpenWrite(s.name)
+	if err != nil {
+		return 0, err
+	}
+	s.writing.Lock()
+	n, err := f.WriteAt(p, pos)
+	s.writing.Unlock()
+	if err == nil && n >= writebackBytes {
+		err = f.StartWriteback(pos, int64(n))
+	}
+	return n, errors.Join(err, f.Close())
+}
+
+// ReadAt implements io.ReaderAt.
+func (s *stagedFile) ReadAt(p []byte, pos int64) (int, error) {
+	f, err := s.tree.Open(s.name)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = f.Close() }() // opened read-only
+	return f.ReadAt(p, pos)
+}

@@ -1,0 +1,140 @@
+package backup
+
+import (
+	"context"
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+)
+
+// These benchmarks measure the figures of "Transfers" in docs/reference/backup.md. Run them with -benchtime 1x.
+
+var (
+	benchPartitions = flag.Int("backup.partitions", 1, "partitions that share -backup.size")
+	benchPoints     = flag.Int("backup.points", pointsOfADay, "points of BenchmarkBusyChain, each with 0.5 MB")
+)
+
+const pointsOfADay = 24 * 60 * 60 / 5
+
+// fill publishes -backup.size, and returns it.
+func (f *followBench) fill() (megabytes float64) {
+	size, err := parse.Size(*benchSize)
+	require.NoError(f, err)
+	if *benchNodes > 0 { // a backup reads only the leader, so more replicas would only slow the preparation
+		f.run("topics create bulk --partitions %d --replicas 1", *benchPartitions)
+	} else {
+		f.run("topics create bulk --partitions %d", *benchPartitions)
+	}
+	f.run("bench produce --topic bulk --keep --size 10000 --clients 4 --timeout 2m -n %d", size/10_000)
+	f.ReportMetric(0, "ns/op")
+	return float64(size) / 1e6
+}
+
+// seconds returns how long work takes once the disks are idle.
+func seconds(work func()) float64 {
+	syscall.Sync()
+	began := time.Now()
+	work()
+	return time.Since(began).Seconds()
+}
+
+// reportUsage reports the CPU time and the peak memory of a process that has ended.
+func reportUsage(b *testing.B, name string, state *os.ProcessState) {
+	b.ReportMetric((state.UserTime() + state.SystemTime()).Seconds(), name+"-CPU-s")
+	b.ReportMetric(float64(state.SysUsage().(*syscall.Rusage).Maxrss)/1024, name+"-MiB")
+}
+
+// restore runs the command, and returns the directory that it has made.
+func (f *followBench) restore() (dir string, process *system.Process) {
+	dir = filepath.Join(f.TempDir(), "restored")
+	process = f.start("restore", f.store, dir)
+	<-process.Done()
+	require.Zero(f, process.Wait(f), process.Stderr.String())
+	return dir, process
+}
+
+// BenchmarkDirectory compares a full copy and a restore with cp and sync of the same logs. It needs three times
+// -backup.size on the disk.
+func BenchmarkDirectory(b *testing.B) {
+	f := newFollowBench(b)
+	megabytes := f.fill()
+	copying := seconds(f.follow)
+	f.stop()
+	reportUsage(b, "copy", f.follower.Cmd.ProcessState)
+
+	var dir string
+	var process *system.Process
+	restoring := seconds(func() { dir, process = f.restore() })
+	reportUsage(b, "restore", process.Cmd.ProcessState)
+
+	require.NoError(b, os.RemoveAll(f.store))
+	cp := exec.Command("cp", "-r", "--reflink=never", dir, b.TempDir())
+	plain := seconds(func() {
+		require.NoError(b, cp.Run())
+		syscall.Sync()
+	})
+	b.ReportMetric(cp.ProcessState.SystemTime().Seconds(), "cp-CPU-s")
+	b.ReportMetric(megabytes/plain, "cp-MB/s")
+	b.ReportMetric(megabytes/copying, "copy-MB/s")
+	b.ReportMetric(megabytes/restoring, "restore-MB/s")
+	b.ReportMetric(plain/copying, "copy/cp")
+	b.ReportMetric(plain/restoring, "restore/cp")
+}
+
+// BenchmarkSlowStore makes a full copy and a restore with a store that allows 1 MB/s on a connection.
+func BenchmarkSlowStore(b *testing.B) {
+	f := newFollowBench(b)
+	megabytes := f.fill()
+	store := &watchedStore{Store: backupstore.Directory(f.store), before: func(ctx context.Context, _ string, bytes int) error {
+		return sleep.For(ctx, 20*time.Millisecond+time.Duration(bytes)*time.Microsecond)
+	}}
+	ctx := store.context(b.Context())
+	source := pathSource(f.data, time.Now)
+	if *benchNodes > 0 {
+		cl, err := client.Open(ctx, f.addr)
+		require.NoError(b, err)
+		defer cl.Close()
+		source = (&clusterSource{cl: cl, now: time.Now}).cut
+	}
+	follower := newTestFollower(ctx, b, source)
+	b.ReportMetric(megabytes/seconds(func() { require.NoError(b, follower.round(ctx)) }), "copy-MB/s")
+	b.ReportMetric(megabytes/seconds(func() {
+		got := run(ctx, nil, "restore", watchedURL, b.TempDir())
+		require.Equal(b, cli.ExitOK, got.code, got.stderr)
+	}), "restore-MB/s")
+}
+
+// BenchmarkBusyChain counts the requests that restore a chain in which 100 partitions grow by 5 kB in each point.
+func BenchmarkBusyChain(b *testing.B) {
+	broker := brokertest.Start(b, brokertest.Options{Dir: b.TempDir()})
+	f := &followBench{B: b, store: b.TempDir()}
+	store := &watchedStore{Store: backupstore.Directory(f.store)}
+	ctx := store.context(b.Context())
+	writeBusyChain(ctx, b, broker.Client(), newTestFollower(ctx, b, pathSource(broker.Dir(), time.Now)), 100, *benchPoints)
+
+	store.requests.Store(0)
+	dir := b.TempDir()
+	got := run(ctx, nil, "restore", watchedURL, dir)
+	require.Equal(b, cli.ExitOK, got.code, got.stderr)
+	require.NoError(b, os.RemoveAll(dir))
+	b.ReportMetric(float64(store.requests.Load()), "requests")
+	b.ReportMetric(float64(store.requests.Load())*pointsOfADay/float64(*benchPoints), "requests/day")
+
+	_, process := f.restore()
+	reportUsage(b, "restore", process.Cmd.ProcessState)
+	b.ReportMetric(0, "ns/op")
+}
