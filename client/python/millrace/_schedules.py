@@ -6,6 +6,7 @@ after the renewals have stopped.
 """
 
 import hashlib
+import math
 import re
 import threading
 import time
@@ -47,6 +48,8 @@ class Schedule:
             raise ValueError("a schedule's name has 1 to 190 letters, digits, periods, hyphens and underscores")
         if (self.cron is None) == (self.every is None):
             raise ValueError("give either cron or every")
+        if self.every is not None and not 1 <= seconds(self.every) < math.inf:
+            raise ValueError("every must be finite, and at least one second")
 
 
 class Declaration(NamedTuple):

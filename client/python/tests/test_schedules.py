@@ -129,6 +129,8 @@ def test_bad_declarations() -> None:
         task.schedule(daily, "other")
     with pytest.raises(ValueError, match="either cron or every"):
         Schedule("never")
+    with pytest.raises(ValueError, match="at least one second"):
+        Schedule("often", every=0)
     with pytest.raises(ValueError, match="name"):
         Schedule("a/b", every=1)
     worker = subprocess.run([WORKER, "test_schedules:mistyped"], cwd=HERE, capture_output=True, text=True, timeout=60)
