@@ -62,6 +62,11 @@ class TaskCall(NamedTuple):
     def encode(self) -> str:
         return to_plain_json({"task": self.task, **self.more, "args": self.args, "kwargs": self.kwargs})
 
+    def headers(self, options: PublishOptions) -> Mapping[str, str | bytes]:
+        """Returns the headers of its message."""
+        given = options.get("headers") or {}
+        return given if options.get("key") is None else {TYPE_HEADER: self.task, **given}
+
     def find(self, registered: Mapping[str, T]) -> T:
         """An unknown task fails like any other, so a worker with newer code can get the retry."""
         if self.task not in registered:
@@ -128,8 +133,7 @@ class Queues:
         if queue in self._topics_to_create:  # the publish would create it with the broker's defaults
             self._create_topic(queue)
         options.setdefault("id", new_id())
-        if options.get("key") is not None:
-            options["headers"] = {TYPE_HEADER: call.task, **options.get("headers", {})}
+        options["headers"] = call.headers(options)
         published = self.client.publish(self.topic(queue), value, **options)
         if self._topic_ids.get(queue, "") == published.topic_id:
             return published

@@ -74,7 +74,7 @@ class Schedules:
     def declare(self, queue: str, schedule: Schedule, call: TaskCall, options: PublishOptions) -> None:
         if unsupported := [name for name in ("id", "delay", "ttl") if options.get(name) is not None]:
             raise ValueError(f"a schedule cannot have the option {unsupported[0]}")
-        headers = {**(options.get("headers") or {}), **timeout_header(options.get("job_timeout"))}
+        headers = {**call.headers(options), **timeout_header(options.get("job_timeout"))}
         declaration = Declaration(schedule, call.encode(), options | {"headers": headers})
         if self.by_queue.setdefault(queue, {}).setdefault(PREFIX + schedule.name, declaration) != declaration:
             raise ValueError(f"the queue {queue!r} already has another schedule named {schedule.name!r}")

@@ -249,7 +249,16 @@ def test_on_commit(tasks: Any, id: str | None) -> None:
     assert finish(call.using(id=None).enqueue()).status == "SUCCESSFUL"  # without a transaction
 
 
-@pytest.mark.parametrize("id", ["forgotten"])
+def test_on_commit_refuses_a_manual_transaction(tasks: Any) -> None:
+    transaction.set_autocommit(False, "local")
+    try:
+        with pytest.raises(transaction.TransactionManagementError):
+            tasks.echo.using(on_commit="local").enqueue(1)
+    finally:
+        transaction.set_autocommit(True, "local")
+
+
+@pytest.mark.parametrize("id", [None, "forgotten"])
 def test_an_id_from_before_the_commit_outlasts_id_window(tasks: Any, id: str | None) -> None:
     call = tasks.describe.using(on_commit="local", queue_name="idle", id=id)
     with transaction.atomic("local"):

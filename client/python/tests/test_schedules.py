@@ -111,6 +111,7 @@ def test_the_worker_runs_a_schedule(millrace_client: Client) -> None:
         until(lambda: "declared.tick" in str(millrace_client.request("GET", "/v1/cron")))
         job = next(millrace_client.follow("tasks.clock")).messages[0]
         assert (job.key, job.priority, job.headers["x-timeout-ms"]) == ("7", "low", "60000")
+        assert job.headers["x-job-type"] == "tick"  # so that under latest it replaces no other task's call
         first = Published(job.partition, job.offset)
         assert millrace_client.wait("tasks.clock", "workers", first, timeout=60).result == '"tock"'
 
