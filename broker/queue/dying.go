@@ -136,6 +136,14 @@ func (q *Queue) Dying(most int, dst []Dying) []Dying {
 	return dst
 }
 
+// DyingCount returns the number of messages that wait to be dead-lettered. It looks at every range of them.
+func (q *Queue) DyingCount() (n uint64) {
+	for d := q.oldestDying(); d != nil; d = d.next {
+		n += uint64(d.hold.left)
+	}
+	return n
+}
+
 // Died reports that a message's dead letter is durable, which makes the message dead. It returns false, and logs
 // nothing, if the message was not dying.
 func (q *Queue) Died(offset uint64, rec *protocol.SettleRecord) bool {

@@ -73,3 +73,38 @@ func TestSubsShowWorksWithoutADiagnosis(t *testing.T) {
 		require.NotContains(t, must(t, b, "", "subs", "show", "emails", "mailer"), "per second")
 	})
 }
+
+func TestQueuesShowHasTheLastMinute(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "queues", "create", "emails", "mailer")
+		must(t, b, "a\nb\nc\n", "produce", "emails")
+		must(t, b, "", "produce", "emails", "later", "--delay", "72h")
+		must(t, b, "", "jobs", "purge", "mailer", "emails/0@0", "--yes")
+		testenv.Sleep(15 * time.Second)
+		require.Contains(t, must(t, b, "", "queues", "show", "emails", "mailer"), `
+Last minute (15 s; * marks what is unusual)
+  entered the queue      3 stored
+  in the queue now       2 wait for a worker
+  left the queue         1 purged*
+  did not enter          1 delayed*
+  outside the queue now  1 delayed batches*
+  deliveries ended       0
+  backlog                0 before + 3 entered - 1 left = 2 now
+  with workers           0 before + 0 delivered - 0 ended = 0 now
+`)
+		require.Contains(t, must(t, b, "", "queues", "show", "emails", "mailer", "-o", "json"), `"jobs":{"before":0,"added":3,"removed":1,"now":2}`)
+	})
+}
+
+func TestQueuesLsWithoutATopicListsAllQueues(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "queues", "create", "emails", "mailer")
+		must(t, b, "", "queues", "create", "reports", "render")
+		must(t, b, "a\nb\n", "produce", "emails")
+		must(t, b, "", "produce", "without-a-queue", "x")
+		require.Equal(t, "topic,queue,state,backlog,ready,leased,retrying,workers\nemails,mailer,no_worker,2,2,0,0,0\nreports,render,idle,0,0,0,0,0\n",
+			must(t, b, "", "queues", "ls", "-o", "csv"))
+	})
+}

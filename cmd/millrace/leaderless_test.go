@@ -89,6 +89,7 @@ func TestCommandsShowWhatIsAvailable(t *testing.T) {
 			{"groups ls", `g +empty`, cli.ExitOK},
 			{"groups show g", `lag at least .*\n1 of 3 partitions is unavailable`, cli.ExitOK},
 			{"subs ls s", `q .* unavailable`, cli.ExitTimeout},
+			{"subs ls", `s +q +unavailable`, cli.ExitTimeout},
 			{"subs show s q", `without partition 0: 4 accepted = 2 ready`, cli.ExitTimeout},
 			{"subs show s q -o json", `"unavailable_partitions":\[0\]`, cli.ExitTimeout},
 			{"peek s --queue q", `s/2@1`, cli.ExitTimeout},

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -24,6 +25,15 @@ func askActivity(ctx context.Context, cl *client.Client, topic, name string) (*a
 		return nil, nil
 	}
 	return q, err
+}
+
+// stateOf returns the state of a queue and the number of its workers, as far as the broker's release can tell.
+func stateOf(ctx context.Context, cl *client.Client, topic string, s *protocol.SubscriptionInfo) (state activity.State, workers int, err error) {
+	explained, err := askActivity(ctx, cl, topic, s.Spec.Name)
+	if explained == nil {
+		return activity.Unknown, int(s.Consumers), err
+	}
+	return explained.State, explained.WorkerCount, err
 }
 
 func printActivity(w io.Writer, q *activity.Queue) {
@@ -48,6 +58,9 @@ func printActivity(w io.Writer, q *activity.Queue) {
 		figures.Add([]string{"  job to trace", q.Job})
 	}
 	fmt.Fprintf(w, "%s\n\n%s\n", q.Diagnosis, figures)
+	if q.LastMinute != nil {
+		printLastMinute(w, q.LastMinute, q.Partitions)
+	}
 	if len(q.Workers) == 0 {
 		return
 	}
@@ -68,6 +81,40 @@ func printActivity(w io.Writer, q *activity.Queue) {
 		workers.Add([]string{"  " + name, string(k.State), seen, fmt.Sprint(k.Acked), fmt.Sprint(k.Failed), fmt.Sprint(k.Held), oldest})
 	}
 	fmt.Fprintf(w, "%s\n", workers)
+}
+
+// printLastMinute shows the lines of an account that are not 0, and the two balances.
+func printLastMinute(w io.Writer, m *activity.LastMinute, partitions int) {
+	scope := fmt.Sprintf("%.0f s", m.Seconds)
+	if m.Partitions < partitions {
+		scope += fmt.Sprintf(", %d of %d partitions", m.Partitions, partitions)
+	}
+	table := cli.NewTextTable()
+	for _, section := range m.Sections {
+		var terms []string
+		for _, line := range section.Lines {
+			switch {
+			case line.Unusual:
+				terms = append(terms, fmt.Sprintf("%d %s*", line.Count, line.Label))
+			case line.Count > 0:
+				terms = append(terms, fmt.Sprintf("%d %s", line.Count, line.Label))
+			}
+		}
+		text := strings.Join(terms, " + ")
+		switch {
+		case len(terms) == 0:
+			text = "0"
+		case section.Total == nil:
+			text = strings.Join(terms, ", ")
+		case len(terms) > 1:
+			text = fmt.Sprintf("%d = %s", *section.Total, text)
+		}
+		table.Add([]string{"  " + strings.ToLower(section.Title), text})
+	}
+	jobs, leases := m.Jobs, m.Leases
+	table.Add([]string{"  backlog", fmt.Sprintf("%d before + %d entered - %d left = %d now", jobs.Before, jobs.Added, jobs.Removed, jobs.Now)})
+	table.Add([]string{"  with workers", fmt.Sprintf("%d before + %d delivered - %d ended = %d now", leases.Before, leases.Added, leases.Removed, leases.Now)})
+	fmt.Fprintf(w, "Last minute (%s; * marks what is unusual)\n%s\n", scope, table)
 }
 
 // plain has no exponent.

@@ -21,16 +21,23 @@ import (
 // Ls is the command queues ls.
 var Ls = cli.Command{
 	Name:    "subs ls",
-	Args:    "TOPIC",
-	MinArgs: 1, MaxArgs: 1,
-	Summary: "List the queues of a topic",
-	Help: "A subscription is a queue on a topic, whose consumers share one backlog. Each message that it accepted is ready, leased, " +
-		"retrying, acked, dead or expired. state is the kind of the diagnosis that queues show prints; CSV has neither it nor workers.",
+	Args:    "[TOPIC]",
+	MinArgs: 0, MaxArgs: 1,
+	Summary: "List all queues, or those of a topic",
+	Help: "Without a topic, it lists every queue that you may describe, with its state and its backlog of ready, leased and retrying jobs. " +
+		"state is the kind of the diagnosis that queues show prints.\n\n" +
+		"With a topic, it also counts the jobs that have ended: each message that a queue accepted is ready, leased, " +
+		"retrying, acked, dead or expired. CSV then has neither state nor workers.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
-	Examples: "millrace queues ls emails # with each one's backlog",
+	Examples: "millrace queues ls # the state and backlog of all queues\nmillrace queues ls emails # all counters of one topic's queues",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {
-			return verb.WithClient(ctx, c, func(cl *client.Client) error { return listSubscriptions(ctx, c, cl) })
+			return verb.WithClient(ctx, c, func(cl *client.Client) error {
+				if len(c.Args) == 0 {
+					return listAllQueues(ctx, c, cl)
+				}
+				return listSubscriptions(ctx, c, cl)
+			})
 		}
 	},
 }
@@ -49,17 +56,14 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 		if err != nil {
 			return err
 		}
-		explained, err := askActivity(ctx, cl, c.Args[0], s.Spec.Name)
+		state, workers, err := stateOf(ctx, cl, c.Args[0], &s)
 		if errors.Is(err, protocol.UnknownSubscription) { // deleted meanwhile
 			continue
 		}
 		if err != nil {
 			return err
 		}
-		n, workers, state := s.Counts, int(s.Consumers), activity.Unknown
-		if explained != nil {
-			workers, state = explained.WorkerCount, explained.State
-		}
+		n := s.Counts
 		out.Add([]any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
 			workers, string(state)}[:len(columns)]...)
 	}
@@ -83,10 +87,10 @@ var Show = cli.Command{
 	Name:    "subs show",
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
-	Summary: "Show a queue's diagnosis, rates, workers, counters and settings",
+	Summary: "Show a queue's diagnosis, last minute, workers, counters and settings",
 	Help: "With -o json: {\"accepted\",\"ready\",\"leased\",\"retrying\",\"acked\",\"dead\",\"expired\",\"topic\",\"subscription\",\"kind\",\"generation\"," +
 		"\"created\",\"consumers\",\"paused\",\"dead_letters\",\"settings\":{…},\"partitions\":[{\"partition\",\"consumers\",\"start\",\"floor\",\"end\",\"accepted\",…}],\"activity\":{…}}. " +
-		"activity is what GET /v1/topics/TOPIC/queues/QUEUE/activity returns: state, diagnosis, rates and workers. " +
+		"activity is what GET /v1/topics/TOPIC/queues/QUEUE/activity returns: state, diagnosis, rates, last_minute and workers. " +
 		"accepted is always the sum of the six others. Below floor everything is settled.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: `millrace queues show emails mailer # accepted = ready + leased + retrying + acked + dead + expired`,

@@ -221,6 +221,7 @@ func TestActivityDiagnosesTheBacklog(t *testing.T) {
 				got := a.activity()
 				require.Regexp(t, test.sentence, got.Diagnosis)
 				require.Equal(t, test.state, got.State)
+				requireBalanced(t, got)
 				if test.check != nil {
 					test.check(t, got)
 				}
@@ -235,6 +236,7 @@ func TestActivityOfANewQueueDoesNotCountOldMessagesAsPublished(t *testing.T) {
 		a.createQueue("t", "q", "")
 		testenv.Sleep(5 * time.Second)
 		a.ok("GET"+q+"/activity").has("ready", "500").has("published_per_second", "0")
+		requireBalanced(t, a.activity())
 		a.do("GET /v1/topics/t/queues/other/activity").problem(404, "UNKNOWN_SUBSCRIPTION", "other")
 		a.do("GET /v1/topics/other/queues/q/history").problem(404, "UNKNOWN_TOPIC", "other")
 	})
@@ -250,6 +252,7 @@ func TestActivityDoesNotCountARedriveToAnotherQueue(t *testing.T) {
 		testenv.Sleep(15 * time.Second)
 		const other = "GET /v1/topics/t/queues/other/activity"
 		a.ok(other).has("published_per_second", "0").has("acked_per_second", "0").has("ready", "10")
+		requireBalanced(t, decoded[activity.Queue](a, other))
 		redriven := a.activity().Published
 		require.Positive(t, redriven)
 		a.fill("t", 10)
@@ -363,6 +366,7 @@ func TestActivityIsTheSameOnEveryNodeAndAfterAFailover(t *testing.T) {
 			t.Helper()
 			want, exported := on[nodes[0]].activity(), 0
 			require.Equal(t, activity.FallingBehind, want.State, want.Diagnosis)
+			requireBalanced(t, want)
 			require.InEpsilon(t, 6, want.Published, 0.1)
 			require.InEpsilon(t, 2, want.Acked, 0.15)
 			require.Equal(t, []int{6, 2}, []int{want.Measured, want.WorkerCount})
@@ -461,15 +465,17 @@ func TestOverviewShowsOnlyWhatTheUserMayDescribe(t *testing.T) {
 			c.Settle()
 			c.Transfer(topic, 0, c.Nodes[1])
 		}
+		root.fill("secret.unread", 1)
 		admin := c.Client(client.User("root", password))
 		for _, rule := range []access.Rule{{Name: "app", Resource: access.ResourceGroup, Pattern: "q0", Rights: 1 << protocol.RightDescribe},
+			{Name: "app", Resource: access.ResourceTopic, Pattern: "secret.unread", Rights: access.AllRights, Deny: true},
 			{Name: "app", Resource: access.ResourceTopic, Pattern: "secret", Rights: access.AllRights, Deny: true}} {
 			require.NoError(t, admin.PutRule(t.Context(), rule))
 		}
 		testenv.Sleep(11 * time.Second)
 
 		require.Len(t, root.fields("GET /v1/overview", "queues.*.name"), 10)
-		root.ok("GET /v1/overview").has("groups.*.lag", "27").has("cluster.topics", "2")
+		root.ok("GET /v1/overview").has("groups.*.lag", "27").has("cluster.topics", "3").has("unread_topics.*.topic", "secret.unread")
 		seen := app.ok("GET /v1/overview").has("queues.*.topic", "t").has("queues.*.name", "q0").has("groups.*.lag", "2").has("cluster", "")
 		require.NotContains(t, seen.body, "secret")
 		seen.has("more.queues", "0")

@@ -79,6 +79,13 @@ func (s scene) workers(n int, takes time.Duration) {
 				}
 			case "slow":
 				_ = sleep.For(running, 35*time.Second) // the test has ended
+			case "oversized":
+				return d.AckWithoutResult(running, "too large")
+			case "circles":
+				_ = sleep.For(running, time.Second) // the test has ended
+				return client.Release(nil)
+			case "naps":
+				return client.Snooze(5*time.Second, nil)
 			case "snoozes":
 				return client.Snooze(time.Hour, nil)
 			case "hangs":
@@ -147,6 +154,9 @@ func (incident incident) check(t *testing.T, s scene) {
 	got := s.ok("GET " + path + "/activity")
 	require.Regexp(t, incident.sentence, got.get("diagnosis"))
 	got.has("state", string(incident.state))
+	if incident.settings != ofGroup {
+		requireBalanced(t, s.activity())
+	}
 	if incident.state.NeedsAttention() {
 		overview.has(list+".*.state", string(incident.state))
 	} else {

@@ -5,10 +5,8 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/internal/broker/health"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
 
 const (
@@ -26,18 +24,6 @@ type misspelling struct{ topic, meant string }
 func (m misspelling) problem() health.Problem {
 	return health.Problem{Check: checkUnread, Topic: m.topic,
 		Text: fmt.Sprintf("Topic %s receives messages, but has no queue, group or reader. Did a producer mean %s?", m.topic, m.meant)}
-}
-
-// unread reports whether this node has appended messages to a topic and sent none.
-func unread(t *broker.Topic) (appended bool) {
-	for _, p := range t.Partitions() {
-		flow := partition.Core(p).Flow()
-		if flow.SentRecords.Load() > 0 {
-			return false
-		}
-		appended = appended || flow.Records.Load() > 0
-	}
-	return appended
 }
 
 // misspellings ignores names that differ only in digits, such as those of shards and versions.

@@ -23,6 +23,7 @@ func (m *Monitor) Overview(ctx context.Context, user string, readable Readable) 
 	}
 	members, replies := m.askAll(ctx, &query{Summary: &user})
 	var backlogs, deadLetters, lags []ranked
+	var unread []unreadTopic
 	var allQueues, allDeadLetters, allGroups census
 	for i, r := range replies {
 		if r.Summary == nil {
@@ -40,6 +41,7 @@ func (m *Monitor) Overview(ctx context.Context, user string, readable Readable) 
 		}
 		backlogs, deadLetters = append(backlogs, r.Summary.Backlogs...), append(deadLetters, r.Summary.DeadLetters...)
 		lags = append(lags, r.Summary.Lags...)
+		unread = append(unread, r.Summary.Unread...)
 		allQueues.add(r.Summary.AllQueues)
 		allDeadLetters.add(r.Summary.AllDeadLetters)
 		allGroups.add(r.Summary.AllGroups)
@@ -48,6 +50,7 @@ func (m *Monitor) Overview(ctx context.Context, user string, readable Readable) 
 	o.More = activity.Unlisted{Queues: allQueues.beyond(backlogs), DeadLetters: allDeadLetters.beyond(deadLetters), Groups: allGroups.beyond(lags)}
 	m.listQueues(ctx, &o, slices.Concat(backlogs, deadLetters), readable)
 	m.listGroups(ctx, &o, lags, visible)
+	o.Unread = m.listUnread(ctx, unread)
 	if visible(access.ResourceCluster, "") {
 		o.Cluster = m.describe(members, replies)
 	}

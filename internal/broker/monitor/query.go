@@ -29,6 +29,7 @@ type query struct {
 	Summary  *string     `json:",omitempty"` // the user whose rights filter it
 	Groups   [][]byte    `json:",omitempty"` // names, which need not be UTF-8
 	Lags     []groupPart `json:",omitempty"`
+	Read     []uint64    `json:",omitempty"` // IDs of topics; the answer has those with a reader
 	Refused  []refusal   `json:",omitempty"` // a report, which has no answer
 	Holds    *holdReport `json:",omitempty"` // likewise; release 0.5.0 ignores it
 }
@@ -46,6 +47,7 @@ type answer struct {
 	Loads    []activity.Load         `json:",omitempty"`
 	Groups   []groupFacts            `json:",omitempty"`
 	Lags     []activity.GroupReading `json:",omitempty"`
+	Read     []uint64                `json:",omitempty"`
 	Summary  *summary                `json:",omitempty"`
 }
 
@@ -55,6 +57,7 @@ type summary struct {
 	Problems                             []health.Problem
 	Backlogs, DeadLetters, Lags          []ranked
 	AllQueues, AllDeadLetters, AllGroups census
+	Unread                               []unreadTopic `json:",omitempty"`
 }
 
 // listed is the length of the lists of an overview. A node offers more, because the most urgent in one node need not be
@@ -77,6 +80,9 @@ func (m *Monitor) answer(ctx context.Context, q *query) (a answer, err error) {
 	}
 	for i := range q.Lags {
 		a.Lags = append(a.Lags, m.readGroup(&q.Lags[i]))
+	}
+	if len(q.Read) > 0 {
+		a.Read = m.current().withReader(q.Read)
 	}
 	if q.Summary != nil {
 		visible, err := m.options.Visible(ctx, *q.Summary)
@@ -128,6 +134,7 @@ func (s *sample) summary(visible Visible) *summary {
 	sum.Backlogs, sum.AllQueues = offer(s.backlogs, visible)
 	sum.DeadLetters, sum.AllDeadLetters = offer(s.deadLetters, visible)
 	sum.Lags, sum.AllGroups = offer(s.lags, visible)
+	sum.Unread = s.offerUnread(visible)
 	return sum
 }
 

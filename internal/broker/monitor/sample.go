@@ -22,6 +22,10 @@ type sample struct {
 	backlogs, deadLetters, lags []ranked
 
 	misspellings []misspelling
+
+	at     int64               // by Broker.Steady
+	uses   map[uint64]topicUse // by ID, of the topics without a queue
+	unread []unreadTopic       // the fullest first
 }
 
 type nodeFacts struct {
@@ -31,20 +35,22 @@ type nodeFacts struct {
 
 // current returns the latest sample. If Run has taken none yet, it takes the first.
 func (m *Monitor) current() *sample {
-	latest := func() *sample {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		return m.latest
-	}
-	if s := latest(); s != nil {
+	if s := m.lastSample(); s != nil {
 		return s
 	}
 	m.sampling <- struct{}{}
 	defer func() { <-m.sampling }()
-	if latest() == nil {
+	if m.lastSample() == nil {
 		m.sample(false)
 	}
-	return latest()
+	return m.lastSample()
+}
+
+// lastSample returns nil before the first sample.
+func (m *Monitor) lastSample() *sample {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.latest
 }
 
 // sample takes a sample, and adds a scheduled one to the histories at each activity.Step. m.sampling is held.
@@ -53,10 +59,13 @@ func (m *Monitor) sample(scheduled bool) {
 	at := now.Round(activity.Interval)
 	recorded := scheduled && at.Equal(at.Truncate(activity.Step))
 	s, counters := &sample{health: m.options.Health()}, m.readNode()
-	s.node = counters.facts(&m.counters, now)
+	s.node, s.at, s.uses = counters.facts(&m.counters, now), counters.at, map[uint64]topicUse{}
 
 	t := topicSampler{sample: s, queues: map[uint32]queueSum{}, groups: map[string]bool{}, now: counters.at,
 		before: m.lastProgress(), progress: map[groupPartition]progress{}}
+	if last := m.lastSample(); last != nil {
+		t.usesBefore = last.uses
+	}
 	var unreadTopics, queuedTopics []string
 	for _, topic := range m.options.Broker.Topics() {
 		unavailable := 0
@@ -72,8 +81,11 @@ func (m *Monitor) sample(scheduled bool) {
 		t.rankGroups(topic, unavailable)
 		if len(t.queues) > 0 || len(seam.Of(m.options.Broker).Generations(topic.ID())) > 0 {
 			queuedTopics = append(queuedTopics, topic.Name())
-		} else if len(t.groups) == 0 && unread(topic) {
-			unreadTopics = append(unreadTopics, topic.Name())
+		} else {
+			t.noteUse(topic)
+			if use := t.uses[topic.ID()]; use.appended > 0 && !use.everSent && !use.grouped {
+				unreadTopics = append(unreadTopics, topic.Name())
+			}
 		}
 		if unavailable > 0 {
 			t.rankUnavailable(topic, seam.Of(m.options.Broker).Generations(topic.ID()))
@@ -89,6 +101,7 @@ func (m *Monitor) sample(scheduled bool) {
 		}
 	}
 	s.misspellings = misspellings(unreadTopics, queuedTopics)
+	slices.SortFunc(s.unread, mostMessagesFirst)
 	for _, list := range [][]ranked{s.backlogs, s.deadLetters, s.lags} {
 		slices.SortFunc(list, byUrgency)
 	}
@@ -125,6 +138,7 @@ type topicSampler struct {
 
 	now              int64 // by Broker.Steady
 	before, progress map[groupPartition]progress
+	usesBefore       map[uint64]topicUse
 }
 
 type queueSum struct {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // tryLockState is lockState that calls wait instead of blocking, because an append may hold the lock while the disk
@@ -26,7 +27,7 @@ type QueueSample struct {
 	Counts     protocol.QueueCounts
 	Rates      activity.Rates // of the last activity.Step
 	Twin       bool           // its messages are also counted as dead letters
-	Eventful   bool           // it has a backlog, or jobs were refused, failed or ended without an ack within activity.Window
+	Eventful   bool           // it has a backlog, or its account may need attention
 	MayExpire  bool           // it has waiting messages that may have expired
 }
 
@@ -46,20 +47,20 @@ func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSamp
 		st.due.Store(st.now)
 		p.rt.scheduler.arm(p)
 	}
-	troubled := p.refusals.read().Messages > 0 || st.late.Load() != 0
-	p.refusals.rotate()
 	for _, q := range st.queues {
 		q.extend(end)
-		step := q.meter.last(int(activity.Step/activity.Interval)-1, end, st.now)
-		counts, window := q.counts(), q.meter.last(pastIntervals, end, st.now)
-		waiting := counts.Ready + counts.Retrying
+		step := q.meter.last(int(activity.Step/activity.Interval)-1, st.now)
+		counts, window := q.counts(), q.meter.last(pastIntervals, st.now)
+		account, held := q.accountLines(&window), holdingsOf(counts)
+		troubled := account[activity.Refused] > 0 || st.late.Load() != 0 || account.MayNeedAttention()
 		dst = append(dst, QueueSample{Generation: q.generation, Name: q.spec.Name, Counts: counts, Rates: step.rates(), Twin: q == st.twins.sqs,
-			Eventful: troubled || waiting+counts.Leased+window.failed+window.expired+window.withdrawn+window.damaged > 0, MayExpire: q.mayExpire()})
-		q.meter.rotate(end, st.now)
+			Eventful: troubled || held.backlog+window.failed()+window.expired+window.withdrawn()+window.damaged > 0, MayExpire: q.mayExpire()})
+		q.meter.rotate(held, st.now)
 		q.noteDying()
 		q.workers.rotate()
 		q.workers.forget(st.now - int64(workerMemory))
 	}
+	p.intake.rotate()
 	return dst
 }
 
@@ -85,9 +86,9 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 		return r
 	}
 	q.extend(end)
-	counts, settings, window := q.counts(), q.spec.Settings, q.meter.last(pastIntervals, end, now)
+	counts, settings, window := q.counts(), q.spec.Settings, q.meter.last(pastIntervals, now)
 	r = activity.Reading{Partitions: 1, Ready: counts.Ready, Leased: counts.Leased, Retrying: counts.Retrying,
-		Rates: window.rates(), Recent: q.meter.last(1, end, now).rates(), Handled: window.handled, HandlerSeconds: window.handlerNanos / 1e9,
+		Rates: window.rates(), Recent: q.meter.last(1, now).rates(), Handled: window.handled, HandlerSeconds: window.handlerNanos / 1e9,
 		LastFinish: q.meter.ago(q.meter.finished, now), LastWorker: q.meter.ago(q.workers.left, now),
 		Paused: settings.Paused(), Ordered: q.machine.LimitsKeys(), DeadLetters: q.holdsLetters.Load(),
 		Limited: counts.Leased >= settings.Get(protocol.SettingMaxInFlight)}
@@ -101,21 +102,27 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	}
 	q.readFindings(&r, &window)
 	q.readWorkers(&r, now)
-	if detail == ForState && (len(r.Workers) == 0 || r.Paused) {
-		return r
+	switch {
+	case detail == InFull:
+		q.readWaits(&r, log, now)
+	case len(r.Workers) > 0 && !r.Paused: // otherwise the state does not depend on them
+		q.readWaits(&r, nil, now)
 	}
-	if detail == ForState {
-		log = nil
-	}
+	q.readAccount(&r, &window, detail)
+	return r
+}
+
+// readWaits adds to r how long and why messages wait. With a nil log it reads nothing from the disk. state.mu is held.
+func (q *queueState) readWaits(r *activity.Reading, log *storage.Log, now int64) {
+	p, settings := q.part, q.spec.Settings
 	if offset, ok := q.machine.OldestReady(); ok && !r.DeadLetters {
 		r.Oldest = q.ageOf(log, offset, now)
 	}
 	if ttl := p.topic.Settings().TTL; ttl > 0 { // older messages have expired, even if that is not recorded yet
 		r.Oldest = min(r.Oldest, ttl)
 	}
-	q.readObstacles(&r, log, now)
+	q.readObstacles(r, log, now)
 	r.KeyInFlight, r.Quiet = settings.Get(protocol.SettingKeyInFlight), q.machine.KeyWaits().Quiet
 	quiet := time.Duration(settings.Get(protocol.SettingQuiet)) * time.Millisecond
 	r.NotReady = max(r.NotReady, min(quiet, r.Oldest)) // a quiet period is no wait for a worker
-	return r
 }

@@ -187,6 +187,7 @@ func (p *Partition) countProducers(receipts []Receipt, forgotten int) {
 		c.ProducersForgotten.Add(uint64(forgotten))
 	}
 	for i := range receipts {
+		p.intake.addDuplicates(receipts[i].Parts)
 		for j := range receipts[i].Parts {
 			if receipts[i].Parts[j].Duplicate {
 				c.Duplicates.Add(1)

@@ -56,7 +56,6 @@ func markFor(generation uint32, f protocol.Frame, prelude *protocol.Prelude) (fr
 func (q *queueState) applyMark(m frameMark) {
 	if m.skip {
 		q.machine.Skip(m.base, m.end)
-		q.meter.skip(m.base, m.end)
 	}
 	if m.lane != protocol.LaneNormal && !q.machine.Lane(m.base, m.end, m.lane) {
 		q.part.rt.Counts.Unlaned.Add(m.end - m.base)
@@ -78,9 +77,12 @@ func (q *queueState) noteRedriven(f protocol.Frame, prelude *protocol.Prelude) {
 
 // extend gives the queue the messages before end, unless it is being backfilled. state.mu is held.
 func (q *queueState) extend(end uint64) {
-	if q.backfill == nil {
-		q.machine.Extend(end)
+	if q.backfill != nil || end <= q.machine.End() {
+		return
 	}
+	before := q.machine.Ready()
+	q.machine.Extend(end)
+	q.meter.enter(q.machine.Ready() - before) // without those that were redriven to another queue
 }
 
 // counts returns the queue's counts. The messages that wait for its backfill count as ready. state.mu is held.
@@ -246,6 +248,7 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 	}
 	q.machine.Extend(p.log.Visible().Offset)
 	q.trimTo(p.Start())
+	q.restartMeter()
 	st.findTwins()
 	// Until the next checkpoint, recovery would have to read all of this before it could apply the queue's records.
 	st.saved.dirty = true

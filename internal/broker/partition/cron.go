@@ -230,6 +230,9 @@ func (p *Partition) appendOccurrences(run protocol.Run) error {
 	boundary.Reached("cron-appended")
 	p.state.cron.fullAt = 0
 	p.state.feed(run.Bytes)
+	for _, q := range p.state.queues {
+		q.meter.comingScheduled += run.Records
+	}
 	p.count(entries...)
 	p.appendWorked()
 	p.rt.Counts.CronPublished.Add(run.Records)

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -157,6 +158,7 @@ func (c *cronState) noteSkipped(records ...cronwire.FireRecord) {
 			continue
 		}
 		c.part.rt.Counts.CronSkipped.Add(r.Skipped)
+		c.part.intake.add(activity.Skipped, r.Skipped)
 		if skipping++; skipping <= mostLogged {
 			c.part.rt.Log.Warn("a recurring schedule skipped occurrences", "topic", c.part.topic.Name(), "schedule", r.Name, "skipped", r.Skipped)
 		}

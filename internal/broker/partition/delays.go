@@ -118,6 +118,18 @@ func (d *delayQueue) summary(now int64) (schedule.Histogram, int64) {
 	return d.bars, max(d.first, d.Next()) // the first one may have fired since
 }
 
+// earliest returns a time before which no batch is due. It is exact unless the queue is too long to read.
+func (d *delayQueue) earliest(now int64) int64 {
+	if d.Len() >= longDelayQueue {
+		return d.Next()
+	}
+	_, first := d.Summary(now)
+	if first == math.MaxInt64 { // all are firing
+		return now
+	}
+	return first
+}
+
 // dueBatches is the delayed batches that one step of the scheduler fires.
 //
 // Ownership: guarded by timer.turn.

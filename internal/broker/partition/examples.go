@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -35,6 +36,7 @@ func (t *typicalError) job(partition uint32) *activity.Job {
 		return nil
 	}
 	text := strings.TrimPrefix(strings.TrimPrefix(t.reason, queue.ReasonMaxAttempts), queue.ReasonRejected)
+	text = strings.TrimPrefix(text, jobwire.NoResultPrefix)
 	text, _, _ = strings.Cut(text, "\n") // a stack may follow
 	return &activity.Job{Partition: partition, Offset: t.offset, Votes: t.votes, Error: activity.Quote(text)}
 }

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -82,10 +83,14 @@ func (q *queueState) trimTo(start uint64) {
 	if q.backfill != nil { // trimmed when that ends
 		return
 	}
-	before := q.machine.Counts().Expired
+	q.extend(start)
+	before := q.machine.Counts()
 	q.noteChange(jobwire.OffsetsRemoved, q.machine.Floor(), start)
 	q.machine.Trim(start)
-	q.uncounted += q.machine.Counts().Expired - before
+	after := q.machine.Counts()
+	q.uncounted += after.Expired - before.Expired
+	q.meter.current.lines[activity.JobRemoved] += after.Expired - before.Expired
+	q.meter.current.lines[activity.DeliveryRevoked] += before.Leased - after.Leased
 }
 
 // trimStep bounds the offsets that a queue drops while it holds state.mu. Each may be a lease, or wait for its key.

@@ -88,7 +88,9 @@ func (p *Partition) storeNewIDs(r *idRun, e *storage.Entry, v *violations, delay
 		p.ids.table.Rollback()
 		return Receipt{Err: err}
 	}
-	return Receipt{Index: end.Index, Parts: p.ids.commit(r, e.Base)}
+	parts := p.ids.commit(r, e.Base)
+	p.intake.addDuplicates(parts)
+	return Receipt{Index: end.Index, Parts: parts}
 }
 
 // appendUnnumbered appends or schedules a run that bypasses the table of producers, and returns its first offset or

@@ -6,7 +6,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/message/activity"
-	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -14,14 +13,18 @@ import (
 // 1970. It is guarded by state.mu.
 type meter struct {
 	began    int64
-	rotated  int64  // when current began
-	end      uint64 // the visible offset at that time, plus the messages skipped since
-	finished int64  // when a message was last acked or rejected; 0 = never
-	returned int64  // since when the queue has had returned messages without a break; 0 = it has none, 1 = before began
+	rotated  int64    // when current began
+	opening  holdings // at that time
+	finished int64    // when a message was last acked or rejected; 0 = never
+	returned int64    // since when the queue has had returned messages without a break; 0 = it has none, 1 = before began
 	current  tally
 	past     *[pastIntervals]interval // the newest first; nil = nothing happened in them
 
+	// Messages that the broker has appended itself, and that are not visible to the queue yet.
+	comingDue, comingScheduled uint64
+
 	failure, death typicalError
+	dropped        typicalError // of results
 	discards       discards
 	slowest        slowestJob
 	firstDying     uint64 // at the last sample, plus 1; 0 = none
@@ -32,52 +35,102 @@ const pastIntervals = int(activity.Window/activity.Interval) - 1
 
 // tally counts messages.
 type tally struct {
-	published, acked, dead, failed, lost, expired, snoozed, handled uint64
-	released, withdrawn, superseded, damaged, cancelled             uint64
-	handlerNanos                                                    float64
+	lines [activity.QueueEvents]uint64
+
+	// The rates count a message when it starts dying, and by the cause. The lines count it as dead when it has left.
+	lostLast, expired, rejected, damaged uint64
+
+	handled      uint64
+	handlerNanos float64
+}
+
+func (t *tally) add(o *tally) {
+	for line, n := range o.lines {
+		t.lines[line] += n
+	}
+	t.lostLast += o.lostLast
+	t.expired += o.expired
+	t.rejected += o.rejected
+	t.damaged += o.damaged
+	t.handled += o.handled
+	t.handlerNanos += o.handlerNanos
+}
+
+func (t *tally) published() uint64 {
+	return t.lines[activity.Stored] + t.lines[activity.Scheduled] + t.lines[activity.BecameDue]
+}
+
+func (t *tally) failed() uint64 {
+	return t.lines[activity.DeliveryFailed] + t.lines[activity.LeaseLost] + t.lines[activity.DeliveryDied]
+}
+
+func (t *tally) withdrawn() uint64 {
+	return t.lines[activity.JobCancelled] + t.lines[activity.JobPurged] + t.rejected
+}
+
+// holdings are the unsettled messages of a queue at one time.
+type holdings struct{ backlog, leased uint64 }
+
+func holdingsOf(c protocol.QueueCounts) holdings {
+	return holdings{backlog: c.Ready + c.Leased + c.Retrying, leased: c.Leased}
 }
 
 type interval struct {
 	tally
-	length time.Duration
+	opening holdings
+	length  time.Duration
 }
 
-// begin starts the meter unless it runs already. Messages before end do not count as published.
-func (m *meter) begin(end uint64, now int64) {
+// restartMeter starts to count from the queue's present state. It is called whenever that state did not follow from what
+// the meter has counted, as after a replay. state.mu is held.
+func (q *queueState) restartMeter() {
+	m, now := &q.meter, q.part.state.now
 	if m.began == 0 {
-		*m = meter{began: now, rotated: now, end: end, returned: 1}
+		m.returned = 1
 	}
+	m.began, m.rotated, m.opening = now, now, holdingsOf(q.counts())
+	m.current, m.past = tally{}, nil
+	m.comingDue, m.comingScheduled = 0, 0
 }
 
-// count adds the outcomes of a SETTLE record.
-func (m *meter) count(items []protocol.Settled, now int64) {
-	t := &m.current
+// enter counts messages that have become ready for the first time.
+func (m *meter) enter(n uint64) {
+	due := min(n, m.comingDue)
+	scheduled := min(n-due, m.comingScheduled)
+	m.comingDue -= due
+	m.comingScheduled -= scheduled
+	m.current.lines[activity.BecameDue] += due
+	m.current.lines[activity.Scheduled] += scheduled
+	m.current.lines[activity.Stored] += n - due - scheduled
+}
+
+// countOutcomes adds the items of a SETTLE record to the meter. state.mu is held.
+func (q *queueState) countOutcomes(items []protocol.Settled, now int64) {
+	m := &q.meter
 	for i := range items {
 		it := &items[i]
 		n := uint64(it.Records)
-		switch it.Verb {
-		case protocol.SettledAcked:
-			t.acked, m.finished = t.acked+n, now
-		case protocol.SettledSnoozed:
-			t.snoozed += n
-		case protocol.SettledRetry:
-			t.failed += n
+		if line, ends := q.jobOutcome(it); ends {
+			m.current.lines[line] += n
+		}
+		if it.Verb == protocol.SettledAcked {
+			m.finished = now
+		}
+		line, ends := deliveryOutcome(it)
+		if !ends {
+			continue
+		}
+		m.current.lines[line] += n
+		switch line {
+		case activity.ResultDropped:
+			m.dropped.add(it)
+		case activity.DeliveryFailed, activity.LeaseLost:
 			m.failure.add(it)
-		case protocol.SettledReleased:
-			if it.Lease != 0 {
-				t.released += n
-			}
-		case protocol.SettledLost:
-			t.failed, t.lost = t.failed+n, t.lost+n
-			m.failure.add(it)
-		case protocol.SettledDying, protocol.SettledDead:
-			if it.Lease == 0 { // no attempt ended: it expired, or its dead letter was written
-				continue
-			}
-			t.failed, t.dead, m.finished = t.failed+n, t.dead+n, now
+		case activity.DeliveryDied:
+			m.finished = now
 			m.death.add(it)
 			if strings.HasSuffix(it.Reason, queue.ReasonLost) {
-				t.lost += n
+				m.current.lostLast += n
 			}
 		}
 	}
@@ -89,8 +142,7 @@ func (q *queueState) countExpired(items []protocol.Settled) {
 		it, expired := &items[i], false
 		switch it.Verb {
 		case protocol.SettledExpired:
-			compacted := it.Base >= q.below && it.Base < q.part.log.Gaps()
-			expired = !compacted && !queue.Withdrawn(it.Reason)
+			expired = !q.compacted(it) && !queue.Withdrawn(it.Reason)
 		case protocol.SettledDying:
 			expired = strings.HasPrefix(it.Reason, queue.ReasonExpired)
 		case protocol.SettledDead: // with a dead letter, it was counted when it was dying
@@ -117,14 +169,8 @@ func (q *queueState) countUnreported(items []protocol.Settled) {
 			if w := q.workers.byName[q.machine.LastHolder(it.Base)]; w != nil {
 				w.recent[0].Failed += n
 			}
-		case it.Verb == protocol.SettledExpired && strings.HasPrefix(it.Reason, jobwire.ReasonCancelled):
-			t.withdrawn += n
-			t.cancelled += n
-		case it.Verb == protocol.SettledExpired && strings.HasPrefix(it.Reason, queue.ReasonPurged),
-			dies && it.Lease == 0 && strings.HasPrefix(it.Reason, queue.ReasonRejected):
-			t.withdrawn += n
-		case it.Verb == protocol.SettledExpired && strings.HasPrefix(it.Reason, jobwire.ReasonSuperseded):
-			t.superseded += n
+		case dies && it.Lease == 0 && strings.HasPrefix(it.Reason, queue.ReasonRejected):
+			t.rejected += n
 		case it.Verb == protocol.SettledDead && it.Lease == 0 && it.Reason == reasonDamaged:
 			t.damaged += n
 			q.meter.death.add(it)
@@ -141,26 +187,20 @@ func (q *queueState) noteReturned(now int64) {
 	}
 }
 
-// skip keeps appended messages that are for another queue from counting as published.
-func (m *meter) skip(base, end uint64) {
-	if base >= m.end { // otherwise they are older than the meter
-		m.end += end - base
-	}
-}
-
-// rotate ends the current interval.
-func (m *meter) rotate(end uint64, now int64) {
-	ended := m.running(end, now)
+// rotate ends the current interval. closing is what the queue holds now.
+func (m *meter) rotate(closing holdings, now int64) {
+	ended := m.running(now)
 	m.failure.votes /= 2
 	m.death.votes /= 2
-	m.current, m.end, m.rotated = tally{}, max(m.end, end), now
+	m.dropped.votes /= 2
+	m.current, m.opening, m.rotated = tally{}, closing, now
 	if m.past == nil && ended.tally == (tally{}) {
 		return
 	}
 	if m.past == nil {
 		m.past = new([pastIntervals]interval)
 		for i := range m.past {
-			m.past[i].length = activity.Interval
+			m.past[i] = interval{opening: ended.opening, length: activity.Interval}
 		}
 	}
 	copy(m.past[1:], m.past[:])
@@ -174,24 +214,22 @@ func (m *meter) rotate(end uint64, now int64) {
 }
 
 // running returns the current interval.
-func (m *meter) running(end uint64, now int64) interval {
-	i := interval{m.current, age(m.rotated, now)}
-	i.published = end - min(end, m.end)
-	return i
+func (m *meter) running(now int64) interval {
+	return interval{tally: m.current, opening: m.opening, length: age(m.rotated, now)}
 }
 
 // last returns the sum of the current interval and the n before it.
-func (m *meter) last(n int, end uint64, now int64) interval {
-	sum := m.running(end, now)
+func (m *meter) last(n int, now int64) interval {
+	sum := m.running(now)
 	for i := range n {
 		if m.past == nil {
 			sum.length += activity.Interval
 			continue
 		}
-		p := &m.past[i]
-		sum = interval{tally{sum.published + p.published, sum.acked + p.acked, sum.dead + p.dead, sum.failed + p.failed, sum.lost + p.lost,
-			sum.expired + p.expired, sum.snoozed + p.snoozed, sum.handled + p.handled,
-			sum.released + p.released, sum.withdrawn + p.withdrawn, sum.superseded + p.superseded, sum.damaged + p.damaged, sum.cancelled + p.cancelled, sum.handlerNanos + p.handlerNanos}, sum.length + p.length}
+		earlier := &m.past[i]
+		sum.add(&earlier.tally)
+		sum.opening = earlier.opening
+		sum.length += earlier.length
 	}
 	sum.length = min(sum.length, age(m.began, now))
 	return sum
@@ -199,10 +237,21 @@ func (m *meter) last(n int, end uint64, now int64) interval {
 
 func (i interval) rates() activity.Rates {
 	seconds := max(i.length, time.Second).Seconds()
-	return activity.Rates{Published: float64(i.published) / seconds, Acked: float64(i.acked) / seconds, Dead: float64(i.dead) / seconds,
-		Failed: float64(i.failed) / seconds, Lost: float64(i.lost) / seconds, Expired: float64(i.expired) / seconds, Snoozed: float64(i.snoozed) / seconds,
-		Released: float64(i.released) / seconds, Withdrawn: float64(i.withdrawn) / seconds, Superseded: float64(i.superseded) / seconds, Damaged: float64(i.damaged) / seconds,
-		Cancelled: float64(i.cancelled) / seconds}
+	rate := func(n uint64) float64 { return float64(n) / seconds }
+	return activity.Rates{
+		Published:  rate(i.published()),
+		Acked:      rate(i.lines[activity.JobAcked]),
+		Dead:       rate(i.lines[activity.DeliveryDied]),
+		Failed:     rate(i.failed()),
+		Lost:       rate(i.lines[activity.LeaseLost] + i.lostLast),
+		Expired:    rate(i.expired),
+		Snoozed:    rate(i.lines[activity.DeliverySnoozed]),
+		Released:   rate(i.lines[activity.DeliveryReleased]),
+		Withdrawn:  rate(i.withdrawn()),
+		Superseded: rate(i.lines[activity.JobReplaced]),
+		Damaged:    rate(i.damaged),
+		Cancelled:  rate(i.lines[activity.JobCancelled]),
+	}
 }
 
 // ago returns the time since an event, which is 0 if the meter has not seen it.

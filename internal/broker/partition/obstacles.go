@@ -62,19 +62,19 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 
 // readFindings adds to r what can go wrong even in a queue without workers. state.mu is held.
 func (q *queueState) readFindings(r *activity.Reading, window *interval) {
-	p, m := q.part, &q.meter
+	p, m, died := q.part, &q.meter, window.lines[activity.DeliveryDied]
 	r.Measured = max(window.length, time.Second)
-	r.Refused = p.refusals.read()
+	r.Refused = p.intake.refusals()
 	r.Discarded = m.discards.read(p.number, p.state.now)
 	r.Slowest = max(m.slowest.current, m.slowest.previous)
 	r.Unwritten = min(m.unwritten, r.Retrying)
 	if p.state.late.Load() != 0 {
 		r.Late = uint64(p.state.delays.Len()) + r.Retrying
 	}
-	if window.failed > window.dead || r.Retrying > 0 {
+	if window.failed() > died || r.Retrying > 0 {
 		r.Failure = m.failure.job(p.number)
 	}
-	if window.dead+window.damaged > 0 {
+	if died+window.damaged > 0 {
 		r.Death = m.death.job(p.number)
 	}
 }
@@ -87,7 +87,7 @@ func (q *queueState) ageOf(log *storage.Log, offset uint64, now int64) time.Dura
 		}
 	}
 	for n, end := pastIntervals, q.machine.End(); n >= 0; n-- {
-		if since := q.meter.last(n, end, now); offset+since.published < end {
+		if since := q.meter.last(n, now); offset+since.published() < end {
 			return since.length
 		}
 	}
@@ -106,9 +106,10 @@ func (q *queueState) atRate(now int64) bool {
 	if !q.limiter.limiting(now) {
 		return false
 	}
-	recent := q.meter.last(1, q.machine.End(), now)
+	recent := q.meter.last(1, now)
 	allowed := float64(q.limiter.perDay) * recent.length.Hours() / 24 / float64(q.part.topic.Settings().Partitions)
-	return float64(recent.acked+recent.failed+recent.snoozed+q.machine.Counts().Leased+1) >= 0.8*allowed
+	ended := recent.lines[activity.JobAcked] + recent.failed() + recent.lines[activity.DeliverySnoozed]
+	return float64(ended+q.machine.Counts().Leased+1) >= 0.8*allowed
 }
 
 // describeJob completes a job that has its offset.

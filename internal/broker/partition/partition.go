@@ -71,7 +71,7 @@ type Partition struct {
 	checkpointed  atomic.Uint64 // appendedBytes when a checkpoint was last saved or requested
 	flow          *metrics.Flow
 	fired         firedFrames
-	refusals      refusals
+	intake        intake
 }
 
 // scope is what the parts of a partition know about it. It is immutable.

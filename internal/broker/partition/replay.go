@@ -76,7 +76,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 		} else {
 			p.rt.backfills.Put(p)
 		}
-		q.meter.begin(log.Visible().Offset, st.now)
+		q.restartMeter()
 		q.limiter.empty(st.now)
 		q.reportMemory()
 		if len(q.machine.Dying(1, nil)) > 0 {

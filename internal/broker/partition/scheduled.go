@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -85,9 +86,10 @@ func (p *Partition) scheduleTaken(sync bool) (end storage.End, err error) {
 		return p.written(), err
 	}
 	var frames uint32
-	var size uint64
+	var size, messages uint64
 	for i := range runs {
 		frames, size = frames+runs[i].Run.Frames, size+uint64(len(runs[i].Run.Bytes))
+		messages += runs[i].Run.Records
 	}
 	if err := p.state.delays.checkRoom(frames, p.memory); err != nil {
 		return p.written(), p.at(err)
@@ -108,6 +110,7 @@ func (p *Partition) scheduleTaken(sync bool) (end storage.End, err error) {
 		index += uint64(runs[i].Run.Frames)
 	}
 	p.rt.Counts.Scheduled.Add(uint64(frames))
+	p.intake.add(activity.Delayed, messages)
 	p.rt.Counts.Bytes.Add(size)
 	p.grew(size)
 	p.flow.Bytes.Add(size)
@@ -228,6 +231,9 @@ func (p *Partition) appendFired(fired []schedule.Ticket, run protocol.Run) error
 	boundary.Reached("fire-appended")
 	p.fired.note(p.rt, fired, run.Bytes, base)
 	st.feed(run.Bytes)
+	for _, q := range st.queues {
+		q.meter.comingDue += run.Records
+	}
 	return nil
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -230,8 +231,13 @@ func (st *state) collect() {
 	st.record.Items = st.record.Items[:0]
 }
 
-// collectLeases encodes leases into out.
+// collectLeases counts leases, and encodes them into out.
 func (st *state) collectLeases() {
+	if q := st.queues[st.leases.Generation]; q != nil {
+		for i := range st.leases.Grants {
+			q.meter.current.lines[activity.Delivered] += uint64(st.leases.Grants[i].Records)
+		}
+	}
 	st.mentionLeases()
 	st.body = st.leases.AppendTo(st.body[:0])
 	st.out = protocol.AppendControl(st.out, protocol.ControlLease, nil, st.body)
@@ -241,7 +247,7 @@ func (st *state) collectLeases() {
 func (st *state) encode(record *protocol.SettleRecord) {
 	st.outcomes.add(record.Items)
 	if q := st.queues[record.Generation]; q != nil {
-		q.meter.count(record.Items, st.now)
+		q.countOutcomes(record.Items, st.now)
 		q.countExpired(record.Items)
 		q.countUnreported(record.Items)
 		q.countDiscarded(record.Items, st.now)

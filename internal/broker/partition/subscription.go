@@ -19,7 +19,12 @@ func (p *Partition) ApplySubscription(r *protocol.SubscriptionRecord) (uint64, e
 	index, err := p.appendControl(protocol.ControlSubscr, r.AppendTo(nil))
 	var over *queueState
 	if err == nil {
+		isNew := st.queues[r.Generation] == nil
 		over = p.applySubscription(p.log, r, index)
+		if q := st.queues[r.Generation]; q != nil && isNew {
+			q.extend(p.log.Visible().Offset) // first, so that older messages do not count as published
+			q.restartMeter()
+		}
 		st.findTwins()
 	}
 	changed := st.queues[r.Generation]
@@ -63,7 +68,6 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 	case r.Action == protocol.SubscriptionCreated && q == nil:
 		q = p.newQueue(r)
 		q.machine = st.priorities.New(r.Generation, r.Start, config)
-		q.meter.begin(log.Visible().Offset, st.now)
 		q.limiter.join(int64(r.At), st.now)
 		st.queues[r.Generation] = q
 		p.startBackfill(log, q, index-1)

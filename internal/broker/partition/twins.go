@@ -124,7 +124,7 @@ func (t *twins) reconcile(q *queueState, log *storage.Log) {
 func (t *twins) ackInTwin(q *queueState, base, end uint64, reason string, removed func(offset uint64) bool) {
 	const pageSize = 4096
 	twin, st := t.other(q), &q.part.state
-	twin.machine.Extend(q.machine.End())
+	twin.extend(q.machine.End())
 	var page []protocol.PeekItem
 	for base < end {
 		page, base = twin.machine.Peek(protocol.StateAny, base, int(min(end-base, pageSize)), page[:0])

@@ -100,7 +100,7 @@ func (q *queueState) measure(w *worker, it *protocol.SettleItem, leased, now int
 
 // measureTransaction counts the acks of a transaction, before they are applied. state.mu is held.
 func (q *queueState) measureTransaction(in *txn.Input, acks []protocol.Settled, now int64) {
-	q.meter.count(acks, now)
+	q.countOutcomes(acks, now)
 	name, _ := q.machine.Holder(in.Consumer)
 	for _, it := range in.Acks {
 		it.Verb = protocol.SettleAck

@@ -18,6 +18,7 @@ type State string
 const (
 	Idle          State = "idle"
 	Healthy       State = "healthy"
+	Unusual       State = "unusual"
 	Expiring      State = "expiring"
 	JobFailing    State = "job_failing"
 	Snoozed       State = "snoozed"
@@ -44,7 +45,7 @@ const (
 func (s State) NeedsAttention() bool { return s != Idle && s != Healthy }
 
 // byUrgency has the states that need attention, the least urgent first.
-var byUrgency = []State{Measuring, Draining, Discarding, Snoozed, Paused, Unknown, Behind, Repeating, DeadLetters, JobFailing, Hanging,
+var byUrgency = []State{Measuring, Draining, Discarding, Snoozed, Unusual, Paused, Unknown, Behind, Repeating, DeadLetters, JobFailing, Hanging,
 	FallingBehind, NoMember, Dying, Failing, Stalled, NoWorker, Refusing, Expiring, Unavailable}
 
 // Urgency orders the overview. It is 0 for a state that needs no attention.
@@ -69,8 +70,9 @@ const (
 type evidence struct {
 	*Reading
 	Subject
-	named            string // the address of the first job in the sentence
-	sqs              bool   // an SQS worker polls
+	named            string  // the address of the first job in the sentence
+	explained        lineSet // the lines of the account that the sentence speaks of
+	sqs              bool    // an SQS worker polls
 	workers, holders int
 	longestLease     time.Duration
 	unseen, silent   absence // for an Interval, and for pollGap
@@ -161,8 +163,10 @@ func (e *evidence) cause() (State, string) {
 		return Failing, sentence
 	case e.awaitingRetry() > e.Ready+e.Leased && rates.Acked == 0:
 		return Failing, waiting(e.awaitingRetry(), "failed job") + " for the next attempt" + e.example(e.Failure)
-	case e.backlog() == 0 && rates == Rates{}:
+	case e.backlog() == 0 && rates == Rates{} && e.Account.Counts == Counts{}:
 		return Idle, "The queue is empty"
+	case e.backlog() == 0 && rates == Rates{}:
+		return Healthy, "No job has entered the queue"
 	case e.Ready == e.Quiet:
 		return Healthy, "Workers keep up: no job waits for one"
 	case e.waited() < promptWait:
@@ -262,12 +266,15 @@ func factor(f float64) string {
 }
 
 // count is plural.Count with thousands separators.
-func count(n uint64, noun string) string {
+func count(n uint64, noun string) string { return grouped(n) + " " + plural.Choose(n, noun, noun+"s") }
+
+// grouped is a number with thousands separators.
+func grouped(n uint64) string {
 	digits := strconv.FormatUint(n, 10)
 	for i := len(digits) - 3; i > 0; i -= 3 {
 		digits = digits[:i] + "," + digits[i:]
 	}
-	return digits + " " + plural.Choose(n, noun, noun+"s")
+	return digits
 }
 
 func waiting(n uint64, noun string) string {

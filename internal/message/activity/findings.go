@@ -16,8 +16,12 @@ import (
 const (
 	lossShare   = 0.01 // refused or dead
 	repeatShare = 0.05 // failed and tried again
+	// Publishing an ID again is routine, so duplicates matter only when hardly anything else arrives.
+	duplicateShare = 0.9
 	// A job is overdue once it has run this many times as long as the slowest that was acked.
 	overdueFactor = 3
+	// longJob is the time from which one overdue job makes a queue Unusual.
+	longJob = time.Hour
 	// lostLease is Job.Error after queue.ReasonLost, which every job of a crashed worker gets.
 	lostLease = `"lease lost"`
 )
@@ -31,29 +35,45 @@ type finding struct {
 	job         *Job // that the clause names, or an example
 }
 
+// explanation is a finding with the lines of the account that its clause speaks of.
+type explanation struct {
+	finding
+	lines lineSet
+}
+
 // findings follows a job from its publish to its end. It returns the significant findings first, by size. base is the
 // state of the wait for a worker, which cause explains.
-func (e *evidence) findings(base State) []finding {
-	list := []finding{
+func (e *evidence) findings(base State) []explanation {
+	list := []explanation{
 		// turned away
-		e.refused(),
+		{e.refused(), setOf(Refused)},
 		// waits for something other than a worker
-		e.late(), e.quiet(), e.snoozed(base), e.backedOff(base), e.unwritten(),
+		{e.late(), 0},
+		{e.quiet(), setOf(WaitsForQuiet)},
+		{e.snoozed(base), snoozeLines},
+		{e.backedOff(base), failureLines},
+		{e.unwritten(), setOf(WaitsForLetter)},
 		// stalls
-		e.overdue(base),
+		{e.overdue(base), 0},
 		// repeats
-		e.failingJob(), e.retried(base), e.returned(base),
+		{e.failingJob(), failureLines},
+		{e.retried(base), failureLines},
+		e.returned(base),
 		// ends without an ack
-		e.expired(), e.discarded(), e.died(), e.withdrawn(), e.superseded(),
+		{e.expired(), setOf(JobExpired)},
+		{e.discarded(), 0},
+		{e.died(), deathLines},
+		{e.withdrawn(), setOf(JobCancelled, JobPurged, DeliveryRevoked)},
+		{e.superseded(), setOf(JobReplaced)},
 	}
-	list = slices.DeleteFunc(list, func(f finding) bool { return f.jobs == 0 })
-	weight := func(f finding) float64 {
+	list = slices.DeleteFunc(list, func(f explanation) bool { return f.jobs == 0 })
+	weight := func(f explanation) float64 {
 		if f.significant {
 			return f.jobs
 		}
 		return 0
 	}
-	slices.SortStableFunc(list, func(a, b finding) int { return cmp.Compare(weight(b), weight(a)) })
+	slices.SortStableFunc(list, func(a, b explanation) int { return cmp.Compare(weight(b), weight(a)) })
 	return list
 }
 
@@ -127,7 +147,11 @@ func (e *evidence) overdue(base State) finding {
 	if e.Slowest == 0 {
 		return finding{Measuring, float64(total), true, clause + ", and no job has been acked to compare that with", job}
 	}
-	return finding{Hanging, float64(total), true, clause + ", while others take at most " + span(math.Ceil(e.Slowest.Seconds())), job}
+	clause += ", while others take at most " + span(math.Ceil(e.Slowest.Seconds()))
+	if total == 1 { // the broker does not know the worker's timeout, which would have ended the job
+		return finding{Unusual, 1, w.HeldFor >= longJob, clause, job}
+	}
+	return finding{Hanging, float64(total), true, clause, job}
 }
 
 func (e *evidence) failingJob() finding {
@@ -153,16 +177,17 @@ func (e *evidence) retried(base State) finding {
 }
 
 // returned finds jobs that circle without using attempts. With a backlog, releases are usual: they end a prefetch.
-func (e *evidence) returned(base State) finding {
+func (e *evidence) returned(base State) explanation {
 	r := e.Rates
-	back, jobs, verb := r.Released, wholeJobs(e.totals().Released), "release"
+	back, jobs, verb, line := r.Released, wholeJobs(e.totals().Released), "release", DeliveryReleased
 	if r.Snoozed > back {
-		back, jobs, verb = r.Snoozed, wholeJobs(e.totals().Snoozed), "snooze"
+		back, jobs, verb, line = r.Snoozed, wholeJobs(e.totals().Snoozed), "snooze", DeliverySnoozed
 	}
 	if base.NeedsAttention() || e.mostlySnoozed() || e.backlog() == 0 || back <= r.Acked+r.Failed || jobs < enoughJobs {
-		return finding{}
+		return explanation{}
 	}
-	return finding{Repeating, jobs, true, percent(back/(r.Released+r.Snoozed+r.Acked+r.Failed)) + " of the deliveries end in a " + verb, nil}
+	clause := percent(back/(r.Released+r.Snoozed+r.Acked+r.Failed)) + " of the deliveries end in a " + verb
+	return explanation{finding{Repeating, jobs, true, clause, nil}, setOf(line)}
 }
 
 func (e *evidence) expired() finding {

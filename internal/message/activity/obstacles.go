@@ -70,6 +70,12 @@ func (e *evidence) refine(state State, sentence string) (State, string) {
 	if e.DeadLetters {
 		return state, sentence
 	}
+	switch state {
+	case Failing:
+		e.explained |= failureLines
+	case Paused:
+		e.explained |= setOf(WaitsForResume)
+	}
 	var clauses []string
 	if state.NeedsAttention() {
 		clauses = append(clauses, sentence)
@@ -88,18 +94,23 @@ func (e *evidence) refine(state State, sentence string) (State, string) {
 	}
 	found := e.findings(state)
 	if !state.NeedsAttention() {
-		if len(found) > 0 && found[0].significant {
+		switch {
+		case len(found) > 0 && found[0].significant:
 			state = found[0].state
-		} else {
+		case e.accountNeedsAttention():
+			state = Unusual
+		default:
 			clauses = append(clauses, sentence)
 		}
 	}
 	for _, f := range found[:min(len(found), maxFindings)] {
 		clauses = append(clauses, f.clause)
+		e.explained |= f.lines
 		if f.job != nil {
 			e.name(f.job)
 		}
 	}
+	clauses = append(clauses, e.unusualClauses()...)
 	if e.rateBound() && state != Paused && state != NoWorker {
 		clauses = append(clauses, e.rateClause())
 		if (state == Behind || state == FallingBehind) && e.Rate > 0 && !e.snoozing() { // these states have no time to drain
@@ -151,6 +162,7 @@ func (e *evidence) keyClause() (clause string, sole bool) {
 	case j == nil:
 		return "", false
 	case e.Blocking != nil && (2*e.Blocking.Waiting >= j.Waiting || !e.keyBound()):
+		e.explained |= failureLines
 		return blocks(e.Blocking, e.failures(e.Blocking))
 	case j.HeldFor >= StuckAfter:
 		return blocks(j, "has been leased for "+span(j.HeldFor.Seconds()))

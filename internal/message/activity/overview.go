@@ -12,9 +12,16 @@ type Overview struct {
 	Queues      []NamedQueue  `json:"queues" doc:"Up to 10 queues that are neither idle nor healthy, the most urgent first."`
 	DeadLetters []NamedQueue  `json:"dead_letters" doc:"Up to 10 dead-letter topics, the fullest first."`
 	Groups      []LaggedGroup `json:"groups" doc:"Up to 10 consumer groups that do not keep up, the most urgent first."`
+	Unread      []UnreadTopic `json:"unread_topics,omitempty" doc:"Up to 10 topics that have received messages in the last hour, but have no queue, group or reader, the fullest first."`
 	More        Unlisted      `json:"more" doc:"How many more need attention, as of the nodes' last samples."`
 	Unmeasured  int           `json:"nodes_unmeasured" doc:"Nodes that are down or run an older release. What only they lead is missing."`
 	Cluster     *Cluster      `json:"cluster,omitzero" doc:"Absent without the right to describe the cluster."`
+}
+
+// UnreadTopic is a topic that receives messages which nothing reads.
+type UnreadTopic struct {
+	Topic    string `json:"topic"`
+	Messages uint64 `json:"messages" doc:"Received since it was last read, or since its leaders started."`
 }
 
 // Unlisted counts what the lists of an overview have no room for.

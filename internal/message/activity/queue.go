@@ -16,11 +16,13 @@ type Queue struct {
 	Cancelled  uint64   `json:"cancelled" doc:"Of the jobs that the queue counts as expired, those that were cancelled."`
 	Superseded uint64   `json:"superseded" doc:"Of the same jobs, those that a newer job of their key replaced."`
 	Workers    []Worker `json:"workers" doc:"At most 100: first those that are present, then by the age of their oldest lease."`
+
+	LastMinute *LastMinute `json:"last_minute,omitzero" doc:"What came in, what waits and why, and how deliveries and jobs ended. Absent if no partition was measured by release 0.6.0 or later."`
 }
 
 // Figures explain the backlog of a queue.
 type Figures struct {
-	State     State  `json:"state" doc:"The kind of diagnosis: idle, healthy, refusing, hanging, repeating, dying, discarding, expiring, job_failing, snoozed, measuring, draining, behind, falling_behind, stalled, failing, no_worker, paused, dead_letters, unavailable or unknown."`
+	State     State  `json:"state" doc:"The kind of diagnosis: idle, healthy, unusual, refusing, hanging, repeating, dying, discarding, expiring, job_failing, snoozed, measuring, draining, behind, falling_behind, stalled, failing, no_worker, paused, dead_letters, unavailable or unknown."`
 	Diagnosis string `json:"diagnosis" doc:"One sentence for people."`
 	Job       string `json:"job,omitzero" doc:"The address of the job that the diagnosis names, or of an example."`
 
@@ -97,6 +99,7 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 	q := Queue{Workers: []Worker{}, Figures: Figures{Ready: r.Ready, Leased: r.Leased, Retrying: r.Retrying, Partitions: c.Partitions, Measured: r.Partitions,
 		Published: Round(r.Rates.Published), Acked: Round(r.Rates.Acked), Failed: Round(r.Rates.Failed), Expired: Round(r.Rates.Expired)}}
 	q.Cancelled, q.Superseded = r.Cancelled, r.Superseded
+	q.LastMinute = r.Account.lastMinute()
 	if r.Ready > 0 && !r.DeadLetters {
 		q.OldestReady = new(Round(r.Oldest.Seconds()))
 	}

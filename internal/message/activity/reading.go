@@ -127,6 +127,8 @@ type Reading struct {
 	Handled        uint64        // messages that workers settled within Window
 	HandlerSeconds float64       // the sum of their times from lease to settlement
 
+	Account Account `json:",omitzero"`
+
 	LastFinish, LastWorker Ago
 	Workers                map[string]WorkerReading `json:",omitempty"` // by name
 
@@ -202,6 +204,7 @@ func (r *Reading) Add(o *Reading) {
 	}
 	r.Refused.Messages += o.Refused.Messages
 	r.Discarded.add(o.Discarded)
+	r.Account.add(&o.Account)
 	r.Backfills += o.Backfills
 	r.BackfillFails = r.BackfillFails || o.BackfillFails
 	r.Suspended = mergeRules(r.Suspended, o.Suspended)

@@ -10,7 +10,8 @@ export function statusCard(job, ...extras) {
     ['State', badge(job.state, stateTones[job.state])], ['Attempts', count(job.attempts)], ['Next attempt', job.next_attempt && time(job.next_attempt)],
     ['Worker', job.holder], ['Leased until', job.lease_until && time(job.lease_until)], ['Ended', job.ended_at && time(job.ended_at)],
     ['Superseded by', job.superseded_by && traceLink(`${job.topic}/${job.partition}@${job.superseded_by}`)],
-    ['Last error', job.superseded_by ? undefined : job.error && mono(job.error)], ['Result', job.result && mono(job.result)]])), ...extras);
+    ['Last error', job.superseded_by ? undefined : job.error && mono(job.error)], ['Result', job.result && mono(job.result)],
+    ['No result', job.result_error && mono(job.result_error)]])), ...extras);
 }
 
 async function cancel(view, target, { partition, offset, ticket, topic_id }) {

@@ -21,7 +21,7 @@ export const findingList = rows =>
   h('ul.findings', {}, rows.map(([tone, kind, subject, text]) => h('li', {}, h('div', {}, badge(kind, tone)), h('div', {}, subject), h('p', {}, text))));
 
 // findings returns the rows of an overview, the most urgent first.
-function findings({ cluster, problems, queues, dead_letters: deadLetters, groups, nodes_unmeasured: unmeasured }) {
+function findings({ cluster, problems, queues, dead_letters: deadLetters, groups, unread_topics: unread = [], nodes_unmeasured: unmeasured }) {
   const subject = p => (p.topic ? link(path`/topics/${p.topic}/partitions`, p.topic) : p.node ? link('/cluster', p.node) : 'Broker');
   const diagnoses = [
     ...queues.map(q => ({ ...q, subject: queueLink(q, `${q.topic} / ${q.name}`) })),
@@ -36,6 +36,8 @@ function findings({ cluster, problems, queues, dead_letters: deadLetters, groups
     cluster?.partitions_under_replicated && ['warn', 'Under-replicated', link('/cluster', 'Cluster'), plural(cluster.partitions_under_replicated, 'partition')],
     ...problems.map(p => [...(p.check === 'unread' ? ['warn', 'Not read'] : ['bad', p.check]), subject(p), p.text]),
     ...diagnoses.sort((a, b) => b.urgency - a.urgency).map(d => [...stateOf(d).toReversed(), d.subject, d.diagnosis]),
+    ...unread.filter(t => !problems.some(p => p.check === 'unread' && p.topic === t.topic))
+      .map(t => ['warn', 'Not read', subject(t), `It has received ${plural(t.messages, 'message')}, but has no queue, group or reader.`]),
   ].filter(Boolean);
 }
 

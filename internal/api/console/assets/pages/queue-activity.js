@@ -1,13 +1,14 @@
-// What explains a queue's backlog: the broker's diagnosis, its figures, the last hour and the workers.
+// What explains a queue's backlog: the broker's diagnosis, its last minute and hour and the workers.
 import { Chart, followHistory } from '../chart.js';
 import { badge, card, h, link, muted, table, tiles } from '../dom.js';
 import { address, compact, count, duration, plural, sum } from '../format.js';
 import { traceLink } from '../message.js';
 import { atLeast } from '../partial.js';
+import { lastMinute } from './last-minute.js';
 
 // states has the label and the tone of each kind of diagnosis.
 const states = {
-  idle: ['Idle', 'good'], healthy: ['Healthy', 'good'], measuring: ['Measuring', 'accent'], draining: ['Draining', 'accent'],
+  idle: ['Idle', 'good'], healthy: ['Healthy', 'good'], unusual: ['Unusual', 'warn'], measuring: ['Measuring', 'accent'], draining: ['Draining', 'accent'],
   behind: ['Behind', 'warn'], falling_behind: ['Falling behind', 'bad'], stalled: ['Stalled', 'bad'], failing: ['Failing', 'bad'],
   no_worker: ['No worker', 'bad'], paused: ['Paused', 'warn'], dead_letters: ['Dead letters', 'bad'], unavailable: ['Unavailable', 'bad'],
   expiring: ['Expiring', 'bad'], job_failing: ['Job failing', 'warn'], snoozed: ['Snoozed', 'accent'], no_member: ['No member', 'bad'],
@@ -31,6 +32,7 @@ function figures(q) {
   const drain = q.drain_seconds === 0 ? 'no backlog' : duration(q.drain_seconds);
   return [
     diagnosisNote(q),
+    lastMinute(q),
     tiles(['Published/s', rate(q.published_per_second)], ['Acked/s', rate(q.acked_per_second)], ['Failed/s', rate(q.failed_per_second), q.failed_per_second && 'warn'],
       ['Oldest ready job', atLeast(incomplete && q.ready, duration(q.oldest_ready_seconds))], ['Time in handler', duration(q.handler_seconds)], ['Time to drain', drain]),
   ];

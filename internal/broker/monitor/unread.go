@@ -1,0 +1,124 @@
+package monitor
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// unreadMemory is how long after its last message a topic is listed as having no reader.
+const unreadMemory = time.Hour
+
+// topicUse is what the samples of one node have seen of a topic without a queue. Times are by Broker.Steady.
+type topicUse struct {
+	appended, sent     uint64 // the counters of its partitions
+	appendedAt, sentAt int64  // when they last rose
+	everSent           bool
+	unread             uint64 // messages appended since then
+	grouped            bool   // a consumer group has a position in it
+}
+
+// advanced returns the use after another look at the topic.
+func (u topicUse) advanced(t *broker.Topic, grouped bool, now int64) topicUse {
+	var appended, sent uint64
+	for _, p := range t.Partitions() {
+		flow := partition.Core(p).Flow()
+		appended += flow.Records.Load()
+		sent += flow.SentRecords.Load()
+	}
+	if appended > u.appended {
+		u.unread += appended - u.appended
+		u.appendedAt = now
+	}
+	if sent > u.sent {
+		u.unread, u.sentAt, u.everSent = 0, now, true
+	}
+	u.appended, u.sent, u.grouped = appended, sent, grouped
+	return u
+}
+
+// hasReader reports whether the topic has a group, or was read within a Window before a time or since.
+func (u topicUse) hasReader(at int64) bool {
+	return u.grouped || u.everSent && time.Duration(at-u.sentAt) <= activity.Window
+}
+
+// lacksReader reports whether messages have recently arrived that nothing on this node reads.
+func (u topicUse) lacksReader(now int64) bool {
+	return u.unread > 0 && !u.hasReader(u.appendedAt) && time.Duration(now-u.appendedAt) < unreadMemory
+}
+
+// noteUse records the use of a topic that has no queue.
+func (t *topicSampler) noteUse(topic *broker.Topic) {
+	if topic.Name() == groupcall.ConfigTopic { // the broker reads it itself
+		return
+	}
+	use := t.usesBefore[topic.ID()].advanced(topic, len(t.groups) > 0, t.now)
+	t.uses[topic.ID()] = use
+	if use.lacksReader(t.now) {
+		t.unread = append(t.unread, unreadTopic{topic.ID(), activity.UnreadTopic{Topic: topic.Name(), Messages: use.unread}})
+	}
+}
+
+// unreadTopic is a topic that has no reader on one node.
+type unreadTopic struct {
+	ID uint64
+	activity.UnreadTopic
+}
+
+func mostMessagesFirst(a, b unreadTopic) int {
+	return cmp.Or(cmp.Compare(b.Messages, a.Messages), cmp.Compare(a.Topic, b.Topic))
+}
+
+// offerUnread returns the first unread topics that a user may describe.
+func (s *sample) offerUnread(visible Visible) (first []unreadTopic) {
+	for _, t := range s.unread {
+		if len(first) == offered {
+			break
+		}
+		if visible(access.ResourceTopic, t.Topic) {
+			first = append(first, t)
+		}
+	}
+	return first
+}
+
+// withReader returns those of the topics that are read on this node.
+func (s *sample) withReader(topics []uint64) (read []uint64) {
+	for _, id := range topics {
+		if s.uses[id].hasReader(s.at) {
+			read = append(read, id)
+		}
+	}
+	return read
+}
+
+// listUnread adds up what the nodes offer. It leaves out a topic that any node knows a reader of, because a reader may
+// use a follower, or only some partitions.
+func (m *Monitor) listUnread(ctx context.Context, offers []unreadTopic) []activity.UnreadTopic {
+	sums := map[uint64]unreadTopic{}
+	for _, t := range offers {
+		t.Messages += sums[t.ID].Messages
+		sums[t.ID] = t
+	}
+	if len(sums) > 0 && m.options.Cluster != nil {
+		_, replies := m.askAll(ctx, &query{Read: slices.Sorted(maps.Keys(sums))})
+		for _, r := range replies {
+			for _, id := range r.Read {
+				delete(sums, id)
+			}
+		}
+	}
+	var list []activity.UnreadTopic
+	for _, t := range slices.SortedFunc(maps.Values(sums), mostMessagesFirst) {
+		list = append(list, t.UnreadTopic)
+	}
+	return list[:min(len(list), listed)]
+}

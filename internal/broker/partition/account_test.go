@@ -1,0 +1,84 @@
+package partition
+
+import (
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A new counter or state must be given a line of the account here, or be listed as one that counts no jobs.
+func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
+	places := map[string]activity.Line{
+		// protocol.QueueCounts and protocol.MessageState
+		"accepted": activity.Stored, "ready": activity.WaitsForWorker, "leased": activity.Leased, "retrying": activity.WaitsForRetry,
+		"acked": activity.JobAcked, "dead": activity.JobDead, "expired": activity.JobExpired,
+		"delayed": activity.DelayedBatches, "cancelled": activity.JobCancelled,
+		// queue.KeyWaits
+		"atlimit": activity.WaitsForKey, "quiet": activity.WaitsForQuiet,
+		// activity.Rates
+		"published": activity.Stored, "failed": activity.DeliveryFailed, "lost": activity.LeaseLost, "snoozed": activity.DeliverySnoozed,
+		"released": activity.DeliveryReleased, "withdrawn": activity.JobPurged, "superseded": activity.JobReplaced, "damaged": activity.JobDead,
+		// Counts
+		"records": activity.Stored, "leases": activity.Delivered, "purged": activity.JobPurged, "deadletters": activity.JobDead, "discarded": activity.JobDead,
+		"scheduled": activity.Delayed, "fired": activity.BecameDue, "cronpublished": activity.Scheduled, "cronskipped": activity.Skipped,
+		"expiredretention": activity.JobRemoved, "expiredtrim": activity.JobRemoved, "compactedrecords": activity.JobRemoved,
+		"duplicates": activity.Duplicate, "idrepeats": activity.Duplicate, "idconflicts": activity.Refused, "idrefusals": activity.Refused,
+		"appenderrors": activity.Refused, "deadlettererrors": activity.WaitsForLetter, "schedulelost": activity.DelayedBatches,
+		"holdlimit": activity.WaitsForWorker, "keywaitlimit": activity.WaitsForWorker, "maxinflight": activity.WaitsForWorker, "consumerinflight": activity.WaitsForWorker,
+	}
+	countNoJobs := strings.Fields(`any settled outcomes appends bytes frames sentrecords sentbytes commits commitrecords settles settlerefusals unlaned
+		backfillsteps clockerrors carried carriedbytes carryerrors compactions compactionerrors transactions transactionrepeats relayerrors
+		sharesdropped lossyfailovers producersclosed producersforgotten sequencerefusals`)
+
+	var names []string
+	for _, counters := range []reflect.Type{reflect.TypeFor[protocol.QueueCounts](), reflect.TypeFor[queue.KeyWaits](), reflect.TypeFor[activity.Rates](), reflect.TypeFor[Counts]()} {
+		for i := range counters.NumField() {
+			names = append(names, strings.ToLower(counters.Field(i).Name))
+		}
+	}
+	for state := protocol.StateAny; isNamed(state.String()); state++ {
+		names = append(names, state.String())
+	}
+	require.Contains(t, names, "delayed")
+	for _, name := range names {
+		if _, placed := places[name]; !placed {
+			require.Contains(t, countNoJobs, name, "it has no line in the account of the last minute")
+		}
+	}
+}
+
+// isNamed tells the name of an enum's value from the number that stands for an unknown one.
+func isNamed(text string) bool { return !strings.ContainsAny(text, "0123456789") }
+
+func TestEveryOutcomeOfALeaseEndsItsDelivery(t *testing.T) {
+	verb := protocol.SettledAcked
+	for ; isNamed(verb.String()); verb++ {
+		_, ends := deliveryOutcome(&protocol.Settled{Verb: verb, Lease: 1})
+		require.Equal(t, verb != protocol.SettledExtended, ends, verb)
+	}
+	require.Greater(t, verb, protocol.SettledSnoozed)
+}
+
+func TestCountingForTheAccountAllocatesNothing(t *testing.T) {
+	var q queueState
+	var in intake
+	items := []protocol.Settled{
+		{Verb: protocol.SettledAcked, Lease: 1, Records: 1},
+		{Verb: protocol.SettledAcked, Lease: 1, Records: 1, Reason: jobwire.NoResultReason("too large")},
+		{Verb: protocol.SettledRetry, Lease: 1, Records: 1, Reason: "timeout"},
+	}
+	parts := []Part{{Duplicate: true, Records: 1}}
+	require.Zero(t, testing.AllocsPerRun(10, func() {
+		q.meter.enter(3)
+		q.countOutcomes(items, 1)
+		in.addDuplicates(parts)
+	}))
+	require.EqualValues(t, 11, q.meter.current.lines[activity.ResultDropped])
+}

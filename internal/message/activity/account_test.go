@@ -1,0 +1,93 @@
+package activity
+
+import (
+	"encoding/json"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// explainCounts explains a queue with a worker, as another node would report it.
+func explainCounts(t *testing.T, r Reading, counts Counts) Queue {
+	r.Partitions, r.Account = 1, Account{Partitions: 1, Counts: counts}
+	r.AddWorker("w", WorkerReading{Connected: true})
+	sent, err := json.Marshal(&r)
+	require.NoError(t, err)
+	var received, sum Reading
+	require.NoError(t, json.Unmarshal(sent, &received))
+	sum.Add(&received)
+	return Explain(&sum, Coverage{Partitions: 1}, Subject{Topic: "t"})
+}
+
+func TestEveryLineIsShownOnceAndEndsIdle(t *testing.T) {
+	require.Equal(t, Idle, explainCounts(t, Reading{}, Counts{}).State)
+	usual := setOf(Stored, Scheduled, BecameDue, WaitsForWorker, WaitsForKey, WaitsForRate, Leased, Delivered, DeliveryAcked, JobAcked, BacklogBefore, LeasedBefore)
+	for line := range Lines {
+		var counts Counts
+		counts[line] = 1234
+		got := explainCounts(t, Reading{}, counts)
+		require.NotEqual(t, Idle, got.State, line)
+
+		m, unusual := got.LastMinute, false
+		shown := m.Jobs.Before + m.Leases.Before + m.Leases.Added
+		for _, section := range m.Sections {
+			for _, entry := range section.Lines {
+				require.NotEmpty(t, entry.Label)
+				shown += entry.Count
+				unusual = unusual || entry.Unusual
+			}
+		}
+		require.EqualValues(t, 1234, shown, line)
+		require.Equal(t, usual&setOf(line) == 0, unusual, line)
+		if unusual {
+			require.Contains(t, got.Diagnosis, "1,234 "+lineSpecs[line].many)
+		}
+	}
+}
+
+func TestALineIsNamedWhenItsFindingHasNoRoomInTheSentence(t *testing.T) {
+	r := Reading{Rates: Rates{Acked: 9, Expired: 3, Dead: 3, Failed: 3, Withdrawn: 2, Superseded: 1}}
+	got := explainCounts(t, r, Counts{JobAcked: 540, JobExpired: 180, JobDead: 180, JobPurged: 120, JobReplaced: 60})
+	require.Regexp(t, `expire before.*jobs die.*purged or dead-lettered 120 jobs in the last minute; in the last minute, 60 jobs were replaced\.$`, got.Diagnosis)
+}
+
+func TestOnlySomeUnusualLinesNeedAttention(t *testing.T) {
+	for _, test := range []struct {
+		counts Counts
+		state  State
+	}{
+		{Counts{BlockedSchedules: 1}, Unusual},
+		{Counts{Stored: 50, Duplicate: 50}, Healthy},
+		{Counts{Duplicate: 9}, Healthy},
+		{Counts{Stored: 1, Duplicate: 10}, Unusual},
+		{Counts{DeliveryAcked: 60_000, DeliveryReleased: 60}, Healthy},
+		{Counts{DeliveryAcked: 99, ResultDropped: 1}, Unusual},
+	} {
+		require.Equal(t, test.state, explainCounts(t, Reading{}, test.counts).State, test.counts)
+	}
+}
+
+func TestOneLongJobIsNeverHanging(t *testing.T) {
+	stateWith := func(jobs int, age time.Duration) State {
+		r, w := Reading{Leased: uint64(jobs), Rates: Rates{Acked: 1}, Slowest: time.Second}, WorkerReading{Held: uint64(jobs), HeldFor: age}
+		w.LongHeld.Add(age, jobs)
+		r.AddWorker("w", w)
+		return explainCounts(t, r, Counts{}).State
+	}
+	require.Equal(t, Healthy, stateWith(1, 59*time.Minute))
+	require.Equal(t, Unusual, stateWith(1, time.Hour))
+	require.Equal(t, Hanging, stateWith(2, time.Minute))
+}
+
+func TestAccountLeavesOutThePartitionsOfAnOlderRelease(t *testing.T) {
+	var sum Reading
+	sum.Add(&Reading{Partitions: 2, Ready: 5})
+	require.Nil(t, Explain(&sum, Coverage{Partitions: 2}, Subject{}).LastMinute)
+	sum.Add(&Reading{Partitions: 1, Account: Account{Partitions: 1, Covered: Window, Counts: Counts{DelayedBatches: 1}, NextDue: 5 * time.Hour}})
+	sum.Add(&Reading{Partitions: 1, Account: Account{Partitions: 1, Covered: Interval}})
+	got := Explain(&sum, Coverage{Partitions: 4}, Subject{})
+	require.Equal(t, 2, got.LastMinute.Partitions)
+	require.Equal(t, Interval.Seconds(), got.LastMinute.Seconds)
+	require.Contains(t, got.Diagnosis, "none within 5 hours")
+}
