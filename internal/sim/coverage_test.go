@@ -35,6 +35,7 @@ var rarePaths = []string{
 	"counter duplicates", "counter producers_closed", "counter sequence_refusals", "counter transaction_repeats", "counter id_conflicts", "publish unknown",
 	"counter messages_superseded", "counter messages_expired", "counter messages_expired_trim", "counter dead_letters",
 	"event LEASE_LOST", "event CANCELLED", "event SNOOZED", "settlement of a lost lease", "settlement unknown",
+	"account deliveries.result_dropped", "account not_entered.duplicate", "account entered.due",
 	"member has lost", "member stuck", "atomic commit refused", "send refused: fenced",
 	"admin request with an unknown outcome", "request delivered after its client has left", "request repeated on another connection",
 	"ID refused for memory", "delay refused for memory", "dead letter with a tiny budget", "interrupted restore",

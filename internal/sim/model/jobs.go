@@ -116,6 +116,8 @@ type Settlement struct {
 	Text   string        // the result or reason
 	Delay  time.Duration // of a snooze, or of a nack that replaces the backoff
 	Atomic bool          // the ack also stores an output
+
+	NoResult bool // Text says why the ack has no result
 }
 
 // ActionKind is what an operator does to jobs.
@@ -232,6 +234,7 @@ func (t *JobTopic) Check() (v Verdict) {
 		r.checkActions()
 		r.checkStatuses()
 		r.checkTotals()
+		r.checkAccounts()
 	}
 	return v
 }

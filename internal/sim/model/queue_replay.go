@@ -131,7 +131,8 @@ func (r *replay) apply(j *job, e Event) {
 		r.require(j.state == StateLeased, "queue/lease", j, "it was not leased")
 		j.deadline = e.Until
 	case Acked:
-		if s := r.settlementOf(j, Acked, strings.TrimPrefix(e.Reason, "result: ")); s != nil {
+		text := strings.TrimPrefix(strings.TrimPrefix(e.Reason, "no "), "result: ")
+		if s := r.settlementOf(j, Acked, text); s != nil && !s.NoResult {
 			j.result, j.hasOutput = s.Text, s.Atomic
 		}
 		j.end(StateAcked, e)

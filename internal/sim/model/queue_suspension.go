@@ -20,6 +20,7 @@ const suspensionReported = 10 * time.Second
 type Diagnosis struct {
 	Call
 	Suspended []string
+	Account   Account
 }
 
 // checkSuspensions requires that a broker with enough memory suspends nothing.

@@ -15,7 +15,7 @@ func BacklogBytes(c *Choices) int64 { return Pick[int64](c, "backlog_bytes", 15,
 // ScanSteps chooses broker.Options.ScanSteps.
 func ScanSteps(c *Choices) int { return Pick(c, "scan_steps", 30, 0, 3, 20) }
 
-// diagnose records which rules of a queue are suspended. It returns an error if any is, or if the broker cannot tell.
+// diagnose records a queue's account and its suspended rules. It returns an error if any is, or if the broker cannot tell.
 func (w *jobs) diagnose(ctx context.Context, q *jobQueue) error {
 	ctx, cancel := context.WithTimeout(ctx, operatorPatience)
 	defer cancel()
@@ -29,7 +29,7 @@ func (w *jobs) diagnose(ctx context.Context, q *jobQueue) error {
 	if answer.Measured < answer.Partitions {
 		return fmt.Errorf("queue %s: %s", q.Name, answer.Diagnosis)
 	}
-	d := model.Diagnosis{Call: call}
+	d := model.Diagnosis{Call: call, Account: w.accountOf(&answer)}
 	for _, rule := range answer.Suspended {
 		d.Suspended = append(d.Suspended, string(rule))
 		w.Reach("suspended " + string(rule))

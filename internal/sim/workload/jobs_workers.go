@@ -14,12 +14,13 @@ import (
 
 // workerStyle is how the workers of a queue behave.
 type workerStyle struct {
-	concurrency int // 0 = a loop over Deliveries
-	prefetch    int // 0 = the client's default
-	longestJob  time.Duration
-	overruns    bool              // some jobs outlast their leases, which are not extended
-	poison      bool              // some jobs always fail
-	failures    []model.EventKind // the settlements other than an ack that are used
+	concurrency  int // 0 = a loop over Deliveries
+	prefetch     int // 0 = the client's default
+	longestJob   time.Duration
+	overruns     bool              // some jobs outlast their leases, which are not extended
+	poison       bool              // some jobs always fail
+	dropsResults bool              // some results cannot be kept
+	failures     []model.EventKind // the settlements other than an ack that are used
 }
 
 // worker is one life of a worker process.
@@ -33,11 +34,12 @@ type worker struct {
 
 func (w *jobs) startWorkers(q *jobQueue) {
 	style := workerStyle{
-		concurrency: Pick(w.Choices, q.Name+".concurrency", 70, 0, 1, 2, 4),
-		prefetch:    Pick(w.Choices, q.Name+".prefetch", 25, 0, 4),
-		longestJob:  Pick(w.Choices, q.Name+".job_time", 70, 0, 20*time.Millisecond, 150*time.Millisecond),
-		overruns:    w.On(q.Name+".overruns", 20),
-		poison:      w.On(q.Name+".poison", 40),
+		concurrency:  Pick(w.Choices, q.Name+".concurrency", 70, 0, 1, 2, 4),
+		prefetch:     Pick(w.Choices, q.Name+".prefetch", 25, 0, 4),
+		longestJob:   Pick(w.Choices, q.Name+".job_time", 70, 0, 20*time.Millisecond, 150*time.Millisecond),
+		overruns:     w.On(q.Name+".overruns", 20),
+		poison:       w.On(q.Name+".poison", 40),
+		dropsResults: w.On(q.Name+".dropped_results", 30) && !w.HeldBefore("0.5.0"),
 	}
 	for _, kind := range []model.EventKind{model.Nacked, model.Snoozed, model.Released, model.Dying} {
 		if w.On(q.Name+".settle_"+string(kind), 45) {
@@ -183,6 +185,8 @@ func (k *worker) chooseSettlement(rng *rand.Rand, number int, label string) *mod
 		s.Text = ""
 	case s.Kind == model.Acked && rng.IntN(2) == 0:
 		s.Text, s.Atomic = "", k.producer != nil
+	case s.Kind == model.Acked && k.style.dropsResults:
+		s.NoResult = rng.IntN(3) == 0
 	}
 	return s
 }
@@ -192,6 +196,8 @@ func (k *worker) settle(d *client.Delivery, s *model.Settlement, input model.Add
 	switch {
 	case s.Atomic:
 		return d.AckAndSendAtomic(ctx, k.producer, client.Message{Topic: k.queue.outputs, Value: []byte(input.String())})
+	case s.NoResult:
+		return d.AckWithoutResult(ctx, s.Text)
 	case s.Kind == model.Acked && s.Text == "":
 		return d.Ack(ctx)
 	case s.Kind == model.Acked:
