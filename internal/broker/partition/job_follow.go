@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -42,7 +43,7 @@ func (f *follower) follow(ctx context.Context, j *jobSearch) error {
 		var next uint64
 		var err error
 		switch {
-		case j.SupersededBy != 0 && f.moves.Has(jobwire.Replacements) && replaced < maxReplacements:
+		case j.SupersededBy != 0 && f.moves.Has(jobwire.Replacements) && replaced < j.mostReplacements():
 			next, err = j.lastReplacement(ctx, &replaced)
 		case j.State == protocol.StateDead && f.moves.Has(jobwire.Redrives):
 			next, err = f.copyOf(ctx, j)
@@ -56,6 +57,9 @@ func (f *follower) follow(ctx context.Context, j *jobSearch) error {
 		}
 	}
 }
+
+// mostReplacements is maxReplacements, unless a test has made all steps short.
+func (j *jobSearch) mostReplacements() int { return cmp.Or(j.part.rt.ScanSteps, maxReplacements) }
 
 // movedTo returns a new search for an offset of the same queue.
 func (j *jobSearch) movedTo(offset uint64) jobSearch {
@@ -71,7 +75,7 @@ func (j *jobSearch) lastReplacement(ctx context.Context, count *int) (uint64, er
 		next := at.movedTo(at.SupersededBy)
 		next.notBefore = at.decided
 		*count++
-		if err := next.describe(ctx); err != nil || next.SupersededBy == 0 || *count == maxReplacements {
+		if err := next.describe(ctx); err != nil || next.SupersededBy == 0 || *count == j.mostReplacements() {
 			return next.Offset, err
 		}
 		at = next

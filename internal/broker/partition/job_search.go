@@ -44,7 +44,7 @@ func (p *Partition) searchIDs(ctx context.Context, log *storage.Log, m *jobwire.
 		}
 	}
 	p.unlockState()
-	limit, thorough := nearBytes, m.Search.Has(jobwire.ForgottenIDs)
+	limit, thorough := int(min(nearBytes, p.rt.scaled(searchBytes))), m.Search.Has(jobwire.ForgottenIDs)
 	if thorough {
 		limit = searchBytes
 	}

@@ -24,6 +24,7 @@ type Publish struct {
 	Producer int
 	HasID    bool
 	Key      string        // empty = none
+	Type     string        // empty = none
 	Priority int           // 0 is the highest
 	Due      time.Duration // 0 = not delayed
 	TTL      time.Duration // its own, or else the topic's; 0 = none
@@ -55,6 +56,7 @@ type Message struct {
 	At       time.Duration // when it was appended
 	Sequence uint64        // the place of its publish in the partition's log; for a delayed job, that precedes its offset
 	Redriven bool
+	Redrives int    // how often
 	OnlyFor  string // the queue to which it was redriven; empty = all
 }
 
@@ -87,6 +89,7 @@ type Queue struct {
 	Deliveries []*Delivery
 	Actions    []*Action
 	Statuses   []Status
+	Redrives   []Redrive
 	Diagnoses  []Diagnosis // in order
 	Pauses     []Period    // in which it was certainly paused
 
@@ -164,7 +167,10 @@ func (s State) Ended() bool {
 type Status struct {
 	Call
 	Number       int
-	Waited       bool // the answer of a wait, which follows a job that was replaced
+	Waited       bool // the answer of a wait
+	Follows      Moves
+	Address      // of the job that the answer is about
+	HasOffset    bool
 	State        State
 	Attempts     int
 	Result       string

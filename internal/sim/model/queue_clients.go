@@ -73,8 +73,8 @@ func (r *replay) checkStatus(s Status) {
 		r.verdict.Require(valid, "queue/status", "queue %s: job %d was never released, but its status was %+v", r.Name, s.Number, s)
 		return
 	}
-	for s.Waited && j.supersededBy != 0 {
-		j = r.jobs[Address{j.Partition, j.supersededBy}]
+	if j = r.answeredJob(j, s); j == nil {
+		return
 	}
 	if !s.State.Ended() {
 		stale := j.state.Ended() && r.topic.Calm(s.End) && j.endedAt+r.topic.Slack+timerResolution < s.Start

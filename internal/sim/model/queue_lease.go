@@ -152,6 +152,9 @@ func (r *replay) checkKeyLimit(j *job, e Event) {
 
 // replaces reports whether a job replaces another of its key that is ready.
 func replaces(newer, older *job) bool {
+	if newer.publish.Type != older.publish.Type {
+		return false
+	}
 	return !newer.Redriven && newer.Offset > older.Offset && (older.Redriven || newer.Sequence >= older.Sequence)
 }
 

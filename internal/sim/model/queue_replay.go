@@ -316,7 +316,7 @@ func (r *replay) requireAction(j *job, e Event, kinds ...ActionKind) {
 		}
 		// A purge is bound to the jobs that existed during the call, however late it arrives.
 		purges := a.Kind == PurgeAll && j.publish.Start <= a.End
-		if purges || a.Kind != PurgeAll && a.Number == j.Number && !j.Redriven {
+		if purges || a.Kind != PurgeAll && a.Number == j.Number && (!j.Redriven || a.Kind == Cancel) {
 			found = true
 			r.effects[actionTarget{a.Kind, j.Number}] = true
 		}

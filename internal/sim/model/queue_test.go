@@ -62,9 +62,12 @@ func TestEachRuleNoticesItsViolation(t *testing.T) {
 		"queue/lease":         func(_ *JobTopic, q *Queue) { q.Deliveries = append(q.Deliveries, q.Deliveries[1]) },
 		"queue/operator":      func(_ *JobTopic, q *Queue) { q.Actions = []*Action{{Call{Outcome: Done}, Cancel, 1}} },
 		"queue/status":        func(_ *JobTopic, q *Queue) { q.Statuses = []Status{{Number: 1, State: StateDead}} },
-		"queue/dead-letter":   func(_ *JobTopic, q *Queue) { q.Letters = []Letter{{Intact: true, Attempts: 2}} },
-		"queue/counts":        func(_ *JobTopic, q *Queue) { q.Counts.Acked++ },
-		"transaction/once":    func(_ *JobTopic, q *Queue) { q.Deliveries[1].Settlement.Atomic = true },
+		"queue/handle": func(_ *JobTopic, q *Queue) {
+			q.Statuses = []Status{{Number: 0, Address: Address{Offset: 1}, HasOffset: true, Follows: Moves{true, true}, State: StateAcked}}
+		},
+		"queue/dead-letter": func(_ *JobTopic, q *Queue) { q.Letters = []Letter{{Intact: true, Attempts: 2}} },
+		"queue/counts":      func(_ *JobTopic, q *Queue) { q.Counts.Acked++ },
+		"transaction/once":  func(_ *JobTopic, q *Queue) { q.Deliveries[1].Settlement.Atomic = true },
 	} {
 		topic, q := twoJobs()
 		plant(topic, q)

@@ -27,6 +27,7 @@ type jobs struct {
 	mu       sync.Mutex // guards what follows, and the history of each queue
 	history  model.JobTopic
 	sent     []*sentJob // by number
+	redriven []*sentJob
 	answered int
 }
 

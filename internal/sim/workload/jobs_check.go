@@ -21,6 +21,9 @@ func (w *jobs) Check(ctx context.Context) error {
 	if err := Eventually(ctx, func() error { return w.readFinalState(ctx) }); err != nil {
 		return err
 	}
+	if err := Eventually(ctx, func() error { return w.followAtTheEnd(ctx) }); err != nil {
+		return err
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.history.Conditions = w.Conditions()
@@ -65,7 +68,8 @@ func (w *jobs) readJobs(ctx context.Context) (map[model.Address]*model.Message, 
 		defer w.mu.Unlock()
 		m := &model.Message{Address: model.Address{Partition: r.Partition, Offset: r.Offset}, At: w.Since(r.Time())}
 		m.Number, m.Intact = w.identify(r)
-		_, m.Redriven = r.Headers.Get("x-redriven")
+		m.Redrives = int(headerNumber(r, "x-redriven"))
+		m.Redriven = m.Redrives > 0
 		if q := w.queues[0]; m.Redriven && q.redriveOnlyFailed {
 			m.OnlyFor = q.Name
 		}
@@ -142,19 +146,24 @@ func (w *jobs) readStatuses(ctx context.Context, q *jobQueue) error {
 	return nil
 }
 
+// headerNumber returns the number in a header, or 0.
+func headerNumber(r *client.Record, header string) uint64 {
+	text, _ := r.Headers.Get(header)
+	n, _ := strconv.ParseUint(string(text), 10, 64) // a wrong number fails the model's check
+	return n
+}
+
+func originOf(letter *client.Record) model.Address {
+	return model.Address{Partition: uint32(headerNumber(letter, "x-origin-partition")), Offset: headerNumber(letter, "x-origin-offset")}
+}
+
 func (w *jobs) readLetters(ctx context.Context, q *jobQueue) error {
 	q.Letters = nil
 	err := w.admin.ReadAll(ctx, q.letters, func(r *client.Record) {
-		header := func(name string) uint64 {
-			text, _ := r.Headers.Get(name)
-			n, _ := strconv.ParseUint(string(text), 10, 64) // a wrong number fails the model's check
-			return n
-		}
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		origin := model.Address{Partition: uint32(header("x-origin-partition")), Offset: header("x-origin-offset")}
 		_, intact := w.identify(r)
-		q.Letters = append(q.Letters, model.Letter{Origin: origin, Intact: intact, Attempts: int(header("x-attempts"))})
+		q.Letters = append(q.Letters, model.Letter{Origin: originOf(r), Intact: intact, Attempts: int(headerNumber(r, "x-attempts"))})
 	})
 	if errors.Is(err, protocol.UnknownTopic) { // the first letter creates it
 		return nil

@@ -34,6 +34,7 @@ func (w *jobs) startOperators(q *jobQueue) {
 	})
 	maybe("statuses", 50, 300*time.Millisecond, w.askStatus)
 	maybe("waits", 40, 500*time.Millisecond, w.waitForJob)
+	maybe("handles", 60, 400*time.Millisecond, w.followSaved)
 	maybe("actions", 30, 400*time.Millisecond, w.actOnJob)
 	maybe("pauses", 15, 4*time.Second, w.pause)
 	maybe("purges", 10, 6*time.Second, w.purge)
@@ -77,7 +78,8 @@ func (w *jobs) observe(q *jobQueue, verb string, j *sentJob, ask func() (client.
 }
 
 func statusOf(call model.Call, number int, s client.JobStatus) model.Status {
-	return model.Status{Call: call, Number: number, State: model.State(s.State.String()), Attempts: s.Attempts, Result: s.Result, SupersededBy: s.SupersededBy}
+	return model.Status{Call: call, Number: number, State: model.State(s.State.String()), Attempts: s.Attempts, Result: s.Result, SupersededBy: s.SupersededBy,
+		Address: model.Address{Partition: s.Partition, Offset: s.Offset}, HasOffset: s.Offset != client.NoOffset}
 }
 
 func (w *jobs) recordStatus(q *jobQueue, s model.Status) {
@@ -105,7 +107,7 @@ func (w *jobs) askStatus(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 func (w *jobs) waitForJob(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 	if j := w.recentJob(rng, anyJob); j != nil {
 		s, _ := w.observe(q, "wait", j, func() (client.JobStatus, error) { return q.handle.Wait(ctx, handleOf(rng, j)) })
-		s.Waited = true
+		s.Waited, s.Follows = true, allMoves
 		w.recordStatus(q, s)
 	}
 }
@@ -116,6 +118,7 @@ func (w *jobs) cancel(ctx context.Context, rng *rand.Rand, q *jobQueue) {
 		return
 	}
 	s, _ := w.observe(q, "cancel", j, func() (client.JobStatus, error) { return q.handle.Cancel(ctx, handleOf(rng, j)) })
+	s.Follows = model.Moves{Redrives: true}
 	w.recordStatus(q, s)
 	a := &model.Action{Call: s.Call, Kind: model.Cancel, Number: j.Number}
 	switch {
@@ -240,6 +243,22 @@ func (w *jobs) redrive(ctx context.Context, q *jobQueue) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	atomic := !w.HeldBefore("0.5.0") && w.On("redrives.atomic", 50)
-	stats, err := w.admin.Redrive(ctx, q.letters, client.RedriveOptions{Limit: 5, OnlyFailed: q.redriveOnlyFailed, Atomic: atomic})
+	var done model.Redrive
+	confirm := func(letter *client.Record) (bool, error) {
+		done.Jobs = append(done.Jobs, w.noteLetter(letter))
+		return true, nil
+	}
+	var stats client.RedriveStats
+	var err error
+	done.Call, err = w.Call(func() (err error) {
+		stats, err = w.admin.Redrive(ctx, q.letters, client.RedriveOptions{Limit: 5, OnlyFailed: q.redriveOnlyFailed, Atomic: atomic, Confirm: confirm})
+		return err
+	})
 	w.Note("operator", "redrives %d letters, error %v", stats.Redriven, err)
+	canFollow := !w.HeldBefore("0.5.0")
+	if canFollow && err == nil && stats.Redriven == uint64(len(done.Jobs)) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		q.Redrives = append(q.Redrives, done)
+	}
 }

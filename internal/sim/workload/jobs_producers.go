@@ -27,6 +27,8 @@ type sentJob struct {
 	*model.Publish
 	message client.Message
 	ack     client.Ack
+
+	hasTimedID, redriven bool
 }
 
 // jobStyle is how the producers of a run publish.
@@ -34,7 +36,7 @@ type jobStyle struct {
 	keys                             int
 	padding                          int // most bytes of a value
 	keyless, priorities, delays, ttl bool
-	ids                              bool
+	ids, timedIDs, types             bool
 }
 
 func (w *jobs) startProducers(ctx context.Context) error {
@@ -45,6 +47,8 @@ func (w *jobs) startProducers(ctx context.Context) error {
 		priorities: w.On("jobs.priorities", 40),
 		delays:     w.On("jobs.delays", 50),
 		ttl:        w.On("jobs.own_ttl", 15),
+		timedIDs:   !w.HeldBefore("0.5.0") && w.On("jobs.timed_ids", 50),
+		types:      w.On("jobs.types", 40),
 	}
 	for i := range Pick(w.Choices, "jobs.producers", 40, 1, 2) {
 		name := fmt.Sprint("producer-", i)
@@ -135,10 +139,18 @@ func (w *jobs) newJob(rng *rand.Rand, producer int, style jobStyle, key int) *se
 		p.TTL = time.Duration(200+rng.IntN(3000)) * time.Millisecond
 		m.TTL = p.TTL
 	}
-	if style.ids {
-		m.ID, p.HasID = fmt.Sprint("id-", p.Number), true
+	if style.types {
+		p.Type = OneOf(rng, "", "mail", "mail", "index")
+		m.Headers = append(m.Headers, client.Header{Name: client.HeaderJobType, Value: []byte(p.Type)})
 	}
-	j := &sentJob{Publish: p, message: m}
+	hasTimedID := style.ids && style.timedIDs
+	if hasTimedID {
+		m.ID = timedID(w.Time(p.Start), p.Number)
+	} else if style.ids {
+		m.ID = fmt.Sprint("id-", p.Number)
+	}
+	p.HasID = style.ids
+	j := &sentJob{Publish: p, message: m, hasTimedID: hasTimedID}
 	w.sent = append(w.sent, j)
 	w.history.Publishes = append(w.history.Publishes, p)
 	return j
