@@ -42,12 +42,13 @@ export MILLRACE_ADDR=$(grep -o '"client":"[^"]*' nodes.json | tail -1 | cut -d'"
 			if err != nil {
 				return err
 			}
+			all := newConnections(ctx, c, cl)
 			if o.follow != "" {
-				from := clusterSource{cl: cl, users: !o.noUsers, now: c.Now}
-				return errors.Join(follow(ctx, c, from.cut, &o), cl.Close())
+				from := clusterSource{cl: cl, reader: all, users: !o.noUsers, now: c.Now}
+				return errors.Join(follow(ctx, c, from.cut, &o), all.close())
 			}
-			report, err := backupCluster(ctx, c, cl, &o)
-			if err = errors.Join(err, cl.Close()); err != nil {
+			report, err := backupCluster(ctx, c, all, &o)
+			if err = errors.Join(err, all.close()); err != nil {
 				return err
 			}
 			return printBackup(c, report)

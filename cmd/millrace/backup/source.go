@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -121,9 +122,10 @@ func withHint(err error, hint string) error {
 
 // clusterSource cuts a cluster again and again, without the topics that lack a leader.
 type clusterSource struct {
-	cl    *client.Client
-	users bool
-	now   func() time.Time
+	cl     *client.Client
+	reader clusterinfo.Asker // reads the files; nil = cl
+	users  bool
+	now    func() time.Time
 
 	troubled bool // the last cut failed, or was partial
 	level    followedLevel
@@ -137,7 +139,7 @@ func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *moment, err e
 			return nil, err
 		}
 	}
-	m, err = cutCluster(ctx, s.cl, request, s.now)
+	m, err = cutCluster(ctx, cmp.Or[clusterinfo.Asker](s.reader, s.cl), request, s.now)
 	s.troubled = err != nil || len(missing) > 0
 	if errors.Is(err, protocol.NoQuorum) { // the node suggests --topic, which --follow refuses
 		err = withHint(err, "see millrace cluster status")

@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"math/rand/v2"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -25,6 +26,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/internal/testenv/disktest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -297,5 +299,57 @@ func TestRestoreRefusesAStoredSegmentWithADamagedFrame(t *testing.T) {
 		require.Equal(s, cli.ExitDamage, got.code, got.stderr)
 		require.Contains(s, got.stderr, file.Name+" at 0")
 		require.False(s, backupfile.Exists(s.disk, storeStage))
+	})
+}
+
+// countingConn takes a millisecond for each write, so that requests overlap, and counts the bytes that it receives.
+type countingConn struct {
+	net.Conn
+	received *atomic.Int64
+}
+
+func (c countingConn) Write(p []byte) (int, error) {
+	time.Sleep(time.Millisecond)
+	return c.Conn.Write(p)
+}
+
+func (c countingConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.received.Add(int64(n))
+	return n, err
+}
+
+func TestFullCopyOfAClusterFetchesItsDataOnceOverSeveralConnections(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const messages, size = 60, 100 << 10
+		s := clusterSite(t, clustertest.Options{Nodes: 1})
+		made(t, s.cl, "t", partitions(1))
+		for range messages {
+			sent(t, s.cl, "t", strings.Repeat("x", size))
+		}
+		for _, allowed := range []int64{1 + extraConnections, 1} {
+			var dials atomic.Int64
+			var received [1 + extraConnections]atomic.Int64
+			s.dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				n := dials.Add(1)
+				if n > allowed {
+					return nil, syscall.ECONNREFUSED
+				}
+				conn, err := s.cluster.Dial(ctx, network, addr)
+				return countingConn{conn, &received[n-1]}, err
+			}
+			store := t.TempDir()
+			ctx, stop := context.WithTimeout(t.Context(), 2*time.Minute)
+			got := s.command(ctx, "cluster", "backup", "--follow", store, "--every", "1h")
+			stop()
+			require.Equal(t, cli.ExitOK, got.code, got.stderr)
+			require.EqualValues(t, messages, must(t, "restore", store, t.TempDir()).Partitions[0].Records)
+			var total int64
+			for i := range allowed {
+				require.Greater(t, received[i].Load(), int64(size))
+				total += received[i].Load()
+			}
+			require.Less(t, total, int64(messages*size*3/2))
+		}
 	})
 }

@@ -1,0 +1,85 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// extraConnections is how many connections a backup opens beside its first.
+	extraConnections = 3
+	// readsPerConnection is how many reads are in flight on a connection before the next one is used.
+	readsPerConnection = 4
+)
+
+// connections is a clusterinfo.Asker that spreads large reads over several connections to the cluster. A node serves the
+// requests of a connection one at a time, and each may take a round trip to the node that has the file.
+type connections struct {
+	first *client.Client
+	extra [extraConnections]atomic.Pointer[client.Client] // nil = not open
+	reads atomic.Int64                                    // in flight
+
+	openExtra func() // starts to open them, once
+	stop      func() // ends that, and waits for it
+}
+
+// newConnections takes ownership of first.
+func newConnections(ctx context.Context, c *cli.Call, first *client.Client) *connections {
+	all := &connections{first: first}
+	ctx, cancel := context.WithCancel(ctx)
+	var opening sync.WaitGroup
+	all.openExtra = sync.OnceFunc(func() {
+		for i := range all.extra {
+			opening.Go(func() {
+				if cl, err := verb.Open(ctx, c); err == nil { // otherwise the first connection does its work
+					all.extra[i].Store(cl)
+				}
+			})
+		}
+	})
+	all.stop = func() {
+		cancel()
+		opening.Wait()
+	}
+	return all
+}
+
+// Ask implements clusterinfo.Asker.
+func (c *connections) Ask(ctx context.Context, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error {
+	cl := c.first
+	if op == protocol.OpBackupRead {
+		earlier := c.reads.Add(1) - 1
+		defer c.reads.Add(-1)
+		cl = c.connection(earlier / readsPerConnection % (1 + extraConnections))
+	}
+	return cl.Ask(ctx, op, key, ask, answer)
+}
+
+// connection returns the first connection for 0, and in place of one that is not open.
+func (c *connections) connection(n int64) *client.Client {
+	if n == 0 {
+		return c.first
+	}
+	c.openExtra()
+	return cmp.Or(c.extra[n-1].Load(), c.first)
+}
+
+// close closes all connections, after the last request.
+func (c *connections) close() error {
+	c.stop()
+	err := c.first.Close()
+	for i := range c.extra {
+		if cl := c.extra[i].Load(); cl != nil {
+			err = errors.Join(err, cl.Close())
+		}
+	}
+	return err
+}
