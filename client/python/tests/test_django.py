@@ -24,9 +24,11 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.db import transaction
+from django.http import HttpRequest, HttpResponse
 from django.tasks import TaskResult, default_task_backend
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
+from django.urls import path
 from django.utils import timezone
 from test_handles import redrive
 from test_processes import until
@@ -330,6 +332,20 @@ def silent_broker(**options: object) -> Iterator[None]:
 def test_the_fixture_replaces_the_configured_broker(tasks: Any) -> None:
     with silent_broker(PREFIX="redirected"), working(default_task_backend):
         assert finish(tasks.echo.enqueue(1)).return_value == 1
+
+
+def report_timeout(request: HttpRequest) -> HttpResponse:
+    return HttpResponse(str(Backend("default", {})._timeout))
+
+
+urlpatterns = [path("", report_timeout)]
+
+
+def test_the_default_timeout_is_shorter_during_a_web_request(tasks: Any) -> None:
+    with override_settings(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], MIDDLEWARE=[]):
+        assert django.test.Client().get("/").content == b"10"
+        assert asyncio.run(django.test.AsyncClient().get("/")).content == b"10"
+    assert Backend("default", {})._timeout == 30
 
 
 def test_the_timeout(tasks: Any, monkeypatch: pytest.MonkeyPatch) -> None:

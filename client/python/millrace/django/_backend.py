@@ -21,6 +21,7 @@ from django.tasks import TaskResult, TaskResultStatus
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import TaskResultDoesNotExist
 from django.tasks.signals import task_enqueued
+from django.urls import get_urlconf
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
@@ -54,15 +55,15 @@ OPTIONS = {
 NOT_FOUND = {"UNKNOWN_JOB", "UNKNOWN_TOPIC", "UNKNOWN_PARTITION", "OFFSET_OUT_OF_RANGE", "BAD_NAME"}
 
 # In seconds.
-DEFAULT_TIMEOUT = 5  # a web request is waiting
-WORKER_TIMEOUT = 30  # of the worker's own requests, which should outlast an election
+DEFAULT_TIMEOUT = 30  # also the least for a worker's own requests
+WEB_TIMEOUT = 10  # longer than a failover, and short enough to answer before the web server gives up
 
 
 @functools.cache
 def _open(alias: str) -> Queues:
     options = settings.TASKS[alias].get("OPTIONS", {})
     hook = import_string(options["HOOK"])() if "HOOK" in options else None
-    timeout = max(WORKER_TIMEOUT, _timeout_of(alias, options))
+    timeout = max(DEFAULT_TIMEOUT, _timeout_of(alias, options))
     client = Client(options.get("URL"), token=options.get("TOKEN"), ssl=options.get("SSL"), timeout=timeout, hook=hook)
     defaults = {**DEFAULTS, "strict_lanes": True}  # supports_priority promises an order
     prefix = options.get("PREFIX", "tasks")
@@ -110,7 +111,12 @@ class Backend(BaseTaskBackend):
         super().__init__(alias, params)
         if unknown := self.options.keys() - OPTIONS:
             raise ImproperlyConfigured(f"TASKS[{alias!r}] has the options {sorted(unknown)}; use {sorted(OPTIONS)}")
-        self._timeout = _timeout_of(alias, self.options)
+        self._configured_timeout = _timeout_of(alias, self.options)
+
+    @property
+    def _timeout(self) -> float:
+        in_web_request = get_urlconf() is not None  # Django sets it for each request, under WSGI and ASGI
+        return WEB_TIMEOUT if in_web_request and "TIMEOUT" not in self.options else self._configured_timeout
 
     @property
     def _queues(self) -> Queues:
