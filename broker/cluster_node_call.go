@@ -25,7 +25,7 @@ const (
 	opEnd           leaderOp = "end"            // the committed end offset
 	opFindLetters   leaderOp = "find_letters"   // partition.Partition.FindLetters
 	opAppendLetters leaderOp = "append_letters" // partition.Partition.AppendLetters
-	opLetterFate    leaderOp = "letter_fate"    // partition.Partition.FindLetterFate. Release 0.5.0 answers UNSUPPORTED
+	opLetterFate    leaderOp = "letter_fate"    // partition.FindLetterFate. Release 0.5.0 answers UNSUPPORTED
 
 	opAppendOccurrences leaderOp = "append_occurrences" // partition.Partition.AppendOccurrences
 
@@ -166,7 +166,7 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 	case opFindLetters:
 		reply.Found, err = p.core.FindLetters(ctx, &r.Letters)
 	case opLetterFate:
-		reply.Fate, err = p.core.FindLetterFate(ctx, r.Death)
+		reply.Fate, err = partition.FindLetterFate(ctx, p.core, r.Death)
 	case opAppendLetters:
 		if len(t.Partitions()) != r.Partitions { // a later leader of the source may have chosen another partition
 			return reply, &protocol.Error{Code: protocol.Fenced, Detail: "topic " + t.name + " has gained partitions"}

@@ -55,6 +55,21 @@ func TestStatusChoosesAmongTheJobsOfATicket(t *testing.T) {
 	})
 }
 
+func TestStatusAndCancelFollowARedrive(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "t", "job")
+		must(t, b, "", "queues", "create", "t", "q")
+		must(t, b, "", "jobs", "dead-letter", "q", "t/0@0")
+		testenv.Sleep(time.Second)
+		must(t, b, "", "dlq", "redrive", "t", "--yes")
+		require.Contains(t, must(t, b, "", "jobs", "status", "q", "t/0@0"), "t/0@0 in q: dead")
+		require.Contains(t, must(t, b, "", "jobs", "status", "q", "t/0@0", "--follow"), "t/0@1 in q: ready")
+		require.Contains(t, talk(b, "", "jobs", "status", "q", "t/0@0", "--wait", "1ms").stdout, "t/0@1 in q: ready")
+		require.Contains(t, must(t, b, "", "jobs", "cancel", "q", "t/0@0"), "t/0@1 in q: cancelled")
+	})
+}
+
 func TestStatusDoesNotFollowARecreatedTopic(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

@@ -210,10 +210,10 @@ type LetterFate struct {
 	At         int64   // when it was redriven, in ns since 1970
 }
 
-// FindLetterFate looks for the letter of a dead job in this partition.
+// FindLetterFate looks for the letter of a dead job in p.
 //
 // Durability: a redrive that it reports is committed. Bounds: searchBytes.
-func (p *Partition) FindLetterFate(ctx context.Context, d Death) (fate LetterFate, err error) {
+func FindLetterFate(ctx context.Context, p *Partition, d Death) (fate LetterFate, err error) {
 	log, err := p.ready()
 	if err != nil {
 		return fate, err

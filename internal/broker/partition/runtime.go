@@ -109,7 +109,7 @@ type Topic interface {
 
 	// DeadLetterTopic returns the topic with that name, ready for this topic's dead letters. It creates it if needed.
 	DeadLetterTopic(ctx context.Context, name string) (DeadLetterTopic, error)
-	// LetterFate calls Partition.FindLetterFate where the topic with that name, if there is one, may have the letter.
+	// LetterFate calls FindLetterFate where the topic with that name, if there is one, may have the letter.
 	LetterFate(ctx context.Context, name string, d Death) (LetterFate, error)
 	// AppendOccurrences calls Partition.AppendOccurrences on partition n of this topic.
 	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error

@@ -145,18 +145,20 @@ func TestJobStaysDeadUnlessItsOwnCopyIsInItsPartition(t *testing.T) {
 }
 
 func TestLetterOfADeletedTopicLeadsNowhere(t *testing.T) {
-	standalone(t, nil, func(s *scene) {
-		s.send(client.Message{Value: []byte("old")})
-		s.work(reject)
-		s.redrive(client.RedriveOptions{})
-		require.NoError(s, s.c.DeleteTopic(s.Context(), "t"))
-		s = newScene(s.T, s.c, nil, client.DeadLetters("elsewhere"))
-		job := s.send(client.Message{Value: []byte("new")})
-		s.work(reject)
-		s.send(client.Message{Value: []byte("old")})
-		newScene(s.T, s.c, nil, client.DeadLetters("t.dlq"))
-		s.leadsTo(job, protocol.StateDead, 0)
-	})
+	for _, values := range [][2]string{{"new", "old"}, {"old", "new"}} { // at the offsets of the old job and its copy
+		standalone(t, nil, func(s *scene) {
+			s.send(client.Message{Value: []byte("old")})
+			s.work(reject)
+			s.redrive(client.RedriveOptions{})
+			require.NoError(s, s.c.DeleteTopic(s.Context(), "t"))
+			s = newScene(s.T, s.c, nil, client.DeadLetters("elsewhere"))
+			job := s.send(client.Message{Value: []byte(values[0])})
+			s.work(reject)
+			s.send(client.Message{Value: []byte(values[1])})
+			newScene(s.T, s.c, nil, client.DeadLetters("t.dlq"))
+			s.leadsTo(job, protocol.StateDead, 0)
+		})
+	}
 }
 
 func TestLetterIsFoundAfterItsTopicHasGainedPartitions(t *testing.T) {
