@@ -239,8 +239,7 @@ func (n *increment) segment(ctx context.Context, key string, p *partition, h *he
 		file = backupstore.File{}
 	}
 	file.Name = path.Join(p.dir, h.name)
-	// A cluster's files end at the cut, so measuring one would only fetch it twice.
-	if !s.Sealed && !n.exact && (k.Pos < size || k.Index < p.manifest.Settled) {
+	if !s.Sealed && (k.Pos < size || k.Index < p.manifest.Settled) {
 		ahead, c := *k, copier{snapshot: n.snapshot, report: &Report{}}
 		var damage *Damage
 		if size, damage, err = c.measure(ctx, p, h, &ahead); err != nil {
@@ -278,9 +277,6 @@ func (n *increment) segment(ctx context.Context, key string, p *partition, h *he
 	}
 	if damage := k.wrongEnd(file.Name, s); damage != nil {
 		return damage
-	}
-	if n.exact && !s.Sealed && k.Index < p.manifest.Settled {
-		return &Damage{File: file.Name, Pos: k.Pos, Why: fmt.Sprintf("it ends at index %d, but index %d was durable", k.Index, p.manifest.Settled)}
 	}
 	return write()
 }
