@@ -86,7 +86,18 @@ type input struct {
 func openInput(ctx context.Context, c *cli.Call, name string, topics []string, o pointOptions) (*input, error) {
 	info, err := os.Stat(name)
 	if backupstore.IsURL(name) || name != "-" && err == nil && info.IsDir() {
-		return openPoint(ctx, c, name, topics, o)
+		undoLimit := limitMemory(c)
+		in, err := openPoint(ctx, c, name, topics, o)
+		if err != nil {
+			undoLimit()
+			return nil, err
+		}
+		finish := in.finish
+		in.finish = func(err error) error {
+			defer undoLimit()
+			return finish(err)
+		}
+		return in, nil
 	}
 	from, size, err := openArchive(c, name)
 	if err != nil {
@@ -132,9 +143,7 @@ func openPoint(ctx context.Context, c *cli.Call, location string, topics []strin
 		return nil, err
 	}
 	in := &input{Reader: archive, stored: archive, size: archive.size, point: view.ID.String(), notes: pointNotes(view, q.At)}
-	undoLimit := limitMemory(c)
 	in.finish = func(err error) error {
-		defer undoLimit()
 		err = archive.close(err)
 		in.notes = append(in.notes, archive.report.Notes...)
 		return explain(err)

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"flag"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -52,6 +53,19 @@ func seconds(work func()) float64 {
 	return time.Since(began).Seconds()
 }
 
+// secondsToFirstPoint is seconds for a full copy, without what the backup does after it has stored the point.
+func (f *followBench) secondsToFirstPoint(backUp func()) float64 {
+	syscall.Sync()
+	began := time.Now()
+	backUp()
+	f.ReportMetric(time.Since(began).Seconds(), "first-round-s")
+	first, _, err := backupstore.Span(f.Context(), backupstore.Directory(f.store))
+	require.NoError(f, err)
+	record, err := os.Stat(fmt.Sprintf("%s/chain-%08d/%09d.record", f.store, first.Chain, first.Number))
+	require.NoError(f, err)
+	return record.ModTime().Sub(began).Seconds()
+}
+
 // reportUsage reports the CPU time and the peak memory of a process that has ended.
 func reportUsage(b *testing.B, name string, state *os.ProcessState) {
 	b.ReportMetric((state.UserTime() + state.SystemTime()).Seconds(), name+"-CPU-s")
@@ -72,7 +86,7 @@ func (f *followBench) restore() (dir string, process *system.Process) {
 func BenchmarkDirectory(b *testing.B) {
 	f := newFollowBench(b)
 	megabytes := f.fill()
-	copying := seconds(f.follow)
+	copying := f.secondsToFirstPoint(f.follow)
 	f.stop()
 	reportUsage(b, "copy", f.follower.Cmd.ProcessState)
 
@@ -111,7 +125,7 @@ func BenchmarkSlowStore(b *testing.B) {
 		source = (&clusterSource{cl: cl, now: time.Now}).cut
 	}
 	follower := newTestFollower(ctx, b, source)
-	b.ReportMetric(megabytes/seconds(func() { require.NoError(b, follower.round(ctx)) }), "copy-MB/s")
+	b.ReportMetric(megabytes/f.secondsToFirstPoint(func() { require.NoError(b, follower.round(ctx)) }), "copy-MB/s")
 	b.ReportMetric(megabytes/seconds(func() {
 		got := run(ctx, nil, "restore", watchedURL, b.TempDir())
 		require.Equal(b, cli.ExitOK, got.code, got.stderr)
