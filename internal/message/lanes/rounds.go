@@ -80,11 +80,18 @@ func (r *Rounds) Pick(lane protocol.Lane, partitions, window int, state func(par
 	if first < 0 {
 		return 0, 0
 	}
-	for i := first; i < partitions && present > 1; i++ {
+	for i := first; i < partitions; i++ {
 		ready, busy := state(i)
-		if left := shares[i].quota(total, window) - shares[i].taken; ready && !busy && left > 0 {
-			return i, left
+		left := shares[i].quota(total, window) - shares[i].taken
+		if !ready || busy || left <= 0 {
+			continue
 		}
+		// The round goes on although the others are empty. The caller may not ask yet, and a new round would let a
+		// partition that is refilled meanwhile go first again.
+		if present == 1 {
+			return i, math.MaxInt
+		}
+		return i, left
 	}
 	for i := range shares { // the next round begins
 		s, owed := &shares[i], 0

@@ -36,3 +36,16 @@ func TestRoundsFollowTheKeys(t *testing.T) {
 		require.Equal(t, c.want, got, name)
 	}
 }
+
+func TestPartitionKeepsItsTurnWhileAnotherIsRefilled(t *testing.T) {
+	var r Rounds
+	var served [2]int
+	for range 10 {
+		// Partition 0 gets one job at a time, and the consumer also picks while it is empty.
+		r.Pick(protocol.LaneNormal, 2, 1, func(i int) (ready, busy bool) { return i == 1, false })
+		i, _ := r.Pick(protocol.LaneNormal, 2, 1, func(int) (ready, busy bool) { return true, false })
+		r.Charge(protocol.LaneNormal, i, 1)
+		served[i]++
+	}
+	require.Equal(t, [2]int{5, 5}, served)
+}
