@@ -566,6 +566,9 @@ func (t *Topic) altered(changes protocol.TopicSettings) (Settings, error) {
 	if err == nil {
 		err = cmp.Or(t.schemas().CheckFloor(s.Floor), topicsettings.CheckLags(s.List()))
 	}
+	if err == nil && s.TTL != old.TTL {
+		err = t.checkQueuesAllow(s.TTL)
+	}
 	if err == nil {
 		err = t.admitPartitions(s.Partitions)
 	}

@@ -364,10 +364,15 @@ func TestRetainSparesUnsettledMessagesFromAgeButNotFromSize(t *testing.T) {
 		require.Equal(t, "kept", p.Held().Subscription)
 
 		ackAll(t, w, 80)
+		c.ns.Add(3500 * second)
+		tend(b)
+		require.Equal(t, bySize, p.Start(), "the retention counts from the ack")
+		c.ns.Add(200 * second)
 		tend(b)
 		require.Greater(t, p.Start(), bySize)
 		require.Equal(t, bySize, account(t, p, "kept").Expired)
 		ackAll(t, w, 90)
+		c.ns.Add(3700 * second)
 		tend(b)
 		require.EqualValues(t, 90, p.Start())
 	}

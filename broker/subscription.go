@@ -14,13 +14,13 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/base/parse"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -168,7 +168,7 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 			full.Settings = append(full.Settings, protocol.Setting{ID: id, Value: spec.Settings.Get(id)})
 		}
 	}
-	if err := t.checkCombination(&full); err != nil {
+	if err := queuesettings.Check(full.Name, full.Settings, t.Settings().TTL); err != nil {
 		return full, err
 	}
 	// Older versions refuse these settings, so they are stored only while they are in use.
@@ -196,21 +196,14 @@ func (t *Topic) complete(spec *protocol.SubscriptionSpec) (protocol.Subscription
 	return full, nil
 }
 
-// checkCombination refuses settings that cannot work together.
-func (t *Topic) checkCombination(spec *protocol.SubscriptionSpec) error {
-	refuse := func(detail, hint string) error {
-		return &protocol.Error{Code: protocol.BadRequest, Detail: detail, Hint: hint}
-	}
-	c, ttl := queue.ConfigOf(spec.Settings, false), t.Settings().TTL
-	switch {
-	case c.Ordered && c.KeyInFlight > 1:
-		return refuse("ordered runs one message of a key at a time, so key_in_flight cannot be above 1", "set ordered=no or key_in_flight=0")
-	case c.Quiet != 0 && !c.Latest:
-		return refuse("quiet needs latest, because it waits for a newer message to replace the ready one", "set latest=yes or quiet=0")
-	case ttl != 0 && c.Quiet >= ttl:
-		return refuse(fmt.Sprintf("with quiet = %v, messages would expire first: the topic's ttl is %v", c.Quiet, ttl), "shorten quiet, or raise ttl")
-	case spec.Name == partition.DeadLetterSubscription && (c.Fair || c.Latest || c.KeyInFlight != 0):
-		return refuse("a redrive needs every dead letter in order, so "+spec.Name+" cannot have fair, key_in_flight or latest", "set them on the queue that runs the jobs")
+// checkQueuesAllow refuses a ttl that a subscription of the topic cannot work with.
+func (t *Topic) checkQueuesAllow(ttl time.Duration) error {
+	t.subs.mu.Lock()
+	defer t.subs.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(t.subs.byName)) {
+		if err := queuesettings.CheckTTL(name, t.subs.byName[name].spec.Settings, ttl); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -346,12 +339,7 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 // alterSubscription changes the settings that changes names. It is called within an edit.
 func (t *Topic) alterSubscription(ctx context.Context, s *subscription, changes *protocol.SubscriptionSpec) error {
 	next := s.spec
-	next.Settings = slices.Clone(changes.Settings)
-	for _, old := range s.spec.Settings {
-		if _, named := protocol.TopicSettings(changes.Settings).Get(old.ID); !named {
-			next.Settings = append(next.Settings, old)
-		}
-	}
+	next.Settings = queuesettings.Apply(s.spec.Settings, changes.Settings)
 	next.DeadLetter = cmp.Or(changes.DeadLetter, next.DeadLetter)
 	next, err := t.complete(&next)
 	if err != nil {

@@ -96,6 +96,28 @@ func TestSnoozedJobKeepsOnlyItselfPastRetention(t *testing.T) {
 	})
 }
 
+func TestThinningKeepsAJobThatHasJustEnded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newSnoozedAmongFinished(t, "")
+		w, _ := consume(t, k.p, group("g"), 2)
+		publish(t, k.p, "late")
+		settle(t, w, protocol.SettleSnooze, lease(t, w, 1)[0], uint32(day/1e6))
+		fill(t, k.p, "job", 1)
+		for _, g := range leaseAll(t, w) {
+			settle(t, w, protocol.SettleAck, g, 0)
+		}
+		k.clock.ns.Add(day + second)
+		k.b.Tick()
+		settle(t, w, protocol.SettleAck, lease(t, w, 1)[0], 0)
+		tend(k.b)
+		time.Sleep(time.Minute) // the compactor runs
+		require.Subset(t, contents(t, k.p), []string{"snoozed", "late"})
+		require.NotContains(t, contents(t, k.p), "finished")
+		k.age(t)
+		require.Equal(t, []string{"snoozed"}, contents(t, k.p))
+	})
+}
+
 func TestThinningLeavesWhatOthersStillNeed(t *testing.T) {
 	for name, prepare := range map[string]func(t *testing.T, k *snoozedAmongFinished){
 		"another queue": func(t *testing.T, k *snoozedAmongFinished) { consume(t, k.p, group("idle"), 2) },

@@ -78,7 +78,7 @@ type Ack struct {
 	Offset    uint64         // for a batch, of its first record; NoOffset with level none; 0 if scheduled
 	Ticket    uint64         // the ID of a scheduled message (the index of its SCHEDULE record), or 0
 	Duplicate bool           // an earlier attempt, or a message with the same ID, was stored; Offset and Ticket refer to that
-	Cancelled bool           // with Duplicate: that earlier message was delayed and then cancelled, so nothing will be delivered
+	Cancelled bool           // with Duplicate: that earlier message was cancelled, while it was delayed or in a queue
 }
 
 // Scheduled reports whether the message is delayed, and so has a ticket instead of an offset.

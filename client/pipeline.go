@@ -445,10 +445,11 @@ func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
 		l.recycle(b)
 		return
 	}
-	b.base, b.level, b.duplicate, b.err = at.Base, at.Level, at.Duplicate, err
+	b.base, b.level, b.err = at.Base, at.Level, err
+	b.duplicate, b.cancelled = at.Duplicate, at.Cancelled
 	b.growsBuffer = err == nil && at.Base != NoOffset && l.topic.growsBuffer.Load()
 	if at.Ticket {
-		b.base, b.ticket, b.cancelled = 0, at.Base, at.Cancelled
+		b.base, b.ticket = 0, at.Base
 	}
 	recipients := 0
 	for i := range b.entries {

@@ -190,8 +190,13 @@ func Latest() QueueOption { return setting(protocol.SettingLatest, 1) }
 // Quiet delays a message until its key has had no new one for d, but by at most ten such periods. It needs Latest.
 func Quiet(d time.Duration) QueueOption { return durationSetting(protocol.SettingQuiet, d) }
 
-// Retain keeps unsettled messages beyond the topic's retention. Its size limit and times to live still apply.
+// Retain counts the topic's retention from the end of each job, so that it spares unsettled messages and recent results.
+// The topic's size limit and times to live still apply.
 func Retain() QueueOption { return setting(protocol.SettingRetain, 1) }
+
+// BackoffFreesKey lets other messages of a key run while one waits for a retry or is snoozed. It needs KeyInFlight, and
+// every node must be newer than 0.5.0.
+func BackoffFreesKey() QueueOption { return setting(protocol.SettingBackoffFreesKey, 1) }
 
 // StrictLanes delivers a lower lane only when all higher ones are empty, instead of giving each a share.
 func StrictLanes() QueueOption { return setting(protocol.SettingStrictLanes, 1) }

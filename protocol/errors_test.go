@@ -63,7 +63,7 @@ func TestErrorTextHasActualLimitSettingRangeAndHint(t *testing.T) {
 		{Error{Code: Throttled, Detail: "bytes that wait", Actual: 8, Limit: 8}, "THROTTLED: bytes that wait: the value is 8 and the limit is 8"},
 		{*AsError(SettingMaxAttempts.Spec().Check(1000)), "BAD_REQUEST: max_attempts is too high: 1000 exceeds the limit of 255"},
 		{*AsError(SettingVisibility.Spec().Check(5)), "BAD_REQUEST: visibility is too low (in ms): 5 is less than the minimum of 100"},
-		{*AsError(SubscriptionSettings{{ID: SettingBackoffMin, Value: 300_000}}.Check()),
+		{*AsError(SubscriptionSettings{{ID: SettingBackoffMin, Value: 300_000}, {ID: SettingBackoffMax, Value: 60_000}}.Check()),
 			"BAD_REQUEST: backoff_min must not be longer than backoff_max (in ms): 300000 exceeds the limit of 60000"},
 		{Error{Code: OffsetOutOfRange, Detail: "offset 9", From: 2, To: 7, Hint: "use end"}, "OFFSET_OUT_OF_RANGE: offset 9 [2, 7); use end"},
 		{Error{Code: Corrupt, Detail: "t/0", From: 2, To: 7}, "CORRUPT: t/0 [2, 7)"},

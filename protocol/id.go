@@ -21,7 +21,7 @@ const (
 // another key or value were. The offset or ticket is that of those messages.
 const AckConflict uint8 = 8
 
-// AckCancelled accompanies AckDuplicate or AckConflict if the earlier messages were delayed and then cancelled.
+// AckCancelled accompanies AckDuplicate or AckConflict if the earlier messages were cancelled, while they were delayed or in a queue.
 const AckCancelled uint8 = 16
 
 // CancelFreeIDs in the flags of SCHEDULE_CANCEL lets the IDs of the batch be used again. It also applies to a batch

@@ -10,6 +10,9 @@ const FeatureRate uint64 = 1 << 27
 // broker knows OpMessageCancel.
 const FeatureJobControl uint64 = 1 << 36
 
+// FeatureBackoffFreesKey in a client's HELLO is FeatureRate for SettingBackoffFreesKey.
+const FeatureBackoffFreesKey uint64 = 1 << 57
+
 // An ack carries a job's result in its reason, after ResultPrefix.
 const (
 	ResultPrefix = "result: "

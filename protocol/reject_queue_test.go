@@ -97,6 +97,6 @@ func queueRejects() []reject {
 		{"subscription-setting-of-topic", "a setting of topics", "checkedSubscriptionSpec", BadRequest, set(Setting{SettingRetention, 1})},
 		{"subscription-setting-twice", "one setting twice", "checkedSubscriptionSpec", BadRequest, set(Setting{SettingOrdered, 1}, Setting{SettingOrdered, 1})},
 		{"subscription-visibility-0", "below the least value", "checkedSubscriptionSpec", BadRequest, set(Setting{SettingVisibility, 0})},
-		{"subscription-backoff", "the least pause is longer than the default longest", "checkedSubscriptionSpec", BadRequest, set(Setting{SettingBackoffMin, 60_001})},
+		{"subscription-backoff", "the least pause is longer than the longest", "checkedSubscriptionSpec", BadRequest, set(Setting{SettingBackoffMin, 60_001}, Setting{SettingBackoffMax, 60_000})},
 	}
 }

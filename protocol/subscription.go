@@ -47,6 +47,9 @@ const (
 	SettingLatest      SettingID = 271
 	SettingQuiet       SettingID = 272
 	SettingRetain      SettingID = 273
+
+	// Brokers list this only while it is not 0, and only to clients with FeatureBackoffFreesKey.
+	SettingBackoffFreesKey SettingID = 274
 )
 
 // QueueSettings defines the subscription settings.
@@ -68,7 +71,8 @@ var QueueSettings = []SettingSpec{
 	{SettingKeyInFlight, "key_in_flight", "count", 0, 0, 1_000_000, "no limit", "messages of one key that are leased or retrying at a time"},
 	{SettingLatest, "latest", "count", 0, 0, 1, "no", "a message replaces the older ready messages of its key"},
 	{SettingQuiet, "quiet", "ms", 0, 0, 24 * 3600 * 1000, "at once", "with latest, a message waits until its key has had no new one for this long, or for ten such periods"},
-	{SettingRetain, "retain", "count", 0, 0, 1, "no", "retention by age spares unsettled messages; retention_bytes and ttl still apply"},
+	{SettingRetain, "retain", "count", 0, 0, 1, "no", "retention by age counts from the end of a job, so it spares unsettled messages and recent results; retention_bytes and ttl still apply"},
+	{SettingBackoffFreesKey, "backoff_frees_key", "count", 0, 0, 1, "no", "a message that waits for a retry, or is snoozed, does not count toward key_in_flight"},
 }
 
 // QueueSettingByName returns the row of QueueSettings with that name, nil if there is none.
@@ -93,7 +97,7 @@ func (m SubscriptionSettings) Get(id SettingID) uint64 {
 }
 
 // Check refuses ids that are not in QueueSettings, values out of range, duplicate settings, and a minimum backoff
-// above the maximum.
+// above the maximum if both are given. The list may be a change, so the broker compares a single one with the queue's other.
 func (m SubscriptionSettings) Check() error {
 	for i, s := range m {
 		if s.ID == pausedID {
@@ -110,7 +114,8 @@ func (m SubscriptionSettings) Check() error {
 			return &Error{Code: BadRequest, Detail: "subscription setting " + spec.Name + " is given twice"}
 		}
 	}
-	if low, high := m.Get(SettingBackoffMin), m.Get(SettingBackoffMax); low > high {
+	low, _ := TopicSettings(m).Get(SettingBackoffMin)
+	if high, given := TopicSettings(m).Get(SettingBackoffMax); given && low > high {
 		return &Error{Code: BadRequest, Detail: "backoff_min must not be longer than backoff_max (in ms)", Actual: low, Limit: high, Setting: "backoff_max"}
 	}
 	return nil

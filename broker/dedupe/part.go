@@ -14,7 +14,7 @@ type Part struct {
 	Duplicate bool // they were already stored
 	Ticket    bool // they are, or were, scheduled
 	Conflict  bool // their IDs belong to other messages, which are at Base
-	Cancelled bool // the delayed messages at Base were cancelled
+	Cancelled bool // the messages at Base were cancelled
 
 	frames uint32
 	run    int // of Table.taken, from 1: Base is not known yet; 0 = it is

@@ -26,6 +26,8 @@ type Config struct {
 	Latest      bool          // a message replaces the older ready messages of its key
 	KeyInFlight int           // limit on the leased, retrying or dying messages of a key; 0 = none
 	Quiet       time.Duration // with Latest, how long a key must have had no new message
+
+	BackoffFreesKey bool // a retrying message does not count toward KeyInFlight; ignored if Ordered
 }
 
 // ConfigOf converts the settings of a subscription. deadLetters says whether it has a dead-letter topic.
@@ -39,6 +41,7 @@ func ConfigOf(s protocol.SubscriptionSettings, deadLetters bool) Config {
 		DeadLetters: deadLetters, DeadExpired: s.Get(protocol.SettingDeadExpired) != 0, Paused: s.Paused(),
 		Fair: s.Get(protocol.SettingFair) != 0, Latest: s.Get(protocol.SettingLatest) != 0,
 		KeyInFlight: int(s.Get(protocol.SettingKeyInFlight)), Quiet: time.Duration(ms(protocol.SettingQuiet)),
+		BackoffFreesKey: s.Get(protocol.SettingBackoffFreesKey) != 0,
 	}
 }
 
@@ -47,15 +50,26 @@ type keyRules struct {
 	limit        int // of held messages; 0 = none
 	quiet        time.Duration
 	fair, latest bool
+	backoffFrees bool // a retrying message does not hold its key
 }
 
 // locksKeys reports whether the queue must know the keys of its held messages.
 func (r keyRules) locksKeys() bool { return r.limit != 0 || r.latest }
 
+// holdingStates returns the states in which a message holds its key.
+func (r keyRules) holdingStates() pieceState {
+	if r.backoffFrees {
+		return stateHeld &^ stateDelay
+	}
+	return stateHeld
+}
+
 func (c *Config) keyRules() keyRules {
 	rules := keyRules{limit: c.KeyInFlight, quiet: c.Quiet, fair: c.Fair, latest: c.Latest}
 	if c.Ordered {
 		rules.limit = 1
+	} else if c.KeyInFlight != 0 {
+		rules.backoffFrees = c.BackoffFreesKey
 	}
 	return rules
 }

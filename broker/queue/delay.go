@@ -29,6 +29,14 @@ func (q *Queue) delayEnd(now, delay int64) int64 {
 	return end
 }
 
+// startBackoff is startDelay for messages that were leased.
+func (q *Queue) startBackoff(s *protocol.Settled, p *piece) {
+	q.startDelay(s, p)
+	if q.ordered != nil && q.ordered.backoffFrees {
+		q.unlock(p.base, p.end)
+	}
+}
+
 // startDelay makes the detached messages of p wait for a retry until s.At.
 func (q *Queue) startDelay(s *protocol.Settled, p *piece) {
 	n := p.end - p.base

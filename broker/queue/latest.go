@@ -28,8 +28,8 @@ func (g *leaseCall) jobType(offset uint64) uint64 {
 }
 
 // noteArrival records a message that was just set aside in a queue with Config.Latest.
-func (t *turns) noteArrival(g *leaseCall, k *keyState, hash, offset uint64) {
-	at, published := g.now, uint64(1)
+func (t *turns) noteArrival(g *leaseCall, k *keyState, hash uint64, p *piece) {
+	offset, at, published := p.base, g.now, uint64(1)
 	if g.Arrival != nil {
 		at, published = g.Arrival(offset)
 		at = min(at, g.now) // another leader's clock may have been ahead
@@ -44,6 +44,9 @@ func (t *turns) noteArrival(g *leaseCall, k *keyState, hash, offset uint64) {
 	k.typed = k.typed || a.jobType != 0
 	if published != 0 || k.typed { // with types, replacement would read an unranked message again and again
 		k.rank(a)
+	}
+	if published == 0 && g.CheckRedrives && p.attempts == 0 { // one that has run was checked then
+		t.awaitCheck(k, hash, offset)
 	}
 	if k.crowded() {
 		t.crowded = hash

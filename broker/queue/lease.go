@@ -32,6 +32,8 @@ type LeaseRequest struct {
 	// JobType returns the hash of a message's type, or 0 if it has none. A message replaces only those of its type.
 	// It is called only with Config.Latest; nil = no message has a type.
 	JobType func(offset uint64) uint64
+	// CheckRedrives, with Config.Latest, keeps a redriven message and its key waiting until the owner calls CheckedRedrive.
+	CheckRedrives bool
 	// ReadError, if it is not nil, is set by Fresh and Key when they cannot read a message. The call then stops before
 	// that message, because it cannot tell which rules apply to it.
 	ReadError *error
@@ -288,6 +290,7 @@ func (q *Queue) Relet(r LeaseRequest, offset uint64, now int64, rec *protocol.Le
 		return false
 	}
 	p := found[0]
+	r.CheckRedrives = false // it was checked before it began to run
 	g := leaseCall{LeaseRequest: r, now: now, left: 1, consumer: q.ensureConsumer(r.Consumer), rec: rec}
 	defer q.dropIfIdle(g.consumer)
 	if q.ordered != nil && r.Key != nil && !q.lockHeldKeys(&g) {

@@ -51,6 +51,7 @@ type keyState struct {
 	newest      []arrival // the waiting and held messages that no other replaces, by offset
 	since, last int64     // when the first and the last of the messages arrived that have waited without a break
 	typed       bool      // one of its messages has had a type
+	unchecked   int       // its messages in turns.unchecked
 }
 
 func newOrdered(rules keyRules) *ordered {
@@ -135,7 +136,7 @@ func (q *Queue) forgetHeldKeys() {
 func (q *Queue) lockHeldKeys(g *leaseCall) bool {
 	o := q.ordered
 	for base, stop := q.nextWindow(o.lockFrom, q.end, stateHeld); base < q.end; base, stop = q.nextWindow(stop, q.end, stateHeld) {
-		for _, p := range q.piecesIn(base, stop, stateHeld) {
+		for _, p := range q.piecesIn(base, stop, o.holdingStates()) {
 			for o.lockFrom = p.base; o.lockFrom < p.end; o.lockFrom++ {
 				if !g.hasSteps() {
 					return false
@@ -155,13 +156,17 @@ func (q *Queue) lockHeldKeys(g *leaseCall) bool {
 	return true
 }
 
-// Holding calls f for every leased, retrying or dying message, by offset. After a restart, an owner may read their keys
-// and call Lock before the first Lease. Otherwise Lease reads them, in steps.
+// Holding calls f for every leased, retrying or dying message, by offset; with Config.BackoffFreesKey, not for retrying
+// ones. After a restart, an owner may read their keys and call Lock before the first Lease. Otherwise Lease reads them,
+// in steps.
 func (q *Queue) Holding(f func(offset uint64)) {
 	if q.ordered != nil {
 		q.ordered.lockFrom = allLocked
 	}
 	for _, h := range q.holdsByOffset() {
+		if h.kind == holdDelay && q.ordered != nil && q.ordered.backoffFrees {
+			continue
+		}
 		for b, e := h.nextRange(h.base, h.end()); b < e; b, e = h.nextRange(e, h.end()) {
 			for o := b; o < e; o++ {
 				f(o)
@@ -303,6 +308,7 @@ func (q *Queue) stopWaiting(base, end uint64) {
 		q.removeWaiting(from, to)
 		k := o.keys[hash]
 		k.forget(from, to)
+		o.turns.endChecks(k, from, to)
 		o.prune(hash, k)
 		base = to
 	}

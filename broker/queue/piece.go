@@ -178,14 +178,14 @@ func (q *Queue) transition(s *protocol.Settled, p *piece) {
 		q.requeue(p.lane, p.base, p.end, s.Attempts)
 		return
 	case protocol.SettledSnoozed:
-		q.startDelay(s, p)
+		q.startBackoff(s, p)
 		return
 	case protocol.SettledRetry, protocol.SettledLost:
 		q.recordFailure(p, s)
 		if s.At == 0 {
 			q.requeue(p.lane, p.base, p.end, s.Attempts)
 		} else {
-			q.startDelay(s, p)
+			q.startBackoff(s, p)
 		}
 		return
 	}

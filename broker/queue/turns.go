@@ -18,6 +18,8 @@ type turns struct {
 	outdated []uint64 // keys that may have messages to supersede; at most one for each step of a call
 	crowded  uint64   // the hash of the last key that has reached maxTypes
 
+	unchecked map[uint64]uint64 // hashes by offset: the redriven messages that wait for CheckedRedrive
+
 	// Quiet periods are measured in ns since 1970 minus shift, so that a clock step changes no key.
 	shift int64
 	now   int64 // of the last Lease or Tick
@@ -61,7 +63,10 @@ func (q *Queue) FairKeys() (keys [protocol.Lanes]int, fair bool) {
 
 // room returns how many more messages of k may be leased.
 func (t *turns) room(k *keyState) int {
-	if t.limit == 0 {
+	switch {
+	case k.unchecked > 0:
+		return 0
+	case t.limit == 0:
 		return math.MaxInt
 	}
 	return t.limit - k.locks

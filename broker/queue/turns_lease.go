@@ -36,10 +36,11 @@ func (q *Queue) listsFull(lane protocol.Lane) bool {
 func (t *turns) hasLists(lane protocol.Lane) bool { return t.counts[lane] != [standings]int{} }
 
 // mustReadRetries reports whether the lane may have a retry that must precede waiting messages of its key. Such a
-// message is set aside whatever the memory, which its key has taken while it was held.
+// message is set aside whatever the memory, which its key has taken while it was held. A retry that has
+// freed its key has no such claim.
 func (q *Queue) mustReadRetries(lane protocol.Lane) bool {
 	l := &q.lanes[lane]
-	return l.returned > 0 && l.low < q.ordered.read[lane] && q.ordered.locksKeys()
+	return l.returned > 0 && l.low < q.ordered.read[lane] && q.ordered.locksKeys() && !q.ordered.backoffFrees
 }
 
 // grantInTurns reads the keys of the backlog, which may take several calls. Until it has seen them all, it leases only
@@ -173,7 +174,7 @@ func (q *Queue) enlist(g *leaseCall, p *piece) bool {
 	p.end = end
 	k := q.setAside(p, hash)
 	if t.latest && hash != noKey {
-		t.noteArrival(g, k, hash, p.base)
+		t.noteArrival(g, k, hash, p)
 	}
 	t.place(k)
 	return true

@@ -67,6 +67,7 @@ type conn struct {
 	knowsPauses   bool   // the client sent protocol.FeaturePressure
 	knowsRate     bool   // the client sent protocol.FeatureRate
 	knowsKeys     bool   // the client sent protocol.FeatureJobControl
+	knowsBackoff  bool   // the client sent protocol.FeatureBackoffFreesKey
 	knowsIDs      bool   // the client sent protocol.FeatureIDs
 	maxFrame      uint32 // largest DATA frame that the client accepts, bytes; 0 = no limit
 

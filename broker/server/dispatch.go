@@ -76,7 +76,7 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 	c.lastOpcode.Store(uint32(r.opcode))
 	began := time.Now()
 	reply, err := c.dispatch(&r)
-	if err == nil && !r.async && (!c.knowsPauses || !c.knowsRate || !c.knowsKeys) {
+	if err == nil && !r.async && (!c.knowsPauses || !c.knowsRate || !c.knowsKeys || !c.knowsBackoff) {
 		reply, err = c.withKnownSettings(r.opcode, reply)
 	}
 	if err == nil && !r.async && !c.knowsIDs {

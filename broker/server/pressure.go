@@ -13,9 +13,7 @@ import (
 func (c *conn) withKnownSettings(op protocol.Opcode, reply message) (message, error) {
 	known := func(list protocol.SubscriptionSettings) protocol.SubscriptionSettings {
 		list = list.WithPaused(c.knowsPauses && list.Paused())
-		return slices.DeleteFunc(list, func(s protocol.Setting) bool {
-			return s.ID == protocol.SettingRate && !c.knowsRate || s.ID >= protocol.SettingFair && s.ID <= protocol.SettingRetain && !c.knowsKeys
-		})
+		return slices.DeleteFunc(list, func(s protocol.Setting) bool { return !c.knowsSetting(s.ID) })
 	}
 	switch op {
 	case protocol.OpSubscriptionCreate, protocol.OpSubscriptionShow:
@@ -32,6 +30,19 @@ func (c *conn) withKnownSettings(op protocol.Opcode, reply message) (message, er
 		return service.Counted{Reply: &page, Items: len(page.Items)}, err
 	}
 	return reply, nil
+}
+
+// knowsSetting reports whether the client has announced the feature of a subscription's setting, if that has one.
+func (c *conn) knowsSetting(id protocol.SettingID) bool {
+	switch {
+	case id == protocol.SettingRate:
+		return c.knowsRate
+	case id >= protocol.SettingFair && id <= protocol.SettingRetain:
+		return c.knowsKeys
+	case id == protocol.SettingBackoffFreesKey:
+		return c.knowsBackoff
+	}
+	return true
 }
 
 // mayRedrive refuses a run with protocol.RunRedrive unless the user may alter the topic. The right to write is not

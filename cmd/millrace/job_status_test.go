@@ -121,3 +121,19 @@ func TestShowCountsCancelledAndReplacedJobs(t *testing.T) {
 		require.Contains(t, must(t, b, "", "queues", "show", "t", "q", "-o", "json"), `"cancelled":1,"superseded":2`)
 	})
 }
+
+func TestDryRunChecksAChangeAgainstTheSettingsThatStay(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "topics", "create", "t", "max_compaction_lag=1h")
+		must(t, b, "", "queues", "create", "t", "q", "backoff_max=1h")
+		must(t, b, "", "queues", "set", "t", "q", "backoff_min=5m", "--dry-run")
+		for line, refusal := range map[string]string{
+			"queues set t q backoff_min=2h":      "backoff_min must not be longer",
+			"queues set t q quiet=1s":            "quiet needs latest",
+			"topics set t min_compaction_lag=2h": "must not be more than max_compaction_lag",
+		} {
+			require.Contains(t, talk(b, "", strings.Fields(line+" --dry-run")...).stderr, refusal, line)
+		}
+	})
+}

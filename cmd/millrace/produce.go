@@ -520,6 +520,10 @@ func (e *eachSender) print(ack client.Ack, m *client.Message, began time.Time) e
 
 // warnCancelled says, also with -q, that a message was a duplicate of a cancelled one.
 func warnCancelled(c *cli.Call, id string, first client.Ack) {
+	if !first.Scheduled() { // only the ID of a delayed message can be freed
+		fmt.Fprintf(c.Stderr, "warning: nothing was stored for ID %q, which belongs to the cancelled job %v; use another ID\n", id, first)
+		return
+	}
 	fmt.Fprintf(c.Stderr, "warning: nothing will be delivered for ID %q, which belongs to a cancelled message; to use it again: millrace delay cancel --free-id %v\n", id, first)
 }
 

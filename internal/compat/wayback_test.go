@@ -30,6 +30,7 @@ var gatedCommands = []struct {
 	{meta.LevelExtendedSchemas, "schema set held - --yes"},
 	{meta.LevelRates, "subs set held workers rate=5/s"},
 	{meta.LevelJobControl, "subs set held workers fair=yes retain=yes"},
+	{meta.LevelBackoffFreesKey, "subs set held workers key_in_flight=2 backoff_frees_key=yes"},
 	{meta.LevelRestores, "topics restore held held.tar --as again"},
 }
 

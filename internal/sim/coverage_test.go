@@ -88,9 +88,11 @@ func TestRarePathsAndKnownFaultsAreReached(t *testing.T) {
 		t.Skip("needs seeds that replay")
 	}
 	choicesFor := map[string]sim.Options{
-		"request cost":                    {With: []string{"request_cost"}, Without: []string{"faults"}},
-		"recovery after a refused write":  {With: []string{"recovery"}, Without: []string{"faults", "nodes"}},
-		"exception queue/fair-under-rate": {With: []string{"jobs", "jobs.partitions", "work.fair", "work.rate"}, Without: []string{"faults", "nodes"}},
+		"request cost":                                  {With: []string{"request_cost"}, Without: []string{"faults"}},
+		"recovery after a refused write":                {With: []string{"recovery"}, Without: []string{"faults", "nodes"}},
+		"redriven job whose original was replaced":      {With: []string{"jobs", "work.latest", "work.settle_DYING", "redrives"}, Without: []string{"faults", "nodes"}},
+		"repeat of a job that was cancelled in a queue": {With: []string{"jobs", "producer-0.ids", "work.cancels", "work.repeats", "work.rate"}, Without: []string{"faults", "nodes"}},
+		"setting backoff_frees_key":                     {With: []string{"jobs", "work.key_in_flight", "work.backoff_frees_key", "work.settle_NACKED"}, Without: []string{"faults", "nodes"}},
 	}
 	for _, rule := range model.Exceptions() {
 		require.Contains(t, choicesFor, "exception "+string(rule))

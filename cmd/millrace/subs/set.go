@@ -6,9 +6,11 @@ import (
 	"errors"
 	"flag"
 
+	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -124,6 +126,16 @@ var Set = cli.Command{
 	},
 }
 
+// checkSettings validates the settings of a queue as the broker would. It leaves out the topic's ttl if the user may not see it.
+func checkSettings(ctx context.Context, cl *client.Client, topic string, spec *protocol.SubscriptionSpec) error {
+	info, err := cl.DescribeTopic(ctx, topic)
+	if err != nil && !errors.Is(err, protocol.Denied) {
+		return err
+	}
+	ttl, _ := info.Settings.Get(protocol.SettingTTL)
+	return queuesettings.Check(spec.Name, spec.Settings, catalog.Millis(ttl))
+}
+
 func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec protocol.SubscriptionSpec, dry bool) error {
 	before, err := cl.DescribeSubscription(ctx, c.Args[0], spec.Name)
 	if err != nil {
@@ -131,7 +143,10 @@ func alterSubscription(ctx context.Context, c *cli.Call, cl *client.Client, spec
 	}
 	after := before
 	if dry {
-		after.Spec.Settings = spec.Settings
+		after.Spec.Settings = queuesettings.Apply(before.Spec.Settings, spec.Settings)
+		if err := checkSettings(ctx, cl, c.Args[0], &after.Spec); err != nil {
+			return err
+		}
 		if spec.DeadLetter != "" {
 			after.Spec.DeadLetter = spec.DeadLetter
 		}

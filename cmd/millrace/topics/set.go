@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
@@ -148,7 +149,11 @@ func checkAlter(name string, have, asked protocol.TopicSettings) error {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("topic %s: the partition count cannot be lowered: %d to %d", name, was, n),
 			Hint: "to have fewer partitions, delete the topic and create it again"}
 	}
-	return asked.Check()
+	after, err := catalog.SettingsOf(asked, have)
+	if err != nil {
+		return err
+	}
+	return topicsettings.CheckLags(after.List())
 }
 
 // change is a setting before and after.

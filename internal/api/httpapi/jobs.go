@@ -15,7 +15,7 @@ func jobRoutes() []*route {
 			"Show the status and result of one job, or wait for its end\nGive one of offset, ticket and id, or ticket with id.", withSession(getJob)),
 		newRoute("POST /v1/topics/{topic}/queues/{queue}/job/cancel", "cancelJob", onQueue(protocol.OpMessageCancel, protocol.RightDelete),
 			"Cancel one job in any state\nName it as for getJob. Answers its status: cancelled, or the state in which it had already ended. "+
-				"A worker's next extension fails with LEASE_LOST. A delayed job is cancelled for all queues, which needs the rights write and describe.", cancelJob),
+				"A worker's next extension fails with LEASE_LOST. A delayed job is cancelled for all queues, which also needs the rights write and describe. Like getJob, it needs the right read.", cancelJob),
 		newRoute("POST /v1/jobs/wait", "waitForJobs", onSomeTopic(protocol.OpJobStatus),
 			"Wait for many jobs on one connection\nAnswers JSON Lines as the jobs end. Each job is named as for getJob.",
 			withSession(waitForJobs), bodyLimit(maxBatchBytes), describedBy(describeWaits)),

@@ -52,7 +52,7 @@ type published struct {
 	Offset    *uint64  `json:"offset,omitzero" doc:"Of a single message that is not delayed."`
 	Ticket    uint64   `json:"ticket,omitzero" doc:"Of a single delayed message."`
 	Duplicate bool     `json:"duplicate,omitzero" doc:"Of a single message: its ID was known, and the position is that of the first message."`
-	Cancelled bool     `json:"cancelled,omitzero" doc:"Of a duplicate: the first message was cancelled, so nothing will be delivered."`
+	Cancelled bool     `json:"cancelled,omitzero" doc:"Of a duplicate: the first message was cancelled, while it was delayed or in a queue."`
 	Level     string   `json:"level" enum:"written,durable,quorum" doc:"The durability that was reached."`
 	Count     int      `json:"count" doc:"Messages stored, including duplicates."`
 	TopicID   id       `json:"topic_id,omitzero" doc:"Pass it with a position when you ask for a job's status."`

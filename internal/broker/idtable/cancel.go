@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// Cancelled marks the ticket of a message that was cancelled.
+	// Cancelled marks the ticket of a message that was cancelled. Offer also sets it for a message that has a Mark.
 	Cancelled Position = 1 << 62
 	// freed marks an entry that is no longer indexed. It stays in the queue until it expires.
 	freed Position = 1 << 61
@@ -73,4 +73,29 @@ func (t *Table) Cancel(ticket uint64, free bool) {
 func cancelMark(ticket uint64) (f Fingerprint) {
 	binary.BigEndian.PutUint64(f.id[copy(f.id[:], "CANC"):], ticket)
 	return f
+}
+
+// Mark says that a message was cancelled in a queue. It is entered like the ID of another message, which it is to
+// release 0.5.0, and so is saved and expires in the same way.
+type Mark [12]byte
+
+// MarkOf returns the mark for the message with an ID. A later message with that ID has another position, and so another mark.
+func MarkOf(id []byte, at Position) Mark { return markOf(FingerprintOf(id, nil, nil), at) }
+
+func markOf(f Fingerprint, at Position) Mark {
+	mark := Mark(f.id)
+	binary.BigEndian.PutUint64(mark[:], binary.BigEndian.Uint64(mark[:])^^uint64(at))
+	return mark
+}
+
+// Fingerprint returns the entry of the mark, for Put.
+func (m Mark) Fingerprint() Fingerprint { return Fingerprint{id: m} }
+
+// withMark adds Cancelled to the position of a message if the table has its Mark.
+func (t *Table) withMark(f Fingerprint, at Position) Position {
+	mark := markOf(f, at).Fingerprint()
+	if s, _ := t.index.find(&t.entries, &mark); !s.free() {
+		return at | Cancelled
+	}
+	return at
 }

@@ -138,7 +138,7 @@ func (t *Table) Offer(f Fingerprint, next Position) (v Verdict, at Position, pen
 	if i := n - t.firstPending(); i < number(t.pending.count) {
 		return v, t.pending.at(int(i)), true
 	}
-	return v, t.entries.position(n), false
+	return v, t.withMark(f, t.entries.position(n)), false
 }
 
 // Lookup returns the position of the message with an ID. Nothing is pending.

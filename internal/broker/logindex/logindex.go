@@ -151,6 +151,19 @@ func (x *Index) Find(key uint64) []Range {
 	return union(unknown, known)
 }
 
+// FindGroup is Find for the keys from key to just before end, which share ranges. Reading one group after the other
+// therefore reads a log of unknown content only once.
+func (x *Index) FindGroup(key uint64) (ranges []Range, end uint64) {
+	lastBlock := x.Block(key)
+	if key < x.unknownKeys {
+		ranges, lastBlock = []Range{{1, x.unknownLast}}, x.Block(x.unknownKeys-1)
+	}
+	for i, _ := x.search(x.Block(key)); i < len(x.blocks) && x.blocks[i].number <= lastBlock; i++ {
+		ranges = append(ranges, x.blocks[i].ranges...)
+	}
+	return Merge(ranges), (lastBlock + 1) << (minShift + x.doubled)
+}
+
 // Trim forgets the blocks whose records all precede an index.
 func (x *Index) Trim(first uint64) {
 	x.blocks = slices.DeleteFunc(x.blocks, func(b block) bool { return b.ranges[len(b.ranges)-1].Last < first })

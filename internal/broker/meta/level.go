@@ -82,6 +82,9 @@ const LevelClosedProducers Level = 5
 // LevelTraceIndex allows the index of traces in checkpoints.
 const LevelTraceIndex Level = 5
 
+// LevelBackoffFreesKey allows the queue setting backoff_frees_key.
+const LevelBackoffFreesKey Level = 5
+
 // LevelManySchedules allows more than 1,000 recurring schedules in a topic.
 const LevelManySchedules Level = 5
 
@@ -138,6 +141,8 @@ func QueueLevel(settings protocol.SubscriptionSettings) (level Level) {
 			level = max(level, LevelRates)
 		case s.ID >= protocol.SettingFair && s.ID <= protocol.SettingRetain:
 			level = max(level, LevelJobControl)
+		case s.ID == protocol.SettingBackoffFreesKey:
+			level = max(level, LevelBackoffFreesKey)
 		}
 	}
 	return level

@@ -258,7 +258,7 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 	return true, nil
 }
 
-// RunBackfills backfills queues until ctx ends. Their partitions take turns.
+// RunBackfills backfills queues, and runs their searches for redriven jobs, until ctx ends. Their partitions take turns.
 func (rt *Runtime) RunBackfills(ctx context.Context) {
 	var retry <-chan time.Time
 	var failed []*Partition
@@ -276,10 +276,14 @@ func (rt *Runtime) RunBackfills(ctx context.Context) {
 				return
 			}
 			more, err := p.attemptBackfill()
+			searching, searchErr := p.stepRedriveSearches()
 			if p.Failed(err) {
 				rt.Log.Warn("a new queue cannot read its backlog now", "error", p.at(err))
 				failed = append(failed, p)
-			} else if more && p.gone.Load() == nil {
+			} else if p.Failed(searchErr) {
+				rt.Log.Warn("a queue cannot check now whether redriven jobs were replaced", "error", p.at(searchErr))
+				failed = append(failed, p)
+			} else if (more || searching) && p.gone.Load() == nil {
 				rt.backfills.Put(p)
 			}
 		}

@@ -105,7 +105,7 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 func (c *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Grant, wait uint64, err error) {
 	q := c.queue
 	p := q.part
-	drawn := c.drawTokens(credit)
+	drawn := c.drawTokens(credit, [protocol.Lanes]bool{})
 	defer q.returnTokens(&drawn)
 	log, err := c.openForLease()
 	if err != nil {
@@ -186,6 +186,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 		p.rt.Counts.noteSuperseded(st.record.Items)
 		st.collect()
 	}
+	q.requestRedriveSearch()
 	limited := q.limiter.perDay != 0
 	// With a rate, a leader that is cut off must not keep delivering beside its successor.
 	committed := q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1 || limited && p.Replicated()

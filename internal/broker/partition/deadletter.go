@@ -12,12 +12,13 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // DeadLetterSubscription is the subscription through which dead letters are inspected, redriven and dropped.
-const DeadLetterSubscription = "dead-letters"
+const DeadLetterSubscription = queuesettings.DeadLetterQueue
 
 // deadLetterBatch is how many messages are dead-lettered at a time.
 const deadLetterBatch = 256

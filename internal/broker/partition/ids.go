@@ -170,6 +170,10 @@ func (m *messageIDs) recaller() func(idtable.Fingerprint, idtable.Position, int6
 // SCHEDULE record.
 func (m *messageIDs) replay(f protocol.Frame) bool {
 	if f.Opcode() == protocol.ControlCancel {
+		if mark, found := markOf(f); found {
+			m.recaller()(mark.Fingerprint(), 0, int64(min(f.Header().Timestamp(), math.MaxInt64)))
+			return true
+		}
 		var r protocol.CancelRecord
 		if r.Decode(f.Body()) == nil && r.Due == 0 { // Partition.replay reports the error
 			m.table.Cancel(r.Index, string(f.Key()) == freeIDsKey)

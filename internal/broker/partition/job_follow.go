@@ -73,7 +73,9 @@ func (j *jobSearch) movedTo(offset uint64) jobSearch {
 func (j *jobSearch) lastReplacement(ctx context.Context, count *int) (uint64, error) {
 	for at := *j; ; {
 		next := at.movedTo(at.SupersededBy)
-		next.notBefore = at.decided
+		if next.Offset > at.Offset { // a redriven job can be replaced by one that has long ended
+			next.notBefore = at.decided
+		}
 		*count++
 		if err := next.describe(ctx); err != nil || next.SupersededBy == 0 || *count == j.mostReplacements() {
 			return next.Offset, err

@@ -42,10 +42,7 @@ func (q *queueState) arrivals(log *storage.Log) func(uint64) (int64, uint64) {
 	c := recordCursor{reader: q.part.state.reader(log)}
 	return func(offset uint64) (int64, uint64) {
 		record := c.at(offset)
-		if _, redrives := deadheader.CutRedriven(record.Headers); redrives > 0 || record.Key == nil { // without a key, the read failed
-			return c.appended, 0
-		}
-		return c.appended, c.published
+		return c.appended, c.publishedIndex(&record)
 	}
 }
 
@@ -56,13 +53,19 @@ func (q *queueState) jobTypes(log *storage.Log) func(uint64) uint64 {
 	}
 	c := recordCursor{reader: q.part.state.reader(log)}
 	return func(offset uint64) uint64 {
-		name, _ := c.at(offset).Headers.Get(jobwire.TypeHeader)
+		record := c.at(offset)
 		q.part.state.noteRead(c.err)
-		if len(name) == 0 {
-			return 0
-		}
-		return maphash.Bytes(keySeed, name) | 1
+		return jobTypeOf(&record)
 	}
+}
+
+// jobTypeOf returns the hash of a job's type, or 0 if it has none.
+func jobTypeOf(record *protocol.Record) uint64 {
+	name, _ := record.Headers.Get(jobwire.TypeHeader)
+	if len(name) == 0 {
+		return 0
+	}
+	return maphash.Bytes(keySeed, name) | 1
 }
 
 // messageReads returns a lease request with only the functions that read messages. After its use, state.readError has
@@ -74,22 +77,26 @@ func (q *queueState) messageReads(log *storage.Log) queue.LeaseRequest {
 	st.steps = cmp.Or(q.part.rt.ScanSteps, queue.MaxAside)
 	q.limitKeys()
 	q.noteSuspension()
-	return queue.LeaseRequest{Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), JobType: q.jobTypes(log),
+	return queue.LeaseRequest{Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), JobType: q.jobTypes(log), CheckRedrives: true,
 		ReadError: &st.readError, Steps: &st.steps}
 }
 
-// noteRead records a failure of the disk. Damaged and removed messages are no such failure: delivery reports them.
-// state.mu is held.
+// noteRead records a failure of the disk. state.mu is held.
 func (st *state) noteRead(err error) {
+	if isDiskFailure(err) {
+		st.readError = err
+	}
+}
+
+// isDiskFailure reports whether a read has failed. Damaged and removed messages are no such failure: delivery reports them.
+func isDiskFailure(err error) bool {
 	if err == nil {
-		return
+		return false
 	}
 	_, damaged := errors.AsType[*storage.CorruptError](err)
 	_, removed := errors.AsType[*storage.RangeError](err)
 	_, compacted := errors.AsType[*storage.GapError](err)
-	if !damaged && !removed && !compacted {
-		st.readError = err
-	}
+	return !damaged && !removed && !compacted
 }
 
 // readRefusal returns the error for a request that stopped at a message that it could not read, or nil.
@@ -118,6 +125,7 @@ func (q *queueState) supersede(log *storage.Log, now int64) (done bool) {
 		st.steps-- // a call that only ends quiet periods takes none
 	}
 	st.collect()
+	q.requestRedriveSearch()
 	// A job that stays unreadable must not keep an operator from purging it, nor other jobs from expiring.
 	unreadable := st.readError != nil && !code.CodeOf(st.readError).Retriable()
 	return done || unreadable
@@ -161,6 +169,14 @@ func (c *recordCursor) at(offset uint64) protocol.Record {
 		}
 	}
 	return protocol.Record{}
+}
+
+// publishedIndex is publishedAt for the record that was read last.
+func (c *recordCursor) publishedIndex(record *protocol.Record) uint64 {
+	if _, redrives := deadheader.CutRedriven(record.Headers); redrives > 0 || record.Key == nil { // without a key, the read failed
+		return 0
+	}
+	return c.published
 }
 
 // publishedAt returns the index at which a frame's messages first entered the log, or 0 if they were redriven.

@@ -40,6 +40,7 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	if user != "" {
 		by = " by " + user
 	}
+	var cancelled []uint64
 	for _, offset := range m.Offsets {
 		it := jobwire.Item{State: q.machine.State(offset)}
 		switch op {
@@ -50,6 +51,9 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 			it.Done = q.machine.Reject(offset, strings.TrimSuffix("moved"+by+": "+last.Error, ": "), &st.record)
 		case protocol.OpMessageCancel:
 			it.Done = q.machine.Cancel(offset, jobwire.ReasonCancelled+by, st.now, &st.record)
+			if it.Done {
+				cancelled = append(cancelled, offset)
+			}
 		case protocol.OpMessagePurge:
 			it.Done = q.machine.Discard(offset, queue.ReasonPurged+by, st.now, &st.record)
 		}
@@ -58,7 +62,12 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 			done++
 		}
 	}
+	st.collect() // a crash must not keep a mark without its cancellation
+	marks := p.logCancelledIDs(log, cancelled)
 	index, ready, err := p.appendSettled(log, q)
+	if err == nil { // not before: a rebuild leaves the IDs alone
+		p.ids.addMarks(marks)
+	}
 	p.unlockState(q)
 	if err != nil {
 		return report, err

@@ -90,6 +90,13 @@ type PoolRequest struct {
 	Flags  uint32 // of the last CREDIT
 }
 
+func (r PoolRequest) skippedLanes() (skip [protocol.Lanes]bool) {
+	for l := range protocol.Lanes {
+		skip[l] = r.Flags&(protocol.CreditSkip<<l) != 0
+	}
+	return skip
+}
+
 // PoolResult is the outcome of a PoolRequest.
 type PoolResult struct {
 	Grants []protocol.Grant
@@ -104,7 +111,7 @@ type PoolResult struct {
 // Errors: protocol.Fenced, and those of Consumer.Lease.
 func (pc *PoolConsumer) Request(r PoolRequest, dst []protocol.Grant) (PoolResult, error) {
 	c := pc.consumer
-	drawn := c.drawTokens(pc.usableCredit(r))
+	drawn := c.drawTokens(pc.usableCredit(r), r.skippedLanes())
 	defer c.queue.returnTokens(&drawn)
 	iso := queue.Isolation{Batches: pc.batches}
 	result, err := pc.request(r, &drawn, &iso, dst)
@@ -146,9 +153,7 @@ func (pc *PoolConsumer) request(r PoolRequest, drawn *permit, iso *queue.Isolati
 	}
 	seen := q.advanceAndExpire(log, st.now)
 	filter := queue.Filter{Prefetch: r.Flags&protocol.CreditPrefetch != 0, NoSuspects: r.Flags&protocol.CreditSuspect == 0}
-	for l := range protocol.Lanes {
-		filter.Skip[l] = r.Flags&(protocol.CreditSkip<<l) != 0
-	}
+	filter.Skip = r.skippedLanes()
 	if c.isolates() {
 		q.isolation = *iso
 		filter.Isolation = &q.isolation
@@ -242,7 +247,7 @@ func (pc *PoolConsumer) describe(status *protocol.PoolStatus, ready *[protocol.L
 	if met&queue.MetSuspect != 0 {
 		status.Flags |= protocol.PoolSuspect
 	}
-	if pc.consumer.queue.spec.Settings.Get(protocol.SettingStrictLanes) != 0 {
+	if pc.consumer.queue.isStrict() {
 		status.Flags |= protocol.PoolStrict
 	}
 	return total

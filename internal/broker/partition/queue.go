@@ -22,7 +22,8 @@ type queueState struct {
 
 	// guarded by state.mu
 	machine   *queue.Queue
-	backfill  *backfill // nil = the machine may take messages
+	backfill  *backfill      // nil = the machine may take messages
+	search    *redriveSearch // nil = none is running
 	spec      protocol.SubscriptionSpec
 	removed   bool
 	consumers map[*Consumer]struct{}

@@ -116,6 +116,7 @@ func (q *queueState) reportMemory() {
 	var size queue.Memory
 	if !q.removed {
 		size = q.machine.Memory()
+		size.Leases += q.limiter.demands.memory()
 		size.Leases -= size.Leases % leaseGranularity
 		q.noteSuspension()
 	}

@@ -27,6 +27,9 @@ type limiter struct {
 	wake    int64 // when the consumers that it last held back may lease
 	waiting bool  // they have not been woken yet
 
+	laneWakes [protocol.Lanes]int64 // like wake, for a lane that the shared bucket has refused; 0 = it is not held back
+	demands   *demands              // in partition 0: replaces line in a queue with fair or strict_lanes
+
 	line       []rateTurn // in partition 0: those that wait for tokens, the first to be served first
 	refused    int64      // when the shared bucket last had no token for this partition
 	reserve    int        // tokens drawn ahead from the shared bucket
@@ -47,10 +50,28 @@ func (l *limiter) holdBack(now int64, wait time.Duration) {
 	l.wake, l.waiting = now+max(int64(wait), shortestRateWait), true
 }
 
-// fill adds the tokens that have accrued. The bucket holds about half a second's worth, which leaves the other half of
-// the promised second to the network.
+// holdBackLane is holdBack for one lane.
+func (l *limiter) holdBackLane(lane protocol.Lane, now int64, wait time.Duration) {
+	l.laneWakes[lane] = now + max(int64(wait), shortestRateWait)
+}
+
+// endWaits is called before the scheduler wakes the consumers.
+func (l *limiter) endWaits(now int64) {
+	l.waiting = l.waiting && l.wake > now
+	for lane, wake := range l.laneWakes {
+		if wake <= now {
+			l.laneWakes[lane] = 0
+		}
+	}
+}
+
+// bucketCapacity is about half a second's worth of tokens, which leaves the other half of the promised second to the
+// network.
+func bucketCapacity(perSecond float64) float64 { return max(1, (1+perSecond)/2) }
+
+// fill adds the tokens that have accrued.
 func (l *limiter) fill(perSecond float64, now int64) {
-	l.tokens = min(l.tokens+perSecond*age(l.filled, now).Seconds(), max(1, (1+perSecond)/2))
+	l.tokens = min(l.tokens+perSecond*age(l.filled, now).Seconds(), bucketCapacity(perSecond))
 	l.filled = max(l.filled, now)
 }
 
@@ -87,7 +108,12 @@ func (l *limiter) limiting(now int64) bool { return l.perDay != 0 && now < l.wak
 // shift follows a clock step.
 func (l *limiter) shift(by int64) {
 	l.filled, l.wake, l.leasedAt = l.filled+by, l.wake+by, l.leasedAt+by
-	l.line = nil
+	l.line, l.demands = nil, nil
+	for lane, wake := range l.laneWakes {
+		if wake != 0 {
+			l.laneWakes[lane] += by
+		}
+	}
 	l.refused += by
 	if l.aloneUntil != 0 {
 		l.aloneUntil += by
@@ -148,16 +174,25 @@ func (q *queueState) leasable(consumer uint64) (ready [protocol.Lanes]uint64, me
 	allowed := uint64(q.allowance())
 	for lane := range ready {
 		ready[lane] = min(ready[lane], allowed)
+		if q.part.state.now < q.limiter.laneWakes[lane] {
+			ready[lane] = 0
+		}
 	}
 	return ready, met
 }
 
 // next is when the scheduler has work for the queue, or math.MaxInt64. state.mu is held.
 func (q *queueState) next() int64 {
+	next := q.machine.Next()
 	if q.limiter.waiting {
-		return min(q.machine.Next(), q.limiter.wake)
+		next = min(next, q.limiter.wake)
 	}
-	return q.machine.Next()
+	for _, wake := range q.limiter.laneWakes {
+		if wake != 0 {
+			next = min(next, wake)
+		}
+	}
+	return next
 }
 
 // setSpec changes the queue's definition, but not that of its state machine. state.mu is held.

@@ -33,7 +33,8 @@ type rateTurn struct {
 // permit is the tokens that one lease request has drawn and not used yet.
 type permit struct {
 	tokens   int
-	keepTurn bool // the client has to repeat the request to get a message
+	demand   seam.Demand // for which they were drawn
+	keepTurn bool        // the client has to repeat the request to get a message
 }
 
 // sharesRate reports whether the partition draws on the bucket of partition 0. state.mu is held.
@@ -43,13 +44,13 @@ func (q *queueState) sharesRate() bool {
 		p.rt.queuePeers.Load() != nil && (!p.Replicated() || p.allows(meta.LevelSharedRates))
 }
 
-// drawTokens gets the tokens for a lease of up to credit messages. No lock is held.
-func (c *Consumer) drawTokens(credit int) permit {
+// drawTokens gets the tokens for a lease of up to credit messages from the lanes that are not skipped. No lock is held.
+func (c *Consumer) drawTokens(credit int, skip [protocol.Lanes]bool) permit {
 	q, p := c.queue, c.queue.part
 	if credit <= 0 || !q.rated.Load() {
 		return permit{}
 	}
-	want := c.wantedTokens(credit)
+	want, demand := c.wantedTokens(credit, skip)
 	if want == 0 {
 		return permit{}
 	}
@@ -57,7 +58,7 @@ func (c *Consumer) drawTokens(credit int) permit {
 	if taken > 0 {
 		return permit{tokens: taken}
 	}
-	grant, err := q.askBucket(seam.TokenRequest{Want: want + room})
+	grant, err := q.askBucket(seam.TokenRequest{Want: want + room, Demand: demand})
 	l, now := &q.limiter, p.lockState().now
 	defer p.unlockState(q)
 	switch {
@@ -65,7 +66,11 @@ func (c *Consumer) drawTokens(credit int) permit {
 		l.aloneUntil = 0
 		if grant.Tokens == 0 {
 			l.refused = now
-			l.holdBack(now, grant.Wait)
+			if demand == (seam.Demand{}) {
+				l.holdBack(now, grant.Wait)
+			} else {
+				l.holdBackLane(demand.Lane, now, grant.Wait)
+			}
 		}
 	case errors.Is(err, protocol.UnknownOutcome): // the others may be using the whole rate
 		l.holdBack(now, bucketRetry)
@@ -75,12 +80,12 @@ func (c *Consumer) drawTokens(credit int) permit {
 		}
 		l.aloneUntil = now + int64(bucketRetry)
 	}
-	return permit{tokens: grant.Tokens}
+	return permit{tokens: grant.Tokens, demand: demand}
 }
 
 // reserveRoom returns how many more tokens the partition may keep. state.mu is held.
 func (q *queueState) reserveRoom() int {
-	if !q.part.Replicated() {
+	if !q.part.Replicated() || q.sharesByDemand() { // a reserve would be used out of turn
 		return 0
 	}
 	limit := q.limiter.perSecond() * reserveTime.Seconds() / float64(q.part.topic.Settings().Partitions)
@@ -97,22 +102,31 @@ func (q *queueState) takeReserve(want int) (taken, room int) {
 }
 
 // wantedTokens returns how many messages the consumer could lease now with shared tokens.
-func (c *Consumer) wantedTokens(credit int) int {
+func (c *Consumer) wantedTokens(credit int, skip [protocol.Lanes]bool) (want int, demand seam.Demand) {
 	q, p := c.queue, c.queue.part
 	if _, err := p.openServed(); err != nil { // the lease reports it
-		return 0
+		return 0, demand
 	}
 	defer p.unlockState(q)
 	if q.removed || !q.sharesRate() {
-		return 0
+		return 0, demand
 	}
 	q.extend(p.log.Visible().Offset)
 	ready, _ := q.leasable(c.options.Consumer)
 	var total uint64
-	for _, n := range ready {
-		total += n
+	for lane := range ready {
+		if skip[lane] {
+			ready[lane] = 0
+		}
+		total += ready[lane]
 	}
-	return int(min(uint64(credit), total, q.consumerShare()))
+	if total > 0 && q.sharesByDemand() {
+		demand = q.demandOf(&ready)
+		if q.isStrict() { // other partitions may have jobs of this lane
+			total = ready[demand.Lane]
+		}
+	}
+	return int(min(uint64(credit), total, q.consumerShare())), demand
 }
 
 // returnTokens fills the reserve from what is left of a permit, and gives back the rest. No lock is held.
@@ -126,7 +140,7 @@ func (q *queueState) returnTokens(left *permit) {
 	q.part.unlockState()
 	left.tokens -= kept
 	if left.tokens > 0 {
-		_, _ = q.askBucket(seam.TokenRequest{Unused: left.tokens, KeepTurn: left.keepTurn}) // lost tokens only delay jobs
+		_, _ = q.askBucket(seam.TokenRequest{Unused: left.tokens, KeepTurn: left.keepTurn, Demand: left.demand}) // lost tokens only delay jobs
 	}
 }
 
@@ -148,6 +162,10 @@ func GrantTokens(p *Partition, r seam.TokenRequest) (seam.TokenGrant, error) {
 	q := st.queues[r.Generation]
 	if q == nil || q.limiter.perDay == 0 { // a change of the queue has reached only one of the two partitions
 		return seam.TokenGrant{Wait: bucketRetry}, nil
+	}
+	if q.sharesByDemand() {
+		defer q.reportMemory()
+		return q.limiter.grantByDemand(r, q.isStrict(), st.now), nil
 	}
 	return q.limiter.grant(r, st.now), nil
 }

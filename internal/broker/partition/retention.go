@@ -25,7 +25,8 @@ const (
 
 // retention removes the segments that exceed a topic's age or size limit, unless something holds them. Delayed
 // messages are relocated. Unsettled messages hold their segments under the interest policy; otherwise they expire, and
-// become dead letters first if the subscription asks for that. A subscription with retain holds them against age only.
+// become dead letters first if the subscription asks for that. A subscription with retain holds them against age only,
+// and also the jobs that it has ended within the age limit.
 type retention struct {
 	part *Partition
 	turn longLock // held during a round
@@ -33,6 +34,8 @@ type retention struct {
 
 	// emptyAt is the log's last index when it was found to hold nothing but bookkeeping; 0 = never. Guarded by turn.
 	emptyAt uint64
+	// lastEnd is the oldest job that the last round has kept for its outcome, which saves reading it again. Guarded by turn.
+	lastEnd recentEnd
 }
 
 // Held reports what keeps retention from removing segments, or nil.
@@ -77,7 +80,7 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 		if err != nil {
 			return err
 		}
-		end, retained, err := r.part.spareRetained(log, end, size, full)
+		end, retained, err := r.spareRetained(ctx, log, end, age, size, full)
 		if err != nil {
 			return err
 		}
@@ -218,14 +221,26 @@ func (p *Partition) interest(log *storage.Log, s *catalog.Settings) (keep uint64
 // retains reports whether the queue has the setting retain. state.mu is held.
 func (q *queueState) retains() bool { return q.spec.Settings.Get(protocol.SettingRetain) != 0 }
 
-// spareRetained lowers the end of the overdue segments to what the queues with retain have settled, and returns their
-// hold. What exceeds the size limit stays overdue, so that a consumer cannot lift an operator's bound.
-func (p *Partition) spareRetained(log *storage.Log, end storage.End, size int64, full bool) (storage.End, *protocol.PartitionHold, error) {
-	keep, h, err := p.oldestUnsettled(log, protocol.HeldByInterest, (*queueState).retains)
-	if err != nil || keep > end.Index {
+// spareRetained lowers the end of the overdue segments to what the queues with retain have settled more than age ago,
+// and returns the hold of an unsettled message. What exceeds the size limit stays overdue, so that a consumer cannot lift
+// an operator's bound.
+func (r *retention) spareRetained(ctx context.Context, log *storage.Log, end storage.End, age time.Duration, size int64, full bool) (storage.End, *protocol.PartitionHold, error) {
+	keep, h, err := r.part.oldestUnsettled(log, protocol.HeldByInterest, (*queueState).retains)
+	if err != nil {
 		return end, nil, err
 	}
-	settled, err := log.Trim(h.Offset, keep, true)
+	stop := end.Offset
+	if keep > end.Index {
+		h = nil
+	} else {
+		stop = h.Offset
+	}
+	// This comes second, so that a job which ends meanwhile is found by one of the two.
+	stop, err = r.oldestRecentEnd(ctx, log, age, stop)
+	if err != nil || h == nil && stop == end.Offset {
+		return end, nil, err
+	}
+	settled, err := log.Trim(stop, keep, true)
 	end, _ = overdue(log, 0, size, full)
 	if settled.Segments > 0 && settled.Index > end.Index {
 		end = storage.End{Offset: settled.Start, Index: settled.Index}

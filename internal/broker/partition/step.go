@@ -87,7 +87,7 @@ func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState,
 		} else if q.next() > now {
 			continue
 		}
-		q.limiter.waiting = q.limiter.waiting && q.limiter.wake > now
+		q.limiter.endWaits(now)
 		q.machine.Mark = p.deadLetterMark(q)
 		st.record.Generation = q.generation
 		again := q.machine.Tick(now, tickItems, &st.record)

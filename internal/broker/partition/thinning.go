@@ -16,8 +16,8 @@ import (
 
 // Retention removes only the oldest segments, so one job that waits for months in a queue with retain would
 // keep all later ones. Thinning rewrites the segments that are past the topic's retention with only their unsettled
-// messages. Those keep their offsets, and with them their leases, attempts and addresses. It runs as a compaction, and
-// leaves the same kind of gaps.
+// and recently ended messages. Those keep their offsets, and with them their leases, attempts and addresses. It runs as a
+// compaction, and leaves the same kind of gaps.
 
 const (
 	// thinningsPerRetention is how often a partition is thinned at most within the topic's retention.
@@ -63,6 +63,9 @@ func (p *Partition) thinLog(ctx context.Context) (r storage.CompactReport, err e
 		return r, err
 	}
 	kept, few, err := p.unsettledBefore(log, stop)
+	if err == nil && few { // second, so that a job which ends meanwhile is in one of the two lists
+		kept, few, err = p.withRecentEnds(ctx, log, stop, kept)
+	}
 	if err != nil || !few {
 		return r, err
 	}
@@ -120,11 +123,16 @@ func (k keptOffsets) hasHistoryIn(f protocol.Frame) bool {
 	return false
 }
 
+// mostKept returns how many of the messages before stop a thinning may keep.
+func mostKept(log *storage.Log, stop uint64) uint64 {
+	return min((stop-min(stop, log.Start()))/thinShare, maxThinKept)
+}
+
 // unsettledBefore lists the messages before an offset that any queue has not settled, if they are few. It holds state.mu
 // for one page at a time.
 func (p *Partition) unsettledBefore(log *storage.Log, stop uint64) (kept keptOffsets, few bool, err error) {
 	const pageSize = 4096
-	most := min((stop-min(stop, log.Start()))/thinShare, maxThinKept)
+	most := mostKept(log, stop)
 	var page []protocol.PeekItem
 	for _, q := range p.state.list() {
 		for from := uint64(0); from < stop; {
@@ -145,6 +153,5 @@ func (p *Partition) unsettledBefore(log *storage.Log, stop uint64) (kept keptOff
 			}
 		}
 	}
-	slices.Sort(kept)
 	return kept, true, nil
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // QueuePeers is how a queue in one partition consults its other partitions, on any node. Its methods may wait for the
@@ -27,7 +28,15 @@ type QueuePlace struct {
 type TokenRequest struct {
 	QueuePlace
 	Want, Unused int
-	KeepTurn     bool // with Unused: the partition is about to ask again
+	KeepTurn     bool   // with Unused: the partition is about to ask again
+	Demand       Demand `json:",omitzero"` // only in a queue with fair or strict_lanes
+}
+
+// Demand is the lane of a partition for which tokens are meant.
+type Demand struct {
+	Lane  protocol.Lane
+	Keys  int // that take turns in it; at least 1
+	Ready int // messages that could be leased
 }
 
 // TokenGrant answers a TokenRequest.

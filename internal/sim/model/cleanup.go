@@ -183,11 +183,19 @@ func (c *cleanupCheck) checkRemovals(scan *Scan) {
 		}
 		expired := isOldest && c.mayExpire(messages[i:], scan.End, unsettled)
 		compacted := !unsettled && c.mayBeCompacted(messages[i:], scan.End)
-		thinned := c.thins() && m.acked <= scan.End && m.earliest+c.Retention <= scan.End+c.Slack
+		thinned := c.thins() && m.acked <= scan.End && c.retainedSince(m)+c.Retention <= scan.End+c.Slack
 		c.Require(isOldest && trimmed || expired || compacted || thinned, "cleanup/early", "message %d at %v was removed by %v without a cause; the queue needed it: %v", m.Number, m.Address, scan.End, unsettled)
 		mayLeave := trimmed || c.ArchiveBytes > 0 && c.mayExceed(messages[c.firstOfAppend(messages, i):], c.ArchiveBytes-smallestSegment, scan.End) || c.ArchiveRetention > 0 && m.earliest+c.ArchiveRetention <= scan.End+c.Slack
 		c.Require(!archived || mayLeave, "archive/complete", "message %d at %v is neither in the log nor in the archive at %v", m.Number, m.Address, scan.End)
 	}
+}
+
+// retainedSince returns when the retention of a message begins at the earliest. With retain, that is when its job ends.
+func (c *cleanupCheck) retainedSince(m *placed) time.Duration {
+	if c.Retain && m.acked != Never {
+		return max(m.earliest, m.acked-c.Slack)
+	}
+	return m.earliest
 }
 
 // thins reports whether settled messages that are past the retention can be removed from behind an unsettled one.
@@ -204,7 +212,7 @@ func (c *cleanupCheck) mayExpire(messages []*placed, t time.Duration, needed boo
 	if !c.Deletes || c.Interest && needed {
 		return false
 	}
-	byAge := c.Retention > 0 && m.earliest+c.Retention <= t+c.Slack && !(c.Retain && needed)
+	byAge := c.Retention > 0 && !(c.Retain && needed) && c.retainedSince(m)+c.Retention <= t+c.Slack
 	byBytes := c.RetentionBytes > 0 && (c.Had("disk_full") || c.mayExceed(messages[1:], c.RetentionBytes/2, t))
 	return byAge || byBytes
 }

@@ -7,9 +7,7 @@ import (
 
 // exceptions are the rules that the product is known to break, each with the reason. Their violations are counted, and
 // fail no run. Each is as narrow as its fault, so that it hides no other.
-var exceptions = map[Rule]string{
-	"queue/fair-under-rate": "the partitions of a queue get equal shares of its rate, however many keys each has",
-}
+var exceptions = map[Rule]string{}
 
 // Exceptions returns the rules that the product is known to break.
 func Exceptions() []Rule { return slices.Sorted(maps.Keys(exceptions)) }

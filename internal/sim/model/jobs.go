@@ -40,6 +40,7 @@ type Repeat struct {
 	OtherValue bool
 	Duplicate  bool // the answer had the first position
 	Conflict   bool // the answer was ID_CONFLICT
+	Cancelled  bool // with Duplicate: the answer said that the job was cancelled
 }
 
 // DelayChange cancels a delayed job or gives it another due time. Done means that the job was still waiting.
@@ -73,9 +74,13 @@ type QueueSettings struct {
 	Quiet                  time.Duration
 
 	Ordered, Fair, Latest, StrictPriorities bool
+	BackoffFreesKey                         bool
 	LeaseCommitted                          bool
 	DeadLetters, DeadExpired                bool
 }
+
+// Valid reports whether a queue can have the backoff. A change of one setting is judged by the settings that result.
+func (s QueueSettings) Valid() bool { return s.BackoffMin <= s.BackoffMax }
 
 // Queue is the history of one queue of a JobTopic.
 //
@@ -97,6 +102,7 @@ type Queue struct {
 	Trace       []Event
 	FinalStatus map[int]Status // by number
 	Counts      Counts
+	Withdrawn   *Withdrawn // nil if the upgrade was held, so that a restart may have reset them
 	Letters     []Letter
 	Outputs     []Address // the input of each message that a transaction stored
 }
@@ -180,6 +186,9 @@ type Status struct {
 // Counts are the counters of a queue.
 type Counts struct{ Accepted, Unsettled, Acked, Dead, Expired int }
 
+// Withdrawn counts the jobs that were cancelled or replaced, which also count as expired.
+type Withdrawn struct{ Cancelled, Replaced int }
+
 // Letter is a dead letter.
 type Letter struct {
 	Origin   Address
@@ -236,6 +245,7 @@ func (t *JobTopic) Check() (v Verdict) {
 		r.checkSuspensions()
 		r.checkRate()
 		r.checkFairness()
+		r.checkPrioritiesUnderRate()
 		r.checkDeliveries()
 		r.checkActions()
 		r.checkStatuses()

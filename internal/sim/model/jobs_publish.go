@@ -48,8 +48,31 @@ func (t *JobTopic) checkPublishes(v *Verdict) {
 		for _, r := range p.Repeats {
 			recognized := r.Duplicate && !r.OtherValue || r.Conflict && r.OtherValue
 			v.Require(r.Outcome != Done || recognized, "publish/id", "the repeat of job %d got %+v", p.Number, r)
+			t.checkRepeatOfCancelled(v, p, r)
 		}
 	}
+}
+
+// checkRepeatOfCancelled requires that the answer to a repeat says whether the job was cancelled, in any queue.
+func (t *JobTopic) checkRepeatOfCancelled(v *Verdict, p *Publish, r Repeat) {
+	if r.Outcome != Done || !r.Duplicate {
+		return
+	}
+	var cancels []Call
+	if p.Change != nil && p.Change.Due == Never {
+		cancels = append(cancels, p.Change.Call)
+	}
+	for _, q := range t.Queues {
+		for _, a := range q.Actions {
+			if a.Kind == Cancel && a.Number == p.Number {
+				cancels = append(cancels, a.Call)
+			}
+		}
+	}
+	// A job that cannot be read is cancelled all the same, but its ID stays unknown.
+	must := slices.ContainsFunc(cancels, func(c Call) bool { return c.DoneBefore(r.Start) && t.Calm(c.End) })
+	may := slices.ContainsFunc(cancels, func(c Call) bool { return c.PossibleBy(r.End) })
+	v.Require(r.Cancelled && may || !r.Cancelled && !must, "publish/id-cancelled", "the repeat of job %d got %+v after the cancels %+v", p.Number, r, cancels)
 }
 
 func (t *JobTopic) checkCopies(v *Verdict, p *Publish, copies int) {

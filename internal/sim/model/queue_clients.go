@@ -108,6 +108,7 @@ func (r *replay) checkTotals() {
 		outputs[input]++
 	}
 	var want Counts
+	var withdrawn Withdrawn
 	for _, j := range slices.Concat(r.partitions...) {
 		want.Accepted++
 		wantLetters, wantOutputs := 0, 0
@@ -120,6 +121,11 @@ func (r *replay) checkTotals() {
 			want.Expired++
 		default:
 			r.require(false, "queue/progress", j, "it is still %s", j.state)
+		}
+		if j.state == StateCancelled {
+			withdrawn.Cancelled++
+		} else if j.supersededBy != 0 {
+			withdrawn.Replaced++
 		}
 		if j.state == StateDead && r.DeadLetters {
 			wantLetters = 1
@@ -134,4 +140,5 @@ func (r *replay) checkTotals() {
 		r.require(outputs[j.Address] == wantOutputs, "transaction/once", j, "its output is stored %d times", outputs[j.Address])
 	}
 	r.verdict.Require(r.Counts == want, "queue/counts", "queue %s counts %+v instead of %+v", r.Name, r.Counts, want)
+	r.verdict.Require(r.Withdrawn == nil || *r.Withdrawn == withdrawn, "queue/withdrawn", "queue %s counts %+v instead of %+v", r.Name, r.Withdrawn, withdrawn)
 }

@@ -32,6 +32,7 @@ func (r *replay) checkLease(j *job, e Event) {
 	r.checkInFlight(j, e)
 	r.checkLastAttempt(j, e)
 	r.checkPriority(j, e)
+	r.checkFreedKeys(j, e)
 	if j.publish.Key == "" {
 		return
 	}
@@ -110,6 +111,22 @@ func (r *replay) checkPriority(j *job, e Event) {
 	}
 }
 
+// checkFreedKeys requires that j overtakes no job whose key has only jobs in backoff, if those free their keys.
+func (r *replay) checkFreedKeys(j *job, e Event) {
+	if !r.BackoffFreesKey || r.Fair || r.Latest || r.suspended(e.At, e.At, SuspendedPriorities, SuspendedIndependentKeys) {
+		return
+	}
+	holdsKey := func(other *job) bool { return other.state == StateLeased || other.state == StateDying }
+	for _, other := range r.partitions[j.Partition] {
+		earlier := other.publish.Priority == j.publish.Priority && other.Offset < j.Offset
+		if earlier && other.publish.Key != "" && r.awaitsFirstLease(other, e.At) && r.topic.Calm(e.At) {
+			// A job that is kept from a worker that it may kill holds its key meanwhile.
+			mayBePostponed := slices.ContainsFunc(r.sameKey(other), func(o *job) bool { return o.lostLease || o.attempts+1 == r.MaxAttempts && o.started })
+			r.require(mayBePostponed || slices.ContainsFunc(r.sameKey(other), holdsKey), "queue/backoff-frees-key", j, "it overtook %v, whose key was free", other)
+		}
+	}
+}
+
 // keyChangedSince reports whether a job with the key of j has had an event, or reached the end of a delay, since t. The
 // last event of leasing, which is being checked, does not count.
 func (r *replay) keyChangedSince(j, leasing *job, t time.Duration) bool {
@@ -140,7 +157,7 @@ func (r *replay) checkKeyLimit(j *job, e Event) {
 	for _, other := range r.sameKey(j) {
 		mayHaveExpired := e.At+r.topic.Slack >= other.earliestExpiry()
 		backingOff := other.state == StateRetrying && e.At+r.topic.Slack < other.readyAt && !mayHaveExpired
-		if other != j && (other.state == StateLeased || backingOff) {
+		if other != j && (other.state == StateLeased || backingOff && !r.BackoffFreesKey) {
 			held++
 		}
 		unfinished := !other.state.Ended() && other.state != StateDying && !mayHaveExpired
@@ -158,9 +175,17 @@ func replaces(newer, older *job) bool {
 	return !newer.Redriven && newer.Offset > older.Offset && (older.Redriven || newer.Sequence >= older.Sequence)
 }
 
-// checkNotReplaced requires that no newer job of the key arrived while j was ready.
+// replacesOriginal reports whether a job that precedes a redriven one was newer than the job that died.
+func (r *replay) replacesOriginal(newer, redriven *job) bool {
+	original := r.originals[redriven.Number]
+	return redriven.Redriven && original != nil && newer.Offset < redriven.Offset && replaces(newer, original)
+}
+
+// checkNotReplaced requires that no newer job of the key arrived while j was ready, or before it was redriven.
 func (r *replay) checkNotReplaced(j *job, e Event) {
 	for _, other := range r.sameKey(j) {
+		broughtBack := !j.started && r.replacesOriginal(other, j) && !r.suspended(e.At, e.At, SuspendedLatest)
+		r.require(!broughtBack, "queue/latest-redrive", j, "its original was replaced by %v, which is %s", other, other.state)
 		// A job that has run may be retried after a newer one has started or ended.
 		metWhileReady := !j.started || r.awaitsFirstLease(other, e.At)
 		replaced := replaces(other, j) && metWhileReady && r.visibleBefore(other, e.At)
@@ -173,7 +198,7 @@ func (r *replay) checkNotReplaced(j *job, e Event) {
 func (r *replay) checkReplacement(j *job, e Event) {
 	newer := r.jobs[Address{j.Partition, j.supersededBy}]
 	sameKey := newer != nil && newer.publish.Key == j.publish.Key && j.publish.Key != ""
-	r.require(r.Latest && sameKey && replaces(newer, j), "queue/latest", j, "it cannot be replaced by %v", newer)
+	r.require(r.Latest && sameKey && (replaces(newer, j) || r.replacesOriginal(newer, j)), "queue/latest", j, "it cannot be replaced by %v", newer)
 	waiting := j.state == StateReady || j.state == StateRetrying && e.At+r.topic.Slack >= j.readyAt
 	r.require(waiting, "queue/latest", j, "it was replaced while it was %s", j.state)
 }

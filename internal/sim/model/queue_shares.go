@@ -48,10 +48,8 @@ type tenant struct {
 
 // checkFairness requires that two keys get about equal shares for as long as both have jobs waiting.
 func (r *replay) checkFairness() {
-	// With these, a key that has jobs may not be able to take its turn. Limits on jobs in flight count in each partition.
-	const defaultInFlight = 1000
-	partitionsCanBlock := len(r.partitions) > 1 && min(r.MaxInFlight, r.ConsumerInFlight) < defaultInFlight
-	if !r.Fair || r.KeyInFlight > 0 || r.Latest || partitionsCanBlock {
+	// With these, a key that has jobs may not be able to take its turn.
+	if !r.Fair || r.KeyInFlight > 0 || r.Latest || r.partitionsCanBlock() {
 		return
 	}
 	var tenants []tenant
@@ -65,10 +63,6 @@ func (r *replay) checkFairness() {
 			tenants = append(tenants, t)
 		}
 		jobsOf[t] = append(jobsOf[t], j)
-	}
-	rule := Rule("queue/fair")
-	if r.RatePerSecond > 0 && len(r.partitions) > 1 {
-		rule = "queue/fair-under-rate"
 	}
 	// A key can get ahead by what the workers take at once.
 	tolerance := float64(4 + r.Slots)
@@ -98,8 +92,37 @@ func (r *replay) checkFairness() {
 				lead[ahead] = 0
 			}
 			if lead[ahead] > tolerance {
-				r.verdict.Require(false, rule, "queue %s, at %v: key %s is %.0f deliveries ahead of key %s, which had jobs waiting all the time",
+				r.verdict.Require(false, "queue/fair", "queue %s, at %v: key %s is %.0f deliveries ahead of key %s, which had jobs waiting all the time",
 					r.Name, e.At, served.key, lead[ahead], other.key)
+				return
+			}
+		}
+	}
+}
+
+// partitionsCanBlock reports whether one partition can reach a limit on jobs in flight while others deliver.
+func (r *replay) partitionsCanBlock() bool {
+	const defaultInFlight = 1000
+	return len(r.partitions) > 1 && min(r.MaxInFlight, r.ConsumerInFlight) < defaultInFlight
+}
+
+// priorityNotice is how long workers may take to hear of a job in another partition.
+const priorityNotice = 100 * time.Millisecond
+
+// checkPrioritiesUnderRate requires that a queue with strict priorities spends its rate on the highest one in any partition.
+func (r *replay) checkPrioritiesUnderRate() {
+	if !r.StrictPriorities || r.RatePerSecond == 0 || r.KeyInFlight > 0 || r.Latest || r.partitionsCanBlock() {
+		return
+	}
+	all := slices.Concat(r.partitions...)
+	for _, e := range r.leases() {
+		if !r.topic.Calm(e.At) || r.suspended(e.At, e.At, SuspendedPriorities) {
+			continue
+		}
+		j, known := r.jobs[e.Address], e.At-r.topic.Slack-priorityNotice
+		for _, other := range all {
+			if other.publish.Priority < j.publish.Priority && r.visibleBefore(other, known) && r.wasWaiting(other, e.At+r.topic.Slack) {
+				r.require(false, "queue/priority-under-rate", j, "at %v it overtook %v", e.At, other)
 				return
 			}
 		}

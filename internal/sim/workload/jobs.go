@@ -93,10 +93,34 @@ func (w *jobs) createQueue(ctx context.Context, name string) (err error) {
 	if _, err := w.admin.CreateSubscription(ctx, jobsTopic, spec, true); err != nil {
 		return err
 	}
+	if w.On(name+".partial_changes", 20) {
+		w.changeBackoffsSingly(ctx, q)
+	}
 	w.queues = append(w.queues, q)
 	w.history.Queues = append(w.history.Queues, q.Queue)
 	q.handle, err = w.admin.Queue(jobsTopic, name, client.NoCreate())
 	return err
+}
+
+// changeBackoffsSingly changes one limit of the backoff at a time, and finally restores both.
+func (w *jobs) changeBackoffsSingly(ctx context.Context, q *jobQueue) {
+	current := q.QueueSettings
+	change := func(id protocol.SettingID, field *time.Duration, value time.Duration) {
+		before := *field
+		*field = value
+		spec := protocol.SubscriptionSpec{Name: q.Name, Settings: protocol.SubscriptionSettings{{ID: id, Value: uint64(value.Milliseconds())}}}
+		_, err := w.admin.AlterSubscription(ctx, jobsTopic, spec)
+		w.Require((err == nil) == current.Valid(), "queue/settings", "a backoff from %v to %v got the answer %v", current.BackoffMin, current.BackoffMax, err)
+		if err != nil {
+			*field = before
+		}
+	}
+	change(protocol.SettingBackoffMin, &current.BackoffMin, 30*time.Second)
+	change(protocol.SettingBackoffMax, &current.BackoffMax, time.Hour)
+	change(protocol.SettingBackoffMin, &current.BackoffMin, 5*time.Minute)
+	change(protocol.SettingBackoffMax, &current.BackoffMax, 2*time.Minute)
+	change(protocol.SettingBackoffMin, &current.BackoffMin, q.BackoffMin)
+	change(protocol.SettingBackoffMax, &current.BackoffMax, q.BackoffMax)
 }
 
 func (w *jobs) chooseQueueSettings(name string) *Settings {
@@ -119,8 +143,8 @@ func (w *jobs) chooseQueueSettings(name string) *Settings {
 		return s
 	}
 	s.Maybe("fair", 45, "yes")
-	if !ordered {
-		s.Maybe("key_in_flight", 20, "1", "2")
+	if !ordered && s.Maybe("key_in_flight", 20, "1", "2") && !w.HeldBefore("0.6.0") {
+		s.Maybe("backoff_frees_key", 50, "yes")
 	}
 	if s.Maybe("latest", 25, "yes") {
 		s.Maybe("quiet", 50, "100ms", "600ms")
@@ -143,6 +167,7 @@ func rulesOf(s *Settings) model.QueueSettings {
 		KeyInFlight:      max(s.Get("key_in_flight"), s.Get("ordered")),
 		Quiet:            s.Duration("quiet"),
 		Ordered:          s.IsOn("ordered"),
+		BackoffFreesKey:  s.IsOn("backoff_frees_key"),
 		Fair:             s.IsOn("fair"),
 		Latest:           s.IsOn("latest"),
 		StrictPriorities: s.IsOn("strict_lanes"),

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -41,7 +42,7 @@ func (w *jobs) readFinalState(ctx context.Context) error {
 	}
 	for _, q := range w.queues {
 		q.Counts, err = w.counts(ctx, q)
-		err = errors.Join(err, w.readStatuses(ctx, q), w.readLetters(ctx, q), w.readOutputs(ctx, q))
+		err = errors.Join(err, w.readWithdrawn(ctx, q), w.readStatuses(ctx, q), w.readLetters(ctx, q), w.readOutputs(ctx, q))
 		if err != nil {
 			return fmt.Errorf("queue %s: %w", q.Name, err)
 		}
@@ -111,6 +112,9 @@ func (w *jobs) readTraces(ctx context.Context, stored map[model.Address]*model.M
 		q.Trace = traces[q.Name]
 		for _, e := range q.Trace {
 			w.Reach("event " + string(e.Kind))
+			if newer := jobwire.SupersededBy(e.Reason); newer != 0 && newer < e.Offset {
+				w.Reach("redriven job whose original was replaced")
+			}
 		}
 	}
 	return nil
@@ -123,6 +127,15 @@ func (w *jobs) eventOf(address model.Address, e protocol.TraceEvent) model.Event
 		event.Until = w.Since(time.Unix(0, int64(e.Until)))
 	}
 	return event
+}
+
+func (w *jobs) readWithdrawn(ctx context.Context, q *jobQueue) error {
+	if w.HeldBefore("0.6.0") {
+		return nil
+	}
+	answer, _, err := w.askActivity(ctx, q)
+	q.Withdrawn = &model.Withdrawn{Cancelled: int(answer.Cancelled), Replaced: int(answer.Superseded)}
+	return err
 }
 
 func (w *jobs) readStatuses(ctx context.Context, q *jobQueue) error {

@@ -15,19 +15,24 @@ func BacklogBytes(c *Choices) int64 { return Pick[int64](c, "backlog_bytes", 15,
 // ScanSteps chooses broker.Options.ScanSteps.
 func ScanSteps(c *Choices) int { return Pick(c, "scan_steps", 30, 0, 3, 20) }
 
+// askActivity returns an error unless the answer covers all partitions.
+func (w *jobs) askActivity(ctx context.Context, q *jobQueue) (answer activity.Queue, call model.Call, err error) {
+	call, err = w.Call(func() error {
+		return w.admin.Ask(ctx, protocol.OpSubscriptionActivity, jobsTopic, &protocol.SubscriptionName{Name: q.Name}, &answer)
+	})
+	if err == nil && answer.Measured < answer.Partitions {
+		err = fmt.Errorf("queue %s: %s", q.Name, answer.Diagnosis)
+	}
+	return answer, call, err
+}
+
 // diagnose records a queue's account and its suspended rules. It returns an error if any is, or if the broker cannot tell.
 func (w *jobs) diagnose(ctx context.Context, q *jobQueue) error {
 	ctx, cancel := context.WithTimeout(ctx, operatorPatience)
 	defer cancel()
-	var answer activity.Queue
-	call, err := w.Call(func() error {
-		return w.admin.Ask(ctx, protocol.OpSubscriptionActivity, jobsTopic, &protocol.SubscriptionName{Name: q.Name}, &answer)
-	})
+	answer, call, err := w.askActivity(ctx, q)
 	if err != nil {
 		return err
-	}
-	if answer.Measured < answer.Partitions {
-		return fmt.Errorf("queue %s: %s", q.Name, answer.Diagnosis)
 	}
 	d := model.Diagnosis{Call: call, Account: w.accountOf(&answer)}
 	for _, rule := range answer.Suspended {

@@ -30,6 +30,14 @@ var controlCases = []testCase{
 		s.ran("a1#1", "a2#1", "b1#1")
 	}},
 
+	{"a job in backoff can free its key", []Feature{Queues, JobControl}, func(s *scene) {
+		s.queue("q", "key_in_flight=1", "backoff_frees_key=yes", "backoff_min=1h", "backoff_max=1h")
+		s.putKeyed("a1", "a2")
+		s.work(Worker{Start: steps{"a1": {Result: Fail}}.start})
+		s.awaitCounts("q", counts{Acked: 1, Retrying: 1})
+		s.ran("a1#1", "a2#1")
+	}},
+
 	{"the latest job of a key runs after its quiet period", []Feature{Queues, Statuses, JobControl}, func(s *scene) {
 		s.queue("q", "latest=yes", "quiet=2s")
 		s.putKeyed("a1", "a2")

@@ -9,7 +9,8 @@ const warnings = {
   cleanup: 'Compaction removes all but the latest message of each key.',
   ttl: 'Queues stop delivering messages that are older than this.',
   latest: 'Turning this on discards all but the newest ready job of each key.',
-  retain: 'Turning this off removes the unsettled jobs that are older than the retention within seconds.',
+  retain: 'Turning this off removes the unsettled jobs that are older than the retention within seconds, and the results of such jobs.',
+  backoff_frees_key: 'Turning this on lets later jobs of a key run before one that waits for a retry.',
 };
 
 // settingsTable shows the settings of kind "topic" or "queue" of the object at target.

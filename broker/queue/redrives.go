@@ -1,0 +1,69 @@
+package queue
+
+import (
+	"strconv"
+
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// With Config.Latest, a message that has since been settled may have replaced the original of a redriven one. Only the
+// log has that, so the redriven message and its key wait until the owner has searched it.
+
+// awaitCheck makes the key of a waiting message wait for CheckedRedrive.
+func (t *turns) awaitCheck(k *keyState, hash, offset uint64) {
+	if t.unchecked == nil {
+		t.unchecked = make(map[uint64]uint64)
+	}
+	t.unchecked[offset] = hash
+	k.unchecked++
+}
+
+// endChecks is called for the messages of a key that need no check any more. t may be nil.
+func (t *turns) endChecks(k *keyState, base, end uint64) {
+	for offset := base; offset < end && k.unchecked > 0; offset++ {
+		if _, found := t.unchecked[offset]; !found {
+			continue
+		}
+		delete(t.unchecked, offset)
+		k.unchecked--
+		if len(t.unchecked) == 0 {
+			t.unchecked = nil // deleting releases no memory
+		}
+	}
+}
+
+// UncheckedRedrives returns up to most offsets, in no order, of redriven messages that wait for CheckedRedrive. See
+// LeaseRequest.CheckRedrives.
+func (q *Queue) UncheckedRedrives(most int) (offsets []uint64) {
+	t := q.turns()
+	if t == nil {
+		return nil
+	}
+	for offset := range t.unchecked {
+		if len(offsets) == most {
+			break
+		}
+		offsets = append(offsets, offset)
+	}
+	return offsets
+}
+
+// CheckedRedrive discards a redriven message if the message at replacedBy has replaced its original. With 0, it may be
+// leased. It has no effect on a message that is not among the UncheckedRedrives.
+func (q *Queue) CheckedRedrive(offset, replacedBy uint64, now int64, rec *protocol.SettleRecord) {
+	t := q.turns()
+	if t == nil {
+		return
+	}
+	hash, found := t.unchecked[offset]
+	switch {
+	case !found:
+	case replacedBy != 0:
+		q.Discard(offset, jobwire.ReasonSuperseded+strconv.FormatUint(replacedBy, 10), now, rec)
+	default:
+		k := q.ordered.keys[hash]
+		t.endChecks(k, offset, offset+1)
+		t.place(k)
+	}
+}

@@ -1,0 +1,195 @@
+package partition
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// When a rate is the limit, the bucket decides which job runs next, and not the worker. In a queue with fair or
+// strict_lanes, partitions therefore ask for one lane at a time and say how many keys wait in it. The bucket serves them
+// by weighted fair queuing on two levels: lanes by their weights or strictly, and within a lane, partitions by their keys.
+
+const (
+	// grantGrace is how long a partition that has more jobs keeps its place after a grant, so that it can ask again.
+	grantGrace = 100 * time.Millisecond
+	// flowMemory is what a flow takes with the spare capacity of its list, in bytes.
+	flowMemory = 96
+)
+
+// flow is one lane of one partition.
+type flow struct {
+	seam.Demand
+	partition uint32
+	served    float64 // virtual time: tokens for each key
+	until     int64   // when it loses its place, ns since 1970
+	refused   bool    // it waits for the time that it was told
+}
+
+// demands is the state of the shared bucket for a queue with fair or strict_lanes.
+//
+// Ownership: guarded by state.mu of partition 0. Bounds: protocol.Lanes flows for each partition.
+type demands struct {
+	flows []flow
+	lanes [protocol.Lanes]struct {
+		served float64 // virtual time: tokens for each unit of laneWeight
+		clock  float64 // the highest virtual time at which one of its flows was served
+	}
+	clock float64 // the same for lanes
+}
+
+// laneWeight is 1 for the lowest lane.
+func laneWeight(lane protocol.Lane) float64 {
+	return float64(protocol.LaneWeights[lane]) / float64(protocol.LaneWeights[protocol.Lanes-1])
+}
+
+// memory accepts a nil receiver.
+func (d *demands) memory() int64 {
+	if d == nil {
+		return 0
+	}
+	return int64(len(d.flows)) * flowMemory
+}
+
+// grantByDemand is grant for a queue with fair or strict_lanes.
+func (l *limiter) grantByDemand(r seam.TokenRequest, strict bool, now int64) (g seam.TokenGrant) {
+	l.tokens += float64(r.Unused)
+	l.fill(l.perSecond(), now)
+	if l.demands == nil {
+		l.demands = new(demands)
+	}
+	if r.Demand.Keys == 0 || r.Demand.Lane >= protocol.Lanes { // release 0.5.0 states no demand
+		r.Demand = seam.Demand{Lane: protocol.LaneNormal, Keys: 1, Ready: r.Want}
+	}
+	d, capacity := l.demands, bucketCapacity(l.perSecond())
+	f := d.flowOf(r.Partition, r.Demand)
+	if r.Want == 0 {
+		d.charge(f, -r.Unused)
+		f.until = 0
+		if r.KeepTurn {
+			f.refused, f.until = true, now+int64(turnGrace)
+		}
+		return g
+	}
+	d.limitCredit(f, capacity, now)
+	ahead := d.aheadOf(f, strict, now)
+	// A full bucket serves whoever asks, so that no rate is lost to a partition whose workers are busy.
+	reserved := max(float64(ahead.refused), min(float64(ahead.jobs), capacity-1))
+	free := l.tokens - reserved
+	if ahead.urgent > 0 {
+		free = min(0, free-float64(ahead.urgent))
+	}
+	f.refused = free < 1
+	if f.refused {
+		g.Wait = timeToAccrue(min(1-free, l.perSecond()*longestTokenWait.Seconds()), l.perSecond())
+		f.until = now + int64(g.Wait+turnGrace)
+		return g
+	}
+	g.Tokens = min(r.Want, int(free))
+	l.tokens -= float64(g.Tokens)
+	lane := &d.lanes[f.Lane]
+	lane.clock, d.clock = max(lane.clock, f.served), max(d.clock, lane.served)
+	d.charge(f, g.Tokens)
+	f.until = now + int64(grantGrace)
+	return g
+}
+
+// flowOf records a demand. The result is valid until the next call.
+func (d *demands) flowOf(partition uint32, demand seam.Demand) *flow {
+	i := slices.IndexFunc(d.flows, func(f flow) bool { return f.partition == partition && f.Lane == demand.Lane })
+	if i < 0 {
+		i = len(d.flows)
+		d.flows = append(d.flows, flow{partition: partition})
+	}
+	d.flows[i].Demand = demand
+	return &d.flows[i]
+}
+
+func (f *flow) inLine(now int64) bool { return f.Ready > 0 && now < f.until }
+
+// charge counts tokens that a flow has got, or with a negative number given back.
+func (d *demands) charge(f *flow, tokens int) {
+	f.served += float64(tokens) / float64(f.Keys)
+	f.Ready -= max(tokens, 0)
+	d.lanes[f.Lane].served += float64(tokens) / laneWeight(f.Lane)
+}
+
+// limitCredit keeps a flow and its lane from saving up turns. They may be one round behind. While they are in line they
+// may also be owed a full bucket, which others can take during one wait.
+func (d *demands) limitCredit(f *flow, capacity float64, now int64) {
+	flowCredit, laneCredit := 1.0, 1.0
+	if f.inLine(now) {
+		flowCredit += capacity / float64(f.Keys)
+	}
+	if slices.ContainsFunc(d.flows, func(other flow) bool { return other.Lane == f.Lane && other.inLine(now) }) {
+		laneCredit += capacity / laneWeight(f.Lane)
+	}
+	lane := &d.lanes[f.Lane]
+	f.served = max(f.served, lane.clock-flowCredit)
+	lane.served = max(lane.served, d.clock-laneCredit)
+}
+
+// precedence is what should be served before the next job of a flow.
+type precedence struct {
+	jobs    int
+	refused int // the flows of those jobs that wait for a token
+	urgent  int // further jobs, of higher lanes in a queue with strict_lanes
+}
+
+func (d *demands) aheadOf(f *flow, strict bool, now int64) precedence {
+	var ofLane [protocol.Lanes]precedence
+	turn := f.served + 1/float64(f.Keys)
+	for i := range d.flows {
+		other := &d.flows[i]
+		if other == f || !other.inLine(now) {
+			continue
+		}
+		jobs := other.Ready
+		if other.Lane == f.Lane {
+			jobs = turnsBefore(turn, other.served, float64(other.Keys), jobs)
+		}
+		ofLane[other.Lane].jobs += jobs
+		if other.refused && jobs > 0 {
+			ofLane[other.Lane].refused++
+		}
+	}
+	ahead := ofLane[f.Lane]
+	laneTurn := d.lanes[f.Lane].served + 1/laneWeight(f.Lane)
+	for lane := range protocol.Lanes {
+		switch waiting := ofLane[lane]; {
+		case strict && lane < f.Lane:
+			ahead.urgent += waiting.jobs
+		case !strict && lane != f.Lane:
+			jobs := turnsBefore(laneTurn, d.lanes[lane].served, laneWeight(lane), waiting.jobs)
+			ahead.jobs += jobs
+			ahead.refused += min(jobs, waiting.refused)
+		}
+	}
+	return ahead
+}
+
+// turnsBefore returns how many of its jobs a flow or lane of that weight is due before a virtual time. Ties do not count.
+func turnsBefore(turn, served, weight float64, jobs int) int {
+	const roundingError = 1e-6
+	turns := math.Ceil((turn-served)*weight-roundingError) - 1
+	return int(max(0, min(turns, float64(jobs))))
+}
+
+// sharesByDemand reports whether the queue has rules that its shared bucket must apply. state.mu is held.
+func (q *queueState) sharesByDemand() bool {
+	return q.isStrict() || q.spec.Settings.Get(protocol.SettingFair) != 0
+}
+
+// isStrict reports whether the queue has the setting strict_lanes. state.mu is held.
+func (q *queueState) isStrict() bool { return q.spec.Settings.Get(protocol.SettingStrictLanes) != 0 }
+
+// demandOf describes the highest lane of ready, which has messages. state.mu is held.
+func (q *queueState) demandOf(ready *[protocol.Lanes]uint64) seam.Demand {
+	lane := highestLane(ready)
+	keys, _ := q.machine.FairKeys()
+	inFlightRoom := q.spec.Settings.Get(protocol.SettingMaxInFlight) - q.machine.Counts().Leased
+	return seam.Demand{Lane: lane, Keys: max(1, keys[lane]), Ready: int(min(ready[lane], inFlightRoom))}
+}

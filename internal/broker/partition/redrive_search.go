@@ -1,0 +1,214 @@
+package partition
+
+import (
+	"errors"
+	"hash/maphash"
+	"slices"
+
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// In a queue with latest, a redriven job must not run if its key has had a newer job since the original. The queue has
+// forgotten the keys of ended jobs, so a search reads the log backward from the redriven job to its original, which it
+// recognizes by key and value. The search runs with the backfills, without state.mu, and only those keys wait for it.
+
+const (
+	// searchedTogether is how many redriven jobs share one pass over the log.
+	searchedTogether = 16 << 10
+	// The offsets that one step reads. Their number adapts, so that a step reads about backfillStepBytes.
+	firstSearchWindow, largestSearchWindow = 16, 16 << 10
+)
+
+// redriveSearch is one pass over the log.
+//
+// Ownership: the goroutine of RunBackfills.
+type redriveSearch struct {
+	first, end uint64 // the offsets that are still to be read
+	window     uint64
+
+	unreached []uint64                  // the redriven jobs before end, ascending
+	open      map[uint64][]*redrivenJob // by the hash of the key: those whose originals are still to be found
+	decided   []*redrivenJob
+}
+
+// keyedJob is what a search keeps of a record that has a key.
+type keyedJob struct {
+	offset     uint64
+	key, value uint64 // hashes; key includes the type, because a job replaces only those of its type
+	published  uint64 // see publishedAt
+}
+
+// redrivenJob is a job for which a search runs.
+type redrivenJob struct {
+	keyedJob
+	newest keyedJob // of the jobs of its key that were read, the one that was published last; offset 0 = none
+}
+
+func newRedriveSearch(first uint64, offsets []uint64) *redriveSearch {
+	slices.Sort(offsets)
+	return &redriveSearch{first: first, window: firstSearchWindow, unreached: offsets, open: make(map[uint64][]*redrivenJob)}
+}
+
+func (s *redriveSearch) done() bool { return len(s.open) == 0 && len(s.unreached) == 0 }
+
+// step reads one window of about that many bytes. After an error it can be repeated.
+func (s *redriveSearch) step(log *storage.Log, stepBytes int) error {
+	if len(s.open) == 0 {
+		s.end = s.unreached[len(s.unreached)-1] + 1
+	}
+	s.first = min(max(s.first, log.Start()), s.end)
+	from := s.end - min(s.window, s.end-s.first)
+	jobs, bytes, err := readKeyedJobs(log, from, s.end)
+	if err != nil {
+		return err
+	}
+	if bytes > stepBytes {
+		s.window = max(s.window/2, firstSearchWindow)
+	} else {
+		s.window = min(s.window*2, largestSearchWindow)
+	}
+	for _, job := range slices.Backward(jobs) {
+		s.giveUpFrom(job.offset + 1)
+		s.visit(job)
+	}
+	s.giveUpFrom(from)
+	s.end = from
+	if from == s.first { // the remaining originals are gone, so any job of their keys is newer
+		s.giveUpFrom(0)
+		for _, open := range s.open {
+			s.decided = append(s.decided, open...)
+		}
+		clear(s.open)
+	}
+	return nil
+}
+
+// giveUpFrom decides the unreached jobs from an offset on. They cannot be read, which their delivery reports.
+func (s *redriveSearch) giveUpFrom(offset uint64) {
+	i, _ := slices.BinarySearch(s.unreached, offset)
+	for _, unreadable := range s.unreached[i:] {
+		s.decided = append(s.decided, &redrivenJob{keyedJob: keyedJob{offset: unreadable}})
+	}
+	s.unreached = s.unreached[:i]
+}
+
+// visit takes the jobs in descending order.
+func (s *redriveSearch) visit(job keyedJob) {
+	if last := len(s.unreached) - 1; last >= 0 && s.unreached[last] == job.offset {
+		s.unreached = s.unreached[:last]
+		s.open[job.key] = append(s.open[job.key], &redrivenJob{keyedJob: job})
+		return
+	}
+	if job.published == 0 || s.open[job.key] == nil { // a redriven job replaces nothing
+		return
+	}
+	s.open[job.key] = slices.DeleteFunc(s.open[job.key], func(r *redrivenJob) bool {
+		isOriginal := job.value == r.value
+		if isOriginal {
+			if r.newest.published < job.published { // a delayed job replaces none that was published after it
+				r.newest = keyedJob{}
+			}
+			s.decided = append(s.decided, r)
+		} else if job.published > r.newest.published {
+			r.newest = job
+		}
+		return isOriginal
+	})
+	if len(s.open[job.key]) == 0 {
+		delete(s.open, job.key)
+	}
+}
+
+// readKeyedJobs returns the jobs with a key in [from, end), and the bytes that it has read. It leaves out those that are
+// removed or damaged.
+func readKeyedJobs(log *storage.Log, from, end uint64) (jobs []keyedJob, bytes int, err error) {
+	c := recordCursor{reader: log.FrameReader()}
+	defer c.reader.Close()
+	for offset := from; offset < end; offset++ {
+		record := c.at(offset)
+		if gap, compacted := errors.AsType[*storage.GapError](c.err); compacted {
+			offset = max(offset, gap.Next-1)
+		}
+		if isDiskFailure(c.err) {
+			return nil, 0, c.err
+		}
+		if record.Key != nil {
+			key := maphash.Comparable(keySeed, [2]uint64{maphash.Bytes(keySeed, record.Key), jobTypeOf(&record)})
+			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.publishedIndex(&record)})
+		}
+	}
+	return jobs, c.bytes, nil
+}
+
+// requestRedriveSearch follows a call in which the queue may have read keys. state.mu is held.
+func (q *queueState) requestRedriveSearch() {
+	if q.search == nil && len(q.machine.UncheckedRedrives(1)) > 0 {
+		q.part.rt.backfills.Put(q.part)
+	}
+}
+
+// stepRedriveSearches does one step for each queue that has redriven jobs to check, and reports whether there was any.
+func (p *Partition) stepRedriveSearches() (more bool, err error) {
+	for _, q := range p.state.list() {
+		s, err := q.currentRedriveSearch()
+		if err != nil {
+			return true, err
+		}
+		if s == nil {
+			continue
+		}
+		more = true
+		if !s.done() {
+			err = s.step(p.log, int(p.rt.scaled(backfillStepBytes)))
+		}
+		if err == nil {
+			err = q.applyRedriveSearch(s)
+		}
+		if err != nil {
+			return true, err
+		}
+	}
+	return more, nil
+}
+
+// currentRedriveSearch begins a search if the queue has none and needs one.
+func (q *queueState) currentRedriveSearch() (*redriveSearch, error) {
+	if _, err := q.part.openServed(); err != nil {
+		return nil, err
+	}
+	defer q.part.unlockState()
+	if q.search == nil {
+		if offsets := q.machine.UncheckedRedrives(searchedTogether); len(offsets) > 0 {
+			q.search = newRedriveSearch(q.machine.Start(), offsets)
+		}
+	}
+	return q.search, nil
+}
+
+// applyRedriveSearch tells the queue what a search has decided. If that fails, the queue is rebuilt and asks again.
+func (q *queueState) applyRedriveSearch(s *redriveSearch) error {
+	if len(s.decided) == 0 {
+		return nil
+	}
+	p := q.part
+	st, err := p.openServedForChange()
+	if err != nil {
+		return err
+	}
+	if st.queues[q.generation] != q { // it was removed
+		p.unlockState()
+		return nil
+	}
+	for _, job := range s.decided {
+		q.machine.CheckedRedrive(job.offset, job.newest.offset, st.now, &st.record)
+	}
+	s.decided = nil
+	if s.done() {
+		q.search = nil
+	}
+	p.rt.Counts.noteSuperseded(st.record.Items)
+	_, ready, err := p.appendSettled(p.log, q)
+	p.unlockState(q)
+	q.refresh(ready)
+	return err
+}

@@ -1,0 +1,143 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// A job's status and result can be read only while the log has the job. In a queue with retain, the topic's retention
+// therefore counts from the end of a job. The ends are read from the log, so they survive restarts and take no memory.
+
+// recentEnd is a range of jobs that ended within the topic's retention.
+type recentEnd struct {
+	base, end uint64
+	queue     *queueState
+	at        int64 // ns since 1970
+}
+
+// keepsOutcome reports whether a settlement ends jobs whose outcome is kept. A purge and a time to live are meant to
+// discard jobs, so they keep nothing.
+func keepsOutcome(it *protocol.Settled) bool {
+	switch stateAfter(it.Verb) {
+	case protocol.StateAcked, protocol.StateDead:
+		return true
+	case protocol.StateExpired:
+		return strings.HasPrefix(it.Reason, jobwire.ReasonCancelled) || strings.HasPrefix(it.Reason, jobwire.ReasonSuperseded)
+	}
+	return false
+}
+
+// oldestRecentEnd returns the lowest offset before stop of a job that a queue with retain has recently ended, or stop.
+// r.turn is held.
+func (r *retention) oldestRecentEnd(ctx context.Context, log *storage.Log, retention time.Duration, stop uint64) (uint64, error) {
+	p := r.part
+	if last := r.lastEnd; last.queue != nil && last.base >= log.Start() && age(last.at, p.rt.Now()) <= retention && last.queue.stillRetains() {
+		// An older job may have ended since, which matters only if it lies in an earlier segment.
+		if before, err := log.Trim(last.base, math.MaxUint64, true); err == nil && before.Start <= log.Start() {
+			return min(stop, log.Start()), nil
+		}
+	}
+	oldest := recentEnd{base: stop}
+	for _, q := range p.state.list() {
+		err := q.eachRecentEnd(ctx, log, retention, oldest.base, func(ends []recentEnd) bool {
+			for _, e := range ends {
+				if e.base < oldest.base {
+					oldest = e
+				}
+			}
+			return len(ends) == 0
+		})
+		if err != nil {
+			return 0, err
+		}
+	}
+	r.lastEnd = oldest
+	return oldest.base, nil
+}
+
+// stillRetains is retains for a caller that does not hold state.mu.
+func (q *queueState) stillRetains() bool {
+	q.part.lockState()
+	defer q.part.unlockState()
+	return !q.removed && q.retains()
+}
+
+// eachRecentEnd passes the recent ends of the jobs before stop to more, until that returns false. Each call has higher
+// offsets than the one before. A queue without retain has none. It reads without state.mu.
+func (q *queueState) eachRecentEnd(ctx context.Context, log *storage.Log, retention time.Duration, stop uint64, more func([]recentEnd) bool) error {
+	if retention == 0 || !q.stillRetains() {
+		return nil
+	}
+	p := q.part
+	old, _ := overdue(log, retention, 0, false)
+	recent := logindex.Range{First: old.Index + 1, Last: log.Written().Index}
+	var ends []recentEnd
+	var record protocol.SettleRecord
+	for from := log.Start(); from < stop; {
+		now := p.lockState().now
+		ranges, until := q.worked.FindGroup(from)
+		p.unlockState()
+		until, ends = min(until, stop), ends[:0]
+		_, err := scanRanges(ctx, log, ranges, recent, func(f protocol.Frame) (bool, error) {
+			at := int64(f.Header().Timestamp())
+			if age(at, now) > retention || !readSettlement(f, &record) || record.Generation != q.generation {
+				return false, nil
+			}
+			for i := range record.Items {
+				if it := &record.Items[i]; it.Base < until && it.End() > from && keepsOutcome(it) {
+					ends = append(ends, recentEnd{base: max(it.Base, from), end: min(it.End(), until), queue: q, at: at})
+				}
+			}
+			return false, nil
+		})
+		if _, damaged := errors.AsType[*storage.CorruptError](err); err != nil && !damaged { // a status cannot read past damage either
+			return err
+		}
+		if !more(ends) {
+			break
+		}
+		from = until
+	}
+	return nil
+}
+
+// readSettlement decodes a SETTLE record, also as the input of a transaction, and reports whether f is one.
+func readSettlement(f protocol.Frame, record *protocol.SettleRecord) bool {
+	if f.Opcode() == protocol.ControlTxn {
+		var err error
+		if f, err = txn.InputOf(f); err != nil {
+			return false
+		}
+	}
+	return f.Opcode() == protocol.ControlSettle && record.Decode(f.Body()) == nil
+}
+
+// withRecentEnds adds the recently ended jobs before stop to those that a thinning keeps, if all together are few.
+func (p *Partition) withRecentEnds(ctx context.Context, log *storage.Log, stop uint64, kept keptOffsets) (_ keptOffsets, few bool, err error) {
+	most := mostKept(log, stop)
+	for _, q := range p.state.list() {
+		err := q.eachRecentEnd(ctx, log, p.topic.Settings().Retention, stop, func(ends []recentEnd) bool {
+			for _, e := range ends {
+				for offset := e.base; offset < e.end && uint64(len(kept)) <= most; offset++ {
+					kept = append(kept, offset)
+				}
+			}
+			return uint64(len(kept)) <= most
+		})
+		if err != nil {
+			return nil, false, err
+		}
+	}
+	slices.Sort(kept)
+	return kept, uint64(len(kept)) <= most, nil
+}
