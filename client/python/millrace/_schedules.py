@@ -2,7 +2,8 @@
 
 During a rolling deploy, workers with different declarations run side by side, and none can tell which is newer.
 So a worker renews a timestamp on the schedules that match its code, and it replaces or deletes another schedule only
-after the renewals have stopped.
+after it has watched the renewals stop. The age of a timestamp would not show that: it also grows during an outage and
+while no worker runs, and it depends on another machine's clock.
 """
 
 import hashlib
@@ -88,11 +89,13 @@ class Stamp(NamedTuple):
 
     @staticmethod
     def of(schedule: Fields) -> "Stamp":
-        """A schedule that was set by hand has no stamp, and counts as expired."""
         for header in schedule.get("headers", ()):
             if header.get("name") == HEADER and (match := re.fullmatch(r"(\w+):(\d{1,18})", header.get("value", ""))):
                 return Stamp(match[1], int(match[2]))
-        return Stamp("", 0)
+        return NO_STAMP
+
+
+NO_STAMP = Stamp("", 0)  # of a schedule that is missing, or was set by hand
 
 
 class Synchronizer:
@@ -103,23 +106,42 @@ class Synchronizer:
         self._topic = queues.topic(queue)
         self._declared = declared
         self._starting = True  # a deploy takes effect at once, so the first pass overrides other workers
+        self._unchanged: dict[tuple[str, Stamp], int] = {}  # for how many passes a schedule has had this stamp
 
     def sync(self, now: float) -> None:
+        """Makes one pass. A schedule that the broker refuses raises its error after the others are done."""
+        # If the listing fails, the counts start again: in an outage, other workers cannot renew their schedules.
+        earlier, self._unchanged = self._unchanged, {}
         stamps = {schedule["name"]: Stamp.of(schedule) for schedule in self._list()}
-        for name, declaration in self._declared.items():
-            stamp = stamps.get(name)
-            if stamp and stamp.digest == declaration.digest():
-                if now - stamp.renewed_at >= RENEW_AFTER:
-                    self._put(name, declaration, now)
-            elif stamp is None or self._starting or now - stamp.renewed_at >= EXPIRE_AFTER:
-                self._put(name, declaration, now)
-                log.info("set the schedule %s of %s", name, self._topic)
-        for name in stamps.keys() - self._declared.keys():
-            if now - stamps[name].renewed_at >= EXPIRE_AFTER:
+        self._unchanged = {seen: earlier[seen] + 1 if seen in earlier else 0 for seen in stamps.items()}
+        refusals = []
+        for name in sorted(self._declared.keys() | stamps.keys()):
+            try:
+                self._update(name, stamps.get(name, NO_STAMP), now)
+            except MillraceError as error:
+                if error.retriable:
+                    raise
+                refusals.append(error)
+        self._starting = False
+        if refusals:
+            raise refusals[0]
+
+    def _update(self, name: str, stamp: Stamp, now: float) -> None:
+        declaration = self._declared.get(name)
+        is_stale = self._unchanged.get((name, stamp), 0) * SYNC_INTERVAL >= EXPIRE_AFTER
+        if declaration is None:
+            if stamp == NO_STAMP:  # no worker wrote it
+                return
+            if is_stale:
                 self._delete(name)
             elif self._starting:
                 log.info("the schedule %s of %s will be deleted unless another worker declares it", name, self._topic)
-        self._starting = False
+        elif stamp.digest == declaration.digest():
+            if abs(now - stamp.renewed_at) >= RENEW_AFTER:  # the writer's clock may be ahead
+                self._put(name, declaration, now)
+        elif stamp == NO_STAMP or self._starting or is_stale:
+            self._put(name, declaration, now)
+            log.info("set the schedule %s of %s", name, self._topic)
 
     def try_sync(self, *, strict: bool) -> None:
         """With `strict`, it raises an error that shows the declarations or the worker's rights to be wrong."""

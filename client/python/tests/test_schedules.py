@@ -3,12 +3,13 @@
 import subprocess
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from test_processes import until
 from test_tasks import HERE, WORKER, running
 
-from millrace import Client, Published, Schedule, Tasks
+from millrace import Client, MillraceError, Published, Schedule, Tasks
 from millrace._schedules import EXPIRE_AFTER, RENEW_AFTER, SYNC_INTERVAL, Synchronizer
 
 pytestmark = pytest.mark.usefixtures("millrace_client")
@@ -75,7 +76,7 @@ def test_a_rolling_deploy(deployment: Deployment) -> None:
     deployment.start(kept=1, changed=4, added=5)
     assert deployment.run(2 * EXPIRE_AFTER) == [{"kept": 1, "changed": 4, "removed": 3, "added": 5}]
     deployment.workers.remove(old)
-    assert deployment.run(EXPIRE_AFTER)[-1] == {"kept": 1, "changed": 4, "added": 5}
+    assert deployment.run(EXPIRE_AFTER + SYNC_INTERVAL)[-1] == {"kept": 1, "changed": 4, "added": 5}
     assert deployment.schedules()["changed"]["paused"]
 
 
@@ -84,17 +85,56 @@ def test_an_old_worker_restarts_during_a_deploy(deployment: Deployment) -> None:
     old = deployment.start(changed=2)
     assert deployment.run(2 * EXPIRE_AFTER) == [{"changed": 2, "added": 5}]
     deployment.workers.remove(old)
-    assert deployment.run(EXPIRE_AFTER)[-1] == {"changed": 4, "added": 5}
+    assert deployment.run(EXPIRE_AFTER + SYNC_INTERVAL)[-1] == {"changed": 4, "added": 5}
 
 
 def test_only_declared_schedules_are_deleted(deployment: Deployment) -> None:
     many = {f"n{i}": 1 for i in range(101)}  # more than a page
     deployment.workers.remove(deployment.start(**many))
-    for name in "a", "z":
+    for name in "a", "declared.by-hand", "z":
         deployment.client.ensure_schedule("tasks.default", name, cron="0 9 * * *")
-    deployment.now += EXPIRE_AFTER
     deployment.start()
-    assert deployment.hours() == {"a": 9, "z": 9}
+    assert deployment.run(EXPIRE_AFTER)[-1] == {"a": 9, "by-hand": 9, "z": 9}
+
+
+def test_an_outage_deletes_and_replaces_nothing(deployment: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
+    old = deployment.start(changed=2)
+    deployment.start(changed=4, added=5)
+    deployment.run(RENEW_AFTER - SYNC_INTERVAL)
+    with monkeypatch.context() as patch:
+        patch.setattr(old, "_list", Mock(side_effect=MillraceError("UNAVAILABLE", "no broker answers")))
+        for _ in range(EXPIRE_AFTER // SYNC_INTERVAL):
+            deployment.now += SYNC_INTERVAL
+            old.try_sync(strict=False)
+    assert deployment.run(2 * EXPIRE_AFTER) == [{"changed": 4, "added": 5}]
+
+
+def test_an_outage_restarts_the_wait_for_a_renewal(deployment: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
+    deployment.workers.remove(deployment.start(removed=3))
+    worker = deployment.start()
+    deployment.run(EXPIRE_AFTER - SYNC_INTERVAL)
+    with monkeypatch.context() as patch:
+        patch.setattr(worker, "_list", Mock(side_effect=MillraceError("UNAVAILABLE", "no broker answers")))
+        worker.try_sync(strict=False)
+    assert deployment.run(EXPIRE_AFTER) == [{"removed": 3}]
+    assert deployment.run(SYNC_INTERVAL)[-1] == {}
+
+
+@pytest.mark.parametrize("skew", [-86_400, 86_400])
+def test_clocks_need_not_agree(deployment: Deployment, skew: int) -> None:
+    deployment.workers.remove(deployment.start(kept=1, removed=3))
+    deployment.now += skew
+    deployment.start()
+    assert deployment.hours() == {"kept": 1, "removed": 3}
+    deployment.start(kept=1)
+    assert deployment.run(2 * EXPIRE_AFTER)[-1] == {"kept": 1}
+    assert deployment.run(2 * EXPIRE_AFTER) == [{"kept": 1}]
+
+
+def test_a_refused_schedule_does_not_hold_up_the_others(deployment: Deployment) -> None:
+    with pytest.raises(MillraceError, match="the schedule bad: "):
+        deployment.start(bad=25, good=1)
+    assert deployment.hours() == {"good": 1}
 
 
 def test_changes_by_hand_are_undone(deployment: Deployment) -> None:
