@@ -202,6 +202,11 @@ def test_an_own_id_stores_a_call_once(tasks: Any, id: str | int) -> None:
     assert finish(second).return_value[0] == first.id == second.id
 
 
+def test_a_result_id_leaves_room_for_a_long_queue_name(tasks: Any) -> None:
+    token = tasks.echo.enqueue(1).id.rpartition(":")[2]
+    assert len(f"{'q' * 24}:99:t{10**12 - 1}:{token}") < 64
+
+
 def test_cancelling(tasks: Any, tmp_path: Path) -> None:
     started = tasks.await_file.enqueue(str(tmp_path / "never"))
     until(lambda: tasks.await_file.get_result(started.id).status == "RUNNING")

@@ -6,6 +6,7 @@ import functools
 import hashlib
 import math
 import re
+import secrets
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
@@ -86,8 +87,10 @@ def _timeout_of(alias: str, options: Fields) -> float:
     return timeout
 
 
-def _message_id(own: ID) -> str:
+def _message_id(own: ID | None, waits_for_commit: bool) -> str:
     """It becomes part of the result ID, which Django limits to 63 characters and applications put into URLs."""
+    if own is None:  # only a result ID without a position needs the longer form, which has the time
+        return new_id() if waits_for_commit else secrets.token_hex(10)
     text = str(own)
     return text if re.fullmatch(r"[\w.-]{1,32}", text, re.ASCII) else hashlib.sha256(text.encode()).hexdigest()[:32]
 
@@ -136,7 +139,8 @@ class Backend(BaseTaskBackend):
         self.validate_task(task)
         options = options_of(task)
         has_own_id = "id" in options
-        token = _message_id(options["id"]) if has_own_id else new_id()
+        database = open_transaction(self._on_commit(task))
+        token = _message_id(options.get("id"), waits_for_commit=database is not None)
         call = call_of(task, args, kwargs, {})
         result = Result.of(task, "", call)
 
@@ -151,7 +155,7 @@ class Backend(BaseTaskBackend):
             result.update(id=str(early_id or ResultID(task.queue_name, at, token)), enqueued_at=now)
             task_enqueued.send(type(self), task_result=result)
 
-        if database := open_transaction(self._on_commit(task)):
+        if database:
             Line(Outgoing(call.encode(), **options))  # a bad argument or option must raise before the commit
             due_at = int(timezone.now().timestamp() + seconds(options.get("delay", 0)))
             early_id = EarlyID(task.queue_name, token, due_at if has_own_id or "delay" in options else None)
