@@ -12,10 +12,10 @@ import (
 
 // Some messages have no index, but were stored at about a known time. A search starts at that time and widens in both
 // directions until it has read its limit. Its cost therefore does not depend on the size of the log, and it tolerates
-// clocks that differ.
+// clocks that differ. Each direction has half of the limit, so that large messages on one side hide nothing on the other.
 
 const (
-	firstRadius = 16 // frames or offsets on each side
+	firstRadius = 1  // frames or offsets on each side; the earlier side is read from its far end, so it starts small
 	itemBytes   = 64 // what a search counts for a frame or a record, besides its size
 )
 
@@ -45,19 +45,22 @@ func scanRecordsNear(ctx context.Context, log *storage.Log, at int64, match func
 	if err != nil {
 		return err
 	}
-	found, left := false, searchBytes
+	found, left := false, [2]int{searchBytes / 2, searchBytes / 2}
 	for step := range widening(logRange{log.Start(), log.Visible().Offset}, center) {
-		for _, side := range step {
+		for i, side := range step {
+			if left[i] <= 0 {
+				continue
+			}
 			err := scanRecordsWhile(log, side, func(r *protocol.Record) bool {
 				found = match(r) || found
-				left -= itemBytes + protocol.RecordSize(r.Key, r.Value, r.Headers)
-				return left > 0
+				left[i] -= itemBytes + protocol.RecordSize(r.Key, r.Value, r.Headers)
+				return left[i] > 0
 			})
 			if err != nil {
 				return err
 			}
 		}
-		if found || left <= 0 || ctx.Err() != nil {
+		if found || ctx.Err() != nil {
 			break
 		}
 	}
@@ -79,18 +82,18 @@ func scanFramesNear(ctx context.Context, log *storage.Log, at int64, limit int, 
 	if err != nil {
 		return err
 	}
-	found := false
+	found, left := false, [2]int{limit / 2, limit / 2}
 	for step := range widening(logRange{1, log.Written().Index + 1}, center) {
-		for _, side := range step {
-			if side.from == side.to {
+		for i, side := range step {
+			if side.from == side.to || left[i] <= 0 {
 				continue
 			}
 			err := log.ReplayProducers(side.from-1, func(f protocol.Frame) error {
 				if f.Index() >= side.to {
 					return errSearchEnded
 				}
-				limit -= itemBytes + len(f)
-				if found = match(f); found || limit <= 0 {
+				left[i] -= itemBytes + len(f)
+				if found = match(f); found || left[i] <= 0 {
 					return errSearchEnded
 				}
 				return ctx.Err()
@@ -98,7 +101,7 @@ func scanFramesNear(ctx context.Context, log *storage.Log, at int64, limit int, 
 			if err != nil && !errors.Is(err, errSearchEnded) {
 				return err
 			}
-			if found || limit <= 0 {
+			if found {
 				return nil
 			}
 		}

@@ -245,6 +245,32 @@ func TestIDWithATimeOutlastsTheWindow(t *testing.T) {
 	})
 }
 
+func TestLargeMessagesBeforeAJobHideNeitherItsIDNorItsCopy(t *testing.T) {
+	const large, size = 9, 2 << 20 // together more than a search reads
+	const small = 20               // so that a search needs several steps
+	standalone(t, []client.TopicOption{client.TopicMaxMessageBytes(2 * size)}, func(s *scene) {
+		sendMany := func(n, size int) {
+			for range n {
+				s.send(client.Message{Value: make([]byte, size)})
+			}
+			testenv.Sleep(time.Second)
+		}
+		sendMany(large, size)
+		s.work(ack)
+		id := s.newID(time.Now())
+		sendMany(small, 1)
+		job := s.send(client.Message{ID: id})
+		s.work(reject)
+		sendMany(large, size)
+		s.redrive(client.RedriveOptions{Atomic: true})
+		s.work(ack)
+		testenv.Sleep(11 * time.Minute)
+		const copyOffset = 2*large + 2*small + 1
+		s.leadsTo(job, protocol.StateAcked, copyOffset)
+		s.leadsTo(client.JobWithID(id), protocol.StateAcked, copyOffset)
+	})
+}
+
 func TestHandlesOutlastRelocationAndThinning(t *testing.T) {
 	small := []client.TopicOption{client.TopicRetention(time.Minute), client.TopicSegmentBytes(64 << 10)}
 	standalone(t, small, func(s *scene) {
