@@ -5,7 +5,7 @@ from ._errors import Dead, MillraceError
 from ._http import Request, parse, topic_path
 from ._queues import QUEUE, TaskCall
 from ._types import Fields, Status, decode
-from ._waiter import JobName
+from ._waiter import JobName, may_have_moved
 
 
 def get(client: Client, path: str, query: Fields) -> Fields:
@@ -17,7 +17,7 @@ def get(client: Client, path: str, query: Fields) -> Fields:
 def final_status(client: Client, topic: str, job: JobName) -> Status:
     """Returns the status of a job, or of the last one that its replacements and redrives lead to."""
     own = client.status(topic, QUEUE, job)
-    if own.state != "dead" and own.superseded_by is None:
+    if not may_have_moved(own):
         return own
     try:
         last = client.status(topic, QUEUE, own, follow=True)

@@ -20,6 +20,7 @@ MAX_JOBS = 5000  # of a stream
 FEW_JOBS = 64  # cheap to ask for again
 REPLACE_PAUSE = 0.025  # seconds
 LONG_POLL = 20
+SHORTEST_POLL = 1
 
 JobName = Published | Status | ID
 
@@ -44,6 +45,11 @@ def selector(job: JobName, id: str | None = None) -> Fields:
 
 def status_request(topic: str, queue: str, job: Fields, wait: int = 0) -> Request:
     return Request("GET", topic_path(topic, "queues", queue, "job"), query={**job, "wait": f"{wait}s"}, wait=wait)
+
+
+def may_have_moved(status: Status) -> bool:
+    """Reports whether a job was replaced, or may have been redriven."""
+    return status.state == "dead" or status.superseded_by is not None
 
 
 class Wait:
@@ -195,13 +201,19 @@ class Waiter:
             # A job is resolved first: during a long poll, the topic may forget an ID or be replaced.
             hold = LONG_POLL if len(waits) == 1 and "topic_id" in wait.job else 0
             try:
-                response = self._transport.send_once(status_request(wait.topic, wait.queue, wait.job, hold))
-                self._update(stream, wait, Status._decode(parse(response.body)))
+                status = self._fetch(wait, hold)
+                if not hold and may_have_moved(status):  # the broker follows a job only for a request that may wait
+                    status = self._fetch(wait, SHORTEST_POLL)
+                self._update(stream, wait, status)
             except MillraceError as error:
                 self._fail(stream, wait, error)
             with self._lock:
                 if wait.group is stream:
                     stream.adopt([wait])  # to the end, so that a replacement starts with the others
+
+    def _fetch(self, wait: Wait, hold: int) -> Status:
+        response = self._transport.send_once(status_request(wait.topic, wait.queue, wait.job, hold))
+        return Status._decode(parse(response.body))
 
     def _update(self, stream: _Group, wait: Wait, status: Status) -> None:
         with self._lock:

@@ -168,6 +168,23 @@ class Faults(Case):
                 await asyncio.sleep(0.01)
         self.assertEqual([body.count(b'"offset"') for body in self.proxy.requests["wait"]], [1, 1, 1, 2])
 
+    def test_wait_that_polls_follows_a_moved_job(self) -> None:
+        """A broker follows a job only for a request that may wait."""
+
+        def broker(exchange: Exchange) -> None:
+            job = {"topic": "t", "topic_id": "1", "queue": "q", "partition": 0, "attempts": 1, "ended": True}
+            if exchange.route == "wait":
+                exchange.answer(400, {"code": "BAD_REQUEST", "detail": "another job is malformed"})
+            elif "wait=0s" in exchange.path:
+                exchange.answer(200, {**job, "offset": 0, **moved})
+            else:
+                exchange.answer(200, {**job, "offset": 1, "state": "acked"})
+
+        self.proxy.usually = broker
+        moves: list[dict[str, object]] = [{"state": "dead"}, {"state": "expired", "superseded_by": 1}]
+        for moved in moves:
+            self.assertEqual(self.client.wait("t", "q", "id").state, "acked", moved)
+
     def test_closed_idle_connection_is_not_used(self) -> None:
         self.client.publish(self.topic, "a")
         self.proxy.connections[0].connection.shutdown(socket.SHUT_RDWR)

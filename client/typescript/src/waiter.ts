@@ -46,6 +46,8 @@ const MAX_JOBS = 5000;
 const REPLACE_MS = 25;
 const HEARTBEAT_MS = 1000;
 const WAIT_MS = 20_000;
+/** The broker follows replacements and redrives only for a request that may wait. */
+const FOLLOW_MS = 1000;
 /** Large requests last longer, because renewing them costs more. */
 const WAIT_MS_PER_JOB = 50;
 
@@ -191,7 +193,10 @@ export class Waiter {
     const long = Boolean(wait.selector.topic_id) && !this.#longPolls.full;
     const polls = long ? this.#longPolls : this.#shortPolls;
     try {
-      const status = await polls.run(() => fetchStatus(this.http, wait.selector, long ? WAIT_MS : 0, wait.signal));
+      const poll = (waitMs: number) => polls.run(() => fetchStatus(this.http, wait.selector, waitMs, wait.signal));
+      let status = await poll(long ? WAIT_MS : 0);
+      const mayHaveMoved = status.state === 'dead' || status.supersededBy !== undefined;
+      if (!long && mayHaveMoved) status = await poll(FOLLOW_MS);
       this.#update(wait, status);
       if (!status.ended) await this.#retry(wait);
     } catch (error) {

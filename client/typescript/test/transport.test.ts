@@ -172,6 +172,17 @@ await test('a wait ends behind a proxy that holds streams back', async () => {
   await client.wait('t', 'q', 'id');
 });
 
+await test('a wait that polls follows a moved job', async () => {
+  for (const moved of [{ state: 'dead' }, { state: 'expired', superseded_by: 1 }]) {
+    const client = clientOf((url, body) => {
+      if (body) return problem(400, 'BAD_REQUEST');
+      const follows = url.searchParams.get('wait') !== '0ms'; // as a broker does
+      return json({ ended: true, ...(follows ? { state: 'acked' } : moved) });
+    });
+    assert.equal((await client.wait('t', 'q', 'id')).state, 'acked');
+  }
+});
+
 await test('jobs that end together are acked in the request for the next ones', async () => {
   const stop = new AbortController();
   const settles: number[][] = [];
