@@ -22,7 +22,7 @@ const GroupReturns uint16 = 2
 const (
 	GroupRange      uint16 = 4 << iota // Kafka's assignor range
 	GroupRoundRobin                    // Kafka's assignor roundrobin
-	GroupSticky                        // equal shares of each topic, with few moves
+	GroupSticky                        // even totals, with few moves
 	GroupPartial                       // the member's topics and assignor are not known yet, so no partition is taken from its owner
 	GroupYields                        // the member will leave when the group can use its custom assignor
 	GroupMore                          // a further GROUP_JOIN has more topics and held partitions; the one response is an empty push

@@ -24,7 +24,7 @@ func (g *Group) assignor() assignor {
 	for _, a := range []assignor{
 		{protocol.GroupRange, "range", assignRanges},
 		{protocol.GroupRoundRobin, "roundrobin", assignInTurn},
-		{protocol.GroupSticky, "sticky", assignSticky},
+		{protocol.GroupSticky, "sticky", Assign}, // also Kafka's cooperative-sticky and uniform
 	} {
 		prefers := func(m *memberState) bool { return m.flags&a.flag != 0 }
 		if votes[a.flag] > most || winner.flag == 0 && slices.ContainsFunc(g.members, prefers) {
@@ -113,119 +113,4 @@ func assignInTurn(members []Subscriber, topics []Topic) Target {
 		}
 	}
 	return target
-}
-
-// assignSticky gives the subscribers of each topic equal shares of it, and leaves partitions in place within those
-// shares. The remainder of a topic stays where it is unless moving it evens out the members' totals. With equal
-// subscriptions the totals differ by at most one: a member that has two more than another has more in some topic.
-func assignSticky(members []Subscriber, topics []Topic) Target {
-	readers, target := readersOf(members, topics)
-	totals := make([]int, len(members))
-	shares := make([][]share, len(topics))
-	for t, list := range readers {
-		held := make(map[uint64]int)
-		for _, h := range topics[t].Current {
-			held[h.Member]++
-		}
-		for _, m := range list {
-			s := share{member: members[m].Member, total: &totals[m], size: len(target[t]) / len(list)}
-			s.surplus = held[s.member] > s.size
-			totals[m] += s.size
-			shares[t] = append(shares[t], s)
-		}
-	}
-	// Remainders that can stay are counted first, so that those which must move go to the members that really have least.
-	for _, staying := range []bool{true, false} {
-		for t, list := range shares {
-			dealRemainder(list, len(target[t]), staying)
-		}
-	}
-	for moved := true; moved; { // each move lowers the sum of the squared totals, so this ends
-		moved = false
-		for _, list := range shares {
-			moved = evenOut(list) || moved
-		}
-	}
-	for t, list := range shares {
-		fillShares(list, topics[t].Current, target[t])
-	}
-	return target
-}
-
-// share is a member's part of one topic.
-type share struct {
-	member  uint64
-	size    int  // in partitions
-	surplus bool // the member now has more than the smallest share
-	larger  bool // size includes one of the remainder
-	total   *int // of the member in all topics
-}
-
-func (s *share) resize(by int) {
-	s.size += by
-	*s.total += by
-	s.larger = by > 0
-}
-
-func dealRemainder(list []share, partitions int, staying bool) {
-	for i := range list {
-		partitions -= list[i].size
-	}
-	for ; partitions > 0; partitions-- {
-		var least *share
-		for i := range list {
-			if s := &list[i]; !s.larger && (!staying || s.surplus) && (least == nil || *s.total < *least.total) {
-				least = s
-			}
-		}
-		if least == nil {
-			return
-		}
-		least.resize(1)
-	}
-}
-
-// evenOut moves one partition of a topic's remainder if that brings two totals closer.
-func evenOut(list []share) (moved bool) {
-	var from, to *share
-	for i := range list {
-		switch s := &list[i]; {
-		case s.larger && (from == nil || *s.total > *from.total):
-			from = s
-		case !s.larger && (to == nil || *s.total < *to.total):
-			to = s
-		}
-	}
-	if from == nil || to == nil || *from.total <= *to.total+1 {
-		return false
-	}
-	from.resize(-1)
-	to.resize(1)
-	return true
-}
-
-// fillShares names the partitions of the shares. A member keeps those that it reads before those that are on their way.
-func fillShares(list []share, current []Holding, target []uint64) {
-	room := make(map[uint64]int, len(list))
-	for _, s := range list {
-		room[s.member] = s.size
-	}
-	for _, loose := range []bool{false, true} {
-		for p, h := range current {
-			if h.Loose == loose && room[h.Member] > 0 {
-				room[h.Member]--
-				target[p] = h.Member
-			}
-		}
-	}
-	next := 0
-	for p := range target {
-		for target[p] == 0 && len(list) > 0 {
-			if id := list[next].member; room[id] > 0 {
-				room[id]--
-				target[p] = id
-			}
-			next = (next + 1) % len(list)
-		}
-	}
 }

@@ -2,11 +2,12 @@ package group
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestRangeAndRoundRobinAssignAsKafkaDocumentsIt(t *testing.T) {
@@ -21,33 +22,25 @@ func TestNewcomerGetsAPartOfEveryTopic(t *testing.T) {
 	held := slices.Repeat([]Holding{{Member: 1}}, 4)
 	topics := []Topic{{"a", held}, {"b", held}}
 	require.Equal(t, Target{{1, 1, 2, 2}, {1, 1, 2, 2}}, Assign(members, topics))
-	require.Equal(t, Target{{1, 1, 2, 2}, {1, 1, 2, 2}}, assignSticky(members, topics))
 }
 
-func TestStickyBalancesEachTopicAndTheTotalsAndThenMovesNothing(t *testing.T) {
-	random := rand.New(rand.NewPCG(1, 2))
-	for range 500 {
-		members, topics := make([]Subscriber, 1+random.IntN(6)), make([]Topic, 1+random.IntN(6))
-		for i := range topics {
-			topics[i].Name = fmt.Sprint(i)
-			for range 1 + random.IntN(9) {
-				topics[i].Current = append(topics[i].Current, Holding{random.Uint64N(8), random.IntN(4) == 0})
-			}
-			for m := range members {
-				members[m] = Subscriber{uint64(m + 1), append(members[m].Topics, topics[i].Name)}
-			}
+// The numbers of moves are those of Kafka's uniform assignor.
+func TestStickyMovesOnlyTheShareOfANewMember(t *testing.T) {
+	sticky := (&Group{members: []*memberState{{flags: protocol.GroupSticky}}}).assignor()
+	var names []string
+	var topics []Topic
+	for i := range 30 {
+		names = append(names, fmt.Sprint("t", i))
+		topics = append(topics, Topic{names[i], make([]Holding, 1)})
+	}
+	var members []Subscriber
+	for i, wantMoves := range []int{30, 15, 10, 7, 6} {
+		members = append(members, Subscriber{uint64(i + 1), names})
+		target := sticky.assign(members, topics)
+		_, kept := weigh(topics, target)
+		require.Equal(t, wantMoves, len(topics)-kept, "member %d", i+1)
+		for n := range topics {
+			topics[n].Current[0].Member = target[n][0]
 		}
-		target, totals := assignSticky(members, topics), make([]int, len(members))
-		for i, owners := range target {
-			counts := make([]int, len(members))
-			for p, id := range owners {
-				counts[id-1]++
-				totals[id-1]++
-				topics[i].Current[p] = Holding{Member: id}
-			}
-			require.LessOrEqual(t, slices.Max(counts)-slices.Min(counts), 1)
-		}
-		require.LessOrEqual(t, slices.Max(totals)-slices.Min(totals), 1)
-		require.Equal(t, target, assignSticky(members, topics))
 	}
 }

@@ -91,7 +91,7 @@ var Values = []ValueSpec{
 	{"join flags", true, uint64(protocol.GroupReturns), "returns", "the member is rejoining: missing topics are waited for, and a newer process keeps the instance name"},
 	{"join flags", true, uint64(protocol.GroupRange), "range", "asks for Kafka's assignor range; this flag and the following need metadata level 3"},
 	{"join flags", true, uint64(protocol.GroupRoundRobin), "roundrobin", "asks for Kafka's assignor roundrobin"},
-	{"join flags", true, uint64(protocol.GroupSticky), "sticky", "asks for equal shares of each topic, with few moves"},
+	{"join flags", true, uint64(protocol.GroupSticky), "sticky", "asks for even totals, with few moves"},
 	{"join flags", true, uint64(protocol.GroupPartial), "partial", "the member's topics and assignor are not known yet, so no partition is taken from its owner"},
 	{"join flags", true, uint64(protocol.GroupYields), "yields", "the member will leave when the group can use its custom assignor"},
 	{"join flags", true, uint64(protocol.GroupMore), "more", "a further GROUP_JOIN has more topics and held partitions; the one response is an empty push"},
