@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/runflag"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -114,7 +115,11 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	if h.RunFlags()&protocol.RunRedrive != 0 {
 		check = protocol.CheckRedriveRun
 	}
-	whole, err := check(b[protocol.HeaderSize:total:total], settings.MaxMessageBytes)
+	maxMessage := settings.MaxMessageBytes
+	if h.RunFlags()&runflag.Converted != 0 {
+		maxMessage = max(maxMessage, protocol.MaxDecompressed)
+	}
+	whole, err := check(b[protocol.HeaderSize:total:total], maxMessage)
 	if err == nil && h.RunFlags()&protocol.RunRedrive == 0 { // a redrive returns messages to where they were
 		err = c.checkKeys(settings, d.part.Number(), whole.Bytes)
 	}
@@ -123,7 +128,7 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	}
 	c.appendDue = err == nil && amplifies(&whole)
 	if err == nil && !c.server.storesAsSent(&whole, settings) {
-		whole, err = decompressRun(whole, check, settings.MaxMessageBytes)
+		whole, err = decompressRun(whole, check, maxMessage)
 		c.appendDue = true // so that a connection holds one decompressed run at most
 	}
 	if err != nil {
@@ -197,7 +202,7 @@ func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, s *broker
 		return &protocol.Error{Code: protocol.ShuttingDown}, false
 	case level > protocol.LevelQuorum && level != protocol.LevelTopic:
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "acks of a run: " + level.String()}, false
-	case h.RunFlags()&^(protocol.RunRedrive|protocol.RunResume) != 0:
+	case h.RunFlags()&^(protocol.RunRedrive|protocol.RunResume|runflag.Converted) != 0:
 		return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("flags 0x%06x of a run", h.RunFlags())}, false
 	case size < protocol.MinFrame:
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("run of %d bytes is too short for a frame", size)}, false

@@ -17,7 +17,7 @@ func apis() []api {
 		serve(0, 12, (*conn).metadata),
 		serve(0, 4, (*conn).initProducerID),
 		pipeline(0, 9, (*conn).produce), // librdkafka compresses only if version 0 is listed
-		serve(4, 12, (*conn).fetch),
+		serve(4, fetchByIDVersion, (*conn).fetch),
 		serve(1, 9, (*conn).listOffsets),
 		serve(0, 1, (*conn).describeCluster),
 		serve(1, 2, (*conn).shareFetch),
@@ -89,15 +89,31 @@ func pipeline[Q kmsg.Request, R kmsg.Response](min, max int16, start func(*conn,
 	}}
 }
 
+// features are what ApiVersions reports as supported and finalized.
+var features = []struct {
+	name  string
+	level int16
+}{
+	// Tools such as Kafbat's UI take Kafka's release from this level, and use old APIs if they do not know it. It stands
+	// for 4.0, the first release with the consumer protocol.
+	{"metadata.version", 25},
+	{shareFeature, shareVersion},
+}
+
 func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kmsg.ApiVersionsResponse) error {
 	c.named, c.java = q.ClientSoftwareName != "", q.ClientSoftwareName == javaClient
 	c.librdkafka = isLibrdkafka(q.ClientSoftwareName)
 	c.codec = fetchCodec(q.ClientSoftwareName)
-	r.SupportedFeatures = []kmsg.ApiVersionsResponseSupportedFeature{{Name: shareFeature, MinVersion: shareVersion, MaxVersion: shareVersion}}
-	r.FinalizedFeatures = []kmsg.ApiVersionsResponseFinalizedFeature{{Name: shareFeature, MinVersionLevel: shareVersion, MaxVersionLevel: shareVersion}}
+	for _, f := range features {
+		r.SupportedFeatures = append(r.SupportedFeatures, kmsg.ApiVersionsResponseSupportedFeature{Name: f.name, MinVersion: f.level, MaxVersion: f.level})
+		r.FinalizedFeatures = append(r.FinalizedFeatures, kmsg.ApiVersionsResponseFinalizedFeature{Name: f.name, MinVersionLevel: f.level, MaxVersionLevel: f.level})
+	}
 	r.FinalizedFeaturesEpoch = 0 // the default means that they are unknown
 	for _, key := range slices.Sorted(maps.Keys(c.server.apis)) {
 		a := c.server.apis[key]
+		if key == kmsg.Fetch.Int16() {
+			a.max = newestFetch(q.ClientSoftwareName, a.max)
+		}
 		r.ApiKeys = append(r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MinVersion: a.min, MaxVersion: a.max})
 	}
 	return nil

@@ -88,7 +88,8 @@ type assignment struct {
 
 	// of the consumer protocol
 	epochs    epochs
-	confirmed bool // the client has listed exactly its share
+	givenAs   map[partitionName][16]byte // the topic ID under which the client was given each partition of reading
+	confirmed bool                       // the client has listed exactly its share
 }
 
 func newAssignment() assignment {

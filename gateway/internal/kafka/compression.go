@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/message/runflag"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -73,6 +74,28 @@ func (l *line) layoutFor(sent codec) protocol.Layout {
 		return protocol.LayoutLZ4
 	}
 	return protocol.LayoutPlain
+}
+
+// sizeFlags returns the flags with which the broker accepts the run of a batch that is within the topic's limit as its
+// producer compressed it. LZ4 cannot shrink some records that gzip and zstd can, such as hexadecimal text.
+func (l *line) sizeFlags(sent codec, sentSize int, run []byte) uint32 {
+	limit := int(l.partition.MaxMessage)
+	countsCompressed := sent != codecNone && l.layoutFor(sent) != protocol.LayoutPlain
+	if !countsCompressed || sentSize > limit {
+		return 0
+	}
+	for rest := run[protocol.HeaderSize:]; len(rest) > 0; {
+		f := firstFrame(rest)
+		counted := f.DecompressedSize()
+		if f.LZ4() {
+			counted = len(f.Body())
+		}
+		if counted > limit { // only then, because a broker of release 0.5.0 refuses the flag
+			return runflag.Converted
+		}
+		rest = rest[len(f):]
+	}
+	return 0
 }
 
 // appendFrame appends a plain frame in the given layout, or as it is if that would not shrink it.

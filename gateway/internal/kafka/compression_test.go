@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"encoding/binary"
+	"encoding/hex"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -125,6 +126,62 @@ func TestSizeLimitsCountCompressedBytes(t *testing.T) {
 			refused(bomb, text)
 		}
 		e.requireNoMemoryInUse()
+	})
+}
+
+// hexText is a value that LZ4 hardly shrinks, and that gzip and zstd halve. franz-go's zstd needs some repeated text.
+func hexText(size int) string {
+	var text []byte
+	for digest := range slices.Chunk(noise(size/2), 32) {
+		text = hex.AppendEncode(append(text, " sha256:"...), digest)
+	}
+	return string(text[:size])
+}
+
+func TestARecordThatFitsAsItWasSentIsStored(t *testing.T) {
+	const limit = 100_000
+	fits, exceeds := hexText(limit*14/10), hexText(limit*26/10)
+	for _, begin := range setups {
+		for _, deflate := range []bool{false, true} {
+			testenv.Run(t, func(t *testing.T) {
+				e := begin(t)
+				e.createTopic("orders", 1, client.TopicMaxMessageBytes(limit), client.TopicCompress(deflate))
+				s := e.socket()
+				for i, with := range []kgo.CompressionCodec{kgo.ZstdCompression(), kgo.GzipCompression()} {
+					requireStoredAt(t, int64(2*i), s.produce(batchWith("small", fits).numbered(int32(2*i)).compressed(t, with)))
+					r := e.socket().produce(batchWith(exceeds).compressed(t, with))
+					require.Equal(t, kerr.MessageTooLarge.Code, r.ErrorCode)
+					require.Contains(t, *r.ErrorMessage, "as it was sent")
+				}
+				want := []string{"small", fits, "small", fits}
+				require.True(t, slices.Equal(want, e.stored()))
+				require.True(t, slices.Equal(want, valuesOf(poll(t, e.franz(kgo.ConsumeTopics("orders")), len(want)))))
+				require.Equal(t, kerr.MessageTooLarge.Code, s.produce(batchWith(fits)).ErrorCode)
+			})
+		}
+	}
+}
+
+func TestAnUncompressedTopicCountsUncompressedBytes(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		require.NoError(t, e.define("orders", map[string]string{compressionType: "uncompressed", maxMessageBytes: "10000"}))
+		require.Equal(t, kerr.MessageTooLarge.Code, e.socket().produce(batchWith(hexText(14_000)).compressed(t, kgo.ZstdCompression())).ErrorCode)
+	})
+}
+
+func TestALeaderThatKnowsNoConvertedRunsDecidesByTheStoredSize(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1, client.TopicMaxMessageBytes(10_000))
+		s := e.socket()
+		produce := func(values ...string) kmsg.ProduceResponseTopicPartition {
+			e.broker.Fail("PRODUCE", 1, protocol.Unsupported) // the answer of release 0.5.0
+			return s.produce(batchWith(values...).compressed(t, kgo.ZstdCompression()))
+		}
+		text := hexText(14_000)
+		requireStoredAt(t, 0, produce(text[:7000], text[7000:]))
+		require.Equal(t, kerr.MessageTooLarge.Code, produce(text).ErrorCode)
 	})
 }
 

@@ -182,18 +182,47 @@ func (r *revision) add(change configChange) error {
 		return r.set(t, strings.TrimSpace(*change.value))
 	case change.op != kmsg.IncrementalAlterConfigOpAppend && change.op != kmsg.IncrementalAlterConfigOpSubtract:
 		return fmt.Errorf("unknown operation %d", change.op)
-	case t.setting != protocol.SettingCleanup:
-		return errors.New("values can be appended to and subtracted from cleanup.policy only")
+	case t.form.kind != kmsg.ConfigTypeList:
+		return errors.New("values can be appended to and subtracted from lists only")
 	}
-	named, err := policyForm.parse(*change.value)
-	if err != nil {
+	if _, err := t.form.parse(strings.TrimSpace(*change.value)); err != nil {
 		return err
 	}
-	policy := settingOf(r.now.settings, protocol.SettingCleanup) | named
-	if change.op == kmsg.IncrementalAlterConfigOpSubtract {
-		policy &^= named
+	return r.set(t, r.now.editList(t, change))
+}
+
+// editList returns the text of a list after an append or a subtraction. As in Kafka, new elements go to its end.
+func (d *definition) editList(t *topicConfig, change configChange) string {
+	text := d.Labels[labelPrefix+t.name]
+	if t.setting != 0 {
+		text, _ = d.describeSetting(t)
 	}
-	return r.set(t, policyForm.format(policy))
+	list, named := splitList(text), splitList(*change.value)
+	omitted := map[string]bool{}
+	if change.op == kmsg.IncrementalAlterConfigOpAppend {
+		list = append(list, named...)
+	} else {
+		for _, element := range named {
+			omitted[element] = true
+		}
+	}
+	var result []string
+	for _, element := range list {
+		if !omitted[element] {
+			result = append(result, element)
+		}
+		omitted[element] = true // a second time
+	}
+	return strings.Join(result, ",")
+}
+
+func splitList(text string) (list []string) {
+	for element := range strings.SplitSeq(text, ",") {
+		if element = strings.TrimSpace(element); element != "" {
+			list = append(list, element)
+		}
+	}
+	return list
 }
 
 func (r *revision) set(t *topicConfig, text string) error {

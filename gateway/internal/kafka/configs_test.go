@@ -220,3 +220,35 @@ func TestConfigsOfNewerKafkaReleasesDoNotStopASync(t *testing.T) {
 		require.Empty(t, e.overrides())
 	})
 }
+
+func TestListConfigsKeepTheOrderOfTheirElements(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		edit := func(name string, op kadm.IncrementalOp, value string) string {
+			require.NoError(t, e.alterOrders(kadm.AlterConfig{Op: op, Name: name, Value: &value}))
+			return e.overrides()[name]
+		}
+		const policy, replicas = "cleanup.policy", "leader.replication.throttled.replicas"
+		require.Equal(t, "delete,compact", edit(policy, kadm.AppendConfig, "compact"))
+		require.Equal(t, "compact", edit(policy, kadm.SubtractConfig, "delete"))
+		require.Equal(t, "compact,delete", edit(policy, kadm.AppendConfig, "delete,compact"))
+		require.Equal(t, "1:1,0:1", edit(replicas, kadm.AppendConfig, "1:1,0:1"))
+		require.Equal(t, "0:1", edit(replicas, kadm.SubtractConfig, "1:1,2:1"))
+		require.ErrorIs(t, e.alterOrders(kadm.AlterConfig{Op: kadm.AppendConfig, Name: "flush.ms", Value: new("1")}), kerr.InvalidConfig)
+	})
+}
+
+func TestDescribeConfigsListsAsManyConfigsAsKafka(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		described, err := kadm.NewClient(e.franz()).DescribeTopicConfigs(t.Context(), "orders")
+		require.NoError(t, err)
+		require.Len(t, described[0].Configs, 37)
+		for _, config := range described[0].Configs {
+			_, err := findConfig(config.Key).parse(*config.Value)
+			require.NoError(t, err, config.Key)
+		}
+	})
+}

@@ -16,9 +16,17 @@ const maxReadAhead = 4 * window
 
 var errNoMemory = errors.New("there was no memory for a delivery")
 
+// cursorKey is a partition as a Fetch names it: by the name of its topic, or by its ID.
+type cursorKey struct {
+	partitionName
+	id   [16]byte
+	byID bool
+}
+
 // cursor is a subscription that stays open while each Fetch continues where the last one ended.
 type cursor struct {
-	name      partitionName
+	key       cursorKey
+	name      partitionName // with key.byID, it has no topic until nameCursors finds it
 	partition *native.Partition
 	sub       *native.Subscription // nil before it starts, and if it could not
 	starting  *subscribing         // nil unless the subscription is being started
@@ -50,7 +58,7 @@ func (cur *cursor) subscribe(ctx context.Context, b *broker, inbox *native.Inbox
 	if err := checkTopic(cur.name.topic); err != nil {
 		return err
 	}
-	partition, err := b.open(ctx, cur.name)
+	partition, err := cur.open(ctx, b)
 	if err != nil {
 		return err
 	}
@@ -72,7 +80,7 @@ func (cur *cursor) stop() {
 	native.UnsubscribeAll([]*native.Subscription{cur.sub})
 	cur.partition.Close()
 	cur.discard()
-	*cur = cursor{name: cur.name, used: cur.used, request: cur.request, limit: cur.limit, topicID: cur.topicID, next: cur.next, end: cur.end}
+	*cur = cursor{key: cur.key, name: cur.name, used: cur.used, request: cur.request, limit: cur.limit, topicID: cur.topicID, next: cur.next, end: cur.end}
 }
 
 func (cur *cursor) discard() {

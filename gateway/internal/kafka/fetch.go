@@ -35,14 +35,16 @@ type consumer struct {
 	starter starter
 
 	mu      sync.Mutex // held during a Fetch
-	cursors map[partitionName]*cursor
+	cursors map[cursorKey]*cursor
 	bySub   map[*native.Subscription]*cursor
 	fetches uint64
 	turn    int // the cursor of a Fetch that gets credit first
+
+	searched idSearch
 }
 
 func (c *conn) newConsumer() *consumer {
-	k := &consumer{memory: readAhead{conn: c}, inbox: native.NewInbox(), cursors: map[partitionName]*cursor{}, bySub: map[*native.Subscription]*cursor{}}
+	k := &consumer{memory: readAhead{conn: c}, inbox: native.NewInbox(), cursors: map[cursorKey]*cursor{}, bySub: map[*native.Subscription]*cursor{}}
 	k.starter = starter{slots: make(chan struct{}, maxStarting), finished: make(chan struct{}, 1)}
 	k.inbox.Allocate = k.memory.allocate
 	k.idle = time.AfterFunc(cursorIdle, func() { // a client that has stopped fetching returns its memory
@@ -81,7 +83,7 @@ func (k *consumer) stop(cur *cursor) {
 // drop stops a cursor and forgets it.
 func (k *consumer) drop(cur *cursor) {
 	k.stop(cur)
-	delete(k.cursors, cur.name)
+	delete(k.cursors, cur.key)
 }
 
 // accept passes deliveries to their cursors.
@@ -113,7 +115,7 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 	}
 	k.adoptStarted(cursors)
 	k.accept(k.inbox.Take())
-	c.refreshCursors(ctx, cursors)
+	c.refreshCursors(ctx, c.nameCursors(ctx, cursors))
 	if err := c.awaitRecords(ctx, q, cursors); err != nil {
 		return err
 	}
@@ -173,14 +175,14 @@ func (k *consumer) position(q *kmsg.FetchRequest) (cursors []*cursor, err error)
 	cursors = make([]*cursor, 0, len(k.cursors))
 	for _, t := range q.Topics {
 		for _, p := range t.Partitions {
-			name := partitionName{t.Topic, p.Partition}
-			cur := k.cursors[name]
+			key := cursorKey{partitionName{t.Topic, p.Partition}, t.TopicID, q.Version >= fetchByIDVersion}
+			cur := k.cursors[key]
 			if cur == nil {
-				cur = &cursor{name: name}
-				k.cursors[name] = cur
+				cur = &cursor{key: key, name: key.partitionName}
+				k.cursors[key] = cur
 			}
 			if cur.request == k.fetches || len(cursors) == maxCursors {
-				return nil, refuse(kerr.InvalidRequest, "a Fetch names %.200s/%d twice, or more than %d partitions", t.Topic, p.Partition, maxCursors)
+				return nil, refuse(kerr.InvalidRequest, "a Fetch names %.200s/%d twice, or more than %d partitions", cur.name.topic, p.Partition, maxCursors)
 			}
 			if cur.next != uint64(p.FetchOffset) {
 				k.stop(cur)
@@ -280,7 +282,7 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 	}
 	r.Topics = make([]kmsg.FetchResponseTopic, len(q.Topics))
 	for i, t := range q.Topics {
-		r.Topics[i] = kmsg.FetchResponseTopic{Topic: t.Topic, Partitions: make([]kmsg.FetchResponseTopicPartition, len(t.Partitions))}
+		r.Topics[i] = kmsg.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID, Partitions: make([]kmsg.FetchResponseTopicPartition, len(t.Partitions))}
 		for j, p := range t.Partitions {
 			cur, res, at := cursors[0], &r.Topics[i].Partitions[j], len(out)
 			cursors = cursors[1:]
@@ -315,6 +317,9 @@ func (c *conn) refuseFetch(cur *cursor, res *kmsg.FetchResponseTopicPartition) {
 	switch e := protocol.AsError(cur.err); {
 	case e.Code == protocol.OffsetOutOfRange:
 		res.HighWatermark, res.LastStableOffset, res.LogStartOffset = int64(e.To), int64(e.To), int64(e.From)
+	case e.Code == protocol.UnknownTopic && cur.key.byID:
+		res.ErrorCode = kerr.UnknownTopicID.Code
+		c.server.topicNames.forget(cur.key.id) // a broker that starts with other data may give the ID to another topic
 	case res.ErrorCode == kerr.CorruptMessage.Code || res.ErrorCode == kerr.UnknownServerError.Code:
 		c.server.log.Warn("cannot serve a Fetch", "client", c.nc.RemoteAddr().String(), "topic", cur.name.topic, "partition", cur.name.partition, "error", cur.err)
 	}

@@ -21,11 +21,14 @@ var gzipWriters = sync.Pool{New: func() any {
 	return w
 }}
 
+// franzClient is the name of its software that franz-go gives in ApiVersions.
+const franzClient = "kgo"
+
 // fetchCodec returns the codec for the software that a client has named in ApiVersions. The producer's codec is not
 // stored, and KafkaJS, kafka-python and others read only gzip without an extra package.
 func fetchCodec(software string) codec {
 	switch {
-	case software == "kgo" || software == "sarama":
+	case software == franzClient || software == "sarama":
 		return codecSnappy // it takes the least CPU time
 	case software == javaClient || isLibrdkafka(software):
 		return codecLZ4 // Java's Snappy needs a native library, and some Windows builds of librdkafka have none

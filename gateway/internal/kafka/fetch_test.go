@@ -191,10 +191,10 @@ func withCompressedBacklogs(t *testing.T, partitions int32, frames, size int) (*
 	t.Cleanup(k.close)
 	var cursors []*cursor
 	for i := range partitions {
-		cur := &cursor{name: partitionName{"orders", i}, limit: 1 << 20}
+		cur := &cursor{key: cursorKey{partitionName: partitionName{"orders", i}}, limit: 1 << 20}
 		cur.accept(native.Delivery{Frames: run})
 		require.NoError(t, cur.err)
-		k.cursors[cur.name] = cur
+		k.cursors[cur.key] = cur
 		cursors = append(cursors, cur)
 	}
 	return k, cursors

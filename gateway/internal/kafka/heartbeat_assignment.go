@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -99,7 +100,24 @@ func (ids topicIDs) byTopic(g grants) (topics []kmsg.AssignmentTopicPartition) {
 
 // stopReading notes that a client of the consumer protocol has given up everything. Its epochs become invalid.
 func (a *assignment) stopReading() {
-	a.reading, a.share, a.epochs, a.confirmed = grants{}, nil, epochs{}, false
+	a.reading, a.share, a.epochs, a.givenAs, a.confirmed = grants{}, nil, epochs{}, nil, false
+}
+
+// readsDeleted reports whether the client was given a partition of a topic that has since been deleted. Another topic may
+// have its name.
+func (a *assignment) readsDeleted(p partitionName, ids topicIDs) bool {
+	current, exists := ids[p.topic]
+	given, known := a.givenAs[p]
+	return !exists || known && given != current
+}
+
+// noteTopicIDs brings givenAs up to date with reading.
+func (a *assignment) noteTopicIDs(ids topicIDs) {
+	givenAs := make(map[partitionName][16]byte, len(a.reading))
+	for p := range a.reading {
+		givenAs[p] = cmp.Or(a.givenAs[p], ids[p.topic])
+	}
+	a.givenAs = givenAs
 }
 
 // exchange notes what a client of the consumer protocol has given up, and decides its share of the subscribed topics.
@@ -111,18 +129,22 @@ func (a *assignment) exchange(epoch int32, listed ownedList, subscribed []string
 	}
 	for p, began := range a.reading {
 		_, offered := a.share[p]
-		_, exists := ids[p.topic]
-		kept := listed == nil || listed[p] || !exists && listed[partitionName{"", p.partition}]
+		deleted := a.readsDeleted(p, ids)
+		kept := listed == nil || listed[p] || deleted && listed[partitionName{"", p.partition}]
 		switch {
 		case !a.epochs.covers(epoch, p), !offered && !kept: // the response that gave it was lost, or it has stopped
 			delete(a.reading, p)
 			delete(a.epochs.began, p)
-		case began == noEpoch && exists: // after a revocation, clients would repeat a commit that cannot succeed
+			delete(a.givenAs, p)
+		case deleted: // it is revoked, and the partition of a new topic is offered once the client has given it up
+			a.reading[p] = noEpoch
+		case began == noEpoch: // after a revocation, clients would repeat a commit that cannot succeed
 			return refuse(kerr.FencedMemberEpoch, "the member has lost %s/%d, or the group's offset there was changed", p.topic, p.partition)
 		}
 	}
 	before := a.share
 	a.offer(slices.DeleteFunc(slices.Clone(subscribed), func(topic string) bool { return ids[topic] == [16]byte{} }))
+	a.noteTopicIDs(ids)
 	a.epochs.advance(a.reading)
 	a.confirmed = a.confirmed && maps.Equal(before, a.share)
 	if listed != nil {

@@ -33,6 +33,11 @@ func (c *conn) commitAsConsumer(ctx context.Context, q *kmsg.OffsetCommitRequest
 		all.fail(err)
 		return
 	}
+	deleted, err := c.deletedUnder(ctx, m, all)
+	if err != nil {
+		all.fail(err)
+		return
+	}
 	var foreign positions
 	m.locked(func() {
 		for _, p := range all.with(nil) {
@@ -41,6 +46,8 @@ func (c *conn) commitAsConsumer(ctx context.Context, q *kmsg.OffsetCommitRequest
 			switch {
 			case !m.epochs.isCurrent(q.Generation) && !m.epochs.covers(q.Generation, p.name()):
 				p.err = kerr.StaleMemberEpoch
+			case deleted[p.name()]: // its offset means nothing in a new topic, and an error would fail the whole commit
+				p.Epoch, foreign = impossibleEpoch, append(foreign, p)
 			case reads && epoch == noEpoch:
 				p.Epoch = impossibleEpoch
 			case reads:
@@ -55,4 +62,30 @@ func (c *conn) commitAsConsumer(ctx context.Context, q *kmsg.OffsetCommitRequest
 	for _, p := range all.with(protocol.Fenced) {
 		p.err = kerr.UnknownMemberID
 	}
+}
+
+// deletedUnder returns the partitions of a commit that the member has lost because their topic was deleted.
+func (c *conn) deletedUnder(ctx context.Context, m *kafkaMember, all positions) (map[partitionName]bool, error) {
+	lost := grants{}
+	m.locked(func() {
+		for _, p := range all {
+			if epoch, reads := m.reading[p.name()]; reads && epoch == noEpoch {
+				lost[p.name()] = epoch
+			}
+		}
+	})
+	if len(lost) == 0 {
+		return nil, nil
+	}
+	ids, err := c.broker.topicIDs(ctx, lost.topics())
+	if err != nil {
+		return nil, err
+	}
+	deleted := map[partitionName]bool{}
+	m.locked(func() {
+		for p := range lost {
+			deleted[p] = m.readsDeleted(p, ids)
+		}
+	})
+	return deleted, nil
 }

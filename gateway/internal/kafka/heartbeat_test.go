@@ -24,7 +24,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-type heartbeat = kmsg.ConsumerGroupHeartbeatRequest
+type (
+	heartbeat  = kmsg.ConsumerGroupHeartbeatRequest
+	ownedTopic = kmsg.ConsumerGroupHeartbeatRequestTopic
+)
 
 // rawConsumer speaks the consumer protocol to the first gateway, and sends only what a test says.
 type rawConsumer struct {
@@ -338,6 +341,69 @@ func TestConsumerProtocolRunsTheAssignorThatMembersName(t *testing.T) {
 		described := g.describeConsumers()
 		require.Equal(t, "range", described.AssignorName)
 		require.NotEqual(t, 1, len(described.Members[0].TargetAssignment.TopicPartitions))
+	})
+}
+
+func subscribeTo(topics ...string) func(*heartbeat) {
+	return func(q *heartbeat) { q.SubscribedTopicNames = topics }
+}
+
+func TestUniformBalancesMembersWithDifferentTopics(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 8)
+		g.createTopic("payments", 8)
+		a, b := g.raw("a"), g.raw("b")
+		require.Len(t, a.receives(), 8)
+		require.Len(t, b.receives(subscribeTo("orders", "payments")), 8)
+		require.Len(t, a.receives(a.listing), 8)
+	})
+}
+
+func TestConsumerProtocolRevokesOnlyATopicThatIsCreatedAgain(t *testing.T) {
+	for _, begin := range setups {
+		testenv.Run(t, func(t *testing.T) {
+			g := begin(t).team("billing", 1)
+			g.createTopic("payments", 2)
+			m := g.raw("a")
+			require.Len(t, m.receives(subscribeTo("orders", "payments")), 3)
+			m.receives(m.listing)
+			before := *m
+			require.NoError(t, g.native.DeleteTopic(t.Context(), "orders"))
+			g.createTopic("orders", 1)
+			g.publish()
+			testenv.Sleep(time.Second)
+			require.NoError(t, m.commit(m.epoch, 0))
+
+			payments := ownedTopic{TopicID: g.idOf("payments"), Partitions: []int32{0, 1}}
+			for range 2 { // the client may still be reading at its old offset
+				m.receives(before.listing)
+				require.Equal(t, []ownedTopic{payments}, m.assigned)
+				require.NoError(t, m.commit(m.epoch, 0))
+			}
+			revoking := m.epoch
+			m.receives(m.listing)
+			require.Equal(t, []ownedTopic{{TopicID: g.idOf("orders"), Partitions: []int32{0}}, payments}, m.assigned)
+			require.Equal(t, kerr.StaleMemberEpoch, m.commit(revoking, 0))
+			require.Zero(t, g.describe().Partitions[0].Committed, "an offset of the old topic was stored")
+			require.NoError(t, m.commit(m.epoch, 0))
+			require.EqualValues(t, 1, g.describe().Partitions[0].Committed)
+		})
+	}
+}
+
+func TestConsumerProtocolLetsFranzGoFollowATopicThatIsCreatedAgain(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 2)
+		g.join("a", kgo.ServerSideBalancer())
+		g.flow()
+		g.flow()
+		require.NoError(t, g.native.DeleteTopic(t.Context(), "orders"))
+		g.createTopic("orders", 2)
+		g.writer = g.franz(kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		for range 3 {
+			g.publish()
+		}
+		g.awaitAll()
 	})
 }
 

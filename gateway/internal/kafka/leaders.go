@@ -51,23 +51,29 @@ func (b *broker) clustered() bool { return b.Hello().Features&protocol.FeatureRo
 
 // open opens a partition, at its leader if possible. The caller closes it.
 func (b *broker) open(ctx context.Context, name partitionName) (*native.Partition, error) {
+	p, _, err := b.openWithLink(ctx, name)
+	return p, err
+}
+
+// openWithLink is open, and also returns the connection that has answered.
+func (b *broker) openWithLink(ctx context.Context, name partitionName) (*native.Partition, *native.Conn, error) {
 	link, known := b.leader(ctx, name, routesAge)
 	if link != b.Conn {
 		if p, err := link.Open(ctx, name.topic, uint32(name.partition)); !leaderless(err) {
-			return p, err
+			return p, link, err
 		}
 	}
 	p, err := b.Open(ctx, name.topic, uint32(name.partition))
 	if err != nil || known {
-		return p, err
+		return p, b.Conn, err
 	}
 	if link, _ = b.leader(ctx, name, 0); link != b.Conn { // the node has waited for an election
 		if direct, err := link.Open(ctx, name.topic, uint32(name.partition)); err == nil {
 			p.Close()
-			return direct, nil
+			return direct, link, nil
 		}
 	}
-	return p, nil
+	return p, b.Conn, nil
 }
 
 // leader returns the connection for a partition by routes of at most the given age. known is false if it has no leader.

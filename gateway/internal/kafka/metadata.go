@@ -91,7 +91,11 @@ func (c *conn) metadata(ctx context.Context, q *kmsg.MetadataRequest, r *kmsg.Me
 			ids[t.TopicID] = true
 		} else if !names[*t.Topic] {
 			names[*t.Topic] = true
-			if err := add(c.lookUp(ctx, *t.Topic, q.Version < 4 || q.AllowAutoTopicCreation)); err != nil {
+			found, refusal := c.lookUp(ctx, *t.Topic, q.Version < 4 || q.AllowAutoTopicCreation)
+			if refusal == nil {
+				c.server.topicNames.remember(topicUUID(found.ID), found.Name)
+			}
+			if err := add(found, refusal); err != nil {
 				return err
 			}
 		}

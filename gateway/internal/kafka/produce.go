@@ -80,6 +80,7 @@ type batch struct {
 	name     partitionName
 	line     *line
 	records  []byte
+	codec    codec // of records
 	buffer   *buffer
 	response *kmsg.ProduceResponseTopicPartition
 
@@ -248,6 +249,8 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 		return err
 	}
 	b.Partition, b.Bytes, b.first, b.count = l.partition, b.buffer.bytes, number.FirstSequence, uint32(in.NumRecords)
+	b.codec = codec(in.Attributes & codecBits)
+	b.Flags = l.sizeFlags(b.codec, len(b.records), b.Bytes)
 	b.response.LogStartOffset, b.appendTime = int64(l.partition.Start), l.partition.Items&protocol.OpenedLogAppendTime != 0
 	b.from, b.topicID = identity{number.ProducerID, number.ProducerEpoch}, l.topicID
 	number.FirstSequence += b.count

@@ -151,13 +151,22 @@ func (b *broker) localTopicID(ctx context.Context, topic string) uint64 {
 	if checkTopic(topic) != nil {
 		return 0
 	}
+	id, _ := b.topicIDAt(ctx, b.Conn, topic) // OPEN reports the error
+	return id
+}
+
+// topicIDAt returns the ID that the node of a connection knows for a topic.
+func (b *broker) topicIDAt(ctx context.Context, link *native.Conn, topic string) (uint64, error) {
 	if !b.clustered() {
-		id, _ := b.topicID(ctx, topic) // OPEN reports the error
-		return id
+		return b.topicID(ctx, topic)
+	}
+	payload, err := link.Ask(ctx, protocol.OpRoutes, 0, topic, nil)
+	if err != nil {
+		return 0, err
 	}
 	var routes clusterinfo.Routes
-	if b.ask(ctx, protocol.OpRoutes, 0, topic, nil, &routes) != nil {
-		return 0
+	if err := routes.Decode(payload); err != nil {
+		return 0, err
 	}
-	return routes.Topic
+	return routes.Topic, nil
 }

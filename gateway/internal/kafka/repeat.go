@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/runflag"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -138,6 +139,11 @@ func (b *batch) judge() (again bool) {
 		b.err = b.line.failed
 	case e.Code == protocol.OutOfSequence:
 		return b.judgeSequence(e)
+	case e.Code == protocol.Unsupported && b.Flags&runflag.Converted != 0: // an older leader decides by the stored size
+		b.Flags &^= runflag.Converted
+		return true
+	case e.Code == protocol.TooLarge && b.codec != codecNone: // the broker names a size that the producer has not sent
+		b.err = refuse(kerr.MessageTooLarge, "the batch has %d bytes as it was sent; after its conversion: %v", len(b.records), e)
 	case e.Code == protocol.Unsupported && b.Flags == protocol.RunResume:
 		b.err = refuse(kerr.UnknownProducerID, "the partition does not know the producer, and its leader is too old to resume it")
 	case e.Code == protocol.SchemaViolation:
@@ -166,7 +172,7 @@ func (b *batch) judgeStored() (again bool) {
 		b.offset = offset
 	default:
 		b.offset, b.duplicate = offset, true
-		b.Flags = 0 // with RunResume, the broker would skip to the other sequence and store the batch again
+		b.Flags &^= protocol.RunResume // with it, the broker would skip to the other sequence and store the batch again
 		b.renumber(b.first ^ topBit)
 		return true
 	}
@@ -217,7 +223,7 @@ func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 		b.renumber(want)
 		return true
 	case recreated && b.first == expected, b.oldest && gap && (recreated || neverStored):
-		b.Flags = protocol.RunResume
+		b.Flags |= protocol.RunResume
 		return true
 	case afterRefused && !b.oldest:
 		b.err = b.line.retry

@@ -66,6 +66,7 @@ type Server struct {
 	searched    native.Table[timeSearch, atomic.Uint64] // the offset up to which a search has found nothing
 	timeIndexes native.Table[logName, atomic.Pointer[timeIndex]]
 	warnings    native.Table[warning, atomic.Int64] // when each may be logged again, in Unix ns
+	topicNames  topicNames
 	closedLines closedLines
 	pools       pools
 

@@ -348,6 +348,17 @@ func TestShareResetRepeatsNothingInOtherPartitions(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) { check(t, startCluster(t, 1).shareAdmin()) })
 }
 
+func TestShareResetOfANewGroupSkipsNothingInOtherPartitions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a := start(t).shareAdmin()
+		a.createTopic("orders", 2)
+		a.fill(0, 5)
+		a.fill(1, 3)
+		require.NoError(t, a.reset(0, 2))
+		require.Equal(t, [][2]int64{{2, 3}, {0, 3}}, a.offsets())
+	})
+}
+
 func TestShareGroupKeepsItsIDFromConsumerGroups(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		a := start(t).shareAdmin()
@@ -387,10 +398,13 @@ func TestShareConfigTopicIsHiddenFromClients(t *testing.T) {
 	})
 }
 
-func TestShareVersionIsAdvertised(t *testing.T) {
+func TestFeaturesAreAdvertised(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		r := start(t).shareAdmin().ask(&kmsg.ApiVersionsRequest{}).(*kmsg.ApiVersionsResponse)
 		require.Zero(t, r.FinalizedFeaturesEpoch)
-		require.Equal(t, []kmsg.ApiVersionsResponseFinalizedFeature{{Name: "share.version", MinVersionLevel: 1, MaxVersionLevel: 1}}, r.FinalizedFeatures)
+		require.Equal(t, []kmsg.ApiVersionsResponseFinalizedFeature{
+			{Name: "metadata.version", MinVersionLevel: 25, MaxVersionLevel: 25},
+			{Name: "share.version", MinVersionLevel: 1, MaxVersionLevel: 1},
+		}, r.FinalizedFeatures)
 	})
 }

@@ -124,7 +124,8 @@ func (c *conn) resetShare(ctx context.Context, q *kmsg.AlterShareGroupOffsetsReq
 }
 
 // resetShareQueue notes invalid partitions and offsets in out, and applies the rest. A partition that is not named
-// starts again at its first unsettled message, so the reset is refused if a later one is settled.
+// starts again at its first unsettled message, so the reset is refused if a later one is settled. As in Kafka,
+// it starts at its first message if the group is new to the topic.
 func (c *conn) resetShareQueue(ctx context.Context, group string, configs groupValues, in kmsg.AlterShareGroupOffsetsRequestTopic, out *kmsg.AlterShareGroupOffsetsResponseTopic) error {
 	topic, err := c.describeTopic(ctx, in.Topic)
 	if err != nil {
@@ -145,7 +146,8 @@ func (c *conn) resetShareQueue(ctx context.Context, group string, configs groupV
 	if len(starts) == 0 {
 		return nil
 	}
-	if err := c.broker.createShareQueue(ctx, group, in.Topic, configs); err != nil {
+	created, err := c.broker.createShareQueueAt(ctx, group, in.Topic, configs, protocol.Start)
+	if err != nil {
 		return err
 	}
 	queue, err := c.broker.idleShareQueue(ctx, group, in.Topic)
@@ -156,7 +158,7 @@ func (c *conn) resetShareQueue(ctx context.Context, group string, configs groupV
 	for n, p := range queue.Partitions {
 		start, named := starts[n]
 		if !named {
-			if ahead := settledAhead(p); ahead > 0 {
+			if ahead := settledAhead(p); ahead > 0 && !created {
 				return refuse(kerr.PolicyViolation, "the reset would repeat %d settled messages after offset %d in partition %d of topic %s: "+
 					"let consumers finish that partition first, or reset it too", ahead, p.Floor, n, in.Topic)
 			}

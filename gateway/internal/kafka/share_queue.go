@@ -16,14 +16,20 @@ func (b *broker) createShareQueue(ctx context.Context, group, topic string, conf
 	if err != nil {
 		return refuse(kerr.InvalidConfig, "%s: %v", shareResetConfig, err)
 	}
+	_, err = b.createShareQueueAt(ctx, group, topic, configs, from)
+	return err
+}
+
+// createShareQueueAt is createShareQueue with another start than that of the configs. It reports whether the queue is new.
+func (b *broker) createShareQueueAt(ctx context.Context, group, topic string, configs groupValues, from protocol.Position) (created bool, err error) {
 	// Kafka delivers a released message again at once, and keeps no dead letters.
 	settings := append(configs.settings(), protocol.Setting{ID: protocol.SettingBackoffMin}, protocol.Setting{ID: protocol.SettingBackoffMax})
 	spec := protocol.SubscriptionSpec{Name: group, From: from, Settings: settings, DeadLetter: protocol.NoDeadLetter}
 	err = b.ask(ctx, protocol.OpSubscriptionCreate, 0, topic, &spec, nil)
 	if errors.Is(err, protocol.Exists) {
-		return nil
+		return false, nil
 	}
-	return err
+	return err == nil, err
 }
 
 // alterShareQueues changes some settings of a group's queues.

@@ -262,7 +262,7 @@ func (s *shareSession) resolveTopics(ctx context.Context) {
 		return nil
 	})
 	if err == nil && len(unnamed) > 0 {
-		err = refuse(kerr.UnknownTopicID, "no topic that the user may describe has this ID")
+		err = errUnknownTopicID
 		s.conn.warn("cannot serve a ShareFetch", "group", s.group, err)
 	}
 	for _, t := range unnamed {

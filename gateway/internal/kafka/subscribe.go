@@ -57,7 +57,7 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 	}
 	patience := c.patience(ctx, int32(subscribeTimeout.Milliseconds()))
 	for _, cur := range due {
-		cur.starting = c.startSubscription(&cursor{name: cur.name, next: cur.next}, patience)
+		cur.starting = c.startSubscription(&cursor{key: cur.key, name: cur.name, next: cur.next}, patience)
 	}
 	k.awaitStarted(due, c.broker.waitForLeaders(leaderWait))
 	return nil

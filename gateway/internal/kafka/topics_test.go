@@ -138,7 +138,7 @@ func TestAdminAltersAllConfigsOfARequestOrNone(t *testing.T) {
 
 		require.NoError(t, alter(admin.AlterTopicConfigs, atOnce, policy(kadm.AppendConfig, "compact")))
 		require.EqualValues(t, 1, e.setting("orders", protocol.SettingRetention), "0 would keep messages forever")
-		require.Equal(t, "compact,delete", configsOf(t, admin, "orders")["cleanup.policy"])
+		require.Equal(t, "delete,compact", configsOf(t, admin, "orders")["cleanup.policy"])
 		require.NoError(t, alter(admin.AlterTopicConfigs, policy(kadm.SubtractConfig, "delete")))
 		require.NoError(t, alter(admin.AlterTopicConfigsState, kadm.AlterConfig{Name: "retention.ms", Value: new("5000")}))
 		require.Subset(t, configsOf(t, admin, "orders"), map[string]string{"cleanup.policy": "compact", "retention.ms": "5000"})

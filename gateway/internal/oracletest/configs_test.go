@@ -2,6 +2,7 @@ package oracletest
 
 import (
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -21,6 +22,28 @@ var configScenarios = []scenario{
 			if set != 0 || deleted != 0 {
 				s.note(name, set, deleted)
 			}
+		}
+	}},
+	{name: "the configs of a new topic", run: func(s *side) {
+		s.create(1)
+		// These have an effect, and show millrace's own defaults.
+		own := regexp.MustCompile(`^(retention\.|segment\.(bytes|ms)|max\.message\.bytes|message\.timestamp\.after)`)
+		configs := s.configs()
+		for _, name := range slices.Sorted(maps.Keys(configs)) {
+			if own.MatchString(name) {
+				s.note(name)
+			} else {
+				s.note(name, configs[name])
+			}
+		}
+	}},
+	{name: "appending to lists", run: func(s *side) {
+		s.create(1)
+		for _, change := range [][2]string{{"cleanup.policy", "compact"}, {"leader.replication.throttled.replicas", "1:1,0:1"}} {
+			name, before := change[0], s.configs()[change[0]]
+			s.must(s.alter(kmsg.ConfigResourceTypeTopic, s.topic, configChange{Name: name, Op: kmsg.IncrementalAlterConfigOpAppend, Value: &change[1]}))
+			system.Await(s.t, "the change", func() bool { return s.configs()[name] != before })
+			s.note(s.configs()[name])
 		}
 	}},
 	{name: "an unknown config", run: func(s *side) {

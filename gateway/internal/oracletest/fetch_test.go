@@ -31,6 +31,17 @@ var fetchScenarios = []scenario{
 		admin.publish("new0", "new1", "new2", "new3")
 		s.note(s.fetch(1))
 	}},
+	{name: "a Fetch by topic ID", run: func(s *side) {
+		s.fallBehind()
+		old := s.metadata(false).TopicID
+		s.note(s.fetchByID(old, 0, 1), s.fetchByID(old, 0, 9), s.fetchByID(old, 7, 0))
+		s.note(s.fetchByID([16]byte{}, 0, 0), s.fetchByID([16]byte{1}, 0, 0))
+		s.must(s.other().deleteTopic())
+		s.note("deleted:", s.fetchByID(old, 0, 1))
+		s.create(1)
+		s.publish("new0", "new1")
+		s.note("created again:", s.fetchByID(old, 0, 1), s.fetchByID(old, 0, 9), s.fetchByID(s.metadata(false).TopicID, 0, 1))
+	}},
 	{name: "the high watermark of a reader that is behind", run: func(s *side) {
 		s.fallBehind()
 		producer := s.other()
@@ -156,6 +167,12 @@ func (s *side) fetchRequest(offset int64) *kmsg.FetchRequest {
 }
 
 func (s *side) fetch(offset int64) fetched { return s.fetchWith(s.fetchRequest(offset)) }
+
+func (s *side) fetchByID(id [16]byte, partition int32, offset int64) fetched {
+	q := s.fetchRequest(offset)
+	q.Version, q.Topics[0].TopicID, q.Topics[0].Partitions[0].Partition = 13, id, partition
+	return s.fetchWith(q)
+}
 
 func (s *side) fetchWith(q *kmsg.FetchRequest) (f fetched) {
 	r := s.ask(q).(*kmsg.FetchResponse)

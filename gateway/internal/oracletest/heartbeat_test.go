@@ -77,6 +77,18 @@ var consumerScenarios = []scenario{
 		m.await(1)
 		s.noteConsumers()
 	}},
+	{name: "a consumer's topic is created again", run: func(s *side) {
+		s.create(1)
+		m := s.consumer("a").await(1)
+		s.must(s.deleteTopic())
+		s.awaitDeletion()
+		s.create(2)
+		system.Await(s.t, "the new topic", func() bool {
+			s.must(m.beat(func(q *consumerHeartbeat) { q.Topics = m.assigned }))
+			return len(m.assigned) == 1 && len(m.assigned[0].Partitions) == 2
+		})
+		s.note("the member is not fenced")
+	}},
 	{
 		name: "an empty consumer group",
 		run: func(s *side) {

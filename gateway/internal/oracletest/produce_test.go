@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -104,6 +105,19 @@ var produceScenarios = []scenario{
 			s.note(s.produce(batchOf(slices.Repeat([]string{strings.Repeat("v", 500_000)}, 10)...).compressed(kgo.ZstdCompression())))
 		},
 	},
+	{name: "within the limit only as gzip or zstd", run: func(s *side) {
+		s.create(1, "max.message.bytes=100000")
+		random := rand.New(rand.NewPCG(1, 2))
+		for _, size := range []int{140_000, 260_000} {
+			var digits []byte
+			for len(digits) < size {
+				digits = fmt.Appendf(digits, " sha256:%016x%016x%016x%016x", random.Uint64(), random.Uint64(), random.Uint64(), random.Uint64())
+			}
+			for _, codec := range []kgo.CompressionCodec{kgo.GzipCompression(), kgo.ZstdCompression(), kgo.Lz4Compression()} {
+				s.note(s.produce(batchOf(string(digits)).compressed(codec)))
+			}
+		}
+	}},
 	{
 		name: "beyond the bound on expansion",
 		run: func(s *side) {

@@ -47,6 +47,13 @@ var shareAdminScenarios = []scenario{
 		s.noteShareGroup()
 		s.note(s.deleteShareOffsets(), s.shareStart())
 	}},
+	{name: "share reset of a new group that omits a partition", run: func(s *side) {
+		s.createForShareAdmin(2)
+		s.publish("a", "b", "c")
+		s.must(s.resetShare(1, 0))
+		s.enterShareGroup()
+		s.note(s.shareStart())
+	}},
 	{name: "share member in a consumer group", run: func(s *side) {
 		s.createForShareAdmin(1)
 		s.must(s.commit(0, 0))

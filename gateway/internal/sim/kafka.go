@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	rules "github.com/millrace-mq/millrace/gateway/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/model"
@@ -29,7 +30,12 @@ func newKafka(e *workload.Env) workload.Workload {
 
 // Start implements Workload.
 func (w *kafkaWorkload) Start(ctx context.Context) error {
-	if err := w.create(ctx, 9092, w.TopicSettings(w.name)); err != nil {
+	settings := w.TopicSettings(w.name)
+	w.largeRecords = !w.HeldBefore("0.5.0") && w.On("kafka.large_records", 25)
+	if w.largeRecords {
+		settings.Set("max_message_bytes", "16KiB")
+	}
+	if err := w.create(ctx, 9092, settings); err != nil {
 		return err
 	}
 	// Four small producers share a connection to a standalone broker.
@@ -51,7 +57,7 @@ func (w *kafkaWorkload) Start(ctx context.Context) error {
 
 // fetchOptions returns the options of a consumer.
 func (w *kafkaWorkload) fetchOptions() []kgo.Opt {
-	return []kgo.Opt{
+	options := []kgo.Opt{
 		kgo.FetchMaxWait(2 * time.Second),
 		kgo.FetchMaxPartitionBytes(workload.Pick[int32](w.Choices, "kafka.fetch_bytes", 40, 1<<20, 1, 2000)),
 		kgo.FetchIsolationLevel(workload.OneOf(w.Rand("isolation"), kgo.ReadUncommitted(), kgo.ReadCommitted())),
@@ -59,6 +65,14 @@ func (w *kafkaWorkload) fetchOptions() []kgo.Opt {
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()),
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()),
 	}
+	if w.On("kafka.fetch_by_id", 60) {
+		// franz-go is offered this version only under another name. With the minimum, it cannot fall back unnoticed.
+		byID := new(kversion.Versions)
+		byID.SetMaxKeyVersion(kmsg.Fetch.Int16(), 13)
+		options = append(options, kgo.SoftwareNameAndVersion("simulation", "1"), kgo.MinVersions(byID))
+		w.Reach("fetch by topic ID")
+	}
+	return options
 }
 
 // poll returns the next records of a consumer.

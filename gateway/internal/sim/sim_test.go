@@ -21,6 +21,7 @@ var requiredPaths = []string{
 	"fault kill_gateway", "fault stop_gateway", "fault disconnect_broker", "fault isolate_process",
 
 	"codec none", "codec gzip", "codec snappy", "codec lz4", "codec zstd", "offset lookup",
+	"fetch by topic ID", "record that fits only as it was sent",
 	"group protocol cooperative", "group protocol custom", "group protocol consumer", "member killed", "stale commit",
 
 	"share accept", "share release", "share reject", "share renew", "share lock lost", "share last delivery", "share library",

@@ -34,6 +34,9 @@ type topic struct {
 	partitions int
 	keys       int // how many the records share
 
+	// largeRecords means that some records are within max_message_bytes only as gzip or zstd.
+	largeRecords bool
+
 	mu        sync.Mutex // guards what follows, and the history of the workload
 	log       rules.Log
 	contents  []content // by number
@@ -102,10 +105,15 @@ func (t *topic) newProducer(name string, rng *rand.Rand) *kafkaClient {
 	if t.On(t.name+".codecs", 70) {
 		codec = workload.OneOf(rng, "gzip", "snappy", "lz4", "zstd")
 	}
+	batchBytes := int32(1_000_000)
+	if t.largeRecords { // a batch has room for one of them
+		codec, batchBytes = workload.OneOf(rng, "gzip", "zstd"), largeRecord+1000
+	}
 	t.Reach("codec " + codec)
 	producer := t.gateways.newKafkaClient(t.gateways.newClient(name),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.ProducerBatchCompression(codecs[codec]),
+		kgo.ProducerBatchMaxBytes(batchBytes),
 		kgo.ProducerLinger(workload.OneOf(rng, 0, 10*time.Millisecond)),
 		kgo.ProduceRequestTimeout(workload.OneOf(rng, time.Second, 10*time.Second)),
 		kgo.UnknownTopicRetries(-1),
@@ -118,17 +126,33 @@ func (t *topic) newProducer(name string, rng *rand.Rand) *kafkaClient {
 	return producer
 }
 
+// largeRecord is the padding of a large record, in bytes.
+const largeRecord = 20_000
+
+// padding returns the text that follows the number in a value.
+func (t *topic) padding(rng *rand.Rand) string {
+	if !t.largeRecords || rng.IntN(20) > 0 {
+		return strings.Repeat("x", workload.OneOf(rng, 0, 0, 100, 100, 3000))
+	}
+	t.Reach("record that fits only as it was sent")
+	var digits []byte // LZ4 hardly shrinks them, and franz-go's zstd needs some repeated text
+	for len(digits) < largeRecord {
+		digits = fmt.Appendf(digits, " sha256:%016x%016x%016x%016x", rng.Uint64(), rng.Uint64(), rng.Uint64(), rng.Uint64())
+	}
+	return string(digits)
+}
+
 // produce sends a record, and does not wait for the answer.
 func (t *topic) produce(producer *kafkaClient, rng *rand.Rand) {
 	key := rng.IntN(t.keys)
-	padding := workload.OneOf(rng, 0, 0, 100, 100, 3000)
+	padding := t.padding(rng)
 	lateness := workload.OneOf(rng, 0, 0, workload.Between(rng, 0, 5*time.Second))
 
 	t.mu.Lock()
 	number := len(t.contents)
 	c := content{
 		key:       fmt.Append(nil, "key-", key),
-		value:     fmt.Append(nil, number, " ", strings.Repeat("x", padding)),
+		value:     fmt.Append(nil, number, " ", padding),
 		timestamp: time.Now().Add(-lateness).Truncate(time.Millisecond),
 	}
 	p := &rules.Produce{Producer: producer.number, Key: key, Timestamp: t.Since(c.timestamp)}

@@ -1,0 +1,145 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file serves the versions of Fetch that name topics by their IDs (KIP-516). The broker opens topics by name, so the
+// gateway looks the name up, and then verifies that it has opened the topic with that ID.
+
+const (
+	fetchByIDVersion = 13
+
+	// unknownIDPause is how long a connection does not search again for an ID that it could not find. A search lists all
+	// topics, and clients repeat a failed Fetch at once.
+	unknownIDPause = time.Second
+)
+
+var errUnknownTopicID = refuse(kerr.UnknownTopicID, "no topic that the user may describe has this ID")
+
+// newestFetch returns the highest version of Fetch to advertise to a client's software. franz-go never adopts the new ID
+// of a topic that is created again. Its programs would stop reading such a topic by ID, and have always continued by name.
+func newestFetch(software string, supported int16) int16 {
+	if software == franzClient {
+		return fetchByIDVersion - 1
+	}
+	return supported
+}
+
+// topicNames remembers the names of topic IDs for all connections. An entry is only a hint, and grants no right. It saves
+// listing the topics, and serves users who may read a topic but not list it.
+type topicNames struct {
+	table native.Table[[16]byte, atomic.Pointer[string]]
+}
+
+func (t *topicNames) remember(id [16]byte, name string) {
+	t.table.Get(id, func(*atomic.Pointer[string], uint32) {}).Store(&name)
+}
+
+func (t *topicNames) forget(id [16]byte) {
+	if entry := t.table.Find(id); entry != nil {
+		entry.Store(nil)
+	}
+}
+
+// find returns "" if the ID is not known.
+func (t *topicNames) find(id [16]byte) string {
+	if entry := t.table.Find(id); entry != nil {
+		if name := entry.Load(); name != nil {
+			return *name
+		}
+	}
+	return ""
+}
+
+// idSearch is the result of a connection's last search for topic IDs.
+type idSearch struct {
+	found map[[16]byte]protocol.TopicSummary // without a name if no topic has the ID
+	at    time.Time
+}
+
+// missed reports whether the search has recently failed to find an ID.
+func (s *idSearch) missed(id [16]byte) bool {
+	topic, searched := s.found[id]
+	return searched && topic.Name == "" && time.Since(s.at) < unknownIDPause
+}
+
+// nameCursors finds the topics of new cursors, and returns the cursors that have one. The others get an error.
+func (c *conn) nameCursors(ctx context.Context, cursors []*cursor) []*cursor {
+	var unnamed []*cursor
+	for _, cur := range cursors {
+		if cur.lacksName() {
+			cur.name.topic = c.server.topicNames.find(cur.key.id)
+		}
+		if cur.lacksName() {
+			unnamed = append(unnamed, cur)
+		}
+	}
+	if len(unnamed) == 0 {
+		return cursors
+	}
+	c.searchNames(ctx, unnamed)
+	return slices.DeleteFunc(slices.Clone(cursors), (*cursor).lacksName)
+}
+
+func (cur *cursor) lacksName() bool { return cur.key.byID && cur.name.topic == "" }
+
+// searchNames gives each cursor the name of its topic from the broker's list, or an error.
+func (c *conn) searchNames(ctx context.Context, cursors []*cursor) {
+	ctx, cancel := context.WithTimeout(ctx, subscribeTimeout)
+	defer cancel()
+	last := &c.consumer.searched
+	var refs []topicRef
+	due := false
+	for _, cur := range cursors {
+		refs = append(refs, topicRef{id: cur.key.id})
+		due = due || !last.missed(cur.key.id)
+	}
+	failure := errUnknownTopicID
+	if due {
+		found, err := c.findTopicIDs(ctx, refs)
+		if err != nil && !errors.Is(err, protocol.Denied) { // Denied means that the user may describe no topic
+			*last, failure = idSearch{}, refuse(kerr.NotLeaderForPartition, "listing the topics: %v", err)
+		} else {
+			*last = idSearch{found, time.Now()}
+		}
+	}
+	for _, cur := range cursors {
+		cur.name.topic = last.found[cur.key.id].Name
+		if cur.lacksName() {
+			cur.err = failure
+			c.warn("cannot serve a Fetch by topic ID", "user", c.user, failure)
+		} else {
+			c.server.topicNames.remember(cur.key.id, cur.name.topic)
+		}
+	}
+}
+
+// open opens the cursor's partition. For a Fetch by ID, it refuses another topic of the same name, in which the client's
+// offset means nothing.
+func (cur *cursor) open(ctx context.Context, b *broker) (*native.Partition, error) {
+	partition, link, err := b.openWithLink(ctx, cur.name)
+	topicExists := err == nil || errors.Is(err, protocol.UnknownPartition)
+	if !cur.key.byID || !topicExists {
+		return partition, err
+	}
+	// The ID is read after OPEN and from the same node, so the handle cannot belong to a later topic.
+	id, mismatch := b.topicIDAt(ctx, link, cur.name.topic)
+	if mismatch == nil && topicUUID(id) != cur.key.id {
+		mismatch = protocol.UnknownTopic
+	}
+	if mismatch != nil {
+		partition.Close()
+		return nil, mismatch
+	}
+	return partition, err
+}
