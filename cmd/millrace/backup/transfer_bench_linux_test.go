@@ -13,7 +13,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/base/parse"
@@ -43,6 +42,21 @@ func (f *followBench) fill() (megabytes float64) {
 	f.run("bench produce --topic bulk --keep --size 10000 --clients 4 --timeout 2m -n %d", size/10_000)
 	f.ReportMetric(0, "ns/op")
 	return float64(size) / 1e6
+}
+
+func (f *followBench) client() *client.Client {
+	cl, err := client.Open(f.Context(), f.addr)
+	require.NoError(f, err)
+	f.Cleanup(func() { require.NoError(f, cl.Close()) })
+	return cl
+}
+
+// source is that of a follower in this process.
+func (f *followBench) source() source {
+	if *benchNodes == 0 {
+		return pathSource(f.data, time.Now)
+	}
+	return (&clusterSource{cl: f.client(), now: time.Now}).cut
 }
 
 // seconds returns how long work takes once the disks are idle.
@@ -117,14 +131,7 @@ func BenchmarkSlowStore(b *testing.B) {
 		return sleep.For(ctx, 20*time.Millisecond+time.Duration(bytes)*time.Microsecond)
 	}}
 	ctx := store.context(b.Context())
-	source := pathSource(f.data, time.Now)
-	if *benchNodes > 0 {
-		cl, err := client.Open(ctx, f.addr)
-		require.NoError(b, err)
-		defer cl.Close()
-		source = (&clusterSource{cl: cl, now: time.Now}).cut
-	}
-	follower := newTestFollower(ctx, b, source)
+	follower := newTestFollower(ctx, b, f.source())
 	b.ReportMetric(megabytes/f.secondsToFirstPoint(func() { require.NoError(b, follower.round(ctx)) }), "copy-MB/s")
 	b.ReportMetric(megabytes/seconds(func() {
 		got := run(ctx, nil, "restore", watchedURL, b.TempDir())
@@ -134,21 +141,20 @@ func BenchmarkSlowStore(b *testing.B) {
 
 // BenchmarkBusyChain counts the requests that restore a chain in which 100 partitions grow by 5 kB in each point.
 func BenchmarkBusyChain(b *testing.B) {
-	broker := brokertest.Start(b, brokertest.Options{Dir: b.TempDir()})
-	f := &followBench{B: b, store: b.TempDir()}
+	f := newFollowBench(b)
 	store := &watchedStore{Store: backupstore.Directory(f.store)}
 	ctx := store.context(b.Context())
-	writeBusyChain(ctx, b, broker.Client(), newTestFollower(ctx, b, pathSource(broker.Dir(), time.Now)), 100, *benchPoints)
+	writeBusyChain(ctx, b, f.client(), newTestFollower(ctx, b, f.source()), 100, *benchPoints)
+
+	// This comes first, because the peak memory of a process is at least that of its parent.
+	dir, process := f.restore()
+	reportUsage(b, "restore", process.Cmd.ProcessState)
+	require.NoError(b, os.RemoveAll(dir))
 
 	store.requests.Store(0)
-	dir := b.TempDir()
 	got := run(ctx, nil, "restore", watchedURL, dir)
 	require.Equal(b, cli.ExitOK, got.code, got.stderr)
-	require.NoError(b, os.RemoveAll(dir))
 	b.ReportMetric(float64(store.requests.Load()), "requests")
 	b.ReportMetric(float64(store.requests.Load())*pointsOfADay/float64(*benchPoints), "requests/day")
-
-	_, process := f.restore()
-	reportUsage(b, "restore", process.Cmd.ProcessState)
 	b.ReportMetric(0, "ns/op")
 }

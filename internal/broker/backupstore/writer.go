@@ -19,7 +19,7 @@ var ErrSecondWriter = errors.New("another backup is writing to this store")
 
 // A long copy is saved as an unfinished record when it reaches one of these, which bounds memory and repeated work.
 const (
-	saveData    = 128 << 20 // bytes
+	saveData    = 2*uploadBytes - maxData // a little more would add a third, nearly empty wave of uploads
 	saveChanges = 10_000
 	saveInline  = 4 << 20 // bytes
 )
