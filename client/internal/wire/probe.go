@@ -88,17 +88,28 @@ func (p *prober) step() {
 			p.nodes.heard(each.conn.addr)
 		}
 	}
+	var idle []*probe // they come last, because nobody waits for them
 	for _, each := range p.probes {
-		v := each.judge()
-		if v == verdictNone || v != verdictPing && !p.nodes.mayEnd(each.conn.addr) {
-			continue
-		}
-		select {
-		case each.verdicts <- v:
-		default: // the connection has not yet acted on the earlier ones
+		switch v := each.judge(); v {
+		case verdictPing:
+			each.tell(v)
+		case verdictOverdue:
+			p.end(each, v)
+		case verdictSilent:
+			idle = append(idle, each)
 		}
 	}
+	for _, each := range idle {
+		p.end(each, verdictSilent)
+	}
 	p.timer.Reset(probeStep)
+}
+
+// end gives a connection its last verdict, unless it must wait for a later step. mu is held.
+func (p *prober) end(silent *probe, v verdict) {
+	if p.nodes.mayEnd(silent.conn.addr) {
+		silent.ended = silent.tell(v)
+	}
 }
 
 // silentNodes tells a frozen node from a slow one. It does no I/O. The zero value is ready.
@@ -147,6 +158,17 @@ type probe struct {
 	reads  uint64
 	silent int // steps without input
 	pinged int // steps since the ping; 0 = none was sent
+	ended  bool
+}
+
+// tell passes a verdict to the connection. It fails if the connection has not yet acted on the earlier ones.
+func (p *probe) tell(v verdict) bool {
+	select {
+	case p.verdicts <- v:
+		return true
+	default:
+		return false
+	}
 }
 
 // observe counts a step, and reports whether the connection has had input since the last one.
@@ -164,7 +186,7 @@ func (p *probe) observe() (heard bool) {
 // judge follows observe.
 func (p *probe) judge() verdict {
 	c := p.conn
-	if p.silent == 0 {
+	if p.silent == 0 || p.ended {
 		return verdictNone
 	}
 	due := !c.idle()

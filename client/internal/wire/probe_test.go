@@ -59,6 +59,25 @@ func TestANodeThatAnswersOthersLosesOneConnectionInAStep(t *testing.T) {
 			p.step()
 		}
 		require.Equal(t, 1, countEnded(verdicts))
+
+		conns[0].reads.Add(1)
+		p.step()
+		require.Empty(t, verdicts[1], "it is already closing")
+		require.Equal(t, verdictOverdue, <-verdicts[2])
+	})
+}
+
+func TestAConnectionThatIsWaitedForEndsBeforeAnIdleOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, conns, verdicts := waitingConns(t, 3)
+		for step := range 1 + probeTimeout {
+			if step == probeTimeout {
+				conns[1].sent.runs = 0
+			}
+			conns[0].reads.Add(1)
+			p.step()
+		}
+		require.Equal(t, 1, countEnded(verdicts[2:]))
 	})
 }
 
