@@ -1,26 +1,33 @@
 package partition
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 func TestAQueueDropsRemovedMessagesInSteps(t *testing.T) {
-	const removed = 2*trimStep + 1
 	p := openPartition(t)
+	p.rt.CheckpointBytes = 2 * minCheckpointBytes / trimStep // a step has two offsets
 	p.applySubscription(p.log, &protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: 1}, 1)
-	q := p.state.queues[1]
-	var floors []uint64
-	for more := true; more; {
-		var err error
-		more, err = q.trimOnce(p.log, removed)
+	for range 5 {
+		_, err := p.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, true)
 		require.NoError(t, err)
-		floors = append(floors, q.machine.Floor())
 	}
-	require.Equal(t, []uint64{trimStep, 2 * trimStep, removed}, floors)
-	require.EqualValues(t, removed, q.uncounted)
-	delete(p.state.queues, 1) // the log does not have these messages
+	var floors []uint64
+	clock := p.rt.Clock
+	p.rt.Clock = wall.New(func() int64 { // it is read whenever state.mu is taken
+		floors = append(floors, p.state.queues[1].machine.Floor())
+		return p.rt.Now()
+	}, nil)
+	_, err := p.Trim(protocol.End, false)
+	p.rt.Clock = clock
+	require.NoError(t, err)
+	require.Equal(t, []uint64{0, 2, 4, 5}, slices.Compact(floors))
+	require.EqualValues(t, 5, p.rt.Counts.ExpiredTrim.Load())
 }
