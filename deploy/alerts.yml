@@ -554,14 +554,58 @@ groups:
   # For a continuous backup with --http, scraped in a job named millrace-backup.
   - name: millrace-backup
     rules:
+      # Release 0.5.0 verifies no points, so its newest one counts. A time in the future is a wrong clock.
       - alert: MillraceBackupOld
-        expr: time() - millrace_backup_newest_point_timestamp_seconds > 300 or up{job="millrace-backup"} == 0
+        expr: abs(time() - (millrace_backup_verified_point_timestamp_seconds or millrace_backup_newest_point_timestamp_seconds)) > 300 or up{job="millrace-backup"} == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is down, or has no complete backup point of the last 5 minutes"
+          summary: "{{ $labels.instance }} is down, or has no verified backup point of the last 5 minutes"
           action: "The log of the backup command has the reason. millrace backups ls shows the points."
-          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#check-a-store"
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#the-backup-is-old-or-behind"
+
+      - alert: MillraceBackupBehind
+        expr: millrace_backup_behind == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} stores its points much less often than --every"
+          action: "Check the speed of the store and the network, and --rate. With thousands of partitions, raise --every."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#the-backup-is-old-or-behind"
+
+      - alert: MillraceBackupFullCopyOld
+        expr: time() - (millrace_backup_full_copy_timestamp_seconds > 0) > 2 * millrace_backup_full_copy_interval_seconds
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has completed no full copy for twice --full-every"
+          action: "The log of the backup command has the reason. Look for a full store, and for a topic that is damaged or has no leader."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#full-copies-or-pruning-fail"
+
+      - alert: MillraceBackupPruningFails
+        expr: millrace_backup_prune_failing == 1
+        for: 90m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot delete old chains, so its store keeps growing"
+          action: "The log of the backup command has the reason. Check that it may delete objects."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#full-copies-or-pruning-fail"
+
+      - alert: MillraceBackupStoreDamaged
+        expr: time() - (millrace_backup_store_damage_timestamp_seconds > 0) < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damage in its store within the last day"
+          action: "A new chain has begun. Run millrace backups verify to see which points are lost, and check the store."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#the-store-is-damaged"
+
+      - alert: MillraceBackupHistoryChanged
+        expr: millrace_backup_kept_chains > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has chains whose history its source no longer continues"
+          action: "Make sure that the source is not a clone. Delete the kept chains once you no longer need their points."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#the-history-has-changed"
 
   # For gateways with --http, scraped in a job named millrace-gateway.
   - name: millrace-gateway

@@ -370,23 +370,92 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'millrace_backup_newest_point_timestamp_seconds{instance="idle", job="millrace-backup"}', values: 0+60x10}
-      - {series: 'millrace_backup_newest_point_timestamp_seconds{instance="stalled", job="millrace-backup"}', values: 0x10}
-      - {series: 'up{instance="dead", job="millrace-backup"}', values: 0x10}
+      - {series: 'millrace_backup_newest_point_timestamp_seconds{instance="idle", job="millrace-backup"}', values: 0+60x100}
+      - {series: 'millrace_backup_verified_point_timestamp_seconds{instance="idle", job="millrace-backup"}', values: 0+60x100}
+      - {series: 'millrace_backup_newest_point_timestamp_seconds{instance="unverified", job="millrace-backup"}', values: 0+60x100}
+      - {series: 'millrace_backup_verified_point_timestamp_seconds{instance="unverified", job="millrace-backup"}', values: 0x100}
+      - {series: 'millrace_backup_verified_point_timestamp_seconds{instance="future", job="millrace-backup"}', values: 700000x100}
+      - {series: 'millrace_backup_newest_point_timestamp_seconds{instance="older", job="millrace-backup"}', values: 0+60x100}
+      - {series: 'millrace_backup_newest_point_timestamp_seconds{instance="stalled", job="millrace-backup"}', values: 0x100}
+      - {series: 'millrace_backup_behind{instance="idle", job="millrace-backup"}', values: 0x94 1x5}
+      - {series: 'millrace_backup_behind{instance="bad", job="millrace-backup"}', values: 1x100}
+      - {series: 'millrace_backup_full_copy_timestamp_seconds{instance="idle", job="millrace-backup"}', values: 3000x100}
+      - {series: 'millrace_backup_full_copy_timestamp_seconds{instance="bad", job="millrace-backup"}', values: 60x100}
+      - {series: 'millrace_backup_full_copy_timestamp_seconds{instance="unverified", job="millrace-backup"}', values: 0x100}
+      - {series: 'millrace_backup_full_copy_interval_seconds{instance="idle", job="millrace-backup"}', values: 1800x100}
+      - {series: 'millrace_backup_full_copy_interval_seconds{instance="bad", job="millrace-backup"}', values: 1800x100}
+      - {series: 'millrace_backup_full_copy_interval_seconds{instance="unverified", job="millrace-backup"}', values: 1800x100}
+      - {series: 'millrace_backup_prune_failing{instance="idle", job="millrace-backup"}', values: 0x39 1x60}
+      - {series: 'millrace_backup_prune_failing{instance="bad", job="millrace-backup"}', values: 1x100}
+      - {series: 'millrace_backup_store_damage_timestamp_seconds{instance="idle", job="millrace-backup"}', values: 0x100}
+      - {series: 'millrace_backup_store_damage_timestamp_seconds{instance="bad", job="millrace-backup"}', values: 60x100}
+      - {series: 'millrace_backup_kept_chains{instance="idle", job="millrace-backup"}', values: 0x100}
+      - {series: 'millrace_backup_kept_chains{instance="bad", job="millrace-backup"}', values: 1x100}
+      - {series: 'up{instance="dead", job="millrace-backup"}', values: 0x100}
     alert_rule_test:
       - alertname: MillraceBackupOld
-        eval_time: 9m
+        eval_time: 100m
         exp_alerts:
+          - exp_labels: {instance: unverified, job: millrace-backup, severity: critical}
+            exp_annotations:
+              summary: "unverified is down, or has no verified backup point of the last 5 minutes"
+              action: "The log of the backup command has the reason. millrace backups ls shows the points."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#the-backup-is-old-or-behind"
+          - exp_labels: {instance: future, job: millrace-backup, severity: critical}
+            exp_annotations:
+              summary: "future is down, or has no verified backup point of the last 5 minutes"
+              action: "The log of the backup command has the reason. millrace backups ls shows the points."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#the-backup-is-old-or-behind"
           - exp_labels: {instance: stalled, job: millrace-backup, severity: critical}
             exp_annotations:
-              summary: "stalled is down, or has no complete backup point of the last 5 minutes"
+              summary: "stalled is down, or has no verified backup point of the last 5 minutes"
               action: "The log of the backup command has the reason. millrace backups ls shows the points."
-              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#check-a-store"
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#the-backup-is-old-or-behind"
           - exp_labels: {instance: dead, job: millrace-backup, severity: critical}
             exp_annotations:
-              summary: "dead is down, or has no complete backup point of the last 5 minutes"
+              summary: "dead is down, or has no verified backup point of the last 5 minutes"
               action: "The log of the backup command has the reason. millrace backups ls shows the points."
-              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#check-a-store"
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#the-backup-is-old-or-behind"
+      - alertname: MillraceBackupBehind
+        eval_time: 100m
+        exp_alerts:
+          - exp_labels: {instance: bad, job: millrace-backup, severity: warning}
+            exp_annotations:
+              summary: "bad stores its points much less often than --every"
+              action: "Check the speed of the store and the network, and --rate. With thousands of partitions, raise --every."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#the-backup-is-old-or-behind"
+      - alertname: MillraceBackupFullCopyOld
+        eval_time: 100m
+        exp_alerts:
+          - exp_labels: {instance: bad, job: millrace-backup, severity: warning}
+            exp_annotations:
+              summary: "bad has completed no full copy for twice --full-every"
+              action: "The log of the backup command has the reason. Look for a full store, and for a topic that is damaged or has no leader."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#full-copies-or-pruning-fail"
+      - alertname: MillraceBackupPruningFails
+        eval_time: 100m
+        exp_alerts:
+          - exp_labels: {instance: bad, job: millrace-backup, severity: warning}
+            exp_annotations:
+              summary: "bad cannot delete old chains, so its store keeps growing"
+              action: "The log of the backup command has the reason. Check that it may delete objects."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#full-copies-or-pruning-fail"
+      - alertname: MillraceBackupStoreDamaged
+        eval_time: 100m
+        exp_alerts:
+          - exp_labels: {instance: bad, job: millrace-backup, severity: warning}
+            exp_annotations:
+              summary: "bad has found damage in its store within the last day"
+              action: "A new chain has begun. Run millrace backups verify to see which points are lost, and check the store."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#the-store-is-damaged"
+      - alertname: MillraceBackupHistoryChanged
+        eval_time: 100m
+        exp_alerts:
+          - exp_labels: {instance: bad, job: millrace-backup, severity: warning}
+            exp_annotations:
+              summary: "bad has chains whose history its source no longer continues"
+              action: "Make sure that the source is not a clone. Delete the kept chains once you no longer need their points."
+              runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backup.md#the-history-has-changed"
 
   # Gateway a has every problem. Gateway b has short disturbances, and errors that are part of normal operation.
   - interval: 1m

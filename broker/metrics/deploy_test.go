@@ -56,7 +56,7 @@ func checkExpression(expr string) (labels []string, err error) {
 			grouped = append(grouped, t)
 		default:
 			f := familyOf(t)
-			if t == "up" || t == "millrace_backup_newest_point_timestamp_seconds" { // of Prometheus, and of the backup command
+			if t == "up" || isBackupSeries(t) { // of Prometheus, and of the backup command
 				f = &Family{Name: t}
 			}
 			if strings.HasPrefix(t, "millrace_gateway_") {
@@ -106,6 +106,12 @@ func gatewayFamily(name string) (*Family, error) {
 		return nil, fmt.Errorf("the gateway has no series %q", name)
 	}
 	return &Family{Name: name, Labels: strings.Split(string(row[1]), ", ")}, nil
+}
+
+// isBackupSeries reports whether the reference of backups lists a series. A test of that command checks the list.
+func isBackupSeries(name string) bool {
+	page, err := os.ReadFile("../../docs/reference/backup.md")
+	return err == nil && strings.Contains(string(page), "| `"+name+"` |")
 }
 
 // familyOf returns the family of a series; a histogram's lines have endings.

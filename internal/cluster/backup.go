@@ -186,7 +186,7 @@ func (n *Node) ReadBackup(ctx context.Context, m *clusterinfo.BackupRead) (*clus
 		n.tellBackup(m.Backup, stepRenew)
 	case clusterinfo.BackupEnd:
 		n.tellBackup(m.Backup, stepEnd)
-	case clusterinfo.BackupReadFile:
+	case clusterinfo.BackupReadFile, clusterinfo.BackupVerifyFile:
 		if data, err = n.net.Call(ctx, node, nodeop.BackupRead, m.AppendTo(nil)); err != nil {
 			return nil, n.backupError(node, err)
 		}

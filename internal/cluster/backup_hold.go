@@ -63,7 +63,7 @@ func (t *backups) begin(id uint64, log *slog.Logger) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.held) >= maxBackups || t.held[id] != nil {
-		return &protocol.Error{Code: protocol.Quota, Detail: "backups and restores in progress", Actual: maxBackups + 1, Limit: maxBackups, Setting: "backups",
+		return &protocol.Error{Code: protocol.Quota, Detail: "backups and restores in progress", Actual: maxBackups + 1, Limit: maxBackups, Setting: clusterinfo.BackupsLimit,
 			Hint: "wait for one to end; one that was killed ends after a minute"}
 	}
 	if t.held == nil {
@@ -299,7 +299,7 @@ func (n *Node) cutImages(ctx context.Context, b *heldBackup) (err error) {
 	return errors.Join(err, b.add(all))
 }
 
-func (n *Node) serveBackupRead(_ context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
+func (n *Node) serveBackupRead(ctx context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
 	var m clusterinfo.BackupRead
 	if err := m.Decode(request); err != nil {
 		return nil, err
@@ -308,22 +308,40 @@ func (n *Node) serveBackupRead(_ context.Context, _ meta.NodeID, request []byte)
 	if b == nil {
 		return nil, errNoBackup
 	}
+	data, f, err := b.read(&m)
+	switch {
+	case errors.Is(err, protocol.Corrupt):
+		_ = b.verify(ctx, f) // it marks the replica if the file is too short; the client gets the error of the read
+	case err == nil && m.Action == clusterinfo.BackupVerifyFile:
+		if damage := b.verify(ctx, f); damage != nil {
+			return []byte(damage.Error()), nil
+		}
+		return nil, nil
+	}
+	return data, err
+}
+
+// read returns a chunk, and the file that it is from.
+func (b *heldBackup) read(m *clusterinfo.BackupRead) (_ []byte, f storage.ImageFile, _ error) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	if b.ended {
-		return nil, errNoBackup
+		return nil, f, errNoBackup
 	}
 	if m.File == 0 {
 		rest := b.list[min(m.Position, uint64(len(b.list))):]
-		return rest[:min(len(rest), clusterinfo.BackupChunk)], nil
+		return rest[:min(len(rest), clusterinfo.BackupChunk)], f, nil
 	}
 	if uint64(m.File) > uint64(len(b.files)) || b.files[m.File-1].File == nil || m.Position > uint64(b.files[m.File-1].Size) {
-		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("the backup has no position %d in file %d", m.Position, m.File)}
+		return nil, f, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("the backup has no position %d in file %d", m.Position, m.File)}
 	}
-	f := &b.files[m.File-1]
+	f = b.files[m.File-1]
 	data := make([]byte, min(clusterinfo.BackupChunk, f.Size-int64(m.Position)))
-	if _, err := f.File.ReadAt(data, int64(m.Position)); err != nil {
-		return nil, &protocol.Error{Code: protocol.Corrupt, Detail: fmt.Sprintf("%s: %v", f.Name, err)}
+	if len(data) == 0 {
+		return nil, f, nil
 	}
-	return data, nil
+	if _, err := f.File.ReadAt(data, int64(m.Position)); err != nil {
+		return nil, f, &protocol.Error{Code: protocol.Corrupt, Detail: fmt.Sprintf("%s: %v", f.Name, err)}
+	}
+	return data, f, nil
 }

@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -126,6 +127,31 @@ func requirePoint(t *testing.T, data string, n int) {
 	c := testenv.Start(t, brokertest.Options{Dir: data}).Client()
 	require.Equal(t, want, values(t, c, "events"))
 	require.Equal(t, []string{want[n-1] + "#1"}, workOn(t, c, "events", "q", n))
+}
+
+func TestBackupContinuesInAStoreOfTheRelease(t *testing.T) {
+	eachArchive(t, "0.5.0", "store", func(t *testing.T, dir string) {
+		data, store := filepath.Join(dir, "data"), filepath.Join(dir, "data.store")
+		b := testenv.Start(t, brokertest.Options{Dir: data})
+		producer, err := b.Client().NewProducer()
+		require.NoError(t, err)
+		_, err = producer.Send(t.Context(), client.Message{Topic: "events", Value: []byte("fourth")})
+		require.NoError(t, err)
+		require.NoError(t, producer.Close(t.Context()))
+
+		// A release that records its machine is given time to show that it still runs.
+		ctx, stop := context.WithTimeout(t.Context(), 3*time.Minute)
+		defer stop()
+		var out strings.Builder
+		args := []string{"backup", data, "--follow", store, "--every", "20s"}
+		world := cli.World{Env: []string{"GOMEMLIMIT=off"}, Stdout: &out, Stderr: &out, Now: time.Now}
+		require.Zero(t, cli.Run(ctx, []cli.Command{backup.Backup}, args, world), out.String())
+		require.Contains(t, out.String(), "is up to date at point 2/2")
+
+		requirePoint(t, restore(t, store, "--at", "2/1"), 3)
+		newest := testenv.Start(t, brokertest.Options{Dir: restore(t, store)}).Client()
+		require.Equal(t, []string{"first", "second", "third", "fourth"}, values(t, newest, "events"))
+	})
 }
 
 func TestBackupStoresOfTheReleaseRestoreEachPoint(t *testing.T) {

@@ -92,7 +92,7 @@ var operateMessages = []MessageSpec{
 		{"nodes", "list", "", "that hold files", []MessageField{{"node", "u64", "", "", nil}}}}},
 	{"BackupRead", "reads a file of a backup, through any node", []MessageField{
 		{"backup", "u64", "", "", nil},
-		{"action", "u8", "", "0 = read; 1 = renew the backup, which a node releases after a minute without a request; 2 = end it", nil},
+		{"action", "u8", "", "0 = read; 1 = renew the backup, which a node releases after a minute without a request; 2 = end it; 3 = verify a segment, and rebuild the replica if it is damaged, in which case the reply has the reason", nil},
 		{"node", "u64", "", "", nil},
 		{"file", "u32", "", "0 = a JSON list of the node's other files, from 1 on: name, size and, for those that cannot be read, data in base64", nil},
 		{"position", "u64", "", "", nil}}},

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"fmt"
+	"os"
 	"sync"
 	"time"
 
@@ -45,7 +47,7 @@ export MILLRACE_ADDR=$(grep -o '"client":"[^"]*' nodes.json | tail -1 | cut -d'"
 			all := newConnections(ctx, c, cl)
 			if o.follow != "" {
 				from := clusterSource{cl: cl, reader: all, users: !o.noUsers, now: c.Now}
-				return errors.Join(follow(ctx, c, from.cut, &o), all.close())
+				return errors.Join(follow(ctx, c, from.cut, clusterName(c.Addr), &o), all.close())
 			}
 			report, err := backupCluster(ctx, c, all, &o)
 			if err = errors.Join(err, all.close()); err != nil {
@@ -59,15 +61,39 @@ export MILLRACE_ADDR=$(grep -o '"client":"[^"]*' nodes.json | tail -1 | cut -d'"
 // renewEvery is well below the minute after which the nodes release a backup's files.
 const renewEvery = 10 * time.Second
 
-// backupCluster copies a cluster to c.Args[0].
-func backupCluster(ctx context.Context, c *cli.Call, cl clusterinfo.Asker, o *backupOptions) (report *Report, err error) {
+// handOverTime is how long a leader gets to hand over a damaged replica.
+const handOverTime = 2 * time.Second
+
+// backupCluster copies a cluster to c.Args[0]. If a leader's replica is damaged, it tries once more with the next leader.
+func backupCluster(ctx context.Context, c *cli.Call, cl clusterinfo.Asker, o *backupOptions) (*Report, error) {
+	report, err := archiveCluster(ctx, c, cl, o)
+	if !errors.Is(err, errRebuilding) {
+		return report, err
+	}
+	info, failed := os.Stat(c.Args[0])
+	if isStream := c.Args[0] == "-" || failed == nil && !info.Mode().IsRegular(); isStream {
+		return nil, fmt.Errorf("%w; run the backup again", err)
+	}
+	warn(c, "%v; starting again", err)
+	if err := sleep.For(ctx, handOverTime); err != nil {
+		return nil, err
+	}
+	return archiveCluster(ctx, c, cl, o)
+}
+
+func archiveCluster(ctx context.Context, c *cli.Call, cl clusterinfo.Asker, o *backupOptions) (report *Report, err error) {
 	m, err := cutCluster(ctx, cl, clusterinfo.BackupRequest{Users: !o.noUsers, Topics: o.topics}, c.Now)
 	if err != nil {
 		return nil, err
 	}
 	m.head.Level = levelOfCluster(ctx, cl)
 	report, err = writeArchive(ctx, c, c.Args[0], m, o)
-	return report, errors.Join(err, m.close())
+	for i := range report.Damage { // with --allow-damage
+		if told := m.reportDamage(ctx, &report.Damage[i]); errors.Is(told, errRebuilding) {
+			report.note("%v", told)
+		}
+	}
+	return report, errors.Join(m.reportDamage(ctx, err), m.close())
 }
 
 // keepHeld renews a backup until the returned function is called, which ends it.

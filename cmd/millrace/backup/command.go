@@ -216,7 +216,7 @@ func backup(ctx context.Context, c *cli.Call, o *backupOptions) (err error) {
 		if isInside(o.follow, dir) {
 			warn(c, "the store %s is inside the data directory, and would be lost with it; choose another disk", o.follow)
 		}
-		return follow(ctx, c, pathSource(dir, c.Now), o)
+		return follow(ctx, c, pathSource(dir, c.Now), directoryName(dir), o)
 	}
 	work := backupStandalone
 	if o.survivor {

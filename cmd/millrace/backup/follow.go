@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -15,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
+	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
 )
@@ -29,18 +31,28 @@ var errPartial = errors.New("the points lack")
 
 // follower adds a point to a store in each round.
 //
-// Ownership: one goroutine, except for the metrics.
+// Ownership: one goroutine. Pruning has another, which uses the metrics, lastCut and the clock.
 type follower struct {
 	c       *cli.Call
 	o       backupOptions
 	store   backupstore.Store
 	source  source
+	writer  string // see backupstore.Stamp
 	metrics followMetrics
 
-	origin  string       // Head.Node of the store's points; empty = it has none
-	current *chainWriter // nil until the store has been read
-	next    *chainWriter // takes over when its full copy is complete; nil = none is due
-	checked time.Time
+	origin   string       // Head.Node of the store's points; empty = it has none
+	takeover *takeover    // nil unless it waits for another backup to stay silent
+	current  *chainWriter // nil until the store is this backup's
+	next     *chainWriter // takes over when its full copy is complete; nil = none is due
+
+	clock   steadyClock // set once, with current
+	clocks  clockWatch
+	lastCut atomic.Int64 // ns since 1970
+
+	checked   time.Time // when the current chain was last listed
+	recheck   recheck
+	abandoned int // chains in a row that were damaged before a point of them was verified
+
 	trouble string // what was last reported
 	started bool   // a point has been reported
 }
@@ -51,9 +63,10 @@ func (f *follower) run(ctx context.Context) error {
 	defer pruning.Wait()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	startPruning := sync.OnceFunc(func() { pruning.Go(func() { f.prune(ctx) }) })
+	startPruning := sync.OnceFunc(func() { pruning.Go(func() { f.keepPruning(ctx) }) })
+	f.metrics.fullEvery.Store(int64(f.o.fullEvery.Seconds()))
 	for first := true; ; first = false {
-		began := f.c.Now()
+		began := time.Now()
 		err := f.round(ctx)
 		switch {
 		case ctx.Err() != nil:
@@ -67,15 +80,30 @@ func (f *follower) run(ctx context.Context) error {
 		if f.current != nil { // the store is ours, and may be full
 			startPruning()
 		}
-		if sleep.For(ctx, min(f.o.every, f.o.every-f.c.Now().Sub(began))) != nil {
+		if sleep.For(ctx, f.interval()-time.Since(began)) != nil {
 			return nil
 		}
 	}
 }
 
+// interval returns the time between the starts of two rounds. It grows while the store damages one full copy after another.
+func (f *follower) interval() time.Duration {
+	interval := f.o.every
+	for n := 1; n < f.abandoned && interval < checkEvery; n++ {
+		interval *= 2
+	}
+	return interval
+}
+
 // misconfigured reports whether the failure of the first round is due to a wrong source, store or credential.
 func (f *follower) misconfigured(err error) bool {
-	return err != nil && f.current == nil && !errors.Is(err, protocol.NoQuorum) && cli.CodeOf(err) != cli.ExitTimeout
+	if err == nil || f.current != nil || f.takeover != nil {
+		return false
+	}
+	// Nodes hold the files of a backup that was killed for another minute.
+	busy := errors.Is(err, protocol.Quota) && protocol.AsError(err).Setting == clusterinfo.BackupsLimit
+	unanswered := errors.Is(err, protocol.NoQuorum) || errors.Is(err, protocol.UnknownOutcome) || cli.CodeOf(err) == cli.ExitTimeout
+	return !busy && !unanswered
 }
 
 // warn prints a line even with --quiet.
@@ -91,6 +119,8 @@ func (f *follower) report(err error) {
 		trouble = cli.ErrorText(err)
 	}
 	switch {
+	case errors.Is(err, errWaiting) && trouble != f.trouble:
+		warn(f.c, "%s", trouble)
 	case errors.Is(err, errPartial) && trouble != f.trouble:
 		warn(f.c, "%s; the other topics are still backed up", trouble)
 	case err != nil && trouble != f.trouble:
@@ -102,26 +132,64 @@ func (f *follower) report(err error) {
 	f.trouble = trouble
 }
 
-// round stores one point. A partial point is stored, and is an error too.
-func (f *follower) round(ctx context.Context) (err error) {
+// round stores one point, and reads it back. A partial point is stored, and is an error too.
+func (f *follower) round(ctx context.Context) error {
+	began := time.Now()
+	err := f.copy(ctx)
+	if f.current != nil && !errors.As(err, new(*backupstore.Damage)) && !errors.Is(err, backupstore.ErrSecondWriter) {
+		// Reading gets more time than writing took, so that it catches up.
+		failed := f.verify(ctx, f.o.every+min(2*time.Since(began), longestReadBack))
+		if err == nil || errors.As(failed, new(*backupstore.Damage)) {
+			err = failed
+		}
+	}
+	return f.abandon(ctx, err)
+}
+
+// copy makes a cut, and adds it to the current chain and the next one.
+func (f *follower) copy(ctx context.Context) (err error) {
+	stopWatching := f.watchDelay()
+	defer stopWatching()
+	asked := f.c.Now()
 	m, err := f.source(ctx, f.resume)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, m.close()) }()
-	if err := f.prepare(ctx, m.head.Node); err != nil {
-		return f.abandon(err)
+	if err := f.prepare(ctx, m, asked); err != nil {
+		return err
 	}
-	began, limit := f.c.Now(), pace.New(float64(f.o.rate), f.c.Now)
+	began, limit := time.Now(), pace.New(float64(f.o.rate), time.Now)
 	count := func(bytes int) error {
 		f.metrics.bytes.Add(int64(bytes))
 		return limit.Wait(ctx, int64(bytes))
 	}
-	if err := f.extend(ctx, m, count); err != nil {
-		return f.abandon(err)
+	err = f.extend(ctx, m, count)
+	stored := err == nil || errors.Is(err, errPartial)
+	if stopWatching() && stored && setFlag(&f.metrics.behind, false) {
+		f.c.Notice("the backup has caught up")
+	}
+	if err != nil {
+		return err
 	}
 	// The full copy gets more time than the new data took, so that it catches up.
-	return f.abandon(f.renew(ctx, m, count, max(f.o.every, 2*f.c.Now().Sub(began))))
+	return f.renew(ctx, m, count, max(f.o.every, 2*time.Since(began)))
+}
+
+// leastDelay is the least by which a point must be late to be reported.
+const leastDelay = 2 * time.Second
+
+// watchDelay warns as soon as the round's point is late. The returned function ends that, and reports whether it was in time.
+func (f *follower) watchDelay() (stop func() (inTime bool)) {
+	if f.current == nil || f.current.Since.IsZero() { // a full copy takes as long as it takes
+		return func() bool { return true }
+	}
+	limit := f.o.every + max(f.o.every, leastDelay)
+	return time.AfterFunc(limit, func() {
+		if setFlag(&f.metrics.behind, true) {
+			warn(f.c, "the backup is falling behind: a point takes over %s, although --every is %s; check the speed of the store and the source, and --rate", limit, f.o.every)
+		}
+	}).Stop
 }
 
 // resume implements resumeFunc.
@@ -132,60 +200,62 @@ func (f *follower) resume(dir string, s *backupfile.Segment) backupstore.File {
 	return f.current.File(segmentKey(dir, s, 0))
 }
 
-// prepare reads the store at first, and checks it from time to time.
-func (f *follower) prepare(ctx context.Context, origin string) error {
-	if origin == "" {
+// prepare makes sure that the current chain can take a moment, which was requested at asked by this machine's clock.
+func (f *follower) prepare(ctx context.Context, m *moment, asked time.Time) error {
+	if m.head.Node == "" {
 		return errors.New("the data directory has no identity yet: start its broker once")
 	}
-	var found backupstore.Resumed
 	if f.current == nil {
-		var err error
-		if found, err = backupstore.Resume(ctx, f.store); err != nil {
+		if err := f.open(ctx, m); err != nil {
 			return err
 		}
-		f.origin = cmp.Or(found.Source, origin)
 	}
-	if origin != f.origin { // an empty replacement must not push the real data out
-		return fmt.Errorf("%w (%s, not %s); choose another directory or prefix", errOtherSource, f.origin, origin)
+	if err := f.checkOrigin(m); err != nil {
+		return err
 	}
-	if f.current == nil {
-		return f.adopt(ctx, found)
+	m.steady = f.clock.now()
+	f.lastCut.Store(m.head.Cut.UnixNano())
+	for _, warning := range f.clocks.observe(m.head.Cut, m.steady, asked, f.c.Now()) {
+		warn(f.c, "%s", warning)
 	}
+	if err := f.checkStore(ctx); err != nil {
+		return err
+	}
+	if err := f.changeChain(ctx); err != nil {
+		return err
+	}
+	if err := f.checkHistory(ctx, m); err != nil {
+		return err
+	}
+	return f.current.probe(ctx)
+}
+
+// checkStore looks for another backup, and for objects that have vanished.
+func (f *follower) checkStore(ctx context.Context) error {
 	if err := cmp.Or(f.next, f.current).CheckNewest(ctx); err != nil {
 		return err
 	}
-	if f.c.Now().Sub(f.checked) < checkEvery {
-		return nil
+	if time.Since(f.checked) < checkEvery {
+		return f.current.CheckLast(ctx)
 	}
-	f.checked = f.c.Now()
+	f.checked = time.Now()
 	return f.current.Check(ctx)
 }
 
-func (f *follower) adopt(ctx context.Context, found backupstore.Resumed) error {
-	if found.Source == "" { // a store with records has passed, and may now be full
-		if err := found.Current.Probe(ctx); err != nil {
-			return err
-		}
+// probe tests the store before a chain gets its first record.
+func (w *chainWriter) probe(ctx context.Context) error {
+	if w.probed || w.Last().Number > 0 {
+		return nil
 	}
-	if found.Damage != nil {
-		warn(f.c, "%v; making a full copy", found.Damage)
-	}
-	f.current, f.checked = newChainWriter(found.Current), f.c.Now()
-	if found.Next != nil {
-		f.next = newChainWriter(found.Next)
-	}
-	f.metrics.setNewest(f.current.Newest)
-	return nil
+	err := w.Probe(ctx)
+	w.probed = err == nil
+	return err
 }
 
-// abandon starts a new chain if err is damage in the store. It returns err.
-func (f *follower) abandon(err error) error {
-	if !errors.As(err, new(*backupstore.Damage)) {
-		return err
-	}
-	f.current, f.next = f.newChain(), nil
-	f.metrics.setNewest(time.Time{})
-	return fmt.Errorf("%w; making a full copy", err)
+// incrementOf returns the copy of a moment to a chain.
+func (f *follower) incrementOf(m *moment, to *chainWriter, written func(int) error) *increment {
+	to.Stamp.Writer, to.Stamp.Every, to.Stamp.Steady = f.writer, f.o.every, m.steady
+	return &increment{moment: m, to: to, written: written}
 }
 
 func (f *follower) newChain() *chainWriter {
@@ -194,7 +264,7 @@ func (f *follower) newChain() *chainWriter {
 
 // extend adds the moment to the current chain.
 func (f *follower) extend(ctx context.Context, m *moment, count func(int) error) error {
-	n := increment{moment: m, to: f.current, written: count}
+	n := f.incrementOf(m, f.current, count)
 	if f.current.Last().Number == 0 && f.trouble == "" {
 		p := f.c.StartProgress("full copy", "bytes", m.total())
 		defer p.Finish()
@@ -210,7 +280,7 @@ func (f *follower) extend(ctx context.Context, m *moment, count func(int) error)
 	if err != nil {
 		return err
 	}
-	f.metrics.setNewest(f.current.Newest)
+	setTime(&f.metrics.newest, f.current.Newest)
 	f.metrics.missing.Store(int64(len(missing)))
 	if len(missing) > 0 {
 		return fmt.Errorf("%w %s: %w", errPartial, strings.Join(missing, ", "), cmp.Or(damage, errors.New("a partition has no leader")))
@@ -221,18 +291,20 @@ func (f *follower) extend(ctx context.Context, m *moment, count func(int) error)
 // renew works on the full copy of the next chain for a while, if one is due, and changes to it once it is complete.
 func (f *follower) renew(ctx context.Context, m *moment, count func(int) error, allowed time.Duration) error {
 	if f.next == nil {
-		if !f.o.newChain && m.head.Cut.Sub(f.current.Since) < f.o.fullEvery {
+		// The cuts include the time in which no backup ran. The steady clock goes on if theirs is set back.
+		age := max(m.head.Cut.Sub(f.current.Since), m.steady.Sub(f.current.Began))
+		if !f.o.newChain && age < f.o.fullEvery {
 			return nil
 		}
 		f.next = f.newChain()
 	}
-	began := f.c.Now()
-	n := increment{moment: m, to: f.next, written: func(bytes int) error {
-		if err := count(bytes); err != nil || f.c.Now().Sub(began) < allowed {
+	began := time.Now()
+	n := f.incrementOf(m, f.next, func(bytes int) error {
+		if err := count(bytes); err != nil || time.Since(began) < allowed {
 			return err
 		}
 		return errTimeUp
-	}}
+	})
 	_, damage, err := n.copy(ctx)
 	if errors.Is(err, errTimeUp) {
 		return nil
@@ -243,24 +315,22 @@ func (f *follower) renew(ctx context.Context, m *moment, count func(int) error, 
 	if err != nil {
 		return fmt.Errorf("the next full copy: %w", err)
 	}
+	return f.changeChain(ctx)
+}
+
+// changeChain changes to the next chain if that has its first point. Once that point may be in the store, the current
+// chain must get no more: restores would overlook them, and pruning would delete them early.
+func (f *follower) changeChain(ctx context.Context) error {
+	if f.next == nil {
+		return nil
+	}
+	if err := f.next.RetryCommit(ctx); err != nil {
+		return fmt.Errorf("the next full copy: %w", err)
+	}
+	if f.next.Since.IsZero() {
+		return nil
+	}
 	f.current, f.next, f.o.newChain = f.next, nil, false
 	f.c.Notice("a new chain begins at point %s", f.current.Last())
 	return nil
-}
-
-// prune deletes old chains until ctx ends.
-func (f *follower) prune(ctx context.Context) {
-	for f.o.keep > 0 {
-		n, err := backupstore.Prune(ctx, f.store, f.c.Now().Add(-f.o.keep))
-		if n > 0 {
-			f.c.Notice("deleted %s", cli.Plural(n, "old chain"))
-		}
-		if err != nil && ctx.Err() == nil {
-			f.metrics.failures.Add(1)
-			warn(f.c, "cannot delete old chains: %v", err)
-		}
-		if sleep.For(ctx, min(checkEvery, f.o.fullEvery)) != nil {
-			return
-		}
-	}
 }

@@ -18,7 +18,7 @@ import (
 
 const followHelp = "With --follow STORE instead of FILE it runs until it is stopped, and stores what is new every few seconds, so that restore and topics restore " +
 	"can return to any of these points. STORE is a directory, or s3://BUCKET/PREFIX if the command is run with millrace-gateway. " +
-	"It continues where it stopped, and outlasts failures of the broker and of the store.\n"
+	"It reads back what it stores, continues where it stopped, and outlasts failures of the broker and of the store.\n"
 
 // followOptions are those of a continuous backup.
 type followOptions struct {
@@ -28,6 +28,9 @@ type followOptions struct {
 	fullEvery time.Duration
 	newChain  bool
 	http      string
+
+	verifyEvery time.Duration // 0 = never
+	verifyRate  int64         // bytes per second
 }
 
 const (
@@ -42,6 +45,8 @@ func (o *followOptions) define(fs *flag.FlagSet) {
 	cli.DurationVar(fs, &o.keep, "keep", 7*24*time.Hour, "with --follow, keep the points of the last `DURATION`; 0 = all")
 	cli.DurationVar(fs, &o.fullEvery, "full-every", 24*time.Hour, "with --follow, begin a chain with a full copy every `DURATION`")
 	fs.BoolVar(&o.newChain, "new-chain", false, "with --follow, begin a chain with a full copy now")
+	cli.DurationVar(fs, &o.verifyEvery, "verify-every", time.Hour, "with --follow, pause for `DURATION` between passes that verify the current chain; 0 = only read back new points")
+	perSecondVar(fs, &o.verifyRate, "verify-rate", 1<<20, "with --follow, read at most `SIZE` per second in those passes")
 	fs.StringVar(&o.http, "http", "", "with --follow, serve /metrics at `ADDRESS`")
 }
 
@@ -52,7 +57,7 @@ func (o *backupOptions) check(fs *flag.FlagSet, file []string) error {
 	}
 	wrong, why := []string{"topic", "allow-damage", "survivor"}, "cannot be combined with"
 	if o.follow == "" {
-		wrong, why = []string{"every", "keep", "full-every", "new-chain", "http"}, "needs"
+		wrong, why = []string{"every", "keep", "full-every", "new-chain", "verify-every", "verify-rate", "http"}, "needs"
 	}
 	for _, name := range wrong {
 		if cli.Given(fs, name) {
@@ -62,17 +67,21 @@ func (o *backupOptions) check(fs *flag.FlagSet, file []string) error {
 	if o.every < shortestRound || o.fullEvery < o.every {
 		return cli.Usagef("backup: --every must be at least %s, and at most --full-every", shortestRound)
 	}
+	if o.verifyRate <= 0 {
+		return cli.Usagef("backup: --verify-rate must be above 0; --verify-every 0 turns the passes off")
+	}
 	return nil
 }
 
-// follow backs up a source until ctx ends.
-func follow(ctx context.Context, c *cli.Call, from source, o *backupOptions) (err error) {
+// follow backs up a source until ctx ends. name tells the source from its clones.
+func follow(ctx context.Context, c *cli.Call, from source, name string, o *backupOptions) (err error) {
 	store, err := openStore(ctx, c, o.follow)
 	if err != nil {
 		return err
 	}
 	defer limitMemory(c)()
-	f := &follower{c: c, o: *o, store: store, source: from}
+	f := &follower{c: c, o: *o, store: store, source: from, writer: writerOf(name)}
+	backupstore.Monitor(ctx, &f.metrics)
 	if o.http != "" {
 		socket, failed := net.Listen("tcp", o.http)
 		if failed != nil {

@@ -8,9 +8,30 @@ import (
 )
 
 // followMetrics are those of a continuous backup.
-type followMetrics struct{ newest, missing, bytes, failures atomic.Int64 }
+type followMetrics struct {
+	newest, verified, fullCopy, damaged atomic.Int64 // seconds since 1970
+	fullEvery                           atomic.Int64 // seconds
+	missing, kept, bytes, failures      atomic.Int64
+	behind, pruneFailing                atomic.Int64 // 0 or 1
+}
 
-func (m *followMetrics) setNewest(cut time.Time) { m.newest.Store(max(0, cut.Unix())) }
+func setTime(metric *atomic.Int64, t time.Time) { metric.Store(max(0, t.Unix())) }
+
+// setFlag reports whether it has changed the metric.
+func setFlag(metric *atomic.Int64, on bool) (changed bool) {
+	if on {
+		return metric.CompareAndSwap(0, 1)
+	}
+	return metric.CompareAndSwap(1, 0)
+}
+
+// noteDamage withdraws the points of the current chain.
+func (m *followMetrics) noteDamage(now time.Time) {
+	m.newest.Store(0)
+	m.verified.Store(0)
+	m.fullCopy.Store(0)
+	setTime(&m.damaged, now)
+}
 
 // ServeHTTP answers in the text format of Prometheus.
 func (m *followMetrics) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
@@ -19,7 +40,14 @@ func (m *followMetrics) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, "# HELP %[1]s %[2]s\n# TYPE %[1]s %[3]s\n%[1]s %[4]d\n", name, help, kind, value.Load())
 	}
 	show("millrace_backup_newest_point_timestamp_seconds", "gauge", &m.newest, "Time of the newest complete point; 0 if there is none.")
+	show("millrace_backup_verified_point_timestamp_seconds", "gauge", &m.verified, "Time of the newest complete point that has been read back; 0 if there is none.")
+	show("millrace_backup_full_copy_timestamp_seconds", "gauge", &m.fullCopy, "Time of the newest full copy that has been read back; 0 if there is none.")
+	show("millrace_backup_full_copy_interval_seconds", "gauge", &m.fullEvery, "The value of --full-every.")
+	show("millrace_backup_store_damage_timestamp_seconds", "gauge", &m.damaged, "When this process last found damage in the current chain; 0 if it has not.")
 	show("millrace_backup_missing_topics", "gauge", &m.missing, "Topics that the newest point lacks.")
+	show("millrace_backup_kept_chains", "gauge", &m.kept, "Chains that are never pruned, because the source no longer continues their history.")
+	show("millrace_backup_behind", "gauge", &m.behind, "1 while storing a point takes much longer than --every.")
+	show("millrace_backup_prune_failing", "gauge", &m.pruneFailing, "1 if the last attempt to delete old chains failed.")
 	show("millrace_backup_copied_bytes_total", "counter", &m.bytes, "Bytes of logs and checkpoints that were copied.")
 	show("millrace_backup_failures_total", "counter", &m.failures, "Rounds that failed or were partial, and failures to delete old chains.")
 }

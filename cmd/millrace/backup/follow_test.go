@@ -394,6 +394,7 @@ func TestWrongUsesOfAStoreAreRefused(t *testing.T) {
 		"backup DIR DIR --keep 1d":                     "--keep needs --follow",
 		"backup DIR --follow DIR --topic t":            "cannot be combined",
 		"backup DIR --follow DIR --every 0":            "at least 100ms",
+		"backup DIR --follow DIR --verify-rate 0":      "must be above 0",
 		"backup DIR --follow DIR":                      "not a data directory",
 		"backup DIR --follow s3://b":                   "millrace-gateway",
 		"backup DIR --follow gs://b":                   "is not a store",

@@ -26,10 +26,13 @@ import (
 type chainWriter struct {
 	*backupstore.Writer
 	seen map[string]version // by key: the source's file that the stored one is known to equal
+
+	verifier *backupstore.Verifier
+	probed   bool
 }
 
 func newChainWriter(w *backupstore.Writer) *chainWriter {
-	return &chainWriter{w, map[string]version{}}
+	return &chainWriter{Writer: w, seen: map[string]version{}, verifier: backupstore.NewVerifier(w)}
 }
 
 // version changes whenever the content of a file may have changed.
@@ -42,13 +45,15 @@ type version struct {
 	logSum  uint64 // of a checkpoint: the checksum of its log's last frame
 }
 
+const segmentKeyPrefix = "index-"
+
 // segmentKey identifies a segment across replicas, whose file names differ. Its last frame does not tell how far it
 // has been compacted, so a compacted segment is identified by its node and name.
 func segmentKey(dir string, s *backupfile.Segment, node uint64) string {
 	if s.Gaps {
 		return fmt.Sprintf("%s/%s@%016x", dir, s.Stem(), node)
 	}
-	return fmt.Sprintf("%s/index-%d", dir, s.FirstIndex)
+	return fmt.Sprintf("%s/%s%d", dir, segmentKeyPrefix, s.FirstIndex)
 }
 
 // topicOf returns the topic of a key or a file name, or "" for ACCESS.
@@ -99,6 +104,7 @@ func (n *increment) copy(ctx context.Context) (missing []string, damage, err err
 	for _, t := range n.sorted() {
 		switch err := n.topic(ctx, t); {
 		case errors.As(err, new(*Damage)), errors.Is(err, protocol.Corrupt):
+			err = n.reportDamage(ctx, err)
 			missing, damage = append(missing, t.Name), cmp.Or(damage, err)
 		case err != nil:
 			return nil, nil, err
@@ -151,8 +157,14 @@ func (n *increment) partition(ctx context.Context, p *partition) error {
 	return nil
 }
 
-func (n *increment) versionOf(p *partition, h *held) version {
-	return version{name: path.Join(p.dir, h.name), node: n.nodes[p.dir], epoch: p.manifest.Epoch, size: h.size}
+func (m *moment) versionOf(p *partition, h *held) version {
+	return version{name: path.Join(p.dir, h.name), node: m.nodes[p.dir], epoch: p.manifest.Epoch, size: h.size}
+}
+
+func (m *moment) segmentVersion(p *partition, h *held, s *backupfile.Segment) version {
+	v := m.versionOf(p, h)
+	v.segment = *s
+	return v
 }
 
 // unlessSeen calls store, unless it has succeeded for this version before.
@@ -173,8 +185,7 @@ func (n *increment) unlessSeen(key string, v version, store func() error) error 
 func (n *increment) segments(ctx context.Context, p *partition, files []held, m *backupfile.Manifest, name string) (last uint64, err error) {
 	for i := range files {
 		h, s := &files[i], &m.Segments[i]
-		v := n.versionOf(p, h)
-		v.segment = *s
+		v := n.segmentVersion(p, h, s)
 		if h.file == nil {
 			return 0, &Damage{File: v.name, Why: "the file is missing"}
 		}

@@ -20,7 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 )
 
-const storeHelp = "STORE comes from backup --follow or cluster backup --follow. The last point at or before --at is used, or else the newest one. " +
+const storeHelp = "STORE comes from backup --follow or cluster backup --follow. The newest point that has all selected topics is used, or the last such point at or before --at. " +
 	`With -o json, "point" identifies it.` + "\n"
 
 const atForms = "2026-11-30T10:00:05Z (UTC without a zone), -10m (ago), or a point such as 3/120"
@@ -40,10 +40,34 @@ func badAt(why error) error {
 	return cli.Usagef("--at: %w; give %s; omit --at for the newest point", why, atForms)
 }
 
+// lacking returns the topics that keep a point from being used: those of the selected ones that it does not have or,
+// if none is selected, those that could not be copied.
+func (o *pointOptions) lacking(p backupstore.Point, selected []string) []string {
+	switch {
+	case len(selected) > 0:
+		return slices.DeleteFunc(slices.Clone(selected), func(topic string) bool {
+			_, has := slices.BinarySearch(p.Topics, topic)
+			return has || o.partial && slices.Contains(p.Missing, topic)
+		})
+	case o.partial:
+		return nil
+	}
+	return p.Missing
+}
+
+// whyUnusable describes what lacking returns.
+func (o *pointOptions) whyUnusable(p backupstore.Point, selected []string) string {
+	lacking := o.lacking(p, selected)
+	if slices.ContainsFunc(lacking, func(topic string) bool { return slices.Contains(p.Missing, topic) }) {
+		return "lacks " + strings.Join(lacking, ", ")
+	}
+	return "has no topic " + strings.Join(lacking, ", ")
+}
+
 // query selects a point that has the topics, or all topics if there are none.
 func (o *pointOptions) query(topics []string, now time.Time) (q backupstore.Query, err error) {
 	selected := func(topic string) bool { return len(topics) == 0 || slices.Contains(topics, topic) }
-	q.Usable = func(p backupstore.Point) bool { return o.partial || !slices.ContainsFunc(p.Missing, selected) }
+	q.Usable = func(p backupstore.Point) bool { return len(o.lacking(p, topics)) == 0 }
 	q.Wanted = func(key string) bool {
 		return key == guard.File || path.Base(key) == catalog.File || selected(topicOf(key))
 	}
@@ -60,9 +84,6 @@ func (o *pointOptions) query(topics []string, now time.Time) (q backupstore.Quer
 		q.At = now.Add(-ago)
 	default:
 		q.At, err = parse.Time(o.at)
-	}
-	if err == nil && q.At.After(now.Add(time.Minute)) { // probably local time, which would select the newest point
-		err = fmt.Errorf("%s is in the future", q.At.UTC().Format(time.RFC3339))
 	}
 	if err != nil {
 		return q, badAt(err)
@@ -124,9 +145,13 @@ func openPoint(ctx context.Context, c *cli.Call, location string, topics []strin
 		return nil, err
 	}
 	explain := func(err error) error {
+		err = backupstore.Explain(ctx, store, err)
+		if unusable, ok := errors.AsType[*backupstore.Unusable](err); ok {
+			err = fmt.Errorf("%w with all selected topics: %s %s", backupstore.ErrNoPoint, unusable.Last.ID, o.whyUnusable(unusable.Last, topics))
+		}
 		switch {
 		case errors.As(err, new(*backupstore.Damage)):
-			return cli.WithCode(cli.ExitDamage, backupstore.Explain(ctx, store, err))
+			return cli.WithCode(cli.ExitDamage, err)
 		case errors.Is(err, backupstore.ErrNoPoint):
 			return cli.WithCode(cli.ExitNotFound, fmt.Errorf("%s: %w; %s", location, err, availablePoints(ctx, store)))
 		}
@@ -137,12 +162,17 @@ func openPoint(ctx context.Context, c *cli.Call, location string, topics []strin
 	if err != nil {
 		return nil, explain(err)
 	}
+	// Such a time is probably local, and would select the newest point. This machine's clock alone may be behind.
+	future := func(t time.Time) bool { return q.At.Sub(t) > clockTolerance }
+	if future(c.Now()) && future(view.Latest) && future(view.Head.Cut) {
+		return nil, badAt(fmt.Errorf("%s is in the future", q.At.UTC().Format(time.RFC3339)))
+	}
 	c.Notice("using point %s", view.Point)
 	archive, err := newPointArchive(ctx, c, view, topics)
 	if err != nil {
 		return nil, err
 	}
-	in := &input{Reader: archive, stored: archive, size: archive.size, point: view.ID.String(), notes: pointNotes(view, q.At)}
+	in := &input{Reader: archive, stored: archive, size: archive.size, point: view.ID.String(), notes: o.notes(view, topics, q.At, c.Now())}
 	in.finish = func(err error) error {
 		err = archive.close(err)
 		in.notes = append(in.notes, archive.report.Notes...)
@@ -163,13 +193,26 @@ func availablePoints(ctx context.Context, store backupstore.Store) string {
 	return fmt.Sprintf("its points range from %s to %s, and backups ls lists them", first, last)
 }
 
-// pointNotes says how a point falls short of what was asked for.
-func pointNotes(v *backupstore.View, at time.Time) (notes []string) {
+// notes says how a point falls short of what was asked for.
+func (o *pointOptions) notes(v *backupstore.View, topics []string, at, now time.Time) (notes []string) {
 	if gap := at.Sub(v.Head.Cut); gap > 2*time.Minute { // an idle backup has a point each minute
 		notes = append(notes, fmt.Sprintf("the point is %s older than --at", cli.HumanSpan(gap)))
 	}
-	if len(v.Skipped.Missing) > 0 {
-		notes = append(notes, fmt.Sprintf("the later point %s lacks %s; restore --allow-partial restores its other topics", v.Skipped, strings.Join(v.Skipped.Missing, ", ")))
+	if ahead := v.Latest.Sub(now); strings.HasPrefix(o.at, "-") && ahead > clockTolerance {
+		notes = append(notes, fmt.Sprintf("--at counts from this machine's clock, which is %s behind the newest point", cli.HumanSpan(ahead)))
+	}
+	if v.Repeated {
+		notes = append(notes, "the source's clock was set back, so another point may have been made at that time; backups ls shows their order")
+	}
+	if v.Former != 0 {
+		notes = append(notes, fmt.Sprintf("the source's history changed after chain %d, so this point may be a clone's; backups ls shows the earlier points", v.Former))
+	}
+	if v.Skipped.Chain != 0 {
+		note := fmt.Sprintf("the later point %s %s", v.Skipped, o.whyUnusable(v.Skipped, topics))
+		if len(topics) == 0 {
+			note += "; restore --allow-partial restores its other topics"
+		}
+		notes = append(notes, note)
 	}
 	if len(v.Missing) > 0 {
 		notes = append(notes, fmt.Sprintf("the point lacks %s; topics restore takes each from the last point that has it", strings.Join(v.Missing, ", ")))

@@ -23,15 +23,22 @@ var ListPoints = cli.Command{
 	Args:    "STORE",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "List the points of a continuous backup, and check their chains",
-	Help: "It shows each point with the bytes that were stored for it and the topics that it lacks. It checks every record, and that all data objects exist.\n" +
-		`With -o json: {"point","time","bytes","missing":[]} for each. The exit codes are those of backups verify.`,
-	Prepare:  prepareStore,
-	Examples: "millrace backups ls store # oldest first",
-	Setup: func(*flag.FlagSet) cli.RunFunc {
+	Help: "It shows each point with the bytes that were stored for it, the topics that could not be copied, and the topics that it has. It checks every record, and that all data objects exist.\n" +
+		`With -o json: {"point","time","bytes","missing":[],"topics":[]} for each. The exit codes are those of backups verify.`,
+	Prepare: prepareStore,
+	Examples: "millrace backups ls store # oldest first\n" +
+		"millrace backups ls store --topic orders # the points that have this topic",
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		var topics []string
+		topicsVar(fs, &topics, "show only the points that have `TOPIC`; repeatable")
 		return func(ctx context.Context, c *cli.Call) error {
-			rows := c.Rows("point", "time", "bytes", "missing")
+			rows := c.Rows("point", "time", "bytes", "missing", "topics")
 			err := verifyStore(ctx, c, false, func(p backupstore.Point, bytes int64) error {
-				rows.Add(p.ID.String(), p.Head.Cut.Format(backupstore.TimeLayout), cli.ByteSize(bytes), topicNames(append([]string{}, p.Missing...)))
+				if len(topics) > 0 && len(new(pointOptions).lacking(p, topics)) > 0 {
+					return nil
+				}
+				rows.Add(p.ID.String(), p.Head.Cut.Format(backupstore.TimeLayout), cli.ByteSize(bytes),
+					topicNames(append([]string{}, p.Missing...)), firstNames(append([]string{}, p.Topics...)))
 				return rows.Err()
 			})
 			return errors.Join(err, rows.Flush())
@@ -44,6 +51,18 @@ type topicNames []string
 
 // Text joins the names.
 func (n topicNames) Text() string { return cmp.Or(strings.Join(n, ","), "-") }
+
+// firstNames is a cell of a table whose text shows only the first few names.
+type firstNames []string
+
+// Text joins them, and counts the others.
+func (n firstNames) Text() string {
+	const shown = 8
+	if len(n) <= shown {
+		return topicNames(n).Text()
+	}
+	return fmt.Sprintf("%s and %d more", topicNames(n[:shown]).Text(), len(n)-shown)
+}
 
 // chainSummary describes the good points of a chain.
 type chainSummary struct {
@@ -90,8 +109,12 @@ var VerifyStore = cli.Command{
 			for _, s := range chains {
 				rows.Add(s.first.Chain, s.first.Head.Cut.Format(backupstore.TimeLayout), s.last.Head.Cut.Format(backupstore.TimeLayout), s.points, s.partial, cli.ByteSize(s.bytes))
 			}
-			if err == nil && maxAge > 0 && began.Sub(newest) > maxAge {
+			switch ahead := newest.Sub(c.Now()); {
+			case err != nil || maxAge == 0:
+			case began.Sub(newest) > maxAge:
 				err = fmt.Errorf("there is no complete point of the last %s", cli.HumanSpan(maxAge))
+			case ahead > max(maxAge, clockTolerance): // it would pass long after the backup has stopped
+				err = fmt.Errorf("the newest complete point is %s ahead of this machine's clock, so its age is unknown", cli.HumanSpan(ahead))
 			}
 			return errors.Join(err, rows.Flush())
 		}

@@ -20,7 +20,12 @@ func (p perSecond) Set(text string) error {
 
 // rateVar registers --rate, in bytes per second.
 func rateVar(fs *flag.FlagSet, rate *int64, usage string) {
-	cli.SizeVar(fs, rate, "rate", 0, usage)
-	f := fs.Lookup("rate")
+	perSecondVar(fs, rate, "rate", 0, usage)
+}
+
+// perSecondVar registers a flag in bytes per second.
+func perSecondVar(fs *flag.FlagSet, rate *int64, name string, value int64, usage string) {
+	cli.SizeVar(fs, rate, name, value, usage)
+	f := fs.Lookup(name)
 	f.Value = perSecond{f.Value}
 }

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"path"
@@ -60,6 +61,35 @@ func openRemote(ctx context.Context, cl clusterinfo.Asker, held *clusterinfo.Bac
 		}
 	}
 	return tree, nodes, err
+}
+
+// errRebuilding ends the error of damage that a node has confirmed.
+var errRebuilding = errors.New("the node has marked its replica, which is rebuilt if another one is sound (see millrace cluster status)")
+
+// reportDamage tells a node of damage in a file that it holds, and adds the outcome to the error. It returns other
+// errors as they are.
+func (m *moment) reportDamage(ctx context.Context, failure error) error {
+	damage, ok := errors.AsType[*Damage](failure)
+	if !ok || m.nodes == nil || ctx.Err() != nil {
+		return failure
+	}
+	file, err := m.tree.Open(damage.File)
+	if err != nil {
+		return failure
+	}
+	defer func() { _ = file.Close() }() // it is in memory
+	if remote, ok := file.(*remoteFile); ok && remote.confirmsDamage() {
+		return fmt.Errorf("%w; %w", failure, errRebuilding)
+	}
+	return fmt.Errorf("%w; millrace cluster verify finds and rebuilds damaged replicas", failure)
+}
+
+// confirmsDamage has the node verify the file. Release 0.5.0 refuses that, or reads nothing at the file's end.
+func (f *remoteFile) confirmsDamage() bool {
+	m := f.request
+	m.Action, m.Position = clusterinfo.BackupVerifyFile, uint64(f.size)
+	reason, err := f.read(m)
+	return err == nil && reason != ""
 }
 
 // remoteFile is a file that a node holds. The embedded file is empty.

@@ -36,6 +36,7 @@ type snapshot struct {
 
 	topics map[string]*topic // by directory
 	cut    uint64            // ns since 1970: frames up to this time are copied
+	clock  uint64            // what the clock showed at the cut; less than cut if it was set back
 
 	journalDamage []Damage
 	access        []byte // the ACCESS file of a cluster; nil = it is not copied
@@ -75,7 +76,7 @@ func (s *snapshot) take(ctx context.Context) error {
 			return err
 		}
 		if n > 0 && !changed {
-			s.cut = max(began, s.newest(), journaled)
+			s.clock, s.cut = began, max(began, s.newest(), journaled)
 			if err := s.found(); err != nil {
 				return err
 			}

@@ -27,6 +27,7 @@ type moment struct {
 	nodes   map[string]uint64 // of a cluster: the node that has each partition's directory
 	missing []string          // topics that have no part in the cut
 	end     func()            // releases what holds the files; may be nil
+	steady  time.Time         // of a continuous backup: the time of the cut by its steadyClock
 }
 
 func (m *moment) close() error {
@@ -52,7 +53,7 @@ func directorySource(tree vfs.FS, topics []string, now func() time.Time) source 
 			return nil, errors.Join(err, s.release())
 		}
 		return &moment{snapshot: s, head: backupfile.Head{Format: formatOf(tree), Level: levelOfDirectory(tree), Created: began.UTC(),
-			Cut: time.Unix(0, int64(s.cut)).UTC(), Node: nodeID(tree), Access: backupfile.Exists(tree, guard.File)}}, nil
+			Cut: time.Unix(0, int64(s.clock)).UTC(), Node: nodeID(tree), Access: backupfile.Exists(tree, guard.File)}}, nil
 	}
 }
 

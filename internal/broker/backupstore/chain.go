@@ -70,9 +70,12 @@ func liveChains(ctx context.Context, store Store) ([]*chain, error) {
 	return slices.DeleteFunc(chains, (*chain).dead), err
 }
 
-func (c *chain) dead() bool {
-	_, pruned := c.sizes[chainDir(c.number)+prunedName]
-	return pruned || c.last == 0
+func (c *chain) dead() bool { return c.has(prunedName) || c.last == 0 }
+
+// has reports whether a marker was listed.
+func (c *chain) has(marker string) bool {
+	_, listed := c.sizes[chainDir(c.number)+marker]
+	return listed
 }
 
 func (c *chain) damage(object, why string) error { return &Damage{object, why, c.number} }
@@ -133,30 +136,93 @@ const (
 	dataIntact
 )
 
-// records yields the records in order, and ends after the first error.
-func (c *chain) records(ctx context.Context, check depth) iter.Seq2[*record, error] {
+// recordsAfter yields the records that follow p in order, and ends after the first error.
+func (c *chain) recordsAfter(ctx context.Context, p position) iter.Seq2[*record, error] {
 	return func(yield func(*record, error) bool) {
-		previous := ""
-		for first := 1; first <= c.last; {
+		for p.number < c.last {
+			first := p.number + 1
 			batch := make([]*record, c.batchAt(first))
 			errs := make([]error, len(batch))
 			parallel.Range(len(batch), len(batch), func(i int) { batch[i], errs[i] = c.record(ctx, first+i) })
-			first += len(batch)
 			for i, r := range batch {
-				err := errs[i]
-				if err == nil && r.Previous != previous {
+				err, known := errs[i], p.number == 0 || p.sum != ""
+				if err == nil && known && r.Previous != p.sum {
 					err = c.damage(r.name(), "does not continue the record before it")
-				}
-				if err == nil && check != noData {
-					err = cmp.Or(parallel.Errors(r.Objects, 2, func(o object) error { return c.checkData(ctx, o, check) })...)
 				}
 				if !yield(r, err) || err != nil {
 					return
 				}
-				previous = r.sum
+				p = position{r.Number, r.sum}
 			}
 		}
 	}
+}
+
+const (
+	// requestCost is the fewest bytes that a request counts as, so that a limit on bytes limits requests too.
+	requestCost = 64 << 10
+	// groupBytes is the cost of the records whose data is checked together, and about the memory for that.
+	groupBytes = 16 << 20
+)
+
+// cost returns that of reading the record and its data.
+func (r *record) cost() int64 {
+	cost := max(r.size, requestCost)
+	for _, o := range r.Objects {
+		cost += max(o.Size, requestCost)
+	}
+	return cost
+}
+
+// records yields all records in order, with their topics, and ends after the first error.
+func (c *chain) records(ctx context.Context, check depth) iter.Seq2[*record, error] {
+	return func(yield func(*record, error) bool) {
+		var topics topicSet
+		var group []*record
+		var cost int64
+		for r, unreadable := range c.recordsAfter(ctx, position{}) {
+			if unreadable == nil {
+				r.Topics = topics.after(r)
+				group, cost = append(group, r), cost+r.cost()
+				if check != noData && cost < groupBytes && r.Number < c.last {
+					continue
+				}
+			}
+			good, err := c.checkGroup(ctx, group, check)
+			for _, r := range group[:good] {
+				if !yield(r, nil) {
+					return
+				}
+			}
+			if err = cmp.Or(err, unreadable); err != nil {
+				yield(nil, err)
+				return
+			}
+			group, cost = group[:0], 0
+		}
+	}
+}
+
+// checkGroup checks the data of several records at once. It returns how many of them precede the first error.
+func (c *chain) checkGroup(ctx context.Context, group []*record, check depth) (good int, _ error) {
+	if check == noData {
+		return len(group), nil
+	}
+	var objects []object
+	largest := int64(groupBytes / readsAtOnce)
+	for _, r := range group {
+		for _, o := range r.Objects {
+			objects, largest = append(objects, o), max(largest, o.Size)
+		}
+	}
+	errs := parallel.Errors(objects, int(groupBytes/largest), func(o object) error { return c.checkData(ctx, o, check) })
+	for i, r := range group {
+		if err := cmp.Or(errs[:len(r.Objects)]...); err != nil {
+			return i, err
+		}
+		errs = errs[len(r.Objects):]
+	}
+	return len(group), nil
 }
 
 func (c *chain) checkData(ctx context.Context, o object, check depth) error {
@@ -165,7 +231,12 @@ func (c *chain) checkData(ctx context.Context, o object, check depth) error {
 		return nil
 	}
 	data := make([]byte, o.Size)
-	if err := c.read(ctx, name, 0, data); err != nil {
+	errs := make([]error, (o.Size+maxExtent-1)/maxExtent) // in parts, for a store that limits each connection
+	parallel.Range(len(errs), len(errs), func(i int) {
+		pos := int64(i) * maxExtent
+		errs[i] = c.read(ctx, name, pos, data[pos:min(pos+maxExtent, o.Size)])
+	})
+	if err := cmp.Or(errs...); err != nil {
 		return err
 	}
 	if digest(data) != o.SHA256 {

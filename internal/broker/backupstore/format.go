@@ -11,6 +11,7 @@ import (
 	"io"
 	"regexp"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -27,11 +28,15 @@ const (
 
 	chainPrefix      = "chain-"
 	unfinishedSuffix = ".unfinished"
-	prunedName       = "millrace-pruned"
+
+	// Markers are empty objects in a chain.
+	prunedName  = "millrace-pruned"  // it is being deleted
+	keptName    = "millrace-kept"    // its source has had another history since, so it is never pruned
+	damagedName = "millrace-damaged" // it must not be continued
 )
 
 // ownName matches every name that this package creates: the chain, a record's number, and a temporary suffix.
-var ownName = regexp.MustCompile(`^chain-(\d{8})/(?:(\d{9})\.record|[0-9a-f]{64}\.data|millrace-pruned)(\.\d+\.unfinished)?$`)
+var ownName = regexp.MustCompile(`^chain-(\d{8})/(?:(\d{9})\.record|[0-9a-f]{64}\.data|millrace-(?:pruned|kept|damaged))(\.\d+\.unfinished)?$`)
 
 // ID identifies a record. Both numbers start at 1.
 type ID struct {
@@ -51,6 +56,7 @@ type Point struct {
 	ID
 	Head    backupfile.Head `json:"head"`              // of the archive that a restore makes of it
 	Missing []string        `json:"missing,omitempty"` // topics that could not be copied; their files must not be used
+	Topics  []string        `json:"-"`                 // that it has, sorted; known only if the chain was read from its start
 }
 
 // TimeLayout shows the time of a point exactly.
@@ -59,9 +65,23 @@ const TimeLayout = "2006-01-02T15:04:05.000000000Z07:00"
 // String returns the ID and the time.
 func (p Point) String() string { return p.ID.String() + " of " + p.Head.Cut.UTC().Format(TimeLayout) }
 
+// Stamp is what a record says about the backup that stored it. Release 0.5.0 ignores it, and leaves it zero.
+type Stamp struct {
+	Writer string        `json:"writer,omitempty"` // its machine and source, which a restart does not change
+	Every  time.Duration `json:"every,omitempty"`  // between its rounds
+
+	// Steady is the time by a clock that cannot jump: it begins at the store's first cut, and advances only while a
+	// backup runs. So two records are at least as far apart as it says.
+	Steady time.Time `json:"steady,omitzero"`
+
+	Verified int `json:"verified,omitempty"` // how many records of the chain have been read back
+}
+
 // record is the content of a .record object.
 type record struct {
 	Point
+	Stamp
+	Unordered  bool     `json:"unordered,omitempty"`  // this or an earlier record of the chain has an earlier cut than the one before it
 	Unfinished bool     `json:"unfinished,omitempty"` // it saves the progress of a long copy, and is no point
 	Previous   string   `json:"previous,omitempty"`   // SHA-256 of the record before it
 	Replaces   ID       `json:"replaces,omitzero"`    // the last record of the chain that ends with this point
@@ -73,6 +93,14 @@ type record struct {
 }
 
 func (r *record) complete() bool { return !r.Unfinished && len(r.Missing) == 0 }
+
+// steady returns Stamp.Steady, for which the cut stands in if there is none.
+func (r *record) steady() time.Time {
+	if r.Steady.IsZero() {
+		return r.Head.Cut
+	}
+	return r.Steady
+}
 
 // object is a .data object.
 type object struct {

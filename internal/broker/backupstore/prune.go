@@ -9,47 +9,63 @@ import (
 	"time"
 )
 
-// Prune deletes the chains that no restore to since or later needs, and returns their number. It first reads all data
-// of the complete point that takes their place.
-func Prune(ctx context.Context, store Store, since time.Time) (int, error) {
-	chains, err := listChains(ctx, store, chainPrefix)
+// Horizon is the oldest moment that must stay restorable. A point is older only if both clocks say so.
+type Horizon struct {
+	Cut    time.Time // by the source's clock
+	Steady time.Time // by Stamp.Steady
+}
+
+// Pruned is the result of Prune.
+type Pruned struct {
+	Deleted int   // chains
+	Kept    int   // chains that Writer.Keep exempts
+	Damage  error // of chains that therefore cannot take the place of older ones
+}
+
+// Prune deletes the chains that no restore to the horizon or later needs. It first reads all data of the complete
+// point that takes their place.
+func Prune(ctx context.Context, store Store, h Horizon) (result Pruned, _ error) {
+	all, err := listChains(ctx, store, chainPrefix)
 	if err != nil {
-		return 0, err
+		return result, err
 	}
-	var damage error
+	// A kept chain holds another history, so it does not take the place of others either.
+	chains := slices.DeleteFunc(slices.Clone(all), func(c *chain) bool { return c.has(keptName) && !c.dead() })
+	result.Kept = len(all) - len(chains)
 	for i := len(chains) - 1; i > 0; i-- {
-		covers, err := chains[i].covers(ctx, since, noData)
+		covers, err := chains[i].covers(ctx, h, noData)
 		if covers {
-			covers, err = chains[i].covers(ctx, since, dataIntact)
+			covers, err = chains[i].covers(ctx, h, dataIntact)
 		}
 		if err != nil && !isDamage(err) {
-			return 0, err
+			return result, err
 		}
-		damage = errors.Join(damage, err)
+		result.Damage = errors.Join(result.Damage, err)
 		if !covers {
 			continue
 		}
-		for n, c := range chains[:i] {
+		for _, c := range chains[:i] {
 			if err := c.delete(ctx); err != nil {
-				return n, err
+				return result, err
 			}
+			result.Deleted++
 		}
-		return i, damage
+		break
 	}
-	return 0, damage
+	return result, nil
 }
 
-// covers reports whether the chain has a complete point at or before t.
-func (c *chain) covers(ctx context.Context, t time.Time, check depth) (bool, error) {
+// covers reports whether the chain's first complete point is at or before the horizon.
+func (c *chain) covers(ctx context.Context, h Horizon, check depth) (bool, error) {
 	if c.dead() {
 		return false, nil
 	}
 	for r, err := range c.records(ctx, check) {
-		if err != nil || r.Head.Cut.After(t) {
+		if err != nil || r.steady().After(h.Steady) {
 			return false, err
 		}
 		if r.complete() {
-			return true, nil
+			return !r.Head.Cut.After(h.Cut), nil
 		}
 	}
 	return false, nil
@@ -62,12 +78,39 @@ func (c *chain) delete(ctx context.Context) error {
 	marked := false
 	for _, name := range slices.Sorted(maps.Keys(c.sizes)) {
 		if !marked { // a full store may have no room for it until something is deleted
-			err := c.store.Create(ctx, marker, nil)
-			marked = err == nil || errors.Is(err, fs.ErrExist)
+			marked = c.mark(ctx, prunedName) == nil
 		}
 		if err := c.store.Delete(ctx, name); err != nil {
 			return err
 		}
 	}
 	return c.store.Delete(ctx, marker)
+}
+
+// mark creates a marker, unless it exists.
+func (c *chain) mark(ctx context.Context, marker string) error {
+	if err := c.store.Create(ctx, chainDir(c.number)+marker, nil); !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return nil
+}
+
+// Keep exempts the chain from pruning.
+func (w *Writer) Keep(ctx context.Context) error { return w.chain.mark(ctx, keptName) }
+
+// wasPruned reports whether a listing shows that pruning has deleted a chain, or begun to. It goes from the oldest
+// chain to the newest, so a chain that is missing between two others was lost.
+func wasPruned(chains []*chain, number int) bool {
+	for _, c := range chains {
+		switch {
+		case c.number == number:
+			return c.has(prunedName)
+		case c.dead():
+		case c.number > number:
+			return true
+		case !c.has(keptName):
+			return false
+		}
+	}
+	return false
 }

@@ -1,118 +1,21 @@
 package backupstore
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"io"
 	"slices"
 	"sort"
-	"strings"
-	"time"
 
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 )
 
-// ErrNoPoint means that no point matches a Query.
-var ErrNoPoint = errors.New("the store has no such point")
-
-// Query selects the last usable point at or before a time, or the one with an ID. With neither, it selects the newest.
-type Query struct {
-	At     time.Time
-	ID     ID
-	Usable func(Point) bool
-	Wanted func(key string) bool // selects files
-}
-
 // View is the files at a point.
 type View struct {
 	Point
-	Skipped Point               // the last later point that was not usable; zero = none
-	Files   map[string]*Content // by key
-}
-
-// Find returns the point that q selects. If damage may hide that point, it fails instead of taking an older one.
-//
-// Errors: ErrNoPoint; *Damage; those of the store.
-func Find(ctx context.Context, store Store, q Query) (*View, error) {
-	chains, err := liveChains(ctx, store)
-	if err != nil {
-		return nil, err
-	}
-	v := &View{Files: map[string]*Content{}}
-	var doubt error // damage that matters unless an older chain reaches past the time
-	for i, c := range slices.Backward(chains) {
-		if q.ID.Chain != 0 && q.ID.Chain != c.number {
-			continue
-		}
-		end, err := v.replay(ctx, c, q)
-		switch {
-		case isDamage(err):
-			doubt = err
-		case err != nil:
-			return nil, err
-		case end != nil && v.Chain != 0:
-			return v, nil
-		case end != nil:
-			doubt = lostEnd(chains[:i], end)
-		}
-		if v.Chain != 0 {
-			return v, doubt
-		}
-	}
-	if doubt == nil && v.Skipped.Chain != 0 && (q.ID.Chain == 0 || q.ID == v.Skipped.ID) {
-		return nil, fmt.Errorf("%w with all selected topics: %s lacks %s", ErrNoPoint, v.Skipped.ID, strings.Join(v.Skipped.Missing, ", "))
-	}
-	return nil, cmp.Or(doubt, ErrNoPoint)
-}
-
-// replay moves v to the chain's last point that q accepts. It returns the point that ended the search, if one did.
-func (v *View) replay(ctx context.Context, c *chain, q Query) (*record, error) {
-	pending := map[string]*Content{} // the files that changed after the last usable point; nil = removed
-	for r, err := range c.records(ctx, noData) {
-		if err != nil {
-			return nil, err
-		}
-		r.Changes = slices.DeleteFunc(r.Changes, func(c change) bool { return !q.Wanted(c.Key) })
-		if err := v.apply(pending, c, r); err != nil {
-			return nil, err
-		}
-		switch {
-		case r.Unfinished:
-			continue
-		case !q.At.IsZero() && r.Head.Cut.After(q.At):
-			return r, nil
-		case !q.Usable(r.Point):
-			if r.Head.Cut.After(v.Skipped.Head.Cut) {
-				v.Skipped = r.Point
-			}
-			if q.ID == r.ID {
-				return nil, nil
-			}
-			continue
-		}
-		for key, f := range pending {
-			if f == nil {
-				delete(v.Files, key)
-			} else {
-				v.Files[key] = f
-			}
-		}
-		clear(pending)
-		if q.ID.Chain == 0 || q.ID == r.ID {
-			v.Point = r.Point
-		}
-		if !v.Skipped.Head.Cut.After(r.Head.Cut) {
-			v.Skipped = Point{}
-		}
-		if q.ID == r.ID || q.At.Equal(r.Head.Cut) {
-			return r, nil
-		}
-	}
-	return nil, nil
+	Selection
+	Files map[string]*Content // by key
 }
 
 // apply adds the changes of r to pending. It leaves v as it is.

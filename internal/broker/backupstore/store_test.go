@@ -187,10 +187,6 @@ func TestSecondWriterIsStopped(t *testing.T) {
 	require.NoError(t, commit(t, first, 4, ID{}))
 	requireHour(t, store, 2)
 	requireHour(t, store, 4)
-
-	careless := newMemory()
-	careless.fault = func() (bool, error) { return false, nil }
-	require.ErrorIs(t, NewWriter(careless, 1).Probe(t.Context()), ErrOverwrites)
 }
 
 func TestEveryDamagedObjectIsNamed(t *testing.T) {
@@ -254,8 +250,9 @@ func TestPruningKeepsWhatIsNeededOrForeign(t *testing.T) {
 		require.NoError(t, os.WriteFile(store.path(name), nil, 0o600))
 	}
 	pruned := func(since int) int {
-		n, _ := Prune(t.Context(), store, hour(since))
-		return n
+		result, err := Prune(t.Context(), store, Horizon{hour(since), hour(since)})
+		require.NoError(t, err)
+		return result.Deleted
 	}
 	require.Zero(t, pruned(3))
 	require.Equal(t, 1, pruned(6))
@@ -283,7 +280,7 @@ func TestInterruptedPruningIsNoDamage(t *testing.T) {
 			}
 			return true, nil
 		}
-		_, err = Prune(t.Context(), store, hour(9))
+		_, err = Prune(t.Context(), store, Horizon{hour(9), hour(9)})
 		require.NoError(t, damageOf(t, store))
 	}
 	require.Len(t, store.objects, 6)

@@ -9,6 +9,7 @@ import (
 
 // Verify calls each for every good point, oldest first, with the bytes that were stored for it. Without readData it
 // checks only that the data objects exist. It returns the first damage of each chain, with the last good point.
+// It leaves out what is pruned meanwhile.
 func Verify(ctx context.Context, store Store, readData bool, each func(p Point, bytes int64) error) (damage []error, err error) {
 	chains, err := liveChains(ctx, store)
 	if err != nil {
@@ -19,18 +20,33 @@ func Verify(ctx context.Context, store Store, readData bool, each func(p Point, 
 		check = dataIntact
 	}
 	var good Point
+	note := func(failure error) error {
+		d, ok := errors.AsType[*Damage](failure)
+		if !ok {
+			return failure
+		}
+		now, err := listChains(ctx, store, chainPrefix)
+		switch {
+		case err != nil:
+			return err
+		case !wasPruned(now, d.chain):
+			damage = append(damage, withLastGood(d, good))
+		case good.Chain <= d.chain:
+			good = Point{}
+		}
+		return nil
+	}
 	for i, c := range chains {
 		var bytes int64
 		for r, err := range c.records(ctx, check) {
-			if isDamage(err) {
-				damage = append(damage, withLastGood(err, good))
-				break
-			}
-			if err != nil {
+			if err := note(err); err != nil {
 				return nil, err
 			}
-			if err := lostEnd(chains[:i], r); err != nil {
-				damage = append(damage, withLastGood(err, good))
+			if err != nil {
+				break
+			}
+			if err := note(lostEnd(chains[:i], r)); err != nil {
+				return nil, err
 			}
 			bytes += r.size
 			for _, o := range r.Objects {
@@ -53,12 +69,11 @@ func Verify(ctx context.Context, store Store, readData bool, each func(p Point, 
 
 // lostEnd returns a *Damage if r shows that the chain before its own was longer than it is now.
 func lostEnd(older []*chain, r *record) error {
-	if len(older) == 0 || r.Replaces.Chain < older[0].number { // none, or pruned
-		return nil
-	}
 	lost := ID{r.Replaces.Chain, 1}
 	if i := slices.IndexFunc(older, func(c *chain) bool { return c.number == lost.Chain }); i >= 0 {
 		lost.Number += older[i].last
+	} else if !slices.ContainsFunc(older, func(c *chain) bool { return c.number < lost.Chain && !c.has(keptName) }) {
+		return nil // there is none, or it was pruned
 	}
 	if lost.Number > r.Replaces.Number {
 		return nil
@@ -73,19 +88,26 @@ func withLastGood(damage error, good Point) error {
 	return fmt.Errorf("%w; the last good point before it is %s (--at %s)", damage, good, good.ID)
 }
 
-// Explain adds the last good point to a *Damage, and returns other errors as they are. It reads that point's chain.
+// ErrExpired is the ErrNoPoint of a point that was pruned while it was read.
+var ErrExpired = fmt.Errorf("%w any more: it has expired, and the backup has just deleted its chain", ErrNoPoint)
+
+// Explain adds the last good point to a *Damage, or returns ErrExpired if pruning has caused it. It reads that point's
+// chain. It returns other errors as they are.
 func Explain(ctx context.Context, store Store, failure error) error {
 	damage, ok := errors.AsType[*Damage](failure)
 	if !ok {
 		return failure
 	}
-	chains, err := liveChains(ctx, store)
+	chains, err := listChains(ctx, store, chainPrefix)
 	if err != nil {
 		return errors.Join(damage, err)
 	}
+	if wasPruned(chains, damage.chain) {
+		return ErrExpired
+	}
 	var good Point
 	for _, c := range slices.Backward(chains) {
-		if c.number > damage.chain || good.Chain != 0 {
+		if c.dead() || c.number > damage.chain || good.Chain != 0 {
 			continue
 		}
 		for r, err := range c.records(ctx, dataIntact) {

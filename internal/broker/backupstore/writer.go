@@ -30,6 +30,8 @@ const (
 // Ownership: one goroutine.
 type Writer struct {
 	Head   backupfile.Head // of the state that is being copied; the caller sets it
+	Stamp  Stamp           // the caller sets it too
+	Began  time.Time       // Stamp.Steady of the first complete point
 	Since  time.Time       // the cut of the first complete point; zero = there is none
 	Newest time.Time       // that of the last one
 
@@ -54,6 +56,8 @@ type Resumed struct {
 	Next    *Writer // of a chain whose full copy is unfinished, or nil
 	Source  string  // Head.Node of the records; empty = there are none
 	Damage  error   // why Current is a new chain
+
+	Predecessor Predecessor
 }
 
 // Resume reads the newest chains of a store.
@@ -70,6 +74,7 @@ func Resume(ctx context.Context, store Store) (r Resumed, err error) {
 		if err != nil && !isDamage(err) {
 			return r, err
 		}
+		r.Predecessor.observe(c, w)
 		if r.Source == "" {
 			r.Source = w.tip.Head.Node
 		}
@@ -99,6 +104,9 @@ func (w *Writer) replay(ctx context.Context, c *chain) error {
 		}
 		w.stored(*r)
 	}
+	if c.has(damagedName) {
+		return c.damage(chainDir(c.number), "was found damaged earlier")
+	}
 	return nil
 }
 
@@ -119,11 +127,16 @@ func (w *Writer) stored(r record) {
 	if r.complete() {
 		w.Newest = r.Head.Cut
 		if w.Since.IsZero() {
-			w.Since = w.Newest
+			w.Since, w.Began = w.Newest, r.steady()
 		}
 	}
-	r.Changes = nil
+	r.Changes, r.Unordered = nil, w.unorderedWith(r.Head.Cut)
 	w.tip = r
+}
+
+// unorderedWith returns record.Unordered for the next record.
+func (w *Writer) unorderedWith(cut time.Time) bool {
+	return w.tip.Unordered || cut.Before(w.tip.Head.Cut)
 }
 
 // Last identifies the last stored record. Its number is 0 if there is none.
@@ -208,10 +221,19 @@ func (w *Writer) Commit(ctx context.Context, missing []string, replaces ID) erro
 		return err
 	}
 	unchanged := len(w.next.Changes) == 0 && !w.tip.Unfinished && slices.Equal(missing, w.tip.Missing)
-	if unchanged && w.Head.Cut.Sub(w.tip.Head.Cut).Abs() < heartbeat {
+	recent := w.Head.Cut.Sub(w.tip.Head.Cut).Abs() < heartbeat && w.Stamp.Steady.Sub(w.tip.Steady) < heartbeat
+	if unchanged && recent && w.Stamp.Writer == w.tip.Writer {
 		return nil
 	}
 	return w.finish(ctx, record{Point: Point{Missing: missing}, Replaces: replaces})
+}
+
+// RetryCommit stores the point of a Commit that has failed but may have taken effect, if there is one.
+func (w *Writer) RetryCommit(ctx context.Context) error {
+	if !w.next.complete() {
+		return nil
+	}
+	return w.storeRecord(ctx)
 }
 
 // finish stores the changes as r, after their data.
@@ -221,6 +243,7 @@ func (w *Writer) finish(ctx context.Context, r record) error {
 	}
 	r.ID = ID{w.chain.number, w.tip.Number + 1}
 	r.Head, r.Previous = w.Head, w.tip.sum
+	r.Stamp, r.Unordered = w.Stamp, w.unorderedWith(w.Head.Cut)
 	r.Objects, r.Changes = w.data.objects(), w.next.Changes
 	encoded, err := r.encode()
 	if err != nil {

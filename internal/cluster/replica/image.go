@@ -12,6 +12,7 @@ import (
 type Image struct {
 	*storage.Image
 	writer *writer
+	group  *Group
 }
 
 // Image opens at most limit files of the log.
@@ -34,11 +35,24 @@ func (g *Group) Image(ctx context.Context, limit int) (*Image, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Image{image, <-writers}, nil
+	return &Image{image, <-writers, g}, nil
 }
 
 // Confirm follows Cut. It returns nil once the cut is committed, if this node has led the group since Image.
 func (m *Image) Confirm(ctx context.Context) error { return m.writer.Barrier(ctx) }
+
+// MarkDamaged records damage in the image's files, and reports whether it did. It does nothing once this node has
+// stopped leading, because the log may have been truncated since.
+func (m *Image) MarkDamaged(ctx context.Context, damage error) bool {
+	return m.group.call(ctx, func(result chan<- error) {
+		if m.group.lead == nil || m.group.lead.writer != m.writer {
+			result <- seam.ErrNotLeader
+			return
+		}
+		m.group.found(damage)
+		result <- nil
+	}) == nil
+}
 
 // Pause makes all appends of the Writers on this node wait until resume is called. Appends in progress complete. It
 // returns nil during another pause. resume reports whether this was its first call.

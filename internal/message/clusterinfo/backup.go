@@ -87,7 +87,13 @@ const (
 	BackupReadFile BackupAction = iota
 	BackupRenew                 // nodes release a backup that is neither read nor renewed for a minute
 	BackupEnd
+	// BackupVerifyFile makes the node check a segment, and rebuild its replica if that is damaged. The reply has the
+	// reason then, and is empty otherwise.
+	BackupVerifyFile
 )
+
+// BackupsLimit is the setting in the QUOTA error of a node that serves as many backups as it can.
+const BackupsLimit = "backups"
 
 // BackupRead is the payload of BACKUP_READ. A node's file 0 is a JSON list of BackupFile, which describes its files
 // from 1 on.

@@ -1,0 +1,117 @@
+package backup
+
+import (
+	"errors"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// storedEnd is the last segment of a partition of which a chain has frames.
+type storedEnd struct {
+	backupstore.File
+	key        string
+	firstIndex uint64
+}
+
+// storedEnds returns the ends of a chain's partitions by directory. Compacted segments cannot be compared.
+func storedEnds(chain *chainWriter) map[string]storedEnd {
+	ends := map[string]storedEnd{}
+	for key, file := range chain.Files() {
+		digits, isSegment := strings.CutPrefix(path.Base(key), segmentKeyPrefix)
+		if !isSegment || file.Size == 0 {
+			continue
+		}
+		index, err := strconv.ParseUint(digits, 10, 64)
+		if dir := path.Dir(key); err == nil && index > ends[dir].firstIndex {
+			ends[dir] = storedEnd{file, key, index}
+		}
+	}
+	return ends
+}
+
+// divergence returns the directory of a partition whose log lacks the last frame that the chain has of it, or "".
+// Frames that retention or compaction has removed do not count, and neither does damage, which the copy reports.
+func divergence(m *moment, chain *chainWriter) (dir string, _ error) {
+	ends := storedEnds(chain)
+	for _, t := range m.sorted() {
+		for _, p := range t.parts {
+			end, stored := ends[p.dir]
+			if !stored {
+				continue
+			}
+			diverged, err := end.isLostBy(m, p, chain.seen[end.key])
+			if err != nil && !errors.Is(err, protocol.Corrupt) {
+				return "", err
+			}
+			if diverged && err == nil {
+				return p.dir, nil
+			}
+		}
+	}
+	return "", nil
+}
+
+// isLostBy compares the end with a partition. All replicas agree on the boundaries of segments.
+func (e storedEnd) isLostBy(m *moment, p *partition, seen version) (bool, error) {
+	segments := p.manifest.Segments
+	after := slices.IndexFunc(segments, func(s backupfile.Segment) bool { return s.FirstIndex > e.firstIndex })
+	if after < 0 {
+		after = len(segments)
+	}
+	if after == 0 {
+		return false, nil
+	}
+	s, h := &segments[after-1], &p.logs[after-1]
+	switch {
+	case s.Gaps, h.file == nil:
+		return false, nil
+	case s.FirstIndex < e.firstIndex:
+		removed := after < len(segments) && s.EndIndex < e.firstIndex
+		return !removed, nil
+	case s.Sealed && seen == m.segmentVersion(p, h, s):
+		return false, nil
+	}
+	size, err := h.file.Size()
+	if err != nil {
+		return false, err
+	}
+	if s.Sealed {
+		size = min(size, s.Size)
+	}
+	k, err := resumeWalk(h.file, size, s, e.File)
+	defer k.w.Release()
+	if err != nil || k.Pos > 0 {
+		return false, err
+	}
+	return k.isSoundUpTo(e.Size, s, p.manifest.Settled)
+}
+
+// isSoundUpTo reports whether a segment has no damage before pos. It may end earlier.
+func (k *walk) isSoundUpTo(pos int64, s *backupfile.Segment, settled uint64) (bool, error) {
+	for k.Pos < min(pos, k.w.Size) {
+		f, why, err := k.next()
+		if err != nil {
+			return false, err
+		}
+		if why != nil {
+			if empty, err := k.empty(); !empty || err != nil {
+				return false, err
+			}
+			break
+		}
+		k.take(f)
+	}
+	if k.Pos >= pos {
+		return true, nil
+	}
+	if s.Sealed {
+		return k.wrongEnd("", s) == nil, nil
+	}
+	return k.Index >= settled, nil
+}

@@ -1,0 +1,49 @@
+package backup
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+)
+
+const (
+	// clockTolerance is the largest error of a clock that is not reported.
+	clockTolerance = time.Minute
+	// longPause is the shortest time without a backup that is reported.
+	longPause = time.Hour
+)
+
+// steadyClock gives backupstore.Stamp.Steady. It uses the monotonic clock, which setting the time does not affect.
+type steadyClock struct {
+	origin  time.Time // what it showed at its start
+	started time.Time
+}
+
+func (c steadyClock) now() time.Time { return c.origin.Add(time.Since(c.started)) }
+
+// clockWatch compares the times of the cuts with the other clocks.
+type clockWatch struct {
+	cut, steady time.Time // of the previous cut
+	running     bool      // this process has made that cut
+	disagreed   bool      // this machine's clock differed from it
+}
+
+// observe returns warnings about a cut. This machine's clock showed began before it, and ended after it.
+func (w *clockWatch) observe(cut, steady, began, ended time.Time) (warnings []string) {
+	jump := cut.Sub(w.cut) - steady.Sub(w.steady)
+	switch {
+	case jump < -clockTolerance:
+		warnings = append(warnings, "the source's clock has gone back by "+cli.HumanSpan(-jump)+"; some points have wrong times, so choose with backups ls")
+	case w.running && jump > clockTolerance:
+		warnings = append(warnings, "the source's clock has jumped ahead by "+cli.HumanSpan(jump)+"; that time does not count toward --keep")
+	case jump > longPause:
+		warnings = append(warnings, "the last point is "+cli.HumanSpan(jump)+" old, or a clock is wrong; that time does not count toward --keep")
+	}
+	difference := max(began.Sub(cut), cut.Sub(ended))
+	disagrees := difference > clockTolerance
+	if disagrees && !w.disagreed {
+		warnings = append(warnings, "this machine's clock differs from the brokers' by "+cli.HumanSpan(difference)+"; points have the brokers' time")
+	}
+	*w = clockWatch{cut: cut, steady: steady, running: true, disagreed: disagrees}
+	return warnings
+}

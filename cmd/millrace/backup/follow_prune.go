@@ -1,0 +1,51 @@
+package backup
+
+import (
+	"context"
+	"time"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+)
+
+// keepPruning deletes old chains until ctx ends.
+func (f *follower) keepPruning(ctx context.Context) {
+	interval := min(checkEvery, f.o.fullEvery)
+	if f.o.keep > 0 {
+		interval = min(interval, max(f.o.keep, f.o.every))
+	}
+	for {
+		f.prune(ctx)
+		if sleep.For(ctx, interval) != nil {
+			return
+		}
+	}
+}
+
+// prune deletes the chains that have expired both by the last cut and by the time that backups have been running.
+// This machine's clock has no part in it.
+func (f *follower) prune(ctx context.Context) {
+	var horizon backupstore.Horizon // with --keep 0, it only counts the kept chains
+	if f.o.keep > 0 {
+		horizon.Cut = time.Unix(0, f.lastCut.Load()).Add(-f.o.keep)
+		horizon.Steady = f.clock.now().Add(-f.o.keep)
+	}
+	result, err := backupstore.Prune(ctx, f.store, horizon)
+	if result.Deleted > 0 {
+		f.c.Notice("deleted %s", cli.Plural(result.Deleted, "old chain"))
+	}
+	if ctx.Err() != nil {
+		return
+	}
+	if result.Damage != nil {
+		warn(f.c, "%v; that chain does not replace older ones", result.Damage)
+	}
+	setFlag(&f.metrics.pruneFailing, err != nil)
+	if err != nil {
+		f.metrics.failures.Add(1)
+		warn(f.c, "cannot delete old chains: %v", err)
+		return
+	}
+	f.metrics.kept.Store(int64(result.Kept))
+}

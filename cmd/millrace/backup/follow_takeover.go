@@ -1,0 +1,180 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+)
+
+// A clone of a data directory or a cluster has the ID of its original. So a backup also records where it runs and
+// what it reads, and one that differs takes over a store only from a backup that has stopped.
+
+// errWaiting begins the error of a round that stored nothing, because another backup may still be running.
+var errWaiting = errors.New("waiting to see whether another backup is writing to this store")
+
+// writerOf returns backupstore.Stamp.Writer for a source.
+func writerOf(source string) string {
+	host, _ := os.Hostname() // the other parts remain
+	// A cloned virtual machine may keep its name. Only Linux has this file.
+	if boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id"); err == nil {
+		host += fmt.Sprintf(" (boot %.8s)", boot)
+	}
+	return source + " from " + host
+}
+
+// directoryName is the same for all paths of a directory, as far as they can be resolved.
+func directoryName(dir string) string {
+	if absolute, err := filepath.Abs(dir); err == nil {
+		dir = absolute
+	}
+	if target, err := filepath.EvalSymlinks(dir); err == nil {
+		dir = target
+	}
+	return dir
+}
+
+// clusterName is the same for all orders of a list of addresses.
+func clusterName(addrs string) string {
+	return strings.Join(slices.Sorted(strings.SplitSeq(addrs, ",")), ",")
+}
+
+// takeover is a store that has been read, but not yet written to.
+type takeover struct {
+	backupstore.Resumed
+	until time.Time // when its last backup counts as stopped
+}
+
+// open reads the store, and makes it this backup's as soon as no other can be running.
+func (f *follower) open(ctx context.Context, m *moment) error {
+	if f.takeover == nil {
+		found, err := backupstore.Resume(ctx, f.store)
+		if err != nil {
+			return err
+		}
+		f.origin = found.Source
+		if err := f.checkOrigin(m); err != nil {
+			return err
+		}
+		wait, err := f.patience(found, m)
+		if err != nil {
+			return err
+		}
+		if wait == 0 {
+			return f.adopt(ctx, found, m)
+		}
+		f.takeover = &takeover{found, time.Now().Add(wait)}
+	}
+	if err := f.checkOrigin(m); err != nil {
+		return err
+	}
+	other := &f.takeover.Predecessor
+	if err := other.CheckSilent(ctx); errors.Is(err, backupstore.ErrSecondWriter) {
+		return fmt.Errorf("%w; it backs up %s; if this source is a clone, give it another store", err, describe(other))
+	} else if err != nil {
+		return err
+	}
+	if time.Now().Before(f.takeover.until) {
+		return fmt.Errorf("%w, for up to %s: the last one backed up %s", errWaiting, cli.HumanSpan(other.Patience()), describe(other))
+	}
+	found := f.takeover.Resumed
+	f.takeover = nil
+	return f.adopt(ctx, found, m)
+}
+
+func describe(p *backupstore.Predecessor) string {
+	if p.Writer == "" {
+		return "a source with this ID, with release 0.5.0"
+	}
+	return p.Writer
+}
+
+// checkOrigin refuses a source with another ID. An empty replacement must not push the real data out.
+func (f *follower) checkOrigin(m *moment) error {
+	if f.origin != "" && f.origin != m.head.Node {
+		return fmt.Errorf("%w (%s, not %s); choose another directory or prefix", errOtherSource, f.origin, m.head.Node)
+	}
+	return nil
+}
+
+// patience returns how long the store must stay unchanged before this backup writes to it.
+func (f *follower) patience(found backupstore.Resumed, m *moment) (time.Duration, error) {
+	other := &found.Predecessor
+	if found.Source == "" || other.Writer == f.writer {
+		return 0, nil
+	}
+	diverged, err := divergence(m, newChainWriter(found.Current))
+	switch {
+	case err != nil:
+		return 0, err
+	case diverged != "":
+		return other.Patience(), nil
+	case other.Writer == "": // an upgrade from 0.5.0
+		return 0, nil
+	case other.Copying:
+		return other.Patience(), nil
+	}
+	// The age of the last point shortens the wait. In case a clock is wrong, a busy backup still gets two rounds.
+	silent := max(0, m.head.Cut.Sub(other.Cut))
+	return min(other.Patience(), max(2*other.Every, other.Patience()-silent)), nil
+}
+
+// adopt begins to write to the store.
+func (f *follower) adopt(ctx context.Context, found backupstore.Resumed, m *moment) error {
+	current, last := newChainWriter(found.Current), found.Predecessor
+	if found.Source == "" { // a store with records may be full, and must then be pruned first
+		if err := current.probe(ctx); err != nil {
+			return err
+		}
+		last.Cut, last.Steady = m.head.Cut, m.head.Cut
+		f.recheck.due = time.Now().Add(f.o.verifyEvery)
+	}
+	if found.Damage != nil {
+		warn(f.c, "%v; making a full copy", found.Damage)
+		f.metrics.noteDamage(f.c.Now())
+	}
+	f.origin, f.current, f.checked = m.head.Node, current, time.Now()
+	if found.Next != nil {
+		f.next = newChainWriter(found.Next)
+	}
+	f.clock = steadyClock{origin: last.Steady, started: time.Now()}
+	f.clocks = clockWatch{cut: last.Cut, steady: last.Steady}
+	setTime(&f.metrics.newest, current.Newest)
+	return nil
+}
+
+// checkHistory begins a new chain if the source does not continue the current one, and keeps that from being pruned.
+func (f *follower) checkHistory(ctx context.Context, m *moment) error {
+	diverged, err := divergence(m, f.current)
+	if diverged == "" || err != nil {
+		return err
+	}
+	next := f.newChain()
+	if f.next != nil { // before a restart, it may have been begun for this very reason
+		also, err := divergence(m, f.next)
+		if err != nil {
+			return err
+		}
+		if also == "" {
+			next = f.next
+		}
+	}
+	outcome := "making a full copy"
+	if last := f.current.Last(); last.Number > 0 {
+		if err := f.current.Keep(ctx); err != nil {
+			return err
+		}
+		f.metrics.kept.Add(1)
+		outcome += fmt.Sprintf(", and keeping chain %d until you delete it", last.Chain)
+	}
+	warn(f.c, "the source no longer continues the stored history of %s, as after a clone, a repair or a return to older files; %s", diverged, outcome)
+	f.current, f.next = next, nil
+	return nil
+}

@@ -1,0 +1,66 @@
+package backupstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"iter"
+	"maps"
+	"time"
+)
+
+// Predecessor is the backup that has written to a store last.
+type Predecessor struct {
+	Stamp             // of its last record; Steady is zero only if there is none
+	Cut     time.Time // of that record
+	Copying bool      // that record is part of a long copy, so Cut does not tell when it was stored
+
+	store Store
+	next  []ID // the records that it could store next
+}
+
+// observe takes note of a chain that w has replayed. The newest chain comes first.
+func (p *Predecessor) observe(c *chain, w *Writer) {
+	if p.store == nil {
+		p.store, p.next = c.store, []ID{{c.number + 1, 1}}
+	}
+	p.next = append(p.next, ID{c.number, c.last + 1})
+	if w.tip.steady().After(p.Steady) {
+		p.Stamp, p.Cut, p.Copying = w.tip.Stamp, w.tip.Head.Cut, w.tip.Unfinished
+		p.Steady = w.tip.steady()
+	}
+}
+
+// Patience is how long it must be silent to count as stopped. It stores a point at least after each heartbeat.
+func (p *Predecessor) Patience() time.Duration { return (heartbeat + p.Every) * 3 / 2 }
+
+// CheckSilent returns ErrSecondWriter if it has stored a record since Resume.
+func (p *Predecessor) CheckSilent(ctx context.Context) error {
+	for _, id := range p.next {
+		if err := checkAbsent(ctx, p.store, id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckNewest returns ErrSecondWriter if the next chain has begun. Restores prefer that chain, so they would overlook
+// further points of this one.
+func (w *Writer) CheckNewest(ctx context.Context) error {
+	return checkAbsent(ctx, w.chain.store, ID{w.chain.number + 1, 1})
+}
+
+func checkAbsent(ctx context.Context, store Store, id ID) error {
+	switch err := store.Read(ctx, id.name(), 0, make([]byte, 1)); {
+	case err == nil:
+		return fmt.Errorf("%w: it has created %s", ErrSecondWriter, id.name())
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	default:
+		return err
+	}
+}
+
+// Files yields the files by key.
+func (w *Writer) Files() iter.Seq2[string, File] { return maps.All(w.files) }

@@ -1,0 +1,53 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/window"
+)
+
+// verify checks a segment in which a client has found damage. If the damage is on this node, it marks the replica,
+// which then hands over and is rebuilt, and returns the reason. It returns nil for a sound segment or another file.
+func (b *heldBackup) verify(ctx context.Context, f storage.ImageFile) error {
+	b.mu.RLock()
+	i := slices.IndexFunc(b.images, func(image heldImage) bool { return strings.HasPrefix(f.Name, image.dir()+"/") })
+	if i < 0 || path.Ext(f.Name) != backupfile.LogSuffix {
+		b.mu.RUnlock()
+		return nil
+	}
+	image := b.images[i]
+	b.mu.RUnlock()
+
+	damage := segmentDamage(ctx, f)
+	if damage == nil || !image.MarkDamaged(ctx, damage) {
+		return nil
+	}
+	return damage
+}
+
+// segmentDamage verifies the checksums of a held segment. A failed read is no damage: the backup may have ended, and
+// the disk tracks its own errors.
+func segmentDamage(ctx context.Context, f storage.ImageFile) error {
+	if size, err := f.File.Size(); err == nil && size < f.Size {
+		return fmt.Errorf("%s has %d of its %d bytes", f.Name, size, f.Size)
+	}
+	w := window.New(f.File, f.Size)
+	defer w.Release()
+	for pos := int64(0); pos < f.Size && ctx.Err() == nil; {
+		frame, why, err := w.FrameAt(pos)
+		if err != nil {
+			return nil
+		}
+		if why != nil {
+			return fmt.Errorf("%s at %d: %w", f.Name, pos, why)
+		}
+		pos += int64(len(frame))
+	}
+	return nil
+}
