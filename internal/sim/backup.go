@@ -5,15 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // Backups returns the workload that runs the backup commands during the faults, and restores what they have stored. It
@@ -28,14 +31,21 @@ type backups struct {
 	cluster      *simCluster
 	admin        *workload.Process
 	producer     *client.Producer
-	store        *bucket
+	store        *bucketService
+	followArgs   []string
+	skew         atomic.Int64 // of the continuous backup's clock, in ns
 	passwordFile string
 	stopFollower func()
+
+	looking sync.Mutex // guards points
+	points  *model.BackupStore
 
 	mu       sync.Mutex // guards what follows
 	original model.Original
 	archives []restorable
 	restores []topicRestore
+	metrics  http.Handler // of the last continuous backup
+	clone    vfs.FS       // of a standalone broker; nil = there is none
 }
 
 // restorable is an archive, or a point of the store.
@@ -43,6 +53,8 @@ type restorable struct {
 	archive []byte
 	point   string
 	round   model.Look
+	// blurred means that it was cut by a clock that its standalone broker did not share, so the logs end at different moments.
+	blurred bool
 }
 
 // source returns the arguments that select it.
@@ -76,12 +88,28 @@ func (w *backups) Start(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	w.store = &bucket{env: w.Env, rng: w.Rand("backup store"), objects: map[string]object{}, flaky: w.On("backup.store_errors", 30)}
+	w.store = &bucketService{bucket: &bucket{env: w.Env, objects: map[string]object{}}, rng: w.Rand("backup store")}
+	w.store.flaky, w.store.throttles, w.store.lying = w.On("backup.store_errors", 30), w.On("backup.store_throttles", 30), w.On("backup.store_lies", 30)
 	w.store.latency = workload.Pick(w.Choices, "backup.store_latency", 60, 0, 20*time.Millisecond, 400*time.Millisecond)
 	if err := w.startClients(ctx); err != nil {
 		return err
 	}
 	w.startFollower()
+	w.Repeat("backup looks", 1500*time.Millisecond, func(ctx context.Context, _ *rand.Rand) {
+		_, _ = w.look(ctx) // the damage is judged at the end
+	})
+	if w.store.lying && w.On("backup.store_decays", 40) {
+		w.Repeat("backup decay", 6*time.Second, w.spoilChain)
+	}
+	skewed := w.On("backup.clock", 40)
+	if skewed {
+		w.skewClock(ctx, w.Rand("first backup clock"))
+		w.Repeat("backup clock", 4*time.Second, w.skewClock)
+	}
+	// A backup survives one wrong input. With a wrong clock or a store that lies, it can seem to have stopped.
+	if !w.store.lying && !(skewed && w.Standalone) && w.On("backup.clone", 50) {
+		w.Go(w.runClone)
+	}
 	if w.On("backup.archives", 60) {
 		w.Repeat("backup archives", 4*time.Second, func(ctx context.Context, _ *rand.Rand) {
 			_ = w.makeArchive(ctx) // it may fail during faults
@@ -96,8 +124,8 @@ func (w *backups) Start(ctx context.Context) (err error) {
 			w.mu.Unlock()
 			if len(archives) > 0 {
 				_ = w.restoreTopic(ctx, workload.OneOf(rng, archives...)) // it may fail during faults
-			} else if _, last, err := backupstore.Span(ctx, w.store); err == nil && last.Chain > 0 {
-				_ = w.restoreTopic(ctx, w.restorableOf(last)) // the same
+			} else if points, _ := w.look(ctx); len(points) > 0 {
+				_ = w.restoreTopic(ctx, w.restorableOf(workload.OneOf(rng, points...))) // the same, and it may be pruned
 			}
 		})
 	}
@@ -107,12 +135,20 @@ func (w *backups) Start(ctx context.Context) (err error) {
 // startFollower runs a continuous backup, and starts it again whenever it ends.
 func (w *backups) startFollower() {
 	args := []string{"--follow", storeURL, "--every", workload.Pick(w.Choices, "backup.every", 40, "2s", "700ms")}
-	if w.On("backup.new_chains", 40) {
-		args = append(args, "--full-every", "6s")
-		// Pruning during a restore is reported as damage, so the two are not combined.
-		if !w.Drawn("backup.topic_restores", 40) && w.On("backup.prune", 50) {
-			args = append(args, "--keep", "8s")
-		}
+	keep := 7 * 24 * time.Hour
+	if w.On("backup.new_chains", 50) {
+		args = append(args, "--full-every", "4s")
+		keep = workload.Pick(w.Choices, "backup.prune", 70, keep, 3*time.Second, 8*time.Second)
+	}
+	args = append(args, "--keep", keep.String())
+	if w.store.lying || w.On("backup.verify_often", 30) {
+		args = append(args, "--verify-every", "2s")
+	}
+	w.followArgs, w.points = args, model.NewBackupStore(keep)
+	monitor := func(metrics http.Handler) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.metrics = metrics
 	}
 	stopped, stop := context.WithCancel(context.Background())
 	ended := make(chan struct{})
@@ -129,7 +165,7 @@ func (w *backups) startFollower() {
 				life = workload.Between(rng, 0, workload.OneOf(rng, 100*time.Millisecond, 6*time.Second, 6*time.Second))
 			}
 			alive, kill := context.WithTimeout(stopped, life)
-			_, _ = w.backUp(alive, args...) // a supervisor starts it again
+			_, _ = w.backUp(backupstore.WithMonitor(alive, monitor), w.followerTime, args...) // a supervisor starts it again
 			kill()
 		}
 	})
@@ -137,7 +173,7 @@ func (w *backups) startFollower() {
 
 func (w *backups) makeArchive(ctx context.Context) error {
 	began := w.Now()
-	archive, err := w.backUp(ctx, "-")
+	archive, err := w.backUp(ctx, time.Now, "-")
 	if err != nil {
 		return err
 	}
@@ -148,7 +184,9 @@ func (w *backups) makeArchive(ctx context.Context) error {
 }
 
 func (w *backups) restorableOf(p backupstore.Point) restorable {
-	return restorable{point: p.ID.String(), round: model.Look{Since: w.Since(p.Head.Created), At: w.store.storedAt(p.ID)}}
+	_, skewed := w.realTime(p.Head.Cut)
+	round := model.Look{Since: w.storedPoint(p).Began, At: w.store.storedAt(p.ID)}
+	return restorable{point: p.ID.String(), round: round, blurred: skewed && w.Standalone}
 }
 
 // restoreTopic restores the jobs into the running brokers, under a new name.
@@ -163,13 +201,7 @@ func (w *backups) restoreTopic(ctx context.Context, from restorable) error {
 func (w *backups) Drain(ctx context.Context) error {
 	defer w.stopFollower()
 	last := w.publish(ctx, w.Rand("last backup job")) // an idle round stores nothing
-	return workload.Eventually(ctx, func() error {
-		_, newest, err := backupstore.Span(ctx, w.store)
-		if err == nil && (len(newest.Missing) > 0 || w.Since(newest.Head.Cut) < last.Start || newest.Chain == 0) {
-			err = fmt.Errorf("the newest point is %v, and lacks %q", newest, newest.Missing)
-		}
-		return err
-	})
+	return workload.Eventually(ctx, func() error { return w.caughtUp(ctx, last.Start) })
 }
 
 // Check implements workload.Workload.
@@ -178,12 +210,15 @@ func (w *backups) Check(ctx context.Context) error {
 	if err := workload.Eventually(ctx, func() error { return w.locateJobs(ctx) }); err != nil {
 		return err
 	}
-	points, err := w.completePoints(ctx)
-	if err != nil {
-		return err
+	points, damage := w.look(ctx)
+	if len(points) == 0 || damage != nil && !w.store.lying {
+		return errors.Join(fmt.Errorf("the store has %d good points", len(points)), damage)
 	}
+	newest := points[len(points)-1]
+	w.checkChoices(ctx, points)
+	w.Require(len(w.keptChains()) == 0, "backup/history", "the history has not changed, but the store has %q", w.keptChains())
 	rng := w.Rand("backup samples")
-	samples := []restorable{workload.OneOf(rng, points...), workload.OneOf(rng, points...)}
+	samples := []restorable{w.restorableOf(newest), w.restorableOf(workload.OneOf(rng, points...))}
 	if w.On("backup.archives", 60) {
 		if err := workload.Eventually(ctx, func() error { return w.makeArchive(ctx) }); err != nil {
 			return err
@@ -196,7 +231,7 @@ func (w *backups) Check(ctx context.Context) error {
 		}
 	}
 	if w.Hold == "" && w.On("backup.topic_restores", 40) {
-		if err := workload.Eventually(ctx, func() error { return w.restoreTopic(ctx, points[len(points)-1]) }); err != nil {
+		if err := workload.Eventually(ctx, func() error { return w.restoreTopic(ctx, w.restorableOf(newest)) }); err != nil {
 			return err
 		}
 	}
@@ -205,24 +240,10 @@ func (w *backups) Check(ctx context.Context) error {
 			return fmt.Errorf("%s: %w", r.as, err)
 		}
 	}
-	return w.deleteTopic(ctx, backupTopic)
-}
-
-// completePoints verifies the store, and returns the points that lack no topic.
-func (w *backups) completePoints(ctx context.Context) (points []restorable, err error) {
-	damage, err := backupstore.Verify(ctx, w.store, true, func(p backupstore.Point, _ int64) error {
-		if len(p.Missing) > 0 {
-			w.Reach("partial backup point")
-		} else {
-			points = append(points, w.restorableOf(p))
+	if w.clone != nil {
+		if err := w.checkTakeover(ctx, newest); err != nil {
+			return err
 		}
-		if p.Chain > 1 {
-			w.Reach("later backup chain")
-		}
-		return nil
-	})
-	if len(points) == 0 {
-		damage = append(damage, errors.New("the store has no complete point"))
 	}
-	return points, errors.Join(err, errors.Join(damage...))
+	return w.deleteTopic(ctx, backupTopic)
 }

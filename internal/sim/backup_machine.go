@@ -6,10 +6,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
-	"maps"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"strings"
@@ -63,11 +59,13 @@ type command struct {
 	args   []string
 	stdin  []byte
 	stdout bytes.Buffer
+	store  backupstore.Store // nil = the workload's
+	now    func() time.Time  // nil = the right time
 }
 
-// backUp runs the backup command that fits the brokers. The end of ctx kills it.
-func (w *backups) backUp(ctx context.Context, args ...string) (output []byte, err error) {
-	c := &command{args: slices.Concat([]string{"cluster", "backup"}, args)}
+// backUp runs the backup command that fits the brokers, by a clock. The end of ctx kills it.
+func (w *backups) backUp(ctx context.Context, now func() time.Time, args ...string) (output []byte, err error) {
+	c := &command{args: slices.Concat([]string{"cluster", "backup"}, args), now: now}
 	if size := workload.Pick(w.Choices, "backup.object_bytes", 30, 0, 1<<10, 16<<10); size > 0 {
 		ctx = backupstore.WithObjectBytes(ctx, size)
 	}
@@ -105,14 +103,20 @@ func (w *backups) execute(ctx context.Context, c *command) error {
 	line := strings.Join(c.args, " ")
 	w.Note("backup", "runs %s", line)
 	world := cli.World{Env: w.environment(), Stdin: bytes.NewReader(c.stdin), Stdout: &c.stdout, Stderr: noteWriter{w.History}, Now: time.Now, Dialer: dial}
+	if c.now != nil {
+		world.Now = c.now
+	}
+	if c.store == nil {
+		c.store = w.store
+	}
 	commands := []cli.Command{backup.Backup, backup.Cluster, backup.Restore, backup.RestoreTopic}
-	withStore := backupstore.WithS3(ctx, func(context.Context, string) (backupstore.Store, error) { return w.store, nil })
+	withStore := backupstore.WithS3(ctx, func(context.Context, string) (backupstore.Store, error) { return c.store, nil })
 	code := cli.Run(withStore, commands, c.args, world)
 	w.Note("backup", "%s exits with %d, killed %v", line, code, ctx.Err() != nil)
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	w.Require(code != cli.ExitDamage || w.LosesDisks, "backup/damage", "%s reports damage", line)
+	w.Require(code != cli.ExitDamage || w.LosesDisks || w.store.lying, "backup/damage", "%s reports damage", line)
 	w.Require(code != cli.ExitConfig && code != cli.ExitUsage, "backup/refused", "%s exits with %d", line, code)
 	if code != cli.ExitOK {
 		return fmt.Errorf("%s exits with %d", line, code)
@@ -139,94 +143,4 @@ type noteWriter struct{ *workload.History }
 func (n noteWriter) Write(text []byte) (int, error) {
 	n.Note("backup", "%s", bytes.TrimSpace(text))
 	return len(text), nil
-}
-
-// bucket is a store in memory. It can be slow, and fail before or after a write has taken effect.
-type bucket struct {
-	env     *workload.Env
-	latency time.Duration // of the slowest write
-	flaky   bool
-
-	mu      sync.Mutex
-	rng     *rand.Rand
-	objects map[string]object
-}
-
-type object struct {
-	data   []byte
-	stored time.Duration
-}
-
-var errStore = errors.New("the store has failed")
-
-// Create implements backupstore.Store.
-func (b *bucket) Create(ctx context.Context, name string, data []byte) error {
-	b.mu.Lock()
-	delay, fails, losesReply := workload.Between(b.rng, 0, b.latency), b.rng.IntN(12) == 0, b.rng.IntN(12) == 0
-	b.mu.Unlock()
-	if !workload.Sleep(ctx, delay) {
-		return ctx.Err()
-	}
-	flaky := b.flaky && b.env.Loaded()
-	if flaky && fails {
-		return errStore
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if _, taken := b.objects[name]; taken {
-		return fs.ErrExist
-	}
-	b.objects[name] = object{bytes.Clone(data), b.env.Now()}
-	if flaky && losesReply {
-		b.env.Reach("lost reply of a backup store")
-		return errStore
-	}
-	return nil
-}
-
-// Read implements backupstore.Store.
-func (b *bucket) Read(_ context.Context, name string, pos int64, p []byte) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	o, exists := b.objects[name]
-	switch {
-	case !exists:
-		return fs.ErrNotExist
-	case pos+int64(len(p)) > int64(len(o.data)):
-		return io.ErrUnexpectedEOF
-	}
-	copy(p, o.data[pos:])
-	return nil
-}
-
-// List implements backupstore.Store.
-func (b *bucket) List(_ context.Context, prefix string, each func(name string, size int64)) error {
-	b.mu.Lock()
-	objects := maps.Clone(b.objects)
-	b.mu.Unlock()
-	for name, o := range objects {
-		if strings.HasPrefix(name, prefix) {
-			each(name, int64(len(o.data)))
-		}
-	}
-	return nil
-}
-
-// Delete implements backupstore.Store.
-func (b *bucket) Delete(ctx context.Context, name string) error {
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	b.env.Reach("pruned backup chain")
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	delete(b.objects, name)
-	return nil
-}
-
-// storedAt returns when the record of a point was stored.
-func (b *bucket) storedAt(id backupstore.ID) time.Duration {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.objects[fmt.Sprintf("chain-%08d/%09d.record", id.Chain, id.Number)].stored
 }

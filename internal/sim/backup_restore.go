@@ -36,6 +36,9 @@ func (w *backups) checkNewBroker(ctx context.Context, from restorable) error {
 		return err
 	}
 	w.Reach("restore of a directory")
+	if from.blurred {
+		return nil
+	}
 	return w.compare(ctx, p, backupTopic, &model.Copy{Name: from.String(), Round: from.round})
 }
 
@@ -54,6 +57,9 @@ func (w *backups) checkRestoredTopic(ctx context.Context, r topicRestore) error 
 		return err
 	}
 	w.Reach("restore of a topic")
+	if r.from.blurred {
+		return w.deleteTopic(ctx, r.as)
+	}
 	if err := w.compare(ctx, w.admin, r.as, &model.Copy{Name: fmt.Sprint(r.as, " from ", r.from), Round: r.from.round, OneTopic: true}); err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/sim"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/seeded"
+	"github.com/millrace-mq/millrace/internal/sim/workload"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -109,6 +110,35 @@ func TestRarePathsAndKnownFaultsAreReached(t *testing.T) {
 				}
 			}
 			t.Error("no seed has reached it")
+		})
+	}
+}
+
+// Few of the fixed seeds make backups, so the faults of a backup get a seed each.
+func TestFaultsOfABackupAreReached(t *testing.T) {
+	if !seeded.Active() || testing.Short() {
+		t.Skip("needs seeds that replay")
+	}
+	for _, c := range []struct{ with, without, paths []string }{
+		{
+			with:  []string{"backup.store_errors", "backup.store_throttles", "backup.store_lies", "backup.store_decays", "backup.every"},
+			paths: []string{"failed request to a backup store", "throttled backup store", "write that a backup store changes", "decay in a backup store"},
+		},
+		{with: []string{"backup.clock", "backup.new_chains", "backup.prune"}, paths: []string{"wrong clock of a backup", "pruned backup chain"}},
+		{
+			with: []string{"backup.clone", "backup.new_chains", "backup.prune"}, without: []string{"backup.clock", "backup.store_lies"},
+			paths: []string{"clone beside a backup", "backup of another history"},
+		},
+	} {
+		t.Run(c.with[0], func(t *testing.T) {
+			o := sim.Options{Workloads: []workload.Kind{sim.Backups()}, With: append(c.with, "backup"), Without: append(c.without, "faults", "nodes")}
+			const mostSeeds = 20
+			for o.Seed = 1; o.Seed <= mostSeeds && len(c.paths) > 0; o.Seed++ {
+				result := sim.Run(t, o)
+				require.Empty(t, result.Violations, "seed %d", o.Seed)
+				c.paths = slices.DeleteFunc(c.paths, func(path string) bool { return result.Reached[path] > 0 })
+			}
+			require.Empty(t, c.paths, "no seed has reached them")
 		})
 	}
 }
