@@ -228,3 +228,18 @@ func TestLastMinuteAddsUpAfterAFailedWrite(t *testing.T) {
 		require.Equal(t, map[string]uint64{"backlog.worker": 2, "backlog.leased": 1}, a.lastMinute())
 	})
 }
+
+// A reader that uses a follower, or one partition, is known to one node only. It still counts after the last message.
+func TestOverviewOmitsATopicWhoseReaderUsedAnotherNode(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		a := on[0]
+		a.topic("streamed", 3)
+		a.fill("streamed", 6)
+		for _, err := range c.Client().Read(t.Context(), "streamed", client.From(protocol.Start), client.OfPartition(0)) {
+			require.NoError(t, err)
+			break
+		}
+		testenv.Sleep(2 * time.Minute)
+		a.ok("GET /v1/overview").has("unread_topics", "")
+	})
+}

@@ -23,15 +23,15 @@ type ref struct {
 
 // query is the request of nodeop.Activity. Each field that is set asks for the field of the same name in answer.
 type query struct {
-	Readings []queuePart `json:",omitempty"`
-	History  *queueID    `json:",omitempty"`
-	Loads    bool        `json:",omitempty"`
-	Summary  *string     `json:",omitempty"` // the user whose rights filter it
-	Groups   [][]byte    `json:",omitempty"` // names, which need not be UTF-8
-	Lags     []groupPart `json:",omitempty"`
-	Read     []uint64    `json:",omitempty"` // IDs of topics; the answer has those with a reader
-	Refused  []refusal   `json:",omitempty"` // a report, which has no answer
-	Holds    *holdReport `json:",omitempty"` // likewise; release 0.5.0 ignores it
+	Readings []queuePart   `json:",omitempty"`
+	History  *queueID      `json:",omitempty"`
+	Loads    bool          `json:",omitempty"`
+	Summary  *string       `json:",omitempty"` // the user whose rights filter it
+	Groups   [][]byte      `json:",omitempty"` // names, which need not be UTF-8
+	Lags     []groupPart   `json:",omitempty"`
+	Read     []lastMessage `json:",omitempty"` // the answer has the IDs of the topics with a reader
+	Refused  []refusal     `json:",omitempty"` // a report, which has no answer
+	Holds    *holdReport   `json:",omitempty"` // likewise; release 0.5.0 ignores it
 }
 
 // queuePart is a queue in the partitions that the asking node believes the other to lead. Because one node decides

@@ -63,13 +63,20 @@ func (t *topicSampler) noteUse(topic *broker.Topic) {
 	use := t.usesBefore[topic.ID()].advanced(topic, len(t.groups) > 0, t.now)
 	t.uses[topic.ID()] = use
 	if use.lacksReader(t.now) {
-		t.unread = append(t.unread, unreadTopic{topic.ID(), activity.UnreadTopic{Topic: topic.Name(), Messages: use.unread}})
+		last := lastMessage{ID: topic.ID(), Age: time.Duration(t.now - use.appendedAt)}
+		t.unread = append(t.unread, unreadTopic{last, activity.UnreadTopic{Topic: topic.Name(), Messages: use.unread}})
 	}
+}
+
+// lastMessage says when a topic received its last message. It has an age, because the clocks of nodes differ.
+type lastMessage struct {
+	ID  uint64 // of the topic
+	Age time.Duration
 }
 
 // unreadTopic is a topic that has no reader on one node.
 type unreadTopic struct {
-	ID uint64
+	lastMessage
 	activity.UnreadTopic
 }
 
@@ -90,11 +97,11 @@ func (s *sample) offerUnread(visible Visible) (first []unreadTopic) {
 	return first
 }
 
-// withReader returns those of the topics that are read on this node.
-func (s *sample) withReader(topics []uint64) (read []uint64) {
-	for _, id := range topics {
-		if s.uses[id].hasReader(s.at) {
-			read = append(read, id)
+// withReader returns the IDs of the topics that had a reader on this node when their last message arrived, or since.
+func (s *sample) withReader(topics []lastMessage) (read []uint64) {
+	for _, last := range topics {
+		if s.uses[last.ID].hasReader(s.at - int64(last.Age)) {
+			read = append(read, last.ID)
 		}
 	}
 	return read
@@ -105,11 +112,18 @@ func (s *sample) withReader(topics []uint64) (read []uint64) {
 func (m *Monitor) listUnread(ctx context.Context, offers []unreadTopic) []activity.UnreadTopic {
 	sums := map[uint64]unreadTopic{}
 	for _, t := range offers {
-		t.Messages += sums[t.ID].Messages
+		if other, found := sums[t.ID]; found {
+			t.Messages += other.Messages
+			t.Age = min(t.Age, other.Age)
+		}
 		sums[t.ID] = t
 	}
 	if len(sums) > 0 && m.options.Cluster != nil {
-		_, replies := m.askAll(ctx, &query{Read: slices.Sorted(maps.Keys(sums))})
+		var q query
+		for _, id := range slices.Sorted(maps.Keys(sums)) {
+			q.Read = append(q.Read, sums[id].lastMessage)
+		}
+		_, replies := m.askAll(ctx, &q)
 		for _, r := range replies {
 			for _, id := range r.Read {
 				delete(sums, id)
