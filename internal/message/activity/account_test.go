@@ -68,7 +68,7 @@ func TestOnlySomeUnusualLinesNeedAttention(t *testing.T) {
 	}
 }
 
-func TestOneLongJobIsNeverHanging(t *testing.T) {
+func TestOneLongJobIsHangingOnlyAfterAnHour(t *testing.T) {
 	stateWith := func(jobs int, age time.Duration) State {
 		r, w := Reading{Leased: uint64(jobs), Rates: Rates{Acked: 1}, Slowest: time.Second}, WorkerReading{Held: uint64(jobs), HeldFor: age}
 		w.LongHeld.Add(age, jobs)
@@ -76,8 +76,17 @@ func TestOneLongJobIsNeverHanging(t *testing.T) {
 		return explainCounts(t, r, Counts{}).State
 	}
 	require.Equal(t, Healthy, stateWith(1, 59*time.Minute))
-	require.Equal(t, Unusual, stateWith(1, time.Hour))
+	require.Equal(t, Hanging, stateWith(1, time.Hour), "alerts on hanging must still find a job that never ends")
 	require.Equal(t, Hanging, stateWith(2, time.Minute))
+}
+
+func TestUnusualLinesAreNamedBesideAWorkerThatMayHaveDied(t *testing.T) {
+	r := Reading{Partitions: 1, Ready: 5, Leased: 1, Oldest: time.Minute}
+	r.Account = Account{Partitions: 1, Counts: Counts{BlockedSchedules: 1}}
+	r.AddWorker("w", WorkerReading{Held: 1, HeldFor: 20 * time.Second, Seen: 20 * time.Second})
+	got := Explain(&r, Coverage{Partitions: 1}, Subject{})
+	require.Equal(t, Stalled, got.State)
+	require.Regexp(t, `^1 worker that holds 1 job .* may have died; 1 schedule is blocked`, got.Diagnosis)
 }
 
 func TestAccountLeavesOutThePartitionsOfAnOlderRelease(t *testing.T) {

@@ -112,7 +112,8 @@ func (e *evidence) diagnose(c Coverage) (State, string) {
 		absent = e.unseen
 	}
 	if state == Stalled && absent.workers > 0 && absent.workers == e.holders && e.named == "" && e.Rates.Expired == 0 {
-		sentence = absent.String()
+		e.explained = 0 // the clauses that spoke of the account are replaced
+		sentence = strings.Join(append([]string{absent.String()}, e.unusualClauses()...), "; ")
 	} else if absent.workers > 0 {
 		sentence += "; " + absent.String()
 	}

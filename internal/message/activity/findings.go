@@ -20,7 +20,7 @@ const (
 	duplicateShare = 0.9
 	// A job is overdue once it has run this many times as long as the slowest that was acked.
 	overdueFactor = 3
-	// longJob is the time from which one overdue job makes a queue Unusual.
+	// longJob is the time from which one overdue job makes a queue Hanging.
 	longJob = time.Hour
 	// lostLease is Job.Error after queue.ReasonLost, which every job of a crashed worker gets.
 	lostLease = `"lease lost"`
@@ -148,10 +148,9 @@ func (e *evidence) overdue(base State) finding {
 		return finding{Measuring, float64(total), true, clause + ", and no job has been acked to compare that with", job}
 	}
 	clause += ", while others take at most " + span(math.Ceil(e.Slowest.Seconds()))
-	if total == 1 { // the broker does not know the worker's timeout, which would have ended the job
-		return finding{Unusual, 1, w.HeldFor >= longJob, clause, job}
-	}
-	return finding{Hanging, float64(total), true, clause, job}
+	// One job may just be long: the broker does not know the worker's timeout, which would have ended it.
+	significant := total > 1 || w.HeldFor >= longJob
+	return finding{Hanging, float64(total), significant, clause, job}
 }
 
 func (e *evidence) failingJob() finding {
