@@ -94,6 +94,7 @@ func (q *Queue) startDying(s *protocol.Settled, p *piece) {
 		q.rare.lastDying = h.dying
 		q.link(h)
 		q.retrying += end - base
+		q.rare.dying += end - base
 		base = end
 	}
 }
@@ -136,12 +137,12 @@ func (q *Queue) Dying(most int, dst []Dying) []Dying {
 	return dst
 }
 
-// DyingCount returns the number of messages that wait to be dead-lettered. It looks at every range of them.
-func (q *Queue) DyingCount() (n uint64) {
-	for d := q.oldestDying(); d != nil; d = d.next {
-		n += uint64(d.hold.left)
+// DyingCount returns the number of messages that wait to be dead-lettered, in constant time.
+func (q *Queue) DyingCount() uint64 {
+	if q.rare == nil {
+		return 0
 	}
-	return n
+	return q.rare.dying
 }
 
 // Died reports that a message's dead letter is durable, which makes the message dead. It returns false, and logs

@@ -131,6 +131,9 @@ func (q *Queue) removeRange(h *hold, base, end uint64) {
 	case holdLease:
 		q.leased -= n
 		h.consumer.held -= int(n)
+	case holdDying:
+		q.retrying -= n
+		q.rare.dying -= n
 	default:
 		q.retrying -= n
 	}

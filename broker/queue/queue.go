@@ -67,6 +67,7 @@ type rare struct {
 	skips []skip      // ascending, at or beyond the queue's end
 
 	firstDying, lastDying *dyingEntry // list of dying ranges, oldest first
+	dying                 uint64      // messages in that list
 
 	withdrawn withdrawals
 }

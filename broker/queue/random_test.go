@@ -548,6 +548,9 @@ func (r *modelCheck) check(step int) {
 		return
 	}
 	r.checkOldest(step)
+	if got, want := r.q.DyingCount(), len(r.q.Dying(math.MaxInt, nil)); got != uint64(want) {
+		r.fatalf("step %d: %d messages count as dying, want %d", step, got, want)
+	}
 	if string(r.q.AppendSnapshot(nil)) != string(r.shadow.AppendSnapshot(nil)) {
 		r.fatalf("step %d: the replayed machine is another one", step)
 	}

@@ -476,6 +476,7 @@ func (r *restorer) dying() {
 			return
 		}
 		q.retrying += uint64(h.left)
+		q.needRare().dying += uint64(h.left)
 		q.link(h)
 		d := &dyingEntry{hold: h, prev: q.needRare().lastDying, mark: r.number(math.MaxUint64), since: r.time(), first: r.byte() != 0}
 		d.reason, d.holder = r.text(), r.text()

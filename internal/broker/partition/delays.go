@@ -118,16 +118,14 @@ func (d *delayQueue) summary(now int64) (schedule.Histogram, int64) {
 	return d.bars, max(d.first, d.Next()) // the first one may have fired since
 }
 
-// earliest returns a time before which no batch is due. It is exact unless the queue is too long to read.
+// earliest returns a time before which no batch is due, which can be hours early. It takes constant time, because
+// every diagnosis of every queue asks for it.
 func (d *delayQueue) earliest(now int64) int64 {
-	if d.Len() >= longDelayQueue {
-		return d.Next()
-	}
-	_, first := d.Summary(now)
-	if first == math.MaxInt64 { // all are firing
+	next := d.Next()
+	if next == math.MaxInt64 { // all are firing
 		return now
 	}
-	return first
+	return max(next, now)
 }
 
 // dueBatches is the delayed batches that one step of the scheduler fires.

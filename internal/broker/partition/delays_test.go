@@ -23,3 +23,16 @@ func TestTheNextDueTimeIsExactForManyDelays(t *testing.T) {
 		require.EqualValues(t, first, reply.Next, "%d delays", count)
 	}
 }
+
+func TestTheDiagnosisDoesNotReadEveryDelay(t *testing.T) {
+	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano()
+	first := now + int64(72*time.Hour)
+	var d delayQueue
+	d.reset(now)
+	for i := range 1000 {
+		d.Add(schedule.Ticket{Index: uint64(i + 1), Due: first + int64(i), Size: 1})
+	}
+	early := time.Duration(first - d.earliest(now))
+	require.Positive(t, early, "only reading all of them gives the exact time")
+	require.Less(t, early, 3*time.Hour)
+}
