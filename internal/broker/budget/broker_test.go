@@ -389,3 +389,21 @@ func TestAPartitionStaysCountedWhileItsLeaderChanges(t *testing.T) {
 		require.Zero(t, memoryOf(heir).Reserved())
 	})
 }
+
+func TestAQueuesLastMinuteCountsAgainstTheBudget(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		n, c := startStandalone(t)
+		createTopic(t, c, "jobs", 1)
+		_, err := c.CreateSubscription(t.Context(), "jobs", protocol.SubscriptionSpec{Name: "q"}, false)
+		require.NoError(t, err)
+		time.Sleep(maintenance)
+		idle := memoryOf(n).Bytes(budget.Queues)
+
+		_, err = send(t, c, client.Message{Topic: "jobs"})
+		require.NoError(t, err)
+		time.Sleep(2 * maintenance)
+		require.Greater(t, memoryOf(n).Bytes(budget.Queues), idle+1000)
+		time.Sleep(time.Minute + maintenance)
+		require.Equal(t, idle, memoryOf(n).Bytes(budget.Queues))
+	})
+}

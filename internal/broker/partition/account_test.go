@@ -82,3 +82,7 @@ func TestCountingForTheAccountAllocatesNothing(t *testing.T) {
 	}))
 	require.EqualValues(t, 11, q.meter.current.lines[activity.ResultDropped])
 }
+
+func TestTheBudgetCoversThePastIntervalsOfAMeter(t *testing.T) {
+	require.LessOrEqual(t, int(reflect.TypeFor[[pastIntervals]interval]().Size()), meterMemory)
+}

@@ -11,8 +11,9 @@ const (
 	PartitionMemory = 12 << 10
 	QueueMemory     = 3 << 10
 
-	idMemory       = 35  // to admit one; the table reports its exact size
-	consumerMemory = 512 // of a queue, with its entry among the workers
+	idMemory       = 35   // to admit one; the table reports its exact size
+	consumerMemory = 512  // of a queue, with its entry among the workers
+	meterMemory    = 1152 // the past intervals of a queue that was active within activity.Window
 	producerMemory = 256
 	groupMemory    = 256 // plus twice its name
 	sessionMemory  = 64  // of transactions; also the mark of a source
@@ -36,6 +37,9 @@ func (p *Partition) measureSmallState() {
 	queues, indexes := int64(0), st.tickets.Memory()+st.traces.offsets.Memory()+st.traces.tickets.Memory()
 	for _, q := range st.queues {
 		queues += QueueMemory + consumerMemory*int64(len(q.consumers)+q.workers.absent)
+		if q.meter.past != nil {
+			queues += meterMemory
+		}
 		indexes += q.worked.Memory()
 	}
 	p.memory.Set(budget.Queues, queues)
