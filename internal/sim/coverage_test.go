@@ -64,6 +64,17 @@ func requireEverythingUsed(t *testing.T, reached map[string]int) {
 	}
 }
 
+// runRareSettings runs a seed with the settings that need another one, and so are too rare for the fixed seeds.
+func runRareSettings(t *testing.T, reached map[string]int) {
+	t.Run("rare settings", func(t *testing.T) {
+		result := sim.Run(t, sim.Options{Seed: 402, Workloads: suite.Workloads[:1],
+			With:    []string{"jobs", "work.key_in_flight", "work.backoff_frees_key", "work.settle_NACKED"},
+			Without: []string{"faults", "nodes", "upgrade_hold", "work.ordered", "work.fair", "work.latest"}})
+		assert.Empty(t, result.Violations)
+		reached["setting backoff_frees_key"] += result.Reached["setting backoff_frees_key"]
+	})
+}
+
 // runRemainingFaults runs a seed for each fault that is too rare for the fixed seeds.
 func runRemainingFaults(t *testing.T, reached map[string]int) {
 	const seedWithFiveNodes = 1
@@ -93,7 +104,6 @@ func TestRarePathsAndKnownFaultsAreReached(t *testing.T) {
 		"recovery after a refused write":                {With: []string{"recovery"}, Without: []string{"faults", "nodes"}},
 		"redriven job whose original was replaced":      {With: []string{"jobs", "work.latest", "work.settle_DYING", "redrives"}, Without: []string{"faults", "nodes"}},
 		"repeat of a job that was cancelled in a queue": {With: []string{"jobs", "producer-0.ids", "work.cancels", "work.repeats", "work.rate"}, Without: []string{"faults", "nodes"}},
-		"setting backoff_frees_key":                     {With: []string{"jobs", "work.key_in_flight", "work.backoff_frees_key", "work.settle_NACKED"}, Without: []string{"faults", "nodes"}},
 	}
 	for _, rule := range model.Exceptions() {
 		require.Contains(t, choicesFor, "exception "+string(rule))

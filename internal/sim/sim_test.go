@@ -28,6 +28,7 @@ func TestSimulation(t *testing.T) {
 	reached := suite.Run(t)
 	// With the ordinary runtime, what a seed reaches differs from run to run.
 	if seeded.Active() && !suite.Selected() && !testing.Short() {
+		runRareSettings(t, reached)
 		requireEverythingUsed(t, reached)
 		runRemainingFaults(t, reached)
 	}
