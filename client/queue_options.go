@@ -289,6 +289,9 @@ func QueuePartition(n uint32) QueueOption {
 // to limit after the handler or loop received it. Prefetched messages are extended as long as any delivery
 // was received within limit. The default is 10 min, and 0 turns it off.
 //
+// While the broker cannot be reached, the handler goes on. Afterwards the delivery keeps its attempt, unless
+// another consumer has taken the message.
+//
 // After a settlement has failed, the lease is extended only while the delivery's handler is still running
 // or the settlement is repeated at least once per half of the visibility.
 // When the lease expires, the message is delivered again.

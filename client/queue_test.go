@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/client/clienttest"
+	"github.com/millrace-mq/millrace/internal/message/reclaim"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -286,6 +287,20 @@ func TestSettleCanBeRepeatedAfterATransientRefusal(t *testing.T) {
 	})
 }
 
+// refuseReclaims answers the consumer's attempts to take back n messages.
+func refuseReclaims(t *testing.T, conn *clienttest.Conn, n int) {
+	for n > 0 {
+		said, request := conn.AwaitSettle()
+		reply := &protocol.SettleReply{}
+		for i, it := range said.Items {
+			require.True(t, reclaim.Is(it.Lease, it.Base), "%+v", it)
+			reply.Refused = append(reply.Refused, protocol.SettleRefusal{Item: uint32(i), Status: protocol.LeaseLost})
+			n--
+		}
+		conn.Reply(request, reply)
+	}
+}
+
 func TestQueueReconnectKeepsLeasesAndSettlesAgain(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)
@@ -305,6 +320,7 @@ func TestQueueReconnectKeepsLeasesAndSettlesAgain(t *testing.T) {
 		require.Equal(t, protocol.SettleItem{Verb: protocol.SettleAck, Lease: 7, Base: 0, Records: 1}, said.Items[0])
 		require.Equal(t, protocol.SettleItem{Verb: protocol.SettleAck, Lease: 8, Base: 2, Records: 1}, said.Items[1])
 		require.Equal(t, protocol.SettleItem{Verb: protocol.SettleExtend, Lease: 7, Base: 0}, said.Items[2], "leases are confirmed")
+		refuseReclaims(t, conn, 1)
 		require.NoError(t, again())
 		err := gone()
 		require.ErrorIs(t, err, protocol.UnknownOutcome)
@@ -325,6 +341,7 @@ func TestQueueReportsLeasesLostWithTheConnection(t *testing.T) {
 		d := r.delivery(t)
 		conn.Drop()
 		conn, n := lend(s, 0)
+		refuseReclaims(t, conn, 1)
 		require.Equal(t, "t/0@0", <-lost)
 		require.Equal(t, uint32(1), n.Credit)
 		credit := protocol.HeaderOf(conn.Next())
@@ -333,7 +350,8 @@ func TestQueueReportsLeasesLostWithTheConnection(t *testing.T) {
 		conn.Lease(n.Subscription, []protocol.Grant{grant(9, 0, 1, 2)}, clienttest.Stored(0, "a"))
 		require.Equal(t, 2, r.delivery(t).Attempt)
 		wait := during(t, func() error { return d.Ack(context.Background()) }) // the broker decides
-		conn.Settle(protocol.SettleRefusal{Status: protocol.LeaseLost})
+		said := conn.Settle(protocol.SettleRefusal{Status: protocol.LeaseLost})
+		require.Equal(t, uint64(7), said.Items[0].Lease, "it does not reclaim the job from its second attempt")
 		require.ErrorIs(t, wait(), protocol.LeaseLost)
 		require.Empty(t, lost, "it is told once")
 	})

@@ -177,6 +177,7 @@ func TestSettleOfUnknownOutcomeIsNotReportedAsALostLease(t *testing.T) {
 			conn, _ = lend(s, 2)
 			said := conn.Settle(protocol.SettleRefusal{Item: 0, Status: protocol.LeaseLost})
 			require.Equal(t, protocol.SettleAck, said.Items[0].Verb)
+			refuseReclaims(t, conn, 1)
 			if wait {
 				err := acked()
 				require.ErrorIs(t, err, protocol.UnknownOutcome)

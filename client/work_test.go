@@ -131,6 +131,7 @@ func TestWorkLostLeaseCancelsTheHandlerAndCallsTheHook(t *testing.T) {
 	runSubtest(t, "another consumer has it", func(t *testing.T) {
 		lostLease(t, func(conn *clienttest.Conn, extend clienttest.Request) {
 			conn.Reply(extend, &protocol.SettleReply{Refused: []protocol.SettleRefusal{{Item: 0, Status: protocol.LeaseLost}}})
+			refuseReclaims(t, conn, 2)
 		})
 	})
 	runSubtest(t, "the subscription is gone", func(t *testing.T) {

@@ -16,6 +16,7 @@ type failureInfo struct {
 	reason string // error of the last failure
 	known  bool   // reason is set
 	lost   bool   // the last attempt ended with a lost lease
+	lostBy lostBy // who may reclaim the message
 
 	postponed int64 // when Isolation first postponed the next attempt; 0 = never
 }
@@ -23,6 +24,10 @@ type failureInfo struct {
 // recordFailure adds the failed attempt of the leased piece p to the history. Messages that do not fit are not tracked.
 func (q *Queue) recordFailure(p *piece, s *protocol.Settled) {
 	reason := truncate(s.Reason, maxError)
+	var by lostBy
+	if s.Verb == protocol.SettledLost {
+		by = lostBy{p.consumer, s.Lease}
+	}
 	for o := p.base; o < p.end; o++ {
 		old, known := q.history[o]
 		if !known {
@@ -36,7 +41,7 @@ func (q *Queue) recordFailure(p *piece, s *protocol.Settled) {
 		if q.history == nil {
 			q.history = make(map[uint64]failureInfo)
 		}
-		q.history[o] = failureInfo{first: old.first, last: p.since, holder: p.holder, reason: reason, known: true, lost: s.Verb == protocol.SettledLost}
+		q.history[o] = failureInfo{first: old.first, last: p.since, holder: p.holder, reason: reason, known: true, lost: s.Verb == protocol.SettledLost, lostBy: by}
 	}
 }
 

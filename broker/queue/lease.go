@@ -63,6 +63,8 @@ type leaseCall struct {
 	steps    int                        // that the call has taken
 	lastKey  struct{ end, hash uint64 } // of the message before end
 	met      Outcome
+
+	reclaimed uint64 // the id of the lease that Reclaim grants; 0 = a new one
 }
 
 // hasSteps reports whether the call may read or discard another message.
@@ -263,8 +265,11 @@ func (q *Queue) grantPiece(g *leaseCall, p *piece) {
 	if attempts < 1<<16-1 {
 		attempts++
 	}
-	id := uint64(g.Term)<<48 | q.sequence&(1<<48-1)
-	q.sequence++
+	id := g.reclaimed
+	if id == 0 {
+		id = uint64(g.Term)<<48 | q.sequence&(1<<48-1)
+		q.sequence++
+	}
 	g.consumer.holder = g.Holder
 	h = q.newLease(id, p.base, n, g.consumer)
 	h.attempts, h.lane, h.since = attempts, p.lane, g.now
@@ -293,17 +298,22 @@ func (q *Queue) Relet(r LeaseRequest, offset uint64, now int64, rec *protocol.Le
 	r.CheckRedrives = false // it was checked before it began to run
 	g := leaseCall{LeaseRequest: r, now: now, left: 1, consumer: q.ensureConsumer(r.Consumer), rec: rec}
 	defer q.dropIfIdle(g.consumer)
-	if q.ordered != nil && r.Key != nil && !q.lockHeldKeys(&g) {
+	return q.reletPiece(&g, &p)
+}
+
+// reletPiece leases one ready message without counting an attempt, if its key allows that.
+func (q *Queue) reletPiece(g *leaseCall, p *piece) bool {
+	if q.ordered != nil && g.Key != nil && !q.lockHeldKeys(g) {
 		return false
 	}
-	if q.turns() != nil && r.Key != nil {
-		return q.reletInTurns(&g, &p)
+	if q.turns() != nil && g.Key != nil {
+		return q.reletInTurns(g, p)
 	}
-	if q.ordered != nil && r.Key != nil && !q.acquireKey(&g, &p) {
+	if q.ordered != nil && g.Key != nil && !q.acquireKey(g, p) {
 		return false
 	}
 	p.attempts = max(p.attempts, 1) - 1 // grantPiece adds one
-	q.grantPiece(&g, &p)
+	q.grantPiece(g, p)
 	return true
 }
 

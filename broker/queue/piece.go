@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/message/reclaim"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -29,6 +30,7 @@ type piece struct {
 	hold      *hold  // nil if the messages are ready
 	since     int64  // lease: when it was granted, ns
 	holder    string // lease: the consumer's display name
+	consumer  uint64 // lease: the consumer's id
 	attempts  uint16
 	lane      protocol.Lane
 	state     pieceState
@@ -127,7 +129,7 @@ func appendHeldPieces(list []piece, c *chunk, base, end uint64, states pieceStat
 func (h *hold) piece(base, end uint64) piece {
 	p := piece{base: base, end: end, hold: h, lane: h.lane, attempts: h.attempts, state: stateLease << h.kind}
 	if h.kind == holdLease {
-		p.since, p.holder = h.since, h.consumer.holder
+		p.since, p.holder, p.consumer = h.since, h.consumer.holder, h.consumer.id
 	}
 	return p
 }
@@ -175,9 +177,13 @@ func (q *Queue) transition(s *protocol.Settled, p *piece) {
 		q.startDying(s, p)
 		return
 	case protocol.SettledReleased:
+		if reclaim.Is(s.Lease, p.base) { // a repeated release must not refund a second attempt
+			q.endClaims(p)
+		}
 		q.requeue(p.lane, p.base, p.end, s.Attempts)
 		return
 	case protocol.SettledSnoozed:
+		q.endClaims(p)
 		q.startBackoff(s, p)
 		return
 	case protocol.SettledRetry, protocol.SettledLost:

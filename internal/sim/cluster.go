@@ -237,6 +237,9 @@ func (c *simCluster) running() []*node {
 
 // restart starts a node that is not running. Only a failing disk may prevent that.
 func (c *simCluster) restart(n *node) {
+	if len(c.running()) == 0 {
+		c.run.NoteRestart()
+	}
 	n.life++
 	c.starting = n
 	n.disk.beginProcess(n.hold != "")

@@ -100,6 +100,7 @@ func TestRarePathsAndKnownFaultsAreReached(t *testing.T) {
 		t.Skip("needs seeds that replay")
 	}
 	choicesFor := map[string]sim.Options{
+		"job reclaimed":                                 {With: []string{"jobs", "faults", "work.worker_outages"}, Without: append(sim.FaultNames(), "nodes", "upgrade_hold")},
 		"request cost":                                  {With: []string{"request_cost"}, Without: []string{"faults"}},
 		"recovery after a refused write":                {With: []string{"recovery"}, Without: []string{"faults", "nodes"}},
 		"redriven job whose original was replaced":      {With: []string{"jobs", "work.latest", "work.settle_DYING", "redrives"}, Without: []string{"faults", "nodes"}},

@@ -20,15 +20,15 @@ type Delivery struct {
 	Public fmt.Stringer // the *client.Delivery that contains this one
 
 	// immutable
-	from  *consumer
-	lease *lease
-	base  uint64 // a settle covers [base, base+n)
-	n     uint32
+	from *consumer
+	base uint64 // a settle covers [base, base+n)
+	n    uint32
 
 	own lease  // storage for *lease, in the first delivery of a grant
 	act settle // storage for the delivery's settle
 
 	// guarded by from.mu
+	lease     *lease // changes when the delivery is reclaimed
 	state     deliveryState
 	freed     bool                    // no longer counts against the window
 	abandoned bool                    // a settle failed, and no handler is running to repeat it; see reopen

@@ -249,9 +249,10 @@ func (c *consumer) publish(r *grantRun) {
 		return
 	}
 	c.mu.Lock()
+	running := c.runningInDoubt(r.fresh)
 	for _, d := range r.fresh {
 		c.hold(d)
-		if c.unsubscribed {
+		if c.unsubscribed || running[address{d.lease.part, d.base}] {
 			c.releaseDelivery(d)
 		} else {
 			c.ready.Push(arrival{d: d, at: r.received})

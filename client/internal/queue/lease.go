@@ -20,6 +20,8 @@ type lease struct {
 	base uint64 // first offset
 	part *queuePart
 
+	replaces uint64 // for a lease that reclaims a delivery, the id of the one that ran out
+
 	// guarded by the consumer's mu
 	deadline   int64 // ns of the client's clock, an estimate
 	needed     int64 // the latest deadline of its deliveries, as of the last call of renew
@@ -27,6 +29,9 @@ type lease struct {
 	at         int   // index in consumer.leases
 	extending  bool
 	lost       bool
+
+	interrupted bool // a connection was lost since the broker last confirmed it
+	refused     bool // the broker refused its last automatic extension
 }
 
 // continuedLease returns the lease of a grant whose first messages came with the previous run, or nil. The caller holds
@@ -43,7 +48,8 @@ func (c *consumer) continuedLease(p *queuePart, id uint64) *lease {
 	return nil
 }
 
-// maintainLeases extends the leases that are due, and gives up expired leases and deliveries.
+// maintainLeases extends the leases that are due, and gives up expired leases and deliveries. A lease that is still
+// needed outlasts its deadline until the broker answers, so that an outage cancels no handler.
 func (c *consumer) maintainLeases() {
 	c.mu.Lock()
 	now := c.now()
@@ -53,7 +59,7 @@ func (c *consumer) maintainLeases() {
 		l := c.leases[i]
 		switch {
 		case l.lost:
-		case l.deadline <= now:
+		case l.deadline <= now && (l.needed <= now || l.refused):
 			c.lose(l, errNotExtended(l))
 		case !l.extending && l.deadline-now <= int64(l.part.visibility)/2 && l.needed > l.deadline:
 			c.requestExtension(l, now)
@@ -63,7 +69,9 @@ func (c *consumer) maintainLeases() {
 		}
 	}
 	for i := len(c.held) - 1; i >= 0; i-- {
-		if d := c.held[i]; d.deadline <= now && d.state < settling && !d.lease.lost {
+		d := c.held[i]
+		tooLateToStart := d.state == unseen && d.lease.deadline <= now
+		if (d.deadline <= now || tooLateToStart) && d.state < settling && !d.lease.lost {
 			c.expire(d)
 		}
 	}
@@ -124,7 +132,7 @@ func millisOf(ns int64) uint32 {
 // its other deliveries need that. The caller holds mu, and calls send afterwards.
 func (c *consumer) extend(d *Delivery, millis uint32, w chan error) {
 	l, now := d.lease, c.now()
-	s := &settle{part: l.part, verb: protocol.SettleExtend, lease: l.id, base: d.base, millis: millis, extends: l, d: d, wait: w, byApp: true}
+	s := &settle{part: l.part, verb: protocol.SettleExtend, lease: d.leaseID(), base: d.base, millis: millis, extends: l, d: d, wait: w, byApp: true}
 	length := int64(millis) * int64(time.Millisecond)
 	if millis == 0 {
 		length = int64(l.part.visibility)
@@ -189,16 +197,21 @@ func (c *consumer) lose(l *lease, err error) {
 	wire.Signal(c.wake)
 }
 
-// hold adds a new delivery to c.held, and its lease to c.leases. The caller holds mu.
+// hold adds a new delivery to c.held. The caller holds mu.
 func (c *consumer) hold(d *Delivery) {
+	c.joinLease(d)
+	d.at = len(c.held)
+	c.held = append(c.held, d)
+}
+
+// joinLease counts d in its lease, and lists that in c.leases. The caller holds mu.
+func (c *consumer) joinLease(d *Delivery) {
 	l := d.lease
 	if l.deliveries == 0 {
 		l.at = len(c.leases)
 		c.leases = append(c.leases, l)
 	}
 	l.deliveries++
-	d.at = len(c.held)
-	c.held = append(c.held, d)
 }
 
 // free removes a delivery from the window. It is idempotent. The caller holds mu.
@@ -207,13 +220,18 @@ func (c *consumer) free(d *Delivery) {
 		return
 	}
 	d.freed, d.cancel = true, nil
-	l := d.lease
-	l.part.unsettled -= int64(d.n)
+	d.lease.part.unsettled -= int64(d.n)
 	last := len(c.held) - 1
 	c.held[d.at] = c.held[last]
 	c.held[d.at].at = d.at
 	c.held[last] = nil
 	c.held = c.held[:last]
+	c.leaveLease(d)
+}
+
+// leaveLease is the reverse of joinLease. The caller holds mu.
+func (c *consumer) leaveLease(d *Delivery) {
+	l := d.lease
 	if l.deliveries--; l.deliveries == 0 {
 		last := len(c.leases) - 1
 		c.leases[l.at] = c.leases[last]

@@ -99,7 +99,7 @@ func (c *consumer) enqueueDelivery(d *Delivery) {
 	d.state = settling
 	d.abandoned = false
 	s := &d.act
-	s.d, s.part, s.lease, s.base, s.records = d, d.lease.part, d.lease.id, d.base, d.n
+	s.d, s.part, s.lease, s.base, s.records = d, d.lease.part, d.leaseID(), d.base, d.n
 	c.enqueue(s)
 }
 
@@ -281,6 +281,8 @@ func (c *consumer) handleResponse(r *settleRequest) {
 			case s.isVerdictToSnooze() && errors.Is(cause, protocol.Unsupported):
 				s.verb, cannotSnooze = protocol.SettleNack, cause // keeps the delay, which an expired lease would not
 				c.pushPending(s)
+			case cause != nil && errors.Is(cause, protocol.LeaseLost) && c.retargetLost(s):
+				c.pushPending(s)
 			case cause == nil:
 				r.outs = c.complete(r.outs, s, nil)
 			default:
@@ -388,16 +390,18 @@ func (c *consumer) completeExtend(s *settle, err error) {
 	if err != nil && s.d != nil {
 		s.d.deadline = s.before
 	}
+	l.refused = err != nil && !s.byApp
+	l.interrupted = l.interrupted && err != nil
 	switch {
 	case err == nil && s.millis == 0:
 		l.deadline = s.sent + int64(l.part.visibility)
 	case err == nil:
 		l.deadline = s.sent + int64(s.millis)*1e6
-	case isLeaseGone(err) && l.deliveries > 0:
-		if !errors.Is(err, protocol.LeaseLost) {
-			err = &protocol.Error{Code: protocol.LeaseLost, Detail: err.Error()}
-		}
-		c.lose(l, err)
+	case l.deliveries == 0:
+	case errors.Is(err, protocol.LeaseLost):
+		c.reclaimOrLose(l, err)
+	case isLeaseGone(err):
+		c.lose(l, &protocol.Error{Code: protocol.LeaseLost, Detail: err.Error()})
 	}
 }
 

@@ -164,6 +164,9 @@ func (c *consumer) disconnect() {
 	for _, p := range c.parts {
 		p.sub, p.credit, p.unsubscribe, p.poolPart = 0, 0, nil, poolPart{}
 	}
+	for _, l := range c.leases {
+		l.interrupted, l.refused = true, false
+	}
 	if c.pool.on { // the broker may lease them to another consumer before this one is back
 		c.releaseUnseen()
 		c.window.reset()
@@ -314,8 +317,8 @@ func (c *consumer) startSubscribe(p *queuePart) *wire.Call {
 	return p.conn.Subscribe(protocol.OpQueueSubscribe, m.Subscription, p.handle, m.AppendTo(nil))
 }
 
-// awaitSubscribed waits for the response to a subscribe. If the broker resumed no leases, the partition's leases are
-// lost.
+// awaitSubscribed waits for the response to a subscribe. If the broker resumed no leases, the partition's leases have
+// ended.
 func (c *consumer) awaitSubscribed(ctx context.Context, p *queuePart, k *wire.Call) error {
 	payload, _, err := k.Wait(ctx)
 	if err != nil {
@@ -328,13 +331,8 @@ func (c *consumer) awaitSubscribed(ctx context.Context, p *queuePart, k *wire.Ca
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p.visibility = time.Duration(reply.VisibilityMillis) * time.Millisecond
-	if reply.Resumed > 0 {
-		return nil
-	}
-	for i := len(c.leases) - 1; i >= 0; i-- {
-		if l := c.leases[i]; l.part == p {
-			c.lose(l, &protocol.Error{Code: protocol.LeaseLost, Detail: "the connection was lost for too long"})
-		}
+	if reply.Resumed == 0 {
+		c.loseUnresumed(p)
 	}
 	return nil
 }

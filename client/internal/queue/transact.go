@@ -19,20 +19,13 @@ func Transact(ctx context.Context, list []*Delivery, send func(in txn.Input, val
 			list[i].Failed()
 		}
 	}()
+	confirmLeases(ctx, list)
 	if err := contextError(ctx); err != nil {
 		return err
 	}
-	c, part := list[0].from, list[0].lease.part
-	in := txn.Input{Name: c.cfg.Spec.Name, Consumer: c.id}
-	for _, d := range list {
-		if d.from != c || d.lease.part != part {
-			return &protocol.Error{Code: protocol.BadRequest, Detail: "the deliveries of a transaction must come from one loop and one partition, unlike " +
-				list[0].String() + " and " + d.String()}
-		}
-		in.Acks = append(in.Acks, protocol.SettleItem{Lease: d.lease.id, Base: d.base, Records: d.n})
-	}
-	in.Acks = txn.JoinAcks(in.Acks)
-	if err := c.beginTransaction(list); err != nil {
+	c := list[0].from
+	part, in, err := c.beginTransaction(list)
+	if err != nil {
 		return err
 	}
 	err = send(in, func() error {
@@ -50,33 +43,44 @@ func Transact(ctx context.Context, list []*Delivery, send func(in txn.Input, val
 	return err
 }
 
-// beginTransaction marks all deliveries as being settled, or none.
-func (c *consumer) beginTransaction(list []*Delivery) error {
+// beginTransaction marks all deliveries as being settled, or none. It returns their partition and acks.
+func (c *consumer) beginTransaction(list []*Delivery) (*queuePart, txn.Input, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	part := list[0].lease.part
+	in := txn.Input{Name: c.cfg.Spec.Name, Consumer: c.id}
+	for _, d := range list {
+		if d.from != c || d.lease.part != part {
+			return nil, in, &protocol.Error{Code: protocol.BadRequest, Detail: "the deliveries of a transaction must come from one loop and one partition, unlike " +
+				list[0].String() + " and " + d.String()}
+		}
+		in.Acks = append(in.Acks, protocol.SettleItem{Lease: d.lease.id, Base: d.base, Records: d.n})
+	}
+	in.Acks = txn.JoinAcks(in.Acks)
 	for i, d := range list {
 		if err := c.checkSettle(d, protocol.SettleAck); err != nil {
 			for _, d := range list[:i] {
 				d.state = seen
 			}
-			return err
+			return nil, in, err
 		}
 		d.state = settling
 	}
 	for _, d := range list {
 		d.abandoned = false
+		d.act.byApp = false // an earlier, failed settlement must not get the delivery reclaimed
 	}
 	c.openSettles++
 	c.appSettles++
-	return nil
+	return part, in, nil
 }
 
 // endTransaction applies the outcome. After a failure the deliveries can be settled again, except those that are known
 // to have lost their lease: a refusal does not say which of several it was, and a lease that loses one message to a
 // cancellation still holds the others.
 func (c *consumer) endTransaction(list []*Delivery, err error) {
-	first := list[0].lease
 	c.mu.Lock()
+	first := list[0].lease
 	c.openSettles--
 	c.appSettles--
 	for _, d := range list {

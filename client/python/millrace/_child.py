@@ -16,7 +16,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from ._outcome import Outcome, describe, raised, returned
-from ._runner import GRACE, Handler
+from ._runner import CLEANUP, GRACE, Handler
 from ._threads import Callback, log, spawn
 from ._types import Job
 
@@ -24,12 +24,13 @@ from ._types import Job
 def main(jobs: Connection, cancel: Connection, max_memory: int | None) -> None:
     """Answers the setup with an error or None, and each job with its outcome and whether memory is over the limit."""
     os.setsid()  # keeps Ctrl-C away, and lets one signal end everything that a handler has started
-    _ignore_sigterm()
+    loop = asyncio.Runner()
+    caller = _Caller(loop)
+    _handle_sigterm(caller.interrupt)
     faulthandler.enable()
-    with contextlib.suppress(EOFError, ConnectionError), asyncio.Runner() as loop:
+    with contextlib.suppress(EOFError, ConnectionError), loop:
         initializer, handler = jobs.recv()
         _die_with_parent()
-        caller = _Caller(loop)
         spawn("millrace-cancel", lambda: caller.watch(cancel))
         try:
             if initialize := pickle.loads(initializer):
@@ -51,6 +52,9 @@ class _Caller:
         self._loop = loop
         self._job: Job | None = None
         self._cancelled = False
+        self._overdue = False  # the cancelled handler has outlasted GRACE, and has not been interrupted yet
+        self._in_handler = False  # the main thread runs a plain handler
+        self._task: asyncio.Task[object] | None = None  # of an async handler
         self._cancel_task: Callback = lambda: None
 
     def watch(self, cancel: Connection) -> None:
@@ -62,7 +66,20 @@ class _Caller:
         with contextlib.suppress(RuntimeError):  # the event loop is closed
             self._cancel_task()
         time.sleep(GRACE)
+        self._overdue = True
+        os.kill(os.getpid(), signal.SIGTERM)  # only a signal also ends a sleep or a blocking system call
+        time.sleep(CLEANUP)
         os.killpg(0, signal.SIGKILL)
+
+    def interrupt(self) -> None:
+        """Raises in an overdue handler, once, so that its `finally` blocks run. It is called on the main thread."""
+        if not self._overdue:
+            return
+        self._overdue = False
+        # An async handler that awaits something has had its CancelledError, and is cleaning up.
+        blocks_loop = self._task is not None and asyncio.current_task(self._task.get_loop()) is self._task
+        if self._in_handler or blocks_loop:
+            raise asyncio.CancelledError("the job was cancelled")
 
     def call(self, handler: Handler, job: Job) -> Outcome:
         self._job = job
@@ -70,7 +87,11 @@ class _Caller:
             job.cancelled.set()
         context = contextvars.copy_context()
         try:
-            result = context.run(handler, job)
+            try:
+                self._in_handler = True
+                result = context.run(handler, job)
+            finally:
+                self._in_handler = False
             if result is not None and inspect.isawaitable(result):
                 result = self._loop.run(self._await(result), context=context)
             return returned(job, result)
@@ -78,7 +99,7 @@ class _Caller:
             return raised(job, error)
 
     async def _await(self, result: Awaitable[object]) -> object:
-        task = asyncio.current_task()
+        task = self._task = asyncio.current_task()
         assert task
         self._cancel_task = lambda: task.get_loop().call_soon_threadsafe(task.cancel)
         if self._cancelled:
@@ -86,9 +107,9 @@ class _Caller:
         return await result
 
 
-def _ignore_sigterm() -> None:
-    """systemd signals all processes of a service. SIG_IGN would be inherited by the programs that handlers start."""
-    signal.signal(signal.SIGTERM, lambda *_: None)
+def _handle_sigterm(interrupt: Callback) -> None:
+    """SIGTERM alone ends nothing, because systemd signals all processes of a service."""
+    signal.signal(signal.SIGTERM, lambda *_: interrupt())
     os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
 
 

@@ -18,10 +18,13 @@ from . import _child
 from ._errors import FinalError
 from ._hook import Hook, call_handler
 from ._outcome import RELEASE, Outcome, label
-from ._runner import GRACE, Handler, OnEnd, Run, check_handler
+from ._runner import CLEANUP, GRACE, Handler, OnEnd, Run, check_handler
 from ._threads import Callback, log, spawn
 
 EXIT_TIMEOUT = 5.0  # seconds for a child's exit handlers, which may flush logs and traces
+# Seconds after a failed start of a child. The pause doubles with each further one.
+MIN_START_PAUSE = 0.1
+MAX_START_PAUSE = 10.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -87,7 +90,13 @@ class _Child:
             self.await_exit()
 
 
+class _StartError(Exception):
+    """A child did not become ready for jobs."""
+
+
 class Pool:
+    grace = GRACE + CLEANUP
+
     def __init__(self, handler: Handler, hook: Hook | None, size: int, options: Processes | bool) -> None:
         check_handler(handler)
         if not isinstance(options, Processes | bool):
@@ -107,7 +116,9 @@ class Pool:
         self._waiting: dict[Run, OnEnd] = {}
         self._running: dict[Run, _Child] = {}
         self._children: set[_Child] = set()
-        self._started = False
+        self._started = False  # some child has become ready, so a failed start is no mistake in the program
+        self._failing: set[threading.Thread] = set()  # slots whose last start failed
+        self._closed = threading.Event()
         self._failure: FinalError | None = None
 
     def ready(self) -> bool:
@@ -119,6 +130,9 @@ class Pool:
             raise self._failure
         return self._started
 
+    def unusable_slots(self) -> int:
+        return len(self._failing)
+
     def start(self, run: Run, on_end: OnEnd) -> None:
         with self._lock:
             self._waiting[run] = on_end
@@ -129,6 +143,7 @@ class Pool:
         spawn("millrace-cancel", lambda: self._cancel(run))
 
     def close(self) -> None:
+        self._closed.set()
         for _ in self._slots:
             self._queue.put(None)
         deadline = time.monotonic() + EXIT_TIMEOUT
@@ -146,7 +161,7 @@ class Pool:
         with self._lock:
             if child := self._running.get(run):
                 child.cancel.close()
-        time.sleep(GRACE)
+        time.sleep(self.grace)
         if child := self._running.get(run):
             child.kill()
 
@@ -158,33 +173,71 @@ class Pool:
 
     def _serve(self) -> None:
         try:
-            while self._serve_with_new_child():
-                pass
+            while child := self._start_with_retries():
+                try:
+                    if not self._serve_with(child):
+                        return
+                finally:
+                    self._stop(child)
         except Exception as error:
             self._failure = FinalError("PROCESS_FAILED", f"a worker process cannot start: {error}")
             while run := self._queue.get():
                 self._release(run)
 
-    def _serve_with_new_child(self) -> bool:
-        """Returns whether the child needs a successor."""
+    def _start_with_retries(self) -> _Child | None:
+        """Returns None if the pool is closed first."""
+        pause = MIN_START_PAUSE
+        while True:
+            try:
+                return self._start_child()
+            except (_StartError, OSError) as error:
+                if not self._started:
+                    raise
+                log.warning("a worker process cannot start, retrying in %gs: %s", pause, error)
+            self._set_failing(True)
+            if self._closed.wait(pause):
+                return None
+            pause = min(2 * pause, MAX_START_PAUSE)
+
+    def _start_child(self) -> _Child:
         child = _Child(self._options.max_memory)
         self._children.add(child)
         try:
-            try:
-                child.jobs.send(self._setup)
-                problem = child.receive()
-            except (EOFError, OSError):
-                problem = f'it {child.await_exit()}; is work() called under if __name__ == "__main__"?'
-            if problem:
-                raise RuntimeError(problem)
-            self._started = True
-            while run := self._queue.get():
-                if not self._run(child, run):
-                    return True
-            return False
-        finally:
-            child.stop()
-            self._children.remove(child)
+            child.jobs.send(self._setup)
+            problem = child.receive()
+        except (EOFError, OSError):
+            problem = f"it {child.await_exit()}"
+            if not self._started:
+                problem += '; is work() called under if __name__ == "__main__"?'
+        if problem:
+            self._stop(child)
+            raise _StartError(problem)
+        self._started = True
+        self._set_failing(False)
+        return child
+
+    def _set_failing(self, failing: bool) -> None:
+        """Records whether the current slot lacks a child after a failed start."""
+        with self._lock:
+            if failing:
+                self._failing.add(threading.current_thread())
+            else:
+                self._failing.discard(threading.current_thread())
+            # A job was received for this slot, and another worker may be able to run it now.
+            stranded = list(self._waiting)[-1:] if failing else []
+        for run in stranded:
+            self._release(run)
+
+    def _stop(self, child: _Child) -> None:
+        child.stop()
+        self._children.remove(child)
+
+    def _serve_with(self, child: _Child) -> bool:
+        """Returns whether the child needs a successor."""
+        while run := self._queue.get():
+            if not self._run(child, run):
+                return True
+        return False
 
     def _run(self, child: _Child, run: Run) -> bool:
         """Returns whether the child can take another job."""

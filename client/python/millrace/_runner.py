@@ -11,11 +11,13 @@ from concurrent.futures import Future
 from typing import Protocol
 
 from ._hook import Hook, call_handler
-from ._outcome import RELEASE, Outcome, describe, raised, returned
-from ._threads import Callback, Mailbox, Threads, set_inherited_daemon, spawn
+from ._outcome import RELEASE, Outcome, describe, label, raised, returned
+from ._threads import Callback, Mailbox, Threads, log, set_inherited_daemon, spawn
 from ._types import Job
 
 GRACE = 1.0  # seconds that a cancelled handler has to end
+CLEANUP = 4.0  # further seconds for the `finally` blocks of a handler in a child process, before that is killed
+THREAD_RETRY = 1.0  # seconds after a thread could not start
 
 Handler = Callable[[Job], object]
 """A plain or async function. What it returns is the job's result."""
@@ -36,8 +38,14 @@ class Run:
 class Runner(Protocol):
     """How a worker runs handlers: in its own process, or in a Pool."""
 
+    grace: float
+    """Seconds after which a cancelled handler counts as hung."""
+
     def ready(self) -> bool:
         """Returns whether to receive jobs yet, or raises the reason why none can run."""
+
+    def unusable_slots(self) -> int:
+        """Returns how many fewer jobs to receive, because their processes or threads cannot start."""
 
     def start(self, run: Run, on_end: OnEnd) -> None: ...
 
@@ -54,6 +62,8 @@ def check_handler(handler: object) -> None:
 
 
 class LocalRunner:
+    grace = GRACE
+
     def __init__(self, handler: Handler, hook: Hook | None, mailbox: Mailbox | None = None) -> None:
         """Without the mailbox of an event loop, it starts a loop when a handler needs one."""
         check_handler(handler)
@@ -66,15 +76,30 @@ class LocalRunner:
         self._loop_thread: threading.Thread | None = None
         self._closed = asyncio.Event()
         self._daemon = threading.current_thread().daemon
+        self._started = False  # some thread has
+        self._failed_starts = 0  # of threads; each takes a slot out of use until _retry_at
+        self._retry_at = 0.0
 
     def ready(self) -> bool:
         return True
 
+    def unusable_slots(self) -> int:
+        return self._failed_starts if time.monotonic() < self._retry_at else 0
+
     def start(self, run: Run, on_end: OnEnd) -> None:
         if self._is_async:
             self._loop().post(lambda: self._create_task(run, None, self._context.copy(), on_end))
-        else:
+            return
+        try:
             self._threads.submit(lambda: self._call(run, on_end))
+            self._started = True
+        except RuntimeError as error:
+            if not self._started:
+                raise
+            log.warning("%s: released, because no thread can start: %s", label(run.job), error)
+            self._failed_starts = self.unusable_slots() + 1
+            self._retry_at = time.monotonic() + THREAD_RETRY
+            on_end(RELEASE, False)
 
     def cancel(self, run: Run) -> None:
         run.job.cancelled.set()

@@ -19,7 +19,7 @@ from ._errors import FinalError, MillraceError
 from ._http import Request, Transport, backoff, parse, topic_path
 from ._outcome import ACK, RELEASE, Outcome, label
 from ._runner import GRACE, Run, Runner
-from ._settle import settle
+from ._settle import Item, settle
 from ._threads import Callback, log, spawn
 from ._types import MAX_TIMEOUT_MS, TIMEOUT_HEADER, Fields, Job
 
@@ -30,6 +30,7 @@ MAX_SETTLE = 250  # with results, a request stays below the 1 MiB that nginx all
 SETTLE_TRIES = 3  # at least, so that a late settlement gets past nodes that are down
 # The broker answers LEASE_LOST alike in all these cases.
 LEASE_ENDED = "the job was cancelled, purged or expired, or its lease ended; see its status"
+RECLAIM_PAUSE = 0.2
 TICK = 0.05  # seconds between checks of the time and of a stop
 
 
@@ -77,6 +78,18 @@ class _Lease:
     extending: bool = False
     decided: bool = False  # its outcome has been queued
     cancelled_at: float = math.inf
+    keep_until: float = 0  # how long requests are repeated although the lease may have run out; 0 = it was given up
+    reclaim: bool = False  # it has run out during an outage, so its requests ask for the job back
+
+    def overdue(self, now: float) -> bool:
+        return now >= self.renewed_at + self.visibility
+
+    def kept_overdue(self, now: float) -> bool:
+        """Whether the worker still wants the job, although the lease may have run out."""
+        return self.overdue(now) and now < self.keep_until
+
+    def same_job(self, job: Job) -> bool:
+        return (job.partition, job.offset) == (self.run.job.partition, self.run.job.offset)
 
     def __str__(self) -> str:
         return label(self.run.job)
@@ -88,6 +101,8 @@ class _Entry:
     outcome: Outcome
     tries: int = 0
     due: float = 0
+    reclaimed: bool = False  # its last try asked for the job back
+    beside_receive: bool = False  # its last try may have met a redelivery of the job to this worker
 
 
 class _Outbox:
@@ -122,9 +137,12 @@ class Worker:
         self._extensions = _Outbox(self._lock)  # apart, so that a slow settlement costs no other job its lease
         self._running: set[_Lease] = set()  # each has a slot
         self._abandoned: set[_Lease] = set()  # cancelled, but their handlers have not ended
-        self._hung: set[_Lease] = set()  # those of them that have outlasted GRACE, and lost their slots
-        self._unsettled = 0  # slots of jobs whose outcomes are on their way
+        self._hung: set[_Lease] = set()  # those of them that have outlasted their grace, and lost their slots
+        self._unsettled: set[_Lease] = set()  # their outcomes are on their way; each has a slot
+        self._redelivered: set[_Lease] = set()  # those of them that return a job which the worker has already
+        self._contested: set[_Lease] = set()  # see _may_reclaim
         self._requested = 0  # slots of jobs that a receive may bring
+        self._receives = 0  # requests under way that may bring jobs
         self._tick = TICK
         self._drain_ends: float | None = None
         self._finished = False
@@ -196,7 +214,7 @@ class Worker:
         """Acts on the deadlines that have passed, and returns whether a handler is still worth waiting for."""
         for lease in list(self._running):
             self._check_lease(lease, now)
-        hung = self._hung = {lease for lease in self._abandoned if now >= lease.cancelled_at + GRACE}
+        hung = self._hung = {lease for lease in self._abandoned if now >= lease.cancelled_at + self._runner.grace}
         if len(hung) > self._options.concurrency and not self._stopping():
             detail = (
                 f"{len(hung)} handlers have not ended since they were cancelled, such as that of {next(iter(hung))}"
@@ -224,17 +242,20 @@ class Worker:
             log.warning("%s failed: %s", lease, reason)
             self._abandon(lease, now, Outcome("nack", reason=reason))
             return
-        if lease.extending:
+        if lease.extending:  # during an outage, the handler goes on until the broker answers
+            if lease.overdue(now) and now >= lease.keep_until:
+                self._lose(lease, now, "the broker cannot be reached, and extend_for has passed")
             return
         extend_at = lease.renewed_at + lease.visibility / 3
         if extend_at <= now and extend_at < lease.extend_until:
             lease.extending = True
             self._extensions.add(_Entry(lease, Outcome("extend", visibility=encode_duration(lease.visibility))))
-        elif now >= lease.renewed_at + lease.visibility:
+        elif lease.overdue(now):
             self._lose(lease, now, "extend_for has passed")
 
     def _lose(self, lease: _Lease, now: float, why: object) -> None:
         log.warning("%s: the lease is lost, so the handler is cancelled: %s", lease, why)
+        lease.keep_until = 0
         self._abandon(lease, now, None)
 
     def _cancel(self, lease: _Lease, now: float) -> None:
@@ -251,9 +272,14 @@ class Worker:
 
     def _decide(self, lease: _Lease, outcome: Outcome) -> None:
         if not lease.decided:
-            lease.decided = True
-            self._unsettled += 1
+            self._mark_decided(lease)
             self._settlements.add(_Entry(lease, outcome))
+
+    def _mark_decided(self, lease: _Lease) -> None:
+        lease.decided = True
+        self._unsettled.add(lease)
+        if lease.keep_until:  # the outcome of a job that has used up extend_for still waits for the broker
+            lease.keep_until = time.monotonic() + self._options.extend_for
 
     def _handler_ended(self, lease: _Lease, outcome: Outcome, own_thread: bool = False) -> None:
         with self._lock:
@@ -264,8 +290,7 @@ class Worker:
             # With one slot, no job can start before this one is settled. Doing that here saves two thread switches.
             direct = own_thread and self._options.concurrency == 1 and lease in self._running
             if direct:
-                lease.decided = True
-                self._unsettled += 1
+                self._mark_decided(lease)
             else:
                 self._decide(lease, outcome)
             self._running.discard(lease)
@@ -278,10 +303,10 @@ class Worker:
 
     def _room(self, settling: int = 0) -> int:
         """Returns how many jobs to ask for in a request that settles some."""
-        if self._stopping():
+        if self._stopping() or self._contested:
             return 0
         handlers = len(self._running) + len(self._abandoned) - len(self._hung)
-        used = handlers + self._requested + self._unsettled - settling
+        used = handlers + self._requested + len(self._unsettled) - settling + self._runner.unusable_slots()
         return max(0, min(self._options.concurrency - used, MAX_RECEIVE))
 
     def _wake_receiver(self) -> None:
@@ -298,6 +323,7 @@ class Worker:
                         return
                     self._has_room.wait()
                 self._requested += room
+                self._receives += 1
             body = {"max": room, "wait": f"{RECEIVE_WAIT}s", "consumer": self._options.name, "create": create}
             request = Request("POST", self._path + "/receive", body, wait=RECEIVE_WAIT)
             sent_at = time.monotonic()
@@ -313,12 +339,16 @@ class Worker:
                 time.sleep(next(pauses))
             with self._lock:
                 self._requested -= room
+                self._receives -= 1
                 self._accept(answer, sent_at)
 
     def _accept(self, answer: Fields, sent_at: float) -> None:
         now = time.monotonic()
         leased_at = min(now, sent_at + RECEIVE_WAIT)  # the answer may have arrived while the process was blocked
-        for m in answer.get("messages") or ():
+        messages = answer.get("messages") or ()
+        retries = any(m["attempt"] > 1 for m in messages)
+        overdue = [held for held in self._running | self._unsettled if held.kept_overdue(now)] if retries else []
+        for m in messages:
             job = Job._decode(m, attempt=m["attempt"])
             visibility = answer["visibility_seconds"]
             self._tick = min(TICK, visibility / 10)
@@ -328,9 +358,14 @@ class Worker:
                 extend_for = max(extend_for, timeout)
             start_by = now + max(min(timeout, extend_for), visibility / 2)
             lease = _Lease(Run(job), m["receipt"], visibility, timeout, leased_at, now + extend_for, start_by)
-            if self._stopping():
+            if earlier := next((held for held in overdue if held.same_job(job)), None):
+                log.info("%s: released, because the worker has this job from before an outage", lease)
+                self._redelivered.add(lease)
+                self._contested.add(earlier)
+            if earlier or self._stopping():
                 self._decide(lease, RELEASE)
                 continue
+            lease.keep_until = lease.extend_until
             self._running.add(lease)
             try:
                 self._runner.start(lease.run, functools.partial(self._handler_ended, lease))
@@ -359,7 +394,11 @@ class Worker:
             room = self._room(len(batch)) if refill else 0
             extra = max(0, room - len(batch))
             self._requested += extra
-        items = [(entry.lease.receipt, entry.outcome) for entry in batch]
+            self._receives += bool(room)
+            for entry in batch:
+                entry.reclaimed = entry.lease.reclaim
+                entry.beside_receive = bool(self._receives or self._redelivered)
+        items = [Item(entry.lease.receipt, entry.outcome, entry.reclaimed) for entry in batch]
         receive = {"max": room, "consumer": self._options.name} if room else {}
         timeout = max(batch[0].lease.visibility / 3, 1)  # leaves a hung node before the lease ends
         sent_at = time.monotonic()
@@ -368,12 +407,38 @@ class Worker:
             now = time.monotonic()
             for entry, error in zip(batch, errors, strict=True):
                 entry.tries += 1
+                if self._may_reclaim(entry, error, now):
+                    entry.due = now + (RECLAIM_PAUSE if entry.reclaimed else 0)
+                    outbox.add(entry)
+                    continue
+                if error and error.status == 400 and "reclaim" in error.detail:  # the broker does not know the field
+                    error = FinalError("LEASE_LOST", LEASE_ENDED)
                 if not (self._settled(entry, error, now) if settling else self._extended(entry, error, sent_at, now)):
                     entry.due = now + min(TICK * 2 ** min(entry.tries - 1, 5), entry.lease.visibility / 10)
                     outbox.add(entry)
             self._requested -= extra
+            self._receives -= bool(room)
             self._accept(answer, sent_at)
             self._wake_receiver()
+
+    def _may_reclaim(self, entry: _Entry, error: MillraceError | None, now: float) -> bool:
+        """Returns whether to ask again for a job whose lease has run out during an outage.
+
+        The refusal of a reclaim is final, unless one of the worker's own receives may have held the job just then.
+        So that the next try is certain, no further receive starts while a lease is contested.
+        """
+        lease = entry.lease
+        self._contested.discard(lease)
+        superseded = entry.outcome.action == "extend" and lease.decided
+        if not error or error.code != "LEASE_LOST" or superseded:
+            return False
+        overtaken = lease.reclaim and not entry.reclaimed  # an extension may have reclaimed the job meanwhile
+        uncertain = not entry.reclaimed or entry.beside_receive
+        if not (overtaken or (uncertain and lease.kept_overdue(now))):
+            return False
+        lease.reclaim = True
+        self._contested.add(lease)
+        return True
 
     def _extended(self, entry: _Entry, error: MillraceError | None, sent_at: float, now: float) -> bool:
         """Takes the answer to an extension, and returns whether it is final."""
@@ -382,7 +447,7 @@ class Worker:
             lease.renewed_at = sent_at
             lease.extending = False
         elif lease in self._running:
-            if error.retriable and now < lease.renewed_at + lease.visibility:
+            if error.retriable:  # _check_lease ends that
                 return False
             self._lose(lease, now, LEASE_ENDED if error.code == "LEASE_LOST" else error)
         return True
@@ -399,7 +464,7 @@ class Worker:
                 log.warning("%s: cannot snooze, so the retry uses an attempt: %s", lease, error)
                 entry.outcome = entry.outcome._replace(action="nack")
                 return False
-            late = self._drain_over(now) or now > lease.renewed_at + lease.visibility
+            late = self._drain_over(now) or (lease.overdue(now) and now >= lease.keep_until)
             if error.retriable and not (late and entry.tries >= SETTLE_TRIES):
                 return False
             if error.code != "LEASE_LOST":
@@ -408,5 +473,6 @@ class Worker:
                 log.warning("%s: %s is refused; unless an earlier try took effect, %s", lease, action, LEASE_ENDED)
             else:
                 log.warning("%s: %s is refused: %s", lease, action, LEASE_ENDED)
-        self._unsettled -= 1
+        self._unsettled.remove(lease)
+        self._redelivered.discard(lease)
         return True

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import contextvars
 import ctypes
+import functools
 import logging
 import os
 import pickle
@@ -49,6 +50,13 @@ async def touch_when_cancelled(file: str) -> None:
         Path(file).touch()
 
 
+async def block_the_loop(file: str) -> None:
+    try:
+        time.sleep(600)
+    finally:
+        Path(file).touch()
+
+
 def act(job: Job) -> object:
     match job.text().split():
         case ["segfault"]:
@@ -68,6 +76,14 @@ def act(job: Job) -> object:
             until(Path(file).exists)
         case ["async", file]:
             return touch_when_cancelled(file)
+        case ["finally", file]:
+            try:
+                with contextlib.suppress(Exception):
+                    time.sleep(600)
+            finally:
+                Path(file).touch()
+        case ["blocking", file]:
+            return block_the_loop(file)
         case ["leak"]:
             leak.append(b"x" * (100 << 20))
     return os.getpid()
@@ -75,6 +91,15 @@ def act(job: Job) -> object:
 
 def broken() -> None:
     raise ImportError("no settings")
+
+
+def start_unless_marked(directory: str) -> None:
+    """Fails once for each of the files `raise` and `die`."""
+    for marker in Path(directory).iterdir():
+        marker.unlink()
+        if marker.name == "die":
+            os.kill(os.getpid(), signal.SIGKILL)
+        broken()
 
 
 class Tenants(millrace.Hook):
@@ -144,6 +169,23 @@ class ChildProcesses(unittest.TestCase):
             self.assertEqual(self.run_job("signal 15").state, "acked")
             self.run_job(f"async {self.file}", timeout=0.1)
             self.assertEqual(self.client.wait(self.topic, "q", neighbour).state, "acked")
+
+    def test_a_timeout_lets_finally_run(self) -> None:
+        with self.working(concurrency=2):
+            for kind in "finally", "blocking":
+                self.assertIn("timed out", self.run_job(f"{kind} {self.file.parent / kind}", timeout=0.5).error or "")
+            until(lambda: sorted(os.listdir(self.file.parent)) == ["blocking", "finally"])
+
+    def test_a_failed_start_is_repeated_once_a_child_has_started(self) -> None:
+        initializer = functools.partial(start_unless_marked, str(self.file.parent))
+        with self.working(processes=Processes(initializer=initializer)):
+            pid = int(self.run_job("a").result or "")
+            for marker in "raise", "die":
+                (self.file.parent / marker).touch()
+            os.kill(pid, signal.SIGKILL)
+            until(lambda: ended(pid))
+            self.assertEqual(self.run_job("b").state, "acked")  # its only attempt
+        self.assertEqual(os.listdir(self.file.parent), [])
 
     def test_the_lease_outlasts_a_held_gil(self) -> None:
         self.client.ensure_queue(self.topic, "q", visibility=3)

@@ -11,10 +11,11 @@ import threading
 import time
 import unittest
 import weakref
+from unittest import mock
 
 from proxy import Gate, Proxy
 
-from millrace import AsyncClient, Client, Dead, Job, MillraceError
+from millrace import AsyncClient, Client, Dead, Job, MillraceError, _threads
 
 
 class Unprintable(BaseException):
@@ -154,6 +155,28 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
         proxy.faults["settle"] = [lambda exchange: exchange.answer(200, {"results": []})]
         Client(proxy.url).work(self.topic, "q", lambda _: self.stop.set(), stop=self.stop)
         self.assertEqual(self.state()[0], "acked")
+
+    def test_a_thread_that_cannot_start_costs_no_attempt(self) -> None:
+        real, failures = _threads.spawn, [RuntimeError("can't start new thread")]
+        first_runs, second_ran = threading.Event(), threading.Event()
+
+        def spawn(name: str, function: _threads.Callback) -> threading.Thread:
+            if name == "millrace-job" and first_runs.is_set() and failures:
+                raise failures.pop()
+            return real(name, function)
+
+        def handle(job: Job) -> None:
+            if job.text() == "b":
+                second_ran.set()
+                self.stop.set()
+            else:
+                first_runs.set()
+                self.client.publish(self.topic, "b")
+                second_ran.wait(30)
+
+        with mock.patch.object(_threads, "spawn", spawn):
+            self.client.work(self.topic, "q", handle, concurrency=2, stop=self.stop)
+        self.assertEqual((failures, second_ran.is_set()), ([], True))
 
     def test_hung_handlers_time_out_and_then_fail_the_worker(self) -> None:
         jobs = [self.job, self.client.publish(self.topic, "b", job_timeout="20ms")]

@@ -58,16 +58,25 @@ function jobOf(delivery: Delivery, controller: AbortController): Job {
 export class Lease implements Holder {
   ends: number;
   held = true;
+  keepUntil = 0;
+  reclaim = false;
   readonly #controller = new AbortController();
   #extendUntil = 0;
+  /** When the request was sent that last gave the lease its length. */
+  #confirmedAt = 0;
   #settled = false;
   #drainOver = false;
   #renewal?: NodeJS.Timeout;
   #timeout?: NodeJS.Timeout;
   #grace?: NodeJS.Timeout;
 
-  constructor(private readonly context: LeaseContext, private readonly delivery: Delivery, readonly visibilityMs: number) {
+  constructor(private readonly context: LeaseContext, readonly delivery: Delivery, readonly visibilityMs: number) {
     this.ends = performance.now() + visibilityMs;
+  }
+
+  get keptOverdue(): boolean {
+    const now = performance.now();
+    return now >= this.#confirmedAt + this.visibilityMs && now < this.keepUntil;
   }
 
   /** `askedAt` is when the request for the job was sent. */
@@ -78,6 +87,7 @@ export class Lease implements Holder {
       const timeoutMs = timeoutOf(job) ?? this.context.timeoutMs;
       if (timeoutMs > 0) this.#timeout = setTimeout(() => this.#timeOut(timeoutMs), timeoutMs);
       this.#extendUntil = performance.now() + (extendForMs ?? Math.max(EXTEND_FOR_MS, timeoutMs));
+      this.keepUntil = this.#extendUntil;
       this.#scheduleRenewal(askedAt);
       const result = await handler(job);
       if (result && isGeneratorObject(result)) throw new TypeError('the handler returned a generator, whose code has not run');
@@ -122,6 +132,7 @@ export class Lease implements Holder {
   /** Counts from the request, because its answer may have waited while the process was blocked. */
   #scheduleRenewal(askedAt: number): void {
     const now = performance.now();
+    this.#confirmedAt = askedAt;
     if (now + this.visibilityMs / 3 < this.#extendUntil) {
       this.#renewal = setTimeout(() => this.#extend(), Math.max(1, Math.ceil(askedAt + this.visibilityMs / 3 - now)));
     } else {
@@ -135,6 +146,7 @@ export class Lease implements Holder {
 
   #lose(error = new MillraceError('LEASE_LOST', 'the lease expired', 409)): void {
     this.held = false;
+    this.keepUntil = 0;
     this.warn('the lease is lost, so the handler is cancelled', error);
     this.#cancel(error);
   }
@@ -159,6 +171,8 @@ export class Lease implements Holder {
 
   #settle(settlement: Settlement): void {
     this.#settled = true;
+    // The outcome of a job that has used up extendForMs still waits for the broker.
+    if (this.keepUntil > 0) this.keepUntil = performance.now() + (this.context.extendForMs ?? EXTEND_FOR_MS);
     this.held = false;
     clearTimeout(this.#renewal);
     clearTimeout(this.#timeout);

@@ -2,7 +2,7 @@
 import { performance } from 'node:perf_hooks';
 import { setTimeout } from 'node:timers';
 
-import { errorOf, type MillraceError, type Problem, requestError } from './errors.js';
+import { errorOf, MillraceError, type Problem, requestError } from './errors.js';
 import type { Request, Transport } from './http.js';
 import type { MessageJSON } from './message.js';
 import { backoff } from './time.js';
@@ -22,6 +22,7 @@ export interface Settlement {
   visibility?: string;
   result?: string;
   result_error?: string;
+  reclaim?: true;
 }
 
 /** What the settler needs of a lease. */
@@ -29,6 +30,13 @@ export interface Holder {
   readonly visibilityMs: number;
   /** When the lease ends, at the latest. */
   readonly ends: number;
+  /** Until when requests are repeated although the lease may have run out. 0 = the job was given up. */
+  readonly keepUntil: number;
+  /** Whether the worker still wants the job, although the lease may have run out. */
+  readonly keptOverdue: boolean;
+  /** The lease has run out during an outage, so its requests ask for the job back. */
+  reclaim: boolean;
+  readonly delivery: Delivery;
   /** False once an extension is of no use. */
   readonly held: boolean;
   /** Reports the outcome of an extension that was sent at this time. */
@@ -57,9 +65,28 @@ export class Settler {
   #queue: Item[] = [];
   #requests = 0;
   #pauses = 0;
+  /** Their outcomes are on their way. */
+  readonly #unsettled = new Set<Holder>();
+  /** Those of them that return a job which the worker has already. */
+  readonly #redelivered = new Set<Holder>();
+  readonly #contested = new Set<Holder>();
 
-  /** `wake` is called when there is something to send. */
-  constructor(private readonly http: Transport, private readonly path: string, private readonly wake: () => void) {}
+  /** `wake` is called when there is something to send. `receiving` tells whether a request may bring jobs. */
+  constructor(
+    private readonly http: Transport,
+    private readonly path: string,
+    private readonly wake: () => void,
+    private readonly receiving: () => boolean,
+  ) {}
+
+  /** Whether the worker must not receive, because it could get a job that it is asking back. */
+  get contested(): boolean {
+    return this.#contested.size > 0;
+  }
+
+  get unsettled(): Iterable<Holder> {
+    return this.#unsettled;
+  }
 
   get queued(): boolean {
     return this.#queue.length > 0;
@@ -79,8 +106,15 @@ export class Settler {
   }
 
   add(holder: Holder, settlement: Settlement): void {
+    if (settlement.action !== 'extend') this.#unsettled.add(holder);
     this.#queue.push({ holder, settlement, failures: 0 });
     this.wake();
+  }
+
+  /** Notes that `again`, which is being released, is a redelivery of the job that `earlier` has. */
+  noteRedelivery(earlier: Holder, again: Holder): void {
+    this.#contested.add(earlier);
+    this.#redelivered.add(again);
   }
 
   /** Sends one request, which asks for up to `max` jobs. It does not reject. */
@@ -89,6 +123,8 @@ export class Settler {
     if (!items[0]) return undefined;
     const timeoutMs = Math.max(items[0].holder.visibilityMs / 3, 1000); // leaves a hung node before the lease ends
     const sentAt = performance.now();
+    const besideReceive = this.receiving() || this.#redelivered.size > 0;
+    for (const { holder, settlement } of items) if (holder.reclaim) settlement.reclaim = true;
     const body = JSON.stringify({ items: items.map(item => item.settlement), max, consumer });
     const request: Request = { method: 'POST', path: `${this.path}/settle`, body };
     let answer: (Received & { results: { error?: Problem }[] }) | undefined;
@@ -105,7 +141,16 @@ export class Settler {
     }
     const outcomes = errors ?? (await Promise.all(items.map(item => this.#sendOne(item, timeoutMs))));
     this.#requests--;
-    this.#retry(items.filter((item, i) => !this.#conclude(item, sentAt, outcomes[i])));
+    const again: Item[] = [];
+    for (const [i, item] of items.entries()) {
+      if (this.#mayReclaim(item, besideReceive, outcomes[i]) || !this.#conclude(item, sentAt, outcomes[i])) {
+        again.push(item);
+      } else if (item.settlement.action !== 'extend') {
+        this.#unsettled.delete(item.holder);
+        this.#redelivered.delete(item.holder);
+      }
+    }
+    this.#retry(again);
     return answer;
   }
 
@@ -124,12 +169,32 @@ export class Settler {
     return this.http.pooled(deadline, () => this.http.sendOnce(request, timeoutMs)).then(() => undefined, requestError);
   }
 
+  /**
+   * Returns whether to ask again for a job whose lease has run out during an outage. The refusal of a reclaim is final,
+   * unless one of the worker's own receives may have held the job just then. So that the next try is certain, no further
+   * receive starts while a lease is contested.
+   */
+  #mayReclaim(item: Item, besideReceive: boolean, error?: MillraceError): boolean {
+    const { holder, settlement } = item;
+    this.#contested.delete(holder);
+    const superseded = settlement.action === 'extend' && !holder.held;
+    if (error?.code !== 'LEASE_LOST' || superseded || !holder.keptOverdue) return false;
+    if (settlement.reclaim && !besideReceive) return false;
+    if (!settlement.reclaim) item.failures = 0; // the broker is back, and another worker could take the job during a long pause
+    holder.reclaim = true;
+    this.#contested.add(holder);
+    return true;
+  }
+
   /** Returns false if the item is to be sent again. */
-  #conclude(item: Item, sentAt: number, error?: MillraceError): boolean {
+  #conclude(item: Item, sentAt: number, answer?: MillraceError): boolean {
     const { holder, settlement } = item;
     const { receipt, action } = settlement;
+    const cannotReclaim = answer?.status === 400 && answer.message.includes('reclaim'); // the broker does not know the field
+    const error = cannotReclaim ? new MillraceError('LEASE_LOST', LEASE_ENDED, 409) : answer;
+    const overdue = performance.now() >= Math.max(holder.ends, holder.keepUntil);
     if (action === 'extend') {
-      if (error?.retriable && performance.now() < holder.ends) return false;
+      if (error?.retriable && !overdue) return false;
       holder.extended(sentAt, error);
       return true;
     }
@@ -144,7 +209,7 @@ export class Settler {
       settlement.action = 'nack';
       return false;
     }
-    const late = this.hurried || performance.now() > holder.ends;
+    const late = this.hurried || overdue;
     if (error.retriable && (!late || item.failures + 1 < SETTLE_TRIES)) return false;
     if (error.code === 'LEASE_LOST') {
       holder.warn(`${action} is refused`, item.failures > 0 ? `unless an earlier try took effect, ${LEASE_ENDED}` : LEASE_ENDED);

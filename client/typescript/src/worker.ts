@@ -76,7 +76,7 @@ export class Worker {
     this.#drainTimeoutMs = Math.min(drainTimeoutMs, MAX_TIMER_MS);
     this.#create = create;
     this.#name = name ?? `${basename(process.argv[1] ?? 'node').slice(0, 30)}@${hostname().slice(0, 64)}:${process.pid}`;
-    this.#settler = new Settler(http, path, () => this.#wake());
+    this.#settler = new Settler(http, path, () => this.#wake(), () => this.#reserved > 0);
     const { hook } = http;
     this.#context = {
       handler: hook?.job ? job => around(next => hook.job?.(job, next), () => handler(job)) : handler,
@@ -140,7 +140,7 @@ export class Worker {
   }
 
   #freeSlots(): number {
-    return this.#drain ? 0 : Math.min(this.#concurrency - this.#running.size - this.#reserved, MAX_RECEIVE);
+    return this.#drain || this.#settler.contested ? 0 : Math.min(this.#concurrency - this.#running.size - this.#reserved, MAX_RECEIVE);
   }
 
   async #settle(max: number): Promise<void> {
@@ -178,10 +178,14 @@ export class Worker {
   }
 
   #start({ messages, visibility_seconds }: Received, askedAt: number): void {
+    const retries = messages?.some(delivery => delivery.attempt > 1);
+    const overdue = retries ? [...this.#running, ...this.#settler.unsettled].filter(held => held.keptOverdue) : [];
     for (const delivery of messages ?? []) {
       const lease = new Lease(this.#context, delivery, visibility_seconds * 1000);
       this.#receiveWaitMs = MIN_RECEIVE_WAIT_MS;
-      if (this.#drain) {
+      const earlier = overdue.find(held => held.delivery.partition === delivery.partition && held.delivery.offset === delivery.offset);
+      if (earlier) this.#settler.noteRedelivery(earlier, lease);
+      if (earlier || this.#drain) {
         lease.release();
       } else {
         this.#running.add(lease);

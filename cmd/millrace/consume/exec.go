@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -125,11 +126,18 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 	result, err := x.runner.Run(command, &d.Record, "MILLRACE_GROUP="+w.o.queue.group, fmt.Sprintf("MILLRACE_ATTEMPT=%d", d.Attempt))
 	took, exit, reason := w.c.Now().Sub(began), result.Exit, result.Reason
 	failed := err != nil || exit != 0 && exit != exitData
+	notStarted, mayStartLater := errors.AsType[*job.StartError](err)
 	switch cause := context.Cause(command); {
 	case errors.Is(cause, protocol.LeaseLost):
 		x.free()
 		w.c.Notice("%s attempt %d stopped: %v", d, d.Attempt, cause)
 		return cause // the attempt counts, also if the broker has not ended the lease yet
+	case mayStartLater && cause == nil:
+		x.free()
+		w.c.Notice("%s released: %v; retrying in %s", d, err, notStarted.Pause)
+		_ = d.Release(ctx)                   // at once, for other workers; Work repeats it after a failure
+		_ = sleep.For(run, notStarted.Pause) // a stop ends the pause
+		return client.Release(err)
 	case err != nil && cause == nil:
 		x.free()
 		x.cancel(fmt.Errorf("%w: %w", errFailed, err))
@@ -161,7 +169,9 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 	if err := x.tell(d, exit, outcome, reason, took); err != nil {
 		x.cancel(fmt.Errorf("%w: %w", errFailed, err))
 	}
-	if serr != nil && !errors.Is(serr, protocol.LeaseLost) {
+	// During an outage, the client keeps the settlement and sends it afterwards.
+	waitsForBroker := errors.Is(serr, context.DeadlineExceeded) && run.Err() == nil
+	if serr != nil && !errors.Is(serr, protocol.LeaseLost) && !waitsForBroker {
 		x.cancel(fmt.Errorf("%w: %w", errFailed, serr))
 	}
 	if exit != 0 && brokenPipe(x.stdout) { // every further command would fail too, and use up its attempts

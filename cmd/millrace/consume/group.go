@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -340,7 +341,7 @@ func (m *groupConsumer) each(parent context.Context, b *client.GroupBatch, rec *
 	m.running.Store(true)
 	defer m.running.Store(false)
 	began := m.c.Now()
-	result, err := m.runner.Run(m.drained, rec, "MILLRACE_GROUP="+m.o.group.name)
+	result, err := m.runCommand(parent, rec)
 	at := fmt.Sprintf("%s/%d@%d", rec.Topic, rec.Partition, rec.Offset)
 	switch {
 	case err != nil:
@@ -353,6 +354,21 @@ func (m *groupConsumer) each(parent context.Context, b *client.GroupBatch, rec *
 	}
 	m.c.Notice("%s exit 0  %s", at, cli.HumanSpan(m.c.Now().Sub(began)))
 	return m.commit(parent, b, rec.Offset+uint64(rec.Span))
+}
+
+// runCommand runs the command for a message, and repeats a start that fails until parent ends.
+func (m *groupConsumer) runCommand(parent context.Context, rec *client.Record) (job.Result, error) {
+	for {
+		result, err := m.runner.Run(m.drained, rec, "MILLRACE_GROUP="+m.o.group.name)
+		notStarted, mayStartLater := errors.AsType[*job.StartError](err)
+		if !mayStartLater {
+			return result, err
+		}
+		m.c.Notice("%v; retrying in %s", err, notStarted.Pause)
+		if sleep.For(parent, notStarted.Pause) != nil {
+			return result, err
+		}
+	}
 }
 
 // commit commits a position in the batch's partition. Losing the partition is not an error: its new owner starts at the

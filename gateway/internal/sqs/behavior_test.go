@@ -52,6 +52,7 @@ func TestBehaviorOverSQS(t *testing.T) {
 		},
 		Lacks: map[behavior.Feature]string{
 			behavior.Streams:    "SQS has only queues",
+			behavior.Outages:    "that is up to the program",
 			behavior.Snoozing:   "every receive counts",
 			behavior.Statuses:   "SQS has no such action",
 			behavior.Priorities: "a send has no such parameter",

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/lease"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/reclaim"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -29,6 +30,7 @@ type settlement struct {
 	Reason      string    `json:"reason,omitzero" doc:"With nack, snooze and dead; cut to 1,024 bytes."`
 	Delay       *duration `json:"delay,omitzero" doc:"With snooze, which requires it, and nack: until the next delivery, at most 49d."`
 	Visibility  duration  `json:"visibility,omitzero" doc:"With extend: the new length of the lease from now, at most 12h."`
+	Reclaim     bool      `json:"reclaim,omitzero" doc:"Take the job back if its lease has run out and no other worker has taken it. Repeat it in all later items for this receipt."`
 }
 
 var settlementDecoder = newObjectDecoder[settlement]()
@@ -182,6 +184,9 @@ func (in *settleBatchInput) parse(text []byte) (r lease.Receipt, it protocol.Set
 	r, ok := lease.DecodeReceipt(in.name(), one.Receipt)
 	if !ok {
 		return r, it, badRequest("receipt %.60q is not from queue %q of topic %s", one.Receipt, in.Queue, in.Topic)
+	}
+	if one.Reclaim {
+		r.Lease = reclaim.Lease(r.Lease, r.Offset)
 	}
 	it, err = one.item()
 	return r, it, err

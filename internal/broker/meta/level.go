@@ -88,6 +88,10 @@ const LevelBackoffFreesKey Level = 5
 // LevelManySchedules allows more than 1,000 recurring schedules in a topic.
 const LevelManySchedules Level = 5
 
+// LevelReclaim allows the leases of package reclaim. Release 0.5.0 would release their messages as unstarted when the
+// consumer reconnects.
+const LevelReclaim Level = 5
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 

@@ -282,6 +282,9 @@ func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 		}
 	}
 	err := machine.Settle(c.options.Consumer, it, now, record)
+	if err != nil && c.mayReclaim(it, err) {
+		return c.reclaim(it, now)
+	}
 	if !c.options.LateAcks || it.Records != 1 || !errors.Is(err, protocol.LeaseLost) {
 		return err
 	}

@@ -1,6 +1,8 @@
 package partition
 
 import (
+	"time"
+
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 )
@@ -60,6 +62,9 @@ func (i Inspector) Rebuild() error {
 	defer i.p.unlockStateAll()
 	return i.p.rebuildState(i.p.log)
 }
+
+// Thaw makes the partition's timers act as if the process had been frozen until now.
+func (i Inspector) Thaw() { i.p.rt.suspension.Tick(time.Now().Add(-time.Minute)) }
 
 // Step calls before with the partition's timers stopped, then runs one scheduler step for the partition.
 func (i Inspector) Step(before func()) error {

@@ -57,6 +57,7 @@ func (p *Partition) restore(log *storage.Log) error {
 	p.grew(replayed) // so that frequent failovers or crashes do not put off the next checkpoint
 	p.ids.restored = true
 	p.ids.publish()
+	st.resumed = p.rt.Now() // the replay may have taken long
 	p.finishReplay(log)
 	p.resumeTransactions(log)
 	return nil
@@ -76,6 +77,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 		} else {
 			p.rt.backfills.Put(p)
 		}
+		q.machine.Prolong(st.resumed) // a rebuild gives no more time than the restart did
 		q.restartMeter()
 		q.limiter.empty(st.now)
 		q.reportMemory()

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/base/suspend"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -49,6 +50,7 @@ type Runtime struct {
 	Memory      *budget.Budget // without a limit until the broker sets one
 
 	scheduler   *scheduler
+	suspension  suspend.Detector       // of the process; RunScheduler runs it
 	backfills   *wait.Pool[*Partition] // partitions that may have a queue to backfill
 	deadLetters deadLetters
 	cron        cronPublisher

@@ -180,6 +180,7 @@ func (rt *Runtime) RunScheduler(ctx context.Context) {
 	c := rt.scheduler
 	var steps sync.WaitGroup
 	defer steps.Wait()
+	steps.Go(func() { rt.suspension.Run(ctx.Done()) })
 	alarm := time.NewTimer(0)
 	defer alarm.Stop()
 	var due []*Partition

@@ -44,6 +44,7 @@ type state struct {
 	record    protocol.SettleRecord // decisions of the queues that collect has not encoded yet
 	part      protocol.SettleRecord // scratch: as much of record as fits in one frame
 	now       int64                 // ns since 1970, when the lock was taken
+	resumed   int64                 // ns since 1970, when this node began to serve the partition
 	offset    int64                 // wall clock minus monotonic clock at the last clock step, ns
 	body      []byte                // scratch: the body of a record
 	leases    protocol.LeaseRecord
@@ -107,6 +108,7 @@ func (p *Partition) readClock() *state {
 // shift follows a clock step, so that leases and backoffs keep their durations. Delays and expiries are wall-clock
 // times and are not shifted. mu is held.
 func (st *state) shift(by int64) {
+	st.resumed += by
 	for _, q := range st.queues {
 		q.machine.Shift(by)
 		q.meter.shift(by)

@@ -13,6 +13,7 @@ type JobTopic struct {
 	Queues    []*Queue
 
 	ShortOfMemory   bool // the brokers may have to suspend rules
+	UpgradeHeld     bool // at a release in which no job can be reclaimed
 	ReadsInSteps    bool // a burst has more keys than a partition reads at a time
 	TraceIncomplete bool // the rules of queues cannot be checked
 }
@@ -116,6 +117,10 @@ type Delivery struct {
 	Attempt    int
 	At         time.Duration
 	Settlement *Settlement // nil if the worker sent none
+
+	Kept      bool // the worker extends the lease for as long as the handler runs
+	Cancelled bool // the handler's context had ended when it began to settle
+	Lost      bool // the worker was told that the lease is lost
 }
 
 // Settlement is a worker's answer to a delivery.
@@ -247,6 +252,7 @@ func (t *JobTopic) Check() (v Verdict) {
 		r.checkFairness()
 		r.checkPrioritiesUnderRate()
 		r.checkDeliveries()
+		r.checkOutages()
 		r.checkActions()
 		r.checkStatuses()
 		r.checkTotals()

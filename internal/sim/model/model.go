@@ -90,11 +90,12 @@ func (c Call) AllowsCount(n int) bool {
 
 // Conditions are the faults of a run, as far as they weaken a rule.
 type Conditions struct {
-	FirstFault time.Duration // when a node, link or client first failed; Never if none did
-	Outages    []Period      // the faults of nodes and links, each until they were healed
-	Slack      time.Duration // how far wrong clocks and slow disks can shift a time that a broker records
-	Stalls     time.Duration // the part of Slack that makes things late, and nothing early
-	Faults     []string      // the names of the faults of nodes and links so far
+	FirstFault time.Duration   // when a node, link or client first failed; Never if none did
+	Outages    []Period        // the faults of nodes and links, each until they were healed
+	Restarts   []time.Duration // when a node started while none was running
+	Slack      time.Duration   // how far wrong clocks and slow disks can shift a time that a broker records
+	Stalls     time.Duration   // the part of Slack that makes things late, and nothing early
+	Faults     []string        // the names of the faults of nodes and links so far
 }
 
 // Had reports whether one of the named faults has happened.

@@ -133,7 +133,9 @@ func (r *replay) repeats(match func(Repeat) bool) (calls []Call) {
 
 func (r *replay) settlements(match func(*Settlement) bool) (calls []Call) {
 	for _, d := range r.Deliveries {
-		if s := d.Settlement; s != nil && match(s) {
+		s, j := d.Settlement, r.jobs[d.Address]
+		endedAsLost := s != nil && s.Kind == Acked && j != nil && j.ackedLate
+		if s != nil && match(s) && !endedAsLost {
 			calls = append(calls, s.Call)
 		}
 	}

@@ -18,12 +18,14 @@ type job struct {
 	started      bool          // it was leased at least once
 	lease        Event         // the last delivery
 	lostLease    bool          // that is how its previous delivery ended
+	claim        *Event        // the lease that it lost last, if its worker may still reclaim it
 	deadline     time.Duration // of that lease
 	readyAt      time.Duration // the end of its backoff or snooze
 	endedAt      time.Duration
 	result       string
 	hasOutput    bool // its ack was a transaction
 	letterPurged bool // a purge ended its wait for a dead letter, which may have been written
+	ackedLate    bool // its delivery had ended as a lost lease before the ack
 	supersededBy uint64
 	events       []Event
 }
@@ -40,6 +42,7 @@ type replay struct {
 	deliveries map[Address][]*Delivery
 	applied    map[*Settlement]bool // found in the trace
 	effects    map[actionTarget]bool
+	reclaims   map[Event]bool // the deliveries that gave a job back to its worker
 }
 
 // actionTarget is an action that the trace shows for a job.
@@ -50,7 +53,7 @@ type actionTarget struct {
 
 func newReplay(t *JobTopic, q *Queue, v *Verdict) *replay {
 	r := &replay{Queue: q, topic: t, verdict: v, jobs: map[Address]*job{}, originals: map[int]*job{},
-		deliveries: map[Address][]*Delivery{}, applied: map[*Settlement]bool{}, effects: map[actionTarget]bool{}}
+		deliveries: map[Address][]*Delivery{}, applied: map[*Settlement]bool{}, effects: map[actionTarget]bool{}, reclaims: map[Event]bool{}}
 	for _, m := range t.Stored {
 		j := &job{Message: m, publish: t.Publishes[m.Number], state: StateReady}
 		if m.OnlyFor != "" && m.OnlyFor != q.Name {
@@ -123,6 +126,10 @@ func (r *replay) apply(j *job, e Event) {
 	}
 	switch e.Kind {
 	case Delivered:
+		if e.Attempt == j.attempts {
+			r.reclaim(j, e)
+			return
+		}
 		r.checkLease(j, e)
 		j.state, j.started = StateLeased, true
 		j.attempts++
@@ -131,17 +138,24 @@ func (r *replay) apply(j *job, e Event) {
 		r.require(j.state == StateLeased, "queue/lease", j, "it was not leased")
 		j.deadline = e.Until
 	case Acked:
+		if j.claim != nil && j.state != StateLeased { // an ack reclaims a job without a new lease
+			j.state, j.lease, j.ackedLate = StateLeased, *j.claim, true
+		}
 		text := strings.TrimPrefix(strings.TrimPrefix(e.Reason, "no "), "result: ")
 		if s := r.settlementOf(j, Acked, text); s != nil && !s.NoResult {
 			j.result, j.hasOutput = s.Text, s.Atomic
 		}
 		j.end(StateAcked, e)
 	case Nacked:
+		j.claim = nil
 		r.nack(j, e)
 	case LeaseLost:
+		j.claim = new(j.lease)
+		r.checkDowntime(j, e)
 		r.checkLeaseLoss(j, e)
 		r.retry(j, e, j.lease.At+r.backoff(j.attempts, r.JitterPercent), r.backoff(j.attempts, 0))
 	case Snoozed:
+		j.claim = nil
 		if s := r.settlementOf(j, Snoozed, e.Reason); s != nil {
 			j.attempts--
 			r.retry(j, e, s.Start+s.Delay, s.Delay)
@@ -249,6 +263,7 @@ func (r *replay) die(j *job, e Event) {
 	case j.state == StateDying:
 	case cause == "max-attempts" && text == "lease lost":
 		r.require(j.state == StateLeased && r.exhausted(j), "queue/attempts", j, "it had attempts left")
+		r.checkDowntime(j, e)
 		ran := slices.ContainsFunc(r.deliveries[j.Address], func(d *Delivery) bool { return d.Attempt == j.attempts })
 		r.require(ran || !r.topic.Calm(e.At), "queue/attempts", j, "its last attempt reached no handler")
 	case cause == "max-attempts":

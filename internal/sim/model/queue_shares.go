@@ -12,7 +12,7 @@ const fairRatio = 1.25
 
 // leases returns the deliveries of all partitions, by time.
 func (r *replay) leases() []Event {
-	events := slices.DeleteFunc(slices.Clone(r.Trace), func(e Event) bool { return e.Kind != Delivered })
+	events := slices.DeleteFunc(slices.Clone(r.Trace), func(e Event) bool { return e.Kind != Delivered || r.reclaims[e] })
 	slices.SortStableFunc(events, func(a, b Event) int { return cmp.Compare(a.At, b.At) })
 	return events
 }

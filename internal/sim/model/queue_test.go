@@ -60,6 +60,7 @@ func TestEachRuleNoticesItsViolation(t *testing.T) {
 		"queue/pause":         func(_ *JobTopic, q *Queue) { q.Pauses = []Period{{150 * ms, 250 * ms}} },
 		"queue/settlement":    func(_ *JobTopic, q *Queue) { q.Deliveries[1].Settlement.Outcome = Refused },
 		"queue/lease":         func(_ *JobTopic, q *Queue) { q.Deliveries = append(q.Deliveries, q.Deliveries[1]) },
+		"queue/outage":        func(_ *JobTopic, q *Queue) { q.Trace[4].Attempt = 1 },
 		"queue/operator":      func(_ *JobTopic, q *Queue) { q.Actions = []*Action{{Call{Outcome: Done}, Cancel, 1}} },
 		"queue/status":        func(_ *JobTopic, q *Queue) { q.Statuses = []Status{{Number: 1, State: StateDead}} },
 		"queue/handle": func(_ *JobTopic, q *Queue) {

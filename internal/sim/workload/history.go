@@ -90,6 +90,13 @@ func (h *History) BeginOutage(fault string) {
 	h.conditions.Outages = append(h.conditions.Outages, model.Period{From: h.Now(), Until: model.Never})
 }
 
+// NoteRestart records that a node starts while none is running.
+func (h *History) NoteRestart() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.conditions.Restarts = append(h.conditions.Restarts, h.Now())
+}
+
 // EndOutages records that all nodes and links work again.
 func (h *History) EndOutages() {
 	h.mu.Lock()

@@ -18,6 +18,7 @@ type workerStyle struct {
 	prefetch     int // 0 = the client's default
 	longestJob   time.Duration
 	overruns     bool              // some jobs outlast their leases, which are not extended
+	outages      bool              // workers are cut off, and more jobs are long, so that some outlast that
 	poison       bool              // some jobs always fail
 	dropsResults bool              // some results cannot be kept
 	failures     []model.EventKind // the settlements other than an ack that are used
@@ -38,6 +39,7 @@ func (w *jobs) startWorkers(q *jobQueue) {
 		prefetch:     Pick(w.Choices, q.Name+".prefetch", 25, 0, 4),
 		longestJob:   Pick(w.Choices, q.Name+".job_time", 70, 0, 20*time.Millisecond, 150*time.Millisecond),
 		overruns:     w.On(q.Name+".overruns", 20),
+		outages:      w.Fault(q.Name+".worker_outages", 40),
 		poison:       w.On(q.Name+".poison", 40),
 		dropsResults: w.On(q.Name+".dropped_results", 30) && !w.HeldBefore("0.5.0"),
 	}
@@ -65,6 +67,26 @@ func (w *jobs) startWorkers(q *jobQueue) {
 			}
 		})
 	}
+	if style.outages {
+		w.Repeat(q.Name+" worker outages", 2*time.Second, func(ctx context.Context, rng *rand.Rand) { w.cutOffWorker(ctx, q, rng) })
+	}
+}
+
+// cutOffWorker keeps a worker from reaching the broker, often for longer than its leases last.
+func (w *jobs) cutOffWorker(ctx context.Context, q *jobQueue, rng *rand.Rand) {
+	w.mu.Lock()
+	p := OneOf(rng, q.workers...)
+	w.mu.Unlock()
+	if p == nil {
+		return
+	}
+	length := Between(rng, time.Second, 4*time.Second)
+	if rng.IntN(2) == 0 {
+		p.Delay(ctx, length, true)
+		return
+	}
+	p.Cut(length)
+	Sleep(ctx, length)
 }
 
 // runWorker returns when the process is killed, or has stopped in order.
@@ -120,13 +142,14 @@ func (k *worker) work(ctx context.Context) (err error) {
 }
 
 // handle runs a job and settles it.
-func (k *worker) handle(_ context.Context, d *client.Delivery) error {
+func (k *worker) handle(ctx context.Context, d *client.Delivery) error {
 	w := k.jobs
 	if k.Alive.Err() != nil {
 		return nil
 	}
 	w.mu.Lock()
 	seen := &model.Delivery{Address: model.Address{Partition: d.Partition, Offset: d.Offset}, Worker: k.Name, Attempt: d.Attempt, At: w.Now()}
+	seen.Kept = !k.style.overruns
 	seen.Number, seen.Intact = w.identify(&d.Record)
 	k.queue.Deliveries = append(k.queue.Deliveries, seen)
 	label := fmt.Sprint("delivery ", len(k.queue.Deliveries))
@@ -139,13 +162,17 @@ func (k *worker) handle(_ context.Context, d *client.Delivery) error {
 	if rng.IntN(60) == 0 && w.Loaded() {
 		duration = Between(rng, 0, min(2*k.queue.Visibility, 3*time.Second))
 	}
+	if k.style.outages && !k.style.overruns && rng.IntN(20) == 0 && w.Loaded() {
+		duration = Between(rng, 2*time.Second, 6*time.Second)
+	}
 	if !Sleep(k.Alive, w.paced(duration)) {
 		return nil
 	}
 	s := k.chooseSettlement(rng, seen.Number, label)
 	s.Start = w.Now()
 	w.mu.Lock()
-	seen.Settlement = s
+	// Only Work cancels a handler's context, so a loop may have lost its lease unnoticed.
+	seen.Settlement, seen.Cancelled = s, ctx.Err() != nil || k.style.concurrency == 0
 	w.mu.Unlock()
 
 	err := k.settle(d, s, seen.Address)
@@ -159,6 +186,7 @@ func (k *worker) handle(_ context.Context, d *client.Delivery) error {
 	}
 	w.Reach("settlement " + s.Outcome.String())
 	if errors.Is(err, protocol.LeaseLost) {
+		seen.Lost = true
 		w.Reach("settlement of a lost lease")
 	}
 	// If the settlement failed, Work sends this one instead. Any other would not be in the history.

@@ -96,6 +96,14 @@ func (p *Process) Disconnect() {
 	p.closeConnsLocked()
 }
 
+// Cut is Disconnect, after which the process cannot connect for d.
+func (p *Process) Cut(d time.Duration) {
+	p.mu.Lock()
+	p.unreachableUntil = time.Now().Add(d)
+	p.mu.Unlock()
+	p.Disconnect()
+}
+
 // Kill ends the process as kill -9 does: it sends nothing more.
 func (p *Process) Kill() {
 	p.env.Disturb()

@@ -25,6 +25,8 @@ type brokers interface {
 	spread(partitions int)
 	// interrupt kills or stops the leader of partition 0, and returns when the partition is served again.
 	interrupt(kill bool)
+	// blackout kills every node, starts them after d, and returns when the topic is served again.
+	blackout(d time.Duration)
 }
 
 // started is called each time that node i has started.
@@ -75,7 +77,11 @@ func (s *standalone) endpoint() Endpoint { return Endpoint{[]string{s.addr}, mem
 
 func (s *standalone) spread(int) {}
 
-func (s *standalone) interrupt(kill bool) {
+func (s *standalone) interrupt(kill bool) { s.restart(kill, time.Second) }
+
+func (s *standalone) blackout(d time.Duration) { s.restart(true, d) }
+
+func (s *standalone) restart(kill bool, after time.Duration) {
 	if kill {
 		require.NoError(s.t, s.node.Server.Close())
 		s.disk = s.disk.CrashClean()
@@ -83,7 +89,7 @@ func (s *standalone) interrupt(kill bool) {
 		_ = s.node.Drain(context.Background(), 0, time.Second, nil) // late clients are disconnected
 	}
 	require.NoError(s.t, s.node.Close())
-	testenv.Sleep(time.Second)
+	testenv.Sleep(after)
 	s.start()
 }
 
@@ -115,6 +121,18 @@ func (c cluster) spread(partitions int) {
 			c.Transfer(Topic, uint32(p), to)
 		}
 	}
+}
+
+func (c cluster) blackout(d time.Duration) {
+	for _, n := range c.Nodes {
+		n.Kill()
+	}
+	testenv.Sleep(d)
+	for i, n := range c.Nodes {
+		n.Start()
+		c.started(i, n.Process)
+	}
+	c.Settle()
 }
 
 // interrupt leaves the node down until the next call.

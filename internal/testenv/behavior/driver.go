@@ -105,6 +105,7 @@ const (
 	Statuses   Feature = "statuses"                // Interface.Status and Worker.Results
 	JobControl Feature = "job control"             // what 0.4.0 lacks: Lookup.Cancel, and the settings from fair to retain
 	Following  Feature = "following a job"         // what 0.5.0 lacks: Lookup.Follow, IDs with a time, and the types of jobs
+	Outages    Feature = "outlasting outages"      // the worker repeats its requests, and reclaims its jobs
 )
 
 // Message is what a driver publishes.

@@ -47,7 +47,9 @@ func TestBehaviorOverHTTP(t *testing.T) {
 			Route{Name: r.name + "-text", Accepts: utf8.ValidString, Send: send(r.text, func(v string) string { return v })},
 			Route{Name: r.name + "-base64", Send: send(r.base64, func(v string) string { return base64.StdEncoding.EncodeToString([]byte(v)) })})
 	}
-	Run(t, Interface{Driver: httpDriver{}, Status: statusOverHTTP, Routes: routes, Serve: func(n *node.Node, l net.Listener) { api.Serve(n, l) }})
+	Run(t, Interface{Driver: httpDriver{}, Status: statusOverHTTP, Routes: routes,
+		Lacks: map[Feature]string{Outages: "that is up to the program; the Python and TypeScript clients do it"},
+		Serve: func(n *node.Node, l net.Listener) { api.Serve(n, l) }})
 }
 
 type httpDriver struct{}

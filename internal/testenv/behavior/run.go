@@ -17,7 +17,7 @@ type testCase struct {
 }
 
 func (in Interface) cases() []testCase {
-	cases := slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases, controlCases, handleCases)
+	cases := slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases, controlCases, handleCases, outageCases)
 	if in.Handlers {
 		cases = append(cases, handlerCases...)
 	}

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
@@ -115,6 +116,15 @@ func (p *processes) restart() {
 			p.servers[i] = system.Serve(p.T, p.binary, p.args[i]...)
 		}
 	}
+}
+
+func (p *processes) blackout(d time.Duration) {
+	for _, n := range p.servers {
+		n.Kill()
+	}
+	time.Sleep(d)
+	p.restart()
+	p.leaders(Topic)
 }
 
 // interrupt leaves a node of a cluster down until the next call.

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -196,6 +197,27 @@ var faultCases = []testCase{
 		s.work(Worker{})
 		s.awaitCounts("q", counts{Acked: 1})
 		s.ran("a#1")
+	}},
+
+	{"a worker returns its running job if it receives that again", nil, func(s *scene) {
+		lease := s.outageLease()
+		s.queue("q", "visibility="+lease.String(), "backoff_min=0")
+		job := s.publish(Message{Value: "a"})
+		var returned atomic.Bool
+		s.proxy(func(w http.ResponseWriter, r *http.Request, broker http.Handler) {
+			route := routeOf(r)
+			if route == "release" {
+				returned.Store(true)
+			}
+			if route == "extend" && !returned.Load() {
+				loseRequest(w, r, broker)
+			}
+			pass(w, r, broker)
+		})
+		s.work(Worker{Slots: 2, Start: always(Step{Takes: 3 * lease})})
+		s.awaitCounts("q", counts{Acked: 1})
+		s.ran("a#1")
+		s.status(Lookup{Receipt: job}, "acked", 1)
 	}},
 
 	{"a snooze is a retry during an upgrade", nil, func(s *scene) {

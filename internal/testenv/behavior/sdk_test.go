@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/base/releases"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
@@ -120,6 +121,7 @@ func (k sdk) testOldBroker(t *testing.T, release releases.Release, binary string
 	if soak.Enabled() {
 		cases = slices.Concat(batchCases, in.cases())
 	}
+	cases = slices.DeleteFunc(cases, func(c testCase) bool { return release.Level < meta.LevelReclaim && slices.Contains(c.needs, Outages) })
 	if release.Level == levelOf040 {
 		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, JobControl) })
 	}

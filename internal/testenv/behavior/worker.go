@@ -15,6 +15,7 @@ type process struct {
 	mu     sync.Mutex
 	conns  []net.Conn // guarded by mu
 	killed bool       // guarded by mu
+	cutOff bool       // guarded by mu
 }
 
 // work starts a worker, by default on the queue q with one slot and jobs that take a few milliseconds.
@@ -59,7 +60,7 @@ func (s *scene) workAs(p *process, w Worker) {
 func (p *process) adopt(conn net.Conn) (net.Conn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.killed {
+	if p.killed || p.cutOff {
 		return nil, cmp.Or(conn.Close(), net.ErrClosed)
 	}
 	p.conns = append(p.conns, conn)
@@ -71,6 +72,21 @@ func (p *process) kill() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.killed = true
+	p.disconnect()
+}
+
+// cut closes the worker's connections and refuses new ones, or with false, accepts them again.
+func (p *process) cut(off bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.cutOff = off
+	if off {
+		p.disconnect()
+	}
+}
+
+// disconnect closes the worker's connections. mu is held.
+func (p *process) disconnect() {
 	for _, conn := range p.conns {
 		_ = conn.Close() // the worker may have closed it
 	}

@@ -31,6 +31,9 @@ const (
 	shortGrace = 500 * time.Millisecond
 	// pruneEvery bounds how long an ended session stays listed, because its ID can be reused.
 	pruneEvery = time.Second
+	// The bounds of the pause after a failed start, which doubles with each further one.
+	minStartPause = 100 * time.Millisecond
+	maxStartPause = 10 * time.Second
 )
 
 // Runner runs a command line for messages. It is safe for concurrent use.
@@ -49,7 +52,22 @@ type Runner struct {
 	mu       sync.Mutex
 	sessions []int       // IDs of the sessions that may have processes
 	pruning  *time.Timer // nil = no prune is scheduled
+
+	startPause time.Duration // after the next failed start; 0 = no command has started yet
 }
+
+// StartError is a failed start after commands have started, for example for lack of memory or processes. The caller
+// should try again after Pause.
+type StartError struct {
+	Err   error
+	Pause time.Duration
+}
+
+// Error implements error.
+func (e *StartError) Error() string { return "the command cannot start: " + e.Err.Error() }
+
+// Unwrap returns the cause.
+func (e *StartError) Unwrap() error { return e.Err }
 
 // NewRunner returns a runner that must be closed. The commands write to stdout and c.Stderr. Closing abort, which may
 // be nil, shortens the time between SIGTERM and SIGKILL.
@@ -77,7 +95,7 @@ type Result struct {
 // Run runs the command with sh, with the message's value on standard input and its other details in the environment.
 // When ctx ends, the command and its children get SIGTERM and then SIGKILL.
 //
-// Errors: the command could not be started.
+// Errors: the command could not be started; a *StartError if that may pass.
 func (r *Runner) Run(ctx context.Context, m *client.Record, env ...string) (Result, error) {
 	if err := ctx.Err(); err != nil {
 		return Result{}, err
@@ -155,8 +173,15 @@ func (r *Runner) start(cmd *exec.Cmd) error {
 		return err
 	}
 	if err := cmd.Start(); err != nil {
-		return err
+		// The message's key can make the environment too large, which no retry changes.
+		if r.startPause == 0 || errors.Is(err, syscall.E2BIG) {
+			return err
+		}
+		failed := &StartError{Err: err, Pause: r.startPause}
+		r.startPause = min(2*r.startPause, maxStartPause)
+		return failed
 	}
+	r.startPause = minStartPause
 	r.sessions = append(r.sessions, cmd.Process.Pid)
 	if r.pruning == nil {
 		r.pruning = time.AfterFunc(pruneEvery, r.prune)

@@ -1,0 +1,125 @@
+package queue
+
+import (
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/reclaim"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file keeps jobs with workers that could not reach the broker. If the broker was down, Prolong gives them time
+// to return. If only the link was, their leases have run out, and Reclaim undoes that.
+
+// The bounds of the time that Prolong gives. Clients reconnect within the lower one. The upper one limits how long a
+// change of leader delays the jobs of a dead worker.
+const (
+	minOutageGrace = 5 * time.Second
+	maxOutageGrace = 30 * time.Second
+)
+
+// Prolong reports that consumers could not extend their leases until now. Each earlier lease then lasts for at
+// least the visibility timeout, within the bounds above. Nothing is logged, because the next replay prolongs them again.
+func (q *Queue) Prolong(now int64) {
+	grace := min(max(time.Duration(q.c.Visibility), minOutageGrace), maxOutageGrace)
+	until := addSaturating(now, int64(grace))
+	for _, h := range q.leases {
+		if h.since < now && h.due < until {
+			h.due = until
+			q.deadlines.fix(h)
+		}
+	}
+}
+
+// lostBy names the lease that a message lost last. The zero value means that the message cannot be reclaimed.
+type lostBy struct{ consumer, lease uint64 }
+
+// Reclaim gives a message back to the consumer whose lease on it ran out, without counting an attempt. it has a lease
+// from package reclaim. An ack takes effect here, and done is true. For any other verb, the caller passes the item to
+// Settle, which finds the lease if rec has a grant. settled must be logged before rec.
+//
+// Nothing is reclaimed if the message has ended, another consumer holds it or has failed it since, or another message
+// has taken its place under a limit. A pause does not matter, because no job starts.
+func (q *Queue) Reclaim(r LeaseRequest, it *protocol.SettleItem, now int64, rec *protocol.LeaseRecord, settled *protocol.SettleRecord) (done bool) {
+	last := q.history[it.Base]
+	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: last.holder,
+		Deadline: uint64(addSaturating(now, q.c.Visibility)), Grants: rec.Grants[:0]}
+	// A later lease of the consumer may have run out too, if the message was sent again while the link was down.
+	own := last.lostBy.consumer == r.Consumer && reclaim.Sequence(it.Lease) <= reclaim.Sequence(last.lostBy.lease)
+	if !own || it.Records > 1 || q.leases[it.Lease] != nil {
+		return false
+	}
+	q.releaseRedelivery(r.Consumer, it.Base, now, settled)
+	if it.Verb == protocol.SettleAck {
+		ack := protocol.Settled{Verb: protocol.SettledAcked, At: uint64(now), Reason: it.Reason}
+		return q.settleOne(it.Base, stateReady|stateDelay, ack, settled)
+	}
+	found := q.piecesIn(it.Base, it.Base+1, stateReady|stateDelay)
+	if len(found) == 0 || found[0].attempts == 0 || !q.hasRoomFor(r.Consumer) {
+		return false
+	}
+	p := found[0]
+	r.Holder = last.holder
+	r.CheckRedrives = false // it was checked before it began to run
+	g := leaseCall{LeaseRequest: r, now: now, left: 1, consumer: q.ensureConsumer(r.Consumer), rec: rec, reclaimed: it.Lease}
+	defer q.dropIfIdle(g.consumer)
+	switch {
+	case p.state == stateDelay:
+		q.reletRetrying(&g, &p)
+	case p.state == stateAside && q.turns() == nil: // another message has its key
+	default:
+		q.reletPiece(&g, &p)
+	}
+	return false
+}
+
+// reletRetrying is reletPiece for a message in its retry delay. If its key is at the limit, the delay goes on.
+func (q *Queue) reletRetrying(g *leaseCall, p *piece) {
+	if q.ordered != nil && g.Key != nil && !q.lockHeldKeys(g) {
+		return
+	}
+	if !q.LimitsKeys() || g.Key == nil || q.holdsKey(p.base) {
+		p.attempts-- // grantPiece adds one
+		q.grantPiece(g, p)
+		return
+	}
+	hash, keyed := g.Key(p.base)
+	k := q.ordered.keys[hash]
+	if g.readFailed() || keyed && k != nil && k.locks >= q.ordered.limit {
+		return
+	}
+	q.detach(p)
+	q.requeue(p.lane, p.base, p.end, p.attempts)
+	p.state, p.hold = stateReturned, nil
+	q.reletPiece(g, p)
+}
+
+// holdsKey reports whether a message counts toward the limit of its key. The queue uses keys.
+func (q *Queue) holdsKey(offset uint64) bool {
+	_, locked := q.ordered.locks[offset]
+	return locked
+}
+
+// hasRoomFor reports whether the limits on leased messages allow the consumer one more.
+func (q *Queue) hasRoomFor(consumer uint64) bool {
+	return q.holds < MaxHolds && int(q.leased) < q.c.MaxInFlight && q.InFlight(consumer) < q.c.ConsumerInFlight
+}
+
+// releaseRedelivery takes back a message that was leased again to the consumer that still runs it.
+func (q *Queue) releaseRedelivery(consumer, offset uint64, now int64, rec *protocol.SettleRecord) {
+	lease, holder := q.LeaseOf(offset)
+	if holder != consumer || reclaim.Is(lease, offset) {
+		return
+	}
+	release := protocol.SettleItem{Verb: protocol.SettleRelease, Lease: lease, Base: offset, Records: 1}
+	_ = q.Settle(consumer, &release, now, rec) // the consumer holds that lease
+}
+
+// endClaims keeps the messages of p from being reclaimed.
+func (q *Queue) endClaims(p *piece) {
+	for offset := p.base; offset < p.end && len(q.history) > 0; offset++ {
+		if info := q.history[offset]; info.lostBy != (lostBy{}) {
+			info.lostBy = lostBy{}
+			q.history[offset] = info
+		}
+	}
+}

@@ -1,0 +1,132 @@
+package queue
+
+import (
+	"context"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/reclaim"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file keeps started deliveries whose leases may have run out while the broker could not be reached. Each moves
+// to a lease of its own from package reclaim, which the broker grants unless another consumer has taken the message.
+
+// inDoubt reports whether the broker may have ended l for lack of contact. An extension is requested when half of the
+// visibility is left, so one that is unanswered at a quarter is late. The caller holds mu.
+func (l *lease) inDoubt(now int64) bool {
+	return l.interrupted || l.deadline-now <= int64(l.part.visibility)/4
+}
+
+// keptInDoubt reports whether the application still works on d or settles it, although its lease is in doubt. The
+// caller holds mu.
+func (d *Delivery) keptInDoubt(now int64) bool {
+	started := d.state == seen || d.state == settling && d.act.byApp
+	return started && !d.freed && !d.lost() && d.deadline > now && d.n == 1 && d.lease.inDoubt(now)
+}
+
+// leaseID returns the lease that a settlement of d names. A delivery that was given up reclaims nothing, because its
+// message may be running here again. The caller holds mu.
+func (d *Delivery) leaseID() uint64 {
+	if d.lost() && d.lease.replaces != 0 {
+		return d.lease.replaces
+	}
+	return d.lease.id
+}
+
+// moveToReclaim gives d the lease that reclaims it, and reports whether it did. The caller holds mu.
+func (c *consumer) moveToReclaim(d *Delivery, now int64) bool {
+	old := d.lease
+	if old.replaces != 0 || !d.keptInDoubt(now) {
+		return false
+	}
+	c.leaveLease(d)
+	d.lease = &lease{id: reclaim.Lease(old.id, d.base), base: d.base, part: old.part, replaces: old.id,
+		deadline: old.deadline, needed: d.deadline, interrupted: true}
+	c.joinLease(d)
+	return true
+}
+
+// reclaimOrLose handles a lease that the broker has ended. The caller holds mu, and calls send afterwards.
+func (c *consumer) reclaimOrLose(l *lease, err error) {
+	now := c.now()
+	for _, d := range c.held {
+		// Without sendConn, activate requests the extension.
+		if d.lease == l && c.moveToReclaim(d, now) && d.state == seen && c.sendConn != nil {
+			c.requestExtension(d.lease, now)
+		}
+	}
+	c.lose(l, err)
+}
+
+// retargetLost points a settle that got LEASE_LOST at the lease that reclaims its delivery, and reports whether it
+// should be sent again. The caller holds mu.
+func (c *consumer) retargetLost(s *settle) bool {
+	if s.d == nil || !s.byApp {
+		return false
+	}
+	c.moveToReclaim(s.d, c.now())
+	if s.d.lost() || s.lease == s.d.lease.id {
+		return false
+	}
+	s.lease = s.d.lease.id
+	if s.extends != nil {
+		s.extends = s.d.lease
+	}
+	return true
+}
+
+// loseUnresumed handles the leases of a partition in which the broker has resumed none. The caller holds mu.
+func (c *consumer) loseUnresumed(p *queuePart) {
+	now := c.now()
+	c.renew(now, false) // connecting may have taken long
+	for _, l := range slices.Clone(c.leases) {
+		// For a lease that reclaims already, its next extension or settlement decides.
+		if l.part == p && l.replaces == 0 {
+			c.reclaimOrLose(l, &protocol.Error{Code: protocol.LeaseLost, Detail: "the connection was lost for too long"})
+		}
+	}
+	// Their first try would fail, and the broker could deliver the messages again before the second.
+	for _, s := range p.pending.All() {
+		if s.d != nil && s.extends == nil && s.d.keptInDoubt(now) {
+			s.lease = s.d.lease.id
+		}
+	}
+}
+
+// confirmLeases extends the leases that are in doubt before a transaction, which cannot reclaim a message itself.
+func confirmLeases(ctx context.Context, list []*Delivery) {
+	for _, d := range list {
+		c := d.from
+		c.mu.Lock()
+		inDoubt := c.cfg.Extend > 0 && d.keptInDoubt(c.now())
+		c.mu.Unlock()
+		if inDoubt {
+			_ = d.Extend(ctx, 0) // the transaction fails for the same reason
+		}
+	}
+}
+
+// address names a message.
+type address struct {
+	part   *queuePart
+	offset uint64
+}
+
+// runningInDoubt returns the messages that may arrive again although the application has them, if fresh has any
+// redelivery. The caller holds mu.
+func (c *consumer) runningInDoubt(fresh []*Delivery) (running map[address]bool) {
+	if !slices.ContainsFunc(fresh, func(d *Delivery) bool { return d.Attempt > 1 }) {
+		return nil
+	}
+	now := c.now()
+	for _, d := range c.held {
+		if !d.keptInDoubt(now) {
+			continue
+		}
+		if running == nil {
+			running = map[address]bool{}
+		}
+		running[address{d.lease.part, d.base}] = true
+	}
+	return running
+}
