@@ -245,7 +245,7 @@ func (g *coordinator) joinClassic(now int64, q *groupcall.Request) groupcall.Out
 }
 
 // admitNative refuses a native member while the group is a classic one. A gateway of release 0.3.0 has no other kind of
-// member, so the classic ones make way while it repeats its join (decision 197); mu is held.
+// member, so the classic ones make way while it repeats its join (docs/design/gateway.md#assignors); mu is held.
 func (g *coordinator) admitNative(now int64, oldGateway bool) error {
 	c := &g.classic
 	status := c.Status()

@@ -48,7 +48,7 @@ const (
 
 	// Folio is the intended size in bytes of a file's page cache folios. Linux sizes a folio by the first write that
 	// touches it. Many small folios are expensive to manage, and large ones make each later write expensive
-	// (docs/decisions/0030).
+	// (docs/design/logs.md#preallocation).
 	Folio = 128 << 10
 )
 

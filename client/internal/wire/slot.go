@@ -1,8 +1,8 @@
 package wire
 
 // Slot is inline storage for a slice of one element, inside the struct that owns the slice. It saves a cache miss: a
-// connection that sends rarely has no data in the CPU caches, and pays for each object that it touches (decision
-// 0033).
+// connection that sends rarely has no data in the CPU caches, and pays for each object that it touches
+// (docs/design/connections.md#many-connections).
 //
 // Ownership: a Slot backs one slice, which must be cloned before it is passed to another owner. The enclosing struct
 // must not be copied after first use.

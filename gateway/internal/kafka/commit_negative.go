@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// noOffsetMark begins the metadata of a position that Kafka clients read as "no offset" (decision 239). It is not UTF-8,
-// which Kafka requires of metadata.
+// noOffsetMark begins the metadata of a position that Kafka clients read as "no offset"
+// (docs/design/gateway.md#topic-configs). It is not UTF-8, which Kafka requires of metadata.
 const noOffsetMark = "\xffkafka-no-offset\xff"
 
 // resolveNegative converts the negative offsets of a commit, which the broker cannot store, and returns the positions that

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file decides how the batches of producers are stored (decision 330).
+// This file decides how the batches of producers are stored (docs/design/gateway.md#compressed-batches).
 
 const (
 	compressionType = "compression.type"

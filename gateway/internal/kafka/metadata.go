@@ -134,7 +134,8 @@ func metadataErrorCode(err error) int16 {
 const firstUnlisted = 1001
 
 // describe presents the replicas of a partition with the IDs of gateways, since clients must connect only to those. The
-// counts are true, and the IDs name no node (decision 167). The leader comes first, where tools expect the preferred one.
+// counts are true, and the IDs name no node (docs/design/gateway.md#replicas-and-lists). The leader comes first, where
+// tools expect the preferred one.
 func (up nodes) describe(topic string, partition int32, count clusterinfo.ReplicaCount) kmsg.MetadataResponseTopicPartition {
 	leader := up.choose(topic, partition)
 	ids, first := make([]int32, max(count.Replicas, count.Up, count.InSync)), slices.Index(up, leader)

@@ -197,8 +197,8 @@ func (b *batch) judgeStored() (again bool) {
 //	either       any other                                   a gap, or a forgotten duplicate  OUT_OF_ORDER_SEQUENCE_NUMBER
 func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	expected := uint32(e.From)
-	// The partition has forgotten a producer whose batches this gateway has acknowledged (decision 151), or it was
-	// restored from a backup that has only the earlier ones.
+	// The partition has forgotten a producer whose batches this gateway has acknowledged
+	// (docs/design/gateway.md#lost-state), or it was restored from a backup that has only the earlier ones.
 	restored := b.topicID != b.line.storedIn && int32(b.line.next-expected) > 0
 	forgotten := (expected == 0 || restored) && b.numbering == byClient && b.from == b.line.stored && !b.duplicate && b.Flags == 0
 	if forgotten {

@@ -28,7 +28,7 @@ var errManyNames = errors.New("too many failed logins with other user names from
 
 // throttle passes on few of the logins that are likely to fail. The broker limits wrong passwords for each user at an
 // address, and failing user names for each address. All clients share the gateway's address, so the gateway keeps those
-// that fail below both limits (decision 169). It is safe for concurrent use.
+// that fail below both limits (docs/design/gateway.md#logins). It is safe for concurrent use.
 type throttle struct {
 	mu         sync.Mutex // guards the entries
 	passwords  native.Table[applicant, failures]

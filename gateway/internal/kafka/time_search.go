@@ -19,7 +19,7 @@ type logName struct {
 }
 
 // timeSearch is a search for the first record whose timestamp is at least millis. The broker indexes only the time of the
-// append, so the gateway reads the timestamps (decision 170).
+// append, so the gateway reads the timestamps (docs/design/gateway.md#searching-by-time).
 type timeSearch struct {
 	logName
 	millis int64

@@ -37,7 +37,8 @@ func (x *exchange) readVerified() ([]byte, error) {
 	return body, err
 }
 
-// authenticate verifies the signature, and bounds the rate of wrong ones without refusing a right one (decision 169).
+// authenticate verifies the signature, and bounds the rate of wrong ones without refusing a right one
+// (docs/design/gateway.md#logins).
 func (x *exchange) authenticate(body []byte) error {
 	if x.peer.proven != x.key {
 		// A host has one place in the key's line, however many connections it opens.

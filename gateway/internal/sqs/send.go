@@ -203,7 +203,7 @@ func (x *exchange) traceID() string {
 
 // send stores the valid entries, with one run for the immediate and one for the delayed messages of each partition.
 func (x *exchange) send(q *queue, entries []sendEntry) ([]outgoing, error) {
-	if q.fifo() && q.topic.Partitions > 1 { // decision 145
+	if q.fifo() && q.topic.Partitions > 1 { // see docs/design/gateway.md#fifo-queues
 		return nil, unsupportedOperation.errorf("The topic %s has %d partitions, and a FIFO queue keeps order only with one. Receive its remaining messages, then delete the queue and create it again.",
 			q.name, q.topic.Partitions)
 	}

@@ -14,7 +14,8 @@ import (
 )
 
 // twins are the two subscriptions of a dead-letter topic that is also an SQS queue. A letter that one of them removes
-// is acked in the other, with an ordinary SETTLE record in the same append. Decision 171 has the reasons.
+// is acked in the other, with an ordinary SETTLE record in the same append. See
+// docs/design/gateway.md#sqs-dead-letters.
 //
 // Ownership: guarded by state.mu.
 type twins struct {

@@ -42,7 +42,7 @@ func (c *call) replicaDescriber() func(*broker.Topic) clusterinfo.TopicReplicas 
 	}
 	return func(t *broker.Topic) clusterinfo.TopicReplicas {
 		partitions := count(t)
-		for i := range partitions { // a replica for which there is no node is missing (decision 167)
+		for i := range partitions { // a replica for which there is no node is missing (docs/design/gateway.md#replicas-and-lists)
 			partitions[i].Replicas = max(partitions[i].Replicas, uint8(t.Settings().Replicas))
 		}
 		return clusterinfo.TopicReplicas{Name: t.Name(), ID: t.ID(), Partitions: partitions}

@@ -1,5 +1,6 @@
 // Package sharegroup is the coordinator's part of Kafka's share groups: their members, their configs and the reset of
-// their offsets. A share group's messages belong to a queue of its name on each topic (decision 296).
+// their offsets. A share group's messages belong to a queue of its name on each topic
+// (docs/design/gateway.md#share-groups).
 package sharegroup
 
 import (

@@ -26,7 +26,8 @@ const (
 	NotEmpty      Outcome = "not_empty"
 )
 
-// ConfigTopic has a subscription for each group with configs, which are that subscription's labels (decision 296).
+// ConfigTopic has a subscription for each group with configs, which are that subscription's labels
+// (docs/design/gateway.md#share-groups).
 const ConfigTopic = "__group_configs"
 
 // RefuseConfigTopic returns an error for ConfigTopic, which clients must not use as a topic of their own.
