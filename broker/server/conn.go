@@ -93,6 +93,7 @@ type conn struct {
 
 	// atomic, written by any goroutine
 	lastOpcode     atomic.Uint32 // opcode of the last request
+	changesOwnUser atomic.Bool   // the current request may revoke the connection's credential
 	numHandles     atomic.Int64  // len(handles)
 	numConsumers   atomic.Int64  // queue subscriptions, including those in unsubscribed
 	numMemberships atomic.Int64  // len(memberships)

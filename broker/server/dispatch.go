@@ -103,6 +103,7 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 		c.session().Audit(r.forService(), reply, c.peer)
 	}
 	if c.gate != nil { // the access table may have changed since the request was authorized
+		c.changesOwnUser.Store(false)
 		if err := c.reviewRights(); err != nil {
 			return err
 		}
@@ -154,6 +155,7 @@ func (c *conn) dispatch(r *request) (message, error) {
 
 // route runs an admitted request with do, or on other nodes.
 func (c *conn) route(r *request, do handler) (message, error) {
+	c.noteOwnChange(r)
 	if c.cluster != nil {
 		return c.dispatchInCluster(r, do)
 	}

@@ -77,7 +77,17 @@ func (s *Server) applyRights() {
 			c.endForbidden(v)
 			continue
 		}
-		c.closeWithError(gate.Gone(i.User))
+		if !c.changesOwnUser.Load() { // otherwise its reader closes it, after the response
+			c.closeWithError(gate.Gone(i.User))
+		}
+	}
+}
+
+// noteOwnChange keeps the connection open until the response if a request changes the connection's own user.
+func (c *conn) noteOwnChange(r *request) {
+	switch r.opcode {
+	case protocol.OpUserPut, protocol.OpUserDelete, protocol.OpTokenPut:
+		c.changesOwnUser.Store(string(r.key) == c.user())
 	}
 }
 

@@ -2,6 +2,7 @@ package cluster_test
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -135,4 +136,22 @@ func TestARestartedNodeWithAFullDiskAcceptsLoginsAfterAWhile(t *testing.T) {
 		_, err = c.Nodes[2].Client(asRoot).Ping(t.Context())
 		require.NoError(t, err)
 	}, options)
+}
+
+func TestAChangeOfTheOwnPasswordIsAnsweredBeforeTheConnectionCloses(t *testing.T) {
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		for i, node := range c.Nodes {
+			name := fmt.Sprint("admin", i)
+			user := newUser(access.RoleAdmin)
+			user.Password = new("the old password")
+			_, err := node.Client(asRoot).PutUser(t.Context(), name, user)
+			require.NoError(t, err)
+			own := node.Client(client.User(name, "the old password"))
+			_, err = own.PutUser(t.Context(), name, access.UserChange{Password: new("the new password")})
+			require.NoError(t, err)
+			c.Settle()
+			_, err = own.Ping(t.Context())
+			require.ErrorIs(t, err, protocol.Unauthenticated)
+		}
+	}, clustertest.WithAuth(t))
 }
