@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/runflag"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -321,6 +322,9 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	r.sentAt, l.released = now, false
 	if l.p.cfg.redriveTo != 0 {
 		r.Flags = protocol.RunRedrive
+	}
+	if l.p.cfg.converted {
+		r.Flags |= runflag.Converted
 	}
 	l.num.runOrdinal++
 	for l.fits(r) && l.limitRun(r) {

@@ -231,21 +231,6 @@ type redriveTarget struct {
 	err        error // why the topic could not be described
 }
 
-// fitsOnlyAsLZ4 reports whether m exceeds the size limit, but is accepted in an LZ4 frame of its own. A Kafka producer
-// can store such a message.
-func (t redriveTarget) fitsOnlyAsLZ4(m *Message) bool {
-	if uint64(m.size()) <= t.maxMessage || !t.keepsLZ4 {
-		return false
-	}
-	var alone protocol.Batch
-	headers, err := appendHeaders(nil, m.Headers)
-	if err != nil || alone.Add(m.Key, m.Value, headers) != nil {
-		return false
-	}
-	frame, ok := protocol.AppendLZ4(nil, alone.Seal(), nil)
-	return ok && uint64(len(protocol.Frame(frame).Body())) <= t.maxMessage
-}
-
 // partition redrives the letters of a partition that were ready at the start, a page at a time.
 func (r *redrive) partition(ctx context.Context, part *protocol.SubscriptionPartition) error {
 	for from := part.Start; !r.limitReached(); {
@@ -336,7 +321,7 @@ func (r *redrive) check(ctx context.Context, rec *Record) (topic string, err err
 		return "", err
 	}
 	target := r.target(ctx, m.Topic)
-	if uint64(m.size()) > target.maxMessage && !target.fitsOnlyAsLZ4(&m) {
+	if target.fit(&m) == doesNotFit {
 		return "", tooLarge(m.size(), uint32(target.maxMessage))
 	}
 	return m.Topic, target.schema.Check(m.Value)
@@ -731,9 +716,9 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 	target := r.target(ctx, m.Topic)
 	own, count := deadheader.CutRedriven(own)
 	m.Headers = headerList(own)
-	oversized := uint64(m.size()) > target.maxMessage
+	fit := target.fit(&m)
 	m.Headers = append(m.Headers, Header{HeaderRedriven, strconv.AppendUint(nil, count+1, 10)})
-	fits := uint64(m.size()) <= target.maxMessage || oversized && target.fitsOnlyAsLZ4(&m)
+	fits := fit != doesNotFit && target.fit(&m) == fit // the counter must not need a form that an older broker refuses
 	if headersSize(m.Headers) > protocol.MaxHeaders || !fits {
 		m.Headers = m.Headers[:len(m.Headers)-1]
 	}

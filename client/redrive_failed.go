@@ -38,7 +38,7 @@ func (r *redrive) addressee(ctx context.Context, topic string, letter *Record) (
 // producerKind is what differs between the producers of a redrive.
 type producerKind struct {
 	generation uint32 // of the addressee; 0 = all subscriptions
-	oversized  bool
+	fit        sizeFit
 }
 
 // producer returns the producer for a letter's message.
@@ -47,12 +47,14 @@ func (r *redrive) producer(ctx context.Context, m *Message, letter *Record) (*Pr
 	if err != nil {
 		return nil, err
 	}
-	kind := producerKind{generation, r.target(ctx, m.Topic).fitsOnlyAsLZ4(m)}
+	kind := producerKind{generation, r.target(ctx, m.Topic).fit(m)}
 	if p := r.producers[kind]; p != nil {
 		return p, nil
 	}
 	p, err := r.c.NewProducer(Durable(protocol.LevelDurable), WaitOnBacklog(), func(c *producerConfig) error {
-		c.redriveTo, c.oversized = generation, kind.oversized
+		c.redriveTo = generation
+		c.converted = kind.fit == fitsAsDeflate
+		c.oversized = kind.fit == fitsAsLZ4 || c.converted
 		c.openFlags = protocol.OpenNoCreate // the topic may be deleted during the redrive
 		return nil
 	})

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -159,6 +160,38 @@ func TestARecordThatFitsAsItWasSentIsStored(t *testing.T) {
 				require.Equal(t, kerr.MessageTooLarge.Code, s.produce(batchWith(fits)).ErrorCode)
 			})
 		}
+	}
+}
+
+func TestARecordThatFitsAsItWasSentIsRedriven(t *testing.T) {
+	const limit = 100_000
+	value := hexText(limit * 14 / 10)
+	for _, options := range []client.RedriveOptions{{}, {OnlyFailed: true}, {Atomic: true}} {
+		testenv.Run(t, func(t *testing.T) {
+			e := start(t)
+			e.createTopic("orders", 1, client.TopicMaxMessageBytes(limit))
+			e.createTopic("small", 1, client.TopicMaxMessageBytes(limit/2))
+			requireStoredAt(t, 0, e.socket().produce(batchWith(value).compressed(t, kgo.ZstdCompression())))
+			jobs, err := e.native.Queue("orders", "workers", client.BeginAt(protocol.Start))
+			require.NoError(t, err)
+			failNext := func() {
+				for job, err := range jobs.Deliveries(t.Context()) {
+					require.NoError(t, err)
+					require.True(t, value == string(job.Value))
+					require.NoError(t, job.Dead(t.Context(), "failed"))
+					break
+				}
+				testenv.Sleep(time.Minute)
+			}
+			failNext()
+
+			_, err = e.native.Redrive(t.Context(), "orders.dlq", client.RedriveOptions{Into: "small"})
+			require.ErrorIs(t, err, protocol.TooLarge)
+			stats, err := e.native.Redrive(t.Context(), "orders.dlq", options)
+			require.NoError(t, err)
+			require.EqualValues(t, 1, stats.Redriven)
+			failNext()
+		})
 	}
 }
 

@@ -1,4 +1,4 @@
-// Package runflag has the flags of a PRODUCE run that only the gateway sends. Package protocol has the others.
+// Package runflag has the flags of a PRODUCE run that only the gateway and redrives send. Package protocol has the others.
 package runflag
 
 // Converted says that the run was converted from a compressed batch that was within the topic's max_message_bytes. Its
