@@ -45,6 +45,7 @@ func kafkaFlags(fs *flag.FlagSet) newServer {
 	var connections int64
 	fs.StringVar(&c.Advertise, "kafka-advertise", "", "`HOST:PORT` at which Kafka clients reach this gateway; by default, the IP address that each connected to")
 	list := fs.String("kafka-gateways", "", "comma-separated `LIST` of the advertised addresses of all gateways, including this one")
+	fs.BoolVar(&c.FetchByID, "kafka-fetch-by-id", false, "offer Fetch by topic ID also to Kafka clients that are not known to need it")
 	cli.SizeVar(fs, &c.Memory, "kafka-memory", kafka.DefaultMemory, "`SIZE` of all Kafka requests and responses together")
 	cli.CountVar(fs, &connections, "kafka-connections", kafka.DefaultMaxConnections, "maximum `NUMBER` of Kafka connections")
 	return func(g *gateway, _ string) (server, error) {

@@ -101,6 +101,13 @@ var features = []struct {
 }
 
 func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kmsg.ApiVersionsResponse) error {
+	if r.ErrorCode != 0 {
+		// The request's version is too new, so it was not decoded. As in Kafka, only this API is listed (KIP-511). With
+		// the whole list, franz-go would not ask again, and so never name its software.
+		own := c.server.apis[q.Key()]
+		r.ApiKeys = []kmsg.ApiVersionsResponseApiKey{{ApiKey: own.key, MinVersion: own.min, MaxVersion: own.max}}
+		return nil
+	}
 	c.named, c.java = q.ClientSoftwareName != "", q.ClientSoftwareName == javaClient
 	c.librdkafka = isLibrdkafka(q.ClientSoftwareName)
 	c.codec = fetchCodec(q.ClientSoftwareName)
@@ -112,7 +119,7 @@ func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kms
 	for _, key := range slices.Sorted(maps.Keys(c.server.apis)) {
 		a := c.server.apis[key]
 		if key == kmsg.Fetch.Int16() {
-			a.max = newestFetch(q.ClientSoftwareName, a.max)
+			a.max = c.server.newestFetch(q)
 		}
 		r.ApiKeys = append(r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MinVersion: a.min, MaxVersion: a.max})
 	}

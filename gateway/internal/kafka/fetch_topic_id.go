@@ -3,11 +3,13 @@ package kafka
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/protocol"
@@ -19,6 +21,9 @@ import (
 const (
 	fetchByIDVersion = 13
 
+	// platformaticClient is the name of its software that @platformatic/kafka gives in ApiVersions.
+	platformaticClient = "platformatic-kafka"
+
 	// unknownIDPause is how long a connection does not search again for an ID that it could not find. A search lists all
 	// topics, and clients repeat a failed Fetch at once.
 	unknownIDPause = time.Second
@@ -26,13 +31,27 @@ const (
 
 var errUnknownTopicID = refuse(kerr.UnknownTopicID, "no topic that the user may describe has this ID")
 
-// newestFetch returns the highest version of Fetch to advertise to a client's software. franz-go never adopts the new ID
-// of a topic that is created again. Its programs would stop reading such a topic by ID, and have always continued by name.
-func newestFetch(software string, supported int16) int16 {
-	if software == franzClient {
-		return fetchByIDVersion - 1
+// newestFetch returns the highest version of Fetch to advertise to a client. Clients use the highest that they know, so
+// only those that need it are offered IDs. By ID, franz-go and some releases of librdkafka stop reading a topic that is
+// created again, and the gateway cannot always find the topic for a user who may not describe it.
+func (s *Server) newestFetch(q *kmsg.ApiVersionsRequest) int16 {
+	offeredToAll := s.config.FetchByID && q.ClientSoftwareName != franzClient
+	if offeredToAll || cannotFetchByName(q.ClientSoftwareName, q.ClientSoftwareVersion) {
+		return fetchByIDVersion
 	}
-	return supported
+	return fetchByIDVersion - 1
+}
+
+// cannotFetchByName reports whether a client's software sends a topic's ID where Fetch 12 has its name.
+func cannotFetchByName(software, version string) bool {
+	if software != platformaticClient {
+		return false
+	}
+	var major, minor int
+	if _, err := fmt.Sscanf(version, "%d.%d", &major, &minor); err != nil {
+		return true // all its releases can fetch by ID
+	}
+	return major < 2 || major == 2 && minor < 11
 }
 
 // topicNames remembers the names of topic IDs for all connections. An entry is only a hint, and grants no right. It saves

@@ -1,8 +1,10 @@
 package kafka
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -116,7 +118,7 @@ func TestFetchByIDNeedsTheRightToRead(t *testing.T) {
 		e := startGuarded(t, false)
 		e.publish(client.Message{Partition: client.Partition(0)})
 		id := e.idOf("orders")
-		ann := e.franz(withSCRAM("ann", annsPassword), kgo.SoftwareNameAndVersion("other", "1"))
+		ann := e.franz(withSCRAM("ann", annsPassword), kgo.SoftwareNameAndVersion(platformaticClient, "1.35.0"))
 		fetch := func() error {
 			r, err := ann.SeedBrokers()[0].Request(t.Context(), fetchByID(id, 0))
 			require.NoError(t, err)
@@ -143,13 +145,51 @@ func TestFetchByIDNeedsTheRightToRead(t *testing.T) {
 	})
 }
 
-// TestGroupFollowsATopicThatGrowsOrIsCreatedAgain shows what franz-go would lose.
-func TestFetchByIDIsOfferedToAllButFranzGo(t *testing.T) {
+func TestFetchByIDIsOfferedToClientsThatNeedIt(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
-		for software, want := range map[string]int16{"kgo": 12, javaClient: 13, "librdkafka": 13, "": 13} {
-			r := e.socket().ask(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: software}).(*kmsg.ApiVersionsResponse)
-			require.Contains(t, r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: kmsg.Fetch.Int16(), MinVersion: 4, MaxVersion: want}, software)
+		for _, c := range []struct {
+			software, version   string
+			byDefault, withFlag int16
+		}{
+			{"platformatic-kafka", "1.35.0", 13, 13},
+			{"platformatic-kafka", "2.7.0", 13, 13},
+			{"platformatic-kafka", "unknown", 13, 13},
+			{"platformatic-kafka", "2.11.0", 12, 13},
+			{"platformatic-kafka", "3.0.0", 12, 13},
+			{javaClient, "4.4.0", 12, 13},
+			{"librdkafka", "2.5.0", 12, 13},
+			{"other", "1.0", 12, 13},
+			{"kgo", "1.22.4", 12, 12},
+		} {
+			for flag, want := range map[bool]int16{false: c.byDefault, true: c.withFlag} {
+				e.gateways[0].Server.config.FetchByID = flag
+				q := &kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: c.software, ClientSoftwareVersion: c.version}
+				r := e.socket().ask(q).(*kmsg.ApiVersionsResponse)
+				require.Contains(t, r.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: kmsg.Fetch.Int16(), MinVersion: 4, MaxVersion: want}, "%v, flag %v", c, flag)
+				synctest.Wait()
+			}
 		}
+	})
+}
+
+func TestFranzGoUnderAnotherNameReadsATopicThatIsCreatedAgain(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		e.publish(client.Message{Value: []byte("old")}, client.Message{Value: []byte("old")})
+		consumer := e.franz(kgo.ConsumeTopics("orders"), kgo.SoftwareNameAndVersion("collector", "1"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+		poll(t, consumer, 2)
+
+		require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
+		e.createTopic("orders", 1)
+		e.publish(client.Message{Value: []byte("new")})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		var records []*kgo.Record
+		for len(records) == 0 && ctx.Err() == nil { // the deletion may be reported as an error first
+			records = consumer.PollFetches(ctx).Records()
+		}
+		require.Equal(t, []string{"new"}, valuesOf(records))
 	})
 }

@@ -43,6 +43,9 @@ type Config struct {
 	// DialGateway connects to another gateway to see whether it is up. The connection must have CloseWrite. Nil = TCP.
 	DialGateway func(ctx context.Context, addr string) (net.Conn, error)
 
+	// FetchByID advertises Fetch by topic ID also to clients that are not known to need it.
+	FetchByID bool
+
 	MaxConnections int          // 0 = DefaultMaxConnections
 	Memory         int64        // bytes of all requests and responses; 0 = DefaultMemory
 	Log            *slog.Logger // nil = no log

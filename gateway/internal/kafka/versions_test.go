@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -28,6 +29,16 @@ func TestNoResponseHasAFieldThatItsVersionLacks(t *testing.T) {
 				}
 			}
 		}
+	})
+}
+
+func TestAClientWithANewerApiVersionsLearnsWhichToUse(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := start(t).socket()
+		s.send(&kmsg.ApiVersionsRequest{Version: 5})
+		r := s.receive(&kmsg.ApiVersionsRequest{}).(*kmsg.ApiVersionsResponse)
+		require.Equal(t, kerr.UnsupportedVersion.Code, r.ErrorCode)
+		require.Equal(t, []kmsg.ApiVersionsResponseApiKey{{ApiKey: kmsg.ApiVersions.Int16(), MaxVersion: 4}}, r.ApiKeys)
 	})
 }
 

@@ -66,10 +66,10 @@ func (w *kafkaWorkload) fetchOptions() []kgo.Opt {
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()),
 	}
 	if w.On("kafka.fetch_by_id", 60) {
-		// franz-go is offered this version only under another name. With the minimum, it cannot fall back unnoticed.
+		// franz-go is offered this version only under the name of a client that needs it. With the minimum, it cannot fall back unnoticed.
 		byID := new(kversion.Versions)
 		byID.SetMaxKeyVersion(kmsg.Fetch.Int16(), 13)
-		options = append(options, kgo.SoftwareNameAndVersion("simulation", "1"), kgo.MinVersions(byID))
+		options = append(options, kgo.SoftwareNameAndVersion("platformatic-kafka", "1.35.0"), kgo.MinVersions(byID))
 		w.Reach("fetch by topic ID")
 	}
 	return options
