@@ -430,6 +430,26 @@ func TestFailedCreationLeavesNothing(t *testing.T) {
 	}
 }
 
+func TestTheNameOfAFailedCreationIsFreeOnceTheDiskWorks(t *testing.T) {
+	var failing atomic.Bool
+	b := open(t, options(vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
+		if failing.Load() && op.Kind == vfs.OpRename {
+			return syscall.EIO
+		}
+		return nil
+	})))
+	failing.Store(true)
+	_, err := b.Create("t", nil)
+	require.ErrorIs(t, err, syscall.EIO)
+	b.Tend(t.Context())
+	_, err = b.Topic("t")
+	require.ErrorIs(t, err, ErrDamagedTopic)
+
+	failing.Store(false)
+	b.Tend(t.Context())
+	publish(t, obtain(t, b, "t"), "a")
+}
+
 // TestPositionsInALostSuffixAreToldAsSuch cuts the power under a topic whose floor is written
 // until a suffix is lost.
 func TestPositionsInALostSuffixAreToldAsSuch(t *testing.T) {

@@ -377,14 +377,33 @@ func (b standalone) admitTopic(name string, s *Settings) error {
 	return nil
 }
 
-// undo reverts a creation that failed with err. If that fails too, the name is refused, because a second directory
-// with the same name would hide the first.
+// undo reverts a creation that failed with err. If that fails too, the name is refused until removeLeftovers
+// succeeds, because a second directory with the same name would hide the first.
 func (b standalone) undo(t *Topic, err error) error {
 	if left := b.removeDir(t.dir); left != nil {
 		err = errors.Join(err, left)
-		b.damaged.set(t.name, atTopic(t.name, fmt.Errorf("%w: a failed creation left %s: %w", ErrDamagedTopic, t.dir, left)))
+		b.damaged.set(t.name, atTopic(t.name, fmt.Errorf("%w: %w", ErrDamagedTopic, &leftover{t.dir, left})))
 	}
 	return atTopic(t.name, err)
+}
+
+// leftover is the directory of a topic whose creation has failed.
+type leftover struct {
+	dir string
+	why error // it could not be removed
+}
+
+func (l *leftover) Error() string { return fmt.Sprintf("a failed creation left %s: %v", l.dir, l.why) }
+func (l *leftover) Unwrap() error { return l.why }
+
+// removeLeftovers tries again to remove what failed creations have left, and frees their names.
+func (b *Broker) removeLeftovers() {
+	for name, reason := range b.damaged.reasons.Range {
+		left, found := errors.AsType[*leftover](reason.(error))
+		if found && b.removeDir(left.dir) == nil { // health goes on reporting a failure
+			b.damaged.reasons.CompareAndDelete(name, reason)
+		}
+	}
 }
 
 // room checks that n more partitions fit in the limit.

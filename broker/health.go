@@ -17,7 +17,7 @@ import (
 )
 
 // unservedTopics are the names that have a directory which is not served, each with the reason. The holder of
-// the broker's admin lock changes them; they are read without it, because it is held across disk writes.
+// the broker's admin lock adds them; they are read and freed without it, because it is held across disk writes.
 type unservedTopics struct{ reasons sync.Map }
 
 func (u *unservedTopics) set(name string, reason error) { u.reasons.Store(name, reason) }

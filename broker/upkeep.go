@@ -59,6 +59,7 @@ func (b *Broker) Tend(ctx context.Context) {
 			turn++
 		}
 	}
+	b.removeLeftovers()
 	b.coordinator.update()
 	b.rt.ReportExpired(false)
 }
