@@ -3,6 +3,7 @@ package partition
 import (
 	"errors"
 	"hash/maphash"
+	"math"
 	"slices"
 
 	"github.com/millrace-mq/millrace/storage"
@@ -17,6 +18,8 @@ const (
 	searchedTogether = 16 << 10
 	// The offsets that one step reads. Their number adapts, so that a step reads about backfillStepBytes.
 	firstSearchWindow, largestSearchWindow = 16, 16 << 10
+	// A window that has this many times the bytes of a step is abandoned, because its messages are far larger than the last ones.
+	oversizedWindow = 4
 )
 
 // redriveSearch is one pass over the log.
@@ -25,6 +28,7 @@ const (
 type redriveSearch struct {
 	first, end uint64 // the offsets that are still to be read
 	window     uint64
+	sawGap     bool // it has passed a message that is removed or damaged
 
 	unreached []uint64                  // the redriven jobs before end, ascending
 	open      map[uint64][]*redrivenJob // by the hash of the key: those whose originals are still to be found
@@ -58,9 +62,17 @@ func (s *redriveSearch) step(log *storage.Log, stepBytes int) error {
 	}
 	s.first = min(max(s.first, log.Start()), s.end)
 	from := s.end - min(s.window, s.end-s.first)
-	jobs, bytes, err := readKeyedJobs(log, from, s.end)
+	mostBytes := oversizedWindow * stepBytes
+	if s.window == firstSearchWindow {
+		mostBytes = math.MaxInt
+	}
+	jobs, bytes, err := s.readKeyedJobs(log, from, mostBytes)
 	if err != nil {
 		return err
+	}
+	if bytes > mostBytes {
+		s.window = firstSearchWindow
+		return nil
 	}
 	if bytes > stepBytes {
 		s.window = max(s.window/2, firstSearchWindow)
@@ -73,14 +85,26 @@ func (s *redriveSearch) step(log *storage.Log, stepBytes int) error {
 	}
 	s.giveUpFrom(from)
 	s.end = from
-	if from == s.first { // the remaining originals are gone, so any job of their keys is newer
-		s.giveUpFrom(0)
-		for _, open := range s.open {
-			s.decided = append(s.decided, open...)
-		}
-		clear(s.open)
+	if from == s.first {
+		s.finish()
 	}
 	return nil
+}
+
+// finish decides the jobs whose originals were not found. If those were removed, any job of their keys is newer. If the
+// search has read every message that the partition ever had, they come from another topic, and no job is known to be newer.
+func (s *redriveSearch) finish() {
+	s.giveUpFrom(0)
+	readAll := s.first == 0 && !s.sawGap
+	for _, open := range s.open {
+		for _, r := range open {
+			if readAll {
+				r.newest = keyedJob{}
+			}
+			s.decided = append(s.decided, r)
+		}
+	}
+	clear(s.open)
 }
 
 // giveUpFrom decides the unreached jobs from an offset on. They cannot be read, which their delivery reports.
@@ -96,7 +120,12 @@ func (s *redriveSearch) giveUpFrom(offset uint64) {
 func (s *redriveSearch) visit(job keyedJob) {
 	if last := len(s.unreached) - 1; last >= 0 && s.unreached[last] == job.offset {
 		s.unreached = s.unreached[:last]
-		s.open[job.key] = append(s.open[job.key], &redrivenJob{keyedJob: job})
+		r := &redrivenJob{keyedJob: job}
+		if job.published == 0 {
+			s.open[job.key] = append(s.open[job.key], r)
+		} else { // the queue took it for a redriven job because a read failed
+			s.decided = append(s.decided, r)
+		}
 		return
 	}
 	if job.published == 0 || s.open[job.key] == nil { // a redriven job replaces nothing
@@ -119,12 +148,12 @@ func (s *redriveSearch) visit(job keyedJob) {
 	}
 }
 
-// readKeyedJobs returns the jobs with a key in [from, end), and the bytes that it has read. It leaves out those that are
-// removed or damaged.
-func readKeyedJobs(log *storage.Log, from, end uint64) (jobs []keyedJob, bytes int, err error) {
+// readKeyedJobs returns the jobs with a key in [from, s.end), and the bytes that it has read. It leaves out those that are
+// removed or damaged, and stops when it has read more than mostBytes.
+func (s *redriveSearch) readKeyedJobs(log *storage.Log, from uint64, mostBytes int) (jobs []keyedJob, bytes int, err error) {
 	c := recordCursor{reader: log.FrameReader()}
 	defer c.reader.Close()
-	for offset := from; offset < end; offset++ {
+	for offset := from; offset < s.end && c.bytes <= mostBytes; offset++ {
 		record := c.at(offset)
 		if gap, compacted := errors.AsType[*storage.GapError](c.err); compacted {
 			offset = max(offset, gap.Next-1)
@@ -132,6 +161,7 @@ func readKeyedJobs(log *storage.Log, from, end uint64) (jobs []keyedJob, bytes i
 		if isDiskFailure(c.err) {
 			return nil, 0, c.err
 		}
+		s.sawGap = s.sawGap || c.err != nil
 		if record.Key != nil {
 			key := maphash.Comparable(keySeed, [2]uint64{maphash.Bytes(keySeed, record.Key), jobTypeOf(&record)})
 			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.publishedIndex(&record)})
