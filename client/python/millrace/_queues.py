@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, TypedDict, TypeVar, Unpack
 
 from ._client import Client, encode_settings
-from ._durations import Duration
+from ._durations import Duration, seconds
 from ._errors import Dead, MillraceError, not_sent, says_exists
 from ._http import Request, topic_path
 from ._threads import log
@@ -79,6 +79,20 @@ def checked_aliases(aliases: Sequence[str]) -> tuple[str, ...]:
     if isinstance(aliases, str) or not all(isinstance(alias, str) for alias in aliases):
         raise TypeError("aliases must be a list of names")
     return tuple(aliases)
+
+
+def with_defaults(settings: Settings, defaults: Settings) -> Settings:
+    """Returns the settings of a new queue. A default limit of the backoff gives way to the other, if that is set."""
+    merged = {**defaults, **settings}
+    try:
+        crossed = seconds(merged["backoff_min"]) > seconds(merged["backoff_max"])
+    except (KeyError, TypeError, ValueError):  # the broker judges what cannot be compared here
+        return merged
+    if crossed and "backoff_max" not in settings:
+        merged["backoff_max"] = merged["backoff_min"]
+    elif crossed and "backoff_min" not in settings:
+        merged["backoff_min"] = merged["backoff_max"]
+    return merged
 
 
 def new_id() -> str:
@@ -183,7 +197,8 @@ class Queues:
             log.warning("cannot apply the topic settings in the code to %s: %s", self.topic(queue), error)
 
     def _create(self, queue: str) -> None:
-        body = {"name": QUEUE, "settings": encode_settings({**self._defaults, **self._settings.get(queue, {})})}
+        settings = with_defaults(self._settings.get(queue, {}), self._defaults)
+        body = {"name": QUEUE, "settings": encode_settings(settings)}
         try:
             self.client._session().http.send(Request("POST", topic_path(self.topic(queue), "queues"), body))
         except MillraceError as error:

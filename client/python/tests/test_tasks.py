@@ -195,6 +195,24 @@ def test_the_command_serves_several_queues(millrace_client: Client, tmp_path: Pa
     assert settings("once").items() >= {"retain": "yes", "max_attempts": "1", "backoff_max": "2h"}.items()
 
 
+def test_one_limit_of_the_backoff_is_not_refused_for_the_default_of_the_other(millrace_client: Client) -> None:
+    def backoff(queue: str, **settings: str) -> tuple[str, str]:
+        Tasks(queues={queue: settings})._queues.prepare(queue)
+        applied = millrace_client.request("GET", f"/v1/topics/tasks.{queue}/queues/workers")["settings"]
+        return applied["backoff_min"], applied["backoff_max"]
+
+    millrace_client.ensure_queue("tasks.existing", "workers", backoff_max="6h")
+    assert backoff("existing", backoff_min="2h") == ("2h", "6h")
+    assert backoff("slow", backoff_min="2h") == ("2h", "2h")
+    assert backoff("fast", backoff_max="1s") == ("1s", "1s")
+    with pytest.raises(millrace.MillraceError, match="must not be longer"):
+        backoff("existing", backoff_min="7h")
+    with pytest.raises(millrace.MillraceError, match="must not be longer"):
+        backoff("both", backoff_min="2h", backoff_max="1h")
+    with pytest.raises(millrace.MillraceError, match="soon"):
+        backoff("invalid", backoff_min="soon")
+
+
 def test_the_command_with_threads(tmp_path: Path) -> None:
     other = add.enqueue(1)
     with running(sys.executable, "-m", "millrace", "test_tasks:app", "--threads", "--queue=once=2", "--timeout=0.1"):
