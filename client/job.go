@@ -35,8 +35,8 @@ func JobWithTicket(partition uint32, ticket uint64) Job {
 }
 
 // JobWithID names a message by its Message.ID, for as long as the topic's id_window, and after that while it is among
-// the oldest unfinished jobs. A UUID of version 7 that was made just before the publish lasts as long as the message.
-// Every partition is asked for it, unless InPartition chooses one.
+// the oldest unfinished jobs. A UUID of version 7 that was made just before the publish then finds the finished
+// job too, for as long as the message lasts. Every partition is asked, unless InPartition chooses one.
 func JobWithID(id string) Job {
 	return Job{lookup: jobwire.Lookup{Partition: protocol.AllPartitions, Offset: NoOffset, ID: id}, named: id != ""}
 }

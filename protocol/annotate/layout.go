@@ -357,7 +357,7 @@ var Messages = append([]MessageSpec{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "of the subscription", nil},
 		{"topicID", "u64", "", "UNKNOWN_JOB if the topic has another id; 0 = any", nil},
-		{"search", "u8", "", "flags. 1: look for forgotten ids around their times and among the unfinished jobs; 2: only close to their times; 4: follow redrives; 8: follow replacements. Release 0.5.0 takes any flag for 1", nil},
+		{"search", "u8", "", "flags. 1: look for a task's forgotten id around its time, and for any among the unfinished jobs; 2: look for a task's id, and only close to an id's time; 4: follow redrives; 8: follow replacements; 16: last of all, look for a UUID of version 7 around its time. Release 0.5.0 takes any flag for 1", nil},
 		{"jobs", "list", "", "at most 32", []MessageField{
 			{"offset", "u64", "", "", nil},
 			{"ticket", "u64", "", "", nil},

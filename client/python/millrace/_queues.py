@@ -96,10 +96,13 @@ def with_defaults(settings: Settings, defaults: Settings) -> Settings:
 
 
 def new_id() -> str:
-    """Returns a UUID of version 7 as 32 hexadecimal digits. It has the time, so the broker finds it after id_window."""
+    """Returns a UUID of version 8 as 32 hexadecimal digits.
+
+    It has the time, so the broker finds it after id_window. Its mark tells the broker that it names one job.
+    """
     milliseconds = time.time_ns() // 1_000_000
-    version, variant = 7, 2
-    return f"{milliseconds:012x}{version}{secrets.randbits(12):03x}{variant << 62 | secrets.randbits(62):016x}"
+    version_and_mark, variant = "86d7", 2
+    return f"{milliseconds:012x}{version_and_mark}{variant << 62 | secrets.randbits(62):016x}"
 
 
 def result_of(status: Status) -> Any:

@@ -44,28 +44,49 @@ func (p *Partition) searchIDs(ctx context.Context, log *storage.Log, m *jobwire.
 		}
 	}
 	p.unlockState()
-	limit, thorough := int(min(nearBytes, p.rt.scaled(searchBytes))), m.Search.Has(jobwire.ForgottenIDs)
-	if thorough {
-		limit = searchBytes
+	if err := s.searchByTime(ctx, m, jobwire.UniqueID); err != nil {
+		return nil, err
+	}
+	if m.Search.Has(jobwire.ForgottenIDs) {
+		if err := s.searchUnfinished(ctx, floor); err != nil {
+			return nil, err
+		}
+	}
+	if m.Search.Has(jobwire.TimedIDs) { // last, because the time leads to the first of the jobs that have had the ID
+		err = s.searchByTime(ctx, m, jobwire.TimedID)
+	}
+	return s.found, err
+}
+
+// searchByTime looks for the missing IDs of one kind around their times.
+func (s *idSearch) searchByTime(ctx context.Context, m *jobwire.Lookups, wanted jobwire.IDKind) error {
+	limit := searchBytes
+	if m.Search.Has(jobwire.NearbyIDs) {
+		limit = int(min(nearBytes, s.part.rt.scaled(searchBytes)))
 	}
 	for _, job := range m.Jobs {
-		if at, timed := jobwire.TimeOfID(job.ID); timed && s.missing[job.ID] {
+		if kind, at := jobwire.ParseID(job.ID); kind == wanted && s.missing[job.ID] {
 			if err := s.searchNear(ctx, job.ID, at, limit); err != nil {
-				return nil, p.at(err)
+				return s.part.at(err)
 			}
 		}
 	}
-	if len(s.missing) == 0 || !thorough {
-		return s.found, nil
+	return nil
+}
+
+// searchUnfinished looks for the missing IDs among the delayed messages, and in the backlog from floor on.
+func (s *idSearch) searchUnfinished(ctx context.Context, floor uint64) error {
+	if len(s.missing) == 0 {
+		return nil
 	}
-	s.reader = log.FrameReader()
+	s.reader = s.log.FrameReader()
 	defer s.reader.Close()
 	s.bytes = 0
-	if err := p.eachTicket(ctx, 0, s.searchTicket); err != nil { // first, because a ticket may fire meanwhile
-		return nil, err
+	if err := s.part.eachTicket(ctx, 0, s.searchTicket); err != nil { // first, because a ticket may fire meanwhile
+		return err
 	}
 	s.frames, s.bytes = 0, 0
-	return s.found, s.searchBacklog(ctx, floor)
+	return s.searchBacklog(ctx, floor)
 }
 
 // searchNear looks for the message with an ID among those that were published around a time.
@@ -81,7 +102,7 @@ func (s *idSearch) searchNear(ctx context.Context, id string, at time.Time, limi
 		if messages.Opcode() != protocol.ControlNone || !messages.HasIDs() { // a dead letter or a copy has only the header
 			return false
 		}
-		s.searchFrame(messages, func(offset uint64) (jobwire.Selector, bool) {
+		s.searchFrame(messages, id, func(offset uint64) (jobwire.Selector, bool) {
 			if delayed {
 				return jobwire.Selector{Offset: protocol.NoStop, Ticket: protocol.TicketOf(f)}, true
 			}
@@ -95,13 +116,14 @@ func (s *idSearch) goesOn() bool {
 	return len(s.missing) > 0 && s.frames < searchFrames && s.bytes < searchBytes
 }
 
-// searchFrame passes the offset of each message with a missing ID to locate, which may decline it.
-func (s *idSearch) searchFrame(f protocol.Frame, locate func(offset uint64) (jobwire.Selector, bool)) {
+// searchFrame passes the offset of each message with a missing ID to locate, which may decline it. Unless only
+// is empty, it ignores all other IDs.
+func (s *idSearch) searchFrame(f protocol.Frame, only string, locate func(offset uint64) (jobwire.Selector, bool)) {
 	for records := protocol.Records(f); records.Next(); {
 		r := &records.Record
 		s.bytes += protocol.RecordSize(r.Key, r.Value, r.Headers)
 		id, _ := r.Headers.Get(protocol.IDHeader)
-		if !s.missing[string(id)] {
+		if !s.missing[string(id)] || only != "" && only != string(id) {
 			continue
 		}
 		if job, ok := locate(r.Offset); ok {
@@ -115,7 +137,7 @@ func (s *idSearch) searchFrame(f protocol.Frame, locate func(offset uint64) (job
 func (s *idSearch) searchTicket(t schedule.Ticket) bool {
 	s.frames++
 	if f, err := readScheduled(s.reader, t); err == nil { // the scheduler reports a record that cannot be read
-		s.searchFrame(f, func(uint64) (jobwire.Selector, bool) {
+		s.searchFrame(f, "", func(uint64) (jobwire.Selector, bool) {
 			return jobwire.Selector{Offset: protocol.NoStop, Ticket: t.Index}, true
 		})
 	}
@@ -129,7 +151,7 @@ func (s *idSearch) searchBacklog(ctx context.Context, offset uint64) error {
 			offset++
 			continue
 		}
-		s.searchFrame(f, func(offset uint64) (jobwire.Selector, bool) {
+		s.searchFrame(f, "", func(offset uint64) (jobwire.Selector, bool) {
 			return jobwire.Selector{Offset: offset}, s.unfinished(offset)
 		})
 		_, offset = f.Span()

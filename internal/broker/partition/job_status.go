@@ -51,7 +51,7 @@ func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwir
 		}
 	}
 	var forgotten map[string]jobwire.Selector
-	if m.Search.Has(jobwire.ForgottenIDs|jobwire.NearbyIDs) && slices.ContainsFunc(m.Jobs, jobwire.Selector.ByID) {
+	if m.Search.Has(jobwire.ForgottenIDs|jobwire.NearbyIDs|jobwire.TimedIDs) && slices.ContainsFunc(m.Jobs, jobwire.Selector.ByID) {
 		if forgotten, err = p.searchIDs(ctx, log, m); err != nil {
 			return nil, err
 		}

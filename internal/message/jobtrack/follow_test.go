@@ -48,6 +48,11 @@ func (s *scene) newID(at time.Time) string {
 	return fmt.Sprintf("%08x-%04x-7000-8000-%012x", ms>>16, ms&0xffff, s.ids)
 }
 
+// newTaskID returns an ID such as Python's tasks generate.
+func (s *scene) newTaskID(at time.Time) string {
+	return strings.Replace(s.newID(at), "-7000-", "-86d7-", 1)
+}
+
 func (s *scene) send(m client.Message) client.Job {
 	m.Topic = "t"
 	ack, err := s.p.Send(s.Context(), m)
@@ -224,7 +229,7 @@ func TestChainOfReplacementsLongerThanOneLookupFollows(t *testing.T) {
 func TestIDWithATimeOutlastsTheWindow(t *testing.T) {
 	standalone(t, []client.TopicOption{client.TopicPartitions(3)}, func(s *scene) {
 		const plain = "0123456789ab4000800000000000000f" // version 4
-		ids := []string{s.newID(time.Now()), s.newID(time.Now().Add(-time.Hour)), s.newID(time.Now().Add(time.Hour)), plain}
+		ids := []string{s.newID(time.Now()), s.newID(time.Now().Add(-time.Hour)), s.newTaskID(time.Now().Add(time.Hour)), plain}
 		ids[0] = strings.ReplaceAll(ids[0], "-", "")
 		for i, id := range ids {
 			s.send(client.Message{ID: id, Partition: client.Partition(1), Delay: time.Duration(i) * time.Millisecond})
@@ -303,16 +308,9 @@ func TestHandlesOutlastRelocationAndThinning(t *testing.T) {
 // readToFollow returns the bytes that the broker reads to follow an ID through a redrive, in the middle of that many jobs
 // and as many dead letters.
 func readToFollow(t *testing.T, jobs int) (bytes int64) {
-	testenv.Run(t, func(t *testing.T) {
-		var read atomic.Int64
-		count := func(op vfs.Op) error {
-			if op.Kind == vfs.OpRead {
-				read.Add(op.Size)
-			}
-			return nil
-		}
-		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = vfs.Fault(o.FS, count) }})
-		s := newScene(t, b.Client(), []client.TopicOption{client.TopicIDWindow(time.Second), client.TopicPartitions(2)})
+	var read readCounter
+	withDisk(t, read.count, []client.TopicOption{client.TopicIDWindow(time.Second), client.TopicPartitions(2)}, func(s *scene) {
+		t := s.T
 		others := func() {
 			for i := range jobs / 2 {
 				require.NoError(t, s.p.Async(client.Message{Topic: "t", ID: s.newID(time.Now()), Value: make([]byte, 500)}, nil))
@@ -344,4 +342,74 @@ func TestCostOfFollowingDoesNotGrowWithTheTopic(t *testing.T) {
 	small, large := readToFollow(t, 4000), readToFollow(t, 16000)
 	t.Logf("%d and %d bytes", small, large)
 	require.Less(t, large, small*3/2)
+}
+
+func TestIDThatIsUsedAgainFindsTheUnfinishedJob(t *testing.T) {
+	for name, c := range map[string]struct {
+		partitions int
+		second     uint32 // the partition of the second job
+		version    string
+	}{
+		"one partition":                      {1, 0, "-7000-"},
+		"the same partition":                 {2, 0, "-7000-"},
+		"another partition":                  {2, 1, "-7000-"},
+		"an application's UUID of version 8": {2, 1, "-8000-"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			standalone(t, []client.TopicOption{client.TopicPartitions(c.partitions)}, func(s *scene) {
+				id := strings.Replace(s.newID(time.Now()), "-7000-", c.version, 1)
+				s.send(client.Message{ID: id, Partition: client.Partition(0)})
+				s.work(ack)
+				testenv.Sleep(11 * time.Minute)
+				second := s.send(client.Message{ID: id, Partition: client.Partition(c.second)})
+				testenv.Sleep(11 * time.Minute)
+				want, err := s.q.Status(s.Context(), second)
+				require.NoError(s, err)
+				require.Equal(s, protocol.StateReady, want.State)
+				for _, job := range []client.Job{client.JobWithID(id), client.JobWithID(id).InPartition(c.second)} {
+					status, err := s.q.Status(s.Context(), job)
+					require.NoError(s, err)
+					require.Equal(s, want, status)
+				}
+				status, err := s.q.Cancel(s.Context(), client.JobWithID(id))
+				require.NoError(s, err)
+				require.Equal(s, protocol.StateCancelled, status.State)
+			})
+		})
+	}
+}
+
+// withDisk runs a test with a broker that calls before for each operation of its disk.
+func withDisk(t *testing.T, before func(vfs.Op) error, topic []client.TopicOption, test func(*scene)) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = vfs.Fault(o.FS, before) }})
+		test(newScene(t, b.Client(), topic))
+	})
+}
+
+// readCounter adds up the bytes that a broker reads.
+type readCounter struct{ atomic.Int64 }
+
+func (c *readCounter) count(op vfs.Op) error {
+	if op.Kind == vfs.OpRead {
+		c.Add(op.Size)
+	}
+	return nil
+}
+
+func TestIDOfATaskIsFoundWithoutReadingTheBacklog(t *testing.T) {
+	const backlog, size = 40, 100 << 10
+	var read readCounter
+	withDisk(t, read.count, []client.TopicOption{client.TopicPartitions(2)}, func(s *scene) {
+		id := s.newTaskID(time.Now())
+		s.send(client.Message{ID: id, Partition: client.Partition(0)})
+		s.work(ack)
+		for range backlog {
+			s.send(client.Message{Value: make([]byte, size)})
+		}
+		testenv.Sleep(11 * time.Minute)
+		read.Store(0)
+		s.leadsTo(client.JobWithID(id), protocol.StateAcked, 0)
+		require.Less(s, read.Load(), int64(backlog*size))
+	})
 }

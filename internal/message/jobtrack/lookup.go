@@ -25,6 +25,8 @@ const (
 	maxRequests    = 256 // of each kind at a time: those that the broker holds, and the others
 	fanOut         = 16  // requests of one lookup at a time
 	legacyInterval = 10 * time.Second
+
+	allIDs = jobwire.ForgottenIDs | jobwire.TimedIDs // the whole search for an ID in one partition
 )
 
 // Broker is how a Tracker reaches the broker. Its methods return within a timeout of their own.
@@ -181,7 +183,7 @@ func allFailed(n int, err error) []Answer { return slices.Repeat([]Answer{{Err: 
 // lookUp answers for at most jobwire.MaxLookups jobs. It follows no moves while their partition is not known.
 func (t *Tracker) lookUp(ctx context.Context, q Queue, jobs []jobwire.Selector, follow jobwire.Search) []Answer {
 	if q.Partition != protocol.AllPartitions {
-		return t.inPartition(ctx, q, jobs, jobwire.ForgottenIDs|follow)
+		return t.inPartition(ctx, q, jobs, allIDs|follow)
 	}
 	available, err := t.broker.Partitions(ctx, q.Topic)
 	switch {
@@ -189,7 +191,7 @@ func (t *Tracker) lookUp(ctx context.Context, q Queue, jobs []jobwire.Selector, 
 		return allFailed(len(jobs), err)
 	case len(available) == 1:
 		q.Partition = 0
-		return t.inPartition(ctx, q, jobs, jobwire.ForgottenIDs)
+		return t.inPartition(ctx, q, jobs, allIDs)
 	}
 	return t.inAllPartitions(ctx, q, jobs, available)
 }
@@ -245,24 +247,40 @@ func (t *Tracker) mayPass(err error) bool {
 	return code.Retriable() || code == protocol.UnknownOutcome || t.broker.Disconnected(err) || errors.Is(err, context.DeadlineExceeded)
 }
 
-// inAllPartitions asks every partition for IDs, because a message's key or its producer may have chosen any. Only
-// for an ID that no available partition remembers does it search, and then wait for the unavailable ones. The search
-// for an ID with a time is short at first, because all partitions but one read in vain.
+// idPass is one round of requests for the IDs that no earlier round has found.
+type idPass struct {
+	available bool // which partitions it asks
+	search    jobwire.Search
+	only      jobwire.IDKind // PlainID = all kinds
+}
+
+func (p idPass) appliesTo(id string) bool {
+	kind, _ := jobwire.ParseID(id)
+	return p.only == jobwire.PlainID || p.only == kind
+}
+
+// idPasses search only for an ID that no available partition remembers, and then wait for the unavailable ones. A search
+// by time is short at first, because all partitions but one read in vain. An application may use a TimedID again in any
+// partition, so its time counts only if none has an unfinished job with it.
+var idPasses = []idPass{
+	{available: true},
+	{available: true, search: jobwire.NearbyIDs, only: jobwire.UniqueID},
+	{available: true, search: jobwire.ForgottenIDs},
+	{available: false, search: jobwire.ForgottenIDs},
+	{available: true, search: jobwire.TimedIDs | jobwire.NearbyIDs, only: jobwire.TimedID},
+	{available: true, search: jobwire.TimedIDs, only: jobwire.TimedID},
+	{available: false, search: jobwire.TimedIDs, only: jobwire.TimedID},
+}
+
+// inAllPartitions asks every partition for IDs, because a message's key or its producer may have chosen any.
 func (t *Tracker) inAllPartitions(ctx context.Context, q Queue, jobs []jobwire.Selector, available []bool) []Answer {
 	var mu sync.Mutex
 	matches := make([]idMatches, len(jobs))
-	passes := []struct {
-		available bool
-		search    jobwire.Search
-	}{{true, 0}, {true, jobwire.NearbyIDs}, {true, jobwire.ForgottenIDs}, {false, jobwire.ForgottenIDs}}
-	for _, pass := range passes {
+	for _, pass := range idPasses {
 		var missing []jobwire.Selector
 		var indexes []int
 		for i, j := range jobs {
-			if _, timed := jobwire.TimeOfID(j.ID); pass.search == jobwire.NearbyIDs && !timed {
-				continue
-			}
-			if j.ByID() && len(matches[i].partitions) == 0 && matches[i].failed == nil {
+			if j.ByID() && pass.appliesTo(j.ID) && len(matches[i].partitions) == 0 && matches[i].failed == nil {
 				missing, indexes = append(missing, j), append(indexes, i)
 			}
 		}

@@ -46,10 +46,11 @@ type Search uint8
 
 // The flags.
 const (
-	ForgottenIDs Search = 1 << iota // look for them around their times, and among the unfinished jobs
-	NearbyIDs                       // look for forgotten IDs only close to their times
+	ForgottenIDs Search = 1 << iota // look for a UniqueID around its time, and for any ID among the unfinished jobs
+	NearbyIDs                       // look for a UniqueID around its time, and keep all searches by time short
 	Redrives                        // go from a dead job to its copy in the same partition
 	Replacements                    // go from a job to the one that superseded it
+	TimedIDs                        // last of all, look for a TimedID around its time
 
 	AllMoves = Redrives | Replacements
 )

@@ -7,13 +7,33 @@ import (
 	"time"
 )
 
-// TimeOfID returns the time in a message ID that is a UUID of version 7 (RFC 9562), with or without its hyphens.
-func TimeOfID(id string) (at time.Time, ok bool) {
-	const size, version, variant = 16, 7, 2
+// IDKind says what a message ID tells about its job.
+type IDKind uint8
+
+// The kinds. Both UUIDs (RFC 9562) start with 48 bits of milliseconds since 1970, and may lack their hyphens.
+const (
+	PlainID  IDKind = iota // has no time
+	TimedID                // a UUID of version 7, which an application may use for several jobs
+	UniqueID               // a UUID of version 8 with uniqueMark, which names one job; Python's tasks generate these
+)
+
+// uniqueMark is the third group of a UniqueID. Its last 12 bits tell it from other applications' UUIDs of version 8.
+const uniqueMark = 0x86d7
+
+// ParseID returns the kind of a message ID, and its time unless it is a PlainID.
+func ParseID(id string) (IDKind, time.Time) {
+	const size, timedVersion, variant = 16, 7, 2
 	uuid, err := hex.DecodeString(strings.ReplaceAll(id, "-", ""))
-	if err != nil || len(uuid) != size || uuid[6]>>4 != version || uuid[8]>>6 != variant {
-		return time.Time{}, false
+	if err != nil || len(uuid) != size || uuid[8]>>6 != variant {
+		return PlainID, time.Time{}
 	}
-	at = time.UnixMilli(int64(binary.BigEndian.Uint64(uuid) >> 16))
-	return at, at.Year() < 2262 // later times have no value in nanoseconds
+	at := time.UnixMilli(int64(binary.BigEndian.Uint64(uuid) >> 16))
+	switch {
+	case at.Year() >= 2262: // such a time has no value in nanoseconds
+	case uuid[6]>>4 == timedVersion:
+		return TimedID, at
+	case binary.BigEndian.Uint16(uuid[6:]) == uniqueMark:
+		return UniqueID, at
+	}
+	return PlainID, time.Time{}
 }

@@ -13,9 +13,10 @@ import (
 
 var allMoves = model.Moves{Replacements: true, Redrives: true}
 
-// timedID returns a UUID of version 7 for the job with a number.
+// timedID returns an ID for the job with a number: a UUID of version 7, or for an odd number, one such as a task gets.
 func timedID(at time.Time, number int) string {
-	return fmt.Sprintf("%012x70008000%012x", at.UnixMilli(), number)
+	version := [...]string{"7000", "86d7"}[number%2]
+	return fmt.Sprintf("%012x%s8000%012x", at.UnixMilli(), version, number)
 }
 
 // follow asks where a saved handle leads now.
