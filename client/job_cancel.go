@@ -29,7 +29,7 @@ const (
 // Unsupported with version 0.4.0, unless the job is delayed and has its own ticket; UnknownOutcome.
 func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 	job.follow = jobwire.Redrives
-	status, err := q.Status(ctx, job)
+	status, err := q.track(ctx, job, q.c.jobs.StatusWithRetry)
 	for try := 0; err == nil && !status.Ended(); try++ {
 		if try == cancelTries {
 			return status, &protocol.Error{Code: protocol.UnknownOutcome, Detail: fmt.Sprintf("the job is still %s", status.State), Hint: "cancel it again"}
@@ -44,7 +44,7 @@ func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 		}
 		job = job.InPartition(status.Partition).InTopic(status.TopicID)
 		job.lookup.Offset, job.lookup.Ticket = status.Offset, status.Ticket
-		status, err = q.Status(ctx, job)
+		status, err = q.track(ctx, job, q.c.jobs.StatusWithRetry)
 		if missing && err == nil && !status.Ended() {
 			return status, failed
 		}

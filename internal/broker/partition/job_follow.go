@@ -12,6 +12,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
@@ -96,6 +97,9 @@ func (f *follower) copyOf(ctx context.Context, j *jobSearch) (uint64, error) {
 	brief, cancel := context.WithTimeout(ctx, redriveTimeout)
 	defer cancel()
 	fate, err := j.part.topic.LetterFate(brief, holder, death)
+	if err != nil && !isOutage(err) { // the letter is as good as gone, and no wait would bring it back
+		return 0, nil
+	}
 	if err != nil {
 		f.unavailable = fmt.Errorf("the job is dead, and %s cannot tell now whether it was redriven: %w", holder, err)
 		return 0, f.unavailable
@@ -114,6 +118,15 @@ func (f *follower) copyOf(ctx context.Context, j *jobSearch) (uint64, error) {
 		return 0, nil
 	}
 	return to.Offset, nil
+}
+
+// isOutage reports whether a request that failed with err may succeed later without an operator.
+func isOutage(err error) bool {
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
+		return true
+	}
+	failed := code.CodeOf(err).Code
+	return failed.Retriable() || failed == protocol.UnknownOutcome
 }
 
 // Death describes a dead job to the topic that has its letter.

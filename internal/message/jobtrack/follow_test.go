@@ -3,11 +3,14 @@ package jobtrack_test
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
@@ -200,8 +203,21 @@ func TestOutageOfTheLettersIsNotTakenForAFinalOutcome(t *testing.T) {
 		own, err := s.q.Status(t.Context(), job)
 		require.NoError(t, err)
 		require.Equal(t, protocol.StateDead, own.State)
+		_, err = s.q.Cancel(t.Context(), job)
+		require.ErrorIs(t, err, protocol.NoQuorum, "after the request timeout")
+
+		var calls sync.WaitGroup
+		for _, call := range []func(context.Context, client.Job) (client.JobStatus, error){s.q.Wait, s.q.Cancel} {
+			calls.Go(func() {
+				status, err := call(t.Context(), job)
+				assert.NoError(t, err)
+				assert.Equal(t, protocol.StateAcked, status.State)
+			})
+		}
+		testenv.Sleep(4 * time.Second) // longer than the broker waits for the letters
 		holder.Start()
 		cluster.Settle()
+		calls.Wait()
 		s.leadsTo(job, protocol.StateAcked, 1)
 	})
 }
@@ -411,5 +427,25 @@ func TestIDOfATaskIsFoundWithoutReadingTheBacklog(t *testing.T) {
 		read.Store(0)
 		s.leadsTo(client.JobWithID(id), protocol.StateAcked, 0)
 		require.Less(s, read.Load(), int64(backlog*size))
+	})
+}
+
+func TestJobStaysDeadIfItsLetterCannotBeRead(t *testing.T) {
+	var denying atomic.Bool
+	var denied atomic.Int64
+	deny := func(op vfs.Op) error {
+		if denying.Load() && op.Kind == vfs.OpRead && strings.Contains(op.Name, "t.dlq") {
+			denied.Add(1)
+			return fs.ErrPermission
+		}
+		return nil
+	}
+	withDisk(t, deny, nil, func(s *scene) {
+		job := s.send(client.Message{})
+		s.work(reject)
+		denying.Store(true)
+		defer denying.Store(false)
+		s.leadsTo(job, protocol.StateDead, 0)
+		require.NotZero(s, denied.Load())
 	})
 }

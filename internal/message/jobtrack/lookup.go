@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -45,6 +46,7 @@ type Request interface{ AppendTo([]byte) []byte }
 type Tracker struct {
 	broker      Broker
 	now         func() time.Time
+	timeout     time.Duration
 	hold        time.Duration
 	asking      chan struct{} // one element for each request that the broker does not hold
 	holding     chan struct{} // one for each that it may hold
@@ -56,7 +58,7 @@ type Tracker struct {
 
 // New returns a Tracker for a broker whose requests end after timeout.
 func New(b Broker, timeout time.Duration, now func() time.Time) *Tracker {
-	return &Tracker{broker: b, now: now, hold: min(jobwire.MaxHold, timeout/2),
+	return &Tracker{broker: b, now: now, timeout: timeout, hold: min(jobwire.MaxHold, timeout/2),
 		asking: make(chan struct{}, maxRequests), holding: make(chan struct{}, maxRequests)}
 }
 
@@ -143,6 +145,8 @@ func (s Status) Public() PublicStatus {
 type Answer struct {
 	Status Status
 	Err    error
+
+	lettersDown bool // the job was found dead, and Err is why its dead-letter topic cannot tell whether it was redriven
 }
 
 // Final reports whether the answer ends a wait.
@@ -150,14 +154,32 @@ func (a Answer) Final() bool { return a.Err != nil || jobwire.Ended(a.Status.Sta
 
 // Status looks up one job.
 func (t *Tracker) Status(ctx context.Context, job Job) (Status, error) {
+	a := t.answer(ctx, job)
+	return a.Status, a.Err
+}
+
+// StatusWithRetry is Status that waits for the dead-letter topic as long as a request waits for the job's own topic.
+func (t *Tracker) StatusWithRetry(ctx context.Context, job Job) (Status, error) {
+	for began := t.now(); ; {
+		a := t.answer(ctx, job)
+		if !a.lettersDown || t.now().Sub(began) >= t.timeout {
+			return a.Status, a.Err
+		}
+		if err := sleep.For(ctx, longestPause); err != nil {
+			return Status{}, err
+		}
+	}
+}
+
+func (t *Tracker) answer(ctx context.Context, job Job) Answer {
 	if err := job.check(); err != nil {
-		return Status{}, err
+		return Answer{Err: err}
 	}
 	for {
 		a := t.lookUp(ctx, job.Queue, []jobwire.Selector{job.Selector}, job.Follow)[0]
 		var moved bool
 		if job, moved = job.next(a); !moved {
-			return a.Status, a.Err
+			return a
 		}
 	}
 }
@@ -218,6 +240,7 @@ func (t *Tracker) inPartition(ctx context.Context, q Queue, jobs []jobwire.Selec
 			answers[i].Status = Status{q.Partition, f}
 		} else {
 			answers[i].Err = &protocol.Error{Code: f.Code, Detail: f.Error}
+			answers[i].lettersDown = f.Code == protocol.NoQuorum // any other outage fails the whole request
 		}
 	}
 	return answers

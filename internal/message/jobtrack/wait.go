@@ -155,7 +155,7 @@ func (g *group) dropIfUnused() {
 
 func (w *wait) end(err error) {
 	w.remove()
-	w.report(Answer{w.last, err})
+	w.report(Answer{Status: w.last, Err: err})
 }
 
 // markDue schedules a lookup that starts after this call.
@@ -225,7 +225,7 @@ func (g *group) apply(w *wait, a Answer) {
 		w.last = a.Status
 	}
 	switch {
-	case a.Err != nil && found && g.mayPass(a.Err):
+	case a.lettersDown, a.Err != nil && found && g.mayPass(a.Err):
 		g.markDueAfter(w, longestPause)
 		return
 	case a.Final():
