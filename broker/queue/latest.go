@@ -13,12 +13,22 @@ import (
 // maxQuietPeriods is how many periods of Config.Quiet a key waits at most, however often it gets new messages.
 const maxQuietPeriods = 10
 
-// maxTypes is how many messages of a key with types may wait without replacing each other. The work for each arrival
-// grows with their number, so at this limit the queue stops reading keys, as it does for lack of memory.
-const maxTypes = 256
+// The work for each arrival grows with the messages of a key with types that wait without replacing each other. At these
+// limits the queue therefore stops reading keys, as it does for lack of memory.
+const (
+	maxTypes = 256 // not counting redriven messages
+	// maxPassed also counts the redriven messages that wait before a published one. Those after the last cause no such work.
+	maxPassed = 4096
+)
 
-// crowded reports whether the key is at maxTypes. k may be nil.
-func (k *keyState) crowded() bool { return k != nil && k.typed && len(k.newest) >= maxTypes }
+// crowded reports whether the key is at maxTypes or maxPassed. k may be nil.
+func (k *keyState) crowded() bool {
+	if k == nil || !k.typed {
+		return false
+	}
+	passed, _ := k.find(k.lastPublished)
+	return len(k.newest)-k.redriven >= maxTypes || passed >= maxPassed
+}
 
 func (g *leaseCall) jobType(offset uint64) uint64 {
 	if g.JobType == nil {
@@ -78,12 +88,29 @@ func (k *keyState) rank(a arrival) {
 	if ranked || k.firstOfType(next, a.jobType).replaces(a) {
 		return
 	}
+	if a.published == 0 { // it replaces none
+		k.newest = slices.Insert(k.newest, next, a)
+		k.redriven++
+		return
+	}
+	k.lastPublished = max(k.lastPublished, a.offset)
 	first := next
 	for first > 0 && (k.newest[first-1].jobType != a.jobType || a.replaces(k.newest[first-1])) {
 		first--
 	}
+	k.redriven -= countRedriven(k.newest[first:next])
 	otherTypes := slices.DeleteFunc(k.newest[first:next], a.replaces)
+	k.redriven += countRedriven(otherTypes)
 	k.newest = slices.Replace(k.newest, first+len(otherTypes), next, a)
+}
+
+func countRedriven(arrivals []arrival) (n int) {
+	for _, a := range arrivals {
+		if a.published == 0 {
+			n++
+		}
+	}
+	return n
 }
 
 // firstOfType returns the first message of a type in k.newest from position i on, or the zero value, which replaces none.
@@ -101,6 +128,7 @@ func (k *keyState) forget(base, end uint64) {
 	if len(k.newest) > 0 {
 		from, _ := k.find(base)
 		to, _ := k.find(end)
+		k.redriven -= countRedriven(k.newest[from:to])
 		k.newest = slices.Delete(k.newest, from, to)
 	}
 }
@@ -186,7 +214,7 @@ func (k *keyState) replacedIn(g *leaseCall, runs runHeap, i int) (offset, newer 
 	if i >= len(runs) || len(k.newest) == 0 {
 		return 0, 0
 	}
-	last := k.newest[len(k.newest)-1].offset
+	last := min(k.newest[len(k.newest)-1].offset, k.lastPublished)
 	for offset = runs[i].base; offset < runs[i].end(); offset++ {
 		if offset >= last {
 			return 0, 0

@@ -52,6 +52,9 @@ type keyState struct {
 	since, last int64     // when the first and the last of the messages arrived that have waited without a break
 	typed       bool      // one of its messages has had a type
 	unchecked   int       // its messages in turns.unchecked
+
+	redriven      int    // how many in newest are redriven; only a key with types has such entries
+	lastPublished uint64 // the highest offset that newest has had, not counting those
 }
 
 func newOrdered(rules keyRules) *ordered {

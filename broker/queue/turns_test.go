@@ -234,3 +234,42 @@ func TestKeyWithTooManyTypesSuspendsLatestAndDrains(t *testing.T) {
 	}
 	require.False(t, q.Suspended().Keys)
 }
+
+func TestRedrivenMessagesDoNotCountAsTypes(t *testing.T) {
+	for _, c := range []struct {
+		name          string
+		redriven      uint64
+		lastType      uint64 // of a message that is published after them; 0 = none
+		wantFirst     uint64
+		wantSuspended bool
+	}{
+		{name: "alone", redriven: maxPassed + 1},
+		{name: "before their own type", redriven: maxPassed + 1, lastType: 1, wantFirst: maxPassed + 1},
+		{name: "before another type", redriven: 2 * maxTypes, lastType: 2},
+		{name: "too many before another type", redriven: maxPassed, lastType: 2, wantSuspended: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			q := newKeyed(t, func(c *Config) { c.Latest = true })
+			q.types, q.redriven = map[uint64]uint64{}, map[uint64]bool{}
+			for offset := range c.redriven {
+				q.types[offset], q.redriven[offset] = 1, true
+				q.publish(1)
+			}
+			if c.lastType != 0 {
+				q.types[c.redriven] = c.lastType
+				q.publish(1)
+			}
+			q.publish(2)
+			var first []uint64
+			for try := 0; len(first) == 0 && try < 100; try++ { // each call does a bounded part of the work
+				first = q.take(1)
+			}
+			require.Equal(t, []uint64{c.wantFirst}, first)
+			require.Equal(t, c.wantSuspended, q.Suspended().Keys)
+			q.end(protocol.SettleAck, c.wantFirst)
+			if k := q.ordered.keys[1]; k != nil {
+				require.Equal(t, countRedriven(k.newest), k.redriven)
+			}
+		})
+	}
+}
