@@ -4,7 +4,7 @@ from ._client import Client
 from ._errors import Dead, MillraceError
 from ._http import Request, parse, topic_path
 from ._queues import QUEUE, TaskCall
-from ._types import Fields, Status, decode
+from ._types import Fields, Published, Status, decode
 from ._waiter import JobName, may_have_moved
 
 
@@ -35,20 +35,28 @@ def unless_another_task(client: Client, topic: str, own: Status, last: Status) -
     """
     if own.offset == last.offset:
         return last
-    name = _task_name(client, topic, own)
-    return last if name is not None and name == _task_name(client, topic, last) else own
+    return last if is_call_of(client, topic, last, task_name(client, topic, own)) else own
 
 
-def _task_name(client: Client, topic: str, job: Status) -> str | None:
+def is_call_of(client: Client, topic: str, job: Status, name: str | None) -> bool:
+    """Reports whether a job is known to be a call of the function with that name."""
+    return name is not None and name == task_name(client, topic, job)
+
+
+def task_name(client: Client, topic: str, job: Published | Status) -> str | None:
     """Returns None if the message is gone, or is not a call."""
     try:
-        message = get(
-            client, topic_path(topic, "messages"), {"partition": job.partition, "from": job.offset, "limit": 1}
-        )
+        if job.offset is None:
+            job = client.status(topic, QUEUE, job)  # it has an offset if it is due
+        if job.offset is None:
+            message = get(client, topic_path(topic, "delayed", str(job.partition), str(job.ticket)), {})
+        else:
+            query = {"partition": job.partition, "from": job.offset, "limit": 1}
+            message = get(client, topic_path(topic, "messages"), query)
         return TaskCall.decode(decode(message, "value") or b"").task if message.get("offset") == job.offset else None
     except Dead:
         return None
     except MillraceError as error:
-        if error.code != "OFFSET_OUT_OF_RANGE":
+        if error.code not in ("OFFSET_OUT_OF_RANGE", "UNKNOWN_JOB"):
             raise
         return None

@@ -1,6 +1,7 @@
 """Tasks: functions whose calls are jobs."""
 
 import asyncio
+import contextlib
 import contextvars
 import functools
 import inspect
@@ -11,11 +12,13 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
 
 from ._async import AsyncClient
-from ._calls import final_status, unless_another_task
+from ._calls import final_status, is_call_of, task_name
 from ._client import Client
-from ._durations import Duration
+from ._durations import Duration, seconds
+from ._errors import MillraceError
+from ._http import time_limit
 from ._outcome import AsJSON
-from ._queues import DEFAULTS, QUEUE, PublishOptions, Queues, Settings, TaskCall, checked_aliases, result_of
+from ._queues import DEFAULTS, QUEUE, PublishOptions, Queues, Settings, TaskCall, TaskFailed, checked_aliases, result_of
 from ._runner import check_handler
 from ._schedules import Schedule, Schedules
 from ._types import Job, Published, Status
@@ -23,6 +26,8 @@ from ._types import Job, Published, Status
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
 T = TypeVar("T")
+
+NAME_TIMEOUT = 2  # seconds for which a wait may be put off to read the name of its function
 
 running_job = contextvars.ContextVar[Job]("the job of a running task")
 
@@ -164,7 +169,7 @@ class Task(Generic[P, R]):
             raise ValueError(f"unknown queue {self.queue!r}; use one of {known}, or add it to Tasks(queues=...)")
         queues = self._app._queues
         published = queues.enqueue(self.queue, TaskCall(self.name, args, kwargs, {}), **self._options)
-        return TaskHandle(queues, self.queue, published)
+        return TaskHandle(queues, self.queue, published, self.name)
 
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskHandle[R]":
         return await asyncio.to_thread(self.enqueue, *args, **kwargs)
@@ -183,6 +188,7 @@ class TaskHandle(Generic[R]):
     _queues: Queues = field(repr=False)
     queue: str
     published: Published
+    _name: str | None = field(default=None, repr=False, compare=False)  # of the function, if known
 
     @property
     def id(self) -> str:
@@ -198,13 +204,28 @@ class TaskHandle(Generic[R]):
         """Returns the status of the call. After a replacement or a redrive, that is the status of the newer job."""
         return final_status(self._queues.client, self._queues.topic(self.queue), self.published)
 
-    def _result_of(self, last: Status) -> object:
-        """Takes the answer of a wait, which may be about a later job."""
-        at, client = self.published, self._queues.client
+    def _name_before_wait(self, timeout: Duration | None) -> str | None:
+        """Returns the name of the function. A saved ID lacks it, and the message may be removed during the wait."""
+        if self._name is not None:
+            return self._name
+        limit = NAME_TIMEOUT if timeout is None else min(NAME_TIMEOUT, seconds(timeout))
+        with contextlib.suppress(MillraceError, TimeoutError), time_limit(limit):  # the wait reports or outlasts these
+            return task_name(self._queues.client, self._queues.topic(self.queue), self.published)
+        return None
+
+    def _result_of(self, last: Status, name: str | None) -> object:
+        """Takes the answer of a wait, which may be about a later job, and even a call of another function."""
+        at, client, topic = self.published, self._queues.client, self._queues.topic(self.queue)
         moved = last.ticket != at.ticket if at.offset is None else last.offset != at.offset
-        if moved:
-            last = unless_another_task(client, self._queues.topic(self.queue), client.status(*self._job()), last)
-        return result_of(last)
+        if not moved or is_call_of(client, topic, last, name or task_name(client, topic, at)):
+            return result_of(last)
+        try:
+            own = client.status(*self._job())
+        except MillraceError as error:
+            if error.code != "UNKNOWN_JOB":
+                raise
+            raise TaskFailed("the task was replaced by a job that is not known to call the same function") from error
+        return result_of(last if own.offset == last.offset else own)
 
     def cancel(self) -> Status:
         """Cancels the call unless it has ended, and returns its status."""
@@ -218,7 +239,8 @@ class TaskHandle(Generic[R]):
 
     def result(self, timeout: Duration | None = None) -> object:
         """Waits for the result. Raises TaskFailed, ResultUnavailable or TimeoutError."""
-        return self._result_of(self._queues.client.wait(*self._job(), timeout=timeout))
+        name = self._name_before_wait(timeout)
+        return self._result_of(self._queues.client.wait(*self._job(), timeout=timeout), name)
 
     async def astatus(self) -> Status:
         return await asyncio.to_thread(self.status)
@@ -233,5 +255,6 @@ class TaskHandle(Generic[R]):
     async def aresult(self, timeout: Duration | None = None) -> R: ...
 
     async def aresult(self, timeout: Duration | None = None) -> object:
+        name = self._name or await asyncio.to_thread(self._name_before_wait, timeout)
         last = await AsyncClient._sharing(self._queues.client).wait(*self._job(), timeout=timeout)
-        return await asyncio.to_thread(self._result_of, last)
+        return await asyncio.to_thread(self._result_of, last, name)

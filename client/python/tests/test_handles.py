@@ -1,6 +1,8 @@
 """A saved ID leads to the final outcome of its call, and never to that of another function."""
 
 import asyncio
+import uuid
+from typing import Any
 
 import pytest
 
@@ -70,3 +72,46 @@ def test_handle_follows_its_delay_and_its_redrives(millrace_client: Client) -> N
             redrive(millrace_client, TOPIC)
         assert app.handle(saved).result(60) == "at last"
     assert app.handle(saved).status().state == "acked"
+
+
+def test_generated_id_has_the_mark_of_one_job(millrace_client: Client) -> None:
+    mail.enqueue()
+    message = millrace_client.request("GET", f"/v1/topics/{TOPIC}/messages?partition=0&from=0&limit=1")
+    id = uuid.UUID(next(header["value"] for header in message["headers"] if header["name"] == "x-message-id"))
+    assert (id.version, str(id).split("-")[2]) == (8, "86d7")
+
+
+@pytest.mark.parametrize("kind", ["enqueued", "saved", "saved with a delay", "replaced by another function"])
+def test_result_outlasts_the_message_of_a_replaced_call(
+    millrace_client: Client, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    segment = 64 << 10
+    millrace_client.request("POST", "/v1/topics", {"name": TOPIC, "settings": {"segment_bytes": segment}})
+    task = reindex.using(key=7, delay=0.001) if kind == "saved with a delay" else reindex.using(key=7)
+    first = task.enqueue(1)
+    while first.status().offset is None:
+        pass
+    for _ in range(3):
+        mail.using(key=8, headers={"padding": "x" * (segment // 2)}).enqueue()
+    last: millrace.TaskHandle[object]
+    if kind == "replaced by another function":
+        last = mail.using(key=7, headers={"x-job-type": "reindex"}).enqueue()
+    else:
+        last = reindex.using(key=7).enqueue(2)
+    wait = Client.wait
+
+    def wait_and_trim(*args: Any, **options: Any) -> millrace.Status:
+        status = wait(*args, **options)
+        millrace_client.request("POST", f"/v1/topics/{TOPIC}/trim", {"before": last.published.offset})
+        with pytest.raises(millrace.MillraceError, match="UNKNOWN_JOB"):
+            first.status()
+        return status
+
+    monkeypatch.setattr(Client, "wait", wait_and_trim)
+    handle = app.handle(first.id) if kind.startswith("saved") else first
+    with working(app):
+        if kind == "replaced by another function":
+            with pytest.raises(TaskFailed, match="not known to call the same function"):
+                handle.result(60)
+        else:
+            assert handle.result(60) == 2
