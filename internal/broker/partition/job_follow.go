@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // A job's work can continue at another offset in two ways. A replacement under latest is named in the job's last SETTLE
@@ -191,15 +192,30 @@ func (j *jobSearch) searchCopy(ctx context.Context, fate LetterFate) (found uint
 	if found == 0 || err != nil {
 		return 0, err
 	}
-	unique := true
-	around := logRange{found - min(found, txn.MaxRedriven), min(found+txn.MaxRedriven, j.log.Visible().Offset)}
-	err = scanRecordsWhile(j.log, around, func(r *protocol.Record) bool {
-		unique = r.Offset == found || !isCopy(r)
-		return unique
-	})
-	if !unique {
+	if twin, err := j.anyInShare(found, isCopy); twin || err != nil {
 		return 0, err
 	}
+	return found, nil
+}
+
+// anyInShare reports whether another message matches that one transaction may have stored with the message at an offset.
+//
+// Bounds: txn.MaxRedriven messages and about txn.MaxBytes in each direction.
+func (j *jobSearch) anyInShare(offset uint64, match func(*protocol.Record) bool) (found bool, err error) {
+	var size int
+	inShare := func(r *protocol.Record) bool {
+		found = match(r)
+		size += protocol.RecordSize(r.Key, r.Value, r.Headers)
+		return !found && size < txn.MaxBytes
+	}
+	// The earlier side is read backwards, so that the limit cuts off its far end.
+	for at := offset; at > 0 && offset-at < txn.MaxRedriven && size < txn.MaxBytes; at-- {
+		if err := scanRecordsWhile(j.log, logRange{at - 1, at}, inShare); found || err != nil {
+			return found, err
+		}
+	}
+	size = 0
+	err = scanRecordsWhile(j.log, logRange{offset + 1, min(offset+txn.MaxRedriven, j.log.Visible().Offset)}, inShare)
 	return found, err
 }
 
@@ -227,7 +243,7 @@ type LetterFate struct {
 
 // FindLetterFate looks for the letter of a dead job in p.
 //
-// Durability: a redrive that it reports is committed. Bounds: searchBytes.
+// Durability: a redrive that it reports is committed, and so is its copy in the job's topic. Bounds: searchBytes.
 func FindLetterFate(ctx context.Context, p *Partition, d Death) (fate LetterFate, err error) {
 	log, err := p.ready()
 	if err != nil {
@@ -258,5 +274,39 @@ func FindLetterFate(ctx context.Context, p *Partition, d Death) (fate LetterFate
 		return fate, err
 	}
 	fate.RedrivenTo, fate.At = to, int64(letter.At)
-	return fate, p.awaitDecision(ctx, letter.decided)
+	if err := p.awaitDecision(ctx, letter.decided); err != nil || to != d.Source.Topic {
+		return fate, err
+	}
+	return fate, p.awaitCopies(ctx, log, letter.decided)
+}
+
+// awaitCopies waits until the messages of the transaction at an index are stored. Before that, the search for a copy
+// would find none, or that of another job with the same content.
+func (p *Partition) awaitCopies(ctx context.Context, log *storage.Log, index uint64) error {
+	frames := log.FrameReader()
+	defer frames.Close()
+	f, err := frames.Read(index)
+	if err != nil || f.Opcode() != protocol.ControlTxn {
+		return err
+	}
+	var record txn.Record
+	if err := record.Decode(f.Body()); err != nil {
+		return err
+	}
+	for {
+		if p.gone.Load() != nil { // it relays no more, and has closed the channels of pending transactions
+			return seam.ErrNotLeader
+		}
+		p.lockState()
+		arrived := p.transactions.arrival(record.Serial)
+		p.unlockState()
+		if arrived == nil {
+			return nil
+		}
+		select {
+		case <-arrived:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"math"
 	"sort"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -75,38 +76,51 @@ func scanRecordsWhile(log *storage.Log, offsets logRange, f func(*protocol.Recor
 	})
 }
 
-// scanFramesNear passes the control records and the frames with producer fields around a time to match, until it returns
-// true or about limit bytes are read.
+// scanFramesNear passes the frames around a time to match, until it returns true or about limit bytes are read.
 func scanFramesNear(ctx context.Context, log *storage.Log, at int64, limit int, match func(protocol.Frame) bool) error {
 	center, err := indexAt(log, at)
 	if err != nil {
 		return err
 	}
-	found, left := false, [2]int{limit / 2, limit / 2}
+	frames := log.FrameReader()
+	defer frames.Close()
+	left := [2]int{limit / 2, limit / 2}
 	for step := range widening(logRange{1, log.Written().Index + 1}, center) {
 		for i, side := range step {
-			if side.from == side.to || left[i] <= 0 {
-				continue
-			}
-			err := log.ReplayProducers(side.from-1, func(f protocol.Frame) error {
-				if f.Index() >= side.to {
-					return errSearchEnded
-				}
+			for index := side.from; index < side.to && left[i] > 0 && ctx.Err() == nil; {
+				f, err := frames.Read(index)
 				left[i] -= itemBytes + len(f)
-				if found = match(f); found || left[i] <= 0 {
-					return errSearchEnded
+				_, damaged := errors.AsType[*storage.CorruptError](err)
+				switch {
+				case damaged || errors.Is(err, storage.ErrNoFrame):
+					if index, err = indexAfterGap(log, index); err != nil {
+						return err
+					}
+				case err != nil:
+					return err
+				case match(f):
+					return nil
+				default:
+					index++
 				}
-				return ctx.Err()
-			})
-			if err != nil && !errors.Is(err, errSearchEnded) {
-				return err
-			}
-			if found {
-				return nil
 			}
 		}
 	}
-	return nil
+	return ctx.Err()
+}
+
+// indexAfterGap returns where to read on after an index that has no readable frame: at the next control record or frame
+// with producer fields, or beyond the end. Retention and compaction can leave gaps of any length.
+func indexAfterGap(log *storage.Log, missing uint64) (uint64, error) {
+	next := uint64(math.MaxUint64)
+	err := log.ReplayProducers(missing, func(f protocol.Frame) error {
+		next = f.Index()
+		return errSearchEnded
+	})
+	if errors.Is(err, errSearchEnded) {
+		err = nil
+	}
+	return next, err
 }
 
 // indexAt returns about the index of the first frame that was appended at or after a time. The log's own index of times

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -447,5 +448,72 @@ func TestJobStaysDeadIfItsLetterCannotBeRead(t *testing.T) {
 		defer denying.Store(false)
 		s.leadsTo(job, protocol.StateDead, 0)
 		require.NotZero(s, denied.Load())
+	})
+}
+
+func TestCopyOfATwinIsNotTakenForOneThatIsStillOnItsWay(t *testing.T) {
+	var full atomic.Bool
+	refuse := func(op vfs.Op) error {
+		writes := op.Kind == vfs.OpWrite || op.Kind == vfs.OpWritev
+		if full.Load() && writes && !strings.Contains(op.Name, "t.dlq") {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+	withDisk(t, refuse, nil, func(s *scene) {
+		const between = 200 // more than one transaction moves
+		s.send(client.Message{Value: []byte("v")})
+		job := s.send(client.Message{Value: []byte("v")})
+		s.work(reject)
+		s.redrive(client.RedriveOptions{Atomic: true, Limit: 1})
+		for range between {
+			s.send(client.Message{})
+		}
+		s.work(ack)
+		full.Store(true)
+		s.redrive(client.RedriveOptions{Atomic: true})
+		_, err := s.q.Status(s.Context(), job.Follow())
+		full.Store(false)
+		require.ErrorIs(s, err, protocol.NoQuorum)
+		testenv.Sleep(time.Minute)
+		s.work(ack)
+		s.leadsTo(job, protocol.StateAcked, between+3)
+	})
+}
+
+func TestCheckForATwinIsLimitedInBytes(t *testing.T) {
+	const large, size = 40, 512 << 10
+	var read readCounter
+	withDisk(t, read.count, nil, func(s *scene) {
+		job := s.send(client.Message{})
+		s.work(reject)
+		s.redrive(client.RedriveOptions{Atomic: true})
+		s.work(ack)
+		for range large {
+			s.send(client.Message{Value: make([]byte, size)})
+		}
+		read.Store(0)
+		status, err := s.q.Status(s.Context(), job.Follow())
+		require.NoError(s, err)
+		require.Equal(s, protocol.StateAcked, status.State)
+		require.Less(s, read.Load(), int64(large*size/2))
+	})
+}
+
+func TestSearchByTimeCountsFramesWithoutProducerFields(t *testing.T) {
+	const frames, size = 20, 512 << 10 // more than the search reads in one direction
+	standalone(t, nil, func(s *scene) {
+		id := s.newID(time.Now())
+		plain, err := s.c.NewProducer(client.Unnumbered())
+		require.NoError(s, err)
+		for range frames {
+			_, err := plain.Send(s.Context(), client.Message{Topic: "t", Value: make([]byte, size)})
+			require.NoError(s, err)
+		}
+		s.send(client.Message{ID: id})
+		s.work(ack)
+		testenv.Sleep(11 * time.Minute)
+		_, err = s.q.Status(s.Context(), client.JobWithID(id))
+		require.ErrorIs(s, err, protocol.UnknownJob)
 	})
 }
