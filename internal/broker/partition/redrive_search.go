@@ -28,7 +28,6 @@ const (
 type redriveSearch struct {
 	first, end uint64 // the offsets that are still to be read
 	window     uint64
-	sawGap     bool // it has passed a message that is removed or damaged
 
 	unreached []uint64                  // the redriven jobs before end, ascending
 	open      map[uint64][]*redrivenJob // by the hash of the key: those whose originals are still to be found
@@ -91,16 +90,13 @@ func (s *redriveSearch) step(log *storage.Log, stepBytes int) error {
 	return nil
 }
 
-// finish decides the jobs whose originals were not found. If those were removed, any job of their keys is newer. If the
-// search has read every message that the partition ever had, they come from another topic, and no job is known to be newer.
+// finish decides the jobs whose originals were not found. Such an original may be in another topic, so no job is
+// known to be newer, and the redriven job runs.
 func (s *redriveSearch) finish() {
 	s.giveUpFrom(0)
-	readAll := s.first == 0 && !s.sawGap
 	for _, open := range s.open {
 		for _, r := range open {
-			if readAll {
-				r.newest = keyedJob{}
-			}
+			r.newest = keyedJob{}
 			s.decided = append(s.decided, r)
 		}
 	}
@@ -161,7 +157,6 @@ func (s *redriveSearch) readKeyedJobs(log *storage.Log, from uint64, mostBytes i
 		if isDiskFailure(c.err) {
 			return nil, 0, c.err
 		}
-		s.sawGap = s.sawGap || c.err != nil
 		if record.Key != nil {
 			key := maphash.Comparable(keySeed, [2]uint64{maphash.Bytes(keySeed, record.Key), jobTypeOf(&record)})
 			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.publishedIndex(&record)})

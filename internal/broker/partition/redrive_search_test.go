@@ -58,7 +58,7 @@ func TestJobThatWasRedrivenInAnotherTopicIsNotReplacedByAnOlderOne(t *testing.T)
 	l := newSearchedLog(t, "v0", "v1", "v2")
 	require.Zero(t, l.replacement(0, l.redrive("forwarded")))
 	require.EqualValues(t, 2, l.replacement(0, l.redrive("v0")))
-	require.EqualValues(t, 2, l.replacement(1, l.redrive("v0")), "the original may precede what is searched")
+	require.Zero(t, l.replacement(1, l.redrive("forwarded too")), "also after older messages were removed")
 }
 
 func TestSearchReplacesNoJobThatWasNotRedriven(t *testing.T) {
