@@ -53,6 +53,9 @@ func (d *Detector) Recent(now time.Time) bool {
 	return d.overdue(now) || now.Sub(d.resumed) < Recovery
 }
 
+// JustResumed is Recent by the clock that Run reads.
+func (d *Detector) JustResumed() bool { return d.Recent(time.Now()) }
+
 // overdue also reads the wall clock, because the monotonic clock of some systems stops while they sleep.
 func (d *Detector) overdue(now time.Time) bool {
 	return !d.last.IsZero() && max(now.Sub(d.last), now.Round(0).Sub(d.last)) > maxGap

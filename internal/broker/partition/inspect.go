@@ -64,7 +64,7 @@ func (i Inspector) Rebuild() error {
 }
 
 // Thaw makes the partition's timers act as if the process had been frozen until now.
-func (i Inspector) Thaw() { i.p.rt.suspension.Tick(time.Now().Add(-time.Minute)) }
+func (i Inspector) Thaw() { i.p.rt.suspension.Tick(time.Unix(0, 0)) }
 
 // Step calls before with the partition's timers stopped, then runs one scheduler step for the partition.
 func (i Inspector) Step(before func()) error {

@@ -90,7 +90,7 @@ func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState,
 		q.limiter.endWaits(now)
 		q.machine.Mark = p.deadLetterMark(q)
 		st.record.Generation = q.generation
-		if p.rt.suspension.Recent(time.Now()) { // extensions may be waiting in the sockets
+		if p.rt.suspension.JustResumed() { // extensions may be waiting in the sockets
 			q.machine.Prolong(now)
 		}
 		again := q.machine.Tick(now, tickItems, &st.record)
