@@ -118,7 +118,9 @@ func TestPartialChangeIsCheckedAgainstTheSettingsThatStay(t *testing.T) {
 		require.ErrorContains(t, set(protocol.SettingBackoffFreesKey, 1), "needs key_in_flight")
 		require.NoError(t, set(protocol.SettingKeyInFlight, 1))
 		require.NoError(t, set(protocol.SettingBackoffFreesKey, 1))
+		require.ErrorContains(t, set(protocol.SettingLatest, 1), "latest=no or backoff_frees_key=no")
 		require.ErrorContains(t, set(protocol.SettingOrdered, 1), "ordered forbids")
+		require.NoError(t, set(protocol.SettingBackoffFreesKey, 0))
 
 		require.NoError(t, set(protocol.SettingLatest, 1))
 		require.NoError(t, set(protocol.SettingQuiet, minute))

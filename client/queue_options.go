@@ -194,8 +194,8 @@ func Quiet(d time.Duration) QueueOption { return durationSetting(protocol.Settin
 // The topic's size limit and times to live still apply.
 func Retain() QueueOption { return setting(protocol.SettingRetain, 1) }
 
-// BackoffFreesKey lets other messages of a key run while one waits for a retry or is snoozed. It needs KeyInFlight, and
-// every node must be newer than 0.5.0.
+// BackoffFreesKey lets other messages of a key run while one waits for a retry or is snoozed. It needs KeyInFlight and
+// excludes Latest. Every node must be newer than 0.5.0.
 func BackoffFreesKey() QueueOption { return setting(protocol.SettingBackoffFreesKey, 1) }
 
 // StrictLanes delivers a lower lane only when all higher ones are empty, instead of giving each a share.

@@ -41,6 +41,8 @@ func Check(queue string, s protocol.SubscriptionSettings, ttl time.Duration) err
 		return refuse("ordered runs one message of a key at a time, so key_in_flight cannot be above 1", "set ordered=no or key_in_flight=0")
 	case on(protocol.SettingBackoffFreesKey) && on(protocol.SettingOrdered):
 		return refuse("with backoff_frees_key, later messages would overtake a retry, which ordered forbids", "set ordered=no and key_in_flight=1, or backoff_frees_key=no")
+	case on(protocol.SettingBackoffFreesKey) && on(protocol.SettingLatest):
+		return refuse("with backoff_frees_key, a retry could run after a newer message of its key, which latest is meant to prevent", "set latest=no or backoff_frees_key=no")
 	case on(protocol.SettingBackoffFreesKey) && !on(protocol.SettingKeyInFlight):
 		return refuse("backoff_frees_key needs key_in_flight, because without that limit a retry holds up no message", "set key_in_flight, or backoff_frees_key=no")
 	case on(protocol.SettingQuiet) && !on(protocol.SettingLatest):

@@ -113,7 +113,7 @@ func (r *replay) checkPriority(j *job, e Event) {
 
 // checkFreedKeys requires that j overtakes no job whose key has only jobs in backoff, if those free their keys.
 func (r *replay) checkFreedKeys(j *job, e Event) {
-	if !r.BackoffFreesKey || r.Fair || r.Latest || r.suspended(e.At, e.At, SuspendedPriorities, SuspendedIndependentKeys) {
+	if !r.BackoffFreesKey || r.Fair || r.suspended(e.At, e.At, SuspendedPriorities, SuspendedIndependentKeys) {
 		return
 	}
 	holdsKey := func(other *job) bool { return other.state == StateLeased || other.state == StateDying }
