@@ -22,12 +22,12 @@ type Config struct {
 	DeadExpired      bool   // expired messages are dead-lettered
 	Paused           bool   // nothing is leased
 
+	BackoffFreesKey bool // a retrying message does not count toward KeyInFlight; ignored if Ordered
+
 	Fair        bool          // keys take turns
 	Latest      bool          // a message replaces the older ready messages of its key
 	KeyInFlight int           // limit on the leased, retrying or dying messages of a key; 0 = none
 	Quiet       time.Duration // with Latest, how long a key must have had no new message
-
-	BackoffFreesKey bool // a retrying message does not count toward KeyInFlight; ignored if Ordered
 }
 
 // ConfigOf converts the settings of a subscription. deadLetters says whether it has a dead-letter topic.
