@@ -119,9 +119,9 @@ const (
 	batchBytes = 1 << 20
 )
 
-// batchAt returns how many records to read at a time from first on.
-func (c *chain) batchAt(first int) (n int) {
-	for bytes := int64(0); n < readsAtOnce && first+n <= c.last && bytes < batchBytes; n++ {
+// batchAt returns how many records to read at a time from first on, up to most.
+func (c *chain) batchAt(first, most int) (n int) {
+	for bytes := int64(0); n < most && first+n <= c.last && bytes < batchBytes; n++ {
 		bytes += c.sizes[ID{c.number, first + n}.name()]
 	}
 	return n
@@ -139,9 +139,10 @@ const (
 // recordsAfter yields the records that follow p in order, and ends after the first error.
 func (c *chain) recordsAfter(ctx context.Context, p position) iter.Seq2[*record, error] {
 	return func(yield func(*record, error) bool) {
-		for p.number < c.last {
+		// The batches grow, because many callers need only the first few records.
+		for most := 1; p.number < c.last; most = min(2*most, readsAtOnce) {
 			first := p.number + 1
-			batch := make([]*record, c.batchAt(first))
+			batch := make([]*record, c.batchAt(first, most))
 			errs := make([]error, len(batch))
 			parallel.Range(len(batch), len(batch), func(i int) { batch[i], errs[i] = c.record(ctx, first+i) })
 			for i, r := range batch {
@@ -163,6 +164,9 @@ const (
 	requestCost = 64 << 10
 	// groupBytes is the cost of the records whose data is checked together, and about the memory for that.
 	groupBytes = 16 << 20
+	// readBackBytes replaces groupBytes for new records, which the next point waits for. It gives a store that limits
+	// each connection three times as many as the uploads have, so that reading adds little to a round.
+	readBackBytes = 48 << 20
 )
 
 // cost returns that of reading the record and its data.
@@ -188,7 +192,7 @@ func (c *chain) records(ctx context.Context, check depth) iter.Seq2[*record, err
 					continue
 				}
 			}
-			good, err := c.checkGroup(ctx, group, check)
+			good, err := c.checkGroup(ctx, group, check, groupBytes)
 			for _, r := range group[:good] {
 				if !yield(r, nil) {
 					return
@@ -203,19 +207,20 @@ func (c *chain) records(ctx context.Context, check depth) iter.Seq2[*record, err
 	}
 }
 
-// checkGroup checks the data of several records at once. It returns how many of them precede the first error.
-func (c *chain) checkGroup(ctx context.Context, group []*record, check depth) (good int, _ error) {
+// checkGroup checks the data of several records, with at most inFlight bytes at once. It returns how many of the
+// records precede the first error.
+func (c *chain) checkGroup(ctx context.Context, group []*record, check depth, inFlight int64) (good int, _ error) {
 	if check == noData {
 		return len(group), nil
 	}
 	var objects []object
-	largest := int64(groupBytes / readsAtOnce)
+	largest := inFlight / readsAtOnce
 	for _, r := range group {
 		for _, o := range r.Objects {
 			objects, largest = append(objects, o), max(largest, o.Size)
 		}
 	}
-	errs := parallel.Errors(objects, int(groupBytes/largest), func(o object) error { return c.checkData(ctx, o, check) })
+	errs := parallel.Errors(objects, int(inFlight/largest), func(o object) error { return c.checkData(ctx, o, check) })
 	for i, r := range group {
 		if err := cmp.Or(errs[:len(r.Objects)]...); err != nil {
 			return i, err

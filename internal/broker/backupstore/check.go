@@ -103,6 +103,7 @@ type position struct {
 // NewVerifier returns the verifier of a chain. It continues where the chain's last record says that another has stopped.
 func NewVerifier(w *Writer) *Verifier {
 	verified := min(w.tip.Verified, w.tip.Number)
+	w.Stamp.Verified = verified // the next record is stored before anything is read back
 	// Reading that record once more gives its time.
 	return &Verifier{w: w, first: position{number: max(0, verified-1)}}
 }
@@ -114,13 +115,13 @@ func (v *Verifier) Behind() bool { return v.first.number < v.w.tip.Number }
 //
 // Errors: *Damage; those of the store.
 func (v *Verifier) ReadNew(ctx context.Context) error {
-	records, _, err := v.advance(ctx, &v.first, v.w.tip.Number, groupBytes)
+	records, _, err := v.advance(ctx, &v.first, v.w.tip.Number, readBackBytes)
 	for _, r := range records {
 		if r.complete() {
 			v.Newest = r.Head.Cut
 		}
 	}
-	v.w.Stamp.Verified = v.first.number
+	v.w.Stamp.Verified = max(v.w.Stamp.Verified, v.first.number)
 	return err
 }
 
@@ -149,12 +150,13 @@ func (v *Verifier) advance(ctx context.Context, p *position, last int, limit int
 			if r.Number == v.w.tip.Number && r.sum != v.w.tip.sum {
 				return c.damage(r.name(), isChanged)
 			}
+			r.Changes = nil // they can take much more memory than the record's cost
 			group, cost = append(group, r), cost+r.cost()
 			if cost >= limit {
 				break
 			}
 		}
-		_, err := c.checkGroup(ctx, group, dataIntact)
+		_, err := c.checkGroup(ctx, group, dataIntact, max(limit, groupBytes))
 		return err
 	})
 	if err != nil || len(group) == 0 {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"maps"
+	"path"
 	"slices"
 	"time"
 )
@@ -53,6 +54,16 @@ func Prune(ctx context.Context, store Store, h Horizon) (result Pruned, _ error)
 		break
 	}
 	return result, nil
+}
+
+// CountKept returns Pruned.Kept without pruning. Its memory does not grow with the store.
+func CountKept(ctx context.Context, store Store) (kept int, _ error) {
+	err := store.List(ctx, chainPrefix, func(name string, _ int64) {
+		if path.Base(name) == keptName && ownName.MatchString(name) {
+			kept++
+		}
+	})
+	return kept, err
 }
 
 // covers reports whether the chain's first complete point is at or before the horizon.

@@ -226,3 +226,46 @@ func TestRestartReadsBackOnlyWhatIsNew(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, ID{4, 0}, found.Current.Last())
 }
+
+func TestSecondRestartStillKnowsWhatWasReadBack(t *testing.T) {
+	store := newMemory()
+	w := fill(t, store)
+	require.NoError(t, NewVerifier(w).ReadNew(t.Context()))
+	require.NoError(t, commit(t, w, 10, ID{}))
+
+	found, err := Resume(t.Context(), store)
+	require.NoError(t, err)
+	NewVerifier(found.Current)
+	require.NoError(t, commit(t, found.Current, 11, ID{})) // a round stores its point before it reads anything back
+	require.Equal(t, 3, found.Current.tip.Verified)
+}
+
+func TestPassReadsFewRecordsBeyondItsLimit(t *testing.T) {
+	store := newMemory()
+	w := NewWriter(store, 1)
+	const objects = 8 // of each record
+	for range 20 {
+		require.NoError(t, writeLog(WithObjectBytes(t.Context(), 8), w, objects, 8))
+	}
+	v := NewVerifier(w)
+	require.NoError(t, v.ReadNew(t.Context()))
+	store.reads = 0
+	cost, _, err := v.ReadAgain(t.Context(), (1+objects)*requestCost)
+	require.NoError(t, err)
+	require.EqualValues(t, cost/requestCost, store.reads)
+}
+
+func TestOwnRecordThatIsDeniedIsNoSecondWriter(t *testing.T) {
+	store := newMemory()
+	w := NewWriter(&forgetful{Store: store}, 1)
+	store.fault = func() (bool, error) { return true, errBusy } // the reply is lost
+	require.NoError(t, w.Put(t.Context(), "small", []byte("content")))
+	require.ErrorIs(t, w.Commit(t.Context(), nil, ID{}), errBusy)
+
+	err := w.RetryCommit(t.Context())
+	require.Error(t, err)
+	require.NotErrorIs(t, err, ErrSecondWriter)
+	require.False(t, isDamage(err))
+	require.NoError(t, w.RetryCommit(t.Context()))
+	require.Equal(t, ID{1, 1}, w.Last())
+}

@@ -96,3 +96,16 @@ func TestDownloadFillsItsBudget(t *testing.T) {
 		require.Equal(t, mostRequests, store.peak)
 	})
 }
+
+// With 1 MB/s on a connection, 16 uploads followed by 48 downloads move about 10 MB/s.
+func TestReadingBackFillsItsBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := limited(newMemory(), 1e6)
+		w := NewWriter(store, 1)
+		for range 2 {
+			require.NoError(t, writeLog(t.Context(), w, 24, 1<<20))
+		}
+		require.NoError(t, NewVerifier(w).ReadNew(t.Context()))
+		require.Equal(t, 48, store.peak)
+	})
+}

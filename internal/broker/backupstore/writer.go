@@ -266,6 +266,9 @@ func (w *Writer) storeRecord(ctx context.Context) error {
 	if errors.Is(err, fs.ErrExist) {
 		found := make([]byte, len(w.encoded))
 		err = w.chain.read(ctx, name, 0, found)
+		if d, ok := errors.AsType[*Damage](err); ok && d.Why == isMissing { // neither a second writer nor damage is proven
+			return fmt.Errorf("the store says both that %s exists and that it does not", name)
+		}
 		if isDamage(err) || err == nil && !bytes.Equal(found, w.encoded) {
 			return fmt.Errorf("%w: it has created %s", ErrSecondWriter, name)
 		}
