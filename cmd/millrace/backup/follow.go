@@ -80,7 +80,11 @@ func (f *follower) run(ctx context.Context) error {
 		if f.current != nil { // the store is ours, and may be full
 			startPruning()
 		}
-		if sleep.For(ctx, f.interval()-time.Since(began)) != nil {
+		pause := f.interval() - time.Since(began)
+		if errors.Is(err, errWaiting) {
+			pause = min(pause, time.Until(f.takeover.until))
+		}
+		if sleep.For(ctx, pause) != nil {
 			return nil
 		}
 	}
@@ -97,7 +101,7 @@ func (f *follower) interval() time.Duration {
 
 // misconfigured reports whether the failure of the first round is due to a wrong source, store or credential.
 func (f *follower) misconfigured(err error) bool {
-	if err == nil || f.current != nil || f.takeover != nil {
+	if err == nil || f.origin != "" { // both the source and the store have answered
 		return false
 	}
 	// Nodes hold the files of a backup that was killed for another minute.
@@ -292,7 +296,8 @@ func (f *follower) extend(ctx context.Context, m *moment, count func(int) error)
 func (f *follower) renew(ctx context.Context, m *moment, count func(int) error, allowed time.Duration) error {
 	if f.next == nil {
 		// The cuts include the time in which no backup ran. The steady clock goes on if theirs is set back.
-		age := max(m.head.Cut.Sub(f.current.Since), m.steady.Sub(f.current.Began))
+		// A chain of release 0.5.0 has no steady time, so a wrong clock can have put its beginning in the future.
+		age := max(m.head.Cut.Sub(f.current.Since), m.steady.Sub(f.current.Began).Abs())
 		if !f.o.newChain && age < f.o.fullEvery {
 			return nil
 		}

@@ -26,10 +26,15 @@ func (f *follower) keepPruning(ctx context.Context) {
 // prune deletes the chains that have expired both by the last cut and by the time that backups have been running.
 // This machine's clock has no part in it.
 func (f *follower) prune(ctx context.Context) {
-	var horizon backupstore.Horizon // with --keep 0, it only counts the kept chains
-	if f.o.keep > 0 {
-		horizon.Cut = time.Unix(0, f.lastCut.Load()).Add(-f.o.keep)
-		horizon.Steady = f.clock.now().Add(-f.o.keep)
+	if f.o.keep == 0 {
+		if kept, err := backupstore.CountKept(ctx, f.store); err == nil { // the rounds report a store that fails
+			f.metrics.kept.Store(int64(kept))
+		}
+		return
+	}
+	horizon := backupstore.Horizon{
+		Cut:    time.Unix(0, f.lastCut.Load()).Add(-f.o.keep),
+		Steady: f.clock.now().Add(-f.o.keep),
 	}
 	result, err := backupstore.Prune(ctx, f.store, horizon)
 	if result.Deleted > 0 {

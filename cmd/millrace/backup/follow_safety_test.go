@@ -493,3 +493,72 @@ func TestReferenceListsExactlyTheMetrics(t *testing.T) {
 	}
 	require.Equal(t, names(reply.Body.String()), names(string(page)))
 }
+
+func TestFullCopyIsMadeAfterAnOlderReleaseBeganAChainInTheFuture(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := standaloneSite(t, nil), t.TempDir()
+		sent(t, s.cl, "t", "a")
+		m, err := s.follower(store).source(t.Context(), nil)
+		require.NoError(t, err)
+		require.NoError(t, m.close())
+		old := backupstore.NewWriter(backupstore.Directory(store), 1) // like release 0.5.0, it has no stamp
+		for _, skew := range []time.Duration{365 * day, 0} {
+			old.Head = m.head
+			old.Head.Cut = m.head.Cut.Add(skew)
+			require.NoError(t, old.Commit(t.Context(), nil, backupstore.ID{}))
+		}
+		f := s.follower(store)
+		s.point(f)
+		require.Equal(t, 2, f.current.Last().Chain)
+	})
+}
+
+func TestKeepingEverythingReadsNoOldChain(t *testing.T) {
+	withTroubledBackup(t, func(b *troubledBackup) {
+		require.NoError(b, b.f.current.Keep(b.Context()))
+		for range 2 {
+			b.f.o.newChain = true
+			b.point(b.f)
+		}
+		store := &watchedStore{Store: b.f.store}
+		b.f.store = store
+		b.f.prune(b.Context())
+		require.EqualValues(b, 1, store.requests.Load(), "one listing")
+		require.EqualValues(b, 1, b.f.metrics.kept.Load())
+	})
+}
+
+func TestMovedBackupWaitsNoLongerThanItSays(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := standaloneSite(t, nil), t.TempDir()
+		sent(t, s.cl, "t", "a")
+		original, moved := s.namedFollower(store, "first boot"), s.namedFollower(store, "second boot")
+		original.o.every, moved.o.every = time.Minute, time.Hour
+		s.point(original)
+		ctx, stop := context.WithTimeout(t.Context(), 3*time.Minute+time.Second)
+		defer stop()
+		require.NoError(t, moved.run(ctx))
+		require.NotZero(t, moved.metrics.verified.Load())
+	})
+}
+
+func TestMovedBackupOutlastsAFailedReadOfItsSource(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s, store := standaloneSite(t, nil), t.TempDir()
+		made(t, s.cl, "t", partitions(1))
+		sent(t, s.cl, "t", "a")
+		s.point(s.namedFollower(store, "first boot"))
+		moved := s.namedFollower(store, "second boot")
+		cut := moved.source
+		moved.source = func(ctx context.Context, resume resumeFunc) (*moment, error) {
+			m, err := cut(ctx, resume)
+			require.NoError(t, err)
+			log := &m.sorted()[0].parts[0].logs[0]
+			log.file = storedFile{log.file, 1 << 20, func([]byte, int64) (int, error) { return 0, io.ErrClosedPipe }}
+			return m, nil
+		}
+		err := moved.round(t.Context())
+		require.ErrorIs(t, err, io.ErrClosedPipe)
+		require.False(t, moved.misconfigured(err))
+	})
+}
