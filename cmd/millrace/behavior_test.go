@@ -238,6 +238,9 @@ func statusOnTheCommandLine(ctx context.Context, e behavior.Endpoint, l behavior
 	}
 	var stdout bytes.Buffer
 	command, success := []string{"jobs", "status", "-o", "json", "--wait", l.Wait.String(), l.Queue}, "acked"
+	if l.Follow {
+		command = append(command, "--follow")
+	}
 	if l.Cancel {
 		command, success = []string{"jobs", "cancel", "-o", "json", l.Queue}, "cancelled"
 	}
