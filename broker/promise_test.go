@@ -278,6 +278,7 @@ func TestEverySecondAckOfManySurvives(t *testing.T) {
 				c.ns.Add(60 * second)
 				b = open(t, at(disk, &c))
 				p = obtain(t, b, "t")
+				c.ns.Add(30 * second) // the time that a restart gives the workers to return
 				until(t, "all leases ended", func() bool { return account(t, p, "g").Ready == n/2 })
 				w, _ = consume(t, p, spec, 2)
 				next := uint64(0)

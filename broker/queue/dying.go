@@ -16,7 +16,6 @@ type failureInfo struct {
 	reason string // error of the last failure
 	known  bool   // reason is set
 	lost   bool   // the last attempt ended with a lost lease
-	lostBy lostBy // who may reclaim the message
 
 	postponed int64 // when Isolation first postponed the next attempt; 0 = never
 }
@@ -41,7 +40,8 @@ func (q *Queue) recordFailure(p *piece, s *protocol.Settled) {
 		if q.history == nil {
 			q.history = make(map[uint64]failureInfo)
 		}
-		q.history[o] = failureInfo{first: old.first, last: p.since, holder: p.holder, reason: reason, known: true, lost: s.Verb == protocol.SettledLost, lostBy: by}
+		q.history[o] = failureInfo{first: old.first, last: p.since, holder: p.holder, reason: reason, known: true, lost: s.Verb == protocol.SettledLost}
+		q.setClaim(o, by)
 	}
 }
 
@@ -51,12 +51,14 @@ func (q *Queue) forgetFailures(base, end uint64) {
 		for o := range q.history {
 			if base <= o && o < end {
 				delete(q.history, o)
+				q.setClaim(o, lostBy{})
 			}
 		}
 		return
 	}
 	for o := base; o < end; o++ {
 		delete(q.history, o)
+		q.setClaim(o, lostBy{})
 	}
 }
 

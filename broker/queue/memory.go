@@ -14,6 +14,7 @@ const (
 	bitmapBytes  = 640 // with its share of the chunk
 	holdBytes    = 160
 	historyBytes = 200
+	claimBytes   = 48
 )
 
 // defaultKeyMemory applies until SetKeyMemory is called.
@@ -31,7 +32,7 @@ func (q *Queue) Memory() Memory {
 	return Memory{
 		Keys:       q.ordered.bytes(),
 		Priorities: q.ownLanes.bytes(),
-		Leases:     int64(q.holds)*holdBytes + int64(q.bitmaps)*bitmapBytes + int64(len(q.history))*historyBytes,
+		Leases:     int64(q.holds)*holdBytes + int64(q.bitmaps)*bitmapBytes + int64(len(q.history))*historyBytes + int64(len(q.claims()))*claimBytes,
 	}
 }
 

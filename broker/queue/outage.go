@@ -33,6 +33,26 @@ func (q *Queue) Prolong(now int64) {
 // lostBy names the lease that a message lost last. The zero value means that the message cannot be reclaimed.
 type lostBy struct{ consumer, lease uint64 }
 
+// claims returns who may reclaim each message, by offset. It may be nil.
+func (q *Queue) claims() map[uint64]lostBy {
+	if q.rare == nil {
+		return nil
+	}
+	return q.rare.claims
+}
+
+// setClaim records who may reclaim a message of the history.
+func (q *Queue) setClaim(offset uint64, by lostBy) {
+	if by == (lostBy{}) {
+		delete(q.claims(), offset)
+		return
+	}
+	if q.claims() == nil {
+		q.needRare().claims = make(map[uint64]lostBy)
+	}
+	q.rare.claims[offset] = by
+}
+
 // Reclaim gives a message back to the consumer whose lease on it ran out, without counting an attempt. it has a lease
 // from package reclaim. An ack takes effect here, and done is true. For any other verb, the caller passes the item to
 // Settle, which finds the lease if rec has a grant. settled must be logged before rec.
@@ -40,11 +60,11 @@ type lostBy struct{ consumer, lease uint64 }
 // Nothing is reclaimed if the message has ended, another consumer holds it or has failed it since, or another message
 // has taken its place under a limit. A pause does not matter, because no job starts.
 func (q *Queue) Reclaim(r LeaseRequest, it *protocol.SettleItem, now int64, rec *protocol.LeaseRecord, settled *protocol.SettleRecord) (done bool) {
-	last := q.history[it.Base]
+	last, claim := q.history[it.Base], q.claims()[it.Base]
 	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: last.holder,
 		Deadline: uint64(addSaturating(now, q.c.Visibility)), Grants: rec.Grants[:0]}
 	// A later lease of the consumer may have run out too, if the message was sent again while the link was down.
-	own := last.lostBy.consumer == r.Consumer && reclaim.Sequence(it.Lease) <= reclaim.Sequence(last.lostBy.lease)
+	own := claim.consumer == r.Consumer && reclaim.Sequence(it.Lease) <= reclaim.Sequence(claim.lease)
 	if !own || it.Records > 1 || q.leases[it.Lease] != nil {
 		return false
 	}
@@ -116,10 +136,7 @@ func (q *Queue) releaseRedelivery(consumer, offset uint64, now int64, rec *proto
 
 // endClaims keeps the messages of p from being reclaimed.
 func (q *Queue) endClaims(p *piece) {
-	for offset := p.base; offset < p.end && len(q.history) > 0; offset++ {
-		if info := q.history[offset]; info.lostBy != (lostBy{}) {
-			info.lostBy = lostBy{}
-			q.history[offset] = info
-		}
+	for offset := p.base; offset < p.end && len(q.claims()) > 0; offset++ {
+		q.setClaim(offset, lostBy{})
 	}
 }

@@ -70,6 +70,7 @@ type rare struct {
 	dying                 uint64      // messages in that list
 
 	withdrawn withdrawals
+	claims    map[uint64]lostBy // by offset, for messages of the history; not in snapshots
 }
 
 // needRare returns q.rare, allocating it first if necessary.
