@@ -357,6 +357,37 @@ func TestQueueReportsLeasesLostWithTheConnection(t *testing.T) {
 	})
 }
 
+func TestQueueReleasesARedeliveryOfItsRunningJob(t *testing.T) {
+	for name, overtaken := range map[string]bool{"before the reclaim is answered": false, "after the reclaim is answered": true} {
+		runSubtest(t, name, func(t *testing.T) {
+			s := listenScript(t)
+			conn, m, r := consume(t, s)
+			conn.Lease(m.Subscription, []protocol.Grant{grant(7, 0, 1, 1)}, clienttest.Stored(0, "a"))
+			running := r.delivery(t)
+			conn.Drop()
+			conn, m = lend(s, 0)
+			said, extension := conn.AwaitSettle()
+			require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleExtend, Lease: reclaim.Lease(7, 0)}}, said.Items)
+			if overtaken {
+				conn.Reply(extension, &protocol.SettleReply{})
+				testenv.Sleep(time.Second)
+			}
+
+			conn.Lease(m.Subscription, []protocol.Grant{grant(9, 0, 2, 2)}, clienttest.Stored(0, "a", "b"))
+			require.Equal(t, "b", string(r.delivery(t).Value), "only the retry of another job starts")
+			if !overtaken {
+				conn.Reply(extension, &protocol.SettleReply{})
+			}
+			said = conn.Settle(protocol.SettleRefusal{Status: protocol.LeaseLost}) // the reclaim has taken it back already
+			require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleRelease, Lease: 9, Records: 1}}, said.Items)
+
+			acked := during(t, func() error { return running.Ack(context.Background()) })
+			require.Equal(t, []protocol.SettleItem{{Verb: protocol.SettleAck, Lease: reclaim.Lease(7, 0), Records: 1}}, conn.Settle().Items)
+			require.NoError(t, acked())
+		})
+	}
+}
+
 func TestQueueReleasesLeasedMessagesThatNeverArrived(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := listenScript(t)

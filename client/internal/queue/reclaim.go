@@ -17,12 +17,14 @@ func (l *lease) inDoubt(now int64) bool {
 	return l.interrupted || l.deadline-now <= int64(l.part.visibility)/4
 }
 
-// keptInDoubt reports whether the application still works on d or settles it, although its lease is in doubt. The
-// caller holds mu.
-func (d *Delivery) keptInDoubt(now int64) bool {
+// kept reports whether the application still works on d or settles it. The caller holds mu.
+func (d *Delivery) kept(now int64) bool {
 	started := d.state == seen || d.state == settling && d.act.byApp
-	return started && !d.freed && !d.lost() && d.deadline > now && d.n == 1 && d.lease.inDoubt(now)
+	return started && !d.freed && !d.lost() && d.deadline > now && d.n == 1
 }
+
+// keptInDoubt reports whether d is kept although its lease is in doubt. The caller holds mu.
+func (d *Delivery) keptInDoubt(now int64) bool { return d.kept(now) && d.lease.inDoubt(now) }
 
 // leaseID returns the lease that a settlement of d names. A delivery that was given up reclaims nothing, because its
 // message may be running here again. The caller holds mu.
@@ -120,7 +122,9 @@ func (c *consumer) runningInDoubt(fresh []*Delivery) (running map[address]bool) 
 	}
 	now := c.now()
 	for _, d := range c.held {
-		if !d.keptInDoubt(now) {
+		// The response to a reclaim can overtake the redelivery that the broker has taken back for it.
+		mayArriveAgain := d.lease.inDoubt(now) || d.lease.replaces != 0
+		if !mayArriveAgain || !d.kept(now) {
 			continue
 		}
 		if running == nil {

@@ -72,6 +72,7 @@ class _Lease:
     receipt: str
     visibility: float
     timeout: float
+    asked_at: float  # when the request was sent that last gave it its length; the broker counts from no earlier
     renewed_at: float
     extend_until: float
     start_by: float  # while its lease still lasts, so that a job that never ran loses no attempt
@@ -86,7 +87,7 @@ class _Lease:
 
     def kept_overdue(self, now: float) -> bool:
         """Whether the worker still wants the job, although the lease may have run out."""
-        return self.overdue(now) and now < self.keep_until
+        return self.asked_at + self.visibility <= now < self.keep_until
 
     def same_job(self, job: Job) -> bool:
         return (job.partition, job.offset) == (self.run.job.partition, self.run.job.offset)
@@ -256,6 +257,7 @@ class Worker:
     def _lose(self, lease: _Lease, now: float, why: object) -> None:
         log.warning("%s: the lease is lost, so the handler is cancelled: %s", lease, why)
         lease.keep_until = 0
+        lease.reclaim = False  # a cancelled handler may return without having done its work
         self._abandon(lease, now, None)
 
     def _cancel(self, lease: _Lease, now: float) -> None:
@@ -357,7 +359,7 @@ class Worker:
             if extend_for and timeout < math.inf:  # a job that may run for an hour needs its lease for an hour
                 extend_for = max(extend_for, timeout)
             start_by = now + max(min(timeout, extend_for), visibility / 2)
-            lease = _Lease(Run(job), m["receipt"], visibility, timeout, leased_at, now + extend_for, start_by)
+            lease = _Lease(Run(job), m["receipt"], visibility, timeout, sent_at, leased_at, now + extend_for, start_by)
             if earlier := next((held for held in overdue if held.same_job(job)), None):
                 log.info("%s: released, because the worker has this job from before an outage", lease)
                 self._redelivered.add(lease)
@@ -444,7 +446,7 @@ class Worker:
         """Takes the answer to an extension, and returns whether it is final."""
         lease = entry.lease
         if error is None:
-            lease.renewed_at = sent_at
+            lease.asked_at = lease.renewed_at = sent_at
             lease.extending = False
         elif lease in self._running:
             if error.retriable:  # _check_lease ends that

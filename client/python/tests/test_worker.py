@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import json
 import logging
 import os
 import signal
@@ -13,7 +14,7 @@ import unittest
 import weakref
 from unittest import mock
 
-from proxy import Gate, Proxy
+from proxy import Exchange, Gate, Proxy
 
 from millrace import AsyncClient, Client, Dead, Job, MillraceError, _threads
 
@@ -156,7 +157,30 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
         Client(proxy.url).work(self.topic, "q", lambda _: self.stop.set(), stop=self.stop)
         self.assertEqual(self.state()[0], "acked")
 
+    def test_a_cancelled_handler_does_not_reclaim_its_job(self) -> None:
+        receive = f"/v1/topics/{self.topic}/queues/q/receive"
+        messages = self.client.request("POST", receive, {})["messages"]
+        sent: list[tuple[str, bool]] = []
+
+        def refuse_all(exchange: Exchange) -> None:
+            items = json.loads(exchange.body).get("items", [])
+            sent.extend((item["action"], "reclaim" in item) for item in items)
+            results = [{"ok": False, "error": {"code": "LEASE_LOST", "status": 409, "detail": "injected"}}] * len(items)
+            jobs = [messages.pop()] if messages else []
+            exchange.answer(207 if items else 200, {"results": results, "messages": jobs, "visibility_seconds": 0.001})
+
+        def handle(job: Job) -> None:
+            job.cancelled.wait()
+            self.stop.set()
+
+        proxy = self.enterContext(Proxy())
+        proxy.usually = refuse_all
+        Client(proxy.url).work(self.topic, "q", handle, stop=self.stop, drain_timeout=600)
+        self.assertIn(("extend", True), sent)
+        self.assertEqual([reclaim for action, reclaim in sent if action == "ack"][-1:], [False])
+
     def test_a_thread_that_cannot_start_costs_no_attempt(self) -> None:
+        self.client.ensure_queue(self.topic, "q", visibility=3600)
         real, failures = _threads.spawn, [RuntimeError("can't start new thread")]
         first_runs, second_ran = threading.Event(), threading.Event()
 
@@ -172,7 +196,7 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
             else:
                 first_runs.set()
                 self.client.publish(self.topic, "b")
-                second_ran.wait(30)
+                second_ran.wait()
 
         with mock.patch.object(_threads, "spawn", spawn):
             self.client.work(self.topic, "q", handle, concurrency=2, stop=self.stop)

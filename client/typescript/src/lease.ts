@@ -147,6 +147,7 @@ export class Lease implements Holder {
   #lose(error = new MillraceError('LEASE_LOST', 'the lease expired', 409)): void {
     this.held = false;
     this.keepUntil = 0;
+    this.reclaim = false; // a cancelled handler may return without having done its work
     this.warn('the lease is lost, so the handler is cancelled', error);
     this.#cancel(error);
   }

@@ -196,6 +196,24 @@ await test('jobs that end together are acked in the request for the next ones', 
   assert.deepEqual(settles, [[0, 5], [5, 5], [5, 5], [5, 0]]);
 });
 
+await test('a handler that was cancelled does not reclaim its job', async () => {
+  const stop = new AbortController();
+  const messages = [{ headers: [] }];
+  const sent = new Set<string>();
+  const client = clientOf(async (_, body) => {
+    const { items = [] } = JSON.parse(body) as { items?: { action: string; reclaim?: true }[] };
+    for (const { action, reclaim } of items) sent.add(reclaim ? `${action} with reclaim` : action);
+    await sleep(5); // the lease runs out
+    const results = items.map(() => ({ error: { code: 'LEASE_LOST', status: 409, detail: 'injected' } }));
+    return json({ results, messages: messages.splice(0), visibility_seconds: 0.001 });
+  });
+  await client.work('t', 'q', async job => {
+    await once(job.signal, 'abort');
+    stop.abort();
+  }, { signal: stop.signal });
+  assert.deepEqual([...sent], ['extend', 'extend with reclaim', 'ack']);
+});
+
 await test('a replacement of the global fetch is used', async t => {
   t.mock.method(globalThis, 'fetch', () => Promise.resolve(json({ mocked: true })));
   assert.deepEqual(await new Client(process.env.MILLRACE_URL ?? '').request('GET', '/v1/me'), { mocked: true });
