@@ -194,6 +194,7 @@ func (d cliDriver) Work(ctx context.Context, e behavior.Endpoint, w behavior.Wor
 		err = errors.Join(err, os.WriteFile(filepath.Join(dir, pid+".exit"), []byte(code), 0o600))
 		select {
 		case <-time.After(step.Takes):
+		case <-step.Finish:
 		case <-terminated:
 		}
 		return err

@@ -20,9 +20,12 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import millrace
-from millrace import AsyncClient, Client, Job, MillraceError, Outgoing, Processes, Status
+from millrace import AsyncClient, Client, Job, MillraceError, Outgoing, Processes, Status, _child
+from millrace._pool import Pool
+from millrace._runner import Run
 from millrace.testing import make_job
 
 leak: list[bytes] = []
@@ -52,6 +55,7 @@ async def touch_when_cancelled(file: str) -> None:
 
 async def block_the_loop(file: str) -> None:
     try:
+        Path(file + ".started").touch()
         time.sleep(600)
     finally:
         Path(file).touch()
@@ -79,6 +83,7 @@ def act(job: Job) -> object:
         case ["finally", file]:
             try:
                 with contextlib.suppress(Exception):
+                    Path(file + ".started").touch()
                     time.sleep(600)
             finally:
                 Path(file).touch()
@@ -91,6 +96,10 @@ def act(job: Job) -> object:
 
 def broken() -> None:
     raise ImportError("no settings")
+
+
+def never_kill() -> None:
+    mock.patch.object(_child, "CLEANUP", 600).start()
 
 
 def start_unless_marked(directory: str) -> None:
@@ -171,12 +180,23 @@ class ChildProcesses(unittest.TestCase):
             self.assertEqual(self.client.wait(self.topic, "q", neighbour).state, "acked")
 
     def test_a_timeout_lets_finally_run(self) -> None:
-        with self.working(concurrency=2):
-            for kind in "finally", "blocking":
-                self.assertIn("timed out", self.run_job(f"{kind} {self.file.parent / kind}", timeout=0.5).error or "")
-            until(lambda: sorted(os.listdir(self.file.parent)) == ["blocking", "finally"])
+        real_cancel = Pool._cancel
+
+        def cancel_once_started(pool: Pool, run: Run) -> None:
+            until(Path(run.job.text().split()[1] + ".started").exists)
+            real_cancel(pool, run)
+
+        # However slow a child is, it reaches its `try` before the cancellation, and is not killed in its `finally`.
+        self.enterContext(mock.patch.multiple(Pool, _cancel=cancel_once_started, grace=600))
+        self.client.ensure_queue(self.topic, "q", visibility=3600)
+        files = {kind: self.file.parent / kind for kind in ("finally", "blocking")}
+        with self.working(concurrency=2, processes=Processes(initializer=never_kill)):
+            for kind, file in files.items():
+                self.assertIn("timed out", self.run_job(f"{kind} {file}", timeout=0.1).error or "")
+            until(lambda: all(file.exists() for file in files.values()))
 
     def test_a_failed_start_is_repeated_once_a_child_has_started(self) -> None:
+        self.client.ensure_queue(self.topic, "q", visibility=3600)
         initializer = functools.partial(start_unless_marked, str(self.file.parent))
         with self.working(processes=Processes(initializer=initializer)):
             pid = int(self.run_job("a").result or "")

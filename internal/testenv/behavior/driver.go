@@ -168,6 +168,7 @@ type Job struct {
 type Step struct {
 	Lease   time.Duration // first, the job sets its lease to end after this time; 0 = it does not
 	Takes   time.Duration
+	Finish  <-chan struct{} // with Outages: closing it ends the job before Takes is over
 	Result  Result
 	Until   <-chan struct{} // if set, the job ignores its cancellation, and hangs until this is closed
 	Returns string          // with Ack, in Python and TypeScript: the result

@@ -109,12 +109,14 @@ func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 			done := time.After(step.Takes)
 			select {
 			case <-done:
+			case <-step.Finish:
 			case <-job.Done():
 				if !errors.Is(context.Cause(job), protocol.LeaseLost) {
 					return job.Err()
 				}
 				select {
 				case <-done:
+				case <-step.Finish:
 				case <-ctx.Done():
 				}
 			}

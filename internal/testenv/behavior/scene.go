@@ -121,6 +121,19 @@ func (s *scene) has(f Feature) bool { return s.in.Lacks[f] == "" }
 // queue creates a queue with settings of the form NAME=VALUE.
 func (s *scene) queue(name string, settings ...string) {
 	s.Helper()
+	_, err := s.admin.CreateSubscription(s.Context(), Topic, s.spec(name, settings), false)
+	s.ok(err)
+}
+
+// alterQueue changes settings of a queue.
+func (s *scene) alterQueue(name string, settings ...string) {
+	s.Helper()
+	_, err := s.admin.AlterSubscription(s.Context(), Topic, s.spec(name, settings))
+	s.ok(err)
+}
+
+func (s *scene) spec(name string, settings []string) protocol.SubscriptionSpec {
+	s.Helper()
 	spec := protocol.SubscriptionSpec{Name: s.named(name), From: protocol.Start}
 	for _, text := range settings {
 		key, value, _ := strings.Cut(text, "=")
@@ -128,8 +141,7 @@ func (s *scene) queue(name string, settings ...string) {
 		s.ok(err)
 		spec.Settings = append(spec.Settings, parsed)
 	}
-	_, err := s.admin.CreateSubscription(s.Context(), Topic, spec, false)
-	s.ok(err)
+	return spec
 }
 
 func (s *scene) describe(queue string) protocol.SubscriptionInfo {

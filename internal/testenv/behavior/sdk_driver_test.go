@@ -172,6 +172,15 @@ func (d sdkDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 		end := func(step Step) { once.Do(func() { c.send(endingOf(event.Job, w, step)) }) }
 		step := w.Start(Job{Record: event.Message.Record(), Attempt: event.Attempt})
 		time.AfterFunc(step.Takes, func() { end(step) })
+		if step.Finish != nil {
+			go func() {
+				select {
+				case <-step.Finish:
+					end(step)
+				case <-ctx.Done():
+				}
+			}()
+		}
 		cutShort[event.Job] = func() {
 			if step.Until == nil {
 				end(Step{Result: Fail})

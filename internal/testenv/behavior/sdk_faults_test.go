@@ -56,6 +56,13 @@ func refuse(status int, code string) fault {
 // faults are what happens to the first requests, by the name that routeOf gives them.
 type faults map[string][]fault
 
+// bodyOf returns the body of a request, which can still be read afterwards.
+func bodyOf(r *http.Request) []byte {
+	body, _ := io.ReadAll(r.Body) // the broker refuses a body that is cut short
+	r.Body = io.NopCloser(bytes.NewReader(body))
+	return body
+}
+
 // routeOf returns the last segment of the path. A batch is named like the route that would take its first item alone.
 func routeOf(r *http.Request) string {
 	route := path.Base(r.URL.Path)
@@ -63,10 +70,8 @@ func routeOf(r *http.Request) string {
 		return "messages"
 	}
 	if route == "settle" {
-		body, err := io.ReadAll(r.Body)
-		r.Body = io.NopCloser(bytes.NewReader(body))
 		var settle struct{ Items []struct{ Action string } }
-		if err == nil && json.Unmarshal(body, &settle) == nil {
+		if json.Unmarshal(bodyOf(r), &settle) == nil {
 			return settle.Items[0].Action
 		}
 	}
@@ -200,21 +205,38 @@ var faultCases = []testCase{
 	}},
 
 	{"a worker returns its running job if it receives that again", nil, func(s *scene) {
-		lease := s.outageLease()
-		s.queue("q", "visibility="+lease.String(), "backoff_min=0")
+		s.outageQueue(noBackoff)
 		job := s.publish(Message{Value: "a"})
-		var returned atomic.Bool
+		var delivered, lengthened, returned atomic.Bool
 		s.proxy(func(w http.ResponseWriter, r *http.Request, broker http.Handler) {
-			route := routeOf(r)
-			if route == "release" {
+			if bytes.Contains(bodyOf(r), []byte(`"release"`)) { // it may follow an extension in its request
 				returned.Store(true)
 			}
-			if route == "extend" && !returned.Load() {
+			switch route := routeOf(r); {
+			case route == "receive" && !delivered.Load():
+				answer := httptest.NewRecorder()
+				broker.ServeHTTP(answer, r)
+				delivered.Store(strings.Contains(answer.Body.String(), `"receipt"`))
+				s.sleep(moment) // the lease ends earlier than its arrival suggests
+				w.WriteHeader(answer.Code)
+				_, _ = answer.Body.WriteTo(w) // a worker that has left asks again
+			case route == "receive" && !lengthened.Load(), route == "extend" && !returned.Load():
 				loseRequest(w, r, broker)
+			default:
+				pass(w, r, broker)
 			}
-			pass(w, r, broker)
 		})
-		s.work(Worker{Slots: 2, Start: always(Step{Takes: 3 * lease})})
+		step, finish := untilFinished()
+		s.work(Worker{Slots: 2, Start: always(step)})
+		s.awaitRuns(1)
+		s.lengthenNewLeases()
+		lengthened.Store(true)
+		require.True(s, s.eventually(returned.Load), "nothing was released after the jobs %v", s.jobs())
+		s.soon("the reclaim", func() bool {
+			status, err := s.in.Status(s.Context(), s.at, Lookup{Receipt: job, Queue: "q"})
+			return err == nil && status.State == "leased" && status.Attempts == 1
+		})
+		finish()
 		s.awaitCounts("q", counts{Acked: 1})
 		s.ran("a#1")
 		s.status(Lookup{Receipt: job}, "acked", 1)
