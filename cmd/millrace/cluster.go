@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -45,6 +46,9 @@ var clusterInitCommand = cli.Command{
 			disk, err := vfs.OS(dir)
 			if err != nil {
 				return fmt.Errorf("data directory: %w", err)
+			}
+			if err := backupfile.RefuseUnfinishedRestore(disk); err != nil {
+				return errors.Join(fmt.Errorf("data directory %s: %w", dir, err), disk.Close())
 			}
 			id, topics, err := cluster.Init(disk, func() int64 { return c.Now().UnixNano() }, cfg.Topic.Replicas)
 			if errors.Is(err, vfs.ErrLocked) {

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/internal/base/releases"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
@@ -73,6 +74,9 @@ func OpenDisk(dir string, inMemory int64) (vfs.FS, error) {
 	disk, err := vfs.OS(dir)
 	if err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
+	}
+	if err := backupfile.RefuseUnfinishedRestore(disk); err != nil {
+		return nil, errors.Join(fmt.Errorf("data directory %s: %w", dir, err), disk.Close())
 	}
 	return diskwatch.New(disk), nil // here, so that it also sees the files of users and of the cluster
 }

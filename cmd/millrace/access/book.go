@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/base/platform"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
@@ -75,6 +76,9 @@ func with(ctx context.Context, c *cli.Call, dir string, work func(book) error) e
 	disk, err := vfs.OS(dir)
 	if err != nil {
 		return fmt.Errorf("data directory: %w", err)
+	}
+	if err := backupfile.RefuseUnfinishedRestore(disk); err != nil {
+		return errors.Join(fmt.Errorf("data directory %s: %w", dir, err), disk.Close())
 	}
 	lock, err := disk.Lock("LOCK", fmt.Sprintf("millrace user, pid %d", os.Getpid()))
 	if err != nil {

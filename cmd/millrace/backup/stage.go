@@ -22,7 +22,7 @@ import (
 // A restore from a store always uses the same staging directory, so that the next one finds what it has downloaded.
 // Nothing there is trusted: a piece of a file is kept only if it has the checksum that the store's record gives.
 const (
-	storeStage  = stagePrefix + "store" + stageSuffix
+	storeStage  = backupfile.StagePrefix + "store" + backupfile.StageSuffix
 	stageLock   = storeStage + "/RUNNING"
 	downloadDir = storeStage + "/download" // has the files under their names in the point
 )

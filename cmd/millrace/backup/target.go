@@ -10,7 +10,6 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/auth"
@@ -23,12 +22,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
-)
-
-// The name of a staging directory.
-const (
-	stagePrefix = "restore-"
-	stageSuffix = ".unfinished"
 )
 
 // lockName is the lock of a data directory.
@@ -87,7 +80,7 @@ func restoreInto(ctx context.Context, from io.Reader, tree vfs.FS, dir string, o
 	if lock != nil {
 		defer func() { err = errors.Join(err, lock.Close()) }()
 	}
-	r := restorer{tree: tree, stage: fmt.Sprintf("%s%08x%s", stagePrefix, rand.Uint32(), stageSuffix)}
+	r := restorer{tree: tree, stage: fmt.Sprintf("%s%08x%s", backupfile.StagePrefix, rand.Uint32(), backupfile.StageSuffix)}
 	options := backupfile.Options{Only: o.topics, As: o.as, NewIDs: existing || o.as != "", AllowDamage: o.allow, Now: o.now, Lifetimes: o.settings}
 	finish := func() error {
 		if err := r.unpack(ctx, from, options); err != nil {
@@ -210,7 +203,7 @@ func vacant(tree vfs.FS, dir, stage string) error {
 	for _, e := range list {
 		switch {
 		case e.Name == stage, e.Name == lockName, e.Dir && e.Name == lostAndFound:
-		case strings.HasPrefix(e.Name, stagePrefix) && strings.HasSuffix(e.Name, stageSuffix):
+		case backupfile.IsStage(e.Name):
 			return fmt.Errorf("%s belongs to a restore that was interrupted or is still running: remove it if none is running", filepath.Join(dir, e.Name))
 		default:
 			return fmt.Errorf("%s is not empty: it contains %.100q; to add a topic to a data directory, select it with --topic", dir, e.Name)

@@ -68,6 +68,9 @@ func Verify(ctx context.Context, c *cli.Call, dir string) (facts Report, err err
 		return facts, err
 	}
 	defer func() { err = errors.Join(err, tree.Close()) }()
+	if err := backupfile.RefuseUnfinishedRestore(tree); err != nil {
+		return facts, fmt.Errorf("data directory %s: %w", dir, err)
+	}
 	lock, err := holdDataDir(c, tree)
 	if err != nil {
 		return facts, fmt.Errorf("%s: %w", dir, err)
