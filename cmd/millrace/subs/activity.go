@@ -86,6 +86,10 @@ func printActivity(w io.Writer, q *activity.Queue) {
 // printLastMinute shows the lines of an account that are not 0, and the two balances.
 func printLastMinute(w io.Writer, m *activity.LastMinute, partitions int) {
 	scope := fmt.Sprintf("%.0f s", m.Seconds)
+	short := m.Seconds < (activity.Window - activity.Interval).Seconds()
+	if short && m.Partitions > 1 { // after a change of leader, the other partitions cover more
+		scope = "at least " + scope
+	}
 	if m.Partitions < partitions {
 		scope += fmt.Sprintf(", %d of %d partitions", m.Partitions, partitions)
 	}

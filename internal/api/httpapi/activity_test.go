@@ -301,6 +301,19 @@ func TestActivityListsHTTPWorkersByName(t *testing.T) {
 	})
 }
 
+func TestNoDrainIsPromisedAfterTheLastHTTPWorkerHasDied(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.fill("t", 1000)
+		for range 60 {
+			a.ok("POST"+q+"/ack", a.ok("POST"+q+"/receive?max=5").receipts())
+			testenv.Sleep(time.Second)
+		}
+		require.Equal(t, activity.Draining, a.activity().State)
+		testenv.Sleep(24 * time.Second)
+		require.Contains(t, a.activity().Diagnosis, "700 jobs wait, and workers have finished none for 25 seconds")
+	})
+}
+
 func TestActivityRemembersABoundedNumberOfWorkers(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 1)

@@ -185,6 +185,8 @@ func (e *evidence) cause() (State, string) {
 		return Stalled, fmt.Sprintf("%s, but %s %s none%s", waiting(e.Ready, "job"), plural.Count(e.workers, "worker"), plural.Choose(e.workers, "takes", "take"), e.limit())
 	}
 	switch in, out := e.trend(); {
+	case e.justStopped():
+		return Behind, fmt.Sprintf("%s, and workers have finished none for %s", waiting(e.Ready, "job"), e.LastFinish)
 	case out > margin*in && in < rates.arriving():
 		return Draining, fmt.Sprintf("A burst has ended, and its backlog of %s will drain in about %s", count(e.backlog(), "job"), span(e.drainSeconds()))
 	case out > margin*in:
@@ -193,6 +195,13 @@ func (e *evidence) cause() (State, string) {
 		return FallingBehind, fmt.Sprintf("Jobs arrive %s times as fast as they finish%s", factor(rates.arriving()/rates.finished()), e.limit())
 	}
 	return Behind, fmt.Sprintf("Jobs finish only as fast as they arrive, so they wait for %s%s", span(e.waited().Seconds()), e.limit())
+}
+
+// justStopped reports whether deliveries were frequent within the last minute, but have ceased. An HTTP worker that has
+// died counts as present for a while.
+func (e *evidence) justStopped() bool {
+	nothingEnded := e.Recent == Rates{Published: e.Recent.Published}
+	return e.Leased == 0 && nothingEnded && e.Rates.finished()*Interval.Seconds() >= enoughJobs
 }
 
 // snoozing reports whether most deliveries end in a snooze, as when a provider throttles the workers. One job that is

@@ -27,8 +27,9 @@ function balance(title, { before, added, removed, now }, addedAs, removedAs) {
 export function lastMinute({ last_minute: account, partitions }) {
   if (!account) return undefined;
   const partial = account.partitions < partitions ? `, in ${account.partitions} of ${partitions} partitions` : '';
+  const least = account.seconds < 50 && account.partitions > 1 ? 'at least ' : ''; // after a change of leader, the other partitions cover more
   return h('div.account', {}, card('Last minute', [
     h('div.sections', {}, account.sections.map(section)),
     h('footer', {}, balance('Backlog', account.jobs, 'entered', 'left'), balance('With workers', account.leases, 'delivered', 'ended')),
-  ], muted(`${Math.round(account.seconds)} s${partial}`)));
+  ], muted(`${least}${Math.round(account.seconds)} s${partial}`)));
 }
