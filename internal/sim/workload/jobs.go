@@ -145,9 +145,10 @@ func (w *jobs) chooseQueueSettings(name string) *Settings {
 	}
 	s.Maybe("fair", 45, "yes")
 	limitsKeys := !ordered && s.Maybe("key_in_flight", 20, "1", "2")
-	freesKeys := limitsKeys && !w.HeldBefore("0.6.0") && s.Maybe("backoff_frees_key", 50, "yes")
-	if !freesKeys && s.Maybe("latest", 25, "yes") {
+	if s.Maybe("latest", 25, "yes") {
 		s.Maybe("quiet", 50, "100ms", "600ms")
+	} else if limitsKeys && !w.HeldBefore("0.6.0") {
+		s.Maybe("backoff_frees_key", 50, "yes")
 	}
 	return s
 }
