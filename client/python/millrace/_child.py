@@ -16,7 +16,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from ._outcome import Outcome, describe, raised, returned
-from ._runner import CLEANUP, GRACE, Handler
+from ._runner import CLEANUP, GRACE, Handler, awaits_coroutine
 from ._threads import Callback, log, spawn
 from ._types import Job
 
@@ -78,7 +78,9 @@ class _Caller:
         self._overdue = False
         # An async handler that awaits something has had its CancelledError, and is cleaning up.
         blocks_loop = self._task is not None and asyncio.current_task(self._task.get_loop()) is self._task
-        if self._in_handler or blocks_loop:
+        # A signal handler sees the context variables of the code that it interrupts.
+        in_plain_code = self._in_handler and not awaits_coroutine.get()
+        if in_plain_code or blocks_loop:
             raise asyncio.CancelledError("the job was cancelled")
 
     def call(self, handler: Handler, job: Job) -> Outcome:

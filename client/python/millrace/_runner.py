@@ -25,6 +25,9 @@ Handler = Callable[[Job], object]
 OnEnd = Callable[[Outcome, bool], None]
 """Also gets whether it is called on a handler's thread. Blocking there may delay the next job, but no event loop."""
 
+awaits_coroutine = contextvars.ContextVar("awaits_coroutine", default=False)
+"""True where a plain handler only waits for a coroutine on another thread, and cancels that itself."""
+
 
 class Run:
     """One call of the handler."""

@@ -1,9 +1,10 @@
 """Messages, and their JSON form in the HTTP API."""
 
 import base64
+import contextlib
 import json
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -143,6 +144,32 @@ class Message:
 
 class _Event(threading.Event):
     """Can be pickled. The copy starts in the same state, and is independent."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._callbacks: list[Callable[[], object]] = []
+        self._callbacks_lock = threading.RLock()
+
+    def set(self) -> None:
+        with self._callbacks_lock:
+            super().set()
+            while self._callbacks:
+                self._callbacks.pop()()
+
+    @contextlib.contextmanager
+    def calling(self, callback: Callable[[], object]) -> Iterator[None]:
+        """Calls back once if the event is or becomes set, but never after the block. The callback must not block."""
+        with self._callbacks_lock:
+            if self.is_set():
+                callback()
+            else:
+                self._callbacks.append(callback)
+        try:
+            yield
+        finally:
+            with self._callbacks_lock:
+                if callback in self._callbacks:
+                    self._callbacks.remove(callback)
 
     def __reduce__(self) -> tuple[object, ...]:
         return _Event, (), self.is_set() or None  # None skips __setstate__

@@ -228,6 +228,30 @@ def test_cancelling(tasks: Any, tmp_path: Path) -> None:
     assert tasks.echo.wait_result(ready.id, 60).attempts == 0
 
 
+@pytest.mark.parametrize("blocks", [False, True], ids=["awaiting", "in sync_to_async"])
+def test_an_async_task_cleans_up_after_its_timeout(tasks: Any, tmp_path: Path, blocks: bool) -> None:
+    # The queue retries without limit, so an attempt that a slow machine ends too early is only repeated.
+    result = tasks.hang.using(job_timeout=0.5).enqueue(str(tmp_path), blocks)
+    with running(sys.executable, "-m", "django", "millrace_worker", "--queue", "endless=1"):
+        try:
+            until((tmp_path / "cleaned").exists)
+            until(lambda: "finished READY" in signals(result))
+        finally:
+            tasks.hang.cancel(result.id)
+
+
+def test_an_async_task_on_a_thread_cleans_up_after_it_is_cancelled(tasks: Any, tmp_path: Path) -> None:
+    result = tasks.hang.enqueue(str(tmp_path), False)
+    with running(sys.executable, "-m", "django", "millrace_worker", "--queue", "endless=4", "--threads"):
+        try:
+            until((tmp_path / "started").exists)
+            tasks.hang.cancel(result.id)
+            until((tmp_path / "cleaned").exists)
+            until(lambda: "finished READY" in signals(result))
+        finally:
+            (tmp_path / "test over").touch()  # a task that still ran would keep the worker from exiting
+
+
 @pytest.mark.parametrize("id", [None, "on-commit"])
 def test_on_commit(tasks: Any, id: str | None) -> None:
     call = tasks.describe.using(on_commit="local", id=id)

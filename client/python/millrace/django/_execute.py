@@ -1,8 +1,13 @@
 """Runs Django's tasks in a worker."""
 
+import asyncio
+import functools
+import inspect
 import traceback
+from collections.abc import Awaitable, Callable
 
 import django
+from asgiref.sync import async_to_sync
 from django import db
 from django.core.management.base import CommandError
 from django.tasks import TaskContext, TaskResultStatus, task_backends
@@ -16,9 +21,10 @@ from .._errors import Dead, MillraceError, Release, Snooze
 from .._http import topic_path
 from .._outcome import AsJSON, set_reason
 from .._queues import QUEUE, TaskCall
+from .._runner import awaits_coroutine
 from .._tasks import running_job
 from .._threads import log
-from .._types import Fields, Job, Published
+from .._types import Fields, Job, Published, _Event
 from ._backend import Backend
 from ._commit import RESULT_HEADER
 from ._lookup import ID_HEADER, ResultID, get, history
@@ -104,7 +110,11 @@ def _call(backend: Backend, result: Result, job: Job) -> object:
     context: list[object] = [TaskContext(task_result=result)] if result.task.takes_context else []
     try:
         task_started.send(type(backend), task_result=result)
-        value = _normalize(result.task.call(*context, *result.args, **result.kwargs))
+        if inspect.iscoroutinefunction(result.task.func):
+            value = _call_async(job, functools.partial(result.task.acall, *context, *result.args, **result.kwargs))
+        else:
+            value = result.task.call(*context, *result.args, **result.kwargs)
+        value = _normalize(value)
     except BaseException as error:
         result.update(status=TaskResultStatus.READY)
         if not isinstance(error, Release | Snooze):
@@ -118,6 +128,26 @@ def _call(backend: Backend, result: Result, job: Job) -> object:
     result.update(status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
     task_finished.send_robust(type(backend), task_result=result)  # a failing receiver must not repeat the task
     return value
+
+
+def _call_async(job: Job, function: Callable[[], Awaitable[object]]) -> object:
+    """Runs a coroutine as Django's `Task.call` does, and cancels it when the job is cancelled.
+
+    With async_to_sync, the task's queries run on this thread, whose connections `run` checks and closes.
+    """
+
+    async def cancellable() -> object:
+        awaits_coroutine.set(False)  # what the task passes to sync_to_async inherits this, and can be interrupted
+        task = asyncio.current_task()
+        assert task and isinstance(job.cancelled, _Event)
+        with job.cancelled.calling(lambda: task.get_loop().call_soon_threadsafe(task.cancel)):
+            return await function()
+
+    token = awaits_coroutine.set(True)
+    try:
+        return async_to_sync(cancellable)()
+    finally:
+        awaits_coroutine.reset(token)
 
 
 def _normalize(value: object) -> object:

@@ -10,12 +10,15 @@ TASKS = {
     "immediate": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"},
     "default": {
         "BACKEND": "millrace.django.Backend",
-        "QUEUES": ["default", "idle"],
+        "QUEUES": ["default", "idle", "endless"],
         "OPTIONS": {
             "PREFIX": "site",
             "TOPIC_SETTINGS": {"default": {"partitions": 4}},
             "HOOK": "test_processes.Tenants",
-            "QUEUE_SETTINGS": {"default": {"max_attempts": 2, "backoff_min": 0}},
+            "QUEUE_SETTINGS": {
+                "default": {"max_attempts": 2, "backoff_min": 0},
+                "endless": {"max_attempts": 0, "backoff_min": 0, "visibility": "3s"},
+            },
         },
     },
 }

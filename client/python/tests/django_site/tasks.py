@@ -1,19 +1,22 @@
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import time
 from pathlib import Path
 from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.db import connection
+from django.db import connection, connections
 from django.dispatch import receiver
 from django.tasks import TaskContext, TaskResult, task
 from django.tasks.signals import task_enqueued, task_finished, task_started
 from test_processes import tenant, until
 
 import millrace.django
+from millrace._runner import GRACE
 
 from .billing import moved as moved  # it was defined here once
 
@@ -71,6 +74,26 @@ def session() -> object:
 @task
 async def async_session() -> object:
     return await sync_to_async(session.call)()
+
+
+def query_locally() -> None:
+    with connections["local"].cursor() as cursor:
+        cursor.execute("select 1")
+
+
+@millrace.django.task(queue_name="endless")
+async def hang(directory: str, blocks: bool) -> None:
+    try:
+        Path(directory, "started").touch()
+        if blocks:
+            await sync_to_async(time.sleep)(3600)
+        while not Path(directory, "test over").exists():
+            await asyncio.sleep(0.05)
+    finally:
+        if not blocks:
+            await asyncio.sleep(1.5 * GRACE)  # a child process must not interrupt this
+        await sync_to_async(query_locally)()
+        Path(directory, "cleaned").touch()
 
 
 @task(backend="immediate", takes_context=True)
