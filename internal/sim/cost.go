@@ -172,6 +172,10 @@ func (c *simCluster) footprint() (f footprint) {
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	f.goroutines, f.heapBytes = runtime.NumGoroutine(), memory.HeapAlloc
+	for range 2 { // the nodes' periodic calls to each other have goroutines while they are under way
+		c.pass(130 * time.Millisecond)
+		f.goroutines = min(f.goroutines, runtime.NumGoroutine())
+	}
 	return f
 }
 

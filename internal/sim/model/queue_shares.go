@@ -10,10 +10,10 @@ import (
 // partitions are averages.
 const fairRatio = 1.25
 
-// leases returns the deliveries of all partitions, by time.
+// leases returns the deliveries of all partitions, by time. Without latency, many have the same time.
 func (r *replay) leases() []Event {
 	events := slices.DeleteFunc(slices.Clone(r.Trace), func(e Event) bool { return e.Kind != Delivered || r.reclaims[e] })
-	slices.SortStableFunc(events, func(a, b Event) int { return cmp.Compare(a.At, b.At) })
+	slices.SortStableFunc(events, func(a, b Event) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Sequence, b.Sequence)) })
 	return events
 }
 
