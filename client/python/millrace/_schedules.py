@@ -120,6 +120,7 @@ class Synchronizer:
                 self._update(name, stamps.get(name, NO_STAMP), now)
             except MillraceError as error:
                 if error.retriable:
+                    self._unchanged = {}  # other workers cannot write either
                     raise
                 refusals.append(error)
         self._starting = False

@@ -85,6 +85,7 @@ def test_generated_id_has_the_mark_of_one_job(millrace_client: Client) -> None:
 def test_result_outlasts_the_message_of_a_replaced_call(
     millrace_client: Client, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
+    monkeypatch.setattr("millrace._tasks.NAME_TIMEOUT", 600)  # the name is read however slow the machine is
     segment = 64 << 10
     millrace_client.request("POST", "/v1/topics", {"name": TOPIC, "settings": {"segment_bytes": segment}})
     task = reindex.using(key=7, delay=0.001) if kind == "saved with a delay" else reindex.using(key=7)

@@ -109,12 +109,15 @@ def test_an_outage_deletes_and_replaces_nothing(deployment: Deployment, monkeypa
     assert deployment.run(2 * EXPIRE_AFTER) == [{"changed": 4, "added": 5}]
 
 
-def test_an_outage_restarts_the_wait_for_a_renewal(deployment: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("failing", ["_list", "_update"])
+def test_an_outage_restarts_the_wait_for_a_renewal(
+    deployment: Deployment, monkeypatch: pytest.MonkeyPatch, failing: str
+) -> None:
     deployment.workers.remove(deployment.start(removed=3))
     worker = deployment.start()
     deployment.run(EXPIRE_AFTER - SYNC_INTERVAL)
     with monkeypatch.context() as patch:
-        patch.setattr(worker, "_list", Mock(side_effect=MillraceError("UNAVAILABLE", "no broker answers")))
+        patch.setattr(worker, failing, Mock(side_effect=MillraceError("NO_QUORUM", "no majority answers", 503)))
         worker.try_sync(strict=False)
     assert deployment.run(EXPIRE_AFTER) == [{"removed": 3}]
     assert deployment.run(SYNC_INTERVAL)[-1] == {}

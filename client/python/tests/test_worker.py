@@ -161,15 +161,19 @@ millrace.Client().work(topic, "q", HANDLER, stop=stop, drain_timeout=0.1)
         receive = f"/v1/topics/{self.topic}/queues/q/receive"
         messages = self.client.request("POST", receive, {})["messages"]
         sent: list[tuple[str, bool]] = []
+        started = threading.Event()
 
         def refuse_all(exchange: Exchange) -> None:
             items = json.loads(exchange.body).get("items", [])
+            if items:  # a job that is lost before it starts never reaches the handler
+                started.wait()
             sent.extend((item["action"], "reclaim" in item) for item in items)
             results = [{"ok": False, "error": {"code": "LEASE_LOST", "status": 409, "detail": "injected"}}] * len(items)
             jobs = [messages.pop()] if messages else []
             exchange.answer(207 if items else 200, {"results": results, "messages": jobs, "visibility_seconds": 0.001})
 
         def handle(job: Job) -> None:
+            started.set()
             job.cancelled.wait()
             self.stop.set()
 
