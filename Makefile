@@ -80,7 +80,7 @@ SIM_MODULES = $(patsubst %/internal/sim,%,$(wildcard ./internal/sim gateway/inte
 ORDINARY = $$($(GO) list ./... | grep -v -E '/(internal/sim$(if $(EXCEPT),|$(EXCEPT)))(/|$$)')
 
 # go test starts packages in the order given. The longest go first, so that none of them runs alone at the end.
-LONGEST := . ./internal/storage/diskwatch ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
+LONGEST := ./internal/docstest ./internal/storage/diskwatch ./cmd/millrace ./storage ./broker/crashtest ./internal/cluster ./broker/server ./broker/simtest ./client ./internal/cluster/replica ./broker
 
 # Only this target uses the test cache. The checksums stand for what the child processes of tests read.
 # bin exists in advance, because a new entry in the root would invalidate the results that were already stored.
@@ -111,7 +111,7 @@ race: ## Run the tests in .ci/race.txt under the race detector (needs a C compil
 	@CGO_ENABLED=1 .ci/race $(GOTEST) -race -short
 
 # Left out: state machines, codecs and source checks, which run on one goroutine.
-SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|base/parse)$$
+SERIAL := mq/millrace$$|/broker/(queue|schedule|group|dedupe|trace|config)$$|/protocol|/internal/(compat|docstest|housetest|base/parse)$$
 # Left to the single run in soak-race, because of their cost: simulations, offline tools, and tests that watch a cluster for many minutes.
 RACE_SLOW_PACKAGES := /broker/(simtest|faultnet)$$|/testenv/slowdisk$$|/cmd/millrace/(replay|internal/repair)$$|/bench$$
 RACE_SLOW_TESTS    := ^Test(IncidentsAreDiagnosed|ActivityIsTheSame|ActivityDiagnoses|OverviewDoesNotCount|OverviewAndActivityCost|SlowRestore|LargeTopicIsOnEvery)
@@ -162,7 +162,7 @@ tasks-test: build-broker ## Test Python's worker processes, tasks and Django bac
 
 sdk-test: ## Install the Python and TypeScript packages and test them against real brokers (needs .ci/tools sdk)
 	$(GOTEST) -tags clients -parallel 16 -run '^TestSDK$$' ./internal/testenv/behavior
-	$(GOTEST) -tags clients -run '^TestManual' .
+	$(GOTEST) -tags clients -run '^TestManual' ./internal/docstest
 	$(GOTEST) -tags clients -run '^TestSDK' ./internal/compat
 
 watermill-test: ## Run Watermill's Kafka test suite against the gateway
@@ -313,7 +313,7 @@ overload: ## Measure a broker with 10,000 idle, slow, stuck and flooding connect
 	MILLRACE_OVERLOAD=10000 MILLRACE_SUSPEND=3s MILLRACE_OVERLOAD_RECEIPTS=$(CURDIR)/bench/receipts/overload.jsonl $(GO) test -count=1 -timeout 20m -v -run '^Test(MisbehavingClients|Suspended|StartWithMany)' ./cmd/millrace
 
 house: ## Check the source rules (layers, dependencies, pure packages, ignored errors)
-	$(GO) test -count=1 -run '^TestHouse' .
+	$(GO) test -count=1 -vet=off ./internal/housetest
 
 bench: ## Run the Go benchmarks
 	$(GO) test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...

@@ -1,4 +1,4 @@
-package millrace_test
+package docstest
 
 import (
 	"context"
@@ -47,10 +47,8 @@ func tutorialIn(t *testing.T, language string) string {
 }
 
 func newReader(t *testing.T) *reader {
-	root, err := os.Getwd()
-	require.NoError(t, err)
 	r := &reader{t: t, dir: t.TempDir(), terminals: map[string]*system.Process{}}
-	require.NoError(t, os.Symlink(root, filepath.Join(r.dir, "millrace")))
+	require.NoError(t, os.Symlink(absolutePath(t, "."), filepath.Join(r.dir, "millrace")))
 	r.run(`export GOBIN="$PWD/bin" PATH="$PWD/bin:$PATH" GOSUMDB=off GOFLAGS="${GOFLAGS-} -buildvcs=false"`)
 	return r
 }

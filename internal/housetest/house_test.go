@@ -1,4 +1,4 @@
-package millrace_test
+package housetest
 
 import (
 	"fmt"
@@ -92,7 +92,7 @@ func skipDir(root fs.FS, name, base string) error {
 
 // TestHouse holds the whole tree to the rules. Each subtest is one rule.
 func TestHouse(t *testing.T) {
-	tree, err := readTree(system.Repository("."))
+	tree, err := readTree(system.Repository("../.."))
 	require.NoError(t, err)
 	require.NotEmpty(t, tree)
 	for _, r := range rules {

@@ -1,6 +1,6 @@
 //go:build clients
 
-package millrace_test
+package docstest
 
 import (
 	"fmt"
@@ -18,9 +18,7 @@ import (
 
 // toolsPython returns the interpreter of .ci/tools, which has httptools and the build backend.
 func toolsPython(t *testing.T) string {
-	python, err := filepath.Abs("bin/tools/.python/bin/python3")
-	require.NoError(t, err)
-	return system.Tool(t, python)
+	return system.Tool(t, absolutePath(t, "bin/tools/.python/bin/python3"))
 }
 
 func TestManualTutorialInPython(t *testing.T) {
@@ -75,8 +73,7 @@ func expectedOutput(program string) string {
 func TestManualPythonExamples(t *testing.T) {
 	t.Parallel()
 	python := toolsPython(t)
-	source, err := filepath.Abs("client/python")
-	require.NoError(t, err)
+	source := absolutePath(t, "client/python")
 	for name, text := range documents(t) {
 		program := strings.Join(blocks(text, "python"), "\n")
 		if program == "" || name == tutorial {
@@ -106,13 +103,12 @@ func recipesIn(t *testing.T, kind string) string {
 func TestManualRecipesInTypeScript(t *testing.T) {
 	t.Parallel()
 	node := system.Tool(t, "node")
-	tools, err := filepath.Abs("client/typescript/node_modules")
-	require.NoError(t, err)
+	tools := absolutePath(t, "client/typescript/node_modules")
 	program := recipesIn(t, "ts")
 
 	// A package can import itself by its name, so the client is compiled with the recipes and need not be installed.
 	dir := t.TempDir()
-	require.NoError(t, os.CopyFS(filepath.Join(dir, "src"), os.DirFS("client/typescript/src")))
+	require.NoError(t, os.CopyFS(filepath.Join(dir, "src"), os.DirFS(absolutePath(t, "client/typescript/src"))))
 	for name, text := range map[string]string{
 		"package.json": `{"name": "millrace-client", "type": "module", "exports": "./src/index.js"}`,
 		"recipes.ts":   program,

@@ -1,4 +1,4 @@
-package millrace_test
+package docstest
 
 import (
 	"context"
@@ -20,18 +20,29 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
+// repository is the root of the repository. The tests name files by their paths below it.
+var repository = os.DirFS("../..")
+
+// absolutePath returns the location of a file of the repository.
+func absolutePath(t *testing.T, name string) string {
+	t.Helper()
+	path, err := filepath.Abs(filepath.Join("../..", name))
+	require.NoError(t, err)
+	return path
+}
+
 // documents are the texts whose commands, examples and test names are held to be true.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	names := []string{"README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "broker/README.md", "internal/README.md"}
 	for _, pattern := range []string{"docs/*.md", "docs/*/*.md"} {
-		more, err := filepath.Glob(pattern)
+		more, err := fs.Glob(repository, pattern)
 		require.NoError(t, err)
 		names = append(names, more...)
 	}
 	texts := map[string]string{}
 	for _, name := range names {
-		b, err := os.ReadFile(name)
+		b, err := fs.ReadFile(repository, name)
 		require.NoError(t, err)
 		texts[name] = string(b)
 	}
@@ -71,8 +82,7 @@ func TestEveryCommandOfTheDocumentsWorks(t *testing.T) {
 	dir := t.TempDir()
 	build(t, filepath.Join(dir, "bin", "millrace"))
 	at := startBroker(t, dir, "--api", "127.0.0.1:0")
-	root, err := os.Getwd()
-	require.NoError(t, err)
+	root := absolutePath(t, ".")
 	ran := 0
 	texts := documents(t)
 	delete(texts, tutorial) // TestTutorial runs it
@@ -133,14 +143,14 @@ func startBroker(t *testing.T, dir string, flags ...string) system.Ports {
 // TestEveryTestThatTheDocumentsNameExists keeps the guarantees honest.
 func TestEveryTestThatTheDocumentsNameExists(t *testing.T) {
 	have := map[string]bool{}
-	err := fs.WalkDir(system.Repository("."), ".", func(path string, d os.DirEntry, err error) error {
+	err := fs.WalkDir(system.Repository("../.."), ".", func(path string, d os.DirEntry, err error) error {
 		if err == nil && d.Name() == "node_modules" {
 			return fs.SkipDir
 		}
 		if err != nil || !strings.HasSuffix(path, "_test.go") {
 			return err
 		}
-		b, err := os.ReadFile(path)
+		b, err := fs.ReadFile(repository, path)
 		for _, m := range regexp.MustCompile(`(?m)^func ((?:Test|Fuzz|Benchmark)\w+)\(`).FindAllSubmatch(b, -1) {
 			have[string(m[1])] = true
 		}
@@ -186,7 +196,7 @@ func TestDocumentLinksResolve(t *testing.T) {
 				target = filepath.Join(filepath.Dir(name), m[1])
 			}
 			_, page := texts[target]
-			if _, err := os.Stat(target); err != nil || page && m[2] != "" && !anchors[target+"#"+m[2]] {
+			if _, err := fs.Stat(repository, target); err != nil || page && m[2] != "" && !anchors[target+"#"+m[2]] {
 				t.Errorf("%s: broken link %s", name, m[0][1:])
 			}
 		}
@@ -195,7 +205,7 @@ func TestDocumentLinksResolve(t *testing.T) {
 
 func TestDocumentsHaveARunbookForEveryAlert(t *testing.T) {
 	anchors := anchorsOf(documents(t))
-	text, err := os.ReadFile("deploy/alerts.yml")
+	text, err := fs.ReadFile(repository, "deploy/alerts.yml")
 	require.NoError(t, err)
 	runbook := regexp.MustCompile(`(?m)^ +runbook_url: "https://github\.com/millrace-mq/millrace/blob/main/(docs/operations/.+)"$`)
 	rules := strings.Split(string(text), "- alert: ")[1:]
@@ -214,7 +224,7 @@ func TestDocumentsThatReleasesNameExist(t *testing.T) {
 		"cluster", "deployment", "operations", "security",
 		"operations/cluster", "operations/cluster-failures", "operations/deployment", "operations/security",
 	} {
-		require.FileExists(t, "docs/"+page+".md")
+		require.FileExists(t, absolutePath(t, "docs/"+page+".md"))
 	}
 	anchors := anchorsOf(documents(t))
 	for _, section := range []string{"scraping", "a-full-disk"} {
