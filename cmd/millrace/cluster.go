@@ -29,10 +29,14 @@ var clusterInitCommand = cli.Command{
 	Name:    "cluster init",
 	Offline: true,
 	Summary: "Make a data directory the first node of a cluster",
-	Help: "Works on an empty directory, or on that of a stopped standalone broker, whose topics, subscriptions and users become the cluster's. No message is rewritten. " +
-		"Run it on one directory only, start that node with --peer, and start the others on empty directories with --peer and --join. " +
-		"Partitions get their other replicas when the third node has joined.\n" +
-		"It cannot be undone: the directory no longer opens as a standalone broker's, or with a version that has no clustering. Make a backup first.",
+	Help: "# Steps\n" +
+		"Works on an empty directory, or on that of a stopped standalone broker, whose topics, queues and users become " +
+		"the cluster's. No message is rewritten.\n" +
+		"Run it on one directory only, start that node with --peer, and start the others on empty directories with " +
+		"--peer and --join. Partitions get their other replicas when the third node has joined.\n" +
+		"# Make a backup first\n" +
+		"It cannot be undone: the directory no longer opens as a standalone broker's, or with a version that has no " +
+		"clustering.",
 	Prepare:  "rm -rf first",
 	Examples: "millrace cluster init --data-dir first # then: millrace server --data-dir first --peer HOST:PORT",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -78,10 +82,16 @@ var clusterStatusCommand = cli.Command{
 	Args:    "[TOPIC]",
 	MaxArgs: 1,
 	Summary: "Show the nodes of a cluster, and the leaders and replicas of partitions",
-	Help: "Any node answers, also without a quorum, with what it can learn from the nodes that it reaches. " +
-		"With a topic it lists all partitions of the topic, without one the partitions that are moving, have no leader, or have a replica that is not in sync. " +
-		"It also says whether the data can return to the previous release, which partitions depend on one zone, and how long each node that is catching up still needs.\n" +
-		"A replica is the leader, in-sync, behind (catching up), copying (receiving a snapshot), joining (not yet a voter), disk-full, damaged, rebuilding, down, or no-leader; one that is moving away is also leaving. Its lag counts frames.",
+	Help: "# What is shown\n" +
+		"Any node answers, also without a quorum, with what it can learn from the nodes that it reaches.\n" +
+		"With a topic, it lists all partitions of that topic. Without one, it lists the partitions that are moving, have " +
+		"no leader, or have a replica that is not in sync.\n" +
+		"It also says whether the data can return to the previous release, which partitions depend on one zone, and how " +
+		"long each node that is catching up still needs.\n" +
+		"# States of a replica\n" +
+		"A replica is the leader, in-sync, behind (catching up), copying (receiving a snapshot), joining (not yet a " +
+		"voter), disk-full, damaged, rebuilding, down, or no-leader; one that is moving away is also leaving. Its lag " +
+		"counts frames.",
 	Prepare: prepareCluster,
 	Examples: `millrace cluster status # nodes, and partitions that need attention
 millrace cluster status orders -o json # leader, term and replicas of each partition`,

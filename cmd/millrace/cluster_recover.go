@@ -20,11 +20,18 @@ var clusterRecoverCommand = cli.Command{
 	Name:    "cluster recover",
 	Offline: true,
 	Summary: "Continue a cluster on one node after a majority is lost for good",
-	Help: "Stop all surviving nodes first. Without --accept-loss it changes nothing, and prints how far each partition and the metadata survive. Whatever was acknowledged after that is lost. " +
-		"With --accept-loss the directory becomes the only member. Start it as before, and let new or erased nodes join it. The former members are locked out.\n" +
-		"Run it on one directory only. If other nodes survive, copy or mount their directories and name them with --from: the most recent undamaged copy of each partition is taken, and the damaged copies are listed. " +
-		"It deletes no message, keeps what it replaces in before-recovery-ID/, and can be repeated after a crash.\n" +
-		`With -o json: {"cluster","node","outcome","kept","former_members":[{"id","peer","running"}],"metadata":{"from","changed","topics","damaged_copies"},"partitions":[{"topic","partition","from","start","end","last","damage","replicas","damaged_copies":[{"from","newer","end","last","damage"}]}]}.`,
+	Help: "# Steps\n" +
+		"Stop all surviving nodes first. Without --accept-loss it changes nothing, and prints how far each partition and " +
+		"the metadata survive. Whatever was acknowledged after that is lost.\n" +
+		"With --accept-loss the directory becomes the only member. Start it as before, and let new or erased nodes join " +
+		"it. The former members are locked out.\n" +
+		"# If several nodes survive\n" +
+		"Run it on one directory only. If other nodes survive, copy or mount their directories and name them with " +
+		"--from: the most recent undamaged copy of each partition is taken, and the damaged copies are listed. It " +
+		"deletes no message, keeps what it replaces in before-recovery-ID/, and can be repeated after a crash.\n" +
+		"# JSON output\n" +
+		"With -o json: " +
+		`{"cluster","node","outcome","kept","former_members":[{"id","peer","running"}],"metadata":{"from","changed","topics","damaged_copies"},"partitions":[{"topic","partition","from","start","end","last","damage","replicas","damaged_copies":[{"from","newer","end","last","damage"}]}]}.`,
 	Prepare: "rm -rf survivor; millrace cluster init --data-dir survivor -q",
 	Examples: `millrace cluster recover --data-dir survivor # what would be lost
 millrace cluster recover --data-dir survivor --accept-loss # make it the only member`,

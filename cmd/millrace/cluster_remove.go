@@ -19,13 +19,17 @@ var clusterRemoveCommand = cli.Command{
 	Args:    "NODE",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Move a node's replicas to the other nodes, and remove it from the cluster",
-	Help: "NODE is a client address, a peer address, an id, or at least four digits of an id. The node may be running or dead. " +
-		"When its replicas have moved, it stops, and its data directory cannot be started again. " +
-		"The command waits for that; --timeout bounds each request, not the wait. The removal goes on if the command is interrupted or a node restarts. " +
-		"Repeating the command waits for it again, and replaces targets that have gone down. After the removal it succeeds. " +
+	Help: "# Naming the node\n" +
+		"NODE is a client address, a peer address, an id, or at least four digits of an id. The node may be running or " +
+		"dead.\n" +
 		"An unknown address is an error; a node that was removed long ago is known only by its id.\n" +
-		"It refuses if a partition on the node has no majority of its replicas up, or if the other nodes are too few to hold the replicas. " +
-		"To replace one of three nodes, let the new node join first.",
+		"# The removal\n" +
+		"When its replicas have moved, it stops, and its data directory cannot be started again. The command waits for " +
+		"that; --timeout bounds each request, not the wait. The removal goes on if the command is interrupted or a node " +
+		"restarts. Repeating the command waits for it again, and replaces targets that have gone down. After the removal " +
+		"it succeeds.\n" +
+		"It refuses if a partition on the node has no majority of its replicas up, or if the other nodes are too few to " +
+		"hold the replicas. To replace one of three nodes, let the new node join first.",
 	Prepare: prepareCluster,
 	Examples: `millrace cluster remove "$node" --cancel # it stays, with the replicas that it still has
 millrace cluster remove "$node" --shrink # from three nodes to two, with one replica of each partition`,

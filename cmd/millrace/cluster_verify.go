@@ -20,9 +20,13 @@ var clusterVerifyCommand = cli.Command{
 	Args:    "[TOPIC]",
 	MaxArgs: 1,
 	Summary: "Compare the replicas of every partition and of the metadata",
-	Help: "Each node reads and hashes its own frames and checkpoints, up to the index that is committed when a partition's turn comes. The cluster keeps serving. " +
-		"With a topic, only that topic is compared. --timeout applies to each step, not to the whole comparison.\n" +
-		"Exits with 6 if replicas differ or one is damaged, and otherwise with 1 if something could not be compared, for example because a node is down or the replicas hold different compactions of a segment.",
+	Help: "# What is compared\n" +
+		"Each node reads and hashes its own frames and checkpoints, up to the index that is committed when a partition's " +
+		"turn comes. The cluster keeps serving. With a topic, only that topic is compared. --timeout applies to each " +
+		"step, not to the whole comparison.\n" +
+		"# Exit codes\n" +
+		"Exits with 6 if replicas differ or one is damaged, and otherwise with 1 if something could not be compared, for " +
+		"example because a node is down or the replicas hold different compactions of a segment.",
 	Prepare: prepareCluster,
 	Examples: `millrace cluster verify # the metadata and all topics
 millrace cluster verify orders -o json # the result for each partition`,

@@ -30,7 +30,7 @@ import (
 //		Args:    "[PATTERN]",               // usage of the positional arguments
 //		MinArgs: 0, MaxArgs: 1,             // MaxArgs -1 = any number
 //		Summary: "List topics",
-//		Help:    "…",                       // paragraphs; may be empty
+//		Help:    "# Columns\n…",            // the rules, in short paragraphs under headings; may be empty
 //		Prepare: "millrace topics create a", // what the examples need; only for the test that runs them
 //		Examples: "millrace topics ls # all", // lines of shell, each with a comment
 //		Setup: func(fs *flag.FlagSet) cli.RunFunc {

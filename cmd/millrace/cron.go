@@ -32,12 +32,16 @@ var cronSetCommand = cli.Command{
 	Args:    "TOPIC NAME WHEN [VALUE]",
 	MinArgs: 3, MaxArgs: -1,
 	Summary: "Create or update a recurring schedule",
-	Help: "The broker publishes the message once for each occurrence, with the headers x-cron-name and x-cron-time. WHEN is one quoted " +
-		"argument: five cron fields (minute, hour, day of month, month, day of week), @hourly, @daily, @weekly, @monthly, @yearly, or " +
-		"@every and a duration. `cron next` tries it without a broker.\n" +
-		"The command replaces the whole definition. Repeating it changes nothing, and an update keeps a pause. An occurrence that is " +
-		"more than a minute late is missed: --missed publishes the latest of them, all (at most 100), or skips them.\n" +
-		"The user who creates or changes a schedule owns it: it counts against that user's quotas, and stops if the user is removed.",
+	Help: "# Occurrences\n" +
+		"The broker publishes the message once for each occurrence, with the headers x-cron-name and x-cron-time. WHEN " +
+		"is one quoted argument: five cron fields (minute, hour, day of month, month, day of week), @hourly, @daily, " +
+		"@weekly, @monthly, @yearly, or @every and a duration. `cron next` tries it without a broker.\n" +
+		"An occurrence that is more than a minute late counts as missed. --missed chooses whether to publish the latest " +
+		"missed one, all of them (at most 100), or none.\n" +
+		"# Updating a schedule\n" +
+		"The command replaces the whole definition. Repeating it changes nothing, and a paused schedule stays paused.\n" +
+		"The user who creates or changes a schedule owns it: it counts against that user's quotas, and stops if the user " +
+		"is removed.",
 	Prepare: oneSchedule,
 	Examples: "millrace cron set reports weekly '0 9 * * MON' '{\"kind\":\"sales\"}' --zone Europe/Berlin # Mondays at 09:00 in Berlin\n" +
 		"millrace cron set reports refresh '@every 10m' --missed skip # an empty message every ten minutes",

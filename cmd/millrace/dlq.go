@@ -16,7 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const deadHelp = "The dead letters of TOPIC are in the topics that its subscriptions name for them, TOPIC" + protocol.DeadLetterSuffix + " by default, under the subscription dead-letters. "
+const deadHelp = "The dead letters of TOPIC are in TOPIC" + protocol.DeadLetterSuffix + ", unless its queues name other topics for " +
+	"them. There they wait in the queue dead-letters.\n"
 
 // deadFlags are the flags that choose dead letters.
 type deadFlags struct{ reason, since, contains, pattern string }
@@ -53,9 +54,11 @@ var dlqLsCommand = cli.Command{
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "List the dead letters of a topic",
-	Help: deadHelp + "--group-by counts them by what they have in common; pattern joins errors that differ only in IDs.\n" +
-		"With -o json: {\"dead_letter\",\"origin\",\"subscription\",\"attempts\",\"died\",\"reason\",\"error\",\"redriven\"} a line; grouped: {\"count\",\"reason\"," +
-		"\"first\",\"last\",\"example\"}. dlq export has their values, too.",
+	Help: deadHelp +
+		"--group-by counts them by what they have in common; pattern joins errors that differ only in IDs.\n" +
+		"# JSON output\n" +
+		`With -o json: {"dead_letter","origin","subscription","attempts","died","reason","error","redriven"} a line; ` +
+		`grouped: {"count","reason","first","last","example"}. dlq export has their values, too.`,
 	Prepare: twoDead,
 	Examples: "millrace dlq ls emails --since 1h # the last hour's dead letters, with reasons\n" +
 		"millrace dlq ls emails --group-by pattern # counts by reason, ignoring IDs\n" +
@@ -103,15 +106,16 @@ var dlqShowCommand = cli.Command{
 }
 
 var dlqRedriveCommand = moveDeadCommand("dlq redrive", "Republish dead letters to their source",
-	deadHelp+"Each letter is published to its original topic and partition, as a new message for all subscriptions, or with "+
-		"--only-failed for the one that failed it; stream readers and groups see it either way. The header "+
+	deadHelp+"# What a redrive does\n"+
+		"Each letter is published to its original topic and partition, as a new message for all queues. With "+
+		"--only-failed, only the queue that failed it gets it. Stream readers and groups see it either way.\nThe header "+
 		"x-redriven counts its redrives. The letter is removed once the new message is durable.",
 	"millrace dlq redrive emails --reason 'exit' --dry-run # show what would be redriven\n"+
-		"millrace dlq redrive emails --only-failed --limit 1 --yes # other subscriptions do not get it again\n"+
+		"millrace dlq redrive emails --only-failed --limit 1 --yes # other queues do not get it again\n"+
 		"millrace dlq redrive emails --rate 100/s --yes # redrive all, at a limited rate", true)
 
 var dlqDropCommand = moveDeadCommand("dlq drop", "Drop dead letters",
-	deadHelp+"They are no longer listed or redriven. Their values stay in the log until retention removes them.",
+	deadHelp+"Dropped letters are no longer listed or redriven. Their values stay in the log until retention removes them.",
 	"millrace dlq drop emails --limit 1 --yes # drop the first one that dlq ls lists", false)
 
 // twoDead sets up the examples of dlq.
@@ -128,7 +132,7 @@ func moveDeadCommand(name, summary, help, examples string, back bool) cli.Comman
 		Args:    "TOPIC",
 		MinArgs: 1, MaxArgs: 1,
 		Summary:  summary,
-		Help:     help + " Asks for the topic's name on standard input, unless --yes is given.",
+		Help:     help + "\nAsks for the topic's name on standard input, unless --yes is given.",
 		Prepare:  twoDead,
 		Examples: examples,
 		Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -179,8 +183,12 @@ var dlqExportCommand = cli.Command{
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Export dead letters as JSON lines",
-	Help: deadHelp + "Prints {\"dead_letter\",\"origin\",\"subscription\",\"attempts\",\"first_delivery\",\"last_delivery\",\"last_holder\",\"reason\",\"error\",\"died\"," +
-		"\"redriven\",\"key\",\"value\",\"headers\",\"lane\"}; the last four are those of the original message, in the form of consume -o json (lane only if it is not normal). produce --input json imports these lines.",
+	Help: deadHelp +
+		"# Output\n" +
+		"Prints " +
+		`{"dead_letter","origin","subscription","attempts","first_delivery","last_delivery","last_holder","reason","error","died","redriven","key","value","headers","lane"}.` + "\n" +
+		`The last four fields are those of the original message, in the form of consume -o json. "lane" is the priority, ` +
+		"and is left out if it is normal. produce --input json imports these lines.",
 	Prepare:  twoDead,
 	Examples: "millrace dlq export emails > dead.jsonl # with values and headers",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

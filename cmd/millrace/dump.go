@@ -14,12 +14,15 @@ var dumpCommand = cli.Command{
 	Args:    "FILE | DIR",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Decode a file of the data directory",
-	Help: "FILE is a segment (.wal), an index (.idx), a journal file (JOURNAL.0, JOURNAL.1) or a small checksummed file (NODE, " +
-		"MANIFEST, TOPIC, ACCESS, .state). DIR lists a directory's contents. It writes nothing and takes no lock, so it " +
-		"works while the broker runs, although the end of a growing log may then look torn.\n" +
+	Help: "# Files\n" +
+		"FILE is a segment (.wal), an index (.idx), a journal file (JOURNAL.0, JOURNAL.1) or a small checksummed file " +
+		"(NODE, MANIFEST, TOPIC, ACCESS, .state). DIR lists a directory's contents. It writes nothing and takes no lock, " +
+		"so it works while the broker runs, although the end of a growing log may then look torn.\n" +
+		"# Segments and indexes\n" +
 		"A segment is shown frame by frame: file position, first offset, index, term, records, bytes, time, kind and " +
-		"checksum result. Its frames in the journal are included. After damage, it searches for the next valid frame. Gaps " +
-		"are not damage if the MANIFEST marks the segment as compacted. Each index entry is compared with its frame.\n" +
+		"checksum result. Its frames in the journal are included. After damage, it searches for the next valid frame. " +
+		"Gaps are not damage if the MANIFEST marks the segment as compacted. Each index entry is compared with its frame.\n" +
+		"# Exit codes\n" +
 		"The exit code is 6 if a check fails, and 3 if the segment ends before --at.",
 	Prepare: `millrace produce orders hi -q; rm -rf restored orders.tar; millrace backup data orders.tar --topic orders -q; millrace restore orders.tar restored -q`,
 	Examples: `millrace dump restored # what is in a data directory

@@ -39,7 +39,8 @@ func jobsCommand(name string, op protocol.Opcode, summary, help, prepare, exampl
 		Args:    "QUEUE ADDRESS ...",
 		MinArgs: 2, MaxArgs: -1,
 		Summary: summary,
-		Help: help + "\npeek prints the addresses, which must be of one topic. Leased and settled messages are left alone, so the command can be repeated. " +
+		Help: help + "\npeek prints the addresses, which must be of one topic. Leased and settled messages are left alone, so the command can be repeated.\n" +
+			"# Output and exit codes\n" +
 			`With -o json, one line each: {"message","outcome"}. The outcome is done, ready (it had no delay to end), leased, settled, missing or failed. ` +
 			"The exit code is 3 if a message was leased, settled or missing.",
 		Prepare:  prepare,

@@ -15,10 +15,14 @@ var peekCommand = cli.Command{
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Show a queue's messages without leasing them",
-	Help: "Shows the state of each unsettled message in the queue: ready, leased (with holder and deadline) or retrying (with the time " +
-		"of the next attempt). It leases nothing and uses no attempt. delay ls shows delayed messages, and dlq ls dead ones.\n" +
-		`-o json prints one object per line, as consume does, plus "state","attempts","until" (lease expiry or next attempt) ` +
-		`and "holder", and "error" after a failed attempt. A message that was removed meanwhile has no timestamp.`,
+	Help: "# States\n" +
+		"Shows the state of each unsettled message in the queue: ready, leased (with holder and deadline) or retrying " +
+		"(with the time of the next attempt). It leases nothing and uses no attempt. delay ls shows delayed messages, " +
+		"and dlq ls dead ones.\n" +
+		"# JSON output\n" +
+		`-o json prints one object per line, as consume does, plus "state","attempts","until" (lease expiry or next ` +
+		`attempt) and "holder", and "error" after a failed attempt. A message that was removed meanwhile has no ` +
+		"timestamp.",
 	Prepare: `millrace produce emails hi -q; millrace queues create emails mailer`,
 	Examples: "millrace peek emails --queue mailer # ready, leased and retrying messages\n" +
 		"millrace peek emails --queue mailer --state retrying -n 5 # five messages that failed",

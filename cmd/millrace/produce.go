@@ -25,36 +25,49 @@ var produceCommand = cli.Command{
 	Args:    "TOPIC [MESSAGE ... | -]",
 	MinArgs: 1, MaxArgs: -1,
 	Summary: "Send messages to a topic",
-	Help: "Sends each MESSAGE argument and each --file as one message. With -, or with no messages and standard input not a terminal, " +
-		"it sends each input line without its line ending. The topic is created if the broker's auto_create allows it.\n" +
-		"Lines end in LF or CRLF. A byte order mark (BOM) at the start is removed, and UTF-16 text with a BOM is converted " +
-		"to UTF-8. --raw turns this off: it splits at LF and keeps every other byte. Arguments and files are always sent unchanged.\n" +
-		"--input json reads one JSON object per line, as consume -o json and dlq export print them, and restores key, value, " +
-		`headers and lane; "value":null is a tombstone. The topic, partition, offset and timestamp of a line are ignored. -H ` +
-		"adds headers and --lane overrides the lane. It stops at the first invalid line, after sending the lines before it.\n" +
-		"Messages that are given as arguments or files are sent one by one and printed with address, size, level reached and " +
-		"time: hello/0@0  5 B  durable  0.6 ms. Lines of standard input, and repetitions with --count, are sent in batches, " +
-		"with a summary on stderr (with -o json as an object on stdout). It stops at the first message that is not " +
-		"acknowledged, and reports its position, the number acknowledged and the errors. Partitions fail separately, so it " +
-		"also lists the lines that are stored, unknown, not stored and not sent (with -o json: stored, unknown and " +
-		"not_stored as [first,last] pairs, partly_stored with --count, and unsent_from).\n" +
-		"On a topic that is at its max_backlog, it waits for as long as the backlog changes at least every 10 s. With " +
-		"--timeout, each message waits at most that long instead.\n" +
-		"If the broker does not answer pings for half of --timeout (at least 3 s, longer for a large message), it reconnects " +
-		"and sends again without duplicates. In a cluster, it leaves a silent node after 1 to 3 s.\n" +
-		"Messages with equal keys go to the same partition, and stay in order. --tombstone sends one message with the key " +
-		"and no value: in a compacted topic, that deletes the key.\n" +
-		"With --id a message is stored once, however often the command is repeated within the topic's id_window (10 minutes by " +
-		"default). A repeat prints the first address and \"duplicate\"; if that message was delayed and then " +
-		"cancelled, it adds \"cancelled\" and warns (delay cancel --free-id). Each partition has its own IDs: within one, an ID " +
-		"that is reused for another key or value is an error, but another key or --partition can lead to a partition where it is new. With " +
-		`several messages or with standard input, message or line N gets the ID "ID#N". A JSON line can have its own "id".` + "\n" +
+	Help: "# Input\n" +
+		"Sends each MESSAGE argument and each --file as one message. With -, or with no messages and standard input not " +
+		"a terminal, it sends each input line without its line ending. The topic is created if the broker's auto_create " +
+		"allows it.\n" +
+		"Lines end in LF or CRLF. A byte order mark (BOM) at the start is removed, and UTF-16 text with a BOM is " +
+		"converted to UTF-8. --raw turns this off: it splits at LF and keeps every other byte. Arguments and files are " +
+		"always sent unchanged.\n" +
+		"--input json reads one JSON object per line, as consume -o json and dlq export print them. It restores the key, " +
+		`value, headers and priority; "value":null is a tombstone. The topic, partition, offset and timestamp of a line ` +
+		"are ignored. -H adds headers, and --lane overrides the priority. The command stops at the first invalid line, " +
+		"after sending the lines before it.\n" +
+		"# Output\n" +
+		"Messages that are given as arguments or files are sent one by one and printed with address, size, level reached " +
+		"and time: hello/0@0  5 B  durable  0.6 ms. Lines of standard input, and repetitions with --count, are sent in " +
+		"batches, with a summary on stderr (with -o json as an object on stdout).\n" +
+		"# Keys and priorities\n" +
+		"Messages with equal keys go to the same partition, and stay in order. --tombstone sends one message with the " +
+		"key and no value: in a compacted topic, that deletes the key.\n" +
+		"--lane and --ttl apply to queues, which deliver higher priorities first and skip expired messages. Readers and " +
+		"groups see every message in log order.\n" +
+		"# Sending a message only once\n" +
+		"With --id a message is stored once, however often you repeat the command within the topic's id_window (10 " +
+		`minutes by default). A repeat prints the first address and "duplicate". If that message was delayed and then ` +
+		`cancelled, it adds "cancelled" and warns; delay cancel --free-id makes the ID available again.` + "\n" +
+		`With several messages or with standard input, message or line N gets the ID "ID#N". A JSON line can have its ` +
+		`own "id".` + "\n" +
+		"Each partition has its own IDs. Reusing an ID for another key or value is an error within one partition. But " +
+		"another key or --partition can lead to another partition, where the ID is new.\n" +
+		"# Delayed messages\n" +
 		"With --delay or --at a message is invisible and has no offset until it is due. Its ticket is printed, also for " +
 		"lines of input: emails/0#17  due in 10s  5 B  durable. delay cancel, delay move and trace take the ticket.\n" +
-		"--atomic reads all input first and sends it as one transaction of at most 4 MiB: every message is stored once, or none is. " +
-		"With --line-topics, a JSON line goes to the topic that it names.\n" +
-		"--lane and --ttl apply to queues, which deliver higher priorities first and skip expired messages. Readers and " +
-		"groups see every message in log order.",
+		"# Transactions\n" +
+		"--atomic reads all input first and sends it as one transaction of at most 4 MiB: every message is stored once, " +
+		"or none is. With --line-topics, a JSON line goes to the topic that it names.\n" +
+		"# Failures and waiting\n" +
+		"The command stops at the first message that is not acknowledged. It reports that message's position, the number " +
+		"acknowledged and the errors.\n" +
+		"Partitions fail separately, so it also lists the lines that are stored, unknown, not stored and not sent (with " +
+		"-o json: stored, unknown and not_stored as [first,last] pairs, partly_stored with --count, and unsent_from).\n" +
+		"On a topic that is at its max_backlog, it waits for as long as the backlog changes at least every 10 s. With " +
+		"--timeout, each message waits at most that long instead.\n" +
+		"If the broker does not answer pings for half of --timeout (at least 3 s, longer for a large message), it " +
+		"reconnects and sends again without duplicates. In a cluster, it leaves a silent node after 1 to 3 s.",
 	Examples: "millrace produce orders 'hi' -k o-1 -H source:web # one message, with key and header\n" +
 		"millrace produce prices -k old-1 --tombstone # delete a key in a compacted topic\n" +
 		"millrace produce orders 'paid' --id payment-17 # safe to repeat\n" +

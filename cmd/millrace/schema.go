@@ -36,10 +36,13 @@ var schemaSetCommand = cli.Command{
 	Args:    "TOPIC FILE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Give a topic a JSON Schema",
-	Help: "The broker then refuses values that do not match. FILE holds a schema of draft 2020-12; - is standard input. A changed schema or mode " +
-		"becomes a new version, and repeating the command changes nothing.\n" +
-		"The command first validates the topic's recent messages and recurring schedules, and shows those that fail. If any does, or if you " +
-		"may not read them, it needs --yes. With --mode warn the broker counts violations and refuses nothing, so --yes is not needed.",
+	Help: "# Versions\n" +
+		"The broker then refuses values that do not match. FILE holds a schema of draft 2020-12; - is standard input. A " +
+		"changed schema or mode becomes a new version, and repeating the command changes nothing.\n" +
+		"# Checking existing messages\n" +
+		"The command first validates the topic's recent messages and recurring schedules, and shows those that fail. If " +
+		"any does, or if you may not read them, it needs --yes. With --mode warn the broker counts violations and " +
+		"refuses nothing, so --yes is not needed.",
 	Prepare: oneSchema,
 	Examples: "millrace schema set invoices invoice.json --mode warn # count violations during a rollout\n" +
 		"millrace schema set invoices invoice.json # refuse them",

@@ -22,10 +22,14 @@ var searchCommand = cli.Command{
 	Args:    "KEY",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Find a key in all topics",
-	Help: "Examines the newest messages and the newest 100,000 or 64 MiB of delayed batches of every topic that the user may describe and read, and prints at most 20 matches of " +
-		"each partition. trace TOPIC --key KEY examines all stored messages.\n" +
-		`With -o json, one line each: {"message","at","state"}. message is an address or a ticket, at is when it was published or is due, ` +
-		"and state names each queue that has leased or settled it. The exit code is 3 if there is no match.",
+	Help: "# What is searched\n" +
+		"It searches every topic that the user may describe and read. In each, it examines the newest messages, and the " +
+		"newest delayed batches up to 100,000 batches or 64 MiB. It prints at most 20 matches of each partition. To " +
+		"examine all stored messages, use trace TOPIC --key KEY.\n" +
+		"# Output and exit codes\n" +
+		`With -o json, one line each: {"message","at","state"}. message is an address or a ticket, at is when it was ` +
+		"published or is due, and state names each queue that has leased or settled it. The exit code is 3 if there is " +
+		"no match.",
 	Prepare:  `millrace produce orders paid -k o-1 -q; millrace produce emails reminder -k o-1 --delay 1h -q`,
 	Examples: "millrace search o-1 # an order and its delayed reminder",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

@@ -22,14 +22,18 @@ var serverCommand = cli.Command{
 	Name:    "server",
 	Offline: true,
 	Summary: "Run a broker",
-	Help: "Runs until SIGTERM or SIGINT, and then drains: it refuses new connections and messages, flushes and acknowledges those it " +
-		"accepted, and gives clients up to drain.timeout to leave. A second signal disconnects the clients; accepted " +
-		"messages are still flushed.\n" +
-		"The log goes to stderr. On a terminal, a summary shows the data directory, the durability level and the result of recovery.\n" +
+	Help: "# Starting\n" +
+		"The log goes to stderr. On a terminal, a summary shows the data directory, the durability level and the result " +
+		"of recovery.\n" +
+		"--check-config validates the whole configuration, prints every problem, and exits 0 or 78 without opening " +
+		"anything.\n" +
 		"--port-file FILE is written once clients can connect: " +
 		`{"client":"host:port","http":"host:port","api":"host:port","pid":N}; http and api are empty if listen.http and ` +
 		"listen.api are off. A clean stop removes the file.\n" +
-		"--check-config validates the whole configuration, prints every problem, and exits 0 or 78 without opening anything.",
+		"# Stopping\n" +
+		"The broker runs until SIGTERM or SIGINT, and then drains. It refuses new connections and messages, flushes and " +
+		"acknowledges those it accepted, and gives clients up to drain.timeout to leave. A second signal disconnects the " +
+		"clients; accepted messages are still flushed.",
 	Examples: "millrace server --data-dir logs --listen 127.0.0.1:0 --port-file ports.json # a free port, written to the file when ready\n" +
 		"millrace server --check-config --durability written # validate the configuration only",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -58,11 +62,16 @@ var devCommand = cli.Command{
 	Name:    "dev",
 	Offline: true,
 	Summary: "Run a broker to try things out, with temporary data",
-	Help: "Like server, but with a data directory that is temporary and removed on exit. With --data DIR (or storage.data_dir) the " +
-		"data is kept there. The HTTP API and the console are at " + devAPIAddr + ", or at a free port with --listen 127.0.0.1:0, unless --api names another address or off.\n" +
-		"With --nodes N it runs a cluster of N broker processes, in the subdirectories node1 to nodeN. Each node's ports are 10 above those of the one before it " +
-		"(clients at 7654, 7664, 7674), or free ones with --listen 127.0.0.1:0. Kill a node to watch the others take over; dev prints the command that starts it again. " +
-		"--port-file FILE then holds {\"nodes\":[{\"client\",\"http\",\"api\",\"peer\",\"pid\"}]} once all nodes serve.",
+	Help: "# Data and ports\n" +
+		"dev is like server, but its data directory is temporary and is removed on exit. With --data DIR (or " +
+		"storage.data_dir) the data is kept there.\n" +
+		"The HTTP API and the console are at " + devAPIAddr + ", or at a free port with --listen 127.0.0.1:0, unless --api " +
+		"names another address or off.\n" +
+		"# A local cluster\n" +
+		"With --nodes N it runs a cluster of N broker processes, in the subdirectories node1 to nodeN. Each node's ports " +
+		"are 10 above those of the one before it (clients at 7654, 7664, 7674), or free ones with --listen 127.0.0.1:0.\n" +
+		"Kill a node to watch the others take over; dev prints the command that starts it again. --port-file FILE then " +
+		`holds {"nodes":[{"client","http","api","peer","pid"}]} once all nodes serve.`,
 	Examples: "millrace dev # the data is removed on exit\n" +
 		"millrace dev --data here --auto-create off # keep the data, and create topics explicitly\n" +
 		"millrace dev --nodes 3 # a cluster of three processes",

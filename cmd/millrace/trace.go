@@ -17,12 +17,18 @@ var traceCommand = cli.Command{
 	Args:    "ADDRESS | TICKET | TOPIC",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Show the history of a message",
-	Help: "Selects messages by address (orders/3@45678), by ticket (orders/3#17), or in a TOPIC by --key or --header; --last, --from " +
-		"and --to limit the search. Without --to it includes the first 50 delayed matches of each partition. The trace of an address or ticket names " +
-		"its dead letter and the copy that a redrive made. The history is read from the log, so it ends with retention. Above it, the first ten messages have their current state in each queue.\n" +
+	Help: "# Selecting messages\n" +
+		"Selects messages by address (orders/3@45678), by ticket (orders/3#17), or in a TOPIC by --key or --header; " +
+		"--last, --from and --to limit the search. Without --to it includes the first 50 delayed matches of each " +
+		"partition.\n" +
+		"# The history\n" +
+		"The history is read from the log, so it ends with retention. For the first ten messages, the current state in " +
+		"each queue is printed above the history. The trace of an address or ticket also names its dead letter and the " +
+		"copy that a redrive made.\n" +
+		"# Output and exit codes\n" +
 		"With -o json, one line per event: " +
-		`{"message","kind","at","index","attempt","lease","until","subscription","actor","reason","dead_letter","copy"}. The exit code is 3 if ` +
-		"there is no such message.",
+		`{"message","kind","at","index","attempt","lease","until","subscription","actor","reason","dead_letter","copy"}. ` +
+		"The exit code is 3 if there is no such message.",
 	Prepare: `millrace produce orders a b -k o-1 -q`,
 	Examples: "millrace trace orders/0@1 # when it was published, delivered and acked\n" +
 		"millrace trace orders --key o-1 --last 1h # all messages with a key",

@@ -14,10 +14,13 @@ var verifyCommand = cli.Command{
 	Args:    "DIR",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Check every byte of a data directory",
-	Help: "DIR is a data directory, or one topic or partition in it. It checks every frame's checksum, the order of frames, manifests, " +
-		"indexes and checkpoints, and every topic must have readable settings and all of its partitions; nothing is changed. " +
-		"A data directory that a broker holds is refused.\n" +
-		`With -o json: {"ok","partitions","segments","archived","frames","records","bytes","damage":[{"file","pos","from","to","kind"}],"notes":[]}; ` +
+	Help: "# What is checked\n" +
+		"DIR is a data directory, or one topic or partition in it. The command checks every frame's checksum, the order " +
+		"of frames, manifests, indexes and checkpoints. Every topic must have readable settings and all of its " +
+		"partitions. Nothing is changed. A data directory that a broker holds is refused.\n" +
+		"# Output and exit codes\n" +
+		"With -o json: " +
+		`{"ok","partitions","segments","archived","frames","records","bytes","damage":[{"file","pos","from","to","kind"}],"notes":[]}; ` +
 		"from and to are the offsets [from, to) that cannot be read, with to = from if the end is unknown. Notes are " +
 		"conditions that the next start corrects.\n" +
 		"Exit code 6 when there is damage; millrace repair shows what is lost and accepts the loss.",

@@ -12,8 +12,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-const ruleHelp = "WHO is a user name, role:NAME, or everyone. RESOURCE is topic:NAME, group:NAME or cluster; in a name, * matches " +
-	"any characters and ? matches one. A group is a consumer group or a queue's subscription. "
+const ruleHelp = "# Arguments\n" +
+	"WHO is a user name, role:NAME, or everyone.\n" +
+	"RESOURCE is topic:NAME, group:NAME or cluster. group:NAME stands for both the consumer group and the queue of " +
+	"that name. In a name, * matches any characters and ? matches one.\n"
 
 // ACLAdd is the command acl add.
 var ACLAdd = cli.Command{
@@ -21,10 +23,13 @@ var ACLAdd = cli.Command{
 	Args:    "WHO RIGHTS RESOURCE",
 	MinArgs: 3, MaxArgs: 3,
 	Summary: "Add a rule that allows or denies rights",
-	Help: ruleHelp + "RIGHTS is all, or a comma-separated list of read, write, create, alter, delete, describe and admin. Anything " +
-		"that is not allowed is denied, and a deny overrides every allow. " +
-		"An allow replaces the allow for the same WHO and RESOURCE, and a deny the deny, with a warning. " +
-		"It applies immediately and ends activity that it forbids. Example: millrace acl add app read,describe 'topic:orders.*'",
+	Help: ruleHelp +
+		"RIGHTS is all, or a comma-separated list of read, write, create, alter, delete, describe and admin.\n" +
+		"# How rules combine\n" +
+		"Anything that is not allowed is denied, and a deny overrides every allow. A new rule applies immediately, and " +
+		"ends activity that it forbids.\n" +
+		"Each pair of WHO and RESOURCE has at most one allow rule and one deny rule. A new rule replaces the old one of " +
+		"its kind, with a warning.",
 	Prepare: `millrace user add app --role producer || true`,
 	Examples: "millrace acl add app read,write,describe 'topic:orders.*' # allow access to the orders topics\n" +
 		"millrace acl add everyone delete 'topic:*' --deny # a deny overrides every allow",
@@ -86,8 +91,9 @@ var ACLRm = cli.Command{
 	Name:    "acl rm",
 	Args:    "WHO RESOURCE",
 	MinArgs: 2, MaxArgs: 2,
-	Summary:  "Remove a rule",
-	Help:     ruleHelp + "Write them as acl ls shows them. --deny removes the deny rule.",
+	Summary: "Remove a rule",
+	Help: ruleHelp +
+		"Write them as acl ls shows them. --deny removes the deny rule.",
 	Prepare:  `millrace acl add app read,write 'topic:orders.*'`,
 	Examples: `millrace acl rm app 'topic:orders.*' # as acl ls shows it`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

@@ -18,7 +18,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol/scram"
 )
 
-const offlineHelp = " With --data-dir it edits the data directory of a stopped broker, which needs write access but no password. Create the first admin this way."
+const offlineHelp = "# Without a running broker\n" +
+	"With --data-dir it edits the data directory of a stopped broker, which needs write access but no password. " +
+	"Create the first admin this way.\n"
 
 // UserAdd is the command user add.
 var UserAdd = cli.Command{
@@ -26,10 +28,17 @@ var UserAdd = cli.Command{
 	Args:    "NAME",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Create a user",
-	Help: "The password is the first line of --new-password FILE, or of standard input for -. Only keys derived from it are sent to " +
-		"the broker. A user without a password authenticates with a token (millrace user token) or a certificate with their " +
-		"name. Roles: admin (everything), producer (write, create and describe topics), consumer (read and describe topics; " +
-		"read, create, delete and describe groups), read-only, and none, which has only the rights that rules give (millrace acl add)." + offlineHelp,
+	Help: "# Passwords\n" +
+		"The password is the first line of --new-password FILE, or of standard input for -. Only keys derived from it " +
+		"are sent to the broker. A user without a password authenticates with a token (millrace user token) or a " +
+		"certificate with their name.\n" +
+		"# Roles\n" +
+		"admin: everything.\n" +
+		"producer: write, create and describe topics.\n" +
+		"consumer: read and describe topics; read, create, delete and describe groups and queues.\n" +
+		"read-only: read and describe topics; describe groups, queues and the cluster.\n" +
+		"none: only the rights that rules give (millrace acl add).\n" +
+		offlineHelp,
 	Prepare: `echo s3cret > admin.password; chmod 600 admin.password; mkdir -p guarded; rm -rf guarded/*; millrace user rm app --yes || true; millrace user rm ann --yes || true`,
 	Examples: `millrace user add app --role producer --messages 1000 # may publish 1000 messages a second
 echo secret | millrace user add ann --role consumer --new-password - # with a password
@@ -89,7 +98,8 @@ var UserPasswd = cli.Command{
 	Args:    "NAME FILE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Change or remove a user's password",
-	Help: "The password is the first line of FILE, or of standard input for -. The word none removes it. Connections that used the old password are closed." +
+	Help: "The password is the first line of FILE, or of standard input for -. The word none removes it. Connections that " +
+		"used the old password are closed.\n" +
 		offlineHelp,
 	Prepare: `millrace user add app --role producer || true; echo s3cret > app.password; chmod 600 app.password`,
 	Examples: "millrace user passwd app app.password # the first line of the file\n" +
@@ -174,9 +184,10 @@ var UserToken = cli.Command{
 	Args:    "NAME",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Create or revoke a user's token",
-	Help: "Prints the token once; the broker stores only its hash. Save it in a file that only its owner can read (umask 077; millrace " +
-		"user token app > token), and pass that with --token-file. --revoke ID revokes a token and closes the connections " +
-		"that used it; user ls shows the IDs." + offlineHelp,
+	Help: "Prints the token once; the broker stores only its hash. Save it in a file that only its owner can read (umask " +
+		"077; millrace user token app > token), and pass that with --token-file. --revoke ID revokes a token and closes " +
+		"the connections that used it; user ls shows the IDs.\n" +
+		offlineHelp,
 	Prepare:  `millrace user add app --role producer || true`,
 	Examples: "millrace user token app --expires 90d > app.token # shown once; use it with --token-file",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

@@ -22,12 +22,19 @@ var Cluster = cli.Command{
 	Args:    "[FILE | -]",
 	MinArgs: 0, MaxArgs: 1,
 	Summary: "Back up a running cluster through any of its nodes",
-	Help: "It needs the admin right, and writes the same kind of archive as backup: all partitions as of one moment, committed data only, " +
-		"with everything that was acknowledged before it started. Every partition needs a leader at the start, and appends pause for two round trips between the nodes. " +
-		"Later changes of leader do not matter, but it fails if a node stops whose files it has yet to read.\n" +
-		"The archive includes users, tokens and rules with their password keys, unless --no-users is given. " +
-		"restore makes a standalone broker's directory of it, and cluster init makes that the first node of a new cluster. topics restore brings one topic back into a running cluster.\n" + followHelp +
-		"Its output and exit codes are those of backup.",
+	Help: "# What is backed up\n" +
+		"It needs the admin right, and writes the same kind of archive as backup: all partitions as of one moment, " +
+		"committed data only, with everything that was acknowledged before it started.\n" +
+		"The archive includes users, tokens and rules with their password keys, unless --no-users is given.\n" +
+		"# During the backup\n" +
+		"Every partition needs a leader at the start, and appends pause for two round trips between the nodes. Later " +
+		"changes of leader do not matter. The backup fails if a node stops before its files have been read.\n" +
+		"# Restoring\n" +
+		"restore makes a standalone broker's directory of it, and cluster init makes that the first node of a new " +
+		"cluster. topics restore brings one topic back into a running cluster.\n" +
+		followHelp +
+		"# Output and exit codes\n" +
+		"They are the same as those of backup.",
 	Prepare: `unset MILLRACE_USER MILLRACE_PASSWORD_FILE; millrace dev --nodes 3 -q --port-file nodes.json & dev=$!; trap 'kill $dev; wait $dev' EXIT
 until [ -e nodes.json ]; do kill -0 $dev; sleep 0.02; done
 export MILLRACE_ADDR=$(grep -o '"client":"[^"]*' nodes.json | tail -1 | cut -d'"' -f4); millrace produce orders hi -q`,

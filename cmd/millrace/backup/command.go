@@ -34,15 +34,22 @@ var Backup = cli.Command{
 	Args:    "DATA_DIR [FILE | -]",
 	MinArgs: 1, MaxArgs: 2,
 	Summary: "Back up a data directory, even while its broker runs",
-	Help: "FILE is a tar file, or - for standard output. The backup is a snapshot at one point in time, the cut. It holds everything " +
-		"that was acknowledged as durable before backup started, and nothing appended after the cut. That includes topic " +
-		"settings, queue state, committed offsets, delayed messages and producer state, as well as archive/ and quarantine/. " +
-		"It excludes LOCK, NODE and ACCESS, which holds users and their password keys. The broker may be running or stopped. " +
-		"Segments that retention or compaction remove meanwhile are copied as they were.\n" +
+	Help: "# What is backed up\n" +
+		"The backup is a snapshot at one point in time, the cut. It holds everything that was acknowledged as durable " +
+		"before backup started, and nothing appended after the cut.\n" +
+		"That includes topic settings, queue state, committed offsets, delayed messages and producer state, as well as " +
+		"archive/ and quarantine/. It excludes LOCK, NODE and ACCESS, which holds users and their password keys. The " +
+		"broker may be running or stopped. Segments that retention or compaction remove meanwhile are copied as they " +
+		"were.\n" +
+		"# The file\n" +
+		"FILE is a tar file, or - for standard output.\n" +
 		"Every frame is verified. Damage stops the backup, unless --allow-damage is given. The archive is written as " +
-		"FILE.*.unfinished and replaces FILE when it is complete and durable; a named pipe or device is written directly. " +
-		"One file per segment is held open until it is copied.\n" + followHelp +
-		`With -o json: {"file","cut","topics","partitions":[{"topic","id","partition","epoch","start","end","index","segments","frames","records","bytes"}],"files","bytes","damage":[{"file","pos","why"}],"notes":[],"seconds"}, ` +
+		"FILE.*.unfinished and replaces FILE when it is complete and durable; a named pipe or device is written " +
+		"directly. One file per segment is held open until it is copied.\n" +
+		followHelp +
+		"# Output and exit codes\n" +
+		"With -o json: " +
+		`{"file","cut","topics","partitions":[{"topic","id","partition","epoch","start","end","index","segments","frames","records","bytes"}],"files","bytes","damage":[{"file","pos","why"}],"notes":[],"seconds"}, ` +
 		"on standard error if the archive goes to standard output.\n" +
 		"The exit code is 6 if there is damage.",
 	Prepare: `millrace produce orders hi -q; rm -rf restored orders.tar`,
@@ -79,14 +86,22 @@ var Restore = cli.Command{
 	Args:    "FILE | STORE | - DATA_DIR",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Restore a backup into a data directory",
-	Help: "DATA_DIR must be missing or empty. The archive is unpacked into DATA_DIR/restore-*.unfinished, where every file's SHA-256, " +
-		"every log and every frame is checked. One rename then completes the restore. An archive that is damaged, truncated, " +
-		"of a newer format or holds foreign files is refused, and nothing is left. A killed restore leaves only " +
-		"DATA_DIR/restore-*.unfinished. A restore from a STORE that was interrupted continues when it is run again.\n" +
-		"With --topic, only those topics are restored, and DATA_DIR may also be the data directory of a stopped standalone broker that " +
-		"has no topic of that name. For a cluster or a running broker, use topics restore. --as renames the topic. An archive of cluster backup gives a standalone broker's directory, with the users if that is new.\n" +
+	Help: "# The data directory\n" +
+		"DATA_DIR must be missing or empty. The archive is unpacked into DATA_DIR/restore-*.unfinished, where every " +
+		"file's SHA-256, every log and every frame is checked. One rename then completes the restore.\n" +
 		"The data directory gets a new identity. Its logs continue from the end of the backup under the next epoch, so " +
-		"readers and groups past that end get LOST_SUFFIX instead of different messages at offsets they have read.\n" + storeHelp +
+		"readers and groups past that end get LOST_SUFFIX instead of different messages at offsets they have read.\n" +
+		"# Selecting topics\n" +
+		"With --topic, only those topics are restored, and DATA_DIR may also be the data directory of a stopped " +
+		"standalone broker that has no topic of that name. For a cluster or a running broker, use topics restore. --as " +
+		"renames the topic. An archive of cluster backup gives a standalone broker's directory, with the users if that " +
+		"is new.\n" +
+		storeHelp +
+		"# Failures\n" +
+		"An archive that is damaged, truncated, of a newer format or holds foreign files is refused, and nothing is " +
+		"left. A killed restore leaves only DATA_DIR/restore-*.unfinished. A restore from a STORE that was interrupted " +
+		"continues when it is run again.\n" +
+		"# Output and exit codes\n" +
 		"With -o json it prints the same fields as backup. The exit code is 6 if the archive is refused.",
 	Prepare: `millrace produce orders hi -q; rm -rf restored orders.tar; millrace backup data orders.tar --topic orders -q`,
 	Examples: "millrace restore orders.tar restored # into a new directory\n" +

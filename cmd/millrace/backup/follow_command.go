@@ -16,9 +16,11 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 )
 
-const followHelp = "With --follow STORE instead of FILE it runs until it is stopped, and stores what is new every few seconds, so that restore and topics restore " +
-	"can return to any of these points. STORE is a directory, or s3://BUCKET/PREFIX if the command is run with millrace-gateway. " +
-	"It reads back what it stores, continues where it stopped, and outlasts failures of the broker and of the store.\n"
+const followHelp = "# Continuous backups\n" +
+	"With --follow STORE instead of FILE, it runs until it is stopped and stores what is new every few seconds. " +
+	"restore and topics restore can then return to any of these points.\n" +
+	"STORE is a directory, or s3://BUCKET/PREFIX if the command is run with millrace-gateway. It reads back what it " +
+	"stores, continues where it stopped, and outlasts failures of the broker and of the store.\n"
 
 // followOptions are those of a continuous backup.
 type followOptions struct {

@@ -20,8 +20,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 )
 
-const storeHelp = "STORE comes from backup --follow or cluster backup --follow. The newest point that has all selected topics is used, or the last such point at or before --at. " +
-	`With -o json, "point" identifies it.` + "\n"
+const storeHelp = "# Restoring from a continuous backup\n" +
+	"STORE comes from backup --follow or cluster backup --follow. The newest point that has all selected topics is " +
+	`used, or the last such point at or before --at. With -o json, "point" identifies it.` + "\n"
 
 const atForms = "2026-11-30T10:00:05Z (UTC without a zone), -10m (ago), or a point such as 3/120"
 

@@ -26,13 +26,19 @@ var RestoreTopic = cli.Command{
 	Args:    "TOPIC FILE | STORE | -",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Restore a topic from a backup into a running broker or cluster",
-	Help: "FILE comes from backup or cluster backup. The topic gets its messages, settings, schema, queues, group offsets, delayed messages and " +
-		"recurring schedules as of the backup, and a new ID. It needs the admin right, and never replaces an existing topic.\n" +
-		"The broker checks the archive as restore does, and copies the topic to the nodes of its replicas. Only then is the topic created, in one step, " +
-		"so an interrupted restore can be run again. Transactions that were pending at the cut are reported, not completed. " +
-		"A dead-letter topic is restored separately. With --as, dead letters go to NAME.dlq instead of TOPIC.dlq.\n" + storeHelp +
-		`With -o json: {"topic","id","cut","partitions","records","bytes","subscriptions","pending_transactions","notes":[]}. ` +
-		"The exit code is 6 if the archive is refused, and 3 if it lacks the topic.",
+	Help: "# What is restored\n" +
+		"FILE comes from backup or cluster backup. The topic gets its messages, settings, schema, queues, group offsets, " +
+		"delayed messages and recurring schedules as of the backup, and a new ID. It needs the admin right, and never " +
+		"replaces an existing topic.\n" +
+		"Transactions that were pending at the cut are reported, not completed. A dead-letter topic is restored " +
+		"separately. With --as, dead letters go to NAME.dlq instead of TOPIC.dlq.\n" +
+		"The broker checks the archive as restore does, and copies the topic to the nodes of its replicas. Only then is " +
+		"the topic created, in one step, so an interrupted restore can be run again.\n" +
+		storeHelp +
+		"# Output and exit codes\n" +
+		"With -o json: " +
+		`{"topic","id","cut","partitions","records","bytes","subscriptions","pending_transactions","notes":[]}. The exit ` +
+		"code is 6 if the archive is refused, and 3 if it lacks the topic.",
 	Prepare: `millrace produce orders hi -q; millrace backup data orders.tar --topic orders -q; millrace topics rm orders --yes`,
 	Examples: "millrace topics restore orders orders.tar # after it was deleted\n" +
 		"millrace topics restore orders orders.tar --as orders.old --set retention=90d # beside an existing one",

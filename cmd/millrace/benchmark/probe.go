@@ -17,16 +17,19 @@ import (
 var Probe = cli.Command{
 	Name:    "latency",
 	Summary: "Measure a broker's current latency at a steady rate",
-	Help: "Publishes --rate messages per second to a temporary topic, or to --topic, without waiting for earlier ones, and consumes " +
-		"them. Times count from when each message should have been sent, so a stall delays all later ones (no coordinated " +
-		"omission). ACKNOWLEDGED is the time to the acknowledgement, RECEIVED the time until a waiting consumer has verified " +
-		"the message, and SEND LATENESS this program's own delay.\n" +
-		"With --topic, it publishes to partition 0, and --durable defaults to the topic's durability. The messages stay there, " +
-		"so the topic's consumers and queue workers receive them too. With auth = on, it also needs the describe right on the " +
-		"cluster.\n" +
+	Help: "# What is measured\n" +
+		"Publishes --rate messages per second to a temporary topic, or to --topic, without waiting for earlier ones, and " +
+		"consumes them. Times count from when each message should have been sent, so a stall delays all later ones (no " +
+		"coordinated omission). ACKNOWLEDGED is the time to the acknowledgement, RECEIVED the time until a waiting " +
+		"consumer has verified the message, and SEND LATENESS this program's own delay.\n" +
 		"bench latency makes the same measurement with repeats and report files.\n" +
-		`With -o json, one line per row: {"what","messages","p50_us","p90_us","p99_us","p999_us","max_us"}. The exit code is ` +
-		"1 if a message was lost, duplicated or altered.",
+		"# Using an existing topic\n" +
+		"With --topic, it publishes to partition 0, and --durable defaults to the topic's durability. The messages stay " +
+		"there, so the topic's consumers and queue workers receive them too. With auth = on, it also needs the describe " +
+		"right on the cluster.\n" +
+		"# Output and exit codes\n" +
+		`With -o json, one line per row: {"what","messages","p50_us","p90_us","p99_us","p999_us","max_us"}. The exit ` +
+		"code is 1 if a message was lost, duplicated or altered.",
 	Examples: "millrace latency --rate 500 --duration 1s # the current latency\n" +
 		"millrace latency --rate 2000 --duration 500ms --durable written --size 1KiB -o json # without waiting for fsync",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

@@ -13,11 +13,14 @@ import (
 var Queue = cli.Command{
 	Name:    "bench queue",
 	Summary: "Measure consuming a queue, every message acked",
-	Help: "Publishes -n messages with --clients producers. Then --workers workers, each with its own connection, consume and ack them. " +
-		"The time runs from the first delivery until the last ack is as durable as the topic. --live publishes at the same time.\n" +
+	Help: "# The workload\n" +
+		"Publishes -n messages with --clients producers. Then --workers workers, each with its own connection, consume " +
+		"and ack them. The time runs from the first delivery until the last ack is as durable as the topic. --live " +
+		"publishes at the same time.\n" +
 		"--ack one sends a pipelined request per message, as other brokers are measured. --ack batch batches acks while " +
 		"requests are in flight, as the client does by default.\n" +
-		"Each message must be delivered once and acked once, and the subscription's counters must agree.\n" + benchHelp,
+		"Each message must be delivered once and acked once, and the queue's counters must agree.\n" +
+		benchHelp,
 	Examples: `millrace bench queue -n 10k --workers 2 --ack one # a request for each ack`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		f := &benchFlags{shape: bench.Shape{Messages: 1_000_000, Clients: 4, Batch: 100}}
@@ -45,13 +48,15 @@ var Queue = cli.Command{
 var Delay = cli.Command{
 	Name:    "bench delay",
 	Summary: "Measure how late delayed messages are delivered",
-	Help: "Publishes -n delayed messages, each with its own ticket, and receives them. The first is due after --delay and the rest " +
-		"evenly over --spread. Latency runs from the due time to receipt. An early message is an error.\n" +
-		"--burst makes all messages due at once, alongside live traffic on another topic at --live-rate, and reports that " +
-		"traffic's p99 before and during the burst. The burst's consumer competes for the same CPUs; --alone delays it until " +
-		"all messages are released, to isolate the broker's share.\n" +
-		"--pending receives nothing. It reports the broker's memory per waiting message, and its startup time after a clean " +
-		"stop and after a kill. It requires --self.\n" + benchHelp,
+	Help: "# The workload\n" +
+		"Publishes -n delayed messages, each with its own ticket, and receives them. The first is due after --delay and " +
+		"the rest evenly over --spread. Latency runs from the due time to receipt. An early message is an error.\n" +
+		"--burst makes all messages due at once, alongside live traffic on another topic at --live-rate, and reports " +
+		"that traffic's p99 before and during the burst. The burst's consumer competes for the same CPUs; --alone delays " +
+		"it until all messages are released, to isolate the broker's share.\n" +
+		"--pending receives nothing. It reports the broker's memory per waiting message, and its startup time after a " +
+		"clean stop and after a kill. It requires --self.\n" +
+		benchHelp,
 	Examples: "millrace bench delay -n 1000 --delay 300ms --spread 200ms # lateness in percentiles",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		f := &benchFlags{shape: bench.Shape{Messages: 50_000, Clients: 1, Batch: 1}}

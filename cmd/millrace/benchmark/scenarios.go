@@ -9,20 +9,23 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 )
 
-const benchHelp = "Payloads are verified against their seed. The report has percentiles, the CPU time of broker and load generator " +
-	"per million messages, and the broker's peak memory. -o json and --json FILE add the commit, command line, kernel, " +
-	"file system and raw counters.\n" +
+const benchHelp = "# The report\n" +
+	"Payloads are verified against their seed. The report has percentiles, the CPU time of broker and load generator " +
+	"per million messages, and the broker's peak memory. -o json and --json FILE add the commit, command line, " +
+	"kernel, file system and raw counters.\n" +
 	"With a local broker, both share this machine: rates reflect both, while the broker's CPU time is its own.\n" +
 	"With --repeat above 1, a warm-up run comes first and is not counted.\n" +
 	"A run that is cut short by a signal or a broker failure reports what was acknowledged and exits 1. If its topic " +
-	"could not be deleted, it prints the command that does so."
+	"could not be deleted, it prints the command that does so.\n"
 
 // Produce is the command bench produce.
 var Produce = cli.Command{
 	Name:    "bench produce",
 	Summary: "Measure publishing",
-	Help: "Publishes -n messages in batches with --clients producers, pipelined or, with --lockstep, one batch at a time. With level " +
-		"none, the time runs until the broker has everything.\n" + benchHelp,
+	Help: "# The workload\n" +
+		"Publishes -n messages in batches with --clients producers, pipelined or, with --lockstep, one batch at a time. " +
+		"With level none, the time runs until the broker has everything.\n" +
+		benchHelp,
 	Examples: "millrace bench produce -n 10k --size 1KiB --clients 2 --verify # publish throughput\n" +
 		"millrace bench produce -n 10k --lockstep --batch 10 # one batch in flight at a time",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -41,10 +44,12 @@ var Produce = cli.Command{
 var Consume = cli.Command{
 	Name:    "bench consume",
 	Summary: "Measure reading a backlog",
-	Help: "Each of --clients consumers reads --topic from its start to its current end and checks every record; -n limits how many " +
-		"(default: all). Without --topic, a temporary topic is first filled with -n messages.\n" +
-		"--expect FILE takes the report of a bench produce and fails if an acknowledged record is missing, for example after " +
-		"a broker crash.\n" + benchHelp,
+	Help: "# The workload\n" +
+		"Each of --clients consumers reads --topic from its start to its current end and checks every record; -n limits " +
+		"how many (default: all). Without --topic, a temporary topic is first filled with -n messages.\n" +
+		"--expect FILE takes the report of a bench produce and fails if an acknowledged record is missing, for example " +
+		"after a broker crash.\n" +
+		benchHelp,
 	Examples: "millrace bench consume -n 10k --size 100 # fills a temporary topic and reads it",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		f := &benchFlags{shape: bench.Shape{Clients: 1, Batch: 100}, reads: true}
@@ -75,8 +80,10 @@ var Consume = cli.Command{
 var E2E = cli.Command{
 	Name:    "bench e2e",
 	Summary: "Publish and read back, every message checked",
-	Help: "Publishes -n messages with --clients producers. A separate consumer process then reads them back and checks that each is " +
-		"intact, arrives once and is in its producer's order. --simultaneous consumes while publishing.\n" + benchHelp,
+	Help: "# The workload\n" +
+		"Publishes -n messages with --clients producers. A separate consumer process then reads them back and checks " +
+		"that each is intact, arrives once and is in its producer's order. --simultaneous consumes while publishing.\n" +
+		benchHelp,
 	Examples: "millrace bench e2e -n 10k --verify # publish, read back and check each message",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		f := &benchFlags{shape: bench.Shape{Messages: 1_000_000, Clients: 10, Batch: 100}}
@@ -99,8 +106,10 @@ var E2E = cli.Command{
 var Latency = cli.Command{
 	Name:    "bench latency",
 	Summary: "Measure the latency from publish to a waiting consumer",
-	Help: "Publishes single messages at --rate to a waiting consumer. Times count from when each message should have been sent, so a " +
-		"stall delays all later ones (no coordinated omission).\n" + benchHelp,
+	Help: "# The workload\n" +
+		"Publishes single messages at --rate to a waiting consumer. Times count from when each message should have been " +
+		"sent, so a stall delays all later ones (no coordinated omission).\n" +
+		benchHelp,
 	Examples: `millrace bench latency -n 1000 --rate 2000 --durable written # half a second at a steady rate`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		f := &benchFlags{shape: bench.Shape{Messages: 50_000, Clients: 1, Batch: 1, Rate: bench.DefaultLatencyRate}}

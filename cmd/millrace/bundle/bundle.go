@@ -33,14 +33,17 @@ func Command(version string) cli.Command {
 		Args:    "[FILE]",
 		MaxArgs: 1,
 		Summary: "Collect diagnostics for a bug report into a zip file",
-		Help: "Collects versions; the configuration, in which secrets are only file names; two samples of all metrics, --interval apart; " +
-			"connections; health; the last 1,000 log lines; goroutine, heap and CPU profiles; for a local broker, the names and " +
-			"sizes of its data files; and kernel, limits and memory.\n" +
-			"The file holds no messages, keys or passwords. It does hold the names of topics, groups, users and programs, and " +
-			"client addresses, so review it before sharing it.\n" +
+		Help: "# Contents\n" +
+			"Collects versions; the configuration, in which secrets are only file names; two samples of all metrics, " +
+			"--interval apart; connections; health; the last 1,000 log lines; goroutine, heap and CPU profiles; for a local " +
+			"broker, the names and sizes of its data files; and kernel, limits and memory.\n" +
+			"The file holds no messages, keys or passwords. It does hold the names of topics, groups, users and programs, " +
+			"and client addresses, so review it before sharing it.\n" +
+			"# Collecting\n" +
 			"Parts that cannot be collected are listed on stderr and in errors.txt. The rest is written even if no broker " +
-			"answers; --data-dir then locates its data. Profiles are served only on loopback, so run this on the broker's host. " +
-			"FILE must not exist, and is readable only by its owner. The default is millrace-debug-TIME.zip in the current directory.",
+			"answers; --data-dir then locates its data. Profiles are served only on loopback, so run this on the broker's " +
+			"host. FILE must not exist, and is readable only by its owner. The default is millrace-debug-TIME.zip in the " +
+			"current directory.",
 		Examples: "millrace debug bundle b.zip --interval 1s --cpu 1s   # two samples, a second apart\n",
 		Setup: func(fs *flag.FlagSet) cli.RunFunc {
 			var o options

@@ -42,17 +42,21 @@ var Lag = cli.Command{
 	Args:    "GROUP [TOPIC]",
 	MinArgs: 1, MaxArgs: 2,
 	Summary: "Check a group's lag, as a monitoring plugin",
-	Help: `Prints one line, such as "LAG OK - billing: 12 records, 0.4 s behind | lag=12;1000;10000;0 age=0.4s;;60;0", and exits with ` +
-		"0 (OK), 1 (WARNING), 2 (CRITICAL) or 3 (UNKNOWN). Lag is the number of records, over all partitions, from the " +
-		"committed offset (or the first record, without a commit) to the end. Age is that of the oldest uncommitted record. " +
-		"A threshold is met at or above its value, and at least one is required.\n" +
-		"The result is UNKNOWN, instead of the usual exit codes, if the group or topic does not exist, the broker does not " +
-		"answer within --timeout, a partition is unreadable, or an age threshold is given for a group that never committed " +
-		"in a topic with records. Incomplete values are U in the performance data. An invalid flag exits 2.\n" +
-		"In a cluster, any unavailable partition may hold offsets of the group, so the result is UNKNOWN unless a threshold is " +
-		"met. Name the TOPIC to depend only on its partitions.\n" +
-		`With -o json: {"state","group","topic","partitions","lag","age_seconds","worst","problem"}; worst is the partition ` +
-		"with the most lag.",
+	Help: "# Output and exit codes\n" +
+		`Prints one line, such as "LAG OK - billing: 12 records, 0.4 s behind | lag=12;1000;10000;0 age=0.4s;;60;0", and ` +
+		"exits with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3 (UNKNOWN).\n" +
+		`With -o json: {"state","group","topic","partitions","lag","age_seconds","worst","problem"}; worst is the ` +
+		"partition with the most lag.\n" +
+		"# Thresholds\n" +
+		"Lag is the number of records, over all partitions, from the committed offset (or the first record, without a " +
+		"commit) to the end. Age is that of the oldest uncommitted record. A threshold is met at or above its value, and " +
+		"at least one is required.\n" +
+		"# When the result is UNKNOWN\n" +
+		"The result is UNKNOWN, instead of the usual exit codes, if the group or topic does not exist, the broker does " +
+		"not answer within --timeout, a partition is unreadable, or an age threshold is given for a group that never " +
+		"committed in a topic with records. Incomplete values are U in the performance data. An invalid flag exits 2.\n" +
+		"In a cluster, any unavailable partition may hold offsets of the group, so the result is UNKNOWN unless a " +
+		"threshold is met. Name the TOPIC to depend only on its partitions.",
 	Prepare: `seq 1 9 | millrace produce orders -q; millrace consume orders -g billing -n 3 > seen`,
 	Examples: "millrace check lag billing --warn 5k --crit-age 1h # all topics of the group\n" +
 		"millrace check lag billing orders --crit 1M # one topic",

@@ -21,12 +21,16 @@ import (
 // and documents as well. A flag.Value with a method Argument() string supplies its own placeholder for help; flags with
 // a dot in their name are configuration keys, which help mentions without listing them. A flag that collects
 // several values says "repeatable" in its usage; repeating another one prints a warning.
+//
+// Help is always shown after the summary, usage, examples and flags. Each of its lines is a paragraph. A line that
+// begins with "# " is a heading, and one that begins with two spaces keeps its layout. Text before the first heading
+// appears under "Details".
 type Command struct {
 	Name             string // one word, or group and verb
 	Args             string // usage of the positional arguments
 	MinArgs, MaxArgs int    // MaxArgs -1 = any number
 	Summary          string // one line, without a full stop
-	Help             string // paragraphs for --help and the documents
+	Help             string // the rules, for --help and the documents
 	Examples         string // lines of shell, each with a comment that says what it does; a test runs them
 	Prepare          string // shell commands that set up the test of the examples; not shown to users
 	Hidden           bool   // not in help and documents

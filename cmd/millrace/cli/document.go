@@ -39,22 +39,20 @@ func Document(table []Command, topics ...Topic) string {
 	for _, cmd := range documented(table) {
 		fmt.Fprintf(&b, "| [`%s`](#%s) | %s |\n", cmd.Name, strings.ReplaceAll("millrace "+cmd.Name, " ", "-"), MarkdownCell(cmd.Summary))
 	}
+	b.WriteString("\n")
 	for _, cmd := range documented(table) {
 		facts := factsOf(cmd)
-		fmt.Fprintf(&b, "\n### millrace %s\n\n%s.\n\n```\n%s\n```\n", facts.Command, facts.Summary, facts.Usage)
-		if facts.Help != "" {
-			fmt.Fprintf(&b, "\n%s\n", facts.Help)
-		}
+		fmt.Fprintf(&b, "### millrace %s\n\n%s.\n\n```\n%s\n```\n\n", facts.Command, facts.Summary, facts.Usage)
 		if len(facts.Examples) > 0 {
-			fmt.Fprintf(&b, "\n```bash\n%s```\n", exampleLines(facts.Examples))
+			fmt.Fprintf(&b, "```bash\n%s```\n\n", exampleLines(facts.Examples))
 		}
 		if len(facts.Flags) > 0 {
-			b.WriteString("\n")
 			writeFlagTable(&b, facts.Flags)
 		}
 		if facts.Settings {
-			b.WriteString("Every key of [config.md](config.md) is a flag, too: `--storage.data_dir DIR`.\n")
+			b.WriteString("Every key of [config.md](config.md) is a flag, too: `--storage.data_dir DIR`.\n\n")
 		}
+		markdownSections(&b, facts.Help)
 	}
 	return strings.TrimRight(b.String(), "\n") + "\n"
 }

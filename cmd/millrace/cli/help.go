@@ -64,7 +64,7 @@ func (c *Call) printTopic(t Topic) error {
 
 func printParagraphs(w io.Writer, text string) {
 	for paragraph := range strings.SplitSeq(text, "\n") {
-		fmt.Fprintln(w, strings.Join(Wrap(paragraph, 96), "\n"))
+		fmt.Fprintln(w, strings.Join(Wrap(paragraph, helpWidth), "\n"))
 	}
 }
 
@@ -163,15 +163,11 @@ func factsFrom(register func(*flag.FlagSet)) []flagFacts {
 	return facts
 }
 
-// printHelp explains one command.
+// printHelp explains one command. The rules come last, so that the first screen is enough to use it.
 func (c *Call) printHelp(cmd Command) error {
 	facts := factsOf(cmd)
 	return c.Object(facts, func(w io.Writer) {
 		fmt.Fprintf(w, "%s\n\nusage: %s\n", facts.Summary+".", facts.Usage)
-		if facts.Help != "" {
-			fmt.Fprintln(w)
-			printParagraphs(w, facts.Help)
-		}
 		if len(facts.Examples) > 0 {
 			fmt.Fprint(w, "\nexamples:\n", indented(exampleLines(facts.Examples), "  "))
 		}
@@ -183,6 +179,7 @@ func (c *Call) printHelp(cmd Command) error {
 			printFlags(w, "flags of commands that connect to a broker", brokerFacts())
 		}
 		printFlags(w, "flags of every command", globalFacts())
+		printSections(w, facts.Help)
 	})
 }
 

@@ -25,9 +25,9 @@ func ManPage(table []Command, version string, topics ...Topic) string {
 	for _, cmd := range documented(table) {
 		facts := factsOf(cmd)
 		fmt.Fprintf(&b, ".SS %s\n%s.\n.PP\n.B %s\n", quoted("millrace "+cmd.Name), manText(facts.Summary), manText(facts.Usage))
-		manParagraphs(&b, facts.Help)
 		manExamples(&b, facts.Examples)
 		manFlags(&b, "", facts.Flags)
+		manSections(&b, facts.Help)
 	}
 	for _, t := range topics {
 		fmt.Fprintf(&b, ".SH %s\n%s.\n", quoted(strings.ToUpper(t.Name)), manText(t.Summary))

@@ -22,43 +22,53 @@ var Command = cli.Command{
 	Args:    "TOPIC ...",
 	MinArgs: 1, MaxArgs: -1,
 	Summary: "Read messages from a topic, a group or a queue",
-	Help: "By default it reads the existing messages and exits. With -n it waits for N messages. With --follow it runs until " +
-		"interrupted, starting at the end unless --from is given. The exit code is 4 if nothing arrives for --timeout (with " +
-		"--follow, only if --timeout is given), and 5 if the connection is lost for that long.\n" +
-		"Only --queue creates a missing topic. With --wait it waits for the broker and then for the topic (with --queue, for the " +
-		"broker only). It reads a topic that it waited for from the start, unless --from is given.\n" +
-		"Positions of --from and --to: start or earliest, end or latest, 45678 (an offset), -100 (the last 100), -15m (that " +
-		"long ago), 2026-11-30T10:00Z, @1796000000 (Unix time) (millrace help positions). --to is exclusive. Each partition " +
-		"resolves positions separately and is read in its own order. A --from offset outside a partition's range is an error " +
-		"before anything is printed.\n" +
-		"With several partitions, --count adds \"partitions\":[{\"partition\",\"records\",\"first\",\"last\"}].\n" +
-		"-f FORMAT: " + parse.FormatLetters + ". No newline is added, so end the format with \\n (millrace help format).\n" +
+	Help: "# Reading a topic\n" +
+		"By default it reads the existing messages and exits. With -n it waits for N messages. With --follow it runs " +
+		"until interrupted, starting at the end unless --from is given.\n" +
+		"Only --queue creates a missing topic. With --wait it waits for the broker and then for the topic (with --queue, " +
+		"for the broker only). It reads a topic that it waited for from the start, unless --from is given.\n" +
+		"# Positions\n" +
+		"--from and --to take start or earliest, end or latest, 45678 (an offset), -100 (the last 100), -15m (that long " +
+		"ago), 2026-11-30T10:00Z or @1796000000 (Unix time). See millrace help positions.\n" +
+		"--to is exclusive. Each partition resolves positions separately and is read in its own order. A --from offset " +
+		"outside a partition's range is an error before anything is printed.\n" +
+		historyHelp +
+		"# Output\n" +
 		"-o json prints one object per line: " +
 		`{"topic","partition","offset","timestamp","key","value","headers":[{"name","value"}]}. Bytes that are not UTF-8 ` +
-		`appear as key_base64 and value_base64, and a missing key or a tombstone's value as null. "lane" is added unless it ` +
-		"is normal. produce --input json imports these lines.\n" +
-		"Damage stops it with exit code 6. With --skip-corrupt it reports and skips the damage, and exits 6 at the end.\n" +
-		"If a partition is read-only because part of its log is missing, it exits 6 once nothing more arrives, also with -g " +
-		"and --queue, unless it got its -n messages (millrace repair). If the topic is deleted while it is read, it exits 3, " +
-		"even if the topic is created again.\n" +
-		historyHelp +
+		`appear as key_base64 and value_base64, and a missing key or a tombstone's value as null. "lane" is added unless ` +
+		"it is normal. produce --input json imports these lines.\n" +
+		"-f FORMAT: " + parse.FormatLetters + ". No newline is added, so end the format with \\n (millrace help format).\n" +
+		`With several partitions, --count adds "partitions":[{"partition","records","first","last"}].` + "\n" +
 		groupHelp +
-		"With --queue NAME it is a queue worker (millrace queues). Each message is leased to one worker, printed and then acknowledged. A " +
-		"missing queue is created unless --no-create is given, starting at --from or the start of the topic. It runs until " +
-		"it is interrupted, has -n messages, or has been idle for --idle; in the last case it exits 4 if it has fewer than " +
-		"-n messages. To take only some messages use -n, because with | head the worker acknowledges more than you see. With " +
-		"--no-ack it prints up to 1,000 ready messages and releases them without using an attempt; peek shows messages " +
-		"without leasing them. -o json adds \"attempt\" and \"lane\".\n" +
+		"# Working on a queue\n" +
+		"With --queue NAME it is a queue worker (millrace queues). Each message is leased to one worker, printed and " +
+		`then acknowledged. -o json adds "attempt" and "lane", which is the priority.` + "\n" +
+		"A missing queue is created unless --no-create is given, starting at --from or the start of the topic. It runs " +
+		"until it is interrupted, has -n messages, or has been idle for --idle; in the last case it exits 4 if it has " +
+		"fewer than -n messages.\n" +
+		"To take only some messages, use -n. With | head, the worker acknowledges more than you see.\n" +
+		"With --no-ack it prints up to 1,000 ready messages and releases them without using an attempt; peek shows " +
+		"messages without leasing them.\n" +
+		"# Running a command for each job\n" +
 		"With --queue, --exec CMD runs the command with sh -c for each message, with the value on its standard input and " +
 		"MILLRACE_TOPIC, MILLRACE_PARTITION, MILLRACE_OFFSET, MILLRACE_KEY, MILLRACE_LANE, MILLRACE_GROUP and " +
-		"MILLRACE_ATTEMPT in its environment. Exit code 0 acknowledges the message, and 65 dead-letters it. Any other code " +
-		"(conventionally 75) fails the attempt: the message is retried after the queue's backoff, and dead-lettered after " +
-		"its last attempt. The end of the command's standard error is the reason. The lease is extended while the command " +
-		"runs, for at most --exec-limit; when it then expires, the command gets SIGTERM, then SIGKILL 0.5 s later, and " +
-		"the attempt counts. -n counts acknowledged and dead messages.\n" +
-		"With --snooze, exit code 75 uses no attempt. With --result, output of more than 1,000 bytes or that is not UTF-8 is reported " +
-		"and not kept; the message is still acknowledged.\n" +
-		stopHelp,
+		"MILLRACE_ATTEMPT in its environment.\n" +
+		"Exit code 0 acknowledges the message, and 65 dead-letters it. Any other code (conventionally 75) fails the " +
+		"attempt: the message is retried after the queue's backoff, and dead-lettered after its last attempt. The end of " +
+		"the command's standard error is the reason.\n" +
+		"The lease is extended while the command runs, for at most --exec-limit. When the lease then expires, the " +
+		"command gets SIGTERM, and SIGKILL 0.5 s later. That attempt counts. -n counts acknowledged and dead messages.\n" +
+		"With --snooze, exit code 75 uses no attempt. With --result, output that is longer than 1,000 bytes or is not " +
+		"UTF-8 is reported and not kept; the message is still acknowledged.\n" +
+		stopHelp +
+		"# Exit codes\n" +
+		"3: the topic was deleted while it was read, even if it was created again.\n" +
+		"4: nothing arrived for --timeout. With --follow, this applies only if --timeout is given.\n" +
+		"5: the connection was lost for --timeout.\n" +
+		"6: the log is damaged. With --skip-corrupt it reports and skips the damage, and exits 6 at the end.\n" +
+		"If a partition is read-only because part of its log is missing, it also exits 6 once nothing more arrives, " +
+		"unless it got its -n messages. The same holds with -g and --queue. See millrace repair.",
 	Prepare: `seq 1 3 | sed s/^/hi/ | millrace produce orders -q`,
 	Examples: "millrace consume orders --from start -n 2 # the first two, waiting for them if needed\n" +
 		"millrace consume orders --from -15m --to end -f '%t/%p@%o %k=%s\\n' # the last 15 minutes, in a custom format\n" +

@@ -21,17 +21,19 @@ import (
 )
 
 // groupHelp is the help text for -g.
-const groupHelp = "With -g GROUP it is a member of a consumer group (millrace groups). The members share the partitions of the " +
-	"topics, and one member reads each partition in order. Printed messages are committed. On an interrupt it finishes " +
-	"the current message, commits and leaves, so that others take over at once. If a member dies, its uncommitted " +
-	"messages are delivered again. Partition changes are reported on standard error. In partitions without a commit, the " +
-	"group starts at --from (default start); millrace groups seek moves it. It runs until it is interrupted, has -n " +
-	"messages, or has been idle for --idle; in the last case it exits 4 if it has fewer than -n messages. With --to it " +
-	"exits when the whole group has reached that position. --exec CMD runs the command with sh -c for one message at a " +
-	"time and commits after each, with the value on its standard input and MILLRACE_TOPIC, MILLRACE_PARTITION, " +
-	"MILLRACE_OFFSET, MILLRACE_KEY, MILLRACE_LANE and MILLRACE_GROUP in its environment. If the command fails, the " +
-	"member exits 1 without committing that message. With --instance NAME the member keeps its partitions across a " +
-	"restart within its session timeout.\n"
+const groupHelp = "# Reading as a member of a group\n" +
+	"With -g GROUP it is a member of a consumer group (millrace groups). The members share the partitions of the " +
+	"topics, and one member reads each partition in order. Printed messages are committed.\n" +
+	"In partitions without a commit, the group starts at --from (default start); millrace groups seek moves it. " +
+	"Partition changes are reported on standard error. With --instance NAME the member keeps its partitions across a " +
+	"restart within its session timeout.\n" +
+	"It runs until it is interrupted, has -n messages, or has been idle for --idle; in the last case it exits 4 if " +
+	"it has fewer than -n messages. With --to it exits when the whole group has reached that position.\n" +
+	"On an interrupt it finishes the current message, commits and leaves, so that others take over at once. If a " +
+	"member dies, its uncommitted messages are delivered again.\n" +
+	"--exec CMD runs the command with sh -c for one message at a time and commits after each, with the value on its " +
+	"standard input and MILLRACE_TOPIC, MILLRACE_PARTITION, MILLRACE_OFFSET, MILLRACE_KEY, MILLRACE_LANE and " +
+	"MILLRACE_GROUP in its environment. If the command fails, the member exits 1 without committing that message.\n"
 
 // groupOptions are the flags of consume that go with -g.
 type groupOptions struct {

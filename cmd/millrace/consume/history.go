@@ -14,10 +14,11 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-const historyHelp = "--include-deleted also reads the topic's archive of what retention and compaction removed (topics set TOPIC " +
+const historyHelp = "# Reading removed messages\n" +
+	"--include-deleted also reads the topic's archive of what retention and compaction removed (topics set TOPIC " +
 	"archive=yes). Each message is read once, from the most complete version of its range, and positions cover both " +
-	"archive and log. --from-snapshot 2026-11-30 does the same from the oldest message of that day (UTC); if there is " +
-	"none, the error lists days that have messages.\n"
+	"archive and log. --from-snapshot 2026-11-30 does the same from the oldest message of that day (UTC); if there " +
+	"is none, the error lists days that have messages.\n"
 
 // historyFlags are incompatible with -g and --queue.
 var historyFlags = []string{"include-deleted", "from-snapshot"}

@@ -9,11 +9,15 @@ import (
 )
 
 // stopHelp is the help text on stopping a worker.
-const stopHelp = "On SIGTERM or Ctrl-C, --exec starts no more commands and gives the running ones --drain-timeout to finish. After that, " +
-	"they and their children get SIGTERM, and SIGKILL 5 s later. A second signal does so at once, with 0.5 s between the " +
-	"two. Exit codes 0 and 65 keep their meaning. After any other the job was cut short: it is delivered again without " +
-	"using an attempt, also if the command got the signal too, as under systemd, and consume exits 7. If consume is killed, " +
-	"a watchdog process ends the commands. Processes that a command leaves behind end with consume, unless they call setsid."
+const stopHelp = "# Stopping a worker\n" +
+	"On SIGTERM or Ctrl-C, --exec starts no more commands and gives the running ones --drain-timeout to finish. " +
+	"After that, they and their children get SIGTERM, and SIGKILL 5 s later. A second signal does so at once, with " +
+	"0.5 s between the two.\n" +
+	"During the stop, exit codes 0 and 65 keep their meaning. Any other code means that the job was cut short. It is " +
+	"delivered again without using an attempt, and consume exits 7. The same holds if the command got the signal " +
+	"too, as under systemd.\n" +
+	"If consume is killed, a watchdog process ends the commands. Processes that a command leaves behind end with " +
+	"consume, unless they call setsid.\n"
 
 // How long a failed command waits for the worker's own stop signal. A supervisor signals processes one by one, and
 // may reach the command first.

@@ -11,10 +11,12 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli/contextfile"
 )
 
-const contextHelp = "Contexts are stored in millrace/contexts.json under $XDG_CONFIG_HOME (~/.config). The file is refused if other " +
+const contextHelp = "# Where contexts are stored\n" +
+	"Contexts are stored in millrace/contexts.json under $XDG_CONFIG_HOME (~/.config). The file is refused if other " +
 	"users can read it. It holds the names of password and token files, not the secrets.\n" +
-	"Flags override the environment, which overrides the context. If --addr or MILLRACE_ADDR is set, the current context " +
-	"is ignored entirely. --context NAME selects a context for one command and ignores the environment."
+	"# Precedence\n" +
+	"Flags override the environment, which overrides the context. If --addr or MILLRACE_ADDR is set, the current " +
+	"context is ignored entirely. --context NAME selects a context for one command and ignores the environment.\n"
 
 // change reads the contexts, lets work change them and writes them.
 func change(c *cli.Call, work func(book *contextfile.Book) error) error {
@@ -38,8 +40,10 @@ var Add = cli.Command{
 	Args:    "NAME",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Save a broker's address and credentials under a name",
-	Help: "Takes --addr and, if the broker requires them, --user and --password-file or --token-file, --tls-ca, --tls-cert and " +
-		"--tls-key. Files are stored by absolute path. The first context becomes the current one. The broker is not contacted.\n" + contextHelp,
+	Help: "Takes --addr and, if the broker requires them, --user and --password-file or --token-file, --tls-ca, --tls-cert " +
+		"and --tls-key. Files are stored by absolute path. The first context becomes the current one. The broker is not " +
+		"contacted.\n" +
+		contextHelp,
 	Examples: "millrace context add here --addr 127.0.0.1:7654 # a broker without authentication\n" +
 		"millrace context add prod --addr mq.example.org:7654 --token-file ~/.prod.token --tls-ca system # with a token and TLS\n" +
 		"millrace context add prod --addr mq.example.org:7664 --replace # replaces all of its settings",
@@ -116,7 +120,8 @@ var Use = cli.Command{
 	MinArgs: 1, MaxArgs: 1,
 	Offline: true,
 	Summary: "Select the current context",
-	Help:    "- selects the previous one.\n" + contextHelp,
+	Help: "The name - selects the previous context.\n" +
+		contextHelp,
 	Prepare: "millrace context add here --addr h:1; millrace context add prod --addr h:2",
 	Examples: "millrace context use prod # commands now use prod\n" +
 		"millrace context use here # switch to here\n" +
@@ -173,7 +178,8 @@ var Show = cli.Command{
 	Args:    "[NAME]",
 	MaxArgs: 1,
 	Summary: "Show the effective connection settings, or a context",
-	Help: "Without NAME, it shows what a command would use with the same flags and environment. --origin adds the source of each setting: flag, environment, context or default.\n" +
+	Help: "Without NAME, it shows what a command would use with the same flags and environment. --origin adds the source " +
+		"of each setting: flag, environment, context or default.\n" +
 		contextHelp,
 	Prepare: "millrace context add prod --addr h:1 --token-file token",
 	Examples: "millrace context show --origin # the effective settings and their sources\n" +

@@ -216,10 +216,12 @@ const (
 )
 
 // markHelp explains the marks.
-const markHelp = "MARK is the first of these that applies: absent, for a disconnected member, which is removed when its session " +
-	"expires; quiet, for one that has been silent for more than half of its session (heartbeats are sent every third); " +
-	"growing, with --over, if its lag has increased; slow, for the member with the most lag, if that is at least twice " +
-	"the average of the members with partitions."
+const markHelp = "# Members that slow the group down\n" +
+	"MARK is the first of these that applies.\n" +
+	"absent: the member is disconnected, and is removed when its session expires.\n" +
+	"quiet: it has been silent for more than half of its session. Heartbeats are sent every third of it.\n" +
+	"growing: its lag has increased. This needs --over.\n" +
+	"slow: it has the most lag, and at least twice the average of the members with partitions.\n"
 
 // mark flags the members that slow their group down.
 func mark(list []MemberFacts, twice bool) {

@@ -25,14 +25,20 @@ var Seek = cli.Command{
 	Args:    "GROUP TOPIC[/PARTITION] --to POSITION",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Set a group's offsets, even while it runs",
-	Help: "POSITION is start or earliest, end or latest, 45678 (an offset), -100 (the last 100), -15m (that long ago) or a time such " +
-		"as 2026-11-30T10:00Z, resolved in each partition (millrace help positions). It shows the old and new offsets and " +
-		"asks for the group's name on standard input, unless --yes is given. --dry-run only shows them.\n" +
-		"In a running group, the owners lose the partitions and get them back at the new offsets, and batches in progress " +
-		"can no longer be committed. All positions are resolved before anything changes; an offset out of range is refused " +
-		"with the valid range. A group that never committed starts at the position when it first joins.\n" +
-		`With -o json, one line per partition: {"topic","partition","before","after","change"}; before and change are null ` +
-		"if there was no commit.",
+	Help: "# Positions\n" +
+		"POSITION is start or earliest, end or latest, 45678 (an offset), -100 (the last 100), -15m (that long ago) or a " +
+		"time such as 2026-11-30T10:00Z, resolved in each partition (millrace help positions).\n" +
+		"All positions are resolved before anything changes; an offset out of range is refused with the valid range. A " +
+		"group that never committed starts at the position when it first joins.\n" +
+		"# Running groups\n" +
+		"In a running group, the owners lose the partitions and get them back at the new offsets, and batches in " +
+		"progress can no longer be committed.\n" +
+		"# Confirmation\n" +
+		"It shows the old and new offsets and asks for the group's name on standard input, unless --yes is given. " +
+		"--dry-run only shows them.\n" +
+		"# JSON output\n" +
+		`With -o json, one line per partition: {"topic","partition","before","after","change"}; before and change are ` +
+		"null if there was no commit.",
 	Prepare: `seq 1 9 | millrace produce orders -q; millrace consume orders -g billing -n 3 > seen`,
 	Examples: "millrace groups seek billing orders --to -15m --dry-run # show the old and new offsets\n" +
 		"millrace groups seek billing orders/0 --to 2 --yes # set one partition's offset",

@@ -68,14 +68,18 @@ var Show = cli.Command{
 	Args:    "GROUP",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Show a group's diagnosis, members, committed offsets and lag",
-	Help: "COMMITTED is the next offset to read, LAG the number of records from there to END, and BEHIND the age of the record at " +
-		"COMMITTED. Every partition of the group's topics is listed; without a commit, lag counts from the first retained " +
-		"record. BEHIND is - until the group has committed somewhere in the topic. With --over, RATE is the records " +
-		"committed per second.\n" + markHelp + "\n" +
-		`With -o json: {"group","state","generation","lag","lag_seconds","members":[{"member","client","instance","phase","since","session_seconds","quiet_seconds","partitions","lag","lag_seconds","rate","mark"}],"partitions":[{"topic","partition","committed","end","lag","lag_seconds","owner","client","epoch","moving","rate","problem"}]}; ` +
-		"committed, lag_seconds, owner and rate are null if there is no value. An unreadable partition has a problem, null " +
-		"for end and lag, and is not counted in the group's lag. generation counts the assignments since the group had its " +
-		"first member. activity is what GET /v1/groups/GROUP/activity returns. CSV has a row for each partition.",
+	Help: "# Columns\n" +
+		"COMMITTED is the next offset to read, LAG the number of records from there to END, and BEHIND the age of the " +
+		"record at COMMITTED. Every partition of the group's topics is listed; without a commit, lag counts from the " +
+		"first retained record. BEHIND is - until the group has committed somewhere in the topic. With --over, RATE is " +
+		"the records committed per second.\n" +
+		markHelp +
+		"# JSON and CSV\n" +
+		"With -o json: " +
+		`{"group","state","generation","lag","lag_seconds","members":[{"member","client","instance","phase","since","session_seconds","quiet_seconds","partitions","lag","lag_seconds","rate","mark"}],"partitions":[{"topic","partition","committed","end","lag","lag_seconds","owner","client","epoch","moving","rate","problem"}]}.` + "\n" +
+		"committed, lag_seconds, owner and rate are null if there is no value. An unreadable partition has a problem, " +
+		"null for end and lag, and is not counted in the group's lag. generation counts the assignments since the group " +
+		"had its first member. activity is what GET /v1/groups/GROUP/activity returns. CSV has a row for each partition.",
 	Prepare:  `seq 1 9 | millrace produce orders -q; millrace consume orders -g billing -n 3 > seen`,
 	Examples: "millrace groups show billing # members, and each partition's offset and lag",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

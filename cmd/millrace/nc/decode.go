@@ -49,8 +49,11 @@ var Decode = cli.Command{
 	Args:    "[FILE | -]",
 	MaxArgs: 1,
 	Summary: "Decode the frames of a stream, segment, session or capture",
-	Help: "Reads FILE or standard input: raw traffic, a segment (.wal), an index (.idx), a session (.mrs), a capture (pcap, pcapng), " +
-		"or a hex dump from xxd, hexdump -C or this command. The format is detected from the first bytes, or set with --as.\n" +
+	Help: "# Input\n" +
+		"Reads FILE or standard input: raw traffic, a segment (.wal), an index (.idx), a session (.mrs), a capture " +
+		"(pcap, pcapng), or a hex dump from xxd, hexdump -C or this command. The format is detected from the first " +
+		"bytes, or set with --as.\n" +
+		"# Invalid bytes\n" +
 		"After invalid bytes it searches for the next valid frame, by checksum for DATA frames and by every field for " +
 		"others. Skipped bytes are reported in place and in total. Zeros at the end of a segment do not count.\n" +
 		"The exit code is 6 if bytes were skipped or a frame is invalid.",

@@ -24,13 +24,16 @@ var Frame = cli.Command{
 	Args:    "[NAME [FIELD=VALUE]… | -]",
 	MaxArgs: -1,
 	Summary: "Encode frames from text",
-	Help: "NAME is an opcode (OPEN, SUBSCRIBE, …), a class (DATA, PRODUCE, CREDIT, PING, …) or raw with hex:DIGITS. Fields have the " +
-		"names that nc decode shows, and default to 0 or empty. Sizes, counts and checksums are computed unless you give " +
-		"them, which lets you write wrong ones. PRODUCE also takes the fields of a message: key=, value=, lane=, deliverAt=+10s.\n" +
+	Help: "# Frames\n" +
+		"NAME is an opcode (OPEN, SUBSCRIBE, …), a class (DATA, PRODUCE, CREDIT, PING, …) or raw with hex:DIGITS. Fields " +
+		"have the names that nc decode shows, and default to 0 or empty. Sizes, counts and checksums are computed unless " +
+		"you give them, which lets you write wrong ones. PRODUCE also takes the fields of a message: key=, value=, " +
+		"lane=, deliverAt=+10s.\n" +
 		`Values are numbers, names (durable, noCreate+…), max, text, "text with \n", hex:00ff, zero:1000; times ` +
 		"2026-11-30T10:00:00Z or +10s; positions start, end, 45678, -100, -15m.\n" +
-		"Without arguments, or with -, one frame per line is read from standard input; # begins a comment. The bytes go to " +
-		"standard output.",
+		"# Input and output\n" +
+		"Without arguments, or with -, one frame per line is read from standard input; # begins a comment. The bytes go " +
+		"to standard output.",
 	Examples: "millrace nc frame OPEN key=orders partition=0 > open.bin # bytes for any tool that can send them\n" +
 		"millrace nc frame PRODUCE handle=1 value=hi | xxd # the wire format in hex",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

@@ -36,13 +36,17 @@ const dialogueHelp = "one frame per line, in the syntax of nc frame:\n" +
 var Command = cli.Command{
 	Name:    "nc",
 	Summary: "Send frames by hand and decode the responses",
-	Help: "Connects, sends HELLO, and sends a frame for each line of standard input. Frames in both directions are shown field by " +
-		"field, or one per line with --heads. After each line it waits up to --timeout for the response. Fields have the " +
-		"names shown in the output, and a missing correlation is numbered automatically. topic= in place of handle= first " +
-		"opens the partition (partition=, default 0) and uses its handle.\n" +
-		"It exits --linger after the input has ended and every response has arrived. The broker's PINGs are answered and not " +
-		"shown. With --user or --token-file, HELLO and AUTH are sent and not shown.\n" +
-		dialogueHelp + "Exit code 1 when the broker closed the connection before the input ended.",
+	Help: "# The session\n" +
+		"Connects, sends HELLO, and sends a frame for each line of standard input. Frames in both directions are shown " +
+		"field by field, or one per line with --heads. After each line it waits up to --timeout for the response. Fields " +
+		"have the names shown in the output, and a missing correlation is numbered automatically. topic= in place of " +
+		"handle= first opens the partition (partition=, default 0) and uses its handle.\n" +
+		"It exits --linger after the input has ended and every response has arrived. The broker's PINGs are answered and " +
+		"not shown. With --user or --token-file, HELLO and AUTH are sent and not shown.\n" +
+		"# Input\n" +
+		"It reads " + dialogueHelp + "\n" +
+		"# Exit codes\n" +
+		"The exit code is 1 if the broker closed the connection before the input ended.",
 	Examples: `echo PING | millrace nc # each frame explained, field by field
 printf '%s\n' 'PRODUCE topic=orders key=k value=hi' 'STATS' | millrace nc --heads # a line for each frame`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

@@ -34,17 +34,21 @@ type malformFacts struct {
 var Malform = cli.Command{
 	Name:    "nc malform",
 	Summary: "Test a broker with malformed frames",
-	Help: "For each opcode and class, it sends each number as 0, 1, its maximum, one more and one less than its value, 2^31, 2^32−1 " +
-		"and its limits; sizes and counts that do not match the bytes; the frame and its payload truncated at each byte; " +
-		"other classes; and DATA frames with each byte altered, with and without a corrected checksum. Each case has its own " +
-		"connection. A case fails if the broker accepts malformed input, or neither responds nor disconnects. Values that " +
-		"may be valid can be accepted or refused.\n" +
-		"A well-behaved client publishes, reads and pings after each frame's cases, and the broker's memory is sampled. Only " +
-		"topics and other objects named nc-malform-… are created and removed. With --user or --token-file, that client and " +
-		"all cases except AUTH and those before HELLO authenticate as that user. Use an admin, to reach the requests about " +
-		"users, rules and tokens.\n" +
-		"Use it only on your own broker: an address on another machine needs --i-own-this. The exit code is 1 if a case " +
-		"fails or the well-behaved client is affected. --show prints the failed cases, or all.",
+	Help: "# Use only your own broker\n" +
+		"An address on another machine needs --i-own-this.\n" +
+		"A well-behaved client publishes, reads and pings after each frame's cases, and the broker's memory is sampled. " +
+		"Only topics and other objects named nc-malform-… are created and removed. With --user or --token-file, that " +
+		"client and all cases except AUTH and those before HELLO authenticate as that user. Use an admin, to reach the " +
+		"requests about users, rules and tokens.\n" +
+		"# The cases\n" +
+		"For each opcode and class, it sends each number as 0, 1, its maximum, one more and one less than its value, " +
+		"2^31, 2^32−1 and its limits; sizes and counts that do not match the bytes; the frame and its payload truncated " +
+		"at each byte; other classes; and DATA frames with each byte altered, with and without a corrected checksum.\n" +
+		"Each case has its own connection. A case fails if the broker accepts malformed input, or neither responds nor " +
+		"disconnects. Values that may be valid can be accepted or refused.\n" +
+		"# Output and exit codes\n" +
+		"The exit code is 1 if a case fails or the well-behaved client is affected. --show prints the failed cases, or " +
+		"all.",
 	Examples: "millrace nc malform --only PING --seed 1 # one kind of frame, each field wrong once",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		own := fs.Bool("i-own-this", false, "allow a broker on another machine that you own")

@@ -24,15 +24,19 @@ var Replay = cli.Command{
 	Name: "nc replay",
 	Args: "SESSION", MinArgs: 1, MaxArgs: 1,
 	Summary: "Replay a recorded session and compare the responses",
-	Help: "Each client frame is sent once the responses recorded before it have arrived. New handles, leases, tickets and producer IDs " +
-		"replace the recorded ones, and times are shifted by the age of the recording. Sessions hold no reusable " +
-		"credentials, so clients that authenticated use --user or --token-file. Delivered messages are compared one by one, " +
-		"regardless of framing.\n" +
-		"With --expect, differences are reported and the exit code is 1. Times, IDs and machine-dependent fields may differ. " +
-		"So may offsets and counts, unless --strict is given, which needs a broker without the session's topics and groups.\n" +
-		"The session's messages are published again, so use a test broker, preferably a fresh one. Group epochs are sent as " +
-		"recorded, so a session with a group needs a fresh broker. A request with no recorded response counts as a " +
-		"difference: stop the clients before the tap.",
+	Help: "# Use a test broker\n" +
+		"The session's messages are published again, so use a test broker, preferably a fresh one. Group epochs are sent " +
+		"as recorded, so a session with a group needs a fresh broker. A request with no recorded response counts as a " +
+		"difference: stop the clients before the tap.\n" +
+		"# What is sent\n" +
+		"Each client frame is sent once the responses recorded before it have arrived. New handles, leases, tickets and " +
+		"producer IDs replace the recorded ones, and times are shifted by the age of the recording. Sessions hold no " +
+		"reusable credentials, so clients that authenticated use --user or --token-file. Delivered messages are compared " +
+		"one by one, regardless of framing.\n" +
+		"# Comparing responses\n" +
+		"With --expect, differences are reported and the exit code is 1. Times, IDs and machine-dependent fields may " +
+		"differ. So may offsets and counts, unless --strict is given, which needs a broker without the session's topics " +
+		"and groups.",
 	Prepare:  oneSession,
 	Examples: "millrace nc replay session.mrs --expect # fail if a response differs",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

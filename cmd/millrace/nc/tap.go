@@ -26,13 +26,15 @@ var Tap = cli.Command{
 	Name:    "nc tap",
 	Offline: true,
 	Summary: "Proxy that shows and records traffic and injects faults",
-	Help: "Clients connect to --listen, and the tap connects to --to. It shows every frame in both directions, and each response's " +
-		"latency. --record writes a session file (.mrs) for nc decode, nc replay and nc export.\n" +
-		"--delay, --split, --flip, --drop and --truncate inject network faults. They depend on --seed, the connection number " +
-		"and the direction, so a run can be repeated; without --seed, one is chosen and printed. The output and the " +
-		"recording show the traffic after the faults. Tokens, proofs and password keys are replaced by asterisks.\n" +
-		"The tap stops on Ctrl-C, or if the recording cannot be written. It accepts any client. --listen 127.0.0.1:0 picks a " +
-		"free port and prints it on standard error.",
+	Help: "# Showing and recording\n" +
+		"Clients connect to --listen, and the tap connects to --to. It shows every frame in both directions, and each " +
+		"response's latency. --record writes a session file (.mrs) for nc decode, nc replay and nc export.\n" +
+		"The tap stops on Ctrl-C, or if the recording cannot be written. It accepts any client. --listen 127.0.0.1:0 " +
+		"picks a free port and prints it on standard error.\n" +
+		"# Faults\n" +
+		"--delay, --split, --flip, --drop and --truncate inject network faults. They depend on --seed, the connection " +
+		"number and the direction, so a run can be repeated; without --seed, one is chosen and printed. The output and " +
+		"the recording show the traffic after the faults. Tokens, proofs and password keys are replaced by asterisks.",
 	Prepare: `rm -f session.mrs`,
 	Examples: "millrace nc tap --listen 127.0.0.1:0 --record session.mrs # show and record traffic\n" +
 		"millrace nc tap --listen 127.0.0.1:0 --flip 0.0001 --delay 1ms..20ms --seed 7 # a reproducible faulty network",

@@ -21,13 +21,15 @@ import (
 var Conns = cli.Command{
 	Name:    "conns",
 	Summary: "List the connections of a broker",
-	Help: "Prints one line per connection, including its own: ID, peer address, program name and client version, user, age, idle time, " +
-		"last request, bytes in and out, open partitions, subscriptions, queue consumers, group memberships, bytes waiting " +
-		"to be sent, unanswered publishes and settlements, and state.\n" +
-		"Byte counts come from the kernel; bytes out are those that the peer's kernel has received. The states are greeting " +
-		"(before HELLO and AUTH), serving, stalled (the client is not reading) and closing.\n" +
-		"A client has one connection for requests and producers, and one for each reader, consumer and member. With auth = " +
-		"on, this command needs the admin right on the cluster.",
+	Help: "# Columns\n" +
+		"Prints one line per connection, including its own: ID, peer address, program name and client version, user, " +
+		"age, idle time, last request, bytes in and out, open partitions, subscriptions, queue consumers, group " +
+		"memberships, bytes waiting to be sent, unanswered publishes and settlements, and state.\n" +
+		"Byte counts come from the kernel; bytes out are those that the peer's kernel has received. The states are " +
+		"greeting (before HELLO and AUTH), serving, stalled (the client is not reading) and closing.\n" +
+		"# Clients and rights\n" +
+		"A client has one connection for requests and producers, and one for each reader, consumer and member. With auth " +
+		"= on, this command needs the admin right on the cluster.",
 	Examples: "millrace conns                # who is connected\nmillrace conns -o json        # for programs\n",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {

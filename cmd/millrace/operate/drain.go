@@ -18,13 +18,14 @@ import (
 var Drain = cli.Command{
 	Name:    "drain",
 	Summary: "Stop a broker gracefully",
-	Help: "Drains the broker as SIGTERM does, and reports the remaining clients, unacknowledged messages, consumers and members on " +
-		"stderr until it has stopped.\n" +
-		"For drain.grace, the broker keeps serving while /readyz returns 503. It then refuses new connections and messages, " +
-		"acknowledges those it has, and asks its clients to leave. They release unstarted messages, settle and commit the " +
-		"rest, and disconnect. After drain.timeout, the remaining clients are disconnected. Clients reconnect when a broker " +
-		"is back at the address.\n" +
-		"--status only reports progress. A supervisor may restart a drained broker.",
+	Help: "Drains the broker as SIGTERM does, and reports the remaining clients, unacknowledged messages, consumers and " +
+		"members on stderr until it has stopped.\n" +
+		"--status only reports progress. A supervisor may restart a drained broker.\n" +
+		"# Stages\n" +
+		"For drain.grace, the broker keeps serving while /readyz returns 503. It then refuses new connections and " +
+		"messages, acknowledges those it has, and asks its clients to leave. They release unstarted messages, settle and " +
+		"commit the rest, and disconnect. After drain.timeout, the remaining clients are disconnected. Clients reconnect " +
+		"when a broker is back at the address.",
 	Examples: "millrace drain --status       # the state and the remaining clients\n",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		status := fs.Bool("status", false, "report progress without starting a drain")

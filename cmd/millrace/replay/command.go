@@ -21,19 +21,25 @@ var Replay = cli.Command{
 	Args:    "TOPIC --into OTHER",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Copy messages of a topic into another one",
-	Help: "Each copy keeps the key, value, headers and priority, and gets the header x-replayed-from with the original's address, " +
-		"topic/partition@offset. It has a new timestamp and none of the original's producer numbers. A future expiry time is " +
-		"kept and a past one is dropped. Tombstones stay tombstones. Delayed messages that are not due are not copied.\n" +
-		"Messages with a key go to that key's partition in OTHER. Others keep their partition number, modulo the partitions " +
-		"of OTHER. Each source partition stays in order. A missing OTHER is created with as many partitions as TOPIC.\n" +
-		"--from and --to take positions (millrace help positions), resolved once in each partition. The default --to end is " +
-		"the end when the replay starts.\n" +
+	Help: "# What is copied\n" +
+		"--from and --to take positions (millrace help positions), resolved once in each partition. The default --to end " +
+		"is the end when the replay starts.\n" +
+		"Each copy keeps the key, value, headers and priority, and gets the header x-replayed-from with the original's " +
+		"address, topic/partition@offset. It has a new timestamp and none of the original's producer numbers. A future " +
+		"expiry time is kept and a past one is dropped. Tombstones stay tombstones. Delayed messages that are not due " +
+		"are not copied.\n" +
+		"Messages with a key go to that key's partition in OTHER. Others keep their partition number, modulo the " +
+		"partitions of OTHER. Each source partition stays in order. A missing OTHER is created with as many partitions " +
+		"as TOPIC.\n" +
+		"# Continuing a replay\n" +
 		"A lost connection causes no duplicates. To continue an interrupted replay, repeat the command with --resume: it " +
 		"reads OTHER first and copies only what is missing. If two replays copy the same source partition into the same " +
-		"topic, the later one stops the earlier. Replays of different partitions run side by side. Duplicates from repeating " +
-		"a replay without --resume are counted as doubled.\n" +
-		`With -o json: {"topic","into","partitions":[{"partition","from","to","copied","there","doubled"}],"records","bytes","there","doubled","damaged","invalid","dry_run","seconds"}; ` +
-		"\"there\" counts the copies that --resume found in OTHER.\n" +
+		"topic, the later one stops the earlier. Replays of different partitions run side by side. Duplicates from " +
+		"repeating a replay without --resume are counted as doubled.\n" +
+		"# Output and exit codes\n" +
+		"With -o json: " +
+		`{"topic","into","partitions":[{"partition","from","to","copied","there","doubled"}],"records","bytes","there","doubled","damaged","invalid","dry_run","seconds"}; ` +
+		`"there" counts the copies that --resume found in OTHER.` + "\n" +
 		"The exit code is 6 if there is damage; --skip-corrupt skips it.",
 	Prepare: `seq 1 9 | millrace produce orders -q`,
 	Examples: "millrace replay orders --into orders-again --from -15m --dry-run # count without copying\n" +

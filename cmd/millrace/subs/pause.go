@@ -30,7 +30,7 @@ var Resume = cli.Command{
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary:  "Deliver a paused queue's messages again",
-	Help:     "Succeeds also if the subscription is not paused.",
+	Help:     "Succeeds also if the queue is not paused.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer; millrace queues pause emails mailer`,
 	Examples: "millrace queues resume emails mailer # waiting workers continue",
 	Setup:    func(*flag.FlagSet) cli.RunFunc { return setPaused(false) },

@@ -20,9 +20,10 @@ var Purge = cli.Command{
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Discard a queue's unsettled messages",
-	Help: "Ready, leased and retrying messages count as expired and get no dead letter. They stay in the topic and in other subscriptions. " +
-		"A worker's later ack gets LEASE_LOST. Delayed messages that are not due yet are kept, and so are messages that arrive after the command has started. Asks for the subscription's name on " +
-		"standard input, unless --yes is given. --dry-run shows what would be purged.",
+	Help: "Ready, leased and retrying messages count as expired and get no dead letter. They stay in the topic and in " +
+		"other queues. A worker's later ack gets LEASE_LOST.\n" +
+		"Delayed messages that are not due yet are kept, and so are messages that arrive after the command has started.\n" +
+		"Asks for the queue's name on standard input, unless --yes is given. --dry-run shows what would be purged.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: `millrace queues purge emails mailer --yes # workers continue with new messages`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {

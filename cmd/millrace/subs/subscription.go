@@ -24,8 +24,10 @@ var Ls = cli.Command{
 	Args:    "[TOPIC]",
 	MinArgs: 0, MaxArgs: 1,
 	Summary: "List all queues, or those of a topic",
-	Help: "Without a topic, it lists every queue that you may describe, with its state and its backlog of ready, leased and retrying jobs. " +
-		"state is the kind of the diagnosis that queues show prints.\n\n" +
+	Help: "# All queues\n" +
+		"Without a topic, it lists every queue that you may describe, with its state and its backlog of ready, leased " +
+		"and retrying jobs. state is the kind of the diagnosis that queues show prints.\n" +
+		"# The queues of a topic\n" +
 		"With a topic, it also counts the jobs that have ended: each message that a queue accepted is ready, leased, " +
 		"retrying, acked, dead or expired. CSV then has neither state nor workers.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
@@ -88,10 +90,11 @@ var Show = cli.Command{
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Show a queue's diagnosis, last minute, workers, counters and settings",
-	Help: "With -o json: {\"accepted\",\"ready\",\"leased\",\"retrying\",\"acked\",\"dead\",\"expired\",\"topic\",\"subscription\",\"kind\",\"generation\"," +
-		"\"created\",\"consumers\",\"paused\",\"dead_letters\",\"settings\":{…},\"partitions\":[{\"partition\",\"consumers\",\"start\",\"floor\",\"end\",\"accepted\",…}],\"activity\":{…}}. " +
-		"activity is what GET /v1/topics/TOPIC/queues/QUEUE/activity returns: state, diagnosis, rates, last_minute and workers. " +
-		"accepted is always the sum of the six others. Below floor everything is settled.",
+	Help: "# JSON output\n" +
+		"With -o json: " +
+		`{"accepted","ready","leased","retrying","acked","dead","expired","topic","subscription","kind","generation","created","consumers","paused","dead_letters","settings":{…},"partitions":[{"partition","consumers","start","floor","end","accepted",…}],"activity":{…}}.` + "\n" +
+		"activity is what GET /v1/topics/TOPIC/queues/QUEUE/activity returns: state, diagnosis, rates, last_minute and " +
+		"workers. accepted is always the sum of the six others. Below floor everything is settled.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: `millrace queues show emails mailer # accepted = ready + leased + retrying + acked + dead + expired`,
 	Setup: func(*flag.FlagSet) cli.RunFunc {
@@ -240,7 +243,7 @@ var Rm = cli.Command{
 	Args:    "TOPIC QUEUE",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Remove a queue and its backlog",
-	Help: "The messages stay in the topic and in other subscriptions. Asks for the subscription's name on standard input, unless --yes " +
+	Help: "The messages stay in the topic and in other queues. Asks for the queue's name on standard input, unless --yes " +
 		"is given. --dry-run shows what would be removed.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: `millrace queues rm emails mailer --yes # the messages stay in the topic`,

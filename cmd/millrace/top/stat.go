@@ -20,10 +20,14 @@ const minInterval = 50 * time.Millisecond
 var Stat = cli.Command{
 	Name:    "stat",
 	Summary: "Print broker statistics at intervals",
-	Help: "Rates are per second between two STATS samples: messages appended and sent, and bytes on client connections. SYNC is the " +
-		"mean time of a flush to the disk, CPU 100% for one processor. It stops after -n lines or on Ctrl-C. After a broker " +
-		"restart, rates count from its start. The problems that health lists are printed on standard error when their number changes.\n" +
-		`With -o json: {"time","seconds","messages_in","bytes_in","messages_out","bytes_out","requests","acks","syncs","sync_ms","sync_running_ms","cpu_percent","rss_bytes","connections","topics","unsynced_bytes","disk_free_bytes","restarted","problems"} ` +
+	Help: "# Columns\n" +
+		"Rates are per second between two STATS samples: messages appended and sent, and bytes on client connections. " +
+		"SYNC is the mean time of a flush to the disk, CPU 100% for one processor. It stops after -n lines or on Ctrl-C. " +
+		"After a broker restart, rates count from its start. The problems that health lists are printed on standard " +
+		"error when their number changes.\n" +
+		"# JSON output\n" +
+		"With -o json: " +
+		`{"time","seconds","messages_in","bytes_in","messages_out","bytes_out","requests","acks","syncs","sync_ms","sync_running_ms","cpu_percent","rss_bytes","connections","topics","unsynced_bytes","disk_free_bytes","restarted","problems"} ` +
 		"a line.",
 	Examples: `millrace stat -i 200ms -n 3 # three lines
 millrace stat -i 100ms -n 2 -o csv > rates.csv # for a plot`,

@@ -21,11 +21,15 @@ import (
 var Top = cli.Command{
 	Name:    "top",
 	Summary: "Watch a broker's rates, flushes, and the groups and queues with the largest backlog",
-	Help: "On a terminal it uses the full screen until q or Ctrl-C. With -b, or if standard output is not a terminal, it prints one " +
-		"sample after another, up to -n.\n" +
-		"Groups are sorted by lag and queues by backlog. At most 200 groups, and the subscriptions of 200 topics, are " +
-		"queried; a line says when there are more, or when a missing leader hides groups or queues. With -n, it exits 4 if the last sample lacks queues for that reason. The first problems that health lists are shown at the top; +? marks a lag or count " +
-		"that leaves out partitions which cannot be read.\n" +
+	Help: "# The screen\n" +
+		"On a terminal it uses the full screen until q or Ctrl-C. With -b, or if standard output is not a terminal, it " +
+		"prints one sample after another, up to -n.\n" +
+		"Groups are sorted by lag and queues by backlog. The first problems that health lists are shown at the top. +? " +
+		"marks a lag or count that leaves out partitions which cannot be read.\n" +
+		"# Limits\n" +
+		"At most 200 groups, and the queues of 200 topics, are queried. A line says when there are more, or when a " +
+		"missing leader hides groups or queues. With -n, it exits 4 if the last sample lacks queues for that reason.\n" +
+		"# JSON output\n" +
 		"With -o json, one line per sample: " +
 		`{"rates":{…},"groups":[{"group","members","lag","lag_seconds","unreadable"}],"queues":[{"topic","subscription","consumers","ready","leased","retrying","dead"}],"cut","groups_incomplete","topics_skipped","no_quorum","problems"}; ` +
 		"rates are those of stat.",

@@ -23,10 +23,14 @@ var Compact = cli.Command{
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Compact a topic now, keeping the latest message of each key",
-	Help: "Starts the compaction of a topic whose cleanup is compact or compact,delete, without waiting for min_dirty. It covers " +
-		"everything written so far: the active segment is sealed first. Messages without a key stay, and so do those that a " +
-		"subscription has not settled. Offsets never change. With --wait it returns when the compaction ends and reports " +
-		"what was removed; without, it reports the previous compaction. --dry-run starts nothing. It fails if a partition is unavailable.\n" +
+	Help: "# What is compacted\n" +
+		"Starts the compaction of a topic whose cleanup is compact or compact,delete, without waiting for min_dirty. It " +
+		"covers everything written so far, because the active segment is sealed first. It fails if a partition is " +
+		"unavailable.\n" +
+		"Messages without a key stay, and so do those that a queue has not settled. Offsets never change.\n" +
+		"# Output\n" +
+		"With --wait it returns when the compaction ends and reports what was removed; without, it reports the previous " +
+		"compaction. --dry-run starts nothing.\n" +
 		"In the output, sealed is the size of all sealed segments, and dirty is the part that has not been compacted yet.",
 	Prepare: `millrace topics create prices --cleanup compact`,
 	Examples: "millrace topics compact prices --dry-run # show how much is new since the last compaction\n" +
@@ -92,12 +96,19 @@ var Trim = cli.Command{
 	Args:    "TOPIC --to POSITION",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Remove a topic's messages before a position",
-	Help: "POSITION is resolved in each partition (millrace help positions). Only whole segments are removed, so earlier messages in " +
-		"the position's own segment may remain. --to end removes everything. Unsettled messages are removed too, and count " +
-		"as expired. Archived messages before the position are removed and counted like the others. Delayed messages are kept: they are copied forward, or if they make up most of the bytes, their " +
-		"segments and all later ones stay. A partition that loses nothing is shown as unchanged; on a full disk that is an error.\n" +
+	Help: "# What is removed\n" +
+		"POSITION is resolved in each partition (millrace help positions). Only whole segments are removed, so earlier " +
+		"messages in the position's own segment may remain. --to end removes everything.\n" +
+		"Unsettled messages are removed too, and count as expired. Archived messages before the position are removed and " +
+		"counted like the others.\n" +
+		"Delayed messages are kept by copying them forward. If they make up most of the bytes, their segments and all " +
+		"later ones stay instead.\n" +
+		"A partition that loses nothing is shown as unchanged; on a full disk that is an error.\n" +
+		"# Confirmation\n" +
 		"Asks for the topic's name on standard input, unless --yes is given. --dry-run shows what would be removed.\n" +
-		`With -o json, one line per partition: {"partition","start","records","bytes","status"}; start is the first offset left in the log or its archive.`,
+		"# JSON output\n" +
+		`With -o json, one line per partition: {"partition","start","records","bytes","status"}; start is the first ` +
+		"offset left in the log or its archive.",
 	Prepare: `millrace produce orders hi -q`,
 	Examples: "millrace topics trim orders --to -7d --dry-run # show what would be removed\n" +
 		"millrace topics trim orders --to end --yes # remove all existing messages",

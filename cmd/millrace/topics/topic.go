@@ -29,10 +29,12 @@ var Ls = cli.Command{
 	Args:    "[PATTERN]",
 	MaxArgs: 1,
 	Summary: "List topics",
-	Help: "PATTERN is a name with * ? and [a-z]. Records and bytes are totals of what all partitions retain. In a compacted topic, " +
-		"records counts offsets, including those that compaction emptied.\n" +
-		"state is ok, or the most serious of unserved, failed, read-only, damaged and no-leader; the problems are printed on standard " +
-		"error. JSON always has it, text when a listed topic is not ok. CSV has no such column and leaves out topics that are not served.",
+	Help: "# Columns\n" +
+		"PATTERN is a name with * ? and [a-z]. Records and bytes are totals of what all partitions retain. In a " +
+		"compacted topic, records counts offsets, including those that compaction emptied.\n" +
+		"state is ok, or the most serious of unserved, failed, read-only, damaged and no-leader; the problems are " +
+		"printed on standard error. JSON always has it, text when a listed topic is not ok. CSV has no such column and " +
+		"leaves out topics that are not served.",
 	Prepare: `millrace topics create orders.eu -q`,
 	Examples: "millrace topics ls # all topics\n" +
 		"millrace topics ls 'orders.*' -o json # matching topics, as JSON lines",
@@ -115,15 +117,22 @@ var Show = cli.Command{
 	Args:    "TOPIC",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Show a topic's settings, partitions and offsets",
-	Help: `With -o json: {"topic","id","settings":{…},"partitions":[{"partition","state","epoch","start","end","durable","records","bytes","segments","newest"}],"held":[{"partition","by","subscription","offset","since","bytes","delayed","consumers"}],"archived","archived_bytes"}; ` +
-		"settings are numbers (sizes in bytes, times in milliseconds) except durability, cleanup and retention_policy, which " +
-		"are names. records is the number of offsets from start to end; a compacted topic may have fewer messages. end is " +
-		"the offset after the last visible record, durable the offset after the last flushed one, and newest the time of the " +
-		"last append. held lists what held back retention or compaction in the last round: delayed messages (offset is then " +
-		"a ticket), interest, dead letters or compaction, with the subscription, its oldest message, that message's time and the number " +
-		"of consumers. archived counts segments in the archives of all partitions. A topic with max_backlog also has " +
-		`"backlog":{"messages","partition_limit","full_partitions","partition","largest","subscription","group"}, ` +
-		"whose last four fields describe the partition with the largest backlog. A topic with a schema has " + `"schema":{"version","mode"}` + ". Problems of the topic are printed on standard error.",
+	Help: "Problems of the topic are printed on standard error.\n" +
+		"# JSON output\n" +
+		"With -o json: " +
+		`{"topic","id","settings":{…},"partitions":[{"partition","state","epoch","start","end","durable","records","bytes","segments","newest"}],"held":[{"partition","by","subscription","offset","since","bytes","delayed","consumers"}],"archived","archived_bytes"}.` + "\n" +
+		"Settings are numbers, with sizes in bytes and times in milliseconds. Only durability, cleanup and " +
+		"retention_policy are names.\n" +
+		"records is the number of offsets from start to end; a compacted topic may have fewer messages. end is the " +
+		"offset after the last visible record, durable the offset after the last flushed one, and newest the time of the " +
+		"last append.\n" +
+		"held lists what held back retention or compaction in the last round: delayed messages, interest, dead letters " +
+		"or compaction. It names the queue, its oldest message, that message's time and the number of consumers. For " +
+		"delayed messages, offset is a ticket.\n" +
+		"archived counts segments in the archives of all partitions. A topic with max_backlog also has " +
+		`"backlog":{"messages","partition_limit","full_partitions","partition","largest","subscription","group"}, whose ` +
+		"last four fields describe the partition with the largest backlog. A topic with a schema has " +
+		`"schema":{"version","mode"}.`,
 	Prepare:  `millrace topics create orders`,
 	Examples: "millrace topics show orders # settings, and each partition's offset range",
 	Setup: func(*flag.FlagSet) cli.RunFunc {

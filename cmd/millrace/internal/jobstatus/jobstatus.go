@@ -23,11 +23,19 @@ var Command = cli.Command{
 	Args:    "QUEUE ADDRESS | QUEUE TICKET | QUEUE TOPIC",
 	MinArgs: 2, MaxArgs: 2,
 	Summary: "Show the state and result of a job, or wait for its end",
-	Help: "Name the job by the address (emails/0@17) or ticket (emails/0#4) that produce printed, or by TOPIC and --id within the topic's id_window, or longer if the ID is a UUID of version 7. " +
-		"With a ticket, --id chooses among the messages that share it. " +
-		"Its state is delayed, ready, leased or retrying, and at its end acked, dead, expired or cancelled (settled if compaction has removed the outcome).\n" +
-		`With -o json: {"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id","result_error","redriven_to","superseded_by"}. ` +
-		"The exit code is 3 if there is no such job. With --wait it is 4 if the job has not ended in time, and 1 if its state at the end is not acked.",
+	Help: "# Naming the job\n" +
+		"Name the job by the address (emails/0@17) or ticket (emails/0#4) that produce printed. If several messages " +
+		"share the ticket, --id chooses among them.\n" +
+		"You can also give TOPIC and --id. That works within the topic's id_window, or longer if the ID is a UUID of " +
+		"version 7.\n" +
+		"# States\n" +
+		"A job that has not ended is delayed, ready, leased or retrying. It ends as acked, dead, expired or cancelled. " +
+		"If compaction has removed the outcome, the state is settled.\n" +
+		"# Output and exit codes\n" +
+		"With -o json: " +
+		`{"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id","result_error","redriven_to","superseded_by"}. ` +
+		"The exit code is 3 if there is no such job. With --wait it is 4 if the job has not ended in time, and 1 if its " +
+		"state at the end is not acked.",
 	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace consume emails --queue mailer --exec 'echo sent' --result -n 1 -q > sent 2>&1`,
 	Examples: "millrace jobs status mailer emails/0@0 # its state, attempts and last error\n" +
 		"millrace jobs status mailer emails --id welcome-7 --wait 1m # wait for its result",

@@ -27,15 +27,21 @@ var Command = cli.Command{
 	Args:    "DATA_DIR",
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Accept the loss of missing or damaged files, so that all partitions are writable again",
-	Help: "Stop the broker first. Repair reads every frame, lists what is missing or damaged and which offsets are lost, and asks " +
-		"before it changes anything. Every intact message stays at its offset. Lost offsets become a gap that readers, " +
-		"groups and queues skip, and are never reused. Damaged files are moved to quarantine/, never deleted. If repair is " +
+	Help: "# Before you repair\n" +
+		"Stop the broker first. If you have a copy of a missing file, put it back instead: after a repair it is no " +
+		"longer used.\n" +
+		"# What repair does\n" +
+		"Repair reads every frame, lists what is missing or damaged and which offsets are lost, and asks before it " +
+		"changes anything. Every intact message stays at its offset. Lost offsets become a gap that readers, groups and " +
+		"queues skip, and are never reused. Damaged files are moved to quarantine/, never deleted. If repair is " +
 		"interrupted, run it again.\n" +
-		"If you have a copy of a missing file, put it back instead: after a repair it is no longer used. " +
 		"On a member of a cluster, repair only removes checkpoints that cannot be restored.\n" +
-		`With -o json: {"ok","repaired","lost","findings":[{"path","topic","partition","problem","from","to","skip_to","state_lost","action","manual"}]}. ` +
-		"The offsets [from, to) are lost, and lost is their sum. skip_to is present where the end of a log is not known: any " +
-		"messages in [to, skip_to) are lost too. state_lost marks a checkpoint that cannot be restored and that the log cannot replace. ok means that nothing is left to repair.\n" +
+		"# Output and exit codes\n" +
+		"With -o json: " +
+		`{"ok","repaired","lost","findings":[{"path","topic","partition","problem","from","to","skip_to","state_lost","action","manual"}]}. ` +
+		"The offsets [from, to) are lost, and lost is their sum. skip_to is present where the end of a log is not known: " +
+		"any messages in [to, skip_to) are lost too. state_lost marks a checkpoint that cannot be restored and that the " +
+		"log cannot replace. ok means that nothing is left to repair.\n" +
 		"Exit code 6 when something is left that repair cannot change (manual); its action says what to do.",
 	Prepare: `millrace produce orders hi -q; rm -rf restored orders.tar; millrace backup data orders.tar --topic orders -q; millrace restore orders.tar restored -q; rm restored/topics/orders.*/0/*.wal`,
 	Examples: `millrace repair restored --dry-run # what is lost
