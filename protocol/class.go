@@ -69,7 +69,7 @@ var Classes = []ClassSpec{
 		"result"},
 	{MagicProduce, "PRODUCE", ToBroker, 1, fields(
 		FieldSpec{"acks", 1, 1, "requested level: 0 none, 1 written, 2 durable, 3 quorum, 255 the topic's floor"},
-		FieldSpec{"flags", 2, 3, "1 redrive: the ticket of each frame is 2^61 plus the generation of the only subscription that delivers it; needs the right alter. 2 resume: the producer may skip sequences that the partition has not seen. 4 converted: the run comes from a compressed batch within max_message_bytes, and its messages may have up to 4 MiB"},
+		FieldSpec{"flags", 2, 3, "1 redrive: the ticket of each frame is 2^61 plus the generation of the only subscription that delivers it; needs the right alter. 2 resume: the producer may skip sequences that the partition has not seen. 4 converted: the run comes from a compressed batch within max_message_bytes, and its messages may have up to 4 MiB. 8 transactional: the run belongs to its producer's open transaction"},
 		FieldSpec{"handle", 5, 4, "from OPEN"},
 		FieldSpec{"sequence", 9, 8, "of the run; repeated when it is refused"},
 		keySizeField, payloadSizeField,
@@ -88,7 +88,7 @@ var Classes = []ClassSpec{
 		FieldSpec{"subscription", 1, 4, "from SUBSCRIBE, QUEUE_SUBSCRIBE or POOL_SUBSCRIBE"},
 		FieldSpec{"flags", 5, 2, "1 end of log, 2 subscription done, 4 leases, 8 gaps, 16 status"},
 		FieldSpec{"epoch", 7, 2, "low bits of the partition's epoch"},
-		FieldSpec{"watermark", 9, 8, "visible end of the partition"},
+		FieldSpec{"watermark", 9, 8, "end of the partition for this subscription: its stable offset or its visible end"},
 		keySizeField, payloadSizeField,
 		FieldSpec{"runBytes", 25, 4, "bytes of DATA frames that follow"}),
 		"the lease table of a queue's run, then whole DATA frames; or a PoolStatus"},

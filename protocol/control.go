@@ -29,6 +29,10 @@ const (
 	ControlLeaderAck ControlOpcode = 17
 
 	ControlOffsetMetadata ControlOpcode = 18
+
+	ControlTxnBegin   ControlOpcode = 19
+	ControlTxnPending ControlOpcode = 20
+	ControlTxnEnd     ControlOpcode = 21
 )
 
 // ControlSpec is one row of the control record table.
@@ -61,6 +65,9 @@ var Controls = []ControlSpec{
 	{ControlCronFire, "CRON_FIRE", 1, "an occurrence of a recurring schedule is to be published, or was skipped", "CronFireRecord"},
 	{ControlLeaderAck, "LEADER_ACK", 1, "the leader begins or ends acknowledging messages before their commit; counts the failovers that may have lost some", ""},
 	{ControlOffsetMetadata, "OFFSET_METADATA", 1, "a group's commit with the text that a Kafka client attached; its OFFSET record follows", ""},
+	{ControlTxnBegin, "TXN_BEGIN", 1, "a producer's transaction begins in this partition", ""},
+	{ControlTxnPending, "TXN_PENDING", 1, "a group's offset that takes effect if the producer's transaction commits", ""},
+	{ControlTxnEnd, "TXN_END", 1, "a producer's transaction is committed, or is aborted with the offsets that it lists", ""},
 }
 
 // String names the control record.

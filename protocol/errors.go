@@ -54,6 +54,9 @@ const (
 	UnknownSchema   Code = 36
 
 	UnknownJob Code = 37
+
+	NoTransaction  Code = 38
+	UnstableOffset Code = 39
 )
 
 // ErrorSpec is one row of the error table.
@@ -104,6 +107,8 @@ var Errors = []ErrorSpec{
 	{SchemaViolation, "SCHEMA_VIOLATION", false, "a value does not match its topic's schema; nothing was stored. from and to number the first records of the run that have the violation, actual the share of a transaction, epoch the schema's version, and setting the rule, a space and the path"},
 	{UnknownSchema, "UNKNOWN_SCHEMA", false, "the topic has no schema, or does not keep that version"},
 	{UnknownJob, "UNKNOWN_JOB", false, "the queue has no such job, retention has removed it, or its ID is no longer remembered"},
+	{NoTransaction, "NO_TRANSACTION", false, "the producer has no open transaction in the partition; nothing was appended"},
+	{UnstableOffset, "UNSTABLE_OFFSET", true, "an open transaction holds an offset of the group"},
 }
 
 var specs = func() map[Code]*ErrorSpec {

@@ -408,6 +408,8 @@ type Run struct {
 	Flags   uint8 // all prelude flags seen
 	Resumes bool  // its header has the flag RunResume
 
+	Transactional bool // it belongs to its producer's open transaction
+
 	Decompressed uint32 // bytes of records in its compressed frames; 0 = it has none
 	LZ4          uint32 // the part of Decompressed that is in LZ4 frames
 }

@@ -245,6 +245,12 @@ func controlVectors() []vector {
 		{"control-txn-done", "audit/1 has committed it", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxnDone}, Body: Frame(done).Body(), Index: 910, Term: 2}},
 		{"control-txn-relay", "in audit/1, before that message", data{Timestamp: at, Offset: 70, Prelude: Prelude{Opcode: ControlTxnRelay},
 			Body: Frame(relay.Bytes[:HeaderOf(relay.Bytes).FrameSize()]).Body(), Index: 80, Term: 2}},
+		{"control-txn-begin", "epoch 2 of producer 9, which is billing-1, begins a transaction", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxnBegin},
+			Body: (&txn.Begin{Producer: txn.Producer{ID: 9, Epoch: 2}, Deadline: int64(at) + 60e9, Owner: "billing-1"}).AppendTo(nil), Index: 911, Term: 2}},
+		{"control-txn-pending", "it holds offset 7 of group g, with the text hi", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxnPending},
+			Body: (&txn.Pending{Producer: txn.Producer{ID: 9, Epoch: 2}, GroupOffset: GroupOffset{"g", 7, 2}, Metadata: "hi"}).AppendTo(nil), Index: 912, Term: 2}},
+		{"control-txn-end", "it is aborted with the offsets 5,000 to 5,002, and epoch 3 follows", data{Timestamp: at, Offset: 5003, Prelude: Prelude{Opcode: ControlTxnEnd},
+			Body: (&txn.End{Producer: txn.Producer{ID: 9, Epoch: 2}, NextEpoch: 3, Aborted: []txn.Range{{Base: 5000, End: 5003}}}).AppendTo(nil), Index: 914, Term: 2}},
 	}
 }
 

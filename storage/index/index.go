@@ -67,7 +67,7 @@ func Flags(h *protocol.Header, prelude []byte) uint32 {
 		return flags
 	}
 	switch op := opcodeOf(prelude); {
-	case op == protocol.ControlSchedule, op == protocol.ControlTxn, op == protocol.ControlOffsetMetadata, h.FrameSize() >= HiddenBytes:
+	case op == protocol.ControlSchedule, op == protocol.ControlTxn, op == protocol.ControlOffsetMetadata, op == protocol.ControlTxnPending, h.FrameSize() >= HiddenBytes:
 		return Marked | Hidden
 	}
 	return Marked

@@ -64,6 +64,7 @@ var statuses = map[protocol.Code]int{
 	protocol.NotLeader: 503, protocol.NoQuorum: 503, protocol.ShuttingDown: 503, protocol.ReadOnly: 503,
 	protocol.Timeout: 504, protocol.UnknownOutcome: 504, protocol.NoSpace: 507,
 	protocol.UnknownSchema: 404, protocol.UnknownJob: 404, protocol.SchemaViolation: 422,
+	protocol.NoTransaction: 409, protocol.UnstableOffset: 503,
 }
 
 func refuse(status int, code protocol.Code, format string, args ...any) *problem {

@@ -67,6 +67,9 @@ const LevelBackfills Level = 5
 // LevelThinning allows the removal of settled messages that follow an unsettled one, which release 0.5.0 keeps.
 const LevelThinning Level = 5
 
+// LevelOpenTransactions allows TXN_BEGIN, TXN_PENDING and TXN_END records. Release 0.5.0 would deliver aborted messages.
+const LevelOpenTransactions Level = 5
+
 // LevelChunks allows checkpoints and metadata snapshots that are stored in chunks.
 const LevelChunks Level = 5
 

@@ -98,6 +98,9 @@ func relayed(f protocol.Frame) bool {
 	if _, redriven := prelude.RedrivenTo(); prelude.Flags&protocol.FlagTicket != 0 && !redriven { // fired or relocated
 		return false
 	}
+	if txn.IsMarker(f) {
+		return true
+	}
 	if f.Opcode() == protocol.ControlSchedule {
 		held, err := protocol.Scheduled(f)
 		return err == nil && txn.Unnumbered(held)

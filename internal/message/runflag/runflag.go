@@ -1,7 +1,11 @@
-// Package runflag has the flags of a PRODUCE run that only the gateway and redrives send. Package protocol has the others.
+// Package runflag has the flags of a PRODUCE run that only the gateway, redrives and transactions send. Package protocol has the others.
 package runflag
 
 // Converted says that the run was converted from a compressed batch that was within the topic's max_message_bytes. Its
 // messages may then have up to protocol.MaxDecompressed bytes, as those of an LZ4 frame within that limit may. Brokers up
 // to release 0.5.0 refuse the flag with UNSUPPORTED.
 const Converted uint32 = 4
+
+// Transactional says that the run belongs to the open transaction of the producer that its frames name. Brokers up to
+// release 0.5.0 refuse the flag with UNSUPPORTED.
+const Transactional uint32 = 8

@@ -41,12 +41,23 @@ func (m *Record) Frame() protocol.Frame {
 	for i := range m.Shares {
 		size += MinTarget + 4 + len(m.Shares[i].Target.Topic) + len(m.Shares[i].Frames)
 	}
-	b := protocol.AppendControl(make([]byte, 0, size), protocol.ControlTxn, nil, nil)
-	b = AppendU64(b[:len(b)-protocol.TailSize], m.Source, m.Serial, m.Session, m.Sequence)
+	b := beginLarge(make([]byte, 0, size), protocol.ControlTxn)
+	b = AppendU64(b, m.Source, m.Serial, m.Session, m.Sequence)
 	b = AppendU32(appendBytes(binary.BigEndian.AppendUint16(b, uint16(m.Opcode)), m.Input), uint32(len(m.Shares)))
 	for i := range m.Shares {
 		b = appendBytes(AppendTarget(b, m.Shares[i].Target), m.Shares[i].Frames)
 	}
+	return sealLarge(b)
+}
+
+// beginLarge starts, in an empty buffer, a control record whose body may exceed protocol.MaxControlBody. The caller
+// appends the body and calls sealLarge.
+func beginLarge(buffer []byte, op protocol.ControlOpcode) []byte {
+	b := protocol.AppendControl(buffer, op, nil, nil)
+	return b[:len(b)-protocol.TailSize]
+}
+
+func sealLarge(b []byte) protocol.Frame {
 	f := protocol.Frame(append(b, make([]byte, protocol.TailSize)...))
 	f.Header().SetSizes(0, uint32(len(f)-protocol.HeaderSize))
 	f.Seal()
@@ -156,9 +167,17 @@ func (m *Delivery) Decode(src []byte) error {
 	r := protocol.FieldsOf(src)
 	*m = Delivery{Source{r.U64(), r.U32()}, ReadParcels(&r)}
 	for _, p := range m.Parcels {
-		if _, err := Verify(p.Frames, protocol.MaxMessageBytes); err != nil {
+		if err := p.verify(); err != nil {
 			return err
 		}
 	}
 	return r.Done("shares of transactions")
+}
+
+func (p Parcel) verify() error {
+	if IsMarker(p.Frames) {
+		return verifyMarker(p.Frames)
+	}
+	_, err := Verify(p.Frames, protocol.MaxMessageBytes)
+	return err
 }
