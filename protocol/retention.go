@@ -26,12 +26,15 @@ const (
 	HeldByInterest                     // messages that a subscription has not settled, under the policy interest or with SettingRetain
 	HeldByLetters                      // messages must be dead-lettered first, but they are leased or the letters cannot be written
 	HeldByCompaction                   // compaction, not retention, waits for messages that a subscription has not settled
+
+	HeldByTransaction HeldBy = 5 // an open transaction; PartitionHold.Subscription is its transactional ID
 )
 
 // String names the reason.
 func (h HeldBy) String() string {
-	if h >= HeldByDelayed && h <= HeldByCompaction {
-		return [...]string{HeldByDelayed: "delayed messages", HeldByInterest: "interest", HeldByLetters: "dead letters", HeldByCompaction: "compaction"}[h]
+	if h >= HeldByDelayed && h <= HeldByTransaction {
+		return [...]string{HeldByDelayed: "delayed messages", HeldByInterest: "interest", HeldByLetters: "dead letters", HeldByCompaction: "compaction",
+			HeldByTransaction: "transaction"}[h]
 	}
 	return "held by " + itoa(uint64(h))
 }

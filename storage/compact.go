@@ -29,6 +29,9 @@ type CompactOptions struct {
 	// Needed, if set, replaces compaction by key and requires Spent. The segments that end before Pin keep only the records
 	// for whose offsets [base, end) it is true, and lose their spent control records at once.
 	Needed func(base, end uint64) bool
+	// Aborted, if set, reports whether the frame that begins at an offset belongs to an aborted transaction. Compaction by
+	// key removes such a frame, and it supersedes nothing.
+	Aborted func(offset uint64) bool
 	// Wait pauses to enforce Rate, and is required with it. An error from it ends the compaction.
 	Wait     func(context.Context, time.Duration) error
 	Progress func(done, total int64) // called with the bytes read in the round; default none
@@ -120,6 +123,7 @@ func (l *Log) Compact(ctx context.Context, o CompactOptions) (CompactReport, err
 	}
 	defer l.compacting.Store(false)
 	judge, err := latest.NewJudge(o.Spent)
+	judge.Aborted = o.Aborted
 	c := compaction{log: l, o: o, judge: judge, agePaused: paused}
 	if err == nil && o.Needed != nil {
 		err = c.thin(ctx)

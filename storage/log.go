@@ -62,6 +62,7 @@ type Log struct {
 	epoch          atomic.Uint32
 	start          atomic.Uint64 // first offset kept
 	gaps           atomic.Uint64 // end offset of the last segment in which frames may be missing
+	lastBegin      atomic.Uint64 // see LastBegin
 	clean          atomic.Uint64 // offset up to which the log was compacted; changed under mu
 	compacting     atomic.Bool
 	flushing       atomic.Int64 // start time of the running flush, ns; 0 = none
@@ -176,6 +177,10 @@ func (l *Log) Visible() End { return l.visibleMark().End }
 
 // Newest is the append time of the newest frame, ns since 1970; 0 = none.
 func (l *Log) Newest() int64 { return int64(l.writtenMark().ts) }
+
+// LastBegin is the index of the newest TXN_BEGIN record that was appended since the log was opened, or 0. It is set before
+// the record is visible, and stays if the record is truncated.
+func (l *Log) LastBegin() uint64 { return l.lastBegin.Load() }
 
 func (l *Log) writtenMark() mark {
 	l.endMu.Lock()

@@ -344,6 +344,9 @@ func (l *Log) stamp(entries []Entry, end mark, how stamping) mark {
 			}
 			if look || h.RecordCount() == 0 || f.LZ4() {
 				l.flagBlock(index.Flags(h, index.PreludeOf(f)))
+				if h.RecordCount() == 0 && f.Opcode() == protocol.ControlTxnBegin {
+					l.lastBegin.Store(st.Index)
+				}
 			}
 			st.Offset += uint64(h.RecordCount())
 			pos += int64(len(f))

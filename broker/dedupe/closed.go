@@ -7,7 +7,7 @@ const closedKey = "closed"
 
 // AppendClosed appends the record that removes a closed producer from t, unless t must keep it or does not have it.
 func AppendClosed(dst []byte, t *Table, id uint64) (_ []byte, ok bool) {
-	if !t.find(id).removable() {
+	if p := t.find(id); !p.removable() || t.keeps(p) {
 		return dst, false
 	}
 	r := protocol.ProducerRecord{ProducerID: id}

@@ -1,11 +1,14 @@
 package dedupe
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
-// Replay applies a frame of the log: a message batch, a SCHEDULE or a PRODUCER record. It validates nothing, because
-// the log is authoritative. changed is false if the frame has no producer.
+// Replay applies a frame of the log: a message batch, a SCHEDULE, PRODUCER or TXN_END record. It validates nothing,
+// because the log is authoritative. changed is false if the frame has no producer.
 //
-// Errors: a PRODUCER record that cannot be read.
+// Errors: a PRODUCER or TXN_END record that cannot be read.
 func (t *Table) Replay(f protocol.Frame) (changed bool, err error) {
 	switch f.Opcode() {
 	case protocol.ControlNone:
@@ -40,6 +43,15 @@ func (t *Table) Replay(f protocol.Frame) (changed bool, err error) {
 		t.use(p, f.Header().Timestamp())
 		p.begin(r.Epoch)
 		t.claimed(p, r.Claim)
+		return true, nil
+	case protocol.ControlTxnEnd:
+		var r txn.End
+		if err := r.Decode(f.Body()); err != nil || r.NextEpoch <= max(r.Epoch, t.Epoch(r.ID)) {
+			return false, err
+		}
+		p := t.obtain(r.ID, r.NextEpoch)
+		t.use(p, f.Header().Timestamp())
+		p.begin(r.NextEpoch)
 		return true, nil
 	}
 	return false, nil

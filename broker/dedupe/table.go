@@ -49,6 +49,9 @@ const (
 type Table struct {
 	Limit int // changed only between appends: the maximum number of producers, at least 1; protocol.MaxProducers for a partition
 
+	// Keeps, if set, reports the producers that must not be forgotten, because they have an open transaction.
+	Keeps func(id uint64) bool
+
 	closedAt uint64 // the last use of any closed producer; no checkpoint has it, so the others may age an hour less
 
 	byID  map[uint64]*producer
@@ -109,7 +112,32 @@ func (t *Table) Named() bool { return t.named > 0 || t.spent > 0 }
 // full reports whether one more producer would make the table forget one that may still send again
 // what it sent, by now.
 func (t *Table) full(now uint64) bool {
-	return t.known+t.fresh >= t.Limit && t.known > 0 && t.used.prev.at+uint64(Settle) > now
+	if t.known+t.fresh < t.Limit || t.known == 0 {
+		return false
+	}
+	idlest := t.used.prev
+	for idlest != t.used.next && t.keeps(idlest) {
+		idlest = idlest.prev
+	}
+	return idlest.at+uint64(Settle) > now
+}
+
+func (t *Table) keeps(p *producer) bool { return t.Keeps != nil && t.Keeps(p.id) }
+
+// Each calls f for each producer, the most recently used first, with the sequence that it must send next and the time of
+// its last use in ns since 1970.
+func (t *Table) Each(f func(id uint64, epoch uint16, next uint32, at uint64)) {
+	for p := t.used.next; p != nil && p != &t.used; p = p.next {
+		f(p.id, p.state.epoch, p.state.next, p.at)
+	}
+}
+
+// Epoch returns the newest epoch of a producer, or 0 if it is not known.
+func (t *Table) Epoch(id uint64) uint16 {
+	if p := t.find(id); p != nil {
+		return p.state.epoch
+	}
+	return 0
 }
 
 // fullError is the refusal of a new producer while the table is full.
@@ -216,9 +244,13 @@ func (t *Table) touch(p *producer, at uint64) {
 	}
 	p.prev, p.next = &t.used, t.used.next
 	p.prev.next, p.next.prev = p, p
-	for old := t.used.prev; old != p && (t.known > t.Limit || old.at+uint64(Idle) < at); old = t.used.prev {
-		t.forget(old)
-		t.forgotten++
+	for old := t.used.prev; old != p && (t.known > t.Limit || old.at+uint64(Idle) < at); {
+		newer := old.prev
+		if !t.keeps(old) {
+			t.forget(old)
+			t.forgotten++
+		}
+		old = newer
 	}
 }
 

@@ -3,29 +3,30 @@ package queue
 import (
 	"encoding/binary"
 	"math"
+	"slices"
+	"sort"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// skip is a range of messages beyond the queue's end that are meant for another subscription.
+// skip is a range of messages beyond the queue's end that are meant for another subscription, or were aborted.
 type skip struct{ base, end uint64 }
 
-// Skip reports that [base, end) is meant for another subscription: the messages count as acked as soon as Extend covers
-// them. Like Lane, it is called before Extend, in ascending order, and may be repeated. It is not logged, because
-// replay reads the same information from the messages' frame.
+// Skip reports that [base, end) is meant for another subscription or was aborted: the messages count as acked as soon as
+// Extend covers them. It is called before Extend, in any order, and may be repeated. It is not logged, because replay
+// reads the same information from the log.
 func (q *Queue) Skip(base, end uint64) {
 	base = max(base, q.end)
-	if !q.hasSkips() {
-		if base < end {
-			q.needRare().skips = []skip{{base, end}}
-		}
+	if base >= end {
 		return
 	}
-	if last := &q.rare.skips[len(q.rare.skips)-1]; base <= last.end {
-		last.end = max(last.end, end)
-	} else if base < end {
-		q.rare.skips = append(q.rare.skips, skip{base, end})
+	list := q.needRare().skips
+	first := sort.Search(len(list), func(i int) bool { return list[i].end >= base })
+	last := first
+	for ; last < len(list) && list[last].base <= end; last++ {
+		base, end = min(base, list[last].base), max(end, list[last].end)
 	}
+	q.rare.skips = slices.Replace(list, first, last, skip{base, end})
 }
 
 func (q *Queue) hasSkips() bool { return q.rare != nil && len(q.rare.skips) > 0 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -30,7 +31,7 @@ var Values = []ValueSpec{
 	{"level", false, uint64(protocol.LevelQuorum), "quorum", "durable on a majority; the same as durable on a standalone broker"},
 	{"level", false, uint64(protocol.LevelTopic), "topic", "requests the topic's floor"},
 	{"position kind", false, uint64(protocol.PositionStart), "start", "the first retained offset"},
-	{"position kind", false, uint64(protocol.PositionEnd), "end", "after the last visible offset"},
+	{"position kind", false, uint64(protocol.PositionEnd), "end", "the stable offset: the first message of the oldest open transaction, or else after the last visible offset"},
 	{"position kind", false, uint64(protocol.PositionOffset), "offset", "value is an offset"},
 	{"position kind", false, uint64(protocol.PositionLast), "last", "value offsets before the end, or the start if that is nearer"},
 	{"position kind", false, uint64(protocol.PositionTime), "time", "first offset appended at or after value, ns since 1970; the end if none was"},
@@ -84,9 +85,13 @@ var Values = []ValueSpec{
 	{"subscribe flags", true, uint64(protocol.SubscribeOneShot), "oneShot", "one DELIVER run within the request's timeout, then the subscription ends"},
 	{"subscribe flags", true, uint64(protocol.SubscribeHistory), "history", "include the archive: what retention and compaction removed, each range in its most complete version"},
 	{"subscribe flags", true, uint64(protocol.SubscribeFollower), "follower", "a node of a cluster that follows the partition serves it from its own replica; needs the feature follower"},
+	{"subscribe flags", true, uint64(txn.SubscribeUncommitted), "uncommitted", "deliver up to the visible end, with the messages of open and aborted transactions; needs the feature isolation"},
+	{"subscribe flags", true, uint64(txn.SubscribeEnds), "ends", "the payload of each DELIVER is the stable offset and the visible end, 8 bytes each; needs the feature isolation"},
 	{"commit flags", true, uint64(protocol.CommitMonotonic), "monotonic", "an item below the group's position succeeds and leaves the position as it is; needs the feature monotonic"},
 	{"offsets flags", true, uint64(protocol.OffsetsHistory), "history", "positions and start refer to the archive followed by the log"},
 	{"offsets flags", true, uint64(protocol.OffsetsUnconfirmed), "unconfirmed", "leaders answer without asking a quorum, so one that has just been replaced may report an old end"},
+	{"offsets flags", true, uint64(txn.OffsetsVisibleEnd), "visibleEnd", "end in the reply is the visible end instead of the stable offset"},
+	{"offsets flags", true, uint64(txn.OffsetsUncommitted), "uncommitted", "positions count the messages of open and aborted transactions"},
 	{"join flags", true, uint64(protocol.GroupPatient), "patient", "partitions move only after the member releases them, or after 5 min"},
 	{"join flags", true, uint64(protocol.GroupReturns), "returns", "the member is rejoining: missing topics are waited for, and a newer process keeps the instance name"},
 	{"join flags", true, uint64(protocol.GroupRange), "range", "asks for Kafka's assignor range; this flag and the following need metadata level 3"},
@@ -123,6 +128,7 @@ var Values = []ValueSpec{
 	{"held by", false, uint64(protocol.HeldByInterest), "interest", "a subscription has unsettled messages, and it has retain or the topic's retention_policy is interest"},
 	{"held by", false, uint64(protocol.HeldByLetters), "letters", "messages must be dead-lettered first, but they are leased or the letters cannot be written"},
 	{"held by", false, uint64(protocol.HeldByCompaction), "compaction", "compaction, not retention, waits for messages that a subscription has not settled"},
+	{"held by", false, uint64(protocol.HeldByTransaction), "transaction", "an open transaction, whose transactional ID is in the field subscription"},
 	{"purge flags", true, uint64(protocol.PurgeDelayed), "delayed", "first cancel the topic's delayed messages; needs the right write"},
 	{"subscription create flags", true, uint64(protocol.SubscriptionIfMissing), "ifMissing", "an existing subscription with the same settings is not an error"},
 	{"subscription create flags", true, uint64(protocol.SubscriptionAlter), "alter", "an existing subscription gets the given settings"},
@@ -209,6 +215,7 @@ var Values = []ValueSpec{
 	{"features", true, protocol.FeatureBind, "bind", "BIND"},
 	{"features", true, protocol.FeatureAttempts, "attempts", "set by the broker: the scope of BIND can name an attempt"},
 	{"features", true, protocol.FeatureProducerClose, "producer-close", "set by the broker: PRODUCER_CLOSE"},
+	{"features", true, txn.FeatureIsolation, "isolation", "set by the broker: the flags of SUBSCRIBE, OFFSETS and COMMITTED that concern open transactions"},
 	{"features", true, protocol.FeatureKeyHash, "key-hash", "the client obeys the topic setting key_hash"},
 	{"features", true, protocol.FeatureLZ4, "lz4", "the LZ4 layouts"},
 	{"features", true, protocol.FeatureJobControl, "job-control", "MESSAGE_CANCEL; a client that sends it gets the settings fair, key_in_flight, latest, quiet and retain of a subscription that has them"},

@@ -63,6 +63,9 @@ type Judge struct {
 	// see that, so the range that this round cleaned keeps its tombstones permanently.
 	Stuck bool
 
+	// Aborted, if set, reports whether the frame that begins at an offset belongs to an aborted transaction.
+	Aborted func(offset uint64) bool
+
 	spent   func(protocol.Frame) bool
 	hash    *keyHash
 	keys    keyTable
@@ -105,7 +108,7 @@ func (j *Judge) Keys() int { return j.keys.used }
 
 // Learn records the keys of f. It returns false if one does not fit, and the window then ends before it.
 func (j *Judge) Learn(f protocol.Frame) bool {
-	if f.Index() > j.r.Index {
+	if f.Index() > j.r.Index || j.aborted(f) {
 		return true
 	}
 	for it := protocol.Records(f); it.Next(); {
@@ -148,6 +151,8 @@ func (j *Judge) Look(f protocol.Frame) Verdict {
 		return Whole
 	case f.Header().RecordCount() == 0:
 		return j.control(f)
+	case j.aborted(f):
+		return j.discard(f)
 	}
 	before, n := j.Tally, 0
 	j.live, j.next = j.live[:0], 0
@@ -174,6 +179,25 @@ func (j *Judge) Look(f protocol.Frame) Verdict {
 		j.Tally.Frames++
 		return Gone
 	case n < len(j.live):
+		return Thin
+	}
+	return Whole
+}
+
+func (j *Judge) aborted(f protocol.Frame) bool {
+	return j.Aborted != nil && f.Header().RecordCount() > 0 && j.Aborted(f.Header().Offset())
+}
+
+// discard judges an aborted frame. The last one of a segment or of the range leaves a placeholder.
+func (j *Judge) discard(f protocol.Frame) Verdict {
+	_, end := f.Span()
+	live := f.Live()
+	j.Tally.Records += int64(live)
+	switch {
+	case f.Index() != j.last && end != j.r.End:
+		j.Tally.Frames++
+		return Gone
+	case live > 0:
 		return Thin
 	}
 	return Whole
@@ -235,6 +259,11 @@ func (j *Judge) superseded(r *protocol.Record) bool {
 func (j *Judge) AppendThin(dst []byte, f protocol.Frame, before Tally) ([]byte, error) {
 	if f.Opcode() != protocol.ControlNone {
 		return protocol.AppendPlace(dst, f), nil
+	}
+	if j.aborted(f) {
+		base, end := f.Span()
+		place, err := Placeholder(base, protocol.Stamp{Timestamp: f.Header().Timestamp(), Offset: end, Index: f.Index(), Term: f.Term(), Flags: f.StampFlags()})
+		return append(dst, place...), err
 	}
 	out, _, err := protocol.AppendSparse(dst, f, func(*protocol.Record) bool { j.next++; return j.live[j.next-1] })
 	if err != nil {
