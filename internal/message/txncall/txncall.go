@@ -1,0 +1,107 @@
+// Package txncall defines the requests of transactional producers, and those that list, describe and force the end of
+// their transactions. The key of each is the transactional ID. Package txncoord has the state machine that answers them.
+package txncall
+
+import (
+	"encoding/binary"
+	"fmt"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Topic is the hidden topic whose partitions are the coordinators. Clients cannot use names with its prefix.
+const Topic = "_millrace.transactions"
+
+// Feature in the reply to HELLO means that the broker knows the requests of this package.
+const Feature uint64 = 1 << 48
+
+const (
+	// MinTimeout and MaxTimeout bound how long a transaction may stay open. MaxTimeout is Flink's default.
+	MinTimeout = time.Millisecond
+	MaxTimeout = time.Hour
+	// MaxEpoch is the highest epoch that a producer gets. Kafka's epochs have 15 bits, and fencing this one needs another.
+	MaxEpoch = 1<<15 - 2
+	// MaxItems bounds the partitions of one request or reply, so that it fits a control frame with the longest names.
+	MaxItems = 250
+	// MaxListed bounds the transactional IDs of one reply, for the same reason.
+	MaxListed = 150
+)
+
+// CoordinatorOf returns the partition of Topic that holds a transactional ID. The choice is stored, so it cannot change.
+func CoordinatorOf(id string, partitions int) uint32 {
+	return uint32(xxhash.Sum64String(id) % uint64(partitions))
+}
+
+// ValidID checks a transactional ID, which has the syntax of a group's name.
+func ValidID(id string) error {
+	if protocol.ValidGroup(id) == nil {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.BadName,
+		Detail: fmt.Sprintf("transactional ID %.300q must have 1 to %d bytes and no control characters", id, protocol.MaxGroup)}
+}
+
+// Producer is the current holder of a transactional ID. It is the reply to TXN_INIT and TXN_END.
+//
+//	producerID u64 | epoch u16
+type Producer struct {
+	ID    uint64 // below 1<<63; 0 = none
+	Epoch uint16
+}
+
+// AppendTo appends the message to dst.
+func (m *Producer) AppendTo(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, m.ID)
+	return binary.BigEndian.AppendUint16(dst, m.Epoch)
+}
+
+// Decode reads the message from src.
+func (m *Producer) Decode(src []byte) error {
+	f := protocol.FieldsOf(src)
+	*m = ReadProducer(&f)
+	return f.Done("transactional producer")
+}
+
+// ReadProducer reads what Producer.AppendTo appended.
+func ReadProducer(f *protocol.Fields) Producer { return Producer{ID: f.U64(), Epoch: f.U16()} }
+
+// Partition names a partition of a transaction.
+type Partition struct {
+	Topic  string
+	Number uint32
+}
+
+// minPartition is the size of a Partition without its name.
+const minPartition = 6
+
+func (p Partition) String() string { return fmt.Sprintf("%s/%d", p.Topic, p.Number) }
+
+func (p Partition) appendTo(dst []byte) []byte {
+	return binary.BigEndian.AppendUint32(protocol.AppendStr(dst, p.Topic), p.Number)
+}
+
+func readPartition(f *protocol.Fields) Partition { return Partition{Topic: f.Str(), Number: f.U32()} }
+
+func appendPartitions(dst []byte, list []Partition) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, uint32(len(list)))
+	for _, p := range list {
+		dst = p.appendTo(dst)
+	}
+	return dst
+}
+
+func readPartitions(f *protocol.Fields) (list []Partition) {
+	for range protocol.Room(&list, f.Count(MaxItems, minPartition)) {
+		list = append(list, readPartition(f))
+	}
+	return list
+}
+
+func appendMillis(dst []byte, d time.Duration) []byte {
+	return binary.BigEndian.AppendUint32(dst, uint32(d/time.Millisecond))
+}
+
+func readMillis(f *protocol.Fields) time.Duration { return time.Duration(f.U32()) * time.Millisecond }
