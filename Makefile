@@ -154,6 +154,7 @@ sdk-lint: ## Run ruff and mypy on all Python, and tsc and ESLint on all TypeScri
 	$(PYTHON_TOOLS)/ruff format --check
 	$(PYTHON_TOOLS)/ruff check
 	$(PYTHON_TOOLS)/ruff check --show-files | xargs -d '\n' $(PYTHON_TOOLS)/mypy --python-executable bin/tools/.django/bin/python3
+	client/typescript/check-imports.sh
 	$(NODE_TOOLS)/tsc -p client/typescript
 	$(NODE_TOOLS)/eslint --max-warnings 0 -c client/typescript/eslint.config.js .
 

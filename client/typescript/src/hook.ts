@@ -1,6 +1,5 @@
 // The application's code around each publish and each job.
-import type { Job } from './message.js';
-import type { NewMessage } from './publisher.js';
+import type { Job, NewMessage } from './message.js';
 
 /** Each method must call `next`. It can replace the outcome only by throwing. */
 export interface Hook {

@@ -3,6 +3,5 @@ export { BatchError, Dead, MillraceError, Release, RetryIn, Snooze, UnknownOutco
 export type { Method } from './exchange.js';
 export type { Hook } from './hook.js';
 export type { ClientOptions, Logger } from './http.js';
-export type { Content, Job, Message, Page, Position, Priority, Published, Status } from './message.js';
-export type { MessageOptions, NewMessage } from './publisher.js';
+export type { Content, Job, Message, MessageOptions, NewMessage, Page, Position, Priority, Published, Status } from './message.js';
 export type { Handler, WorkOptions } from './worker.js';

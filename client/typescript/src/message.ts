@@ -10,6 +10,19 @@ export interface Content {
   priority?: Priority;
 }
 
+export interface MessageOptions extends Content {
+  /** Makes a repeat within the topic's id_window a duplicate. */
+  id?: string;
+  delayMs?: number;
+  ttlMs?: number;
+  /** Overrides the worker's `timeoutMs` for this job. */
+  jobTimeoutMs?: number;
+}
+
+export interface NewMessage extends MessageOptions {
+  value: unknown;
+}
+
 /** A stored message. Its key and header values are strings, unless they are not UTF-8. */
 export interface Message {
   topic: string;

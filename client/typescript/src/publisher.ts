@@ -6,21 +6,8 @@ import { Batch, type Entry, notSent, type Outcome } from './batch.js';
 import { MillraceError, retriable } from './errors.js';
 import { refuseUnknown, topicPath, type Transport } from './http.js';
 import { Limiter } from './limiter.js';
-import { type Content, encodeFields, TIMEOUT_HEADER, toBytes } from './message.js';
+import { encodeFields, type MessageOptions, type NewMessage, TIMEOUT_HEADER, toBytes } from './message.js';
 import { encodeDuration, limitMs, MAX_TIMER_MS } from './time.js';
-
-export interface MessageOptions extends Content {
-  /** Makes a repeat within the topic's id_window a duplicate. */
-  id?: string;
-  delayMs?: number;
-  ttlMs?: number;
-  /** Overrides the worker's `timeoutMs` for this job. */
-  jobTimeoutMs?: number;
-}
-
-export interface NewMessage extends MessageOptions {
-  value: unknown;
-}
 
 /** A topic with unfinished batches. */
 interface Topic {
