@@ -17,8 +17,8 @@ const (
 	AuditThrottled                   // a login was throttled
 	AuditAuth                        // a login succeeded
 	AuditDenied                      // a request lacked a right
-	AuditChanged                     // users, tokens or rules were changed
-	AuditDestroyed                   // something was deleted, trimmed or moved
+	AuditChanged                     // something was changed, and no data was removed
+	AuditDestroyed                   // data was removed, or a setting now removes it
 
 	kinds
 )
@@ -45,7 +45,7 @@ type Event struct {
 	Peer string // the TCP peer, or the address given by a listed proxy
 	What string // opcode or mechanism
 	On   string // resource and name
-	Why  string // refusal
+	Why  string // the reason for a refusal, or details of a change
 }
 
 // Audit logs an event with the attribute audit. If its kind exceeds the rate limit, it only counts it; the next

@@ -9,6 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/broker/server/operator"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
@@ -65,6 +67,64 @@ func TestAuditLogRecordsWhatHappened(t *testing.T) {
 			added := strings.Join(append(s.log.about("changed")[changed:], s.log.about("destroyed")[destroyed:]...), "\n")
 			require.Equal(t, step.want != "", added != "", "%s: %s", step.op, added)
 			require.Contains(t, added, step.want)
+		}
+	})
+}
+
+func TestAuditLogSaysDestroyedOnlyWhenDataIsRemoved(t *testing.T) {
+	const day = 24 * 3600 * 1000
+	set := func(id protocol.SettingID, value uint64) *protocol.TopicSettings {
+		return &protocol.TopicSettings{{ID: id, Value: value}}
+	}
+	const alter, changed, destroyed = protocol.OpTopicAlter, "changed", "destroyed"
+	testenv.Run(t, func(t *testing.T) {
+		s := startSecured(t)
+		root := s.as("root")
+		root.create("t")
+		root.must(root.call(protocol.OpSubscriptionCreate, 0, 0, "t", &protocol.SubscriptionSpec{Name: "q"}))
+		root.publish(root.open("t", 0).Handle, protocol.LevelDurable, "a", "b")
+		purge := &protocol.SubscriptionPurge{Partition: protocol.AllPartitions, Name: "q"}
+		trim := &protocol.TopicTrim{Partition: protocol.AllPartitions, To: protocol.End}
+		for i, step := range []struct {
+			op   protocol.Opcode
+			args message
+			kind string
+			why  string
+		}{
+			{protocol.OpSeek, &protocol.Seek{Group: "g", Items: []protocol.OffsetsItem{{Position: protocol.At(0)}}}, changed, ""},
+			{protocol.OpMessageDead, &jobwire.Selection{Name: "q", Offsets: []uint64{0}}, changed, ""},
+			{protocol.OpSubscriptionPurge, purge, destroyed, ""},
+			{protocol.OpSubscriptionPurge, purge, changed, ""}, // the queue is empty
+			{protocol.OpTopicTrim, trim, destroyed, ""},
+			{protocol.OpTopicTrim, trim, changed, ""},
+
+			{alter, set(protocol.SettingCompression, uint64(protocol.CompressionLZ4)), changed, ""},
+			{alter, set(protocol.SettingRetention, 30*day), changed, ""},
+			{alter, set(protocol.SettingRetention, 10*day), destroyed, "retention"},
+			{alter, set(protocol.SettingRetention, 10*day), changed, ""},
+			{alter, set(protocol.SettingRetention, 0), changed, ""},
+			{protocol.OpTopicRedefine, &labels.Definition{Settings: *set(protocol.SettingRetention, 90*day)}, destroyed, "retention"},
+			{protocol.OpTopicRedefine, &labels.Definition{}, changed, ""},
+			{alter, set(protocol.SettingRetentionBytes, 1<<30), destroyed, "retention_bytes"},
+			{alter, set(protocol.SettingTTL, day), destroyed, "ttl"},
+			{alter, set(protocol.SettingRetentionPolicy, uint64(protocol.RetainInterest)), changed, ""},
+			{alter, set(protocol.SettingRetentionPolicy, uint64(protocol.RetainLimits)), destroyed, "retention_policy"},
+			{alter, set(protocol.SettingArchive, 1), changed, ""},
+			{alter, set(protocol.SettingArchiveBytes, 1<<40), destroyed, "archive_bytes"},
+			{alter, set(protocol.SettingArchive, 0), destroyed, "archive"},
+			{alter, set(protocol.SettingDeleteRetention, day/2), changed, ""}, // the topic is not compacted
+			{alter, set(protocol.SettingCleanup, uint64(protocol.CleanupDelete|protocol.CleanupCompact)), destroyed, "cleanup"},
+			{alter, set(protocol.SettingDeleteRetention, 0), destroyed, "delete_retention"},
+			{alter, set(protocol.SettingCleanup, uint64(protocol.CleanupCompact)), changed, ""},
+			{alter, set(protocol.SettingRetention, day), changed, ""}, // retention no longer applies
+		} {
+			before := len(s.log.about(step.kind))
+			root.must(root.call(step.op, 0, 0, "t", step.args))
+			testenv.Sleep(0)
+			added := s.log.about(step.kind)[before:]
+			require.Len(t, added, 1, "step %d, %s, must be audited as %s", i, step.op, step.kind)
+			_, why, _ := strings.Cut(added[0], `why="removes messages by `)
+			require.Equal(t, step.why, strings.TrimRight(why, "\"\n"), "step %d", i)
 		}
 	})
 }

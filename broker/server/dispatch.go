@@ -75,6 +75,7 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 	c.server.counts.requests.Add(1)
 	c.lastOpcode.Store(uint32(r.opcode))
 	began := time.Now()
+	removing := c.session().RemovingSettings(r.forService())
 	reply, err := c.dispatch(&r)
 	if err == nil && !r.async && (!c.knowsPauses || !c.knowsRate || !c.knowsKeys || !c.knowsBackoff) {
 		reply, err = c.withKnownSettings(r.opcode, reply)
@@ -100,7 +101,7 @@ func (c *conn) handleRequest(h *protocol.Header, b []byte) error {
 		r.afterResponse()
 	}
 	if err == nil && !c.repeatsAuditedBackup(&r, began) {
-		c.session().Audit(r.forService(), reply, c.peer)
+		c.session().Audit(r.forService(), reply, removing, c.peer)
 	}
 	if c.gate != nil { // the access table may have changed since the request was authorized
 		c.changesOwnUser.Store(false)

@@ -13,7 +13,7 @@ import (
 )
 
 // Audited returns whether a successful request is audited, and as which kind. operates means that it changed how the
-// broker runs.
+// broker runs. The caller records a destructive request as AuditChanged if it turns out to have removed nothing.
 func Audited(op protocol.Opcode, flags uint16, operates bool) (kind guard.AuditKind, audited bool) {
 	audit := operation.Of(op).Audit
 	if audit == operation.Changes || operates {

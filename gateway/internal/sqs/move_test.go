@@ -63,7 +63,7 @@ func TestMoveTaskReachesOnlyTheQueueThatFailed(t *testing.T) {
 			require.Equal(t, "0 1 0", e.counts(dead))
 		}
 		require.EqualValues(t, 7, must(s.admin.DescribeSubscription(ctx, "jobs", "billing")).Counts.Ready)
-		require.Contains(t, s.audit.String(), fmt.Sprintf("user=owner peer=%s what=DEAD_LETTER_REDRIVE", clientAddr))
+		require.Contains(t, s.audit.String(), fmt.Sprintf("audit=changed user=owner peer=%s what=DEAD_LETTER_REDRIVE", clientAddr))
 
 		e.fail(q, "c")
 		require.Equal(t, "403 AccessDenied", refusal(s.as("sender", secret).startMove("", 0)))

@@ -20,23 +20,49 @@ import (
 )
 
 // Audit records a successful request if it changed or destroyed something. Only then is peer called for the client's
-// address.
-func (s Session) Audit(r Request, reply Reply, peer func() string) {
+// address. removing is what RemovingSettings returned.
+func (s Session) Audit(r Request, reply Reply, removing []string, peer func() string) {
 	kind, audited := gate.Audited(r.Opcode, r.Flags, operator.Changes(r.Opcode, r.Args))
 	if !audited || s.Guard == nil || hadNoEffect(r, reply) {
 		return
 	}
-	s.Guard.Audit(guard.Event{Kind: kind, User: s.user(), Peer: peer(), What: action(r), On: Printable(gate.Subject(r.Opcode, r.Key, r.Args))})
+	event := guard.Event{Kind: kind, User: s.user(), Peer: peer(), What: action(r), On: Printable(gate.Subject(r.Opcode, r.Key, r.Args))}
+	if len(removing) > 0 {
+		event.Why = "removes messages by " + strings.Join(removing, ", ")
+	} else if removedNothing(r, reply) {
+		event.Kind = guard.AuditChanged
+	}
+	s.Guard.Audit(event)
+}
+
+// removedNothing reports whether a request that can make data unavailable has left all of it in place. It does not
+// consider what new settings will remove.
+func removedNothing(r Request, reply Reply) bool {
+	switch r.Opcode {
+	case protocol.OpTopicAlter, protocol.OpTopicRedefine, protocol.OpSeek, protocol.OpMessageDead:
+		return true
+	case protocol.OpTopicTrim, protocol.OpSubscriptionPurge:
+		var m protocol.CleanupReply
+		return m.Decode(reply.AppendTo(nil)) == nil && !slices.ContainsFunc(m.Items, mayHaveRemoved)
+	}
+	return false
+}
+
+// mayHaveRemoved reports whether a partition removed messages, or did not say.
+func mayHaveRemoved(it protocol.CleanupItem) bool {
+	return it.Records > 0 || it.Status == protocol.UnknownOutcome || it.Status == protocol.Timeout
 }
 
 // AuditLetters records the dead letters that a batch of settlements has removed. Redrives and drops have no request of
 // their own: both ack the letter, and a redrive says so in its reason. refused is in the order of the items.
 func (s Session) AuditLetters(topic string, number uint32, items []protocol.SettleItem, refused []protocol.SettleRefusal, peer string) {
 	type tally struct {
+		kind           guard.AuditKind
 		what           string
 		n, first, last uint64
 	}
-	dropped, redriven := &tally{what: "DEAD_LETTER_DROP"}, &tally{what: "DEAD_LETTER_REDRIVE"}
+	dropped := &tally{kind: guard.AuditDestroyed, what: "DEAD_LETTER_DROP"}
+	redriven := &tally{kind: guard.AuditChanged, what: "DEAD_LETTER_REDRIVE"}
 	for i, it := range items {
 		if len(refused) > 0 && int(refused[0].Item) == i {
 			refused = refused[1:]
@@ -58,7 +84,7 @@ func (s Session) AuditLetters(topic string, number uint32, items []protocol.Sett
 	for _, t := range []*tally{dropped, redriven} {
 		if t.n > 0 && s.Guard != nil {
 			on := fmt.Sprintf("%s %d of partition %d within %d..%d", topic, t.n, number, t.first, t.last)
-			s.Guard.Audit(guard.Event{Kind: guard.AuditDestroyed, User: s.user(), Peer: peer, What: t.what, On: Printable(on)})
+			s.Guard.Audit(guard.Event{Kind: t.kind, User: s.user(), Peer: peer, What: t.what, On: Printable(on)})
 		}
 	}
 }
@@ -109,7 +135,7 @@ func hadNoEffect(r Request, reply Reply) bool {
 	case operation.Of(r.Opcode).Route == operation.EachPartition:
 		var m protocol.CleanupReply
 		return decode(&m) && !slices.ContainsFunc(m.Items, func(it protocol.CleanupItem) bool {
-			return it.Status == protocol.OK || it.Status == protocol.UnknownOutcome || it.Status == protocol.Timeout || it.Records > 0
+			return it.Status == protocol.OK || mayHaveRemoved(it)
 		})
 	}
 	return false
