@@ -140,7 +140,7 @@ func (b *Broker) load() error {
 	for _, t := range b.Topics() {
 		t.noteMade()
 		if err := t.loadSubscriptions(context.Background()); err != nil {
-			b.log.Error("topic subscriptions are incomplete", "topic", t.name, "error", err)
+			b.log.Error("topic queues are incomplete", "topic", t.name, "error", err)
 		}
 	}
 	b.adoptOrigins()

@@ -143,7 +143,7 @@ func (m *clusterNode) createSubscription(ctx context.Context, t *Topic, full pro
 	if err := m.propose(ctx, t.name, meta.Command{CreateSubscription: &c}); err != nil {
 		return err
 	}
-	m.log.Info("subscription created", "topic", t.name, "subscription", full.Name)
+	m.log.Info("queue created", "topic", t.name, "subscription", full.Name)
 	m.awaitLeaders(ctx, t, &leaderRequest{Op: opReconcile, Generation: t.meta.Load().Generation})
 	return nil
 }
@@ -152,7 +152,7 @@ func (m *clusterNode) createSubscription(ctx context.Context, t *Topic, full pro
 // metadata, so a partition without a leader is not an error: its next leader appends the record.
 func (m *clusterNode) awaitLeaders(ctx context.Context, t *Topic, r *leaderRequest) {
 	if _, err := m.callAll(ctx, t, r); err != nil && ctx.Err() == nil {
-		m.log.Warn("a change of subscriptions has not reached every partition yet", "topic", t.name, "error", CodeOf(err))
+		m.log.Warn("a change of queues has not reached every partition yet", "topic", t.name, "error", CodeOf(err))
 	}
 }
 
@@ -172,7 +172,7 @@ func (m *clusterNode) alterSubscription(ctx context.Context, t *Topic, s *subscr
 func (m *clusterNode) dropSubscription(ctx context.Context, t *Topic, s *subscription) error {
 	err := m.commitChange(ctx, t, meta.Command{DeleteSubscription: &meta.DeleteSubscription{Topic: t.id, Generation: s.generation}})
 	if err == nil {
-		m.log.Info("subscription removed", "topic", t.name, "subscription", s.name, "generation", s.generation)
+		m.log.Info("queue removed", "topic", t.name, "subscription", s.name, "generation", s.generation)
 	}
 	return err
 }

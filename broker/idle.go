@@ -62,7 +62,7 @@ func (b standalone) shutDown() {
 		err = storage.WriteSealed(b.store.FS(), idleFile, idleKind, idleVersion, body)
 	}
 	if err != nil {
-		b.log.Warn("the idle times of subscriptions are not saved", "error", err)
+		b.log.Warn("the idle times of queues are not saved", "error", err)
 	}
 }
 
@@ -78,7 +78,7 @@ func (b standalone) start() {
 		err = json.Unmarshal(body, &times)
 	}
 	if err = errors.Join(err, disk.RemoveAll(idleFile+".prev"), disk.RemoveAll(idleFile), disk.SyncDir(".")); err != nil {
-		b.log.Warn("the idle times of subscriptions restart from zero", "error", err)
+		b.log.Warn("the idle times of queues restart from zero", "error", err)
 		return
 	}
 	b.eachExpiring(func(_ *Topic, s *subscription, key string, frames uint64) {

@@ -16,7 +16,7 @@ func (b *Broker) PauseSubscription(ctx context.Context, topic, name string, paus
 		return b.catalog.pauseSubscription(ctx, t, s, paused)
 	})
 	if err == nil {
-		b.log.Info(map[bool]string{true: "subscription paused", false: "subscription resumed"}[paused], "topic", topic, "subscription", name)
+		b.log.Info(map[bool]string{true: "queue paused", false: "queue resumed"}[paused], "topic", topic, "subscription", name)
 	}
 	return err
 }

@@ -150,7 +150,7 @@ func (s *stagedTopic) redirectDeadLetters(ctx context.Context, t *Topic) error {
 		switch {
 		case s.Name == s.Source:
 		case spec.DeadLetter == s.Name:
-			return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s is the dead-letter topic of its subscription %s", s.Name, spec.Name), Hint: "choose another name"}
+			return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s is the dead-letter topic of its queue %s", s.Name, spec.Name), Hint: "choose another name"}
 		case spec.DeadLetter == s.Source+protocol.DeadLetterSuffix:
 			spec.DeadLetter = s.Name + protocol.DeadLetterSuffix
 			if err := protocol.ValidClientTopic(spec.DeadLetter); err != nil {

@@ -131,7 +131,7 @@ func (t *Topic) createIfMissing(ctx context.Context, spec *protocol.Subscription
 // differs returns an error if spec names a setting that differs from the existing subscription's. mu is held.
 func (t *Topic) differs(s *subscription, spec *protocol.SubscriptionSpec) error {
 	refuse := func(what string, has, asked any) error {
-		return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %s of topic %s exists with %s = %v, not the requested %v",
+		return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("queue %s of topic %s exists with %s = %v, not the requested %v",
 			spec.Name, t.name, what, has, asked), Hint: fmt.Sprintf("omit the setting, or change it with: millrace queues set %s %s NAME=VALUE", t.name, spec.Name)}
 	}
 	if spec.Kind != s.spec.Kind {
@@ -223,7 +223,7 @@ func (t *Topic) createSubscription(ctx context.Context, spec *protocol.Subscript
 // createSubscription writes the subscription into every partition. Those that are not served get it when they are.
 func (b standalone) createSubscription(ctx context.Context, t *Topic, full protocol.SubscriptionSpec, at startOffsets) (err error) {
 	if n := len(t.subs.byName); n >= meta.MaxSubscriptions {
-		return &protocol.Error{Code: protocol.Quota, Detail: "subscriptions of topic " + t.name, Actual: uint64(n) + 1, Limit: meta.MaxSubscriptions, Setting: "subscriptions"}
+		return &protocol.Error{Code: protocol.Quota, Detail: "queues of topic " + t.name, Actual: uint64(n) + 1, Limit: meta.MaxSubscriptions, Setting: "subscriptions"}
 	}
 	for _, p := range t.Partitions() { // until the new queue pins what it sees
 		defer p.core.HoldCompaction()()
@@ -255,7 +255,7 @@ func (b standalone) createSubscription(ctx context.Context, t *Topic, full proto
 		return errors.Join(err, undone)
 	}
 	t.subs.add(s)
-	b.log.Info("subscription created", "topic", t.name, "subscription", full.Name, "generation", s.generation)
+	b.log.Info("queue created", "topic", t.name, "subscription", full.Name, "generation", s.generation)
 	return nil
 }
 
@@ -315,7 +315,7 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 			mustMatch = !created
 			return err
 		case s != nil:
-			return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %s of topic %s", spec.Name, t.name),
+			return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("queue %s of topic %s", spec.Name, t.name),
 				Hint: fmt.Sprintf("change it with: millrace queues set %s %s NAME=VALUE", t.name, spec.Name)}
 		}
 		return t.createSubscription(ctx, spec)
@@ -409,7 +409,7 @@ func (standalone) dropSubscription(ctx context.Context, t *Topic, s *subscriptio
 	for _, p := range t.Partitions() {
 		if _, still := p.core.QueueInfo(s.generation, map[uint64]int{}); !still && p.core.Log() != nil {
 			t.subs.remove(s)
-			t.broker.log.Info("subscription removed", "topic", t.name, "subscription", s.spec.Name, "generation", s.generation)
+			t.broker.log.Info("queue removed", "topic", t.name, "subscription", s.spec.Name, "generation", s.generation)
 			break
 		}
 	}
@@ -433,7 +433,7 @@ func (t *Topic) dropIdle(ctx context.Context) {
 			err := c.dropSubscription(ctx, t, s)
 			t.broker.rt.Maintenance.Note(health.IdleSubscriptions, health.Place{Topic: t.name}, err)
 			if err != nil {
-				t.broker.log.Error("cannot remove an idle subscription", "topic", t.name, "subscription", s.name, "error", err)
+				t.broker.log.Error("cannot remove an idle queue", "topic", t.name, "subscription", s.name, "error", err)
 			}
 		}
 		return nil

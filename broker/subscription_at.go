@@ -38,7 +38,7 @@ func (b internals) CreateSubscriptionAt(ctx context.Context, topic string, spec 
 	spec.From, spec.Settings = protocol.Start, spec.Settings.WithPaused(false) // a partition that misses the record skips nothing
 	return b.catalog.edit(t, func() error {
 		if b.catalog.subscription(t, spec.Name) != nil {
-			return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("subscription %s of topic %s", spec.Name, topic)}
+			return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("queue %s of topic %s", spec.Name, topic)}
 		}
 		return b.catalog.createSubscription(ctx, t, spec, starts)
 	}, nil)

@@ -135,7 +135,7 @@ func (t *Topic) checkAddressees(frames []byte) error {
 		f, frames = txn.CutFrame(frames)
 		prelude := f.Prelude()
 		if generation, _ := prelude.RedrivenTo(); t.subscriptionOf(generation) == nil {
-			return &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no subscription of generation %d", t.name, generation)}
+			return &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no queue of generation %d", t.name, generation)}
 		}
 	}
 	return t.broker.requireLevel(meta.LevelAtomicRedrives)

@@ -77,7 +77,7 @@ func (m *Message) attributes(now time.Time) (a attributes, err error) {
 	at := now
 	switch {
 	case m.Lane >= wire.Lanes:
-		return a, &protocol.Error{Code: protocol.BadRequest, Detail: "unknown lane", Actual: uint64(m.Lane), Limit: wire.Lanes - 1, Setting: "lane"}
+		return a, &protocol.Error{Code: protocol.BadRequest, Detail: "unknown priority", Actual: uint64(m.Lane), Limit: wire.Lanes - 1, Setting: "lane"}
 	case m.Delay != 0 && !m.DeliverAt.IsZero():
 		return a, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("both Delay = %v and DeliverAt = %v are set; choose one", m.Delay, m.DeliverAt.Format(time.RFC3339Nano)), Setting: "delay"}
 	case m.Delay < 0:

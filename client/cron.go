@@ -116,7 +116,7 @@ func (s *Cron) spec() (spec cronwire.Spec, err error) {
 	case (s.Every == 0) == (expression == ""):
 		return spec, &protocol.Error{Code: protocol.BadRequest, Detail: "a schedule needs either a cron expression or an interval"}
 	case s.Lane >= wire.Lanes:
-		return spec, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("unknown lane %d", s.Lane)}
+		return spec, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("unknown priority %d", s.Lane)}
 	case s.Every != 0:
 		expression = "@every " + s.Every.String()
 	}

@@ -32,7 +32,7 @@ func (c *Client) PurgeSubscription(ctx context.Context, topic, name string) (pur
 			Detail: fmt.Sprintf("the purge of %s of %s failed in %d of %s, first in partition %d; %s purged",
 				name, topic, len(failed), plural.Count(partitions, "partition"), failed[0].Partition, plural.Count(purged, "message"))}
 		if e.Code == protocol.UnknownSubscription && len(failed) == partitions {
-			e.Detail, e.Hint = fmt.Sprintf("topic %s has no subscription %q", topic, name), ""
+			e.Detail, e.Hint = fmt.Sprintf("topic %s has no queue %q", topic, name), ""
 		}
 		err = e
 	}

@@ -83,7 +83,7 @@ func TestPurgeOfALargeBacklogTakesSeveralSteps(t *testing.T) {
 			require.NoError(t, producer.AsyncBatch("t", 0, &batch, nil))
 		}
 		require.NoError(t, producer.Close(t.Context()))
-		p.requireFull(0, "subscription q")
+		p.requireFull(0, "queue q")
 		p.purge("q", batches*size)
 		p.mustSend(0, "room")
 		b.Restart(false)

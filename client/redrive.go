@@ -123,7 +123,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 		return r.stats, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("Rate = %v is negative", o.Rate)}
 	}
 	if o.OnlyFailed && o.Into != "" {
-		return r.stats, &protocol.Error{Code: protocol.BadRequest, Detail: "a redrive into another topic cannot be limited to the subscriptions that failed"}
+		return r.stats, &protocol.Error{Code: protocol.BadRequest, Detail: "a redrive into another topic cannot be limited to the queues that failed"}
 	}
 	if err := r.checkTopic(ctx); err != nil {
 		return r.stats, err
@@ -133,7 +133,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 		return r.stats, err
 	}
 	if info.Spec.Settings.Paused() && !o.DryRun {
-		return r.stats, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("subscription %s of %s is paused", DeadLetterSubscription, deadLetters), Hint: "resume it first"}
+		return r.stats, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("queue %s of %s is paused", DeadLetterSubscription, deadLetters), Hint: "resume it first"}
 	}
 	settings := info.Spec.Settings
 	r.window = int(min(settings.Get(protocol.SettingConsumerInFlight), settings.Get(protocol.SettingMaxInFlight), queue.MaxPrefetch))
@@ -159,7 +159,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 		r.errs[i] = deadheader.Refused{Err: e}
 	}
 	if r.untried > 0 {
-		r.errs = append(r.errs, fmt.Errorf("did not try %s of %s that the subscription %s withheld: other consumers fill its max_in_flight, or it is ordered and an earlier letter remains",
+		r.errs = append(r.errs, fmt.Errorf("did not try %s of %s that the queue %s withheld: other consumers fill its max_in_flight, or it is ordered and an earlier letter remains",
 			plural.Count(r.untried, "selected dead letter"), r.topic, DeadLetterSubscription))
 	}
 	return r.stats, errors.Join(append(r.errs, err, closed)...)

@@ -23,7 +23,7 @@ func (r *redrive) addressee(ctx context.Context, topic string, letter *Record) (
 	facts, _ := deadheader.Split(letter.Headers)
 	name, _ := facts.Get(deadheader.Subscription)
 	if len(name) == 0 {
-		return 0, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s/%d@%d names no subscription", letter.Topic, letter.Partition, letter.Offset)}
+		return 0, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s/%d@%d names no queue", letter.Topic, letter.Partition, letter.Offset)}
 	}
 	key := [2]string{topic, string(name)}
 	to, known := r.addressees[key]

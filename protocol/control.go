@@ -52,7 +52,7 @@ var Controls = []ControlSpec{
 	{ControlOwner, "OWNER", 1, "a group's partition changed owner", "OwnerRecord"},
 	{ControlLease, "LEASE", 1, "messages were leased to a consumer", "LeaseRecord"},
 	{ControlSettle, "SETTLE", 1, "messages were acked, nacked, released, dead-lettered or expired", "SettleRecord"},
-	{ControlSubscr, "SUBSCRIPTION", 1, "a subscription was created, altered or removed", "SubscriptionRecord"},
+	{ControlSubscr, "SUBSCRIPTION", 1, "a queue was created, altered or removed", "SubscriptionRecord"},
 	{ControlSchedule, "SCHEDULE", 1, "a batch that is not yet due: the body is its DATA frame", ""},
 	{ControlCancel, "CANCEL", 1, "a scheduled batch was cancelled or rescheduled", "CancelRecord"},
 	{ControlProducer, "PRODUCER", 1, "a producer id and its epoch", "ProducerRecord"},

@@ -356,7 +356,7 @@ func checkPrelude(f Frame) error {
 	p := f.Prelude()
 	switch {
 	case p.Flags&FlagLane != 0 && p.Lane >= Lanes:
-		return &Error{Code: BadRequest, Detail: "unknown lane", Actual: uint64(p.Lane), Limit: uint64(Lanes) - 1, Setting: "lane"}
+		return &Error{Code: BadRequest, Detail: "unknown priority", Actual: uint64(p.Lane), Limit: uint64(Lanes) - 1, Setting: "lane"}
 	case p.Flags&FlagDeliverAt != 0 && (p.DeliverAt == 0 || p.DeliverAt > math.MaxInt64):
 		return &Error{Code: BadRequest, Detail: fmt.Sprintf("deliverAt %d is not a time in ns after 1970", p.DeliverAt), Setting: "deliverAt"}
 	case p.Flags&FlagExpireAt != 0 && (p.ExpireAt == 0 || p.ExpireAt > math.MaxInt64):

@@ -42,7 +42,7 @@ func ParseLane(name string) (Lane, error) {
 			return Lane(i), nil
 		}
 	}
-	return 0, &Error{Code: BadRequest, Detail: fmt.Sprintf("unknown lane %q; use critical, high, normal, low or background", name)}
+	return 0, &Error{Code: BadRequest, Detail: fmt.Sprintf("unknown priority %q; use critical, high, normal, low or background", name)}
 }
 
 // EffectiveLane is the frame's lane, or LaneNormal if it has none.

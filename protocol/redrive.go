@@ -36,7 +36,7 @@ func CheckRedriveRun(b []byte, maxMessage uint32) (Run, error) {
 		f := Frame(rest[:n])
 		p := f.Prelude()
 		if _, ok := p.RedrivenTo(); !ok || p.Flags&FlagDeliverAt != 0 {
-			return Run{}, &Error{Code: BadRequest, Detail: fmt.Sprintf("the frame at byte %d of a redrive run is delayed or names no subscription", len(b)-len(rest))}
+			return Run{}, &Error{Code: BadRequest, Detail: fmt.Sprintf("the frame at byte %d of a redrive run is delayed or names no queue", len(b)-len(rest))}
 		}
 		if f.HasIDs() {
 			return Run{}, &Error{Code: BadRequest, Detail: fmt.Sprintf("the frame at byte %d of a redrive run is marked as having message IDs", len(b)-len(rest))}

@@ -61,16 +61,16 @@ var QueueSettings = []SettingSpec{
 	{SettingBackoffJitter, "backoff_jitter", "count", 0, 0, 100, "none", "maximum percentage by which a backoff is randomly shortened"},
 	{SettingMaxInFlight, "max_in_flight", "count", 10_000, 1, 1_000_000, "", "messages leased at a time, per partition"},
 	{SettingConsumerInFlight, "consumer_in_flight", "count", 1000, 1, 100_000, "", "messages leased to one consumer at a time, per partition"},
-	{SettingDisconnectTimeout, "disconnect_timeout", "ms", 0, 0, 1 << 53, "never", "the subscription is removed after this long without a consumer, checked every 10 s"},
+	{SettingDisconnectTimeout, "disconnect_timeout", "ms", 0, 0, 1 << 53, "never", "the queue is removed after this long without a consumer, checked every 10 s"},
 	{SettingOrdered, "ordered", "count", 0, 0, 1, "no", "at most one message of a key is leased at a time, in order"},
-	{SettingStrictLanes, "strict_lanes", "count", 0, 0, 1, "weighted", "a lower lane waits while a higher one has messages"},
+	{SettingStrictLanes, "strict_lanes", "count", 0, 0, 1, "weighted", "a lower priority waits while a higher one has messages"},
 	{SettingLeaseCommitted, "lease_committed", "count", 0, 0, 1, "no", "a message is delivered only after its lease is as durable as the topic"},
 	{SettingDeadExpired, "dead_expired", "count", 0, 0, 1, "no", "dead-letter messages that expire or that retention removes; retention waits for their letters"},
 	{SettingRate, "rate", "per day", 0, 0, 1_000_000 * 24 * 3600, "no limit", "deliveries to all workers together, such as 5/s or 100/m"},
 	{SettingFair, "fair", "count", 0, 0, 1, "no", "the keys of a partition take turns, so that one key's backlog does not delay the others"},
 	{SettingKeyInFlight, "key_in_flight", "count", 0, 0, 1_000_000, "no limit", "messages of one key that are leased or retrying at a time"},
 	{SettingLatest, "latest", "count", 0, 0, 1, "no", "a message replaces the older ready messages of its key"},
-	{SettingQuiet, "quiet", "ms", 0, 0, 24 * 3600 * 1000, "at once", "with latest, a message waits until its key has had no new one for this long, or for ten such periods"},
+	{SettingQuiet, "quiet", "ms", 0, 0, 24 * 3600 * 1000, "at once", "with latest, a message waits until its key has had no new one for this long; if new ones never stop, the newest is delivered after ten such periods"},
 	{SettingRetain, "retain", "count", 0, 0, 1, "no", "retention by age counts from the end of a job, so it spares unsettled messages and recent results; retention_bytes and ttl still apply"},
 	{SettingBackoffFreesKey, "backoff_frees_key", "count", 0, 0, 1, "no", "a message that waits for a retry, or is snoozed, does not count toward key_in_flight"},
 }
@@ -105,13 +105,13 @@ func (m SubscriptionSettings) Check() error {
 		}
 		spec := s.ID.Spec()
 		if spec == nil || s.ID < SettingVisibility {
-			return &Error{Code: BadRequest, Detail: fmt.Sprintf("unknown subscription setting %d", s.ID)}
+			return &Error{Code: BadRequest, Detail: fmt.Sprintf("unknown queue setting %d", s.ID)}
 		}
 		if err := spec.Check(s.Value); err != nil {
 			return err
 		}
 		if _, twice := TopicSettings(m[:i]).Get(s.ID); twice {
-			return &Error{Code: BadRequest, Detail: "subscription setting " + spec.Name + " is given twice"}
+			return &Error{Code: BadRequest, Detail: "queue setting " + spec.Name + " is given twice"}
 		}
 	}
 	low, _ := TopicSettings(m).Get(SettingBackoffMin)
@@ -147,7 +147,7 @@ func (m *SubscriptionSpec) decode(c *cursor) {
 // Check refuses invalid names, settings and kinds.
 func (m *SubscriptionSpec) Check() error {
 	if m.Kind > KindSubscriber {
-		return &Error{Code: BadRequest, Detail: "subscription of unknown " + m.Kind.String()}
+		return &Error{Code: BadRequest, Detail: "queue of unknown " + m.Kind.String()}
 	}
 	if err := ValidGroup(m.Name); err != nil {
 		return err
@@ -193,7 +193,7 @@ func (m *SubscriptionName) AppendTo(dst []byte) []byte {
 func (m *SubscriptionName) Decode(src []byte) error {
 	c := cursor{b: src}
 	*m = SubscriptionName{Name: c.str(), Partition: c.u32()}
-	return c.done("subscription name")
+	return c.done("queue name")
 }
 
 // PurgeDelayed in the flags of SUBSCRIPTION_PURGE first cancels the topic's delayed messages, which no other reader then
@@ -330,7 +330,7 @@ func (m *SubscriptionInfo) decode(c *cursor) {
 func (m *SubscriptionInfo) Decode(src []byte) error {
 	c := cursor{b: src}
 	m.decode(&c)
-	return c.done("subscription info")
+	return c.done("queue info")
 }
 
 // SubscriptionList requests a page of the subscriptions of the topic in the key, sorted by name.

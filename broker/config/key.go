@@ -147,10 +147,10 @@ var keys = slices.Concat([]Key{
 		field: func(c *Config) any { return &c.Listen.APIHosts }},
 }, securityKeys, clusterKeys, []Key{
 	{Name: "metrics.detail", Kind: KindChoice, Default: "total", Choices: []string{"total", "topic"},
-		Doc:   "Whether /metrics reports totals or a series for each topic, group and subscription. A scrape can override it: /metrics?detail=topic.",
+		Doc:   "Whether /metrics reports totals or a series for each topic, group and queue. A scrape can override it: /metrics?detail=topic.",
 		field: func(c *Config) any { return &c.Metrics.Detail }},
 	{Name: "metrics.max_series", Kind: KindInt, Default: "20000", Min: 100, Max: 1_000_000, Unit: "series",
-		Doc:   "Maximum series of individual topics, groups and subscriptions in one scrape. Further topics, in name order, are left out entirely; millrace_metrics_dropped_series counts their series.",
+		Doc:   "Maximum series of individual topics, groups and queues in one scrape. Further topics, in name order, are left out entirely; millrace_metrics_dropped_series counts their series.",
 		field: func(c *Config) any { return &c.Metrics.MaxSeries }},
 
 	{Name: "durability", Flag: "durability", Kind: KindLevel, Default: "durable", Reloadable: true,

@@ -371,7 +371,7 @@ func (r *restorer) laneMap() (m laneMap) {
 			m.starts += b.planes.starts(0, chunkSize)
 		}
 		if r.err != nil || !valid || b.base >= m.end {
-			r.fail("invalid lanes")
+			r.fail("invalid priorities")
 			return laneMap{}
 		}
 		m.blocks = append(m.blocks, b)

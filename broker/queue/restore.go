@@ -174,7 +174,7 @@ func (r *restorer) spans() (m laneMap) {
 		end := base + r.number(math.MaxUint64-base)
 		lane := protocol.Lane(r.byte())
 		if r.err == nil && (base >= end || lane >= protocol.Lanes || lane == protocol.LaneNormal || end > r.spansEnd) {
-			r.fail("invalid lanes")
+			r.fail("invalid priorities")
 		}
 		if r.err != nil {
 			return laneMap{}

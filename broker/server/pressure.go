@@ -55,5 +55,5 @@ func (d *handle) mayRedrive() *protocol.Error {
 	if d.conn.refreshRights() {
 		return d.mayRedrive()
 	}
-	return protocol.AsError(g.Denied("PRODUCE to one subscription", protocol.RightAlter, access.ResourceTopic, topic))
+	return protocol.AsError(g.Denied("PRODUCE to one queue", protocol.RightAlter, access.ResourceTopic, topic))
 }

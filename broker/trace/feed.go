@@ -80,7 +80,7 @@ func (f *Finder) published(frame protocol.Frame, p *protocol.Prelude, offset uin
 	}
 	e.Reason = batchText(h.RecordCount(), p)
 	if redriven {
-		e.Reason = strings.TrimPrefix(e.Reason+", only for subscription "+f.name(generation), ", ")
+		e.Reason = strings.TrimPrefix(e.Reason+", only for queue "+f.name(generation), ", ")
 	}
 	f.add(e)
 }
@@ -95,7 +95,7 @@ func batchText(records uint32, p *protocol.Prelude) string {
 		if text != "" {
 			text += ", "
 		}
-		text += "lane " + lane.String()
+		text += "priority " + lane.String()
 	}
 	return text
 }
@@ -190,7 +190,7 @@ func (f *Finder) subscription(frame protocol.Frame) error {
 			f.names[m.Generation] = bounded(m.Spec.Name, protocol.MaxGroup)
 		}
 	default:
-		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("action %d of a subscription", m.Action)}
+		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("action %d of a queue", m.Action)}
 	}
 	return nil
 }

@@ -107,7 +107,7 @@ func TestTheWholeLifeOfAMessageIsTold(t *testing.T) {
 			Subscription: subscription, Actor: actor, Reason: reason}
 	}
 	require.Equal(t, []protocol.TraceEvent{
-		want(protocol.TracePublished, 3, 0, 0, 0, "", "", "batch of 3, lane high"),
+		want(protocol.TracePublished, 3, 0, 0, 0, "", "", "batch of 3, priority high"),
 		want(protocol.TraceDelivered, 4, 1, 11, 34*second, "mailer", "w-1", ""),
 		want(protocol.TraceExtended, 6, 1, 11, 70*second, "mailer", "w-1", "2 times"), // of two in a row the last
 		want(protocol.TraceLeaseLost, 7, 1, 11, 71*second, "mailer", "w-1", "no ack"),

@@ -142,7 +142,7 @@ func printRecovery(w io.Writer, r *cluster.Recovery, dir string) {
 	if !r.Metadata.Changed.IsZero() {
 		since = when(r.Metadata.Changed)
 	}
-	fmt.Fprintf(w, "may be lost: changes of topics, subscriptions and users after %s (%s in %s)\n", since, cli.Plural(r.Metadata.Topics, "topic"), cli.Printable(r.Metadata.From))
+	fmt.Fprintf(w, "may be lost: changes of topics, queues and users after %s (%s in %s)\n", since, cli.Plural(r.Metadata.Topics, "topic"), cli.Printable(r.Metadata.From))
 	for _, m := range r.Former {
 		running := ""
 		if m.Running {

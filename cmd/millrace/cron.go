@@ -55,7 +55,8 @@ var cronSetCommand = cli.Command{
 		cli.Alias(fs, "k", "key")
 		fs.Var(&headers, "header", "header of the message, `NAME:VALUE`; repeatable")
 		cli.Alias(fs, "H", "header")
-		fs.Var(&lane, "lane", "priority in queues, a `LANE`: critical, high, normal, low or background")
+		fs.Var(&lane, "lane", "`PRIORITY` in queues: critical, high, normal, low or background")
+		cli.Alias(fs, "priority", "lane")
 		return func(ctx context.Context, c *cli.Call) error {
 			if len(c.Args) > 4 {
 				return cli.Usagef("cron set: too many arguments; quote the schedule, as in '0 9 * * *', and the value")
@@ -341,7 +342,7 @@ func printCron(c *cli.Call, info *client.CronInfo, result string) (err error) {
 			return
 		}
 		for _, line := range [][2]string{{"schedule", f.Name + " of " + f.Topic}, {"when", f.Cron + " (" + f.Zone + ")"}, {"state", f.State},
-			{"problem", f.Problem}, {"owner", f.Owner}, {"pending", f.Pending}, {"missed", f.Missed}, {"message", string(f.Message)}, {"lane", f.Lane},
+			{"problem", f.Problem}, {"owner", f.Owner}, {"pending", f.Pending}, {"missed", f.Missed}, {"message", string(f.Message)}, {"priority", f.Lane},
 			{"partition", fmt.Sprint(f.Partition)}, {"fired", fmt.Sprint(f.Fired)}, {"skipped", fmt.Sprint(f.Skipped)}, {"last", f.Last},
 			{"next", strings.Join(f.Next, "\n"+strings.Repeat(" ", 11))}} {
 			if line[1] != "" {

@@ -66,7 +66,8 @@ var dlqLsCommand = cli.Command{
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		d := registerDead(fs)
 		var most int64
-		by := cli.ChoiceVar(fs, "group-by", "none", "count them by `WHAT`: reason, pattern, subscription or holder", "reason", "pattern", "subscription", "holder")
+		by := cli.ChoiceVar(fs, "group-by", "none", "count them by `WHAT`: reason, pattern, queue or holder", "reason", "pattern", "queue", "holder",
+			"subscription") // the older name for queue
 		cli.CountVar(fs, &most, "count-max", 100, "list `N`; 0 = all")
 		cli.Alias(fs, "n", "count-max")
 		return func(ctx context.Context, c *cli.Call) error {
@@ -142,7 +143,7 @@ func moveDeadCommand(name, summary, help, examples string, back bool) cli.Comman
 			if back {
 				fs.StringVar(rate, "rate", "", "at most `N` per second, such as 100 or 100/s; empty = no limit")
 				fs.StringVar(&m.Into, "into", "", "publish to `TOPIC` instead of each letter's source")
-				fs.BoolVar(&m.OnlyFailed, "only-failed", false, "return each message only to the subscription that failed it; needs the right to alter the topic")
+				fs.BoolVar(&m.OnlyFailed, "only-failed", false, "return each message only to the queue that failed it; needs the right to alter the topic")
 			}
 			cli.CountVar(fs, &m.Limit, "limit", 0, "at most `N` letters; 0 = all")
 			agree := verb.ConsentFlags(fs, done)

@@ -153,13 +153,13 @@ func metricsDoc() string {
 		"A broker serves these at `/metrics` on `listen.http`, in the Prometheus 0.0.4 text format, compressed on request. " +
 		"[Operations](../operations/operations.md#scraping) covers scraping, the dashboard and the alerts.\n" +
 		"\n" +
-		"Families marked ◆ describe topics, groups or subscriptions. By default each has one series with the total and no " +
+		"Families marked ◆ describe topics, groups or queues. By default each has one series with the total and no " +
 		"such label, so 10,000 topics cost no more than one. `metrics.detail = topic`, or `?detail=topic` in a scrape, gives " +
 		"individual series, and `?topic=NAME` selects one topic. A topic has all of its series or, above " +
 		"`metrics.max_series`, none. The sum over a family covers all topics unless `millrace_metrics_dropped_series` is above 0.\n" +
 		"\n" +
 		"Counters start at 0 with the process. Totals keep the counts of deleted topics, but queue gauges (acked, dead, " +
-		`expired) are removed with their subscription. "STATS" is the name of the same value in the STATS response, in ` +
+		`expired) are removed with their queue. "STATS" is the name of the same value in the STATS response, in ` +
 		"`millrace health -o json` and in `/varz`.\n" +
 		"\n" +
 		metrics.Document() + metricsNotTold
@@ -167,4 +167,4 @@ func metricsDoc() string {
 
 const metricsNotTold = "\n" +
 	"There are no metrics per client address or name, because those are unbounded. An expired message counts as ready " +
-	"until it is next in line or its subscription is described.\n"
+	"until it is next in line or its queue is described.\n"

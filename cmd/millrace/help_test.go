@@ -32,3 +32,16 @@ func TestEveryHelpHasHeadingsAndShortParagraphs(t *testing.T) {
 		}
 	}
 }
+
+// JSON fields, flags and settings keep the words subscription and lane. The wire protocol also has subscriptions that
+// are not queues, which nc and conns show.
+func TestEveryHelpSaysQueueAndPriority(t *testing.T) {
+	olderName := regexp.MustCompile(`(?i)\s(subscription|lane)s?[\s.,:;']`)
+	for _, cmd := range commands {
+		words := strings.Fields(cmd.Name)
+		if words[0] != "nc" && words[0] != "conns" {
+			text := runLine(commands, nil, append(words, "--help")...).stdout
+			assert.Empty(t, olderName.FindString(text), "%s: say queue or priority", cmd.Name)
+		}
+	}
+}

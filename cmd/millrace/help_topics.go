@@ -25,7 +25,7 @@ var helpTopics = []cli.Topic{
 }
 
 // valuesHelp is also part of docs/reference/config.md.
-const valuesHelp = "Values are written the same way in the configuration, the environment, flags, and topic and subscription settings. Case does not matter.\n" +
+const valuesHelp = "Values are written the same way in the configuration, the environment, flags, and topic and queue settings. Case does not matter.\n" +
 	"Durations: 250ms, 1.5s, 1h30m, 30d, 1w, '1 day' or 0. The units are ns, us, ms, s, m, h, d (24 hours) and w, or their names. " +
 	"Months and years are refused, and so is 1M, which could be a minute or a month.\n" +
 	"Sizes: 4096, 64KiB, 1.5GiB, 1Gi, 10MB. K, Ki and KiB are 1024 bytes and kB is 1000; likewise M, G and T. Fractions are rounded down to whole bytes.\n" +

@@ -34,7 +34,7 @@ var produceCommand = cli.Command{
 		"always sent unchanged.\n" +
 		"--input json reads one JSON object per line, as consume -o json and dlq export print them. It restores the key, " +
 		`value, headers and priority; "value":null is a tombstone. The topic, partition, offset and timestamp of a line ` +
-		"are ignored. -H adds headers, and --lane overrides the priority. The command stops at the first invalid line, " +
+		"are ignored. -H adds headers, and --priority overrides the priority. The command stops at the first invalid line, " +
 		"after sending the lines before it.\n" +
 		"# Output\n" +
 		"Messages that are given as arguments or files are sent one by one and printed with address, size, level reached " +
@@ -43,7 +43,7 @@ var produceCommand = cli.Command{
 		"# Keys and priorities\n" +
 		"Messages with equal keys go to the same partition, and stay in order. --tombstone sends one message with the " +
 		"key and no value: in a compacted topic, that deletes the key.\n" +
-		"--lane and --ttl apply to queues, which deliver higher priorities first and skip expired messages. Readers and " +
+		"--priority and --ttl apply to queues, which deliver higher priorities first and skip expired messages. Readers and " +
 		"groups see every message in log order.\n" +
 		"# Sending a message only once\n" +
 		"With --id a message is stored once, however often you repeat the command within the topic's id_window (10 " +
@@ -74,7 +74,7 @@ var produceCommand = cli.Command{
 		"seq 1 1000 | millrace produce orders # each line is a message\n" +
 		"millrace consume orders -o json | millrace produce orders-copy --input json # copy with keys, headers and priorities\n" +
 		"seq 1 3 | millrace produce orders --atomic # all lines or none\n" +
-		"millrace produce emails 'to: a@b' --delay 10m --lane high # deliver in ten minutes, with high priority",
+		"millrace produce emails 'to: a@b' --delay 10m --priority high # deliver in ten minutes, with high priority",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		o := produceOptions{level: levelFlag(protocol.LevelTopic)}
 		fs.Var(&o.key, "key", "`KEY` of the messages")
@@ -93,7 +93,7 @@ var produceCommand = cli.Command{
 		cli.CountVar(fs, &o.count, "count", 1, "send each message `N` times")
 		cli.DurationVar(fs, &o.delay, "delay", 0, "deliver after `DURATION`, at most 10 years")
 		fs.StringVar(&o.at, "at", "", "deliver at `TIME`: "+parse.MomentForms)
-		fs.Var(&o.lane, "lane", "priority in queues, a `LANE`: critical, high, normal, low or background")
+		fs.Var(&o.lane, "lane", "`PRIORITY` in queues: critical, high, normal, low or background")
 		cli.Alias(fs, "priority", "lane")
 		cli.DurationVar(fs, &o.ttl, "ttl", 0, "expire in queues `DURATION` after the message is due; 0 = the topic's ttl")
 		fs.BoolVar(&o.atomic, "atomic", false, "send all messages as one transaction, which is always durable")

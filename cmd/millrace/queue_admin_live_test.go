@@ -62,7 +62,8 @@ func TestSubscriptionsAreCreatedShownChangedAndRemoved(t *testing.T) {
 
 		must(t, b, "", "subs", "create", "emails", "audit", "--kind", "subscriber", "--dead-letters", "none")
 		require.Equal(t, "subscriber", parsed(t, must(t, b, "", "subs", "show", "emails", "audit", "-o", "json"))["kind"])
-		require.Regexp(t, `(?s)SUBSCRIPTION.*\naudit +subscriber +0 +3 +3 .*\nmailer +group +0 +1 +1 `, must(t, b, "", "subs", "ls", "emails"))
+		require.Regexp(t, `(?s)^QUEUE +CONSUMERS .*\naudit +0 +3 +3 .*\nmailer +0 +1 +1 `, must(t, b, "", "subs", "ls", "emails"))
+		require.Regexp(t, `(?s)^subscription,kind,.*\nmailer,group,0,1,1,`, must(t, b, "", "subs", "ls", "emails", "-o", "csv"))
 
 		require.Regexp(t, `max_attempts +3 +7\n`, must(t, b, "", "subs", "set", "emails", "mailer", "max_attempts=7", "--dry-run"))
 		require.Regexp(t, `(?s)max_attempts +3 +7\ndead_letters +emails.dlq +none\n`, must(t, b, "", "subs", "set", "emails", "mailer", "max_attempts=7", "--dead-letters", "none"))

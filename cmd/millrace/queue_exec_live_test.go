@@ -116,6 +116,7 @@ func TestDeadLettersAreListedRedrivenDroppedAndExported(t *testing.T) {
 		require.Regexp(t, `(?s)COUNT +REASON.*\n +3 +max-attempts: exit status 1: rest 0 .*\n +2 +max-attempts: exit status 1: rest 1 .*\n +1 +rejected: exit status 65: rest 1 `,
 			must(t, b, "", "dlq", "ls", "jobs", "--group-by", "reason"))
 		require.Contains(t, must(t, b, "", "dlq", "ls", "jobs", "--group-by", "subscription", "-o", "csv"), "6,w,2")
+		require.Regexp(t, `COUNT +QUEUE .*\n *6 +w `, must(t, b, "", "dlq", "ls", "jobs", "--group-by", "queue"))
 		require.Equal(t, 2, strings.Count(must(t, b, "", "dlq", "ls", "jobs", "--since", "1h", "-n", "2", "-q", "-o", "json"), `"dead_letter"`))
 		require.Empty(t, must(t, b, "", "dlq", "ls", "jobs", "--since", "+1h", "-o", "json"))
 

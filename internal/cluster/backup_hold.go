@@ -244,7 +244,7 @@ func (n *Node) completeSubscriptions(ctx context.Context, images []heldImage) er
 	}
 	for _, image := range images {
 		if err := n.host.Reconcile(ctx, image.id()); err != nil {
-			return &protocol.Error{Code: protocol.NoQuorum, Detail: fmt.Sprintf("%s cannot store a change of its subscriptions: %v", image, err),
+			return &protocol.Error{Code: protocol.NoQuorum, Detail: fmt.Sprintf("%s cannot store a change of its queues: %v", image, err),
 				Hint: "see millrace cluster status; --topic backs up other topics"}
 		}
 	}

@@ -297,7 +297,7 @@ func (n *Node) Problems() (list []string) {
 	}
 	list = append(list, n.fitnessProblems()...)
 	if leader, _ := n.Leader(meta.Group); leader == 0 {
-		list = append(list, "the metadata group has no leader: topics, subscriptions and users cannot be changed, and groups do not work")
+		list = append(list, "the metadata group has no leader: topics, queues and users cannot be changed, and groups do not work")
 	}
 	add(l.noQuorum, plural.Choose(l.noQuorum, "%d partition with a replica on this node has no quorum", "%d partitions with a replica on this node have no quorum"))
 	add(l.noSpace, plural.Choose(l.noSpace, "%d partition that this node leads refuses", "%d partitions that this node leads refuse")+" messages, because other replicas are on full disks")

@@ -161,7 +161,7 @@ var captions = map[string]string{"deliver flags": "Bits of `flags`", "create fla
 	"subscription create flags": "Bits of `flags` of SUBSCRIPTION_CREATE; other opcodes have none", "ack flags": "Bits of `flags`", "level": "Levels",
 	"layout": "Layouts", "prelude flags": "Bits of `flags`", "stamp flags": "Bits of `stampFlags`", "position kind": "Kinds of position",
 	"subscribe flags": "Bits of `flags`", "open flags": "Bits of `flags`", "features": "Bits of `features`", "partition state": "Values of `state`",
-	"lane": "Values of `lane`", "queue flags": "Bits of `flags`", "schedule flags": "Bits of `flags`", "subscription kind": "Kinds of subscription", "settle verb": "Values of `verb`",
+	"lane": "Values of `lane`", "queue flags": "Bits of `flags`", "schedule flags": "Bits of `flags`", "subscription kind": "Kinds of queue", "settle verb": "Values of `verb`",
 	"settled verb": "Values of `verb`", "message state": "Values of `state`", "subscription action": "Values of `action`", "trace kind": "Values of `kind`", "trace event": "Kinds of event",
 	"credit flags": "Credit flags", "pool flags": "Bits of `poolFlags`", "held by": "Values of `by`", "join flags": "Bits of `flags`", "seek flags": "Bits of `flags`",
 	"group phase": "Phases", "conn state": "Values of `state`", "drain state": "Values of `state`", "user put": "Bits of `what`", "roles": "Bits of `roles`",
@@ -285,7 +285,7 @@ func messageSections() string {
 // pointers are what a field's set of values says where it has no table of its own.
 var pointers = map[string]string{"code": "a [code](#errors)", "setting": "a [setting](#topic-settings)", "level": "a [level](#produce)",
 	"position kind": "[kind](#positions)", "time": "ns since 1970", "bool": "1 = yes, 0 = no", "open flags": "bits, below", "subscribe flags": "bits, below",
-	"partition state": "values below", "cleanup state": "values below", "queue flags": "bits, below", "schedule flags": "bits, below", "lane": "a [lane](#lanes)",
+	"partition state": "values below", "cleanup state": "values below", "queue flags": "bits, below", "schedule flags": "bits, below", "lane": "a [priority](#priorities)",
 	"subscription kind": "[kind](#subscriptionspec)", "settle verb": "values below", "settled verb": "values below", "message state": "a [state](#peek)",
 	"subscription action": "values below", "trace kind": "values below", "trace event": "values below"}
 

@@ -76,7 +76,7 @@ var Messages = append([]MessageSpec{
 		{"settings", "settings", "", "TOPIC_REDEFINE refuses partitions", nil},
 		{"remove", "list", "", "", []MessageField{
 			{"label", "str", "", "", nil}}},
-		{"set", "list", "", "sorted by label, with the limits of a subscription's labels", []MessageField{
+		{"set", "list", "", "sorted by label, with the limits of a queue's labels", []MessageField{
 			{"label", "str", "", "", nil},
 			{"value", "str", "", "", nil}}}}},
 	{"TopicLabelsReply", "the labels of a topic, which the broker stores and does not interpret", []MessageField{
@@ -114,7 +114,7 @@ var Messages = append([]MessageSpec{
 			{"since", "u64", "time", "when that was appended; 0 = unknown", nil},
 			{"bytes", "u64", "", "that retention would otherwise remove, or that compaction skips", nil},
 			{"delayed", "u64", "", "delayed batches among them", nil},
-			{"consumers", "u32", "", "of the subscription in that partition", nil}}},
+			{"consumers", "u32", "", "of the queue in that partition", nil}}},
 		{"archived", "u32", "", "archived segments of all partitions", nil},
 		{"archivedBytes", "u64", "", "of those segments", nil}}},
 	{"TopicList", "requests a page of topics, sorted by name", []MessageField{
@@ -265,19 +265,19 @@ var Messages = append([]MessageSpec{
 		{"member", "u64", "", "0 = none", nil},
 		{"epoch", "u32", "", "", nil},
 		{"instance", "str", "", "", nil}}},
-	{"SubscriptionSpec", "the definition of a queue's subscription", []MessageField{
+	{"SubscriptionSpec", "the definition of a queue", []MessageField{
 		{"kind", "u8", "subscription kind", "", nil},
 		{"name", "str", "", "same rules as group names", nil},
 		{"from", "position", "", "the start position, resolved once per partition at creation", nil},
-		{"settings", "settings", "", "subscription settings; an omitted setting has its default", nil},
+		{"settings", "settings", "", "queue settings; an omitted setting has its default", nil},
 		{"deadLetter", "str", "", "its dead-letter topic; empty = the topic's name plus .dlq; - = none", nil}}},
-	{"QueueSubscribe", "makes the connection a consumer of a subscription in the handle's partition; a missing subscription is created unless a flag forbids it", []MessageField{
+	{"QueueSubscribe", "makes the connection a consumer of a queue in the handle's partition; a missing queue is created unless a flag forbids it", []MessageField{
 		{"subscription", "u32", "", "chosen by the client; unique on the connection, also among those of SUBSCRIBE", nil},
 		{"flags", "u16", "queue flags", "", nil},
 		{"consumer", "u64", "", "chosen at random by the consumer and kept across connections; not 0", nil},
 		{"holder", "str", "", "the consumer's display name; at most 200 bytes, no control characters", nil},
 		{"credit", "u32", "", "messages that the broker may deliver before the first CREDIT", nil},
-		{"subscriptionspec", "subscriptionspec", "", "the definition to create it with; for an existing subscription, the name selects it", nil}}},
+		{"subscriptionspec", "subscriptionspec", "", "the definition to create it with; for an existing queue, the name selects it", nil}}},
 	{"PoolSubscribe", "QueueSubscribe for a consumer that shares its credit among partitions: each CREDIT is a request, answered by runs and then a PoolStatus. The broker gives back, without counting the attempt, all that it leased to the consumer from lease and offset on, and ends the consumer's pool subscriptions with lower numbers", []MessageField{
 		{"queuesubscribe", "queuesubscribe", "", "with credit 0 and no flag but noCreate", nil},
 		{"lease", "u64", "", "of the last message that the consumer started in this partition; 0 = none", nil},
@@ -290,9 +290,9 @@ var Messages = append([]MessageSpec{
 		{"low", "u32", "", "", nil},
 		{"background", "u32", "", "", nil}}},
 	{"QueueSubscribeReply", "the subscription that the consumer joined", []MessageField{
-		{"generation", "u32", "", "of the subscription", nil},
+		{"generation", "u32", "", "of the queue", nil},
 		{"visibilityMillis", "u32", "", "of a lease, from its delivery", nil},
-		{"created", "u8", "bool", "the subscription was created by this request", nil},
+		{"created", "u8", "bool", "the queue was created by this request", nil},
 		{"resumed", "u32", "", "messages that the consumer still holds from an earlier connection", nil},
 		{"end", "u64", "", "visible end of the partition", nil},
 		{"epoch", "u32", "", "", nil}}},
@@ -308,16 +308,16 @@ var Messages = append([]MessageSpec{
 			{"lease", "u64", "", "from the lease table", nil},
 			{"base", "u64", "", "first offset", nil},
 			{"records", "u32", "", "number of messages; 0, only with extend, means the rest of the lease", nil},
-			{"millis", "u32", "pause", "for nack and extend; a nack with 2^32 − 1 uses the subscription's backoff", nil},
+			{"millis", "u32", "pause", "for nack and extend; a nack with 2^32 − 1 uses the queue's backoff", nil},
 			{"reason", "str", "", "for nack and dead: the error; at most 1,024 bytes", nil}}}}},
 	{"SettleReply", "the items that were refused; all others took effect", []MessageField{
 		{"items", "list", "", "", []MessageField{
 			{"item", "u32", "", "its index in the request, from 0", nil},
 			{"status", "u16", "code", "", nil},
 			{"detail", "str", "", "for the first 50 items; empty for the rest", nil}}}}},
-	{"Peek", "lists a subscription's unsettled messages in a partition without changing them", []MessageField{
+	{"Peek", "lists a queue's unsettled messages in a partition without changing them", []MessageField{
 		{"partition", "u32", "", "", nil},
-		{"name", "str", "", "of the subscription", nil},
+		{"name", "str", "", "of the queue", nil},
 		{"state", "u8", "message state", "only messages in this state", nil},
 		{"from", "u64", "", "first offset to list", nil},
 		{"limit", "u32", "", "maximum items; 0 = a full page", nil}}},
@@ -336,9 +336,9 @@ var Messages = append([]MessageSpec{
 	{"OtherReadersReply", "one reader of each kind; empty = none, ? = the caller may not describe it", []MessageField{
 		{"subscription", "str", "", "", nil},
 		{"group", "str", "", "a consumer group that has owned the partition or has a position in it", nil}}},
-	{"JobLookup", "names a job in a subscription of the topic in the key, by the first of offset, ticket and id that it has", []MessageField{
+	{"JobLookup", "names a job in a queue of the topic in the key, by the first of offset, ticket and id that it has", []MessageField{
 		{"partition", "u32", "", "", nil},
-		{"name", "str", "", "of the subscription", nil},
+		{"name", "str", "", "of the queue", nil},
 		{"offset", "u64", "", "2^64 − 1 = none", nil},
 		{"ticket", "u64", "", "0 = none", nil},
 		{"id", "str", "", "a message ID; with a ticket, it chooses among the messages of the batch", nil},
@@ -355,7 +355,7 @@ var Messages = append([]MessageSpec{
 		{"topicID", "u64", "", "the id of the topic", nil}}},
 	{"JobLookups", "names jobs as JobLookup does", []MessageField{
 		{"partition", "u32", "", "", nil},
-		{"name", "str", "", "of the subscription", nil},
+		{"name", "str", "", "of the queue", nil},
 		{"topicID", "u64", "", "UNKNOWN_JOB if the topic has another id; 0 = any", nil},
 		{"search", "u8", "", "flags. 1: look for a task's forgotten id around its time, and for any among the unfinished jobs; 2: look for a task's id, and only close to an id's time; 4: follow redrives; 8: follow replacements; 16: last of all, look for a UUID of version 7 around its time. Release 0.5.0 takes any flag for 1", nil},
 		{"jobs", "list", "", "at most 32", []MessageField{
@@ -377,9 +377,9 @@ var Messages = append([]MessageSpec{
 			{"resultError", "str", "", "why its ack has no result", nil},
 			{"expiryMillis", "u32", "", "when to ask again, because the job may have expired; 0 = never", nil},
 			{"supersededBy", "u64", "", "the offset of the job that replaced it; 0 = none", nil}}}}},
-	{"JobWatch", "waits until some job of a subscription of the topic in the key ends", []MessageField{
+	{"JobWatch", "waits until some job of a queue of the topic in the key ends", []MessageField{
 		{"partition", "u32", "", "", nil},
-		{"name", "str", "", "of the subscription", nil},
+		{"name", "str", "", "of the queue", nil},
 		{"topicID", "u64", "", "UNKNOWN_JOB if the topic has another id; 0 = any", nil},
 		{"cursor", "u64", "", "from the previous response; 0 = none", nil},
 		{"holdMillis", "u32", "", "the longest wait; the broker allows at most 5 s", nil}}},
@@ -390,7 +390,7 @@ var Messages = append([]MessageSpec{
 			{"kind", "u8", "", "1 = offsets ended, 2 = tickets fired, moved or were cancelled, 3 = offsets were removed", nil},
 			{"from", "u64", "", "", nil},
 			{"to", "u64", "", "exclusive", nil}}}}},
-	{"MessageSelection", "names messages of a subscription of the topic in the key. MESSAGE_RETRY changes retrying ones; MESSAGE_DEAD and MESSAGE_PURGE change ready and retrying ones; MESSAGE_CANCEL also changes leased ones", []MessageField{
+	{"MessageSelection", "names messages of a queue of the topic in the key. MESSAGE_RETRY changes retrying ones; MESSAGE_DEAD and MESSAGE_PURGE change ready and retrying ones; MESSAGE_CANCEL also changes leased ones", []MessageField{
 		{"partition", "u32", "", "", nil},
 		{"name", "str", "", "", nil},
 		{"offsets", "list", "", "at most 200", []MessageField{
@@ -400,14 +400,14 @@ var Messages = append([]MessageSpec{
 			{"state", "u8", "message state", "before the request; dead = it waits for its dead letter; any = it is not in the queue", nil},
 			{"done", "u8", "bool", "the request changed it", nil},
 			{"error", "str", "", "MESSAGE_INSPECT: the first 256 bytes of the reason of its last failed attempt", nil}}}}},
-	{"SubscriptionPurge", "settles all unsettled messages of a subscription of the topic in the key", []MessageField{
+	{"SubscriptionPurge", "settles all unsettled messages of a queue of the topic in the key", []MessageField{
 		{"partition", "u32", "", "2^32 − 1 = all", nil},
 		{"name", "str", "", "", nil}}},
-	{"LabelChange", "removes labels of a subscription of the topic in the key, and then sets others", []MessageField{
+	{"LabelChange", "removes labels of a queue of the topic in the key, and then sets others", []MessageField{
 		{"name", "str", "", "", nil},
 		{"removed", "list", "", "", []MessageField{
 			{"remove", "str", "", "", nil}}},
-		{"set", "list", "", "sorted by label; a subscription has at most 128, of 32 KiB together, and a topic 256 KiB", []MessageField{
+		{"set", "list", "", "sorted by label; a queue has at most 128, of 32 KiB together, and a topic 256 KiB", []MessageField{
 			{"label", "str", "", "1 to 1,024 bytes of UTF-8", nil},
 			{"value", "str", "", "UTF-8", nil}}}}},
 	{"RecordTimes", "asks for the timestamps that Kafka clients see in a range of offsets", []MessageField{
@@ -437,15 +437,15 @@ var Messages = append([]MessageSpec{
 	{"BindReply", "what the request may affect", []MessageField{
 		{"binding", "u32", "", "the handle to send the request with: once, on this connection, within 10 s; otherwise it gets UNKNOWN_HANDLE", nil},
 		{"scope", "str", "", "opaque; valid on every node", nil}}},
-	{"LabelsReply", "the labels of a subscription, which the broker stores and does not interpret", []MessageField{
-		{"created", "u64", "time", "of the subscription", nil},
+	{"LabelsReply", "the labels of a queue, which the broker stores and does not interpret", []MessageField{
+		{"created", "u64", "time", "of the queue", nil},
 		{"labels", "list", "", "sorted by label", []MessageField{
 			{"label", "str", "", "", nil},
 			{"value", "str", "", "", nil}}}}},
-	{"SubscriptionName", "names a subscription of the topic in the key", []MessageField{
+	{"SubscriptionName", "names a queue of the topic in the key", []MessageField{
 		{"name", "str", "", "", nil},
 		{"partition", "u32", "", "SUBSCRIPTION_SHOW: the first partition to list", nil}}},
-	{"Backlog", "what max_backlog limits: in each partition, the messages that wait for the slowest subscription or group", []MessageField{
+	{"Backlog", "what max_backlog limits: in each partition, the messages that wait for the slowest queue or group", []MessageField{
 		{"messages", "u64", "", "sum over the partitions", nil},
 		{"share", "u64", "", "the limit of each partition; 0 = none", nil},
 		{"full", "u32", "", "partitions that refuse publishes", nil},
@@ -453,7 +453,7 @@ var Messages = append([]MessageSpec{
 		{"largest", "u64", "", "its backlog", nil},
 		{"subscription", "str", "", "whose backlog that is, or empty", nil},
 		{"group", "str", "", "likewise; without either, the retained messages count", nil}}},
-	{"QueueCounts", "a subscription's message counts; accepted = ready + leased + retrying + acked + dead + expired at all times", []MessageField{
+	{"QueueCounts", "a queue's message counts; accepted = ready + leased + retrying + acked + dead + expired at all times", []MessageField{
 		{"accepted", "u64", "", "messages since its start", nil},
 		{"ready", "u64", "", "deliverable now", nil},
 		{"leased", "u64", "", "held by a consumer", nil},
@@ -461,8 +461,8 @@ var Messages = append([]MessageSpec{
 		{"acked", "u64", "", "", nil},
 		{"dead", "u64", "", "", nil},
 		{"expired", "u64", "", "removed by their time to live or by retention before they were acked", nil}}},
-	{"SubscriptionInfo", "a subscription with all of its settings", []MessageField{
-		{"generation", "u32", "", "never reused in its topic: a recreated subscription has a new one", nil},
+	{"SubscriptionInfo", "a queue with all of its settings", []MessageField{
+		{"generation", "u32", "", "never reused in its topic: a recreated queue has a new one", nil},
 		{"created", "u64", "time", "", nil},
 		{"consumers", "u32", "", "connected now; a consumer of several partitions counts once", nil},
 		{"queuecounts", "queuecounts", "", "over all partitions", nil},
@@ -475,7 +475,7 @@ var Messages = append([]MessageSpec{
 			{"floor", "u64", "", "everything below is settled", nil},
 			{"end", "u64", "", "visible end", nil},
 			{"queuecounts", "queuecounts", "", "", nil}}}}},
-	{"SubscriptionList", "requests a page of the subscriptions of the topic in the key, sorted by name", []MessageField{
+	{"SubscriptionList", "requests a page of the queues of the topic in the key, sorted by name", []MessageField{
 		{"after", "str", "", "names after this one; empty = from the first", nil},
 		{"limit", "u32", "", "maximum items; 0 = a full page", nil}}},
 	{"SubscriptionListReply", "one page; it can be short even if more follow", []MessageField{
@@ -552,18 +552,18 @@ var Messages = append([]MessageSpec{
 			{"attempt", "u16", "", "", nil},
 			{"lease", "u64", "", "its id; FIRED: the ticket", nil},
 			{"until", "u64", "time", "depends on kind", nil},
-			{"subscription", "str", "", "its name; #n if the subscription of generation n was removed", nil},
+			{"subscription", "str", "", "its name; #n if the queue of generation n was removed", nil},
 			{"actor", "str", "", "the consumer, or the program that published", nil},
 			{"reason", "str", "", "", nil}}}}},
 	{"LeaseRecord", "body of a LEASE control record", []MessageField{
-		{"generation", "u32", "", "of the subscription", nil},
+		{"generation", "u32", "", "of the queue", nil},
 		{"consumer", "u64", "", "", nil},
 		{"holder", "str", "", "", nil},
 		{"deadline", "u64", "time", "", nil},
 		{"grants", "list", "", "at most 1,000", []MessageField{
 			{"grant", "grant", "", "", nil}}}}},
 	{"SettleRecord", "body of a SETTLE control record", []MessageField{
-		{"generation", "u32", "", "of the subscription", nil},
+		{"generation", "u32", "", "of the queue", nil},
 		{"items", "list", "", "", []MessageField{
 			{"verb", "u8", "settled verb", "", nil},
 			{"lease", "u64", "", "the lease that ended; 0 = not leased", nil},

@@ -156,7 +156,7 @@ func TestValueText(t *testing.T) {
 		{"prelude flags", 0, "none (0)"}, {"prelude flags", 0x89, "producer + lane + unknown (0x89)"}, {"bool", 1, "true (1)"},
 		{"keyLen", 65535, "no key (65535)"}, {"keyLen", 5, "5"}, {"valueLen", 0xFFFFFFFF, "tombstone (4294967295)"}, {"lag", protocol.LagUnknown, "at least that much (4294967295)"},
 		{"stop", protocol.NoStop, "never (18446744073709551615)"}, {"page", protocol.NoStop, "none (18446744073709551615)"}, {"page", 3, "3"},
-		{"pause", protocol.BackoffMillis, "the subscription's (4294967295)"}, {"lane", 0, "critical (0)"}, {"lane", 5, "unknown (5)"}, {"setting", 257, "max_attempts (257)"}, {"time", 0, "0"}, {"time", 1 << 63, "9223372036854775808"},
+		{"pause", protocol.BackoffMillis, "the queue's (4294967295)"}, {"lane", 0, "critical (0)"}, {"lane", 5, "unknown (5)"}, {"setting", 257, "max_attempts (257)"}, {"time", 0, "0"}, {"time", 1 << 63, "9223372036854775808"},
 		{"time", wiretest.At, "1796032800000000000 = 2026-11-30T10:00:00Z"},
 	} {
 		require.Equal(t, c.want, ValueText(c.set, c.v))

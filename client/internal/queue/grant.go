@@ -52,7 +52,7 @@ func (c *consumer) processPiece(pc *wire.Piece) error {
 		if wire.Retriable(pc.Err) {
 			return pc.Err
 		}
-		return fmt.Errorf("client: subscription %s of %s: %w", c.cfg.Spec.Name, c.cfg.Topic, pc.Err)
+		return fmt.Errorf("client: queue %s of %s: %w", c.cfg.Spec.Name, c.cfg.Topic, pc.Err)
 	}
 	if pc.Flags&protocol.DeliverStatus != 0 {
 		return c.handleStatus(pc)

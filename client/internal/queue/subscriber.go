@@ -78,13 +78,13 @@ func (c *consumer) prepare() error {
 		final = errors.As(err, &refused) && !wire.Retriable(err) && !c.omitSettings
 	}
 	if c.omitSettings { // a change of the subscription's settings must not end a running consumer
-		err = fmt.Errorf("subscription %s of %s is used with its current settings: %w", c.cfg.Spec.Name, c.cfg.Topic, err)
+		err = fmt.Errorf("queue %s of %s is used with its current settings: %w", c.cfg.Spec.Name, c.cfg.Topic, err)
 	}
 	switch {
 	case err == nil || c.life.Err() != nil:
 		return nil
 	case final:
-		return fmt.Errorf("client: subscription %s of %s: %w", c.cfg.Spec.Name, c.cfg.Topic, err)
+		return fmt.Errorf("client: queue %s of %s: %w", c.cfg.Spec.Name, c.cfg.Topic, err)
 	}
 	c.dropAndWait(err)
 	return nil

@@ -83,7 +83,7 @@ func printRestored(w io.Writer, r *restorewire.Result) {
 		fmt.Fprintf(w, "note    %s\n", cli.Printable(note))
 	}
 	fmt.Fprintf(w, "restored %s: %s, %s, %s, %s of logs, as of %s\n", r.Topic, cli.Plural(r.Partitions, "partition"), cli.Plural(int(r.Records), "record"),
-		cli.Plural(r.Subscriptions, "subscription"), cli.HumanSize(r.Bytes), r.Cut.Format(time.RFC3339Nano))
+		cli.Plural(r.Subscriptions, "queue"), cli.HumanSize(r.Bytes), r.Cut.Format(time.RFC3339Nano))
 }
 
 const (

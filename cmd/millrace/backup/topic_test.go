@@ -198,7 +198,7 @@ func TestDeletedTopicComesBackWithItsState(t *testing.T) {
 		require.Contains(s, refused.stderr, "--as")
 		require.NotContains(s, refused.stderr, "checking", "it is refused before the upload")
 		require.NoError(s, cl.DeleteTopic(ctx, "orders"))
-		require.Contains(s, s.restored(archive, "orders"), "restored orders: 1 partition, 2 records, 1 subscription")
+		require.Contains(s, s.restored(archive, "orders"), "restored orders: 1 partition, 2 records, 1 queue")
 		require.NoError(s, send("3", 0), "the producer of the deleted topic continues")
 		for _, next := range []string{"2", "3"} {
 			require.ErrorIs(s, send(`"text"`, 0), protocol.SchemaViolation)

@@ -36,7 +36,7 @@ var exitCodes = []struct {
 	{ExitOK, "OK", "done"},
 	{ExitRuntime, "FAILED", "failed"},
 	{ExitUsage, "USAGE", "invalid command, flag, argument, topic name or address"},
-	{ExitNotFound, "NOT_FOUND", "no such topic, partition, subscription, user, ticket, message or file"},
+	{ExitNotFound, "NOT_FOUND", "no such topic, partition, queue, user, ticket, message or file"},
 	{ExitTimeout, "TIMEOUT", "nothing arrived before the timeout"},
 	{ExitUnreachable, "UNREACHABLE", "no broker at the address"},
 	{ExitDamage, "DAMAGE", "damage found in stored data"},

@@ -77,11 +77,22 @@ func (c *Call) Rows(columns ...string) *RowPrinter {
 		r.table = NewTextTable()
 		head := make([]string, len(columns))
 		for i, column := range columns {
-			head[i] = strings.ToUpper(strings.ReplaceAll(column, "_", " "))
+			head[i] = strings.ToUpper(label(column))
 		}
 		r.table.Add(head)
 	}
 	return r
+}
+
+// label returns what text output calls a JSON field. Two fields keep older names, on which programs rely.
+func label(field string) string {
+	switch field {
+	case "subscription":
+		return "queue"
+	case "lane":
+		return "priority"
+	}
+	return strings.ReplaceAll(field, "_", " ")
 }
 
 // Add prints one row: a value for each column.
@@ -170,7 +181,7 @@ func (c *Call) fields(v any) error {
 	}
 	table := NewTextTable()
 	for i, name := range names {
-		table.Add([]string{strings.ReplaceAll(name, "_", " "), textCell(values[i])})
+		table.Add([]string{label(name), textCell(values[i])})
 	}
 	_, err = io.WriteString(c.Stdout, table.String())
 	return err

@@ -84,7 +84,7 @@ type deadGroup struct {
 	example     string
 }
 
-// GroupDead prints the dead letters of the topic c.Args[0] grouped by reason, pattern, subscription or holder; the most
+// GroupDead prints the dead letters of the topic c.Args[0] grouped by reason, pattern, queue or holder; the most
 // frequent first.
 //
 // Errors: those of the client.
@@ -95,7 +95,7 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 	}
 	groups := map[string]*deadGroup{}
 	err = deadletter.EachIn(ctx, cl, view, topics, f.chooses(), func(d *deadletter.Letter) error {
-		name := map[string]string{"reason": d.Why(), "subscription": d.Subscription, "holder": d.Holder}[by]
+		name := map[string]string{"reason": d.Why(), "queue": d.Subscription, "subscription": d.Subscription, "holder": d.Holder}[by]
 		if by == "pattern" {
 			name = d.Pattern()
 		}
@@ -243,7 +243,7 @@ func printDead(ctx context.Context, c *cli.Call, cl *client.Client, d *deadlette
 	facts := d.Facts()
 	return c.Object(facts, func(w io.Writer) {
 		table := cli.NewTextTable()
-		for _, row := range [][2]string{{"dead letter", facts.DeadLetter}, {"origin", facts.Origin}, {"subscription", facts.Subscription},
+		for _, row := range [][2]string{{"dead letter", facts.DeadLetter}, {"origin", facts.Origin}, {"queue", facts.Subscription},
 			{"attempts", fmt.Sprint(facts.Attempts)}, {"first delivery", facts.FirstDelivery}, {"last delivery", facts.LastDelivery},
 			{"last holder", facts.LastHolder}, {"reason", facts.Reason}, {"died", facts.Died}, {"redriven", fmt.Sprint(facts.Redriven)},
 			{"lacks", facts.Incomplete}, {"key", string(d.Record.Key)}} {

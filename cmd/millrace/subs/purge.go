@@ -58,7 +58,7 @@ func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Cons
 	if binding.From(ctx) == nil { // an older broker
 		later = ", and any that arrive before you answer"
 	}
-	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the subscription %s of %s (%d ready, %d leased, %d retrying)%s.",
+	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the queue %s of %s (%d ready, %d leased, %d retrying)%s.",
 		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying, later))
 	if err != nil {
 		return err

@@ -32,7 +32,7 @@ var Create = cli.Command{
 		o := subscriptionOptions{settings: settings}
 		settings.Texts = map[string]*string{deadLettersName: &o.dead}
 		fs.StringVar(&o.from, "from", "start", "`POSITION` to start at")
-		o.kind = cli.ChoiceVar(fs, "kind", "group", "`KIND`: group (competing workers, not a consumer group) or subscriber (one receiver); both behave the same", "subscriber")
+		o.kind = cli.ChoiceVar(fs, "kind", "group", "`KIND` to report in JSON, group or subscriber; it does not change how the queue behaves", "subscriber")
 		fs.StringVar(&o.dead, "dead-letters", "", "`TOPIC` for dead letters; none = only count them (default TOPIC"+protocol.DeadLetterSuffix+")")
 		missing := fs.Bool("if-missing", false, "succeed if it already exists with the given settings")
 		return func(ctx context.Context, c *cli.Call) error {

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -53,7 +54,7 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 	if c.Output != cli.OutputCSV {
 		columns = append(columns, "workers", "state")
 	}
-	out := c.Rows(columns...)
+	out := c.Rows(withoutKindInText(c, columns)...)
 	for s, err := range view.Subscriptions(ctx, cl, c.Args[0]) {
 		if err != nil {
 			return err
@@ -66,13 +67,24 @@ func listSubscriptions(ctx context.Context, c *cli.Call, cl *client.Client) erro
 			return err
 		}
 		n := s.Counts
-		out.Add([]any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
-			workers, string(state)}[:len(columns)]...)
+		row := []any{s.Spec.Name, s.Spec.Kind.String(), s.Consumers, n.Accepted, n.Ready, n.Leased, n.Retrying, n.Acked, n.Dead, n.Expired, s.Spec.Settings.Paused(),
+			workers, string(state)}
+		out.Add(withoutKindInText(c, row[:len(columns)])...)
 	}
 	if err := out.Flush(); err != nil {
 		return err
 	}
 	return warn(ctx, c, cl, view)
+}
+
+// withoutKindInText leaves the column kind out of a table for people. Both kinds of queue behave the same, and the
+// usual one is called "group", which reads as a consumer group.
+func withoutKindInText[T any](c *cli.Call, row []T) []T {
+	if c.Output == cli.OutputJSON || c.Output == cli.OutputCSV {
+		return row
+	}
+	const kindColumn = 1
+	return slices.Concat(row[:kindColumn], row[kindColumn+1:])
 }
 
 // warn says what the counts of a topic's subscriptions leave out. Only a missing leader is an error.
@@ -276,7 +288,7 @@ func removeSubscription(ctx context.Context, c *cli.Call, cl *client.Client, agr
 	}
 	n := info.Counts
 	gone := unsubscription{topic, name, n.Ready + n.Leased + n.Retrying, info.Consumers, agree.Dry}
-	ok, err := agree.Ask(c, name, fmt.Sprintf("This removes the subscription %s of %s with %s; it has %s.",
+	ok, err := agree.Ask(c, name, fmt.Sprintf("This removes the queue %s of %s with %s; it has %s.",
 		name, topic, cli.Plural(int(gone.Unsettled), "unsettled message"), cli.Plural(int(gone.Consumers), "consumer")))
 	if err != nil {
 		return err

@@ -48,9 +48,9 @@ func (b *BacklogFacts) line(info *protocol.TopicInfo) string {
 	if b.Largest == 0 {
 		return line
 	}
-	whose := "that no subscription or group consumes"
+	whose := "that no queue or group consumes"
 	if b.Subscription != "" {
-		whose = "for subscription " + safetext.Escape(b.Subscription)
+		whose = "for queue " + safetext.Escape(b.Subscription)
 	} else if b.Group != "" {
 		whose = "for group " + safetext.Escape(b.Group)
 	}

@@ -46,7 +46,7 @@ func holdLine(topic string, h *protocol.PartitionHold) string {
 	if h.By == protocol.HeldByLetters {
 		what = "has yet to dead-letter"
 	}
-	line := head + fmt.Sprintf("subscription %s %s %s/%d@%d%s", h.Subscription, what, topic, h.Partition, h.Offset, since)
+	line := head + fmt.Sprintf("queue %s %s %s/%d@%d%s", h.Subscription, what, topic, h.Partition, h.Offset, since)
 	if h.Consumers == 0 {
 		line += "; it has no consumers"
 	}

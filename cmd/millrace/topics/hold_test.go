@@ -21,10 +21,10 @@ func TestHoldsAreShown(t *testing.T) {
 	var text, object bytes.Buffer
 	require.NoError(t, printTopic(&cli.Call{World: cli.World{Stdout: &text}}, info))
 	for _, want := range []string{"retention_policy  interest",
-		"retention keeps 1.00 GiB in jobs/0: subscription mailer has not settled jobs/0@12, of 2027-01-15T08:00:00Z; it has no consumers\n",
-		"retention keeps 2.00 KiB in jobs/1: subscription mailer has yet to dead-letter jobs/1@7\n",
+		"retention keeps 1.00 GiB in jobs/0: queue mailer has not settled jobs/0@12, of 2027-01-15T08:00:00Z; it has no consumers\n",
+		"retention keeps 2.00 KiB in jobs/1: queue mailer has yet to dead-letter jobs/1@7\n",
 		"retention keeps 4.00 KiB in jobs/2: pending delayed batches take more than half of it, 5 starting at ticket jobs/2#99\n",
-		"compaction skips 1.00 KiB in jobs/2: subscription audit has not settled jobs/2@3; it has no consumers\n"} {
+		"compaction skips 1.00 KiB in jobs/2: queue audit has not settled jobs/2@3; it has no consumers\n"} {
 		require.Contains(t, text.String(), want)
 	}
 	require.NoError(t, printTopic(&cli.Call{World: cli.World{Stdout: &object}, Output: cli.OutputJSON}, info))

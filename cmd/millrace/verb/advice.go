@@ -50,7 +50,7 @@ func Advise(ctx context.Context, c *cli.Call, cl *client.Client, topic string, e
 		}
 		return Advised(text, wire)
 	case wire.Code == protocol.NoDestination:
-		return Advised(fmt.Sprintf("NO_DESTINATION: %s requires a subscription and has none; to create one: millrace queues create %s QUEUE", topic, topic), wire)
+		return Advised(fmt.Sprintf("NO_DESTINATION: %s requires a queue and has none; to create one: millrace queues create %s QUEUE", topic, topic), wire)
 	case wire.Code == protocol.UnknownPartition && wire.Detail != "":
 		return Advised(fmt.Sprintf("UNKNOWN_PARTITION: %s; millrace topics show %s lists them", wire.Detail, topic), wire)
 	case wire.Code == protocol.OffsetOutOfRange && wire.Detail != "":
@@ -130,7 +130,7 @@ func AdviseSubscription(topic, group string, err error) error {
 		return err
 	}
 	if wire.Code == protocol.UnknownSubscription {
-		return Advised(fmt.Sprintf("UNKNOWN_SUBSCRIPTION: %s has no subscription %q; millrace queues ls %s lists them, millrace queues create %s %s creates it",
+		return Advised(fmt.Sprintf("UNKNOWN_SUBSCRIPTION: %s has no queue %q; millrace queues ls %s lists them, millrace queues create %s %s creates it",
 			topic, group, topic, topic, group), err)
 	}
 	return err

@@ -194,7 +194,7 @@ func SettingLine(spec *protocol.SettingSpec, value uint64) string {
 			return text
 		}
 		if spec.ID == protocol.SettingDestination {
-			return text + " (messages are accepted without a subscription)"
+			return text + " (messages are accepted without a queue)"
 		}
 		return text + " (" + spec.Zero + ")"
 	}

@@ -86,6 +86,6 @@ func TestEverySettingHasAFlag(t *testing.T) {
 	require.ErrorContains(t, fs.Parse([]string{"--set", "partitions=4"}), "given twice")
 	require.Equal(t, "0 (keep forever)", SettingLine(protocol.SettingByName("retention"), 0))
 	require.Equal(t, "none", SettingLine(protocol.SettingByName("durability"), 0))
-	require.Equal(t, "no (messages are accepted without a subscription)", SettingLine(protocol.SettingByName("destination"), 0))
+	require.Equal(t, "no (messages are accepted without a queue)", SettingLine(protocol.SettingByName("destination"), 0))
 	require.Equal(t, "yes", SettingLine(protocol.SettingByName("destination"), 1))
 }

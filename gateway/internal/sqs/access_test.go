@@ -356,7 +356,7 @@ func TestReadersThatTheUserMayNotSeeAreSpared(t *testing.T) {
 		require.ErrorContains(t, err, `the consumer group "?"`)
 		must(s.admin.CreateSubscription(ctx, "jobs", protocol.SubscriptionSpec{Name: "billing"}, false))
 		_, err = sender.DeleteQueue(ctx, &sdk.DeleteQueueInput{QueueUrl: q})
-		require.ErrorContains(t, err, `the subscription "?"`)
+		require.ErrorContains(t, err, `the queue "?"`)
 	})
 }
 

@@ -139,7 +139,7 @@ func (x *exchange) checkFIFO(name string) error {
 		return err
 	}
 	if s := sub.Spec.Settings; s.Get(protocol.SettingOrdered) == 0 || s.Get(protocol.SettingLeaseCommitted) == 0 {
-		return queueNameExists.errorf("The subscription %s of the topic %s exists and does not keep order: a FIFO queue needs ordered and lease_committed.", subscription, name)
+		return queueNameExists.errorf("The millrace queue %s of the topic %s exists and does not keep order: a FIFO queue needs ordered and lease_committed.", subscription, name)
 	}
 	return x.makeTopic(name, nil)
 }

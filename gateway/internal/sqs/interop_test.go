@@ -96,7 +96,7 @@ func TestDeleteQueueSparesTheMessagesOfOtherReaders(t *testing.T) {
 			return err
 		}
 		must(c.CreateSubscription(ctx, "jobs", protocol.SubscriptionSpec{Name: "audit"}, false))
-		require.ErrorContains(t, remove(), `the subscription "audit"`)
+		require.ErrorContains(t, remove(), `the queue "audit"`)
 		require.NoError(t, c.DeleteSubscription(ctx, "jobs", "audit"))
 
 		require.NoError(t, c.CommitGroup(ctx, "elsewhere", "later", map[uint32]uint64{0: 0}))

@@ -43,7 +43,7 @@ func (x *exchange) otherReader(topic string) (string, error) {
 	case errors.Is(err, protocol.Unsupported):
 		return x.listedReader(topic)
 	case readers.Subscription != "":
-		return fmt.Sprintf("the subscription %q", readers.Subscription), nil
+		return fmt.Sprintf("the queue %q", readers.Subscription), nil
 	case readers.Group != "":
 		return fmt.Sprintf("the consumer group %q", readers.Group), nil
 	}
@@ -75,7 +75,7 @@ func (x *exchange) otherSubscription(topic string) (string, error) {
 	err := x.ask(protocol.OpSubscriptionList, 0, topic, &protocol.SubscriptionList{Limit: 3}, &page)
 	for _, s := range page.Items {
 		if name := s.Spec.Name; name != subscription && name != deadLetterSubscription {
-			return fmt.Sprintf("the subscription %q", name), nil
+			return fmt.Sprintf("the queue %q", name), nil
 		}
 	}
 	return "", err

@@ -168,10 +168,10 @@ func (c *CreateSubscription) apply(t *Topic) error {
 		return err
 	}
 	if t.Subscription(c.Spec.Name) != nil {
-		return refuse(protocol.Exists, "subscription %s of topic %s", c.Spec.Name, t.Name)
+		return refuse(protocol.Exists, "queue %s of topic %s", c.Spec.Name, t.Name)
 	}
 	if n := len(t.Subscriptions); n >= MaxSubscriptions {
-		return &protocol.Error{Code: protocol.Quota, Detail: "subscriptions of topic " + t.Name, Actual: uint64(n) + 1, Limit: MaxSubscriptions, Setting: "subscriptions"}
+		return &protocol.Error{Code: protocol.Quota, Detail: "queues of topic " + t.Name, Actual: uint64(n) + 1, Limit: MaxSubscriptions, Setting: "subscriptions"}
 	}
 	t.Generation++
 	t.Subscriptions = append(slices.Clip(t.Subscriptions), Subscription{Generation: t.Generation, Created: c.Created, Spec: c.Spec, Starts: c.Starts})
@@ -223,7 +223,7 @@ func (c *DeleteSubscription) apply(t *Topic) error {
 func (t *Topic) find(generation uint32) (int, error) {
 	i := slices.IndexFunc(t.Subscriptions, func(s Subscription) bool { return s.Generation == generation })
 	if i < 0 {
-		return 0, refuse(protocol.UnknownSubscription, "the subscription of topic %s was removed", t.Name)
+		return 0, refuse(protocol.UnknownSubscription, "the queue of topic %s was removed", t.Name)
 	}
 	return i, nil
 }

@@ -202,7 +202,7 @@ func (p *Partition) countProducers(receipts []Receipt, forgotten int) {
 // destination refuses messages if the topic requires a subscription and has none.
 func (p *Partition) destination() error {
 	if p.topic.Settings().Destination && !p.topic.HasSubscriptions() {
-		return p.at(&protocol.Error{Code: protocol.NoDestination, Detail: "topic " + p.topic.Name() + " has no subscription", Setting: "destination"})
+		return p.at(&protocol.Error{Code: protocol.NoDestination, Detail: "topic " + p.topic.Name() + " has no queue", Setting: "destination"})
 	}
 	return nil
 }

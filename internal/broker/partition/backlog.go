@@ -77,10 +77,10 @@ func (p *Partition) backlogRoom() (room uint64, refusal error) {
 	}
 	topic := p.topic.Name()
 	cause, hint := fmt.Sprintf("%s %s", plural.Count(b.Largest, "message"),
-		plural.Choose(b.Largest, "is retained and no subscription or group consumes it", "are retained and no subscription or group consumes them")), "start a consumer"
+		plural.Choose(b.Largest, "is retained and no queue or group consumes it", "are retained and no queue or group consumes them")), "start a consumer"
 	switch {
 	case b.Subscription != "":
-		cause, hint = fmt.Sprintf("subscription %s has %s", b.Subscription, plural.Count(b.Largest, "unsettled message")), "add workers"
+		cause, hint = fmt.Sprintf("queue %s has %s", b.Subscription, plural.Count(b.Largest, "unsettled message")), "add workers"
 		for _, q := range p.state.queues {
 			if q.spec.Name == b.Subscription && q.spec.Settings.Paused() {
 				cause, hint = cause+" and is paused", "resume it"

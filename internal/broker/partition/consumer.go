@@ -77,7 +77,7 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 		return nil, reply, err
 	}
 	if len(q.consumers) >= maxConsumers {
-		return nil, reply, &protocol.Error{Code: protocol.Quota, Detail: "consumers of subscription " + spec.Name,
+		return nil, reply, &protocol.Error{Code: protocol.Quota, Detail: "consumers of queue " + spec.Name,
 			Actual: maxConsumers + 1, Limit: maxConsumers, Setting: "consumers"}
 	}
 	c := &Consumer{queue: q, options: o, turn: wait.Turn{Wake: o.Wake}, next: spec.From.Value, worker: q.joinWorker(&o)}
@@ -359,7 +359,7 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 				st.collect()
 			}
 		}
-		p.rt.Log.Error("damaged messages are marked as dead in a subscription", "subscription", q.spec.Name, "error", p.at(why))
+		p.rt.Log.Error("damaged messages are marked as dead in a queue", "subscription", q.spec.Name, "error", p.at(why))
 	} else {
 		q.trimTo(log.Start())
 		for i := range grants { // a gap after the start of the log

@@ -96,7 +96,7 @@ func (p *Partition) openForAction(ctx context.Context, log *storage.Log, op prot
 		}
 		q, err := p.boundQueue(ctx, st, name)
 		if err == nil && op == protocol.OpMessageDead && q.spec.DeadLetter == protocol.NoDeadLetter {
-			err = &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("subscription %q of %s keeps no dead letters", name, p.topic.Name()),
+			err = &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("queue %q of %s keeps no dead letters", name, p.topic.Name()),
 				Hint: "purge the messages to discard them"}
 		}
 		if err != nil {

@@ -21,7 +21,7 @@ func (p *Partition) checkRedriven(runs []storage.Entry) error {
 			prelude := f.Prelude()
 			if generation, ok := prelude.RedrivenTo(); ok && p.state.queues[generation] == nil {
 				return p.at(&protocol.Error{Code: protocol.UnknownSubscription,
-					Detail: fmt.Sprintf("topic %s has no subscription of generation %d", p.topic.Name(), generation)})
+					Detail: fmt.Sprintf("topic %s has no queue of generation %d", p.topic.Name(), generation)})
 			}
 			return nil
 		})

@@ -193,5 +193,5 @@ func (q *queueState) record() protocol.SubscriptionRecord {
 
 // NoSubscription is the error for an unknown subscription.
 func NoSubscription(topic, name string) error {
-	return &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no subscription %q", topic, name)}
+	return &protocol.Error{Code: protocol.UnknownSubscription, Detail: fmt.Sprintf("topic %s has no queue %q", topic, name)}
 }

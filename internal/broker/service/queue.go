@@ -88,7 +88,7 @@ func (c *call) subscription(m *protocol.SubscriptionName) (t *broker.Topic, info
 // DEAD_LETTER_LIST tells a reader of the topic only what TRACE also does: which letters are unsettled.
 var _ = serve(protocol.OpDeadLetterList, func(c *call, m *protocol.Peek) (Reply, error) {
 	if m.Name != partition.DeadLetterSubscription || m.State != protocol.StateAny {
-		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "DEAD_LETTER_LIST takes only the subscription dead-letters and the state any"}
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "DEAD_LETTER_LIST takes only the queue dead-letters and the state any"}
 	}
 	p, err := c.partition(m.Partition)
 	if err != nil {

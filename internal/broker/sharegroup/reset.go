@@ -66,7 +66,7 @@ func (s *Groups) prepare(ctx context.Context, name string, q groupcall.QueueRese
 	case err != nil:
 		return nil, err
 	case t.ID() != q.TopicID || info.Generation != q.Generation:
-		return nil, &protocol.Error{Code: protocol.Fenced, Detail: fmt.Sprintf("subscription %s of topic %s is newer than the request", name, q.Topic)}
+		return nil, &protocol.Error{Code: protocol.Fenced, Detail: fmt.Sprintf("queue %s of topic %s is newer than the request", name, q.Topic)}
 	case len(q.Starts) > len(t.Partitions()) || q.Topic == groupcall.ConfigTopic:
 		return nil, badRequest("topic %s cannot be reset in %d partitions", q.Topic, len(q.Starts))
 	}

@@ -100,9 +100,9 @@ func (s *Scope) CheckVersion(name string, version uint64) error {
 	switch Rules[s.Opcode].Version {
 	case Queue:
 		if s.Confirmed {
-			return s.refuse(protocol.Fenced, "the binding is for another subscription, or %q was created again", name)
+			return s.refuse(protocol.Fenced, "the binding is for another queue, or %q was created again", name)
 		}
-		return s.refuse(protocol.UnknownSubscription, "subscription %q was created again", name)
+		return s.refuse(protocol.UnknownSubscription, "queue %q was created again", name)
 	case Schema:
 		return s.refuse(protocol.Fenced, "the schema of %s was changed", name)
 	case Schedule:

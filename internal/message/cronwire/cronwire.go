@@ -117,7 +117,7 @@ func (m *Spec) Check() error {
 	case m.Missed > MissedSkip:
 		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("unknown policy %d for missed occurrences", m.Missed)}
 	case m.Lane >= protocol.Lanes:
-		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("unknown lane %d", m.Lane)}
+		return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("unknown priority %d", m.Lane)}
 	case !m.HasKey && m.Key != "", !m.HasValue && m.Value != "":
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "a key or value is given but marked as absent"}
 	}

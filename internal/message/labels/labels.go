@@ -36,10 +36,10 @@ func (s Set) size() (n int) {
 // Errors: protocol.BadRequest, TooLarge.
 func (s Set) Check() error {
 	if len(s) > MaxLabels {
-		return tooLarge("number of a subscription's labels", len(s), MaxLabels)
+		return tooLarge("number of a queue's labels", len(s), MaxLabels)
 	}
 	if n := s.size(); n > MaxBytes {
-		return tooLarge("bytes of a subscription's labels", n, MaxBytes)
+		return tooLarge("bytes of a queue's labels", n, MaxBytes)
 	}
 	for name, value := range s {
 		if len(name) > MaxName {
@@ -193,7 +193,7 @@ func (t Table) With(key Key, remove []string, set Set) (Table, error) {
 		size += Set(s).size()
 	}
 	if size > MaxTopicBytes {
-		return nil, tooLarge("bytes of the labels of a topic's subscriptions", size, MaxTopicBytes)
+		return nil, tooLarge("bytes of the labels of a topic's queues", size, MaxTopicBytes)
 	}
 	if next == nil {
 		next = Table{}

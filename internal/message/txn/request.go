@@ -202,7 +202,7 @@ func (m *Request) Decode(source string, src []byte) (records uint64, err error) 
 func (in *Input) check() error {
 	switch {
 	case in.Name == "" && (len(in.Acks) > 0 || in.Epoch != 0):
-		return badRequest("the input of a transaction names no subscription or group")
+		return badRequest("the input of a transaction names no queue or group")
 	case in.Name == "":
 		return nil
 	case (len(in.Acks) > 0) == (in.Epoch != 0):

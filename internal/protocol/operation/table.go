@@ -59,7 +59,7 @@ var Table = []Row{
 	{0x5C, "SUBSCRIPTION_PURGE", Service, 0b01, Read, Write, Topic, DeleteGroup, Destroys, EachPartition, Never, 2, "key topic, SubscriptionPurge", "CleanupReply with partition, status and records, when it is durable"},
 	{0x5D, "SUBSCRIPTION_LABEL", Service, 0, Read, None, Topic, CreateGroup, Changes, Local, Always, 0, "key topic, LabelChange", ""},
 	{0x5E, "SUBSCRIPTION_LABELS", Service, 0, Session, None, OpenTopic, NoName, Unaudited, Refreshed, Always, 0, "key topic, SubscriptionName", "LabelsReply"},
-	{0x5F, "DEAD_LETTER_LIST", Service, 0, Read, None, Topic, DescribeGroup, Unaudited, OnePartition, Always, 2, "key topic, Peek of the subscription dead-letters", "PeekReply with only the offsets of the unsettled letters"},
+	{0x5F, "DEAD_LETTER_LIST", Service, 0, Read, None, Topic, DescribeGroup, Unaudited, OnePartition, Always, 2, "key topic, Peek of the queue dead-letters", "PeekReply with only the offsets of the unsettled letters"},
 	{0x60, "SCHEDULE_CANCEL", Service, 0b11, Write, None, Topic, NoName, Destroys, OnePartition, Never, 0, "key topic, ScheduleTicket", "ScheduleReply"},
 	{0x61, "SCHEDULE_LIST", Service, 0, Describe, None, Topic, NoName, Unaudited, OnePartition, Always, 0, "key topic, ScheduleList", "ScheduleListReply"},
 	{0x62, "SCHEDULE_FIRE_NOW", Service, 0, Write, None, Topic, NoName, Unaudited, OnePartition, Never, 0, "key topic, ScheduleTicket", "ScheduleReply"},

@@ -207,7 +207,7 @@ func describe(findings []finding) string {
 			out = fmt.Appendf(out, "  lost    topic %s, partition %d: any messages from offset %d on; where the log ended is not known\n", f.Topic, *f.Partition, f.To)
 		}
 		if f.StateLost {
-			out = fmt.Appendf(out, "  lost    topic %s, partition %d: the group offsets, subscriptions, acknowledgements, schedules, pending transactions, "+
+			out = fmt.Appendf(out, "  lost    topic %s, partition %d: the group offsets, queues, acknowledgements, schedules, pending transactions, "+
 				"producer sequences and message IDs that only this checkpoint holds; messages may be delivered or stored again\n", f.Topic, *f.Partition)
 		}
 		label := "repair"
@@ -218,7 +218,7 @@ func describe(findings []finding) string {
 		records = records || f.To != 0 || f.SkipTo != 0
 	}
 	if records {
-		out = append(out, "Subscriptions, delayed messages, commits and acknowledgements that were stored in the lost parts are lost too; some messages may be delivered again.\n"...)
+		out = append(out, "Queues, delayed messages, commits and acknowledgements that were stored in the lost parts are lost too; some messages may be delivered again.\n"...)
 	}
 	return string(out)
 }

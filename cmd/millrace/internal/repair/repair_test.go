@@ -394,5 +394,5 @@ func TestRepairNamesTheStateThatIsLostBesideMessages(t *testing.T) {
 	text := describe(planOf(t, f.disk(t)).findings)
 	require.Contains(t, text, "2 partitions unless the directories of further ones are lost too")
 	require.Contains(t, text, "their denies may no longer cover it")
-	require.Contains(t, text, "Subscriptions, delayed messages")
+	require.Contains(t, text, "Queues, delayed messages")
 }

@@ -125,7 +125,7 @@ func deadLetters(t *testing.T, b *browser, c *client.Client) {
 	b.seeNo("main button", "Redrive")
 	b.screenshots("trace-redriven")
 	b.click(".timeline a", "payments/1@4")
-	b.see(".timeline li", "only for subscription charge")
+	b.see(".timeline li", "only for queue charge")
 }
 
 func delayedAndSearch(t *testing.T, b *browser, c *client.Client) {
