@@ -27,26 +27,15 @@ var (
 	revision = "unknown"
 )
 
-const usage = `millrace-gateway lets unmodified clients of other brokers use millrace.
-
-usage: millrace-gateway [--addr BROKER] [--kafka ADDRESS] [--sqs ADDRESS] [flags]
-                                        serve at least one of the two protocols
-       millrace-gateway dev [flags]     run a broker and its console in the same process
-       millrace-gateway backup | cluster backup | restore | topics restore | backups ...
-                                        these commands of millrace, with stores in S3
-       millrace-gateway --version
-
-flags:
-`
-
 func main() {
 	version = cmp.Or(version, buildversion.Read())
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends the process
-	if isBackupCommand(os.Args[1:]) {
-		os.Exit(int(runBackupCommand(ctx, os.Args[1:])))
+	args := helpAsFlag(os.Args[1:])
+	if isBackupCommand(args) {
+		os.Exit(int(runBackupCommand(ctx, args)))
 	}
-	err := run(ctx, os.Args[1:])
+	err := run(ctx, args)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "millrace-gateway:", safetext.Escape(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
@@ -61,9 +50,9 @@ func run(ctx context.Context, args []string) error {
 	fs := flag.NewFlagSet("millrace-gateway", flag.ContinueOnError)
 	fs.SetOutput(io.Discard)
 	g := newGateway(fs, command == "dev")
-	start := g.serve
+	start, help := g.serve, serveHelp
 	if command == "dev" {
-		start = devFlags(fs, g)
+		start, help = devFlags(fs, g), devHelp
 	} else {
 		g.brokerFlags(fs)
 	}
@@ -73,8 +62,8 @@ func run(ctx context.Context, args []string) error {
 	printVersion := fs.Bool("version", false, "print the version")
 
 	switch err := fs.Parse(args); {
-	case errors.Is(err, flag.ErrHelp) || command == "help":
-		return printHelp(fs)
+	case errors.Is(err, flag.ErrHelp):
+		return help.print(os.Stdout, fs)
 	case err != nil:
 		return cli.Usagef("%s; see --help", explain(fs, err))
 	case *printVersion || command == "version":
@@ -107,17 +96,4 @@ func explain(fs *flag.FlagSet, err error) string {
 	var names []string
 	fs.VisitAll(func(f *flag.Flag) { names = append(names, f.Name) })
 	return "unknown flag --" + name + cli.Suggestion(name, names, "--")
-}
-
-func printHelp(fs *flag.FlagSet) error {
-	table := cli.NewTextTable()
-	fs.VisitAll(func(f *flag.Flag) {
-		argument, text := flag.UnquoteUsage(f)
-		if f.DefValue != "" && f.DefValue != "false" {
-			text += " (default " + f.DefValue + ")"
-		}
-		table.Add([]string{"  --" + f.Name + " " + argument, text})
-	})
-	_, err := fmt.Print(usage, table)
-	return err
 }

@@ -22,7 +22,6 @@ func TestGatewayReferenceIsCurrent(t *testing.T) {
 	t.Parallel()
 	serve := flagRows(t, "--help")
 	dev := flagRows(t, "dev", "--help")
-	synopsis := strings.Split(usage, "\n\n")[1]
 	const header = "| flag | meaning |\n|---|---|\n"
 
 	page := "# Gateway flags and metrics\n\n" + cli.GeneratedNote +
