@@ -13,9 +13,6 @@ IMAGES      ?= 100000
 TIMES       ?= 15
 SEED        ?= 1
 BENCHTIME   ?= 1s
-REPEAT      ?= 3
-SCALE       ?= 1
-TOOLS       ?= pprof perf strace
 FAULTS      ?= 1000
 CLUSTERS    ?= 5
 KILLS       ?= 40
@@ -28,8 +25,6 @@ CPU         ?= 1
 VERSION     ?= 0.6.0-dev
 CACHE       ?= yes
 REVISION    ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
-BENCHMARKS  ?= docs/operations/benchmarks.md
-COSTS       ?= docs/reference/costs.md
 LDFLAGS     := -X main.version=$(VERSION) -X main.revision=$(REVISION)
 
 # One set of build settings, so that the binary, the tests and the linters share the build cache.
@@ -37,7 +32,7 @@ export CGO_ENABLED := 0
 export GOFLAGS     += -trimpath
 
 .DEFAULT_GOAL := help
-.PHONY: release release-test clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus overload models torture powercuts peers peers-headline peers-scenarios profiles peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean kafka-proof kafka-bench
+.PHONY: release release-test clients-test watermill-test build-broker dev cluster-proof cluster-trials checker-test deploy-test api-test examples-test console-test tools soak stress compat deb corpus overload models torture powercuts peers-build peers-test help build run test race fmt vet lint fuzz house bench figures check generate clean kafka-proof
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z][a-z-]*:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -328,108 +323,28 @@ check: fmt vet lint test race compat ## All of fmt, vet, lint, test, race and co
 figures: build-broker ## Measure millrace alone, and the limits of this machine (a few minutes, a quiet machine)
 	bench/figures.sh
 
+.PHONY: benchmarks bench-against bench-docs bench-tools bin/peers
+
 # bench/peers is a module of its own: the clients of other brokers are no dependencies of this one.
-peers-build: build ## Build bin/peers, which compares brokers, with nats-server and nsqd
-	cd bench/peers && $(GO) build -o ../../bin/ . tool
-
-# Brokers whose results differ by less than the machine's noise get three times the repeats.
-peers: peers-build ## Run the same workloads on millrace and the installed brokers, and update docs/operations/benchmarks.md (an hour, a quiet machine)
-	rm -f bench/receipts/peers.jsonl
-	bin/peers run -repeat $(REPEAT) -out bench/receipts/peers.jsonl
-	bin/peers run -repeat $$((2 * $(REPEAT))) -out bench/receipts/peers.jsonl -items publish,stream,latency,connections -peers 'millrace,millrace unflushed,null,null flushed,hermitmq'
-	bin/peers report bench/receipts/peers.jsonl
-	bin/peers docs
-
-peers-headline: peers-build ## Compare one node with Redis and HermitMQ, and update docs/operations/benchmarks.md (five minutes, a quiet machine)
-	rm -f bench/receipts/peers.jsonl
-	bin/peers run -rows headline -turns 7 -out bench/receipts/peers.jsonl
-	bin/peers report bench/receipts/peers.jsonl
-	bin/peers docs
-	bin/peers insert $(COSTS) bulk bench/tables.sh bulk
-
-peers-scenarios: peers-build ## Measure slow handlers and delayed links, and update the costs page (a quiet machine)
-	rm -f bench/receipts/scenarios.jsonl
-	bin/peers run -rows scenarios -repeat $(REPEAT) -out bench/receipts/scenarios.jsonl
-	bin/peers report bench/receipts/scenarios.jsonl
-	bin/peers docs
-
-# Each measures one table of the manual, whose name is the first argument.
-scale_table = bin/peers insert $(COSTS) $(1) bin/peers scale -scale $(SCALE) $(2) $(1)
-define rows_table
-rm -f bench/receipts/$(1).jsonl
-bin/peers run -rows $(1) -turns 5 -scale $(SCALE) -out bench/receipts/$(1).jsonl
-bin/peers report bench/receipts/$(1).jsonl
-bin/peers docs
-endef
-
-.PHONY: cluster-figures idle-figures http-figures sqs-figures scale-figures
-http-figures: peers-build ## Compare the HTTP API with an empty handler and Redis, and update the costs page (half a minute, a quiet machine)
-	$(call rows_table,http)
-	$(call scale_table,http-idle)
-
-.PHONY: client-figures
-CLIENT_BENCH := bin/client-bench
-$(CLIENT_BENCH)/.installed: bench/clients/requirements.txt bench/clients/package-lock.json
-	$(PYTHON_TOOLS)/python3 -m venv --clear $(CLIENT_BENCH)
-	$(CLIENT_BENCH)/bin/pip install -q --disable-pip-version-check -r bench/clients/requirements.txt
-	npm ci --prefix bench/clients --ignore-scripts --no-audit --no-fund --loglevel error
-	touch $@
-
-client-figures: export PATH := $(CURDIR)/$(PYTHON_TOOLS):$(PATH)
-client-figures: build-broker $(CLIENT_BENCH)/.installed ## Compare the TypeScript and Python clients with BullMQ, dramatiq and Celery, and update the benchmarks page (five minutes; needs .ci/tools sdk and redis-server)
-	$(NODE_TOOLS)/tsc -p client/typescript/tsconfig.build.json
-	$(CLIENT_BENCH)/bin/python3 bench/clients/compare.py bin/millrace --page $(BENCHMARKS) $(CLIENT_BENCH_FLAGS)
-
-.PHONY: bench-docs bin/peers
 bin/peers:
 	cd bench/peers && $(GO) build -o ../../bin/ .
 
+peers-build: build bin/peers ## Build bin/peers, which compares brokers
+
+bench-tools benchmarks: export PATH := $(CURDIR)/bin/tools:$(CURDIR)/$(PYTHON_TOOLS):$(PATH)
+
+bench-tools: peers-build ## Install and build everything that make benchmarks needs
+	.ci/tools bench
+	$(NODE_TOOLS)/tsc -p client/typescript/tsconfig.build.json
+
+benchmarks: bench-tools ## Measure the published tables, and rewrite the README and the manual (20 minutes, a quiet machine; ROWS=LIST, FLAGS=...)
+	status=0; bin/peers run -rows '$(ROWS)' $(FLAGS) || status=$$?; bin/peers docs; exit $$status
+
+bench-against: peers-build ## Compare every row with the build in AGAINST (default: the last release; ROWS=LIST, FLAGS=...)
+	bin/peers run -rows '$(or $(ROWS),all)' -against '$(or $(AGAINST),bin/tools/.release)' $(FLAGS)
+
 bench-docs: bin/peers ## Rewrite the tables of the README and the manual from bench/receipts
 	bin/peers docs
-
-kafka-bench: build bin/peers ## Compare with Apache Kafka, and update the README and the benchmarks page (11 minutes, a quiet machine; ROWS=LIST, BUDGET=DURATION; needs .ci/tools kafka)
-	status=0; bin/peers kafka -rows '$(ROWS)' $(if $(BUDGET),-budget $(BUDGET)) || status=$$?; bin/peers docs; exit $$status
-
-sqs-figures: peers-build ## Compare SQS with the HTTP API, and update the costs page (half a minute, a quiet machine)
-	$(call rows_table,sqs)
-	$(call scale_table,sqs-idle)
-
-scale-figures: peers-build ## Measure large backlogs, catching up and 10,000 partitions, and update the costs page (ten minutes, ulimit -n 20000)
-	$(call scale_table,backlog,-dir /dev/shm)
-	$(call scale_table,catch-up)
-	$(call scale_table,cost,-dir /dev/shm)
-
-cluster-figures: peers-build ## Compare three nodes with NATS, and update the benchmarks page (five minutes, a quiet machine)
-	$(call rows_table,cluster)
-	bin/peers insert $(BENCHMARKS) failover bin/peers cluster -rows kill,freeze,transfer -trials 20 -limit 10s
-	bin/peers insert $(COSTS) acks bench/tables.sh acks
-	bin/peers insert $(COSTS) routing bench/tables.sh routing
-
-.PHONY: slow-disk-figures
-slow-disk-figures: peers-build ## Compare with Redis and NATS when each fsync takes 2 ms longer, and update the benchmarks page (two minutes, a quiet machine)
-	rm -f bench/receipts/slow-disk.jsonl
-	bin/peers run -fsync-delay 2ms -turns 5 -scale $(SCALE) -out bench/receipts/slow-disk.jsonl \
-	  -rows durable-1,durable-12,durable-120,durable-waiting,work-durable,cluster-1,cluster-120,cluster-waiting
-	bin/peers report bench/receipts/slow-disk.jsonl
-	bin/peers docs
-
-# The three measurements mostly wait, so they run at the same time.
-idle-figures: peers-build ## Measure idle workers and Kafka consumers, and update the costs page (three minutes, ulimit -n 20000)
-	rm -f bench/receipts/idle*.jsonl
-	$(call scale_table,kafka-idle) & pids=$$!; \
-	for row in idle idle-forwarded; do \
-	  bin/peers run -rows $$row -peers millrace -scale $(SCALE) -out bench/receipts/$$row.jsonl & pids+=" $$!"; \
-	done; \
-	status=0; for pid in $$pids; do wait $$pid || status=1; done; exit $$status
-	bin/peers report bench/receipts/idle*.jsonl
-	bin/peers docs
-
-profiles: peers-build ## Profile millrace under each of those workloads into bench/receipts (8 minutes; needs curl, perf and strace)
-	for tool in $(TOOLS); do \
-	  rm -f bench/receipts/profiles-$$tool.*; \
-	  bin/peers run -peers millrace -growths partitions -repeat 1 -out bench/receipts/profiles-$$tool.jsonl \
-	    -beside "exec bench/peers/profile.sh $$tool bench/receipts/profiles-$$tool.txt"; \
-	done
 
 peers-test: build ## Test bin/peers with small workloads on millrace alone
 	cd bench/peers && $(GO) test -count=1 -vet=off ./...

@@ -1,4 +1,4 @@
-"""Measures the TypeScript and Python clients beside BullMQ, dramatiq and Celery. make client-figures runs it."""
+"""Measures the TypeScript and Python clients beside BullMQ, dramatiq and Celery. make benchmarks runs it."""
 
 import argparse
 import contextlib
@@ -24,10 +24,8 @@ BLOCK = re.compile(r"(?s)(?<=<!-- clients: generated -->\n).*(?=<!-- clients: en
 Load = tuple[str, int]  # its name in the load scripts, and its concurrency
 TYPESCRIPT_LOADS = [
     ("enqueue", 1),
-    ("enqueue", 100),
     ("bulk", 1),
     ("work", 1),
-    ("work", 10),
     ("work", 100),
     ("result", 1),
 ]

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"os/signal"
 	"runtime"
 	"syscall"
 	"time"
@@ -16,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// With -fsync-delay this program runs a copy of itself under a seccomp filter, which every broker inherits. The kernel
+// For a table with fsyncDelay, this program runs a copy of itself under a seccomp filter, which every broker inherits. The kernel
 // holds each fsync and fdatasync until this process lets it continue; see seccomp_unotify(2). Unlike a preloaded
 // library, that also reaches static programs, and unlike a tracer it does not slow their signals.
 
@@ -45,18 +44,24 @@ type heldCall struct {
 }
 
 // rerunDelayed runs `peers run` with the arguments, and delays its flushes.
-func rerunDelayed(args []string, delay time.Duration, out io.Writer) error {
+func rerunDelayed(ctx context.Context, args []string, delay time.Duration, out io.Writer) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
 	c := exec.CommandContext(ctx, self, append([]string{"run"}, args...)...)
 	c.Env, c.Stdout, c.Stderr = append(os.Environ(), delayedEnv+"=1"), out, os.Stderr
 	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) }
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM} // it must get a terminal's interrupt only once
 	return holdFlushes(c, func(since time.Time) { sleepUntil(since.Add(delay)) })
+}
+
+// sleepUntil is more exact than time.Sleep, which can wake up a millisecond late.
+func sleepUntil(t time.Time) {
+	for d := time.Until(t); d > 0; d = time.Until(t) {
+		ts := unix.NsecToTimespec(int64(d))
+		_ = unix.Nanosleep(&ts, nil) // the loop handles an early wake-up
+	}
 }
 
 // holdFlushes runs c. Each flush by it or its descendants begins when wait returns, which gets the time of the call.
@@ -66,7 +71,7 @@ func holdFlushes(c *exec.Cmd, wait func(since time.Time)) error {
 		runtime.LockOSThread() // never unlocked: the filter cannot be removed from the thread
 		listener, err := filterFlushes()
 		if err != nil {
-			result <- fmt.Errorf("-fsync-delay needs seccomp notifications, as in Linux 5.19 or later: %w", err)
+			result <- fmt.Errorf("delaying fsync needs seccomp notifications, as in Linux 5.19 or later: %w", err)
 			return
 		}
 		ctx, stop := context.WithCancel(context.Background())

@@ -1,99 +1,139 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"os"
-	"os/signal"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
-	"syscall"
-	"time"
 
-	"github.com/millrace-mq/millrace/bench/peers/internal/kafkabench"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
 
-// runKafka measures rows beside Apache Kafka, and prints the tables and targets of the whole results file.
-func runKafka(args []string, out io.Writer) (err error) {
-	var names []string
-	for _, r := range kafkabench.Rows() {
-		names = append(names, r.Name)
+// javaVersions returns the versions of Kafka and Java, or an error if one is not installed.
+func javaVersions(jars string) ([]string, error) {
+	prefix := filepath.Join(jars, "kafka-clients-")
+	found, err := filepath.Glob(prefix + "*.jar")
+	if err != nil || len(found) == 0 {
+		return nil, fmt.Errorf("%s does not have Apache Kafka: run .ci/tools bench", jars)
 	}
-	o := kafkabench.Options{Log: out}
-	fs := flags("kafka")
-	rows := fs.String("rows", "", "measure only this comma-separated `LIST` of: "+strings.Join(names, ", "))
-	parent := fs.String("dir", os.TempDir(), "`DIR` for the brokers' data; the disk matters")
-	jars := fs.String("jars", "bin/tools/.kafka/kafka", "`DIR` of Apache Kafka's jars")
-	against := fs.String("against", "", "compare with the millrace and millrace-gateway in `DIR` instead of Kafka, and save nothing")
-	printOnly := fs.Bool("print", false, "print the saved results without measuring")
-	fs.StringVar(&o.File, "out", kafkaReceipt, "`FILE` of results, in which each measured row replaces its earlier result")
-	fs.IntVar(&o.Turns, "turns", 3, "`NUMBER` of measured turns of each side")
-	fs.DurationVar(&o.TurnTime, "turn", 700*time.Millisecond, "`DURATION` of a turn")
-	fs.DurationVar(&o.Budget, "budget", 11*time.Minute, "shorten Kafka's warm-ups so that the run takes at most about this `DURATION`")
-	if err := fs.Parse(args); err != nil {
-		return err
+	text, err := exec.Command("java", "--version").Output()
+	if err != nil {
+		return nil, fmt.Errorf("%w: run .ci/tools bench", err)
 	}
-	if fs.NArg() > 0 {
-		return fmt.Errorf("unexpected argument %q: select rows with -rows", fs.Arg(0))
-	}
-	if o.Turns < 1 || o.TurnTime < time.Millisecond {
-		return errors.New("-turns must be at least 1, and -turn at least 1ms")
-	}
-	if err := among(*rows, names); err != nil {
-		return err
-	}
-	o.Rows = slices.DeleteFunc(kafkabench.Rows(), func(r kafkabench.Row) bool { return !chosen(*rows, r.Name) })
-	if *against != "" {
-		if *printOnly {
-			return errors.New("-print cannot be used with -against, which saves no results")
-		}
-		return compareBuilds(o, *parent, *against)
-	}
-	if o.Jars, err = filepath.Abs(*jars); err != nil {
-		return err
-	}
-	if !*printOnly {
-		err = inTempDir(o, *parent, kafkabench.Run)
-	}
-	report, readErr := readKafkaReport(o.File)
-	if len(report) > 0 {
-		fmt.Fprintf(out, "\n%s\n%s", report.tables(), report.targets())
-	}
-	return cmp.Or(err, readErr)
+	kafka := strings.TrimSuffix(strings.TrimPrefix(found[0], prefix), ".jar")
+	return []string{"Kafka " + kafka, "Java " + string(regexp.MustCompile(`\d[\d.]*`).Find(text))}, nil
 }
 
-// compareBuilds prints the ratios of this build to the one in the directory other.
-func compareBuilds(o kafkabench.Options, parent, other string) (err error) {
-	if other, err = filepath.Abs(other); err != nil {
-		return err
+// javaArgs puts the tuning options of Kafka's start scripts before args.
+func javaArgs(jars string, args ...string) []string {
+	return append([]string{"-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35", "-cp", filepath.Join(jars, "*")}, args...)
+}
+
+func runJava(ctx context.Context, jars string, args ...string) (string, error) {
+	text, err := exec.CommandContext(ctx, "java", javaArgs(jars, args...)...).CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("java %s: %w: %.2000s", strings.Join(args, " "), err, text)
 	}
-	for _, name := range []string{"millrace", "millrace-gateway"} {
-		if _, err := os.Stat(filepath.Join(other, name)); err != nil {
-			return fmt.Errorf("-against: %w", err)
+	return string(text), nil
+}
+
+// kafkaSettings are the same on every node.
+var kafkaSettings = []string{
+	"controller.listener.names=CONTROLLER",
+	"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SSL:SSL,CONTROLLER:PLAINTEXT",
+	"ssl.keystore.type=PEM",
+	// The kernel sizes the socket buffers, as it does for millrace.
+	"socket.send.buffer.bytes=-1",
+	"socket.receive.buffer.bytes=-1",
+	"replica.socket.receive.buffer.bytes=-1",
+	// Groups are measured only on one node.
+	"offsets.topic.replication.factor=1",
+	"offsets.topic.num.partitions=1",
+	"share.coordinator.state.topic.replication.factor=1",
+	"share.coordinator.state.topic.min.isr=1",
+	// These shorten the waits between turns.
+	"auto.create.topics.enable=false",
+	"log.segment.delete.delay.ms=50",
+	"log.initial.task.delay.ms=100",
+	"group.initial.rebalance.delay.ms=0",
+	"group.share.min.heartbeat.interval.ms=1000",
+	"group.share.heartbeat.interval.ms=1000",
+	"replica.fetch.backoff.ms=50",
+}
+
+// startApacheKafka starts Kafka with its default heap. The first node is also the controller.
+func (r *run) startApacheKafka(ctx context.Context, nodes int) (*server, error) {
+	jars := filepath.Join(r.tools, ".kafka", "kafka")
+	versions, err := javaVersions(jars)
+	if err != nil {
+		return nil, err
+	}
+	return startServer(ctx, r.dir, func(ctx context.Context, s *server) error {
+		s.versions = versions
+		addrs, err := peer.FreeAddrs(1 + 2*nodes)
+		if err != nil {
+			return err
 		}
-	}
-	return inTempDir(o, parent, func(ctx context.Context, o kafkabench.Options) error {
-		pairs, err := kafkabench.Against(ctx, o, other)
-		fmt.Fprintf(o.Log, "\nRatios to %s: median (range).\n\n%s", other, pairTable(pairs))
-		return err
+		controller := addrs[0]
+		for i := range nodes {
+			s.kafka.addr = addrs[1+2*i]
+			s.kafkaTLS = endpoint{addrs[2+2*i], r.cert.client}
+			name, roles := fmt.Sprint("kafka", i), "broker"
+			listeners := "PLAINTEXT://" + s.kafka.addr + ",SSL://" + s.kafkaTLS.addr
+			if i == 0 {
+				roles += ",controller"
+				listeners += ",CONTROLLER://" + controller
+			}
+			settings := slices.Concat(kafkaSettings, []string{
+				fmt.Sprint("node.id=", i),
+				"process.roles=" + roles,
+				"listeners=" + listeners,
+				"controller.quorum.voters=0@" + controller,
+				"log.dirs=" + filepath.Join(s.dir, name, "data"),
+				"ssl.keystore.location=" + r.cert.file,
+				fmt.Sprint("min.insync.replicas=", nodes/2+1),
+			})
+			if err := s.launchKafka(ctx, jars, name, settings); err != nil {
+				return err
+			}
+		}
+		return s.awaitKafka(ctx)
 	})
 }
 
-// inTempDir calls measure with a new directory for data, and deletes that even after an interrupt.
-func inTempDir(o kafkabench.Options, parent string, measure func(context.Context, kafkabench.Options) error) (err error) {
-	if parent, err = filepath.Abs(parent); err != nil {
+func (s *server) launchKafka(ctx context.Context, jars, name string, settings []string) error {
+	file := filepath.Join(s.dir, name+".properties")
+	if err := os.WriteFile(file, []byte(strings.Join(settings, "\n")), 0o600); err != nil {
 		return err
 	}
-	if o.Dir, err = os.MkdirTemp(parent, "peers"); err != nil {
+	if _, err := runJava(ctx, jars, "-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool", "format", "-t", "AAAAAAAAAAAAAAAAAAAABw", "-c", file); err != nil {
 		return err
 	}
-	o.Prepare = (&session{dir: o.Dir}).warm
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	context.AfterFunc(ctx, stop) // a second signal skips the cleanup
-	return errors.Join(measure(ctx, o), os.RemoveAll(o.Dir))
+	// threadTimes would miss the time of a compiler thread that has ended.
+	pid, err := s.launch(name, "java", javaArgs(jars, "-Xms1g", "-Xmx1g", "-XX:-UseDynamicNumberOfCompilerThreads", "kafka.Kafka", file)...)
+	if err == nil {
+		s.brokers = append(s.brokers, pid)
+	}
+	return err
+}
+
+func (s *server) awaitKafka(ctx context.Context) error {
+	c, err := franz{endpoint: s.kafka}.open()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return s.retry(ctx, func() error {
+		metadata, err := kmsg.NewPtrMetadataRequest().RequestWith(ctx, c)
+		if err == nil && len(metadata.Brokers) < s.nodes() {
+			return fmt.Errorf("%d of Kafka's %d nodes are ready", len(metadata.Brokers), s.nodes())
+		}
+		return err
+	})
 }

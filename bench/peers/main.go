@@ -1,85 +1,120 @@
-// Command peers runs the same workloads on millrace and on comparable brokers, in one session, and reports their
-// results and costs.
+// Command peers measures millrace beside other brokers, and writes the tables of the manual.
 //
-//	peers run -out FILE [-rows LIST] [-items LIST] [-peers LIST] [-growths LIST] [-turns N] [-against PATH] [-repeat N] [-scale F] [-link D] [-node-link D] [-fsync-delay D] [-beside COMMAND]
-//	peers cluster [-rows LIST] [-peers LIST] [-trials N] [-duration D] [-link D] [-dir DIR]
-//	peers kafka [-rows LIST] [-out FILE] [-turns N] [-turn D] [-budget D] [-print] [-against DIR]
-//	peers docs
-//	peers scale [-dir DIR] [-scale F] TABLE
-//	peers report [-docs FILE] [-html FILE] FILE...
-//	peers insert FILE BLOCK COMMAND...
+//	peers run [flags]     measures rows, saves their results and prints their tables
+//	peers report [flags]  prints the tables and targets of the saved results
+//	peers docs [flags]    rewrites the tables of the README and the manual from the saved results
 //
-// The rows measure millrace with default options. `peers run -rows` takes the names of rows or of tables: headline (one
-// node), cluster, scenarios, idle-workers, http and sqs. Runs of single rows add up in one receipt. Both sides of a
-// row keep running and are loaded in turn for half a second. Its ratio is the median of the ratios within a turn.
+// A row is a load that runs on several sides. A side is a server and the client that drives it. The speed of a virtual
+// machine drifts within seconds, so all sides of a row keep running and are loaded in alternating turns. A ratio is
+// the median of the ratios within a round of turns.
 //
-// `peers cluster` measures the publish gap of a failover on three nodes of millrace and of NATS JetStream, and the cost
-// of idle partitions. `peers scale` measures large backlogs, many partitions and waiting clients on millrace alone.
-// `peers insert` copies the table that a command prints into a document. `peers kafka` compares the broker and the
-// gateway with Apache Kafka. `peers docs` rewrites the tables of the README and the manual from bench/receipts.
-//
-// Each broker is a separate process on loopback, with fresh data for each run. This program is the client, on the
-// same CPUs, and uses each broker's official Go library where there is one. Outside the rows, repeats are the
-// outermost loop, so that other load on the machine affects all brokers alike. Brokers that are not installed are
-// skipped with a note. `go build -o DIR tool` builds nats-server and nsqd; most distributions package redis-server,
-// beanstalkd and rabbitmq-server.
+// Run it from the root of the repository. docs/contributing/performance.md describes its use, and how to add a row.
 package main
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
-	"strconv"
-
-	"github.com/millrace-mq/millrace/bench/peers/null"
-	"github.com/millrace-mq/millrace/bench/peers/peer"
+	"os/signal"
+	"path/filepath"
+	"strings"
+	"syscall"
 )
 
 func main() {
-	if err := command(os.Args[1:], os.Stdout); err != nil && !errors.Is(err, flag.ErrHelp) {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal skips the cleanup
+	if err := command(ctx, os.Args[1:], os.Stdout); err != nil && !errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintln(os.Stderr, "peers:", err)
 		os.Exit(1)
 	}
 }
 
-var errUsage = errors.New("usage: peers run [flags] | peers cluster [flags] | peers kafka [flags] | peers docs | peers scale [flags] TABLE | peers report [flags] RECEIPT... | peers insert FILE BLOCK COMMAND...; see peers run -h and peers report -h")
+var errUsage = errors.New("usage: peers run|report|docs [flags]; see peers run -h")
 
-func command(args []string, out io.Writer) error {
+// options is the flags of a command.
+type options struct {
+	rows    string
+	results string
+	dir     string
+	tools   string
+	against string
+	turns   int
+	scale   float64
+}
+
+func command(ctx context.Context, args []string, out io.Writer) error {
 	if len(args) == 0 {
 		return errUsage
 	}
-	switch verb, args := args[0], args[1:]; {
-	case verb == "run":
-		return runAll(args, out)
-	case verb == "cluster":
-		return runCluster(args, out)
-	case verb == "kafka":
-		return runKafka(args, out)
-	case verb == "docs" && len(args) == 0:
-		return writeDocs(".")
-	case verb == "scale":
-		return runScale(args, out)
-	case verb == "-h", verb == "--help", verb == "help":
-		_, err := fmt.Fprintln(out, errUsage)
+	o, err := parseFlags(args[0], args[1:])
+	if err != nil {
 		return err
-	case verb == "report":
-		return reportAll(args, out)
-	case verb == "insert" && len(args) >= 3:
-		return insert(args[0], args[1], args[2:], out)
-	case verb == peer.EmptyArg && len(args) == 1:
-		return http.ListenAndServe(args[0], http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
-	case verb == peer.NullKafkaArg && len(args) == 2:
-		if partitions, err := strconv.Atoi(args[1]); err == nil {
-			return null.ServeKafka(args[0], partitions)
-		}
-	case verb == peer.NullArg && len(args) == 3:
-		return null.Serve(args[0], args[1], null.Mode(args[2]))
+	}
+	tables, err := selectTables(o.rows)
+	if err != nil {
+		return err
+	}
+	switch args[0] {
+	case "run":
+		return measureTables(ctx, o, tables, out)
+	case "report":
+		return printReport(out, o.results, tables)
+	case "docs":
+		return writePages(".", o.results)
 	}
 	return errUsage
 }
 
-// flags makes a set of flags that returns its errors.
-func flags(name string) *flag.FlagSet { return flag.NewFlagSet("peers "+name, flag.ContinueOnError) }
+func parseFlags(verb string, args []string) (o options, err error) {
+	fs := flag.NewFlagSet("peers "+verb, flag.ContinueOnError)
+	fs.StringVar(&o.results, "results", "bench/receipts", "`DIR` of results, in which each measured row replaces its earlier result")
+	if verb != "docs" {
+		fs.StringVar(&o.rows, "rows", "", "comma-separated `LIST` of tables and rows, or all; the default is the published tables:\n"+listOfRows())
+	}
+	if verb == "run" {
+		fs.StringVar(&o.dir, "dir", os.TempDir(), "`DIR` for the servers' data; the disk matters")
+		fs.StringVar(&o.tools, "tools", "bin/tools", "`DIR` that .ci/tools bench has filled")
+		fs.StringVar(&o.against, "against", "", "compare with the millrace and millrace-gateway in `DIR` instead of the peers, and save nothing")
+		fs.IntVar(&o.turns, "turns", 0, "`NUMBER` of measured turns of each side, instead of the table's")
+		fs.Float64Var(&o.scale, "scale", 1, "multiply the length of turns and warm-ups by `FACTOR`")
+	}
+	if err := fs.Parse(args); err != nil {
+		return o, err
+	}
+	if fs.NArg() > 0 {
+		return o, fmt.Errorf("unexpected argument %q: select rows with -rows", fs.Arg(0))
+	}
+	if verb != "run" {
+		return o, nil
+	}
+	if o.turns < 0 || !(o.scale > 0) {
+		return o, errors.New("-turns and -scale must be positive")
+	}
+	for _, path := range []*string{&o.dir, &o.tools, &o.against} {
+		if *path == "" {
+			continue
+		}
+		if *path, err = filepath.Abs(*path); err != nil { // servers have another working directory
+			return o, err
+		}
+	}
+	return o, nil
+}
+
+// args returns the flags of `peers run` that give these options.
+func (o options) args() []string {
+	return []string{"-rows", o.rows, "-results", o.results, "-dir", o.dir, "-tools", o.tools, "-against", o.against,
+		"-turns", fmt.Sprint(o.turns), "-scale", fmt.Sprint(o.scale)}
+}
+
+func listOfRows() string {
+	var lines []string
+	for _, t := range allTables() {
+		lines = append(lines, strings.TrimSpace(t.name+": "+strings.Join(t.rowNames(), ", ")))
+	}
+	return strings.Join(lines, "\n")
+}

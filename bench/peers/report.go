@@ -1,269 +1,76 @@
 package main
 
 import (
-	"bufio"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
-	"math"
-	"os"
 	"slices"
 	"strings"
-
-	"github.com/millrace-mq/millrace/bench/peers/peer"
 )
 
-// group is the repeats of one measurement, in the order of the receipt.
-type group []Result
-
-// report is what one or more receipts say.
-type report struct {
-	sitting  Sitting // the last one
-	groups   []group // successful measurements
-	failed   []Result
-	versions []string // of all sittings
-	small    bool     // a sitting was scaled down
+// measuredRow is a row with its result.
+type measuredRow struct {
+	row
+	result Result
 }
 
-func reportAll(args []string, out io.Writer) error {
-	fs := flags("report")
-	docs := fs.String("docs", "", "write the tables into `FILE`, between its markers; the targets are only printed")
-	page := fs.String("html", "", "write a page with charts to `FILE`")
-	if err := fs.Parse(args); err != nil {
-		return err
-	}
-	r := &report{}
-	for _, name := range fs.Args() {
-		if err := r.read(name); err != nil {
-			return fmt.Errorf("%s: %w", name, err)
+// report is rows that are formatted together. They have the same baseline.
+type report []measuredRow
+
+// readReport returns those rows of a table that have a result in dir.
+func readReport(dir string, t table) (rows report, err error) {
+	results, err := readResults(t.file(dir))
+	for _, r := range t.rows {
+		if i := slices.IndexFunc(results, func(result Result) bool { return result.Row == r.name }); i >= 0 {
+			rows = append(rows, measuredRow{r, results[i]})
 		}
 	}
-	if len(r.groups)+len(r.failed) == 0 {
-		return errors.New("no results: specify the files that peers run wrote")
-	}
-	if *page != "" {
-		if err := r.page(*page); err != nil {
-			return err
+	return rows, err
+}
+
+type metric func(Turn) float64
+
+func loadRate(t Turn) float64    { return t.Load.Rate }
+func loadCPU(t Turn) float64     { return t.Load.CPU }
+func readRate(t Turn) float64    { return t.Read.Rate }
+func readCPU(t Turn) float64     { return t.Read.CPU }
+func storedBytes(t Turn) float64 { return t.Stored }
+func gapMillis(t Turn) float64   { return 1000 * t.Gap.Seconds() }
+func brokerMiB(t Turn) float64   { return float64(t.BrokerPeak) / (1 << 20) }
+func gatewayMiB(t Turn) float64  { return float64(t.GatewayPeak) / (1 << 20) }
+
+// values returns a metric in each turn of a side, and nothing if it was not measured there.
+func (m measuredRow) values(of metric, side string) (values []float64) {
+	for _, t := range m.result.Turns[side] {
+		if v := of(t); v > 0 {
+			values = append(values, v)
 		}
 	}
-	r.print(out)
-	if *docs == "" {
-		return nil
-	}
-	for _, b := range r.blocks() {
-		if err := b.writeTo(*docs); err != nil {
-			return err
-		}
-	}
-	return nil
+	return values
 }
 
-// blocks returns the tables that have results.
-func (r *report) blocks() (list []block) {
-	for _, t := range tables {
-		list = append(list, block{t.name, r.table(t)})
+// ratios returns the ratio of two sides in each round.
+func (m measuredRow) ratios(of metric, side, baseline string) (ratios []float64) {
+	ours, theirs := m.values(of, side), m.values(of, baseline)
+	for i := range min(len(ours), len(theirs)) {
+		ratios = append(ratios, ours[i]/theirs[i])
 	}
-	if r.sitting.FsyncDelay > 0 {
-		for i := range list {
-			list[i].name += "-slow-disk"
-		}
-	}
-	return slices.DeleteFunc(list, func(b block) bool { return b.text == "" })
+	return ratios
 }
 
-// print prints the tables and the targets.
-func (r *report) print(w io.Writer) {
-	blocks := r.blocks()
-	if len(blocks) == 0 && !r.hasTuned() {
-		r.warnings(w)
-	}
-	for _, b := range blocks {
-		fmt.Fprintln(w, b.text)
-	}
-	fmt.Fprint(w, r.tuned(), r.disturbances())
-	if r.sitting.FsyncDelay == 0 { // the targets are for the undelayed disk
-		r.targets(w)
-	}
-}
+func (m measuredRow) unsteady() bool { return m.result.WarmUp != nil && !m.result.WarmUp.Steady }
 
-func (r *report) read(name string) error {
-	f, err := os.Open(name)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	lines := bufio.NewScanner(f)
-	lines.Buffer(nil, 1<<20)
-	for lines.Scan() {
-		var head Sitting
-		if err := json.Unmarshal(lines.Bytes(), &head); err != nil {
-			return err
-		}
-		if head.Schema != 0 {
-			if err := r.sitting.admits(&head); err != nil {
-				return err
-			}
-			r.sitting, r.small = head, head.Scale > 0 && head.Scale < 1
-			r.versions = slices.Compact(slices.Sorted(slices.Values(append(r.versions, head.Versions...))))
-			continue
-		}
-		var one Result
-		if err := json.Unmarshal(lines.Bytes(), &one); err != nil {
-			return err
-		}
-		r.add(one)
-	}
-	return lines.Err()
-}
-
-func (r *report) add(one Result) {
-	if one.Error != "" {
-		r.failed = append(r.failed, one)
-		return
-	}
-	i := slices.IndexFunc(r.groups, func(g group) bool { return g[0].condition() == one.condition() })
-	if i < 0 {
-		r.groups = append(r.groups, nil)
-		i = len(r.groups) - 1
-	}
-	r.groups[i] = append(r.groups[i], one)
-}
-
-// doubts returns the caveats to print before the figures.
-func (r *report) doubts() (list []string) {
-	if r.sitting.Beside != "" {
-		list = append(list, "This command ran during each measurement and slowed it: "+r.sitting.Beside)
-	}
-	if r.sitting.Link > 0 {
-		list = append(list, fmt.Sprintf("A proxy added a round trip of %v to every client's connection.", r.sitting.Link))
-	}
-	if r.sitting.FsyncDelay > 0 {
-		list = append(list, fmt.Sprintf("Every fsync and fdatasync was delayed by %v.", r.sitting.FsyncDelay))
-	}
-	return list
-}
-
-// disturbances warns the user if the machine was busy.
-func (r *report) disturbances() string {
-	all, disturbed := 0, 0
-	for _, g := range r.groups {
-		for _, one := range g {
-			all++
-			if one.Figure == 0 && one.OtherCPU > max(one.BrokerCPU+one.ClientCPU, 0.05) { // it is counted in steps of 10 ms
-				disturbed++
-			}
-		}
-	}
-	if disturbed == 0 {
-		return ""
-	}
-	return fmt.Sprintf("In %d of %d measurements, other processes used more CPU time than broker and client together.\n\n", disturbed, all)
-}
-
-// versionsOf returns the versions of millrace and of the peers that have results in groups.
-func (r *report) versionsOf(groups []group) []string {
-	return slices.DeleteFunc(slices.Clone(r.versions), func(version string) bool {
-		name, _, _ := strings.Cut(version, " ")
-		return name != "millrace" && !slices.ContainsFunc(groups, func(g group) bool { return g != nil && strings.Contains(g[0].Peer, name) })
-	})
-}
-
-// peers are those that have results.
-func (r *report) peers() []peer.Maker {
-	return slices.DeleteFunc(slices.Clone(peer.All), func(m peer.Maker) bool {
-		return !slices.ContainsFunc(r.groups, func(g group) bool { return g[0].Peer == m.Name })
-	})
-}
-
-// condition is what the repeats of a measurement have in common.
-func (r Result) condition() string {
-	return fmt.Sprint(r.Row, "/", r.Item, r.Level, r.Size, r.Consumers, r.Of, r.Amount, r.Partitions, r.Cluster, r.RoundTrip, "/", r.Peer)
-}
-
-// find returns a peer's successful repeats, or nil.
-func (r *report) find(item Item, level peer.Level, size, consumers int, name string) group {
-	for _, g := range r.groups {
-		if f := g[0]; f.Row == "" && f.Item == item && f.Level == level && f.Size == size && f.Consumers == consumers && f.Peer == name {
-			return g
-		}
-	}
-	return nil
-}
-
-// against returns the median of the per-repeat ratios of g to o. Background load varies more between repeats than
-// within one.
-func (g group) against(o group, of measure) float64 { return middleOf(g.ratios(o, of)) }
-
-func (g group) ratios(o group, of measure) (list []float64) {
-	left := slices.Clone(o)
-	for i := range g {
-		k := slices.IndexFunc(left, func(r Result) bool { return r.Repeat == g[i].Repeat })
-		if k < 0 {
-			continue
-		}
-		list = append(list, of(&g[i])/of(&left[k]))
-		left = slices.Delete(left, k, k+1)
-	}
-	return list
-}
-
-// measure extracts a metric from a result.
-type measure func(*Result) float64
-
-func rate(r *Result) float64 { return r.Rate }
-func p50(r *Result) float64  { return r.LatencyUS.P50 }
-func p99(r *Result) float64  { return r.LatencyUS.P99 }
-func p999(r *Result) float64 { return r.LatencyUS.P999 }
-
-// cpu returns the broker's CPU seconds per million messages.
-func cpu(r *Result) float64 { return r.BrokerCPU / float64(max(r.Messages, 1)) * 1e6 }
-
-// clientCPU returns the load generator's CPU seconds per million messages.
-func clientCPU(r *Result) float64 { return r.ClientCPU / float64(max(r.Messages, 1)) * 1e6 }
-
-// cpuByte returns the broker's CPU seconds per gigabyte of messages.
-func cpuByte(r *Result) float64 { return r.BrokerCPU / float64(max(r.Messages*r.Size, 1)) * 1e9 }
-
-func peak(r *Result) float64 { return float64(r.Peak) / (1 << 20) }
-
-// spread returns the minimum, median and maximum of a metric.
-func (g group) spread(m measure) (low, middle, high float64) {
-	values := make([]float64, len(g))
-	for i := range g {
-		values[i] = m(&g[i])
-	}
-	middle = middleOf(values)
-	return values[0], middle, values[len(values)-1]
-}
-
-// middleOf sorts values and returns their median, or 0 if there are none.
-func middleOf(values []float64) float64 {
-	n := len(values)
-	if n == 0 {
+// median returns 0 for no values.
+func median(values []float64) float64 {
+	if len(values) == 0 {
 		return 0
 	}
-	slices.Sort(values)
-	return (values[(n-1)/2] + values[n/2]) / 2
+	sorted := slices.Sorted(slices.Values(values))
+	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }
 
-func (g group) middle(m measure) float64 {
-	_, v, _ := g.spread(m)
-	return v
-}
-
-func (g group) text(m measure, form func(float64) string) string {
-	low, middle, high := g.spread(m)
-	if len(g) == 1 {
-		return "**" + form(middle) + "**"
-	}
-	return fmt.Sprintf("**%s** (%s–%s of %d)", form(middle), form(low), form(high), len(g))
-}
-
-// figure writes three digits.
+// figure formats a value with about three digits, and 0 as not measured.
 func figure(v float64) string {
 	switch {
-	case math.IsInf(v, 1): // a ratio to a baseline without a process
+	case v == 0:
 		return "–"
 	case v >= 1e6:
 		return figure(v/1e6) + " M"
@@ -277,13 +84,240 @@ func figure(v float64) string {
 	return fmt.Sprintf("%.2f", v)
 }
 
-// micros writes microseconds with the unit that suits them.
-func micros(v float64) string {
-	switch {
-	case v >= 1e6:
-		return figure(v/1e6) + " s"
-	case v >= 1e3:
-		return figure(v/1e3) + " ms"
+func spread(values []float64) string {
+	if len(values) < 2 {
+		return ""
 	}
-	return fmt.Sprintf("%.0f µs", v)
+	return " (" + figure(slices.Min(values)) + "–" + figure(slices.Max(values)) + ")"
+}
+
+// markdown formats a table whose first line is the header.
+func markdown(lines [][]string) string {
+	var w strings.Builder
+	for i, cells := range lines {
+		w.WriteString("| " + strings.Join(cells, " | ") + " |\n")
+		if i == 0 {
+			w.WriteString(strings.Repeat("|---", len(cells)) + "|\n")
+		}
+	}
+	return w.String()
+}
+
+// columns returns one side for each title, with the baseline first.
+func (r report) columns() (columns []side) {
+	bySize := slices.Clone(r) // the row with the most sides decides their order
+	slices.SortStableFunc(bySize, func(a, b measuredRow) int { return len(b.sides) - len(a.sides) })
+	for _, m := range bySize {
+		for _, s := range m.sides {
+			if !slices.ContainsFunc(columns, func(c side) bool { return c.title == s.title }) {
+				columns = append(columns, s)
+			}
+		}
+	}
+	return columns
+}
+
+// sideOf returns the name of the row's side in a column, or "" if it has none.
+func (m measuredRow) sideOf(column side) string {
+	if i := slices.IndexFunc(m.sides, func(s side) bool { return s.title == column.title }); i >= 0 {
+		return m.sides[i].name
+	}
+	return ""
+}
+
+// table returns the full form of the report: origin, figures and notes.
+func (r report) table() string {
+	var w strings.Builder
+	for _, origin := range r.origins() {
+		w.WriteString(origin + "\n\n")
+	}
+	if r[0].load.fault != nil {
+		return w.String() + r.gaps()
+	}
+	w.WriteString(r.rates(true))
+	if notes := slices.Concat(r.stored(), r.memory(1), r.memory(3)); len(notes) > 0 {
+		w.WriteString("\n- " + strings.Join(notes, "\n- ") + "\n")
+	}
+	return w.String()
+}
+
+// origins returns a line for each build and machine from which the rows come.
+func (r report) origins() (lines []string) {
+	var merged []Result
+	for _, m := range r {
+		i := slices.IndexFunc(merged, func(other Result) bool {
+			return other.Machine == m.result.Machine && other.Versions[0] == m.result.Versions[0] && other.TurnTime == m.result.TurnTime
+		})
+		if i < 0 {
+			i = len(merged)
+			merged = append(merged, m.result)
+			merged[i].Versions = nil
+		}
+		merged[i].addVersions(m.result.Versions)
+	}
+	for _, result := range merged {
+		line := result.origin()
+		if result.TurnTime > 0 {
+			line += fmt.Sprintf(" Turns of %v.", result.TurnTime)
+		}
+		lines = append(lines, line)
+	}
+	return lines
+}
+
+// rates returns the baseline's rates and the ratios to it. In detail, it has their ranges and the CPU time.
+func (r report) rates(detail bool) string {
+	columns := r.columns()
+	header := []string{"load", columns[0].title + ", msg/s"}
+	for _, c := range columns[1:] {
+		header = append(header, c.title)
+	}
+	if detail {
+		header = append(header, "server CPU of each, µs/msg")
+	}
+	lines, footnote := [][]string{header}, ""
+	for _, m := range r {
+		lines = append(lines, m.rateCells(m.text, columns, loadRate, loadCPU, detail))
+		if m.readText != "" {
+			lines = append(lines, m.rateCells(m.readText, columns, readRate, readCPU, detail))
+		}
+		if m.unsteady() {
+			footnote = "\n† Kafka was not yet steady, so it can be faster than shown.\n"
+		}
+	}
+	return markdown(lines) + footnote
+}
+
+func (m measuredRow) rateCells(text string, columns []side, rate, cpu metric, detail bool) []string {
+	if m.unsteady() {
+		text += "†"
+	}
+	baseline := m.sides[0].name
+	cells := []string{text, figure(median(m.values(rate, baseline)))}
+	for _, c := range columns[1:] {
+		ratios := m.ratios(rate, m.sideOf(c), baseline)
+		ratio := median(ratios)
+		cell := figure(ratio)
+		ours := c.ours && ratio > 0
+		if ours {
+			cell = "**" + cell + "**"
+		}
+		if detail {
+			cell += spread(ratios)
+		}
+		if ours && ratio < 1 {
+			cell += ", slower"
+		}
+		cells = append(cells, cell)
+	}
+	if !detail {
+		return cells
+	}
+	var costs []string
+	for _, c := range columns {
+		costs = append(costs, figure(median(m.values(cpu, m.sideOf(c)))))
+	}
+	return append(cells, strings.Join(costs, ", "))
+}
+
+func (r report) gaps() string {
+	columns := r.columns()
+	header := []string{"fault"}
+	for _, c := range columns {
+		header = append(header, c.title+", gap in ms")
+	}
+	lines := [][]string{header}
+	for _, m := range r {
+		cells := []string{m.text}
+		for _, c := range columns {
+			gaps := m.values(gapMillis, m.sideOf(c))
+			cells = append(cells, figure(median(gaps))+spread(gaps))
+		}
+		lines = append(lines, cells)
+	}
+	return markdown(lines)
+}
+
+func (r report) stored() (notes []string) {
+	for _, m := range r {
+		var sizes []string
+		for _, s := range m.sides {
+			if size := median(m.values(storedBytes, s.name)); size > 0 {
+				sizes = append(sizes, s.title+" "+figure(size))
+			}
+		}
+		if len(sizes) > 0 {
+			notes = append(notes, fmt.Sprintf("Bytes stored per message, %s: %s.", m.text, strings.Join(sizes, ", ")))
+		}
+	}
+	return notes
+}
+
+// peaks returns the programs in the rows with a number of nodes, and their highest resident memory in MiB.
+func (r report) peaks(nodes int) (programs []string, peaks map[string]float64) {
+	peaks = map[string]float64{}
+	note := func(program string, values []float64) {
+		if len(values) == 0 {
+			return
+		}
+		if !slices.Contains(programs, program) {
+			programs = append(programs, program)
+		}
+		peaks[program] = max(peaks[program], slices.Max(values))
+	}
+	for _, m := range r {
+		for _, s := range m.sides {
+			if m.nodes != nodes || s.program == "" {
+				continue
+			}
+			note(s.program, m.values(brokerMiB, s.name))
+			if s.ours {
+				note("the gateway", m.values(gatewayMiB, s.name))
+			}
+		}
+	}
+	return programs, peaks
+}
+
+// memory returns a sentence on the rows with a number of nodes, if there are any.
+func (r report) memory(nodes int) []string {
+	programs, peaks := r.peaks(nodes)
+	if len(programs) == 0 {
+		return nil
+	}
+	var sizes []string
+	for _, program := range programs {
+		sizes = append(sizes, fmt.Sprintf("%s %.0f MiB", program, peaks[program]))
+	}
+	return []string{fmt.Sprintf("Peak memory with %s: %s.", count(nodes, "node"), strings.Join(sizes, ", "))}
+}
+
+// brokerPeakTarget is the most MiB that a single broker should need in any row.
+const brokerPeakTarget = 100
+
+// targets returns, for contributors, which targets the results reach.
+func (r report) targets() string {
+	lines := [][]string{{"target", "result", "bound", "verdict"}}
+	verdicts := map[bool]string{true: "reached", false: "**missed**"}
+	for _, m := range r {
+		for _, t := range m.row.targets {
+			text, of := fmt.Sprintf("%s: %s to %s", m.name, t.side, t.baseline), metric(loadRate)
+			if t.reading {
+				text, of = text+", reading", readRate
+			}
+			if m.unsteady() {
+				text += " (not steady)"
+			}
+			ratio := median(m.ratios(of, t.side, t.baseline))
+			lines = append(lines, []string{text, figure(ratio), fmt.Sprint("≥ ", t.atLeast), verdicts[ratio >= t.atLeast]})
+		}
+	}
+	if _, peaks := r.peaks(1); peaks[theBroker] > 0 {
+		peak := peaks[theBroker]
+		lines = append(lines, []string{"the broker's peak on one node, MiB", figure(peak), fmt.Sprint("≤ ", brokerPeakTarget), verdicts[peak <= brokerPeakTarget]})
+	}
+	if len(lines) == 1 {
+		return ""
+	}
+	return markdown(lines)
 }

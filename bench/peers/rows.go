@@ -2,133 +2,222 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"slices"
-	"strings"
-
-	"github.com/millrace-mq/millrace/bench/peers/peer"
+	"time"
 )
 
-// measuredRow is a row with its successful results.
-type measuredRow struct {
-	row
-	own, other group // other is nil if the row has no baseline
+// allTables returns the tables in the order in which they are measured. Those that share a Kafka are adjacent.
+func allTables() []table {
+	const (
+		kafkaTurn = 800 * time.Millisecond
+		shortTurn = 500 * time.Millisecond
+	)
+	return []table{
+		{name: "kafka", rows: kafkaRows(), turns: 5, turnTime: kafkaTurn},
+		{name: "kafka-more", rows: moreKafkaRows(), turns: 5, turnTime: kafkaTurn, unpublished: true},
+		{name: "kafka-cluster", rows: kafkaClusterRows(), turns: 5, turnTime: kafkaTurn},
+		{name: "kafka-cluster-more", rows: moreKafkaClusterRows(), turns: 5, turnTime: kafkaTurn, unpublished: true},
+		{name: "machine", rows: machineRows(), turns: 5, turnTime: shortTurn},
+		{name: "redis", rows: redisRows(), turns: 5, turnTime: shortTurn},
+		{name: "nats", rows: natsRows(), turns: 5, turnTime: shortTurn},
+		{name: "slow-disk", rows: slowDiskRows(), turns: 5, turnTime: shortTurn, fsyncDelay: 2 * time.Millisecond},
+		{name: "failover", rows: failoverRows(), turns: 3},
+		{name: "options", rows: optionRows(), turns: 5, turnTime: shortTurn},
+		{name: "interfaces", rows: interfaceRows(), turns: 5, turnTime: shortTurn},
+		{name: "clients", print: (*run).printClients},
+		{name: "partitions", print: (*run).printPartitions},
+	}
 }
 
-// measured returns those of the rows of which every side was measured.
-func (r *report) measured(rows []row) (list []measuredRow) {
-	find := func(row string, s side) group {
-		if i := slices.IndexFunc(r.groups, func(g group) bool { return g[0].Row == row && g[0].side() == s }); i >= 0 {
-			return r.groups[i]
-		}
-		return nil
-	}
-	for _, row := range rows {
-		m := measuredRow{row, find(row.name, row.ours), find(row.name, row.theirs)}
-		if row.baseline == "" {
-			m.own = find("", row.ours)
-		}
-		if m.own != nil && (m.other != nil || row.baseline == "") {
-			list = append(list, m)
-		}
-	}
-	return list
+// readmeRows are the rows that the README shows. The row with the largest loss is added to them.
+var readmeRows = []string{"singles", "stream-1k", "cluster-singles", "cluster-stream-1k"}
+
+// The loads that several tables use.
+
+func singles() row {
+	return row{name: "singles", text: "single messages",
+		workload: workload{load: waiting, nodes: 1, partitions: 12, clients: 64, size: 100, batch: 1}}
 }
 
-func (m measuredRow) timed() bool { return m.own[0].LatencyUS != nil }
-
-func (m measuredRow) ratio() float64 { return m.own.against(m.other, m.measure()) }
-
-func ownFigure(r *Result) float64 { return r.Figure }
-
-func (m measuredRow) ratioText() string {
-	return ratioText(m.ratio(), m.timed() && m.ratio() > 1 || !m.timed() && m.ratio() < 1)
+func batches(partitions int) row {
+	return row{name: fmt.Sprint("batches-", partitions), text: "batches, " + count(partitions, "partition"),
+		workload: workload{load: waiting, nodes: 1, partitions: partitions, clients: 10, size: 100, batch: 100}}
 }
 
-func ratioText(ratio float64, slower bool) string {
-	if slower {
-		return "**" + figure(ratio) + "**, slower"
-	}
-	return "**" + figure(ratio) + "**"
+func stream() row {
+	return row{name: "stream-1k", text: "streaming 1 KiB", readText: "reading 1 KiB",
+		workload: workload{load: streaming, nodes: 1, partitions: 16, clients: 2, size: 1024, batch: 256}}
 }
 
-// result formats millrace's side. The ratio compares the bold latency.
-func (m measuredRow) result() string {
-	if !m.timed() {
-		return figure(m.own.middle(rate))
-	}
-	form := "p50 **%s**, p99 %s"
-	if m.ours.item == Latency {
-		form = "p50 %s, p99 **%s**"
-	}
-	text := fmt.Sprintf(form, micros(m.own.middle(p50)), micros(m.own.middle(p99)))
-	if m.own.lost() || m.other.lost() {
-		text += ", **some messages never arrived**"
-	}
-	return text
+func smallStream() row {
+	r := stream()
+	r.name, r.text, r.readText, r.size = "stream-100", "streaming 100 B", "", 100
+	return r
 }
 
-func (g group) lost() bool {
-	return slices.ContainsFunc(g, func(one Result) bool { return one.Lost > 0 })
+func lz4Stream() row {
+	r := stream()
+	r.name, r.lz4 = "lz4", true
+	r.text += ", LZ4"
+	r.readText += ", LZ4"
+	return r
 }
 
-// table returns the results of a table for users, or nothing if it has none.
-func (r *report) table(t table) string {
-	rows := r.measured(t.rows)
-	if len(rows) == 0 {
-		return ""
-	}
-	var w strings.Builder
-	var baselines []group
-	for _, m := range rows {
-		baselines = append(baselines, m.other)
-	}
-	r.origin(&w, baselines)
-	if rows[0].other == nil {
-		w.WriteString("| work | result |\n|---|---|\n")
-		for _, m := range rows {
-			fmt.Fprintf(&w, "| %s | %s %s |\n", m.text, m.own.text(ownFigure, func(v float64) string { return fmt.Sprintf("%.3g", v) }), figures[m.ours.item].unit)
-		}
-		return w.String()
-	}
-	w.WriteString("| load | millrace, msg/s | baseline | ratio |\n|---|---|---|---|\n")
-	memory := 0.0
-	for _, m := range rows {
-		ratio := m.ratioText()
-		if turns := m.own.ratios(m.other, m.measure()); len(turns) > 1 {
-			ratio += fmt.Sprintf(" (%.1f–%.1f)", slices.Min(turns), slices.Max(turns))
-		}
-		fmt.Fprintf(&w, "| %s | %s | %s | %s |\n", m.text, m.result(), m.baseline, ratio)
-		_, _, highest := m.own.spread(peak)
-		memory = max(memory, highest)
-	}
-	fmt.Fprintf(&w, "\nmillrace's peak memory: %.0f MiB.\n", memory)
-	return w.String()
+func workers() row {
+	return row{name: "workers", text: "four workers",
+		workload: workload{load: working, nodes: 1, partitions: 1, clients: 4, size: 100, batch: 1000}}
 }
 
-// targets prints, for contributors, which targets the results reach.
-func (r *report) targets(w io.Writer) {
-	header := "| row | result | target | |\n|---|---|---|---|\n"
-	for _, m := range r.measured(selected(allRows)) {
-		if m.target == 0 {
-			continue
-		}
-		value, atLeast, sound := m.own.middle(ownFigure), figures[m.ours.item].atLeast, true
-		if m.other != nil {
-			_, _, memory := m.own.spread(peak)
-			value, atLeast = m.ratio(), !m.timed()
-			sound = value > 0 && !m.own.lost() && (m.ours.cluster || m.ours.peer == peer.SQSGateway.Name || memory < peakLimit)
-		}
-		bound, reached := "≤", value <= m.target
-		if atLeast {
-			bound, reached = "≥", value >= m.target
-		}
-		fmt.Fprintf(w, "%s| %s | **%s** | %s %g | %s |\n", header, m.name, figure(value), bound, m.target, r.verdict(reached && sound, false))
-		header = ""
+// on returns the row for other sides than Kafka. The prefix keeps its name unique.
+func (r row) on(prefix string, sides ...side) row {
+	r.name, r.sides = prefix+"-"+r.name, sides
+	return r
+}
+
+// besideKafka returns the row for Kafka and millrace. Warm-up time that a row does not need passes to the next.
+func (r row) besideKafka(warmUp time.Duration) row {
+	r.sides, r.warmUp = []side{kafka, kafkaFsync, goClient, gateway}, warmUp
+	return r
+}
+
+// replicated returns the row for three nodes.
+func (r row) replicated() row {
+	r.name, r.text, r.readText, r.nodes = "cluster-"+r.name, "three nodes: "+r.text, "", 3
+	return r
+}
+
+// aim adds a target for the ratio of a side to the baseline. A second ratio applies to reading back.
+func (r row) aim(s side, ratios ...float64) row {
+	for i, ratio := range ratios {
+		r.targets = append(slices.Clip(r.targets), target{side: s.name, baseline: r.sides[0].name, reading: i == 1, atLeast: ratio})
 	}
-	fmt.Fprintln(w)
-	if r.hasTuned() {
-		r.claims(w)
-		r.bounds(w)
+	return r
+}
+
+// kafkaRows begins with small requests, because the JVM compiles a method after a number of calls.
+func kafkaRows() []row {
+	echo := row{name: "echo", text: "round trips",
+		workload: workload{load: echoing, nodes: 1, partitions: 12, clients: 1, size: 100, batch: 1}}
+	return []row{
+		singles().besideKafka(60*time.Second).aim(gateway, 1),
+		batches(12).besideKafka(15 * time.Second),
+		echo.besideKafka(25*time.Second).aim(gateway, 0.7),
+		stream().besideKafka(25*time.Second).aim(goClient, 1.4).aim(gateway, 0.85, 0.9),
+		lz4Stream().besideKafka(25*time.Second).aim(goClient, 1.1, 1.5).aim(gateway, 0.9, 0.9),
 	}
+}
+
+func kafkaClusterRows() []row {
+	return []row{
+		singles().replicated().besideKafka(150 * time.Second), // three JVMs compile for themselves
+		stream().replicated().besideKafka(40*time.Second).aim(goClient, 1),
+	}
+}
+
+func moreKafkaRows() []row {
+	secure := lz4Stream()
+	secure.name, secure.tls = "lz4-tls", true
+	secure.text += ", TLS"
+	secure.readText += ", TLS"
+	share := func(consumers int) row {
+		r := row{name: fmt.Sprint("share-", consumers), text: "share group, " + count(consumers, "consumer"),
+			sides: []side{kafka, gateway}, warmUp: 2 * time.Minute,
+			workload: workload{load: sharing, nodes: 1, partitions: 12, clients: consumers, size: 100, smallBatches: true}}
+		return r.aim(gateway, 1)
+	}
+	return []row{
+		batches(1).besideKafka(time.Minute),
+		batches(120).besideKafka(time.Minute),
+		smallStream().besideKafka(time.Minute),
+		secure.besideKafka(time.Minute),
+		share(1),
+		share(16),
+	}
+}
+
+func moreKafkaClusterRows() []row {
+	return []row{
+		batches(12).replicated().besideKafka(2 * time.Minute),
+		smallStream().replicated().besideKafka(2 * time.Minute),
+		lz4Stream().replicated().besideKafka(2*time.Minute).aim(goClient, 1.1).aim(gateway, 1),
+	}
+}
+
+func machineRows() []row {
+	cached := row{name: "cached-read", text: "reading 1 KiB from the page cache", sides: []side{bare, goClient},
+		workload: workload{load: rereading, nodes: 1, partitions: 1, clients: 1, size: 1024, batch: 1000}}
+	large := func(level string) row {
+		return row{name: "large-" + level, text: "eight producers of 1,000 × 1,000 B, `" + level + "`",
+			sides:   []side{bare, released, goClient},
+			targets: []target{{side: goClient.name, baseline: released.name, atLeast: 1.5}},
+			workload: workload{load: waitingInBulk, nodes: 1, partitions: 8, clients: 8, size: 1000, batch: 1000,
+				wholeBatches: true, written: level == "written"}}
+	}
+	return []row{cached.aim(goClient, 0.75), large("written"), large("durable")}
+}
+
+func redisRows() []row {
+	beside := func(r row, atLeast float64) row {
+		return r.on("redis", redis, redisEverysec, goClient).aim(goClient, atLeast)
+	}
+	return []row{beside(singles(), 1.35), beside(batches(1), 3.5), beside(batches(120), 1.6), beside(workers(), 2)}
+}
+
+func natsRows() []row {
+	return []row{
+		singles().withPartitions(1).replicated().on("nats", nats, goClient).aim(goClient, 2.5),
+		batches(1).replicated().on("nats", nats, goClient).aim(goClient, 7.6),
+		batches(120).replicated().on("nats", nats, goClient).aim(goClient, 1.6),
+	}
+}
+
+func (r row) withPartitions(n int) row {
+	r.partitions = n
+	r.text += ", " + count(n, "partition")
+	return r
+}
+
+func slowDiskRows() []row {
+	return []row{
+		singles().on("slow", redis, goClient),
+		batches(12).on("slow", redis, goClient),
+		workers().on("slow", redis, goClient),
+	}
+}
+
+func failoverRows() []row {
+	fault := func(name, text string, l *load) row {
+		return row{name: name, text: text, sides: []side{nats, millraceCluster}, workload: workload{load: l, nodes: 3, size: 100}}
+	}
+	return []row{
+		fault("kill", "`kill -9` of the leader", killing),
+		fault("freeze", "SIGSTOP of the leader", freezing),
+		fault("transfer", "a planned transfer", transferring),
+	}
+}
+
+func optionRows() []row {
+	plain := goClient
+	plain.title = "default options"
+	withTLS := goClient.with("TLS", func(w *workload) { w.tls = true })
+	withLZ4 := goClient.with("LZ4", func(w *workload) { w.lz4 = true })
+	withDeflate := goClient.with("DEFLATE", func(w *workload) { w.deflate = true })
+	return []row{
+		singles().on("options", plain, withTLS),
+		stream().on("options", plain, withTLS, withLZ4, withDeflate),
+	}
+}
+
+func interfaceRows() []row {
+	return []row{
+		singles().withPartitions(1).on("web", goClient, httpAPI, sqs),
+		workers().on("web", goClient, httpAPI, sqs),
+	}
+}
+
+func count(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
 }

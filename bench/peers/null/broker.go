@@ -4,6 +4,8 @@
 //
 //	frame:   21 bytes, unused | body length u32 | messages u32 | body
 //	message: length u32 | bytes
+//
+// No benchmark uses this package. It remains because its names were released.
 package null
 
 import (

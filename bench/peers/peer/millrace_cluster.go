@@ -18,8 +18,7 @@ import (
 
 type millraceCluster struct {
 	*millracePeer
-	size    int      // 0 = three nodes
-	flags   []string // settings that are not the default
+	size    int // 0 = three nodes
 	nodes   Nodes
 	clients []string
 	admin   *client.Client
@@ -45,8 +44,8 @@ func (c *millraceCluster) Start(_ Level, dir string) error {
 		if advertised[i], err = c.between.via(peers[i]); err != nil {
 			return err
 		}
-		c.nodes.commands[i] = append([]string{c.binary, "server", "--data-dir", "data", "--listen", clients[i], "--http", "off",
-			"--peer", peers[i], "--cluster.advertise_peer", advertised[i], "--join", advertised[0]}, c.flags...)
+		c.nodes.commands[i] = []string{c.binary, "server", "--data-dir", "data", "--listen", clients[i], "--http", "off",
+			"--peer", peers[i], "--cluster.advertise_peer", advertised[i], "--join", advertised[0]}
 		if err := errors.Join(c.nodes.Start(i), listening(clients[i], time.Minute)); err != nil {
 			return err
 		}
@@ -110,15 +109,4 @@ func (c *millraceCluster) Sender() (func([]byte) error, error) {
 		_, err := p.Send(context.Background(), client.Message{Topic: millraceTopic, Value: m})
 		return err
 	}, err
-}
-
-// AddPartitions creates idle topics of 100 partitions each.
-func (c *millraceCluster) AddPartitions(n int) error {
-	for i := 0; i < n; i += 100 {
-		settings := protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: uint64(min(100, n-i))}}
-		if _, err := c.admin.CreateTopic(context.Background(), fmt.Sprint("idle-", i), settings, true); err != nil {
-			return err
-		}
-	}
-	return nil
 }

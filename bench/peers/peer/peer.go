@@ -146,7 +146,16 @@ type Maker struct {
 }
 
 // All are the peers, in the order of reports.
-var All = []Maker{millrace, unflushed, nullBroker, flushed, hermit, natsServer, redisStreams, rabbitStream, rabbitQuorum, rabbitClassic, nsqd, beanstalkd, flushLoop}
+var All = []Maker{millrace, unflushed, natsServer, redisStreams}
+
+// Names of baselines that All no longer has.
+//
+// Deprecated: they remain because they were released.
+const (
+	NullArg   = "null-broker"
+	Flushed   = "null flushed"
+	FlushLoop = "write-and-flush loop"
+)
 
 // Missing reports whether a program that a peer needs is not there.
 func (m *Maker) Missing() bool {

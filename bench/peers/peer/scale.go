@@ -22,15 +22,8 @@ type ScaleTable struct {
 	rows   []func(*trial) string
 }
 
-// ScaleTables are the tables of `peers scale`, by their names in the benchmarks page.
-var ScaleTables = map[string]ScaleTable{
-	"backlog":    backlogTable,
-	"catch-up":   catchUpTable,
-	"cost":       costTable,
-	"http-idle":  httpIdleTable,
-	"kafka-idle": kafkaIdleTable,
-	"sqs-idle":   sqsIdleTable,
-}
+// ScaleTables are the tables by their names.
+var ScaleTables = map[string]ScaleTable{"cost": costTable}
 
 // Print measures the rows and prints them as Markdown. scale is a factor of their sizes and waits.
 func (s ScaleTable) Print(ctx context.Context, out io.Writer, parent string, scale float64) error {
@@ -51,7 +44,7 @@ func (s ScaleTable) Print(ctx context.Context, out io.Writer, parent string, sca
 	return nil
 }
 
-// trial is the run of one row. Like a test, it ends at its first failure: must, get and mustEqual panic with a trialFailure,
+// trial is the run of one row. Like a test, it ends at its first failure: must and get panic with a trialFailure,
 // so only the row's goroutine may call them.
 type trial struct {
 	ctx   context.Context
@@ -94,12 +87,6 @@ func must(err error) {
 func get[T any](v T, err error) T {
 	must(err)
 	return v
-}
-
-func mustEqual[T comparable](what string, got, want T) {
-	if got != want {
-		must(fmt.Errorf("%s: got %+v, want %+v", what, got, want))
-	}
 }
 
 func (t *trial) scaled(n int) int { return max(1, int(float64(n)*t.scale)) }

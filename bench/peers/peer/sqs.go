@@ -74,7 +74,11 @@ func (p *webQueue) Send(int) (func([][]byte) error, error) {
 		for _, m := range messages {
 			action, body := "/messages", string(m)
 			if p.viaSQS {
-				action, body = "SendMessage", `{"MessageBody":"`+body+`"}`
+				request, err := json.Marshal(struct{ MessageBody string }{body})
+				if err != nil {
+					return err
+				}
+				action, body = "SendMessage", string(request)
 			}
 			err = errors.Join(err, p.post(action, body, nil))
 		}

@@ -1,0 +1,208 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"sync"
+	"time"
+)
+
+// contender is one side of a running row.
+type contender struct {
+	workload
+	side     side
+	server   *server
+	driver   driver
+	franz    franz // for the loads that only Kafka clients have
+	values   [][]byte
+	window   time.Duration // of a turn
+	readBack bool
+	prepare  func(bytes int64) error
+	lastSize int64 // about the bytes that the last turn wrote
+
+	// set by openTopic
+	topic     string
+	producers []*producer
+	handled   int // messages that workers have finished
+	group     *shareGroup
+}
+
+// events returns distinct JSON texts that compress about as application logs do. No batch has one twice.
+func events(size int) [][]byte {
+	r := rand.New(rand.NewPCG(1, 2))
+	states := []string{"created", "paid", "packed", "shipped", "returned"}
+	values := make([][]byte, 20011)
+	for i := range values {
+		v := fmt.Appendf(make([]byte, 0, size+100), `{"trace":"%016x","items":[`, r.Uint64())
+		for len(v) < size {
+			v = fmt.Appendf(v, `{"product":"sku-%d","quantity":%d,"price":%d.99,"currency":"EUR","status":%q},`,
+				r.IntN(100000), r.IntN(9), r.IntN(200), states[r.IntN(len(states))])
+		}
+		values[i] = v[:size]
+	}
+	return values
+}
+
+// turn takes one measurement.
+func (c *contender) turn(ctx context.Context) (t Turn, err error) {
+	ctx, cancel := context.WithTimeout(ctx, patience+20*c.window)
+	defer cancel()
+	var compilerBefore, allBefore time.Duration
+	if c.side.jvm {
+		compilerBefore, allBefore = threadTimes(c.server.brokers)
+	}
+	if c.topic == "" {
+		if err := c.openTopic(ctx); err != nil {
+			return t, fmt.Errorf("preparing the topic: %w", err)
+		}
+	}
+	if err := c.prepare(c.lastSize); err != nil {
+		return t, err
+	}
+	if t, err = c.load.turn(c, ctx); err != nil {
+		return t, err
+	}
+	if c.load.topicPerTurn {
+		if err := errors.Join(c.checkCount(ctx), c.closeTopic(ctx)); err != nil {
+			return t, err
+		}
+	}
+	if c.side.jvm {
+		compiler, all := threadTimes(c.server.brokers)
+		t.Compiling = float64(compiler-compilerBefore) / float64(max(all-allBefore, 1))
+	}
+	brokers, gateways, err := c.server.usage()
+	t.BrokerPeak, t.GatewayPeak = brokers.RSSPeak, gateways.RSSPeak
+	return t, err
+}
+
+// openTopic creates a topic and connects the clients.
+func (c *contender) openTopic(ctx context.Context) error {
+	topic := "t" + strconv.FormatUint(rand.Uint64(), 36)
+	if err := c.driver.create(ctx, topic); err != nil {
+		return err
+	}
+	c.topic = topic
+	return c.load.connect(c, ctx)
+}
+
+func (c *contender) addProducers(ctx context.Context, n int) error {
+	for range n {
+		p, err := c.driver.producer(ctx, c.topic, len(c.producers))
+		if err != nil {
+			return err
+		}
+		c.producers = append(c.producers, p)
+	}
+	return nil
+}
+
+// closeTopic disconnects the clients and deletes the topic, if there is one.
+func (c *contender) closeTopic(ctx context.Context) error {
+	if c.topic == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	for _, p := range c.producers {
+		p.close()
+	}
+	if c.group != nil {
+		c.group.close()
+	}
+	topic := c.topic
+	c.topic, c.producers, c.group, c.handled = "", nil, nil, 0
+	if err := c.driver.remove(ctx, topic); err != nil {
+		return fmt.Errorf("deleting the topic: %w", err)
+	}
+	// Kafka deletes files in the background, which must not slow the next turn.
+	return c.server.retry(ctx, func() error {
+		left, err := c.server.kafkaSegments(topic)
+		if len(left) > 0 {
+			return fmt.Errorf("%s was not deleted", left[0])
+		}
+		return err
+	})
+}
+
+// send gives producer i n messages. If the client chooses among partitions, each has its own key.
+func (c *contender) send(ctx context.Context, i, n int) {
+	p := c.producers[i]
+	for range n {
+		p.sent++
+		var key []byte
+		if c.partitions > 1 && !c.wholeBatches {
+			key = strconv.AppendInt(nil, int64(i)<<32+int64(p.sent), 36)
+		}
+		p.send(ctx, key, c.values[p.sent%len(c.values)])
+	}
+}
+
+// sent returns the number of messages in the topic.
+func (c *contender) sent() (n int) {
+	for _, p := range c.producers {
+		n += p.sent
+	}
+	return n
+}
+
+// checkCount fails unless the open topic has as many messages as its producers sent.
+func (c *contender) checkCount(ctx context.Context) error {
+	if len(c.producers) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	var stored int
+	err := c.server.retry(ctx, func() (err error) {
+		stored, err = c.driver.count(ctx, c.topic)
+		if errors.Is(err, errors.ErrUnsupported) {
+			stored, err = c.sent(), nil
+		}
+		return err
+	})
+	if err == nil && stored != c.sent() {
+		return fmt.Errorf("%d messages were acknowledged, but the topic has %d", c.sent(), stored)
+	}
+	return err
+}
+
+// timed measures work, which returns its number of messages.
+func (c *contender) timed(work func() (int, error)) (Speed, error) {
+	before, err := c.server.cpu()
+	if err != nil {
+		return Speed{}, err
+	}
+	began := time.Now()
+	n, err := work()
+	if err != nil {
+		return Speed{}, err
+	}
+	elapsed := time.Since(began)
+	after, err := c.server.cpu()
+	return Speed{Rate: float64(n) / elapsed.Seconds(), CPU: float64((after - before).Microseconds()) / float64(n)}, err
+}
+
+// repeat calls step at least once, and until the time of a turn is over.
+func (c *contender) repeat(began time.Time, step func() error) error {
+	for {
+		if err := step(); err != nil || time.Since(began) >= c.window {
+			return err
+		}
+	}
+}
+
+// concurrently calls f with 0 to n-1, and returns one of the errors.
+func concurrently(n int, f func(i int) error) error {
+	errs := make([]error, n)
+	var group sync.WaitGroup
+	for i := range n {
+		group.Go(func() { errs[i] = f(i) })
+	}
+	group.Wait()
+	return cmp.Or(errs...)
+}

@@ -1,0 +1,110 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+const (
+	readmePage     = "README.md"
+	benchmarksPage = "docs/operations/benchmarks.md"
+)
+
+// savedTable returns a table as Markdown, and its rows, from the results in dir.
+func savedTable(dir string, t table) (text string, rows report, err error) {
+	if t.print != nil {
+		var printed []byte
+		printed, err = readFile(t.file(dir))
+		text = string(printed)
+	} else if rows, err = readReport(dir, t); len(rows) > 0 {
+		text = rows.table()
+	}
+	if text == "" {
+		text = fmt.Sprintf("Not measured yet: run `make benchmarks ROWS=%s`.", t.name)
+	}
+	return strings.TrimRight(text, "\n") + "\n", rows, err
+}
+
+// printReport prints the saved results of tables, and then all of their targets.
+func printReport(out io.Writer, dir string, tables []table) error {
+	var all report
+	for _, t := range tables {
+		text, rows, err := savedTable(dir, t)
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(out, "## %s\n\n%s\n", t.name, text)
+		all = append(all, rows...)
+	}
+	_, err := fmt.Fprint(out, all.targets())
+	return err
+}
+
+// writePages rewrites the published tables in the repository at root, from the results in dir.
+func writePages(root, dir string) error {
+	var besideKafka report
+	for _, t := range allTables() {
+		if t.unpublished {
+			continue
+		}
+		text, rows, err := savedTable(dir, t)
+		if err != nil {
+			return err
+		}
+		if err := writeBlock(filepath.Join(root, benchmarksPage), t.name, text); err != nil {
+			return err
+		}
+		if len(rows) > 0 && rows[0].sides[0].jvm {
+			besideKafka = append(besideKafka, rows...)
+		}
+	}
+	return writeBlock(filepath.Join(root, readmePage), "kafka", besideKafka.summary())
+}
+
+// summary returns the README's table: the main rows, and the one in which millrace is furthest behind.
+func (r report) summary() string {
+	if len(r) == 0 {
+		return "Not measured yet: run `make benchmarks`.\n"
+	}
+	worst, lowest := "", 1.0
+	for _, m := range r {
+		for _, s := range m.sides {
+			for _, of := range []metric{loadRate, readRate} {
+				ratio := median(m.ratios(of, s.name, m.sides[0].name))
+				if s.ours && ratio > 0 && ratio < lowest {
+					worst, lowest = m.name, ratio
+				}
+			}
+		}
+	}
+	shown := slices.DeleteFunc(slices.Clone(r), func(m measuredRow) bool {
+		return m.name != worst && !slices.Contains(readmeRows, m.name)
+	})
+	if len(shown) == 0 {
+		shown = r
+	}
+	text := shown.rates(false)
+	for _, sentence := range r.memory(1) {
+		text += "\n" + sentence + "\n"
+	}
+	return text
+}
+
+// writeBlock replaces the text between the markers of a generated block.
+func writeBlock(file, name, block string) error {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	begin, end := "<!-- "+name+": generated -->\n", "<!-- "+name+": end -->\n"
+	before, rest, opened := strings.Cut(string(text), begin)
+	_, after, closed := strings.Cut(rest, end)
+	if !opened || !closed {
+		return fmt.Errorf("%s has no markers for the table: %s … %s", file, strings.TrimSpace(begin), strings.TrimSpace(end))
+	}
+	return replaceFile(file, []byte(before+begin+block+"\n"+end+after))
+}

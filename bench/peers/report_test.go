@@ -1,0 +1,115 @@
+package main
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func requireAll(t *testing.T, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			t.Errorf("%q is missing from:\n%s", part, text)
+		}
+	}
+}
+
+func turnsOf(rates ...float64) (turns []Turn) {
+	for _, rate := range rates {
+		turns = append(turns, Turn{Load: Speed{Rate: rate, CPU: 1000 / rate}, BrokerPeak: 120 << 20})
+	}
+	return turns
+}
+
+// measuredEcho has a Go client whose median rate is Kafka's, although it is faster in most rounds.
+func measuredEcho(t *testing.T) report {
+	return report{{smallTables(t, "echo")[0].rows[0], Result{Versions: []string{"millrace 1"}, WarmUp: &WarmUp{},
+		Turns: map[string][]Turn{"kafka": turnsOf(100, 200, 400), "go": turnsOf(200, 400, 100), "gateway": turnsOf(50, 100, 200)}}}}
+}
+
+func TestRatiosAreTakenWithinARound(t *testing.T) {
+	r := measuredEcho(t)
+	requireAll(t, r.table(), "| round trips† | 200 | – | **2.00** (0.25–2.00) | **0.50** (0.50–0.50), slower | 5.00, –, 5.00, 10.0 |",
+		"† Kafka was not yet steady", "Kafka 120 MiB, the broker 120 MiB.")
+	requireAll(t, r.targets(), "| echo: gateway to kafka (not steady) | 0.50 | ≥ 0.7 | **missed** |", "| 120 | ≤ 100 | **missed** |")
+}
+
+func TestTheReadmeShowsTheLargestLoss(t *testing.T) {
+	r := measuredEcho(t)
+	for _, row := range smallTables(t, "singles,batches-12")[0].rows {
+		r = append(r, measuredRow{row, Result{Turns: map[string][]Turn{"kafka": turnsOf(100), "gateway": turnsOf(90)}}})
+	}
+	text := r.summary()
+	requireAll(t, text, "round trips", "single messages")
+	if strings.Contains(text, "batches") {
+		t.Error(text)
+	}
+}
+
+func TestATableNamesEveryBuildThatItsRowsComeFrom(t *testing.T) {
+	r := slices.Concat(measuredEcho(t), measuredEcho(t), measuredEcho(t))
+	r[1].result.Versions = []string{"millrace 1", "Kafka 4"}
+	r[2].result.Versions = []string{"millrace 2"}
+	origins := r.origins()
+	if len(origins) != 2 {
+		t.Fatal(origins)
+	}
+	requireAll(t, strings.Join(origins, "\n"), "millrace 1, Kafka 4.", "millrace 2.")
+}
+
+func TestThePagesShowTheSavedResults(t *testing.T) {
+	root, pages := t.TempDir(), map[string]string{}
+	for _, page := range []string{readmePage, benchmarksPage} {
+		text, err := os.ReadFile(filepath.Join("../..", page))
+		if err != nil {
+			t.Fatal(err)
+		}
+		pages[page] = string(text)
+		if err := replaceFile(filepath.Join(root, page), text); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := writePages(root, "../receipts"); err != nil {
+		t.Fatal(err)
+	}
+	for page, checkedIn := range pages {
+		if text, err := os.ReadFile(filepath.Join(root, page)); err != nil || string(text) != checkedIn {
+			t.Errorf("%s differs from bench/receipts: run make bench-docs (%v)", page, err)
+		}
+	}
+}
+
+func TestNamesAreUniqueAndEachTableHasOneBaseline(t *testing.T) {
+	var names []string
+	for _, table := range allTables() {
+		names = append(append(names, table.name), table.rowNames()...)
+		for _, r := range table.rows {
+			if r.sides[0].title != table.rows[0].sides[0].title {
+				t.Errorf("%s has another baseline than its table", r.name)
+			}
+		}
+	}
+	slices.Sort(names)
+	if len(slices.Compact(slices.Clone(names))) != len(names) {
+		t.Errorf("a name is used twice: %v", names)
+	}
+}
+
+func TestBadArgumentsAreRefusedBeforeAnythingStarts(t *testing.T) {
+	for args, want := range map[string]string{
+		"":                      "usage",
+		"walk":                  "usage",
+		"run lz4":               "select rows with -rows",
+		"run -rows lz5":         `unknown table or row "lz5"`,
+		"run -scale 0":          "must be positive",
+		"run -against /missing": "-against",
+	} {
+		if err := command(t.Context(), strings.Fields(args), io.Discard); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v", args, err)
+		}
+	}
+}

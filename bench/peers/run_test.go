@@ -1,0 +1,198 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// testRun takes two short turns. make peers-test builds the programs that it starts.
+func testRun(t *testing.T) *run {
+	t.Setenv("PEERS_BIN", "../../bin")
+	r, err := newRun(options{results: t.TempDir(), dir: t.TempDir(), turns: 2, scale: 0.001}, t.Output())
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.prepare = func(int64) error { return nil }
+	return r
+}
+
+// smallTables returns the rows in a list with few clients, and without the sides that need other programs.
+func smallTables(t *testing.T, list string) []table {
+	tables, err := selectTables(list)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, table := range tables {
+		for i := range table.rows {
+			r := &table.rows[i]
+			r.clients, r.partitions = min(r.clients, 2), min(r.partitions, 2)
+			r.sides = slices.DeleteFunc(r.sides, func(s side) bool { return s.name == released.name })
+		}
+	}
+	return tables
+}
+
+// The gateway stands in for Apache Kafka, so that no JVM runs.
+func TestRunSharesKafkaAndContinuesAfterAFailure(t *testing.T) {
+	r := testRun(t)
+	tables := smallTables(t, "singles,echo,lz4,cluster-singles,cached-read,large-durable,web-singles,web-workers")
+	if err := saveResult(tables[1].file(r.results), Result{Row: "cluster-singles"}); err != nil {
+		t.Fatal(err)
+	}
+	noCluster, starts := errors.New("no cluster"), 0
+	r.startKafka = func(ctx context.Context, nodes int) (*server, error) {
+		if nodes > 1 {
+			return nil, noCluster
+		}
+		starts++
+		return r.startMillrace(ctx, workload{nodes: 1}, true, "")
+	}
+	if err := r.measureAll(t.Context(), tables); !errors.Is(err, noCluster) || starts != 1 {
+		t.Fatal(err, starts)
+	}
+	var rows report
+	for _, table := range tables {
+		saved, err := readReport(r.results, table)
+		if err != nil {
+			t.Fatal(err)
+		}
+		rows = append(rows, saved...)
+	}
+	var sides []int
+	for _, m := range rows {
+		sides = append(sides, len(m.result.Turns))
+		for side := range m.result.Turns {
+			if len(m.values(loadRate, side)) != 2 || side != bare.name && len(m.values(brokerMiB, side)) != 2 {
+				t.Errorf("%s on %s: %+v", m.name, side, m.result.Turns[side])
+			}
+		}
+	}
+	if !slices.Equal(sides, []int{4, 4, 4, 0, 2, 2, 3, 3}) {
+		t.Fatalf("sides by row: %v", sides)
+	}
+	if lz4 := rows[2].result.Turns[goClient.name][0]; lz4.Read.Rate <= 0 || lz4.Stored <= 0 || lz4.Stored >= 1024 {
+		t.Errorf("not compressed, or not read: %+v", lz4)
+	}
+	if left, err := os.ReadDir(r.dir); err != nil || len(left) != 1 {
+		t.Errorf("more than the certificate is left: %v, %v", left, err)
+	}
+}
+
+func TestAgainstStartsTheOtherBuildAndSavesNothing(t *testing.T) {
+	r := testRun(t)
+	r.against = t.TempDir()
+	ours, err := filepath.Abs("../../bin/millrace")
+	if err != nil {
+		t.Fatal(err)
+	}
+	starts := filepath.Join(r.against, "starts")
+	script := "#!/bin/sh\necho $1 >> '" + starts + "'\nexec '" + ours + "' \"$@\"\n"
+	if err := os.WriteFile(filepath.Join(r.against, "millrace"), []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	var log strings.Builder
+	r.log = &log
+	tables := smallTables(t, "cached-read,web-singles")
+	tables[1].rows[0].sides = []side{httpAPI}
+	if err := r.measureAll(t.Context(), tables); err != nil {
+		t.Fatal(err)
+	}
+	if text, err := os.ReadFile(starts); err != nil || strings.Count(string(text), "dev") != 1 || strings.Count(string(text), "server") != 1 {
+		t.Errorf("the other build ran as %q: %v", text, err)
+	}
+	requireAll(t, log.String(), "| cached-read/go: go to other |", "| web-singles/http: http to other |", "≥ 0.95")
+	if saved, err := os.ReadDir(r.results); err != nil || len(saved) > 0 {
+		t.Error(saved, err)
+	}
+}
+
+func TestSteadyNeedsLevelCostAndAnIdleCompiler(t *testing.T) {
+	level := slices.Repeat([]float64{10}, 2*steadyTurns)
+	for _, test := range []struct {
+		cpu       []float64
+		compiling float64
+		steady    bool
+	}{
+		{level[1:], 0, false},
+		{append([]float64{14, 12}, level[2:]...), 0, false},
+		{level, 0.3, false},
+		{append([]float64{90}, level...), 0.05, true},
+	} {
+		var w WarmUp
+		for _, cpu := range test.cpu {
+			w.add(cpu, test.compiling)
+		}
+		if w.Steady != test.steady {
+			t.Errorf("%+v", w)
+		}
+	}
+}
+
+func TestCompilingInTheMeasuredTurnsIsNotSteady(t *testing.T) {
+	for compiling, want := range map[float64]bool{0.05: true, 0.3: false} {
+		w := WarmUp{Steady: true}
+		w.confirm([]Turn{{}, {Compiling: compiling}, {Compiling: 0.4}})
+		if w.Steady != want {
+			t.Errorf("%v: steady is %t", compiling, w.Steady)
+		}
+	}
+}
+
+func TestWarmUpIncludesFsyncAndEndsInTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		order := ""
+		side := func(letter string) turnFunc {
+			return func(context.Context) (Turn, error) {
+				order += letter
+				time.Sleep(4 * time.Second)
+				return Turn{Compiling: 0.5}, nil
+			}
+		}
+		var w WarmUp
+		err := w.extend(t.Context(), side("k"), side("F"), time.Now().Add(39*time.Second))
+		if err != nil || w.Steady || order != "FkkkkkkFkk" {
+			t.Error(err, w.Steady, order)
+		}
+	})
+}
+
+// miscounting acknowledges every message, and stores extra more than it was sent.
+type miscounting struct {
+	driver
+	p     *producer
+	extra int
+}
+
+func (m miscounting) count(context.Context, string) (int, error) { return m.p.sent + m.extra, nil }
+func (miscounting) remove(context.Context, string) error         { return nil }
+
+func TestALostOrDuplicatedMessageFailsTheRow(t *testing.T) {
+	r := &run{log: t.Output()}
+	for i, load := range []*load{streaming, waiting} {
+		for _, extra := range []int{-1, 0, 1} {
+			p := &producer{send: func(context.Context, []byte, []byte) {}, wait: func(context.Context) error { return nil }, close: func() {}}
+			c := &contender{workload: workload{load: load, clients: 1, batch: 2}, server: &server{}, driver: miscounting{p: p, extra: extra},
+				values: [][]byte{nil}, prepare: func(int64) error { return nil }, topic: "t", producers: []*producer{p}}
+			if _, err := r.alternate(t.Context(), "row", []*contender{c}, 1); (err == nil) != (extra == 0) {
+				t.Errorf("load %d, %+d messages: %v", i, extra, err)
+			}
+		}
+	}
+}
+
+func TestUnreadableResultsAreNotOverwritten(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "results")
+	if err := os.WriteFile(file, []byte("{"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if saveResult(file, Result{Row: "lz4"}) == nil {
+		t.Error("the file was replaced")
+	}
+}

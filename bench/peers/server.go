@@ -1,0 +1,242 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/millrace-mq/millrace/bench/gauge"
+	"github.com/millrace-mq/millrace/bench/peers/peer"
+)
+
+type endpoint struct {
+	addr string
+	tls  *tls.Config // nil without TLS
+}
+
+// server is the processes of one side, and their data.
+type server struct {
+	dir                     string
+	programs                string // directory of another build of millrace; empty for ours
+	processes               []*peer.Process
+	brokers, gateways       []int // process IDs
+	native, kafka, kafkaTLS endpoint
+	versions                []string // of the programs other than this build of millrace
+
+	// set if the package peer runs the server
+	cluster   peer.Cluster // nil for one node
+	peerUsage func() (gauge.Usage, error)
+	stopPeer  func()
+}
+
+// startServer runs start in a new directory, and cleans up if that fails.
+func startServer(ctx context.Context, parent string, start func(context.Context, *server) error) (*server, error) {
+	ctx, cancel := context.WithTimeout(ctx, 3*patience)
+	defer cancel()
+	dir, err := os.MkdirTemp(parent, "server")
+	if err != nil {
+		return nil, err
+	}
+	s := &server{dir: dir}
+	if err := start(ctx, s); err != nil {
+		logs, _ := filepath.Glob(filepath.Join(dir, "*", "*.log")) // only for the error message
+		for _, name := range logs {
+			text, _ := os.ReadFile(name)
+			err = fmt.Errorf("%w\n%s", err, text[:min(len(text), 2000)])
+		}
+		return nil, errors.Join(err, s.stop())
+	}
+	return s, nil
+}
+
+// launch starts a program in a subdirectory, and returns its process ID.
+func (s *server) launch(subdirectory, program string, args ...string) (int, error) {
+	dir := filepath.Join(s.dir, subdirectory)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return 0, err
+	}
+	p, err := peer.Launch(dir, nil, program, args...)
+	if err != nil {
+		return 0, err
+	}
+	s.processes = append(s.processes, p)
+	return p.PID(), nil
+}
+
+func (s *server) nodes() int {
+	if s == nil {
+		return 0
+	}
+	return len(s.brokers)
+}
+
+func (s *server) checkRunning() error {
+	for _, p := range s.processes {
+		if _, err := gauge.ReadUsage(p.PID()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// stop ends the processes and deletes their data.
+func (s *server) stop() error {
+	if s == nil {
+		return nil
+	}
+	if s.stopPeer != nil {
+		s.stopPeer()
+	}
+	for _, pid := range append(s.gateways, s.brokers...) {
+		syscall.Kill(pid, syscall.SIGKILL) // an orderly stop takes seconds
+	}
+	for _, p := range s.processes {
+		p.Stop()
+	}
+	return os.RemoveAll(s.dir)
+}
+
+// usage returns what the brokers and the gateways have used since their start.
+func (s *server) usage() (brokers, gateways gauge.Usage, err error) {
+	if s.peerUsage != nil {
+		brokers, err = s.peerUsage()
+		return brokers, gateways, err
+	}
+	if brokers, err = usage(s.brokers); err != nil {
+		return brokers, gateways, err
+	}
+	gateways, err = usage(s.gateways)
+	return brokers, gateways, err
+}
+
+func (s *server) cpu() (time.Duration, error) {
+	brokers, gateways, err := s.usage()
+	return brokers.CPU + gateways.CPU, err
+}
+
+func usage(pids []int) (sum gauge.Usage, err error) {
+	for _, pid := range pids {
+		one, err := gauge.ReadUsage(pid)
+		if err != nil {
+			return sum, err
+		}
+		sum.CPU += one.CPU
+		sum.RSSPeak += one.RSSPeak
+	}
+	return sum, nil
+}
+
+// stored returns the size of a topic's log on a single node, as retention counts it.
+func (s *server) stored(ctx context.Context, topic string) (int64, error) {
+	if s.native.addr != "" {
+		return native{endpoint: s.native}.stored(ctx, topic)
+	}
+	segments, err := s.kafkaSegments(topic)
+	var sum int64
+	for _, name := range segments {
+		info, err := os.Stat(name)
+		if err != nil {
+			return 0, err
+		}
+		sum += info.Size()
+	}
+	return sum, err
+}
+
+func (s *server) kafkaSegments(topic string) ([]string, error) {
+	return filepath.Glob(filepath.Join(s.dir, "kafka*", "data", topic+"-*", "*.log*"))
+}
+
+// ports is the --port-file of a broker, a cluster or a gateway.
+type ports struct {
+	Client, Kafka string
+	PID           int
+	Nodes         []ports
+}
+
+// serve starts one of our programs and waits until it is ready.
+func (s *server) serve(ctx context.Context, program string, args ...string) (p ports, err error) {
+	file := filepath.Join(s.dir, program+".json")
+	if p.PID, err = s.launch(program, filepath.Join(s.programs, program), append(args, "--port-file", file)...); err != nil {
+		return p, err
+	}
+	err = s.retry(ctx, func() error {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		return json.Unmarshal(text, &p)
+	})
+	return p, err
+}
+
+// startMillrace starts the nodes of a row. With TLS, the gateway uses it on both of its sides.
+func (r *run) startMillrace(ctx context.Context, w workload, withGateway bool, programs string) (*server, error) {
+	return startServer(ctx, r.dir, func(ctx context.Context, s *server) error {
+		s.programs = programs
+		if programs != "" {
+			other := peer.Maker{Name: "millrace", Ask: []string{filepath.Join(programs, "millrace"), "version"}}
+			s.versions = []string{other.Version()}
+		}
+		const anyPort = "127.0.0.1:0"
+		brokerArgs := []string{"dev", "--data", "data", "--listen", anyPort, "--http", "off", "--api", "off"}
+		gatewayArgs := []string{"--kafka", anyPort}
+		if w.nodes > 1 {
+			brokerArgs = append(brokerArgs, "--nodes", strconv.Itoa(w.nodes))
+		}
+		if w.tls {
+			s.native.tls = r.cert.client
+			brokerArgs = append(brokerArgs, "--tls.cert", r.cert.file, "--tls.key", r.cert.file)
+			gatewayArgs = append(gatewayArgs, "--tls-ca", r.cert.file, "--listen-cert", r.cert.file, "--listen-key", r.cert.file)
+		}
+		broker, err := s.serve(ctx, "millrace", brokerArgs...)
+		if err != nil {
+			return err
+		}
+		if w.nodes == 1 {
+			broker.Nodes = []ports{broker}
+		}
+		var addrs []string
+		for _, node := range broker.Nodes {
+			addrs = append(addrs, node.Client)
+			s.brokers = append(s.brokers, node.PID)
+		}
+		s.native.addr = strings.Join(addrs, ",")
+		if !withGateway {
+			return nil
+		}
+		gateway, err := s.serve(ctx, "millrace-gateway", append(gatewayArgs, "--addr", s.native.addr)...)
+		if err != nil {
+			return err
+		}
+		s.gateways = []int{gateway.PID}
+		if w.tls {
+			s.kafkaTLS = endpoint{gateway.Kafka, r.cert.client}
+		} else {
+			s.kafka.addr = gateway.Kafka
+		}
+		return nil
+	})
+}
+
+// retry calls f until it succeeds, ctx ends or a process exits.
+func (s *server) retry(ctx context.Context, f func() error) error {
+	for {
+		err := f()
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		if exited := s.checkRunning(); exited != nil {
+			return errors.Join(err, exited)
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+}

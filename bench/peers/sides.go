@@ -1,0 +1,99 @@
+package main
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+
+	"github.com/millrace-mq/millrace/bench/peers/peer"
+)
+
+// side is a server and the client that drives it.
+type side struct {
+	name     string // in results
+	title    string // of its column
+	program  string // under which its peak memory is shown; empty to leave that out
+	ours     bool   // it runs this build of millrace
+	jvm      bool   // it uses the Kafka that all rows share
+	programs string // directory of another build of millrace
+	adjust   func(*workload)
+
+	// open sets the contender's server and driver.
+	open func(r *run, ctx context.Context, c *contender) error
+}
+
+const theBroker = "the broker"
+
+// The sides. millrace calls fsync before it acknowledges, unless the row says `written`.
+var (
+	kafka      = side{name: "kafka", title: "Kafka", program: "Kafka", jvm: true, open: openKafka(false)}
+	kafkaFsync = side{name: "kafka-fsync", title: "Kafka with fsync", jvm: true, open: openKafka(true)}
+	goClient   = side{name: "go", title: "Go client", program: theBroker, ours: true, open: (*run).openGoClient}
+	gateway    = side{name: "gateway", title: "gateway", program: theBroker, ours: true, open: (*run).openGateway}
+	released   = side{name: "release", title: "last release", program: "the last release", open: (*run).openRelease}
+	bare       = side{name: "bare", title: "no broker", open: (*run).openBare}
+
+	redis           = side{name: "redis", title: "Redis `always`", open: openPeer(maker("redis"), peer.Strongest)}
+	redisEverysec   = side{name: "redis-everysec", title: "Redis `everysec`", open: openPeer(maker("redis"), peer.Default)}
+	nats            = side{name: "nats", title: "NATS", program: "NATS", open: openPeer(maker("nats"), peer.Strongest)}
+	millraceCluster = side{name: "millrace", title: "millrace", ours: true, open: openPeer(maker("millrace"), peer.Strongest)}
+	httpAPI         = side{name: "http", title: "HTTP API", ours: true, open: openPeer(peer.HTTPQueue, peer.Strongest)}
+	sqs             = side{name: "sqs", title: "SQS gateway", ours: true, open: openPeer(peer.SQSGateway, peer.Strongest)}
+)
+
+// with returns the side with an option that the other sides of its row lack.
+func (s side) with(title string, adjust func(*workload)) side {
+	s.name += "-" + strings.ToLower(title)
+	s.title, s.adjust = title, adjust
+	return s
+}
+
+// openKafka uses the shared Kafka. With fsync, its topics have flush.messages=1.
+func openKafka(fsync bool) func(*run, context.Context, *contender) error {
+	return func(r *run, ctx context.Context, c *contender) error {
+		if err := r.ensureKafka(ctx, c.nodes); err != nil {
+			return err
+		}
+		c.server = r.kafka
+		c.readBack = c.readBack && !fsync // fsync does not affect reading
+		c.useFranz(fsync)
+		return nil
+	}
+}
+
+func (r *run) openGateway(ctx context.Context, c *contender) (err error) {
+	if c.server, err = r.startMillrace(ctx, c.workload, true, c.side.programs); err != nil {
+		return err
+	}
+	c.useFranz(false)
+	return nil
+}
+
+func (c *contender) useFranz(fsync bool) {
+	c.franz = franz{endpoint: c.server.kafka, workload: c.workload, fsync: fsync}
+	if c.tls {
+		c.franz.endpoint = c.server.kafkaTLS
+	}
+	c.driver = c.franz
+}
+
+func (r *run) openGoClient(ctx context.Context, c *contender) (err error) {
+	if c.server, err = r.startMillrace(ctx, c.workload, false, c.side.programs); err != nil {
+		return err
+	}
+	c.driver = native{c.server.native, c.workload}
+	return nil
+}
+
+func (r *run) openRelease(ctx context.Context, c *contender) error {
+	c.side.programs = filepath.Join(r.tools, ".release")
+	return r.openGoClient(ctx, c)
+}
+
+func (r *run) openBare(ctx context.Context, c *contender) (err error) {
+	if c.server, err = startServer(ctx, r.dir, func(context.Context, *server) error { return nil }); err != nil {
+		return err
+	}
+	c.driver = files{c.server.dir, c.workload}
+	return nil
+}

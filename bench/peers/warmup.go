@@ -1,0 +1,102 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+)
+
+const (
+	steadyTurns  = 5   // turns that are averaged
+	idleCompiler = 0.1 // of Kafka's CPU time
+	fsyncEvery   = 6   // turns of a warm-up for each one with fsync
+)
+
+// WarmUp records Kafka's turns before a row was measured.
+type WarmUp struct {
+	Steady    bool      `json:"steady"`    // false if the time ran out first, or the measured turns were not steady
+	CPU       []float64 `json:"cpu_us"`    // per message
+	Compiling []float64 `json:"compiling"` // the share of the JIT compiler in Kafka's CPU time
+}
+
+// add records a turn. Kafka is steady when its last turns cost at least 95 % of those before them. Noise can cause that
+// early, so its compiler must also be nearly idle.
+func (w *WarmUp) add(cpu, compiling float64) {
+	w.CPU = append(w.CPU, cpu)
+	w.Compiling = append(w.Compiling, compiling)
+	last := len(w.CPU) - steadyTurns
+	if last < steadyTurns {
+		return
+	}
+	falling := mean(w.CPU[last:]) < 0.95*mean(w.CPU[last-steadyTurns:last])
+	w.Steady = !falling && mean(w.Compiling[last:]) < idleCompiler
+}
+
+// confirm withdraws Steady unless the compiler stayed idle in most of the measured turns, whose median is published.
+// A warm-up can end in a pause of the compiler.
+func (w *WarmUp) confirm(measured []Turn) {
+	idle := 0
+	for _, t := range measured {
+		if t.Compiling < idleCompiler {
+			idle++
+		}
+	}
+	w.Steady = w.Steady && 2*idle > len(measured)
+}
+
+func mean(values []float64) float64 {
+	sum := 0.0
+	for _, v := range values {
+		sum += v
+	}
+	return sum / float64(len(values))
+}
+
+type turnFunc func(context.Context) (Turn, error)
+
+// extend takes turns until Kafka is steady, or until end. withFsync is nil if the row has no such side. It takes part
+// because the JVM discards compiled code when that first reaches a new branch.
+func (w *WarmUp) extend(ctx context.Context, plain, withFsync turnFunc, end time.Time) error {
+	for n := 1; ; n++ {
+		if withFsync != nil && n%fsyncEvery == 1 {
+			if _, err := withFsync(ctx); err != nil {
+				return err
+			}
+		}
+		turn, err := plain(ctx)
+		if err != nil {
+			return err
+		}
+		w.add(turn.Load.CPU+turn.Read.CPU, turn.Compiling)
+		if n >= steadyTurns && w.Steady || !time.Now().Before(end) {
+			return nil
+		}
+	}
+}
+
+// threadTimes returns the CPU time of the compiler threads of JVMs, and that of all their threads.
+func threadTimes(pids []int) (compiler, all time.Duration) {
+	for _, pid := range pids {
+		files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid)) // the pattern is valid
+		for _, file := range files {
+			stat, err := os.ReadFile(file)
+			if err != nil {
+				continue // the thread has ended
+			}
+			fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+			var user, system time.Duration
+			if _, err := fmt.Sscan(string(fields[11])+" "+string(fields[12]), &user, &system); err != nil {
+				continue
+			}
+			used := (user + system) * 10 * time.Millisecond
+			all += used
+			if bytes.Contains(stat, []byte(" CompilerThre")) {
+				compiler += used
+			}
+		}
+	}
+	return compiler, all
+}
