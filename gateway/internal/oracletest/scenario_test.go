@@ -3,6 +3,7 @@ package oracletest
 import (
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -37,20 +38,34 @@ var unobserved = map[string]string{
 	"the log start offset in a Produce":     "depends on the age of the gateway's cache",
 }
 
+// kafkaRuns is how often a scenario may run on Kafka. Kafka answers many requests before all of its parts have applied
+// them, so it has more than one correct result. The gateway runs once, and must give one of them.
+const kafkaRuns = 3
+
 // compare runs the scenario. Its topic and its group are called id.
 func (sc scenario) compare(t *testing.T, id string, kafka, gateway endpoint) {
-	notes := func(server string, e endpoint) string {
+	notes := func(server string, e endpoint, id string) string {
 		t.Log("on", server)
 		s := newSide(t, e, id)
 		s.kafka = kafka
 		sc.run(s)
 		require.NotEmpty(t, s.notes)
-		return strings.ReplaceAll(strings.Join(s.notes, "; "), id, "ID")
+		text := strings.ReplaceAll(strings.Join(s.notes, "; "), id, "ID")
+		t.Log(text)
+		return text
 	}
-	onKafka := notes("Kafka", kafka)
-	t.Log(onKafka)
-	onGateway := notes("the gateway", gateway)
-	t.Log(onGateway)
+	onKafka := notes("Kafka", kafka, id)
+	onGateway := notes("the gateway", gateway, id)
+
+	expected := onGateway
+	if sc.row != "" {
+		expected = sc.kafka
+	}
+	for run := 1; run < kafkaRuns && onKafka != expected; run++ {
+		// The new name has the same length, because some scenarios depend on sizes.
+		onKafka = notes("Kafka again", kafka, strconv.Itoa(run)+id[1:])
+	}
+
 	if sc.row == "" {
 		require.Equal(t, onKafka, onGateway, "fix the gateway, or list the difference in the manual")
 		return

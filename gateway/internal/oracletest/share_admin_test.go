@@ -31,7 +31,7 @@ var shareAdminScenarios = []scenario{
 		s.createForShareAdmin(2)
 		s.noteShareGroup()
 		s.note(s.deleteShareOffsets(), s.shareStart())
-		s.enterShareGroup()
+		s.enterShareGroup(2)
 		s.noteShareGroup()
 		s.note(s.deleteGroup(), s.deleteShareOffsets(), s.resetShare(0, 0))
 		s.note(s.sendShareHeartbeat(-1).MemberEpoch)
@@ -51,7 +51,7 @@ var shareAdminScenarios = []scenario{
 		s.createForShareAdmin(2)
 		s.publish("a", "b", "c")
 		s.must(s.resetShare(1, 0))
-		s.enterShareGroup()
+		s.enterShareGroup(2)
 		s.note(s.shareStart())
 	}},
 	{name: "share member in a consumer group", run: func(s *side) {
@@ -116,14 +116,18 @@ func (s *side) sendShareHeartbeat(epoch int32, topics ...string) *kmsg.ShareGrou
 	return s.ask(q).(*kmsg.ShareGroupHeartbeatResponse)
 }
 
-// enterShareGroup returns when a new member has its partitions.
-func (s *side) enterShareGroup() {
+// enterShareGroup returns when a new member has all partitions of the topic. Kafka assigns each one only after it has
+// initialized it, so the first assignment can be partial.
+func (s *side) enterShareGroup(partitions int) {
 	var epoch int32
 	system.Await(s.t, "an assignment", func() bool {
 		r := s.sendShareHeartbeat(epoch, s.topic)
 		s.must(code(r.ErrorCode))
 		epoch = r.MemberEpoch
-		return r.Assignment != nil && len(r.Assignment.TopicPartitions) > 0
+		if r.Assignment == nil || len(r.Assignment.TopicPartitions) == 0 {
+			return false
+		}
+		return len(r.Assignment.TopicPartitions[0].Partitions) == partitions
 	})
 }
 
