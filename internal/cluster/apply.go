@@ -101,7 +101,7 @@ func (n *Node) apply() error {
 	n.trimMetadata()
 	if err = errors.Join(err, n.openReplicas(topics)); err == nil {
 		a.failure.Store(nil)
-	} else if a.failure.Swap(&err) == nil {
+	} else if last := a.failure.Swap(&err); last == nil || (*last).Error() != err.Error() {
 		n.log.Error("a metadata change could not be carried out and will be retried", "error", err)
 	}
 	return nil

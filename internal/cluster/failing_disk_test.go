@@ -240,6 +240,36 @@ func TestMemberReportsAFailedFlushOfAnyLog(t *testing.T) {
 	}
 }
 
+// Small appends are durable through the journal, so the flush that closes a log can be the first one to fail.
+func TestMemberReportsAReplicaThatCannotBeClosed(t *testing.T) {
+	var failing, reported atomic.Bool
+	options := clustertest.Options{
+		Broker: func(o *broker.Options) { o.OnStorageError = func(error) { reported.Store(true) } },
+		Fault: func(n *clustertest.Node, op vfs.Op) error {
+			if failing.Load() && n.Index == 2 && op.Kind == vfs.OpSync && strings.HasPrefix(op.Name, "topics/") {
+				return syscall.EIO
+			}
+			return nil
+		},
+	}
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		create(t, c.Client(), "orders", 4)
+		p, err := c.Client().NewProducer()
+		require.NoError(t, err)
+		for _, key := range numbers(0, 200) { // the journal is used once appends have alternated among partitions
+			_, err := p.Send(t.Context(), client.Message{Topic: "orders", Key: []byte(key)})
+			require.NoError(t, err)
+		}
+		require.NoError(t, p.Close(t.Context()))
+
+		failing.Store(true)
+		require.NoError(t, c.Client().DeleteTopic(t.Context(), "orders"))
+		c.Await("OnStorageError", reported.Load)
+		failing.Store(false)
+		c.Nodes[2].Kill()
+	}, options)
+}
+
 func TestRebuildsContinueAfterTheDiskHasFailedThatOfTheMetadata(t *testing.T) {
 	var failing, topicsToo atomic.Bool
 	options := scrubbing

@@ -209,6 +209,11 @@ func (g *Group) Stop() error {
 		g.examining.Lock()
 		g.closeErr = g.closeLog()
 		g.examining.Unlock()
+		// The journal keeps the records that the log could not write. Until a restart has replayed them, the directory
+		// can be neither opened nor replaced.
+		if errors.Is(g.closeErr, storage.ErrFailed) {
+			g.n.cfg.OnFail(fmt.Errorf("replica %s: %w", g.cfg.Dir, g.closeErr))
+		}
 		g.n.troubled.set(g, false)
 		g.n.mu.Lock()
 		defer g.n.mu.Unlock()
