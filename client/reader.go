@@ -53,7 +53,7 @@ func (c *Client) OffsetsWithDeleted(ctx context.Context, topic string, pos proto
 // Frames yields the whole frames of one partition (OfPartition; default 0) that hold records between From
 // and Until, for tools that decode frames themselves. The first frame may start before From and the last
 // may end after Until. MaxRecords stops after the frame that reaches it. Control records are omitted, and
-// LZ4 and DEFLATE batches are yielded decompressed. A frame is valid until the next iteration. Otherwise
+// LZ4, DEFLATE and Kafka batches are yielded decompressed. A frame is valid until the next iteration. Otherwise
 // Frames behaves like Read.
 func (c *Client) Frames(ctx context.Context, topic string, opts ...ReadOption) iter.Seq2[protocol.Frame, error] {
 	cfg, err := newReadConfig(topic, opts)

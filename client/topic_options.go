@@ -159,6 +159,10 @@ func TopicCompression(c protocol.Compression) TopicOption {
 // While it is on, the broker refuses consumers that cannot decompress.
 func TopicCompress(on bool) TopicOption { return topicSwitch(protocol.SettingCompress, on) }
 
+// TopicConvertKafka makes the gateway store the batches of Kafka producers as native frames instead of unchanged. That
+// is faster for queues, and slower for Kafka clients. Brokers up to release 0.5.0 always do so, and refuse the option.
+func TopicConvertKafka(on bool) TopicOption { return topicSwitch(protocol.SettingConvertKafka, on) }
+
 // TopicLogAppendTime makes the gateway drop the timestamps of Kafka producers, so that Kafka consumers see the time of the
 // append. It is off by default.
 func TopicLogAppendTime(on bool) TopicOption { return topicSwitch(protocol.SettingLogAppendTime, on) }

@@ -65,7 +65,7 @@ var Classes = []ClassSpec{
 		FieldSpec{"throttleMillis", 5, 4, "pause before the next request"},
 		FieldSpec{"correlation", 9, 8, "of the request"},
 		keySizeField, payloadSizeField,
-		FieldSpec{"items", 25, 4, "items of a list; for OPEN, the bits 1 = send DEFLATE, 2 = log_append_time, 4 = LZ4 is stored and 8 = send LZ4"}),
+		FieldSpec{"items", 25, 4, "items of a list; for OPEN, the bits 1 = send DEFLATE, 2 = log_append_time, 4 = LZ4 is stored, 8 = send LZ4 and 4096 = Kafka frames are stored"}),
 		"result"},
 	{MagicProduce, "PRODUCE", ToBroker, 1, fields(
 		FieldSpec{"acks", 1, 1, "requested level: 0 none, 1 written, 2 durable, 3 quorum, 255 the topic's floor"},

@@ -10,6 +10,8 @@ import (
 	"io"
 	"slices"
 	"sync"
+
+	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
 )
 
 // The body of a compressed frame:
@@ -44,14 +46,15 @@ const (
 	maxSparseDecompressed = MaxDecompressed + MaxDecompressed/recordPrefix*sparsePrefix
 )
 
-// Compressed reports whether f has a DEFLATE or an LZ4 layout. It is false for the codecs of applications.
+// Compressed reports whether f has a layout that AppendDecompressed converts: DEFLATE, LZ4, or Kafka's with any codec or
+// none. It is false for the codecs of applications.
 func (f Frame) Compressed() bool {
 	format := f[HeaderSize+int(f.Header().KeySize())]
-	return format >= codecBuiltIn<<4|uint8(LayoutCompressed) && format <= codecBuiltIn<<4|uint8(LayoutLZ4Sparse)
+	return format >= codecBuiltIn<<4|uint8(LayoutCompressed) && format <= codecBuiltIn<<4|uint8(LayoutKafka)
 }
 
 // DecompressedSize is the length of what AppendDecompressed makes of f, without decompressing it. It reads only the
-// header, the prelude and the four bytes after it.
+// header, the prelude and the four bytes after it. A Kafka frame may be longer than its plain form.
 func (f Frame) DecompressedSize() int {
 	size := int(f.Header().FrameSize())
 	if !f.Compressed() {
@@ -103,11 +106,14 @@ func appendCompressedHead(dst []byte, p Prelude, f Frame) []byte {
 	return appendU32(p.AppendTo(append(dst, head[:]...)), uint32(len(f.Body())))
 }
 
-// AppendLike appends the plain or sparse frame f to dst, compressed like original if that makes it smaller.
+// AppendLike appends the plain or sparse frame f to dst, compressed like original if that makes it smaller. LZ4
+// stands for every codec of a Kafka frame.
 func AppendLike(dst []byte, f, original Frame) []byte {
 	compressed := false
+	batch := kafkabatch.Batch(original.KafkaBatch())
 	switch {
-	case original.LZ4():
+	case batch != nil && batch.Codec() == kafkabatch.None:
+	case original.LZ4(), original.Kafka():
 		dst, compressed = AppendLZ4(dst, f, nil)
 	case original.Compressed():
 		dst, compressed = AppendCompressed(dst, f)
@@ -126,7 +132,7 @@ func AppendDecompressed(dst []byte, f Frame) ([]byte, error) {
 	return AppendDecompressedWith(dst, f, nil)
 }
 
-// AppendDecompressedWith is AppendDecompressed with the caller's decoder for LZ4 blocks.
+// AppendDecompressedWith is AppendDecompressed with the caller's decoder for the block of an LZ4 frame.
 func AppendDecompressedWith(dst []byte, f Frame, decompress BlockFunc) ([]byte, error) {
 	if !f.Compressed() {
 		return append(dst, f...), nil
@@ -259,6 +265,9 @@ func badStream(err error) error {
 func appendRecordsOf(dst []byte, f Frame, decompress BlockFunc) ([]byte, error) {
 	if f.LZ4() {
 		return appendLZ4Records(dst, f, decompress)
+	}
+	if f.Kafka() {
+		return appendKafkaRecords(dst, f)
 	}
 	z, err := openInflater(f)
 	if err != nil {

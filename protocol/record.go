@@ -85,10 +85,15 @@ func (h Headers) Append(name string, value []byte) (Headers, error) {
 	if n := len(h) + 3 + len(name) + len(value); n > MaxHeaders {
 		return h, &Error{Code: TooLarge, Detail: "headers", Actual: uint64(n), Limit: MaxHeaders, Setting: "headers"}
 	}
-	h = append(h, uint8(len(name)))
-	h = binary.BigEndian.AppendUint16(h, uint16(len(value)))
-	h = append(h, name...)
-	return append(h, value...), nil
+	return appendHeader(h, name, value), nil
+}
+
+// appendHeader appends a pair; the caller checked the bounds.
+func appendHeader[Name string | []byte](dst []byte, name Name, value []byte) []byte {
+	dst = append(dst, uint8(len(name)))
+	dst = binary.BigEndian.AppendUint16(dst, uint16(len(value)))
+	dst = append(dst, name...)
+	return append(dst, value...)
 }
 
 func (h Headers) valid() bool {

@@ -79,6 +79,7 @@ var Settings = []SettingSpec{
 	{SettingMaxCompactionLag, "max_compaction_lag", "ms", 0, 0, 1 << 53, "no limit", "a partition is compacted, regardless of min_dirty and segment_age, once a message has waited this long for it"},
 	{SettingKeyHash, "key_hash", "hash", uint64(KeyHashXXH64), uint64(KeyHashXXH64), uint64(KeyHashCRC32), "xxh64", "the hash that chooses the partition of a key: xxh64, murmur2 as in Kafka's Java client, or crc32 as in librdkafka; a change moves keys to other partitions"},
 	{SettingCompression, "compression", "codec", uint64(CompressionProducer), uint64(CompressionProducer), uint64(CompressionLZ4), "producer", "lz4: producers compress batches with LZ4; producer: only batches that a Kafka producer compressed are stored as LZ4; none: no batch is"},
+	{SettingConvertKafka, "convert_kafka", "count", 0, 0, 1, "off", "the batches of Kafka producers are stored as native frames instead of unchanged, which is faster for queues and slower for Kafka clients"},
 }
 
 // Spec returns the setting's row, nil for an unknown id.

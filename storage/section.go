@@ -49,6 +49,9 @@ func (s *Section) Gaps() bool { return s.gaps }
 // MayHaveLZ4 reports whether the section's segment has an LZ4 frame. It reads nothing.
 func (s *Section) MayHaveLZ4() bool { return s.Size > 0 && s.seg.index.Has(index.LZ4) }
 
+// MayHaveKafka is MayHaveLZ4 for Kafka frames.
+func (s *Section) MayHaveKafka() bool { return s.Size > 0 && s.seg.index.Has(index.Kafka) }
+
 // Release releases the segment. The section must not be used afterwards.
 func (s *Section) Release() {
 	if s.seg != nil {

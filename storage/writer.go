@@ -313,8 +313,8 @@ func lacksDescriptors(err error) bool {
 }
 
 // stamp assigns offsets and indexes to the frames, starting at end, and collects their index entries in l.pending. It
-// returns the new end. Block flags are computed for control records, LZ4 frames, mixed runs, and runs whose Flags call
-// for it.
+// returns the new end. Block flags are computed for control records, compressed frames, mixed runs, and runs whose Flags
+// call for it.
 func (l *Log) stamp(entries []Entry, end mark, how stamping) mark {
 	settled := l.Durable().Index
 	st := protocol.Stamp{Timestamp: how.ts, Offset: end.Offset, Index: end.Index, Term: how.term}
@@ -342,7 +342,7 @@ func (l *Log) stamp(entries []Entry, end mark, how stamping) mark {
 				l.pending = append(l.pending, index.Entry{Offset: st.Offset, Index: st.Index, Pos: pos, TS: st.Timestamp})
 				lastEntry = pos
 			}
-			if look || h.RecordCount() == 0 || f.LZ4() {
+			if look || h.RecordCount() == 0 || f.Compressed() {
 				l.flagBlock(index.Flags(h, index.PreludeOf(f)))
 				if h.RecordCount() == 0 && f.Opcode() == protocol.ControlTxnBegin {
 					l.lastBegin.Store(st.Index)

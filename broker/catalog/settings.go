@@ -46,6 +46,8 @@ type Settings struct {
 
 	Compression protocol.Compression
 
+	ConvertKafka bool
+
 	Compress bool
 
 	// EverCompressed is true if Compress is or was on, so that the logs may hold DEFLATE frames. It is stored as the
@@ -97,6 +99,7 @@ func SettingsOf(list, defaults protocol.TopicSettings) (Settings, error) {
 		LogAppendTime: value(protocol.SettingLogAppendTime) != 0,
 		KeyHash:       protocol.KeyHash(value(protocol.SettingKeyHash)),
 		Compression:   protocol.Compression(value(protocol.SettingCompression)),
+		ConvertKafka:  value(protocol.SettingConvertKafka) != 0,
 
 		MinCompactionLag: Millis(value(protocol.SettingMinCompactionLag)),
 		MaxCompactionLag: Millis(value(protocol.SettingMaxCompactionLag)),
@@ -177,6 +180,9 @@ func (s *Settings) List() protocol.TopicSettings {
 	}
 	if s.Compression != protocol.CompressionProducer {
 		list = append(list, protocol.Setting{ID: protocol.SettingCompression, Value: uint64(s.Compression)})
+	}
+	if s.ConvertKafka {
+		list = append(list, protocol.Setting{ID: protocol.SettingConvertKafka, Value: 1})
 	}
 	return list
 }

@@ -25,6 +25,9 @@ func (c *conn) withSettings(t *broker.Topic, reply message) message {
 			items |= protocol.OpenedLZ4
 		}
 	}
+	if c.readsKafka.Load() && c.server.keepsKafka(t.Settings()) {
+		items |= protocol.OpenedKeepsKafka
+	}
 	if c.readsLZ4.Load() && t.Settings().MaxBacklog > 0 { // older clients do not know the bit
 		items |= protocol.OpenedMaxBacklog
 	}
@@ -80,6 +83,9 @@ func (s *Server) keepsLZ4(topic *broker.Settings) bool {
 
 // storesAsSent reports whether a topic may store every layout in a run.
 func (s *Server) storesAsSent(r *protocol.Run, topic *broker.Settings) bool {
+	if protocol.Frame(r.Bytes).Kafka() { // checkKafkaRun has decided
+		return true
+	}
 	return (r.Decompressed == r.LZ4 || topic.Compress) && (r.LZ4 == 0 || s.keepsLZ4(topic))
 }
 

@@ -114,6 +114,10 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	check := protocol.CheckRun
 	if h.RunFlags()&protocol.RunRedrive != 0 {
 		check = protocol.CheckRedriveRun
+	} else if startsWithKafkaFrame(b[protocol.HeaderSize:total]) {
+		check = func(run []byte, maxMessage uint32) (protocol.Run, error) {
+			return c.server.checkKafkaRun(run, maxMessage, settings)
+		}
 	}
 	maxMessage := settings.MaxMessageBytes
 	if h.RunFlags()&runflag.Converted != 0 {

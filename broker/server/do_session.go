@@ -34,6 +34,7 @@ func doHello(c *conn, r *request) (message, error) {
 	c.closesAfterGoAway.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)
 	c.readsLZ4.Store(m.Features&protocol.FeatureLZ4 != 0)
+	c.readsKafka.Store(m.Features&protocol.FeatureKafka != 0)
 	c.obeysKeyHash.Store(m.Features&protocol.FeatureKeyHash != 0)
 	c.wantsGrowth.Store(m.Features&protocol.FeatureGrowth != 0)
 	c.mayRest.Store(m.Features&protocol.FeatureRest != 0)
@@ -45,7 +46,7 @@ func doHello(c *conn, r *request) (message, error) {
 		}
 	}
 	c.helloDone = true // AUTH is refused until here
-	offered := features | m.Features&(protocol.FeatureCompress|protocol.FeatureLZ4|protocol.FeatureGrowth|protocol.FeatureRest)
+	offered := features | m.Features&(protocol.FeatureCompress|protocol.FeatureLZ4|protocol.FeatureKafka|protocol.FeatureGrowth|protocol.FeatureRest)
 	known := c.gate == nil
 	if !known {
 		var err error

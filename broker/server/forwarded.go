@@ -57,6 +57,7 @@ func (c *conn) serveForwarded() error {
 	c.obeysKeyHash.Store(origin.ObeysKeyHash)
 	c.decompresses.Store(origin.Decompresses)
 	c.readsLZ4.Store(origin.ReadsLZ4)
+	c.readsKafka.Store(origin.ReadsKafka)
 	c.native.Store(origin.Legacy == nil)
 	if c.gate != nil {
 		if err := c.server.assumeUser(c.server.lifetime, c.gate, origin.User); err != nil {

@@ -299,7 +299,7 @@ type downstream struct{ *conn }
 // Origin describes the client to a leader.
 func (c downstream) Origin() forward.Origin {
 	return forward.Origin{User: c.user(), Addr: *c.remoteAddr.Load(), Client: *c.clientName.Load(), MaxFrame: c.maxFrame, Leaves: c.closesAfterGoAway.Load(),
-		Decompresses: c.decompresses.Load(), ReadsLZ4: c.readsLZ4.Load(), ObeysKeyHash: c.obeysKeyHash.Load()}
+		Decompresses: c.decompresses.Load(), ReadsLZ4: c.readsLZ4.Load(), ReadsKafka: c.readsKafka.Load(), ObeysKeyHash: c.obeysKeyHash.Load()}
 }
 
 // Acquire waits for the write side and sends the pending frames. It returns false if the connection is closing.

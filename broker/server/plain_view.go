@@ -10,18 +10,18 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// plainView presents a section with its LZ4 frames decompressed, for a reader that lacks the layout. Sizes come from
-// the heads of the frames, so a run's header can be sent before anything is decompressed. The zero value presents a
-// section as it is stored.
+// plainView presents a section with its LZ4 and Kafka frames decompressed, for a reader that lacks those layouts.
+// Sizes come from the heads of the frames, so a run's header can be sent before anything is decompressed. The zero value
+// presents a section as it is stored.
 //
 // Bounds: one decompressed frame, which the garbage collector may take between two reads. A stalled reader therefore
 // holds none. Ownership: the owner of the write side.
 type plainView struct {
-	frames []viewedFrame // the section's LZ4 frames
+	frames []viewedFrame // those that the reader lacks
 	last   weak.Pointer[decodedFrame]
 }
 
-// viewedFrame is the range of an LZ4 frame in the section and in the view.
+// viewedFrame is the range of a frame in the section and in the view.
 type viewedFrame struct {
 	storedPos, storedEnd int64
 	pos, end             int64
@@ -33,21 +33,34 @@ type decodedFrame struct {
 	stored, plain []byte
 }
 
-// nextSection is nextStored for the reader of s. If that lacks the LZ4 layout, limit applies to the decompressed
+// missingLayouts are the layouts that a reader has not announced.
+type missingLayouts struct{ lz4, kafka bool }
+
+func (m missingLayouts) mayBeIn(section *storage.Section) bool {
+	return m.lz4 && section.MayHaveLZ4() || m.kafka && section.MayHaveKafka()
+}
+
+// include needs only the head of f, which may be damaged.
+func (m missingLayouts) include(f protocol.Frame) bool {
+	return f.Header().KeySize() == 0 && (m.lz4 && f.LZ4() || m.kafka && f.Kafka())
+}
+
+// nextSection is nextStored for the reader of s. If that lacks a layout, limit applies to the decompressed
 // size, and the section must be read through s.view.
 func (s *subscription) nextSection(cursor *storage.Cursor, stop uint64, limit int64) (storage.Section, error) {
 	start := *cursor
+	missing := missingLayouts{lz4: !s.conn.readsLZ4.Load(), kafka: !s.conn.readsKafka.Load()}
 	for stored := limit; ; {
 		s.view.frames = s.view.frames[:0]
 		section, err := s.nextStored(cursor, stop, stored)
-		if err != nil || s.conn.readsLZ4.Load() || !section.MayHaveLZ4() {
+		if err != nil || !missing.mayBeIn(&section) {
 			return section, err
 		}
 		allowed := limit
 		if section.Size > stored { // the log cannot return less
 			allowed = protocol.MaxSegmentBytes
 		}
-		stored, err = s.view.scan(&section, allowed)
+		stored, err = s.view.scan(&section, missing, allowed)
 		if err == nil && stored == section.Size {
 			return section, nil
 		}
@@ -64,9 +77,9 @@ type scanWindow [32 << 10]byte
 
 var scanWindows = sync.Pool{New: func() any { return new(scanWindow) }}
 
-// scan adds the LZ4 frames of a section to an empty view. It returns the stored size of the frames, at least one, that
-// fit limit after decompression. The view is valid only if that is the whole section.
-func (v *plainView) scan(section *storage.Section, limit int64) (fits int64, err error) {
+// scan adds the frames with missing layouts to an empty view. It returns the stored size of the frames, at least one,
+// that fit limit after decompression. The view is valid only if that is the whole section.
+func (v *plainView) scan(section *storage.Section, missing missingLayouts, limit int64) (fits int64, err error) {
 	if last := v.last.Value(); last != nil {
 		last.of = viewedFrame{}
 	}
@@ -87,7 +100,7 @@ func (v *plainView) scan(section *storage.Section, limit int64) (fits int64, err
 			break
 		}
 		size := int64(n)
-		if f := protocol.Frame(ahead); f.Header().KeySize() == 0 && f.LZ4() {
+		if f := protocol.Frame(ahead); missing.include(f) {
 			size = int64(f.DecompressedSize())
 			v.frames = append(v.frames, viewedFrame{pos, pos + int64(n), viewPos, viewPos + size})
 		}
@@ -111,7 +124,7 @@ func (v *plainView) size(section *storage.Section) int64 {
 	return section.Size + v.growth(len(v.frames))
 }
 
-// growth returns the bytes that decompression adds to the first n LZ4 frames.
+// growth returns the bytes that decompression adds to the first n frames of the view. It may be negative.
 func (v *plainView) growth(n int) int64 {
 	if n == 0 {
 		return 0

@@ -87,13 +87,15 @@ func (s *subscription) findRun(r *queueRun) error {
 	}
 	var plain int64
 	few := 2*r.messages < r.end-r.base
-	if compressed || few && section.MayHaveLZ4() {
+	if compressed || few && (section.MayHaveLZ4() || section.MayHaveKafka()) {
 		if plain, err = s.queue.head.decompressedSize(&r.section); err != nil {
 			section.Release()
 			return err
 		}
 	}
-	r.size, r.decompress = max(section.Size, plain), plain > 0 && !decompresses && !protocol.Frame(s.queue.head[:]).LZ4()
+	head := protocol.Frame(s.queue.head[:])
+	deflated := plain > 0 && !head.LZ4() && !head.Kafka() // the view converts the other layouts
+	r.size, r.decompress = max(section.Size, plain), deflated && !decompresses
 	fits := sliceBuffer(r) <= s.conn.server.buffers.OutLimit()
 	if r.decompress && !fits {
 		section.Release()

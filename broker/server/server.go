@@ -137,6 +137,7 @@ type Server struct {
 	tick          atomic.Int64  // coarse clock: ns since start at the watchdog's last check; never 0
 	draining      atomic.Bool   // new runs are refused
 	lz4Allowed    atomic.Bool   // meta.LevelLZ4 was reached, which is final
+	kafkaAllowed  atomic.Bool   // the same for meta.LevelKafkaBatches
 	drainStart    atomic.Int64  // tick at which the drain began, ns
 	drainDeadline atomic.Int64  // tick at which the remaining connections are closed, ns; 0 = no deadline
 	numConns      atomic.Int64  // len(conns)

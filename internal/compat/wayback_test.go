@@ -27,6 +27,7 @@ var gatedCommands = []struct {
 	{meta.LevelUnderscores, "topics create _held"},
 	{meta.LevelKeyHash, "topics set held key_hash=murmur2"},
 	{meta.LevelLZ4, "topics set held compression=lz4"},
+	{meta.LevelKafkaBatches, "topics set held convert_kafka=yes"},
 	{meta.LevelExtendedSchemas, "schema set held - --yes"},
 	{meta.LevelRates, "subs set held workers rate=5/s"},
 	{meta.LevelJobControl, "subs set held workers fair=yes retain=yes"},

@@ -50,6 +50,8 @@ const (
 	Producer uint32 = 4
 	// LZ4: the block holds an LZ4 frame, which is decompressed for readers that lack the layout.
 	LZ4 uint32 = 8
+	// Kafka: the block holds a Kafka frame, which is converted for readers that lack the layout.
+	Kafka uint32 = 16
 
 	// HiddenBytes is the size from which any control record is hidden. Readers would skip it, and sending it would cost
 	// more than splitting the range.
@@ -61,8 +63,11 @@ const (
 func Flags(h *protocol.Header, prelude []byte) uint32 {
 	if h.RecordCount() > 0 {
 		flags := messageFlags[prelude[1]]
-		if layout := protocol.Layout(prelude[0] & 0x0F); layout == protocol.LayoutLZ4 || layout == protocol.LayoutLZ4Sparse {
+		switch protocol.Layout(prelude[0] & 0x0F) {
+		case protocol.LayoutLZ4, protocol.LayoutLZ4Sparse:
 			flags |= LZ4
+		case protocol.LayoutKafka:
+			flags |= Kafka
 		}
 		return flags
 	}

@@ -147,7 +147,7 @@ func (r *Reader) open(p *Place) error {
 	}
 	switch {
 	case opcode != 0:
-	case p.layout >= protocol.LayoutCompressed && p.layout <= protocol.LayoutLZ4Sparse:
+	case p.layout >= protocol.LayoutCompressed && p.layout <= protocol.LayoutKafka:
 		if p.head.Offset()+uint64(p.head.RecordCount()) > r.from {
 			return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("the batch at offset %d is compressed, which a HermitMQ consumer cannot read", p.head.Offset())}
 		}

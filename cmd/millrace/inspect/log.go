@@ -203,6 +203,8 @@ func kindOfFrame(f protocol.Frame) string {
 		return p.Opcode.String()
 	case f.LZ4():
 		return "lz4"
+	case f.Kafka():
+		return "kafka"
 	case f.Compressed():
 		return "compressed"
 	case p.Codec != 0:

@@ -192,7 +192,7 @@ func (c *Conn) encrypt(ctx context.Context, configure func() (*tls.Config, error
 }
 
 func (c *Conn) greet(ctx context.Context, version string) error {
-	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKeyHash, Client: clientName, ClientVersion: version}
+	m := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureKeyHash, Client: clientName, ClientVersion: version}
 	status, payload, err := c.exchange(ctx, protocol.OpHello, m.AppendTo(nil))
 	switch {
 	case err != nil:

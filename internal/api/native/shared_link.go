@@ -123,7 +123,7 @@ func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) 
 	if ok {
 		return l, nil
 	}
-	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKeyHash, Client: client}
+	hello := protocol.Hello{MinVersion: protocol.Version, MaxVersion: protocol.Version, Features: protocol.FeatureCompress | protocol.FeatureLZ4 | protocol.FeatureKafka | protocol.FeatureKeyHash, Client: client}
 	payload, err := l.ask(ctx, protocol.OpHello, 0, "", &hello)
 	if err == nil {
 		err = l.hello.Decode(payload)

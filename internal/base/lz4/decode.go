@@ -28,7 +28,19 @@ var ErrMalformed = errors.New("malformed LZ4 block")
 
 // Decode expands the block src, which must fill dst exactly, and returns len(dst).
 func Decode(src, dst []byte) (int, error) {
+	if n, err := DecodeUpTo(src, dst); err != nil || n != len(dst) {
+		return 0, ErrMalformed
+	}
+	return len(dst), nil
+}
+
+// DecodeUpTo expands a block of unknown size into dst, and returns that size. It may overwrite all of dst. Which blocks
+// are valid does not depend on the room.
+//
+// Errors: ErrMalformed; ErrNoRoom, also for some malformed blocks.
+func DecodeUpTo(src, dst []byte) (int, error) {
 	s, d := 0, 0
+	least := 0 // the size that the matches so far require; those of decodeShort are far enough from the end
 	for {
 		s, d = decodeShort(src, dst, s, d)
 		if s >= len(src) {
@@ -37,23 +49,31 @@ func Decode(src, dst []byte) (int, error) {
 		token := int(src[s])
 		var n int
 		n, s = readLength(src, s+1, token>>4, len(dst))
-		if n > len(src)-s || n > len(dst)-d {
+		if n > len(dst)-d {
+			return 0, ErrNoRoom
+		}
+		if n > len(src)-s {
 			return 0, ErrMalformed
 		}
 		copy(dst[d:], src[s:s+n])
 		s, d = s+n, d+n
-		if s == len(src) && d == len(dst) && token&15 == 0 {
+		if s == len(src) && d >= least && token&15 == 0 {
 			return d, nil
 		}
-		if len(src)-s < 2 || len(dst)-d < lastMatch {
+		if len(src)-s < 2 {
 			return 0, ErrMalformed
 		}
 		from := d - int(binary.LittleEndian.Uint16(src[s:]))
 		n, s = readLength(src, s+2, token&15, len(dst))
-		if from < 0 || from == d || n > len(dst)-d-minMatch-lastLiterals {
+		if from < 0 || from == d {
 			return 0, ErrMalformed
 		}
-		for end := d + n + minMatch; d < end; { // a match that overlaps itself doubles with each copy
+		if n > len(dst)-d-minMatch {
+			return 0, ErrNoRoom
+		}
+		end := d + n + minMatch
+		least = max(d+lastMatch, end+lastLiterals)
+		for d < end { // a match that overlaps itself doubles with each copy
 			d += copy(dst[d:end], dst[from:d])
 		}
 	}

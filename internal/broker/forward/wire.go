@@ -20,6 +20,7 @@ type Origin struct {
 	Decompresses bool `json:"decompresses,omitempty"`   // it announced protocol.FeatureCompress
 	ObeysKeyHash bool `json:"obeys_key_hash,omitempty"` // it announced protocol.FeatureKeyHash
 	ReadsLZ4     bool `json:"reads_lz4,omitempty"`      // it announced protocol.FeatureLZ4
+	ReadsKafka   bool `json:"reads_kafka,omitempty"`    // it announced protocol.FeatureKafka
 
 	// Of a HermitMQ consumer:
 	Legacy *protocol.LegacyHello `json:"legacy,omitempty"`

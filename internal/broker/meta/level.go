@@ -55,6 +55,9 @@ const LevelSharedPriorities Level = 5
 // LevelLZ4 allows LZ4 frames in logs, and the topic setting compression.
 const LevelLZ4 Level = 4
 
+// LevelKafkaBatches allows Kafka frames in logs, and the topic setting convert_kafka.
+const LevelKafkaBatches Level = 5
+
 // The levels of topic names and key hashes.
 const (
 	LevelUnderscores Level = 4 // topic names with a leading underscore
@@ -205,6 +208,8 @@ func (c *Command) kindLevel() Level {
 func levelOf(settings protocol.TopicSettings) (level Level) {
 	for _, s := range settings {
 		switch {
+		case s.ID == protocol.SettingConvertKafka:
+			level = max(level, LevelKafkaBatches)
 		case s.ID == protocol.SettingCompression:
 			level = max(level, LevelLZ4)
 		case s.ID == protocol.SettingKeyHash:

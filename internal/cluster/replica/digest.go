@@ -43,7 +43,8 @@ func (g *Group) Digest(from, to uint64) (d Digest, err error) {
 		hash.Reset()
 		_, _ = hash.Write(f[:len(f)-perReplicaBytes]) // a hash takes every write
 		sum := FrameSum{Index: f.Index(), Sum: hash.Sum64()}
-		if layout := f.Prelude().Layout; layout == protocol.LayoutPlain || layout == protocol.LayoutOpaque || layout == protocol.LayoutLZ4 {
+		switch f.Prelude().Layout {
+		case protocol.LayoutPlain, protocol.LayoutOpaque, protocol.LayoutLZ4, protocol.LayoutKafka:
 			sum.Size = uint32(len(f))
 		}
 		d.Frames, size = append(d.Frames, sum), size+len(f)

@@ -5,11 +5,12 @@ package recordtime
 import (
 	"encoding/binary"
 
+	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Header, as the last header of a record, has the producer's time in ms since 1970, in 8 big-endian bytes.
-const Header = "x-time"
+const Header = kafkabatch.TimeHeader
 
 // CutLast removes the last header if it has the given name.
 func CutLast(headers protocol.Headers, name string) (before protocol.Headers, value []byte, found bool) {

@@ -9,7 +9,7 @@ func Differs(listed protocol.TopicSettings, asked protocol.Setting) (value uint6
 	value, ok := listed.Get(asked.ID)
 	off := asked.ID == protocol.SettingCompress || asked.ID == protocol.SettingMaxBacklog || asked.ID == protocol.SettingReplicaAck ||
 		asked.ID == protocol.SettingLogAppendTime || asked.ID == protocol.SettingMinCompactionLag || asked.ID == protocol.SettingMaxCompactionLag ||
-		asked.ID == protocol.SettingKeyHash || asked.ID == protocol.SettingCompression
+		asked.ID == protocol.SettingKeyHash || asked.ID == protocol.SettingCompression || asked.ID == protocol.SettingConvertKafka
 	return value, (ok || off) && value != asked.Value
 }
 

@@ -1,0 +1,38 @@
+package server
+
+import (
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// keepsKafka reports whether a topic may store Kafka frames. They always have the producer's timestamps, and never DEFLATE.
+func (s *Server) keepsKafka(topic *broker.Settings) bool {
+	if !s.kafkaAllowed.Load() && seam.Of(s.broker).Level() >= meta.LevelKafkaBatches {
+		s.kafkaAllowed.Store(true)
+	}
+	return s.kafkaAllowed.Load() && !topic.ConvertKafka && !topic.LogAppendTime && !topic.Compress
+}
+
+// startsWithKafkaFrame looks at a run that is not verified, and has at least protocol.MinFrame bytes.
+func startsWithKafkaFrame(run []byte) bool {
+	return protocol.HeaderOf(run).KeySize() == 0 && protocol.Frame(run).Kafka()
+}
+
+// checkKafkaRun is protocol.CheckKafkaRun for a topic. After a refusal, the gateway converts the batch and sends it again.
+func (s *Server) checkKafkaRun(run []byte, maxMessage uint32, topic *broker.Settings) (protocol.Run, error) {
+	if !s.keepsKafka(topic) {
+		return protocol.Run{}, &protocol.Error{Code: protocol.Unsupported, Detail: "the topic does not store Kafka's batches unchanged"}
+	}
+	checked, err := protocol.CheckKafkaRun(run, maxMessage)
+	if err != nil {
+		return checked, err
+	}
+	compressed := kafkabatch.Batch(protocol.Frame(run).KafkaBatch()).Codec() != kafkabatch.None
+	if compressed && !s.keepsLZ4(topic) {
+		return protocol.Run{}, &protocol.Error{Code: protocol.Unsupported, Setting: "compression", Detail: "the topic does not store compressed batches"}
+	}
+	return checked, nil
+}
