@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file decides how the batches of producers are stored (docs/design/gateway.md#compressed-batches).
+// This file decides how converted batches are stored (docs/design/gateway.md#converted-batches).
 
 const (
 	compressionType = "compression.type"
@@ -78,9 +78,9 @@ func (l *line) layoutFor(sent codec) protocol.Layout {
 
 // sizeFlags returns the flags with which the broker accepts the run of a batch that is within the topic's limit as its
 // producer compressed it. LZ4 cannot shrink some records that gzip and zstd can, such as hexadecimal text.
-func (l *line) sizeFlags(sent codec, sentSize int, run []byte) uint32 {
-	limit := int(l.partition.MaxMessage)
-	countsCompressed := sent != codecNone && l.layoutFor(sent) != protocol.LayoutPlain
+func (c conversion) sizeFlags(sent codec, sentSize int, run []byte) uint32 {
+	limit := c.maxMessage
+	countsCompressed := sent != codecNone && c.layout != protocol.LayoutPlain
 	if !countsCompressed || sentSize > limit {
 		return 0
 	}

@@ -78,11 +78,11 @@ type exchange struct {
 	q           kmsg.Request
 	r           kmsg.Response
 	finish      finish
-	afterwards  func() // runs when the response is written; nil = nothing
 
 	responseSize     int // a handler's estimate of a large response, in bytes
 	allowed, charged int // bytes of the connection's allowance, and of the budget
 	buffers          []*buffer
+	overdraws        bool // reserve does not wait; see sendLate
 }
 
 func (s *Server) serve(nc net.Conn, from *origin) {
@@ -274,10 +274,6 @@ func (x *exchange) answer(err error) error {
 	}
 	if failed := x.respond(); failed != nil {
 		return failed
-	}
-	if x.afterwards != nil {
-		x.release()
-		x.afterwards()
 	}
 	return err
 }

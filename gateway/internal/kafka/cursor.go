@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,6 +35,7 @@ type cursor struct {
 	request   uint64 // the number of the last Fetch that named it
 	limit     int    // the bytes that this Fetch allowed it
 	topicID   uint64 // read before the subscription started
+	codec     codec  // the consumer's fetchCodec
 	current   bool   // the last refresh found that the subscription can continue
 
 	next     uint64 // the offset after the last response
@@ -47,8 +49,10 @@ type cursor struct {
 
 	queue    []native.Delivery // verified frames
 	queued   int               // their bytes, and those of converted
-	expanded int               // their bytes after decompression
+	expanded int               // their bytes after decompression, where they need it
+	ready    int               // the part of expanded that needs no conversion
 	credit   int               // bytes that the broker may still send
+	lastSize int               // bytes of the last delivery
 
 	err error // it follows the queue
 }
@@ -80,7 +84,8 @@ func (cur *cursor) stop() {
 	native.UnsubscribeAll([]*native.Subscription{cur.sub})
 	cur.partition.Close()
 	cur.discard()
-	*cur = cursor{key: cur.key, name: cur.name, used: cur.used, request: cur.request, limit: cur.limit, topicID: cur.topicID, next: cur.next, end: cur.end}
+	*cur = cursor{key: cur.key, name: cur.name, used: cur.used, request: cur.request, limit: cur.limit, topicID: cur.topicID,
+		codec: cur.codec, next: cur.next, end: cur.end, lastSize: cur.lastSize}
 }
 
 func (cur *cursor) discard() {
@@ -88,7 +93,7 @@ func (cur *cursor) discard() {
 		cur.queue[i].Free()
 	}
 	cur.freeConverted()
-	cur.queue, cur.queued, cur.expanded = nil, 0, 0
+	cur.queue, cur.queued, cur.expanded, cur.ready = nil, 0, 0, 0
 }
 
 func (cur *cursor) freeConverted() {
@@ -114,9 +119,18 @@ func (cur *cursor) grant(share int) int {
 	return n
 }
 
+// expected returns the bytes that the credit will probably bring. A large frame comes whole, however little that is.
+func (cur *cursor) expected() int {
+	if cur.credit <= 0 {
+		return 0
+	}
+	return max(cur.credit, cur.lastSize)
+}
+
 // accept queues the frames of a delivery up to the first that is damaged.
 func (cur *cursor) accept(d native.Delivery) {
 	cur.end, cur.credit = max(cur.end, d.Watermark), cur.credit-d.Size
+	cur.lastSize = cmp.Or(d.Size, cur.lastSize)
 	sound := 0
 	switch {
 	case errors.Is(d.Err, protocol.Denied), errors.Is(d.Err, protocol.UnknownTopic): // what was read ahead must not be served
@@ -136,7 +150,8 @@ func (cur *cursor) accept(d native.Delivery) {
 				return false, &protocol.Error{Code: protocol.Corrupt, Detail: fmt.Sprintf("offsets %d to %d are missing", cur.received, base-1)}
 			}
 			if f.Opcode() == 0 {
-				cur.received, cur.expanded = max(cur.received, end), cur.expanded+f.DecompressedSize()
+				cur.received = max(cur.received, end)
+				cur.count(f, 1)
 			}
 			sound += len(f)
 			return true, nil
@@ -150,13 +165,27 @@ func (cur *cursor) accept(d native.Delivery) {
 	cur.queue, cur.queued = append(cur.queue, d), cur.queued+sound
 }
 
+// count adds a frame of messages to the sizes of the queue, or removes it if sign is -1. The frame follows next.
+func (cur *cursor) count(f protocol.Frame, sign int) {
+	if batch := servedUnchanged(f, cur.next, cur.codec); batch != nil {
+		cur.expanded += sign * len(batch)
+		cur.ready += sign * len(batch)
+	} else {
+		cur.expanded += sign * f.DecompressedSize()
+	}
+}
+
+// unconverted returns the bytes after decompression of the frames that need a conversion.
+func (cur *cursor) unconverted() int { return cur.expanded - cur.ready }
+
 // reserve allocates up to limit bytes for convert, and reports whether it did. It leaves a short queue alone.
 func (cur *cursor) reserve(memory *readAhead, limit int) bool {
-	if cur.converted != nil || len(cur.queue) == 0 || cur.expanded < frameSize || limit < frameSize {
+	if cur.converted != nil || len(cur.queue) == 0 || cur.unconverted() < frameSize || limit < frameSize {
 		return false
 	}
-	size := min(cur.expanded+cur.expanded/16, limit)
-	if f := firstFrame(cur.queue[0].Frames); f.Opcode() == 0 && !mayFit(f, 1, size) {
+	size := min(cur.unconverted()+cur.unconverted()/16, limit)
+	f := firstFrame(cur.queue[0].Frames)
+	if f.Opcode() == 0 && (servedUnchanged(f, cur.next, cur.codec) != nil || !mayFit(f, 1, size)) {
 		return false
 	}
 	room, free := memory.allocateSpare(size)
@@ -168,59 +197,96 @@ func (cur *cursor) reserve(memory *readAhead, limit int) bool {
 }
 
 // convert fills the reserved memory with batches from the queue. Different cursors may do so concurrently.
-func (cur *cursor) convert(with codec) {
+func (cur *cursor) convert() {
 	room, held, free, next := cur.converted, cur.held, cur.free, cur.next
-	cur.converted, cur.free = nil, nil                 // take must neither serve nor free the memory
-	batches := cur.take(room[:1], len(room), with)[1:] // after one byte, no batch is the first of a response
-	cur.converted, cur.held, cur.free, cur.next = batches, held, free, next
-	cur.queued += len(batches)
-	cur.expanded += len(batches)
-	if len(batches) == 0 {
+	cur.converted, cur.free = nil, nil // an error must not free the memory
+
+	out := fetchedBatches{made: room[:0], size: 1} // after one byte, no batch is the first of a response
+	cur.takeQueue(&out, len(room), false)
+	out.release()
+	cur.converted, cur.held, cur.free, cur.next = out.made, held, free, next
+	cur.queued += len(out.made)
+	cur.expanded += len(out.made)
+	cur.ready += len(out.made)
+	if len(out.made) == 0 {
 		cur.freeConverted()
 	}
 }
 
-// take appends batches to out while it stays within limit. The first batch of a response may be larger. Frames that are
-// stored compressed become batches with the given codec.
-func (cur *cursor) take(out []byte, limit int, with codec) []byte {
-	for len(cur.converted) > 0 {
-		batch, end := firstBatch(cur.converted)
-		if len(out) > 0 && len(out)+len(batch) > limit {
-			return out
+// take adds batches to out while its size stays within limit. The first batch of a response may be larger. Until out is
+// released, the cursor must not be stopped or given deliveries.
+func (cur *cursor) take(out *fetchedBatches, limit int) {
+	n := 0
+	for n < len(cur.converted) {
+		batch, end := firstBatch(cur.converted[n:])
+		if used := out.size + n; used > 0 && used+len(batch) > limit {
+			break
 		}
-		out, cur.converted = append(out, batch...), cur.converted[len(batch):]
-		cur.next, cur.queued, cur.expanded = end, cur.queued-len(batch), cur.expanded-len(batch)
+		n, cur.next = n+len(batch), end
+	}
+	out.share(cur.converted[:n])
+	cur.converted = cur.converted[n:]
+	cur.queued, cur.expanded, cur.ready = cur.queued-n, cur.expanded-n, cur.ready-n
+	if len(cur.converted) > 0 {
+		return
+	}
+	if cur.free != nil {
+		out.frees, cur.free = append(out.frees, cur.free), nil
 	}
 	cur.freeConverted()
+	cur.takeQueue(out, limit, true)
+}
+
+// takeQueue is take for the frames. Without mayShare, it stops at one that needs no conversion.
+func (cur *cursor) takeQueue(out *fetchedBatches, limit int, mayShare bool) {
 	told := cur.next // where the batches leave the client
 	for len(cur.queue) > 0 {
 		d := &cur.queue[0]
 		f := firstFrame(d.Frames)
-		_, end := f.Span()
 		if f.Opcode() == 0 {
-			longer, err := appendFetched(out, limit, f, cur.next, with)
+			before := out.size
+			err := cur.takeFrame(out, limit, f, mayShare)
 			if errors.Is(err, errNoRoom) {
 				break
 			}
 			if err != nil {
 				cur.err = &protocol.Error{Code: protocol.Corrupt, Detail: err.Error()}
+				out.deliveries, cur.queue = append(out.deliveries, cur.queue...), nil
 				cur.discard()
 				break
 			}
-			cur.next, cur.expanded = max(cur.next, end), cur.expanded-f.DecompressedSize()
-			if len(longer) > len(out) {
-				out, told = longer, cur.next
+			cur.count(f, -1)
+			_, end := f.Span()
+			cur.next = max(cur.next, end)
+			if out.size > before {
+				told = cur.next
 			}
 		}
 		if cur.queued, d.Frames = cur.queued-len(f), d.Frames[len(f):]; len(d.Frames) == 0 {
-			d.Free()
-			cur.queue = cur.queue[1:]
+			out.deliveries, cur.queue = append(out.deliveries, *d), cur.queue[1:]
 		}
 	}
 	if told < cur.next { // compaction has removed the last records
-		out = appendEmptyBatch(out, cur.next)
+		out.extend(appendEmptyBatch(out.made, cur.next))
 	}
-	return out
+}
+
+// takeFrame adds the batch of a frame of messages, or returns errNoRoom.
+func (cur *cursor) takeFrame(out *fetchedBatches, limit int, f protocol.Frame, mayShare bool) error {
+	batch := servedUnchanged(f, cur.next, cur.codec)
+	if batch == nil {
+		longer, err := appendFetched(out.made, out.size, limit, f, cur.next, cur.codec)
+		if err == nil {
+			out.extend(longer)
+		}
+		return err
+	}
+	if !mayShare || out.size > 0 && out.size+len(batch) > limit {
+		return errNoRoom
+	}
+	batch.Place(f.Header().Offset())
+	out.share(batch)
+	return nil
 }
 
 // readAhead is the memory of a connection's deliveries. It is safe for concurrent use.

@@ -13,17 +13,19 @@ import (
 	"github.com/pierrec/lz4/v4"
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
 )
 
-// codec is the compression of a Kafka batch, by its number in the attributes.
-type codec uint8
+// codec is the compression of a Kafka batch.
+type codec = kafkabatch.Codec
 
 const (
-	codecNone codec = iota
-	codecGzip
-	codecSnappy
-	codecLZ4
-	codecZstd
+	codecNone   = kafkabatch.None
+	codecGzip   = kafkabatch.Gzip
+	codecSnappy = kafkabatch.Snappy
+	codecLZ4    = kafkabatch.LZ4
+	codecZstd   = kafkabatch.Zstd
 )
 
 // codecs has the decoders. Each fills the capacity of dst, or returns errNoRoom.

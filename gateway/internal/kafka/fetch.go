@@ -109,7 +109,7 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	defer k.idle.Reset(cursorIdle)
-	cursors, err := k.position(q)
+	cursors, err := k.position(q, c.codec)
 	if err != nil || len(cursors) == 0 { // Java's consumer names no partition when it closes
 		return err
 	}
@@ -119,30 +119,24 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 	if err := c.awaitRecords(ctx, q, cursors); err != nil {
 		return err
 	}
-	if converters(cursors) > 1 { // fill would use one core
-		k.convert(cursors, c.codec)
+	if converters(cursors) > 1 { // serveCursors would use one core
+		k.convert(cursors)
 	}
-	if err := c.fill(q, r, cursors); err != nil {
+	if err := c.serveCursors(q, r, cursors); err != nil {
 		return err
 	}
 	if k.memory.endLoan() { // the request's reservation ends with its response
 		k.dropAll()
 	}
+	c.request.release()
+	k.accept(k.inbox.Take())
 	k.grant(cursors)
-	c.request.afterwards = func() { k.convertAhead(cursors, c.codec) }
+	k.convert(cursors) // prepares the next response while the client decodes this one
 	return nil
 }
 
-// convertAhead prepares the next response while the client decodes the last one.
-func (k *consumer) convertAhead(cursors []*cursor, with codec) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.accept(k.inbox.Take())
-	k.convert(cursors, with)
-}
-
 // convert turns the queues of the cursors into batches. It keeps at most one window converted.
-func (k *consumer) convert(cursors []*cursor, with codec) {
+func (k *consumer) convert(cursors []*cursor) {
 	room := window
 	for _, cur := range k.cursors {
 		room -= cur.held
@@ -155,7 +149,7 @@ func (k *consumer) convert(cursors []*cursor, with codec) {
 			due = append(due, cur)
 		}
 	}
-	parallel.Range(len(due), converters(due), func(i int) { due[i].convert(with) })
+	parallel.Range(len(due), converters(due), func(i int) { due[i].convert() })
 }
 
 // converters returns the number of goroutines that should convert the queues. Only compressed frames are slow enough
@@ -169,7 +163,7 @@ func converters(cursors []*cursor) int {
 }
 
 // position returns the cursors of a request in its order, each at the requested offset.
-func (k *consumer) position(q *kmsg.FetchRequest) (cursors []*cursor, err error) {
+func (k *consumer) position(q *kmsg.FetchRequest, with codec) (cursors []*cursor, err error) {
 	now := time.Now()
 	k.fetches++
 	cursors = make([]*cursor, 0, len(k.cursors))
@@ -178,7 +172,7 @@ func (k *consumer) position(q *kmsg.FetchRequest) (cursors []*cursor, err error)
 			key := cursorKey{partitionName{t.Topic, p.Partition}, t.TopicID, q.Version >= fetchByIDVersion}
 			cur := k.cursors[key]
 			if cur == nil {
-				cur = &cursor{key: key, name: key.partitionName}
+				cur = &cursor{key: key, name: key.partitionName, codec: with}
 				k.cursors[key] = cur
 			}
 			if cur.request == k.fetches || len(cursors) == maxCursors {
@@ -249,7 +243,7 @@ func (k *consumer) grant(cursors []*cursor) {
 	for _, cur := range cursors {
 		room -= cur.queued
 		if cur.received < cur.end && cur.err == nil {
-			room -= max(cur.credit, 0)
+			room -= cur.expected()
 		}
 	}
 	for i, first := 0, k.turn; i < len(cursors); i++ {
@@ -260,54 +254,59 @@ func (k *consumer) grant(cursors []*cursor) {
 			cur.grant(fair)
 		case room > 0:
 			if n := cur.grant(max(fair, minShare)); n > 0 {
-				room, k.turn = room-n, at+1
+				room, k.turn = room-max(n, cur.expected()), at+1
 			}
 		}
 	}
 }
 
-// fill builds the response from what has arrived.
-func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*cursor) error {
-	limit, size := min(int(q.MaxBytes), window), 0
+// serveCursors writes the response from what has arrived.
+func (c *conn) serveCursors(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*cursor) error {
+	size := 0
 	for _, cur := range cursors {
-		size += cur.expanded
+		size += cur.unconverted()
 	}
-	var out []byte
+	var out fetchedBatches
+	defer out.release()
 	if size > 0 {
 		b, err := c.request.borrow(c.ctx, min(size+size/16, window))
 		if err != nil {
 			return err
 		}
-		out = b.bytes
+		out.made = b.bytes
 	}
+	records := c.fill(q, r, cursors, &out)
+	return c.request.respondFetch(r, records, out.size > allowance)
+}
+
+// fill completes the response, except for the batches of each partition, which it returns.
+func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*cursor, out *fetchedBatches) (records [][][]byte) {
+	limit := min(int(q.MaxBytes), window)
+	records = make([][][]byte, 0, len(cursors))
 	r.Topics = make([]kmsg.FetchResponseTopic, len(q.Topics))
 	for i, t := range q.Topics {
 		r.Topics[i] = kmsg.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID, Partitions: make([]kmsg.FetchResponseTopicPartition, len(t.Partitions))}
 		for j, p := range t.Partitions {
-			cur, res, at := cursors[0], &r.Topics[i].Partitions[j], len(out)
+			cur, res, at := cursors[0], &r.Topics[i].Partitions[j], out.size
 			cursors = cursors[1:]
-			out = cur.take(out, min(at+cur.limit, limit), c.codec)
+			cur.take(out, min(at+cur.limit, limit))
+			records = append(records, out.cut())
 			res.Default()
 			res.Partition, res.HighWatermark, res.LastStableOffset = p.Partition, int64(cur.end), int64(cur.end)
-			res.RecordBatches = out[at:]
-			if len(out) == at {
-				res.RecordBatches = []byte{} // some clients fail on null
-			}
 			if cur.partition != nil {
 				res.LogStartOffset = int64(cur.start)
 			}
 			if cur.starting != nil { // its end is unknown
 				res.ErrorCode, res.HighWatermark, res.LastStableOffset = kerr.NotLeaderForPartition.Code, -1, -1
 			}
-			if len(out) == at && cur.queued == 0 && cur.err != nil && !cur.interrupted() {
+			if out.size == at && cur.queued == 0 && cur.err != nil && !cur.interrupted() {
 				c.refuseFetch(cur, res)
 			}
 			c.request.responseSize += 64
 		}
 		c.request.responseSize += 64 + len(t.Topic)
 	}
-	c.request.responseSize += len(out)
-	return nil
+	return records
 }
 
 // refuseFetch reports the error of a cursor, and drops the cursor. A Fetch response has no room for the error's text.

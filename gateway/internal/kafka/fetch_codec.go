@@ -11,10 +11,11 @@ import (
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/s2"
 
+	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file compresses the batches of Fetch responses.
+// This file chooses the codecs of Fetch responses, and compresses their batches.
 
 var gzipWriters = sync.Pool{New: func() any {
 	w, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // fails only for an unknown level
@@ -24,8 +25,8 @@ var gzipWriters = sync.Pool{New: func() any {
 // franzClient is the name of its software that franz-go gives in ApiVersions.
 const franzClient = "kgo"
 
-// fetchCodec returns the codec for the software that a client has named in ApiVersions. The producer's codec is not
-// stored, and KafkaJS, kafka-python and others read only gzip without an extra package.
+// fetchCodec returns the codec of converted batches for the software that a client has named in ApiVersions. KafkaJS,
+// kafka-python and others read only gzip without an extra package.
 func fetchCodec(software string) codec {
 	switch {
 	case software == franzClient || software == "sarama":
@@ -36,27 +37,50 @@ func fetchCodec(software string) codec {
 	return codecGzip
 }
 
-// mayFit guesses whether the batch of a frame fits between used and limit, which saves converting one that does not.
-func mayFit(f protocol.Frame, used, limit int) bool {
-	if !f.Compressed() {
-		return used+len(f) <= limit
+// servedUnchanged returns the batch in a frame if a consumer at the offset from can get it as it is stored, and otherwise
+// nil. with is the consumer's fetchCodec. Each of gzip, LZ4 and Snappy is only chosen for clients that also read those
+// before it.
+func servedUnchanged(f protocol.Frame, from uint64, with codec) kafkabatch.Batch {
+	batch := kafkabatch.Batch(f.KafkaBatch())
+	if batch == nil || f.Header().Offset() < from { // the earlier records may have been trimmed
+		return nil
 	}
-	// The limit also bounds the temporary memory of appendFetched, which is outside the budget.
-	return used+len(f)+len(f)/8 <= limit && f.DecompressedSize() <= limit
+	if stored := batch.Codec(); stored == codecSnappy && with != codecSnappy || stored == codecLZ4 && with == codecGzip {
+		return nil
+	}
+	return batch
 }
 
-// appendFetched appends the batch of a frame, compressed if the frame is. It returns errNoRoom if out is not empty and
-// would exceed limit.
-func appendFetched(out []byte, limit int, f protocol.Frame, from uint64, with codec) ([]byte, error) {
-	if len(out) == 0 {
+// storedCompressed reports whether the batches that are made of a frame should be compressed.
+func storedCompressed(f protocol.Frame) bool {
+	if batch := kafkabatch.Batch(f.KafkaBatch()); batch != nil {
+		return batch.Codec() != codecNone
+	}
+	return f.Compressed()
+}
+
+// mayFit guesses whether the batch of a frame fits between used and limit, which saves converting one that does not.
+func mayFit(f protocol.Frame, used, limit int) bool {
+	if !storedCompressed(f) {
+		return used+len(f) <= limit
+	}
+	// The limit also bounds the temporary memory of appendFetched, which is outside the budget. A Kafka frame is a whole
+	// batch, which often expands beyond a limit that it fits, but never much beyond a window.
+	return used+len(f)+len(f)/8 <= limit && (f.Kafka() || f.DecompressedSize() <= limit)
+}
+
+// appendFetched appends the batch of a frame, compressed if the frame is. It returns errNoRoom if the response has used
+// bytes already, and would exceed limit.
+func appendFetched(out []byte, used, limit int, f protocol.Frame, from uint64, with codec) ([]byte, error) {
+	if used == 0 {
 		limit = math.MaxInt
 	}
-	if !mayFit(f, len(out), limit) {
+	if !mayFit(f, used, limit) {
 		return nil, errNoRoom
 	}
-	if !f.Compressed() {
+	if !storedCompressed(f) {
 		longer, err := appendBatch(out, f, from)
-		if len(longer) > limit {
+		if used+len(longer)-len(out) > limit {
 			return nil, errNoRoom
 		}
 		return longer, err
@@ -69,7 +93,7 @@ func appendFetched(out []byte, limit int, f protocol.Frame, from uint64, with co
 		return out, err
 	}
 	batch = batch[:compressBatch(batch, with)]
-	if len(out)+len(batch) > limit {
+	if used+len(batch) > limit {
 		return nil, errNoRoom
 	}
 	return append(out, batch...), nil

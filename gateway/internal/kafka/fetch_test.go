@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -191,7 +192,7 @@ func withCompressedBacklogs(t *testing.T, partitions int32, frames, size int) (*
 	t.Cleanup(k.close)
 	var cursors []*cursor
 	for i := range partitions {
-		cur := &cursor{key: cursorKey{partitionName: partitionName{"orders", i}}, limit: 1 << 20}
+		cur := &cursor{key: cursorKey{partitionName: partitionName{"orders", i}}, limit: 1 << 20, codec: codecSnappy}
 		cur.accept(native.Delivery{Frames: run})
 		require.NoError(t, cur.err)
 		k.cursors[cur.key] = cur
@@ -203,7 +204,7 @@ func withCompressedBacklogs(t *testing.T, partitions int32, frames, size int) (*
 func TestFetchConvertsOneWindowAheadOverAllPartitions(t *testing.T) {
 	k, cursors := withCompressedBacklogs(t, 32, 1, 200<<10)
 	for range 2 {
-		k.convertAhead(cursors, codecLZ4)
+		k.convert(cursors)
 		require.Equal(t, window, k.memory.used())
 	}
 }
@@ -212,12 +213,15 @@ func TestFetchConvertsCompressedBacklogsAheadInParallel(t *testing.T) {
 	const frames = 12
 	k, cursors := withCompressedBacklogs(t, 16, frames, frameSize)
 	require.Equal(t, maxConverters, converters(cursors))
-	k.convertAhead(cursors, codecSnappy)
+	k.convert(cursors)
 	require.Equal(t, 1, converters(cursors))
 	for _, cur := range cursors {
 		require.Empty(t, cur.queue)
 		require.Zero(t, cur.next, "nothing was sent yet")
-		response := kmsg.FetchResponseTopicPartition{RecordBatches: cur.take(nil, window, codecSnappy)}
+		var out fetchedBatches
+		cur.take(&out, window)
+		response := kmsg.FetchResponseTopicPartition{RecordBatches: slices.Concat(out.parts...)}
+		out.release()
 		got, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{}, &response, kgo.DefaultDecompressor(), nil)
 		require.NoError(t, got.Err)
 		require.Equal(t, frames, len(got.Records))
@@ -229,7 +233,7 @@ func TestFetchConvertsCompressedBacklogsAheadInParallel(t *testing.T) {
 func TestFetchConvertsNoFrameAheadThatExpandsBeyondItsShare(t *testing.T) {
 	k, cursors := withCompressedBacklogs(t, 16, 1, minShare)
 	require.False(t, cursors[0].reserve(&k.memory, minShare))
-	k.convertAhead(cursors, codecLZ4)
+	k.convert(cursors)
 	require.Len(t, cursors[0].queue, 1)
 	require.Zero(t, k.memory.used())
 }
@@ -238,18 +242,21 @@ func TestFetchLeavesALoanToDeliveries(t *testing.T) {
 	k, cursors := withCompressedBacklogs(t, 1, 8, frameSize)
 	k.memory.conn.server.memory.limit = 0
 	k.memory.loan = window
-	k.convertAhead(cursors, codecLZ4)
+	k.convert(cursors)
 	require.False(t, k.memory.endLoan())
 	require.Zero(t, k.memory.dropped)
 }
 
 func TestFetchKeepsItsLimitWhenABatchIsLargerThanItsFrame(t *testing.T) {
 	_, cursors := withCompressedBacklogs(t, 1, 2, frameSize)
-	cur := cursors[0]
-	first := cur.take(nil, 1, codecSnappy) // Snappy takes ten times the bytes of LZ4 for zeros
-	response := make([]byte, window-len(first)+1)
-	require.Equal(t, len(response), len(cur.take(response, window, codecSnappy)))
-	require.Equal(t, window, len(cur.take(response[1:], window, codecSnappy)))
+	sizeAfter := func(used, limit int) int {
+		out := fetchedBatches{size: used}
+		cursors[0].take(&out, limit)
+		return out.size
+	}
+	used := window - sizeAfter(0, 1) + 1 // Snappy takes ten times the bytes of LZ4 for zeros
+	require.Equal(t, used, sizeAfter(used, window))
+	require.Equal(t, window, sizeAfter(used-1, window))
 }
 
 func TestCursorWithoutMemoryNoticesTheEndOfItsSubscription(t *testing.T) {

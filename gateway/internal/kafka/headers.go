@@ -6,13 +6,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
+	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// What a native record has no field for is stored in up to two headers after the producer's own, in this order.
+// What a native record has no field for is stored in up to two headers after the producer's own, in this order. Package
+// protocol makes the same of a Kafka frame.
 const (
-	nullHeader = "x-kafka-null"    // the positions of the headers whose value is null, as ascending u16
-	timeHeader = recordtime.Header // the producer's time, in ms
+	nullHeader = kafkabatch.NullHeader
+	timeHeader = kafkabatch.TimeHeader
 
 	timeHeaderSize = 3 + len(timeHeader) + 8
 )

@@ -104,6 +104,10 @@ func (c *conn) unkeep(n int) {
 // reserve waits for n bytes, which the request holds until unreserve or until its response is written. It fails only
 // when ctx ends. Calls for one request must not be concurrent.
 func (x *exchange) reserve(ctx context.Context, n int) error {
+	if x.overdraws {
+		x.count(n)
+		return nil
+	}
 	if x.conn.held.Add(int64(n)) <= allowance {
 		x.allowed += n
 		return nil

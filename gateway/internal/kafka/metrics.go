@@ -17,8 +17,9 @@ import (
 // counters are the totals of a listener.
 type counters struct {
 	requests       [kmsg.MaxKey + 1]atomic.Uint64
-	received, sent atomic.Uint64 // bytes
-	failed         atomic.Uint64 // connections
+	received, sent atomic.Uint64                 // bytes
+	failed         atomic.Uint64                 // connections
+	batches        [len(formNames)]atomic.Uint64 // that were acknowledged
 
 	mu     sync.Mutex
 	errors map[errorKind]uint64
@@ -59,6 +60,10 @@ func (s *Server) WriteMetrics(out *metrics.Writer) {
 	}
 	begin("connections_failed_total", metrics.KindCounter, "Connections that were refused or ended with an error, which the log names.")
 	out.Uint(n.failed.Load())
+	begin("batches_total", metrics.KindCounter, "Acknowledged batches of producers: stored unchanged, converted, or converted after the broker refused them unchanged.", "form")
+	for form, name := range formNames {
+		out.Uint(n.batches[form].Load(), name)
+	}
 	begin("received_bytes_total", metrics.KindCounter, "Bytes of requests.")
 	out.Uint(n.received.Load())
 	begin("sent_bytes_total", metrics.KindCounter, "Bytes of responses.")

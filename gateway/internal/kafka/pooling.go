@@ -109,6 +109,10 @@ type pooling struct {
 // observe notes what is known only once a batch is converted. It takes effect with the next request.
 func (m *pooling) observe(b *batch) {
 	m.excluded = m.excluded || b.Partition.Items&(schemawire.OpenedIsolate|schemawire.OpenedConnectionQuota) != 0
+	if b.form == unchanged {
+		m.expanded += len(b.records)
+		return
+	}
 	for rest := b.Bytes[protocol.HeaderSize:]; len(rest) > 0 && m.expanded <= maxPooledExpanded; {
 		f := firstFrame(rest)
 		m.expanded += f.DecompressedSize()

@@ -55,7 +55,8 @@ type line struct {
 	own       protocol.Prelude  // the same for another producer, once it has had several batches in flight
 	last      arrival
 
-	unnumbered atomic.Bool // a batch without a number is in flight
+	unnumbered    atomic.Bool  // a batch without a number is in flight
+	convertsUntil atomic.Int64 // Unix ns; see refusalPause
 
 	// These belong to the finisher, and to the reader while no request is in flight.
 	disturbed bool
@@ -81,8 +82,11 @@ type batch struct {
 	line     *line
 	records  []byte
 	codec    codec // of records
-	buffer   *buffer
 	response *kmsg.ProduceResponseTopicPartition
+
+	form       form
+	conversion conversion
+	buffer     *buffer // nil unless its form is converted
 
 	topicID      uint64 // of Partition
 	appendTime   bool   // its topic has log_append_time
@@ -146,7 +150,7 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 	batches := p.list(q)
 	p.open(ctx, batches)
 	var ready []*batch
-	converted := 0
+	held := 0 // bytes of the runs in ready
 	for _, b := range batches {
 		if b.line != nil {
 			b.err = p.convert(ctx, b)
@@ -157,14 +161,16 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 		}
 		c.producer.pooling.observe(b)
 		ready = append(ready, b)
-		if converted += cap(b.Bytes); converted > maxConverted {
+		if held += cap(b.Bytes); held > maxConverted {
 			c.unanswered.Wait()
 			send(ctx, ready)
 			p.complete(ctx, ready)
 			for _, b := range ready {
-				p.x.giveBack(b.buffer)
+				if b.buffer != nil {
+					p.x.giveBack(b.buffer)
+				}
 			}
-			ready, converted = nil, 0
+			ready, held = nil, 0
 		}
 	}
 	send(ctx, ready)
@@ -245,16 +251,38 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 	case l.own.ProducerID != 0:
 		b.numbering, number = byGateway, &l.own
 	}
-	if b.buffer, err = p.x.toRun(ctx, &in, *number, l); err != nil {
+	b.Partition, b.first, b.count = l.partition, number.FirstSequence, uint32(in.NumRecords)
+	b.from, b.topicID = identity{number.ProducerID, number.ProducerEpoch}, l.topicID
+	b.codec, b.appendTime = codec(in.Attributes&codecBits), l.partition.Items&protocol.OpenedLogAppendTime != 0
+	if err := p.makeRun(ctx, b, &in); err != nil {
 		return err
 	}
-	b.Partition, b.Bytes, b.first, b.count = l.partition, b.buffer.bytes, number.FirstSequence, uint32(in.NumRecords)
-	b.codec = codec(in.Attributes & codecBits)
-	b.Flags = l.sizeFlags(b.codec, len(b.records), b.Bytes)
-	b.response.LogStartOffset, b.appendTime = int64(l.partition.Start), l.partition.Items&protocol.OpenedLogAppendTime != 0
-	b.from, b.topicID = identity{number.ProducerID, number.ProducerEpoch}, l.topicID
+	b.response.LogStartOffset = int64(l.partition.Start)
 	number.FirstSequence += b.count
 	l.unnumbered.Store(b.numbering == unnumbered)
+	return nil
+}
+
+// makeRun chooses the form of a numbered batch, and makes its run.
+func (p *publication) makeRun(ctx context.Context, b *batch, in *kmsg.RecordBatch) (err error) {
+	l := b.line
+	b.conversion = conversion{
+		layout:     l.layoutFor(b.codec),
+		maxMessage: int(l.partition.MaxMessage),
+		keep:       extras{time: !b.appendTime, nulls: p.producer.upgrade.complete},
+		bounds:     l.configs.bounds,
+	}
+	pooled := p.producer.pooling.link != nil // only a conversion shows whether the batch would delay the other members
+	if !pooled && l.sendsUnchanged(b.records) {
+		b.form = unchanged
+		b.enclose()
+		return nil
+	}
+	if b.buffer, err = p.x.toRun(ctx, in, b.prelude(), b.conversion); err != nil {
+		return err
+	}
+	b.Bytes = b.buffer.bytes
+	b.Flags |= b.conversion.sizeFlags(b.codec, len(b.records), b.Bytes)
 	return nil
 }
 
@@ -275,6 +303,7 @@ func (p *publication) answer(b *batch) {
 	r := b.response
 	r.Partition, r.BaseOffset, r.LogAppendTime = b.name.partition, b.offset, -1
 	if b.err == nil {
+		p.x.conn.server.counters.batches[b.form].Add(1)
 		if b.appendTime {
 			r.LogAppendTime = time.Now().UnixMilli() // an acknowledgement does not state the time of the append
 		}

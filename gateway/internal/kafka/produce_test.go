@@ -161,7 +161,7 @@ func TestProduceTakesLargeBatchesOfSeveralPartitionsInOneRequest(t *testing.T) {
 func TestProduceStoresARepeatOnceAfterFailoversAndThroughAnyGateway(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := startCluster(t, 2)
-		e.createTopic("orders", 1)
+		e.createTopic("orders", 1, client.TopicConvertKafka(true))
 		e.cluster.Transfer("orders", 0, e.cluster.Nodes[2])
 		values := numbers(0, 1500, 1000)
 		repeatAll := func(s *socket, batches int) {

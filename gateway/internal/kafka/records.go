@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
+	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -26,15 +27,15 @@ const (
 	minStored     = 8 + timeHeaderSize
 
 	// Positions in a Kafka batch.
-	lengthEnd = 12
-	magicAt   = 16
-	checkedAt = 21 // its CRC covers the bytes from here
-	codecAt   = 22 // the lower byte of its attributes
-	lastAt    = 23 // the distance from its first offset to its last
-	recordsAt = 61
+	lengthEnd = kafkabatch.LengthEnd
+	magicAt   = kafkabatch.MagicAt
+	checkedAt = kafkabatch.CheckedAt
+	codecAt   = checkedAt + 1 // the lower byte of its attributes
+	lastAt    = kafkabatch.LastAt
+	recordsAt = kafkabatch.RecordsAt
 
 	// Attributes of a Kafka batch.
-	codecBits       = 0x07
+	codecBits       = kafkabatch.CodecBits
 	appendTimeBit   = 0x08
 	transactionBits = 0x30
 )
@@ -70,14 +71,22 @@ func readBatch(raw []byte) (in kmsg.RecordBatch, err error) {
 	return in, err
 }
 
+// conversion is what a line's settings say about converting one batch.
+type conversion struct {
+	layout     protocol.Layout
+	maxMessage int // bytes
+	keep       extras
+	bounds     timeBounds
+}
+
 // toRun converts a batch to the bytes of a native.Outgoing. It is one run, so that the broker stores all records at
 // consecutive offsets or none. The first frame gets the prelude, and the others continue its sequence.
-func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude protocol.Prelude, to *line) (*buffer, error) {
+func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude protocol.Prelude, to conversion) (*buffer, error) {
 	sent := codec(in.Attributes & codecBits)
-	layout := to.layoutFor(sent)
+	layout := to.layout
 	storedLimit := protocol.MaxRun
 	if in.NumRecords == 1 {
-		storedLimit = max(storedLimit, int(to.partition.MaxMessage)+frameOverhead)
+		storedLimit = max(storedLimit, to.maxMessage+frameOverhead)
 	}
 	limit := storedLimit // without compression
 	if layout == protocol.LayoutLZ4 {
@@ -122,12 +131,11 @@ func (x *exchange) toRun(ctx context.Context, in *kmsg.RecordBatch, prelude prot
 			frames.Put(frame)
 		}
 	}()
-	keep := extras{time: to.partition.Items&protocol.OpenedLogAppendTime == 0, nulls: x.conn.producer.upgrade.complete}
 	for done, size := int32(0), 0; done < in.NumRecords && err == nil; {
 		frame.Reset()
 		frame.Prelude = prelude
 		frame.Prelude.FirstSequence += uint32(done)
-		if err = fillFrame(frame, in, &records, done, keep, to.configs.bounds); err != nil {
+		if err = fillFrame(frame, in, &records, done, to.keep, to.bounds); err != nil {
 			break
 		}
 		done += int32(frame.Len())

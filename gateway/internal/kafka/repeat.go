@@ -107,7 +107,7 @@ func (p *publication) disturb(l *line) {
 	p.producer.disturbed.Store(true)
 }
 
-// resend sends batches again. One whose partition cannot be opened gets an error instead of a run.
+// resend sends batches again. One that cannot be converted, or whose partition cannot be opened, gets an error instead of a run.
 func (p *publication) resend(ctx context.Context, batches []*batch) {
 	native.InParallel(len(batches), 1, func(i int) {
 		b := batches[i]
@@ -120,7 +120,11 @@ func (p *publication) resend(ctx context.Context, batches []*batch) {
 	})
 	var open []*batch
 	for _, b := range batches {
-		if b.err == nil {
+		switch {
+		case b.err != nil:
+		case b.form == convertedLate:
+			b.err = p.sendLate(ctx, b)
+		default:
 			open = append(open, b)
 		}
 	}
@@ -139,10 +143,14 @@ func (b *batch) judge() (again bool) {
 		b.err = b.line.failed
 	case e.Code == protocol.OutOfSequence:
 		return b.judgeSequence(e)
+	case b.form == unchanged && b.Run != nil && refusedForm(e):
+		b.form = convertedLate
+		b.line.convertsUntil.Store(time.Now().Add(refusalPause).UnixNano())
+		return true
 	case e.Code == protocol.Unsupported && b.Flags&runflag.Converted != 0: // an older leader decides by the stored size
 		b.Flags &^= runflag.Converted
 		return true
-	case e.Code == protocol.TooLarge && b.codec != codecNone: // the broker names a size that the producer has not sent
+	case e.Code == protocol.TooLarge && b.Run != nil && b.codec != codecNone: // the broker names a size that the producer has not sent
 		b.err = refuse(kerr.MessageTooLarge, "the batch has %d bytes as it was sent; after its conversion: %v", len(b.records), e)
 	case e.Code == protocol.Unsupported && b.Flags == protocol.RunResume:
 		b.err = refuse(kerr.UnknownProducerID, "the partition does not know the producer, and its leader is too old to resume it")
@@ -200,14 +208,15 @@ func (b *batch) judgeSequence(e *protocol.Error) (again bool) {
 	// The partition has forgotten a producer whose batches this gateway has acknowledged
 	// (docs/design/gateway.md#lost-state), or it was restored from a backup that has only the earlier ones.
 	restored := b.topicID != b.line.storedIn && int32(b.line.next-expected) > 0
-	forgotten := (expected == 0 || restored) && b.numbering == byClient && b.from == b.line.stored && !b.duplicate && b.Flags == 0
+	resumes := b.Flags&protocol.RunResume != 0
+	forgotten := (expected == 0 || restored) && b.numbering == byClient && b.from == b.line.stored && !b.duplicate && !resumes
 	if forgotten {
 		expected = b.line.next
 	}
 	recreated := forgotten && b.topicID != b.line.storedIn // in the same topic, batches may have been lost
 	gap := int32(b.first-expected) > 0
 	afterRefused := gap && b.line.retry != nil && b.from == b.line.retryFrom && expected == b.line.retrySequence
-	neverStored := afterRefused && expected == 0 && b.Flags == 0
+	neverStored := afterRefused && expected == 0 && !resumes
 	want := nearest(b.first, expected)
 	switch {
 	case b.numbering == byGateway && !b.repeated: // earlier batches may have been stored since this answer
@@ -246,9 +255,15 @@ func nearest(sequence, to uint32) uint32 {
 }
 
 func (b *batch) renumber(first uint32) {
-	if first != b.first {
-		b.first = first
+	if first == b.first {
+		return
+	}
+	b.first = first
+	switch b.form {
+	case converted:
 		renumber(b.Bytes, first)
+	case unchanged:
+		b.enclose()
 	}
 }
 

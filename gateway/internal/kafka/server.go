@@ -75,7 +75,8 @@ type Server struct {
 
 	topicChanges atomic.Uint64 // counts the requests that have created, deleted or reconfigured a topic
 
-	converting chan struct{} // one element for each batch that is being decompressed
+	converting  chan struct{} // one element for each batch that is being decompressed
+	overdrawing chan struct{} // capacity 1; see sendLate
 
 	ctx      context.Context // ends when Shutdown stops waiting for clients
 	cancel   context.CancelFunc
@@ -93,6 +94,7 @@ type Server struct {
 func New(config Config) (*Server, error) {
 	config.MaxConnections = cmp.Or(config.MaxConnections, DefaultMaxConnections)
 	s := &Server{config: config, log: cmp.Or(config.Log, slog.New(slog.DiscardHandler)), apis: map[int16]api{}, converting: make(chan struct{}, 4)}
+	s.overdrawing = make(chan struct{}, 1)
 	s.origins = map[netip.Addr]*origin{}
 	s.counters.errors = map[errorKind]uint64{}
 	s.memory.limit = int(cmp.Or(config.Memory, DefaultMemory))

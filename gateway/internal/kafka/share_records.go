@@ -88,8 +88,8 @@ func grantsBehind(frames []byte, grants []protocol.Grant) (behind []protocol.Gra
 
 // takeFrame converts the granted records of a frame, and returns the remaining grants.
 func (a *acquisition) takeFrame(p *sharePartition, f protocol.Frame, grants []protocol.Grant) (_ []protocol.Grant, err error) {
-	compressed := f.Compressed()
-	if compressed { // once for all grants
+	compressed := storedCompressed(f)
+	if f.Compressed() { // once for all grants
 		plain := newBuffer(f.DecompressedSize())
 		defer plain.free()
 		if f, err = protocol.AppendDecompressedWith(plain.bytes, f, lz4.UncompressBlock); err != nil {

@@ -1,2 +1,3 @@
-// Package lz4test compares the main module's LZ4 codec with pierrec/lz4, on which only this module may depend.
+// Package lz4test compares the main module's LZ4 codec, and its decoders for Kafka's batches, with pierrec/lz4 and
+// klauspost/compress, on which only this module may depend.
 package lz4test

@@ -34,6 +34,6 @@ func (l *sharedLink) gather(ctx context.Context, o *Outgoing) {
 	}
 	l.startRun(o, unsent)
 	if unsent == nil {
-		l.send(protocol.HeaderOf(o.Bytes), o.Bytes[protocol.HeaderSize:])
+		l.send(protocol.HeaderOf(o.Bytes), o.Bytes[protocol.HeaderSize:], o.More...)
 	}
 }

@@ -146,9 +146,18 @@ func (s *Subscription) Err() error {
 // Outgoing is a run for Send.
 type Outgoing struct {
 	Partition *Partition
-	Bytes     []byte // protocol.HeaderSize bytes that Send overwrites, and then the frames
-	Flags     uint32 // such as protocol.RunResume
-	Run       *Run   // set by Send; the caller waits for it once
+	Bytes     []byte   // protocol.HeaderSize bytes that Send overwrites, and then the frames
+	More      [][]byte // the rest of the frames, if they are in several pieces
+	Flags     uint32   // such as protocol.RunResume
+	Run       *Run     // set by Send; the caller waits for it once
+}
+
+func (o *Outgoing) size() int {
+	n := len(o.Bytes)
+	for _, piece := range o.More {
+		n += len(piece)
+	}
+	return n
 }
 
 // Send writes runs at the level of their topics, with one write for each connection, and does not wait for the
@@ -186,7 +195,7 @@ func (l *sharedLink) sendRuns(ctx context.Context, runs []*Outgoing) {
 	for _, o := range runs {
 		if o.Partition.handle.link == l {
 			l.startRun(o, unsent)
-			out = append(out, o.Bytes)
+			out = append(append(out, o.Bytes), o.More...)
 		}
 	}
 	l.mu.Unlock()
@@ -203,12 +212,12 @@ func (l *sharedLink) sendRuns(ctx context.Context, runs []*Outgoing) {
 func (l *sharedLink) startRun(o *Outgoing, unsent error) {
 	h := o.Partition.handle
 	h.users++
-	o.Run = &Run{handle: h, sequence: l.nextSequence(), size: len(o.Bytes), done: make(chan struct{}), err: unsent}
+	o.Run = &Run{handle: h, sequence: l.nextSequence(), size: o.size(), done: make(chan struct{}), err: unsent}
 	if unsent != nil {
 		close(o.Run.done)
 		return
 	}
-	protocol.HeaderOf(o.Bytes).PutProduce(protocol.LevelTopic, h.id, o.Run.sequence, uint32(len(o.Bytes)-protocol.HeaderSize))
+	protocol.HeaderOf(o.Bytes).PutProduce(protocol.LevelTopic, h.id, o.Run.sequence, uint32(o.Run.size-protocol.HeaderSize))
 	protocol.HeaderOf(o.Bytes).SetRunFlags(o.Flags)
 	h.runs = append(h.runs, o.Run)
 }

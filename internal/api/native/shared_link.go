@@ -289,11 +289,14 @@ func refusal(status protocol.Code, payload []byte) error {
 }
 
 // send queues a frame; mu is held.
-func (l *sharedLink) send(h *protocol.Header, rest []byte) {
+func (l *sharedLink) send(h *protocol.Header, rest []byte, more ...[]byte) {
 	if l.err != nil {
 		return
 	}
 	l.out = append(append(l.out, h[:]...), rest...)
+	for _, piece := range more {
+		l.out = append(l.out, piece...)
+	}
 	if l.flushing {
 		return
 	}

@@ -1,0 +1,195 @@
+package kafka
+
+import (
+	"encoding/binary"
+	"net"
+
+	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/api/native"
+)
+
+// This file writes a Fetch response from the memory in which its batches are. kmsg would copy them.
+
+// minShared is the size in bytes below which copying a part costs less than another entry in a vectored write.
+const minShared = 2 << 10
+
+// fetchedBatches are the batches of a response, in order. The zero value is empty.
+type fetchedBatches struct {
+	parts [][]byte
+	size  int // bytes of the parts
+
+	// made holds the batches that are converted for this response.
+	made []byte
+	// open means that the last part is the end of made, and may grow with it.
+	open bool
+
+	// The cursors have finished with this memory, but parts may lie in it.
+	deliveries []native.Delivery
+	frees      []func()
+}
+
+// share adds batches that stay where they are.
+func (f *fetchedBatches) share(batches []byte) {
+	if len(batches) > 0 {
+		f.parts, f.size, f.open = append(f.parts, batches), f.size+len(batches), false
+	}
+}
+
+// extend adds the batches by which longer exceeds f.made.
+func (f *fetchedBatches) extend(longer []byte) {
+	start := len(f.made)
+	if len(longer) == start {
+		return
+	}
+	f.size += len(longer) - start
+	if last := len(f.parts) - 1; f.open {
+		start -= len(f.parts[last])
+		f.parts = f.parts[:last]
+	}
+	f.parts, f.made, f.open = append(f.parts, longer[start:]), longer, true
+}
+
+// cut removes and returns the parts so far, which are those of one partition.
+func (f *fetchedBatches) cut() [][]byte {
+	parts := f.parts
+	f.parts, f.open = parts[len(parts):], false
+	return parts
+}
+
+// release frees the memory that the cursors have passed on.
+func (f *fetchedBatches) release() {
+	for i := range f.deliveries {
+		f.deliveries[i].Free()
+	}
+	for _, free := range f.frees {
+		free()
+	}
+	f.deliveries, f.frees = nil, nil
+}
+
+// The versions from which a Fetch response has a field.
+const (
+	fetchLogStartVersion = 5
+	fetchSessionVersion  = 7
+	fetchReplicaVersion  = 11
+)
+
+// fetchEncoder encodes a response as a list of buffers.
+type fetchEncoder struct {
+	version  int16
+	flexible bool
+	out      net.Buffers
+	size     int    // bytes of out
+	b        []byte // what follows out
+}
+
+// encodeFetch returns a response with its size and header. records has the batches of each partition of r in order, instead
+// of its field RecordBatches. The response has no aborted transactions and no tagged fields. The fields are appended to
+// scratch, and the larger batches are not copied.
+func encodeFetch(scratch []byte, correlation int32, r *kmsg.FetchResponse, records [][][]byte) (_ net.Buffers, size int) {
+	e := fetchEncoder{version: r.Version, flexible: r.IsFlexible(), b: scratch}
+	e.b = kbin.AppendInt32(e.b, 0) // the size
+	e.b = kbin.AppendInt32(e.b, correlation)
+	e.noTags()
+	e.b = kbin.AppendInt32(e.b, r.ThrottleMillis)
+	if e.version >= fetchSessionVersion {
+		e.b = kbin.AppendInt16(e.b, r.ErrorCode)
+		e.b = kbin.AppendInt32(e.b, r.SessionID)
+	}
+	e.length(len(r.Topics))
+	for _, t := range r.Topics {
+		switch {
+		case e.version >= fetchByIDVersion:
+			e.b = kbin.AppendUuid(e.b, t.TopicID)
+		case e.flexible:
+			e.b = kbin.AppendCompactString(e.b, t.Topic)
+		default:
+			e.b = kbin.AppendString(e.b, t.Topic)
+		}
+		e.length(len(t.Partitions))
+		for i := range t.Partitions {
+			e.partition(&t.Partitions[i], records[i])
+		}
+		records = records[len(t.Partitions):]
+		e.noTags()
+	}
+	e.noTags()
+	e.flush()
+	binary.BigEndian.PutUint32(e.out[0], uint32(e.size-4))
+	return e.out, e.size
+}
+
+func (e *fetchEncoder) partition(p *kmsg.FetchResponseTopicPartition, parts [][]byte) {
+	e.b = kbin.AppendInt32(e.b, p.Partition)
+	e.b = kbin.AppendInt16(e.b, p.ErrorCode)
+	e.b = kbin.AppendInt64(e.b, p.HighWatermark)
+	e.b = kbin.AppendInt64(e.b, p.LastStableOffset)
+	if e.version >= fetchLogStartVersion {
+		e.b = kbin.AppendInt64(e.b, p.LogStartOffset)
+	}
+	e.length(-1) // the list of aborted transactions is null
+	if e.version >= fetchReplicaVersion {
+		e.b = kbin.AppendInt32(e.b, p.PreferredReadReplica)
+	}
+	size := 0
+	for _, part := range parts {
+		size += len(part)
+	}
+	e.length(size) // never null, on which some clients fail
+	for _, part := range parts {
+		if len(part) < minShared {
+			e.b = append(e.b, part...)
+			continue
+		}
+		e.flush()
+		e.out, e.size = append(e.out, part), e.size+len(part)
+	}
+	e.noTags()
+}
+
+// length appends the length of a list or of bytes.
+func (e *fetchEncoder) length(n int) {
+	if e.flexible {
+		e.b = kbin.AppendUvarint(e.b, uint32(n+1))
+	} else {
+		e.b = kbin.AppendInt32(e.b, int32(n))
+	}
+}
+
+func (e *fetchEncoder) noTags() {
+	if e.flexible {
+		e.b = append(e.b, 0)
+	}
+}
+
+func (e *fetchEncoder) flush() {
+	if len(e.b) > 0 {
+		e.out, e.size, e.b = append(e.out, e.b), e.size+len(e.b), e.b[len(e.b):]
+	}
+}
+
+// respondFetch writes the response to a Fetch, instead of respond. holds says that the batches count against the budget.
+func (x *exchange) respondFetch(r *kmsg.FetchResponse, records [][][]byte, holds bool) error {
+	for _, parts := range records {
+		for _, part := range parts {
+			if len(part) < minShared {
+				x.responseSize += len(part)
+			}
+		}
+	}
+	scratch := newBuffer(x.responseSize)
+	defer scratch.free()
+	x.count(cap(scratch.bytes))
+	out, size := encodeFetch(scratch.bytes, x.correlation, r, records)
+	c := x.conn
+	c.server.counters.countErrors(r)
+	c.server.counters.sent.Add(uint64(size))
+	x.r = nil
+
+	c.writing.transfer(size, holds || x.charged > 0)
+	defer c.writing.stop()
+	_, err := out.WriteTo(c.nc)
+	return err
+}

@@ -1,0 +1,104 @@
+package kafka
+
+import (
+	"context"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file sends the batches of producers unchanged (docs/design/gateway.md#unchanged-batches).
+
+const (
+	// Smaller batches are converted. That costs little, and Kafka's header would take much of their space.
+	minUnchanged           = 4 << 10 // bytes
+	minUnchangedCompressed = 512
+
+	// refusalPause is how long a line converts its batches after the broker has refused an unchanged one. The next would
+	// probably be refused too, and each refusal interrupts the producer's pipeline.
+	refusalPause = time.Minute
+)
+
+// form says in which form a batch goes to the broker.
+type form uint8
+
+const (
+	converted     form = iota // its run is in batch.buffer
+	unchanged                 // its run refers to the request's bytes
+	convertedLate             // the broker has refused it unchanged; each further attempt converts it
+)
+
+var formNames = [...]string{converted: "converted", unchanged: "unchanged", convertedLate: "converted_late"}
+
+// sendsUnchanged reports whether the line's topic would store a batch as it was sent.
+func (l *line) sendsUnchanged(raw kafkabatch.Batch) bool {
+	needsRecords := l.configs.bounds.limited // only the gateway checks timestamps
+	if l.partition.Items&protocol.OpenedKeepsKafka == 0 || needsRecords || raw.CheckHeader() != nil {
+		return false
+	}
+	if time.Now().UnixNano() < l.convertsUntil.Load() {
+		return false
+	}
+	sent := raw.Codec()
+	if sent == codecNone {
+		return len(raw) >= minUnchanged && l.layoutFor(sent) == protocol.LayoutPlain
+	}
+	topicWantsLZ4 := l.layoutFor(codecNone) == protocol.LayoutLZ4
+	return len(raw) >= minUnchangedCompressed && l.layoutFor(sent) == protocol.LayoutLZ4 && (sent == codecLZ4 || !topicWantsLZ4)
+}
+
+// prelude returns the number of the batch's first record.
+func (b *batch) prelude() protocol.Prelude {
+	if b.numbering == unnumbered {
+		return protocol.Prelude{}
+	}
+	return protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: b.from.id, ProducerEpoch: b.from.epoch, FirstSequence: b.first}
+}
+
+// enclose makes the run of an unchanged batch.
+func (b *batch) enclose() {
+	head, tail := protocol.EncloseKafka(make([]byte, protocol.HeaderSize, frameOverhead), b.prelude(), b.records, b.count)
+	b.Bytes, b.More = head, [][]byte{b.records, tail[:]}
+}
+
+// refusedForm reports whether an error may be due to the unchanged form of a batch. Only the broker reads its records, so
+// the batch may expand too far, or use a rare variant of its codec. The topic's settings may also have changed. If the
+// batch is invalid, the conversion says why.
+func refusedForm(e *protocol.Error) bool {
+	return e.Code == protocol.BadFrame || e.Code == protocol.TooLarge || e.Code == protocol.Unsupported
+}
+
+// sendLate converts a batch that the broker has refused, and sends it.
+//
+// A request that is being finished must not wait for memory. So it overdraws the budget, but only until the run is
+// written, and the whole gateway does that for one batch at a time.
+func (p *publication) sendLate(ctx context.Context, b *batch) error {
+	turn := p.x.conn.server.overdrawing
+	select {
+	case turn <- struct{}{}:
+		defer func() { <-turn }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	p.x.overdraws = true
+	defer func() { p.x.overdraws = false }()
+	var in kmsg.RecordBatch
+	if err := in.ReadFrom(b.records); err != nil {
+		return err
+	}
+	run, err := p.x.toRun(ctx, &in, b.prelude(), b.conversion)
+	if err != nil {
+		return err
+	}
+	defer p.x.giveBack(run)
+	if b.Bytes != nil { // its first conversion; later, judge may have removed the flag
+		b.Flags |= b.conversion.sizeFlags(b.codec, len(b.records), run.bytes)
+	}
+	b.Bytes, b.More = run.bytes, nil
+	send(ctx, []*batch{b})
+	b.Bytes = nil
+	return nil
+}
