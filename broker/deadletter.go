@@ -116,7 +116,7 @@ func (l localLetters) ID() uint64      { return l.id }
 func (l localLetters) Partitions() int { return len(l.parts) }
 
 func (l localLetters) End(_ context.Context, n uint32) (uint64, error) {
-	return l.parts[n].Resolve(protocol.Position{Kind: protocol.PositionEnd})
+	return partition.Uncommitted(l.parts[n].core.Stretch(false)).Resolve(protocol.End)
 }
 
 func (l localLetters) Find(ctx context.Context, n uint32, q *partition.LetterQuery) ([]uint64, error) {

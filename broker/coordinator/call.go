@@ -87,7 +87,7 @@ func (s *Groups) execute(ctx context.Context, name string, q *groupcall.Request,
 	case groupcall.Commit:
 		return s.commit(ctx, name, q, allow)
 	case groupcall.Offsets:
-		r.Offsets = s.eachOffset(ctx, call{Verb: verbOffsets, Name: []byte(name)}, q.Offsets, allow)
+		r.Offsets = s.eachOffset(ctx, call{Verb: verbOffsets, Stable: q.Stable, Name: []byte(name)}, q.Offsets, allow)
 		return r, nil
 	case groupcall.Describe:
 		return s.poll(ctx, name, func(g *coordinator, _ int64) groupcall.Reply { return g.inspect(hidden, q.Brief) })

@@ -84,6 +84,7 @@ type call struct {
 	Name    []byte             `json:"name,omitempty"`    // of the group, which need not be UTF-8
 	Offsets []groupcall.Offset `json:"offsets,omitempty"` // one for each partition
 	Unowned bool               `json:"unowned,omitempty"` // commit under the current epoch of a partition that has no owner
+	Stable  bool               `json:"stable,omitempty"`  // see groupcall.Request
 }
 
 // owner is an OWNER record to be appended.

@@ -137,6 +137,10 @@ func serveOffsets(ctx context.Context, c *call, parts []*broker.Partition) (repl
 	name, results := string(c.Name), make([]groupcall.Offset, len(parts))
 	if c.Verb == verbOffsets {
 		for i, p := range parts {
+			if err := partition.CheckStable(partition.Core(p), name); err != nil && c.Stable {
+				results[i] = failed(err)
+				continue
+			}
 			at, metadata := partition.CommittedWithMetadata(partition.Core(p), name)
 			results[i] = groupcall.Offset{Offset: at, Metadata: []byte(metadata)}
 		}

@@ -1,11 +1,13 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"strconv"
 
 	"github.com/millrace-mq/millrace/broker/server/buffer"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/index"
@@ -59,7 +61,7 @@ func (c *conn) deliver(s *subscription) error {
 		// small runs that are found by reading headers.
 		credit = min(credit, protocol.MaxDeliver) + index.BlockBytes
 	}
-	seen, before := s.source().Visible(), s.cursor.Offset
+	seen, before := s.readable(), s.cursor.Offset
 	section, err := s.nextSection(&s.cursor, s.stop, min(credit, protocol.MaxDeliver, s.maxFrame))
 	if size := s.view.size(&section); err == nil && size > s.maxFrame { // Next exceeds the limit only for a single frame
 		section.Release()
@@ -67,6 +69,9 @@ func (c *conn) deliver(s *subscription) error {
 			Limit: uint64(s.maxFrame), Setting: "maxFrame of HELLO", From: before, To: s.cursor.Offset}
 	}
 	if err != nil {
+		if errors.Is(err, partition.ErrAborted) {
+			return c.sendAborted(s)
+		}
 		s.endWith(err)
 		return nil
 	}
@@ -115,28 +120,43 @@ func (c *conn) parkSubscription(s *subscription, seen storage.End) {
 
 // sendEmpty ends the subscription with a DELIVER frame that has no data.
 func (c *conn) sendEmpty(s *subscription, atStop bool) error {
-	end := s.source().Visible().Offset
+	end := s.watermark()
 	flags := protocol.DeliverDone
 	if !atStop || s.cursor.Offset >= end {
 		flags |= protocol.DeliverEnd
 	}
+	c.queueRun(s, flags, end, nil)
+	return nil
+}
+
+// queueRun puts a DELIVER run that is not in the log into the outbox.
+func (c *conn) queueRun(s *subscription, flags protocol.DeliverFlags, watermark uint64, frames []byte) {
 	var h protocol.Header
-	h.PutDeliver(s.id, flags, uint16(s.source().Epoch()), end, 0)
-	c.out.mu.Lock()
-	first := s.remove()
-	if first {
-		c.out.add(&h)
+	h.PutDeliver(s.id, flags, uint16(s.source().Epoch()), watermark, uint32(len(frames)))
+	head, o := s.withEnds(&h), &c.out
+	o.mu.Lock()
+	if s.removed {
+		o.mu.Unlock()
+		return
 	}
-	c.out.mu.Unlock()
-	if first {
+	if !o.closed {
+		o.pending = append(append(o.pendingBuffer(), head...), frames...)
+	}
+	last := flags&protocol.DeliverDone != 0 && s.remove()
+	if !last {
+		s.credit -= int64(len(frames))
+		o.enqueue(s)
+	}
+	o.mu.Unlock()
+	if last {
 		s.release()
 	}
-	return nil
 }
 
 // streamRun is a stream's DELIVER run that is only partly written. Nothing else may be written until it is complete.
 type streamRun struct {
 	sub     *subscription // nil = no run is in progress
+	head    []byte
 	section storage.Section
 	sent    int  // bytes written, including the header
 	removed bool // this is the last run of sub, which endRun must release
@@ -145,7 +165,7 @@ type streamRun struct {
 // sendRun starts a DELIVER run for a section that begins at offset from. It completes the run only if the run is short
 // and the socket accepts it without blocking. Otherwise sendRest must follow.
 func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, last bool) error {
-	size, end := s.view.size(section), s.source().Visible().Offset
+	size, end := s.view.size(section), s.watermark()
 	var flags protocol.DeliverFlags
 	if s.cursor.Offset >= end {
 		flags |= protocol.DeliverEnd
@@ -158,6 +178,7 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 		s.gaps = false
 	}
 	c.sendHead.PutDeliver(s.id, flags, uint16(s.source().Epoch()), end, uint32(size))
+	head := s.withEnds(&c.sendHead)
 	s.part.Sending(from, s.cursor.Offset, s.cursor.Offset-from, size)
 	if c.servesConsole() {
 		c.server.counts.consoleRecords.Add(s.cursor.Offset - from)
@@ -167,12 +188,12 @@ func (c *conn) sendRun(s *subscription, section *storage.Section, from uint64, l
 	removed := last && s.remove() // the client may reuse the id as soon as it reads the last run
 	o.mu.Unlock()
 	if s.view.differs() {
-		c.sending = streamRun{sub: s, section: *section, removed: removed}
+		c.sending = streamRun{sub: s, head: head, section: *section, removed: removed}
 		return nil
 	}
-	sent, err := c.copyNow(c.sendHead[:], section, 0, size)
-	c.sending = streamRun{sub: s, section: *section, sent: sent, removed: removed}
-	if err == nil && int64(sent) < protocol.HeaderSize+size {
+	sent, err := c.copyNow(head, section, 0, size)
+	c.sending = streamRun{sub: s, head: head, section: *section, sent: sent, removed: removed}
+	if err == nil && int64(sent) < int64(len(head))+size {
 		return nil
 	}
 	return c.endRun(err)
@@ -185,9 +206,9 @@ func (c *conn) sendRest() error {
 		return nil
 	}
 	if view := &r.sub.view; view.differs() {
-		return c.endRun(c.sendView(c.sendHead[:], view, &r.section))
+		return c.endRun(c.sendView(r.head, view, &r.section))
 	}
-	return c.endRun(c.sendFrom(r.sent, c.sendHead[:], &r.section, 0, r.section.Size))
+	return c.endRun(c.sendFrom(r.sent, r.head, &r.section, 0, r.section.Size))
 }
 
 // endRun releases the run's section. Unless the write failed with err, it subtracts the run's size from the credit.

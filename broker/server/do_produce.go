@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/runflag"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -127,6 +128,11 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 	if err == nil && h.RunFlags()&protocol.RunRedrive == 0 { // a redrive returns messages to where they were
 		err = c.checkKeys(settings, d.part.Number(), whole.Bytes)
 	}
+	transactional := h.RunFlags()&runflag.Transactional != 0
+	if err == nil && transactional {
+		err = txnstate.CheckRun(&whole)
+		r.level = max(settings.Effective(r.level), protocol.LevelDurable) // a lost suffix would tear a committed transaction
+	}
 	if err == nil && c.gate != nil {
 		err = c.gate.Spend(uint64(len(whole.Bytes)), whole.Records)
 	}
@@ -139,7 +145,7 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 		r.refused = protocol.AsError(err)
 	} else {
 		r.level, r.run = settings.Effective(r.level), whole
-		r.run.Resumes = h.RunFlags()&protocol.RunResume != 0
+		r.run.Resumes, r.run.Transactional = h.RunFlags()&protocol.RunResume != 0, transactional
 	}
 	c.addRun(&r)
 	return total, nil
@@ -206,8 +212,10 @@ func (c *conn) checkRunHeader(d *handle, h *protocol.Header, b []byte, s *broker
 		return &protocol.Error{Code: protocol.ShuttingDown}, false
 	case level > protocol.LevelQuorum && level != protocol.LevelTopic:
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "acks of a run: " + level.String()}, false
-	case h.RunFlags()&^(protocol.RunRedrive|protocol.RunResume|runflag.Converted) != 0:
+	case h.RunFlags()&^(protocol.RunRedrive|protocol.RunResume|runflag.Converted|runflag.Transactional) != 0:
 		return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("flags 0x%06x of a run", h.RunFlags())}, false
+	case level == protocol.LevelNone && h.RunFlags()&runflag.Transactional != 0:
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "a transactional run must be acknowledged"}, false
 	case size < protocol.MinFrame:
 		return &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("run of %d bytes is too short for a frame", size)}, false
 	case size <= protocol.MaxRun:
@@ -278,8 +286,8 @@ func (d *handle) queueAck(o *outbox, r *producedRun) {
 		e, done := &r.batch.entries[r.entry], &r.batch.outcomes[r.entry]
 		if done.Err == nil {
 			// Tickets and duplicates always wait for the commit. A lost ticket would be reassigned to another message,
-			// and a duplicate refers to frames that may still be lost.
-			r.level = d.conn.ackLevel(r.level, r.batch.ahead && !delayed(&e.Run) && !slices.ContainsFunc(done.Parts, repeated))
+			// and a duplicate refers to frames that may still be lost. A transaction must not commit without its runs.
+			r.level = d.conn.ackLevel(r.level, r.batch.ahead && !delayed(&e.Run) && !e.Run.Transactional && !slices.ContainsFunc(done.Parts, repeated))
 			d.queueAccepted(o, r, e, done)
 			return
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -44,6 +45,9 @@ func doGroupSubscribe(c *conn, r *request) (message, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := s.skipProcessed(&m, reply); err != nil {
+		return nil, err
+	}
 	if s.claim, err = s.part.Claim(m.Group, m.Epoch, s.fence); err != nil {
 		return nil, err
 	}
@@ -67,7 +71,7 @@ func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, 
 	if err := c.mayRead(d.topic()); err != nil {
 		return nil, nil, err
 	}
-	known := protocol.SubscribeOneShot
+	known := protocol.SubscribeOneShot | txn.SubscribeUncommitted | txn.SubscribeEnds
 	if r.opcode == protocol.OpSubscribe {
 		known |= protocol.SubscribeHistory
 		if c.cluster != nil {
@@ -98,7 +102,7 @@ func (c *conn) prepareStream(r *request, m *protocol.Subscribe) (*subscription, 
 
 // resolve turns the positions of a subscription into offsets. barrier is the readBarrier of p.
 func resolve(p *broker.Partition, m *protocol.Subscribe, barrier func() (blocked bool, err error)) (reply protocol.SubscribeReply, err error) {
-	stretch := p.Stretch(m.Flags&protocol.SubscribeHistory != 0)
+	stretch := stretchOf(p, m.Flags&protocol.SubscribeHistory != 0, m.Flags&txn.SubscribeUncommitted != 0)
 	reply.Stop = protocol.NoStop
 	// A former leader would stop too early, and an offset that was acknowledged ahead of its commit is not visible yet.
 	blocked := false
@@ -114,7 +118,7 @@ func resolve(p *broker.Partition, m *protocol.Subscribe, barrier func() (blocked
 	if err == nil {
 		reply.Start, err = stretch.Resolve(m.From)
 	}
-	reply.End, reply.Epoch = p.Visible().Offset, p.Epoch()
+	reply.End, reply.Epoch = stretch.End(), p.Epoch()
 	return reply, err
 }
 
@@ -122,6 +126,10 @@ func resolve(p *broker.Partition, m *protocol.Subscribe, barrier func() (blocked
 func (c *conn) newStream(r *request, m *protocol.Subscribe, d *handle, p *broker.Partition) *subscription {
 	s := &subscription{conn: c, id: m.Subscription, handle: d, part: p, correlation: r.correlation,
 		oneShot: m.Flags&protocol.SubscribeOneShot != 0, credit: int64(min(m.Credit, math.MaxInt64))}
+	s.history, s.uncommitted = m.Flags&protocol.SubscribeHistory != 0, m.Flags&txn.SubscribeUncommitted != 0
+	if m.Flags&txn.SubscribeEnds != 0 {
+		s.head = make([]byte, protocol.HeaderSize+txn.EndsSize)
+	}
 	s.maxFrame = int64(orDefault(c.maxFrame, math.MaxUint32))
 	if s.oneShot {
 		s.credit = max(s.credit, 1)

@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -13,7 +14,6 @@ import (
 // source is what a stream subscription reads: a partition that this node serves, or a follower's replica.
 type source interface {
 	Epoch() uint32
-	Visible() storage.End
 	AwaitVisible(w *broker.Waiter, seen storage.End) (parked bool, err error)
 	LeaveVisible(w *broker.Waiter) bool
 }
@@ -30,7 +30,10 @@ func (s *subscription) nextStored(cursor *storage.Cursor, stop uint64, limit int
 	if s.follower != nil {
 		return s.follower.Next(cursor, stop, limit)
 	}
-	return s.part.Next(cursor, stop, limit)
+	if s.uncommitted || s.queue != nil { // a queue has leased only committed messages
+		return s.part.Next(cursor, stop, limit)
+	}
+	return s.stretch().NextCommitted(cursor, stop, limit)
 }
 
 // subscribeAtFollower starts a SUBSCRIBE with protocol.SubscribeFollower on this node's replica. It returns nil if the
@@ -43,7 +46,7 @@ func (c *conn) subscribeAtFollower(r *request, d *handle) *protocol.SubscribeRep
 	m.Flags &^= protocol.SubscribeFollower
 	copy(r.args, m.AppendTo(nil))
 	t, remote := d.topic(), d.route.remote
-	if m.Flags&^protocol.SubscribeOneShot != 0 || c.mayRead(t) != nil { // the leader serves history, because a follower's archive may be incomplete, and it reports refusals
+	if m.Flags&^(protocol.SubscribeOneShot|txn.SubscribeUncommitted|txn.SubscribeEnds) != 0 || c.mayRead(t) != nil { // the leader serves history, because a follower's archive may be incomplete, and it reports refusals
 		return nil
 	}
 	s := c.newStream(r, &m, d, t.Partitions()[remote.Partition()])
@@ -75,13 +78,17 @@ func (s *Server) serveLogQuery(ctx context.Context, q *forward.LogQuery, _ []byt
 			if state.Reply, err = resolve(p, m, func() (bool, error) { return readBarrier(ctx, p) }); err != nil {
 				continue
 			}
+			var ok bool
+			if state.Index, ok = partition.FollowerMayServe(partition.Core(p), state.Reply.Start); !ok {
+				continue
+			}
 			log := partition.Core(p).Log()
 			if replicas, ok := s.options.Cluster.(forward.Replicas); ok && state.Reply.Start < log.Gaps() {
 				state.Compacted = new(forward.CompactedOf(log, replicas.Compacted(name.ID, name.Partition)))
 			}
 		}
 		state.Start, state.End = p.Start(), p.Visible().Offset
-		state.Led = p.Gone() == nil
+		state.Led = p.Gone() == nil && !partition.RecentlyTransactional(partition.Core(p))
 	}
 	return states, nil
 }

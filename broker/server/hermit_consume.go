@@ -157,13 +157,17 @@ func (l *legacyConsumer) unreachable(c *conn, now time.Duration) bool {
 
 // deliverLegacy is deliver for a legacy consumer.
 func (c *conn) deliverLegacy(s *subscription) error {
-	seen, from := s.part.Visible(), s.cursor.Offset
+	seen, from := s.readable(), s.cursor.Offset
 	section, err := s.nextSection(&s.cursor, s.stop, protocol.MaxDeliver)
 	// The start equals the cursor's offset when only control records were removed.
 	if gone, ok := errors.AsType[*storage.RangeError](err); ok && (gone.Start > from || gone.Start == from && !s.legacy.skipped) {
 		return c.skipRemoved(s, from, gone.Start)
 	}
 	s.legacy.skipped = false
+	if errors.Is(err, partition.ErrAborted) {
+		c.requeue(s)
+		return nil
+	}
 	if err != nil {
 		c.log().Info("legacy consumer stopped", "error", err)
 		return err

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -57,7 +58,7 @@ func connect(t testing.TB, b *brokertest.Broker) *peer {
 	var reply protocol.HelloReply
 	require.NoError(t, reply.Decode(p.must(p.call(protocol.OpHello, 0, 0, "", &hello))))
 	require.Equal(t, uint8(1), reply.Version)
-	require.Equal(t, protocol.FeatureMonotonicCommit|protocol.FeaturePressure|protocol.FeatureProducer|protocol.FeatureDelay|protocol.FeatureExpire|protocol.FeatureLanes|protocol.FeatureQueues|protocol.FeatureGroups|protocol.FeatureLeave|protocol.FeaturePool|protocol.FeatureIDs|protocol.FeatureTransactions|protocol.FeatureTopicLabels|protocol.FeatureUserThrottle|protocol.FeaturePartial|protocol.FeatureBind|protocol.FeatureProducerClose|protocol.FeatureAttempts|protocol.FeatureJobControl, reply.Features)
+	require.Equal(t, protocol.FeatureMonotonicCommit|protocol.FeaturePressure|protocol.FeatureProducer|protocol.FeatureDelay|protocol.FeatureExpire|protocol.FeatureLanes|protocol.FeatureQueues|protocol.FeatureGroups|protocol.FeatureLeave|protocol.FeaturePool|protocol.FeatureIDs|protocol.FeatureTransactions|protocol.FeatureTopicLabels|protocol.FeatureUserThrottle|protocol.FeaturePartial|protocol.FeatureBind|protocol.FeatureProducerClose|protocol.FeatureAttempts|protocol.FeatureJobControl|txn.FeatureIsolation, reply.Features)
 	return p
 }
 

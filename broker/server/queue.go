@@ -240,7 +240,7 @@ func (s *subscription) lease() bool {
 // sendDrained tells a detached consumer that nothing is ready. The owner of the write side calls it.
 func (s *subscription) sendDrained() {
 	var h protocol.Header
-	h.PutDeliver(s.id, protocol.DeliverEnd, uint16(s.part.Epoch()), s.part.Visible().Offset, 0)
+	h.PutDeliver(s.id, protocol.DeliverEnd, uint16(s.part.Epoch()), s.watermark(), 0)
 	o := &s.conn.out
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -202,7 +202,7 @@ func (c *conn) sendGrants(s *subscription) error {
 // sendfile, which may block.
 func (c *conn) sendWhole(s *subscription, r *queueRun) error {
 	spares := &c.server.spares
-	c.sendHead.PutDeliver(s.id, 0, uint16(s.part.Epoch()), s.part.Visible().Offset, uint32(s.view.size(&r.section)))
+	c.sendHead.PutDeliver(s.id, 0, uint16(s.part.Epoch()), s.watermark(), uint32(s.view.size(&r.section)))
 	c.sendHead.SetLeases(r.grants * protocol.GrantSize)
 	head := append(spares.frameBuffer(), c.sendHead[:]...)
 	head = s.queue.appendTable(head, r.grants, r.end)

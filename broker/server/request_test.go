@@ -18,9 +18,9 @@ func TestRequestUndefinedFlagsAreRefusedByName(t *testing.T) {
 			if spec.Since == 0 || spec.Opcode == protocol.OpHello {
 				continue
 			}
-			e := p.refused(p.call(spec.Opcode, 0x8004, o.Handle, "new", nil))
+			e := p.refused(p.call(spec.Opcode, 0x8040, o.Handle, "new", nil))
 			require.Equal(t, protocol.Unsupported, e.Code, spec.Name)
-			require.Contains(t, e.Detail, "0x8004", spec.Name)
+			require.Contains(t, e.Detail, "0x8040", spec.Name)
 			require.Contains(t, e.Detail, spec.Name)
 		}
 		none := protocol.TopicSettings{}

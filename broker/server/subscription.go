@@ -29,6 +29,8 @@ type subscription struct {
 	stop        uint64 // first offset that is not delivered
 	maxFrame    int64  // bytes; a larger frame ends the subscription
 	oneShot     bool
+	history     bool             // the archive is read too
+	uncommitted bool             // open and aborted transactions are delivered
 	legacy      *legacyConsumer  // set for a HermitMQ consumer
 	queue       *queueDelivery   // set for a queue subscription
 	claim       *broker.Claim    // set for a member of a consumer group
@@ -38,6 +40,7 @@ type subscription struct {
 	// owned by the owner of the write side
 	cursor storage.Cursor
 	view   plainView // of the section that nextSection returned last
+	head   []byte    // the header of a run with txn.Ends; nil = the client has not asked for them
 	gaps   bool      // offsets may be missing before the next run
 	parked bool      // waiter may be registered: for the visible end (stream) or the durable end (queue)
 

@@ -353,6 +353,9 @@ func (m *Member) handleSubscribed(conn *wire.Conn, c *claim, sub uint32, k *wire
 			m.enqueue(c, reply.Start, nil)
 		}
 	}
+	if c.sub == sub && reply.Start > c.next { // the transaction of an earlier owner has committed the records in between
+		c.next = reply.Start
+	}
 	c.backoff.Reset()
 	m.mu.Unlock()
 	if first {

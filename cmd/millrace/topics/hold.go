@@ -11,7 +11,7 @@ import (
 // HoldFacts is the JSON form of the reason why retention keeps segments, or compaction skips them.
 type HoldFacts struct {
 	Partition    uint32 `json:"partition"`
-	By           string `json:"by"` // delayed messages, interest, dead letters, compaction
+	By           string `json:"by"` // delayed messages, interest, dead letters, compaction, transaction
 	Subscription string `json:"subscription"`
 	Offset       uint64 `json:"offset"` // a ticket for delayed messages
 	Since        string `json:"since"`  // RFC 3339; empty = unknown
@@ -41,6 +41,9 @@ func holdLine(topic string, h *protocol.PartitionHold) string {
 	since := ""
 	if h.Since != 0 {
 		since = ", of " + time.Unix(0, int64(h.Since)).UTC().Format(time.RFC3339)
+	}
+	if h.By == protocol.HeldByTransaction {
+		return head + fmt.Sprintf("the transaction of %q%s, is still open", h.Subscription, since)
 	}
 	what := "has not settled"
 	if h.By == protocol.HeldByLetters {

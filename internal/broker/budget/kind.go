@@ -18,6 +18,8 @@ const (
 	Queues                   // queues and their consumers, without their messages
 	Partitions               // the partitions themselves
 
+	OpenTransactions // producers' transactions that are open, and the offsets of aborted ones
+
 	// Kinds is the number of kinds.
 	Kinds
 )
@@ -38,6 +40,8 @@ var kinds = [Kinds]struct{ label, noun, remedy string }{
 	JobIndexes:   {"job_indexes", "job indexes", "shorten retention"},
 	Queues:       {"queues", "queues", "delete unused queues"},
 	Partitions:   {"partitions", "partitions", "delete unused topics"},
+
+	OpenTransactions: {"open_transactions", "open and aborted transactions", "end open transactions, or shorten the retention of topics with aborted ones"},
 }
 
 // String returns the kind's label in metrics.

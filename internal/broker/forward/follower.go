@@ -65,11 +65,12 @@ type LogName struct {
 
 // LogState is a leader's answer about one partition.
 type LogState struct {
-	Led   bool   `json:"led,omitempty"` // false = it does not lead the partition, or refuses the positions
+	Led   bool   `json:"led,omitempty"` // false = it does not lead the partition, refuses the positions, or has transactions
 	Start uint64 `json:"start,omitempty"`
 	End   uint64 `json:"end,omitempty"`
 
 	// Only for a query with positions.
+	Index     uint64                  `json:"index,omitempty"` // up to which no transaction concerns the subscription
 	Reply     protocol.SubscribeReply `json:"reply,omitzero"`
 	Compacted *Compacted              `json:"compacted,omitempty"` // nil = the start lies after all compacted segments
 }
@@ -98,6 +99,7 @@ type Reading struct {
 	leader  uint64
 	epoch   uint32
 	from    uint64 // the subscription's first offset, which can lie inside the cursor's first frame
+	index   uint64 // see LogState.Index
 	wake    func()
 
 	start atomic.Uint64 // the leader's first offset
@@ -139,7 +141,7 @@ func (s *Session) Read(h *Handle, topic string, m *protocol.Subscribe, wake func
 		if err == nil && states[0].Led && s.awaitEnd(view, states[0].End, deadline) {
 			state := &states[0]
 			if cursor, ok := seek(view.Log(), m, state); ok {
-				r := &Reading{session: s, view: view, name: name, leader: h.link.node, epoch: state.Reply.Epoch, from: state.Reply.Start, wake: wake}
+				r := &Reading{session: s, view: view, name: name, leader: h.link.node, epoch: state.Reply.Epoch, from: state.Reply.Start, index: state.Index, wake: wake}
 				r.start.Store(state.Start)
 				s.watch(func() { s.following.readings[r] = struct{}{} })
 				return r, cursor, &state.Reply
@@ -211,7 +213,7 @@ func seek(log *storage.Log, m *protocol.Subscribe, leader *LogState) (c storage.
 	trial := c // or a read error would end this subscription and every following one
 	section, err := log.Next(&trial, math.MaxUint64, 1)
 	section.Release()
-	return c, err == nil && log.Damaged() == 0
+	return c, err == nil && log.Damaged() == 0 && log.LastBegin() <= leader.Index
 }
 
 // following is the subscriptions of a session that asked for a follower. The session's mu guards it.
@@ -339,6 +341,10 @@ func (r *Reading) Next(c *storage.Cursor, stop uint64, size int64) (storage.Sect
 	section, err := r.view.Log().Next(c, stop, size)
 	if err != nil {
 		return section, errReplicaUnfit
+	}
+	if r.view.Log().LastBegin() > r.index { // only the leader knows the outcome of a transaction
+		section.Release()
+		return storage.Section{}, errReplicaUnfit
 	}
 	return section, nil
 }

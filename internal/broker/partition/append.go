@@ -169,10 +169,12 @@ func (p *Partition) appendTaken(marked, sync bool, w when) (storage.End, error) 
 	if err := p.destination(); err != nil {
 		return p.written(), err
 	}
+	d.expectRuns(p.log)
 	end, err := p.timedAppend(d.runs, sync, w)
 	if err != nil {
 		return p.written(), p.at(err)
 	}
+	d.enterRuns()
 	for i := 0; marked && i < len(d.runs); i++ {
 		p.state.feed(d.runs[i].Run.Bytes)
 	}

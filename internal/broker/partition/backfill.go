@@ -75,13 +75,13 @@ func (q *queueState) noteRedriven(f protocol.Frame, prelude *protocol.Prelude) {
 	}
 }
 
-// extend gives the queue the messages before end, unless it is being backfilled. state.mu is held.
+// extend gives the queue the committed messages before end, unless it is being backfilled. state.mu is held.
 func (q *queueState) extend(end uint64) {
 	if q.backfill != nil || end <= q.machine.End() {
 		return
 	}
 	before := q.machine.Ready()
-	q.machine.Extend(end)
+	q.cover(storage.End{Offset: end, Index: q.part.Visible().Index})
 	q.meter.enter(q.machine.Ready() - before) // without those that were redriven to another queue
 }
 
@@ -90,7 +90,7 @@ func (q *queueState) counts() protocol.QueueCounts {
 	c := q.machine.Counts()
 	if q.backfill != nil {
 		first := q.machine.Start()
-		end := max(first, q.part.Visible().Offset)
+		end := max(first, q.part.Stable().Offset)
 		c.Accepted = end - first
 		c.Expired = max(first, q.part.Start()) - first
 		c.Ready = c.Accepted - min(c.Accepted, c.Expired)
@@ -246,7 +246,7 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 		p.unlockState()
 		return true, nil
 	}
-	q.machine.Extend(p.log.Visible().Offset)
+	q.cover(p.log.Visible())
 	q.trimTo(p.Start())
 	q.restartMeter()
 	st.findTwins()

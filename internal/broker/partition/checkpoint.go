@@ -280,7 +280,8 @@ func (p *Partition) saved(log *storage.Log) uint64 {
 
 // compactPin is the first index that compaction must leave alone. Unsettled messages stay so that queue counts remain
 // exact, except those of share groups. Messages after the older checkpoint stay because recovery rebuilds the producer
-// table from them. Delayed messages are control records, which Spent protects.
+// table from them. So does everything from the oldest open transaction on. Delayed messages are control records, which
+// Spent protects.
 //
 //	                 older checkpoint        floor of the slowest queue
 //	log  ┌──────────────────┴───────────────────────┴──────────────────▶
@@ -293,9 +294,9 @@ func (p *Partition) compactPin(log *storage.Log) (uint64, error) {
 	if st.broken != nil {
 		return 0, st.broken
 	}
-	pin := log.Written().Index + 1
+	pin, _ := p.transactionPin()
 	if !p.stateless() || p.producers.size.Load() > 0 {
-		pin = st.saved.older + 1
+		pin = min(pin, st.saved.older+1)
 	}
 	if len(st.queues) == 0 {
 		return pin, nil
@@ -313,7 +314,7 @@ func (p *Partition) compactPin(log *storage.Log) (uint64, error) {
 // stateless reports whether the log's control records have built no state. state.mu is held.
 func (p *Partition) stateless() bool {
 	st := &p.state
-	if p.ids.table.Len() > 0 || p.leaderAcks.used {
+	if p.ids.table.Len() > 0 || p.leaderAcks.used || p.producers.ledger.inUse.Load() {
 		return false
 	}
 	return !st.cron.used() && !p.transactions.used() && st.newest == 0 && len(st.queues) == 0 && st.delays.Len() == 0 && !st.expires && !p.commits.Any() && !p.producers.named.Load()

@@ -59,6 +59,9 @@ func (p *Partition) sections() []section {
 
 		// 13: recurring schedules in chunks, in place of section 3
 		{13, p.state.cron.saveChunked, func(b []byte) error { return p.state.cron.restoreChunked(b, p.chunkLoader()) }},
+
+		// 19: producers' transactions
+		p.openTransactionsSection(),
 	}
 }
 

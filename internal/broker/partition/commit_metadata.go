@@ -85,13 +85,13 @@ func (c *Commits) appendMetadata() {
 }
 
 // replayMetadata replays an OFFSET_METADATA record.
-func (c *Commits) replayMetadata(body []byte) error {
-	f := protocol.FieldsOf(body)
+func (c *Commits) replayMetadata(record protocol.Frame) error {
+	f := protocol.FieldsOf(record.Body())
 	r := readMetadataRecord(&f)
 	if err := f.Done("OFFSET_METADATA record"); err != nil || !c.restoring {
 		return err
 	}
-	c.RestoreOffset(r.GroupOffset)
+	c.replayOffset(r.GroupOffset, record.Key())
 	c.metadata.set(r)
 	return nil
 }

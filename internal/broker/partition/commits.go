@@ -80,8 +80,9 @@ type Commits struct {
 
 	floors map[string]protocol.GroupOffset // guarded by mu: the last transaction of each group
 
-	metadata  metadataTable // guarded by mu
-	nameBytes int           // guarded by mu: of the groups in table
+	metadata  metadataTable  // guarded by mu
+	pending   pendingOffsets // guarded by mu
+	nameBytes int            // guarded by mu: of the groups in table
 
 	used  map[*offset.Entry]int64 // guarded by mu: steady time of each group's last use
 	holds map[string]int          // guarded by mu: by group, the readers that have no claim
@@ -273,6 +274,7 @@ func (c *Commits) send() {
 		if at := &c.sent.places[i]; at.counts() {
 			at.entry.Commit(at.offset, at.epoch)
 			c.metadata.set(at.record())
+			c.pending.supersede(at.entry.Group())
 		}
 	}
 	c.measure()

@@ -87,6 +87,9 @@ func (p *Partition) compact(ctx context.Context) {
 	if !p.compacts() {
 		run = p.thinLog
 		wanted = func() bool { return p.Held() != nil && p.thins(p.topic.Settings()) }
+		if p.log != nil && p.purgeDue(p.log, p.topic.Settings()) {
+			run, wanted = p.purgeAborted, p.tooManyAborted
+		}
 		p.thinning.Store(true) // before Begin, so that either it or SetSettings notices a change
 		defer p.thinning.Store(false)
 	}
@@ -96,6 +99,7 @@ func (p *Partition) compact(ctx context.Context) {
 	}
 	began := rt.Now()
 	r, err := run(ctx)
+	p.forgetRemoved()
 	ended := ctx.Err() != nil // cancelled by End, Hold or Drop
 	rt.Meters.Compacted(r.Read, r.After, rt.Now()-began)
 	rt.Counts.CompactedRecords.Add(uint64(r.Records))
@@ -163,7 +167,7 @@ func (p *Partition) compactLog(ctx context.Context) (r storage.CompactReport, er
 	}
 	rate := max(0, p.rt.CompactRate())
 	return log.Compact(ctx, storage.CompactOptions{DeleteRetention: max(p.topic.Settings().DeleteRetention, 1), Pin: pin, Rate: rate, Wait: sleep.For, Spent: spent.Record,
-		MapBytes: p.rt.compactionMapBytes()})
+		Aborted: p.aborted, MapBytes: p.rt.compactionMapBytes()})
 }
 
 // spent identifies the control records that are obsolete once both checkpoints cover the current end of the log.
@@ -173,7 +177,7 @@ func (p *Partition) spent(log *storage.Log) (*Spent, error) {
 		return nil, err
 	}
 	s := &Spent{Upto: log.Written().Index, Newest: st.newest, Live: make(map[uint32]bool), Group: p.commits.Newest, cron: st.cron.table.Needed()}
-	s.pending = p.transactions.outbox.Serials()
+	s.pending, s.aborted = p.transactions.outbox.Serials(), p.aborted
 	for g := range st.queues {
 		s.Live[g] = true
 	}

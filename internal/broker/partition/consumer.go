@@ -95,7 +95,7 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 		return nil, reply, err
 	}
 	return c, protocol.QueueSubscribeReply{Generation: q.generation, VisibilityMillis: uint32(q.spec.Settings.Get(protocol.SettingVisibility)),
-		Resumed: uint32(n), End: p.log.Visible().Offset, Epoch: p.Epoch()}, nil
+		Resumed: uint32(n), End: p.Stretch(false).End(), Epoch: p.Epoch()}, nil
 }
 
 // Lease leases at most credit messages and appends the grants to dst. If there are none, Wake is called when there may

@@ -14,12 +14,32 @@ type span interface {
 
 // Stretch is the range that a reader reads: the log, or the archive and the log.
 type Stretch struct {
-	p       *Partition
-	history bool
+	p           *Partition
+	history     bool
+	uncommitted bool
 }
 
 // Stretch returns the log's range, or with history the archive's and the log's.
-func (p *Partition) Stretch(history bool) Stretch { return Stretch{p, history} }
+func (p *Partition) Stretch(history bool) Stretch { return Stretch{p: p, history: history} }
+
+// Uncommitted returns the range that ends at the visible end instead of the stable offset.
+func Uncommitted(s Stretch) Stretch {
+	s.uncommitted = true
+	return s
+}
+
+// End is the offset after the range.
+func (s Stretch) End() uint64 {
+	visible := s.p.Visible()
+	if s.uncommitted {
+		return visible.Offset
+	}
+	stable := s.p.producers.ledger.stable(visible)
+	if stable < visible.Offset { // a trim may have passed the transaction
+		stable = max(stable, s.Start())
+	}
+	return stable
+}
 
 func (s Stretch) span() (*storage.Log, span, error) {
 	log, err := s.p.ready()
@@ -70,7 +90,7 @@ func (p *Partition) Resolve(pos protocol.Position) (uint64, error) {
 // Resolve is Partition.Resolve within the range.
 func (s Stretch) Resolve(pos protocol.Position) (uint64, error) {
 	p := s.p
-	log, where, err := s.span()
+	_, where, err := s.span()
 	if err != nil {
 		return 0, err
 	}
@@ -78,9 +98,9 @@ func (s Stretch) Resolve(pos protocol.Position) (uint64, error) {
 	case protocol.PositionStart:
 		return where.Start(), nil
 	case protocol.PositionEnd:
-		return log.Visible().Offset, nil
+		return s.End(), nil
 	case protocol.PositionLast:
-		start, end := where.Start(), log.Visible().Offset
+		start, end := where.Start(), s.End()
 		if end < start || pos.Value > end-start {
 			return start, nil
 		}
@@ -90,7 +110,10 @@ func (s Stretch) Resolve(pos protocol.Position) (uint64, error) {
 		if err != nil {
 			return 0, p.at(err)
 		}
-		return offset, nil
+		if s.uncommitted {
+			return offset, nil
+		}
+		return min(p.skipAborted(offset), s.End()), nil
 	case protocol.PositionOffset:
 		if _, err := where.Seek(pos.Value); err != nil {
 			return 0, p.at(err)

@@ -61,6 +61,6 @@ func (c *Commits) remove(group string) {
 // measure reports the size of the groups to the memory budget.
 func (c *Commits) measure() {
 	if c.memory != nil {
-		c.memory.Set(budget.Groups, int64(groupMemory*c.table.Len()+2*c.nameBytes+c.metadata.bytes))
+		c.memory.Set(budget.Groups, int64(groupMemory*c.table.Len()+2*c.nameBytes+c.metadata.bytes+c.pending.bytes))
 	}
 }

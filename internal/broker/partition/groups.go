@@ -71,22 +71,30 @@ func (p *Partition) StartCommit(g protocol.GroupOffset, mode CommitMode, to Comm
 }
 
 func (p *Partition) startCommit(g protocol.GroupOffset, metadata string, mode CommitMode, to Committer, item int) {
-	log, err := p.ready()
-	if err == nil {
-		err = protocol.ValidGroup(g.Group)
-	}
-	if err != nil {
-		to.Committed(item, err)
-		return
-	}
-	if end := log.Visible().Offset; g.Offset > end {
-		if err = p.commits.Current(g.Group, g.Epoch); err == nil { // fencing takes precedence
-			err = p.at(fmt.Errorf("%w: %w", code.ErrCommitBeyondEnd, &storage.RangeError{Offset: g.Offset, Start: p.Start(), End: end, Epoch: p.Epoch()}))
-		}
+	if err := p.checkCommit(g); err != nil {
 		to.Committed(item, err)
 		return
 	}
 	p.commits.start(g, metadata, mode, to, item)
+}
+
+// checkCommit validates a group's name and offset.
+func (p *Partition) checkCommit(g protocol.GroupOffset) error {
+	log, err := p.ready()
+	if err != nil {
+		return err
+	}
+	if err := protocol.ValidGroup(g.Group); err != nil {
+		return err
+	}
+	end := log.Visible().Offset
+	if g.Offset <= end {
+		return nil
+	}
+	if err := p.commits.Current(g.Group, g.Epoch); err != nil { // fencing takes precedence
+		return err
+	}
+	return p.at(fmt.Errorf("%w: %w", code.ErrCommitBeyondEnd, &storage.RangeError{Offset: g.Offset, Start: p.Start(), End: end, Epoch: p.Epoch()}))
 }
 
 // Claim is Commits.Claim on a partition that is served.

@@ -43,7 +43,7 @@ func (p *Partition) newHold(h *protocol.PartitionHold, bytes int64) *Hold {
 	}
 	// The time is 0 for a message that is damaged or was compacted, which a queue that keeps up does not wait at.
 	behind := time.Duration(p.rt.Now()-int64(h.Since)) >= limit
-	return &Hold{PartitionHold: *h, Lasting: h.Subscription != "" && behind}
+	return &Hold{PartitionHold: *h, Lasting: h.By != protocol.HeldByTransaction && h.Subscription != "" && behind}
 }
 
 // holdsCompaction reports whether compaction must keep the queue's unsettled messages. A share group's own queue lets

@@ -228,6 +228,9 @@ func (j *jobSearch) describe(ctx context.Context) error {
 		return j.unknown("has no offset %d: it has [%d, %d)", j.Offset, start, end)
 	}
 	ranges, complete, err := j.readState()
+	if j.part.aborted(j.Offset) { // afterwards, because the queue counts such a message as acked
+		return j.unknown("has no job at offset %d: its transaction was aborted", j.Offset)
+	}
 	if complete || err != nil {
 		return err
 	}
@@ -276,7 +279,7 @@ func (j *jobSearch) readState() (ranges []logindex.Range, complete bool, err err
 	}
 	j.generation, j.State = q.generation, q.machine.State(j.Offset)
 	switch j.State {
-	case protocol.StateAny: // stored, and about to become visible
+	case protocol.StateAny: // stored, and about to become visible or waiting for its transaction
 		j.State, complete = protocol.StateReady, true
 	case protocol.StateReady, protocol.StateLeased, protocol.StateRetrying:
 		items, _ := q.machine.Peek(protocol.StateAny, j.Offset, 1, nil)

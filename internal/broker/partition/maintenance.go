@@ -35,6 +35,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	p.resumeQueues()
 	p.reviewCron()
 	p.logDone()
+	p.trimLedger(log, s)
 	p.expireBacklog()
 	if err := Attempted(p, health.Trim, p.completeTrim(ctx)); err != nil {
 		return err
@@ -48,7 +49,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	}
 	if s.Cleanup&protocol.CleanupCompact == 0 {
 		p.compactionHold.Store(nil)
-		if !p.thinningDue(s) {
+		if !p.thinningDue(s) && !p.purgeDue(log, s) {
 			p.forgetCompactionFailures()
 		}
 	}
@@ -59,6 +60,10 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	// The archive comes second, because what was just archived may be too old already.
 	err = errors.Join(err, Attempted(p, health.ArchiveRetention, p.retention.retainArchive(log)))
 	if err == nil && p.thinningDue(s) {
+		p.rt.compactor.want(p, false)
+	}
+	if err == nil && p.purgeDue(log, s) {
+		p.sealWanted.Store(p.compacts())
 		p.rt.compactor.want(p, false)
 	}
 	if err != nil || s.Cleanup&protocol.CleanupCompact == 0 {

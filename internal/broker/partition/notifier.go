@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// notifier waits for the visible end on behalf of all consumers of a queue, and wakes one of them.
+// notifier waits for the stable offset on behalf of all consumers of a queue, and wakes one of them.
 type notifier struct {
 	queue  *queueState
 	waiter wait.Waiter   // parked in the partition
@@ -35,7 +35,7 @@ func (n *notifier) saw(offset uint64) {
 func (n *notifier) park() {
 	p := n.queue.part
 	for n.armed.CompareAndSwap(false, true) {
-		seen := p.Visible()
+		seen := p.Stable()
 		if p.Gone() != nil || p.failed.Load() != nil {
 			n.queue.waiting.End()
 			return // armed stays set: no more messages will come

@@ -107,9 +107,15 @@ func (c *Commits) Own(r *protocol.OwnerRecord, to *uint64) (index uint64, before
 	if owns {
 		c.out = protocol.AppendControl(c.out, protocol.ControlOwner, nil, r.AppendTo(nil))
 	}
+	// A new member's default position says nothing about the work of an open transaction, as a seek does.
+	initial := r.Member != 0 && before.Committed == offset.None && len(c.pending.byGroup[r.Group]) > 0
 	if to != nil {
+		var key []byte
+		if initial {
+			key = []byte(initialKey)
+		}
 		at := protocol.GroupOffset{Group: r.Group, Offset: *to, Epoch: r.Epoch}
-		c.out = protocol.AppendControl(c.out, protocol.ControlOffset, nil, protocol.AppendGroupOffsets(nil, []protocol.GroupOffset{at}))
+		c.out = protocol.AppendControl(c.out, protocol.ControlOffset, key, protocol.AppendGroupOffsets(nil, []protocol.GroupOffset{at}))
 		if c.metadata.byGroup[r.Group].text != "" { // replaying the OFFSET record clears it only if the offset changes
 			c.out = protocol.AppendControl(c.out, protocol.ControlOffsetMetadata, nil, metadataRecord{GroupOffset: at}.appendTo(nil))
 		}
@@ -124,6 +130,9 @@ func (c *Commits) Own(r *protocol.OwnerRecord, to *uint64) (index uint64, before
 			e.Commit(*to, r.Epoch)
 			c.dropFloor(r.Group, *to)
 			c.metadata.moved(r.Group, offset.None)
+		}
+		if to != nil && !initial {
+			c.pending.supersede(r.Group)
 		}
 	}
 	c.mu.Unlock()
@@ -196,7 +205,7 @@ func (c *Commits) forget(group string, minIdle time.Duration) (index uint64, err
 		c.mu.Unlock()
 		return 0, nil
 	}
-	if minIdle > 0 && c.idle(group) < minIdle {
+	if minIdle > 0 && (c.idle(group) < minIdle || len(c.pending.byGroup[group]) > 0) {
 		c.mu.Unlock()
 		return 0, c.log.At(&protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("group %q is in use again", group)})
 	}
@@ -212,6 +221,7 @@ func (c *Commits) forget(group string, minIdle time.Duration) (index uint64, err
 		delete(c.used, e)
 		c.dropFloor(group, offset.None)
 		c.metadata.moved(group, offset.None)
+		c.pending.supersede(group)
 		c.remove(group)
 		c.spent = max(c.spent, now.Epoch)
 		if i, gathered := c.next.place[e]; gathered {

@@ -101,7 +101,8 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.state.cron.part = p
 	p.resetPriorities()
 	p.producers.table.Limit = protocol.MaxProducers
-	p.producers.memory, p.commits.memory = p.memory, p.memory
+	p.producers.table.Keeps = p.producers.ledger.state.Has
+	p.producers.memory, p.producers.ledger.memory, p.commits.memory = p.memory, p.memory, p.memory
 	p.state.due.Store(math.MaxInt64)
 	p.state.outcomes, p.state.meters = &rt.Counts.Outcomes, rt.Meters
 	p.commits.Init(&groupLog{Partition: p}, rt.Offsets.Partition(t.ID(), n), &rt.Counts.Commits, &rt.Counts.CommitRecords)
@@ -228,7 +229,7 @@ func (p *Partition) Start() uint64 {
 	return max(p.log.Start(), p.hidden.Load())
 }
 
-// Visible is the end that consumers see.
+// Visible is the end of what can be read. Readers of committed messages stop at Stable.
 func (p *Partition) Visible() storage.End {
 	if p.log == nil {
 		return storage.End{}
@@ -274,13 +275,13 @@ func (p *Partition) AwaitDurable(w *wait.Waiter, index uint64) (parked bool, err
 	return true, nil
 }
 
-// AwaitVisible parks w until the visible end passes seen, unless it has or never will.
+// AwaitVisible parks w until the visible end or the stable offset passes seen, unless it has or never will.
 func (p *Partition) AwaitVisible(w *wait.Waiter, seen storage.End) (parked bool, err error) {
 	ok, err := p.tail.Park(w, 0)
 	if !ok || err != nil {
 		return false, err
 	}
-	if p.Visible().Index > seen.Index || p.gone.Load() != nil {
+	if now := p.Stable(); now.Index > seen.Index || now.Offset > seen.Offset || p.gone.Load() != nil {
 		return !p.tail.Leave(w), nil
 	}
 	return true, nil

@@ -34,6 +34,8 @@ type producers struct {
 	dirty     bool            // it changed since the last checkpoint
 	overdrawn bool            // followBudget has lowered the table's limit
 
+	ledger ledger
+
 	// written under mu
 	size  atomic.Int64 // known producers
 	named atomic.Bool  // a producer with a claim has been seen
@@ -43,6 +45,10 @@ type producers struct {
 func (d *producers) takeAll(entries []storage.Entry, receipts []Receipt, now uint64) []Receipt {
 	d.followBudget()
 	for i := range entries {
+		if err := d.check(&entries[i].Run); err != nil {
+			receipts = append(receipts, Receipt{Err: err})
+			continue
+		}
 		parts, err := d.table.Take(&entries[i].Run, false, now)
 		if i > 0 && errors.Is(err, dedupe.ErrRepeats) {
 			break
@@ -55,6 +61,9 @@ func (d *producers) takeAll(entries []storage.Entry, receipts []Receipt, now uin
 
 // takeDelayed passes a run of delayed batches to the table.
 func (d *producers) takeDelayed(run *protocol.Run, now uint64) Receipt {
+	if err := d.check(run); err != nil {
+		return Receipt{Err: err}
+	}
 	d.followBudget()
 	parts, err := d.table.Take(run, true, now)
 	d.gather()

@@ -46,7 +46,7 @@ func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done P
 			return done, err
 		}
 	}
-	end := min(log.Visible().Offset, limit.Offset)
+	end := min(p.Stable().Offset, limit.Offset)
 	for more := true; more && err == nil; {
 		if err = ctx.Err(); err == nil {
 			more, err = p.purgeOnce(ctx, log, name, end, &done)

@@ -59,11 +59,11 @@ func (q *queueState) place() seam.QueuePlace {
 	return seam.QueuePlace{Topic: q.part.topic.Name(), TopicID: q.part.topic.ID(), Generation: q.generation, Partition: q.part.number}
 }
 
-// advanceAndExpire extends the queue to the visible end and applies the topic's TTL. It leaves its decisions in
+// advanceAndExpire extends the queue to the stable offset and applies the topic's TTL. It leaves its decisions in
 // state.record. state.mu is held.
 func (q *queueState) advanceAndExpire(log *storage.Log, now int64) (seen storage.End) {
 	st := &q.part.state
-	seen = log.Visible()
+	seen = q.part.Stable()
 	q.extend(seen.Offset)
 	q.machine.Mark = q.part.deadLetterMark(q)
 	st.record.Generation = q.generation

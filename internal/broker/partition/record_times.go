@@ -23,6 +23,10 @@ func RecordTimes(p *Partition, m *recordtime.Request) (*recordtime.Page, error) 
 	defer reader.Close()
 	page := &recordtime.Page{Next: max(m.From, p.Start())}
 	for read := 0; page.Next < m.To && read < timesBudget; {
+		if next := p.skipAborted(page.Next); next > page.Next {
+			page.Next = next
+			continue
+		}
 		frame, err := reader.Offset(page.Next)
 		if gap, ok := errors.AsType[*storage.GapError](err); ok {
 			page.Next = gap.Next

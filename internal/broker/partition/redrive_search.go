@@ -28,6 +28,7 @@ const (
 type redriveSearch struct {
 	first, end uint64 // the offsets that are still to be read
 	window     uint64
+	aborted    func(offset uint64) bool // such a job replaces none
 
 	unreached []uint64                  // the redriven jobs before end, ascending
 	open      map[uint64][]*redrivenJob // by the hash of the key: those whose originals are still to be found
@@ -47,9 +48,9 @@ type redrivenJob struct {
 	newest keyedJob // of the jobs of its key that were read, the one that was published last; offset 0 = none
 }
 
-func newRedriveSearch(first uint64, offsets []uint64) *redriveSearch {
+func newRedriveSearch(first uint64, offsets []uint64, aborted func(uint64) bool) *redriveSearch {
 	slices.Sort(offsets)
-	return &redriveSearch{first: first, window: firstSearchWindow, unreached: offsets, open: make(map[uint64][]*redrivenJob)}
+	return &redriveSearch{first: first, window: firstSearchWindow, aborted: aborted, unreached: offsets, open: make(map[uint64][]*redrivenJob)}
 }
 
 func (s *redriveSearch) done() bool { return len(s.open) == 0 && len(s.unreached) == 0 }
@@ -145,7 +146,7 @@ func (s *redriveSearch) visit(job keyedJob) {
 }
 
 // readKeyedJobs returns the jobs with a key in [from, s.end), and the bytes that it has read. It leaves out those that are
-// removed or damaged, and stops when it has read more than mostBytes.
+// removed, damaged or aborted, and stops when it has read more than mostBytes.
 func (s *redriveSearch) readKeyedJobs(log *storage.Log, from uint64, mostBytes int) (jobs []keyedJob, bytes int, err error) {
 	c := recordCursor{reader: log.FrameReader()}
 	defer c.reader.Close()
@@ -157,7 +158,7 @@ func (s *redriveSearch) readKeyedJobs(log *storage.Log, from uint64, mostBytes i
 		if isDiskFailure(c.err) {
 			return nil, 0, c.err
 		}
-		if record.Key != nil {
+		if record.Key != nil && !s.aborted(offset) {
 			key := maphash.Comparable(keySeed, [2]uint64{maphash.Bytes(keySeed, record.Key), jobTypeOf(&record)})
 			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.publishedIndex(&record)})
 		}
@@ -204,7 +205,7 @@ func (q *queueState) currentRedriveSearch() (*redriveSearch, error) {
 	defer q.part.unlockState()
 	if q.search == nil {
 		if offsets := q.machine.UncheckedRedrives(searchedTogether); len(offsets) > 0 {
-			q.search = newRedriveSearch(q.machine.Start(), offsets)
+			q.search = newRedriveSearch(q.machine.Start(), offsets, q.part.aborted)
 		}
 	}
 	return q.search, nil

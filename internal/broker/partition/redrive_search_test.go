@@ -8,18 +8,21 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // searchedLog is a log of jobs that all have one key.
 type searchedLog struct {
-	t   *testing.T
-	log *storage.Log
+	t    *testing.T
+	log  *storage.Log
+	part *Partition
 }
 
 func newSearchedLog(t *testing.T, values ...string) searchedLog {
-	l := searchedLog{t, openPartition(t).log}
+	p := openPartition(t)
+	l := searchedLog{t, p.log, p}
 	for _, value := range values {
 		l.add(value, nil)
 	}
@@ -46,7 +49,7 @@ func (l searchedLog) redrive(value string) (offset uint64) {
 
 // replacement runs a search in a queue that begins at first.
 func (l searchedLog) replacement(first, offset uint64) uint64 {
-	s := newRedriveSearch(first, []uint64{offset})
+	s := newRedriveSearch(first, []uint64{offset}, l.part.aborted)
 	for !s.done() {
 		require.NoError(l.t, s.step(l.log, backfillStepBytes))
 	}
@@ -59,6 +62,13 @@ func TestJobThatWasRedrivenInAnotherTopicIsNotReplacedByAnOlderOne(t *testing.T)
 	require.Zero(t, l.replacement(0, l.redrive("forwarded")))
 	require.EqualValues(t, 2, l.replacement(0, l.redrive("v0")))
 	require.Zero(t, l.replacement(1, l.redrive("forwarded too")), "also after older messages were removed")
+}
+
+func TestAbortedJobReplacesNoRedrivenOne(t *testing.T) {
+	l := newSearchedLog(t, "v0", "aborted")
+	l.part.producers.ledger.lock().Abort([]txn.Range{{Base: 1, End: 2}})
+	l.part.producers.ledger.unlock()
+	require.Zero(t, l.replacement(0, l.redrive("v0")))
 }
 
 func TestSearchReplacesNoJobThatWasNotRedriven(t *testing.T) {
@@ -75,7 +85,7 @@ func TestSearchStepStaysShortWhenMessagesGetLarger(t *testing.T) {
 		l.add(strconv.Itoa(i), nil)
 	}
 	offset := l.redrive("original")
-	s := newRedriveSearch(0, []uint64{offset})
+	s := newRedriveSearch(0, []uint64{offset}, l.part.aborted)
 	for unread := uint64(large); !s.done(); unread = min(s.end, large) {
 		require.NoError(t, s.step(l.log, stepBytes))
 		require.LessOrEqual(t, unread-min(s.end, large), uint64(firstSearchWindow), "large messages in one step")

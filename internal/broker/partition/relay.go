@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -170,17 +172,42 @@ func (p *Partition) Receive(ctx context.Context, d *txn.Delivery) error {
 	if _, err := p.openState(p.log); err != nil {
 		return err
 	}
-	err := p.appendMissing(d)
+	return p.finishReceive(ctx, p.appendParcels(d))
+}
+
+// finishReceive releases state.mu after the appends, and waits for their commit unless they failed.
+func (p *Partition) finishReceive(ctx context.Context, failed error) error {
 	index := p.written().Index
 	p.unlockState()
-	if err != nil {
-		return p.at(err)
+	if p.producers.ledger.inUse.Load() { // a TXN_END record may have become visible before the ledger had it
+		p.tail.Wake(math.MaxUint64)
+	} else {
+		p.WakeTail(false)
 	}
-	p.WakeTail(false)
+	if failed != nil {
+		return p.at(failed)
+	}
 	return p.awaitCommit(ctx, index)
 }
 
-// appendMissing is the append of Receive. state.mu is held.
+// appendParcels is the append of Receive. A marker depends on the ones before it, so each is appended alone. state.mu is
+// held.
+func (p *Partition) appendParcels(d *txn.Delivery) (err error) {
+	for rest := d.Parcels; len(rest) > 0 && err == nil; {
+		n := slices.IndexFunc(rest, func(parcel txn.Parcel) bool { return txn.IsMarker(parcel.Frames) })
+		switch n {
+		case -1:
+			return p.appendMissing(&txn.Delivery{Source: d.Source, Parcels: rest})
+		case 0:
+			err, rest = p.appendMarker(d.Source, rest[0], len(rest) == 1), rest[1:]
+		default:
+			err, rest = p.appendMissing(&txn.Delivery{Source: d.Source, Parcels: rest[:n]}), rest[n:]
+		}
+	}
+	return err
+}
+
+// appendMissing appends parcels of messages. state.mu is held.
 func (p *Partition) appendMissing(d *txn.Delivery) error {
 	marks := &p.transactions.marks
 	run, err := marks.Missing(d)

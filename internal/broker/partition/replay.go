@@ -46,11 +46,14 @@ func (p *Partition) restore(log *storage.Log) error {
 		replayed += uint64(len(f))
 		d.dirty = p.ids.replay(f) || d.dirty
 		st.saved.dirty = st.saved.dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
-		if err := errors.Join(d.replay(f), p.transactions.replay(f), p.replay(log, f)); err != nil {
+		if err := errors.Join(d.replay(f), p.replayLedger(f), p.transactions.replay(f), p.replay(log, f)); err != nil {
 			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
 		}
 		return nil
 	})
+	if err == nil {
+		err = p.recallAborted(log)
+	}
 	if err != nil {
 		return err
 	}
@@ -72,7 +75,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 	}
 	for _, q := range st.queues {
 		if q.backfill == nil {
-			q.machine.Extend(log.Visible().Offset)
+			q.cover(log.Visible())
 			q.machine.Trim(p.Start())
 		} else {
 			p.rt.backfills.Put(p)
@@ -168,7 +171,9 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 	case protocol.ControlOffset, protocol.ControlOwner:
 		return p.replayGroups(f)
 	case protocol.ControlOffsetMetadata:
-		return p.commits.At(f.Index()).replayMetadata(f.Body())
+		return p.commits.At(f.Index()).replayMetadata(f)
+	case protocol.ControlTxnPending, protocol.ControlTxnEnd:
+		return p.replayPending(f)
 	case protocol.ControlSubscr:
 		var r protocol.SubscriptionRecord
 		if err := r.Decode(f.Body()); err != nil {
@@ -183,7 +188,7 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 			if err := p.completeBackfill(log, q); err != nil {
 				return err
 			}
-			q.machine.Extend(f.Header().Offset())
+			q.cover(storage.End{Offset: f.Header().Offset(), Index: f.Index()})
 			st.leases.Deadline = wall.Until(st.leases.Deadline, at, st.now)
 			q.machine.ApplyLease(&st.leases, at)
 			st.mentionLeases()
@@ -196,7 +201,7 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 			if err := p.completeBackfill(log, q); err != nil {
 				return err
 			}
-			q.machine.Extend(f.Header().Offset())
+			q.cover(storage.End{Offset: f.Header().Offset(), Index: f.Index()})
 			for i := range st.record.Items {
 				it := &st.record.Items[i]
 				it.At = wall.Until(it.At, at, st.now)
@@ -235,7 +240,8 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 // replayGroups applies an OFFSET or OWNER record.
 func (p *Partition) replayGroups(f protocol.Frame) error {
 	if f.Opcode() == protocol.ControlOffset {
-		return protocol.DecodeGroupOffsets(f.Body(), p.commits.At(f.Index()).RestoreOffset)
+		c := p.commits.At(f.Index())
+		return protocol.DecodeGroupOffsets(f.Body(), func(g protocol.GroupOffset) { c.replayOffset(g, f.Key()) })
 	}
 	var r protocol.OwnerRecord
 	if err := r.Decode(f.Body()); err != nil {

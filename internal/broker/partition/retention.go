@@ -84,6 +84,12 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 		if err != nil {
 			return err
 		}
+		if open, transaction := r.part.transactionPin(); transaction != nil && open <= end.Index {
+			if end, err = endBefore(log, open); err != nil {
+				return err
+			}
+			retained = transaction
+		}
 		limit := min(keep, r.part.pin(log), end.Index+1)
 		usual, _ := overdue(log, age, size, false)
 		if limit, err = r.part.commitTrim(ctx, end.Offset, limit, false); err != nil {
@@ -117,6 +123,15 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 		r.hold(cmp.Or(h, retained), over)
 		return nil
 	}
+}
+
+// endBefore returns the end of the whole segments before an index.
+func endBefore(log *storage.Log, index uint64) (storage.End, error) {
+	front, err := log.Trim(math.MaxUint64, index, true)
+	if front.Index == 0 {
+		return storage.End{Offset: log.Start()}, err
+	}
+	return storage.End{Offset: front.Start, Index: front.Index}, err
 }
 
 // endOfBookkeeping returns the last index of a log that holds only a few records without users' data, and otherwise 0.

@@ -18,6 +18,8 @@ import (
 //	CANCEL, fired   the ticket is not waiting
 //	CRON CRON_FIRE  not the newest of its kind for a schedule that exists
 //	TXN             no share is pending, and its offset is superseded; TXN_DONE and TXN_RELAY always
+//	TXN_BEGIN       always, as is TXN_PENDING: compaction stops at an open transaction
+//	TXN_END         its aborted ranges are forgotten
 //
 // Even if both checkpoints are then lost, the compacted log still has every waiting delayed message, no fired or
 // cancelled one twice, every subscription and every group's position. Settled messages are delivered again.
@@ -30,8 +32,9 @@ type Spent struct {
 	Group  func(name string) (committed uint64, epoch uint32) // newest position and owner epoch of a group
 
 	book    schedule.Book
-	cron    []uint64          // sorted indexes of the records that recurring schedules need
-	pending []uint64          // serials of transactions
+	cron    []uint64 // sorted indexes of the records that recurring schedules need
+	pending []uint64 // serials of transactions
+	aborted func(offset uint64) bool
 	kept    map[string]uint64 // by group: the record that keeps its newest position
 }
 
@@ -50,6 +53,11 @@ func (s *Spent) Record(f protocol.Frame) bool {
 		return true
 	case protocol.ControlTxnDone, protocol.ControlTxnRelay, protocol.ControlLeaderAck, protocol.ControlOffsetMetadata:
 		return true
+	case protocol.ControlTxnBegin, protocol.ControlTxnPending:
+		return true
+	case protocol.ControlTxnEnd:
+		var r txn.End
+		return r.Decode(f.Body()) == nil && (len(r.Aborted) == 0 || s.aborted != nil && !s.aborted(r.Aborted[len(r.Aborted)-1].Base))
 	case protocol.ControlTxn:
 		var r txn.Record
 		input, err := txn.InputOf(f)

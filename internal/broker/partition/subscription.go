@@ -119,7 +119,7 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 		p.unlockState()
 		return info, false
 	}
-	end, ready := log.Visible().Offset, false
+	end, ready := max(p.Stable().Offset, p.Start()), false
 	q.extend(end)
 	if err = p.probe(); err == nil { // otherwise expiries are recorded later
 		now := p.rt.Now()

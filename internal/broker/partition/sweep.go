@@ -72,7 +72,7 @@ func (q *queueState) neededSweep(log *storage.Log) sweep {
 	if q.backfill != nil {
 		return sweep{}
 	}
-	s := sweep{from: q.machine.Floor(), to: log.Visible().Offset, expiries: q.part.state.expires && !log.ClockAhead()}
+	s := sweep{from: q.machine.Floor(), to: q.part.Stable().Offset, expiries: q.part.state.expires && !log.ClockAhead()}
 	s.sweepEpoch = q.part.state.sweepEpoch
 	if !s.expiries {
 		s.from, s.to = max(s.from, q.whole), min(s.to, log.Gaps())

@@ -62,6 +62,7 @@ func (p *Partition) thinLog(ctx context.Context) (r storage.CompactReport, err e
 	if err != nil {
 		return r, err
 	}
+	undecided, _ := p.transactionPin() // first, because the queues do not know those messages yet
 	kept, few, err := p.unsettledBefore(log, stop)
 	if err == nil && few { // second, so that a job which ends meanwhile is in one of the two lists
 		kept, few, err = p.withRecentEnds(ctx, log, stop, kept)
@@ -77,7 +78,7 @@ func (p *Partition) thinLog(ctx context.Context) (r storage.CompactReport, err e
 		return r, err
 	}
 	return log.Compact(ctx, storage.CompactOptions{
-		Pin:    min(pin, p.savedPin(log), min(p.writer.Replicated(), math.MaxUint64-1)+1), // a follower that lags would need a snapshot
+		Pin:    min(pin, undecided, p.savedPin(log), min(p.writer.Replicated(), math.MaxUint64-1)+1), // a follower that lags would need a snapshot
 		Needed: kept.overlaps,
 		Spent:  func(f protocol.Frame) bool { return spent.Record(f) && !kept.hasHistoryIn(f) },
 		Rate:   max(0, p.rt.CompactRate()), Wait: sleep.For})

@@ -162,6 +162,9 @@ func (s *TraceSource) watch(ctx context.Context, f *trace.Finder, m *protocol.Tr
 	defer r.Close()
 	switch m.Kind {
 	case protocol.TraceOffset:
+		if err := s.checkCommitted(m.Offset); err != nil {
+			return w, 0, err
+		}
 		frame, err := r.Offset(m.Offset)
 		if _, gap := errors.AsType[*storage.GapError](err); gap {
 			return w, 0, &protocol.Error{Code: protocol.OffsetOutOfRange, Detail: fmt.Sprintf("compaction or a repair left no message at offset %d", m.Offset),
@@ -194,6 +197,24 @@ func (s *TraceSource) watch(ctx context.Context, f *trace.Finder, m *protocol.Tr
 	return w, 0, &protocol.Error{Code: protocol.BadRequest, Detail: "unknown trace kind", Actual: uint64(m.Kind), Limit: uint64(protocol.TraceHeader), Setting: "kind"}
 }
 
+// checkCommitted refuses an offset whose message is aborted, or lies behind an open transaction.
+func (s *TraceSource) checkCommitted(offset uint64) error {
+	if s.part == nil || offset < s.Log.Start() || offset >= s.Log.Visible().Offset {
+		return nil
+	}
+	stable := s.part.Stable().Offset
+	refusal := &protocol.Error{Code: protocol.OffsetOutOfRange, Actual: offset, From: s.Log.Start(), To: stable}
+	switch {
+	case s.part.aborted(offset):
+		refusal.Detail = fmt.Sprintf("the message at offset %d belongs to an aborted transaction", offset)
+	case offset >= stable:
+		refusal.Detail = fmt.Sprintf("the message at offset %d waits for an open transaction that begins at offset %d", offset, stable)
+	default:
+		return nil
+	}
+	return refusal
+}
+
 // watchMatches looks for messages by key or header.
 func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, f *trace.Finder, m *protocol.Trace) (w watched, next uint64, err error) {
 	offset, err := s.Resolve(m.From)
@@ -205,6 +226,9 @@ func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, 
 		return w, 0, err
 	}
 	stop = min(stop, s.Log.Visible().Offset)
+	if s.part != nil {
+		stop = min(stop, s.part.Stable().Offset)
+	}
 	var found []uint64
 	for looked := 0; offset < stop; looked++ {
 		if err := ctx.Err(); err != nil {
@@ -212,6 +236,10 @@ func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, 
 		}
 		if looked == maxTraceFrames || f.Watching() >= maxTraced {
 			return w, offset, nil
+		}
+		if s.part != nil && s.part.aborted(offset) {
+			offset = s.part.skipAborted(offset)
+			continue
 		}
 		frame, err := r.Offset(offset)
 		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {

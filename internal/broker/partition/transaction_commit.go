@@ -33,6 +33,7 @@ func (c *Commits) transact(g protocol.GroupOffset, from uint64, write func() (ui
 	c.index = index
 	e.Commit(g.Offset, g.Epoch)
 	c.metadata.moved(g.Group, g.Offset)
+	c.pending.supersede(g.Group)
 	if waits { // it came first, and is written later
 		c.next.places[gathered].offset = g.Offset
 	}

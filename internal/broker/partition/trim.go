@@ -102,7 +102,7 @@ func (p *Partition) trimOffset(log *storage.Log, to protocol.Position) (uint64, 
 	if to.Kind == protocol.PositionLast {
 		return end - min(end, to.Value), nil
 	}
-	offset, err := p.Stretch(to != protocol.Start).Resolve(to) // a position in the archive keeps the rest of it
+	offset, err := Uncommitted(p.Stretch(to != protocol.Start)).Resolve(to) // a position in the archive keeps the rest of it
 	if outside, ok := errors.AsType[*storage.RangeError](err); ok && outside.Offset < outside.Start {
 		return outside.Offset, nil
 	}

@@ -7,7 +7,9 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/guard"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -128,6 +130,9 @@ var _ = serve(protocol.OpCommitted, func(c *call, m *protocol.Committed) (Reply,
 	var reply protocol.CommittedReply
 	for _, n := range m.Partitions {
 		p, err := t.Partition(n)
+		if err == nil && c.flags&txn.CommittedStable != 0 {
+			err = partition.CheckStable(partition.Core(p), m.Group)
+		}
 		if err != nil {
 			return nil, err
 		}

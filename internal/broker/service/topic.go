@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -115,18 +116,28 @@ var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, err
 		a := protocol.PartitionOffsets{Partition: q.Partition}
 		p, err := t.Partition(q.Partition)
 		if err == nil {
-			a.Offset, err = p.Stretch(history).Resolve(q.Position)
+			a.Offset, err = c.stretch(p, txn.OffsetsUncommitted).Resolve(q.Position)
 		}
 		if err != nil {
 			a.Status = broker.CodeOf(err).Code
 		} else {
 			i := p.Info()
-			a.Start, a.End, a.Durable, a.Epoch = p.Stretch(history).Start(), i.End, i.Durable, i.Epoch
+			a.Start, a.End, a.Durable, a.Epoch = p.Stretch(history).Start(), c.stretch(p, txn.OffsetsVisibleEnd|txn.OffsetsUncommitted).End(), i.Durable, i.Epoch
 		}
 		reply.Items = append(reply.Items, a)
 	}
 	return Counted{reply, len(reply.Items)}, nil
 })
+
+// stretch returns the range that an OFFSETS request refers to. It ends at the stable offset, unless the request has one of
+// the given flags.
+func (c *call) stretch(p *broker.Partition, uncommitted uint16) partition.Stretch {
+	stretch := partition.Core(p).Stretch(c.flags&protocol.OffsetsHistory != 0)
+	if c.flags&uncommitted != 0 {
+		return partition.Uncommitted(stretch)
+	}
+	return stretch
+}
 
 var _ = serve(protocol.OpRecordTimes, func(c *call, m *recordtime.Request) (Reply, error) {
 	p, err := c.partition(m.Partition)

@@ -42,7 +42,8 @@ type Request struct {
 	User string `json:"-"` // who sent it; set by the broker
 	Verb Verb   `json:"verb"`
 
-	Brief bool `json:"brief,omitempty"` // of Describe: without the members
+	Stable bool `json:"stable,omitempty"` // of Offsets: one that an open transaction holds gets protocol.UnstableOffset
+	Brief  bool `json:"brief,omitempty"`  // of Describe: without the members
 
 	Caller
 	Joining *Joining         `json:"joining,omitempty"`

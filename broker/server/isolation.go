@@ -1,0 +1,94 @@
+package server
+
+import (
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// This file is what a stream subscription does about producers' transactions. A follower serves one only while there are
+// none, so its two ends are the same.
+
+func stretchOf(p *broker.Partition, history, uncommitted bool) partition.Stretch {
+	stretch := partition.Core(p).Stretch(history)
+	if uncommitted {
+		return partition.Uncommitted(stretch)
+	}
+	return stretch
+}
+
+func (s *subscription) stretch() partition.Stretch {
+	return stretchOf(s.part, s.history, s.uncommitted)
+}
+
+// readable is the end beyond which the subscription has to wait.
+func (s *subscription) readable() storage.End {
+	switch {
+	case s.follower != nil:
+		return s.follower.Visible()
+	case s.uncommitted:
+		return s.part.Visible()
+	}
+	return partition.Core(s.part).Stable()
+}
+
+// watermark is the end that the client is told.
+func (s *subscription) watermark() uint64 {
+	if s.follower != nil {
+		return s.follower.Visible().Offset
+	}
+	return s.stretch().End()
+}
+
+// withEnds returns the bytes of a DELIVER header, followed by txn.Ends if the client has asked for them.
+func (s *subscription) withEnds(h *protocol.Header) []byte {
+	if s.head == nil {
+		return h[:]
+	}
+	ends := txn.Ends{Stable: h.Offset(), Visible: h.Offset()}
+	if s.follower == nil {
+		ends.Stable = stretchOf(s.part, s.history, false).End()
+		ends.Visible = s.part.Visible().Offset
+	}
+	h.SetSizes(0, txn.EndsSize)
+	return ends.AppendTo(append(s.head[:0], h[:]...))
+}
+
+// sendAborted sends the frame that stands for the aborted messages before the cursor.
+func (c *conn) sendAborted(s *subscription) error {
+	end, flags := s.watermark(), protocol.DeliverGaps
+	if s.cursor.Offset >= end {
+		flags |= protocol.DeliverEnd
+	}
+	if s.cursor.Offset >= s.stop || s.oneShot {
+		flags |= protocol.DeliverDone
+	}
+	newest := uint64(partition.Core(s.part).Log().Newest())
+	c.queueRun(s, flags, end, txn.AppendAborted(nil, min(s.cursor.Offset, s.stop), newest))
+	return nil
+}
+
+// skipProcessed moves the start of a group member's new subscription past the messages that an earlier owner's transaction
+// has committed since the member was told its position.
+//
+// Errors: those of partition.OwnerStart and of Seek.
+func (s *subscription) skipProcessed(m *protocol.GroupSubscribe, reply *protocol.SubscribeReply) error {
+	start, err := partition.OwnerStart(partition.Core(s.part), m.Group, m.Epoch)
+	if err != nil || start == 0 {
+		return err
+	}
+	hasPosition := m.Subscribe.From.Kind == protocol.PositionOffset
+	if hasPosition && reply.Start >= start {
+		return nil
+	}
+	reply.Start = max(start, s.part.Start())
+	cursor, err := s.part.Seek(reply.Start)
+	if err != nil {
+		return err
+	}
+	s.setRange(cursor, reply)
+	s.gaps = true // a released client expects the offset that it has asked for
+	return nil
+}

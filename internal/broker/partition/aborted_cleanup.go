@@ -1,0 +1,204 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// This file is what retention and compaction do about producers' transactions. They stop at the oldest open one. The
+// ledger keeps an aborted range for as long as the log or its archive has the frames.
+
+// keptAborted is the number of aborted ranges beyond which the log is rewritten without their frames.
+const keptAborted = 1 << 16
+
+// oldestTransaction returns the oldest transaction that has not visibly ended.
+func (p *Partition) oldestTransaction() (oldest txnstate.Open, found bool) {
+	l := &p.producers.ledger
+	if !l.inUse.Load() {
+		return oldest, false
+	}
+	visible := p.log.Visible().Index
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.state.Oldest(visible)
+}
+
+// transactionPin is the first index that retention and compaction must leave alone, because the outcome of the messages
+// after it is not known yet. hold is nil if there is no such transaction.
+func (p *Partition) transactionPin() (pin uint64, hold *protocol.PartitionHold) {
+	pin = p.log.Written().Index + 1 // first, so that a transaction which begins meanwhile is behind it
+	t, found := p.oldestTransaction()
+	if !found {
+		return pin, nil
+	}
+	return min(pin, t.Index), &protocol.PartitionHold{By: protocol.HeldByTransaction, Subscription: t.Owner, Offset: p.Stable().Offset, Since: uint64(t.Began)}
+}
+
+// abortedRanges returns a copy of the aborted ranges.
+func (p *Partition) abortedRanges() []txn.Range {
+	l := &p.producers.ledger
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.state.Aborted(0))
+}
+
+// tooManyAborted reports whether the aborted ranges exceed their limit or the memory budget.
+func (p *Partition) tooManyAborted() bool {
+	l := &p.producers.ledger
+	if !l.inUse.Load() {
+		return false
+	}
+	l.mu.Lock()
+	n := uint64(len(l.state.Aborted(0)))
+	l.mu.Unlock()
+	return n > p.rt.scaledCount(keptAborted) || n > 1 && p.memory.Overdrawn(budget.OpenTransactions)
+}
+
+// archives reports whether removed frames may be in an archive.
+func archives(log *storage.Log, s *catalog.Settings) bool {
+	_, segments := log.Archived()
+	return s.Archive || segments > 0
+}
+
+// purgeDue reports whether the log should be rewritten without aborted frames. That would not help with an archive, which
+// keeps the original.
+func (p *Partition) purgeDue(log *storage.Log, s *catalog.Settings) bool {
+	if !p.tooManyAborted() || archives(log, s) {
+		return false
+	}
+	return p.producers.ledger.nextAborted(log.Start()).End <= p.Stable().Offset
+}
+
+// trimLedger drops what the ledger no longer needs.
+func (p *Partition) trimLedger(log *storage.Log, s *catalog.Settings) {
+	d := &p.producers
+	if !d.ledger.inUse.Load() {
+		return
+	}
+	// Another replica's archive can reach further back, and a joined range would hide its committed messages.
+	joins := p.term == nil || !archives(log, s) || p.tooManyAborted()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	l := d.ledger.lock()
+	defer d.ledger.unlock()
+	l.Seen(log.Visible().Index)
+	if joins {
+		l.Removed(log.History().Start())
+	}
+}
+
+// purgeAborted rewrites the segments that have aborted frames without them, in a topic that is not compacted by key.
+func (p *Partition) purgeAborted(ctx context.Context) (r storage.CompactReport, err error) {
+	log, err := p.ready()
+	if err != nil {
+		return r, err
+	}
+	pin, _ := p.transactionPin()
+	if err := p.seal(); err != nil {
+		return r, err
+	}
+	if err := p.advanceBoth(log, true, 0); err != nil { // recovery rebuilds the producers' sequences from aborted frames too
+		return r, err
+	}
+	if err := p.flush(ctx); err != nil {
+		return r, err
+	}
+	if p.term != nil {
+		if err := p.awaitFollowers(ctx); err != nil {
+			return r, err
+		}
+	}
+	return log.Compact(ctx, storage.CompactOptions{
+		Pin:    min(pin, p.savedPin(log), min(p.writer.Replicated(), math.MaxUint64-1)+1),
+		Needed: func(base, _ uint64) bool { return !p.aborted(base) },
+		Spent:  func(protocol.Frame) bool { return false },
+		Rate:   max(0, p.rt.CompactRate()), Wait: sleep.For})
+}
+
+// forgetRemoved drops the oldest aborted ranges, as far as the log no longer has their messages.
+func (p *Partition) forgetRemoved() {
+	d := &p.producers
+	if !d.ledger.inUse.Load() || archives(p.log, p.topic.Settings()) {
+		return
+	}
+	frames := p.log.FrameReader()
+	defer frames.Close()
+	var before uint64
+	for _, r := range p.abortedRanges() {
+		if r.End > p.log.Gaps() || !removed(frames, max(r.Base, p.log.Start()), r.End) {
+			break
+		}
+		before = r.End
+	}
+	if before == 0 {
+		return
+	}
+	st, err := p.openServed()
+	if err != nil {
+		return // the next compaction tries again
+	}
+	defer p.unlockStateAll()
+	for _, q := range st.queues { // or they would count the gaps as lost messages
+		q.extend(p.Visible().Offset)
+	}
+	st.saved.dirty = true
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.ledger.lock().Forget(before)
+	d.ledger.unlock()
+}
+
+// removed reports whether the log is known to have no message in [offset, end).
+func removed(frames *storage.FrameReader, offset, end uint64) bool {
+	for offset < end {
+		f, err := frames.Offset(offset)
+		if gap, ok := errors.AsType[*storage.GapError](err); ok {
+			offset = gap.Next
+			continue
+		}
+		if err != nil || f.Live() > 0 {
+			return false
+		}
+		_, offset = f.Span()
+	}
+	return true
+}
+
+// recallAborted reads the forgotten ranges from the log if it still has their frames. That happens on a new leader that had
+// copied a checkpoint but not yet the rewritten segments. It copies those oldest first, so the last forgotten message tells.
+// producers.mu is held.
+func (p *Partition) recallAborted(log *storage.Log) error {
+	l := &p.producers.ledger
+	end := l.state.Forgotten()
+	if end <= log.Start() {
+		return nil
+	}
+	frames := log.FrameReader()
+	gone := removed(frames, end-1, end)
+	frames.Close()
+	if gone {
+		return nil
+	}
+	return log.Replay(0, func(f protocol.Frame) error {
+		if f.Opcode() != protocol.ControlTxnEnd {
+			return nil
+		}
+		var r txn.End
+		if err := r.Decode(f.Body()); err != nil {
+			return err
+		}
+		l.lock().Abort(r.Aborted)
+		l.unlock()
+		return nil
+	})
+}

@@ -1,0 +1,244 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// ledger is the partition's txnstate.Ledger with its locks. It changes only after a record was appended, so
+// rebuildState leaves it alone.
+//
+// Every change needs producers.mu and mu, so that either is enough for reading. mu is never held across an append.
+type ledger struct {
+	memory *budget.Account // immutable
+
+	mu    sync.Mutex
+	state txnstate.Ledger
+
+	inUse      atomic.Bool  // written under mu: the state is not empty. It is set before a transaction's first message is appended.
+	lastMarker atomic.Int64 // steady time at which this leader last stored a marker; 0 = never
+}
+
+// lock takes mu for a change, which unlock publishes. producers.mu is held.
+func (l *ledger) lock() *txnstate.Ledger {
+	l.mu.Lock()
+	return &l.state
+}
+
+func (l *ledger) unlock() {
+	l.inUse.Store(!l.state.Empty())
+	l.memory.Set(budget.OpenTransactions, l.state.Memory())
+	l.mu.Unlock()
+}
+
+// check refuses a run that its producer's transaction, or the lack of one, does not allow. mu is held.
+func (d *producers) check(run *protocol.Run) error {
+	if !run.Transactional && !d.ledger.state.AnyOpen() {
+		return nil
+	}
+	err := d.ledger.state.Check(run)
+	if errors.Is(err, protocol.NoTransaction) {
+		first, _ := txn.CutFrame(run.Bytes)
+		producer, _ := txnstate.ProducerOf(first)
+		return d.checkOpen(producer)
+	}
+	if err == nil && run.Transactional && d.memory.Overdrawn(budget.OpenTransactions) {
+		return &protocol.Error{Code: protocol.Throttled, Setting: budget.Setting, Hint: budget.OpenTransactions.Remedy(),
+			Detail: "open and aborted transactions fill the broker's memory budget"}
+	}
+	return err
+}
+
+// checkOpen returns protocol.Fenced or protocol.NoTransaction unless a producer has an open transaction. mu is held.
+func (d *producers) checkOpen(p txn.Producer) error {
+	if d.ledger.state.IsOpen(p) {
+		return nil
+	}
+	if newest := d.table.Epoch(p.ID); p.Epoch < newest {
+		return &protocol.Error{Code: protocol.Fenced, Detail: fmt.Sprintf("producer %016x: epoch %d, the newest is %d", p.ID, p.Epoch, newest), Epoch: uint32(newest),
+			Hint: "its transaction has ended, and a later epoch has begun"}
+	}
+	return txnstate.NoTransaction(p)
+}
+
+// expectRuns stops readers ahead of the transactional ones among the runs that are about to be appended. mu is held.
+func (d *producers) expectRuns(log *storage.Log) {
+	if !d.ledger.state.AnyOpen() {
+		return
+	}
+	l := d.ledger.lock()
+	defer d.ledger.unlock()
+	end := log.Written().Offset // under the lock, so that no reader has been given a higher stable offset
+	for i := range d.runs {
+		l.Expect(d.runs[i].Run.Bytes, end)
+	}
+}
+
+// enterRuns tells the ledger of the runs that were appended. mu is held.
+func (d *producers) enterRuns() {
+	if !d.ledger.state.AnyOpen() {
+		return
+	}
+	l := d.ledger.lock()
+	defer d.ledger.unlock()
+	for i := range d.runs {
+		_ = eachFrame(d.runs[i].Run.Bytes, l.Replay) // only a marker can fail
+	}
+}
+
+// replayLedger enters a frame of the log in the ledger. producers.mu is held.
+func (p *Partition) replayLedger(f protocol.Frame) error {
+	op, d := f.Opcode(), &p.producers
+	if op != protocol.ControlTxnBegin && op != protocol.ControlTxnEnd && !d.ledger.state.AnyOpen() {
+		return nil
+	}
+	l := d.ledger.lock()
+	defer d.ledger.unlock()
+	if op == protocol.ControlTxnEnd {
+		l.Seen(p.log.Visible().Index)
+	}
+	return l.Replay(f)
+}
+
+// appendMarker appends a parcel that is a marker, unless the partition has it. state.mu is held.
+func (p *Partition) appendMarker(from txn.Source, parcel txn.Parcel, sync bool) error {
+	d := &p.producers
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	var end txn.End
+	ends := protocol.Frame(parcel.Frames).Opcode() == protocol.ControlTxnEnd
+	if ends {
+		if err := end.Decode(protocol.Frame(parcel.Frames).Body()); err != nil {
+			return err
+		}
+		if !end.Commit {
+			end.Aborted = d.ledger.state.Ranges(end.Producer)
+			parcel.Frames = end.Frame()
+		}
+	}
+	marks := &p.transactions.marks
+	run, err := marks.Missing(&txn.Delivery{Source: from, Parcels: []txn.Parcel{parcel}})
+	if err != nil || run.Frames == 0 {
+		return err
+	}
+	if ends { // it may use the reserve, so that a full disk does not hold the readers
+		err = p.commits.endTransaction(&end, func(offsets []byte) (uint64, error) {
+			entries := []storage.Entry{{Run: protocol.Run{Bytes: offsets}}, {Run: run}}
+			if len(offsets) == 0 {
+				entries = entries[1:]
+			}
+			written, err := p.write(entries, reserveSpace, sync)
+			return written.Index, err
+		})
+	} else {
+		_, err = p.write([]storage.Entry{{Run: run}}, freeSpace, sync)
+	}
+	if err != nil {
+		p.appendFailed(p.at(err))
+		return err
+	}
+	p.appendWorked()
+	p.grew(uint64(len(run.Bytes)))
+	p.state.saved.dirty = true
+	d.ledger.lastMarker.Store(max(1, p.rt.Clock.Steady()))
+	return eachFrame(run.Bytes, func(f protocol.Frame) error {
+		return errors.Join(marks.Replay(f), d.replay(f), p.replayLedger(f))
+	})
+}
+
+// EndTransaction ends a transaction without its coordinator, and returns when that is committed. It is for one whose
+// TXN_END record a repair has lost.
+//
+// Errors: protocol.NoTransaction or Fenced unless it is open; those of Receive.
+func (p *Partition) EndTransaction(ctx context.Context, end txn.End) error {
+	if _, err := p.openServed(); err != nil {
+		return err
+	}
+	d := &p.producers
+	d.mu.Lock()
+	err := d.checkOpen(end.Producer)
+	d.mu.Unlock()
+	if err == nil { // no coordinator has the topic id 0, and each serial is above the last
+		err = p.appendMarker(txn.Source{}, txn.Parcel{Serial: p.log.Written().Index, Frames: end.Frame()}, true)
+	}
+	return p.finishReceive(ctx, err)
+}
+
+// OpenTransactions lists the producers' transactions that are open in the partition, the oldest first.
+func (p *Partition) OpenTransactions() []txnstate.Open {
+	l := &p.producers.ledger
+	if !l.inUse.Load() {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.state.List()
+}
+
+// ProducerState is what a partition knows of an idempotent or transactional producer.
+type ProducerState struct {
+	txn.Producer
+	NextSequence uint32
+	LastUse      int64          // ns since 1970; 0 = only its transaction is known
+	Transaction  *txnstate.Open // nil = none is open
+}
+
+// ProducerStates lists the producers that the partition remembers, and those with an open transaction.
+func (p *Partition) ProducerStates() (list []ProducerState) {
+	d := &p.producers
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	positions := make(map[txn.Producer]int)
+	d.table.Each(func(id uint64, epoch uint16, next uint32, at uint64) {
+		producer := txn.Producer{ID: id, Epoch: epoch}
+		positions[producer] = len(list)
+		list = append(list, ProducerState{Producer: producer, NextSequence: next, LastUse: int64(at)})
+	})
+	for _, open := range d.ledger.state.List() {
+		if i, known := positions[open.Producer]; known {
+			list[i].Transaction = &open
+		} else {
+			list = append(list, ProducerState{Producer: open.Producer, Transaction: &open})
+		}
+	}
+	return list
+}
+
+// openTransactionsSection is the checkpoint section with the ledger, followed by the pending offsets.
+func (p *Partition) openTransactionsSection() section {
+	l := &p.producers.ledger
+	return section{
+		tag: 19,
+		save: func(dst []byte) []byte {
+			if l.state.Empty() {
+				return dst
+			}
+			return p.commits.savePending(l.state.AppendSnapshot(dst))
+		},
+		restore: func(b []byte) error {
+			if !p.commits.restoring {
+				return nil
+			}
+			r := protocol.FieldsOf(b)
+			restored, err := txnstate.ReadLedger(&r)
+			if err != nil {
+				return err
+			}
+			for r.More() {
+				p.commits.pending.add(txn.ReadPending(&r))
+			}
+			*l.lock() = restored
+			l.unlock()
+			return r.Done("open transactions")
+		},
+	}
+}
