@@ -49,7 +49,12 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i])
 		if e, ok := errors.AsType[*protocol.Error](refusal); ok && e.Code == protocol.SchemaViolation {
 			e.Actual = uint64(i)
+		} else if ok && e.Setting == "max_backlog" && p.replacesItsJob(m) {
+			refusal = nil
 		}
+	}
+	if m.Flow != nil && refusal == nil {
+		refusal = p.admitFlow(m)
 	}
 	if relays && refusal == nil {
 		refusal = p.topic.mayRelay()

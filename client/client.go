@@ -30,6 +30,12 @@ type Client struct {
 	intercept interceptors
 	jobs      *jobtrack.Tracker
 
+	flows struct { // see flowProducer
+		once     sync.Once
+		producer *Producer
+		err      error
+	}
+
 	// guarded by mu
 	mu        sync.Mutex
 	producers map[*Producer]struct{}

@@ -8,13 +8,14 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Delivery is a message that is leased to this consumer until it is settled.
 //
-// Ack, AckWithResult, Nack, NackIn, Snooze, Release and Dead settle it.
+// Ack, AckWithResult, Then, Batch, Nack, NackIn, Snooze, Release and Dead settle it.
 // Each waits until the settlement is as durable as the
 // topic, and reports whether it took effect. If the connection ends before the answer, the settlement is
 // sent again under the same lease. The first settlement counts, and a second one returns ErrSettled. A
@@ -34,11 +35,12 @@ type Delivery struct {
 	Attempt int // 1 for the first delivery
 
 	leased queue.Delivery
+	from   *Queue
 }
 
 // wrapDelivery is queue.Config.Wrap.
-func wrapDelivery(attempt int) *queue.Delivery {
-	d := &Delivery{Attempt: attempt}
+func (q *Queue) wrapDelivery(attempt int) *queue.Delivery {
+	d := &Delivery{Attempt: attempt, from: q}
 	d.leased.Record, d.leased.Attempt, d.leased.Public = (*wire.Record)(&d.Record), attempt, d
 	return &d.leased
 }
@@ -64,9 +66,20 @@ func (d *Delivery) Ack(ctx context.Context) error {
 }
 
 // AckWithResult is Ack with a result, which Queue.Status returns to anyone who may read the topic. The result must be
-// UTF-8 text of at most protocol.MaxResult bytes; otherwise nothing is acked.
+// UTF-8 text of at most MaxResultBytes; otherwise nothing is acked. One of more than protocol.MaxResult bytes needs no
+// further right, but fails with protocol.TooLarge until every node is newer than 0.5.0.
 func (d *Delivery) AckWithResult(ctx context.Context, result string) error {
 	reason, err := protocol.ResultReason(result)
+	if len(result) > protocol.MaxResult {
+		tooLargeForAck := err
+		if err = flow.CheckResult(result); err == nil {
+			err = d.endWith(ctx, ending{kind: flow.KindResult, result: result}, nil)
+			if errors.Is(err, protocol.Unsupported) { // as from the client of that release
+				return errors.Join(tooLargeForAck, err)
+			}
+			return err
+		}
+	}
 	if err != nil {
 		d.leased.Failed()
 		return err

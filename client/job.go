@@ -21,6 +21,8 @@ type Job struct {
 	topic  string // empty = that of the queue
 	named  bool   // false for the zero value
 	follow jobwire.Search
+
+	omitResult bool
 }
 
 // JobAt names the message at an offset.
@@ -61,11 +63,17 @@ func (j Job) InTopic(id uint64) Job {
 	return j
 }
 
-// Follow makes Status answer as Wait does: for the job that replaced this one under Latest, or for the copy that a
-// redrive made of it, however often that has happened. The status has the offset of that job. Brokers up to version
-// 0.5.0 follow no redrives.
+// Follow makes Status answer as Wait does: for the job that continues this one in a flow, that replaced it under Latest,
+// or that a redrive made of it, however often that has happened. The status has the position of that job. Brokers up to
+// version 0.5.0 follow no redrives.
 func (j Job) Follow() Job {
 	j.follow = jobwire.AllMoves
+	return j
+}
+
+// OmitResult leaves a result of more than protocol.MaxResult bytes out of the job's status, which then has only its size.
+func (j Job) OmitResult() Job {
+	j.omitResult = true
 	return j
 }
 
@@ -88,7 +96,8 @@ type JobStatus struct {
 	Ticket    uint64 // 0 unless it was found by its ticket, or by the ID of a delayed message
 
 	// State is delayed, ready, leased or retrying until the job ends; a snoozed job is retrying. It is then acked, dead,
-	// expired or cancelled, or settled if compaction has removed the outcome.
+	// expired or cancelled, or settled if compaction has removed the outcome. A status that follows a flow is waiting
+	// while the parts of a batch run.
 	State    protocol.MessageState
 	Attempts int    // deliveries that counted, including a running one
 	Error    string // the first 256 bytes of the last failure, or of the reason why it is dead or expired
@@ -102,6 +111,19 @@ type JobStatus struct {
 	ResultError string // why its result is missing, such as that it was too large; see Delivery.AckWithoutResult
 
 	SupersededBy uint64 // the offset of the job that replaced this expired one, see Latest; 0 = none
+
+	Progress    string // see Delivery.Progress; for a waiting batch, such as "37 of 200 parts"
+	ResultBytes int    // the size of a result of more than protocol.MaxResult bytes, and otherwise 0
+
+	Continued         bool             // it ended with Delivery.Then or Delivery.Batch
+	ContinuedBy       protocol.Address // its last successor or its callback; zero until that is stored
+	ContinuedTicket   uint64           // of that job if it was delayed; its offset is then NoOffset
+	ContinuedIn       string           // the queue of that job
+	Batch             bool             // it ended with Delivery.Batch
+	Parts, PartsEnded int              // of that batch
+
+	Chained      bool   // the status is that of a later step of the flow that was followed
+	Topic, Queue string // of that step
 }
 
 // Ended reports whether the queue will not deliver the job again. A redrive creates another job; see Job.Follow.
@@ -113,34 +135,46 @@ func (s JobStatus) Ended() bool { return jobwire.Ended(s.State) }
 // Errors: protocol.UnknownJob, UnknownSubscription, UnknownTopic; BadRequest for an ID that several partitions have;
 // Unsupported with version 0.3.0 or older.
 func (q *Queue) Status(ctx context.Context, job Job) (JobStatus, error) {
-	return q.track(ctx, job, q.c.jobs.Status)
+	return q.track(ctx, job, q.c.jobs.Status, q.c.jobs.LoadResult)
 }
 
 // Wait returns a job's status when it has ended, whether it was acked or not. The broker reports the end, so idle waits
 // cost next to nothing; version 0.4.0 is polled instead. Once it has found the job, it waits through outages of the
 // broker. If the topic is deleted meanwhile, it fails, even if the topic is created again. If retention removes the job
 // meanwhile, its state is expired. For a job that was superseded or has been redriven, it waits for the newer one
-// and returns that status.
+// and returns that status. For a job that continues in a flow, it waits for the last step.
 //
 // Errors: those of Status and of ctx, together with the last status that was seen.
 func (q *Queue) Wait(ctx context.Context, job Job) (JobStatus, error) {
-	return q.track(ctx, job, q.c.jobs.Wait)
+	return q.track(ctx, job, q.c.jobs.Wait, q.c.jobs.AwaitResult)
 }
 
-func (q *Queue) track(ctx context.Context, job Job, get func(context.Context, jobtrack.Job) (jobtrack.Status, error)) (JobStatus, error) {
+// track gets a job's status, and loads its large result.
+func (q *Queue) track(ctx context.Context, job Job, get func(context.Context, jobtrack.Job) (jobtrack.Status, error), load func(context.Context, *jobtrack.Status) error) (JobStatus, error) {
+	tracked, err := q.tracked(job)
+	if err != nil {
+		return JobStatus{}, err
+	}
+	status, err := get(ctx, tracked)
+	if err == nil && !job.omitResult {
+		err = load(ctx, &status)
+	}
+	return JobStatus(status.Public()), err
+}
+
+func (q *Queue) tracked(job Job) (jobtrack.Job, error) {
 	switch {
 	case !job.named:
-		return JobStatus{}, &protocol.Error{Code: protocol.BadRequest, Detail: "the job has no offset, ticket or ID"}
+		return jobtrack.Job{}, &protocol.Error{Code: protocol.BadRequest, Detail: "the job has no offset, ticket or ID"}
 	case job.topic != "" && job.topic != q.cfg.Topic:
-		return JobStatus{}, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("the job is in topic %s, but the queue in %s", job.topic, q.cfg.Topic)}
+		return jobtrack.Job{}, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("the job is in topic %s, but the queue in %s", job.topic, q.cfg.Topic)}
 	}
 	m := job.lookup
-	status, err := get(ctx, jobtrack.Job{
+	return jobtrack.Job{
 		Queue:    jobtrack.Queue{Topic: q.cfg.Topic, Queue: jobwire.Queue{Partition: m.Partition, Name: q.cfg.Spec.Name, TopicID: m.TopicID}},
 		Selector: jobwire.Selector{Offset: m.Offset, Ticket: m.Ticket, ID: m.ID},
 		Follow:   job.follow,
-	})
-	return JobStatus(status.Public()), err
+	}, nil
 }
 
 // jobBroker implements jobtrack.Broker.

@@ -21,21 +21,28 @@ const (
 // Cancel ends a job in any state, and returns its status afterwards: cancelled, or the state in which it had already
 // ended. It is safe to repeat. The context of a running handler ends when its lease is next extended; its key is free
 // at once. A delayed job is cancelled for every queue of the topic. For a job that was redriven, the copy is cancelled.
-// A job that replaced this one under Latest is another request, and stays.
+// A job that replaced this one under Latest is another request, and stays. For a job that continues in a flow, the current
+// step is cancelled, or the unfinished parts and the callback of its batch.
 //
 // It needs the rights of Status, and delete on the queue, or for a delayed job, write and describe on the topic.
 //
 // Errors: those of Status; protocol.BadRequest for a delayed job that shares its ticket and is not named by its ID;
 // Unsupported with version 0.4.0, unless the job is delayed and has its own ticket; UnknownOutcome.
 func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
-	job.follow = jobwire.Redrives
-	status, err := q.track(ctx, job, q.c.jobs.StatusWithRetry)
+	job.follow = jobwire.Redrives | jobwire.Steps
+	status, err := q.track(ctx, job, q.c.jobs.StatusWithRetry, q.c.jobs.LoadResult)
 	for try := 0; err == nil && !status.Ended(); try++ {
 		if try == cancelTries {
 			return status, &protocol.Error{Code: protocol.UnknownOutcome, Detail: fmt.Sprintf("the job is still %s", status.State), Hint: "cancel it again"}
 		}
 		if err := sleep.For(ctx, time.Duration(try)*cancelPause); err != nil {
 			return status, err
+		}
+		chained := status.Chained
+		if chained {
+			step := *q
+			step.cfg.Topic, step.cfg.Spec.Name = status.Topic, status.Queue
+			q, job.topic, job.lookup.ID = &step, "", ""
 		}
 		failed := q.cancelOnce(ctx, &status, job.lookup.ID)
 		missing := errors.Is(failed, protocol.UnknownJob) // another request may have cancelled it
@@ -44,7 +51,10 @@ func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 		}
 		job = job.InPartition(status.Partition).InTopic(status.TopicID)
 		job.lookup.Offset, job.lookup.Ticket = status.Offset, status.Ticket
-		status, err = q.track(ctx, job, q.c.jobs.StatusWithRetry)
+		status, err = q.track(ctx, job, q.c.jobs.StatusWithRetry, q.c.jobs.LoadResult)
+		if chained && err == nil && !status.Chained {
+			status.Chained, status.Topic, status.Queue = true, q.cfg.Topic, q.cfg.Spec.Name
+		}
 		if missing && err == nil && !status.Ended() {
 			return status, failed
 		}

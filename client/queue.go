@@ -36,7 +36,9 @@ func (c *Client) Queue(topic, subscription string, opts ...QueueOption) (*Queue,
 		c.peer.Log.Warn(cfg.Warning, "topic", topic, "subscription", subscription)
 	}
 	cfg.Topic = topic
-	return &Queue{c: c, cfg: cfg}, nil
+	q := &Queue{c: c, cfg: cfg}
+	q.cfg.Wrap = q.wrapDelivery
+	return q, nil
 }
 
 // Ensure creates the subscription, or changes the settings that the queue's options name if it exists. Call it

@@ -38,7 +38,6 @@ type QueueHooks struct {
 
 func newQueueConfig(name string, opts []QueueOption) (queue.Config, error) {
 	c := queue.Config{
-		Wrap:   wrapDelivery,
 		Spec:   protocol.SubscriptionSpec{Name: name, From: protocol.Start},
 		Holder: defaultHolder(),
 		Extend: 10 * time.Minute,

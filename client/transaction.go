@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -94,6 +95,7 @@ type transaction struct {
 	input     txn.Input
 	valid     func() error // called before each attempt; may be nil
 	messages  []Message
+	ending    *ending  // nil unless it ends a job of a flow
 	routed    []routed // for each message
 	backlog   backlogWait
 	measured  uint64 // the last measured backlog of topic
@@ -110,7 +112,7 @@ func (t *transaction) withMessageIndex(err error) error {
 	target := func(i int) txn.Target {
 		return txn.Target{Topic: t.messages[i].Topic, Partition: t.routed[i].partition}
 	}
-	if i, ok := txn.Violator(err, len(t.messages), target); ok {
+	if i, ok := txn.Violator(err, len(t.messages), target); ok && t.ending == nil {
 		return fmt.Errorf("messages[%d]: %w", i, err)
 	}
 	return err
@@ -237,6 +239,9 @@ func (p *Producer) prepare(ctx context.Context, t *transaction) (bytes int, err 
 		}
 		bytes += m.size() + recordOverhead
 	}
+	if t.ending != nil {
+		return bytes + len(t.ending.result), txn.CheckFlowSize(bytes)
+	}
 	return bytes, txn.Precheck(&t.input, len(t.messages), bytes, func(i int) (txn.Target, bool) {
 		m := &t.messages[i]
 		return txn.Target{Topic: m.Topic, Partition: m.Partition.n - 1}, m.Partition.n != 0
@@ -246,6 +251,9 @@ func (p *Producer) prepare(ctx context.Context, t *transaction) (bytes int, err 
 // encode routes the messages and returns the request.
 func (p *Producer) encode(ctx context.Context, t *transaction, s txnSession) (request []byte, err error) {
 	r := txn.Request{Session: s.id, Sequence: s.sequence, Partition: t.partition, Input: t.input}
+	if t.ending != nil {
+		return p.encodeEnding(ctx, t, r)
+	}
 	var (
 		shares  txn.Builder
 		headers protocol.Headers
@@ -322,6 +330,9 @@ func (p *Producer) metadataOf(ctx context.Context, topic string) (shape topicMet
 // submit sends the request until it has an outcome.
 func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) error {
 	unknown, err := p.retry(ctx, func(c *wire.Conn) (*wire.Call, error) {
+		if t.ending != nil && c.Hello.Features&flow.Feature == 0 {
+			return nil, &protocol.Error{Code: protocol.Unsupported, Detail: "flows and large results need a broker newer than version 0.5.0"}
+		}
 		if t.valid != nil {
 			if err := t.valid(); err != nil {
 				return nil, err

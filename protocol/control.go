@@ -33,6 +33,9 @@ const (
 	ControlTxnBegin   ControlOpcode = 19
 	ControlTxnPending ControlOpcode = 20
 	ControlTxnEnd     ControlOpcode = 21
+
+	ControlResult      ControlOpcode = 22
+	ControlBatchCancel ControlOpcode = 23
 )
 
 // ControlSpec is one row of the control record table.
@@ -68,6 +71,8 @@ var Controls = []ControlSpec{
 	{ControlTxnBegin, "TXN_BEGIN", 1, "a producer's transaction begins in this partition", ""},
 	{ControlTxnPending, "TXN_PENDING", 1, "a group's offset that takes effect if the producer's transaction commits", ""},
 	{ControlTxnEnd, "TXN_END", 1, "a producer's transaction is committed, or is aborted with the offsets that it lists", ""},
+	{ControlResult, "RESULT", 1, "a part of a job's large result; the TXN record that acks the job follows", ""},
+	{ControlBatchCancel, "BATCH_CANCEL", 1, "a batch was cancelled before its callback was stored", ""},
 }
 
 // String names the control record.

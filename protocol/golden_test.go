@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	. "github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/wiretest"
@@ -245,6 +246,10 @@ func controlVectors() []vector {
 		{"control-txn-done", "audit/1 has committed it", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxnDone}, Body: Frame(done).Body(), Index: 910, Term: 2}},
 		{"control-txn-relay", "in audit/1, before that message", data{Timestamp: at, Offset: 70, Prelude: Prelude{Opcode: ControlTxnRelay},
 			Body: Frame(relay.Bytes[:HeaderOf(relay.Bytes).FrameSize()]).Body(), Index: 80, Term: 2}},
+		{"control-result", "the last bytes of the result of offset 17", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlResult},
+			Body: []byte("\x00\x00\x00\x00\x00\x00\x00\x11end"), Index: 90, Term: 1}},
+		{"control-batch-cancel", "the batch that offset 17 returned, with three parts from offset 20", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlBatchCancel},
+			Body: (&flow.Cancellation{Generation: 1, Layout: flow.Layout{Parent: 17, Parts: flow.Ranges{{Base: 20, End: 23}}}, Reason: "purged: cancelled by ann"}).AppendTo(nil), Index: 91, Term: 1}},
 		{"control-txn-begin", "epoch 2 of producer 9, which is billing-1, begins a transaction", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxnBegin},
 			Body: (&txn.Begin{Producer: txn.Producer{ID: 9, Epoch: 2}, Deadline: int64(at) + 60e9, Owner: "billing-1"}).AppendTo(nil), Index: 911, Term: 2}},
 		{"control-txn-pending", "it holds offset 7 of group g, with the text hi", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxnPending},

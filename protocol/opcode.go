@@ -75,6 +75,10 @@ const (
 	OpScheduleMove    Opcode = 0x63
 	OpScheduleRead    Opcode = 0x64
 
+	OpJobFind   Opcode = 0x65
+	OpJobParts  Opcode = 0x66
+	OpJobResult Opcode = 0x67
+
 	OpCronPut    Opcode = 0x68
 	OpCronList   Opcode = 0x69
 	OpCronPause  Opcode = 0x6A

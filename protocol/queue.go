@@ -330,13 +330,14 @@ const (
 	StateSettled  MessageState = 7 // acked, dead or expired; the trace says which
 
 	// Only the status of a job has these.
-	StateDelayed   MessageState = 8 // not due yet
-	StateCancelled MessageState = 9 // before it was due, or by MESSAGE_CANCEL
+	StateDelayed   MessageState = 8  // not due yet
+	StateCancelled MessageState = 9  // before it was due, or by MESSAGE_CANCEL
+	StateWaiting   MessageState = 10 // the job was acked, and its flow waits for the parts of a batch
 )
 
 // String names the state.
 func (s MessageState) String() string {
-	return enumName(s, "state", []string{"any", "ready", "leased", "retrying", "acked", "dead", "expired", "settled", "delayed", "cancelled"})
+	return enumName(s, "state", []string{"any", "ready", "leased", "retrying", "acked", "dead", "expired", "settled", "delayed", "cancelled", "waiting"})
 }
 
 // Peek lists a subscription's unsettled messages in a partition without changing them.

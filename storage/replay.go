@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"encoding/binary"
 	"errors"
 	"io/fs"
 	"sort"
@@ -12,7 +13,7 @@ import (
 
 // Replay calls f, in index order, for every control record and every message frame with one of protocol.FlagsMarked
 // whose index is above from. It does not read blocks that the index shows to hold neither. It stops at the written
-// end as of its start.
+// end as of its start. It skips RESULT records, which are large and hold no state.
 //
 // Ownership: the frame is valid during the call. Errors: those of f and the disk; damaged frames are skipped.
 func (l *Log) Replay(from uint64, f func(protocol.Frame) error) error {
@@ -223,7 +224,8 @@ func (r *replay) peek(pos, to int64) (h protocol.Header, wanted bool, why, err e
 		}
 		prelude = b[preludeAt:]
 	}
-	return h, index.Flags(&h, prelude)&r.marks != 0, nil, nil
+	isResult := protocol.ControlOpcode(binary.BigEndian.Uint16(prelude[2:])) == protocol.ControlResult
+	return h, index.Flags(&h, prelude)&r.marks != 0 && !isResult, nil, nil
 }
 
 // frame verifies the frame at pos and passes it to r.f.

@@ -44,6 +44,38 @@ func (q *Queue) Cancel(offset uint64, reason string, now int64, rec *protocol.Se
 	return q.settleOne(offset, stateReady|stateDelay|stateLease, s, rec)
 }
 
+// CancelRange is Cancel for the messages [base, end). It returns where to continue, and how many it has cancelled.
+//
+// Bounds: as Expire.
+func (q *Queue) CancelRange(base, end uint64, reason string, now int64, rec *protocol.SettleRecord) (next, cancelled uint64) {
+	next = q.sweep(base, end, stateReady|stateDelay|stateLease, rec, func(p *piece) {
+		s := protocol.Settled{Verb: protocol.SettledExpired, Base: p.base, Records: uint32(p.end - p.base), Attempts: p.attempts,
+			At: uint64(now), Reason: truncateReason(reason)}
+		if p.state == stateLease {
+			s.Lease = p.hold.id
+		}
+		cancelled += p.end - p.base
+		q.detach(p)
+		q.transition(&s, p)
+		appendItem(rec, &s)
+	})
+	return next, cancelled
+}
+
+// Unsettled counts the unsettled messages of [base, end), and returns the offset of the last. Those beyond End count too.
+func (q *Queue) Unsettled(base, end uint64) (count, last uint64) {
+	stop := min(end, q.end)
+	for b, next := q.nextWindow(base, stop, stateUnsettled); b < stop; b, next = q.nextWindow(next, stop, stateUnsettled) {
+		for _, p := range q.piecesIn(b, next, stateUnsettled) {
+			count, last = count+p.end-p.base, p.end-1
+		}
+	}
+	if end > q.end {
+		count, last = count+end-max(base, q.end), end-1
+	}
+	return count, last
+}
+
 // settleOne applies s to the message at offset if the message is in one of the states. If it is leased, s names the lease.
 func (q *Queue) settleOne(offset uint64, states pieceState, s protocol.Settled, rec *protocol.SettleRecord) bool {
 	if offset >= q.end {

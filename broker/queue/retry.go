@@ -16,6 +16,11 @@ import (
 // Bounds: a call ends up to most each of delays, quiet periods and leases, and stops at RecordItems; more reports that others are
 // due.
 func (q *Queue) Tick(now int64, most int, rec *protocol.SettleRecord) (more bool) {
+	return q.TickWithLimits(now, most, nil, rec)
+}
+
+// TickWithLimits is Tick for messages that may have their own limits on attempts.
+func (q *Queue) TickWithLimits(now int64, most int, own AttemptLimits, rec *protocol.SettleRecord) (more bool) {
 	rec.Generation = q.generation
 	q.endDueDelays(now, most)
 	moreQuiet := q.endQuietPeriods(now, most)
@@ -23,7 +28,7 @@ func (q *Queue) Tick(now int64, most int, rec *protocol.SettleRecord) (more bool
 		if most <= 0 || len(rec.Items) >= RecordItems {
 			return true
 		}
-		q.expireLease((*q.deadlines)[0], now, rec)
+		q.expireLease((*q.deadlines)[0], own, now, rec)
 	}
 	return moreQuiet || q.delays.anyDue(now)
 }
@@ -51,12 +56,13 @@ func shiftTime(t, by int64) int64 {
 }
 
 // expireLease ends a lease whose deadline has passed. Its messages count a failed attempt.
-func (q *Queue) expireLease(h *hold, now int64, rec *protocol.SettleRecord) {
+func (q *Queue) expireLease(h *hold, own AttemptLimits, now int64, rec *protocol.SettleRecord) {
 	for n := h.left; n > 0; {
 		base, end := h.nextRange(h.base, h.end())
+		limit, end := q.limitOf(own, base, end)
 		n -= uint16(end - base)
 		s := protocol.Settled{Lease: h.id, Base: base, Records: uint32(end - base), Attempts: h.attempts, At: uint64(now)}
-		q.markFailed(&s, protocol.SettledLost, ReasonLost, now, q.c.backoff(h.attempts, base))
+		q.markFailed(&s, protocol.SettledLost, ReasonLost, limit, now, q.c.backoff(h.attempts, base))
 		if s.Verb == protocol.SettledLost {
 			q.rememberLost(h.consumer.id, &s)
 		}

@@ -30,6 +30,11 @@ var maxExtend = protocol.SettingVisibility.Spec().Max
 // with an error, not at all. A nack's delay needs no limit, because 32 bits of milliseconds are less than
 // protocol.MaxDelay.
 func (q *Queue) Settle(consumer uint64, it *protocol.SettleItem, now int64, rec *protocol.SettleRecord) error {
+	return q.SettleWithLimits(consumer, it, nil, now, rec)
+}
+
+// SettleWithLimits is Settle for messages that may have their own limits on attempts.
+func (q *Queue) SettleWithLimits(consumer uint64, it *protocol.SettleItem, own AttemptLimits, now int64, rec *protocol.SettleRecord) error {
 	h, err := q.leaseFor(consumer, it)
 	if err != nil {
 		return err
@@ -54,11 +59,9 @@ func (q *Queue) Settle(consumer uint64, it *protocol.SettleItem, now int64, rec 
 	case protocol.SettleDead:
 		q.markDead(&s, ReasonRejected+it.Reason)
 	case protocol.SettleNack:
-		delay := int64(it.Millis) * 1e6
-		if it.Millis == protocol.BackoffMillis {
-			delay = q.c.backoff(h.attempts, it.Base)
-		}
-		q.markFailed(&s, protocol.SettledRetry, it.Reason, now, delay)
+		rec.Generation = q.generation
+		q.nack(s, it, own, now, rec)
+		return nil
 	}
 	rec.Generation = q.generation
 	q.apply(&s)
@@ -126,8 +129,8 @@ func settleError(code protocol.Code, it *protocol.SettleItem, why string) error 
 }
 
 // markFailed sets s to the outcome of a failed attempt: a retry after the delay, or death if it was the last attempt.
-func (q *Queue) markFailed(s *protocol.Settled, verb protocol.SettledVerb, reason string, now, delay int64) {
-	if q.c.MaxAttempts > 0 && s.Attempts >= q.c.MaxAttempts {
+func (q *Queue) markFailed(s *protocol.Settled, verb protocol.SettledVerb, reason string, limit uint16, now, delay int64) {
+	if limit > 0 && s.Attempts >= limit {
 		q.markDead(s, ReasonMaxAttempts+reason)
 		return
 	}

@@ -45,7 +45,11 @@ func (c *conn) runsInBackground(r *request) bool {
 	if r.opcode == protocol.OpOffsets { // a missing leader must not delay the credit of other partitions
 		return r.flags&protocol.OffsetsUnconfirmed != 0 && c.mayForward()
 	}
-	return r.opcode == protocol.OpJobLookup || r.opcode == protocol.OpJobWatch
+	switch r.opcode {
+	case protocol.OpJobLookup, protocol.OpJobWatch, protocol.OpJobFind, protocol.OpJobParts, protocol.OpJobResult:
+		return true
+	}
+	return false
 }
 
 // startInBackground is doService for an authorized request whose response is not filtered by rights.

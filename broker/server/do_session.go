@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/service"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -78,7 +79,7 @@ func doHello(c *conn, r *request) (message, error) {
 // features are the HELLO features that this server always offers.
 const features = protocol.FeaturePressure | protocol.FeatureProducer | protocol.FeatureDelay | protocol.FeatureExpire | protocol.FeatureLanes | protocol.FeatureQueues | protocol.FeatureGroups | protocol.FeatureLeave | protocol.FeaturePool | protocol.FeatureTransactions | protocol.FeatureIDs | protocol.FeatureMonotonicCommit |
 	protocol.FeatureTopicLabels | protocol.FeatureUserThrottle | protocol.FeaturePartial | protocol.FeatureBind | protocol.FeatureProducerClose | protocol.FeatureAttempts | protocol.FeatureJobControl |
-	txn.FeatureIsolation
+	txn.FeatureIsolation | flow.Feature
 
 // doOpen opens a handle on a partition, and creates the topic if policy allows.
 func doOpen(c *conn, r *request) (message, error) {

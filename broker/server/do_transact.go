@@ -5,7 +5,9 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -60,7 +62,10 @@ func (c *conn) addPart(m *txn.Part) (whole []byte, err error) {
 	x := &c.txns
 	if m.Position == 0 {
 		c.dropParts()
-		if x.refused = txn.CheckSize(int(m.Total)); x.refused == nil {
+		x.refused = nil
+		if m.Total > txn.MaxFlowBytes { // decoding applies the lower limit of other transactions
+			x.refused = txn.CheckSize(int(m.Total))
+		} else {
 			x.refused = c.chargeTransaction(int(m.Total))
 		}
 		if x.refused == nil {
@@ -153,6 +158,11 @@ func (c *conn) admitTransaction(topic string, m *txn.Request, encoded []byte) er
 	if m.Input.Name == "" && c.server.draining.Load() { // during a drain, consumers may still finish the messages they hold
 		return &protocol.Error{Code: protocol.ShuttingDown}
 	}
+	if m.Flow != nil { // an older leader would not understand it
+		if err := seam.Of(c.server.broker).RequireLevel(meta.LevelFlows); err != nil {
+			return err
+		}
+	}
 	if c.gate == nil {
 		return nil
 	}
@@ -160,6 +170,10 @@ func (c *conn) admitTransaction(topic string, m *txn.Request, encoded []byte) er
 		if err = c.transactionNeeds(protocol.RightRead, access.ResourceTopic, topic); err == nil {
 			err = c.transactionNeeds(protocol.RightRead, access.ResourceGroup, m.Input.Name)
 		}
+	}
+	if err == nil && flow.HasCallback(m.Flow) { // it is a message, even if the batch has no parts
+		err = c.transactionNeeds(protocol.RightWrite, access.ResourceTopic, topic)
+		records++
 	}
 	for i := 0; i < len(m.Shares) && err == nil; i++ {
 		err = c.transactionNeeds(protocol.RightWrite, access.ResourceTopic, m.Shares[i].Target.Topic)

@@ -35,6 +35,7 @@ type Delivery struct {
 	expired   bool                    // its own deadline passed before that of its lease
 	at        int                     // index in from.held, while it is not freed
 	cancel    context.CancelCauseFunc // cancels the handler's context; nil = no handler is running
+	report    *report                 // nil until the application reports progress
 
 	// guarded by from.mu; times are ns of the client's clock
 	deadline int64         // the delivery's own deadline; see lease
@@ -89,7 +90,7 @@ func (d *Delivery) Extend(ctx context.Context, millis uint32) error {
 	if err == nil && d.expired {
 		err = d.failure(protocol.SettleExtend, false, errNotExtended(d.lease))
 	} else if err == nil {
-		c.extend(d, millis, w)
+		c.extend(d, millis, "", w)
 	}
 	c.mu.Unlock()
 	if err != nil {

@@ -130,9 +130,9 @@ func millisOf(ns int64) uint32 {
 
 // extend moves the deadline of d to millis ms from now; 0 = the visibility timeout. The lease is extended further if
 // its other deliveries need that. The caller holds mu, and calls send afterwards.
-func (c *consumer) extend(d *Delivery, millis uint32, w chan error) {
+func (c *consumer) extend(d *Delivery, millis uint32, progress string, w chan error) {
 	l, now := d.lease, c.now()
-	s := &settle{part: l.part, verb: protocol.SettleExtend, lease: d.leaseID(), base: d.base, millis: millis, extends: l, d: d, wait: w, byApp: true}
+	s := &settle{part: l.part, verb: protocol.SettleExtend, lease: d.leaseID(), base: d.base, millis: millis, reason: progress, extends: l, d: d, wait: w, byApp: true}
 	length := int64(millis) * int64(time.Millisecond)
 	if millis == 0 {
 		length = int64(l.part.visibility)

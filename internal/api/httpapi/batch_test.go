@@ -84,14 +84,14 @@ func TestEachItemOfASettleHasItsOwnActionAndOutcome(t *testing.T) {
 	run(t, func(t *testing.T, a *api) {
 		a.fill("t", 10)
 		leased := a.ok("POST" + q + "/receive?max=9")
-		r := a.do("POST"+q+"/settle", leased.items(5, `"ack","result":"sent"`, `"ack","result":"`+strings.Repeat("x", 1001)+`"`, `"ack","result_error":"no JSON"`,
+		r := a.do("POST"+q+"/settle", leased.items(5, `"ack","result":"sent"`, `"ack","result":"`+strings.Repeat("x", 1<<20+1)+`"`, `"ack","result_error":"no JSON"`,
 			`"nack","reason":"down","delay":"1h"`, `"snooze","delay":"1h"`, `"dead","reason":"bad"`, `"extend","visibility":"1h"`, `"release"`, `"finish"`))
 		require.Equal(t, 207, r.StatusCode)
 		r.has("failed", "1").has("results.8.error.code", "BAD_REQUEST").has("messages.*.offset", "7 9").has("visibility_seconds", "30")
 		testenv.Sleep(time.Minute)
 		job := func(offset int) reply { return a.ok(fmt.Sprint("GET", q, "/job?offset=", offset)) }
 		job(0).has("result", "sent").has("result_error", "")
-		job(1).has("state", "acked").has("result", "").has("result_error", "the result has 1001 bytes, and the limit is 1000")
+		job(1).has("state", "acked").has("result", "").has("result_error", "the result has 1048577 bytes, and the limit is 1048576")
 		job(2).has("result_error", "no JSON")
 		job(3).has("state", "retrying").has("error", "down")
 		job(4).has("state", "retrying").has("attempts", "0")

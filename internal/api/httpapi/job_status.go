@@ -11,15 +11,26 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-type jobInput struct {
+// jobQuery names a job in a query.
+type jobQuery struct {
 	queuePath
-	Partition *uint32  `query:"partition" doc:"Required with offset or ticket if the topic has several partitions."`
-	Offset    *uint64  `query:"offset"`
-	Ticket    *uint64  `query:"ticket" doc:"Of a delayed message, before or after it is due."`
-	ID        *string  `query:"id" doc:"The message's ID or Idempotency-Key, within the topic's id_window, or longer if it is a UUID of version 7. With ticket, it chooses among the messages that share the ticket, at any time."`
-	TopicID   string   `query:"topic_id" doc:"From the publish or an earlier status, or in hexadecimal from the command line. With it, a job from before the topic was deleted and created again is UNKNOWN_JOB."`
-	Wait      duration `query:"wait" doc:"Wait this long for the job to end, and then answer with its status either way. At most 5m."`
-	Follow    bool     `query:"follow" doc:"If the job was replaced under latest or redriven, answer for the last job that this leads to. A wait always does."`
+	Partition *uint32 `query:"partition" doc:"Required with offset or ticket if the topic has several partitions."`
+	Offset    *uint64 `query:"offset"`
+	Ticket    *uint64 `query:"ticket" doc:"Of a delayed message, before or after it is due."`
+	ID        *string `query:"id" doc:"The message's ID or Idempotency-Key, within the topic's id_window, or longer if it is a UUID of version 7. With ticket, it chooses among the messages that share the ticket, at any time."`
+	TopicID   string  `query:"topic_id" doc:"From the publish or an earlier status, or in hexadecimal from the command line. With it, a job from before the topic was deleted and created again is UNKNOWN_JOB."`
+}
+
+func (in *jobQuery) job(x *exchange) (jobtrack.Job, error) {
+	named := awaitedJob{in.Topic, in.Queue, in.Partition, in.Offset, in.Ticket, in.ID, in.TopicID}
+	return named.job(x)
+}
+
+type jobInput struct {
+	jobQuery
+	Wait       duration `query:"wait" doc:"Wait this long for the job to end, and then answer with its status either way. At most 5m."`
+	Follow     bool     `query:"follow" doc:"If the job has continued in a flow, was replaced under latest or was redriven, answer for the last job that this leads to. A wait always does."`
+	OmitResult bool     `query:"omit_result" doc:"Leave out a result of more than 1,000 bytes."`
 }
 
 type jobStatus struct {
@@ -29,7 +40,7 @@ type jobStatus struct {
 	Partition   uint32  `json:"partition"`
 	Offset      *uint64 `json:"offset,omitzero" doc:"Absent while it is delayed, or if it was cancelled then."`
 	Ticket      uint64  `json:"ticket,omitzero" doc:"If it was found by its ticket, or by the ID of a delayed message."`
-	State       string  `json:"state" enum:"delayed,ready,leased,retrying,acked,dead,expired,cancelled,settled" doc:"A snoozed job is retrying. settled: it has ended, and compaction has removed the outcome."`
+	State       string  `json:"state" enum:"delayed,ready,leased,retrying,acked,dead,expired,cancelled,settled,waiting" doc:"A snoozed job is retrying. waiting: the flow that was followed waits for the parts of a batch. settled: it has ended, and compaction has removed the outcome."`
 	Ended       bool    `json:"ended" doc:"The queue will not deliver it again."`
 	Attempts    uint16  `json:"attempts" doc:"Deliveries that counted, including a running one."`
 	Error       string  `json:"error,omitzero" doc:"Of the last failed attempt, or why it is dead or expired; cut to 256 bytes."`
@@ -42,6 +53,26 @@ type jobStatus struct {
 	RedrivenTo  string  `json:"redriven_to,omitzero" doc:"Of a dead job, in getJob without wait: the address of the job that a redrive made of it."`
 
 	SupersededBy uint64 `json:"superseded_by,omitzero" doc:"Of an expired job in a queue with latest: the offset of the job that replaced it. A wait answers for that job."`
+
+	Progress    string     `json:"progress,omitzero" doc:"What the running attempt has reported, or how many parts of a waiting batch have ended."`
+	ResultBytes int        `json:"result_bytes,omitzero" doc:"The length of its result."`
+	Continued   bool       `json:"continued,omitzero" doc:"It was acked with then or batch."`
+	ContinuedBy *nextJob   `json:"continued_by,omitzero" doc:"Its last successor or its callback, once that is stored."`
+	Parts       *partCount `json:"parts,omitzero" doc:"Of the batch that it returned."`
+	Chained     bool       `json:"chained,omitzero" doc:"This is a later step of the flow that was followed."`
+}
+
+type nextJob struct {
+	Topic     string  `json:"topic"`
+	Queue     string  `json:"queue"`
+	Partition uint32  `json:"partition"`
+	Offset    *uint64 `json:"offset,omitzero"`
+	Ticket    uint64  `json:"ticket,omitzero" doc:"If it was delayed."`
+}
+
+type partCount struct {
+	Total int `json:"total"`
+	Ended int `json:"ended"`
 }
 
 func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
@@ -51,13 +82,21 @@ func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
 		}
 		return instant(t.UnixNano())
 	}
-	return jobStatus{Topic: topic, Queue: queue, Partition: s.Partition, Offset: known(s.Offset), Ticket: s.Ticket, State: s.State.String(),
+	out := jobStatus{Topic: cmp.Or(s.Topic, topic), Queue: cmp.Or(s.Queue, queue), Partition: s.Partition, Offset: known(s.Offset), Ticket: s.Ticket, State: s.State.String(),
 		Ended: s.Ended(), Attempts: uint16(s.Attempts), Error: s.Error, NextAttempt: at(s.NextAttempt), Holder: s.Holder,
-		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result, ResultError: s.ResultError, TopicID: id(s.TopicID), SupersededBy: s.SupersededBy}
+		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result, ResultError: s.ResultError, TopicID: id(s.TopicID), SupersededBy: s.SupersededBy,
+		Progress: s.Progress, ResultBytes: max(s.ResultBytes, len(s.Result)), Continued: s.Continued, Chained: s.Chained}
+	if next := s.ContinuedBy; next.Topic != "" {
+		out.ContinuedBy = &nextJob{Topic: next.Topic, Queue: s.ContinuedIn, Partition: next.Partition, Offset: known(next.Offset), Ticket: s.ContinuedTicket}
+	}
+	if s.Batch {
+		out.Parts = &partCount{s.Parts, s.PartsEnded}
+	}
+	return out
 }
 
-func trackedStatus(job jobtrack.Job, s jobtrack.Status) jobStatus {
-	return jobStatusOf(job.Topic, job.Name, client.JobStatus(s.Public()))
+func trackedStatus(s jobtrack.Status) jobStatus {
+	return jobStatusOf(s.Topic, s.Queue, client.JobStatus(s.Public()))
 }
 
 // job returns the job that the input names.
@@ -89,8 +128,7 @@ func valueOr[T any](p *T, otherwise T) T {
 }
 
 func getJob(x *exchange, s *session, in *jobInput) (jobStatus, error) {
-	named := awaitedJob{in.Topic, in.Queue, in.Partition, in.Offset, in.Ticket, in.ID, in.TopicID}
-	job, err := named.job(x)
+	job, err := in.job(x)
 	if err := cmp.Or(in.Wait.atMost("wait", maxWait), err); err != nil {
 		return jobStatus{}, err
 	}
@@ -98,13 +136,16 @@ func getJob(x *exchange, s *session, in *jobInput) (jobStatus, error) {
 		job.Follow = jobwire.AllMoves
 	}
 	status, err := jobs.Await(x.r.Context(), x.stopping, s.Jobs(), job, x.waitTime(in.Wait))
+	if err == nil && !in.OmitResult {
+		err = x.loadResult(s, &status)
+	}
 	if err != nil {
 		return jobStatus{}, err
 	}
-	out := trackedStatus(job, status)
+	out := trackedStatus(status)
 	if status.State == protocol.StateDead && in.Wait == 0 {
 		out.RedrivenTo, _ = withClient(func(a admin, _ *jobInput) (string, error) { // the status is of use without it
-			return jobs.RedrivenTo(a.ctx, a.Client, in.Topic, in.Queue, client.JobStatus(status.Public()), a.mayRead), nil
+			return jobs.RedrivenTo(a.ctx, a.Client, status.Topic, status.Queue, client.JobStatus(status.Public()), a.mayRead), nil
 		})(x, in)
 	}
 	return out, x.checkLogin() // it may have ended during the wait

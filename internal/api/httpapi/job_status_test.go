@@ -29,7 +29,7 @@ func TestJobRequestsRefuseBadInput(t *testing.T) {
 		a.do("POST"+q+"/snooze", r.receipts(`"delay":null`)).problem(400, "BAD_REQUEST", "delay")
 		a.do("POST"+q+"/snooze", r.receipts(`"delay":"50d"`)).problem(400, "BAD_REQUEST", "delay")
 		longest := strings.Repeat("é", 500)
-		a.do("POST"+q+"/ack", r.receipts(`"result":"x`+longest+`"`)).problem(413, "TOO_LARGE", "result")
+		a.do("POST"+q+"/ack", r.receipts(`"result":"x`+strings.Repeat("é", 1<<19)+`"`)).problem(413, "TOO_LARGE", "result")
 		a.ok("GET"+q+"/job?id=twice&wait=1ns").has("state", "leased").has("ended", "false")
 		a.ok("POST"+q+"/ack", r.receipts(`"result":"`+longest+`"`))
 		a.ok("GET /v1/topics/t/trace?partition=0&offset=0").has("jobs.*.state", "acked").has("jobs.0.result", longest)

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"io"
 	"reflect"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,12 +18,14 @@ import (
 const (
 	waitHeartbeat = time.Second // of silence before an empty line, by which a client notices a frozen node
 	waitLines     = 256         // of one write
+	waitBacklog   = 20_000      // unwritten lines at which changes of progress are left out
 	waitOverhead  = 1024        // about the bytes of memory that a wait takes
 )
 
 type waitInput struct {
-	Jobs objects[awaitedJob] `json:"jobs" required:"yes" range:"1-10000" long:"yes"`
-	Wait duration            `json:"wait" required:"yes" doc:"End the response after this long, at most 5m."`
+	Jobs     objects[awaitedJob] `json:"jobs" required:"yes" range:"1-10000" long:"yes"`
+	Wait     duration            `json:"wait" required:"yes" doc:"End the response after this long, at most 5m."`
+	Progress bool                `json:"progress" doc:"Also send a status when the state, position or progress of a job has changed. That is checked twice a second."`
 }
 
 // awaitedJob has the parameters of jobInput that name a job.
@@ -42,11 +45,15 @@ type waitLine struct {
 	Index  int        `json:"index" doc:"Of the job in the request, from 0."`
 	Status *jobStatus `json:"status,omitzero" doc:"When the job has ended. A job that is named without topic_id, or by id alone, also gets its first status."`
 	Error  *problem   `json:"error,omitzero"`
+
+	large *jobtrack.Status // has a large result, which is read when the line is written
 }
 
-// waitStream has the lines that are not written yet: at most two for each job.
+// waitStream has the lines that are not written yet: at most two for each job, and waitBacklog changes.
 type waitStream struct {
-	arrived chan struct{} // capacity 1
+	arrived  chan struct{} // capacity 1
+	tracker  *jobtrack.Tracker
+	progress bool
 
 	mu    sync.Mutex
 	lines []waitLine
@@ -56,6 +63,9 @@ type waitStream struct {
 func (w *waitStream) add(line waitLine, final bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if !final && len(w.lines) >= waitBacklog {
+		return
+	}
 	w.lines = append(w.lines, line)
 	if final {
 		w.left--
@@ -68,6 +78,9 @@ func (w *waitStream) take() (lines []waitLine, done bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := min(len(w.lines), waitLines)
+	if i := slices.IndexFunc(w.lines[:n], func(l waitLine) bool { return l.large != nil }); i >= 0 {
+		n = i + 1
+	}
 	lines, w.lines = w.lines[:n], w.lines[n:]
 	if len(w.lines) > 0 {
 		wakeup.Send(w.arrived)
@@ -75,7 +88,7 @@ func (w *waitStream) take() (lines []waitLine, done bool) {
 	return lines, w.left == 0 && len(w.lines) == 0
 }
 
-func (w *waitStream) follow(x *exchange, tracker *jobtrack.Tracker, index int, text []byte) (stop func()) {
+func (w *waitStream) follow(x *exchange, index int, text []byte) (stop func()) {
 	var named awaitedJob
 	var job jobtrack.Job
 	_, err := awaitedJobDecoder.decode(text, &named)
@@ -86,12 +99,15 @@ func (w *waitStream) follow(x *exchange, tracker *jobtrack.Tracker, index int, t
 		w.add(waitLine{Index: index, Error: problemOf(err)}, true)
 		return func() {}
 	}
-	return tracker.Follow(job, func(a jobtrack.Answer) {
+	job.Changes = w.progress
+	return w.tracker.Follow(job, func(a jobtrack.Answer) {
 		switch {
 		case a.Err != nil:
 			w.add(waitLine{Index: index, Error: problemOf(a.Err)}, true)
-		case a.Final() || job.TopicID == 0 || job.ByID():
-			w.add(waitLine{Index: index, Status: new(trackedStatus(job, a.Status))}, a.Final())
+		case a.Status.ResultIndex != 0:
+			w.add(waitLine{Index: index, large: &a.Status}, true)
+		case a.Final() || w.progress || job.TopicID == 0 || job.ByID():
+			w.add(waitLine{Index: index, Status: new(trackedStatus(a.Status))}, a.Final())
 		}
 	})
 }
@@ -105,9 +121,9 @@ func waitForJobs(x *exchange, s *session, in *waitInput) (sent, error) {
 		return sent{}, err
 	}
 	defer release()
-	w := &waitStream{arrived: make(chan struct{}, 1), left: len(in.Jobs)}
+	w := &waitStream{arrived: make(chan struct{}, 1), tracker: s.Jobs(), progress: in.Progress, left: len(in.Jobs)}
 	for i, text := range in.Jobs {
-		defer w.follow(x, s.Jobs(), i, text)()
+		defer w.follow(x, i, text)()
 	}
 	in.Jobs = nil
 	x.share.ReleaseBody() // or long waits would take the memory that publishes and settles need
@@ -144,7 +160,7 @@ func (w *waitStream) writeTo(x *exchange, wait time.Duration) error {
 			return err
 		}
 		for i := range lines {
-			if err := json.NewEncoder(&text).Encode(&lines[i]); err != nil {
+			if err := json.NewEncoder(&text).Encode(w.withResult(x, lines[i])); err != nil {
 				return err
 			}
 		}
@@ -164,6 +180,20 @@ func (w *waitStream) writeTo(x *exchange, wait time.Duration) error {
 		}
 		beat.Reset(waitHeartbeat)
 	}
+}
+
+// withResult returns the line with its large result. A failure to read that is reported in its place.
+func (w *waitStream) withResult(x *exchange, line waitLine) *waitLine {
+	if line.large == nil {
+		return &line
+	}
+	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
+	defer cancel()
+	status := *line.large
+	if err := w.tracker.AwaitResult(ctx, &status); err != nil {
+		return &waitLine{Index: line.Index, Error: problemOf(err)}
+	}
+	return &waitLine{Index: line.Index, Status: new(trackedStatus(status))}
 }
 
 // admitWaits counts waits against a limit of their own, which follows from the memory for bodies.

@@ -16,6 +16,10 @@ func jobRoutes() []*route {
 		newRoute("POST /v1/topics/{topic}/queues/{queue}/job/cancel", "cancelJob", onQueue(protocol.OpMessageCancel, protocol.RightDelete),
 			"Cancel one job in any state\nName it as for getJob. Answers its status: cancelled, or the state in which it had already ended. "+
 				"A worker's next extension fails with LEASE_LOST. A delayed job is cancelled for all queues, which also needs the rights write and describe. Like getJob, it needs the right read.", cancelJob),
+		newRoute("GET /v1/topics/{topic}/queues/{queue}/job/parts", "listParts", onTopic(protocol.OpJobParts),
+			"List the parts of a batch, with their states and results\nName its callback as for getJob, or the job that returned it. A page ends after about 4 MiB of results.", withSession(listParts)),
+		newRoute("GET /v1/topics/{topic}/queues/{queue}/job/flow", "getFlow", onTopic(protocol.OpJobStatus),
+			"Show the steps of a flow from one job on\nName the job as for getJob.", withSession(getFlow)),
 		newRoute("POST /v1/jobs/wait", "waitForJobs", onSomeTopic(protocol.OpJobStatus),
 			"Wait for many jobs on one connection\nAnswers JSON Lines as the jobs end. Each job is named as for getJob.",
 			withSession(waitForJobs), bodyLimit(maxBatchBytes), describedBy(describeWaits)),

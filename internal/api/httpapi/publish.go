@@ -37,14 +37,15 @@ const (
 
 type publishInput struct {
 	topicPath
-	Key        *string   `query:"key" long:"yes" doc:"Messages with the same key go to the same partition. In a batch: for lines without a key."`
-	Partition  *uint32   `query:"partition" doc:"Default: by key, else by ID, else one partition for each request in turn."`
-	Delay      *duration `query:"delay" doc:"Hold the message for this long."`
-	At         *moment   `query:"at" doc:"Hold the message until this time."`
-	Priority   string    `query:"priority" enum:"critical,high,normal,low,background"`
-	TTL        duration  `query:"ttl" doc:"Queues deliver the message for this long after it is due."`
-	Headers    []string  `query:"header" long:"yes" doc:"name:value; may be repeated."`
-	Durability string    `query:"durability" enum:"written,durable,quorum" doc:"Ask for more than the topic's level."`
+	Key         *string   `query:"key" long:"yes" doc:"Messages with the same key go to the same partition. In a batch: for lines without a key."`
+	Partition   *uint32   `query:"partition" doc:"Default: by key, else by ID, else one partition for each request in turn."`
+	Delay       *duration `query:"delay" doc:"Hold the message for this long."`
+	At          *moment   `query:"at" doc:"Hold the message until this time."`
+	Priority    string    `query:"priority" enum:"critical,high,normal,low,background"`
+	TTL         duration  `query:"ttl" doc:"Queues deliver the message for this long after it is due."`
+	MaxAttempts *uint16   `query:"max_attempts" doc:"Replaces the max_attempts of queues for this message."`
+	Headers     []string  `query:"header" long:"yes" doc:"name:value; may be repeated."`
+	Durability  string    `query:"durability" enum:"written,durable,quorum" doc:"Ask for more than the topic's level."`
 }
 
 type published struct {
@@ -128,6 +129,9 @@ func (in *publishInput) check(h http.Header, now time.Time) (*publication, error
 		if p.defaults.headers, err = p.defaults.headers.Append(name, []byte(value)); err != nil {
 			return nil, err
 		}
+	}
+	if p.defaults.headers, err = withMaxAttempts(p.defaults.headers, in.MaxAttempts); err != nil {
+		return nil, err
 	}
 	p.defaults.placement, err = in.placement(now)
 	return p, err
@@ -312,15 +316,16 @@ func onLine(number int, err error) error {
 
 type encodedInput struct {
 	topicPath
-	Key       *string           `json:"key" long:"yes"`
-	Value     encodedValue      `json:"value" long:"yes" doc:"The message in base64, padded or not."`
-	Text      literal           `json:"text" long:"yes" doc:"Instead of value: the message as a string. Other JSON is stored as it is written."`
-	Partition *uint32           `json:"partition"`
-	Delay     *duration         `json:"delay"`
-	At        *moment           `json:"at"`
-	Priority  string            `json:"priority" enum:"critical,high,normal,low,background"`
-	TTL       duration          `json:"ttl"`
-	Headers   map[string]string `json:"headers"`
+	Key         *string           `json:"key" long:"yes"`
+	Value       encodedValue      `json:"value" long:"yes" doc:"The message in base64, padded or not."`
+	Text        literal           `json:"text" long:"yes" doc:"Instead of value: the message as a string. Other JSON is stored as it is written."`
+	Partition   *uint32           `json:"partition"`
+	Delay       *duration         `json:"delay"`
+	At          *moment           `json:"at"`
+	Priority    string            `json:"priority" enum:"critical,high,normal,low,background"`
+	TTL         duration          `json:"ttl"`
+	Headers     map[string]string `json:"headers"`
+	MaxAttempts *uint16           `json:"max_attempts" doc:"Replaces the max_attempts of queues for this message."`
 }
 
 // encodedValue is the value of /publish, where people tend to put plain text.
@@ -353,6 +358,9 @@ func publishEncoded(x *exchange, s *session, in *encodedInput) (published, error
 		if m.headers, err = m.headers.Append(name, []byte(in.Headers[name])); err != nil {
 			return published{}, err
 		}
+	}
+	if m.headers, err = withMaxAttempts(m.headers, in.MaxAttempts); err != nil {
+		return published{}, err
 	}
 	if err := m.identify(p.id); err != nil {
 		return published{}, err

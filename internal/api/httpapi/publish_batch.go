@@ -30,10 +30,11 @@ type batchInput struct {
 
 // lineOptions are the fields of a line that recordjson does not read.
 type lineOptions struct {
-	Partition *uint32   `json:"partition,omitzero" doc:"Default: by key, else by ID, else the next partition in turn."`
-	Delay     *duration `json:"delay,omitzero" doc:"Hold the message for this long."`
-	At        *moment   `json:"at,omitzero" doc:"Hold the message until this time."`
-	TTL       duration  `json:"ttl,omitzero" doc:"Queues deliver the message for this long after it is due."`
+	Partition   *uint32   `json:"partition,omitzero" doc:"Default: by key, else by ID, else the next partition in turn."`
+	Delay       *duration `json:"delay,omitzero" doc:"Hold the message for this long."`
+	At          *moment   `json:"at,omitzero" doc:"Hold the message until this time."`
+	TTL         duration  `json:"ttl,omitzero" doc:"Queues deliver the message for this long after it is due."`
+	MaxAttempts *uint16   `json:"max_attempts,omitzero" doc:"Replaces the max_attempts of queues for this message."`
 }
 
 // batchMessage names the fields of a line besides key, value and headers.
@@ -192,6 +193,9 @@ func (b *batch) parse(line []byte, now time.Time) (m outgoing, err error) {
 		if err != nil {
 			return m, err
 		}
+	}
+	if m.headers, err = withMaxAttempts(m.headers, o.MaxAttempts); err != nil {
+		return m, err
 	}
 	err = m.identify(content.ID)
 	return m, err

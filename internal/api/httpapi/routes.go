@@ -76,7 +76,7 @@ func routes() []*route {
 			newRoute("POST "+queue+"/receive", "receive", queueReader, "Lease messages\nEach message is hidden from other consumers until it is settled or its visibility ends.", withSession(receive)),
 			newRoute("POST "+queue+"/settle", "settle", queueReader, "Settle messages in different ways, and lease the next ones\nEach item has its own result. "+
 				"The request does not wait for messages.", withSession(settleAndReceive), bodyLimit(maxBatchBytes)),
-			newRoute("POST "+queue+"/ack", "ack", queueReader, "Finish messages", withSession(ack)),
+			newRoute("POST "+queue+"/ack", "ack", queueReader, "Finish messages", withSession(ack), bodyLimit(maxBatchBytes)),
 			newRoute("POST "+queue+"/ack-and-publish", "ackAndPublish", queueReader, "Finish messages and publish their results, all or none\nThe receipts must come from one partition and one receive "+
 				"request. Repeating the request is safe: once it has taken effect, it fails with LEASE_LOST.", withSession(ackAndPublish), bodyLimit(maxBatchBytes)),
 			newRoute("POST "+queue+"/nack", "nack", queueReader, "Fail messages\nThey are delivered again after a delay, or dead-lettered after their last attempt.", withSession(nack)),

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/lease"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -33,7 +34,9 @@ type nackInput struct {
 
 type ackInput struct {
 	settleInput
-	Result string `json:"result" long:"yes" doc:"Text that the status of each of these jobs returns, at most 1,000 bytes. With a longer one, nothing is acked."`
+	Result string    `json:"result" long:"yes" doc:"Text that the status of each of these jobs returns, at most 1 MiB. With a longer one, nothing is acked. One of more than 1,000 bytes takes one receipt."`
+	Then   rawSteps  `json:"then" long:"yes" doc:"With one receipt: 1 to 10,000 successors, which are stored exactly once with the ack. The job's handle follows the last."`
+	Batch  *jobBatch `json:"batch" long:"yes" doc:"With one receipt: parts and a callback, which are stored exactly once with the ack. The job's handle follows the callback."`
 }
 
 type snoozeInput struct {
@@ -44,6 +47,7 @@ type snoozeInput struct {
 type extendInput struct {
 	settleInput
 	Visibility duration `json:"visibility" doc:"The new length of the lease from now, at most 12h. Default: the queue's setting."`
+	Progress   string   `json:"progress" long:"yes" doc:"Text that the job's status shows until this attempt ends; cut to 256 bytes."`
 }
 
 type settled struct {
@@ -55,10 +59,14 @@ type settled struct {
 func (s settled) failures() int { return s.Failed }
 
 func ack(x *exchange, s *session, in *ackInput) (settled, error) {
-	if _, err := protocol.ResultReason(in.Result); err != nil {
+	if err := flow.CheckResult(in.Result); err != nil {
 		return settled{}, err
 	}
-	return in.apply(x, s, settlement{Action: "ack", Result: in.Result})
+	each := settlement{Action: "ack", Result: in.Result, Then: in.Then, Batch: in.Batch}
+	if each.needsTransaction() && len(in.Receipts) > 1 {
+		return settled{}, badRequest(`"then", "batch" and a result of more than 1,000 bytes take one receipt`)
+	}
+	return in.apply(x, s, each)
 }
 
 func snooze(x *exchange, s *session, in *snoozeInput) (settled, error) {
@@ -78,7 +86,7 @@ func nack(x *exchange, s *session, in *nackInput) (settled, error) {
 }
 
 func extend(x *exchange, s *session, in *extendInput) (settled, error) {
-	return in.apply(x, s, settlement{Action: "extend", Visibility: in.Visibility})
+	return in.apply(x, s, settlement{Action: "extend", Visibility: in.Visibility, Progress: in.Progress})
 }
 
 // apply settles all receipts in the same way.
@@ -96,7 +104,16 @@ func (in *settleInput) apply(x *exchange, s *session, each settlement) (settled,
 	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
 	defer cancel()
-	errs := lease.Settle(ctx, s, in.name(), receipts, how)
+	var errs []error
+	if each.needsTransaction() {
+		plan, err := each.plan(x)
+		if err != nil {
+			return settled{}, err
+		}
+		errs = []error{(&jobEnding{in.name(), receipts[0], plan}).send(ctx, s)}
+	} else {
+		errs = lease.Settle(ctx, s, in.name(), receipts, how)
+	}
 	out := settled{Results: make([]result, len(errs))}
 	for i, err := range errs {
 		x.jobs.settled(receipts[i], how, err)

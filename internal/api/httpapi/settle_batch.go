@@ -8,6 +8,8 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/lease"
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/reclaim"
 	"github.com/millrace-mq/millrace/protocol"
@@ -25,12 +27,15 @@ type settleBatchInput struct {
 type settlement struct {
 	Receipt     string    `json:"receipt"`
 	Action      string    `json:"action" enum:"ack,nack,snooze,dead,release,extend"`
-	Result      string    `json:"result,omitzero" doc:"With ack. If it has more than 1,000 bytes, the job is acked with a result_error instead."`
+	Result      string    `json:"result,omitzero" doc:"With ack. If it has more than 1 MiB, the job is acked with a result_error instead."`
 	ResultError string    `json:"result_error,omitzero" doc:"With ack, instead of result: why the result is missing; cut to 256 bytes."`
 	Reason      string    `json:"reason,omitzero" doc:"With nack, snooze and dead; cut to 1,024 bytes."`
 	Delay       *duration `json:"delay,omitzero" doc:"With snooze, which requires it, and nack: until the next delivery, at most 49d."`
 	Visibility  duration  `json:"visibility,omitzero" doc:"With extend: the new length of the lease from now, at most 12h."`
 	Reclaim     bool      `json:"reclaim,omitzero" doc:"Take the job back if its lease has run out and no other worker has taken it. Repeat it in all later items for this receipt."`
+	Then        rawSteps  `json:"then,omitzero" doc:"With ack: 1 to 10,000 successors, which are stored exactly once with it. The job's handle follows the last."`
+	Batch       *jobBatch `json:"batch,omitzero" doc:"With ack: parts and a callback, which are stored exactly once with it. The job's handle follows the callback."`
+	Progress    string    `json:"progress,omitzero" doc:"With extend: text that the job's status shows until this attempt ends; cut to 256 bytes."`
 }
 
 var settlementDecoder = newObjectDecoder[settlement]()
@@ -46,6 +51,14 @@ func (s *settlement) check(verb protocol.SettleVerb) error {
 		return badRequest(`%s takes no "result" or "result_error"`, s.Action)
 	case s.Result != "" && s.ResultError != "":
 		return badRequest(`give either "result" or "result_error"`)
+	case (s.Then != nil || s.Batch != nil) && verb != protocol.SettleAck:
+		return badRequest(`%s takes no "then" or "batch"`, s.Action)
+	case s.Then != nil && s.Batch != nil:
+		return badRequest(`give either "then" or "batch"`)
+	case (s.Then != nil || s.Batch != nil) && (s.Result != "" || s.ResultError != ""):
+		return badRequest(`a job that continues has no result; pass it to the next step`)
+	case s.Progress != "" && verb != protocol.SettleExtend:
+		return badRequest(`%s takes no "progress"`, s.Action)
 	case s.Reason != "" && !returns && verb != protocol.SettleDead:
 		return badRequest(`%s takes no "reason"`, s.Action)
 	case s.Visibility != 0 && verb != protocol.SettleExtend:
@@ -78,8 +91,11 @@ func (s *settlement) item() (it protocol.SettleItem, err error) {
 		it.Millis = protocol.BackoffMillis
 	case s.ResultError != "":
 		it.Reason = jobwire.NoResultReason(s.ResultError)
-	case len(s.Result) > protocol.MaxResult:
-		it.Reason = jobwire.NoResultReason(fmt.Sprintf("the result has %d bytes, and the limit is %d", len(s.Result), protocol.MaxResult))
+	case s.Progress != "":
+		it.Reason = flow.ProgressPrefix + string(jobwire.Prefix([]byte(s.Progress), flow.MaxProgress))
+	case s.needsTransaction():
+	case len(s.Result) > flow.MaxResult:
+		it.Reason = jobwire.NoResultReason(fmt.Sprintf("the result has %d bytes, and the limit is %d", len(s.Result), flow.MaxResult))
 	case s.Result != "":
 		it.Reason, err = protocol.ResultReason(s.Result)
 	}
@@ -159,16 +175,32 @@ func (in *settleBatchInput) settle(x *exchange, s *session, meanwhile func()) se
 	var valid []int
 	var receipts []lease.Receipt
 	var items []protocol.SettleItem
+	var ended []int
+	var endings []jobEnding
 	for i, text := range in.Items {
-		receipt, item, err := in.parse(text)
-		if err != nil {
-			out.setResult(i, err)
-			continue
+		var one settlement
+		receipt, item, err := in.parse(text, &one)
+		var plan flow.Plan
+		if err == nil && one.needsTransaction() {
+			plan, err = one.plan(x)
 		}
-		valid, receipts, items = append(valid, i), append(receipts, receipt), append(items, item)
+		switch {
+		case err != nil:
+			out.setResult(i, err)
+		case one.needsTransaction():
+			ended, endings = append(ended, i), append(endings, jobEnding{in.name(), receipt, plan})
+		default:
+			valid, receipts, items = append(valid, i), append(receipts, receipt), append(items, item)
+		}
 	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
 	defer cancel()
+	errs := make([]error, len(endings)) // these come first, so that the response can have their successors
+	native.InParallel(len(endings), 1, func(n int) { errs[n] = endings[n].sendOrOmitResult(ctx, s) })
+	for n, err := range errs {
+		out.setResult(ended[n], err)
+		x.jobs.settled(endings[n].receipt, protocol.SettleItem{Verb: protocol.SettleAck}, err)
+	}
 	for n, err := range lease.SettleEach(ctx, s, in.name(), receipts, items, meanwhile) {
 		out.setResult(valid[n], err)
 		x.jobs.settled(receipts[n], items[n], err)
@@ -176,9 +208,8 @@ func (in *settleBatchInput) settle(x *exchange, s *session, meanwhile func()) se
 	return out
 }
 
-func (in *settleBatchInput) parse(text []byte) (r lease.Receipt, it protocol.SettleItem, err error) {
-	var one settlement
-	if _, err := settlementDecoder.decode(text, &one); err != nil {
+func (in *settleBatchInput) parse(text []byte, one *settlement) (r lease.Receipt, it protocol.SettleItem, err error) {
+	if _, err := settlementDecoder.decode(text, one); err != nil {
 		return r, it, err
 	}
 	r, ok := lease.DecodeReceipt(in.name(), one.Receipt)

@@ -19,12 +19,13 @@ import (
 
 // transactionMessage is the fields of a message besides key, value and headers.
 type transactionMessage struct {
-	Topic     string    `json:"topic"`
-	Partition *uint32   `json:"partition,omitzero" doc:"Default: by key, or one partition of the topic for the whole transaction."`
-	Delay     *duration `json:"delay,omitzero" doc:"Hold the message for this long."`
-	At        *moment   `json:"at,omitzero" doc:"Hold the message until this time."`
-	TTL       duration  `json:"ttl,omitzero" doc:"Queues deliver the message for this long after it is due."`
-	Priority  string    `json:"priority,omitzero" enum:"critical,high,normal,low,background"`
+	Topic       string    `json:"topic"`
+	Partition   *uint32   `json:"partition,omitzero" doc:"Default: by key, or one partition of the topic for the whole transaction."`
+	Delay       *duration `json:"delay,omitzero" doc:"Hold the message for this long."`
+	At          *moment   `json:"at,omitzero" doc:"Hold the message until this time."`
+	TTL         duration  `json:"ttl,omitzero" doc:"Queues deliver the message for this long after it is due."`
+	Priority    string    `json:"priority,omitzero" enum:"critical,high,normal,low,background"`
+	MaxAttempts *uint16   `json:"max_attempts,omitzero" doc:"Replaces the max_attempts of queues for this message."`
 }
 
 // atomicMessages are the messages of a transaction, not yet decoded.
@@ -95,7 +96,7 @@ type addressed struct {
 	outgoing
 }
 
-var messageFields = []string{"key", "key_base64", "value", "value_base64", "headers", "lane", "priority", "topic", "partition", "delay", "at", "ttl"}
+var messageFields = []string{"key", "key_base64", "value", "value_base64", "headers", "lane", "priority", "topic", "partition", "delay", "at", "ttl", "max_attempts"}
 
 func parseAddressed(raw json.RawMessage, now time.Time) (a addressed, err error) {
 	var place transactionMessage
@@ -126,6 +127,9 @@ func parseAddressed(raw json.RawMessage, now time.Time) (a addressed, err error)
 		if a.headers, err = a.headers.Append(h.Name, h.Value); err != nil {
 			return a, err
 		}
+	}
+	if a.headers, err = withMaxAttempts(a.headers, place.MaxAttempts); err != nil {
+		return a, errors.New(problemOf(err).Detail)
 	}
 	return a, nil
 }

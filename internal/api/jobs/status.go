@@ -83,7 +83,7 @@ func Statuses(ctx context.Context, cl *client.Client, topic string, job client.J
 	}
 	for i := range queues.Items {
 		name := queues.Items[i].Spec.Name
-		status, err := Status(ctx, ctx, cl, topic, name, job, 0)
+		status, err := Status(ctx, ctx, cl, topic, name, job.OmitResult(), 0)
 		if err == nil {
 			list = append(list, QueueStatus{name, status})
 		} else if !errors.Is(err, protocol.UnknownJob) {

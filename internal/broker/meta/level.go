@@ -98,6 +98,9 @@ const LevelManySchedules Level = 5
 // consumer reconnects.
 const LevelReclaim Level = 5
 
+// LevelFlows allows transactions that end a job with a large result, successors or a batch.
+const LevelFlows Level = 5
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 

@@ -304,7 +304,7 @@ func (p *Partition) compactPin(log *storage.Log) (uint64, error) {
 	floor := uint64(math.MaxUint64)
 	for _, q := range st.queues {
 		if q.holdsCompaction() {
-			floor = min(floor, max(q.machine.Floor(), log.Start()))
+			floor = min(floor, max(q.neededFloor(), log.Start()))
 		}
 	}
 	index, _, err := p.placeOf(log, floor)

@@ -62,6 +62,9 @@ func (p *Partition) sections() []section {
 
 		// 19: producers' transactions
 		p.openTransactionsSection(),
+
+		// 24: open batches
+		{24, p.state.saveBatches, p.state.restoreBatches},
 	}
 }
 

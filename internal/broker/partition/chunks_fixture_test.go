@@ -37,7 +37,7 @@ func TestStoredChunksOpenWhole(t *testing.T) {
 	onChunkSite(t, 1, "", func(s *chunkSite) {
 		n := s.Nodes[0]
 		n.Kill()
-		n.Disk = unpackFixture(s.T)
+		n.Disk = unpackFixture(s.T, chunksFixture)
 		n.Start()
 		s.cl = s.Client()
 		var err error
@@ -79,14 +79,17 @@ func storeFixture(s *chunkSite) {
 	s.closeProducers(s.cl, closedTogether)
 	s.Logf("%d delayed messages", len(s.delayed))
 	s.Nodes[0].Kill()
+	packFixture(s, chunksFixture)
+}
 
+func packFixture(s *chunkSite, name string) {
 	var packed bytes.Buffer
 	zipped := gzip.NewWriter(&packed)
 	archive := tar.NewWriter(zipped)
 	pack(s.T, archive, s.Nodes[0].Disk, ".")
 	require.NoError(s, archive.Close())
 	require.NoError(s, zipped.Close())
-	require.NoError(s, os.WriteFile(chunksFixture, packed.Bytes(), 0o644))
+	require.NoError(s, os.WriteFile(name, packed.Bytes(), 0o644))
 }
 
 func pack(t *testing.T, archive *tar.Writer, disk vfs.FS, dir string) {
@@ -106,8 +109,8 @@ func pack(t *testing.T, archive *tar.Writer, disk vfs.FS, dir string) {
 	}
 }
 
-func unpackFixture(t *testing.T) *vfs.Mem {
-	packed, err := os.ReadFile(chunksFixture)
+func unpackFixture(t *testing.T, name string) *vfs.Mem {
+	packed, err := os.ReadFile(name)
 	require.NoError(t, err)
 	zipped, err := gzip.NewReader(bytes.NewReader(packed))
 	require.NoError(t, err)

@@ -281,9 +281,16 @@ func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 			return err
 		}
 	}
-	err := machine.Settle(c.options.Consumer, it, now, record)
-	if err != nil && c.mayReclaim(it, err) {
-		return c.reclaim(it, now)
+	err := c.queue.settleLeased(c.options.Consumer, it, now)
+	reclaims := err != nil && c.mayReclaim(it, err)
+	if reclaims {
+		err = c.reclaim(it, now)
+	}
+	if err == nil && it.Verb == protocol.SettleExtend {
+		c.queue.noteProgress(c.options.Consumer, it)
+	}
+	if reclaims {
+		return err
 	}
 	if !c.options.LateAcks || it.Records != 1 || !errors.Is(err, protocol.LeaseLost) {
 		return err

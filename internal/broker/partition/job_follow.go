@@ -27,7 +27,7 @@ import (
 // partition is asked. Nothing else is stored for this, and it works for the redrives of every release.
 
 const (
-	// maxReplacements bounds the replacements that one lookup follows. The client continues from the last one.
+	// maxReplacements bounds the replacements and steps that one lookup follows. The client continues from the last one.
 	maxReplacements = 1024
 	// redriveTimeout bounds the wait for the dead-letter topic in one request.
 	redriveTimeout = 3 * time.Second
@@ -45,6 +45,17 @@ func (f *follower) follow(ctx context.Context, j *jobSearch) error {
 		var next uint64
 		var err error
 		switch {
+		case j.Continued && f.moves.Has(jobwire.WithDetails):
+			if err := j.findNext(ctx); err != nil || !f.moves.Has(jobwire.Steps) {
+				return err
+			}
+			if replaced++; replaced > j.mostReplacements() && j.Next.Placed() {
+				return nil
+			}
+			if moved, err := j.followStep(ctx); !moved || err != nil {
+				return err
+			}
+			continue
 		case j.SupersededBy != 0 && f.moves.Has(jobwire.Replacements) && replaced < j.mostReplacements():
 			next, err = j.lastReplacement(ctx, &replaced)
 		case j.State == protocol.StateDead && f.moves.Has(jobwire.Redrives):
@@ -66,7 +77,7 @@ func (j *jobSearch) mostReplacements() int { return cmp.Or(j.part.rt.ScanSteps, 
 // movedTo returns a new search for an offset of the same queue.
 func (j *jobSearch) movedTo(offset uint64) jobSearch {
 	next := jobSearch{part: j.part, log: j.log, queue: j.queue}
-	next.Offset = offset
+	next.Offset, next.Chained, next.relied = offset, j.Chained, j.relied
 	return next
 }
 

@@ -38,11 +38,17 @@ func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
 			st.mention(&st.traces.offsets, traceKey(it.Base), traceKey(it.End()-1))
 		}
 	}
+	for i := 0; i < len(items) && len(q.progress) > 0; i++ {
+		if it := &items[i]; it.Verb != protocol.SettledExtended {
+			q.forgetProgress(it.Base, it.End())
+		}
+	}
 	for i := range items {
 		if it := &items[i]; it.Records > 0 && stateAfter(it.Verb) != protocol.StateAny {
 			st.mention(&q.worked, it.Base, it.End()-1)
 			if stateAfter(it.Verb) != protocol.StateRetrying {
 				q.noteChange(jobwire.OffsetsEnded, it.Base, it.End())
+				q.batches.Ended(it.Base, it.End())
 			}
 		}
 	}

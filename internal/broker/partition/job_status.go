@@ -38,17 +38,9 @@ func JobStatus(ctx context.Context, p *Partition, m *jobwire.Lookup) (jobwire.St
 //
 // Errors: protocol.UnknownSubscription; those of the log and of ctx.
 func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwire.Finding, error) {
-	log, err := p.ready()
-	if err == nil {
-		err = p.awaitBackfill(ctx, m.Name)
-	}
+	log, err := p.readyForLookups(ctx, m.Name)
 	if err != nil {
 		return nil, err
-	}
-	if p.Replicated() {
-		if _, err := ReadBarrier(ctx, p); err != nil { // a former leader would report a state that is out of date
-			return nil, seam.ErrNotLeader
-		}
 	}
 	var forgotten map[string]jobwire.Selector
 	if m.Search.Has(jobwire.ForgottenIDs|jobwire.NearbyIDs|jobwire.TimedIDs) && slices.ContainsFunc(m.Jobs, jobwire.Selector.ByID) {
@@ -68,9 +60,15 @@ func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwir
 		if err == nil {
 			err = moves.follow(ctx, &j)
 		}
+		if err == nil && m.Search.Has(jobwire.WithLabels) && len(m.Jobs) == 1 && j.Offset != protocol.NoStop {
+			j.readLabels()
+		}
+		if j.ResultIndex != 0 && !m.Search.Has(jobwire.WithDetails) {
+			j.ResultError = fmt.Sprintf("the result has %d bytes, which needs a newer client", j.ResultBytes)
+		}
 		switch failed := code.CodeOf(err); {
 		case failed == nil:
-			found[i], decided = j.Finding, max(decided, j.decided)
+			found[i], decided = j.Finding, max(decided, j.decided, j.relied)
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case errors.Is(err, moves.unavailable):
@@ -82,6 +80,23 @@ func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwir
 		}
 	}
 	return found, p.awaitDecision(ctx, decided)
+}
+
+// readyForLookups returns the log once a queue has its messages, and the partition knows all that is committed.
+func (p *Partition) readyForLookups(ctx context.Context, queue string) (*storage.Log, error) {
+	log, err := p.ready()
+	if err == nil {
+		err = p.awaitBackfill(ctx, queue)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if p.Replicated() {
+		if _, err := ReadBarrier(ctx, p); err != nil { // a former leader would report a state that is out of date
+			return nil, seam.ErrNotLeader
+		}
+	}
+	return log, nil
 }
 
 // awaitDecision waits until the record at an index, which ended a job, may be reported. 0 is no record.
@@ -103,6 +118,8 @@ type jobSearch struct {
 	generation uint32
 	decided    uint64 // the index of the record that ended the job; 0 = none was read
 	ackReason  string
+	relied     uint64 // the highest index of other records on which the answer depends
+	continuation
 }
 
 func (j *jobSearch) run(ctx context.Context) (err error) {
@@ -204,7 +221,7 @@ func (j *jobSearch) endsTicket(f protocol.Frame) (bool, error) {
 	if f.Opcode() != protocol.ControlNone || f.Prelude().Ticket != j.Ticket {
 		return false, nil
 	}
-	if j.id == "" {
+	if j.id == "" || txn.Unnumbered(f) { // a step has no ID, but a client may still send that of the first job of its flow
 		j.Offset = f.Header().Offset()
 		return true, nil
 	}
@@ -277,7 +294,23 @@ func (j *jobSearch) readState() (ranges []logindex.Range, complete bool, err err
 			return nil, false, err
 		}
 	}
+	complete = j.readQueue(q)
+	if !jobwire.Ended(j.State) {
+		j.setExpiry(&expiry, st.now)
+	}
+	return q.worked.Find(j.Offset), complete, nil
+}
+
+// readQueue takes what the queue has in memory, and reports whether that is all. state.mu is held.
+func (j *jobSearch) readQueue(q *queueState) (complete bool) {
 	j.generation, j.State = q.generation, q.machine.State(j.Offset)
+	if j.Offset < q.machine.Start() { // the part of a redriven callback, from before the queue was created again
+		j.State = protocol.StateSettled
+		return true
+	}
+	if j.State == protocol.StateLeased {
+		j.Progress = q.progress[j.Offset]
+	}
 	switch j.State {
 	case protocol.StateAny: // stored, and about to become visible or waiting for its transaction
 		j.State, complete = protocol.StateReady, true
@@ -288,10 +321,7 @@ func (j *jobSearch) readState() (ranges []logindex.Range, complete bool, err err
 		neverFailed := j.Attempts == 0 || j.Attempts == 1 && j.State == protocol.StateLeased
 		complete = last.Known || neverFailed
 	}
-	if !jobwire.Ended(j.State) {
-		j.setExpiry(&expiry, st.now)
-	}
-	return q.worked.Find(j.Offset), complete, nil
+	return complete
 }
 
 // setExpiry tells a waiting client when to ask again. A leased job outlasts its expiry, and is checked every second.
@@ -316,46 +346,59 @@ func (j *jobSearch) setExpiry(own *sweep, now int64) {
 
 // endsJob applies what f says about the job, and reports whether that is its end. record is scratch space.
 func (j *jobSearch) endsJob(f protocol.Frame, record *protocol.SettleRecord) (ended bool, err error) {
+	settlement := f
 	if f.Opcode() == protocol.ControlTxn {
-		if f, err = txn.InputOf(f); err != nil {
+		if settlement, err = txn.InputOf(f); err != nil {
 			return false, err
 		}
 	}
-	if f.Opcode() != protocol.ControlSettle {
+	if settlement.Opcode() != protocol.ControlSettle {
 		return false, nil
 	}
-	if err := record.Decode(f.Body()); err != nil || record.Generation != j.generation {
+	if err := record.Decode(settlement.Body()); err != nil || record.Generation != j.generation {
 		return false, err
 	}
 	for i := range record.Items {
-		it := &record.Items[i]
-		state := stateAfter(it.Verb)
-		if j.Offset < it.Base || j.Offset >= it.End() || state == protocol.StateAny {
-			continue
-		}
-		if state == protocol.StateAcked {
-			j.ackReason = it.Reason
-			if result, has := strings.CutPrefix(it.Reason, protocol.ResultPrefix); has {
-				j.Result = result
-			} else if why, has := strings.CutPrefix(it.Reason, jobwire.NoResultPrefix); has {
-				j.ResultError = why
+		if it := &record.Items[i]; it.Base <= j.Offset && j.Offset < it.End() {
+			if ended, err := j.applyOutcome(it, f); ended || err != nil {
+				return ended, err
 			}
-		} else if state == protocol.StateRetrying || it.Reason != "" {
-			j.Error = string(jobwire.Prefix([]byte(it.Reason), jobwire.MaxError))
-		}
-		if state == protocol.StateExpired {
-			j.SupersededBy = jobwire.SupersededBy(it.Reason)
-			if by, cancelled := strings.CutPrefix(it.Reason, jobwire.ReasonCancelled); cancelled {
-				state, j.Error = protocol.StateCancelled, "cancelled"+by
-			}
-		}
-		if state != protocol.StateRetrying {
-			j.State, j.Attempts, j.At, j.Holder = state, it.Attempts, f.Header().Timestamp(), ""
-			j.decided = f.Index()
-			return true, nil
 		}
 	}
 	return false, nil
+}
+
+// applyOutcome applies an item about the job from the SETTLE or TXN record f, and reports whether that is its end.
+func (j *jobSearch) applyOutcome(it *protocol.Settled, f protocol.Frame) (ended bool, err error) {
+	state := stateAfter(it.Verb)
+	if state == protocol.StateAny {
+		return false, nil
+	}
+	if state == protocol.StateAcked {
+		j.ackReason = it.Reason
+		if result, has := strings.CutPrefix(it.Reason, protocol.ResultPrefix); has {
+			j.Result = result
+		} else if why, has := strings.CutPrefix(it.Reason, jobwire.NoResultPrefix); has {
+			j.ResultError = why
+		}
+	} else if state == protocol.StateRetrying || it.Reason != "" {
+		j.Error = string(jobwire.Prefix([]byte(it.Reason), jobwire.MaxError))
+	}
+	if state == protocol.StateExpired {
+		j.SupersededBy = jobwire.SupersededBy(it.Reason)
+		if by, cancelled := strings.CutPrefix(it.Reason, jobwire.ReasonCancelled); cancelled {
+			state, j.Error = protocol.StateCancelled, "cancelled"+by
+		}
+	}
+	if state == protocol.StateRetrying {
+		return false, nil
+	}
+	j.State, j.Attempts, j.At, j.Holder, j.Progress = state, it.Attempts, f.Header().Timestamp(), "", ""
+	j.decided = f.Index()
+	if f.Opcode() == protocol.ControlTxn {
+		err = j.readEnding(f)
+	}
+	return true, err
 }
 
 // stateAfter returns the state of a job after a failure or its end, and StateAny for other verbs.

@@ -139,7 +139,7 @@ func TestStatusFollowsTransactionsMovesAndRestarts(t *testing.T) {
 		}
 		startWorkers(t, q, 1, func(ctx context.Context, d *client.Delivery) error {
 			if d.MessageID() == "verbose" {
-				return d.AckWithResult(ctx, strings.Repeat("x", protocol.MaxResult+1))
+				return d.AckWithResult(ctx, strings.Repeat("x", client.MaxResultBytes+1))
 			}
 			return d.AckAndSendAtomic(ctx, p, client.Message{Topic: "next"})
 		})

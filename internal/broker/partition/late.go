@@ -40,7 +40,7 @@ func (c *Consumer) settleAnyLease(it protocol.SettleItem, now int64) error {
 		// With a limit for each key, ending another worker's lease would start the key's next message beside it.
 		if holder == c.options.Consumer || !q.machine.LimitsKeys() {
 			it.Lease = lease
-			return q.machine.Settle(holder, &it, now, record)
+			return q.settleLeased(holder, &it, now)
 		}
 	case protocol.StateReady, protocol.StateRetrying:
 		if it.Verb == protocol.SettleAck && q.machine.AckUnleased(it.Base, now, record) {

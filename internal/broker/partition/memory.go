@@ -37,6 +37,7 @@ func (p *Partition) measureSmallState() {
 	queues, indexes := int64(0), st.tickets.Memory()+st.traces.offsets.Memory()+st.traces.tickets.Memory()
 	for _, q := range st.queues {
 		queues += QueueMemory + consumerMemory*int64(len(q.consumers)+q.workers.absent)
+		queues += progressMemory * int64(len(q.progress))
 		if q.meter.past != nil {
 			queues += meterMemory
 		}
@@ -45,6 +46,7 @@ func (p *Partition) measureSmallState() {
 	p.memory.Set(budget.Queues, queues)
 	p.memory.Set(budget.JobIndexes, indexes)
 	p.memory.Set(budget.Partitions, PartitionMemory)
+	p.transactions.batchBytes = st.batchMemory()
 	p.transactions.measure()
 }
 
@@ -56,6 +58,11 @@ func (p *Partition) releaseMemory() {
 	for _, scratch := range []*[]byte{&st.out, &st.body, &st.delays.records} {
 		if cap(*scratch) > keptScratch {
 			*scratch = nil
+		}
+	}
+	for _, q := range st.queues {
+		if q.batches.Empty() && q.machine.Floor() == q.machine.End() {
+			q.batches, q.cancelling = nil, nil
 		}
 	}
 	st.closeReader()

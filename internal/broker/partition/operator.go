@@ -62,6 +62,7 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 			done++
 		}
 	}
+	hasFlows := q.batches != nil
 	st.collect() // a crash must not keep a mark without its cancellation
 	marks := p.logCancelledIDs(log, cancelled)
 	index, ready, err := p.appendSettled(log, q)
@@ -79,6 +80,13 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 		p.rt.Counts.Purged.Add(done)
 	}
 	q.refresh(ready) // a retried message is ready, and the others have freed their keys
+	for i := 0; op == protocol.OpMessageCancel && hasFlows && i < len(m.Offsets); i++ {
+		if it := &report.Items[i]; it.State == protocol.StateSettled {
+			if it.Done, err = p.cancelFlow(ctx, log, m.Name, m.Offsets[i], jobwire.ReasonCancelled+by); err != nil {
+				return report, err
+			}
+		}
+	}
 	if index == 0 {
 		return report, nil
 	}

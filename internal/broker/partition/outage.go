@@ -26,5 +26,5 @@ func (c *Consumer) reclaim(it *protocol.SettleItem, now int64) error {
 		st.collect() // earlier decisions come first in the log
 		st.collectLeases()
 	}
-	return machine.Settle(c.options.Consumer, it, now, &st.record)
+	return c.queue.settleLeased(c.options.Consumer, it, now)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
@@ -38,8 +39,14 @@ type queueState struct {
 	isolation queue.Isolation // scratch, so that a request allocates nothing
 	claims    []claim         // at most one for each consumer
 	checked   expiryCheck
-	worked    logindex.Index // where the log has the failures and the end of each offset
-	changes   *jobChanges    // nil unless a client waits for jobs
+	worked    logindex.Index    // where the log has the failures and the end of each offset
+	changes   *jobChanges       // nil unless a client waits for jobs
+	progress  map[uint64]string // by offset, of leased jobs
+
+	// guarded by state.mu
+	batches     *batches.Table   // nil until a job has continued
+	cancelling  []*batches.Batch // cancelled ones that still have members
+	cancelAgain int64            // when to check those, ns since 1970
 
 	reported   queue.Memory // guarded by state.mu; what the budget was last told
 	overdrawn  bool         // likewise; the last answer of holdsTooMuch

@@ -183,7 +183,7 @@ func (q *queueState) leasable(consumer uint64) (ready [protocol.Lanes]uint64, me
 
 // next is when the scheduler has work for the queue, or math.MaxInt64. state.mu is held.
 func (q *queueState) next() int64 {
-	next := q.machine.Next()
+	next := min(q.machine.Next(), q.batchesDue())
 	if q.limiter.waiting {
 		next = min(next, q.limiter.wake)
 	}

@@ -20,8 +20,8 @@ const (
 	flowMemory = 96
 )
 
-// flow is one lane of one partition.
-type flow struct {
+// laneFlow is one lane of one partition.
+type laneFlow struct {
 	seam.Demand
 	partition uint32
 	served    float64 // virtual time: tokens for each key
@@ -33,7 +33,7 @@ type flow struct {
 //
 // Ownership: guarded by state.mu of partition 0. Bounds: protocol.Lanes flows for each partition.
 type demands struct {
-	flows []flow
+	flows []laneFlow
 	lanes [protocol.Lanes]struct {
 		served float64 // virtual time: tokens for each unit of laneWeight
 		clock  float64 // the highest virtual time at which one of its flows was served
@@ -98,20 +98,20 @@ func (l *limiter) grantByDemand(r seam.TokenRequest, strict bool, now int64) (g 
 }
 
 // flowOf records a demand. The result is valid until the next call.
-func (d *demands) flowOf(partition uint32, demand seam.Demand) *flow {
-	i := slices.IndexFunc(d.flows, func(f flow) bool { return f.partition == partition && f.Lane == demand.Lane })
+func (d *demands) flowOf(partition uint32, demand seam.Demand) *laneFlow {
+	i := slices.IndexFunc(d.flows, func(f laneFlow) bool { return f.partition == partition && f.Lane == demand.Lane })
 	if i < 0 {
 		i = len(d.flows)
-		d.flows = append(d.flows, flow{partition: partition})
+		d.flows = append(d.flows, laneFlow{partition: partition})
 	}
 	d.flows[i].Demand = demand
 	return &d.flows[i]
 }
 
-func (f *flow) inLine(now int64) bool { return f.Ready > 0 && now < f.until }
+func (f *laneFlow) inLine(now int64) bool { return f.Ready > 0 && now < f.until }
 
 // charge counts tokens that a flow has got, or with a negative number given back.
-func (d *demands) charge(f *flow, tokens int) {
+func (d *demands) charge(f *laneFlow, tokens int) {
 	f.served += float64(tokens) / float64(f.Keys)
 	f.Ready -= max(tokens, 0)
 	d.lanes[f.Lane].served += float64(tokens) / laneWeight(f.Lane)
@@ -119,12 +119,12 @@ func (d *demands) charge(f *flow, tokens int) {
 
 // limitCredit keeps a flow and its lane from saving up turns. They may be one round behind. While they are in line they
 // may also be owed a full bucket, which others can take during one wait.
-func (d *demands) limitCredit(f *flow, capacity float64, now int64) {
+func (d *demands) limitCredit(f *laneFlow, capacity float64, now int64) {
 	flowCredit, laneCredit := 1.0, 1.0
 	if f.inLine(now) {
 		flowCredit += capacity / float64(f.Keys)
 	}
-	if slices.ContainsFunc(d.flows, func(other flow) bool { return other.Lane == f.Lane && other.inLine(now) }) {
+	if slices.ContainsFunc(d.flows, func(other laneFlow) bool { return other.Lane == f.Lane && other.inLine(now) }) {
 		laneCredit += capacity / laneWeight(f.Lane)
 	}
 	lane := &d.lanes[f.Lane]
@@ -139,7 +139,7 @@ type precedence struct {
 	urgent  int // further jobs, of higher lanes in a queue with strict_lanes
 }
 
-func (d *demands) aheadOf(f *flow, strict bool, now int64) precedence {
+func (d *demands) aheadOf(f *laneFlow, strict bool, now int64) precedence {
 	var ofLane [protocol.Lanes]precedence
 	turn := f.served + 1/float64(f.Keys)
 	for i := range d.flows {

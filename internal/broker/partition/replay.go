@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -81,6 +82,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 			p.rt.backfills.Put(p)
 		}
 		q.machine.Prolong(st.resumed) // a rebuild gives no more time than the restart did
+		q.batches.Resume(p.transactions.outbox.Pending)
 		q.restartMeter()
 		q.limiter.empty(st.now)
 		q.reportMemory()
@@ -215,7 +217,18 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 		if err != nil {
 			return err
 		}
+		if err := p.replayFlow(f); err != nil {
+			return err
+		}
 		return p.replayInput(input)
+	case protocol.ControlTxnRelay:
+		st.announce(f)
+	case protocol.ControlBatchCancel:
+		var c flow.Cancellation
+		if err := c.Decode(f.Body()); err != nil {
+			return err
+		}
+		st.applyCancellation(&c)
 	case protocol.ControlTrim:
 		return st.trim.Decode(f.Body())
 	case protocol.ControlLeaderAck:
@@ -285,6 +298,7 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 		if fresh := st.queues[g]; fresh != nil {
 			q.machine, q.below, q.whole = fresh.machine, 0, 0
 			q.backfill = fresh.backfill
+			q.batches, q.cancelling = fresh.batches, nil
 			q.suspension.last.Stops = 0
 			q.setSpec(fresh.spec)
 			st.queues[g] = q

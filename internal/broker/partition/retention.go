@@ -277,6 +277,9 @@ func (p *Partition) oldestUnsettled(log *storage.Log, by protocol.HeldBy, match 
 			continue
 		}
 		f := max(q.machine.Floor(), log.Start())
+		if by == protocol.HeldByInterest {
+			f = max(q.neededFloor(), log.Start())
+		}
 		if slowest == nil || f < floor || f == floor && q.generation < slowest.generation {
 			slowest, floor = q, f
 		}

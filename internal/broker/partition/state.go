@@ -58,6 +58,7 @@ type state struct {
 	traces   traceIndex
 	mentions []mention // of the records in out
 	watched  bool      // some queue may have changes
+	hasFlows bool      // some queue may have batches
 
 	priorities          *queue.Priorities // of all queues
 	reportedPriorities  int64             // their bytes in the budget
@@ -321,9 +322,12 @@ func (st *state) frame(f protocol.Frame) {
 		st.meters.Laned(lane, end-base)
 		st.setPriority(base, end, lane)
 	}
-	if _, redriven := p.RedrivenTo(); redriven {
+	if addressee, redriven := p.RedrivenTo(); redriven {
 		for _, q := range st.queues {
 			q.noteRedriven(f, &p)
+		}
+		if q := st.queues[addressee]; q != nil {
+			q.noteStep(f)
 		}
 	}
 	st.saved.dirty = true

@@ -53,6 +53,7 @@ func (p *Partition) step(now int64) (more bool, err error) {
 		return false, nil // reported when the log could not be opened or was closed
 	}
 	ready, more, err := p.endLeases(log, now)
+	p.WakeTail(false) // for callbacks
 	for _, q := range ready {
 		q.refresh(true)
 	}
@@ -84,7 +85,7 @@ func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState,
 	for _, q := range st.queues {
 		if q == st.twins.letters && st.twins.stale() {
 			q.advanceAndExpire(log, now)
-		} else if q.next() > now {
+		} else if q.next() > now && !q.batches.AnyDue() {
 			continue
 		}
 		q.limiter.endWaits(now)
@@ -93,7 +94,8 @@ func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState,
 		if p.rt.suspension.JustResumed() { // extensions may be waiting in the sockets
 			q.machine.Prolong(now)
 		}
-		again := q.machine.Tick(now, tickItems, &st.record)
+		again := q.machine.TickWithLimits(now, tickItems, q.attemptLimits(), &st.record)
+		st.closeReader()
 		if len(st.record.Items) > 0 { // their holders were consumers until now
 			p.topic.SubscriptionUsed(q.generation)
 		}
@@ -101,10 +103,14 @@ func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState,
 		if err != nil {
 			return ready, false, err
 		}
-		if able {
+		moreBatches, err := p.advanceBatches(log, q)
+		if err != nil {
+			return ready, false, err
+		}
+		if able || q.batches != nil && q.machine.Ready() > 0 { // cancelled parts have freed their keys
 			ready = append(ready, q)
 		}
-		more = more || again
+		more = more || again || moreBatches
 	}
 	if st.built != built {
 		return nil, true, nil

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -93,11 +94,14 @@ func (p *Partition) thinningEnd(log *storage.Log, overdue storage.End) (index, s
 			stop = min(stop, max(committed, log.Start()))
 		}
 	}
+	st := p.lockState()
+	defer p.unlockState()
+	for _, q := range st.queues { // a callback will read its parts
+		stop = min(stop, max(q.batches.Oldest(), log.Start()))
+	}
 	if stop == overdue.Offset {
 		return overdue.Index + 1, stop, nil
 	}
-	p.lockState()
-	defer p.unlockState()
 	index, _, err = p.placeOf(log, stop)
 	return max(index, 1), stop, err
 }
@@ -111,15 +115,27 @@ func (k keptOffsets) overlaps(base, end uint64) bool {
 	return i < len(k) && k[i] < end
 }
 
-// hasHistoryIn reports whether f is a LEASE or SETTLE record about one of them, which its trace and its status read.
+// hasHistoryIn reports whether f is a record about one of them, which its trace and its status read.
 func (k keptOffsets) hasHistoryIn(f protocol.Frame) bool {
 	switch f.Opcode() {
 	case protocol.ControlLease:
 		var r protocol.LeaseRecord
 		return r.Decode(f.Body()) == nil && slices.ContainsFunc(r.Grants, func(g protocol.Grant) bool { return k.overlaps(g.Base, g.End()) })
-	case protocol.ControlSettle:
+	case protocol.ControlSettle, protocol.ControlTxn:
 		var r protocol.SettleRecord
-		return r.Decode(f.Body()) == nil && slices.ContainsFunc(r.Items, func(it protocol.Settled) bool { return k.overlaps(it.Base, it.End()) })
+		return readSettlement(f, &r) && slices.ContainsFunc(r.Items, func(it protocol.Settled) bool { return k.overlaps(it.Base, it.End()) })
+	case protocol.ControlResult:
+		offset, _ := flow.ResultIn(f)
+		return k.overlaps(offset, offset+1)
+	case protocol.ControlBatchCancel:
+		var c flow.Cancellation
+		return c.Decode(f.Body()) == nil && k.overlaps(c.Layout.Parent, c.Layout.Parent+1)
+	case protocol.ControlTxnRelay: // it leads to a successor among the next messages
+		return k.overlaps(f.Header().Offset(), f.Header().Offset()+1)
+	case protocol.ControlNone: // the mark of a step
+		prelude := f.Prelude()
+		_, addressed := prelude.RedrivenTo()
+		return addressed && k.overlaps(f.Span())
 	}
 	return false
 }

@@ -112,7 +112,7 @@ func (p *Partition) decide(m *txn.Request, refusal error) (index uint64, arrived
 // state.mu is held.
 func (p *Partition) appendTransaction(m *txn.Request) (serial uint64, q *queueState, err error) {
 	st, x := &p.state, &p.transactions
-	r := txn.Record{Source: p.topic.ID(), Session: m.Session, Sequence: m.Sequence, Shares: m.Shares}
+	r := txn.Record{Source: p.topic.ID(), Session: m.Session, Sequence: m.Sequence, Shares: m.Shares, Flow: m.Flow}
 	if r.Serial, err = x.admit(m, st.now); err != nil {
 		return 0, nil, err
 	}
@@ -129,8 +129,16 @@ func (p *Partition) appendTransaction(m *txn.Request) (serial uint64, q *queueSt
 	}
 	boundary.Reached("txn-appended")
 	x.outbox.Add(&r, st.now)
+	if p.storesAtOnce(&r) {
+		p.storeOwnShares()
+	}
 	for i := range r.Shares {
-		p.startLane(r.Shares[i].Target)
+		if to := r.Shares[i].Target; x.outbox.Has(to) {
+			p.startLane(to)
+		}
+	}
+	if r.Flow != nil {
+		x.batchBytes = st.batchMemory()
 	}
 	x.publish(p.gone.Load() != nil)
 	p.rt.Counts.Transactions.Add(1)
@@ -155,10 +163,18 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 				acks.Items[i].Reason = reason
 			}
 		}
+		if r.Flow != nil {
+			if err := p.beginFlow(q, r, &acks.Items[0]); err != nil {
+				return nil, err
+			}
+		}
 		r.Opcode, r.Input = protocol.ControlSettle, acks.AppendTo(nil)
 		index, err := p.appendDecision(r)
 		if err != nil {
 			return nil, err
+		}
+		if r.Flow != nil {
+			_ = p.applyFlow(r) // beginFlow has decoded the same bytes
 		}
 		st.mentionOutcomes(q, acks.Items)
 		st.indexMentions(index, index)
@@ -209,7 +225,7 @@ func (p *Partition) appendDecision(r *txn.Record) (index uint64, err error) {
 	if done.Bytes, done.Frames = txn.AppendDone(nil, x.unlogged); done.Frames == 0 {
 		entries = entries[1:]
 	}
-	end, err := p.write(entries, freeSpace, true)
+	end, err := p.write(entries, freeSpace, !p.storesAtOnce(r)) // the steps start the flush
 	if err != nil {
 		err = p.at(err)
 		p.appendFailed(err)

@@ -18,16 +18,17 @@ type transactions struct {
 	*scope
 
 	// guarded by state.mu
-	outbox    txnstate.Outbox
-	marks     txnstate.Marks
-	restored  bool
-	decided   uint64                   // index of the newest TXN record, or a later one
-	lanes     map[txn.Target]*stall    // the targets that have a goroutine; nil = its last attempt did not fail
-	arrivals  map[uint64]chan struct{} // by serial; closed when no share is pending
-	unlogged  []txn.Done               // for the next TXN_DONE record
-	charged   int64                    // its part of Runtime.relays.bytes
-	heldUntil int64                    // steady time until which transactions are refused
-	nextPrune int                      // number of marks at which those of deleted topics are removed
+	outbox     txnstate.Outbox
+	marks      txnstate.Marks
+	restored   bool
+	decided    uint64                   // index of the newest TXN record, or a later one
+	lanes      map[txn.Target]*stall    // the targets that have a goroutine; nil = its last attempt did not fail
+	arrivals   map[uint64]chan struct{} // by serial; closed when no share is pending
+	unlogged   []txn.Done               // for the next TXN_DONE record
+	charged    int64                    // its part of Runtime.relays.bytes
+	batchBytes int64                    // the memory of the open batches, when it was last measured
+	heldUntil  int64                    // steady time until which transactions are refused
+	nextPrune  int                      // number of marks at which those of deleted topics are removed
 
 	// written under state.mu
 	pending atomic.Int64          // transactions
@@ -158,7 +159,7 @@ func (x *transactions) publish(retired bool) {
 
 // measure reports the size of the outbox and the marks to the memory budget.
 func (x *transactions) measure() {
-	x.memory.Set(budget.Transactions, x.outbox.Bytes()+sessionMemory*int64(x.outbox.Sessions()+x.marks.Len()))
+	x.memory.Set(budget.Transactions, x.outbox.Bytes()+x.batchBytes+sessionMemory*int64(x.outbox.Sessions()+x.marks.Len()))
 }
 
 // stuck returns why a target has failed for stuckAfter, or nil. It takes no lock.

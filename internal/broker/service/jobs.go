@@ -50,7 +50,7 @@ var _ = serve(protocol.OpJobLookup, func(c *call, m *jobwire.Lookups) (Reply, er
 	for i := range found {
 		found[i].TopicID = topicID
 	}
-	return &jobwire.Findings{Jobs: found}, nil
+	return &jobwire.Findings{Jobs: found, Detailed: m.Search.Has(jobwire.WithDetails)}, nil
 })
 
 var _ = serve(protocol.OpJobWatch, func(c *call, m *jobwire.Watch) (Reply, error) {
@@ -63,4 +63,40 @@ var _ = serve(protocol.OpJobWatch, func(c *call, m *jobwire.Watch) (Reply, error
 		return nil, Interrupted(c.ctx, err)
 	}
 	return &changes, nil
+})
+
+var _ = serve(protocol.OpJobFind, func(c *call, m *jobwire.Find) (Reply, error) {
+	p, _, err := c.jobPartition(m.Queue)
+	if err != nil {
+		return nil, err
+	}
+	reply, err := partition.FindStep(c.ctx, p, m)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return &reply, nil
+})
+
+var _ = serve(protocol.OpJobParts, func(c *call, m *jobwire.Parts) (Reply, error) {
+	p, _, err := c.jobPartition(m.Queue)
+	if err != nil {
+		return nil, err
+	}
+	reply, err := partition.ListParts(c.ctx, p, m)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return &reply, nil
+})
+
+var _ = serve(protocol.OpJobResult, func(c *call, m *jobwire.ResultRead) (Reply, error) {
+	p, _, err := c.jobPartition(m.Queue)
+	if err != nil {
+		return nil, err
+	}
+	reply, err := partition.ReadResult(c.ctx, p, m)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return &reply, nil
 })

@@ -63,6 +63,9 @@ func (o *Outbox) Sessions() int { return len(o.sessions) }
 // Pending reports whether a transaction has a pending share.
 func (o *Outbox) Pending(serial uint64) bool { return o.open[serial] > 0 }
 
+// Has reports whether a target has a pending share.
+func (o *Outbox) Has(to txn.Target) bool { return len(o.lanes[to]) > 0 }
+
 // Serials returns the transactions with a pending share.
 func (o *Outbox) Serials() []uint64 { return slices.Collect(maps.Keys(o.open)) }
 

@@ -72,7 +72,10 @@ type Queue struct {
 type Job struct {
 	Queue
 	jobwire.Selector
-	Follow jobwire.Search // the moves that Status follows; a wait follows all
+	Follow  jobwire.Search // the moves that Status follows; a wait follows all
+	Changes bool           // Tracker.Follow also reports changes of the state, the position and the progress
+
+	chained bool // a step of a flow has led to it
 }
 
 func (j Job) check() error {
@@ -89,6 +92,9 @@ func (j Job) check() error {
 func (j Job) At(s Status) Job {
 	j.Partition, j.TopicID = s.Partition, s.TopicID
 	j.Offset, j.Ticket = s.Offset, s.Ticket
+	if s.Chained { // the ID is that of an earlier step
+		j.Topic, j.Name, j.ID, j.chained = s.Topic, s.Queue, "", true
+	}
 	return j
 }
 
@@ -101,14 +107,18 @@ func (j Job) next(a Answer) (next Job, moved bool) {
 	case a.Status.SupersededBy != 0 && j.Follow.Has(jobwire.Replacements):
 		next.Selector = jobwire.Selector{Offset: a.Status.SupersededBy}
 		return next, true
+	case a.Status.Next.Placed() && j.Follow.Has(jobwire.Steps):
+		return j.jobAt(a.Status.Next), true
 	}
+	mayContinue := a.Status.Continued && j.Follow.Has(jobwire.Steps)
 	mayBeRedriven := a.Status.State == protocol.StateDead && j.Follow.Has(jobwire.Redrives)
-	return next, mayBeRedriven && j.Partition == protocol.AllPartitions
+	return next, (mayBeRedriven || mayContinue || j.Follow.Has(jobwire.WithLabels)) && j.Partition == protocol.AllPartitions
 }
 
 // Status is what has become of a job.
 type Status struct {
-	Partition uint32
+	Topic, Queue string
+	Partition    uint32
 	jobwire.Finding
 }
 
@@ -123,12 +133,31 @@ type PublicStatus struct {
 	NextAttempt, LeaseUntil, EndedAt time.Time
 	ResultError                      string
 	SupersededBy                     uint64
+	Progress                         string
+	ResultBytes                      int
+	Continued                        bool
+	ContinuedBy                      protocol.Address
+	ContinuedTicket                  uint64
+	ContinuedIn                      string
+	Batch                            bool
+	Parts, PartsEnded                int
+	Chained                          bool
+	Topic, Queue                     string
 }
 
 // Public returns the status as applications see it.
 func (s Status) Public() PublicStatus {
 	p := PublicStatus{TopicID: s.TopicID, Partition: s.Partition, Offset: s.Offset, Ticket: s.Ticket, State: s.State,
 		Attempts: int(s.Attempts), Error: s.Error, Result: s.Result, Holder: s.Holder, ResultError: s.ResultError, SupersededBy: s.SupersededBy}
+	p.Progress, p.ResultBytes, p.Continued = s.Progress, int(s.ResultBytes), s.Continued
+	p.Batch, p.Parts, p.PartsEnded = s.Batch, int(s.Parts), int(s.PartsEnded)
+	if next := &s.Next; next.Placed() {
+		p.ContinuedBy = protocol.Address{Topic: next.Topic, Partition: next.Partition, Offset: next.Offset}
+		p.ContinuedTicket, p.ContinuedIn = next.Ticket, next.Name
+	}
+	if s.Chained {
+		p.Chained, p.Topic, p.Queue = true, s.Topic, s.Queue
+	}
 	switch at := time.Unix(0, int64(s.At)); {
 	case s.At == 0:
 	case jobwire.Ended(s.State):
@@ -146,7 +175,7 @@ type Answer struct {
 	Status Status
 	Err    error
 
-	lettersDown bool // the job was found dead, and Err is why its dead-letter topic cannot tell whether it was redriven
+	elsewhereDown bool // the job was found, and Err is an outage of its dead-letter topic or of the partition of its successor
 }
 
 // Final reports whether the answer ends a wait.
@@ -162,7 +191,7 @@ func (t *Tracker) Status(ctx context.Context, job Job) (Status, error) {
 func (t *Tracker) StatusWithRetry(ctx context.Context, job Job) (Status, error) {
 	for began := t.now(); ; {
 		a := t.answer(ctx, job)
-		if !a.lettersDown || t.now().Sub(began) >= t.timeout {
+		if !a.elsewhereDown || t.now().Sub(began) >= t.timeout {
 			return a.Status, a.Err
 		}
 		if err := sleep.For(ctx, longestPause); err != nil {
@@ -177,6 +206,7 @@ func (t *Tracker) answer(ctx context.Context, job Job) Answer {
 	}
 	for {
 		a := t.lookUp(ctx, job.Queue, []jobwire.Selector{job.Selector}, job.Follow)[0]
+		a.Status.Chained = a.Status.Chained || job.chained && a.Err == nil
 		var moved bool
 		if job, moved = job.next(a); !moved {
 			return a
@@ -204,6 +234,17 @@ func allFailed(n int, err error) []Answer { return slices.Repeat([]Answer{{Err: 
 
 // lookUp answers for at most jobwire.MaxLookups jobs. It follows no moves while their partition is not known.
 func (t *Tracker) lookUp(ctx context.Context, q Queue, jobs []jobwire.Selector, follow jobwire.Search) []Answer {
+	answers := t.inQueue(ctx, q, jobs, follow)
+	for i := range answers {
+		if a := &answers[i]; a.Err == nil {
+			a.Status.Topic, a.Status.Queue = q.Topic, q.Name
+			t.placeNext(ctx, a, follow)
+		}
+	}
+	return answers
+}
+
+func (t *Tracker) inQueue(ctx context.Context, q Queue, jobs []jobwire.Selector, follow jobwire.Search) []Answer {
 	if q.Partition != protocol.AllPartitions {
 		return t.inPartition(ctx, q, jobs, allIDs|follow)
 	}
@@ -222,7 +263,7 @@ func (t *Tracker) inPartition(ctx context.Context, q Queue, jobs []jobwire.Selec
 	if t.legacy() {
 		return t.oneByOne(ctx, q, jobs)
 	}
-	payload, err := t.ask(ctx, protocol.OpJobLookup, q.Topic, &jobwire.Lookups{Queue: q.Queue, Search: search, Jobs: jobs})
+	payload, err := t.ask(ctx, protocol.OpJobLookup, q.Topic, &jobwire.Lookups{Queue: q.Queue, Search: search | jobwire.WithDetails, Jobs: jobs})
 	if errors.Is(err, protocol.Unsupported) {
 		t.unsupported.Store(new(t.now()))
 		return t.oneByOne(ctx, q, jobs)
@@ -237,10 +278,10 @@ func (t *Tracker) inPartition(ctx context.Context, q Queue, jobs []jobwire.Selec
 	answers := allFailed(len(jobs), err)
 	for i := 0; err == nil && i < len(jobs); i++ {
 		if f := reply.Jobs[i]; f.Code == protocol.OK {
-			answers[i].Status = Status{q.Partition, f}
+			answers[i].Status = Status{Partition: q.Partition, Finding: f}
 		} else {
 			answers[i].Err = &protocol.Error{Code: f.Code, Detail: f.Error}
-			answers[i].lettersDown = f.Code == protocol.NoQuorum // any other outage fails the whole request
+			answers[i].elsewhereDown = f.Code == protocol.NoQuorum // any other outage fails the whole request
 		}
 	}
 	return answers

@@ -13,6 +13,7 @@ import (
 const (
 	shortestPause = 2 * time.Millisecond
 	longestPause  = 250 * time.Millisecond
+	changesPause  = 500 * time.Millisecond // between the lookups for Job.Changes
 )
 
 // Wait returns a job's status when it has ended. With an error it returns the last status that it saw, which it tries
@@ -49,7 +50,7 @@ func (t *Tracker) Wait(ctx context.Context, job Job) (Status, error) {
 }
 
 // Follow reports a job's first status and its final answer, which may be the same. Once it has found the job, it waits
-// through outages. For a job that was superseded or redriven, it waits for the newer one.
+// through outages. For a job that was superseded, redriven or continued, it waits for the newer one.
 // report must not block or use the Tracker, and is not called after stop has returned.
 func (t *Tracker) Follow(job Job, report func(Answer)) (stop func()) {
 	if err := job.check(); err != nil {
@@ -104,6 +105,7 @@ type group struct {
 
 	lookingUp bool // lookUpDue is running
 	watching  bool // watch is running
+	hasBatch  bool // one of its waits was for the parts of a batch
 }
 
 // add registers w before its lookup, so that it misses no later change.
@@ -214,7 +216,8 @@ func (g *group) takeDue() (batch []*wait, jobs []jobwire.Selector) {
 
 // apply acts on the answer of a lookup.
 func (g *group) apply(w *wait, a Answer) {
-	found := w.last.State != protocol.StateAny
+	found, before := w.last.State != protocol.StateAny, w.last
+	a.Status.Chained = a.Status.Chained || w.job.chained && a.Err == nil
 	if next, moved := w.job.next(a); moved {
 		w.remove()
 		w.job = next
@@ -225,13 +228,13 @@ func (g *group) apply(w *wait, a Answer) {
 		w.last = a.Status
 	}
 	switch {
-	case a.lettersDown, a.Err != nil && found && g.mayPass(a.Err):
+	case a.elsewhereDown, a.Err != nil && (found || w.job.chained) && g.mayPass(a.Err):
 		g.markDueAfter(w, longestPause)
 		return
 	case a.Final():
 		w.end(a.Err)
 		return
-	case !found:
+	case !found, w.job.Changes && !sameProgress(&before, &a.Status):
 		w.report(a)
 	}
 	if named := w.job.At(a.Status); named != w.job {
@@ -241,11 +244,22 @@ func (g *group) apply(w *wait, a Answer) {
 		return
 	}
 	w.current = !w.due
-	if a.Status.ExpiryMillis > 0 {
-		g.markDueAfter(w, time.Duration(a.Status.ExpiryMillis)*time.Millisecond)
+	g.hasBatch = g.hasBatch || a.Status.State == protocol.StateWaiting
+	again := time.Duration(a.Status.ExpiryMillis) * time.Millisecond
+	if w.job.Changes && (again == 0 || again > changesPause) {
+		again = changesPause
+	}
+	if again > 0 {
+		g.markDueAfter(w, again)
 	}
 	if !g.watching {
 		g.watching = true
 		go g.watch()
 	}
+}
+
+// sameProgress reports whether two statuses of a wait show the same to somebody who watches it.
+func sameProgress(a, b *Status) bool {
+	samePlace := a.Topic == b.Topic && a.Partition == b.Partition && a.Offset == b.Offset
+	return samePlace && a.State == b.State && a.Attempts == b.Attempts && a.Progress == b.Progress
 }

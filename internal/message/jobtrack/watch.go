@@ -59,8 +59,12 @@ func (g *group) nextChanges(cursor uint64) (changes jobwire.Changes, err error) 
 // pause delays the request after the one that began at a time, by a quarter of the age of the newest wait. It releases
 // mu meanwhile.
 func (g *group) pause(began time.Time) {
+	share := time.Duration(4)
+	if g.hasBatch { // its own parts keep the queue busy until it ends
+		share = 32
+	}
 	for len(g.waits) > 0 {
-		left := min(max(began.Sub(g.newest)/4, shortestPause), longestPause) - g.now().Sub(began)
+		left := min(max(began.Sub(g.newest)/share, shortestPause), longestPause) - g.now().Sub(began)
 		if left <= 0 {
 			return
 		}

@@ -51,8 +51,11 @@ const (
 	Redrives                        // go from a dead job to its copy in the same partition
 	Replacements                    // go from a job to the one that superseded it
 	TimedIDs                        // last of all, look for a TimedID around its time
+	Steps                           // go from a job to its last successor or its callback, within the partition
+	WithDetails                     // answer with Details; older releases do not
+	WithLabels                      // for a single job: read its type and its parent
 
-	AllMoves = Redrives | Replacements
+	AllMoves = Redrives | Replacements | Steps
 )
 
 // Has reports whether s has any of the flags.
@@ -95,21 +98,38 @@ type Finding struct {
 	ResultError  string // why its ack has no result
 	ExpiryMillis uint32 // when to ask again, because nothing else may notice its expiry; 0 = never
 	SupersededBy uint64 // the offset of the job that replaced it; 0 = none
+	Details
+}
+
+// findingMin is the length in bytes of a Finding with empty strings, without Details.
+const findingMin = 57
+
+func (j *Finding) appendTo(dst []byte) []byte {
+	dst = j.Status.AppendTo(binary.BigEndian.AppendUint16(dst, uint16(j.Code)))
+	dst = binary.BigEndian.AppendUint32(protocol.AppendStr(dst, j.ResultError), j.ExpiryMillis)
+	return binary.BigEndian.AppendUint64(dst, j.SupersededBy)
+}
+
+func readFinding(f *protocol.Fields) Finding {
+	return Finding{Code: protocol.Code(f.U16()), Status: readStatus(f), ResultError: f.Str(), ExpiryMillis: f.U32(), SupersededBy: f.U64()}
 }
 
 // Findings is the response to Lookups, in the same order.
 //
-//	count u32 | ( code u16 | status | resultError str | expiry u32 | supersededBy u64 )…
-type Findings struct{ Jobs []Finding }
+//	count u32 | ( code u16 | status | resultError str | expiry u32 | supersededBy u64 )… | optional ( details )…
+type Findings struct {
+	Jobs     []Finding
+	Detailed bool
+}
 
 // AppendTo appends the message to dst.
 func (m *Findings) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Jobs)))
 	for i := range m.Jobs {
-		j := &m.Jobs[i]
-		dst = j.Status.AppendTo(binary.BigEndian.AppendUint16(dst, uint16(j.Code)))
-		dst = binary.BigEndian.AppendUint32(protocol.AppendStr(dst, j.ResultError), j.ExpiryMillis)
-		dst = binary.BigEndian.AppendUint64(dst, j.SupersededBy)
+		dst = m.Jobs[i].appendTo(dst)
+	}
+	for i := 0; m.Detailed && i < len(m.Jobs); i++ {
+		dst = m.Jobs[i].Details.appendTo(dst)
 	}
 	return dst
 }
@@ -118,8 +138,12 @@ func (m *Findings) AppendTo(dst []byte) []byte {
 func (m *Findings) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
 	m.Jobs = nil
-	for range f.Count(MaxLookups, 57) {
-		m.Jobs = append(m.Jobs, Finding{protocol.Code(f.U16()), readStatus(&f), f.Str(), f.U32(), f.U64()})
+	for range f.Count(MaxLookups, findingMin) {
+		m.Jobs = append(m.Jobs, readFinding(&f))
+	}
+	m.Detailed = f.More()
+	for i := 0; m.Detailed && i < len(m.Jobs); i++ {
+		m.Jobs[i].Details = readDetails(&f)
 	}
 	return f.Done("JOB_LOOKUP reply")
 }

@@ -13,6 +13,8 @@ const frameBytes = 256 << 10
 
 // Builder packs messages into shares. The zero value is ready.
 type Builder struct {
+	Flow bool // the limit is MaxFlowBytes
+
 	shares []Share
 	open   []protocol.Batch // of each share
 	places map[Target]int
@@ -25,7 +27,7 @@ type Builder struct {
 func (b *Builder) Add(to Target, prelude protocol.Prelude, key, value []byte, headers protocol.Headers) error {
 	size := protocol.RecordSize(key, value, headers)
 	b.size += size
-	if err := CheckSize(b.size); err != nil {
+	if err := checkSizeOf(b.Flow, b.size); err != nil {
 		return err
 	}
 	i, ok := b.places[to]

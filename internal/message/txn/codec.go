@@ -36,3 +36,40 @@ func CutFrame(b []byte) (first protocol.Frame, rest []byte) {
 	n := protocol.HeaderOf(b).FrameSize()
 	return protocol.Frame(b[:n]), b[n:]
 }
+
+// flowTag starts the optional trailer of a Request and a Record, which package flow defines.
+//
+//	'F' | size u32 | ending
+const flowTag = 'F'
+
+func appendFlow(dst, flow []byte) []byte {
+	if flow == nil {
+		return dst
+	}
+	return appendBytes(append(dst, flowTag), flow)
+}
+
+// readFlow returns the trailer, or nil if there is none.
+func readFlow(r *protocol.Fields) []byte {
+	if ahead := *r; !r.More() || ahead.U8() != flowTag {
+		return nil
+	}
+	r.U8()
+	return readBytes(r)
+}
+
+// CheckFlowSize refuses a Request of more than MaxFlowBytes.
+func CheckFlowSize(size int) error {
+	if size > MaxFlowBytes {
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "bytes of the successors or parts of one job", Actual: uint64(size), Limit: MaxFlowBytes,
+			Setting: "flow_bytes", Hint: "pass references to large arguments, or let each part return a batch of its own"}
+	}
+	return nil
+}
+
+func checkSizeOf(flow bool, size int) error {
+	if flow {
+		return CheckFlowSize(size)
+	}
+	return CheckSize(size)
+}

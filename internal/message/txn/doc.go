@@ -17,6 +17,8 @@ import "time"
 const (
 	// MaxBytes bounds an encoded Request.
 	MaxBytes = 4 << 20
+	// MaxFlowBytes bounds one that has a Flow.
+	MaxFlowBytes = 12 << 20
 	// MaxShares bounds the target partitions of a transaction.
 	MaxShares = 1024
 	// MaxAcks bounds the ranges of messages that a transaction acks.

@@ -10,7 +10,7 @@ import (
 // Record is the body of a TXN record.
 //
 //	source u64 | serial u64 | session u64 | sequence u64 | opcode u16 | size u32 | input |
-//	count u32 | count × ( target | size u32 | frames )
+//	count u32 | count × ( target | size u32 | frames ) | optional trailer
 //	target = topic str | id u64 | partition u32
 type Record struct {
 	Source            uint64 // id of the topic that decided it
@@ -21,6 +21,7 @@ type Record struct {
 	Input  []byte                 // the body of such a record
 
 	Shares []Share
+	Flow   []byte // see Request
 }
 
 const MinTarget = 14 // bytes of a target without its name
@@ -37,7 +38,7 @@ func ReadTarget(r *protocol.Fields) Target {
 
 // Frame returns the TXN record. It may be larger than other control records.
 func (m *Record) Frame() protocol.Frame {
-	size := protocol.MinFrame + 42 + len(m.Input)
+	size := protocol.MinFrame + 47 + len(m.Input) + len(m.Flow)
 	for i := range m.Shares {
 		size += MinTarget + 4 + len(m.Shares[i].Target.Topic) + len(m.Shares[i].Frames)
 	}
@@ -47,7 +48,7 @@ func (m *Record) Frame() protocol.Frame {
 	for i := range m.Shares {
 		b = appendBytes(AppendTarget(b, m.Shares[i].Target), m.Shares[i].Frames)
 	}
-	return sealLarge(b)
+	return sealLarge(appendFlow(b, m.Flow))
 }
 
 // beginLarge starts, in an empty buffer, a control record whose body may exceed protocol.MaxControlBody. The caller
@@ -71,6 +72,7 @@ func (m *Record) Decode(src []byte) error {
 	for range r.Count(math.MaxInt32, MinTarget+4) {
 		m.Shares = append(m.Shares, Share{ReadTarget(&r), readBytes(&r)})
 	}
+	m.Flow = readFlow(&r)
 	known := m.Opcode == protocol.ControlNone || m.Opcode == protocol.ControlSettle || m.Opcode == protocol.ControlOffset
 	if !known || len(m.Input) > protocol.MaxControlBody {
 		return badRequest("TXN record: its input is of an unknown kind or too large")

@@ -53,7 +53,7 @@ func (m *Part) Decode(src []byte) error {
 //
 //	session u64 | sequence u64 | topicID u64 | partition u32 | name str |
 //	consumer u64 | count u32 | count × ( lease u64 | base u64 | records u32 ) | epoch u32 | from u64 | to u64 |
-//	count u32 | count × ( topic str | partition u32 | size u32 | frames )
+//	count u32 | count × ( topic str | partition u32 | size u32 | frames ) | optional trailer
 type Request struct {
 	// A session sends one transaction at a time, with rising sequences, and repeats it under the same sequence.
 	// Session 0 is for a request that is never repeated.
@@ -64,6 +64,7 @@ type Request struct {
 
 	Input  Input
 	Shares []Share
+	Flow   []byte // the flow.Ending of the one job that Input acks; nil = an ordinary transaction
 }
 
 // Input is what a transaction settles in its source: messages of a queue, or a range that a group has read.
@@ -100,7 +101,10 @@ func (m *Request) Encode() ([]byte, error) {
 	for i := range m.Shares {
 		size += 10 + len(m.Shares[i].Target.Topic) + len(m.Shares[i].Frames)
 	}
-	if err := m.Input.checkLimits(len(m.Shares), size); err != nil {
+	if m.Flow != nil {
+		size += 5 + len(m.Flow)
+	}
+	if err := m.Input.checkLimits(len(m.Shares), size, m.Flow != nil); err != nil {
 		return nil, err
 	}
 	dst := AppendU32(AppendU64(make([]byte, 0, size), m.Session, m.Sequence, m.TopicID), m.Partition)
@@ -113,7 +117,7 @@ func (m *Request) Encode() ([]byte, error) {
 		s := &m.Shares[i]
 		dst = appendBytes(AppendU32(protocol.AppendStr(dst, s.Target.Topic), s.Target.Partition), s.Frames)
 	}
-	return dst, nil
+	return appendFlow(dst, m.Flow), nil
 }
 
 // CheckSize refuses a Request of more than MaxBytes.
@@ -141,17 +145,17 @@ func Precheck(in *Input, n, size int, target func(i int) (to Target, named bool)
 		}
 	}
 	maps.DeleteFunc(topics, func(_ string, named bool) bool { return named })
-	return in.checkLimits(len(topics)+len(partitions), size)
+	return in.checkLimits(len(topics)+len(partitions), size, false)
 }
 
-func (in *Input) checkLimits(targets, size int) error {
+func (in *Input) checkLimits(targets, size int, flow bool) error {
 	switch {
 	case targets > MaxShares:
 		return tooLarge("target partitions of a transaction", targets, MaxShares, "transaction_targets")
 	case len(in.Acks) > MaxAcks:
 		return tooLarge("ranges of messages that a transaction acks", len(in.Acks), MaxAcks, "transaction_acks")
 	}
-	return CheckSize(size)
+	return checkSizeOf(flow, size)
 }
 
 // Decode reads and validates a request for the source topic, except for the content of its frames. It returns the
@@ -171,7 +175,8 @@ func (m *Request) Decode(source string, src []byte) (records uint64, err error) 
 			m.Shares = append(m.Shares, Share{Target{Topic: r.Str(), Partition: r.U32()}, readBytes(&r)})
 		}
 	}
-	if err := m.Input.checkLimits(len(m.Shares), len(src)); err != nil {
+	m.Flow = readFlow(&r)
+	if err := m.Input.checkLimits(len(m.Shares), len(src), m.Flow != nil); err != nil {
 		return 0, err
 	}
 	if err := r.Done("transaction"); err != nil {
@@ -179,6 +184,9 @@ func (m *Request) Decode(source string, src []byte) (records uint64, err error) 
 	}
 	if err := in.check(); err != nil {
 		return 0, err
+	}
+	if m.Flow != nil && (len(in.Acks) != 1 || in.Acks[0].Records != 1) {
+		return 0, badRequest("a large result, successors or a batch end exactly one job")
 	}
 	if in.Name == "" && (len(m.Shares) == 0 || m.Shares[0].Target != Target{Topic: source, Partition: m.Partition}) {
 		return 0, badRequest("the source of a transaction without input must be its first target")

@@ -53,6 +53,7 @@ func Native() []Kind {
 		{Name: "cleanup", Percent: 35, New: newCleanup},
 		{Name: "current", Percent: 30, New: newCurrent},
 		{Name: "backfill", Percent: 20, New: newBackfill},
+		{Name: "flows", Percent: 25, New: newFlows},
 	}
 }
 

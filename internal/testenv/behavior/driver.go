@@ -39,6 +39,9 @@ type Interface struct {
 	// Worker.Timeout, Message.Timeout, Step.Until and FailWithCause.
 	Handlers bool
 
+	// Flows is set if the driver knows Step.Then, Step.Batch, Step.Progress, Job.Parts and Message.MaxAttempts.
+	Flows bool
+
 	// Lacks says why the interface cannot express a feature. Cases that need it are skipped with that reason.
 	Lacks map[Feature]string
 }
@@ -105,6 +108,7 @@ const (
 	Statuses   Feature = "statuses"                // Interface.Status and Worker.Results
 	JobControl Feature = "job control"             // what 0.4.0 lacks: Lookup.Cancel, and the settings from fair to retain
 	Following  Feature = "following a job"         // what 0.5.0 lacks: Lookup.Follow, IDs with a time, and the types of jobs
+	Flows      Feature = "flows"                   // Interface.Flows, which 0.5.0 lacks
 	Outages    Feature = "outlasting outages"      // the worker repeats its requests, and reclaims its jobs
 )
 
@@ -116,6 +120,8 @@ type Message struct {
 	Delay, TTL time.Duration
 	ID         string
 	Timeout    time.Duration // overrides Worker.Timeout
+
+	MaxAttempts uint16 // 0 = the queue's
 }
 
 // HeaderName is the name of Message.Header.
@@ -162,6 +168,16 @@ type Worker struct {
 type Job struct {
 	Record
 	Attempt int
+	Parts   []Part // of a callback
+}
+
+// Part is how a part of a batch has ended.
+type Part struct{ State, Result string }
+
+// Batch is the values of the parts and the callback that a job returns.
+type Batch struct {
+	Parts    []string
+	Callback string
 }
 
 // Step is what a job does. It does not notice a lost lease, and settles anyway.
@@ -171,8 +187,12 @@ type Step struct {
 	Finish  <-chan struct{} // with Outages: closing it ends the job before Takes is over
 	Result  Result
 	Until   <-chan struct{} // if set, the job ignores its cancellation, and hangs until this is closed
-	Returns string          // with Ack, in Python and TypeScript: the result
+	Returns string          // with Ack: the result
 	RetryIn time.Duration   // with Fail; 0 = the queue's backoff
+
+	Progress string   // reported before Takes begins
+	Then     []string // with Ack: the values of its successors
+	Batch    *Batch   // with Ack
 }
 
 // Result is how a job ends.
@@ -210,4 +230,5 @@ type Status struct {
 	Attempts      int
 	Error, Result string
 	NextAttempt   time.Time `json:"next_attempt"`
+	Progress      string
 }

@@ -21,7 +21,7 @@ func TestBehaviorInGo(t *testing.T) {
 			})
 		}}
 	}
-	Run(t, Interface{Driver: goDriver{}, Status: statusInGo, Handlers: true, Routes: []Route{
+	Run(t, Interface{Driver: goDriver{}, Status: statusInGo, Handlers: true, Flows: true, Routes: []Route{
 		producing("Async", func(_ context.Context, _ *client.Client, p *client.Producer, m client.Message) error {
 			return p.Async(m, nil)
 		}),
@@ -64,7 +64,7 @@ func recordOf(r *client.Record) Record {
 }
 
 func (goDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt, err error) {
-	message := client.Message{Topic: Topic, Value: []byte(m.Value), Lane: m.Lane, Delay: m.Delay, TTL: m.TTL, ID: m.ID}
+	message := client.Message{Topic: Topic, Value: []byte(m.Value), Lane: m.Lane, Delay: m.Delay, TTL: m.TTL, ID: m.ID}.WithMaxAttempts(m.MaxAttempts)
 	if m.Key != "" {
 		message.Key = []byte(m.Key)
 	}
@@ -96,7 +96,14 @@ func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 			return err
 		}
 		err = q.Work(ctx, w.Slots, func(job context.Context, d *client.Delivery) error {
-			step := w.Start(Job{Record: recordOf(&d.Record), Attempt: d.Attempt})
+			parts, err := partsInGo(job, d)
+			if err != nil {
+				return err
+			}
+			step := w.Start(Job{Record: recordOf(&d.Record), Attempt: d.Attempt, Parts: parts})
+			if step.Progress != "" {
+				d.Progress(step.Progress)
+			}
 			if step.Lease > 0 {
 				if err := d.Extend(job, step.Lease); err != nil {
 					return err
@@ -120,8 +127,13 @@ func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 				case <-ctx.Done():
 				}
 			}
-			if w.Results && step.Result == Ack {
-				return d.AckWithResult(job, ResultText)
+			switch {
+			case step.Then != nil:
+				return d.Then(job, messagesOf(step.Then...)...)
+			case step.Batch != nil:
+				return d.Batch(job, messagesOf(step.Batch.Parts...), messagesOf(step.Batch.Callback)[0])
+			case (w.Results || step.Returns != "") && step.Result == Ack:
+				return d.AckWithResult(job, cmp.Or(step.Returns, ResultText))
 			}
 			failure := errors.New(Reason)
 			if step.Result == FailWithCause {
@@ -137,6 +149,26 @@ func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 		}
 		return err
 	})
+}
+
+func messagesOf(values ...string) (list []client.Message) {
+	for _, v := range values {
+		list = append(list, client.Message{Value: []byte(v)})
+	}
+	return list
+}
+
+func partsInGo(ctx context.Context, d *client.Delivery) (parts []Part, err error) {
+	if _, isCallback := d.Headers.Get(client.HeaderParts); !isCallback {
+		return nil, nil
+	}
+	for part, err := range d.Parts(ctx) {
+		if err != nil {
+			return nil, err
+		}
+		parts = append(parts, Part{part.State.String(), part.Result})
+	}
+	return parts, nil
 }
 
 func (goDriver) Follow(ctx context.Context, e Endpoint, deliver func(Record)) error {
@@ -233,5 +265,5 @@ func statusInGo(ctx context.Context, e Endpoint, l Lookup) (Status, error) {
 		}
 		return err
 	})
-	return Status{s.State.String(), s.Ended(), s.Attempts, s.Error, s.Result, s.NextAttempt}, err
+	return Status{s.State.String(), s.Ended(), s.Attempts, s.Error, s.Result, s.NextAttempt, s.Progress}, err
 }

@@ -2,6 +2,7 @@ package behavior
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -47,7 +48,7 @@ func TestBehaviorOverHTTP(t *testing.T) {
 			Route{Name: r.name + "-text", Accepts: utf8.ValidString, Send: send(r.text, func(v string) string { return v })},
 			Route{Name: r.name + "-base64", Send: send(r.base64, func(v string) string { return base64.StdEncoding.EncodeToString([]byte(v)) })})
 	}
-	Run(t, Interface{Driver: httpDriver{}, Status: statusOverHTTP, Routes: routes,
+	Run(t, Interface{Driver: httpDriver{}, Status: statusOverHTTP, Routes: routes, Flows: true,
 		Lacks: map[Feature]string{Outages: "that is up to the program; the Python and TypeScript clients do it"},
 		Serve: func(n *node.Node, l net.Listener) { api.Serve(n, l) }})
 }
@@ -149,6 +150,9 @@ func (httpDriver) Publish(ctx context.Context, e Endpoint, m Message) (r Receipt
 	if m.Header != "" {
 		query.Set("header", HeaderName+":"+m.Header)
 	}
+	if m.MaxAttempts > 0 {
+		query.Set("max_attempts", fmt.Sprint(m.MaxAttempts))
+	}
 	for name, d := range map[string]time.Duration{"delay": m.Delay, "ttl": m.TTL} {
 		if d > 0 {
 			query.Set(name, d.String())
@@ -163,6 +167,29 @@ type leased struct {
 	Line
 	Receipt string
 	Attempt int
+	Headers json.RawMessage
+}
+
+// parts reads the parts of a callback.
+func (m leased) parts(ctx context.Context, e Endpoint, queue string) (parts []Part, err error) {
+	for after, more := "", strings.Contains(string(m.Headers), "x-parts"); more && err == nil; more = after != "" {
+		var page struct {
+			Parts []Part
+			Next  string
+		}
+		path := fmt.Sprintf("%s/queues/%s/job/parts?partition=%d&offset=%d&limit=3&after=%s", topicPath, queue, m.Partition, m.Offset, cmp.Or(after, "0"))
+		err = request{method: "GET", path: path}.call(ctx, e, &page)
+		parts, after = append(parts, page.Parts...), page.Next
+	}
+	return parts, err
+}
+
+func stepsOf(values ...string) []fields {
+	list := []fields{}
+	for _, v := range values {
+		list = append(list, fields{"value": v})
+	}
+	return list
 }
 
 // Work receives on the first node and settles on the last.
@@ -192,7 +219,9 @@ func (httpDriver) Work(ctx context.Context, e Endpoint, w Worker) (failed error)
 		}
 		for _, m := range got.Messages {
 			running++
-			step := w.Start(Job{Record: m.Record(), Attempt: m.Attempt})
+			parts, err := m.parts(drain, e, w.Queue)
+			failed = errors.Join(failed, err)
+			step := w.Start(Job{Record: m.Record(), Attempt: m.Attempt, Parts: parts})
 			jobs.Go(func() {
 				finished <- runJob(drain, settler, w, m.Receipt, step, time.Duration(got.Visibility*float64(time.Second)))
 			})
@@ -225,12 +254,17 @@ func runJob(drain context.Context, e Endpoint, w Worker, receipt string, step St
 	if step.Lease > 0 {
 		err = settle("extend", fields{"visibility": step.Lease.String()})
 	}
+	if step.Progress != "" {
+		err = errors.Join(err, settle("extend", fields{"progress": step.Progress}))
+	}
 	var extend <-chan time.Time
 	if !w.NoExtend {
 		extend = time.Tick(visibility / 2)
 	}
-	for done := time.After(step.Takes); err == nil; {
+	for done, finish := time.After(step.Takes), step.Finish; err == nil; {
 		select {
+		case <-finish:
+			done, finish = time.After(0), nil
 		case <-extend:
 			err = settle("extend", fields{"visibility": visibility.String()})
 		case <-drain.Done():
@@ -240,8 +274,13 @@ func runJob(drain context.Context, e Endpoint, w Worker, receipt string, step St
 				return settle("snooze", fields{"delay": w.Snooze.String(), "reason": Reason})
 			}
 			body := fields{}
-			if w.Results && step.Result == Ack {
-				body["result"] = ResultText
+			switch {
+			case step.Then != nil:
+				body["then"] = stepsOf(step.Then...)
+			case step.Batch != nil:
+				body["batch"] = fields{"parts": stepsOf(step.Batch.Parts...), "callback": stepsOf(step.Batch.Callback)[0]}
+			case (w.Results || step.Returns != "") && step.Result == Ack:
+				body["result"] = cmp.Or(step.Returns, ResultText)
 			}
 			if step.Result == Fail || step.Result == Dead {
 				body["reason"] = Reason

@@ -167,6 +167,6 @@ func (s *scene) status(l Lookup, state string, attempts int) Status {
 	s.ok(err)
 	require.Equal(s, state, got.State)
 	require.Equal(s, attempts, got.Attempts)
-	require.Equal(s, !slices.Contains([]string{"delayed", "ready", "leased", "retrying"}, state), got.Ended)
+	require.Equal(s, !slices.Contains([]string{"delayed", "ready", "leased", "retrying", "waiting"}, state), got.Ended)
 	return got
 }

@@ -18,6 +18,9 @@ type testCase struct {
 
 func (in Interface) cases() []testCase {
 	cases := slices.Concat(queueCases, priorityCases, publishCases, streamCases, jobCases, controlCases, handleCases, outageCases)
+	if in.Flows {
+		cases = append(cases, flowCases...)
+	}
 	if in.Handlers {
 		cases = append(cases, handlerCases...)
 	}

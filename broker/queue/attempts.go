@@ -1,0 +1,39 @@
+package queue
+
+import "github.com/millrace-mq/millrace/protocol"
+
+// AttemptLimits returns a message's own limit on attempts, which replaces Config.MaxAttempts, or 0 if it has none. It is
+// called only for messages that fail. nil = no message has one.
+type AttemptLimits func(offset uint64) uint16
+
+// limitOf returns the limit on attempts of the message at base, and the end of the messages before end that share it.
+func (q *Queue) limitOf(own AttemptLimits, base, end uint64) (limit uint16, stop uint64) {
+	if own == nil {
+		return q.c.MaxAttempts, end
+	}
+	limit, stop = own(base), base+1
+	for stop < end && own(stop) == limit {
+		stop++
+	}
+	if limit == 0 {
+		limit = q.c.MaxAttempts
+	}
+	return limit, stop
+}
+
+// nack fails the messages of all, which are leased, and appends an item for each range that has one limit on attempts.
+func (q *Queue) nack(all protocol.Settled, it *protocol.SettleItem, own AttemptLimits, now int64, rec *protocol.SettleRecord) {
+	delay := int64(it.Millis) * 1e6
+	if it.Millis == protocol.BackoffMillis {
+		delay = q.c.backoff(all.Attempts, it.Base)
+	}
+	for base := all.Base; base < all.End(); {
+		limit, end := q.limitOf(own, base, all.End())
+		s := all
+		s.Base, s.Records = base, uint32(end-base)
+		q.markFailed(&s, protocol.SettledRetry, it.Reason, limit, now, delay)
+		q.apply(&s)
+		appendItem(rec, &s)
+		base = end
+	}
+}

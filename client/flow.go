@@ -1,0 +1,256 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"slices"
+	"strconv"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/internal/base/wakeup"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobtrack"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// The limits of flows.
+const (
+	MaxResultBytes = flow.MaxResult // of Delivery.AckWithResult
+	MaxParts       = flow.MaxSteps  // of Delivery.Batch, and successors of Delivery.Then
+)
+
+// The headers of flows.
+const (
+	HeaderMaxAttempts = flow.HeaderMaxAttempts // see Message.WithMaxAttempts
+	HeaderParts       = flow.HeaderParts       // marks a callback, and has the number of its parts in decimal
+	HeaderFlowParent  = flow.HeaderParent      // the address of the job that returned a successor, a part or a callback
+)
+
+// WithMaxAttempts returns the message with its own limit on attempts, which replaces that of every queue. 0 changes
+// nothing. Brokers up to version 0.5.0 ignore it.
+func (m Message) WithMaxAttempts(n uint16) Message {
+	if n > 0 {
+		m.SetHeader(HeaderMaxAttempts, strconv.AppendUint(nil, uint64(n), 10))
+	}
+	return m
+}
+
+// Then acks the job and stores its successors, exactly once and only with this ack. They start together. Queue.Wait and
+// Queue.Cancel follow the last one, so the handle of the first job covers a whole chain:
+//
+//	return d.Then(ctx, client.Message{Value: packed})
+//
+// A message without a Topic goes to the job's queue, and to no other queue of the topic. In another topic, the handle
+// follows the queue with the same name; see ThenIn. A message cannot have an ID or a Partition. The user needs the right
+// to write to the topics.
+//
+// Errors: those of Delivery.AckAndSendAtomic; protocol.BadRequest with the reason for a combination that cannot work;
+// TooLarge; Unsupported until every node is newer than 0.5.0. Nothing is stored then, and the job can be settled again.
+func (d *Delivery) Then(ctx context.Context, next ...Message) error {
+	return d.ThenIn(ctx, "", next...)
+}
+
+// ThenIn is Then for a last successor in another topic, where the handle follows the named queue.
+func (d *Delivery) ThenIn(ctx context.Context, queue string, next ...Message) error {
+	return d.endWith(ctx, ending{kind: flow.KindThen, queue: queue}, next)
+}
+
+// Batch acks the job and stores up to MaxParts parts, as Then does. When the last part has ended in any way, the broker
+// adds the callback to the queue, which reads their outcomes with Parts. The job's handle follows the callback.
+//
+// The parts and the callback run in the job's queue and partition. They cannot be delayed, and the callback cannot have
+// a TTL. If a part continues with Then or Batch, the callback waits for the end of that too.
+//
+// Errors: those of Then.
+func (d *Delivery) Batch(ctx context.Context, parts []Message, callback Message) error {
+	return d.endWith(ctx, ending{kind: flow.KindBatch}, append(slices.Clip(parts), callback))
+}
+
+// Parts yields the parts of the batch whose callback this is, in their order. It ends after an error.
+//
+// Errors: those of Queue.Parts.
+func (d *Delivery) Parts(ctx context.Context) iter.Seq2[JobStatus, error] {
+	return d.from.Parts(ctx, JobAt(d.Partition, d.Offset))
+}
+
+// Progress sets the text that the job's status shows until this attempt ends, cut to 256 bytes. It does not wait, and
+// may be called often: the latest text is sent about once a second. Brokers up to version 0.5.0 ignore it.
+func (d *Delivery) Progress(text string) { d.leased.Report(text) }
+
+// ending is how a transaction ends a job of a flow. Its messages are the successors, or the parts and then the callback.
+type ending struct {
+	kind   flow.Kind
+	queue  string // of the last successor
+	result string
+}
+
+func (d *Delivery) endWith(ctx context.Context, e ending, steps []Message) error {
+	p, err := d.from.c.flowProducer()
+	if err != nil {
+		d.leased.Failed()
+		return err
+	}
+	steps = slices.Clone(steps)
+	for i := range steps {
+		if steps[i].Topic == "" {
+			steps[i].Topic = d.Topic
+		}
+	}
+	return queue.Transact(ctx, []*queue.Delivery{&d.leased}, func(in txn.Input, valid func() error) error {
+		return p.transact(ctx, transaction{topic: d.Topic, partition: d.Partition, input: in, valid: valid, messages: steps, ending: &e})
+	})
+}
+
+// flowProducer returns the producer that sends the endings of jobs. Close ends it like any other.
+func (c *Client) flowProducer() (*Producer, error) {
+	c.flows.once.Do(func() { c.flows.producer, c.flows.err = c.NewProducer() })
+	return c.flows.producer, c.flows.err
+}
+
+// encodeEnding is encode for a transaction with an ending.
+func (p *Producer) encodeEnding(ctx context.Context, t *transaction, r txn.Request) ([]byte, error) {
+	steps := make([]flow.Step, len(t.messages))
+	for i := range t.messages {
+		m := &t.messages[i]
+		if m.Partition.n != 0 {
+			return nil, flow.Refusal("a step of a flow cannot name its partition")
+		}
+		headers, err := appendHeaders(nil, m.Headers)
+		if err != nil {
+			return nil, err
+		}
+		steps[i] = flow.Step{Topic: m.Topic, Prelude: t.routed[i].prelude, Key: m.Key, Value: m.Value, Headers: headers}
+	}
+	plan := flow.Plan{Kind: t.ending.kind, Result: t.ending.result, Steps: steps}
+	if last := len(steps) - 1; plan.Kind == flow.KindBatch {
+		plan.Steps, plan.Callback = steps[:last], steps[last]
+	} else if last >= 0 {
+		steps[last].Queue = t.ending.queue
+	}
+	turn := p.transactor.turn.Add(1)
+	return plan.Encode(r, t.topic, func(topic string, key []byte) (uint32, error) {
+		shape, err := p.metadataOf(ctx, topic)
+		switch {
+		case err != nil:
+			return 0, err
+		case key != nil:
+			return p.cfg.partitionOf(shape.keyHash, key, shape.partitions), nil
+		}
+		return shape.led.InTurn(turn, shape.partitions), nil
+	})
+}
+
+// Parts yields the parts of a batch in their order, with their results. The job is the batch's callback, or else the job
+// that returned it. For a part that has continued, the status is that of the current job of its chain. The iterator ends
+// after an error.
+//
+// Errors: those of Status; protocol.BadRequest for a job without a batch.
+func (q *Queue) Parts(ctx context.Context, job Job) iter.Seq2[JobStatus, error] {
+	return func(yield func(JobStatus, error) bool) {
+		tracked, err := q.tracked(job)
+		if err == nil {
+			tracked, err = q.c.jobs.Locate(ctx, tracked)
+		}
+		for done, total := 0, 1; err == nil && done < total; {
+			var page []jobtrack.Status
+			page, total, err = q.c.jobs.Parts(ctx, tracked, false, done, jobwire.MaxParts)
+			for i := 0; err == nil && i < len(page); i++ {
+				part := page[i] // a copy, so that the page does not keep its result
+				if !job.omitResult {
+					err = q.c.jobs.LoadResult(ctx, &part)
+				}
+				if err == nil && !yield(JobStatus(part.Public()), nil) {
+					return
+				}
+			}
+			done += len(page)
+		}
+		if err != nil {
+			yield(JobStatus{}, err)
+		}
+	}
+}
+
+// Watch is Wait that also yields the status whenever the job's state, position or progress has changed. It asks twice
+// a second, and skips the statuses that a slow loop has not taken. The last status has ended, or comes with an error.
+func (q *Queue) Watch(ctx context.Context, job Job) iter.Seq2[JobStatus, error] {
+	return func(yield func(JobStatus, error) bool) {
+		tracked, err := q.tracked(job)
+		if err != nil {
+			yield(JobStatus{}, err)
+			return
+		}
+		tracked.Changes = true
+		var newest atomic.Pointer[jobtrack.Answer]
+		changed := make(chan struct{}, 1)
+		defer q.c.jobs.Follow(tracked, func(a jobtrack.Answer) {
+			newest.Store(&a)
+			wakeup.Send(changed)
+		})()
+		for last := (jobtrack.Answer{}); ; {
+			select {
+			case <-changed:
+				last = *newest.Load()
+			case <-ctx.Done():
+				last.Err = ctx.Err()
+			}
+			if last.Err == nil && !job.omitResult {
+				last.Err = q.c.jobs.AwaitResult(ctx, &last.Status)
+			}
+			if !yield(JobStatus(last.Status.Public()), last.Err) || last.Final() {
+				return
+			}
+		}
+	}
+}
+
+// Flow is a job and those that follow it.
+type Flow struct {
+	Steps []FlowStep
+	More  bool // it goes on after the last step
+}
+
+// FlowStep is one job of a Flow.
+type FlowStep struct {
+	Topic, Queue string
+	Status       JobStatus  // without a large result
+	Type         string     // see HeaderJobType
+	Parent       string     // see HeaderFlowParent; empty for the first job of a flow
+	Batch        *FlowBatch // that the job returned, or nil. Its callback is the next step
+}
+
+// FlowBatch is the state of a batch.
+type FlowBatch struct {
+	States    map[protocol.MessageState]int // the number of parts in each state
+	Parts     []JobStatus                   // the first ones, without large results
+	Cancelled bool
+}
+
+// Flow returns up to steps jobs of a chain, from the given one on, and up to parts parts of each batch. The copy of a
+// redriven job, and a job that replaced another, are further steps.
+//
+// Errors: those of Status.
+func (q *Queue) Flow(ctx context.Context, job Job, steps, parts int) (Flow, error) {
+	tracked, err := q.tracked(job)
+	if err := cmp.Or(err, positive("steps", steps)); err != nil {
+		return Flow{}, err
+	}
+	found, more, err := q.c.jobs.Flow(ctx, tracked, steps, max(parts, 0))
+	f := Flow{More: more}
+	for _, step := range found {
+		s := step.Status
+		out := FlowStep{Topic: s.Topic, Queue: s.Queue, Status: JobStatus(s.Public()), Type: s.Type, Parent: s.Parent}
+		if s.Batch {
+			out.Batch = &FlowBatch{States: step.States, Cancelled: s.Cancelled}
+			for _, part := range step.Parts {
+				out.Batch.Parts = append(out.Batch.Parts, JobStatus(part.Public()))
+			}
+		}
+		f.Steps = append(f.Steps, out)
+	}
+	return f, err
+}

@@ -1,0 +1,248 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"strconv"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/api/lease"
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/reclaim"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// stepOptions are the fields of a step that recordjson does not read.
+type stepOptions struct {
+	Topic       string    `json:"topic,omitzero" doc:"Default: that of the job. Only a successor can have another."`
+	Queue       string    `json:"queue,omitzero" doc:"In another topic: the queue in which the job's handle follows it. Default: the name of the job's queue."`
+	Delay       *duration `json:"delay,omitzero" doc:"Hold a successor for this long."`
+	At          *moment   `json:"at,omitzero" doc:"Hold a successor until this time."`
+	TTL         duration  `json:"ttl,omitzero" doc:"The queue delivers a successor or a part for this long after it is due."`
+	MaxAttempts *uint16   `json:"max_attempts,omitzero" doc:"Replaces the queue's max_attempts for this job."`
+}
+
+// flowMessage names the fields of a step besides key, value and headers.
+type flowMessage struct {
+	stepOptions
+	Priority string `json:"priority,omitzero" enum:"critical,high,normal,low,background"`
+}
+
+var stepDecoder = newObjectDecoder[stepOptions]("key", "key_base64", "value", "value_base64", "headers", "priority", "id", "partition")
+
+// rawStep is a successor, a part or a callback that is not decoded yet.
+type rawStep json.RawMessage
+
+func (rawStep) schema(g *generator) *schema { return g.inputSchema(reflect.TypeFor[flowMessage]()) }
+
+// UnmarshalJSON keeps the text, which shares the memory of the request's body.
+func (s *rawStep) UnmarshalJSON(raw []byte) error {
+	*s = raw
+	return nil
+}
+
+// rawSteps is an array of steps. It is not nil if the request has the array.
+type rawSteps []json.RawMessage
+
+func (rawSteps) schema(g *generator) *schema {
+	return &schema{Type: "array", Items: rawStep{}.schema(g)}
+}
+
+// UnmarshalJSON splits the array.
+func (list *rawSteps) UnmarshalJSON(raw []byte) error {
+	*list = rawSteps{}
+	return (*atomicMessages)(list).UnmarshalJSON(raw)
+}
+
+// jobBatch is the field batch of an ack.
+type jobBatch struct {
+	Parts    rawSteps `json:"parts,omitzero" doc:"At most 10,000 jobs for this queue."`
+	Callback rawStep  `json:"callback" doc:"The job that starts when the last part has ended in any way."`
+}
+
+var batchDecoder = newObjectDecoder[jobBatch]()
+
+// UnmarshalJSON refuses unknown fields.
+func (b *jobBatch) UnmarshalJSON(raw []byte) error {
+	if _, err := batchDecoder.decode(raw, b); err != nil {
+		return errors.New(problemOf(err).Detail)
+	}
+	if b.Callback == nil {
+		return errors.New(`has no "callback"`)
+	}
+	return nil
+}
+
+// withMaxAttempts adds the header for the field max_attempts, unless n is nil.
+func withMaxAttempts(headers protocol.Headers, n *uint16) (protocol.Headers, error) {
+	if n == nil {
+		return headers, nil
+	}
+	if _, twice := headers.Get(flow.HeaderMaxAttempts); twice {
+		return nil, badRequest(`give either "max_attempts" or the header %s`, flow.HeaderMaxAttempts)
+	}
+	if *n == 0 {
+		return nil, badRequest(`"max_attempts": is 0, must be 1 to 65535`)
+	}
+	return headers.Append(flow.HeaderMaxAttempts, strconv.AppendUint(nil, uint64(*n), 10))
+}
+
+func parseStep(raw []byte, now time.Time) (s flow.Step, err error) {
+	var o stepOptions
+	object, err := stepDecoder.decode(raw, &o)
+	if err != nil {
+		return s, err
+	}
+	if object.Get("id") != nil || object.Get("partition") != nil {
+		return s, badRequest(`a step takes no "id" or "partition": it is stored exactly once, in the partition of its job or its key`)
+	}
+	content, err := object.Message()
+	if err != nil {
+		return s, badRequest("%.500v", err)
+	}
+	place, err := (&publishInput{Delay: o.Delay, At: o.At, TTL: o.TTL}).placement(now)
+	if err != nil {
+		return s, err
+	}
+	s = flow.Step{Topic: o.Topic, Queue: o.Queue, Prelude: place.prelude, Key: content.Key, Value: content.Value}
+	if lane := content.Lane.Number(); lane != protocol.LaneNormal {
+		s.Prelude.Flags, s.Prelude.Lane = s.Prelude.Flags|protocol.FlagLane, lane
+	}
+	for _, h := range content.Headers {
+		if s.Headers, err = s.Headers.Append(h.Name, h.Value); err != nil {
+			return s, err
+		}
+	}
+	s.Headers, err = withMaxAttempts(s.Headers, o.MaxAttempts)
+	return s, err
+}
+
+// needsTransaction reports whether an ack has more than a SETTLE request can hold.
+func (s *settlement) needsTransaction() bool {
+	return s.Then != nil || s.Batch != nil || len(s.Result) > protocol.MaxResult && len(s.Result) <= flow.MaxResult
+}
+
+// plan decodes the steps of an ack that needs a transaction.
+func (s *settlement) plan(x *exchange) (p flow.Plan, err error) {
+	p, raw, name := flow.Plan{Kind: flow.KindResult, Result: s.Result}, s.Then, "successor"
+	size := len(s.Result)
+	if s.Then != nil {
+		p.Kind = flow.KindThen
+	} else if s.Batch != nil {
+		p.Kind, raw, name, size = flow.KindBatch, s.Batch.Parts, "part", len(s.Batch.Callback)
+	}
+	if err := flow.CheckSteps(uint64(len(raw))); err != nil {
+		return p, err
+	}
+	for _, text := range raw {
+		size += len(text) + lineOverhead
+	}
+	if err := x.share.Reserve(2 * size); err != nil {
+		return p, err
+	}
+	now := x.now()
+	p.Steps = make([]flow.Step, len(raw))
+	for i, text := range raw {
+		if p.Steps[i], err = parseStep(text, now); err != nil {
+			return p, inStep(fmt.Sprintf("%s %d", name, i+1), err)
+		}
+	}
+	if s.Batch != nil {
+		if p.Callback, err = parseStep(s.Batch.Callback, now); err != nil {
+			return p, inStep("the callback", err)
+		}
+	}
+	return p, nil
+}
+
+func inStep(step string, err error) error {
+	p := *problemOf(err)
+	p.Detail = step + ": " + p.Detail
+	return &p
+}
+
+// jobEnding is an ack that needs a transaction.
+type jobEnding struct {
+	queue   lease.Queue
+	receipt lease.Receipt
+	plan    flow.Plan
+}
+
+// send acks the job. It repeats a transaction whose outcome is unknown, which is safe because that names its lease.
+// If the repeat fails, the outcome stays unknown: the first try may be what ended the lease.
+func (e *jobEnding) send(ctx context.Context, s *session) error {
+	if reclaim.Is(e.receipt.Lease, e.receipt.Offset) { // a transaction cannot take a job back itself
+		extend := protocol.SettleItem{Verb: protocol.SettleExtend}
+		if err := lease.Settle(ctx, s, e.queue, []lease.Receipt{e.receipt}, extend)[0]; err != nil {
+			return err
+		}
+	}
+	var unknown error
+	fresh := false
+	err := native.Repeat(ctx, func() error {
+		err := e.transact(ctx, s, fresh)
+		outdated := errors.Is(err, protocol.UnknownTopic) || errors.Is(err, protocol.UnknownPartition)
+		switch {
+		case errors.Is(err, protocol.UnknownOutcome):
+			unknown = err
+		case outdated && !fresh:
+			fresh = true
+		default:
+			return err
+		}
+		return native.ErrLinkClosed
+	})
+	if err != nil {
+		return cmp.Or(unknown, err)
+	}
+	return nil
+}
+
+func (e *jobEnding) transact(ctx context.Context, s *session, fresh bool) error {
+	ack := protocol.SettleItem{Lease: e.receipt.Lease, Base: e.receipt.Offset, Records: 1}
+	r := txn.Request{Partition: e.receipt.Partition, Input: txn.Input{Name: e.queue.Name, Consumer: e.receipt.Consumer, Acks: []protocol.SettleItem{ack}}}
+	topics := map[string]native.TopicFacts{}
+	keyless := map[string]uint32{}
+	request, err := e.plan.Encode(r, e.queue.Topic, func(topic string, key []byte) (partition uint32, err error) {
+		facts, known := topics[topic]
+		if !known {
+			if fresh {
+				facts, err = s.Inspect(ctx, topic, true)
+			} else {
+				facts, err = s.Publishable(ctx, topic)
+			}
+			if err != nil {
+				return 0, err
+			}
+			topics[topic], keyless[topic] = facts, facts.NextPartition()
+		}
+		if key == nil {
+			return keyless[topic], nil
+		}
+		return facts.KeyHash.Partition(key, facts.Partitions), nil
+	})
+	if err != nil {
+		return err
+	}
+	return s.Transact(ctx, e.queue.Topic, request)
+}
+
+// sendOrOmitResult is send that acks the job without a large result which the broker cannot store, as /settle does with
+// any result that is too long.
+func (e *jobEnding) sendOrOmitResult(ctx context.Context, s *session) error {
+	err := e.send(ctx, s)
+	refused := errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.BadRequest)
+	if e.plan.Kind != flow.KindResult || !refused {
+		return err
+	}
+	why := fmt.Sprintf("the result has %d bytes: %s", len(e.plan.Result), problemOf(err).Detail)
+	ack := protocol.SettleItem{Verb: protocol.SettleAck, Reason: jobwire.NoResultReason(why)}
+	return lease.Settle(ctx, s, e.queue, []lease.Receipt{e.receipt}, ack)[0]
+}

@@ -1,0 +1,126 @@
+package httpapi
+
+import (
+	"strconv"
+
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobtrack"
+)
+
+// partsPageBytes is the size of the results after which a page of parts ends.
+const partsPageBytes = 4 << 20
+
+type partsInput struct {
+	jobQuery
+	After      string `query:"after" doc:"The value of next in the previous page."`
+	Limit      uint32 `query:"limit" default:"1000" range:"1-10000"`
+	Returned   bool   `query:"returned" doc:"For a callback that has returned another batch: list that one."`
+	OmitResult bool   `query:"omit_result" doc:"Leave out results of more than 1,000 bytes."`
+}
+
+type partList struct {
+	Total int         `json:"total"`
+	Parts []jobStatus `json:"parts" doc:"In the order of the batch. A part that has continued is shown as the current job of its chain."`
+	paged
+}
+
+func listParts(x *exchange, s *session, in *partsInput) (out partList, err error) {
+	ctx, tracker := x.r.Context(), s.Jobs()
+	skip, err := strconv.ParseUint(in.After, 10, 16)
+	if in.After != "" && (err != nil || skip > flow.MaxSteps) {
+		return out, badRequest(`"after": %.40q is not from an earlier page`, in.After)
+	}
+	job, err := in.job(x)
+	if err == nil {
+		job, err = tracker.Locate(ctx, job)
+	}
+	if err != nil {
+		return out, err
+	}
+	out.Parts = []jobStatus{}
+	next, size := int(skip), 0
+	for full := false; !full; {
+		var page []jobtrack.Status
+		if page, out.Total, err = tracker.Parts(ctx, job, in.Returned, next, int(in.Limit)-len(out.Parts)); err != nil {
+			return out, err
+		}
+		for i := 0; i < len(page) && size < partsPageBytes; i++ {
+			if !in.OmitResult {
+				if err := x.loadResult(s, &page[i]); err != nil {
+					return out, err
+				}
+			}
+			out.Parts = append(out.Parts, trackedStatus(page[i]))
+			next, size = next+1, size+len(page[i].Result)
+		}
+		full = next >= out.Total || len(out.Parts) == int(in.Limit) || size >= partsPageBytes
+	}
+	if next < out.Total {
+		out.Next = strconv.Itoa(next)
+	}
+	return out, nil
+}
+
+// loadResult reads a large result, and counts it against the memory for requests.
+func (x *exchange) loadResult(s *session, status *jobtrack.Status) error {
+	if status.ResultIndex == 0 {
+		return nil
+	}
+	if err := x.share.Reserve(2 * int(status.ResultBytes)); err != nil {
+		return err
+	}
+	return s.Jobs().LoadResult(x.r.Context(), status)
+}
+
+type flowInput struct {
+	jobQuery
+	Limit uint32 `query:"limit" default:"100" range:"1-1000" doc:"Steps."`
+	Parts uint32 `query:"parts" default:"100" range:"0-1000" doc:"Parts to list of each batch. All are counted."`
+}
+
+type jobFlow struct {
+	Steps []flowStep `json:"steps" doc:"The job, and those that continue, repeat or replace it, in order."`
+	More  bool       `json:"more,omitzero" doc:"The flow goes on. Ask again for the last step."`
+}
+
+type flowStep struct {
+	Status jobStatus  `json:"status" doc:"Without a result of more than 1,000 bytes."`
+	Type   string     `json:"type,omitzero" doc:"Its header x-job-type."`
+	Parent string     `json:"parent,omitzero" doc:"The address of the job that returned it."`
+	Batch  *flowBatch `json:"batch,omitzero" doc:"The batch that it returned. The next step is the callback, once that is stored."`
+}
+
+type flowBatch struct {
+	Total     uint32         `json:"total"`
+	States    map[string]int `json:"states" doc:"The number of parts in each state."`
+	Parts     []jobStatus    `json:"parts" doc:"The first ones."`
+	Cancelled bool           `json:"cancelled,omitzero"`
+}
+
+func getFlow(x *exchange, s *session, in *flowInput) (out jobFlow, err error) {
+	job, err := in.job(x)
+	if err != nil {
+		return out, err
+	}
+	steps, more, err := s.Jobs().Flow(x.r.Context(), job, int(in.Limit), int(in.Parts))
+	out.More = more
+	for _, step := range steps {
+		shown := flowStep{Status: trackedStatus(step.Status), Type: step.Status.Type, Parent: step.Status.Parent}
+		if step.Status.Batch {
+			shown.Batch = flowBatchOf(&step)
+		}
+		out.Steps = append(out.Steps, shown)
+	}
+	return out, err
+}
+
+func flowBatchOf(step *jobtrack.Step) *flowBatch {
+	b := &flowBatch{Total: step.Status.Parts, States: map[string]int{}, Parts: []jobStatus{}, Cancelled: step.Status.Cancelled}
+	for state, n := range step.States {
+		b.States[state.String()] = n
+	}
+	for _, part := range step.Parts {
+		b.Parts = append(b.Parts, trackedStatus(part))
+	}
+	return b
+}

@@ -1,0 +1,389 @@
+// Package batches is the state machine of the open batches of one queue in one partition. It has no clock, lock or I/O.
+//
+// It counts no outcomes. A batch knows the offsets of its members, and the queue knows which of them are unsettled, so
+// a part that runs twice, or ends in an unusual way, needs no rule of its own. The members are the parts, and the jobs
+// in which parts continue. A batch watches only its last unsettled member, and is due for a check when that ends.
+package batches
+
+import (
+	"bytes"
+	"iter"
+	"maps"
+	"math"
+	"slices"
+	"sort"
+
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// What the structures count against the memory budget, in bytes.
+	batchMemory  = 320
+	memberMemory = 48
+	linkMemory   = 40
+
+	// keptLinks is how many of the latest links of chains are remembered at least.
+	keptLinks = 1024
+)
+
+// Stage is how far a batch has got. The numbers are stored.
+type Stage uint8
+
+// The stages. A batch that is no longer Running stays until its members have ended.
+const (
+	Running   Stage = 0
+	Called    Stage = 1 // its callback is in the log, and is its only member
+	Cancelled Stage = 2
+)
+
+// Batch is one open batch. Only its Table changes it.
+type Batch struct {
+	flow.Layout
+	Stage    Stage
+	Callback protocol.Frame // while it is Running
+	Reason   string         // why it is Cancelled
+
+	owner   *Batch            // the batch of which its parent is a member; may be nil
+	inner   map[uint64]*Batch // those that its members returned, until their callbacks are in the log
+	members flow.Ranges       // those that may be unsettled
+	missing uint64            // members that are not in the log yet
+	entries int               // in Table.index
+	due     bool
+	removed bool
+}
+
+// Members returns the jobs that may be unsettled. The caller must not modify them.
+func (b *Batch) Members() flow.Ranges { return b.members }
+
+// Inner yields the open batches that members of b have returned.
+func (b *Batch) Inner() iter.Seq[*Batch] { return maps.Values(b.inner) }
+
+// Jobs is what a Table needs to know of its queue. Offsets that the queue has not reached count as unsettled.
+type Jobs interface {
+	Unsettled(base, end uint64) (count, last uint64)
+}
+
+// Unfinished counts the parts for which the batch waits. A part that has continued with several jobs counts once for each.
+func (b *Batch) Unfinished(jobs Jobs) uint64 {
+	n := b.missing + uint64(len(b.inner))
+	for _, r := range b.members {
+		count, _ := jobs.Unsettled(r.Base, r.End)
+		n += count
+	}
+	return n
+}
+
+// Share is the messages that a transaction stores in the queue's own partition.
+type Share struct {
+	Source   txn.Source
+	Serial   uint64
+	Messages uint64
+}
+
+// arrival is a Share of which Messages are not in the log yet.
+type arrival struct {
+	Share
+	job   uint64 // that the transaction acked
+	batch *Batch // that gets the messages as members; may be nil
+}
+
+// entry says that some offsets are, or were, members of a batch.
+type entry struct {
+	flow.Range
+	batch *Batch
+}
+
+// Table is the open batches of a queue. The zero value is empty, and a nil *Table answers questions as an empty one.
+//
+// Ownership: not safe for concurrent use. The owner reports each record after appending it, and again on replay.
+type Table struct {
+	open     map[uint64]*Batch   // by parent
+	arrivals map[uint64]*arrival // by serial
+	index    []entry             // ascending
+	stale    int                 // entries of removed batches
+	due      []*Batch
+	bytes    int64 // of callbacks
+
+	announced txnstate.Announcement // the last one
+	links     [2]map[uint64]uint64  // from a job to its successor: the newer, and the older ones; not in snapshots
+}
+
+// Memory estimates the bytes of the table.
+func (t *Table) Memory() int64 {
+	if t == nil {
+		return 0
+	}
+	links := int64(len(t.links[0]) + len(t.links[1]))
+	return t.bytes + batchMemory*int64(len(t.open)) + memberMemory*int64(len(t.index)) + linkMemory*links
+}
+
+// Empty reports whether a snapshot would hold nothing.
+func (t *Table) Empty() bool { return t == nil || len(t.open)+len(t.arrivals) == 0 }
+
+// Of returns the open batch that a job has returned, or nil.
+func (t *Table) Of(parent uint64) *Batch {
+	if t == nil {
+		return nil
+	}
+	return t.open[parent]
+}
+
+// Oldest returns the lowest offset that an open batch needs, or math.MaxUint64.
+func (t *Table) Oldest() uint64 {
+	oldest := uint64(math.MaxUint64)
+	if t != nil {
+		for parent := range t.open {
+			oldest = min(oldest, parent)
+		}
+	}
+	return oldest
+}
+
+// overlapping returns the entries that have some of [base, end).
+func (t *Table) overlapping(base, end uint64) []entry {
+	first := sort.Search(len(t.index), func(i int) bool { return t.index[i].End > base })
+	last := first
+	for last < len(t.index) && t.index[last].Base < end {
+		last++
+	}
+	return t.index[first:last]
+}
+
+// Owner returns the batch that waits for an unsettled job, or nil.
+func (t *Table) Owner(job uint64) *Batch {
+	if t == nil {
+		return nil
+	}
+	for _, e := range t.overlapping(job, job+1) {
+		if !e.batch.removed && e.batch.Stage != Called {
+			return e.batch
+		}
+	}
+	return nil
+}
+
+// Continue reports that a job has ended with successors.
+func (t *Table) Continue(job uint64, s Share) { t.expect(job, s, t.Owner(job)) }
+
+// Start reports that a job has ended with a batch. It copies the callback.
+func (t *Table) Start(job uint64, parts Share, callback protocol.Frame) {
+	b := &Batch{Layout: flow.Layout{Parent: job}, Callback: bytes.Clone(callback)}
+	t.insert(b, t.Owner(job))
+	t.expect(job, parts, b)
+}
+
+func (t *Table) insert(b, owner *Batch) {
+	if t.open == nil {
+		t.open = make(map[uint64]*Batch)
+	}
+	t.open[b.Parent] = b
+	t.bytes += int64(len(b.Callback))
+	t.MarkDue(b)
+	if owner == nil {
+		return
+	}
+	if owner.inner == nil {
+		owner.inner = make(map[uint64]*Batch)
+	}
+	b.owner, owner.inner[b.Parent] = owner, b
+}
+
+func (t *Table) expect(job uint64, s Share, b *Batch) {
+	if s.Messages == 0 {
+		return
+	}
+	if t.arrivals == nil {
+		t.arrivals = make(map[uint64]*arrival)
+	}
+	t.arrivals[s.Serial] = &arrival{s, job, b}
+	if b != nil {
+		b.missing += s.Messages
+	}
+}
+
+// Announce reports a TXN_RELAY record.
+func (t *Table) Announce(a txnstate.Announcement) { t.announced = a }
+
+// Stored reports a frame that is addressed to the queue.
+func (t *Table) Stored(f protocol.Frame) {
+	a := t.arrivals[t.announced.Serial]
+	if a == nil || a.Source != t.announced.Source || !t.announced.Covers(f) {
+		return
+	}
+	var r flow.Range
+	r.Base, r.End = f.Span()
+	isParts := a.batch != nil && a.batch.Parent == a.job
+	if isParts {
+		a.batch.Parts = a.batch.Parts.Add(r)
+	}
+	if a.batch != nil {
+		t.addMembers(a.batch, r)
+	}
+	t.arrived(a, min(r.End-r.Base, a.Messages))
+	if a.Messages == 0 && !isParts {
+		t.link(a.job, r.End-1)
+	}
+}
+
+// arrived stops waiting for n messages of an arrival.
+func (t *Table) arrived(a *arrival, n uint64) {
+	a.Messages -= n
+	if a.batch != nil {
+		a.batch.missing -= n
+	}
+	if a.Messages == 0 {
+		delete(t.arrivals, a.Serial)
+	}
+}
+
+func (t *Table) addMembers(b *Batch, r flow.Range) {
+	b.members = b.members.Add(r)
+	b.entries++
+	t.index = append(t.index, entry{r, b})
+}
+
+func (t *Table) link(job, successor uint64) {
+	if t.links[0] == nil || len(t.links[0]) == keptLinks {
+		t.links = [2]map[uint64]uint64{{}, t.links[0]}
+	}
+	t.links[0][job] = successor
+}
+
+// Latest follows the recent links from a job. A client cannot catch up with a fast chain in order to cancel it.
+func (t *Table) Latest(job uint64) uint64 {
+	for t != nil {
+		next, linked := t.links[0][job]
+		if !linked {
+			next, linked = t.links[1][job]
+		}
+		if !linked {
+			break
+		}
+		job = next
+	}
+	return job
+}
+
+// Call reports a callback at an offset, and whether its batch was running.
+func (t *Table) Call(l flow.Layout, offset uint64) bool {
+	b := t.open[l.Parent]
+	if b == nil || b.Stage != Running || !slices.Equal(b.Parts, l.Parts) {
+		return false
+	}
+	t.stop(b, Called)
+	callback := flow.Range{Base: offset, End: offset + 1}
+	if b.owner != nil {
+		t.addMembers(b.owner, callback)
+	}
+	t.leaveOwner(b)
+	b.members, b.inner = nil, nil
+	t.addMembers(b, callback)
+	t.link(b.Parent, offset)
+	return true
+}
+
+// Cancel reports a BATCH_CANCEL record.
+func (t *Table) Cancel(parent uint64, reason string) {
+	if b := t.Of(parent); b != nil && b.Stage == Running {
+		t.stop(b, Cancelled)
+		b.Reason = reason
+		t.MarkDue(b)
+	}
+}
+
+func (t *Table) stop(b *Batch, next Stage) {
+	t.bytes -= int64(len(b.Callback))
+	b.Stage, b.Callback = next, nil
+}
+
+func (t *Table) leaveOwner(b *Batch) {
+	if b.owner != nil {
+		delete(b.owner.inner, b.Parent)
+		t.MarkDue(b.owner)
+		b.owner = nil
+	}
+}
+
+// Ended reports that the jobs [base, end) may have been settled.
+func (t *Table) Ended(base, end uint64) {
+	if t == nil {
+		return
+	}
+	for _, e := range t.overlapping(base, end) {
+		if members := e.batch.members; len(members) > 0 {
+			if watched := members[len(members)-1].End - 1; base <= watched && watched < end {
+				t.MarkDue(e.batch)
+			}
+		}
+	}
+}
+
+// Resume follows a replay. It makes all batches due, and stops waiting for the shares that are not pending: those of a
+// log that was damaged, or restored as another topic.
+func (t *Table) Resume(pending func(serial uint64) bool) {
+	if t == nil {
+		return
+	}
+	for serial, a := range t.arrivals {
+		if !pending(serial) {
+			t.arrived(a, a.Messages)
+		}
+	}
+	for _, b := range t.open {
+		t.MarkDue(b)
+	}
+}
+
+// MarkDue asks for another check of a batch.
+func (t *Table) MarkDue(b *Batch) {
+	if !b.due && !b.removed {
+		b.due = true
+		t.due = append(t.due, b)
+	}
+}
+
+// AnyDue reports whether TakeDue has a batch.
+func (t *Table) AnyDue() bool { return t != nil && len(t.due) > 0 }
+
+// TakeDue returns the next batch to check.
+func (t *Table) TakeDue() *Batch {
+	b := t.due[0]
+	t.due[0], t.due = nil, t.due[1:]
+	if len(t.due) == 0 {
+		t.due = nil
+	}
+	b.due = false
+	return b
+}
+
+// Check reports whether all members of a batch have ended. Unless the batch is Running, it is then removed.
+func (t *Table) Check(b *Batch, jobs Jobs) bool {
+	for last := len(b.members) - 1; last >= 0; last-- {
+		r := &b.members[last]
+		if count, watched := jobs.Unsettled(r.Base, r.End); count > 0 {
+			r.End = watched + 1
+			return false
+		}
+		b.members = b.members[:last]
+	}
+	if b.missing > 0 || len(b.inner) > 0 {
+		return false
+	}
+	if b.Stage != Running && !b.removed {
+		t.remove(b)
+	}
+	return true
+}
+
+func (t *Table) remove(b *Batch) {
+	t.leaveOwner(b)
+	b.removed = true
+	delete(t.open, b.Parent)
+	if t.stale += b.entries; t.stale > len(t.index)/2 {
+		t.index = slices.Clone(slices.DeleteFunc(t.index, func(e entry) bool { return e.batch.removed }))
+		t.stale = 0
+	}
+}

@@ -1,0 +1,273 @@
+package partition
+
+import (
+	"context"
+	"encoding/binary"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// A callback is not in the log until the last part of its batch has ended, so no worker can get it early. The frame that
+// stores it also closes the batch, live and during replay, so it is stored exactly once.
+
+const (
+	// One step of the timers checks this many batches, and appends about this many bytes of callbacks.
+	batchesPerStep, callbackBytesPerStep = 256, 1 << 20
+	// cancelsPerStep is about how many parts of cancelled batches one hold of state.mu ends.
+	cancelsPerStep = flow.MaxSteps
+	// cancelPause is how long a cancelled batch waits for members that its queue has not reached yet.
+	cancelPause = 10 * time.Millisecond
+	// cancelRounds bounds how often one request looks for the current job of a chain.
+	cancelRounds = 50
+)
+
+// batchesDue returns when the timers must check the queue's batches, in ns since 1970. state.mu is held.
+func (q *queueState) batchesDue() int64 {
+	switch {
+	case q.batches.AnyDue():
+		return q.part.state.now
+	case len(q.cancelling) > 0:
+		return min(q.cancelAgain, q.part.state.now+int64(cancelPause)) // the clock may have been set back
+	}
+	return math.MaxInt64
+}
+
+// neededFloor is the oldest offset that the queue needs: a callback reads its parts after they were settled. state.mu is held.
+func (q *queueState) neededFloor() uint64 { return min(q.machine.Floor(), q.batches.Oldest()) }
+
+// batchMemory is the bytes of the batches of all queues. mu is held.
+func (st *state) batchMemory() (n int64) {
+	for _, q := range st.queues {
+		n += q.batches.Memory()
+	}
+	return n
+}
+
+// announce tells the batches of a TXN_RELAY record. mu is held.
+func (st *state) announce(f protocol.Frame) {
+	if !st.hasFlows {
+		return
+	}
+	a, _ := txnstate.AnnouncementIn(f)
+	for _, q := range st.queues {
+		if q.batches != nil {
+			q.batches.Announce(a)
+		}
+	}
+}
+
+// noteStep tells the batches of a frame that is addressed to the queue. state.mu is held.
+func (q *queueState) noteStep(f protocol.Frame) {
+	if q.batches.Empty() {
+		return
+	}
+	layout, isCallback := flow.CallbackIn(f, q.generation)
+	if !isCallback {
+		q.batches.Stored(f)
+	} else if q.batches.Call(layout, f.Header().Offset()) {
+		q.worked.Add(layout.Parent, layout.Parent, logindex.Range{First: f.Index(), Last: f.Index()})
+		q.noteChange(jobwire.OffsetsEnded, layout.Parent, layout.Parent+1)
+	}
+}
+
+// applyCancellation enters a BATCH_CANCEL record. mu is held.
+func (st *state) applyCancellation(c *flow.Cancellation) {
+	if q := st.queues[c.Generation]; q != nil {
+		parent := c.Layout.Parent
+		q.batches.Cancel(parent, c.Reason)
+		st.mention(&q.worked, parent, parent)
+		q.noteChange(jobwire.OffsetsEnded, parent, parent+1)
+	}
+}
+
+// advanceBatches checks the batches that are due, and appends the callbacks of those that are complete. state.mu is held.
+func (p *Partition) advanceBatches(log *storage.Log, q *queueState) (more bool, err error) {
+	if q.batchesDue() == math.MaxInt64 {
+		return false, nil
+	}
+	st, table := &p.state, q.batches
+	q.advanceAndExpire(log, st.now)
+	for _, b := range q.cancelling {
+		table.MarkDue(b)
+	}
+	q.cancelling, q.cancelAgain = nil, st.now+int64(cancelPause)
+	var complete []*batches.Batch
+	cancels, callbackBytes := cancelsPerStep, 0
+	for n := 0; n < batchesPerStep && callbackBytes < callbackBytesPerStep && cancels > 0 && table.AnyDue(); n++ {
+		b := table.TakeDue()
+		if b.Stage == batches.Cancelled {
+			q.cancelMembers(b, &cancels)
+		}
+		switch ended := table.Check(b, q.machine); {
+		case !ended && b.Stage == batches.Cancelled:
+			q.cancelling = append(q.cancelling, b)
+		case ended && b.Stage == batches.Running:
+			complete = append(complete, b)
+			callbackBytes += len(b.Callback)
+		}
+	}
+	if _, _, err := p.appendSettled(log, q); err != nil {
+		return false, err
+	}
+	if err := p.appendCallbacks(q, complete); err != nil {
+		for _, b := range complete {
+			table.MarkDue(b)
+		}
+		return false, err
+	}
+	return table.AnyDue(), nil
+}
+
+// appendCallbacks stores the callbacks of complete batches. state.mu is held.
+func (p *Partition) appendCallbacks(q *queueState, complete []*batches.Batch) (err error) {
+	var run protocol.Run
+	stored := make(map[*batches.Batch]bool)
+	for _, b := range complete {
+		if b.Stage != batches.Running || stored[b] { // its owner was cancelled, or it was due twice in this step
+			continue
+		}
+		stored[b] = true
+		if run.Bytes, err = flow.AppendCallback(run.Bytes, b.Callback, q.generation, b.Layout); err != nil {
+			return p.at(err)
+		}
+		run.Frames++
+		run.Records++
+		run.Flags |= protocol.FlagTicket | b.Callback.Prelude().Flags&^protocol.FlagProducer
+	}
+	if run.Frames == 0 {
+		return nil
+	}
+	if _, err := p.write([]storage.Entry{{Run: run}}, reserveSpace, p.visibleWhenDurable.Load()); err != nil {
+		return p.at(err)
+	}
+	boundary.Reached("callback-appended")
+	p.state.feed(run.Bytes)
+	p.count(storage.Entry{Run: run})
+	return nil
+}
+
+// cancelBatch leaves the BATCH_CANCEL record of a running batch in state.out. state.mu is held.
+func (q *queueState) cancelBatch(b *batches.Batch, reason string) {
+	st := &q.part.state
+	st.collect()
+	c := flow.Cancellation{Generation: q.generation, Layout: b.Layout, Reason: reason}
+	st.body = c.AppendTo(st.body[:0])
+	st.out = protocol.AppendControl(st.out, protocol.ControlBatchCancel, nil, st.body)
+	st.applyCancellation(&c)
+}
+
+// cancelMembers cancels the unfinished members and inner batches of a cancelled batch, and subtracts their number from
+// budget. It stops between two ranges if none is left. state.mu is held.
+func (q *queueState) cancelMembers(b *batches.Batch, budget *int) {
+	st := &q.part.state
+	for inner := range b.Inner() {
+		if inner.Stage == batches.Running {
+			q.cancelBatch(inner, b.Reason)
+		}
+	}
+	for _, r := range slices.Backward(b.Members()) { // Check then drops the same ranges
+		if *budget <= 0 {
+			return
+		}
+		for base := r.Base; base < r.End; {
+			var cancelled uint64
+			base, cancelled = q.machine.CancelRange(base, r.End, b.Reason, st.now, &st.record)
+			st.collect()
+			q.part.rt.Counts.Cancelled.Add(cancelled)
+			*budget -= int(cancelled)
+		}
+		*budget--
+	}
+}
+
+// cancelFlow cancels what continues a settled job: the current job of its chain, or its batch. The queue may not have
+// reached those yet, so it can take several rounds. It reports whether there was anything to cancel.
+func (p *Partition) cancelFlow(ctx context.Context, log *storage.Log, name string, job uint64, reason string) (done bool, err error) {
+	for round := range cancelRounds {
+		q, err := p.openForAction(ctx, log, protocol.OpMessageCancel, name)
+		if err != nil {
+			return done, err
+		}
+		job = q.batches.Latest(job)
+		cancelled, again := q.cancelCurrent(job, reason)
+		done = done || cancelled
+		_, _, err = p.appendSettled(log, q)
+		if err == nil {
+			_, err = p.advanceBatches(log, q)
+		}
+		index, ready := p.written().Index, q.machine.Ready() > 0
+		p.unlockState(q)
+		if err != nil {
+			return done, err
+		}
+		p.WakeTail(false)
+		q.refresh(ready)
+		if err := p.awaitCommit(ctx, index); err != nil || !again {
+			return done, err
+		}
+		if err := sleep.For(ctx, time.Duration(round/4)*time.Millisecond); err != nil {
+			return done, err
+		}
+	}
+	return done, nil
+}
+
+// cancelCurrent is one round of cancelFlow. It leaves its decisions in state.record and state.out. state.mu is held.
+func (q *queueState) cancelCurrent(job uint64, reason string) (cancelled, again bool) {
+	st := &q.part.state
+	b := q.batches.Of(job)
+	switch {
+	case b == nil && job >= q.machine.End():
+		return false, true
+	case b == nil:
+		cancelled = q.machine.Cancel(job, reason, st.now, &st.record)
+		if cancelled {
+			q.part.rt.Counts.Cancelled.Add(1)
+		}
+		return cancelled, false
+	case b.Stage == batches.Running:
+		q.cancelBatch(b, reason)
+		return true, true
+	}
+	return false, b.Stage == batches.Cancelled
+}
+
+// saveBatches appends the checkpoint section.
+//
+//	any number of ( generation u32 | part )
+func (st *state) saveBatches(dst []byte) []byte {
+	if !st.hasFlows {
+		return dst
+	}
+	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
+		if table := st.queues[generation].batches; !table.Empty() {
+			dst = AppendCheckpointPart(binary.BigEndian.AppendUint32(dst, generation), table.AppendSnapshot)
+		}
+	}
+	return dst
+}
+
+// restoreBatches reads the checkpoint section.
+func (st *state) restoreBatches(b []byte) (err error) {
+	st.hasFlows = true
+	for c := (checkpointReader{b: b}); err == nil && len(c.b) > 0; {
+		q := st.queues[c.u32()]
+		if q == nil || c.bad {
+			return ErrCheckpointFormat
+		}
+		q.batches, err = batches.Restore(c.part())
+	}
+	return err
+}

@@ -1,0 +1,269 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// No link between the steps of a flow is stored. A successor is the last message after the TXN_RELAY record of the
+// transaction that acked the job, and a callback names the job that returned its batch.
+
+// relayPoll is when a wait asks again for a successor that is on its way to its partition.
+const relayPoll = 20 * time.Millisecond
+
+// continuation is what a jobSearch knows of the flow after its job, besides the Details.
+type continuation struct {
+	next    jobwire.Link // without a position
+	local   bool         // next is in the job's queue and partition
+	waiting bool         // the next job is not stored yet
+	layout  flow.Layout  // of its batch
+
+	cancelledAt uint64 // ns since 1970
+	cancelledBy string
+}
+
+// readEnding applies the ending of the TXN record that acked the job.
+func (j *jobSearch) readEnding(f protocol.Frame) error {
+	var r txn.Record
+	if err := r.Decode(f.Body()); err != nil || r.Flow == nil {
+		return err
+	}
+	var e flow.Ending
+	if err := e.Decode(r.Flow, len(r.Shares)); err != nil {
+		return err
+	}
+	if e.Kind == flow.KindResult {
+		j.ResultIndex, j.ResultBytes = e.ResultIndex, e.ResultBytes
+		return nil
+	}
+	p := j.part
+	j.Continued, j.Batch = true, e.Kind == flow.KindBatch
+	j.next = jobwire.Link{Topic: p.topic.Name(), Queue: jobwire.Queue{Partition: p.number, Name: j.queue, TopicID: p.topic.ID()},
+		Offset: protocol.NoStop, SourceTopic: r.Source, SourcePartition: p.number, Serial: r.Serial}
+	if j.Batch {
+		j.Parts, j.local = uint32(flow.Messages(r.Shares...)), true
+		return nil
+	}
+	to := r.Shares[e.Share].Target
+	j.next.Partition = to.Partition
+	if to.ID != r.Source { // otherwise it is this topic, which may have been restored under another name
+		j.next.Topic, j.next.TopicID, j.next.Name = to.Topic, to.ID, e.Queue
+	}
+	j.local = to.ID == r.Source && to.Partition == p.number
+	return nil
+}
+
+// findNext looks for the job that continues an ended one.
+func (j *jobSearch) findNext(ctx context.Context) error {
+	if j.Batch {
+		return j.findCallback(ctx)
+	}
+	j.part.lockState()
+	pending := j.part.transactions.outbox.Pending(j.next.Serial)
+	j.part.unlockState()
+	if !j.local {
+		if j.waiting = pending; !pending {
+			j.Next = j.next
+		}
+		return nil
+	}
+	find := jobwire.Find{SourceTopic: j.next.SourceTopic, SourcePartition: j.next.SourcePartition, Serial: j.next.Serial}
+	at, index, err := lastOfShare(ctx, j.log, &find, logindex.Range{First: j.decided, Last: math.MaxUint64})
+	if err != nil {
+		return j.part.at(err)
+	}
+	if j.waiting = index == 0 && pending; index != 0 {
+		j.placeNext(at, index)
+	}
+	return nil
+}
+
+func (j *jobSearch) placeNext(at jobwire.Position, index uint64) {
+	j.Next = j.next
+	j.Next.Offset, j.Next.Ticket = at.Offset, at.Ticket
+	j.relied = max(j.relied, index)
+}
+
+// findCallback looks for what has become of the batch that the job returned.
+func (j *jobSearch) findCallback(ctx context.Context) error {
+	_, q, err := j.lockQueue()
+	if err != nil {
+		return err
+	}
+	if b := q.batches.Of(j.Offset); b != nil && b.Stage == batches.Running {
+		j.waiting, j.layout = true, flow.Layout{Parent: j.Offset, Parts: slices.Clone(b.Parts)}
+		j.PartsEnded = j.Parts - uint32(min(b.Unfinished(q.machine), uint64(j.Parts)))
+	}
+	ranges := q.worked.Find(j.Offset)
+	j.part.unlockState()
+	if j.waiting {
+		return nil
+	}
+	j.PartsEnded = j.Parts
+	_, err = j.scan(ctx, ranges, logindex.Range{First: j.decided, Last: math.MaxUint64}, j.closesBatch)
+	return err
+}
+
+// closesBatch reports whether f is the callback or the cancellation of the job's batch, and applies that.
+func (j *jobSearch) closesBatch(f protocol.Frame) (bool, error) {
+	if layout, ok := flow.CallbackIn(f, j.generation); ok && layout.Parent == j.Offset {
+		j.layout = layout
+		j.placeNext(jobwire.Position{Offset: f.Header().Offset()}, f.Index())
+		return true, nil
+	}
+	if f.Opcode() != protocol.ControlBatchCancel {
+		return false, nil
+	}
+	var c flow.Cancellation
+	if err := c.Decode(f.Body()); err != nil || c.Generation != j.generation || c.Layout.Parent != j.Offset {
+		return false, err
+	}
+	j.Cancelled, j.layout, j.relied = true, c.Layout, max(j.relied, f.Index())
+	j.cancelledAt, j.cancelledBy = f.Header().Timestamp(), strings.TrimPrefix(c.Reason, jobwire.ReasonCancelled)
+	return true, nil
+}
+
+// followStep changes j into the search of the next job of its flow, or into the status of a flow that has none now. It
+// leaves a job in another partition to the client.
+func (j *jobSearch) followStep(ctx context.Context) (moved bool, err error) {
+	switch {
+	case j.Next.Placed():
+		next := j.movedTo(j.Next.Offset)
+		next.Ticket, next.Chained = j.Next.Ticket, true
+		*j = next
+		return true, j.run(ctx)
+	case j.Cancelled:
+		j.State, j.At, j.Error = protocol.StateCancelled, j.cancelledAt, "cancelled"+j.cancelledBy
+	case j.waiting && j.Batch:
+		j.State, j.At, j.Progress = protocol.StateWaiting, 0, fmt.Sprintf("%d of %d parts", j.PartsEnded, j.Parts)
+	case j.waiting:
+		j.State, j.At, j.ExpiryMillis = protocol.StateWaiting, 0, uint32(relayPoll.Milliseconds())
+	case j.local:
+		return false, j.unknown("no longer has the job that continued offset %d", j.Offset)
+	}
+	return false, nil
+}
+
+// readLabels takes the job's type and parent from its headers, if its message can be read.
+func (j *jobSearch) readLabels() {
+	frames := j.log.FrameReader()
+	defer frames.Close()
+	r, _, err := readRecord(frames, j.Offset)
+	if err != nil {
+		return
+	}
+	label := func(name string) string {
+		value, _ := r.Headers.Get(name)
+		return string(jobwire.Prefix(value, jobwire.MaxError))
+	}
+	j.Type, j.Parent = label(jobwire.TypeHeader), label(flow.HeaderParent)
+}
+
+// lastOfShare looks for a TXN_RELAY record within some indexes, and returns the position and the index of the last
+// message of its share. The index is 0 if there is none.
+func lastOfShare(ctx context.Context, log *storage.Log, m *jobwire.Find, within logindex.Range) (at jobwire.Position, index uint64, err error) {
+	frames := log.FrameReader()
+	defer frames.Close()
+	source := txn.Source{Topic: m.SourceTopic, Partition: m.SourcePartition}
+	_, err = scanRanges(ctx, log, []logindex.Range{within}, within, func(relay protocol.Frame) (bool, error) {
+		a, ok := txnstate.AnnouncementIn(relay)
+		if !ok || a.Source != source || a.Serial != m.Serial {
+			return ok && a.Source == source && a.Serial > m.Serial, nil // shares arrive in order
+		}
+		var f protocol.Frame
+		for i := relay.Index() + 1; i <= a.Last; i++ {
+			var err error
+			if f, err = frames.Read(i); isDiskFailure(err) && i <= log.Written().Index && !isMissingFrame(err) {
+				return false, err
+			}
+			if err != nil || !a.Covers(f) { // a crash has cut the share off, and another record announces the rest
+				return false, nil
+			}
+		}
+		if f == nil {
+			return false, nil
+		}
+		at, index = jobwire.Position{Offset: protocol.NoStop, Ticket: f.Index()}, f.Index()
+		if f.Opcode() == protocol.ControlNone {
+			_, end := f.Span()
+			at = jobwire.Position{Offset: end - 1}
+		}
+		return true, nil
+	})
+	return at, index, err
+}
+
+func isMissingFrame(err error) bool { return errors.Is(err, storage.ErrNoFrame) }
+
+// FindStep executes JOB_FIND. A serial is about the time of its decision, so the search begins around that time.
+//
+// Errors: protocol.UnknownJob; those of the log and of ctx.
+func FindStep(ctx context.Context, p *Partition, m *jobwire.Find) (jobwire.Position, error) {
+	log, err := p.readyForLookups(ctx, m.Name)
+	if err != nil {
+		return jobwire.Position{}, err
+	}
+	indexAt := func(d time.Duration) uint64 {
+		return indexBefore(log, max(0, int64(min(m.Serial, math.MaxInt64/2))+int64(d))) + 1
+	}
+	early, late := indexAt(-100*time.Millisecond), indexAt(5*time.Second)
+	search := func(first, last uint64) (jobwire.Position, uint64, error) {
+		return lastOfShare(ctx, log, m, logindex.Range{First: first, Last: last})
+	}
+	at, index, err := search(early, late)
+	if index == 0 && err == nil {
+		skewed := indexAt(-time.Minute) // the source's clock was ahead
+		for _, r := range []logindex.Range{{First: skewed, Last: early}, {First: late, Last: math.MaxUint64}, {First: 1, Last: skewed}} {
+			if at, index, err = search(r.First, r.Last); index != 0 || err != nil {
+				break
+			}
+		}
+	}
+	switch {
+	case err != nil:
+		return at, p.at(err)
+	case index == 0:
+		return at, (&jobSearch{part: p}).unknown("no longer has the next job of the chain")
+	}
+	return at, p.awaitDecision(ctx, index)
+}
+
+// ReadResult executes JOB_RESULT.
+//
+// Errors: protocol.UnknownJob; those of the log and of ctx.
+func ReadResult(ctx context.Context, p *Partition, m *jobwire.ResultRead) (page jobwire.ResultPage, err error) {
+	log, err := p.ready() // a committed result does not change, so any leader may answer
+	if err != nil {
+		return page, err
+	}
+	frames := log.FrameReader()
+	defer frames.Close()
+	f, err := frames.Read(m.Index + uint64(m.From/flow.ResultChunk))
+	if isDiskFailure(err) && !isMissingFrame(err) {
+		return page, p.at(err)
+	}
+	if err == nil {
+		offset, chunk := flow.ResultIn(f)
+		if from := int(m.From % flow.ResultChunk); offset == m.Offset && from < len(chunk) {
+			return jobwire.ResultPage{Data: string(chunk[from:min(from+flow.ResultPage, len(chunk))])}, ctx.Err()
+		}
+	}
+	if p.handOverFor(err) { // another replica may have it
+		return page, &protocol.Error{Code: protocol.Throttled, Detail: "the result waits for another replica to lead: " + err.Error()}
+	}
+	return page, (&jobSearch{part: p}).unknown("no longer has the result of offset %d, or it is damaged", m.Offset)
+}

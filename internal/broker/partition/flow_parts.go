@@ -1,0 +1,162 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"math"
+	"sort"
+
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// ListParts executes JOB_PARTS. For a part that has continued, it answers for the current job of its chain.
+//
+// Errors: protocol.BadRequest for a job without a batch; protocol.UnknownJob; those of LookUpJobs.
+func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwire.PartsPage, err error) {
+	log, err := p.readyForLookups(ctx, m.Name)
+	if err != nil {
+		return page, err
+	}
+	job := jobSearch{part: p, log: log, queue: m.Name}
+	job.Offset = m.Offset
+	if err := job.findLayout(ctx, m.Returned); err != nil {
+		return page, err
+	}
+	page.Total = uint32(job.layout.Parts.Count())
+	offsets := job.layout.Parts.Page(uint64(m.Skip), int(min(m.Limit, jobwire.MaxParts)))
+	parts := make([]jobSearch, len(offsets))
+	for i, offset := range offsets {
+		parts[i] = job.movedTo(offset)
+	}
+	if err := describeAll(ctx, &job, parts); err != nil {
+		return page, err
+	}
+	moves, relied := follower{moves: jobwire.Steps | jobwire.WithDetails}, job.relied
+	for i := range parts {
+		part := &parts[i]
+		err := moves.follow(ctx, part)
+		if errors.Is(err, protocol.UnknownJob) { // retention has removed the rest of its chain
+			part.Finding = jobwire.Finding{Status: jobwire.Status{Offset: offsets[i], State: protocol.StateSettled}}
+		} else if err != nil {
+			return page, err
+		}
+		part.TopicID = p.topic.ID()
+		if !page.AddIfFits(&part.Finding) {
+			break
+		}
+		relied = max(relied, part.relied, part.decided)
+	}
+	return page, p.awaitDecision(ctx, relied)
+}
+
+// findLayout finds the batch of which the job is the callback, or else the one that it has returned.
+func (j *jobSearch) findLayout(ctx context.Context, onlyReturned bool) error {
+	if !onlyReturned {
+		frames := j.log.FrameReader()
+		layout, isCallback, err := callbackAt(frames, j.Offset)
+		frames.Close()
+		if isDiskFailure(err) && j.Offset < j.log.Visible().Offset {
+			return j.part.at(err)
+		}
+		if err == nil && isCallback {
+			j.layout = layout
+			return nil
+		}
+	}
+	if err := j.describe(ctx); err != nil {
+		return err
+	}
+	if !j.Batch {
+		return flow.Refusal("the job at %s/%d@%d is no callback, and has returned no batch", j.part.topic.Name(), j.part.number, j.Offset)
+	}
+	if err := j.findCallback(ctx); err != nil {
+		return err
+	}
+	if !j.waiting && !j.Cancelled && !j.Next.Placed() {
+		return j.unknown("no longer has the batch of offset %d", j.Offset)
+	}
+	return nil
+}
+
+// callbackAt returns the layout of a callback or its redriven copy. Its dead letter, and a message to which somebody
+// has copied its headers, have no parts in this partition.
+func callbackAt(frames *storage.FrameReader, offset uint64) (layout flow.Layout, isCallback bool, err error) {
+	f, err := frames.Offset(offset)
+	if err != nil {
+		return layout, false, err
+	}
+	prelude := f.Prelude()
+	_, addressed := prelude.RedrivenTo()
+	r, _, err := readRecord(frames, offset)
+	first, _, _, _ := r.Headers.Next()
+	_, redrives := deadheader.CutRedriven(r.Headers)
+	layout, isCallback = flow.LayoutOf(r.Headers)
+	return layout, isCallback && (addressed || redrives > 0) && string(first) != deadheader.OriginTopic, err
+}
+
+// describeAll is describe for jobs with ascending offsets. It reads the log once for all of them.
+func describeAll(ctx context.Context, from *jobSearch, jobs []jobSearch) error {
+	_, q, err := from.lockQueue()
+	if err != nil {
+		return err
+	}
+	var ranges []logindex.Range
+	open, block := 0, uint64(math.MaxUint64)
+	complete := make([]bool, len(jobs))
+	for i := range jobs {
+		j := &jobs[i]
+		if complete[i] = j.readQueue(q); complete[i] {
+			continue
+		}
+		open++
+		if b := q.worked.Block(j.Offset); b != block {
+			block, ranges = b, append(ranges, q.worked.Find(j.Offset)...)
+		}
+	}
+	generation := q.generation
+	from.part.unlockState()
+	if open == 0 {
+		return nil
+	}
+	var record protocol.SettleRecord
+	within := logindex.Range{First: indexOfOffset(from.log, jobs[0].Offset), Last: math.MaxUint64}
+	_, err = from.scan(ctx, logindex.Merge(ranges), within, func(f protocol.Frame) (bool, error) {
+		if !readSettlement(f, &record) || record.Generation != generation {
+			return false, nil
+		}
+		for n := range record.Items {
+			it := &record.Items[n]
+			first := sort.Search(len(jobs), func(i int) bool { return jobs[i].Offset >= it.Base })
+			for i := first; i < len(jobs) && jobs[i].Offset < it.End(); i++ {
+				if complete[i] {
+					continue
+				}
+				ended, err := jobs[i].applyOutcome(it, f)
+				if err != nil {
+					return false, err
+				}
+				if complete[i] = ended; ended {
+					open--
+				}
+			}
+		}
+		return open == 0, nil
+	})
+	return err
+}
+
+// indexOfOffset returns the index of a message's frame, or 1 if that cannot be read.
+func indexOfOffset(log *storage.Log, offset uint64) uint64 {
+	frames := log.FrameReader()
+	defer frames.Close()
+	f, err := frames.Offset(offset)
+	if err != nil {
+		return 1
+	}
+	return f.Index()
+}

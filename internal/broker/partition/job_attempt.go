@@ -1,0 +1,68 @@
+package partition
+
+import (
+	"maps"
+	"strings"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// progressMemory is what the progress of one job counts against the memory budget, in bytes.
+const progressMemory = 64 + flow.MaxProgress
+
+// settleLeased is Settle of the state machine, with the jobs' own limits on attempts. state.mu is held.
+func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem, now int64) error {
+	st := &q.part.state
+	if it.Verb != protocol.SettleNack {
+		return q.machine.Settle(consumer, it, now, &st.record)
+	}
+	defer st.closeReader()
+	return q.machine.SettleWithLimits(consumer, it, q.attemptLimits(), now, &st.record)
+}
+
+// attemptLimits reads the header x-max-attempts of failed jobs, so jobs that succeed pay nothing for it. A job that cannot
+// be read has the queue's limit. The caller closes the state's reader afterwards. state.mu is held.
+func (q *queueState) attemptLimits() queue.AttemptLimits {
+	var c recordCursor
+	return func(offset uint64) uint16 {
+		c.reader = q.part.state.reader(q.part.log)
+		headers := c.at(offset).Headers
+		if first, _, _, _ := headers.Next(); string(first) == deadheader.OriginTopic { // the limit is that of the letter's job
+			return 0
+		}
+		return flow.MaxAttempts(headers)
+	}
+}
+
+// noteProgress keeps the progress that an accepted extension reports. It is in memory only. state.mu is held.
+func (q *queueState) noteProgress(consumer uint64, it *protocol.SettleItem) {
+	text, reports := strings.CutPrefix(it.Reason, flow.ProgressPrefix)
+	if !reports {
+		return
+	}
+	if _, holder := q.machine.LeaseOf(it.Base); holder != consumer { // the lease went on without it
+		return
+	}
+	if q.progress == nil {
+		q.progress = make(map[uint64]string)
+	}
+	q.progress[it.Base] = string(jobwire.Prefix([]byte(text), flow.MaxProgress))
+}
+
+// forgetProgress follows the end of the attempts of the jobs [base, end). state.mu is held.
+func (q *queueState) forgetProgress(base, end uint64) {
+	if end-base > uint64(len(q.progress)) {
+		maps.DeleteFunc(q.progress, func(offset uint64, _ string) bool { return base <= offset && offset < end })
+	} else {
+		for offset := base; offset < end; offset++ {
+			delete(q.progress, offset)
+		}
+	}
+	if len(q.progress) == 0 {
+		q.progress = nil
+	}
+}

@@ -1,0 +1,142 @@
+package flow
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Step is a successor, a part or a callback.
+type Step struct {
+	Topic, Queue string // empty = those of the job that ends
+	Prelude      protocol.Prelude
+	Key, Value   []byte
+	Headers      protocol.Headers
+}
+
+// Plan is how a worker wants to end a job. The Go client and the HTTP API turn it into the same request.
+type Plan struct {
+	Kind     Kind
+	Result   string
+	Steps    []Step // the successors or the parts
+	Callback Step
+}
+
+// Router returns the partition for a successor that has a key or another topic.
+type Router func(topic string, key []byte) (uint32, error)
+
+// Encode completes r, whose input acks one job of a topic, and returns its bytes. The broker checks what depends on
+// the settings of the topic and the queue.
+//
+// Errors: BadRequest, TooLarge, those of route.
+func (p *Plan) Encode(r txn.Request, topic string, route Router) ([]byte, error) {
+	job := protocol.Address{Topic: topic, Partition: r.Partition, Offset: r.Input.Acks[0].Base}
+	b := builder{job: job, queue: r.Input.Name, parent: []byte(job.String()), shares: txn.Builder{Flow: true}}
+	e := Ending{Kind: p.Kind, Result: p.Result}
+	err := cmp.Or(CheckResult(p.Result), CheckSteps(uint64(len(p.Steps))))
+	switch {
+	case err != nil:
+	case p.Kind == KindThen:
+		err = b.then(p.Steps, route, &e)
+	case p.Kind == KindBatch:
+		err = b.batch(p.Steps, &p.Callback, &e)
+	}
+	if err != nil {
+		return nil, err
+	}
+	r.Shares, r.Flow = b.shares.Shares(), e.Encode()
+	return r.Encode()
+}
+
+type builder struct {
+	job     protocol.Address
+	queue   string
+	parent  []byte // the value of HeaderParent
+	shares  txn.Builder
+	headers protocol.Headers // scratch
+}
+
+func (b *builder) then(steps []Step, route Router, e *Ending) error {
+	if len(steps) == 0 {
+		return Refusal("there is no successor; ack the job instead")
+	}
+	var last txn.Target
+	for i := range steps {
+		s := &steps[i]
+		to, err := b.targetOf(s, route)
+		if err == nil {
+			err = b.add(&b.shares, to, s)
+		}
+		if err != nil {
+			return named(fmt.Sprintf("successor %d", i+1), err)
+		}
+		last, e.Queue = to, cmp.Or(s.Queue, b.queue)
+	}
+	e.Share = uint32(slices.IndexFunc(b.shares.Shares(), func(s txn.Share) bool { return s.Target == last }))
+	return protocol.ValidGroup(e.Queue)
+}
+
+func (b *builder) targetOf(s *Step, route Router) (to txn.Target, err error) {
+	to = txn.Target{Topic: cmp.Or(s.Topic, b.job.Topic), Partition: b.job.Partition}
+	sameTopic := to.Topic == b.job.Topic
+	if sameTopic && cmp.Or(s.Queue, b.queue) != b.queue {
+		return to, Refusal("a step in topic %s stays in the queue %q; give another queue a topic of its own", to.Topic, b.queue)
+	}
+	if sameTopic && s.Key == nil {
+		return to, nil
+	}
+	if err := protocol.ValidClientTopic(to.Topic); err != nil {
+		return to, err
+	}
+	to.Partition, err = route(to.Topic, s.Key)
+	return to, err
+}
+
+func (b *builder) batch(parts []Step, callback *Step, e *Ending) error {
+	for i := range parts {
+		if err := b.addHere(&b.shares, &parts[i]); err != nil {
+			return named(fmt.Sprintf("part %d", i+1), err)
+		}
+	}
+	alone := txn.Builder{Flow: true}
+	if err := b.addHere(&alone, callback); err != nil {
+		return named("the callback", err)
+	}
+	e.Callback = alone.Shares()[0].Frames
+	return nil
+}
+
+// addHere adds a step to the partition of the job.
+func (b *builder) addHere(shares *txn.Builder, s *Step) error {
+	if cmp.Or(s.Topic, b.job.Topic) != b.job.Topic || cmp.Or(s.Queue, b.queue) != b.queue {
+		return Refusal("a batch runs in the queue of the job that returns it, %q of %s; continue with a job in the other queue, and let that return the batch",
+			b.queue, b.job.Topic)
+	}
+	return b.add(shares, txn.Target{Topic: b.job.Topic, Partition: b.job.Partition}, s)
+}
+
+func (b *builder) add(shares *txn.Builder, to txn.Target, s *Step) (err error) {
+	for _, name := range [...]string{HeaderParent, HeaderParts, HeaderBatch} {
+		if _, has := s.Headers.Get(name); has {
+			return Refusal("the header %s is reserved", name)
+		}
+	}
+	if b.headers, err = append(b.headers[:0], s.Headers...).Append(HeaderParent, b.parent); err != nil {
+		return err
+	}
+	return shares.Add(to, s.Prelude, s.Key, s.Value, b.headers)
+}
+
+// named says in a refusal which step it is about.
+func named(step string, err error) error {
+	refusal, ok := err.(*protocol.Error)
+	if !ok {
+		return err
+	}
+	copied := *refusal
+	copied.Detail = step + ": " + copied.Detail
+	return &copied
+}

@@ -1,0 +1,187 @@
+package jobtrack
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// jobAt returns the job that a link names, to be looked up as j is.
+func (j Job) jobAt(l jobwire.Link) Job {
+	j.Queue, j.Selector = Queue{l.Topic, l.Queue}, jobwire.Selector{Offset: l.Offset, Ticket: l.Ticket}
+	j.chained = true
+	return j
+}
+
+// placeNext asks another partition for the position of the job that continues a's. A status that does not follow is
+// complete without it.
+func (t *Tracker) placeNext(ctx context.Context, a *Answer, follow jobwire.Search) {
+	link := &a.Status.Next
+	if a.Err != nil || link.Topic == "" || link.Placed() {
+		return
+	}
+	var at jobwire.Position
+	payload, err := t.ask(ctx, protocol.OpJobFind, link.Topic,
+		&jobwire.Find{Queue: link.Queue, SourceTopic: link.SourceTopic, SourcePartition: link.SourcePartition, Serial: link.Serial})
+	if err == nil {
+		err = at.Decode(payload)
+	}
+	switch {
+	case err == nil:
+		link.Offset, link.Ticket = at.Offset, at.Ticket
+	case follow.Has(jobwire.Steps):
+		a.Err, a.elsewhereDown = fmt.Errorf("the chain continues in %s/%d: %w", link.Topic, link.Partition, err), t.mayPass(err)
+	}
+}
+
+// LoadResult reads a large result into a status, which otherwise has only its size. If the broker no longer has it, the
+// status says so in ResultError.
+func (t *Tracker) LoadResult(ctx context.Context, s *Status) error {
+	if s.ResultIndex == 0 {
+		return nil
+	}
+	var result strings.Builder
+	size := int(min(s.ResultBytes, flow.MaxResult))
+	result.Grow(size)
+	m := jobwire.ResultRead{Queue: jobwire.Queue{Partition: s.Partition, Name: s.Queue, TopicID: s.TopicID}, Offset: s.Offset, Index: s.ResultIndex}
+	for result.Len() < size {
+		m.From = uint32(result.Len())
+		var page jobwire.ResultPage
+		payload, err := t.ask(ctx, protocol.OpJobResult, s.Topic, &m)
+		if errors.Is(err, protocol.UnknownJob) {
+			s.ResultError = string(jobwire.Prefix([]byte(protocol.AsError(err).Text()), jobwire.MaxError))
+			return nil
+		}
+		if err == nil {
+			err = page.Decode(payload)
+		}
+		if err == nil && page.Data == "" {
+			err = &protocol.Error{Code: protocol.BadFrame, Detail: "JOB_RESULT answered with no data"}
+		}
+		if err != nil {
+			return err
+		}
+		result.WriteString(page.Data)
+	}
+	s.Result = result.String()
+	return nil
+}
+
+// AwaitResult is LoadResult that waits through outages, as a wait does.
+func (t *Tracker) AwaitResult(ctx context.Context, s *Status) error {
+	for {
+		err := t.LoadResult(ctx, s)
+		if err == nil || !t.mayPass(err) || sleep.For(ctx, longestPause) != nil {
+			return err
+		}
+	}
+}
+
+// Locate returns a job named by its partition and offset, which Parts needs.
+func (t *Tracker) Locate(ctx context.Context, job Job) (Job, error) {
+	if job.Offset != protocol.NoStop && job.Partition != protocol.AllPartitions {
+		return job, job.check()
+	}
+	s, err := t.Status(ctx, job)
+	if err == nil && s.Offset == protocol.NoStop {
+		err = flow.Refusal("the job is %s, and has returned no batch", s.State)
+	}
+	return job.At(s), err
+}
+
+// Parts returns the statuses of up to limit parts after the first skip, without large results, and the number of all
+// parts. They belong to the batch of which the job is the callback, or else, and always with returned, to the one that
+// it has returned.
+func (t *Tracker) Parts(ctx context.Context, job Job, returned bool, skip, limit int) (parts []Status, total int, err error) {
+	return t.parts(ctx, job.Topic, &jobwire.Parts{Queue: job.Queue.Queue, Offset: job.Offset, Returned: returned, Skip: uint32(skip), Limit: uint32(limit)})
+}
+
+func (t *Tracker) parts(ctx context.Context, topic string, m *jobwire.Parts) (parts []Status, total int, err error) {
+	var page jobwire.PartsPage
+	payload, err := t.ask(ctx, protocol.OpJobParts, topic, m)
+	if err == nil {
+		err = page.Decode(payload)
+	}
+	if err == nil && len(page.Parts) == 0 && m.Skip < page.Total {
+		err = &protocol.Error{Code: protocol.BadFrame, Detail: "JOB_PARTS answered with no parts"}
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	for _, f := range page.Parts {
+		parts = append(parts, Status{Topic: topic, Queue: m.Name, Partition: m.Partition, Finding: f})
+	}
+	return parts, int(page.Total), nil
+}
+
+// Step is a job of a flow.
+type Step struct {
+	Status Status
+	States map[protocol.MessageState]int // of the parts of its batch
+	Parts  []Status                      // the first of them
+}
+
+// Flow returns a job and those that follow it, with some of the parts of each batch. more says that it was cut short,
+// at maxSteps or once it lists as many parts as a batch can have.
+func (t *Tracker) Flow(ctx context.Context, job Job, maxSteps, maxParts int) (steps []Step, more bool, err error) {
+	listed := 0
+	for more = true; more && len(steps) < maxSteps && listed < flow.MaxSteps; {
+		job.Follow = jobwire.WithLabels
+		var step Step
+		if step.Status, err = t.Status(ctx, job); err != nil {
+			return nil, false, err
+		}
+		if step.Status.Batch {
+			if err := t.summarize(ctx, &step, maxParts); err != nil {
+				return nil, false, err
+			}
+		}
+		steps, listed = append(steps, step), listed+len(step.Parts)
+		if job, more, err = t.stepAfter(ctx, job.At(step.Status), step.Status); err != nil {
+			return nil, false, err
+		}
+	}
+	return steps, more, nil
+}
+
+// stepAfter returns the job that continues, replaces or repeats one, if there is any.
+func (t *Tracker) stepAfter(ctx context.Context, job Job, s Status) (next Job, found bool, err error) {
+	switch {
+	case s.Next.Topic != "":
+		a := Answer{Status: s}
+		t.placeNext(ctx, &a, jobwire.Steps) // again, for its error
+		return job.jobAt(a.Status.Next), true, a.Err
+	case s.SupersededBy != 0:
+		job.Selector = jobwire.Selector{Offset: s.SupersededBy}
+		return job, true, nil
+	case s.State == protocol.StateDead:
+		job.Follow = jobwire.Redrives
+		copied, err := t.Status(ctx, job)
+		return job.At(copied), err == nil && copied.Offset != s.Offset, err
+	}
+	return job, false, nil
+}
+
+func (t *Tracker) summarize(ctx context.Context, step *Step, maxParts int) error {
+	s := &step.Status
+	step.States = map[protocol.MessageState]int{}
+	m := jobwire.Parts{Queue: jobwire.Queue{Partition: s.Partition, Name: s.Queue, TopicID: s.TopicID}, Offset: s.Offset, Returned: true, Limit: jobwire.MaxParts}
+	for total := int(s.Parts); int(m.Skip) < total; {
+		page, stored, err := t.parts(ctx, s.Topic, &m)
+		if err != nil {
+			return err
+		}
+		for _, part := range page {
+			step.States[part.State]++
+		}
+		step.Parts = append(step.Parts, page[:min(len(page), maxParts-len(step.Parts))]...)
+		m.Skip, total = m.Skip+uint32(len(page)), stored
+	}
+	return nil
+}

@@ -1,0 +1,242 @@
+package model
+
+import (
+	"slices"
+	"time"
+)
+
+// FlowEnding is what the handler of a job in a flow does in the end.
+type FlowEnding uint8
+
+// The endings.
+const (
+	Returns      FlowEnding = iota // it acks with a result
+	Continues                      // it returns a successor
+	ReturnsBatch                   // it returns parts and a callback
+	Rejects                        // it makes the job a dead letter
+	Fails                          // every attempt fails
+)
+
+// FlowJob is a job that a flow has if it gets that far.
+type FlowJob struct {
+	Name        string
+	Ending      FlowEnding
+	Next        *FlowJob   // its successor or callback
+	Parts       []*FlowJob // with ReturnsBatch
+	MaxAttempts int        // its own limit, or else the queue's; 0 = none
+	MayExpire   bool
+
+	Runs    []*FlowRun
+	Cancels []Call // requests that cancel this job, and so what it leads to
+}
+
+// FlowRun is one run of a handler.
+type FlowRun struct {
+	Number   int
+	Creator  int // the run that returned the job; 0 for the first job of a flow
+	Place    string
+	Attempt  int
+	Start    time.Duration
+	Progress []string
+
+	Parts     []FlowStatus // what a callback has read
+	PartsRead bool
+
+	Ending *Call  // nil = it did not try to end the job
+	Result string // a digest
+}
+
+// FlowStatus is an answer about a job, or about the job to which that has led.
+type FlowStatus struct {
+	Call
+	State    State
+	Attempts int
+	Result   string // a digest
+	Progress string
+}
+
+// Flow is a first job and what was asked about it.
+type Flow struct {
+	First    *FlowJob
+	Statuses []FlowStatus
+	Final    *FlowStatus // after the drain; nil if retention may have removed the first job
+	Stopped  []Call      // cancellations of the first job that answered cancelled
+}
+
+// Flows is the history of the flows of a run.
+type Flows struct {
+	Flows      []*Flow
+	Purges     []Call
+	Conditions Conditions
+}
+
+// StateWaiting is the state of a flow whose next job is not stored yet.
+const StateWaiting State = "waiting"
+
+func (s FlowStatus) ended() bool {
+	return slices.Contains([]State{StateAcked, StateDead, StateExpired, StateCancelled}, s.State)
+}
+
+// flowCheck judges one flow.
+type flowCheck struct {
+	*Flows
+	*Verdict
+	flow *Flow
+}
+
+// Check applies the rules of docs/applications/flows.md, after all work has ended.
+func (h *Flows) Check() (v Verdict) {
+	for _, f := range h.Flows {
+		c := flowCheck{h, &v, f}
+		c.checkJob(f.First, nil)
+		for _, s := range f.Statuses {
+			c.checkStatus(f.First, nil, s, "flow/status")
+		}
+		if f.Final != nil {
+			v.Require(f.Final.ended(), "flow/never", "flow %s is still %s after all work has ended", f.First.Name, f.Final.State)
+			c.checkStatus(f.First, nil, *f.Final, "flow/status")
+		}
+	}
+	return v
+}
+
+// checkJob judges a job and those that it leads to. cancels are the requests that cancel an earlier job.
+func (c flowCheck) checkJob(j *FlowJob, cancels []Call) {
+	cancels = slices.Concat(cancels, j.Cancels)
+	confirmed := 0
+	for _, r := range j.Runs {
+		first := j.Runs[0]
+		c.Require(r.Place == first.Place && r.Creator == first.Creator, "flow/once", "job %s was stored at %s by run %d, and at %s by run %d",
+			j.Name, first.Place, first.Creator, r.Place, r.Creator)
+		c.Require(j.MaxAttempts == 0 || r.Attempt <= j.MaxAttempts, "flow/attempts", "job %s had attempt %d of %d", j.Name, r.Attempt, j.MaxAttempts)
+		if r.Ending == nil || r.Ending.Outcome != Done {
+			continue
+		}
+		if j.Ending != Fails {
+			confirmed++
+		}
+		for _, stop := range c.flow.Stopped {
+			c.Require(!stop.DoneBefore(r.Ending.Start), "flow/cancel", "run %d settled job %s after its flow was cancelled", r.Number, j.Name)
+		}
+	}
+	c.Require(confirmed <= 1, "flow/once", "%d runs have ended job %s", confirmed, j.Name)
+	if j.Next == nil {
+		return
+	}
+	for _, child := range slices.Concat(j.Parts, []*FlowJob{j.Next}) {
+		c.checkCreation(j, child, cancels)
+		c.checkJob(child, cancels)
+	}
+	for i := 0; j.Ending == ReturnsBatch && i < len(j.Next.Runs); i++ {
+		c.checkCallback(j, j.Next.Runs[i], cancels)
+	}
+}
+
+// checkCreation requires that a job is stored if and only if the ack of its parent took effect.
+func (c flowCheck) checkCreation(parent, child *FlowJob, cancels []Call) {
+	winner := parent.confirmedRun(Never)
+	for _, r := range child.Runs {
+		mayHaveCreated := func(p *FlowRun) bool {
+			return p.Number == r.Creator && p.Ending != nil && p.Ending.PossibleBy(r.Start) && (winner == nil || winner == p)
+		}
+		c.Require(slices.ContainsFunc(parent.Runs, mayHaveCreated), "flow/once", "job %s is from run %d, which did not end %s", child.Name, r.Creator, parent.Name)
+	}
+	lostAllLeases := child.MaxAttempts > 0 && c.Conditions.FirstFault != Never
+	excused := lostAllLeases || child.MayExpire || anyPossible(Never, c.Purges, cancels, child.Cancels)
+	c.Require(winner == nil || len(child.Runs) > 0 || excused, "flow/never", "job %s never ran, although %s has returned it", child.Name, parent.Name)
+}
+
+// checkCallback requires that all parts had ended when a callback started, and that it saw how.
+func (c flowCheck) checkCallback(parent *FlowJob, r *FlowRun, cancels []Call) {
+	for _, part := range parent.Parts {
+		c.Require(c.mayHaveEnded(part, cancels, r.Start), "flow/early", "callback %s started before part %s had ended", parent.Next.Name, part.Name)
+	}
+	if !r.PartsRead {
+		return
+	}
+	c.Require(len(r.Parts) == len(parent.Parts), "flow/parts", "callback %s saw %d of %d parts", parent.Next.Name, len(r.Parts), len(parent.Parts))
+	for i, s := range r.Parts[:min(len(r.Parts), len(parent.Parts))] {
+		c.Require(s.ended(), "flow/early", "callback %s saw part %s as %s", parent.Next.Name, parent.Parts[i].Name, s.State)
+		c.checkStatus(parent.Parts[i], cancels, s, "flow/parts")
+	}
+}
+
+// mayHaveEnded reports whether the chain that begins with j can have ended by t.
+func (c flowCheck) mayHaveEnded(j *FlowJob, cancels []Call, t time.Duration) bool {
+	for ; ; j = j.Next {
+		cancels = slices.Concat(cancels, j.Cancels)
+		lostAllLeases := j.MaxAttempts > 0 && !c.Conditions.Calm(t)
+		if lostAllLeases || j.MayExpire || anyPossible(t, c.Purges, cancels) {
+			return true
+		}
+		if !j.mayHaveSettled(t) || j.Next == nil {
+			return j.mayHaveSettled(t)
+		}
+	}
+}
+
+// checkStatus requires that an answer is true of some job in the chain that begins with first.
+func (c flowCheck) checkStatus(first *FlowJob, cancels []Call, s FlowStatus, rule Rule) {
+	for j := first; j != nil; j = j.Next {
+		cancels = slices.Concat(cancels, j.Cancels)
+		if c.fits(j, cancels, s) {
+			return
+		}
+		if !j.mayHaveSettled(s.End) {
+			break
+		}
+	}
+	c.Require(false, rule, "at %v, the chain of %s cannot have been %s after %d attempts, with the result %q and the progress %q",
+		s.End, first.Name, s.State, s.Attempts, s.Result, s.Progress)
+}
+
+// fits reports whether a job can have had a status, and have been the current one of its chain.
+func (c flowCheck) fits(j *FlowJob, cancels []Call, s FlowStatus) bool {
+	winner := j.confirmedRun(Never)
+	switch s.State {
+	case StateAcked:
+		return j.Ending == Returns && slices.ContainsFunc(j.Runs, func(r *FlowRun) bool {
+			return r.Ending != nil && r.Ending.PossibleBy(s.End) && r.Result == s.Result && (winner == nil || winner == r)
+		})
+	case StateDead:
+		rejected := j.Ending == Rejects && j.mayHaveSettled(s.End)
+		return rejected || winner == nil && j.MaxAttempts > 0 && s.Attempts == j.MaxAttempts
+	case StateCancelled:
+		batchWasOpen := j.Ending == ReturnsBatch && len(j.Next.Runs) == 0
+		return anyPossible(s.End, cancels) && (winner == nil || batchWasOpen)
+	case StateExpired:
+		return winner == nil && (j.MayExpire || anyPossible(s.End, c.Purges))
+	case StateWaiting:
+		return j.Next != nil && j.mayHaveSettled(s.End) && (j.Ending == Continues || !j.Next.startedBefore(s.Start))
+	case "settled":
+		return false
+	}
+	reported := func(r *FlowRun) bool { return r.Attempt == s.Attempts && slices.Contains(r.Progress, s.Progress) }
+	progressFits := s.Progress == "" || s.State == StateLeased && slices.ContainsFunc(j.Runs, reported)
+	return j.confirmedRun(s.Start) == nil && progressFits
+}
+
+// confirmedRun returns the run that was told before t that it had ended the job, or nil.
+func (j *FlowJob) confirmedRun(t time.Duration) *FlowRun {
+	for _, r := range j.Runs {
+		if j.Ending != Fails && r.Ending != nil && r.Ending.DoneBefore(t) {
+			return r
+		}
+	}
+	return nil
+}
+
+// mayHaveSettled reports whether a handler can have ended the job by t.
+func (j *FlowJob) mayHaveSettled(t time.Duration) bool {
+	return slices.ContainsFunc(j.Runs, func(r *FlowRun) bool {
+		return r.Ending != nil && r.Ending.PossibleBy(t) && (j.Ending != Fails || r.Attempt == j.MaxAttempts)
+	})
+}
+
+func (j *FlowJob) startedBefore(t time.Duration) bool {
+	return slices.ContainsFunc(j.Runs, func(r *FlowRun) bool { return r.Start < t })
+}
+
+func anyPossible(t time.Duration, lists ...[]Call) bool {
+	return slices.ContainsFunc(slices.Concat(lists...), func(c Call) bool { return c.PossibleBy(t) })
+}

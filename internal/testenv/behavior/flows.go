@@ -1,0 +1,98 @@
+package behavior
+
+import (
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// flowCases cover chains, batches, large results, progress and the attempts of one job.
+var flowCases = []testCase{
+	{"one handle leads through a chain, a restart and a redrive", []Feature{Queues, Statuses, Rejecting, Redriving, Flows}, func(s *scene) {
+		s.queue("q")
+		job := Lookup{Receipt: s.publish(Message{Value: "a"}), Wait: time.Minute}
+		rejectOnce := s.rejectFirst(2)
+		s.work(Worker{Results: true, Start: func(j Job) Step {
+			if j.Value == "b" && rejectOnce(j).Result == Dead {
+				return Step{Result: Dead}
+			}
+			return steps{"a": {Then: []string{"b"}}, "b": {Then: []string{"side", "c"}}}.start(j)
+		}})
+		s.status(job, "dead", 1)
+		s.awaitCounts("q", counts{Acked: 1, Dead: 1})
+		s.kill()
+		s.ok(s.in.Driver.Redrive(s.Context(), s.at, false))
+		require.Contains(s, s.status(job, "acked", 1).Result, ResultText)
+		s.awaitCounts("q", counts{Acked: 4, Dead: 1})
+		s.ran("a#1", "b#1", "b#1", "side#1", "c#1")
+	}},
+
+	{"a callback sees how each part has ended", []Feature{Queues, Statuses, Rejecting, Flows}, func(s *scene) {
+		s.queue("q", "backoff_min=0")
+		job := Lookup{Receipt: s.publish(Message{Value: "a"}), Wait: time.Minute}
+		large := strings.Repeat("é", 1<<19)
+		s.work(Worker{Slots: 3, Start: steps{
+			"a":      {Batch: &Batch{Parts: []string{"large", "dead", "slow", "chain"}, Callback: "callback"}},
+			"large":  {Returns: large},
+			"dead":   {Result: Dead},
+			"slow#1": {Takes: moment, Result: Fail},
+			"chain":  {Then: []string{"end"}},
+			"end":    {Returns: "end of the chain"},
+
+			"callback": {Batch: &Batch{Callback: "empty"}},
+			"empty":    {Returns: "done"},
+		}.start})
+		require.Equal(s, "done", s.status(job, "acked", 1).Result)
+		s.ran("a#1", "large#1", "dead#1", "slow#1", "slow#2", "chain#1", "end#1", "callback#1", "empty#1")
+		log := s.log()
+		want := []Part{{"acked", large}, {"dead", ""}, {"acked", ""}, {"acked", "end of the chain"}}
+		require.True(s, slices.Equal(want, log[len(log)-2].Parts), "the callback saw other parts")
+		require.Empty(s, log[len(log)-1].Parts)
+	}},
+
+	{"a batch outlasts a restart, and is cancelled through its handle", []Feature{Queues, Statuses, Snoozing, Flows}, func(s *scene) {
+		s.queue("q")
+		job := Lookup{Receipt: s.publish(Message{Value: "a"}), Follow: true}
+		s.work(Worker{Snooze: time.Hour, Start: steps{
+			"a":     {Batch: &Batch{Parts: []string{"quick", "stuck"}, Callback: "callback"}},
+			"stuck": {Result: Snooze},
+		}.start})
+		s.awaitCounts("q", counts{Acked: 2, Retrying: 1})
+		for _, interrupt := range []func(){s.kill, s.stop} {
+			interrupt()
+			require.Equal(s, "1 of 2 parts", s.status(job, "waiting", 1).Progress)
+		}
+		s.status(Lookup{Receipt: job.Receipt, Cancel: true}, "cancelled", 1)
+		s.kill()
+		s.status(job, "cancelled", 1)
+		s.awaitCounts("q", counts{Acked: 2, Expired: 1})
+		s.ran("a#1", "quick#1", "stuck#1")
+	}},
+
+	{"a status shows the progress of the running attempt", []Feature{Queues, Statuses, Flows}, func(s *scene) {
+		s.queue("q")
+		job := Lookup{Receipt: s.publish(Message{Value: "a"}), Queue: "q"}
+		finish := make(chan struct{})
+		release := sync.OnceFunc(func() { close(finish) })
+		defer release()
+		s.work(Worker{Start: always(Step{Progress: "half", Takes: time.Hour, Finish: finish})})
+		require.True(s, s.eventually(func() bool {
+			status, err := s.in.Status(s.Context(), s.at, job)
+			return err == nil && status.Progress == "half"
+		}))
+		release()
+		job.Wait = time.Minute
+		require.Empty(s, s.status(job, "acked", 1).Progress)
+	}},
+
+	{"a job's own attempts replace those of its queue", []Feature{Queues, Statuses, Flows}, func(s *scene) {
+		s.queue("q", "max_attempts=2", "backoff_min=0")
+		s.work(Worker{Start: always(Step{Result: Fail})})
+		for own, want := range map[uint16]int{0: 2, 1: 1, 4: 4} {
+			s.status(Lookup{Receipt: s.publish(Message{Value: "a", MaxAttempts: own}), Wait: time.Minute}, "dead", want)
+		}
+	}},
+}
