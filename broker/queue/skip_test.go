@@ -57,3 +57,13 @@ func TestPauseStopsLeasing(t *testing.T) {
 	q.SetConfig(plain())
 	require.Equal(t, []uint64{1}, offsetsOf(take(q, 1, 1, 0)))
 }
+
+func TestSkipTakesRangesInAnyOrder(t *testing.T) {
+	q := New(1, 0, plain())
+	q.Skip(8, 9)
+	q.Skip(5, 6)
+	q.Skip(1, 2)
+	q.Skip(4, 8)
+	q.Extend(10)
+	require.Equal(t, []uint64{0, 2, 3, 9}, offsetsOf(take(q, 1, 10, 0)))
+}

@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"encoding/binary"
 	"io"
 	"testing"
 
@@ -145,12 +146,20 @@ func BenchmarkConsume1(b *testing.B) { benchConsume(b, 1, 100) }
 func BenchmarkConsume4(b *testing.B) { benchConsume(b, 4, 100) }
 
 // BenchmarkPush is the way of one record: published, appended, pushed to a waiting consumer.
-func BenchmarkPush(b *testing.B) {
+func BenchmarkPush(b *testing.B) { benchPush(b, false) }
+
+// BenchmarkPushIdempotent is BenchmarkPush with a producer's sequence numbers.
+func BenchmarkPushIdempotent(b *testing.B) { benchPush(b, true) }
+
+func benchPush(b *testing.B, idempotent bool) {
 	br := brokertest.Start(b)
 	p := connect(b, br)
 	p.create("t", floor(protocol.LevelWritten))
 	o := p.open("t", 0)
 	one := run(protocol.LevelTopic, o.Handle, 0, sized(1, 100))
+	if idempotent {
+		one = run(protocol.LevelTopic, o.Handle, 0, numbered(0, 0, string(make([]byte, 100))))
+	}
 	c := connect(b, br)
 	h := c.open("t", 0)
 	require.NoError(b, p.nc.SetDeadline(noDeadline))
@@ -158,7 +167,12 @@ func BenchmarkPush(b *testing.B) {
 	c.subscribe(h.Handle, 1, protocol.Subscribe{From: protocol.Start, Credit: 1 << 60})
 	ack, pushed := make([]byte, protocol.HeaderSize), make([]byte, len(one))
 	b.ReportAllocs()
-	for b.Loop() {
+	for sequence := uint32(0); b.Loop(); sequence++ {
+		if f := protocol.Frame(one[protocol.HeaderSize:]); idempotent {
+			const sequenceAt = protocol.HeaderSize + protocol.PreludeSize + 10
+			binary.BigEndian.PutUint32(f[sequenceAt:], sequence)
+			f.Seal()
+		}
 		if _, err := p.nc.Write(one); err != nil {
 			b.Fatal(err)
 		}

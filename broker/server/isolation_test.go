@@ -9,9 +9,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	core "github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/internal/message/runflag"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -79,6 +81,7 @@ func TestIsolationRefusesRunsOutsideTheirTransaction(t *testing.T) {
 		require.Equal(s, protocol.BadRequest, status(level, flag, batch("no producer")))
 		require.Equal(s, protocol.BadRequest, status(level, flag, own, s.batchOf(bob, protocol.Prelude{}, "b")))
 		require.Equal(s, protocol.Unsupported, status(level, flag, delayed))
+		require.Equal(s, protocol.Unsupported, status(level, flag, withIDs(s.T, protocol.Prelude{}, "id", 1)))
 		require.Equal(s, protocol.NoTransaction, s.try(txn.Producer{ID: alice.ID, Epoch: 1}, "next epoch"))
 
 		for _, want := range []uint8{0, protocol.AckDuplicate} {
@@ -416,6 +419,18 @@ func TestIsolationPendingOffsets(t *testing.T) {
 		s.commit(alice)
 		expect("4")
 
+		s.begin(alice)
+		require.NoError(s, s.hold(alice, 6, 0, ""))
+		forward := &protocol.Commit{Group: "g", Items: []protocol.GroupStart{{Committed: 5}}}
+		require.Nil(s, refusalOf(s, s.peer.must(s.peer.call(protocol.OpCommit, protocol.CommitMonotonic, 0, "t", forward))))
+		expect("UNSTABLE_OFFSET")
+		for stable, want := range map[bool]groupcall.Offset{false: {Offset: 5}, true: {Code: protocol.UnstableOffset}} {
+			q := groupcall.Request{Verb: groupcall.Offsets, Stable: stable, Offsets: []groupcall.Offset{{Topic: "t"}}}
+			require.Equal(s, want, groupCaller(s.T)(s.peer, protocol.OpGroupCall, q, protocol.OK).Offsets[0])
+		}
+		s.commit(alice)
+		expect("6")
+
 		for _, order := range [][]txn.Producer{{alice, bob}, {bob, alice}} {
 			s.deliver(beginOf(alice), beginOf(bob))
 			require.NoError(s, s.hold(alice, 6, 0, ""))
@@ -469,6 +484,21 @@ func TestIsolationGroupMemberStartsAfterThePendingOffset(t *testing.T) {
 		require.Empty(s, values)
 		s.commit(alice)
 		require.Equal(s, "c", <-values)
+	})
+}
+
+func TestIsolationOpenProducerIsNotForgotten(t *testing.T) {
+	onTxnSite(t, 1, func(s *txnSite) {
+		s.begin(alice)
+		s.write(alice, "a")
+		s.peer.must(s.peer.call(protocol.OpProducerClose, 0, s.handle, "", &protocol.ProducerClose{ProducerID: alice.ID}))
+		for range 2 * dedupe.Idle / time.Hour {
+			s.cluster.Advance(time.Hour)
+			s.publish("other")
+		}
+		s.write(alice, "b")
+		s.crash()
+		s.write(alice, "c")
 	})
 }
 
@@ -532,6 +562,7 @@ func runIsolationModel(s *txnSite, rng *rand.Rand) {
 			require.ElementsMatch(s, want, s.work("q", len(want)))
 			worked += len(want)
 		case action == 18:
+			s.cluster.Advance(time.Hour)
 			s.maintain()
 		default:
 			s.crash()

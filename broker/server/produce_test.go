@@ -122,7 +122,7 @@ func TestProduceRefusalsNameTheirReason(t *testing.T) {
 			{"producer without an id", run(protocol.LevelTopic, o.Handle, 1, flagged(protocol.FlagProducer)), protocol.BadRequest, "producer id is 0"},
 			{"time of delivery 0", run(protocol.LevelTopic, o.Handle, 1, batch("v"), flagged(protocol.FlagDeliverAt)), protocol.BadRequest, "deliverAt"},
 			{"expiry 0", run(protocol.LevelTopic, o.Handle, 1, flagged(protocol.FlagExpireAt)), protocol.BadRequest, "expireAt"},
-			{"lane 5", run(protocol.LevelTopic, o.Handle, 1, attributed(protocol.Prelude{Flags: protocol.FlagLane, Lane: protocol.Lanes}, "v")), protocol.BadRequest, "lane"},
+			{"lane 5", run(protocol.LevelTopic, o.Handle, 1, attributed(protocol.Prelude{Flags: protocol.FlagLane, Lane: protocol.Lanes}, "v")), protocol.BadRequest, "priority"},
 			{"ticket", run(protocol.LevelTopic, o.Handle, 1, flagged(protocol.FlagTicket)), protocol.Denied, "ticket"},
 			{"control record", run(protocol.LevelTopic, o.Handle, 1, control), protocol.Denied, "control record"},
 			{"message too large", run(protocol.LevelTopic, o.Handle, 1, sized(1, 2<<10)), protocol.TooLarge, "message 0"},

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
@@ -20,6 +21,9 @@ import (
 
 // keptAborted is the number of aborted ranges beyond which the log is rewritten without their frames.
 const keptAborted = 1 << 16
+
+// purgePause separates two such rewrites. Each seals a segment and reads the log, even if it can remove nothing.
+const purgePause = 10 * time.Minute
 
 // oldestTransaction returns the oldest transaction that has not visibly ended.
 func (p *Partition) oldestTransaction() (oldest txnstate.Open, found bool) {
@@ -77,6 +81,18 @@ func (p *Partition) purgeDue(log *storage.Log, s *catalog.Settings) bool {
 		return false
 	}
 	return p.producers.ledger.nextAborted(log.Start()).End <= p.Stable().Offset
+}
+
+// requestPurge queues a rewrite without aborted frames if one is due. In a compacted topic, that is a compaction.
+func (p *Partition) requestPurge(log *storage.Log, s *catalog.Settings) {
+	lastPurge, now := &p.producers.ledger.lastPurge, p.rt.Clock.Steady()
+	last := lastPurge.Load()
+	if !p.purgeDue(log, s) || last != 0 && time.Duration(now-last) < purgePause {
+		return
+	}
+	lastPurge.Store(max(now, 1))
+	p.sealWanted.Store(p.compacts())
+	p.rt.compactor.want(p, false)
 }
 
 // trimLedger drops what the ledger no longer needs.

@@ -128,6 +128,9 @@ type commitPosition struct {
 	gone   bool   // the group was deleted before the batch was sent
 
 	metadata string
+
+	mode         CommitMode // AnyOffset if one of its commits has that mode
+	keepsPending bool       // set by send: it is monotonic, and a transaction holds a higher offset
 }
 
 // counts reports whether the position is to be written.
@@ -140,7 +143,7 @@ type answer struct {
 }
 
 // add sets the group's position in the batch and queues an answer.
-func (b *commitBatch) add(e *offset.Entry, g *protocol.GroupOffset, metadata string, to Committer, item int) {
+func (b *commitBatch) add(e *offset.Entry, g *protocol.GroupOffset, metadata string, mode CommitMode, to Committer, item int) {
 	if b.place == nil {
 		b.place = make(map[*offset.Entry]int)
 	}
@@ -148,7 +151,9 @@ func (b *commitBatch) add(e *offset.Entry, g *protocol.GroupOffset, metadata str
 	if !known {
 		at = len(b.places)
 		b.place[e] = at
-		b.places = append(b.places, commitPosition{entry: e})
+		b.places = append(b.places, commitPosition{entry: e, mode: mode})
+	} else if mode == AnyOffset {
+		b.places[at].mode = mode
 	}
 	b.places[at].offset, b.places[at].epoch, b.places[at].metadata = g.Offset, g.Epoch, metadata
 	b.answers = append(b.answers, answer{to, item, at})
@@ -188,7 +193,7 @@ func (c *Commits) start(g protocol.GroupOffset, metadata string, mode CommitMode
 	}
 	drive := false
 	if err == nil {
-		c.next.add(e, &g, metadata, to, item)
+		c.next.add(e, &g, metadata, mode, to, item)
 		if drive = !c.under; drive {
 			c.send()
 		}
@@ -245,16 +250,22 @@ func fenced(group string, epoch, newest uint32) error {
 func (c *Commits) send() {
 	c.sent, c.next = c.next, c.sent
 	c.under, c.target, c.failed = true, 0, nil
-	c.list = c.list[:0]
+	c.list, c.out = c.list[:0], c.out[:0]
 	for i := range c.sent.places {
-		if at := &c.sent.places[i]; at.counts() {
-			c.list = append(c.list, protocol.GroupOffset{Group: at.entry.Group(), Offset: at.offset, Epoch: at.epoch})
+		at := &c.sent.places[i]
+		if !at.counts() {
+			continue
+		}
+		r := at.record()
+		if at.keepsPending = at.mode == Monotonic && c.pending.above(r.GroupOffset); at.keepsPending {
+			c.appendKeyed(r, monotonicKey)
+		} else {
+			c.list = append(c.list, r.GroupOffset)
 		}
 	}
-	if len(c.list) == 0 {
+	if len(c.list) == 0 && len(c.out) == 0 {
 		return
 	}
-	c.out = c.out[:0]
 	c.appendMetadata()
 	for rest := c.list; len(rest) > 0; {
 		n, size := 0, 4
@@ -274,7 +285,9 @@ func (c *Commits) send() {
 		if at := &c.sent.places[i]; at.counts() {
 			at.entry.Commit(at.offset, at.epoch)
 			c.metadata.set(at.record())
-			c.pending.supersede(at.entry.Group())
+			if !at.keepsPending {
+				c.pending.supersede(at.entry.Group())
+			}
 		}
 	}
 	c.measure()

@@ -62,9 +62,8 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	if err == nil && p.thinningDue(s) {
 		p.rt.compactor.want(p, false)
 	}
-	if err == nil && p.purgeDue(log, s) {
-		p.sealWanted.Store(p.compacts())
-		p.rt.compactor.want(p, false)
+	if err == nil {
+		p.requestPurge(log, s)
 	}
 	if err != nil || s.Cleanup&protocol.CleanupCompact == 0 {
 		return err

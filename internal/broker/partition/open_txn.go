@@ -25,6 +25,7 @@ type ledger struct {
 	state txnstate.Ledger
 
 	inUse      atomic.Bool  // written under mu: the state is not empty. It is set before a transaction's first message is appended.
+	lastPurge  atomic.Int64 // steady time at which purgeDue was last acted on; 0 = never
 	lastMarker atomic.Int64 // steady time at which this leader last stored a marker; 0 = never
 }
 
@@ -167,8 +168,9 @@ func (p *Partition) EndTransaction(ctx context.Context, end txn.End) error {
 	d.mu.Lock()
 	err := d.checkOpen(end.Producer)
 	d.mu.Unlock()
-	if err == nil { // no coordinator has the topic id 0, and each serial is above the last
-		err = p.appendMarker(txn.Source{}, txn.Parcel{Serial: p.log.Written().Index, Frames: end.Frame()}, true)
+	if err == nil {
+		var operator txn.Source // no topic has the id 0
+		err = p.appendMarker(operator, txn.Parcel{Serial: p.transactions.marks.Serial(operator) + 1, Frames: end.Frame()}, true)
 	}
 	return p.finishReceive(ctx, err)
 }
@@ -234,7 +236,7 @@ func (p *Partition) openTransactionsSection() section {
 				return err
 			}
 			for r.More() {
-				p.commits.pending.add(txn.ReadPending(&r))
+				p.commits.restorePending(txn.ReadPending(&r))
 			}
 			*l.lock() = restored
 			l.unlock()

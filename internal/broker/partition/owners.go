@@ -112,7 +112,7 @@ func (c *Commits) Own(r *protocol.OwnerRecord, to *uint64) (index uint64, before
 	if to != nil {
 		var key []byte
 		if initial {
-			key = []byte(initialKey)
+			key = []byte(monotonicKey)
 		}
 		at := protocol.GroupOffset{Group: r.Group, Offset: *to, Epoch: r.Epoch}
 		c.out = protocol.AppendControl(c.out, protocol.ControlOffset, key, protocol.AppendGroupOffsets(nil, []protocol.GroupOffset{at}))

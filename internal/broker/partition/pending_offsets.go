@@ -17,7 +17,7 @@ import (
 // The keys of OFFSET and OFFSET_METADATA records that leave the group's pending offsets in place.
 const (
 	transactionKey = "transaction" // a pending offset takes effect
-	initialKey     = "initial"     // the group had no position
+	monotonicKey   = "monotonic"   // the group's first position, or a commit that is not meant to move it back
 )
 
 // pendingMemory is what a pending offset counts against the memory budget besides its texts, in bytes.
@@ -60,6 +60,11 @@ func (t *pendingOffsets) supersede(group string) {
 	if len(t.byGroup) > 0 {
 		t.set(group, nil)
 	}
+}
+
+// above reports whether the group has a pending offset above the given one.
+func (t *pendingOffsets) above(g protocol.GroupOffset) bool {
+	return slices.ContainsFunc(t.byGroup[g.Group], func(r txn.Pending) bool { return r.Offset > g.Offset })
 }
 
 // of returns the pending offsets of a producer, ordered by group.
@@ -184,12 +189,7 @@ func (c *Commits) endTransaction(end *txn.End, write func(offsets []byte) (index
 	}
 	c.out = c.out[:0]
 	for _, r := range applied {
-		if r.Metadata != "" || c.metadata.byGroup[r.Group].text != "" {
-			c.body = metadataRecord{r.GroupOffset, r.Metadata}.appendTo(c.body[:0])
-			c.out = protocol.AppendControl(c.out, protocol.ControlOffsetMetadata, []byte(transactionKey), c.body)
-		}
-		c.body = protocol.AppendGroupOffsets(c.body[:0], []protocol.GroupOffset{r.GroupOffset})
-		c.out = protocol.AppendControl(c.out, protocol.ControlOffset, []byte(transactionKey), c.body)
+		c.appendKeyed(metadataRecord{r.GroupOffset, r.Metadata}, transactionKey)
 	}
 	index, err := write(c.out)
 	if err != nil || len(held) == 0 || c.dropped {
@@ -206,6 +206,16 @@ func (c *Commits) endTransaction(end *txn.End, write func(offsets []byte) (index
 	return nil
 }
 
+// appendKeyed adds to out the records of a commit that leaves the pending offsets in place. mu is held.
+func (c *Commits) appendKeyed(r metadataRecord, key string) {
+	if r.text != "" || c.metadata.byGroup[r.Group].text != "" {
+		c.body = r.appendTo(c.body[:0])
+		c.out = protocol.AppendControl(c.out, protocol.ControlOffsetMetadata, []byte(key), c.body)
+	}
+	c.body = protocol.AppendGroupOffsets(c.body[:0], []protocol.GroupOffset{r.GroupOffset})
+	c.out = protocol.AppendControl(c.out, protocol.ControlOffset, []byte(key), c.body)
+}
+
 // applyPending moves a group to an offset whose transaction has committed. A later owner may have been told the old
 // position, so the new one becomes its floor. mu is held, or the table is being restored.
 func (c *Commits) applyPending(g protocol.GroupOffset) {
@@ -216,6 +226,9 @@ func (c *Commits) applyPending(g protocol.GroupOffset) {
 	e.Commit(g.Offset, g.Epoch)
 	c.metadata.moved(g.Group, g.Offset)
 	c.dropFloor(g.Group, g.Offset)
+	if i, gathered := c.next.place[e]; gathered && c.next.places[i].mode == Monotonic { // it is written later
+		c.next.places[i].offset = max(c.next.places[i].offset, g.Offset)
+	}
 	if owner := ownerEpoch(e); owner > g.Epoch {
 		c.setFloor(protocol.GroupOffset{Group: g.Group, Offset: g.Offset, Epoch: owner})
 	}
@@ -227,7 +240,7 @@ func (c *Commits) replayOffset(g protocol.GroupOffset, key []byte) {
 	case !c.restoring:
 	case string(key) == transactionKey:
 		c.applyPending(g)
-	case string(key) == initialKey:
+	case string(key) == monotonicKey:
 		c.RestoreOffset(g)
 	default:
 		c.RestoreOffset(g)
@@ -252,10 +265,15 @@ func (p *Partition) replayPending(f protocol.Frame) error {
 		return err
 	}
 	if p.producers.ledger.state.IsOpen(r.Producer) { // otherwise its TXN_BEGIN record was removed, and nothing would end it
-		c.At(f.Index()).obtain(r.Group)
-		c.pending.add(r)
+		c.At(f.Index()).restorePending(r)
 	}
 	return nil
+}
+
+// restorePending enters a pending offset, and keeps its group's place among the partition's MaxGroups.
+func (c *Commits) restorePending(r txn.Pending) {
+	c.obtain(r.Group)
+	c.pending.add(r)
 }
 
 // savePending appends the pending offsets to a checkpoint.

@@ -31,6 +31,9 @@ type mark struct {
 // Len is the number of sources.
 func (m *Marks) Len() int { return len(m.at) }
 
+// Serial is that of the last share of a source, or 0.
+func (m *Marks) Serial(from txn.Source) uint64 { return m.at[from].serial }
+
 func (m *Marks) set(from txn.Source, at mark) {
 	if m.at == nil {
 		m.at = make(map[txn.Source]mark)

@@ -1,0 +1,60 @@
+package partition
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func pendingAt(group string, offset uint64) txn.Pending {
+	return txn.Pending{Producer: txn.Producer{ID: 1}, GroupOffset: protocol.GroupOffset{Group: group, Offset: offset}}
+}
+
+// gather leaves a commit of group g waiting behind one that is in flight.
+func gather(c *Commits, offset uint64, mode CommitMode) {
+	done := make(waitingCommit, 2)
+	c.Start(protocol.GroupOffset{Group: "other"}, done, 0)
+	c.start(protocol.GroupOffset{Group: "g", Offset: offset}, "", mode, done, 0)
+}
+
+func TestPendingOffsetWaitsForAnEarlierCommit(t *testing.T) {
+	b := ready()
+	gather(&b.Commits, 1, AnyOffset)
+	_, err := b.appendPending(pendingAt("g", 5))
+	require.ErrorIs(t, err, protocol.Throttled)
+	b.log.flush()
+	b.log.flush()
+	_, err = b.appendPending(pendingAt("g", 5))
+	require.NoError(t, err)
+}
+
+func TestMonotonicCommitDoesNotUndoATransactionThatEndsMeanwhile(t *testing.T) {
+	b := ready()
+	r := pendingAt("g", 5)
+	_, err := b.appendPending(r)
+	require.NoError(t, err)
+	gather(&b.Commits, 1, Monotonic)
+	require.NoError(t, b.endTransaction(&txn.End{Producer: r.Producer, Commit: true}, b.log.Append))
+	b.log.flush()
+	b.log.flush()
+	require.EqualValues(t, 5, b.State("g").Committed)
+}
+
+func TestPendingOffsetsAreLimited(t *testing.T) {
+	b := ready()
+	var err error
+	for n := 0; err == nil && n <= maxMetadataBytes/groupcall.MaxMetadata; n++ {
+		r := pendingAt(fmt.Sprint("g", n), 1)
+		r.Metadata = strings.Repeat("x", groupcall.MaxMetadata)
+		_, err = b.appendPending(r)
+	}
+	require.ErrorIs(t, err, protocol.TooLarge)
+	require.NoError(t, b.endTransaction(&txn.End{Producer: txn.Producer{ID: 1}}, b.log.Append))
+	require.Zero(t, b.pending.bytes)
+}
