@@ -4,6 +4,7 @@ from ._async import AsyncClient
 from ._client import Client
 from ._durations import Duration
 from ._errors import BatchError, Dead, MillraceError, Release, RetryIn, Snooze, UnknownOutcomeError
+from ._flows import Batch, Step, Then
 from ._hook import Hook
 from ._pool import Processes
 from ._queues import ResultUnavailable, TaskFailed
@@ -14,6 +15,7 @@ from ._types import Job, Message, Outgoing, Page, Priority, Published, Status
 
 __all__ = [
     "AsyncClient",
+    "Batch",
     "BatchError",
     "Client",
     "Dead",
@@ -34,10 +36,12 @@ __all__ = [
     "Schedule",
     "Snooze",
     "Status",
+    "Step",
     "Task",
     "TaskFailed",
     "TaskHandle",
     "Tasks",
+    "Then",
     "UnknownOutcomeError",
     "current_job",
 ]

@@ -20,7 +20,7 @@ from ._runner import Handler, LocalRunner
 from ._signals import stop_on_signal
 from ._threads import Callback, Mailbox
 from ._types import ID, Key, Outgoing, Page, Priority, Published, Status
-from ._waiter import JobName, Wait
+from ._waiter import JobName, OnProgress, Wait
 from ._worker import Options, Worker
 
 P = ParamSpec("P")
@@ -88,10 +88,19 @@ class AsyncClient:
         ttl: Duration | None = None,
         headers: Mapping[str, str | bytes] | None = None,
         job_timeout: Duration | None = None,
+        max_attempts: int | None = None,
     ) -> Published:
         """Stores a message once, or raises UnknownOutcomeError. Only one with an `id` is resent after a lost answer."""
         message = Outgoing(
-            value, key=key, id=id, delay=delay, priority=priority, ttl=ttl, headers=headers, job_timeout=job_timeout
+            value,
+            key=key,
+            id=id,
+            delay=delay,
+            priority=priority,
+            ttl=ttl,
+            headers=headers,
+            job_timeout=job_timeout,
+            max_attempts=max_attempts,
         )
         with publishing(self._client._hook, topic, [message]) as (message,):
             return (await self._publish(Call.of_one(topic, message))).one()
@@ -118,16 +127,35 @@ class AsyncClient:
         while True:
             yield await self._call(lambda: next(pages), waits=True)
 
-    async def wait(self, topic: str, queue: str, job: JobName, *, timeout: Duration | None = None) -> Status:
-        """Returns the status once the job has ended, successfully or not, or raises TimeoutError."""
-        ended, wake = self._future()
-        wait = Wait(topic, queue, job, wake)
+    async def wait(
+        self,
+        topic: str,
+        queue: str,
+        job: JobName,
+        *,
+        timeout: Duration | None = None,
+        on_progress: OnProgress | None = None,
+    ) -> Status:
+        """Returns the status once the job or its flow has ended, successfully or not, or raises TimeoutError.
+
+        Meanwhile `on_progress` gets the status whenever its state or progress has changed, on the caller's loop.
+        """
+        changed = asyncio.Event()
+        mailbox = self._mailbox()
+        wait = Wait(topic, queue, job, lambda: mailbox.post(changed.set), on_progress)
         waiter = self._client._session().waiter
+        limit = asyncio.timeout(None if timeout is None else seconds(timeout))
         try:
-            with contextlib.suppress(TimeoutError):  # the status may have arrived while the loop was blocked
-                async with asyncio.timeout(None if timeout is None else seconds(timeout)):
-                    waiter.add(wait)
-                    await ended
+            async with limit:
+                waiter.add(wait)
+                while not wait.ended:
+                    wait.report_progress()
+                    await changed.wait()
+                    changed.clear()
+        except TimeoutError:
+            # The status may have arrived while the loop was blocked, so only an error of on_progress is raised here.
+            if not limit.expired():
+                raise
         finally:
             waiter.remove(wait)
         return wait.status()
@@ -161,12 +189,17 @@ class AsyncClient:
         if worker.failure:
             raise worker.failure
 
-    def _future(self) -> tuple[asyncio.Future[None], Callback]:
-        """Returns a future, and a function with which any thread can complete it."""
+    def _mailbox(self) -> Mailbox:
+        """Returns that of the running loop."""
         loop = asyncio.get_running_loop()
         last = self._last_mailbox
         mailbox = self._last_mailbox = last if last and last.loop is loop else Mailbox(loop)
-        future: asyncio.Future[None] = loop.create_future()
+        return mailbox
+
+    def _future(self) -> tuple[asyncio.Future[None], Callback]:
+        """Returns a future, and a function with which any thread can complete it."""
+        mailbox = self._mailbox()
+        future: asyncio.Future[None] = mailbox.loop.create_future()
 
         def complete() -> None:
             if not future.done():

@@ -9,6 +9,7 @@ from ._durations import Duration, encode_duration, encode_ttl, milliseconds
 from ._errors import MillraceError, from_problem, not_sent
 from ._http import JSON_LINES, Request, RouteMissing, Transport, parse, refusal, topic_path
 from ._types import (
+    MAX_ATTEMPTS,
     MAX_TIMEOUT_MS,
     TIMEOUT_HEADER,
     Fields,
@@ -66,6 +67,12 @@ def timeout_header(job_timeout: Duration | None) -> dict[str, str]:
     return {TIMEOUT_HEADER: str(timeout)}
 
 
+def checked_attempts(max_attempts: int | None) -> int | None:
+    if max_attempts is not None and (type(max_attempts) is not int or not 1 <= max_attempts <= MAX_ATTEMPTS):
+        raise ValueError(f"max_attempts must be an integer from 1 to {MAX_ATTEMPTS}")
+    return max_attempts
+
+
 class Line:
     """An encoded message."""
 
@@ -86,9 +93,14 @@ class Line:
         if headers:
             self.content += ',"headers":' + to_ascii_json(encode_headers(headers))
         self.options: Fields | None = None  # the old route takes them in its query
-        if m.delay is not None or m.ttl is not None or m.priority:
-            priority = str(m.priority) if m.priority else None
-            self.options = present({"delay": encode_duration(m.delay), "ttl": encode_ttl(m.ttl), "priority": priority})
+        if m.delay is not None or m.ttl is not None or m.priority or m.max_attempts is not None:
+            options = {
+                "delay": encode_duration(m.delay),
+                "ttl": encode_ttl(m.ttl),
+                "priority": str(m.priority) if m.priority else None,
+                "max_attempts": checked_attempts(m.max_attempts),  # a field, because an old broker ignores the header
+            }
+            self.options = present(options)
 
     def json(self) -> str:
         if self.options:

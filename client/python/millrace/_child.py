@@ -10,6 +10,7 @@ import os
 import pickle
 import signal
 import sys
+import threading
 import time
 from collections.abc import Awaitable
 from multiprocessing.connection import Connection
@@ -20,18 +21,25 @@ from ._runner import CLEANUP, GRACE, Handler, awaits_coroutine
 from ._threads import Callback, log, spawn
 from ._types import Job
 
+PROGRESS_PAUSE = 0.1  # seconds; the texts of a busy handler must not flood the pipe
+
 
 def main(jobs: Connection, cancel: Connection, max_memory: int | None) -> None:
-    """Answers the setup with an error or None, and each job with its outcome and whether memory is over the limit."""
+    """Answers the setup with an error or None, and each job with its outcome and whether memory is over the limit.
+
+    Before an outcome, it may send the job's progress as strings.
+    """
     os.setsid()  # keeps Ctrl-C away, and lets one signal end everything that a handler has started
     loop = asyncio.Runner()
     caller = _Caller(loop)
+    reporter = _Reporter(jobs)
     _handle_sigterm(caller.interrupt)
     faulthandler.enable()
     with contextlib.suppress(EOFError, ConnectionError), loop:
         initializer, handler = jobs.recv()
         _die_with_parent()
         spawn("millrace-cancel", lambda: caller.watch(cancel))
+        spawn("millrace-progress", reporter.run)
         try:
             if initialize := pickle.loads(initializer):
                 initialize()
@@ -42,9 +50,36 @@ def main(jobs: Connection, cancel: Connection, max_memory: int | None) -> None:
             return
         jobs.send(None)
         while job := jobs.recv():
+            reporter.watch(job)
             outcome = caller.call(handler, job)
+            reporter.watch(None)
             _flush_output()
             jobs.send_bytes(pickle.dumps((tuple(outcome), max_memory and _resident_bytes() > max_memory)))
+
+
+class _Reporter:
+    """Passes the progress of the running job to the parent, on a thread of its own."""
+
+    def __init__(self, pipe: Connection) -> None:
+        self._pipe = pipe
+        self._job: Job | None = None
+        self._lock = threading.Lock()  # held while it sends, so that no text overlaps or follows the job's outcome
+        self._changed = threading.Event()
+
+    def watch(self, job: Job | None) -> None:
+        with self._lock:
+            self._job = job
+        if job:
+            job._progress.on_change = self._changed.set
+
+    def run(self) -> None:
+        with contextlib.suppress(OSError):  # the parent has gone
+            while self._changed.wait():
+                self._changed.clear()
+                with self._lock:
+                    if self._job and self._job._progress.text is not None:
+                        self._pipe.send(self._job._progress.text)
+                time.sleep(PROGRESS_PAUSE)
 
 
 class _Caller:

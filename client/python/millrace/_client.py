@@ -37,7 +37,7 @@ from ._types import (
     encode_headers,
     encode_key,
 )
-from ._waiter import LONG_POLL, JobName, Wait, Waiter, selector, status_request
+from ._waiter import LONG_POLL, JobName, OnProgress, Wait, Waiter, selector, status_request
 from ._worker import Options, Worker
 
 DURATION_SETTINGS = {"visibility", "backoff_min", "backoff_max", "disconnect_timeout", "quiet"}
@@ -103,10 +103,19 @@ class Client:
         ttl: Duration | None = None,
         headers: Mapping[str, str | bytes] | None = None,
         job_timeout: Duration | None = None,
+        max_attempts: int | None = None,
     ) -> Published:
         """Stores a message once, or raises UnknownOutcomeError. Only one with an `id` is resent after a lost answer."""
         message = Outgoing(
-            value, key=key, id=id, delay=delay, priority=priority, ttl=ttl, headers=headers, job_timeout=job_timeout
+            value,
+            key=key,
+            id=id,
+            delay=delay,
+            priority=priority,
+            ttl=ttl,
+            headers=headers,
+            job_timeout=job_timeout,
+            max_attempts=max_attempts,
         )
         with publishing(self._hook, topic, [message]) as (message,):
             return self._session().publisher.run(Call.of_one(topic, message)).one()
@@ -199,25 +208,41 @@ class Client:
     def status(self, topic: str, queue: str, job: JobName, *, follow: bool = False) -> Status:
         """Returns the status of a job, which is given by its position or its ID.
 
-        With `follow` it answers as `wait` does: for the last job that replacements and redrives lead to.
+        With `follow` it answers as `wait` does: for the last job that chains, replacements and redrives lead to.
         """
         query = {**selector(job), "follow": "true"} if follow else selector(job)
         return Status._decode(parse(self._session().http.send(status_request(topic, queue, query)).body))
 
     def cancel(self, topic: str, queue: str, job: JobName) -> Status:
-        """Ends a job in any state. Returns its status: cancelled, or the state in which it had already ended."""
+        """Ends a job, or its flow, in any state. Returns the status: cancelled, or the state of an earlier end."""
         request = Request("POST", topic_path(topic, "queues", queue, "job", "cancel"), selector(job))
         return Status._decode(parse(self._session().http.send(request, idempotent=True).body))
 
-    def wait(self, topic: str, queue: str, job: JobName, *, timeout: Duration | None = None) -> Status:
-        """Returns the status once the job has ended, successfully or not, or raises TimeoutError."""
-        limit = math.inf if timeout is None else seconds(timeout)
-        ended = threading.Event()
-        wait = Wait(topic, queue, job, ended.set)
+    def wait(
+        self,
+        topic: str,
+        queue: str,
+        job: JobName,
+        *,
+        timeout: Duration | None = None,
+        on_progress: OnProgress | None = None,
+    ) -> Status:
+        """Returns the status once the job or its flow has ended, successfully or not, or raises TimeoutError.
+
+        Meanwhile `on_progress` gets the status whenever its state or progress has changed, on the caller's thread.
+        """
+        deadline = math.inf if timeout is None else time.monotonic() + seconds(timeout)
+        changed = threading.Event()
+        wait = Wait(topic, queue, job, changed.set, on_progress)
         waiter = self._session().waiter
         try:
             waiter.add(wait)
-            ended.wait(limit if limit < threading.TIMEOUT_MAX else None)
+            while (left := deadline - time.monotonic()) > 0:
+                changed.wait(left if left < threading.TIMEOUT_MAX else None)
+                changed.clear()
+                if wait.ended:
+                    break
+                wait.report_progress()
         finally:
             waiter.remove(wait)
         return wait.status()

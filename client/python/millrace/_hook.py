@@ -1,21 +1,28 @@
 """The application's code around each publish and each job."""
 
 import contextlib
+import copy
 import inspect
+import itertools
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
+from ._flows import Flow
 from ._types import Job, Outgoing
 
 T = TypeVar("T")
+M = TypeVar("M", bound=Outgoing)
 
 
 class Hook:
     """Override either method with a context manager. It can replace an exception, but not suppress it."""
 
     def publish(self, topic: str, messages: Sequence[Outgoing]) -> contextlib.AbstractContextManager[object]:
-        """Surrounds a call of `publish` or `publish_many`, with its retries. It may change each message."""
+        """Surrounds a call of `publish` or `publish_many`, with its retries. It may change each message.
+
+        It is also called for the steps of a flow that a handler has returned, but ends before they are stored.
+        """
         return contextlib.nullcontext()
 
     def job(self, job: Job) -> contextlib.AbstractContextManager[object]:
@@ -40,9 +47,7 @@ def _around(manager: contextlib.AbstractContextManager[object], value: T) -> Ite
         failures.clear()  # a reference cycle would keep the failed job's memory
 
 
-def publishing(
-    hook: Hook | None, topic: str, messages: Sequence[Outgoing]
-) -> contextlib.AbstractContextManager[Sequence[Outgoing]]:
+def publishing(hook: Hook | None, topic: str, messages: Sequence[M]) -> contextlib.AbstractContextManager[Sequence[M]]:
     """Yields the messages to send. The hook gets copies."""
     if hook is None:
         return contextlib.nullcontext(messages)
@@ -57,9 +62,23 @@ def call_handler(hook: Hook | None, handler: Callable[[Job], object], job: Job) 
     with contextlib.ExitStack() as stack:
         stack.enter_context(_around(hook.job(job), None))
         result = handler(job)
-        return _finish(stack.pop_all(), result) if inspect.isawaitable(result) else result
+        if inspect.isawaitable(result):
+            return _finish(stack.pop_all(), hook, job, result)
+        return _publish_steps(hook, job, result)
 
 
-async def _finish(stack: contextlib.ExitStack, result: Awaitable[object]) -> object:
+async def _finish(stack: contextlib.ExitStack, hook: Hook, job: Job, result: Awaitable[object]) -> object:
     with stack:
-        return await result
+        return _publish_steps(hook, job, await result)
+
+
+def _publish_steps(hook: Hook, job: Job, result: object) -> object:
+    """Shows the steps of a flow to the hook while the job's context lasts, so that a trace goes on in them."""
+    if not isinstance(result, Flow):
+        return result
+    flow = copy.copy(result)
+    flow.steps = []
+    for topic, steps in itertools.groupby(result.steps, lambda step: step.topic or job.topic):
+        with publishing(hook, topic, list(steps)) as changed:
+            flow.steps += changed
+    return flow

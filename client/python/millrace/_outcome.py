@@ -6,13 +6,15 @@ import traceback
 from collections.abc import Iterator
 from typing import Literal, NamedTuple
 
+from ._batch import Line
 from ._durations import encode_duration
 from ._errors import Dead, Release, RetryIn, Snooze
+from ._flows import Batch, Flow, Step
 from ._threads import log
-from ._types import Job, to_bytes, to_plain_json
+from ._types import Job, cut, present, to_bytes, to_plain_json
 
 # In bytes.
-MAX_RESULT = 1000
+MAX_RESULT = 1 << 20
 MAX_REASON = 1024
 MAX_MESSAGES = 640  # of a reason with a stack trace
 
@@ -28,6 +30,13 @@ class Outcome(NamedTuple):
     reason: str | None = None
     delay: str | None = None
     visibility: str | None = None
+    progress: str | None = None
+    flow: str | None = None  # the member "then" or "batch", as JSON
+
+    @property
+    def size(self) -> int:
+        """The characters of the fields that can be large."""
+        return len(self.result or self.flow or "")
 
 
 ACK = Outcome("ack")
@@ -38,6 +47,11 @@ class AsJSON(NamedTuple):
     """A result that is stored as JSON even if it is a string or None."""
 
     value: object
+
+
+def task_result(value: object) -> object:
+    """Returns what a handler gives its worker for the return value of a task."""
+    return value if isinstance(value, Flow | Step) else AsJSON(value)
 
 
 def set_reason(error: BaseException, reason: str) -> None:
@@ -52,6 +66,10 @@ def label(job: Job) -> str:
 def returned(job: Job, result: object) -> Outcome:
     if result is None:
         return ACK
+    if isinstance(result, Flow):
+        return Outcome("ack", flow=_encode_flow(job, result))
+    if isinstance(result, Step):
+        raise Dead("the handler returned a step; wrap it in Then to run it")
     value = result.value if isinstance(result, AsJSON) else result
     if inspect.isgenerator(value) or inspect.isasyncgen(value):
         raise TypeError("the handler returned a generator, whose code has not run")
@@ -64,6 +82,23 @@ def returned(job: Job, result: object) -> Outcome:
         problem = cut(f"the result cannot be encoded: {message_of(error)}", 256)
     log.error("%s: the job is acked without its result: %s", label(job), problem)
     return Outcome("ack", result_error=problem)
+
+
+def _encode_flow(job: Job, flow: Flow[object]) -> str:
+    steps = [_encode_step(job, step) for step in flow.steps]
+    if isinstance(flow, Batch):
+        *parts, callback = steps
+        return f'"batch":{{"parts":[{",".join(parts)}],"callback":{callback}}}'
+    return f'"then":[{",".join(steps)}]'
+
+
+def _encode_step(job: Job, step: Step[object]) -> str:
+    if step._prepare:
+        step._prepare(job)
+    line = Line(step)
+    if step.topic is not None or step.queue is not None:
+        line.options = {**(line.options or {}), **present({"topic": step.topic, "queue": step.queue})}
+    return line.json()
 
 
 def raised(job: Job, error: BaseException) -> Outcome:
@@ -117,7 +152,3 @@ def message_of(error: BaseException) -> str:
         return str(error)
     except BaseException:
         return "(its __str__ failed)"
-
-
-def cut(text: str, size: int) -> str:
-    return text[:size].encode(errors="replace")[:size].decode(errors="ignore")

@@ -253,7 +253,9 @@ class Pool:
         run.started = time.monotonic()
         try:
             child.jobs.send_bytes(pickle.dumps(run.job))
-            fields, spent = child.receive()
+            while isinstance(answer := child.receive(), str):
+                run.job.progress(answer)
+            fields, spent = answer
             outcome = Outcome(*fields)
         except (EOFError, OSError):
             how = "was killed, because the job was cancelled" if child.cancel.closed else child.await_exit()

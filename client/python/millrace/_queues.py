@@ -4,15 +4,16 @@ import json
 import os
 import secrets
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypedDict, TypeVar, Unpack
 
 from ._client import Client, encode_settings
 from ._durations import Duration, seconds
 from ._errors import Dead, MillraceError, not_sent, says_exists
+from ._flows import Step
 from ._http import Request, topic_path
 from ._threads import log
-from ._types import ID, Fields, Key, Priority, Published, Status, to_plain_json
+from ._types import ID, Fields, Job, Key, Priority, Published, Status, to_plain_json
 
 T = TypeVar("T")
 Settings = Mapping[str, Duration | int | bool]
@@ -39,6 +40,7 @@ class PublishOptions(TypedDict, total=False):
     ttl: Duration
     headers: Mapping[str, str | bytes]
     job_timeout: Duration
+    max_attempts: int
 
 
 class TaskCall(NamedTuple):
@@ -66,6 +68,13 @@ class TaskCall(NamedTuple):
         """Returns the headers of its message."""
         given = options.get("headers") or {}
         return given if options.get("key") is None else {TYPE_HEADER: self.task, **given}
+
+    def step(self, topic: str | None, options: PublishOptions, prepare: Callable[[Job], None]) -> Step[Any]:
+        """Returns the call as a step of a flow."""
+        if options.get("id") is not None:
+            raise ValueError("a step cannot have the option id; it is stored once without one")
+        options = options | {"headers": self.headers(options)}
+        return Step(self.encode(), topic=topic, queue=QUEUE, _prepare=prepare, **options)
 
     def find(self, registered: Mapping[str, T]) -> T:
         """An unknown task fails like any other, so a worker with newer code can get the retry."""
@@ -164,6 +173,19 @@ class Queues:
                 return published
         self._topic_ids[queue] = published.topic_id
         return published
+
+    def prepare_step(self, queue: str, parent: Job) -> None:
+        """The broker refuses a step whose queue is missing, and no worker of that queue may have started yet."""
+        if self.topic(queue) == parent.topic or queue in self._topic_ids:
+            return
+        if queue in self._topics_to_create:
+            self._create_topic(queue)
+        try:
+            self._create(queue)
+        except MillraceError as error:
+            if error.code != "DENIED":  # it may exist all the same
+                raise
+        self._topic_ids[queue] = None
 
     def prepare(self, queue: str) -> None:
         """Applies the settings in the code. The defaults never undo an operator's change."""

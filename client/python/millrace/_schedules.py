@@ -15,13 +15,13 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass
 from typing import Literal, NamedTuple
 
-from ._batch import timeout_header
+from ._batch import checked_attempts, timeout_header
 from ._durations import Duration, seconds
 from ._errors import MillraceError
 from ._http import Request, parse, time_limit, topic_path
 from ._queues import PublishOptions, Queues, TaskCall
 from ._threads import log, spawn
-from ._types import Fields
+from ._types import ATTEMPTS_HEADER, Fields
 
 PREFIX = "declared."  # of the names in the broker, so that a worker need not list a topic's other schedules
 HEADER = "x-declared"  # DIGEST:TIME
@@ -76,6 +76,8 @@ class Schedules:
         if unsupported := [name for name in ("id", "delay", "ttl") if options.get(name) is not None]:
             raise ValueError(f"a schedule cannot have the option {unsupported[0]}")
         headers = {**call.headers(options), **timeout_header(options.get("job_timeout"))}
+        if max_attempts := checked_attempts(options.get("max_attempts")):
+            headers[ATTEMPTS_HEADER] = str(max_attempts)
         declaration = Declaration(schedule, call.encode(), options | {"headers": headers})
         if self.by_queue.setdefault(queue, {}).setdefault(PREFIX + schedule.name, declaration) != declaration:
             raise ValueError(f"the queue {queue!r} already has another schedule named {schedule.name!r}")

@@ -1,15 +1,19 @@
 """One attempt to settle or extend several jobs, each with its own outcome."""
 
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from ._batch import item_error, itemized
-from ._errors import MillraceError, unknown_outcome
+from ._errors import FinalError, MillraceError, unknown_outcome
 from ._http import Request, RouteMissing, Transport
-from ._outcome import Outcome
-from ._types import Fields, present
+from ._outcome import ACK, MAX_REASON, Outcome
+from ._types import Fields, cut, present, to_ascii_json
 
 Errors = list[MillraceError | None]
+
+NO_FLOWS = "the broker is older than 0.6.0, and cannot store a flow"
+INVALID_FLOW = {"BAD_REQUEST", "BAD_NAME", "TOO_LARGE", "SCHEMA_VIOLATION"}  # no further attempt can cure these
 
 
 class Item(NamedTuple):
@@ -17,15 +21,35 @@ class Item(NamedTuple):
     outcome: Outcome
     reclaim: bool  # take the job back if its lease has run out
 
-    def encode(self) -> Fields:
-        return present({"receipt": self.receipt, **self.outcome._asdict(), "reclaim": self.reclaim or None})
+    def json(self) -> str:
+        fields = {"receipt": self.receipt, **self.outcome._asdict(), "flow": None, "reclaim": self.reclaim or None}
+        text = to_ascii_json(present(fields))
+        return f"{text[:-1]},{self.outcome.flow}}}" if self.outcome.flow else text
+
+
+def refused_flow(error: MillraceError) -> Outcome:
+    """Returns how to settle a job whose flow was refused. An ack without the flow would lose its steps."""
+    if error.status == 400 and re.search(r'unknown field "(then|batch)"', error.detail):
+        return Outcome("nack", reason=f"the flow was refused: UNSUPPORTED: {NO_FLOWS}")
+    reason = cut(f"the flow was refused: {error}", MAX_REASON)
+    return Outcome("dead" if error.code in INVALID_FLOW else "nack", reason=reason)
+
+
+def refused_result(outcome: Outcome, error: MillraceError) -> Outcome:
+    """Returns the ack that replaces a refused one. It keeps the reason, unless that is what was refused."""
+    if outcome.result is None:
+        return ACK
+    return Outcome("ack", result_error=cut(f"the result was refused: {error}", 256))
 
 
 def settle(
     transport: Transport, queue_path: str, items: Sequence[Item], receive: Fields, timeout: float
 ) -> tuple[Errors, Fields]:
     """Returns the error of each item, and the response, which may hold the jobs that `receive` asks for."""
-    body = {"items": [item.encode() for item in items], **receive}
+    members = [f'"items":[{",".join([item.json() for item in items])}]']
+    if receive:
+        members.append(to_ascii_json(receive)[1:-1])
+    body = f"{{{','.join(members)}}}".encode()
     request = Request("POST", queue_path + "/settle", body, reserved=True, new_route=True)
     try:
         return _post(transport, request, len(items), timeout)
@@ -54,9 +78,12 @@ def _post(transport: Transport, request: Request, count: int, timeout: float) ->
 def _settle_on_old_broker(transport: Transport, queue_path: str, items: Sequence[Item], timeout: float) -> Errors:
     """The old routes take one outcome for all receipts of a request."""
     groups: dict[Outcome, list[str]] = {}
-    for receipt, outcome, _ in items:
-        groups.setdefault(outcome._replace(result_error=None), []).append(receipt)
     by_receipt: dict[str, MillraceError | None] = {}
+    for receipt, outcome, _ in items:
+        if outcome.flow:
+            by_receipt[receipt] = FinalError("UNSUPPORTED", NO_FLOWS, 501)
+        else:
+            groups.setdefault(outcome._replace(result_error=None, progress=None), []).append(receipt)
     for outcome, receipts in groups.items():
         body = {**outcome._asdict(), "action": None, "receipts": receipts}
         request = Request("POST", f"{queue_path}/{outcome.action}", body, reserved=True)

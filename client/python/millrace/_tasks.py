@@ -12,16 +12,18 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
 
 from ._async import AsyncClient
-from ._calls import final_status, is_call_of, task_name
+from ._calls import is_call_of, is_outcome_of, own_and_final_status, replaces_calls, same_job, task_name
 from ._client import Client
 from ._durations import Duration, seconds
 from ._errors import MillraceError
+from ._flows import Eventually, Step
 from ._http import time_limit
-from ._outcome import AsJSON
+from ._outcome import task_result
 from ._queues import DEFAULTS, QUEUE, PublishOptions, Queues, Settings, TaskCall, TaskFailed, checked_aliases, result_of
 from ._runner import check_handler
 from ._schedules import Schedule, Schedules
 from ._types import Job, Published, Status
+from ._waiter import OnProgress
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
@@ -113,7 +115,7 @@ class Tasks:
         call = TaskCall.decode(job.value)
         running_job.set(job)  # each job has its own context
         result = call.find(self._functions)(*call.args, **call.kwargs)
-        return _as_json(result) if inspect.isawaitable(result) else AsJSON(result)
+        return _awaited_result(result) if inspect.isawaitable(result) else task_result(result)
 
 
 def _name_of(function: Callable[..., object]) -> str:
@@ -135,8 +137,8 @@ def signature_of(function: Callable[..., object]) -> inspect.Signature:
     return inspect.signature(function, follow_wrapped=False)
 
 
-async def _as_json(result: Awaitable[object]) -> AsJSON:
-    return AsJSON(await result)
+async def _awaited_result(result: Awaitable[object]) -> object:
+    return task_result(await result)
 
 
 class Task(Generic[P, R]):
@@ -162,17 +164,42 @@ class Task(Generic[P, R]):
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskHandle[R]":
         """Stores a call. Arguments that do not fit the function, or are not JSON, raise TypeError."""
+        queues = self._app._queues
+        published = queues.enqueue(self.queue, self._checked_call(args, kwargs), **self._options)
+        return TaskHandle(queues, self.queue, published, self.name)
+
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskHandle[R]":
+        return await asyncio.to_thread(self.enqueue, *args, **kwargs)
+
+    @overload
+    def bind(self: "Task[P, Coroutine[Any, Any, Eventually[T]]]", /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
+
+    @overload
+    def bind(self: "Task[P, Eventually[T]]", /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
+
+    def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[Any]:
+        """Returns a call for `Then` or `Batch`, and stores nothing. It checks the arguments as `enqueue` does."""
+        queues = self._app._queues
+        prepare = functools.partial(queues.prepare_step, self.queue)
+        return self._checked_call(args, kwargs).step(queues.topic(self.queue), self._options, prepare)
+
+    @overload
+    def result_of(self: "Task[P, Coroutine[Any, Any, Eventually[T]]]", part: Status) -> T: ...
+
+    @overload
+    def result_of(self: "Task[P, Eventually[T]]", part: Status) -> T: ...
+
+    def result_of(self, part: Status) -> object:
+        """Returns the result of a part that called this task. Raises TaskFailed or ResultUnavailable."""
+        return result_of(part)
+
+    def _checked_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> TaskCall:
         self._signature.bind(*args, **kwargs)
         # Not in `using`, which may run before the module that declares the queue is imported.
         if self.queue not in self._app._queue_names:
             known = ", ".join(sorted(self._app._queue_names))
             raise ValueError(f"unknown queue {self.queue!r}; use one of {known}, or add it to Tasks(queues=...)")
-        queues = self._app._queues
-        published = queues.enqueue(self.queue, TaskCall(self.name, args, kwargs, {}), **self._options)
-        return TaskHandle(queues, self.queue, published, self.name)
-
-    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> "TaskHandle[R]":
-        return await asyncio.to_thread(self.enqueue, *args, **kwargs)
+        return TaskCall(self.name, args, kwargs, {})
 
     def schedule(self, schedule: Schedule, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Declares a recurring call. The workers of its queue create, update and delete the broker's schedule."""
@@ -201,8 +228,9 @@ class TaskHandle(Generic[R]):
         return self._queues.topic(self.queue), QUEUE, self.published
 
     def status(self) -> Status:
-        """Returns the status of the call. After a replacement or a redrive, that is the status of the newer job."""
-        return final_status(self._queues.client, self._queues.topic(self.queue), self.published)
+        """Returns the status of the call, or of the last job that its flow, replacements and redrives lead to."""
+        _, last = own_and_final_status(self._queues.client, self._queues.topic(self.queue), self.published)
+        return last
 
     def _name_before_wait(self, timeout: Duration | None) -> str | None:
         """Returns the name of the function. A saved ID lacks it, and the message may be removed during the wait."""
@@ -215,32 +243,44 @@ class TaskHandle(Generic[R]):
 
     def _result_of(self, last: Status, name: str | None) -> object:
         """Takes the answer of a wait, which may be about a later job, and even a call of another function."""
-        at, client, topic = self.published, self._queues.client, self._queues.topic(self.queue)
-        moved = last.ticket != at.ticket if at.offset is None else last.offset != at.offset
-        if not moved or is_call_of(client, topic, last, name or task_name(client, topic, at)):
+        client, topic = self._queues.client, self._queues.topic(self.queue)
+        if same_job(topic, self.published, last):
             return result_of(last)
         try:
             own = client.status(*self._job())
         except MillraceError as error:
             if error.code != "UNKNOWN_JOB":
                 raise
-            raise TaskFailed("the task was replaced by a job that is not known to call the same function") from error
-        return result_of(last if own.offset == last.offset else own)
+            # Retention has removed the call during the wait.
+            if replaces_calls(client, topic) and not is_call_of(client, topic, last, name):
+                raise TaskFailed(
+                    "the task was replaced by a job that is not known to call the same function"
+                ) from error
+            return result_of(last)
+        return result_of(last if is_outcome_of(client, topic, own, last, name) else own)
 
     def cancel(self) -> Status:
-        """Cancels the call unless it has ended, and returns its status."""
+        """Cancels the call, or the rest of its flow, unless it has ended, and returns its status."""
         return self._queues.client.cancel(*self._job())
 
     @overload
-    def result(self: "TaskHandle[Coroutine[Any, Any, T]]", timeout: Duration | None = None) -> T: ...
+    def result(
+        self: "TaskHandle[Coroutine[Any, Any, Eventually[T]]]",
+        timeout: Duration | None = None,
+        *,
+        on_progress: OnProgress | None = None,
+    ) -> T: ...
 
     @overload
-    def result(self, timeout: Duration | None = None) -> R: ...
+    def result(
+        self: "TaskHandle[Eventually[T]]", timeout: Duration | None = None, *, on_progress: OnProgress | None = None
+    ) -> T: ...
 
-    def result(self, timeout: Duration | None = None) -> object:
-        """Waits for the result. Raises TaskFailed, ResultUnavailable or TimeoutError."""
+    def result(self, timeout: Duration | None = None, *, on_progress: OnProgress | None = None) -> object:
+        """Waits for the result of the call, or of its flow. Raises TaskFailed, ResultUnavailable or TimeoutError."""
         name = self._name_before_wait(timeout)
-        return self._result_of(self._queues.client.wait(*self._job(), timeout=timeout), name)
+        last = self._queues.client.wait(*self._job(), timeout=timeout, on_progress=on_progress)
+        return self._result_of(last, name)
 
     async def astatus(self) -> Status:
         return await asyncio.to_thread(self.status)
@@ -249,12 +289,20 @@ class TaskHandle(Generic[R]):
         return await asyncio.to_thread(self.cancel)
 
     @overload
-    async def aresult(self: "TaskHandle[Coroutine[Any, Any, T]]", timeout: Duration | None = None) -> T: ...
+    async def aresult(
+        self: "TaskHandle[Coroutine[Any, Any, Eventually[T]]]",
+        timeout: Duration | None = None,
+        *,
+        on_progress: OnProgress | None = None,
+    ) -> T: ...
 
     @overload
-    async def aresult(self, timeout: Duration | None = None) -> R: ...
+    async def aresult(
+        self: "TaskHandle[Eventually[T]]", timeout: Duration | None = None, *, on_progress: OnProgress | None = None
+    ) -> T: ...
 
-    async def aresult(self, timeout: Duration | None = None) -> object:
+    async def aresult(self, timeout: Duration | None = None, *, on_progress: OnProgress | None = None) -> object:
         name = self._name or await asyncio.to_thread(self._name_before_wait, timeout)
-        last = await AsyncClient._sharing(self._queues.client).wait(*self._job(), timeout=timeout)
+        client = AsyncClient._sharing(self._queues.client)
+        last = await client.wait(*self._job(), timeout=timeout, on_progress=on_progress)
         return await asyncio.to_thread(self._result_of, last, name)

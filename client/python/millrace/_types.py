@@ -4,7 +4,7 @@ import base64
 import contextlib
 import json
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -14,12 +14,16 @@ from uuid import UUID
 from ._durations import Duration
 
 Priority = Literal["critical", "high", "normal", "low", "background"]
+State = Literal["delayed", "ready", "leased", "retrying", "waiting", "acked", "dead", "expired", "cancelled", "settled"]
 Fields = Mapping[str, Any]
 ID = str | int | UUID
 Key = str | bytes | int | UUID
 
 TIMEOUT_HEADER = "x-timeout-ms"
 MAX_TIMEOUT_MS = 2**31 - 1
+ATTEMPTS_HEADER = "x-max-attempts"
+MAX_ATTEMPTS = 65535
+MAX_PROGRESS = 256  # bytes
 
 
 def _as_text(value: object) -> str:
@@ -57,6 +61,11 @@ def to_json(value: object) -> str:
 
 def present(fields: Fields) -> Fields:
     return {name: value for name, value in fields.items() if value is not None}
+
+
+def cut(text: str, size: int) -> str:
+    """Returns valid Unicode of at most this many bytes."""
+    return text[:size].encode(errors="replace")[:size].decode(errors="ignore")
 
 
 def to_bytes(value: object) -> bytes:
@@ -103,6 +112,7 @@ class Outgoing:
     ttl: Duration | None = None
     headers: Mapping[str, str | bytes] | None = None
     job_timeout: Duration | None = None
+    max_attempts: int | None = None
 
 
 @dataclass(frozen=True)
@@ -178,12 +188,40 @@ class _Event(threading.Event):
         self.set()
 
 
+class _Progress:
+    """The latest text of a handler. Its worker reads it, so reporting never waits."""
+
+    def __init__(self) -> None:
+        self.text: str | None = None
+        self.on_change: Callable[[], object] | None = None
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _Progress, ()
+
+
 @dataclass(frozen=True)
 class Job(Message):
     """One delivery. `cancelled` is set by `Client.cancel`, a timeout, a lost lease or the end of a drain."""
 
     attempt: int
     cancelled: threading.Event = field(default_factory=_Event, repr=False, compare=False)
+    parts: Sequence["Status"] = field(default=(), repr=False, kw_only=True)  # in the callback of a batch
+    _progress: _Progress = field(default_factory=_Progress, repr=False, compare=False, kw_only=True)
+
+    def progress(self, text: str) -> None:
+        """Shows up to 256 bytes in the job's status. The worker sends the latest text at most once a second."""
+        if not isinstance(text, str):
+            raise TypeError(f"progress takes a str, not a {type(text).__name__}")
+        self._progress.text = cut(text, MAX_PROGRESS)
+        if self._progress.on_change:
+            self._progress.on_change()
+
+    def _number_header(self, name: str, limit: int) -> int | None:
+        """Returns None unless the header has a decimal number from 1 to the limit."""
+        text = self.headers.get(name)
+        if text and len(text) < 20 and text.isascii() and text.isdigit() and 0 < int(text) <= limit:
+            return int(text)
+        return None
 
 
 @dataclass(frozen=True)
@@ -215,7 +253,7 @@ class Status:
     offset: int | None
     ticket: int | None
     topic_id: str
-    state: Literal["delayed", "ready", "leased", "retrying", "acked", "dead", "expired", "cancelled", "settled"]
+    state: State
     ended: bool
     attempts: int
     error: str | None
@@ -225,9 +263,17 @@ class Status:
     result_error: str | None = None  # why the handler's result could not be stored
     redriven_to: str | None = None  # the address of the job that a redrive made of a dead one
     superseded_by: int | None = None  # the offset of the job that replaced this expired one
+    topic: str | None = None  # a chain can lead to another topic and queue
+    queue: str | None = None
+    progress: str | None = None
+    continued: bool = False  # its handler returned Then or Batch
+    chained: bool = False  # a step of a flow has led from the given job to this one
+    parts: int | None = None  # of the batch that its handler returned
+    parts_ended: int | None = None
 
     @classmethod
     def _decode(cls, s: Fields) -> Self:
+        parts = s.get("parts")
         return cls(
             partition=s["partition"],
             offset=s.get("offset"),
@@ -243,4 +289,11 @@ class Status:
             result_error=s.get("result_error"),
             redriven_to=s.get("redriven_to"),
             superseded_by=s.get("superseded_by"),
+            topic=s.get("topic"),
+            queue=s.get("queue"),
+            progress=s.get("progress"),
+            continued=s.get("continued", False),
+            chained=s.get("chained", False),
+            parts=parts["total"] if parts else None,
+            parts_ended=parts["ended"] if parts else None,
         )

@@ -6,7 +6,7 @@ import itertools
 import re
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from uuid import UUID
 
 from ._connection import Cancelled, Scope
@@ -23,6 +23,7 @@ LONG_POLL = 20
 SHORTEST_POLL = 1
 
 JobName = Published | Status | ID
+OnProgress = Callable[[Status], object]
 
 
 def _decimal(topic_id: str | None) -> str | None:
@@ -48,24 +49,45 @@ def status_request(topic: str, queue: str, job: Fields, wait: int = 0) -> Reques
 
 
 def may_have_moved(status: Status) -> bool:
-    """Reports whether a job was replaced, or may have been redriven."""
-    return status.state == "dead" or status.superseded_by is not None
+    """Reports whether a job was continued or replaced, or may have been redriven."""
+    return status.continued or status.state == "dead" or status.superseded_by is not None
 
 
 class Wait:
-    """One call of `wait`."""
+    """One call of `wait`. `wake` is called when it has ended, or has progress to report."""
 
-    def __init__(self, topic: str, queue: str, job: JobName, on_done: Callback) -> None:
+    def __init__(self, topic: str, queue: str, job: JobName, wake: Callback, on_progress: OnProgress | None) -> None:
         self.topic = topic
         self.queue = queue
-        self.on_done = on_done
+        self.wake = wake
+        self.on_progress = on_progress
         self.select(selector(job))
         self.group: _Group | None = None  # None once it has ended
+        self.ended = False
         self.result: Status | Exception = TimeoutError("the job has not ended")
+        self._latest: Status | None = None
+        self._reported: Status | None = None
 
     def select(self, job: Fields) -> None:
         self.job = job
         self.json = to_ascii_json({"topic": self.topic, "queue": self.queue, **job})
+
+    def advance(self, status: Status) -> None:
+        """Takes a status that is not final. Later requests name its job, which may be a later step of a chain."""
+        self.topic = status.topic or self.topic
+        self.queue = status.queue or self.queue
+        id = None if status.chained else self.job.get("id")
+        self.select(selector(status, id))
+        if self.on_progress:
+            self._latest = status
+            self.wake()
+
+    def report_progress(self) -> None:
+        """Only the caller of `wait` calls it, so that a slow or failing callback affects no other wait."""
+        latest = self._latest
+        if self.on_progress and latest and latest != self._reported:
+            self._reported = latest
+            self.on_progress(latest)
 
     def status(self) -> Status:
         if isinstance(self.result, Exception):
@@ -183,7 +205,8 @@ class Waiter:
             if unanswered and not stream.waits:  # the callers of the others have given up
                 raise Cancelled
 
-        body = f'{{"wait":"5m","jobs":[{",".join(wait.json for wait in waits)}]}}'.encode()
+        progress = '"progress":true,' if any(wait.on_progress for wait in waits) else ""
+        body = f'{{"wait":"5m",{progress}"jobs":[{",".join(wait.json for wait in waits)}]}}'.encode()
         try:  # the broker sends a line every second
             self._transport.send_once(Request("POST", "/v1/jobs/wait", body, wait=2, new_route=True, on_line=on_line))
         except RouteMissing:
@@ -191,7 +214,7 @@ class Waiter:
         except MillraceError as error:
             if error.status not in (400, 413):
                 raise
-            self._poll(stream, waits)  # finds the job that is at fault
+            self._poll(stream, waits)  # finds the job that is at fault, and serves a broker that knows no progress
 
     def _poll(self, stream: _Group, waits: list[Wait]) -> None:
         """Asks for one job after another."""
@@ -223,7 +246,7 @@ class Waiter:
                 self._pauses = backoff(1)
                 self._end(wait, status)
             else:
-                wait.select(selector(status, wait.job.get("id")))
+                wait.advance(status)
 
     def _fail(self, stream: _Group, wait: Wait, error: Exception) -> None:
         with self._lock:
@@ -237,7 +260,8 @@ class Waiter:
     def _end(self, wait: Wait, result: Status | Exception) -> None:
         _detach(wait)
         wait.result = result
-        wait.on_done()
+        wait.ended = True
+        wait.wake()
 
     def _pause(self, waits: Iterable[Wait], error: MillraceError | None = None) -> None:
         self._paused.adopt(waits)

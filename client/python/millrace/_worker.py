@@ -5,6 +5,7 @@ them runs a handler, so a handler that hangs or blocks its event loop does not h
 """
 
 import functools
+import itertools
 import math
 import os
 import socket
@@ -12,25 +13,28 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ._durations import Duration, encode_duration, seconds
-from ._errors import FinalError, MillraceError
+from ._errors import FinalError, MillraceError, Snooze
 from ._http import Request, Transport, backoff, parse, topic_path
-from ._outcome import ACK, RELEASE, Outcome, label
+from ._outcome import ACK, RELEASE, Outcome, label, raised
+from ._parts import is_callback, read_parts
 from ._runner import GRACE, Run, Runner
-from ._settle import Item, settle
-from ._threads import Callback, log, spawn
+from ._settle import Item, refused_flow, refused_result, settle
+from ._threads import Callback, Threads, log, spawn
 from ._types import MAX_TIMEOUT_MS, TIMEOUT_HEADER, Fields, Job
 
 # A stop waits for the pending receive, because jobs in an abandoned response would lose an attempt.
 RECEIVE_WAIT = 2
 MAX_RECEIVE = 1000
 MAX_SETTLE = 250  # with results, a request stays below the 1 MiB that nginx allows by default
+MAX_SETTLE_SIZE = 250_000  # characters of results and flows in a request; a larger one is sent alone
 SETTLE_TRIES = 3  # at least, so that a late settlement gets past nodes that are down
 # The broker answers LEASE_LOST alike in all these cases.
 LEASE_ENDED = "the job was cancelled, purged or expired, or its lease ended; see its status"
 RECLAIM_PAUSE = 0.2
+PROGRESS_INTERVAL = 1.0  # seconds between the extensions that report progress
 TICK = 0.05  # seconds between checks of the time and of a stop
 
 
@@ -60,10 +64,8 @@ class Options:
             raise ValueError("concurrency must be positive; timeout, drain_timeout and extend_for must not be negative")
 
     def timeout_of(self, job: Job) -> float:
-        text = job.headers.get(TIMEOUT_HEADER)
-        if text and len(text) < 20 and text.isascii() and text.isdigit() and 0 < int(text) <= MAX_TIMEOUT_MS:
-            return int(text) / 1000
-        return self.timeout
+        milliseconds = job._number_header(TIMEOUT_HEADER, MAX_TIMEOUT_MS)
+        return milliseconds / 1000 if milliseconds else self.timeout
 
 
 @dataclass(eq=False, slots=True)
@@ -81,6 +83,11 @@ class _Lease:
     cancelled_at: float = math.inf
     keep_until: float = 0  # how long requests are repeated although the lease may have run out; 0 = it was given up
     reclaim: bool = False  # it has run out during an outage, so its requests ask for the job back
+    progress: str | None = None  # the text of its last extension
+    progress_at: float = 0  # no new text is sent before then; infinite if the broker has refused one
+
+    def has_new_progress(self, now: float) -> bool:
+        return self.run.job._progress.text != self.progress and self.progress_at <= now < self.extend_until
 
     def overdue(self, now: float) -> bool:
         return now >= self.renewed_at + self.visibility
@@ -119,8 +126,10 @@ class _Outbox:
 
     def take(self, now: float) -> list[_Entry]:
         due = [entry for entry in self.entries if entry.due <= now]
-        self.entries = due[MAX_SETTLE:] + [entry for entry in self.entries if entry.due > now]
-        return due[:MAX_SETTLE]
+        sizes = itertools.accumulate(entry.outcome.size for entry in due[:MAX_SETTLE])
+        count = max(1, sum(size <= MAX_SETTLE_SIZE for size in sizes))
+        self.entries = due[count:] + [entry for entry in self.entries if entry.due > now]
+        return due[:count]
 
 
 class Worker:
@@ -136,6 +145,7 @@ class Worker:
         self._has_room = threading.Condition(self._lock)
         self._settlements = _Outbox(self._lock)
         self._extensions = _Outbox(self._lock)  # apart, so that a slow settlement costs no other job its lease
+        self._part_readers = Threads("millrace-parts")
         self._running: set[_Lease] = set()  # each has a slot
         self._abandoned: set[_Lease] = set()  # cancelled, but their handlers have not ended
         self._hung: set[_Lease] = set()  # those of them that have outlasted their grace, and lost their slots
@@ -153,6 +163,7 @@ class Worker:
         def run() -> None:
             self._guard(self._supervise)
             self._runner.close()
+            self._part_readers.close()
             on_end()
 
         spawn("millrace-worker", run)
@@ -248,11 +259,20 @@ class Worker:
                 self._lose(lease, now, "the broker cannot be reached, and extend_for has passed")
             return
         extend_at = lease.renewed_at + lease.visibility / 3
-        if extend_at <= now and extend_at < lease.extend_until:
-            lease.extending = True
-            self._extensions.add(_Entry(lease, Outcome("extend", visibility=encode_duration(lease.visibility))))
+        extension_due = extend_at <= now and extend_at < lease.extend_until
+        if extension_due or lease.has_new_progress(now):
+            self._extend(lease, now)
         elif lease.overdue(now):
             self._lose(lease, now, "extend_for has passed")
+
+    def _extend(self, lease: _Lease, now: float) -> None:
+        """Every extension repeats the progress, which a new leader has lost."""
+        lease.extending = True
+        if lease.progress_at <= now and lease.run.job._progress.text != lease.progress:
+            lease.progress = lease.run.job._progress.text
+            lease.progress_at = now + PROGRESS_INTERVAL
+        outcome = Outcome("extend", visibility=encode_duration(lease.visibility), progress=lease.progress)
+        self._extensions.add(_Entry(lease, outcome))
 
     def _lose(self, lease: _Lease, now: float, why: object) -> None:
         log.warning("%s: the lease is lost, so the handler is cancelled: %s", lease, why)
@@ -369,11 +389,37 @@ class Worker:
                 continue
             lease.keep_until = lease.extend_until
             self._running.add(lease)
-            try:
+            self._start(lease, needs_parts=is_callback(job))
+
+    def _start(self, lease: _Lease, needs_parts: bool) -> None:
+        try:
+            if needs_parts:
+                self._part_readers.submit(lambda: self._start_callback(lease))
+            else:
                 self._runner.start(lease.run, functools.partial(self._handler_ended, lease))
-            except RuntimeError as error:  # no thread can be started
-                self._fail(error)
+        except RuntimeError as error:  # no thread can be started
+            self._fail(error)
+            self._handler_ended(lease, RELEASE)
+
+    def _start_callback(self, lease: _Lease) -> None:
+        """Reads the parts first, so that a handler on an event loop or in a child process needs no request."""
+        job = lease.run.job
+        try:
+            parts = read_parts(self._transport, self._path, job)
+        except Exception as error:
+            problem = f"cannot read the parts of the batch: {error}"
+            if isinstance(error, MillraceError) and error.retriable:  # an outage must not use up its attempts
+                log.warning("%s: %s", lease, problem)
+                self._handler_ended(lease, raised(job, Snooze(1, problem)))
+            else:
+                self._handler_ended(lease, raised(job, RuntimeError(problem)))
+            return
+        with self._lock:
+            if job.cancelled.is_set():
                 self._handler_ended(lease, RELEASE)
+                return
+            lease.run.job = replace(job, parts=parts)
+            self._start(lease, needs_parts=False)
 
     def _send(self, outbox: _Outbox) -> None:
         while self._send_next(outbox):
@@ -413,7 +459,7 @@ class Worker:
                     entry.due = now + (RECLAIM_PAUSE if entry.reclaimed else 0)
                     outbox.add(entry)
                     continue
-                if error and error.status == 400 and "reclaim" in error.detail:  # the broker does not know the field
+                if error and error.status == 400 and 'unknown field "reclaim"' in error.detail:  # an old broker
                     error = FinalError("LEASE_LOST", LEASE_ENDED)
                 if not (self._settled(entry, error, now) if settling else self._extended(entry, error, sent_at, now)):
                     entry.due = now + min(TICK * 2 ** min(entry.tries - 1, 5), entry.lease.visibility / 10)
@@ -451,6 +497,11 @@ class Worker:
         elif lease in self._running:
             if error.retriable:  # _check_lease ends that
                 return False
+            if entry.outcome.progress is not None and error.status in (400, 501):
+                log.warning("%s: its progress is not shown, because the broker refuses it: %s", lease, error)
+                lease.progress, lease.progress_at = None, math.inf
+                entry.outcome = entry.outcome._replace(progress=None)
+                return False
             self._lose(lease, now, LEASE_ENDED if error.code == "LEASE_LOST" else error)
         return True
 
@@ -458,9 +509,13 @@ class Worker:
         """Takes the answer to a settlement, and returns whether it is final."""
         lease, action = entry.lease, entry.outcome.action
         if error:
+            if entry.outcome.flow and not error.retriable and error.code != "LEASE_LOST":
+                entry.outcome = refused_flow(error)
+                log.error("%s failed: %s", lease, entry.outcome.reason)
+                return False
             if action == "ack" and entry.outcome != ACK and error.status in (400, 413, 501):
                 log.error("%s: the job is acked without its result: %s", lease, error)
-                entry.outcome = ACK
+                entry.outcome = refused_result(entry.outcome, error)
                 return False
             if action == "snooze" and error.status in (404, 405, 501):
                 log.warning("%s: cannot snooze, so the retry uses an attempt: %s", lease, error)

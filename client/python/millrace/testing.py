@@ -3,7 +3,7 @@
 import contextlib
 import functools
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 from ._queues import QUEUE, Queues
 from ._runner import Handler
 from ._tasks import Tasks
-from ._types import Job, Priority, to_bytes
+from ._types import Job, Priority, State, Status, to_bytes
 
 if TYPE_CHECKING:
     from django.tasks.backends.base import BaseTaskBackend
 
-__all__ = ["make_job", "working"]
+__all__ = ["make_job", "make_part", "working"]
 
 
 def make_job(
@@ -27,24 +27,35 @@ def make_job(
     headers: Mapping[str | bytes, str | bytes] | None = None,
     priority: Priority = "normal",
     topic: str = "test",
+    parts: Sequence[Status] = (),
 ) -> Job:
     """Returns a job to call a handler with. The value is encoded as by `publish`."""
-    return Job(topic, 0, 0, datetime.now(UTC), priority, key, headers or {}, to_bytes(value), False, attempt)
+    now = datetime.now(UTC)
+    return Job(topic, 0, 0, now, priority, key, headers or {}, to_bytes(value), False, attempt, parts=parts)
+
+
+def make_part(result: object = None, *, state: State = "acked", error: str | None = None) -> Status:
+    """Returns an ended part for `make_job`. The result is encoded as a handler's is."""
+    text = None if result is None else to_bytes(result).decode()
+    return Status(0, 0, None, "0", state, True, 1, error, text, None, datetime.now(UTC))
 
 
 @contextlib.contextmanager
-def working(app: "Tasks | BaseTaskBackend", queue: str = "default") -> Iterator[None]:
-    """Runs the tasks of a queue on a thread, so that they see the test's mocks. `app` may be a Django backend."""
+def working(app: "Tasks | BaseTaskBackend", queue: str = "default", *more_queues: str) -> Iterator[None]:
+    """Runs the tasks of each queue on a thread, so that they see the test's mocks. `app` may be a Django backend."""
     queues, handler = (app._queues, app._run) if isinstance(app, Tasks) else _django_worker(app.alias)
-    queues.prepare(queue)
+    names = queue, *more_queues
+    for name in names:
+        queues.prepare(name)
     stop = threading.Event()
-    with ThreadPoolExecutor(1) as thread:
-        worker = thread.submit(queues.client.work, queues.topic(queue), QUEUE, handler, stop=stop)
+    with ThreadPoolExecutor(len(names)) as threads:
+        workers = [threads.submit(queues.client.work, queues.topic(name), QUEUE, handler, stop=stop) for name in names]
         try:
             yield
         finally:
             stop.set()
-            worker.result()
+            for worker in workers:
+                worker.result()
 
 
 def _django_worker(alias: str) -> tuple[Queues, Handler]:

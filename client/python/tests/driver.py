@@ -35,6 +35,12 @@ def finish(end: Fields) -> object:
             raise millrace.Snooze(end["seconds"], end["text"])
         case "dead":
             raise millrace.Dead(end["text"])
+        case "then":
+            *also, step = [millrace.Step(value) for value in end["steps"]]
+            return millrace.Then(step, also=also)
+        case "batch":
+            *parts, callback = [millrace.Step(value) for value in end["steps"]]
+            return millrace.Batch(parts, callback)
         case "release":
             raise millrace.Release
     return end["text"] or None
@@ -114,19 +120,24 @@ class Call(socketserver.StreamRequestHandler):
     def work(self, client: millrace.Client, options: Fields) -> None:
         numbers = itertools.count(1)
         ends: dict[int, Future[Fields]] = {}
+        jobs: dict[int, millrace.Job] = {}
         stop = threading.Event()
 
         def listen() -> None:
             for end in map(json.loads, self.rfile):
                 if end["verb"] == "stop":
                     stop.set()
+                elif end["verb"] == "progress":
+                    jobs[end["job"]].progress(end["text"])
                 else:
                     ends[end["job"]].set_result(end)
 
         def start(job: millrace.Job) -> int:
             n = next(numbers)
             ends[n] = Future()
-            self.send(job=n, attempt=job.attempt, message=line(job))
+            jobs[n] = job
+            parts = [{"state": part.state, "result": part.result} for part in job.parts]
+            self.send(job=n, attempt=job.attempt, message=line(job), parts=parts)
             return n
 
         def plain(job: millrace.Job) -> object:

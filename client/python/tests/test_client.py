@@ -145,7 +145,7 @@ client.publish("{self.topic}", "parent" if os.fork() and os.wait() else "child")
         ends: list[Any] = [
             {"a": 1},
             object(),
-            "x" * 5000,
+            "x" * (2**20 + 1),
             StopIteration(),
             SystemExit(),
             ValueError("\udc80" * 2_000_000),

@@ -34,7 +34,7 @@ from test_handles import redrive
 from test_processes import until
 from test_tasks import HERE, running
 
-from millrace import Client, MillraceError, ResultUnavailable, Schedule, TaskFailed
+from millrace import Batch, Client, MillraceError, ResultUnavailable, Schedule, TaskFailed, Then
 from millrace.django import Backend, task
 from millrace.testing import working
 
@@ -84,13 +84,69 @@ def test_results(tasks: Any) -> None:
 
 
 def test_a_result_that_does_not_fit_is_reported(tasks: Any) -> None:
-    result = finish(tasks.echo.enqueue("x" * 2000))
+    assert finish(tasks.repeat.enqueue("x", 2**20 - 2)).return_value == "x" * (2**20 - 2)
+    result = finish(tasks.repeat.enqueue("x", 2**20))
     assert (result.status, result.errors[0].exception_class) == ("SUCCESSFUL", ResultUnavailable)
-    with pytest.raises(ResultUnavailable, match="2002 bytes"):
+    with pytest.raises(ResultUnavailable, match="1048578 bytes"):
         _ = result.return_value
     result = finish(tasks.echo.enqueue("a set"))
     assert (result.status, result.attempts) == ("FAILED", 1)
     assert "not JSON" in result.errors[0].traceback
+
+
+def test_one_result_follows_a_flow(tasks: Any, tmp_path: Path) -> None:
+    file = tmp_path / "file"
+    id = tasks.sum_squares.enqueue([1, 2, 3], str(file)).id
+    until(lambda: tasks.sum_squares.get_progress(id) == "adding")
+    assert tasks.sum_squares.get_result(id).status == "RUNNING"
+    file.touch()
+    result = tasks.sum_squares.wait_result(id, 60)
+    assert (result.id, result.return_value, result.args) == (id, 14, [[1, 2, 3], str(file)])
+    assert asyncio.run(tasks.sum_squares.aget_progress(id)) is None
+
+
+def test_the_flow_of_the_manual(tasks: Any) -> None:
+    from django_site.manual import sum_squares
+
+    assert (HERE / "django_site/manual.py").read_text() in (ROOT / "docs/applications/flows.md").read_text()
+    assert sum_squares.wait_result(sum_squares.enqueue([1, 2]).id, 60).return_value == 5
+
+
+def test_a_failed_step_fails_its_flow(tasks: Any) -> None:
+    result = finish(tasks.start_with.enqueue("failure"))
+    assert (result.status, [error.exception_class for error in result.errors]) == ("FAILED", [ValueError])
+    assert "which is not millrace's" in finish(tasks.start_with.enqueue("other backend")).errors[0].traceback
+
+
+def test_cancelling_a_flow_in_another_queue(tasks: Any) -> None:
+    result = tasks.start_with.enqueue("idle queue")
+    until(lambda: Client().status("site.default", "workers", result.id.rpartition(":")[2]).continued)
+    assert tasks.start_with.get_result(result.id).status == "RUNNING"
+    assert tasks.start_with.cancel(result.id).status == "FAILED"
+
+
+def test_attempts_of_a_task(tasks: Any) -> None:
+    assert signals(finish(tasks.fail_once.enqueue())) == ["started RUNNING", "finished FAILED"]
+    result = finish(tasks.fail_once.using(max_attempts=3).enqueue())
+    assert signals(result)[1::2] == ["finished READY", "finished READY", "finished FAILED"]
+
+
+def test_types_of_flows(tasks: Any) -> None:
+    # mypy reports a needless ignore, so these also show that it checks the calls.
+    from django_site.tasks import square, sum_squares, total
+
+    def result_type(id: str) -> int:
+        return assert_type(task(continue_with_double).get_result(id).return_value, int)
+
+    assert_type(Then(sum_squares.bind([1], "file")), Then[int])
+    Then(square.bind("1"))  # type: ignore[arg-type]
+    Batch([square.bind(1)], total.bind(1))  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="missing"):
+        total.bind()  # type: ignore[call-arg]
+
+
+def continue_with_double(number: int) -> int | Then[int]:
+    return number and Then(task(double).bind(number))
 
 
 def test_errors(tasks: Any) -> None:

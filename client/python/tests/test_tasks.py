@@ -36,6 +36,11 @@ async def echo(value: object) -> object:
     return value
 
 
+@app.task
+def repeat(text: str, times: int) -> str:
+    return text * times
+
+
 @app.task(queue="once")
 async def parent() -> int:
     return os.getppid()
@@ -74,8 +79,8 @@ def test_results() -> None:
         assert asyncio.run(round_trip()) == 4
         for value in None, "", "null", "12", {"é": [1.5]}:
             assert echo.enqueue(value).result(60) == value
-        with pytest.raises(ResultUnavailable, match="2002 bytes"):
-            echo.enqueue("x" * 2000).result(60)
+        with pytest.raises(ResultUnavailable, match="1048578 bytes"):
+            repeat.enqueue("x", 2**20).result(60)
 
 
 def test_bad_calls_store_nothing(millrace_client: Client) -> None:

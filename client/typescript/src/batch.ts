@@ -4,18 +4,14 @@ import { performance } from 'node:perf_hooks';
 import { errorOf, MillraceError, type Problem, requestError, stillUnknown, UnknownOutcomeError } from './errors.js';
 import type { Request, Transport } from './http.js';
 import type { Limiter } from './limiter.js';
-import type { Position, Published } from './message.js';
+import type { EncodedMessage, Position, Published } from './message.js';
 import { parseDuration, sleep } from './time.js';
 
 export type Outcome = Published | MillraceError;
 
 /** One message. */
-export interface Entry {
-  line: string;
+export interface Entry extends EncodedMessage {
   bytes: number;
-  /** The parts of the line, which a 0.4.0 broker takes in the body and in the query. */
-  fields: string;
-  delivery: Request['query'];
   key?: string;
   hasId: boolean;
   signal?: AbortSignal;
@@ -60,7 +56,7 @@ function withoutLine(error: MillraceError): MillraceError {
   return detail === error.detail ? error : new MillraceError(error.code, detail, error.status);
 }
 
-export class Batch {
+export class PublishBatch {
   #entries: Entry[] = [];
   #bytes = 0;
   #deadline = 0;

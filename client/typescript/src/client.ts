@@ -1,13 +1,14 @@
 import { BatchError, MillraceError, retriable } from './errors.js';
 import type { Method } from './exchange.js';
 import { around, copyMessage } from './hook.js';
-import { type ClientOptions, refuseUnknown, type Request, topicPath, Transport } from './http.js';
-import type { Content, MessageJSON, MessageOptions, NewMessage, Page, Position, Published, Status } from './message.js';
+import { type ClientOptions, type Request, topicPath, Transport } from './http.js';
+import type { ActiveJob, Content, MessageJSON, MessageOptions, NewMessage, Page, Position, Published, Status } from './message.js';
 import { decodeMessage, encodeContent } from './message.js';
+import { refuseUnknown } from './options.js';
 import { Publisher } from './publisher.js';
 import { encodeDuration, sleep, wholeMs } from './time.js';
 import { cancelJob, fetchStatus, selectorOf, Waiter } from './waiter.js';
-import { type Handler, Worker, type WorkOptions } from './worker.js';
+import { Worker, type WorkOptions } from './worker.js';
 
 export interface Abortable {
   signal?: AbortSignal;
@@ -16,8 +17,13 @@ export interface Abortable {
 export interface PublishOptions extends MessageOptions, Abortable {}
 
 export interface StatusOptions extends Abortable {
-  /** Answer as `wait` does: for the last job that replacements and redrives lead to. */
+  /** Answer as `wait` does: for the last job that chains, replacements and redrives lead to. */
   follow?: boolean;
+}
+
+export interface WaitOptions extends Abortable {
+  /** Gets the status whenever its state or progress has changed. If it throws, `wait` rejects. */
+  onProgress?: (status: Status) => void;
 }
 
 export interface QueueOptions extends Abortable {
@@ -157,20 +163,20 @@ export class Client {
     return fetchStatus(this.#http, selectorOf(topic, queue, job), 0, signal, follow);
   }
 
-  /** Ends a job in any state. Returns its status: cancelled, or the state in which it had already ended. */
+  /** Ends a job, or its flow, in any state. Returns the status: cancelled, or the state in which it had already ended. */
   async cancel(topic: string, queue: string, job: Position | string, { signal, ...rest }: Abortable = {}): Promise<Status> {
     refuseUnknown(rest);
     return cancelJob(this.#http, selectorOf(topic, queue, job), signal);
   }
 
-  /** Returns the status once the job has ended, successfully or not. */
-  async wait(topic: string, queue: string, job: Position | string, { signal, ...rest }: Abortable = {}): Promise<Status> {
+  /** Returns the status once the job or its flow has ended, successfully or not. */
+  async wait(topic: string, queue: string, job: Position | string, { signal, onProgress, ...rest }: WaitOptions = {}): Promise<Status> {
     refuseUnknown(rest);
-    return this.#waiter.wait(selectorOf(topic, queue, job), signal);
+    return this.#waiter.wait(selectorOf(topic, queue, job), signal, onProgress);
   }
 
   /** Runs jobs until `signal` aborts, or without it until SIGTERM or SIGINT, and then drains. */
-  async work(topic: string, queue: string, handler: Handler, { signal, ...options }: WorkOptions = {}): Promise<void> {
+  async work(topic: string, queue: string, handler: (job: ActiveJob) => unknown, { signal, ...options }: WorkOptions = {}): Promise<void> {
     await new Worker(this.#http, topicPath(topic, 'queues', queue), handler, options).run(signal);
   }
 

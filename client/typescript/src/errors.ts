@@ -58,6 +58,11 @@ export function requestError(error: unknown): MillraceError {
   return error instanceof MillraceError ? error : new UnknownOutcomeError(String(error), { cause: error });
 }
 
+/** Reports whether a broker has refused a field that its release does not know. */
+export function lacksField(error: MillraceError | undefined, ...names: string[]): boolean {
+  return error?.status === 400 && names.some(name => error.detail.includes(`unknown field "${name}"`));
+}
+
 export function retriable(error: unknown): boolean {
   return error instanceof MillraceError && error.retriable;
 }
@@ -91,14 +96,20 @@ export class Snooze extends Delayed {
   override name = 'Snooze';
 }
 
-// A program may load several copies of the package, such as both of its builds. Shared symbols let instanceof recognize
-// the errors of all of them. Subclasses inherit the method, and keep the ordinary rule.
-for (const [name, type] of Object.entries({ MillraceError, UnknownOutcomeError, BatchError, Dead, Release, RetryIn, Snooze })) {
-  const brand = Symbol.for(`millrace.${name}`);
-  Object.defineProperty(type.prototype, brand, { value: true });
-  Object.defineProperty(type, Symbol.hasInstance, {
-    value(this: unknown, value: unknown): boolean {
-      return this === type ? brand in Object(value) : Function.prototype[Symbol.hasInstance].call(this, value);
-    },
-  });
+/**
+ * A program may load several copies of the package, such as both of its builds. Shared symbols let instanceof recognize
+ * the objects of all of them. Subclasses inherit the method, and keep the ordinary rule.
+ */
+export function recognizeCopies(classes: Record<string, { prototype: object }>): void {
+  for (const [name, type] of Object.entries(classes)) {
+    const brand = Symbol.for(`millrace.${name}`);
+    Object.defineProperty(type.prototype, brand, { value: true });
+    Object.defineProperty(type, Symbol.hasInstance, {
+      value(this: unknown, value: unknown): boolean {
+        return this === type ? brand in Object(value) : Function.prototype[Symbol.hasInstance].call(this, value);
+      },
+    });
+  }
 }
+
+recognizeCopies({ MillraceError, UnknownOutcomeError, BatchError, Dead, Release, RetryIn, Snooze });

@@ -9,7 +9,7 @@ const MESSAGES_BYTES = 720;
 const MAX_ERRORS = 6;
 
 /** Returns valid Unicode of at most this many bytes. */
-function truncate(text: string, bytes = MAX_REASON_BYTES): string {
+export function truncate(text: string, bytes = MAX_REASON_BYTES): string {
   const buffer = Buffer.allocUnsafe(bytes);
   return buffer.toString('utf8', 0, buffer.write(text));
 }

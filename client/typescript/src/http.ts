@@ -8,6 +8,7 @@ import { Exchange, type Method } from './exchange.js';
 import type { Hook } from './hook.js';
 import { Limiter } from './limiter.js';
 import { type Node, Nodes } from './nodes.js';
+import { refuseUnknown } from './options.js';
 import { backoff, sleep } from './time.js';
 
 export interface Logger {
@@ -60,12 +61,6 @@ export function topicPath(...names: string[]): string {
   // fetch resolves dot segments even if they are escaped, so the request would reach another resource.
   if (names.some(name => !name || name === '.' || name === '..')) throw new TypeError('a name must not be empty, "." or ".."');
   return '/v1/topics/' + names.map(encodeURIComponent).join('/');
-}
-
-/** Refuses options that are left over, so that `delay` for `delayMs` is not ignored in JavaScript. */
-export function refuseUnknown(options: object): void {
-  const names = Object.keys(options);
-  if (names.length > 0) throw new TypeError(`unknown option: ${names.join(', ')}`);
 }
 
 function target({ path, query }: Request): string {

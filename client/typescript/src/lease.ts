@@ -3,16 +3,19 @@ import { performance } from 'node:perf_hooks';
 import { clearTimeout, setTimeout } from 'node:timers';
 import { isGeneratorObject } from 'node:util/types';
 
-import { Dead, MillraceError, Release, RetryIn, Snooze } from './errors.js';
-import { chosenReason, describe } from './failure.js';
+import { Dead, MillraceError, Release, retriable, RetryIn, Snooze } from './errors.js';
+import { chosenReason, describe, truncate } from './failure.js';
+import { encodeFlow, isFlow } from './flow.js';
 import type { Logger } from './http.js';
-import { decodeMessage, type Job, TIMEOUT_HEADER, toBytes, utf8 } from './message.js';
+import { type ActiveJob, decodeMessage, type Job, type Status, TIMEOUT_HEADER, toBytes, utf8 } from './message.js';
+import { isCallback } from './parts.js';
 import { type Delivery, type Holder, LEASE_ENDED, type Settlement, type Settler } from './settler.js';
 import { MAX_TIMER_MS } from './time.js';
 
 /** What the leases of a worker share. */
 export interface LeaseContext {
-  handler: (job: Job) => unknown;
+  handler: (job: ActiveJob) => unknown;
+  readParts: (job: Job) => Promise<Status[]>;
   settler: Settler;
   logger: Logger;
   /** 0 = none. */
@@ -26,7 +29,11 @@ export interface LeaseContext {
 const EXTEND_FOR_MS = 600_000;
 /** How long a cancelled handler has to return. */
 const GRACE_MS = 1000;
-const MAX_RESULT_BYTES = 1000;
+const MAX_RESULT_BYTES = 1 << 20;
+const MAX_PROGRESS_BYTES = 256;
+/** Between the extensions that report progress. */
+const PROGRESS_INTERVAL_MS = 1000;
+const NO_PARTS: readonly Status[] = Object.freeze([]);
 
 function timeoutOf({ headers }: Job): number | undefined {
   const text = headers[TIMEOUT_HEADER];
@@ -48,9 +55,11 @@ const LAZY_SIGNAL: PropertyDescriptor & ThisType<{ [CONTROLLER]: AbortController
   },
 };
 
-function jobOf(delivery: Delivery, controller: AbortController): Job {
-  const job = decodeMessage(delivery) as Job & { [CONTROLLER]: AbortController };
+function jobOf(delivery: Delivery, controller: AbortController, progress: ActiveJob['progress']): ActiveJob {
+  const job = decodeMessage(delivery) as ActiveJob & { [CONTROLLER]: AbortController };
   job.attempt = delivery.attempt;
+  job.parts = NO_PARTS;
+  job.progress = progress;
   job[CONTROLLER] = controller;
   return Object.defineProperty(job, 'signal', LAZY_SIGNAL);
 }
@@ -66,6 +75,13 @@ export class Lease implements Holder {
   #confirmedAt = 0;
   #settled = false;
   #drainOver = false;
+  #extending = false;
+  /** The latest text of the handler, and that of the last extension. */
+  #progress?: string;
+  #sentProgress?: string;
+  /** No new text is sent before then. Infinite if the broker has refused one. */
+  #progressAt = 0;
+  #progressTimer?: NodeJS.Timeout;
   #renewal?: NodeJS.Timeout;
   #timeout?: NodeJS.Timeout;
   #grace?: NodeJS.Timeout;
@@ -83,12 +99,13 @@ export class Lease implements Holder {
   async run(askedAt: number): Promise<void> {
     const { handler, extendForMs } = this.context;
     try {
-      const job = jobOf(this.delivery, this.#controller);
+      const job = jobOf(this.delivery, this.#controller, text => this.#setProgress(text));
       const timeoutMs = timeoutOf(job) ?? this.context.timeoutMs;
-      if (timeoutMs > 0) this.#timeout = setTimeout(() => this.#timeOut(timeoutMs), timeoutMs);
       this.#extendUntil = performance.now() + (extendForMs ?? Math.max(EXTEND_FOR_MS, timeoutMs));
       this.keepUntil = this.#extendUntil;
       this.#scheduleRenewal(askedAt);
+      if (isCallback(job)) job.parts = await this.#readParts(job);
+      if (timeoutMs > 0) this.#timeout = setTimeout(() => this.#timeOut(timeoutMs), timeoutMs);
       const result = await handler(job);
       if (result && isGeneratorObject(result)) throw new TypeError('the handler returned a generator, whose code has not run');
       if (!this.#settled) this.#settle(this.#success(result));
@@ -110,10 +127,17 @@ export class Lease implements Holder {
   }
 
   extended(sentAt: number, error?: MillraceError): void {
+    this.#extending = false;
     if (!this.held) return;
     if (!error) {
       this.ends = performance.now() + this.visibilityMs;
       this.#scheduleRenewal(sentAt);
+      this.#scheduleProgress();
+    } else if (this.#sentProgress !== undefined && [400, 501].includes(error.status)) {
+      this.warn('its progress is not shown, because the broker refuses it', error);
+      this.#sentProgress = undefined;
+      this.#progressAt = Infinity;
+      this.#extend();
     } else if (error.retriable) {
       this.warn('cannot extend the lease', error);
       this.#lose();
@@ -140,12 +164,50 @@ export class Lease implements Holder {
     }
   }
 
+  /** Every extension repeats the progress, which a new leader has lost. */
   #extend(): void {
-    this.context.settler.add(this, { receipt: this.delivery.receipt, action: 'extend', visibility: `${Math.ceil(this.visibilityMs)}ms` });
+    const now = performance.now();
+    clearTimeout(this.#renewal);
+    clearTimeout(this.#progressTimer);
+    this.#progressTimer = undefined;
+    this.#extending = true;
+    if (now >= this.#progressAt && this.#progress !== this.#sentProgress) {
+      this.#sentProgress = this.#progress;
+      this.#progressAt = now + PROGRESS_INTERVAL_MS;
+    }
+    const visibility = `${Math.ceil(this.visibilityMs)}ms`;
+    this.context.settler.add(this, { receipt: this.delivery.receipt, action: 'extend', visibility, progress: this.#sentProgress });
+  }
+
+  #setProgress(text: string): void {
+    if (typeof text !== 'string') throw new TypeError(`progress takes a string, not a ${typeof text}`);
+    this.#progress = truncate(text, MAX_PROGRESS_BYTES);
+    this.#scheduleProgress();
+  }
+
+  #scheduleProgress(): void {
+    const busy = this.#extending || this.#progressTimer !== undefined;
+    if (busy || !this.held || this.#progress === this.#sentProgress) return;
+    const now = performance.now();
+    const sendAt = Math.max(now, this.#progressAt);
+    // One more millisecond, because a timer can fire that much early.
+    if (sendAt < this.#extendUntil) this.#progressTimer = setTimeout(() => this.#extend(), Math.ceil(sendAt - now) + 1);
+  }
+
+  async #readParts(job: Job): Promise<Status[]> {
+    try {
+      return await this.context.readParts(job);
+    } catch (error) {
+      const problem = 'cannot read the parts of the batch';
+      if (!retriable(error)) throw new Error(problem, { cause: error });
+      this.warn(problem, error);
+      throw new Snooze(1000, `${problem}: ${String(error)}`); // an outage must not use up its attempts
+    }
   }
 
   #lose(error = new MillraceError('LEASE_LOST', 'the lease expired', 409)): void {
     this.held = false;
+    clearTimeout(this.#progressTimer);
     this.keepUntil = 0;
     this.reclaim = false; // a cancelled handler may return without having done its work
     this.warn('the lease is lost, so the handler is cancelled', error);
@@ -176,6 +238,7 @@ export class Lease implements Holder {
     if (this.keepUntil > 0) this.keepUntil = performance.now() + (this.context.extendForMs ?? EXTEND_FOR_MS);
     this.held = false;
     clearTimeout(this.#renewal);
+    clearTimeout(this.#progressTimer);
     clearTimeout(this.#timeout);
     this.context.settler.add(this, settlement);
   }
@@ -183,6 +246,7 @@ export class Lease implements Holder {
   #success(result: unknown): Settlement {
     const { receipt } = this.delivery;
     if (result == null) return { receipt, action: 'ack' };
+    if (isFlow(result)) return { receipt, action: 'ack', flow: encodeFlow(result) };
     let why: string;
     try {
       const bytes = toBytes(result);

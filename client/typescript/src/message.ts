@@ -1,6 +1,9 @@
 // Messages, and their JSON form in the HTTP API.
 import { isAnyArrayBuffer } from 'node:util/types';
 
+import { refuseUnknown } from './options.js';
+import { encodeDuration, limitMs, MAX_TIMER_MS } from './time.js';
+
 export type Priority = 'critical' | 'high' | 'normal' | 'low' | 'background';
 
 /** What a message has besides its value. */
@@ -17,6 +20,8 @@ export interface MessageOptions extends Content {
   ttlMs?: number;
   /** Overrides the worker's `timeoutMs` for this job. */
   jobTimeoutMs?: number;
+  /** Replaces the queue's max_attempts for this job. */
+  maxAttempts?: number;
 }
 
 export interface NewMessage extends MessageOptions {
@@ -45,6 +50,14 @@ export interface Job extends Message {
   signal: AbortSignal;
 }
 
+/** A job as a worker gives it to its handler. */
+export interface ActiveJob extends Job {
+  /** In the callback of a batch: the final status of each part, in order. Otherwise empty. */
+  parts: readonly Status[];
+  /** Shows up to 256 bytes in the job's status. The worker sends the latest text at most once a second. */
+  progress: (text: string) => void;
+}
+
 /** Messages of a stream, and the cursor that continues after them. */
 export interface Page {
   messages: Message[];
@@ -68,7 +81,7 @@ export interface Published extends Position {
 
 /** A job's state in one queue. */
 export interface Status extends Position {
-  state: 'delayed' | 'ready' | 'leased' | 'retrying' | 'acked' | 'dead' | 'expired' | 'cancelled' | 'settled';
+  state: 'delayed' | 'ready' | 'leased' | 'retrying' | 'waiting' | 'acked' | 'dead' | 'expired' | 'cancelled' | 'settled';
   ended: boolean;
   attempts: number;
   error?: string;
@@ -80,6 +93,16 @@ export interface Status extends Position {
   redrivenTo?: string;
   /** The offset of the job that replaced this expired one, in a queue with `latest`. */
   supersededBy?: number;
+  /** A chain can lead to another topic and queue. */
+  topic?: string;
+  queue?: string;
+  progress?: string;
+  /** Its handler returned Then or Batch. */
+  continued?: boolean;
+  /** A step of a flow has led from the given job to this one. */
+  chained?: boolean;
+  /** Of the batch that its handler returned. */
+  parts?: { total: number; ended: number };
   nextAttempt?: Date;
   endedAt?: Date;
 }
@@ -141,12 +164,45 @@ function valueField(value: unknown): string {
 }
 
 /** Returns the fields of a batch's line, without braces. */
-export function encodeFields(value: unknown, key: Content['key'], headers: Content['headers'], id?: string): string {
+function encodeFields(value: unknown, key: Content['key'], headers: Content['headers'], id?: string): string {
   let fields = valueField(value);
   if (key != null) fields += `,"key_base64":"${encode(key)}"`;
   if (headers) fields += `,"headers":${toJSON(encodeHeaders(headers))}`;
   if (id !== undefined) fields += `,"id":${toJSON(id)}`;
   return fields;
+}
+
+export interface EncodedMessage {
+  line: string;
+  /** The parts of the line, which a 0.4.0 broker takes in the body and in the query. */
+  fields: string;
+  delivery?: Record<string, string | number | undefined>;
+}
+
+const OPTIONS = new Set(['key', 'headers', 'priority', 'id', 'delayMs', 'ttlMs', 'jobTimeoutMs', 'maxAttempts']);
+const MAX_ATTEMPTS = 65_535;
+
+/** `others` are the properties that the options may have besides their own. */
+export function encodeMessage(value: unknown, options: MessageOptions, others: readonly string[]): EncodedMessage {
+  for (const name of Object.keys(options)) {
+    if (!OPTIONS.has(name) && !others.includes(name)) refuseUnknown({ [name]: true });
+  }
+  const { key, priority, id, delayMs, maxAttempts } = options;
+  if (maxAttempts !== undefined && !(Number.isInteger(maxAttempts) && maxAttempts >= 1 && maxAttempts <= MAX_ATTEMPTS)) {
+    throw new RangeError(`maxAttempts must be an integer from 1 to ${MAX_ATTEMPTS}`);
+  }
+  const ttlMs = limitMs('ttlMs', options.ttlMs);
+  const timeoutMs = Math.min(limitMs('jobTimeoutMs', options.jobTimeoutMs), MAX_TIMER_MS);
+  const headers = timeoutMs ? { ...options.headers, [TIMEOUT_HEADER]: String(timeoutMs) } : options.headers;
+  const fields = encodeFields(value, key, headers, id);
+  if (!priority && !ttlMs && !maxAttempts && delayMs === undefined) return { line: `{${fields}}`, fields };
+  const delivery = {
+    ...(priority && { priority }),
+    delay: encodeDuration('delayMs', delayMs),
+    ttl: encodeDuration('ttlMs', ttlMs || undefined),
+    max_attempts: maxAttempts, // a field, because an old broker ignores the header
+  };
+  return { line: `{${fields},${JSON.stringify(delivery).slice(1)}`, fields, delivery };
 }
 
 function decode<Name extends string>(fields: Bytes<Name>, name: Name): string | Buffer | undefined {
@@ -175,11 +231,15 @@ export function decodeMessage(m: MessageJSON): Message {
 }
 
 export function decodeStatus(s: StatusJSON): Status {
-  const { partition, offset, ticket, state, ended, attempts, error, result } = s;
+  const { topic, queue, partition, offset, ticket, state, ended, attempts, error, result } = s;
   const [nextAttempt, endedAt] = [s.next_attempt, s.ended_at].map(time => (time ? new Date(time) : undefined));
-  const status: Status = { partition, offset, ticket, topicId: s.topic_id, state, ended, attempts, error, result, nextAttempt, endedAt };
+  const status: Status = { topic, queue, partition, offset, ticket, topicId: s.topic_id, state, ended, attempts, error, result, nextAttempt, endedAt };
   if (s.result_error) status.resultError = s.result_error;
   if (s.redriven_to) status.redrivenTo = s.redriven_to;
   if (s.superseded_by) status.supersededBy = s.superseded_by;
+  if (s.progress) status.progress = s.progress;
+  if (s.continued) status.continued = true;
+  if (s.chained) status.chained = true;
+  if (s.parts) status.parts = s.parts;
   return status;
 }

@@ -2,38 +2,26 @@
 import { setImmediate } from 'node:timers';
 
 import { abortable } from './abort.js';
-import { Batch, type Entry, notSent, type Outcome } from './batch.js';
+import { type Entry, notSent, type Outcome, PublishBatch } from './batch.js';
 import { MillraceError, retriable } from './errors.js';
-import { refuseUnknown, topicPath, type Transport } from './http.js';
+import { topicPath, type Transport } from './http.js';
 import { Limiter } from './limiter.js';
-import { encodeFields, type MessageOptions, type NewMessage, TIMEOUT_HEADER, toBytes } from './message.js';
-import { encodeDuration, limitMs, MAX_TIMER_MS } from './time.js';
+import { encodeMessage, type MessageOptions, type NewMessage, toBytes } from './message.js';
 
 /** A topic with unfinished batches. */
 interface Topic {
   requests: Limiter;
   batches: number;
-  newest?: Batch;
+  newest?: PublishBatch;
 }
 
 /** So that a topic without a leader leaves connections for the others. */
 const REQUESTS_PER_TOPIC = 8;
-const OPTIONS = new Set(['key', 'headers', 'priority', 'id', 'delayMs', 'ttlMs', 'jobTimeoutMs']);
 
-/** `other` is the one property that the options may have besides their own. */
-function entryOf(value: unknown, options: MessageOptions, other: string, signal: AbortSignal | undefined, finish: Entry['finish']): Entry {
-  for (const name of Object.keys(options)) {
-    if (name !== other && !OPTIONS.has(name)) refuseUnknown({ [name]: true });
-  }
-  const { key, priority, id, delayMs } = options;
-  const ttlMs = limitMs('ttlMs', options.ttlMs);
-  const timeoutMs = Math.min(limitMs('jobTimeoutMs', options.jobTimeoutMs), MAX_TIMER_MS);
-  const headers = timeoutMs ? { ...options.headers, [TIMEOUT_HEADER]: String(timeoutMs) } : options.headers;
-  const fields = encodeFields(value, key, headers, id);
-  const delivery = priority || ttlMs || delayMs !== undefined
-    ? { ...(priority && { priority }), delay: encodeDuration('delayMs', delayMs), ttl: encodeDuration('ttlMs', ttlMs || undefined) }
-    : undefined;
-  const line = delivery ? `{${fields},${JSON.stringify(delivery).slice(1)}` : `{${fields}}`;
+/** `others` are the properties that the options may have besides their own. */
+function entryOf(value: unknown, options: MessageOptions, others: string[], signal: AbortSignal | undefined, finish: Entry['finish']): Entry {
+  const { line, fields, delivery } = encodeMessage(value, options, others);
+  const { key, id } = options;
   const keyText = key == null || typeof key === 'string' ? key : toBytes(key).toString();
   return { line, bytes: Buffer.byteLength(line) + 1, fields, delivery, key: keyText, hasId: Boolean(id), signal, finish, finished: false };
 }
@@ -46,9 +34,9 @@ export class Publisher {
   /** The message joins those of this turn of the event loop, and those that wait for a connection. */
   publish(name: string, value: unknown, options: MessageOptions & { signal?: AbortSignal }): Promise<Outcome> {
     const outcome = new Promise<Outcome>(resolve => {
-      const entry = entryOf(value, options, 'signal', options.signal, resolve);
+      const entry = entryOf(value, options, ['signal'], options.signal, resolve);
       if (this.#topics.get(name)?.newest?.add(entry)) return;
-      const batch = new Batch(this.http, topicPath(name));
+      const batch = new PublishBatch(this.http, topicPath(name));
       const topic = this.#enter(name);
       batch.add(entry);
       topic.newest = batch;
@@ -62,7 +50,7 @@ export class Publisher {
     signal?.throwIfAborted();
     const path = topicPath(name);
     const outcomes: Outcome[] = [];
-    const batches: Batch[] = [];
+    const batches: PublishBatch[] = [];
     let outage: Outcome | undefined;
     let count = 0;
     for (const message of messages) {
@@ -72,8 +60,8 @@ export class Publisher {
         if (outcome instanceof Error && retriable(outcome)) outage ??= notSent();
       };
       try {
-        const entry = entryOf(message.value, message, 'value', signal, finish);
-        while (!batches.at(-1)?.add(entry)) batches.push(new Batch(this.http, path));
+        const entry = entryOf(message.value, message, ['value'], signal, finish);
+        while (!batches.at(-1)?.add(entry)) batches.push(new PublishBatch(this.http, path));
       } catch (cause) {
         finish(new MillraceError('BAD_REQUEST', String(cause), 400, { cause }));
       }
@@ -92,7 +80,7 @@ export class Publisher {
     return topic;
   }
 
-  async #send(name: string, topic: Topic, batch: Batch): Promise<void> {
+  async #send(name: string, topic: Topic, batch: PublishBatch): Promise<void> {
     await batch.send(topic.requests);
     topic.batches--;
     if (topic.batches === 0) this.#topics.delete(name);

@@ -2,7 +2,8 @@
 import { performance } from 'node:perf_hooks';
 import { setTimeout } from 'node:timers';
 
-import { errorOf, MillraceError, type Problem, requestError } from './errors.js';
+import { errorOf, lacksField, MillraceError, type Problem, requestError } from './errors.js';
+import { truncate } from './failure.js';
 import type { Request, Transport } from './http.js';
 import type { MessageJSON } from './message.js';
 import { backoff } from './time.js';
@@ -22,6 +23,9 @@ export interface Settlement {
   visibility?: string;
   result?: string;
   result_error?: string;
+  progress?: string;
+  /** The member "then" or "batch", as JSON. */
+  flow?: string;
   reclaim?: true;
 }
 
@@ -58,6 +62,29 @@ const MAX_REQUESTS = 4;
 const MAX_ITEMS = 500;
 /** At least, so that a late settlement gets past nodes that are down. */
 const SETTLE_TRIES = 3;
+/** The characters of results and flows in a request. A larger one is sent alone. */
+const MAX_SIZE = 500_000;
+/** No further attempt can cure these refusals of a flow. */
+const INVALID_FLOW = ['BAD_REQUEST', 'BAD_NAME', 'TOO_LARGE', 'SCHEMA_VIOLATION'];
+
+/** Returns the JSON of an object that also has the flow's member. */
+function withFlow(fields: object, flow?: string): string {
+  const json = JSON.stringify(fields);
+  return flow ? `${json.slice(0, -1)},${flow}}` : json;
+}
+
+function encodeItem({ settlement }: Item): string {
+  const { flow } = settlement;
+  return withFlow(flow ? { ...settlement, flow: undefined } : settlement, flow);
+}
+
+/** Returns how to settle a job whose flow was refused. An ack without the flow would lose its steps. */
+function refusedFlow(receipt: string, error: MillraceError): Settlement {
+  if (lacksField(error, 'then', 'batch')) {
+    return { receipt, action: 'nack', reason: 'the flow was refused: UNSUPPORTED: the broker is older than 0.6.0, and cannot store a flow' };
+  }
+  return { receipt, action: INVALID_FLOW.includes(error.code) ? 'dead' : 'nack', reason: truncate(`the flow was refused: ${error.message}`) };
+}
 
 export class Settler {
   /** Set when the drain timeout has expired. Settlements are then given up before their leases end. */
@@ -102,7 +129,7 @@ export class Settler {
 
   /** Whether the next request takes the whole queue, and is no retry. Jobs in a response that is lost lose an attempt. */
   get canReceive(): boolean {
-    return this.#queue.length <= MAX_ITEMS && this.#queue.every(item => item.failures === 0);
+    return this.#queue[0]?.failures === 0 && this.#nextCount() === this.#queue.length;
   }
 
   add(holder: Holder, settlement: Settlement): void {
@@ -119,13 +146,13 @@ export class Settler {
 
   /** Sends one request, which asks for up to `max` jobs. It does not reject. */
   async send(max: number, consumer: string): Promise<Received | undefined> {
-    const items = this.#take().filter(item => item.settlement.action !== 'extend' || item.holder.held);
+    const items = this.#queue.splice(0, this.#nextCount()).filter(item => item.settlement.action !== 'extend' || item.holder.held);
     if (!items[0]) return undefined;
     const timeoutMs = Math.max(items[0].holder.visibilityMs / 3, 1000); // leaves a hung node before the lease ends
     const sentAt = performance.now();
     const besideReceive = this.receiving() || this.#redelivered.size > 0;
     for (const { holder, settlement } of items) if (holder.reclaim) settlement.reclaim = true;
-    const body = JSON.stringify({ items: items.map(item => item.settlement), max, consumer });
+    const body = `{"items":[${items.map(encodeItem).join()}],"max":${max},"consumer":${JSON.stringify(consumer)}}`;
     const request: Request = { method: 'POST', path: `${this.path}/settle`, body };
     let answer: (Received & { results: { error?: Problem }[] }) | undefined;
     let errors: (MillraceError | undefined)[] | undefined;
@@ -154,17 +181,26 @@ export class Settler {
     return answer;
   }
 
-  /** Retries travel apart from first tries, or a partition that is down would hold up every request. */
-  #take(): Item[] {
+  /**
+   * Returns how many items the next request takes. Retries travel apart from first tries, or a partition that is down
+   * would hold up every request.
+   */
+  #nextCount(): number {
     const fresh = this.#queue[0]?.failures === 0;
-    const end = this.#queue.findIndex((item, i) => i === MAX_ITEMS || (item.failures === 0) !== fresh);
-    return this.#queue.splice(0, end < 0 ? MAX_ITEMS : end);
+    let size = 0;
+    for (const [i, { settlement, failures }] of this.#queue.entries()) {
+      size += (settlement.result ?? settlement.flow ?? '').length;
+      const full = i === MAX_ITEMS || (i > 0 && size > MAX_SIZE);
+      if (full || (failures === 0) !== fresh) return i;
+    }
+    return this.#queue.length;
   }
 
   /** Uses the routes of 0.4.0, which take one action and one result for all receipts. */
   async #sendOne({ holder, settlement }: Item, timeoutMs: number): Promise<MillraceError | undefined> {
-    const { action, receipt, reason, delay, visibility, result } = settlement;
-    const request: Request = { method: 'POST', path: `${this.path}/${action}`, body: { receipts: [receipt], reason, delay, visibility, result } };
+    const { action, receipt, reason, delay, visibility, result, progress, flow } = settlement;
+    const body = withFlow({ receipts: [receipt], reason, delay, visibility, result, progress }, flow);
+    const request: Request = { method: 'POST', path: `${this.path}/${action}`, body };
     const deadline = Math.max(holder.ends, performance.now() + timeoutMs);
     return this.http.pooled(deadline, () => this.http.sendOnce(request, timeoutMs)).then(() => undefined, requestError);
   }
@@ -190,8 +226,7 @@ export class Settler {
   #conclude(item: Item, sentAt: number, answer?: MillraceError): boolean {
     const { holder, settlement } = item;
     const { receipt, action } = settlement;
-    const cannotReclaim = answer?.status === 400 && answer.message.includes('reclaim'); // the broker does not know the field
-    const error = cannotReclaim ? new MillraceError('LEASE_LOST', LEASE_ENDED, 409) : answer;
+    const error = lacksField(answer, 'reclaim') ? new MillraceError('LEASE_LOST', LEASE_ENDED, 409) : answer;
     const overdue = performance.now() >= Math.max(holder.ends, holder.keepUntil);
     if (action === 'extend') {
       if (error?.retriable && !overdue) return false;
@@ -199,9 +234,17 @@ export class Settler {
       return true;
     }
     if (!error) return true;
+    if (settlement.flow && !error.retriable && error.code !== 'LEASE_LOST') {
+      item.settlement = refusedFlow(receipt, error);
+      holder.warn('failed', item.settlement.reason);
+      return false;
+    }
     if ((settlement.result ?? settlement.result_error) !== undefined && [400, 413, 501].includes(error.status)) {
-      if (settlement.result !== undefined) holder.warn('the job is acked without its result', error);
       item.settlement = { receipt, action };
+      if (settlement.result !== undefined) {
+        holder.warn('the job is acked without its result', error);
+        item.settlement.result_error = `the result was refused: ${error.message}`;
+      }
       return false;
     }
     if (action === 'snooze' && [404, 405, 501].includes(error.status)) {

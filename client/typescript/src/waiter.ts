@@ -1,6 +1,7 @@
 // Statuses of jobs. Any number of waits share a few streamed requests.
 import { performance } from 'node:perf_hooks';
 import { setImmediate, setTimeout } from 'node:timers';
+import { isDeepStrictEqual } from 'node:util';
 
 import { abortable } from './abort.js';
 import { errorOf, type Problem, retriable } from './errors.js';
@@ -24,10 +25,14 @@ interface Selector {
 interface Wait {
   selector: Selector;
   signal?: AbortSignal;
+  onProgress?: (status: Status) => void;
+  /** The last status that `onProgress` got. */
+  reported?: Status;
   resolve: (status: Status) => void;
   reject: (error: unknown) => void;
   /** Failures in a row, or polls. */
   tries: number;
+  aborted?: true;
   stream?: Stream;
 }
 
@@ -87,22 +92,25 @@ export class Waiter {
 
   constructor(private readonly http: Transport) {}
 
-  wait(selector: Selector, signal?: AbortSignal): Promise<Status> {
+  wait(selector: Selector, signal?: AbortSignal, onProgress?: Wait['onProgress']): Promise<Status> {
     let wait: Wait;
     const ended = new Promise<Status>((resolve, reject) => {
-      wait = { selector, signal, resolve, reject, tries: 0 };
+      wait = { selector, signal, onProgress, resolve, reject, tries: 0 };
       this.#enqueue(wait);
     });
-    return abortable(ended, signal, () => {
-      if (wait.stream) wait.stream.hasAborted = true;
-      this.#pending.delete(wait);
-      this.#detach(wait);
-      wait.reject(signal?.reason);
-    });
+    return abortable(ended, signal, () => this.#abort(wait, signal?.reason));
+  }
+
+  #abort(wait: Wait, reason: unknown): void {
+    wait.aborted = true;
+    if (wait.stream) wait.stream.hasAborted = true;
+    this.#pending.delete(wait);
+    this.#detach(wait);
+    wait.reject(reason);
   }
 
   #enqueue(wait: Wait): void {
-    if (wait.signal?.aborted) return;
+    if (wait.aborted || wait.signal?.aborted) return;
     this.#pending.add(wait);
     if (this.#scheduled) return;
     this.#scheduled = true;
@@ -173,7 +181,8 @@ export class Waiter {
       else this.#update(wait, decodeStatus(answer.status));
     };
     try {
-      const body = JSON.stringify({ jobs: waits.map(wait => wait.selector), wait: `${WAIT_MS + WAIT_MS_PER_JOB * waits.length}ms` });
+      const progress = waits.some(wait => wait.onProgress) || undefined; // release 0.5.0 refuses the field
+      const body = JSON.stringify({ jobs: waits.map(wait => wait.selector), progress, wait: `${WAIT_MS + WAIT_MS_PER_JOB * waits.length}ms` });
       const request: Request = { method: 'POST', path: PATH, body, onLine, waitMs: HEARTBEAT_MS, signal: stream.close.signal };
       if (await this.http.tryNewRoute(PATH, Buffer.byteLength(body), () => this.http.sendOnce(request))) {
         for (const wait of this.#retire(stream)) {
@@ -195,7 +204,7 @@ export class Waiter {
     try {
       const poll = (waitMs: number) => polls.run(() => fetchStatus(this.http, wait.selector, waitMs, wait.signal));
       let status = await poll(long ? WAIT_MS : 0);
-      const mayHaveMoved = status.state === 'dead' || status.supersededBy !== undefined;
+      const mayHaveMoved = status.continued || status.state === 'dead' || status.supersededBy !== undefined;
       if (!long && mayHaveMoved) status = await poll(FOLLOW_MS);
       this.#update(wait, status);
       if (!status.ended) await this.#retry(wait);
@@ -209,9 +218,21 @@ export class Waiter {
     if (status.ended) {
       this.#detach(wait);
       wait.resolve(status);
-    } else {
-      // During the wait, the topic may forget an ID or be replaced.
-      wait.selector = selectorOf(wait.selector.topic, wait.selector.queue, status, wait.selector.id);
+      return;
+    }
+    // During the wait, the topic may forget an ID or be replaced. The status may be that of a later step of a chain.
+    const { topic, queue, id } = wait.selector;
+    wait.selector = selectorOf(status.topic ?? topic, status.queue ?? queue, status, status.chained ? undefined : id);
+    this.#report(wait, status);
+  }
+
+  #report(wait: Wait, status: Status): void {
+    if (!wait.onProgress || isDeepStrictEqual(status, wait.reported)) return;
+    wait.reported = status;
+    try {
+      wait.onProgress(status);
+    } catch (error) {
+      this.#abort(wait, error);
     }
   }
 

@@ -6,15 +6,17 @@ import { clearTimeout, setImmediate, setTimeout } from 'node:timers';
 import { isGeneratorFunction } from 'node:util/types';
 
 import { MillraceError, retriable } from './errors.js';
-import { around } from './hook.js';
-import { refuseUnknown, type Transport } from './http.js';
+import { hooked } from './hook.js';
+import type { Transport } from './http.js';
 import { Lease, type LeaseContext } from './lease.js';
-import type { Job } from './message.js';
+import type { ActiveJob, Job } from './message.js';
+import { refuseUnknown } from './options.js';
+import { readParts } from './parts.js';
 import { type Received, Settler } from './settler.js';
 import { withSignals } from './signals.js';
 import { backoff, limitMs, MAX_TIMER_MS, sleep } from './time.js';
 
-/** What it returns or resolves to is the job's result. */
+/** What it returns or resolves to is the job's result, or a flow. `work` also takes a function of an ActiveJob. */
 export type Handler = (job: Job) => unknown;
 
 export interface WorkOptions {
@@ -64,7 +66,7 @@ export class Worker {
   constructor(
     private readonly http: Transport,
     private readonly path: string,
-    handler: Handler,
+    handler: (job: ActiveJob) => unknown,
     { concurrency = 1, timeoutMs, drainTimeoutMs = 30_000, extendForMs, create = true, name, ...rest }: Omit<WorkOptions, 'signal'>,
   ) {
     refuseUnknown(rest);
@@ -79,7 +81,8 @@ export class Worker {
     this.#settler = new Settler(http, path, () => this.#wake(), () => this.#reserved > 0);
     const { hook } = http;
     this.#context = {
-      handler: hook?.job ? job => around(next => hook.job?.(job, next), () => handler(job)) : handler,
+      handler: hook ? hooked(hook, handler) : handler,
+      readParts: job => readParts(http, path, job, job.signal),
       settler: this.#settler,
       logger: http.logger,
       timeoutMs: Math.min(limitMs('timeoutMs', timeoutMs), MAX_TIMER_MS),

@@ -8,6 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Client, type Hook, type Job, Snooze } from 'millrace-client';
 
+import './flows.test.js';
 import './transport.test.js';
 
 const warnings: string[] = [];
@@ -70,7 +71,7 @@ await test('a signal ends a wait', async () => {
 });
 
 await test('unusual ends of handlers', async () => {
-  const ends = [{ a: 1 }, 1n, 'x'.repeat(5000), new Error('😀'.repeat(1_000_000))];
+  const ends = [{ a: 1 }, 1n, 'x'.repeat(2 ** 20 + 1), new Error('😀'.repeat(1_000_000))];
   await client.ensureQueue('ends', 'q', { max_attempts: 1 });
   const jobs = await Promise.all(ends.map((_, i) => client.publish('ends', i)));
   const stop = new AbortController();

@@ -3,12 +3,12 @@ import { once } from 'node:events';
 import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { createInterface, type Interface } from 'node:readline';
 
-import type { Content, Job, Message, MessageOptions, Method, Position, Status } from 'millrace-client';
-import { BatchError, Client, Dead, Release, RetryIn, Snooze } from 'millrace-client';
+import type { ActiveJob, Content, Message, MessageOptions, Method, Position, Status } from 'millrace-client';
+import { Batch, BatchError, Client, Dead, Release, RetryIn, Snooze, Then } from 'millrace-client';
 
 interface WorkArgs { queue: string; concurrency: number; drain_timeout: number; extend_for: number; timeout: number }
-interface PublishArgs { bytes?: string; text?: string; options: Content & { delay?: number; ttl?: number; job_timeout?: number } }
-interface End { job: number; verb: string; text: string; seconds: number }
+interface PublishArgs { bytes?: string; text?: string; options: Content & { delay?: number; ttl?: number; job_timeout?: number; max_attempts?: number } }
+interface End { job: number; verb: string; text: string; seconds: number; steps?: string[] }
 type Send = (event: object) => void;
 type Call = { urls: string[] } & (
   | { method: 'publish' | 'schedule'; args: PublishArgs }
@@ -32,8 +32,8 @@ function valueOf({ bytes, text }: PublishArgs): unknown {
   return bytes === undefined ? text : Buffer.from(bytes, 'base64');
 }
 
-function optionsOf({ options: { delay, ttl, job_timeout, ...rest } }: PublishArgs): MessageOptions {
-  return { ...rest, delayMs: delay && delay * 1000, ttlMs: ttl && ttl * 1000, jobTimeoutMs: job_timeout && job_timeout * 1000 };
+function optionsOf({ options: { delay, ttl, job_timeout, max_attempts, ...rest } }: PublishArgs): MessageOptions {
+  return { ...rest, maxAttempts: max_attempts, delayMs: delay && delay * 1000, ttlMs: ttl && ttl * 1000, jobTimeoutMs: job_timeout && job_timeout * 1000 };
 }
 
 async function publishMany(client: Client, bulk: boolean, messages: PublishArgs[]): Promise<unknown[]> {
@@ -44,7 +44,11 @@ async function publishMany(client: Client, bulk: boolean, messages: PublishArgs[
   });
 }
 
-function finish({ verb, text, seconds }: End): unknown {
+function finish({ verb, text, seconds, steps = [] }: End): unknown {
+  const others = steps.slice(0, -1).map(value => ({ value }));
+  const last = { value: steps.at(-1) };
+  if (verb === 'then') return new Then(last, { also: others });
+  if (verb === 'batch') return new Batch(others, last);
   if (verb === 'fail') throw new Error(text);
   if (verb === 'cause') throw new Error('wrapped', { cause: new Error(text) });
   if (verb === 'retry') throw new RetryIn(seconds * 1000, text);
@@ -57,15 +61,18 @@ function finish({ verb, text, seconds }: End): unknown {
 function work(client: Client, args: WorkArgs, lines: Interface, send: Send): Promise<void> {
   const stop = new AbortController();
   const ends: ((end: End) => void)[] = [];
+  const jobs: ActiveJob[] = [];
   lines.on('line', text => {
     const end = JSON.parse(text) as End;
     if (end.verb === 'stop') stop.abort();
+    else if (end.verb === 'progress') jobs[end.job - 1]?.progress(end.text);
     else ends[end.job - 1]?.(end);
   });
-  const handler = (job: Job) => new Promise<End>(resolve => {
+  const handler = (job: ActiveJob) => new Promise<End>(resolve => {
     const n = ends.push(resolve);
+    jobs.push(job);
     job.signal.addEventListener('abort', () => send({ cancelled: n }));
-    send({ job: n, attempt: job.attempt, message: line(job) });
+    send({ job: n, attempt: job.attempt, message: line(job), parts: job.parts });
   }).then(finish);
   return client.work('t', args.queue, handler, {
     concurrency: args.concurrency,

@@ -3,6 +3,7 @@
 package behavior
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -28,19 +29,22 @@ type sdkEvent struct {
 	Error        string          // ends the call
 	Message      Line            // of a job or a stream
 	Job, Attempt int             // the job with this number has started
+	Parts        []Part          // of that job
 	Cancelled    int             // the job with this number was cancelled
 }
 
-// ending tells a handler what to return or raise. The verb "stop" stops the worker.
+// ending tells a handler what to return or raise. The verb "stop" stops the worker, and "progress" ends nothing.
 type ending struct {
 	Job     int     `json:"job"`
 	Verb    string  `json:"verb"`
 	Text    string  `json:"text"`
 	Seconds float64 `json:"seconds"`
+
+	Steps []string `json:"steps,omitempty"` // of a flow; the handle follows the last
 }
 
 func (d sdkDriver) asInterface() Interface {
-	in := Interface{Driver: d, Status: d.status, Handlers: true, Lacks: map[Feature]string{SetLease: "the worker extends leases by itself"}}
+	in := Interface{Driver: d, Status: d.status, Handlers: true, Flows: true, Lacks: map[Feature]string{SetLease: "the worker extends leases by itself"}}
 	for _, method := range []string{"publish", "schedule"} {
 		in.Routes = append(in.Routes,
 			Route{Name: method + "-bytes", Send: func(ctx context.Context, e Endpoint, key, value string) error {
@@ -110,6 +114,9 @@ func publishArgs(m Message) fields {
 			options[name] = value
 		}
 	}
+	if m.MaxAttempts != 0 {
+		options["max_attempts"] = m.MaxAttempts
+	}
 	if m.Header != "" {
 		options["headers"] = fields{HeaderName: m.Header}
 	}
@@ -170,7 +177,10 @@ func (d sdkDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 		}
 		var once sync.Once
 		end := func(step Step) { once.Do(func() { c.send(endingOf(event.Job, w, step)) }) }
-		step := w.Start(Job{Record: event.Message.Record(), Attempt: event.Attempt})
+		step := w.Start(Job{Record: event.Message.Record(), Attempt: event.Attempt, Parts: event.Parts})
+		if step.Progress != "" {
+			c.send(ending{Job: event.Job, Verb: "progress", Text: step.Progress})
+		}
 		time.AfterFunc(step.Takes, func() { end(step) })
 		if step.Finish != nil {
 			go func() {
@@ -191,16 +201,21 @@ func (d sdkDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 
 func endingOf(job int, w Worker, step Step) ending {
 	switch {
+	case step.Then != nil:
+		return ending{Job: job, Verb: "then", Steps: step.Then}
+	case step.Batch != nil:
+		return ending{Job: job, Verb: "batch", Steps: append(slices.Clone(step.Batch.Parts), step.Batch.Callback)}
 	case step.Result == Snooze:
-		return ending{job, "snooze", Reason, w.Snooze.Seconds()}
+		return ending{Job: job, Verb: "snooze", Text: Reason, Seconds: w.Snooze.Seconds()}
 	case step.Result == Ack && w.Results:
-		return ending{job, "return", ResultText, 0}
+		return ending{Job: job, Verb: "return", Text: cmp.Or(step.Returns, ResultText)}
 	case step.Result == Ack:
-		return ending{job, "return", step.Returns, 0}
+		return ending{Job: job, Verb: "return", Text: step.Returns}
 	case step.Result == Fail && step.RetryIn > 0:
-		return ending{job, "retry", Reason, step.RetryIn.Seconds()}
+		return ending{Job: job, Verb: "retry", Text: Reason, Seconds: step.RetryIn.Seconds()}
 	}
-	return ending{job, map[Result]string{Fail: "fail", FailWithCause: "cause", Dead: "dead", Release: "release"}[step.Result], Reason, 0}
+	verbs := map[Result]string{Fail: "fail", FailWithCause: "cause", Dead: "dead", Release: "release"}
+	return ending{Job: job, Verb: verbs[step.Result], Text: Reason}
 }
 
 func (d sdkDriver) Follow(ctx context.Context, e Endpoint, deliver func(Record)) error {

@@ -143,9 +143,9 @@ var faultCases = []testCase{
 
 	{"a result that is too large differs from none", nil, func(s *scene) {
 		s.queue("q")
-		s.work(Worker{Start: steps{"0": {Returns: strings.Repeat("x", 2000)}}.start})
+		s.work(Worker{Start: steps{"0": {Returns: strings.Repeat("x", 1<<20+1)}}.start})
 		results := s.waitMany(s.publishMany(true, numbered(2, "")...))
-		require.Contains(s, results[0].ResultError, "2000 bytes")
+		require.Contains(s, results[0].ResultError, "1048577 bytes")
 		require.Equal(s, jobResult{State: "acked"}, results[1])
 	}},
 

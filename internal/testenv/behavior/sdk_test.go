@@ -78,9 +78,7 @@ func TestSDK(t *testing.T) {
 		}
 	})
 	for _, release := range releases.All() {
-		// Only 0.4.0 makes the clients fall back to older routes, so the later brokers are left to the long run.
-		wanted := release.Level == levelOf040 || release.Level > levelOf040 && soak.Enabled()
-		if !wanted {
+		if release.Level < levelOf040 {
 			continue
 		}
 		t.Run(release.Version, func(t *testing.T) {
@@ -100,7 +98,7 @@ func TestSDK(t *testing.T) {
 // levelOf040 is that of the first release with these clients. Its broker lacks the routes for batches, and JobControl.
 const levelOf040 releases.Level = 3
 
-// levelOf050 is that of the last release without Following.
+// levelOf050 is that of the last release without Following and Flows.
 const levelOf050 releases.Level = 4
 
 func (k sdk) startDriver(t *testing.T, handler string) Interface {
@@ -117,16 +115,22 @@ func (k sdk) startDriver(t *testing.T, handler string) Interface {
 // testOldBroker runs cases against the broker of a release.
 func (k sdk) testOldBroker(t *testing.T, release releases.Release, binary string) {
 	in := k.startDriver(t, k.handlers[0])
-	cases := slices.Concat(batchCases, handlerCases, queueCases[:2]) // the last one extends a lease
-	if soak.Enabled() {
+	var cases []testCase
+	switch {
+	case soak.Enabled():
 		cases = slices.Concat(batchCases, in.cases())
+	case release.Level == levelOf040: // only this release makes the clients fall back to older routes
+		cases = slices.Concat(batchCases, handlerCases, queueCases[:2]) // the last one extends a lease
 	}
 	cases = slices.DeleteFunc(cases, func(c testCase) bool { return release.Level < meta.LevelReclaim && slices.Contains(c.needs, Outages) })
 	if release.Level == levelOf040 {
 		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, JobControl) })
 	}
 	if release.Level <= levelOf050 {
-		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, Following) })
+		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, Following) || slices.Contains(c.needs, Flows) })
+	}
+	if release.Level == levelOf050 {
+		cases = append(cases, casesWithoutFlows...)
 	}
 	for _, c := range cases {
 		t.Run(k.name+"/"+c.name, func(t *testing.T) {
@@ -142,7 +146,7 @@ func (k sdk) testBehavior(t *testing.T, firstLayout int) {
 	layouts := []layout{{3, 4}, {1, 4}, {1, 1}}
 	for h, handler := range k.handlers {
 		in := k.startDriver(t, handler)
-		for i, c := range slices.Concat(in.cases(), faultCases, batchCases) {
+		for i, c := range slices.Concat(in.cases(), faultCases, batchCases, flowFaultCases) {
 			for j, l := range layouts {
 				if !soak.Enabled() && (i%len(k.handlers) != h || (firstLayout+i)%len(layouts) != j) {
 					continue

@@ -18,7 +18,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.db import transaction
 from django.dispatch import receiver
-from django.tasks import TaskResult, TaskResultStatus
+from django.tasks import TaskResult
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import TaskResultDoesNotExist
 from django.tasks.signals import task_enqueued
@@ -34,9 +34,9 @@ from .._errors import Dead, MillraceError
 from .._http import time_limit
 from .._queues import DEFAULTS, QUEUE, PublishOptions, Queues, TaskCall, new_id
 from .._runner import check_handler
-from .._types import ID, Fields, Outgoing, Published
+from .._types import ID, Fields, Job, Outgoing, Published
 from ._commit import RESULT_HEADER, EarlyID, open_transaction
-from ._lookup import ResultID, history, read_call, read_status
+from ._lookup import ResultID, history, later_history, read_call, read_statuses
 from ._registry import discover, register, registered
 from ._result import Result, local_time
 from ._task import Task, call_of, options_of
@@ -174,6 +174,20 @@ class Backend(BaseTaskBackend):
         with time_limit(self._timeout):
             return self._read(result_id)[1]
 
+    def get_progress(self, result_id: str) -> str | None:
+        """Returns what the running job of a call has last reported, or how many parts of its batch have ended."""
+        self._tasks()
+        with time_limit(self._timeout):
+            return self._read(result_id)[1].progress
+
+    async def aget_progress(self, result_id: str) -> str | None:
+        return await sync_to_async(self.get_progress)(result_id)
+
+    def _prepare_step(self, queue: str, parent: Job) -> None:
+        if not parent.topic.startswith(self._queues.topic("")):
+            raise Dead(f"a step of the backend {self.alias!r} cannot continue a job of another one")
+        self._queues.prepare_step(queue, parent)
+
     def cancel(self, result_id: str) -> TaskResult[..., Any]:
         """Cancels a call unless it has finished, and returns its result. Raises as `get_result` does."""
         self._tasks()
@@ -213,19 +227,19 @@ class Backend(BaseTaskBackend):
             client, topic = self._queues.client, self._queues.topic(id.queue)
             if isinstance(id, EarlyID):
                 id = id.locate(client, topic)
-            status = read_status(client, topic, id.at)  # first, so that a finished job has all its events
+            own, last = read_statuses(client, topic, id.at)  # first, so that a finished job has all its events
             events = history(client, topic, id.at)
             result = self._result(id, read_call(client, topic, id, events))
+            if own and last:
+                events += later_history(client, topic, own, last)
         except (LookupError, Dead, MillraceError) as error:
             if isinstance(error, MillraceError) and error.code not in NOT_FOUND:
                 raise
             raise TaskResultDoesNotExist(f"{result_id}: {error}") from error
         result.update(id=result_id)
         result.add_history(events)
-        if status and status.ended and not result.is_finished:
-            result.end(status)
-        elif status and status.state == "leased":
-            result.update(status=TaskResultStatus.RUNNING)
+        if last and not result.is_finished:
+            result.follow(last)
         return id, result
 
     def _result(self, id: ResultID, call: TaskCall) -> Result:

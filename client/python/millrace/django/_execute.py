@@ -18,13 +18,14 @@ from django.utils.json import normalize_json
 
 from .._command import configure_logging
 from .._errors import Dead, MillraceError, Release, Snooze
+from .._flows import Flow, Step
 from .._http import topic_path
-from .._outcome import AsJSON, set_reason
+from .._outcome import set_reason, task_result
 from .._queues import QUEUE, TaskCall
 from .._runner import awaits_coroutine
 from .._tasks import running_job
 from .._threads import log
-from .._types import Fields, Job, Published, _Event
+from .._types import ATTEMPTS_HEADER, MAX_ATTEMPTS, Fields, Job, Published, _Event
 from ._backend import Backend
 from ._commit import RESULT_HEADER
 from ._lookup import ID_HEADER, ResultID, get, history
@@ -53,7 +54,7 @@ def set_up_process(alias: str) -> None:
     load(alias)
 
 
-def run(alias: str, worker: str, job: Job) -> AsJSON:
+def run(alias: str, worker: str, job: Job) -> object:
     backend = load(alias)
     call = TaskCall.decode(job.value)
     queue = job.topic.removeprefix(backend._queues.topic(""))
@@ -69,13 +70,13 @@ def run(alias: str, worker: str, job: Job) -> AsJSON:
     running_job.set(job)
     _close_stale_connections()
     try:
-        return AsJSON(_call(backend, result, job))
+        return task_result(_call(backend, result, job))
     finally:
         db.reset_queries()
         db.close_old_connections()
 
 
-def run_in_test(alias: str, job: Job) -> AsJSON:
+def run_in_test(alias: str, job: Job) -> object:
     """A connection that stayed open in the worker's thread would keep the test database from being dropped."""
     try:
         return run(alias, "test", job)
@@ -114,7 +115,8 @@ def _call(backend: Backend, result: Result, job: Job) -> object:
             value = _call_async(job, functools.partial(result.task.acall, *context, *result.args, **result.kwargs))
         else:
             value = result.task.call(*context, *result.args, **result.kwargs)
-        value = _normalize(value)
+        continues = isinstance(value, Flow | Step)
+        return_value = None if continues else _normalize(value)
     except BaseException as error:
         result.update(status=TaskResultStatus.READY)
         if not isinstance(error, Release | Snooze):
@@ -125,9 +127,9 @@ def _call(backend: Backend, result: Result, job: Job) -> object:
                 result.update(status=TaskResultStatus.FAILED, finished_at=timezone.now())
         task_finished.send_robust(type(backend), task_result=result)  # here, because receivers read sys.exc_info()
         raise
-    result.update(status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
+    result.update(status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=return_value)
     task_finished.send_robust(type(backend), task_result=result)  # a failing receiver must not repeat the task
-    return value
+    return value if continues else return_value
 
 
 def _call_async(job: Job, function: Callable[[], Awaitable[object]]) -> object:
@@ -159,6 +161,8 @@ def _normalize(value: object) -> object:
 
 
 def _is_last_attempt(backend: Backend, job: Job) -> bool:
+    if own_limit := job._number_header(ATTEMPTS_HEADER, MAX_ATTEMPTS):
+        return own_limit <= job.attempt
     try:
         queue = get(backend._queues.client, topic_path(job.topic, "queues", QUEUE), {"partial": "true"})
     except MillraceError:

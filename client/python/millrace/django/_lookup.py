@@ -3,8 +3,8 @@
 import re
 from typing import NamedTuple
 
-from .._calls import final_status
 from .._calls import get as get
+from .._calls import own_and_final_status, same_job
 from .._client import Client
 from .._errors import MillraceError
 from .._http import topic_path
@@ -35,28 +35,28 @@ class ResultID(NamedTuple):
 
 
 def history(client: Client, topic: str, at: Published) -> list[Fields]:
-    """Returns the events of a job. If it was replaced or redriven, those of the last job follow."""
-    events = _events(client, topic, at)
-    end = next((event for event in events if event["event"] in ("DEAD", "EXPIRED")), None)
-    if end and (last := read_status(client, topic, at)) and last.offset != end["offset"]:
-        events += _events(client, topic, Published(last.partition, last.offset))
-    return events
-
-
-def _events(client: Client, topic: str, at: Published) -> list[Fields]:
+    """Returns the events of one job."""
     query = {"partition": at.partition, "offset": at.offset, "ticket": at.ticket, "limit": 10_000}
     events = get(client, topic_path(topic, "trace"), query)["events"]
     return [event for event in events if event.get("queue", QUEUE) == QUEUE]
 
 
-def read_status(client: Client, topic: str, at: Published) -> Status | None:
-    """Follows replacements and redrives. Returns None if no worker has created the queue yet."""
+def later_history(client: Client, topic: str, own: Status, last: Status) -> list[Fields]:
+    """Returns the events of the last job that `own` leads to, unless that is the same job."""
+    if same_job(topic, own, last):
+        return []
+    ticket = last.ticket if last.offset is None else None
+    return history(client, last.topic or topic, Published(last.partition, last.offset, ticket))
+
+
+def read_statuses(client: Client, topic: str, at: Published) -> tuple[Status, Status] | tuple[None, None]:
+    """Returns those of the job and of the last one that it leads to, unless no worker has created the queue yet."""
     try:
-        return final_status(client, topic, at)
+        return own_and_final_status(client, topic, at)
     except MillraceError as error:
         if error.code != "UNKNOWN_SUBSCRIPTION":
             raise
-        return None
+        return None, None
 
 
 def read_call(client: Client, topic: str, id: ResultID, events: list[Fields]) -> TaskCall:

@@ -11,9 +11,9 @@ from django.conf import settings
 from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
 
-from .._outcome import MAX_REASON, cut, message_of
+from .._outcome import MAX_REASON, message_of
 from .._queues import ResultUnavailable, TaskCall, TaskFailed, result_of
-from .._types import Fields, Status
+from .._types import Fields, Status, cut
 
 HEADING = "Traceback (most recent call last):\n"
 REASON = re.compile(rf"([\w.<>]+): [^\n]*\n({re.escape(HEADING)}.*)", re.DOTALL)
@@ -47,6 +47,8 @@ def _from_reason(reason: str) -> TaskError:
 
 
 class Result(TaskResult):  # type: ignore[type-arg]
+    progress: str | None = None  # when it was read; refresh() does not copy it
+
     @staticmethod
     def of(task: Task[..., Any], id: str, call: TaskCall) -> Result:
         return Result(
@@ -100,7 +102,16 @@ class Result(TaskResult):  # type: ignore[type-arg]
                 case "DYING":
                     self.errors.append(_from_reason(event.get("reason", "").split(": ", 1)[-1]))
 
-    def end(self, status: Status) -> None:
+    def follow(self, last: Status) -> None:
+        """Takes the status of the last job that the call leads to."""
+        self.update(progress=last.progress)
+        in_flow = last.chained or last.continued
+        if last.ended:
+            self._end(last)
+        elif last.state == "leased" or in_flow:
+            self.update(status=TaskResultStatus.RUNNING)
+
+    def _end(self, status: Status) -> None:
         self.update(finished_at=status.ended_at and local_time(status.ended_at.timestamp()))
         try:
             self.update(status=TaskResultStatus.SUCCESSFUL, _return_value=result_of(status))

@@ -3,12 +3,25 @@
 from __future__ import annotations  # Django's classes are generic only in its type stubs
 
 import collections
+import functools
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypedDict, TypeVar, Unpack, cast, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Literal,
+    ParamSpec,
+    Protocol,
+    TypedDict,
+    TypeVar,
+    Unpack,
+    cast,
+    overload,
+)
 
 from asgiref.sync import sync_to_async
 from django import tasks
@@ -16,10 +29,12 @@ from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, DEFAULT_TASK_QUEUE_NAME, Ta
 from django.utils.json import normalize_json
 
 from .._durations import Duration
-from .._queues import PublishOptions, TaskCall, checked_aliases
+from .._errors import Dead
+from .._flows import Eventually, Step
+from .._queues import PublishOptions, TaskCall, checked_aliases, result_of
 from .._schedules import Schedule, Schedules
 from .._tasks import signature_of
-from .._types import ID, Fields, Key, Priority
+from .._types import ID, Fields, Job, Key, Priority, Status
 
 if TYPE_CHECKING:
     from ._backend import Backend
@@ -33,8 +48,16 @@ else:
 
 P = ParamSpec("P")
 R = TypeVar("R")
+T = TypeVar("T")
+R_co = TypeVar("R_co", covariant=True)
 
 schedules = collections.defaultdict[str, Schedules](Schedules)  # by the alias of the backend
+
+
+class _Calls(Protocol[P, R_co]):
+    """A task that is covariant in its result, which Django's is not. Only then can a type checker unwrap that."""
+
+    def call(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
 
 
 class Options(TypedDict, total=False):
@@ -43,6 +66,7 @@ class Options(TypedDict, total=False):
     key: Key | None
     id: ID | None
     job_timeout: Duration | None
+    max_attempts: int | None
     ttl: Duration | None
     headers: Mapping[str, str | bytes] | None
     on_commit: bool | str | None
@@ -64,6 +88,7 @@ class Task(_DjangoTask[P, R]):
     key: Key | None = None
     id: ID | None = None  # a repeat within the topic's id_window is not stored again
     job_timeout: Duration | None = None
+    max_attempts: int | None = None
     ttl: Duration | None = None
     headers: Mapping[str, str | bytes] | None = field(default=None, hash=False)
     on_commit: bool | str | None = None  # or the alias of a database; None = the backend's ON_COMMIT
@@ -93,10 +118,44 @@ class Task(_DjangoTask[P, R]):
         """Declares a recurring call. The workers of its queue create, update and delete the broker's schedule."""
         if self.run_after:
             raise ValueError("a schedule cannot have the option run_after")
-        context = [None] if self.takes_context else []
-        signature_of(self.func).bind(*context, *args, **kwargs)
-        call = call_of(self, args, kwargs, {})
+        call = self._checked_call(args, kwargs)
         schedules[self.backend].declare(self.queue_name, schedule, call, options_of(self))
+
+    @overload
+    def bind(self: _Calls[P, Coroutine[Any, Any, Eventually[T]]], /, *args: P.args, **kwargs: P.kwargs) -> Step[T]: ...
+
+    @overload
+    def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[R]: ...
+
+    def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[Any]:
+        """Returns a call for `Then` or `Batch`, and stores nothing."""
+        from ._backend import Backend  # which imports this module
+
+        call = self._checked_call(args, kwargs)
+        backend = self.get_backend()
+        if not isinstance(backend, Backend):  # a test may still call the task, and look at what it returns
+            return call.step(None, options_of(self), functools.partial(_refuse_step, self.backend))
+        prepare = functools.partial(backend._prepare_step, self.queue_name)
+        return call.step(backend._queues.topic(self.queue_name), options_of(self), prepare)
+
+    @overload
+    def result_of(self: _Calls[P, Coroutine[Any, Any, Eventually[T]]], part: Status) -> T: ...
+
+    @overload
+    def result_of(self, part: Status) -> R: ...
+
+    def result_of(self, part: Status) -> object:
+        """Returns the result of a part that called this task. Raises TaskFailed or ResultUnavailable."""
+        return result_of(part)
+
+    def get_progress(self, result_id: str) -> str | None:
+        """Returns what the running job of a call has last reported, or how many parts of its batch have ended."""
+        backend = self._millrace_backend()
+        self.get_result(result_id)
+        return backend.get_progress(result_id)
+
+    async def aget_progress(self, result_id: str) -> str | None:
+        return await sync_to_async(self.get_progress)(result_id)
 
     def cancel(self, result_id: str) -> TaskResult[P, R]:
         """Cancels a call of this task unless it has finished, and returns its result. Raises as `get_result` does."""
@@ -118,29 +177,40 @@ class Task(_DjangoTask[P, R]):
         await self.aget_result(result_id)
         return cast("TaskResult[P, R]", await backend.await_result(result_id, timeout))
 
+    def _checked_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> TaskCall:
+        context = [None] if self.takes_context else []
+        signature_of(self.func).bind(*context, *args, **kwargs)
+        return call_of(self, args, kwargs, {})
+
     def _millrace_backend(self) -> Backend:
         from ._backend import Backend  # which imports this module
 
         backend = self.get_backend()
         if not isinstance(backend, Backend):
-            raise NotImplementedError(f"the backend {self.backend!r} cannot cancel or wait for a task")
+            raise NotImplementedError(
+                f"the backend {self.backend!r} cannot cancel or wait for a task, and has no progress"
+            )
         return backend
 
 
+def _refuse_step(alias: str, parent: Job) -> None:
+    raise Dead(f"a step's task has the backend {alias!r}, which is not millrace's")
+
+
 @overload
-def task(function: Callable[P, R], /) -> Task[P, R]: ...
+def task(function: Callable[P, Eventually[R]], /) -> Task[P, R]: ...
 
 
 @overload
 def task(
     *, takes_context: Literal[True], **options: Unpack[Declared]
-) -> Callable[[Callable[Concatenate[TaskContext[Any, Any], P], R]], Task[P, R]]: ...
+) -> Callable[[Callable[Concatenate[TaskContext[Any, Any], P], Eventually[R]]], Task[P, R]]: ...
 
 
 @overload
 def task(
     *, takes_context: Literal[False] = False, **options: Unpack[Declared]
-) -> Callable[[Callable[P, R]], Task[P, R]]: ...
+) -> Callable[[Callable[P, Eventually[R]]], Task[P, R]]: ...
 
 
 def task(
@@ -182,6 +252,8 @@ def options_of(task: tasks.Task[..., Any]) -> PublishOptions:
         options["id"] = task.id
     if task.job_timeout is not None:
         options["job_timeout"] = task.job_timeout
+    if task.max_attempts is not None:
+        options["max_attempts"] = task.max_attempts
     if task.ttl is not None:
         options["ttl"] = task.ttl
     if task.headers:

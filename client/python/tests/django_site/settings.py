@@ -14,6 +14,7 @@ TASKS = {
         "OPTIONS": {
             "PREFIX": "site",
             "TOPIC_SETTINGS": {"default": {"partitions": 4}},
+            "IMPORTS": ["django_site.manual"],
             "HOOK": "test_processes.Tenants",
             "QUEUE_SETTINGS": {
                 "default": {"max_attempts": 2, "backoff_min": 0},

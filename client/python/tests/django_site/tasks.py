@@ -36,6 +36,11 @@ def echo(value: object) -> object:
 
 
 @task
+def repeat(text: str, times: int) -> str:
+    return text * times
+
+
+@task
 def parse(text: str) -> None:
     raise json.JSONDecodeError(text, "", 0)
 
@@ -113,3 +118,35 @@ def too_slow() -> None:
 
 
 describe.using(key="night").schedule(millrace.Schedule("nightly", cron="0 3 1 1 *", zone="Asia/Tokyo"), number=3)
+
+
+@millrace.django.task
+def square(n: int) -> int:
+    return n * n
+
+
+@millrace.django.task
+def total(file: str) -> int:
+    millrace.current_job().progress("adding")
+    until(Path(file).exists)
+    return sum(square.result_of(part) for part in millrace.current_job().parts)
+
+
+@millrace.django.task
+async def sum_squares(numbers: list[int], file: str) -> millrace.Batch[int]:
+    return millrace.Batch([square.bind(n) for n in numbers], total.bind(file))
+
+
+@millrace.django.task(max_attempts=1)
+def fail_once() -> None:
+    raise ValueError("its only attempt")
+
+
+@millrace.django.task
+def start_with(name: str) -> millrace.Then[object]:
+    steps: dict[str, millrace.Step[object]] = {
+        "failure": fail_once.bind(),
+        "idle queue": square.using(queue_name="idle").bind(2),
+        "other backend": square.using(backend="immediate").bind(2),
+    }
+    return millrace.Then(steps[name])

@@ -1,0 +1,91 @@
+// Flows, against the broker of client.test.ts.
+import assert from 'node:assert/strict';
+import { createRequire } from 'node:module';
+import { test } from 'node:test';
+
+import type * as millrace from 'millrace-client';
+import { type ActiveJob, Batch, Client, type ClientOptions, type Status, Then } from 'millrace-client';
+
+const quiet = { logger: { warn: () => undefined } };
+const client = new Client(quiet);
+
+/** Runs a worker until the flow of a job with the value 'first' has ended. */
+async function outcome(topic: string, handler: (job: ActiveJob) => unknown, options: ClientOptions = {}): Promise<Status> {
+  await client.ensureQueue(topic, 'q', { backoff_min: 0, max_attempts: 2 });
+  const stop = new AbortController();
+  const worker = new Client({ ...quiet, ...options }).work(topic, 'q', handler, { concurrency: 4, signal: stop.signal });
+  const status = await client.wait(topic, 'q', await client.publish(topic, 'first'));
+  stop.abort();
+  await worker;
+  return status;
+}
+
+await test('the compiler checks steps', async () => {
+  interface Order { id: number }
+  const order = { value: { id: 7 } };
+  const checked: (Then<Order> | Batch<string, Order>)[] = [
+    new Then({ ...order, topic: 'shipping', delayMs: 5 }, { also: [{ value: 'audit' }] }),
+    new Batch([{ value: 'a', maxAttempts: 1 }], order),
+    // @ts-expect-error the successor's value has another type
+    new Then({ value: { id: '7' } }),
+    // @ts-expect-error a part's value has another type
+    new Batch([{ value: 1 }], order),
+    // @ts-expect-error the callback's value has another type
+    new Batch([{ value: 'a' }], { value: 'album' }),
+    // @ts-expect-error a step has no ID
+    new Then({ ...order, id: 'a' }),
+    // @ts-expect-error a part stays in its topic
+    new Batch([{ value: 'a', topic: 'other' }], order),
+    // @ts-expect-error a callback cannot expire
+    new Batch<string, Order>([], { ...order, ttlMs: 5 }),
+    // @ts-expect-error a batch needs a callback
+    new Batch<string, Order>([]),
+  ];
+  assert.equal(checked.length, 9);
+  await assert.rejects(client.publish('attempts', 'a', { maxAttempts: 0 }), RangeError);
+});
+
+await test('an unknown option of a step fails the job', async () => {
+  const status = await outcome('flow-options', () => new Then({ value: 'next', delay: 5 } as millrace.Step));
+  assert.deepEqual([status.state, /unknown option: delay/.test(status.error ?? '')], ['dead', true]);
+});
+
+await test('a flow of another copy of the package is recognized', async () => {
+  const copy = createRequire(import.meta.url)('millrace-client') as typeof millrace;
+  assert.notEqual(copy.Then, Then);
+  const status = await outcome('flow-copy', job => (job.text() === 'first' ? new copy.Then({ value: 'next' }) : job.text()));
+  assert.equal(status.result, 'next');
+});
+
+await test('a chain goes on in another topic, and a hook sees its steps', async () => {
+  await client.ensureQueue('flow-target', 'other');
+  const stop = new AbortController();
+  const target = client.work('flow-target', 'other', job => job.headers.from, { signal: stop.signal });
+  const status = await outcome('flow-source', () => new Then({ value: 'next', topic: 'flow-target', queue: 'other' }), {
+    hook: {
+      publish(topic, messages, next) {
+        for (const message of messages) message.headers = { from: `the hook for ${topic}` };
+        return next();
+      },
+    },
+  });
+  stop.abort();
+  await target;
+  assert.deepEqual([status.topic, status.queue, status.result], ['flow-target', 'other', 'the hook for flow-target']);
+});
+
+await test('a callback reads every page', async () => {
+  const status = await outcome('flow-pages', job => {
+    if (job.text() === 'first') return new Batch([0, 1, 2, 3, 4, 5].map(value => ({ value })), { value: 'callback' });
+    if (job.text() === 'callback') return job.parts.map(({ result = '' }) => `${result.charAt(0)}${result.length >> 20}`).join('');
+    return job.text().repeat(1 << 20);
+  });
+  assert.equal(status.result, '011121314151');
+});
+
+await test('an error of onProgress ends its wait', async () => {
+  await client.ensureQueue('flow-progress', 'q');
+  await client.publish('flow-progress', 'a', { id: 'a' });
+  const onProgress = (): never => assert.fail('of the callback');
+  await assert.rejects(client.wait('flow-progress', 'q', 'a', { onProgress }), /of the callback/);
+});
