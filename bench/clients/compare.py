@@ -19,7 +19,6 @@ from statistics import median
 HERE = Path(__file__).resolve().parent
 TURN = 0.4  # seconds
 MAX_ROUNDS = 9
-BLOCK = re.compile(r"(?s)(?<=<!-- clients: generated -->\n).*(?=<!-- clients: end -->)")
 
 Load = tuple[str, int]  # its name in the load scripts, and its concurrency
 TYPESCRIPT_LOADS = [
@@ -30,12 +29,15 @@ TYPESCRIPT_LOADS = [
     ("result", 1),
 ]
 PYTHON_LOADS = [("enqueue", 1), ("bulk", 1), ("work", 1), ("work", 8), ("result", 1)]
+FLOW_LOADS = [("batch", 1), ("chain", 1)]
 TITLES = {
     "enqueue": "enqueue, {} at a time",
     "bulk": "enqueue lists of 1,000",
     "work": "work, {} at a time",
     "tasks": "empty tasks, {} processes",
     "result": "enqueue and await the result",
+    "batch": "batch of 1,000 empty parts, with a callback",
+    "chain": "chain of 100 steps",
 }
 
 cleanup = contextlib.ExitStack()
@@ -130,13 +132,34 @@ class Comparison:
             for load in self.loads:
                 text += f"| {TITLES[load[0]].format(load[1])} | {median(side.rates[load]):,.0f} |"
                 for peer in self.peers:
-                    ratios = [a / b for a, b in zip(side.rates[load], peer.rates[load], strict=True)]
-                    spread = f"{min(ratios):.1f}\N{EN DASH}{max(ratios):.1f}"
-                    slower = ", slower" if median(ratios) < 1 else ""
-                    text += f" **{median(ratios):.2f}** ({spread}){slower} |"
+                    text += f" {ratio(side.rates[load], peer.rates[load])} |"
                 text += "\n"
             text += "\n"
         return text
+
+
+class FlowComparison(Comparison):
+    """Its table has the time of one flow, and how many times as long the peer takes."""
+
+    def __init__(self, name: str, ours: Side, peer: str, theirs: Side) -> None:
+        super().__init__(FLOW_LOADS, {name: ours}, peer, [theirs])
+
+    def tables(self) -> str:
+        ((name, ours),) = self.ours.items()
+        (theirs,) = self.peers
+        text = f"| {name} | ms | {self.peer}, `always`, ms | ratio of the times |\n|---|---|---|---|\n"
+        for load in self.loads:
+            times = [f"{1000 / median(side.rates[load]):,.0f}" for side in (ours, theirs)]
+            text += f"| {TITLES[load[0]]} | {' | '.join(times)} | {ratio(ours.rates[load], theirs.rates[load])} |\n"
+        return text + "\n"
+
+
+def ratio(ours: list[float], theirs: list[float]) -> str:
+    """Returns the median and the range of the ratios of the rates, turn by turn."""
+    ratios = [a / b for a, b in zip(ours, theirs, strict=True)]
+    spread = f"{min(ratios):.1f}\N{EN DASH}{max(ratios):.1f}"
+    slower = ", slower" if median(ratios) < 1 else ""
+    return f"**{median(ratios):.2f}** ({spread}){slower}"
 
 
 def version(*command: str) -> str:
@@ -159,6 +182,11 @@ def measure(binary: str, only: str | None, deadline: float) -> str:
     if only in (None, "tasks"):
         sides = [Side(sys.executable, HERE / "load_tasks.py", url) for url in [millrace, *redis]]
         comparisons.append(Comparison([("tasks", 4)], {"Python, `millrace-worker`": sides[0]}, "Celery", sides[1:]))
+    if only in (None, "flows"):
+        sides = [Side("node", HERE / "load_flows.mjs", url) for url in (millrace, redis[0])]
+        comparisons.append(FlowComparison("Flows in TypeScript", sides[0], "BullMQ", sides[1]))
+        sides = [Side(sys.executable, HERE / "load_flows.py", url) for url in (millrace, redis[0])]
+        comparisons.append(FlowComparison("Flows in Python, 4 processes", sides[0], "Celery", sides[1]))
     for number in range(MAX_ROUNDS + 1):
         began = time.monotonic()
         for comparison in comparisons:
@@ -168,7 +196,7 @@ def measure(binary: str, only: str | None, deadline: float) -> str:
         if number and time.monotonic() + took > deadline:
             break
     versions = [f"millrace {version(binary, 'version')}", f"Redis {version('redis-server', '--version')}"]
-    versions += [comparison.peers[0].version for comparison in comparisons]
+    versions += dict.fromkeys(comparison.peers[0].version for comparison in comparisons)
     heading = f"Measured on {time.strftime('%F')}: {os.cpu_count()} CPUs, {number} turns for each cell."
     return f"{heading} Versions: {', '.join(versions)}.\n\n" + "".join(c.tables() for c in comparisons)
 
@@ -176,18 +204,15 @@ def measure(binary: str, only: str | None, deadline: float) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("millrace", help="the broker's binary")
-    parser.add_argument("--page", type=Path, help="a Markdown page whose tables are replaced")
-    parser.add_argument("--only", choices=["python", "tasks", "typescript"])
-    parser.add_argument("--seconds", type=float, default=240, help="no round starts that would end later")
+    parser.add_argument("--only", choices=["flows", "python", "tasks", "typescript"])
+    parser.add_argument("--seconds", type=float, help="no round starts that would end later (240; with --only, 75)")
     args = parser.parse_args()
-    if args.page and not BLOCK.search(args.page.read_text()):
-        parser.error(f"{args.page} has no block <!-- clients: generated -->")
+    default_seconds = 75 if args.only else 240
+    seconds = default_seconds if args.seconds is None else args.seconds
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with cleanup:
-        report = measure(args.millrace, args.only, time.monotonic() + args.seconds)
+        report = measure(args.millrace, args.only, time.monotonic() + seconds)
     print(report, end="")
-    if args.page:
-        args.page.write_text(BLOCK.sub(lambda _: report, args.page.read_text()))
 
 
 if __name__ == "__main__":
