@@ -102,9 +102,20 @@ func recipesIn(t *testing.T, kind string) string {
 
 func TestManualRecipesInTypeScript(t *testing.T) {
 	t.Parallel()
+	runTypeScript(t, recipesIn(t, "ts"), recipesIn(t, "ts worker"))
+}
+
+func TestManualFlowsInTypeScript(t *testing.T) {
+	t.Parallel()
+	page := documents(t)["docs/applications/flows.md"]
+	runTypeScript(t, strings.Join(blocks(page, "ts"), "\n"), strings.Join(blocks(page, "ts worker"), "\n"))
+}
+
+// runTypeScript compiles a program and its worker, runs them, and checks the output.
+func runTypeScript(t *testing.T, program, worker string) {
 	node := system.Tool(t, "node")
 	tools := absolutePath(t, "client/typescript/node_modules")
-	program := recipesIn(t, "ts")
+	require.NotEmpty(t, expectedOutput(program))
 
 	// A package can import itself by its name, so the client is compiled with the recipes and need not be installed.
 	dir := t.TempDir()
@@ -112,7 +123,7 @@ func TestManualRecipesInTypeScript(t *testing.T) {
 	for name, text := range map[string]string{
 		"package.json": `{"name": "millrace-client", "type": "module", "exports": "./src/index.js"}`,
 		"recipes.ts":   program,
-		"worker.ts":    recipesIn(t, "ts worker"),
+		"worker.ts":    worker,
 	} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
