@@ -271,7 +271,7 @@ func (b *Broker) Close() error {
 // closeAll closes every partition, several at a time, then the store.
 func (b *Broker) closeAll() error {
 	var parts []*Partition
-	for _, t := range b.Topics() {
+	for _, t := range b.topics.inOrder() {
 		parts = append(parts, t.Partitions()...)
 	}
 	err := each(parts, func(p *Partition) error { return p.core.Close(ErrClosed) })

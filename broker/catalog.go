@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/topicsettings"
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -137,7 +138,7 @@ func (b *Broker) load() error {
 		}
 		return nil
 	})
-	for _, t := range b.Topics() {
+	for _, t := range b.topics.inOrder() {
 		t.noteMade()
 		if err := t.loadSubscriptions(context.Background()); err != nil {
 			b.log.Error("topic queues are incomplete", "topic", t.name, "error", err)
@@ -193,14 +194,16 @@ func (b *Broker) refuseTopic(name, dir string, why error) {
 	b.log.Error("topic is not served; see millrace repair", "topic", name, "dir", dir, "error", why)
 }
 
-// Topics returns all topics, sorted by name.
-func (b *Broker) Topics() []*Topic { return slices.Clone(b.topics.inOrder()) }
+// Topics returns all topics, sorted by name, except the hidden one of the transaction coordinators.
+func (b *Broker) Topics() []*Topic {
+	return slices.DeleteFunc(slices.Clone(b.topics.inOrder()), func(t *Topic) bool { return t.name == txncall.Topic })
+}
 
 // Topic returns the topic of that name.
 //
 // Errors: protocol.BadName, ErrUnknownTopic, ErrDamagedTopic, ErrClosed.
 func (b *Broker) Topic(name string) (*Topic, error) {
-	if t, ok := b.topics.get(name); ok {
+	if t, ok := b.topics.get(name); ok && name != txncall.Topic { // that name is refused as reserved
 		return t, nil
 	}
 	if err := protocol.ValidClientTopic(name); err != nil {

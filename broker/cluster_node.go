@@ -260,7 +260,11 @@ func (m *clusterNode) createTopic(name string, s *Settings, set labels.Set, scop
 	}
 	m.counts.created.Add(1)
 	m.log.Info("topic created", "topic", name, "id", catalog.FormatID(c.ID), "partitions", s.Partitions, "durability", s.Floor.String())
-	t, err := m.Topic(name)
+	t, ok := m.topics.get(name)
+	if ok {
+		return t, nil
+	}
+	t, err := m.current(context.Background(), name)
 	return t, outcomes.Unknown(err) // it was created
 }
 

@@ -33,13 +33,17 @@ const (
 	opAdmit    leaderOp = "admit"    // partition.Partition.Admits
 	opReceive  leaderOp = "receive"  // partition.Partition.Receive
 	opRelease  leaderOp = "release"  // partition.Partition.ReleaseTransactions
+
+	opCoordinate         leaderOp = "coordinate"          // a txncall.Call that can change its transactional ID
+	opInspectCoordinator leaderOp = "inspect_coordinator" // one that only reads
+	opHoldOffset         leaderOp = "hold_offset"         // partition.HoldOffset
 )
 
 func (o leaderOp) repeat() leadercall.Repeat {
 	switch o {
-	case opTransact: // only the client knows whether the transaction can be repeated
+	case opTransact, opCoordinate, opHoldOffset: // only the client knows whether the transaction can be repeated
 		return leadercall.Once
-	case opResolve, opIdle, opOwnerEpoch, opEnd, opFindLetters, opLetterFate, opAdmit:
+	case opResolve, opIdle, opOwnerEpoch, opEnd, opFindLetters, opLetterFate, opAdmit, opInspectCoordinator:
 		return leadercall.ReadOnly
 	}
 	return leadercall.Repeatable
@@ -72,6 +76,7 @@ type leaderReply struct {
 	Found      []uint64      `json:"found,omitempty"`
 	Appended   bool          `json:"appended,omitempty"`
 	Waiting    *txn.Target   `json:"waiting,omitempty"`
+	Payload    []byte        `json:"payload,omitempty"`
 
 	Fate partition.LetterFate `json:"fate,omitzero"`
 }
@@ -159,6 +164,10 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 		reply.OwnerEpoch = p.core.HighestOwnerEpoch()
 	case opTransact, opAdmit, opReceive, opRelease:
 		err = p.serveTransaction(ctx, r)
+	case opCoordinate, opInspectCoordinator:
+		reply.Payload, err = p.coordinate(ctx, r.frames)
+	case opHoldOffset:
+		err = p.holdOffset(ctx, r.frames)
 	case opAppendOccurrences:
 		err = p.core.AppendOccurrences(ctx, r.frames)
 	case opEnd:

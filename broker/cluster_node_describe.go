@@ -13,7 +13,7 @@ func (b internals) Describe() (topics []*meta.Topic, spent uint32, err error) {
 	}
 	b.admin.Lock()
 	defer b.admin.Unlock()
-	for _, t := range b.Topics() {
+	for _, t := range b.topics.inOrder() {
 		topics = append(topics, t.metadata())
 	}
 	return topics, b.epochs.Spent(), nil

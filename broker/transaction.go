@@ -125,7 +125,7 @@ func (b standalone) deletedTopics(_ context.Context, ids map[uint64]bool) map[ui
 
 // pendingTransactions counts the decided transactions whose messages have not all arrived.
 func (b *Broker) pendingTransactions() (n uint64) {
-	for _, t := range b.Topics() {
+	for _, t := range b.topics.inOrder() {
 		for _, p := range t.Partitions() {
 			n += p.core.PendingTransactions()
 		}

@@ -21,7 +21,7 @@ func (b *Broker) upkeep(ctx context.Context, every time.Duration, swept chan<- s
 		return
 	}
 	var parts []*Partition
-	for _, t := range b.Topics() {
+	for _, t := range b.topics.inOrder() {
 		t.dropIdle(ctx)
 		parts = append(parts, t.Partitions()...)
 	}
@@ -47,7 +47,7 @@ const idleChecks = 1000
 
 // Tend runs one round of maintenance. The broker calls it at the interval Options.Upkeep.
 func (b *Broker) Tend(ctx context.Context) {
-	topics, total := b.Topics(), 0
+	topics, total := b.topics.inOrder(), 0
 	for _, t := range topics {
 		total += len(t.Partitions())
 	}

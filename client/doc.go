@@ -21,6 +21,9 @@
 //
 // [Client.EnsureTopic] and [Queue.Ensure] create or update topics and queues at startup.
 //
+// [Producer.SendAtomic] publishes several messages in one transaction. [Client.NewTransactionalProducer] is for larger
+// transactions, and for those with input from several partitions.
+//
 // # Delivery guarantees
 //
 // Producers are idempotent: a batch that is sent again after a lost connection is stored once

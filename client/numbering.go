@@ -220,6 +220,7 @@ func (l *pipeline) dropNumbered() {
 // those of renumber.
 func (l *pipeline) newEpoch() {
 	n := &l.num
+	l.p.failTransaction(errRenumbered)
 	// The new epoch stops earlier attempts only once the broker has stored something in it.
 	oldNumbersCount := n.forgotten || n.gapMayClose
 	for i := 0; i < l.queue.Len() && l.queue.All()[i].numbered; {
@@ -235,6 +236,7 @@ func (l *pipeline) newEpoch() {
 	}
 	*n = numbering{enabled: n.enabled, initialized: n.initialized, initPending: n.initPending, id: n.id, epoch: n.epoch, runOrdinal: n.runOrdinal}
 	switch {
+	case l.p.cfg.transactional: // the transaction is aborted, so it does not matter what becomes of the rest
 	case l.named() || n.epoch == math.MaxUint16:
 		n.initialized = false
 	default:
@@ -243,7 +245,7 @@ func (l *pipeline) newEpoch() {
 }
 
 // named reports whether another producer may publish under the same id.
-func (l *pipeline) named() bool { return l.p.cfg.name != "" }
+func (l *pipeline) named() bool { return l.p.cfg.name != "" || l.p.cfg.transactional }
 
 // outOfSequence handles a run that the broker refused for its sequence numbers. It reports whether the run must fail
 // because its outcome can no longer be determined. The caller holds mu.

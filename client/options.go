@@ -205,6 +205,9 @@ type producerConfig struct {
 	unnumbered    bool
 	numbered      bool   // neither unnumbered nor noRetry
 	name          string // "" = none
+
+	transactional      bool // it is the sender of a TransactionalProducer
+	transactionTimeout time.Duration
 }
 
 // ProducerOption configures a Producer. NewProducer returns the errors of invalid options.

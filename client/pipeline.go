@@ -71,6 +71,7 @@ type pipeline struct {
 
 	// guarded by mu: numbering and errors
 	num         numbering
+	membership  membership
 	loss        lossDetector
 	backoff     wire.Backoff
 	resumeAt    int64 // the end of the backoff
@@ -261,7 +262,7 @@ func (l *pipeline) sendable() bool {
 	switch {
 	case l.handle == 0 || l.paused || l.moving || l.empty() || inFlight >= l.window() || l.num.enabled && !l.num.initialized || l.waitsForIDs():
 		return false
-	case l.maxRunRecords > 0 && inFlight > 0:
+	case l.maxRunRecords > 0 && inFlight > 0, l.awaitsTransaction():
 		return false
 	case l.queued >= l.p.eager || l.flushed:
 		return true
@@ -281,6 +282,8 @@ func (l *pipeline) advance() {
 	case barrier:
 		l.p.later(func() { l.sendBarrier(c) })
 	case c == nil || l.moving:
+	case l.handle != 0 && l.awaitsTransaction():
+		l.requestAdd()
 	case l.handle != 0 && l.num.enabled && !l.num.initialized:
 		if l.num.initPending || l.paused || l.empty() && len(l.claims) == 0 || l.inFlight.Len() > 0 {
 			return
@@ -325,6 +328,9 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	}
 	if l.p.cfg.converted {
 		r.Flags |= runflag.Converted
+	}
+	if l.p.cfg.transactional {
+		r.Flags |= runflag.Transactional
 	}
 	l.num.runOrdinal++
 	for l.fits(r) && l.limitRun(r) {
@@ -449,6 +455,9 @@ func (l *pipeline) resolve(b *batch, at wire.Part, err error) {
 		l.recycle(b)
 		return
 	}
+	if err != nil {
+		l.p.failTransaction(err)
+	}
 	b.base, b.level, b.err = at.Base, at.Level, err
 	b.duplicate, b.cancelled = at.Duplicate, at.Cancelled
 	b.growsBuffer = err == nil && at.Base != NoOffset && l.topic.growsBuffer.Load()
@@ -536,7 +545,7 @@ func (l *pipeline) refused(r *produceRun, cause error) {
 		l.paused = true
 	}
 	switch {
-	case e.Code == protocol.Fenced:
+	case e.Code == protocol.Fenced && !retry:
 		l.p.later(func() { l.p.fence(fmt.Errorf("client: produce to %s/%d: %w", l.topic.name, l.partition, cause)) })
 	case retry && !follows:
 		l.p.later(func() { l.p.c.reportRefusal(l.topic.name, l.partition, cause) })
@@ -550,7 +559,7 @@ func blamesMessages(code protocol.Code) bool {
 
 // shouldRetry reports whether to retry a refused run, and marks its batches for the retry. The caller holds mu.
 func (l *pipeline) shouldRetry(r *produceRun, e *protocol.Error, cause error) bool {
-	retry := wire.Retriable(cause) && !l.p.cfg.noRetry
+	retry := l.leftTransaction(e.Code) || wire.Retriable(cause) && !l.p.cfg.noRetry
 	switch e.Code {
 	case protocol.BadChecksum:
 		for _, b := range r.batches {

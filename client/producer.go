@@ -67,6 +67,8 @@ type Producer struct {
 	growth  bufferGrowth
 	senders []*sender // one for each connection that a pipeline uses
 
+	transaction *Transaction // guarded by mu: the latest of a TransactionalProducer, whose sender this is; otherwise nil
+
 	// guarded by mu: pending counts the unresolved batches and waiting messages by their flush epoch. Flush changes to
 	// the other epoch and waits until the count of the previous one is 0.
 	pending     [2]int
@@ -104,6 +106,13 @@ func (c *Client) NewProducer(opts ...ProducerOption) (*Producer, error) {
 	if err != nil {
 		return nil, err
 	}
+	if cfg.transactionTimeout != 0 {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "TransactionTimeout is an option of NewTransactionalProducer"}
+	}
+	return c.newProducer(cfg)
+}
+
+func (c *Client) newProducer(cfg producerConfig) (*Producer, error) {
 	p := &Producer{
 		c: c, cfg: cfg, start: time.Now(), created: creationTime(), sendInterceptors: c.intercept.sends,
 		budget:   wire.Budget{MaxRecords: cfg.maxRecords},

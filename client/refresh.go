@@ -161,7 +161,7 @@ func (l *pipeline) detach() {
 // if the topic was only forbidden for a while.
 func (t *topic) retire() {
 	p := t.p
-	if p.cfg.name != "" {
+	if p.cfg.name != "" || p.cfg.transactional {
 		return
 	}
 	p.topicsMu.Lock()

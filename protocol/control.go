@@ -73,6 +73,7 @@ var Controls = []ControlSpec{
 	{ControlTxnEnd, "TXN_END", 1, "a producer's transaction is committed, or is aborted with the offsets that it lists", ""},
 	{ControlResult, "RESULT", 1, "a part of a job's large result; the TXN record that acks the job follows", ""},
 	{ControlBatchCancel, "BATCH_CANCEL", 1, "a batch was cancelled before its callback was stored", ""},
+	{ControlTxnID, "TXN_ID", 1, "the state of a transactional ID; only as the input of a coordinator's TXN record", ""},
 }
 
 // String names the control record.

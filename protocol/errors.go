@@ -109,6 +109,9 @@ var Errors = []ErrorSpec{
 	{UnknownJob, "UNKNOWN_JOB", false, "the queue has no such job, retention has removed it, or its ID is no longer remembered"},
 	{NoTransaction, "NO_TRANSACTION", false, "the producer has no open transaction in the partition; nothing was appended"},
 	{UnstableOffset, "UNSTABLE_OFFSET", true, "an open transaction holds an offset of the group"},
+	{UnknownTransaction, "UNKNOWN_TRANSACTION", false, "the transactional ID was never initialized, or has expired"},
+	{TransactionAborted, "TRANSACTION_ABORTED", false, "the broker has aborted the transaction after its timeout or for an operator; the producer can begin another"},
+	{TransactionState, "TRANSACTION_STATE", false, "no transaction is open, or it has ended with the other outcome"},
 }
 
 var specs = func() map[Code]*ErrorSpec {

@@ -27,6 +27,7 @@ func goldenVectors(testing.TB) map[string][]vector {
 		"group.txt":    groupVectors(),
 		"access.txt":   accessVectors(),
 		"operate.txt":  operateVectors(),
+		"txn.txt":      transactionalVectors(),
 	}
 }
 

@@ -81,6 +81,7 @@ func checked(m interface {
 func messages() map[string]message {
 	all := accessDecoders()
 	maps.Copy(all, operateDecoders())
+	maps.Copy(all, transactionalDecoders())
 	maps.Copy(all, cronDecoders())
 	maps.Copy(all, schemaDecoders())
 	maps.Copy(all, otherMessages())
@@ -249,6 +250,7 @@ func samples() map[string]message {
 	maps.Copy(all, otherSamples())
 	maps.Copy(all, accessSamples())
 	maps.Copy(all, operateSamples())
+	maps.Copy(all, transactionalSamples())
 	maps.Copy(all, cronSamples())
 	maps.Copy(all, schemaSamples())
 	return all

@@ -37,18 +37,31 @@ type View struct {
 
 	admin   bool
 	origins map[string][]string // of the table
-	scopes  [access.ResourceCluster + 1]scope
+	scopes  [resources]scope
 }
+
+// resources is the number of kinds of resource.
+const resources = access.ResourceTransaction + 1
 
 // roleRights is the table of what roles give.
 var roleRights = []struct {
 	role   access.Roles
-	rights [access.ResourceCluster + 1]access.Rights // by resource
+	rights [resources]access.Rights
 }{
-	{access.RoleProducer, [...]access.Rights{access.RightsOf(protocol.RightWrite, protocol.RightCreate, protocol.RightDescribe), 0, 0}},
-	{access.RoleConsumer, [...]access.Rights{access.RightsOf(protocol.RightRead, protocol.RightDescribe),
-		access.RightsOf(protocol.RightRead, protocol.RightCreate, protocol.RightDelete, protocol.RightDescribe), 0}},
-	{access.RoleReadOnly, [...]access.Rights{access.RightsOf(protocol.RightRead, protocol.RightDescribe), access.RightsOf(protocol.RightDescribe), access.RightsOf(protocol.RightDescribe)}},
+	{access.RoleProducer, [resources]access.Rights{
+		access.ResourceTopic:       access.RightsOf(protocol.RightWrite, protocol.RightCreate, protocol.RightDescribe),
+		access.ResourceTransaction: access.RightsOf(protocol.RightWrite, protocol.RightDescribe),
+	}},
+	{access.RoleConsumer, [resources]access.Rights{
+		access.ResourceTopic: access.RightsOf(protocol.RightRead, protocol.RightDescribe),
+		access.ResourceGroup: access.RightsOf(protocol.RightRead, protocol.RightCreate, protocol.RightDelete, protocol.RightDescribe),
+	}},
+	{access.RoleReadOnly, [resources]access.Rights{
+		access.ResourceTopic:       access.RightsOf(protocol.RightRead, protocol.RightDescribe),
+		access.ResourceGroup:       access.RightsOf(protocol.RightDescribe),
+		access.ResourceCluster:     access.RightsOf(protocol.RightDescribe),
+		access.ResourceTransaction: access.RightsOf(protocol.RightDescribe),
+	}},
 }
 
 // View returns a user's rights, or nil for an unknown user.

@@ -232,6 +232,14 @@ var (
 	_ = counter("millrace_transaction_relay_errors_total", "Failed attempts to deliver messages of decided transactions; they are retried.").of("transaction_relay_errors")
 	_ = counter("millrace_transaction_shares_dropped_total", "Times that a transaction's messages for one partition were dropped because their topic was deleted.").of("transaction_shares_dropped")
 
+	_ = gauge("millrace_transactional_ids", "Transactional IDs of the coordinators that this node leads.").of("transactional_ids")
+	_ = counter("millrace_transactional_ids_evicted_total", "Idle transactional IDs that were forgotten before their seven days, to make room for new ones.").of("transactional_ids_evicted")
+	_ = gauge("millrace_transactional_open", "Open transactions of those transactional IDs.").of("transactional_open")
+	_ = counter("millrace_transactional_commits_total", "Transactions of transactional producers that were committed.").of("transactional_commits")
+	_ = counter("millrace_transactional_aborts_total", "Transactions of transactional producers that were aborted, for any reason.").of("transactional_aborts")
+	_ = counter("millrace_transactional_timeouts_total", "Transactions that were aborted after their timeout.").of("transactional_timeouts")
+	_ = counter("millrace_transactional_fenced_total", "Requests that a coordinator refused because a newer producer has the transactional ID.").of("transactional_fenced")
+
 	Users          = gauge("millrace_users", "Users that can authenticate.").of("users")
 	Strangers      = gauge("millrace_connections_strangers", "Connections that have not completed HELLO or, if required, authentication.").of("connections_strangers")
 	Wide           = gauge("millrace_connections_wide", "Fast readers with a 4 MiB kernel send backlog instead of 256 KiB; at most 32.").of("connections_wide")

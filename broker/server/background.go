@@ -49,7 +49,13 @@ func (c *conn) runsInBackground(r *request) bool {
 	case protocol.OpJobLookup, protocol.OpJobWatch, protocol.OpJobFind, protocol.OpJobParts, protocol.OpJobResult:
 		return true
 	}
-	return false
+	return changesTransaction(r.opcode)
+}
+
+// changesTransaction reports whether op is a request of a transactional producer. Those wait for flushes, which the
+// producers of one connection are to share.
+func changesTransaction(op protocol.Opcode) bool {
+	return op == protocol.OpTxnInit || op == protocol.OpTxnAdd || op == protocol.OpTxnOffsets || op == protocol.OpTxnEnd
 }
 
 // startInBackground is doService for an authorized request whose response is not filtered by rights.
@@ -65,7 +71,7 @@ func (c *conn) startInBackground(r *request) error {
 		return errInterrupted
 	}
 	if b.running.Load() >= maxBackground {
-		return &protocol.Error{Code: protocol.Throttled, Detail: "unanswered requests about jobs or offsets on one connection", Actual: maxBackground + 1, Limit: maxBackground}
+		return &protocol.Error{Code: protocol.Throttled, Detail: "unanswered requests about jobs, offsets or transactions on one connection", Actual: maxBackground + 1, Limit: maxBackground}
 	}
 	if b.ctx == nil {
 		b.ctx, b.cancel = context.WithCancel(c.server.lifetime)
@@ -78,7 +84,7 @@ func (c *conn) startInBackground(r *request) error {
 		b.running.Add(-1)
 		if err == nil {
 			err = c.respond(answer, service.Counted{Reply: result.Payload, Items: result.Items})
-		} else if ctx.Err() != nil {
+		} else if ctx.Err() != nil && !changesTransaction(e.Opcode) { // errInterrupted would say that it had no effect
 			err = errInterrupted
 		}
 		if err != nil {
@@ -110,9 +116,9 @@ func (c *conn) executeInBackground(ctx context.Context, e forward.Execution) (re
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	local := func() (forward.Result, error) { // without the gate, which belongs to the reader
-		return encodeResult(s.service.Session(nil).Execute(ctx, service.Request{Opcode: e.Opcode, Flags: e.Flags, Key: e.Key, Args: e.Args}))
+		return encodeResult(s.service.Authorized(e.User).Execute(ctx, service.Request{Opcode: e.Opcode, Flags: e.Flags, Key: e.Key, Args: e.Args}))
 	}
-	if !c.mayForward() {
+	if !c.mayForward() || changesTransaction(e.Opcode) { // the broker itself finds the coordinator
 		return local()
 	}
 	result, err = c.cluster.Execute(ctx, e, local)

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/server"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 	"github.com/millrace-mq/millrace/protocol"
@@ -79,6 +80,7 @@ func (w denyWorld) kill(topic, subscription, target string) {
 func allBut(topic string, rights access.Rights) []access.Rule {
 	return []access.Rule{{Resource: access.ResourceTopic, Match: access.MatchPrefix, Rights: access.AllRights},
 		{Resource: access.ResourceGroup, Match: access.MatchPrefix, Rights: access.AllRights},
+		{Resource: access.ResourceTransaction, Match: access.MatchPrefix, Rights: access.AllRights},
 		{Resource: access.ResourceCluster, Rights: access.RightsOf(protocol.RightDescribe)},
 		{Deny: true, Resource: access.ResourceTopic, Pattern: topic, Rights: rights}}
 }
@@ -181,6 +183,14 @@ func TestDenyAppliesToEveryOpcode(t *testing.T) {
 		classify(forAdmins, protocol.OpConns, protocol.OpKill, protocol.OpDrain, protocol.OpConfig, protocol.OpLogLevel, protocol.OpLogLines, protocol.OpUserPut,
 			protocol.OpUserList, protocol.OpUserDelete, protocol.OpTokenPut, protocol.OpACLPut, protocol.OpACLList, protocol.OpACLDelete, protocol.OpACLCheck)
 		classify(reachesNoTopic, protocol.OpHello, protocol.OpAuth, protocol.OpClose, protocol.OpUnsubscribe, protocol.OpGroupLeave)
+		classify(func(op protocol.Opcode, topic string) {
+			refused(op, 0, "x", &txncall.Add{Partitions: []txncall.Partition{{Topic: "mine"}, {Topic: topic}}})
+		}, protocol.OpTxnAdd)
+		classify(func(op protocol.Opcode, topic string) {
+			refused(op, 0, "x", &txncall.Offsets{Group: "g", Items: []txncall.Offset{{Partition: txncall.Partition{Topic: topic}}}})
+		}, protocol.OpTxnOffsets)
+		classify(reachesNoTopic, protocol.OpTxnInit, protocol.OpTxnEnd, protocol.OpTxnList)
+		classify(filtersFaults, protocol.OpTxnDescribe, protocol.OpTxnForce) // TestTransactionalIDsHaveRightsOfTheirOwn
 		classify(needsAnAllowedRequest, protocol.OpSettle, protocol.OpGroupHeartbeat, protocol.OpGroupReleased)
 
 		for _, spec := range protocol.Opcodes {

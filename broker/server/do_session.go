@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -79,7 +80,7 @@ func doHello(c *conn, r *request) (message, error) {
 // features are the HELLO features that this server always offers.
 const features = protocol.FeaturePressure | protocol.FeatureProducer | protocol.FeatureDelay | protocol.FeatureExpire | protocol.FeatureLanes | protocol.FeatureQueues | protocol.FeatureGroups | protocol.FeatureLeave | protocol.FeaturePool | protocol.FeatureTransactions | protocol.FeatureIDs | protocol.FeatureMonotonicCommit |
 	protocol.FeatureTopicLabels | protocol.FeatureUserThrottle | protocol.FeaturePartial | protocol.FeatureBind | protocol.FeatureProducerClose | protocol.FeatureAttempts | protocol.FeatureJobControl |
-	txn.FeatureIsolation | flow.Feature
+	txn.FeatureIsolation | flow.Feature | txncall.Feature
 
 // doOpen opens a handle on a partition, and creates the topic if policy allows.
 func doOpen(c *conn, r *request) (message, error) {

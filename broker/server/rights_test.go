@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/internal/message/restorewire"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -46,6 +47,14 @@ func askedOf() map[protocol.Opcode]asked {
 	return map[protocol.Opcode]asked{
 		protocol.OpTopicDefine: {key: "defined", args: &labels.Definition{}}, protocol.OpTopicRedefine: {key: "t", args: &labels.Definition{}},
 		protocol.OpTopicLabels: {key: "t"}, protocol.OpTopicReplicas: {key: "t", args: &protocol.TopicList{}},
+		protocol.OpTxnInit: {resource: access.ResourceTransaction, key: "x", args: &txncall.Init{}}, protocol.OpTxnEnd: {resource: access.ResourceTransaction, key: "x", args: &txncall.End{}},
+		protocol.OpTxnList: {resource: access.ResourceTransaction, args: &txncall.List{}}, protocol.OpTxnDescribe: {resource: access.ResourceTransaction, key: "x", args: &txncall.Describe{}},
+		protocol.OpTxnAdd: {resource: access.ResourceTransaction, key: "x", args: &txncall.Add{Partitions: []txncall.Partition{{Topic: "t"}}},
+			also: []access.Rule{on(topic, "t", protocol.RightWrite)}},
+		protocol.OpTxnOffsets: {resource: access.ResourceTransaction, key: "x", args: &txncall.Offsets{Group: "g", Items: []txncall.Offset{{Partition: txncall.Partition{Topic: "t"}}}},
+			also: []access.Rule{on(topic, "t", protocol.RightRead), on(ofGroup, "g", protocol.RightRead)}},
+		protocol.OpTxnForce: {resource: access.ResourceTransaction, key: "x", args: &txncall.Force{Partition: txncall.Partition{Topic: "t"}},
+			also: []access.Rule{{Resource: cluster, Rights: access.RightsOf(protocol.RightAdmin)}}},
 		protocol.OpRoutes: {own: true},
 		protocol.OpHealth: {own: true, args: &operate.Health{}},
 		protocol.OpClose:  {own: true}, protocol.OpUnsubscribe: {own: true, args: &protocol.Unsubscribe{Subscription: 9}}, protocol.OpSettle: {own: true, args: &protocol.Settle{Subscription: 9}},
@@ -123,7 +132,7 @@ func askedOf() map[protocol.Opcode]asked {
 
 // everythingBut are rules that allow all rights but some on one resource.
 func everythingBut(resource access.Resource, rights ...protocol.Right) (list []access.Rule) {
-	for r := access.ResourceTopic; r <= access.ResourceCluster; r++ {
+	for r := access.ResourceTopic; r <= access.ResourceTransaction; r++ {
 		rule := access.Rule{Resource: r, Match: access.MatchPrefix, Rights: access.AllRights}
 		if r == resource {
 			rule.Rights &^= access.RightsOf(rights...)

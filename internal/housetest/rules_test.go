@@ -148,7 +148,7 @@ func checkModules(tree []*source) []string {
 // pure are the state machines, codecs and tables. They do no I/O and do not read the clock.
 var pure = []string{
 	"broker/auth", "broker/config", "broker/dedupe", "broker/group", "broker/metrics", "broker/queue", "broker/schedule", "broker/trace",
-	"broker/wait", "broker/wall", "internal/broker/classic", "internal/broker/cron", "internal/broker/idtable", "internal/broker/meta", "internal/broker/txnstate",
+	"broker/wait", "broker/wall", "internal/broker/classic", "internal/broker/cron", "internal/broker/idtable", "internal/broker/meta", "internal/broker/txncoord", "internal/broker/txnstate",
 	"protocol/annotate",
 }
 

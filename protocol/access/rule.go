@@ -28,9 +28,9 @@ type Roles uint8
 // The roles. None of them covers topics whose names begin with an underscore, except RoleAdmin.
 const (
 	RoleAdmin    Roles = 1 << iota // all rights; deny rules do not apply
-	RoleProducer                   // write, create and describe all topics
+	RoleProducer                   // write, create and describe all topics; write and describe all transactional IDs
 	RoleConsumer                   // read and describe all topics; read, create, delete and describe all groups
-	RoleReadOnly                   // read and describe all topics, describe groups and the cluster
+	RoleReadOnly                   // read and describe all topics, describe groups, transactional IDs and the cluster
 
 	allRoles = RoleAdmin | RoleProducer | RoleConsumer | RoleReadOnly
 )
@@ -131,9 +131,11 @@ const (
 	ResourceTopic   Resource = 0 // by its name
 	ResourceGroup   Resource = 1 // a consumer group or a queue's subscription, by its name
 	ResourceCluster Resource = 2 // the broker as a whole; it has no name
+
+	ResourceTransaction Resource = 3 // a transactional ID
 )
 
-var resourceNames = [...]string{"topic", "group", "cluster"}
+var resourceNames = [...]string{"topic", "group", "cluster", "transaction"}
 
 // String names the resource.
 func (r Resource) String() string { return nameOf(uint8(r), resourceNames[:], "resource") }
@@ -233,7 +235,7 @@ func (m *Rule) Check() error {
 		return bad("%s", m.Subject)
 	}
 	switch {
-	case m.Resource > ResourceCluster || m.Match > MatchGlob:
+	case m.Resource > ResourceTransaction || m.Match > MatchGlob:
 		return bad("%s, %s", m.Resource, m.Match)
 	case m.Resource == ResourceCluster && (m.Pattern != "" || m.Match != MatchExact):
 		return bad("a rule for the cluster takes no name")

@@ -658,7 +658,7 @@ var Messages = append([]MessageSpec{
 		{"start", "u64", "", "the first retained offset", nil},
 		{"keep", "u64", "", "segments that end before this index are removed", nil},
 		{"explicit", "u64", "", "offset of the last TOPIC_TRIM, which also removes from the archive; 0 = none", nil}}},
-}, slices.Concat(cronMessages, schemaMessages, accessMessages, operateMessages)...)
+}, slices.Concat(cronMessages, schemaMessages, accessMessages, operateMessages, transactionalMessages)...)
 
 // MessageByName returns the row with that name, ignoring case, or nil.
 func MessageByName(name string) *MessageSpec {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -224,6 +225,7 @@ var Values = []ValueSpec{
 	{"features", true, protocol.FeatureKafka, "kafka", "the layout kafka"},
 	{"features", true, protocol.FeatureJobControl, "job-control", "MESSAGE_CANCEL; a client that sends it gets the settings fair, key_in_flight, latest, quiet and retain of a queue that has them"},
 	{"features", true, protocol.FeatureBackoffFreesKey, "backoff-frees-key", "a client that sends it gets the setting backoff_frees_key of a queue that has it"},
+	{"features", true, txncall.Feature, "transactional-ids", "TXN_INIT and the other requests of transactional producers"},
 	{"features", true, protocol.FeatureRoutes, "routes", "set by a member of a cluster: ROUTES"},
 	{"conn state", false, uint64(operate.ConnGreeting), "greeting", "HELLO, or AUTH where required, is not complete"},
 	{"conn state", false, uint64(operate.ConnServing), "serving", ""},
@@ -233,9 +235,9 @@ var Values = []ValueSpec{
 	{"drain state", false, uint64(operate.DrainAsked), "grace", "clients are served, and readiness is denied"},
 	{"drain state", false, uint64(operate.DrainLeaves), "draining", "clients are asked to leave"},
 	{"roles", true, uint64(access.RoleAdmin), "admin", "everything"},
-	{"roles", true, uint64(access.RoleProducer), "producer", "write, create and describe topics"},
+	{"roles", true, uint64(access.RoleProducer), "producer", "write, create and describe topics; write and describe transactional IDs"},
 	{"roles", true, uint64(access.RoleConsumer), "consumer", "read and describe topics; read, create, delete and describe groups"},
-	{"roles", true, uint64(access.RoleReadOnly), "read-only", "read and describe topics, describe groups and the cluster"},
+	{"roles", true, uint64(access.RoleReadOnly), "read-only", "read and describe topics, describe groups, transactional IDs and the cluster"},
 	{"user put", true, uint64(access.UserNew), "new", "the user must not exist"},
 	{"user put", true, uint64(access.UserRoles), "roles", "set the roles"},
 	{"user put", true, uint64(access.UserPassword), "password", "set the password, or remove it with an empty salt"},
@@ -246,6 +248,7 @@ var Values = []ValueSpec{
 	{"resource", false, uint64(access.ResourceTopic), "topic", ""},
 	{"resource", false, uint64(access.ResourceGroup), "group", "a consumer group or a queue"},
 	{"resource", false, uint64(access.ResourceCluster), "cluster", "the broker; the name is empty"},
+	{"resource", false, uint64(access.ResourceTransaction), "transaction", "a transactional ID"},
 	{"match", false, uint64(access.MatchExact), "exact", "the exact name"},
 	{"match", false, uint64(access.MatchPrefix), "prefix", "names with this prefix"},
 	{"match", false, uint64(access.MatchGlob), "glob", "* for any characters, ? for one"},

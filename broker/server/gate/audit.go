@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/restorewire"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -45,6 +46,11 @@ func Subject(op protocol.Opcode, key, args []byte) string {
 		var m restorewire.Begin
 		if m.Decode(args) == nil {
 			return string(key) + " from " + m.Source
+		}
+	case protocol.OpTxnForce:
+		var m txncall.Force
+		if m.Decode(args) == nil {
+			return forceText(string(key), &m)
 		}
 	case protocol.OpTokenPut:
 		var m access.TokenPut

@@ -16,6 +16,9 @@ var checks = map[protocol.Opcode]func(*Gate, *Request) error{
 	protocol.OpPoolSubscribe:      checkPoolSubscribe,
 	protocol.OpSubscriptionCreate: checkSubscriptionCreate,
 	protocol.OpClusterStatus:      checkDescribeKey,
+	protocol.OpTxnAdd:             checkTxnAdd,
+	protocol.OpTxnOffsets:         checkTxnOffsets,
+	protocol.OpTxnForce:           checkTxnForce,
 }
 
 // groupRights is the right that a request needs on the group or subscription that its arguments name.
@@ -52,13 +55,16 @@ func (g *Gate) Authorize(r *Request) error {
 	if r.Opcode == protocol.OpGroupInspect && len(r.Key) == 0 { // a list, which the coordinator filters
 		scope = operation.AnyGroup
 	}
-	if scope == operation.Group || scope == operation.AnyGroup {
+	switch scope {
+	case operation.Group, operation.AnyGroup:
 		on = access.ResourceGroup
+	case operation.Transaction, operation.AnyTransaction:
+		on = access.ResourceTransaction
 	}
 	switch scope {
 	case operation.Unscoped:
 		return nil
-	case operation.Topic, operation.Group:
+	case operation.Topic, operation.Group, operation.Transaction:
 		name = string(r.Key)
 	case operation.HandleTopic:
 		topic, err := g.site.TopicOf(r.Handle)
@@ -68,7 +74,7 @@ func (g *Gate) Authorize(r *Request) error {
 		name = topic
 	case operation.Cluster:
 		on = access.ResourceCluster
-	case operation.AnyTopic, operation.AnyGroup:
+	case operation.AnyTopic, operation.AnyGroup, operation.AnyTransaction:
 		if g.view.Some(on, spec.Right) {
 			return nil
 		}

@@ -207,6 +207,9 @@ func (m *Member) pop() (b *Batch, wait time.Duration, err error) {
 		switch {
 		case c.phase != held:
 			continue
+		case c.rewinds:
+			m.rewind(c)
+			continue
 		case c.fault != nil:
 			err, c.fault = c.fault, nil
 			if damage, ok := errors.AsType[*wire.CorruptError](err); ok {
@@ -355,6 +358,9 @@ func (m *Member) commitSkipped() {
 // autoCommit queues a commit of offset, unless the application commits manually. The caller holds mu, and calls send
 // afterwards.
 func (m *Member) autoCommit(c *claim, offset uint64) {
+	if c.inTransaction || c.rewinds { // the commit would cover records whose results are not committed
+		return
+	}
 	if !m.cfg.Manual && c.phase < settling && !(c.wants && c.want == offset) {
 		m.enqueue(c, offset, nil)
 	}

@@ -60,6 +60,11 @@ type claim struct {
 	draining bool   // the subscription has ended; resubscribe when the loop has taken everything
 	explicit uint64 // highest offset that the application committed since the loop got its batch
 
+	// guarded by the member's mu; see Input
+	inTransaction bool   // an open transaction has consumed records
+	rewinds       bool   // a transaction was aborted, and its records have not been requested again yet
+	rewindTo      uint64 // the first of those
+
 	wants     bool   // want is set
 	want      uint64 // offset of the latest commit requested
 	highest   uint64 // maximum of the initial committed offset and all commits sent

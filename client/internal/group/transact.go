@@ -49,7 +49,7 @@ func (b *Batch) beginTransaction(ctx context.Context, offset uint64) (from uint6
 	c := b.claim
 	m := c.m
 	if b.over {
-		return 0, &protocol.Error{Code: protocol.BadRequest, Detail: "the loop has gone on to the next batch"}
+		return 0, errBatchOver
 	}
 	b.explicitOnly = true
 	m.mu.Lock()

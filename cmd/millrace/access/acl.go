@@ -14,7 +14,7 @@ import (
 
 const ruleHelp = "# Arguments\n" +
 	"WHO is a user name, role:NAME, or everyone.\n" +
-	"RESOURCE is topic:NAME, group:NAME or cluster. group:NAME stands for both the consumer group and the queue of " +
+	"RESOURCE is topic:NAME, group:NAME, transaction:ID or cluster. group:NAME stands for both the consumer group and the queue of " +
 	"that name. In a name, * matches any characters and ? matches one.\n"
 
 // ACLAdd is the command acl add.
@@ -150,7 +150,7 @@ var ACLCheck = cli.Command{
 	Args:    "USER RIGHT RESOURCE",
 	MinArgs: 3, MaxArgs: 3,
 	Summary:  "Check whether a user has a right, and why",
-	Help:     "RESOURCE is topic:NAME, group:NAME or cluster, with a name and not a pattern. The exit code is 0 if the user has the right and 1 if not.",
+	Help:     "RESOURCE is topic:NAME, group:NAME, transaction:ID or cluster, with a name and not a pattern. The exit code is 0 if the user has the right and 1 if not.",
 	Prepare:  `millrace user add app --role producer || true; millrace acl add app read,write 'topic:orders.*'`,
 	Examples: "millrace acl check app write topic:orders.new # prints the deciding rule; exit code 0 if allowed",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
@@ -244,8 +244,10 @@ func ruleOf(who, what string) (r access.Rule, err error) {
 	case ok && kind == "topic" && name != "":
 	case ok && kind == "group" && name != "":
 		r.Resource = access.ResourceGroup
+	case ok && kind == "transaction" && name != "":
+		r.Resource = access.ResourceTransaction
 	default:
-		return r, cli.WithCode(cli.ExitUsage, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("resource %q", what), Hint: "write topic:NAME, group:NAME or cluster"})
+		return r, cli.WithCode(cli.ExitUsage, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("resource %q", what), Hint: "write topic:NAME, group:NAME, transaction:ID or cluster"})
 	}
 	r.Pattern = name
 	switch at := strings.IndexAny(name, "*?"); {

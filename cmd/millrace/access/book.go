@@ -22,7 +22,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/partial"
 	"github.com/millrace-mq/millrace/internal/base/platform"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/format/nodefile"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/scram"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -92,13 +95,14 @@ func with(ctx context.Context, c *cli.Call, dir string, work func(book) error) e
 		if cluster.IsMember(disk) {
 			cluster.EditOffline(disk, g)
 		}
-		err = work(&offline{g, func() int64 { return c.Now().UnixNano() }})
+		err = work(&offline{disk, g, func() int64 { return c.Now().UnixNano() }})
 	}
 	return errors.Join(err, lock.Close(), disk.Close())
 }
 
 // offline implements book on a locked data directory.
 type offline struct {
+	disk  vfs.FS
 	guard *guard.Guard
 	now   func() int64
 }
@@ -150,7 +154,29 @@ func (o *offline) DeleteToken(_ context.Context, user, id string) error {
 }
 
 func (o *offline) PutRule(_ context.Context, r access.Rule) error {
+	if r.Resource == access.ResourceTransaction {
+		if err := o.checkTransactionRules(); err != nil {
+			return err
+		}
+	}
 	return o.guard.Change(func(t *auth.Table) (*auth.Table, error) { return t.PutRule(r) })
+}
+
+// checkTransactionRules refuses rules for transactional IDs where release 0.5.0 may still have to read them.
+func (o *offline) checkTransactionRules() error {
+	refusal := &protocol.Error{Code: protocol.Unsupported, Hint: "add the rule to the running broker, without --data-dir",
+		Detail: "a rule for transactional IDs needs a complete upgrade from release 0.5.0, which this data directory does not show"}
+	if cluster.IsMember(o.disk) {
+		return refusal
+	}
+	node, err := nodefile.Read(o.disk)
+	switch {
+	case errors.Is(err, fs.ErrNotExist): // no broker has used it yet
+		return nil
+	case err == nil && meta.Level(node.Level) < meta.LevelOpenTransactions:
+		return refusal
+	}
+	return err
 }
 
 func (o *offline) DeleteRule(_ context.Context, r access.Rule) error {

@@ -63,6 +63,7 @@ var statuses = map[protocol.Code]int{
 	protocol.IDConflict: 422, protocol.TooLarge: 413, protocol.OffsetOutOfRange: 416, protocol.Throttled: 429, protocol.Quota: 429, protocol.Unsupported: 501,
 	protocol.NotLeader: 503, protocol.NoQuorum: 503, protocol.ShuttingDown: 503, protocol.ReadOnly: 503,
 	protocol.Timeout: 504, protocol.UnknownOutcome: 504, protocol.NoSpace: 507,
+	protocol.UnknownTransaction: 404, protocol.TransactionAborted: 409, protocol.TransactionState: 409,
 	protocol.UnknownSchema: 404, protocol.UnknownJob: 404, protocol.SchemaViolation: 422,
 	protocol.NoTransaction: 409, protocol.UnstableOffset: 503,
 }

@@ -19,6 +19,7 @@ const (
 	Partitions               // the partitions themselves
 
 	OpenTransactions // producers' transactions that are open, and the offsets of aborted ones
+	TransactionalIDs // of the coordinators, with the partitions of their open transactions
 
 	// Kinds is the number of kinds.
 	Kinds
@@ -42,6 +43,7 @@ var kinds = [Kinds]struct{ label, noun, remedy string }{
 	Partitions:   {"partitions", "partitions", "delete unused topics"},
 
 	OpenTransactions: {"open_transactions", "open and aborted transactions", "end open transactions, or shorten the retention of topics with aborted ones"},
+	TransactionalIDs: {"transactional_ids", "transactional IDs", "reuse transactional IDs, and end open transactions"},
 }
 
 // String returns the kind's label in metrics.

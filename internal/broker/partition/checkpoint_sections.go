@@ -63,6 +63,9 @@ func (p *Partition) sections() []section {
 		// 19: producers' transactions
 		p.openTransactionsSection(),
 
+		// 20: transactional IDs
+		p.coordinatorSection(),
+
 		// 24: open batches
 		{24, p.state.saveBatches, p.state.restoreBatches},
 	}

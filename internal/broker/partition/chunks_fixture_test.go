@@ -1,23 +1,16 @@
 package partition_test
 
 import (
-	"archive/tar"
-	"bytes"
-	"compress/gzip"
 	"flag"
 	"fmt"
-	"io"
 	"math/rand/v2"
-	"os"
-	"path"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/storage/sealed"
-	"github.com/millrace-mq/millrace/storage/vfs"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 )
 
 var writeFixture = flag.Bool("write-chunks-fixture", false, "replace "+chunksFixture+"; never do that once its format is released")
@@ -37,7 +30,7 @@ func TestStoredChunksOpenWhole(t *testing.T) {
 	onChunkSite(t, 1, "", func(s *chunkSite) {
 		n := s.Nodes[0]
 		n.Kill()
-		n.Disk = unpackFixture(s.T, chunksFixture)
+		n.Disk = clustertest.UnpackDisk(s.T, chunksFixture)
 		n.Start()
 		s.cl = s.Client()
 		var err error
@@ -79,51 +72,5 @@ func storeFixture(s *chunkSite) {
 	s.closeProducers(s.cl, closedTogether)
 	s.Logf("%d delayed messages", len(s.delayed))
 	s.Nodes[0].Kill()
-	packFixture(s, chunksFixture)
-}
-
-func packFixture(s *chunkSite, name string) {
-	var packed bytes.Buffer
-	zipped := gzip.NewWriter(&packed)
-	archive := tar.NewWriter(zipped)
-	pack(s.T, archive, s.Nodes[0].Disk, ".")
-	require.NoError(s, archive.Close())
-	require.NoError(s, zipped.Close())
-	require.NoError(s, os.WriteFile(name, packed.Bytes(), 0o644))
-}
-
-func pack(t *testing.T, archive *tar.Writer, disk vfs.FS, dir string) {
-	entries, err := disk.ReadDir(dir)
-	require.NoError(t, err)
-	for _, e := range entries {
-		name := path.Join(dir, e.Name)
-		if e.Dir {
-			pack(t, archive, disk, name)
-			continue
-		}
-		content, err := sealed.ReadFile(disk, name)
-		require.NoError(t, err)
-		require.NoError(t, archive.WriteHeader(&tar.Header{Name: name, Mode: 0o600, Size: e.Size}))
-		_, err = archive.Write(content)
-		require.NoError(t, err)
-	}
-}
-
-func unpackFixture(t *testing.T, name string) *vfs.Mem {
-	packed, err := os.ReadFile(name)
-	require.NoError(t, err)
-	zipped, err := gzip.NewReader(bytes.NewReader(packed))
-	require.NoError(t, err)
-	disk, archive := vfs.NewMem(), tar.NewReader(zipped)
-	for {
-		header, err := archive.Next()
-		if err == io.EOF {
-			return disk
-		}
-		require.NoError(t, err)
-		content, err := io.ReadAll(archive)
-		require.NoError(t, err)
-		require.NoError(t, disk.MkdirAll(path.Dir(header.Name)))
-		require.NoError(t, sealed.WriteFile(disk, header.Name, content))
-	}
+	clustertest.PackDisk(s.T, s.Nodes[0].Disk, chunksFixture)
 }

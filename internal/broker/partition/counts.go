@@ -50,6 +50,8 @@ type Counts struct {
 	RelayErrors                      atomic.Uint64 // failed attempts to deliver shares
 	SharesDropped                    atomic.Uint64 // because their topic was deleted
 
+	Coordinators CoordinatorCounts
+
 	LossyFailovers atomic.Uint64 // takeovers from a leader that acknowledged before the commit and did not hand over
 
 	ProducersClosed    atomic.Uint64 // forgotten because they have closed

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -173,7 +174,7 @@ func TestStoredFlowsOpenWhole(t *testing.T) {
 	onChunkSite(t, 1, "", func(s *chunkSite) {
 		n := s.Nodes[0]
 		n.Kill()
-		n.Disk = unpackFixture(s.T, flowsFixture)
+		n.Disk = clustertest.UnpackDisk(s.T, flowsFixture)
 		n.Start()
 		q, err := s.Client().Queue("t", "q", client.NoCreate())
 		require.NoError(s, err)
@@ -205,5 +206,5 @@ func storeFlowsFixture(s *chunkSite) {
 		}
 	}
 	s.Nodes[0].Kill()
-	packFixture(s, flowsFixture)
+	clustertest.PackDisk(s.T, s.Nodes[0].Disk, flowsFixture)
 }

@@ -36,6 +36,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	p.reviewCron()
 	p.logDone()
 	p.trimLedger(log, s)
+	p.expireTransactionalIDs()
 	p.expireBacklog()
 	if err := Attempted(p, health.Trim, p.completeTrim(ctx)); err != nil {
 		return err

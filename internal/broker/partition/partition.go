@@ -65,6 +65,7 @@ type Partition struct {
 	retention retention
 
 	transactions transactions
+	coordinator  coordinatorState
 	leaderAcks   leaderAcks
 
 	appendedBytes atomic.Uint64 // since the partition was opened

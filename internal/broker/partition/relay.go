@@ -161,7 +161,7 @@ func (p *Partition) PendingTransactions() uint64 { return uint64(p.transactions.
 func (rt *Runtime) PendingBytes() uint64 { return uint64(rt.relays.bytes.Load()) }
 
 // Receive appends those frames of d that the partition does not have yet, and returns when all are committed. It
-// applies no limit of the topic, because the transactions are decided.
+// applies no limit of the topic, because the transactions are decided. It does not wait for TXN_BEGIN records alone.
 func (p *Partition) Receive(ctx context.Context, d *txn.Delivery) error {
 	if err := p.Unavailable(); err != nil {
 		return err
@@ -172,7 +172,30 @@ func (p *Partition) Receive(ctx context.Context, d *txn.Delivery) error {
 	if _, err := p.openState(p.log); err != nil {
 		return err
 	}
+	if onlyBegins(d) {
+		return p.receiveBegins(d)
+	}
 	return p.finishReceive(ctx, p.appendParcels(d))
+}
+
+// onlyBegins reports whether d has nothing but TXN_BEGIN records.
+func onlyBegins(d *txn.Delivery) bool {
+	other := func(parcel txn.Parcel) bool {
+		return protocol.Frame(parcel.Frames).Opcode() != protocol.ControlTxnBegin
+	}
+	return !slices.ContainsFunc(d.Parcels, other)
+}
+
+// receiveBegins appends TXN_BEGIN records without a flush, and releases state.mu. The commit of the transaction's first
+// run or offset covers its record. If that is lost before then, the producer is refused and has it sent again.
+func (p *Partition) receiveBegins(d *txn.Delivery) error {
+	defer p.unlockState()
+	for _, parcel := range d.Parcels {
+		if err := p.appendMarker(d.Source, parcel, false); err != nil {
+			return p.at(err)
+		}
+	}
+	return nil
 }
 
 // finishReceive releases state.mu after the appends, and waits for their commit unless they failed.

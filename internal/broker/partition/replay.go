@@ -47,7 +47,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		replayed += uint64(len(f))
 		d.dirty = p.ids.replay(f) || d.dirty
 		st.saved.dirty = st.saved.dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
-		if err := errors.Join(d.replay(f), p.replayLedger(f), p.transactions.replay(f), p.replay(log, f)); err != nil {
+		if err := errors.Join(d.replay(f), p.replayLedger(f), p.transactions.replay(f), p.coordinator.replay(f), p.replay(log, f)); err != nil {
 			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
 		}
 		return nil
@@ -64,6 +64,7 @@ func (p *Partition) restore(log *storage.Log) error {
 	st.resumed = p.rt.Now() // the replay may have taken long
 	p.finishReplay(log)
 	p.resumeTransactions(log)
+	p.resumeCoordinator()
 	return nil
 }
 

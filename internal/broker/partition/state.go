@@ -102,6 +102,7 @@ func (p *Partition) readClock() *state {
 	if by := offset - st.offset; wall.WasSet(by) {
 		st.offset = offset
 		st.shift(by)
+		p.coordinator.shift(by)
 	}
 	return st
 }
@@ -123,7 +124,7 @@ func (st *state) shift(by int64) {
 func (p *Partition) unlockState(touched ...*queueState) {
 	st := &p.state
 	old := st.due.Load()
-	due := min(old, st.delays.Next(), st.cron.table.Next())
+	due := min(old, st.delays.Next(), st.cron.table.Next(), p.coordinator.next())
 	for _, q := range touched {
 		q.noteReturned(st.now)
 		q.reportMemory()
@@ -141,7 +142,7 @@ func (p *Partition) unlockState(touched ...*queueState) {
 // unlockStateAll is unlockState after any queue may have changed.
 func (p *Partition) unlockStateAll() {
 	st := &p.state
-	due := min(st.delays.Next(), st.cron.table.Next())
+	due := min(st.delays.Next(), st.cron.table.Next(), p.coordinator.next())
 	for _, q := range st.queues {
 		q.noteReturned(st.now)
 		q.reportMemory()

@@ -69,6 +69,10 @@ func (p *Partition) step(now int64) (more bool, err error) {
 		again, err = p.fireCron(log)
 	}
 	if err == nil {
+		more = more || again
+		again, err = p.timeOutTransactions()
+	}
+	if err == nil {
 		p.state.late.Store(0)
 	}
 	return more || again, err

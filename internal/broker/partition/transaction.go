@@ -128,8 +128,16 @@ func (p *Partition) appendTransaction(m *txn.Request) (serial uint64, q *queueSt
 		return 0, nil, err
 	}
 	boundary.Reached("txn-appended")
-	x.outbox.Add(&r, st.now)
-	if p.storesAtOnce(&r) {
+	p.relayShares(&r)
+	p.rt.Counts.Transactions.Add(1)
+	return r.Serial, q, nil
+}
+
+// relayShares enters an appended TXN record into the outbox. state.mu is held.
+func (p *Partition) relayShares(r *txn.Record) {
+	x := &p.transactions
+	x.outbox.Add(r, p.state.now)
+	if p.storesAtOnce(r) {
 		p.storeOwnShares()
 	}
 	for i := range r.Shares {
@@ -138,11 +146,9 @@ func (p *Partition) appendTransaction(m *txn.Request) (serial uint64, q *queueSt
 		}
 	}
 	if r.Flow != nil {
-		x.batchBytes = st.batchMemory()
+		x.batchBytes = p.state.batchMemory()
 	}
 	x.publish(p.gone.Load() != nil)
-	p.rt.Counts.Transactions.Add(1)
-	return r.Serial, q, nil
 }
 
 // appendAcking appends a TXN record that acks messages, if the consumer holds all of them. state.mu is held.
@@ -210,6 +216,11 @@ func (p *Partition) appendCommitting(in *txn.Input, r *txn.Record) error {
 
 // appendDecision appends the TXN record, after a TXN_DONE record if one is due. state.mu is held.
 func (p *Partition) appendDecision(r *txn.Record) (index uint64, err error) {
+	return p.appendDecisionIn(freeSpace, r)
+}
+
+// appendDecisionIn is appendDecision with a choice of the disk space that it may use.
+func (p *Partition) appendDecisionIn(room space, r *txn.Record) (index uint64, err error) {
 	if err := p.Unwritable(); err != nil {
 		return 0, err
 	}
@@ -225,7 +236,7 @@ func (p *Partition) appendDecision(r *txn.Record) (index uint64, err error) {
 	if done.Bytes, done.Frames = txn.AppendDone(nil, x.unlogged); done.Frames == 0 {
 		entries = entries[1:]
 	}
-	end, err := p.write(entries, freeSpace, !p.storesAtOnce(r)) // the steps start the flush
+	end, err := p.write(entries, room, !p.storesAtOnce(r)) // the steps start the flush
 	if err != nil {
 		err = p.at(err)
 		p.appendFailed(err)

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -25,6 +26,13 @@ type Internals interface {
 	// Transact runs a decoded transaction whose source is a partition of topic, on the node that leads the source.
 	// After an error other than protocol.UnknownOutcome the request had no effect.
 	Transact(ctx context.Context, topic string, m *txn.Request, encoded []byte) error
+	// CallCoordinator has the coordinator of a transactional ID serve a request, and returns the payload of the response.
+	// After an error other than protocol.UnknownOutcome the request had no effect.
+	CallCoordinator(ctx context.Context, c *txncall.Call) ([]byte, error)
+	// ListTransactions serves TXN_LIST for a user with all rights.
+	ListTransactions(ctx context.Context, m *txncall.List) (*txncall.Listing, error)
+	// HoldOffsets serves TXN_OFFSETS. After an error, the transaction may have any of the offsets.
+	HoldOffsets(ctx context.Context, id string, m *txncall.Offsets) error
 	// Define is Create for a topic with labels, on behalf of the binding.Attempt of ctx.
 	Define(ctx context.Context, topic string, m *labels.Definition) error
 	// Redefine is Alter that changes the topic's labels in the same step. It obeys the binding.Scope of ctx.

@@ -2,6 +2,7 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker/auth"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -79,6 +80,11 @@ var _ = serve(protocol.OpTokenPut, func(c *call, m *access.TokenPut) (Reply, err
 })
 
 var _ = serve(protocol.OpACLPut, func(c *call, m *access.Rule) (Reply, error) {
+	if m.Resource == access.ResourceTransaction { // release 0.5.0 could not read the table
+		if err := c.RequireLevel(meta.LevelOpenTransactions); err != nil {
+			return nil, err
+		}
+	}
 	return nil, c.changeAccess(func(t *auth.Table) (*auth.Table, error) { return t.PutRule(*m) })
 })
 

@@ -10,7 +10,7 @@ import (
 // user is empty with auth = off.
 func (s Session) user() string {
 	if s.gate == nil {
-		return ""
+		return s.name
 	}
 	return s.gate.User()
 }

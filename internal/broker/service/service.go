@@ -62,10 +62,14 @@ type Counted struct {
 type Session struct {
 	*Service
 	gate *gate.Gate // nil with auth = off
+	name string     // the user of a session without a gate
 }
 
 // Session returns the session of an authenticated gate. A nil gate has every right.
-func (s *Service) Session(g *gate.Gate) Session { return Session{s, g} }
+func (s *Service) Session(g *gate.Gate) Session { return Session{Service: s, gate: g} }
+
+// Authorized returns a session that executes requests which the user's own session has authorized. It has every right.
+func (s *Service) Authorized(user string) Session { return Session{Service: s, name: user} }
 
 // Serves reports whether Execute implements an opcode.
 func Serves(op protocol.Opcode) bool { return handlers[op] != nil }

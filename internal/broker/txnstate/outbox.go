@@ -93,8 +93,11 @@ func (o *Outbox) Repeats(m *txn.Request) (serial uint64, err error) {
 	return 0, &protocol.Error{Code: protocol.OutOfSequence, Detail: "the session has sent a later transaction"}
 }
 
-// Admit returns the serial for a new transaction. A serial is at least the time, so serials keep rising even after a
-// repair has removed the source's records, and targets do not take new shares for old ones.
+// NextSerial returns the serial for a new transaction. A serial is at least the time, so serials keep rising even after
+// a repair has removed the source's records, and targets do not take new shares for old ones.
+func (o *Outbox) NextSerial(now int64) uint64 { return max(o.serial+1, uint64(max(now, 0))) }
+
+// Admit is NextSerial within the limits.
 //
 // Errors: Throttled.
 func (o *Outbox) Admit(m *txn.Request, now int64) (serial uint64, err error) {
@@ -107,7 +110,7 @@ func (o *Outbox) Admit(m *txn.Request, now int64) (serial uint64, err error) {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "recent transaction sessions of the partition", Actual: MaxSessions + 1, Limit: MaxSessions,
 			Setting: "transaction_sessions", Hint: "reuse producers instead of creating new ones"}
 	}
-	return max(o.serial+1, uint64(max(now, 0))), nil
+	return o.NextSerial(now), nil
 }
 
 // sweep forgets idle sessions, at most once a minute.

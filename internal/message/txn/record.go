@@ -17,7 +17,7 @@ type Record struct {
 	Serial            uint64
 	Session, Sequence uint64
 
-	Opcode protocol.ControlOpcode // ControlSettle, ControlOffset, or ControlNone without input
+	Opcode protocol.ControlOpcode // ControlSettle, ControlOffset, ControlTxnID, or ControlNone without input
 	Input  []byte                 // the body of such a record
 
 	Shares []Share
@@ -73,7 +73,7 @@ func (m *Record) Decode(src []byte) error {
 		m.Shares = append(m.Shares, Share{ReadTarget(&r), readBytes(&r)})
 	}
 	m.Flow = readFlow(&r)
-	known := m.Opcode == protocol.ControlNone || m.Opcode == protocol.ControlSettle || m.Opcode == protocol.ControlOffset
+	known := m.Opcode == protocol.ControlNone || m.Opcode == protocol.ControlSettle || m.Opcode == protocol.ControlOffset || m.Opcode == protocol.ControlTxnID
 	if !known || len(m.Input) > protocol.MaxControlBody {
 		return badRequest("TXN record: its input is of an unknown kind or too large")
 	}

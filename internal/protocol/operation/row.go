@@ -56,6 +56,9 @@ const (
 	AnyTopic                     // at least one topic; the reply is filtered
 	AnyGroup                     // at least one group; the reply is filtered
 	OpenTopic                    // the topic in the key, with any of the rights read, write and describe
+
+	Transaction    // the transactional ID in the key
+	AnyTransaction // at least one transactional ID; the reply is filtered
 )
 
 // What arguments can name.

@@ -28,7 +28,7 @@ func TestEveryRowHasEveryColumn(t *testing.T) {
 			require.NotZero(t, row.Flags, "%s has no flag that could need a right", row.Name)
 		}
 		if row.Named != operation.NoName || row.FlagRight != operation.None {
-			require.Contains(t, []operation.Scope{operation.Topic, operation.Group, operation.HandleTopic, operation.Cluster}, row.Scope, "%s: nothing would check its arguments", row.Name)
+			require.Contains(t, []operation.Scope{operation.Topic, operation.Group, operation.HandleTopic, operation.Cluster, operation.Transaction}, row.Scope, "%s: nothing would check its arguments", row.Name)
 		}
 	}
 	require.Zero(t, *operation.Of(uint16(0x110)), "not the row of 0x10")

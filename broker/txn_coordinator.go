@@ -1,0 +1,285 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/base/parallel"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/txncoord"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file takes the requests of package txncall to the partitions that serve them, on this node or another.
+
+// coordinatorSettings are those of txncall.Topic. A checkpoint has all of a coordinator's state, and retention never
+// removes the records after it, so the limit can be small. Limits on age would make an idle coordinator write.
+var coordinatorSettings = protocol.TopicSettings{
+	{ID: protocol.SettingPartitions, Value: 8},
+	{ID: protocol.SettingSegmentBytes, Value: 1 << 20},
+	{ID: protocol.SettingRetentionBytes, Value: 4 << 20},
+	{ID: protocol.SettingRetention, Value: 0},
+	{ID: protocol.SettingSegmentAge, Value: 0},
+}
+
+// concurrentOffsets is how many offsets of one TXN_OFFSETS are stored at a time.
+const concurrentOffsets = 32
+
+// coordinators returns txncall.Topic. Without create, it returns nil if no producer has ever been initialized.
+func (b *Broker) coordinators(ctx context.Context, create bool) (*Topic, error) {
+	if t, ok := b.topics.get(txncall.Topic); ok {
+		return t, nil
+	}
+	if err := b.requireLevel(meta.LevelOpenTransactions); err != nil {
+		return nil, err
+	}
+	t, err := b.catalog.current(ctx, txncall.Topic)
+	if !errors.Is(err, ErrUnknownTopic) {
+		return t, err
+	}
+	if !create {
+		return nil, nil
+	}
+	// Of the broker's defaults only the number of replicas applies. Others could weaken the durability of decisions.
+	var defaults protocol.TopicSettings
+	if replicas, set := b.live.Load().Topic.Get(protocol.SettingReplicas); set {
+		defaults = protocol.TopicSettings{{ID: protocol.SettingReplicas, Value: replicas}}
+	}
+	s, err := catalog.SettingsOf(coordinatorSettings, defaults)
+	if err != nil {
+		return nil, err
+	}
+	t, err = b.catalog.createTopic(txncall.Topic, &s, nil, nil)
+	if errors.Is(err, ErrTopicExists) { // created concurrently
+		return b.catalog.current(ctx, txncall.Topic)
+	}
+	return t, err
+}
+
+// CallCoordinator implements seam.Internals.
+func (b internals) CallCoordinator(ctx context.Context, c *txncall.Call) ([]byte, error) {
+	if err := txncall.ValidID(c.ID); err != nil {
+		return nil, err
+	}
+	t, err := b.coordinators(ctx, c.Opcode == protocol.OpTxnInit)
+	if err != nil {
+		return nil, err
+	}
+	if t == nil {
+		return nil, txncoord.Unknown(c.ID)
+	}
+	return t.callCoordinator(ctx, txncall.CoordinatorOf(c.ID, len(t.Partitions())), c)
+}
+
+// ListTransactions implements seam.Internals.
+func (b internals) ListTransactions(ctx context.Context, m *txncall.List) (*txncall.Listing, error) {
+	page := new(txncall.Listing)
+	t, err := b.coordinators(ctx, false)
+	if t == nil {
+		return page, err
+	}
+	reply, err := t.callCoordinator(ctx, m.Coordinator, &txncall.Call{Opcode: protocol.OpTxnList, Args: m.AppendTo(nil)})
+	if err != nil {
+		return nil, err
+	}
+	return page, page.Decode(reply)
+}
+
+// callCoordinator has the leader of partition n of txncall.Topic serve a request.
+func (t *Topic) callCoordinator(ctx context.Context, n uint32, c *txncall.Call) ([]byte, error) {
+	op := opCoordinate
+	if c.Opcode == protocol.OpTxnList || c.Opcode == protocol.OpTxnDescribe {
+		op = opInspectCoordinator
+	}
+	reply, err := t.callLeader(ctx, n, &leaderRequest{Op: op, frames: c.AppendTo(nil)})
+	return reply.Payload, err
+}
+
+// callLeader is topicCatalog.call that saves the encoding if this node leads the partition.
+func (t *Topic) callLeader(ctx context.Context, n uint32, r *leaderRequest) (leaderReply, error) {
+	if _, err := t.Partition(n); !errors.Is(err, protocol.NotLeader) {
+		return t.serve(ctx, n, r)
+	}
+	r.Partitions = len(t.Partitions())
+	return t.broker.catalog.call(ctx, t, n, r)
+}
+
+// coordinate serves an encoded txncall.Call, and returns the payload of its response.
+func (p *Partition) coordinate(ctx context.Context, encoded []byte) ([]byte, error) {
+	var c txncall.Call
+	if err := c.Decode(encoded); err != nil {
+		return nil, err
+	}
+	coordinator := partition.CoordinatorOf(p.core)
+	switch c.Opcode {
+	case protocol.OpTxnInit:
+		return answer(c.Args, func(m *txncall.Init) (payload, error) { return coordinator.Init(ctx, c.ID, c.User, m) })
+	case protocol.OpTxnAdd:
+		return answer(c.Args, func(m *txncall.Add) (payload, error) { return p.addPartitions(ctx, c.ID, m) })
+	case protocol.OpTxnEnd:
+		return answer(c.Args, func(m *txncall.End) (payload, error) { return coordinator.End(ctx, c.ID, m) })
+	case protocol.OpTxnList:
+		return answer(c.Args, func(m *txncall.List) (payload, error) { return p.listTransactions(ctx, m) })
+	case protocol.OpTxnDescribe:
+		return answer(c.Args, func(m *txncall.Describe) (payload, error) { return coordinator.Describe(ctx, c.ID, m) })
+	case protocol.OpTxnForce:
+		return answer(c.Args, func(m *txncall.Force) (payload, error) { return nil, p.forceEnd(ctx, c.ID, m) })
+	}
+	return nil, &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf("request %s to a transaction coordinator", c.Opcode)}
+}
+
+// payload is the reply of a coordinator; nil is an empty one.
+type payload interface{ AppendTo([]byte) []byte }
+
+// answer decodes the arguments of serve, and encodes its reply.
+func answer[T any, P interface {
+	*T
+	Decode([]byte) error
+}](args []byte, serve func(P) (payload, error)) ([]byte, error) {
+	m := P(new(T))
+	if err := m.Decode(args); err != nil {
+		return nil, err
+	}
+	reply, err := serve(m)
+	if err != nil || reply == nil {
+		return nil, err
+	}
+	return reply.AppendTo(nil), nil
+}
+
+// addPartitions serves TXN_ADD.
+//
+// It does not wait for the metadata, so it may add a topic that was just deleted and created again. The new topic then
+// refuses the producer's runs, and the producer adds it once more.
+func (p *Partition) addPartitions(ctx context.Context, id string, m *txncall.Add) (*txncall.Added, error) {
+	targets := make([]txn.Target, len(m.Partitions))
+	for i, name := range m.Partitions {
+		t, err := p.topic.broker.topicOf(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		targets[i] = txn.Target{Topic: t.name, ID: t.id, Partition: name.Number}
+	}
+	return partition.CoordinatorOf(p.core).Add(ctx, id, m, targets)
+}
+
+// topicOf returns the topic of a partition, if the partition exists. It need not be served at the moment.
+func (b *Broker) topicOf(ctx context.Context, name txncall.Partition) (*Topic, error) {
+	t, err := b.Topic(name.Topic)
+	if err == nil && name.Number >= uint32(len(t.Partitions())) { // this node may not know that the topic has grown
+		t, err = b.catalog.current(ctx, name.Topic)
+	}
+	if err == nil && name.Number >= uint32(len(t.Partitions())) {
+		_, err = t.Partition(name.Number)
+	}
+	return t, err
+}
+
+// listTransactions serves TXN_LIST.
+func (p *Partition) listTransactions(ctx context.Context, m *txncall.List) (*txncall.Listing, error) {
+	items, more, err := partition.CoordinatorOf(p.core).List(ctx, m)
+	if more {
+		return &txncall.Listing{More: true, Coordinator: p.number, After: items[len(items)-1].ID, Items: items}, err
+	}
+	next := p.number + 1
+	return &txncall.Listing{More: int(next) < len(p.topic.Partitions()), Coordinator: next, Items: items}, err
+}
+
+// forceEnd serves TXN_FORCE.
+func (p *Partition) forceEnd(ctx context.Context, id string, m *txncall.Force) error {
+	b, coordinator := p.topic.broker, partition.CoordinatorOf(p.core)
+	if !m.InPartition() {
+		return coordinator.Abort(ctx, id, m)
+	}
+	if err := b.catalog.sync(ctx); err != nil { // the record would be dropped if the topic was just created again
+		return err
+	}
+	t, err := b.topicOf(ctx, m.Partition)
+	if err != nil {
+		return err
+	}
+	return coordinator.EndIn(ctx, id, m, txn.Target{Topic: t.name, ID: t.id, Partition: m.Partition.Number})
+}
+
+// HoldOffsets implements seam.Internals.
+func (b internals) HoldOffsets(ctx context.Context, id string, m *txncall.Offsets) error {
+	if err := m.Check(); err != nil {
+		return err
+	}
+	add := txncall.Add{Producer: m.Producer}
+	for _, it := range m.Items {
+		add.Partitions = append(add.Partitions, it.Partition)
+	}
+	if _, err := b.CallCoordinator(ctx, &txncall.Call{Opcode: protocol.OpTxnAdd, ID: id, Args: add.AppendTo(nil)}); err != nil {
+		return err
+	}
+	return mostFinal(parallel.Errors(m.Items, concurrentOffsets, func(it txncall.Offset) error {
+		t, err := b.topicOf(ctx, it.Partition)
+		if err != nil {
+			return err
+		}
+		one := txncall.Offsets{Producer: m.Producer, Group: m.Group, Items: []txncall.Offset{it}}
+		_, err = t.callLeader(ctx, it.Partition.Number, &leaderRequest{Op: opHoldOffset, frames: one.AppendTo(nil)})
+		if errors.Is(err, protocol.NoTransaction) { // the repeat adds the partition again, or learns why it cannot
+			return &protocol.Error{Code: protocol.UnknownOutcome, Detail: CodeOf(err).Detail, Hint: "send the request again"}
+		}
+		return err
+	}))
+}
+
+// mostFinal returns the first error that a repeat would not cure, or else the first error.
+func mostFinal(errs []error) (first error) {
+	for _, err := range errs {
+		if err == nil {
+			continue
+		}
+		if e := CodeOf(err); !e.Retriable() && e.Code != protocol.UnknownOutcome {
+			return err
+		}
+		if first == nil {
+			first = err
+		}
+	}
+	return first
+}
+
+// holdOffset stores the one item of an encoded txncall.Offsets.
+func (p *Partition) holdOffset(ctx context.Context, encoded []byte) error {
+	var m txncall.Offsets
+	if err := m.Decode(encoded); err != nil {
+		return err
+	}
+	if len(m.Items) != 1 {
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "a partition's leader takes one offset of a transaction at a time"}
+	}
+	it := m.Items[0]
+	return partition.HoldOffset(ctx, p.core, txn.Pending{Producer: txn.Producer(m.Producer), Metadata: it.Metadata,
+		GroupOffset: protocol.GroupOffset{Group: m.Group, Offset: it.Offset, Epoch: it.OwnerEpoch}})
+}
+
+// coordinatorStats returns the figures of the coordinators that this node leads.
+func (b *Broker) coordinatorStats() []protocol.Stat {
+	var ids, open int
+	if t, ok := b.topics.get(txncall.Topic); ok {
+		for _, p := range t.Partitions() {
+			known, running := partition.CoordinatorOf(p.core).Size()
+			ids += known
+			open += running
+		}
+	}
+	c := &b.rt.Counts.Coordinators
+	return []protocol.Stat{
+		{Name: "transactional_ids", Value: uint64(ids)},
+		{Name: "transactional_ids_evicted", Value: c.Evictions.Load()},
+		{Name: "transactional_open", Value: uint64(open)},
+		{Name: "transactional_commits", Value: c.Commits.Load()},
+		{Name: "transactional_aborts", Value: c.Aborts.Load()},
+		{Name: "transactional_timeouts", Value: c.Timeouts.Load()},
+		{Name: "transactional_fenced", Value: c.Fenced.Load()},
+	}
+}

@@ -1,0 +1,173 @@
+package group
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Input is the records of one partition that the open transaction of a transactional producer has consumed, from any
+// number of batches. Until the transaction ends, nothing is committed automatically in that partition.
+type Input struct {
+	claim *claim
+	from  uint64
+	to    atomic.Uint64
+}
+
+// NewInput returns an empty Input that begins with b. It returns nil if b must be left alone, because an aborted
+// transaction has consumed earlier records, which come again first. The loop calls it.
+//
+// Errors: BadRequest.
+func NewInput(b *Batch) (*Input, error) {
+	if b.over {
+		return nil, errBatchOver
+	}
+	c := b.claim
+	c.m.mu.Lock()
+	defer c.m.mu.Unlock()
+	b.explicitOnly = true
+	switch {
+	case c.inTransaction:
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "another open transaction has consumed records of " + c.name()}
+	case c.rewinds && c.rewindTo < b.first:
+		return nil, nil
+	case c.rewinds: // the batch itself has all that must come again
+		c.rewinds, c.explicit = false, c.rewindTo
+	}
+	c.inTransaction = true
+	in := &Input{claim: c, from: max(b.first, c.explicit)}
+	in.to.Store(in.from)
+	return in, nil
+}
+
+var errBatchOver = &protocol.Error{Code: protocol.BadRequest, Detail: "the loop has gone on to the next batch"}
+
+// Group is the name of the batch's group.
+func (b *Batch) Group() string { return b.claim.m.cfg.Group }
+
+// Check refuses a further batch of the partition unless the member has owned it all the time.
+//
+// Errors: BadRequest, ErrFenced.
+func (in *Input) Check(b *Batch) error {
+	b.explicitOnly = true
+	switch {
+	case b.over:
+		return errBatchOver
+	case b.claim != in.claim:
+		return in.failure(ErrFenced)
+	}
+	return nil
+}
+
+// Records yields those of b that the input does not have yet, and adds each. It stops when open returns false. The
+// loop calls it.
+func (in *Input) Records(b *Batch, open func() bool) iter.Seq[*wire.Record] {
+	return func(yield func(*wire.Record) bool) {
+		defer in.markProcessed()
+		for rec := range b.Records() {
+			end := rec.Offset + uint64(rec.Span)
+			if end <= in.to.Load() {
+				continue
+			}
+			if !open() {
+				return
+			}
+			in.to.Store(end)
+			if !yield(rec) {
+				return
+			}
+		}
+		if !b.over && open() { // the batch may end with offsets that have no record
+			in.to.Store(max(in.to.Load(), b.End()))
+		}
+	}
+}
+
+// markProcessed lets the loop go on after the input.
+func (in *Input) markProcessed() {
+	c := in.claim
+	c.m.mu.Lock()
+	defer c.m.mu.Unlock()
+	c.explicit = max(c.explicit, in.to.Load())
+}
+
+// Offset returns what the transaction must commit; ok is false if it has consumed nothing. It first waits for the
+// partition's earlier commits, which would otherwise replace the transaction's.
+//
+// Errors: *CommitError.
+func (in *Input) Offset(ctx context.Context) (o txncall.Offset, ok bool, err error) {
+	c := in.claim
+	o = txncall.Offset{Partition: txncall.Partition{Topic: c.topic, Number: c.partition}, Offset: in.to.Load(), OwnerEpoch: c.epoch}
+	if o.Offset == in.from {
+		return o, false, nil
+	}
+	c.m.mu.Lock()
+	lost, earlier, want := c.phase >= settling, c.queued || c.flights > 0, c.want
+	c.m.mu.Unlock()
+	if lost {
+		return o, false, in.failure(ErrFenced)
+	}
+	if earlier {
+		if failed, is := errors.AsType[*CommitError](c.commit(ctx, want)); is {
+			return o, false, in.failure(failed.Err)
+		}
+	}
+	return o, true, nil
+}
+
+func (in *Input) failure(cause error) *CommitError {
+	c := in.claim
+	return &CommitError{Topic: c.topic, Partition: c.partition, Epoch: c.epoch, Offset: in.to.Load(), Err: cause}
+}
+
+// Committed tells the member that the transaction has committed.
+func (in *Input) Committed() {
+	c, to := in.claim, in.to.Load()
+	c.m.mu.Lock()
+	defer c.m.mu.Unlock()
+	c.inTransaction = false
+	if to > in.from {
+		c.committed, c.wants, c.want = to, true, to
+		c.explicit = max(c.explicit, to)
+		c.highest = max(c.highest, to)
+	}
+}
+
+// Aborted makes the member deliver the input again.
+func (in *Input) Aborted() {
+	c := in.claim
+	c.m.mu.Lock()
+	c.inTransaction = false
+	c.rewinds, c.rewindTo = true, in.from
+	c.m.mu.Unlock()
+	wire.Signal(c.m.available)
+}
+
+// Unknown ends the member, because only a new one can learn the group's committed offset.
+func (in *Input) Unknown(cause error) {
+	failed := in.failure(cause)
+	failed.Sent = true
+	in.claim.m.fail(failed)
+}
+
+// rewind reads a claim again from the input of an aborted transaction. The caller holds mu, and the loop has no batch.
+func (m *Member) rewind(c *claim) {
+	if c.rest != nil {
+		c.unread -= c.rest.size
+		c.rest.piece.Drop()
+	}
+	if c.sub != 0 {
+		m.stale = append(m.stale, c.sub)
+	}
+	m.clearSubscription(c)
+	c.rewinds, c.draining = false, false
+	c.rest, c.fault = nil, nil
+	c.next = c.rewindTo
+	m.toSubscribe = append(m.toSubscribe, c)
+	wire.Signal(m.wake)
+}

@@ -1,0 +1,254 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+var (
+	// ErrProducerFenced means that a newer TransactionalProducer has taken over the transactional ID. The old one can only
+	// be closed. It matches protocol.Fenced.
+	ErrProducerFenced = fmt.Errorf("client: a newer producer has the transactional ID: %w", protocol.Fenced)
+
+	// ErrTransactionAborted means that none of a transaction's messages and offsets have taken effect, or ever will. It is
+	// wrapped together with the cause.
+	ErrTransactionAborted = errors.New("client: the transaction was aborted")
+
+	// ErrTransactionEnded is returned for a Transaction that is used after Commit or Abort.
+	ErrTransactionEnded = errors.New("client: the transaction has ended")
+)
+
+// defaultTransactionTimeout is that of Kafka's producers.
+const defaultTransactionTimeout = time.Minute
+
+// TransactionTimeout sets how long after its first message or offset the broker aborts a transaction of a
+// TransactionalProducer. That is also how long a producer that has died can delay the readers of its partitions. The
+// default is 1 minute, and the maximum 1 hour.
+func TransactionTimeout(d time.Duration) ProducerOption {
+	return func(c *producerConfig) error {
+		c.transactionTimeout = d
+		return txncall.CheckTimeout(d)
+	}
+}
+
+// TransactionalProducer publishes messages and commits a group's offsets in transactions of any size, one at a time.
+//
+//	tx, err := p.Begin(ctx)
+//	for _, m := range messages {
+//		tx.Async(m, nil) // Commit reports any failure
+//	}
+//	err = tx.Commit(ctx)
+//
+// An open transaction delays all readers of the partitions that it has written to. Producer.SendAtomic does not, so
+// prefer that for up to 4 MiB from one input partition.
+//
+// It is safe for concurrent use. Its methods and those of its transactions must not be called from a callback of Async.
+type TransactionalProducer struct {
+	// immutable
+	c   *Client
+	id  string
+	cfg producerConfig
+
+	turn chan struct{} // capacity 1: full during Begin, Commit, Abort and Close, which may wait for the broker
+
+	// guarded by turn
+	sender    *Producer
+	producer  txncall.Producer
+	last      *Transaction // nil before the first
+	owesAbort bool         // the coordinator may still have the last transaction open
+	ended     error        // ErrClosed or ErrProducerFenced
+}
+
+// NewTransactionalProducer takes over a transactional ID of 1 to 255 bytes. When it returns, earlier producers with the
+// ID are fenced, and a transaction that they left open is aborted. So give each instance of a program an ID of its own,
+// which it keeps across restarts.
+//
+// The options are TransactionTimeout and those of NewProducer, except ProducerName, Unnumbered and NoRetry. Messages are
+// always durable. DeliveryTimeout also limits the retries of this call, and of Commit and Abort.
+//
+// Errors: BadName; BadRequest; protocol.Denied; protocol.Unsupported from a broker of release 0.5.0 or earlier, or
+// during the upgrade from one; protocol.Quota.
+func (c *Client) NewTransactionalProducer(ctx context.Context, id string, opts ...ProducerOption) (*TransactionalProducer, error) {
+	cfg, err := newProducerConfig(opts)
+	if err = errors.Join(err, txncall.ValidID(id)); err != nil {
+		return nil, err
+	}
+	if cfg.name != "" || !cfg.numbered {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "a transactional producer cannot have the options ProducerName, Unnumbered and NoRetry"}
+	}
+	cfg.transactional, cfg.level = true, protocol.LevelDurable
+	cfg.transactionTimeout = cmp.Or(cfg.transactionTimeout, defaultTransactionTimeout)
+	p := &TransactionalProducer{c: c, id: id, cfg: cfg, turn: make(chan struct{}, 1)}
+	if p.sender, err = c.newProducer(cfg); err != nil {
+		return nil, err
+	}
+	if err := p.initialize(ctx); err != nil {
+		return nil, errors.Join(fmt.Errorf("client: initialize the transactional ID %q: %w", id, err), p.sender.Close(ctx))
+	}
+	return p, nil
+}
+
+// initialize gets a new epoch. Only the first call fences other processes.
+func (p *TransactionalProducer) initialize(ctx context.Context) error {
+	m := txncall.Init{Timeout: p.cfg.transactionTimeout, Instance: randomProducerID(), Producer: p.producer}
+	reply, _, err := p.sender.callCoordinator(ctx, protocol.OpTxnInit, p.id, m.AppendTo(nil))
+	if err != nil {
+		return err
+	}
+	return p.producer.Decode(reply)
+}
+
+// callCoordinator sends a request until it has an answer, or DeliveryTimeout has passed. unknown reports that an
+// attempt may have taken effect although the call has failed.
+func (p *Producer) callCoordinator(ctx context.Context, op protocol.Opcode, id string, args []byte) (reply []byte, unknown bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.timeout)
+	defer cancel()
+	unknown, err = p.retry(ctx, func(c *wire.Conn) (k *wire.Call, err error) {
+		if c.Hello.Features&txncall.Feature == 0 {
+			return nil, errNoCoordinator
+		}
+		k = c.Start(wire.NewCall(), op, 0, id, args)
+		reply, _, err = k.Wait(ctx)
+		return k, err
+	})
+	return reply, unknown, err
+}
+
+var errNoCoordinator = &protocol.Error{Code: protocol.Unsupported, Detail: "the broker has no transactional producers", Hint: "upgrade it"}
+
+// takeTurn waits until no other call is changing the producer. The caller must call endTurn unless it fails.
+func (p *TransactionalProducer) takeTurn(ctx context.Context) error {
+	select {
+	case p.turn <- struct{}{}: // a free turn is taken even if ctx has ended, so that the caller can give up its transaction
+		return nil
+	default:
+	}
+	select {
+	case p.turn <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (p *TransactionalProducer) endTurn() { <-p.turn }
+
+// Begin starts a transaction. It contacts the broker only to complete a Commit or Abort that got no answer.
+//
+// Errors: BadRequest while another transaction is open; ErrProducerFenced; ErrClosed; those of that Commit or Abort,
+// after which Begin may be called again.
+func (p *TransactionalProducer) Begin(ctx context.Context) (*Transaction, error) {
+	if err := p.takeTurn(ctx); err != nil {
+		return nil, err
+	}
+	defer p.endTurn()
+	if p.ended == nil && p.last != nil && p.last.isOpen() {
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "the producer's last transaction is still open", Hint: "commit or abort it first"}
+	}
+	if err := p.completeLast(ctx); err != nil {
+		return nil, err
+	}
+	if p.sender.isClosing() { // by an abort
+		sender, err := p.c.newProducer(p.cfg)
+		if err != nil {
+			return nil, err
+		}
+		p.sender = sender
+	}
+	p.last = newTransaction(p)
+	return p.last, nil
+}
+
+// completeLast makes sure that the coordinator has ended the last transaction, and that the next epoch is known.
+func (p *TransactionalProducer) completeLast(ctx context.Context) error {
+	if p.ended == nil && p.last != nil && p.last.inDoubt {
+		if err := p.last.decide(ctx); p.last.inDoubt {
+			return err
+		}
+	}
+	if p.ended != nil {
+		return p.ended
+	}
+	return p.abortInBroker(ctx)
+}
+
+// end sends TXN_END, and takes the epoch of the next transaction from the reply.
+func (p *TransactionalProducer) end(ctx context.Context, commit bool) (unknown bool, err error) {
+	m := txncall.End{Producer: p.producer, Commit: commit, RaiseEpoch: true}
+	reply, unknown, err := p.sender.callCoordinator(ctx, protocol.OpTxnEnd, p.id, m.AppendTo(nil))
+	if err != nil {
+		unknown = unknown || errors.Is(err, protocol.Internal) || errors.Is(err, protocol.StorageFailed)
+		return unknown, p.noteFenced(err)
+	}
+	var next txncall.Producer
+	if err := next.Decode(reply); err != nil {
+		return true, err
+	}
+	p.producer = next
+	return false, nil
+}
+
+// noteFenced ends the producer if the coordinator has refused it with FENCED, and returns the error to report.
+func (p *TransactionalProducer) noteFenced(err error) error {
+	if err = asProducerFenced(err); errors.Is(err, ErrProducerFenced) {
+		p.ended = err
+	}
+	return err
+}
+
+// asProducerFenced gives a coordinator's FENCED the meaning that it has there.
+func asProducerFenced(err error) error {
+	if errors.Is(err, protocol.Fenced) && !errors.Is(err, ErrProducerFenced) {
+		return fmt.Errorf("%w (%w)", ErrProducerFenced, err)
+	}
+	return err
+}
+
+// abortInBroker tells the coordinator of an abort that it may not know yet.
+func (p *TransactionalProducer) abortInBroker(ctx context.Context) error {
+	if !p.owesAbort || p.ended != nil {
+		return nil
+	}
+	_, err := p.end(ctx, false)
+	if errors.Is(err, protocol.UnknownTransaction) { // the ID has expired while the producer was idle
+		err = p.noteFenced(p.initialize(ctx))
+	}
+	if err != nil {
+		return fmt.Errorf("client: abort the transaction: %w", err)
+	}
+	p.owesAbort = false
+	return nil
+}
+
+// Close aborts the open transaction, if there is one, and ends the producer. After an error, the broker ends the last
+// transaction when its timeout has passed, or when the next producer takes the ID.
+func (p *TransactionalProducer) Close(ctx context.Context) error {
+	if err := p.takeTurn(ctx); err != nil {
+		return err
+	}
+	defer p.endTurn()
+	if p.last != nil && p.last.isOpen() {
+		p.last.discard(ErrClosed)
+	}
+	var err error
+	if p.ended == nil {
+		err = p.completeLast(ctx)
+	}
+	p.ended = ErrClosed
+	p.sender.discard(ErrClosed)
+	return err
+}
+
+// discard closes a transactional producer's sender, and fails the messages that it still has with cause.
+func (p *Producer) discard(cause error) {
+	now, cancel := context.WithCancelCause(context.Background())
+	cancel(cause)
+	_ = p.Close(now) // it counts those messages, whose transaction is aborted
+}

@@ -1,0 +1,115 @@
+package client
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file has what the pipelines of a TransactionalProducer's sender do differently. Before its first run in a
+// transaction, a pipeline has the coordinator add its partition. Its sequence then starts at 0, because each transaction
+// has an epoch of its own.
+
+// membership is a pipeline's part in the open transaction. It is guarded by Producer.mu.
+type membership uint8
+
+const (
+	notAdded membership = iota
+	adding
+	added
+)
+
+// errRenumbered fails a transaction whose sequence in a partition is broken. Only the coordinator starts a new epoch.
+var errRenumbered = &protocol.Error{Code: protocol.OutOfSequence,
+	Detail: "a partition does not have the transaction's earlier messages; its topic may have been deleted and created again"}
+
+// begin makes later messages part of t. Those of the last transaction have all been acknowledged.
+func (p *Producer) begin(t *Transaction) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if last := p.transaction; last != nil {
+		for _, l := range last.used {
+			l.membership = notAdded
+			l.num = numbering{enabled: l.num.enabled, runOrdinal: l.num.runOrdinal}
+		}
+	}
+	p.transaction = t
+}
+
+// awaitsTransaction reports whether the partition must be added before a run is sent. The caller holds mu.
+func (l *pipeline) awaitsTransaction() bool { return l.p.cfg.transactional && l.membership != added }
+
+// requestAdd has the partition added as soon as a run is ready for it. The caller holds mu.
+func (l *pipeline) requestAdd() {
+	if l.membership == adding || l.paused || l.empty() || l.inFlight.Len() > 0 {
+		return
+	}
+	t := l.p.transaction
+	l.membership = adding
+	if !l.num.initialized {
+		l.num.initialized, l.num.id, l.num.epoch = true, t.producer.ID, t.producer.Epoch
+		t.used = append(t.used, l)
+	}
+	t.started.Store(true)
+	t.waiting = append(t.waiting, l)
+	if len(t.waiting) == 1 { // the partitions that follow before the goroutine runs share its request
+		go t.addWaiting()
+	}
+}
+
+// addWaiting sends TXN_ADD for the waiting pipelines, and lets them go on or fails their messages.
+func (t *Transaction) addWaiting() {
+	p := t.sender
+	p.mu.Lock()
+	waiting := t.waiting
+	t.waiting = nil
+	p.mu.Unlock()
+	for pipelines := range slices.Chunk(waiting, txncall.MaxItems) {
+		m := txncall.Add{Producer: t.producer}
+		for _, l := range pipelines {
+			m.Partitions = append(m.Partitions, txncall.Partition{Topic: l.topic.name, Number: l.partition})
+		}
+		_, _, err := p.callCoordinator(t.ctx, protocol.OpTxnAdd, t.p.id, m.AppendTo(nil))
+		if t.ctx.Err() != nil { // the transaction is aborted, which fails its messages
+			return
+		}
+		if err != nil {
+			err = fmt.Errorf("client: add partitions to the transaction: %w", asProducerFenced(err))
+		}
+		p.mu.Lock()
+		for _, l := range pipelines {
+			l.onAdded(err)
+		}
+		p.unlock(byCaller)
+	}
+}
+
+// onAdded applies the result of TXN_ADD. The caller holds mu.
+func (l *pipeline) onAdded(err error) {
+	l.membership = added
+	if err != nil {
+		l.membership = notAdded
+		l.failAll(err)
+	}
+	l.advance()
+}
+
+// leftTransaction reports whether a refusal says that the partition does not have the open transaction, and has the
+// partition added again if so. The coordinator then cures that, or tells a timeout from a newer producer. The caller
+// holds mu.
+func (l *pipeline) leftTransaction(code protocol.Code) bool {
+	left := l.p.cfg.transactional && (code == protocol.NoTransaction || code == protocol.Fenced)
+	if left && l.membership == added {
+		l.membership = notAdded
+	}
+	return left
+}
+
+// failTransaction keeps the open transaction from committing, if the producer has one. The caller holds mu.
+func (p *Producer) failTransaction(err error) {
+	if p.transaction != nil {
+		p.transaction.fail(err)
+	}
+}

@@ -1,0 +1,373 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/client/internal/group"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Transaction is a transaction of a TransactionalProducer. Its messages are stored at once, with their final offsets,
+// but nobody reads them before it commits. If any of its calls or messages fails, Commit aborts it. It is safe for
+// concurrent use.
+type Transaction struct {
+	// immutable
+	p        *TransactionalProducer
+	sender   *Producer
+	producer txncall.Producer
+	ctx      context.Context // of its TXN_ADD requests; ends with the transaction
+	cancel   context.CancelFunc
+
+	started atomic.Bool // the coordinator may know of it
+	closed  atomic.Bool // Commit or Abort was called; set under mu
+
+	// guarded by sender.mu
+	used    []*pipeline // those that have asked to be added
+	waiting []*pipeline // those that no TXN_ADD has been sent for yet
+
+	// guarded by TransactionalProducer.turn
+	inDoubt bool  // a commit got no answer
+	result  error // of Commit, once closed
+
+	mu      sync.Mutex // a leaf, except for the members' locks
+	calls   int        // of Send and Async that are running
+	quiet   chan struct{}
+	failure error // the first
+	offsets map[groupPartition]uint64
+	inputs  map[groupPartition]*group.Input
+}
+
+// groupPartition is a place that has a committed offset.
+type groupPartition struct {
+	group string
+	txncall.Partition
+}
+
+func newTransaction(p *TransactionalProducer) *Transaction {
+	t := &Transaction{p: p, sender: p.sender, producer: p.producer, quiet: make(chan struct{}),
+		offsets: map[groupPartition]uint64{}, inputs: map[groupPartition]*group.Input{}}
+	t.ctx, t.cancel = context.WithCancel(context.Background())
+	t.sender.begin(t)
+	return t
+}
+
+func (t *Transaction) isOpen() bool { return !t.closed.Load() }
+
+// Send is Producer.Send within the transaction. Messages cannot have an ID or a delay.
+//
+// Errors: also ErrTransactionEnded; the transaction's earlier failure; ErrProducerFenced; protocol.TransactionAborted
+// after the timeout.
+func (t *Transaction) Send(ctx context.Context, m Message) (ack Ack, err error) {
+	if err := t.enter(&m); err != nil {
+		return Ack{}, err
+	}
+	defer func() { t.leave(err) }()
+	return t.sender.Send(ctx, m)
+}
+
+// Async is Producer.Async within the transaction; see Send. done may be nil, because Commit waits for the message and
+// fails if that does.
+func (t *Transaction) Async(m Message, done func(Ack, error)) (err error) {
+	if err := t.enter(&m); err != nil {
+		return err
+	}
+	defer func() { t.leave(err) }()
+	return t.sender.Async(m, done)
+}
+
+// enter admits a message. Unless it fails, Commit waits for leave.
+func (t *Transaction) enter(m *Message) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.isOpen() {
+		return ErrTransactionEnded
+	}
+	if t.failure == nil && (m.ID != "" || m.Delay != 0 || !m.DeliverAt.IsZero()) {
+		t.failure = &protocol.Error{Code: protocol.BadRequest, Detail: "a message of a transactional producer cannot have an ID or a delay"}
+	}
+	if t.failure == nil {
+		t.calls++
+	}
+	return t.failure
+}
+
+func (t *Transaction) leave(err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.failure == nil {
+		t.failure = err
+	}
+	t.calls--
+	if t.calls == 0 && !t.isOpen() {
+		close(t.quiet)
+	}
+}
+
+// fail keeps the transaction from committing.
+func (t *Transaction) fail(err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.failure == nil {
+		t.failure = err
+	}
+}
+
+func (t *Transaction) failed() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.failure
+}
+
+// Consume iterates over the records of a group's batch, in place of GroupBatch.Records, and makes them the
+// transaction's input. Commit commits the group's offset after the last record that was yielded. After an abort the
+// member gets the records again, so the loop over Batches can simply continue.
+//
+// A transaction may consume any number of batches, from any partitions. If the member loses one of those partitions
+// first, Commit aborts with ErrFenced, and the next owner gets the records. If the outcome of Commit is unknown, Batches
+// ends with that error, and calling it again continues from the committed offsets.
+//
+// Call it from the loop over Batches. Do not commit those partitions in another way while the transaction is open. The
+// user of the producer needs the rights to read the topic and the group.
+func (t *Transaction) Consume(b *GroupBatch) iter.Seq[*Record] {
+	return func(yield func(*Record) bool) {
+		in := t.inputOf(b.in())
+		if in == nil {
+			return
+		}
+		for rec := range in.Records(b.in(), t.isOpen) {
+			if !yield((*Record)(rec)) {
+				return
+			}
+		}
+	}
+}
+
+// inputOf returns the input that a batch continues, or nil if the transaction cannot consume it now.
+func (t *Transaction) inputOf(b *group.Batch) *group.Input {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.isOpen() {
+		return nil
+	}
+	at := groupPartition{b.Group(), txncall.Partition{Topic: b.Topic(), Number: b.Partition()}}
+	in, known := t.inputs[at]
+	var err error
+	if known {
+		err = in.Check(b)
+	} else {
+		in, err = group.NewInput(b)
+	}
+	if err != nil {
+		if t.failure == nil {
+			t.failure = err
+		}
+		return nil
+	}
+	if in != nil {
+		t.inputs[at] = in
+	}
+	return in
+}
+
+// CommitOffset makes Commit set the next offset that a group is to read in a partition. It is for programs that read
+// the partition themselves. Commit aborts with protocol.Fenced if a member of the group owns it; members use Consume.
+//
+// Errors: BadName, ErrTransactionEnded.
+func (t *Transaction) CommitOffset(group, topic string, partition uint32, offset uint64) error {
+	if err := errors.Join(protocol.ValidGroup(group), protocol.ValidClientTopic(topic)); err != nil {
+		t.fail(err)
+		return err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.isOpen() {
+		return ErrTransactionEnded
+	}
+	t.offsets[groupPartition{group, txncall.Partition{Topic: topic, Number: partition}}] = offset
+	return nil
+}
+
+// close refuses further messages and offsets.
+func (t *Transaction) close() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.closed.CompareAndSwap(false, true) && t.calls == 0 {
+		close(t.quiet)
+	}
+}
+
+// Commit waits for the transaction's messages, and commits them together with its offsets. It returns nil when that is
+// durable. The messages become readable a moment later, in each partition independently.
+//
+// An error matches one of two others, and its cause:
+//
+//   - ErrTransactionAborted: nothing has taken effect. Begin another transaction, unless the error also matches
+//     ErrProducerFenced.
+//   - protocol.UnknownOutcome: the transaction may have committed, and still can. Call Commit again to find out. Begin
+//     and Close also complete it.
+//
+// Later calls return the same result. If ctx ends while another call has the producer, Commit returns the context's
+// error and has done nothing.
+func (t *Transaction) Commit(ctx context.Context) error {
+	if err := t.p.takeTurn(ctx); err != nil {
+		return err
+	}
+	defer t.p.endTurn()
+	switch {
+	case t.inDoubt && t.p.ended == nil:
+		return t.decide(ctx)
+	case !t.isOpen():
+		return t.result
+	}
+	t.close()
+	if err := t.prepare(ctx); err != nil {
+		return t.abortAfter(ctx, err)
+	}
+	return t.decide(ctx)
+}
+
+// prepare returns nil when the partitions have all of the transaction's messages and offsets.
+func (t *Transaction) prepare(ctx context.Context) error {
+	select {
+	case <-t.quiet:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if err := t.failed(); err != nil {
+		return err
+	}
+	var storing sync.WaitGroup
+	if len(t.offsets)+len(t.inputs) > 0 {
+		storing.Go(func() { t.fail(t.storeOffsets(ctx)) })
+	}
+	t.fail(t.sender.drain(ctx))
+	storing.Wait()
+	return t.failed()
+}
+
+// storeOffsets sends the offsets. Each is sent with one value only, so a late repeat cannot replace a newer one.
+func (t *Transaction) storeOffsets(ctx context.Context) error {
+	byGroup := map[string][]txncall.Offset{}
+	for at, offset := range t.offsets {
+		byGroup[at.group] = append(byGroup[at.group], txncall.Offset{Partition: at.Partition, Offset: offset})
+	}
+	for at, in := range t.inputs {
+		offset, consumed, err := in.Offset(ctx)
+		if err != nil {
+			return err
+		}
+		if consumed {
+			byGroup[at.group] = append(byGroup[at.group], offset)
+		}
+	}
+	for name, offsets := range byGroup {
+		for items := range slices.Chunk(offsets, txncall.MaxItems) {
+			t.started.Store(true)
+			m := txncall.Offsets{Producer: t.producer, Group: name, Items: items}
+			_, _, err := t.sender.callCoordinator(ctx, protocol.OpTxnOffsets, t.p.id, m.AppendTo(nil))
+			if errors.Is(err, protocol.Fenced) && len(t.inputs) > 0 { // if it is the producer that is fenced, the abort finds out
+				err = fmt.Errorf("%w (%w)", ErrFenced, err)
+			}
+			if err != nil {
+				return fmt.Errorf("offsets of group %s: %w", name, err)
+			}
+		}
+	}
+	return nil
+}
+
+// decide asks the coordinator to commit a prepared transaction. The caller has the turn.
+func (t *Transaction) decide(ctx context.Context) error {
+	var unknown bool
+	var err error
+	if t.started.Load() {
+		unknown, err = t.p.end(ctx, true)
+	}
+	// Only this refusal shows that no earlier attempt has committed. After FENCED, one may have.
+	doubt := (unknown || t.inDoubt) && !errors.Is(err, protocol.TransactionAborted)
+	switch {
+	case err == nil:
+		t.inDoubt, t.result = false, nil
+		t.cancel()
+		for _, in := range t.inputs {
+			in.Committed()
+		}
+	case doubt:
+		t.result = fmt.Errorf("client: commit the transaction: %w", outcomes.Unknown(err))
+		t.cancel()
+		for _, in := range t.inputs {
+			in.Unknown(t.result)
+		}
+		// An ID that has expired has forgotten the outcome for good, and needs a new epoch as after an abort.
+		t.p.owesAbort = errors.Is(err, protocol.UnknownTransaction)
+		t.inDoubt = !t.p.owesAbort
+	default:
+		return t.abortAfter(ctx, err)
+	}
+	return t.result
+}
+
+// abortAfter aborts a transaction that cannot commit, and returns the result of Commit. The caller has the turn.
+func (t *Transaction) abortAfter(ctx context.Context, cause error) error {
+	t.discard(cause)
+	if err := t.p.abortInBroker(ctx); errors.Is(err, ErrProducerFenced) { // after another error, Begin tries again
+		t.result = &abortedError{t.p.ended}
+	}
+	return t.result
+}
+
+// discard gives the transaction up in the client. The caller has the turn.
+func (t *Transaction) discard(cause error) {
+	t.close()
+	t.cancel()
+	t.inDoubt, t.result = false, &abortedError{cause}
+	t.sender.discard(ErrTransactionAborted) // the next transaction gets a new one, which no late answer can confuse
+	t.p.owesAbort = t.started.Load()
+	for _, in := range t.inputs {
+		in.Aborted()
+	}
+}
+
+// Abort discards the transaction's messages and offsets. Messages that are still buffered fail. It may be deferred,
+// because it has no effect after Commit.
+//
+// The transaction can never commit after Abort, even if that fails. Readers then wait until the next Begin, or the
+// timeout.
+//
+// Errors: ErrTransactionEnded if Commit has succeeded or has an unknown outcome; ErrProducerFenced; those of the
+// connection.
+func (t *Transaction) Abort(ctx context.Context) error {
+	if err := t.p.takeTurn(ctx); err != nil {
+		t.fail(err)
+		return err
+	}
+	defer t.p.endTurn()
+	switch {
+	case t.isOpen():
+		t.discard(ErrTransactionEnded)
+		return t.p.abortInBroker(ctx)
+	case errors.Is(t.result, ErrTransactionAborted):
+		return nil
+	}
+	return ErrTransactionEnded
+}
+
+// abortedError is ErrTransactionAborted with its cause.
+type abortedError struct{ cause error }
+
+func (e *abortedError) Error() string { return ErrTransactionAborted.Error() + ": " + e.cause.Error() }
+
+// Is matches what the cause matches, except protocol.UnknownOutcome: it no longer matters whether a message was stored.
+func (e *abortedError) Is(target error) bool {
+	return target == ErrTransactionAborted || target != protocol.UnknownOutcome && errors.Is(e.cause, target)
+}
+
+func (e *abortedError) As(target any) bool { return errors.As(e.cause, target) }

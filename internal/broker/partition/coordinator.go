@@ -1,0 +1,183 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/txncoord"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Coordinator is a partition of txncall.Topic, seen as the coordinator of its transactional IDs. Package txncoord has
+// the rules. Its methods return when what they report is committed. After an error other than protocol.UnknownOutcome,
+// a request had no effect.
+type Coordinator struct{ part *Partition }
+
+// CoordinatorOf returns p as a coordinator.
+func CoordinatorOf(p *Partition) Coordinator { return Coordinator{p} }
+
+// plan decides a request. state.mu is held.
+type plan func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error)
+
+// Init serves TXN_INIT.
+func (c Coordinator) Init(ctx context.Context, id, user string, m *txncall.Init) (*txncall.Producer, error) {
+	d, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) {
+		change, err := t.Init(id, user, m, in)
+		if _, known := t.Find(id); err == nil && !known {
+			err = c.makeRoom(t, int64(txncoord.IDMemory+len(id)+len(user)), in.Now)
+		}
+		return change, err
+	})
+	return &d.Producer, err
+}
+
+// makeRoom admits a new ID, if need be in the place of an idle one. state.mu is held.
+func (c Coordinator) makeRoom(t *txncoord.Table, bytes, now int64) error {
+	p := c.part
+	full := t.Len() >= txncoord.MaxIDs
+	if !full && p.memory.Fits(budget.TransactionalIDs, bytes) {
+		return nil
+	}
+	if t.Evict(now) {
+		if p.rt.Counts.Coordinators.Evictions.Add(1) == 1 {
+			p.rt.Log.Warn("idle transactional IDs are forgotten early to make room for new ones", "ids", t.Len()+1, "kept_at_least", txncoord.MinRetention)
+		}
+		return nil
+	}
+	if !full {
+		return p.memory.Admit(budget.TransactionalIDs, bytes)
+	}
+	return &protocol.Error{Code: protocol.Quota, Detail: "transactional IDs of one coordinator that were used in the last hour",
+		Actual: txncoord.MaxIDs + 1, Limit: txncoord.MaxIDs, Setting: "transactional_ids", Hint: "reuse transactional IDs instead of creating new ones"}
+}
+
+// Add serves TXN_ADD for the partitions of m, whose topics have the IDs in targets.
+func (c Coordinator) Add(ctx context.Context, id string, m *txncall.Add, targets []txn.Target) (*txncall.Added, error) {
+	d, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) {
+		change, err := t.Add(id, m, targets, in)
+		if change != nil {
+			err = c.part.memory.Admit(budget.TransactionalIDs, int64(len(change.Targets))*txncoord.PartitionMemory)
+		}
+		return change, err
+	})
+	if err == nil {
+		err = c.awaitArrival(ctx, d.record)
+	}
+	return &txncall.Added{Serial: d.Serial}, err
+}
+
+// awaitArrival waits until the shares of a TXN record have arrived. The relay goes on after an error, so its outcome
+// is unknown.
+func (c Coordinator) awaitArrival(ctx context.Context, serial uint64) error {
+	p := c.part
+	p.lockState()
+	arrived := p.transactions.arrival(serial)
+	p.unlockState()
+	if arrived == nil {
+		return nil
+	}
+	select {
+	case <-arrived:
+		if p.Gone() == nil { // a retired partition closes all channels
+			return nil
+		}
+	case <-time.After(arrivalWait):
+	case <-ctx.Done():
+	}
+	return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "a partition of the transaction has not answered the coordinator yet",
+		Hint: "send the request again"}
+}
+
+// End serves TXN_END. It does not wait for the END records to arrive.
+func (c Coordinator) End(ctx context.Context, id string, m *txncall.End) (*txncall.Producer, error) {
+	d, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) { return t.End(id, m, in) })
+	return &d.Producer, err
+}
+
+// Abort serves a TXN_FORCE without a partition.
+func (c Coordinator) Abort(ctx context.Context, id string, m *txncall.Force) error {
+	_, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) { return t.Abort(id, m, in) })
+	return err
+}
+
+// EndIn serves a TXN_FORCE for the partition to.
+func (c Coordinator) EndIn(ctx context.Context, id string, m *txncall.Force, to txn.Target) error {
+	d, err := c.decide(ctx, id, func(t *txncoord.Table, _ txncoord.Input) (*txncoord.Change, error) {
+		if _, err := c.part.admitMarkers([]txn.Share{{Target: to}}); err != nil { // unlike other endings, nothing else bounds these
+			return nil, err
+		}
+		return t.EndIn(id, m, to)
+	})
+	if err != nil {
+		return err
+	}
+	return c.awaitArrival(ctx, d.record)
+}
+
+// List serves TXN_LIST for this coordinator.
+func (c Coordinator) List(ctx context.Context, m *txncall.List) (page []txncall.Status, more bool, err error) {
+	_, err = c.decide(ctx, "", func(t *txncoord.Table, _ txncoord.Input) (*txncoord.Change, error) {
+		page, more = t.List(m)
+		return nil, nil
+	})
+	return page, more, err
+}
+
+// Describe serves TXN_DESCRIBE.
+func (c Coordinator) Describe(ctx context.Context, id string, m *txncall.Describe) (d *txncall.Description, err error) {
+	_, err = c.decide(ctx, id, func(t *txncoord.Table, _ txncoord.Input) (_ *txncoord.Change, err error) {
+		d, err = t.Describe(id, m)
+		return nil, err
+	})
+	return d, err
+}
+
+// decision is the state of an ID after a request.
+type decision struct {
+	txncoord.Entry
+	record uint64 // the serial of the request's TXN record; 0 if it needed none
+}
+
+// decide logs the change that a request needs, and waits for its commit.
+func (c Coordinator) decide(ctx context.Context, id string, planned plan) (d decision, err error) {
+	p := c.part
+	st, err := p.openServed()
+	if err != nil {
+		return d, err
+	}
+	t := p.coordinator.table()
+	change, err := planned(t, txncoord.Input{Now: st.now, Random: rand.Uint64()})
+	logs := err == nil && change != nil
+	if logs {
+		d.record, err = p.logChange(change)
+	}
+	d.Entry, _ = t.Find(id)
+	decided := p.transactions.decided
+	p.unlockState()
+
+	switch {
+	case logs && err != nil:
+		return d, err
+	case logs:
+		if err := p.awaitCommit(ctx, decided); err != nil {
+			return d, undecided(err)
+		}
+		return d, nil
+	}
+	// The answer comes from memory, which may be ahead of the commit, or be that of a former leader.
+	if unsure := errors.Join(p.awaitCommit(ctx, decided), p.Barrier(ctx)); unsure != nil {
+		if p.term == nil {
+			return d, undecided(unsure)
+		}
+		return d, &protocol.Error{Code: protocol.NotLeader, Detail: "the transaction coordinator has another leader"}
+	}
+	if errors.Is(err, protocol.Fenced) {
+		p.rt.Counts.Coordinators.Fenced.Add(1)
+	}
+	return d, err
+}

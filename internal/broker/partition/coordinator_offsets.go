@@ -1,0 +1,24 @@
+package partition
+
+import (
+	"context"
+	"errors"
+
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// HoldOffset is StartPending that waits for the result.
+func HoldOffset(ctx context.Context, p *Partition, r txn.Pending) error {
+	w := make(waitingCommit, 1)
+	StartPending(p, r, w, 0)
+	select {
+	case err := <-w:
+		if err != nil && p.Barrier(ctx) != nil { // a former leader cannot judge owners or producers
+			return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the partition has another leader"}
+		}
+		return err
+	case <-ctx.Done():
+		return p.at(errors.Join(protocol.UnknownOutcome, ctx.Err()))
+	}
+}

@@ -1,0 +1,71 @@
+package service
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
+)
+
+// encoded is the payload of a response as a coordinator has encoded it.
+type encoded []byte
+
+func (e encoded) AppendTo(dst []byte) []byte { return append(dst, e...) }
+
+// callCoordinator passes the request to the coordinator of the transactional ID in its key.
+func (c *call) callCoordinator(args Reply) (encoded, error) {
+	return seam.Of(c.Broker).CallCoordinator(c.ctx, &txncall.Call{Opcode: c.opcode, ID: c.key, User: c.user(), Args: args.AppendTo(nil)})
+}
+
+var _ = serve(protocol.OpTxnInit, func(c *call, m *txncall.Init) (Reply, error) {
+	if err := txncall.CheckTimeout(m.Timeout); err != nil { // before the coordinators are created
+		return nil, err
+	}
+	return c.callCoordinator(m)
+})
+
+var _ = serve(protocol.OpTxnAdd, func(c *call, m *txncall.Add) (Reply, error) { return c.callCoordinator(m) })
+
+var _ = serve(protocol.OpTxnOffsets, func(c *call, m *txncall.Offsets) (Reply, error) {
+	return nil, seam.Of(c.Broker).HoldOffsets(c.ctx, c.key, m)
+})
+
+var _ = serve(protocol.OpTxnEnd, func(c *call, m *txncall.End) (Reply, error) { return c.callCoordinator(m) })
+
+var _ = serve(protocol.OpTxnForce, func(c *call, m *txncall.Force) (Reply, error) { return c.callCoordinator(m) })
+
+var _ = serve(protocol.OpTxnList, func(c *call, m *txncall.List) (Reply, error) {
+	hidden := func(s txncall.Status) bool { return !c.may(protocol.RightDescribe, access.ResourceTransaction, s.ID) }
+	for {
+		page, err := seam.Of(c.Broker).ListTransactions(c.ctx, m)
+		if err != nil {
+			return nil, err
+		}
+		page.Items = slices.DeleteFunc(page.Items, hidden)
+		if page.After == "" {
+			return page, nil
+		}
+		// The position of the next page must not show an ID that the user may not see.
+		if len(page.Items) > 0 {
+			page.After = page.Items[len(page.Items)-1].ID
+			return page, nil
+		}
+		m.After = page.After
+	}
+})
+
+var _ = serve(protocol.OpTxnDescribe, func(c *call, m *txncall.Describe) (Reply, error) {
+	reply, err := c.callCoordinator(m)
+	if err != nil {
+		return nil, err
+	}
+	d := new(txncall.Description)
+	if err := d.Decode(reply); err != nil {
+		return nil, err
+	}
+	hidden := func(p txncall.Partition) bool { return !c.may(protocol.RightDescribe, access.ResourceTopic, p.Topic) }
+	d.Partitions = slices.DeleteFunc(d.Partitions, hidden)
+	return d, nil
+})

@@ -1,0 +1,95 @@
+package txncoord
+
+import (
+	"encoding/binary"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Cause says why an epoch has ended. The numbers are stored.
+type Cause uint8
+
+// The causes.
+const (
+	Initialized Cause = iota // the producer asked for a new epoch
+	Committed                // by the producer, with RaiseEpoch
+	Aborted                  // likewise
+	TimedOut
+	Forced // by an operator
+)
+
+// Entry is the state of a transactional ID, without the partitions of its open transaction. It is the input of the
+// coordinator's TXN records.
+//
+//	txnstatus | instance u64 | previous producerID u64 | previous epoch u16 | cause u8
+type Entry struct {
+	txncall.Status
+	Instance uint64 // of the TXN_INIT of the current process
+
+	// Previous is what the current process held before Producer. It may not know its successor yet. It is zero after a
+	// new process has taken the ID, because the earlier one must not learn the new epoch.
+	Previous txncall.Producer
+	Cause    Cause // why Previous has ended
+}
+
+const minEntry = txncall.MinStatus + 19
+
+// AppendTo appends the entry to dst.
+func (e *Entry) AppendTo(dst []byte) []byte {
+	dst = e.Status.AppendTo(dst)
+	dst = binary.BigEndian.AppendUint64(dst, e.Instance)
+	dst = e.Previous.AppendTo(dst)
+	return append(dst, uint8(e.Cause))
+}
+
+// Decode reads the entry from src.
+func (e *Entry) Decode(src []byte) error {
+	f := protocol.FieldsOf(src)
+	*e = readEntry(&f)
+	return f.Done("state of a transactional ID")
+}
+
+func readEntry(f *protocol.Fields) Entry {
+	return Entry{Status: txncall.ReadStatus(f), Instance: f.U64(), Previous: txncall.ReadProducer(f), Cause: Cause(f.U8())}
+}
+
+// Deadline is when the latest transaction times out, in ns since 1970.
+func (e *Entry) Deadline() int64 { return e.Began + int64(e.Timeout) }
+
+// wasHeldBy reports whether p is the epoch before the current one, in the same process.
+func (e *Entry) wasHeldBy(p txncall.Producer) bool { return p.ID != 0 && p == e.Previous }
+
+// checkHolder refuses a request of any producer but the current one.
+func (e *Entry) checkHolder(p txncall.Producer) error {
+	switch {
+	case p == e.Producer:
+		return nil
+	case e.wasHeldBy(p) && e.Cause == TimedOut:
+		return &protocol.Error{Code: protocol.TransactionAborted, Hint: "abort it and begin another, or raise the timeout",
+			Detail: fmt.Sprintf("the transaction of %q was aborted after its timeout of %s", e.ID, e.Timeout)}
+	case e.wasHeldBy(p) && e.Cause == Forced:
+		return &protocol.Error{Code: protocol.TransactionAborted, Hint: "abort it and begin another",
+			Detail: fmt.Sprintf("an operator has aborted the transaction of %q", e.ID)}
+	}
+	return &protocol.Error{Code: protocol.Fenced, Epoch: uint32(e.Producer.Epoch), Hint: "give each running producer a transactional ID of its own",
+		Detail: fmt.Sprintf("a newer producer or epoch has taken over the transactional ID %q", e.ID)}
+}
+
+// wrongState is the refusal of a request that does not fit the ID's latest transaction.
+func (e *Entry) wrongState(format string, args ...any) error {
+	return &protocol.Error{Code: protocol.TransactionState, Detail: fmt.Sprintf("transactional ID %q: ", e.ID) + fmt.Sprintf(format, args...)}
+}
+
+// Unknown is the refusal of a request for an ID that no coordinator has.
+func Unknown(id string) error {
+	return &protocol.Error{Code: protocol.UnknownTransaction, Detail: fmt.Sprintf("transactional ID %q was never initialized, or has expired", id)}
+}
+
+func outcome(commit bool) txncall.State {
+	if commit {
+		return txncall.Committed
+	}
+	return txncall.Aborted
+}

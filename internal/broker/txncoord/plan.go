@@ -1,0 +1,250 @@
+package txncoord
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Input is what a plan needs besides its request.
+type Input struct {
+	Now    int64  // ns since 1970
+	Random uint64 // becomes the producer ID, if a new one is needed
+}
+
+// newProducer returns epoch 0 of a producer ID that is positive as Kafka's signed number.
+func (in Input) newProducer() txncall.Producer { return txncall.Producer{ID: max(1, in.Random>>1)} }
+
+// Change is what a request makes the coordinator log. The methods that plan one return nil if the request needs none,
+// because it repeats an earlier one.
+type Change struct {
+	Entry   *Entry       // the ID's new state; nil if that stays as it is
+	Targets []txn.Target // the partitions that get a record, which is BEGIN unless End is set
+	End     *Ending
+}
+
+// Ending is the content of END records.
+type Ending struct {
+	Producer  txncall.Producer
+	Commit    bool
+	NextEpoch uint16 // the lowest one that the partitions accept from that producer ID afterwards
+}
+
+// Init plans TXN_INIT. The owner has made room if the ID is new.
+//
+// Errors: BadRequest, Fenced.
+func (t *Table) Init(id, user string, m *txncall.Init, in Input) (*Change, error) {
+	if err := txncall.CheckTimeout(m.Timeout); err != nil {
+		return nil, err
+	}
+	h := t.byID[id]
+	newProcess := m.Producer == txncall.Producer{}
+	var c *Change
+	switch {
+	case h == nil:
+		c = &Change{Entry: &Entry{Status: txncall.Status{ID: id, Producer: in.newProducer(), Changed: in.Now}}}
+	case newProcess && m.Instance != 0 && m.Instance == h.Instance, h.wasHeldBy(m.Producer):
+		return nil, nil
+	case newProcess, m.Producer == h.Producer:
+		c = h.finish(txncall.Aborted, in.Now)
+		c.raiseEpoch(Initialized, in)
+	default:
+		return nil, h.checkHolder(m.Producer)
+	}
+	e := c.Entry
+	e.State, e.User, e.Timeout, e.Previous = txncall.Empty, user, m.Timeout, m.Producer
+	if newProcess {
+		e.Instance = m.Instance
+	}
+	return c, nil
+}
+
+// Add plans TXN_ADD for the partitions of m, whose topics have the IDs in targets. A partition that the transaction has
+// already gets another BEGIN, because a failover may have lost the first.
+//
+// Errors: UnknownTransaction, Fenced, TransactionAborted, TransactionState, TooLarge, Throttled.
+func (t *Table) Add(id string, m *txncall.Add, targets []txn.Target, in Input) (*Change, error) {
+	h := t.byID[id]
+	if h == nil {
+		return nil, Unknown(id)
+	}
+	if err := h.checkHolder(m.Producer); err != nil {
+		return nil, err
+	}
+	open := h.State == txncall.Open
+	if m.Verify && !open {
+		return nil, h.wrongState("no transaction is open")
+	}
+	var distinct []txn.Target
+	added := 0
+	for _, to := range targets {
+		if slices.Contains(distinct, to) {
+			continue
+		}
+		distinct = append(distinct, to)
+		if h.has[to] {
+			continue
+		}
+		// If the transaction has the name under another topic ID, the topic was created again.
+		if m.Verify && !h.hasName(to) {
+			return nil, h.wrongState("%s/%d was not added to the open transaction", to.Topic, to.Partition)
+		}
+		added++
+	}
+	if open && len(distinct) == 0 {
+		return nil, nil
+	}
+	if err := t.checkRoom(h, added); err != nil {
+		return nil, err
+	}
+	e := h.Entry
+	e.Changed = in.Now
+	if !open {
+		e.State, e.Began = txncall.Open, in.Now
+		e.Serial++
+	}
+	return &Change{Entry: &e, Targets: distinct}, nil
+}
+
+func (h *holder) hasName(to txn.Target) bool {
+	return slices.ContainsFunc(h.targets, func(t txn.Target) bool { return t.Topic == to.Topic && t.Partition == to.Partition })
+}
+
+// checkRoom applies the limits on partitions.
+func (t *Table) checkRoom(h *holder, added int) error {
+	if n := len(h.targets) + added; n > MaxPartitions {
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "partitions of a transaction", Actual: uint64(n), Limit: MaxPartitions,
+			Setting: "transaction_partitions", Hint: "split it into several transactions"}
+	}
+	if n := t.partitions + added; n > MaxOpenPartitions {
+		return &protocol.Error{Code: protocol.Throttled, Detail: "partitions of a coordinator's open transactions", Actual: uint64(n),
+			Limit: MaxOpenPartitions, Setting: "transaction_open_partitions"}
+	}
+	return nil
+}
+
+// End plans TXN_END.
+//
+// Errors: UnknownTransaction, Fenced, TransactionAborted, TransactionState.
+func (t *Table) End(id string, m *txncall.End, in Input) (*Change, error) {
+	h := t.byID[id]
+	if h == nil {
+		return nil, Unknown(id)
+	}
+	if m.RaiseEpoch && h.wasHeldBy(m.Producer) {
+		return nil, h.checkEndedEpoch(m)
+	}
+	if err := h.checkHolder(m.Producer); err != nil {
+		return nil, err
+	}
+	if m.Serial != 0 && m.Serial != h.Serial {
+		return nil, h.wrongState("the request is for transaction %d, and the latest is %d", m.Serial, h.Serial)
+	}
+	wanted := outcome(m.Commit)
+	switch {
+	case h.State == txncall.Open:
+	case m.RaiseEpoch && !m.Commit: // the new epoch stops a TXN_ADD that is still on its way
+	case !m.RaiseEpoch && h.State == wanted:
+		return nil, nil
+	case m.RaiseEpoch, h.State == txncall.Empty:
+		return nil, h.wrongState("no transaction is open")
+	default:
+		return nil, h.wrongState("the transaction was %s", h.State)
+	}
+	c := h.finish(wanted, in.Now)
+	switch {
+	case m.RaiseEpoch && m.Commit:
+		c.raiseEpoch(Committed, in)
+	case m.RaiseEpoch:
+		c.raiseEpoch(Aborted, in)
+	}
+	return c, nil
+}
+
+// checkEndedEpoch answers a TXN_END of the previous epoch: nil if the transaction has ended as the request asks.
+func (h *holder) checkEndedEpoch(m *txncall.End) error {
+	switch {
+	case h.Cause == Initialized:
+		return h.checkHolder(m.Producer)
+	case m.Commit == (h.Cause == Committed):
+		return nil
+	case h.Cause == Committed, h.Cause == Aborted:
+		return h.wrongState("the transaction was %s", outcome(h.Cause == Committed))
+	}
+	return h.checkHolder(m.Producer)
+}
+
+// TimeOut plans the abort of a transaction whose deadline has passed. It returns nil if there is none.
+func (t *Table) TimeOut(in Input) *Change {
+	if t.Next() > in.Now {
+		return nil
+	}
+	c := t.open[0].finish(txncall.Aborted, in.Now)
+	c.raiseEpoch(TimedOut, in)
+	return c
+}
+
+// Abort plans a TXN_FORCE without a partition.
+//
+// Errors: BadRequest, UnknownTransaction, TransactionState.
+func (t *Table) Abort(id string, m *txncall.Force, in Input) (*Change, error) {
+	h := t.byID[id]
+	switch {
+	case m.Commit:
+		return nil, &protocol.Error{Code: protocol.BadRequest, Detail: "only its producer can commit an open transaction, because messages may still be missing"}
+	case h == nil:
+		return nil, Unknown(id)
+	case m.Serial != h.Serial:
+		return nil, h.wrongState("the request is for transaction %d, and the latest is %d", m.Serial, h.Serial)
+	case h.State == txncall.Aborted:
+		return nil, nil
+	case h.State != txncall.Open:
+		return nil, h.wrongState("no transaction is open")
+	}
+	c := h.finish(txncall.Aborted, in.Now)
+	c.raiseEpoch(Forced, in)
+	return c, nil
+}
+
+// EndIn plans a TXN_FORCE for one partition. It refuses an outcome that contradicts what the coordinator knows.
+//
+// Errors: TransactionState.
+func (t *Table) EndIn(id string, m *txncall.Force, to txn.Target) (*Change, error) {
+	if h := t.byID[id]; h != nil {
+		if h.State == txncall.Open && h.Producer == m.Producer {
+			return nil, h.wrongState("the transaction is still open, so it can only be aborted as a whole")
+		}
+		// Without RaiseEpoch an epoch has many transactions, and only these two causes prove that it had one.
+		known := h.wasHeldBy(m.Producer) && (h.Cause == Committed || h.Cause == Aborted)
+		if known && m.Commit != (h.Cause == Committed) {
+			return nil, h.wrongState("the transaction was %s", outcome(h.Cause == Committed))
+		}
+	}
+	return &Change{Targets: []txn.Target{to}, End: &Ending{Producer: m.Producer, Commit: m.Commit, NextEpoch: m.Producer.Epoch}}, nil
+}
+
+// finish returns the change that gives the ID a final state, and ends its open transaction if it has one.
+func (h *holder) finish(state txncall.State, now int64) *Change {
+	e := h.Entry
+	e.State, e.Changed = state, now
+	c := &Change{Entry: &e, Targets: h.targets}
+	if h.State == txncall.Open {
+		c.End = &Ending{Producer: h.Producer, Commit: state == txncall.Committed, NextEpoch: h.Producer.Epoch}
+	}
+	return c
+}
+
+// raiseEpoch adds the fencing of the current epoch to a change. After the last epoch, the ID gets a new producer ID.
+func (c *Change) raiseEpoch(cause Cause, in Input) {
+	e := c.Entry
+	e.Previous, e.Cause = e.Producer, cause
+	e.Producer.Epoch++
+	if c.End != nil {
+		c.End.NextEpoch = e.Producer.Epoch
+	}
+	if e.Producer.Epoch > txncall.MaxEpoch {
+		e.Producer = in.newProducer()
+	}
+}

@@ -1,0 +1,255 @@
+package txncoord
+
+import (
+	"container/heap"
+	"container/list"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+)
+
+const (
+	// MaxIDs bounds the transactional IDs of one coordinator.
+	MaxIDs = 1 << 15
+	// MaxPartitions bounds the partitions of one transaction.
+	MaxPartitions = 4096
+	// MaxOpenPartitions bounds the partitions of all open transactions of one coordinator.
+	MaxOpenPartitions = 1 << 17
+
+	// Retention is how long an ID without an open transaction is kept. Flink commits again after a recovery.
+	Retention = 7 * 24 * time.Hour
+	// MinRetention is how long it is kept if a new ID needs its place.
+	MinRetention = time.Hour
+
+	// IDMemory is the size of an ID without its names, and PartitionMemory that of a partition of an open transaction.
+	IDMemory        = 320
+	PartitionMemory = 192
+)
+
+// Table is the state of a coordinator. The zero value is empty. It must not be copied after use.
+type Table struct {
+	byID       map[string]*holder
+	open       deadlines
+	idle       list.List // of *holder: the IDs without an open transaction, least recently changed first
+	partitions int       // of all open transactions
+	nameBytes  int
+}
+
+// holder is a transactional ID in the table. It is either in Table.open or in Table.idle.
+type holder struct {
+	Entry
+	targets []txn.Target // of the open transaction, in the order in which they were added
+	has     map[txn.Target]bool
+
+	heapIndex int
+	idleAt    *list.Element // nil while a transaction is open
+}
+
+// Len is the number of IDs.
+func (t *Table) Len() int { return len(t.byID) }
+
+// Open is the number of open transactions.
+func (t *Table) Open() int { return len(t.open) }
+
+// Memory is the approximate size of the table in bytes.
+func (t *Table) Memory() int64 {
+	return int64(len(t.byID)*IDMemory + t.nameBytes + t.partitions*PartitionMemory)
+}
+
+// Find returns the state of an ID.
+func (t *Table) Find(id string) (e Entry, known bool) {
+	if h := t.byID[id]; h != nil {
+		return h.Entry, true
+	}
+	return Entry{}, false
+}
+
+// Apply enters a TXN record with the input e. If e is open, the record's shares are BEGIN records.
+func (t *Table) Apply(e *Entry, r *txn.Record) {
+	h := t.put(e)
+	if e.State == txncall.Open {
+		for i := range r.Shares {
+			t.addTarget(h, r.Shares[i].Target)
+		}
+	}
+	// Evictions are not logged, so a replay makes its own.
+	if len(t.byID) > MaxIDs && t.idle.Len() > 0 {
+		t.remove(t.oldestIdle())
+	}
+}
+
+// put sets the state of an ID, and moves it to its place among the open or the idle ones.
+func (t *Table) put(e *Entry) *holder {
+	h := t.byID[e.ID]
+	if h == nil {
+		if t.byID == nil {
+			t.byID = make(map[string]*holder)
+		}
+		h = new(holder)
+		t.byID[e.ID] = h
+	} else {
+		t.unlink(h)
+	}
+	h.Entry = *e
+	t.nameBytes += len(h.ID) + len(h.User)
+	if e.State == txncall.Open {
+		heap.Push(&t.open, h)
+		return h
+	}
+	t.partitions -= len(h.targets)
+	h.targets, h.has = nil, nil
+	h.idleAt = t.idle.PushBack(h)
+	return h
+}
+
+func (t *Table) unlink(h *holder) {
+	t.nameBytes -= len(h.ID) + len(h.User)
+	if h.idleAt == nil {
+		heap.Remove(&t.open, h.heapIndex)
+		return
+	}
+	t.idle.Remove(h.idleAt)
+	h.idleAt = nil
+}
+
+func (t *Table) addTarget(h *holder, to txn.Target) {
+	if h.has[to] {
+		return
+	}
+	if h.has == nil {
+		h.has = make(map[txn.Target]bool)
+	}
+	h.targets = append(h.targets, to)
+	h.has[to] = true
+	t.partitions++
+}
+
+// remove forgets an idle ID.
+func (t *Table) remove(h *holder) {
+	t.unlink(h)
+	delete(t.byID, h.ID)
+}
+
+func (t *Table) oldestIdle() *holder { return t.idle.Front().Value.(*holder) }
+
+// removeOlder forgets the ID that has been idle longest, if that is at least age.
+func (t *Table) removeOlder(age time.Duration, now int64) bool {
+	if t.idle.Len() == 0 || now-t.oldestIdle().Changed < int64(age) {
+		return false
+	}
+	t.remove(t.oldestIdle())
+	return true
+}
+
+// Evict makes room for a new ID, and reports whether it could.
+func (t *Table) Evict(now int64) bool { return t.removeOlder(MinRetention, now) }
+
+// Expire forgets the IDs that have been idle for Retention, and returns their number. It needs no record: an ID that a
+// replay brings back has no open transaction, and expires again.
+func (t *Table) Expire(now int64) (expired int) {
+	for t.removeOlder(Retention, now) {
+		expired++
+	}
+	if len(t.byID) == 0 {
+		t.byID = nil // a map never shrinks
+	}
+	return expired
+}
+
+// Next is the first deadline of an open transaction, in ns since 1970; math.MaxInt64 if there is none.
+func (t *Table) Next() int64 {
+	if len(t.open) == 0 {
+		return math.MaxInt64
+	}
+	return t.open[0].Deadline()
+}
+
+// Shift follows a step of the clock, so that transactions and idle IDs keep the time that they have left.
+func (t *Table) Shift(by int64) {
+	for _, h := range t.byID {
+		h.Changed += by
+		if h.Began != 0 {
+			h.Began += by
+		}
+	}
+}
+
+// Resume follows a replay. Times that a clock in the future has stored must not postpone timeouts or expiry.
+func (t *Table) Resume(now int64) {
+	for _, h := range t.byID {
+		h.Began = min(h.Began, now)
+		h.Changed = min(h.Changed, now)
+	}
+	heap.Init(&t.open)
+}
+
+// List returns the first txncall.MaxListed IDs that follow m.After, and whether there are more.
+func (t *Table) List(m *txncall.List) (page []txncall.Status, more bool) {
+	var first []*holder // sorted
+	for _, h := range t.byID {
+		if h.ID <= m.After || m.OpenOnly && h.State != txncall.Open {
+			continue
+		}
+		if len(first) == txncall.MaxListed {
+			more = true
+			if h.ID > first[len(first)-1].ID {
+				continue
+			}
+			first = first[:len(first)-1]
+		}
+		at, _ := slices.BinarySearchFunc(first, h.ID, func(other *holder, id string) int { return strings.Compare(other.ID, id) })
+		first = slices.Insert(first, at, h)
+	}
+	for _, h := range first {
+		page = append(page, h.Status)
+	}
+	return page, more
+}
+
+// Describe returns the status of an ID, and a page of its partitions.
+//
+// Errors: UnknownTransaction.
+func (t *Table) Describe(id string, m *txncall.Describe) (*txncall.Description, error) {
+	h := t.byID[id]
+	if h == nil {
+		return nil, Unknown(id)
+	}
+	d := &txncall.Description{Status: h.Status}
+	rest := h.targets[min(m.Skip, uint32(len(h.targets))):]
+	if len(rest) > txncall.MaxItems {
+		rest, d.Next = rest[:txncall.MaxItems], m.Skip+txncall.MaxItems
+	}
+	for _, to := range rest {
+		d.Partitions = append(d.Partitions, txncall.Partition{Topic: to.Topic, Number: to.Partition})
+	}
+	return d, nil
+}
+
+// deadlines is a heap of the open transactions.
+type deadlines []*holder
+
+func (d deadlines) Len() int           { return len(d) }
+func (d deadlines) Less(i, j int) bool { return d[i].Deadline() < d[j].Deadline() }
+
+func (d deadlines) Swap(i, j int) {
+	d[i], d[j] = d[j], d[i]
+	d[i].heapIndex, d[j].heapIndex = i, j
+}
+
+func (d *deadlines) Push(x any) {
+	h := x.(*holder)
+	h.heapIndex = len(*d)
+	*d = append(*d, h)
+}
+
+func (d *deadlines) Pop() any {
+	last := len(*d) - 1
+	h := (*d)[last]
+	(*d)[last] = nil
+	*d = (*d)[:last]
+	return h
+}

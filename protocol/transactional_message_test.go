@@ -1,0 +1,78 @@
+package protocol_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/txncoord"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	. "github.com/millrace-mq/millrace/protocol"
+)
+
+// transactionalSamples has a message of each kind, with every field set.
+func transactionalSamples() map[string]message {
+	producer := txncall.Producer{ID: 9, Epoch: 2}
+	audit := txncall.Partition{Topic: "audit", Number: 1}
+	status := txncall.Status{ID: "billing-1", User: "app", Producer: producer, State: txncall.Open, Serial: 3, Timeout: time.Minute, Began: at, Changed: at + 1}
+	return map[string]message{
+		"TxnInit":        &txncall.Init{Timeout: time.Minute, Instance: 77, Producer: producer},
+		"TxnProducer":    &producer,
+		"TxnAdd":         &txncall.Add{Producer: producer, Verify: true, Partitions: []txncall.Partition{audit}},
+		"TxnAdded":       &txncall.Added{Serial: 3},
+		"TxnOffsets":     &txncall.Offsets{Producer: producer, Group: "billing", Items: []txncall.Offset{{Partition: audit, Offset: 5000, OwnerEpoch: 7, Metadata: "hi"}}},
+		"TxnEnd":         &txncall.End{Producer: producer, Commit: true, RaiseEpoch: true, Serial: 3},
+		"TxnStatus":      &status,
+		"TxnList":        &txncall.List{Coordinator: 4, After: "a", OpenOnly: true},
+		"TxnListing":     &txncall.Listing{More: true, Coordinator: 4, After: "billing-1", Items: []txncall.Status{status}},
+		"TxnDescribe":    &txncall.Describe{Skip: 250},
+		"TxnDescription": &txncall.Description{Status: status, Next: 500, Partitions: []txncall.Partition{audit}},
+		"TxnForce":       &txncall.Force{Serial: 3, Partition: audit, Producer: producer, Commit: true},
+	}
+}
+
+func transactionalDecoders() map[string]message {
+	return map[string]message{
+		"TxnInit": new(txncall.Init), "TxnProducer": new(txncall.Producer), "TxnAdd": new(txncall.Add), "TxnAdded": new(txncall.Added),
+		"TxnOffsets": new(txncall.Offsets), "TxnEnd": new(txncall.End), "TxnStatus": new(txncall.Status),
+		"TxnList": new(txncall.List), "TxnListing": new(txncall.Listing),
+		"TxnDescribe": new(txncall.Describe), "TxnDescription": new(txncall.Description), "TxnForce": new(txncall.Force),
+	}
+}
+
+func transactionalVectors() (list []vector) {
+	samples := transactionalSamples()
+	for _, v := range []struct {
+		name, text  string
+		opcode      Opcode
+		key         string
+		args, reply string
+	}{
+		{"txn-init", "a producer asks for a new epoch", OpTxnInit, "billing-1", "TxnInit", "TxnProducer"},
+		{"txn-add", "makes sure that audit/1 accepts the transaction's runs", OpTxnAdd, "billing-1", "TxnAdd", "TxnAdded"},
+		{"txn-offsets", "the transaction has processed audit/1 up to 5,000", OpTxnOffsets, "billing-1", "TxnOffsets", ""},
+		{"txn-end", "commits the third transaction", OpTxnEnd, "billing-1", "TxnEnd", "TxnProducer"},
+		{"txn-list", "the open transactions of coordinator 4", OpTxnList, "", "TxnList", "TxnListing"},
+		{"txn-describe", "the second page of partitions", OpTxnDescribe, "billing-1", "TxnDescribe", "TxnDescription"},
+		{"txn-force", "commits what audit/1 still holds", OpTxnForce, "billing-1", "TxnForce", ""},
+	} {
+		list = append(list,
+			vector{v.name, v.text, request{Opcode: v.opcode, Correlation: 7, Key: v.key, Message: samples[v.args]}},
+			vector{v.name + "-reply", "success", response{Opcode: v.opcode, Correlation: 7, Message: samples[v.reply]}})
+	}
+	state := txncoord.Entry{Status: *samples["TxnStatus"].(*txncall.Status), Instance: 77, Previous: txncall.Producer{ID: 9, Epoch: 1}, Cause: txncoord.Committed}
+	return append(list, vector{"control-txn-id", "the input of a coordinator's TXN record: the third transaction of billing-1 is open",
+		data{Timestamp: at, Prelude: Prelude{Opcode: ControlTxnID}, Body: state.AppendTo(nil), Index: 909, Term: 2}})
+}
+
+func FuzzTxnInit(f *testing.F)        { fuzzMessage(f, "TxnInit") }
+func FuzzTxnProducer(f *testing.F)    { fuzzMessage(f, "TxnProducer") }
+func FuzzTxnAdd(f *testing.F)         { fuzzMessage(f, "TxnAdd") }
+func FuzzTxnAdded(f *testing.F)       { fuzzMessage(f, "TxnAdded") }
+func FuzzTxnOffsets(f *testing.F)     { fuzzMessage(f, "TxnOffsets") }
+func FuzzTxnEnd(f *testing.F)         { fuzzMessage(f, "TxnEnd") }
+func FuzzTxnStatus(f *testing.F)      { fuzzMessage(f, "TxnStatus") }
+func FuzzTxnList(f *testing.F)        { fuzzMessage(f, "TxnList") }
+func FuzzTxnListing(f *testing.F)     { fuzzMessage(f, "TxnListing") }
+func FuzzTxnDescribe(f *testing.F)    { fuzzMessage(f, "TxnDescribe") }
+func FuzzTxnDescription(f *testing.F) { fuzzMessage(f, "TxnDescription") }
+func FuzzTxnForce(f *testing.F)       { fuzzMessage(f, "TxnForce") }
