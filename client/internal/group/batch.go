@@ -39,8 +39,12 @@ type Batch struct {
 
 	explicitOnly bool // owned by the loop: a transaction was attempted, so only explicit commits count
 
-	plain protocol.Frame // the last frame that was decompressed; a remainder begins with it
+	plain  protocol.Frame // the last frame that was decompressed; a remainder begins with it
+	buffer []byte         // holds the decompressed frames, of which plain is the last
 }
+
+// maxKeptBuffer limits the buffer for decompressed frames that a member keeps between batches, in bytes.
+const maxKeptBuffer = 8 << 20
 
 // Topic is the batch's topic.
 func (b *Batch) Topic() string { return b.claim.topic }
@@ -113,24 +117,28 @@ func (b *Batch) Records() iter.Seq[*wire.Record] {
 	}
 }
 
-// decompressed returns f, decompressed if necessary. Each frame gets its own buffer, because the loop may keep the
-// bytes of records until the batch ends.
+// decompressed returns f, decompressed if necessary. Frames lie behind each other in the buffer, because the loop may
+// keep the bytes of records until the batch ends.
 func (b *Batch) decompressed(f protocol.Frame) protocol.Frame {
 	if !f.Compressed() {
 		return f
 	}
 	if b.plain == nil || b.plain.Header().Offset() != f.Header().Offset() {
-		var err error
-		if b.plain, err = protocol.AppendDecompressed(nil, f); err != nil {
+		if len(b.buffer) > maxKeptBuffer { // the loop iterates over the batch again and again
+			b.buffer = nil
+		}
+		longer, err := protocol.AppendDecompressed(b.buffer, f)
+		if err != nil {
 			return f // the iterator reports the error
 		}
+		b.buffer, b.plain = longer, longer[len(b.buffer):]
 	}
 	return b.plain
 }
 
 // remainder returns a batch of the records from offset on. It takes over the bytes of b.
 func (b *Batch) remainder(offset uint64) *Batch {
-	r := &Batch{claim: b.claim, piece: b.piece, size: b.size, data: b.data, first: offset, plain: b.plain, limit: b.limit}
+	r := &Batch{claim: b.claim, piece: b.piece, size: b.size, data: b.data, first: offset, limit: b.limit}
 	r.end.Store(b.end.Load() + b.spare)
 	r.rec.Topic, r.rec.Partition = b.rec.Topic, b.rec.Partition
 	for len(r.data) > 0 {
@@ -140,8 +148,17 @@ func (b *Batch) remainder(offset uint64) *Batch {
 		}
 		r.data = r.data[len(f):]
 	}
+	if r.beginsWith(b.plain) { // it keeps only that frame, so that the buffer does not grow with each remainder
+		r.buffer = append(b.buffer[:0], b.plain...)
+		r.plain, b.buffer = r.buffer, nil
+	}
 	b.piece, b.size = wire.Piece{}, 0
 	return r
+}
+
+// beginsWith reports whether plain, which may be nil, is the decompressed form of the batch's first frame.
+func (b *Batch) beginsWith(plain protocol.Frame) bool {
+	return plain != nil && len(b.data) > 0 && protocol.HeaderOf(b.data).Offset() == plain.Header().Offset()
 }
 
 // untouchedPause delays the return of a batch from which the loop took nothing, so that such a loop does not spin.
@@ -176,6 +193,9 @@ func (m *Member) take(ctx context.Context) (*Batch, error) {
 			continue
 		}
 		m.batch = b
+		if b.buffer == nil {
+			b.buffer, m.buffer = m.buffer, nil
+		}
 		some := b.data != nil // a remainder is verified already
 		if !some {
 			some, err = m.prepare(b)
@@ -246,7 +266,7 @@ func (m *Member) prepare(b *Batch) (some bool, err error) {
 	upTo := b.first
 	defer func() { b.end.Store(upTo) }()
 	for rest := b.piece.Data; len(rest) > 0; rest = b.piece.Data[at:] {
-		n, bad := protocol.CheckStored(rest, protocol.MaxDataFrame)
+		n, bad := b.piece.Check(at)
 		if bad != nil {
 			if some { // the bad frame comes first in the new subscription
 				c.damage.Doubt(upTo)
@@ -435,7 +455,11 @@ func (m *Member) drop() {
 	conn, ending := m.sendConn, c.phase == revoking || m.goAway
 	m.mu.Unlock()
 	b.piece.Drop()
-	b.data, b.plain = nil, nil
+	m.peer.Poison.Release(b.buffer)
+	if b.buffer != nil && cap(b.buffer) <= maxKeptBuffer {
+		m.buffer = b.buffer[:0]
+	}
+	b.data, b.plain, b.buffer = nil, nil, nil
 	if due > 0 && conn != nil {
 		var h protocol.Header
 		h.PutCredit(sub, uint32(min(due, 1<<31)))

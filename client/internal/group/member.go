@@ -70,6 +70,7 @@ type Member struct {
 
 	// owned by the loop
 	batch     *Batch // the current batch; nil = none
+	buffer    []byte // for the decompressed frames of the next batch
 	skipped   *claim // claim whose damage was just reported to the loop; nil = none
 	skippedTo uint64 // end of that damage
 	warned    bool   // the warning about an untouched batch was logged

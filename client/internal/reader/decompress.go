@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/poison"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -15,6 +16,7 @@ type decompressor struct {
 	frames []decompressed
 	taken  int
 	buffer []byte
+	poison poison.Mode
 }
 
 // decompressed is one frame of a decompressor.
@@ -28,6 +30,9 @@ type decompressed struct {
 // take returns the decompressed form of the verified frame f, which following succeeds. The result is valid until the
 // next call.
 func (d *decompressor) take(f protocol.Frame, following []byte) (protocol.Frame, error) {
+	if d.taken > 0 {
+		d.poison.Release(d.frames[d.taken-1].plain)
+	}
 	if d.taken == len(d.frames) || d.frames[d.taken].check != f.Check() { // the reader may have skipped or reconnected
 		d.fill(f, following)
 	}

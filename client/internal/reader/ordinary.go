@@ -23,8 +23,8 @@ const (
 //
 // Errors: io.EOF if the application left the loop or MaxRecords is reached.
 func yieldOrdinary[R any](r *reader, p *part, rec *wire.Record, out *R, yield func(*R, error) bool) error {
-	for data := r.pieces[r.at].Data; ; {
-		f := p.ordinaryFrame(data[r.pos:])
+	for pc := &r.pieces[r.at]; ; {
+		f := p.ordinaryFrame(pc.Data[r.pos:], pc.Verified(r.pos))
 		if f == nil {
 			return nil
 		}
@@ -54,8 +54,8 @@ func yieldOrdinary[R any](r *reader, p *part, rec *wire.Record, out *R, yield fu
 }
 
 // ordinaryFrame verifies and returns the frame at the start of b if it is ordinary and has exactly the next records to
-// read. Otherwise it returns nil.
-func (p *part) ordinaryFrame(b []byte) protocol.Frame {
+// read. Otherwise it returns nil. verified means that its checksum is known to be right.
+func (p *part) ordinaryFrame(b []byte, verified bool) protocol.Frame {
 	const least = ordinaryStart + protocol.TailSize
 	if len(b) < least {
 		return nil
@@ -73,7 +73,7 @@ func (p *part) ordinaryFrame(b []byte) protocol.Frame {
 		_, _, n := fieldEnds(b[at:])
 		at += n
 	}
-	if f := protocol.Frame(b[:size]); count == 0 && at == end && f.Sum() == f.Check() {
+	if f := protocol.Frame(b[:size]); count == 0 && at == end && (verified || f.Sum() == f.Check()) {
 		return f
 	}
 	return nil

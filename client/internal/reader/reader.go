@@ -38,7 +38,7 @@ type Config struct {
 // wire.Record that view returns for it, so that the application's type costs nothing per record.
 func Records[R any](ctx context.Context, peer *wire.Peer, cfg *Config, view func(*R) *wire.Record) iter.Seq2[*R, error] {
 	return func(yield func(*R, error) bool) {
-		r := &reader{peer: peer, ctx: ctx, cfg: cfg, backoff: peer.NewBackoff()}
+		r := newReader(ctx, peer, cfg)
 		defer r.disconnect()
 		out := new(R)
 		rec := view(out)
@@ -94,7 +94,8 @@ func yieldRecords[R any](r *reader, p *part, f protocol.Frame, rec *wire.Record,
 // Frames iterates over the frames of one partition; see client.Client.Frames.
 func Frames(ctx context.Context, peer *wire.Peer, cfg *Config) iter.Seq2[protocol.Frame, error] {
 	return func(yield func(protocol.Frame, error) bool) {
-		r := &reader{peer: peer, ctx: ctx, cfg: cfg, raw: true, backoff: peer.NewBackoff()}
+		r := newReader(ctx, peer, cfg)
+		r.raw = true
 		defer r.disconnect()
 		for {
 			p, f, err := r.next()
@@ -165,6 +166,10 @@ type reader struct {
 	decompressor decompressor
 }
 
+func newReader(ctx context.Context, peer *wire.Peer, cfg *Config) *reader {
+	return &reader{peer: peer, ctx: ctx, cfg: cfg, backoff: peer.NewBackoff(), decompressor: decompressor{poison: peer.Poison}}
+}
+
 // canContinue reports whether the reader continues after it has yielded err.
 func (r *reader) canContinue(err error) bool {
 	var damage *wire.CorruptError
@@ -216,7 +221,7 @@ func (r *reader) next() (*part, protocol.Frame, error) {
 // frame verifies and returns the next frame of a piece, or nil if that frame has no records to read.
 func (r *reader) frame(p *part, pc *wire.Piece) (protocol.Frame, error) {
 	b := pc.Data[r.pos:]
-	n, err := protocol.CheckStored(b, protocol.MaxDataFrame)
+	n, err := pc.Check(r.pos)
 	if err != nil {
 		n, to := p.damage.Met(err, b, pc.Last, p.next, pc.End)
 		if n > 0 {

@@ -6,14 +6,27 @@ import (
 	"io"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/base/poison"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// Sizes in bytes.
 const (
-	chunkMin = 8 << 10   // bytes; the initial read buffer of a connection
-	chunkMax = 512 << 10 // bytes; the size that a steady stream grows it to; a single frame may need more
-	chunkLow = 4 << 10   // bytes; the least free space that is worth a read system call
-	maxSpare = 24        // chunks kept for reuse; more than the default credit fills, so a fast reader allocates none
+	chunkMin = 8 << 10   // the initial read buffer of a connection
+	chunkMax = 512 << 10 // the size that a steady stream grows it to; a single frame may need more
+	chunkLow = 4 << 10   // the least free space that is worth a read system call
+
+	// A delivered frame of this size or more is read on its own, into space that holds all of it. Reading ahead would
+	// save less than it costs to move the start of the next frame to another chunk.
+	largeFrame = 64 << 10
+
+	// A chunk for a frame above chunkMax is a multiple of chunkMax. Up to largeChunkMax, it is allocated when the
+	// frame's header arrives, and is reused.
+	largeChunkMax = 2<<20 + chunkMax
+
+	// spareBytes limits each kind of chunk that is kept for reuse. A fast reader allocates none, even if its default
+	// credit is spread over chunks that are half empty.
+	spareBytes = 20 << 20
 )
 
 // chunk is a reference-counted read buffer. Frames stay where they were read, so they reach another goroutine without
@@ -31,27 +44,49 @@ func (k *chunk) release() {
 	}
 }
 
-// chunkPool keeps up to maxSpare chunks of one connection for reuse. The consumers' credit bounds the chunks in use.
-type chunkPool struct{ spare Spares[*chunk] }
+// chunkPool keeps the chunks of one connection for reuse. The consumers' credit bounds the chunks in use.
+type chunkPool struct {
+	// immutable
+	largest int // bytes of the largest chunk that is kept
+	poison  poison.Mode
+
+	normal Spares[*chunk] // up to chunkMax
+	large  Spares[*chunk]
+	inUse  atomic.Int32
+}
+
+// spares returns the chunks that are kept for a size.
+func (s *chunkPool) spares(size int) *Spares[*chunk] {
+	if size > chunkMax {
+		return &s.large
+	}
+	return &s.normal
+}
 
 // get returns a chunk of at least size bytes, with one reference.
 func (s *chunkPool) get(size int) *chunk {
-	k := s.spare.Take()
+	spares := s.spares(size)
+	k := spares.Take()
 	for k != nil && len(k.buf) < size { // discard chunks from before the buffer size grew
-		k = s.spare.Take()
+		k = spares.Take()
 	}
 	if k == nil {
 		k = &chunk{buf: make([]byte, size), pool: s}
 	}
 	k.refs.Store(1)
+	s.inUse.Add(1)
 	return k
 }
 
 func (s *chunkPool) put(k *chunk) {
-	if len(k.buf) <= chunkMax {
-		s.spare.Keep(k, maxSpare)
+	s.inUse.Add(-1)
+	if size := len(k.buf); size <= s.largest {
+		s.spares(size).Keep(k, spareBytes/max(size, chunkMax))
 	}
 }
+
+// backedUp reports whether the consumer still holds more than one chunk before the current one.
+func (s *chunkPool) backedUp() bool { return s.inUse.Load() > 2 }
 
 // frameReader splits the byte stream of a connection into frames.
 //
@@ -59,8 +94,8 @@ func (s *chunkPool) put(k *chunk) {
 //
 // Ownership: one goroutine. A frame is valid until the next fill, or while a reference to its chunk is held.
 //
-// Bounds: a buffer grows beyond chunkMax only when one frame has filled it, never because a header announces a large
-// size.
+// Bounds: a buffer grows beyond largeChunkMax only when one frame has filled it, never because a header announces a
+// large size.
 type frameReader struct {
 	bounds protocol.Bounds
 
@@ -71,6 +106,17 @@ type frameReader struct {
 	end  int
 	size int  // the size of the next chunk
 	full bool // the last read filled the buffer
+
+	afterLarge bool // the last read was for a large frame
+}
+
+// init prepares k to read from r. Only a connection with deliveries gets large frames often enough to keep their chunks.
+func (k *frameReader) init(r io.Reader, delivers bool, mode poison.Mode) {
+	k.r, k.size = r, chunkMin
+	k.pool.largest, k.pool.poison = chunkMax, mode
+	if delivers {
+		k.pool.largest = largeChunkMax
+	}
 }
 
 // next returns the next complete frame, or nil if fill must be called first. run is the remaining bytes of the current
@@ -131,8 +177,7 @@ func (k *frameReader) skip(n int) error {
 //
 // Errors: io.EOF between frames, io.ErrUnexpectedEOF inside one, those of the stream.
 func (k *frameReader) fill() error {
-	k.makeRoom()
-	room := k.cur.buf[k.end:]
+	room := k.nextRoom()
 	n, err := k.r.Read(room)
 	k.full = n == len(room)
 	k.end += n
@@ -146,6 +191,21 @@ func (k *frameReader) fill() error {
 		return io.ErrUnexpectedEOF
 	}
 	return err
+}
+
+// nextRoom returns the space for the next read.
+func (k *frameReader) nextRoom() []byte {
+	if size := k.awaitedLargeFrame(); size > 0 {
+		k.afterLarge = true
+		return k.roomForFrame(size)
+	}
+	k.makeRoom()
+	room := k.cur.buf[k.end:]
+	if k.afterLarge { // the next frame is probably large too, so its header should come first
+		k.afterLarge = false
+		return room[:min(len(room), chunkLow)]
+	}
+	return room
 }
 
 // makeRoom ensures at least chunkLow free bytes after end. It moves an incomplete frame if necessary.
@@ -169,8 +229,36 @@ func (k *frameReader) makeRoom() {
 		k.pos, k.end = 0, copy(k.cur.buf, rest)
 		return
 	}
+	k.moveTo(k.pool.get(max(k.size, 2*len(rest)))) // larger than size only if one frame has filled the buffer
+}
+
+// moveTo continues in another chunk.
+func (k *frameReader) moveTo(next *chunk) {
 	old := k.cur
-	k.cur = k.pool.get(max(k.size, 2*len(rest))) // larger than size only if one frame has filled the buffer
-	k.pos, k.end = 0, copy(k.cur.buf, rest)
+	k.cur, k.pos, k.end = next, 0, copy(next.buf, old.buf[k.pos:k.end])
 	old.release()
+}
+
+// awaitedLargeFrame returns the size of the incomplete DATA frame at pos, if it is large and fits a chunk that is kept.
+// Otherwise it returns 0.
+func (k *frameReader) awaitedLargeFrame() int {
+	if k.cur == nil {
+		return 0
+	}
+	rest := k.cur.buf[k.pos:k.end]
+	size, err := protocol.SizeStored(rest, protocol.MaxDataFrame)
+	if err != nil || size < largeFrame || size <= len(rest) || size+chunkLow > k.pool.largest {
+		return 0
+	}
+	return size
+}
+
+// roomForFrame returns the space for the rest of the frame at pos, which has size bytes, and for the headers after it.
+func (k *frameReader) roomForFrame(size int) []byte {
+	need := size + chunkLow
+	if k.pos+need > len(k.cur.buf) {
+		k.size = chunkMax
+		k.moveTo(k.pool.get((need + chunkMax - 1) / chunkMax * chunkMax))
+	}
+	return k.cur.buf[k.end : k.pos+need]
 }

@@ -112,9 +112,9 @@ func (p *Peer) handshake(ctx context.Context, addr string, in *Inbox, advertised
 	c := &Conn{
 		nc: nc, addr: addr, peer: p, inbox: in, advertised: advertised,
 		wake: make(chan struct{}, 1), closed: make(chan struct{}), drain: make(chan time.Duration, 1),
-		frames: frameReader{r: nc, size: chunkMin},
-		calls:  make(map[uint64]*Call),
+		calls: make(map[uint64]*Call),
 	}
+	c.frames.init(nc, in != nil, p.Poison)
 	stop := context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })
 	what := "HELLO"
 	if err = c.greet(); err == nil {

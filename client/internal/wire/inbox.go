@@ -12,7 +12,7 @@ import (
 // Ownership: its bytes are valid until Inbox.Done or, after Inbox.Hand, until Drop.
 type Piece struct {
 	chunk *chunk                // the buffer that holds Data; nil = no data
-	Data  []byte                // whole frames, not yet verified
+	Data  []byte                // whole frames, which the consumer must Check
 	Table []byte                // the lease table, in the first piece of a queue's run; with DeliverStatus, the status
 	Sub   uint32                // the subscription's number on the connection
 	Via   int                   // position of the connection in its Fan; runs of different connections interleave
@@ -23,6 +23,30 @@ type Piece struct {
 	Join  uint32                // number of the GROUP_JOIN that this responds to; 0 = the piece belongs to a subscription
 	Push  []byte                // payload of that response
 	Err   error                 // the broker ended the subscription or the membership
+
+	verified int // bytes at the start of Data whose frames passed protocol.CheckStored
+}
+
+// verify checks the frames of Data up to the first bad one, so that the consumer need not.
+func (p *Piece) verify() {
+	for p.verified < len(p.Data) {
+		n, err := protocol.CheckStored(p.Data[p.verified:], protocol.MaxDataFrame)
+		if err != nil { // the consumer gets the same error from Check
+			return
+		}
+		p.verified += n
+	}
+}
+
+// Verified reports whether the frame at pos in Data is known to pass Check.
+func (p *Piece) Verified(pos int) bool { return pos < p.verified }
+
+// Check is protocol.CheckStored for the frame at pos in Data.
+func (p *Piece) Check(pos int) (size int, err error) {
+	if p.Verified(pos) {
+		return int(protocol.HeaderOf(p.Data[pos:]).FrameSize()), nil
+	}
+	return protocol.CheckStored(p.Data[pos:], protocol.MaxDataFrame)
 }
 
 // pieceCost is the overhead that each piece counts toward the limit, so that empty pieces are bounded too.
@@ -134,6 +158,7 @@ func (b *Inbox) Take(dst []Piece) (pieces []Piece, err error) {
 // Drop releases a piece's buffer without updating the inbox. Use it after Hand, or when the inbox is no longer used.
 func (p *Piece) Drop() {
 	if p.chunk != nil {
+		p.chunk.pool.poison.Release(p.Data)
 		p.chunk.release()
 	}
 	*p = Piece{}

@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/poison"
 	"github.com/millrace-mq/millrace/internal/protocol/authn"
 )
 
@@ -45,10 +46,11 @@ type Config struct {
 type Peer struct {
 	// immutable
 	Config
-	Addr  string          // one address, or a comma-separated list
-	Life  context.Context // cancelled by Close
-	end   context.CancelFunc
-	start time.Time
+	Addr   string          // one address, or a comma-separated list
+	Life   context.Context // cancelled by Close
+	Poison poison.Mode
+	end    context.CancelFunc
+	start  time.Time
 
 	connecting chan struct{} // has an element for each stream that is connecting
 
@@ -69,6 +71,7 @@ type Peer struct {
 // but ignores its cancellation.
 func NewPeer(ctx context.Context, cfg Config, addrs ...string) *Peer {
 	p := &Peer{Config: cfg, Addr: strings.Join(addrs, ","), nodes: nodes{given: addrs}, start: time.Now(), streams: make(map[*Conn]struct{})}
+	p.Poison = poison.From(ctx)
 	p.connecting = make(chan struct{}, maxConnecting)
 	p.Life, p.end = context.WithCancel(context.WithoutCancel(ctx))
 	return p

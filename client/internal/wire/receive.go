@@ -205,6 +205,11 @@ func (c *Conn) emitPiece(last bool) {
 	}
 	p.Table, c.table = c.table, nil
 	p.Sub, p.Flags, p.End, p.Last = c.run.Subscription(), c.run.DeliverFlags(), c.run.Offset(), last
+	// Checksums are computed on whichever core has time: here if the consumer lags, and otherwise by the consumer. A
+	// queue's runs are small, and its consumer checks them itself.
+	if p.Flags&protocol.DeliverLeases == 0 && c.frames.pool.backedUp() {
+		p.verify()
+	}
 	c.put(*p)
 	*p = Piece{}
 }

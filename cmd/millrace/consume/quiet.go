@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -36,76 +37,81 @@ func disconnected(ctx context.Context, cl *client.Client, link *verb.Link) bool 
 	return brokerAbsent(err)
 }
 
-// quiet is an idle timer that cancels a context with a cause.
+// quiet is an idle timer that cancels a context with a cause. stop and reset run for every message, so they only note
+// the time. The timer looks at it when it fires, and sets itself again.
 //
 // Ownership: safe for concurrent use.
 type quiet struct {
 	// immutable
 	timeout time.Duration
 	reason  error
+	ctx     context.Context
 	cancel  context.CancelCauseFunc
-	timer   *time.Timer
+	start   time.Time
+
+	since atomic.Int64 // ns from start to the beginning of the wait, or notWaiting
 
 	// guarded by mu
-	mu      sync.Mutex
-	stopped bool  // a message is being handled
-	fault   error // ends the context after readOnlyQuiet at the latest; nil = none
+	mu    sync.Mutex
+	timer *time.Timer
+	fault error // ends the context after readOnlyQuiet at the latest; nil = none
 }
+
+// notWaiting is quiet.since while a message is being handled.
+const notWaiting = -1
 
 // listen returns a context that ends when no messages arrive: after --idle, after --timeout if it applies, or soon
 // after the monitor finds a read-only partition.
 func (o *consumeOptions) listen(parent context.Context, c *cli.Call, m *monitor) (context.Context, *quiet, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
-	q := &quiet{timeout: c.Patience(), reason: errSilence, cancel: cancel}
+	q := &quiet{timeout: c.Patience(), reason: errSilence, ctx: ctx, cancel: cancel, start: time.Now()}
 	if o.unhurried {
 		q.timeout = cli.Forever
 	}
 	if o.idle > 0 && o.idle <= q.timeout {
 		q.timeout, q.reason = o.idle, errIdle
 	}
-	q.timer = time.AfterFunc(q.timeout, q.expire)
+	q.mu.Lock()
+	q.timer = time.AfterFunc(q.timeout, q.check)
+	q.mu.Unlock()
 	m.watch(ctx, q)
-	return ctx, q, func() { cancel(nil); m.stop(); q.stop() }
+	return ctx, q, func() { cancel(nil); m.stop(); q.check() }
 }
 
-func (q *quiet) expire() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.fault != nil {
-		q.cancel(q.fault)
-	}
-	q.cancel(q.reason)
-}
+// stop suspends the wait.
+func (q *quiet) stop() { q.since.Store(notWaiting) }
 
-func (q *quiet) stop() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.stopped = true
-	q.timer.Stop()
-}
-
-func (q *quiet) reset() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.stopped = false
-	q.arm()
-}
+// reset starts the wait again.
+func (q *quiet) reset() { q.since.Store(int64(time.Since(q.start))) }
 
 // hurry shortens the wait and makes fault the reason; nil undoes that.
 func (q *quiet) hurry(fault error) {
 	q.mu.Lock()
-	defer q.mu.Unlock()
 	q.fault = fault
-	if !q.stopped {
-		q.arm()
+	if since := q.since.Load(); since != notWaiting {
+		q.since.CompareAndSwap(since, int64(time.Since(q.start)))
 	}
+	q.mu.Unlock()
+	q.check()
 }
 
-// arm starts the wait; mu is held.
-func (q *quiet) arm() {
-	d := q.timeout
+// check cancels the context if the wait is over, and otherwise sets the timer to the earliest time at which it can be.
+func (q *quiet) check() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	left, reason := q.timeout, q.reason
 	if q.fault != nil {
-		d = min(d, readOnlyQuiet)
+		left, reason = min(left, readOnlyQuiet), q.fault
 	}
-	q.timer.Reset(d)
+	if since := q.since.Load(); since != notWaiting {
+		left -= time.Since(q.start) - time.Duration(since)
+	}
+	if left <= 0 {
+		q.cancel(reason)
+	}
+	if q.ctx.Err() != nil {
+		q.timer.Stop()
+		return
+	}
+	q.timer.Reset(left)
 }

@@ -336,6 +336,7 @@ type Intake struct {
 func (x *Share) NewIntake() *Intake {
 	in := &Intake{Inbox: native.NewInbox(), x: x}
 	in.Admit, x.holding.active = in.admit, true
+	in.Reuses = true
 	return in
 }
 
@@ -363,13 +364,14 @@ func (in *Intake) admit(d *native.Delivery) {
 	}
 }
 
-// Release returns the memory of a delivery that has been taken.
+// Release returns the memory of a delivery that has been taken. Its frames and their records are invalid afterwards.
 func (in *Intake) Release(d *native.Delivery) {
 	cost := deliveryCost(d)
+	d.Free()
 	in.x.outgoing.mu.Lock()
 	defer in.x.outgoing.mu.Unlock()
 	in.x.adjust(-cost)
-	in.held, d.Frames = in.held-cost, nil
+	in.held -= cost
 	in.x.grant()
 }
 

@@ -40,7 +40,8 @@ type Delivery struct {
 	Size      int                 // bytes that it took from the credit
 	Err       error
 
-	free func()
+	free   func()
+	pooled *[]byte // the memory of Frames, with Inbox.Reuses
 }
 
 // MaxInbox is how many bytes of leased messages an inbox without Allocate takes before it drops further frames.
@@ -55,6 +56,10 @@ type Inbox struct {
 	// drop them. Delivery.Free calls free. Neither may block. Deliveries that arrive after UnsubscribeAll are freed.
 	// With Allocate, a delivery may lack the control records behind its last message.
 	Allocate func(size int) (frames []byte, free func())
+
+	// Reuses, if it is set before the first subscription, takes the memory of large deliveries from a pool. Their
+	// frames are invalid after Delivery.Free.
+	Reuses bool
 
 	ready chan struct{} // capacity 1
 
@@ -141,6 +146,9 @@ func (l *sharedLink) readDelivery(h *protocol.Header, payload []byte, in *bufio.
 	case d.Sub == nil:
 	case d.Sub.Inbox.Allocate != nil:
 		d.Frames, d.free = d.Sub.Inbox.Allocate(size)
+	case d.Sub.Inbox.Reuses && poolsSize(size):
+		d.pooled = takePooled(size)
+		d.Frames = (*d.pooled)[:size]
 	default:
 		d.Frames = make([]byte, size)
 	}
@@ -189,12 +197,15 @@ func (d *Delivery) trim() {
 	d.Frames, d.free = frames, free
 }
 
-// Free returns the frames to Inbox.Allocate.
+// Free returns the frames to Inbox.Allocate, or to the pool of Inbox.Reuses.
 func (d *Delivery) Free() {
+	if d.pooled != nil {
+		givePooled(d.pooled)
+	}
 	if d.free != nil {
 		d.free()
 	}
-	d.Frames, d.free = nil, nil
+	d.Frames, d.free, d.pooled = nil, nil, nil
 }
 
 // EachFrame verifies the frames of a delivery and calls take for each until it returns false.

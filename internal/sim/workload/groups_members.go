@@ -203,8 +203,17 @@ func (m *member) process(batch *client.GroupBatch) *model.Batch {
 		w.history.Batches = append(w.history.Batches, b)
 	})
 	w.Note(m.Name, "gets %d@%d to %d in epoch %d", b.Partition, b.First, batch.End(), b.Epoch)
+	var kept []client.Record // their bytes must stay as they are until the batch ends
+	defer func() {
+		for i := range kept {
+			w.Require(w.entryOf(&kept[i]).Intact, "group/record-bytes", "%s: %d@%d changed during its batch", m.Name, b.Partition, kept[i].Offset)
+		}
+	}()
 	for r := range batch.Records() {
 		e := w.entryOf(r)
+		if e.Intact {
+			kept = append(kept, *r)
+		}
 		w.locked(func() { b.Entries = append(b.Entries, e) })
 		if w.style.stalls && w.Loaded() && m.rng.IntN(50) == 0 {
 			w.Disturb()

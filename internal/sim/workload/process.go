@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/base/poison"
 )
 
 // Process is a client program, which can lose its connections or be killed.
@@ -46,6 +47,9 @@ func (e *Env) connect(ctx context.Context, name string, nodes []string, options 
 	addrs := strings.Join(slices.Concat(nodes[first:], nodes[:first]), ",")
 	routing := e.On("routing", 70) && rng.IntN(4) > 0
 	options = slices.Concat([]client.Option{client.Name(name), client.Dialer(p.dial), client.Routing(routing)}, e.Options, options)
+	if e.On("poisoned_buffers", 50) { // a record that is used too late is then no longer intact
+		ctx = poison.With(ctx)
+	}
 	err := Eventually(ctx, func() (err error) {
 		p.Client, err = client.Open(ctx, addrs, options...)
 		return err

@@ -1,0 +1,117 @@
+package client_test
+
+import (
+	"bytes"
+	"fmt"
+	"iter"
+	"runtime"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/base/poison"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// recordReaders are the two ways to read topic t from its start, with a credit of 1 MiB.
+var recordReaders = map[string]func(*testing.T, *client.Client) iter.Seq[*client.Record]{
+	"read": func(t *testing.T, c *client.Client) iter.Seq[*client.Record] {
+		return func(yield func(*client.Record) bool) {
+			for r, err := range c.Read(within(t), "t", client.CreditBytes(1<<20)) {
+				if err != nil {
+					t.Fatal(err)
+				}
+				if !yield(r) {
+					return
+				}
+			}
+		}
+	},
+	"group": func(t *testing.T, c *client.Client) iter.Seq[*client.Record] {
+		return func(yield func(*client.Record) bool) {
+			for b, err := range joinGroup(t, c, client.GroupCredit(1<<20)).Batches(within(t)) {
+				require.NoError(t, err)
+				for r := range b.Records() {
+					if !yield(r) {
+						return
+					}
+				}
+			}
+		}
+	},
+}
+
+// forEachReader runs a test for each of recordReaders, on a plain and on a compressed topic.
+func forEachReader(t *testing.T, test func(t *testing.T, name string, topic []client.TopicOption)) {
+	topics := map[string][]client.TopicOption{"plain": nil, "lz4": {client.TopicCompression(protocol.CompressionLZ4)}}
+	for name := range recordReaders {
+		for kind, topic := range topics {
+			t.Run(fmt.Sprint(name, "-", kind), func(t *testing.T) { test(t, name, topic) })
+		}
+	}
+}
+
+var kilobyteValue = bytes.Repeat([]byte("0123456789"), 100)
+
+// publishFrames creates topic t, and publishes frames whose records have kilobyteValue.
+func publishFrames(t *testing.T, c *client.Client, topic []client.TopicOption, frames, records int) {
+	_, err := c.EnsureTopic(within(t), "t", topic...)
+	require.NoError(t, err)
+	p := producer(t, c)
+	var b client.Batch
+	for range frames {
+		for range records {
+			require.NoError(t, b.Add(nil, kilobyteValue))
+		}
+		require.NoError(t, p.AsyncBatch("t", 0, &b, nil))
+	}
+	require.NoError(t, p.Close(within(t)))
+}
+
+func TestReadingLargeFramesReusesMemory(t *testing.T) {
+	forEachReader(t, func(t *testing.T, name string, topic []client.TopicOption) {
+		system.Isolated(t, func(t *testing.T) {
+			const frames, records = 48, 48_000
+			_, c := openTCP(t)
+			publishFrames(t, c, topic, frames, records/frames)
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			seen := 0
+			for range recordReaders[name](t, c) {
+				if seen++; seen == records {
+					break
+				}
+			}
+			runtime.ReadMemStats(&after)
+			require.Less(t, after.Mallocs-before.Mallocs, uint64(records/5), "some for each frame, and the broker's")
+			require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(frames/3<<20), "the buffers for the credit, but none for each frame")
+		})
+	})
+}
+
+func TestPoisonShowsARecordThatIsKeptTooLong(t *testing.T) {
+	forEachReader(t, func(t *testing.T, name string, topic []client.TopicOption) {
+		testenv.Run(t, func(t *testing.T) {
+			b := testenv.Start(t)
+			c, err := client.Open(poison.With(within(t)), b.Addr(), onMemnet)
+			require.NoError(t, err)
+			defer c.Close()
+			publishFrames(t, c, topic, 1, 1000)
+			var kept []byte
+			for r := range recordReaders[name](t, c) {
+				require.True(t, bytes.Equal(kilobyteValue, r.Value))
+				if r.Offset == 999 {
+					kept = r.Value
+					publishFrames(t, c, topic, 1, 10) // too short to overwrite that value
+				}
+				if r.Offset == 1000 {
+					break
+				}
+			}
+			require.Equal(t, bytes.Repeat([]byte{poison.Byte}, len(kilobyteValue)), kept)
+		})
+	})
+}
