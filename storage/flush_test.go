@@ -75,6 +75,27 @@ func (f *stuckFile) Sync() error {
 	return f.File.Sync()
 }
 
+func TestAppendsContinueWhileACheckpointFlushesTheLog(t *testing.T) {
+	disk := &stuckDisk{Mem: vfs.NewMem(), begun: make(chan struct{}), free: make(chan struct{})}
+	s, err := tryStore(t, disk, StoreOptions{Now: func() int64 { return 1 }, WriteBehindInterval: time.Hour})
+	require.NoError(t, err)
+	l, _, err := s.OpenLog(testDir, LogOptions{})
+	require.NoError(t, err)
+	first, err := l.Append([]Entry{{Run: runOf(t, 1, 1, 100, 1)}}, false)
+	require.NoError(t, err)
+	done := make(chan error, 1)
+	disk.armed.Store(true)
+	go func() { done <- l.SaveCheckpoint(first.Index, []byte("state")) }()
+	<-disk.begun
+	_, err = l.Append([]Entry{{Run: runOf(t, 1, 1, 100, 2)}}, false)
+	require.NoError(t, err)
+	close(disk.free)
+	require.NoError(t, <-done)
+	require.Equal(t, first, l.Durable(), "the flush began before the second append")
+	require.NoError(t, l.Close())
+	require.NoError(t, s.Close())
+}
+
 func TestFlushThatHangsShowsInStats(t *testing.T) {
 	disk := &stuckDisk{Mem: vfs.NewMem(), begun: make(chan struct{}), free: make(chan struct{})}
 	var now atomic.Int64

@@ -355,23 +355,35 @@ func (l *Log) reportDurable() {
 	}
 }
 
-// Sync returns nil when everything appended before the call is durable.
+// Sync returns nil when everything appended before the call is durable. Appends continue meanwhile.
 //
 // Errors: ErrFailed, ErrClosed, the context's.
 func (l *Log) Sync(ctx context.Context) error {
 	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.closed {
+	closed, end := l.closed, l.Written().Index
+	l.mu.Unlock()
+	if closed {
 		return ErrClosed
 	}
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	if err := l.flushAndReport(); err != nil || l.Durable().Index >= end {
+		return err
+	}
+	l.mu.Lock() // a truncation has invalidated the flush
+	defer l.mu.Unlock()
+	if l.closed {
+		return ErrClosed
+	}
 	return l.syncLocked()
 }
 
 // syncLocked flushes on the caller's goroutine; mu is held, so the written end cannot move.
-func (l *Log) syncLocked() error {
+func (l *Log) syncLocked() error { return l.flushAndReport() }
+
+// flushAndReport flushes on the caller's goroutine, which may hold locks.
+func (l *Log) flushAndReport() error {
 	before := l.Durable()
 	if err := l.flushOnce(); err != nil {
 		return err
