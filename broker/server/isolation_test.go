@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	core "github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
 	"github.com/millrace-mq/millrace/internal/message/runflag"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -152,6 +153,8 @@ func TestIsolationQueueIsWokenByTheEndAndKeepsPriorities(t *testing.T) {
 		}
 		s.abort(bob)
 		worker.quiet()
+		cancel := &jobwire.Selection{Name: "q", Offsets: []uint64{2}}
+		require.Equal(s, protocol.Throttled, s.peer.refused(s.peer.call(protocol.OpMessageCancel, 0, 0, "t", cancel)).Code)
 		s.commit(alice)
 		got, _ := worker.collectHandouts(2)
 		require.Equal(s, []string{"2:urgent", "0:normal"}, got)

@@ -2,10 +2,12 @@ package partition
 
 import (
 	"errors"
+	"fmt"
 	"math"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -129,6 +131,20 @@ func (q *queueState) cover(end storage.End) {
 		l.mu.Unlock()
 	}
 	q.machine.Extend(end.Offset)
+}
+
+// checkNotHeld refuses an action on jobs that wait behind an open transaction. No queue has them yet, so it would have no
+// effect, and they would run later.
+func (p *Partition) checkNotHeld(offsets []uint64) error {
+	visible := p.Visible()
+	stable := p.producers.ledger.stable(visible)
+	for _, offset := range offsets {
+		if offset >= stable && offset < visible.Offset {
+			return p.at(&protocol.Error{Code: protocol.Throttled, Hint: "try again when that transaction has ended",
+				Detail: fmt.Sprintf("the job at offset %d waits for an open transaction that begins at offset %d", offset, stable)})
+		}
+	}
+	return nil
 }
 
 // FollowerMayServe reports whether a replica, which knows nothing of transactions, may serve a subscription from an
