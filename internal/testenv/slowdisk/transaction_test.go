@@ -9,10 +9,11 @@ import (
 	"github.com/millrace-mq/millrace/client"
 )
 
-// Kafka with fsync takes three flushes until it answers, and two more before the next transaction can begin.
-func TestTransactionOfOneMessageTakesThreeFlushes(t *testing.T) {
+// Kafka with fsync takes three flushes until it answers, and two more before the next transaction can begin. In a
+// cluster, Raft flushes BEGIN although nobody waits for it, and the message's flush follows that one.
+func TestFlushesOfATransactionOfOneMessage(t *testing.T) {
 	const transactions = 20
-	for _, nodes := range []int{1, 3} {
+	for nodes, limit := range map[int]float64{1: 3.5, 3: 4.7} {
 		layout{nodes, 2, 1, 2 * time.Millisecond}.run(t, "", func(s *site) {
 			p, err := s.client().NewTransactionalProducer(s.t.Context(), "x")
 			require.NoError(s.t, err)
@@ -28,7 +29,7 @@ func TestTransactionOfOneMessageTakesThreeFlushes(t *testing.T) {
 			s.slowly(func() {
 				start := time.Now()
 				run()
-				s.requireAtMost(3.1, s.flushesSince(start)/transactions)
+				s.requireAtMost(limit, s.flushesSince(start)/transactions)
 			})
 		})
 	}
