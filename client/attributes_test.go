@@ -277,8 +277,8 @@ func TestAttributesAreValidatedImmediately(t *testing.T) {
 			"and DeliverAt":                               {Delay: 1, DeliverAt: time.Unix(1, 0)},
 			"TTL = -1s is negative":                       {TTL: -time.Second},
 			"after the year 2262":                         {TTL: math.MaxInt64},
-			"unknown priority: 5 exceeds the limit of 4":      {Lane: client.Background + 1},
-			"unknown priority: 255":                           {Lane: 255},
+			"unknown priority: 5 exceeds the limit of 4":  {Lane: client.Background + 1},
+			"unknown priority: 255":                       {Lane: 255},
 		} {
 			bad.Topic, bad.Value = "t", []byte("v")
 			err := p.Async(bad, func(client.Ack, error) { t.Error("told of a message that was not taken") })

@@ -119,6 +119,9 @@ var (
 	testModules    = []string{"github.com/stretchr/testify"}
 )
 
+// assertingHelpers are the packages of test support that may use the modules for tests.
+var assertingHelpers = []string{"internal/testenv/behavior", "internal/testenv/disktest", "internal/testenv/clustertest"}
+
 // checkModules: nothing but the standard library and the listed modules. The gateway has its own go.mod.
 func checkModules(tree []*source) []string {
 	var findings []string
@@ -127,7 +130,7 @@ func checkModules(tree []*source) []string {
 			continue
 		}
 		allowed := allowedModules
-		if s.test || s.dir == "internal/testenv/behavior" || s.dir == "internal/testenv/disktest" {
+		if s.test || slices.Contains(assertingHelpers, s.dir) {
 			allowed = slices.Concat(allowedModules, testModules)
 		}
 		if s.dir == "internal/cluster/replica" {

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/message/txn"
-	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 	"github.com/millrace-mq/millrace/protocol/operate"
@@ -87,13 +85,13 @@ var Values = []ValueSpec{
 	{"subscribe flags", true, uint64(protocol.SubscribeOneShot), "oneShot", "one DELIVER run within the request's timeout, then the subscription ends"},
 	{"subscribe flags", true, uint64(protocol.SubscribeHistory), "history", "include the archive: what retention and compaction removed, each range in its most complete version"},
 	{"subscribe flags", true, uint64(protocol.SubscribeFollower), "follower", "a node of a cluster that follows the partition serves it from its own replica; needs the feature follower"},
-	{"subscribe flags", true, uint64(txn.SubscribeUncommitted), "uncommitted", "deliver up to the visible end, with the messages of open and aborted transactions; needs the feature isolation"},
-	{"subscribe flags", true, uint64(txn.SubscribeEnds), "ends", "the payload of each DELIVER is the stable offset and the visible end, 8 bytes each; needs the feature isolation"},
+	{"subscribe flags", true, 8, "uncommitted", "deliver up to the visible end, with the messages of open and aborted transactions; needs the feature isolation"},
+	{"subscribe flags", true, 16, "ends", "the payload of each DELIVER is the stable offset and the visible end, 8 bytes each; needs the feature isolation"},
 	{"commit flags", true, uint64(protocol.CommitMonotonic), "monotonic", "an item below the group's position succeeds and leaves the position as it is; needs the feature monotonic"},
 	{"offsets flags", true, uint64(protocol.OffsetsHistory), "history", "positions and start refer to the archive followed by the log"},
 	{"offsets flags", true, uint64(protocol.OffsetsUnconfirmed), "unconfirmed", "leaders answer without asking a quorum, so one that has just been replaced may report an old end"},
-	{"offsets flags", true, uint64(txn.OffsetsVisibleEnd), "visibleEnd", "end in the reply is the visible end instead of the stable offset"},
-	{"offsets flags", true, uint64(txn.OffsetsUncommitted), "uncommitted", "positions count the messages of open and aborted transactions"},
+	{"offsets flags", true, 4, "visibleEnd", "end in the reply is the visible end instead of the stable offset"},
+	{"offsets flags", true, 8, "uncommitted", "positions count the messages of open and aborted transactions"},
 	{"join flags", true, uint64(protocol.GroupPatient), "patient", "partitions move only after the member releases them, or after 5 min"},
 	{"join flags", true, uint64(protocol.GroupReturns), "returns", "the member is rejoining: missing topics are waited for, and a newer process keeps the instance name"},
 	{"join flags", true, uint64(protocol.GroupRange), "range", "asks for Kafka's assignor range; this flag and the following need metadata level 3"},
@@ -218,14 +216,14 @@ var Values = []ValueSpec{
 	{"features", true, protocol.FeatureBind, "bind", "BIND"},
 	{"features", true, protocol.FeatureAttempts, "attempts", "set by the broker: the scope of BIND can name an attempt"},
 	{"features", true, protocol.FeatureProducerClose, "producer-close", "set by the broker: PRODUCER_CLOSE"},
-	{"features", true, txn.FeatureIsolation, "isolation", "set by the broker: the flags of SUBSCRIBE, OFFSETS and COMMITTED that concern open transactions"},
+	{"features", true, 1 << 60, "isolation", "set by the broker: the flags of SUBSCRIBE, OFFSETS and COMMITTED that concern open transactions"},
 	{"features", true, 1 << 58, "flows", "set by the broker: a transaction can end a job with a large result, successors or a batch"},
 	{"features", true, protocol.FeatureKeyHash, "key-hash", "the client obeys the topic setting key_hash"},
 	{"features", true, protocol.FeatureLZ4, "lz4", "the LZ4 layouts"},
 	{"features", true, protocol.FeatureKafka, "kafka", "the layout kafka"},
 	{"features", true, protocol.FeatureJobControl, "job-control", "MESSAGE_CANCEL; a client that sends it gets the settings fair, key_in_flight, latest, quiet and retain of a queue that has them"},
 	{"features", true, protocol.FeatureBackoffFreesKey, "backoff-frees-key", "a client that sends it gets the setting backoff_frees_key of a queue that has it"},
-	{"features", true, txncall.Feature, "transactional-ids", "TXN_INIT and the other requests of transactional producers"},
+	{"features", true, 1 << 48, "transactional-ids", "TXN_INIT and the other requests of transactional producers"},
 	{"features", true, protocol.FeatureRoutes, "routes", "set by a member of a cluster: ROUTES"},
 	{"conn state", false, uint64(operate.ConnGreeting), "greeting", "HELLO, or AUTH where required, is not complete"},
 	{"conn state", false, uint64(operate.ConnServing), "serving", ""},

@@ -38,7 +38,7 @@ func (l *ledger) stable(visible storage.End) uint64 {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.state.Stable(visible)
+	return l.state.Stable(visible.Offset, visible.Index)
 }
 
 // nextAborted returns the first aborted range that ends after an offset, or noRange.
@@ -121,7 +121,7 @@ func (q *queueState) cover(end storage.End) {
 	l := &q.part.producers.ledger
 	if l.inUse.Load() {
 		l.mu.Lock()
-		end.Offset = l.state.Stable(end)
+		end.Offset = l.state.Stable(end.Offset, end.Index)
 		for _, r := range l.state.Aborted(q.machine.End()) {
 			if r.Base >= end.Offset {
 				break

@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
 // NoMessage is Open.First of a transaction that has no message in the partition.
@@ -291,15 +290,15 @@ func (l *Ledger) Seen(index uint64) {
 	l.ending = slices.DeleteFunc(l.ending, func(e ending) bool { return e.end <= index })
 }
 
-// Stable returns the offset before which every transaction has visibly ended. visible must have been read before the
+// Stable returns the offset before which every transaction has visibly ended. The visible end must have been read before the
 // ledger's last change, or without one in between.
-func (l *Ledger) Stable(visible storage.End) uint64 {
-	stable := visible.Offset
+func (l *Ledger) Stable(visibleOffset, visibleIndex uint64) uint64 {
+	stable := visibleOffset
 	if l.holder != nil {
 		stable = min(stable, l.holder.First)
 	}
 	for i := range l.ending {
-		if e := &l.ending[i]; e.end > visible.Index {
+		if e := &l.ending[i]; e.end > visibleIndex {
 			stable = min(stable, e.First)
 		}
 	}

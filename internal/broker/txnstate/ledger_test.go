@@ -119,7 +119,7 @@ func (m *ledgerModel) produce(rng *rand.Rand, p txn.Producer) {
 	}
 	m.append(run.Bytes, of)
 	m.show(rng.IntN(2) * len(m.log))
-	require.LessOrEqual(m, m.ledger.Stable(m.visible), m.wantStable(), "before the ledger is told of the append")
+	require.LessOrEqual(m, m.ledger.Stable(m.visible.Offset, m.visible.Index), m.wantStable(), "before the ledger is told of the append")
 	m.replayLast()
 }
 
@@ -147,7 +147,7 @@ func (m *ledgerModel) wantStable() (stable uint64) {
 }
 
 func (m *ledgerModel) check() {
-	stable := m.ledger.Stable(m.visible)
+	stable := m.ledger.Stable(m.visible.Offset, m.visible.Index)
 	require.Equal(m, m.wantStable(), stable)
 	require.GreaterOrEqual(m, stable, m.stable, "the stable offset never falls")
 	m.stable = stable
