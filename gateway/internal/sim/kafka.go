@@ -22,6 +22,8 @@ type kafkaWorkload struct {
 	topic
 	history rules.Stream
 	groups  []*consumerGroup
+
+	alwaysConverts bool // the topic's settings rule out unchanged batches for the whole run
 }
 
 func newKafka(e *workload.Env) workload.Workload {
@@ -38,6 +40,7 @@ func (w *kafkaWorkload) Start(ctx context.Context) error {
 	if err := w.create(ctx, 9092, settings); err != nil {
 		return err
 	}
+	w.alwaysConverts = settings.Get("compress") != 0
 	// Four small producers share a connection to a standalone broker.
 	producers := workload.Pick(w.Choices, "kafka.producers", 70, 1, 2, 2, 5)
 	w.startProducers(producers, time.Duration(producers)*200*time.Millisecond)
@@ -51,6 +54,7 @@ func (w *kafkaWorkload) Start(ctx context.Context) error {
 	if w.On("kafka.consumer_group", 55) {
 		w.startGroup("consumer", workload.Pick(w.Choices, "kafka.protocol", 30, "consumer", "mixed"))
 	}
+	w.startConversionChanges()
 	w.gateways.startFaults()
 	return nil
 }
@@ -86,6 +90,7 @@ func (w *kafkaWorkload) poll(ctx context.Context, c *kafkaClient, limit int) []*
 		fatal := errors.Is(err, kerr.OffsetOutOfRange) || errors.Is(err, kerr.CorruptMessage)
 		w.Require(!fatal, "kafka/fetch", "%s cannot read partition %d: %v", c.name, partition, err)
 	})
+	w.checkUnchanged(fetches)
 	return fetches.Records()
 }
 
@@ -171,6 +176,7 @@ func (w *kafkaWorkload) Check(ctx context.Context) error {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.countLateConversions()
 	w.Report(w.log.Check())
 	w.Report(w.history.Check(&w.log))
 	for _, g := range w.groups {

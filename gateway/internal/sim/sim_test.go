@@ -22,6 +22,7 @@ var requiredPaths = []string{
 
 	"codec none", "codec gzip", "codec snappy", "codec lz4", "codec zstd", "offset lookup",
 	"fetch by topic ID", "record that fits only as it was sent",
+	"unchanged batch",
 	"group protocol cooperative", "group protocol custom", "group protocol consumer", "member killed", "stale commit",
 
 	"share accept", "share release", "share reject", "share renew", "share lock lost", "share last delivery", "share library",

@@ -36,6 +36,8 @@ type topic struct {
 
 	// largeRecords means that some records are within max_message_bytes only as gzip or zstd.
 	largeRecords bool
+	// variedText means that values shrink little, so that compressed batches are large enough to be stored unchanged.
+	variedText bool
 
 	mu        sync.Mutex // guards what follows, and the history of the workload
 	log       rules.Log
@@ -59,6 +61,7 @@ func (t *topic) create(ctx context.Context, port int, settings *workload.Setting
 		return err
 	}
 	settings.Maybe("partitions", 75, "2", "3")
+	t.variedText = t.On(t.name+".varied_text", 70)
 	t.partitions = settings.Get("partitions")
 	if err := settings.CreateTopic(ctx, t.native); err != nil {
 		return err
@@ -131,12 +134,20 @@ const largeRecord = 20_000
 
 // padding returns the text that follows the number in a value.
 func (t *topic) padding(rng *rand.Rand) string {
-	if !t.largeRecords || rng.IntN(20) > 0 {
-		return strings.Repeat("x", workload.OneOf(rng, 0, 0, 100, 100, 3000))
+	switch {
+	case t.largeRecords && rng.IntN(20) == 0:
+		t.Reach("record that fits only as it was sent")
+		return digests(rng, largeRecord)
+	case t.variedText:
+		return digests(rng, workload.OneOf(rng, 0, 100, 1000, 1000, 5000))
 	}
-	t.Reach("record that fits only as it was sent")
-	var digits []byte // LZ4 hardly shrinks them, and franz-go's zstd needs some repeated text
-	for len(digits) < largeRecord {
+	return strings.Repeat("x", workload.OneOf(rng, 0, 0, 100, 100, 3000))
+}
+
+// digests returns at least size bytes that LZ4 hardly shrinks. franz-go's zstd needs some repeated text.
+func digests(rng *rand.Rand, size int) string {
+	var digits []byte
+	for len(digits) < size {
 		digits = fmt.Appendf(digits, " sha256:%016x%016x%016x%016x", rng.Uint64(), rng.Uint64(), rng.Uint64(), rng.Uint64())
 	}
 	return string(digits)
