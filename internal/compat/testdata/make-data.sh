@@ -346,6 +346,31 @@ store_lz4() {
 	m backup data data.tar
 }
 
+# store_batches: stores a batch of a Kafka producer with each codec, compacts the first of them, and writes data.tar.
+store_batches() {
+	start
+	m topics create mixed
+	m topics create compacted cleanup=compact
+	kafka_script .confluent 0 <<'PY'
+import hashlib
+import sys
+from confluent_kafka import Producer
+
+for batch, codec in enumerate(["gzip", "snappy", "lz4", "none"]):
+    producer = Producer({"bootstrap.servers": sys.argv[1], "log_level": 3, "compression.type": codec, "linger.ms": 10000})
+    for topic in "mixed", "compacted":
+        producer.list_topics(topic)
+        for n in range(20 * batch, 20 * batch + 20):
+            digest = hashlib.sha256(str(n).encode()).digest()
+            producer.produce(topic, f"{n:0300}", str(n % 75), headers=[("digest", digest), ("null", None)], timestamp=1000 + n)
+    assert producer.flush(30) == 0
+PY
+	m topics compact compacted --wait
+	await has_messages compacted 75
+	stop TERM
+	m backup data data.tar
+}
+
 # store_scan_point: kills a broker whose active segment has a scan point, and one message after it.
 store_scan_point() {
 	start
@@ -519,6 +544,7 @@ archive() {
 		store_kafka member 1 cluster backup
 		;;
 	*/lz4) store_lz4 ;;
+	*/batches) store_batches ;;
 	*/scan-point) store_scan_point ;;
 	*/keys | */share)
 		in_two_rounds "${kind}_round" data 0 backup data
@@ -557,6 +583,9 @@ if since 0.4.0; then
 fi
 if since 0.5.0; then
 	archives+=(keys lz4 priorities scan-point share store tasks)
+fi
+if since 0.6.0; then
+	archives+=(batches)
 fi
 [ $# -eq 0 ] || archives=("$@")
 
