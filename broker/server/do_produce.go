@@ -121,7 +121,7 @@ func (c *conn) produce(h *protocol.Header, b []byte, allowed traffic) (used int,
 		}
 	}
 	maxMessage := settings.MaxMessageBytes
-	if h.RunFlags()&runflag.Converted != 0 {
+	if h.RunFlags()&runflag.Converted != 0 && c.server.countsCompressed(b[protocol.HeaderSize:total], settings) {
 		maxMessage = max(maxMessage, protocol.MaxDecompressed)
 	}
 	whole, err := check(b[protocol.HeaderSize:total:total], maxMessage)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/internal/message/runflag"
 	"github.com/millrace-mq/millrace/internal/protocol/kafkabatch"
 	kbt "github.com/millrace-mq/millrace/internal/protocol/kafkabatch/kafkabatchtest"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -144,4 +145,28 @@ func TestKafkaFramesAreReplicatedAndCompacted(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestConvertedFlagRaisesTheLimitOnlyWhereItIsNeeded(t *testing.T) {
+	plain, kafka := batch(texts(0, 1, 2000)...), kbt.Frame(kafkabatch.None, kbt.Values(texts(0, 1, 2000)...)...)
+	for _, c := range []struct {
+		compression protocol.Compression
+		frames      []byte
+		stored      bool
+	}{{protocol.CompressionProducer, plain, true}, {protocol.CompressionProducer, kafka, false}, {protocol.CompressionNone, plain, false}} {
+		testenv.Run(t, func(t *testing.T) {
+			p := connect(t, testenv.Start(t))
+			p.create("t", protocol.Setting{ID: protocol.SettingMaxMessageBytes, Value: 1024},
+				protocol.Setting{ID: protocol.SettingCompression, Value: uint64(c.compression)})
+			handle := p.open("t", 0).Handle
+			flagged := run(protocol.LevelTopic, handle, 1, c.frames)
+			protocol.HeaderOf(flagged).SetRunFlags(runflag.Converted)
+			p.write(flagged)
+			if _, refused := p.ack(handle); c.stored {
+				require.Nil(t, refused)
+			} else {
+				require.Equal(t, protocol.TooLarge, refused.Code)
+			}
+		})
+	}
 }
