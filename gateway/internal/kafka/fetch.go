@@ -115,8 +115,14 @@ func (c *conn) fetch(ctx context.Context, q *kmsg.FetchRequest, r *kmsg.FetchRes
 	}
 	k.adoptStarted(cursors)
 	k.accept(k.inbox.Take())
-	c.refreshCursors(ctx, c.nameCursors(ctx, cursors))
-	if err := c.awaitRecords(ctx, q, cursors); err != nil {
+	named, began := c.nameCursors(ctx, cursors), time.Now()
+	if c.onlyWaits(cursors) {
+		c.refreshWhileWaiting(cursors, maxWaitOf(q))
+	} else {
+		c.refreshCursors(ctx, named)
+		began = time.Now()
+	}
+	if err := c.awaitRecords(ctx, q, cursors, began); err != nil {
 		return err
 	}
 	if converters(cursors) > 1 { // serveCursors would use one core
@@ -200,10 +206,18 @@ func (k *consumer) dropOmitted(all bool) {
 	}
 }
 
+// maxWaitOf returns how long a Fetch may wait for records.
+func maxWaitOf(q *kmsg.FetchRequest) time.Duration {
+	if q.MinBytes <= 0 {
+		return 0
+	}
+	return min(time.Duration(q.MaxWaitMillis)*time.Millisecond, requestTimeout)
+}
+
 // awaitRecords returns when the cursors have enough for a response, one has an error, or the client's wait is over.
-func (c *conn) awaitRecords(ctx context.Context, q *kmsg.FetchRequest, cursors []*cursor) error {
+func (c *conn) awaitRecords(ctx context.Context, q *kmsg.FetchRequest, cursors []*cursor, began time.Time) error {
 	k := c.consumer
-	began, timer := time.Now(), time.NewTimer(requestTimeout)
+	timer := time.NewTimer(requestTimeout)
 	defer timer.Stop()
 	k.accept(k.inbox.Take())
 	for {
@@ -217,7 +231,7 @@ func (c *conn) awaitRecords(ctx context.Context, q *kmsg.FetchRequest, cursors [
 			starting = starting || cur.starting != nil
 			coming = coming || cur.err == nil && cur.received < cur.end
 		}
-		wait := min(time.Duration(q.MaxWaitMillis)*time.Millisecond, requestTimeout)
+		wait := maxWaitOf(q)
 		switch {
 		case queued == 0 && (coming || starting && !failed): // a Fetch returns stored records however short its wait is
 			wait = max(wait, subscribeTimeout)

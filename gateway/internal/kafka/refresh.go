@@ -21,32 +21,76 @@ const offsetsPause = 10 * time.Second
 func (c *conn) refreshCursors(ctx context.Context, cursors []*cursor) {
 	ctx, cancel := context.WithTimeout(ctx, subscribeTimeout)
 	defer cancel()
-	var byTopic [][]*cursor
+	topics := byTopic(cursors)
+	native.InParallel(len(topics), 1, func(i int) { c.broker.refreshTopic(ctx, topics[i]) })
+	c.consumer.accept(c.consumer.inbox.Take())
+	c.consumer.stopOutdated(cursors)
+}
+
+// onlyWaits reports whether a Fetch has nothing to do but to wait for the next message of a standalone broker.
+func (c *conn) onlyWaits(cursors []*cursor) bool {
+	return !c.broker.clustered() && c.broker.mayAskOffsets() && caughtUp(cursors)
+}
+
+// refreshWhileWaiting is refreshCursors for a Fetch that onlyWaits. It returns with the first delivery, or after the wait.
+// It sleeps through the broker's answers, because any change that they show also causes a delivery.
+func (c *conn) refreshWhileWaiting(cursors []*cursor, wait time.Duration) {
+	k, topics := c.consumer, byTopic(cursors)
+	questions := make([]native.Question, 0, 2*len(topics))
+	for _, topic := range topics {
+		name := topic[0].name.topic
+		questions = append(questions,
+			native.Question{Op: protocol.OpOffsets, Key: name, Args: endsOf(topic)},
+			native.Question{Op: protocol.OpTopicDescribe, Flags: protocol.DescribeIdentity, Key: name})
+	}
+	k.grant(cursors)
+	answers := c.broker.Post(questions...)
+	timer := time.NewTimer(wait)
+	defer timer.Stop()
+	arrived, _ := k.inbox.Wait(c.closing, timer.C, nil) // awaitRecords notices the end too
+
+	// The wait may have used up the request's time.
+	ctx, cancel := context.WithTimeout(c.ctx, subscribeTimeout)
+	defer cancel()
+	answered := true
+	for i, topic := range topics {
+		var offsets protocol.OffsetsReply
+		var info protocol.TopicInfo
+		answered = answered && decodes(ctx, answers[2*i], &offsets) && len(offsets.Items) == len(topic)
+		if answered {
+			confirmAll(topic, offsets.Items)
+			_ = decodes(ctx, answers[2*i+1], &info) // otherwise the ID is 0, as in localTopicID
+			requireTopicID(topic, info.ID)
+		}
+	}
+	k.accept(arrived)
+	if answered {
+		k.stopOutdated(cursors)
+	} else {
+		c.refreshCursors(c.ctx, cursors) // it handles the errors
+	}
+}
+
+func decodes(ctx context.Context, answer native.Answer, into reply) bool {
+	payload, err := answer.Wait(ctx)
+	return err == nil && into.Decode(payload) == nil
+}
+
+// byTopic splits the cursors of a Fetch.
+func byTopic(cursors []*cursor) (topics [][]*cursor) {
 	first := 0
 	for i, cur := range cursors {
-		cur.current = true
 		if i+1 == len(cursors) || cursors[i+1].name.topic != cur.name.topic {
-			byTopic, first = append(byTopic, cursors[first:i+1]), i+1
+			topics, first = append(topics, cursors[first:i+1]), i+1
 		}
 	}
-	// A standalone broker sends deliveries and offsets on one connection. If neither shows a message, the response is the
-	// same for a topic and its successor, and the ID is not needed.
-	withoutID := make([]bool, len(byTopic))
-	native.InParallel(len(byTopic), 1, func(i int) {
-		withoutID[i] = !c.broker.clustered() && caughtUp(byTopic[i]) && c.broker.refreshTogether(ctx, byTopic[i])
-		if !withoutID[i] {
-			c.broker.refreshTopic(ctx, byTopic[i])
-		}
-	})
-	c.consumer.accept(c.consumer.inbox.Take())
-	for i, topic := range byTopic {
-		if withoutID[i] && !caughtUp(topic) {
-			requireTopicID(topic, c.broker.localTopicID(ctx, topic[0].name.topic))
-		}
-	}
+	return topics
+}
+
+func (k *consumer) stopOutdated(cursors []*cursor) {
 	for _, cur := range cursors {
 		if !cur.current {
-			c.consumer.stop(cur)
+			k.stop(cur)
 		}
 	}
 }
@@ -93,19 +137,15 @@ func requireTopicID(cursors []*cursor, id uint64) {
 
 // refreshTogether reads the offsets of one topic's partitions with one request, and reports whether it could.
 func (b *broker) refreshTogether(ctx context.Context, cursors []*cursor) bool {
-	if b.offsetsDenied.Load() || time.Now().UnixNano() < b.offsetsRetry.Load() {
+	if !b.mayAskOffsets() {
 		return false
-	}
-	request := protocol.Offsets{Items: make([]protocol.OffsetsItem, len(cursors))}
-	for i, cur := range cursors {
-		request.Items[i] = protocol.OffsetsItem{Partition: uint32(cur.name.partition), Position: protocol.End}
 	}
 	var flags uint16
 	if b.clustered() {
 		flags = protocol.OffsetsUnconfirmed
 	}
 	var reply protocol.OffsetsReply
-	err := b.ask(ctx, protocol.OpOffsets, flags, cursors[0].name.topic, &request, &reply)
+	err := b.ask(ctx, protocol.OpOffsets, flags, cursors[0].name.topic, endsOf(cursors), &reply)
 	switch {
 	case errors.Is(err, protocol.Denied):
 		b.offsetsDenied.Store(true)
@@ -115,13 +155,31 @@ func (b *broker) refreshTogether(ctx context.Context, cursors []*cursor) bool {
 	if err != nil || len(reply.Items) != len(cursors) {
 		return false
 	}
-	for i, at := range reply.Items {
+	confirmAll(cursors, reply.Items)
+	return true
+}
+
+func (b *broker) mayAskOffsets() bool {
+	return !b.offsetsDenied.Load() && time.Now().UnixNano() >= b.offsetsRetry.Load()
+}
+
+// endsOf returns the OFFSETS request for the cursors of one topic.
+func endsOf(cursors []*cursor) *protocol.Offsets {
+	request := &protocol.Offsets{Items: make([]protocol.OffsetsItem, len(cursors))}
+	for i, cur := range cursors {
+		request.Items[i] = protocol.OffsetsItem{Partition: uint32(cur.name.partition), Position: protocol.End}
+	}
+	return request
+}
+
+// confirmAll takes the response to endsOf.
+func confirmAll(cursors []*cursor, offsets []protocol.PartitionOffsets) {
+	for i, at := range offsets {
 		cursors[i].current = false
 		if at.Status == protocol.OK {
 			cursors[i].confirm(at.Start, at.End)
 		}
 	}
-	return true
 }
 
 // refreshSeparately reads the offsets with one OPEN for each partition.

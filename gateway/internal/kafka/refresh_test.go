@@ -166,20 +166,50 @@ func TestFetchServesTheOtherPartitionsWhileOneHasNoLeader(t *testing.T) {
 	}
 }
 
-func TestFetchAsksForTheTopicIDOnlyIfThePartitionHasChanged(t *testing.T) {
+// waiting returns a consumer that has read orders to its end, at offset 1.
+func (e *env) waiting() *socket {
+	e.createTopic("orders", 1)
+	e.publish(client.Message{})
+	s := e.socket()
+	require.Len(e.t, s.fetch(fetchFrom(0)).Records, 1)
+	require.Empty(e.t, s.fetch(fetchFrom(1)).Records)
+	return s
+}
+
+func TestAWaitingFetchReportsAnEndWhoseDeliveryHasNotArrived(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
-		e.createTopic("orders", 1)
-		e.publish(client.Message{})
-		c := &conn{broker: e.connect(), consumer: &consumer{inbox: native.NewInbox()}}
-		for next, wantID := range []bool{true, false, true} { // the end is 1
-			cur := &cursor{name: partitionName{"orders", 0}}
-			require.NoError(t, cur.subscribe(t.Context(), c.broker, c.consumer.inbox))
-			cur.next, cur.end = uint64(next), uint64(next)
-			c.refreshCursors(t.Context(), []*cursor{cur})
-			require.Equal(t, wantID, cur.topicID != 0)
-			require.Equal(t, wantID, cur.sub == nil)
-			cur.stop()
-		}
+		e.createTopic("orders", 2)
+		c := &conn{server: e.gateways[0].Server, broker: e.connect(), ctx: t.Context(), closing: t.Context()}
+		c.consumer = c.newConsumer()
+		defer c.consumer.close()
+		cursors, err := c.consumer.position(fetchFrom(0, 0), codecGzip)
+		require.NoError(t, err)
+		c.refreshCursors(t.Context(), cursors)
+		require.NoError(t, c.subscribe(t.Context(), cursors))
+		c.refreshCursors(t.Context(), cursors)
+		require.True(t, c.onlyWaits(cursors))
+
+		cursors[1].credit = window // the broker has got none, so it sends nothing
+		e.publish(client.Message{Partition: client.Partition(0)}, client.Message{Partition: client.Partition(1)})
+		c.refreshWhileWaiting(cursors, time.Minute)
+		require.NotZero(t, cursors[0].queued)
+		require.Zero(t, cursors[1].queued)
+		require.EqualValues(t, 1, cursors[1].end)
+
+		cursors[0].topicID++ // the end of a deleted topic's subscription has not arrived yet
+		c.refreshWhileWaiting(cursors, 0)
+		require.Nil(t, cursors[0].sub)
+	})
+}
+
+func TestAWaitingFetchEndsWithItsTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		s, q := e.waiting(), fetchFrom(1)
+		s.send(q)
+		testenv.Sleep(time.Millisecond)
+		require.NoError(t, e.native.DeleteTopic(t.Context(), "orders"))
+		require.Equal(t, kerr.UnknownTopicOrPartition, s.fetched(q)[0].Err)
 	})
 }

@@ -50,6 +50,38 @@ func (c *Conn) Ask(ctx context.Context, op protocol.Opcode, flags uint16, key st
 	return payload, r.result(err)
 }
 
+// Question is a request that changes nothing and names no handle.
+type Question struct {
+	Op    protocol.Opcode
+	Flags uint16
+	Key   string
+	Args  Message // may be nil
+}
+
+// Answer is the response to a Question, which may not have arrived yet.
+type Answer struct{ pending *pending }
+
+// Wait returns the payload of the response.
+func (a Answer) Wait(ctx context.Context) ([]byte, error) { return a.pending.wait(ctx) }
+
+// Post sends questions with one write, and does not wait for their answers. The caller makes that write, which saves
+// waking a goroutine, so it blocks while the broker reads nothing.
+func (c *Conn) Post(questions ...Question) []Answer {
+	l, answers := c.link, make([]Answer, len(questions))
+	l.mu.Lock()
+	writes := !l.flushing
+	l.flushing = true
+	for i, q := range questions {
+		answers[i].pending = &pending{done: make(chan struct{})}
+		l.request(l.nextSequence(), q.Op, q.Flags, 0, q.Key, q.Args, answers[i].pending.answer)
+	}
+	l.mu.Unlock()
+	if writes {
+		l.write()
+	}
+	return answers
+}
+
 // Follow sends a request that has many responses, such as GROUP_JOIN. each gets them in order, until one is an error or
 // stop has returned. It runs with the connection's lock held, so it must not block or call the Conn, and payload is
 // valid only during the call.
