@@ -42,6 +42,9 @@ func reserve(dst []byte, n, limit int) []byte {
 // maxDeflateRatio bounds the output of a DEFLATE stream, as a multiple of its size.
 const maxDeflateRatio = 1032
 
+// gzipReservedFlags are ignored by the standard library, and refused by the libraries of most clients.
+const gzipReservedFlags = 0xE0
+
 var errGzipSize = errors.New("its records are not one gzip member of the stated size")
 
 // gunzipper reads one gzip member.
@@ -55,8 +58,8 @@ var gunzippers = sync.Pool{New: func() any { return new(gunzipper) }}
 
 // expandGzip takes the size from the last four bytes of the member. Not every client reads a second member.
 func expandGzip(dst, src []byte, limit int) ([]byte, error) {
-	if len(src) < 4 {
-		return nil, errGzipSize
+	if len(src) < 4 || src[3]&gzipReservedFlags != 0 {
+		return nil, gzip.ErrHeader
 	}
 	size := uint64(binary.LittleEndian.Uint32(src[len(src)-4:]))
 	if size/maxDeflateRatio > uint64(len(src)) {
