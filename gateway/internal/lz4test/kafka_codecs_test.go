@@ -2,7 +2,6 @@ package lz4test
 
 import (
 	"bytes"
-	"errors"
 	"io"
 	"math/rand/v2"
 	"runtime"
@@ -61,7 +60,6 @@ var libraryEncoders = []libraryEncoder{
 	}},
 }
 
-// libraryDecode does not verify the content checksum of an LZ4 frame, like Kafka.
 func libraryDecode(codec kafkabatch.Codec, src []byte) ([]byte, error) {
 	switch codec {
 	case kafkabatch.Gzip:
@@ -79,11 +77,7 @@ func libraryDecode(codec kafkabatch.Codec, src []byte) ([]byte, error) {
 		}
 		return snappy.DecodeStrict(nil, src)
 	}
-	out, err := io.ReadAll(pierrec.NewReader(bytes.NewReader(src)))
-	if errors.Is(err, pierrec.ErrInvalidFrameChecksum) {
-		err = nil
-	}
-	return out, err
+	return io.ReadAll(pierrec.NewReader(bytes.NewReader(src)))
 }
 
 func requireReadsTheLibraries(t *testing.T, plain []byte) {
@@ -106,6 +100,11 @@ func TestKafkaCodecsReadWhatTheLibrariesWrite(t *testing.T) {
 	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // never fails
 	for _, plain := range [][]byte{{1}, events(r, 1), events(r, 300), make([]byte, 1<<20), noise, slices.Concat(noise, events(r, 70), noise)} {
 		requireReadsTheLibraries(t, plain)
+	}
+	for size := 2; size <= 40; size++ { // every remainder of the stripes of LZ4's checksum
+		got, err := kafkabatch.Expand(nil, kafkabatch.LZ4, lz4Frame(noise[:size]), size)
+		require.NoError(t, err)
+		require.Equal(t, noise[:size], got)
 	}
 }
 
@@ -143,6 +142,8 @@ func TestKafkaCodecsRefuseWhatSomeClientsCannotRead(t *testing.T) {
 	plain := events(rand.New(rand.NewPCG(1, 2)), 100)
 	wrongHeader := lz4Frame(plain)
 	wrongHeader[6]++
+	wrongContent := lz4Frame(plain)
+	wrongContent[len(wrongContent)-1]++
 	wrongCRC := libraryEncoders[0].encode(plain)
 	wrongCRC[len(wrongCRC)-5]++
 	largeBlock := lz4Frame(plain, pierrec.ChecksumOption(false))
@@ -152,7 +153,7 @@ func TestKafkaCodecsRefuseWhatSomeClientsCannotRead(t *testing.T) {
 	wrongSize := lz4Frame(plain, pierrec.SizeOption(uint64(len(plain))))
 	copy(wrongSize[:15], lz4Frame(plain[:5], pierrec.SizeOption(5))) // the header
 	for codec, all := range map[kafkabatch.Codec][][]byte{
-		kafkabatch.LZ4:    {wrongHeader, largeBlock, dependent, wrongSize, lz4Frame(plain, pierrec.BlockChecksumOption(true))},
+		kafkabatch.LZ4:    {wrongHeader, wrongContent, largeBlock, dependent, wrongSize, lz4Frame(plain, pierrec.BlockChecksumOption(true))},
 		kafkabatch.Gzip:   {wrongCRC},
 		kafkabatch.Snappy: {s2.Encode(nil, make([]byte, 1000))},
 	} {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
-	"math/bits"
 
 	"github.com/millrace-mq/millrace/internal/base/lz4"
 )
@@ -26,7 +25,10 @@ const (
 	lz4Guess = 4
 )
 
-var errLZ4Frame = errors.New("its records are not one LZ4 frame of independent blocks without block checksums")
+var (
+	errLZ4Frame    = errors.New("its records are not one LZ4 frame of independent blocks without block checksums")
+	errLZ4Checksum = errors.New("the content checksum of its LZ4 frame does not match")
+)
 
 // lz4Header is what the start of a frame says.
 type lz4Header struct {
@@ -45,7 +47,7 @@ func readLZ4Header(src []byte) (h lz4Header, rest []byte, ok bool) {
 		end += 8
 	}
 	supported := flags&^(lz4ContentSize|lz4ContentChecksum) == lz4Required && src[1]&0x8F == 0 && sizeCode >= 4
-	if !supported || len(src) <= end || src[end] != byte(shortXXH32(src[:end])>>8) {
+	if !supported || len(src) <= end || src[end] != byte(xxh32(src[:end])>>8) {
 		return h, nil, false
 	}
 	h.maxBlock = 1 << (8 + 2*sizeCode)
@@ -58,7 +60,8 @@ func readLZ4Header(src []byte) (h lz4Header, rest []byte, ok bool) {
 	return h, src[end+1:], true
 }
 
-// expandLZ4 skips the content checksum, as Kafka does. The batch's CRC covers the same bytes.
+// expandLZ4 verifies the content checksum. Kafka does not, but librdkafka and the Go clients do, and they could not read
+// past a batch in which it is wrong.
 func expandLZ4(dst, src []byte, limit int) (_ []byte, err error) {
 	h, src, ok := readLZ4Header(src)
 	if !ok {
@@ -69,6 +72,9 @@ func expandLZ4(dst, src []byte, limit int) (_ []byte, err error) {
 		size := int(word &^ lz4Stored)
 		src = src[4:]
 		if word == 0 && len(src) == h.trailer && (h.contentSize == 0 || h.contentSize == uint64(len(dst))) {
+			if h.trailer > 0 && binary.LittleEndian.Uint32(src) != xxh32(dst) {
+				return nil, errLZ4Checksum
+			}
 			return dst, nil
 		}
 		if size == 0 || size > len(src) || size > h.maxBlock {
@@ -108,19 +114,4 @@ func appendLZ4Block(dst, block []byte, maxBlock, limit int) ([]byte, error) {
 			return nil, lz4.ErrMalformed
 		}
 	}
-}
-
-// shortXXH32 is XXH32 with the seed 0, for fewer than 16 bytes.
-func shortXXH32(b []byte) uint32 {
-	const prime1, prime2, prime3, prime4, prime5 = 2654435761, 2246822519, 3266489917, 668265263, 374761393
-	h := prime5 + uint32(len(b))
-	for ; len(b) >= 4; b = b[4:] {
-		h = bits.RotateLeft32(h+binary.LittleEndian.Uint32(b)*prime3, 17) * prime4
-	}
-	for _, c := range b {
-		h = bits.RotateLeft32(h+uint32(c)*prime5, 11) * prime1
-	}
-	h = (h ^ h>>15) * prime2
-	h = (h ^ h>>13) * prime3
-	return h ^ h>>16
 }
