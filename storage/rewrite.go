@@ -155,10 +155,17 @@ func (c *compaction) reserveID() error {
 	return nil
 }
 
+// errOutgrown stops a rewrite whose positions would not fit an index. The records that stay of a Kafka frame can take
+// several times its space, because they are converted.
+var errOutgrown = errors.New("storage: compaction would make a segment too large; lower segment_bytes or set convert_kafka")
+
 // add appends a frame.
 func (n *successor) add(f protocol.Frame) error {
-	h := f.Header()
-	e := index.Entry{Offset: h.Offset(), Index: f.Index(), Pos: n.pos + int64(len(n.buf)), TS: h.Timestamp(), Flags: index.Flags(h, index.PreludeOf(f))}
+	h, pos := f.Header(), n.pos+int64(len(n.buf))
+	if pos+int64(len(f)) > MaxSegmentBytes {
+		return errOutgrown
+	}
+	e := index.Entry{Offset: h.Offset(), Index: f.Index(), Pos: pos, TS: h.Timestamp(), Flags: index.Flags(h, index.PreludeOf(f))}
 	if err := n.index.Frame(e); err != nil {
 		return err
 	}
