@@ -87,7 +87,15 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(s.read(ctx, staged), staged.closeAll()); err != nil {
+	notes, err := staged.endRestoredTransactions(ctx, got.FormerIDs)
+	s.result.Notes = append(s.result.Notes, notes[:min(len(notes), maxListed)]...)
+	if more := len(notes) - maxListed; more > 0 {
+		s.note("open transactions were aborted in %s", plural.Count(more, "more partition"))
+	}
+	if err == nil {
+		err = s.read(ctx, staged)
+	}
+	if err := errors.Join(err, staged.closeAll()); err != nil {
 		return err
 	}
 	s.noteDeadLetters(got.Skipped)

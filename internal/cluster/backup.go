@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -60,6 +61,7 @@ func (n *Node) BeginBackup(ctx context.Context, m *clusterinfo.BackupRequest) (_
 	if _, _, err := n.backupContent(ctx, m, nil); err != nil {
 		return nil, err
 	}
+	m = n.withCoordinators(m)
 	id, nodes := rand.Uint64(), []meta.NodeID{}
 	for _, node := range n.Nodes() {
 		if n.net.Up(node.ID) {
@@ -100,6 +102,25 @@ func (n *Node) BeginBackup(ctx context.Context, m *clusterinfo.BackupRequest) (_
 	}
 	n.log.Debug("a backup has begun", "backup", fmt.Sprintf("%016x", id), "topics", len(topics), "users", len(access) > 0)
 	return b, nil
+}
+
+// withCoordinators adds the transaction coordinators to a selection of topics, because a restore takes outcomes from
+// them. It leaves them out while one has no leader, so that other topics can be backed up then.
+func (n *Node) withCoordinators(m *clusterinfo.BackupRequest) *clusterinfo.BackupRequest {
+	var topics []*meta.Topic
+	n.read(func(s *meta.State) { topics = s.Topics() })
+	at := slices.IndexFunc(topics, func(t *meta.Topic) bool { return t.Name == txncall.Topic })
+	if at < 0 || len(m.Topics) == 0 {
+		return m
+	}
+	for _, p := range partitionsOf(topics[at]) {
+		if leader, _ := n.Leader(p.id()); leader == 0 || !n.net.Up(leader) {
+			return m
+		}
+	}
+	wider := *m
+	wider.Topics = append(slices.Clone(m.Topics), txncall.Topic)
+	return &wider
 }
 
 // backupContent returns the current topics and users that a request selects. If covered is not nil, it must have all

@@ -22,6 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/sealed"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -121,6 +122,9 @@ var Restore = cli.Command{
 				if s.ID != protocol.SettingRetention && s.ID != protocol.SettingTTL {
 					return cli.Usagef("restore: --set changes only retention and ttl; change other settings once the broker runs")
 				}
+			}
+			if slices.Contains(o.topics, txncall.Topic) {
+				return cli.Usagef("restore: %s is only restored together with all other topics", txncall.Topic)
 			}
 			if o.as != "" && len(o.topics) != 1 {
 				return cli.Usagef("restore: --as renames one topic; select it with --topic")

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/emptyflag"
 	"github.com/millrace-mq/millrace/internal/base/parse"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 )
 
@@ -67,7 +68,7 @@ func (o *pointOptions) whyUnusable(p backupstore.Point, selected []string) strin
 
 // query selects a point that has the topics, or all topics if there are none.
 func (o *pointOptions) query(topics []string, now time.Time) (q backupstore.Query, err error) {
-	selected := func(topic string) bool { return len(topics) == 0 || slices.Contains(topics, topic) }
+	selected := func(topic string) bool { return backupfile.Selects(topics, topic) }
 	q.Usable = func(p backupstore.Point) bool { return len(o.lacking(p, topics)) == 0 }
 	q.Wanted = func(key string) bool {
 		return key == guard.File || path.Base(key) == catalog.File || selected(topicOf(key))

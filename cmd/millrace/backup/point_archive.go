@@ -129,7 +129,7 @@ func (a *pointArchive) snapshot() (*snapshot, error) {
 		return nil, err
 	}
 	for _, t := range s.topics {
-		if len(a.topics) > 0 && !slices.Contains(a.topics, t.Name) {
+		if !backupfile.Selects(a.topics, t.Name) {
 			t.parts = nil
 		}
 	}

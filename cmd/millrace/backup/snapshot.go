@@ -159,7 +159,7 @@ func (s *snapshot) pass(ctx context.Context) (changed bool, err error) {
 	there := map[string]bool{}
 	for _, e := range entries {
 		name, id, ok := catalog.Split(e.Name)
-		if !ok || catalog.Interrupted(e.Name) || len(s.only) > 0 && !slices.Contains(s.only, name) {
+		if !ok || catalog.Interrupted(e.Name) || !backupfile.Selects(s.only, name) {
 			continue
 		}
 		if !e.Dir {

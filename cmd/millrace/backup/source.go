@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -173,6 +174,10 @@ func (s *clusterSource) available(ctx context.Context) (led, missing []string, e
 		} else {
 			led = append(led, t.Name)
 		}
+	}
+	if slices.ContainsFunc(all.Partitions, func(p clusterinfo.Partition) bool { return p.Topic == txncall.Topic && p.Leader == "" }) {
+		missing = append(missing, txncall.Topic)
+		slices.Sort(missing)
 	}
 	if len(led) == 0 || len(missing) == 0 {
 		return nil, nil, nil

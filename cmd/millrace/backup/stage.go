@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -99,7 +100,11 @@ func (r *restorer) reclaim(files []pointFile, as string) error {
 		if err := r.tree.MkdirAll(path.Dir(name)); err != nil {
 			return err
 		}
-		if dir, ok := unpacked[cmp.Or(as, f.place.Topic)]; ok && f.place.Kind == backupfile.KindLog {
+		topic := f.place.Topic
+		if topic != txncall.Topic {
+			topic = cmp.Or(as, topic)
+		}
+		if dir, ok := unpacked[topic]; ok && f.place.Kind == backupfile.KindLog {
 			_, belowTopic, _ := strings.Cut(strings.TrimPrefix(f.Name, catalog.Root+"/"), "/")
 			if err := r.tree.Rename(path.Join(dir, belowTopic), name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err

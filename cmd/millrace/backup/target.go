@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/auth"
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
@@ -142,7 +143,24 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Opti
 		r.report.note("users, tokens and rules are not restored: with auth = on the broker needs an admin to start: run millrace user add NAME "+
 			"--role admin --new-password FILE --data-dir DIR, or put a copy of %s there", guard.File)
 	}
-	return nil
+	return r.endTransactions(ctx, got, o.Now)
+}
+
+// endTransactions ends the open transactions of topics that are restored without their coordinators.
+func (r *restorer) endTransactions(ctx context.Context, got *backupfile.Unpacked, now func() time.Time) error {
+	stage := vfs.Folder(r.tree, r.stage)
+	if got.FormerIDs != nil {
+		options := broker.Options{FS: stage, Now: func() int64 { return now().UnixNano() }, Holder: "millrace restore", JournalBytes: -1}
+		notes, err := broker.EndRestoredTransactions(ctx, options, got.FormerIDs)
+		if err != nil {
+			return err
+		}
+		r.report.Notes = append(r.report.Notes, notes...)
+	}
+	if got.Coordinators == "" {
+		return nil
+	}
+	return errors.Join(stage.RemoveAll(got.Coordinators), stage.SyncDir(catalog.Root))
 }
 
 // missing lists the directories that have to be made for dir, the innermost first.

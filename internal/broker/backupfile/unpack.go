@@ -20,6 +20,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -55,6 +57,11 @@ type Unpacked struct {
 	Expiring   []string // warnings of old records, each with its topic
 	Files      int
 	Bytes      int64
+
+	// FormerIDs is not nil if the caller has to end open transactions, with broker.EndRestoredTransactions.
+	FormerIDs map[uint64]uint64
+	// Coordinators is the directory below stage that was extracted only for that, and is not restored. It may be empty.
+	Coordinators string
 }
 
 // MissingTopic is the error of selecting a topic that the archive lacks.
@@ -96,6 +103,8 @@ type restorer struct {
 	topics map[string]*restored      // by directory in the archive
 	facts  map[string]*PartitionCopy // what the archive says, by directory below stage
 	dirs   map[string]bool           // that were made, below stage
+
+	mayBeOpen bool // a log may have an open transaction
 }
 
 // restored is a topic being restored.
@@ -110,7 +119,7 @@ type restored struct {
 }
 
 // wanted reports whether a topic is restored.
-func (r *restorer) wanted(name string) bool { return len(r.Only) == 0 || slices.Contains(r.Only, name) }
+func (r *restorer) wanted(name string) bool { return Selects(r.Only, name) }
 
 // unpack extracts the selected topics into stage.
 //
@@ -175,7 +184,9 @@ func (r *restorer) write(ctx context.Context, p *Place, entry string, size int64
 	t := r.topics[p.dir]
 	if t == nil {
 		t = &restored{was: *p, name: cmp.Or(r.As, p.Topic), id: p.id, parts: map[int]bool{}}
-		if r.NewIDs {
+		if p.Topic == txncall.Topic { // the partitions know their coordinators by this ID
+			t.name = p.Topic
+		} else if r.NewIDs {
 			t.id = rand.Uint64()>>1 + 1
 		}
 		t.dir = catalog.Dir(t.name, t.id)
@@ -298,6 +309,7 @@ func (r *restorer) settle(ctx context.Context) error {
 		}
 	}
 	slices.Sort(r.report.Expiring)
+	r.planTransactions()
 	return r.sync()
 }
 
@@ -310,7 +322,7 @@ func (r *restorer) topic(t *restored) (err error) {
 		}
 		return refuse("%s: %w", t.was.Topic, err)
 	}
-	if t.name == t.was.Topic && t.id == t.was.id && len(r.Lifetimes) == 0 {
+	if t.name == txncall.Topic || t.name == t.was.Topic && t.id == t.was.id && len(r.Lifetimes) == 0 {
 		return nil
 	}
 	if v, ok := r.Lifetimes.Get(protocol.SettingRetention); ok {
@@ -384,7 +396,10 @@ func (r *restorer) open(ctx context.Context, logs []string, owners map[string]*r
 		}
 		end, t := log.Written(), owners[dir]
 		_ = t.expiry.Count(log, log.Start(), t.known.Settings, r.Now()) // Check reports what cannot be read
-		if err := errors.Join(r.indexes(log, stage, dir), log.Close()); err != nil {
+		if !r.mayBeOpen {
+			r.mayBeOpen, err = partition.MayHaveOpenTransactions(stage, dir, log)
+		}
+		if err := errors.Join(err, r.indexes(log, stage, dir), log.Close()); err != nil {
 			return err
 		}
 		if found.ReadOnly {

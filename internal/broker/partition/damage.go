@@ -50,10 +50,15 @@ func (p *Partition) handOverUnlessLost(offset uint64, err error) bool {
 // replayState replays the log after index. It fails at damage if another replica may have the frames, because the next
 // checkpoint would take the skipped records from every replica. Otherwise it uses lenient, so that one of them leads.
 func (p *Partition) replayState(log *storage.Log, index uint64, lenient func(uint64, func(protocol.Frame) error) error, f func(protocol.Frame) error) error {
-	if p.otherCopies() > 0 && !p.writer.(seam.Copies).DamageLost(index) {
+	if p.needsIntactLog(index) {
 		return log.ReplayIntact(index, f)
 	}
 	return lenient(index, f)
+}
+
+// needsIntactLog reports whether another replica may have what is damaged here after an index.
+func (p *Partition) needsIntactLog(index uint64) bool {
+	return p.otherCopies() > 0 && !p.writer.(seam.Copies).DamageLost(index)
 }
 
 // releaseDamaged turns the nacks of recoverable damage into releases, which use no attempt. Frames leave by sendfile,

@@ -215,11 +215,13 @@ func (p *Partition) ProducerStates() (list []ProducerState) {
 	return list
 }
 
+const openTransactionsTag = 19
+
 // openTransactionsSection is the checkpoint section with the ledger, followed by the pending offsets.
 func (p *Partition) openTransactionsSection() section {
 	l := &p.producers.ledger
 	return section{
-		tag: 19,
+		tag: openTransactionsTag,
 		save: func(dst []byte) []byte {
 			if l.state.Empty() {
 				return dst

@@ -43,7 +43,12 @@ func (p *Partition) restore(log *storage.Log) error {
 		p.restartBackfills(log, index)
 	}
 	var replayed uint64
+	losses := p.watchLosses(log, index)
+	defer losses.frames.Close()
 	err = p.replayState(log, index, log.ReplayProducers, func(f protocol.Frame) error {
+		if err := losses.before(f); err != nil {
+			return err
+		}
 		replayed += uint64(len(f))
 		d.dirty = p.ids.replay(f) || d.dirty
 		st.saved.dirty = st.saved.dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
@@ -53,7 +58,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		return nil
 	})
 	if err == nil {
-		err = p.recallAborted(log)
+		err = errors.Join(losses.finish(), p.recallAborted(log))
 	}
 	if err != nil {
 		return err

@@ -3,6 +3,7 @@ package txncoord
 import (
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
@@ -14,8 +15,10 @@ type Input struct {
 	Random uint64 // becomes the producer ID, if a new one is needed
 }
 
-// newProducer returns epoch 0 of a producer ID that is positive as Kafka's signed number.
-func (in Input) newProducer() txncall.Producer { return txncall.Producer{ID: max(1, in.Random>>1)} }
+// newProducer returns epoch 0 of a new producer ID.
+func (in Input) newProducer() txncall.Producer {
+	return txncall.Producer{ID: txnstate.NewProducerID(in.Random)}
+}
 
 // Change is what a request makes the coordinator log. The methods that plan one return nil if the request needs none,
 // because it repeats an earlier one.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
@@ -62,9 +63,9 @@ func partitions(from, n int) (list []txn.Target) {
 func TestNewIDStartsAtEpochZero(t *testing.T) {
 	var o owner
 	require.NoError(t, o.init("a"))
-	require.Equal(t, txncall.Producer{ID: 42}, o.producer("a"), "Flink probes for it")
+	require.Equal(t, txncall.Producer{ID: txnstate.NewProducerID(84)}, o.producer("a"), "Flink probes for it")
 	require.NoError(t, o.init("a"))
-	require.Equal(t, txncall.Producer{ID: 42, Epoch: 1}, o.producer("a"))
+	require.Equal(t, txncall.Producer{ID: txnstate.NewProducerID(84), Epoch: 1}, o.producer("a"))
 	for _, timeout := range []time.Duration{0, time.Hour + time.Millisecond} {
 		require.ErrorIs(t, o.do(o.Init("a", "", &txncall.Init{Timeout: timeout}, o.in())), protocol.BadRequest)
 	}

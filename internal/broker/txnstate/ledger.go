@@ -221,6 +221,7 @@ func (l *Ledger) Replay(f protocol.Frame) error {
 			return err
 		}
 		l.end(r.Producer, f.Index())
+		l.resolveDoubts(&r, f.Index())
 		l.Abort(r.Aborted)
 	}
 	return nil

@@ -1,0 +1,35 @@
+package backupfile
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+)
+
+// Selects reports whether a backup or restore of the topics in only needs a topic. An empty list selects all. The
+// transaction coordinators are always needed, because they have the outcomes of the others' transactions.
+func Selects(only []string, topic string) bool {
+	return len(only) == 0 || topic == txncall.Topic || slices.Contains(only, topic)
+}
+
+// planTransactions decides whether the restored broker ends the open transactions, or the restore has to. The
+// coordinators can only go on if they come with all topics, as of one cut.
+func (r *restorer) planTransactions() {
+	u := &r.report
+	at := slices.IndexFunc(u.Topics, func(t catalog.Topic) bool { return t.Name == txncall.Topic })
+	if at >= 0 && len(r.Only) == 0 && !r.NewIDs && !u.Head.Survivor {
+		return
+	}
+	if r.mayBeOpen {
+		u.FormerIDs = map[uint64]uint64{}
+		for _, t := range r.topics {
+			u.FormerIDs[t.id] = t.was.id
+		}
+	}
+	if at >= 0 {
+		u.Coordinators = catalog.Dir(txncall.Topic, u.Topics[at].ID)
+		u.Topics = slices.Delete(u.Topics, at, at+1)
+		u.Partitions = slices.DeleteFunc(u.Partitions, func(p PartitionCopy) bool { return p.Topic == txncall.Topic })
+	}
+}

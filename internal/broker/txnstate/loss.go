@@ -1,0 +1,89 @@
+package txnstate
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file is what a Ledger does when its log has lost records, any of which may have been a marker.
+
+// A message frame does not say whether it is transactional, so the IDs that coordinators give out begin with a tag. One
+// in a million of the random IDs of other producers has it too, and is then held back after a loss.
+const (
+	producerTag  = 0x7478e // below 2^19, so that the ID is positive as Kafka's signed number
+	producerBits = 44
+)
+
+// NewProducerID returns the ID of a transactional producer.
+func NewProducerID(random uint64) uint64 {
+	return producerTag<<producerBits | random&(1<<producerBits-1)
+}
+
+// inDoubt is set in the epoch of a transaction whose TXN_END record may be lost. No coordinator gives out such an epoch,
+// so the markers of its producer's later transactions do not match it.
+const inDoubt = 1 << 15
+
+// InDoubt reports whether an open transaction with that epoch may have lost its TXN_END record.
+func InDoubt(epoch uint16) bool { return epoch&inDoubt != 0 }
+
+// TransactionalProducerOf returns the producer of a frame of messages, if its ID is one that coordinators give out.
+func TransactionalProducerOf(f protocol.Frame) (txn.Producer, bool) {
+	p, ok := ProducerOf(f)
+	return p, ok && p.ID>>producerBits == producerTag && !InDoubt(p.Epoch)
+}
+
+// doubtOf names the n-th transaction of an epoch that is in doubt, counted from 0.
+func doubtOf(p txn.Producer, n uint64) txn.Producer {
+	return txn.Producer{ID: p.ID + n, Epoch: p.Epoch | inDoubt}
+}
+
+// Interrupt enters a loss of records after an index. The messages that open transactions have so far stay hidden, as
+// transactions in doubt. It returns the producers whose transactions were open.
+func (l *Ledger) Interrupt(index uint64) (interrupted []txn.Producer) {
+	for _, t := range l.sorted() {
+		if InDoubt(t.Epoch) {
+			continue
+		}
+		interrupted = append(interrupted, t.Producer)
+		l.end(t.Producer, index)
+		if len(t.ranges) == 0 {
+			continue
+		}
+		n := uint64(0)
+		for l.IsOpen(doubtOf(t.Producer, n)) {
+			n++
+		}
+		t.Producer = doubtOf(t.Producer, n)
+		l.begin(t)
+	}
+	return interrupted
+}
+
+// LacksBegin reports whether f has messages of a transactional producer without an open transaction.
+func (l *Ledger) LacksBegin(f protocol.Frame) bool {
+	p, transactional := TransactionalProducerOf(f)
+	return transactional && !l.IsOpen(p)
+}
+
+// AssumeBegin opens the transaction of a frame for which LacksBegin is true. Its transactional ID is unknown.
+func (l *Ledger) AssumeBegin(f protocol.Frame) {
+	p, _ := ProducerOf(f)
+	l.begin(&transaction{Open: Open{Begin: txn.Begin{Producer: p}, Index: f.Index(), Began: int64(f.Header().Timestamp()), First: NoMessage}})
+}
+
+// resolveDoubts ends the transactions in doubt whose outcome a TXN_END record proves.
+func (l *Ledger) resolveDoubts(end *txn.End, index uint64) {
+	onlyOneOfEpoch := end.Commit && end.NextEpoch > end.Epoch // such a producer raises its epoch after every transaction
+	for n := uint64(0); ; n++ {
+		t := l.find(doubtOf(end.Producer, n))
+		if t == nil {
+			return
+		}
+		listed := slices.ContainsFunc(end.Aborted, func(r txn.Range) bool { return r.Base <= t.First && t.First < r.End })
+		if onlyOneOfEpoch || listed {
+			l.end(t.Producer, index)
+		}
+	}
+}
