@@ -121,6 +121,7 @@ type JobStatus struct {
 	ContinuedIn       string           // the queue of that job
 	Batch             bool             // it ended with Delivery.Batch
 	Parts, PartsEnded int              // of that batch
+	BatchCancelled    bool             // that batch was cancelled, so it has no callback
 
 	Chained      bool   // the status is that of a later step of the flow that was followed
 	Topic, Queue string // of that step

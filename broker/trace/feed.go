@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -28,7 +29,7 @@ func (f *Finder) messages(frame protocol.Frame) error {
 	}
 	if p.Codec != 0 && !frame.Compressed() || p.Layout == protocol.LayoutOpaque {
 		for _, offset := range append([]uint64(nil), watched...) {
-			f.published(frame, &p, offset)
+			f.published(frame, &p, offset, nil)
 		}
 		return nil
 	}
@@ -37,7 +38,7 @@ func (f *Finder) messages(frame protocol.Frame) error {
 		if len(f.within(it.Record.Offset, 1)) == 0 {
 			continue
 		}
-		f.published(frame, &p, it.Record.Offset)
+		f.published(frame, &p, it.Record.Offset, it.Record.Headers)
 		if _, times := deadheader.CutRedriven(it.Record.Headers); times > 0 {
 			f.add(protocol.TraceEvent{Kind: protocol.TraceRedriven, At: h.Timestamp(), Index: frame.Index(), Offset: it.Record.Offset, Reason: strconv.FormatUint(times, 10)})
 		}
@@ -67,7 +68,7 @@ func (f *Finder) fire(i int, offset uint64) {
 }
 
 // published enters that a message came into the stream.
-func (f *Finder) published(frame protocol.Frame, p *protocol.Prelude, offset uint64) {
+func (f *Finder) published(frame protocol.Frame, p *protocol.Prelude, offset uint64, headers protocol.Headers) {
 	h := frame.Header()
 	e := protocol.TraceEvent{Kind: protocol.TracePublished, At: h.Timestamp(), Index: frame.Index(), Offset: offset}
 	generation, redriven := p.RedrivenTo()
@@ -79,10 +80,20 @@ func (f *Finder) published(frame protocol.Frame, p *protocol.Prelude, offset uin
 		e.Until = p.ExpireAt
 	}
 	e.Reason = batchText(h.RecordCount(), p)
+	if step := flow.StepReason(headers); step != "" && !isLetter(headers) {
+		// The size of the frame is left out, because it would be taken for that of the flow's batch.
+		e.Reason = strings.TrimSuffix(step+", "+batchText(1, p), ", ")
+	}
 	if redriven {
 		e.Reason = strings.TrimPrefix(e.Reason+", only for queue "+f.name(generation), ", ")
 	}
 	f.add(e)
+}
+
+// isLetter reports whether a message is a dead letter, which also has the headers of its job.
+func isLetter(headers protocol.Headers) bool {
+	first, _, _, _ := headers.Next()
+	return string(first) == deadheader.OriginTopic
 }
 
 // batchText says how a message travels, "" when alone and in the normal lane.

@@ -22,7 +22,7 @@ const RedrivenHeader = "x-redriven"
 
 // Finder collects what happened to the watched messages of one partition, from the frames of its log:
 //
-//	PUBLISHED            their frame                          reason: batch of n, lane; until: it expires
+//	PUBLISHED            their frame                          reason: batch of n or its parent, lane; until: it expires
 //	REDRIVEN             their frame, when the record says so  reason: how often
 //	FIRED                their frame, when it has a ticket     lease: the ticket
 //	SCHEDULED            the ticket's SCHEDULE records         until: it is due; reason: carried

@@ -62,6 +62,7 @@ var commands = []cli.Command{
 	backup.RestoreTopic,
 	peekCommand,
 	jobstatus.Command,
+	jobstatus.FlowCommand,
 	jobstatus.CancelCommand,
 	jobsRetryCommand,
 	jobsDeadLetterCommand,

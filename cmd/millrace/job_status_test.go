@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"strconv"
 	"strings"
 	"testing"
@@ -20,15 +21,20 @@ import (
 func TestExecKeepsOnlyAResultThatFits(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
-		longest := strings.Repeat("x", 1000)
-		must(t, b, "", "produce", "t", longest+"\r\n", longest+"\r\nmore", "\xff", "unasked")
-		worked := talk(b, "", "consume", "t", "--queue", "q", "--exec", "cat", "--result", "-n", "3", "-q")
+		longest := strings.Repeat("x", client.MaxResultBytes)
+		must(t, b, "", "produce", "t", "x\r\n", "x\r\nmore", "\xff", "unasked")
+		padded := fmt.Sprintf(`head -c %d /dev/zero | tr '\0' x; cat`, client.MaxResultBytes-1)
+		worked := talk(b, "", "consume", "t", "--queue", "q", "--exec", padded, "--result", "-n", "3", "-q")
 		require.Equal(t, 2, strings.Count(worked.stderr, "no result was kept"), worked.stderr)
 		must(t, b, "", "consume", "t", "--queue", "q", "--exec", "cat", "-n", "1")
 		for address, result := range map[string]string{"t/0@0": longest, "t/0@1": "", "t/0@2": "", "t/0@3": ""} {
 			require.Contains(t, must(t, b, "", "jobs", "status", "q", address, "--wait", "1s", "-o", "json"), `"result":"`+result+`"`)
 		}
 		require.Contains(t, must(t, b, "", "jobs", "status", "q", "t/0@1", "-o", "json"), `"result_error":"no result was kept`)
+		require.True(t, longest == must(t, b, "", "jobs", "status", "q", "t/0@0", "--result-only"))
+		require.Regexp(t, `result +x{1000}…\n  large result  1.00 MiB`, must(t, b, "", "jobs", "status", "q", "t/0@0"))
+		require.Regexp(t, `(?s)large result  1.00 MiB.*ACKED .*large result: 1048576 bytes`, must(t, b, "", "trace", "t/0@0"))
+		require.Contains(t, talk(b, "", "jobs", "status", "q", "t/0@1", "--result-only").stderr, "the job has no result: no result was kept")
 		require.Equal(t, "now in q: acked, 1 attempt", strings.Split(must(t, b, "", "trace", "t/0@3"), "\n")[1])
 		require.Equal(t, cli.ExitNotFound, talk(b, "", "jobs", "status", "q", "t/0@4").code)
 		for _, line := range []string{"jobs status q t", "jobs status q t/0@0 --partition 1", "consume t --queue q --result",

@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"strings"
 	"time"
@@ -45,6 +46,9 @@ var produceCommand = cli.Command{
 		"key and no value: in a compacted topic, that deletes the key.\n" +
 		"--priority and --ttl apply to queues, which deliver higher priorities first and skip expired messages. Readers and " +
 		"groups see every message in log order.\n" +
+		"# Attempts\n" +
+		"--max-attempts replaces the max_attempts of every queue for these messages, whether it is lower or higher. It " +
+		"sets the header x-max-attempts, which brokers up to version 0.5.0 ignore.\n" +
 		"# Sending a message only once\n" +
 		"With --id a message is stored once, however often you repeat the command within the topic's id_window (10 " +
 		`minutes by default). A repeat prints the first address and "duplicate". If that message was delayed and then ` +
@@ -71,6 +75,7 @@ var produceCommand = cli.Command{
 	Examples: "millrace produce orders 'hi' -k o-1 -H source:web # one message, with key and header\n" +
 		"millrace produce prices -k old-1 --tombstone # delete a key in a compacted topic\n" +
 		"millrace produce orders 'paid' --id payment-17 # safe to repeat\n" +
+		"millrace produce payments 'charge 17' --max-attempts 1 # never retry this job\n" +
 		"seq 1 1000 | millrace produce orders # each line is a message\n" +
 		"millrace consume orders -o json | millrace produce orders-copy --input json # copy with keys, headers and priorities\n" +
 		"seq 1 3 | millrace produce orders --atomic # all lines or none\n" +
@@ -96,11 +101,15 @@ var produceCommand = cli.Command{
 		fs.Var(&o.lane, "lane", "`PRIORITY` in queues: critical, high, normal, low or background")
 		cli.Alias(fs, "priority", "lane")
 		cli.DurationVar(fs, &o.ttl, "ttl", 0, "expire in queues `DURATION` after the message is due; 0 = the topic's ttl")
+		cli.CountVar(fs, &o.maxAttempts, "max-attempts", 0, "give each job at most `N` attempts, up to 65535; without it, the queue's max_attempts")
 		fs.BoolVar(&o.atomic, "atomic", false, "send all messages as one transaction, which is always durable")
 		fs.BoolVar(&o.lineTopics, "line-topics", false, "with --atomic and --input json: send a line to its \"topic\"; TOPIC is the default")
 		return func(ctx context.Context, c *cli.Call) error {
 			o.laneGiven = cli.Given(fs, "lane") || cli.Given(fs, "priority")
 			o.timeoutGiven = cli.Given(fs, "timeout")
+			if cli.Given(fs, "max-attempts") && (o.maxAttempts < 1 || o.maxAttempts > math.MaxUint16) {
+				return cli.Usagef("produce: --max-attempts must be from 1 to %d", math.MaxUint16)
+			}
 			return produce(ctx, c, &o)
 		}
 	},
@@ -125,6 +134,7 @@ type produceOptions struct {
 	laneGiven bool
 	ttl       time.Duration
 
+	maxAttempts  int64 // 0 = the queue's
 	timeoutGiven bool
 
 	atomic     bool
@@ -409,7 +419,7 @@ func (o *produceOptions) message(topic string, value []byte) client.Message {
 	if o.partition.Given {
 		m.Partition = client.Partition(o.partition.Number)
 	}
-	return m
+	return m.WithMaxAttempts(uint16(o.maxAttempts))
 }
 
 // idOf is the ID that --id gives message or line n, from 1; empty without the flag.

@@ -265,7 +265,7 @@ func (o *produceOptions) jsonMessage(topic string, line []byte) (m client.Messag
 	if !o.laneGiven {
 		m.Lane = read.Lane
 	}
-	return m, false, nil
+	return m.WithMaxAttempts(uint16(o.maxAttempts)), false, nil // the flag replaces the line's own header
 }
 
 // send passes a message to the producer --count times. It blocks while the producer's buffer is full.

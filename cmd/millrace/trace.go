@@ -25,9 +25,12 @@ var traceCommand = cli.Command{
 		"The history is read from the log, so it ends with retention. For the first ten messages, the current state in " +
 		"each queue is printed above the history. The trace of an address or ticket also names its dead letter and the " +
 		"copy that a redrive made.\n" +
+		"# Flows\n" +
+		"The first event of a step names the job that returned it. The current state of a job that continued names its " +
+		"next job, or counts the parts of its batch. jobs flow shows all steps.\n" +
 		"# Output and exit codes\n" +
 		"With -o json, one line per event: " +
-		`{"message","kind","at","index","attempt","lease","until","subscription","actor","reason","dead_letter","copy"}. ` +
+		`{"message","kind","at","index","attempt","lease","until","subscription","actor","reason","dead_letter","copy","parent","continued_by"}. ` +
 		"The exit code is 3 if there is no such message.",
 	Prepare: `millrace produce orders a b -k o-1 -q`,
 	Examples: "millrace trace orders/0@1 # when it was published, delivered and acked\n" +

@@ -59,7 +59,7 @@ var Command = cli.Command{
 		"the command's standard error is the reason.\n" +
 		"The lease is extended while the command runs, for at most --exec-limit. When the lease then expires, the " +
 		"command gets SIGTERM, and SIGKILL 0.5 s later. That attempt counts. -n counts acknowledged and dead messages.\n" +
-		"With --snooze, exit code 75 uses no attempt. With --result, output that is longer than 1,000 bytes or is not " +
+		"With --snooze, exit code 75 uses no attempt. With --result, output that is longer than 1 MiB or is not " +
 		"UTF-8 is reported and not kept; the message is still acknowledged.\n" +
 		stopHelp +
 		"# Exit codes\n" +

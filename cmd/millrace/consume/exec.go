@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -157,11 +158,7 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 		ctx, cancel = w.c.Deadline(context.WithoutCancel(ctx))
 		defer cancel()
 	}
-	if _, err := protocol.ResultReason(result.Output); err != nil && exit == 0 { // failing the job would repeat its work
-		reason = fmt.Sprintf("no result was kept: the output must be at most %d bytes of UTF-8", protocol.MaxResult)
-		fmt.Fprintf(w.c.Stderr, "%s: %s\n", d, reason)
-	}
-	outcome, serr := x.settle(ctx, d, exit, reason, result.Output)
+	outcome, reason, serr := x.settle(ctx, d, exit, reason, result.Output)
 	if serr != nil {
 		outcome = "unsettled"
 		reason = serr.Error()
@@ -218,17 +215,27 @@ func (x *executor) free() {
 	}
 }
 
-// settle settles a message and returns the name of the outcome.
-func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, reason, result string) (outcome string, err error) {
+// ack acks a job with its result. If that cannot be kept, it acks the job anyway and returns why, because a failure
+// would repeat the job's work.
+func (x *executor) ack(ctx context.Context, d *client.Delivery, result string) (why string, err error) {
+	if flow.CheckResult(result) != nil {
+		why = "no result was kept: the output must be at most 1 MiB of UTF-8"
+	} else if err = d.AckWithResult(ctx, result); errors.Is(err, protocol.TooLarge) {
+		why = fmt.Sprintf("no result was kept: the output must be at most %d bytes until every node is newer than 0.5.0", protocol.MaxResult)
+	} else {
+		return "", err
+	}
+	fmt.Fprintf(x.w.c.Stderr, "%s: %s\n", d, why)
+	return why, d.AckWithoutResult(ctx, why)
+}
+
+// settle settles a message, and returns the name of the outcome and the reason to report.
+func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, reason, result string) (outcome, reported string, err error) {
 	count, outcome := &x.retried, "retry"
 	switch {
 	case exit == 0:
 		count, outcome = &x.acked, "acked"
-		if _, refused := protocol.ResultReason(result); refused != nil {
-			err = d.AckWithoutResult(ctx, reason)
-		} else {
-			err = d.AckWithResult(ctx, result)
-		}
+		reason, err = x.ack(ctx, d, result)
 	case exit == exitTempFail && x.w.o.queue.snooze > 0:
 		count, outcome = &x.snoozed, "snoozed"
 		err = d.Snooze(ctx, x.w.o.queue.snooze, reason)
@@ -236,13 +243,13 @@ func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, rea
 		count, outcome = &x.dead, "dead"
 		err = d.Dead(ctx, reason)
 	default:
-		if err = d.Nack(ctx, reason); err == nil && x.w.lastAttempt(ctx, d.Attempt) {
+		if err = d.Nack(ctx, reason); err == nil && x.w.lastAttempt(ctx, d) {
 			count, outcome = &x.dead, "dead"
 		}
 	}
 	if err != nil {
 		x.free()
-		return "", err
+		return "", "", err
 	}
 	x.mu.Lock()
 	*count++
@@ -254,7 +261,7 @@ func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, rea
 	if over {
 		x.cancel(nil)
 	}
-	return outcome, nil
+	return outcome, reason, nil
 }
 
 // tell prints the outcome of a message.
@@ -267,8 +274,8 @@ func (x *executor) tell(d *client.Delivery, exit int, outcome, reason string, to
 	}
 	config := x.w.config.Load()
 	attempt := fmt.Sprintf("attempt %d", d.Attempt)
-	if config != nil && config.MaxAttempts > 0 {
-		attempt += fmt.Sprintf("/%d", config.MaxAttempts)
+	if limit := attemptLimit(config, d); limit > 0 {
+		attempt += fmt.Sprintf("/%d", limit)
 	}
 	switch outcome {
 	case "retry":
@@ -292,7 +299,7 @@ func (w *worker) remember(info protocol.SubscriptionInfo) {
 
 // lastAttempt reports whether a failed attempt was the last. It asks for the queue's settings, which may have changed,
 // and uses the previous answer if that fails or is slow.
-func (w *worker) lastAttempt(ctx context.Context, attempt int) bool {
+func (w *worker) lastAttempt(ctx context.Context, d *client.Delivery) bool {
 	if w.config.Load() != nil {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, time.Second)
@@ -301,8 +308,19 @@ func (w *worker) lastAttempt(ctx context.Context, attempt int) bool {
 	if info, err := w.client.DescribeSubscription(ctx, w.c.Args[0], w.o.queue.group); err == nil {
 		w.remember(info)
 	}
-	config := w.config.Load()
-	return config != nil && config.MaxAttempts > 0 && attempt >= int(config.MaxAttempts)
+	limit := attemptLimit(w.config.Load(), d)
+	return limit > 0 && d.Attempt >= limit
+}
+
+// attemptLimit returns the job's own limit on attempts, or else that of its queue. 0 means none, or that it is not known.
+func attemptLimit(config *queue.Config, d *client.Delivery) int {
+	if own := flow.MaxAttempts(d.Headers); own > 0 {
+		return int(own)
+	}
+	if config == nil {
+		return 0
+	}
+	return int(config.MaxAttempts)
 }
 
 // pause describes the delay until the next attempt.

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -35,7 +36,7 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 	}
 	var rows *cli.RowPrinter
 	if c.Output == cli.OutputJSON || c.Output == cli.OutputCSV {
-		rows = c.Rows("message", "kind", "at", "index", "attempt", "lease", "until", "subscription", "actor", "reason", "dead_letter", "copy")
+		rows = c.Rows("message", "kind", "at", "index", "attempt", "lease", "until", "subscription", "actor", "reason", "dead_letter", "copy", "parent", "continued_by")
 	}
 	messages := 0
 	view, err := partial.Look(ctx, cl, topic)
@@ -56,7 +57,7 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 				fates = deadletter.Fates(ctx, cl, topic, n, life, func(string) bool { return true })
 			}
 			if rows != nil {
-				addEvents(rows, topic, n, life, fates)
+				addEvents(ctx, rows, cl, topic, n, life, fates)
 				return rows.Err()
 			}
 			var statuses []jobs.QueueStatus
@@ -123,7 +124,7 @@ func messageName(topic string, partition uint32, e *protocol.TraceEvent) string 
 	return protocol.Address{Topic: topic, Partition: partition, Offset: e.Offset}.String()
 }
 
-func addEvents(rows *cli.RowPrinter, topic string, partition uint32, life []protocol.TraceEvent, fates map[string]deadletter.Fate) {
+func addEvents(ctx context.Context, rows *cli.RowPrinter, cl *client.Client, topic string, partition uint32, life []protocol.TraceEvent, fates map[string]deadletter.Fate) {
 	due := uint64(0)
 	for i := range life {
 		e := &life[i]
@@ -140,8 +141,21 @@ func addEvents(rows *cli.RowPrinter, topic string, partition uint32, life []prot
 				reason = strings.TrimSuffix(cli.HumanSpan(time.Duration(e.At-due))+" after it was due, "+reason, ", ")
 			}
 		}
-		rows.Add(messageName(topic, partition, e), e.Kind.String(), TimeText(e.At), e.Index, e.Attempt, e.Lease, TimeText(e.Until), e.Subscription, e.Actor, reason, letter, copied)
+		rows.Add(messageName(topic, partition, e), e.Kind.String(), TimeText(e.At), e.Index, e.Attempt, e.Lease, TimeText(e.Until), e.Subscription, e.Actor, reason, letter, copied,
+			flow.ParentIn(e), continuedBy(ctx, cl, topic, partition, e))
 	}
+}
+
+// continuedBy names the job that follows the ack in an event. It is empty if there is none yet, or the broker cannot tell.
+func continuedBy(ctx context.Context, cl *client.Client, topic string, partition uint32, e *protocol.TraceEvent) string {
+	if !flow.Continues(e) {
+		return ""
+	}
+	s, err := jobs.Status(ctx, ctx, cl, topic, e.Subscription, jobs.OfEvent(partition, e), 0)
+	if err != nil { // the history is of use without it
+		return ""
+	}
+	return jobstatus.NextJob(s)
 }
 
 // printLife prints a heading and the timeline of one message.

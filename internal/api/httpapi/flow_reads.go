@@ -14,6 +14,7 @@ type partsInput struct {
 	jobQuery
 	After      string `query:"after" doc:"The value of next in the previous page."`
 	Limit      uint32 `query:"limit" default:"1000" range:"1-10000"`
+	State      string `query:"state" enum:"ready,leased,retrying,acked,dead,expired,cancelled,settled,waiting" doc:"List only the parts in this state. total still counts all."`
 	Returned   bool   `query:"returned" doc:"For a callback that has returned another batch: list that one."`
 	OmitResult bool   `query:"omit_result" doc:"Leave out results of more than 1,000 bytes."`
 }
@@ -41,10 +42,18 @@ func listParts(x *exchange, s *session, in *partsInput) (out partList, err error
 	next, size := int(skip), 0
 	for full := false; !full; {
 		var page []jobtrack.Status
-		if page, out.Total, err = tracker.Parts(ctx, job, in.Returned, next, int(in.Limit)-len(out.Parts)); err != nil {
+		wanted := int(in.Limit) - len(out.Parts)
+		if in.State != "" { // few of them may match
+			wanted = flow.MaxSteps
+		}
+		if page, out.Total, err = tracker.Parts(ctx, job, in.Returned, next, wanted); err != nil {
 			return out, err
 		}
-		for i := 0; i < len(page) && size < partsPageBytes; i++ {
+		for i := 0; i < len(page) && size < partsPageBytes && len(out.Parts) < int(in.Limit); i++ {
+			if in.State != "" && page[i].State.String() != in.State {
+				next++
+				continue
+			}
 			if !in.OmitResult {
 				if err := x.loadResult(s, &page[i]); err != nil {
 					return out, err

@@ -267,3 +267,22 @@ func TestFlowsWaitForTheUpgrade(t *testing.T) {
 		require.Contains(t, a.ok("GET"+q+"/job?offset=0").has("state", "acked").get("result_error"), "the upgrade is held")
 	})
 }
+
+func TestTracesAndPartsExplainABatch(t *testing.T) {
+	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) {
+		a := on[0]
+		a.endOne(a.startFlow(""), 0, "ack", batchOf(`{"value":"a"}`, `{"value":"b"}`, `{"value":"c"}`, `{"value":"d"}`))
+		parts := a.next("a b c d")
+		a.endOne(parts, 1, "ack")
+		a.endOne(parts, 3, "ack")
+		acked := "GET" + q + "/job/parts" + firstJob + "&state=acked&limit=1"
+		a.ok(acked).has("parts.*.offset", "2").has("next", "2").has("total", "4")
+		a.ok(acked+"&after=2").has("parts.*.offset", "4")
+
+		a.ok("GET /v1/topics/t/trace?partition=0&offset=1").has("events.0.parent", "t/0@0").has("events.0.reason", "returned by t/0@0, only for queue q")
+		trace := a.ok("GET /v1/topics/t/trace"+firstJob).has("jobs.0.parts.ended", "2")
+		require.Contains(t, trace.get("events.*.reason"), "batch of 4 parts")
+		a.ok("POST"+q+"/job/cancel", `{"partition":0,"offset":0}`)
+		a.ok("GET /v1/topics/t/trace"+firstJob).has("jobs.0.parts.cancelled", "true")
+	})
+}

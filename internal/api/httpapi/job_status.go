@@ -73,6 +73,8 @@ type nextJob struct {
 type partCount struct {
 	Total int `json:"total"`
 	Ended int `json:"ended"`
+
+	Cancelled bool `json:"cancelled,omitzero" doc:"The batch was cancelled, so it has no callback."`
 }
 
 func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
@@ -90,7 +92,7 @@ func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
 		out.ContinuedBy = &nextJob{Topic: next.Topic, Queue: s.ContinuedIn, Partition: next.Partition, Offset: known(next.Offset), Ticket: s.ContinuedTicket}
 	}
 	if s.Batch {
-		out.Parts = &partCount{s.Parts, s.PartsEnded}
+		out.Parts = &partCount{s.Parts, s.PartsEnded, s.BatchCancelled}
 	}
 	return out
 }

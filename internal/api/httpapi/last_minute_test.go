@@ -40,6 +40,23 @@ func (a *api) lastMinute() map[string]uint64 {
 	return lines
 }
 
+func TestLastMinuteCountsACallbackThatWaits(t *testing.T) {
+	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) {
+		a := on[0]
+		a.endOne(a.startFlow(""), 0, "ack", batchOf(`{"value":"a"}`, `{"value":"b"}`))
+		parts := a.next("a b")
+		a.endOne(parts, 0, "ack")
+		require.Equal(t, map[string]uint64{"entered.stored": 3, "left.acked": 2, "deliveries.acked": 2, "backlog.leased": 1, "upcoming.callbacks": 1}, a.lastMinute())
+		require.Contains(t, a.activity().Diagnosis, "1 callback waits for the parts of its batch")
+
+		a.endOne(parts, 1, "ack")
+		a.endOne(a.next("callback"), 0, "ack", batchOf(`{"value":"c"}`))
+		require.EqualValues(t, 1, a.lastMinute()["upcoming.callbacks"])
+		a.ok("POST"+q+"/job/cancel", `{"partition":0,"offset":0}`).has("state", "cancelled")
+		require.Equal(t, map[string]uint64{"entered.stored": 5, "left.acked": 4, "deliveries.acked": 4, "left.cancelled": 1}, a.lastMinute())
+	})
+}
+
 func TestLastMinuteCountsWhatClientsDidOnEveryNode(t *testing.T) {
 	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) {
 		a := on[0]

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -44,6 +45,7 @@ type traceEvent struct {
 	Letter *letterFate `json:"letter,omitzero" doc:"With DEAD in a trace by offset or ticket, if the caller may read the dead letter."`
 
 	FromTicket uint64 `json:"from_ticket,omitzero" doc:"With FIRED: the ticket that the message had while it was delayed."`
+	Parent     string `json:"parent,omitzero" doc:"With PUBLISHED or FIRED of a step of a flow: the address of the job that returned it."`
 }
 
 type letterFate struct {
@@ -104,7 +106,7 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 				return out, err
 			}
 			event := traceEvent{Event: e.Kind.String(), Partition: m.Partition, Offset: known(e.Offset), At: instant(e.At), Queue: e.Subscription,
-				Attempt: e.Attempt, Until: instant(e.Until), Actor: e.Actor, Reason: e.Reason}
+				Attempt: e.Attempt, Until: instant(e.Until), Actor: e.Actor, Reason: e.Reason, Parent: flow.ParentIn(&e)}
 			if e.Offset == protocol.NoStop {
 				event.Ticket = e.Lease
 			} else if e.Kind == protocol.TraceFired {

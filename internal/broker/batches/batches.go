@@ -105,7 +105,8 @@ type Table struct {
 	index    []entry             // ascending
 	stale    int                 // entries of removed batches
 	due      []*Batch
-	bytes    int64 // of callbacks
+	bytes    int64  // of callbacks
+	running  uint64 // batches in that stage
 
 	announced txnstate.Announcement // the last one
 	links     [2]map[uint64]uint64  // from a job to its successor: the newer, and the older ones; not in snapshots
@@ -122,6 +123,14 @@ func (t *Table) Memory() int64 {
 
 // Empty reports whether a snapshot would hold nothing.
 func (t *Table) Empty() bool { return t == nil || len(t.open)+len(t.arrivals) == 0 }
+
+// Callbacks counts the callbacks that wait for their parts.
+func (t *Table) Callbacks() uint64 {
+	if t == nil {
+		return 0
+	}
+	return t.running
+}
 
 // Of returns the open batch that a job has returned, or nil.
 func (t *Table) Of(parent uint64) *Batch {
@@ -181,6 +190,9 @@ func (t *Table) insert(b, owner *Batch) {
 	}
 	t.open[b.Parent] = b
 	t.bytes += int64(len(b.Callback))
+	if b.Stage == Running {
+		t.running++
+	}
 	t.MarkDue(b)
 	if owner == nil {
 		return
@@ -296,6 +308,7 @@ func (t *Table) Cancel(parent uint64, reason string) {
 
 func (t *Table) stop(b *Batch, next Stage) {
 	t.bytes -= int64(len(b.Callback))
+	t.running--
 	b.Stage, b.Callback = next, nil
 }
 

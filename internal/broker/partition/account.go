@@ -69,6 +69,7 @@ func (q *queueState) accountLines(window *interval) (c activity.Counts) {
 	q.part.intake.read(&c)
 	c[activity.DelayedBatches] = uint64(st.delays.Len())
 	c[activity.BlockedSchedules] = uint64(st.cron.blocked.Load())
+	c[activity.Callbacks] = q.batches.Callbacks()
 	c[activity.BacklogBefore], c[activity.LeasedBefore] = window.opening.backlog, window.opening.leased
 	if q.backfill != nil { // the queue takes no messages yet, so none has entered
 		c[activity.BacklogBefore] = q.counts().Ready

@@ -19,7 +19,7 @@ func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
 		// protocol.QueueCounts and protocol.MessageState
 		"accepted": activity.Stored, "ready": activity.WaitsForWorker, "leased": activity.Leased, "retrying": activity.WaitsForRetry,
 		"acked": activity.JobAcked, "dead": activity.JobDead, "expired": activity.JobExpired,
-		"delayed": activity.DelayedBatches, "cancelled": activity.JobCancelled,
+		"delayed": activity.DelayedBatches, "cancelled": activity.JobCancelled, "waiting": activity.Callbacks,
 		// queue.KeyWaits
 		"atlimit": activity.WaitsForKey, "quiet": activity.WaitsForQuiet,
 		// activity.Rates

@@ -50,6 +50,7 @@ const (
 
 	DelayedBatches
 	BlockedSchedules
+	Callbacks
 
 	BacklogBefore
 	LeasedBefore
@@ -117,6 +118,8 @@ var lineSpecs = [Lines]lineSpec{
 	DelayedBatches: {group: upcoming, name: "delayed_batches", label: "delayed batches", one: "delayed batch is not due yet", many: "delayed batches are not due yet"},
 	BlockedSchedules: {group: upcoming, name: "blocked_schedules", label: "blocked schedules",
 		one: "schedule is blocked (see millrace cron ls)", many: "schedules are blocked (see millrace cron ls)", attention: threshold{count: 1}},
+	Callbacks: {group: upcoming, name: "callbacks", label: "callbacks that wait for parts",
+		one: "callback waits for the parts of its batch", many: "callbacks wait for the parts of their batches"},
 
 	DeliveryAcked: {group: deliveries, name: "acked", label: "acked"},
 	ResultDropped: {group: deliveries, name: "result_dropped", label: "acked, result dropped", one: "result was dropped", many: "results were dropped",

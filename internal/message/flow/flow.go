@@ -11,6 +11,7 @@ package flow
 import (
 	"fmt"
 	"strconv"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -152,9 +153,48 @@ func (e *Ending) Reason(messages uint64) string {
 	case KindResult:
 		return fmt.Sprintf("large result: %d bytes", e.ResultBytes)
 	case KindBatch:
-		return fmt.Sprintf("batch of %d parts", messages)
+		return fmt.Sprintf(reasonBatch+"%d parts", messages)
 	}
-	return "continued"
+	return reasonContinued
+}
+
+// The reasons of trace events.
+const (
+	reasonContinued = "continued"
+	reasonBatch     = "batch of "
+	reasonParent    = "returned by "
+)
+
+// Continues reports whether a trace event is the ack of a job that returned successors or a batch.
+func Continues(e *protocol.TraceEvent) bool {
+	return e.Kind == protocol.TraceAcked && (e.Reason == reasonContinued || strings.HasPrefix(e.Reason, reasonBatch))
+}
+
+// StepReason is what the trace shows for the publication of a step. It is empty for other messages.
+func StepReason(headers protocol.Headers) string {
+	text, has := headers.Get(HeaderParent)
+	if !has {
+		return ""
+	}
+	parent, err := protocol.ParseAddress(string(text))
+	if err != nil { // any publisher can set the header
+		return ""
+	}
+	reason := reasonParent + parent.String()
+	if _, isCallback := headers.Get(HeaderParts); isCallback {
+		reason += ", as the callback of its batch"
+	}
+	return reason
+}
+
+// ParentIn returns the address that StepReason has put into a trace event, or "".
+func ParentIn(e *protocol.TraceEvent) string {
+	rest, isStep := strings.CutPrefix(e.Reason, reasonParent)
+	if !isStep || e.Kind != protocol.TracePublished && e.Kind != protocol.TraceFired {
+		return ""
+	}
+	parent, _, _ := strings.Cut(rest, ",")
+	return parent
 }
 
 // Messages counts the messages of shares whose framing is valid.

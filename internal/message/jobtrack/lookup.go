@@ -141,6 +141,7 @@ type PublicStatus struct {
 	ContinuedIn                      string
 	Batch                            bool
 	Parts, PartsEnded                int
+	BatchCancelled                   bool
 	Chained                          bool
 	Topic, Queue                     string
 }
@@ -150,7 +151,7 @@ func (s Status) Public() PublicStatus {
 	p := PublicStatus{TopicID: s.TopicID, Partition: s.Partition, Offset: s.Offset, Ticket: s.Ticket, State: s.State,
 		Attempts: int(s.Attempts), Error: s.Error, Result: s.Result, Holder: s.Holder, ResultError: s.ResultError, SupersededBy: s.SupersededBy}
 	p.Progress, p.ResultBytes, p.Continued = s.Progress, int(s.ResultBytes), s.Continued
-	p.Batch, p.Parts, p.PartsEnded = s.Batch, int(s.Parts), int(s.PartsEnded)
+	p.Batch, p.Parts, p.PartsEnded, p.BatchCancelled = s.Batch, int(s.Parts), int(s.PartsEnded), s.Cancelled
 	if next := &s.Next; next.Placed() {
 		p.ContinuedBy = protocol.Address{Topic: next.Topic, Partition: next.Partition, Offset: next.Offset}
 		p.ContinuedTicket, p.ContinuedIn = next.Ticket, next.Name

@@ -239,7 +239,7 @@ type head struct{ b []byte }
 
 // Write implements io.Writer.
 func (h *head) Write(p []byte) (int, error) {
-	const kept = protocol.MaxResult + len("\r\n") + 1
+	const kept = client.MaxResultBytes + len("\r\n") + 1
 	h.b = append(h.b, p[:min(len(p), kept-len(h.b))]...)
 	return len(p), nil
 }

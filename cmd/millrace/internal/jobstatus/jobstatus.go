@@ -1,17 +1,15 @@
-// Package jobstatus implements millrace jobs status and jobs cancel.
+// Package jobstatus implements millrace jobs status, jobs flow and jobs cancel.
 package jobstatus
 
 import (
 	"context"
 	"flag"
 	"fmt"
-	"io"
 	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/protocol"
@@ -31,20 +29,37 @@ var Command = cli.Command{
 		"# States\n" +
 		"A job that has not ended is delayed, ready, leased or retrying. It ends as acked, dead, expired or cancelled. " +
 		"If compaction has removed the outcome, the state is settled.\n" +
+		"# Flows and progress\n" +
+		"A job that returned successors or a batch is acked, and its status names the next job. --follow and --wait " +
+		"answer for the current step of the flow instead. While the parts of a batch run, that state is waiting. jobs flow " +
+		"shows all steps.\n" +
+		"During --wait, each new step and each change of the progress is reported on standard error, unless -q is given.\n" +
+		"# Results\n" +
+		"Text output shows the first 1,000 bytes of a result, and JSON and CSV have all of it. --result-only follows the " +
+		"job and prints only its whole result. The exit code is then 1 if the job is not acked, or its result was not kept.\n" +
 		"# Output and exit codes\n" +
 		"With -o json: " +
-		`{"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id","result_error","redriven_to","superseded_by"}. ` +
+		`{"message","queue","state","ended","attempts","error","next_attempt","holder","lease_until","ended_at","result","topic_id","result_error","redriven_to","superseded_by",` +
+		`"progress","result_bytes","continued","continued_by","continued_in","batch","parts","parts_ended","batch_cancelled","chained"}. ` +
+		"chained means that the status is that of a later step.\n" +
 		"The exit code is 3 if there is no such job. With --wait it is 4 if the job has not ended in time, and 1 if its " +
 		"state at the end is not acked.",
 	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace consume emails --queue mailer --exec 'echo sent' --result -n 1 -q > sent 2>&1`,
 	Examples: "millrace jobs status mailer emails/0@0 # its state, attempts and last error\n" +
-		"millrace jobs status mailer emails --id welcome-7 --wait 1m # wait for its result",
+		"millrace jobs status mailer emails --id welcome-7 --wait 1m # wait for its result\n" +
+		"millrace jobs status mailer emails/0@0 --result-only > result.txt # save the result",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		o := options{command: "jobs status"}
+		o := statusOptions{selection: selection{command: "jobs status"}}
 		o.register(fs)
 		cli.DurationVar(fs, &o.wait, "wait", 0, "wait up to `DURATION` for the job to end")
-		fs.BoolVar(&o.follow, "follow", false, "if the job was replaced or redriven, show the last job that this leads to, as --wait does")
-		return o.run
+		fs.BoolVar(&o.follow, "follow", false, "if the job has continued, or was replaced or redriven, show the last job that this leads to, as --wait does")
+		fs.BoolVar(&o.resultOnly, "result-only", false, "print only the result, unchanged")
+		return func(ctx context.Context, c *cli.Call) error {
+			if o.resultOnly && !isText(c) {
+				return cli.Usagef("jobs status: --result-only cannot be used with -o %s", c.Output)
+			}
+			return o.withJob(ctx, c, o.status)
+		}
 	},
 }
 
@@ -56,35 +71,55 @@ var CancelCommand = cli.Command{
 	Summary: "Cancel a job in any state",
 	Help: "Names the job and prints its status as jobs status does. A running handler is told when its lease is next extended. " +
 		"A delayed job is cancelled for every queue of the topic. For a job that was redriven, the copy is cancelled.\n" +
+		"# Flows\n" +
+		"For a job that has continued, the current step of its flow is cancelled, or the unfinished parts and the callback " +
+		"of its batch. Cancelling a part ends only that part, and the callback still runs.\n" +
+		"# Exit codes\n" +
 		"The command can be repeated. The exit code is 3 if there is no such job, and 1 if it had already ended in another way.",
 	Prepare: `millrace produce emails hi --id welcome-7 -q; millrace queues create emails mailer`,
 	Examples: "millrace jobs cancel mailer emails/0@0 # by its address\n" +
 		"millrace jobs cancel mailer emails --id welcome-7 # by its ID",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		o := options{command: "jobs cancel", cancel: true}
+		o := selection{command: "jobs cancel"}
 		o.register(fs)
-		return o.run
+		return func(ctx context.Context, c *cli.Call) error { return o.withJob(ctx, c, cancel) }
 	},
 }
 
-type options struct {
+// selection is the flags that name a job.
+type selection struct {
 	command   string
-	cancel    bool
-	follow    bool
 	id        string
 	topicID   string
 	partition verb.Partition
-	wait      time.Duration
 }
 
-func (o *options) register(fs *flag.FlagSet) {
+// target is the job that a command line names.
+type target struct {
+	client *client.Client
+	place
+	job client.Job
+}
+
+// place is a queue of a topic.
+type place struct{ topic, queue string }
+
+// of returns the place of a status that was asked for in p. A flow may have led elsewhere.
+func (p place) of(s client.JobStatus) place {
+	if s.Chained {
+		return place{s.Topic, s.Queue}
+	}
+	return p
+}
+
+func (o *selection) register(fs *flag.FlagSet) {
 	fs.StringVar(&o.id, "id", "", "the message of TOPIC with this `ID`")
 	verb.PartitionVar(fs, &o.partition, "look for the ID only in partition `N`")
 	fs.StringVar(&o.topicID, "topic-id", "", "find the job only if the topic still has this `ID`, from topics show -o json or HTTP")
 }
 
 // job reads the command's second argument.
-func (o *options) job(arg string) (topic string, job client.Job, err error) {
+func (o *selection) job(arg string) (topic string, job client.Job, err error) {
 	switch {
 	case strings.Contains(arg, "#") && !o.partition.Given:
 		t, err := protocol.ParseTicket(arg)
@@ -98,7 +133,8 @@ func (o *options) job(arg string) (topic string, job client.Job, err error) {
 	return a.Topic, client.JobAt(a.Partition, a.Offset), err
 }
 
-func (o *options) run(ctx context.Context, c *cli.Call) error {
+// withJob connects, and runs a command for the job that the arguments name.
+func (o *selection) withJob(ctx context.Context, c *cli.Call, run func(context.Context, *cli.Call, target) error) error {
 	if o.partition.Given && o.id == "" {
 		return cli.Usagef("%s: --partition requires --id", o.command)
 	}
@@ -117,77 +153,87 @@ func (o *options) run(ctx context.Context, c *cli.Call) error {
 			info, err := cl.DescribeTopic(ctx, topic)
 			return err == nil && info.ID == id
 		})
-		if o.cancel {
-			return cancel(ctx, c, cl, topic, queue, job.InTopic(topicID))
-		}
-		if o.follow {
-			job = job.Follow()
-		}
-		s, err := jobs.Status(ctx, ctx, cl, topic, queue, job.InTopic(topicID), o.wait)
-		if err == nil {
-			err = show(c, topic, queue, s, jobs.RedrivenTo(ctx, cl, topic, queue, s, func(string) bool { return true }))
-		}
-		switch {
-		case err != nil || o.wait == 0 || s.State == protocol.StateAcked:
-			return err
-		case s.Ended():
-			return fmt.Errorf("the job is %s", s.State)
-		}
-		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("the job has not ended within %s", o.wait))
+		return run(ctx, c, target{cl, place{topic, queue}, job.InTopic(topicID)})
 	})
 }
 
-func cancel(ctx context.Context, c *cli.Call, cl *client.Client, topic, queue string, job client.Job) error {
-	q, err := cl.Queue(topic, queue)
+type statusOptions struct {
+	selection
+	follow     bool
+	resultOnly bool
+	wait       time.Duration
+}
+
+func (o *statusOptions) status(ctx context.Context, c *cli.Call, t target) error {
+	q, err := t.client.Queue(t.topic, t.queue)
 	if err != nil {
 		return err
 	}
-	s, err := q.Cancel(ctx, job)
+	if o.follow || o.resultOnly || o.wait != 0 { // a wait may be too short to answer by itself
+		t.job = t.job.Follow()
+	}
+	var source jobs.Source[client.Job, client.JobStatus] = q
+	if !c.Quiet {
+		source = reportingQueue{q, c, t.place}
+	}
+	s, err := jobs.Await(ctx, ctx, source, t.job, o.wait)
+	if err != nil {
+		return err
+	}
+	if !o.resultOnly {
+		at := t.of(s)
+		if err := show(c, at, s, jobs.RedrivenTo(ctx, t.client, at.topic, at.queue, s, func(string) bool { return true })); err != nil {
+			return err
+		}
+	}
+	mustSucceed := o.wait != 0 || o.resultOnly
+	switch {
+	case o.wait != 0 && !s.Ended():
+		return cli.WithCode(cli.ExitTimeout, fmt.Errorf("the job has not ended within %s", o.wait))
+	case mustSucceed && s.State != protocol.StateAcked:
+		return fmt.Errorf("the job is %s", s.State)
+	case !o.resultOnly:
+		return nil
+	case s.ResultError != "":
+		return fmt.Errorf("the job has no result: %s", s.ResultError)
+	}
+	return printResult(c, s.Result)
+}
+
+// reportingQueue is a queue whose waits report steps and progress on standard error.
+type reportingQueue struct {
+	*client.Queue
+	c     *cli.Call
+	place place
+}
+
+// Wait implements jobs.Source.
+func (q reportingQueue) Wait(ctx context.Context, job client.Job) (s client.JobStatus, err error) {
+	reported := ""
+	for s, err = range q.Watch(ctx, job) {
+		hasNews := s.Chained || s.Progress != ""
+		if err != nil || s.Ended() || !hasNews {
+			continue
+		}
+		if line := progressLine(q.place.of(s), s); line != reported {
+			q.c.Notice("%s", line)
+			reported = line
+		}
+	}
+	return s, err
+}
+
+func cancel(ctx context.Context, c *cli.Call, t target) error {
+	q, err := t.client.Queue(t.topic, t.queue)
+	if err != nil {
+		return err
+	}
+	s, err := q.Cancel(ctx, t.job)
 	if err == nil {
-		err = show(c, topic, queue, s, "")
+		err = show(c, t.of(s), s, "")
 	}
 	if err == nil && s.State != protocol.StateCancelled {
 		return fmt.Errorf("the job was already %s", s.State)
 	}
 	return err
-}
-
-func show(c *cli.Call, topic, queue string, s client.JobStatus, redrivenTo string) error {
-	name := protocol.Address{Topic: topic, Partition: s.Partition, Offset: s.Offset}.String()
-	if s.Offset == client.NoOffset {
-		name = protocol.Ticket{Topic: topic, Partition: s.Partition, Index: s.Ticket}.String()
-	}
-	if c.Output != cli.OutputJSON && c.Output != cli.OutputCSV {
-		_, err := io.WriteString(c.Stdout, name+" "+Text(queue, s)+factLine("redriven to", redrivenTo))
-		return err
-	}
-	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result", "topic_id", "result_error", "redriven_to", "superseded_by")
-	rows.Add(name, queue, s.State.String(), s.Ended(), s.Attempts, s.Error, timeText(s.NextAttempt), s.Holder, timeText(s.LeaseUntil), timeText(s.EndedAt), s.Result,
-		fmt.Sprintf("%016x", s.TopicID), s.ResultError, redrivenTo, s.SupersededBy)
-	return rows.Flush()
-}
-
-// Text describes a status in lines for people.
-func Text(queue string, s client.JobStatus) string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "in %s: %s, %s\n", cli.Printable(queue), s.State, cli.Plural(s.Attempts, "attempt"))
-	for _, fact := range [][2]string{{"next attempt", timeText(s.NextAttempt)}, {"worker", s.Holder}, {"leased until", timeText(s.LeaseUntil)},
-		{"ended", timeText(s.EndedAt)}, {"last error", s.Error}, {"result", s.Result}, {"no result", s.ResultError}} {
-		b.WriteString(factLine(fact[0], fact[1]))
-	}
-	return b.String()
-}
-
-func factLine(name, value string) string {
-	if value == "" {
-		return ""
-	}
-	return fmt.Sprintf("  %-12s  %s\n", name, cli.Printable(value))
-}
-
-func timeText(t time.Time) string {
-	if t.IsZero() {
-		return ""
-	}
-	return record.RFC3339(uint64(t.UnixNano()))
 }

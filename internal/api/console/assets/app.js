@@ -5,6 +5,7 @@ import { parseAddress } from './format.js';
 import { clusterPage } from './pages/cluster.js';
 import { deadLettersPage } from './pages/dead-letters.js';
 import { groupPage, groupsPage } from './pages/groups.js';
+import { jobPage } from './pages/job.js';
 import { overviewPage } from './pages/overview.js';
 import { queuePage, queuesPage } from './pages/queues.js';
 import { schedulesPage } from './pages/schedules.js';
@@ -20,6 +21,7 @@ const routes = [
   [/^\/topics\/([^/]+)\/queues\/([^/]+)(?:\/([^/]+))?$/, queuePage, '/queues'],
   [/^\/topics\/([^/]+)(?:\/([^/]+))?$/, topicPage, '/topics'],
   [/^\/queues$/, queuesPage, '/queues'],
+  [/^\/job$/, jobPage, '/queues'],
   [/^\/groups$/, groupsPage, '/groups'],
   [/^\/groups\/([^/]+)$/, groupPage, '/groups'],
   [/^\/dead-letters(?:\/([^/]+))?$/, deadLettersPage, '/dead-letters'],

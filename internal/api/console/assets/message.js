@@ -62,7 +62,8 @@ function indentJSON(text) {
   });
 }
 
-function valueViewer(m) {
+// valueViewer shows a value in the format that the user chooses.
+export function valueViewer(m) {
   const data = bytesOf(m, 'value');
   if (!data) return muted(m.value === null ? 'This message is a tombstone: it has no value.' : 'The message cannot be read.');
   const shown = data.subarray(0, maxShownBytes);

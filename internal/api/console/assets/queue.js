@@ -1,5 +1,5 @@
-// What several pages know about a queue.
-import { path } from './api.js';
+// What several pages know about a queue and its jobs.
+import { path, withQuery } from './api.js';
 import { link } from './dom.js';
 
 export const unsettled = ({ counts }) => counts.ready + counts.leased + counts.retrying;
@@ -8,3 +8,20 @@ export const unsettled = ({ counts }) => counts.ready + counts.leased + counts.r
 export const holdsDeadLetters = queue => queue.name === 'dead-letters';
 
 export const queueLink = (q, text = q.name) => link(path`/topics/${q.topic}/queues/${q.name}`, text);
+
+export const stateTones = { ready: 'accent', leased: 'violet', waiting: 'violet', retrying: 'warn', acked: 'good', dead: 'bad' };
+
+// The functions below take a job's status.
+
+export const queuePath = job => path`/topics/${job.topic}/queues/${job.queue}`;
+
+// position is a job's offset, or its ticket while it has none.
+export const position = ({ offset, ticket }) => (offset === undefined ? { ticket } : { offset });
+
+export const jobQuery = job => ({ partition: job.partition, topic_id: job.topic_id, ...position(job) });
+
+export const jobName = job => `${job.topic}/${job.partition}${job.offset === undefined ? `#${job.ticket}` : `@${job.offset}`}`;
+
+export const jobHref = (job, query) => withQuery('/job', { queue: job.queue, address: jobName(job), topic_id: job.topic_id, ...query });
+
+export const jobLink = job => link(jobHref(job), jobName(job));

@@ -1,45 +1,99 @@
-// The status of one job.
+// One job: its status and its flow.
 import { path, send, withQuery } from '../api.js';
-import { ask, badge, button, card, empty, facts, field, h, link, mono, note, notify } from '../dom.js';
-import { count, time } from '../format.js';
-import { traceLink } from '../message.js';
-import { stateTones } from './jobs.js';
+import { ask, badge, button, card, empty, facts, field, fill, h, heading, link, mono, note, notify } from '../dom.js';
+import { bytes, count, plural, time } from '../format.js';
+import { traceLink, valueViewer } from '../message.js';
+import { jobLink, jobQuery, position, queuePath, stateTones } from '../queue.js';
+import { flowCard, flowLoader, isRunning } from './flow.js';
 
-export function statusCard(job, ...extras) {
-  return card(['Now in ', link(path`/topics/${job.topic}/queues/${job.queue}`, job.queue)], h('div.pad', {}, facts([
-    ['State', badge(job.state, stateTones[job.state])], ['Attempts', count(job.attempts)], ['Next attempt', job.next_attempt && time(job.next_attempt)],
+// result shows a job's result. A large one is loaded on request.
+function result(view, job) {
+  if (job.result || !job.result_bytes) return job.result && mono(job.result);
+  const load = async () => {
+    const whole = await view.get(`${queuePath(job)}/job`, jobQuery(job));
+    fill(holder, whole.result ? valueViewer({ value: whole.result }) : note(whole.result_error, 'warn'));
+  };
+  const holder = h('div.content', {}, h('div', {}, button(`Show ${bytes(job.result_bytes)}`, load, { kind: 'small' })));
+  return holder;
+}
+
+const batchText = ({ total, ended, cancelled }) =>
+  (cancelled ? `${plural(total, 'part')}, cancelled` : `${count(ended)} of ${plural(total, 'part')} ended`);
+
+function continuation({ continued, continued_by: next, parts }) {
+  if (!continued || parts?.cancelled) return undefined;
+  if (next) return jobLink(next);
+  return parts && parts.ended < parts.total ? 'its callback, when all parts have ended' : 'a job that is not stored yet, or cannot be found';
+}
+
+export function statusCard(view, job, ...extras) {
+  return card(['Now in ', link(queuePath(job), job.queue)], h('div.pad', {}, facts([
+    ['State', badge(job.state, stateTones[job.state])], ['Progress', job.progress && mono(job.progress)],
+    ['Attempts', count(job.attempts)], ['Next attempt', job.next_attempt && time(job.next_attempt)],
     ['Worker', job.holder], ['Leased until', job.lease_until && time(job.lease_until)], ['Ended', job.ended_at && time(job.ended_at)],
     ['Superseded by', job.superseded_by && traceLink(`${job.topic}/${job.partition}@${job.superseded_by}`)],
-    ['Last error', job.superseded_by ? undefined : job.error && mono(job.error)], ['Result', job.result && mono(job.result)],
-    ['No result', job.result_error && mono(job.result_error)]])), ...extras);
+    ['Last error', job.superseded_by ? undefined : job.error && mono(job.error)], ['Result', result(view, job)],
+    ['No result', job.result_error && mono(job.result_error)],
+    ['Batch', job.parts && batchText(job.parts)], ['Continued by', continuation(job)]])), ...extras);
 }
 
-async function cancel(view, target, { partition, offset, ticket, topic_id }) {
-  const delayed = offset === undefined;
-  const job = await ask({
-    title: 'Cancel job', confirm: 'Cancel job', danger: true,
-    body: note(delayed ? 'The job is delayed, so it is cancelled for every queue of the topic.' : 'The job ends in this queue. A running handler is told to stop.', 'warn'),
-    submit: () => send('POST', `${target}/job/cancel`, { partition, topic_id, ...(delayed ? { ticket } : { offset }) }),
-  });
-  if (!job) return;
-  if (job.state === 'cancelled') notify('The job is cancelled.');
-  else notify(`The job was already ${job.state}.`, 'warn');
-  view.refresh();
+function cancelEffect(job) {
+  if (job.continued) return 'The current step ends, or the unfinished parts of its batch and the callback. Running handlers are told to stop.';
+  if (job.offset === undefined) return 'The job is delayed, so it is cancelled for every queue of the topic.';
+  return 'The job ends in this queue. A running handler is told to stop.';
 }
+
+function cancelButton(view, job, lacks) {
+  const noun = job.continued ? 'flow' : 'job';
+  const cancel = async () => {
+    const after = await ask({
+      title: `Cancel ${noun}`, confirm: `Cancel ${noun}`, danger: true, body: note(cancelEffect(job), 'warn'),
+      submit: () => send('POST', `${queuePath(job)}/job/cancel`, jobQuery(job)),
+    });
+    if (!after) return;
+    if (after.state === 'cancelled') notify(`The ${noun} is cancelled.`);
+    else notify(`The ${noun} was already ${after.state}.`, 'warn');
+    view.refresh();
+  };
+  return button(`Cancel ${noun}`, cancel, { kind: 'danger', denied: lacks('group', 'delete') });
+}
+
+// liveJob shows the job that selector names in the queue at target.
+function liveJob(view, target, selector, lacks) {
+  const loadFlow = flowLoader(view);
+  const load = async () => {
+    const job = await view.get(`${target}/job`, { ...selector, omit_result: true });
+    // A refresh must show this job, also if its ID is used again or a new topic has the same name.
+    selector = job.offset === undefined ? { ...selector, topic_id: job.topic_id } : jobQuery(job);
+    return { job, flow: await loadFlow(job) };
+  };
+  return view.live(2, load, ({ job, flow }) => {
+    const trace = withQuery('/trace', { topic: job.topic, partition: job.partition, ...position(job) });
+    return [statusCard(view, job, link(trace, 'Show the trace'), !job.ended && cancelButton(view, job, lacks)),
+      flowCard(job, flow, job.continued && isRunning(flow) && cancelButton(view, job, lacks))];
+  });
+}
+
+// parseJob reads an address or a ticket.
+const parseJob = text => /^(?<topic>[^/]+)\/(?<partition>\d+)(?:@(?<offset>\d+)|#(?<ticket>\d+))$/.exec(text?.trim())?.groups ?? {};
 
 // jobLookup finds a job in the queue at target.
 export function jobLookup(view, topic, target, lacks) {
   const { id, address } = view.query;
-  const { of, ...place } = /^(?<of>[^/]+)\/(?<partition>\d+)(?:@(?<offset>\d+)|#(?<ticket>\d+))$/.exec(address?.trim())?.groups ?? {};
+  const { topic: named, ...place } = parseJob(address);
   const form = view.filters('Find', field('Message ID', 'id', { value: id }), field('or address or ticket', 'address', { value: address, placeholder: `${topic}/0@17` }));
   if (!id === !address) return [form, card('', empty('Name a job either by its message ID, or by its address or ticket.'))];
-  if (address && of !== topic) return [form, note(`Write an address as ${topic}/0@17, or a ticket as ${topic}/0#4.`, 'warn')];
-  const traceOf = ({ partition, offset, ticket }) => withQuery('/trace', { topic, partition, ...(offset === undefined ? { ticket } : { offset }) });
-  const load = async () => {
-    const job = await view.get(`${target}/job`, { id, ...place });
-    place.topic_id = job.topic_id; // a refresh must not show a job of a new topic with the same name
-    return job;
-  };
-  return [form, view.live(2, load, job => statusCard(job, link(traceOf(job), 'Show the trace'),
-    !job.ended && button('Cancel job', () => cancel(view, target, job), { kind: 'danger', denied: lacks('group', 'delete') })))];
+  if (address && named !== topic) return [form, note(`Write an address as ${topic}/0@17, or a ticket as ${topic}/0#4.`, 'warn')];
+  return [form, liveJob(view, target, { id, ...place }, lacks)];
+}
+
+// jobPage is where the links of a flow lead.
+export async function jobPage(view) {
+  const { queue, address, topic_id } = view.query;
+  const { topic, ...place } = parseJob(address);
+  if (!topic || !queue) return note('This page needs a queue, and the address or ticket of a job.', 'bad');
+  const target = queuePath({ topic, queue });
+  const lacks = await view.rights({ topic, group: queue });
+  return [heading(address, [link('/queues', 'Queues'), link(path`/topics/${topic}`, topic), link(target, queue)]),
+    liveJob(view, target, { ...place, topic_id }, lacks)];
 }

@@ -4,9 +4,8 @@ import { ask, badge, button, card, field, h, mono, note, notify, table } from '.
 import { address, count, plural, relative, time } from '../format.js';
 import { content, laneBadge, preview, traceLink } from '../message.js';
 import { omitted, orUnknown } from '../partial.js';
+import { stateTones } from '../queue.js';
 import { Selection } from '../selection.js';
-
-export const stateTones = { ready: 'accent', leased: 'violet', retrying: 'warn', acked: 'good', dead: 'bad' };
 
 // Each action has a label, the right on the queue that it needs, its result, and the effect that the user must confirm.
 const verbs = {

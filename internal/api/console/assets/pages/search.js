@@ -4,8 +4,7 @@ import { badge, button, card, field, heading, link, muted, note, table } from '.
 import { address, count, plural, relative, time } from '../format.js';
 import { preview, traceLink } from '../message.js';
 import { atLeast, orUnknown } from '../partial.js';
-import { stateTones } from './jobs.js';
-import { holdsDeadLetters } from '../queue.js';
+import { holdsDeadLetters, stateTones } from '../queue.js';
 
 const depths = [100_000, 1_000_000, 10_000_000];
 const pagesAtOnce = 5;

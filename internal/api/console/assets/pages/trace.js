@@ -4,6 +4,7 @@ import { button, card, empty, field, h, heading, link, mono, muted, note } from 
 import { address, duration, time } from '../format.js';
 import { content, traceLink } from '../message.js';
 import { omitted, orUnknown } from '../partial.js';
+import { jobHref } from '../queue.js';
 import { moveLetters } from './dead-letters.js';
 import { statusCard } from './job.js';
 
@@ -24,6 +25,13 @@ function fate({ state, at, copy }) {
   return h(`li.${tone}`, {}, h('div', {}, h('b', {}, label), copy && [' as ', traceLink(copy)]), h('div', {}, muted(time(at))));
 }
 
+// reason is the text of an event, in which the address of a step's parent is a link.
+function reason({ reason: text, parent }) {
+  if (!parent) return mono(text);
+  const at = text.lastIndexOf(parent);
+  return mono([text.slice(0, at), traceLink(parent), text.slice(at + parent.length)]);
+}
+
 function timeline(topic, list) {
   const start = new Date(list.find(e => e.at)?.at);
   return h('ol.timeline', {}, list.map(e => {
@@ -33,7 +41,7 @@ function timeline(topic, list) {
     const when = [e.at && time(e.at), elapsed > 0 && `+${duration(elapsed)}`, e.actor, e.until && `${until} ${time(e.until)}`];
     return [h(`li.${tone}`, {},
       h('div', {}, h('b', {}, label), e.queue && [' in ', link(path`/topics/${topic}/queues/${e.queue}`, e.queue)], e.attempt && `, attempt ${e.attempt}`),
-      h('div', {}, muted(when.filter(Boolean).join(' · '))), e.reason && mono(e.reason)), fates[e.letter?.state] && fate(e.letter)];
+      h('div', {}, muted(when.filter(Boolean).join(' · '))), e.reason && reason(e)), fates[e.letter?.state] && fate(e.letter)];
   }));
 }
 
@@ -52,7 +60,9 @@ async function result(view) {
       return card(placed ? traceLink(name) : link(withQuery('/trace', { topic, partition: first.partition, ticket: first.ticket }), `Delayed message ${topic}/${first.partition}#${first.ticket}`), timeline(topic, list),
         dead && button('Redrive', () => moveLetters(view, topic, 'redrive', { letters: [name] }), { kind: 'primary', denied: lacks('topic', 'write') }));
     });
-    return [omitted({ unavailable }), jobs.map(job => statusCard(job)), truncated && note('There are more events than are shown. Narrow the search.', 'warn'), cards.length > 0 ? cards : card('', empty(orUnknown({ unavailable }, 'No such message was found.')))];
+    const hasParent = events.some(e => e.parent);
+    const statuses = jobs.map(job => statusCard(view, job, (job.continued || hasParent) && link(jobHref(job), 'Show the flow')));
+    return [omitted({ unavailable }), statuses, truncated && note('There are more events than are shown. Narrow the search.', 'warn'), cards.length > 0 ? cards : card('', empty(orUnknown({ unavailable }, 'No such message was found.')))];
   });
   if (!offset) return trace;
   return h('div.columns', {}, trace,

@@ -1,0 +1,207 @@
+package jobstatus
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	anyState       = "any"
+	maxDetailBytes = 80 // of a user's text in the table
+)
+
+// FlowCommand is millrace jobs flow.
+var FlowCommand = cli.Command{
+	Name:    "jobs flow",
+	Args:    Command.Args,
+	MinArgs: 2, MaxArgs: 2,
+	Summary: "Show the steps of a flow and the parts of its batches",
+	Help: "# Steps\n" +
+		"Name the job as for jobs status. It is step 1, and each further step continues the one before it. The copy of a " +
+		"redriven job, and a job that replaced another, are steps too. Of several successors, the last is shown. If another " +
+		"job returned step 1, its address is printed first.\n" +
+		"# Batches\n" +
+		"A step that returned a batch counts its parts by state. Part 7 of step 2 is listed as 2.7; if that part has " +
+		"continued, the row shows the current job of its chain. The next step is the callback.\n" +
+		"# Output and exit codes\n" +
+		"With -o json, one line for each step and each listed part: " +
+		`{"step","part","message","queue","type","state","ended","attempts","progress","error","result","result_bytes","parent","continued_by","parts","part_states","batch_cancelled"}. ` +
+		"part is 0 for a step. A result of more than 1,000 bytes has only its size. The exit code is 3 if there is no such job.",
+	Prepare: `millrace produce reports monthly --id report-7 -q; millrace queues create reports builder`,
+	Examples: "millrace jobs flow builder reports --id report-7 # where is this flow?\n" +
+		"millrace jobs flow builder reports/0@0 --state dead --parts 10000 # all parts that have died",
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		o := flowOptions{selection: selection{command: "jobs flow"}}
+		o.register(fs)
+		cli.CountVar(fs, &o.steps, "steps", 1000, "show at most `N` steps")
+		cli.CountVar(fs, &o.parts, "parts", 10, "list at most `N` parts of each batch; all are counted")
+		o.state = cli.ChoiceVar(fs, "state", anyState, "list only the parts in this `STATE`, such as leased or dead",
+			"ready", "leased", "retrying", "waiting", "acked", "dead", "expired", "cancelled", "settled")
+		return func(ctx context.Context, c *cli.Call) error {
+			if o.steps == 0 {
+				return cli.Usagef("jobs flow: --steps must be at least 1")
+			}
+			return o.withJob(ctx, c, o.run)
+		}
+	},
+}
+
+type flowOptions struct {
+	selection
+	steps, parts int64
+	state        *string
+}
+
+// flowRow is a step, or a part of the batch that the step returned.
+type flowRow struct {
+	client.FlowStep
+	step, part int // from 1; part is 0 for a step
+}
+
+func (r *flowRow) name() string { return place{r.Topic, r.Queue}.name(r.Status) }
+
+func (o *flowOptions) run(ctx context.Context, c *cli.Call, t target) error {
+	f, err := o.read(ctx, t)
+	if err != nil {
+		return err
+	}
+	var rows []flowRow
+	for i, step := range f.Steps {
+		rows = append(rows, flowRow{FlowStep: step, step: i + 1})
+		if step.Batch != nil {
+			rows = append(rows, o.partRows(&step, i+1)...)
+		}
+	}
+	if isText(c) {
+		_, err = io.WriteString(c.Stdout, flowText(rows))
+	} else {
+		err = printFlowRows(c, rows)
+	}
+	if f.More {
+		last := flowRow{FlowStep: f.Steps[len(f.Steps)-1]}
+		c.Notice("the flow goes on; raise --steps, or run: millrace jobs flow %s %s", last.Queue, last.name())
+	}
+	return err
+}
+
+// read returns the flow with the parts that partRows needs.
+func (o *flowOptions) read(ctx context.Context, t target) (whole client.Flow, err error) {
+	steps, parts := int(min(o.steps, math.MaxInt32)), int(min(o.parts, client.MaxParts))
+	if *o.state != anyState {
+		parts = client.MaxParts
+	}
+	for {
+		q, err := t.client.Queue(t.topic, t.queue)
+		if err != nil {
+			return whole, err
+		}
+		f, err := q.Flow(ctx, t.job, steps-len(whole.Steps), parts)
+		if err != nil {
+			return whole, err
+		}
+		whole.Steps, whole.More = append(whole.Steps, f.Steps...), f.More
+		if !f.More || len(whole.Steps) == steps {
+			return whole, nil
+		}
+		// The answer ended at a batch, because it had listed too many parts. Go on with the callback.
+		last := f.Steps[len(f.Steps)-1]
+		callback := last.Status.ContinuedBy
+		t.place, t.job = place{last.Topic, last.Queue}, client.JobAt(callback.Partition, callback.Offset).InTopic(last.Status.TopicID)
+	}
+}
+
+func (o *flowOptions) partRows(step *client.FlowStep, number int) (rows []flowRow) {
+	for i, part := range step.Batch.Parts {
+		matches := *o.state == anyState || part.State.String() == *o.state
+		if matches && int64(len(rows)) < o.parts {
+			rows = append(rows, flowRow{client.FlowStep{Topic: step.Topic, Queue: step.Queue, Status: part}, number, i + 1})
+		}
+	}
+	return rows
+}
+
+func printFlowRows(c *cli.Call, rows []flowRow) error {
+	out := c.Rows("step", "part", "message", "queue", "type", "state", "ended", "attempts", "progress", "error", "result", "result_bytes",
+		"parent", "continued_by", "parts", "part_states", "batch_cancelled")
+	for _, r := range rows {
+		s, states := r.Status, map[string]int{}
+		if r.Batch != nil {
+			for state, n := range r.Batch.States {
+				states[state.String()] = n
+			}
+		}
+		out.Add(r.step, r.part, r.name(), r.Queue, r.Type, s.State.String(), s.Ended(), s.Attempts, s.Progress, s.Error, s.Result, resultBytes(s),
+			r.Parent, NextJob(s), s.Parts, states, s.BatchCancelled)
+	}
+	return out.Flush()
+}
+
+// flowText formats a flow as a table. A step that is not stored yet has a row too, so that the flow does not look finished.
+func flowText(rows []flowRow) string {
+	table := cli.NewTextTable()
+	table.Add([]string{"STEP", "JOB", "QUEUE", "TYPE", "STATE", "ATTEMPTS", "DETAIL"})
+	var last flowRow
+	for _, r := range rows {
+		number := strconv.Itoa(r.step)
+		if r.part == 0 {
+			last = r
+		} else {
+			number += "." + strconv.Itoa(r.part)
+		}
+		table.Add([]string{number, r.name(), r.Queue, cmp.Or(shorten(r.Type, maxDetailBytes), "-"), r.Status.State.String(), strconv.Itoa(r.Status.Attempts), r.detail()})
+	}
+	if s := last.Status; s.Continued && NextJob(s) == "" {
+		state, detail := protocol.StateWaiting, "the successor is not stored yet"
+		if s.Batch {
+			detail = "the callback: " + batchText(s)
+		}
+		if s.BatchCancelled {
+			state, detail = protocol.StateCancelled, "the callback does not run"
+		}
+		table.Add([]string{strconv.Itoa(last.step + 1), "-", "-", "-", state.String(), "0", detail})
+	}
+	if parent := rows[0].Parent; parent != "" {
+		return "returned by " + cli.Printable(parent) + "\n" + table.String()
+	}
+	return table.String()
+}
+
+// detail is what matters most about a job in its state.
+func (r *flowRow) detail() string {
+	s := r.Status
+	switch {
+	case r.Batch != nil:
+		return "batch of " + cli.Plural(s.Parts, "part") + stateCounts(r.Batch.States)
+	case s.State == protocol.StateDelayed:
+		return "due at " + timeText(s.NextAttempt)
+	case s.ResultBytes > 0:
+		return "result of " + cli.HumanSize(int64(s.ResultBytes))
+	case s.State == protocol.StateAcked: // the error of an earlier attempt no longer matters
+		return shorten(cmp.Or(s.Result, s.ResultError), maxDetailBytes)
+	}
+	return shorten(cmp.Or(s.Progress, s.Error, s.Holder), maxDetailBytes)
+}
+
+// stateCounts is a list such as ": 160 ready, 37 acked", or empty.
+func stateCounts(states map[protocol.MessageState]int) string {
+	var counts []string
+	for _, state := range slices.Sorted(maps.Keys(states)) {
+		counts = append(counts, fmt.Sprint(states[state], " ", state))
+	}
+	if len(counts) == 0 {
+		return ""
+	}
+	return ": " + strings.Join(counts, ", ")
+}

@@ -1,0 +1,147 @@
+package jobstatus
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/record"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func isText(c *cli.Call) bool { return c.Output != cli.OutputJSON && c.Output != cli.OutputCSV }
+
+// jobName is the address of a job, or its ticket while it has none.
+func jobName(topic string, partition uint32, offset, ticket uint64) string {
+	if offset == client.NoOffset {
+		return protocol.Ticket{Topic: topic, Partition: partition, Index: ticket}.String()
+	}
+	return protocol.Address{Topic: topic, Partition: partition, Offset: offset}.String()
+}
+
+func (p place) name(s client.JobStatus) string {
+	return jobName(p.topic, s.Partition, s.Offset, s.Ticket)
+}
+
+// NextJob names the successor or the callback that continues a job. It is empty until that is stored.
+func NextJob(s client.JobStatus) string {
+	next := s.ContinuedBy
+	if next.Topic == "" {
+		return ""
+	}
+	return jobName(next.Topic, next.Partition, next.Offset, s.ContinuedTicket)
+}
+
+func resultBytes(s client.JobStatus) int { return max(s.ResultBytes, len(s.Result)) }
+
+func show(c *cli.Call, at place, s client.JobStatus, redrivenTo string) error {
+	if isText(c) {
+		_, err := io.WriteString(c.Stdout, at.name(s)+" "+Text(at.queue, s)+factLine("redriven to", redrivenTo))
+		return err
+	}
+	rows := c.Rows("message", "queue", "state", "ended", "attempts", "error", "next_attempt", "holder", "lease_until", "ended_at", "result", "topic_id", "result_error", "redriven_to", "superseded_by",
+		"progress", "result_bytes", "continued", "continued_by", "continued_in", "batch", "parts", "parts_ended", "batch_cancelled", "chained")
+	rows.Add(at.name(s), at.queue, s.State.String(), s.Ended(), s.Attempts, s.Error, timeText(s.NextAttempt), s.Holder, timeText(s.LeaseUntil), timeText(s.EndedAt), s.Result,
+		fmt.Sprintf("%016x", s.TopicID), s.ResultError, redrivenTo, s.SupersededBy,
+		s.Progress, resultBytes(s), s.Continued, NextJob(s), s.ContinuedIn, s.Batch, s.Parts, s.PartsEnded, s.BatchCancelled, s.Chained)
+	return rows.Flush()
+}
+
+// printResult prints a result as it is. On a terminal it also ends the line.
+func printResult(c *cli.Call, result string) error {
+	if cli.IsTerminal(c.Stdout) && !strings.HasSuffix(result, "\n") {
+		result += "\n"
+	}
+	_, err := io.WriteString(c.Stdout, result)
+	return err
+}
+
+// Text describes a status in lines for people.
+func Text(queue string, s client.JobStatus) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "in %s: %s, %s\n", cli.Printable(queue), s.State, cli.Plural(s.Attempts, "attempt"))
+	progress := s.Progress
+	if s.Batch { // the line of the batch says the same
+		progress = ""
+	}
+	for _, fact := range [][2]string{
+		{"progress", progress},
+		{"next attempt", timeText(s.NextAttempt)},
+		{"worker", s.Holder},
+		{"leased until", timeText(s.LeaseUntil)},
+		{"ended", timeText(s.EndedAt)},
+		{"last error", s.Error},
+		{"result", shorten(s.Result, protocol.MaxResult)},
+		{"large result", largeResultText(s)},
+		{"no result", s.ResultError},
+		{"batch", batchText(s)},
+		{"continued by", continuationText(s)},
+	} {
+		b.WriteString(factLine(fact[0], fact[1]))
+	}
+	return b.String()
+}
+
+func largeResultText(s client.JobStatus) string {
+	if s.ResultBytes == 0 {
+		return ""
+	}
+	return cli.HumanSize(int64(s.ResultBytes)) + "; jobs status --result-only prints it"
+}
+
+func batchText(s client.JobStatus) string {
+	switch {
+	case !s.Batch:
+		return ""
+	case s.BatchCancelled:
+		return cli.Plural(s.Parts, "part") + ", cancelled"
+	}
+	return fmt.Sprintf("%d of %s ended", s.PartsEnded, cli.Plural(s.Parts, "part"))
+}
+
+func continuationText(s client.JobStatus) string {
+	switch next := NextJob(s); {
+	case !s.Continued || s.BatchCancelled:
+		return ""
+	case next != "":
+		return next + " in " + s.ContinuedIn
+	case s.Batch && s.PartsEnded < s.Parts:
+		return "its callback, when all parts have ended"
+	}
+	return "a job that is not stored yet, or cannot be found"
+}
+
+// progressLine describes a job that has not ended in one line.
+func progressLine(at place, s client.JobStatus) string {
+	line := fmt.Sprintf("%s in %s: %s", at.name(s), at.queue, s.State)
+	if s.Progress != "" {
+		line += ", " + s.Progress
+	}
+	return cli.Printable(line)
+}
+
+// shorten cuts a text to a number of bytes, and marks the cut.
+func shorten(text string, limit int) string {
+	if len(text) <= limit {
+		return text
+	}
+	return string(jobwire.Prefix([]byte(text[:limit+1]), limit)) + "…"
+}
+
+func factLine(name, value string) string {
+	if value == "" {
+		return ""
+	}
+	return fmt.Sprintf("  %-12s  %s\n", name, cli.Printable(value))
+}
+
+func timeText(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return record.RFC3339(uint64(t.UnixNano()))
+}
