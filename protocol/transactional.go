@@ -11,6 +11,9 @@ const (
 	OpTxnForce    Opcode = 0xA6
 )
 
+// OpProducerList lists the producers and open transactions of a partition. Its key is the topic.
+const OpProducerList Opcode = 0xA7
+
 // The status codes of a transaction coordinator.
 const (
 	UnknownTransaction Code = 40

@@ -27,6 +27,10 @@ func transactionalSamples() map[string]message {
 		"TxnDescribe":    &txncall.Describe{Skip: 250},
 		"TxnDescription": &txncall.Description{Status: status, Next: 500, Partitions: []txncall.Partition{audit}},
 		"TxnForce":       &txncall.Force{Serial: 3, Partition: audit, Producer: producer, Commit: true},
+
+		"ProducerList": &txncall.ListProducers{Partition: 1, From: 9, OpenOnly: true},
+		"ProducerListing": &txncall.Producers{Next: 12, Items: []txncall.ProducerState{
+			{Producer: producer, NextSequence: 30, LastUse: at + 1, Began: at, First: 4000, ID: "billing-1"}}},
 	}
 }
 
@@ -36,6 +40,7 @@ func transactionalDecoders() map[string]message {
 		"TxnOffsets": new(txncall.Offsets), "TxnEnd": new(txncall.End), "TxnStatus": new(txncall.Status),
 		"TxnList": new(txncall.List), "TxnListing": new(txncall.Listing),
 		"TxnDescribe": new(txncall.Describe), "TxnDescription": new(txncall.Description), "TxnForce": new(txncall.Force),
+		"ProducerList": new(txncall.ListProducers), "ProducerListing": new(txncall.Producers),
 	}
 }
 
@@ -54,6 +59,7 @@ func transactionalVectors() (list []vector) {
 		{"txn-list", "the open transactions of coordinator 4", OpTxnList, "", "TxnList", "TxnListing"},
 		{"txn-describe", "the second page of partitions", OpTxnDescribe, "billing-1", "TxnDescribe", "TxnDescription"},
 		{"txn-force", "commits what audit/1 still holds", OpTxnForce, "billing-1", "TxnForce", ""},
+		{"producer-list", "the open transactions of audit/1", OpProducerList, "audit", "ProducerList", "ProducerListing"},
 	} {
 		list = append(list,
 			vector{v.name, v.text, request{Opcode: v.opcode, Correlation: 7, Key: v.key, Message: samples[v.args]}},
@@ -76,3 +82,6 @@ func FuzzTxnListing(f *testing.F)     { fuzzMessage(f, "TxnListing") }
 func FuzzTxnDescribe(f *testing.F)    { fuzzMessage(f, "TxnDescribe") }
 func FuzzTxnDescription(f *testing.F) { fuzzMessage(f, "TxnDescription") }
 func FuzzTxnForce(f *testing.F)       { fuzzMessage(f, "TxnForce") }
+
+func FuzzProducerList(f *testing.F)    { fuzzMessage(f, "ProducerList") }
+func FuzzProducerListing(f *testing.F) { fuzzMessage(f, "ProducerListing") }

@@ -86,6 +86,8 @@ func (s *Groups) execute(ctx context.Context, name string, q *groupcall.Request,
 		return s.poll(ctx, name, func(g *coordinator, _ int64) groupcall.Reply { return g.findMember(q.Caller, hidden) })
 	case groupcall.Commit:
 		return s.commit(ctx, name, q, allow)
+	case groupcall.Hold:
+		return s.hold(ctx, name, q, allow)
 	case groupcall.Offsets:
 		r.Offsets = s.eachOffset(ctx, call{Verb: verbOffsets, Stable: q.Stable, Name: []byte(name)}, q.Offsets, allow)
 		return r, nil

@@ -1,8 +1,10 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -11,18 +13,22 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/broker/sharegroup"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// commit stores offsets with their metadata. A classic member owns no epoch that a partition could check, so the
-// coordinator checks its generation, and holds back the next one until the commit has finished.
-func (s *Groups) commit(ctx context.Context, name string, q *groupcall.Request, allow func(string) error) (groupcall.Reply, error) {
+// inGeneration calls store if the caller may commit. A classic member owns no epoch that a partition could check, so the
+// coordinator checks its generation, and holds back the next one until store has returned.
+func (s *Groups) inGeneration(ctx context.Context, name string, caller groupcall.Caller, store func(context.Context) ([]groupcall.Offset, error)) (groupcall.Reply, error) {
 	var holder *coordinator
 	var machine *classic.Group
 	r, err := s.poll(ctx, name, func(g *coordinator, now int64) groupcall.Reply {
 		holder, machine = g, g.classic.Group
-		return groupcall.Reply{Outcome: machine.BeginCommit(now, q.Caller)}
+		return groupcall.Reply{Outcome: machine.BeginCommit(now, caller)}
 	})
 	if err != nil || r.Outcome != groupcall.OK {
 		return r, err
@@ -30,17 +36,52 @@ func (s *Groups) commit(ctx context.Context, name string, q *groupcall.Request, 
 	// The end of the client's connection does not stop a commit that was sent, so it must not end the wait either.
 	ctx, cancel := context.WithTimeout(s.life, 2*callTimeout)
 	defer cancel()
-	r.Offsets = s.eachOffset(ctx, call{Verb: verbCommit, Name: []byte(name), Unowned: q.Member != 0}, q.Offsets, allow)
+	r.Offsets, err = store(ctx)
 	if holder.lock() {
 		machine.EndCommit()
 		holder.unlock()
 	}
+	return r, err
+}
+
+// commit stores offsets with their metadata.
+func (s *Groups) commit(ctx context.Context, name string, q *groupcall.Request, allow func(string) error) (groupcall.Reply, error) {
+	r, err := s.inGeneration(ctx, name, q.Caller, func(ctx context.Context) ([]groupcall.Offset, error) {
+		return s.eachOffset(ctx, call{Verb: verbCommit, Name: []byte(name), Unowned: q.Member != 0}, q.Offsets, allow), nil
+	})
 	for _, o := range r.Offsets {
 		if m := s.broker.Meters(); m != nil && o.Code == protocol.Fenced {
 			m.CommitsFenced.Add(1)
 		}
 	}
-	return r, nil
+	return r, err
+}
+
+// hold is TXN_OFFSETS for a classic member. It stores all offsets, or returns an error.
+func (s *Groups) hold(ctx context.Context, name string, q *groupcall.Request, allow func(string) error) (groupcall.Reply, error) {
+	t := q.Transaction
+	if t == nil || len(q.Offsets) > txncall.MaxItems {
+		return groupcall.Reply{}, &protocol.Error{Code: protocol.BadRequest,
+			Detail: fmt.Sprintf("the verb %s needs a transaction, and takes at most %d offsets", q.Verb, txncall.MaxItems)}
+	}
+	if err := sharegroup.Require(ctx, q, protocol.RightWrite, access.ResourceTransaction, string(t.ID)); err != nil {
+		return groupcall.Reply{}, err
+	}
+	m := txncall.Offsets{Producer: txncall.Producer{ID: t.ProducerID, Epoch: t.Epoch}, Group: name}
+	for _, o := range q.Offsets {
+		if err := cmp.Or(protocol.ValidClientTopic(o.Topic), allow(o.Topic)); err != nil {
+			return groupcall.Reply{}, err
+		}
+		if n := len(o.Metadata); n > groupcall.MaxMetadata { // it could not be encoded for the partition's leader
+			return groupcall.Reply{}, &protocol.Error{Code: protocol.TooLarge, Detail: "metadata of a commit", Actual: uint64(n),
+				Limit: groupcall.MaxMetadata, Setting: "commit_metadata"}
+		}
+		m.Items = append(m.Items, txncall.Offset{Partition: txncall.Partition{Topic: o.Topic, Number: o.Partition}, Offset: o.Offset,
+			OwnerEpoch: txncall.NoOwner, Metadata: string(o.Metadata)})
+	}
+	return s.inGeneration(ctx, name, q.Caller, func(ctx context.Context) ([]groupcall.Offset, error) {
+		return make([]groupcall.Offset, len(m.Items)), seam.Of(s.broker).HoldOffsets(ctx, string(t.ID), &m)
+	})
 }
 
 // eachOffset has the leaders of the offsets' partitions serve a call, and returns one result for each offset. If a

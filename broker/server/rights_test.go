@@ -94,6 +94,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpScheduleRead:         {key: "t", args: &jobwire.DelayedRead{}},
 		protocol.OpSubscriptionLabel:    {key: "t", args: &labels.Change{Name: "g"}, also: group(protocol.RightCreate)},
 		protocol.OpOtherReaders:         {key: "t", args: &jobwire.OtherReaders{Name: "g"}},
+		protocol.OpProducerList:         {key: "t", args: &txncall.ListProducers{}},
 		protocol.OpRecordTimes:          {key: "t", args: &recordtime.Request{}},
 		protocol.OpJobFind:              {key: "t", args: &jobwire.Find{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobParts:             {key: "t", args: &jobwire.Parts{Queue: jobwire.Queue{Name: "g"}}},

@@ -29,7 +29,7 @@ var transactionalMessages = []MessageSpec{
 		{"group", "str", "", "", nil},
 		{"items", "list", "", "at most 250", []MessageField{txnTopic, txnPartition,
 			{"offset", "u64", "", "the next one to read", nil},
-			{"ownerEpoch", "u32", "", "of the member that owns the partition; 0 if it has no owner", nil},
+			{"ownerEpoch", "u32", "", "of the member that owns the partition; 0 if it has never had one; 2^32-1 = whoever owns it; 2^32-2 = unless a member owns it", nil},
 			{"metadata", "str", "", "the text that a Kafka client attaches", nil}}}}},
 	{"TxnEnd", "commits or aborts the open transaction", []MessageField{
 		txnProducerID, txnEpoch,
@@ -68,4 +68,18 @@ var transactionalMessages = []MessageSpec{
 		{"producerID", "u64", "", "with a topic: as the partition reports it", nil},
 		{"epoch", "u16", "", "likewise", nil},
 		{"commit", "u8", "bool", "only with a topic", nil}}},
+	{"ProducerList", "requests a page of the producers that a partition of the topic in the key knows, sorted by their IDs", []MessageField{
+		txnPartition,
+		{"from", "u64", "", "0, or next of the previous reply", nil},
+		{"openOnly", "u8", "bool", "only those with an open transaction in the partition", nil}}},
+	{"ProducerListing", "a page of idempotent and transactional producers", []MessageField{
+		{"next", "u64", "", "from of the next page; 0 = there is none", nil},
+		{"items", "list", "", "", []MessageField{
+			{"producerID", "u64", "", "", nil},
+			{"epoch", "u16", "", "", nil},
+			{"nextSequence", "u32", "", "", nil},
+			{"lastUse", "u64", "time", "0 = unknown", nil},
+			{"began", "u64", "time", "of its open transaction in the partition; 0 = none is open", nil},
+			{"first", "u64", "", "the offset of that transaction's first message; 2^64-1 = none", nil},
+			{"id", "str", "", "its transactional ID, if the user may describe it", nil}}}}},
 }

@@ -1,8 +1,10 @@
 package service
 
 import (
+	"cmp"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
@@ -68,4 +70,37 @@ var _ = serve(protocol.OpTxnDescribe, func(c *call, m *txncall.Describe) (Reply,
 	hidden := func(p txncall.Partition) bool { return !c.may(protocol.RightDescribe, access.ResourceTopic, p.Topic) }
 	d.Partitions = slices.DeleteFunc(d.Partitions, hidden)
 	return d, nil
+})
+
+// producerPageBytes ends a page of PRODUCER_LIST. The rest of the frame is for further epochs of its last producer.
+const producerPageBytes = protocol.MaxControlBody * 3 / 4
+
+var _ = serve(protocol.OpProducerList, func(c *call, m *txncall.ListProducers) (Reply, error) {
+	p, err := c.partition(m.Partition)
+	if err != nil {
+		return nil, err
+	}
+	all := slices.DeleteFunc(partition.Core(p).ProducerStates(), func(s partition.ProducerState) bool {
+		return s.ID < m.From || m.OpenOnly && s.Transaction == nil
+	})
+	slices.SortFunc(all, func(a, b partition.ProducerState) int {
+		return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.Epoch, b.Epoch))
+	})
+	page, size := new(txncall.Producers), 0
+	for i, s := range all {
+		if size > producerPageBytes && s.ID != all[i-1].ID {
+			page.Next = s.ID
+			break
+		}
+		item := txncall.ProducerState{Producer: txncall.Producer(s.Producer), NextSequence: s.NextSequence, LastUse: s.LastUse, First: txncall.NoMessage}
+		if open := s.Transaction; open != nil {
+			item.Began, item.First = open.Began, open.First
+			if c.may(protocol.RightDescribe, access.ResourceTransaction, open.Owner) {
+				item.ID = open.Owner
+			}
+		}
+		page.Items = append(page.Items, item)
+		size += txncall.MinProducerState + len(item.ID)
+	}
+	return page, nil
 })

@@ -18,6 +18,11 @@ func WithGate(ctx context.Context, g *gate.Gate) context.Context {
 	return context.WithValue(ctx, gateKey{}, g)
 }
 
+// Require returns a denial, and audits it, unless the user of a context from WithGate has a right.
+func Require(ctx context.Context, q *groupcall.Request, right protocol.Right, on access.Resource, name string) error {
+	return callerOf(ctx, q).require(right, on, name)
+}
+
 // caller is the sender of a request.
 type caller struct {
 	gate *gate.Gate // nil = it has all rights

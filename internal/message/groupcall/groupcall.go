@@ -33,6 +33,7 @@ const (
 	Heartbeat Verb = "heartbeat"
 	Remove    Verb = "remove" // a classic or a native member
 	Commit    Verb = "commit" // as a classic member, or without Member under the offsets' owner epochs
+	Hold      Verb = "hold"   // Commit of a classic member, in a producer's transaction
 	Offsets   Verb = "offsets"
 	Describe  Verb = "describe"
 )
@@ -50,7 +51,15 @@ type Request struct {
 	Shares  map[uint64]Share `json:"shares,omitempty"` // of the leader's Sync, by member
 	Offsets []Offset         `json:"offsets,omitempty"`
 
-	Sharing *ShareRequest `json:"sharing,omitempty"`
+	Transaction *Transaction  `json:"transaction,omitempty"` // of Hold
+	Sharing     *ShareRequest `json:"sharing,omitempty"`
+}
+
+// Transaction names a producer's transaction.
+type Transaction struct {
+	ID         []byte `json:"id"` // the transactional ID, which need not be UTF-8
+	ProducerID uint64 `json:"producer_id"`
+	Epoch      uint16 `json:"epoch"`
 }
 
 // SetUser notes who sent the request, also in the parts that a group keeps.

@@ -3,6 +3,7 @@ package txncall
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/bit"
@@ -99,6 +100,15 @@ type Offset struct {
 	OwnerEpoch uint32 // of the member that owns the partition; 0 if it has no owner
 	Metadata   string // the text that a Kafka client attaches
 }
+
+// The values of Offset.OwnerEpoch for a caller that has none. They are also valid while a classic Kafka group, whose
+// members have no epochs, reads the partition.
+const (
+	// AnyOwner stores the offset whoever owns the partition, so that only the transactional ID fences the caller.
+	AnyOwner = math.MaxUint32
+	// NoOwner stores it unless a member owns the partition.
+	NoOwner = math.MaxUint32 - 1
+)
 
 // Check refuses names that could not be stored, and a partition that appears twice.
 func (m *Offsets) Check() error {

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/message/recordtime"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/operate"
 )
@@ -62,6 +63,7 @@ func inspections() []inspection {
 		{protocol.OpGroupList, "", new(protocol.TopicList), new(protocol.GroupListReply)},
 		{protocol.OpGroupActivity, idleGroup, nil, jsonAnswer{}},
 		{protocol.OpDeadLetterList, adminTopic, &protocol.Peek{Name: client.DeadLetterSubscription}, new(protocol.PeekReply)},
+		{protocol.OpProducerList, adminTopic, new(txncall.ListProducers), new(txncall.Producers)},
 		{protocol.OpRecordTimes, adminTopic, new(recordtime.Request), nil},
 		{protocol.OpDrain, "", new(operate.Drain), new(operate.DrainReply)}, // only asks whether the node drains
 		{protocol.OpStats, "", nil, new(protocol.Stats)},
