@@ -55,6 +55,22 @@ func apis() []api {
 	}
 }
 
+// transactionAPIs are the rows that Config.Transactions adds or replaces.
+func transactionAPIs() []api {
+	return []api{
+		serve(0, 5, (*conn).initProducerID),
+		pipeline(0, produceAddsVersion, (*conn).produce),
+		serve(0, 3, (*conn).addPartitionsToTxn), // later versions are for brokers
+		serve(0, 4, (*conn).addOffsetsToTxn),
+		serve(0, offsetsAddVersion, (*conn).txnOffsetCommit),
+		serve(0, endRaisesVersion, (*conn).endTxn),
+		serve(0, 2, (*conn).listTransactions),
+		serve(0, 0, (*conn).describeTransactions),
+		serve(0, 0, (*conn).describeProducers),
+		serve(1, 1, (*conn).writeTxnMarkers),
+	}
+}
+
 // api is a row of the table.
 type api struct {
 	key       int16
@@ -98,6 +114,7 @@ var features = []struct {
 	// for 4.0, the first release with the consumer protocol.
 	{"metadata.version", 25},
 	{shareFeature, shareVersion},
+	{transactionFeature, transactionVersion},
 }
 
 func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kmsg.ApiVersionsResponse) error {
@@ -112,6 +129,9 @@ func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kms
 	c.librdkafka = isLibrdkafka(q.ClientSoftwareName)
 	c.codec = fetchCodec(q.ClientSoftwareName)
 	for _, f := range features {
+		if f.name == transactionFeature && !c.server.config.Transactions {
+			continue
+		}
 		r.SupportedFeatures = append(r.SupportedFeatures, kmsg.ApiVersionsResponseSupportedFeature{Name: f.name, MinVersion: f.level, MaxVersion: f.level})
 		r.FinalizedFeatures = append(r.FinalizedFeatures, kmsg.ApiVersionsResponseFinalizedFeature{Name: f.name, MinVersionLevel: f.level, MaxVersionLevel: f.level})
 	}

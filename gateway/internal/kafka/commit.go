@@ -23,6 +23,12 @@ type position struct {
 	err error
 }
 
+// newPosition returns a position that a client commits.
+func newPosition(group, topic string, partition int32, offset int64, metadata *string) *position {
+	o := groupcall.Offset{Topic: topic, Partition: uint32(partition), Offset: uint64(offset), Metadata: []byte(*cmp.Or(metadata, new("")))}
+	return &position{o, cmp.Or(checkGroup(group), checkTopic(topic))}
+}
+
 func (p *position) name() partitionName { return partitionName{p.Topic, int32(p.Partition)} }
 
 type positions []*position
@@ -60,15 +66,12 @@ func (c *conn) offsetCommit(ctx context.Context, q *kmsg.OffsetCommitRequest, r 
 	var all positions
 	for _, t := range q.Topics {
 		for _, p := range t.Partitions {
-			o := groupcall.Offset{Topic: t.Topic, Partition: uint32(p.Partition), Offset: uint64(p.Offset), Metadata: []byte(*cmp.Or(p.Metadata, new("")))}
-			all = append(all, &position{o, cmp.Or(checkGroup(q.Group), checkTopic(t.Topic))})
+			all = append(all, newPosition(q.Group, t.Topic, p.Partition, p.Offset, p.Metadata))
 		}
 	}
 	due := c.resolveNegative(ctx, q.Group, all)
-	// With the consumer protocol, a client has an ID even if it never joins.
-	unjoined := isConsumerID(q.MemberID) && c.server.members.find(c.consumerKey(q.Group, q.MemberID)) == nil
 	switch {
-	case q.Generation < 0 && (q.MemberID == "" || unjoined):
+	case c.withoutMember(q.Group, q.MemberID, q.Generation):
 		due.fail(c.refuseShareGroup(ctx, q.Group))
 		c.commitWithoutMember(ctx, q.Group, due)
 	case isConsumerID(q.MemberID):
@@ -92,10 +95,17 @@ func (c *conn) offsetCommit(ctx context.Context, q *kmsg.OffsetCommitRequest, r 
 	return nil
 }
 
+// withoutMember reports whether a commit comes from outside the group.
+func (c *conn) withoutMember(group, member string, generation int32) bool {
+	// With the consumer protocol, a client has an ID even if it never joins.
+	unjoined := isConsumerID(member) && c.server.members.find(c.consumerKey(group, member)) == nil
+	return generation < 0 && (member == "" || unjoined)
+}
+
 func (c *conn) commitAsClassicMember(ctx context.Context, q *kmsg.OffsetCommitRequest, all positions) {
 	caller, err := callerOf(q.Group, q.MemberID, q.InstanceID, q.Generation)
 	all.fail(err)
-	c.callOffsets(ctx, q.Group, groupcall.Commit, caller, all)
+	c.callOffsets(ctx, q.Group, groupcall.Request{Verb: groupcall.Commit, Caller: caller}, all)
 	for _, p := range all.with(protocol.Fenced) { // the partition is still being taken from a native member
 		p.err = kerr.NotCoordinator
 	}
@@ -182,16 +192,16 @@ func (c *conn) commitAtCoordinator(ctx context.Context, group string, all positi
 	upgraded, err := c.broker.servesGroupCalls(ctx)
 	all.fail(err)
 	if upgraded {
-		c.callOffsets(ctx, group, groupcall.Commit, groupcall.Caller{}, all)
+		c.callOffsets(ctx, group, groupcall.Request{Verb: groupcall.Commit}, all)
 	} else {
 		c.broker.commit(ctx, group, all)
 	}
 }
 
-// callOffsets commits or reads the positions that have no error, and notes the results.
-func (c *conn) callOffsets(ctx context.Context, group string, verb groupcall.Verb, caller groupcall.Caller, all positions) {
+// callOffsets sends a request to commit or read the positions that have no error, and notes the results.
+func (c *conn) callOffsets(ctx context.Context, group string, request groupcall.Request, all positions) {
 	for chunk := range slices.Chunk(all.with(nil), groupcall.MaxOffsets) {
-		request := groupcall.Request{Verb: verb, Caller: caller}
+		request.Offsets = nil
 		for _, p := range chunk {
 			request.Offsets = append(request.Offsets, p.Offset)
 		}
@@ -208,7 +218,7 @@ func (c *conn) callOffsets(ctx context.Context, group string, verb groupcall.Ver
 				p.err = kerr.OffsetMetadataTooLarge
 			case result.Code != protocol.OK:
 				p.err = &protocol.Error{Code: result.Code}
-			case verb == groupcall.Offsets:
+			case request.Verb == groupcall.Offsets:
 				p.setStored(result.Offset, result.Metadata)
 			}
 		}

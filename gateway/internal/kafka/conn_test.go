@@ -24,8 +24,10 @@ type socket struct {
 	sent, received int32
 }
 
-func (e *env) socket() *socket {
-	nc, err := memnet.Dial(e.t.Context(), "tcp", e.gateways[0].addr)
+func (e *env) socket() *socket { return e.socketTo(e.gateways[0]) }
+
+func (e *env) socketTo(g *testGateway) *socket {
+	nc, err := memnet.Dial(e.t.Context(), "tcp", g.addr)
 	require.NoError(e.t, err)
 	e.t.Cleanup(func() { nc.Close() })
 	return &socket{Conn: nc, t: e.t}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -36,12 +37,13 @@ type cursor struct {
 	limit     int    // the bytes that this Fetch allowed it
 	topicID   uint64 // read before the subscription started
 	codec     codec  // the consumer's fetchCodec
-	current   bool   // the last refresh found that the subscription can continue
+	isolation isolation
+	current   bool // the last refresh found that the subscription can continue
 
 	next     uint64 // the offset after the last response
 	received uint64 // the offset after the queue
 	start    uint64 // of the partition
-	end      uint64 // of the partition
+	ends     txn.Ends
 
 	converted []byte // Kafka batches from next on, which precede the queue
 	held      int    // bytes of memory that they occupy
@@ -66,15 +68,22 @@ func (cur *cursor) subscribe(ctx context.Context, b *broker, inbox *native.Inbox
 	if err != nil {
 		return err
 	}
-	sub, reply, err := partition.Subscribe(ctx, inbox, protocol.Subscribe{From: protocol.At(cur.next)})
+	sub, reply, err := b.subscribeFrom(ctx, partition, inbox, cur.next, cur.isolation)
 	if err != nil {
 		partition.Close()
 		return err
 	}
 	cur.partition, cur.sub, cur.received = partition, sub, cur.next
-	cur.start, cur.end = partition.Start, reply.End
+	// OPEN has reported the stable offset, and SUBSCRIBE the end at the cursor's level.
+	cur.start, cur.ends = partition.Start, txn.Ends{Stable: min(partition.End, reply.End), Visible: reply.End}
+	if cur.isolation == readCommitted {
+		cur.ends.Stable = reply.End
+	}
 	return nil
 }
+
+// end returns the offset up to which the cursor can read.
+func (cur *cursor) end() uint64 { return cur.isolation.end(cur.ends) }
 
 // stop leaves the cursor at its offset without a subscription.
 func (cur *cursor) stop() {
@@ -85,7 +94,7 @@ func (cur *cursor) stop() {
 	cur.partition.Close()
 	cur.discard()
 	*cur = cursor{key: cur.key, name: cur.name, used: cur.used, request: cur.request, limit: cur.limit, topicID: cur.topicID,
-		codec: cur.codec, next: cur.next, end: cur.end, lastSize: cur.lastSize}
+		codec: cur.codec, isolation: cur.isolation, next: cur.next, ends: cur.ends, lastSize: cur.lastSize}
 }
 
 func (cur *cursor) discard() {
@@ -129,7 +138,9 @@ func (cur *cursor) expected() int {
 
 // accept queues the frames of a delivery up to the first that is damaged.
 func (cur *cursor) accept(d native.Delivery) {
-	cur.end, cur.credit = max(cur.end, d.Watermark), cur.credit-d.Size
+	cur.ends.Stable = max(cur.ends.Stable, d.Ends.Stable)
+	cur.ends.Visible = max(cur.ends.Visible, d.Ends.Visible)
+	cur.credit -= d.Size
 	cur.lastSize = cmp.Or(d.Size, cur.lastSize)
 	sound := 0
 	switch {
@@ -240,6 +251,7 @@ func (cur *cursor) take(out *fetchedBatches, limit int) {
 // takeQueue is take for the frames. Without mayShare, it stops at one that needs no conversion.
 func (cur *cursor) takeQueue(out *fetchedBatches, limit int, mayShare bool) {
 	told := cur.next // where the batches leave the client
+	aborted := false // messages after told were aborted
 	for len(cur.queue) > 0 {
 		d := &cur.queue[0]
 		f := firstFrame(d.Frames)
@@ -258,15 +270,20 @@ func (cur *cursor) takeQueue(out *fetchedBatches, limit int, mayShare bool) {
 			cur.count(f, -1)
 			_, end := f.Span()
 			cur.next = max(cur.next, end)
+			aborted = aborted || txn.IsAborted(f)
 			if out.size > before {
-				told = cur.next
+				told, aborted = cur.next, false
 			}
 		}
 		if cur.queued, d.Frames = cur.queued-len(f), d.Frames[len(f):]; len(d.Frames) == 0 {
 			out.deliveries, cur.queue = append(out.deliveries, *d), cur.queue[1:]
 		}
 	}
-	if told < cur.next { // compaction has removed the last records
+	switch {
+	case told == cur.next:
+	case aborted:
+		out.extend(appendAbortMarker(out.made, cur.next))
+	default: // compaction has removed the last records
 		out.extend(appendEmptyBatch(out.made, cur.next))
 	}
 }

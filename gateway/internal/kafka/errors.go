@@ -73,6 +73,8 @@ func kafkaError(err error) *kerr.Error {
 		return kerr.InvalidRequest
 	case protocol.Fenced:
 		return kerr.InvalidProducerEpoch
+	case protocol.UnstableOffset:
+		return kerr.UnstableOffsetCommit
 	case protocol.Corrupt, protocol.BadChecksum:
 		return kerr.CorruptMessage
 	case protocol.NoSpace, protocol.StorageFailed, protocol.ReadOnly:

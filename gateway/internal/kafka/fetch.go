@@ -170,7 +170,7 @@ func converters(cursors []*cursor) int {
 
 // position returns the cursors of a request in its order, each at the requested offset.
 func (k *consumer) position(q *kmsg.FetchRequest, with codec) (cursors []*cursor, err error) {
-	now := time.Now()
+	now, level := time.Now(), isolation(q.IsolationLevel)
 	k.fetches++
 	cursors = make([]*cursor, 0, len(k.cursors))
 	for _, t := range q.Topics {
@@ -178,15 +178,15 @@ func (k *consumer) position(q *kmsg.FetchRequest, with codec) (cursors []*cursor
 			key := cursorKey{partitionName{t.Topic, p.Partition}, t.TopicID, q.Version >= fetchByIDVersion}
 			cur := k.cursors[key]
 			if cur == nil {
-				cur = &cursor{key: key, name: key.partitionName, codec: with}
+				cur = &cursor{key: key, name: key.partitionName, codec: with, isolation: level}
 				k.cursors[key] = cur
 			}
 			if cur.request == k.fetches || len(cursors) == maxCursors {
 				return nil, refuse(kerr.InvalidRequest, "a Fetch names %.200s/%d twice, or more than %d partitions", cur.name.topic, p.Partition, maxCursors)
 			}
-			if cur.next != uint64(p.FetchOffset) {
+			if cur.next != uint64(p.FetchOffset) || cur.isolation != level {
 				k.stop(cur)
-				cur.next = uint64(p.FetchOffset)
+				cur.next, cur.isolation = uint64(p.FetchOffset), level
 			}
 			cur.limit = min(int(p.PartitionMaxBytes), int(q.MaxBytes), window)
 			cur.request, cur.used, cursors = k.fetches, now, append(cursors, cur)
@@ -229,7 +229,7 @@ func (c *conn) awaitRecords(ctx context.Context, q *kmsg.FetchRequest, cursors [
 		for _, cur := range cursors {
 			queued, failed = queued+cur.expanded, failed || cur.err != nil
 			starting = starting || cur.starting != nil
-			coming = coming || cur.err == nil && cur.received < cur.end
+			coming = coming || cur.err == nil && cur.received < cur.end()
 		}
 		wait := maxWaitOf(q)
 		switch {
@@ -256,7 +256,7 @@ func (k *consumer) grant(cursors []*cursor) {
 	fair, room := min(window/len(cursors), maxShare), window
 	for _, cur := range cursors {
 		room -= cur.queued
-		if cur.received < cur.end && cur.err == nil {
+		if cur.received < cur.end() && cur.err == nil {
 			room -= cur.expected()
 		}
 	}
@@ -264,7 +264,7 @@ func (k *consumer) grant(cursors []*cursor) {
 		at := (first + i) % len(cursors)
 		switch cur := cursors[at]; {
 		case cur.sub == nil || cur.err != nil:
-		case cur.received >= cur.end:
+		case cur.received >= cur.end():
 			cur.grant(fair)
 		case room > 0:
 			if n := cur.grant(max(fair, minShare)); n > 0 {
@@ -306,7 +306,7 @@ func (c *conn) fill(q *kmsg.FetchRequest, r *kmsg.FetchResponse, cursors []*curs
 			cur.take(out, min(at+cur.limit, limit))
 			records = append(records, out.cut())
 			res.Default()
-			res.Partition, res.HighWatermark, res.LastStableOffset = p.Partition, int64(cur.end), int64(cur.end)
+			res.Partition, res.HighWatermark, res.LastStableOffset = p.Partition, int64(cur.ends.Visible), int64(cur.ends.Stable)
 			if cur.partition != nil {
 				res.LogStartOffset = int64(cur.start)
 			}

@@ -71,12 +71,12 @@ func (c *conn) findCoordinator(ctx context.Context, q *kmsg.FindCoordinatorReque
 		case 0:
 			return up.choose(key, 0), nil
 		case 1:
-			if !c.named { // KafkaJS discards an error here, but reports that of InitProducerId
-				return up.choose(key, 0), nil
+			if err := c.refuseTransactions(ctx, key); err != nil {
+				return node{id: -1, port: -1}, err
 			}
-			return node{id: -1, port: -1}, c.refuseTransaction(key)
+			return up.choose(key, 0), nil
 		}
-		return node{id: -1, port: -1}, refuse(kerr.InvalidRequest, "millrace has coordinators only for consumer groups")
+		return node{id: -1, port: -1}, refuse(kerr.InvalidRequest, "millrace has coordinators only for consumer groups and transactions")
 	}
 	if q.Version < 4 {
 		n, err := find(q.CoordinatorKey)

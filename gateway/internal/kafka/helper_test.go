@@ -74,7 +74,7 @@ func (e *env) addGateways(n int, configure func(int, *Config)) {
 		listeners, addrs = append(listeners, l), append(addrs, l.Addr().String())
 	}
 	for i, l := range listeners {
-		g := &testGateway{t: e.t, addr: addrs[i], config: Config{Advertise: addrs[i], Gateways: addrs,
+		g := &testGateway{t: e.t, addr: addrs[i], config: Config{Advertise: addrs[i], Gateways: addrs, Transactions: true,
 			Log:         slog.New(slog.NewTextHandler(e.t.Output(), nil)),
 			DialGateway: func(ctx context.Context, addr string) (net.Conn, error) { return memnet.Dial(ctx, "tcp", addr) }}}
 		configure(i, &g.config)
@@ -114,10 +114,15 @@ func (g *testGateway) restart() {
 
 // franz returns a franz-go client with default options, which is closed when the test ends.
 func (e *env) franz(options ...kgo.Opt) *kgo.Client {
-	c, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(e.gateways[0].config.Gateways...), kgo.Dialer(memnet.Dial)}, options...)...)
+	c, err := kgo.NewClient(e.franzOptions(options...)...)
 	require.NoError(e.t, err)
 	e.t.Cleanup(c.Close)
 	return c
+}
+
+// franzOptions adds the way to the gateways.
+func (e *env) franzOptions(options ...kgo.Opt) []kgo.Opt {
+	return append([]kgo.Opt{kgo.SeedBrokers(e.gateways[0].config.Gateways...), kgo.Dialer(memnet.Dial)}, options...)
 }
 
 // createTopic creates a topic through the native protocol.

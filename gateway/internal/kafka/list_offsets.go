@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -26,8 +27,9 @@ const (
 var firstVersions = map[int64]int16{highest: 7, earliestLocal: 8, latestTiered: 9}
 
 func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *kmsg.ListOffsetsResponse) error {
+	level := isolation(q.IsolationLevel)
 	for _, t := range q.Topics {
-		topicID, found, err := c.resolveIdentified(ctx, t)
+		topicID, found, err := c.resolveIdentified(ctx, t, level)
 		out := make([]kmsg.ListOffsetsResponseTopicPartition, len(t.Partitions))
 		r.Topics = append(r.Topics, kmsg.ListOffsetsResponseTopic{Topic: t.Topic, Partitions: out})
 		for i, p := range t.Partitions {
@@ -46,6 +48,10 @@ func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *k
 				var at timedOffset
 				log := logName{partitionName{t.Topic, p.Partition}, topicID, found[i].Epoch}
 				at, err = c.offsetForTime(ctx, log, found[i], p.Timestamp)
+				// The index of times is shared with the searches that go beyond the stable offset.
+				if level == readCommitted && p.Timestamp != highest && at.offset >= int64(found[i].End) {
+					at = noOffset
+				}
 				res.Offset, res.Timestamp = at.offset, at.millis
 			}
 			res.ErrorCode = readErrorCode(err)
@@ -56,19 +62,19 @@ func (c *conn) listOffsets(ctx context.Context, q *kmsg.ListOffsetsRequest, r *k
 
 // resolveIdentified is resolve that also returns the topic's ID if the request searches timestamps. The ID is read first,
 // so that the offsets of a deleted topic never enter the time index of its successor.
-func (c *conn) resolveIdentified(ctx context.Context, t kmsg.ListOffsetsRequestTopic) (id uint64, found []protocol.PartitionOffsets, err error) {
+func (c *conn) resolveIdentified(ctx context.Context, t kmsg.ListOffsetsRequestTopic, level isolation) (id uint64, found []protocol.PartitionOffsets, err error) {
 	searches := func(p kmsg.ListOffsetsRequestTopicPartition) bool { return p.Timestamp >= 0 || p.Timestamp == highest }
 	if checkTopic(t.Topic) == nil && slices.ContainsFunc(t.Partitions, searches) {
 		id, err = c.broker.topicID(ctx, t.Topic)
 	}
 	if err == nil {
-		found, err = c.resolve(ctx, t)
+		found, err = c.resolve(ctx, t, level)
 	}
 	return id, found, err
 }
 
 // resolve returns the offsets for the partitions of a request, in its order. Times are those of the append.
-func (c *conn) resolve(ctx context.Context, t kmsg.ListOffsetsRequestTopic) ([]protocol.PartitionOffsets, error) {
+func (c *conn) resolve(ctx context.Context, t kmsg.ListOffsetsRequestTopic, level isolation) ([]protocol.PartitionOffsets, error) {
 	if err := checkTopic(t.Topic); err != nil {
 		return nil, err
 	}
@@ -85,12 +91,11 @@ func (c *conn) resolve(ctx context.Context, t kmsg.ListOffsetsRequestTopic) ([]p
 		}
 		m.Items = append(m.Items, protocol.OffsetsItem{Partition: uint32(p.Partition), Position: at})
 	}
-	var reply protocol.OffsetsReply
-	err := c.broker.ask(ctx, protocol.OpOffsets, 0, t.Topic, &m, &reply)
-	if err == nil && len(reply.Items) != len(m.Items) {
-		err = protocol.Internal
+	var flags uint16
+	if level == readUncommitted {
+		flags = txn.OffsetsUncommitted
 	}
-	return reply.Items, err
+	return c.broker.askOffsets(ctx, t.Topic, 0, flags, &m)
 }
 
 // offsetForTime is searchTime, except that until the upgrade is complete, a user who may not read records gets the offset

@@ -44,7 +44,7 @@ func (c *conn) offsetFetch(ctx context.Context, q *kmsg.OffsetFetchRequest, r *k
 	for _, g := range q.Groups {
 		if !whole[g.Group] {
 			whole[g.Group] = g.Topics == nil
-			r.Groups = append(r.Groups, c.offsetsOf(ctx, g, seen))
+			r.Groups = append(r.Groups, c.offsetsOf(ctx, g, q.RequireStable, seen))
 		}
 	}
 	if q.Version >= 8 {
@@ -57,7 +57,7 @@ func (c *conn) offsetFetch(ctx context.Context, q *kmsg.OffsetFetchRequest, r *k
 	for _, t := range q.Topics {
 		g.Topics = append(g.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: t.Topic, Partitions: t.Partitions})
 	}
-	found := c.offsetsOf(ctx, g, seen)
+	found := c.offsetsOf(ctx, g, q.RequireStable, seen)
 	r.ErrorCode = found.ErrorCode
 	for _, t := range found.Topics {
 		out := kmsg.OffsetFetchResponseTopic{Topic: t.Topic}
@@ -71,7 +71,7 @@ func (c *conn) offsetFetch(ctx context.Context, q *kmsg.OffsetFetchRequest, r *k
 
 // offsetsOf reports an error for the group and for each partition, because clients look at one or the other. A client that
 // took the offset -1 at its word would reset its position.
-func (c *conn) offsetsOf(ctx context.Context, g kmsg.OffsetFetchRequestGroup, seen map[groupPartition]bool) kmsg.OffsetFetchResponseGroup {
+func (c *conn) offsetsOf(ctx context.Context, g kmsg.OffsetFetchRequestGroup, stable bool, seen map[groupPartition]bool) kmsg.OffsetFetchResponseGroup {
 	failed := checkGroup(g.Group)
 	if failed == nil && g.MemberID != nil && g.MemberEpoch > 0 && isConsumerID(*g.MemberID) {
 		_, failed = c.consumerAt(ctx, g.Group, *g.MemberID, g.MemberEpoch)
@@ -96,12 +96,12 @@ func (c *conn) offsetsOf(ctx context.Context, g kmsg.OffsetFetchRequestGroup, se
 		seen[key] = true
 		return again
 	})
-	c.readPositions(ctx, g.Group, slices.DeleteFunc(all.with(nil), func(p *position) bool { return checkTopic(p.Topic) != nil }))
+	c.readPositions(ctx, g.Group, stable, slices.DeleteFunc(all.with(nil), func(p *position) bool { return checkTopic(p.Topic) != nil }))
 	for _, p := range all {
 		switch groupCode(p.err) {
 		case kerr.UnknownTopicOrPartition.Code: // it has no offset
 			p.err = nil
-		case kerr.TopicAuthorizationFailed.Code:
+		case kerr.TopicAuthorizationFailed.Code, kerr.UnstableOffsetCommit.Code:
 		default:
 			failed = cmp.Or(failed, p.err)
 		}
@@ -121,12 +121,13 @@ type groupPartition struct {
 	partitionName
 }
 
-// readPositions fills in the offsets that the group has, and their metadata.
-func (c *conn) readPositions(ctx context.Context, group string, all positions) {
+// readPositions fills in the offsets that the group has, and their metadata. With stable, an offset that an open
+// transaction may replace gets an error instead.
+func (c *conn) readPositions(ctx context.Context, group string, stable bool, all positions) {
 	upgraded, err := c.broker.servesGroupCalls(ctx)
 	all.fail(err)
 	if upgraded {
-		c.callOffsets(ctx, group, groupcall.Offsets, groupcall.Caller{}, all)
+		c.callOffsets(ctx, group, groupcall.Request{Verb: groupcall.Offsets, Stable: stable}, all)
 		return
 	}
 	all.with(nil).eachTopic(func(topic string, list positions) {

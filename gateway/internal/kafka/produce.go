@@ -54,6 +54,7 @@ type line struct {
 	client    protocol.Prelude  // the number that an idempotent producer's next batch should have
 	own       protocol.Prelude  // the same for another producer, once it has had several batches in flight
 	last      arrival
+	added     identity // the last epoch to whose transaction the gateway has added the partition
 
 	unnumbered    atomic.Bool  // a batch without a number is in flight
 	convertsUntil atomic.Int64 // Unix ns; see refusalPause
@@ -108,9 +109,9 @@ const (
 
 func newProducerID() int64 { return 1 + rand.Int64N(math.MaxInt64) }
 
-func (c *conn) initProducerID(_ context.Context, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) error {
+func (c *conn) initProducerID(ctx context.Context, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) error {
 	if q.TransactionalID != nil && *q.TransactionalID != "" {
-		r.ErrorCode = errorCode(c.refuseTransaction(*q.TransactionalID))
+		c.initTransactions(ctx, q, r)
 	} else {
 		r.ProducerID, r.ProducerEpoch = newProducerID(), 0
 	}
@@ -125,6 +126,9 @@ type publication struct {
 	patience patience
 	response *kmsg.ProduceResponse
 	refusal  error // the first one
+
+	transaction    string // its transactional ID; empty = none
+	addsPartitions bool   // the client leaves adding them to the transaction to the gateway
 }
 
 func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.ProduceResponse) (finish, error) {
@@ -147,6 +151,9 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 		return nil, err
 	}
 	p := &publication{x: c.request, broker: c.broker, producer: &c.producer, response: r, patience: c.patience(ctx, q.TimeoutMillis)}
+	if q.TransactionID != nil {
+		p.transaction, p.addsPartitions = *q.TransactionID, q.Version >= produceAddsVersion
+	}
 	batches := p.list(q)
 	p.open(ctx, batches)
 	var ready []*batch
@@ -163,6 +170,7 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 		ready = append(ready, b)
 		if held += cap(b.Bytes); held > maxConverted {
 			c.unanswered.Wait()
+			p.addAhead(ctx, ready)
 			send(ctx, ready)
 			p.complete(ctx, ready)
 			for _, b := range ready {
@@ -173,6 +181,7 @@ func (c *conn) produce(ctx context.Context, q *kmsg.ProduceRequest, r *kmsg.Prod
 			ready, held = nil, 0
 		}
 	}
+	p.addAhead(ctx, ready)
 	send(ctx, ready)
 	return func() error {
 		p.complete(ctx, ready)
@@ -227,6 +236,9 @@ func (p *publication) convert(ctx context.Context, b *batch) error {
 	in, err := readBatch(b.records)
 	b.oldest = b.line.arrive(&in, err == nil)
 	if err = cmp.Or(b.err, err); err != nil {
+		return err
+	}
+	if err := p.enterTransaction(b, &in); err != nil {
 		return err
 	}
 	l, number := b.line, new(protocol.Prelude)

@@ -396,7 +396,7 @@ func TestProduceRefusesBadBatchesAndStoresNothingOfThem(t *testing.T) {
 		refused(kerr.InvalidRecord, "record 1", batchWith("a long value"), func(b *rawBatch) { b.NumRecords = 2 })
 		refused(kerr.InvalidRecord, "more than the 1 records", batchWith("a", "b"), func(b *rawBatch) { b.NumRecords = 1 })
 		refused(kerr.InvalidRecord, "not empty", batchWith(), nil)
-		refused(kerr.InvalidRecord, "transactions", batchWith("a"), func(b *rawBatch) { b.Attributes = 0x10 })
+		refused(kerr.InvalidRecord, "control batch", batchWith("a"), func(b *rawBatch) { b.Attributes = controlBit })
 		refused(kerr.InvalidRecord, "sequence -1", batchWith("a").numbered(-1), nil)
 		refused(kerr.UnsupportedForMessageFormat, "format 1", batchWith("a"), func(b *rawBatch) { b.Magic = 1 })
 		refused(kerr.UnsupportedCompressionType, "type 5", batchWith("a"), func(b *rawBatch) { b.Attributes = 5 })

@@ -35,9 +35,10 @@ const (
 	recordsAt = kafkabatch.RecordsAt
 
 	// Attributes of a Kafka batch.
-	codecBits       = kafkabatch.CodecBits
-	appendTimeBit   = 0x08
-	transactionBits = 0x30
+	codecBits        = kafkabatch.CodecBits
+	appendTimeBit    = 0x08
+	transactionalBit = 0x10
+	controlBit       = 0x20
 )
 
 var (
@@ -63,8 +64,8 @@ func readBatch(raw []byte) (in kmsg.RecordBatch, err error) {
 		err = refuse(kerr.InvalidRecord, "a partition's records must be one batch that is not empty")
 	case crc32.Checksum(raw[checkedAt:], castagnoli) != uint32(in.CRC):
 		err = refuse(kerr.CorruptMessage, "the batch's checksum does not match")
-	case in.Attributes&transactionBits != 0:
-		err = refuse(kerr.InvalidRecord, "transactions are not supported")
+	case in.Attributes&controlBit != 0:
+		err = refuse(kerr.InvalidRecord, "a producer cannot send a control batch")
 	case in.ProducerID >= 0 && (in.ProducerID == 0 || in.ProducerEpoch < 0 || in.FirstSequence < 0):
 		err = refuse(kerr.InvalidRecord, "producer %d with epoch %d and sequence %d is invalid", in.ProducerID, in.ProducerEpoch, in.FirstSequence)
 	}

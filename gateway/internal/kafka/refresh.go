@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -40,7 +41,7 @@ func (c *conn) refreshWhileWaiting(cursors []*cursor, wait time.Duration) {
 	for _, topic := range topics {
 		name := topic[0].name.topic
 		questions = append(questions,
-			native.Question{Op: protocol.OpOffsets, Key: name, Args: endsOf(topic)},
+			native.Question{Op: protocol.OpOffsets, Flags: c.broker.ifIsolation(txn.OffsetsVisibleEnd), Key: name, Args: endsOf(topic)},
 			native.Question{Op: protocol.OpTopicDescribe, Flags: protocol.DescribeIdentity, Key: name})
 	}
 	k.grant(cursors)
@@ -98,7 +99,7 @@ func (k *consumer) stopOutdated(cursors []*cursor) {
 // caughtUp reports whether all the cursors are current, and wait at the ends of their partitions.
 func caughtUp(cursors []*cursor) bool {
 	return !slices.ContainsFunc(cursors, func(cur *cursor) bool {
-		return !cur.current || cur.sub == nil || cur.err != nil || cur.queued > 0 || cur.next != cur.end
+		return !cur.current || cur.sub == nil || cur.err != nil || cur.queued > 0 || cur.next != cur.end()
 	})
 }
 
@@ -144,18 +145,17 @@ func (b *broker) refreshTogether(ctx context.Context, cursors []*cursor) bool {
 	if b.clustered() {
 		flags = protocol.OffsetsUnconfirmed
 	}
-	var reply protocol.OffsetsReply
-	err := b.ask(ctx, protocol.OpOffsets, flags, cursors[0].name.topic, endsOf(cursors), &reply)
+	found, err := b.askOffsets(ctx, cursors[0].name.topic, flags, txn.OffsetsVisibleEnd, endsOf(cursors))
 	switch {
 	case errors.Is(err, protocol.Denied):
 		b.offsetsDenied.Store(true)
 	case errors.Is(err, protocol.Unsupported), ctx.Err() != nil:
 		b.offsetsRetry.Store(time.Now().Add(offsetsPause).UnixNano())
 	}
-	if err != nil || len(reply.Items) != len(cursors) {
+	if err != nil {
 		return false
 	}
-	confirmAll(cursors, reply.Items)
+	confirmAll(cursors, found)
 	return true
 }
 
@@ -177,7 +177,7 @@ func confirmAll(cursors []*cursor, offsets []protocol.PartitionOffsets) {
 	for i, at := range offsets {
 		cursors[i].current = false
 		if at.Status == protocol.OK {
-			cursors[i].confirm(at.Start, at.End)
+			cursors[i].confirm(at.Start, txn.Ends{Stable: at.Offset, Visible: at.End})
 		}
 	}
 }
@@ -193,15 +193,16 @@ func (b *broker) refreshSeparately(ctx context.Context, cursors []*cursor) {
 	}
 	for i, done := range native.Refresh(ctx, partitions...) {
 		if done {
-			cursors[i].confirm(partitions[i].Start, partitions[i].End)
+			stable := partitions[i].End // OPEN does not report the visible end
+			cursors[i].confirm(partitions[i].Start, txn.Ends{Stable: stable, Visible: max(stable, cursors[i].ends.Visible)})
 		}
 	}
 }
 
 // confirm takes the offsets that the partition has now. An end that has moved back belongs to another log.
-func (cur *cursor) confirm(start, end uint64) {
-	cur.current = cur.next >= start && end >= cur.end
-	cur.start, cur.end = start, end
+func (cur *cursor) confirm(start uint64, ends txn.Ends) {
+	cur.current = cur.next >= start && ends.Stable >= cur.ends.Stable && ends.Visible >= cur.ends.Visible
+	cur.start, cur.ends = start, ends
 }
 
 // localTopicID returns the ID that the node knows for a topic, or 0 after an error. Unlike topicID it needs no quorum.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
@@ -103,13 +104,13 @@ func TestOffsetsAreRefreshedInBothWaysWithoutAQuorum(t *testing.T) {
 		e.cluster.Nodes[0].Isolate()
 		defer e.cluster.Heal()
 		require.True(t, b.refreshTogether(t.Context(), []*cursor{cur}))
-		require.EqualValues(t, 1, cur.end)
+		require.EqualValues(t, 1, cur.ends.Visible)
 
-		cur.end = 0
+		cur.ends = txn.Ends{}
 		b.offsetsDenied.Store(true)
 		b.refreshTopic(t.Context(), []*cursor{cur})
 		require.True(t, cur.current)
-		require.EqualValues(t, 1, cur.end)
+		require.EqualValues(t, 1, cur.ends.Visible)
 
 		cur.topicID++ // the end of a deleted topic's subscription has not arrived yet
 		b.refreshTopic(t.Context(), []*cursor{cur})
@@ -195,7 +196,7 @@ func TestAWaitingFetchReportsAnEndWhoseDeliveryHasNotArrived(t *testing.T) {
 		c.refreshWhileWaiting(cursors, time.Minute)
 		require.NotZero(t, cursors[0].queued)
 		require.Zero(t, cursors[1].queued)
-		require.EqualValues(t, 1, cursors[1].end)
+		require.EqualValues(t, 1, cursors[1].end())
 
 		cursors[0].topicID++ // the end of a deleted topic's subscription has not arrived yet
 		c.refreshWhileWaiting(cursors, 0)

@@ -63,6 +63,7 @@ type attempts struct {
 	doubtful  bool // an attempt may have stored it
 	duplicate bool // the broker has called it a duplicate at offset, and its other sequence is being tried
 	reopen    bool // its handle is no longer valid
+	unadded   bool // its partition does not know its transaction
 	own       *native.Partition
 }
 
@@ -107,7 +108,8 @@ func (p *publication) disturb(l *line) {
 	p.producer.disturbed.Store(true)
 }
 
-// resend sends batches again. One that cannot be converted, or whose partition cannot be opened, gets an error instead of a run.
+// resend sends batches again. One that cannot be converted, or whose partition cannot be opened or added to its
+// transaction, gets an error instead of a run.
 func (p *publication) resend(ctx context.Context, batches []*batch) {
 	native.InParallel(len(batches), 1, func(i int) {
 		b := batches[i]
@@ -116,6 +118,9 @@ func (p *publication) resend(ctx context.Context, batches []*batch) {
 			b.own.Close()
 			b.own, b.topicID, b.err = p.broker.openIdentified(ctx, b.name, nil)
 			b.Partition, b.reopen = b.own, b.err != nil
+		}
+		if b.unadded && b.err == nil {
+			b.err, b.unadded = p.addRefused(ctx, b), false
 		}
 	})
 	var open []*batch
@@ -143,6 +148,9 @@ func (b *batch) judge() (again bool) {
 		b.err = b.line.failed
 	case e.Code == protocol.OutOfSequence:
 		return b.judgeSequence(e)
+	case e.Code == protocol.NoTransaction:
+		b.unadded = true
+		return true
 	case b.form == unchanged && b.Run != nil && refusedForm(e):
 		b.form = convertedLate
 		b.line.convertsUntil.Store(time.Now().Add(refusalPause).UnixNano())

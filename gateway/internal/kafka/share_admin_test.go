@@ -405,6 +405,7 @@ func TestFeaturesAreAdvertised(t *testing.T) {
 		require.Equal(t, []kmsg.ApiVersionsResponseFinalizedFeature{
 			{Name: "metadata.version", MinVersionLevel: 25, MaxVersionLevel: 25},
 			{Name: "share.version", MinVersionLevel: 1, MaxVersionLevel: 1},
+			{Name: "transaction.version", MinVersionLevel: 2, MaxVersionLevel: 2},
 		}, r.FinalizedFeatures)
 	})
 }

@@ -57,7 +57,7 @@ func (c *conn) subscribe(ctx context.Context, cursors []*cursor) error {
 	}
 	patience := c.patience(ctx, int32(subscribeTimeout.Milliseconds()))
 	for _, cur := range due {
-		cur.starting = c.startSubscription(&cursor{key: cur.key, name: cur.name, next: cur.next}, patience)
+		cur.starting = c.startSubscription(&cursor{key: cur.key, name: cur.name, isolation: cur.isolation, next: cur.next}, patience)
 	}
 	k.awaitStarted(due, c.broker.waitForLeaders(leaderWait))
 	return nil
@@ -119,7 +119,7 @@ func (k *consumer) adoptStarted(cursors []*cursor) (started []*cursor) {
 			continue
 		}
 		cur.partition, cur.sub = result.partition, result.sub
-		cur.received, cur.start, cur.end = result.received, result.start, result.end
+		cur.received, cur.start, cur.ends = result.received, result.start, result.ends
 		cur.err = cur.sub.Err() // accept has ignored the subscription until now
 		k.bySub[cur.sub] = cur
 		started = append(started, cur)

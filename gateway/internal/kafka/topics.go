@@ -308,7 +308,7 @@ func (c *conn) trim(ctx context.Context, topic *protocol.TopicInfo, p kmsg.Delet
 		return -1, kerr.UnknownTopicOrPartition
 	}
 	found, err := c.resolve(ctx, kmsg.ListOffsetsRequestTopic{Topic: topic.Name,
-		Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: p.Partition, Timestamp: latest}}})
+		Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: p.Partition, Timestamp: latest}}}, readUncommitted)
 	if err != nil {
 		return -1, err
 	}

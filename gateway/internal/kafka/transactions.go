@@ -1,17 +1,303 @@
 package kafka
 
-import "github.com/twmb/franz-go/pkg/kerr"
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"time"
 
-// javaClient is the software that Apache Kafka's own client names in ApiVersions.
-const javaClient = "apache-kafka-java"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
-// refuseTransaction logs a client's attempt to use transactions, and returns an error that is fatal in that client.
-func (c *conn) refuseTransaction(id string) error {
-	code := kerr.TransactionalIDAuthorizationFailed
-	if c.java { // it replaces the text of that code with its own, which suggests a missing right
-		code = kerr.UnsupportedVersion
+	"github.com/millrace-mq/millrace/internal/api/native"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file translates the requests that a producer sends to its transaction coordinator. The broker has all state, so any
+// gateway serves any of them. The gateway repeats none: a repeat could arrive after the client has begun its next
+// transaction (docs/design/gateway.md#transactions).
+
+const (
+	// The level of the feature at which each transaction has its own epoch, and partitions are added implicitly (KIP-890).
+	transactionFeature = "transaction.version"
+	transactionVersion = 2
+
+	// A client says by the version of a request that it follows that protocol.
+	produceAddsVersion   = 12
+	offsetsAddVersion    = 5
+	endRaisesVersion     = 5
+	initFencedVersion    = 4 // from which InitProducerId knows PRODUCER_FENCED
+	requestFencedVersion = 2 // the same for AddPartitionsToTxn, AddOffsetsToTxn and EndTxn
+
+	// transactionLevel is the level at which a cluster serves transactional producers.
+	transactionLevel preflight.Level = 5
+
+	// javaClient is the software that Apache Kafka's own client names in ApiVersions.
+	javaClient = "apache-kafka-java"
+)
+
+var errNoTransactions = &protocol.Error{Code: protocol.Unsupported,
+	Detail: "Kafka transactions need a release of millrace after 0.5.0 on every node, and no upgrade.hold"}
+
+// errNotOffered is the refusal without Config.Transactions.
+var errNotOffered = &protocol.Error{Code: protocol.Unsupported, Detail: "millrace does not support Kafka transactions"}
+
+// transactionError returns Kafka's error for the failure of a request to a transaction coordinator; nil for nil. Every
+// failure that may have had an effect is retriable.
+func transactionError(err error) *kerr.Error {
+	if own, ok := errors.AsType[*kerr.Error](err); ok || err == nil {
+		return own
 	}
-	err := refuse(code, "millrace does not support Kafka transactions")
-	c.warn("refused a Kafka transaction", "transactional_id", id, err)
+	switch protocol.AsError(err).Code {
+	case protocol.Fenced, protocol.TransactionAborted: // Kafka also fences a producer whose transaction has timed out
+		return kerr.InvalidProducerEpoch
+	case protocol.UnknownTransaction:
+		return kerr.InvalidProducerIDMapping
+	case protocol.TransactionState:
+		return kerr.InvalidTxnState
+	case protocol.Denied, protocol.Unauthenticated:
+		return kerr.TransactionalIDAuthorizationFailed
+	case protocol.UnknownTopic, protocol.UnknownPartition:
+		return kerr.UnknownTopicOrPartition
+	case protocol.BadName, protocol.BadRequest:
+		return kerr.InvalidRequest
+	case protocol.TooLarge, protocol.Quota:
+		return kerr.PolicyViolation
+	case protocol.Unsupported:
+		return kerr.UnsupportedVersion
+	}
+	return kerr.NotCoordinator // see groupCode
+}
+
+// transactionCode returns the code of transactionError. The responses have no room for a text, so it logs the reason of
+// a refusal. knowsFenced says that the response's version has PRODUCER_FENCED.
+func (c *conn) transactionCode(id string, err error, knowsFenced bool) int16 {
+	code := transactionError(err)
+	if code == nil {
+		return 0
+	}
+	if !code.Retriable {
+		c.warn("refused a request of a Kafka transaction", "transactional_id", id, err)
+	}
+	switch {
+	case code == kerr.InvalidProducerEpoch && knowsFenced:
+		return kerr.ProducerFenced.Code
+	case code == kerr.UnsupportedVersion && !c.java: // other clients would repeat the request for ever
+		return kerr.TransactionalIDAuthorizationFailed.Code
+	}
+	return code.Code
+}
+
+// holder returns the producer that a request names. No transactional ID has a negative one.
+func holder(id int64, epoch int16) txncall.Producer {
+	return txncall.Producer{ID: uint64(id), Epoch: uint16(epoch)}
+}
+
+func (n partitionName) inTransaction() txncall.Partition {
+	return txncall.Partition{Topic: n.topic, Number: uint32(n.partition)}
+}
+
+func (b *broker) knowsTransactions() bool { return b.Hello().Features&txncall.Feature != 0 }
+
+// coordinate sends a request about a transactional ID. into may be nil.
+func (b *broker) coordinate(ctx context.Context, op protocol.Opcode, id string, m native.Message, into reply) error {
+	if !b.knowsTransactions() {
+		return errNoTransactions
+	}
+	if err := txncall.ValidID(id); err != nil {
+		return err
+	}
+	return b.ask(ctx, op, 0, id, m, into)
+}
+
+// refuseTransactions returns an error if the cluster has no transactions yet, or the user may not describe the ID. Only
+// the response to FindCoordinator has room for the reason.
+func (c *conn) refuseTransactions(ctx context.Context, id string) error {
+	if !c.named { // KafkaJS discards an error here, but reports that of InitProducerId
+		return nil
+	}
+	var r preflight.Reply
+	err := c.broker.coordinate(ctx, protocol.OpPreflight, id, preflight.Of(protocol.OpTxnDescribe, 0, nil), &r)
+	if err == nil && r.Level < transactionLevel {
+		err = errNoTransactions
+	}
+	if !c.server.config.Transactions {
+		err = errNotOffered
+	}
+	if err == nil || transactionError(err).Retriable { // InitProducerId meets the same failure
+		return nil
+	}
+	return refuse(kerr.TypedErrorForCode(c.transactionCode(id, err, false)), "%v", err)
+}
+
+// checkWriter returns an error unless the user may use a transactional ID.
+func (b *broker) checkWriter(ctx context.Context, id string) error {
+	return b.coordinate(ctx, protocol.OpPreflight, id, preflight.Of(protocol.OpTxnEnd, 0, nil), nil)
+}
+
+// checkOpen returns an error unless the producer holds the ID, and has an open transaction.
+func (b *broker) checkOpen(ctx context.Context, id string, producer txncall.Producer) error {
+	return b.coordinate(ctx, protocol.OpTxnAdd, id, &txncall.Add{Producer: producer, Verify: true}, nil)
+}
+
+// addPartitions sends TXN_ADD with any number of partitions.
+func (b *broker) addPartitions(ctx context.Context, id string, m txncall.Add) error {
+	for chunk := range slices.Chunk(m.Partitions, txncall.MaxItems) {
+		m.Partitions = chunk
+		if err := b.coordinate(ctx, protocol.OpTxnAdd, id, &m, nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// initTransactions serves InitProducerId for a transactional ID.
+func (c *conn) initTransactions(ctx context.Context, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) {
+	id := *q.TransactionalID
+	m := txncall.Init{Timeout: time.Duration(q.TransactionTimeoutMillis) * time.Millisecond}
+	continues := q.ProducerID != -1 // KIP-360
+	if continues {
+		m.Producer = holder(q.ProducerID, q.ProducerEpoch)
+	}
+	var next txncall.Producer
+	err := txncall.CheckTimeout(m.Timeout)
+	switch {
+	case !c.server.config.Transactions:
+		err = errNotOffered
+	case err != nil:
+		err = refuse(kerr.InvalidTransactionTimeout, "%v", err)
+	case continues != (q.ProducerEpoch != -1), q.ProducerID == 0: // the broker would take 0 for a new process
+		err = refuse(kerr.InvalidRequest, "producer %d with epoch %d is invalid", q.ProducerID, q.ProducerEpoch)
+	default:
+		err = c.broker.coordinate(ctx, protocol.OpTxnInit, id, &m, &next)
+	}
+	r.ProducerID, r.ProducerEpoch = int64(next.ID), int16(next.Epoch)
+	if err != nil {
+		r.ErrorCode, r.ProducerID, r.ProducerEpoch = c.transactionCode(id, err, q.Version >= initFencedVersion), -1, -1
+	}
+}
+
+func (c *conn) addPartitionsToTxn(ctx context.Context, q *kmsg.AddPartitionsToTxnRequest, r *kmsg.AddPartitionsToTxnResponse) error {
+	id, m := q.TransactionalID, txncall.Add{Producer: holder(q.ProducerID, q.ProducerEpoch)}
+	var err error
+	for _, t := range q.Topics {
+		if checkTopic(t.Topic) != nil {
+			err = protocol.UnknownTopic
+		}
+		for _, n := range t.Partitions {
+			m.Partitions = append(m.Partitions, partitionName{t.Topic, n}.inTransaction())
+		}
+	}
+	if err == nil {
+		err = c.broker.addPartitions(ctx, id, m)
+	}
+	// Clients report or refresh the topics that have their own error, so those must be told from the others.
+	blamesTopic := transactionError(err) == kerr.UnknownTopicOrPartition ||
+		errors.Is(err, protocol.Denied) && c.broker.checkWriter(ctx, id) == nil
+	for _, t := range q.Topics {
+		var partitions uint32
+		failed := err
+		if blamesTopic {
+			partitions, failed = c.broker.writablePartitions(ctx, id, t.Topic)
+		}
+		out := kmsg.AddPartitionsToTxnResponseTopic{Topic: t.Topic}
+		for _, n := range t.Partitions {
+			failed := failed
+			if blamesTopic && failed == nil && uint32(n) >= partitions {
+				failed = kerr.UnknownTopicOrPartition
+			}
+			out.Partitions = append(out.Partitions, kmsg.AddPartitionsToTxnResponseTopicPartition{Partition: n,
+				ErrorCode: c.transactionCode(id, failed, q.Version >= requestFencedVersion)})
+		}
+		r.Topics = append(r.Topics, out)
+	}
+	if blamesTopic {
+		markNotAttempted(r.Topics)
+	}
+	return nil
+}
+
+// writablePartitions returns the number of partitions of a topic, if the user may add them to a transaction.
+func (b *broker) writablePartitions(ctx context.Context, id, topic string) (uint32, error) {
+	if checkTopic(topic) != nil {
+		return 0, kerr.UnknownTopicOrPartition
+	}
+	add := &txncall.Add{Partitions: []txncall.Partition{{Topic: topic}}}
+	err := b.coordinate(ctx, protocol.OpPreflight, id, preflight.Of(protocol.OpTxnAdd, 0, add), nil)
+	if errors.Is(err, protocol.Denied) {
+		return 0, refuse(kerr.TopicAuthorizationFailed, "%v", err)
+	} else if err != nil {
+		return 0, err
+	}
+	opened, err := b.Probe(ctx, topic, false)
+	return opened.Partitions, err
+}
+
+// markNotAttempted gives an error to the partitions of a refused request that have none. If none has one, its cause has
+// just ended, and the client must repeat the request.
+func markNotAttempted(topics []kmsg.AddPartitionsToTxnResponseTopic) {
+	code := kerr.NotCoordinator.Code
+	for _, t := range topics {
+		if slices.ContainsFunc(t.Partitions, func(p kmsg.AddPartitionsToTxnResponseTopicPartition) bool { return p.ErrorCode != 0 }) {
+			code = kerr.OperationNotAttempted.Code
+		}
+	}
+	for _, t := range topics {
+		for i := range t.Partitions {
+			t.Partitions[i].ErrorCode = cmp.Or(t.Partitions[i].ErrorCode, code)
+		}
+	}
+}
+
+// addOffsetsToTxn only opens the transaction. Offsets are stored in their topics' partitions, which TxnOffsetCommit adds.
+func (c *conn) addOffsetsToTxn(ctx context.Context, q *kmsg.AddOffsetsToTxnRequest, r *kmsg.AddOffsetsToTxnResponse) error {
+	err := c.checkGroupRight(ctx, q.Group)
+	if err == nil {
+		err = c.broker.coordinate(ctx, protocol.OpTxnAdd, q.TransactionalID, &txncall.Add{Producer: holder(q.ProducerID, q.ProducerEpoch)}, nil)
+	}
+	r.ErrorCode = c.transactionCode(q.TransactionalID, err, q.Version >= requestFencedVersion)
+	return nil
+}
+
+// checkGroupRight returns an error unless the user may commit the offsets of a group.
+func (c *conn) checkGroupRight(ctx context.Context, group string) error {
+	if err := checkGroup(group); err != nil || c.user == "" {
+		return err
+	}
+	_, err := c.broker.mayJoin(ctx, group)
+	if errors.Is(err, protocol.Denied) {
+		return refuse(kerr.GroupAuthorizationFailed, "%v", err)
+	}
 	return err
+}
+
+func (c *conn) endTxn(ctx context.Context, q *kmsg.EndTxnRequest, r *kmsg.EndTxnResponse) error {
+	id := q.TransactionalID
+	m := txncall.End{Producer: holder(q.ProducerID, q.ProducerEpoch), Commit: q.Commit, RaiseEpoch: q.Version >= endRaisesVersion}
+	var err error
+	if !m.RaiseEpoch {
+		m.Serial, err = c.broker.latestSerial(ctx, id)
+	}
+	var next txncall.Producer
+	if err == nil {
+		err = c.broker.coordinate(ctx, protocol.OpTxnEnd, id, &m, &next)
+	}
+	r.ProducerID, r.ProducerEpoch = int64(next.ID), int16(next.Epoch)
+	if err != nil {
+		r.ErrorCode, r.ProducerID, r.ProducerEpoch = c.transactionCode(id, err, q.Version >= requestFencedVersion), -1, -1
+	}
+	return nil
+}
+
+// latestSerial returns the serial that binds a TXN_END to the ID's latest transaction. The request can still be on its way
+// after its timeout, and would otherwise end whichever transaction of the epoch is open then.
+func (b *broker) latestSerial(ctx context.Context, id string) (uint64, error) {
+	const noTransaction = math.MaxUint64 // 0 would match any
+	var d txncall.Description
+	err := b.coordinate(ctx, protocol.OpTxnDescribe, id, &txncall.Describe{Skip: math.MaxUint32}, &d)
+	return cmp.Or(d.Status.Serial, noTransaction), err
 }

@@ -9,30 +9,53 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	core "github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
-func TestUnsupportedTransactionsFailWhereEachClientReportsIt(t *testing.T) {
+func TestTransactionsBeforeTheUpgradeFailWhereEachClientReportsIt(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		e := start(t)
+		e := start(t, brokertest.Options{Broker: func(o *core.Options) { o.UpgradeHold = "0.5.0" }})
 		logged := e.recordLog()
 		require.ErrorIs(t, e.franz(kgo.TransactionalID("t")).BeginTransaction(), kerr.TransactionalIDAuthorizationFailed)
 
 		find := &kmsg.FindCoordinatorRequest{Version: 2, CoordinatorKey: "t", CoordinatorType: 1}
 		librdkafka := e.socket()
 		librdkafka.ask(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: "librdkafka"})
-		require.Contains(t, *librdkafka.ask(find).(*kmsg.FindCoordinatorResponse).ErrorMessage, "does not support Kafka transactions")
+		require.Contains(t, *librdkafka.ask(find).(*kmsg.FindCoordinatorResponse).ErrorMessage, "Kafka transactions need a release")
 
 		java := e.socket()
 		java.ask(&kmsg.ApiVersionsRequest{Version: 3, ClientSoftwareName: javaClient})
 		require.Equal(t, kerr.UnsupportedVersion.Code, java.ask(find).(*kmsg.FindCoordinatorResponse).ErrorCode)
-		require.Equal(t, 1, logged("does not support Kafka transactions"))
+		require.Equal(t, 1, logged("Kafka transactions need a release"))
 
 		kafkaJS := e.socket()
 		kafkaJS.ask(&kmsg.ApiVersionsRequest{Version: 2})
 		require.Zero(t, kafkaJS.ask(find).(*kmsg.FindCoordinatorResponse).ErrorCode)
-		refused := kafkaJS.ask(&kmsg.InitProducerIDRequest{TransactionalID: new("t")}).(*kmsg.InitProducerIDResponse)
+		refused := kafkaJS.ask(&kmsg.InitProducerIDRequest{TransactionalID: new("t"), TransactionTimeoutMillis: 1000}).(*kmsg.InitProducerIDResponse)
 		require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, refused.ErrorCode)
+	})
+}
+
+func TestTransactionsAreNotOfferedByDefault(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.gateways[0].config.Transactions = false
+		logged := e.recordLog()
+		require.ErrorIs(t, e.franz(kgo.TransactionalID("t")).BeginTransaction(), kerr.TransactionalIDAuthorizationFailed)
+		require.Equal(t, 1, logged("does not support Kafka transactions"))
+
+		s := e.socket()
+		refused := s.ask(&kmsg.InitProducerIDRequest{TransactionalID: new("t"), TransactionTimeoutMillis: 1000}).(*kmsg.InitProducerIDResponse)
+		require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, refused.ErrorCode)
+		versions := s.ask(&kmsg.ApiVersionsRequest{Version: 3}).(*kmsg.ApiVersionsResponse)
+		for _, a := range versions.ApiKeys {
+			require.NotEqual(t, kmsg.EndTxn.Int16(), a.ApiKey)
+		}
+		for _, f := range versions.FinalizedFeatures {
+			require.NotEqual(t, transactionFeature, f.Name)
+		}
 	})
 }
 

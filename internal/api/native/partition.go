@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -113,17 +114,17 @@ func (p *Partition) Subscribe(ctx context.Context, in *Inbox, m protocol.Subscri
 		m.Subscription = id
 		return &m
 	}
-	sub, err = p.subscribe(ctx, in, protocol.OpSubscribe, build, reply.Decode)
+	sub, err = p.subscribe(ctx, &Subscription{Inbox: in, ends: m.Flags&txn.SubscribeEnds != 0}, protocol.OpSubscribe, build, reply.Decode)
 	return sub, reply, err
 }
 
 // subscribe starts a subscription of any kind, and passes the response to decode.
-func (p *Partition) subscribe(ctx context.Context, in *Inbox, op protocol.Opcode, build func(id uint32) Message, decode func([]byte) error) (*Subscription, error) {
+func (p *Partition) subscribe(ctx context.Context, sub *Subscription, op protocol.Opcode, build func(id uint32) Message, decode func([]byte) error) (*Subscription, error) {
 	l := p.handle.link
 	l.mu.Lock()
 	p.handle.users++
 	l.mu.Unlock()
-	sub := &Subscription{handle: p.handle, Inbox: in}
+	sub.handle = p.handle
 	payload, err := sub.start(ctx, op, build)
 	if err == nil {
 		err = decode(payload)

@@ -17,7 +17,7 @@ func (p *Partition) JoinPool(ctx context.Context, in *Inbox, m protocol.PoolSubs
 		return &m
 	}
 	for _, m.Spec.Kind = range []protocol.SubscriptionKind{protocol.KindGroup, protocol.KindSubscriber} {
-		sub, err = p.subscribe(ctx, in, protocol.OpPoolSubscribe, build, reply.Decode)
+		sub, err = p.subscribe(ctx, &Subscription{Inbox: in}, protocol.OpPoolSubscribe, build, reply.Decode)
 		if !errors.Is(err, protocol.Exists) { // which means the other kind
 			break
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/wakeup"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -20,7 +21,8 @@ type Subscription struct {
 	session *Session
 	Inbox   *Inbox
 	id      uint32
-	Slot    int // the request's own index for it
+	ends    bool // its deliveries have txn.Ends as their payload
+	Slot    int  // the request's own index for it
 
 	Items uint32 // the item count of the response that started it
 
@@ -34,6 +36,7 @@ type Delivery struct {
 	Sub       *Subscription
 	Flags     protocol.DeliverFlags
 	Watermark uint64
+	Ends      txn.Ends // both are the watermark, unless the subscription has txn.SubscribeEnds
 	Grants    []protocol.Grant
 	Status    protocol.PoolStatus // with protocol.DeliverStatus
 	Frames    []byte              // nil if the inbox had no room for them
@@ -131,17 +134,22 @@ func (in *Inbox) Watch(ctx context.Context, timer <-chan time.Time, stop, grown 
 func (l *sharedLink) readDelivery(h *protocol.Header, payload []byte, in *bufio.Reader) (err error) {
 	size := int(h.RunBytes())
 	d := Delivery{Flags: h.DeliverFlags(), Watermark: h.Offset(), Size: size}
-	if d.Flags&protocol.DeliverStatus != 0 {
+	d.Ends = txn.Ends{Stable: d.Watermark, Visible: d.Watermark}
+	l.mu.Lock()
+	d.Sub = l.subs[h.Subscription()]
+	l.mu.Unlock()
+	switch {
+	case d.Sub == nil:
+	case d.Sub.ends:
+		err = d.Ends.Decode(payload)
+	case d.Flags&protocol.DeliverStatus != 0:
 		err = d.Status.Decode(payload)
-	} else {
+	default:
 		d.Grants, err = protocol.DecodeGrants(nil, payload)
 	}
 	if err != nil {
 		return err
 	}
-	l.mu.Lock()
-	d.Sub = l.subs[h.Subscription()]
-	l.mu.Unlock()
 	switch {
 	case d.Sub == nil:
 	case d.Sub.Inbox.Allocate != nil:

@@ -1,0 +1,269 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file serves the requests of kafka-transactions.sh and of admin clients.
+
+// transactionStates has Kafka's names. A decision is final at once, so no transaction is in one of otherStates.
+var (
+	transactionStates = [...]string{txncall.Empty: "Empty", txncall.Open: "Ongoing", txncall.Committed: "CompleteCommit", txncall.Aborted: "CompleteAbort"}
+	otherStates       = []string{"PrepareCommit", "PrepareAbort", "PrepareEpochFence", "Dead"}
+)
+
+func transactionState(s txncall.State) string {
+	if int(s) >= len(transactionStates) {
+		return "Unknown"
+	}
+	return transactionStates[s]
+}
+
+// beganMillis returns when the ID's latest transaction began, or -1 if its producer has begun none.
+func beganMillis(s *txncall.Status) int64 {
+	if s.State == txncall.Empty || s.Began == 0 {
+		return -1
+	}
+	return time.Unix(0, s.Began).UnixMilli()
+}
+
+// listTransactions lists the IDs that FindCoordinator gives to this gateway, because clients join the lists of all.
+func (c *conn) listTransactions(ctx context.Context, q *kmsg.ListTransactionsRequest, r *kmsg.ListTransactionsResponse) error {
+	for _, state := range q.StateFilters {
+		if !slices.Contains(transactionStates[:], state) && !slices.Contains(otherStates, state) {
+			r.UnknownStateFilters = append(r.UnknownStateFilters, state)
+		}
+	}
+	wanted, err := transactionFilter(q)
+	if err != nil {
+		r.ErrorCode = errorCode(err)
+		return nil
+	}
+	up, self := c.nodes()
+	request := txncall.List{OpenOnly: slices.Equal(q.StateFilters, []string{transactionStates[txncall.Open]})}
+	for more := c.broker.knowsTransactions(); more && err == nil; {
+		var page txncall.Listing
+		err = c.broker.ask(ctx, protocol.OpTxnList, 0, "", &request, &page)
+		for _, s := range page.Items {
+			if err == nil && up.choose(s.ID, 0) == self && wanted(&s) {
+				err = c.request.reserveItems(ctx, 1, len(s.ID))
+				r.TransactionStates = append(r.TransactionStates, kmsg.ListTransactionsResponseTransactionState{TransactionalID: s.ID,
+					ProducerID: int64(s.Producer.ID), TransactionState: transactionState(s.State)})
+			}
+		}
+		more, request.Coordinator, request.After = page.More, page.Coordinator, page.After
+	}
+	hasNone := errors.Is(err, protocol.Denied) || errors.Is(err, protocol.Unsupported) // for this user, or before the upgrade
+	if err != nil && !hasNone {
+		r.ErrorCode, r.TransactionStates = kerr.CoordinatorLoadInProgress.Code, nil // the only code that Java's client retries
+	}
+	return nil
+}
+
+// transactionFilter returns the test for the IDs that a request asks for.
+func transactionFilter(q *kmsg.ListTransactionsRequest) (func(*txncall.Status) bool, error) {
+	var pattern *regexp.Regexp
+	if text := q.TransactionalIDPattern; text != nil && *text != "" {
+		var err error
+		if pattern, err = compilePattern(*text); err != nil {
+			return nil, refuse(kerr.InvalidRegularExpression, "%v", err)
+		}
+	}
+	producers, states := setOf(q.ProducerIDFilters), setOf(q.StateFilters)
+	now := time.Now().UnixMilli()
+	return func(s *txncall.Status) bool {
+		return (len(states) == 0 || states[transactionState(s.State)]) &&
+			(len(producers) == 0 || producers[int64(s.Producer.ID)]) &&
+			(q.DurationFilterMillis < 0 || now-beganMillis(s) > q.DurationFilterMillis) &&
+			(pattern == nil || pattern.FindString(s.ID) == s.ID)
+	}, nil
+}
+
+func setOf[T comparable](list []T) map[T]bool {
+	set := map[T]bool{}
+	for _, item := range list {
+		set[item] = true
+	}
+	return set
+}
+
+func (c *conn) describeTransactions(ctx context.Context, q *kmsg.DescribeTransactionsRequest, r *kmsg.DescribeTransactionsResponse) error {
+	seen := map[string]bool{} // naming an ID again must not multiply the response
+	for _, id := range q.TransactionalIDs {
+		if seen[id] {
+			continue
+		}
+		seen[id] = true
+		out, err := c.describeTransaction(ctx, id)
+		if errors.Is(err, protocol.UnknownTransaction) || errors.Is(err, protocol.Unsupported) {
+			out.ErrorCode = kerr.TransactionalIDNotFound.Code
+		} else if err != nil {
+			out.ErrorCode, out.Topics = transactionError(err).Code, nil
+		}
+		r.TransactionStates = append(r.TransactionStates, out)
+	}
+	return nil
+}
+
+func (c *conn) describeTransaction(ctx context.Context, id string) (out kmsg.DescribeTransactionsResponseTransactionState, err error) {
+	out.TransactionalID = id
+	topics := map[string]int{} // positions in out.Topics
+	for next := (txncall.Describe{}); ; {
+		var page txncall.Description
+		if err := c.broker.coordinate(ctx, protocol.OpTxnDescribe, id, &next, &page); err != nil {
+			return out, err
+		}
+		s := &page.Status
+		out.State, out.TimeoutMillis, out.StartTimestamp = transactionState(s.State), int32(s.Timeout.Milliseconds()), beganMillis(s)
+		out.ProducerID, out.ProducerEpoch = int64(s.Producer.ID), int16(s.Producer.Epoch)
+		for _, p := range page.Partitions {
+			if err := c.request.reserveItems(ctx, 1, len(p.Topic)); err != nil {
+				return out, err
+			}
+			if _, known := topics[p.Topic]; !known {
+				topics[p.Topic] = len(out.Topics)
+				out.Topics = append(out.Topics, kmsg.DescribeTransactionsResponseTransactionStateTopic{Topic: p.Topic})
+			}
+			t := &out.Topics[topics[p.Topic]]
+			t.Partitions = append(t.Partitions, int32(p.Number))
+		}
+		if next.Skip = page.Next; next.Skip == 0 {
+			return out, nil
+		}
+	}
+}
+
+// eachProducer calls visit for the producers that a partition knows, or for those with an open transaction.
+func (b *broker) eachProducer(ctx context.Context, name partitionName, openOnly bool, visit func(*txncall.ProducerState) error) error {
+	if err := checkTopic(name.topic); err != nil {
+		return err
+	}
+	if name.partition < 0 {
+		return protocol.UnknownPartition
+	}
+	for next := (txncall.ListProducers{Partition: uint32(name.partition), OpenOnly: openOnly}); ; {
+		var page txncall.Producers
+		if err := b.ask(ctx, protocol.OpProducerList, 0, name.topic, &next, &page); errors.Is(err, protocol.Unsupported) {
+			return refuse(kerr.UnsupportedVersion, "%v", errNoTransactions)
+		} else if err != nil {
+			return err
+		}
+		for i := range page.Items {
+			if err := visit(&page.Items[i]); err != nil {
+				return err
+			}
+		}
+		if next.From = page.Next; next.From == 0 {
+			return nil
+		}
+	}
+}
+
+func (c *conn) describeProducers(ctx context.Context, q *kmsg.DescribeProducersRequest, r *kmsg.DescribeProducersResponse) error {
+	seen := map[partitionName]bool{} // naming a partition again must not multiply the response
+	for _, t := range q.Topics {
+		topic := kmsg.DescribeProducersResponseTopic{Topic: t.Topic}
+		for _, n := range t.Partitions {
+			name, out := partitionName{t.Topic, n}, kmsg.DescribeProducersResponseTopicPartition{Partition: n}
+			if seen[name] {
+				continue
+			}
+			seen[name] = true
+			err := c.broker.eachProducer(ctx, name, false, func(p *txncall.ProducerState) error {
+				out.ActiveProducers = append(out.ActiveProducers, activeProducer(p))
+				return c.request.reserveItems(ctx, 1, 0)
+			})
+			if err != nil {
+				out.ErrorCode, out.ErrorMessage, out.ActiveProducers = readErrorCode(err), errorMessage(err), nil
+			}
+			topic.Partitions = append(topic.Partitions, out)
+		}
+		r.Topics = append(r.Topics, topic)
+	}
+	return nil
+}
+
+func activeProducer(p *txncall.ProducerState) kmsg.DescribeProducersResponseTopicPartitionActiveProducer {
+	out := kmsg.DescribeProducersResponseTopicPartitionActiveProducer{ProducerID: int64(p.Producer.ID), ProducerEpoch: int32(p.Producer.Epoch),
+		LastSequence: -1, LastTimestamp: time.Unix(0, max(p.LastUse, p.Began)).UnixMilli(), CoordinatorEpoch: -1,
+		CurrentTxnStartOffset: int64(p.First)} // txncall.NoMessage is -1
+	if p.NextSequence != 0 {
+		out.LastSequence = int32((p.NextSequence - 1) % topBit)
+	}
+	return out
+}
+
+// writeTxnMarkers is how an operator aborts the transaction that holds a partition.
+func (c *conn) writeTxnMarkers(ctx context.Context, q *kmsg.WriteTxnMarkersRequest, r *kmsg.WriteTxnMarkersResponse) error {
+	for _, m := range q.Markers {
+		marker := kmsg.WriteTxnMarkersResponseMarker{ProducerID: m.ProducerID}
+		for _, t := range m.Topics {
+			topic := kmsg.WriteTxnMarkersResponseMarkerTopic{Topic: t.Topic}
+			for _, n := range t.Partitions {
+				err := c.broker.forceEnd(ctx, partitionName{t.Topic, n}, holder(m.ProducerID, m.ProducerEpoch), m.Committed)
+				topic.Partitions = append(topic.Partitions, kmsg.WriteTxnMarkersResponseMarkerTopicPartition{Partition: n, ErrorCode: c.markerCode(t.Topic, err)})
+			}
+			marker.Topics = append(marker.Topics, topic)
+		}
+		r.Markers = append(r.Markers, marker)
+	}
+	return nil
+}
+
+// forceEnd ends a producer's transaction in a partition. If its coordinator still has it open, it is aborted as a whole,
+// because the producer could otherwise commit the rest.
+func (b *broker) forceEnd(ctx context.Context, name partitionName, producer txncall.Producer, commit bool) error {
+	var open *txncall.ProducerState
+	var otherwise error // nothing is left to end
+	err := b.eachProducer(ctx, name, true, func(p *txncall.ProducerState) error {
+		if p.Producer == producer {
+			open = p
+		} else if p.Producer.ID == producer.ID {
+			otherwise = refuse(kerr.InvalidProducerEpoch, "the producer's open transaction has the epoch %d", p.Producer.Epoch)
+		}
+		return nil
+	})
+	switch {
+	case err != nil:
+		return err
+	case open == nil:
+		return otherwise
+	case open.ID == "":
+		return &protocol.Error{Code: protocol.Denied, Detail: "the user may not describe the transactional ID"}
+	}
+	var d txncall.Description
+	if err := b.coordinate(ctx, protocol.OpTxnDescribe, open.ID, &txncall.Describe{}, &d); err != nil && !errors.Is(err, protocol.UnknownTransaction) {
+		return err
+	}
+	m := txncall.Force{Partition: name.inTransaction(), Producer: producer, Commit: commit}
+	if d.Status.State == txncall.Open && d.Status.Producer == producer {
+		m = txncall.Force{Serial: d.Status.Serial, Commit: commit}
+	}
+	return b.coordinate(ctx, protocol.OpTxnForce, open.ID, &m, nil)
+}
+
+// markerCode returns the code of an error of forceEnd, and logs the reason of a refusal.
+func (c *conn) markerCode(topic string, err error) int16 {
+	switch code := transactionError(err); code {
+	case nil:
+		return 0
+	case kerr.NotCoordinator: // clients send the request to the partition's leader
+		return kerr.NotLeaderForPartition.Code
+	default:
+		c.warn("refused to end a Kafka transaction", "topic", topic, err)
+		if code == kerr.TransactionalIDAuthorizationFailed {
+			return kerr.ClusterAuthorizationFailed.Code
+		}
+		return code.Code
+	}
+}

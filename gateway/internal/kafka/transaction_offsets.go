@@ -1,0 +1,209 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file serves TxnOffsetCommit. Unlike OffsetCommit it never acknowledges an offset that it drops, because the
+// transaction's messages would commit without their input.
+
+// errNotOwner makes every client abort its transaction and go on. Java's fails for good after REBALANCE_IN_PROGRESS.
+var errNotOwner = refuse(kerr.IllegalGeneration, "the member's assignment has changed, or does not have the partition")
+
+func (c *conn) txnOffsetCommit(ctx context.Context, q *kmsg.TxnOffsetCommitRequest, r *kmsg.TxnOffsetCommitResponse) error {
+	var all positions
+	for _, t := range q.Topics {
+		for _, p := range t.Partitions {
+			all = append(all, newPosition(q.Group, t.Topic, p.Partition, p.Offset, p.Metadata))
+		}
+	}
+	due := c.resolveNegative(ctx, q.Group, all)
+	due.fail(c.holdOffsets(ctx, q, due.with(nil)))
+	for _, t := range q.Topics {
+		out := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic}
+		for i, p := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.TxnOffsetCommitResponseTopicPartition{Partition: p.Partition,
+				ErrorCode: c.transactionCode(q.TransactionalID, all[i].err, false)})
+		}
+		r.Topics, all = append(r.Topics, out), all[len(t.Partitions):]
+	}
+	return nil
+}
+
+// holdOffsets stores all positions in the transaction, or returns an error. It may then have stored some.
+func (c *conn) holdOffsets(ctx context.Context, q *kmsg.TxnOffsetCommitRequest, all positions) error {
+	id, producer := q.TransactionalID, holder(q.ProducerID, q.ProducerEpoch)
+	if q.Version < offsetsAddVersion { // a late request must not open a transaction
+		if err := c.broker.checkOpen(ctx, id, producer); err != nil {
+			return err
+		}
+	}
+	hold := func(chunk positions) error {
+		m := txncall.Offsets{Producer: producer, Group: q.Group}
+		for _, p := range chunk {
+			m.Items = append(m.Items, txncall.Offset{Partition: p.name().inTransaction(), Offset: p.Offset.Offset, OwnerEpoch: p.Epoch, Metadata: string(p.Metadata)})
+		}
+		return c.broker.coordinate(ctx, protocol.OpTxnOffsets, id, &m, nil)
+	}
+	var err error
+	switch {
+	case c.withoutMember(q.Group, q.MemberID, q.Generation):
+		// As in Kafka, only the transactional ID fences it. Clients before KIP-447 cannot name their member.
+		err = c.refuseShareGroup(ctx, q.Group)
+		for _, p := range all {
+			p.Epoch = txncall.AnyOwner
+		}
+	case isClassicID(q.MemberID):
+		hold = func(chunk positions) error { return c.holdAsClassicMember(ctx, q, chunk) }
+	case isConsumerID(q.MemberID):
+		err = c.ownAsConsumer(ctx, q, all)
+	default:
+		err = c.ownAsMember(ctx, q, all)
+	}
+	for _, chunk := range all.lastOfEach().chunks() {
+		if err == nil {
+			err = hold(chunk)
+		}
+	}
+	return c.explainHold(ctx, q, err)
+}
+
+// holdAsClassicMember goes through the group's coordinator, which checks the generation.
+func (c *conn) holdAsClassicMember(ctx context.Context, q *kmsg.TxnOffsetCommitRequest, chunk positions) error {
+	caller, err := callerOf(q.Group, q.MemberID, q.InstanceID, q.Generation)
+	if err != nil {
+		return err
+	}
+	request := groupcall.Request{Verb: groupcall.Hold, Caller: caller,
+		Transaction: &groupcall.Transaction{ID: []byte(q.TransactionalID), ProducerID: uint64(q.ProducerID), Epoch: uint16(q.ProducerEpoch)}}
+	for _, p := range chunk {
+		request.Offsets = append(request.Offsets, p.Offset)
+	}
+	_, err = c.callGroup(ctx, q.Group, request)
+	return err
+}
+
+// ownAsConsumer gives the positions the owner epochs of a member of the consumer protocol.
+func (c *conn) ownAsConsumer(ctx context.Context, q *kmsg.TxnOffsetCommitRequest, all positions) error {
+	m, err := c.consumerAt(ctx, q.Group, q.MemberID, q.Generation)
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.epochs.isCurrent(q.Generation) && slices.ContainsFunc(all, func(p *position) bool { return !m.epochs.covers(q.Generation, p.name()) }) {
+		return errNotOwner
+	}
+	return all.ownUnder(m.reading, m.topics)
+}
+
+// ownAsMember is ownAsConsumer for a member with a standard assignor. The request comes from a producer, which may have
+// another user than the consumer. So unlike memberOf, it does not add the member to this gateway.
+func (c *conn) ownAsMember(ctx context.Context, q *kmsg.TxnOffsetCommitRequest, all positions) error {
+	caller, err := callerOf(q.Group, q.MemberID, q.InstanceID, q.Generation)
+	if err != nil {
+		return err
+	}
+	if m := c.server.members.find(memberKey{c.user, q.Group, memberID(caller.Member)}); m != nil {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		switch {
+		case caller.Instance != "" && caller.Instance != m.instance:
+			return kerr.FencedInstanceID
+		case q.Generation != m.generation || m.generation == noGeneration:
+			return errNotOwner
+		}
+		return all.ownUnder(m.reading, m.topics)
+	}
+	found, err := c.callGroup(ctx, q.Group, groupcall.Request{Verb: groupcall.Find, Caller: caller})
+	if err != nil {
+		return err
+	}
+	if len(found.Members) != 1 {
+		return kerr.UnknownMemberID
+	}
+	owned := grants{}
+	for _, p := range found.Members[0].Owned {
+		owned[partitionName{p.Topic, int32(p.Partition)}] = p.Epoch
+	}
+	if owned.generation() != q.Generation {
+		return errNotOwner
+	}
+	return all.ownUnder(owned, found.Members[0].Topics)
+}
+
+// ownUnder gives the positions the epochs under which a member reads them. One in a topic that the member does not
+// subscribe to has none, and is stored if no member has ever owned its partition.
+func (all positions) ownUnder(reading grants, topics []string) error {
+	for _, p := range all {
+		epoch, reads := reading[p.name()]
+		if epoch == noEpoch && (reads || slices.Contains(topics, p.Topic)) {
+			return errNotOwner
+		}
+		p.Epoch = epoch
+	}
+	return nil
+}
+
+// lastOfEach leaves out the positions whose partition is named again.
+func (all positions) lastOfEach() positions {
+	last := map[partitionName]*position{}
+	for _, p := range all {
+		last[p.name()] = p
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(p *position) bool { return last[p.name()] != p })
+}
+
+// chunks splits the positions so that each part fits one TXN_OFFSETS.
+func (all positions) chunks() (list []positions) {
+	const (
+		itemBytes = 20                                                 // without its texts
+		room      = protocol.MaxControlBody - 2*protocol.MaxGroup - 64 // beside the ID, the group and the fixed fields
+	)
+	first, size := 0, 0
+	for i, p := range all {
+		n := itemBytes + len(p.Topic) + len(p.Metadata)
+		if i-first == txncall.MaxItems || size+n > room {
+			list, first, size = append(list, all[first:i]), i, 0
+		}
+		size += n
+	}
+	if first < len(all) {
+		list = append(list, all[first:])
+	}
+	return list
+}
+
+// explainHold finds out whom a failure of holdOffsets is about: the producer, the member, the group or a topic.
+func (c *conn) explainHold(ctx context.Context, q *kmsg.TxnOffsetCommitRequest, err error) error {
+	id := q.TransactionalID
+	switch {
+	case errors.Is(err, kerr.RebalanceInProgress), errors.Is(err, kerr.StaleMemberEpoch):
+		return errNotOwner
+	case errors.Is(err, protocol.Denied):
+		return cmp.Or(c.broker.checkWriter(ctx, id), c.checkGroupRight(ctx, q.Group), refuse(kerr.TopicAuthorizationFailed, "%v", err))
+	case errors.Is(err, protocol.Fenced):
+		if lost := c.broker.checkOpen(ctx, id, holder(q.ProducerID, q.ProducerEpoch)); lost != nil {
+			return lost
+		}
+		if c.withoutMember(q.Group, q.MemberID, q.Generation) { // the owner has changed during the request
+			return kerr.NotCoordinator
+		}
+		return refuse(kerr.IllegalGeneration, "%v", err)
+	case errors.Is(err, protocol.OffsetOutOfRange):
+		return refuse(kerr.OffsetOutOfRange, "%v", err)
+	case errors.Is(err, protocol.TooLarge), errors.Is(err, protocol.Quota):
+		return refuse(kerr.InvalidCommitOffsetSize, "%v", err)
+	}
+	return err
+}
