@@ -144,7 +144,7 @@ var produceScenarios = []scenario{
 			s.note(s.produce(batchOf(strings.Repeat("v", 1000)).compressed(kgo.ZstdCompression())))
 			s.note("zstd", s.fetch(0).records[0].Attrs.CompressionType() == uint8(kgo.CodecZstd))
 		},
-		row: "keeping the producer's codec", kafka: "at 0; zstd true", gateway: "at 0; zstd false",
+		row: "keeping zstd", kafka: "at 0; zstd true", gateway: "at 0; zstd false",
 	},
 }
 
