@@ -43,7 +43,8 @@ func TestTopicOptionsCoverEverySetting(t *testing.T) {
 		client.TopicDeleteRetention(time.Hour), client.TopicMinDirty(10), client.TopicCompress(true), client.TopicCompression(protocol.CompressionLZ4), client.TopicArchive(true),
 		client.TopicMaxBacklog(10), client.TopicArchiveRetention(time.Hour), client.TopicArchiveBytes(1<<30),
 		client.TopicIDWindow(time.Hour), client.TopicMaxIDs(10), client.TopicReplicaAck(protocol.ReplicaAckLeader), client.TopicLogAppendTime(true),
-		client.TopicMinCompactionLag(time.Minute), client.TopicMaxCompactionLag(time.Hour), client.TopicKeyHash(protocol.KeyHashMurmur2))
+		client.TopicMinCompactionLag(time.Minute), client.TopicMaxCompactionLag(time.Hour), client.TopicKeyHash(protocol.KeyHashMurmur2),
+		client.TopicConvertKafka(true))
 	require.NoError(t, err)
 	for _, spec := range protocol.Settings {
 		_, ok := settings.Get(spec.ID)

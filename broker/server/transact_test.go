@@ -74,10 +74,10 @@ func TestTransactionPartsMustFit(t *testing.T) {
 		require.Equal(t, protocol.BadRequest, send(n, 10, data[10:]), "no first part")
 		require.Equal(t, protocol.BadRequest, send(0, 0, nil))
 		require.Equal(t, protocol.BadRequest, send(n-1, 0, data), "longer than announced")
-		require.Equal(t, protocol.TooLarge, send(txn.MaxBytes+1, 0, data))
-		require.Equal(t, protocol.TooLarge, send(txn.MaxBytes+1, n, data), "later parts repeat the refusal")
+		require.Equal(t, protocol.TooLarge, send(txn.MaxFlowBytes+1, 0, data))
+		require.Equal(t, protocol.TooLarge, send(txn.MaxFlowBytes+1, n, data), "later parts repeat the refusal")
 		for range 20 {
-			require.Equal(t, protocol.OK, send(txn.MaxBytes, 0, data), "an abandoned transaction holds no memory")
+			require.Equal(t, protocol.OK, send(txn.MaxFlowBytes, 0, data), "an abandoned transaction holds no memory")
 		}
 		require.Equal(t, protocol.OK, send(n, 0, data[:10]))
 		require.Equal(t, protocol.BadRequest, send(n, 11, data[11:]), "a gap")
