@@ -147,12 +147,20 @@ func refusedBatches(t *testing.T) map[*rawBatch][]string {
 	require.NoError(t, err)
 	require.NoError(t, w.Close())
 	checksums.Records, checksums.Attributes = frame.Bytes(), int16(codecLZ4)
+	wrongChecksum := largeBatch(t, codecLZ4)
+	wrongChecksum.Records[len(wrongChecksum.Records)-1]++
 	sameDeltas := batchWith(largeValues...)
 	sameDeltas.Records = nil
 	for _, value := range largeValues {
 		sameDeltas.add(kmsg.Record{Value: []byte(value)})
 	}
-	return map[*rawBatch][]string{batchWith(expanding...).compressed(t, kgo.Lz4Compression()): expanding, checksums: largeValues, sameDeltas: largeValues}
+	return map[*rawBatch][]string{
+		batchWith(expanding...).compressed(t, kgo.Lz4Compression()): expanding,
+
+		checksums:     largeValues,
+		wrongChecksum: largeValues,
+		sameDeltas:    largeValues,
+	}
 }
 
 func TestARefusedBatchIsConvertedAndKeepsItsPlace(t *testing.T) {
