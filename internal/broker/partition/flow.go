@@ -36,10 +36,13 @@ type stepFacts struct {
 // PrepareFlow refuses an ending that cannot work with the settings of the topic and the queue. Otherwise it addresses the
 // steps in the job's topic to its queue, so that no other queue runs them. The shares have been verified.
 func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending, partitions uint32) error {
-	if m.Input.Name == DeadLetterSubscription {
-		return flow.Refusal("a dead letter cannot have a large result, successors or a batch")
-	}
-	if e.Kind == flow.KindResult {
+	switch isLetter := m.Input.Name == DeadLetterSubscription; {
+	case isLetter && e.Kind == flow.KindResult:
+		return &protocol.Error{Code: protocol.TooLarge, Detail: "bytes of a dead letter's result", Actual: uint64(len(e.Result)),
+			Limit: protocol.MaxResult, Setting: "result"}
+	case isLetter:
+		return flow.Refusal("a dead letter cannot have successors or a batch")
+	case e.Kind == flow.KindResult:
 		return flow.CheckResult(e.Result)
 	}
 	if p.compacts() {
@@ -53,9 +56,13 @@ func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending, partitions uint32
 		return err
 	}
 	var facts stepFacts
+	parent := p.addressOf(m.Input.Acks[0].Base)
 	for _, s := range m.Shares {
 		if txn.Addressed(s.Frames) {
 			return flow.Refusal("a step cannot be a redriven message")
+		}
+		if err := checkStepHeaders(s.Frames, parent); err != nil {
+			return err
 		}
 		if s.Target.Topic == p.topic.Name() {
 			facts.add(p, s.Frames, partitions)
@@ -63,6 +70,9 @@ func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending, partitions uint32
 	}
 	if e.Kind == flow.KindBatch {
 		if err := p.checkCallback(e.Callback); err != nil {
+			return err
+		}
+		if err := checkStepHeaders(e.Callback, parent); err != nil {
 			return err
 		}
 		facts.add(p, e.Callback, partitions)
@@ -74,6 +84,30 @@ func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending, partitions uint32
 		return err
 	}
 	return p.addressSteps(m, q, facts)
+}
+
+// addressOf returns the value of flow.HeaderParent for the steps that the job at an offset returns.
+func (p *Partition) addressOf(job uint64) string {
+	return protocol.Address{Topic: p.topic.Name(), Partition: p.number, Offset: job}.String()
+}
+
+// checkStepHeaders refuses verified frames whose headers do not follow flow.Plan, which a client need not use. A callback
+// with its own flow.HeaderBatch would close another batch, and leave its own open.
+func checkStepHeaders(frames []byte, parent string) error {
+	return eachFrame(frames, func(f protocol.Frame) error {
+		for it := protocol.Records(f); it.Next(); {
+			headers := it.Record.Headers
+			for _, name := range [...]string{flow.HeaderParts, flow.HeaderBatch} {
+				if _, has := headers.Get(name); has {
+					return flow.Refusal("the header %s of a step is reserved", name)
+				}
+			}
+			if named, _ := headers.Get(flow.HeaderParent); string(named) != parent {
+				return flow.Refusal("the header %s of a step must be %s", flow.HeaderParent, parent)
+			}
+		}
+		return nil
+	})
 }
 
 func (p *Partition) flowQueue(name string) (flowQueue, error) {

@@ -57,15 +57,8 @@ func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwir
 // findLayout finds the batch of which the job is the callback, or else the one that it has returned.
 func (j *jobSearch) findLayout(ctx context.Context, onlyReturned bool) error {
 	if !onlyReturned {
-		frames := j.log.FrameReader()
-		layout, isCallback, err := callbackAt(frames, j.Offset)
-		frames.Close()
-		if isDiskFailure(err) && j.Offset < j.log.Visible().Offset {
-			return j.part.at(err)
-		}
-		if err == nil && isCallback {
-			j.layout = layout
-			return nil
+		if isCallback, err := j.readCallback(); isCallback || err != nil {
+			return err
 		}
 	}
 	if err := j.describe(ctx); err != nil {
@@ -83,20 +76,63 @@ func (j *jobSearch) findLayout(ctx context.Context, onlyReturned bool) error {
 	return nil
 }
 
-// callbackAt returns the layout of a callback or its redriven copy. Its dead letter, and a message to which somebody
-// has copied its headers, have no parts in this partition.
-func callbackAt(frames *storage.FrameReader, offset uint64) (layout flow.Layout, isCallback bool, err error) {
+// readCallback reports whether the job is a callback or its redriven copy, and takes its layout.
+func (j *jobSearch) readCallback() (isCallback bool, err error) {
+	frames := j.log.FrameReader()
+	defer frames.Close()
+	c, isCallback, err := callbackAt(frames, j.Offset)
+	switch {
+	case isDiskFailure(err) && j.Offset < j.log.Visible().Offset:
+		return false, j.part.at(err)
+	case err != nil || !isCallback:
+		return false, nil
+	case c.redriven && !j.part.hasParts(frames, c):
+		return false, j.unknown("does not have the parts of the redriven callback at offset %d; its batch began at %.300q", j.Offset, c.parent)
+	}
+	j.layout = c.layout
+	return true, nil
+}
+
+// callbackHeaders is what the headers of a callback say.
+type callbackHeaders struct {
+	layout   flow.Layout
+	parent   string
+	redriven bool
+}
+
+// callbackAt reads a callback or its redriven copy. Its dead letter, and a message to which somebody has copied its
+// headers, are neither.
+func callbackAt(frames *storage.FrameReader, offset uint64) (c callbackHeaders, isCallback bool, err error) {
 	f, err := frames.Offset(offset)
 	if err != nil {
-		return layout, false, err
+		return c, false, err
 	}
 	prelude := f.Prelude()
 	_, addressed := prelude.RedrivenTo()
 	r, _, err := readRecord(frames, offset)
 	first, _, _, _ := r.Headers.Next()
+	isLetter := string(first) == deadheader.OriginTopic
 	_, redrives := deadheader.CutRedriven(r.Headers)
-	layout, isCallback = flow.LayoutOf(r.Headers)
-	return layout, isCallback && (addressed || redrives > 0) && string(first) != deadheader.OriginTopic, err
+	parent, hasParent := r.Headers.Get(flow.HeaderParent)
+	layout, hasLayout := flow.LayoutOf(r.Headers)
+	c = callbackHeaders{layout: layout, parent: string(parent), redriven: redrives > 0}
+	return c, hasLayout && hasParent && !isLetter && (addressed || c.redriven), err
+}
+
+// hasParts reports whether the offsets that a callback names are those of its parts. It can be redriven
+// into another topic, or into a new one of the same name, where they belong to other jobs.
+func (p *Partition) hasParts(frames *storage.FrameReader, c callbackHeaders) bool {
+	parts := c.layout.Parts
+	if len(parts) == 0 {
+		return true
+	}
+	last, _, err := readRecord(frames, parts[len(parts)-1].End-1)
+	if err != nil { // retention may have removed them
+		return c.parent == p.addressOf(c.layout.Parent)
+	}
+	named, _ := last.Headers.Get(flow.HeaderParent)
+	_, redrives := deadheader.CutRedriven(last.Headers)
+	return string(named) == c.parent && redrives == 0
 }
 
 // describeAll is describe for jobs with ascending offsets. It reads the log once for all of them.

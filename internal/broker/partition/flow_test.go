@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -15,7 +16,9 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -128,6 +131,39 @@ func TestWatchYieldsTheProgressOfEachStep(t *testing.T) {
 		}
 		require.Subset(t, seen, []string{"leased job 999", "waiting 0 of 2 parts", "waiting 1 of 2 parts", "leased callback 999"})
 		require.Equal(t, "acked ", seen[len(seen)-1])
+	})
+}
+
+func TestTheBrokerChecksTheHeadersOfSteps(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t, brokertest.Options{}).Client()
+		jobQueue(t, c, 1)
+		sharesWith := func(pairs ...string) []txn.Share {
+			var headers protocol.Headers
+			for pair := range slices.Chunk(pairs, 2) {
+				var err error
+				headers, err = headers.Append(pair[0], []byte(pair[1]))
+				require.NoError(t, err)
+			}
+			var b txn.Builder
+			require.NoError(t, b.Add(txn.Target{Topic: "jobs"}, protocol.Prelude{}, nil, []byte("step"), headers))
+			return b.Shares()
+		}
+		send := func(shares []txn.Share, e flow.Ending) error {
+			input := txn.Input{Name: "q", Consumer: 1, Acks: []protocol.SettleItem{{Lease: 1, Records: 1}}}
+			request, err := (&txn.Request{Input: input, Shares: shares, Flow: e.Encode()}).Encode()
+			require.NoError(t, err)
+			return c.Ask(t.Context(), protocol.OpTransact, "jobs", &txn.Part{Total: uint32(len(request)), Data: request}, nil)
+		}
+		for reason, shares := range map[string][]txn.Share{
+			"x-batch of a step is reserved": sharesWith(flow.HeaderParent, "jobs/0@0", flow.HeaderBatch, "7 8+1"),
+			"x-parts of a step is reserved": sharesWith(flow.HeaderParent, "jobs/0@0", flow.HeaderParts, "1"),
+			"must be jobs/0@0":              sharesWith(flow.HeaderParent, "jobs/0@7"),
+			"x-flow-parent":                 sharesWith(),
+		} {
+			require.ErrorContains(t, send(shares, flow.Ending{Kind: flow.KindThen, Queue: "q"}), reason)
+			require.ErrorContains(t, send(nil, flow.Ending{Kind: flow.KindBatch, Callback: shares[0].Frames}), reason)
+		}
 	})
 }
 

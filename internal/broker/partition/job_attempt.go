@@ -21,13 +21,27 @@ func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem, now 
 		return q.machine.Settle(consumer, it, now, &st.record)
 	}
 	defer st.closeReader()
-	return q.machine.SettleWithLimits(consumer, it, q.attemptLimits(), now, &st.record)
+	return q.machine.SettleWithLimits(consumer, it, q.attemptLimits(new(recordCursor)), now, &st.record)
+}
+
+// tick is Tick of the state machine, with the jobs' own limits on attempts. It stops after tickItems, or once it has
+// read tickBytes for those limits, and reports whether more is due. state.mu is held.
+func (q *queueState) tick(now int64) (more bool) {
+	st := &q.part.state
+	defer st.closeReader()
+	var cursor recordCursor
+	limits := q.attemptLimits(&cursor)
+	for done := 0; done < tickItems && cursor.bytes < tickBytes; done += tickSlice {
+		if !q.machine.TickWithLimits(now, tickSlice, limits, &st.record) {
+			return false
+		}
+	}
+	return true
 }
 
 // attemptLimits reads the header x-max-attempts of failed jobs, so jobs that succeed pay nothing for it. A job that cannot
 // be read has the queue's limit. The caller closes the state's reader afterwards. state.mu is held.
-func (q *queueState) attemptLimits() queue.AttemptLimits {
-	var c recordCursor
+func (q *queueState) attemptLimits(c *recordCursor) queue.AttemptLimits {
 	return func(offset uint64) uint16 {
 		c.reader = q.part.state.reader(q.part.log)
 		headers := c.at(offset).Headers

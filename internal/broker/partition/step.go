@@ -11,6 +11,8 @@ import (
 const (
 	// tickItems bounds the leases and retries that one step ends.
 	tickItems = 1000
+	// tickBytes is about how much of the jobs of expired leases one step reads. It checks that after every tickSlice leases.
+	tickBytes, tickSlice = 4 << 20, 8
 	// retryPause is the pause after an append of due messages or dead letters failed.
 	retryPause = time.Second
 )
@@ -98,8 +100,7 @@ func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState,
 		if p.rt.suspension.JustResumed() { // extensions may be waiting in the sockets
 			q.machine.Prolong(now)
 		}
-		again := q.machine.TickWithLimits(now, tickItems, q.attemptLimits(), &st.record)
-		st.closeReader()
+		again := q.tick(now)
 		if len(st.record.Items) > 0 { // their holders were consumers until now
 			p.topic.SubscriptionUsed(q.generation)
 		}
