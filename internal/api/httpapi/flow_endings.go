@@ -199,10 +199,19 @@ func (e *jobEnding) send(ctx context.Context, s *session) error {
 		}
 		return native.ErrLinkClosed
 	})
-	if err != nil {
-		return cmp.Or(unknown, err)
+	if err == nil {
+		return nil
 	}
-	return nil
+	if e.plan.Kind == flow.KindResult && errors.Is(err, protocol.Unsupported) {
+		err = overAckLimit(e.plan.Result, problemOf(err).Detail)
+	}
+	return cmp.Or(unknown, err)
+}
+
+// overAckLimit refuses a large result that cannot be stored, with the code that programs know from release 0.5.0.
+func overAckLimit(result, why string) error {
+	return &protocol.Error{Code: protocol.TooLarge, Detail: fmt.Sprintf("bytes of a job's result (%s)", why), Actual: uint64(len(result)),
+		Limit: protocol.MaxResult, Setting: "result"}
 }
 
 func (e *jobEnding) transact(ctx context.Context, s *session, fresh bool) error {
@@ -238,7 +247,7 @@ func (e *jobEnding) transact(ctx context.Context, s *session, fresh bool) error 
 // any result that is too long.
 func (e *jobEnding) sendOrOmitResult(ctx context.Context, s *session) error {
 	err := e.send(ctx, s)
-	refused := errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.BadRequest)
+	refused := errors.Is(err, protocol.TooLarge) || errors.Is(err, protocol.BadRequest)
 	if e.plan.Kind != flow.KindResult || !refused {
 		return err
 	}

@@ -3,11 +3,14 @@ package httpapi_test
 import (
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
@@ -16,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // firstJob names the job that startFlow publishes.
@@ -46,10 +50,7 @@ func batchOf(parts ...string) string {
 
 func TestOneHandleFollowsAChainThroughPartitionsTopicsAndDelays(t *testing.T) {
 	runCluster(t, func(t *testing.T, _ *clustertest.Cluster, on []*api) {
-		a, key := on[1], "0"
-		for i := 0; protocol.PartitionOf([]byte(key), 6) == 0; i++ {
-			key = fmt.Sprint(i)
-		}
+		a, key := on[1], keyOf(1)
 		a.topic("mail", 3)
 		a.createQueue("mail", "mailer", "")
 		first := a.startFlow("")
@@ -263,6 +264,7 @@ func TestFlowsWaitForTheUpgrade(t *testing.T) {
 		a.topic("t", 1)
 		first := a.startFlow("")
 		a.do("POST"+q+"/ack", first.receipts(batchOf())).problem(501, "UNSUPPORTED", "the upgrade is held")
+		a.do("POST"+q+"/ack", first.receipts(`"result":"`+strings.Repeat("r", 1001)+`"`)).problem(413, "TOO_LARGE", "the upgrade is held")
 		a.ok("POST"+q+"/settle", first.items(0, `"ack","result":"`+strings.Repeat("r", 1001)+`"`))
 		require.Contains(t, a.ok("GET"+q+"/job?offset=0").has("state", "acked").get("result_error"), "the upgrade is held")
 	})
@@ -284,5 +286,109 @@ func TestTracesAndPartsExplainABatch(t *testing.T) {
 		require.Contains(t, trace.get("events.*.reason"), "batch of 4 parts")
 		a.ok("POST"+q+"/job/cancel", `{"partition":0,"offset":0}`)
 		a.ok("GET /v1/topics/t/trace"+firstJob).has("jobs.0.parts.cancelled", "true")
+	})
+}
+
+func TestALargeResultThatCannotBeStoredIsTooLarge(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.endOne(a.startFlow(""), 0, "ack", batchOf(`{"value":"a"}`, `{"value":"b"}`))
+		parts, result := a.next("a b"), `"result":"`+strings.Repeat("r", 1001)+`"`
+		a.do("POST"+q+"/ack", parts.receipts(result)).problem(413, "TOO_LARGE", "one receipt")
+		a.do("POST"+q+"/ack", parts.receipts(batchOf())).problem(400, "BAD_REQUEST", "one receipt")
+		a.endOne(parts, 0, "dead")
+		const letters = "POST /v1/topics/t.dlq/queues/dead-letters"
+		testenv.Sleep(time.Second)
+		letter := a.ok(letters + "/receive?wait=1m")
+		a.do(letters+"/ack", letter.receipts(result)).problem(413, "TOO_LARGE", "dead letter")
+		a.ok(letters+"/settle", letter.items(0, `"ack",`+result)).has("results.0.ok", "true")
+	})
+}
+
+func TestARedrivenCallbackReadsOnlyItsOwnParts(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.topic("far", 1)
+		a.createQueue("far", "q", "")
+		a.fill("far", 3) // other jobs, at the offsets of the batch
+		a.endOne(a.startFlow(""), 0, "ack", batchOf(`{"value":"part"}`))
+		a.endOne(a.next("part"), 0, "ack", `"result":"own"`)
+		redrive := func(query string) {
+			a.endOne(a.next("callback"), 0, "dead")
+			testenv.Sleep(time.Second)
+			a.ok("POST /v1/topics/t/dead-letters/redrive" + query)
+		}
+		redrive("?all=true")
+		a.ok("GET"+q+"/job/parts?offset=3").has("parts.*.result", "own")
+		redrive("?all=true&into=far")
+		a.do("GET /v1/topics/far/queues/q/job/parts?offset=3").problem(404, "UNKNOWN_JOB", "t/0@0")
+	})
+}
+
+// keyOf returns a key of one of the six partitions of runCluster.
+func keyOf(partition uint32) (key string) {
+	for i := 0; key == "" || protocol.PartitionOf([]byte(key), 6) != partition; i++ {
+		key = fmt.Sprint(i)
+	}
+	return key
+}
+
+func TestASlowSuccessorDelaysNoOtherItemOfItsSettle(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		a := on[0]
+		a.endOne(a.startFlow(""), 0, "ack", `"then":[{"value":"a"},{"value":"b"}]`)
+		body := a.next("a b").items(0, `"ack","then":[{"value":"far","key":"`+keyOf(1)+`"}]`, `"ack"`)
+		c.Cut(c.Nodes[0], c.Nodes[1])
+		c.Cut(c.Nodes[1], c.Nodes[0])
+		testenv.Sleep(2 * time.Second)
+		settled := make(chan reply, 1)
+		go func() { settled <- a.do("POST"+q+"/settle", body) }()
+		testenv.Sleep(time.Second)
+		a.ok("GET"+q+"/job?partition=0&offset=2").has("state", "acked")
+		require.Empty(t, settled, "the successor has reached its partition")
+		c.Heal()
+		(<-settled).has("results.*.ok", "true true")
+	})
+}
+
+func TestTheLargestStepsAreReplicatedAndRelayed(t *testing.T) {
+	runCluster(t, func(t *testing.T, c *clustertest.Cluster, on []*api) {
+		a := on[2]
+		step := `{"key":"` + keyOf(1) + `","value":"` + strings.Repeat("x", 1_040_000) + `"}`
+		a.endOne(a.startFlow(""), 0, "ack", `"then":[`+strings.Repeat(step+",", 11)+step+`]`)
+		c.Transfer("t", 0, c.Nodes[2])
+		a.ok("GET"+q+"/job"+firstJob+"&follow=true").has("state", "ready").has("partition", "1").has("offset", "11")
+	})
+}
+
+func TestLeasesOfLargeJobsExpireInShortSteps(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const jobs, size = 24, 1_000_000
+		var inStep, longest atomic.Int64 // bytes read since the last write, and the most of those
+		a := serve(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+			o.FS = vfs.Fault(o.FS, func(op vfs.Op) error {
+				switch op.Kind {
+				case vfs.OpRead:
+					longest.Store(max(longest.Load(), inStep.Add(op.Size)))
+				case vfs.OpWrite:
+					inStep.Store(0)
+				}
+				return nil
+			})
+		}}))
+		a.createQueueOfNewTopic(`"backoff_min":"1h","backoff_max":"1h"`)
+		var receipts []string
+		for range jobs {
+			a.ok("POST /v1/topics/t/messages", strings.Repeat("x", size))
+			receipts = append(receipts, a.ok("POST"+q+"/receive?visibility=1h").get("messages.0.receipt"))
+		}
+		a.ok("POST"+q+"/extend", `{"visibility":"1s","receipts":["`+strings.Join(receipts, `","`)+`"]}`) // one deadline for all
+		longest.Store(0)
+		testenv.Sleep(10 * time.Second)
+		require.Greater(t, longest.Load(), int64(4*size), "the leases did not expire together")
+		require.Less(t, longest.Load(), int64(jobs*size/2))
+		for offset := range jobs {
+			a.ok(fmt.Sprint("GET", q, "/job?offset=", offset)).has("state", "retrying")
+		}
 	})
 }

@@ -63,8 +63,11 @@ func ack(x *exchange, s *session, in *ackInput) (settled, error) {
 		return settled{}, err
 	}
 	each := settlement{Action: "ack", Result: in.Result, Then: in.Then, Batch: in.Batch}
-	if each.needsTransaction() && len(in.Receipts) > 1 {
-		return settled{}, badRequest(`"then", "batch" and a result of more than 1,000 bytes take one receipt`)
+	switch several := len(in.Receipts) > 1; {
+	case several && len(in.Result) > protocol.MaxResult:
+		return settled{}, overAckLimit(in.Result, "a larger one takes one receipt")
+	case several && each.needsTransaction():
+		return settled{}, badRequest(`"then" and "batch" take one receipt`)
 	}
 	return in.apply(x, s, each)
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/lease"
@@ -195,15 +196,22 @@ func (in *settleBatchInput) settle(x *exchange, s *session, meanwhile func()) se
 	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
 	defer cancel()
-	errs := make([]error, len(endings)) // these come first, so that the response can have their successors
-	native.InParallel(len(endings), 1, func(n int) { errs[n] = endings[n].sendOrOmitResult(ctx, s) })
-	for n, err := range errs {
-		out.setResult(ended[n], err)
-		x.jobs.settled(endings[n].receipt, protocol.SettleItem{Verb: protocol.SettleAck}, err)
+	errs := make([]error, len(endings))
+	var sending sync.WaitGroup
+	if len(endings) > 0 { // beside the other items, whose leases must not wait for a partition that is down
+		sending.Go(func() {
+			native.InParallel(len(endings), 1, func(n int) { errs[n] = endings[n].sendOrOmitResult(ctx, s) })
+		})
+		meanwhile = func() {} // a later lease can have their successors
 	}
 	for n, err := range lease.SettleEach(ctx, s, in.name(), receipts, items, meanwhile) {
 		out.setResult(valid[n], err)
 		x.jobs.settled(receipts[n], items[n], err)
+	}
+	sending.Wait()
+	for n, err := range errs {
+		out.setResult(ended[n], err)
+		x.jobs.settled(endings[n].receipt, protocol.SettleItem{Verb: protocol.SettleAck}, err)
 	}
 	return out
 }
