@@ -8,7 +8,8 @@ PAGE = 10_000  # the broker shortens a page that has large results
 
 
 def is_callback(job: Job) -> bool:
-    return "x-parts" in job.headers and "x-batch" in job.headers
+    """An application may have its own headers with some of these names."""
+    return "x-parts" in job.headers and "x-batch" in job.headers and "x-flow-parent" in job.headers
 
 
 def read_parts(transport: Transport, queue_path: str, job: Job) -> list[Status]:
@@ -20,7 +21,7 @@ def read_parts(transport: Transport, queue_path: str, job: Job) -> list[Status]:
         try:
             page = parse(transport.send(Request("GET", queue_path + "/job/parts", query=query)).body)
         except MillraceError as error:
-            if error.code == "BAD_REQUEST" and after is None:
+            if error.status == 400 and after is None:  # a missing route has the same code, but the status 404
                 return []
             raise
         parts += map(Status._decode, page["parts"])

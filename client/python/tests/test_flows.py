@@ -283,7 +283,7 @@ def test_a_callback_does_not_run_without_its_parts(millrace_client: Client) -> N
     def handle(job: Job) -> object:
         return Batch([Step("part")], Step("callback")) if job.text() == "first" else len(job.parts)
 
-    failures = [refuse(403, "DENIED")]
+    failures = [refuse(404, "BAD_REQUEST")]
 
     def fail_first_read(exchange: Exchange) -> None:
         (failures.pop() if exchange.route == "parts" and failures else Exchange.forward)(exchange)
@@ -292,7 +292,11 @@ def test_a_callback_does_not_run_without_its_parts(millrace_client: Client) -> N
         proxy.usually = fail_first_read
         status = outcome(millrace_client, "first")
         assert (status.result, status.attempts) == ("1", 2) and "cannot read the parts" in str(status.error)
-        assert outcome(millrace_client, "no callback", **{"x-parts": "3", "x-batch": "mine"}).result == "0"
+        own = {"x-parts": "3", "x-batch": "mine"}
+        assert outcome(millrace_client, "copied headers", **own, **{"x-flow-parent": "a/0@0"}).result == "0"
+        failures.append(refuse(501, "UNSUPPORTED"))
+        status = outcome(millrace_client, "no callback", **own)
+        assert (status.result, status.attempts, len(failures)) == ("0", 1, 1)
 
 
 def test_a_step_without_then_is_not_taken_for_a_result(millrace_client: Client) -> None:

@@ -6,8 +6,9 @@ import { decodeStatus, type Message, type Status, type StatusJSON } from './mess
 /** The broker shortens a page that has large results. */
 const PAGE = 10_000;
 
+/** An application may have its own headers with some of these names. */
 export function isCallback({ headers }: Message): boolean {
-  return 'x-parts' in headers && 'x-batch' in headers;
+  return 'x-parts' in headers && 'x-batch' in headers && 'x-flow-parent' in headers;
 }
 
 /** Returns no parts for a job that only has the headers of a callback, such as its dead letter. */
@@ -22,7 +23,8 @@ export async function readParts(http: Transport, queuePath: string, { partition,
       after = page.next;
     } while (after !== undefined);
   } catch (error) {
-    const hasNoBatch = error instanceof MillraceError && error.code === 'BAD_REQUEST' && after === undefined;
+    // A missing route has the same code, but the status 404.
+    const hasNoBatch = error instanceof MillraceError && error.status === 400 && after === undefined;
     if (!hasNoBatch) throw error;
   }
   return parts;

@@ -89,3 +89,24 @@ await test('an error of onProgress ends its wait', async () => {
   const onProgress = (): never => assert.fail('of the callback');
   await assert.rejects(client.wait('flow-progress', 'q', 'a', { onProgress }), /of the callback/);
 });
+
+await test('only a callback needs its parts, and it does not run without them', async t => {
+  const realFetch = globalThis.fetch;
+  const problem = { code: 'BAD_REQUEST', status: 404, detail: 'no such route' };
+  const withoutParts: typeof fetch = (input, init) => {
+    const url = input instanceof Request ? input.url : input.toString();
+    return url.includes('/job/parts') ? Promise.resolve(Response.json(problem, { status: 404 })) : realFetch(input, init);
+  };
+  globalThis.fetch = withoutParts;
+  t.after(() => {
+    globalThis.fetch = realFetch;
+  });
+  const status = await outcome('flow-no-parts', job => (job.text() === 'first' ? new Batch([{ value: 'part' }], { value: 'callback' }) : 'ran'));
+  assert.deepEqual([status.state, /cannot read the parts/.test(status.error ?? '')], ['dead', true]);
+  const own = await client.publish('flow-no-parts', 'first', { headers: { 'x-parts': '3', 'x-batch': 'mine' } });
+  const stop = new AbortController();
+  const worker = client.work('flow-no-parts', 'q', () => 'ran', { signal: stop.signal });
+  assert.equal((await client.wait('flow-no-parts', 'q', own)).result, 'ran');
+  stop.abort();
+  await worker;
+});
