@@ -107,7 +107,11 @@ func (d *Delivery) endWith(ctx context.Context, e ending, steps []Message) error
 
 // flowProducer returns the producer that sends the endings of jobs. Close ends it like any other.
 func (c *Client) flowProducer() (*Producer, error) {
-	c.flows.once.Do(func() { c.flows.producer, c.flows.err = c.NewProducer() })
+	noCreate := func(cfg *producerConfig) error { // a flow that is refused must leave no topic behind
+		cfg.openFlags = protocol.OpenNoCreate
+		return nil
+	}
+	c.flows.once.Do(func() { c.flows.producer, c.flows.err = c.NewProducer(noCreate) })
 	return c.flows.producer, c.flows.err
 }
 

@@ -222,10 +222,11 @@ func (e *jobEnding) transact(ctx context.Context, s *session, fresh bool) error 
 	request, err := e.plan.Encode(r, e.queue.Topic, func(topic string, key []byte) (partition uint32, err error) {
 		facts, known := topics[topic]
 		if !known {
+			const create = false // a flow that is refused must leave no topic behind
 			if fresh {
-				facts, err = s.Inspect(ctx, topic, true)
+				facts, err = s.Inspect(ctx, topic, create)
 			} else {
-				facts, err = s.Publishable(ctx, topic)
+				facts, err = s.Recent(ctx, topic, create)
 			}
 			if err != nil {
 				return 0, err

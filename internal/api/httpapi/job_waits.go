@@ -159,8 +159,14 @@ func (w *waitStream) writeTo(x *exchange, wait time.Duration) error {
 		if err := x.checkLogin(); err != nil {
 			return err
 		}
-		for i := range lines {
-			if err := json.NewEncoder(&text).Encode(w.withResult(x, lines[i])); err != nil {
+		for _, line := range lines {
+			if line.large != nil {
+				var err error
+				if line, err = w.awaitResult(x, line); err != nil {
+					return err
+				}
+			}
+			if err := json.NewEncoder(&text).Encode(&line); err != nil {
 				return err
 			}
 		}
@@ -182,18 +188,40 @@ func (w *waitStream) writeTo(x *exchange, wait time.Duration) error {
 	}
 }
 
-// withResult returns the line with its large result. A failure to read that is reported in its place.
-func (w *waitStream) withResult(x *exchange, line waitLine) *waitLine {
-	if line.large == nil {
-		return &line
-	}
+// awaitResult returns the line with its large result. Heartbeats continue meanwhile, because the read can last through
+// a failover, and a client would take the silence for a frozen node. The error is that of writing them.
+func (w *waitStream) awaitResult(x *exchange, line waitLine) (waitLine, error) {
 	ctx, cancel := context.WithTimeout(x.r.Context(), requestTimeout)
 	defer cancel()
+	read := make(chan waitLine, 1)
+	go func() { read <- w.withResult(ctx, line) }()
+
+	beat := time.NewTicker(waitHeartbeat)
+	defer beat.Stop()
+	for {
+		select {
+		case line := <-read:
+			return line, nil
+		case <-beat.C:
+		}
+		x.share.AllowWrite(1)
+		err := x.share.Transmit(func(to io.Writer) error {
+			_, err := io.WriteString(to, "\n")
+			return err
+		})
+		if err != nil {
+			return waitLine{}, err
+		}
+	}
+}
+
+// withResult reads the large result of a line. A failure to read it is reported in its place.
+func (w *waitStream) withResult(ctx context.Context, line waitLine) waitLine {
 	status := *line.large
 	if err := w.tracker.AwaitResult(ctx, &status); err != nil {
-		return &waitLine{Index: line.Index, Error: problemOf(err)}
+		return waitLine{Index: line.Index, Error: problemOf(err)}
 	}
-	return &waitLine{Index: line.Index, Status: new(trackedStatus(status))}
+	return waitLine{Index: line.Index, Status: new(trackedStatus(status))}
 }
 
 // admitWaits counts waits against a limit of their own, which follows from the memory for bodies.

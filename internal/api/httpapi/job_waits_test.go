@@ -4,16 +4,20 @@ import (
 	"bufio"
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/httpapi"
 	"github.com/millrace-mq/millrace/internal/cluster"
@@ -23,6 +27,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // jobs names the jobs of a batch's response.
@@ -310,4 +315,51 @@ func TestAWaitEndsWithItsRightOrToken(t *testing.T) {
 			viewer.do("POST /v1/jobs/wait", waitBody("1s", jobs...)).has("code", c.code)
 		})
 	}
+}
+
+func TestHeartbeatsContinueWhileALargeResultIsRead(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const size = 1 << 20
+		var slow atomic.Bool
+		a := serve(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+			o.FS = vfs.Fault(o.FS, func(op vfs.Op) error {
+				if op.Kind == vfs.OpRead && op.Size >= size && slow.CompareAndSwap(true, false) {
+					time.Sleep(4500 * time.Millisecond)
+				}
+				return nil
+			})
+		}}))
+		a.createQueueOfNewTopic("")
+		a.ok("POST /v1/topics/t/messages", "job")
+		a.endOne(a.next("job"), 0, "ack", `"result":"`+strings.Repeat("r", size)+`"`)
+
+		slow.Store(true)
+		response, err := a.http.Do(a.request(t.Context(), "POST /v1/jobs/wait", waitBody("1m", `"partition":0,"offset":0`)))
+		require.NoError(t, err)
+		defer response.Body.Close()
+		body, err := io.ReadAll(response.Body)
+		require.NoError(t, err)
+		require.Equal(t, "\n\n\n\n{", string(body[:5]))
+		require.Greater(t, len(body), size)
+	})
+}
+
+func TestAStepCreatesNoTopic(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		first := a.startFlow("")
+		a.do("POST"+q+"/ack", first.receipts(`"then":[{"value":"a","topic":"missing"}]`)).problem(404, "UNKNOWN_TOPIC", "missing")
+		require.Equal(t, 404, a.do("GET /v1/topics/missing").StatusCode)
+
+		a.ok("POST /v1/topics/t/messages", "second")
+		c := a.broker.Client()
+		queue, err := c.Queue("t", "q")
+		require.NoError(t, err)
+		for d, err := range queue.Deliveries(t.Context()) {
+			require.NoError(t, err)
+			require.ErrorIs(t, d.Then(t.Context(), client.Message{Topic: "missing"}), protocol.UnknownTopic)
+			break
+		}
+		require.Equal(t, 404, a.do("GET /v1/topics/missing").StatusCode)
+	})
 }
