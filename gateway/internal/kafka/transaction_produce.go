@@ -72,6 +72,8 @@ func (p *publication) addRefused(ctx context.Context, b *batch) error {
 		return nil
 	case code == kerr.NotCoordinator: // the batch has been refused, whatever has become of this request
 		return &protocol.Error{Code: protocol.NoTransaction, Detail: err.Error()}
+	case code == kerr.InvalidTxnState && p.response.Version >= produceAbortableVersion:
+		return refuse(kerr.TransactionAbortable, "%v", err)
 	default:
 		return refuse(code, "%v", err)
 	}

@@ -33,6 +33,9 @@ const (
 	initFencedVersion    = 4 // from which InitProducerId knows PRODUCER_FENCED
 	requestFencedVersion = 2 // the same for AddPartitionsToTxn, AddOffsetsToTxn and EndTxn
 
+	// produceAbortableVersion is the version from which Produce knows TRANSACTION_ABORTABLE.
+	produceAbortableVersion = 11
+
 	// transactionLevel is the level at which a cluster serves transactional producers.
 	transactionLevel preflight.Level = 5
 

@@ -253,9 +253,11 @@ func TestLateAndRepeatedRequestsLeaveOtherTransactionsAlone(t *testing.T) {
 		require.Equal(t, kerr.InvalidTxnState, late.finish(false))
 
 		testenv.Sleep(time.Second)
-		refusal := map[dialect]error{explicit: kerr.InvalidTxnState, implicit: kerr.InvalidProducerEpoch}[d]
-		require.Equal(t, refusal, late.result(late.request("late")))
-		require.Equal(t, refusal, late.holdWith(late.offsetRequest("", -1, 1)))
+		refusals := map[dialect][]error{
+			explicit: {kerr.TransactionAbortable, kerr.InvalidTxnState},
+			implicit: {kerr.InvalidProducerEpoch, kerr.InvalidProducerEpoch},
+		}
+		require.Equal(t, refusals[d], []error{late.result(late.request("late")), late.holdWith(late.offsetRequest("", -1, 1))})
 		p.write("b")
 		if d == implicit {
 			require.NoError(t, late.finish(true))
@@ -338,7 +340,7 @@ func TestInvalidTransactionalRequestsAreRefused(t *testing.T) {
 
 		require.Equal(t, []error{kerr.OperationNotAttempted, kerr.UnknownTopicOrPartition, kerr.UnknownTopicOrPartition, kerr.UnknownTopicOrPartition},
 			p.add(partitionName{"orders", 0}, partitionName{"orders", 1}, partitionName{"missing", 0}, partitionName{txncall.Topic, 0}))
-		require.Equal(t, kerr.InvalidTxnState, p.result(p.request("not added")))
+		require.Equal(t, kerr.TransactionAbortable, p.result(p.request("not added")))
 
 		require.NoError(t, p.add(partitionName{"orders", 0})[0])
 		q := p.request("without an ID")
