@@ -22,7 +22,8 @@ import (
 //
 //	produce CODEC   publish the lines of stdin
 //	consume N       print N values as a member of the group "readers", commit and leave
-//	transact        begin a transaction
+//	transact        publish the lines of stdin in a transaction, and then abort another unless it is kcat
+//	commit_up_to N  confluent-kafka only: poll until the group has committed the offset N in partition 0
 //
 // The environment is a target.
 type kafkaClient struct {
@@ -122,15 +123,23 @@ func TestClientsLogIn(t *testing.T) {
 	})
 }
 
-func TestClientsReportThatTransactionsAreRefused(t *testing.T) {
+func TestClientsCommitAndAbortTransactions(t *testing.T) {
 	eachClient(t, func(t *testing.T, c kafkaClient) {
 		if !c.transactions {
 			t.Skip("the client has no transactions")
 		}
-		p := c.start(t, target{addr: startGateway(t, "dev").Kafka, topic: "orders"}, []string{"value"}, "transact")
-		require.NotZero(t, p.Wait(t))
-		t.Log(&p.Stderr)
-		require.Regexp(t, `(?i)transaction.*(support|authorization)|support.*transaction`, p.Stderr.String())
+		g := startGateway(t, "dev")
+		millrace(t, "topics", "create", "orders", "--partitions", "1", "--addr", g.Client)
+		to, sent := target{addr: g.Kafka, topic: "orders"}, []string{"first", "second"}
+		for _, value := range sent {
+			p := c.start(t, to, []string{value}, "transact")
+			require.Zero(t, p.Wait(t), "%s", &p.Stderr)
+		}
+		require.Equal(t, sent, c.consume(t, to, len(sent)))
+		if c.script == confluent.script {
+			p := c.start(t, to, nil, "commit_up_to", "4")
+			require.Zero(t, p.Wait(t), "the group does not commit past aborted messages: %s", &p.Stderr)
+		}
 	})
 }
 

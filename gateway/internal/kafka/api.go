@@ -15,8 +15,8 @@ func apis() []api {
 		serve(0, 1, (*conn).saslHandshake),
 		serve(0, 2, (*conn).saslAuthenticate),
 		serve(0, 12, (*conn).metadata),
-		serve(0, 4, (*conn).initProducerID),
-		pipeline(0, 9, (*conn).produce), // librdkafka compresses only if version 0 is listed
+		serve(0, 5, (*conn).initProducerID),
+		pipeline(0, produceAddsVersion, (*conn).produce), // librdkafka compresses only if version 0 is listed
 		serve(4, fetchByIDVersion, (*conn).fetch),
 		serve(1, 9, (*conn).listOffsets),
 		serve(0, 1, (*conn).describeCluster),
@@ -37,6 +37,15 @@ func apis() []api {
 		serve(0, 1, (*conn).consumerGroupHeartbeat),
 		serve(0, 1, (*conn).consumerGroupDescribe),
 
+		serve(0, 3, (*conn).addPartitionsToTxn), // later versions are for brokers
+		serve(0, 4, (*conn).addOffsetsToTxn),
+		serve(0, offsetsAddVersion, (*conn).txnOffsetCommit),
+		serve(0, endRaisesVersion, (*conn).endTxn),
+		serve(0, 2, (*conn).listTransactions),
+		serve(0, 0, (*conn).describeTransactions),
+		serve(0, 0, (*conn).describeProducers),
+		serve(1, 1, (*conn).writeTxnMarkers),
+
 		serve(0, 7, (*conn).createTopics),
 		serve(0, 6, (*conn).deleteTopics),
 		serve(0, 3, (*conn).createPartitions),
@@ -52,22 +61,6 @@ func apis() []api {
 		serve(0, 1, (*conn).describeShareGroupOffsets),
 		serve(0, 0, (*conn).alterShareGroupOffsets),
 		serve(0, 0, (*conn).deleteShareGroupOffsets),
-	}
-}
-
-// transactionAPIs are the rows that Config.Transactions adds or replaces.
-func transactionAPIs() []api {
-	return []api{
-		serve(0, 5, (*conn).initProducerID),
-		pipeline(0, produceAddsVersion, (*conn).produce),
-		serve(0, 3, (*conn).addPartitionsToTxn), // later versions are for brokers
-		serve(0, 4, (*conn).addOffsetsToTxn),
-		serve(0, offsetsAddVersion, (*conn).txnOffsetCommit),
-		serve(0, endRaisesVersion, (*conn).endTxn),
-		serve(0, 2, (*conn).listTransactions),
-		serve(0, 0, (*conn).describeTransactions),
-		serve(0, 0, (*conn).describeProducers),
-		serve(1, 1, (*conn).writeTxnMarkers),
 	}
 }
 
@@ -129,9 +122,6 @@ func (c *conn) apiVersions(_ context.Context, q *kmsg.ApiVersionsRequest, r *kms
 	c.librdkafka = isLibrdkafka(q.ClientSoftwareName)
 	c.codec = fetchCodec(q.ClientSoftwareName)
 	for _, f := range features {
-		if f.name == transactionFeature && !c.server.config.Transactions {
-			continue
-		}
 		r.SupportedFeatures = append(r.SupportedFeatures, kmsg.ApiVersionsResponseSupportedFeature{Name: f.name, MinVersion: f.level, MaxVersion: f.level})
 		r.FinalizedFeatures = append(r.FinalizedFeatures, kmsg.ApiVersionsResponseFinalizedFeature{Name: f.name, MinVersionLevel: f.level, MaxVersionLevel: f.level})
 	}

@@ -74,7 +74,7 @@ func (e *env) addGateways(n int, configure func(int, *Config)) {
 		listeners, addrs = append(listeners, l), append(addrs, l.Addr().String())
 	}
 	for i, l := range listeners {
-		g := &testGateway{t: e.t, addr: addrs[i], config: Config{Advertise: addrs[i], Gateways: addrs, Transactions: true,
+		g := &testGateway{t: e.t, addr: addrs[i], config: Config{Advertise: addrs[i], Gateways: addrs,
 			Log:         slog.New(slog.NewTextHandler(e.t.Output(), nil)),
 			DialGateway: func(ctx context.Context, addr string) (net.Conn, error) { return memnet.Dial(ctx, "tcp", addr) }}}
 		configure(i, &g.config)

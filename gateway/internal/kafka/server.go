@@ -46,9 +46,6 @@ type Config struct {
 	// FetchByID advertises Fetch by topic ID also to clients that are not known to need it.
 	FetchByID bool
 
-	// Transactions offers Kafka's transactions. The program leaves it off, because backups and repair do not know them yet.
-	Transactions bool
-
 	MaxConnections int          // 0 = DefaultMaxConnections
 	Memory         int64        // bytes of all requests and responses; 0 = DefaultMemory
 	Log            *slog.Logger // nil = no log
@@ -103,11 +100,6 @@ func New(config Config) (*Server, error) {
 	s.memory.limit = int(cmp.Or(config.Memory, DefaultMemory))
 	for _, a := range apis() {
 		s.apis[a.key] = a
-	}
-	if config.Transactions {
-		for _, a := range transactionAPIs() {
-			s.apis[a.key] = a
-		}
 	}
 	var err error
 	if s.gateways, err = newGateways(config, s.log); err != nil {

@@ -46,9 +46,6 @@ const (
 var errNoTransactions = &protocol.Error{Code: protocol.Unsupported,
 	Detail: "Kafka transactions need a release of millrace after 0.5.0 on every node, and no upgrade.hold"}
 
-// errNotOffered is the refusal without Config.Transactions.
-var errNotOffered = &protocol.Error{Code: protocol.Unsupported, Detail: "millrace does not support Kafka transactions"}
-
 // transactionError returns Kafka's error for the failure of a request to a transaction coordinator; nil for nil. Every
 // failure that may have had an effect is retriable.
 func transactionError(err error) *kerr.Error {
@@ -128,9 +125,6 @@ func (c *conn) refuseTransactions(ctx context.Context, id string) error {
 	if err == nil && r.Level < transactionLevel {
 		err = errNoTransactions
 	}
-	if !c.server.config.Transactions {
-		err = errNotOffered
-	}
 	if err == nil || transactionError(err).Retriable { // InitProducerId meets the same failure
 		return nil
 	}
@@ -169,8 +163,6 @@ func (c *conn) initTransactions(ctx context.Context, q *kmsg.InitProducerIDReque
 	var next txncall.Producer
 	err := txncall.CheckTimeout(m.Timeout)
 	switch {
-	case !c.server.config.Transactions:
-		err = errNotOffered
 	case err != nil:
 		err = refuse(kerr.InvalidTransactionTimeout, "%v", err)
 	case continues != (q.ProducerEpoch != -1), q.ProducerID == 0: // the broker would take 0 for a new process

@@ -38,27 +38,6 @@ func TestTransactionsBeforeTheUpgradeFailWhereEachClientReportsIt(t *testing.T) 
 	})
 }
 
-func TestTransactionsAreNotOfferedByDefault(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		e := start(t)
-		e.gateways[0].config.Transactions = false
-		logged := e.recordLog()
-		require.ErrorIs(t, e.franz(kgo.TransactionalID("t")).BeginTransaction(), kerr.TransactionalIDAuthorizationFailed)
-		require.Equal(t, 1, logged("does not support Kafka transactions"))
-
-		s := e.socket()
-		refused := s.ask(&kmsg.InitProducerIDRequest{TransactionalID: new("t"), TransactionTimeoutMillis: 1000}).(*kmsg.InitProducerIDResponse)
-		require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, refused.ErrorCode)
-		versions := s.ask(&kmsg.ApiVersionsRequest{Version: 3}).(*kmsg.ApiVersionsResponse)
-		for _, a := range versions.ApiKeys {
-			require.NotEqual(t, kmsg.EndTxn.Int16(), a.ApiKey)
-		}
-		for _, f := range versions.FinalizedFeatures {
-			require.NotEqual(t, transactionFeature, f.Name)
-		}
-	})
-}
-
 func TestUnsupportedAPIsAreNotAdvertised(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		ctx, admin := t.Context(), kadm.NewClient(start(t).franz())

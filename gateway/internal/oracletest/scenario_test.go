@@ -24,7 +24,7 @@ type scenario struct {
 
 func scenarios() []scenario {
 	return slices.Concat(topicScenarios, configScenarios, produceScenarios, fetchScenarios, shareDeliveryScenarios,
-		offsetScenarios, groupScenarios, consumerScenarios, shareAdminScenarios, featureScenarios)
+		offsetScenarios, groupScenarios, consumerScenarios, shareAdminScenarios, transactionScenarios(), featureScenarios)
 }
 
 // unobserved has the rows of the manual that no scenario can show, with the reason.

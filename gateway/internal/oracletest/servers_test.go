@@ -67,6 +67,7 @@ func startKafka(t *testing.T, j jdk) endpoint {
 		// Scenarios wait for these.
 		"group.initial.rebalance.delay.ms=0",
 		"group.min.session.timeout.ms=1000",
+		"transaction.abort.timed.out.transaction.cleanup.interval.ms=500",
 	}
 	for _, topic := range []string{"offsets.topic", "transaction.state.log", "share.coordinator.state.topic"} {
 		lines = append(lines, topic+".replication.factor=1", topic+".num.partitions=1")

@@ -26,6 +26,7 @@ func TestJavaSoftware(t *testing.T) {
 	t.Run("clients", func(t *testing.T) { succeed(t, j.command("Clients", writeFile(t, c.properties("")))) })
 	t.Run("consumer protocol", func(t *testing.T) { testConsumerProtocol(t, j, c) })
 	t.Run("streams", func(t *testing.T) { testStreams(t, j, c) })
+	t.Run("streams exactly once", func(t *testing.T) { testExactlyOnce(t, j, c) })
 	t.Run("connect", func(t *testing.T) { testConnect(t, j, c) })
 	t.Run("share group", func(t *testing.T) { testShareGroup(t, j, c) })
 }
@@ -52,7 +53,7 @@ func testStreams(t *testing.T, j jdk, c *cluster) {
 			"state.dir="+t.TempDir(),
 			"statestore.cache.max.bytes=0",        // publish every count
 			"main.consumer.group.instance.id=one", // do not wait for the session of the first run to expire
-		))
+		), "words", "counts")
 		left := records
 		consume(t, client, func(r *kgo.Record) bool {
 			counts[string(r.Key)]++
@@ -62,6 +63,64 @@ func testStreams(t *testing.T, j jdk, c *cluster) {
 		})
 		require.Equal(t, sent, counts)
 		terminate(t, app)
+	}
+}
+
+// testExactlyOnce kills an application whose open transaction has counts in its output and its changelog.
+func testExactlyOnce(t *testing.T, j jdk, c *cluster) {
+	const partitions, records, words, hangsAfter = 2, 210, 7, 100
+	gateway := c.login(t, "admin", adminPassword)
+	createTopic(t, gateway, "exact-words", partitions)
+	createTopic(t, gateway, "exact-counts", partitions)
+	publish := func(from, to int32) {
+		var input []*kgo.Record
+		for i := from; i < to; i++ {
+			input = append(input, &kgo.Record{Topic: "exact-words", Partition: i % partitions, Value: fmt.Append(nil, "word", i%words)})
+		}
+		send(t, gateway.client(t), input...)
+	}
+	committed, counts := gateway.client(t, kgo.ConsumeTopics("exact-counts"), kgo.FetchIsolationLevel(kgo.ReadCommitted())), map[string]int{}
+	requireCounts := func(left int) {
+		consume(t, committed, func(r *kgo.Record) bool {
+			counts[string(r.Key)]++
+			require.Equal(t, strconv.Itoa(counts[string(r.Key)]), string(r.Value), "the count of %s", r.Key)
+			left--
+			return left == 0
+		})
+	}
+	config := writeFile(t, c.properties(""),
+		"application.id=exact",
+		"processing.guarantee=exactly_once_v2",
+		"state.dir="+t.TempDir(), // it holds the transactional ID, with which the second run fences the first
+		"statestore.cache.max.bytes=0",
+		"main.consumer.group.instance.id=one",
+		"producer.transaction.timeout.ms=600000", // a slow machine must not abort transactions
+	)
+
+	app := j.start(t, "Count", config, "exact-words", "exact-counts", strconv.Itoa(hangsAfter))
+	publish(0, hangsAfter/2)
+	requireCounts(hangsAfter / 2)
+	publish(hangsAfter/2, records)
+	left := hangsAfter
+	consume(t, gateway.client(t, kgo.ConsumeTopics("exact-counts")), func(*kgo.Record) bool {
+		left--
+		return left == 0
+	})
+	app.Signal(t, syscall.SIGKILL)
+	app.Wait(t)
+
+	app = j.start(t, "Count", config, "exact-words", "exact-counts")
+	requireCounts(records - hangsAfter/2)
+	terminate(t, app)
+	for word, n := range counts {
+		require.Equal(t, records/words, n, word)
+	}
+	for partition := range int32(partitions) {
+		send(t, gateway.client(t), &kgo.Record{Topic: "exact-counts", Partition: partition, Value: []byte("end")})
+		consume(t, committed, func(r *kgo.Record) bool {
+			require.Equal(t, "end", string(r.Value), "%s was counted too often", r.Key)
+			return true
+		})
 	}
 }
 

@@ -3,7 +3,7 @@
 import sys
 from os import environ as env
 
-from confluent_kafka import Consumer, KafkaException, Producer
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 options = {"bootstrap.servers": env["ADDR"]}
 protocol = "ssl" if env["CA"] else "plaintext"
@@ -38,7 +38,22 @@ def consume(count: str) -> None:
 
 
 def transact() -> None:
-    Producer({**options, "transactional.id": "t"}).init_transactions()
+    producer = Producer({**options, "transactional.id": "t"})
+    producer.init_transactions()
+    for values, end in (sys.stdin.read().split(), producer.commit_transaction), (["aborted"], producer.abort_transaction):
+        producer.begin_transaction()
+        for value in values:
+            producer.produce(env["TOPIC"], value, on_delivery=check)
+        producer.flush()
+        end()
+
+
+def commit_up_to(offset: str) -> None:
+    consumer = Consumer({**options, "group.id": "readers", "auto.commit.interval.ms": 100})
+    consumer.subscribe([env["TOPIC"]])
+    while consumer.committed([TopicPartition(env["TOPIC"], 0)])[0].offset != int(offset):
+        consumer.poll(0.1)
+    consumer.close()
 
 
 globals()[sys.argv[1]](*sys.argv[2:])

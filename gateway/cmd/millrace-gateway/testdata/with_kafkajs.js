@@ -34,7 +34,12 @@ const commands = {
   async transact() {
     const producer = kafka.producer({ transactionalId: "t" });
     await producer.connect();
-    await producer.transaction();
+    for (const [values, end] of [[readFileSync(0, "utf8").trim().split("\n"), "commit"], [["aborted"], "abort"]]) {
+      const transaction = await producer.transaction();
+      await transaction.send({ topic, messages: values.map((value) => ({ value })) });
+      await transaction[end]();
+    }
+    await producer.disconnect();
   },
 };
 

@@ -12,7 +12,6 @@ import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
-import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicCollection;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.GroupIdNotFoundException;
@@ -51,16 +50,7 @@ public class Clients {
       }
       admin.deleteTopics(TopicCollection.ofTopicIds(List.of(id))).all().get();
     }
-
-    config.put("transactional.id", "refused");
-    try (var producer = new KafkaProducer<>(config, new StringSerializer(), new StringSerializer())) {
-      producer.initTransactions();
-      throw new AssertionError("a transaction has begun");
-    } catch (KafkaException e) {
-      if (!e.getMessage().contains("does not support Kafka transactions")) {
-        throw e;
-      }
-    }
+    Transactions.run(config);
   }
 
   /** Returns the records by partition. */
