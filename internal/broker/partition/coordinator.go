@@ -24,7 +24,7 @@ func CoordinatorOf(p *Partition) Coordinator { return Coordinator{p} }
 // plan decides a request. state.mu is held.
 type plan func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error)
 
-// Init serves TXN_INIT.
+// Init serves TXN_INIT. It waits for the ID's earlier commits to arrive.
 func (c Coordinator) Init(ctx context.Context, id, user string, m *txncall.Init) (*txncall.Producer, error) {
 	d, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) {
 		change, err := t.Init(id, user, m, in)
@@ -33,7 +33,26 @@ func (c Coordinator) Init(ctx context.Context, id, user string, m *txncall.Init)
 		}
 		return change, err
 	})
+	if err == nil {
+		err = c.awaitCommits(ctx, &d.before)
+	}
 	return &d.Producer, err
+}
+
+// awaitCommits waits until the partitions have the END records of the transactions that an ID has committed. After
+// TXN_INIT or an abort, a program continues from its committed offsets or its own output, and would otherwise repeat
+// the work of those transactions.
+func (c Coordinator) awaitCommits(ctx context.Context, e *txncoord.Entry) error {
+	p := c.part
+	p.lockState()
+	serials := p.transactions.outbox.Commits(e.Producer.ID, e.Previous.ID) // the last epoch is followed by a new producer ID
+	p.unlockState()
+	for _, serial := range serials {
+		if err := c.awaitArrival(ctx, serial); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // makeRoom admits a new ID, if need be in the place of an idle one. state.mu is held.
@@ -93,9 +112,12 @@ func (c Coordinator) awaitArrival(ctx context.Context, serial uint64) error {
 		Hint: "send the request again"}
 }
 
-// End serves TXN_END. It does not wait for the END records to arrive.
+// End serves TXN_END. It does not wait for its own END records to arrive, but an abort waits for the ID's earlier commits.
 func (c Coordinator) End(ctx context.Context, id string, m *txncall.End) (*txncall.Producer, error) {
 	d, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) { return t.End(id, m, in) })
+	if err == nil && !m.Commit {
+		err = c.awaitCommits(ctx, &d.before)
+	}
 	return &d.Producer, err
 }
 
@@ -140,7 +162,8 @@ func (c Coordinator) Describe(ctx context.Context, id string, m *txncall.Describ
 // decision is the state of an ID after a request.
 type decision struct {
 	txncoord.Entry
-	record uint64 // the serial of the request's TXN record; 0 if it needed none
+	before txncoord.Entry // the state that the request found; zero for a new ID
+	record uint64         // the serial of the request's TXN record; 0 if it needed none
 }
 
 // decide logs the change that a request needs, and waits for its commit.
@@ -151,6 +174,7 @@ func (c Coordinator) decide(ctx context.Context, id string, planned plan) (d dec
 		return d, err
 	}
 	t := p.coordinator.table()
+	d.before, _ = t.Find(id)
 	change, err := planned(t, txncoord.Input{Now: st.now, Random: rand.Uint64()})
 	logs := err == nil && change != nil
 	if logs {

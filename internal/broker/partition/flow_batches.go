@@ -217,6 +217,9 @@ func (p *Partition) cancelFlow(ctx context.Context, log *storage.Log, name strin
 		if err := p.awaitCommit(ctx, index); err != nil || !again {
 			return done, err
 		}
+		if err := p.checkNotHeld([]uint64{job}); err != nil {
+			return done, err
+		}
 		if err := sleep.For(ctx, time.Duration(round/4)*time.Millisecond); err != nil {
 			return done, err
 		}

@@ -131,7 +131,9 @@ func (p *Partition) appendMarker(from txn.Source, parcel txn.Parcel, sync bool) 
 	if err != nil || run.Frames == 0 {
 		return err
 	}
-	if ends { // it may use the reserve, so that a full disk does not hold the readers
+	// Markers may use the reserve, so that a full disk does not hold the readers and retention. A refused TXN_BEGIN record
+	// would keep back all TXN_END records that its coordinator sends after it.
+	if ends {
 		err = p.commits.endTransaction(&end, func(offsets []byte) (uint64, error) {
 			entries := []storage.Entry{{Run: protocol.Run{Bytes: offsets}}, {Run: run}}
 			if len(offsets) == 0 {
@@ -141,7 +143,7 @@ func (p *Partition) appendMarker(from txn.Source, parcel txn.Parcel, sync bool) 
 			return written.Index, err
 		})
 	} else {
-		_, err = p.write([]storage.Entry{{Run: run}}, freeSpace, sync)
+		_, err = p.write([]storage.Entry{{Run: run}}, reserveSpace, sync)
 	}
 	if err != nil {
 		p.appendFailed(p.at(err))

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -153,6 +154,7 @@ func TestStorageIsBoundedAndIdleCoordinatorsWriteNothing(t *testing.T) {
 					require.True(t, strings.HasPrefix(entries[0].Name, txncall.Topic))
 					return bytesBelow(t, n.Disk, path.Join(catalog.Root, entries[0].Name))
 				}
+				synctest.Wait() // the node may be a follower that is still writing
 				used := stored(c.Nodes[0])
 				testenv.Sleep(2 * time.Minute)
 				for _, n := range c.Nodes {

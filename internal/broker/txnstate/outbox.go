@@ -69,6 +69,22 @@ func (o *Outbox) Has(to txn.Target) bool { return len(o.lanes[to]) > 0 }
 // Serials returns the transactions with a pending share.
 func (o *Outbox) Serials() []uint64 { return slices.Collect(maps.Keys(o.open)) }
 
+// Commits returns the serials of the pending TXN_END records that commit a transaction of one of the producers.
+func (o *Outbox) Commits(producerIDs ...uint64) (serials []uint64) {
+	for _, lane := range o.lanes {
+		for _, p := range lane {
+			var end txn.End
+			f := protocol.Frame(p.Frames)
+			commits := f.Opcode() == protocol.ControlTxnEnd && end.Decode(f.Body()) == nil && end.Commit
+			if commits && slices.Contains(producerIDs, end.ID) {
+				serials = append(serials, p.Serial)
+			}
+		}
+	}
+	slices.Sort(serials)
+	return slices.Compact(serials)
+}
+
 // Targets yields the targets with a pending share.
 func (o *Outbox) Targets() iter.Seq[txn.Target] { return maps.Keys(o.lanes) }
 
