@@ -66,7 +66,8 @@ func (b internals) CallCoordinator(ctx context.Context, c *txncall.Call) ([]byte
 	if err := txncall.ValidID(c.ID); err != nil {
 		return nil, err
 	}
-	t, err := b.coordinators(ctx, c.Opcode == protocol.OpTxnInit)
+	// A partition can have an open transaction although the coordinators were lost.
+	t, err := b.coordinators(ctx, c.Opcode == protocol.OpTxnInit || c.Opcode == protocol.OpTxnForce)
 	if err != nil {
 		return nil, err
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/groups"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/repair"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/transactions"
 	"github.com/millrace-mq/millrace/cmd/millrace/nc"
 	"github.com/millrace-mq/millrace/cmd/millrace/operate"
 	"github.com/millrace-mq/millrace/cmd/millrace/replay"
@@ -80,6 +81,9 @@ var commands = []cli.Command{
 	groups.Seek,
 	groups.Rm,
 	check.Lag,
+	transactions.Ls,
+	transactions.Show,
+	transactions.End,
 	delayLsCommand,
 	delayPeekCommand,
 	delayStatsCommand,

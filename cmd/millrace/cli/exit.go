@@ -84,7 +84,8 @@ func CodeOf(err error) ExitCode {
 		return ExitConfig
 	case errors.Is(err, client.ErrAddr), errors.Is(err, protocol.BadName):
 		return ExitUsage
-	case errors.Is(err, protocol.UnknownTopic), errors.Is(err, protocol.UnknownPartition), errors.Is(err, protocol.UnknownSubscription), errors.Is(err, protocol.UnknownUser),
+	case errors.Is(err, protocol.UnknownTransaction),
+		errors.Is(err, protocol.UnknownTopic), errors.Is(err, protocol.UnknownPartition), errors.Is(err, protocol.UnknownSubscription), errors.Is(err, protocol.UnknownUser),
 		errors.Is(err, protocol.UnknownCron), errors.Is(err, protocol.UnknownSchema), errors.Is(err, protocol.UnknownJob),
 		errors.Is(err, protocol.UnknownTransaction):
 		return ExitNotFound

@@ -19,6 +19,7 @@ var sections = []section{
 	{"Topics", []string{"topics"}},
 	{"Queues and jobs", []string{"subs", "peek", "jobs", "dlq"}},
 	{"Consumer groups", []string{"groups", "check"}},
+	{"Transactions", []string{"transactions"}},
 	{"Delayed and recurring messages", []string{"delay", "cron"}},
 	{"Finding and copying messages", []string{"trace", "search", "replay"}},
 	{"Schemas", []string{"schema"}},
