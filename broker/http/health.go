@@ -121,8 +121,9 @@ func (s *Server) health() health {
 		named := func(topic string) bool { return hidden == nil || !hidden(topic) }
 		h.Notices = append(h.Notices, status.Describe(seam.Of(b).Warnings(), named, true)...)
 		if m := monitor.Of(c); m != nil {
-			everyQueue := func(string) bool { return true }
-			h.Notices = append(h.Notices, status.DescribeHolds(m.Holds(), named, everyQueue, true)...)
+			everyName := func(string) bool { return true }
+			h.Notices = append(h.Notices, status.DescribeHolds(m.Holds(), named, everyName, true)...)
+			h.Notices = append(h.Notices, status.DescribeTransactions(m.Transactions(), named, everyName, true)...)
 		}
 		if b.InMemory() > 0 {
 			h.Notice = status.InMemoryNotice

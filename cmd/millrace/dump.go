@@ -22,6 +22,8 @@ var dumpCommand = cli.Command{
 		"A segment is shown frame by frame: file position, first offset, index, term, records, bytes, time, kind and " +
 		"checksum result. Its frames in the journal are included. After damage, it searches for the next valid frame. " +
 		"Gaps are not damage if the MANIFEST marks the segment as compacted. Each index entry is compared with its frame.\n" +
+		"The messages of a producer's transaction have the kind aborted, or undecided if the segment does not show " +
+		"that they were committed. Their outcome may then be in a later segment.\n" +
 		"# Exit codes\n" +
 		"The exit code is 6 if a check fails, and 3 if the segment ends before --at.",
 	Prepare: `millrace produce orders hi -q; rm -rf restored orders.tar; millrace backup data orders.tar --topic orders -q; millrace restore orders.tar restored -q`,

@@ -26,6 +26,7 @@ type logTotals struct {
 // dumpLog shows the frames of a log.
 func dumpLog(ctx context.Context, c *cli.Call, name string, f io.ReaderAt, size int64, o Options) error {
 	out := newFramePrinter(c, o)
+	out.outcomes = outcomes{file: f, size: size}
 	k := newWalk(f, size)
 	k.Compacted = compactedLog(name)
 	if o.At > 0 {
@@ -112,6 +113,8 @@ type framePrinter struct {
 	o     Options
 	rows  *cli.RowPrinter // nil for text
 	lines *bufio.Writer   // nil for rows
+
+	outcomes outcomes
 }
 
 var frameColumns = []string{"pos", "offset", "index", "term", "records", "bytes", "timestamp", "kind", "check"}
@@ -143,6 +146,10 @@ func (p *framePrinter) flush() error {
 // print shows one range.
 func (p *framePrinter) print(s extent) error {
 	kind, check := verdict(s)
+	kind, err := p.outcomes.kindOf(s, kind)
+	if err != nil {
+		return err
+	}
 	size := s.end - s.pos
 	if p.rows != nil {
 		values := []any{s.pos, nil, nil, nil, nil, size, nil, kind, check}

@@ -26,17 +26,19 @@ const (
 type holdReport struct {
 	Node  uint64
 	Holds []health.Hold
+
+	Transactions []activity.OpenTransaction `json:",omitempty"`
 }
 
 type receivedHolds struct {
-	holds []health.Hold
+	holdReport
 	until int64 // steady time
 }
 
 // Holds returns the queues of the whole cluster that are behind and hold back retention or compaction, by topic and
 // name. It waits for no disk and no other node.
 func (m *Monitor) Holds() []health.Hold {
-	return distinctHolds(append(m.localHolds(), m.remoteHolds()...))
+	return distinctHolds(append(m.localHolds(), m.remoteHolds().Holds...))
 }
 
 func (m *Monitor) localHolds() (holds []health.Hold) {
@@ -52,18 +54,41 @@ func (m *Monitor) localHolds() (holds []health.Hold) {
 	return distinctHolds(holds)
 }
 
-func (m *Monitor) remoteHolds() (holds []health.Hold) {
+// Transactions returns the open transactions of the whole cluster that delay readers, the oldest first. It waits for no
+// disk and no other node.
+func (m *Monitor) Transactions() []activity.OpenTransaction {
+	list := append(m.localTransactions(), m.remoteHolds().Transactions...)
+	slices.SortFunc(list, func(a, b activity.OpenTransaction) int {
+		return cmp.Or(cmp.Compare(b.Age, a.Age), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	return list
+}
+
+func (m *Monitor) localTransactions() (list []activity.OpenTransaction) {
+	for _, t := range m.options.Broker.Topics() {
+		for _, p := range t.Partitions() {
+			if open := partition.HoldingTransaction(partition.Core(p)); open != nil {
+				list = append(list, *open)
+			}
+		}
+	}
+	return list
+}
+
+// remoteHolds joins the current reports of the other nodes.
+func (m *Monitor) remoteHolds() (all holdReport) {
 	now := m.options.Broker.Steady()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for node, received := range m.holds {
 		if now < received.until {
-			holds = append(holds, received.holds...)
+			all.Holds = append(all.Holds, received.Holds...)
+			all.Transactions = append(all.Transactions, received.Transactions...)
 		} else {
 			delete(m.holds, node)
 		}
 	}
-	return holds
+	return all
 }
 
 // distinctHolds sorts holds, and keeps one of those that differ only in their partition.
@@ -81,14 +106,15 @@ func (m *Monitor) sendHolds(ctx context.Context) {
 	if m.options.Cluster == nil {
 		return
 	}
-	holds := m.localHolds()
-	if len(holds) == 0 && !m.sentHolds {
+	holds, open := m.localHolds(), m.localTransactions()
+	held := len(holds)+len(open) > 0
+	if !held && !m.sentHolds {
 		return
 	}
-	m.sentHolds = len(holds) > 0
+	m.sentHolds = held
 	ctx, cancel := context.WithTimeout(ctx, holdReportWait)
 	defer cancel()
-	report := holdReport{Node: m.self(), Holds: holds[:min(len(holds), maxReportedHolds)]}
+	report := holdReport{Node: m.self(), Holds: holds[:min(len(holds), maxReportedHolds)], Transactions: open[:min(len(open), maxReportedHolds)]}
 	m.askAll(ctx, &query{Holds: &report}) // a node that misses it keeps the last report until that expires
 }
 
@@ -99,5 +125,5 @@ func (m *Monitor) receiveHolds(report *holdReport) {
 	until := m.options.Broker.Steady() + int64(holdReportLife)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.holds[report.Node] = receivedHolds{report.Holds, until}
+	m.holds[report.Node] = receivedHolds{*report, until}
 }

@@ -97,6 +97,7 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	}
 	r.Cancelled, r.Superseded = q.machine.Withdrawals()
 	r.Suspended = q.suspendedRules()
+	r.Transaction = HoldingTransaction(p)
 	if q.backfill != nil {
 		r.Backfills, r.BackfillFails = 1, p.backfillFails.Load()
 	}

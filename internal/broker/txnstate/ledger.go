@@ -122,6 +122,14 @@ func (l *Ledger) Oldest(visible uint64) (oldest Open, found bool) {
 	return oldest, found
 }
 
+// Holder returns the open transaction with the lowest First, if any has a message.
+func (l *Ledger) Holder() (holder Open, found bool) {
+	if l.holder == nil {
+		return Open{}, false
+	}
+	return l.holder.Open, true
+}
+
 // Memory is the size of the state in bytes.
 func (l *Ledger) Memory() int64 { return l.bytes + rangeMemory*int64(cap(l.aborted)) }
 

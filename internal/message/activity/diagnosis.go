@@ -117,6 +117,12 @@ func (e *evidence) diagnose(c Coverage) (State, string) {
 	} else if absent.workers > 0 {
 		sentence += "; " + absent.String()
 	}
+	if e.Transaction != nil {
+		sentence += "; " + e.Transaction.String()
+		if !state.NeedsAttention() {
+			state = Unusual
+		}
+	}
 	return c.qualify(e.Partitions, state, sentence)
 }
 

@@ -56,6 +56,8 @@ type GroupReading struct {
 	Stuck    int
 	StuckFor time.Duration
 	StuckIn  string
+
+	Transaction *OpenTransaction `json:",omitempty"` // the oldest that keeps messages from the group
 }
 
 // Add adds the reading of other partitions.
@@ -63,6 +65,7 @@ func (r *GroupReading) Add(o *GroupReading) {
 	r.Partitions, r.Late, r.Stuck = r.Partitions+o.Partitions, r.Late+o.Late, r.Stuck+o.Stuck
 	r.Lag, r.Removed, r.Active = r.Lag+o.Lag, r.Removed+o.Removed, r.Active || o.Active
 	r.Losing = r.Losing || o.Losing
+	r.Transaction = older(r.Transaction, o.Transaction)
 	r.Flow, r.LateFlow = r.Flow.plus(o.Flow), r.LateFlow.plus(o.LateFlow)
 	if o.Oldest > r.Oldest {
 		r.Oldest, r.Slowest = o.Oldest, o.Slowest
@@ -87,6 +90,9 @@ func ExplainGroup(r *GroupReading, c Coverage) GroupActivity {
 	state, sentence := r.cause()
 	if r.Removed > 0 {
 		sentence += "; retention or a trim removed " + count(r.Removed, "uncommitted message")
+	}
+	if r.Transaction != nil {
+		sentence += "; " + r.Transaction.String()
 	}
 	g.State, g.Diagnosis = c.qualify(r.Partitions, state, sentence)
 	return g

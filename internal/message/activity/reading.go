@@ -111,6 +111,8 @@ type Reading struct {
 	Backfills     int  `json:",omitzero"` // partitions in which a new queue still reads the older messages
 	BackfillFails bool `json:",omitzero"`
 
+	Transaction *OpenTransaction `json:",omitempty"` // the oldest that keeps jobs from the queue
+
 	KeyInFlight uint64 // the setting
 	Quiet       uint64 // of Ready, those in the quiet period of their key
 	BehindKeys  uint64 // of Ready, those that a worker passed over because their key was in use
@@ -206,6 +208,7 @@ func (r *Reading) Add(o *Reading) {
 	r.Discarded.add(o.Discarded)
 	r.Account.add(&o.Account)
 	r.Backfills += o.Backfills
+	r.Transaction = older(r.Transaction, o.Transaction)
 	r.BackfillFails = r.BackfillFails || o.BackfillFails
 	r.Suspended = mergeRules(r.Suspended, o.Suspended)
 	for lane := range protocol.Lanes {

@@ -1,0 +1,36 @@
+package activity
+
+import (
+	"fmt"
+	"time"
+)
+
+// OpenTransaction is a producer's transaction at whose first message the readers of a partition wait.
+type OpenTransaction struct {
+	Topic     string
+	Partition uint32
+	Offset    uint64
+	ID        []byte // the transactional ID, which need not be UTF-8; empty if it is unknown
+	Age       time.Duration
+	InDoubt   bool // its end was lost, so only an operator can end it
+}
+
+// String is a clause for a diagnosis or a notice.
+func (t *OpenTransaction) String() string {
+	name, doubt := "a transaction", ""
+	if len(t.ID) > 0 {
+		name = fmt.Sprintf("the transaction of %q", t.ID)
+	}
+	if t.InDoubt {
+		doubt = " and is in doubt after a loss of records"
+	}
+	return fmt.Sprintf("readers of %s/%d wait at offset %d for %s, which has been open for %s%s", t.Topic, t.Partition, t.Offset, name, span(t.Age.Seconds()), doubt)
+}
+
+// older returns the older of two transactions, either of which may be nil.
+func older(a, b *OpenTransaction) *OpenTransaction {
+	if a == nil || b != nil && b.Age > a.Age {
+		return b
+	}
+	return a
+}
