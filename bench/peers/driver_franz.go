@@ -61,7 +61,7 @@ func (f franz) remove(ctx context.Context, topic string) error {
 	return kerr.ErrorForCode(response.Topics[0].ErrorCode)
 }
 
-func (f franz) producer(_ context.Context, topic string, _ int) (*producer, error) {
+func (f franz) producer(_ context.Context, topic string, index int) (*producer, error) {
 	codec, linger := kgo.NoCompression(), 5*time.Millisecond // a flush ends the linger
 	if f.workload.lz4 {
 		codec = kgo.Lz4Compression()
@@ -73,6 +73,9 @@ func (f franz) producer(_ context.Context, topic string, _ int) (*producer, erro
 	if f.workload.smallBatches {
 		options = append(options, kgo.ProducerBatchMaxBytes(16<<10))
 	}
+	if f.workload.transactional {
+		options = append(options, transactionalID(topic, index))
+	}
 	c, err := f.open(options...)
 	if err != nil {
 		return nil, err
@@ -81,6 +84,9 @@ func (f franz) producer(_ context.Context, topic string, _ int) (*producer, erro
 	done := func(_ *kgo.Record, err error) { p.failed.set(err) }
 	p.send = func(ctx context.Context, key, value []byte) {
 		c.Produce(ctx, &kgo.Record{Topic: topic, Key: key, Value: value}, done)
+	}
+	if f.workload.transactional {
+		inTransactions(p, c)
 	}
 	return p, nil
 }
@@ -98,11 +104,18 @@ func (f franz) count(ctx context.Context, topic string) (n int, err error) {
 	if err != nil {
 		return 0, err
 	}
+	ends := map[int32]int64{}
 	for _, t := range response.Topics {
 		for _, p := range t.Partitions {
 			n += int(p.Offset)
 			err = cmp.Or(err, kerr.ErrorForCode(p.ErrorCode))
+			if p.Offset > 0 {
+				ends[p.Partition] = p.Offset
+			}
 		}
+	}
+	if err == nil && f.workload.transactional {
+		return f.countCommitted(ctx, topic, ends)
 	}
 	return n, err
 }

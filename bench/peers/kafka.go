@@ -52,7 +52,9 @@ var kafkaSettings = []string{
 	"socket.send.buffer.bytes=-1",
 	"socket.receive.buffer.bytes=-1",
 	"replica.socket.receive.buffer.bytes=-1",
-	// Groups are measured only on one node.
+	// Groups and transactions are measured only on one node.
+	"transaction.state.log.replication.factor=1",
+	"transaction.state.log.min.isr=1",
 	"offsets.topic.replication.factor=1",
 	"offsets.topic.num.partitions=1",
 	"share.coordinator.state.topic.replication.factor=1",

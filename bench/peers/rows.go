@@ -68,6 +68,14 @@ func workers() row {
 		workload: workload{load: working, nodes: 1, partitions: 1, clients: 4, size: 100, batch: 1000}}
 }
 
+// transactions aims for the rate of Kafka with fsync. That setting is the topic's, so Kafka's coordinator does not flush.
+func transactions(messages int, text string) row {
+	return row{name: fmt.Sprint("transactions-", messages), text: "transactions of " + text,
+		sides: []side{kafka, kafkaFsync, gateway}, warmUp: 25 * time.Second,
+		targets:  []target{{side: gateway.name, baseline: kafkaFsync.name, atLeast: 1}},
+		workload: workload{load: transacting, nodes: 1, partitions: 12, clients: 10, size: 100, batch: messages, transactional: true}}
+}
+
 // on returns the row for other sides than Kafka. The prefix keeps its name unique.
 func (r row) on(prefix string, sides ...side) row {
 	r.name, r.sides = prefix+"-"+r.name, sides
@@ -104,6 +112,8 @@ func kafkaRows() []row {
 		echo.besideKafka(25*time.Second).aim(gateway, 0.7),
 		stream().besideKafka(25*time.Second).aim(goClient, 1.4).aim(gateway, 0.85, 0.9),
 		lz4Stream().besideKafka(25*time.Second).aim(goClient, 1.1, 1.5).aim(gateway, 0.9, 0.9),
+		transactions(1, "1 message"),
+		transactions(1000, "1,000 messages").aim(gateway, 0.7),
 	}
 }
 

@@ -42,7 +42,7 @@ func smallTables(t *testing.T, list string) []table {
 // The gateway stands in for Apache Kafka, so that no JVM runs.
 func TestRunSharesKafkaAndContinuesAfterAFailure(t *testing.T) {
 	r := testRun(t)
-	tables := smallTables(t, "singles,echo,lz4,cluster-singles,cached-read,large-durable,web-singles,web-workers")
+	tables := smallTables(t, "singles,echo,lz4,transactions-1000,cluster-singles,cached-read,large-durable,web-singles,web-workers")
 	if err := saveResult(tables[1].file(r.results), Result{Row: "cluster-singles"}); err != nil {
 		t.Fatal(err)
 	}

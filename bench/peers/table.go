@@ -48,6 +48,8 @@ type workload struct {
 	written      bool // acknowledged before fsync
 	wholeBatches bool // a producer builds batches without keys, for a partition of its own
 	smallBatches bool // the Java client's limit of 16 KiB, instead of franz-go's 1 MB
+
+	transactional bool // a Kafka producer commits a transaction after each step
 }
 
 // target is the least ratio of two sides' rates that the project aims for.
