@@ -81,7 +81,8 @@ func TestEverySettingHasAFlag(t *testing.T) {
 		"--durability", "none", "--max-message-bytes", "2KiB", "--ttl", "5m", "--destination",
 		"--cleanup", "compact", "--delete-retention", "1h", "--min-dirty", "20%", "--retention-policy", "interest",
 		"--max-backlog", "10", "--compress", "--archive", "--archive-retention", "1h", "--archive-bytes", "1GiB", "--replicas", "3",
-		"--id-window", "1h", "--max-ids", "10", "--replica-ack", "leader", "--log-append-time", "--key-hash", "murmur2", "--compression", "lz4", "--min-compaction-lag", "1m", "--max-compaction-lag", "1h"}))
+		"--id-window", "1h", "--max-ids", "10", "--replica-ack", "leader", "--log-append-time", "--key-hash", "murmur2", "--compression", "lz4", "--min-compaction-lag", "1m", "--max-compaction-lag", "1h",
+		"--convert-kafka"}))
 	require.Len(t, v.List, len(protocol.Settings))
 	require.ErrorContains(t, fs.Parse([]string{"--set", "partitions=4"}), "given twice")
 	require.Equal(t, "0 (keep forever)", SettingLine(protocol.SettingByName("retention"), 0))
