@@ -40,7 +40,10 @@ def consume(count: str) -> None:
 def transact() -> None:
     producer = Producer({**options, "transactional.id": "t"})
     producer.init_transactions()
-    for values, end in (sys.stdin.read().split(), producer.commit_transaction), (["aborted"], producer.abort_transaction):
+    for values, end in (
+        (sys.stdin.read().split(), producer.commit_transaction),
+        (["aborted"], producer.abort_transaction),
+    ):
         producer.begin_transaction()
         for value in values:
             producer.produce(env["TOPIC"], value, on_delivery=check)
