@@ -1,6 +1,7 @@
 package docstest
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -34,7 +36,7 @@ const exampleScript = `
 millrace() {
   local form=()
   case "$* " in
-    "nc frame "*|"backup "*" - "*|"consume "*" -f "*|*" -o csv "*) ;;
+    "nc frame "*|"backup "*" - "*|"consume "*" -f "*|*" -o csv "*|*" --result-only "*) ;;
     *) [ -z "$JSON" ] || form=(-o json) ;;
   esac
   case "$* " in
@@ -93,13 +95,31 @@ func runExampleShard(t *testing.T, form string, shard int) {
 		if !soak.Enabled() && cmd.Command == "bench idle" {
 			continue // it takes 6 s
 		}
-		t.Run(cmd.Command, func(t *testing.T) { runExamples(t, dir, env, form, cmd.Command, cmd.Prepare, cmd.Examples) })
+		t.Run(cmd.Command, func(t *testing.T) {
+			if strings.HasPrefix(cmd.Command, "transactions ") {
+				openTransaction(t, c)
+			}
+			runExamples(t, dir, env, form, cmd.Command, cmd.Prepare, cmd.Examples)
+		})
 		for topic, err := range c.Topics(t.Context()) {
 			require.NoError(t, err)
 			require.NoError(t, c.DeleteTopic(t.Context(), topic.Name))
 		}
 		require.NoError(t, os.RemoveAll(filepath.Join(dir, "config")))
 	}
+}
+
+// openTransaction leaves a transaction open until the test ends, which no command can do.
+func openTransaction(t *testing.T, c *client.Client) {
+	p, err := c.NewTransactionalProducer(t.Context(), "billing-1", client.TransactionTimeout(10*time.Minute))
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		_ = p.Close(context.Background()) // the example may have fenced it
+	})
+	tx, err := p.Begin(t.Context())
+	require.NoError(t, err)
+	_, err = tx.Send(t.Context(), client.Message{Topic: "orders", Value: []byte("order")})
+	require.NoError(t, err)
 }
 
 // requireCompletion sees that a shell is told the names of topics of a broker that asks who its clients are, by the

@@ -30,9 +30,8 @@ var End = cli.Command{
 		"selects it, as `transactions ls --topic` shows it; without that flag, it is the first of that list. The command " +
 		"refuses a transaction that its coordinator still has open. The outcome cannot be changed later. This needs the " +
 		"admin right.",
-	Prepare: "millrace produce orders hi -q",
-	Examples: "millrace transactions end billing-1 --abort --yes || echo failed # so that readers go on\n" +
-		"millrace transactions end --topic orders --partition 0 --offset 96 --commit --yes || echo failed # one that is in doubt",
+	Prepare:  "millrace produce orders hi -q",
+	Examples: "millrace transactions end billing-1 --abort --yes # so that readers go on",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
 		var e ending
 		abort := fs.Bool("abort", false, "hide its messages for good")

@@ -96,7 +96,7 @@ var Show = cli.Command{
 	Summary: "Show a transactional ID and the partitions of its open transaction",
 	Help: "# Output\n" +
 		`With -o json: {"id","state","user","age_seconds","timeout_seconds","producer_id","epoch","changed","partitions":{}}.`,
-	Examples: "millrace transactions show billing-1 || echo unknown # it fails if no producer has that ID",
+	Examples: "millrace transactions show billing-1 # its state, age and partitions",
 	Setup: func(*flag.FlagSet) cli.RunFunc {
 		return func(ctx context.Context, c *cli.Call) error {
 			return verb.WithClient(ctx, c, func(cl *client.Client) error {
