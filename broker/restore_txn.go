@@ -36,7 +36,7 @@ func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint
 	}
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
-			if len(p.core.OpenTransactions()) == 0 {
+			if len(partition.OpenTransactions(p.core)) == 0 {
 				continue
 			}
 			if p.core.Trouble() != nil {

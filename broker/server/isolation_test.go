@@ -100,7 +100,7 @@ func TestIsolationRefusesRunsOutsideTheirTransaction(t *testing.T) {
 		s.crash()
 		require.Equal(s, protocol.Fenced, s.try(alice, "zombie"))
 		s.write(next, "new")
-		states := s.part().ProducerStates()
+		states := partition.ProducerStates(s.part())
 		require.Len(s, states, 1)
 		require.Equal(s, next, states[0].Producer)
 		require.EqualValues(s, 1, states[0].NextSequence)
@@ -108,8 +108,8 @@ func TestIsolationRefusesRunsOutsideTheirTransaction(t *testing.T) {
 		require.EqualValues(s, 1, states[0].Transaction.First)
 		require.Positive(s, core.Memory(s.part()).Bytes(budget.OpenTransactions))
 
-		require.ErrorIs(s, s.part().EndTransaction(s.Context(), txn.End{Producer: bob}), protocol.NoTransaction)
-		require.NoError(s, s.part().EndTransaction(s.Context(), txn.End{Producer: next, Commit: true}))
+		require.ErrorIs(s, partition.EndTransaction(s.Context(), s.part(), txn.End{Producer: bob}), protocol.NoTransaction)
+		require.NoError(s, partition.EndTransaction(s.Context(), s.part(), txn.End{Producer: next, Commit: true}))
 		require.Equal(s, []string{"0:a", "1:new"}, s.read())
 	}, client.TopicDurability(protocol.LevelWritten))
 }
@@ -131,7 +131,7 @@ func TestIsolationRepeatedMarkersDoNotTouchTheNextTransaction(t *testing.T) {
 		s.write(alice, "second")
 		for range 2 {
 			require.NoError(s, s.part().Receive(s.Context(), late))
-			require.Len(s, s.part().OpenTransactions(), 1)
+			require.Len(s, partition.OpenTransactions(s.part()), 1)
 			s.crash()
 		}
 		s.commit(alice)

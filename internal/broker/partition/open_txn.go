@@ -162,7 +162,7 @@ func (p *Partition) appendMarker(from txn.Source, parcel txn.Parcel, sync bool) 
 // TXN_END record a repair has lost.
 //
 // Errors: protocol.NoTransaction or Fenced unless it is open; those of Receive.
-func (p *Partition) EndTransaction(ctx context.Context, end txn.End) error {
+func EndTransaction(ctx context.Context, p *Partition, end txn.End) error {
 	if _, err := p.openServed(); err != nil {
 		return err
 	}
@@ -178,7 +178,7 @@ func (p *Partition) EndTransaction(ctx context.Context, end txn.End) error {
 }
 
 // OpenTransactions lists the producers' transactions that are open in the partition, the oldest first.
-func (p *Partition) OpenTransactions() []txnstate.Open {
+func OpenTransactions(p *Partition) []txnstate.Open {
 	l := &p.producers.ledger
 	if !l.inUse.Load() {
 		return nil
@@ -197,7 +197,7 @@ type ProducerState struct {
 }
 
 // ProducerStates lists the producers that the partition remembers, and those with an open transaction.
-func (p *Partition) ProducerStates() (list []ProducerState) {
+func ProducerStates(p *Partition) (list []ProducerState) {
 	d := &p.producers
 	d.mu.Lock()
 	defer d.mu.Unlock()

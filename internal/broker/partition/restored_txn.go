@@ -57,10 +57,10 @@ func EndRestored(ctx context.Context, p *Partition, topicID uint64, coordinators
 			}
 		}
 	}
-	open := p.OpenTransactions()
+	open := OpenTransactions(p)
 	for _, t := range open {
 		// The epoch stays, because its producer may go on with a coordinator that is still running.
-		if err := p.EndTransaction(ctx, txn.End{Producer: t.Producer, NextEpoch: t.Epoch}); err != nil {
+		if err := EndTransaction(ctx, p, txn.End{Producer: t.Producer, NextEpoch: t.Epoch}); err != nil {
 			return 0, err
 		}
 	}

@@ -80,7 +80,7 @@ var _ = serve(protocol.OpProducerList, func(c *call, m *txncall.ListProducers) (
 	if err != nil {
 		return nil, err
 	}
-	all := slices.DeleteFunc(partition.Core(p).ProducerStates(), func(s partition.ProducerState) bool {
+	all := slices.DeleteFunc(partition.ProducerStates(partition.Core(p)), func(s partition.ProducerState) bool {
 		return s.ID < m.From || m.OpenOnly && s.Transaction == nil
 	})
 	slices.SortFunc(all, func(a, b partition.ProducerState) int {

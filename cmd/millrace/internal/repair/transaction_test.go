@@ -131,9 +131,9 @@ func TestRepairNeverGuessesAnOutcome(t *testing.T) {
 			p := partitionOf(t, b)
 			require.Equal(t, tc.before, committed(t, p))
 			var firsts []uint64
-			for _, open := range states.Core(p).OpenTransactions() {
+			for _, open := range states.OpenTransactions(states.Core(p)) {
 				firsts = append(firsts, open.First)
-				require.NoError(t, states.Core(p).EndTransaction(t.Context(), txn.End{Producer: open.Producer, NextEpoch: open.Epoch}))
+				require.NoError(t, states.EndTransaction(t.Context(), states.Core(p), txn.End{Producer: open.Producer, NextEpoch: open.Epoch}))
 			}
 			require.Equal(t, tc.open, firsts)
 			require.Equal(t, tc.after, committed(t, p))
