@@ -323,7 +323,7 @@ func TestHeartbeatsContinueWhileALargeResultIsRead(t *testing.T) {
 		var slow atomic.Bool
 		a := serve(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
 			o.FS = vfs.Fault(o.FS, func(op vfs.Op) error {
-				if op.Kind == vfs.OpRead && op.Size >= size && slow.CompareAndSwap(true, false) {
+				if op.Kind == vfs.OpRead && op.Size >= size/32 && slow.CompareAndSwap(true, false) {
 					time.Sleep(4500 * time.Millisecond)
 				}
 				return nil

@@ -145,6 +145,9 @@ func TestEveryListPagesThroughEachItemOnce(t *testing.T) {
 			if !methods["get"].takes("after") || !methods["get"].takes("limit") {
 				continue
 			}
+			if strings.HasSuffix(path, "/job/parts") { // it belongs to one job and has larger pages; see the tests of flows
+				continue
+			}
 			lists++
 			line := "GET " + fillPath(path) + "?"
 			if path == "/v1/search" {

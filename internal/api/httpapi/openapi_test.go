@@ -68,10 +68,14 @@ func TestEveryOperationAcceptsTheDefaultsOfTheDocument(t *testing.T) {
 		"POST /v1/topics/t/queues": {body: `"name":"new"`},
 		"PUT /v1/topics/t/cron/n":  {body: `"every":"24h"`},
 		"PUT /v1/topics/t/schema":  {body: `"schema":true`},
+
+		"GET /v1/topics/t/queues/q/job/parts": {query: "offset=0"},
+		"GET /v1/topics/t/queues/q/job/flow":  {query: "offset=0"},
 	}
 	run(t, func(t *testing.T, a *api) {
 		a.fill("t", 1)
 		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
+		a.ok("POST"+q+"/ack", a.ok("POST"+q+"/receive").receipts(batchOf()))
 		a.ok("PUT /v1/topics/t/cron/n", `{"every":"24h"}`)
 		a.ok("PUT /v1/topics/t/schema", `{"schema":true}`)
 		for path, methods := range a.document().Paths {

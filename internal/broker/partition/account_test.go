@@ -35,7 +35,7 @@ func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
 	}
 	countNoJobs := strings.Fields(`any settled outcomes appends bytes frames sentrecords sentbytes commits commitrecords settles settlerefusals unlaned
 		backfillsteps clockerrors carried carriedbytes carryerrors compactions compactionerrors transactions transactionrepeats relayerrors
-		sharesdropped lossyfailovers producersclosed producersforgotten sequencerefusals`)
+		sharesdropped lossyfailovers producersclosed producersforgotten sequencerefusals coordinators`)
 
 	var names []string
 	for _, counters := range []reflect.Type{reflect.TypeFor[protocol.QueueCounts](), reflect.TypeFor[queue.KeyWaits](), reflect.TypeFor[activity.Rates](), reflect.TypeFor[Counts]()} {
