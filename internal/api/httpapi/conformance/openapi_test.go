@@ -243,6 +243,20 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	ends := c.send(200, "POST /v1/jobs/wait", "application/json", `{"wait":"1m","jobs":[{"topic":"jobs","queue":"q","id":"a"},{"topic":"jobs","queue":"q","offset":99}]}`)
 	c.checkLines("WaitLine", string(ends))
 
+	const flows = " /v1/topics/flows/queues/q"
+	c.call(200, "POST /v1/topics/flows/publish", `{"text":"album","max_attempts":2}`)
+	step := func(ending string) {
+		job := c.call(200, "POST"+flows+"/receive", `{"wait":"1m","visibility":"1h"}`)["messages"].([]any)[0].(object)
+		c.call(200, "POST"+flows+"/extend", fmt.Sprintf(`{"receipts":[%q],"visibility":"1h","progress":"half"}`, job["receipt"]))
+		c.call(200, "POST"+flows+"/ack", fmt.Sprintf(`{"receipts":[%q],%s}`, job["receipt"], ending))
+	}
+	step(`"batch":{"parts":[{"value":"photo"}],"callback":{"value":"callback"}}`)
+	require.Equal(t, "waiting", c.call(200, "GET"+flows+"/job?offset=0&follow=true")["state"])
+	step(`"result":"resized"`)
+	step(`"then":[{"value":"publish"}]`)
+	c.list("GET"+flows+"/job/parts?offset=0", "parts")
+	c.list("GET"+flows+"/job/flow?offset=0", "steps")
+
 	c.call(201, "POST"+topic+"/queues", `{"name":"q","from":0,"settings":{"max_attempts":3}}`)
 	c.call(200, "PATCH"+queue, `{"settings":{"visibility":"1h"}}`)
 	leased := c.call(200, "POST"+queue+"/receive", `{"max":6,"wait":"1m","visibility":"1h","consumer":"checker"}`)["messages"].([]any)
