@@ -72,19 +72,27 @@ func inspections() []inspection {
 	}
 }
 
-func (i inspection) send(ctx context.Context, p *Process) (string, error) {
-	return "done", p.Ask(ctx, i.op, i.key, i.request, i.answer)
+// requestFor returns the request that sends an inspection.
+func (w *admin) requestFor(i inspection) Request {
+	mayBeHeld := i.op == protocol.OpProducerList && w.HeldBefore("0.6.0")
+	return func(ctx context.Context, p *Process) (string, error) {
+		err := p.Ask(ctx, i.op, i.key, i.request, i.answer)
+		if mayBeHeld && errors.Is(err, protocol.Unsupported) {
+			return "held", nil
+		}
+		return "done", err
+	}
 }
 
 func (w *admin) inspectAnything(ctx context.Context, rng *rand.Rand) {
 	i := OneOf(rng, inspections()...)
-	_, _ = w.operators.Try(ctx, rng, i.op.String(), i.send) // Try judges the error
+	_, _ = w.operators.Try(ctx, rng, i.op.String(), w.requestFor(i)) // Try judges the error
 }
 
 func (w *admin) inspectEverything(ctx context.Context) error {
 	for _, i := range inspections() {
 		err := Eventually(ctx, func() error {
-			_, err := i.send(ctx, w.operators.Admin)
+			_, err := w.requestFor(i)(ctx, w.operators.Admin)
 			return err
 		})
 		if err != nil {
