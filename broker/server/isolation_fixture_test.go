@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	core "github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -94,7 +94,7 @@ func TestIsolationStoredTransactionsOpenWhole(t *testing.T) {
 		s.reconnect()
 		s.serial, s.sequences[bob] = 100, 1
 
-		open := partition.OpenTransactions(s.part())
+		open := core.OpenTransactions(s.part())
 		require.Len(t, open, 2)
 		require.Equal(t, []string{"owner-2", "owner-3"}, []string{open[0].Owner, open[1].Owner})
 		require.Equal(t, []string{"0:plain"}, s.read())

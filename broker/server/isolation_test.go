@@ -100,7 +100,7 @@ func TestIsolationRefusesRunsOutsideTheirTransaction(t *testing.T) {
 		s.crash()
 		require.Equal(s, protocol.Fenced, s.try(alice, "zombie"))
 		s.write(next, "new")
-		states := partition.ProducerStates(s.part())
+		states := core.ProducerStates(s.part())
 		require.Len(s, states, 1)
 		require.Equal(s, next, states[0].Producer)
 		require.EqualValues(s, 1, states[0].NextSequence)
@@ -108,8 +108,8 @@ func TestIsolationRefusesRunsOutsideTheirTransaction(t *testing.T) {
 		require.EqualValues(s, 1, states[0].Transaction.First)
 		require.Positive(s, core.Memory(s.part()).Bytes(budget.OpenTransactions))
 
-		require.ErrorIs(s, partition.EndTransaction(s.Context(), s.part(), txn.End{Producer: bob}), protocol.NoTransaction)
-		require.NoError(s, partition.EndTransaction(s.Context(), s.part(), txn.End{Producer: next, Commit: true}))
+		require.ErrorIs(s, core.EndTransaction(s.Context(), s.part(), txn.End{Producer: bob}), protocol.NoTransaction)
+		require.NoError(s, core.EndTransaction(s.Context(), s.part(), txn.End{Producer: next, Commit: true}))
 		require.Equal(s, []string{"0:a", "1:new"}, s.read())
 	}, client.TopicDurability(protocol.LevelWritten))
 }
@@ -131,7 +131,7 @@ func TestIsolationRepeatedMarkersDoNotTouchTheNextTransaction(t *testing.T) {
 		s.write(alice, "second")
 		for range 2 {
 			require.NoError(s, s.part().Receive(s.Context(), late))
-			require.Len(s, partition.OpenTransactions(s.part()), 1)
+			require.Len(s, core.OpenTransactions(s.part()), 1)
 			s.crash()
 		}
 		s.commit(alice)
