@@ -152,10 +152,13 @@ func TestKafkaCodecsRefuseWhatSomeClientsCannotRead(t *testing.T) {
 	copy(dependent, "\x04\x22\x4d\x18\x40\x40\xc0")
 	wrongSize := lz4Frame(plain, pierrec.SizeOption(uint64(len(plain))))
 	copy(wrongSize[:15], lz4Frame(plain[:5], pierrec.SizeOption(5))) // the header
+
+	//lint:ignore SA1019 the test needs S2's extensions of Snappy, which Kafka's clients cannot read
+	extended := s2.Encode(nil, make([]byte, 1000))
 	for codec, all := range map[kafkabatch.Codec][][]byte{
 		kafkabatch.LZ4:    {wrongHeader, wrongContent, largeBlock, dependent, wrongSize, lz4Frame(plain, pierrec.BlockChecksumOption(true))},
 		kafkabatch.Gzip:   {wrongCRC},
-		kafkabatch.Snappy: {s2.Encode(nil, make([]byte, 1000))},
+		kafkabatch.Snappy: {extended},
 	} {
 		for i, src := range all {
 			_, err := kafkabatch.Expand(nil, codec, src, 1<<20)
