@@ -74,7 +74,7 @@ func TestRunSharesKafkaAndContinuesAfterAFailure(t *testing.T) {
 			}
 		}
 	}
-	if !slices.Equal(sides, []int{4, 4, 4, 0, 2, 2, 3, 3}) {
+	if !slices.Equal(sides, []int{4, 4, 4, 3, 0, 2, 2, 3, 3}) {
 		t.Fatalf("sides by row: %v", sides)
 	}
 	if lz4 := rows[2].result.Turns[goClient.name][0]; lz4.Read.Rate <= 0 || lz4.Stored <= 0 || lz4.Stored >= 1024 {
