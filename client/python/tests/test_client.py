@@ -170,7 +170,7 @@ client.publish("{self.topic}", "parent" if os.fork() and os.wait() else "child")
         )
         self.assertIsNone(statuses[0].result_error)
         self.assertIn("cannot be encoded", statuses[1].result_error or "")
-        self.assertIn("5000 bytes", statuses[2].result_error or "")
+        self.assertIn(f"{2**20 + 1} bytes", statuses[2].result_error or "")
         for status, want in zip(statuses[3:], ["StopIteration", "SystemExit", "ValueError"], strict=True):
             self.assertIn(want, status.error or "")
 
