@@ -19,6 +19,7 @@ PARTS = 1000
 STEPS = 100
 PROCESSES = 4
 TIMEOUT = 120  # seconds
+QUEUE = "flows"  # the workers of load_tasks.py serve the default queues of the same brokers
 
 
 class Side(NamedTuple):
@@ -30,7 +31,7 @@ class Side(NamedTuple):
 
 
 def with_millrace() -> Side:
-    app = millrace.Tasks(millrace.Client(URL))
+    app = millrace.Tasks(millrace.Client(URL), prefix=QUEUE)
 
     @app.task(name="part")
     def part() -> None:
@@ -61,6 +62,7 @@ def with_celery() -> Side:
     import celery
 
     app = celery.Celery(broker=URL, backend=URL)
+    app.conf.task_default_queue = QUEUE
 
     def do_nothing() -> None:
         pass
