@@ -227,7 +227,7 @@ func (b *Broker) startWorkers() {
 	b.joined.Add(4)
 	go func() {
 		defer b.joined.Done()
-		b.upkeep(ctx, b.options.Upkeep, swept)
+		b.runMaintenance(ctx, b.options.Upkeep, swept)
 	}()
 	go func() {
 		defer b.joined.Done()

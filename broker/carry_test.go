@@ -39,7 +39,7 @@ func fill(t testing.TB, p *Partition, name string, segments int) {
 	require.NoError(t, p.core.Log().Sync(context.Background()))
 }
 
-// tend does rounds of upkeep until retention has nothing to do: two checkpoints have to move on first.
+// tend does rounds of maintenance until retention has nothing to do: two checkpoints have to move on first.
 func tend(b *Broker) {
 	for range 4 {
 		b.Tend(context.Background())

@@ -208,7 +208,7 @@ func TestWhatAQueueHasNotSettledIsNotCompacted(t *testing.T) {
 	k.check(t)
 }
 
-func TestUpkeepCompactsWhatIsDirtyEnoughAndRetainsOnlyWhereItDeletes(t *testing.T) {
+func TestMaintenanceCompactsWhatIsDirtyEnoughAndRetainsOnlyWhereItDeletes(t *testing.T) {
 	ctx := context.Background()
 	for _, cleanup := range []protocol.Cleanup{protocol.CleanupDelete, protocol.CleanupCompact, protocol.CleanupCompact | protocol.CleanupDelete} {
 		var c clock

@@ -72,7 +72,7 @@ func TestPowerCutAmidTheRemovalOfATopicLeavesNoOrphan(t *testing.T) {
 	require.Positive(t, gone)
 }
 
-// TestArchiveFollowsItsSettings: what retention takes goes into the archive while the setting is on, and upkeep
+// TestArchiveFollowsItsSettings: what retention takes goes into the archive while the setting is on, and maintenance
 // lets the archive's own retention work, also on a topic that is only compacted.
 func TestArchiveFollowsItsSettings(t *testing.T) {
 	ctx := context.Background()

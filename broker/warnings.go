@@ -25,7 +25,7 @@ func (b internals) NoteGroupLimit(group string, err error) {
 
 func (b internals) Warnings() []health.Warning {
 	full := health.Warning{Text: fmt.Sprintf("topics that refuse new consumer groups, at the limit of %d", partition.MaxGroups), Advice: partition.GroupsAdvice}
-	crowded := health.Warning{Text: fmt.Sprintf("topics with at least %d of the %d consumer groups allowed", manyGroups, partition.MaxGroups), Advice: partition.GroupsAdvice}
+	nearGroupLimit := health.Warning{Text: fmt.Sprintf("topics with at least %d of the %d consumer groups allowed", manyGroups, partition.MaxGroups), Advice: partition.GroupsAdvice}
 	fragile := health.Warning{Text: "topics that survive no lost node, with fewer than 3 replicas", Advice: "with three nodes or more, run millrace topics set TOPIC --replicas 3"}
 	for _, t := range b.topics.inOrder() {
 		groups := 0
@@ -35,13 +35,13 @@ func (b internals) Warnings() []health.Warning {
 		if groups >= partition.MaxGroups {
 			full.Topics = append(full.Topics, t.name)
 		} else if groups >= manyGroups {
-			crowded.Topics = append(crowded.Topics, t.name)
+			nearGroupLimit.Topics = append(nearGroupLimit.Topics, t.name)
 		}
 		if m := t.meta.Load(); m != nil && slices.ContainsFunc(m.Partitions, needsEveryReplica) {
 			fragile.Topics = append(fragile.Topics, t.name)
 		}
 	}
-	list := slices.DeleteFunc([]health.Warning{full, crowded, fragile}, func(w health.Warning) bool { return len(w.Topics) == 0 })
+	list := slices.DeleteFunc([]health.Warning{full, nearGroupLimit, fragile}, func(w health.Warning) bool { return len(w.Topics) == 0 })
 	return slices.Concat(list, partition.GroupLimitWarnings(b.rt), b.memoryWarnings(), b.suspensionWarnings())
 }
 

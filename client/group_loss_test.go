@@ -176,8 +176,8 @@ func TestGroupOffsetIsNeverPastTheEndAfterAPowerCut(t *testing.T) {
 	})
 }
 
-// crowd is members of a group on connections of their own, and what they saw.
-type crowd struct {
+// observedGroup is members of a group on connections of their own, and what they saw.
+type observedGroup struct {
 	t     *testing.T
 	addr  string
 	lines []*line
@@ -188,7 +188,7 @@ type crowd struct {
 }
 
 // join begins another member, which commits as it goes.
-func (w *crowd) join(ctx context.Context) {
+func (w *observedGroup) join(ctx context.Context) {
 	l := new(line)
 	w.lines = append(w.lines, l)
 	c := another(w.t, w.addr, client.Dialer(l.dial))
@@ -211,7 +211,7 @@ func (w *crowd) join(ctx context.Context) {
 }
 
 // count is how many records were seen, and how often all of them together.
-func (w *crowd) count() (records, times int) {
+func (w *observedGroup) count() (records, times int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, p := range w.seen {
@@ -224,7 +224,7 @@ func (w *crowd) count() (records, times int) {
 }
 
 // sent is how often members wrote to the broker.
-func (w *crowd) sent() (n int64) {
+func (w *observedGroup) sent() (n int64) {
 	for _, l := range w.lines {
 		n += l.sent.Load()
 	}
@@ -240,7 +240,7 @@ func TestGroupMembersWithoutPartitionsWaitAndTakeOver(t *testing.T) {
 		topicOf(t, admin, 2)
 		ctx, cancel := context.WithCancel(within(t))
 		defer cancel()
-		w := &crowd{t: t, addr: b.Addr(), seen: map[uint32]map[uint64]int{}}
+		w := &observedGroup{t: t, addr: b.Addr(), seen: map[uint32]map[uint64]int{}}
 		defer w.done.Wait()
 		defer cancel()
 		for range 5 {

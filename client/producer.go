@@ -505,7 +505,7 @@ func (p *Producer) abort(topics []*topic, reason error) {
 			l.abort(reason)
 		}
 		t.reject(func(w *waitingMessage) error {
-			return &DeliveryError{Topic: t.name, Partition: w.partition(), Reason: reason, Last: p.c.link.Trouble()}
+			return &DeliveryError{Topic: t.name, Partition: w.partition(), Reason: reason, Last: p.c.link.LastError()}
 		})
 	}
 	p.mu.Lock()

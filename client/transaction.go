@@ -377,11 +377,11 @@ func (p *Producer) retry(ctx context.Context, attempt func(*wire.Conn) (*wire.Ca
 			return false, nil
 		}
 		_, refused := errors.AsType[*protocol.Error](err)
-		doubt := !refused || errors.Is(err, ErrDisconnected) || errors.Is(err, protocol.UnknownOutcome)
+		mayHaveEffect := !refused || errors.Is(err, ErrDisconnected) || errors.Is(err, protocol.UnknownOutcome)
 		wait := pause.Next()
 		if k != nil && k.Sent() {
-			unknown = unknown || doubt
-			if !doubt {
+			unknown = unknown || mayHaveEffect
+			if !mayHaveEffect {
 				wait = max(wait, k.Pause)
 			}
 		}

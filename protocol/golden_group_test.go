@@ -37,7 +37,7 @@ func groupVectors() []vector {
 		{"group-subscribe", "from where the group stands, under epoch 10", request{Opcode: OpGroupSubscribe, Correlation: 7, Handle: 1,
 			Message: &GroupSubscribe{"billing", 10, Subscribe{Subscription: 9, From: At(4999), Credit: 1 << 20}}}},
 		{"group-subscribe-reply", "as of SUBSCRIBE", response{Opcode: OpGroupSubscribe, Correlation: 7, Message: &SubscribeReply{Start: 4999, Stop: NoStop, End: 5000, Epoch: 2}}},
-		{"group-subscribe-ended", "somebody else owns the partition now", response{Opcode: OpGroupSubscribe, Status: Fenced, Correlation: 7, Error: &Error{Code: Fenced, Detail: "epoch 10, the newest is 11"}}},
+		{"group-subscribe-ended", "another member owns the partition now", response{Opcode: OpGroupSubscribe, Status: Fenced, Correlation: 7, Error: &Error{Code: Fenced, Detail: "epoch 10, the newest is 11"}}},
 		{"commit", "two partitions, under their epochs", call(OpCommit, 8, "orders", &Commit{"billing", []GroupStart{{0, 7, 123}, {3, 10, 5000}}})},
 		{"commit-reply", "all of it is durable", response{Opcode: OpCommit, Correlation: 8, Message: &SettleReply{}}},
 		{"commit-reply-refused", "item 1 is not applied", response{Opcode: OpCommit, Correlation: 8, Items: 1, Message: &SettleReply{[]SettleRefusal{{1, Fenced, "epoch 10, the newest is 11"}}}}},

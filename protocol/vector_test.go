@@ -228,7 +228,7 @@ func TestVectorReadmeIsCurrent(t *testing.T) {
 
 const vectorReadme = `# Wire vectors
 
-Bytes of the protocol with what they mean, for anybody who writes a client. docs/reference/protocol.md
+Bytes of the protocol with what they mean, for authors of clients. docs/reference/protocol.md
 explains the format; a client that encodes and decodes every vector here speaks it.
 
 ## Files

@@ -39,10 +39,10 @@ func TestAFullPartitionRefusesNewGroups(t *testing.T) {
 	require.NoError(t, err)
 	p := topic.Partitions()[1]
 	addGroups(t, p, 0, 8000)
-	crowded := warnings()
+	nearLimit := warnings()
 	addGroups(t, p, 8000, partition.MaxGroups)
 	b.turn.Unlock()
-	require.Contains(t, crowded, "at least 8000 of the 10000 consumer groups allowed [t]")
+	require.Contains(t, nearLimit, "at least 8000 of the 10000 consumer groups allowed [t]")
 	// The warning expires, and any amount of the clock's time can pass before the group is gone.
 	settleGroup(t, b, &c, []*fakeMember{early}, func() bool { return strings.Contains(warnings(), `refused at the limit "groups"`) })
 	settleGroup(t, b, &c, []*fakeMember{early}, func() bool { return b.Len() == 0 })

@@ -283,7 +283,7 @@ func (g *Group) Leave(now int64, id, connection uint64) ([]Event, error) {
 	return g.take(), nil
 }
 
-// Remove ends a membership on behalf of somebody else, as if its session had expired. An unknown id is ignored.
+// Remove ends a membership at the request of another client, as if its session had expired. An unknown id is ignored.
 func (g *Group) Remove(now int64, id uint64) []Event {
 	m := g.member(id)
 	if m == nil {

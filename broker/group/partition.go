@@ -80,7 +80,7 @@ func (g *Group) become(p *partition, s state) {
 // holds reports whether the owner may be at work on the partition.
 func (s state) holds() bool { return s == owned || s == revoking }
 
-// settle takes the next step that leads p to its target, if there is one that does not wait for anybody.
+// settle takes the next step that leads p to its target, if there is one that does not wait for a member.
 func (g *Group) settle(p *partition, now int64) {
 	switch p.state {
 	case free:

@@ -8,7 +8,7 @@ import (
 // refineArcs bounds the work of spread.refine: arcs looked at, about 20 ms.
 const refineArcs = 8 << 20
 
-// fill is the first try where subscriptions differ: everybody keeps what they have, and what nobody has goes to the
+// fill is the first try where subscriptions differ: each member keeps its partitions, and the unowned ones go to the
 // subscriber of its topic with the least. Topics with few subscribers come first, as they have the least choice.
 func (s *spread) fill() {
 	for e, m := range s.ofEdge {

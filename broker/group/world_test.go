@@ -198,7 +198,7 @@ func (w *world) checkPush(e Event) {
 	}
 }
 
-// write appends an OWNER record: it may take time, fail, or succeed without anybody knowing.
+// write appends an OWNER record: it may take time, fail, or succeed without a reply.
 func (w *world) write(e Event) {
 	fate, generation := w.IntN(100), w.generation
 	w.after(1*ms, 10*ms, func() {

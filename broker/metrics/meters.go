@@ -237,7 +237,7 @@ func (m *Meters) Refused(kind Wrong) uint64 {
 // Flow counts what goes through one partition.
 //
 //	in:  appended, counted under the partition's append lock
-//	out: written to sockets, counted by the connections' pumps
+//	out: written to sockets, counted by the connections' write loops
 //
 // Bounds: each direction has a cache line of its own, apart from its neighbours.
 type Flow struct {

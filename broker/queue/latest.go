@@ -21,8 +21,8 @@ const (
 	maxPassed = 4096
 )
 
-// crowded reports whether the key is at maxTypes or maxPassed. k may be nil.
-func (k *keyState) crowded() bool {
+// atTypeLimit reports whether the key is at maxTypes or maxPassed. k may be nil.
+func (k *keyState) atTypeLimit() bool {
 	if k == nil || !k.typed {
 		return false
 	}
@@ -38,13 +38,13 @@ func (g *leaseCall) jobType(offset uint64) uint64 {
 }
 
 // noteArrival records a message that was just set aside in a queue with Config.Latest.
-func (t *turns) noteArrival(g *leaseCall, k *keyState, hash uint64, p *piece) {
+func (s *keyScheduler) noteArrival(g *leaseCall, k *keyState, hash uint64, p *piece) {
 	offset, at, published := p.base, g.now, uint64(1)
 	if g.Arrival != nil {
 		at, published = g.Arrival(offset)
 		at = min(at, g.now) // another leader's clock may have been ahead
 	}
-	at = shiftTime(at, -t.shift)
+	at = shiftTime(at, -s.shift)
 	alone := len(k.waitLists) == 1 && k.waitLists[0].count == 1
 	if alone {
 		k.since, k.last = at, at
@@ -56,14 +56,14 @@ func (t *turns) noteArrival(g *leaseCall, k *keyState, hash uint64, p *piece) {
 		k.rank(a)
 	}
 	if published == 0 && g.CheckRedrives && p.attempts == 0 { // one that has run was checked then
-		t.awaitCheck(k, hash, offset)
+		s.awaitCheck(k, hash, offset)
 	}
-	if k.crowded() {
-		t.crowded = hash
+	if k.atTypeLimit() {
+		s.limitedKey = hash
 	}
-	noted := len(t.outdated) > 0 && t.outdated[len(t.outdated)-1] == hash
+	noted := len(s.outdated) > 0 && s.outdated[len(s.outdated)-1] == hash
 	if !noted && (!alone || k.replacement(g, offset) != 0) {
-		t.outdated = append(t.outdated, hash)
+		s.outdated = append(s.outdated, hash)
 	}
 }
 
@@ -159,9 +159,9 @@ func (q *Queue) Supersede(r LeaseRequest, now int64, rec *protocol.SettleRecord)
 	g := leaseCall{LeaseRequest: r, now: now, settled: rec}
 	done = q.lockHeldKeys(&g) && q.readKeys(&g)
 	if done {
-		q.turns().race.finish()
+		q.scheduler().race.finish()
 	} else if !g.hasSteps() {
-		q.turns().race.observe(q.unread())
+		q.scheduler().race.observe(q.unread())
 	}
 	q.noteCaughtUp()
 	return done
@@ -169,9 +169,9 @@ func (q *Queue) Supersede(r LeaseRequest, now int64, rec *protocol.SettleRecord)
 
 // supersede discards the waiting messages that newer ones have replaced, and reports whether it has finished.
 func (q *Queue) supersede(g *leaseCall) bool {
-	o, t := q.ordered, q.ordered.turns
-	for ; len(t.outdated) > 0; t.outdated = t.outdated[:len(t.outdated)-1] {
-		k := o.keys[t.outdated[len(t.outdated)-1]]
+	o, s := q.ordered, q.ordered.scheduler
+	for ; len(s.outdated) > 0; s.outdated = s.outdated[:len(s.outdated)-1] {
+		k := o.keys[s.outdated[len(s.outdated)-1]]
 		if k != nil && !q.supersedeKey(g, k) {
 			return false
 		}
@@ -230,39 +230,39 @@ func (k *keyState) replacedIn(g *leaseCall, runs runHeap, i int) (offset, newer 
 }
 
 // quietUntil returns when the quiet period of k ends.
-func (t *turns) quietUntil(k *keyState) int64 {
-	if t.quiet == 0 {
+func (s *keyScheduler) quietUntil(k *keyState) int64 {
+	if s.quiet == 0 {
 		return math.MinInt64
 	}
-	return min(addSaturating(k.last, int64(t.quiet)), addSaturating(k.since, maxQuietPeriods*int64(t.quiet)))
+	return min(addSaturating(k.last, int64(s.quiet)), addSaturating(k.since, maxQuietPeriods*int64(s.quiet)))
 }
 
-// next returns when the first quiet period ends, or math.MaxInt64. t may be nil.
-func (t *turns) next() int64 {
-	if t == nil || len(t.resting) == 0 {
+// next returns when the first quiet period ends, or math.MaxInt64. s may be nil.
+func (s *keyScheduler) next() int64 {
+	if s == nil || len(s.debouncing) == 0 {
 		return math.MaxInt64
 	}
-	return shiftTime(t.resting[0].rank, t.shift)
+	return shiftTime(s.debouncing[0].rank, s.shift)
 }
 
 // endQuietPeriods ends up to most quiet periods, and reports whether more are due.
 func (q *Queue) endQuietPeriods(now int64, most int) (more bool) {
-	t := q.turns()
-	if t == nil {
+	s := q.scheduler()
+	if s == nil {
 		return false
 	}
-	t.now = shiftTime(now, -t.shift)
-	for ; len(t.resting) > 0 && t.resting[0].rank <= t.now; most-- {
+	s.now = shiftTime(now, -s.shift)
+	for ; len(s.debouncing) > 0 && s.debouncing[0].rank <= s.now; most-- {
 		if most <= 0 {
 			return true
 		}
-		t.place(q.ordered.keys[t.resting[0].hash])
+		s.place(q.ordered.keys[s.debouncing[0].hash])
 	}
 	return false
 }
 
 func (q *Queue) shiftQuietPeriods(by int64) {
-	if t := q.turns(); t != nil {
-		t.shift = shiftTime(t.shift, by)
+	if s := q.scheduler(); s != nil {
+		s.shift = shiftTime(s.shift, by)
 	}
 }

@@ -142,8 +142,8 @@ func (q *Queue) grantByKeys(g *leaseCall) {
 		g.met |= MetScanLimit
 	case q.needsOffsetOrder():
 		q.grantByOffsets(g)
-	case q.turns() != nil:
-		q.grantInTurns(g)
+	case q.scheduler() != nil:
+		q.grantScheduled(g)
 	default:
 		q.grantByLanes(g)
 	}
@@ -287,7 +287,7 @@ func (q *Queue) Relet(r LeaseRequest, offset uint64, now int64, rec *protocol.Le
 	if !q.LimitsKeys() {
 		states |= stateFresh // a failover has lost its lease
 	}
-	if q.turns() != nil {
+	if q.scheduler() != nil {
 		states |= stateAside
 	}
 	found := q.piecesIn(offset, offset+1, states)
@@ -298,16 +298,16 @@ func (q *Queue) Relet(r LeaseRequest, offset uint64, now int64, rec *protocol.Le
 	r.CheckRedrives = false // it was checked before it began to run
 	g := leaseCall{LeaseRequest: r, now: now, left: 1, consumer: q.ensureConsumer(r.Consumer), rec: rec}
 	defer q.dropIfIdle(g.consumer)
-	return q.reletPiece(&g, &p)
+	return q.restoreLease(&g, &p)
 }
 
-// reletPiece leases one ready message without counting an attempt, if its key allows that.
-func (q *Queue) reletPiece(g *leaseCall, p *piece) bool {
+// restoreLease leases one ready message without counting an attempt, if its key allows that.
+func (q *Queue) restoreLease(g *leaseCall, p *piece) bool {
 	if q.ordered != nil && g.Key != nil && !q.lockHeldKeys(g) {
 		return false
 	}
-	if q.turns() != nil && g.Key != nil {
-		return q.reletInTurns(g, p)
+	if q.scheduler() != nil && g.Key != nil {
+		return q.restoreScheduledLease(g, p)
 	}
 	if q.ordered != nil && g.Key != nil && !q.acquireKey(g, p) {
 		return false

@@ -10,7 +10,7 @@ const (
 	runBytes     = 44
 	chunkBytes   = 64  // of chunkRuns
 	entryBytes   = 36  // in ordered.locks or ordered.offered
-	checkBytes   = 200 // in turns.unchecked, and in the owner's search
+	checkBytes   = 200 // in keyScheduler.unchecked, and in the owner's search
 	bitmapBytes  = 640 // with its share of the chunk
 	holdBytes    = 160
 	historyBytes = 200
@@ -47,8 +47,8 @@ func (o *ordered) bytes() int64 {
 	}
 	entries := int64(len(o.locks) + len(o.offered))
 	waiting := int64(o.lists)*listBytes + int64(o.runs)*runBytes + int64(len(o.chunks))*chunkBytes
-	if o.turns != nil {
-		waiting += int64(len(o.turns.unchecked)) * checkBytes
+	if o.scheduler != nil {
+		waiting += int64(len(o.scheduler.unchecked)) * checkBytes
 	}
 	return int64(len(o.keys))*perKey + waiting + entries*entryBytes
 }

@@ -21,8 +21,8 @@ func (q *Queue) OldestFresh() uint64 {
 			oldest, _ = q.nextFresh(l, 0, oldest)
 		}
 	}
-	if t := q.turns(); t != nil {
-		for _, lists := range t.ready {
+	if s := q.scheduler(); s != nil {
+		for _, lists := range s.ready {
 			for _, l := range lists[:min(len(lists), maxExamined)] {
 				oldest = min(oldest, l.first())
 			}
@@ -74,7 +74,7 @@ func (q *Queue) EachBusyKey(f func(head, first, waiting uint64, failed bool)) (t
 				break
 			}
 			k := o.keys[hash]
-			if k == nil || len(k.waitLists) == 0 || o.turns != nil && k.waitLists[0].standing != atLimit {
+			if k == nil || len(k.waitLists) == 0 || o.scheduler != nil && k.waitLists[0].state != listBlocked {
 				continue
 			}
 			if _, holds := o.locks[head]; !holds && k.locks > 0 { // a retry has taken the key again
@@ -99,10 +99,10 @@ type KeyWaits struct {
 
 // KeyWaits returns the counts in constant time.
 func (q *Queue) KeyWaits() (w KeyWaits) {
-	if t := q.turns(); t != nil {
-		for _, counts := range t.counts {
-			w.AtLimit += uint64(counts[atLimit])
-			w.Quiet += uint64(counts[inQuiet])
+	if s := q.scheduler(); s != nil {
+		for _, counts := range s.counts {
+			w.AtLimit += uint64(counts[listBlocked])
+			w.Quiet += uint64(counts[listDebouncing])
 		}
 	} else if q.ordered != nil {
 		w.AtLimit = q.ordered.waiting

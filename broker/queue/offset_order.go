@@ -23,7 +23,7 @@ func (q *Queue) effectiveKeyRules() keyRules {
 	return q.c.keyRules()
 }
 
-// updateKeyRules suspends or resumes the rules that need turns. The queue uses keys.
+// updateKeyRules suspends or resumes the rules that need a keyScheduler. The queue uses keys.
 func (q *Queue) updateKeyRules() {
 	if rules := q.effectiveKeyRules(); rules != q.ordered.keyRules {
 		memory := q.ordered.memory

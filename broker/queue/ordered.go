@@ -22,11 +22,11 @@ const allLocked = math.MaxUint64
 //	locks[offset], offered[offset] ──▶ hash      chunks[number] ──▶ run ──▶ waitList
 type ordered struct {
 	keyRules
-	keys    map[uint64]*keyState
-	locks   map[uint64]uint64     // leased, retrying or dying messages; empty unless locksKeys
-	offered map[uint64]uint64     // messages that were set aside, and became leasable when their key was unlocked
-	chunks  map[uint64]*chunkRuns // by the number of the chunk
-	turns   *turns                // nil if the only rule is a limit of 1; otherwise offered stays empty
+	keys      map[uint64]*keyState
+	locks     map[uint64]uint64     // leased, retrying or dying messages; empty unless locksKeys
+	offered   map[uint64]uint64     // messages that were set aside, and became leasable when their key was unlocked
+	chunks    map[uint64]*chunkRuns // by the number of the chunk
+	scheduler *keyScheduler         // nil if the only rule is a limit of 1; otherwise offered stays empty
 
 	waiting     uint64 // messages in wait lists
 	lists, runs int
@@ -51,7 +51,7 @@ type keyState struct {
 	newest      []arrival // the waiting and held messages that no other replaces, by offset
 	since, last int64     // when the first and the last of the messages arrived that have waited without a break
 	typed       bool      // one of its messages has had a type
-	unchecked   int       // its messages in turns.unchecked
+	unchecked   int       // its messages in keyScheduler.unchecked
 
 	redriven      int    // how many in newest are redriven; only a key with types has such entries
 	lastPublished uint64 // the highest offset that newest has had, not counting those
@@ -61,7 +61,7 @@ func newOrdered(rules keyRules) *ordered {
 	o := &ordered{keyRules: rules, memory: defaultKeyMemory, lockFrom: allLocked}
 	o.reallocate()
 	if rules != orderOnly {
-		o.turns = &turns{keyRules: rules}
+		o.scheduler = &keyScheduler{keyRules: rules}
 	}
 	return o
 }
@@ -211,13 +211,13 @@ func (q *Queue) acquireKey(g *leaseCall, p *piece) bool {
 		q.stopReading(p.lane)
 		return false
 	}
-	q.setAside(p, hash)
+	q.addToWaitList(p, hash)
 	g.stepOrStop()
 	return false
 }
 
-// setAside moves p to the wait list of its key, and returns the key.
-func (q *Queue) setAside(p *piece, hash uint64) *keyState {
+// addToWaitList moves p to the wait list of its key, and returns the key.
+func (q *Queue) addToWaitList(p *piece, hash uint64) *keyState {
 	o := q.ordered
 	q.detach(p)
 	q.lanes[p.lane].scan = max(q.lanes[p.lane].scan, p.end)
@@ -281,7 +281,7 @@ func (q *Queue) unlock(base, end uint64) {
 			k := o.keys[hash]
 			k.locks--
 			k.forget(offset, offset+1)
-			if o.turns != nil {
+			if o.scheduler != nil {
 				o.prune(hash, k)
 			} else if k.locks == 0 {
 				q.offerFirst(hash, k)
@@ -311,7 +311,7 @@ func (q *Queue) stopWaiting(base, end uint64) {
 		q.removeWaiting(from, to)
 		k := o.keys[hash]
 		k.forget(from, to)
-		o.turns.endChecks(k, from, to)
+		o.scheduler.endChecks(k, from, to)
 		o.prune(hash, k)
 		base = to
 	}
@@ -327,8 +327,8 @@ func (q *Queue) offerFirst(hash uint64, k *keyState) {
 
 // prune follows a change of a key. It drops empty wait lists, and the key itself if no message holds it or waits for it.
 func (o *ordered) prune(hash uint64, k *keyState) {
-	if o.turns != nil {
-		o.turns.place(k)
+	if o.scheduler != nil {
+		o.scheduler.place(k)
 	}
 	before := len(k.waitLists)
 	k.waitLists = slices.DeleteFunc(k.waitLists, func(l *waitList) bool { return l.count == 0 })

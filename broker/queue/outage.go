@@ -84,16 +84,16 @@ func (q *Queue) Reclaim(r LeaseRequest, it *protocol.SettleItem, now int64, rec 
 	defer q.dropIfIdle(g.consumer)
 	switch {
 	case p.state == stateDelay:
-		q.reletRetrying(&g, &p)
-	case p.state == stateAside && q.turns() == nil: // another message has its key
+		q.restoreRetryingLease(&g, &p)
+	case p.state == stateAside && q.scheduler() == nil: // another message has its key
 	default:
-		q.reletPiece(&g, &p)
+		q.restoreLease(&g, &p)
 	}
 	return false
 }
 
-// reletRetrying is reletPiece for a message in its retry delay. If its key is at the limit, the delay goes on.
-func (q *Queue) reletRetrying(g *leaseCall, p *piece) {
+// restoreRetryingLease is restoreLease for a message in its retry delay. If its key is at the limit, the delay goes on.
+func (q *Queue) restoreRetryingLease(g *leaseCall, p *piece) {
 	if q.ordered != nil && g.Key != nil && !q.lockHeldKeys(g) {
 		return
 	}
@@ -110,7 +110,7 @@ func (q *Queue) reletRetrying(g *leaseCall, p *piece) {
 	q.detach(p)
 	q.requeue(p.lane, p.base, p.end, p.attempts)
 	p.state, p.hold = stateReturned, nil
-	q.reletPiece(g, p)
+	q.restoreLease(g, p)
 }
 
 // holdsKey reports whether a message counts toward the limit of its key. The queue uses keys.

@@ -136,7 +136,7 @@ func (q *Queue) Counts() protocol.QueueCounts {
 }
 
 // Next returns the time at which Tick next has work, in ns since 1970, or math.MaxInt64 if no timer is set.
-func (q *Queue) Next() int64 { return min(q.deadlines.next(), q.delays.next(), q.turns().next()) }
+func (q *Queue) Next() int64 { return min(q.deadlines.next(), q.delays.next(), q.scheduler().next()) }
 
 // Extend makes the messages up to end available. The end never decreases.
 func (q *Queue) Extend(end uint64) {

@@ -11,24 +11,24 @@ import (
 // log has that, so the redriven message and its key wait until the owner has searched it.
 
 // awaitCheck makes the key of a waiting message wait for CheckedRedrive.
-func (t *turns) awaitCheck(k *keyState, hash, offset uint64) {
-	if t.unchecked == nil {
-		t.unchecked = make(map[uint64]uint64)
+func (s *keyScheduler) awaitCheck(k *keyState, hash, offset uint64) {
+	if s.unchecked == nil {
+		s.unchecked = make(map[uint64]uint64)
 	}
-	t.unchecked[offset] = hash
+	s.unchecked[offset] = hash
 	k.unchecked++
 }
 
-// endChecks is called for the messages of a key that need no check any more. t may be nil.
-func (t *turns) endChecks(k *keyState, base, end uint64) {
+// endChecks is called for the messages of a key that need no check any more. s may be nil.
+func (s *keyScheduler) endChecks(k *keyState, base, end uint64) {
 	for offset := base; offset < end && k.unchecked > 0; offset++ {
-		if _, found := t.unchecked[offset]; !found {
+		if _, found := s.unchecked[offset]; !found {
 			continue
 		}
-		delete(t.unchecked, offset)
+		delete(s.unchecked, offset)
 		k.unchecked--
-		if len(t.unchecked) == 0 {
-			t.unchecked = nil // deleting releases no memory
+		if len(s.unchecked) == 0 {
+			s.unchecked = nil // deleting releases no memory
 		}
 	}
 }
@@ -36,11 +36,11 @@ func (t *turns) endChecks(k *keyState, base, end uint64) {
 // UncheckedRedrives returns up to most offsets, in no order, of redriven messages that wait for CheckedRedrive. See
 // LeaseRequest.CheckRedrives.
 func (q *Queue) UncheckedRedrives(most int) (offsets []uint64) {
-	t := q.turns()
-	if t == nil {
+	s := q.scheduler()
+	if s == nil {
 		return nil
 	}
-	for offset := range t.unchecked {
+	for offset := range s.unchecked {
 		if len(offsets) == most {
 			break
 		}
@@ -52,18 +52,18 @@ func (q *Queue) UncheckedRedrives(most int) (offsets []uint64) {
 // CheckedRedrive discards a redriven message if the message at replacedBy has replaced its original. With 0, it may be
 // leased. It has no effect on a message that is not among the UncheckedRedrives.
 func (q *Queue) CheckedRedrive(offset, replacedBy uint64, now int64, rec *protocol.SettleRecord) {
-	t := q.turns()
-	if t == nil {
+	s := q.scheduler()
+	if s == nil {
 		return
 	}
-	hash, found := t.unchecked[offset]
+	hash, found := s.unchecked[offset]
 	switch {
 	case !found:
 	case replacedBy != 0:
 		q.Discard(offset, jobwire.ReasonSuperseded+strconv.FormatUint(replacedBy, 10), now, rec)
 	default:
 		k := q.ordered.keys[hash]
-		t.endChecks(k, offset, offset+1)
-		t.place(k)
+		s.endChecks(k, offset, offset+1)
+		s.place(k)
 	}
 }

@@ -15,11 +15,11 @@ type waitList struct {
 	count int // messages
 	lane  protocol.Lane
 
-	// The list's place in turns.
-	standing standing
+	// The list's place in the keyScheduler.
+	state    listState
 	position int32 // in its heap
-	counted  int   // its part of turns.counts
-	turn     int64 // from turns.clock; 0 = none yet
+	counted  int   // its part of keyScheduler.counts
+	turn     int64 // from keyScheduler.clock; 0 = none yet
 	rank     int64 // the order of its heap
 }
 

@@ -298,7 +298,7 @@ func TestStaleHandleHitsNothing(t *testing.T) {
 	require.False(t, w.Cancel(second+1))
 }
 
-func TestCrowdedBucketWakesAtMostOncePerLevel(t *testing.T) {
+func TestFullBucketWakesAtMostOncePerLevel(t *testing.T) {
 	for _, delay := range []int64{tick, 300 * tick, 1<<15*tick + 77, 1<<21*tick + 999_999, 1<<28*tick + 5} {
 		w := parked(somewhere)
 		for range scanBound + 1 {

@@ -223,7 +223,7 @@ func (d *handle) wake() {
 	o.mu.Lock()
 	next := o.oldest
 	if next == nil {
-		d.conn.startPump()
+		d.conn.startWriteLoop()
 		o.mu.Unlock()
 		return
 	}

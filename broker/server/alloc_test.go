@@ -16,7 +16,7 @@ import (
 const warmUps, measured = 100, 400
 
 // allocations runs f often and returns the allocations of the whole process for each call:
-// client, reader, pump, syncer and all.
+// client, reader, write loop, syncer and all.
 func allocations(t *testing.T, f func()) float64 {
 	t.Helper()
 	for range warmUps { // buffers reach their sizes
@@ -25,11 +25,11 @@ func allocations(t *testing.T, f func()) float64 {
 	return testing.AllocsPerRun(measured, f)
 }
 
-// withoutStalls runs a test in its own process, in which no pass is dissolved. Dissolving one allocates, so the count
+// withoutStalls runs a test in its own process, in which no pass is handed off. A handoff allocates, so the count
 // would otherwise depend on the speed of the disk.
 func withoutStalls(t *testing.T, test func(t *testing.T)) {
 	system.Isolated(t, func(t *testing.T) {
-		server.NeverDissolvePasses()
+		server.NeverHandOffPasses()
 		test(t)
 	})
 }

@@ -79,7 +79,7 @@ func (c *conn) startInBackground(r *request) error {
 	ctx, answer := b.ctx, &request{opcode: r.opcode, correlation: r.correlation}
 	r.async = true
 	b.running.Add(1)
-	c.pumps.Go(func() {
+	c.writers.Go(func() {
 		result, err := c.executeInBackground(ctx, e)
 		b.running.Add(-1)
 		if err == nil {

@@ -148,14 +148,14 @@ func (b *runBatch) reviewOutcomes() {
 		case lostLeadership(done.Err):
 			b.unknown = done.Err
 		default:
-			b.doubtful = b.doubtful || needsBarrier(done.Err)
+			b.unconfirmed = b.unconfirmed || needsBarrier(done.Err)
 		}
 	}
 	b.ahead = partition.Core(b.part).AcksAhead()
 }
 
 // confirmRuns precedes the acks of the current read. It closes the connection if one could be wrong because of a leader
-// change. It waits for other nodes only if a batch is doubtful.
+// change. It waits for other nodes only if a batch is unconfirmed.
 func (c *conn) confirmRuns() {
 	var confirmed []*runBatch
 	for i := range c.runs {
@@ -169,7 +169,7 @@ func (c *conn) confirmRuns() {
 			continue
 		}
 		err := b.unknown
-		if err == nil && b.doubtful && !slices.Contains(confirmed, b) {
+		if err == nil && b.unconfirmed && !slices.Contains(confirmed, b) {
 			confirmed = append(confirmed, b)
 			err = c.barrier(b.part)
 		}

@@ -43,8 +43,8 @@ type conn struct {
 
 	cluster *clusterConn // nil on a standalone server
 
-	pumps    sync.WaitGroup // counts the pump, an appender in serveInline, and transaction goroutines
-	pumpFunc func()         // c.pump or c.pumpTLS, cached because a method value allocates
+	writers       sync.WaitGroup // counts the write loop, an appender in serveInline, and transaction goroutines
+	writeLoopFunc func()         // c.writeLoop or c.writeLoopTLS, cached because a method value allocates
 
 	// owned by the reader
 	restarted     bool            // the reader restarted on a new goroutine after the handshake
@@ -123,9 +123,9 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	c.in.Init(s.buffers)
 	c.out.init(&s.spares)
 	c.sock.Init(nc, socket.Options{Input: &c.in, Clock: &s.tick, Out: &s.counts.bytesOut, Sendfile: &s.counts.sendfileBytes, Copied: &s.counts.copyBytes, Wide: &s.counts.wide, Log: c.log})
-	c.pumpFunc = c.pump
+	c.writeLoopFunc = c.writeLoop
 	if _, encrypted := nc.(*poll.TLSConn); encrypted {
-		c.pumpFunc = c.pumpTLS
+		c.writeLoopFunc = c.writeLoopTLS
 	}
 	if s.router != nil {
 		c.cluster = &clusterConn{Session: s.router.NewSession(downstream{c}), writeTurn: make(chan struct{}, 1)}
@@ -297,7 +297,7 @@ func (c *conn) cleanUp() {
 	if c.cluster != nil {
 		c.cluster.Close()
 	}
-	c.pumps.Wait() // until the pending frames are written, or the watchdog closes the socket
+	c.writers.Wait() // until the pending frames are written, or the watchdog closes the socket
 	c.endUnsubscribed(func(*subscription) bool { return true })
 	o := &c.out
 	o.mu.Lock()

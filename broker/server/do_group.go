@@ -124,7 +124,7 @@ func (k *membership) push(m *protocol.GroupPush) {
 	default:
 		o.pending = append(o.pendingBuffer(), frame...)
 		behind = len(o.pending) > 2*maxPending
-		k.conn.startPump()
+		k.conn.startWriteLoop()
 	}
 	o.mu.Unlock()
 	if behind {
@@ -144,7 +144,7 @@ func (k *membership) end(e *protocol.Error) {
 	default:
 		k.ended = true
 		o.putError(protocol.OpGroupJoin, k.correlation, e)
-		k.conn.startPump()
+		k.conn.startWriteLoop()
 	}
 }
 
@@ -348,7 +348,7 @@ func (k *commitCall) answer() {
 		protocol.HeaderOf(o.pending[at:]).PutResponse(protocol.OpCommit, protocol.OK, 0, k.correlation, uint32(len(reply.Refused)), len(o.pending)-at-protocol.HeaderSize)
 	}
 	o.room.Signal()
-	c.startPump()
+	c.startWriteLoop()
 	o.mu.Unlock()
 	k.conn, k.refused, k.whole = nil, nil, false
 	commitCalls.Put(k)

@@ -164,7 +164,7 @@ func (c *conn) addRun(r *producedRun) {
 		c.loop.seen |= otherTraffic
 	case r.refused != nil:
 	case c.cluster != nil && r.handle.part.Topic().Settings().ReplicaAck == protocol.ReplicaAckLeader:
-		c.loop.seen |= otherTraffic // its acks must not wait for a round
+		c.loop.seen |= otherTraffic // its acks must not be delayed by a commitWait
 	case c.cluster != nil, r.level >= protocol.LevelDurable:
 		c.loop.seen |= durableRuns
 	default:

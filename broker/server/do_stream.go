@@ -222,7 +222,7 @@ func (c *conn) handleCredit(h *protocol.Header) error {
 	if s.needsCredit && s.credit > 0 {
 		s.needsCredit = false
 		o.enqueue(s)
-		c.startPump()
+		c.startWriteLoop()
 	}
 	return nil
 }

@@ -113,7 +113,7 @@ func doTransact(c *conn, r *request) (message, error) {
 	o.mu.Lock()
 	o.unacked++
 	o.mu.Unlock()
-	c.pumps.Go(func() {
+	c.writers.Go(func() {
 		ctx, cancel := context.WithTimeout(c.server.lifetime, maxWait)
 		defer cancel()
 		err := seam.Of(c.server.broker).Transact(ctx, topic, m, whole)
@@ -132,7 +132,7 @@ func doTransact(c *conn, r *request) (message, error) {
 		}
 		o.unacked--
 		o.room.Signal()
-		c.startPump()
+		c.startWriteLoop()
 	})
 	return nil, nil
 }

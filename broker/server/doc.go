@@ -7,13 +7,13 @@
 // Each connection has a reader goroutine. The reader verifies runs in the read buffer, appends them with one call per
 // partition, and answers each read with one write. The write side has one owner at a time: the reader, if no write is
 // in progress; an appender (a goroutine that has just appended to a partition), if only this connection waits for that
-// partition and the socket does not block; or the pump, a writer goroutine that runs only while there is something to
+// partition and the socket does not block; or the write loop, a goroutine that runs only while there is something to
 // write. An idle connection is one parked goroutine without a buffer. One watchdog goroutine enforces the timeouts of
 // all connections.
 //
-//	socket ─▶ input ─▶ frames ─▶ runs ─▶ Partition.Append ─▶ acknowledgements ─┐
-//	socket ◀─ pump ◀─ outbox ◀──────────────────────────────────────────────────┤
-//	             └──── sendfile ◀─ Section ◀─ subscription ◀─ a waiter was woken ┘
+//	socket ─▶ input ─▶ frames ─▶ runs ─▶ Partition.Append ─▶ acknowledgements ──┐
+//	socket ◀─ write loop ◀─ outbox ◀────────────────────────────────────────────┤
+//	            └──── sendfile ◀─ Section ◀─ subscription ◀─ a waiter was woken ┘
 //
 // A connection that only publishes is served by a publish loop in place of its reader. The loop runs the same steps for
 // many connections at once, and flushes on its own goroutine.
@@ -23,7 +23,7 @@
 // per queue and read, and are answered in order once they are durable.
 //
 //	SETTLE ─▶ settles ─▶ Consumer.Settle ─▶ acks of the handle ─▶ outbox
-//	pump ─▶ Consumer.Lease ─▶ grants ─▶ lease table, whole frames or slices ─▶ socket
+//	write loop ─▶ Consumer.Lease ─▶ grants ─▶ lease table, whole frames or slices ─▶ socket
 //
 // # Not promised
 //

@@ -32,13 +32,13 @@ func followed(t *testing.T, m protocol.Subscribe) (b *brokertest.Broker, publish
 
 func TestTailLoneConsumerIsServedByTheAppender(t *testing.T) {
 	b, publish, c := followed(t, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
-	pumps := stat(b, "pumps_started")
+	started := stat(b, "pumps_started")
 	for i := range uint64(200) {
 		publish(fmt.Sprint(i))
 		got, _ := c.collect(i, 1)
 		require.Len(t, got, 1)
 	}
-	require.Less(t, stat(b, "pumps_started")-pumps, uint64(10), "but for a PING, perhaps")
+	require.Less(t, stat(b, "pumps_started")-started, uint64(10), "but for a PING, perhaps")
 }
 
 // The socket fills up amid a run that the appender began, or the run is too long for him from the start.
@@ -59,7 +59,7 @@ func TestTailStalledConsumerBlocksNoProducer(t *testing.T) {
 	}
 }
 
-func TestTailLastRunEndsTheSubscriptionFromAppenderOrPump(t *testing.T) {
+func TestTailLastRunEndsTheSubscriptionFromAppenderOrWriteLoop(t *testing.T) {
 	for _, size := range []int{10, 100_000} {
 		b, publish, c := followed(t, protocol.Subscribe{From: protocol.Start, HasTo: true, To: protocol.At(1), Credit: 1 << 40})
 		publish(strings.Repeat("x", size))
@@ -69,13 +69,13 @@ func TestTailLastRunEndsTheSubscriptionFromAppenderOrPump(t *testing.T) {
 	}
 }
 
-func TestTailReadForSeveralPartitionsLeavesDeliveriesToPumps(t *testing.T) {
+func TestTailReadForSeveralPartitionsLeavesDeliveriesToWriteLoops(t *testing.T) {
 	system.Test(t)
 	b, _, c := followed(t, protocol.Subscribe{From: protocol.Start, Credit: 1 << 40})
 	p := connect(t, b)
 	p.create("u", floor(protocol.LevelWritten))
 	first, second := p.open("t", 0).Handle, p.open("u", 0).Handle
-	pumps := stat(b, "pumps_started")
+	started := stat(b, "pumps_started")
 	for i := range uint64(50) {
 		p.write(append(run(protocol.LevelTopic, first, 0, batch("a")), run(protocol.LevelTopic, second, 0, batch("b"))...))
 		p.ack(first)
@@ -83,7 +83,7 @@ func TestTailReadForSeveralPartitionsLeavesDeliveriesToPumps(t *testing.T) {
 		c.collect(i, 1)
 		requireSettled(t, func() bool { return partition(t, b, "t", 0).Waiters() == 1 })
 	}
-	require.Greater(t, stat(b, "pumps_started")-pumps, uint64(10))
+	require.Greater(t, stat(b, "pumps_started")-started, uint64(10))
 }
 
 func TestTailConsumersLeaveWhileSeveralProducersServeThem(t *testing.T) {

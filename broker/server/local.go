@@ -49,8 +49,8 @@ func (h localHost) NoteRefusal(topic string, messages uint64, why *protocol.Erro
 // logins itself.
 func (c *conn) InProcess() bool { return c.origin() != nil }
 
-// writeInProcess spares the goroutine of a pump, if there are only pending frames and an in-process connection takes
-// them without a wait. outbox.mu is held, and the write side has no owner.
+// writeInProcess spares the goroutine of a write loop, if there are only pending frames and an in-process connection
+// takes them without a wait. outbox.mu is held, and the write side has no owner.
 func (c *conn) writeInProcess() (written bool) {
 	o := &c.out
 	local, ok := c.sock.Net().(*inproc.Conn)

@@ -24,10 +24,10 @@ const (
 
 // publishLoop serves connections that only publish, in place of their readers. Each pass reads the ready connections
 // once, appends, flushes and writes the acks, all on one goroutine. Input collects in the sockets meanwhile and wakes
-// nobody, which makes a group commit without a timer. On a cluster node, a round takes the place of the flush.
+// nobody, which makes a group commit without a timer. On a cluster node, a commitWait replaces the flush.
 // If the disk is slow or others flush too, the flush runs in the background, and the loop goes on reading.
 //
-// Any step before the acks may block on the disk. After stallTime the pass is dissolved: its connections return to
+// Any step before the acks may block on the disk. After stallTime the pass is handed off: its connections return to
 // their readers, which complete their own parts of it, and a new goroutine continues the loop.
 type publishLoop struct {
 	// immutable
@@ -41,12 +41,12 @@ type publishLoop struct {
 	members map[uint64]*conn
 	ready   []uint64 // members that the last poll reported and no pass has read
 
-	// guarded by mu: what the timer needs to dissolve a pass
-	running  *pass // nil while the loop polls, waits for a round or writes acks
+	// guarded by mu: what the timer needs to hand off a pass
+	running  *pass // nil while the loop polls, waits for a commit or writes acks
 	since    time.Time
 	reading  *conn // the member that running is reading; may be nil
 	flushing bool  // running has been written
-	stalled  int   // goroutines that are still in a dissolved pass
+	stalled  int   // goroutines that are still in a pass that was handed off
 	timer    *time.Timer
 	timing   bool // timer is set
 }
@@ -100,12 +100,12 @@ func (l *publishLoop) release(c *conn, how handBack) {
 	c.loop.back <- how
 }
 
-// run is the loop's goroutine. When its pass is dissolved, the successor inherits its count in Server.background, so
+// run is the loop's goroutine. When its pass is handed off, the successor inherits its count in Server.background, so
 // that a hung flush does not keep the server from closing.
 func (l *publishLoop) run() {
 	var polled []uint64
 	var logs []*storage.Log
-	var r round
+	var commits commitWait
 	p := l.server.spares.pass()
 	for {
 		if len(l.ready) == 0 { // only this goroutine changes it between passes
@@ -119,7 +119,7 @@ func (l *publishLoop) run() {
 		if !l.gather(p) {
 			return
 		}
-		isRound := p.replicated && r.begin(p)
+		waits := p.replicated && commits.begin(p)
 		p.storeAll()
 		if p.flushes && l.startFlush(p) {
 			logs = appendLogs(logs[:0], p.batches)
@@ -129,16 +129,16 @@ func (l *publishLoop) run() {
 		if !l.endPass(p) {
 			return
 		}
-		if p.doubtful() {
+		if p.unconfirmed() {
 			l.leaveToReaders(p)
 			p = new(pass)
 			continue
 		}
-		committed := isRound && r.await()
+		committed := waits && commits.await()
 		l.answer(p)
 		p.reset()
 		if committed && len(l.ready) == 0 {
-			r.pause()
+			commits.pause()
 		}
 		if p.room > maxKeptRuns {
 			p = new(pass)
@@ -146,7 +146,7 @@ func (l *publishLoop) run() {
 	}
 }
 
-// gather starts a pass and adds one read of each ready member. It returns false if the pass was dissolved.
+// gather starts a pass and adds one read of each ready member. It returns false if the pass was handed off.
 func (l *publishLoop) gather(p *pass) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -184,7 +184,7 @@ func (l *publishLoop) gather(p *pass) bool {
 	return true
 }
 
-// startFlush reports whether the caller must flush p. If p was dissolved, the readers request the flushes.
+// startFlush reports whether the caller must flush p. If p was handed off, the readers request the flushes.
 func (l *publishLoop) startFlush(p *pass) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -195,7 +195,7 @@ func (l *publishLoop) startFlush(p *pass) bool {
 	return true
 }
 
-// endPass ends the steps that may block. It returns false if the pass was dissolved.
+// endPass ends the steps that may block. It returns false if the pass was handed off.
 func (l *publishLoop) endPass(p *pass) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -242,7 +242,7 @@ func (l *publishLoop) answer(p *pass) {
 	}
 }
 
-// checkStall is the timer's function. It dissolves a pass that has run for stallTime. The timer is not stopped after
+// checkStall is the timer's function. It hands off a pass that has run for stallTime. The timer is not stopped after
 // each pass, because setting it can wake a thread.
 func (l *publishLoop) checkStall() {
 	l.mu.Lock()

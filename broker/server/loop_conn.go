@@ -103,7 +103,7 @@ func (c *conn) stayIn(l *publishLoop) error {
 	return back.err
 }
 
-// completePass stores the connection's part of a dissolved pass and queues its acks. It waits only for the partitions
+// completePass stores the connection's part of a stalled pass and queues its acks. It waits only for the partitions
 // that the connection has published to.
 func (c *conn) completePass(p *pass, unflushed bool) {
 	var own []*runBatch

@@ -2,5 +2,5 @@ package server
 
 import "time"
 
-// NeverDissolvePasses must be called before the process starts its first server.
-func NeverDissolvePasses() { stallTime = time.Hour }
+// NeverHandOffPasses must be called before the process starts its first server.
+func NeverHandOffPasses() { stallTime = time.Hour }

@@ -43,11 +43,11 @@ func TestLoopWritesTheAcksOfTLSItself(t *testing.T) {
 		b, a := startWithTLS(t)
 		u := newPublisher(a.hello(dialConn(t, b.Addr())), "t").inLoop(b)
 		synctest.Wait()
-		pumps, sent := stat(b, "pumps_started"), stat(b, "bytes_out")
+		started, sent := stat(b, "pumps_started"), stat(b, "bytes_out")
 		u.post()
 		u.requireAcks(protocol.OK)
 		synctest.Wait()
-		require.Equal(t, pumps, stat(b, "pumps_started"))
+		require.Equal(t, started, stat(b, "pumps_started"))
 		require.Equal(t, sent+protocol.HeaderSize, stat(b, "bytes_out"))
 	})
 }

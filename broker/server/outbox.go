@@ -99,37 +99,37 @@ func (o *outbox) takePending() []byte {
 	return buf
 }
 
-// kick starts the pump if there is something to write and the write side has no owner.
+// kick starts the write loop if there is something to write and the write side has no owner.
 func (c *conn) kick() {
 	c.out.mu.Lock()
-	c.startPump()
+	c.startWriteLoop()
 	c.out.mu.Unlock()
 }
 
-// startPump is kick for a caller that holds mu.
-func (c *conn) startPump() {
+// startWriteLoop is kick for a caller that holds mu.
+func (c *conn) startWriteLoop() {
 	if c.out.owned || !c.out.hasWork() && c.sending.sub == nil || c.writeInProcess() {
 		return
 	}
 	c.out.owned = true
-	c.pumps.Add(1)
-	c.server.counts.pumps.Add(1)
-	go c.pumpFunc()
+	c.writers.Add(1)
+	c.server.counts.writeLoops.Add(1)
+	go c.writeLoopFunc()
 }
 
-// releaseWriteSide gives up the write side. A pump takes it if there is more to write, otherwise a waiting forwarder; mu is
-// held.
+// releaseWriteSide gives up the write side. A write loop takes it if there is more to write, otherwise a waiting
+// forwarder; mu is held.
 func (c *conn) releaseWriteSide() {
 	c.out.owned = false
 	c.out.room.Signal()
-	c.startPump()
+	c.startWriteLoop()
 	if !c.out.owned {
 		c.out.owned = c.handOverToForwarder()
 	}
 }
 
 // flush writes the pending frames on the caller's goroutine, if the write side has no owner and no subscription is
-// ready. Otherwise the owner or a new pump writes them.
+// ready. Otherwise the owner or a new write loop writes them.
 func (c *conn) flush() {
 	o := &c.out
 	o.mu.Lock()
@@ -138,7 +138,7 @@ func (c *conn) flush() {
 		return
 	}
 	if o.readyHead != nil || o.finishing {
-		c.startPump()
+		c.startWriteLoop()
 		o.mu.Unlock()
 		return
 	}
@@ -157,18 +157,18 @@ func (c *conn) flush() {
 	}
 }
 
-// flushNow is flush for a goroutine that must not wait for the peer. A pump writes what the socket does not accept.
+// flushNow is flush for a goroutine that must not wait for the peer. A write loop writes the rest.
 func (c *conn) flushNow() {
 	o := &c.out
 	o.mu.Lock()
 	if o.owned || !o.hasWork() || o.readyHead != nil || o.finishing || !c.canWriteNow() {
-		c.startPump()
+		c.startWriteLoop()
 		o.mu.Unlock()
 		return
 	}
 	o.owned = true
-	c.pumps.Add(1)
-	defer c.pumps.Done()
+	c.writers.Add(1)
+	defer c.writers.Done()
 	buf := o.takePending()
 	o.mu.Unlock()
 
@@ -186,10 +186,10 @@ func (c *conn) flushNow() {
 	o.spares.keepFrameBuffer(buf)
 }
 
-// pump is the connection's writer goroutine. It owns the write side until nothing is left to write. Each iteration
+// writeLoop is the connection's writer goroutine. It owns the write side until nothing is left to write. Each iteration
 // sends the rest of a partly written run, the pending control frames, and one run of the next ready subscription.
-func (c *conn) pump() {
-	defer c.pumps.Done()
+func (c *conn) writeLoop() {
+	defer c.writers.Done()
 	o := &c.out
 	for first := true; ; first = false {
 		if err := c.sendRest(); err != nil {
@@ -201,7 +201,7 @@ func (c *conn) pump() {
 			o.mu.Unlock()
 			return
 		}
-		if !first && c.handOverToForwarder() { // forwarders and the pump take turns
+		if !first && c.handOverToForwarder() { // forwarders and the write loop take turns
 			o.mu.Unlock()
 			return
 		}
@@ -249,7 +249,7 @@ func (c *conn) finish() {
 	o.mu.Lock()
 	o.finishing = true
 	o.stopDeliveries()
-	c.startPump()
+	c.startWriteLoop()
 	o.mu.Unlock()
 }
 

@@ -47,14 +47,14 @@ type runBatch struct {
 
 	// lock has capacity 1 and guards the fields below until written is set. It is held across disk I/O, and virtual time
 	// would stop for a goroutine that waits for a mutex.
-	lock     chan struct{}
-	outcomes []broker.Receipt // one per appended entry
-	moved    bool             // the partition's end may have moved
-	written  bool
-	writeErr error
-	ahead    bool  // in a cluster: runs may be acknowledged ahead of their commit
-	doubtful bool  // in a cluster: a refusal holds only if this node still leads
-	unknown  error // in a cluster: why runs that failed may still be committed
+	lock        chan struct{}
+	outcomes    []broker.Receipt // one per appended entry
+	moved       bool             // the partition's end may have moved
+	written     bool
+	writeErr    error
+	ahead       bool  // in a cluster: runs may be acknowledged ahead of their commit
+	unconfirmed bool  // in a cluster: a refusal holds only if this node still leads
+	unknown     error // in a cluster: why runs that failed may still be committed
 
 	// set before the acks are queued, by a goroutine that has the pass to itself
 	durable uint64 // an index that is known to be durable
@@ -204,9 +204,9 @@ func (p *pass) write(b *runBatch) {
 	}
 }
 
-// doubtful reports whether the acks of a stored pass must wait for a barrier.
-func (p *pass) doubtful() bool {
-	return slices.ContainsFunc(p.batches, func(b *runBatch) bool { return b.doubtful })
+// unconfirmed reports whether the acks of a stored pass must wait for a barrier.
+func (p *pass) unconfirmed() bool {
+	return slices.ContainsFunc(p.batches, func(b *runBatch) bool { return b.unconfirmed })
 }
 
 // appendLogs appends the logs of the batches that need a flush.

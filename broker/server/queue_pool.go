@@ -37,8 +37,8 @@ func (s *subscription) wakePool() {
 	s.wake()
 }
 
-// poolCredit handles a CREDIT; outbox.mu is held. The reader starts the pump only after it has applied the SETTLEs of
-// the same read, so that an ack and the next lease take one round trip.
+// poolCredit handles a CREDIT; outbox.mu is held. The reader starts the write loop only after it has applied the
+// SETTLEs of the same read, so that an ack and the next lease take one round trip.
 //
 // Errors: BadFrame.
 func (s *subscription) poolCredit(h *protocol.Header) error {

@@ -25,7 +25,7 @@ type counts struct {
 	requests, refusedRequests                  atomic.Uint64
 	followerBytes                              atomic.Uint64 // delivered from replicas that this node does not lead
 	consoleRecords                             atomic.Uint64 // sent to activity.ConsoleClient
-	delivers, pumps                            atomic.Uint64
+	delivers, writeLoops                       atomic.Uint64
 	queueDelivers, queueMessages               atomic.Uint64
 	slices                                     atomic.Uint64 // frames built from a part of a stored frame
 	wide                                       atomic.Int64  // gauge: sockets with a wide backlog
@@ -84,7 +84,7 @@ func (s *Server) Stats() []protocol.Stat {
 		protocol.Stat{Name: "requests", Value: c.requests.Load()},
 		protocol.Stat{Name: "requests_refused", Value: c.refusedRequests.Load()},
 		protocol.Stat{Name: "delivers", Value: c.delivers.Load()},
-		protocol.Stat{Name: "pumps_started", Value: c.pumps.Load()},
+		protocol.Stat{Name: "pumps_started", Value: c.writeLoops.Load()},
 		protocol.Stat{Name: "subscriptions", Value: uint64(max(0, c.subscriptions.Load()))},
 		protocol.Stat{Name: "queue_deliveries", Value: c.queueDelivers.Load()},
 		protocol.Stat{Name: "queue_messages_delivered", Value: c.queueMessages.Load()},

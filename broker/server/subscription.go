@@ -107,7 +107,7 @@ func (s *subscription) expire() {
 	o.mu.Lock()
 	s.expired = true
 	o.enqueue(s)
-	s.conn.startPump()
+	s.conn.startWriteLoop()
 	o.mu.Unlock()
 }
 
@@ -118,25 +118,26 @@ func (s *subscription) wake() {
 	o.mu.Lock()
 	if o.subs[s.id] == s {
 		o.enqueue(s)
-		s.conn.startPump()
+		s.conn.startWriteLoop()
 	}
 	o.mu.Unlock()
 }
 
 // serveInline is the Serve callback of the waiter. If the connection is idle, the appender's goroutine takes the write
-// side, sends one run and parks s again. Writes that would block, and work that arrives meanwhile, are left to a pump.
+// side, sends one run and parks s again. Writes that would block, and work that arrives meanwhile, are left to a
+// write loop.
 func (s *subscription) serveInline() {
 	c, o := s.conn, &s.conn.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.enqueue(s)
 	if o.owned || !c.isNextToWrite(s) {
-		c.startPump()
+		c.startWriteLoop()
 		return
 	}
 	o.owned = true
-	c.pumps.Add(1)
-	defer c.pumps.Done()
+	c.writers.Add(1)
+	defer c.writers.Done()
 	for turn := 0; turn < 2 && c.isNextToWrite(s); turn++ {
 		o.dequeue()
 		o.mu.Unlock()

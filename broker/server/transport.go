@@ -36,11 +36,11 @@ func (c *conn) writeNow(b []byte) (int, error) {
 	return n, err
 }
 
-// pumpTLS is pump for a TLS connection. A write of crypto/tls outgrows the smallest stack of a new goroutine, and
-// moving a stack is cheapest while it has few frames. Decision 320 has the measurement.
-func (c *conn) pumpTLS() {
+// writeLoopTLS is writeLoop for a TLS connection. A write of crypto/tls outgrows the smallest stack of a new goroutine,
+// and moving a stack is cheapest while it has few frames. Decision 320 has the measurement.
+func (c *conn) writeLoopTLS() {
 	growStack(0)
-	c.pump()
+	c.writeLoop()
 }
 
 // growStack uses 2 KiB of stack. Its argument and result keep the compiler from removing the array.

@@ -32,7 +32,7 @@ func TestRequestWaitEndsWithItsConnection(t *testing.T) {
 // yet that it is one.
 func TestDeliveryStartsOnlyAfterTheSubscribeResponse(t *testing.T) {
 	c := lone(t)
-	c.out.owned = true // nobody starts a pump
+	c.out.owned = true // nobody starts a write loop
 	s := &subscription{conn: c, id: 1, queue: &queueDelivery{}}
 	s.wake()
 	require.False(t, s.queued)

@@ -161,7 +161,7 @@ func (c *conn) ping(now int64, id uint64) {
 	c.queueHeader(&h)
 	c.flushNow()
 	if !c.canWriteNow() && int64(time.Since(c.server.start))-now < int64(maxCheckInterval) { // do not yield for so long that Server.tick stops advancing
-		runtime.Gosched() // let this pump finish before the next starts: 10,000 at once took 26 MiB
+		runtime.Gosched() // let this write loop finish before the next starts: 10,000 at once took 26 MiB
 	}
 }
 

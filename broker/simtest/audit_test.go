@@ -465,7 +465,7 @@ func (a *audit) queue(p *broker.Partition) {
 	a.again()
 }
 
-// again: upkeep and compaction go on on what was left, and take nothing that counts.
+// again: maintenance and compaction go on on what was left, and take nothing that counts.
 func (a *audit) again() {
 	if a.rng.IntN(8) > 0 {
 		return
@@ -474,7 +474,7 @@ func (a *audit) again() {
 		a.b.Tend(context.Background())
 		a.b.Compact(context.Background())
 	}
-	a.note = fmt.Sprint(a.note, ", after upkeep")
+	a.note = fmt.Sprint(a.note, ", after maintenance")
 	if p := a.part(table); p != nil {
 		a.table(p)
 	}

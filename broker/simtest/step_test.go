@@ -15,7 +15,7 @@ var steps = []struct {
 	share int
 	do    func(w *world)
 }{
-	{"crowd", 4, (*world).crowd},
+	{"publishTogether", 4, (*world).publishTogether},
 	{"publish", 14, func(w *world) { w.publish(jobs, true) }},
 	{"number", 8, (*world).numbered},
 	{"write", 12, func(w *world) { w.publish(loose, w.rng.IntN(6) == 0) }},
@@ -27,7 +27,7 @@ var steps = []struct {
 	{"commit", 5, func(w *world) { w.commit(jobs) }},
 	{"commit loose", 3, func(w *world) { w.commit(loose) }},
 	{"time", 4, (*world).pass},
-	{"upkeep", 4, func(w *world) { w.tend(); w.settleDown() }},
+	{"maintenance", 4, func(w *world) { w.tend(); w.settleDown() }},
 	{"compact", 2, (*world).compact},
 	{"topics", 1, (*world).change},
 	{"restart", 1, (*world).restart},

@@ -92,7 +92,7 @@ func (w *world) use(disk *vfs.Mem) {
 	})
 }
 
-// optionsOf are the options of every broker here. Its own rounds of upkeep never come: those are steps.
+// optionsOf are the options of every broker here. Its own rounds of maintenance never come: those are steps.
 func optionsOf(disk vfs.FS, clock *atomic.Int64) broker.Options {
 	return broker.Options{FS: disk, Now: clock.Load, Upkeep: 1000 * time.Hour, WriteBehind: writeBehind, WriteBehindInterval: 1000 * time.Hour, CompactRate: -1}
 }
@@ -283,8 +283,8 @@ func (w *world) post(key linkKey, n int) (await func()) {
 	}
 }
 
-// crowd has several connections publish to two topics at once, so that they share appends and flushes.
-func (w *world) crowd() {
+// publishTogether has several connections publish to two topics at once, so that they share appends and flushes.
+func (w *world) publishTogether() {
 	for range 4 {
 		var answers []func()
 		for i, topic := range []string{jobs, loose, jobs} {
@@ -361,7 +361,7 @@ func (w *world) commit(topic string) {
 	}
 }
 
-// tend does a round of upkeep: checkpoints, retention, what is to be compacted.
+// tend does a round of maintenance: checkpoints, retention, what is to be compacted.
 func (w *world) tend() {
 	w.b.Tend(context.Background())
 	w.b.Compact(context.Background())

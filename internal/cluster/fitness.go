@@ -60,7 +60,7 @@ func (n *Node) announceFitness() {
 // announceDamage tells all nodes if this node's damaged replicas have changed, so that their leaders can count them.
 func (n *Node) announceDamage() {
 	var damaged []meta.PartitionID
-	for _, g := range n.raft.Troubled() {
+	for _, g := range n.raft.Unhealthy() {
 		if s := g.Status(); s.Err != nil {
 			damaged = append(damaged, s.ID)
 		}

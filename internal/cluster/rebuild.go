@@ -80,7 +80,7 @@ func (n *Node) renewDamaged() map[meta.PartitionID]string {
 	checks := n.rebuilds.checks
 	n.rebuilds.checks = map[meta.PartitionID]sourceCheck{}
 	var damaged []replica.Status
-	for _, g := range n.raft.Troubled() {
+	for _, g := range n.raft.Unhealthy() {
 		switch s := g.Status(); {
 		case !errors.Is(s.Err, replica.ErrDamaged), tooEarlyToRebuild(s.Err):
 		case s.ID == meta.Group:
@@ -302,7 +302,7 @@ func (n *Node) rebuilding() (count uint64) {
 	if !n.started.Load() {
 		return 0
 	}
-	for _, g := range n.raft.Troubled() {
+	for _, g := range n.raft.Unhealthy() {
 		count += bit.Of[uint64](g.Status().Rebuilding)
 	}
 	return count

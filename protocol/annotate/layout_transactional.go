@@ -29,7 +29,7 @@ var transactionalMessages = []MessageSpec{
 		{"group", "str", "", "", nil},
 		{"items", "list", "", "at most 250", []MessageField{txnTopic, txnPartition,
 			{"offset", "u64", "", "the next one to read", nil},
-			{"ownerEpoch", "u32", "", "of the member that owns the partition; 0 if it has never had one; 2^32-1 = whoever owns it; 2^32-2 = unless a member owns it", nil},
+			{"ownerEpoch", "u32", "", "of the member that owns the partition; 0 if it has never had one; 2^32-1 = any owner; 2^32-2 = unless a member owns it", nil},
 			{"metadata", "str", "", "the text that a Kafka client attaches", nil}}}}},
 	{"TxnEnd", "commits or aborts the open transaction", []MessageField{
 		txnProducerID, txnEpoch,

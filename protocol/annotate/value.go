@@ -135,7 +135,7 @@ var Values = []ValueSpec{
 	{"queue flags", true, uint64(protocol.QueueNoCreate), "noCreate", "a missing queue is an error"},
 	{"queue flags", true, uint64(protocol.QueueAscending), "ascending", "with noCreate: one pass in offset order over what is ready, from the offset that the subscriptionspec names; ordered queues ignore it"},
 	{"queue flags", true, uint64(protocol.QueueDetached), "detached", "each message has its own lease, which lasts until its deadline after the subscription ends; without a pool, an empty DELIVER with the flag end says that nothing is ready"},
-	{"queue flags", true, uint64(protocol.QueueLateAcks), "lateAcks", "the ack of one message whose lease has ended succeeds if the message is ready, retrying or settled; the response's item count is the low 32 bits of the topic's id. The lease 2^64-1 acks, nacks or extends one message whoever holds it, except another consumer of an ordered queue"},
+	{"queue flags", true, uint64(protocol.QueueLateAcks), "lateAcks", "the ack of one message whose lease has ended succeeds if the message is ready, retrying or settled; the response's item count is the low 32 bits of the topic's id. The lease 2^64-1 acks, nacks or extends one message of any holder, except another consumer of an ordered queue"},
 	{"queue flags", true, uint64(protocol.QueueWillExtend), "willExtend", "leases start with at least 5 s, because the consumer sets their length with an extension"},
 	{"queue flags", true, uint64(protocol.QueueBatches), "batches", "all messages of the pool consumers with this name can fail together: every retry on its last attempt needs the credit flag suspect"},
 	{"schedule flags", true, uint64(protocol.ScheduleCountsOnly), "countsOnly", "no items"},

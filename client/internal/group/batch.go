@@ -269,7 +269,7 @@ func (m *Member) prepare(b *Batch) (some bool, err error) {
 		n, bad := b.piece.Check(at)
 		if bad != nil {
 			if some { // the bad frame comes first in the new subscription
-				c.damage.Doubt(upTo)
+				c.damage.Note(upTo)
 				m.refetch(c, b, upTo)
 				break
 			}
@@ -288,7 +288,7 @@ func (m *Member) prepare(b *Batch) (some bool, err error) {
 				m.refetch(c, b, upTo)
 				break
 			}
-			c.damage.Doubt(base) // the damaged frame is sent again if its header also covers base
+			c.damage.Note(base) // the damaged frame is sent again if its header also covers base
 			m.skipMissing(c, b, base, cmp.Or(passed, errMissing))
 			return false, nil
 		}

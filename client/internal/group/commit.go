@@ -110,7 +110,7 @@ func (c *claim) commit(ctx context.Context, offset uint64) error {
 		return failed(false, ErrFenced)
 	}
 	m.enqueue(c, offset, wait)
-	doubts := c.doubts
+	unknownOutcomes := c.unknownOutcomes
 	if offset <= c.next { // an offset beyond what was read may be refused
 		c.explicit = max(c.explicit, offset)
 	}
@@ -121,7 +121,7 @@ func (c *claim) commit(ctx context.Context, offset uint64) error {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		if err != nil { // a refusal of the last attempt says nothing about an earlier one
-			return failed(c.doubts != doubts || errors.Is(err, wire.ErrClosed), err)
+			return failed(c.unknownOutcomes != unknownOutcomes || errors.Is(err, wire.ErrClosed), err)
 		}
 		c.explicit = max(c.explicit, offset)
 		return nil
@@ -284,7 +284,7 @@ func (m *Member) completeItem(c *claim, r *commitRequest, item int, waiting []ch
 		}
 	}
 	if r.mayBeStored(cause) {
-		c.doubts++
+		c.unknownOutcomes++
 	}
 	switch {
 	case cause == nil:

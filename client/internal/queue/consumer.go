@@ -446,8 +446,8 @@ func (c *consumer) runCallbacks() {
 			t.then(t.err)
 		case t.err != nil:
 			c.peer.Log.Warn("delivery was not settled", "message", t.d.String(), "attempt", t.d.Attempt, "err", t.err)
-			doubt := errors.Is(t.err, protocol.UnknownOutcome) && errors.Is(t.err, protocol.LeaseLost) // the lease may be over because the first SETTLE ended it
-			if h := c.cfg.Lost; h != nil && !doubt {
+			mayBeSettled := errors.Is(t.err, protocol.UnknownOutcome) && errors.Is(t.err, protocol.LeaseLost) // the lease may be over because the first SETTLE ended it
+			if h := c.cfg.Lost; h != nil && !mayBeSettled {
 				h(t.d, t.err)
 			}
 		}

@@ -16,8 +16,8 @@ type Damage struct {
 	cause error  // the error of the skipped frame; nil = none was skipped
 }
 
-// Doubt records that a damaged frame arrived at offset next. It returns false if that was already recorded.
-func (d *Damage) Doubt(next uint64) bool {
+// Note records that a damaged frame arrived at offset next. It returns false if that was already recorded.
+func (d *Damage) Note(next uint64) bool {
 	if d.at == next+1 {
 		return false
 	}
@@ -32,7 +32,7 @@ func (d *Damage) Doubt(next uint64) bool {
 // After that, the caller skips n bytes. If no following frame can show the extent, n is 0: the records before offset
 // to are damaged, and reading continues there.
 func (d *Damage) Met(cause error, b []byte, last bool, next, end uint64) (n int, to uint64) {
-	if d.Doubt(next) {
+	if d.Note(next) {
 		return 0, 0
 	}
 	n, err := protocol.SizeStored(b, protocol.MaxDataFrame)

@@ -140,8 +140,8 @@ func (l *Link) Remove(line Line) {
 	l.mu.Unlock()
 }
 
-// Trouble returns why there is no connection, or nil while there is one.
-func (l *Link) Trouble() error {
+// LastError returns why there is no connection, or nil while there is one.
+func (l *Link) LastError() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.last
@@ -169,7 +169,7 @@ func (l *Link) Conn(ctx context.Context) (*Conn, error) {
 		case <-l.peer.Life.Done():
 			return nil, ErrClosed
 		case <-ctx.Done():
-			return nil, contextError(ctx, l.Trouble())
+			return nil, contextError(ctx, l.LastError())
 		}
 	}
 }

@@ -24,7 +24,7 @@ type request struct {
 	payload []byte
 	binder  *binding.Sender
 
-	doubt error // why an attempt may have taken effect; nil = none has, and none can
+	unknownOutcome error // why an attempt may have taken effect; nil = none has, and none can
 }
 
 // Request sends a request and returns the response, within ctx and RequestTimeout. It retries after a retriable
@@ -81,8 +81,8 @@ func (r *request) attempt(ctx context.Context, c *Conn) (reply []byte, pause tim
 	k.Flags = r.flags
 	reply, pause, err = awaitAnswer(ctx, c.Start(k, r.op, handle, r.key, r.payload))
 	if err != nil && k.Sent() && !refused(err) && outcomes.Changes(r.op, r.flags, r.payload) {
-		r.doubt = cmp.Or(r.doubt, err)
-		r.binder.Doubt()
+		r.unknownOutcome = cmp.Or(r.unknownOutcome, err)
+		r.binder.NoteUnknownOutcome()
 	}
 	return reply, pause, err
 }
@@ -110,7 +110,7 @@ func refused(err error) bool {
 
 func (r *request) mayRetry(err error) bool {
 	row := operation.Of(r.op)
-	if r.doubt != nil && !row.Repeatable(r.flags) || r.op == protocol.OpTopicCreate && errors.Is(err, protocol.NoSpace) {
+	if r.unknownOutcome != nil && !row.Repeatable(r.flags) || r.op == protocol.OpTopicCreate && errors.Is(err, protocol.NoSpace) {
 		return false
 	}
 	return Retriable(err) || row.RepeatableWrite() && errors.Is(err, protocol.UnknownOutcome)
@@ -118,9 +118,9 @@ func (r *request) mayRetry(err error) bool {
 
 // failure returns the error of a request that has ended with err.
 func (r *request) failure(err error) error {
-	if r.doubt != nil {
-		if !errors.Is(err, r.doubt) {
-			err = fmt.Errorf("%w; then: %w", r.doubt, err)
+	if r.unknownOutcome != nil {
+		if !errors.Is(err, r.unknownOutcome) {
+			err = fmt.Errorf("%w; then: %w", r.unknownOutcome, err)
 		}
 		err = outcomes.Unknown(err)
 	} else if r.binder != nil && outcomes.Interrupted(err) {

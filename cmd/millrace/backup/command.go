@@ -257,8 +257,8 @@ func backupStandalone(ctx context.Context, c *cli.Call, tree vfs.FS, o *backupOp
 	return report, errors.Join(err, m.close())
 }
 
-// writeArchive copies a moment to a file.
-func writeArchive(ctx context.Context, c *cli.Call, file string, m *moment, o *backupOptions) (*Report, error) {
+// writeArchive copies a snapshot to a file.
+func writeArchive(ctx context.Context, c *cli.Call, file string, m *cutSnapshot, o *backupOptions) (*Report, error) {
 	report := &Report{File: file, Cut: m.head.Cut, Partitions: []PartitionCopy{}, Damage: []Damage{}, Notes: []string{}}
 	if m.head.Access {
 		report.note("users, tokens and rules (%s) are not in the archive: store a copy of that file securely, or create them again", guard.File)

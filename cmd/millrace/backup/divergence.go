@@ -37,7 +37,7 @@ func storedEnds(chain *chainWriter) map[string]storedEnd {
 
 // divergence returns the directory of a partition whose log lacks the last frame that the chain has of it, or "".
 // Frames that retention or compaction has removed do not count, and neither does damage, which the copy reports.
-func divergence(m *moment, chain *chainWriter) (dir string, _ error) {
+func divergence(m *cutSnapshot, chain *chainWriter) (dir string, _ error) {
 	ends := storedEnds(chain)
 	for _, t := range m.sorted() {
 		for _, p := range t.parts {
@@ -58,7 +58,7 @@ func divergence(m *moment, chain *chainWriter) (dir string, _ error) {
 }
 
 // isLostBy compares the end with a partition. All replicas agree on the boundaries of segments.
-func (e storedEnd) isLostBy(m *moment, p *partition, seen version) (bool, error) {
+func (e storedEnd) isLostBy(m *cutSnapshot, p *partition, seen version) (bool, error) {
 	segments := p.manifest.Segments
 	after := slices.IndexFunc(segments, func(s backupfile.Segment) bool { return s.FirstIndex > e.firstIndex })
 	if after < 0 {

@@ -53,8 +53,8 @@ type follower struct {
 	recheck   recheck
 	abandoned int // chains in a row that were damaged before a point of them was verified
 
-	trouble string // what was last reported
-	started bool   // a point has been reported
+	lastError string // what was last reported
+	started   bool   // a point has been reported
 }
 
 // run makes rounds until ctx ends, or an error needs an operator.
@@ -117,23 +117,23 @@ func warn(c *cli.Call, format string, args ...any) {
 
 // report prints the outcome of a round if it differs from the last one.
 func (f *follower) report(err error) {
-	trouble := ""
+	text := ""
 	if err != nil {
 		f.metrics.failures.Add(1)
-		trouble = cli.ErrorText(err)
+		text = cli.ErrorText(err)
 	}
 	switch {
-	case errors.Is(err, errWaiting) && trouble != f.trouble:
-		warn(f.c, "%s", trouble)
-	case errors.Is(err, errPartial) && trouble != f.trouble:
-		warn(f.c, "%s; the other topics are still backed up", trouble)
-	case err != nil && trouble != f.trouble:
-		warn(f.c, "a round failed; trying again every %s: %s", f.o.every, trouble)
-	case err == nil && (f.trouble != "" || !f.started):
+	case errors.Is(err, errWaiting) && text != f.lastError:
+		warn(f.c, "%s", text)
+	case errors.Is(err, errPartial) && text != f.lastError:
+		warn(f.c, "%s; the other topics are still backed up", text)
+	case err != nil && text != f.lastError:
+		warn(f.c, "a round failed; trying again every %s: %s", f.o.every, text)
+	case err == nil && (f.lastError != "" || !f.started):
 		f.c.Notice("%s is up to date at point %s; following every %s", f.o.follow, f.current.Last(), f.o.every)
 		f.started = true
 	}
-	f.trouble = trouble
+	f.lastError = text
 }
 
 // round stores one point, and reads it back. A partial point is stored, and is an error too.
@@ -204,8 +204,8 @@ func (f *follower) resume(dir string, s *backupfile.Segment) backupstore.File {
 	return f.current.File(segmentKey(dir, s, 0))
 }
 
-// prepare makes sure that the current chain can take a moment, which was requested at asked by this machine's clock.
-func (f *follower) prepare(ctx context.Context, m *moment, asked time.Time) error {
+// prepare makes sure that the current chain can take a snapshot, which was requested at asked by this machine's clock.
+func (f *follower) prepare(ctx context.Context, m *cutSnapshot, asked time.Time) error {
 	if m.head.Node == "" {
 		return errors.New("the data directory has no identity yet: start its broker once")
 	}
@@ -256,20 +256,20 @@ func (w *chainWriter) probe(ctx context.Context) error {
 	return err
 }
 
-// incrementOf returns the copy of a moment to a chain.
-func (f *follower) incrementOf(m *moment, to *chainWriter, written func(int) error) *increment {
+// incrementOf returns the copy of a snapshot to a chain.
+func (f *follower) incrementOf(m *cutSnapshot, to *chainWriter, written func(int) error) *increment {
 	to.Stamp.Writer, to.Stamp.Every, to.Stamp.Steady = f.writer, f.o.every, m.steady
-	return &increment{moment: m, to: to, written: written}
+	return &increment{cutSnapshot: m, to: to, written: written}
 }
 
 func (f *follower) newChain() *chainWriter {
 	return newChainWriter(backupstore.NewWriter(f.store, cmp.Or(f.next, f.current).Last().Chain+1))
 }
 
-// extend adds the moment to the current chain.
-func (f *follower) extend(ctx context.Context, m *moment, count func(int) error) error {
+// extend adds the snapshot to the current chain.
+func (f *follower) extend(ctx context.Context, m *cutSnapshot, count func(int) error) error {
 	n := f.incrementOf(m, f.current, count)
-	if f.current.Last().Number == 0 && f.trouble == "" {
+	if f.current.Last().Number == 0 && f.lastError == "" {
 		p := f.c.StartProgress("full copy", "bytes", m.total())
 		defer p.Finish()
 		n.written = func(bytes int) error {
@@ -293,7 +293,7 @@ func (f *follower) extend(ctx context.Context, m *moment, count func(int) error)
 }
 
 // renew works on the full copy of the next chain for a while, if one is due, and changes to it once it is complete.
-func (f *follower) renew(ctx context.Context, m *moment, count func(int) error, allowed time.Duration) error {
+func (f *follower) renew(ctx context.Context, m *cutSnapshot, count func(int) error, allowed time.Duration) error {
 	if f.next == nil {
 		// The cuts include the time in which no backup ran. The steady clock goes on if theirs is set back.
 		// A chain of release 0.5.0 has no steady time, so a wrong clock can have put its beginning in the future.

@@ -550,7 +550,7 @@ func TestMovedBackupOutlastsAFailedReadOfItsSource(t *testing.T) {
 		s.point(s.namedFollower(store, "first boot"))
 		moved := s.namedFollower(store, "second boot")
 		cut := moved.source
-		moved.source = func(ctx context.Context, resume resumeFunc) (*moment, error) {
+		moved.source = func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
 			m, err := cut(ctx, resume)
 			require.NoError(t, err)
 			log := &m.sorted()[0].parts[0].logs[0]

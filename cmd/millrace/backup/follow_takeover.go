@@ -53,7 +53,7 @@ type takeover struct {
 }
 
 // open reads the store, and makes it this backup's as soon as no other can be running.
-func (f *follower) open(ctx context.Context, m *moment) error {
+func (f *follower) open(ctx context.Context, m *cutSnapshot) error {
 	if f.takeover == nil {
 		found, err := backupstore.Resume(ctx, f.store)
 		if err != nil {
@@ -97,7 +97,7 @@ func describe(p *backupstore.Predecessor) string {
 }
 
 // checkOrigin refuses a source with another ID. An empty replacement must not push the real data out.
-func (f *follower) checkOrigin(m *moment) error {
+func (f *follower) checkOrigin(m *cutSnapshot) error {
 	if f.origin != "" && f.origin != m.head.Node {
 		return fmt.Errorf("%w (%s, not %s); choose another directory or prefix", errOtherSource, f.origin, m.head.Node)
 	}
@@ -105,7 +105,7 @@ func (f *follower) checkOrigin(m *moment) error {
 }
 
 // patience returns how long the store must stay unchanged before this backup writes to it.
-func (f *follower) patience(found backupstore.Resumed, m *moment) (time.Duration, error) {
+func (f *follower) patience(found backupstore.Resumed, m *cutSnapshot) (time.Duration, error) {
 	other := &found.Predecessor
 	if found.Source == "" || other.Writer == f.writer {
 		return 0, nil
@@ -127,7 +127,7 @@ func (f *follower) patience(found backupstore.Resumed, m *moment) (time.Duration
 }
 
 // adopt begins to write to the store.
-func (f *follower) adopt(ctx context.Context, found backupstore.Resumed, m *moment) error {
+func (f *follower) adopt(ctx context.Context, found backupstore.Resumed, m *cutSnapshot) error {
 	current, last := newChainWriter(found.Current), found.Predecessor
 	if found.Source == "" { // a store with records may be full, and must then be pruned first
 		if err := current.probe(ctx); err != nil {
@@ -151,7 +151,7 @@ func (f *follower) adopt(ctx context.Context, found backupstore.Resumed, m *mome
 }
 
 // checkHistory begins a new chain if the source does not continue the current one, and keeps that from being pruned.
-func (f *follower) checkHistory(ctx context.Context, m *moment) error {
+func (f *follower) checkHistory(ctx context.Context, m *cutSnapshot) error {
 	diverged, err := divergence(m, f.current)
 	if diverged == "" || err != nil {
 		return err

@@ -48,7 +48,7 @@ func (s *site) follower(store string) *follower {
 	f.o.every, f.o.fullEvery = time.Second, 24*time.Hour
 	f.source = (&clusterSource{cl: s.cl, now: time.Now}).cut
 	if s.cluster == nil {
-		f.source = func(ctx context.Context, resume resumeFunc) (*moment, error) {
+		f.source = func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
 			return directorySource(s.disks()[0], nil, time.Now)(ctx, resume)
 		}
 	}
@@ -147,7 +147,7 @@ func TestFramesAfterTheCutAreLeftOutWithACoarseClock(t *testing.T) {
 		sent(t, s.cl, "t", "before")
 		f := s.follower(store)
 		cut := f.source
-		f.source = func(ctx context.Context, resume resumeFunc) (*moment, error) {
+		f.source = func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
 			m, err := cut(ctx, resume)
 			require.True(t, time.Now().After(m.head.Cut))
 			sent(t, s.cl, "t", "after")

@@ -71,13 +71,13 @@ var errTimeUp = errors.New("the copy has used its time")
 // writeBytes is how much of a file is collected for one write to the chain.
 const writeBytes = 1 << 20
 
-// increment makes a chain's files equal to those of a moment, by storing what is new.
+// increment makes a chain's files equal to those of a snapshot, by storing what is new.
 type increment struct {
-	*moment
+	*cutSnapshot
 	to      *chainWriter
 	written func(bytes int) error // called after each write; its error ends the copy
 
-	keys map[string]bool // of the moment's files
+	keys map[string]bool // of the snapshot's files
 	buf  []byte
 }
 
@@ -157,11 +157,11 @@ func (n *increment) partition(ctx context.Context, p *partition) error {
 	return nil
 }
 
-func (m *moment) versionOf(p *partition, h *held) version {
+func (m *cutSnapshot) versionOf(p *partition, h *held) version {
 	return version{name: path.Join(p.dir, h.name), node: m.nodes[p.dir], epoch: p.manifest.Epoch, size: h.size}
 }
 
-func (m *moment) segmentVersion(p *partition, h *held, s *backupfile.Segment) version {
+func (m *cutSnapshot) segmentVersion(p *partition, h *held, s *backupfile.Segment) version {
 	v := m.versionOf(p, h)
 	v.segment = *s
 	return v

@@ -68,7 +68,7 @@ var errRebuilding = errors.New("the node has marked its replica, which is rebuil
 
 // reportDamage tells a node of damage in a file that it holds, and adds the outcome to the error. It returns other
 // errors as they are.
-func (m *moment) reportDamage(ctx context.Context, failure error) error {
+func (m *cutSnapshot) reportDamage(ctx context.Context, failure error) error {
 	damage, ok := errors.AsType[*Damage](failure)
 	if !ok || m.nodes == nil || ctx.Err() != nil {
 		return failure

@@ -21,8 +21,8 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// moment is a broker's or a cluster's files as of one cut.
-type moment struct {
+// cutSnapshot is a broker's or a cluster's files as of one cut.
+type cutSnapshot struct {
 	*snapshot
 	head    backupfile.Head
 	nodes   map[string]uint64 // of a cluster: the node that has each partition's directory
@@ -31,7 +31,7 @@ type moment struct {
 	steady  time.Time         // of a continuous backup: the time of the cut by its steadyClock
 }
 
-func (m *moment) close() error {
+func (m *cutSnapshot) close() error {
 	if m.end != nil {
 		defer m.end()
 	}
@@ -39,11 +39,11 @@ func (m *moment) close() error {
 }
 
 // source makes a cut. resume is as in snapshot.
-type source func(ctx context.Context, resume resumeFunc) (*moment, error)
+type source func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error)
 
 // directorySource cuts the data directory of a standalone broker.
 func directorySource(tree vfs.FS, topics []string, now func() time.Time) source {
-	return func(ctx context.Context, resume resumeFunc) (*moment, error) {
+	return func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
 		if err := nodefile.RefuseMember(tree, "use millrace cluster backup, because a replica's log can be behind or hold uncommitted messages; "+
 			"if the majority is lost, stop the node and add --survivor"); err != nil {
 			return nil, err
@@ -53,7 +53,7 @@ func directorySource(tree vfs.FS, topics []string, now func() time.Time) source 
 		if err := s.take(ctx); err != nil {
 			return nil, errors.Join(err, s.release())
 		}
-		return &moment{snapshot: s, head: backupfile.Head{Format: formatOf(tree), Level: levelOfDirectory(tree), Created: began.UTC(),
+		return &cutSnapshot{snapshot: s, head: backupfile.Head{Format: formatOf(tree), Level: levelOfDirectory(tree), Created: began.UTC(),
 			Cut: time.Unix(0, int64(s.clock)).UTC(), Node: nodeID(tree), Access: backupfile.Exists(tree, guard.File)}}, nil
 	}
 }
@@ -77,7 +77,7 @@ func openDirectory(ctx context.Context, dir string) (vfs.FS, error) {
 
 // pathSource opens a data directory for each cut, so that it does not follow one that was moved away and replaced.
 func pathSource(dir string, now func() time.Time) source {
-	return func(ctx context.Context, resume resumeFunc) (*moment, error) {
+	return func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
 		tree, err := openDirectory(ctx, dir)
 		if err != nil {
 			return nil, err
@@ -92,7 +92,7 @@ func pathSource(dir string, now func() time.Time) source {
 }
 
 // cutCluster makes the nodes hold their files. The caller sets the head's level.
-func cutCluster(ctx context.Context, cl clusterinfo.Asker, request clusterinfo.BackupRequest, now func() time.Time) (*moment, error) {
+func cutCluster(ctx context.Context, cl clusterinfo.Asker, request clusterinfo.BackupRequest, now func() time.Time) (*cutSnapshot, error) {
 	began := now()
 	var held clusterinfo.Backup
 	if err := cl.Ask(ctx, protocol.OpClusterBackup, "", &request, &held); err != nil {
@@ -101,7 +101,7 @@ func cutCluster(ctx context.Context, cl clusterinfo.Asker, request clusterinfo.B
 		}
 		return nil, err
 	}
-	m := &moment{end: keepHeld(ctx, cl, held.ID), head: backupfile.Head{Format: backupfile.ClusterFormat, Created: began.UTC(),
+	m := &cutSnapshot{end: keepHeld(ctx, cl, held.ID), head: backupfile.Head{Format: backupfile.ClusterFormat, Created: began.UTC(),
 		Cut: time.Unix(0, int64(held.Cut)).UTC(), Node: fmt.Sprintf("%016x", held.Cluster)}}
 	tree, nodes, err := openRemote(ctx, cl, &held)
 	if err == nil {
@@ -129,20 +129,20 @@ type clusterSource struct {
 	users  bool
 	now    func() time.Time
 
-	troubled bool // the last cut failed, or was partial
-	level    followedLevel
+	failed bool // the last cut failed, or was partial
+	level  followedLevel
 }
 
-func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *moment, err error) {
+func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *cutSnapshot, err error) {
 	request := clusterinfo.BackupRequest{Users: s.users}
 	var missing []string
-	if s.troubled {
+	if s.failed {
 		if request.Topics, missing, err = s.available(ctx); err != nil {
 			return nil, err
 		}
 	}
 	m, err = cutCluster(ctx, cmp.Or[clusterinfo.Asker](s.reader, s.cl), request, s.now)
-	s.troubled = err != nil || len(missing) > 0
+	s.failed = err != nil || len(missing) > 0
 	if errors.Is(err, protocol.NoQuorum) { // the node suggests --topic, which --follow refuses
 		err = withHint(err, "see millrace cluster status")
 	}

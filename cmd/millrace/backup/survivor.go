@@ -42,7 +42,7 @@ func backupSurvivor(ctx context.Context, c *cli.Call, disk vfs.FS, o *backupOpti
 		}
 	}
 	head := backupfile.Head{Format: backupfile.ClusterFormat, Level: meta.CurrentLevel, Created: began.UTC(), Cut: began.UTC(), Node: nodeID(disk), Survivor: true}
-	return writeArchive(ctx, c, c.Args[1], &moment{snapshot: s, head: head}, o)
+	return writeArchive(ctx, c, c.Args[1], &cutSnapshot{snapshot: s, head: head}, o)
 }
 
 // survivorTree joins the files of the metadata and the member's logs, as a replay of its journal would leave them.

@@ -69,7 +69,7 @@ func printSections(w io.Writer, help string) {
 }
 
 // markdownSections writes a command's Help as Markdown. Headings are bold text, because many commands share the same
-// ones, and they would crowd the page's table of contents.
+// ones, and they would clutter the page's table of contents.
 func markdownSections(w io.Writer, help string) {
 	for _, s := range sectionsOf(help) {
 		fmt.Fprintf(w, "**%s**\n\n", s.heading)

@@ -282,10 +282,10 @@ func (w *worker) take(d *client.Delivery) error {
 	return d.AckAsync(func(err error) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		doubt := errors.Is(err, protocol.UnknownOutcome) && errors.Is(err, protocol.LeaseLost) // the ack was sent: it took effect, or the message is redelivered
+		mayBeSettled := errors.Is(err, protocol.UnknownOutcome) && errors.Is(err, protocol.LeaseLost) // the ack was sent: it took effect, or the message is redelivered
 		if err == nil {
 			w.acked++
-		} else if w.failed == nil && !doubt {
+		} else if w.failed == nil && !mayBeSettled {
 			w.failed = err
 		}
 	})

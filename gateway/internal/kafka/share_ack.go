@@ -42,13 +42,13 @@ type ackBatch = kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch
 
 // settlement is the acknowledgements of a request for one partition.
 type settlement struct {
-	partition  *sharePartition
-	generation uint32                // of the queue that granted the leases
-	items      []protocol.SettleItem // those without an outcome
-	sub        *native.Subscription  // on which they were sent; nil if they were not
-	sent       []native.Settling     // one for each chunk
-	doubt      error                 // of an attempt that may have taken effect
-	err        error
+	partition      *sharePartition
+	generation     uint32                // of the queue that granted the leases
+	items          []protocol.SettleItem // those without an outcome
+	sub            *native.Subscription  // on which they were sent; nil if they were not
+	sent           []native.Settling     // one for each chunk
+	unknownOutcome error                 // of an attempt that may have taken effect
+	err            error
 }
 
 func (c *conn) shareAcknowledge(ctx context.Context, q *kmsg.ShareAcknowledgeRequest, r *kmsg.ShareAcknowledgeResponse) error {
@@ -251,7 +251,7 @@ func repeatable(err error) bool {
 
 // fail gives up the remaining items. An earlier attempt may be what has ended their leases.
 func (st *settlement) fail(err error) {
-	st.items, st.err = nil, cmp.Or(st.err, st.doubt, err)
+	st.items, st.err = nil, cmp.Or(st.err, st.unknownOutcome, err)
 }
 
 // collect waits for the responses to a settlement, and leaves the items that have to be repeated.
@@ -280,7 +280,7 @@ func (s *shareSession) collect(ctx context.Context, st *settlement) {
 		}
 		st.items = append(st.items, items[i])
 		if kafkaError(err) == kerr.RequestTimedOut {
-			st.doubt = err
+			st.unknownOutcome = err
 		}
 		if p.sub == st.sub && ctx.Err() == nil {
 			s.disconnect(p, kerr.NotLeaderForPartition)
@@ -291,7 +291,7 @@ func (s *shareSession) collect(ctx context.Context, st *settlement) {
 // conclude applies the outcome of an item to the session's locks.
 func (s *shareSession) conclude(st *settlement, item protocol.SettleItem, err error) {
 	if err != nil {
-		st.err = cmp.Or(st.err, st.doubt, err)
+		st.err = cmp.Or(st.err, st.unknownOutcome, err)
 	}
 	locks, end := &st.partition.locks, item.Base+uint64(item.Records)
 	switch {

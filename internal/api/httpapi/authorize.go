@@ -33,7 +33,7 @@ func pathValue(wildcard string) func(*http.Request) string {
 }
 
 var (
-	anybody = need{public: true}
+	noLogin = need{public: true}
 	anyUser = need{}
 
 	topicWriter = need{what: "PRODUCE", rights: []neededRight{{protocol.RightWrite, access.ResourceTopic, pathValue("topic")}}}

@@ -95,7 +95,7 @@ type pendingLogouts struct {
 	ids map[string]bool
 }
 
-// add reports whether there was room. Anybody can send an unknown cookie, so those cannot take the room of stored
+// add reports whether there was room. Any client can send an unknown cookie, so those cannot take the room of stored
 // logins, of which there are at most meta.MaxLogins.
 func (p *pendingLogouts) add(id string, stored bool) bool {
 	p.mu.Lock()

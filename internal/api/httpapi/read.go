@@ -66,14 +66,14 @@ type reader struct {
 	in      *readInput
 	events  bool
 
-	parts   []readPart
-	grown   <-chan struct{} // closed when the topic has more; nil if the request names a partition
-	out     messageLines
-	counted int  // bytes of out that count as outgoing
-	crowded bool // the budget has no room for more of out
-	count   int  // messages in out
-	scanned int  // bytes of frames
-	more    bool // stored messages remain after the cursor
+	parts      []readPart
+	grown      <-chan struct{} // closed when the topic has more; nil if the request names a partition
+	out        messageLines
+	counted    int  // bytes of out that count as outgoing
+	overBudget bool // the budget has no room for more of out
+	count      int  // messages in out
+	scanned    int  // bytes of frames
+	more       bool // stored messages remain after the cursor
 
 	topic   uint64 // its ID; 0 = not asked for
 	marked  bool   // event ids include topic
@@ -309,14 +309,14 @@ func (r *reader) backlog(s *native.Subscription) uint64 {
 
 // full reports whether the response takes nothing more. Each response makes progress, however large a message is.
 func (r *reader) full() bool {
-	return r.out.size() >= httplimit.MaxReplyBytes || r.scanned >= maxScanBytes || r.crowded
+	return r.out.size() >= httplimit.MaxReplyBytes || r.scanned >= maxScanBytes || r.overBudget
 }
 
 // account brings the budget up to date with the response.
 func (r *reader) account() {
 	size := r.out.memory()
 	if size != r.counted {
-		r.crowded = !r.share.Hold(size-r.counted) && r.count > 0 && size >= accountStep
+		r.overBudget = !r.share.Hold(size-r.counted) && r.count > 0 && size >= accountStep
 		r.counted = size
 	}
 }
@@ -368,7 +368,7 @@ func (r *reader) take(in *httplimit.Intake, d *native.Delivery) error {
 			if record.Offset < p.next.Value || record.Offset >= p.end {
 				continue
 			}
-			if complete = p.quota > 0 && r.out.size() < httplimit.MaxReplyBytes && !r.crowded; !complete {
+			if complete = p.quota > 0 && r.out.size() < httplimit.MaxReplyBytes && !r.overBudget; !complete {
 				p.quota = 0 // later deliveries must not move the cursor past this message
 				break
 			}

@@ -240,7 +240,7 @@ func (r *reader) flush() error {
 		r.out.text = append(r.out.text, ":\n\n"...)
 	}
 	err := r.transmit(r.out.size(), r.out.writeTo)
-	r.out, r.count, r.scanned, r.crowded = messageLines{}, 0, 0, false
+	r.out, r.count, r.scanned, r.overBudget = messageLines{}, 0, 0, false
 	r.account()
 	return err
 }

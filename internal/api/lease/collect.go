@@ -33,7 +33,7 @@ type collector struct {
 	full     func() bool
 	inspect  func(ctx context.Context, topic string, create bool) (native.TopicFacts, error)
 
-	turns      *turns
+	scheduler  *partitionScheduler
 	parts      []part
 	grown      <-chan struct{} // closed when the topic has more
 	unanswered int             // partitions that are asking
@@ -139,8 +139,8 @@ func (c *collector) begin(ctx context.Context) error {
 	for i := range c.parts {
 		c.parts[i] = part{number: uint32(i), led: !partial || slices.Contains(facts.Led, uint32(i))}
 	}
-	c.turns = c.all.queues.Get(c.Queue, (*turns).init)
-	first, n := c.turns.begin(c.parts)
+	c.scheduler = c.all.queues.Get(c.Queue, (*partitionScheduler).init)
+	first, n := c.scheduler.begin(c.parts)
 	_, err = c.open(ctx, func(p *part) bool { return p.led && (int(p.number)-first+len(c.parts))%len(c.parts) < n })
 	return err
 }
@@ -164,7 +164,7 @@ func (c *collector) fill(ctx context.Context) (contended bool, err error) {
 				return false, err
 			}
 		}
-		next := c.turns.pick(c)
+		next := c.scheduler.pick(c)
 		switch p := next.part; {
 		case p == nil: // a receive waits for missing leaders only if it has found no message
 			opened := false
@@ -192,22 +192,22 @@ func (c *collector) lease(ctx context.Context, next turn) (contended bool, err e
 	if len(c.parts) > 1 {
 		flags = lanes.Only(lane)
 	}
-	defer func() { c.turns.charge(lane, len(c.taken)-before) }()
+	defer func() { c.scheduler.charge(lane, len(c.taken)-before) }()
 	c.ask(p, n, flags|protocol.CreditPrefetch)
 	if err := c.await(ctx); err != nil || p.met&protocol.PoolLastAttempt == 0 {
 		return false, err
 	}
 	if len(c.taken) > 0 { // a message near its limit ends the response, whether it is in it or not
 		if len(c.taken) == before { // the partition has not had its turn, so the next receive begins with it
-			c.turns.putBack(next)
+			c.scheduler.putBack(next)
 		}
 		c.closed = true
 		return false, nil
 	}
 	if p.met&protocol.PoolSuspect != 0 {
-		if wait := c.turns.claimSuspect(time.Now()); wait > 0 {
+		if wait := c.scheduler.claimSuspect(time.Now()); wait > 0 {
 			time.Sleep(wait)
-			if c.turns.claimSuspect(time.Now()) > 0 {
+			if c.scheduler.claimSuspect(time.Now()) > 0 {
 				return true, nil
 			}
 		}
@@ -345,7 +345,7 @@ func (c *collector) take(arrived []native.Delivery) {
 			p.lanes, p.unknown, c.strict = 0, false, d.Status.Flags&protocol.PoolStrict != 0
 			c.fair = d.Status.Flags&protocol.PoolFair != 0
 			if c.fair {
-				c.turns.report(p, &d.Status)
+				c.scheduler.report(p, &d.Status)
 			}
 			for l, n := range d.Status.Ready {
 				p.lanes |= laneSet(min(n, 1)) << l

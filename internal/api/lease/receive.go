@@ -37,7 +37,7 @@ type Queue struct{ Topic, Name string }
 // Receiver is what the receives of one process share. Log is required. It is safe for concurrent use.
 type Receiver struct {
 	Log    *slog.Logger
-	queues native.Table[Queue, turns]
+	queues native.Table[Queue, partitionScheduler]
 }
 
 // Request describes one receive.
@@ -193,8 +193,8 @@ func (c *collector) unsubscribe(request context.Context) {
 		c.unfinished = wait
 	}
 	c.take(c.inbox.Take())
-	if c.turns != nil {
-		c.turns.end(c.parts)
+	if c.scheduler != nil {
+		c.scheduler.end(c.parts)
 	}
 	c.closed = true
 }

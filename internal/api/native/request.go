@@ -17,9 +17,9 @@ type request struct {
 	key   string
 	args  Message
 
-	binder  *binding.Sender
-	changes bool
-	doubt   bool // an attempt may have taken effect
+	binder         *binding.Sender
+	changes        bool
+	unknownOutcome bool // an attempt may have taken effect
 }
 
 func newRequest(ctx context.Context, op protocol.Opcode, flags uint16, key string, m Message) *request {
@@ -51,15 +51,15 @@ func (r *request) attempt(ctx context.Context, l *sharedLink) ([]byte, error) {
 	l.mu.Unlock()
 	payload, err := p.wait(ctx)
 	if sent && r.changes && (errors.Is(err, ErrLinkClosed) || outcomes.Interrupted(err)) {
-		r.doubt = true
-		r.binder.Doubt()
+		r.unknownOutcome = true
+		r.binder.NoteUnknownOutcome()
 	}
 	return payload, err
 }
 
 // result returns the error of a request that has ended with err.
 func (r *request) result(err error) error {
-	if r.doubt && err != nil {
+	if r.unknownOutcome && err != nil {
 		return unknownOutcome(err)
 	}
 	return err

@@ -19,7 +19,7 @@ func Mounted(ctx context.Context, dir string) vfs.FS {
 	return tree
 }
 
-// borrowed is a file system that belongs to someone else.
+// borrowed is a file system that has another owner.
 type borrowed struct{ vfs.FS }
 
 // Close implements vfs.FS.

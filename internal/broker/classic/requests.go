@@ -104,7 +104,7 @@ func sizeOf(j *groupcall.Joining) (size int) {
 }
 
 // AwaitJoin returns the generation that a member has joined. It is withheld until the roster is durable, so that the
-// next coordinator knows everybody who works, and until the commits of the previous generation have finished, so that
+// next coordinator knows every active member, and until the commits of the previous generation have finished, so that
 // none of them overwrites a commit of this one.
 func (g *Group) AwaitJoin(now int64, c groupcall.Caller) groupcall.Reply {
 	m, outcome := g.find(c)

@@ -17,7 +17,7 @@ import (
 )
 
 // This file is what retention and compaction do about producers' transactions. They stop at the oldest open one. The
-// ledger keeps an aborted range for as long as the log or its archive has the frames.
+// tracker keeps an aborted range for as long as the log or its archive has the frames.
 
 // keptAborted is the number of aborted ranges beyond which the log is rewritten without their frames.
 const keptAborted = 1 << 16
@@ -27,14 +27,14 @@ const purgePause = 10 * time.Minute
 
 // oldestTransaction returns the oldest transaction that has not visibly ended.
 func (p *Partition) oldestTransaction() (oldest txnstate.Open, found bool) {
-	l := &p.producers.ledger
-	if !l.inUse.Load() {
+	tr := &p.producers.tracker
+	if !tr.inUse.Load() {
 		return oldest, false
 	}
 	visible := p.log.Visible().Index
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.state.Oldest(visible)
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	return tr.state.Oldest(visible)
 }
 
 // transactionPin is the first index that retention and compaction must leave alone, because the outcome of the messages
@@ -50,21 +50,21 @@ func (p *Partition) transactionPin() (pin uint64, hold *protocol.PartitionHold) 
 
 // abortedRanges returns a copy of the aborted ranges.
 func (p *Partition) abortedRanges() []txn.Range {
-	l := &p.producers.ledger
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Clone(l.state.Aborted(0))
+	tr := &p.producers.tracker
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	return slices.Clone(tr.state.Aborted(0))
 }
 
 // tooManyAborted reports whether the aborted ranges exceed their limit or the memory budget.
 func (p *Partition) tooManyAborted() bool {
-	l := &p.producers.ledger
-	if !l.inUse.Load() {
+	tr := &p.producers.tracker
+	if !tr.inUse.Load() {
 		return false
 	}
-	l.mu.Lock()
-	n := uint64(len(l.state.Aborted(0)))
-	l.mu.Unlock()
+	tr.mu.Lock()
+	n := uint64(len(tr.state.Aborted(0)))
+	tr.mu.Unlock()
 	return n > p.rt.scaledCount(keptAborted) || n > 1 && p.memory.Overdrawn(budget.OpenTransactions)
 }
 
@@ -80,12 +80,12 @@ func (p *Partition) purgeDue(log *storage.Log, s *catalog.Settings) bool {
 	if !p.tooManyAborted() || archives(log, s) {
 		return false
 	}
-	return p.producers.ledger.nextAborted(log.Start()).End <= p.Stable().Offset
+	return p.producers.tracker.nextAborted(log.Start()).End <= p.Stable().Offset
 }
 
 // requestPurge queues a rewrite without aborted frames if one is due. In a compacted topic, that is a compaction.
 func (p *Partition) requestPurge(log *storage.Log, s *catalog.Settings) {
-	lastPurge, now := &p.producers.ledger.lastPurge, p.rt.Clock.Steady()
+	lastPurge, now := &p.producers.tracker.lastPurge, p.rt.Clock.Steady()
 	last := lastPurge.Load()
 	if !p.purgeDue(log, s) || last != 0 && time.Duration(now-last) < purgePause {
 		return
@@ -95,21 +95,21 @@ func (p *Partition) requestPurge(log *storage.Log, s *catalog.Settings) {
 	p.rt.compactor.want(p, false)
 }
 
-// trimLedger drops what the ledger no longer needs.
-func (p *Partition) trimLedger(log *storage.Log, s *catalog.Settings) {
+// trimTracker drops what the tracker no longer needs.
+func (p *Partition) trimTracker(log *storage.Log, s *catalog.Settings) {
 	d := &p.producers
-	if !d.ledger.inUse.Load() {
+	if !d.tracker.inUse.Load() {
 		return
 	}
 	// Another replica's archive can reach further back, and a joined range would hide its committed messages.
 	joins := p.term == nil || !archives(log, s) || p.tooManyAborted()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	l := d.ledger.lock()
-	defer d.ledger.unlock()
-	l.Seen(log.Visible().Index)
+	tr := d.tracker.lock()
+	defer d.tracker.unlock()
+	tr.Seen(log.Visible().Index)
 	if joins {
-		l.Removed(log.History().Start())
+		tr.Removed(log.History().Start())
 	}
 }
 
@@ -144,7 +144,7 @@ func (p *Partition) purgeAborted(ctx context.Context) (r storage.CompactReport, 
 // forgetRemoved drops the oldest aborted ranges, as far as the log no longer has their messages.
 func (p *Partition) forgetRemoved() {
 	d := &p.producers
-	if !d.ledger.inUse.Load() || archives(p.log, p.topic.Settings()) {
+	if !d.tracker.inUse.Load() || archives(p.log, p.topic.Settings()) {
 		return
 	}
 	frames := p.log.FrameReader()
@@ -170,8 +170,8 @@ func (p *Partition) forgetRemoved() {
 	st.saved.dirty = true
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.ledger.lock().Forget(before)
-	d.ledger.unlock()
+	d.tracker.lock().Forget(before)
+	d.tracker.unlock()
 }
 
 // removed reports whether the log is known to have no message in [offset, end).
@@ -194,8 +194,8 @@ func removed(frames *storage.FrameReader, offset, end uint64) bool {
 // copied a checkpoint but not yet the rewritten segments. It copies those oldest first, so the last forgotten message tells.
 // producers.mu is held.
 func (p *Partition) recallAborted(log *storage.Log) error {
-	l := &p.producers.ledger
-	end := l.state.Forgotten()
+	tr := &p.producers.tracker
+	end := tr.state.Forgotten()
 	if end <= log.Start() {
 		return nil
 	}
@@ -213,8 +213,8 @@ func (p *Partition) recallAborted(log *storage.Log) error {
 		if err := r.Decode(f.Body()); err != nil {
 			return err
 		}
-		l.lock().Abort(r.Aborted)
-		l.unlock()
+		tr.lock().Abort(r.Aborted)
+		tr.unlock()
 		return nil
 	})
 }

@@ -314,7 +314,7 @@ func (p *Partition) compactPin(log *storage.Log) (uint64, error) {
 // stateless reports whether the log's control records have built no state. state.mu is held.
 func (p *Partition) stateless() bool {
 	st := &p.state
-	if p.ids.table.Len() > 0 || p.leaderAcks.used || p.producers.ledger.inUse.Load() {
+	if p.ids.table.Len() > 0 || p.leaderAcks.used || p.producers.tracker.inUse.Load() {
 		return false
 	}
 	return !st.cron.used() && !p.transactions.used() && st.newest == 0 && len(st.queues) == 0 && st.delays.Len() == 0 && !st.expires && !p.commits.Any() && !p.producers.named.Load()

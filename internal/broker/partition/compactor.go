@@ -181,10 +181,10 @@ func (p *Partition) spent(log *storage.Log) (*Spent, error) {
 	for g := range st.queues {
 		s.Live[g] = true
 	}
-	book := st.delays.AppendSnapshot(nil)
+	delayed := st.delays.AppendSnapshot(nil)
 	p.unlockState()
 	slices.Sort(s.cron)
-	return s, s.Waiting(book)
+	return s, s.Waiting(delayed)
 }
 
 // dirtyEnough reports whether a compaction is due.

@@ -35,7 +35,7 @@ type savedDelays struct {
 	changed []uint64 // those of them that have changed since; a ticket may repeat
 }
 
-// noteChange is the book's OnChange.
+// noteChange is the delay queue's OnChange.
 func (s *savedDelays) noteChange(ticket uint64) {
 	if ticket <= s.upTo {
 		s.changed = append(s.changed, ticket)

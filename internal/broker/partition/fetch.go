@@ -34,7 +34,7 @@ func (s Stretch) End() uint64 {
 	if s.uncommitted {
 		return visible.Offset
 	}
-	stable := s.p.producers.ledger.stable(visible)
+	stable := s.p.producers.tracker.stable(visible)
 	if stable < visible.Offset { // a trim may have passed the transaction
 		stable = max(stable, s.Start())
 	}

@@ -100,7 +100,7 @@ type callbackHeaders struct {
 	redriven bool
 }
 
-// callbackAt reads a callback or its redriven copy. Its dead letter, and a message to which somebody has copied its
+// callbackAt reads a callback or its redriven copy. Its dead letter, and a message to which a client has copied its
 // headers, are neither.
 func callbackAt(frames *storage.FrameReader, offset uint64) (c callbackHeaders, isCallback bool, err error) {
 	f, err := frames.Offset(offset)

@@ -13,13 +13,13 @@ const longTransaction = 30 * time.Second
 // HoldingTransaction returns the transaction at which the partition's readers wait, if it is old or in doubt. Otherwise
 // it returns nil. It waits for no disk.
 func HoldingTransaction(p *Partition) *activity.OpenTransaction {
-	l := &p.producers.ledger
-	if !l.inUse.Load() || p.gone.Load() != nil {
+	tr := &p.producers.tracker
+	if !tr.inUse.Load() || p.gone.Load() != nil {
 		return nil
 	}
-	l.mu.Lock()
-	t, found := l.state.Holder()
-	l.mu.Unlock()
+	tr.mu.Lock()
+	t, found := tr.state.Holder()
+	tr.mu.Unlock()
 	age, inDoubt := time.Duration(max(0, p.rt.Now()-t.Began)), txnstate.InDoubt(t.Epoch)
 	if !found || age < longTransaction && !inDoubt {
 		return nil

@@ -32,7 +32,7 @@ func (c *Consumer) settleAnyLease(it protocol.SettleItem, now int64) error {
 	q := c.queue
 	record := &q.part.state.record
 	if it.Verb == protocol.SettleExtend {
-		c.relet(it.Base, now)
+		c.restoreLease(it.Base, now)
 	}
 	switch q.machine.State(it.Base) {
 	case protocol.StateLeased:
@@ -50,8 +50,8 @@ func (c *Consumer) settleAnyLease(it protocol.SettleItem, now int64) error {
 	return &protocol.Error{Code: protocol.LeaseLost, Detail: fmt.Sprintf("%s of message %d: the lease has ended", it.Verb, it.Base)}
 }
 
-// relet leases a message to c if it is ready. state.mu is held.
-func (c *Consumer) relet(offset uint64, now int64) {
+// restoreLease leases a message to c if it is ready. state.mu is held.
+func (c *Consumer) restoreLease(offset uint64, now int64) {
 	p := c.queue.part
 	st := &p.state
 	defer st.closeReader()

@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// lossWatch tells the ledger where a replay passes records that are damaged, or that a repair has given up. It reads
+// lossWatch tells the tracker where a replay passes records that are damaged, or that a repair has given up. It reads
 // nothing unless the log has transactions. state.mu and producers.mu are held.
 type lossWatch struct {
 	part   *Partition
@@ -40,8 +40,8 @@ func (w *lossWatch) before(f protocol.Frame) error {
 	}
 	w.last = f.Index()
 
-	l := &w.part.producers.ledger
-	if !l.state.LacksBegin(f) {
+	tr := &w.part.producers.tracker
+	if !tr.state.LacksBegin(f) {
 		return nil
 	}
 	if _, end := f.Span(); end <= w.log.Compacted() { // compaction removes markers, and leaves only committed messages
@@ -49,8 +49,8 @@ func (w *lossWatch) before(f protocol.Frame) error {
 	}
 	lost, err := w.lostAnywhere()
 	if lost {
-		l.lock().AssumeBegin(f)
-		l.unlock()
+		tr.lock().AssumeBegin(f)
+		tr.unlock()
 		w.part.state.saved.dirty = true
 	}
 	return err
@@ -67,15 +67,15 @@ func (w *lossWatch) finish() error {
 // interruptIfLost puts the open transactions in doubt if an index in [first, end) is lost.
 func (w *lossWatch) interruptIfLost(first, end uint64) error {
 	p := w.part
-	l := &p.producers.ledger
-	if first >= end || !l.state.AnyOpen() {
+	tr := &p.producers.tracker
+	if first >= end || !tr.state.AnyOpen() {
 		return nil
 	}
 	if lost, err := w.lost(first, end); !lost {
 		return err
 	}
-	interrupted := l.lock().Interrupt(w.last)
-	l.unlock()
+	interrupted := tr.lock().Interrupt(w.last)
+	tr.unlock()
 	for _, producer := range interrupted { // the commit of a later transaction must not apply their offsets
 		p.commits.pending.end(&txn.End{Producer: producer})
 	}

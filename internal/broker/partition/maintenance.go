@@ -35,7 +35,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	p.resumeQueues()
 	p.reviewCron()
 	p.logDone()
-	p.trimLedger(log, s)
+	p.trimTracker(log, s)
 	p.expireTransactionalIDs()
 	p.expireBacklog()
 	if err := Attempted(p, health.Trim, p.completeTrim(ctx)); err != nil {

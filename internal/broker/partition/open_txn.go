@@ -14,15 +14,15 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// ledger is the partition's txnstate.Ledger with its locks. It changes only after a record was appended, so
+// txnTracker is the partition's txnstate.Tracker with its locks. It changes only after a record was appended, so
 // rebuildState leaves it alone.
 //
 // Every change needs producers.mu and mu, so that either is enough for reading. mu is never held across an append.
-type ledger struct {
+type txnTracker struct {
 	memory *budget.Account // immutable
 
 	mu    sync.Mutex
-	state txnstate.Ledger
+	state txnstate.Tracker
 
 	inUse      atomic.Bool  // written under mu: the state is not empty. It is set before a transaction's first message is appended.
 	lastPurge  atomic.Int64 // steady time at which purgeDue was last acted on; 0 = never
@@ -30,23 +30,23 @@ type ledger struct {
 }
 
 // lock takes mu for a change, which unlock publishes. producers.mu is held.
-func (l *ledger) lock() *txnstate.Ledger {
-	l.mu.Lock()
-	return &l.state
+func (tr *txnTracker) lock() *txnstate.Tracker {
+	tr.mu.Lock()
+	return &tr.state
 }
 
-func (l *ledger) unlock() {
-	l.inUse.Store(!l.state.Empty())
-	l.memory.Set(budget.OpenTransactions, l.state.Memory())
-	l.mu.Unlock()
+func (tr *txnTracker) unlock() {
+	tr.inUse.Store(!tr.state.Empty())
+	tr.memory.Set(budget.OpenTransactions, tr.state.Memory())
+	tr.mu.Unlock()
 }
 
 // check refuses a run that its producer's transaction, or the lack of one, does not allow. mu is held.
 func (d *producers) check(run *protocol.Run) error {
-	if !run.Transactional && !d.ledger.state.AnyOpen() {
+	if !run.Transactional && !d.tracker.state.AnyOpen() {
 		return nil
 	}
-	err := d.ledger.state.Check(run)
+	err := d.tracker.state.Check(run)
 	if errors.Is(err, protocol.NoTransaction) {
 		first, _ := txn.CutFrame(run.Bytes)
 		producer, _ := txnstate.ProducerOf(first)
@@ -61,7 +61,7 @@ func (d *producers) check(run *protocol.Run) error {
 
 // checkOpen returns protocol.Fenced or protocol.NoTransaction unless a producer has an open transaction. mu is held.
 func (d *producers) checkOpen(p txn.Producer) error {
-	if d.ledger.state.IsOpen(p) {
+	if d.tracker.state.IsOpen(p) {
 		return nil
 	}
 	if newest := d.table.Epoch(p.ID); p.Epoch < newest {
@@ -73,41 +73,41 @@ func (d *producers) checkOpen(p txn.Producer) error {
 
 // expectRuns stops readers ahead of the transactional ones among the runs that are about to be appended. mu is held.
 func (d *producers) expectRuns(log *storage.Log) {
-	if !d.ledger.state.AnyOpen() {
+	if !d.tracker.state.AnyOpen() {
 		return
 	}
-	l := d.ledger.lock()
-	defer d.ledger.unlock()
+	tr := d.tracker.lock()
+	defer d.tracker.unlock()
 	end := log.Written().Offset // under the lock, so that no reader has been given a higher stable offset
 	for i := range d.runs {
-		l.Expect(d.runs[i].Run.Bytes, end)
+		tr.Expect(d.runs[i].Run.Bytes, end)
 	}
 }
 
-// enterRuns tells the ledger of the runs that were appended. mu is held.
+// enterRuns tells the tracker of the runs that were appended. mu is held.
 func (d *producers) enterRuns() {
-	if !d.ledger.state.AnyOpen() {
+	if !d.tracker.state.AnyOpen() {
 		return
 	}
-	l := d.ledger.lock()
-	defer d.ledger.unlock()
+	tr := d.tracker.lock()
+	defer d.tracker.unlock()
 	for i := range d.runs {
-		_ = eachFrame(d.runs[i].Run.Bytes, l.Replay) // only a marker can fail
+		_ = eachFrame(d.runs[i].Run.Bytes, tr.Replay) // only a marker can fail
 	}
 }
 
-// replayLedger enters a frame of the log in the ledger. producers.mu is held.
-func (p *Partition) replayLedger(f protocol.Frame) error {
+// replayTracker enters a frame of the log in the tracker. producers.mu is held.
+func (p *Partition) replayTracker(f protocol.Frame) error {
 	op, d := f.Opcode(), &p.producers
-	if op != protocol.ControlTxnBegin && op != protocol.ControlTxnEnd && !d.ledger.state.AnyOpen() {
+	if op != protocol.ControlTxnBegin && op != protocol.ControlTxnEnd && !d.tracker.state.AnyOpen() {
 		return nil
 	}
-	l := d.ledger.lock()
-	defer d.ledger.unlock()
+	tr := d.tracker.lock()
+	defer d.tracker.unlock()
 	if op == protocol.ControlTxnEnd {
-		l.Seen(p.log.Visible().Index)
+		tr.Seen(p.log.Visible().Index)
 	}
-	return l.Replay(f)
+	return tr.Replay(f)
 }
 
 // appendMarker appends a parcel that is a marker, unless the partition has it. state.mu is held.
@@ -122,7 +122,7 @@ func (p *Partition) appendMarker(from txn.Source, parcel txn.Parcel, sync bool) 
 			return err
 		}
 		if !end.Commit {
-			end.Aborted = d.ledger.state.Ranges(end.Producer)
+			end.Aborted = d.tracker.state.Ranges(end.Producer)
 			parcel.Frames = end.Frame()
 		}
 	}
@@ -152,9 +152,9 @@ func (p *Partition) appendMarker(from txn.Source, parcel txn.Parcel, sync bool) 
 	p.appendWorked()
 	p.grew(uint64(len(run.Bytes)))
 	p.state.saved.dirty = true
-	d.ledger.lastMarker.Store(max(1, p.rt.Clock.Steady()))
+	d.tracker.lastMarker.Store(max(1, p.rt.Clock.Steady()))
 	return eachFrame(run.Bytes, func(f protocol.Frame) error {
-		return errors.Join(marks.Replay(f), d.replay(f), p.replayLedger(f))
+		return errors.Join(marks.Replay(f), d.replay(f), p.replayTracker(f))
 	})
 }
 
@@ -179,13 +179,13 @@ func EndTransaction(ctx context.Context, p *Partition, end txn.End) error {
 
 // OpenTransactions lists the producers' transactions that are open in the partition, the oldest first.
 func OpenTransactions(p *Partition) []txnstate.Open {
-	l := &p.producers.ledger
-	if !l.inUse.Load() {
+	tr := &p.producers.tracker
+	if !tr.inUse.Load() {
 		return nil
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.state.List()
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	return tr.state.List()
 }
 
 // ProducerState is what a partition knows of an idempotent or transactional producer.
@@ -207,7 +207,7 @@ func ProducerStates(p *Partition) (list []ProducerState) {
 		positions[producer] = len(list)
 		list = append(list, ProducerState{Producer: producer, NextSequence: next, LastUse: int64(at)})
 	})
-	for _, open := range d.ledger.state.List() {
+	for _, open := range d.tracker.state.List() {
 		if i, known := positions[open.Producer]; known {
 			list[i].Transaction = &open
 		} else {
@@ -219,31 +219,31 @@ func ProducerStates(p *Partition) (list []ProducerState) {
 
 const openTransactionsTag = 19
 
-// openTransactionsSection is the checkpoint section with the ledger, followed by the pending offsets.
+// openTransactionsSection is the checkpoint section with the tracker, followed by the pending offsets.
 func (p *Partition) openTransactionsSection() section {
-	l := &p.producers.ledger
+	tr := &p.producers.tracker
 	return section{
 		tag: openTransactionsTag,
 		save: func(dst []byte) []byte {
-			if l.state.Empty() {
+			if tr.state.Empty() {
 				return dst
 			}
-			return p.commits.savePending(l.state.AppendSnapshot(dst))
+			return p.commits.savePending(tr.state.AppendSnapshot(dst))
 		},
 		restore: func(b []byte) error {
 			if !p.commits.restoring {
 				return nil
 			}
 			r := protocol.FieldsOf(b)
-			restored, err := txnstate.ReadLedger(&r)
+			restored, err := txnstate.ReadTracker(&r)
 			if err != nil {
 				return err
 			}
 			for r.More() {
 				p.commits.restorePending(txn.ReadPending(&r))
 			}
-			*l.lock() = restored
-			l.unlock()
+			*tr.lock() = restored
+			tr.unlock()
 			return r.Done("open transactions")
 		},
 	}

@@ -102,8 +102,8 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.state.cron.part = p
 	p.resetPriorities()
 	p.producers.table.Limit = protocol.MaxProducers
-	p.producers.table.Keeps = p.producers.ledger.state.Has
-	p.producers.memory, p.producers.ledger.memory, p.commits.memory = p.memory, p.memory, p.memory
+	p.producers.table.Keeps = p.producers.tracker.state.Has
+	p.producers.memory, p.producers.tracker.memory, p.commits.memory = p.memory, p.memory, p.memory
 	p.state.due.Store(math.MaxInt64)
 	p.state.outcomes, p.state.meters = &rt.Counts.Outcomes, rt.Meters
 	p.commits.Init(&groupLog{Partition: p}, rt.Offsets.Partition(t.ID(), n), &rt.Counts.Commits, &rt.Counts.CommitRecords)

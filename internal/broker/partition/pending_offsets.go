@@ -11,8 +11,8 @@ import (
 )
 
 // A TXN_PENDING record holds a group's offset for a producer's transaction. The group's owner is checked when it is
-// written. If the transaction commits, the offset takes effect whoever owns the partition then, unless a later commit or
-// seek is in the log. Ordinary OFFSET_METADATA and OFFSET records then precede the TXN_END record.
+// written. If the transaction commits, the offset takes effect regardless of the current owner, unless a later commit
+// or seek is in the log. Ordinary OFFSET_METADATA and OFFSET records then precede the TXN_END record.
 
 // The keys of OFFSET and OFFSET_METADATA records that leave the group's pending offsets in place.
 const (
@@ -264,7 +264,7 @@ func (p *Partition) replayPending(f protocol.Frame) error {
 	if err := r.Decode(f.Body()); err != nil {
 		return err
 	}
-	if p.producers.ledger.state.IsOpen(r.Producer) { // otherwise its TXN_BEGIN record was removed, and nothing would end it
+	if p.producers.tracker.state.IsOpen(r.Producer) { // otherwise its TXN_BEGIN record was removed, and nothing would end it
 		c.At(f.Index()).restorePending(r)
 	}
 	return nil

@@ -34,7 +34,7 @@ type producers struct {
 	dirty     bool            // it changed since the last checkpoint
 	overdrawn bool            // followBudget has lowered the table's limit
 
-	ledger ledger
+	tracker txnTracker
 
 	// written under mu
 	size  atomic.Int64 // known producers

@@ -76,7 +76,7 @@ func (l *limiter) grantByDemand(r seam.TokenRequest, strict bool, now int64) (g 
 	}
 	d.limitCredit(f, capacity, now)
 	ahead := d.aheadOf(f, strict, now)
-	// A full bucket serves whoever asks, so that no rate is lost to a partition whose workers are busy.
+	// A full bucket serves any request, so that no rate is lost to a partition whose workers are busy.
 	reserved := max(float64(ahead.refused), min(float64(ahead.jobs), capacity-1))
 	free := l.tokens - reserved
 	if ahead.urgent > 0 {
@@ -108,7 +108,7 @@ func (d *demands) flowOf(partition uint32, demand seam.Demand) *laneFlow {
 	return &d.flows[i]
 }
 
-func (f *laneFlow) inLine(now int64) bool { return f.Ready > 0 && now < f.until }
+func (f *laneFlow) isWaiting(now int64) bool { return f.Ready > 0 && now < f.until }
 
 // charge counts tokens that a flow has got, or with a negative number given back.
 func (d *demands) charge(f *laneFlow, tokens int) {
@@ -117,14 +117,14 @@ func (d *demands) charge(f *laneFlow, tokens int) {
 	d.lanes[f.Lane].served += float64(tokens) / laneWeight(f.Lane)
 }
 
-// limitCredit keeps a flow and its lane from saving up turns. They may be one round behind. While they are in line they
+// limitCredit keeps a flow and its lane from saving up turns. They may be one round behind. While they are waiting they
 // may also be owed a full bucket, which others can take during one wait.
 func (d *demands) limitCredit(f *laneFlow, capacity float64, now int64) {
 	flowCredit, laneCredit := 1.0, 1.0
-	if f.inLine(now) {
+	if f.isWaiting(now) {
 		flowCredit += capacity / float64(f.Keys)
 	}
-	if slices.ContainsFunc(d.flows, func(other laneFlow) bool { return other.Lane == f.Lane && other.inLine(now) }) {
+	if slices.ContainsFunc(d.flows, func(other laneFlow) bool { return other.Lane == f.Lane && other.isWaiting(now) }) {
 		laneCredit += capacity / laneWeight(f.Lane)
 	}
 	lane := &d.lanes[f.Lane]
@@ -144,7 +144,7 @@ func (d *demands) aheadOf(f *laneFlow, strict bool, now int64) precedence {
 	turn := f.served + 1/float64(f.Keys)
 	for i := range d.flows {
 		other := &d.flows[i]
-		if other == f || !other.inLine(now) {
+		if other == f || !other.isWaiting(now) {
 			continue
 		}
 		jobs := other.Ready

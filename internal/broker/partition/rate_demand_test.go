@@ -70,8 +70,8 @@ func TestKeysGetEqualSharesOfARate(t *testing.T) {
 				each := max(4, perSecond/10)
 				q := jobQueue(t, c, 0, client.Fair(), client.Rate(perSecond, time.Second))
 				var keys []string
-				for partition, crowd := range map[uint32]int{0: 1, 4: 7, 5: 2} {
-					keys = append(keys, publishTenants(t, c, partition, protocol.LaneNormal, crowd, 3*each)...)
+				for partition, tenantCount := range map[uint32]int{0: 1, 4: 7, 5: 2} {
+					keys = append(keys, publishTenants(t, c, partition, protocol.LaneNormal, tenantCount, 3*each)...)
 				}
 				var s starts
 				startWorkers(t, q, 2, s.handle)

@@ -66,8 +66,8 @@ func TestJobThatWasRedrivenInAnotherTopicIsNotReplacedByAnOlderOne(t *testing.T)
 
 func TestAbortedJobReplacesNoRedrivenOne(t *testing.T) {
 	l := newSearchedLog(t, "v0", "aborted")
-	l.part.producers.ledger.lock().Abort([]txn.Range{{Base: 1, End: 2}})
-	l.part.producers.ledger.unlock()
+	l.part.producers.tracker.lock().Abort([]txn.Range{{Base: 1, End: 2}})
+	l.part.producers.tracker.unlock()
 	require.Zero(t, l.replacement(0, l.redrive("v0")))
 }
 

@@ -202,7 +202,7 @@ func (p *Partition) receiveBegins(d *txn.Delivery) error {
 func (p *Partition) finishReceive(ctx context.Context, failed error) error {
 	index := p.written().Index
 	p.unlockState()
-	if p.producers.ledger.inUse.Load() { // a TXN_END record may have become visible before the ledger had it
+	if p.producers.tracker.inUse.Load() { // a TXN_END record may have become visible before the tracker had it
 		p.tail.Wake(math.MaxUint64)
 	} else {
 		p.WakeTail(false)

@@ -52,7 +52,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		replayed += uint64(len(f))
 		d.dirty = p.ids.replay(f) || d.dirty
 		st.saved.dirty = st.saved.dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
-		if err := errors.Join(d.replay(f), p.replayLedger(f), p.transactions.replay(f), p.coordinator.replay(f), p.replay(log, f)); err != nil {
+		if err := errors.Join(d.replay(f), p.replayTracker(f), p.transactions.replay(f), p.coordinator.replay(f), p.replay(log, f)); err != nil {
 			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
 		}
 		return nil
@@ -138,8 +138,8 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 			return nil, err
 		}
 	}
-	if c.Book != nil {
-		if err := st.delays.Restore(c.Book); err != nil {
+	if c.Delays != nil {
+		if err := st.delays.Restore(c.Delays); err != nil {
 			return nil, err
 		}
 	}

@@ -31,7 +31,7 @@ type Spent struct {
 	Live   map[uint32]bool                                    // generations of subscriptions
 	Group  func(name string) (committed uint64, epoch uint32) // newest position and owner epoch of a group
 
-	book    schedule.Book
+	delayed schedule.Book
 	cron    []uint64 // sorted indexes of the records that recurring schedules need
 	pending []uint64 // serials of transactions
 	aborted func(offset uint64) bool
@@ -39,7 +39,7 @@ type Spent struct {
 }
 
 // Waiting loads the waiting tickets from a snapshot of the delay queue.
-func (s *Spent) Waiting(book []byte) error { return s.book.Restore(book) }
+func (s *Spent) Waiting(delayed []byte) error { return s.delayed.Restore(delayed) }
 
 // Record reports whether a control record, or the ticket of a fired frame, is obsolete.
 func (s *Spent) Record(f protocol.Frame) bool {
@@ -81,7 +81,7 @@ func (s *Spent) Record(f protocol.Frame) bool {
 		var r protocol.SubscriptionRecord
 		return r.Decode(f.Body()) == nil && r.Generation != s.Newest && !s.Live[r.Generation]
 	case protocol.ControlSchedule:
-		t, _, here := s.book.Get(protocol.TicketOf(f))
+		t, _, here := s.delayed.Get(protocol.TicketOf(f))
 		return !here || t.Place() != f.Index()
 	case protocol.ControlCron, protocol.ControlCronFire:
 		_, needed := slices.BinarySearch(s.cron, f.Index())
@@ -109,6 +109,6 @@ func (s *Spent) newest(g *protocol.GroupOffset, index uint64) bool {
 
 // waits reports whether a ticket is waiting.
 func (s *Spent) waits(ticket uint64) bool {
-	_, _, here := s.book.Get(ticket)
+	_, _, here := s.delayed.Get(ticket)
 	return here
 }

@@ -27,28 +27,28 @@ var noRange = txn.Range{Base: math.MaxUint64, End: math.MaxUint64}
 // transaction, which lies before Start if a trim has passed it.
 func (p *Partition) Stable() storage.End {
 	end := p.Visible()
-	end.Offset = p.producers.ledger.stable(end)
+	end.Offset = p.producers.tracker.stable(end)
 	return end
 }
 
 // stable returns the stable offset for a visible end that was read before the call.
-func (l *ledger) stable(visible storage.End) uint64 {
-	if !l.inUse.Load() {
+func (tr *txnTracker) stable(visible storage.End) uint64 {
+	if !tr.inUse.Load() {
 		return visible.Offset
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.state.Stable(visible.Offset, visible.Index)
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	return tr.state.Stable(visible.Offset, visible.Index)
 }
 
 // nextAborted returns the first aborted range that ends after an offset, or noRange.
-func (l *ledger) nextAborted(offset uint64) txn.Range {
-	if !l.inUse.Load() {
+func (tr *txnTracker) nextAborted(offset uint64) txn.Range {
+	if !tr.inUse.Load() {
 		return noRange
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if list := l.state.Aborted(offset); len(list) > 0 {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	if list := tr.state.Aborted(offset); len(list) > 0 {
 		return list[0]
 	}
 	return noRange
@@ -56,7 +56,7 @@ func (l *ledger) nextAborted(offset uint64) txn.Range {
 
 // skipAborted returns the first offset from the given one on that is not aborted.
 func (p *Partition) skipAborted(offset uint64) uint64 {
-	if r := p.producers.ledger.nextAborted(offset); r.Base <= offset {
+	if r := p.producers.tracker.nextAborted(offset); r.Base <= offset {
 		return r.End
 	}
 	return offset
@@ -69,7 +69,7 @@ func (p *Partition) aborted(offset uint64) bool { return p.skipAborted(offset) !
 //
 // Errors: ErrAborted; those of Next.
 func (s Stretch) NextCommitted(c *storage.Cursor, stop uint64, size int64) (storage.Section, error) {
-	p, inUse := s.p, &s.p.producers.ledger.inUse
+	p, inUse := s.p, &s.p.producers.tracker.inUse
 	if !inUse.Load() { // a stop at the visible end would make the log search for it
 		before := *c
 		section, err := p.Next(c, stop, size)
@@ -80,7 +80,7 @@ func (s Stretch) NextCommitted(c *storage.Cursor, stop uint64, size int64) (stor
 		*c = before
 	}
 	stable := p.Stable().Offset // first, because an abort adds its ranges before it raises this
-	aborted := p.producers.ledger.nextAborted(c.Offset)
+	aborted := p.producers.tracker.nextAborted(c.Offset)
 	if c.Offset >= min(stable, stop) {
 		return storage.Section{}, nil
 	}
@@ -118,17 +118,17 @@ func (s Stretch) skip(c *storage.Cursor, to uint64) error {
 // cover gives the queue the messages before the stable offset of an end of the log, without the aborted ones. It is the
 // only caller of Extend, because a queue cannot give messages back. state.mu is held.
 func (q *queueState) cover(end storage.End) {
-	l := &q.part.producers.ledger
-	if l.inUse.Load() {
-		l.mu.Lock()
-		end.Offset = l.state.Stable(end.Offset, end.Index)
-		for _, r := range l.state.Aborted(q.machine.End()) {
+	tr := &q.part.producers.tracker
+	if tr.inUse.Load() {
+		tr.mu.Lock()
+		end.Offset = tr.state.Stable(end.Offset, end.Index)
+		for _, r := range tr.state.Aborted(q.machine.End()) {
 			if r.Base >= end.Offset {
 				break
 			}
 			q.machine.Skip(r.Base, min(r.End, end.Offset))
 		}
-		l.mu.Unlock()
+		tr.mu.Unlock()
 	}
 	q.machine.Extend(end.Offset)
 }
@@ -137,7 +137,7 @@ func (q *queueState) cover(end storage.End) {
 // effect, and they would run later.
 func (p *Partition) checkNotHeld(offsets []uint64) error {
 	visible := p.Visible()
-	stable := p.producers.ledger.stable(visible)
+	stable := p.producers.tracker.stable(visible)
 	for _, offset := range offsets {
 		if offset >= stable && offset < visible.Offset {
 			return p.at(&protocol.Error{Code: protocol.Throttled, Hint: "try again when that transaction has ended",
@@ -150,15 +150,15 @@ func (p *Partition) checkNotHeld(offsets []uint64) error {
 // FollowerMayServe reports whether a replica, which knows nothing of transactions, may serve a subscription from an
 // offset on. It may then continue until its log has a TXN_BEGIN record after index.
 func FollowerMayServe(p *Partition, from uint64) (index uint64, ok bool) {
-	l := &p.producers.ledger
-	p.lockState() // so that the ledger has every marker up to index
+	tr := &p.producers.tracker
+	p.lockState() // so that the tracker has every marker up to index
 	defer p.unlockState()
 	_, open := p.oldestTransaction()
-	return p.log.Written().Index, !open && !RecentlyTransactional(p) && l.nextAborted(from) == noRange
+	return p.log.Written().Index, !open && !RecentlyTransactional(p) && tr.nextAborted(from) == noRange
 }
 
 // RecentlyTransactional reports whether a transaction has begun or ended in the partition within followerQuiet.
 func RecentlyTransactional(p *Partition) bool {
-	last := p.producers.ledger.lastMarker.Load()
+	last := p.producers.tracker.lastMarker.Load()
 	return last != 0 && time.Duration(p.rt.Clock.Steady()-last) < followerQuiet
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// This file is what a Ledger does when its log has lost records, any of which may have been a marker.
+// This file is what a Tracker does when its log has lost records, any of which may have been a marker.
 
 // A message frame does not say whether it is transactional, so the IDs that coordinators give out begin with a tag. One
 // in a million of the random IDs of other producers has it too, and is then held back after a loss.
@@ -41,49 +41,49 @@ func doubtOf(p txn.Producer, n uint64) txn.Producer {
 
 // Interrupt enters a loss of records after an index. The messages that open transactions have so far stay hidden, as
 // transactions in doubt. It returns the producers whose transactions were open.
-func (l *Ledger) Interrupt(index uint64) (interrupted []txn.Producer) {
-	for _, t := range l.sorted() {
+func (tr *Tracker) Interrupt(index uint64) (interrupted []txn.Producer) {
+	for _, t := range tr.sorted() {
 		if InDoubt(t.Epoch) {
 			continue
 		}
 		interrupted = append(interrupted, t.Producer)
-		l.end(t.Producer, index)
+		tr.end(t.Producer, index)
 		if len(t.ranges) == 0 {
 			continue
 		}
 		n := uint64(0)
-		for l.IsOpen(doubtOf(t.Producer, n)) {
+		for tr.IsOpen(doubtOf(t.Producer, n)) {
 			n++
 		}
 		t.Producer = doubtOf(t.Producer, n)
-		l.begin(t)
+		tr.begin(t)
 	}
 	return interrupted
 }
 
 // LacksBegin reports whether f has messages of a transactional producer without an open transaction.
-func (l *Ledger) LacksBegin(f protocol.Frame) bool {
+func (tr *Tracker) LacksBegin(f protocol.Frame) bool {
 	p, transactional := TransactionalProducerOf(f)
-	return transactional && !l.IsOpen(p)
+	return transactional && !tr.IsOpen(p)
 }
 
 // AssumeBegin opens the transaction of a frame for which LacksBegin is true. Its transactional ID is unknown.
-func (l *Ledger) AssumeBegin(f protocol.Frame) {
+func (tr *Tracker) AssumeBegin(f protocol.Frame) {
 	p, _ := ProducerOf(f)
-	l.begin(&transaction{Open: Open{Begin: txn.Begin{Producer: p}, Index: f.Index(), Began: int64(f.Header().Timestamp()), First: NoMessage}})
+	tr.begin(&transaction{Open: Open{Begin: txn.Begin{Producer: p}, Index: f.Index(), Began: int64(f.Header().Timestamp()), First: NoMessage}})
 }
 
 // resolveDoubts ends the transactions in doubt whose outcome a TXN_END record proves.
-func (l *Ledger) resolveDoubts(end *txn.End, index uint64) {
+func (tr *Tracker) resolveDoubts(end *txn.End, index uint64) {
 	onlyOneOfEpoch := end.Commit && end.NextEpoch > end.Epoch // such a producer raises its epoch after every transaction
 	for n := uint64(0); ; n++ {
-		t := l.find(doubtOf(end.Producer, n))
+		t := tr.find(doubtOf(end.Producer, n))
 		if t == nil {
 			return
 		}
 		listed := slices.ContainsFunc(end.Aborted, func(r txn.Range) bool { return r.Base <= t.First && t.First < r.End })
 		if onlyOneOfEpoch || listed {
-			l.end(t.Producer, index)
+			tr.end(t.Producer, index)
 		}
 	}
 }

@@ -107,8 +107,8 @@ func (g *Group) run() {
 	for _, f := range in.calls {
 		g.guard(f)
 	}
-	light := false
-	g.guard(func() { light = g.handle(&in) })
+	fastPath := false
+	g.guard(func() { fastPath = g.handle(&in) })
 	for i := range in.messages {
 		g.n.discard(&in.messages[i])
 	}
@@ -116,8 +116,8 @@ func (g *Group) run() {
 	if g.timing.quiet {
 		g.spare = nil
 	}
-	light = light && g.steady()
-	if light {
+	fastPath = fastPath && g.steady()
+	if fastPath {
 		g.publishIndexes(&in)
 	} else {
 		g.publish()
@@ -154,9 +154,9 @@ func (g *Group) guard(f func()) {
 	f()
 }
 
-// handle reports whether the run was light.
-func (g *Group) handle(in *mail) (light bool) {
-	light = g.steady() && g.routine(in)
+// handle reports whether the run took the fast path.
+func (g *Group) handle(in *mail) (fastPath bool) {
+	fastPath = g.steady() && g.routine(in)
 	members := g.state.Members.Index
 	g.checkSuspended()
 	if g.raft != nil {
@@ -188,8 +188,8 @@ func (g *Group) handle(in *mail) (light bool) {
 	if in.events&eventTick != 0 {
 		g.tick()
 	}
-	light = light && g.steady() && g.state.Members.Index == members
-	if !light {
+	fastPath = fastPath && g.steady() && g.state.Members.Index == members
+	if !fastPath {
 		g.advanceLeadership()
 		g.advanceTransfer()
 	}
@@ -209,7 +209,7 @@ func (g *Group) handle(in *mail) (light bool) {
 	case was && !asleep:
 		g.n.asleep.Add(-1)
 	}
-	return light
+	return fastPath
 }
 
 // active reports whether Raft can be stepped.

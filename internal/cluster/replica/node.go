@@ -85,7 +85,7 @@ type Node struct {
 
 	assigned   [workers + spareWorkers]assignment
 	progress   progress
-	troubled   troubled
+	unhealthy  unhealthy
 	suspended  atomic.Pointer[error]
 	progressed atomic.Bool
 

@@ -225,13 +225,13 @@ func (n *Node) Flush() error { return n.state.sync() }
 // TakeProgress reports whether a replica has stored a frame, term or vote since the last call.
 func (n *Node) TakeProgress() bool { return n.progressed.Swap(false) }
 
-// troubled is the groups whose Status has Err or Rebuilding, so that finding them does not take a look at all.
-type troubled struct {
+// unhealthy is the groups whose Status has Err or Rebuilding, so that they are found without scanning all groups.
+type unhealthy struct {
 	mu     sync.Mutex
 	groups map[*Group]struct{}
 }
 
-func (t *troubled) set(g *Group, in bool) {
+func (t *unhealthy) set(g *Group, in bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.groups == nil {
@@ -244,9 +244,9 @@ func (t *troubled) set(g *Group, in bool) {
 	}
 }
 
-// Troubled returns the groups whose Status has Err or Rebuilding, in no particular order.
-func (n *Node) Troubled() []*Group {
-	n.troubled.mu.Lock()
-	defer n.troubled.mu.Unlock()
-	return slices.Collect(maps.Keys(n.troubled.groups))
+// Unhealthy returns the groups whose Status has Err or Rebuilding, in no particular order.
+func (n *Node) Unhealthy() []*Group {
+	n.unhealthy.mu.Lock()
+	defer n.unhealthy.mu.Unlock()
+	return slices.Collect(maps.Keys(n.unhealthy.groups))
 }

@@ -41,11 +41,11 @@ func TestFollowersDamageIsFoundByTheChecks(t *testing.T) {
 			n.group(0).Scrub(context.Background(), storage.End{}, 1<<20, func(storage.End, int) {})
 		}
 		synctest.Wait()
-		require.Empty(t, c.node(1).Troubled())
+		require.Empty(t, c.node(1).Unhealthy())
 		for _, n := range c.nodes[1:] {
 			require.ErrorIs(t, n.group(0).Status().Err, ErrDamaged)
 			require.False(t, n.group(0).Status().Stopped)
-			require.Len(t, n.Troubled(), 1)
+			require.Len(t, n.Unhealthy(), 1)
 		}
 	})
 }
@@ -147,7 +147,7 @@ func TestReplacedCopyIsKeptUntilItsSuccessorHasCaughtUp(t *testing.T) {
 
 		require.NoError(t, c.node(1).group(0).Reconfigure(context.Background(), append(threeMembers[:2:2], meta.Replica{ID: 14, Node: 3}), nil))
 		pass(time.Second)
-		require.Empty(t, n.Troubled())
+		require.Empty(t, n.Unhealthy())
 		left, err := n.mem.ReadDir(aside)
 		require.NoError(t, err)
 		require.Len(t, left, 1)

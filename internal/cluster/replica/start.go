@@ -77,7 +77,7 @@ func (n *Node) Start(cfg GroupConfig) (*Group, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.closed {
-		n.troubled.set(g, false)
+		n.unhealthy.set(g, false)
 		return nil, errors.Join(storage.ErrClosed, g.closeLog())
 	}
 	n.groups[cfg.ID] = g
@@ -214,7 +214,7 @@ func (g *Group) Stop() error {
 		if errors.Is(g.closeErr, storage.ErrFailed) {
 			g.n.cfg.OnFail(fmt.Errorf("replica %s: %w", g.cfg.Dir, g.closeErr))
 		}
-		g.n.troubled.set(g, false)
+		g.n.unhealthy.set(g, false)
 		g.n.mu.Lock()
 		defer g.n.mu.Unlock()
 		delete(g.n.groups, g.cfg.ID)

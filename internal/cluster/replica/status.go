@@ -103,7 +103,7 @@ func (g *Group) publish() {
 	}
 	g.mu.Unlock()
 	if s.Err != old.Err || s.Rebuilding != old.Rebuilding {
-		g.n.troubled.set(g, s.Err != nil || s.Rebuilding)
+		g.n.unhealthy.set(g, s.Err != nil || s.Rebuilding)
 	}
 	if changed && g.n.cfg.OnChange != nil {
 		g.n.cfg.OnChange(g.Status())

@@ -9,10 +9,10 @@ import (
 
 // Sender binds all attempts of one request to the same Scope, and numbers them. A nil Sender binds nothing.
 type Sender struct {
-	request   Request
-	confirmed bool
-	attempts  *sequence // nil = they are not numbered
-	doubt     bool      // the last attempt may still take effect
+	request        Request
+	confirmed      bool
+	attempts       *sequence // nil = they are not numbered
+	unknownOutcome bool      // the last attempt may still take effect
 }
 
 // NewSender returns nil for a request that needs no binding. A preview gets one only from ctx.
@@ -38,10 +38,10 @@ func NewSender(ctx context.Context, op protocol.Opcode, flags uint16, args []byt
 	return s
 }
 
-// Doubt notes that an attempt got no definite answer, so that the next one supersedes it.
-func (s *Sender) Doubt() {
+// NoteUnknownOutcome notes that an attempt got no definite answer, so that the next one supersedes it.
+func (s *Sender) NoteUnknownOutcome() {
 	if s != nil {
-		s.doubt = true
+		s.unknownOutcome = true
 	}
 }
 
@@ -50,8 +50,8 @@ func (s *Sender) nextAttempt(features uint64) Attempt {
 	if s.attempts == nil || features&protocol.FeatureAttempts == 0 {
 		return Attempt{}
 	}
-	if s.doubt {
-		s.doubt = false
+	if s.unknownOutcome {
+		s.unknownOutcome = false
 		s.attempts.number.Add(1)
 	}
 	return Attempt{s.attempts.request, s.attempts.number.Load()}

@@ -60,7 +60,7 @@ func (l Layout) String() string {
 	return string(text)
 }
 
-// ParseLayout is the reverse of String. Anybody who may publish can write the text.
+// ParseLayout is the reverse of String. Any producer can write the text.
 func ParseLayout(text string) (l Layout, ok bool) {
 	words := strings.Split(text, " ")
 	parent, err := strconv.ParseUint(words[0], 10, 63)

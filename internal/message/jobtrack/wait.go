@@ -258,7 +258,7 @@ func (g *group) apply(w *wait, a Answer) {
 	}
 }
 
-// sameProgress reports whether two statuses of a wait show the same to somebody who watches it.
+// sameProgress reports whether two statuses of a wait look the same to the waiting client.
 func sameProgress(a, b *Status) bool {
 	samePlace := a.Topic == b.Topic && a.Partition == b.Partition && a.Offset == b.Offset
 	return samePlace && a.State == b.State && a.Attempts == b.Attempts && a.Progress == b.Progress

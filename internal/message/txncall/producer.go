@@ -104,7 +104,7 @@ type Offset struct {
 // The values of Offset.OwnerEpoch for a caller that has none. They are also valid while a classic Kafka group, whose
 // members have no epochs, reads the partition.
 const (
-	// AnyOwner stores the offset whoever owns the partition, so that only the transactional ID fences the caller.
+	// AnyOwner stores the offset for any owner of the partition, so that only the transactional ID fences the caller.
 	AnyOwner = math.MaxUint32
 	// NoOwner stores it unless a member owns the partition.
 	NoOwner = math.MaxUint32 - 1

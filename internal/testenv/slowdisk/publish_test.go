@@ -212,7 +212,7 @@ func TestClientsThatSendAndWait(t *testing.T) {
 	}
 }
 
-func TestSlowFlushesDissolveFewPasses(t *testing.T) {
+func TestSlowFlushesHandOffFewPasses(t *testing.T) {
 	for _, partitions := range []int{1, 12} {
 		layout{1, 2, partitions, 10 * time.Millisecond}.run(t, "", func(s *site) {
 			p := s.producers(1)[0]

@@ -11,13 +11,13 @@ const noKey = math.MaxUint64
 
 // available returns how many messages of a lane may be leasable.
 func (q *Queue) available(lane protocol.Lane) uint64 {
-	t, l := q.turns(), &q.lanes[lane]
-	if t == nil {
+	s, l := q.scheduler(), &q.lanes[lane]
+	if s == nil {
 		return l.available()
 	}
-	n := uint64(t.counts[lane][inLine])
-	if len(t.outdated) > 0 { // another call must finish superseding
-		n += uint64(t.counts[lane][inQuiet] + t.counts[lane][atLimit])
+	n := uint64(s.counts[lane][listReady])
+	if len(s.outdated) > 0 { // another call must finish superseding
+		n += uint64(s.counts[lane][listDebouncing] + s.counts[lane][listBlocked])
 	}
 	if !q.listsFull(lane) {
 		n += l.available()
@@ -30,10 +30,10 @@ func (q *Queue) available(lane protocol.Lane) uint64 {
 // listsFull reports whether there is no memory for more messages of the lane. Each lane may set one aside, so that none
 // starves.
 func (q *Queue) listsFull(lane protocol.Lane) bool {
-	return q.turns().hasLists(lane) && (q.ordered.full() || q.ordered.keys[q.turns().crowded].crowded())
+	return q.scheduler().hasLists(lane) && (q.ordered.full() || q.ordered.keys[q.scheduler().limitedKey].atTypeLimit())
 }
 
-func (t *turns) hasLists(lane protocol.Lane) bool { return t.counts[lane] != [standings]int{} }
+func (s *keyScheduler) hasLists(lane protocol.Lane) bool { return s.counts[lane] != [listStates]int{} }
 
 // mustReadRetries reports whether the lane may have a retry that must precede waiting messages of its key. Such a
 // message is set aside whatever the memory, which its key has taken while it was held. A retry that has
@@ -43,19 +43,19 @@ func (q *Queue) mustReadRetries(lane protocol.Lane) bool {
 	return l.returned > 0 && l.low < q.ordered.read[lane] && q.ordered.locksKeys() && !q.ordered.backoffFrees
 }
 
-// grantInTurns reads the keys of the backlog, which may take several calls. Until it has seen them all, it leases only
-// what the unread messages cannot change.
-func (q *Queue) grantInTurns(g *leaseCall) {
-	t := q.turns()
+// grantScheduled reads the keys of the backlog, which may take several calls. Until it has seen them all, it leases
+// only what the unread messages cannot change.
+func (q *Queue) grantScheduled(g *leaseCall) {
+	s := q.scheduler()
 	if !q.readKeys(g) {
 		g.met |= MetScanLimit
 		if !g.hasSteps() {
-			t.race.observe(q.unread())
+			s.race.observe(q.unread())
 		}
-		if t.latest { // any unread message may replace the next one
+		if s.latest { // any unread message may replace the next one
 			return
 		}
-	} else if t.race.finish() {
+	} else if s.race.finish() {
 		g.met |= MetScanLimit
 	}
 	for g.canLease(q) {
@@ -63,9 +63,9 @@ func (q *Queue) grantInTurns(g *leaseCall) {
 		if lane == protocol.Lanes {
 			break
 		}
-		if len(t.ready[lane]) == 0 && (!q.fillLists(g, lane) || !q.supersede(g)) { // the lists were full
+		if len(s.ready[lane]) == 0 && (!q.fillLists(g, lane) || !q.supersede(g)) { // the lists were full
 			g.met |= MetScanLimit
-			if t.latest || g.readFailed() {
+			if s.latest || g.readFailed() {
 				return
 			}
 		}
@@ -74,7 +74,7 @@ func (q *Queue) grantInTurns(g *leaseCall) {
 			if !q.grantBatch(g, lane, most) {
 				q.grantFirst(g, lane)
 			}
-		case q.c.Strict && t.unfinished[lane] != nil: // lower lanes wait for its unread messages
+		case q.c.Strict && s.unfinished[lane] != nil: // lower lanes wait for its unread messages
 			return
 		default:
 			g.blocked[lane] = true
@@ -87,7 +87,7 @@ func (q *Queue) grantInTurns(g *leaseCall) {
 	}
 }
 
-// unread counts the ready messages of a queue with turns that are in no wait list.
+// unread counts the ready messages of a queue with a keyScheduler that are in no wait list.
 func (q *Queue) unread() uint64 { return q.ready - q.ordered.waiting }
 
 // readKeys sets the ready messages aside and discards the replaced ones. It reports whether it has finished.
@@ -104,30 +104,30 @@ func (q *Queue) readKeys(g *leaseCall) bool {
 
 // fillLists sets the lane's ready messages aside as far as it should, and reports whether it has finished.
 func (q *Queue) fillLists(g *leaseCall, lane protocol.Lane) bool {
-	o, t := q.ordered, q.ordered.turns
+	o, s := q.ordered, q.ordered.scheduler
 	for q.lanes[lane].available() > 0 {
 		p := q.firstUnread(lane)
-		enough := !t.fair && !t.latest && t.counts[lane][inLine] >= g.left // later messages cannot change the choice
+		enough := !s.fair && !s.latest && s.counts[lane][listReady] >= g.left // later messages cannot change the choice
 		optional := !q.mustReadRetries(lane)
 		if optional && enough {
 			break
 		}
-		if optional && (q.listsFull(lane) || t.race.lost && t.hasLists(lane)) {
+		if optional && (q.listsFull(lane) || s.race.lost && s.hasLists(lane)) {
 			q.stopReading(lane)
 			break
 		}
 		if !g.hasSteps() || len(g.settled.Items) >= RecordItems || g.readFailed() {
-			t.interrupt(lane, q.lanes[lane].available())
+			s.interrupt(lane, q.lanes[lane].available())
 			return false
 		}
 		if !q.replacesAlthoughStale(g, &p) && q.expireStale(g, &p) {
 			continue
 		}
-		if q.enlist(g, &p) {
+		if q.enqueueByKey(g, &p) {
 			o.read[lane] = max(o.read[lane], p.end)
 		}
 	}
-	t.unfinished[lane] = nil
+	s.unfinished[lane] = nil
 	return true
 }
 
@@ -155,32 +155,32 @@ func (q *Queue) replacesAlthoughStale(g *leaseCall, p *piece) bool {
 	return expireAt != Vanished
 }
 
-// enlist shortens p to its first messages that share a key, and sets them aside. It reports false if the first key
+// enqueueByKey shortens p to its first messages that share a key, and enqueues them. It reports false if the first key
 // cannot be read.
-func (q *Queue) enlist(g *leaseCall, p *piece) bool {
-	t := q.turns()
+func (q *Queue) enqueueByKey(g *leaseCall, p *piece) bool {
+	s := q.scheduler()
 	hash := g.listHash(p.base)
 	if g.readFailed() {
 		return false
 	}
 	g.step()
 	end := p.base + 1
-	for ; !t.latest && end < p.end && g.hasSteps(); end++ { // with latest, each message has an arrival of its own
+	for ; !s.latest && end < p.end && g.hasSteps(); end++ { // with latest, each message has an arrival of its own
 		if g.listHash(end) != hash || g.readFailed() {
 			break
 		}
 		g.step()
 	}
 	p.end = end
-	k := q.setAside(p, hash)
-	if t.latest && hash != noKey {
-		t.noteArrival(g, k, hash, p)
+	k := q.addToWaitList(p, hash)
+	if s.latest && hash != noKey {
+		s.noteArrival(g, k, hash, p)
 	}
-	t.place(k)
+	s.place(k)
 	return true
 }
 
-// listHash returns the hash under which a message waits. It remembers the last one, which enlist reads twice.
+// listHash returns the hash under which a message waits. It remembers the last one, which enqueueByKey reads twice.
 func (g *leaseCall) listHash(offset uint64) uint64 {
 	if g.lastKey.end != offset+1 {
 		hash, keyed := g.Key(offset)
@@ -197,7 +197,7 @@ func (q *Queue) grantFirst(g *leaseCall, lane protocol.Lane) {
 	if !q.mayServe(lane) { // grantBatch has expired the last one
 		return
 	}
-	l := q.turns().ready[lane][0]
+	l := q.scheduler().ready[lane][0]
 	p := q.firstOf(l)
 	if !q.expireStale(g, &p) && q.admit(g, &p) {
 		q.spendShare(lane, 1)
@@ -223,22 +223,22 @@ func (q *Queue) grantWaiting(g *leaseCall, p *piece, l *waitList) {
 func (q *Queue) takeTurn(l *waitList, offset uint64) {
 	o := q.ordered
 	q.removeWaiting(offset, offset+1)
-	o.turns.noteServed(l)
+	o.scheduler.noteServed(l)
 	if l.hash != noKey {
 		o.lock(offset, l.hash)
 	}
-	o.turns.sendToBack(l)
+	o.scheduler.sendToBack(l)
 	o.prune(l.hash, o.keys[l.hash])
 }
 
-// reletInTurns completes Relet. The message is running already, so it waits for nothing but the limit of its key.
-func (q *Queue) reletInTurns(g *leaseCall, p *piece) bool {
+// restoreScheduledLease completes Relet. The message is running already, so it waits only for the limit of its key.
+func (q *Queue) restoreScheduledLease(g *leaseCall, p *piece) bool {
 	o := q.ordered
 	if p.state == stateFresh {
 		q.advanceCursor(p.lane, p.base, p.base) // setting it aside must not hide the fresh messages before it
 	}
 	if p.state != stateAside {
-		if !q.enlist(g, p) {
+		if !q.enqueueByKey(g, p) {
 			return false
 		}
 		p.state = stateAside
@@ -247,7 +247,7 @@ func (q *Queue) reletInTurns(g *leaseCall, p *piece) bool {
 	// In an ordered queue, an unread message may be an earlier one of the key.
 	unreadBefore := q.lanes[p.lane].returned > 0 && q.firstUnread(p.lane).base < p.base
 	outOfOrder := q.c.Ordered && l.hash != noKey && (l.first() != p.base || unreadBefore)
-	if l.standing == atLimit || outOfOrder {
+	if l.state == listBlocked || outOfOrder {
 		o.read[p.lane] = max(o.read[p.lane], p.end) // it now waits, so the unread messages before it cannot
 		return false
 	}

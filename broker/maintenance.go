@@ -9,13 +9,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 )
 
-// firstSweepWait is how long Open waits for the first round of upkeep; a longer one goes on while the broker serves.
+// firstSweepWait is how long Open waits for the first round of maintenance. A longer one continues afterwards.
 const firstSweepWait = time.Second
 
-// upkeep runs maintenance on all partitions: checkpoints, segment rolls, retention and the choice of what to compact.
+// runMaintenance maintains all partitions: checkpoints, segment rolls, retention and the choice of what to compact.
 // The first round runs at once and in parallel, so that a broker which restarts often has one too; swept is closed
 // after it.
-func (b *Broker) upkeep(ctx context.Context, every time.Duration, swept chan<- struct{}) {
+func (b *Broker) runMaintenance(ctx context.Context, every time.Duration, swept chan<- struct{}) {
 	if every < 0 {
 		close(swept)
 		return
@@ -25,7 +25,7 @@ func (b *Broker) upkeep(ctx context.Context, every time.Duration, swept chan<- s
 		t.dropIdle(ctx)
 		parts = append(parts, t.Partitions()...)
 	}
-	_ = each(parts, func(p *Partition) error { p.upkeep(ctx, true); return nil }) // failures are logged
+	_ = each(parts, func(p *Partition) error { p.maintain(ctx, true); return nil }) // failures are logged
 	b.rt.ReportExpired(false)
 	close(swept)
 	tick := time.NewTicker(every)
@@ -55,7 +55,7 @@ func (b *Broker) Tend(ctx context.Context) {
 	for _, t := range topics {
 		t.dropIdle(ctx)
 		for _, p := range t.Partitions() {
-			p.upkeep(ctx, turn%turns == 0)
+			p.maintain(ctx, turn%turns == 0)
 			turn++
 		}
 	}
@@ -64,8 +64,8 @@ func (b *Broker) Tend(ctx context.Context) {
 	b.rt.ReportExpired(false)
 }
 
-// upkeep does one partition's part of a round. The directory is checked if the log has grown, or if checkIdle is set.
-func (p *Partition) upkeep(ctx context.Context, checkIdle bool) {
+// maintain does one partition's part of a round. The directory is checked if the log has grown, or if checkIdle is set.
+func (p *Partition) maintain(ctx context.Context, checkIdle bool) {
 	if ctx.Err() != nil || p.Gone() != nil {
 		return
 	}

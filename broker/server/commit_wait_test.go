@@ -85,7 +85,7 @@ func (l *loopLeader) answered(writes ...func()) int {
 	return int(nodeStat(l.Node, "loop_runs")-before) - 1
 }
 
-func TestRunsThatArriveDuringARoundShareOneAppend(t *testing.T) {
+func TestRunsThatArriveDuringACommitWaitShareOneAppend(t *testing.T) {
 	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
 		a, b := l.publisher("t", ledPartitions), l.publisher("t", ledPartitions)
 		l.Isolate()
@@ -103,7 +103,7 @@ func TestRunsThatArriveDuringARoundShareOneAppend(t *testing.T) {
 	})
 }
 
-func TestADeposedLeaderAnswersNoRunOfARound(t *testing.T) {
+func TestADeposedLeaderAnswersNoRunOfACommitWait(t *testing.T) {
 	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
 		a, b := l.publisher("t", ledPartitions), l.publisher("t", ledPartitions)
 		l.Isolate()
@@ -113,7 +113,7 @@ func TestADeposedLeaderAnswersNoRunOfARound(t *testing.T) {
 	})
 }
 
-func TestRunsKeepTheirOrderBetweenRoundsReadersAndForwarding(t *testing.T) {
+func TestRunsKeepTheirOrderBetweenCommitWaitsReadersAndForwarding(t *testing.T) {
 	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
 		var all []*publisher
 		for range 6 {
@@ -131,7 +131,7 @@ func TestRunsKeepTheirOrderBetweenRoundsReadersAndForwarding(t *testing.T) {
 	})
 }
 
-func TestALightLoadHasNoRounds(t *testing.T) {
+func TestALightLoadHasNoCommitWaits(t *testing.T) {
 	for name, widths := range map[string][]int{"one connection": {6}, "few partitions": {2, 4}} {
 		t.Run(name, func(t *testing.T) {
 			withLoopLeader(t, func(t *testing.T, l *loopLeader) {
@@ -146,7 +146,7 @@ func TestALightLoadHasNoRounds(t *testing.T) {
 	}
 }
 
-func TestAnIncompleteRunMakesNoRound(t *testing.T) {
+func TestAnIncompleteRunStartsNoCommitWait(t *testing.T) {
 	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
 		whole, slow := l.publisher("t", ledPartitions), l.publisher("t", 1)
 		l.Isolate()
@@ -155,7 +155,7 @@ func TestAnIncompleteRunMakesNoRound(t *testing.T) {
 	})
 }
 
-func TestARoundDoesNotWaitForAPartitionWithoutAQuorum(t *testing.T) {
+func TestACommitWaitDoesNotWaitForAPartitionWithoutAQuorum(t *testing.T) {
 	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
 		stuck, healthy := l.publisher("t", 1), l.publisher("solo", ledPartitions)
 		l.Isolate()
@@ -165,7 +165,7 @@ func TestARoundDoesNotWaitForAPartitionWithoutAQuorum(t *testing.T) {
 	})
 }
 
-func TestManyPartitionsWithoutAQuorumDelayOnlyOneRound(t *testing.T) {
+func TestManyPartitionsWithoutAQuorumDelayOnlyOnePass(t *testing.T) {
 	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
 		stuck, healthy := l.publisher("t", ledPartitions), l.publisher("solo", ledPartitions)
 		l.Isolate()
@@ -177,7 +177,7 @@ func TestManyPartitionsWithoutAQuorumDelayOnlyOneRound(t *testing.T) {
 	})
 }
 
-func TestRoundsRestWhileCommitsAreSlow(t *testing.T) {
+func TestCommitWaitsBackOffWhileCommitsAreSlow(t *testing.T) {
 	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
 		a, b := l.publisher("t", ledPartitions), l.publisher("t", ledPartitions)
 		waitsForSlowCommit := func() bool {
@@ -212,7 +212,7 @@ func TestAnUnconfirmedRefusalDelaysOnlyItsConnection(t *testing.T) {
 	})
 }
 
-func TestAcksAheadOfTheCommitWaitForNoRound(t *testing.T) {
+func TestAcksAheadOfTheCommitSkipTheCommitWait(t *testing.T) {
 	withLoopLeader(t, func(t *testing.T, l *loopLeader) {
 		u := l.publisher("t", ledPartitions)
 		_, err := l.Broker.Alter("t", protocol.TopicSettings{{ID: protocol.SettingReplicaAck, Value: uint64(protocol.ReplicaAckLeader)}})

@@ -2,8 +2,8 @@ package replica
 
 import "slices"
 
-// Under load nearly every run has only appends, acknowledgements and flushes to handle. Such a light run steps Raft like
-// any other, but leaves the leader's other duties and most of the status to the next tick.
+// Under load nearly every run has only appends, acknowledgements and flushes to handle. Such a run takes the fast path,
+// which steps Raft as usual, but leaves the leader's other duties and most of the status to the next tick.
 
 // steady reports whether a partition's group does nothing but replicate under a known leader. It then gets every tick.
 func (g *Group) steady() bool {
@@ -20,7 +20,7 @@ func (g *Group) steady() bool {
 	return !slices.ContainsFunc(l.followers, func(f follower) bool { return f.catchUp.on || !f.pace.inSync })
 }
 
-// routine reports whether a steady group can handle in with a light run.
+// routine reports whether a steady group can handle in on the fast path.
 func (g *Group) routine(in *mail) bool {
 	if in.events != eventPoll || len(in.calls)+len(in.peers) > 0 {
 		return false
@@ -69,7 +69,7 @@ func (g *Group) publishMatch(id, index uint64) {
 	}
 }
 
-// publishIndexes is publish for a light run.
+// publishIndexes is publish for the fast path.
 func (g *Group) publishIndexes(in *mail) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -14,7 +14,7 @@ import (
 // NoMessage is Open.First of a transaction that has no message in the partition.
 const NoMessage = math.MaxUint64
 
-// What a Ledger counts against the memory budget, in bytes.
+// What a Tracker counts against the memory budget, in bytes.
 const (
 	openMemory  = 192 // plus the transactional ID
 	rangeMemory = 24  // with the spare capacity of its list
@@ -39,14 +39,14 @@ type ending struct {
 	end uint64 // the index of that record
 }
 
-// Ledger is a partition's record of producers' transactions: which are open, and which offsets are aborted. A frame
+// Tracker is a partition's record of producers' transactions: which are open, and which offsets are aborted. A frame
 // belongs to a transaction if its producer and epoch have one open, so the owner must Check every run with producer
 // fields.
 //
 //	Check ──▶ Expect ──▶ append ──▶ Replay
 //
 // The zero value is empty. Ownership: not safe for concurrent use. Replaying the log gives the same state.
-type Ledger struct {
+type Tracker struct {
 	open    map[uint64][]*transaction // by producer ID; more than one only if a repair has lost a TXN_END record
 	holder  *transaction              // the open one with the lowest First; nil = none has a message
 	ending  []ending
@@ -57,21 +57,21 @@ type Ledger struct {
 }
 
 // Empty reports whether readers may read everything, and nothing has to be stored.
-func (l *Ledger) Empty() bool {
-	return len(l.open) == 0 && len(l.ending) == 0 && len(l.aborted) == 0 && l.forgotten == 0
+func (tr *Tracker) Empty() bool {
+	return len(tr.open) == 0 && len(tr.ending) == 0 && len(tr.aborted) == 0 && tr.forgotten == 0
 }
 
 // AnyOpen reports whether a transaction is open.
-func (l *Ledger) AnyOpen() bool { return len(l.open) > 0 }
+func (tr *Tracker) AnyOpen() bool { return len(tr.open) > 0 }
 
 // Has reports whether any epoch of a producer has an open transaction.
-func (l *Ledger) Has(producerID uint64) bool { return len(l.open[producerID]) > 0 }
+func (tr *Tracker) Has(producerID uint64) bool { return len(tr.open[producerID]) > 0 }
 
 // IsOpen reports whether that epoch has an open transaction.
-func (l *Ledger) IsOpen(p txn.Producer) bool { return l.find(p) != nil }
+func (tr *Tracker) IsOpen(p txn.Producer) bool { return tr.find(p) != nil }
 
-func (l *Ledger) find(p txn.Producer) *transaction {
-	for _, t := range l.open[p.ID] {
+func (tr *Tracker) find(p txn.Producer) *transaction {
+	for _, t := range tr.open[p.ID] {
 		if t.Epoch == p.Epoch {
 			return t
 		}
@@ -79,9 +79,9 @@ func (l *Ledger) find(p txn.Producer) *transaction {
 	return nil
 }
 
-func (l *Ledger) all() iter.Seq[*transaction] {
+func (tr *Tracker) all() iter.Seq[*transaction] {
 	return func(yield func(*transaction) bool) {
-		for _, list := range l.open {
+		for _, list := range tr.open {
 			for _, t := range list {
 				if !yield(t) {
 					return
@@ -92,29 +92,29 @@ func (l *Ledger) all() iter.Seq[*transaction] {
 }
 
 // sorted lists the open transactions, the oldest first.
-func (l *Ledger) sorted() []*transaction {
-	return slices.SortedFunc(l.all(), func(a, b *transaction) int { return cmp.Compare(a.Index, b.Index) })
+func (tr *Tracker) sorted() []*transaction {
+	return slices.SortedFunc(tr.all(), func(a, b *transaction) int { return cmp.Compare(a.Index, b.Index) })
 }
 
 // List describes the open transactions, the oldest first.
-func (l *Ledger) List() (list []Open) {
-	for _, t := range l.sorted() {
+func (tr *Tracker) List() (list []Open) {
+	for _, t := range tr.sorted() {
 		list = append(list, t.Open)
 	}
 	return list
 }
 
 // Oldest returns the transaction that began first, among those whose end is not visible up to an index.
-func (l *Ledger) Oldest(visible uint64) (oldest Open, found bool) {
+func (tr *Tracker) Oldest(visible uint64) (oldest Open, found bool) {
 	consider := func(o Open) {
 		if !found || o.Index < oldest.Index {
 			oldest, found = o, true
 		}
 	}
-	for t := range l.all() {
+	for t := range tr.all() {
 		consider(t.Open)
 	}
-	for _, e := range l.ending {
+	for _, e := range tr.ending {
 		if e.end > visible {
 			consider(e.Open)
 		}
@@ -123,15 +123,15 @@ func (l *Ledger) Oldest(visible uint64) (oldest Open, found bool) {
 }
 
 // Holder returns the open transaction with the lowest First, if any has a message.
-func (l *Ledger) Holder() (holder Open, found bool) {
-	if l.holder == nil {
+func (tr *Tracker) Holder() (holder Open, found bool) {
+	if tr.holder == nil {
 		return Open{}, false
 	}
-	return l.holder.Open, true
+	return tr.holder.Open, true
 }
 
 // Memory is the size of the state in bytes.
-func (l *Ledger) Memory() int64 { return l.bytes + rangeMemory*int64(cap(l.aborted)) }
+func (tr *Tracker) Memory() int64 { return tr.bytes + rangeMemory*int64(cap(tr.aborted)) }
 
 // ProducerOf returns the producer of a frame of messages that came with PRODUCE. A fired frame has its producer's fields
 // too, but is no part of what that producer has open now.
@@ -143,14 +143,14 @@ func ProducerOf(f protocol.Frame) (txn.Producer, bool) {
 // Check refuses a run that may not be appended now. A transactional one has passed CheckRun.
 //
 // Errors: protocol.NoTransaction, Quota; BadRequest for another run of a producer with an open transaction.
-func (l *Ledger) Check(run *protocol.Run) error {
+func (tr *Tracker) Check(run *protocol.Run) error {
 	if run.Transactional {
-		return l.checkTransactional(run)
+		return tr.checkTransactional(run)
 	}
 	for rest := run.Bytes; len(rest) > 0; {
 		var f protocol.Frame
 		f, rest = txn.CutFrame(rest)
-		if id, _, _, ok := f.Producer(); ok && l.Has(id) {
+		if id, _, _, ok := f.Producer(); ok && tr.Has(id) {
 			return &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("producer %016x has an open transaction, and the run is not part of it", id),
 				Hint: "end the transaction first, or use another producer"}
 		}
@@ -158,10 +158,10 @@ func (l *Ledger) Check(run *protocol.Run) error {
 	return nil
 }
 
-func (l *Ledger) checkTransactional(run *protocol.Run) error {
+func (tr *Tracker) checkTransactional(run *protocol.Run) error {
 	first, _ := txn.CutFrame(run.Bytes)
 	p, _ := ProducerOf(first)
-	t := l.find(p)
+	t := tr.find(p)
 	if t == nil {
 		return NoTransaction(p)
 	}
@@ -180,30 +180,30 @@ func NoTransaction(p txn.Producer) error {
 
 // Expect announces frames that are about to be appended at or after an offset. If they are the first of a transaction,
 // readers stop there from now on, because the frames can be visible before Replay is told of them.
-func (l *Ledger) Expect(frames []byte, offset uint64) {
+func (tr *Tracker) Expect(frames []byte, offset uint64) {
 	first, _ := txn.CutFrame(frames)
 	p, ok := ProducerOf(first)
-	if t := l.find(p); ok && t != nil && t.First == NoMessage {
-		l.setFirst(t, offset)
+	if t := tr.find(p); ok && t != nil && t.First == NoMessage {
+		tr.setFirst(t, offset)
 	}
 }
 
-func (l *Ledger) setFirst(t *transaction, offset uint64) {
+func (tr *Tracker) setFirst(t *transaction, offset uint64) {
 	changed := t.First != offset
 	t.First = offset
 	switch {
-	case l.holder == t && changed:
-		l.findHolder()
-	case l.holder == nil || offset < l.holder.First:
-		l.holder = t
+	case tr.holder == t && changed:
+		tr.findHolder()
+	case tr.holder == nil || offset < tr.holder.First:
+		tr.holder = t
 	}
 }
 
-func (l *Ledger) findHolder() {
-	l.holder = nil
-	for t := range l.all() {
-		if t.First != NoMessage && (l.holder == nil || t.First < l.holder.First) {
-			l.holder = t
+func (tr *Tracker) findHolder() {
+	tr.holder = nil
+	for t := range tr.all() {
+		if t.First != NoMessage && (tr.holder == nil || t.First < tr.holder.First) {
+			tr.holder = t
 		}
 	}
 }
@@ -211,41 +211,41 @@ func (l *Ledger) findHolder() {
 // Replay enters a frame of the log.
 //
 // Errors: a marker that cannot be read.
-func (l *Ledger) Replay(f protocol.Frame) error {
+func (tr *Tracker) Replay(f protocol.Frame) error {
 	switch f.Opcode() {
 	case protocol.ControlNone:
-		if l.AnyOpen() {
-			l.addMessages(f)
+		if tr.AnyOpen() {
+			tr.addMessages(f)
 		}
 	case protocol.ControlTxnBegin:
 		o := Open{Index: f.Index(), Began: int64(f.Header().Timestamp()), First: NoMessage}
 		if err := o.Decode(f.Body()); err != nil {
 			return err
 		}
-		l.begin(&transaction{Open: o})
+		tr.begin(&transaction{Open: o})
 	case protocol.ControlTxnEnd:
 		var r txn.End
 		if err := r.Decode(f.Body()); err != nil {
 			return err
 		}
-		l.end(r.Producer, f.Index())
-		l.resolveDoubts(&r, f.Index())
-		l.Abort(r.Aborted)
+		tr.end(r.Producer, f.Index())
+		tr.resolveDoubts(&r, f.Index())
+		tr.Abort(r.Aborted)
 	}
 	return nil
 }
 
-func (l *Ledger) begin(t *transaction) {
-	if l.IsOpen(t.Producer) {
+func (tr *Tracker) begin(t *transaction) {
+	if tr.IsOpen(t.Producer) {
 		return
 	}
-	if l.open == nil {
-		l.open = make(map[uint64][]*transaction)
+	if tr.open == nil {
+		tr.open = make(map[uint64][]*transaction)
 	}
-	l.open[t.ID] = append(l.open[t.ID], t)
-	l.bytes += t.memory()
+	tr.open[t.ID] = append(tr.open[t.ID], t)
+	tr.bytes += t.memory()
 	if len(t.ranges) > 0 {
-		l.setFirst(t, t.ranges[0].Base)
+		tr.setFirst(t, t.ranges[0].Base)
 	}
 }
 
@@ -253,61 +253,61 @@ func (t *transaction) memory() int64 {
 	return int64(openMemory + len(t.Owner) + rangeMemory*len(t.ranges))
 }
 
-func (l *Ledger) addMessages(f protocol.Frame) {
+func (tr *Tracker) addMessages(f protocol.Frame) {
 	p, ok := ProducerOf(f)
-	t := l.find(p)
+	t := tr.find(p)
 	if !ok || t == nil {
 		return
 	}
 	base, end := f.Span()
 	if len(t.ranges) == 0 {
-		l.setFirst(t, base)
+		tr.setFirst(t, base)
 	} else if last := &t.ranges[len(t.ranges)-1]; last.End == base {
 		last.End = end
 		return
 	}
 	t.ranges = append(t.ranges, txn.Range{Base: base, End: end})
-	l.bytes += rangeMemory
+	tr.bytes += rangeMemory
 }
 
-func (l *Ledger) end(p txn.Producer, index uint64) {
-	t := l.find(p)
+func (tr *Tracker) end(p txn.Producer, index uint64) {
+	t := tr.find(p)
 	if t == nil {
 		return
 	}
-	l.open[p.ID] = slices.DeleteFunc(l.open[p.ID], func(other *transaction) bool { return other == t })
-	if !l.Has(p.ID) {
-		delete(l.open, p.ID)
+	tr.open[p.ID] = slices.DeleteFunc(tr.open[p.ID], func(other *transaction) bool { return other == t })
+	if !tr.Has(p.ID) {
+		delete(tr.open, p.ID)
 	}
-	l.bytes -= t.memory()
-	l.ending = append(l.ending, ending{t.Open, index})
-	if l.holder == t {
-		l.findHolder()
+	tr.bytes -= t.memory()
+	tr.ending = append(tr.ending, ending{t.Open, index})
+	if tr.holder == t {
+		tr.findHolder()
 	}
 }
 
 // Ranges returns the offsets of an open transaction's messages. The result is valid until the next change.
-func (l *Ledger) Ranges(p txn.Producer) []txn.Range {
-	if t := l.find(p); t != nil {
+func (tr *Tracker) Ranges(p txn.Producer) []txn.Range {
+	if t := tr.find(p); t != nil {
 		return t.ranges
 	}
 	return nil
 }
 
-// Seen tells the ledger that the log is visible up to an index.
-func (l *Ledger) Seen(index uint64) {
-	l.ending = slices.DeleteFunc(l.ending, func(e ending) bool { return e.end <= index })
+// Seen tells the tracker that the log is visible up to an index.
+func (tr *Tracker) Seen(index uint64) {
+	tr.ending = slices.DeleteFunc(tr.ending, func(e ending) bool { return e.end <= index })
 }
 
 // Stable returns the offset before which every transaction has visibly ended. The visible end must have been read before the
-// ledger's last change, or without one in between.
-func (l *Ledger) Stable(visibleOffset, visibleIndex uint64) uint64 {
+// tracker's last change, or without one in between.
+func (tr *Tracker) Stable(visibleOffset, visibleIndex uint64) uint64 {
 	stable := visibleOffset
-	if l.holder != nil {
-		stable = min(stable, l.holder.First)
+	if tr.holder != nil {
+		stable = min(stable, tr.holder.First)
 	}
-	for i := range l.ending {
-		if e := &l.ending[i]; e.end > visibleIndex {
+	for i := range tr.ending {
+		if e := &tr.ending[i]; e.end > visibleIndex {
 			stable = min(stable, e.First)
 		}
 	}
@@ -315,39 +315,41 @@ func (l *Ledger) Stable(visibleOffset, visibleIndex uint64) uint64 {
 }
 
 // Abort adds ascending ranges to the aborted ones.
-func (l *Ledger) Abort(list []txn.Range) { l.aborted.add(list) }
+func (tr *Tracker) Abort(list []txn.Range) { tr.aborted.add(list) }
 
 // Aborted returns the aborted ranges that end after an offset, in ascending order. The result is valid until the next
 // change.
-func (l *Ledger) Aborted(after uint64) []txn.Range { return l.aborted[l.aborted.firstAfter(after):] }
+func (tr *Tracker) Aborted(after uint64) []txn.Range {
+	return tr.aborted[tr.aborted.firstAfter(after):]
+}
 
 // Removed joins the aborted ranges before the first offset that is kept. They are not dropped, because a replica that has
 // yet to remove those frames may become the leader.
-func (l *Ledger) Removed(start uint64) {
-	if n := l.aborted.firstAfter(start); n > 1 {
-		l.aborted[n-1].Base = l.aborted[0].Base
-		l.aborted = slices.Clone(l.aborted[n-1:])
+func (tr *Tracker) Removed(start uint64) {
+	if n := tr.aborted.firstAfter(start); n > 1 {
+		tr.aborted[n-1].Base = tr.aborted[0].Base
+		tr.aborted = slices.Clone(tr.aborted[n-1:])
 	}
 }
 
 // Forget drops the aborted ranges that end at or before an offset, because the log was rewritten without them.
-func (l *Ledger) Forget(before uint64) {
-	if n := l.aborted.firstAfter(before); n > 0 {
-		l.forgotten = max(l.forgotten, l.aborted[n-1].End)
-		l.aborted = slices.Clone(l.aborted[n:])
+func (tr *Tracker) Forget(before uint64) {
+	if n := tr.aborted.firstAfter(before); n > 0 {
+		tr.forgotten = max(tr.forgotten, tr.aborted[n-1].End)
+		tr.aborted = slices.Clone(tr.aborted[n:])
 	}
 }
 
 // Forgotten is the end of the last range that Forget has dropped, or 0.
-func (l *Ledger) Forgotten() uint64 { return l.forgotten }
+func (tr *Tracker) Forgotten() uint64 { return tr.forgotten }
 
 // AppendSnapshot appends the state for a checkpoint. That is used only once the log is visible up to its index, so it
 // needs no transaction that has ended.
 //
 //	forgotten u64 | aborted ranges | count u32 | count × ( TXN_BEGIN body | index u64 | began i64 | ranges )
-func (l *Ledger) AppendSnapshot(dst []byte) []byte {
-	open := l.sorted()
-	dst = txn.AppendRanges(txn.AppendU64(dst, l.forgotten), l.aborted)
+func (tr *Tracker) AppendSnapshot(dst []byte) []byte {
+	open := tr.sorted()
+	dst = txn.AppendRanges(txn.AppendU64(dst, tr.forgotten), tr.aborted)
 	dst = txn.AppendU32(dst, uint32(len(open)))
 	for _, t := range open {
 		dst = txn.AppendU64(t.Begin.AppendTo(dst), t.Index, uint64(t.Began))
@@ -356,19 +358,19 @@ func (l *Ledger) AppendSnapshot(dst []byte) []byte {
 	return dst
 }
 
-// ReadLedger reads what AppendSnapshot appended. The caller checks r for a failed read.
-func ReadLedger(r *protocol.Fields) (l Ledger, err error) {
+// ReadTracker reads what AppendSnapshot appended. The caller checks r for a failed read.
+func ReadTracker(r *protocol.Fields) (tr Tracker, err error) {
 	const minOpen = 40 // bytes
-	l.forgotten = r.U64()
-	if l.aborted, err = txn.ReadRanges(r); err != nil {
-		return Ledger{}, err
+	tr.forgotten = r.U64()
+	if tr.aborted, err = txn.ReadRanges(r); err != nil {
+		return Tracker{}, err
 	}
 	for range r.Count(math.MaxInt32, minOpen) {
 		t := &transaction{Open: Open{Begin: txn.ReadBegin(r), Index: r.U64(), Began: int64(r.U64()), First: NoMessage}}
 		if t.ranges, err = txn.ReadRanges(r); err != nil {
-			return Ledger{}, err
+			return Tracker{}, err
 		}
-		l.begin(t)
+		tr.begin(t)
 	}
-	return l, nil
+	return tr, nil
 }

@@ -11,45 +11,45 @@ type firstRound struct {
 }
 
 // interrupt records that the lane has that many messages left to read.
-func (t *turns) interrupt(lane protocol.Lane, unread uint64) {
-	if t.unfinished[lane] == nil {
-		t.unfinished[lane] = &firstRound{next: t.clock, end: t.clock + int64(unread), served: make(map[uint64]struct{})}
-		t.clock += int64(unread)
+func (s *keyScheduler) interrupt(lane protocol.Lane, unread uint64) {
+	if s.unfinished[lane] == nil {
+		s.unfinished[lane] = &firstRound{next: s.clock, end: s.clock + int64(unread), served: make(map[uint64]struct{})}
+		s.clock += int64(unread)
 	}
 }
 
 // giveFirstTurn places a new list in the order of its lane.
-func (t *turns) giveFirstTurn(l *waitList) {
-	if round := t.unfinished[l.lane]; round != nil && round.next < round.end {
+func (s *keyScheduler) giveFirstTurn(l *waitList) {
+	if round := s.unfinished[l.lane]; round != nil && round.next < round.end {
 		if _, served := round.served[l.hash]; !served {
 			round.next++
 			l.turn = round.next
 			return
 		}
 	}
-	t.sendToBack(l)
+	s.sendToBack(l)
 }
 
 // noteServed is called when a message has left l for a consumer.
-func (t *turns) noteServed(l *waitList) {
-	if round := t.unfinished[l.lane]; round != nil && t.fair && l.count == 0 {
+func (s *keyScheduler) noteServed(l *waitList) {
+	if round := s.unfinished[l.lane]; round != nil && s.fair && l.count == 0 {
 		round.served[l.hash] = struct{}{}
 	}
 }
 
 // mayServe reports whether the lane has a list whose turn it is, whatever its unread messages are.
 func (q *Queue) mayServe(lane protocol.Lane) bool {
-	t := q.turns()
-	round := t.unfinished[lane]
+	s := q.scheduler()
+	round := s.unfinished[lane]
 	switch {
-	case len(t.ready[lane]) == 0:
+	case len(s.ready[lane]) == 0:
 		return false
 	case round == nil:
 		return true
 	case q.mustReadRetries(lane):
 		return false
 	}
-	return !t.fair || t.ready[lane][0].turn <= round.end && len(round.served) < MaxAside
+	return !s.fair || s.ready[lane][0].turn <= round.end && len(round.served) < MaxAside
 }
 
 // raceCalls is the number of calls over which the progress of reading is measured.

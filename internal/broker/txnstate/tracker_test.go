@@ -29,10 +29,10 @@ type outcome struct {
 	end            uint64
 }
 
-// ledgerModel runs a Ledger beside the outcome of each offset.
-type ledgerModel struct {
+// trackerModel runs a Tracker beside the outcome of each offset.
+type trackerModel struct {
 	*testing.T
-	ledger  Ledger
+	tracker Tracker
 	log     []protocol.Frame
 	offsets []*outcome
 	open    map[txn.Producer]*outcome
@@ -43,7 +43,7 @@ type ledgerModel struct {
 	saved    int // frames that it covers
 }
 
-func (m *ledgerModel) append(f protocol.Frame, of *outcome) {
+func (m *trackerModel) append(f protocol.Frame, of *outcome) {
 	stamp := protocol.Stamp{Offset: uint64(len(m.offsets)), Index: uint64(len(m.log) + 1), Timestamp: uint64(len(m.log))}
 	stamp.Apply(f)
 	m.log = append(m.log, f)
@@ -52,16 +52,16 @@ func (m *ledgerModel) append(f protocol.Frame, of *outcome) {
 	}
 }
 
-func (m *ledgerModel) replayLast() { require.NoError(m, m.ledger.Replay(m.log[len(m.log)-1])) }
+func (m *trackerModel) replayLast() { require.NoError(m, m.tracker.Replay(m.log[len(m.log)-1])) }
 
-func (m *ledgerModel) show(index int) {
+func (m *trackerModel) show(index int) {
 	if index > int(m.visible.Index) {
 		_, m.visible.Offset = m.log[index-1].Span()
 		m.visible.Index = uint64(index)
 	}
 }
 
-func (m *ledgerModel) step(rng *rand.Rand) {
+func (m *trackerModel) step(rng *rand.Rand) {
 	p := txn.Producer{ID: 1 + rng.Uint64N(4), Epoch: uint16(rng.IntN(8) / 7)}
 	switch action := rng.IntN(12); {
 	case action < 2:
@@ -75,7 +75,7 @@ func (m *ledgerModel) step(rng *rand.Rand) {
 	case action < 9:
 		end := txn.End{Producer: p, Commit: rng.IntN(2) == 0}
 		if !end.Commit {
-			end.Aborted = m.ledger.Ranges(p)
+			end.Aborted = m.tracker.Ranges(p)
 		}
 		m.append(end.Frame(), nil)
 		m.replayLast()
@@ -88,20 +88,20 @@ func (m *ledgerModel) step(rng *rand.Rand) {
 		m.replayLast()
 	case action == 10:
 		m.show(len(m.log))
-		m.snapshot, m.saved = m.ledger.AppendSnapshot(nil), len(m.log)
+		m.snapshot, m.saved = m.tracker.AppendSnapshot(nil), len(m.log)
 	default:
 		m.restart()
 	}
 	m.show(rng.IntN(len(m.log) + 1))
 	if rng.IntN(3) == 0 {
-		m.ledger.Seen(m.visible.Index)
+		m.tracker.Seen(m.visible.Index)
 	}
 }
 
-func (m *ledgerModel) produce(rng *rand.Rand, p txn.Producer) {
+func (m *trackerModel) produce(rng *rand.Rand, p txn.Producer) {
 	run := protocol.Run{Bytes: messagesOf(m.T, preludeOf(p), 1+rng.IntN(3)), Transactional: rng.IntN(4) > 0}
 	otherEpoch := txn.Producer{ID: p.ID, Epoch: 1 - p.Epoch}
-	err, of := m.ledger.Check(&run), m.open[p]
+	err, of := m.tracker.Check(&run), m.open[p]
 	switch {
 	case run.Transactional && of == nil:
 		require.ErrorIs(m, err, protocol.NoTransaction)
@@ -113,45 +113,45 @@ func (m *ledgerModel) produce(rng *rand.Rand, p txn.Producer) {
 		of = &outcome{ended: true}
 	}
 	require.NoError(m, err)
-	m.ledger.Expect(run.Bytes, uint64(len(m.offsets)))
+	m.tracker.Expect(run.Bytes, uint64(len(m.offsets)))
 	if rng.IntN(3) == 0 { // another append comes first
 		m.append(messagesOf(m.T, protocol.Prelude{}, 2), &outcome{ended: true})
 	}
 	m.append(run.Bytes, of)
 	m.show(rng.IntN(2) * len(m.log))
-	require.LessOrEqual(m, m.ledger.Stable(m.visible.Offset, m.visible.Index), m.wantStable(), "before the ledger is told of the append")
+	require.LessOrEqual(m, m.tracker.Stable(m.visible.Offset, m.visible.Index), m.wantStable(), "before the tracker is told of the append")
 	m.replayLast()
 }
 
-func (m *ledgerModel) restart() {
-	before := m.ledger.AppendSnapshot(nil)
-	m.ledger = Ledger{}
+func (m *trackerModel) restart() {
+	before := m.tracker.AppendSnapshot(nil)
+	m.tracker = Tracker{}
 	if m.snapshot != nil {
 		r := protocol.FieldsOf(m.snapshot)
 		var err error
-		m.ledger, err = ReadLedger(&r)
+		m.tracker, err = ReadTracker(&r)
 		require.NoError(m, err)
-		require.NoError(m, r.Done("ledger"))
+		require.NoError(m, r.Done("tracker"))
 	}
 	for _, f := range m.log[m.saved:] {
-		require.NoError(m, m.ledger.Replay(f))
+		require.NoError(m, m.tracker.Replay(f))
 	}
-	require.Equal(m, before, m.ledger.AppendSnapshot(nil))
+	require.Equal(m, before, m.tracker.AppendSnapshot(nil))
 }
 
-func (m *ledgerModel) wantStable() (stable uint64) {
+func (m *trackerModel) wantStable() (stable uint64) {
 	for stable < m.visible.Offset && m.offsets[stable].ended && m.offsets[stable].end <= m.visible.Index {
 		stable++
 	}
 	return stable
 }
 
-func (m *ledgerModel) check() {
-	stable := m.ledger.Stable(m.visible.Offset, m.visible.Index)
+func (m *trackerModel) check() {
+	stable := m.tracker.Stable(m.visible.Offset, m.visible.Index)
 	require.Equal(m, m.wantStable(), stable)
 	require.GreaterOrEqual(m, stable, m.stable, "the stable offset never falls")
 	m.stable = stable
-	require.Len(m, m.ledger.List(), len(m.open))
+	require.Len(m, m.tracker.List(), len(m.open))
 
 	var aborted ranges
 	for offset, o := range m.offsets {
@@ -159,26 +159,26 @@ func (m *ledgerModel) check() {
 			aborted.push(txn.Range{Base: uint64(offset), End: uint64(offset + 1)})
 		}
 	}
-	require.Equal(m, txn.AppendRanges(nil, aborted), txn.AppendRanges(nil, m.ledger.Aborted(0)))
+	require.Equal(m, txn.AppendRanges(nil, aborted), txn.AppendRanges(nil, m.tracker.Aborted(0)))
 }
 
-func TestLedgerAgreesWithTheOutcomeOfEachOffset(t *testing.T) {
+func TestTrackerAgreesWithTheOutcomeOfEachOffset(t *testing.T) {
 	for seed := range uint64(100) {
 		rng := rand.New(rand.NewPCG(seed, 82))
-		m := &ledgerModel{T: t, open: map[txn.Producer]*outcome{}}
+		m := &trackerModel{T: t, open: map[txn.Producer]*outcome{}}
 		for range 200 {
 			m.step(rng)
 			m.check()
 		}
 		for p := range m.open {
-			require.NoError(t, m.ledger.Replay((&txn.End{Producer: p}).Frame()))
+			require.NoError(t, m.tracker.Replay((&txn.End{Producer: p}).Frame()))
 		}
-		require.Zero(t, m.ledger.bytes, "seed %d", seed)
+		require.Zero(t, m.tracker.bytes, "seed %d", seed)
 	}
 }
 
-func TestLedgerJoinsRemovedRangesAndForgetsRewrittenOnes(t *testing.T) {
-	var l Ledger
+func TestTrackerJoinsRemovedRangesAndForgetsRewrittenOnes(t *testing.T) {
+	var l Tracker
 	l.Abort([]txn.Range{{Base: 1, End: 2}, {Base: 4, End: 5}, {Base: 7, End: 9}, {Base: 11, End: 12}})
 	l.Removed(8)
 	require.Equal(t, []txn.Range{{Base: 1, End: 5}, {Base: 7, End: 9}, {Base: 11, End: 12}}, l.Aborted(0))
@@ -187,8 +187,8 @@ func TestLedgerJoinsRemovedRangesAndForgetsRewrittenOnes(t *testing.T) {
 	require.EqualValues(t, 9, l.Forgotten())
 }
 
-func TestLedgerLimitsTheRangesOfATransaction(t *testing.T) {
-	var l Ledger
+func TestTrackerLimitsTheRangesOfATransaction(t *testing.T) {
+	var l Tracker
 	p := txn.Producer{ID: 1}
 	require.NoError(t, l.Replay((&txn.Begin{Producer: p}).Frame()))
 	f := messagesOf(t, preludeOf(p), 1)

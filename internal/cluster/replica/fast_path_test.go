@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestLightRunsKeepTheIndexesOfTheStatusCurrent(t *testing.T) {
+func TestFastPathKeepsTheIndexesOfTheStatusCurrent(t *testing.T) {
 	withCluster(t, 2, func(t *testing.T, c *testCluster) {
 		g, w := c.node(1).group(1), c.node(1).writer(1)
 		publish(t, w, 10) // ends quiet

@@ -1,0 +1,160 @@
+package queue
+
+import (
+	"container/heap"
+	"math"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// keyScheduler decides which key is served next in a queue with Fair, Latest or KeyInFlight. Such a queue first
+// moves ready messages to the wait lists, and leases only from those. Like them, the scheduler is volatile.
+type keyScheduler struct {
+	keyRules
+	ready      [protocol.Lanes]listHeap // by turn if fair, otherwise by first offset
+	debouncing listHeap                 // by the end of the quiet period
+	counts     [protocol.Lanes][listStates]int
+	clock      int64    // the last turn that was assigned
+	outdated   []uint64 // keys that may have messages to supersede; at most one for each step of a call
+	limitedKey uint64   // the hash of the last key that has reached maxTypes
+
+	unchecked map[uint64]uint64 // hashes by offset: the redriven messages that wait for CheckedRedrive
+
+	// Quiet periods are measured in ns since 1970 minus shift, so that a clock step changes no key.
+	shift int64
+	now   int64 // of the last Lease or Tick
+
+	unfinished [protocol.Lanes]*firstRound // nil unless the lane's last reading of keys was interrupted
+	race       race
+
+	batch, movable []uint64 // scratch space of grantBatch
+}
+
+// listState is what a wait list waits for.
+type listState uint8
+
+const (
+	listIdle       listState = iota // it is new or empty
+	listReady                       // in keyScheduler.ready; it counts only the messages that its key has room for
+	listDebouncing                  // in keyScheduler.debouncing
+	listBlocked                     // in no heap
+	listStates
+)
+
+// scheduler returns nil if the queue has none.
+func (q *Queue) scheduler() *keyScheduler {
+	if q.ordered == nil {
+		return nil
+	}
+	return q.ordered.scheduler
+}
+
+// FairKeys returns how many keys of each lane wait for their turn, as far as leasing has found them, and whether the
+// queue applies Config.Fair.
+func (q *Queue) FairKeys() (keys [protocol.Lanes]int, fair bool) {
+	if s := q.scheduler(); s == nil || !s.fair {
+		return keys, false
+	}
+	for l, lists := range q.scheduler().ready {
+		keys[l] = len(lists)
+	}
+	return keys, true
+}
+
+// room returns how many more messages of k may be leased.
+func (s *keyScheduler) room(k *keyState) int {
+	switch {
+	case k.unchecked > 0:
+		return 0
+	case s.limit == 0:
+		return math.MaxInt
+	}
+	return s.limit - k.locks
+}
+
+// sendToBack makes l the last in its lane, from the next call of place.
+func (s *keyScheduler) sendToBack(l *waitList) {
+	s.clock++
+	l.turn = s.clock
+}
+
+// place updates the state of a key's wait lists.
+func (s *keyScheduler) place(k *keyState) {
+	room, due := s.room(k), s.quietUntil(k)
+	for _, l := range k.waitLists {
+		if l.state == listIdle {
+			s.giveFirstTurn(l)
+		}
+		n := l.count
+		if l.hash == noKey {
+			room = n
+		}
+		switch {
+		case n == 0:
+			s.move(l, listIdle, 0, 0)
+		case room <= 0:
+			s.move(l, listBlocked, 0, n)
+		case due > s.now && l.hash != noKey:
+			s.move(l, listDebouncing, due, n)
+		case s.fair:
+			s.move(l, listReady, l.turn, min(n, room))
+		default:
+			s.move(l, listReady, int64(l.first()), min(n, room))
+		}
+	}
+}
+
+func (s *keyScheduler) move(l *waitList, to listState, rank int64, count int) {
+	s.counts[l.lane][l.state] -= l.counted
+	s.counts[l.lane][to] += count
+	l.counted = count
+	if l.state == to && l.rank == rank {
+		return
+	}
+	if h := s.heapOf(l); h != nil && l.state == to {
+		l.rank = rank
+		heap.Fix(h, int(l.position))
+		return
+	} else if h != nil {
+		heap.Remove(h, int(l.position))
+	}
+	l.state, l.rank = to, rank
+	if h := s.heapOf(l); h != nil {
+		heap.Push(h, l)
+	}
+}
+
+func (s *keyScheduler) heapOf(l *waitList) *listHeap {
+	switch l.state {
+	case listReady:
+		return &s.ready[l.lane]
+	case listDebouncing:
+		return &s.debouncing
+	}
+	return nil
+}
+
+// listHeap has the lowest rank first.
+type listHeap []*waitList
+
+// Len implements heap.Interface.
+func (h listHeap) Len() int { return len(h) }
+
+// Less implements heap.Interface.
+func (h listHeap) Less(i, j int) bool { return h[i].rank < h[j].rank }
+
+// Swap implements heap.Interface.
+func (h listHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].position, h[j].position = int32(i), int32(j)
+}
+
+// Push implements heap.Interface.
+func (h *listHeap) Push(x any) {
+	l := x.(*waitList)
+	l.position = int32(len(*h))
+	*h = append(*h, l)
+}
+
+// Pop implements heap.Interface.
+func (h *listHeap) Pop() any { return popLast((*[]*waitList)(h)) }
