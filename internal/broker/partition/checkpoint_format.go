@@ -12,7 +12,7 @@ import (
 // messages, 3 owners, 4 producers, 5 removed generations, 6 the places of relocated messages and 7 the time:
 //
 //	version u8 | offsets part | owners part | count u32 | count × ( removed u32 ) | newest u32 | expires u8 |
-//	delays part | count u32 | count × ( SUBSCRIPTION record part | queue part ) | producers part |
+//	book part | count u32 | count × ( SUBSCRIPTION record part | queue part ) | producers part |
 //	at i64, ns since 1970
 //	part = length u32 | bytes        owners = as many OWNER record parts as there are
 const (
@@ -45,7 +45,7 @@ type CheckpointBody struct {
 	Removed   []uint32 // generations of subscriptions
 	Newest    uint32   // generation
 	Expires   bool     // a message with an expiry was seen
-	Delays    []byte   // the delay queue; nil = none
+	Book      []byte   // the delay queue; nil = none
 	Queues    []CheckpointQueue
 	Producers []byte // nil = none
 	At        int64  // when it was written, ns since 1970; 0 = unknown
@@ -104,7 +104,7 @@ func ReadCheckpoint(b []byte) (body CheckpointBody, err error) {
 		}
 	}
 	body.Newest, body.Expires = c.u32(), c.u8() != 0
-	body.Delays = c.part()
+	body.Book = c.part()
 	for n := c.count(8); n > 0 && !c.bad; n-- {
 		body.Queues = append(body.Queues, CheckpointQueue{Subscription: c.part(), State: c.part()})
 	}

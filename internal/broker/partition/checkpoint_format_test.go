@@ -45,7 +45,7 @@ func TestBodiesOfEveryVersionAreRead(t *testing.T) {
 	for version := uint8(CheckpointOffsets); version <= CheckpointDated; version++ {
 		want := CheckpointBody{Offsets: []byte("offsets")}
 		if version >= CheckpointViews {
-			want.Newest, want.Expires, want.Delays = 9, true, []byte("book")
+			want.Newest, want.Expires, want.Book = 9, true, []byte("book")
 			want.Queues = []CheckpointQueue{{Subscription: []byte("subscription"), State: []byte("queue")}}
 		}
 		if version >= CheckpointOwners {

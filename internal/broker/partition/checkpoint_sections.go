@@ -48,7 +48,7 @@ func (p *Partition) sections() []section {
 		// 8: message IDs in chunks, in place of section 1
 		{8, p.ids.saveChunked, func(b []byte) error { return p.ids.restoreChunked(b, p.chunkLoader()) }},
 
-		// 9: delayed messages in chunks, in place of the delays part
+		// 9: delayed messages in chunks, in place of the book part
 		{9, p.state.delays.saveChunked, func(b []byte) error { return p.state.delays.restoreChunked(b, p.chunkLoader(), p.rt.Now()) }},
 
 		// 10: the priorities of all queues, which restorePriorities reads before the queues

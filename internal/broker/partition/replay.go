@@ -138,8 +138,8 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 			return nil, err
 		}
 	}
-	if c.Delays != nil {
-		if err := st.delays.Restore(c.Delays); err != nil {
+	if c.Book != nil {
+		if err := st.delays.Restore(c.Book); err != nil {
 			return nil, err
 		}
 	}
