@@ -112,7 +112,7 @@ func (l *Log) Ripe(now int64, grace time.Duration, pin uint64) bool {
 // The append lock is held only to replace a segment. Retention, appends and reads continue.
 //
 // Durability: after any failure, each segment is the complete old or new version. Bounds: MapBytes, two 1 MiB
-// buffers and the largest frame in memory; one segment on disk, above the reserve. Errors: ErrBusy, ErrClosed,
+// buffers and the largest frame in memory; one rewritten segment on disk, above the reserve. Errors: ErrBusy, ErrClosed,
 // ErrReadOnly, ErrFailed, ErrNoSpace, and those of the disk, the context and Wait; completed work is kept. A damaged
 // segment is skipped without an error. Ownership: the caller must cancel ctx before it closes the log.
 func (l *Log) Compact(ctx context.Context, o CompactOptions) (CompactReport, error) {
@@ -324,7 +324,7 @@ func (c *compaction) pace(ctx context.Context, n int64) error {
 }
 
 // neverClean is the cleanSince of segments whose tombstones must never expire. It is set if part of the segment became
-// clean in a round that met damage, or a frame without a sparse form. A superseded value may remain there, and removing
+// clean in a round that met damage, or kept a frame whole for its size. A superseded value may remain there, and removing
 // its tombstone would bring it back, now or once it is readable again.
 const neverClean = math.MaxUint64
 

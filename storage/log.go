@@ -20,7 +20,7 @@ import (
 
 // LogOptions are the settings of a log.
 type LogOptions struct {
-	SegmentBytes int64         // a segment is sealed before it exceeds this; 0 = 1 GiB; at most MaxSegmentBytes, which applies from 100,000 segments on
+	SegmentBytes int64         // a segment is sealed before it exceeds this; 0 = 1 GiB; at most MaxSegmentBytes (1 GiB with Kafka frames), which applies from 100,000 segments on
 	SegmentAge   time.Duration // a segment is sealed when its first frame is this old, below 100,000 segments; 0 = never
 	Durable      bool          // readers see up to the durable end, and segments are pre-zeroed
 	Archive      bool          // archive what retention and compaction remove
@@ -47,7 +47,10 @@ type Log struct {
 
 	replica *Replica // nil = the log is not replicated
 
-	maxSegments int // the constant maxSegments; lower in tests
+	// immutable: the constants of these names; lower in tests
+	maxSegments          int
+	maxSegmentBytes      int64
+	maxKafkaSegmentBytes int64
 
 	// atomic
 	opts           atomic.Pointer[LogOptions]

@@ -13,7 +13,7 @@ import (
 type segmentEntry = manifest.Segment
 
 func entryOf(s *segment) segmentEntry {
-	e := segmentEntry{ID: s.id, Base: s.base, FirstIndex: s.firstIndex, Gaps: s.gaps, Tombstones: s.tombstones, CleanSince: s.cleanSince, Archived: s.archived}
+	e := segmentEntry{ID: s.id, Base: s.base, FirstIndex: s.firstIndex, Gaps: s.gaps, Removals: s.removals, Tombstones: s.tombstones, CleanSince: s.cleanSince, Archived: s.archived}
 	if end := s.sealed.Load(); end != nil {
 		e.Sealed, e.Size, e.EndOffset, e.EndIndex, e.FirstTS, e.LastTS = true, end.size, end.Offset, end.Index, end.firstTS, end.lastTS
 	}

@@ -32,7 +32,7 @@ func (s *Store) OpenLog(dir string, o LogOptions) (*Log, Report, error) {
 	if err := vfs.MakeDir(s.fs, dir); err != nil {
 		return nil, Report{}, err
 	}
-	l := &Log{store: s, dir: dir, fs: vfs.Folder(s.fs, dir), maxSegments: maxSegments}
+	l := &Log{store: s, dir: dir, fs: vfs.Folder(s.fs, dir), maxSegments: maxSegments, maxSegmentBytes: MaxSegmentBytes, maxKafkaSegmentBytes: maxKafkaSegmentBytes}
 	l.SetOptions(o)
 	l.term.Store(1)
 	l.segments.Store(&[]*segment{})

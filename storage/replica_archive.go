@@ -38,6 +38,8 @@ func (o *remoteSegment) betterThan(s *segment) bool {
 		return false
 	case len(s.damaged()) > 0:
 		return s.gaps || !o.Gaps
+	case s.removals > 0 && o.Removals > 0 && s.removals != o.Removals:
+		return o.Removals < s.removals
 	}
 	return s.gaps && (!o.Gaps || o.Size > end.size)
 }

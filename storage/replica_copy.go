@@ -296,7 +296,8 @@ func (r *Replica) mirrorCompaction(ask func([]byte) ([]byte, error), files *list
 		if end == nil || old.firstIndex != e.FirstIndex || end.Index != e.EndIndex {
 			return fmt.Errorf("storage: %s: the leader's segment of indexes %d to %d has other boundaries here", l.dir, e.FirstIndex, e.EndIndex)
 		}
-		if end.size == e.Size && old.gaps {
+		sameRemovals := e.Removals == 0 || e.Removals == old.removals
+		if old.gaps && end.size == e.Size && sameRemovals {
 			continue
 		}
 		if err := r.fetchSegment(ask, e); err != nil {

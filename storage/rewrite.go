@@ -19,31 +19,51 @@ func (c *compaction) compactSegment(ctx context.Context, s *segment) error {
 	kept, changed := int64(0), false // kept counts the bytes before the first change
 	err := c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
 		before := c.judge.Tally
-		verdict := c.judge.Look(f)
-		if verdict == latest.Thin {
-			var err error
-			if c.sparse, err = c.judge.AppendThin(c.sparse[:0], f, before); err != nil {
-				verdict = latest.Whole // a frame without a sparse form is no reason to rewrite the segment
-			}
-		}
-		if changed = verdict != latest.Whole; changed {
+		if _, changed = c.latestPart(f); changed {
 			c.judge.Tally = before // rewrite counts this frame again
 		} else {
 			kept += int64(len(f))
 		}
 		return !changed, nil
 	})
-	if err == nil && changed {
-		err = c.rewrite(ctx, s, kept)
-	} else if err == nil {
+	if err != nil {
+		return c.ignoreSegmentError(err)
+	}
+	if !changed {
 		c.tombstones[s] = c.judge.Tally.Waiting
+		return nil
+	}
+
+	// Later frames may shrink by more than earlier ones grow, so only an attempt shows whether the result fits.
+	tally, blind := c.judge.Tally, c.judge.Blind
+	err = c.rewrite(ctx, s, kept, unlimitedGrowth)
+	if errors.Is(err, errOutgrown) {
+		c.log.store.noteError(fmt.Errorf("storage: %s would exceed %d bytes after compaction, so some of its batches keep their replaced messages, "+
+			"and the tombstones of this compaction never expire; lower segment_bytes", s.path(), c.log.maxSegmentBytes))
+		c.judge.Tally, c.judge.Blind = tally, blind
+		err = c.rewrite(ctx, s, kept, c.growthAllowed(s))
 	}
 	return c.ignoreSegmentError(err)
 }
 
+// latestPart returns what stays of a frame, or nil. A frame without a sparse form stays whole.
+func (c *compaction) latestPart(f protocol.Frame) (part protocol.Frame, changed bool) {
+	before := c.judge.Tally
+	switch c.judge.Look(f) {
+	case latest.Gone:
+		return nil, true
+	case latest.Thin:
+		var err error
+		if c.sparse, err = c.judge.AppendThin(c.sparse[:0], f, before); err == nil {
+			return c.sparse, true
+		}
+	}
+	return f, false
+}
+
 // rewrite writes the surviving records of s to a new file, which then replaces s. The first kept bytes were already
-// examined, and are copied unchanged.
-func (c *compaction) rewrite(ctx context.Context, s *segment, kept int64) error {
+// examined, and are copied unchanged. A frame whose surviving records exceed the allowed growth stays whole.
+func (c *compaction) rewrite(ctx context.Context, s *segment, kept int64, allowed growth) error {
 	out, err := c.create(s)
 	if err != nil {
 		return err
@@ -54,16 +74,15 @@ func (c *compaction) rewrite(ctx context.Context, s *segment, kept int64) error 
 			return true, out.add(f)
 		}
 		before := c.judge.Tally
-		switch c.judge.Look(f) {
-		case latest.Gone:
-			return true, nil
-		case latest.Thin:
-			var err error
-			if c.sparse, err = c.judge.AppendThin(c.sparse[:0], f, before); err == nil {
-				return true, out.add(c.sparse)
-			}
+		part, _ := c.latestPart(f)
+		if !allowed.take(f, part) {
+			part = f
+			c.judge.Blind, c.judge.Stuck, c.judge.Tally = true, true, before // as for a frame without a sparse form
 		}
-		return true, out.add(f)
+		if part == nil {
+			return true, nil
+		}
+		return true, out.add(part)
 	})
 	if err == nil {
 		err = out.finish(s.sealed.Load())
@@ -75,6 +94,7 @@ func (c *compaction) rewrite(ctx context.Context, s *segment, kept int64) error 
 	}
 	cut := c.judge.Tally
 	out.seg.tombstones = cut.Waiting
+	out.seg.removals = s.removals + cut.Records + cut.Frames + cut.Controls
 	if ok, err := c.log.replace(s, out.seg); !ok {
 		return err
 	}
@@ -91,6 +111,7 @@ func (c *compaction) rewrite(ctx context.Context, s *segment, kept int64) error 
 // successor is the new file that will replace a compacted segment.
 type successor struct {
 	seg   *segment
+	old   *segment
 	file  vfs.File // nil = closed
 	index *index.Builder
 	buf   []byte
@@ -105,12 +126,8 @@ const writebackBytes = 8 << 20
 // mistake the unlisted file for a segment newer than the manifest.
 func (c *compaction) create(s *segment) (*successor, error) {
 	l := c.log
-	free, err := l.store.freeSpace()
-	if err != nil {
+	if err := s.requireSpace(max(s.sealed.Load().size, s.outgrewDiskAt)); err != nil {
 		return nil, err
-	}
-	if need := s.sealed.Load().size + l.store.opts.Reserve; free < uint64(need) {
-		return nil, fmt.Errorf("%w: %d bytes free, rewriting %s may take %d", l.store.errNoSpace(), free, s.walName(), need)
 	}
 	if err := c.reserveID(); err != nil {
 		return nil, err
@@ -121,7 +138,7 @@ func (c *compaction) create(s *segment) (*successor, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &successor{seg: n, file: f, index: index.NewBuilder(n.place()), buf: c.out[:0]}, nil
+	return &successor{seg: n, old: s, file: f, index: index.NewBuilder(n.place()), buf: c.out[:0]}, nil
 }
 
 // reserveID ensures that an id is reserved for a new file. Once it has written the manifest, it deletes the files of
@@ -155,14 +172,10 @@ func (c *compaction) reserveID() error {
 	return nil
 }
 
-// errOutgrown stops a rewrite whose positions would not fit an index. The records that stay of a Kafka frame can take
-// several times its space, because they are converted.
-var errOutgrown = errors.New("storage: compaction would make a segment too large; lower segment_bytes or set convert_kafka")
-
 // add appends a frame.
 func (n *successor) add(f protocol.Frame) error {
 	h, pos := f.Header(), n.pos+int64(len(n.buf))
-	if pos+int64(len(f)) > MaxSegmentBytes {
+	if pos+int64(len(f)) > n.seg.log.maxSegmentBytes {
 		return errOutgrown
 	}
 	e := index.Entry{Offset: h.Offset(), Index: f.Index(), Pos: pos, TS: h.Timestamp(), Flags: index.Flags(h, index.PreludeOf(f))}
@@ -176,6 +189,9 @@ func (n *successor) add(f protocol.Frame) error {
 }
 
 func (n *successor) flush() error {
+	if err := n.requireSpace(); err != nil {
+		return err
+	}
 	m, err := n.file.WriteAt(n.buf, n.pos)
 	n.pos += int64(m)
 	n.buf = n.buf[:0]

@@ -43,6 +43,7 @@ type segment struct {
 	base       uint64 // first offset
 	firstIndex uint64 // index of the first frame, even if compaction has removed that frame
 	gaps       bool   // compacted: frames may be missing
+	removals   int64  // as in segmentEntry
 
 	sealed atomic.Pointer[sealedEnd] // set once, under the append lock; nil = active
 	damage atomic.Pointer[[]Damage]  // ascending by Pos; replaced under the append lock
@@ -74,6 +75,8 @@ type segment struct {
 	tombstones int64
 	cleanSince uint64
 
+	outgrewDiskAt int64 // owned by compaction: the size at which a rewrite last ran out of space; 0 = none did
+
 	archived bool // its range is or was in the archive, in a fuller version
 
 	cold  atomic.Bool // of a replica: sealed before the log was opened, and Replica.Range has not opened it yet
@@ -83,7 +86,7 @@ type segment struct {
 
 // segmentOf builds a segment from its entry in MANIFEST or ARCHIVE.
 func (l *Log) segmentOf(e *segmentEntry) *segment {
-	s := &segment{log: l, id: e.ID, base: e.Base, firstIndex: e.FirstIndex, firstTS: e.FirstTS, gaps: e.Gaps, tombstones: e.Tombstones, cleanSince: e.CleanSince, archived: e.Archived}
+	s := &segment{log: l, id: e.ID, base: e.Base, firstIndex: e.FirstIndex, firstTS: e.FirstTS, gaps: e.Gaps, removals: e.Removals, tombstones: e.Tombstones, cleanSince: e.CleanSince, archived: e.Archived}
 	if e.Sealed {
 		s.sealed.Store(&sealedEnd{End: End{e.EndOffset, e.EndIndex}, size: e.Size, firstTS: e.FirstTS, lastTS: e.LastTS})
 		s.indexSum.Store(e.IndexSum)

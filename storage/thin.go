@@ -32,9 +32,11 @@ func (c *compaction) thin(ctx context.Context) error {
 // thinSegment rewrites s unless all of it is needed. done reports that the log has nothing else of it any more.
 func (c *compaction) thinSegment(ctx context.Context, s *segment) (done bool, err error) {
 	end := s.sealed.Load()
-	changed := false
+	changed, allowed := false, c.growthAllowed(s)
 	err = c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
-		_, changed = c.neededPart(f, end.Index)
+		var part protocol.Frame
+		part, changed = c.neededPart(f, end.Index)
+		changed = changed && allowed.take(f, part)
 		return !changed, nil
 	})
 	if err != nil || !changed {
@@ -44,9 +46,16 @@ func (c *compaction) thinSegment(ctx context.Context, s *segment) (done bool, er
 	if err != nil {
 		return false, err
 	}
-	var removed int64
+	var removed, frames int64 // messages; frames that are removed or replaced by a placeholder
+	allowed = c.growthAllowed(s)
 	err = c.walk(ctx, s, func(f protocol.Frame) (bool, error) {
-		part, _ := c.neededPart(f, end.Index)
+		part, changed := c.neededPart(f, end.Index)
+		if !changed || !allowed.take(f, part) { // a later thinning has more room
+			return true, out.add(f)
+		}
+		if part == nil || f.Header().RecordCount() == 0 {
+			frames++
+		}
 		removed += int64(f.Live())
 		if part == nil {
 			return true, nil
@@ -61,6 +70,7 @@ func (c *compaction) thinSegment(ctx context.Context, s *segment) (done bool, er
 	if err != nil {
 		return false, errors.Join(err, out.discard())
 	}
+	out.seg.removals = s.removals + removed + frames
 	if ok, err := c.log.replace(s, out.seg); !ok {
 		return false, err
 	}

@@ -138,7 +138,7 @@ func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
 		return mark{}, l.fail(errors.New("tail is not in the active segment"))
 	case end.pos == 0:
 		return end, nil
-	case due && !l.atSegmentLimit(), end.pos+size > MaxSegmentBytes, end.Offset-l.active.base+uint64(records) > math.MaxUint32:
+	case due && !l.atSegmentLimit(), l.tooLarge(end.pos + size), end.Offset-l.active.base+uint64(records) > math.MaxUint32:
 		if err := l.roll(); err != nil {
 			return mark{}, l.refused(err)
 		}
@@ -151,6 +151,11 @@ func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
 func (l *Log) rollDue(size int64, now uint64) bool {
 	age := l.opts.Load().SegmentAge
 	return size > l.segmentBytes.Load() || age > 0 && now > l.active.firstTS && time.Duration(now-l.active.firstTS) >= age
+}
+
+// tooLarge reports whether the active segment must not reach a size under any settings.
+func (l *Log) tooLarge(size int64) bool {
+	return size > l.maxSegmentBytes || size > l.maxKafkaSegmentBytes && l.active.index.Has(index.Kafka)
 }
 
 // maxSegments limits the segments of a log, because the manifest lists all of them and is rewritten for each new one.

@@ -83,6 +83,10 @@ type Segment struct {
 	Tombstones int64  `json:"tombstones,omitempty"`  // as of the last compaction
 	CleanSince uint64 `json:"clean_since,omitempty"` // when it first lay entirely below Clean, ns
 	Archived   bool   `json:"archived,omitempty"`    // a fuller version is or was in the archive
+
+	// Removals counts the messages and frames that all rewrites have removed; 0 = unknown. It tells the versions of a
+	// segment apart. Their sizes cannot, because the messages that stay may take more space than before.
+	Removals int64 `json:"removals,omitempty"`
 }
 
 // File returns the name of the segment's log file.

@@ -1,0 +1,67 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A rewrite can make a segment larger. Each record of a sparse frame gains an offset, and the records that stay of a Kafka
+// frame are converted, which can multiply their size. This file keeps the result within the index and the disk.
+
+// maxKafkaSegmentBytes is the size at which a segment with Kafka frames is sealed, whatever its settings say. It can then
+// grow almost fourfold before it reaches MaxSegmentBytes.
+const maxKafkaSegmentBytes = 1 << 30
+
+// errOutgrown stops a rewrite whose positions would not fit an index.
+var errOutgrown = errors.New("storage: the rewritten segment would be too large")
+
+// growth is the number of bytes that the remaining frames of a segment may still gain.
+type growth int64
+
+// unlimitedGrowth leaves room for the bytes that take adds when frames shrink.
+const unlimitedGrowth growth = math.MaxInt64 / 2
+
+// growthAllowed returns the growth with which a rewrite of s is certain to fit an index.
+func (c *compaction) growthAllowed(s *segment) growth {
+	return growth(max(0, c.log.maxSegmentBytes-s.sealed.Load().size))
+}
+
+// take reports whether part, which may be nil, can replace f. If so, it accounts for the difference.
+func (g *growth) take(f, part protocol.Frame) bool {
+	gain := growth(len(part) - len(f))
+	if gain > *g {
+		return false
+	}
+	*g -= gain
+	return true
+}
+
+// requireSpace fails unless a rewrite of s can write that many more bytes without using the reserve.
+func (s *segment) requireSpace(bytes int64) error {
+	store := s.log.store
+	free, err := store.freeSpace()
+	if err != nil {
+		return err
+	}
+	if need := bytes + store.opts.Reserve; free < uint64(need) {
+		return fmt.Errorf("%w: %d bytes free, rewriting %s may take %d", store.errNoSpace(), free, s.walName(), need)
+	}
+	return nil
+}
+
+// requireSpace checks the disk before the buffer is written beyond the size of the old segment. A failure is remembered,
+// so that the next compaction does not fill the disk again before more space is free.
+func (n *successor) requireSpace() error {
+	size := n.pos + int64(len(n.buf))
+	if size <= n.old.sealed.Load().size {
+		return nil
+	}
+	err := n.old.requireSpace(int64(len(n.buf)))
+	if errors.Is(err, ErrNoSpace) {
+		n.old.outgrewDiskAt = size
+	}
+	return err
+}
