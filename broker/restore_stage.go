@@ -54,7 +54,7 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 	b := s.broker
 	disk := b.options.FS // the store's would spend the reserve
 	got, err := backupfile.Unpack(ctx, s.Archive, disk, s.root, backupfile.Options{Only: []string{s.Source}, Room: backupfile.RoomOn(disk),
-		Now: func() time.Time { return time.Unix(0, b.Now()) }})
+		Accept: b.acceptArchive, Now: func() time.Time { return time.Unix(0, b.Now()) }})
 	switch {
 	case errors.As(err, new(backupfile.DeclaredDamage)):
 		return &protocol.Error{Code: protocol.Corrupt, Detail: err.Error(),
@@ -65,12 +65,6 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 		return &protocol.Error{Code: protocol.UnknownTopic, Detail: err.Error(), Hint: "it has: " + cmp.Or(listed(got.Skipped), "no topic")}
 	case err != nil:
 		return err
-	}
-	// An archive of a later release is judged by the versions of its formats.
-	if err := b.requireLevel(min(got.Head.Level, meta.CurrentLevel)); err != nil {
-		refusal := *protocol.AsError(err)
-		refusal.Detail = "the archive was made after a completed upgrade, but " + refusal.Detail
-		return &refusal
 	}
 	s.result = restorewire.Result{Topic: s.Name, ID: catalog.FormatID(s.ID), Cut: time.Unix(0, got.Head.Cut.UnixNano()).UTC(), Notes: []string{}}
 	s.result.Notes = append(s.result.Notes, got.Head.Gaps(got.Partitions)...)
@@ -109,6 +103,18 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// acceptArchive refuses data that a node, or the release at which the upgrade is held, may be unable to read. An archive
+// of a later release is judged by the versions of its formats.
+func (b *Broker) acceptArchive(head backupfile.Head) error {
+	err := b.requireLevel(min(head.Level, meta.CurrentLevel))
+	if err == nil {
+		return nil
+	}
+	refusal := *protocol.AsError(err)
+	refusal.Detail = "the archive was made after a completed upgrade, but " + refusal.Detail
+	return &refusal
 }
 
 // read applies the requested changes to the topic of the staged broker, and describes it.

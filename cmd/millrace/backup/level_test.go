@@ -1,13 +1,22 @@
 package backup
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/base/releases"
+	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -89,5 +98,88 @@ func TestAHeldClusterRestoresOnlyWhatItsReleaseCanRead(t *testing.T) {
 		require.False(t, s.has("orders"))
 		s.requireTidy(3 * time.Second)
 		s.restored(s.deleted(1), "orders")
+	})
+}
+
+// The clusters that cannot store data of level 5 yet, by what they say about it.
+var clustersAtLevel4 = map[string]clustertest.Options{
+	"the upgrade is held": {Cluster: func(_ *clustertest.Node, o *cluster.Options) {
+		o.Build.Level, o.Build.Hold = meta.CurrentLevel, 4
+	}},
+	"runs a version that does not support": {Cluster: func(n *clustertest.Node, o *cluster.Options) {
+		o.Build.Level = meta.CurrentLevel
+		if n.Index == 2 {
+			o.Build.Level = 4
+		}
+	}},
+}
+
+func TestAnArchiveOfLevel5IsRefusedBeforeItsFilesAreRead(t *testing.T) {
+	var newer []byte
+	testenv.Run(t, func(t *testing.T) { newer = clusterSite(t, clustertest.Options{Nodes: 1}).deleted(1) })
+	onlyHead := newer[:bytes.Index(newer, []byte("topics/orders"))] // reading on would find it truncated
+	for reason, options := range clustersAtLevel4 {
+		testenv.Run(t, func(t *testing.T) {
+			s := clusterSite(t, options)
+			refusal := s.restore(onlyHead, "orders").stderr
+			require.Contains(t, refusal, "the archive was made after a completed upgrade")
+			require.Contains(t, refusal, reason)
+			require.False(t, s.has("orders"))
+			s.requireTidy(3 * time.Second)
+		})
+	}
+}
+
+// Release 0.5.0 accepts an archive of any level, but no format after ClusterFormat.
+func TestOnlyBackupsOfLevel5HaveAFormatThatRelease050Refuses(t *testing.T) {
+	headOf := func(t *testing.T, archive []byte) (head backupfile.Head) {
+		require.NoError(t, json.Unmarshal(pieces(t, archive)[0].body, &head))
+		return head
+	}
+	pointOf := func(s *site) backupfile.Head {
+		store := s.TempDir()
+		s.point(s.follower(store))
+		view, err := backupstore.Find(s.Context(), backupstore.Directory(store), backupstore.Query{})
+		require.NoError(s, err)
+		return view.Head
+	}
+	for _, held := range []bool{false, true} {
+		requireFormat := func(t *testing.T, head backupfile.Head) {
+			t.Helper()
+			require.Equal(t, !held, head.Format > backupfile.ClusterFormat, "%+v", head)
+		}
+		testenv.Run(t, func(t *testing.T) {
+			var options clustertest.Options
+			if held {
+				options = clustersAtLevel4["the upgrade is held"]
+			}
+			options.Nodes = 1
+			s := clusterSite(t, options)
+			requireFormat(t, headOf(t, s.deleted(1)))
+			requireFormat(t, pointOf(s))
+		})
+		testenv.Run(t, func(t *testing.T) {
+			var disk vfs.FS
+			testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+				disk = o.FS
+				if held {
+					o.UpgradeHold = "0.5.0"
+				}
+			}})
+			requireFormat(t, pointOf(&site{T: t, disks: func() []vfs.FS { return []vfs.FS{disk} }}))
+		})
+	}
+	testenv.Run(t, func(t *testing.T) {
+		s := clusterSite(t, clustertest.Options{Nodes: 1})
+		made(t, s.cl, "orders", partitions(1))
+		require.NoError(t, s.cl.Close())
+		s.cluster.Nodes[0].Kill()
+		file := filepath.Join(t.TempDir(), "survivor.tar")
+		c := &cli.Call{World: cli.World{Now: time.Now}, Args: []string{"data", file}, Quiet: true}
+		_, err := backupSurvivor(t.Context(), c, s.cluster.Nodes[0].Disk, &backupOptions{})
+		require.NoError(t, err)
+		archive, err := os.ReadFile(file)
+		require.NoError(t, err)
+		require.Greater(t, headOf(t, archive).Format, backupfile.ClusterFormat)
 	})
 }

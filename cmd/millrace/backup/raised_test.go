@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
@@ -19,7 +20,7 @@ func TestRestorePassesOnARaisedFormat(t *testing.T) {
 		t.Cleanup(func() { require.NoError(t, disk.Close()) })
 		return disk
 	}
-	b := brokertest.Start(t)
+	b := brokertest.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.UpgradeHold = "0.5.0" }}) // later formats are all raised
 	sent(t, open(t, b.Addr()), "a", "1")
 	b.Stop()
 	file, existing, empty := filepath.Join(t.TempDir(), "b.tar"), t.TempDir(), t.TempDir()

@@ -53,8 +53,10 @@ func directorySource(tree vfs.FS, topics []string, now func() time.Time) source 
 		if err := s.take(ctx); err != nil {
 			return nil, errors.Join(err, s.release())
 		}
-		return &cutSnapshot{snapshot: s, head: backupfile.Head{Format: formatOf(tree), Level: levelOfDirectory(tree), Created: began.UTC(),
-			Cut: time.Unix(0, int64(s.clock)).UTC(), Node: nodeID(tree), Access: backupfile.Exists(tree, guard.File)}}, nil
+		head := backupfile.Head{Format: formatOf(tree), Created: began.UTC(), Cut: time.Unix(0, int64(s.clock)).UTC(), Node: nodeID(tree),
+			Access: backupfile.Exists(tree, guard.File)}
+		head.SetLevel(levelOfDirectory(tree))
+		return &cutSnapshot{snapshot: s, head: head}, nil
 	}
 }
 
@@ -149,7 +151,8 @@ func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *cutSnapshot, 
 	if err != nil {
 		return nil, err
 	}
-	m.missing, m.head.Level = missing, s.level.ask(ctx, s.cl)
+	m.missing = missing
+	m.head.SetLevel(s.level.ask(ctx, s.cl))
 	return m, nil
 }
 

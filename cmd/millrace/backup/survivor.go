@@ -41,7 +41,8 @@ func backupSurvivor(ctx context.Context, c *cli.Call, disk vfs.FS, o *backupOpti
 			p.manifest.Epoch += image.Epochs[p.dir]
 		}
 	}
-	head := backupfile.Head{Format: backupfile.ClusterFormat, Level: meta.CurrentLevel, Created: began.UTC(), Cut: began.UTC(), Node: nodeID(disk), Survivor: true}
+	head := backupfile.Head{Format: backupfile.ClusterFormat, Created: began.UTC(), Cut: began.UTC(), Node: nodeID(disk), Survivor: true}
+	head.SetLevel(meta.CurrentLevel)
 	return writeArchive(ctx, c, c.Args[1], &cutSnapshot{snapshot: s, head: head}, o)
 }
 

@@ -24,6 +24,10 @@ const (
 	RaisedFormat = 2 // the same layout, of a directory that version 0.1.0 must not open
 
 	ClusterFormat = 3 // RaisedFormat with logs that were replicated, and possibly with ACCESS
+
+	// Level5Format is ClusterFormat with data of metadata level 5, such as Kafka frames and transaction markers. Release
+	// 0.5.0 cannot read them. It accepts any level above its own, and refuses only a newer format.
+	Level5Format = 4
 )
 
 // The archive's metadata entries.
@@ -54,6 +58,14 @@ type Head struct {
 	Level meta.Level `json:"level,omitempty"` // that the data may depend on; 0 if release 0.3.0, which ignores this, can read it
 
 	Survivor bool `json:"survivor,omitempty"` // made of one member's replicas; earlier releases ignore this
+}
+
+// SetLevel records the level that the data may depend on, and raises the format so that older releases refuse it.
+func (h *Head) SetLevel(level meta.Level) {
+	h.Level = level
+	if level >= meta.LevelKafkaBatches {
+		h.Format = Level5Format
+	}
 }
 
 // Line is a line of the contents list. Exactly one field is set.

@@ -29,9 +29,19 @@ type Contents struct {
 // Bounds: maxFiles files, whose names are kept in memory; each kind of file has a size limit. Errors: ErrRefused for a
 // truncated, damaged or malicious archive; a newer format; those of take and of the context.
 func Read(ctx context.Context, r io.Reader, take func(p Place, name string, size int64, body io.Reader) error) (Contents, error) {
+	return read(ctx, r, nil, take)
+}
+
+// read is Read with Options.Accept.
+func read(ctx context.Context, r io.Reader, accept func(Head) error, take func(p Place, name string, size int64, body io.Reader) error) (Contents, error) {
 	a := reader{tar: tar.NewReader(r), take: take, names: map[string]bool{}, topics: map[string]string{}}
 	if err := a.begin(); err != nil {
 		return a.got, err
+	}
+	if accept != nil {
+		if err := accept(a.got.Head); err != nil {
+			return a.got, err
+		}
 	}
 	for {
 		if err := ctx.Err(); err != nil {
@@ -130,8 +140,8 @@ func (a *reader) begin() error {
 	if err := json.Unmarshal(text, &a.got.Head); err != nil {
 		return refuse("%s: %w", HeadName, err)
 	}
-	if v := a.got.Head.Format; v > ClusterFormat {
-		return fmt.Errorf("archive refused: it has format %d from a newer millrace; this version supports %d", v, ClusterFormat)
+	if v := a.got.Head.Format; v > Level5Format {
+		return fmt.Errorf("archive refused: it has format %d from a newer millrace; this version supports %d", v, Level5Format)
 	} else if v < 1 {
 		return refuse("format %d", v)
 	}

@@ -42,6 +42,9 @@ type Options struct {
 	// then. The caller has verified every frame of those files.
 	Logs string
 
+	// Accept, if not nil, can refuse the archive before any of its files is written.
+	Accept func(Head) error
+
 	// Room, if not nil, can refuse the bytes of a file that are still to be written.
 	Room func(bytes int64) error
 }
@@ -125,7 +128,7 @@ func (r *restorer) wanted(name string) bool { return Selects(r.Only, name) }
 //
 // Errors: those of Read and of the disk.
 func (r *restorer) unpack(ctx context.Context, from io.Reader) error {
-	got, err := Read(ctx, from, func(p Place, name string, size int64, body io.Reader) error {
+	got, err := read(ctx, from, r.Accept, func(p Place, name string, size int64, body io.Reader) error {
 		if p.Kind == KindAccess {
 			return r.readAccess(body)
 		}
