@@ -59,8 +59,9 @@ func (m *clusterNode) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, 
 	if m.closed.Load() {
 		return false, atTopic(mt.Name, ErrClosed)
 	}
-	if err := m.saveTopic(mt, s); err != nil {
-		return false, atTopic(mt.Name, err)
+	// The topic exists whatever this disk does, so it is published even without a directory. Other nodes serve it meanwhile.
+	if err = m.saveTopic(mt, s); err != nil {
+		err = atTopic(mt.Name, err)
 	}
 	t := m.topics.withID(mt.ID)
 	known := t != nil
@@ -83,7 +84,7 @@ func (m *clusterNode) applyTopic(mt *meta.Topic, s *Settings) (newOrigins bool, 
 	if added > 0 {
 		m.topicChanged(t)
 	}
-	return newOrigins, nil
+	return newOrigins, err
 }
 
 // saveTopic makes the topic's directory and keeps its TOPIC file current, for the tools that read a data directory.
@@ -158,25 +159,32 @@ func (m *clusterNode) TopicDeleted(id uint64) {
 	}
 }
 
-func (m *clusterNode) DropTopic(name string, id uint64) error {
+func (m *clusterNode) ForgetTopic(id uint64) {
 	t := m.topics.withID(id)
-	var files unlistedFiles
-	defer files.remove(m.Broker) // after admin is released
-	defer m.forgetOrigins(t)     // likewise
+	if t == nil {
+		return
+	}
+	defer m.forgetOrigins(t) // after admin is released
 	m.admin.Lock()
 	defer m.admin.Unlock()
-	if t != nil {
-		for _, p := range t.Partitions() {
-			t.resign(p.number, ErrDeleted)
-		}
-		for _, p := range t.Partitions() {
-			p.releaseReserve()
-		}
-		m.topics.remove(t)
-		m.counts.topicCount.Add(-1)
-		m.counts.partitions.Add(-int64(len(t.Partitions())))
-		m.topicChanged(t)
+	for _, p := range t.Partitions() {
+		t.resign(p.number, ErrDeleted)
 	}
+	for _, p := range t.Partitions() {
+		p.releaseReserve()
+	}
+	m.topics.remove(t)
+	m.counts.topicCount.Add(-1)
+	m.counts.partitions.Add(-int64(len(t.Partitions())))
+	m.topicChanged(t)
+}
+
+func (m *clusterNode) DropTopic(name string, id uint64) error {
+	m.ForgetTopic(id)
+	var files unlistedFiles
+	defer files.remove(m.Broker) // after admin is released
+	m.admin.Lock()
+	defer m.admin.Unlock()
 	dir := catalog.Dir(name, id)
 	if _, err := m.store.FS().Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return nil

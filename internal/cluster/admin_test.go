@@ -239,6 +239,42 @@ func TestChangeThatFailsOnOneNodeIsRetried(t *testing.T) {
 	}})
 }
 
+func TestNodeWhoseDiskRefusesChangesKnowsWhichTopicsExist(t *testing.T) {
+	var failing atomic.Bool
+	run(t, func(t *testing.T, c *clustertest.Cluster) {
+		healthy, affected := c.Nodes[0].Client(), c.Nodes[2].Client()
+		create(t, healthy, "old", 1)
+		c.Settle()
+		failing.Store(true)
+
+		create(t, healthy, "orders", 1)
+		_, err := affected.DescribeTopic(t.Context(), "orders")
+		require.NoError(t, err)
+		publish(t, affected, "orders", 0, 3)
+
+		require.NoError(t, healthy.DeleteTopic(t.Context(), "old"))
+		require.NoError(t, c.Nodes[2].Member.Sync(t.Context()))
+		var names []string
+		for _, topic := range c.Nodes[2].Broker.Topics() {
+			names = append(names, topic.Name())
+		}
+		require.Equal(t, []string{"orders"}, names)
+		require.Contains(t, fmt.Sprint(c.Nodes[2].Member.Problems()), "cannot carry out a change")
+
+		failing.Store(false)
+		requireOnEveryNode(t, c, "orders", numbers(0, 3))
+		dirs, err := c.Nodes[2].Disk.ReadDir("topics")
+		require.NoError(t, err)
+		require.Len(t, dirs, 1)
+	}, clustertest.Options{Fault: func(n *clustertest.Node, op vfs.Op) error {
+		changesDirectory := op.Kind == vfs.OpMkdirAll || op.Kind == vfs.OpRemoveAll || op.Kind == vfs.OpRename
+		if failing.Load() && n.Index == 2 && changesDirectory && strings.HasPrefix(op.Name, "topics/") {
+			return syscall.EIO
+		}
+		return nil
+	}})
+}
+
 func TestNodeThatMissedJoinsFollowsALeaderItHasNeverSeen(t *testing.T) {
 	run(t, func(t *testing.T, c *clustertest.Cluster) {
 		absent := c.Nodes[0]

@@ -112,7 +112,8 @@ type Host interface {
 	// Store is the data directory, for the logs of replicas and of the cluster itself.
 	Store() *storage.Store
 	// ApplyTopic creates or updates a topic, including its directory. Repeating it changes nothing. It keeps t,
-	// which must not be modified afterwards, and never waits for a commit or for Lead.
+	// which must not be modified afterwards, and never waits for a commit or for Lead. If only the directory fails,
+	// clients see the topic despite the error.
 	ApplyTopic(t *meta.Topic) error
 	// TopicDeleted precedes the closing of a deleted topic's logs. From then on its clients are told that
 	// it is gone. After NOT_LEADER they would open it again, which can create it.
@@ -141,6 +142,8 @@ type DiskHost interface {
 	Maintenance() *health.Maintenance
 	// StorageFailed applies on_storage_error to a log that is stopped until the next start. It does not block.
 	StorageFailed(err error)
+	// ForgetTopic is DropTopic without the directory, for a deleted topic whose logs are closed but cannot be removed yet.
+	ForgetTopic(id uint64)
 }
 
 // MemoryHost is implemented by every Host, like DiskHost.
