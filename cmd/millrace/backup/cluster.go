@@ -93,7 +93,7 @@ func archiveCluster(ctx context.Context, c *cli.Call, cl clusterinfo.Asker, o *b
 	if err != nil {
 		return nil, err
 	}
-	m.head.SetLevel(levelOfCluster(ctx, cl))
+	m.setLevel(levelOfCluster(ctx, cl))
 	report, err = writeArchive(ctx, c, c.Args[0], m, o)
 	for i := range report.Damage { // with --allow-damage
 		if told := m.reportDamage(ctx, &report.Damage[i]); errors.Is(told, errRebuilding) {

@@ -266,6 +266,9 @@ func writeArchive(ctx context.Context, c *cli.Call, file string, m *cutSnapshot,
 	if m.access != nil {
 		report.note("the archive holds users, tokens and rules with their password keys; store it securely")
 	}
+	if m.levelAssumed {
+		report.note("%s", levelAssumedWarning)
+	}
 	p := c.StartProgress("backup", "bytes", m.total())
 	defer p.Finish()
 	err := write(c, file, func(w io.Writer) error {

@@ -222,6 +222,9 @@ func (f *follower) prepare(ctx context.Context, m *cutSnapshot, asked time.Time)
 	for _, warning := range f.clocks.observe(m.head.Cut, m.steady, asked, f.c.Now()) {
 		warn(f.c, "%s", warning)
 	}
+	if m.levelAssumed {
+		warn(f.c, "point of %s: %s", m.head.Cut.Format(backupstore.TimeLayout), levelAssumedWarning)
+	}
 	if err := f.checkStore(ctx); err != nil {
 		return err
 	}

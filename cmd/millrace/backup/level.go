@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/releases"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
@@ -27,12 +29,35 @@ func levelOfDirectory(tree vfs.FS) meta.Level {
 	return meta.Level(n.Level)
 }
 
-func levelOfCluster(ctx context.Context, cl clusterinfo.Asker) meta.Level {
-	s, err := clusterinfo.AskStatus(ctx, cl, "")
-	if err != nil {
-		return meta.CurrentLevel
+// A cluster is asked this often for the state of its upgrade, with these pauses.
+const (
+	statusAttempts = 3
+	statusPause    = 500 * time.Millisecond
+)
+
+// levelAssumedWarning is shown for a backup whose level had to be assumed.
+const levelAssumedWarning = "the cluster did not say whether its upgrade is complete, so this backup is marked as made after it, " +
+	"and the previous release will refuse it; if you may need a rollback, make another backup"
+
+// askUpgrade returns a status that has the state of the upgrade, or nil.
+func askUpgrade(ctx context.Context, cl clusterinfo.Asker) *clusterinfo.Status {
+	for attempt := 1; ; attempt++ {
+		s, err := clusterinfo.AskStatus(ctx, cl, "")
+		if err == nil && clusterinfo.UpgradeState(s.Upgrade) != clusterinfo.UpgradeUnknown {
+			return s
+		}
+		if attempt == statusAttempts || sleep.For(ctx, statusPause) != nil {
+			return nil
+		}
 	}
-	return levelOfStatus(s)
+}
+
+func levelOfCluster(ctx context.Context, cl clusterinfo.Asker) (level meta.Level, assumed bool) {
+	s := askUpgrade(ctx, cl)
+	if s == nil {
+		return meta.CurrentLevel, true
+	}
+	return levelOfStatus(s), false
 }
 
 // followedLevel is levelOfCluster for a continuous backup, which may run across several upgrades.
@@ -41,22 +66,22 @@ type followedLevel struct {
 }
 
 // ask avoids the cluster's status, which involves every node, while the level in use has not risen.
-func (f *followedLevel) ask(ctx context.Context, cl clusterinfo.Asker) meta.Level {
+func (f *followedLevel) ask(ctx context.Context, cl clusterinfo.Asker) (level meta.Level, assumed bool) {
 	if f.upgraded != 0 {
 		var reply preflight.Reply
 		if err := cl.Ask(ctx, protocol.OpPreflight, "", &preflight.Request{}, &reply); err == nil && meta.Level(reply.Level) <= f.upgraded {
-			return f.upgraded
+			return f.upgraded, false
 		}
 	}
-	status, err := clusterinfo.AskStatus(ctx, cl, "")
-	if err != nil {
-		return max(f.upgraded, meta.CurrentLevel)
+	status := askUpgrade(ctx, cl)
+	if status == nil {
+		return max(f.upgraded, meta.CurrentLevel), f.upgraded == 0
 	}
-	level := max(f.upgraded, levelOfStatus(status))
+	level = max(f.upgraded, levelOfStatus(status))
 	if level >= meta.CurrentLevel && clusterinfo.UpgradeState(status.Upgrade) == clusterinfo.UpgradeComplete {
 		f.upgraded = level
 	}
-	return level
+	return level, false
 }
 
 // levelOfStatus returns 0 instead of meta.AssumedLevel, like a directory. The node may run any release.

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -71,11 +72,13 @@ func TestAContinuousBackupNoticesALaterUpgrade(t *testing.T) {
 	var followed followedLevel
 	c := &upgradedCluster{from: releases.Latest().Version, level: meta.CurrentLevel}
 	for range 2 {
-		require.Equal(t, meta.CurrentLevel, followed.ask(t.Context(), c))
+		level, _ := followed.ask(t.Context(), c)
+		require.Equal(t, meta.CurrentLevel, level)
 	}
 	c.from, c.level = "99.0.0", meta.CurrentLevel+1
 	for range 2 {
-		require.Equal(t, meta.CurrentLevel+1, followed.ask(t.Context(), c))
+		level, _ := followed.ask(t.Context(), c)
+		require.Equal(t, meta.CurrentLevel+1, level)
 	}
 	require.Equal(t, 2, c.statuses, "one for each level")
 }
@@ -139,7 +142,7 @@ func TestOnlyBackupsOfLevel5HaveAFormatThatRelease050Refuses(t *testing.T) {
 	pointOf := func(s *site) backupfile.Head {
 		store := s.TempDir()
 		s.point(s.follower(store))
-		view, err := backupstore.Find(s.Context(), backupstore.Directory(store), backupstore.Query{})
+		view, err := backupstore.Find(s.Context(), backupstore.Directory(store), backupstore.Query{Usable: func(backupstore.Point) bool { return true }, Wanted: func(string) bool { return false }})
 		require.NoError(s, err)
 		return view.Head
 	}
@@ -182,4 +185,56 @@ func TestOnlyBackupsOfLevel5HaveAFormatThatRelease050Refuses(t *testing.T) {
 		require.NoError(t, err)
 		require.Greater(t, headOf(t, archive).Format, backupfile.ClusterFormat)
 	})
+}
+
+// statusFailures fails the first requests for the cluster's status.
+type statusFailures struct {
+	clusterinfo.Asker
+	left int
+}
+
+func (a *statusFailures) Ask(ctx context.Context, op protocol.Opcode, key string, ask interface{ AppendTo([]byte) []byte }, answer interface{ Decode([]byte) error }) error {
+	if _, isStatus := answer.(*clusterinfo.Status); isStatus && a.left > 0 {
+		a.left--
+		return protocol.NoQuorum
+	}
+	return a.Asker.Ask(ctx, op, key, ask, answer)
+}
+
+func TestABackupAsksAgainForTheLevelAndWarnsIfItMustAssumeOne(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := clusterSite(t, clustersAtLevel4["the upgrade is held"])
+		made(t, s.cl, "orders", partitions(1))
+		for _, failures := range []int{statusAttempts - 1, statusAttempts} {
+			wantWarning := failures == statusAttempts
+			c := &cli.Call{World: cli.World{Now: time.Now}, Args: []string{filepath.Join(t.TempDir(), "b.tar")}, Quiet: true}
+			report, err := backupCluster(t.Context(), c, &statusFailures{s.cl, failures}, &backupOptions{})
+			require.NoError(t, err)
+			require.Equal(t, wantWarning, slices.Contains(report.Notes, levelAssumedWarning))
+
+			var stderr bytes.Buffer
+			f := s.follower(t.TempDir())
+			cut := f.source
+			f.c.Stderr = &stderr
+			f.source = func(ctx context.Context, resume resumeFunc) (*cutSnapshot, error) {
+				m, err := cut(ctx, resume)
+				require.NoError(t, err)
+				m.setLevel(new(followedLevel).ask(ctx, &statusFailures{s.cl, failures}))
+				return m, nil
+			}
+			s.point(f)
+			require.Equal(t, wantWarning, bytes.Contains(stderr.Bytes(), []byte(levelAssumedWarning)))
+		}
+	})
+}
+
+// The fixture is a backup of the topic compacted in internal/compat/testdata/batches.tar.gz, which has Kafka frames.
+func TestArchiveOfFormat4IsRestored(t *testing.T) {
+	archive, err := os.ReadFile("testdata/format4.tar")
+	require.NoError(t, err)
+	require.Contains(t, string(pieces(t, archive)[0].body), `"format":4`)
+	dir := filepath.Join(t.TempDir(), "restored")
+	r := must(t, "restore", "testdata/format4.tar", dir)
+	verified(t, dir)
+	require.EqualValues(t, 80, r.Partitions[0].End)
 }

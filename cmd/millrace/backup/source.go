@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/broker/backupfile"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
@@ -29,6 +30,13 @@ type cutSnapshot struct {
 	missing []string          // topics that have no part in the cut
 	end     func()            // releases what holds the files; may be nil
 	steady  time.Time         // of a continuous backup: the time of the cut by its steadyClock
+
+	levelAssumed bool // the cluster did not tell its level
+}
+
+func (m *cutSnapshot) setLevel(level meta.Level, assumed bool) {
+	m.head.SetLevel(level)
+	m.levelAssumed = assumed
 }
 
 func (m *cutSnapshot) close() error {
@@ -152,7 +160,7 @@ func (s *clusterSource) cut(ctx context.Context, _ resumeFunc) (m *cutSnapshot, 
 		return nil, err
 	}
 	m.missing = missing
-	m.head.SetLevel(s.level.ask(ctx, s.cl))
+	m.setLevel(s.level.ask(ctx, s.cl))
 	return m, nil
 }
 
