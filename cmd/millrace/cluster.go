@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/serve"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -40,7 +41,7 @@ var clusterInitCommand = cli.Command{
 	Prepare:  "rm -rf first",
 	Examples: "millrace cluster init --data-dir first # then: millrace server --data-dir first --peer HOST:PORT",
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		load := configFlags(fs, nil)
+		load := serve.ConfigFlags(fs, nil)
 		return func(_ context.Context, c *cli.Call) error {
 			cfg, err := load(c)
 			if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/cluster"
+	"github.com/millrace-mq/millrace/internal/serve"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -36,7 +37,7 @@ var clusterRecoverCommand = cli.Command{
 	Examples: `millrace cluster recover --data-dir survivor # what would be lost
 millrace cluster recover --data-dir survivor --accept-loss # make it the only member`,
 	Setup: func(fs *flag.FlagSet) cli.RunFunc {
-		load := configFlags(fs, nil)
+		load := serve.ConfigFlags(fs, nil)
 		var o cluster.RecoverOptions
 		var others directoryList
 		fs.BoolVar(&o.AcceptLoss, "accept-loss", false, "recover, and give up what only the lost nodes had")
@@ -47,7 +48,7 @@ millrace cluster recover --data-dir survivor --accept-loss # make it the only me
 			if err != nil {
 				return err
 			}
-			if o.TLS, err = offlinePeerTLS(cfg); err != nil {
+			if o.TLS, err = serve.OfflinePeerTLS(cfg); err != nil {
 				return cli.WithCode(cli.ExitConfig, fmt.Errorf("cluster.tls_ca: %w", err))
 			}
 			var dirs []cluster.Directory

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/serve"
 )
 
 // outcome is the exit code and output of a command.
@@ -190,8 +191,8 @@ func TestGeneratedDocumentsAreCurrent(t *testing.T) {
 }
 
 func TestVersionReportsTheBuild(t *testing.T) {
-	facts := buildFacts{Version: "0.1.0", Revision: "a1b2c3d", Time: "2026-11-30T02:00:00Z", Modified: true, Go: "go1.26", Platform: "linux/amd64"}
+	facts := serve.Build{Version: "0.1.0", Revision: "a1b2c3d", Time: "2026-11-30T02:00:00Z", Modified: true, Go: "go1.26", Platform: "linux/amd64"}
 	require.Equal(t, "0.1.0 (a1b2c3d+changes 2026-11-30, go1.26 linux/amd64)", facts.String())
-	require.Equal(t, "0.1.0 (go1.26 linux/amd64)", buildFacts{Version: "0.1.0", Go: "go1.26", Platform: "linux/amd64"}.String())
+	require.Equal(t, "0.1.0 (go1.26 linux/amd64)", serve.Build{Version: "0.1.0", Go: "go1.26", Platform: "linux/amd64"}.String())
 	require.NotEmpty(t, readBuild().Version)
 }

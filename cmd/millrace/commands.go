@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/subs"
 	"github.com/millrace-mq/millrace/cmd/millrace/top"
 	"github.com/millrace-mq/millrace/cmd/millrace/topics"
+	"github.com/millrace-mq/millrace/internal/serve"
 )
 
 // commands is the command table: it drives the parser, help, docs/reference/cli.md and the tests. To add a command,
@@ -47,10 +48,11 @@ import (
 // that runs the command. In that function, c.Addr and c.Timeout come from the global flags; c.Rows and c.Object print
 // in the form that -o asks for; c.StartProgress reports on stderr; verb.WithClient connects; cli.Usagef and
 // cli.WithCode return errors that carry an exit code. Package verb has what commands share: connections, settings,
-// confirmation, advice. Commands about the program itself (server, config, version) have a file here.
+// confirmation, advice. Commands about the program itself (config, version) have a file here. server and dev are in
+// internal/serve, because the gateway's program runs a node too.
 var commands = []cli.Command{
-	serverCommand,
-	devCommand,
+	serve.Server(readBuild(), nil),
+	serve.Dev(readBuild()),
 	produceCommand,
 	consume.Command,
 	topics.Ls,

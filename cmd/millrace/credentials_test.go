@@ -1,19 +1,12 @@
 package main
 
 import (
-	"crypto/tls"
-	"log/slog"
-	"net"
 	"os"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
-	"github.com/millrace-mq/millrace/internal/cluster/peer"
-	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
 const oldSecret, newSecret = "the old shared secret", "the new shared secret"
@@ -30,65 +23,6 @@ func contentOf(t *testing.T, file string) string {
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
 	return string(text)
-}
-
-func memberCredentials(t *testing.T, edit func(*config.Config)) *credentials {
-	cfg := config.Default()
-	cfg.Listen.Peer = "127.0.0.1:0"
-	edit(cfg)
-	c, err := openCredentials(cfg, slog.New(slog.DiscardHandler))
-	require.NoError(t, err)
-	return c
-}
-
-func TestSecretsFollowTheirFiles(t *testing.T) {
-	first, second := writeSecret(t, "first", oldSecret+"\n"), writeSecret(t, "second", "\n")
-	testenv.Run(t, func(t *testing.T) {
-		c := memberCredentials(t, func(cfg *config.Config) { cfg.Cluster.SecretFile, cfg.Cluster.SecondSecretFile = first, second })
-		require.Empty(t, c.secrets().Second)
-		rewrite(t, second, " ", newSecret, "\r\n")
-		rewrite(t, first) // as an editor leaves it for a moment
-		testenv.Sleep(rereadEvery)
-		require.Equal(t, peer.Secrets{First: []byte(oldSecret), Second: []byte(newSecret)}, c.secrets())
-	})
-}
-
-func TestPeerAuthoritiesFollowTheirFile(t *testing.T) {
-	var nodes [2]*credentials
-	var certs [2]string
-	for i, name := range []string{"a", "b"} {
-		cert, key := selfSigned(t, name)
-		certs[i] = contentOf(t, cert)
-		nodes[i] = memberCredentials(t, func(cfg *config.Config) {
-			cfg.Security.Cert, cfg.Security.Key, cfg.Cluster.TLSCA = cert, key, writeSecret(t, "ca", certs[i])
-		})
-	}
-	dialer, acceptor := nodes[0].peerTLS(), nodes[1].peerTLS()
-	handshake := func() error {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		defer l.Close()
-		go func() {
-			if nc, err := tls.Dial("tcp", l.Addr().String(), dialer); err == nil {
-				nc.Close()
-			}
-		}()
-		nc, err := l.Accept()
-		require.NoError(t, err)
-		defer nc.Close()
-		return tls.Server(nc, acceptor).Handshake()
-	}
-	require.Error(t, handshake())
-	for _, c := range nodes {
-		rewrite(t, c.config.Cluster.TLSCA, certs[:]...)
-		_, err := c.reload(c.config)
-		require.NoError(t, err)
-	}
-	require.NoError(t, handshake())
-
-	rewrite(t, nodes[1].config.Cluster.TLSCA, certs[1], certs[0][:200])
-	nodes[1].readAt = time.Time{}
-	require.NoError(t, handshake(), "a damaged file is not applied")
 }
 
 func TestReloadNamesChangedFiles(t *testing.T) {

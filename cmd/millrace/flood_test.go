@@ -75,11 +75,6 @@ func TestConnectionFloodLeavesDescriptorsForStorage(t *testing.T) {
 	for _, nc := range list {
 		require.NoError(t, nc.Close())
 	}
-	require.Equal(t, 60, roomForConnections(10_000, 120))
-	require.Equal(t, 768, roomForConnections(10_000, 1024))
-	require.Equal(t, 10_000, roomForConnections(10_000, 20_000))
-	require.Equal(t, 15_000, roomForConnections(20_000, 20_000))
-	require.Equal(t, 500, roomForConnections(500, 0))
 	require.Eventually(t, func() bool { return p.ask("health").code == cli.ExitOK }, patience, look)
 	send(10)
 	require.Contains(t, p.ask("consume", "t", "--count").stdout, `"records":61,`)

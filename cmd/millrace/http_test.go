@@ -1,11 +1,8 @@
 package main
 
 import (
-	"bytes"
 	"encoding/json"
 	"io"
-	"log/slog"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -15,7 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/metrics/promtest"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
@@ -77,17 +73,6 @@ func TestHTTPAddressInUseFailsOnlyIfExplicit(t *testing.T) {
 	require.Contains(t, second.Stderr.String(), "listen.http: cannot listen at "+first.ports.HTTP)
 	off := launchBroker(t, t.TempDir(), "--http", "off")
 	require.Empty(t, off.ports.HTTP)
-}
-
-func TestDefaultHTTPAddressInUseIsSkipped(t *testing.T) {
-	if l, err := net.Listen("tcp", config.Default().Listen.HTTP); err == nil { // otherwise it is already in use
-		defer l.Close()
-	}
-	var log bytes.Buffer
-	s, err := startHTTP(config.Default(), slog.New(slog.NewTextHandler(&log, nil)), nil, nil)
-	require.NoError(t, err)
-	require.Nil(t, s)
-	require.Contains(t, log.String(), "choose another with --http")
 }
 
 func TestDocumentOfMetricsIsCurrent(t *testing.T) {

@@ -34,7 +34,7 @@ var rules = []rule{
 var layers = [][]string{
 	{"internal/testenv", "internal/compat", "internal/sim", "gateway/internal/sim"},
 	{"gateway"},
-	{".", "cmd", "bench", "deploy"},
+	{".", "cmd", "bench", "deploy", "internal/serve"},
 	{"internal/node"},
 	{"internal/api"},
 	{"internal/cluster"},

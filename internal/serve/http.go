@@ -1,4 +1,4 @@
-package main
+package serve
 
 import (
 	"errors"
@@ -16,7 +16,7 @@ import (
 // startHTTP serves health and metrics before the broker opens. It returns nil if listen.http is off, or if its default
 // address is in use, so that a second broker on a machine still starts. A socket from the service manager replaces the
 // address.
-func startHTTP(cfg *config.Config, log *slog.Logger, m *metrics.Meters, passed net.Listener) (*http.Server, error) {
+func startHTTP(cfg *config.Config, build Build, log *slog.Logger, m *metrics.Meters, passed net.Listener) (*http.Server, error) {
 	if passed == nil && cfg.Listen.HTTP == "off" {
 		return nil, nil
 	}
@@ -32,7 +32,6 @@ func startHTTP(cfg *config.Config, log *slog.Logger, m *metrics.Meters, passed n
 	default:
 		return nil, fmt.Errorf("listen.http: cannot listen at %s: %w; name another address with --http, or --http off", cfg.Listen.HTTP, err)
 	}
-	build := readBuild()
 	return http.Start(l, http.Options{Log: log, Meters: m, Version: build.Version, Revision: build.Revision, GoVersion: runtime.Version(),
 		Detail: cfg.Metrics.Detail == "topic", MaxSeries: cfg.Metrics.MaxSeries}), nil
 }

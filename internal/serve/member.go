@@ -1,4 +1,4 @@
-package main
+package serve
 
 import (
 	"context"
@@ -47,7 +47,7 @@ func (r *running) join(ctx context.Context, cfg *config.Config, to *node.Options
 		},
 	}
 	o := &m.Options
-	build := readBuild()
+	build := r.build
 	o.Build = peer.Build{Release: strings.TrimSuffix(build.Version+"+"+build.Revision, "+"), Level: meta.CurrentLevel}
 	if o.Build.Hold, err = meta.HoldLevel(to.Broker.UpgradeHold); err != nil {
 		return err

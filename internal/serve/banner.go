@@ -1,4 +1,4 @@
-package main
+package serve
 
 import (
 	"fmt"
@@ -21,7 +21,7 @@ import (
 
 // summary describes a broker that has started.
 type summary struct {
-	build    buildFacts
+	build    Build
 	config   *config.Config
 	options  serveOptions
 	host     hostFacts

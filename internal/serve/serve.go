@@ -1,4 +1,6 @@
-package main
+// Package serve runs a node as a process: it reads the configuration, handles signals, notifies the service manager
+// and chooses the exit code. The commands server and dev of millrace use it, and so does server of millrace-gateway.
+package serve
 
 import (
 	"cmp"
@@ -34,6 +36,8 @@ import (
 
 // serveOptions are what the command line adds to a configuration.
 type serveOptions struct {
+	build     Build
+	gateway   Gateway // nil = none
 	portFile  string
 	banner    bool // print a banner instead of a log line
 	dev       bool // with next steps
@@ -69,6 +73,7 @@ func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions)
 		return err
 	}
 	r := newRunning(cfg, lines)
+	r.build = o.build
 	err = r.start(ctx, c, log, svc, &processControl{r: r, log: log, again: o.again})
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) { // only joining waits on ctx
 		log.Info("stopped before joining a cluster")
@@ -83,22 +88,26 @@ func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions)
 	if err := r.startAPI(o.dev, log); err != nil {
 		return errors.Join(err, r.close())
 	}
+	if err := r.gateway.start(o.gateway, r.node, log); err != nil {
+		return errors.Join(err, r.close())
+	}
 	recovery.end()
 	if cfg.Storage.InMemory == 0 {
 		facts.fileSystem = fileSystem(cfg.Storage.DataDir)
 	}
 	facts.free, facts.total, facts.spaceErr = r.disk.Space()
-	s := summary{build: readBuild(), config: cfg, options: o, host: facts, broker: r.node.Broker, addr: r.node.Addr, http: r.httpAddr(), api: r.apiAddr, member: r.member, recovery: recovery}
+	s := summary{build: o.build, config: cfg, options: o, host: facts, broker: r.node.Broker, addr: r.node.Addr, http: r.httpAddr(), api: r.apiAddr, member: r.member, recovery: recovery}
 	if err := s.tell(c, log, c.Now().Sub(began)); err != nil {
 		return errors.Join(err, r.close())
 	}
-	if err := portfile.Write(o.portFile, ports{Client: r.node.Addr, HTTP: r.httpAddr(), API: r.apiAddr, Peer: r.peerAddr, PID: os.Getpid()}); err != nil {
+	addrs := ports{Client: r.node.Addr, HTTP: r.httpAddr(), API: r.apiAddr, Peer: r.peerAddr, GatewayPorts: r.gateway.ports, PID: os.Getpid()}
+	if err := portfile.Write(o.portFile, addrs); err != nil {
 		return errors.Join(fmt.Errorf("port file: %w", err), r.close())
 	}
 	svc.ready("serving clients at "+r.node.Addr, r.node.Server)
 	r.await(ctx, signals, hangups, o.again, log)
 	svc.stopping(r.config.Load().DrainGrace + r.config.Load().DrainTimeout)
-	err = r.end(signals, log)
+	err = errors.Join(r.end(signals, log), r.gateway.failure)
 	if r.expelled != nil {
 		err = errors.Join(err, cli.WithCode(cli.ExitConfig, r.expelled))
 	}
@@ -110,10 +119,12 @@ func serve(ctx context.Context, c *cli.Call, cfg *config.Config, o serveOptions)
 
 // running is a node and what the process adds to it: health checks, signals and configuration.
 type running struct {
+	build     Build
 	disk      vfs.FS
 	node      *node.Node
 	member    *member.Member // nil = standalone
 	http      *http.Server   // nil = there is none
+	gateway   gatewayState
 	meters    *metrics.Meters
 	apiAddr   string           // empty = no HTTP API
 	peerAddr  string           // empty = standalone
@@ -153,11 +164,11 @@ func (r *running) start(ctx context.Context, c *cli.Call, log *slog.Logger, svc 
 			err = errors.Join(err, r.closeHTTP(), r.disk.Close())
 		}
 	}()
-	if r.http, err = startHTTP(cfg, log, r.meters, svc.listener("http")); err != nil {
+	if r.http, err = startHTTP(cfg, r.build, log, r.meters, svc.listener("http")); err != nil {
 		return err
 	}
 	o := node.Options{Dir: cfg.Storage.DataDir, Broker: brokerOptions(c, cfg, log, r, svc), Server: server.Options{
-		Version: readBuild().Version, Log: log, Legacy: cfg.Legacy, Meters: r.meters,
+		Version: r.build.Version, Log: log, Legacy: cfg.Legacy, Meters: r.meters,
 		Connections: serverLimits(cfg).Connections, InflightBytes: cfg.Limits.InflightBytes, ConnInflightBytes: cfg.Limits.ConnInflightBytes,
 		Handles: cfg.Limits.Handles, Subscriptions: cfg.Limits.Subscriptions, Process: p,
 	}}
@@ -273,6 +284,8 @@ func (r *running) await(ctx context.Context, signals, hangups <-chan os.Signal, 
 			return
 		case <-r.node.Serving.Done():
 			return
+		case r.gateway.failure = <-r.gateway.failed:
+			return
 		case <-hangups:
 			if _, err := r.readAgain(again, log); err != nil {
 				continue // it was logged
@@ -348,6 +361,7 @@ func (r *running) stop(signals <-chan os.Signal, log *slog.Logger) error {
 	if r.http != nil {
 		r.http.Drain()
 	}
+	r.gateway.beginDrain()
 	_ = r.node.Drain(r.failed, grace, timeout, signals) // late clients are logged, and do not fail the stop
 	return r.close()
 }

@@ -1,6 +1,6 @@
 //go:build !linux
 
-package main
+package serve
 
 // raiseOpenFiles leaves it to the Go runtime, which raises the limit at start.
 func raiseOpenFiles() (uint64, error) { return 0, nil }

@@ -1,4 +1,4 @@
-package main
+package serve
 
 import (
 	"bufio"
@@ -39,6 +39,7 @@ const (
 // devCluster is the processes of dev --nodes.
 type devCluster struct {
 	call  *cli.Call
+	build Build
 	cfg   *config.Config
 	nodes []*devNode
 	exits chan *devNode
@@ -69,7 +70,7 @@ func serveNodes(ctx context.Context, c *cli.Call, cfg *config.Config, count int,
 	if err != nil {
 		return fmt.Errorf("data directory %s: %w", cfg.Storage.DataDir, err)
 	}
-	d := &devCluster{call: c, cfg: cfg, exits: make(chan *devNode, count)}
+	d := &devCluster{call: c, build: o.build, cfg: cfg, exits: make(chan *devNode, count)}
 	if cfg.Security.AuthOn() && cfg.Cluster.SecretFile == "off" && cfg.Cluster.TLSCA == "off" {
 		d.secretFile = filepath.Join(cfg.Storage.DataDir, "secret")
 		if err := os.WriteFile(d.secretFile, []byte(rand.Text()), 0o600); err != nil {
@@ -304,7 +305,7 @@ func (d *devCluster) stop(signals <-chan os.Signal) (err error) {
 
 func (d *devCluster) banner(temporary bool) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "millrace %s, a cluster of %s\n  data    %s", readBuild(), cli.Plural(len(d.nodes), "node"), cli.Printable(d.cfg.Storage.DataDir))
+	fmt.Fprintf(&b, "millrace %s, a cluster of %s\n  data    %s", d.build, cli.Plural(len(d.nodes), "node"), cli.Printable(d.cfg.Storage.DataDir))
 	if temporary {
 		b.WriteString(" (temporary: removed on exit)")
 	}

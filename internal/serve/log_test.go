@@ -1,10 +1,9 @@
-package main
+package serve
 
 import (
 	"bytes"
 	"errors"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -95,26 +94,4 @@ func TestBrokerWarnsOfUnsafeConditions(t *testing.T) {
 	require.Contains(t, warnings(plenty, "[::]:7654", loaded(t)), "without authentication")
 	open := summary{host: plenty, addr: "127.0.0.1:1", http: "0.0.0.0:7655", config: loaded(t)}
 	require.Contains(t, strings.Join(open.warnings(), "\n"), "can be read by other machines")
-}
-
-func TestBannerReportsRecovery(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	p := launchBroker(t, dir)
-	require.Equal(t, cli.ExitOK, p.ask("produce", "t", "a").code)
-	p.Signal(t, syscall.SIGKILL)
-	p.wait(t)
-	p = launchDev(t, "--data", dir)
-	banner := p.Stderr.String()
-	require.Regexp(t, `(?m)^  data +`+dir+`, .*1 topic, 1 partition$`, banner)
-	require.Regexp(t, `(?m)^  recovery +t/0: scanned 1 frame, \d+ bytes`, banner)
-	require.Regexp(t, `(?m)^  durability durable: .*power loss$`, banner)
-	require.Regexp(t, `(?m)^  clients +`+p.ports.Client, banner)
-	require.Regexp(t, `(?m)^  limits +open files \d+, GOMAXPROCS \d+, memory limit ([\d.]+ [MGT]iB|none)$`, banner)
-	require.Equal(t, cli.ExitOK, p.ask("produce", "t", "b").code)
-	p.Signal(t, syscall.SIGTERM)
-	require.Equal(t, cli.ExitOK, p.wait(t))
-
-	p = launchDev(t, "--data", dir)
-	require.Contains(t, p.Stderr.String(), "clean stop")
 }

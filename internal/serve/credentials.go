@@ -1,4 +1,4 @@
-package main
+package serve
 
 import (
 	"bytes"
@@ -204,8 +204,8 @@ func (c *credentials) peerTLS() *tls.Config {
 	return mutualTLS(c.certificate, func() *x509.CertPool { return c.current().authorities })
 }
 
-// offlinePeerTLS is peerTLS for a command that asks nodes for their ids, which needs no secret.
-func offlinePeerTLS(cfg *config.Config) (*tls.Config, error) {
+// OfflinePeerTLS is peerTLS for a command that asks nodes for their ids, which needs no secret.
+func OfflinePeerTLS(cfg *config.Config) (*tls.Config, error) {
 	authorities, err := readAuthorities(cfg.Cluster.TLSCA)
 	if authorities == nil {
 		return nil, err

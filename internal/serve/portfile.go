@@ -1,4 +1,4 @@
-package main
+package serve
 
 // ports is the content of a port file.
 type ports struct {
@@ -7,6 +7,7 @@ type ports struct {
 	API    string `json:"api"`            // host:port; empty = no HTTP API
 	Peer   string `json:"peer,omitempty"` // host:port; only of a member of a cluster
 	PID    int    `json:"pid"`
+	GatewayPorts
 }
 
 // nodePorts is the content of the port file of dev --nodes.

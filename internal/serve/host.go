@@ -1,4 +1,4 @@
-package main
+package serve
 
 // hostFacts describes the host's resource limits.
 type hostFacts struct {

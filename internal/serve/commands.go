@@ -1,0 +1,207 @@
+package serve
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"github.com/millrace-mq/millrace/broker/config"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/base/platform"
+	"github.com/millrace-mq/millrace/internal/serve/datadir"
+)
+
+// Server returns the command server. gatewayFlags, unless it is nil, declares the flags of a gateway and returns it.
+func Server(build Build, gatewayFlags func(*flag.FlagSet) Gateway) cli.Command {
+	return cli.Command{
+		Name:    "server",
+		Offline: true,
+		Summary: "Run a broker",
+		Help: "# Starting\n" +
+			"The log goes to stderr. On a terminal, a summary shows the data directory, the durability level and the result " +
+			"of recovery.\n" +
+			"--check-config validates the whole configuration, prints every problem, and exits 0 or 78 without opening " +
+			"anything.\n" +
+			"--port-file FILE is written once clients can connect: " +
+			`{"client":"host:port","http":"host:port","api":"host:port","pid":N}; http and api are empty if listen.http and ` +
+			"listen.api are off. A clean stop removes the file.\n" +
+			"# Stopping\n" +
+			"The broker runs until SIGTERM or SIGINT, and then drains. It refuses new connections and messages, flushes and " +
+			"acknowledges those it accepted, and gives clients up to drain.timeout to leave. A second signal disconnects the " +
+			"clients; accepted messages are still flushed.",
+		Examples: "millrace server --data-dir logs --listen 127.0.0.1:0 --port-file ports.json # a free port, written to the file when ready\n" +
+			"millrace server --check-config --durability written # validate the configuration only",
+		Setup: func(fs *flag.FlagSet) cli.RunFunc {
+			check := fs.Bool("check-config", false, "validate the configuration and exit")
+			portFile := fs.String("port-file", "", "write the addresses as JSON to `FILE` once ready")
+			load := ConfigFlags(fs, checkForServing)
+			var gateway Gateway
+			if gatewayFlags != nil {
+				gateway = gatewayFlags(fs)
+			}
+			return func(ctx context.Context, c *cli.Call) error {
+				if err := platform.RequireUnix("running a broker"); err != nil {
+					return err
+				}
+				cfg, err := load(c)
+				if err != nil {
+					return err
+				}
+				if gateway != nil {
+					if err := gateway.Configure(cfg); err != nil {
+						return cli.WithCode(cli.ExitConfig, err)
+					}
+				}
+				if *check {
+					PrintWarnings(c, cfg)
+					return c.Object(map[string]bool{"ok": true}, func(w io.Writer) { fmt.Fprintln(w, "the configuration is valid") })
+				}
+				return serve(ctx, c, cfg, serveOptions{build: build, gateway: gateway, portFile: *portFile, banner: c.Terminal && !c.Quiet,
+					again: func() (*config.Config, error) { return load(c) }})
+			}
+		},
+	}
+}
+
+// Dev returns the command dev.
+func Dev(build Build) cli.Command {
+	return cli.Command{
+		Name:    "dev",
+		Offline: true,
+		Summary: "Run a broker to try things out, with temporary data",
+		Help: "# Data and ports\n" +
+			"dev is like server, but its data directory is temporary and is removed on exit. With --data DIR (or " +
+			"storage.data_dir) the data is kept there.\n" +
+			"The HTTP API and the console are at " + devAPIAddr + ", or at a free port with --listen 127.0.0.1:0, unless --api " +
+			"names another address or off.\n" +
+			"# A local cluster\n" +
+			"With --nodes N it runs a cluster of N broker processes, in the subdirectories node1 to nodeN. Each node's ports " +
+			"are 10 above those of the one before it (clients at 7654, 7664, 7674), or free ones with --listen 127.0.0.1:0.\n" +
+			"Kill a node to watch the others take over; dev prints the command that starts it again. --port-file FILE then " +
+			`holds {"nodes":[{"client","http","api","peer","pid"}]} once all nodes serve.`,
+		Examples: "millrace dev # the data is removed on exit\n" +
+			"millrace dev --data here --auto-create off # keep the data, and create topics explicitly\n" +
+			"millrace dev --nodes 3 # a cluster of three processes",
+		Setup: func(fs *flag.FlagSet) cli.RunFunc {
+			data := fs.String("data", "", "keep the data in `DIR`")
+			nodes := fs.Int("nodes", 0, "run a cluster of `N` processes instead of one broker")
+			portFile := fs.String("port-file", "", "write the addresses as JSON to `FILE` once ready")
+			load := ConfigFlags(fs, checkForServing)
+			for name, value := range map[string]string{"api": devAPIAddr, "data-dir": "a temporary one"} { // dev has its own defaults
+				f := fs.Lookup(name)
+				text, _, _ := strings.Cut(f.Usage, " (default ")
+				f.Usage = text + " (default " + value + ")"
+			}
+			return func(ctx context.Context, c *cli.Call) error {
+				if err := platform.RequireUnix("running a broker"); err != nil {
+					return err
+				}
+				cfg, err := load(c)
+				if err != nil {
+					return err
+				}
+				if *nodes < 0 || *nodes > maxDevNodes {
+					return cli.Usagef("dev: --nodes is 1 to %d", maxDevNodes)
+				}
+				again := func() (*config.Config, error) {
+					next, err := load(c)
+					if err == nil {
+						next.Storage.DataDir = cfg.Storage.DataDir // which dev may have made
+					}
+					return next, err
+				}
+				return serveDev(ctx, c, cfg, *data, serveOptions{build: build, portFile: *portFile, banner: !c.Quiet, dev: true, nodes: *nodes, again: again})
+			}
+		},
+	}
+}
+
+// serveDev serves from a directory that is given, configured or temporary.
+func serveDev(ctx context.Context, c *cli.Call, cfg *config.Config, dir string, o serveOptions) (err error) {
+	switch {
+	case cfg.Storage.InMemory > 0:
+		if dir != "" || o.nodes > 0 {
+			return cli.Usagef("dev: storage.in_memory cannot be combined with --data or --nodes")
+		}
+	case dir != "":
+		if cfg.Storage.DataDir, err = datadir.Resolve(c, dir); err != nil {
+			return err
+		}
+	case cfg.Origin("storage.data_dir").Source == config.SourceDefault:
+		temporary, err := os.MkdirTemp("", "millrace-dev-")
+		if err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, os.RemoveAll(temporary)) }()
+		cfg.Storage.DataDir, o.temporary = temporary, true
+	}
+	if o.nodes > 0 {
+		return serveNodes(ctx, c, cfg, o.nodes, o)
+	}
+	return serve(ctx, c, cfg, o)
+}
+
+// checkForServing checks what only the machine can tell: that the data directory can be written, and that the
+// certificate and key exist and belong together. It also checks the topic defaults against the limits of topics.
+func checkForServing(cfg *config.Config) config.Problems {
+	var problems config.Problems
+	add := func(key, message string) {
+		problems = append(problems, config.Problem{Origin: cfg.Origin(key), Key: key, Value: cfg.Text(key), Message: message})
+	}
+	if err := checkDataDir(cfg.Storage.DataDir); err != nil && cfg.Storage.InMemory == 0 {
+		add("storage.data_dir", err.Error())
+	}
+	if cfg.Security.TLSOn() && cfg.Security.Key != "off" {
+		if _, err := openCertificate(cfg, nil); err != nil {
+			add("tls.cert", err.Error())
+			if _, second := readAuthorities(cfg.Security.ClientCA); second != nil && !strings.Contains(err.Error(), cfg.Security.ClientCA) {
+				add("tls.client_ca", second.Error())
+			}
+		}
+	}
+	problems = append(problems, new(peerCredentials).read(cfg)...)
+	for _, s := range topicDefaults(cfg) {
+		spec := s.ID.Spec()
+		if err := spec.Check(s.Value); err != nil {
+			add(configKey(spec.Name), fmt.Sprintf("out of the range of topics: %s to %s", verb.SettingText(spec, spec.Min), verb.SettingText(spec, spec.Max)))
+		}
+	}
+	return problems
+}
+
+// configKey is the configuration key of a topic setting's default.
+func configKey(setting string) string {
+	if setting == "durability" {
+		return setting
+	}
+	return "topic." + setting
+}
+
+// checkDataDir checks that dir, or its nearest existing parent, can store data.
+func checkDataDir(dir string) error {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return err
+	}
+	for at := dir; ; at = filepath.Dir(at) {
+		info, err := os.Stat(at)
+		switch {
+		case err == nil && !info.IsDir():
+			return fmt.Errorf("%s is not a directory", at)
+		case err == nil:
+			if err := checkWritable(at); err != nil {
+				return fmt.Errorf("%s cannot be written: %w", at, err)
+			}
+			return nil
+		case at == filepath.Dir(at) || !errors.Is(err, os.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR):
+			return err
+		}
+	}
+}
