@@ -336,6 +336,9 @@ func (c *conn) sendView(head []byte, view *plainView, section *storage.Section) 
 func (c *conn) copySection(head []byte, view *plainView, section *storage.Section, skip, size int64) error {
 	want := copyBuffer
 	if int64(len(head))+size > copyBuffer {
+		if pipe := c.gatewayPipe(); pipe != nil {
+			return c.lendSection(pipe, head, view, section, skip, size)
+		}
 		want = buffer.Busy
 	}
 	buf := c.server.buffers.TakeOut(want)

@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // localHost implements inproc.Host for the server.
@@ -61,4 +62,25 @@ func (c *conn) writeInProcess() (written bool) {
 	o.spares.keepFrameBuffer(o.takePending())
 	o.room.Signal()
 	return true
+}
+
+// gatewayPipe returns the connection of a gateway in this process, or nil.
+func (c *conn) gatewayPipe() *inproc.Conn {
+	if local, ok := c.sock.Net().(*inproc.Conn); ok && local.Origin.Gateway {
+		return local
+	}
+	return nil
+}
+
+// lendSection is copySection without a buffer: the gateway's goroutine reads the range into its own memory. A disk that
+// hangs blocks that goroutine even after the connection is closed, so the HTTP API, whose requests share it, is not
+// served this way.
+func (c *conn) lendSection(to *inproc.Conn, head []byte, view *plainView, section *storage.Section, skip, size int64) error {
+	if err := c.sock.Write(head); err != nil {
+		return err
+	}
+	n, err := to.WriteFrom(int(size), func(b []byte, at int) error { return view.read(section, b, skip+int64(at)) })
+	c.server.counts.copyBytes.Add(uint64(n))
+	c.server.counts.bytesOut.Add(uint64(n))
+	return err
 }

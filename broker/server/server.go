@@ -251,7 +251,7 @@ func (s *Server) accept(l net.Listener) error {
 
 // admit starts a connection, or refuses it when there are too many. The HTTP API limits its own connections.
 func (s *Server) admit(nc net.Conn) {
-	_, local := nc.(*inproc.Conn)
+	local := httpOrigin(nc) != nil
 	s.mu.Lock()
 	switch {
 	case s.closing:

@@ -63,7 +63,7 @@ func (s *Server) tooManyStrangers() *protocol.Error {
 // transportHandshake handles the steps before the protocol's first byte: a listed proxy's header, and the TLS
 // handshake. The watchdog limits its duration.
 func (c *conn) transportHandshake() error {
-	if c.origin() != nil {
+	if _, local := c.sock.Net().(*inproc.Conn); local {
 		return nil
 	}
 	at := c.remoteAddr.Load().Addr()
@@ -81,9 +81,11 @@ func (c *conn) transportHandshake() error {
 	return nil
 }
 
-// origin is the remote client of an in-process connection; nil for a connection from the network.
-func (c *conn) origin() *inproc.Origin {
-	if local, ok := c.sock.Net().(*inproc.Conn); ok {
+// origin is the remote client of a connection of the HTTP API; nil for any other connection.
+func (c *conn) origin() *inproc.Origin { return httpOrigin(c.sock.Net()) }
+
+func httpOrigin(nc net.Conn) *inproc.Origin {
+	if local, ok := nc.(*inproc.Conn); ok && !local.Origin.Gateway {
 		return local.Origin
 	}
 	return nil

@@ -2,10 +2,8 @@ package main
 
 import (
 	"context"
-	"os"
 	"slices"
 	"strings"
-	"time"
 
 	_ "golang.org/x/crypto/x509roots/fallback" // the image has no certificate authorities
 
@@ -23,7 +21,5 @@ func isBackupCommand(args []string) bool {
 }
 
 func runBackupCommand(ctx context.Context, args []string) cli.ExitCode {
-	return cli.Run(backupstore.WithS3(ctx, s3store.Open), backupCommands, args, cli.World{
-		Env: os.Environ(), Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Terminal: cli.IsTerminal(os.Stderr), Now: time.Now,
-	})
+	return cli.Run(backupstore.WithS3(ctx, s3store.Open), backupCommands, args, processWorld())
 }

@@ -72,7 +72,9 @@ func devFlags(fs *flag.FlagSet, g *gateway) func(context.Context) error {
 			context.AfterFunc(ctx, web.Drain)
 			defer func() { err = errors.Join(err, web.Close()) }()
 		}
-		g.upstream.Addr, g.ports["client"] = n.Addr, n.Addr
+		g.useLocalNode()
+		g.attach(n)
+		g.ports["client"] = n.Addr
 		g.ready = func() { printBanner(g, *data) }
 		return g.serve(ctx)
 	}

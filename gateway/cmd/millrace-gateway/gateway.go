@@ -24,6 +24,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/pemfile"
 	"github.com/millrace-mq/millrace/internal/base/portfile"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
+	"github.com/millrace-mq/millrace/internal/node"
 )
 
 // off is the address of a listener that is not wanted.
@@ -44,6 +46,13 @@ type gateway struct {
 	budget    int64             // the largest memory budget of a listener, in bytes
 	ports     map[string]string // the content of the port file
 	ready     func()            // called once clients are served; may be nil
+	clientTLS *tls.Config       // nil = plaintext
+	status    *status
+	web       *http.Server // of status; nil if it is off
+	failed    chan error   // receives why a listener has ended
+
+	local          *inproc.Listener // of a node in this process; nil if there is none
+	maxConnections int              // of each listener, if its flag allows more; 0 = no further limit
 }
 
 // listener is a protocol at an address.
@@ -52,13 +61,15 @@ type listener struct {
 	addr      string
 	newServer newServer
 	server    server
-	metrics   measured // nil if the server has none; unlike server, it stays set during the drain
+	metrics   measured // nil if the server has none
 	counts    connectionCounts
 }
 
-// newGateway declares the flags that dev has too.
+// newGateway declares the flags of the listeners, which every command has.
 func newGateway(fs *flag.FlagSet, dev bool) *gateway {
 	g := &gateway{upstream: upstream.Config{Version: version}, ports: map[string]string{}}
+	g.status = &status{gateway: g}
+	g.failed = make(chan error, len(protocols)+1)
 	for _, p := range protocols {
 		l := &listener{protocol: p, addr: off, newServer: p.flags(fs)}
 		if dev {
@@ -67,15 +78,19 @@ func newGateway(fs *flag.FlagSet, dev bool) *gateway {
 		fs.StringVar(&l.addr, p.name, l.addr, "serve "+p.clients+" clients at `ADDRESS`; port 0 = any free one")
 		g.listeners = append(g.listeners, l)
 	}
-	fs.StringVar(&g.httpAddr, "http", off, "serve /livez, /readyz and /metrics at `ADDRESS`")
-	fs.StringVar(&g.portFile, "port-file", "", "when ready, write the addresses to `FILE` as JSON")
 	fs.StringVar(&g.listenCert, "listen-cert", "", "serve clients over TLS with the certificate in the PEM `FILE`; requires --listen-key")
 	fs.StringVar(&g.listenKey, "listen-key", "", "PEM `FILE` of its private key")
 	fs.StringVar(&g.listenCA, "listen-client-ca", "", "admit only clients with a certificate from an authority in the PEM `FILE`; they still log in")
 	fs.BoolVar(&g.insecure, "insecure", false, "listen beyond loopback without authentication, which gives everyone full access")
+	return g
+}
+
+// processFlags declares the flags for which the command server uses those of its node.
+func (g *gateway) processFlags(fs *flag.FlagSet) {
+	fs.StringVar(&g.httpAddr, "http", off, "serve /livez, /readyz and /metrics at `ADDRESS`")
+	fs.StringVar(&g.portFile, "port-file", "", "when ready, write the addresses to `FILE` as JSON")
 	cli.DurationVar(fs, &g.drainGrace, "drain-grace", 0, "after SIGTERM, keep serving for `DURATION` while /readyz fails")
 	cli.DurationVar(fs, &g.drainTimeout, "drain-timeout", 30*time.Second, "then give requests in progress `DURATION` to finish")
-	return g
 }
 
 // brokerFlags declares the connection flags of the command line, except those of a login.
@@ -93,15 +108,27 @@ func (g *gateway) brokerFlags(fs *flag.FlagSet) {
 	cli.DurationVar(fs, &g.wait, "wait", 10*time.Second, "at the start, wait at most `DURATION` for the broker; 0 = no limit")
 }
 
-// configure checks the flags and reads their files. It returns the TLS configuration for clients, or nil.
-func (g *gateway) configure() (clients *tls.Config, err error) {
+// useLocalNode makes the gateway connect in memory to the node that attach is given later.
+func (g *gateway) useLocalNode() {
+	g.local = inproc.Listen()
+	g.upstream.Local = g.local.Dial
+}
+
+// attach lets a node accept the gateway's connections until the node stops.
+func (g *gateway) attach(n *node.Node) {
+	g.upstream.Addr = n.Addr                    // for the log
+	go func() { _ = n.Server.Serve(g.local) }() // it fails only when the server closes
+}
+
+// configure checks the flags and reads their files.
+func (g *gateway) configure() error {
 	g.listeners = slices.DeleteFunc(g.listeners, func(l *listener) bool { return l.addr == off || l.addr == "" })
 	if len(g.listeners) == 0 {
-		return nil, errors.New("nothing to serve: name an address, such as --kafka 127.0.0.1:9092, or run millrace-gateway dev")
+		return errors.New("nothing to serve: name an address, such as --kafka 127.0.0.1:9092, or run millrace-gateway dev")
 	}
 	for _, l := range g.listeners {
 		if _, _, err := net.SplitHostPort(l.addr); err != nil {
-			return nil, fmt.Errorf("--%s: %q is not HOST:PORT, such as %s", l.name, l.addr, l.devAddr)
+			return fmt.Errorf("--%s: %q is not HOST:PORT, such as %s", l.name, l.addr, l.devAddr)
 		}
 		g.upstream.RequireAuth = g.upstream.RequireAuth || !g.insecure && !config.Loopback(l.addr)
 	}
@@ -109,36 +136,72 @@ func (g *gateway) configure() (clients *tls.Config, err error) {
 	if g.ca != "" || g.cert != "" || g.key != "" {
 		g.upstream.TLS = func() (*tls.Config, error) { return pemfile.Client(g.ca, g.cert, g.key) } // sees changed files
 		if _, err := g.upstream.TLS(); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	g.broker = upstream.New(g.upstream)
 
 	if g.listenCert == "" && g.listenKey == "" && g.listenCA == "" {
-		return nil, nil
+		return nil
 	}
 	if g.listenCert == "" || g.listenKey == "" {
-		return nil, errors.New("TLS for clients needs both --listen-cert and --listen-key")
+		return errors.New("TLS for clients needs both --listen-cert and --listen-key")
 	}
 	certificate, err := guard.OpenCertificate(g.listenCert, g.listenKey, g.listenCA, func(err error) {
 		g.log.Warn("cannot read the changed certificate; the previous one stays in use", "error", err)
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return certificate.Config(), nil
+	g.clientTLS = certificate.Config()
+	return nil
 }
 
 // serve runs the gateway until ctx ends or a listener fails.
 func (g *gateway) serve(ctx context.Context) (err error) {
-	clients, err := g.configure()
-	if err != nil {
+	if err := g.configure(); err != nil {
 		return cli.WithCode(cli.ExitConfig, err)
 	}
 	if err := portfile.Check(g.portFile); err != nil {
 		return err
 	}
-	defer g.shutdown()
+	defer func() {
+		drain, cancel := context.WithTimeout(context.Background(), g.drainTimeout)
+		defer cancel()
+		g.shutdown(drain)
+	}()
+	if err := g.makeServers(); err != nil {
+		return err
+	}
+	go manageMemory(ctx, g.budget)
+	if err := g.serveStatus("http"); err != nil {
+		return err
+	}
+	if err := g.awaitBroker(ctx); err != nil || ctx.Err() != nil {
+		return err
+	}
+	if err := g.serveClients(); err != nil {
+		return err
+	}
+	if err := portfile.Write(g.portFile, g.ports); err != nil {
+		return fmt.Errorf("port file: %w", err)
+	}
+	g.announce()
+	select {
+	case err = <-g.failed:
+	case <-ctx.Done():
+		g.status.serving.Store(false)
+		g.log.Info("stopping", "drain_grace", g.drainGrace.String(), "drain_timeout", g.drainTimeout.String())
+		time.Sleep(g.drainGrace)
+	}
+	if g.portFile != "" {
+		err = errors.Join(err, os.Remove(g.portFile))
+	}
+	return err
+}
+
+// makeServers gives each listener its server. shutdown must follow, also after an error.
+func (g *gateway) makeServers() error {
 	for _, l := range g.listeners {
 		s, err := l.newServer(g, l.addr)
 		if err != nil {
@@ -147,48 +210,38 @@ func (g *gateway) serve(ctx context.Context) (err error) {
 		l.server = s
 		l.metrics, _ = s.(measured)
 	}
-	go manageMemory(ctx, g.budget)
-	status, failed := &status{gateway: g}, make(chan error, len(g.listeners)+1)
-	if g.httpAddr != off {
-		socket, err := g.listen("http", g.httpAddr)
-		if err != nil {
-			return err
-		}
-		web := &http.Server{Handler: status.handler(), ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second}
-		defer func() { g.shutdown(); web.Close() }() // probes are answered during the drain
-		go func() { failed <- fmt.Errorf("--http: %w", web.Serve(socket)) }()
+	return nil
+}
+
+// serveStatus serves the health checks and the metrics at the address of a flag, unless that is off.
+func (g *gateway) serveStatus(flag string) error {
+	if g.httpAddr == off {
+		return nil
 	}
-	if err := g.awaitBroker(ctx); err != nil || ctx.Err() != nil {
+	socket, err := g.listen(flag, g.httpAddr)
+	if err != nil {
 		return err
 	}
+	g.web = &http.Server{Handler: g.status.handler(), ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second}
+	go func() { g.failed <- fmt.Errorf("--%s: %w", flag, g.web.Serve(socket)) }()
+	return nil
+}
+
+// serveClients opens the listeners.
+func (g *gateway) serveClients() error {
 	for _, l := range g.listeners {
 		tcp, err := g.listen(l.name, l.addr)
 		if err != nil {
 			return err
 		}
-		socket, server := l.counts.of(tcp), l.server
-		if clients != nil {
-			socket = tls.NewListener(socket, clients)
+		socket := l.counts.of(tcp)
+		if g.clientTLS != nil {
+			socket = tls.NewListener(socket, g.clientTLS)
 		}
-		go func() { failed <- fmt.Errorf("--%s: %w", l.name, server.Serve(socket)) }()
+		go func() { g.failed <- fmt.Errorf("--%s: %w", l.name, l.server.Serve(socket)) }()
 	}
-
-	status.serving.Store(true)
-	if err := portfile.Write(g.portFile, g.ports); err != nil {
-		return fmt.Errorf("port file: %w", err)
-	}
-	g.announce()
-	select {
-	case err = <-failed:
-	case <-ctx.Done():
-		status.serving.Store(false)
-		g.log.Info("stopping", "drain_grace", g.drainGrace.String(), "drain_timeout", g.drainTimeout.String())
-		time.Sleep(g.drainGrace)
-	}
-	if g.portFile != "" {
-		err = errors.Join(err, os.Remove(g.portFile))
-	}
-	return err
+	g.status.serving.Store(true)
+	return nil
 }
 
 // listen opens the socket of a flag, and notes its address for the port file.
@@ -243,20 +296,21 @@ func (g *gateway) announce() {
 	}
 }
 
-// shutdown drains the servers that are running.
-func (g *gateway) shutdown() {
-	ctx, cancel := context.WithTimeout(context.Background(), g.drainTimeout)
-	defer cancel()
+// shutdown drains the servers until ctx ends. Probes are answered meanwhile.
+func (g *gateway) shutdown(ctx context.Context) {
 	var all sync.WaitGroup
 	for _, l := range g.listeners {
-		if server := l.server; server != nil {
-			l.server = nil
-			all.Go(func() {
-				if err := server.Shutdown(ctx); err != nil {
-					g.log.Warn("disconnected clients whose requests had not finished", "protocol", l.name, "error", err)
-				}
-			})
+		if l.server == nil {
+			continue
 		}
+		all.Go(func() {
+			if err := l.server.Shutdown(ctx); err != nil {
+				g.log.Warn("disconnected clients whose requests had not finished", "protocol", l.name, "error", err)
+			}
+		})
 	}
 	all.Wait()
+	if g.web != nil {
+		g.web.Close()
+	}
 }

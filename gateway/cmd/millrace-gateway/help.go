@@ -11,7 +11,8 @@ import (
 
 const synopsis = `usage: millrace-gateway [--addr BROKER] [--kafka ADDRESS] [--sqs ADDRESS] [flags]
                                         serve at least one of the two protocols
-       millrace-gateway dev [flags]     run a broker and its console in the same process
+       millrace-gateway server [flags]  millrace server with a gateway in the same process
+       millrace-gateway dev [flags]     a broker, its console and a gateway, to try things out
        millrace-gateway backup | cluster backup | restore | topics restore | backups ...
                                         these commands of millrace, with stores in S3
        millrace-gateway --version`
@@ -36,7 +37,7 @@ var serveHelp = help{
   The gateway has no login of its own. Each client logs in as its own user of the broker.
 
 Other commands:
-  millrace-gateway help COMMAND explains dev and the backup commands.
+  millrace-gateway help COMMAND explains server, dev and the backup commands.
 `,
 }
 

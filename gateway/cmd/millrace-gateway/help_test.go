@@ -13,14 +13,14 @@ import (
 
 func TestEveryHelpBeginsWithPurposeUsageExamplesAndFlags(t *testing.T) {
 	t.Parallel()
-	names := []string{"", "dev"}
+	names := []string{"", "dev", "server"}
 	for _, cmd := range backupCommands {
 		names = append(names, cmd.Name)
 	}
 	for _, name := range names {
 		text, err := exec.Command(system.Gateway(t), strings.Fields("help "+name)...).Output()
 		require.NoError(t, err, name)
-		require.Regexp(t, `^.+\.\n\nusage: \S+ `+name+`.+\n( .+\n)*\nexamples:\n(  .+\n)+(\nflags.*:\n(  .+\n)+)+\n[A-Z].*:\n`, string(text))
+		require.Regexp(t, `^.+\.\n\nusage: \S+ `+name+`.+\n( .+\n)*\nexamples:\n(  .+\n)+(\nflags.*:\n(  .+\n)+(\nEvery configuration key.+\n)?)+\n[A-Z].*:\n`, string(text))
 	}
 }
 

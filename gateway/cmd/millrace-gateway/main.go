@@ -14,6 +14,7 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/base/buildversion"
@@ -21,10 +22,12 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/safetext"
 )
 
+const unknownRevision = "unknown"
+
 // Set by the linker (make build).
 var (
 	version  string
-	revision = "unknown"
+	revision = unknownRevision
 )
 
 func main() {
@@ -32,14 +35,22 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends the process
 	args := helpAsFlag(os.Args[1:])
-	if isBackupCommand(args) {
+	switch {
+	case isBackupCommand(args):
 		os.Exit(int(runBackupCommand(ctx, args)))
+	case len(args) > 0 && args[0] == "server":
+		os.Exit(int(cli.Run(ctx, []cli.Command{serverCommand()}, args, processWorld())))
 	}
 	err := run(ctx, args)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "millrace-gateway:", safetext.Escape(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	os.Exit(int(cli.CodeOf(err)))
+}
+
+// processWorld is the environment of the commands that millrace has too.
+func processWorld() cli.World {
+	return cli.World{Env: os.Environ(), Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Terminal: cli.IsTerminal(os.Stderr), Now: time.Now}
 }
 
 func run(ctx context.Context, args []string) error {
@@ -50,6 +61,7 @@ func run(ctx context.Context, args []string) error {
 	fs := flag.NewFlagSet("millrace-gateway", flag.ContinueOnError)
 	fs.SetOutput(io.Discard)
 	g := newGateway(fs, command == "dev")
+	g.processFlags(fs)
 	start, help := g.serve, serveHelp
 	if command == "dev" {
 		start, help = devFlags(fs, g), devHelp

@@ -40,6 +40,14 @@ var protocols = []protocol{
 	{"sqs", "SQS", "127.0.0.1:9324", sqsFlags},
 }
 
+// connectionLimit returns the limit of a listener whose flag asks for so many connections.
+func (g *gateway) connectionLimit(asked int64) int {
+	if g.maxConnections == 0 {
+		return int(asked)
+	}
+	return min(int(asked), g.maxConnections)
+}
+
 func kafkaFlags(fs *flag.FlagSet) newServer {
 	var c kafka.Config
 	var connections int64
@@ -52,7 +60,7 @@ func kafkaFlags(fs *flag.FlagSet) newServer {
 		if *list != "" {
 			c.Gateways = addrlist.Split(*list)
 		}
-		c.Broker, c.Log, c.MaxConnections = g.broker, g.log, int(connections)
+		c.Broker, c.Log, c.MaxConnections = g.broker, g.log, g.connectionLimit(connections)
 		g.budget = max(g.budget, cmp.Or(c.Memory, kafka.DefaultMemory))
 		return kafka.New(c)
 	}
@@ -78,7 +86,7 @@ func sqsFlags(fs *flag.FlagSet) newServer {
 		if *hosts != "" {
 			c.Hosts = addrlist.Split(*hosts)
 		}
-		c.Broker, c.Log, c.MaxConnections = g.broker, g.log, int(connections)
+		c.Broker, c.Log, c.MaxConnections = g.broker, g.log, g.connectionLimit(connections)
 		g.budget = max(g.budget, cmp.Or(c.Memory, sqs.DefaultMemory))
 		return sqs.New(c), nil
 	}

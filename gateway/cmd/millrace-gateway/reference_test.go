@@ -35,6 +35,13 @@ func TestGatewayReferenceIsCurrent(t *testing.T) {
 			page += row
 		}
 	}
+	page += "\n## Flags of server\n\n`server` runs [a node in the same process](../operations/gateway.md#run-it-in-the-brokers-process). " +
+		"It has the flags of [`millrace server`](cli.md), and those above that begin with `--kafka`, `--sqs` or `--listen-`, and `--insecure`. It adds these:\n\n" + header
+	for _, row := range flagRows(t, "server", "--help") {
+		if regexp.MustCompile("^. `--(gateway-|nodes-|no-routing|proxy-)").MatchString(row) {
+			page += row
+		}
+	}
 	page += "\n## Metrics\n\n`--http` serves these at `/metrics`. Those of a protocol exist only while its listener is on.\n\n" +
 		"| name | type | labels | meaning |\n|---|---|---|---|\n" + metricRows(t, scrapeEveryFamily(t))
 	wiretest.Golden(t, "../../../docs/reference/gateway.md", page)

@@ -9,7 +9,7 @@ import (
 type clientKey struct{}
 
 // ForClient returns a context whose connections are made for the client at addr, an IP address and port. With
-// Config.Proxy the broker audits that address, and counts failed logins against it instead of the gateway's.
+// Config.Proxy or Config.Local the broker audits that address, and counts failed logins against it instead of the gateway's.
 func ForClient(ctx context.Context, addr string) context.Context {
 	from, err := netip.ParseAddrPort(addr)
 	if err != nil {
@@ -18,15 +18,20 @@ func ForClient(ctx context.Context, addr string) context.Context {
 	return context.WithValue(ctx, clientKey{}, from)
 }
 
+// clientOf returns the address from ForClient, or an invalid one.
+func clientOf(ctx context.Context) netip.AddrPort {
+	from, _ := ctx.Value(clientKey{}).(netip.AddrPort)
+	return from
+}
+
 // proxyHeader returns a header of version 2 of the PROXY protocol. Its destination is zero, which the broker ignores.
-func proxyHeader(ctx context.Context) []byte {
+func proxyHeader(from netip.AddrPort) []byte {
 	const (
 		signature    = "\r\n\r\n\x00\r\nQUIT\n"
 		local, proxy = 0x20, 0x21
 		tcp4, tcp6   = 0x11, 0x21
 	)
-	from, ok := ctx.Value(clientKey{}).(netip.AddrPort)
-	if !ok {
+	if !from.IsValid() {
 		return append([]byte(signature), local, 0, 0, 0)
 	}
 	ip, family := from.Addr().Unmap().AsSlice(), byte(tcp6)

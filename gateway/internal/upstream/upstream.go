@@ -18,6 +18,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/base/addrlist"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/protocol/authn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -53,6 +54,10 @@ type Config struct {
 	// Proxy starts each connection with a PROXY header that names the client of ForClient.
 	Proxy bool
 
+	// Local opens a connection to a node in this process, as inproc.Listener.Dial does. That node is then AnyNode instead
+	// of those in Addr, and TLS and Proxy apply only to the other nodes.
+	Local func(context.Context, *inproc.Origin) (net.Conn, error)
+
 	// Dial opens a transport connection; nil = TCP. Tests use memnet.Dial or brokertest's Broker.Dial.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
@@ -71,6 +76,9 @@ func New(c Config) *Broker {
 	c.Timeout = cmp.Or(c.Timeout, defaultTimeout)
 	if c.Dial == nil {
 		c.Dial = addrlist.Dialer{}.DialContext
+	}
+	if c.Local != nil {
+		c.Addr = localAddr
 	}
 	return &Broker{config: c, addrs: addrlist.Split(c.Addr)}
 }
@@ -170,16 +178,13 @@ func (e unreachableError) Error() string   { return ErrUnreachable.Error() + ": 
 func (e unreachableError) Unwrap() []error { return []error{ErrUnreachable, e.code} }
 
 func (b *Broker) connect(ctx context.Context, addr string) (*Conn, error) {
-	transport, err := b.config.Dial(ctx, "tcp", addr)
+	transport, err := b.dial(ctx, addr, clientOf(ctx))
 	if err != nil {
 		return nil, err
 	}
 	c := &Conn{Conn: transport, timeout: b.config.Timeout}
 	certified := false
-	if b.config.Proxy {
-		_, err = transport.Write(proxyHeader(ctx))
-	}
-	if err == nil && b.config.TLS != nil {
+	if b.config.TLS != nil && !b.isLocal(addr) {
 		certified, err = c.encrypt(ctx, b.config.TLS, addr)
 	}
 	if err == nil {

@@ -20,6 +20,10 @@ type Origin struct {
 	Addr       netip.AddrPort // for the audit log and the throttle of failed logins
 	CommonName string         // of a verified client certificate; empty = none
 
+	// Gateway means that the server limits, throttles and sheds the connection like one from the network, and that it
+	// must log in with AUTH. Only Addr applies then. The HTTP API leaves it unset, because it does all that itself.
+	Gateway bool
+
 	// Identity is set by the server when the connection authenticates. If it is set beforehand, the connection
 	// starts as that identity and needs no AUTH.
 	Identity atomic.Pointer[gate.Identity]

@@ -19,11 +19,24 @@ type Pipe struct{ in, out *stream }
 type stream struct {
 	mu             sync.Mutex
 	buffer         []byte
-	taken          int    // bytes of buffer that were read
-	lent           []byte // the unread part of a waiting write, which follows buffer
-	writing        bool   // a write waits for lent to be read
+	taken          int  // bytes of buffer that were read
+	lent           loan // of a waiting write; it follows buffer
+	writing        bool // a write waits for lent to be read
+	filling        bool // a read runs lent.fill, without mu
 	reader, writer side
 }
+
+// loan is the bytes of a write that the reader takes directly from the writer.
+type loan struct {
+	fill       Fill
+	read, size int
+	err        error // of fill
+}
+
+// Fill puts the bytes of a write, from position at on, into all of b.
+type Fill func(b []byte, at int) error
+
+func (l *loan) open() bool { return l.read < l.size && l.err == nil }
 
 // side is the reading or the writing end of a stream.
 type side struct {
@@ -69,16 +82,35 @@ func (p *Pipe) Read(b []byte) (n int, err error) {
 			return n, nil
 		case s.writer.closed:
 			return 0, io.EOF
-		case len(s.lent) > 0:
-			n = copy(b, s.lent)
-			s.lent = s.lent[n:]
-			if len(s.lent) == 0 {
-				s.writer.changed.Broadcast()
+		case s.lent.open() && !s.filling:
+			if n = s.readLent(b); n > 0 || len(b) == 0 {
+				return n, nil
 			}
-			return n, nil
+			continue // the writer has the error
 		}
 		s.reader.changed.Wait()
 	}
+}
+
+// readLent fills b from the waiting write, and returns the number of bytes. It releases mu meanwhile, because a Fill may
+// wait for the disk.
+func (s *stream) readLent(b []byte) int {
+	l := s.lent
+	b = b[:min(len(b), l.size-l.read)]
+	s.filling = true
+	s.mu.Unlock()
+	err := l.fill(b, l.read)
+	s.mu.Lock()
+	s.filling = false
+	s.reader.changed.Broadcast() // another Read may wait for its turn
+	if s.lent.err = err; err != nil {
+		b = nil
+	}
+	s.lent.read += len(b)
+	if !s.lent.open() || s.writeErr() != nil {
+		s.writer.changed.Broadcast()
+	}
+	return len(b)
 }
 
 func (s *stream) writeErr() error {
@@ -108,24 +140,35 @@ func (p *Pipe) Write(b []byte) (n int, err error) {
 	if p.TryWrite(b) {
 		return len(b), nil
 	}
+	return p.WriteFrom(len(b), func(to []byte, at int) error {
+		copy(to, b[at:])
+		return nil
+	})
+}
+
+// WriteFrom writes size bytes that fill puts directly into the reader's memory. fill runs in the reader's Read, with
+// rising positions, and not after WriteFrom has returned. Neither Close nor a deadline interrupts it.
+//
+// Errors: those of Write and of fill. A part of the bytes may have been read.
+func (p *Pipe) WriteFrom(size int, fill Fill) (n int, err error) {
 	s := p.out
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for s.writing {
 		s.writer.changed.Wait()
 	}
-	s.lent, s.writing = b, true
+	s.lent, s.writing = loan{fill: fill, size: size}, true
 	s.reader.changed.Broadcast()
-	for len(s.lent) > 0 && s.writeErr() == nil {
+	for s.filling || s.lent.open() && s.writeErr() == nil {
 		s.writer.changed.Wait()
 	}
-	n = len(b) - len(s.lent)
-	s.lent, s.writing = nil, false
+	n, err = s.lent.read, s.lent.err
+	s.lent, s.writing = loan{}, false
 	s.writer.changed.Broadcast()
-	if n < len(b) {
-		return n, s.writeErr()
+	if n < size && err == nil {
+		err = s.writeErr()
 	}
-	return n, nil
+	return n, err
 }
 
 // change calls f with mu held, and wakes both sides.

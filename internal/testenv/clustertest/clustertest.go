@@ -87,6 +87,7 @@ type Node struct {
 	die       context.CancelFunc // from then on the node dials nothing
 	removed   atomic.Bool
 	skew      atomic.Int64 // of the wall clock, ns
+	inMemory  inMemory
 }
 
 // Start founds a cluster and runs it until the test ends. It must be called inside testenv.Run, and returns once
@@ -236,6 +237,7 @@ func (n *Node) TryStart() (err error) {
 	}
 	if n.Process, err = node.Start(o); err == nil {
 		n.Broker, n.Server, n.Member = n.Process.Broker, n.Process.Server, m.Node
+		n.inMemory.open(n.Server)
 	}
 	return err
 }
@@ -255,6 +257,7 @@ func (n *Node) crash(image func(*vfs.Mem) *vfs.Mem) {
 		_ = l.Close() // the node may have closed it
 	}
 	n.cluster.fabric.Drop(n.Index)
+	n.inMemory.close()
 	left := image(n.Disk)
 	if n.Running() {
 		_ = n.close() // a killed process reports nothing
@@ -278,6 +281,7 @@ func (n *Node) TryStop() error {
 
 func (n *Node) close() error {
 	err := n.Process.Close()
+	n.inMemory.close()
 	n.Process, n.Broker, n.Server, n.Member = nil, nil, nil, nil
 	return err
 }

@@ -1,0 +1,96 @@
+package main
+
+import (
+	"context"
+	"flag"
+	"log/slog"
+
+	"github.com/millrace-mq/millrace/broker/config"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/base/pemfile"
+	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/internal/serve"
+)
+
+// statusFlag replaces the gateway's --http, which is the node's here.
+const statusFlag = "gateway-http"
+
+// serverCommand is millrace server with a gateway.
+func serverCommand() cli.Command {
+	knownRevision := revision
+	if revision == unknownRevision {
+		knownRevision = ""
+	}
+	command := serve.Server(serve.ReadBuild(version, knownRevision), newNodeGateway)
+	command.Summary = "Run a broker and a gateway in one process"
+	command.Examples = "millrace-gateway server --data-dir data --kafka 127.0.0.1:9092 # a standalone broker for Kafka clients\n" +
+		"millrace-gateway server --config millrace.conf --kafka :9092 # the node that the file describes"
+	command.Help = "# One process\n" +
+		"This is millrace server, with its configuration, signals and exit codes, and the listeners of a gateway. The " +
+		"gateway reaches the node in memory, which takes less CPU. The two fail and restart together, and share one " +
+		"memory limit. The port file also has the addresses kafka, sqs and " + statusFlag + ".\n" +
+		"# Authentication\n" +
+		"Each client logs in as its own user of the broker. tls.cert does not apply to Kafka and SQS clients: use " +
+		"--listen-cert. If a cluster has TLS and --nodes-ca is not given, this node forwards to the leaders.\n" +
+		command.Help
+	return command
+}
+
+// nodeGateway implements serve.Gateway. The node owns the log, the memory limit, the signals and the drain's times.
+type nodeGateway struct{ *gateway }
+
+func newNodeGateway(fs *flag.FlagSet) serve.Gateway {
+	g := newGateway(fs, false)
+	g.useLocalNode()
+	fs.StringVar(&g.httpAddr, statusFlag, off, "serve the gateway's /livez, /readyz and /metrics at `ADDRESS`")
+	fs.StringVar(&g.ca, "nodes-ca", "", "use TLS to the other nodes, and trust the authorities in the PEM `FILE`; "+pemfile.SystemCA+" = those of the host")
+	fs.StringVar(&g.cert, "nodes-cert", "", "PEM `FILE` of a client certificate for the other nodes, which must not name a user")
+	fs.StringVar(&g.key, "nodes-key", "", "PEM `FILE` of its private key")
+	fs.BoolVar(&g.upstream.NoRouting, "no-routing", false, "connect to no other node; this one forwards to the leaders")
+	fs.BoolVar(&g.upstream.Proxy, "proxy-protocol", false, "tell the other nodes each client's address; their listen.proxies must list this host")
+	return nodeGateway{g}
+}
+
+// Configure implements serve.Gateway.
+func (g nodeGateway) Configure(cfg *config.Config) error {
+	if cfg.Security.TLSOn() && g.ca == "" && g.cert == "" { // the other nodes would refuse plaintext
+		g.upstream.NoRouting = true
+	}
+	if err := g.configure(); err != nil {
+		return err
+	}
+	if g.upstream.RequireAuth && !cfg.Security.AuthOn() {
+		return upstream.ErrNoAuth
+	}
+	return nil
+}
+
+// Start implements serve.Gateway.
+func (g nodeGateway) Start(n *node.Node, log *slog.Logger) (ports serve.GatewayPorts, failed <-chan error, err error) {
+	g.log = log
+	g.maxConnections = n.Options.Server.Connections // it leaves descriptors for storage
+	g.attach(n)
+	if err := g.makeServers(); err != nil {
+		return ports, nil, err
+	}
+	if err := g.serveStatus(statusFlag); err != nil {
+		return ports, nil, err
+	}
+	if err := g.serveClients(); err != nil {
+		return ports, nil, err
+	}
+	for _, l := range g.listeners {
+		if n.Options.Server.TLS != nil && g.clientTLS == nil && !config.Loopback(l.addr) {
+			log.Warn("tls.cert does not apply to "+l.clients+" clients, so their traffic is not encrypted: set --listen-cert and --listen-key", "addr", g.ports[l.name])
+		}
+	}
+	log.Info("the gateway is listening", "listen", g.ports, "tls", g.clientTLS != nil)
+	return serve.GatewayPorts{Kafka: g.ports["kafka"], SQS: g.ports["sqs"], Status: g.ports[statusFlag]}, g.failed, nil
+}
+
+// BeginDrain implements serve.Gateway.
+func (g nodeGateway) BeginDrain() { g.status.serving.Store(false) }
+
+// Shutdown implements serve.Gateway.
+func (g nodeGateway) Shutdown(ctx context.Context) { g.shutdown(ctx) }

@@ -1,0 +1,34 @@
+package upstream
+
+import (
+	"context"
+	"net"
+	"net/netip"
+
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
+)
+
+// localAddr stands for the node of Config.Local. It has a port because the Go client requires one.
+const localAddr = "in-process:7654"
+
+func (b *Broker) isLocal(addr string) bool { return b.config.Local != nil && addr == localAddr }
+
+// dial opens a connection, without TLS, for the client at an address. The address is invalid for the gateway's own
+// connections, and for those that several clients share.
+func (b *Broker) dial(ctx context.Context, addr string, client netip.AddrPort) (net.Conn, error) {
+	if b.isLocal(addr) {
+		if !client.IsValid() {
+			client = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 0)
+		}
+		return b.config.Local(ctx, &inproc.Origin{Addr: client, Gateway: true})
+	}
+	c, err := b.config.Dial(ctx, "tcp", addr)
+	if err != nil || !b.config.Proxy {
+		return c, err
+	}
+	if _, err := c.Write(proxyHeader(client)); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
+}
