@@ -15,8 +15,10 @@ func allTables() []table {
 	return []table{
 		{name: "kafka", rows: kafkaRows(), turns: 5, turnTime: kafkaTurn},
 		{name: "kafka-more", rows: moreKafkaRows(), turns: 5, turnTime: kafkaTurn, unpublished: true},
+		{name: "kafka-one-process", rows: kafkaOneProcessRows(), turns: 5, turnTime: kafkaTurn, unpublished: true, unreleased: true},
 		{name: "kafka-cluster", rows: kafkaClusterRows(), turns: 5, turnTime: kafkaTurn},
 		{name: "kafka-cluster-more", rows: moreKafkaClusterRows(), turns: 5, turnTime: kafkaTurn, unpublished: true},
+		{name: "one-process", rows: oneProcessRows(), turns: 5, turnTime: kafkaTurn, unpublished: true, unreleased: true},
 		{name: "machine", rows: machineRows(), turns: 5, turnTime: shortTurn},
 		{name: "redis", rows: redisRows(), turns: 5, turnTime: shortTurn},
 		{name: "nats", rows: natsRows(), turns: 5, turnTime: shortTurn},
@@ -42,6 +44,11 @@ func singles() row {
 func batches(partitions int) row {
 	return row{name: fmt.Sprint("batches-", partitions), text: "batches, " + count(partitions, "partition"),
 		workload: workload{load: waiting, nodes: 1, partitions: partitions, clients: 10, size: 100, batch: 100}}
+}
+
+func echo() row {
+	return row{name: "echo", text: "round trips",
+		workload: workload{load: echoing, nodes: 1, partitions: 12, clients: 1, size: 100, batch: 1}}
 }
 
 func stream() row {
@@ -104,16 +111,35 @@ func (r row) aim(s side, ratios ...float64) row {
 
 // kafkaRows begins with small requests, because the JVM compiles a method after a number of calls.
 func kafkaRows() []row {
-	echo := row{name: "echo", text: "round trips",
-		workload: workload{load: echoing, nodes: 1, partitions: 12, clients: 1, size: 100, batch: 1}}
 	return []row{
 		singles().besideKafka(60*time.Second).aim(gateway, 1),
 		batches(12).besideKafka(15 * time.Second),
-		echo.besideKafka(25*time.Second).aim(gateway, 0.7),
+		echo().besideKafka(25*time.Second).aim(gateway, 0.7),
 		stream().besideKafka(25*time.Second).aim(goClient, 1.4).aim(gateway, 0.85, 0.9),
 		lz4Stream().besideKafka(25*time.Second).aim(goClient, 1.1, 1.5).aim(gateway, 0.9, 0.9),
 		transactions(1, "1 message"),
 		transactions(1000, "1,000 messages").aim(gateway, 0.7),
+	}
+}
+
+// oneProcessRows compare millrace-gateway server with a separate gateway, and need no JVM.
+func oneProcessRows() (rows []row) {
+	for _, r := range []row{singles(), batches(12), echo(), stream(), lz4Stream()} {
+		rows = append(rows, r.on("one", gateway, oneProcess))
+	}
+	return rows
+}
+
+// kafkaOneProcessRows are the loads for which a separate gateway misses its targets.
+func kafkaOneProcessRows() []row {
+	besideKafka := func(r row) row {
+		r = r.on("kafka-one", kafka, gateway, oneProcess)
+		r.warmUp = time.Minute
+		return r
+	}
+	return []row{
+		besideKafka(echo()).aim(oneProcess, 0.7),
+		besideKafka(stream()).aim(oneProcess, 0.85, 0.9),
 	}
 }
 

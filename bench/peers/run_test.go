@@ -42,7 +42,7 @@ func smallTables(t *testing.T, list string) []table {
 // The gateway stands in for Apache Kafka, so that no JVM runs.
 func TestRunSharesKafkaAndContinuesAfterAFailure(t *testing.T) {
 	r := testRun(t)
-	tables := smallTables(t, "singles,echo,lz4,transactions-1000,cluster-singles,cached-read,large-durable,web-singles,web-workers")
+	tables := smallTables(t, "singles,echo,lz4,transactions-1000,cluster-singles,one-stream-1k,cached-read,large-durable,web-singles,web-workers")
 	if err := saveResult(tables[1].file(r.results), Result{Row: "cluster-singles"}); err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +74,7 @@ func TestRunSharesKafkaAndContinuesAfterAFailure(t *testing.T) {
 			}
 		}
 	}
-	if !slices.Equal(sides, []int{4, 4, 4, 3, 0, 2, 2, 3, 3}) {
+	if !slices.Equal(sides, []int{4, 4, 4, 3, 0, 2, 2, 2, 3, 3}) {
 		t.Fatalf("sides by row: %v", sides)
 	}
 	if lz4 := rows[2].result.Turns[goClient.name][0]; lz4.Read.Rate <= 0 || lz4.Stored <= 0 || lz4.Stored >= 1024 {

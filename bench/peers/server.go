@@ -178,15 +178,37 @@ func (s *server) serve(ctx context.Context, program string, args ...string) (p p
 	return p, err
 }
 
+const anyPort = "127.0.0.1:0"
+
+// useBuild makes the server run the programs in a directory; empty = this build.
+func (s *server) useBuild(programs string) {
+	s.programs = programs
+	if programs != "" {
+		other := peer.Maker{Name: "millrace", Ask: []string{filepath.Join(programs, "millrace"), "version"}}
+		s.versions = []string{other.Version()}
+	}
+}
+
+// startOneProcess starts a standalone broker with the gateway in its process.
+func (r *run) startOneProcess(ctx context.Context, w workload, programs string) (*server, error) {
+	if w.nodes != 1 || w.tls {
+		return nil, errors.New("this side has one node and no TLS")
+	}
+	return startServer(ctx, r.dir, func(ctx context.Context, s *server) error {
+		s.useBuild(programs)
+		p, err := s.serve(ctx, "millrace-gateway", "server", "--data-dir", "data", "--listen", anyPort, "--http", "off", "--kafka", anyPort)
+		if err != nil {
+			return err
+		}
+		s.brokers, s.native.addr, s.kafka.addr = []int{p.PID}, p.Client, p.Kafka
+		return nil
+	})
+}
+
 // startMillrace starts the nodes of a row. With TLS, the gateway uses it on both of its sides.
 func (r *run) startMillrace(ctx context.Context, w workload, withGateway bool, programs string) (*server, error) {
 	return startServer(ctx, r.dir, func(ctx context.Context, s *server) error {
-		s.programs = programs
-		if programs != "" {
-			other := peer.Maker{Name: "millrace", Ask: []string{filepath.Join(programs, "millrace"), "version"}}
-			s.versions = []string{other.Version()}
-		}
-		const anyPort = "127.0.0.1:0"
+		s.useBuild(programs)
 		brokerArgs := []string{"dev", "--data", "data", "--listen", anyPort, "--http", "off", "--api", "off"}
 		gatewayArgs := []string{"--kafka", anyPort}
 		if w.nodes > 1 {

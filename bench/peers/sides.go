@@ -30,6 +30,7 @@ var (
 	kafkaFsync = side{name: "kafka-fsync", title: "Kafka with fsync", jvm: true, open: openKafka(true)}
 	goClient   = side{name: "go", title: "Go client", program: theBroker, ours: true, open: (*run).openGoClient}
 	gateway    = side{name: "gateway", title: "gateway", program: theBroker, ours: true, open: (*run).openGateway}
+	oneProcess = side{name: "one-process", title: "one process", ours: true, open: (*run).openOneProcess}
 	released   = side{name: "release", title: "last release", program: "the last release", open: (*run).openRelease}
 	bare       = side{name: "bare", title: "no broker", open: (*run).openBare}
 
@@ -63,6 +64,14 @@ func openKafka(fsync bool) func(*run, context.Context, *contender) error {
 
 func (r *run) openGateway(ctx context.Context, c *contender) (err error) {
 	if c.server, err = r.startMillrace(ctx, c.workload, true, c.side.programs); err != nil {
+		return err
+	}
+	c.useFranz(false)
+	return nil
+}
+
+func (r *run) openOneProcess(ctx context.Context, c *contender) (err error) {
+	if c.server, err = r.startOneProcess(ctx, c.workload, c.side.programs); err != nil {
 		return err
 	}
 	c.useFranz(false)

@@ -17,6 +17,7 @@ type table struct {
 	turnTime    time.Duration
 	fsyncDelay  time.Duration // added to every flush of every server
 	unpublished bool          // it is measured only on request
+	unreleased  bool          // the last release cannot run it, so "all" leaves it out
 
 	// print measures a table that has no rows, and writes it as Markdown.
 	print func(r *run, ctx context.Context, to io.Writer) error
@@ -72,7 +73,8 @@ func selectTables(list string) (selected []table, err error) {
 	known := []string{"all"}
 	for _, t := range allTables() {
 		known = append(append(known, t.name), t.rowNames()...)
-		whole := slices.Contains(names, "all") || slices.Contains(names, t.name) || len(names) == 0 && !t.unpublished
+		inAll := slices.Contains(names, "all") && !t.unreleased
+		whole := inAll || slices.Contains(names, t.name) || len(names) == 0 && !t.unpublished
 		if !whole {
 			t.rows = slices.DeleteFunc(t.rows, func(r row) bool { return !slices.Contains(names, r.name) })
 		}
