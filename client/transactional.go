@@ -63,6 +63,7 @@ type TransactionalProducer struct {
 	producer  txncall.Producer
 	last      *Transaction // nil before the first
 	owesAbort bool         // the coordinator may still have the last transaction open
+	committed bool         // the coordinator's last decision was a commit, which its partitions may not have yet
 	ended     error        // ErrClosed or ErrProducerFenced
 }
 
@@ -191,7 +192,7 @@ func (p *TransactionalProducer) end(ctx context.Context, commit bool) (unknown b
 	if err := next.Decode(reply); err != nil {
 		return true, err
 	}
-	p.producer = next
+	p.producer, p.committed = next, commit
 	return false, nil
 }
 

@@ -330,7 +330,8 @@ func (t *Transaction) discard(cause error) {
 	t.cancel()
 	t.inDoubt, t.result = false, &abortedError{cause}
 	t.sender.discard(ErrTransactionAborted) // the next transaction gets a new one, which no late answer can confuse
-	t.p.owesAbort = t.started.Load()
+	// The coordinator answers an abort when earlier commits have taken effect, so that the program can read its offsets.
+	t.p.owesAbort = t.started.Load() || t.p.committed
 	for _, in := range t.inputs {
 		in.Aborted()
 	}

@@ -79,6 +79,9 @@ func (s Stretch) NextCommitted(c *storage.Cursor, stop uint64, size int64) (stor
 		section.Release() // a transaction has begun meanwhile
 		*c = before
 	}
+	if err := p.Unavailable(); err != nil { // the caller could not wait at the stable offset, and would ask again at once
+		return storage.Section{}, err
+	}
 	stable := p.Stable().Offset // first, because an abort adds its ranges before it raises this
 	aborted := p.producers.tracker.nextAborted(c.Offset)
 	if c.Offset >= min(stable, stop) {

@@ -62,6 +62,39 @@ func TestInitAndAbortWaitForEarlierCommits(t *testing.T) {
 	})
 }
 
+func TestAbortOfAnEmptyTransactionWaitsForTheLastCommit(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t, clustertest.Options{Latency: func() time.Duration { return 5 * time.Millisecond }})
+		cl := c.Client()
+		create(t, cl, 1, "a")
+		p := producer(t, cl, "x")
+		commit(t, p, "a1")
+		tx := begin(t, p)
+		require.NoError(t, tx.CommitOffset("g", "a", 0, 1))
+		topic, err := c.Leader("a", 0).Broker.Topic("a")
+		require.NoError(t, err)
+		require.NoError(t, tx.Commit(t.Context()))
+		require.NoError(t, begin(t, p).Abort(t.Context()))
+		at, _ := topic.Partitions()[0].Committed("g")
+		require.EqualValues(t, 1, at)
+	})
+}
+
+func TestReaderAtTheStableOffsetLearnsThatItsPartitionIsClosing(t *testing.T) {
+	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
+		begin(t, producer(t, c, "x"), "a1")
+		topic, err := b.Broker.Topic("a")
+		require.NoError(t, err)
+		part := partition.Core(topic.Partitions()[0])
+		stretch := part.Stretch(false)
+		cursor, err := stretch.Seek(0)
+		require.NoError(t, err)
+		part.Reject(protocol.NotLeader)
+		_, err = stretch.NextCommitted(&cursor, protocol.NoStop, 1<<20)
+		require.ErrorIs(t, err, protocol.NotLeader)
+	})
+}
+
 func TestFullDiskDoesNotKeepAnEndBehindABegin(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		c := start(t, clustertest.Options{Standalone: true})
