@@ -186,7 +186,12 @@ kafka-proof: ## Kill nodes and gateways KILLS times under Kafka producers and a 
 
 .PHONY: kafka-group-proof
 kafka-group-proof: ## Kill and freeze members, gateways and leaders under Kafka 4's group protocols (needs .ci/tools kafka)
-	cd gateway && $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -parallel 3 -run '^TestFaults' ./internal/oracletest -faults
+	cd gateway && $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -parallel 3 -run '^TestFaults' -skip Transactions ./internal/oracletest -faults
+
+.PHONY: kafka-transaction-proof
+kafka-transaction-proof: ## Kill and freeze producers and servers under Kafka's transactional software (needs .ci/tools flink; ONLY=REGEXP, KAFKA=1)
+	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 1h -v -tags clients -parallel 1 \
+		-run '^TestFaultsUnderTransactions$$/$(ONLY)' ./internal/oracletest -faults $(if $(KAFKA),-kafka)
 
 cluster-trials: ## Run the directed fault tests on real clusters (needs root and .ci/tools soak)
 	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 30m -v -skip '^TestProof$$' -parallel $(CLUSTERS)
@@ -227,6 +232,8 @@ soak-clients:
 	TEST_SOAK=1 $(MAKE) sdk-test TIMEOUT=1h
 	$(MAKE) watermill-test
 	$(MAKE) celery-proof
+	.ci/tools flink
+	$(MAKE) kafka-transaction-proof
 
 soak-cluster:
 	$(MAKE) deploy-test

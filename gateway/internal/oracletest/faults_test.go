@@ -5,9 +5,11 @@ package oracletest
 import (
 	"encoding/json"
 	"flag"
+	"fmt"
 	"os/exec"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -92,20 +94,37 @@ func (g *mixedGroup) coordinator() *system.Server {
 
 // awaitLeader returns the metadata leader, which coordinates the groups, once all replicas are in sync.
 func (c *cluster) awaitLeader(t *testing.T) *system.Server {
-	broker, _ := binaries(t)
-	leader := -1
+	var leader *system.Server
 	system.Await(t, "replicas in sync", func() bool {
-		cmd := exec.Command(broker, "cluster", "status", "-o", "json")
-		cmd.Env = c.adminEnv
-		output, err := cmd.Output()
-		var status clusterinfo.Status
-		if err != nil || json.Unmarshal(output, &status) != nil {
-			return false
-		}
-		leader = slices.IndexFunc(c.nodes, func(n *system.Server) bool { return n.Client == status.Metadata.Leader })
-		return leader >= 0 && status.WithoutLeader+status.UnderReplicated+status.Moving == 0
+		status, err := c.status(t, nil)
+		leader = c.node(status.Metadata.Leader)
+		return err == nil && leader != nil && status.WithoutLeader+status.UnderReplicated+status.Moving == 0
 	})
-	return c.nodes[leader]
+	return leader
+}
+
+// status runs millrace cluster status on a node other than down.
+func (c *cluster) status(t *testing.T, down *system.Server, args ...string) (status clusterinfo.Status, err error) {
+	broker, _ := binaries(t)
+	up := c.nodes[slices.IndexFunc(c.nodes, func(n *system.Server) bool { return n != down })]
+	cmd := exec.Command(broker, append([]string{"cluster", "status", "-o", "json"}, args...)...)
+	cmd.Env = append(slices.Clone(c.adminEnv), "MILLRACE_ADDR="+up.Client)
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
+	output, err := cmd.Output()
+	if err != nil {
+		return status, fmt.Errorf("%w: %s", err, &stderr)
+	}
+	err = json.Unmarshal(output, &status)
+	return status, err
+}
+
+// node returns the node with a client address, or nil.
+func (c *cluster) node(addr string) *system.Server {
+	if i := slices.IndexFunc(c.nodes, func(n *system.Server) bool { return n.Client == addr }); i >= 0 {
+		return c.nodes[i]
+	}
+	return nil
 }
 
 // restart starts a killed node or gateway at its addresses.

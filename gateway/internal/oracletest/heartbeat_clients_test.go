@@ -107,9 +107,8 @@ func (g *mixedGroup) startJava() memberProcess {
 }
 
 func (g *mixedGroup) startLibrdkafka() memberProcess {
-	args := []string{"testdata/group_member.py", mixedName, "security.protocol=sasl_ssl",
-		"ssl.ca.location=" + g.cluster.ca, "sasl.mechanism=SCRAM-SHA-256", "sasl.username=admin", "sasl.password=" + adminPassword}
-	return g.start("librdkafka", exec.Command(repository+"bin/tools/.confluent/bin/python3", append(args, g.options()...)...))
+	args := slices.Concat([]string{"testdata/group_member.py", mixedName}, g.cluster.librdkafkaLogin(), g.options())
+	return g.start("librdkafka", exec.Command(confluentPython, args...))
 }
 
 func (g *mixedGroup) start(name string, cmd *exec.Cmd) memberProcess {

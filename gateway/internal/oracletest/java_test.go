@@ -20,23 +20,32 @@ type jdk struct {
 }
 
 // findJDK has the libraries of a profile of testdata/pom.xml.
-func findJDK(t *testing.T, profile string) jdk {
+func findJDK(t *testing.T, profile string) jdk { return jdkWith(t, ".kafka/"+profile, "kafka") }
+
+// jdkWith has the libraries in a directory of bin/tools, which a group of .ci/tools installs.
+func jdkWith(t *testing.T, dir, group string) jdk {
 	java := system.Tool(t, "java")
 	here, err := os.Getwd()
 	require.NoError(t, err)
-	jars := filepath.Join(here, repository, "bin/tools/.kafka", profile)
-	require.DirExists(t, jars, "run .ci/tools kafka")
+	jars := filepath.Join(here, repository, "bin/tools", dir)
+	require.DirExists(t, jars, "run .ci/tools %s", group)
 	return jdk{java, here + "/testdata/resources:" + jars + "/*"}
 }
 
 // withPrograms compiles testdata, and adds it to the class path.
 func (j jdk) withPrograms(t *testing.T) jdk {
-	sources, err := filepath.Glob("testdata/*.java")
+	j = j.compile(t, "testdata/*.java")
+	j.classPath += ":" + filepath.Join("testdata", "connectors")
+	return j
+}
+
+func (j jdk) compile(t *testing.T, pattern string) jdk {
+	sources, err := filepath.Glob(pattern)
 	require.NoError(t, err)
 	classes := t.TempDir()
 	flags := []string{"-proc:none", "-d", classes} // the class path is that of the JVM
 	succeed(t, j.command("com.sun.tools.javac.Main", append(flags, sources...)...))
-	j.classPath += ":" + classes + ":" + filepath.Join("testdata", "connectors")
+	j.classPath += ":" + classes
 	return j
 }
 

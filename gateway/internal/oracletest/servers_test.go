@@ -32,6 +32,8 @@ const (
 	anyPort        = loopback + ":0"
 	retentionBytes = "5000000000"
 	adminPassword  = "the-password-of-admin"
+
+	confluentPython = repository + "bin/tools/.confluent/bin/python3"
 )
 
 // binaries returns the programs in the directory TEST_BINARIES, or builds them.
@@ -150,6 +152,12 @@ func (c *cluster) properties(prefix string) string {
 		"sasl.mechanism=SCRAM-SHA-256",
 		fmt.Sprintf("sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=admin password=%q;", adminPassword),
 	}, "\n"+prefix)
+}
+
+// librdkafkaLogin returns the settings with which librdkafka logs in as admin.
+func (c *cluster) librdkafkaLogin() []string {
+	return []string{"security.protocol=sasl_ssl", "ssl.ca.location=" + c.ca,
+		"sasl.mechanism=SCRAM-SHA-256", "sasl.username=admin", "sasl.password=" + adminPassword}
 }
 
 // certificate returns the files of a self-signed certificate for the loopback address.

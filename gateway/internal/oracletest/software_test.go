@@ -128,20 +128,10 @@ func testExactlyOnce(t *testing.T, j jdk, c *cluster) {
 // learn the connectors and their offsets from.
 func testConnect(t *testing.T, j jdk, c *cluster) {
 	rest := "http://" + system.FreeAddrs(t, loopback, 1)[0]
-	config := writeFile(t, c.properties(""), c.properties("producer."), c.properties("consumer."),
-		"group.id=connect",
-		"listeners="+rest,
-		"plugin.discovery=service_load",
-		"key.converter=org.apache.kafka.connect.storage.StringConverter",
-		"value.converter=org.apache.kafka.connect.storage.StringConverter",
-		"config.storage.topic=connect-configs",
-		"offset.storage.topic=connect-offsets",
-		"status.storage.topic=connect-status",
-	)
-	const class = "org.apache.kafka.connect.cli.ConnectDistributed"
+	config := writeFile(t, c.properties(""), c.properties("producer."), c.properties("consumer."), connectSettings("connect", rest))
 	input, output := writeFile(t, "one", "two"), writeFile(t, "copied:")
 
-	worker := j.start(t, class, config)
+	worker := j.start(t, connectWorker, config)
 	for name, settings := range map[string]string{
 		"source": fmt.Sprintf(`{"connector.class": "LineSource", "file": %q}`, input),
 		"sink":   fmt.Sprintf(`{"connector.class": "LineSink", "file": %q, "topics": "lines"}`, output),
@@ -152,9 +142,24 @@ func testConnect(t *testing.T, j jdk, c *cluster) {
 	terminate(t, worker)
 
 	require.NoError(t, os.Rename(writeFile(t, "one", "two", "three"), input))
-	worker = j.start(t, class, config)
+	worker = j.start(t, connectWorker, config)
 	awaitFrom(t, worker, "the new line", func() bool { return strings.Contains(readFile(t, output), "three") })
 	require.Equal(t, "copied:\none\ntwo\nthree\n", readFile(t, output))
+}
+
+const connectWorker = "org.apache.kafka.connect.cli.ConnectDistributed"
+
+func connectSettings(group, listener string) string {
+	return strings.Join([]string{
+		"group.id=" + group,
+		"listeners=" + listener,
+		"plugin.discovery=service_load",
+		"key.converter=org.apache.kafka.connect.storage.StringConverter",
+		"value.converter=org.apache.kafka.connect.storage.StringConverter",
+		"config.storage.topic=connect-configs",
+		"offset.storage.topic=connect-offsets",
+		"status.storage.topic=connect-status",
+	}, "\n")
 }
 
 // put reports whether a worker accepts a request, which it does not while it starts or rebalances.
