@@ -36,25 +36,24 @@ type counts struct {
 
 // tally is what a read_committed reader has seen.
 type tally struct {
-	last         map[string]int64
-	transactions map[producerEpoch]bool
+	last   map[string]int64
+	places map[place]bool
 }
 
-// producerEpoch identifies a transaction of a client that follows KIP-890.
-type producerEpoch struct {
-	id    int64
-	epoch int16
+// place is where a record is in the output.
+type place struct {
+	partition int32
+	offset    int64
 }
 
-func newTally() tally { return tally{map[string]int64{}, map[producerEpoch]bool{}} }
+func newTally() tally { return tally{map[string]int64{}, map[place]bool{}} }
 
 func (t tally) add(r *kgo.Record) error {
 	key := string(r.Key)
 	t.last[key]++
-	t.transactions[producerEpoch{r.ProducerID, r.ProducerEpoch}] = true
+	t.places[place{r.Partition, r.Offset}] = true
 	if string(r.Value) != strconv.FormatInt(t.last[key], 10) {
-		return fmt.Errorf("%s has %s in place of %d, at offset %d of partition %d, from epoch %d of producer %d",
-			key, r.Value, t.last[key], r.Offset, r.Partition, r.ProducerEpoch, r.ProducerID)
+		return fmt.Errorf("%s has %s in place of %d, at offset %d of partition %d", key, r.Value, t.last[key], r.Offset, r.Partition)
 	}
 	return nil
 }
@@ -132,11 +131,11 @@ func (c *counts) reached(round int64) bool {
 	return len(c.seen.last) == c.keys
 }
 
-// committed reports whether the reader has got records of a transaction.
-func (c *counts) committed(open openTransaction) bool {
+// committed reports whether the reader has got a record.
+func (c *counts) committed(at place) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.seen.transactions[producerEpoch{open.ProducerID, open.ProducerEpoch}]
+	return c.seen.places[at]
 }
 
 // requireExact reads the output with new clients, up to a record without a key that it adds to each partition.

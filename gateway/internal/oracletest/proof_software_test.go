@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
@@ -227,18 +228,36 @@ func proveFlink(p *proof) {
 	require.NoError(p.t, os.Remove(crash))
 	left, coordinator := p.open(sinks...), p.servers.roles()[0]
 	require.NotEmpty(p.t, left)
+	uncommitted := map[string][]place{}
+	for _, sink := range sinks {
+		uncommitted[sink] = p.firstRecords(p.open(sink))
+	}
 	victim := p.signal(coordinator, left[0], syscall.SIGKILL)
 	p.awaitSuccessor(coordinator, left[0])
 	p.restart(victim)
 	p.start(job)
 	p.advances("a crash between a checkpoint and its commits")
-	for _, sink := range sinks {
-		resumed := func(open openTransaction) bool { return strings.HasPrefix(open.TxnID, sink) && p.counts.committed(open) }
-		require.True(p.t, slices.ContainsFunc(left, resumed), "the sink %s has resumed none of %v", sink, left)
+	for sink, records := range uncommitted {
+		require.True(p.t, slices.ContainsFunc(records, p.counts.committed), "the sink %s has committed none of %v", sink, records)
 	}
 
 	p.failServers()
 	p.killProgram(job) // the output advances only if the next process finds and aborts what is open
+}
+
+// firstRecords returns where open transactions begin in the partitions of the output.
+func (p *proof) firstRecords(open []openTransaction) (first []place) {
+	var producers kadm.DescribedProducersTopics
+	p.ask(func(ctx context.Context, admin *kadm.Client) (err error) {
+		producers, err = admin.DescribeProducers(ctx, kadm.TopicsSet{outputTopic: nil})
+		return err
+	})
+	producers.EachProducer(func(d kadm.DescribedProducer) {
+		if slices.ContainsFunc(open, func(o openTransaction) bool { return o.ProducerID == d.ProducerID }) {
+			first = append(first, place{d.Partition, d.CurrentTxnStartOffset})
+		}
+	})
+	return first
 }
 
 // lastCheckpoint returns the directory of the newest complete checkpoint, if there is one.
