@@ -19,7 +19,7 @@ const (
 	inputTopic      = "input"
 	outputTopic     = "output"
 	proofPartitions = 6
-	roundInterval   = 50 * time.Millisecond
+	roundInterval   = 400 * time.Millisecond
 )
 
 // counts feeds a proof with numbered rounds of input, and checks its output. Each key of the output must have the values

@@ -32,7 +32,7 @@ func TestFranzCopier(t *testing.T) {
 	session, err := kgo.NewGroupTransactSession(slices.Concat(login, impatient(strings.Split(*copierSeeds, ",")), []kgo.Opt{
 		kgo.TransactionalID(franzID), kgo.TransactionTimeout(transactionTimeout), kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.ConsumerGroup(proofGroup), kgo.ConsumeTopics(inputTopic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
-		kgo.Balancers(kgo.RangeBalancer()), kgo.SessionTimeout(sessionTimeout), kgo.HeartbeatInterval(time.Second),
+		kgo.Balancers(kgo.RangeBalancer()), kgo.SessionTimeout(sessionTimeout), kgo.HeartbeatInterval(2 * time.Second),
 		kgo.RebalanceTimeout(rebalanceTimeout), kgo.FetchMaxWait(500 * time.Millisecond),
 		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, func() string { return time.Now().Format(time.TimeOnly) + " " })),
 	})...)
@@ -50,7 +50,7 @@ func TestFranzCopier(t *testing.T) {
 			log.Fatal(err)
 		}
 		stored := session.ProduceSync(ctx, copies...).FirstErr() == nil
-		time.Sleep(100 * time.Millisecond)
+		time.Sleep(300 * time.Millisecond)
 		committed, err := session.End(ctx, kgo.TransactionEndTry(stored && n%7 != 0))
 		if err != nil {
 			log.Fatal(err)

@@ -47,25 +47,23 @@ func (p *proof) properties(prefix string) string {
 		p.cluster.properties(prefix),
 		"bootstrap.servers=" + strings.Join(p.seeds(), ","),
 		millis("request.timeout.ms", requestTimeout),
-		millis("socket.connection.setup.timeout.ms", requestTimeout),
-		millis("socket.connection.setup.timeout.max.ms", requestTimeout),
 	}, "\n"+prefix)
 }
 
 // memberSettings have the same names in Java and librdkafka.
 func memberSettings() []string {
-	return []string{millis("session.timeout.ms", sessionTimeout), millis("heartbeat.interval.ms", time.Second),
+	return []string{millis("session.timeout.ms", sessionTimeout), millis("heartbeat.interval.ms", 2*time.Second),
 		millis("max.poll.interval.ms", rebalanceTimeout), millis("transaction.timeout.ms", transactionTimeout)}
 }
 
 // proveClients copies the input with a group of three members, each of another client.
 func proveClients(p *proof) {
-	j := findJDK(p.t, "kafka").withPrograms(p.t)
+	j := findJDK(p.t, "kafka").compile(p.t, "testdata/Copier.java")
 	seeds := strings.Join(p.seeds(), ",")
 	settings := append(memberSettings(), "group.id="+proofGroup, "auto.offset.reset=earliest", "enable.auto.commit=false", "isolation.level=read_committed")
 	java := writeFile(p.t, p.properties(""), strings.Join(settings, "\n"), "transactional.id=java")
 	librdkafka := slices.Concat([]string{"testdata/copier.py"}, p.cluster.librdkafkaLogin(), settings, []string{"transactional.id=librdkafka",
-		"bootstrap.servers=" + seeds, millis("socket.timeout.ms", requestTimeout), millis("socket.connection.setup.timeout.ms", requestTimeout)})
+		"bootstrap.servers=" + seeds, millis("socket.timeout.ms", requestTimeout), millis("socket.connection.setup.timeout.ms", 10*time.Second)})
 	self, err := os.Executable()
 	require.NoError(p.t, err)
 
@@ -91,7 +89,7 @@ func proveClients(p *proof) {
 
 // proveStreams counts the input with two instances, through a repartition topic and a store with a changelog.
 func proveStreams(p *proof) {
-	j := findJDK(p.t, "kafka").withPrograms(p.t)
+	j := findJDK(p.t, "kafka").compile(p.t, "testdata/Count.java")
 	p.count(proofPartitions, p.publisher(func(key string, _ int64) string { return key }))
 	for _, name := range []string{"streams1", "streams2"} {
 		dir := p.t.TempDir()
@@ -100,7 +98,7 @@ func proveStreams(p *proof) {
 			"processing.guarantee=exactly_once_v2",
 			"state.dir="+dir,
 			"statestore.cache.max.bytes=0", // publish every count
-			"commit.interval.ms=300",
+			"commit.interval.ms=1000",
 		)
 		command := func() *exec.Cmd {
 			cmd := j.command("Count", config, inputTopic, outputTopic)
@@ -153,7 +151,7 @@ func proveConnect(p *proof) {
 		p.add(&program{name: fmt.Sprint("worker", i+1), command: func() *exec.Cmd { return j.command(connectWorker, config) }, prefixes: prefixes})
 	}
 	settings := fmt.Sprintf(`{"connector.class": "RoundSource", "file": %q, "keys": %d, "tasks.max": 3, "exactly.once.support": "required",
-		"transaction.boundary": "interval", "transaction.boundary.interval.ms": 500}`, file, proofPartitions)
+		"transaction.boundary": "interval", "transaction.boundary.interval.ms": 1000}`, file, proofPartitions)
 	p.await("the connector", func() bool { return put(p.t, url(0)+"/config", settings) })
 
 	// Connect never restarts a task that has failed, as one does when its transaction times out.

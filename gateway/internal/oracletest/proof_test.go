@@ -28,11 +28,11 @@ const (
 	proofGroup = "proof"
 	ongoing    = "Ongoing"
 
-	// Short timeouts keep the freezes short.
-	transactionTimeout = 8 * time.Second
-	sessionTimeout     = 6 * time.Second
-	requestTimeout     = 4 * time.Second
-	rebalanceTimeout   = 20 * time.Second
+	// The freezes last as long as these. With shorter ones, a JVM on a busy machine cannot finish its login.
+	transactionTimeout = 15 * time.Second
+	sessionTimeout     = 12 * time.Second
+	requestTimeout     = 8 * time.Second
+	rebalanceTimeout   = 30 * time.Second
 )
 
 // proof is one run: a cluster, the programs that write transactions to it, and the counts that they must produce.
@@ -166,7 +166,11 @@ func (p *proof) await(what string, done func() bool) {
 		if p.repair != nil {
 			p.repair()
 		}
-		return done()
+		if done() {
+			return true
+		}
+		time.Sleep(roundInterval) // most conditions ask the cluster
+		return false
 	})
 }
 

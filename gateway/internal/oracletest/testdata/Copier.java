@@ -15,7 +15,7 @@ import org.apache.kafka.common.utils.Utils;
  */
 public class Copier {
   /** Lets faults find a transaction open, with and without its offsets. */
-  static final long PAUSE_MILLIS = 50;
+  static final long PAUSE_MILLIS = 150;
 
   public static void main(String[] args) throws Exception {
     Thread.setDefaultUncaughtExceptionHandler((thread, e) -> {

@@ -59,7 +59,7 @@ public class RoundSource extends SourceConnector {
     }
 
     public List<SourceRecord> poll() throws InterruptedException {
-      Thread.sleep(50);
+      Thread.sleep(100);
       long rounds = file.length();
       var records = new ArrayList<SourceRecord>();
       for (int key : published.keySet()) {

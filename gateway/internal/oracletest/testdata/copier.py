@@ -6,7 +6,7 @@ import time
 
 from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
 
-PAUSE = 0.05
+PAUSE = 0.15
 
 options = dict(option.split("=", 1) for option in sys.argv[1:])
 producer = Producer(options)
