@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
 
 const (
@@ -76,7 +78,13 @@ func (p *proof) count(keys int, feed func(round int64) error) {
 			time.Sleep(roundInterval)
 		}
 	})
-	reader, ctx := p.connect(kgo.ConsumeTopics(outputTopic), kgo.FetchIsolationLevel(kgo.ReadCommitted())), p.t.Context()
+	log, ctx := new(system.Output), p.t.Context()
+	reader := p.connect(kgo.ConsumeTopics(outputTopic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), logTo(log, kgo.LogLevelInfo))
+	logOnFailure(p.t, "the reader", func() string {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		return fmt.Sprintf("%sit has %v of %d rounds", log, c.seen.last, c.rounds.Load())
+	})
 	go func() {
 		for ctx.Err() == nil {
 			reader.PollFetches(ctx).EachRecord(c.read)

@@ -34,7 +34,7 @@ func TestFranzCopier(t *testing.T) {
 		kgo.ConsumerGroup(proofGroup), kgo.ConsumeTopics(inputTopic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.Balancers(kgo.RangeBalancer()), kgo.SessionTimeout(sessionTimeout), kgo.HeartbeatInterval(2 * time.Second),
 		kgo.RebalanceTimeout(rebalanceTimeout), kgo.FetchMaxWait(500 * time.Millisecond),
-		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, func() string { return time.Now().Format(time.TimeOnly) + " " })),
+		logTo(os.Stderr, kgo.LogLevelWarn),
 	})...)
 	require.NoError(t, err)
 	ctx := t.Context()

@@ -31,6 +31,7 @@ func TestFaultsUnderTransactions(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			p := newProof(t)
+			defer p.explainFailure()
 			run(p)
 			p.finish()
 		})
@@ -47,6 +48,7 @@ func (p *proof) properties(prefix string) string {
 		p.cluster.properties(prefix),
 		"bootstrap.servers=" + strings.Join(p.seeds(), ","),
 		millis("request.timeout.ms", requestTimeout),
+		millis("socket.connection.setup.timeout.max.ms", 10*time.Second), // no more than the first attempt
 	}, "\n"+prefix)
 }
 
@@ -245,12 +247,7 @@ func proveFlink(p *proof) {
 
 // firstRecords returns where open transactions begin in the partitions of the output.
 func (p *proof) firstRecords(open []openTransaction) (first []place) {
-	var producers kadm.DescribedProducersTopics
-	p.ask(func(ctx context.Context, admin *kadm.Client) (err error) {
-		producers, err = admin.DescribeProducers(ctx, kadm.TopicsSet{outputTopic: nil})
-		return err
-	})
-	producers.EachProducer(func(d kadm.DescribedProducer) {
+	p.producers().EachProducer(func(d kadm.DescribedProducer) {
 		if slices.ContainsFunc(open, func(o openTransaction) bool { return o.ProducerID == d.ProducerID }) {
 			first = append(first, place{d.Partition, d.CurrentTxnStartOffset})
 		}

@@ -5,6 +5,7 @@ package oracletest
 import (
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -33,6 +34,9 @@ const (
 	sessionTimeout     = 12 * time.Second
 	requestTimeout     = 8 * time.Second
 	rebalanceTimeout   = 30 * time.Second
+
+	// franz-go's request for metadata can wait behind several others, each of which dials a frozen server.
+	dialTimeout = 2 * time.Second
 )
 
 // proof is one run: a cluster, the programs that write transactions to it, and the counts that they must produce.
@@ -111,8 +115,12 @@ func (p *proof) connect(options ...kgo.Opt) *kgo.Client {
 
 // impatient returns the options of a franz-go client that soon gives up on a frozen server.
 func impatient(seeds []string) []kgo.Opt {
-	return []kgo.Opt{kgo.SeedBrokers(seeds...), kgo.DialTimeout(requestTimeout),
+	return []kgo.Opt{kgo.SeedBrokers(seeds...), kgo.DialTimeout(dialTimeout),
 		kgo.RequestTimeoutOverhead(requestTimeout), kgo.ProduceRequestTimeout(requestTimeout)}
+}
+
+func logTo(w io.Writer, level kgo.LogLevel) kgo.Opt {
+	return kgo.WithLogger(kgo.BasicLogger(w, level, func() string { return time.Now().Format(time.TimeOnly) + " " }))
 }
 
 // ask repeats a request until it succeeds. It replaces the client after a failure, as mixedGroup.ask does.
@@ -224,6 +232,26 @@ func (p *proof) open(prefixes ...string) (open []openTransaction) {
 	return open
 }
 
+// producers returns what the partitions of the output know.
+func (p *proof) producers() (producers kadm.DescribedProducersTopics) {
+	p.ask(func(ctx context.Context, admin *kadm.Client) (err error) {
+		producers, err = admin.DescribeProducers(ctx, kadm.TopicsSet{outputTopic: nil})
+		return err
+	})
+	return producers
+}
+
+// explainFailure logs the transactions that hold the reader.
+func (p *proof) explainFailure() {
+	if p.t.Failed() {
+		p.producers().EachProducer(func(d kadm.DescribedProducer) {
+			if d.CurrentTxnStartOffset >= 0 {
+				p.logf("open: %+v", d)
+			}
+		})
+	}
+}
+
 // stop freezes a program inside a transaction.
 func (p *proof) stop(w *program) openTransaction {
 	var open []openTransaction
@@ -281,8 +309,10 @@ func (p *proof) timesOut(open openTransaction) bool {
 // failServers kills and freezes a server in each role. The programs take turns to provide the open transaction.
 func (p *proof) failServers() {
 	for i, r := range p.servers.roles() {
-		p.killServer(r, p.programs[i%len(p.programs)])
+		// After a failure, clients may know only the other gateway. They leave it at once if it is killed, but can need
+		// minutes if it is frozen, so the freeze comes first.
 		p.freezeServer(r, p.programs[(i+1)%len(p.programs)])
+		p.killServer(r, p.programs[i%len(p.programs)])
 	}
 }
 
