@@ -2,6 +2,7 @@ import java.io.File;
 import java.util.Map;
 import java.util.Properties;
 import org.apache.flink.api.common.eventtime.WatermarkStrategy;
+import org.apache.flink.api.common.serialization.SerializationSchema;
 import org.apache.flink.api.common.typeinfo.TypeInformation;
 import org.apache.flink.api.common.typeinfo.Types;
 import org.apache.flink.configuration.Configuration;
@@ -54,7 +55,7 @@ public class FlinkCopy {
     var serializer = KafkaRecordSerializationSchema.<String>builder()
         .setTopic("output")
         .setKeySerializationSchema((String record) -> (strategy.name() + "-" + record.split(" ")[0]).getBytes())
-        .setValueSerializationSchema((String record) -> record.split(" ")[1].getBytes())
+        .setValueSerializationSchema(new Value())
         .build();
     return KafkaSink.<String>builder()
         .setKafkaProducerConfig(client)
@@ -63,6 +64,13 @@ public class FlinkCopy {
         .setTransactionalIdPrefix(strategy.name())
         .setTransactionNamingStrategy(strategy)
         .build();
+  }
+
+  /** The sink cannot infer the type of a lambda. */
+  static class Value implements SerializationSchema<String> {
+    public byte[] serialize(String record) {
+      return record.split(" ")[1].getBytes();
+    }
   }
 
   static class KeyAndValue implements KafkaRecordDeserializationSchema<String> {
