@@ -42,7 +42,7 @@ func (m millraceServers) roles() []role {
 		{"coordinator", func(open openTransaction) *system.Server {
 			return m.leader(txncall.Topic, func(partitions int) int { return int(txncall.CoordinatorOf(open.TxnID, partitions)) })
 		}},
-		{"partition leader", func(open openTransaction) *system.Server {
+		{"leader", func(open openTransaction) *system.Server {
 			return m.leader(outputTopic, func(int) int { return int(open.partition) })
 		}},
 		{"gateway", m.findCoordinator},
@@ -87,7 +87,7 @@ type kafkaServers struct{ *proof }
 func (k kafkaServers) roles() []role {
 	return []role{
 		{"coordinator", k.findCoordinator},
-		{"partition leader", func(open openTransaction) *system.Server {
+		{"leader", func(open openTransaction) *system.Server {
 			if id := k.topics()[outputTopic].Partitions[open.partition].Leader; id >= 0 {
 				return k.cluster.gateways[id]
 			}

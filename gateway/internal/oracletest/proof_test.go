@@ -4,6 +4,7 @@ package oracletest
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -23,7 +24,7 @@ import (
 )
 
 // This file injects the faults of make kafka-transaction-proof. Each fault begins while a transaction is open, and lasts
-// until another process has taken over and the output has advanced.
+// until another process has taken over.
 
 const (
 	proofGroup = "proof"
@@ -38,6 +39,10 @@ const (
 	// franz-go's request for metadata can wait behind several others, each of which dials a frozen server.
 	dialTimeout = 2 * time.Second
 )
+
+var spared = flag.String("spare", "", "shorten a proof: a list of roles to leave alone, such as program,coordinator")
+
+func isSpared(name string) bool { return slices.Contains(strings.Split(*spared, ","), name) }
 
 // proof is one run: a cluster, the programs that write transactions to it, and the counts that they must produce.
 type proof struct {
@@ -276,6 +281,9 @@ func (p *proof) resume(w *program) {
 
 // killProgram leaves an open transaction to the program's next process.
 func (p *proof) killProgram(w *program) {
+	if isSpared("program") {
+		return
+	}
 	p.stop(w)
 	w.Kill()
 	p.start(w)
@@ -284,6 +292,9 @@ func (p *proof) killProgram(w *program) {
 
 // freezeProgram wakes a program after its transaction has timed out, and the others have taken over its input.
 func (p *proof) freezeProgram(w *program) {
+	if isSpared("program") {
+		return
+	}
 	p.await("the timeout of a transaction of "+w.name, func() bool {
 		if !p.timesOut(p.stop(w)) {
 			p.resume(w)
@@ -317,25 +328,41 @@ func (p *proof) failServers() {
 }
 
 func (p *proof) killServer(r role, w *program) {
-	victim := p.takeDown("a kill", r, w, syscall.SIGKILL)
+	if isSpared(r.name) {
+		return
+	}
+	victim := p.takeDown(r, w, syscall.SIGKILL)
+	p.advances("a kill of the " + r.name)
 	victim.Wait(p.t)
 	p.restart(victim)
 }
 
 func (p *proof) freezeServer(r role, w *program) {
-	p.takeDown("a freeze", r, w, syscall.SIGSTOP).Signal(p.t, syscall.SIGCONT)
+	if isSpared(r.name) {
+		return
+	}
+	victim := p.takeDown(r, w, syscall.SIGSTOP)
+	if slices.Contains(p.cluster.gateways, victim) {
+		// Some clients, such as Java's admin client, keep trying a frozen server for minutes. So this freeze only outlasts
+		// their timeouts.
+		time.Sleep(transactionTimeout + time.Second)
+		p.logf("a freeze of the %s", r.name)
+	} else {
+		p.advances("a freeze of the " + r.name)
+	}
+	victim.Signal(p.t, syscall.SIGCONT)
 	p.down = nil
 	p.servers.awaitReplicas()
 	p.advances("its end")
 }
 
-// takeDown signals the server that has a role for an open transaction, and returns it once the others work without it.
-func (p *proof) takeDown(fault string, r role, w *program, signal syscall.Signal) *system.Server {
+// takeDown signals the server that has a role for an open transaction, and returns it once another has that role.
+func (p *proof) takeDown(r role, w *program, signal syscall.Signal) *system.Server {
 	open := p.stop(w)
 	victim := p.signal(r, open, signal)
 	p.resume(w)
 	p.awaitSuccessor(r, open)
-	p.advances(fmt.Sprintf("%s of the %s of %s", fault, r.name, open.TxnID))
+	p.logf("%s has another %s", open.TxnID, r.name)
 	return victim
 }
 
