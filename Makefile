@@ -189,9 +189,9 @@ kafka-group-proof: ## Kill and freeze members, gateways and leaders under Kafka 
 	cd gateway && $(GO) test -count=1 -vet=off -timeout 30m -v -tags clients -parallel 3 -run '^TestFaults' -skip Transactions ./internal/oracletest -faults
 
 .PHONY: kafka-transaction-proof
-kafka-transaction-proof: ## Kill and freeze producers and servers under Kafka's transactional software (needs .ci/tools flink; ONLY=REGEXP, KAFKA=1)
+kafka-transaction-proof: ## Kill and freeze producers and servers under Kafka's transactional software (needs .ci/tools flink; ONLY=REGEXP)
 	cd gateway && TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -vet=off -timeout 1h -v -tags clients -parallel 1 \
-		-run '^TestFaultsUnderTransactions$$/$(ONLY)' ./internal/oracletest -faults $(if $(KAFKA),-kafka)
+		-run '^TestFaultsUnderTransactions$$/$(ONLY)' ./internal/oracletest -faults
 
 cluster-trials: ## Run the directed fault tests on real clusters (needs root and .ci/tools soak)
 	cd internal/cluster/prooftest && $(GO) test -vet=off -timeout 30m -v -skip '^TestProof$$' -parallel $(CLUSTERS)
