@@ -23,12 +23,11 @@ import (
 
 // inGeneration calls store if the caller may commit. A classic member owns no epoch that a partition could check, so the
 // coordinator checks its generation, and holds back the next one until store has returned.
-func (s *Groups) inGeneration(ctx context.Context, name string, caller groupcall.Caller, store func(context.Context) ([]groupcall.Offset, error)) (groupcall.Reply, error) {
-	var holder *coordinator
-	var machine *classic.Group
+func (s *Groups) inGeneration(ctx context.Context, name string, caller groupcall.Caller, store func(context.Context, admission) ([]groupcall.Offset, error)) (groupcall.Reply, error) {
+	var a admission
 	r, err := s.poll(ctx, name, func(g *coordinator, now int64) groupcall.Reply {
-		holder, machine = g, g.classic.Group
-		return groupcall.Reply{Outcome: machine.BeginCommit(now, caller)}
+		a = admission{g, g.classic.Group}
+		return groupcall.Reply{Outcome: a.machine.BeginCommit(now, caller)}
 	})
 	if err != nil || r.Outcome != groupcall.OK {
 		return r, err
@@ -36,17 +35,38 @@ func (s *Groups) inGeneration(ctx context.Context, name string, caller groupcall
 	// The end of the client's connection does not stop a commit that was sent, so it must not end the wait either.
 	ctx, cancel := context.WithTimeout(s.life, 2*callTimeout)
 	defer cancel()
-	r.Offsets, err = store(ctx)
-	if holder.lock() {
-		machine.EndCommit()
-		holder.unlock()
+	r.Offsets, err = store(ctx, a)
+	if a.holder.lock() {
+		a.machine.EndCommit()
+		a.holder.unlock()
 	}
 	return r, err
 }
 
+// admission names the coordinator that holds back a group's next generation for a commit.
+type admission struct {
+	holder  *coordinator
+	machine *classic.Group
+}
+
+// confirmAdmission returns an error if another coordinator may have begun a generation since the commit was admitted.
+func (s *Groups) confirmAdmission(ctx context.Context, a admission) error {
+	if err := s.confirmCoordinator(ctx); err != nil {
+		return err
+	}
+	if !s.coordinates() || !a.holder.lock() {
+		return errNotCoordinator
+	}
+	defer a.holder.unlock()
+	if a.holder.classic.Group != a.machine {
+		return errNotCoordinator
+	}
+	return nil
+}
+
 // commit stores offsets with their metadata.
 func (s *Groups) commit(ctx context.Context, name string, q *groupcall.Request, allow func(string) error) (groupcall.Reply, error) {
-	r, err := s.inGeneration(ctx, name, q.Caller, func(ctx context.Context) ([]groupcall.Offset, error) {
+	r, err := s.inGeneration(ctx, name, q.Caller, func(ctx context.Context, _ admission) ([]groupcall.Offset, error) {
 		return s.eachOffset(ctx, call{Verb: verbCommit, Name: []byte(name), Unowned: q.Member != 0}, q.Offsets, allow), nil
 	})
 	for _, o := range r.Offsets {
@@ -79,8 +99,12 @@ func (s *Groups) hold(ctx context.Context, name string, q *groupcall.Request, al
 		m.Items = append(m.Items, txncall.Offset{Partition: txncall.Partition{Topic: o.Topic, Number: o.Partition}, Offset: o.Offset,
 			OwnerEpoch: txncall.NoOwner, Metadata: string(o.Metadata)})
 	}
-	return s.inGeneration(ctx, name, q.Caller, func(ctx context.Context) ([]groupcall.Offset, error) {
-		return make([]groupcall.Offset, len(m.Items)), seam.Of(s.broker).HoldOffsets(ctx, string(t.ID), &m)
+	return s.inGeneration(ctx, name, q.Caller, func(ctx context.Context, a admission) ([]groupcall.Offset, error) {
+		if err := seam.Of(s.broker).HoldOffsets(ctx, string(t.ID), &m); err != nil {
+			return nil, err
+		}
+		// A successor may have read the group's offsets before these arrived. The transaction must not commit then.
+		return make([]groupcall.Offset, len(m.Items)), s.confirmAdmission(ctx, a)
 	})
 }
 
