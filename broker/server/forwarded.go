@@ -213,7 +213,8 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 		return result, err
 	}
 	confirm := func(p *broker.Partition) error { return barrier(ctx, p) }
-	if e.Opcode == protocol.OpOffsets || e.Opcode == protocol.OpTrace || e.Opcode == protocol.OpPeek || e.Opcode == protocol.OpDeadLetterList {
+	switch e.Opcode {
+	case protocol.OpOffsets, protocol.OpTrace, protocol.OpPeek, protocol.OpDeadLetterList, protocol.OpProducerList:
 		confirm = func(p *broker.Partition) error { _, err := readBarrier(ctx, p); return err }
 	}
 	switch e.Opcode {
@@ -221,6 +222,10 @@ func (s *Server) runExecution(ctx context.Context, e *forward.Execution) (result
 		if e.Flags&protocol.OffsetsUnconfirmed != 0 {
 			break
 		}
+		if err := forward.Concurrently(led, confirm); err != nil {
+			return result, err
+		}
+	case protocol.OpProducerList: // a former leader would show an operator no transaction to end
 		if err := forward.Concurrently(led, confirm); err != nil {
 			return result, err
 		}
