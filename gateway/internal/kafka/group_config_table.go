@@ -36,7 +36,7 @@ var groupConfigs = []groupConfig{
 	queueConfig("share.delivery.count.limit", protocol.SettingMaxAttempts, "5"),
 	{name: shareHeartbeatConfig, form: rangeForm(100, protocol.MaxSession), standard: "5000", doc: "The time between a member's heartbeats."},
 	{name: "share.isolation.level", form: wordForm("read_uncommitted", "read_committed"), standard: "read_uncommitted",
-		doc: "Both levels read the same, because millrace stores no uncommitted messages."},
+		doc: "Both levels read only committed messages."},
 	queueConfig("share.partition.max.record.locks", protocol.SettingMaxInFlight, "2000"),
 	queueConfig("share.record.lock.duration.ms", protocol.SettingVisibility, "30000"),
 	{name: "share.renew.acknowledge.enable", form: wordForm("true"), standard: "true", doc: "A member can always renew its locks."},

@@ -87,6 +87,19 @@ func TestEachIsolationLevelHasItsOwnEnd(t *testing.T) {
 	}
 }
 
+func TestTheHighestTimestampOfCommittedRecordsIgnoresAnOpenTransaction(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		e.publishJobs("before")
+		testenv.Sleep(time.Second)
+		e.openNatively("open")
+		s := e.socket()
+		require.EqualValues(t, 1, s.offsetWith(readUncommitted, highest)) // it extends the index
+		require.EqualValues(t, 0, s.offsetWith(readCommitted, highest))
+	})
+}
+
 func TestAbortedRecordsAtTheEndBecomeAControlBatch(t *testing.T) {
 	for _, begin := range setups {
 		testenv.Run(t, func(t *testing.T) {

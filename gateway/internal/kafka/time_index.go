@@ -115,7 +115,8 @@ func (c *conn) searchIndexed(ctx context.Context, s timeSearch, at protocol.Part
 	return found, err
 }
 
-// highestTime returns the first record with the highest timestamp.
+// highestTime returns the first record with the highest timestamp before at.End. The index may reach further, because
+// it is shared with the searches that go beyond the stable offset.
 func (c *conn) highestTime(ctx context.Context, log logName, at protocol.PartitionOffsets) (timedOffset, error) {
 	x := c.server.timeIndexOf(log, at.Start)
 	if err := c.extendIndex(ctx, log, &x, at.End, func(timedOffset) bool { return true }); err != nil {
@@ -132,9 +133,9 @@ func (c *conn) highestTime(ctx context.Context, log logName, at protocol.Partiti
 			break
 		}
 		from := max(b.from, uint64(b.highest.offset))
-		_, err := c.broker.readTimes(ctx, log.partitionName, from, from+1, visit)
-		if err == nil && best != b.highest { // that record was removed
-			_, err = c.broker.readTimes(ctx, log.partitionName, b.from, b.to, visit)
+		_, err := c.broker.readTimes(ctx, log.partitionName, from, min(from+1, at.End), visit)
+		if err == nil && best != b.highest { // that record was removed, or lies beyond the end
+			_, err = c.broker.readTimes(ctx, log.partitionName, b.from, min(b.to, at.End), visit)
 		}
 		if err != nil {
 			return noOffset, err

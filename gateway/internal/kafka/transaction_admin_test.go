@@ -116,3 +116,17 @@ func TestDescribeProducersReadsAllPages(t *testing.T) {
 		}
 	})
 }
+
+// Its successor may hold the transaction by now.
+func TestAnIsolatedLeaderDoesNotConfirmAnAbort(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 3)
+		e.createTopic("orders", 1)
+		p := e.rawProducer("shop", implicit)
+		leader := e.cluster.Leader("orders", 0)
+		p.ask = e.socketTo(e.gateways[leader.Index]).ask
+		require.NoError(t, p.abortAsOperator(), "nothing is left to end")
+		leader.Isolate()
+		require.Equal(t, kerr.NotLeaderForPartition, p.abortAsOperator())
+	})
+}

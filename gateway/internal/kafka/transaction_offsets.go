@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -28,7 +29,7 @@ func (c *conn) txnOffsetCommit(ctx context.Context, q *kmsg.TxnOffsetCommitReque
 		}
 	}
 	due := c.resolveNegative(ctx, q.Group, all)
-	due.fail(c.holdOffsets(ctx, q, due.with(nil)))
+	all.fail(c.holdOffsets(ctx, q, due.with(nil)))
 	for _, t := range q.Topics {
 		out := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic}
 		for i, p := range t.Partitions {
@@ -43,10 +44,15 @@ func (c *conn) txnOffsetCommit(ctx context.Context, q *kmsg.TxnOffsetCommitReque
 // holdOffsets stores all positions in the transaction, or returns an error. It may then have stored some.
 func (c *conn) holdOffsets(ctx context.Context, q *kmsg.TxnOffsetCommitRequest, all positions) error {
 	id, producer := q.TransactionalID, holder(q.ProducerID, q.ProducerEpoch)
-	if q.Version < offsetsAddVersion { // a late request must not open a transaction
-		if err := c.broker.checkOpen(ctx, id, producer); err != nil {
-			return err
-		}
+	var err error
+	switch {
+	case q.Version < offsetsAddVersion: // a late request must not open a transaction
+		err = c.checkAwaited(func() error { return c.broker.checkOpen(ctx, id, producer) })
+	case len(all) == 0: // the client goes on to commit the transaction that this request opens
+		err = c.broker.coordinate(ctx, protocol.OpTxnAdd, id, &txncall.Add{Producer: producer}, nil)
+	}
+	if err != nil {
+		return err
 	}
 	hold := func(chunk positions) error {
 		m := txncall.Offsets{Producer: producer, Group: q.Group}
@@ -55,7 +61,6 @@ func (c *conn) holdOffsets(ctx context.Context, q *kmsg.TxnOffsetCommitRequest, 
 		}
 		return c.broker.coordinate(ctx, protocol.OpTxnOffsets, id, &m, nil)
 	}
-	var err error
 	switch {
 	case c.withoutMember(q.Group, q.MemberID, q.Generation):
 		// As in Kafka, only the transactional ID fences it. Clients before KIP-447 cannot name their member.
@@ -187,9 +192,11 @@ func (all positions) chunks() (list []positions) {
 // explainHold finds out whom a failure of holdOffsets is about: the producer, the member, the group or a topic.
 func (c *conn) explainHold(ctx context.Context, q *kmsg.TxnOffsetCommitRequest, err error) error {
 	id := q.TransactionalID
+	if errors.Is(err, kerr.RebalanceInProgress) || errors.Is(err, kerr.StaleMemberEpoch) || err == errNotOwner {
+		// The coordinator hides the partitions that the user may not read, so a member seems to have lost them.
+		err = cmp.Or(c.checkTopicRights(ctx, q), errNotOwner)
+	}
 	switch {
-	case errors.Is(err, kerr.RebalanceInProgress), errors.Is(err, kerr.StaleMemberEpoch):
-		return errNotOwner
 	case errors.Is(err, protocol.Denied):
 		return cmp.Or(c.broker.checkWriter(ctx, id), c.checkGroupRight(ctx, q.Group), refuse(kerr.TopicAuthorizationFailed, "%v", err))
 	case errors.Is(err, protocol.Fenced):
@@ -206,4 +213,19 @@ func (c *conn) explainHold(ctx context.Context, q *kmsg.TxnOffsetCommitRequest, 
 		return refuse(kerr.InvalidCommitOffsetSize, "%v", err)
 	}
 	return err
+}
+
+// checkTopicRights returns protocol.Denied unless the user may send the offsets of all topics of the request.
+func (c *conn) checkTopicRights(ctx context.Context, q *kmsg.TxnOffsetCommitRequest) error {
+	for _, t := range q.Topics {
+		if c.user == "" || checkTopic(t.Topic) != nil {
+			continue
+		}
+		m := &txncall.Offsets{Group: q.Group, Items: []txncall.Offset{{Partition: txncall.Partition{Topic: t.Topic}}}}
+		err := c.broker.coordinate(ctx, protocol.OpPreflight, q.TransactionalID, preflight.Of(protocol.OpTxnOffsets, 0, m), nil)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

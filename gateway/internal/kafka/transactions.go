@@ -46,6 +46,8 @@ const (
 var errNoTransactions = &protocol.Error{Code: protocol.Unsupported,
 	Detail: "Kafka transactions need a release of millrace after 0.5.0 on every node, and no upgrade.hold"}
 
+var errAbandoned = refuse(kerr.NotCoordinator, "the client has closed its connection, or the gateway is stopping")
+
 // transactionError returns Kafka's error for the failure of a request to a transaction coordinator; nil for nil. Every
 // failure that may have had an effect is retriable.
 func transactionError(err error) *kerr.Error {
@@ -74,13 +76,13 @@ func transactionError(err error) *kerr.Error {
 }
 
 // transactionCode returns the code of transactionError. The responses have no room for a text, so it logs the reason of
-// a refusal. knowsFenced says that the response's version has PRODUCER_FENCED.
+// a refusal, and that of a failure that may last. knowsFenced says that the response's version has PRODUCER_FENCED.
 func (c *conn) transactionCode(id string, err error, knowsFenced bool) int16 {
 	code := transactionError(err)
 	if code == nil {
 		return 0
 	}
-	if !code.Retriable {
+	if !code.Retriable || mayLast(err) {
 		c.warn("refused a request of a Kafka transaction", "transactional_id", id, err)
 	}
 	switch {
@@ -90,6 +92,35 @@ func (c *conn) transactionCode(id string, err error, knowsFenced bool) int16 {
 		return kerr.TransactionalIDAuthorizationFailed.Code
 	}
 	return code.Code
+}
+
+// mayLast reports whether a client may repeat a failed request in vain until an operator acts, as with a full disk.
+func mayLast(err error) bool {
+	_, own := errors.AsType[*kerr.Error](err)
+	return !own && (!transient(err) || errors.Is(err, protocol.Throttled))
+}
+
+// checkAwaited runs ask, a request to the broker that changes nothing, and returns an error if the client turns out to
+// have closed its connection.
+//
+// A client does that when it gives up on a stalled gateway, and repeats its request through another. The stalled one must
+// then drop the request, unless an epoch keeps it out of the client's later transactions. The broker's answer gives the
+// gateway time to read the end of the connection.
+func (c *conn) checkAwaited(ask func() error) error {
+	present, stop := c.watchClient()
+	defer stop()
+	if err := ask(); err != nil {
+		return err
+	}
+	if present.Err() != nil {
+		return errAbandoned
+	}
+	return nil
+}
+
+// checkAwaitedWriter is checkAwaited for a request that has nothing else to ask first.
+func (c *conn) checkAwaitedWriter(ctx context.Context, id string) error {
+	return c.checkAwaited(func() error { return c.broker.checkWriter(ctx, id) })
 }
 
 // holder returns the producer that a request names. No transactional ID has a negative one.
@@ -168,6 +199,9 @@ func (c *conn) initTransactions(ctx context.Context, q *kmsg.InitProducerIDReque
 	case continues != (q.ProducerEpoch != -1), q.ProducerID == 0: // the broker would take 0 for a new process
 		err = refuse(kerr.InvalidRequest, "producer %d with epoch %d is invalid", q.ProducerID, q.ProducerEpoch)
 	default:
+		err = c.checkAwaitedWriter(ctx, id) // a late request would fence its own producer
+	}
+	if err == nil {
 		err = c.broker.coordinate(ctx, protocol.OpTxnInit, id, &m, &next)
 	}
 	r.ProducerID, r.ProducerEpoch = int64(next.ID), int16(next.Epoch)
@@ -178,9 +212,10 @@ func (c *conn) initTransactions(ctx context.Context, q *kmsg.InitProducerIDReque
 
 func (c *conn) addPartitionsToTxn(ctx context.Context, q *kmsg.AddPartitionsToTxnRequest, r *kmsg.AddPartitionsToTxnResponse) error {
 	id, m := q.TransactionalID, txncall.Add{Producer: holder(q.ProducerID, q.ProducerEpoch)}
-	var err error
+	err := c.checkAwaitedWriter(ctx, id)
+	mayWrite := err == nil
 	for _, t := range q.Topics {
-		if checkTopic(t.Topic) != nil {
+		if mayWrite && checkTopic(t.Topic) != nil {
 			err = protocol.UnknownTopic
 		}
 		for _, n := range t.Partitions {
@@ -191,8 +226,7 @@ func (c *conn) addPartitionsToTxn(ctx context.Context, q *kmsg.AddPartitionsToTx
 		err = c.broker.addPartitions(ctx, id, m)
 	}
 	// Clients report or refresh the topics that have their own error, so those must be told from the others.
-	blamesTopic := transactionError(err) == kerr.UnknownTopicOrPartition ||
-		errors.Is(err, protocol.Denied) && c.broker.checkWriter(ctx, id) == nil
+	blamesTopic := mayWrite && (transactionError(err) == kerr.UnknownTopicOrPartition || errors.Is(err, protocol.Denied))
 	for _, t := range q.Topics {
 		var partitions uint32
 		failed := err
@@ -250,7 +284,10 @@ func markNotAttempted(topics []kmsg.AddPartitionsToTxnResponseTopic) {
 
 // addOffsetsToTxn only opens the transaction. Offsets are stored in their topics' partitions, which TxnOffsetCommit adds.
 func (c *conn) addOffsetsToTxn(ctx context.Context, q *kmsg.AddOffsetsToTxnRequest, r *kmsg.AddOffsetsToTxnResponse) error {
-	err := c.checkGroupRight(ctx, q.Group)
+	err := c.checkAwaitedWriter(ctx, q.TransactionalID)
+	if err == nil {
+		err = c.checkGroupRight(ctx, q.Group)
+	}
 	if err == nil {
 		err = c.broker.coordinate(ctx, protocol.OpTxnAdd, q.TransactionalID, &txncall.Add{Producer: holder(q.ProducerID, q.ProducerEpoch)}, nil)
 	}
@@ -275,7 +312,10 @@ func (c *conn) endTxn(ctx context.Context, q *kmsg.EndTxnRequest, r *kmsg.EndTxn
 	m := txncall.End{Producer: holder(q.ProducerID, q.ProducerEpoch), Commit: q.Commit, RaiseEpoch: q.Version >= endRaisesVersion}
 	var err error
 	if !m.RaiseEpoch {
-		m.Serial, err = c.broker.latestSerial(ctx, id)
+		err = c.checkAwaited(func() (err error) {
+			m.Serial, err = c.broker.latestSerial(ctx, id)
+			return err
+		})
 	}
 	var next txncall.Producer
 	if err == nil {

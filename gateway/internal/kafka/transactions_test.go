@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
 )
@@ -285,6 +287,62 @@ func TestEndTxnWithoutItsOwnEpochIsBoundToOneTransaction(t *testing.T) {
 	})
 }
 
+// A stalled gateway finds a request and the end of its connection together. The client has moved on by then.
+func TestARequestThatItsClientHasAbandonedIsDropped(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 1, clustertest.Options{Latency: func() time.Duration { return time.Millisecond }})
+		e.createTopic("orders", 1)
+		p := e.rawProducer("shop", explicit)
+		abandon := func(q kmsg.Request) {
+			s := e.socket()
+			s.send(q)
+			s.send(kmsg.NewPtrMetadataRequest()) // it must not hide the end
+			require.NoError(t, s.Close())
+			testenv.Sleep(time.Second)
+		}
+		abandon(&kmsg.AddPartitionsToTxnRequest{Version: 3, TransactionalID: p.id, ProducerID: p.producer, ProducerEpoch: p.epoch,
+			Topics: []kmsg.AddPartitionsToTxnRequestTopic{{Topic: "orders", Partitions: []int32{0}}}})
+		abandon(&kmsg.AddOffsetsToTxnRequest{Version: 4, TransactionalID: p.id, ProducerID: p.producer, ProducerEpoch: p.epoch, Group: "billing"})
+		require.Equal(t, "Empty", e.describeTransaction(p.id).State)
+
+		p.write("a")
+		abandon(p.offsetRequest("", -1, 1))
+		abandon(&kmsg.EndTxnRequest{Version: p.end, TransactionalID: p.id, ProducerID: p.producer, ProducerEpoch: p.epoch})
+		abandon(&kmsg.InitProducerIDRequest{Version: 5, TransactionalID: &p.id, TransactionTimeoutMillis: 60_000, ProducerID: -1, ProducerEpoch: -1})
+		p.write("b")
+		require.NoError(t, p.finish(true))
+		require.Equal(t, []string{"a", "b"}, e.settled())
+		require.Equal(t, "-1", e.offsetOfBilling(true))
+	})
+}
+
+func TestAFailureThatMayLastIsLogged(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		logged := e.recordLog()
+		p := e.rawProducer("shop", implicit)
+		for code, lines := range map[protocol.Code]int{protocol.NoSpace: 1, protocol.Throttled: 1, protocol.UnknownOutcome: 0} {
+			testenv.Sleep(warningInterval)
+			before := logged("transactional_id=shop")
+			e.broker.Fail("TXN_END", 1, code)
+			require.Equal(t, kerr.NotCoordinator, p.finish(false))
+			require.Equal(t, before+lines, logged("transactional_id=shop"), code)
+		}
+	})
+}
+
+func TestAnOffsetThatNeedsNoRecordStillOpensTheTransaction(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		p := e.rawProducer("shop", implicit)
+		require.NoError(t, p.hold("", -1, -1))
+		require.NoError(t, p.finish(true))
+		e.rawProducer("shop", implicit)
+		require.Equal(t, kerr.InvalidProducerEpoch, p.hold("", -1, -1))
+	})
+}
+
 func TestUnknownOutcomesOfATransactionAreRetriable(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
@@ -427,6 +485,77 @@ func TestOnlyTheCurrentMemberAddsOffsetsToATransaction(t *testing.T) {
 	}
 }
 
+// The coordinator admits an offset, and is replaced while it cannot reach the partition.
+func TestAFormerCoordinatorDoesNotConfirmAnOffset(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := startCluster(t, 3)
+		e.createTopic("orders", 1)
+		e.publishJobs("a", "b")
+		p := e.rawProducer("shop", implicit)
+		former, partition, next := e.cluster.Nodes[0], e.cluster.Nodes[1], e.cluster.Nodes[2]
+		lead := func(topic string, n uint32, node *clustertest.Node) {
+			if e.cluster.Leader(topic, n) != node {
+				e.cluster.Transfer(topic, n, node)
+			}
+			e.cluster.Await("the transfer", func() bool { return e.cluster.Leader(topic, n) == node })
+		}
+		lead("", 0, former)
+		lead("orders", 0, partition)
+		join := func() *kgo.Client {
+			return e.franz(groupKinds["custom assignor"], kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit())
+		}
+		first := join()
+		poll(t, first, 2)
+		member, generation := first.GroupMetadata()
+
+		s, q := e.socket(), p.offsetRequest(member, generation, 2)
+		s.ask(kmsg.NewPtrMetadataRequest())
+		e.cluster.Cut(former, partition)
+		s.send(q)
+		synctest.Wait()
+		lead("", 0, next)
+		e.cluster.Heal()
+		r := s.receive(q).(*kmsg.TxnOffsetCommitResponse)
+		require.Equal(t, kerr.NotCoordinator, kerr.ErrorForCode(r.Topics[0].Partitions[0].ErrorCode))
+		require.Equal(t, "UNSTABLE_OFFSET_COMMIT", e.offsetOfBilling(true), "it has arrived")
+		require.NoError(t, p.holdWith(q), "the new coordinator still has the member")
+	})
+}
+
+func TestAProducerThatMayNotReadItsInputIsToldSo(t *testing.T) {
+	for _, kind := range []string{"standard assignor", "consumer protocol"} {
+		testenv.Run(t, func(t *testing.T) {
+			g := startGuarded(t, false)
+			g.publish(client.Message{})
+			g.allowGroup("billing")
+			rule := access.Rule{Name: "ann", Resource: access.ResourceTransaction, Pattern: "shop", Rights: access.RightsOf(protocol.RightDescribe, protocol.RightWrite)}
+			require.NoError(t, g.native.PutRule(t.Context(), rule))
+			g.allow("orders", protocol.RightDescribe)
+			_, err := g.native.PutUser(t.Context(), "root", access.UserChange{Password: new("root's password")})
+			require.NoError(t, err)
+			g.cluster.Settle()
+			consumer := g.franz(withSCRAM("root", "root's password"), groupKinds[kind], kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit())
+			poll(t, consumer, 1)
+			member, generation := consumer.GroupMetadata()
+			p := g.rawProducerOfAnn(implicit)
+			require.NoError(t, p.init(time.Minute))
+			require.Equal(t, kerr.TopicAuthorizationFailed, p.hold(member, generation, 0))
+			g.allow("orders", protocol.RightDescribe, protocol.RightRead)
+			require.NoError(t, p.hold(member, generation, 0))
+		})
+	}
+}
+
+// rawProducerOfAnn returns a producer that has no ID yet.
+func (g *guarded) rawProducerOfAnn(d dialect) *rawProducer {
+	seed := g.franz(withSCRAM("ann", annsPassword), d.option()).SeedBrokers()[0]
+	return &rawProducer{dialect: d, t: g.t, id: "shop", producer: -1, epoch: -1, ask: func(q kmsg.Request) kmsg.Response {
+		r, err := seed.Request(g.t.Context(), q)
+		require.NoError(g.t, err)
+		return r
+	}}
+}
+
 func TestATransactionNeverDropsTheOffsetOfAnotherMembersPartition(t *testing.T) {
 	for _, kind := range []string{"standard assignor", "consumer protocol"} {
 		testenv.Run(t, func(t *testing.T) {
@@ -534,6 +663,22 @@ func TestShareGroupsGetOnlyCommittedRecords(t *testing.T) {
 	})
 }
 
+func TestAShareGroupThatIsResetIntoAnOpenTransactionGetsNoAbortedRecord(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t).withJobs(0)
+		p := e.rawProducer("shop", implicit)
+		p.write("a", "b")
+		reset := &kmsg.AlterShareGroupOffsetsRequest{GroupID: "workers", Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: "orders",
+			Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: 1}}}}}
+		r := e.socket().ask(reset).(*kmsg.AlterShareGroupOffsetsResponse)
+		require.Equal(t, [2]int16{}, [2]int16{r.ErrorCode, r.Topics[0].Partitions[0].ErrorCode})
+		p.write("c")
+		require.NoError(t, p.finish(false))
+		e.publishJobs("d")
+		require.Equal(t, []string{"d"}, acceptAll(t, e.franz(kgo.ShareGroup("workers"), kgo.ConsumeTopics("orders")), 1))
+	})
+}
+
 func TestTransactionsNameTheRightThatIsMissing(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		g, login := startGuarded(t, false), withSCRAM("ann", annsPassword)
@@ -545,12 +690,7 @@ func TestTransactionsNameTheRightThatIsMissing(t *testing.T) {
 		}
 		require.ErrorIs(t, g.franz(login, kgo.TransactionalID("shop")).BeginTransaction(), kerr.TransactionalIDAuthorizationFailed)
 
-		seed := g.franz(login, explicit.option()).SeedBrokers()[0]
-		p := &rawProducer{dialect: explicit, t: t, id: "shop", producer: -1, epoch: -1, ask: func(q kmsg.Request) kmsg.Response {
-			r, err := seed.Request(t.Context(), q)
-			require.NoError(t, err)
-			return r
-		}}
+		p := g.rawProducerOfAnn(explicit)
 		allowID(protocol.RightDescribe)
 		require.Equal(t, kerr.TransactionalIDAuthorizationFailed, p.init(time.Minute))
 		allowID(protocol.RightDescribe, protocol.RightWrite)
@@ -583,8 +723,7 @@ func TestTransactionsNameTheRightThatIsMissing(t *testing.T) {
 		require.NoError(t, err)
 		status, err := g.native.DescribeTransaction(t.Context(), "other")
 		require.NoError(t, err)
-		seed = g.franz(login).SeedBrokers()[0] // with KIP-890, no other request checks the right first
-		p.dialect = implicit
+		p = g.rawProducerOfAnn(implicit) // with KIP-890, no other request checks the right first
 		for _, q := range callers {
 			q.TransactionalID, q.ProducerID, q.ProducerEpoch = "other", int64(status.ProducerID), int16(status.Epoch)
 			require.Equal(t, kerr.TransactionalIDAuthorizationFailed, p.holdWith(q))

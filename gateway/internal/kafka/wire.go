@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"bufio"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -96,13 +97,19 @@ func (c *conn) receive(x *exchange) (api, error) {
 // stop before it returns.
 func (c *conn) watchClient() (present context.Context, stop func()) {
 	present, cancel := context.WithCancel(c.closing)
-	done := make(chan struct{})
+	started, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
-		if _, err := c.in.Peek(1); err != nil {
+		close(started)
+		var err error
+		for err == nil { // further requests may precede the end
+			_, err = c.in.Peek(c.in.Buffered() + 1)
+		}
+		if !errors.Is(err, bufio.ErrBufferFull) {
 			cancel()
 		}
 	}()
+	<-started // otherwise a busy gateway could finish the request first
 	return present, func() {
 		cancel()
 		_ = c.nc.SetReadDeadline(time.Now()) // fails only if the connection has ended
