@@ -233,7 +233,7 @@ soak-clients:
 	$(MAKE) watermill-test
 	$(MAKE) celery-proof
 	.ci/tools flink
-	$(MAKE) kafka-transaction-proof
+	$(MAKE) kafka-transaction-proof ONLY='(clients|streams|flink)'
 
 soak-cluster:
 	$(MAKE) deploy-test
