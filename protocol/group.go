@@ -160,7 +160,11 @@ type GroupJoin struct {
 
 // AppendTo appends the message to dst.
 func (m *GroupJoin) AppendTo(dst []byte) []byte {
-	dst = appendString(appendString(appendU32(appendU64(appendU16(dst, m.Flags), m.Member), m.SessionMillis), m.Instance), m.Client)
+	dst = appendU16(dst, m.Flags)
+	dst = appendU64(dst, m.Member)
+	dst = appendU32(dst, m.SessionMillis)
+	dst = appendString(dst, m.Instance)
+	dst = appendString(dst, m.Client)
 	dst = appendU32(dst, uint32(len(m.Topics)))
 	for _, t := range m.Topics {
 		dst = appendString(dst, t)
@@ -203,8 +207,14 @@ type GroupPush struct {
 
 // AppendTo appends the message to dst.
 func (m *GroupPush) AppendTo(dst []byte) []byte {
-	dst = appendU32(appendU32(appendU64(appendU64(dst, m.Sequence), m.Epoch), m.SessionMillis), m.HeartbeatMillis)
-	dst = appendHeld(appendHeld(appendU32(appendU32(dst, m.GraceMillis), m.HandoffMillis), m.Lost), m.Revoke)
+	dst = appendU64(dst, m.Sequence)
+	dst = appendU64(dst, m.Epoch)
+	dst = appendU32(dst, m.SessionMillis)
+	dst = appendU32(dst, m.HeartbeatMillis)
+	dst = appendU32(dst, m.GraceMillis)
+	dst = appendU32(dst, m.HandoffMillis)
+	dst = appendHeld(dst, m.Lost)
+	dst = appendHeld(dst, m.Revoke)
 	dst = appendU32(dst, uint32(len(m.Assign)))
 	for i := range m.Assign {
 		dst = m.Assign[i].AppendTo(dst)
@@ -240,7 +250,10 @@ type GroupHeartbeat struct {
 
 // AppendTo appends the message to dst.
 func (m *GroupHeartbeat) AppendTo(dst []byte) []byte {
-	return appendHeld(append(appendU64(appendU64(dst, m.Member), m.Sequence), b2u(m.Told)), m.Held)
+	dst = appendU64(dst, m.Member)
+	dst = appendU64(dst, m.Sequence)
+	dst = append(dst, b2u(m.Told))
+	return appendHeld(dst, m.Held)
 }
 
 // Decode reads the message from src.
@@ -438,7 +451,10 @@ type OwnerRecord struct {
 
 // AppendTo appends the message to dst.
 func (m *OwnerRecord) AppendTo(dst []byte) []byte {
-	return appendString(appendU32(appendU64(appendString(dst, m.Group), m.Member), m.Epoch), m.Instance)
+	dst = appendString(dst, m.Group)
+	dst = appendU64(dst, m.Member)
+	dst = appendU32(dst, m.Epoch)
+	return appendString(dst, m.Instance)
 }
 
 // Decode reads the message from src.

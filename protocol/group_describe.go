@@ -45,8 +45,12 @@ type GroupSummary struct {
 
 // AppendTo appends the message to dst.
 func (m *GroupSummary) AppendTo(dst []byte) []byte {
-	dst = append(appendString(dst, m.Name), uint8(m.Phase))
-	return appendU64(appendU32(appendU32(appendU32(dst, m.Members), m.Topics), m.Partitions), m.Epoch)
+	dst = appendString(dst, m.Name)
+	dst = append(dst, uint8(m.Phase))
+	dst = appendU32(dst, m.Members)
+	dst = appendU32(dst, m.Topics)
+	dst = appendU32(dst, m.Partitions)
+	return appendU64(dst, m.Epoch)
 }
 
 // Decode reads the message from src.
@@ -99,7 +103,10 @@ type GroupDescribe struct {
 
 // AppendTo appends the message to dst.
 func (m *GroupDescribe) AppendTo(dst []byte) []byte {
-	return appendU32(appendU32(appendString(appendU64(dst, m.Member), m.Topic), m.Partition), m.Limit)
+	dst = appendU64(dst, m.Member)
+	dst = appendString(dst, m.Topic)
+	dst = appendU32(dst, m.Partition)
+	return appendU32(dst, m.Limit)
 }
 
 // Decode reads the message from src.
@@ -162,19 +169,34 @@ func (m *GroupInfo) AppendTo(dst []byte) []byte {
 	for _, v := range [...]uint64{m.Targets, m.Moves, m.Granted, m.Forced, m.Failed, m.Expired} {
 		dst = appendU64(dst, v)
 	}
-	dst = appendU32(append(dst, b2u(m.More)), uint32(len(m.Members)))
+	dst = append(dst, b2u(m.More))
+	dst = appendU32(dst, uint32(len(m.Members)))
 	for i := range m.Members {
 		k := &m.Members[i]
-		dst = append(appendString(appendString(appendU64(dst, k.Member), k.Instance), k.Client), uint8(k.Phase))
-		dst = appendU32(appendU32(appendU64(appendU64(dst, k.Since), k.Deadline), k.SessionMillis), k.QuietMillis)
-		dst = appendU32(appendU32(dst, k.Owned), k.Topics)
+		dst = appendU64(dst, k.Member)
+		dst = appendString(dst, k.Instance)
+		dst = appendString(dst, k.Client)
+		dst = append(dst, uint8(k.Phase))
+		dst = appendU64(dst, k.Since)
+		dst = appendU64(dst, k.Deadline)
+		dst = appendU32(dst, k.SessionMillis)
+		dst = appendU32(dst, k.QuietMillis)
+		dst = appendU32(dst, k.Owned)
+		dst = appendU32(dst, k.Topics)
 	}
 	dst = appendU32(dst, uint32(len(m.Partitions)))
 	for i := range m.Partitions {
 		p := &m.Partitions[i]
-		dst = appendU32(appendU32(appendString(dst, p.Topic), p.Partition), p.Epoch)
-		dst = append(appendU64(appendU64(dst, p.Owner), p.Target), b2u(p.Moving))
-		dst = appendU64(appendU64(appendU64(appendU64(dst, p.Committed), p.End), p.Lag), p.LagMillis)
+		dst = appendString(dst, p.Topic)
+		dst = appendU32(dst, p.Partition)
+		dst = appendU32(dst, p.Epoch)
+		dst = appendU64(dst, p.Owner)
+		dst = appendU64(dst, p.Target)
+		dst = append(dst, b2u(p.Moving))
+		dst = appendU64(dst, p.Committed)
+		dst = appendU64(dst, p.End)
+		dst = appendU64(dst, p.Lag)
+		dst = appendU64(dst, p.LagMillis)
 	}
 	return dst
 }

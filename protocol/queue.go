@@ -147,7 +147,10 @@ func (g *Grant) End() uint64 { return g.Base + uint64(g.Records) }
 
 // AppendTo appends the entry to dst.
 func (g *Grant) AppendTo(dst []byte) []byte {
-	return appendU16(appendU32(appendU64(appendU64(dst, g.Lease), g.Base), g.Records), g.Attempt)
+	dst = appendU64(dst, g.Lease)
+	dst = appendU64(dst, g.Base)
+	dst = appendU32(dst, g.Records)
+	return appendU16(dst, g.Attempt)
 }
 
 func (c *cursor) grant() Grant {

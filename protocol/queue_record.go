@@ -189,7 +189,10 @@ type SubscriptionRecord struct {
 
 // AppendTo appends the body to dst.
 func (m *SubscriptionRecord) AppendTo(dst []byte) []byte {
-	dst = appendU64(appendU64(appendU32(append(dst, uint8(m.Action)), m.Generation), m.At), m.Start)
+	dst = append(dst, uint8(m.Action))
+	dst = appendU32(dst, m.Generation)
+	dst = appendU64(dst, m.At)
+	dst = appendU64(dst, m.Start)
 	return m.Spec.appendTo(dst)
 }
 

@@ -135,12 +135,21 @@ func (m *TraceReply) AddIfFits(e TraceEvent) bool {
 
 // AppendTo appends the message to dst.
 func (m *TraceReply) AppendTo(dst []byte) []byte {
-	dst = appendU32(appendU64(append(dst, b2u(m.More)), m.Next), uint32(len(m.Events)))
+	dst = append(dst, b2u(m.More))
+	dst = appendU64(dst, m.Next)
+	dst = appendU32(dst, uint32(len(m.Events)))
 	for i := range m.Events {
 		e := &m.Events[i]
-		dst = appendU64(appendU64(appendU64(append(dst, uint8(e.Kind)), e.At), e.Index), e.Offset)
-		dst = appendU64(appendU64(appendU16(dst, e.Attempt), e.Lease), e.Until)
-		dst = appendString(appendString(appendString(dst, e.Subscription), e.Actor), e.Reason)
+		dst = append(dst, uint8(e.Kind))
+		dst = appendU64(dst, e.At)
+		dst = appendU64(dst, e.Index)
+		dst = appendU64(dst, e.Offset)
+		dst = appendU16(dst, e.Attempt)
+		dst = appendU64(dst, e.Lease)
+		dst = appendU64(dst, e.Until)
+		dst = appendString(dst, e.Subscription)
+		dst = appendString(dst, e.Actor)
+		dst = appendString(dst, e.Reason)
 	}
 	return dst
 }

@@ -17,7 +17,10 @@ type Quotas struct {
 }
 
 func (m *Quotas) appendTo(dst []byte) []byte {
-	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(dst, m.Bytes), m.Messages), m.Connections), m.Topics)
+	dst = binary.BigEndian.AppendUint64(dst, m.Bytes)
+	dst = binary.BigEndian.AppendUint64(dst, m.Messages)
+	dst = binary.BigEndian.AppendUint32(dst, m.Connections)
+	return binary.BigEndian.AppendUint32(dst, m.Topics)
 }
 
 func quotasOf(c *protocol.Fields) Quotas {

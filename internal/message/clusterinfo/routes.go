@@ -58,7 +58,9 @@ func (m *Routes) Leader(partition uint32) uint64 {
 // AppendTo appends the message to dst. A node that is not in Nodes is written as none.
 func (m *Routes) AppendTo(dst []byte) []byte {
 	be := binary.BigEndian
-	dst = be.AppendUint32(be.AppendUint64(be.AppendUint64(dst, m.Self), m.Topic), uint32(len(m.Nodes)))
+	dst = be.AppendUint64(dst, m.Self)
+	dst = be.AppendUint64(dst, m.Topic)
+	dst = be.AppendUint32(dst, uint32(len(m.Nodes)))
 	positions := make(map[uint64]byte, len(m.Nodes))
 	for i, n := range m.Nodes {
 		positions[n.ID] = byte(i + 1)
@@ -66,11 +68,16 @@ func (m *Routes) AppendTo(dst []byte) []byte {
 		if n.Up {
 			up = 1
 		}
-		dst = append(protocol.AppendStr(protocol.AppendStr(be.AppendUint64(dst, n.ID), n.Client), n.Zone), up)
+		dst = be.AppendUint64(dst, n.ID)
+		dst = protocol.AppendStr(dst, n.Client)
+		dst = protocol.AppendStr(dst, n.Zone)
+		dst = append(dst, up)
 	}
 	dst = be.AppendUint32(dst, uint32(len(m.Partitions)))
 	for _, p := range m.Partitions {
-		dst = be.AppendUint32(be.AppendUint32(append(dst, positions[p.Leader]), p.Term), uint32(len(p.Replicas)))
+		dst = append(dst, positions[p.Leader])
+		dst = be.AppendUint32(dst, p.Term)
+		dst = be.AppendUint32(dst, uint32(len(p.Replicas)))
 		for _, id := range p.Replicas {
 			dst = append(dst, positions[id])
 		}

@@ -72,10 +72,12 @@ type Lookups struct {
 
 // AppendTo appends the message to dst.
 func (m *Lookups) AppendTo(dst []byte) []byte {
-	dst = append(m.appendTo(dst), uint8(m.Search))
+	dst = m.appendTo(dst)
+	dst = append(dst, uint8(m.Search))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Jobs)))
 	for _, j := range m.Jobs {
-		dst = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(dst, j.Offset), j.Ticket)
+		dst = binary.BigEndian.AppendUint64(dst, j.Offset)
+		dst = binary.BigEndian.AppendUint64(dst, j.Ticket)
 		dst = protocol.AppendStr(dst, j.ID)
 	}
 	return dst
@@ -105,8 +107,10 @@ type Finding struct {
 const findingMin = 57
 
 func (j *Finding) appendTo(dst []byte) []byte {
-	dst = j.Status.AppendTo(binary.BigEndian.AppendUint16(dst, uint16(j.Code)))
-	dst = binary.BigEndian.AppendUint32(protocol.AppendStr(dst, j.ResultError), j.ExpiryMillis)
+	dst = binary.BigEndian.AppendUint16(dst, uint16(j.Code))
+	dst = j.Status.AppendTo(dst)
+	dst = protocol.AppendStr(dst, j.ResultError)
+	dst = binary.BigEndian.AppendUint32(dst, j.ExpiryMillis)
 	return binary.BigEndian.AppendUint64(dst, j.SupersededBy)
 }
 
@@ -128,8 +132,10 @@ func (m *Findings) AppendTo(dst []byte) []byte {
 	for i := range m.Jobs {
 		dst = m.Jobs[i].appendTo(dst)
 	}
-	for i := 0; m.Detailed && i < len(m.Jobs); i++ {
-		dst = m.Jobs[i].Details.appendTo(dst)
+	if m.Detailed {
+		for i := range m.Jobs {
+			dst = m.Jobs[i].Details.appendTo(dst)
+		}
 	}
 	return dst
 }

@@ -84,7 +84,10 @@ type Step struct {
 // AppendTo appends the message to dst.
 func (m *Step) AppendTo(dst []byte) []byte {
 	be := binary.BigEndian
-	return protocol.AppendStr(be.AppendUint64(append(be.AppendUint64(dst, m.Restore), byte(m.Action)), m.Chunk), m.Data)
+	dst = be.AppendUint64(dst, m.Restore)
+	dst = append(dst, byte(m.Action))
+	dst = be.AppendUint64(dst, m.Chunk)
+	return protocol.AppendStr(dst, m.Data)
 }
 
 // Decode reads the message from src.

@@ -67,8 +67,14 @@ func (m *Info) Size() int { return minInfo + len(m.Topic) + len(m.Document) }
 // AppendTo appends the message to dst.
 func (m *Info) AppendTo(dst []byte) []byte {
 	be := binary.BigEndian
-	dst = be.AppendUint32(be.AppendUint32(be.AppendUint32(protocol.AppendStr(dst, m.Topic), m.Version), m.Oldest), m.Latest)
-	return protocol.AppendStr(be.AppendUint64(be.AppendUint64(append(dst, bit.Of[uint8](m.Warn)), m.Created), m.Violations), m.Document)
+	dst = protocol.AppendStr(dst, m.Topic)
+	dst = be.AppendUint32(dst, m.Version)
+	dst = be.AppendUint32(dst, m.Oldest)
+	dst = be.AppendUint32(dst, m.Latest)
+	dst = append(dst, bit.Of[uint8](m.Warn))
+	dst = be.AppendUint64(dst, m.Created)
+	dst = be.AppendUint64(dst, m.Violations)
+	return protocol.AppendStr(dst, m.Document)
 }
 
 func readInfo(f *protocol.Fields) Info {
