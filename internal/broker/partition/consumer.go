@@ -107,7 +107,7 @@ func (c *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Gr
 	p := q.part
 	drawn := c.drawTokens(credit, [protocol.Lanes]bool{})
 	defer q.returnTokens(&drawn)
-	log, err := c.openForLease()
+	log, err := c.lockForLease()
 	if err != nil {
 		return dst, 0, err
 	}
@@ -137,8 +137,9 @@ func (c *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Gr
 	return grants, wait, err
 }
 
-// openForLease takes state.mu, unless the consumer has ended.
-func (c *Consumer) openForLease() (*storage.Log, error) {
+// lockForLease takes state.mu, which the caller releases. If it fails, for example because the consumer has ended, the
+// lock is not held.
+func (c *Consumer) lockForLease() (*storage.Log, error) {
 	q, p := c.queue, c.queue.part
 	_, err := p.openServedForChange()
 	switch {

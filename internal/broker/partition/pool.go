@@ -90,6 +90,9 @@ type PoolRequest struct {
 	Flags  uint32 // of the last CREDIT
 }
 
+// watches reports whether the client wants another status when a higher lane becomes ready.
+func (r PoolRequest) watches() bool { return r.Flags&protocol.CreditWatch != 0 }
+
 func (r PoolRequest) skippedLanes() (skip [protocol.Lanes]bool) {
 	for l := range protocol.Lanes {
 		skip[l] = r.Flags&(protocol.CreditSkip<<l) != 0
@@ -141,73 +144,127 @@ func (pc *PoolConsumer) request(r PoolRequest, drawn *permit, iso *queue.Isolati
 	c := pc.consumer
 	q := c.queue
 	p := q.part
-	log, err := c.openForLease()
+	st := &p.state
+	log, err := c.lockForLease()
 	if err != nil {
 		return result, err
 	}
-	st := &p.state
-	q.waiting.Remove(&c.turn)
-	q.notifier.watching.Remove(&pc.watch)
-	if r.Asked {
-		pc.dropTurn()
-	}
+	pc.stopWaiting(r)
 	seen := q.advanceAndExpire(log, st.now)
-	filter := queue.Filter{Prefetch: r.Flags&protocol.CreditPrefetch != 0, NoSuspects: r.Flags&protocol.CreditSuspect == 0}
-	filter.Skip = r.skippedLanes()
-	if c.isolates() {
-		q.isolation = *iso
-		filter.Isolation = &q.isolation
-	}
+	filter := pc.prepareFilter(r, iso)
 	var met queue.Outcome
 	result.Grants, result.Wait, met, err = c.lease(log, pc.usableCredit(r), drawn, filter, dst)
-	if c.isolates() && q.isolation.Met && !iso.Checked && err == nil && len(result.Grants) == len(dst) {
+	leased := len(result.Grants) > len(dst)
+
+	metUncheckedSuspect := c.isolates() && q.isolation.Met && !iso.Checked
+	if metUncheckedSuspect && !leased && err == nil {
 		*iso = q.isolation
 		st.closeReader()
 		p.unlockState(q)
 		return result, nil
 	}
-	if pc.idleOnly() {
-		met |= queue.MetLastAttempt
-	}
-	q.notifier.saw(seen.Offset)
-	leased := len(result.Grants) > len(dst)
-	ready, limits := q.leasable(c.options.Consumer)
-	if !leased {
-		p.rt.Counts.noteLimits(met | limits)
-	}
-	best := highestLane(&ready)
-	pc.noteStalls(r, leased, met, &filter)
-	total := pc.describe(&result.Status, &ready, met)
-	reported := pc.reported
-	pc.reported = highestLane(&ready)
 
-	waits, watches := r.Asked && !leased && r.Flags&protocol.CreditWait != 0, r.Flags&protocol.CreditWatch != 0
-	full := limits&queue.MetConsumerInFlight != 0
-	switch {
-	case total == 0 && (waits || watches):
-		q.waiting.Add(&c.turn, full)
-	case total > 0 && watches && best > protocol.LaneCritical:
-		q.notifier.watchedLane = max(q.notifier.watchedLane, best)
-		q.notifier.watching.Add(&pc.watch, false)
-	}
-	if r.Asked && (!waits || total > 0) {
-		result.Status.Flags |= protocol.PoolAnswer
-		result.Report = true
-	} else {
-		result.Report = !r.Asked && watches && pc.reported != reported
-	}
-	if result.Report && total > 0 && reported == protocol.Lanes && (waits || !r.Asked) && !pc.hasTurn {
-		result.Status.Flags |= protocol.PoolTurn
-		pc.hasTurn = true
-		q.notifier.turns++
-	}
-	pass := total > uint64(q.notifier.turns) || full
+	q.notifier.saw(seen.Offset)
+	outcome := pc.assess(r, leased, met, &filter, &result.Status)
+	pc.startWaiting(r, outcome)
+	result.Report = pc.decideReport(r, outcome, &result.Status)
+	wakeAnother := outcome.ready > uint64(q.notifier.turns) || outcome.full
 	st.closeReader()
 	verifyFrom := c.firstVerified()
 	p.unlockState(q)
-	q.wakeNext(pass)
+
+	q.wakeNext(wakeAnother)
 	c.verifyRetries(log, result.Grants[len(dst):], verifyFrom)
 	return result, err
+}
+
+// stopWaiting takes pc out of the waiting and watching lists. A request of the client also ends its turn. state.mu is held.
+func (pc *PoolConsumer) stopWaiting(r PoolRequest) {
+	q := pc.consumer.queue
+	q.waiting.Remove(&pc.consumer.turn)
+	q.notifier.watching.Remove(&pc.watch)
+	if r.Asked {
+		pc.dropTurn()
+	}
+}
+
+// prepareFilter returns the filter for the messages that r accepts. The filter points to the queue's copy of iso, which
+// the lease updates. state.mu is held.
+func (pc *PoolConsumer) prepareFilter(r PoolRequest, iso *queue.Isolation) queue.Filter {
+	filter := queue.Filter{
+		Prefetch:   r.Flags&protocol.CreditPrefetch != 0,
+		NoSuspects: r.Flags&protocol.CreditSuspect == 0,
+		Skip:       r.skippedLanes(),
+	}
+	if pc.consumer.isolates() {
+		q := pc.consumer.queue
+		q.isolation = *iso
+		filter.Isolation = &q.isolation
+	}
+	return filter
+}
+
+// poolOutcome is the situation of a pool consumer after it has tried to lease.
+type poolOutcome struct {
+	ready    uint64        // messages in the status
+	best     protocol.Lane // the highest lane with ready messages, even if it is stalled
+	previous protocol.Lane // PoolConsumer.reported before this request
+	waits    bool          // the client got nothing, and wants no answer until messages are ready
+	full     bool          // the consumer is at its limit of messages in flight
+}
+
+// assess fills in status with what is still ready after a lease, and records it as reported. state.mu is held.
+func (pc *PoolConsumer) assess(r PoolRequest, leased bool, met queue.Outcome, filter *queue.Filter, status *protocol.PoolStatus) poolOutcome {
+	q := pc.consumer.queue
+	if pc.idleOnly() {
+		met |= queue.MetLastAttempt
+	}
+	ready, limits := q.leasable(pc.consumer.options.Consumer)
+	if !leased {
+		q.part.rt.Counts.noteLimits(met | limits)
+	}
+	outcome := poolOutcome{
+		best:     highestLane(&ready),
+		previous: pc.reported,
+		waits:    r.Asked && !leased && r.Flags&protocol.CreditWait != 0,
+		full:     limits&queue.MetConsumerInFlight != 0,
+	}
+	pc.noteStalls(r, leased, met, filter)
+	outcome.ready = pc.describe(status, &ready, met) // removes the stalled lanes from ready
+	pc.reported = highestLane(&ready)
+	return outcome
+}
+
+// startWaiting puts pc in the waiting or the watching list, if its client wants to hear of a change. state.mu is held.
+func (pc *PoolConsumer) startWaiting(r PoolRequest, outcome poolOutcome) {
+	q := pc.consumer.queue
+	switch {
+	case outcome.ready == 0 && (outcome.waits || r.watches()):
+		q.waiting.Add(&pc.consumer.turn, outcome.full)
+	case outcome.ready > 0 && r.watches() && outcome.best > protocol.LaneCritical:
+		q.notifier.watchedLane = max(q.notifier.watchedLane, outcome.best)
+		q.notifier.watching.Add(&pc.watch, false)
+	}
+}
+
+// decideReport reports whether status is to be sent, and marks it as an answer or a turn. state.mu is held.
+func (pc *PoolConsumer) decideReport(r PoolRequest, outcome poolOutcome, status *protocol.PoolStatus) (report bool) {
+	if r.Asked {
+		report = !outcome.waits || outcome.ready > 0
+		if report {
+			status.Flags |= protocol.PoolAnswer
+		}
+	} else {
+		report = r.watches() && pc.reported != outcome.previous
+	}
+	becameReady := outcome.ready > 0 && outcome.previous == protocol.Lanes // the last status said "empty"
+	wasIdle := outcome.waits || !r.Asked
+	if report && becameReady && wasIdle && !pc.hasTurn {
+		status.Flags |= protocol.PoolTurn
+		pc.hasTurn = true
+		pc.consumer.queue.notifier.turns++
+	}
+	return report
 }
 
 // noteStalls updates the lanes in which no message can be leased although some are ready. state.mu is held.
