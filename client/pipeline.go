@@ -260,7 +260,13 @@ func (l *pipeline) idle() bool {
 func (l *pipeline) sendable() bool {
 	inFlight := l.inFlight.Len()
 	switch {
-	case l.handle == 0 || l.paused || l.moving || l.empty() || inFlight >= l.window() || l.num.enabled && !l.num.initialized || l.waitsForIDs():
+	case l.handle == 0 || l.paused || l.moving: // the partition cannot be written to now
+		return false
+	case l.empty() || inFlight >= l.window():
+		return false
+	case l.num.enabled && !l.num.initialized: // the producer's ID and epoch are not known yet
+		return false
+	case l.waitsForIDs():
 		return false
 	case l.maxRunRecords > 0 && inFlight > 0, l.awaitsTransaction():
 		return false

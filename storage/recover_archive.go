@@ -123,13 +123,18 @@ func (r *recovery) finishDeletions() error {
 	remove := func(files map[string]int64, dir string, named func(id uint64) bool) error {
 		n := 0
 		for _, name := range slices.Sorted(maps.Keys(files)) { // in a fixed order, so that simulations are repeatable
-			base, id, wal := parseStem(name, walSuffix)
-			idx := false
-			if !wal {
-				base, id, idx = parseStem(name, idxSuffix)
+			base, id, isLog := parseStem(name, walSuffix)
+			isIndex := false
+			if !isLog {
+				base, id, isIndex = parseStem(name, idxSuffix)
 			}
-			_, has := files[stem(base, id)+walSuffix]
-			if !(wal || idx) || named(id) || !going[id] && (wal || has) { // an index without its log file is removed too
+			isSegmentFile := isLog || isIndex
+			if !isSegmentFile || named(id) {
+				continue
+			}
+			_, hasLog := files[stem(base, id)+walSuffix]
+			orphanedIndex := isIndex && !hasLog
+			if !going[id] && !orphanedIndex {
 				continue
 			}
 			if err := ignoreMissing(r.log.fs.Remove(path.Join(dir, name))); err != nil {

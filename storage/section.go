@@ -347,13 +347,17 @@ func (l *Log) nextSegment(c *Cursor) *segment {
 		return nextInHistory(list, s)
 	}
 	i := sort.Search(len(list), func(i int) bool { return list[i].firstIndex >= s.firstIndex })
-	for i < len(list) && (list[i] == s || list[i].firstIndex <= s.firstIndex && list[i].id <= s.id || list[i].gaps && list[i].firstIndex == s.firstIndex) {
-		i++
+	for _, other := range list[i:] {
+		notLater := other.firstIndex <= s.firstIndex && other.id <= s.id
+		if other == s || notLater {
+			continue
+		}
+		compactedCopy := other.gaps && other.firstIndex == s.firstIndex
+		if !compactedCopy {
+			return other
+		}
 	}
-	if i == len(list) {
-		return nil
-	}
-	return list[i]
+	return nil
 }
 
 // sectionAt returns the section at c, whose segment is readable up to position here, and advances c. A section of size

@@ -98,28 +98,37 @@ func (t table) against(programs string) table {
 	var pairs []row
 	for _, r := range t.rows {
 		if r.load.fault != nil {
-			continue // a few gaps cannot show a change of 5 %
+			continue // such a row measures a few outages, which cannot show a change of 5 %
 		}
-		for _, ours := range r.sides {
-			if !ours.ours {
-				continue
+		for _, s := range r.sides {
+			if s.ours {
+				pairs = append(pairs, r.againstOtherBuild(s, programs))
 			}
-			pair := r
-			pair.name = r.name + "/" + ours.name
-			pair.text = pair.name
-			other := ours
-			other.name, other.title, other.program = "other", "other build", "the other build"
-			other.programs, other.ours = programs, false
-			ours.title = "this build"
-			pair.sides = []side{other, ours}
-			pair.targets = []target{{side: ours.name, baseline: other.name, atLeast: leastAgainstOtherBuild}}
-			if r.readText != "" {
-				pair.readText = pair.name + ", reading"
-				pair.targets = append(pair.targets, target{ours.name, other.name, true, leastAgainstOtherBuild})
-			}
-			pairs = append(pairs, pair)
 		}
 	}
 	t.rows, t.print = pairs, nil
 	return t
+}
+
+// againstOtherBuild returns a row with two sides: this, and the same side run by the build in the directory programs.
+func (r row) againstOtherBuild(this side, programs string) row {
+	other := this
+	other.name = "other"
+	other.title = "other build"
+	other.program = "the other build"
+	other.programs = programs
+	other.ours = false
+	this.title = "this build"
+
+	r.name += "/" + this.name
+	r.text = r.name
+	r.sides = []side{other, this}
+	goal := target{side: this.name, baseline: other.name, atLeast: leastAgainstOtherBuild}
+	r.targets = []target{goal}
+	if r.readText != "" {
+		r.readText = r.name + ", reading"
+		goal.reading = true
+		r.targets = append(r.targets, goal)
+	}
+	return r
 }

@@ -59,7 +59,7 @@ func (s *Groups) restoreRosters() {
 		return
 	}
 	for _, name := range s.rosters.RosterGroups() {
-		g, err := s.obtain(name)
+		g, err := s.lockCoordinator(name)
 		if err != nil {
 			s.log.Warn("cannot restore the members of a group", "group", name, "error", err)
 			continue
@@ -168,7 +168,7 @@ func (s *Groups) poll(ctx context.Context, name string, do step) (groupcall.Repl
 		if !s.coordinates() {
 			return groupcall.Reply{}, errNotCoordinator
 		}
-		g, err := s.obtain(name)
+		g, err := s.lockCoordinator(name)
 		if err != nil {
 			return groupcall.Reply{}, err
 		}
@@ -355,7 +355,7 @@ func (s *Groups) lockExisting(name string) *coordinator {
 	if s.find(name) == nil && (s.storedRoster(name).Version == 0 || !s.coordinates()) {
 		return nil
 	}
-	g, err := s.obtain(name)
+	g, err := s.lockCoordinator(name)
 	if err != nil { // there is no room for its coordinator, so nobody serves its members either
 		return nil
 	}

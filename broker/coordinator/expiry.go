@@ -118,13 +118,18 @@ func (s *Groups) allNames() (names []string, err error) {
 	if s.leaders == nil {
 		return seam.Of(s.broker).GroupsAfter("", math.MaxInt), nil
 	}
-	for after := ""; ; after = names[len(names)-1] {
+	after := ""
+	for {
 		page, err := s.leaders.names(call{Verb: verbGroups, Group: after})
-		page = slices.DeleteFunc(page, func(name string) bool { return name <= after }) // JSON alters names that are not UTF-8
+		// JSON alters a name that is not UTF-8, so a page can repeat earlier names. Dropping them ensures progress.
+		page = slices.DeleteFunc(page, func(name string) bool { return name <= after })
 		if err != nil || len(page) == 0 {
 			return names, err
 		}
-		names = append(names, page[:min(len(page), protocol.MaxGroupItems)]...) // only so many are complete
+		// Each leader returns only its first names, so the merged page can have gaps after MaxGroupItems of them.
+		page = page[:min(len(page), protocol.MaxGroupItems)]
+		names = append(names, page...)
+		after = page[len(page)-1]
 	}
 }
 

@@ -170,8 +170,8 @@ func (s *Groups) find(name string) *coordinator {
 	return s.byName[name]
 }
 
-// obtain returns the coordinator of a group, locked.
-func (s *Groups) obtain(name string) (*coordinator, error) {
+// lockCoordinator locks the coordinator of a group, which it creates if necessary. The caller unlocks it.
+func (s *Groups) lockCoordinator(name string) (*coordinator, error) {
 	for {
 		s.mu.Lock()
 		g := s.byName[name]
@@ -233,7 +233,7 @@ func (s *Groups) restore() {
 			}
 		}
 		for name := range owning {
-			g, err := s.obtain(name)
+			g, err := s.lockCoordinator(name)
 			if err == nil {
 				err = g.tell(s.broker.Steady(), t, s.snapshot(name, t), true)
 				g.unlock()
@@ -534,7 +534,7 @@ func (s *Groups) Join(name string, m *protocol.GroupJoin, o MemberOptions) (*Mem
 	if err := s.checkRoom(topics, read); err != nil {
 		return nil, none, err
 	}
-	g, err := s.obtain(name)
+	g, err := s.lockCoordinator(name)
 	if err != nil {
 		return nil, none, err
 	}

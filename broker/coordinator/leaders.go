@@ -109,7 +109,9 @@ func (l *leaders) call(ctx context.Context, node uint64, c call) (r reply, err e
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	r, err = leadercall.Send[reply](ctx, l.send, node, nodeop.Groups, c)
-	if err == nil && (c.Verb == verbStates || c.Verb == verbLags || c.Verb == verbOwn) && (len(r.States) != len(c.Partitions) || len(r.Codes) != len(c.Owners)) {
+	perPartition := c.Verb == verbStates || c.Verb == verbLags || c.Verb == verbOwn
+	complete := len(r.States) == len(c.Partitions) && len(r.Codes) == len(c.Owners)
+	if err == nil && perPartition && !complete {
 		err = fmt.Errorf("coordinator: node %016x answered for %d of %d partitions", node, len(r.States), len(c.Partitions))
 	}
 	if err == nil && len(r.Offsets) != len(c.Offsets) {

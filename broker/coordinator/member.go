@@ -216,7 +216,7 @@ func (s *Groups) Restore(name string) error {
 // former metadata leader.
 func (s *Groups) restoreOwners(name string, topics ...*broker.Topic) error {
 	states := s.snapshot(name, topics...)
-	g, err := s.obtain(name)
+	g, err := s.lockCoordinator(name)
 	if err != nil {
 		return err
 	}

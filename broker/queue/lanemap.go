@@ -243,20 +243,20 @@ func (p *lanePlanes) laneAt(i int) (lane protocol.Lane) {
 	return lane
 }
 
-// set moves the normal offsets of [base, end) to the lane. Calls may come in any order.
+// set moves the normal offsets of [base, end) to the lane, one block at a time. Calls may come in any order.
 func (m *laneMap) set(base, end uint64, lane protocol.Lane) {
 	m.end = max(m.end, end)
 	for base < end {
 		i := m.search(base)
-		if i == len(m.blocks) || m.blocks[i].base > base {
+		if covered := i < len(m.blocks) && m.blocks[i].base <= base; !covered {
 			m.insert(i, base, end, lane)
 		}
 		b := &m.blocks[i]
 		next := min(end, b.end)
-		if b.planes != nil {
+		if mixed := b.planes != nil; mixed { // the other blocks have no normal offsets
 			m.starts += b.fill(base, next, lane)
 		}
-		if b.counts[lane] == chunkSize {
+		if uniform := b.counts[lane] == chunkSize; uniform { // it needs no bitmaps any more
 			m.forget(b)
 			*b = laneBlock{base: b.base, end: b.end, lane: lane}
 		}

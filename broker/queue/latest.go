@@ -145,9 +145,11 @@ func (k *keyState) replacement(g *leaseCall, offset uint64) uint64 {
 	return k.firstOfType(i, g.jobType(offset)).offset
 }
 
-// Supersede reads the keys of a queue with Config.Latest as Lease does, and discards the replaced messages without
-// leasing any. Call it before a ready message ends in another way, or those that it has replaced would be delivered. It
-// uses only the functions of r, and reports whether it has finished.
+// Supersede discards the messages that newer ones have replaced in a queue with Config.Latest, without leasing any. It
+// reports whether it has finished; if not, call it again.
+//
+// Call it before a ready message ends without a lease, for example because it is cancelled. Otherwise the older messages
+// that it has replaced would be delivered. The fields of r that concern leasing, such as Credit, are ignored.
 //
 // Bounds: RecordItems; LeaseRequest.Steps.
 func (q *Queue) Supersede(r LeaseRequest, now int64, rec *protocol.SettleRecord) (done bool) {
@@ -158,6 +160,8 @@ func (q *Queue) Supersede(r LeaseRequest, now int64, rec *protocol.SettleRecord)
 	rec.Generation = q.generation
 	g := leaseCall{LeaseRequest: r, now: now, settled: rec}
 	done = q.lockHeldKeys(&g) && q.readKeys(&g)
+
+	// As in Lease, track whether messages arrive faster than their keys are read.
 	if done {
 		q.scheduler().race.finish()
 	} else if !g.hasSteps() {

@@ -115,7 +115,14 @@ func (n *Node) Status(ctx context.Context, topic string, from uint32, visible fu
 		if topic == "" && row.CriticalZone != "" && len(status.ZoneExamples) < maxZoneExamples && visible(p.topic.Name) {
 			status.ZoneExamples[p.String()] = row.CriticalZone
 		}
-		if status.More || topic != "" && p.number < from || topic == "" && (plain || !visible(p.topic.Name)) {
+		if status.More {
+			continue
+		}
+		listed := p.number >= from
+		if topic == "" { // the status of the whole cluster lists only the partitions that need attention
+			listed = !plain && visible(p.topic.Name)
+		}
+		if !listed {
 			continue
 		}
 		row.Topic = p.topic.Name

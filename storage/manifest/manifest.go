@@ -148,8 +148,13 @@ func (a *Archive) Decode(body []byte) error {
 		return &sealed.Error{Path: ArchiveName, Err: err}
 	}
 	for i, s := range a.Segments {
-		if !s.Sealed || s.Size < 0 || s.EndOffset < s.Base || s.EndIndex < s.FirstIndex || s.FirstIndex == 0 ||
-			i > 0 && (s.Base < a.Segments[i-1].EndOffset || s.FirstIndex <= a.Segments[i-1].EndIndex) {
+		validRange := s.Base <= s.EndOffset && s.FirstIndex != 0 && s.FirstIndex <= s.EndIndex
+		overlaps := false
+		if i > 0 {
+			previous := &a.Segments[i-1]
+			overlaps = s.Base < previous.EndOffset || s.FirstIndex <= previous.EndIndex
+		}
+		if !s.Sealed || s.Size < 0 || !validRange || overlaps {
 			return &sealed.Error{Path: ArchiveName, Err: fmt.Errorf("segment %d of %d: invalid range", i+1, len(a.Segments))}
 		}
 	}

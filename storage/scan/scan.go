@@ -210,8 +210,13 @@ func (s *Scan) resyncByHeader(pos int64) (int64, error) {
 		return -1, nil
 	}
 	f, why, err := s.w.FrameAt(pos + int64(n))
-	if err != nil || why != nil || !s.at.Compacted && f.Index() != s.Last.Index+2 || f.Index() < s.Last.Index+2 || s.at.Check(f, true) != nil {
+	if err != nil || why != nil {
 		return -1, err
+	}
+	expected := s.Last.Index + 2 // the damaged frame has the index in between
+	follows := f.Index() == expected || s.at.Compacted && f.Index() > expected
+	if !follows || s.at.Check(f, true) != nil {
+		return -1, nil
 	}
 	return pos + int64(n), nil
 }

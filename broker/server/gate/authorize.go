@@ -49,7 +49,9 @@ func (g *Gate) Authorize(r *Request) error {
 		return g.Denied(r.Opcode.String(), protocol.RightAdmin, access.ResourceCluster, "")
 	}
 	scope, on, name := row.Scope, access.ResourceTopic, ""
-	if r.Opcode == protocol.OpTopicDescribe && r.Flags&protocol.DescribeIdentity != 0 || (r.Opcode == protocol.OpRoutes || r.Opcode == protocol.OpTopicReplicas) && len(r.Key) > 0 {
+	identifiesTopic := r.Opcode == protocol.OpTopicDescribe && r.Flags&protocol.DescribeIdentity != 0
+	locatesTopic := (r.Opcode == protocol.OpRoutes || r.Opcode == protocol.OpTopicReplicas) && len(r.Key) > 0
+	if identifiesTopic || locatesTopic {
 		scope = operation.OpenTopic
 	}
 	if r.Opcode == protocol.OpGroupInspect && len(r.Key) == 0 { // a list, which the coordinator filters

@@ -126,7 +126,11 @@ func (m *Member) handleJoinResponse(p *wire.Piece) error {
 	}
 	var push protocol.GroupPush
 	err := push.Decode(p.Push)
-	if first := !m.joined && m.sequence == 0; err == nil && first == (push.Sequence != 0) || err == nil && !first && push.Sequence != m.sequence+1 {
+	expected := m.sequence + 1
+	if first := !m.joined && m.sequence == 0; first {
+		expected = 0
+	}
+	if err == nil && push.Sequence != expected {
 		err = &protocol.Error{Code: protocol.BadFrame, Detail: fmt.Sprintf("GROUP_JOIN push %d after %d", push.Sequence, m.sequence)}
 	}
 	if err != nil {

@@ -408,14 +408,16 @@ func (c *consumer) completeExtend(s *settle, err error) {
 // completeSettle applies the outcome of a delivery's settle. The caller holds mu.
 func (c *consumer) completeSettle(s *settle, err error) {
 	d := s.d
-	over := isLeaseGone(err)
-	quiet := s.byApp && s.wait == nil && s.then == nil
-	if s.byApp && err != nil && (quiet || over) && !(over && d.freed) && !c.closed {
-		c.callbacks = append(c.callbacks, callback{d: d, err: err, cancel: d.cancel})
-	}
-	if err != nil && !over && !quiet && s.byApp { // the application may try again
+	failed := s.byApp && err != nil
+	leaseGone := isLeaseGone(err)
+	awaited := s.wait != nil || s.then != nil
+	if failed && awaited && !leaseGone { // the application gets the error, and may try again
 		c.reopen(d)
 		return
+	}
+	alreadyGivenUp := leaseGone && d.freed
+	if failed && !alreadyGivenUp && !c.closed {
+		c.callbacks = append(c.callbacks, callback{d: d, err: err, cancel: d.cancel})
 	}
 	d.state = settled
 	c.free(d)

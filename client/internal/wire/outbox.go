@@ -109,7 +109,7 @@ func (c *Conn) Enqueue(s Sender) {
 // inline. With no run unanswered, the socket buffer is empty and accepts the request at once.
 func (c *Conn) Send(s Sender, now bool) {
 	c.mu.Lock()
-	now = now && c.tcp && !c.writing && c.sent.runs == 0 && !c.unconfirmed && len(c.ready) == 1 && c.ready[0] == s && len(c.control) == 0 && c.err == nil
+	now = now && c.canWriteInline(s)
 	if now {
 		c.writing = true
 		c.wg.Add(1) // err is nil, so Join is not waiting yet
@@ -122,6 +122,16 @@ func (c *Conn) Send(s Sender, now bool) {
 	defer c.wg.Done()
 	_, err := c.writeReady(InlineSize)
 	c.releaseOutbox(err)
+}
+
+// canWriteInline reports whether the connection is idle, and s alone has something to write. The caller holds mu.
+func (c *Conn) canWriteInline(s Sender) bool {
+	idle := c.tcp && !c.writing && c.sent.runs == 0 && !c.unconfirmed
+	if !idle {
+		return false
+	}
+	alone := len(c.ready) == 1 && c.ready[0] == s && len(c.control) == 0
+	return alone && c.err == nil
 }
 
 // acquireOutbox takes ownership of the outbox. It returns false if an inline writer has it; that writer wakes

@@ -65,26 +65,35 @@ func (l *Link) Request(ctx context.Context, op protocol.Opcode, flags uint16, to
 	}
 }
 
-// attempt sends the request at most once.
+// attempt sends the request at most once. pause is how long the broker asks the client to wait before the next attempt.
 func (r *request) attempt(ctx context.Context, c *Conn) (reply []byte, pause time.Duration, err error) {
-	handle, err := r.binder.Bind(&c.Hello, func(m *binding.Request) (reply []byte, err error) {
-		reply, pause, err = c.Start(NewCall(), protocol.OpBind, 0, r.key, m.AppendTo(nil)).Wait(ctx)
-		return reply, err
-	})
-	if err == nil {
-		err = ctx.Err()
-	}
+	handle, pause, err := r.bind(ctx, c)
 	if err != nil {
 		return nil, pause, err
 	}
-	k := NewCall()
-	k.Flags = r.flags
-	reply, pause, err = awaitAnswer(ctx, c.Start(k, r.op, handle, r.key, r.payload))
-	if err != nil && k.Sent() && !refused(err) && outcomes.Changes(r.op, r.flags, r.payload) {
+	if err := ctx.Err(); err != nil { // sending it now would only make its outcome unknown
+		return nil, pause, err
+	}
+	call := NewCall()
+	call.Flags = r.flags
+	reply, pause, err = awaitAnswer(ctx, c.Start(call, r.op, handle, r.key, r.payload))
+	mayHaveRun := err != nil && call.Sent() && !refused(err)
+	if mayHaveRun && outcomes.Changes(r.op, r.flags, r.payload) {
 		r.unknownOutcome = cmp.Or(r.unknownOutcome, err)
 		r.binder.NoteUnknownOutcome()
 	}
 	return reply, pause, err
+}
+
+// bind sends BIND if the request needs it, and returns the handle for one attempt.
+func (r *request) bind(ctx context.Context, c *Conn) (handle uint32, pause time.Duration, err error) {
+	send := func(m *binding.Request) (reply []byte, err error) {
+		call := c.Start(NewCall(), protocol.OpBind, 0, r.key, m.AppendTo(nil))
+		reply, pause, err = call.Wait(ctx)
+		return reply, err
+	}
+	handle, err = r.binder.Bind(&c.Hello, send)
+	return handle, pause, err
 }
 
 // awaitAnswer is k.Wait. A broker ends the context of its own HTTP API just before it refuses a call, and only the

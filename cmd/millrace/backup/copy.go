@@ -291,17 +291,18 @@ func (c *copier) frames(ctx context.Context, name string, h *held, s *backupfile
 	return k, c.w.end(ctx)
 }
 
-// verifyFrames is frames with omitFrames. The entry comes last, because the archive's reader then moves the file.
+// verifyFrames checks every frame of a segment that is already in the target directory, and then writes an empty
+// entry for it to the archive. The entry must come last, because the archive's reader moves the file when it sees it.
 func (c *copier) verifyFrames(ctx context.Context, name string, k *walk) error {
 	for k.Pos < k.w.Size {
-		f, why, err := k.next()
+		frame, damage, err := k.next()
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		if why != nil {
-			return cli.WithCode(cli.ExitDamage, &Damage{File: name, Pos: k.Pos, Why: why.Error()})
+		if damage != nil {
+			return cli.WithCode(cli.ExitDamage, &Damage{File: name, Pos: k.Pos, Why: damage.Error()})
 		}
-		k.take(f)
+		k.take(frame)
 	}
 	return c.w.file(ctx, name, nil)
 }

@@ -93,10 +93,18 @@ func (c *Call) settle(fs *flag.FlagSet) error {
 // alternatives. A user from a flag may still take its password from the environment.
 func (c *Call) dropWeaker(named bool) {
 	user, password, token := &c.settings[1], &c.settings[2], &c.settings[3]
-	byName, byToken := user.Origin == OriginFlag || password.Origin == OriginFlag, token.Origin == OriginFlag
+	loginByFlag := user.Origin == OriginFlag || password.Origin == OriginFlag
+	tokenByFlag := token.Origin == OriginFlag
 	for i := range c.settings {
 		s := &c.settings[i]
-		if s.Origin == OriginEnvironment && (named || s == token && byName || (s == user || s == password) && byToken) {
+		overridden := named
+		switch s {
+		case token:
+			overridden = overridden || loginByFlag
+		case user, password:
+			overridden = overridden || tokenByFlag
+		}
+		if s.Origin == OriginEnvironment && overridden {
 			*s = Setting{Name: s.Name, Origin: OriginDefault}
 		}
 	}

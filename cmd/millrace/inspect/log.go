@@ -229,10 +229,15 @@ func messagesOf(f protocol.Frame) ([]json.RawMessage, error) {
 	list := []json.RawMessage{}
 	err := eachMessage(f, func(r *protocol.Record) {
 		line := append([]byte(`{"offset":`), itoa(r.Offset)...)
-		list = append(list, append(record.AppendContentJSON(append(line, ','), r), '}'))
+		line = append(line, ',')
+		line = record.AppendContentJSON(line, r)
+		line = append(line, '}')
+		list = append(list, line)
 	}, func(g protocol.GroupOffset) {
 		line := record.AppendJSONString([]byte(`{"group":`), []byte(g.Group))
-		list = append(list, append(append(line, `,"offset":`...), itoa(g.Offset)+"}"...))
+		line = append(line, `,"offset":`...)
+		line = append(line, itoa(g.Offset)+"}"...)
+		list = append(list, line)
 	})
 	return list, err
 }

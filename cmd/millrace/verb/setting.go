@@ -29,10 +29,10 @@ type Settings struct {
 	List  protocol.TopicSettings // those that were given
 	Later bool                   // defer flag errors, so that Arguments reports them all
 	Texts map[string]*string     // settings outside the table, with unparsed values
-	bad   []error                // those
+	bad   []error                // the flag errors that Later has deferred
 
-	warning  string
-	setTexts map[string]string // what Set stored in Texts
+	rateWarning string            // says that the rate was rounded; empty if it was not
+	setTexts    map[string]string // what Set stored in Texts
 }
 
 // NewSettings returns an empty collection for a table.
@@ -48,21 +48,23 @@ func (v *Settings) put(spec *protocol.SettingSpec, text string) error {
 		return fmt.Errorf("%s is given twice", spec.Name)
 	}
 	if s.ID == protocol.SettingRate {
-		v.warning = parse.RateWarning(text)
+		v.rateWarning = parse.RateWarning(text)
 	}
 	v.List = append(v.List, s)
 	return nil
 }
 
-// Warn reports a value that was rounded, and one of Texts that a later flag has replaced.
+// Warn prints the warnings about the settings, after all flags are parsed: that a rate was rounded, and that a setting
+// of Texts was given as NAME=VALUE and then replaced by its own flag.
 func (v *Settings) Warn(c *cli.Call) {
-	for name, text := range v.setTexts {
-		if *v.Texts[name] != text { // printed even with --quiet, as for any repeated flag
+	for name, given := range v.setTexts {
+		if replaced := *v.Texts[name] != given; replaced {
+			// Unlike a notice, this is printed even with --quiet, as for any repeated flag.
 			fmt.Fprintf(c.Stderr, "millrace: warning: %s is given more than once; only the last value is used\n", name)
 		}
 	}
-	if v.warning != "" {
-		c.Notice("warning: %s", v.warning)
+	if v.rateWarning != "" {
+		c.Notice("warning: %s", v.rateWarning)
 	}
 }
 

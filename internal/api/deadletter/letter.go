@@ -113,8 +113,19 @@ type Filter struct {
 
 // Match reports whether the filter selects a letter.
 func (f *Filter) Match(d *Letter) bool {
-	return (f.Reason == nil || f.Reason.MatchString(d.Why())) && (f.Since.IsZero() || !d.DiedAt().Before(f.Since)) &&
-		(f.Origin == "" || f.Origin == d.Origin.Topic) && (f.Contains == "" || d.contains(f.Contains)) && (f.Pattern == "" || f.Pattern == d.Pattern())
+	switch {
+	case f.Reason != nil && !f.Reason.MatchString(d.Why()):
+		return false
+	case !f.Since.IsZero() && d.DiedAt().Before(f.Since):
+		return false
+	case f.Origin != "" && f.Origin != d.Origin.Topic:
+		return false
+	case f.Contains != "" && !d.contains(f.Contains):
+		return false
+	case f.Pattern != "" && f.Pattern != d.Pattern():
+		return false
+	}
+	return true
 }
 
 func (d *Letter) contains(text string) bool {

@@ -120,7 +120,8 @@ func Locate(ctx context.Context, cl *client.Client, view *partial.View, topics [
 	return found
 }
 
-// lettersOf returns the address of a letter for each death of a message, or nothing.
+// lettersOf returns the addresses of the dead letters of a message: one for each time that a queue gave it up, according
+// to its trace. Unless it finds all of them, it returns nil, so that the caller falls back to reading all letters.
 func lettersOf(ctx context.Context, cl *client.Client, view *partial.View, topics []string, origin protocol.Address) (letters []protocol.Address) {
 	if slices.Contains(view.Unavailable(origin.Topic), origin.Partition) {
 		return nil
@@ -131,7 +132,10 @@ func lettersOf(ctx context.Context, cl *client.Client, view *partial.View, topic
 	}
 	for _, d := range deathsIn(life, origin.Topic, origin.Partition) {
 		fate, err := d.find(ctx, cl, view, topics...)
-		if err != nil || fate.State == "" || slices.Contains(letters, fate.Letter) {
+		if found := err == nil && fate.State != ""; !found {
+			return nil
+		}
+		if slices.Contains(letters, fate.Letter) { // two searches have found the same letter, so one letter is missing
 			return nil
 		}
 		letters = append(letters, fate.Letter)

@@ -67,7 +67,15 @@ func (a admin) selectLetters(in *letterFilter) (s letterSelection, err error) {
 }
 
 func (s *letterSelection) selects(d *deadletter.Letter) bool {
-	return s.Match(d) && (s.until == nil || !d.DiedAt().After(s.until.at)) && (s.queue == "" || s.queue == d.Subscription) && (len(s.addresses) == 0 || s.addresses[d.Address] || s.addresses[d.Origin])
+	switch {
+	case !s.Match(d):
+		return false
+	case s.until != nil && d.DiedAt().After(s.until.at):
+		return false
+	case s.queue != "" && s.queue != d.Subscription:
+		return false
+	}
+	return len(s.addresses) == 0 || s.addresses[d.Address] || s.addresses[d.Origin]
 }
 
 // eachLetter calls take for the selected letters, until it returns an error.

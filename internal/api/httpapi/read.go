@@ -400,7 +400,10 @@ func (r *reader) appendMessage(p *readPart, lane protocol.Lane, record *protocol
 	}
 	out.appendLine(r.in.Topic, p.number, record)
 	if lane != protocol.LaneNormal {
-		out.text = append(append(append(out.text[:len(out.text)-len("}\n")], `,"lane":"`...), lane.String()...), "\"}\n"...)
+		out.text = out.text[:len(out.text)-len("}\n")] // reopen the object to add a field
+		out.text = append(out.text, `,"lane":"`...)
+		out.text = append(out.text, lane.String()...)
+		out.text = append(out.text, "\"}\n"...)
 	}
 	if r.events {
 		out.text = append(out.text, '\n')

@@ -231,11 +231,15 @@ func settleAs(ctx context.Context, s *native.Session, q Queue, as span, items []
 	}
 	sub, joined, err := join(ctx, s, q, as.Partition, native.NewInbox(), protocol.OpQueueSubscribe, m)
 	defer native.UnsubscribeAll([]*native.Subscription{sub})
-	switch {
-	case late && (err == nil && as.Origin != currentLog && originOf(sub, joined) != as.Origin || errors.Is(err, protocol.Unsupported)):
+	if late && errors.Is(err, protocol.Unsupported) {
 		return ErrOtherLog
-	case err != nil:
+	}
+	if err != nil {
 		return err
+	}
+	namesLog := late && as.Origin != currentLog
+	if namesLog && originOf(sub, joined) != as.Origin {
+		return ErrOtherLog
 	}
 	return sub.Settle(ctx, items, reply, sent)
 }

@@ -37,12 +37,13 @@ func newRequest(ctx context.Context, op protocol.Opcode, flags uint16, key strin
 
 // attempt sends the request at most once.
 func (r *request) attempt(ctx context.Context, l *sharedLink) ([]byte, error) {
-	handle, err := r.binder.Bind(&l.hello, func(m *binding.Request) ([]byte, error) { return l.ask(ctx, protocol.OpBind, 0, r.key, m) })
-	if err == nil && r.changes {
-		err = ctx.Err()
-	}
+	sendBind := func(m *binding.Request) ([]byte, error) { return l.ask(ctx, protocol.OpBind, 0, r.key, m) }
+	handle, err := r.binder.Bind(&l.hello, sendBind)
 	if err != nil {
 		return nil, err
+	}
+	if r.changes && ctx.Err() != nil { // sending it now would only make its outcome unknown
+		return nil, ctx.Err()
 	}
 	p := &pending{done: make(chan struct{})}
 	l.mu.Lock()
@@ -50,7 +51,8 @@ func (r *request) attempt(ctx context.Context, l *sharedLink) ([]byte, error) {
 	l.request(l.nextSequence(), r.op, r.flags, handle, r.key, r.args, p.answer)
 	l.mu.Unlock()
 	payload, err := p.wait(ctx)
-	if sent && r.changes && (errors.Is(err, ErrLinkClosed) || outcomes.Interrupted(err)) {
+	unanswered := err != nil && (errors.Is(err, ErrLinkClosed) || outcomes.Interrupted(err))
+	if sent && r.changes && unanswered {
 		r.unknownOutcome = true
 		r.binder.NoteUnknownOutcome()
 	}

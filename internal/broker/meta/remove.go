@@ -229,12 +229,17 @@ func (p *Partition) Adds(node NodeID) bool {
 }
 
 // CheckQuorum refuses a change of a partition, named what, that has no majority of its replicas on nodes that are up.
-// During a move either the old or the new replicas may be that majority.
+// During a move that may be a majority of the old replicas, or one of the new replicas if an old one is up too.
 func (p *Partition) CheckQuorum(what string, up func(NodeID) bool) error {
 	majority := func(replicas []Replica) bool {
 		return len(slices.DeleteFunc(NodesOf(replicas), func(id NodeID) bool { return !up(id) })) > len(replicas)/2
 	}
-	if majority(p.Replicas) && !p.Moving() || majority(p.Before) || p.Moving() && majority(p.Replicas) && slices.ContainsFunc(p.Before, func(r Replica) bool { return up(r.Node) }) {
+	hasQuorum := majority(p.Replicas)
+	if p.Moving() {
+		isUp := func(r Replica) bool { return up(r.Node) }
+		hasQuorum = majority(p.Before) || hasQuorum && slices.ContainsFunc(p.Before, isUp)
+	}
+	if hasQuorum {
 		return nil
 	}
 	return &protocol.Error{Code: protocol.BadRequest, Hint: "start the nodes that are down, or delete the topic",

@@ -424,24 +424,27 @@ func ScanRecords(ctx context.Context, log *storage.Log, offset uint64, f func(*p
 	return scanRecords(log, offset, written.Offset, func(uint64, error) bool { return false }, f)
 }
 
-// scanRecords calls f for the records in [offset, end), which are visible. It skips each damaged offset unless stopAt
+// scanRecords calls f for the records in [offset, end), which are visible. It skips each damaged offset unless failAt
 // says otherwise.
-func scanRecords(log *storage.Log, offset, end uint64, stopAt func(uint64, error) bool, f func(*protocol.Record)) error {
-	return scanRecordsUntil(log, offset, end, stopAt, func(r *protocol.Record) bool {
+func scanRecords(log *storage.Log, offset, end uint64, failAt func(uint64, error) bool, f func(*protocol.Record)) error {
+	return scanRecordsUntil(log, offset, end, failAt, func(r *protocol.Record) bool {
 		f(r)
 		return false
 	})
 }
 
-// scanRecordsUntil is scanRecords that ends when done returns true.
-func scanRecordsUntil(log *storage.Log, offset, end uint64, stopAt func(uint64, error) bool, done func(*protocol.Record) bool) error {
+// scanRecordsUntil calls visit for the records in [offset, end), until visit returns true. It calls failAt for each
+// damaged offset: if that returns true, the scan fails with the damage, and otherwise it skips the offset.
+func scanRecordsUntil(log *storage.Log, offset, end uint64, failAt func(offset uint64, damage error) bool, visit func(*protocol.Record) (done bool)) error {
 	r := log.FrameReader()
 	defer r.Close()
 	for offset = max(offset, log.Start()); offset < end; {
 		frame, err := r.Offset(offset)
 		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
-			for next := min(max(corrupt.To, offset+1), end); offset < next; offset++ {
-				if stopAt(offset, err) {
+			damageEnd := max(corrupt.To, offset+1) // always make progress
+			damageEnd = min(damageEnd, end)
+			for ; offset < damageEnd; offset++ {
+				if failAt(offset, err) {
 					return err
 				}
 			}
@@ -458,7 +461,7 @@ func scanRecordsUntil(log *storage.Log, offset, end uint64, stopAt func(uint64, 
 			return err
 		}
 		for it := protocol.Records(frame); it.Next(); {
-			if done(&it.Record) {
+			if visit(&it.Record) {
 				return nil
 			}
 		}

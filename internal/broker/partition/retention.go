@@ -134,19 +134,21 @@ func endBefore(log *storage.Log, index uint64) (storage.End, error) {
 	return storage.End{Offset: front.Start, Index: front.Index}, err
 }
 
-// endOfBookkeeping returns the last index of a log that holds only a few records without users' data, and otherwise 0.
+// endOfBookkeeping returns the last index of a log that holds nothing but a few records of its own bookkeeping. It
+// returns 0 if the log holds anything else, or cannot be read.
 func endOfBookkeeping(log *storage.Log) uint64 {
-	const fewRecords = 64
+	const maxRecords = 64 // bounds the replay
 	end := log.Written()
-	if log.Start() != end.Offset {
+	if hasMessages := log.Start() != end.Offset; hasMessages {
 		return 0
 	}
 	records := 0
 	err := log.Replay(0, func(f protocol.Frame) error {
 		records++
 		op := f.Opcode()
-		if records > fewRecords || op != protocol.ControlNoop && op != protocol.ControlTrim && op != protocol.ControlConf {
-			return errors.ErrUnsupported // ends the replay
+		isBookkeeping := op == protocol.ControlNoop || op == protocol.ControlTrim || op == protocol.ControlConf
+		if !isBookkeeping || records > maxRecords {
+			return errNotBookkeeping
 		}
 		return nil
 	})
@@ -155,6 +157,9 @@ func endOfBookkeeping(log *storage.Log) uint64 {
 	}
 	return end.Index
 }
+
+// errNotBookkeeping ends the replay of endOfBookkeeping early.
+var errNotBookkeeping = errors.New("the log holds more than bookkeeping")
 
 // releaseHolds expires or relocates what holds the segments up to end. stuck means that it made no progress.
 func (r *retention) releaseHolds(ctx context.Context, log *storage.Log, end storage.End, keep uint64, h *protocol.PartitionHold, budget *int) (held *protocol.PartitionHold, stuck bool, err error) {

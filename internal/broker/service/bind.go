@@ -21,7 +21,7 @@ const concurrentEnds = 32
 var _ = serve(protocol.OpBind, func(c *call, m *binding.Request) (Reply, error) {
 	s, err := binding.Parse(m.Opcode, m.Scope)
 	if err == nil && s == nil {
-		s, err = c.observe(m)
+		s, err = c.currentScope(m)
 	}
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
@@ -36,43 +36,56 @@ var _ = serve(protocol.OpBind, func(c *call, m *binding.Request) (Reply, error) 
 	return &binding.Reply{Scope: s.String()}, nil
 })
 
-// observe returns the present scope of a request, with unknown ends.
-func (c *call) observe(m *binding.Request) (s *binding.Scope, err error) {
+// currentScope returns what a request would apply to now: the ID of its topic, and the version of the queue, schema,
+// schedule or group that it names. If the request needs the ends of the partitions, they are left for the caller to fill in.
+func (c *call) currentScope(m *binding.Request) (s *binding.Scope, err error) {
 	s = &binding.Scope{Opcode: m.Opcode, Topic: binding.Any, Version: binding.Any}
-	if m.Opcode == protocol.OpGroupDelete {
+	if m.Opcode == protocol.OpGroupDelete { // its key is a group, not a topic
 		s.Version, err = c.groupVersion(c.key, "")
 		return s, err
 	}
-	creates := m.Opcode == protocol.OpSubscriptionCreate // also a missing topic, and others may do so at the same time
 	t, err := c.topic()
-	if creates && errors.Is(err, broker.ErrUnknownTopic) {
+	if createsQueue(m) && errors.Is(err, broker.ErrUnknownTopic) {
 		return s, nil
 	}
 	if err != nil {
 		return nil, err
 	}
 	s.Topic = t.ID()
-	rule, name := binding.Rules[m.Opcode], binding.Name(m.Opcode, []byte(m.Args))
-	if rule.Ends {
+	if binding.Rules[m.Opcode].Ends {
 		s.Ends = make([]binding.End, len(t.Partitions()))
 	}
-	switch rule.Version {
+	s.Version, err = c.currentVersion(m, t)
+	return s, err
+}
+
+// createsQueue reports whether a request creates its queue and topic if they are missing. Other clients may create them
+// at the same time, so such a request is not bound to their absence.
+func createsQueue(m *binding.Request) bool { return m.Opcode == protocol.OpSubscriptionCreate }
+
+// currentVersion returns the version of what a request names in topic t, or binding.Any if it is not bound to one.
+func (c *call) currentVersion(m *binding.Request, t *broker.Topic) (uint64, error) {
+	name := binding.Name(m.Opcode, []byte(m.Args))
+	switch binding.Rules[m.Opcode].Version {
 	case binding.Queue:
-		if generation := seam.Of(c.Broker).Generation(t.ID(), name); generation != 0 || !creates {
-			s.Version = uint64(generation)
+		generation := seam.Of(c.Broker).Generation(t.ID(), name)
+		if missing := generation == 0; missing && createsQueue(m) {
+			return binding.Any, nil
 		}
+		return uint64(generation), nil
 	case binding.Schema:
 		history, _ := seam.Of(c.Broker).Schema(c.key)
-		s.Version = history.Fingerprint()
+		return history.Fingerprint(), nil
 	case binding.Schedule:
-		var p *partition.Partition
-		if p, err = t.Cron(); err == nil {
-			s.Version, err = partition.CronVersion(c.ctx, p, name)
+		p, err := t.Cron()
+		if err != nil {
+			return binding.Any, err
 		}
+		return partition.CronVersion(c.ctx, p, name)
 	case binding.Group:
-		s.Version, err = c.groupVersion(name, c.key)
+		return c.groupVersion(name, c.key)
 	}
-	return s, err
+	return binding.Any, nil
 }
 
 // CheckScope refuses a request whose topic or queue was created again, before it is passed to a node that may be too

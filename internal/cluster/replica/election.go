@@ -12,17 +12,27 @@ import (
 // both were granted, the vote would split. That holds for pre-votes that one event can start on several replicas at
 // once: the loss of the leader, and the pre-vote of a replica with a shorter log.
 func (g *Group) outranks(m *message) bool {
-	return m.kind == kindPreVote && g.role == raft.StatePreCandidate && g.n.now.Load() < max(g.timing.hurryUntil, g.timing.campaignAt) &&
-		m.term == g.state.Term+1 && m.index == g.last && m.logTerm == g.replica.TermAt(g.last) && g.self < m.from
+	bothPreVoting := m.kind == kindPreVote && g.role == raft.StatePreCandidate
+	if !bothPreVoting {
+		return false
+	}
+	startedRecently := g.n.now.Load() < max(g.timing.hurryUntil, g.timing.campaignAt)
+	if !startedRecently || m.term != g.state.Term+1 {
+		return false
+	}
+	sameLog := m.index == g.last && m.logTerm == g.replica.TermAt(g.last)
+	return sameLog && g.self < m.from // the lower ID wins
 }
 
 // campaignIfLogIsLonger reacts to a request for a vote that was stepped: of two replicas without a leader, the one with
 // the longer log campaigns and the other one waits.
 func (g *Group) campaignIfLogIsLonger(m *message) {
 	term := g.replica.TermAt(g.last)
-	longer, equal := term > m.logTerm || term == m.logTerm && g.last > m.index, term == m.logTerm && g.last == m.index
-	if m.kind == kindVote && g.role == raft.StateCandidate && m.term == g.state.Term && (longer || equal && g.self < m.from) &&
-		g.votersThatAnswer() == len(g.state.Members.Voters)/2+1 {
+	longer := term > m.logTerm || term == m.logTerm && g.last > m.index
+	equal := term == m.logTerm && g.last == m.index
+	bothCandidates := m.kind == kindVote && g.role == raft.StateCandidate && m.term == g.state.Term
+	preferred := longer || equal && g.self < m.from
+	if bothCandidates && preferred && g.votersThatAnswer() == len(g.state.Members.Voters)/2+1 {
 		g.preVote() // the vote has split, and no other voter can decide it
 	}
 	if m.kind != kindPreVote || g.leader != 0 || m.term <= g.state.Term { // its sender has missed an election

@@ -81,11 +81,17 @@ func (g *Group) deliver(m message) {
 // join extends a small append by the one that continues it, so that both take one Ready and one write. It takes over
 // the body of next, and reports whether it did.
 func (m *message) join(next *message) bool {
-	if m.kind != kindAppend || next.kind != kindAppend || m.body == nil || next.body == nil ||
-		m.index < m.commit || // it may be a repeat, which Raft ignores whole
-		m.from != next.from || m.term != next.term || m.flags != next.flags ||
-		next.index != m.index+uint64(m.count) || uint64(next.logTerm) != m.extra || next.extra != m.extra ||
-		len(m.body.b)+len(next.body.b) > inlineBytes {
+	bothAppends := m.kind == kindAppend && next.kind == kindAppend && m.body != nil && next.body != nil
+	if !bothAppends {
+		return false
+	}
+	if m.index < m.commit { // it may be a repeat, which Raft ignores whole
+		return false
+	}
+	sameSender := m.from == next.from && m.term == next.term && m.flags == next.flags
+	continues := next.index == m.index+uint64(m.count) && uint64(next.logTerm) == m.extra && next.extra == m.extra
+	fits := len(m.body.b)+len(next.body.b) <= inlineBytes
+	if !sameSender || !continues || !fits {
 		return false
 	}
 	m.body = m.body.grow(len(next.body.b))

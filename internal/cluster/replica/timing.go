@@ -163,11 +163,23 @@ func (g *Group) tickLeader() {
 // settled reports whether a leader has nothing to do.
 func (g *Group) settled() bool {
 	l := g.lead
-	if !l.serving || l.filesVersion == 0 || l.barrier != nil || l.goal != nil || g.transfer != nil || len(g.gated) > 0 || l.writer.busySince.Load() != 0 ||
-		g.applied != g.last || !g.hasQuorum(g.state.Members) || g.replica.AtBoundary() || g.shouldLeave() {
+	starting := !l.serving || l.filesVersion == 0
+	if starting {
 		return false
 	}
-	return !slices.ContainsFunc(l.followers, func(f follower) bool { return g.n.reachable(g.nodeOf(f.id)) && f.match != g.last })
+	taskPending := l.barrier != nil || l.goal != nil || g.transfer != nil || len(g.gated) > 0
+	if taskPending {
+		return false
+	}
+	writing := l.writer.busySince.Load() != 0 || g.applied != g.last
+	if writing {
+		return false
+	}
+	if !g.hasQuorum(g.state.Members) || g.replica.AtBoundary() || g.shouldLeave() {
+		return false
+	}
+	canCatchUp := func(f follower) bool { return g.n.reachable(g.nodeOf(f.id)) && f.match != g.last }
+	return !slices.ContainsFunc(l.followers, canCatchUp)
 }
 
 // quietIfAccepted makes a leader quiet when every reachable follower has accepted its offer.

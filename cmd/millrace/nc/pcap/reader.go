@@ -235,16 +235,26 @@ func (p *Reader) sideOf(from, to netip.AddrPort, seq uint32, flags byte) *side {
 	} else if len(p.flows) >= 2*maxFlows {
 		return nil
 	}
-	client := flags&flagSYN != 0 && flags&flagACK == 0 || to.Port() == p.Port || from.Port() != p.Port && from.Port() > to.Port()
-	if flags&(flagSYN|flagACK) == flagSYN|flagACK {
-		client = false
-	}
+	client := p.sentByClient(from, to, flags)
 	s = &side{connection: p.next, client: client}
 	p.flows[[2]netip.AddrPort{from, to}] = s
 	p.flows[[2]netip.AddrPort{to, from}] = &side{connection: p.next, client: !client}
 	p.next++
 	p.Stats.Flows++
 	return s
+}
+
+// sentByClient decides whether the first captured packet of a connection comes from the client.
+func (p *Reader) sentByClient(from, to netip.AddrPort, flags byte) bool {
+	switch {
+	case flags&flagSYN != 0: // the server's SYN also has ACK
+		return flags&flagACK == 0
+	case to.Port() == p.Port:
+		return true
+	case from.Port() == p.Port:
+		return false
+	}
+	return from.Port() > to.Port() // a guess: clients use high ports
 }
 
 // tcp reassembles the payload of one packet.
