@@ -84,3 +84,14 @@ func (t *Topic) Subscription(m *protocol.SubscriptionName) (info protocol.Subscr
 	info.Partitions = list[:min(len(list), protocol.MaxSubscriptionPartitions)]
 	return info, nil
 }
+
+func (b internals) HasQueues(topic string) bool {
+	t, ok := b.topics.get(topic)
+	if !ok {
+		return false
+	}
+	for range t.subs.byGen.Range {
+		return true
+	}
+	return false
+}

@@ -31,6 +31,10 @@ const (
 	// announced FeatureKafka gets it.
 	OpenedKeepsKafka uint32 = 1 << 12
 
+	// OpenedHasQueues accompanies OpenedKeepsKafka while the topic has a queue. The broker converts a Kafka frame to
+	// deliver its jobs, so a writer should convert an uncompressed batch itself. The broker accepts either form.
+	OpenedHasQueues uint32 = 1 << 13
+
 	headerPrefix   = 3 // bytes
 	timeHeaderSize = headerPrefix + len(kafkabatch.TimeHeader) + 8
 )

@@ -27,6 +27,9 @@ func (c *conn) withSettings(t *broker.Topic, reply message) message {
 	}
 	if c.readsKafka.Load() && c.server.keepsKafka(t.Settings()) {
 		items |= protocol.OpenedKeepsKafka
+		if seam.Of(c.server.broker).HasQueues(t.Name()) {
+			items |= protocol.OpenedHasQueues
+		}
 	}
 	if c.readsLZ4.Load() && t.Settings().MaxBacklog > 0 { // older clients do not know the bit
 		items |= protocol.OpenedMaxBacklog

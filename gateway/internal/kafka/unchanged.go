@@ -44,7 +44,9 @@ func (l *line) sendsUnchanged(raw kafkabatch.Batch) bool {
 	}
 	sent := raw.Codec()
 	if sent == codecNone {
-		return len(raw) >= minUnchanged && l.layoutFor(sent) == protocol.LayoutPlain
+		// Without a codec, an unchanged batch saves its writer less than it costs the queues that read it.
+		hasQueues := l.partition.Items&protocol.OpenedHasQueues != 0
+		return !hasQueues && len(raw) >= minUnchanged && l.layoutFor(sent) == protocol.LayoutPlain
 	}
 	topicWantsLZ4 := l.layoutFor(codecNone) == protocol.LayoutLZ4
 	return len(raw) >= minUnchangedCompressed && l.layoutFor(sent) == protocol.LayoutLZ4 && (sent == codecLZ4 || !topicWantsLZ4)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pierrec/lz4/v4"
 	"github.com/stretchr/testify/require"
@@ -136,6 +137,24 @@ func TestWhichBatchesAreStoredUnchanged(t *testing.T) {
 	}
 }
 
+func TestUncompressedBatchesAreConvertedOnceTheTopicHasAQueue(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		s := e.socket()
+		require.Zero(t, s.produce(largeBatch(t, codecNone)).ErrorCode)
+		require.Equal(t, 1, e.acknowledged(unchanged))
+
+		e.ensureWorkers()
+		testenv.Sleep(settingsAge + time.Second)
+		require.Zero(t, s.produce(largeBatch(t, codecNone)).ErrorCode)
+		require.Equal(t, 1, e.acknowledged(converted))
+
+		require.Zero(t, s.produce(largeBatch(t, codecLZ4)).ErrorCode)
+		require.Equal(t, 2, e.acknowledged(unchanged))
+	})
+}
+
 // refusedBatches returns valid batches that the broker does not store unchanged, by their values.
 func refusedBatches(t *testing.T) map[*rawBatch][]string {
 	expanding := numbers(0, 3, 3<<19)
@@ -239,13 +258,13 @@ func TestOtherReadersGetTheRecordsOfUnchangedBatches(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t)
 		e.createTopic("orders", 1)
-		e.ensureWorkers()
 		for i, with := range kbt.Codecs {
 			b := largeBatch(t, with)
 			b.FirstTimestamp = int64(1000 * i)
 			require.Zero(t, e.socket().produce(b).ErrorCode)
 		}
 		require.Equal(t, 4, e.acknowledged(unchanged))
+		e.ensureWorkers()
 
 		k := e.taker()
 		var values []string

@@ -56,6 +56,8 @@ type Internals interface {
 	DeleteSchema(ctx context.Context, topic string) error
 	// Schema returns the versions that this node has applied, and how many records violated the latest one here.
 	Schema(topic string) (h schemawire.History, violations uint64)
+	// HasQueues reports whether this node knows of a queue of a topic. It does not block.
+	HasQueues(topic string) bool
 	// SetValidationBudget sets the budget against which the validation of large values counts.
 	SetValidationBudget(b Budget)
 	// AutoCreates reports whether auto_create matches a topic.
