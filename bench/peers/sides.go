@@ -95,7 +95,7 @@ func (r *run) openGoClient(ctx context.Context, c *contender) (err error) {
 }
 
 func (r *run) openRelease(ctx context.Context, c *contender) error {
-	c.side.programs = filepath.Join(r.tools, ".release")
+	c.side.programs = filepath.Join(r.tools, releaseDir)
 	return r.openGoClient(ctx, c)
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -90,6 +91,9 @@ func selectTables(list string) (selected []table, err error) {
 	return selected, nil
 }
 
+// releaseDir is the directory below -tools that has the programs of the last release.
+const releaseDir = ".release"
+
 // leastAgainstOtherBuild is the ratio below which a row counts as slower than in another build.
 const leastAgainstOtherBuild = 0.95
 
@@ -99,6 +103,9 @@ func (t table) against(programs string) table {
 	for _, r := range t.rows {
 		if r.load.fault != nil {
 			continue // such a row measures a few outages, which cannot show a change of 5 %
+		}
+		if r.transactional && filepath.Base(programs) == releaseDir {
+			continue // 0.5.0 has no transactions
 		}
 		for _, s := range r.sides {
 			if s.ours {
