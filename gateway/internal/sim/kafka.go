@@ -81,6 +81,12 @@ func (w *kafkaWorkload) fetchOptions() []kgo.Opt {
 
 // poll returns the next records of a consumer.
 func (w *kafkaWorkload) poll(ctx context.Context, c *kafkaClient, limit int) []*kgo.Record {
+	return c.poll(ctx, limit, w.alwaysConverts)
+}
+
+// poll returns the next records. alwaysConverts says that their topic stores no batch unchanged.
+func (c *kafkaClient) poll(ctx context.Context, limit int, alwaysConverts bool) []*kgo.Record {
+	e := c.network.env
 	fetches := c.PollRecords(ctx, limit)
 	fetches.EachError(func(_ string, partition int32, err error) {
 		if ctx.Err() != nil {
@@ -88,9 +94,9 @@ func (w *kafkaWorkload) poll(ctx context.Context, c *kafkaClient, limit int) []*
 		}
 		c.note("partition %d: %v", partition, err)
 		fatal := errors.Is(err, kerr.OffsetOutOfRange) || errors.Is(err, kerr.CorruptMessage)
-		w.Require(!fatal, "kafka/fetch", "%s cannot read partition %d: %v", c.name, partition, err)
+		e.Require(!fatal, "kafka/fetch", "%s cannot read partition %d: %v", c.name, partition, err)
 	})
-	w.checkUnchanged(fetches)
+	checkUnchanged(e, fetches, alwaysConverts)
 	return fetches.Records()
 }
 

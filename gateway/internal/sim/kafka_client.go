@@ -27,6 +27,26 @@ type kafkaClient struct {
 
 // newKafkaClient starts a client in a process. It is closed when the process ends.
 func (all *gateways) newKafkaClient(h *host, options ...kgo.Opt) *kafkaClient {
+	c, err := kgo.NewClient(all.kafkaOptions(h, options)...)
+	requireValidOptions(h, err)
+	return all.adopt(h, c)
+}
+
+// newTransactSession is newKafkaClient for a member of a group that commits its offsets in transactions.
+func (all *gateways) newTransactSession(h *host, options ...kgo.Opt) (*kafkaClient, *kgo.GroupTransactSession) {
+	session, err := kgo.NewGroupTransactSession(all.kafkaOptions(h, options)...)
+	requireValidOptions(h, err)
+	return all.adopt(h, session.Client()), session
+}
+
+func requireValidOptions(h *host, err error) {
+	if err != nil {
+		panic(fmt.Sprintf("the options of %s: %v", h.name, err))
+	}
+}
+
+// kafkaOptions adds the options that all clients have.
+func (all *gateways) kafkaOptions(h *host, options []kgo.Opt) []kgo.Opt {
 	e := all.env
 	common := []kgo.Opt{
 		kgo.SeedBrokers(all.addrs...),
@@ -43,11 +63,12 @@ func (all *gateways) newKafkaClient(h *host, options ...kgo.Opt) *kafkaClient {
 	case e.Auth:
 		common = append(common, kgo.SASL(plain.Auth{User: workload.AdminUser, Pass: workload.AdminPassword}.AsMechanism()))
 	}
-	c, err := kgo.NewClient(append(common, options...)...)
-	if err != nil {
-		panic(fmt.Sprintf("the options of %s: %v", h.name, err))
-	}
-	e.Go(func(context.Context) {
+	return append(common, options...)
+}
+
+// adopt closes a client when its process ends.
+func (all *gateways) adopt(h *host, c *kgo.Client) *kafkaClient {
+	all.env.Go(func(context.Context) {
 		<-h.alive.Done()
 		c.CloseAllowingRebalance()
 	})

@@ -71,12 +71,17 @@ func (g *consumerGroup) protocolOptions(rng *rand.Rand) []kgo.Opt {
 		kind = workload.OneOf(rng, "cooperative", "consumer")
 	}
 	g.Reach("group protocol " + kind)
+	return []kgo.Opt{balanceWith(kind)}
+}
+
+// balanceWith returns the option for the consumer protocol, or for an assignor of the classic one.
+func balanceWith(kind string) kgo.Opt {
 	if kind == "consumer" {
-		return []kgo.Opt{kgo.ServerSideBalancer()}
+		return kgo.ServerSideBalancer()
 	}
 	assignors := map[string]kgo.GroupBalancer{"range": kgo.RangeBalancer(), "roundrobin": kgo.RoundRobinBalancer(),
 		"sticky": kgo.StickyBalancer(), "cooperative": kgo.CooperativeStickyBalancer(), "custom": customAssignor{kgo.RangeBalancer()}}
-	return []kgo.Opt{kgo.Balancers(assignors[kind])}
+	return kgo.Balancers(assignors[kind])
 }
 
 // runMember runs a process until it leaves, is killed, or the run ends.
@@ -247,14 +252,23 @@ func (g *consumerGroup) commitAsDeparted(ctx context.Context, rng *rand.Rand) {
 
 // fetchOffsets asks for the committed offsets through a gateway. A partition without one has 0.
 func (g *consumerGroup) fetchOffsets(ctx context.Context) (map[uint32]uint64, error) {
-	topic := kmsg.OffsetFetchRequestTopic{Topic: g.name}
-	for p := range int32(g.partitions) {
+	start := g.Now()
+	offsets, err := g.inspector.groupOffsets(ctx, g.groupID, g.name, g.partitions, false)
+	if err == nil {
+		g.observe(g.inspector.name, start, offsets)
+	}
+	return offsets, err
+}
+
+// groupOffsets sends OffsetFetch, and leaves out the partitions that have an error.
+func (c *kafkaClient) groupOffsets(ctx context.Context, group, name string, partitions int, stable bool) (map[uint32]uint64, error) {
+	topic := kmsg.OffsetFetchRequestTopic{Topic: name}
+	for p := range int32(partitions) {
 		topic.Partitions = append(topic.Partitions, p)
 	}
 	request := kmsg.NewPtrOffsetFetchRequest()
-	request.Group, request.Topics = g.groupID, []kmsg.OffsetFetchRequestTopic{topic}
-	start := g.Now()
-	response, err := request.RequestWith(ctx, g.inspector)
+	request.Group, request.Topics, request.RequireStable = group, []kmsg.OffsetFetchRequestTopic{topic}, stable
+	response, err := request.RequestWith(ctx, c)
 	if err == nil {
 		err = kerr.ErrorForCode(response.ErrorCode)
 	}
@@ -269,7 +283,6 @@ func (g *consumerGroup) fetchOffsets(ctx context.Context) (map[uint32]uint64, er
 			}
 		}
 	}
-	g.observe(g.inspector.name, start, offsets)
 	return offsets, nil
 }
 

@@ -75,21 +75,21 @@ func (w *shareWorkload) Start(ctx context.Context) error {
 
 // configure sets the configs of the group.
 func (w *shareWorkload) configure(ctx context.Context) error {
-	config := func(name, value string) kmsg.IncrementalAlterConfigsRequestResourceConfig {
-		return kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Op: kmsg.IncrementalAlterConfigOpSet, Value: &value}
-	}
+	return w.inspector.configureGroup(ctx, shareGroup,
+		setConfig("share.auto.offset.reset", "earliest"),
+		setConfig("share.record.lock.duration.ms", fmt.Sprint(w.history.Lock.Milliseconds())),
+		setConfig("share.delivery.count.limit", fmt.Sprint(w.history.Limit)),
+		setConfig("share.partition.max.record.locks", fmt.Sprint(w.history.MaxLocks)))
+}
+
+func setConfig(name, value string) kmsg.IncrementalAlterConfigsRequestResourceConfig {
+	return kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Op: kmsg.IncrementalAlterConfigOpSet, Value: &value}
+}
+
+func (c *kafkaClient) configureGroup(ctx context.Context, group string, configs ...kmsg.IncrementalAlterConfigsRequestResourceConfig) error {
 	request := kmsg.NewPtrIncrementalAlterConfigsRequest()
-	request.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{
-		ResourceType: kmsg.ConfigResourceTypeGroupConfig,
-		ResourceName: shareGroup,
-		Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{
-			config("share.auto.offset.reset", "earliest"),
-			config("share.record.lock.duration.ms", fmt.Sprint(w.history.Lock.Milliseconds())),
-			config("share.delivery.count.limit", fmt.Sprint(w.history.Limit)),
-			config("share.partition.max.record.locks", fmt.Sprint(w.history.MaxLocks)),
-		},
-	}}
-	response, err := request.RequestWith(ctx, w.inspector)
+	request.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group, Configs: configs}}
+	response, err := request.RequestWith(ctx, c)
 	if err != nil {
 		return err
 	}

@@ -15,7 +15,10 @@ func Workloads() []workload.Kind {
 	kinds := []workload.Kind{{Name: "sqs", Percent: 30, New: newSQS}}
 	// franz-go waits for the network while it holds a mutex, which stops virtual time in the ordinary runtime.
 	if seeded.Active() {
-		kinds = append(kinds, workload.Kind{Name: "kafka", Percent: 45, New: newKafka}, workload.Kind{Name: "share", Percent: 30, New: newShare})
+		kinds = append(kinds,
+			workload.Kind{Name: "kafka", Percent: 45, New: newKafka},
+			workload.Kind{Name: "share", Percent: 30, New: newShare},
+			workload.Kind{Name: "kafka_transactions", Percent: 35, New: newTransactions})
 	}
 	return kinds
 }

@@ -22,13 +22,17 @@ var requiredPaths = []string{
 
 	"codec none", "codec gzip", "codec snappy", "codec lz4", "codec zstd", "offset lookup",
 	"fetch by topic ID", "record that fits only as it was sent",
-	"unchanged batch",
+	"unchanged batch", "unchanged batch, codec snappy",
 	"group protocol cooperative", "group protocol custom", "group protocol consumer", "member killed", "stale commit",
 
 	"share accept", "share release", "share reject", "share renew", "share lock lost", "share last delivery", "share library",
 	"share consumer killed", "share consumer closes with records", "share group skips compacted records",
 
-	"sqs duplicate", "sqs visibility change", "sqs late receipt", "sqs dead letter", "sqs purge",
+	"transaction with KIP-890", "transaction without KIP-890", "transaction committed", "transaction aborted", "transaction timed out",
+	"transaction of a zombie", "transaction aborted by an operator", "transaction with offsets",
+	"unchanged batch of a transaction", "share group reads a transaction",
+
+	"sqs duplicate", "sqs visibility change", "sqs late receipt", "sqs dead letter",
 }
 
 func TestMain(m *testing.M) {
@@ -48,6 +52,17 @@ func TestSimulation(t *testing.T) {
 	for _, path := range requiredPaths {
 		assert.NotZero(t, reached[path], "no seed has reached %q", path)
 	}
+}
+
+// Too few of the default seeds purge their queue.
+func TestPurgeOfAnSQSQueue(t *testing.T) {
+	if !seeded.Active() {
+		t.Skip("seeds do not replay with the ordinary runtime")
+	}
+	onlySQS := Workloads()[:1]
+	result := sim.Run(t, sim.Options{Seed: 140, Workloads: onlySQS, With: []string{"sqs", "sqs.purge"}, Without: []string{"nodes"}})
+	require.Empty(t, result.Violations)
+	require.NotZero(t, result.Reached["sqs purge"])
 }
 
 func TestFailedSeeds(t *testing.T) {

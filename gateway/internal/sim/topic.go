@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/klauspost/compress/snappy/xerial"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -36,8 +37,8 @@ type topic struct {
 
 	// largeRecords means that some records are within max_message_bytes only as gzip or zstd.
 	largeRecords bool
-	// variedText means that values shrink little, so that compressed batches are large enough to be stored unchanged.
-	variedText bool
+	// varied means that values shrink little, so that compressed batches are large enough to be stored unchanged.
+	varied bool
 
 	mu        sync.Mutex // guards what follows, and the history of the workload
 	log       rules.Log
@@ -61,7 +62,7 @@ func (t *topic) create(ctx context.Context, port int, settings *workload.Setting
 		return err
 	}
 	settings.Maybe("partitions", 75, "2", "3")
-	t.variedText = t.On(t.name+".varied_text", 70)
+	t.varied = t.On(t.name+".varied_text", 70)
 	t.partitions = settings.Get("partitions")
 	if err := settings.CreateTopic(ctx, t.native); err != nil {
 		return err
@@ -102,8 +103,6 @@ func (t *topic) startProducers(count int, pause time.Duration) {
 }
 
 func (t *topic) newProducer(name string, rng *rand.Rand) *kafkaClient {
-	codecs := map[string]kgo.CompressionCodec{"none": kgo.NoCompression(), "gzip": kgo.GzipCompression(),
-		"snappy": kgo.SnappyCompression(), "lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression()}
 	codec := "none"
 	if t.On(t.name+".codecs", 70) {
 		codec = workload.OneOf(rng, "gzip", "snappy", "lz4", "zstd")
@@ -115,7 +114,7 @@ func (t *topic) newProducer(name string, rng *rand.Rand) *kafkaClient {
 	t.Reach("codec " + codec)
 	producer := t.gateways.newKafkaClient(t.gateways.newClient(name),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.ProducerBatchCompression(codecs[codec]),
+		compressWith(codec, rng),
 		kgo.ProducerBatchMaxBytes(batchBytes),
 		kgo.ProducerLinger(workload.OneOf(rng, 0, 10*time.Millisecond)),
 		kgo.ProduceRequestTimeout(workload.OneOf(rng, time.Second, 10*time.Second)),
@@ -129,6 +128,24 @@ func (t *topic) newProducer(name string, rng *rand.Rand) *kafkaClient {
 	return producer
 }
 
+// compressWith returns the option for a codec. Snappy has two formats.
+func compressWith(codec string, rng *rand.Rand) kgo.Opt {
+	if codec == "snappy" && rng.IntN(2) == 0 {
+		return kgo.WithCompressor(xerialSnappy{})
+	}
+	codecs := map[string]kgo.CompressionCodec{"none": kgo.NoCompression(), "gzip": kgo.GzipCompression(),
+		"snappy": kgo.SnappyCompression(), "lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression()}
+	return kgo.ProducerBatchCompression(codecs[codec])
+}
+
+// xerialSnappy writes Snappy in the blocks of Java's producer.
+type xerialSnappy struct{}
+
+// Compress implements kgo.Compressor.
+func (xerialSnappy) Compress(_ *bytes.Buffer, src []byte, _ ...kgo.CompressFlag) ([]byte, kgo.CompressionCodecType) {
+	return xerial.Encode(nil, src), kgo.CodecSnappy
+}
+
 // largeRecord is the padding of a large record, in bytes.
 const largeRecord = 20_000
 
@@ -138,10 +155,17 @@ func (t *topic) padding(rng *rand.Rand) string {
 	case t.largeRecords && rng.IntN(20) == 0:
 		t.Reach("record that fits only as it was sent")
 		return digests(rng, largeRecord)
-	case t.variedText:
-		return digests(rng, workload.OneOf(rng, 0, 100, 1000, 1000, 5000))
+	case t.varied:
+		return variedText(rng)
 	}
 	return strings.Repeat("x", workload.OneOf(rng, 0, 0, 100, 100, 3000))
+}
+
+// variedText returns text that every codec shrinks, but by less than half. franz-go sends a batch uncompressed if its
+// codec saves nothing, and Snappy saves nothing on digests alone.
+func variedText(rng *rand.Rand) string {
+	size := workload.OneOf(rng, 0, 100, 1000, 1000, 5000)
+	return strings.Repeat("x", size/4) + digests(rng, size)
 }
 
 // digests returns at least size bytes that LZ4 hardly shrinks. franz-go's zstd needs some repeated text.

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/gateway/internal/kafka"
 	"github.com/millrace-mq/millrace/internal/base/bit"
+	"github.com/millrace-mq/millrace/internal/sim/workload"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -31,16 +32,19 @@ func (w *kafkaWorkload) startConversionChanges() {
 }
 
 // checkUnchanged looks at the records of unchanged batches. Only those name their producer.
-func (w *kafkaWorkload) checkUnchanged(fetches kgo.Fetches) {
+func checkUnchanged(e *workload.Env, fetches kgo.Fetches, alwaysConverts bool) {
 	codecs := []string{"none", "gzip", "snappy", "lz4", "zstd"}
 	fetches.EachRecord(func(r *kgo.Record) {
 		if r.ProducerID < 0 {
 			return
 		}
 		codec := codecs[r.Attrs.CompressionType()]
-		w.Reach("unchanged batch")
-		w.Reach("unchanged batch, codec " + codec)
-		w.Require(!w.alwaysConverts && codec != "zstd", "kafka/unchanged", "%d@%d is stored unchanged with codec %s", r.Partition, r.Offset, codec)
+		e.Reach("unchanged batch")
+		e.Reach("unchanged batch, codec " + codec)
+		if r.Attrs.IsTransactional() {
+			e.Reach("unchanged batch of a transaction")
+		}
+		e.Require(!alwaysConverts && codec != "zstd", "kafka/unchanged", "%d@%d is stored unchanged with codec %s", r.Partition, r.Offset, codec)
 	})
 }
 
