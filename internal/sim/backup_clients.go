@@ -56,6 +56,9 @@ func (w *backups) startClients(ctx context.Context) (err error) {
 	w.Go(func(ctx context.Context) { w.work(ctx, queue) })
 	w.Repeat("backup jobs", 150*time.Millisecond, func(ctx context.Context, rng *rand.Rand) { w.publish(ctx, rng) })
 	w.Repeat("backup commits", 700*time.Millisecond, func(ctx context.Context, _ *rand.Rand) { w.commit(ctx) })
+	if w.On("backup.transactions", 50) {
+		w.startTransactions()
+	}
 	return nil
 }
 

@@ -110,6 +110,9 @@ func (w *backups) consume(ctx context.Context, p *workload.Process, topic string
 	})
 	return workload.Eventually(ctx, func() error {
 		workload.Sleep(ctx, 2*time.Second) // for delays, transactions and dead letters
+		if err := requireStable(ctx, p, topic); err != nil {
+			return err
+		}
 		delayed, err := p.ScheduleStats(ctx, topic)
 		if err != nil || !delayed.Next.IsZero() && time.Until(delayed.Next) < time.Hour {
 			return errors.Join(err, fmt.Errorf("a job is due at %v", delayed.Next))

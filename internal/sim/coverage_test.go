@@ -26,17 +26,7 @@ var unused = map[string]string{
 	"operation GROUP_CALL":    "only the gateway sends it; its simulation uses it",
 	"operation GROUP_INSPECT": "only the gateway sends it; its simulation uses it",
 	"setting convert_kafka":   "only the gateway obeys it; its simulation uses it",
-
-	"operation TXN_INIT":     noTransactionalWorkload,
-	"operation TXN_ADD":      noTransactionalWorkload,
-	"operation TXN_OFFSETS":  noTransactionalWorkload,
-	"operation TXN_END":      noTransactionalWorkload,
-	"operation TXN_LIST":     noTransactionalWorkload,
-	"operation TXN_DESCRIBE": noTransactionalWorkload,
-	"operation TXN_FORCE":    noTransactionalWorkload,
 }
-
-const noTransactionalWorkload = "no workload has a transactional producer yet; package txncoord tests them through failovers"
 
 // rarePaths are what the fixed seeds must reach. Most counters are the brokers' own.
 var rarePaths = []string{

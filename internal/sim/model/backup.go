@@ -19,6 +19,10 @@ type OriginalJob struct {
 	Acks    []Call
 	Deaths  []Call
 	Stored  *Address // its place at the end of the run; nil = it has none, or a crash may have changed it
+
+	// Transaction has the numbers of the jobs that a transactional producer published with it; nil = it is a plain job.
+	// Publish is then the commit, and the job has no ID.
+	Transaction []int
 }
 
 // Copy is what a restored backup holds.
@@ -68,7 +72,10 @@ func (j *OriginalJob) check(v *Verdict, c *Copy, number int) {
 	require(copies > 0 || !j.Publish.DoneBefore(began), "backup/complete", "was confirmed, but is missing")
 	require(copies == 0 || j.Publish.PossibleBy(ended), "backup/invented", "was refused or not yet published")
 	require(copies <= 1, "backup/once", "is there more than once")
-	require(copies == 0 || !got.Repeated, "backup/ids", "is there, but its ID is not remembered")
+	require(copies == 0 || !got.Repeated || j.Transaction != nil, "backup/ids", "is there, but its ID is not remembered")
+	for _, other := range j.Transaction {
+		require(len(c.Job(other).Stored) == len(got.Stored), "backup/torn", "is there or missing without the rest of its transaction")
+	}
 	require(got.Waiting == 0 || j.Waits, "backup/delays", "is not released")
 	require(len(got.Stored) == 0 || !j.Waits, "backup/delays", "is released early")
 	// A delayed message that was released after the cut is released again, at another offset.

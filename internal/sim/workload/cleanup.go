@@ -339,7 +339,7 @@ func (w *cleanup) requireWithinSizes(ctx context.Context) error {
 }
 
 func (w *cleanup) readFinalState(ctx context.Context) error {
-	ends, err := w.offsets(ctx, protocol.End)
+	ends, err := w.admin.offsets(ctx, w.topic, protocol.End)
 	if err != nil {
 		return err
 	}

@@ -54,6 +54,7 @@ func Native() []Kind {
 		{Name: "current", Percent: 30, New: newCurrent},
 		{Name: "backfill", Percent: 20, New: newBackfill},
 		{Name: "flows", Percent: 25, New: newFlows},
+		{Name: "transactions", Percent: 25, New: newTransactions},
 	}
 }
 

@@ -132,7 +132,7 @@ func (w *groups) askPositions(ctx context.Context, _ *rand.Rand) {
 
 func (w *groups) readPositions(ctx context.Context, group string, history *model.Group) (offsets map[uint32]uint64, err error) {
 	call, err := w.Call(func() (err error) {
-		offsets, err = w.committed(ctx, group)
+		offsets, err = w.admin.committed(ctx, group, w.topic)
 		return err
 	})
 	w.Note(w.admin.Name, "finds the group %s at %v, error %v", group, offsets, err)
@@ -280,7 +280,7 @@ func (w *groups) Drain(ctx context.Context) error {
 }
 
 func (w *groups) requireNoLag(ctx context.Context) error {
-	ends, err := w.offsets(ctx, protocol.End)
+	ends, err := w.admin.offsets(ctx, w.topic, protocol.End)
 	if err != nil {
 		return err
 	}

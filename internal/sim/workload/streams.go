@@ -94,7 +94,7 @@ func (w *streams) chooseSettings() {
 }
 
 func (w *streams) epochs(ctx context.Context) (map[uint32]uint32, error) {
-	partitions, err := w.offsets(ctx, protocol.End)
+	partitions, err := w.admin.offsets(ctx, w.topic, protocol.End)
 	epochs := map[uint32]uint32{}
 	for _, p := range partitions {
 		epochs[p.Partition] = p.Epoch
@@ -195,7 +195,7 @@ func (w *streams) lookUpTime(ctx context.Context, rng *rand.Rand) {
 	})
 	var partitions []protocol.PartitionOffsets
 	call, err := w.Call(func() (err error) {
-		partitions, err = w.offsets(ctx, protocol.Since(w.Time(at)))
+		partitions, err = w.admin.offsets(ctx, w.topic, protocol.Since(w.Time(at)))
 		return err
 	})
 	w.Note(w.admin.Name, "looks up %v: %+v, error %v", at, partitions, err)
@@ -260,7 +260,7 @@ func (w *streams) Check(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		committed, err := w.committed(ctx, progressGroup)
+		committed, err := w.admin.committed(ctx, progressGroup, w.topic)
 		if err != nil {
 			return err
 		}

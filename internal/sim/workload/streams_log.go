@@ -168,23 +168,23 @@ func (t *numberedTopic) readLog(ctx context.Context) (model.Log, error) {
 }
 
 // offsets resolves a position in every partition.
-func (t *numberedTopic) offsets(ctx context.Context, position protocol.Position) ([]protocol.PartitionOffsets, error) {
-	partitions, err := t.admin.Offsets(ctx, t.topic, position)
-	for _, p := range partitions {
-		if p.Status != protocol.OK {
-			return nil, fmt.Errorf("partition %d: %w", p.Partition, p.Status)
+func (p *Process) offsets(ctx context.Context, topic string, position protocol.Position) ([]protocol.PartitionOffsets, error) {
+	partitions, err := p.Offsets(ctx, topic, position)
+	for _, answer := range partitions {
+		if answer.Status != protocol.OK {
+			return nil, fmt.Errorf("partition %d: %w", answer.Partition, answer.Status)
 		}
 	}
 	return partitions, err
 }
 
 // committed returns the offsets of a group, with 0 where it has none.
-func (t *numberedTopic) committed(ctx context.Context, group string) (map[uint32]uint64, error) {
-	partitions, err := t.admin.Committed(ctx, group, t.topic)
+func (p *Process) committed(ctx context.Context, group, topic string) (map[uint32]uint64, error) {
+	partitions, err := p.Committed(ctx, group, topic)
 	offsets := map[uint32]uint64{}
-	for _, p := range partitions {
-		if offsets[p.Partition] = p.Committed; p.Committed == protocol.NoStop {
-			offsets[p.Partition] = 0
+	for _, answer := range partitions {
+		if offsets[answer.Partition] = answer.Committed; answer.Committed == protocol.NoStop {
+			offsets[answer.Partition] = 0
 		}
 	}
 	return offsets, err
@@ -203,16 +203,16 @@ func (t *numberedTopic) addPartitions(ctx context.Context) model.Call {
 }
 
 // mayBeDamage reports whether a reader's error can come from damage that the simulation has caused.
-func (t *numberedTopic) mayBeDamage(err error) bool {
-	return errors.Is(err, protocol.Corrupt) && t.Conditions().Had("damage", "read_error")
+func (e *Env) mayBeDamage(err error) bool {
+	return errors.Is(err, protocol.Corrupt) && e.Conditions().Had("damage", "read_error")
 }
 
 // operate repeats a request of an operator, in the given percentage of seeds.
-func (t *numberedTopic) operate(name string, percent int, pause time.Duration, step func(context.Context, *rand.Rand)) {
-	if !t.On(name, percent) {
+func (e *Env) operate(name string, percent int, pause time.Duration, step func(context.Context, *rand.Rand)) {
+	if !e.On(name, percent) {
 		return
 	}
-	t.Repeat(name, pause, func(ctx context.Context, rng *rand.Rand) {
+	e.Repeat(name, pause, func(ctx context.Context, rng *rand.Rand) {
 		ctx, cancel := context.WithTimeout(ctx, operatorPatience)
 		defer cancel()
 		step(ctx, rng)
