@@ -84,7 +84,7 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 	notes, err := staged.endRestoredTransactions(ctx, got.FormerIDs)
 	s.result.Notes = append(s.result.Notes, notes[:min(len(notes), maxListed)]...)
 	if more := len(notes) - maxListed; more > 0 {
-		s.note("open transactions were aborted in %s", plural.Count(more, "more partition"))
+		s.note("not shown: %s about open transactions", plural.Count(more, "more note"))
 	}
 	if err == nil {
 		err = s.read(ctx, staged)

@@ -4,16 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
+	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // EndRestoredTransactions ends the open transactions in a directory that a restore has unpacked, because their
-// coordinators will not run. Each gets the outcome that the directory's coordinators have decided, and is otherwise
-// aborted. formerIDs has the ID that each topic had in the backup, by its ID in the directory. It returns notes for the
-// operator.
+// coordinators will not run. Each gets the outcome that the directory's coordinators or other partitions show, and is
+// otherwise aborted. formerIDs has the ID that each topic had in the backup, by its ID in the directory. It returns notes
+// for the operator.
 //
 // Applications do not need this function.
 func EndRestoredTransactions(ctx context.Context, o Options, formerIDs map[uint64]uint64) (notes []string, err error) {
@@ -26,31 +29,116 @@ func EndRestoredTransactions(ctx context.Context, o Options, formerIDs map[uint6
 }
 
 func (b *Broker) endRestoredTransactions(ctx context.Context, formerIDs map[uint64]uint64) (notes []string, err error) {
-	var coordinators []*partition.Partition
-	if t, ok := b.topics.get(txncall.Topic); ok {
-		for _, p := range t.Partitions() {
-			if p.Unavailable() == nil {
-				coordinators = append(coordinators, p.core)
-			}
-		}
-	}
+	coordinators := b.restoredCoordinators()
+	var intact []*Partition
+	outcomes := partition.Outcomes{}
 	for _, t := range b.Topics() {
 		for _, p := range t.Partitions() {
-			if len(partition.OpenTransactions(p.core)) == 0 {
+			anyOpen := len(partition.OpenTransactions(p.core)) > 0
+			if !p.restoredIntact() {
+				if anyOpen {
+					notes = append(notes, fmt.Sprintf("%s/%d is damaged and has open transactions: after the repair, end them with millrace transactions end", t.name, p.number))
+				}
 				continue
 			}
-			if p.core.Trouble() != nil {
-				notes = append(notes, fmt.Sprintf("%s/%d is damaged and has open transactions: after the repair, end them with millrace transactions end", t.name, p.number))
+			intact = append(intact, p)
+			if !anyOpen {
 				continue
 			}
-			aborted, err := partition.EndRestored(ctx, p.core, formerIDs[t.id], coordinators)
-			if err != nil {
+			if err := partition.RelayRestored(ctx, p.core, formerIDs[t.id], coordinators); err != nil {
 				return nil, err
 			}
-			if aborted > 0 {
-				notes = append(notes, fmt.Sprintf("%s/%d: aborted %s for which the archive has no outcome", t.name, p.number, plural.Count(aborted, "open transaction")))
-			}
+			outcomes.Want(p.core)
+		}
+	}
+	for _, p := range intact {
+		if err := errors.Join(ctx.Err(), outcomes.Search(p.core)); err != nil {
+			return nil, err
+		}
+	}
+	for _, p := range intact {
+		aborted, inDoubt, err := outcomes.End(ctx, p.core)
+		if err != nil {
+			return nil, err
+		}
+		place := fmt.Sprintf("%s/%d", p.topic.name, p.number)
+		if aborted > 0 {
+			notes = append(notes, fmt.Sprintf("%s: aborted %s for which the archive has no outcome", place, plural.Count(aborted, "open transaction")))
+		}
+		if inDoubt > 0 {
+			notes = append(notes, fmt.Sprintf("%s has %s in doubt, and readers wait until you run millrace transactions end", place, plural.Count(inDoubt, "transaction")))
 		}
 	}
 	return notes, nil
+}
+
+func (p *Partition) restoredIntact() bool { return p.Unavailable() == nil && p.core.Trouble() == nil }
+
+// restoredCoordinators returns the partitions of txncall.Topic that can be read.
+func (b *Broker) restoredCoordinators() (list []*partition.Partition) {
+	t, ok := b.topics.get(txncall.Topic)
+	if !ok {
+		return nil
+	}
+	for _, p := range t.Partitions() {
+		if p.Unavailable() == nil {
+			list = append(list, p.core)
+		}
+	}
+	return list
+}
+
+// FenceRestoredProducers aborts the open transactions of the coordinators in a directory that a restore has unpacked, and
+// fences their producers, which would otherwise commit transactions that have lost messages. It returns notes for the
+// operator.
+//
+// Applications do not need this function.
+func FenceRestoredProducers(ctx context.Context, o Options) (notes []string, err error) {
+	o.FS = onlyCoordinators{o.FS}
+	b, err := openIdle(o)
+	if err != nil {
+		return nil, err
+	}
+	notes, err = b.fenceRestoredProducers(ctx)
+	return notes, errors.Join(err, b.closeAll())
+}
+
+func (b *Broker) fenceRestoredProducers(ctx context.Context) (notes []string, err error) {
+	const damaged = "transaction coordinators are damaged, so their producers are not fenced: stop those before you start the broker"
+	t, ok := b.topics.get(txncall.Topic)
+	if !ok {
+		return []string{damaged}, nil
+	}
+	aborted, complete := 0, true
+	for _, p := range t.Partitions() {
+		if !p.restoredIntact() {
+			complete = false
+			continue
+		}
+		n, err := partition.CoordinatorOf(p.core).FenceRestored(ctx)
+		if err != nil {
+			return nil, err
+		}
+		aborted += n
+	}
+	notes = []string{fmt.Sprintf("aborted %s; transactional producers are fenced, so restart them", plural.Count(aborted, "open transaction"))}
+	if !complete {
+		notes = append(notes, "some "+damaged)
+	}
+	return notes, nil
+}
+
+// onlyCoordinators hides all other topics of a data directory, so that a broker does not replay their logs.
+type onlyCoordinators struct{ vfs.FS }
+
+// ReadDir implements vfs.FS.
+func (d onlyCoordinators) ReadDir(dir string) ([]vfs.Entry, error) {
+	entries, err := d.FS.ReadDir(dir)
+	if dir != catalog.Root {
+		return entries, err
+	}
+	return slices.DeleteFunc(entries, func(e vfs.Entry) bool {
+		name, _, _ := catalog.Split(e.Name)
+		return name != txncall.Topic
+	}), err
 }

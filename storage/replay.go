@@ -31,6 +31,27 @@ func (l *Log) ReplayIntact(from uint64, f func(protocol.Frame) error) error {
 	return l.replay(from, index.Marked|index.Producer, true, f)
 }
 
+// ReplayArchive is Replay for all segments of the archive.
+func (l *Log) ReplayArchive(f func(protocol.Frame) error) error {
+	for _, s := range l.inArchive() {
+		err := s.acquireFor(true)
+		if errors.Is(err, errGone) || errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		r := replay{seg: s, marks: index.Marked, f: f, w: window.New(s.file, 0)}
+		err = r.run(s.sealed.Load().size)
+		r.w.Release()
+		s.release()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // replay is Replay for the blocks and frames that have one of the index flags in marks.
 func (l *Log) replay(from uint64, marks uint32, intact bool, f func(protocol.Frame) error) error {
 	end := l.writtenMark()

@@ -16,9 +16,14 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	states "github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -61,14 +66,13 @@ func restoredOffline(t *testing.T, archive []byte, o restoreOptions, check func(
 	b.Stop()
 }
 
-// requireResumed requires that the open transaction of withOutcomes is still known, and ends at its deadline.
-func requireResumed(t *testing.T, cl *client.Client) {
+// requireAborted requires that the coordinators have aborted the open transaction of withOutcomes.
+func requireAborted(t *testing.T, cl *client.Client) {
 	t.Helper()
 	info, err := cl.DescribeTransaction(t.Context(), "open")
 	require.NoError(t, err)
-	require.Equal(t, "open", info.State)
-	require.Equal(t, []string{"committed"}, values(t, cl, "orders"))
-	testenv.Sleep(transactionTimeout)
+	require.Equal(t, "aborted", info.State)
+	testenv.Sleep(time.Second)
 	require.Equal(t, []string{"committed", "plain"}, values(t, cl, "orders"))
 }
 
@@ -90,7 +94,7 @@ func TestRestoredTopicHasNoOpenTransaction(t *testing.T) {
 			_, err := cl.DescribeTransaction(s.Context(), "open")
 			require.ErrorIs(s, err, protocol.UnknownTransaction)
 		})
-		brokerAt(s.T, store, "", func(cl *client.Client) { requireResumed(s.T, cl) })
+		brokerAt(s.T, store, "", func(cl *client.Client) { requireAborted(s.T, cl) })
 	})
 }
 
@@ -128,7 +132,6 @@ func TestRestoreTakesADecisionFromTheCoordinator(t *testing.T) {
 			require.Equal(t, want, values(t, cl, "renamed"))
 		})
 		restoredOffline(t, archive, restoreOptions{}, func(cl *client.Client) {
-			testenv.Sleep(transactionTimeout)
 			require.Equal(t, want, values(t, cl, "orders"))
 		})
 	})
@@ -144,12 +147,121 @@ func TestFoundedClusterKeepsTheCoordinatorsOfABackup(t *testing.T) {
 		for _, n := range s.cluster.Nodes {
 			n.Stop()
 		}
-		cl := clusterFrom(t, file).Client()
-		info, err := cl.DescribeTransaction(t.Context(), "open")
+		requireAborted(t, clusterFrom(t, file).Client())
+	})
+}
+
+func TestProducerCannotCommitWhatTheBackupHasInPart(t *testing.T) {
+	for _, beginsAfterTheCut := range []bool{false, true} {
+		testenv.Run(t, func(t *testing.T) {
+			var restored vfs.FS
+			var disk vfs.FS
+			b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) {
+				if restored != nil {
+					o.FS = restored
+				}
+				disk = o.FS
+			}})
+			cl := b.Client()
+			made(t, cl, "orders", partitions(3))
+			p, err := cl.NewTransactionalProducer(t.Context(), "billing", client.TransactionTimeout(transactionTimeout))
+			require.NoError(t, err)
+			tx, err := p.Begin(t.Context())
+			require.NoError(t, err)
+			send := func(partition uint32) error {
+				_, err := tx.Send(t.Context(), client.Message{Topic: "orders", Partition: client.Partition(partition), Value: []byte("part")})
+				return err
+			}
+			if !beginsAfterTheCut {
+				require.NoError(t, send(0))
+			}
+			testenv.Sleep(time.Second)
+			archive, _, err := backUp(t, disk, time.Now, false)
+			require.NoError(t, err)
+			require.NoError(t, send(1)) // the restore loses it
+
+			restored = vfs.NewMem()
+			report, err := restoreInto(t.Context(), bytes.NewReader(archive), restored, "memory", restoreOptions{now: time.Now})
+			require.NoError(t, err)
+			b.Restart(false)
+			if err = send(2); err == nil {
+				err = tx.Commit(t.Context())
+			}
+			testenv.Sleep(time.Second)
+			require.Empty(t, values(t, cl, "orders"))
+			require.ErrorIs(t, err, client.ErrProducerFenced)
+			require.Contains(t, strings.Join(report.Notes, "\n"), "transactional producers are fenced")
+
+			require.NoError(t, begun(t, cl, "billing").Commit(t.Context()))
+			testenv.Sleep(time.Second)
+			require.Equal(t, []string{"billing"}, values(t, cl, "orders"))
+		})
+	}
+}
+
+// withoutCoordinators returns an archive of the topic orders, to whose three partitions the test has sent markers and
+// messages in the place of coordinators and producers.
+func withoutCoordinators(t *testing.T, fill func(mark func(n int, marker protocol.Frame), write func(n int, p txn.Producer, value string))) []byte {
+	disk := vfs.NewMem()
+	b, err := broker.Open(broker.Options{FS: disk, Now: func() int64 { return time.Now().UnixNano() }})
+	require.NoError(t, err)
+	topic, err := b.Create("orders", protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: 3}})
+	require.NoError(t, err)
+	var serial uint64
+	sequences := map[int]uint32{}
+	mark := func(n int, marker protocol.Frame) {
+		serial++
+		d := txn.Delivery{Source: txn.Source{Topic: 1}, Parcels: []txn.Parcel{{Serial: serial, Frames: marker}}}
+		require.NoError(t, states.Core(topic.Partitions()[n]).Receive(t.Context(), &d))
+	}
+	fill(mark, func(n int, p txn.Producer, value string) {
+		batch := protocol.Batch{Prelude: protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: p.ID, ProducerEpoch: p.Epoch, FirstSequence: sequences[n]}}
+		sequences[n]++
+		require.NoError(t, batch.Add(nil, []byte(value), nil))
+		run, err := protocol.CheckRun(batch.Seal(), protocol.DefaultMessageBytes)
 		require.NoError(t, err)
-		require.Equal(t, "open", info.State)
-		require.NoError(t, cl.AbortTransaction(t.Context(), "open"))
-		testenv.Sleep(time.Second)
-		require.Equal(t, []string{"committed", "plain"}, values(t, cl, "orders"))
+		run.Transactional = true
+		require.NoError(t, states.Core(topic.Partitions()[n]).AppendOnce([]storage.Entry{{Run: run}}, true, nil)[0].Err)
+	})
+	require.NoError(t, b.Close())
+	testenv.Sleep(time.Second)
+	archive, _, err := backUp(t, disk, time.Now, false)
+	require.NoError(t, err)
+	return archive
+}
+
+func TestRestoreTakesACommitFromAnotherPartition(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		p := txn.Producer{ID: txnstate.NewProducerID(1)}
+		archive := withoutCoordinators(t, func(mark func(int, protocol.Frame), write func(int, txn.Producer, string)) {
+			for n := range 2 {
+				mark(n, (&txn.Begin{Producer: p, Deadline: 1, Owner: "billing"}).Frame())
+				write(n, p, "committed")
+			}
+			mark(0, (&txn.End{Producer: p, Commit: true}).Frame())
+			mark(2, (&txn.Begin{Producer: p, Deadline: 2, Owner: "billing"}).Frame())
+			write(2, p, "the next of the same epoch")
+		})
+		s := standaloneSite(t, nil)
+		notes := s.restored(archive, "orders")
+		require.Equal(t, []string{"committed", "committed"}, values(t, s.cl, "orders"))
+		require.Contains(t, notes, "orders/2: aborted 1 open transaction")
+	})
+}
+
+func TestRestoreLeavesATransactionInDoubtToTheOperator(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		p := txn.Producer{ID: txnstate.NewProducerID(1), Epoch: 1 << 15}
+		require.True(t, txnstate.InDoubt(p.Epoch))
+		archive := withoutCoordinators(t, func(mark func(int, protocol.Frame), write func(int, txn.Producer, string)) {
+			mark(0, (&txn.Begin{Producer: p, Owner: "billing"}).Frame())
+			write(0, p, "in doubt")
+		})
+		s := standaloneSite(t, nil)
+		require.Contains(t, s.restored(archive, "orders"), "orders/0 has 1 transaction in doubt")
+		require.Empty(t, values(t, s.cl, "orders"))
+		commit := txncall.Force{Partition: txncall.Partition{Topic: "orders"}, Producer: txncall.Producer(p), Commit: true}
+		require.NoError(t, s.cl.Ask(t.Context(), protocol.OpTxnForce, "billing", &commit, nil))
+		require.Equal(t, []string{"in doubt"}, values(t, s.cl, "orders"))
 	})
 }

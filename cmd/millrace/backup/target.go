@@ -146,19 +146,20 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Opti
 	return r.endTransactions(ctx, got, o.Now)
 }
 
-// endTransactions ends the open transactions of topics that are restored without their coordinators.
-func (r *restorer) endTransactions(ctx context.Context, got *backupfile.Unpacked, now func() time.Time) error {
+// endTransactions ends the transactions that were open at the cut.
+func (r *restorer) endTransactions(ctx context.Context, got *backupfile.Unpacked, now func() time.Time) (err error) {
 	stage := vfs.Folder(r.tree, r.stage)
-	if got.FormerIDs != nil {
-		options := broker.Options{FS: stage, Now: func() int64 { return now().UnixNano() }, Holder: "millrace restore", JournalBytes: -1}
-		notes, err := broker.EndRestoredTransactions(ctx, options, got.FormerIDs)
-		if err != nil {
-			return err
-		}
-		r.report.Notes = append(r.report.Notes, notes...)
+	options := broker.Options{FS: stage, Now: func() int64 { return now().UnixNano() }, Holder: "millrace restore", JournalBytes: -1}
+	var notes []string
+	switch {
+	case got.KeepsCoordinators:
+		notes, err = broker.FenceRestoredProducers(ctx, options)
+	case got.FormerIDs != nil:
+		notes, err = broker.EndRestoredTransactions(ctx, options, got.FormerIDs)
 	}
-	if got.Coordinators == "" {
-		return nil
+	r.report.Notes = append(r.report.Notes, notes...)
+	if err != nil || got.Coordinators == "" {
+		return err
 	}
 	return errors.Join(stage.RemoveAll(got.Coordinators), stage.SyncDir(catalog.Root))
 }

@@ -19,6 +19,7 @@ func (r *restorer) planTransactions() {
 	u := &r.report
 	at := slices.IndexFunc(u.Topics, func(t catalog.Topic) bool { return t.Name == txncall.Topic })
 	if at >= 0 && len(r.Only) == 0 && !r.NewIDs && !u.Head.Survivor {
+		u.KeepsCoordinators = true
 		return
 	}
 	if r.mayBeOpen {

@@ -65,6 +65,8 @@ type Unpacked struct {
 	FormerIDs map[uint64]uint64
 	// Coordinators is the directory below stage that was extracted only for that, and is not restored. It may be empty.
 	Coordinators string
+	// KeepsCoordinators is true if they are restored. The caller then has to call broker.FenceRestoredProducers.
+	KeepsCoordinators bool
 }
 
 // MissingTopic is the error of selecting a topic that the archive lacks.

@@ -205,16 +205,35 @@ func (p *Partition) recallAborted(log *storage.Log) error {
 	if gone {
 		return nil
 	}
-	return log.Replay(0, func(f protocol.Frame) error {
-		if f.Opcode() != protocol.ControlTxnEnd {
-			return nil
-		}
-		var r txn.End
-		if err := r.Decode(f.Body()); err != nil {
-			return err
-		}
-		tr.lock().Abort(r.Aborted)
-		tr.unlock()
+	return log.Replay(0, tr.recall)
+}
+
+// recallArchived reads the aborted ranges from the archive, after a replay that had no checkpoint. A partition without
+// state has none either, so it reads only if one was lost or the log has transactions. state.mu and producers.mu are held.
+func (p *Partition) recallArchived(log *storage.Log) error {
+	if _, segments := log.Archived(); segments == 0 {
 		return nil
-	})
+	}
+	tr := &p.producers.tracker
+	lost, err := log.HasQuarantinedCheckpoint()
+	if err != nil || !lost && !tr.inUse.Load() {
+		return err
+	}
+	err = log.ReplayArchive(tr.recall)
+	p.state.saved.dirty = p.state.saved.dirty || tr.inUse.Load()
+	return err
+}
+
+// recall adds the aborted ranges of a frame that is a TXN_END record. producers.mu is held.
+func (tr *txnTracker) recall(f protocol.Frame) error {
+	if f.Opcode() != protocol.ControlTxnEnd {
+		return nil
+	}
+	var r txn.End
+	if err := r.Decode(f.Body()); err != nil {
+		return err
+	}
+	tr.lock().Abort(r.Aborted)
+	tr.unlock()
+	return nil
 }

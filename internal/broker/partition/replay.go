@@ -60,6 +60,9 @@ func (p *Partition) restore(log *storage.Log) error {
 	if err == nil {
 		err = errors.Join(losses.finish(), p.recallAborted(log))
 	}
+	if err == nil && index == 0 {
+		err = p.recallArchived(log)
+	}
 	if err != nil {
 		return err
 	}

@@ -216,11 +216,12 @@ func (t *Table) Abort(id string, m *txncall.Force, in Input) (*Change, error) {
 // Errors: TransactionState.
 func (t *Table) EndIn(id string, m *txncall.Force, to txn.Target) (*Change, error) {
 	if h := t.byID[id]; h != nil {
-		if h.State == txncall.Open && h.Producer == m.Producer {
+		producer := txncall.Producer{ID: m.Producer.ID, Epoch: txnstate.OriginalEpoch(m.Producer.Epoch)}
+		if h.State == txncall.Open && h.Producer == producer {
 			return nil, h.wrongState("the transaction is still open, so it can only be aborted as a whole")
 		}
 		// Without RaiseEpoch an epoch has many transactions, and only these two causes prove that it had one.
-		known := h.wasHeldBy(m.Producer) && (h.Cause == Committed || h.Cause == Aborted)
+		known := h.wasHeldBy(producer) && (h.Cause == Committed || h.Cause == Aborted)
 		if known && m.Commit != (h.Cause == Committed) {
 			return nil, h.wrongState("the transaction was %s", outcome(h.Cause == Committed))
 		}

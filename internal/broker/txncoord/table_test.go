@@ -109,7 +109,11 @@ func TestOperatorCannotContradictTheCoordinator(t *testing.T) {
 	p := o.producer("a")
 	require.ErrorIs(t, o.do(o.Abort("a", &txncall.Force{Serial: 1, Commit: true}, o.in())), protocol.BadRequest)
 	require.ErrorContains(t, o.do(o.EndIn("a", &txncall.Force{Producer: p}, to)), "still open")
+	doubted := txncall.Producer{ID: p.ID, Epoch: p.Epoch | 1<<15}
+	require.True(t, txnstate.InDoubt(doubted.Epoch))
+	require.ErrorContains(t, o.do(o.EndIn("a", &txncall.Force{Producer: doubted, Commit: true}, to)), "still open")
 	require.NoError(t, o.end("a", txncall.End{Commit: true, RaiseEpoch: true}))
+	require.ErrorContains(t, o.do(o.EndIn("a", &txncall.Force{Producer: doubted}, to)), "was committed")
 	require.ErrorIs(t, o.do(o.Abort("a", &txncall.Force{Serial: 1}, o.in())), protocol.TransactionState)
 	require.ErrorContains(t, o.do(o.EndIn("a", &txncall.Force{Producer: p}, to)), "was committed")
 	c, err := o.EndIn("a", &txncall.Force{Producer: p, Commit: true}, to)

@@ -28,6 +28,9 @@ const inDoubt = 1 << 15
 // InDoubt reports whether an open transaction with that epoch may have lost its TXN_END record.
 func InDoubt(epoch uint16) bool { return epoch&inDoubt != 0 }
 
+// OriginalEpoch returns the epoch that a transaction had before it came to be in doubt.
+func OriginalEpoch(epoch uint16) uint16 { return epoch &^ inDoubt }
+
 // TransactionalProducerOf returns the producer of a frame of messages, if its ID is one that coordinators give out.
 func TransactionalProducerOf(f protocol.Frame) (txn.Producer, bool) {
 	p, ok := ProducerOf(f)

@@ -164,6 +164,9 @@ func run(ctx context.Context, c *cli.Call, disk vfs.FS, only []string, consent *
 		switch {
 		case r.Repaired:
 			fmt.Fprintf(w, "repaired %s; lost: %s\n", cli.Plural(len(p.findings)-manual, "problem"), loss)
+			for _, topic := range p.topicsInDoubt() {
+				fmt.Fprintf(w, "transactions may be in doubt; start the broker, and run: millrace transactions ls --topic %s\n", cli.Printable(topic))
+			}
 		case len(p.steps) > 0:
 			fmt.Fprintf(w, "would repair %s; lost: %s\n", cli.Plural(len(p.findings)-manual, "problem"), loss)
 		case manual == 0:

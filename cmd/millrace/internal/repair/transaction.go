@@ -1,0 +1,28 @@
+package repair
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+)
+
+// anyTopic stands for every topic in the advice after a loss in the coordinators.
+const anyTopic = "TOPIC"
+
+// topicsInDoubt returns the topics in which the repair may leave a producer's transaction without its end. Only a replay
+// of their logs can tell, so the broker names the transactions. It returns none if no producer has ever had one.
+func (p *plan) topicsInDoubt() (topics []string) {
+	if _, _, err := p.topicDirs([]string{txncall.Topic}); err != nil {
+		return nil
+	}
+	for _, f := range p.findings {
+		switch {
+		case f.Partition == nil || f.Manual:
+		case f.Topic == txncall.Topic:
+			return []string{anyTopic}
+		case !slices.Contains(topics, f.Topic):
+			topics = append(topics, f.Topic)
+		}
+	}
+	return topics
+}
