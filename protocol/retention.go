@@ -27,16 +27,25 @@ const (
 	HeldByLetters                      // messages must be dead-lettered first, but they are leased or the letters cannot be written
 	HeldByCompaction                   // compaction, not retention, waits for messages that a subscription has not settled
 
-	HeldByTransaction HeldBy = 5 // an open transaction; PartitionHold.Subscription is its transactional ID
+	HeldByTransaction           HeldBy = 5 // retention waits for an open transaction; PartitionHold.Subscription is its transactional ID
+	HeldByCompactionTransaction HeldBy = 6 // the same for compaction
 )
 
 // String names the reason.
 func (h HeldBy) String() string {
-	if h >= HeldByDelayed && h <= HeldByTransaction {
+	if h >= HeldByDelayed && h <= HeldByCompactionTransaction {
 		return [...]string{HeldByDelayed: "delayed messages", HeldByInterest: "interest", HeldByLetters: "dead letters", HeldByCompaction: "compaction",
-			HeldByTransaction: "transaction"}[h]
+			HeldByTransaction: "transaction", HeldByCompactionTransaction: "compaction by transaction"}[h]
 	}
 	return "held by " + itoa(uint64(h))
+}
+
+// IsCompaction reports whether compaction is held back. Otherwise it is retention.
+func (h HeldBy) IsCompaction() bool { return h == HeldByCompaction || h == HeldByCompactionTransaction }
+
+// IsTransaction reports whether the cause is an open transaction.
+func (h HeldBy) IsTransaction() bool {
+	return h == HeldByTransaction || h == HeldByCompactionTransaction
 }
 
 // MaxHolds is the maximum number of holds in a TopicInfo.

@@ -122,8 +122,9 @@ func (s *Server) health() health {
 		h.Notices = append(h.Notices, status.Describe(seam.Of(b).Warnings(), named, true)...)
 		if m := monitor.Of(c); m != nil {
 			everyName := func(string) bool { return true }
-			h.Notices = append(h.Notices, status.DescribeHolds(m.Holds(), named, everyName, true)...)
-			h.Notices = append(h.Notices, status.DescribeTransactions(m.Transactions(), named, everyName, true)...)
+			namedID := func(string) bool { return hidden == nil } // with auth = on, that needs a user's right
+			h.Notices = append(h.Notices, status.DescribeHolds(m.Holds(), named, everyName, namedID, true)...)
+			h.Notices = append(h.Notices, status.DescribeTransactions(m.Transactions(), named, namedID, true)...)
 		}
 		if b.InMemory() > 0 {
 			h.Notice = status.InMemoryNotice

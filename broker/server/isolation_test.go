@@ -208,6 +208,14 @@ func TestIsolationGroupAndHermitMQPassAbortedMessages(t *testing.T) {
 		s.commit(alice)
 		offset, _, _, _ := legacy.frame()
 		require.EqualValues(s, 7, offset)
+
+		s.begin(alice)
+		s.write(alice, "open")
+		s.publish("d")
+		testenv.Sleep(time.Second) // it would be sent now
+		s.abort(alice)
+		_, _, payload, _ := legacy.frame()
+		require.Equal(s, "d", payload)
 	})
 }
 

@@ -94,6 +94,7 @@ func testReleasedPrograms(t *testing.T, r Release) {
 	})
 	inParallel(t, "today's client on the release's broker", func(t *testing.T) { followReleasedBroker(t, filepath.Join(bin, "millrace")) })
 	inParallel(t, "LZ4 frames", func(t *testing.T) { readLZ4WithRelease(t, filepath.Join(bin, "millrace")) })
+	inParallel(t, "transactions", func(t *testing.T) { readCommittedWithRelease(t, filepath.Join(bin, "millrace")) })
 	inParallel(t, "Go client", func(t *testing.T) {
 		dir := t.TempDir()
 		broker, err := startServer(system.Binary(t), dir)

@@ -5,23 +5,28 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 // HoldFacts is the JSON form of the reason why retention keeps segments, or compaction skips them.
 type HoldFacts struct {
 	Partition    uint32 `json:"partition"`
-	By           string `json:"by"` // delayed messages, interest, dead letters, compaction, transaction
+	By           string `json:"by"` // delayed messages, interest, dead letters, compaction, transaction, compaction by transaction
 	Subscription string `json:"subscription"`
 	Offset       uint64 `json:"offset"` // a ticket for delayed messages
 	Since        string `json:"since"`  // RFC 3339; empty = unknown
 	Bytes        uint64 `json:"bytes"`
 	Delayed      uint64 `json:"delayed"`
 	Consumers    uint32 `json:"consumers"`
+	Transaction  string `json:"transaction,omitempty"` // the transactional ID
 }
 
 func holdFactsOf(h *protocol.PartitionHold) HoldFacts {
 	f := HoldFacts{Partition: h.Partition, By: h.By.String(), Subscription: h.Subscription, Offset: h.Offset, Bytes: h.Bytes, Delayed: h.Delayed, Consumers: h.Consumers}
+	if h.By.IsTransaction() {
+		f.Subscription, f.Transaction = "", h.Subscription
+	}
 	if h.Since != 0 {
 		f.Since = time.Unix(0, int64(h.Since)).UTC().Format(time.RFC3339Nano)
 	}
@@ -31,7 +36,7 @@ func holdFactsOf(h *protocol.PartitionHold) HoldFacts {
 // holdLine formats a hold as text.
 func holdLine(topic string, h *protocol.PartitionHold) string {
 	effect := "retention keeps"
-	if h.By == protocol.HeldByCompaction {
+	if h.By.IsCompaction() {
 		effect = "compaction skips"
 	}
 	head := fmt.Sprintf("%s %s in %s/%d: ", effect, cli.HumanSize(int64(h.Bytes)), topic, h.Partition)
@@ -42,8 +47,8 @@ func holdLine(topic string, h *protocol.PartitionHold) string {
 	if h.Since != 0 {
 		since = ", of " + time.Unix(0, int64(h.Since)).UTC().Format(time.RFC3339)
 	}
-	if h.By == protocol.HeldByTransaction {
-		return head + fmt.Sprintf("the transaction of %q%s, is still open", h.Subscription, since)
+	if h.By.IsTransaction() {
+		return head + fmt.Sprintf("%s%s, is still open", activity.TransactionName(h.Subscription), since)
 	}
 	what := "has not settled"
 	if h.By == protocol.HeldByLetters {

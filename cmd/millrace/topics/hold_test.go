@@ -17,13 +17,17 @@ func TestHoldsAreShown(t *testing.T) {
 			{Partition: 0, By: protocol.HeldByInterest, Subscription: "mailer", Offset: 12, Since: 1_800_000_000_000_000_000, Bytes: 1 << 30},
 			{Partition: 1, By: protocol.HeldByLetters, Subscription: "mailer", Offset: 7, Bytes: 2048, Consumers: 3},
 			{Partition: 2, By: protocol.HeldByDelayed, Offset: 99, Bytes: 4096, Delayed: 5},
-			{Partition: 2, By: protocol.HeldByCompaction, Subscription: "audit", Offset: 3, Bytes: 1024}}}
+			{Partition: 2, By: protocol.HeldByCompaction, Subscription: "audit", Offset: 3, Bytes: 1024},
+			{Partition: 0, By: protocol.HeldByCompactionTransaction, Subscription: "billing", Since: 1_800_000_000_000_000_000, Bytes: 1024},
+			{Partition: 1, By: protocol.HeldByTransaction, Since: 1_800_000_000_000_000_000, Bytes: 1024}}}
 	var text, object bytes.Buffer
 	require.NoError(t, printTopic(&cli.Call{World: cli.World{Stdout: &text}}, info))
 	for _, want := range []string{"retention_policy  interest",
 		"retention keeps 1.00 GiB in jobs/0: queue mailer has not settled jobs/0@12, of 2027-01-15T08:00:00Z; it has no consumers\n",
 		"retention keeps 2.00 KiB in jobs/1: queue mailer has yet to dead-letter jobs/1@7\n",
 		"retention keeps 4.00 KiB in jobs/2: pending delayed batches take more than half of it, 5 starting at ticket jobs/2#99\n",
+		`compaction skips 1.00 KiB in jobs/0: the transaction of "billing", of 2027-01-15T08:00:00Z, is still open`,
+		"retention keeps 1.00 KiB in jobs/1: a transaction, of 2027-01-15T08:00:00Z, is still open",
 		"compaction skips 1.00 KiB in jobs/2: queue audit has not settled jobs/2@3; it has no consumers\n"} {
 		require.Contains(t, text.String(), want)
 	}
@@ -38,5 +42,7 @@ func TestHoldsAreShown(t *testing.T) {
 		`{"partition":0,"by":"interest","subscription":"mailer","offset":12,"since":"2027-01-15T08:00:00Z","bytes":1073741824,"delayed":0,"consumers":0},`+
 		`{"partition":1,"by":"dead letters","subscription":"mailer","offset":7,"since":"","bytes":2048,"delayed":0,"consumers":3},`+
 		`{"partition":2,"by":"delayed messages","subscription":"","offset":99,"since":"","bytes":4096,"delayed":5,"consumers":0},`+
-		`{"partition":2,"by":"compaction","subscription":"audit","offset":3,"since":"","bytes":1024,"delayed":0,"consumers":0}]`, string(facts.Held))
+		`{"partition":2,"by":"compaction","subscription":"audit","offset":3,"since":"","bytes":1024,"delayed":0,"consumers":0},`+
+		`{"partition":0,"by":"compaction by transaction","subscription":"","transaction":"billing","offset":0,"since":"2027-01-15T08:00:00Z","bytes":1024,"delayed":0,"consumers":0},`+
+		`{"partition":1,"by":"transaction","subscription":"","offset":0,"since":"2027-01-15T08:00:00Z","bytes":1024,"delayed":0,"consumers":0}]`, string(facts.Held))
 }

@@ -128,7 +128,8 @@ var Show = cli.Command{
 		"last append.\n" +
 		"held lists what held back retention or compaction in the last round: delayed messages, interest, dead letters " +
 		"or compaction. It names the queue, its oldest message, that message's time and the number of consumers. For " +
-		"delayed messages, offset is a ticket.\n" +
+		"delayed messages, offset is a ticket. For an open transaction, by is transaction or compaction by transaction, " +
+		"and the field transaction has its ID.\n" +
 		"archived counts segments in the archives of all partitions. A topic with max_backlog also has " +
 		`"backlog":{"messages","partition_limit","full_partitions","partition","largest","subscription","group"}, whose ` +
 		"last four fields describe the partition with the largest backlog. A topic with a schema has " +

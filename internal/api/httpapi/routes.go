@@ -102,6 +102,8 @@ func routes() []*route {
 			newRoute("PATCH "+topic, "alterTopic", onTopic(protocol.OpTopicAlter), "Change a topic's settings", withClient(alterTopic)),
 			newRoute("DELETE "+topic, "deleteTopic", onTopic(protocol.OpTopicDelete), "Delete a topic with its messages and queues", withClient(deleteTopic)),
 			newRoute("GET "+topic+"/backlog", "getBacklog", onTopic(protocol.OpTopicBacklog), "Show the backlog that max_backlog limits", withClient(getBacklog)),
+			newRoute("GET "+topic+"/open-transactions", "listOpenTransactions", onTopic(protocol.OpProducerList), "List the open transactions that readers wait for\n"+
+				"For each partition, it is the one with the first message. A partition without such a transaction is left out.", withPartial(listOpenTransactions)),
 			newRoute("POST "+topic+"/trim", "trimTopic", onTopic(protocol.OpTopicTrim), "Remove the segments before a position", withClient(trimTopic)),
 			newRoute("POST "+topic+"/compact", "compactTopic", onTopic(protocol.OpTopicCompact), "Start key compaction", withClient(compactTopic)),
 			newRoute("GET /v1/settings", "listSettings", anyUser, "Describe the settings of topics and queues", listSettings)),

@@ -14,7 +14,7 @@ type health struct {
 	Problems []healthProblem `json:"problems" doc:"Those of /healthz that the user may see."`
 	Topics   []topicHealth   `json:"topics" doc:"Topics that are not ok; at most 1,000."`
 	Notice   string          `json:"notice,omitzero" doc:"Something to know that is not a problem: that the data is in memory."`
-	Notices  []string        `json:"notices,omitzero" doc:"Other things that are not problems: a held upgrade, partitions that depend on one zone or node, and limits of consumer groups."`
+	Notices  []string        `json:"notices,omitzero" doc:"Other things that are not problems: a held upgrade, partitions that depend on one zone or node, limits of consumer groups, and open transactions that delay readers."`
 }
 
 type healthProblem struct {
@@ -28,12 +28,16 @@ type topicHealth struct {
 	State string `json:"state" doc:"For example unserved, failed, read-only or damaged."`
 }
 
-func getHealth(a admin, _ *struct{}) (health, error) {
+type healthInput struct {
+	Topic string `query:"topic" doc:"Only the problems and notices of this topic."`
+}
+
+func getHealth(a admin, in *healthInput) (health, error) {
 	var reply operate.HealthReply
-	err := a.Ask(a.ctx, protocol.OpHealth, report.NoticeCheck, &operate.Health{}, &reply)
+	err := a.Ask(a.ctx, protocol.OpHealth, report.NoticeCheck, &operate.Health{Topic: in.Topic}, &reply)
 	warnings := report.TakeWarnings(&reply)
 	out := health{OK: len(reply.Problems)+len(reply.Topics) == 0, Problems: []healthProblem{}, Topics: []topicHealth{}}
-	if a.options.Notices != nil {
+	if a.options.Notices != nil && in.Topic == "" {
 		out.Notices = a.options.Notices()
 	}
 	out.Notices = append(out.Notices, warnings...)

@@ -188,11 +188,23 @@ type partition struct {
 
 type hold struct {
 	Partition uint32  `json:"partition"`
-	By        string  `json:"by" doc:"For retention: delayed messages, interest or dead letters. Otherwise compaction."`
+	By        string  `json:"by" doc:"For retention: delayed messages, interest, dead letters or transaction. Otherwise compaction, or compaction by transaction."`
 	Queue     string  `json:"queue,omitzero"`
 	Offset    uint64  `json:"offset"`
 	Since     instant `json:"since,omitzero"`
 	Bytes     uint64  `json:"bytes"`
+
+	Transaction string `json:"transaction,omitzero" doc:"The transactional ID of an open transaction, if the caller may describe it."`
+}
+
+func holdOf(h protocol.PartitionHold) hold {
+	out := hold{Partition: h.Partition, By: h.By.String(), Offset: h.Offset, Since: instant(h.Since), Bytes: h.Bytes}
+	if h.By.IsTransaction() {
+		out.Transaction = h.Subscription
+	} else {
+		out.Queue = h.Subscription
+	}
+	return out
 }
 
 func topicOf(info protocol.TopicInfo, err error) (topic, error) {
@@ -202,7 +214,7 @@ func topicOf(info protocol.TopicInfo, err error) (topic, error) {
 		t.Messages, t.Bytes = t.Messages+p.End-p.Start, t.Bytes+p.Bytes
 	}
 	for _, h := range info.Holds {
-		t.Holds = append(t.Holds, hold{h.Partition, h.By.String(), h.Subscription, h.Offset, instant(h.Since), h.Bytes})
+		t.Holds = append(t.Holds, holdOf(h))
 	}
 	return t, err
 }

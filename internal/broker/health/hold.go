@@ -1,18 +1,24 @@
 package health
 
-import "fmt"
+import (
+	"fmt"
 
-// Hold is a queue that is behind, and so holds back the retention or the compaction of its topic. It travels between
-// nodes as JSON.
+	"github.com/millrace-mq/millrace/internal/message/activity"
+)
+
+// Hold is a queue that is behind or a transaction that is old, and so holds back the retention or the compaction of its
+// topic. It travels between nodes as JSON.
 type Hold struct {
-	Topic      string `json:"topic"`
-	Queue      []byte `json:"queue"`                // a name need not be UTF-8
-	Compaction bool   `json:"compaction,omitempty"` // otherwise retention
+	Topic       string `json:"topic"`
+	Name        []byte `json:"name"`                  // of the queue, or the transactional ID; it need not be UTF-8
+	Transaction bool   `json:"transaction,omitempty"` // otherwise a queue
+	Compaction  bool   `json:"compaction,omitempty"`  // otherwise retention
 }
 
 // DescribeHolds returns a notice for each of the first MaxNamed holds in the topics that named accepts. It leaves out
-// the names of queues that namedQueue rejects. Only with whole does it mention holds in other topics.
-func DescribeHolds(holds []Hold, named, namedQueue func(string) bool, whole bool) (list []string) {
+// the names of queues that namedQueue rejects, and the transactional IDs that namedID rejects. Only with whole does it
+// mention holds in other topics.
+func DescribeHolds(holds []Hold, named, namedQueue, namedID func(string) bool, whole bool) (list []string) {
 	more := false
 	for _, h := range holds {
 		visible := named(h.Topic)
@@ -20,19 +26,28 @@ func DescribeHolds(holds []Hold, named, namedQueue func(string) bool, whole bool
 			more = more || visible || whole
 			continue
 		}
-		queue := "a queue"
-		if namedQueue(string(h.Queue)) {
-			queue = "queue " + string(h.Queue)
-		}
-		work := "retention"
-		if h.Compaction {
-			work = "compaction"
-		}
-		list = append(list, fmt.Sprintf("%s holds back the %s of topic %s; run its workers, or purge or delete it; see millrace topics show %s",
-			queue, work, h.Topic, h.Topic))
+		list = append(list, h.describe(namedQueue, namedID))
 	}
 	if more {
-		list = append(list, "queues that are not shown hold back compaction or retention")
+		list = append(list, "queues or transactions that are not shown hold back compaction or retention")
 	}
 	return list
+}
+
+func (h *Hold) describe(namedQueue, namedID func(string) bool) string {
+	name, work := string(h.Name), "retention"
+	if h.Compaction {
+		work = "compaction"
+	}
+	if h.Transaction {
+		if !namedID(name) {
+			name = ""
+		}
+		return fmt.Sprintf("%s holds back the %s of topic %s; see millrace transactions ls --topic %s", activity.TransactionName(name), work, h.Topic, h.Topic)
+	}
+	queue := "a queue"
+	if namedQueue(name) {
+		queue = "queue " + name
+	}
+	return fmt.Sprintf("%s holds back the %s of topic %s; run its workers, or purge or delete it; see millrace topics show %s", queue, work, h.Topic, h.Topic)
 }

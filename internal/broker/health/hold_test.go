@@ -10,14 +10,23 @@ import (
 func TestHoldsAreNamedWithinRightsAndLimits(t *testing.T) {
 	all := func(string) bool { return true }
 	only := func(want string) func(string) bool { return func(name string) bool { return name == want } }
-	holds := []Hold{{Topic: "a", Queue: []byte("q"), Compaction: true}, {Topic: "b", Queue: []byte("r")}}
+	holds := []Hold{{Topic: "a", Name: []byte("q"), Compaction: true}, {Topic: "b", Name: []byte("r")}}
 	const (
 		first  = "queue q holds back the compaction of topic a; run its workers, or purge or delete it; see millrace topics show a"
 		second = "a queue holds back the retention of topic b; run its workers, or purge or delete it; see millrace topics show b"
-		others = "queues that are not shown hold back compaction or retention"
+		others = "queues or transactions that are not shown hold back compaction or retention"
 	)
-	require.Equal(t, []string{first, second}, DescribeHolds(holds, all, only("q"), true))
-	require.Equal(t, []string{first, others}, DescribeHolds(holds, only("a"), all, true))
-	require.Equal(t, []string{first}, DescribeHolds(holds, only("a"), all, false))
-	require.Equal(t, append(slices.Repeat([]string{first}, MaxNamed), others), DescribeHolds(slices.Repeat(holds[:1], MaxNamed+1), all, all, false))
+	require.Equal(t, []string{first, second}, DescribeHolds(holds, all, only("q"), all, true))
+	require.Equal(t, []string{first, others}, DescribeHolds(holds, only("a"), all, all, true))
+	require.Equal(t, []string{first}, DescribeHolds(holds, only("a"), all, all, false))
+	require.Equal(t, append(slices.Repeat([]string{first}, MaxNamed), others), DescribeHolds(slices.Repeat(holds[:1], MaxNamed+1), all, all, all, false))
+}
+
+func TestTransactionalIDOfAHoldNeedsItsOwnRight(t *testing.T) {
+	all := func(string) bool { return true }
+	none := func(string) bool { return false }
+	holds := []Hold{{Topic: "a", Name: []byte("id"), Transaction: true}}
+	const rest = " holds back the retention of topic a; see millrace transactions ls --topic a"
+	require.Equal(t, []string{`the transaction of "id"` + rest}, DescribeHolds(holds, all, none, all, true))
+	require.Equal(t, []string{"a transaction" + rest}, DescribeHolds(holds, all, all, none, true))
 }

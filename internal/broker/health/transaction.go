@@ -12,9 +12,7 @@ func DescribeTransactions(open []activity.OpenTransaction, named, namedID func(s
 			more = more || visible || whole
 			continue
 		}
-		if !namedID(string(t.ID)) {
-			t.ID = nil
-		}
+		t.HideID(namedID)
 		list = append(list, t.String()+"; see millrace transactions ls --topic "+t.Topic)
 	}
 	if more {

@@ -72,7 +72,7 @@ func (m *Monitor) findGroups(ctx context.Context, names []string) (facts []group
 }
 
 // Groups explains the lag of any number of consumer groups in the shown topics, with two queries to each node.
-func (m *Monitor) Groups(ctx context.Context, names []string, shown func(topic string) bool) []activity.GroupActivity {
+func (m *Monitor) Groups(ctx context.Context, names []string, shown func(topic string) bool, rights Rights) []activity.GroupActivity {
 	facts, complete := m.findGroups(ctx, names)
 	sums, coverage, parts := make([]activity.GroupReading, len(names)), make([]activity.Coverage, len(names)), map[uint64][]groupPart{}
 	for i, f := range facts {
@@ -100,6 +100,7 @@ func (m *Monitor) Groups(ctx context.Context, names []string, shown func(topic s
 	}
 	list := make([]activity.GroupActivity, len(names))
 	for i := range list {
+		sums[i].Transaction.HideID(rights.NamedID)
 		list[i] = activity.ExplainGroup(&sums[i], coverage[i])
 		if !complete && !list[i].State.NeedsAttention() {
 			list[i].State, list[i].Diagnosis = activity.Unknown, "The group may read more topics: a node did not answer in time, or runs an older release."

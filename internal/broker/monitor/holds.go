@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/activity"
-	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Only a partition's leader knows what holds it back, and /healthz waits for no other node. So a node that has holds
@@ -35,8 +34,8 @@ type receivedHolds struct {
 	until int64 // steady time
 }
 
-// Holds returns the queues of the whole cluster that are behind and hold back retention or compaction, by topic and
-// name. It waits for no disk and no other node.
+// Holds returns the queues and transactions of the whole cluster that hold back retention or compaction for long, by
+// topic and name. It waits for no disk and no other node.
 func (m *Monitor) Holds() []health.Hold {
 	return distinctHolds(append(m.localHolds(), m.remoteHolds().Holds...))
 }
@@ -46,7 +45,8 @@ func (m *Monitor) localHolds() (holds []health.Hold) {
 		for _, p := range t.Partitions() {
 			for h := range partition.Holds(partition.Core(p)) {
 				if h.Lasting {
-					holds = append(holds, health.Hold{Topic: t.Name(), Queue: []byte(h.Subscription), Compaction: h.By == protocol.HeldByCompaction})
+					holds = append(holds, health.Hold{Topic: t.Name(), Name: []byte(h.Subscription),
+						Transaction: h.By.IsTransaction(), Compaction: h.By.IsCompaction()})
 				}
 			}
 		}
@@ -94,7 +94,8 @@ func (m *Monitor) remoteHolds() (all holdReport) {
 // distinctHolds sorts holds, and keeps one of those that differ only in their partition.
 func distinctHolds(holds []health.Hold) []health.Hold {
 	compare := func(a, b health.Hold) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), bytes.Compare(a.Queue, b.Queue),
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), bytes.Compare(a.Name, b.Name),
+			cmp.Compare(bit.Of[uint8](a.Transaction), bit.Of[uint8](b.Transaction)),
 			cmp.Compare(bit.Of[uint8](a.Compaction), bit.Of[uint8](b.Compaction)))
 	}
 	slices.SortFunc(holds, compare)

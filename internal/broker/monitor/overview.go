@@ -15,7 +15,7 @@ import (
 
 // Overview returns what needs attention on all nodes, as far as a user may describe it. The nodes' last samples choose
 // the queues and groups, whose figures are then read afresh.
-func (m *Monitor) Overview(ctx context.Context, user string, readable Readable) (activity.Overview, error) {
+func (m *Monitor) Overview(ctx context.Context, user string, rights Rights) (activity.Overview, error) {
 	o := activity.Overview{Problems: []activity.Problem{}, Queues: []activity.NamedQueue{}, DeadLetters: []activity.NamedQueue{}, Groups: []activity.LaggedGroup{}}
 	visible, err := m.options.Visible(ctx, user)
 	if err != nil {
@@ -48,8 +48,8 @@ func (m *Monitor) Overview(ctx context.Context, user string, readable Readable) 
 	}
 	backlogs, deadLetters, lags = mostUrgent(backlogs, offered), mostUrgent(deadLetters, listed), mostUrgent(lags, offered)
 	o.More = activity.Unlisted{Queues: allQueues.beyond(backlogs), DeadLetters: allDeadLetters.beyond(deadLetters), Groups: allGroups.beyond(lags)}
-	m.listQueues(ctx, &o, slices.Concat(backlogs, deadLetters), readable)
-	m.listGroups(ctx, &o, lags, visible)
+	m.listQueues(ctx, &o, slices.Concat(backlogs, deadLetters), rights)
+	m.listGroups(ctx, &o, lags, visible, rights)
 	o.Unread = m.listUnread(ctx, unread)
 	if visible(access.ResourceCluster, "") {
 		o.Cluster = m.describe(members, replies)
@@ -57,14 +57,14 @@ func (m *Monitor) Overview(ctx context.Context, user string, readable Readable) 
 	return o, nil
 }
 
-func (m *Monitor) listQueues(ctx context.Context, o *activity.Overview, candidates []ranked, readable Readable) {
+func (m *Monitor) listQueues(ctx context.Context, o *activity.Overview, candidates []ranked, rights Rights) {
 	var refs []ref
 	for _, q := range candidates {
 		if seam.Of(m.options.Broker).HasSubscription(q.ID.Topic, q.ID.Generation) {
 			refs = append(refs, q.ref)
 		}
 	}
-	queues := m.explainNamed(ctx, refs, readable)
+	queues := m.explainNamed(ctx, refs, rights)
 	slices.SortStableFunc(queues, func(a, b activity.NamedQueue) int {
 		return cmp.Or(cmp.Compare(b.Urgency, a.Urgency), cmp.Compare(b.Ready+b.Retrying, a.Ready+a.Retrying))
 	})
@@ -81,7 +81,7 @@ func (m *Monitor) listQueues(ctx context.Context, o *activity.Overview, candidat
 	}
 }
 
-func (m *Monitor) listGroups(ctx context.Context, o *activity.Overview, candidates []ranked, visible Visible) {
+func (m *Monitor) listGroups(ctx context.Context, o *activity.Overview, candidates []ranked, visible Visible, rights Rights) {
 	if len(candidates) == 0 {
 		return
 	}
@@ -89,7 +89,7 @@ func (m *Monitor) listGroups(ctx context.Context, o *activity.Overview, candidat
 	for i := range candidates {
 		names = append(names, candidates[i].groupName())
 	}
-	for i, g := range m.Groups(ctx, names, func(topic string) bool { return visible(access.ResourceTopic, topic) }) {
+	for i, g := range m.Groups(ctx, names, func(topic string) bool { return visible(access.ResourceTopic, topic) }, rights) {
 		if g.Measured < g.Partitions || g.State == activity.Unknown { // the samples include nodes of release 0.3.0
 			g.Lag = max(g.Lag, candidates[i].Size)
 		}

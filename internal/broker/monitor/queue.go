@@ -13,12 +13,15 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Readable reports whether a user may read a topic, and so see its keys and errors.
-type Readable func(topic string) bool
+// Rights decide which names a diagnosis shows to a user.
+type Rights struct {
+	Readable func(topic string) bool // the user may read the topic, and so see its keys and errors
+	NamedID  func(id string) bool    // the user may describe the transactional ID
+}
 
 // Queue explains the backlog of one queue.
-func (m *Monitor) Queue(ctx context.Context, t *broker.Topic, generation uint32, readable Readable) activity.Queue {
-	q := m.explain(ctx, []ref{{ID: queueID{t.ID(), generation}, Topic: t.Name()}}, readable)[0]
+func (m *Monitor) Queue(ctx context.Context, t *broker.Topic, generation uint32, rights Rights) activity.Queue {
+	q := m.explain(ctx, []ref{{ID: queueID{t.ID(), generation}, Topic: t.Name()}}, rights)[0]
 	q.Time = time.Unix(0, m.options.Broker.Now()).UTC()
 	return q
 }
@@ -58,12 +61,13 @@ func (m *Monitor) Exported(ctx context.Context, topics []*broker.Topic) []activi
 			}
 		}
 	}
-	return m.explainNamed(ctx, refs, func(string) bool { return false })
+	none := func(string) bool { return false }
+	return m.explainNamed(ctx, refs, Rights{Readable: none, NamedID: none})
 }
 
-func (m *Monitor) explainNamed(ctx context.Context, refs []ref, readable Readable) []activity.NamedQueue {
+func (m *Monitor) explainNamed(ctx context.Context, refs []ref, rights Rights) []activity.NamedQueue {
 	list := make([]activity.NamedQueue, len(refs))
-	for i, q := range m.explain(ctx, refs, readable) {
+	for i, q := range m.explain(ctx, refs, rights) {
 		list[i] = activity.NamedQueue{Topic: refs[i].Topic, Name: refs[i].Name, Urgency: q.Urgency(), Figures: q.Figures}
 	}
 	return list
@@ -105,7 +109,7 @@ func (m *Monitor) Outage(t *broker.Topic) activity.Outage {
 }
 
 // explain reads any number of queues with one query to each of their leaders.
-func (m *Monitor) explain(ctx context.Context, refs []ref, readable Readable) []activity.Queue {
+func (m *Monitor) explain(ctx context.Context, refs []ref, rights Rights) []activity.Queue {
 	type share struct {
 		query
 		refs []int // for each of its readings
@@ -138,7 +142,8 @@ func (m *Monitor) explain(ctx context.Context, refs []ref, readable Readable) []
 	}
 	list := make([]activity.Queue, len(refs))
 	for i := range list {
-		list[i] = activity.Explain(&sums[i], coverage[i], activity.Subject{Topic: refs[i].Topic, Readable: readable(refs[i].Topic)})
+		sums[i].Transaction.HideID(rights.NamedID)
+		list[i] = activity.Explain(&sums[i], coverage[i], activity.Subject{Topic: refs[i].Topic, Readable: rights.Readable(refs[i].Topic)})
 	}
 	return list
 }

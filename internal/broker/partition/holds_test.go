@@ -238,3 +238,36 @@ func TestTheHoldsOfARestartedNodeExpire(t *testing.T) {
 		require.Empty(s, s.notices(other))
 	})
 }
+
+func TestOpenTransactionIsNamedAsAHold(t *testing.T) {
+	promptlyRemoved := []client.TopicOption{client.TopicRetention(time.Second), client.TopicSegmentAge(time.Second)}
+	for work, c := range map[string]struct {
+		topic []client.TopicOption
+		by    string
+	}{"compaction": {promptlyCompacted, "compaction by transaction"}, "retention": {promptlyRemoved, "transaction"}} {
+		t.Run(work, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				s := standaloneSite(t, c.topic...)
+				s.queue() // it waits for the transaction, and is not to blame
+				p, err := s.cl.NewTransactionalProducer(t.Context(), "billing", client.TransactionTimeout(time.Hour))
+				require.NoError(t, err)
+				tx, err := p.Begin(t.Context())
+				require.NoError(t, err)
+				_, err = tx.Send(t.Context(), client.Message{Topic: "t", Key: []byte("k"), Value: []byte("open")})
+				require.NoError(t, err)
+				s.sendVersions(0, 3)
+
+				notice := `the transaction of "billing" holds back the ` + work + " of topic t"
+				testenv.Sleep(4 * round)
+				require.Equal(t, []string{"0, " + c.by + ", billing"}, s.holds(s.cl))
+				require.NotContains(t, s.notices(s.cl), notice)
+				testenv.Sleep(5 * time.Minute)
+				require.Contains(t, s.notices(s.cl), notice)
+
+				require.NoError(t, tx.Abort(t.Context()))
+				testenv.Sleep(2 * round)
+				require.NotContains(t, strings.Join(append(s.holds(s.cl), s.notices(s.cl)...), "\n"), "transaction")
+			})
+		})
+	}
+}

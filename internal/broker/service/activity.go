@@ -2,6 +2,7 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/monitor"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -12,7 +13,7 @@ var _ = serve(protocol.OpSubscriptionActivity, func(c *call, m *protocol.Subscri
 	if err != nil {
 		return nil, err
 	}
-	return new(c.Monitor.Queue(c.ctx, t, info.Generation, c.mayRead)), nil
+	return new(c.Monitor.Queue(c.ctx, t, info.Generation, c.diagnosisRights())), nil
 })
 
 var _ = serve(protocol.OpSubscriptionHistory, func(c *call, m *protocol.SubscriptionName) (Reply, error) {
@@ -24,7 +25,7 @@ var _ = serve(protocol.OpSubscriptionHistory, func(c *call, m *protocol.Subscrip
 })
 
 var _ = serveKey(protocol.OpOverview, func(c *call) (Reply, error) {
-	overview, err := c.Monitor.Overview(c.ctx, c.user(), c.mayRead)
+	overview, err := c.Monitor.Overview(c.ctx, c.user(), c.diagnosisRights())
 	if err != nil {
 		return nil, err
 	}
@@ -37,7 +38,7 @@ var _ = serveKey(protocol.OpGroupActivity, func(c *call) (Reply, error) {
 	if err := protocol.ValidGroup(c.key); err != nil {
 		return nil, err
 	}
-	return &c.Monitor.Groups(c.ctx, []string{c.key}, c.mayDescribe)[0], nil
+	return &c.Monitor.Groups(c.ctx, []string{c.key}, c.mayDescribe, c.diagnosisRights())[0], nil
 })
 
 // UNAVAILABLE names only topics that the user may describe or read.
@@ -62,6 +63,10 @@ var _ = serve(protocol.OpUnavailable, func(c *call, m *protocol.TopicList) (Repl
 	}
 	return page, nil
 })
+
+func (c *call) diagnosisRights() monitor.Rights {
+	return monitor.Rights{Readable: c.mayRead, NamedID: c.mayDescribeID}
+}
 
 func (c *call) mayRead(topic string) bool {
 	return c.may(protocol.RightRead, access.ResourceTopic, topic)

@@ -30,9 +30,8 @@ var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error)
 	if c.key == health.NoticeCheck {
 		namedQueue := func(queue string) bool { return c.may(protocol.RightDescribe, access.ResourceGroup, queue) }
 		notices := health.Describe(seam.Of(c.Broker).Warnings(), named, whole)
-		notices = append(notices, health.DescribeHolds(c.Monitor.Holds(), named, namedQueue, whole)...)
-		namedID := func(id string) bool { return c.may(protocol.RightDescribe, access.ResourceTransaction, id) }
-		notices = append(notices, health.DescribeTransactions(c.Monitor.Transactions(), named, namedID, whole)...)
+		notices = append(notices, health.DescribeHolds(c.Monitor.Holds(), named, namedQueue, c.mayDescribeID, whole)...)
+		notices = append(notices, health.DescribeTransactions(c.Monitor.Transactions(), named, c.mayDescribeID, whole)...)
 		for _, text := range notices {
 			reply.Problems = append(reply.Problems, operate.HealthProblem{Check: health.NoticeCheck, Text: text})
 		}

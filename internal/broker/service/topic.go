@@ -22,11 +22,13 @@ const listBytes = protocol.MaxControlFrame - 1024
 // it gets its settings without its state.
 func (c *call) topicInfo(t *broker.Topic) Reply {
 	info := t.Info()
-	if shown := c.visible(access.ResourceGroup); shown != nil {
-		for i := range info.Holds {
-			if h := &info.Holds[i]; h.Subscription != "" && !shown(h.Subscription) {
-				h.Subscription = "" // the hold is shown, the name of its subscription is not
-			}
+	for i := range info.Holds {
+		h, holder := &info.Holds[i], access.ResourceGroup
+		if h.By.IsTransaction() {
+			holder = access.ResourceTransaction
+		}
+		if !c.may(protocol.RightDescribe, holder, h.Subscription) {
+			h.Subscription = "" // the hold is shown, the name of its holder is not
 		}
 	}
 	if c.denied(protocol.RightDescribe, t.Name()) {

@@ -21,6 +21,10 @@ func (c *call) callCoordinator(args Reply) (encoded, error) {
 	return seam.Of(c.Broker).CallCoordinator(c.ctx, &txncall.Call{Opcode: c.opcode, ID: c.key, User: c.user(), Args: args.AppendTo(nil)})
 }
 
+func (c *call) mayDescribeID(transactionalID string) bool {
+	return c.may(protocol.RightDescribe, access.ResourceTransaction, transactionalID)
+}
+
 var _ = serve(protocol.OpTxnInit, func(c *call, m *txncall.Init) (Reply, error) {
 	if err := txncall.CheckTimeout(m.Timeout); err != nil { // before the coordinators are created
 		return nil, err
@@ -39,7 +43,7 @@ var _ = serve(protocol.OpTxnEnd, func(c *call, m *txncall.End) (Reply, error) { 
 var _ = serve(protocol.OpTxnForce, func(c *call, m *txncall.Force) (Reply, error) { return c.callCoordinator(m) })
 
 var _ = serve(protocol.OpTxnList, func(c *call, m *txncall.List) (Reply, error) {
-	hidden := func(s txncall.Status) bool { return !c.may(protocol.RightDescribe, access.ResourceTransaction, s.ID) }
+	hidden := func(s txncall.Status) bool { return !c.mayDescribeID(s.ID) }
 	for {
 		page, err := seam.Of(c.Broker).ListTransactions(c.ctx, m)
 		if err != nil {
@@ -95,7 +99,7 @@ var _ = serve(protocol.OpProducerList, func(c *call, m *txncall.ListProducers) (
 		item := txncall.ProducerState{Producer: txncall.Producer(s.Producer), NextSequence: s.NextSequence, LastUse: s.LastUse, First: txncall.NoMessage}
 		if open := s.Transaction; open != nil {
 			item.Began, item.First = open.Began, open.First
-			if c.may(protocol.RightDescribe, access.ResourceTransaction, open.Owner) {
+			if c.mayDescribeID(open.Owner) {
 				item.ID = open.Owner
 			}
 		}

@@ -15,12 +15,24 @@ type OpenTransaction struct {
 	InDoubt   bool // its end was lost, so only an operator can end it
 }
 
+// HideID removes the transactional ID unless named accepts it. t may be nil.
+func (t *OpenTransaction) HideID(named func(id string) bool) {
+	if t != nil && !named(string(t.ID)) {
+		t.ID = nil
+	}
+}
+
+// TransactionName names a transaction by its transactional ID, which is empty if it is unknown or hidden.
+func TransactionName(id string) string {
+	if id == "" {
+		return "a transaction"
+	}
+	return fmt.Sprintf("the transaction of %q", id)
+}
+
 // String is a clause for a diagnosis or a notice.
 func (t *OpenTransaction) String() string {
-	name, doubt := "a transaction", ""
-	if len(t.ID) > 0 {
-		name = fmt.Sprintf("the transaction of %q", t.ID)
-	}
+	name, doubt := TransactionName(string(t.ID)), ""
 	if t.InDoubt {
 		doubt = " and is in doubt after a loss of records"
 	}

@@ -94,7 +94,7 @@ func (e *ending) abortWhole(ctx context.Context, c *cli.Call, cl *client.Client,
 
 func (e *ending) endInPartition(ctx context.Context, c *cli.Call, cl *client.Client) error {
 	p := txncall.Partition{Topic: e.topic, Number: e.partition.Number}
-	list, err := openIn(ctx, cl, p)
+	list, err := txncall.OpenIn(ctx, cl, p)
 	if err != nil {
 		return err
 	}

@@ -1,35 +1,16 @@
 package transactions
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
-	"github.com/millrace-mq/millrace/protocol"
 )
-
-// openIn returns the transactions that are open in a partition, ordered by their first messages.
-func openIn(ctx context.Context, cl *client.Client, p txncall.Partition) (list []txncall.ProducerState, err error) {
-	for from := uint64(0); ; {
-		var page txncall.Producers
-		if err := cl.Ask(ctx, protocol.OpProducerList, p.Topic, &txncall.ListProducers{Partition: p.Number, From: from, OpenOnly: true}, &page); err != nil {
-			return nil, err
-		}
-		list = append(list, page.Items...)
-		if from = page.Next; from == 0 {
-			break
-		}
-	}
-	slices.SortStableFunc(list, func(a, b txncall.ProducerState) int { return cmp.Compare(a.First, b.First) })
-	return list, nil
-}
 
 // listTopic prints the open transactions of the partitions that answer.
 func listTopic(ctx context.Context, c *cli.Call, cl *client.Client, topic string) error {
@@ -40,7 +21,7 @@ func listTopic(ctx context.Context, c *cli.Call, cl *client.Client, topic string
 	out := c.Rows("partition", "offset", "id", "state", "age_seconds", "producer_id")
 	var failed []error
 	for n := range uint32(len(info.Partitions)) {
-		list, err := openIn(ctx, cl, txncall.Partition{Topic: topic, Number: n})
+		list, err := txncall.OpenIn(ctx, cl, txncall.Partition{Topic: topic, Number: n})
 		if err != nil {
 			failed = append(failed, fmt.Errorf("partition %d: %w", n, err))
 		}

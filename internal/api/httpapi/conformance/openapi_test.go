@@ -269,6 +269,7 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	c.call(204, "POST"+queue+"/pause")
 	c.call(204, "POST"+queue+"/resume")
 	c.call(200, "GET"+topic+"/backlog")
+	c.call(200, "GET"+topic+"/open-transactions")
 	c.list("GET"+queue+"/messages?state=any", "messages")
 	c.list("GET"+queue, "partitions")
 	c.list("GET"+topic+"/queues", "queues")

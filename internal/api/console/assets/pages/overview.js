@@ -65,8 +65,9 @@ function summary({ cluster, more }, rows) {
 }
 
 // notices shows what is no problem but should be known. The rest of the page reports a broker that does not answer.
-export const notices = view =>
-  view.live(30, () => view.get('/health').then(health => health.notices ?? [], () => []), list => list.map(text => note(`Notice: ${text}.`)));
+// With a topic, it shows only the notices of that topic.
+export const notices = (view, topic) =>
+  view.live(30, () => view.get('/health', { topic }).then(health => health.notices ?? [], () => []), list => list.map(text => note(`Notice: ${text}.`)));
 
 export async function overviewPage(view) {
   const lacks = await view.rights();

@@ -7,9 +7,11 @@ import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { groupList } from './groups.js';
 import { messageList, publishMessage } from './messages.js';
+import { notices } from './overview.js';
 import { queueList } from './queues.js';
 import { schemaView } from './schema.js';
 import { settingsTable } from './settings.js';
+import { transactionList } from './transactions.js';
 
 async function createTopic(view) {
   const topic = await ask({
@@ -86,8 +88,11 @@ function partitionList(view, name) {
     ['Messages', p => count(p.end - p.start), 'number'], ['Size', p => bytes(p.bytes), 'number'], ['Segments', p => count(p.segments), 'number'],
     ['Last append', p => relative(p.newest), 'number']];
   const known = columns.map(([title, cell, kind]) => [title, p => (kind === 'number' && unreadable(p) ? '–' : cell(p)), kind]);
-  const ofCompaction = x => x.by === 'compaction';
-  const holder = x => (ofCompaction(x) ? x.queue : [x.by, ' ', x.queue]);
+  const ofCompaction = x => x.by.startsWith('compaction');
+  const holder = x => {
+    if (x.by.endsWith('transaction')) return ['transaction ', x.transaction];
+    return ofCompaction(x) ? x.queue : [x.by, ' ', x.queue];
+  };
   const holds = [['Partition', x => x.partition], ['Held by', holder], ['Offset', x => count(x.offset), 'number'],
     ['Since', x => relative(x.since), 'number'], ['Size', x => bytes(x.bytes), 'number']];
   const heldBack = (title, list) => list.length > 0 && card(title, table(holds, list));
@@ -105,6 +110,7 @@ export async function topicPage(view, name, tab = '') {
     ['partitions', 'Partitions', () => partitionList(view, name)],
     ['queues', 'Queues', () => queueList(view, `${target}/queues`, { partial: true })],
     ['groups', 'Consumer groups', () => groupList(view, { topic: name })],
+    ['transactions', 'Transactions', () => transactionList(view, name)],
     ['delayed', 'Delayed', () => delayedList(view, name, lacks)],
     ['dead-letters', 'Dead letters', () => deadLetterList(view, name, lacks)],
     ['schema', 'Schema', () => schemaView(view, name, lacks('topic', 'alter'))],
@@ -123,6 +129,7 @@ export async function topicPage(view, name, tab = '') {
       button('Trim', () => trimTopic(view, name), { kind: 'danger', denied: lacks('topic', 'delete') }),
       button('Delete', () => deleteTopic(view, name), { kind: 'danger', denied: lacks('topic', 'delete') })),
     view.live(3, summary, entries => tiles(...entries)),
+    notices(view, name),
     tabs(views.map(([id, label]) => [label, id ? `${target}/${id}` : target, id === tab])),
     h('div.stack', {}, body),
   ];

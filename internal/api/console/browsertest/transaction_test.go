@@ -1,0 +1,33 @@
+package browsertest
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+)
+
+func TestTopicNamesTheTransactionThatHoldsAPartition(t *testing.T) {
+	server := startBroker(t, t.TempDir(), nil)
+	c := server.Client
+	ensureTopic(t, c, "orders", client.TopicPartitions(2))
+	publish(t, c, client.Message{Topic: "orders", Partition: client.Partition(1), Value: []byte("plain")})
+	p, err := c.NewTransactionalProducer(t.Context(), "<b>billing</b>", client.TransactionTimeout(time.Hour))
+	require.NoError(t, err)
+	tx, err := p.Begin(t.Context())
+	require.NoError(t, err)
+	_, err = tx.Send(t.Context(), client.Message{Topic: "orders", Partition: client.Partition(1), Value: []byte("open")})
+	require.NoError(t, err)
+
+	b := startBrowser(t, server.url())
+	b.open("/topics/orders")
+	b.click("main a", "Transactions")
+	b.see("main tr", "1<b>billing</b>open")
+	b.see("main tr", " ago10")
+	b.screenshot("transactions")
+
+	require.NoError(t, tx.Commit(t.Context()))
+	b.see("main", "No reader waits for a transaction.")
+}
