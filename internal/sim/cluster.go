@@ -214,6 +214,7 @@ func (c *simCluster) brokers() workload.Brokers {
 	b.LosesDisks = c.enabled(diskLoss) || c.enabled(damage) || c.hasLongTask(slowReplacement)
 	for _, n := range c.nodes {
 		b.Addrs = append(b.Addrs, n.Addr)
+		b.InMemory = append(b.InMemory, n.DialInMemory)
 	}
 	if c.security.client != nil {
 		b.TLS = c.security.client

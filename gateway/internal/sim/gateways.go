@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
 )
 
@@ -90,6 +91,11 @@ func (all *gateways) start(index int) (err error) {
 		Dial:      g.dialBroker,
 		NoRouting: e.On(all.name+".no_routing", 20),
 	}
+	if e.On(all.name+".in_process", 25) {
+		config.Local = func(ctx context.Context, from *inproc.Origin) (net.Conn, error) {
+			return g.dialInMemory(ctx, first, from)
+		}
+	}
 	if e.TLS != nil {
 		config.TLS = func() (*tls.Config, error) { return e.TLS.Clone(), nil }
 	}
@@ -131,6 +137,24 @@ func (g *gateway) dialBroker(ctx context.Context, network, addr string) (net.Con
 	if err != nil {
 		return nil, err
 	}
+	return g.own(conn)
+}
+
+// dialInMemory connects to a node as millrace-gateway server does. While that node is down or removed, the gateway takes
+// the next one, and so stands for the gateway of that node.
+func (g *gateway) dialInMemory(ctx context.Context, node int, from *inproc.Origin) (conn net.Conn, err error) {
+	e := g.network.env
+	for i := range e.InMemory {
+		if conn, err = e.InMemory[(node+i)%len(e.InMemory)](ctx, from); err == nil {
+			e.Reach("gateway in a node's process")
+			return g.own(conn)
+		}
+	}
+	return nil, err
+}
+
+// own makes a connection to a node end with the gateway's process.
+func (g *gateway) own(conn net.Conn) (net.Conn, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.alive.Err() != nil {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -67,6 +68,9 @@ type Brokers struct {
 	Dial    func(ctx context.Context, network, addr string) (net.Conn, error)
 	Options []client.Option // for TLS and the login of the administrator
 	TLS     *tls.Config     // as in Options; nil = none
+
+	// InMemory connects to each node of Addrs as a gateway in its process does; nil if the nodes are other processes.
+	InMemory []func(context.Context, *inproc.Origin) (net.Conn, error)
 
 	Standalone bool
 	Auth       bool
