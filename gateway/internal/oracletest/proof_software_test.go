@@ -157,12 +157,12 @@ func proveConnect(p *proof) {
 	p.await("the connector", func() bool { return put(p.t, url(0)+"/config", settings) })
 
 	// Connect never restarts a task that has failed, as one does when its transaction times out.
-	checks := time.Tick(time.Second)
+	// A task counts as failed until it has started again, so an early second restart would interrupt the first.
+	var checked time.Time
 	p.repair = func() {
-		select {
-		case <-checks:
+		if time.Since(checked) > transactionTimeout {
 			p.restartFailedTasks(url(slices.IndexFunc(p.programs, func(w *program) bool { return !w.stopped })))
-		default:
+			checked = time.Now()
 		}
 	}
 	p.advances("the start")
