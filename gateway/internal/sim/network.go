@@ -98,8 +98,14 @@ func (h *host) dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	conn, err := h.dialTCP(ctx, addr)
-	if err != nil || h.network.clientTLS == nil {
-		return conn, err
+	if err != nil {
+		// franz-go repeats AddPartitionsToTxn without a pause after a refused connection, which would stop virtual time.
+		const refusalTime = 20 * time.Millisecond
+		workload.Sleep(ctx, refusalTime)
+		return nil, err
+	}
+	if h.network.clientTLS == nil {
+		return conn, nil
 	}
 	encrypted := tls.Client(conn, h.network.clientTLS)
 	if err := encrypted.HandshakeContext(ctx); err != nil {
