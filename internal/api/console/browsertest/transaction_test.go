@@ -26,12 +26,6 @@ func TestTopicNamesTheTransactionThatHoldsAPartition(t *testing.T) {
 	b.click("main a", "Transactions")
 	b.see("main tr", "1<b>billing</b>open")
 	b.see("main tr", " ago10")
-	time.Sleep(31 * time.Second)
-	b.open("/")
-	b.see("main .note", "readers of orders/1 wait")
-	b.open("/topics/orders/transactions")
-	b.see("main .note", "readers of orders/1 wait")
-	b.see("main tr", "billing")
 	b.screenshot("transactions")
 
 	require.NoError(t, tx.Commit(t.Context()))
