@@ -30,7 +30,7 @@ func launchServer(t *testing.T, dir string, args ...string) *system.Server {
 	return launch(t, system.Gateway(t), append(base, args...)...)
 }
 
-func kafkaClient(t *testing.T, addr string, options ...kgo.Opt) *kgo.Client {
+func franzClient(t *testing.T, addr string, options ...kgo.Opt) *kgo.Client {
 	base := []kgo.Opt{kgo.SeedBrokers(addr), kgo.DefaultProduceTopic("orders"), kgo.UnknownTopicRetries(-1),
 		kgo.MetadataMinAge(50 * time.Millisecond), kgo.ProducerBatchCompression(kgo.NoCompression())}
 	c, err := kgo.NewClient(append(base, options...)...)
@@ -81,7 +81,7 @@ func TestServerIsANodeWithAGateway(t *testing.T) {
 	require.True(t, s.ReadPorts(t, s.PortFile, &ports))
 	require.NotEmpty(t, s.SQS)
 	millrace(t, "topics", "create", "orders", "--addr", s.Client)
-	producer := kafkaClient(t, s.Kafka)
+	producer := franzClient(t, s.Kafka)
 	values := produceLarge(t, producer, "before")
 	ends, err := kadm.NewClient(producer).ListEndOffsets(patientContext(t), "orders")
 	require.NoError(t, err)
@@ -107,7 +107,7 @@ func TestServerIsANodeWithAGateway(t *testing.T) {
 	require.NoFileExists(t, s.PortFile)
 
 	s = launchServer(t, dir).Ready(t)
-	requireValues(t, kafkaClient(t, s.Kafka), values)
+	requireValues(t, franzClient(t, s.Kafka), values)
 	s.Stop(t)
 	require.Contains(t, s.Stderr.String(), `"clean":true`)
 	require.NotContains(t, s.Stderr.String(), "disconnect", "the consumer's Fetch ends in time")
@@ -170,25 +170,25 @@ func TestServersFormAClusterWithTLSAndSCRAM(t *testing.T) {
 	require.NoError(t, err)
 	encrypted := kgo.DialTLSConfig(trust)
 	withSCRAM := func(node *system.Server, user, password string) *kgo.Client {
-		return kafkaClient(t, node.Kafka, encrypted, kgo.SASL(scram.Auth{User: user, Pass: password}.AsSha256Mechanism()))
+		return franzClient(t, node.Kafka, encrypted, kgo.SASL(scram.Auth{User: user, Pass: password}.AsSha256Mechanism()))
 	}
 	withPlain := kgo.SASL(plain.Auth{User: "admin", Pass: password}.AsMechanism())
 
 	// Only a gateway that has the password and trusts the other nodes connects to them.
 	var values []string
 	system.Await(t, "a connection to a leader", func() bool {
-		values = append(values, produceLarge(t, kafkaClient(t, a.Kafka, encrypted, withPlain), "routed")...)
+		values = append(values, produceLarge(t, franzClient(t, a.Kafka, encrypted, withPlain), "routed")...)
 		atB, _ := asAdmin(b, "conns")
 		atC, _ := asAdmin(c, "conns")
 		return strings.Contains(atB+atC, "millrace-gateway")
 	})
-	values = append(values, produceLarge(t, kafkaClient(t, b.Kafka, encrypted, withPlain), "forwarded")...)
+	values = append(values, produceLarge(t, franzClient(t, b.Kafka, encrypted, withPlain), "forwarded")...)
 	values = append(values, produceLarge(t, withSCRAM(c, "admin", password), "scram")...)
 	require.NotContains(t, b.Stderr.String(), "cannot reach a leader")
 
 	ctx := patientContext(t)
 	require.ErrorIs(t, withSCRAM(b, "admin", "a wrong password").Ping(ctx), kerr.SaslAuthenticationFailed)
-	require.Error(t, kafkaClient(t, b.Kafka, encrypted).Ping(ctx), "no login")
+	require.Error(t, franzClient(t, b.Kafka, encrypted).Ping(ctx), "no login")
 	refused := withSCRAM(b, "reader", password).ProduceSync(ctx, kgo.StringRecord("not allowed"))
 	require.ErrorIs(t, refused.FirstErr(), kerr.TopicAuthorizationFailed)
 
