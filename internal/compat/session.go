@@ -366,9 +366,30 @@ func (s *session) remember(placeholder string, pattern *regexp.Regexp, output st
 
 var ticket = regexp.MustCompile(`"ticket":"[^"#]*#(\d+)"`)
 
+// codesAtTimeout has the commands that end at their timeout, with the error code that shows that the broker had answered
+// by then. On a busy machine the timeout can come first. These commands change nothing, so they can be repeated.
+var codesAtTimeout = map[string]string{
+	"consume prices -n 1 --timeout 300ms -o json":               "TIMEOUT",
+	"produce events full --partition 0 --timeout 300ms -o json": "THROTTLED",
+}
+
+const attemptsAtTimeout = 5
+
+func (s *session) command(binary, line string) (got result, err error) {
+	args := strings.Fields(s.expand(line) + " -q")
+	code, endsAtTimeout := codesAtTimeout[line]
+	for range attemptsAtTimeout {
+		got, err = run(binary, s.dir, s.env, "", args...)
+		if err != nil || !endsAtTimeout || strings.Contains(got.stderr, code) {
+			break
+		}
+	}
+	return got, err
+}
+
 func (s *session) commands(binary string, lines []string) error {
 	for _, line := range lines {
-		got, err := run(binary, s.dir, s.env, "", strings.Fields(s.expand(line)+" -q")...)
+		got, err := s.command(binary, line)
 		if err != nil {
 			return err
 		}
