@@ -32,6 +32,8 @@ const clusterTimeout = 5 * time.Second
 type clusterNode struct {
 	*Broker
 	cluster seam.Cluster
+
+	topicsUnsynced bool // guarded by admin: the creation or removal of a topic's directory failed, and may be visible anyway
 }
 
 func (m *clusterNode) Store() *storage.Store { return m.store }
@@ -93,7 +95,10 @@ func (m *clusterNode) saveTopic(mt *meta.Topic, s *Settings) error {
 	want := catalog.Topic{Name: mt.Name, ID: mt.ID, Epochs: mt.Epochs, Origins: strings.Join(mt.Origins, " "), Settings: *s,
 		Labels: labels.Table(mt.Labels).Text(), Schemas: schemawire.History(mt.Schemas).Text()}
 	if _, err := disk.Stat(dir); errors.Is(err, fs.ErrNotExist) {
-		return want.Make(disk, dir)
+		return m.topicsChanged(want.Make(disk, dir))
+	}
+	if err := m.syncTopics(); err != nil {
+		return err
 	}
 	if have, err := catalog.Read(disk, dir, mt.Name, mt.ID); err == nil && have == want {
 		return nil
@@ -102,6 +107,20 @@ func (m *clusterNode) saveTopic(mt *meta.Topic, s *Settings) error {
 		m.log.Warn("cannot write topic settings", "topic", mt.Name, "dir", dir, "error", err)
 	}
 	return nil
+}
+
+// topicsChanged notes and returns the result of a change that ends with a sync of catalog.Root. admin is held.
+func (m *clusterNode) topicsChanged(err error) error {
+	m.topicsUnsynced = err != nil
+	return err
+}
+
+// syncTopics completes a change that has failed after its rename. admin is held.
+func (m *clusterNode) syncTopics() error {
+	if !m.topicsUnsynced {
+		return nil
+	}
+	return m.topicsChanged(m.store.FS().SyncDir(catalog.Root))
 }
 
 // applyMetadata publishes the topic's settings, partitions and subscriptions, and returns how many partitions it added.
@@ -187,9 +206,9 @@ func (m *clusterNode) DropTopic(name string, id uint64) error {
 	defer m.admin.Unlock()
 	dir := catalog.Dir(name, id)
 	if _, err := m.store.FS().Stat(dir); errors.Is(err, fs.ErrNotExist) {
-		return nil
+		return m.syncTopics()
 	}
-	return files.unlist(m.Broker, dir)
+	return m.topicsChanged(files.unlist(m.Broker, dir))
 }
 
 func (m *clusterNode) Lead(id meta.PartitionID, log *storage.Log, w seam.Writer) error {

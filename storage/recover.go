@@ -29,8 +29,10 @@ func (s *Store) OpenLog(dir string, o LogOptions) (*Log, Report, error) {
 	if err := s.journal.checkReopen(dir); err != nil {
 		return nil, Report{}, err
 	}
-	if err := vfs.MakeDir(s.fs, dir); err != nil {
-		return nil, Report{}, err
+	if _, err := s.fs.Stat(path.Join(dir, manifestName)); err != nil { // the directory of a manifest is durable already
+		if err := vfs.MakeDir(s.fs, dir); err != nil {
+			return nil, Report{}, err
+		}
 	}
 	l := &Log{store: s, dir: dir, fs: vfs.Folder(s.fs, dir), maxSegments: maxSegments, maxSegmentBytes: MaxSegmentBytes, maxKafkaSegmentBytes: maxKafkaSegmentBytes}
 	l.SetOptions(o)

@@ -436,3 +436,24 @@ func TestRecoveryQuarantinesUnlistedFiles(t *testing.T) {
 	_, err = m.Stat(stray)
 	require.False(t, errors.Is(err, fs.ErrNotExist))
 }
+
+func TestOpenLogRepeatsADirectorySyncThatFailed(t *testing.T) {
+	disk, fails := vfs.NewMem(), true
+	store, err := OpenStore(vfs.Fault(disk, func(op vfs.Op) error {
+		if op.Kind == vfs.OpSyncDir && op.Name == "t" && fails {
+			fails = false
+			return errors.New("failed sync")
+		}
+		return nil
+	}), StoreOptions{Now: func() int64 { return 1 }})
+	require.NoError(t, err)
+	_, _, err = store.OpenLog("t/0", LogOptions{})
+	require.Error(t, err)
+	log, _, err := store.OpenLog("t/0", LogOptions{})
+	require.NoError(t, err)
+	for seed := range uint64(16) {
+		_, err := disk.Crash(rand.New(rand.NewPCG(seed, 1))).Stat("t/0")
+		require.NoError(t, err)
+	}
+	require.NoError(t, errors.Join(log.Close(), store.Close()))
+}

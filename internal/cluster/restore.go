@@ -199,9 +199,11 @@ func (n *Node) copySeed(ctx context.Context, from meta.NodeID, q *seedRequest) e
 			if !fs.ValidPath(name) {
 				return errMalformed
 			}
-			dirs[path.Dir(name)] = true
-			if err := vfs.MakeDir(disk, path.Dir(name)); err != nil {
-				return err
+			if dir := path.Dir(name); !dirs[dir] {
+				dirs[dir] = true
+				if err := vfs.MakeDir(disk, dir); err != nil {
+					return err
+				}
 			}
 			if err := backupfile.WriteFile(ctx, disk, name, f.Size, open(i+1), backupfile.RoomOn(disk)); err != nil {
 				return err

@@ -42,18 +42,20 @@ func (f folder) Sub(name string) (FS, error)             { return f.FS.Sub(f.at(
 func (f folder) Lock(name, by string) (io.Closer, error) { return f.FS.Lock(f.at(name), by) }
 func (f folder) Close() error                            { return nil }
 
-// MakeDir creates a directory durably, syncing each parent after creating its child.
+// MakeDir creates a directory durably, syncing each parent after creating its child. It also syncs the parent of the
+// innermost directory that exists, because the call that created it may have failed, or may still be running.
 func MakeDir(fsys FS, dir string) error {
-	if _, err := fsys.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
-		return err
+	if dir == "." {
+		return nil
 	}
 	parent := path.Dir(dir)
-	if parent != "." {
-		if err := MakeDir(fsys, parent); err != nil {
-			return err
+	_, err := fsys.Stat(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		if err = MakeDir(fsys, parent); err == nil {
+			err = fsys.MkdirAll(dir)
 		}
 	}
-	if err := fsys.MkdirAll(dir); err != nil {
+	if err != nil {
 		return err
 	}
 	return fsys.SyncDir(parent)

@@ -30,7 +30,7 @@ func OS(dir string) (FS, error) {
 	if err != nil {
 		return nil, pathError("open", dir, err)
 	}
-	if err := makeDir(dir); err != nil {
+	if err := dirsync.MakeAll(dir); err != nil {
 		return nil, err
 	}
 	root, err := os.OpenRoot(dir)
@@ -42,26 +42,6 @@ func OS(dir string) (FS, error) {
 		return nil, errors.Join(err, root.Close())
 	}
 	return &osFS{root: root, dir: dir, disk: d, top: true}, nil
-}
-
-// makeDir makes dir and the parents it lacks, and syncs what it made.
-func makeDir(dir string) error {
-	_, err := os.Stat(dir)
-	if err == nil || !errors.Is(err, fs.ErrNotExist) {
-		return pathError("open", dir, err)
-	}
-	parent := filepath.Dir(dir)
-	if err := makeDir(parent); err != nil {
-		return err
-	}
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return pathError("mkdir", dir, err)
-	}
-	f, err := os.Open(parent)
-	if err != nil {
-		return pathError("open", parent, err)
-	}
-	return pathError("syncdir", parent, errors.Join(dirsync.Sync(f), f.Close()))
 }
 
 // osFS is a tree of the real disk.

@@ -41,7 +41,7 @@ func (d Directory) Create(_ context.Context, name string, data []byte) error {
 // createFile uses a link, which unlike a rename fails if the name is taken.
 func createFile(name string, data []byte) error {
 	dir := filepath.Dir(name)
-	if err := makeDir(dir); err != nil {
+	if err := dirsync.MakeAll(dir); err != nil {
 		return err
 	}
 	f, err := os.CreateTemp(dir, filepath.Base(name)+".*"+unfinishedSuffix)
@@ -53,33 +53,10 @@ func createFile(name string, data []byte) error {
 		err = os.Link(f.Name(), name)
 	}
 	// Callers rely on an object that exists already, so it must be durable too.
-	if failed := errors.Join(os.Remove(f.Name()), syncDir(dir)); failed != nil {
+	if failed := errors.Join(os.Remove(f.Name()), dirsync.SyncPath(dir)); failed != nil {
 		return failed
 	}
 	return err
-}
-
-// makeDir durably creates a directory and its parents.
-func makeDir(dir string) error {
-	parent := filepath.Dir(dir)
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
-		return err
-	}
-	if err := makeDir(parent); err != nil {
-		return err
-	}
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	return syncDir(parent)
-}
-
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dirsync.Sync(f), f.Close())
 }
 
 // Read implements Store.

@@ -63,3 +63,21 @@ func TestRaftStateIsDurableWhenTheseReturn(t *testing.T) {
 		})
 	}
 }
+
+func TestSettingACopyAsideRepeatsASyncThatFailed(t *testing.T) {
+	disk, aside := vfs.NewMem(), AsideDir(meta.PartitionID{Topic: 1})
+	syncs := 0
+	store := openStoreOn(t, vfs.Fault(disk, func(op vfs.Op) error {
+		if op.Kind != vfs.OpSyncDir || op.Name != aside {
+			return nil
+		}
+		if syncs++; syncs == 1 {
+			return errors.New("failed sync")
+		}
+		return nil
+	}))
+	require.NoError(t, errors.Join(vfs.MakeDir(disk, "t/0"), sealed.WriteFile(disk, "t/0/segment"), disk.SyncDir("t/0")))
+	require.Error(t, setAside(store, "t/0", path.Join(aside, "1")))
+	require.NoError(t, setAside(store, "t/0", path.Join(aside, "1")))
+	require.Equal(t, 2, syncs)
+}

@@ -66,9 +66,10 @@ func setAside(store *storage.Store, dir, to string) error {
 		if err != nil {
 			return err
 		}
-		if err := disk.SyncDir(path.Dir(to)); err != nil {
-			return err
-		}
+	}
+	// An earlier attempt may have moved the log, and failed here.
+	if err := disk.SyncDir(path.Dir(to)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
 	return store.RemoveReplica(dir)
 }
