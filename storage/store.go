@@ -116,7 +116,7 @@ type Store struct {
 	lockMissing bool // owned by the ticker: the LOCK file could not be renewed
 
 	count    counters
-	raised   atomic.Bool // NODE has format 4
+	raised   atomic.Bool // NODE has at least format 4
 	failed   atomic.Bool // a log has failed, so Close must not record a clean shutdown
 	full     atomic.Bool // the disk has less than Reserve bytes free
 	lowSpace atomic.Bool // free space is so low that appends are not buffered or journaled, and can therefore be refused
@@ -256,8 +256,12 @@ func (s *Store) readNode() error {
 		return err
 	}
 	journaled := s.node.Journal
+	raisesLevel := s.opts.Level > s.node.Level
 	s.node.Level = max(s.node.Level, s.opts.Level)
 	err = s.writeNode(false, false)
+	if err == nil && found && raisesLevel { // an older release falls back on the previous copy
+		err = nodefile.Write(s.fs, s.node)
+	}
 	if vfs.NoSpace(err) && found { // each log's manifest records whether it was closed cleanly
 		s.journal.onDisk = journaled
 		s.noteError(fmt.Errorf("storage: opened on a full disk: %w", err))

@@ -24,11 +24,11 @@ import (
 
 // The CLUSTER file is a sealed file whose body is a founding as JSON. It is written before NODE names the
 // cluster, and again when the node's metadata is rebuilt, when the cluster's level changes, or by a recovery, which
-// gives it version 2.
+// gives it version 2. It has version 3 once the data may depend on nodefile.RefusedLevel.
 const (
 	foundingFile    = "CLUSTER"
 	foundingKind    = "cluster"
-	foundingVersion = 2
+	foundingVersion = 3
 )
 
 // founding is what a member needs before it has any of the metadata log.
@@ -80,7 +80,10 @@ func writeFounding(disk vfs.FS, f *founding) error {
 	body, err := json.Marshal(f)
 	version := 1
 	if len(f.Genesis.Recoveries) > 0 {
-		version = foundingVersion
+		version = 2
+	}
+	if f.Reached >= nodefile.RefusedLevel {
+		version = 3
 	}
 	for i := 0; i < 2 && err == nil; i++ {
 		err = storage.WriteSealed(disk, foundingFile, foundingKind, version, body)

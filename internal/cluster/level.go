@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -82,6 +83,17 @@ func (n *Node) checkLevel(level meta.Level, absent absence) error {
 	}
 	return &protocol.Error{Code: protocol.Unsupported, Detail: fmt.Sprintf(detail, limit.Name()),
 		Hint: "upgrade all nodes first; millrace cluster status shows their versions"}
+}
+
+// minLevel is the level below which other nodes are refused. One that joins, or that missed the end of the upgrade, has
+// nothing in its directory that keeps an older release from starting, and would copy and deliver aborted messages.
+func (n *Node) minLevel() (level meta.Level) {
+	n.read(func(s *meta.State) {
+		if s.Topic(txncall.Topic) != nil {
+			level = meta.LevelOpenTransactions
+		}
+	})
+	return level
 }
 
 // RequireLevel implements seam.LevelGate.

@@ -153,6 +153,7 @@ func New(o Options) (*Node, error) {
 	n.upgrade.load(f)
 	network := o.peer(f.peerID(), self)
 	network.Supersedes, network.OnSuperseded, network.OnCopy = f.superseded(), n.lockOut, n.yield
+	network.MinLevel = n.minLevel
 	n.runs.n, network.Witness = n, &n.runs
 	n.net = peer.New(network)
 	n.life, n.stop = context.WithCancel(context.Background())

@@ -27,3 +27,15 @@ func TestFoundingOfARecoveredClusterIsRead(t *testing.T) {
 	_, _, err = storage.ReadSealed(disk, foundingFile, foundingKind, 1)
 	require.ErrorIs(t, err, storage.ErrNewer, "an older version would connect to the former members")
 }
+
+func TestFoundingAfterTheUpgradeFrom050IsRead(t *testing.T) {
+	disk, err := vfs.OS(system.DependOnFixture(t, "testdata/upgraded"))
+	require.NoError(t, err)
+	defer disk.Close()
+	_, f, err := readIdentity(disk)
+	require.NoError(t, err)
+	require.Equal(t, meta.LevelOpenTransactions, f.Reached)
+
+	_, _, err = storage.ReadSealed(disk, foundingFile, foundingKind, 2)
+	require.ErrorIs(t, err, storage.ErrNewer, "release 0.5.0 would deliver aborted messages")
+}

@@ -3,6 +3,7 @@
 package compat
 
 import (
+	"cmp"
 	"net/http"
 	"path/filepath"
 	"slices"
@@ -196,6 +197,22 @@ func holdAndGoBack(t *testing.T, r Release, old string, nodes []*nodeProcess) {
 		n.start(t, current, "127.0.0.1:0", "")
 		require.Contains(t, first.command(t, current, "cluster status -a "+n.Client, false), want)
 	}
+	first.requireRefusedBy(t, old)
+}
+
+// requireRefusedBy stops a node whose upgrade is complete, and requires that a release does not start in its place.
+func (n *nodeProcess) requireRefusedBy(t *testing.T, old string) {
+	require.NoError(t, n.stop())
+	args := slices.Concat([]string{"server", "--data-dir", "data", "--auth", "on", "--http", "127.0.0.1:0"}, n.flags,
+		[]string{"--listen", n.Client, "--peer", cmp.Or(n.Peer, "off")})
+	got, err := run(old, n.dir, nil, "", args...)
+	require.NoError(t, err)
+	require.NotZero(t, got.exit)
+	require.Contains(t, got.stderr, "written by a newer version")
+
+	n.command(t, system.Binary(t), "verify data", true)
+	n.start(t, system.Binary(t), n.Client, n.Peer)
+	require.NoError(t, n.await("/syncz"))
 }
 
 // upgradeWithAMemberDown upgrades two nodes while the third is down, which then returns with the binary old.

@@ -159,7 +159,18 @@ func (o *Options) greet(nc net.Conn, secret []byte, p purpose, to meta.NodeID) (
 	if err == nil && !hmac.Equal(proof, prove(secret, "acceptor", request, reply)) {
 		err = errSecret
 	}
+	if err == nil {
+		err = o.checkLevel(remote)
+	}
 	return remote, err
+}
+
+// checkLevel refuses a node whose release would misread the cluster's data.
+func (o *Options) checkLevel(remote hello) error {
+	if o.MinLevel == nil || remote.Level >= o.MinLevel() {
+		return nil
+	}
+	return denied("node %s at %q runs a release that cannot read the data of this cluster; upgrade it to %s", remote.Node, remote.Addr, o.Build.Release)
 }
 
 // exchange sends one request and reads its response.
@@ -229,6 +240,9 @@ func (n *Net) admit(ctx context.Context, nc net.Conn) (remote hello, err error) 
 // believe checks an authenticated node, and passes on what it remembers of this one. A probe changes nothing.
 func (n *Net) believe(ctx context.Context, remote hello) error {
 	o := &n.options
+	if err := o.checkLevel(remote); err != nil {
+		return err
+	}
 	err := n.checkIdentity(remote)
 	if remote.Purpose == forProbe {
 		return err

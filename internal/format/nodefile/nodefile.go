@@ -3,7 +3,8 @@
 // Format 1 is a standalone broker's. Format 2 adds the cluster id, and versions without clustering refuse it:
 // serving a replica's logs alone would make them diverge from the other replicas. Format 3 is that of a
 // directory whose journal may hold acknowledged messages, which versions without a journal would lose. Format 4
-// is permanent: the directory may hold records or settings that version 0.1.0 would skip or misread.
+// is permanent: the directory may hold records or settings that version 0.1.0 would skip or misread. Format 5 is
+// permanent too: a standalone broker has reached a level at which version 0.5.0 would deliver aborted messages.
 package nodefile
 
 import (
@@ -21,8 +22,12 @@ import (
 const (
 	Name    = "NODE"
 	Kind    = "node"
-	Version = 4
+	Version = 5
 )
+
+// RefusedLevel is the metadata level from which NODE, or a member's CLUSTER file, has a format that the releases up to 0.5.0
+// refuse. They would ignore the level itself.
+const RefusedLevel = 5
 
 // Node is the content of NODE.
 type Node struct {
@@ -71,6 +76,9 @@ func Write(disk vfs.FS, n Node) error {
 	}
 	if n.Raised {
 		version = 4
+	}
+	if n.Level >= RefusedLevel {
+		version = 5
 	}
 	return sealed.Write(disk, Name, Kind, version, append(body, '\n'))
 }

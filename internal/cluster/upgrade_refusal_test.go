@@ -1,0 +1,42 @@
+package cluster_test
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/cluster/peer"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
+	"github.com/millrace-mq/millrace/storage/sealed"
+)
+
+func TestRelease050IsKeptOutOnceTheUpgradeIsComplete(t *testing.T) {
+	upgrading(t, func(t *testing.T, c *clustertest.Cluster, restart func(peer.Build, ...*clustertest.Node)) {
+		requireRefused := func(refused bool) {
+			t.Helper()
+			for _, n := range c.Nodes {
+				for _, name := range []string{"CLUSTER", "CLUSTER.prev"} {
+					_, _, err := sealed.Read(n.Disk, name, "cluster", 2)
+					require.Equal(t, refused, errors.Is(err, sealed.ErrNewer), "node %d: %v", n.Index, err)
+				}
+			}
+		}
+		restart(peer.Build{Level: 5, Hold: 4}, c.Nodes...)
+		requireRefused(false)
+		restart(newBuild, c.Nodes...)
+		requireRefused(true)
+		restart(newBuild, c.NewNode())
+		requireRefused(true)
+
+		// This stands for a member that was down when the upgrade completed, and so has the older format.
+		first, old := c.Nodes[0], c.Nodes[2]
+		_, err := first.Client().NewTransactionalProducer(t.Context(), "billing")
+		require.NoError(t, err)
+		restart(peer.Build{Level: 4}, old)
+		require.False(t, old.Member.CaughtUp())
+		require.Equal(t, newBuild.Level, first.Member.Level())
+		restart(newBuild, old)
+		require.True(t, old.Member.CaughtUp())
+	})
+}
