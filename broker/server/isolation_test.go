@@ -65,6 +65,28 @@ func TestIsolationStreamWaitsForTheOutcome(t *testing.T) {
 	})
 }
 
+func TestIsolationReadersGetNoTransactionalID(t *testing.T) {
+	onEachTxnSite(t, func(s *txnSite) {
+		s.publish("before")
+		s.begin(alice)
+		s.write(alice, "a")
+		s.commit(alice)
+		s.publish("after")
+		for _, flags := range []uint16{0, txn.SubscribeUncommitted} {
+			s.peer.subscribe(s.handle, 1, protocol.Subscribe{Flags: flags, From: protocol.Start, HasTo: true, To: protocol.End, Credit: 1 << 30})
+			var values []string
+			for done := false; !done; {
+				d := s.peer.deliver()
+				for _, f := range d.frames {
+					require.NotContains(s, string(f), "owner-")
+				}
+				values, done = append(values, d.records(0)...), d.flags&protocol.DeliverDone != 0
+			}
+			require.Equal(s, []string{"0:before", "1:a", "2:after"}, values)
+		}
+	})
+}
+
 func TestIsolationRefusesRunsOutsideTheirTransaction(t *testing.T) {
 	onTxnSite(t, 1, func(s *txnSite) {
 		require.Equal(s, protocol.NoTransaction, s.try(alice, "early"))

@@ -71,8 +71,11 @@ func Flags(h *protocol.Header, prelude []byte) uint32 {
 		}
 		return flags
 	}
-	switch op := opcodeOf(prelude); {
-	case op == protocol.ControlSchedule, op == protocol.ControlTxn, op == protocol.ControlOffsetMetadata, op == protocol.ControlTxnPending, h.FrameSize() >= HiddenBytes:
+	switch opcodeOf(prelude) {
+	case protocol.ControlSchedule, protocol.ControlTxn, protocol.ControlOffsetMetadata, protocol.ControlTxnBegin, protocol.ControlTxnPending:
+		return Marked | Hidden
+	}
+	if h.FrameSize() >= HiddenBytes {
 		return Marked | Hidden
 	}
 	return Marked
