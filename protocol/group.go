@@ -263,9 +263,9 @@ func (m *GroupHeartbeat) Decode(src []byte) error {
 	return c.done("GROUP_HEARTBEAT")
 }
 
-// GroupReleased reports that the member has stopped reading revoked partitions, and that its commits were answered.
-// Partitions that were not revoked, or were lost meanwhile, are ignored. GROUP_LEAVE uses it without items, and
-// releases everything.
+// GroupReleased reports that the member has stopped reading partitions, and that its commits were answered. One that
+// was not revoked is assigned again under a new epoch; up to release 0.5.0 it is ignored, as lost ones are. GROUP_LEAVE
+// uses it without items, and releases everything.
 //
 //	member u64 | count u32 | count × ( groupheld )
 type GroupReleased struct {

@@ -245,8 +245,8 @@ type Released struct {
 	Items      []Grant
 }
 
-// Released reports that the member has stopped reading revoked partitions and finished committing. Partitions that
-// were not revoked, or that it no longer owns, are ignored.
+// Released reports that the member has stopped reading partitions and finished committing. One that was not revoked
+// is assigned again under a new epoch. Those that it no longer owns are ignored.
 //
 // Errors: as Heartbeat.
 func (g *Group) Released(now int64, r Released) ([]Event, error) {
@@ -260,7 +260,7 @@ func (g *Group) Released(now int64, r Released) ([]Event, error) {
 	g.hear(m, now)
 	for _, item := range r.Items {
 		p := g.find(item.Partition)
-		if p != nil && p.state == revoking && p.owner == m && p.epoch == item.Epoch {
+		if p != nil && p.state.holds() && p.owner == m && p.epoch == item.Epoch {
 			g.become(p, free)
 			g.settle(p, now)
 		}

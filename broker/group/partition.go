@@ -11,7 +11,7 @@ import (
 //	       target            durable          target elsewhere
 //	free ─────────▶ writing ─────────▶ owned ─────────────────▶ revoking
 //	 ▲                │ ▲                │                          │
-//	 │        failed  ▼ │ retry          │ owner gone               │ RELEASED, owner gone, Handoff over
+//	 │        failed  ▼ │ retry          │ RELEASED, owner gone     │ RELEASED, owner gone, Handoff over
 //	 │               failed              │                          │
 //	 └───────────────────────────────────┴──────────────────────────┘
 //

@@ -80,8 +80,14 @@ func (g grants) topics() (names []string) {
 // It does no I/O.
 type assignment struct {
 	owned   grants                 // granted, and neither lost nor released
-	revoked map[partitionName]bool // those of owned that the coordinator wants back
+	revoked map[partitionName]bool // those of owned that the coordinator wants back, or that are spent
 	reading grants                 // what the client may be reading, under the epochs at which it began
+
+	// A client that gives up a partition as it joins reads it again from the committed offset. It then needs a new epoch, so
+	// that a transaction cannot commit what the client had read before.
+	renews   bool   // the coordinator can give out such epochs
+	spent    grants // the epochs under which the client has given up partitions in that way
+	informed bool   // a push has arrived
 
 	share      grants // what the last JoinGroup gave to the client; nil = it must join
 	generation int32  // of the client
@@ -93,7 +99,7 @@ type assignment struct {
 }
 
 func newAssignment() assignment {
-	return assignment{owned: grants{}, revoked: map[partitionName]bool{}, reading: grants{}}
+	return assignment{owned: grants{}, revoked: map[partitionName]bool{}, reading: grants{}, spent: grants{}}
 }
 
 // apply follows a push of the coordinator.
@@ -119,8 +125,27 @@ func (a *assignment) apply(push *protocol.GroupPush) {
 			if p := (partitionName{t.Topic, int32(it.Partition)}); a.owned[p] != it.Epoch {
 				a.owned[p] = it.Epoch
 				delete(a.revoked, p)
+				a.receive(p)
 			}
 		}
+	}
+	a.informed = true
+}
+
+// receive follows the grant of a partition.
+func (a *assignment) receive(p partitionName) {
+	// The first push has what the member owned before, which its client may have read through another gateway.
+	if !a.informed || a.spent[p] == a.owned[p] {
+		a.spend(p)
+		return
+	}
+	delete(a.spent, p)
+}
+
+// spend has a partition released, so that the coordinator grants it under a new epoch.
+func (a *assignment) spend(p partitionName) {
+	if epoch, owns := a.owned[p]; owns && a.renews {
+		a.spent[p], a.revoked[p] = epoch, true
 	}
 }
 
@@ -157,6 +182,18 @@ func (a *assignment) release() []protocol.GroupHeld {
 		}
 	}
 	return list
+}
+
+// rejoin is report for the start of a join, which spends the partitions that the client has given up.
+func (a *assignment) rejoin(kept []kmsg.ConsumerMemberMetadataOwnedPartition, renews bool) {
+	before := a.reading
+	a.renews = renews
+	a.report(kept)
+	for p := range before {
+		if _, reads := a.reading[p]; !reads {
+			a.spend(p)
+		}
+	}
 }
 
 // report notes the partitions that a joining client goes on reading. An eager client has none. Those that were never

@@ -31,19 +31,19 @@ func (b *broker) servesGroupCalls(ctx context.Context) (bool, error) {
 	return r.Level >= groupCallLevel, err
 }
 
-// mayJoin checks the right to read a group, and also answers servesGroupCalls.
-func (b *broker) mayJoin(ctx context.Context, group string) (upgraded bool, err error) {
+// mayJoin checks the right to read a group, and returns the level of the cluster, or 0 for release 0.3.0.
+func (b *broker) mayJoin(ctx context.Context, group string) (level preflight.Level, err error) {
 	var r preflight.Reply
 	err = b.ask(ctx, protocol.OpPreflight, 0, group, preflight.Of(protocol.OpGroupHeartbeat, 0, nil), &r)
 	if !errors.Is(err, protocol.Unsupported) {
-		return r.Level >= groupCallLevel, err
+		return r.Level, err
 	}
 	// Release 0.3.0 checks the right before it finds that no group has a member 0.
 	err = b.ask(ctx, protocol.OpGroupHeartbeat, 0, group, &protocol.GroupHeartbeat{}, nil)
 	if errors.Is(err, protocol.Fenced) {
-		return false, nil
+		return 0, nil
 	}
-	return false, err
+	return 0, err
 }
 
 // blameTopic turns the denial of a request about a group and a topic into TOPIC_AUTHORIZATION_FAILED if the user may send

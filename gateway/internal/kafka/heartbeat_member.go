@@ -17,7 +17,8 @@ import (
 
 // joinConsumer returns the member of a client that starts without partitions.
 func (c *conn) joinConsumer(ctx context.Context, q *kmsg.ConsumerGroupHeartbeatRequest) (*kafkaMember, error) {
-	if _, err := c.broker.mayJoin(ctx, q.Group); err != nil {
+	level, err := c.broker.mayJoin(ctx, q.Group)
+	if err != nil {
 		return nil, err
 	}
 	if err := c.refuseShareGroup(ctx, q.Group); err != nil {
@@ -38,7 +39,10 @@ func (c *conn) joinConsumer(ctx context.Context, q *kmsg.ConsumerGroupHeartbeatR
 	if m.instance != instance {
 		return nil, refuse(kerr.FencedInstanceID, "the member has joined with another group.instance.id")
 	}
-	m.locked(m.stopReading)
+	m.locked(func() {
+		m.rejoin(nil, level >= transactionLevel)
+		m.stopReading()
+	})
 	return m, m.resubscribe(sub)
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -71,10 +72,11 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 	if err := checkJoin(q); err != nil {
 		return err
 	}
-	upgraded, err := c.broker.mayJoin(ctx, q.Group)
+	level, err := c.broker.mayJoin(ctx, q.Group)
 	if err != nil {
 		return err
 	}
+	upgraded := level >= groupCallLevel
 	if q.MemberID == "" {
 		switch err := c.refuseShareGroup(ctx, q.Group); {
 		case err == errShareGroup:
@@ -103,7 +105,7 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 		if c.hasExpired(ctx, q, id, sub.session) {
 			return kerr.UnknownMemberID
 		}
-		if err := c.joinNative(ctx, q, r, id, sub, kept); !isClassicGroup(err) {
+		if err := c.joinNative(ctx, q, r, id, sub, kept, level); !isClassicGroup(err) {
 			return err
 		}
 	}
@@ -118,7 +120,7 @@ func (c *conn) join(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinG
 	if custom {
 		sub.flags |= protocol.GroupYields
 	}
-	return c.joinNative(ctx, q, r, id, sub, kept)
+	return c.joinNative(ctx, q, r, id, sub, kept, level)
 }
 
 // identifyMember returns the ID with which a client joins. From version 4, a new dynamic member first gets its ID in r
@@ -240,7 +242,7 @@ func validTopics(names []string) []string {
 }
 
 // joinNative makes the client a member whose partitions the broker assigns.
-func (c *conn) joinNative(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse, id memberID, sub subscription, kept []kmsg.ConsumerMemberMetadataOwnedPartition) (err error) {
+func (c *conn) joinNative(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg.JoinGroupResponse, id memberID, sub subscription, kept []kmsg.ConsumerMemberMetadataOwnedPartition, level preflight.Level) (err error) {
 	static := isStatic(q)
 	m := c.server.newMember(memberKey{c.user, q.Group, id}, id.String(), sub)
 	if static {
@@ -254,7 +256,7 @@ func (c *conn) joinNative(ctx context.Context, q *kmsg.JoinGroupRequest, r *kmsg
 	}
 	m.locked(func() {
 		m.joined, m.subscription = m.joined && m.subscription.equal(sub), sub
-		m.report(kept)
+		m.rejoin(kept, level >= transactionLevel)
 	})
 	// A cooperative client that keeps partitions does not wait, because it cannot commit them during a JoinGroup.
 	if err = m.do(ctx, c.broker, m.beat); err == nil && len(kept) == 0 && len(sub.topics) > 0 {

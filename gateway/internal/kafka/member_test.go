@@ -342,3 +342,26 @@ func TestGroupIsInUseByAMemberWithoutTopics(t *testing.T) {
 		require.Equal(t, kerr.NonEmptyGroup.Code, deleted.Groups[0].ErrorCode)
 	})
 }
+
+func TestSpentEpochIsNotOfferedAfterAFailedRelease(t *testing.T) {
+	a, p := newAssignment(), partitionName{"orders", 0}
+	grant := func(epoch uint32) {
+		a.apply(&protocol.GroupPush{Assign: []protocol.GroupAssigned{{Topic: "orders", Items: []protocol.GroupStart{{Epoch: epoch}}}}})
+		a.offer([]string{"orders"})
+	}
+	a.apply(&protocol.GroupPush{})
+	grant(1)
+	a.rejoin([]kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: "orders", Partitions: []int32{0}}}, true)
+	require.Empty(t, a.release(), "a cooperative client keeps its position")
+	a.rejoin(nil, false)
+	require.Empty(t, a.release(), "an old coordinator would ignore it")
+	grant(1)
+
+	a.rejoin(nil, true)
+	require.Len(t, a.release(), 1)
+	grant(1) // the coordinator repeats what the member does not claim
+	require.Empty(t, a.share)
+	require.Len(t, a.release(), 1)
+	grant(2)
+	require.Equal(t, grants{p: 2}, a.share)
+}

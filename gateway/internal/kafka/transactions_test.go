@@ -485,6 +485,53 @@ func TestOnlyTheCurrentMemberAddsOffsetsToATransaction(t *testing.T) {
 	}
 }
 
+// A member that joins again reads from the committed offset, so it would process these messages a second time.
+func TestOffsetFromBeforeARejoinIsRefused(t *testing.T) {
+	// Each returns a function that joins, and tells the member's ID and generation once it has the partition.
+	for kind, member := range map[string]func(*team) func() (string, int32){
+		"standard assignor": func(g *team) func() (string, int32) {
+			q := joinRequest(g.name, nil, "orders")
+			return func() (string, int32) {
+				r := g.socket().ask(q).(*kmsg.JoinGroupResponse)
+				require.Zero(g.t, r.ErrorCode)
+				q.MemberID = r.MemberID
+				return r.MemberID, r.Generation
+			}
+		},
+		"consumer protocol": func(g *team) func() (string, int32) {
+			m := g.raw("a")
+			return func() (string, int32) {
+				m.epoch = epochJoin
+				require.Equal(g.t, []int32{0}, m.receives())
+				return m.id, m.epoch
+			}
+		},
+	} {
+		t.Run(kind, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				g := start(t).team("billing", 1)
+				g.publish()
+				join, p := member(g), g.rawProducer("shop", implicit)
+				_, current := join()
+				for _, restarts := range []bool{false, true} {
+					if restarts {
+						g.gateways[0].restart()
+					}
+					former := current
+					var id string
+					id, current = join()
+					for _, gateway := range g.gateways { // only one has the member
+						p.ask = g.socketTo(gateway).ask
+						require.Equal(t, kerr.IllegalGeneration, p.hold(id, former, 1))
+						require.NoError(t, p.hold(id, current, 1))
+						require.NoError(t, p.finish(false))
+					}
+				}
+			})
+		})
+	}
+}
+
 // The coordinator admits an offset, and is replaced while it cannot reach the partition.
 func TestAFormerCoordinatorDoesNotConfirmAnOffset(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
