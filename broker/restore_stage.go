@@ -68,6 +68,7 @@ func (s *stagedTopic) stage(ctx context.Context) error {
 	}
 	s.result = restorewire.Result{Topic: s.Name, ID: catalog.FormatID(s.ID), Cut: time.Unix(0, got.Head.Cut.UnixNano()).UTC(), Notes: []string{}}
 	s.result.Notes = append(s.result.Notes, got.Head.Gaps(got.Partitions)...)
+	s.result.Notes = append(s.result.Notes, got.Notes...)
 	for _, p := range got.Partitions {
 		s.result.Bytes += p.Bytes
 	}

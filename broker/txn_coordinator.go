@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/parallel"
@@ -123,7 +124,7 @@ func (p *Partition) coordinate(ctx context.Context, encoded []byte) ([]byte, err
 	case protocol.OpTxnAdd:
 		return answer(c.Args, func(m *txncall.Add) (payload, error) { return p.addPartitions(ctx, c.ID, m) })
 	case protocol.OpTxnEnd:
-		return answer(c.Args, func(m *txncall.End) (payload, error) { return coordinator.End(ctx, c.ID, m) })
+		return answer(c.Args, func(m *txncall.End) (payload, error) { return p.endTransaction(ctx, c.ID, m) })
 	case protocol.OpTxnList:
 		return answer(c.Args, func(m *txncall.List) (payload, error) { return p.listTransactions(ctx, m) })
 	case protocol.OpTxnDescribe:
@@ -167,6 +168,47 @@ func (p *Partition) addPartitions(ctx context.Context, id string, m *txncall.Add
 		targets[i] = txn.Target{Topic: t.name, ID: t.id, Partition: name.Number}
 	}
 	return partition.CoordinatorOf(p.core).Add(ctx, id, m, targets)
+}
+
+// endTransaction serves TXN_END. A transaction cannot commit once another topic has the name of one of its topics, as after
+// a restore, because readers would find only a part of its messages.
+func (p *Partition) endTransaction(ctx context.Context, id string, m *txncall.End) (*txncall.Producer, error) {
+	coordinator := partition.CoordinatorOf(p.core)
+	if !m.Commit {
+		return coordinator.End(ctx, id, m)
+	}
+	targets, err := coordinator.Targets(id, m.Producer)
+	if err != nil {
+		return nil, err
+	}
+	lost, found, err := p.topic.broker.findReplaced(ctx, targets)
+	if found {
+		err = coordinator.AbortReplaced(ctx, id, m.Producer, lost)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return coordinator.End(ctx, id, m)
+}
+
+// findReplaced returns a target whose topic was deleted, and whose name another topic has.
+func (b *Broker) findReplaced(ctx context.Context, targets []txn.Target) (_ txn.Target, found bool, _ error) {
+	unknown := func(to txn.Target) bool {
+		t, exists := b.topics.get(to.Topic)
+		return !exists || t.id != to.ID
+	}
+	if !slices.ContainsFunc(targets, unknown) {
+		return txn.Target{}, false, nil
+	}
+	if err := b.catalog.sync(ctx); err != nil { // this node may be behind
+		return txn.Target{}, false, err
+	}
+	for _, to := range targets {
+		if t, exists := b.topics.get(to.Topic); exists && t.id != to.ID {
+			return to, true, nil
+		}
+	}
+	return txn.Target{}, false, nil
 }
 
 // topicOf returns the topic of a partition, if the partition exists. It need not be served at the moment.

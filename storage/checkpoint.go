@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/storage/state"
-	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // SaveCheckpoint stores body as the state that the control records up to index produce. The previous checkpoint is
@@ -125,12 +124,6 @@ func (l *Log) RejectCheckpoint(index uint64) error {
 	defer l.checkpointMu.Unlock()
 	l.knownCheckpoints.Store(nil)
 	return (&recovery{log: l}).quarantine(state.Name(index))
-}
-
-// HasQuarantinedCheckpoint reports whether recovery, a repair or RejectCheckpoint has set a checkpoint aside.
-func (l *Log) HasQuarantinedCheckpoint() (bool, error) {
-	list, err := state.List(vfs.Folder(l.fs, quarantineDir))
-	return len(list) > 0, ignoreMissing(err)
 }
 
 // newestCheckpoint finds the newest usable checkpoint, which proves that the log was durable up to its index. Newer

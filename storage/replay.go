@@ -31,9 +31,23 @@ func (l *Log) ReplayIntact(from uint64, f func(protocol.Frame) error) error {
 	return l.replay(from, index.Marked|index.Producer, true, f)
 }
 
-// ReplayArchive is Replay for all segments of the archive.
-func (l *Log) ReplayArchive(f func(protocol.Frame) error) error {
-	for _, s := range l.inArchive() {
+// Replay is Log.Replay for the whole history, or with producers Log.ReplayProducers. It calls gap between two segments if
+// records are missing there, or if the first is damaged. The log must not be compacted meanwhile.
+func (h History) Replay(producers bool, f func(protocol.Frame) error, gap func()) error {
+	marks := index.Marked
+	if producers {
+		marks |= index.Producer
+	}
+	end := h.log.writtenMark()
+	var next uint64 // the index after the previous segment; 0 = it was not read whole
+	for _, s := range h.log.list(true) {
+		if s.firstIndex > end.Index {
+			break
+		}
+		if s.firstIndex != next {
+			gap()
+		}
+		next = 0
 		err := s.acquireFor(true)
 		if errors.Is(err, errGone) || errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -41,15 +55,25 @@ func (l *Log) ReplayArchive(f func(protocol.Frame) error) error {
 		if err != nil {
 			return err
 		}
-		r := replay{seg: s, marks: index.Marked, f: f, w: window.New(s.file, 0)}
-		err = r.run(s.sealed.Load().size)
+		r := replay{seg: s, marks: marks, f: f, w: window.New(s.file, 0)}
+		err = r.run(s.limit(end))
 		r.w.Release()
 		s.release()
 		if err != nil {
 			return err
 		}
+		if e := s.sealed.Load(); e != nil && r.skipped() == nil {
+			next = e.Index + 1
+		}
 	}
 	return nil
+}
+
+// Rewritten reports whether the segment that holds an index was written by compaction, a repair or a cluster's recovery. A
+// NOOP record there may stand for one that is gone.
+func (l *Log) Rewritten(index uint64) bool {
+	s := l.segmentForIndex(index)
+	return s != nil && s.gaps
 }
 
 // replay is Replay for the blocks and frames that have one of the index flags in marks.

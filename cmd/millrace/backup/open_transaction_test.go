@@ -199,6 +199,32 @@ func TestProducerCannotCommitWhatTheBackupHasInPart(t *testing.T) {
 	}
 }
 
+func TestProducerCannotCommitAcrossTheRestoreOfATopic(t *testing.T) {
+	onEachSite(t, func(s *site) {
+		made(s.T, s.cl, "orders", partitions(1))
+		made(s.T, s.cl, "invoices", partitions(1))
+		require.NotContains(s, s.restored(s.backUp(), "orders", "--as", "copy"), "transaction")
+		require.NoError(s, begun(s.T, s.cl, "earlier").Commit(s.Context()))
+		testenv.Sleep(time.Second)
+		archive := s.backUp()
+		tx := begun(s.T, s.cl, "billing")
+		_, err := tx.Send(s.Context(), client.Message{Topic: "invoices", Value: []byte("part")})
+		require.NoError(s, err)
+
+		require.NoError(s, s.cl.ForceDeleteTopic(s.Context(), "orders"))
+		require.Contains(s, s.restored(archive, "orders"), "keeps only those parts")
+		require.ErrorIs(s, tx.Commit(s.Context()), client.ErrTransactionAborted)
+		sent(s.T, s.cl, "invoices", "plain")
+		testenv.Sleep(time.Second)
+		require.Equal(s, []string{"plain"}, values(s.T, s.cl, "invoices"))
+		require.Equal(s, []string{"earlier"}, values(s.T, s.cl, "orders"))
+
+		report, err := restoreInto(s.Context(), bytes.NewReader(archive), vfs.NewMem(), "memory", restoreOptions{topics: []string{"orders"}, now: time.Now})
+		require.NoError(s, err)
+		require.Contains(s, strings.Join(report.Notes, "\n"), "keeps only those parts")
+	})
+}
+
 // withoutCoordinators returns an archive of the topic orders, to whose three partitions the test has sent markers and
 // messages in the place of coordinators and producers.
 func withoutCoordinators(t *testing.T, fill func(mark func(n int, marker protocol.Frame), write func(n int, p txn.Producer, value string))) []byte {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -22,11 +23,15 @@ func TestLastSurvivorIsBackedUp(t *testing.T) {
 		made(t, s.cl, "jobs", partitions(1))
 		sent(t, s.cl, "jobs", "done", "ready")
 		s.settle("jobs", false)
+		made(t, s.cl, "orders", partitions(1))
+		begun(t, s.cl, "billing")
+		running, err := s.cl.DescribeTransaction(t.Context(), "billing")
+		require.NoError(t, err)
 		s.cluster.Settle()
 		survivor := s.cluster.Others(s.cluster.Leader("single", 0))[0]
 		file := filepath.Join(t.TempDir(), "survivor.tar")
 		c := &cli.Call{World: cli.World{Now: time.Now}, Args: []string{"data", file}, Quiet: true}
-		_, err := backupSurvivor(t.Context(), c, survivor.Disk, &backupOptions{})
+		_, err = backupSurvivor(t.Context(), c, survivor.Disk, &backupOptions{})
 		require.ErrorContains(t, err, "needs a stopped node")
 		require.NoError(t, s.cl.Close())
 		for _, n := range s.cluster.Nodes {
@@ -39,6 +44,9 @@ func TestLastSurvivorIsBackedUp(t *testing.T) {
 		require.Contains(t, strings.Join(report.Notes, "\n"), gap)
 		restored := run(t.Context(), nil, "restore", file, t.TempDir()).stdout
 		require.Contains(t, restored, gap)
+		for _, output := range []string{strings.Join(report.Notes, "\n"), restored} {
+			require.Contains(t, output, "a committed transaction may have only a part")
+		}
 		require.NotContains(t, restored, "jobs: the partitions")
 		got := standaloneSite(t, nil).command(t.Context(), "topics", "restore", "single", file)
 		require.Contains(t, got.stdout, gap, got.stderr)
@@ -46,5 +54,8 @@ func TestLastSurvivorIsBackedUp(t *testing.T) {
 		s.cl = clusterFrom(t, file).Client()
 		require.Equal(t, "ready", s.settle("jobs", false))
 		sent(t, s.cl, "single", "new")
+		commit := txncall.End{Producer: txncall.Producer{ID: running.ProducerID, Epoch: running.Epoch}, Commit: true}
+		require.ErrorIs(t, s.cl.Ask(t.Context(), protocol.OpTxnEnd, "billing", &commit, nil), protocol.UnknownTransaction)
+		require.Empty(t, values(t, s.cl, "orders"))
 	})
 }

@@ -139,6 +139,7 @@ func (r *restorer) unpack(ctx context.Context, from io.Reader, o backupfile.Opti
 	r.report = &Report{Cut: got.Head.Cut, Topics: len(got.Topics), Files: got.Files, Bytes: got.Bytes,
 		Partitions: append([]PartitionCopy{}, got.Partitions...), Damage: append([]Damage{}, got.Damage...), Notes: append([]string{}, got.Expiring...)}
 	r.report.Notes = append(r.report.Notes, got.Head.Gaps(got.Partitions)...)
+	r.report.Notes = append(r.report.Notes, got.Notes...)
 	if got.Head.Access && !backupfile.Exists(r.tree, guard.File) {
 		r.report.note("users, tokens and rules are not restored: with auth = on the broker needs an admin to start: run millrace user add NAME "+
 			"--role admin --new-password FILE --data-dir DIR, or put a copy of %s there", guard.File)

@@ -13,6 +13,10 @@ func Selects(only []string, topic string) bool {
 	return len(only) == 0 || topic == txncall.Topic || slices.Contains(only, topic)
 }
 
+// partialTransactions warns of what a restore of single topics cannot prevent.
+const partialTransactions = "the source has used transactions, and only the selected topics return to the time of the backup: a later " +
+	"transaction that also wrote to other topics, or committed offsets there, keeps only those parts"
+
 // planTransactions decides whether the restored broker ends the open transactions, or the restore has to. The
 // coordinators can only go on if they come with all topics, as of one cut.
 func (r *restorer) planTransactions() {
@@ -21,6 +25,9 @@ func (r *restorer) planTransactions() {
 	if at >= 0 && len(r.Only) == 0 && !r.NewIDs && !u.Head.Survivor {
 		u.KeepsCoordinators = true
 		return
+	}
+	if len(r.Only) > 0 && (at >= 0 || r.mayBeOpen) {
+		u.Notes = append(u.Notes, partialTransactions)
 	}
 	if r.mayBeOpen {
 		u.FormerIDs = map[uint64]uint64{}

@@ -11,7 +11,8 @@ func (h *Head) Gaps(partitions []PartitionCopy) []string {
 	if !h.Survivor {
 		return nil
 	}
-	notes := []string{"the archive is one node's copy: each partition may lack its last acknowledged messages, or hold unacknowledged ones"}
+	notes := []string{"the archive is one node's copy: each partition may lack its last acknowledged messages, or hold unacknowledged ones",
+		"the partitions were not copied at the same point, so a committed transaction may have only a part of its messages and offsets"}
 	empty := map[string][]int{}
 	for _, p := range partitions {
 		if p.Segments == 0 {

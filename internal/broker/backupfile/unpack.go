@@ -58,6 +58,7 @@ type Unpacked struct {
 	Partitions []PartitionCopy
 	Damage     []Damage
 	Expiring   []string // warnings of old records, each with its topic
+	Notes      []string // other warnings
 	Files      int
 	Bytes      int64
 

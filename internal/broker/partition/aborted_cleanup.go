@@ -208,20 +208,34 @@ func (p *Partition) recallAborted(log *storage.Log) error {
 	return log.Replay(0, tr.recall)
 }
 
-// recallArchived reads the aborted ranges from the archive, after a replay that had no checkpoint. A partition without
-// state has none either, so it reads only if one was lost or the log has transactions. state.mu and producers.mu are held.
-func (p *Partition) recallArchived(log *storage.Log) error {
+// errMarker ends a search at the first marker.
+var errMarker = errors.New("the log has a marker")
+
+// recallArchived reads the transactions of the archive, after a replay that had no checkpoint and began at the index first.
+// state.mu and producers.mu are held.
+func (p *Partition) recallArchived(log *storage.Log, first uint64) error {
 	if _, segments := log.Archived(); segments == 0 {
 		return nil
 	}
-	tr := &p.producers.tracker
-	lost, err := log.HasQuarantinedCheckpoint()
-	if err != nil || !lost && !tr.inUse.Load() {
+	// A partition without state has no checkpoint either, so only the archive can tell whether one was lost.
+	err := log.History().Replay(false, func(f protocol.Frame) error {
+		if txn.IsMarker(f) {
+			return errMarker
+		}
+		return nil
+	}, func() {})
+	p.state.saved.dirty = true // so that the next start need not search
+	if err != errMarker {
 		return err
 	}
-	err = log.ReplayArchive(tr.recall)
-	p.state.saved.dirty = p.state.saved.dirty || tr.inUse.Load()
-	return err
+	var past txnstate.Past
+	if err := log.History().Replay(true, past.Replay, past.Gap); err != nil {
+		return err
+	}
+	tr := &p.producers.tracker
+	tr.lock().Adopt(&past, first)
+	tr.unlock()
+	return nil
 }
 
 // recall adds the aborted ranges of a frame that is a TXN_END record. producers.mu is held.

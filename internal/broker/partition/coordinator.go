@@ -121,6 +121,24 @@ func (c Coordinator) End(ctx context.Context, id string, m *txncall.End) (*txnca
 	return &d.Producer, err
 }
 
+// Targets returns the partitions of the transaction that a producer has open.
+func (c Coordinator) Targets(id string, producer txncall.Producer) ([]txn.Target, error) {
+	p := c.part
+	if _, err := p.openServed(); err != nil {
+		return nil, err
+	}
+	defer p.unlockState()
+	return p.coordinator.table().Targets(id, producer), nil
+}
+
+// AbortReplaced aborts a producer's open transaction, if it has the partition lost.
+func (c Coordinator) AbortReplaced(ctx context.Context, id string, producer txncall.Producer, lost txn.Target) error {
+	_, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) {
+		return t.AbortReplaced(id, producer, lost, in), nil
+	})
+	return err
+}
+
 // Abort serves a TXN_FORCE without a partition.
 func (c Coordinator) Abort(ctx context.Context, id string, m *txncall.Force) error {
 	_, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) { return t.Abort(id, m, in) })

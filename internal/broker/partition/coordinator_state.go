@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // timeoutsPerStep bounds the transactions that one step of the timers aborts.
@@ -71,6 +72,25 @@ func (c *coordinatorState) replay(f protocol.Frame) error {
 	return nil
 }
 
+// checkContinuity is called ahead of each frame of the replay, with the index of the previous one. A coordinator has only
+// control records, so the replay skips none that the log has.
+func (c *coordinatorState) checkContinuity(log *storage.Log, previous uint64, f protocol.Frame) {
+	if c.ids == nil {
+		return
+	}
+	replaced := f.Opcode() == protocol.ControlNoop && log.Rewritten(f.Index())
+	if f.Index() != previous+1 || replaced {
+		c.interrupt()
+	}
+}
+
+// interrupt enters a loss of records, if the partition is a coordinator.
+func (c *coordinatorState) interrupt() {
+	if c.ids != nil {
+		c.ids.Interrupt()
+	}
+}
+
 // coordinatorSection is the checkpoint section of transactional IDs.
 func (p *Partition) coordinatorSection() section {
 	c := &p.coordinator
@@ -94,6 +114,9 @@ func (p *Partition) coordinatorSection() section {
 // resumeCoordinator follows the replay. state.mu is held.
 func (p *Partition) resumeCoordinator() {
 	if t := p.coordinator.ids; t != nil {
+		for _, id := range t.AbandonInDoubt() {
+			p.rt.Log.Warn("the coordinator may have lost the outcome of a transaction; see millrace transactions ls --topic", "transactional_id", id)
+		}
 		t.Resume(p.rt.Now())
 		p.measureCoordinator()
 	}

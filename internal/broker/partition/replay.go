@@ -43,12 +43,15 @@ func (p *Partition) restore(log *storage.Log) error {
 		p.restartBackfills(log, index)
 	}
 	var replayed uint64
+	first, last, end := uint64(math.MaxUint64), index, log.Written().Index // indexes of the replay
 	losses := p.watchLosses(log, index)
 	defer losses.frames.Close()
 	err = p.replayState(log, index, log.ReplayProducers, func(f protocol.Frame) error {
 		if err := losses.before(f); err != nil {
 			return err
 		}
+		p.coordinator.checkContinuity(log, last, f)
+		first, last = min(first, f.Index()), f.Index()
 		replayed += uint64(len(f))
 		d.dirty = p.ids.replay(f) || d.dirty
 		st.saved.dirty = st.saved.dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
@@ -61,10 +64,13 @@ func (p *Partition) restore(log *storage.Log) error {
 		err = errors.Join(losses.finish(), p.recallAborted(log))
 	}
 	if err == nil && index == 0 {
-		err = p.recallArchived(log)
+		err = p.recallArchived(log, first)
 	}
 	if err != nil {
 		return err
+	}
+	if last < end {
+		p.coordinator.interrupt()
 	}
 	p.grew(replayed) // so that frequent failovers or crashes do not put off the next checkpoint
 	p.ids.restored = true

@@ -272,8 +272,8 @@ func TestDeletedTopicDoesNotKeepATransactionOpen(t *testing.T) {
 		p := producer(t, c, "x")
 		tx := begin(t, p, "a1", "b1")
 		require.NoError(t, c.DeleteTopic(t.Context(), "b"))
-		create(t, c, 1, "b")
 		require.NoError(t, tx.Commit(t.Context()), "as if the topic had been deleted after the commit")
+		create(t, c, 1, "b")
 
 		tx = begin(t, p, "a2", "b2")
 		require.NoError(t, c.DeleteTopic(t.Context(), "b"))

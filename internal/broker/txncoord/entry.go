@@ -17,7 +17,9 @@ const (
 	Committed                // by the producer, with RaiseEpoch
 	Aborted                  // likewise
 	TimedOut
-	Forced // by an operator
+	Forced      // by an operator
+	Interrupted // the coordinator has lost records, so the current epoch is fenced too
+	Replaced    // a topic of the transaction was deleted, and then restored or created again
 )
 
 // Entry is the state of a transactional ID, without the partitions of its open transaction. It is the input of the
@@ -59,11 +61,16 @@ func readEntry(f *protocol.Fields) Entry {
 func (e *Entry) Deadline() int64 { return e.Began + int64(e.Timeout) }
 
 // wasHeldBy reports whether p is the epoch before the current one, in the same process.
-func (e *Entry) wasHeldBy(p txncall.Producer) bool { return p.ID != 0 && p == e.Previous }
+func (e *Entry) wasHeldBy(p txncall.Producer) bool {
+	return p.ID != 0 && p == e.Previous && e.Cause != Interrupted
+}
 
 // checkHolder refuses a request of any producer but the current one.
 func (e *Entry) checkHolder(p txncall.Producer) error {
 	switch {
+	case e.Cause == Interrupted:
+		return &protocol.Error{Code: protocol.Fenced, Hint: "restart the producer",
+			Detail: fmt.Sprintf("the coordinator of the transactional ID %q has lost records", e.ID)}
 	case p == e.Producer:
 		return nil
 	case e.wasHeldBy(p) && e.Cause == TimedOut:
@@ -72,6 +79,9 @@ func (e *Entry) checkHolder(p txncall.Producer) error {
 	case e.wasHeldBy(p) && e.Cause == Forced:
 		return &protocol.Error{Code: protocol.TransactionAborted, Hint: "abort it and begin another",
 			Detail: fmt.Sprintf("an operator has aborted the transaction of %q", e.ID)}
+	case e.wasHeldBy(p) && e.Cause == Replaced:
+		return &protocol.Error{Code: protocol.TransactionAborted, Hint: "abort it and begin another",
+			Detail: fmt.Sprintf("the transaction of %q was aborted, because one of its topics was deleted and then restored or created again", e.ID)}
 	}
 	return &protocol.Error{Code: protocol.Fenced, Epoch: uint32(e.Producer.Epoch), Hint: "give each running producer a transactional ID of its own",
 		Detail: fmt.Sprintf("a newer producer or epoch has taken over the transactional ID %q", e.ID)}

@@ -9,6 +9,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// noEpoch is held by no producer. As the previous epoch, it names a producer ID whose commits TXN_INIT waits for.
+const noEpoch = txncall.MaxEpoch + 1
+
 // Input is what a plan needs besides its request.
 type Input struct {
 	Now    int64  // ns since 1970
@@ -50,7 +53,7 @@ func (t *Table) Init(id, user string, m *txncall.Init, in Input) (*Change, error
 		c = &Change{Entry: &Entry{Status: txncall.Status{ID: id, Producer: in.newProducer(), Changed: in.Now}}}
 	case newProcess && m.Instance != 0 && m.Instance == h.Instance, h.wasHeldBy(m.Producer):
 		return nil, nil
-	case newProcess, m.Producer == h.Producer:
+	case newProcess, h.checkHolder(m.Producer) == nil:
 		c = h.finish(txncall.Aborted, in.Now)
 		c.raiseEpoch(Initialized, in)
 	default:
@@ -211,6 +214,26 @@ func (t *Table) Abort(id string, m *txncall.Force, in Input) (*Change, error) {
 	return c, nil
 }
 
+// Targets returns a copy of the partitions of the transaction that a producer has open.
+func (t *Table) Targets(id string, p txncall.Producer) []txn.Target {
+	if h := t.byID[id]; h != nil && h.checkHolder(p) == nil {
+		return slices.Clone(h.targets)
+	}
+	return nil
+}
+
+// AbortReplaced plans the abort of a producer's open transaction that has lost a partition to another topic with the same
+// name. It returns nil if the transaction has ended meanwhile.
+func (t *Table) AbortReplaced(id string, p txncall.Producer, lost txn.Target, in Input) *Change {
+	h := t.byID[id]
+	if h == nil || h.checkHolder(p) != nil || !h.has[lost] {
+		return nil
+	}
+	c := h.finish(txncall.Aborted, in.Now)
+	c.raiseEpoch(Replaced, in)
+	return c
+}
+
 // EndIn plans a TXN_FORCE for one partition. It refuses an outcome that contradicts what the coordinator knows.
 //
 // Errors: TransactionState.
@@ -241,14 +264,19 @@ func (h *holder) finish(state txncall.State, now int64) *Change {
 }
 
 // raiseEpoch adds the fencing of the current epoch to a change. After the last epoch, the ID gets a new producer ID.
+// So it does after a loss of records, because a running producer may hold any later epoch.
 func (c *Change) raiseEpoch(cause Cause, in Input) {
 	e := c.Entry
+	interrupted := e.Cause == Interrupted
 	e.Previous, e.Cause = e.Producer, cause
 	e.Producer.Epoch++
 	if c.End != nil {
 		c.End.NextEpoch = e.Producer.Epoch
 	}
-	if e.Producer.Epoch > txncall.MaxEpoch {
+	if interrupted {
+		e.Previous.Epoch = noEpoch
+	}
+	if interrupted || e.Producer.Epoch > txncall.MaxEpoch {
 		e.Producer = in.newProducer()
 	}
 }

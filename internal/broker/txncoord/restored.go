@@ -27,8 +27,8 @@ func (t *Table) FenceRestored(id string, in Input) *Change {
 		c.End.NextEpoch++
 	}
 	e := c.Entry
-	if e.Previous.ID == 0 { // TXN_INIT waits for the commits of that producer ID; no producer has this epoch
-		e.Previous = txncall.Producer{ID: e.Producer.ID, Epoch: txncall.MaxEpoch + 1}
+	if e.Previous.ID == 0 {
+		e.Previous = txncall.Producer{ID: e.Producer.ID, Epoch: noEpoch}
 	}
 	e.Producer = in.newProducer()
 	return c

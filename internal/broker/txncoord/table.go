@@ -44,6 +44,7 @@ type holder struct {
 	Entry
 	targets []txn.Target // of the open transaction, in the order in which they were added
 	has     map[txn.Target]bool
+	inDoubt bool // during a replay: the record that ended the open transaction may be lost
 
 	heapIndex int
 	idleAt    *list.Element // nil while a transaction is open
@@ -70,8 +71,13 @@ func (t *Table) Find(id string) (e Entry, known bool) {
 
 // Apply enters a TXN record with the input e. If e is open, the record's shares are BEGIN records.
 func (t *Table) Apply(e *Entry, r *txn.Record) {
+	before := t.byID[e.ID]
+	followsLoss := before == nil || before.Cause == Interrupted
 	h := t.put(e)
 	if e.State == txncall.Open {
+		if followsLoss { // the transaction may have more partitions
+			h.interrupt()
+		}
 		for i := range r.Shares {
 			t.addTarget(h, r.Shares[i].Target)
 		}
@@ -94,7 +100,7 @@ func (t *Table) put(e *Entry) *holder {
 	} else {
 		t.unlink(h)
 	}
-	h.Entry = *e
+	h.Entry, h.inDoubt = *e, false
 	t.nameBytes += len(h.ID) + len(h.User)
 	if e.State == txncall.Open {
 		heap.Push(&t.open, h)

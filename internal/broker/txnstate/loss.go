@@ -50,18 +50,23 @@ func (tr *Tracker) Interrupt(index uint64) (interrupted []txn.Producer) {
 			continue
 		}
 		interrupted = append(interrupted, t.Producer)
-		tr.end(t.Producer, index)
-		if len(t.ranges) == 0 {
-			continue
-		}
-		n := uint64(0)
-		for tr.IsOpen(doubtOf(t.Producer, n)) {
-			n++
-		}
-		t.Producer = doubtOf(t.Producer, n)
-		tr.begin(t)
+		tr.doubt(t, index)
 	}
 	return interrupted
+}
+
+// doubt ends an open transaction at an index, and keeps its messages as a transaction in doubt.
+func (tr *Tracker) doubt(t *transaction, index uint64) {
+	tr.end(t.Producer, index)
+	if len(t.ranges) == 0 {
+		return
+	}
+	n := uint64(0)
+	for tr.IsOpen(doubtOf(t.Producer, n)) {
+		n++
+	}
+	t.Producer = doubtOf(t.Producer, n)
+	tr.begin(t)
 }
 
 // LacksBegin reports whether f has messages of a transactional producer without an open transaction.

@@ -13,6 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	states "github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -48,14 +50,17 @@ func archivedTransactions(t *testing.T) files {
 }
 
 func TestArchiveHidesAbortedMessagesAfterTheLossOfAllCheckpoints(t *testing.T) {
-	for _, repaired := range []bool{true, false} {
+	for _, loss := range []string{"repaired", "damaged", "deleted"} {
 		testenv.Run(t, func(t *testing.T) {
 			f := archivedTransactions(t)
 			for _, name := range f.match("0/*.state") {
 				f.flip(name, len(f[name])/2)
 			}
+			if loss == "deleted" {
+				f.remove("0/*.state*")
+			}
 			disk := f.disk(t)
-			if repaired {
+			if loss == "repaired" {
 				var out strings.Builder
 				call := &cli.Call{World: cli.World{Stdout: &out, Stderr: &out, Now: time.Now}, Args: []string{"memory"}}
 				flags := flag.NewFlagSet("repair", flag.ContinueOnError)
@@ -76,4 +81,42 @@ func TestArchiveHidesAbortedMessagesAfterTheLossOfAllCheckpoints(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestArchiveWithoutTheEndOfATransactionLeavesItInDoubt(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		disk := vfs.NewMem()
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = disk }})
+		cl := b.Client()
+		_, err := cl.EnsureTopic(t.Context(), "t", client.TopicPartitions(1), client.TopicArchive(true), client.TopicRetention(time.Minute), client.TopicSegmentAge(time.Minute))
+		require.NoError(t, err)
+		p, err := cl.NewTransactionalProducer(t.Context(), "billing")
+		require.NoError(t, err)
+		for _, commits := range []bool{true, false} { // the message and the outcome are in different segments
+			tx, err := p.Begin(t.Context())
+			require.NoError(t, err)
+			_, err = tx.Send(t.Context(), client.Message{Topic: "t", Value: []byte("m")})
+			require.NoError(t, err)
+			require.NoError(t, states.Core(partitionOf(t, b.Broker)).Log().Seal())
+			if commits {
+				require.NoError(t, tx.Commit(t.Context()))
+			} else {
+				require.NoError(t, tx.Abort(t.Context()))
+			}
+		}
+		testenv.Sleep(5 * time.Minute)
+		require.NoError(t, cl.Close())
+		b.Stop()
+
+		f := snapshot(t, disk, ".")
+		f.remove("0/*.state*")
+		archived := f.match("0/archive/*.wal")
+		require.GreaterOrEqual(t, len(archived), 3)
+		delete(f, archived[2])
+		part := partitionOf(t, testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = f.disk(t) }}).Broker)
+		open := states.OpenTransactions(states.Core(part))
+		require.Len(t, open, 1)
+		require.True(t, txnstate.InDoubt(open[0].Epoch))
+		require.EqualValues(t, 1, states.Core(part).Stable().Offset)
+	})
 }
