@@ -36,7 +36,11 @@ func TestRangeKeepsEqualPartitionNumbersTogetherAlsoThroughAFailover(t *testing.
 				gateway.restart()
 			}
 			testenv.Sleep(30 * time.Second)
-			require.Equal(t, before, g.describe().Partitions)
+			after := g.describe().Partitions
+			for i := range after {
+				before[i].Epoch++ // each member has joined once more
+			}
+			require.Equal(t, before, after)
 		})
 	}
 }
