@@ -352,10 +352,15 @@ func TestRemovingATopicAsksForItsName(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "produce", "t", "a")
-		for _, stdin := range []string{"", "y\n", "yes\n", "T\n"} {
+		for stdin, why := range map[string]string{
+			"":      "this needs a confirmation, but standard input is not a terminal",
+			" \n":   "no answer was given",
+			"yes\n": `the answer was "yes", not "t"`,
+			"T\n":   `the answer was "T", not "t"`,
+		} {
 			got := talk(b, stdin, "topics", "rm", "t")
 			require.Equal(t, cli.ExitRuntime, got.code)
-			require.Contains(t, got.stderr, "nothing was removed")
+			require.Contains(t, got.stderr, "Type t to continue: \nmillrace: "+why+"; nothing was done")
 			require.Contains(t, got.stderr, "1 partition and 1 record (")
 		}
 		require.Contains(t, must(t, b, "", "topics", "rm", "t", "--dry-run"), "would remove t: 1 partition, 1 record,")

@@ -48,7 +48,7 @@ func TestUsersAreKeptInADataDirectory(t *testing.T) {
 	require.Contains(t, out, `"password":false`)
 	code, _, errs = run(dir, "other", "user", "rm", "app")
 	require.Equal(t, cli.ExitRuntime, code)
-	require.Contains(t, errs, "is not the name")
+	require.Contains(t, errs, `the answer was "other", not "app"`)
 	code, out, errs = run(dir, "", "user", "rm", "app", "--dry-run")
 	require.Equal(t, cli.ExitOK, code)
 	require.Equal(t, "would remove app\n", out)

@@ -1,7 +1,6 @@
 package topics
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"flag"
@@ -10,7 +9,6 @@ import (
 	"maps"
 	"path"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
@@ -347,14 +345,10 @@ func removeTopic(ctx context.Context, c *cli.Call, cl *client.Client, yes, dry, 
 	}
 	records := countedRecords(removed.Records, len(removed.Unavailable))
 	if !dry && !yes {
-		fmt.Fprintf(c.Stderr, "This permanently removes %s with %s and %s (%s).\nType the topic's name to continue: ",
+		what := fmt.Sprintf("This permanently removes %s with %s and %s (%s).",
 			name, cli.Plural(removed.Partitions, "partition"), records, cli.HumanSize(int64(removed.Bytes)))
-		line, err := bufio.NewReader(io.LimitReader(c.Stdin, 4*protocol.MaxName)).ReadString('\n')
-		if err != nil && !errors.Is(err, io.EOF) {
+		if _, err := new(verb.Consent).Ask(c, name, what); err != nil {
 			return err
-		}
-		if strings.TrimSpace(line) != name {
-			return fmt.Errorf("%q is not the name; nothing was removed", strings.TrimSpace(line))
 		}
 		// Records may have arrived during the prompt. If counting fails, the deletion reports what is wrong.
 		if now, err := countRemoval(ctx, cl, name); err == nil && len(now.Unavailable) <= len(removed.Unavailable) {

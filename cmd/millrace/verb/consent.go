@@ -25,7 +25,7 @@ func ConsentFlags(fs *flag.FlagSet, done string) *Consent {
 
 // Ask describes the action and asks the user to type a name; ok means to proceed.
 //
-// Errors: the name did not match.
+// Errors: the answer is missing or is not the name.
 func (a *Consent) Ask(c *cli.Call, name, what string) (ok bool, err error) {
 	if a.Dry || a.yes {
 		return a.yes && !a.Dry, nil
@@ -35,10 +35,20 @@ func (a *Consent) Ask(c *cli.Call, name, what string) (ok bool, err error) {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return false, err
 	}
-	if line = strings.TrimSpace(line); line != name {
-		return false, fmt.Errorf("%q is not the name; nothing was done (--yes does not ask)", line)
+	atTerminal := cli.IsTerminal(c.Stdin)
+	if !atTerminal || err != nil { // no Enter key has ended the line of the prompt
+		fmt.Fprintln(c.Stderr)
 	}
-	return true, nil
+	switch answer := strings.TrimSpace(line); {
+	case answer == name:
+		return true, nil
+	case line == "" && !atTerminal:
+		return false, errors.New("this needs a confirmation, but standard input is not a terminal; nothing was done (add --yes to confirm)")
+	case answer == "":
+		return false, fmt.Errorf("no answer was given; nothing was done (type %s, or add --yes)", name)
+	default:
+		return false, fmt.Errorf("the answer was %q, not %q; nothing was done", answer, name)
+	}
 }
 
 // Verb chooses the word for what was done, or would be.
