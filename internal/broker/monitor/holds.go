@@ -57,11 +57,22 @@ func (m *Monitor) localHolds() (holds []health.Hold) {
 // Transactions returns the open transactions of the whole cluster that delay readers, the oldest first. It waits for no
 // disk and no other node.
 func (m *Monitor) Transactions() []activity.OpenTransaction {
-	list := append(m.localTransactions(), m.remoteHolds().Transactions...)
+	list := distinctTransactions(append(m.localTransactions(), m.remoteHolds().Transactions...))
 	slices.SortFunc(list, func(a, b activity.OpenTransaction) int {
 		return cmp.Or(cmp.Compare(b.Age, a.Age), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	return list
+}
+
+// distinctTransactions keeps the latest report of each partition. That of a former leader outlasts a failover.
+func distinctTransactions(list []activity.OpenTransaction) []activity.OpenTransaction {
+	byPartition := func(a, b activity.OpenTransaction) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	}
+	slices.SortFunc(list, func(a, b activity.OpenTransaction) int {
+		return cmp.Or(byPartition(a, b), cmp.Compare(b.Offset, a.Offset), cmp.Compare(b.Age, a.Age))
+	})
+	return slices.CompactFunc(list, func(a, b activity.OpenTransaction) bool { return byPartition(a, b) == 0 })
 }
 
 func (m *Monitor) localTransactions() (list []activity.OpenTransaction) {

@@ -98,7 +98,7 @@ func TestOpenTransactionIsNamedAndAborted(t *testing.T) {
 			s.run(cli.ExitUsage, "transactions end --yes "+wrong)
 		}
 		require.Contains(t, s.run(cli.ExitRuntime, "transactions end --topic orders --partition 0 --commit --yes"), "still open")
-		s.run(cli.ExitRuntime, "transactions end billing --abort")
+		require.Contains(t, s.run(cli.ExitRuntime, "transactions end billing --abort"), "standard input is not a terminal; nothing was done")
 		require.Contains(t, s.run(cli.ExitOK, "transactions end billing --abort --dry-run"), "would abort")
 		s.run(cli.ExitOK, "transactions end billing --abort --yes")
 		require.ErrorIs(t, tx.Commit(t.Context()), client.ErrTransactionAborted)
@@ -134,4 +134,25 @@ func TestTransactionIsEndedAfterItsCoordinatorsWereLost(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestHealthNamesATransactionOnceAfterAFailover(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t, clustertest.Options{})
+		site{T: t, cl: c.Client()}.begin()
+		testenv.Sleep(time.Minute)
+		former := c.Leader("orders", 0)
+		var clients []*client.Client
+		for _, n := range c.Others(former) {
+			clients = append(clients, n.Client())
+		}
+		former.Kill()
+		for range 60 { // until the former leader's last report has expired
+			testenv.Sleep(time.Second)
+			for _, cl := range clients {
+				require.LessOrEqual(t, strings.Count(notices(t, cl), "readers of orders/0 wait"), 1)
+			}
+		}
+		require.Contains(t, notices(t, clients[0]), "readers of orders/0 wait")
+	})
 }
