@@ -142,7 +142,11 @@ func (s *stagedTopic) read(ctx context.Context, staged *Broker) error {
 	var targets []string
 	for n, p := range t.Partitions() {
 		mt.Partitions[n].Restored, mt.Partitions[n].RestoredEnd = s.broker.Now(), partition.DyingEnd(p.core)
-		s.result.Records += int64(p.Visible().Offset - p.Start()) // the files can also hold records before the start
+		messages, err := partition.CountMessages(p.core)
+		if err != nil {
+			return err
+		}
+		s.result.Records += int64(messages)
 		s.result.Pending += p.core.PendingTransactions()
 		for _, to := range partition.PendingTargets(p.core) {
 			targets = append(targets, fmt.Sprintf("%s/%d", to.Topic, to.Partition))

@@ -28,7 +28,7 @@ func transactionalSamples() map[string]message {
 		"TxnDescription": &txncall.Description{Status: status, Next: 500, Partitions: []txncall.Partition{audit}},
 		"TxnForce":       &txncall.Force{Serial: 3, Partition: audit, Producer: producer, Commit: true},
 
-		"ProducerList": &txncall.ListProducers{Partition: 1, From: 9, OpenOnly: true},
+		"ProducerList": &txncall.ListProducers{Partition: 1, From: 9, OpenOnly: true, CountFrom: 3, CountTo: 8},
 		"ProducerListing": &txncall.Producers{Next: 12, Items: []txncall.ProducerState{
 			{Producer: producer, NextSequence: 30, LastUse: at + 1, Began: at, First: 4000, ID: "billing-1"}}},
 	}

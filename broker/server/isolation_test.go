@@ -266,7 +266,7 @@ func TestIsolationSearchesSkipAbortedAndOpenMessages(t *testing.T) {
 		for _, e := range byKey.Events {
 			require.EqualValues(s, 1, e.Offset)
 		}
-		for offset, why := range map[uint64]string{0: "aborted", 2: "open transaction"} {
+		for offset, why := range map[uint64]string{0: "was aborted", 2: "offset 2, which is still open", 3: "offset 2, which is still open"} {
 			_, err = s.part().Trace(s.Context(), &protocol.Trace{Kind: protocol.TraceOffset, Offset: offset})
 			require.ErrorContains(s, err, why)
 		}

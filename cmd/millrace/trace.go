@@ -31,7 +31,7 @@ var traceCommand = cli.Command{
 		"# Output and exit codes\n" +
 		"With -o json, one line per event: " +
 		`{"message","kind","at","index","attempt","lease","until","subscription","actor","reason","dead_letter","copy","parent","continued_by"}. ` +
-		"The exit code is 3 if there is no such message.",
+		"The exit code is 3 if there is no such message, or if a transaction was aborted or is still open and so hides it.",
 	Prepare: `millrace produce orders a b -k o-1 -q`,
 	Examples: "millrace trace orders/0@1 # when it was published, delivered and acked\n" +
 		"millrace trace orders --key o-1 --last 1h # all messages with a key",

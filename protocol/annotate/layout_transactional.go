@@ -71,9 +71,12 @@ var transactionalMessages = []MessageSpec{
 	{"ProducerList", "requests a page of the producers that a partition of the topic in the key knows, sorted by their IDs", []MessageField{
 		txnPartition,
 		{"from", "u64", "", "0, or next of the previous reply", nil},
-		{"openOnly", "u8", "bool", "only those with an open transaction in the partition", nil}}},
+		{"openOnly", "u8", "bool", "only those with an open transaction in the partition", nil},
+		{"countFrom", "u64", "", "the first offset of a range in which the reply counts the aborted ones", nil},
+		{"countTo", "u64", "", "the offset after that range", nil}}},
 	{"ProducerListing", "a page of idempotent and transactional producers", []MessageField{
 		{"next", "u64", "", "from of the next page; 0 = there is none", nil},
+		{"aborted", "u64", "", "the number of aborted offsets in the requested range", nil},
 		{"items", "list", "", "", []MessageField{
 			{"producerID", "u64", "", "", nil},
 			{"epoch", "u16", "", "", nil},

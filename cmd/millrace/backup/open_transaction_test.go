@@ -82,7 +82,9 @@ func TestRestoredTopicHasNoOpenTransaction(t *testing.T) {
 		want, archive, store := []string{"committed", "plain"}, s.backUp(), s.TempDir()
 		s.point(s.follower(store))
 
-		require.Contains(s, s.restored(archive, "orders", "--as", "copy"), "orders/0: aborted 1 open transaction")
+		report := s.restored(archive, "orders", "--as", "copy")
+		require.Contains(s, report, "orders/0: aborted 1 open transaction")
+		require.Contains(s, report, "1 partition, 2 records")
 		require.Equal(s, want, values(s.T, s.cl, "copy"))
 		got := s.command(s.Context(), "topics", "restore", "orders", store, "--as", "stored")
 		require.Equal(s, cli.ExitOK, got.code, got.stderr)

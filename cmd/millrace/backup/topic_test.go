@@ -401,6 +401,26 @@ func TestLargeTopicIsOnEveryReplicaWhenItAppears(t *testing.T) {
 	})
 }
 
+func TestRestoreDoesNotCountCompactedRecords(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := standaloneSite(t, nil)
+		_, err := s.cl.EnsureTopic(t.Context(), "orders", client.TopicPartitions(1), client.TopicCleanup(protocol.CleanupCompact))
+		require.NoError(t, err)
+		p, err := s.cl.NewProducer()
+		require.NoError(t, err)
+		for _, key := range []string{"a", "b", "a", "a"} {
+			_, err := p.Send(t.Context(), client.Message{Topic: "orders", Key: []byte(key), Value: []byte(key)})
+			require.NoError(t, err)
+		}
+		require.NoError(t, p.Close(t.Context()))
+		_, err = s.cl.CompactTopic(t.Context(), "orders", 0)
+		require.NoError(t, err)
+		testenv.Sleep(time.Minute)
+		require.Contains(t, s.restored(s.backUp(), "orders", "--as", "copy"), "1 partition, 2 records")
+		require.Equal(t, []string{"b", "a"}, values(t, s.cl, "copy"))
+	})
+}
+
 func TestRestoreDoesNotCountDeletedRecords(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		s := clusterSite(t, clustertest.Options{})

@@ -18,7 +18,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -85,16 +87,34 @@ func Trace(ctx context.Context, c *cli.Call, cl *client.Client, chosen *uint32, 
 		}
 	}
 	if messages == 0 && len(view.Skipped) == 0 {
-		return cli.WithCode(cli.ExitNotFound, fmt.Errorf("no such message in %s", topic))
+		return cli.WithCode(cli.ExitNotFound, notFound(ctx, cl, topic, partitions))
 	}
 	return status.Omitted(view)
 }
 
-// absent rewords a trace error that means that the message or ticket does not exist.
+// notFound is the error of a search without a match. It says if an open transaction has ended the search early.
+func notFound(ctx context.Context, cl *client.Client, topic string, partitions []uint32) error {
+	for _, n := range partitions {
+		open, err := txncall.OpenIn(ctx, cl, txncall.Partition{Topic: topic, Number: n})
+		if err != nil { // the broker may be too old to have transactions
+			break
+		}
+		if len(open) > 0 && open[0].First != txncall.NoMessage {
+			return fmt.Errorf("no such message in %s so far: the search ended at %s, whose transaction is still open",
+				topic, protocol.Address{Topic: topic, Partition: n, Offset: open[0].First})
+		}
+	}
+	return fmt.Errorf("no such message in %s", topic)
+}
+
+// absent rewords a trace error that means that the message or ticket does not exist, or is not committed.
 func absent(topic string, ask *protocol.Trace, err error) error {
 	var outside *protocol.Error
 	if !errors.As(err, &outside) || outside.Code != protocol.OffsetOutOfRange {
 		return err
+	}
+	if activity.IsUncommitted(outside) {
+		return cli.WithCode(cli.ExitNotFound, fmt.Errorf("%s; %s", outside.Detail, outside.Hint))
 	}
 	switch ask.Kind {
 	case protocol.TraceOffset:

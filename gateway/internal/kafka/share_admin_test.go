@@ -409,3 +409,27 @@ func TestFeaturesAreAdvertised(t *testing.T) {
 		}, r.FinalizedFeatures)
 	})
 }
+
+func TestShareResetDoesNotCountAbortedRecordsAsSettled(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		a := startCluster(t, 1).shareAdmin()
+		a.createTopic("orders", 2)
+		a.visit("orders")
+		p := a.rawProducer("shop", implicit)
+		for range 2 {
+			p.write("aborted", "too")
+			require.NoError(t, p.finish(false))
+			p.sequence = 0 // of the next epoch
+			testenv.Sleep(time.Second)
+			a.fill(0, 1)
+		}
+		require.NoError(t, a.reset(1, 0))
+		require.Equal(t, [][2]int64{{2, 2}, {0, 0}}, a.offsets())
+
+		worker, err := a.native.Queue("orders", "jobs")
+		require.NoError(t, err)
+		_, err = worker.Cancel(t.Context(), client.JobAt(0, 5))
+		require.NoError(t, err)
+		require.ErrorIs(t, a.reset(1, 0), kerr.PolicyViolation)
+	})
+}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -70,9 +71,20 @@ func (c *conn) shareOffsets(ctx context.Context, in kmsg.DescribeShareGroupOffse
 
 func unsettled(c protocol.QueueCounts) uint64 { return c.Ready + c.Leased + c.Retrying }
 
-// settledAhead returns the number of settled messages after a partition's first unsettled one.
-func settledAhead(p protocol.SubscriptionPartition) uint64 {
-	return p.Start + p.Counts.Accepted - p.Floor - unsettled(p.Counts)
+// settledAhead returns the number of settled messages after a partition's first unsettled one. A queue counts aborted
+// messages as acked, but they are left out here, because no reset delivers them.
+func (b *broker) settledAhead(ctx context.Context, topic string, p protocol.SubscriptionPartition) (uint64, error) {
+	end := p.Start + p.Counts.Accepted
+	settled := end - p.Floor - unsettled(p.Counts)
+	if settled == 0 || !b.knowsIsolation() {
+		return settled, nil
+	}
+	var page txncall.Producers
+	err := b.ask(ctx, protocol.OpProducerList, 0, topic, &txncall.ListProducers{Partition: p.Partition, OpenOnly: true, CountFrom: p.Floor, CountTo: end}, &page)
+	if errors.Is(err, protocol.Unsupported) { // there are no transactions before the upgrade is complete
+		return settled, nil
+	}
+	return settled - min(settled, page.Aborted), err
 }
 
 // mayDiscardShare checks that a group has no members, and that the user may delete its queues.
@@ -158,7 +170,11 @@ func (c *conn) resetShareQueue(ctx context.Context, group string, configs groupV
 	for n, p := range queue.Partitions {
 		start, named := starts[n]
 		if !named {
-			if ahead := settledAhead(p); ahead > 0 && !created {
+			ahead, err := c.broker.settledAhead(ctx, in.Topic, p)
+			if err != nil {
+				return err
+			}
+			if ahead > 0 && !created {
 				return refuse(kerr.PolicyViolation, "the reset would repeat %d settled messages after offset %d in partition %d of topic %s: "+
 					"let consumers finish that partition first, or reset it too", ahead, p.Floor, n, in.Topic)
 			}

@@ -399,6 +399,9 @@ func TestInvalidTransactionalRequestsAreRefused(t *testing.T) {
 		require.Equal(t, []error{kerr.OperationNotAttempted, kerr.UnknownTopicOrPartition, kerr.UnknownTopicOrPartition, kerr.UnknownTopicOrPartition},
 			p.add(partitionName{"orders", 0}, partitionName{"orders", 1}, partitionName{"missing", 0}, partitionName{txncall.Topic, 0}))
 		require.Equal(t, kerr.TransactionAbortable, p.result(p.request("not added")))
+		older := p.request("not added")
+		older.Version = produceAbortableVersion - 1
+		require.Equal(t, kerr.InvalidTxnState, p.result(older))
 
 		require.NoError(t, p.add(partitionName{"orders", 0})[0])
 		q := p.request("without an ID")

@@ -126,3 +126,29 @@ func TestTransactionalIDIsShownOnlyWithItsRight(t *testing.T) {
 		check(false)
 	})
 }
+
+func TestAnUncommittedMessageIsExplainedAndNotCounted(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		c := a.broker.Client()
+		a.topic("t", 1)
+		a.createQueue("t", "q", "")
+		a.ok(postMessages, "first")
+		require.NoError(t, begin(t, c, "aborted", 0).Abort(t.Context()))
+		a.ok(postMessages, "second")
+		open := begin(t, c, "open", 0)
+		testenv.Sleep(time.Second)
+
+		const held = "waits for the transaction that begins at offset 3, which is still open"
+		values, _ := a.readAll(getMessages + "?from=-2&limit=10")
+		require.Equal(t, []string{"first", "second"}, values)
+		a.do("GET /v1/topics/t/trace?offset=1").has("detail", "the transaction of message t/0@1 was aborted")
+		a.do("GET /v1/topics/t/trace?offset=3").has("detail", "message t/0@3 "+held)
+		const status = "GET" + q + "/job?partition=0&offset="
+		a.do(status+"1").has("detail", "t/0 has no job at offset 1: its transaction was aborted")
+		a.ok(status+"2").has("error", "")
+		a.ok(status+"3").has("state", "ready").has("error", "the job "+held)
+		require.NoError(t, open.Commit(t.Context()))
+		testenv.Sleep(time.Second)
+		a.ok(status+"3").has("state", "ready").has("error", "")
+	})
+}

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/httplimit"
 	"github.com/millrace-mq/millrace/internal/api/native"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -101,6 +102,9 @@ func problemOf(err error) *problem {
 	plain := *e
 	plain.Hint = ""
 	p := refuse(cmp.Or(statuses[e.Code], http.StatusInternalServerError), e.Code, "%s", cmp.Or(plain.Text(), e.Code.Error()))
+	if activity.IsUncommitted(e) {
+		p.Detail = e.Detail
+	}
 	if r, ok := errors.AsType[*httplimit.Refusal](err); ok {
 		p.Status, p.Title = r.Status, http.StatusText(r.Status)
 	}

@@ -100,11 +100,7 @@ func (s Stretch) Resolve(pos protocol.Position) (uint64, error) {
 	case protocol.PositionEnd:
 		return s.End(), nil
 	case protocol.PositionLast:
-		start, end := where.Start(), s.End()
-		if end < start || pos.Value > end-start {
-			return start, nil
-		}
-		return end - pos.Value, nil
+		return s.last(pos.Value, where.Start(), s.End())
 	case protocol.PositionTime:
 		offset, err := where.SeekTime(int64(min(pos.Value, 1<<63-1)))
 		if err != nil {

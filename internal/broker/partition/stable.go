@@ -6,6 +6,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -144,7 +145,7 @@ func (p *Partition) checkNotHeld(offsets []uint64) error {
 	for _, offset := range offsets {
 		if offset >= stable && offset < visible.Offset {
 			return p.at(&protocol.Error{Code: protocol.Throttled, Hint: "try again when that transaction has ended",
-				Detail: fmt.Sprintf("the job at offset %d waits for an open transaction that begins at offset %d", offset, stable)})
+				Detail: fmt.Sprintf("the job at offset %d %s", offset, activity.HeldBack(stable))})
 		}
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/broker/trace"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -203,15 +204,17 @@ func (s *TraceSource) checkCommitted(offset uint64) error {
 		return nil
 	}
 	stable := s.part.Stable().Offset
-	refusal := &protocol.Error{Code: protocol.OffsetOutOfRange, Actual: offset, From: s.Log.Start(), To: stable}
+	at := protocol.Address{Topic: s.part.topic.Name(), Partition: s.part.number, Offset: offset}
+	var refusal *protocol.Error
 	switch {
 	case s.part.aborted(offset):
-		refusal.Detail = fmt.Sprintf("the message at offset %d belongs to an aborted transaction", offset)
+		refusal = activity.AbortedMessage(at)
 	case offset >= stable:
-		refusal.Detail = fmt.Sprintf("the message at offset %d waits for an open transaction that begins at offset %d", offset, stable)
+		refusal = activity.HeldMessage(at, stable)
 	default:
 		return nil
 	}
+	refusal.From, refusal.To = s.Log.Start(), s.part.Stretch(false).End()
 	return refusal
 }
 

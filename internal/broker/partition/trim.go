@@ -30,7 +30,7 @@ func TrimWithin(p *Partition, to protocol.Position, end binding.End, look bool) 
 		return it, p.at(errTrimBlocked)
 	}
 	before := p.Start()
-	offset, err := p.trimOffset(log, to)
+	offset, err := p.trimOffset(log, to, end)
 	if err != nil {
 		return it, err
 	}
@@ -97,10 +97,12 @@ func TrimWithin(p *Partition, to protocol.Position, end binding.End, look bool) 
 
 // trimOffset resolves the position of a trim. The result also applies to the archives of the other replicas, so it is
 // never moved forward over segments that this one has yet to copy.
-func (p *Partition) trimOffset(log *storage.Log, to protocol.Position) (uint64, error) {
-	end := log.Visible().Offset
-	if to.Kind == protocol.PositionLast {
-		return end - min(end, to.Value), nil
+func (p *Partition) trimOffset(log *storage.Log, to protocol.Position, end binding.End) (uint64, error) {
+	if to == protocol.Last(0) {
+		return log.Visible().Offset, nil
+	}
+	if to.Kind == protocol.PositionLast { // open messages do not count, because they may be aborted
+		return p.Stretch(false).last(to.Value, 0, min(p.Stable().Offset, end.Offset))
 	}
 	offset, err := Uncommitted(p.Stretch(to != protocol.Start)).Resolve(to) // a position in the archive keeps the rest of it
 	if outside, ok := errors.AsType[*storage.RangeError](err); ok && outside.Offset < outside.Start {

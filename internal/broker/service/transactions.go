@@ -90,7 +90,7 @@ var _ = serve(protocol.OpProducerList, func(c *call, m *txncall.ListProducers) (
 	slices.SortFunc(all, func(a, b partition.ProducerState) int {
 		return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.Epoch, b.Epoch))
 	})
-	page, size := new(txncall.Producers), 0
+	page, size := &txncall.Producers{Aborted: partition.CountAborted(partition.Core(p), m.CountFrom, m.CountTo)}, 0
 	for i, s := range all {
 		if size > producerPageBytes && s.ID != all[i-1].ID {
 			page.Next = s.ID

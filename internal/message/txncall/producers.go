@@ -11,24 +11,28 @@ import (
 // ListProducers is the payload of PRODUCER_LIST, whose key is a topic. It returns a page of the idempotent and
 // transactional producers that a partition knows, sorted by their IDs.
 //
-//	partition u32 | from u64 | openOnly u8
+//	partition u32 | from u64 | openOnly u8 | countFrom u64 | countTo u64
 type ListProducers struct {
 	Partition uint32
 	From      uint64 // 0, or Producers.Next of the previous page
 	OpenOnly  bool   // only those with an open transaction in the partition
+
+	CountFrom, CountTo uint64 // the range of offsets in which the reply counts the aborted ones
 }
 
 // AppendTo appends the message to dst.
 func (m *ListProducers) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, m.Partition)
 	dst = binary.BigEndian.AppendUint64(dst, m.From)
-	return append(dst, bit.Of[uint8](m.OpenOnly))
+	dst = append(dst, bit.Of[uint8](m.OpenOnly))
+	dst = binary.BigEndian.AppendUint64(dst, m.CountFrom)
+	return binary.BigEndian.AppendUint64(dst, m.CountTo)
 }
 
 // Decode reads the message from src.
 func (m *ListProducers) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
-	*m = ListProducers{Partition: f.U32(), From: f.U64(), OpenOnly: f.U8() != 0}
+	*m = ListProducers{Partition: f.U32(), From: f.U64(), OpenOnly: f.U8() != 0, CountFrom: f.U64(), CountTo: f.U64()}
 	return f.Done("PRODUCER_LIST")
 }
 
@@ -54,15 +58,17 @@ const MinProducerState = 40
 
 // Producers is the reply to PRODUCER_LIST.
 //
-//	next u64 | count u32 | count × ( producerstate )
+//	next u64 | aborted u64 | count u32 | count × ( producerstate )
 type Producers struct {
-	Next  uint64 // From of the next page; 0 = there is none
-	Items []ProducerState
+	Next    uint64 // From of the next page; 0 = there is none
+	Aborted uint64 // the number of aborted offsets from CountFrom up to CountTo
+	Items   []ProducerState
 }
 
 // AppendTo appends the message to dst.
 func (m *Producers) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, m.Next)
+	dst = binary.BigEndian.AppendUint64(dst, m.Aborted)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(m.Items)))
 	for _, it := range m.Items {
 		dst = it.Producer.AppendTo(dst)
@@ -78,7 +84,7 @@ func (m *Producers) AppendTo(dst []byte) []byte {
 // Decode reads the message from src.
 func (m *Producers) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
-	*m = Producers{Next: f.U64()}
+	*m = Producers{Next: f.U64(), Aborted: f.U64()}
 	for range protocol.Room(&m.Items, f.Count(protocol.MaxControlBody/MinProducerState, MinProducerState)) {
 		m.Items = append(m.Items, ProducerState{Producer: ReadProducer(&f), NextSequence: f.U32(), LastUse: int64(f.U64()),
 			Began: int64(f.U64()), First: f.U64(), ID: f.Str()})
