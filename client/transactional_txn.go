@@ -340,8 +340,8 @@ func (t *Transaction) discard(cause error) {
 // Abort discards the transaction's messages and offsets. Messages that are still buffered fail. It may be deferred,
 // because it has no effect after Commit.
 //
-// The transaction can never commit after Abort, even if that fails. Readers then wait until the next Begin, or the
-// timeout.
+// The transaction can never commit after Abort, even if that fails. Readers then wait until Abort is repeated, until
+// the next Begin, or for the timeout.
 //
 // Errors: ErrTransactionEnded if Commit has succeeded or has an unknown outcome; ErrProducerFenced; those of the
 // connection.
@@ -355,10 +355,12 @@ func (t *Transaction) Abort(ctx context.Context) error {
 	case t.isOpen():
 		t.discard(ErrTransactionEnded)
 		return t.p.abortInBroker(ctx)
-	case errors.Is(t.result, ErrTransactionAborted):
-		return nil
+	case !errors.Is(t.result, ErrTransactionAborted):
+		return ErrTransactionEnded
+	case t == t.p.last: // the broker may not have been told yet
+		return t.p.abortInBroker(ctx)
 	}
-	return ErrTransactionEnded
+	return nil
 }
 
 // abortedError is ErrTransactionAborted with its cause.
