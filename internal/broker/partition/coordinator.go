@@ -26,6 +26,9 @@ type plan func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error)
 
 // Init serves TXN_INIT. It waits for the ID's earlier commits to arrive.
 func (c Coordinator) Init(ctx context.Context, id, user string, m *txncall.Init) (*txncall.Producer, error) {
+	if err := c.awaitReplacedProducer(ctx, id); err != nil {
+		return nil, err
+	}
 	d, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) {
 		change, err := t.Init(id, user, m, in)
 		if _, known := t.Find(id); err == nil && !known {
@@ -53,6 +56,23 @@ func (c Coordinator) awaitCommits(ctx context.Context, e *txncoord.Entry) error 
 		}
 	}
 	return nil
+}
+
+// awaitReplacedProducer is awaitCommits ahead of a change that can make an ID forget a producer ID, after its last epoch,
+// a restore or a repair. If the wait after that change failed, a repeated request would not find those commits.
+func (c Coordinator) awaitReplacedProducer(ctx context.Context, id string) error {
+	p := c.part
+	if _, err := p.openServed(); err != nil {
+		return err
+	}
+	e, _ := p.coordinator.table().Find(id)
+	p.unlockState()
+	replaced := e.Previous.ID != 0 && e.Previous.ID != e.Producer.ID
+	aboutToBeReplaced := e.Producer.Epoch >= txncall.MaxEpoch || e.Cause == txncoord.Interrupted
+	if !replaced && !aboutToBeReplaced {
+		return nil
+	}
+	return c.awaitCommits(ctx, &e)
 }
 
 // makeRoom admits a new ID, if need be in the place of an idle one. state.mu is held.
@@ -114,6 +134,11 @@ func (c Coordinator) awaitArrival(ctx context.Context, serial uint64) error {
 
 // End serves TXN_END. It does not wait for its own END records to arrive, but an abort waits for the ID's earlier commits.
 func (c Coordinator) End(ctx context.Context, id string, m *txncall.End) (*txncall.Producer, error) {
+	if !m.Commit {
+		if err := c.awaitReplacedProducer(ctx, id); err != nil {
+			return nil, err
+		}
+	}
 	d, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) { return t.End(id, m, in) })
 	if err == nil && !m.Commit {
 		err = c.awaitCommits(ctx, &d.before)

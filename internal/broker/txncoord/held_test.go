@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
@@ -52,6 +53,11 @@ func TestInitAndAbortWaitForEarlierCommits(t *testing.T) {
 		for i := range 2 * coordinators { // other IDs do not wait
 			producer(t, cl, fmt.Sprint(i))
 		}
+		replaceProducerIDs(t, c.Others(target))
+		for range 2 {
+			err = cl.Ask(t.Context(), protocol.OpTxnInit, id, &txncall.Init{Timeout: time.Minute}, &held)
+			require.ErrorIs(t, err, protocol.UnknownOutcome, "the commit of the former producer ID is still pending")
+		}
 
 		target.Start()
 		producer(t, cl, id)
@@ -60,6 +66,19 @@ func TestInitAndAbortWaitForEarlierCommits(t *testing.T) {
 		at, _ := topic.Partitions()[0].Committed("g")
 		require.EqualValues(t, 2, at)
 	})
+}
+
+// replaceProducerIDs gives every transactional ID a new producer ID, as a restore or the end of its epochs does.
+func replaceProducerIDs(t *testing.T, nodes []*clustertest.Node) {
+	for _, n := range nodes {
+		topic := seam.Of(n.Broker).AppliedTopic(txncall.Topic).(*broker.Topic)
+		for _, p := range topic.Partitions() {
+			if part := partition.Core(p); part.Unavailable() == nil {
+				_, err := partition.CoordinatorOf(part).FenceRestored(t.Context())
+				require.NoError(t, err)
+			}
+		}
+	}
 }
 
 func TestAbortOfAnEmptyTransactionWaitsForTheLastCommit(t *testing.T) {
@@ -147,5 +166,18 @@ func TestChainBehindAnOpenTransactionIsNotCancelledInVain(t *testing.T) {
 		testenv.Sleep(time.Second)
 		require.NoError(t, c.Ask(t.Context(), protocol.OpMessageCancel, "a", first, &report))
 		require.True(t, report.Items[0].Done)
+	})
+}
+
+func TestARepeatedAbortCompletesOneThatFailed(t *testing.T) {
+	standalone(t, func(t *testing.T, b *brokertest.Broker, c *client.Client) {
+		p := producer(t, c, "x")
+		tx := begin(t, p, "a1")
+		commit(t, producer(t, c, "y"), "a2")
+		b.Fail("TXN_END", 1, protocol.Denied)
+		require.ErrorIs(t, tx.Abort(t.Context()), protocol.Denied)
+		require.Empty(t, read(t, c, "a"))
+		require.NoError(t, tx.Abort(t.Context()))
+		require.Equal(t, []string{"a2"}, read(t, c, "a"))
 	})
 }
