@@ -31,8 +31,10 @@ func TestStoredKafkaBatchesOpenWhole(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		dir := unpack(t, "batches")
 		afterStop(t, dir)
-		for _, data := range []string{filepath.Join(dir, "data"), restore(t, filepath.Join(dir, "data.tar"))} {
-			requireSound(t, data, 1)
+		stored, restored := filepath.Join(dir, "data"), restore(t, filepath.Join(dir, "data.tar"))
+		requireSound(t, stored, 1)
+		requireSound(t, restored, 5)
+		for _, data := range []string{stored, restored} {
 			layouts := storedLayouts(t, data)
 			require.Contains(t, layouts, protocol.LayoutLZ4Sparse)
 			require.Len(t, slices.DeleteFunc(layouts, func(l protocol.Layout) bool { return l != protocol.LayoutKafka }), 4+3)
