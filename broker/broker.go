@@ -127,6 +127,7 @@ type Broker struct {
 	closed       atomic.Bool
 	onTopics     atomic.Pointer[func()]
 	topicWatcher atomic.Pointer[func(name string)]
+	beforeRelay  atomic.Pointer[relayHook]
 	stop         context.CancelFunc // ends the background goroutines
 	joined       sync.WaitGroup     // maintenance, scheduler, dead-lettering, compactor
 }
@@ -242,7 +243,7 @@ func (b *Broker) startWorkers() {
 		b.rt.RunCompactor(ctx)
 	}()
 	b.joined.Go(func() { b.rt.RunBackfills(ctx) })
-	b.joined.Go(func() { b.rt.RunRelays(ctx, b.catalog.relay) })
+	b.joined.Go(func() { b.rt.RunRelays(ctx, b.relay) })
 	select {
 	case <-swept:
 	case <-time.After(firstSweepWait):

@@ -92,6 +92,19 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share) error {
 	return err
 }
 
+// relayHook is the function of seam.Internals.BeforeRelay.
+type relayHook = func(ctx context.Context, to txn.Target, d *txn.Delivery)
+
+func (b internals) BeforeRelay(f relayHook) { b.beforeRelay.Store(&f) }
+
+// relay is the broker's partition.Relay.
+func (b *Broker) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
+	if before := b.beforeRelay.Load(); before != nil {
+		(*before)(ctx, to, d)
+	}
+	return b.catalog.relay(ctx, to, d)
+}
+
 func (b standalone) relay(ctx context.Context, to txn.Target, d *txn.Delivery) error {
 	// A partition refuses with ErrDeleted before the deletion is durable, so only the catalog can tell.
 	t, err := b.Topic(to.Topic)

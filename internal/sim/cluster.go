@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
@@ -42,6 +43,8 @@ type simCluster struct {
 	nodes    []*node // by index, including removed ones
 	starting *node   // the node whose options are being made
 	exits    chan exit
+
+	transactions *txnFaults
 
 	slowScrub, slowCopy bool          // a node that starts does that at slowRate
 	networkLatency      time.Duration // the longest
@@ -83,7 +86,7 @@ func newCluster(r *run, logged bool) *simCluster {
 	if logged {
 		log = historyLog{r.History}
 	}
-	c := &simCluster{run: r, exits: make(chan exit, 1000), stateBytes: ampleBudget}
+	c := &simCluster{run: r, exits: make(chan exit, 1000), stateBytes: ampleBudget, transactions: newTxnFaults(r)}
 	c.size = workload.Pick(r.Choices, "nodes", 85, standalone, 1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 4, 5)
 	c.hold = workload.Pick(r.Choices, "upgrade_hold", 12, "", heldReleases()...)
 	c.security = newSecurity(r)
@@ -94,9 +97,15 @@ func newCluster(r *run, logged bool) *simCluster {
 		Broker:     c.configureBroker,
 		Server:     c.configureServer,
 		Cluster:    c.configureMember,
-		Fault:      func(n *clustertest.Node, op vfs.Op) error { return c.nodes[n.Index].disk.decide(op) },
+		Fault:      c.decideDiskCall,
 	})
 	return c
+}
+
+func (c *simCluster) decideDiskCall(of *clustertest.Node, op vfs.Op) error {
+	n := c.nodes[of.Index]
+	c.transactions.onDiskCall(n, op)
+	return n.disk.decide(op)
 }
 
 func (c *simCluster) chooseLatency() func() time.Duration {
@@ -136,8 +145,10 @@ func (c *simCluster) hasTinyBudget() bool { return c.stateBytes < ampleBudget }
 
 func (c *simCluster) configureServer(o *server.Options) {
 	o.Auth, o.TLS = c.security.auth, c.security.server
+	n := c.starting
 	o.Refuse = func(operation string) error {
 		c.run.Reach("operation " + operation)
+		c.transactions.onRequest(n, operation)
 		return nil
 	}
 }
@@ -211,6 +222,7 @@ func (c *simCluster) start(ctx context.Context) error {
 
 func (c *simCluster) brokers() workload.Brokers {
 	b := workload.Brokers{Dial: c.Dial, Standalone: c.size == standalone, Auth: c.security.auth, Hold: c.hold}
+	b.DelayMarker = c.transactions.delayMarker
 	b.LosesDisks = c.enabled(diskLoss) || c.enabled(damage) || c.hasLongTask(slowReplacement)
 	for _, n := range c.nodes {
 		b.Addrs = append(b.Addrs, n.Addr)
@@ -245,6 +257,9 @@ func (c *simCluster) restart(n *node) {
 	c.starting = n
 	n.disk.beginProcess(n.hold != "")
 	err := n.TryStart()
+	if err == nil {
+		seam.Of(n.Broker).BeforeRelay(c.transactions.beforeRelay)
+	}
 	if err == nil && c.size == standalone {
 		c.directory.mount(n.Disk)
 	}

@@ -85,11 +85,15 @@ func (r *run) injectFaults() {
 	c := r.cluster
 	end := r.Now() + workload.Between(r.Rand("duration"), 8*time.Second, 20*time.Second)
 	c.pass(workload.Between(r.Rand("first fault"), 0, 6*time.Second))
+	c.transactions.setActive(true)
+	defer c.transactions.setActive(false)
 	for step := 0; r.Now() < end && !r.Failed(); step++ {
 		rng := r.Rand(fmt.Sprint("fault ", step))
 		faults := allFaults()
 		rng.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
-		if i := slices.IndexFunc(faults, func(f fault) bool { return c.enabled(f.name) }); i >= 0 {
+		if f, ok := c.transactions.choose(); ok {
+			r.injectFault(f, rng)
+		} else if i := slices.IndexFunc(faults, func(f fault) bool { return c.enabled(f.name) }); i >= 0 {
 			r.injectFault(faults[i], rng)
 		}
 		c.pass(workload.Between(rng, 0, 1500*time.Millisecond))

@@ -25,6 +25,9 @@ type gateways struct {
 	newServer newServer
 	running   context.Context // ends with the run
 	processes []*gateway      // the latest at each address; only the loop of the faults changes it
+
+	// beforeWrite may hold what a gateway sends to a node; nil = nothing is held. It is set before the first client starts.
+	beforeWrite func(*workload.DelayingConn, []byte)
 }
 
 // newServer makes the server of a gateway.
@@ -87,8 +90,10 @@ func (all *gateways) start(index int) (err error) {
 	g.host = all.newHost(all.running, fmt.Sprint(all.name, "-gw-", index))
 	first := e.Rand(g.name).IntN(len(e.Addrs))
 	config := upstream.Config{
-		Addr:      strings.Join(slices.Concat(e.Addrs[first:], e.Addrs[:first]), ","),
-		Dial:      g.dialBroker,
+		Addr: strings.Join(slices.Concat(e.Addrs[first:], e.Addrs[:first]), ","),
+		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			return all.dialBroker(ctx, g, network, addr)
+		},
 		NoRouting: e.On(all.name+".no_routing", 20),
 	}
 	if e.On(all.name+".in_process", 25) {
@@ -132,10 +137,13 @@ func (g *gateway) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-func (g *gateway) dialBroker(ctx context.Context, network, addr string) (net.Conn, error) {
-	conn, err := g.network.env.Dial(ctx, network, addr)
+func (all *gateways) dialBroker(ctx context.Context, g *gateway, network, addr string) (net.Conn, error) {
+	conn, err := all.env.Dial(ctx, network, addr)
 	if err != nil {
 		return nil, err
+	}
+	if all.beforeWrite != nil {
+		conn = &workload.DelayingConn{Conn: conn, BeforeWrite: all.beforeWrite}
 	}
 	return g.own(conn)
 }

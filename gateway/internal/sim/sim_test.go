@@ -31,6 +31,7 @@ var requiredPaths = []string{
 	"transaction with KIP-890", "transaction without KIP-890", "transaction committed", "transaction aborted", "transaction timed out",
 	"transaction of a zombie", "transaction aborted by an operator", "transaction with offsets",
 	"unchanged batch of a transaction", "share group reads a transaction",
+	"late message of a transaction", "late end of a transaction",
 
 	"sqs duplicate", "sqs visibility change", "sqs late receipt", "sqs dead letter",
 }

@@ -48,6 +48,7 @@ func (w *txnWorkload) Start(ctx context.Context) (err error) {
 	if w.gateways, err = startGateways(w.Env, "txn", 9292, newKafkaServer); err != nil {
 		return err
 	}
+	w.gateways.beforeWrite = w.holdEnd
 	w.inspector = w.gateways.newKafkaClient(w.gateways.newClient("txn-admin"))
 	if w.native, err = w.Connect(ctx, "txn-native"); err != nil {
 		return err

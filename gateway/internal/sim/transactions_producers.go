@@ -31,6 +31,9 @@ type txnProducer struct {
 	// Guarded by the workload's mu.
 	current *model.Txn
 	written *kgo.Record // a confirmed record of the current transaction; nil = none
+
+	holdsEnd bool     // the network is to hold the next TXN_END that a gateway sends for it
+	lateEnd  *lateEnd // nil = none is held
 }
 
 // OnBrokerWrite implements kgo.HookBrokerWrite.
@@ -48,6 +51,7 @@ func (w *txnWorkload) newProducer(id string, rng *rand.Rand) (*txnProducer, []kg
 	if p.keepsEpoch = rng.IntN(2) == 0 && w.On("txn.without_kip890", 70); p.keepsEpoch {
 		versions := kversion.Stable()
 		versions.SetMaxKeyVersion(kmsg.Produce.Int16(), 11)
+		versions.SetMaxKeyVersion(kmsg.EndTxn.Int16(), 4)
 		options = append(options, kgo.MaxVersions(versions))
 	}
 	return p, options
@@ -133,7 +137,10 @@ func (p *txnProducer) transact() *txnProducer {
 		p.sendSome()
 		workload.Sleep(p.alive, workload.Between(rng, 0, workload.OneOf(rng, time.Millisecond, 300*time.Millisecond)))
 	}
+	late := p.planLateEnd()
 	switch fate := rng.IntN(16); {
+	case late != nil:
+		p.endAfter(late)
 	case fate < 4 && w.On("txn.aborts", 90):
 		p.abort()
 	case fate == 4 && w.On("txn.kill_producers", 60):
@@ -149,6 +156,8 @@ func (p *txnProducer) transact() *txnProducer {
 		p.resume()
 		p.exit()
 		return successor
+	case fate == 7 && w.On("txn.late_messages", 70):
+		p.writeAfterAbort()
 	default:
 		p.commit()
 	}

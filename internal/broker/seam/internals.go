@@ -74,6 +74,9 @@ type Internals interface {
 	Memory() *budget.Budget
 	// MeasureCoordinator sets the function that tells each round of maintenance how many bytes the members of groups take.
 	MeasureCoordinator(bytes func() int64)
+	// BeforeRelay sets a function that is called before each attempt to relay records of transactions. A test can block in
+	// it to delay them.
+	BeforeRelay(f func(ctx context.Context, to txn.Target, d *txn.Delivery))
 	// Warnings returns the risks that this node knows of. It never waits for the disk.
 	Warnings() []health.Warning
 	// OpenRosters reads the rosters of a standalone broker. Only one result may be in use.

@@ -83,6 +83,12 @@ type QueueSettings struct {
 // Valid reports whether a queue can have the backoff. A change of one setting is judged by the settings that result.
 func (s QueueSettings) Valid() bool { return s.BackoffMin <= s.BackoffMax }
 
+// HeldRequests is a period in which the network held what a worker sent. All of that arrived at its end.
+type HeldRequests struct {
+	Period
+	Worker string
+}
+
 // Queue is the history of one queue of a JobTopic.
 //
 // Clients cannot see in which order the broker decided things, so the broker's trace supplies that order. The model
@@ -98,6 +104,8 @@ type Queue struct {
 	Redrives   []Redrive
 	Diagnoses  []Diagnosis // in order
 	Pauses     []Period    // in which it was certainly paused
+
+	HeldRequests []HeldRequests
 
 	// These are read after the work has ended.
 	Trace       []Event

@@ -87,6 +87,18 @@ func (r *replay) awaitsFirstLease(j *job, t time.Duration) bool {
 	return !j.started && j.state == StateReady && t+r.topic.Slack < j.earliestExpiry() && r.visibleBefore(j, t)
 }
 
+// askedAt returns the earliest time at which a worker may have chosen the priority of a lease. A request that the network
+// holds up still gets the priority that it asked for.
+func (r *replay) askedAt(e Event) time.Duration {
+	asked := e.At
+	for _, held := range r.HeldRequests {
+		if held.Worker == e.Worker && (e.At-held.Until).Abs() <= r.topic.Slack {
+			asked = min(asked, held.From)
+		}
+	}
+	return asked
+}
+
 // checkPriority requires that no job of the partition had to go first.
 func (r *replay) checkPriority(j *job, e Event) {
 	if r.suspended(e.At, e.At, SuspendedPriorities) {
@@ -95,6 +107,7 @@ func (r *replay) checkPriority(j *job, e Event) {
 	keysCanWait := r.KeyInFlight > 0 || r.Latest
 	// A job of a higher priority may be unread behind jobs that wait for their keys.
 	strict := r.StrictPriorities && !r.suspended(e.At, e.At, SuspendedIndependentKeys, SuspendedLatest)
+	asked := r.askedAt(e)
 	for _, other := range r.partitions[j.Partition] {
 		sameKey := other.publish.Key == j.publish.Key
 		if other == j || !r.awaitsFirstLease(other, e.At) || keysCanWait && other.publish.Key != "" && !sameKey {
@@ -104,8 +117,8 @@ func (r *replay) checkPriority(j *job, e Event) {
 		r.require(!earlier || r.Fair && !sameKey, "queue/order", j, "it overtook %v", other)
 		higher := other.publish.Priority < j.publish.Priority
 		// A worker chooses a priority before it asks, and so can miss a job whose key has just become free.
-		if higher && strict {
-			justFreed := keysCanWait && r.keyChangedSince(other, j, e.At-r.topic.Slack)
+		if higher && strict && r.visibleBefore(other, asked) {
+			justFreed := keysCanWait && r.keyChangedSince(other, j, asked-r.topic.Slack)
 			r.require(justFreed, "queue/priority", j, "it overtook %v", other)
 		}
 	}

@@ -77,3 +77,21 @@ func TestEachRuleNoticesItsViolation(t *testing.T) {
 		require.Equal(t, rule, verdict[0].Rule, verdict)
 	}
 }
+
+func TestHeldRequestMissesOnlyTheJobsThatCameMeanwhile(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		held    HeldRequests
+		allowed bool
+	}{
+		{"asked before the job came", HeldRequests{Period{0, 100 * ms}, "w"}, true},
+		{"asked after it came", HeldRequests{Period{50 * ms, 100 * ms}, "w"}, false},
+		{"arrived earlier", HeldRequests{Period{0, 50 * ms}, "w"}, false},
+		{"of another worker", HeldRequests{Period{0, 100 * ms}, "other"}, false},
+	} {
+		topic, q := twoJobs()
+		topic.Publishes[0].Priority, q.StrictPriorities, q.HeldRequests = 1, true, []HeldRequests{c.held}
+		verdict := topic.Check()
+		require.Equal(t, c.allowed, len(verdict) == 0, "%s: %v", c.name, verdict)
+	}
+}

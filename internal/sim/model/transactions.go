@@ -122,6 +122,13 @@ type TxnAbort struct {
 	ID string
 }
 
+// TxnTrim is a request to remove the messages of a partition before an offset. It may take effect at any time from Start.
+type TxnTrim struct {
+	TopicPartition
+	Start  time.Duration
+	Before uint64
+}
+
 // TxnTopic is a topic and its state after the drain.
 type TxnTopic struct {
 	Name      string
@@ -139,6 +146,7 @@ type TxnPipeline struct {
 	Group, Topic string
 	Committed    map[uint32]uint64 // after the drain
 	Complete     bool              // it has gone on to the end of the drain
+	OffsetsOnly  bool              // it writes no results
 }
 
 // Transactions is the history of topics with transactional producers.
@@ -153,6 +161,7 @@ type Transactions struct {
 	Statuses  []TxnStatus
 	Holders   []TxnHolders
 	Aborts    []*TxnAbort
+	Trims     []TxnTrim
 
 	// The state after the drain.
 	Topics    []*TxnTopic
@@ -199,9 +208,12 @@ func (h *Transactions) Check() Verdict {
 	}
 	for _, p := range h.Pipelines {
 		c.checkOffsets(p)
-		c.checkResults(p)
+		if !p.OffsetsOnly {
+			c.checkResults(p)
+		}
 	}
 	c.checkBounds()
+	c.checkStableGrows()
 	c.checkStatuses()
 	c.checkHolders()
 	c.checkEnded()
@@ -274,30 +286,46 @@ func (c *txnCheck) indexRead(r *TxnReading, read TxnRead) {
 	}
 	w := c.Writes[read.Number]
 	c.seen[w] = c.seen[w] || !r.Uncommitted
+	if r.Uncommitted && c.topics[w.Topic].Volatile { // it may have been lost there, and stored again elsewhere
+		return
+	}
 	at, known := c.address[w]
 	if !known {
 		c.address[w] = read.Address
 		return
 	}
-	mayMove := c.isVolatile(w) || r.Uncommitted && c.topics[w.Topic].Volatile
-	c.v.Require(at == read.Address || mayMove, "txn/once", "%s got message %d at %s/%v, but it is at %v", r.Reader, w.Number, r.Topic, read.Address, at)
+	c.v.Require(at == read.Address || c.isVolatile(w), "txn/once", "%s got message %d at %s/%v, but it is at %v", r.Reader, w.Number, r.Topic, read.Address, at)
 }
 
 // isVolatile reports whether a message may have been lost after it was confirmed or read. That of a transaction never is.
 func (c *txnCheck) isVolatile(w *TxnWrite) bool { return w.Txn == nil && c.topics[w.Topic].Volatile }
 
-// mayBeRemoved reports whether retention or compaction may have removed a committed message.
+// mayBeRemoved reports whether retention, a trim or compaction may have removed a committed message.
 func (c *txnCheck) mayBeRemoved(w *TxnWrite) bool {
 	topic := c.topics[w.Topic]
 	at, known := c.address[w]
-	expired := topic.Retention && slices.ContainsFunc(topic.Bounds, func(b TxnBounds) bool {
-		return !known || b.Partition == at.Partition && at.Offset < b.First
+	expired := slices.ContainsFunc(topic.Bounds, func(b TxnBounds) bool {
+		removedBefore := b.First
+		if !topic.Retention {
+			removedBefore = min(b.First, c.trimmedBefore(b.TopicPartition, Never))
+		}
+		return removedBefore > 0 && (!known || b.Partition == at.Partition && at.Offset < removedBefore)
 	})
 	replaced := topic.Compacted && slices.ContainsFunc(topic.Log, func(later TxnRead) bool {
 		follows := !known || later.Partition == at.Partition && later.Offset > at.Offset
 		return follows && c.Writes[later.Number].Key == w.Key
 	})
 	return expired || replaced
+}
+
+// trimmedBefore returns the offset before which trims may have removed the messages of a partition by the given time.
+func (c *txnCheck) trimmedBefore(p TopicPartition, by time.Duration) (offset uint64) {
+	for _, trim := range c.Trims {
+		if trim.TopicPartition == p && trim.Start <= by {
+			offset = max(offset, trim.Before)
+		}
+	}
+	return offset
 }
 
 // isMissing reports whether the final log lacks a message that nothing may have removed.

@@ -55,7 +55,8 @@ func (c *txnCheck) checkStored(w *TxnWrite) {
 	}
 }
 
-// checkSequence requires that a reader gets the committed messages in order, and passes none.
+// checkSequence requires that a reader gets the committed messages in order, and passes none. One that has asked
+// for uncommitted messages must not pass those either.
 func (c *txnCheck) checkSequence(r *TxnReading) {
 	got := map[int]bool{}
 	first, next := map[uint32]uint64{}, map[uint32]uint64{}
@@ -70,12 +71,20 @@ func (c *txnCheck) checkSequence(r *TxnReading) {
 	}
 	for _, w := range c.Writes {
 		at, known := c.address[w]
-		if w.Topic != r.Topic || !known || got[w.Number] || !c.mustBeRead(w) {
+		if w.Topic != r.Topic || !known || got[w.Number] {
 			continue
 		}
 		passed := !r.Unordered && first[at.Partition] <= at.Offset && at.Offset < next[at.Partition]
-		skipped := (passed || r.Complete) && !c.mayBeRemoved(w)
-		c.v.Require(!skipped, "txn/skipped", "%s did not get the committed message %d at %s/%v", r.Reader, w.Number, r.Topic, at)
+		switch {
+		case c.mustBeRead(w):
+			skipped := (passed || r.Complete) && !c.mayBeRemoved(w)
+			c.v.Require(!skipped, "txn/skipped", "%s did not get the committed message %d at %s/%v", r.Reader, w.Number, r.Topic, at)
+		case r.Uncommitted && w.Txn != nil && w.Outcome == Done:
+			// After a loss, the reader may have got other messages at these offsets.
+			topic := c.topics[r.Topic]
+			skipped := passed && !topic.Compacted && !topic.Volatile && !c.mayBeRemoved(w)
+			c.v.Require(!skipped, "txn/uncommitted", "%s did not get the uncommitted message %d at %s/%v", r.Reader, w.Number, r.Topic, at)
+		}
 	}
 }
 
@@ -84,12 +93,40 @@ func (c *txnCheck) checkBounds() {
 	for _, b := range c.Bounds {
 		// After a loss, the answer may be about earlier messages with the same offsets.
 		current := func(w *TxnWrite) bool { return w != nil && (w.DoneBefore(b.Start) || !c.topics[b.Topic].Volatile) }
-		if open := c.openBelow(b.TopicPartition, b.Stable, b.End); current(open) {
+		trimmed := c.trimmedBefore(b.TopicPartition, b.End) // a trim may pass it, and the end is never before the start
+		if open := c.openBelow(b.TopicPartition, b.Stable, b.End); current(open) && b.Stable > trimmed {
 			c.v.Require(false, "txn/stable", "the stable offset of %v was %d at %v, behind message %d of the open %v", b.TopicPartition, b.Stable, b.End, open.Number, open.Txn)
 		}
-		if open := c.openBelow(b.TopicPartition, b.First, b.End); current(open) {
+		if open := c.openBelow(b.TopicPartition, b.First, b.End); current(open) && b.First > trimmed {
 			c.v.Require(false, "txn/retention", "%v began at %d at %v, behind message %d of the open %v", b.TopicPartition, b.First, b.End, open.Number, open.Txn)
 		}
+	}
+}
+
+// checkStableGrows requires that the stable offset never returns behind an earlier one, or behind a message that was read.
+// It would if it had passed a transaction whose END record a change of leader could still lose.
+func (c *txnCheck) checkStableGrows() {
+	for _, b := range c.Bounds {
+		if c.topics[b.Topic].Volatile {
+			continue
+		}
+		var reached uint64
+		for _, earlier := range c.Bounds {
+			if earlier.TopicPartition == b.TopicPartition && earlier.DoneBefore(b.Start) {
+				reached = max(reached, earlier.Stable)
+			}
+		}
+		for _, r := range c.Readings {
+			if r.Topic != b.Topic || r.Uncommitted {
+				continue
+			}
+			for _, read := range r.Reads {
+				if read.Partition == b.Partition && read.At < b.Start {
+					reached = max(reached, read.Offset+1)
+				}
+			}
+		}
+		c.v.Require(b.Stable >= reached, "txn/stable-grows", "the stable offset of %v was %d at %v, after it had reached %d", b.TopicPartition, b.Stable, b.End, reached)
 	}
 }
 

@@ -68,12 +68,20 @@ func TestEachRuleOfTransactionsCanFail(t *testing.T) {
 		},
 		"txn/stable":    func(h *Transactions) { h.Bounds = []TxnBounds{{Call: whileOpen, TopicPartition: out, Stable: 2}} },
 		"txn/retention": func(h *Transactions) { h.Bounds = []TxnBounds{{Call: whileOpen, TopicPartition: out, First: 2}} },
-		"txn/zombie":    func(h *Transactions) { h.Producers = append(h.Producers, &TxnProducer{ID: "id", Init: whileOpen}) },
-		"txn/operator":  func(h *Transactions) { h.Aborts = []*TxnAbort{{whileOpen, "id"}} },
-		"txn/timeout":   func(h *Transactions) { h.Txns[1].Commit.Start += 2 * time.Minute },
-		"txn/refusal":   func(h *Transactions) { h.Txns[0].Commit = &Call{Start: 3 * s, End: 3 * s, Outcome: Refused} },
-		"txn/status":    func(h *Transactions) { h.Statuses = []TxnStatus{{Call: whileOpen, ID: "id"}} },
-		"txn/ends":      func(h *Transactions) { h.Topics[0].Bounds[0].Visible++ },
+		"txn/stable-grows": func(h *Transactions) {
+			read(8*s, 2, 3)(h)
+			h.Bounds = []TxnBounds{{Call: Call{Start: 9 * s, End: 9 * s, Outcome: Done}, TopicPartition: out, Stable: 1}}
+		},
+		"txn/uncommitted": func(h *Transactions) {
+			read(8*s, 2, 3)(h)
+			h.Readings[0].Uncommitted = true
+		},
+		"txn/zombie":   func(h *Transactions) { h.Producers = append(h.Producers, &TxnProducer{ID: "id", Init: whileOpen}) },
+		"txn/operator": func(h *Transactions) { h.Aborts = []*TxnAbort{{whileOpen, "id"}} },
+		"txn/timeout":  func(h *Transactions) { h.Txns[1].Commit.Start += 2 * time.Minute },
+		"txn/refusal":  func(h *Transactions) { h.Txns[0].Commit = &Call{Start: 3 * s, End: 3 * s, Outcome: Refused} },
+		"txn/status":   func(h *Transactions) { h.Statuses = []TxnStatus{{Call: whileOpen, ID: "id"}} },
+		"txn/ends":     func(h *Transactions) { h.Topics[0].Bounds[0].Visible++ },
 		"txn/aborted-offset": func(h *Transactions) {
 			h.Positions = []TxnPosition{{Call: whileOpen, TxnOffset: TxnOffset{"group", in, 1}}}
 		},
@@ -87,4 +95,18 @@ func TestEachRuleOfTransactionsCanFail(t *testing.T) {
 		verdict := h.Check()
 		require.True(t, slices.ContainsFunc(verdict, func(v Violation) bool { return v.Rule == rule }), "%s: %v", rule, verdict)
 	}
+}
+
+func TestTrimExcusesOnlyTheMessagesBeforeItsOffset(t *testing.T) {
+	out := TopicPartition{Topic: "out"}
+	h := copiedOnce()
+	h.Topics[1].Log = h.reads(Never, 3)
+	h.Topics[1].Bounds = []TxnBounds{{TopicPartition: out, First: 2, Stable: 3, Visible: 3}}
+	h.Trims = []TxnTrim{{TopicPartition: out, Before: 2}}
+	require.Empty(t, h.Check())
+
+	h.Trims[0].Before = 1
+	verdict := h.Check()
+	require.NotEmpty(t, verdict)
+	require.Equal(t, Rule("txn/lost-write"), verdict[0].Rule)
 }

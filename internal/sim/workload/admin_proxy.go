@@ -30,12 +30,12 @@ func (p *slowProxy) nextDelay() time.Duration {
 }
 
 // beforeWrite may hold the next write of a connection, and those that follow it.
-func (p *slowProxy) beforeWrite(c *delayingConn) {
+func (p *slowProxy) beforeWrite(c *DelayingConn) {
 	if c.writes.Add(1) <= handshakeWrites {
 		return
 	}
 	delay := p.nextDelay()
-	if delay == 0 || !c.hold() {
+	if delay == 0 || !c.Hold() {
 		return
 	}
 	p.env.Note(p.name, "holds what goes to %v for %v", c.RemoteAddr(), delay)
@@ -46,6 +46,6 @@ func (p *slowProxy) beforeWrite(c *delayingConn) {
 		if left {
 			p.env.Reach("request delivered after its client has left")
 		}
-		c.release(p.env.running)
+		c.Release(p.env.running)
 	})
 }

@@ -72,6 +72,9 @@ type Brokers struct {
 	// InMemory connects to each node of Addrs as a gateway in its process does; nil if the nodes are other processes.
 	InMemory []func(context.Context, *inproc.Origin) (net.Conn, error)
 
+	// DelayMarker delays the next END record of a transactional ID in a partition; nil if the nodes are other processes.
+	DelayMarker func(id, topic string, partition uint32, d time.Duration)
+
 	Standalone bool
 	Auth       bool
 	LosesDisks bool   // a node may lose its data, so a topic needs three replicas

@@ -82,6 +82,9 @@ func (w *jobs) cutOffWorker(ctx context.Context, q *jobQueue, rng *rand.Rand) {
 	}
 	length := Between(rng, time.Second, 4*time.Second)
 	if rng.IntN(2) == 0 {
+		w.mu.Lock()
+		q.HeldRequests = append(q.HeldRequests, model.HeldRequests{Worker: p.Name, Period: model.Period{From: w.Now(), Until: w.Now() + length}})
+		w.mu.Unlock()
 		p.Delay(ctx, length, true)
 		return
 	}

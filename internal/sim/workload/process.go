@@ -24,7 +24,7 @@ type Process struct {
 	proxy atomic.Pointer[slowProxy] // nil = none
 
 	mu               sync.Mutex
-	conns            []*delayingConn
+	conns            []*DelayingConn
 	dials            int // that have succeeded
 	unreachableUntil time.Time
 }
@@ -77,10 +77,16 @@ func (p *Process) dial(ctx context.Context, network, addr string) (net.Conn, err
 		_ = conn.Close() // nothing was written
 		return nil, net.ErrClosed
 	}
-	delaying := &delayingConn{Conn: conn, proxy: &p.proxy}
+	delaying := &DelayingConn{Conn: conn, BeforeWrite: p.beforeWrite}
 	p.conns = append(p.conns, delaying)
 	p.dials++
 	return delaying, nil
+}
+
+func (p *Process) beforeWrite(c *DelayingConn, _ []byte) {
+	if proxy := p.proxy.Load(); proxy != nil {
+		proxy.beforeWrite(c)
+	}
 }
 
 // NewProducer is that of the client, for a producer that never gives up if the run says so.

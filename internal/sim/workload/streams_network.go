@@ -4,18 +4,18 @@ import (
 	"context"
 	"math/rand/v2"
 	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
-// delayingConn is a connection whose outgoing bytes the network can hold back. They arrive later, even if the client
+// DelayingConn is a connection whose outgoing bytes the network can hold back. They arrive later, even if the client
 // has closed the connection and repeated its requests on another one.
-type delayingConn struct {
+type DelayingConn struct {
 	net.Conn
-	proxy  *atomic.Pointer[slowProxy] // of its process
-	writes atomic.Int64               // through the proxy
+	BeforeWrite func(c *DelayingConn, b []byte) // it may call Hold
+
+	writes atomic.Int64 // through a slowProxy
 
 	mu      sync.Mutex
 	holding bool
@@ -24,10 +24,8 @@ type delayingConn struct {
 }
 
 // Write implements net.Conn.
-func (c *delayingConn) Write(b []byte) (int, error) {
-	if proxy := c.proxy.Load(); proxy != nil {
-		proxy.beforeWrite(c)
-	}
+func (c *DelayingConn) Write(b []byte) (int, error) {
+	c.BeforeWrite(c, b)
 	c.mu.Lock()
 	closed, holding := c.closed, c.holding
 	if holding && !closed {
@@ -44,7 +42,7 @@ func (c *delayingConn) Write(b []byte) (int, error) {
 }
 
 // Read implements net.Conn.
-func (c *delayingConn) Read(b []byte) (n int, err error) {
+func (c *DelayingConn) Read(b []byte) (n int, err error) {
 	if !c.isClosed() {
 		n, err = c.Conn.Read(b)
 	}
@@ -54,14 +52,14 @@ func (c *delayingConn) Read(b []byte) (n int, err error) {
 	return n, err
 }
 
-func (c *delayingConn) isClosed() bool {
+func (c *DelayingConn) isClosed() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.closed
 }
 
 // Close implements net.Conn. The broker notices it after the bytes that are held.
-func (c *delayingConn) Close() error {
+func (c *DelayingConn) Close() error {
 	c.mu.Lock()
 	c.closed = true
 	holding := c.holding
@@ -72,8 +70,8 @@ func (c *delayingConn) Close() error {
 	return c.Conn.Close()
 }
 
-// hold begins to hold bytes back, and reports false if the connection does so already, or is closed.
-func (c *delayingConn) hold() bool {
+// Hold begins to hold bytes back, and reports false if the connection does so already, or is closed.
+func (c *DelayingConn) Hold() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.holding || c.closed {
@@ -83,8 +81,8 @@ func (c *delayingConn) hold() bool {
 	return true
 }
 
-// release delivers the bytes that are held.
-func (c *delayingConn) release(ctx context.Context) {
+// Release delivers the bytes that are held.
+func (c *DelayingConn) Release(ctx context.Context) {
 	defer context.AfterFunc(ctx, func() { _ = c.Conn.Close() })() // the run has ended
 	for {
 		c.mu.Lock()
@@ -109,22 +107,33 @@ func (p *Process) Delay(ctx context.Context, d time.Duration, unreachable bool) 
 	p.env.Disturb()
 	p.env.Note(p.Name, "is delayed for %v, unreachable %v", d, unreachable)
 	p.env.Reach("requests delayed")
-	p.mu.Lock()
-	conns := slices.Clone(p.conns)
 	if unreachable {
+		p.mu.Lock()
 		p.unreachableUntil = time.Now().Add(d)
+		p.mu.Unlock()
 	}
-	p.mu.Unlock()
-	var released sync.WaitGroup
-	for _, c := range conns {
-		if c.hold() {
-			released.Go(func() {
-				Sleep(ctx, d)
-				c.release(ctx)
-			})
+	deliver := p.hold()
+	Sleep(ctx, d)
+	deliver(ctx)
+}
+
+// hold holds back what the process sends on its present connections. deliver returns when that has arrived.
+func (p *Process) hold() (deliver func(context.Context)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var held []*DelayingConn
+	for _, c := range p.conns {
+		if c.Hold() {
+			held = append(held, c)
 		}
 	}
-	released.Wait()
+	return func(ctx context.Context) {
+		var released sync.WaitGroup
+		for _, c := range held {
+			released.Go(func() { c.Release(ctx) })
+		}
+		released.Wait()
+	}
 }
 
 // troubleNetwork ends or delays the connections of the process.

@@ -93,6 +93,7 @@ func (w *transactions) Start(ctx context.Context) (err error) {
 	}
 	w.startWriters()
 	w.startPipelines()
+	w.startBookmark()
 	w.startClientFaults()
 	return nil
 }
@@ -148,6 +149,8 @@ func (w *transactions) number(t *model.Txn, m *client.Message) *model.TxnWrite {
 // answer records the answer to a publish.
 func (w *transactions) answer(actor string, write *model.TxnWrite, ack client.Ack, err error) {
 	w.Note(actor, "message %d (key %s) is %v, error %v", write.Number, write.Key, ack, err)
+	weak := write.Txn != nil && err == nil && ack.Level < protocol.LevelDurable
+	w.Require(!weak, "txn/durable", "message %d of a transaction was confirmed as %v", write.Number, ack.Level)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	write.End, write.Outcome = w.Now(), OutcomeOf(err)
@@ -269,7 +272,7 @@ func (w *transactions) readFinalState(ctx context.Context) error {
 	h := &w.history
 	h.Topics, h.StillOpen = topics, open
 	for i, p := range h.Pipelines {
-		p.Committed, p.Complete = committed[i], w.available
+		p.Committed, p.Complete = committed[i], w.available && !p.OffsetsOnly
 	}
 	if len(open) > 0 || len(w.messages) > sent {
 		return fmt.Errorf("the producers are not finished; %v have an open transaction", open)

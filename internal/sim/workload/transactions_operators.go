@@ -26,7 +26,11 @@ func (w *transactions) startOperators(ctx context.Context) error {
 		bounds, _ := w.bounds(ctx, OneOf(rng, w.topics...).name) // there are none after an error
 		w.locked(func() { w.history.Bounds = append(w.history.Bounds, bounds...) })
 	})
+	if err := w.watchStableOffsets(ctx); err != nil {
+		return err
+	}
 	w.operate("transactions.positions", 70, 400*time.Millisecond, w.lookAtPositions)
+	w.operate("transactions.trims", 35, 2*time.Second, w.trim)
 	if w.topic(balancesTopic).Get("cleanup") != int(protocol.CleanupDelete) {
 		w.operate("transactions.compactions", 70, time.Second, func(ctx context.Context, _ *rand.Rand) {
 			items, err := w.admin.CompactTopic(ctx, balancesTopic, protocol.AllPartitions)
@@ -161,6 +165,62 @@ func (w *transactions) abortAny(ctx context.Context, rng *rand.Rand) {
 	w.Note(w.admin.Name, "aborts the transaction of %s, error %v", abort.ID, err)
 	w.Reach("abort by an operator " + call.Outcome.String())
 	w.locked(func() { abort.Call = call })
+}
+
+// watchStableOffsets asks each node separately, so that it sees a new leader while another node does not answer.
+func (w *transactions) watchStableOffsets(ctx context.Context) error {
+	if !w.On("transactions.watchers", 80) {
+		return nil
+	}
+	for i, addr := range w.Addrs[:min(2, len(w.Addrs))] {
+		p, err := w.ConnectTo(ctx, fmt.Sprint("watcher-", i), addr)
+		if err != nil {
+			return err
+		}
+		for _, t := range w.topics {
+			w.Repeat(p.Name+" "+t.name, 500*time.Millisecond, func(ctx context.Context, _ *rand.Rand) { w.recordStableOffsets(ctx, p, t.name) })
+		}
+	}
+	return nil
+}
+
+// recordStableOffsets records the partitions that answer in time.
+func (w *transactions) recordStableOffsets(ctx context.Context, p *Process, topic string) {
+	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+	defer cancel()
+	var partitions []protocol.PartitionOffsets
+	call, err := w.Call(func() (err error) {
+		partitions, err = p.Offsets(ctx, topic, protocol.End)
+		return err
+	})
+	if err != nil {
+		return
+	}
+	for _, answer := range partitions {
+		if answer.Status != protocol.OK {
+			continue
+		}
+		at := model.TopicPartition{Topic: topic, Partition: answer.Partition}
+		b := model.TxnBounds{Call: call, TopicPartition: at, First: answer.Start, Stable: answer.End}
+		w.Note(p.Name, "finds %v from %d, stable to %d", at, b.First, b.Stable)
+		w.locked(func() { w.history.Bounds = append(w.history.Bounds, b) })
+	}
+}
+
+// trim removes the start of a partition, often with messages of open transactions.
+func (w *transactions) trim(ctx context.Context, rng *rand.Rand) {
+	bounds, err := w.bounds(ctx, balancesTopic)
+	if err != nil {
+		return
+	}
+	b := OneOf(rng, bounds...)
+	trim := model.TxnTrim{TopicPartition: b.TopicPartition, Start: w.Now(), Before: OneOf(rng, b.Stable/2, b.Stable, b.Visible)}
+	w.locked(func() { w.history.Trims = append(w.history.Trims, trim) })
+	_, err = w.admin.TrimTopic(ctx, b.Topic, b.Partition, protocol.At(trim.Before), false)
+	w.Note(w.admin.Name, "trims %v before %d, error %v", b.TopicPartition, trim.Before, err)
+	if err == nil && trim.Before > b.Stable {
+		w.Reach("trim beyond the stable offset")
+	}
 }
 
 // bounds returns the offsets of each partition. The visible end is read after the stable offset.

@@ -108,8 +108,16 @@ func (p *txnProducer) copyAsMember() {
 		}
 		Sleep(p.Alive, Between(rng, time.Millisecond, OneOf(rng, 10*time.Millisecond, 200*time.Millisecond)))
 		if !spans || rng.IntN(2) == 0 {
+			handsOver := w.Loaded() && w.Fault("transactions.handovers", 70) && rng.IntN(4) == 0
+			if handsOver { // the next owner comes before the END record
+				w.Reach("handover with a pending offset")
+				p.delayMarker(batch.Partition(), Between(rng, 500*time.Millisecond, 2*time.Second))
+			}
 			t.finish()
 			t = nil
+			if handsOver {
+				leave()
+			}
 		}
 	}
 	p.close(t)

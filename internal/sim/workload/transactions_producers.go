@@ -92,12 +92,25 @@ func (p *txnProducer) begin() *openTxn {
 
 // send publishes a message, and sometimes waits for its answer.
 func (t *openTxn) send(m client.Message) *model.TxnWrite {
+	if t.p.rng.IntN(3) == 0 {
+		return t.sendAndWait(m)
+	}
+	return t.sendAsync(m)
+}
+
+func (t *openTxn) sendAndWait(m client.Message) *model.TxnWrite {
+	p := t.p
+	write := p.w.number(t.history, &m)
+	ack, err := t.Send(p.Alive, m)
+	p.w.answer(p.Name, write, ack, err)
+	return write
+}
+
+func (t *openTxn) sendAsync(m client.Message) *model.TxnWrite {
 	p := t.p
 	write := p.w.number(t.history, &m)
 	done := func(ack client.Ack, err error) { p.w.answer(p.Name, write, ack, err) }
-	if p.rng.IntN(3) == 0 {
-		done(t.Send(p.Alive, m))
-	} else if err := t.Async(m, done); err != nil {
+	if err := t.Async(m, done); err != nil {
 		done(client.Ack{}, err)
 	}
 	return write
@@ -112,7 +125,8 @@ func (t *openTxn) finish() model.Outcome {
 	return t.commit()
 }
 
-func (t *openTxn) abort() {
+// abort reports whether it got an answer.
+func (t *openTxn) abort() bool {
 	p, w := t.p, t.p.w
 	w.locked(func() { t.history.Ending = w.Now() })
 	err := t.Abort(p.Alive)
@@ -120,6 +134,7 @@ func (t *openTxn) abort() {
 	if err != nil {
 		p.requireCause("abort", err)
 	}
+	return err == nil
 }
 
 // commit sometimes asks again after an unknown outcome.
@@ -213,6 +228,9 @@ func (p *txnProducer) write(n int) (abandoned bool) {
 			return false
 		case choice < 4 && w.On("transactions.slow", 60):
 			Sleep(p.Alive, Between(rng, 0, w.timeout+3*time.Second))
+		case choice >= 21 && w.Fault("transactions.late_requests", 60):
+			t.endWithLateRequests()
+			continue
 		}
 		t.finish()
 	}

@@ -51,6 +51,9 @@ func (w *transactions) startReaders(ctx context.Context) error {
 			}
 		})
 	}
+	if !w.Auth && w.Hold == "" { // its connection has no login, and a held upgrade may refuse its flag
+		w.operate("transactions.uncommitted", 60, time.Second, w.scanUncommitted)
+	}
 	if !w.On("transactions.scans", 60) {
 		return nil
 	}
