@@ -55,3 +55,21 @@ func TestLossFencesEveryEpochUntilANewProducerStarts(t *testing.T) {
 	require.NoError(t, o.add("idle", false))
 	requireFenced()
 }
+
+// A producer that keeps its epoch has the same END record for all its transactions.
+func TestAbortAfterALossSparesTheTransactionWhoseEndWasLost(t *testing.T) {
+	var complete, damaged owner
+	for _, o := range []*owner{&complete, &damaged} {
+		require.NoError(t, o.init("x"))
+		require.NoError(t, o.add("x", false, partitions(0, 2)...))
+	}
+	require.NoError(t, complete.end("x", txncall.End{Commit: true}))
+	next, err := complete.Add("x", &txncall.Add{Producer: complete.producer("x")}, partitions(2, 1), complete.in())
+	require.NoError(t, err)
+
+	damaged.Interrupt()
+	require.NoError(t, damaged.do(next, nil))
+	abort := damaged.TimeOut(Input{Now: int64(time.Hour), Random: 1})
+	require.Equal(t, partitions(2, 1), abort.Targets)
+	require.Equal(t, complete.partitions+1, damaged.partitions)
+}

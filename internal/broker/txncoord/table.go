@@ -73,6 +73,9 @@ func (t *Table) Find(id string) (e Entry, known bool) {
 func (t *Table) Apply(e *Entry, r *txn.Record) {
 	before := t.byID[e.ID]
 	followsLoss := before == nil || before.Cause == Interrupted
+	if before != nil && before.inDoubt && before.Serial != e.Serial {
+		t.dropTargets(before) // the earlier transaction may be committed, so the abort of this one must not reach its partitions
+	}
 	h := t.put(e)
 	if e.State == txncall.Open {
 		if followsLoss { // the transaction may have more partitions
@@ -106,8 +109,7 @@ func (t *Table) put(e *Entry) *holder {
 		heap.Push(&t.open, h)
 		return h
 	}
-	t.partitions -= len(h.targets)
-	h.targets, h.has = nil, nil
+	t.dropTargets(h)
 	h.idleAt = t.idle.PushBack(h)
 	return h
 }
@@ -132,6 +134,11 @@ func (t *Table) addTarget(h *holder, to txn.Target) {
 	h.targets = append(h.targets, to)
 	h.has[to] = true
 	t.partitions++
+}
+
+func (t *Table) dropTargets(h *holder) {
+	t.partitions -= len(h.targets)
+	h.targets, h.has = nil, nil
 }
 
 // remove forgets an idle ID.
