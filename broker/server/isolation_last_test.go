@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	core "github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -74,5 +76,16 @@ func TestLastCountsMessagesForQueuesAndTrims(t *testing.T) {
 		_, err = core.TrimWithin(s.part(), protocol.Last(2), shown, false)
 		require.NoError(s, err)
 		require.Equal(s, []string{"3:b", "6:c", "9:d", "10:e"}, s.read())
+	})
+}
+
+func TestLastIsNotCountedAfterItsRequestHasEnded(t *testing.T) {
+	onTxnSite(t, 1, func(s *txnSite) {
+		session := (&service.Service{Broker: s.leader().Broker}).Session(nil)
+		ask := protocol.Offsets{Items: []protocol.OffsetsItem{{Position: protocol.Last(1)}}}
+		ctx, cancel := context.WithCancel(s.Context())
+		cancel()
+		_, err := session.Execute(ctx, service.Request{Opcode: protocol.OpOffsets, Key: []byte("t"), Args: ask.AppendTo(nil)})
+		require.ErrorIs(s, err, context.Canceled)
 	})
 }
