@@ -86,6 +86,6 @@ func TestLastIsNotCountedAfterItsRequestHasEnded(t *testing.T) {
 		ctx, cancel := context.WithCancel(s.Context())
 		cancel()
 		_, err := session.Execute(ctx, service.Request{Opcode: protocol.OpOffsets, Key: []byte("t"), Args: ask.AppendTo(nil)})
-		require.ErrorIs(s, err, context.Canceled)
+		require.ErrorIs(s, err, protocol.ShuttingDown)
 	})
 }
