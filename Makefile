@@ -233,7 +233,7 @@ soak-clients:
 	$(MAKE) watermill-test
 	$(MAKE) celery-proof
 	.ci/tools flink
-	$(MAKE) kafka-transaction-proof ONLY='(clients|streams|flink)'
+	$(MAKE) kafka-transaction-proof
 
 soak-cluster:
 	$(MAKE) deploy-test

@@ -1,5 +1,6 @@
 """Copier.java with librdkafka. Arguments: options as NAME=VALUE."""
 
+import faulthandler
 import itertools
 import sys
 import time
@@ -7,9 +8,11 @@ import time
 from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
 
 PAUSE = 0.15
+OFFSETS_TIMEOUT = 45  # seconds; longer than a freeze of this program
 
 options = dict(option.split("=", 1) for option in sys.argv[1:])
-producer = Producer(options)
+# A new bootstrap also discards the group coordinator. See send_offsets.
+producer = Producer(options | {"metadata.recovery.strategy": "none"})
 consumer = Consumer(options)
 batch: list[Message] = []
 
@@ -24,13 +27,26 @@ def fill_batch() -> None:
                 batch.append(message)
 
 
+def send_offsets(offsets: list[TopicPartition]) -> None:
+    """Ends the process if the call hangs.
+
+    librdkafka ignores its timeout here, and waits for ever for a group coordinator that has left the metadata
+    (its issues 5456 and 5511). That also happens with Apache Kafka.
+    """
+    faulthandler.dump_traceback_later(OFFSETS_TIMEOUT, exit=True)
+    try:
+        producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
+    finally:
+        faulthandler.cancel_dump_traceback_later()
+
+
 def copy_batch() -> None:
     for message in batch:
         producer.produce("output", message.value(), message.key(), partition=message.partition())
     time.sleep(PAUSE)
     ends = {message.partition(): message.offset() + 1 for message in batch}
     offsets = [TopicPartition("input", partition, end) for partition, end in ends.items()]
-    producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
+    send_offsets(offsets)
     time.sleep(PAUSE)
 
 
