@@ -89,6 +89,9 @@ type assignment struct {
 	spent    grants // the epochs under which the client has given up partitions in that way
 	informed bool   // a push has arrived
 
+	// The joining client reads partitions that another gateway gave it. reading lacks them until the next report.
+	readsUnknown bool
+
 	share      grants // what the last JoinGroup gave to the client; nil = it must join
 	generation int32  // of the client
 
@@ -169,6 +172,9 @@ func (a *assignment) claim(inParts bool) grants {
 
 // release forgets revoked partitions that the client does not read, and returns them for GROUP_RELEASED.
 func (a *assignment) release() []protocol.GroupHeld {
+	if a.readsUnknown {
+		return nil
+	}
 	free := grants{}
 	for p := range a.revoked {
 		if _, ok := a.reading[p]; !ok {
@@ -189,6 +195,7 @@ func (a *assignment) rejoin(kept []kmsg.ConsumerMemberMetadataOwnedPartition, re
 	before := a.reading
 	a.renews = renews
 	a.report(kept)
+	a.readsUnknown = !a.informed && len(kept) > 0
 	for p := range before {
 		if _, reads := a.reading[p]; !reads {
 			a.spend(p)
@@ -209,6 +216,7 @@ func (a *assignment) report(kept []kmsg.ConsumerMemberMetadataOwnedPartition) {
 		}
 	}
 	a.reading, a.share = reading, nil
+	a.readsUnknown = false
 }
 
 // offer decides the share of a joining client. A partition that it reads under another epoch is left out, so that it stops,

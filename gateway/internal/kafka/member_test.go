@@ -365,3 +365,24 @@ func TestSpentEpochIsNotOfferedAfterAFailedRelease(t *testing.T) {
 	grant(2)
 	require.Equal(t, grants{p: 2}, a.share)
 }
+
+// A released partition would count as another member's, and a commit for it would be acknowledged and dropped.
+func TestCooperativeMemberHoldsItsPartitionsWhileItJoinsANewGateway(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 1)
+		g.publish()
+		q := joinRequest(g.name, nil, "orders")
+		q.MemberID = g.socket().ask(q).(*kmsg.JoinGroupResponse).MemberID
+		before := g.describe().Partitions[0].Epoch
+		g.gateways[0].restart()
+
+		meta := kmsg.ConsumerMemberMetadata{Version: 1, Topics: []string{"orders"},
+			OwnedPartitions: []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: "orders", Partitions: []int32{0}}}}
+		q.Protocols[0].Metadata = meta.AppendTo(nil)
+		m := g.socket().ask(q).(*kmsg.JoinGroupResponse)
+		require.Zero(t, m.ErrorCode)
+		testenv.Sleep(time.Second)
+		require.Equal(t, before, g.describe().Partitions[0].Epoch, "the client still reads the partition")
+		require.Equal(t, kerr.RebalanceInProgress, g.commitAs(m, nil))
+	})
+}
