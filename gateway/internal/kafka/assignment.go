@@ -89,7 +89,7 @@ type assignment struct {
 	spent    grants // the epochs under which the client has given up partitions in that way
 	informed bool   // a push has arrived
 
-	// The joining client reads partitions that another gateway gave it. reading lacks them until the next report.
+	// At its last join, the client kept partitions that reading lacks, such as those that another gateway gave it.
 	readsUnknown bool
 
 	share      grants // what the last JoinGroup gave to the client; nil = it must join
@@ -172,8 +172,8 @@ func (a *assignment) claim(inParts bool) grants {
 
 // release forgets revoked partitions that the client does not read, and returns them for GROUP_RELEASED.
 func (a *assignment) release() []protocol.GroupHeld {
-	if a.readsUnknown {
-		return nil
+	if joining := a.share == nil; joining && a.readsUnknown {
+		return nil // the join has yet to find out whether the client reads them
 	}
 	free := grants{}
 	for p := range a.revoked {
@@ -195,7 +195,6 @@ func (a *assignment) rejoin(kept []kmsg.ConsumerMemberMetadataOwnedPartition, re
 	before := a.reading
 	a.renews = renews
 	a.report(kept)
-	a.readsUnknown = !a.informed && len(kept) > 0
 	for p := range before {
 		if _, reads := a.reading[p]; !reads {
 			a.spend(p)
@@ -207,16 +206,18 @@ func (a *assignment) rejoin(kept []kmsg.ConsumerMemberMetadataOwnedPartition, re
 // granted are left out, so that a client cannot make its member large.
 func (a *assignment) report(kept []kmsg.ConsumerMemberMetadataOwnedPartition) {
 	reading := grants{}
+	a.readsUnknown = false
 	for _, t := range kept {
 		for _, n := range t.Partitions {
 			p := partitionName{t.Topic, n}
 			if began, reads := a.reading[p]; reads || a.owned[p] != noEpoch {
 				reading[p] = began
+			} else {
+				a.readsUnknown = true
 			}
 		}
 	}
 	a.reading, a.share = reading, nil
-	a.readsUnknown = false
 }
 
 // offer decides the share of a joining client. A partition that it reads under another epoch is left out, so that it stops,

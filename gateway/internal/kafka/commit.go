@@ -136,6 +136,8 @@ func (c *conn) commitAsMember(ctx context.Context, q *kmsg.OffsetCommitRequest, 
 				p.err = kerr.RebalanceInProgress
 			case reads:
 				p.Epoch = epoch
+			case subscribed && m.readsUnknown: // the partition may return to the client, which must learn that its commit failed
+				p.err = kerr.RebalanceInProgress
 			case subscribed:
 				p.Epoch, foreign = impossibleEpoch, append(foreign, p)
 			default: // without an epoch, it is stored if no member has ever owned the partition, and otherwise refused

@@ -366,6 +366,30 @@ func TestSpentEpochIsNotOfferedAfterAFailedRelease(t *testing.T) {
 	require.Equal(t, grants{p: 2}, a.share)
 }
 
+// keepingFirstPartition makes a request that of a cooperative client which goes on reading orders/0.
+func keepingFirstPartition(q *kmsg.JoinGroupRequest) *kmsg.JoinGroupRequest {
+	meta := kmsg.ConsumerMemberMetadata{Version: 1, Topics: []string{"orders"},
+		OwnedPartitions: []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: "orders", Partitions: []int32{0}}}}
+	q.Protocols[0].Metadata = meta.AppendTo(nil)
+	return q
+}
+
+func TestCommitForAKeptPartitionThatIsNotGrantedIsRefused(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		g := start(t).team("billing", 1)
+		g.publish()
+		g.socket().ask(joinRequest(g.name, nil, "orders")) // it owns the partition
+		q := joinRequest(g.name, nil, "orders")
+		m := g.socket().ask(q).(*kmsg.JoinGroupResponse)
+		require.NoError(t, g.commitAs(m, nil), "it is dropped")
+
+		q.MemberID = m.MemberID
+		m = g.socket().ask(keepingFirstPartition(q)).(*kmsg.JoinGroupResponse)
+		require.Zero(t, m.ErrorCode)
+		require.Equal(t, kerr.RebalanceInProgress, g.commitAs(m, nil))
+	})
+}
+
 // A released partition would count as another member's, and a commit for it would be acknowledged and dropped.
 func TestCooperativeMemberHoldsItsPartitionsWhileItJoinsANewGateway(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
@@ -376,10 +400,7 @@ func TestCooperativeMemberHoldsItsPartitionsWhileItJoinsANewGateway(t *testing.T
 		before := g.describe().Partitions[0].Epoch
 		g.gateways[0].restart()
 
-		meta := kmsg.ConsumerMemberMetadata{Version: 1, Topics: []string{"orders"},
-			OwnedPartitions: []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: "orders", Partitions: []int32{0}}}}
-		q.Protocols[0].Metadata = meta.AppendTo(nil)
-		m := g.socket().ask(q).(*kmsg.JoinGroupResponse)
+		m := g.socket().ask(keepingFirstPartition(q)).(*kmsg.JoinGroupResponse)
 		require.Zero(t, m.ErrorCode)
 		testenv.Sleep(time.Second)
 		require.Equal(t, before, g.describe().Partitions[0].Epoch, "the client still reads the partition")
