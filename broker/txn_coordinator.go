@@ -62,6 +62,20 @@ func (b *Broker) coordinators(ctx context.Context, create bool) (*Topic, error) 
 	return t, err
 }
 
+// MayHaveTransactions implements partition.Topic. The coordinators exist before the first transaction does, but a restore
+// can bring a topic without them.
+func (t topicHooks) MayHaveTransactions() bool {
+	b := t.broker
+	if _, exists := b.topics.get(txncall.Topic); exists || b.damaged.reason(txncall.Topic) != nil {
+		return true
+	}
+	restored := t.restored != nil
+	if mt := t.meta.Load(); mt != nil {
+		restored = mt.Partitions[0].Restored != 0
+	}
+	return restored && t.Level() >= meta.LevelOpenTransactions
+}
+
 // CallCoordinator implements seam.Internals.
 func (b internals) CallCoordinator(ctx context.Context, c *txncall.Call) ([]byte, error) {
 	if err := txncall.ValidID(c.ID); err != nil {

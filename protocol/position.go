@@ -19,7 +19,7 @@ const (
 	PositionStart  PositionKind = 0 // the first retained offset
 	PositionEnd    PositionKind = 1 // after the last visible offset
 	PositionOffset PositionKind = 2 // Value is an offset
-	PositionLast   PositionKind = 3 // Value messages before the end, or the start if that is nearer
+	PositionLast   PositionKind = 3 // Value offsets before the end, or the start if that is nearer
 	PositionTime   PositionKind = 4 // first offset appended at or after Value, ns since 1970; the end if none was
 )
 
@@ -38,7 +38,7 @@ var (
 // At is the position of an offset.
 func At(offset uint64) Position { return Position{PositionOffset, offset} }
 
-// Last is n messages before the end. Aborted messages and those that compaction removed do not count.
+// Last is n offsets before the end. Those of aborted messages do not count, but the gaps that compaction leaves do.
 func Last(n uint64) Position { return Position{PositionLast, n} }
 
 // Since is the first offset appended at t or later. Times are clamped to the years 1970 to 2262, the range of int64

@@ -1,7 +1,6 @@
 package server_test
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"testing"
@@ -11,7 +10,6 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	core "github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/broker/service"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/testenv"
@@ -34,7 +32,7 @@ func TestLastCountsTheMessagesThatAReaderGets(t *testing.T) {
 		}
 		random := rand.New(rand.NewPCG(1, 2))
 		for round := range 3 {
-			s.publish(string(rune('A' + round))) // compaction leaves it before a long gap
+			s.publish(string(rune('A' + round)))
 			for range 12 {
 				values := make([]string, 1+random.IntN(5))
 				for i := range values {
@@ -47,16 +45,12 @@ func TestLastCountsTheMessagesThatAReaderGets(t *testing.T) {
 				}
 			}
 			check()
-			require.NoError(s, s.part().CompactSoon())
-			s.maintain()
-			require.LessOrEqual(s, len(s.read()), 8+round+1, "one for each key")
-			check()
 		}
 		s.aborted("aborted last")
 		s.begin(bob)
 		s.write(bob, "open")
 		check()
-	}, client.TopicCleanup(protocol.CleanupCompact))
+	})
 }
 
 func TestLastCountsMessagesForQueuesAndTrims(t *testing.T) {
@@ -79,13 +73,18 @@ func TestLastCountsMessagesForQueuesAndTrims(t *testing.T) {
 	})
 }
 
-func TestLastIsNotCountedAfterItsRequestHasEnded(t *testing.T) {
-	onTxnSite(t, 1, func(s *txnSite) {
-		session := (&service.Service{Broker: s.leader().Broker}).Session(nil)
-		ask := protocol.Offsets{Items: []protocol.OffsetsItem{{Position: protocol.Last(1)}}}
-		ctx, cancel := context.WithCancel(s.Context())
-		cancel()
-		_, err := session.Execute(ctx, service.Request{Opcode: protocol.OpOffsets, Key: []byte("t"), Args: ask.AppendTo(nil)})
-		require.ErrorIs(s, err, protocol.ShuttingDown)
-	})
+func TestLastCountsTheGapsOfCompaction(t *testing.T) {
+	onEachTxnSite(t, func(s *txnSite) {
+		s.publish("a", "b", "b", "b", "c")
+		require.NoError(s, s.part().CompactSoon())
+		s.maintain()
+		s.aborted("x", "y")
+		require.Equal(s, []string{"0:a", "3:b", "4:c"}, s.read())
+		require.EqualValues(s, 2, s.offsets(0, protocol.Last(3)).Offset)
+		require.Equal(s, []string{"3:b", "4:c"}, s.read(client.From(protocol.Last(3))))
+
+		messages, err := core.CountMessages(s.part())
+		require.NoError(s, err)
+		require.EqualValues(s, 3, messages)
+	}, client.TopicCleanup(protocol.CleanupCompact))
 }

@@ -12,7 +12,7 @@ var helpTopics = []cli.Topic{
 		"start (or earliest): the oldest retained message.\n" +
 		"end (or latest): after the last message.\n" +
 		"45678: this offset. If a partition does not have it, nothing is read and the valid ranges are printed.\n" +
-		"-100: that many messages before the end, or the start if there are fewer. Aborted messages and those that compaction removed do not count.\n" +
+		"-100: that many messages before the end, or the start if there are fewer. Aborted messages do not count. Those that compaction removed do, so a read of a compacted topic can return fewer, and a trim can keep fewer.\n" +
 		"-15m: the first message appended in the last 15 minutes; any duration works (millrace help values).\n" +
 		"2026-11-30T10:00:00Z, '2026-11-30 10:00', 2026-11-30 or now: the first message appended at or after that time. " +
 		"Without a zone it is UTC. A leading @ is allowed.\n" +

@@ -42,7 +42,7 @@ func TestCommandsExplainUncommittedMessagesAndDoNotCountThem(t *testing.T) {
 			require.Equal(t, cli.ExitNotFound, got.code)
 			require.Contains(t, got.stderr, why)
 		}
-		require.Contains(t, must(t, b, "", "jobs", "status", "q", "t", "--id", "behind"), held)
+		require.NotContains(t, must(t, b, "", "jobs", "status", "q", "t", "--id", "behind"), held, "it has not failed")
 		require.Equal(t, "first\nsecond\n", must(t, b, "", "consume", "t", "--from", "-2"))
 	})
 }

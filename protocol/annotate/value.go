@@ -32,7 +32,7 @@ var Values = []ValueSpec{
 	{"position kind", false, uint64(protocol.PositionStart), "start", "the first retained offset"},
 	{"position kind", false, uint64(protocol.PositionEnd), "end", "the stable offset: the first message of the oldest open transaction, or else after the last visible offset"},
 	{"position kind", false, uint64(protocol.PositionOffset), "offset", "value is an offset"},
-	{"position kind", false, uint64(protocol.PositionLast), "last", "value messages before the end, or the start if that is nearer"},
+	{"position kind", false, uint64(protocol.PositionLast), "last", "value offsets before the end, not counting aborted ones, or the start if that is nearer"},
 	{"position kind", false, uint64(protocol.PositionTime), "time", "first offset appended at or after value, ns since 1970; the end if none was"},
 	{"partition state", false, uint64(protocol.PartitionOK), "ok", "reads and writes"},
 	{"partition state", false, uint64(protocol.PartitionReadOnly), "read-only", "reads only; data is missing or damaged"},

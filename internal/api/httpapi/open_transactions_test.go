@@ -146,7 +146,7 @@ func TestAnUncommittedMessageIsExplainedAndNotCounted(t *testing.T) {
 		const status = "GET" + q + "/job?partition=0&offset="
 		a.do(status+"1").has("detail", "t/0 has no job at offset 1: its transaction was aborted")
 		a.ok(status+"2").has("error", "")
-		a.ok(status+"3").has("state", "ready").has("error", "the job "+held)
+		a.ok(status+"3").has("state", "ready").has("error", "")
 		require.NoError(t, open.Commit(t.Context()))
 		testenv.Sleep(time.Second)
 		a.ok(status+"3").has("state", "ready").has("error", "")

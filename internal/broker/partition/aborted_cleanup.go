@@ -208,36 +208,6 @@ func (p *Partition) recallAborted(log *storage.Log) error {
 	return log.Replay(0, tr.recall)
 }
 
-// errMarker ends a search at the first marker.
-var errMarker = errors.New("the log has a marker")
-
-// recallArchived reads the transactions of the archive, after a replay that had no checkpoint and began at the index first.
-// state.mu and producers.mu are held.
-func (p *Partition) recallArchived(log *storage.Log, first uint64) error {
-	if _, segments := log.Archived(); segments == 0 {
-		return nil
-	}
-	// A partition without state has no checkpoint either, so only the archive can tell whether one was lost.
-	err := log.History().Replay(false, func(f protocol.Frame) error {
-		if txn.IsMarker(f) {
-			return errMarker
-		}
-		return nil
-	}, func() {})
-	p.state.saved.dirty = true // so that the next start need not search
-	if err != errMarker {
-		return err
-	}
-	var past txnstate.Past
-	if err := log.History().Replay(true, past.Replay, past.Gap); err != nil {
-		return err
-	}
-	tr := &p.producers.tracker
-	tr.lock().Adopt(&past, first)
-	tr.unlock()
-	return nil
-}
-
 // recall adds the aborted ranges of a frame that is a TXN_END record. producers.mu is held.
 func (tr *txnTracker) recall(f protocol.Frame) error {
 	if f.Opcode() != protocol.ControlTxnEnd {

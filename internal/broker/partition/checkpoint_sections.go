@@ -68,6 +68,9 @@ func (p *Partition) sections() []section {
 
 		// 24: open batches
 		{24, p.state.saveBatches, p.state.restoreBatches},
+
+		// 25: a failed search for transactions in the archive
+		p.archiveSearchSection(),
 	}
 }
 

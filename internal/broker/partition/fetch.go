@@ -100,7 +100,7 @@ func (s Stretch) Resolve(pos protocol.Position) (uint64, error) {
 	case protocol.PositionEnd:
 		return s.End(), nil
 	case protocol.PositionLast:
-		return s.last(pos.Value, where.Start(), s.End())
+		return s.last(pos.Value, where.Start(), s.End()), nil
 	case protocol.PositionTime:
 		offset, err := where.SeekTime(int64(min(pos.Value, 1<<63-1)))
 		if err != nil {

@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
-	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -248,10 +247,6 @@ func (j *jobSearch) describe(ctx context.Context) error {
 	ranges, complete, err := j.readState()
 	if j.part.aborted(j.Offset) { // afterwards, because the queue counts such a message as acked
 		return j.unknown("has no job at offset %d: its transaction was aborted", j.Offset)
-	}
-	visible := j.part.Visible()
-	if stable := j.part.producers.tracker.stable(visible); stable <= j.Offset && j.Offset < visible.Offset && j.State == protocol.StateReady {
-		j.Error = "the job " + activity.HeldBack(stable) // released clients know no state for this
 	}
 	if complete || err != nil {
 		return err

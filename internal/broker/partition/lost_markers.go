@@ -28,9 +28,6 @@ func (p *Partition) watchLosses(log *storage.Log, from uint64) *lossWatch {
 
 // before is called ahead of each frame of the replay.
 func (w *lossWatch) before(f protocol.Frame) error {
-	if w.off {
-		return nil
-	}
 	first, end := w.last+1, f.Index()
 	if f.Opcode() == protocol.ControlNoop && w.last > w.from { // it may stand for a marker
 		first, end = w.last, end+1
@@ -47,7 +44,7 @@ func (w *lossWatch) before(f protocol.Frame) error {
 	if _, end := f.Span(); end <= w.log.Compacted() { // compaction removes markers, and leaves only committed messages
 		return nil
 	}
-	lost, err := w.lostAnywhere()
+	lost, err := w.beginMayBeLost()
 	if lost {
 		tr.lock().AssumeBegin(f)
 		tr.unlock()
@@ -56,11 +53,21 @@ func (w *lossWatch) before(f protocol.Frame) error {
 	return err
 }
 
+// beginMayBeLost reports whether the replay may have missed a TXN_BEGIN record.
+func (w *lossWatch) beginMayBeLost() (bool, error) {
+	if w.from == 0 { // no checkpoint stands for the records that a trim or retention has removed
+		if _, err := w.frames.Read(1); errors.Is(err, storage.ErrNoFrame) {
+			return true, nil
+		}
+	}
+	if w.off {
+		return false, nil
+	}
+	return w.lostAnywhere()
+}
+
 // finish is called after the last frame.
 func (w *lossWatch) finish() error {
-	if w.off {
-		return nil
-	}
 	return w.interruptIfLost(w.last+1, w.log.Written().Index+1)
 }
 
@@ -68,7 +75,7 @@ func (w *lossWatch) finish() error {
 func (w *lossWatch) interruptIfLost(first, end uint64) error {
 	p := w.part
 	tr := &p.producers.tracker
-	if first >= end || !tr.state.AnyOpen() {
+	if w.off || first >= end || !tr.state.AnyOpen() {
 		return nil
 	}
 	if lost, err := w.lost(first, end); !lost {

@@ -27,6 +27,8 @@ type txnTracker struct {
 	inUse      atomic.Bool  // written under mu: the state is not empty. It is set before a transaction's first message is appended.
 	lastPurge  atomic.Int64 // steady time at which purgeDue was last acted on; 0 = never
 	lastMarker atomic.Int64 // steady time at which this leader last stored a marker; 0 = never
+
+	unsearched atomic.Pointer[archiveSearch] // nil = the state covers the archive
 }
 
 // lock takes mu for a change, which unlock publishes. producers.mu is held.

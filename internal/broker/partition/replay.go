@@ -63,12 +63,13 @@ func (p *Partition) restore(log *storage.Log) error {
 	if err == nil {
 		err = errors.Join(losses.finish(), p.recallAborted(log))
 	}
-	if err == nil && index == 0 {
-		err = p.recallArchived(log, first)
-	}
 	if err != nil {
 		return err
 	}
+	if index == 0 {
+		p.planArchiveSearch(log, first)
+	}
+	p.searchArchive(log)
 	if last < end {
 		p.coordinator.interrupt()
 	}

@@ -104,6 +104,7 @@ type Topic interface {
 	Settings() *catalog.Settings
 	Schema() *Schema // nil = none
 	HasSubscriptions() bool
+	MayHaveTransactions() bool                        // false if no producer's transaction can have written to it
 	SubscriptionName(generation uint32) string        // empty if it was removed
 	ShareMark(generation uint32) string               // the subscription's label labels.ShareGroup
 	SubscriptionUsed(generation uint32)               // a consumer came or left

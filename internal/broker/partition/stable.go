@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"sort"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -55,6 +56,20 @@ func (tr *txnTracker) nextAborted(offset uint64) txn.Range {
 	return noRange
 }
 
+// previousAborted returns the last aborted range that begins before an offset, or the zero range.
+func (tr *txnTracker) previousAborted(offset uint64) txn.Range {
+	if !tr.inUse.Load() {
+		return txn.Range{}
+	}
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	list := tr.state.Aborted(0)
+	if n := sort.Search(len(list), func(i int) bool { return list[i].Base >= offset }); n > 0 {
+		return list[n-1]
+	}
+	return txn.Range{}
+}
+
 // skipAborted returns the first offset from the given one on that is not aborted.
 func (p *Partition) skipAborted(offset uint64) uint64 {
 	if r := p.producers.tracker.nextAborted(offset); r.Base <= offset {
@@ -68,9 +83,14 @@ func (p *Partition) aborted(offset uint64) bool { return p.skipAborted(offset) !
 
 // NextCommitted is Partition.Next that stops at the stable offset and at aborted messages.
 //
-// Errors: ErrAborted; those of Next.
+// Errors: ErrAborted; those of checkSearched and Next.
 func (s Stretch) NextCommitted(c *storage.Cursor, stop uint64, size int64) (storage.Section, error) {
 	p, inUse := s.p, &s.p.producers.tracker.inUse
+	if s.history {
+		if err := p.checkSearched(c.Offset); err != nil {
+			return storage.Section{}, err
+		}
+	}
 	if !inUse.Load() { // a stop at the visible end would make the log search for it
 		before := *c
 		section, err := p.Next(c, stop, size)

@@ -102,7 +102,7 @@ func (p *Partition) trimOffset(log *storage.Log, to protocol.Position, end bindi
 		return log.Visible().Offset, nil
 	}
 	if to.Kind == protocol.PositionLast { // open messages do not count, because they may be aborted
-		return p.Stretch(false).last(to.Value, 0, min(p.Stable().Offset, end.Offset))
+		return p.Stretch(false).last(to.Value, 0, min(p.Stable().Offset, end.Offset)), nil
 	}
 	offset, err := Uncommitted(p.Stretch(to != protocol.Start)).Resolve(to) // a position in the archive keeps the rest of it
 	if outside, ok := errors.AsType[*storage.RangeError](err); ok && outside.Offset < outside.Start {

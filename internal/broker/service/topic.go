@@ -115,9 +115,6 @@ var _ = serve(protocol.OpOffsets, func(c *call, m *protocol.Offsets) (Reply, err
 	}
 	reply, history := &protocol.OffsetsReply{}, c.flags&protocol.OffsetsHistory != 0
 	for _, q := range m.Items {
-		if err := c.ctx.Err(); err != nil && q.Position.Kind == protocol.PositionLast { // each of these may read a long log
-			return nil, Interrupted(c.ctx, err)
-		}
 		a := protocol.PartitionOffsets{Partition: q.Partition}
 		p, err := t.Partition(q.Partition)
 		if err == nil {

@@ -3,6 +3,8 @@ package repair
 import (
 	"flag"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -118,5 +120,132 @@ func TestArchiveWithoutTheEndOfATransactionLeavesItInDoubt(t *testing.T) {
 		require.Len(t, open, 1)
 		require.True(t, txnstate.InDoubt(open[0].Epoch))
 		require.EqualValues(t, 1, states.Core(part).Stable().Offset)
+	})
+}
+
+// failingArchive counts the attempts to open archived segments, and fails them while broken is set.
+type failingArchive struct {
+	broken atomic.Bool
+	opens  atomic.Int64
+}
+
+func (a *failingArchive) start(t *testing.T, f files) *brokertest.Broker {
+	disk := vfs.Fault(f.disk(t), func(op vfs.Op) error {
+		if op.Kind != vfs.OpOpen || !strings.Contains(op.Name, "/archive/") || !strings.HasSuffix(op.Name, ".wal") {
+			return nil
+		}
+		a.opens.Add(1)
+		if a.broken.Load() {
+			return syscall.EIO
+		}
+		return nil
+	})
+	return testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = disk }})
+}
+
+func sendValue(t *testing.T, cl *client.Client, value string) {
+	p, err := cl.NewProducer()
+	require.NoError(t, err)
+	_, err = p.Send(t.Context(), client.Message{Topic: "t", Value: []byte(value)})
+	require.NoError(t, err)
+	require.NoError(t, p.Close(t.Context()))
+}
+
+// valuesOf reads t from its start up to its end or an error.
+func valuesOf(t *testing.T, cl *client.Client, options ...client.ReadOption) (values []string, _ error) {
+	for r, err := range cl.Read(t.Context(), "t", append(options, client.From(protocol.Start), client.Until(protocol.End))...) {
+		if err != nil {
+			return values, err
+		}
+		values = append(values, string(r.Value))
+	}
+	return values, nil
+}
+
+func TestArchiveIsNotSearchedWithoutTransactions(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		disk := vfs.NewMem()
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = disk }})
+		cl := b.Client()
+		_, err := cl.EnsureTopic(t.Context(), "t", client.TopicPartitions(1), client.TopicArchive(true), client.TopicRetention(time.Minute), client.TopicSegmentAge(time.Minute))
+		require.NoError(t, err)
+		sendValue(t, cl, "archived")
+		testenv.Sleep(5 * time.Minute)
+		require.NoError(t, cl.Close())
+		b.Stop()
+		f := snapshot(t, disk, ".")
+		f.remove("0/*.state*")
+
+		var archive failingArchive
+		b = archive.start(t, f)
+		require.Zero(t, archive.opens.Load())
+		values, err := valuesOf(t, b.Client(), client.IncludeDeleted())
+		require.NoError(t, err)
+		require.Equal(t, []string{"archived"}, values)
+		require.NotZero(t, archive.opens.Load())
+	})
+}
+
+func TestUnreadableArchiveNeitherStopsTheLogNorRevealsAbortedMessages(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		f := archivedTransactions(t)
+		f.remove("0/*.state*")
+		var archive failingArchive
+		archive.broken.Store(true)
+		b := archive.start(t, f)
+		cl := b.Client()
+		sendValue(t, cl, "new")
+		values, err := valuesOf(t, cl)
+		require.NoError(t, err)
+		require.Equal(t, []string{"new"}, values)
+
+		archive.broken.Store(false)
+		values, err = valuesOf(t, cl, client.IncludeDeleted())
+		require.ErrorContains(t, err, "which messages before offset 2 were aborted")
+		require.Empty(t, values)
+
+		require.NoError(t, states.Core(partitionOf(t, b.Broker)).SaveCheckpoint(true))
+		b.Restart(false)
+		values, err = valuesOf(t, b.Client(), client.IncludeDeleted())
+		require.NoError(t, err)
+		require.Equal(t, []string{"committed", "new"}, values)
+	})
+}
+
+func TestTrimmedTransactionStaysOpenAfterTheLossOfAllCheckpoints(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		disk := vfs.NewMem()
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = disk }})
+		cl := b.Client()
+		_, err := cl.EnsureTopic(t.Context(), "t", client.TopicPartitions(1))
+		require.NoError(t, err)
+		p, err := cl.NewTransactionalProducer(t.Context(), "billing")
+		require.NoError(t, err)
+		tx, err := p.Begin(t.Context())
+		require.NoError(t, err)
+		core := states.Core(partitionOf(t, b.Broker))
+		for range 2 {
+			_, err = tx.Send(t.Context(), client.Message{Topic: "t", Value: []byte("open")})
+			require.NoError(t, err)
+			require.NoError(t, core.Log().Seal())
+		}
+		_, err = core.Trim(protocol.At(1), false)
+		require.NoError(t, err)
+		require.EqualValues(t, 1, core.Log().Start())
+		b.Stop()
+
+		f := snapshot(t, disk, ".")
+		f.remove("0/*.state*")
+		b = testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.FS = f.disk(t) }})
+		cl = b.Client()
+		sendValue(t, cl, "plain")
+		values, err := valuesOf(t, cl)
+		require.NoError(t, err)
+		require.Empty(t, values)
+
+		testenv.Sleep(5 * time.Minute) // the coordinator aborts it
+		values, err = valuesOf(t, cl)
+		require.NoError(t, err)
+		require.Equal(t, []string{"plain"}, values)
 	})
 }

@@ -1,0 +1,116 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// This file finds the transactions in the archive after the loss of all checkpoints.
+
+// archiveSearch is a search of the archive that has yet to succeed. The log's own records have the outcomes of its
+// messages, so only readers of the archive depend on it.
+type archiveSearch struct {
+	first uint64 // the index at which the replay without a checkpoint began
+	end   uint64 // the archive may have unknown aborted messages before this offset
+}
+
+// errMarker ends a search at the first marker.
+var errMarker = errors.New("the log has a marker")
+
+// planArchiveSearch follows a replay that had no checkpoint and began at the index first. A partition without state has no
+// checkpoint either, so it searches only if it can have had transactions.
+func (p *Partition) planArchiveSearch(log *storage.Log, first uint64) {
+	if _, segments := log.Archived(); segments == 0 {
+		return
+	}
+	p.state.saved.dirty = true // so that the next start need not search, even if transactions are in use by then
+	tr := &p.producers.tracker
+	if tr.inUse.Load() || p.topic.MayHaveTransactions() {
+		// The archive also has the originals of rewritten segments.
+		tr.unsearched.Store(&archiveSearch{first: first, end: max(log.Start(), log.Gaps())})
+	}
+}
+
+// searchArchive runs the planned search, if there is one. After a failure it stays planned for the next start. state.mu
+// and producers.mu are held.
+func (p *Partition) searchArchive(log *storage.Log) {
+	tr := &p.producers.tracker
+	search := tr.unsearched.Load()
+	if search == nil {
+		return
+	}
+	if err := p.recallArchived(log, search.first); err != nil {
+		p.rt.Log.Error("cannot read the transactions in the archive, so its messages are not served; restore or remove the file, and restart the broker",
+			"topic", p.topic.Name(), "partition", p.number, "error", err)
+		return
+	}
+	tr.unsearched.Store(nil)
+	p.state.saved.dirty = true
+}
+
+// recallArchived gives the tracker the transactions that a replay from the index first has missed.
+func (p *Partition) recallArchived(log *storage.Log, first uint64) error {
+	if _, segments := log.Archived(); segments == 0 {
+		return nil
+	}
+	// This pass is cheap, because it skips the blocks that have only messages.
+	err := log.History().Replay(false, func(f protocol.Frame) error {
+		if txn.IsMarker(f) {
+			return errMarker
+		}
+		return nil
+	}, func() {})
+	if err != errMarker {
+		return err
+	}
+	var past txnstate.Past
+	if err := log.History().Replay(true, past.Replay, past.Gap); err != nil {
+		return err
+	}
+	tr := &p.producers.tracker
+	tr.lock().Adopt(&past, first)
+	tr.unlock()
+	return nil
+}
+
+// checkSearched refuses to read committed messages from the archive at an offset whose outcome is unknown.
+func (p *Partition) checkSearched(offset uint64) error {
+	search := p.producers.tracker.unsearched.Load()
+	if search == nil || offset >= search.end {
+		return nil
+	}
+	return p.at(&protocol.Error{Code: protocol.StorageFailed,
+		Detail: fmt.Sprintf("a segment of the archive cannot be read, so it is unknown which messages before offset %d were aborted", search.end),
+		Hint:   "restore or remove the file that the broker's log names, and restart the broker"})
+}
+
+// archiveSearchSection is the checkpoint section with a search that has failed. Without it, the next start would take the
+// checkpoint's aborted ranges for complete.
+//
+//	first u64 | end u64
+func (p *Partition) archiveSearchSection() section {
+	tr := &p.producers.tracker
+	return section{
+		tag: 25,
+		save: func(dst []byte) []byte {
+			search := tr.unsearched.Load()
+			if search == nil {
+				return dst
+			}
+			return txn.AppendU64(dst, search.first, search.end)
+		},
+		restore: func(b []byte) error {
+			if !p.commits.restoring {
+				return nil
+			}
+			r := protocol.FieldsOf(b)
+			tr.unsearched.Store(&archiveSearch{first: r.U64(), end: r.U64()})
+			return r.Done("search of the archive")
+		},
+	}
+}
