@@ -44,7 +44,7 @@ func TestSeedIsMovedDurably(t *testing.T) {
 	var flushed []string
 	disk.OnSync(func(_, name string) { flushed = append(flushed, name) })
 	require.NoError(t, moveDurably(disk, "restoring/log", "topics/log"))
-	require.Equal(t, []string{"topics", "restoring"}, flushed)
+	require.Equal(t, []string{".", "topics", "restoring"}, flushed, "the target is durable before the source is removed")
 }
 
 // AdoptMovedSeed repeats the adoption of a log that an earlier attempt has put on disk without a flush.
