@@ -1,0 +1,27 @@
+package partition
+
+import (
+	"encoding/hex"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// storedArchiveSearch is the first format of the section. The replay began at index 9, and the outcomes before offset 20
+// are unknown.
+const storedArchiveSearch = "0000000000000009" + "0000000000000014"
+
+func TestStoredArchiveSearchIsRead(t *testing.T) {
+	b, err := hex.DecodeString(storedArchiveSearch)
+	require.NoError(t, err)
+	var p Partition
+	p.commits.BeginRestore(1)
+	require.NoError(t, restoreSections([]storedSection{{tag: 25, body: b}}, p.sections()))
+	require.Equal(t, &archiveSearch{first: 9, end: 20}, p.producers.tracker.unsearched.Load())
+
+	s := p.archiveSearchSection()
+	require.Equal(t, b, s.save(nil))
+	for n := range b {
+		require.Error(t, s.restore(b[:n]))
+	}
+}
