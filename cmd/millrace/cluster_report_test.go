@@ -9,6 +9,9 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 )
 
 func TestRecoveryPreviewNamesDamagedCopies(t *testing.T) {
@@ -30,4 +33,20 @@ func TestVerifySummaryCountsFramesThatWereNotCompared(t *testing.T) {
 	v.print(&out)
 	require.Contains(t, out.String(), "t/0: 2 frames not compared")
 	require.Contains(t, out.String(), "1 incomplete; 2 frames NOT compared\n")
+}
+
+func TestVerifyIncludesTheTransactionCoordinators(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := clustertest.Start(t)
+		verify := func() string {
+			c.Settle()
+			got := startOnMemnet(t.Context(), c.Nodes[0].Addr, nil, "cluster", "verify", "-o", "json").wait()
+			require.Zero(t, got.code, got.stderr)
+			return got.stdout
+		}
+		require.NotContains(t, verify(), txncall.Topic)
+		_, err := c.Client().NewTransactionalProducer(t.Context(), "billing")
+		require.NoError(t, err)
+		require.Contains(t, verify(), txncall.Topic)
+	})
 }

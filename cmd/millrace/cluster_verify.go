@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -82,6 +83,7 @@ func (v *verification) run(ctx context.Context, c *cli.Call, cl *client.Client, 
 		}
 		names = append(names, t.Name)
 	}
+	names = append(names, txncall.Topic) // it is not listed, and exists only if transactions were used
 	for _, name := range names {
 		if err := v.compareTopic(ctx, c, cl, name); err != nil && !errors.Is(err, protocol.UnknownTopic) { // deleted meanwhile
 			return err
