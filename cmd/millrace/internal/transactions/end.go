@@ -22,9 +22,9 @@ var End = cli.Command{
 	MinArgs: 0, MaxArgs: 1,
 	Summary: "Abort an open transaction, or decide one that is in doubt",
 	Help: "# A whole transaction\n" +
-		"With ID, the open transaction is aborted in all its partitions. Its producer gets an error, and can begin " +
-		"another. Only the producer can commit it, because messages may still be missing. This needs the rights " +
-		"describe and delete on the ID.\n" +
+		"With ID, the open transaction is aborted in all its partitions. Its producer gets an error. A Go producer can " +
+		"then begin another, but a Kafka producer is fenced and must be restarted. Only the producer can commit a " +
+		"transaction, because messages may still be missing. This needs the rights describe and delete on the ID.\n" +
 		"# In one partition\n" +
 		"--topic and --partition end a transaction that only a partition still holds, as after a repair. --offset " +
 		"selects it, as `transactions ls --topic` shows it; without that flag, it is the first of that list. The command " +
