@@ -262,13 +262,18 @@ func (l *load) follow(t topic, reads *[]history.Read) {
 	})
 }
 
-// consume runs a group that commits automatically, and waits for a commit of every fourth batch.
+// commitPause is the time between a member's explicit commits. A member that committed a fixed share of its batches
+// would never catch up on a machine whose commits are slow.
+const commitPause = 50 * time.Millisecond
+
+// consume runs a group that commits automatically, and also waits for the commits of some batches.
 func (l *load) consume() {
 	done := l.progress.expect("group", events.partitions)
 	for member := range 3 {
 		g, err := l.nextClient().JoinGroup("audit", []string{events.name})
 		require.NoError(l.t, err)
 		l.receivers.Go(func() {
+			var lastCommit time.Time
 			for b, err := range g.Batches(l.receiving) {
 				if l.ended("a group member", err) {
 					return
@@ -280,7 +285,10 @@ func (l *load) consume() {
 				if len(batch.Values) == 0 {
 					continue
 				}
-				batch.Committed = rand.N(4) == 0 && b.Commit(l.receiving) == nil
+				if time.Since(lastCommit) >= commitPause {
+					batch.Committed = b.Commit(l.receiving) == nil
+					lastCommit = time.Now()
+				}
 				l.locked(func() { l.batches = append(l.batches, batch) })
 				done(batch.Partition, sentAt(batch.Values[len(batch.Values)-1]))
 			}
