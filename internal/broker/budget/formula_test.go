@@ -109,10 +109,15 @@ func addProducers(t *testing.T, c *client.Client, topic string, count int) {
 
 // publish sends count messages with a new producer, which it leaves open.
 func publish(t *testing.T, c *client.Client, count int, message func(i int) client.Message) {
+	// A producer that is behind sends larger requests, and the server keeps the buffer of up to 4 MiB that one needs.
+	const flushEvery = 2000
 	p, err := c.NewProducer()
 	require.NoError(t, err)
 	for i := range count {
 		require.NoError(t, p.Async(message(i), nil))
+		if i%flushEvery == flushEvery-1 {
+			require.NoError(t, p.Flush(t.Context()))
+		}
 	}
 	require.NoError(t, p.Flush(t.Context()))
 }
