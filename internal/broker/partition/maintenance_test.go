@@ -74,6 +74,7 @@ func TestMaintenanceThatKeepsFailingIsAProblemUntilItSucceeds(t *testing.T) {
 			onClusterWith(t, o, nil, func(s *site) {
 				s.send(client.Message{Key: []byte("k")})
 				require.NoError(s, s.cl.CommitGroup(s.Context(), "g", "t", map[uint32]uint64{0: 1}))
+				s.Settle() // or the fault would keep a late follower from creating its first segment
 				broken.Store(true)
 				s.send(client.Message{Key: []byte("k"), Value: make([]byte, 2*chunkBytes)})
 				_, err := s.cl.AlterTopic(s.Context(), "t", append(c.settings, protocol.Setting{ID: protocol.SettingMaxIDs, Value: 5}))
@@ -140,6 +141,7 @@ func TestAFailingCompactionIsAProblemUntilItIsNotNeeded(t *testing.T) {
 			onClusterWith(t, o, nil, func(s *site) {
 				s.send(client.Message{Key: []byte("k")})
 				s.send(client.Message{Key: []byte("k")})
+				s.Settle() // or the fault would keep a late follower from creating its first segment
 				broken.Store(true)
 				_, err := s.cl.AlterTopic(s.Context(), "t", protocol.TopicSettings{
 					{ID: protocol.SettingCleanup, Value: uint64(protocol.CleanupCompact | protocol.CleanupDelete)}, {ID: protocol.SettingSegmentAge, Value: 1000}})
