@@ -182,7 +182,7 @@ func (r report) rates(detail bool) string {
 			lines = append(lines, m.rateCells(m.readText, columns, readRate, readCPU, detail))
 		}
 		if m.unsteady() {
-			footnote = "\n† Kafka was not yet steady, so it can be faster than shown.\n"
+			footnote = "\n† Kafka was still warming up, so it can be faster than shown.\n"
 		}
 	}
 	return markdown(lines) + footnote

@@ -34,7 +34,7 @@ func measuredEcho(t *testing.T) report {
 func TestRatiosAreTakenWithinARound(t *testing.T) {
 	r := measuredEcho(t)
 	requireAll(t, r.table(), "| round trips† | 200 | – | **2.00** (0.25–2.00) | **0.50** (0.50–0.50), slower | 5.00, –, 5.00, 10.0 |",
-		"† Kafka was not yet steady", "Kafka 120 MiB, the broker 120 MiB.")
+		"† Kafka was still warming up", "Kafka 120 MiB, the broker 120 MiB.")
 	requireAll(t, r.targets(), "| echo: gateway to kafka (not steady) | 0.50 | ≥ 0.7 | **missed** |", "| 120 | ≤ 100 | **missed** |")
 }
 
