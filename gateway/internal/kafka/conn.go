@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/gateway/internal/upstream"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 )
 
 const (
@@ -22,6 +23,10 @@ const (
 	maxPipelined   = 64               // requests of a connection that have started and are not answered
 	readBuffer     = 512              // bytes; the rest of a larger request is read directly into its own memory
 )
+
+// resetDelay is how long a new connection waits for its reset while the broker cannot be reached. franz-go can repeat
+// AddPartitionsToTxn without a pause, and each attempt costs a dial to every node and a line in the log.
+const resetDelay = 100 * time.Millisecond
 
 // errLast is returned by a handler or a finish to close the connection after its response. A reason for the log
 // may be joined to it.
@@ -185,6 +190,7 @@ func (c *conn) connect() (err error) {
 	}
 	c.stranger = true
 	if c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String())); err != nil {
+		_ = sleep.For(c.closing, resetDelay) // a gateway that drains does not wait
 		// franz-go takes an orderly close before the first response for a wrong TLS or SASL setting, and fails its
 		// buffered records. After a reset it tries again, as it does while a Kafka broker is down.
 		reset(c.nc)
