@@ -219,13 +219,14 @@ soak-tools:
 
 soak-tests:
 	PATH="$(CURDIR)/bin/tools:$$PATH" TEST_SOAK=1 TEST_REQUIRE_TOOLS=1 $(GO) test -count=1 -timeout 1h -tags soak ./...
+	PATH="$(CURDIR)/bin/tools:$$PATH" TEST_SOAK=1 TEST_REQUIRE_TOOLS=1 $(GO) -C gateway test -count=1 -timeout 1h ./...
 	TEST_SOAK=1 $(GO) test -count=1 -timeout 1h -tags compat ./internal/compat
 	TEST_SOAK=1 $(GO) -C gateway test -count=1 -timeout 1h -tags compat ./internal/compat
 	MILLRACE_DRAINS=100 $(GO) test -count=1 -timeout 1h ./broker/draintest
 
 # The first seed comes from the clock, so that no two runs share a seed.
 soak-sim:
-	TEST_SOAK=1 $(SEEDED) -count=1 -timeout 1h ./internal/sim/seeded
+	TEST_SOAK=1 $(SEEDED) -count=1 -timeout 1h ./internal/sim/...
 	for module in $(SIM_MODULES); do $(MAKE) sim MODULE=$$module SEED=$$(date +%s)0000 SEEDS=$(or $(SEEDS),3000); done
 
 soak-clients:

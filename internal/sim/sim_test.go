@@ -14,7 +14,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 )
 
-var suite = sim.Suite{Workloads: append(workload.Native(), sim.Backups(), workload.Memory()), Seeds: 32, Command: "make sim"}
+var suite = sim.Suite{Workloads: workloads(), Seeds: 32, Command: "make sim"}
+
+func workloads() []workload.Kind {
+	kinds := workload.Native()
+	// A backup pauses appends that hold a mutex, which stops virtual time in the ordinary runtime.
+	if seeded.Active() {
+		kinds = append(kinds, sim.Backups())
+	}
+	return append(kinds, workload.Memory())
+}
 
 func TestMain(m *testing.M) {
 	suite.RegisterFlags()

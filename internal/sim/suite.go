@@ -75,6 +75,9 @@ func (s *Suite) Run(t *testing.T) map[string]int {
 // RunFailedSeeds runs the seeds that have found a fault. Each line of the file has a seed, the workloads to run or "-"
 // for the seed's own, and what it found.
 func (s *Suite) RunFailedSeeds(t *testing.T, file string) {
+	if !seeded.Active() {
+		t.Skip("seeds do not replay with the ordinary runtime")
+	}
 	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
