@@ -141,16 +141,16 @@ func (g *Group) findChanges() error {
 		}
 		g.changes = append(g.changes, change)
 	}
-	if n := len(g.changes); n > 1 {
-		g.replica.SetCommitted(g.changes[n-2].Index)
-	}
 	return nil
 }
 
 // applyChanges puts committed CONF records into effect.
 func (g *Group) applyChanges() {
-	for len(g.changes) > 0 && g.changes[0].Index <= g.applied && g.raft != nil {
-		if !g.adopt(g.changes[0]) {
+	for len(g.changes) > 0 && g.raft != nil {
+		// A leader writes a CONF record only after the previous one has committed, but its commit index can be older
+		// after a restart. A replica that stayed two changes behind could win an election without a current majority.
+		committed := g.changes[0].Index <= g.applied || len(g.changes) > 1
+		if !committed || !g.adopt(g.changes[0]) {
 			return
 		}
 		g.changes = g.changes[1:]

@@ -173,9 +173,6 @@ func (g *Group) follow(from uint64, frames []byte) error {
 			g.changes = append(g.changes, change)
 		}
 	}
-	if n := len(g.changes); n > 1 { // also if the append failed in the middle
-		g.replica.SetCommitted(g.changes[n-2].Index)
-	}
 	return err
 }
 

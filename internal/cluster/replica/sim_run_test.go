@@ -18,7 +18,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("seed", 0, "first seed of the simulation")
-	seedCount = flag.Uint64("seeds", 0, "how many seeds to run; default 200, or 20,000 in a soak run")
+	seedCount = flag.Uint64("seeds", 0, "how many seeds to run; default 50, or 20,000 in a soak run")
 )
 
 // simulate runs a script and the recovery after it, and returns the first violation.
@@ -223,6 +223,27 @@ var directed = []struct {
 			s.pass(1, func(_ *packet, m message) bool { return m.kind == kindAppendReply && m.index > 2 })
 		}
 		follower.powerCut()
+	}},
+	{"two CONF records with an old commit index", 0, "", func(s *sim) {
+		// A leader that has restarted can send such an index, because it saves none beyond its own durable frames.
+		forgetCommit := func(p *packet, m message) bool {
+			if p.to == 3 {
+				m.commit = 0
+				copy(p.m.Head, m.appendTo(nil))
+			}
+			return false
+		}
+		s.serving(1, nil)
+		follower, spare := s.nodes[2], s.nodes[3]
+		s.moved, spare.replica = true, 14
+		s.want.Voters = append(s.want.Voters, meta.Replica{ID: 14, Node: 4})
+		spare.startReplica()
+		for i := 0; len(s.nodes[0].g.state.Members.Voters) < 4; i++ {
+			s.check(i < 100, 13, "replica 14 does not become a voter")
+			s.pursue()
+			s.pass(1, forgetCommit)
+		}
+		s.check(len(follower.g.state.Members.Learners) == 1, 12, "replica 13 has the members %+v", follower.g.state.Members)
 	}},
 }
 
