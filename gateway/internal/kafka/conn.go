@@ -58,6 +58,8 @@ type conn struct {
 
 	sentHeartbeat bool // the client has sent a ConsumerGroupHeartbeat
 
+	resetOnClose atomic.Bool // while the first request waits for the broker
+
 	login, reading, writing deadline
 	held                    atomic.Int64 // bytes that its requests have reserved
 	kept                    int          // bytes; guarded by the budget's mu
@@ -97,7 +99,7 @@ func (s *Server) serve(nc net.Conn, from *origin) {
 	c.closing, c.stopReading = context.WithCancel(c.ctx)
 	defer context.AfterFunc(s.draining, c.stopReading)()
 	context.AfterFunc(c.closing, func() { _ = nc.SetReadDeadline(time.Now()) }) // fails only if the connection has ended
-	context.AfterFunc(c.ctx, func() { _ = nc.Close() })                         // interrupts a write; it may be closed already
+	context.AfterFunc(c.ctx, c.close)                                           // interrupts a write
 
 	c.end(c.run())
 	_ = nc.Close() // everything was written, or the reason is known
@@ -171,31 +173,55 @@ func (c *conn) linger() {
 	}
 }
 
-// reset closes a connection with a TCP reset, below TLS.
-func reset(nc net.Conn) {
-	if layer, ok := nc.(interface{ NetConn() net.Conn }); ok {
-		reset(layer.NetConn())
-		return
+// transport returns the connection below TLS.
+func (c *conn) transport() net.Conn {
+	nc := c.nc
+	for {
+		layer, ok := nc.(interface{ NetConn() net.Conn })
+		if !ok {
+			return nc
+		}
+		nc = layer.NetConn()
 	}
-	if tcp, ok := nc.(interface{ SetLinger(seconds int) error }); ok {
-		_ = tcp.SetLinger(0) // fails only if the connection has ended
+}
+
+// setResetOnClose chooses between a TCP reset and an orderly close, also for the case that the process is killed.
+func (c *conn) setResetOnClose(reset bool) {
+	c.resetOnClose.Store(reset)
+	seconds := -1 // the system's default
+	if reset {
+		seconds = 0
+	}
+	if tcp, ok := c.transport().(interface{ SetLinger(seconds int) error }); ok {
+		_ = tcp.SetLinger(seconds) // fails only if the connection has ended
+	}
+}
+
+// close closes the client's connection. Any goroutine may call it.
+func (c *conn) close() {
+	nc := c.nc
+	if c.resetOnClose.Load() {
+		nc = c.transport() // TLS would announce an orderly close
 	}
 	_ = nc.Close() // it may be closed already
 }
 
 // connect opens the connection to the broker. It waits for the first request, so that a port check costs the broker nothing.
-func (c *conn) connect() (err error) {
-	if err := c.origin.strangers.acquire(c.closing); err != nil {
-		return err
+func (c *conn) connect() error {
+	// franz-go takes an orderly close before the first response for a wrong TLS or SASL setting, and fails its
+	// buffered records. After a reset it tries again, as it does while a Kafka broker is down.
+	c.setResetOnClose(true)
+	err := c.origin.strangers.acquire(c.closing)
+	if err == nil {
+		c.stranger = true
+		c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String()))
 	}
-	c.stranger = true
-	if c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String())); err != nil {
+	if err != nil {
 		_ = sleep.For(c.closing, resetDelay) // a gateway that drains does not wait
-		// franz-go takes an orderly close before the first response for a wrong TLS or SASL setting, and fails its
-		// buffered records. After a reset it tries again, as it does while a Kafka broker is down.
-		reset(c.nc)
+		c.close()
 		return err
 	}
+	c.setResetOnClose(false)
 	c.broker.leaders.client = c.nc.RemoteAddr().String()
 	c.broker.OnRetire(c.stopReading)
 	c.server.open.Store(c.loggedIn())

@@ -4,13 +4,17 @@ import (
 	"context"
 	"net"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/millrace-mq/millrace/gateway/internal/upstream"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/memnet"
 )
@@ -41,5 +45,48 @@ func TestTransactionalProducerDoesNotSpinWhileTheBrokerIsDown(t *testing.T) {
 		e.broker.Resume()
 		require.NoError(t, <-stored)
 		require.Less(t, dials.Load(), int64(tooManyDials))
+	})
+}
+
+// reportingListener passes on the connections that it accepts.
+type reportingListener struct {
+	net.Listener
+	accepted chan net.Conn
+}
+
+func (l reportingListener) Accept() (net.Conn, error) {
+	nc, err := l.Listener.Accept()
+	if err == nil {
+		l.accepted <- nc
+	}
+	return nc, err
+}
+
+// franz-go fails its buffered records after an orderly close before the first response.
+func TestConnectionThatWaitsForTheBrokerEndsWithAReset(t *testing.T) {
+	hang := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	testenv.Run(t, func(t *testing.T) {
+		e := &env{t: t}
+		e.addGateways(1, func(_ int, c *Config) { c.Broker = upstream.New(upstream.Config{Addr: "127.0.0.1:1", Dial: hang}) })
+		gateway := e.gateways[0]
+		gateway.kill()
+		inner, err := memnet.Listen(gateway.addr)
+		require.NoError(t, err)
+		listener := reportingListener{Listener: inner, accepted: make(chan net.Conn, 1)}
+		gateway.serveOn(listener)
+
+		nc, err := memnet.Dial(t.Context(), "tcp", gateway.addr)
+		require.NoError(t, err)
+		defer nc.Close()
+		_, err = nc.Write(new(kmsg.RequestFormatter).AppendRequest(nil, kmsg.NewPtrApiVersionsRequest(), 1))
+		require.NoError(t, err)
+		synctest.Wait()
+
+		require.NoError(t, (<-listener.accepted).Close()) // as the system does for a process that is killed
+		_, err = nc.Read(make([]byte, 1))
+		require.ErrorIs(t, err, syscall.ECONNRESET)
 	})
 }
