@@ -30,7 +30,7 @@ var controlCases = []testCase{
 		s.ran("a1#1", "a2#1", "b1#1")
 	}},
 
-	{"a job in backoff can free its key", []Feature{Queues, JobControl}, func(s *scene) {
+	{"a job in backoff can free its key", []Feature{Queues, JobControl, FreedKeys}, func(s *scene) {
 		s.queue("q", "key_in_flight=1", "backoff_frees_key=yes", "backoff_min=1h", "backoff_max=1h")
 		s.putKeyed("a1", "a2")
 		s.work(Worker{Start: steps{"a1": {Result: Fail}}.start})

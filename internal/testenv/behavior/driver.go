@@ -97,19 +97,21 @@ const (
 	Purging    Feature = "purging"       // Driver.Purge
 	Redriving  Feature = "redriving"     // Driver.Redrive
 	Fencing    Feature = "refusing the ack of an earlier delivery"
-	Rejecting  Feature = "dead-lettering a job"    // Dead
-	Releasing  Feature = "releasing a job"         // Release
-	RetryDelay Feature = "a delay for one retry"   // Step.RetryIn
-	SetLease   Feature = "setting one lease"       // Step.Lease
-	Reasons    Feature = "reasons of failures"     // Reason; without it, the cases do not look for it
-	Positions  Feature = "positions of messages"   // Receipt.Partition and Receipt.Offset
-	FreeStop   Feature = "a stop without attempts" // jobs that Worker.Drain cuts short are released
-	Snoozing   Feature = "snoozing"                // Snooze
-	Statuses   Feature = "statuses"                // Interface.Status and Worker.Results
-	JobControl Feature = "job control"             // what 0.4.0 lacks: Lookup.Cancel, and the settings from fair to retain
-	Following  Feature = "following a job"         // what 0.5.0 lacks: Lookup.Follow, IDs with a time, and the types of jobs
-	Flows      Feature = "flows"                   // Interface.Flows, which 0.5.0 lacks
-	Outages    Feature = "outlasting outages"      // the worker repeats its requests, and reclaims its jobs
+	Rejecting  Feature = "dead-lettering a job"        // Dead
+	Releasing  Feature = "releasing a job"             // Release
+	RetryDelay Feature = "a delay for one retry"       // Step.RetryIn
+	SetLease   Feature = "setting one lease"           // Step.Lease
+	Reasons    Feature = "reasons of failures"         // Reason; without it, the cases do not look for it
+	Positions  Feature = "positions of messages"       // Receipt.Partition and Receipt.Offset
+	FreeStop   Feature = "a stop without attempts"     // jobs that Worker.Drain cuts short are released
+	Snoozing   Feature = "snoozing"                    // Snooze
+	Statuses   Feature = "statuses"                    // Interface.Status and Worker.Results
+	JobControl Feature = "job control"                 // what 0.4.0 lacks: Lookup.Cancel, and the settings from fair to retain
+	Following  Feature = "following a job"             // what 0.5.0 lacks: Lookup.Follow, IDs with a time, and the types of jobs
+	Flows      Feature = "flows"                       // Interface.Flows, which 0.5.0 lacks
+	SharedRate Feature = "one rate for all partitions" // 0.4.0 divides it among them
+	FreedKeys  Feature = "freeing a key in backoff"    // backoff_frees_key, which 0.5.0 lacks
+	Outages    Feature = "outlasting outages"          // the worker repeats its requests, and reclaims its jobs
 )
 
 // Message is what a driver publishes.

@@ -59,7 +59,7 @@ var jobCases = []testCase{
 		}
 	}},
 
-	{"a new leader does not exceed the rate", []Feature{Queues}, func(s *scene) {
+	{"a new leader does not exceed the rate", []Feature{Queues, SharedRate}, func(s *scene) {
 		s.queue("q", "rate=4/m")
 		s.fill(0, 2)
 		s.work(Worker{Slots: 4})

@@ -95,11 +95,25 @@ func TestSDK(t *testing.T) {
 	}
 }
 
-// levelOf040 is that of the first release with these clients. Its broker lacks the routes for batches, and JobControl.
+// levelOf040 is that of the first release with these clients. Its broker lacks the routes for batches.
 const levelOf040 releases.Level = 3
 
-// levelOf050 is that of the last release without Following and Flows.
+// levelOf050 is that of the last release without Flows.
 const levelOf050 releases.Level = 4
+
+// lackedBy returns the features that came after a release.
+func lackedBy(release releases.Release) (features []Feature) {
+	if release.Level < meta.LevelReclaim {
+		features = append(features, Outages)
+	}
+	if release.Level <= levelOf040 {
+		features = append(features, JobControl, SharedRate)
+	}
+	if release.Level <= levelOf050 {
+		features = append(features, Following, Flows, FreedKeys)
+	}
+	return features
+}
 
 func (k sdk) startDriver(t *testing.T, handler string) Interface {
 	p := system.Start(t, k.command(nil, k.driver, handler))
@@ -122,12 +136,8 @@ func (k sdk) testOldBroker(t *testing.T, release releases.Release, binary string
 	case release.Level == levelOf040: // only this release makes the clients fall back to older routes
 		cases = slices.Concat(batchCases, handlerCases, queueCases[:2]) // the last one extends a lease
 	}
-	cases = slices.DeleteFunc(cases, func(c testCase) bool { return release.Level < meta.LevelReclaim && slices.Contains(c.needs, Outages) })
-	if release.Level == levelOf040 {
-		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, JobControl) })
-	}
-	if release.Level <= levelOf050 {
-		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, Following) || slices.Contains(c.needs, Flows) })
+	for _, feature := range lackedBy(release) {
+		cases = slices.DeleteFunc(cases, func(c testCase) bool { return slices.Contains(c.needs, feature) })
 	}
 	if release.Level == levelOf050 {
 		cases = append(cases, casesWithoutFlows...)
