@@ -31,8 +31,7 @@ func (l *Log) replaceMissing() error {
 		}
 		h.finish = h.finish[1:]
 	}
-	old := *l.segments.Load()
-	list := slices.Clone(old)
+	list := slices.Clone(*l.segments.Load())
 	for _, s := range h.segments {
 		filler, err := l.placeholderSegment(s)
 		if err != nil {
@@ -43,12 +42,11 @@ func (l *Log) replaceMissing() error {
 	if err := l.fs.SyncDir("."); err != nil {
 		return err
 	}
-	l.segments.Store(&list)
-	if err := l.writeManifest(); err != nil {
-		l.segments.Store(&old)
+	if err := l.writeManifestOf(list, 0); err != nil {
 		return err
 	}
 	l.gaps.Store(max(l.gaps.Load(), h.segments[len(h.segments)-1].sealed.Load().Offset))
+	l.segments.Store(&list)
 	l.flushMu.Lock()
 	l.takeSlot()
 	l.flushMu.Unlock()

@@ -247,18 +247,17 @@ func (l *Log) replace(old, by *segment) (bool, error) {
 	by.cleanSince, by.archived = old.cleanSince, old.archived || len(saved) > 0
 	next := slices.Clone(list)
 	next[i] = by
-	l.segments.Store(&next)
 	going := l.deleting
 	if len(saved) == 0 {
 		l.deleting = append(going[:len(going):len(going)], old)
 	}
-	if err := l.writeManifest(); err != nil { // the manifest may be on disk anyway, so both files stay
-		l.segments.Store(&list)
+	if err := l.writeManifestOf(next, 0); err != nil { // the manifest may be on disk anyway, so both files stay
 		l.maybeListed, l.deleting = append(l.maybeListed, by), going
 		return false, errors.Join(err, by.retire())
 	}
-	l.moveToArchive(saved)
 	l.gaps.Store(max(l.gaps.Load(), by.sealed.Load().Offset))
+	l.segments.Store(&next) // only now, or a crash would bring back records that readers have seen removed
+	l.moveToArchive(saved)
 	l.store.count.compacted.Add(1)
 	l.store.count.compactedBytes.Add(uint64(max(0, old.sealed.Load().size-by.sealed.Load().size)))
 	if len(saved) == 0 {
