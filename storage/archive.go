@@ -64,8 +64,8 @@ func (l *Log) Archived() (bytes int64, segments int) {
 	return bytes, len(list)
 }
 
-// writeArchive writes ARCHIVE; mu is held.
-func (l *Log) writeArchive() error {
+// writeArchive writes ARCHIVE with the segments of list, and only then shows them to readers; mu is held.
+func (l *Log) writeArchive(list []*segment) error {
 	if slices.ContainsFunc(l.archiveDeleting, (*segment).isRemoved) {
 		if err := l.fs.SyncDir(archiveDir); err != nil {
 			return err
@@ -74,7 +74,7 @@ func (l *Log) writeArchive() error {
 	}
 	var a manifest.Archive
 	version := Version
-	for _, s := range l.inArchive() {
+	for _, s := range list {
 		if s.gaps {
 			version = manifestVersion
 		}
@@ -86,7 +86,11 @@ func (l *Log) writeArchive() error {
 	if err != nil {
 		return err
 	}
-	return WriteSealed(l.fs, archiveName, "archive", version, append(body, '\n'))
+	if err := WriteSealed(l.fs, archiveName, "archive", version, append(body, '\n')); err != nil {
+		return err
+	}
+	l.archived.Store(&list)
+	return nil
 }
 
 func idsOf(list []*segment) (ids []uint64) {
@@ -122,9 +126,7 @@ func (l *Log) listInArchive(list []*segment) (saved []*segment, err error) {
 	if err := vfs.MakeDir(l.fs, archiveDir); err != nil {
 		return nil, err
 	}
-	l.archived.Store(&next)
-	if err := l.writeArchive(); err != nil { // MANIFEST still lists them, so either version of ARCHIVE is safe
-		l.archived.Store(&old)
+	if err := l.writeArchive(next); err != nil { // MANIFEST still lists them, so either version of ARCHIVE is safe
 		return nil, err
 	}
 	return saved, nil
@@ -222,11 +224,9 @@ func (l *Log) dropArchived(n int) (int, error) {
 		return 0, nil
 	}
 	kept := old[n:len(old):len(old)]
-	l.archived.Store(&kept)
 	before := l.archiveDeleting
 	l.archiveDeleting = append(before[:len(before):len(before)], old[:n]...)
-	if err := l.writeArchive(); err != nil {
-		l.archived.Store(&old)
+	if err := l.writeArchive(kept); err != nil {
 		l.archiveDeleting = before
 		return 0, err
 	}

@@ -100,7 +100,7 @@ func (r *recovery) restoreArchive() error {
 	if err != nil || !dirty && !adopted {
 		return err
 	}
-	return r.ignoreNoSpace(l.writeArchive())
+	return r.ignoreNoSpace(l.writeArchive(l.inArchive()))
 }
 
 // damageArchived is damage, unless a known damaged range of s already covers d.

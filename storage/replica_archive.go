@@ -263,10 +263,9 @@ func (r *Replica) enterArchive(batch []remoteSegment) (added []*segment, err err
 	}
 	next := slices.DeleteFunc(slices.Concat(l.inArchive(), added), func(s *segment) bool { return slices.Contains(replaced, s) })
 	slices.SortFunc(next, func(a, b *segment) int { return cmp.Compare(a.firstIndex, b.firstIndex) })
-	before, leaving := l.archived.Swap(&next), l.archiveDeleting
+	leaving := l.archiveDeleting
 	l.archiveDeleting = slices.Concat(leaving, replaced)
-	if err := l.writeArchive(); err != nil { // ARCHIVE may be on disk anyway, so the files stay until the next start
-		l.archived.Store(before)
+	if err := l.writeArchive(next); err != nil { // ARCHIVE may be on disk anyway, so the files stay until the next start
 		l.archiveDeleting = leaving
 		return nil, err
 	}

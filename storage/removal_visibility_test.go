@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"math"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -36,4 +38,28 @@ func TestNoRecordThatReadersMissReturnsAfterACrashInACompaction(t *testing.T) {
 		_, recovered, _ := testLog(t, m.image, clock, options)
 		require.LessOrEqual(t, len(recordsOf(t, rawFrames(t, recovered))), m.readable, "a crash before rename %d", i)
 	}
+}
+
+func TestReadersKeepArchivedSegmentsUntilTheirRemovalIsDurable(t *testing.T) {
+	var starts []uint64 // that readers saw while ARCHIVE was written
+	var removing *Log
+	fsys := vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
+		if removing != nil && op.Kind == vfs.OpRename {
+			starts = append(starts, removing.History().Start())
+		}
+		return nil
+	})
+	_, l, _ := testLog(t, fsys, newClock(), LogOptions{SegmentBytes: 4 << 10, Archive: true, ArchiveBytes: 4 << 10})
+	for range 6 {
+		appendRun(t, l, runOf(t, 1, 1, 3<<10, 1))
+	}
+	_, err := l.Retain(0, 4<<10, math.MaxUint64)
+	require.NoError(t, err)
+	removing = l
+	_, err = l.RetainArchive()
+	require.NoError(t, err)
+	removing = nil
+
+	require.Positive(t, l.History().Start())
+	require.Zero(t, slices.Max(starts))
 }
