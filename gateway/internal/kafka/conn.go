@@ -216,6 +216,9 @@ func (c *conn) connect() error {
 		c.stranger = true
 		c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String()))
 	}
+	if err == nil {
+		err = c.closing.Err() // a drain has begun meanwhile, so the request gets no response
+	}
 	if err != nil {
 		_ = sleep.For(c.closing, resetDelay) // a gateway that drains does not wait
 		c.close()

@@ -78,15 +78,44 @@ func TestConnectionThatWaitsForTheBrokerEndsWithAReset(t *testing.T) {
 		listener := reportingListener{Listener: inner, accepted: make(chan net.Conn, 1)}
 		gateway.serveOn(listener)
 
-		nc, err := memnet.Dial(t.Context(), "tcp", gateway.addr)
-		require.NoError(t, err)
-		defer nc.Close()
-		_, err = nc.Write(new(kmsg.RequestFormatter).AppendRequest(nil, kmsg.NewPtrApiVersionsRequest(), 1))
-		require.NoError(t, err)
-		synctest.Wait()
-
+		nc := sendFirstRequest(t, gateway.addr)
 		require.NoError(t, (<-listener.accepted).Close()) // as the system does for a process that is killed
 		_, err = nc.Read(make([]byte, 1))
 		require.ErrorIs(t, err, syscall.ECONNRESET)
 	})
+}
+
+func TestDrainResetsAConnectionThatWaitsForTheBroker(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := &env{t: t, broker: testenv.Start(t)}
+		answer := make(chan struct{})
+		dialLate := func(ctx context.Context, network, addr string) (net.Conn, error) {
+			<-answer
+			return e.broker.Dial(ctx, network, addr)
+		}
+		e.addGateways(1, func(_ int, c *Config) {
+			c.Broker = upstream.New(upstream.Config{Addr: e.broker.Addr(), Dial: dialLate})
+		})
+		gateway := e.gateways[0]
+		nc := sendFirstRequest(t, gateway.addr)
+
+		drained := make(chan error, 1)
+		go func() { drained <- gateway.Shutdown(t.Context()) }()
+		synctest.Wait()
+		close(answer)
+		_, err := nc.Read(make([]byte, 1))
+		require.ErrorIs(t, err, syscall.ECONNRESET)
+		require.NoError(t, <-drained)
+	})
+}
+
+// sendFirstRequest opens a connection, sends ApiVersions, and returns when the gateway has read it.
+func sendFirstRequest(t *testing.T, addr string) net.Conn {
+	nc, err := memnet.Dial(t.Context(), "tcp", addr)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = nc.Close() }) // it may have been reset
+	_, err = nc.Write(new(kmsg.RequestFormatter).AppendRequest(nil, kmsg.NewPtrApiVersionsRequest(), 1))
+	require.NoError(t, err)
+	synctest.Wait()
+	return nc
 }
