@@ -21,7 +21,7 @@ func TestNoRecordThatReadersMissReturnsAfterACrashInACompaction(t *testing.T) {
 	var compacting *Log
 	disk, clock, options := vfs.NewMem(), newClock(), LogOptions{SegmentBytes: 64 << 10}
 	fsys := vfs.Fault(disk, func(op vfs.Op) error {
-		if compacting != nil && op.Kind == vfs.OpRename {
+		if op.Kind == vfs.OpRename && compacting != nil {
 			moments = append(moments, moment{len(recordsOf(t, rawFrames(t, compacting))), kill(t, disk)})
 		}
 		return nil
@@ -44,7 +44,7 @@ func TestReadersKeepArchivedSegmentsUntilTheirRemovalIsDurable(t *testing.T) {
 	var starts []uint64 // that readers saw while ARCHIVE was written
 	var removing *Log
 	fsys := vfs.Fault(vfs.NewMem(), func(op vfs.Op) error {
-		if removing != nil && op.Kind == vfs.OpRename {
+		if op.Kind == vfs.OpRename && removing != nil {
 			starts = append(starts, removing.History().Start())
 		}
 		return nil
