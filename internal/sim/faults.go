@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/releases"
+	"github.com/millrace-mq/millrace/internal/sim/model"
 	"github.com/millrace-mq/millrace/internal/sim/seeded"
 	"github.com/millrace-mq/millrace/internal/sim/workload"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -46,6 +47,7 @@ func allFaults() []fault {
 		{name: "reset", percent: 50, minNodes: 3, inject: func(_ *simCluster, n *node, _ *rand.Rand) { n.Reset() }},
 		{name: "cut_in_commit", percent: 40, minNodes: 2, inject: cutInCommit},
 		{name: "cut_link", percent: 25, minNodes: 2, inject: cutLink},
+		{name: "large_packets_dropped", percent: 15, minNodes: 3, alone: true, inject: dropLargePackets},
 		{name: "split", percent: 50, minNodes: 4, inject: split},
 		{name: "disk_full", percent: 20, inject: fillDisk},
 		{name: "write_error", percent: 15, inject: failCalls(writeCalls, nameCalls)},
@@ -182,6 +184,32 @@ func (n *node) leadsMetadata() bool {
 func cutLink(c *simCluster, n *node, rng *rand.Rand) {
 	other := workload.OneOf(rng, slices.DeleteFunc(c.members(), func(o *node) bool { return o == n })...)
 	c.Cut(n.Node, other.Node)
+}
+
+// dropLargePackets waits until a large packet has shown the fault to one node, and checks that the others follow.
+func dropLargePackets(c *simCluster, n *node, _ *rand.Rand) {
+	n.DropLargePackets()
+	const step = 250 * time.Millisecond
+	for end := c.run.Now() + 4*time.Second; c.reachabilityOf(n).Down == 0; c.pass(step) {
+		if c.run.Now() >= end {
+			return
+		}
+	}
+	for end := c.run.Now() + model.AgreementBound; c.reachabilityOf(n).Up > 0 && c.run.Now() < end; {
+		c.pass(step)
+	}
+	c.run.Report(c.reachabilityOf(n).Check())
+}
+
+func (c *simCluster) reachabilityOf(n *node) (r model.Reachability) {
+	for _, other := range c.Others(n.Node) {
+		if other.Member.Forwarding().Reachable(uint64(n.Member.Self())) {
+			r.Up++
+		} else {
+			r.Down++
+		}
+	}
+	return r
 }
 
 // split cuts two nodes off from the others.

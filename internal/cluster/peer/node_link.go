@@ -29,7 +29,7 @@ type nodeLink struct {
 	build   atomic.Pointer[Build]   // nil until the first handshake
 
 	// probeDue asks for a large ping, because the session may carry only small packets while others are lost. It is set
-	// when a stream opens, which may replace a stalled one, and when the node's own session fails.
+	// when a stream opens, which may replace a stalled one, when the node's own session fails, and by probeSessions.
 	probeDue atomic.Bool
 
 	patience patience

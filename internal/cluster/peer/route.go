@@ -89,6 +89,7 @@ func (k *nodeLink) findTunnel() (route, bool) {
 		var took time.Duration
 		_, err := n.Call(ctx, via, nodeop.Tunnel, tunnelRequest(k.node))
 		if err == nil {
+			n.probeSessions()
 			took, err = k.test(ctx, r, handshakeTimeout, 1)
 		}
 		cancel()
@@ -98,6 +99,15 @@ func (k *nodeLink) findTunnel() (route, bool) {
 		}
 	}
 	return route{}, false
+}
+
+// probeSessions tests all sessions with a large ping, because another member reaches a node that this one does not. If
+// this node loses large packets on all paths, no tunnel can work. Its idle sessions would then keep it up for some
+// members, and it could lead partitions with them that the others cannot reach.
+func (n *Net) probeSessions() {
+	for _, k := range *n.links.Load() {
+		k.probeDue.Store(true)
+	}
 }
 
 // useTunnel runs one session through a tunnel, until it fails or the direct path is steady.

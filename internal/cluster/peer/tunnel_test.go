@@ -193,6 +193,29 @@ func TestLossOfLargeRepliesIsFoundWhenAStreamOpens(t *testing.T) {
 	}
 }
 
+// Node 1 sends large packets only to node 2. If it stayed up for the others, it could lead a partition with them that
+// node 2 cannot reach.
+func TestNodeThatLosesLargePacketsGoesDownForAll(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const hosts = 7
+		m := startMesh(t, hosts, nil)
+		for other := 2; other <= hosts; other++ {
+			m.DropLargePackets(1, other, 1400)
+		}
+		_, err := m.nodes[1].Call(t.Context(), 2, opEcho, padding[:])
+		require.Error(t, err)
+		testenv.Sleep(rerouted)
+		for other := meta.NodeID(2); other <= hosts; other++ {
+			require.False(t, m.nodes[other].Up(1), "for node %d", other)
+		}
+		require.True(t, m.nodes[2].Up(3))
+
+		m.Heal()
+		testenv.Sleep(rerouted)
+		require.Zero(t, m.tunnelOf(t))
+	})
+}
+
 func TestTunnelCannotReadTLS(t *testing.T) {
 	for _, encrypted := range []bool{false, true} {
 		testenv.Run(t, func(t *testing.T) {

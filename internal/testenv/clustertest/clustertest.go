@@ -298,6 +298,15 @@ func (n *Node) Isolate() {
 	}
 }
 
+// DropLargePackets stalls each connection between this node and another at its first large write, until Heal.
+func (n *Node) DropLargePackets() {
+	const mtu = 1400
+	for _, other := range n.cluster.Nodes {
+		n.cluster.fabric.DropLargePackets(n.Index, other.Index, mtu)
+		n.cluster.fabric.DropLargePackets(other.Index, n.Index, mtu)
+	}
+}
+
 // Reset is Isolate by a firewall that resets the other nodes' connections. They notice it at once, and can elect other
 // leaders before this node notices their silence.
 func (n *Node) Reset() {

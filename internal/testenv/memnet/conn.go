@@ -27,6 +27,7 @@ type Conn struct {
 	resetOnClose                bool
 	refused                     bool // data was written after the peer closed
 	held                        bool // a Fabric holds back what arrives at this end
+	mtu                         int  // if not 0, a larger write to this end sets held
 	inTransit                   bool // the unread bytes have not arrived yet
 	writing                     bool // a Write is in progress; concurrent writes do not interleave
 	readDeadline, writeDeadline deadline
@@ -143,6 +144,9 @@ func (c *Conn) write(p []byte, wait bool) (n int, err error) {
 			return len(p), nil
 		}
 		if fits := min(len(p)-n, c.peer.capacity-c.peer.unread.Len()); fits > 0 {
+			if c.peer.mtu > 0 && fits > c.peer.mtu {
+				c.peer.held = true
+			}
 			c.peer.delayArrival()
 			c.peer.unread.Write(p[n : n+fits])
 			n += fits

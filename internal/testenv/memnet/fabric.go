@@ -17,6 +17,7 @@ type Fabric struct {
 	mu      sync.Mutex
 	hosts   map[string]int // by listening address
 	cuts    map[[2]int]bool
+	mtus    map[[2]int]int // bytes, for the links that drop large packets
 	ends    []end
 	changed chan struct{} // closed when a link is healed
 }
@@ -64,7 +65,11 @@ func (f *Fabric) Dial(ctx context.Context, host int, addr string) (net.Conn, err
 		return nil, err
 	}
 	c := nc.(*Conn)
-	_ = c.update("set", func() { c.pair.latency = f.Latency }) // a new connection is open
+	_ = c.update("set", func() { // a new connection is open
+		c.pair.latency = f.Latency
+		c.mtu = f.mtus[[2]int{to, host}]
+		c.peer.mtu = f.mtus[[2]int{host, to}]
+	})
 	f.ends = append(slices.DeleteFunc(f.ends, end.isClosed), end{c, to, host}, end{c.peer, host, to})
 	return c, nil
 }
@@ -86,11 +91,24 @@ func (f *Fabric) Cut(from, to int) {
 	f.hold()
 }
 
-// Heal ends all cuts.
+// DropLargePackets cuts each connection from one host to another at its first write of more than mtu bytes. Other
+// connections keep working, as on a path that has a small MTU and loses ICMP messages.
+func (f *Fabric) DropLargePackets(from, to, mtu int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.mtus == nil {
+		f.mtus = map[[2]int]int{}
+	}
+	f.mtus[[2]int{from, to}] = mtu
+	f.hold()
+}
+
+// Heal ends all cuts and the loss of large packets.
 func (f *Fabric) Heal() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	clear(f.cuts)
+	clear(f.mtus)
 	f.hold()
 	if f.changed != nil {
 		close(f.changed)
@@ -100,7 +118,12 @@ func (f *Fabric) Heal() {
 
 func (f *Fabric) hold() {
 	for _, e := range f.ends {
-		_ = e.update("set", func() { e.held = f.cuts[[2]int{e.from, e.at}] }) // a closed end reads nothing anyway
+		link := [2]int{e.from, e.at}
+		_ = e.update("set", func() { // a closed end reads nothing anyway
+			e.mtu = f.mtus[link]
+			stalled := e.held && e.mtu > 0
+			e.held = f.cuts[link] || stalled
+		})
 	}
 }
 
