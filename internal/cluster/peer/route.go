@@ -101,9 +101,9 @@ func (k *nodeLink) findTunnel() (route, bool) {
 	return route{}, false
 }
 
-// probeSessions tests all sessions with a large ping, because another member reaches a node that this one does not. If
-// this node loses large packets on all paths, no tunnel can work. Its idle sessions would then keep it up for some
-// members, and it could lead partitions with them that the others cannot reach.
+// probeSessions tests all sessions with a large ping, because the members disagree about whether a node is up. If that
+// node loses large packets on all paths, no tunnel can work. Its idle sessions would then keep it up for some members,
+// and it could lead partitions with them that the others cannot reach.
 func (n *Net) probeSessions() {
 	for _, k := range *n.links.Load() {
 		k.probeDue.Store(true)

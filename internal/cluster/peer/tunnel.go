@@ -47,6 +47,9 @@ func (n *Net) tunnelTarget(request []byte) (*session, error) {
 // repeated for as long as a node is dead.
 func (n *Net) offerTunnel(_ context.Context, _ meta.NodeID, request []byte) ([]byte, error) {
 	_, err := n.tunnelTarget(request)
+	if err == nil {
+		n.probeSessions() // the target may run a release that does not probe its own
+	}
 	return nil, err
 }
 

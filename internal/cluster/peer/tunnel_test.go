@@ -193,27 +193,39 @@ func TestLossOfLargeRepliesIsFoundWhenAStreamOpens(t *testing.T) {
 	}
 }
 
-// Node 1 sends large packets only to node 2. If it stayed up for the others, it could lead a partition with them that
-// node 2 cannot reach.
+// Node 1 exchanges large packets only with node 2. If it stayed up for the others, it could lead a partition with them
+// that node 2 cannot reach.
 func TestNodeThatLosesLargePacketsGoesDownForAll(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		const hosts = 7
-		m := startMesh(t, hosts, nil)
-		for other := 2; other <= hosts; other++ {
-			m.DropLargePackets(1, other, 1400)
-		}
-		_, err := m.nodes[1].Call(t.Context(), 2, opEcho, padding[:])
-		require.Error(t, err)
-		testenv.Sleep(rerouted)
-		for other := meta.NodeID(2); other <= hosts; other++ {
-			require.False(t, m.nodes[other].Up(1), "for node %d", other)
-		}
-		require.True(t, m.nodes[2].Up(3))
+	for name, test := range map[string]struct {
+		hosts  meta.NodeID
+		caller meta.NodeID
+		old    bool // node 1 does not probe its links
+	}{
+		"it calls":                   {hosts: 7, caller: 1},
+		"it is called":               {hosts: 7, caller: 2},
+		"it runs an earlier release": {hosts: 3, caller: 2, old: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				m := startMesh(t, int(test.hosts), func(o *Options) { o.NoTunnel = test.old && o.Self == 1 })
+				for other := 2; other <= int(test.hosts); other++ {
+					m.DropLargePackets(1, other, 1400)
+					m.DropLargePackets(other, 1, 1400)
+				}
+				_, err := m.nodes[test.caller].Call(t.Context(), 3-test.caller, opEcho, padding[:])
+				require.Error(t, err)
+				testenv.Sleep(rerouted)
+				for other := meta.NodeID(2); other <= test.hosts; other++ {
+					require.False(t, m.nodes[other].Up(1), "for node %d", other)
+				}
+				require.True(t, m.nodes[2].Up(3))
 
-		m.Heal()
-		testenv.Sleep(rerouted)
-		require.Zero(t, m.tunnelOf(t))
-	})
+				m.Heal()
+				testenv.Sleep(rerouted)
+				require.Zero(t, m.tunnelOf(t))
+			})
+		})
+	}
 }
 
 func TestTunnelCannotReadTLS(t *testing.T) {
