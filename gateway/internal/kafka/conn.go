@@ -58,7 +58,10 @@ type conn struct {
 
 	sentHeartbeat bool // the client has sent a ConsumerGroupHeartbeat
 
-	resetOnClose atomic.Bool // while the first request waits for the broker
+	// franz-go takes an orderly close before the first response for a wrong TLS or SASL setting, and fails its
+	// buffered records. After a reset it tries again, as it does while a Kafka broker is down.
+	resetOnClose atomic.Bool
+	responded    atomic.Bool
 
 	login, reading, writing deadline
 	held                    atomic.Int64 // bytes that its requests have reserved
@@ -146,7 +149,10 @@ func (c *conn) run() (err error) {
 		c.unanswered.Wait()
 		c.server.closedLines.remember(c.producer.lines) // before the client can notice the end
 	}
-	if c.ctx.Err() == nil && !errors.Is(err, io.EOF) {
+	if c.closing.Err() != nil && !c.responded.Load() {
+		c.setResetOnClose(true)
+		c.close()
+	} else if c.ctx.Err() == nil && !errors.Is(err, io.EOF) {
 		c.linger()
 	}
 	if err == errLast {
@@ -208,16 +214,11 @@ func (c *conn) close() {
 
 // connect opens the connection to the broker. It waits for the first request, so that a port check costs the broker nothing.
 func (c *conn) connect() error {
-	// franz-go takes an orderly close before the first response for a wrong TLS or SASL setting, and fails its
-	// buffered records. After a reset it tries again, as it does while a Kafka broker is down.
 	c.setResetOnClose(true)
 	err := c.origin.strangers.acquire(c.closing)
 	if err == nil {
 		c.stranger = true
 		c.broker, err = c.server.connect(upstream.ForClient(c.ctx, c.nc.RemoteAddr().String()))
-	}
-	if err == nil {
-		err = c.closing.Err() // a drain has begun meanwhile, so the request gets no response
 	}
 	if err != nil {
 		_ = sleep.For(c.closing, resetDelay) // a gateway that drains does not wait
@@ -307,6 +308,7 @@ func (x *exchange) answer(err error) error {
 	if p, ok := x.q.(*kmsg.ProduceRequest); ok && p.Acks == 0 || x.r == nil || err != nil && !errors.Is(err, errLast) {
 		return err
 	}
+	x.conn.responded.Store(true)
 	if failed := x.respond(); failed != nil {
 		return failed
 	}

@@ -109,6 +109,25 @@ func TestDrainResetsAConnectionThatWaitsForTheBroker(t *testing.T) {
 	})
 }
 
+func TestDrainResetsAConnectionWhoseFirstRequestIsOnItsWay(t *testing.T) {
+	request := new(kmsg.RequestFormatter).AppendRequest(nil, kmsg.NewPtrApiVersionsRequest(), 1)
+	for _, arrived := range []int{0, len(request) - 1} {
+		testenv.Run(t, func(t *testing.T) {
+			gateway := start(t).gateways[0]
+			nc, err := memnet.Dial(t.Context(), "tcp", gateway.addr)
+			require.NoError(t, err)
+			defer nc.Close()
+			_, err = nc.Write(request[:arrived])
+			require.NoError(t, err)
+			synctest.Wait()
+
+			require.NoError(t, gateway.Shutdown(t.Context()))
+			_, err = nc.Read(make([]byte, 1))
+			require.ErrorIs(t, err, syscall.ECONNRESET, "after %d bytes", arrived)
+		})
+	}
+}
+
 // sendFirstRequest opens a connection, sends ApiVersions, and returns when the gateway has read it.
 func sendFirstRequest(t *testing.T, addr string) net.Conn {
 	nc, err := memnet.Dial(t.Context(), "tcp", addr)
