@@ -71,6 +71,7 @@ type claim struct {
 	unknownOutcomes uint64 // COMMITs that ended with an unknown outcome
 	queued          bool   // in dirty
 	flights         int    // unanswered commits
+	transacting     bool   // a transaction that commits an offset of the claim is unanswered
 	committed       uint64
 	waits           []chan error // waiters for the next commit
 }
@@ -94,6 +95,18 @@ func (m *Member) clearSubscription(c *claim) {
 // pending reports whether the loop has yet to take or finish something of the claim. The caller holds mu.
 func (c *claim) pending() bool {
 	return c.hasBatch || c.fault != nil || c.rest != nil || c.pieces.Len() > 0
+}
+
+// committing reports whether a commit of the claim is unanswered. The claim is not released until then. If the release
+// were lost, the partition could return under the same epoch, which would not fence the commit. The caller holds mu.
+func (c *claim) committing() bool { return c.queued || c.flights > 0 || c.transacting }
+
+// endTransaction lets a revoked claim be released. The caller holds mu.
+func (c *claim) endTransaction() {
+	c.transacting = false
+	if c.phase != held {
+		wire.Signal(c.m.wake)
+	}
 }
 
 // drain ends the subscription of a claim, but keeps its data for the loop. The next subscription starts after that
@@ -214,7 +227,7 @@ func (m *Member) advanceRevoked(now int64) (due int64) {
 	m.queueHook(m.cfg.Revoking, ready)
 	m.mu.Lock()
 	for _, c := range slices.Clone(m.ending) {
-		if c.phase == settling && !c.queued && c.flights == 0 {
+		if c.phase == settling && !c.committing() {
 			m.remove(c)
 			m.released = append(m.released, c)
 		}

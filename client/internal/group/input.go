@@ -107,6 +107,7 @@ func (in *Input) Offset(ctx context.Context) (o txncall.Offset, ok bool, err err
 		return o, false, nil
 	}
 	c.m.mu.Lock()
+	c.transacting = true
 	lost, earlier, want := c.phase >= settling, c.queued || c.flights > 0, c.want
 	c.m.mu.Unlock()
 	if lost {
@@ -131,6 +132,7 @@ func (in *Input) Committed() {
 	c.m.mu.Lock()
 	defer c.m.mu.Unlock()
 	c.inTransaction = false
+	c.endTransaction()
 	if to > in.from {
 		c.committed, c.wants, c.want = to, true, to
 		c.explicit = max(c.explicit, to)
@@ -143,6 +145,7 @@ func (in *Input) Aborted() {
 	c := in.claim
 	c.m.mu.Lock()
 	c.inTransaction = false
+	c.endTransaction()
 	c.rewinds, c.rewindTo = true, in.from
 	c.m.mu.Unlock()
 	wire.Signal(c.m.available)

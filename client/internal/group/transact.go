@@ -17,6 +17,11 @@ import (
 func (b *Batch) Transact(ctx context.Context, offset uint64, send func(txn.Input) error) error {
 	c := b.claim
 	m := c.m
+	defer func() {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		c.endTransaction()
+	}()
 	from, err := b.beginTransaction(ctx, offset)
 	if err != nil {
 		return &CommitError{Topic: c.topic, Partition: c.partition, Epoch: c.epoch, Offset: offset, Err: err}
@@ -53,6 +58,7 @@ func (b *Batch) beginTransaction(ctx context.Context, offset uint64) (from uint6
 	}
 	b.explicitOnly = true
 	m.mu.Lock()
+	c.transacting = true
 	from = max(b.first, c.explicit)
 	closed, lost, earlier, want := c.closed, c.phase >= settling, c.queued || c.flights > 0, c.want
 	m.mu.Unlock()

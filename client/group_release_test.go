@@ -1,0 +1,95 @@
+package client_test
+
+import (
+	"context"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/testenv"
+)
+
+// stallingConn holds its writes back from when stalled is set until resume is closed.
+type stallingConn struct {
+	net.Conn
+	stalled *atomic.Bool
+	resume  <-chan struct{}
+}
+
+func (c stallingConn) Write(b []byte) (int, error) {
+	if c.stalled.Load() {
+		<-c.resume
+	}
+	return c.Conn.Write(b)
+}
+
+// A release can be lost, and the coordinator then assigns the partition again under the same epoch. A transaction that
+// is still on its way would not be fenced, and the member would process its input a second time.
+func TestPartitionIsReleasedOnlyAfterItsTransactionIsAnswered(t *testing.T) {
+	output := client.Message{Topic: "out", Value: []byte("result")}
+	// Each function commits a batch with c, and calls stall just before it does.
+	for name, commit := range map[string]func(t *testing.T, c *client.Client, b *client.GroupBatch, stall func()) error{
+		"CommitAndSend": func(t *testing.T, c *client.Client, b *client.GroupBatch, stall func()) error {
+			p, err := c.NewProducer()
+			require.NoError(t, err)
+			stall()
+			return b.CommitAndSend(t.Context(), p, output)
+		},
+		"transactional producer": func(t *testing.T, c *client.Client, b *client.GroupBatch, stall func()) error {
+			p, err := c.NewTransactionalProducer(t.Context(), "copier")
+			require.NoError(t, err)
+			txn, err := p.Begin(t.Context())
+			require.NoError(t, err)
+			for range txn.Consume(b) {
+			}
+			stall()
+			return txn.Commit(t.Context())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				broker := testenv.Start(t)
+				var stalled atomic.Bool
+				resume := make(chan struct{})
+				producer := broker.Client(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+					conn, err := broker.Dial(ctx, network, addr)
+					return stallingConn{conn, &stalled, resume}, err
+				}))
+				topic := pressedTopic(t, broker.Client(), client.TopicPartitions(2))
+				topic.mustSend(1, "a")
+				_, err := topic.c.EnsureTopic(t.Context(), "out")
+				require.NoError(t, err)
+
+				const moment = 10 * time.Millisecond // far below the time after which the coordinator takes the partition
+				resumeSoon := sync.OnceFunc(func() { time.AfterFunc(moment, func() { close(resume) }) })
+				abandoned := func(string, []uint32) { resumeSoon() }
+				first, err := topic.c.JoinGroup("g", []string{"t"}, client.WithGroupHooks(client.GroupHooks{Revoking: abandoned}))
+				require.NoError(t, err)
+				var handedOver atomic.Bool
+				assigned := func(string, []uint32) { handedOver.Store(true) }
+				second, err := topic.c.JoinGroup("g", []string{"t"}, client.WithGroupHooks(client.GroupHooks{Assigned: assigned}))
+				require.NoError(t, err)
+
+				for batch, err := range first.Batches(t.Context()) {
+					require.NoError(t, err)
+					err = commit(t, producer, batch, func() {
+						stalled.Store(true)
+						go func() {
+							for range second.Batches(t.Context()) {
+							}
+						}()
+					})
+					require.NoError(t, err, "a release would have fenced it")
+					testenv.Sleep(moment)
+					require.True(t, handedOver.Load())
+					break
+				}
+			})
+		})
+	}
+}
