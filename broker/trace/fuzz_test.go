@@ -56,7 +56,7 @@ func decodes(op protocol.ControlOpcode, body []byte, f *Finder) bool {
 		concerns, known := false, true
 		for i := range m.Items {
 			it := &m.Items[i]
-			known = known && it.Verb >= protocol.SettledAcked && it.Verb <= protocol.SettledLost
+			known = known && it.Verb >= protocol.SettledAcked && it.Verb <= protocol.SettledSnoozed
 			for _, w := range f.watched {
 				concerns = concerns || w >= it.Base && w-it.Base < uint64(it.Records)
 			}
