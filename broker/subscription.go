@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -299,33 +300,20 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 	if err != nil {
 		return info, err
 	}
-	mustMatch := false
-	err = t.withSubscription(spec.Name, func() error {
-		if err := b.catalog.sync(ctx); err != nil {
-			return err
-		}
-		switch s := b.catalog.subscription(t, spec.Name); {
-		case s != nil && flags&protocol.SubscriptionAlter != 0:
-			if err := t.checkScope(ctx, s); err != nil {
-				return err
-			}
-			return t.alterSubscription(ctx, s, spec)
-		case flags&(protocol.SubscriptionIfMissing|protocol.SubscriptionAlter) != 0:
-			created, err := t.createIfMissing(ctx, spec)
-			mustMatch = !created
-			return err
-		case s != nil:
-			return &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("queue %s of topic %s", spec.Name, t.name),
-				Hint: fmt.Sprintf("change it with: millrace queues set %s %s NAME=VALUE", t.name, spec.Name)}
-		}
-		return t.createSubscription(ctx, spec)
+	changed := false
+	err = t.withSubscription(spec.Name, func() (err error) {
+		changed, err = t.createOrAlter(ctx, spec, flags)
+		return err
 	}, func(s *subscription) error {
-		if err := t.differs(s, spec); mustMatch && err != nil {
+		if err := t.differs(s, spec); !changed && err != nil {
 			return err
 		}
 		info = t.describe(s, protocol.MaxSubscriptionPartitions)
 		return nil
 	})
+	if err != nil && changed { // it was deleted right afterwards, and a refusal would deny the change
+		return info, outcomes.Unknown(err)
+	}
 	if err == nil && t.awaitExactCounts(ctx, spec.Name) {
 		t.subs.mu.Lock()
 		defer t.subs.mu.Unlock()
@@ -334,6 +322,27 @@ func (b *Broker) CreateSubscription(ctx context.Context, topic string, spec *pro
 		}
 	}
 	return info, err
+}
+
+// createOrAlter makes the change that CreateSubscription asks for, and reports whether it did. It is called within an edit.
+func (t *Topic) createOrAlter(ctx context.Context, spec *protocol.SubscriptionSpec, flags uint16) (changed bool, err error) {
+	if err := t.broker.catalog.sync(ctx); err != nil {
+		return false, err
+	}
+	switch s := t.broker.catalog.subscription(t, spec.Name); {
+	case s != nil && flags&protocol.SubscriptionAlter != 0:
+		if err = t.checkScope(ctx, s); err == nil {
+			err = t.alterSubscription(ctx, s, spec)
+		}
+	case flags&(protocol.SubscriptionIfMissing|protocol.SubscriptionAlter) != 0:
+		return t.createIfMissing(ctx, spec)
+	case s != nil:
+		err = &protocol.Error{Code: protocol.Exists, Detail: fmt.Sprintf("queue %s of topic %s", spec.Name, t.name),
+			Hint: fmt.Sprintf("change it with: millrace queues set %s %s NAME=VALUE", t.name, spec.Name)}
+	default:
+		err = t.createSubscription(ctx, spec)
+	}
+	return err == nil, err
 }
 
 // alterSubscription changes the settings that changes names. It is called within an edit.

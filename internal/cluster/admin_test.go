@@ -300,3 +300,35 @@ func TestJoinsAddReplicasToMoreGroupsThanRunAtATime(t *testing.T) {
 		}
 	}, clustertest.Options{Nodes: 1})
 }
+
+func TestChangeOfAQueueThatIsDeletedBeforeTheReplyIsNotRefused(t *testing.T) {
+	for name, flags := range map[string]uint16{"create": 0, "create if missing": protocol.SubscriptionIfMissing, "alter": protocol.SubscriptionAlter} {
+		t.Run(name, func(t *testing.T) {
+			disks := syncStalls()
+			run(t, func(t *testing.T, c *clustertest.Cluster) {
+				slow, other := c.Nodes[0], c.Nodes[1]
+				createLedBy(t, c, slow)
+				c.Transfer("", 0, other)
+				spec := protocol.SubscriptionSpec{Name: "q"}
+				if flags == protocol.SubscriptionAlter {
+					_, err := other.Broker.CreateSubscription(t.Context(), "t", &spec, 0)
+					require.NoError(t, err)
+					spec.DeadLetter = "letters"
+				}
+
+				heal := disks.begin(t, slow) // both requests wait for the partitions' leader
+				changed, deleted := make(chan error, 1), make(chan error, 1)
+				go func() {
+					_, err := other.Broker.CreateSubscription(t.Context(), "t", &spec, flags)
+					changed <- err
+				}()
+				testenv.Sleep(100 * time.Millisecond)
+				go func() { deleted <- other.Broker.DeleteSubscription(t.Context(), "t", "q") }()
+				testenv.Sleep(100 * time.Millisecond)
+				heal()
+				require.NoError(t, <-deleted)
+				require.ErrorIs(t, <-changed, protocol.UnknownOutcome)
+			}, clustertest.Options{Fault: disks.fault})
+		})
+	}
+}
