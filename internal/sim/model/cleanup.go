@@ -213,8 +213,19 @@ func (c *cleanupCheck) mayExpire(messages []*placed, t time.Duration, needed boo
 		return false
 	}
 	byAge := c.Retention > 0 && !(c.Retain && needed) && c.retainedSince(m)+c.Retention <= t+c.Slack
-	byBytes := c.RetentionBytes > 0 && (c.Had("disk_full") || c.mayExceed(messages[1:], c.RetentionBytes/2, t))
+	byBytes := c.RetentionBytes > 0 && (c.Had("disk_full") || c.mayExceed(messages[1:], c.RetentionBytes/2-c.lateSettlements(m, t), t))
 	return byAge || byBytes
+}
+
+// lateSettlements returns how many bytes the leases and acks of earlier messages can take behind m by t.
+func (c *cleanupCheck) lateSettlements(m *placed, t time.Duration) (bytes int) {
+	for _, a := range c.Acks {
+		earlier := a.Partition == m.Address.Partition && a.Offset <= m.Address.Offset
+		if earlier && a.End >= m.earliest && a.Start <= t {
+			bytes += storageOverhead
+		}
+	}
+	return bytes
 }
 
 // firstOfAppend returns the first of the messages that may have been appended together with the one at i. One append

@@ -19,13 +19,13 @@ func (s *Stream) checkAnswer(v *Verdict, m *Send) {
 	justified := true
 	switch m.Refusal {
 	case OtherFailure:
-		justified = !s.Calm(m.End) || m.TimedOut && s.MaxBacklog > 0 && s.mayBeFull(m.Call)
+		justified = !s.Calm(m.End) || m.TimedOut && s.MaxBacklog > 0 && s.mayBeFull(s.callOfBatch(m))
 	case NewPartition:
 		justified = s.Growth != nil && s.Growth.PossibleBy(m.End)
 	case Fenced:
 		justified = m.Producer.Named && slices.ContainsFunc(s.Producers, func(p *Producer) bool { return p.Named && p != m.Producer })
 	case BacklogFull:
-		justified = s.MaxBacklog > 0 && (!s.Calm(m.End) || s.mayBeFull(m.Call))
+		justified = s.MaxBacklog > 0 && (!s.Calm(m.End) || s.mayBeFull(s.callOfBatch(m)))
 	case TooManyIDs:
 		waited := m.ID != "" || m.TimedOut // a message without an ID keeps its place behind those that have one
 		justified = waited && (!s.Calm(m.End) || s.mayHaveAllIDs(m))
@@ -44,6 +44,18 @@ func (s *Stream) checkAnswer(v *Verdict, m *Send) {
 	}
 	v.Require(m.Reached >= want, "publish/level", "message %d was confirmed at level %d instead of %d", m.Number, m.Reached, want)
 	v.Require(!m.Duplicate || m.ID != "" || !s.Calm(m.End), "publish/once", "message %d was called a duplicate", m.Number)
+}
+
+// callOfBatch returns the call of a message. For one that timed out, it begins with the first message of the batch,
+// from which the timeout counts.
+func (s *Stream) callOfBatch(m *Send) Call {
+	call := m.Call
+	for _, other := range s.Sends {
+		if m.TimedOut && other.TimedOut && other.Producer == m.Producer && other.End == m.End {
+			call.Start = min(call.Start, other.Start)
+		}
+	}
+	return call
 }
 
 // mayBeLost reports whether the faults of the run allow a confirmed message to be missing.
