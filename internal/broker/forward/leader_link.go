@@ -135,6 +135,9 @@ func (l *leaderLink) fail(cause error) {
 	delete(s.links, l.node)
 	s.mu.Unlock()
 	if l.nc != nil {
+		if cause == errUnreachable || cause == errSilent {
+			discardUnsent(l.nc)
+		}
 		hangUp(l.nc)
 	}
 	if needed {
@@ -151,9 +154,19 @@ type unanswered struct{ error }
 func (u unanswered) Unwrap() error { return u.error }
 
 // hangUp closes a connection without waiting for the other side, which closing a TLS connection would.
-func hangUp(nc net.Conn) {
-	if encrypted, ok := nc.(interface{ NetConn() net.Conn }); ok {
-		nc = encrypted.NetConn()
+func hangUp(nc net.Conn) { belowTLS(nc).Close() }
+
+// discardUnsent makes the close of a connection a reset. The system would otherwise deliver the abandoned requests when
+// the link returns, after the client has sent newer ones another way.
+func discardUnsent(nc net.Conn) {
+	if tcp, ok := belowTLS(nc).(interface{ SetLinger(seconds int) error }); ok {
+		_ = tcp.SetLinger(0) // fails only if the connection has ended
 	}
-	nc.Close()
+}
+
+func belowTLS(nc net.Conn) net.Conn {
+	if encrypted, ok := nc.(interface{ NetConn() net.Conn }); ok {
+		return encrypted.NetConn()
+	}
+	return nc
 }
