@@ -61,7 +61,7 @@ type conn struct {
 	// franz-go takes an orderly close before the first response for a wrong TLS or SASL setting, and fails its
 	// buffered records. After a reset it tries again, as it does while a Kafka broker is down.
 	resetOnClose atomic.Bool
-	responded    atomic.Bool
+	served       atomic.Bool // a request has been handled
 
 	login, reading, writing deadline
 	held                    atomic.Int64 // bytes that its requests have reserved
@@ -149,7 +149,7 @@ func (c *conn) run() (err error) {
 		c.unanswered.Wait()
 		c.server.closedLines.remember(c.producer.lines) // before the client can notice the end
 	}
-	if c.closing.Err() != nil && !c.responded.Load() {
+	if c.closing.Err() != nil && !c.served.Load() {
 		c.setResetOnClose(true)
 		c.close()
 	} else if c.ctx.Err() == nil && !errors.Is(err, io.EOF) {
@@ -305,10 +305,10 @@ func (x *exchange) answer(err error) error {
 		x.q, x.r, x.finish = nil, nil, nil // they refer to the request's bytes, and the budget remembers its last debtor
 	}()
 	x.cancel()
+	x.conn.served.Store(true)
 	if p, ok := x.q.(*kmsg.ProduceRequest); ok && p.Acks == 0 || x.r == nil || err != nil && !errors.Is(err, errLast) {
 		return err
 	}
-	x.conn.responded.Store(true)
 	if failed := x.respond(); failed != nil {
 		return failed
 	}
