@@ -109,11 +109,16 @@ func (n *Name) isBound(change Call, all []*instance) bool {
 func (n *Name) firstUse(id uint64) time.Duration {
 	first := Never
 	for _, use := range n.Uses {
-		if use.Outcome != Refused && (use.Value == 0 || use.Value == id) {
+		if use.Outcome != Refused && (use.Value == 0 || use.Value == id || n.mayCreateTwice(use.Call)) {
 			first = min(first, use.Start)
 		}
 	}
 	return first
+}
+
+// mayCreateTwice reports whether a deletion may lie between two attempts of a use. Each creates what is missing.
+func (n *Name) mayCreateTwice(use Call) bool {
+	return slices.ContainsFunc(n.Deletes, func(d Call) bool { return d.PossibleBy(use.End) && d.End >= use.Start })
 }
 
 // goneBy returns the first time by which an instance was certainly deleted.
@@ -149,7 +154,7 @@ func (n *Name) checkDeletes(v *Verdict, all []*instance) {
 		v.Require(false, "admin/late-delete", "%s: %v is gone by %v, but no deletion was meant for it", n.Name, i, i.goneBy)
 	}
 	for _, use := range n.Uses {
-		if use.Outcome != Refused && use.Value == 0 {
+		if use.Outcome != Refused && (use.Value == 0 || n.mayCreateTwice(use.Call)) {
 			all = append(all, &instance{notBefore: use.Start, goneBy: Never})
 		}
 	}
