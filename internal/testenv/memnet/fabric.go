@@ -65,11 +65,12 @@ func (f *Fabric) Dial(ctx context.Context, host int, addr string) (net.Conn, err
 		return nil, err
 	}
 	c := nc.(*Conn)
-	_ = c.update("set", func() { // a new connection is open
+	configure := func() {
 		c.pair.latency = f.Latency
 		c.mtu = f.mtus[[2]int{to, host}]
 		c.peer.mtu = f.mtus[[2]int{host, to}]
-	})
+	}
+	_ = c.update("set", configure) // a new connection is open
 	f.ends = append(slices.DeleteFunc(f.ends, end.isClosed), end{c, to, host}, end{c.peer, host, to})
 	return c, nil
 }
@@ -119,11 +120,12 @@ func (f *Fabric) Heal() {
 func (f *Fabric) hold() {
 	for _, e := range f.ends {
 		link := [2]int{e.from, e.at}
-		_ = e.update("set", func() { // a closed end reads nothing anyway
+		configure := func() {
 			e.mtu = f.mtus[link]
 			stalled := e.held && e.mtu > 0
 			e.held = f.cuts[link] || stalled
-		})
+		}
+		_ = e.update("set", configure) // a closed end reads nothing anyway
 	}
 }
 
