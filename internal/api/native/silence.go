@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/tcpreset"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -35,6 +36,7 @@ func (l *sharedLink) watch() io.Reader {
 	s := &silence{link: l}
 	s.timer = time.AfterFunc(silenceStep, func() {
 		if s.step() {
+			tcpreset.OnClose(l.conn)
 			l.fail(errSilent)
 		}
 	})

@@ -284,28 +284,37 @@ func TestRequestsNameTheMissingQuorum(t *testing.T) {
 
 // Such a request would come after the client's later ones. A Kafka client's commit would then move its group back.
 func TestAbandonedRequestDoesNotArriveWhenTheLinkReturns(t *testing.T) {
-	testenv.Run(t, func(t *testing.T) {
-		c := start(t)
-		cl := c.Nodes[0].Client()
-		p, err := cl.NewProducer(client.Unnumbered(), client.NoRetry())
-		require.NoError(t, err)
-		send := func(value string) error {
-			_, err := p.Send(t.Context(), client.Message{Topic: "t", Partition: client.Partition(0), Value: []byte(value)})
-			return err
-		}
-		require.NoError(t, send("first"))
-		c.Cut(c.Nodes[0], c.Nodes[1])
-		require.ErrorIs(t, send("abandoned"), protocol.UnknownOutcome)
-		testenv.Sleep(3 * time.Second) // node 2 begins to relay
-		require.NoError(t, send("last"))
-		c.Heal()
-		testenv.Sleep(time.Second)
+	for name, alsoBreak := range map[string]func(*clustertest.Cluster){
+		"its node is found to be down": func(*clustertest.Cluster) {},
+		"another link fails first":     func(c *clustertest.Cluster) { c.Nodes[2].Disconnect() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				c := start(t)
+				cl := c.Nodes[0].Client()
+				p, err := cl.NewProducer(client.Unnumbered(), client.NoRetry())
+				require.NoError(t, err)
+				send := func(partition uint32, value string) error {
+					_, err := p.Send(t.Context(), client.Message{Topic: "t", Partition: client.Partition(partition), Value: []byte(value)})
+					return err
+				}
+				require.NoError(t, send(0, "first"))
+				require.NoError(t, send(2, "opens the other link"))
+				c.Cut(c.Nodes[0], c.Nodes[1])
+				time.AfterFunc(10*time.Millisecond, func() { alsoBreak(c) })
+				require.ErrorIs(t, send(0, "abandoned"), protocol.UnknownOutcome)
+				testenv.Sleep(3 * time.Second) // node 2 begins to relay
+				require.NoError(t, send(0, "last"))
+				c.Heal()
+				testenv.Sleep(time.Second)
 
-		var values []string
-		for record, err := range cl.Read(t.Context(), "t", client.OfPartition(0), client.From(protocol.Start), client.Until(protocol.End)) {
-			require.NoError(t, err)
-			values = append(values, string(record.Value))
-		}
-		require.Equal(t, []string{"first", "last"}, values)
-	})
+				var values []string
+				for record, err := range cl.Read(t.Context(), "t", client.OfPartition(0), client.From(protocol.Start), client.Until(protocol.End)) {
+					require.NoError(t, err)
+					values = append(values, string(record.Value))
+				}
+				require.Equal(t, []string{"first", "last"}, values)
+			})
+		})
+	}
 }

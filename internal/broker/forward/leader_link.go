@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/base/tcpreset"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -133,10 +134,12 @@ func (l *leaderLink) fail(cause error) {
 	calls, needed := l.calls, l.needed() && !s.closed // a closing connection still sends what is pending
 	l.calls = nil
 	delete(s.links, l.node)
+	s.aborted = s.aborted || needed
+	abandoned := cause != net.ErrClosed || s.aborted // the client repeats its requests another way
 	s.mu.Unlock()
 	if l.nc != nil {
-		if cause == errUnreachable || cause == errSilent {
-			discardUnsent(l.nc)
+		if abandoned {
+			tcpreset.OnClose(l.nc)
 		}
 		hangUp(l.nc)
 	}
@@ -154,19 +157,9 @@ type unanswered struct{ error }
 func (u unanswered) Unwrap() error { return u.error }
 
 // hangUp closes a connection without waiting for the other side, which closing a TLS connection would.
-func hangUp(nc net.Conn) { belowTLS(nc).Close() }
-
-// discardUnsent makes the close of a connection a reset. The system would otherwise deliver the abandoned requests when
-// the link returns, after the client has sent newer ones another way.
-func discardUnsent(nc net.Conn) {
-	if tcp, ok := belowTLS(nc).(interface{ SetLinger(seconds int) error }); ok {
-		_ = tcp.SetLinger(0) // fails only if the connection has ended
-	}
-}
-
-func belowTLS(nc net.Conn) net.Conn {
+func hangUp(nc net.Conn) {
 	if encrypted, ok := nc.(interface{ NetConn() net.Conn }); ok {
-		return encrypted.NetConn()
+		nc = encrypted.NetConn()
 	}
-	return nc
+	nc.Close()
 }

@@ -65,6 +65,7 @@ type Session struct {
 	coordinator *leaderLink // on which the client joined groups
 	recheck     bool        // a handle or the coordinator was added since the last Review
 	closed      bool
+	aborted     bool // a link has failed, and ended the client's connection
 	quiesce     quiesceState
 	following   following
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/tcpreset"
 	"github.com/millrace-mq/millrace/internal/base/wakeup"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -98,6 +99,9 @@ func (k *nodeLink) serve(ctx context.Context, s *session) {
 
 	k.answers.setConnected(false)
 	k.down(s, context.Cause(s.life))
+	if failed := ctx.Err() == nil; failed {
+		tcpreset.OnClose(s.calls.out.nc) // its callers are told now, and may repeat their calls through another node
+	}
 	for _, out := range s.senders() {
 		_ = out.sock.Close() // nothing that was written has to arrive; hangUp would wait for a sendfile
 	}

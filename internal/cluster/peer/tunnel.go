@@ -8,6 +8,7 @@ import (
 	"net"
 	"sync"
 
+	"github.com/millrace-mq/millrace/internal/base/tcpreset"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
@@ -84,19 +85,20 @@ func (n *Net) tunnel(from meta.NodeID, in net.Conn) {
 	if out == nil {
 		return
 	}
-	end := func() {
-		hangUp(in)
-		hangUp(out)
-	}
-	defer end()
+	defer hangUp(out)
 	if err != nil {
 		return
 	}
-	defer context.AfterFunc(source.life, end)()
-	defer context.AfterFunc(target.life, end)()
+	abort := func() {
+		tcpreset.OnClose(out)
+		hangUp(out)
+		hangUp(in)
+	}
+	defer context.AfterFunc(source.life, abort)()
+	defer context.AfterFunc(target.life, abort)()
 	var upstream sync.WaitGroup
-	upstream.Go(func() { pipe(out, in, end) })
-	pipe(in, out, end)
+	upstream.Go(func() { pipe(out, in, abort) })
+	pipe(in, out, abort)
 	upstream.Wait()
 }
 

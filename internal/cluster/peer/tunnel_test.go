@@ -29,6 +29,15 @@ type mesh struct {
 
 	rejects, smallMTU atomic.Bool // faults of what node 1 dials to node 2
 	leaked            atomic.Bool // node 3 has written the word "private" to a connection that it dialed
+	late              atomic.Bool // a call or a stream has delivered the word "abandoned"
+}
+
+// Write takes what calls and streams have delivered.
+func (m *mesh) Write(b []byte) (int, error) {
+	if bytes.Contains(b, []byte("abandoned")) {
+		m.late.Store(true)
+	}
+	return len(b), nil
 }
 
 // watchedConn loses the writes that pass refuses.
@@ -76,10 +85,11 @@ func startMesh(t *testing.T, count int, edit func(*Options)) *mesh {
 		}
 		n := New(o)
 		n.Handle(opEcho, func(_ context.Context, from meta.NodeID, request []byte) ([]byte, error) {
+			m.Write(request)
 			return append(request, byte(from)), nil
 		})
 		n.OnStream(func(_ meta.NodeID, nc net.Conn) {
-			io.Copy(nc, nc)
+			io.Copy(nc, io.TeeReader(nc, m))
 			nc.Close()
 		})
 		n.SetMembers(members)

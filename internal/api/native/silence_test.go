@@ -1,0 +1,44 @@
+package native
+
+import (
+	"io"
+	"net"
+	"syscall"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/testenv/memnet"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// memberConn leads to a node of a cluster, and has exchanged HELLO.
+type memberConn struct{ net.Conn }
+
+func (memberConn) Hello() protocol.HelloReply {
+	return protocol.HelloReply{Features: protocol.FeatureRoutes}
+}
+
+func (c memberConn) Unwrap() net.Conn { return c.Conn }
+
+func TestRequestToASilentNodeIsNotDeliveredLater(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		listener, err := memnet.Listen("127.0.0.1:0")
+		require.NoError(t, err)
+		defer listener.Close()
+		nc, err := memnet.Dial(t.Context(), "tcp", listener.Addr().String())
+		require.NoError(t, err)
+		c, err := Connect(t.Context(), memberConn{nc}, "test")
+		require.NoError(t, err)
+		defer c.Close()
+		_, err = c.Ask(t.Context(), protocol.OpCommit, 0, "t", &protocol.Commit{Group: "g"})
+		require.ErrorContains(t, err, errSilent.Error())
+
+		node, err := listener.Accept()
+		require.NoError(t, err)
+		late, err := io.ReadAll(node)
+		require.ErrorIs(t, err, syscall.ECONNRESET)
+		require.Empty(t, late)
+	})
+}
