@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // stallingConn holds its writes back from when stalled is set until resume is closed.
@@ -92,4 +93,46 @@ func TestPartitionIsReleasedOnlyAfterItsTransactionIsAnswered(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestMemberLeavesAfterATransactionWithAnUnknownOutcome(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		broker := testenv.Start(t)
+		topic := pressedTopic(t, broker.Client())
+		topic.mustSend(0, "a")
+		var lossy atomic.Bool
+		producer := broker.Client(client.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
+			conn, err := broker.Dial(ctx, network, addr)
+			return endLosingConn{answerLosingConn{conn, &lossy}}, err
+		}))
+		p, err := producer.NewTransactionalProducer(t.Context(), "copier")
+		require.NoError(t, err)
+		g, err := topic.c.JoinGroup("g", []string{"t"})
+		require.NoError(t, err)
+		for batch, err := range g.Batches(t.Context()) {
+			require.NoError(t, err)
+			txn, err := p.Begin(t.Context())
+			require.NoError(t, err)
+			for range txn.Consume(batch) {
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			err = txn.Commit(ctx)
+			cancel()
+			require.ErrorIs(t, err, protocol.UnknownOutcome)
+			break
+		}
+		info, err := topic.c.DescribeGroup(t.Context(), "g")
+		require.NoError(t, err)
+		require.Empty(t, info.Members)
+	})
+}
+
+// endLosingConn begins to lose answers when it sends the end of a transaction.
+type endLosingConn struct{ answerLosingConn }
+
+func (c endLosingConn) Write(b []byte) (int, error) {
+	if h := protocol.HeaderOf(b); h.Magic() == protocol.MagicRequest && h.Opcode() == protocol.OpTxnEnd {
+		c.lossy.Store(true)
+	}
+	return c.Conn.Write(b)
 }

@@ -98,8 +98,11 @@ func (c *claim) pending() bool {
 }
 
 // committing reports whether a commit of the claim is unanswered. The claim is not released until then. If the release
-// were lost, the partition could return under the same epoch, which would not fence the commit. The caller holds mu.
-func (c *claim) committing() bool { return c.queued || c.flights > 0 || c.transacting }
+// were lost, the partition could return under the same epoch, which would not fence the commit. A member that is leaving
+// takes no partition again, so it does not wait for a transaction. The caller holds mu.
+func (c *claim) committing() bool {
+	return c.queued || c.flights > 0 || c.transacting && !c.m.leaving
+}
 
 // endTransaction lets a revoked claim be released. The caller holds mu.
 func (c *claim) endTransaction() {
