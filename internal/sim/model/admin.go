@@ -118,7 +118,8 @@ func (n *Name) firstUse(id uint64) time.Duration {
 
 // mayCreateTwice reports whether a deletion may lie between two attempts of a use. Each creates what is missing.
 func (n *Name) mayCreateTwice(use Call) bool {
-	return slices.ContainsFunc(n.Deletes, func(d Call) bool { return d.PossibleBy(use.End) && d.End >= use.Start })
+	overlaps := func(d Call) bool { return d.PossibleBy(use.End) && d.End >= use.Start }
+	return use.MayRepeat && slices.ContainsFunc(n.Deletes, overlaps)
 }
 
 // goneBy returns the first time by which an instance was certainly deleted.
