@@ -3,12 +3,14 @@ package broker
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 )
 
@@ -29,13 +31,18 @@ func (b internals) PutSchema(ctx context.Context, topic string, m *schemawire.Pu
 			return reply, err
 		}
 		h = t.schemas()
-		b.log.Info("schema set", "topic", topic, "version", h.Latest().Number, "warn", m.Warn)
 	}
 	number := uint32(0)
 	for _, v := range h { // another request may have added a later version
 		if v.Document == document && v.Warn == m.Warn {
 			number = v.Number
 		}
+	}
+	if reply.Changed {
+		b.log.Info("schema set", "topic", topic, "version", number, "warn", m.Warn)
+	}
+	if number == 0 { // a refusal would deny the change
+		return reply, outcomes.Unknown(errors.New("the schema was set, and removed right afterwards"))
 	}
 	reply.Info, err = h.Info(topic, number)
 	return reply, err

@@ -1,12 +1,15 @@
 package broker
 
 import (
+	"context"
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -21,4 +24,19 @@ func TestSchemaRefusalOfAPartlyStoredRunNamesItsNewRecords(t *testing.T) {
 
 	require.NoError(t, seam.Of(b).DeleteSchema(t.Context(), "t"))
 	require.Equal(t, []string{"[3+2]"}, send(t, p, plainly(t, 7, 0, 3, 2)), "the refusal used no sequence number")
+}
+
+// schemaDeleter removes each schema as soon as it is set, as a concurrent request could.
+type schemaDeleter struct{ topicCatalog }
+
+func (c schemaDeleter) setSchema(ctx context.Context, t *Topic, v *schemawire.Version) error {
+	return errors.Join(c.topicCatalog.setSchema(ctx, t, v), c.topicCatalog.setSchema(ctx, t, nil))
+}
+
+func TestSchemaThatIsDeletedBeforeTheReplyIsNotRefused(t *testing.T) {
+	b := open(t, options(vfs.NewMem()))
+	obtain(t, b, "t")
+	b.catalog = schemaDeleter{b.catalog}
+	_, err := seam.Of(b).PutSchema(t.Context(), "t", &schemawire.Put{Document: "false"})
+	require.ErrorIs(t, err, protocol.UnknownOutcome)
 }

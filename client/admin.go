@@ -61,14 +61,19 @@ func (c *Client) CreateTopic(ctx context.Context, name string, settings protocol
 	if !ifMissing {
 		return info, err
 	}
-	if errors.Is(err, protocol.UnknownOutcome) {
+	repeated := errors.Is(err, protocol.UnknownOutcome)
+	if repeated {
 		info, err = c.topicInfo(attempts, protocol.OpTopicCreate, name, payload)
 		err = outcomes.Unknown(err) // a refusal of the second attempt says nothing about the first
 	}
 	if !errors.Is(err, protocol.Exists) {
 		return info, err
 	}
-	if info, err = c.DescribeTopic(ctx, name); err != nil {
+	info, err = c.DescribeTopic(ctx, name)
+	if repeated {
+		err = outcomes.Unknown(err)
+	}
+	if err != nil {
 		return info, err
 	}
 	for _, s := range settings {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -44,9 +45,9 @@ func (c *Client) makeSubscription(ctx context.Context, topic string, spec *proto
 		return info, err
 	}
 	if info.More { // the response has only the first partitions
-		return c.DescribeSubscription(ctx, topic, spec.Name)
+		info, err = c.DescribeSubscription(ctx, topic, spec.Name)
 	}
-	return info, nil
+	return info, outcomes.Unknown(err) // a refusal would deny the change
 }
 
 // DeleteSubscription removes a subscription and its backlog; the messages stay in the topic. A later

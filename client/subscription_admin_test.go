@@ -330,3 +330,27 @@ func TestPagingStopsOnBreak(t *testing.T) {
 		settle(t, conn, c) // would meet another PEEK before this
 	})
 }
+
+func TestChangeIsNotReportedAsRefusedWhenItsDescriptionFails(t *testing.T) {
+	deleted := &protocol.Error{Code: protocol.UnknownTopic}
+	testenv.Run(t, func(t *testing.T) {
+		s := listenScript(t)
+		conn, c := dial(t, s)
+		queue := ask(func() (protocol.SubscriptionInfo, error) {
+			return c.CreateSubscription(t.Context(), "t", mailer(), false)
+		})
+		conn.Reply(conn.Request(protocol.OpSubscriptionCreate), &protocol.SubscriptionInfo{Spec: mailer(), More: true})
+		conn.Refuse(conn.Request(protocol.OpSubscriptionShow), deleted)
+		_, err := queue()
+		require.ErrorIs(t, err, protocol.UnknownOutcome)
+
+		topic := ask(func() (protocol.TopicInfo, error) { return c.CreateTopic(t.Context(), "t", nil, true) })
+		conn.Request(protocol.OpTopicCreate)
+		conn.Drop()
+		conn = s.Greet()
+		conn.Refuse(conn.Request(protocol.OpTopicCreate), &protocol.Error{Code: protocol.Exists})
+		conn.Refuse(conn.Request(protocol.OpTopicDescribe), deleted)
+		_, err = topic()
+		require.ErrorIs(t, err, protocol.UnknownOutcome)
+	})
+}
