@@ -56,7 +56,11 @@ func fuzzMessage(f *testing.F, name string) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, again, given := reflect.New(kind).Interface().(message), reflect.New(kind).Interface().(message), bytes.Clone(b)
 		err := m.Decode(b)
-		require.LessOrEqual(t, deepSize(reflect.ValueOf(m)), 8*len(b)+512)
+		limit := 8*len(b) + 512
+		if err != nil { // the bytes that justified a count may have been read as a text
+			limit += len(b)
+		}
+		require.LessOrEqual(t, deepSize(reflect.ValueOf(m)), limit)
 		if err != nil {
 			require.ErrorIs(t, err, BadRequest)
 			return

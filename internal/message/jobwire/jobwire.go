@@ -75,7 +75,7 @@ func (m *Report) AppendTo(dst []byte) []byte {
 func (m *Report) Decode(src []byte) error {
 	f := protocol.FieldsOf(src)
 	*m = Report{}
-	for range f.Count(MaxSelected, 4) {
+	for range protocol.Room(&m.Items, f.Count(MaxSelected, 4)) {
 		m.Items = append(m.Items, Item{State: protocol.MessageState(f.U8()), Done: f.U8() != 0, Error: f.Str()})
 	}
 	return f.Done("report on messages")
