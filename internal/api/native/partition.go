@@ -203,7 +203,7 @@ func (l *sharedLink) sendRuns(ctx context.Context, runs []*Outgoing) {
 	if unsent != nil {
 		return
 	}
-	defer context.AfterFunc(ctx, func() { l.fail(ctx.Err()) })()
+	defer context.AfterFunc(ctx, func() { l.abandon(ctx.Err()) })()
 	if _, err := out.WriteTo(l.conn); err != nil {
 		l.fail(err)
 	}

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/base/tcpreset"
 	"github.com/millrace-mq/millrace/internal/broker/inproc"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
@@ -140,6 +141,12 @@ func newLink(ctx context.Context, conn net.Conn, client string, readBuffer int) 
 func (l *sharedLink) close() {
 	l.fail(net.ErrClosed)
 	l.running.Wait()
+}
+
+// abandon is fail for a broker that takes no more bytes. What it has not received must not arrive later.
+func (l *sharedLink) abandon(cause error) {
+	tcpreset.OnClose(l.conn)
+	l.fail(cause)
 }
 
 // fail ends the link and everything that waits on it.

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/base/tcpreset"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -36,8 +35,7 @@ func (l *sharedLink) watch() io.Reader {
 	s := &silence{link: l}
 	s.timer = time.AfterFunc(silenceStep, func() {
 		if s.step() {
-			tcpreset.OnClose(l.conn)
-			l.fail(errSilent)
+			l.abandon(errSilent)
 		}
 	})
 	return s

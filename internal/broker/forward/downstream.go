@@ -28,7 +28,7 @@ func (l *leaderLink) read() {
 		return d.take(b)
 	})
 	if d.holding {
-		l.session.client.Abort(l.broken(err)) // the client has part of a frame
+		l.session.abort(l.broken(err)) // the client has part of a frame
 		l.session.client.Release()
 	}
 	l.fail(err)

@@ -73,7 +73,7 @@ func (l *leaderLink) flush() {
 	clear(l.queue)
 	l.queue, l.queued = l.queue[:0], 0
 	if err != nil {
-		s.client.Abort(l.broken(err))
+		s.abort(l.broken(err))
 	}
 }
 
@@ -134,8 +134,7 @@ func (l *leaderLink) fail(cause error) {
 	calls, needed := l.calls, l.needed() && !s.closed // a closing connection still sends what is pending
 	l.calls = nil
 	delete(s.links, l.node)
-	s.aborted = s.aborted || needed
-	abandoned := cause != net.ErrClosed || s.aborted // the client repeats its requests another way
+	abandoned := cause != net.ErrClosed || s.aborted.Load() // the client repeats its requests another way
 	s.mu.Unlock()
 	if l.nc != nil {
 		if abandoned {
@@ -144,7 +143,7 @@ func (l *leaderLink) fail(cause error) {
 		hangUp(l.nc)
 	}
 	if needed {
-		s.client.Abort(l.broken(cause))
+		s.abort(l.broken(cause))
 	}
 	for _, done := range calls {
 		done(nil, unanswered{l.broken(cause)})

@@ -48,7 +48,7 @@ func (s *Session) Review(now time.Time, changed bool) (soon bool) {
 		l.fail(errSilent)
 	}
 	if moved {
-		s.client.Abort(errCoordinatorMoved)
+		s.abort(errCoordinatorMoved)
 	}
 	return soon
 }

@@ -57,6 +57,7 @@ type Session struct {
 	hurried atomic.Bool // see Hurry
 
 	running sync.WaitGroup // link readers and background work
+	aborted atomic.Bool
 	mu      sync.Mutex
 
 	// guarded by mu
@@ -65,7 +66,6 @@ type Session struct {
 	coordinator *leaderLink // on which the client joined groups
 	recheck     bool        // a handle or the coordinator was added since the last Review
 	closed      bool
-	aborted     bool // a link has failed, and ended the client's connection
 	quiesce     quiesceState
 	following   following
 }
@@ -153,6 +153,13 @@ func (s *Session) connect(node uint64) (*leaderLink, error) {
 		return nil, l.broken(l.err)
 	}
 	return l, nil
+}
+
+// abort ends the client's connection because its requests cannot be forwarded. The links then discard what they have not
+// sent.
+func (s *Session) abort(cause error) {
+	s.aborted.Store(true)
+	s.client.Abort(cause)
 }
 
 func (s *Session) dial(l *leaderLink) {
@@ -290,7 +297,7 @@ func (s *Session) Join(frame []byte) (forwarded bool, err error) {
 	}
 	s.mu.Unlock()
 	if old != nil && old != l {
-		s.client.Abort(errCoordinatorMoved)
+		s.abort(errCoordinatorMoved)
 		return false, errNoCoordinator
 	}
 	if l != nil {
@@ -360,7 +367,7 @@ func (s *Session) fence(list []*leaderLink, op protocol.Opcode) error {
 			needed := l.needed()
 			s.mu.Unlock()
 			if needed {
-				s.client.Abort(err)
+				s.abort(err)
 				return err
 			}
 		}

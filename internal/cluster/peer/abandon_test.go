@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/base/tcpreset"
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
@@ -41,4 +42,22 @@ func TestAbandonedStreamThroughATunnelDoesNotArriveWhenTheLinkReturns(t *testing
 			})
 		})
 	}
+}
+
+func TestResetOfAStreamPassesThroughATunnel(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		m := startMesh(t, 3, nil)
+		m.Cut(1, 2)
+		testenv.Sleep(rerouted)
+		stream, err := m.nodes[1].Stream(t.Context(), 2)
+		require.NoError(t, err)
+		m.Cut(1, 3) // too briefly for the relay to notice
+		_, err = stream.Write([]byte("abandoned"))
+		require.NoError(t, err)
+		tcpreset.OnClose(stream)
+		require.NoError(t, stream.Close())
+		m.Heal()
+		testenv.Sleep(rerouted)
+		require.False(t, m.late.Load())
+	})
 }

@@ -139,6 +139,12 @@ type tunneledConn struct {
 	release func() bool
 }
 
+// SetLinger lets tcpreset reach the connection to the third node. Only 0 is used.
+func (c tunneledConn) SetLinger(int) error {
+	tcpreset.OnClose(c.Conn)
+	return nil
+}
+
 // Close does not wait to write a TLS alert to the third node.
 func (c tunneledConn) Close() error {
 	c.release()
