@@ -196,7 +196,9 @@ func TestTheWaitForAbsentMembersIsBounded(t *testing.T) {
 
 		members[1].k.Close()
 		for range 62 {
+			w.returns.mu.Lock()
 			w.returns.until = w.Steady() + int64(6*time.Second)
+			w.returns.mu.Unlock()
 			pass(time.Second)
 		}
 		require.Nil(t, w.find(members[1].group), "a group waits for a minute at most")

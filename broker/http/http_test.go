@@ -181,6 +181,7 @@ func busy(t *testing.T, b *brokertest.Broker) {
 		}
 		return nil
 	}))
+	testenv.Sleep(0) // until the broker has seen the worker leave
 }
 
 // awaitFired waits until what busy delayed is in the stream, visible, and in the numbers.
