@@ -126,10 +126,11 @@ func TestBacklogLimitBlocksProducersInOrder(t *testing.T) {
 func TestBacklogExceedsItsLimitByLessThanBatchRecords(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		p := pressedTopic(t, testenv.Start(t).Client(), client.TopicMaxBacklog(10))
-		producer := p.producer(client.BatchRecords(3), client.DeliveryTimeout(time.Second))
-		for range 60 { // they wait together for the partition to be opened
+		producer := p.producer(client.BatchRecords(3), client.Linger(time.Millisecond), client.DeliveryTimeout(time.Second))
+		for range 60 { // the linger time fills every batch
 			require.NoError(t, producer.Async(client.Message{Topic: "t", Value: []byte("v")}, func(client.Ack, error) {}))
 		}
+		testenv.Sleep(0) // Close would end the linger time
 		require.NoError(t, producer.Close(t.Context()))
 		require.EqualValues(t, 12, p.backlog().Messages)
 	})

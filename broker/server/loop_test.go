@@ -379,12 +379,15 @@ func TestLoopStopsReadingAConnectionThatReadsNoAcks(t *testing.T) {
 		other := newPublisher(connect(t, b), "t").inLoop(b)
 		const each = 500
 		flood := slices.Repeat(run(protocol.LevelTopic, deaf.handles[0], 1, batch("v")), each)
+		// In real time a pass can stall. The reader then has the connection, and blocks in its own write.
+		stalls := stat(b, "loop_stalls")
+		stopped := func() bool { return stat(b, "backpressure_waits") > 0 || stat(b, "loop_stalls") > stalls }
 		sent := 0
-		for ; stat(b, "backpressure_waits") == 0; sent += each {
+		for ; !stopped(); sent += each {
 			require.Less(t, sent, 200_000, "its acks pile up")
 			runs := stat(b, "runs")
 			deaf.write(flood)
-			requireSettled(t, func() bool { return stat(b, "runs") == runs+each || stat(b, "backpressure_waits") > 0 })
+			requireSettled(t, func() bool { return stat(b, "runs") == runs+each || stopped() })
 		}
 		other.inLoop(b)
 		next := uint64(0)
