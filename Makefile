@@ -248,6 +248,8 @@ soak-faults:
 	$(MAKE) torture
 	$(MAKE) fuzz
 
+# The race detector of Go 1.26 crashes if two threads run timers of one synctest bubble at once.
+soak-race: export GOTOOLCHAIN := go1.27.5
 soak-race:
 	CGO_ENABLED=1 $(GO) test -count=1 -timeout 1h -race ./...
 	$(MAKE) race-all CPU=1,2,4,8 TIMEOUT=1h
