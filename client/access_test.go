@@ -179,6 +179,29 @@ func selfSigned(t *testing.T, name string) (tls.Certificate, *x509.CertPool) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: cert}, pool
 }
 
+// The race detector finds an option that writes to its arguments.
+func TestConcurrentOpensShareATLSOption(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		cert, pool := selfSigned(t, "broker")
+		b := testenv.Start(t, guardedOptions(t, &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS13}))
+		options := []client.Option{onMemnet, client.TLS(&tls.Config{RootCAs: pool}), client.User("root", "root's")}
+		const clients = 4
+		results := make(chan error, clients)
+		for range clients {
+			go func() {
+				c, err := client.Open(t.Context(), b.Addr(), options...)
+				if err == nil {
+					err = c.Close()
+				}
+				results <- err
+			}()
+		}
+		for range clients {
+			require.NoError(t, <-results)
+		}
+	})
+}
+
 func TestTLSConnects(t *testing.T) {
 	system.Test(t)
 	cert, pool := selfSigned(t, "broker")

@@ -18,12 +18,12 @@ import (
 // cfg.GetClientCertificate. A nil cfg uses the system's root certificates.
 func TLS(cfg *tls.Config) Option {
 	return func(c *config) error {
-		if cfg == nil {
-			cfg = new(tls.Config)
+		own := new(tls.Config)
+		if cfg != nil {
+			own = cfg.Clone()
 		}
-		cfg = cfg.Clone()
-		cfg.MinVersion = max(cfg.MinVersion, tls.VersionTLS13)
-		c.Credentials.TLS = cfg
+		own.MinVersion = max(own.MinVersion, tls.VersionTLS13)
+		c.Credentials.TLS = own
 		return nil
 	}
 }

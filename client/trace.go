@@ -16,12 +16,13 @@ import (
 func (c *Client) Trace(ctx context.Context, topic string, m protocol.Trace) iter.Seq2[protocol.TraceEvent, error] {
 	return func(yield func(protocol.TraceEvent, error) bool) {
 		search := m.Kind == protocol.TraceKey || m.Kind == protocol.TraceHeader
-		if m.To == (protocol.Position{}) {
-			m.To = protocol.End
+		ask := m // each loop over the iterator begins at m.From
+		if ask.To == (protocol.Position{}) {
+			ask.To = protocol.End
 		}
 		page, last := protocol.TraceReply{More: true}, uint64(0)
 		for first := true; page.More; first = false {
-			err := c.askTopic(ctx, protocol.OpTrace, topic, &m, &page)
+			err := c.askTopic(ctx, protocol.OpTrace, topic, &ask, &page)
 			if err == nil && page.More && search && !first && page.Next <= last {
 				err = pagingStuck(protocol.OpTrace)
 			}
@@ -40,7 +41,7 @@ func (c *Client) Trace(ctx context.Context, topic string, m protocol.Trace) iter
 				return
 			}
 			last = page.Next
-			m.From = protocol.At(page.Next)
+			ask.From = protocol.At(page.Next)
 		}
 	}
 }
