@@ -88,7 +88,7 @@ func (l *pipeline) onOpen(c *wire.Conn, k *wire.Call) {
 	}
 	switch {
 	case err == nil:
-		l.topic.setRules(k.Rules())
+		l.topic.setRules(k.Rules(), reply.MaxMessage)
 		l.loss.opened(c.Hello.Cluster != "", reply.Epoch)
 		l.leaderlessUntil.Store(0)
 		l.handle, l.probe, l.level = reply.Handle, false, l.p.cfg.level

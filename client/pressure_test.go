@@ -138,7 +138,7 @@ func TestBacklogExceedsItsLimitByLessThanBatchRecords(t *testing.T) {
 
 func TestTimeoutDoesNotCarryTheRefusalOfAnotherBatch(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
-		c := testenv.Start(t).Client(client.Backoff(time.Minute, time.Minute))
+		c := testenv.Start(t).Client(client.Backoff(time.Minute, time.Minute), distant(10*time.Millisecond))
 		p := pressedTopic(t, c, client.TopicMaxBacklog(1), client.TopicMaxMessageBytes(1<<10))
 		producer := p.producer(client.Unnumbered(), client.BatchBytes(1<<10), client.DeliveryTimeout(time.Second))
 		results := make([]error, 3)

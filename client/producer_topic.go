@@ -17,7 +17,7 @@ type topic struct {
 	p    *Producer
 	name string
 
-	// atomic, set by setMetadata; 0 = not known yet
+	// atomic, set by setRules and setMetadata; 0 = not known yet
 	partitions atomic.Uint32 // set after the waiting messages are routed; new ones then go straight to a pipeline
 	known      atomic.Uint32 // the same number, but set before the waiting messages are routed
 	maxMessage atomic.Uint32 // bytes
@@ -219,8 +219,9 @@ func (t *topic) probe(partition uint32) {
 	}
 }
 
-// setRules must precede setMetadata, which routes messages by them.
-func (t *topic) setRules(r wire.TopicRules) {
+// setRules must precede setMetadata, which routes messages by them, and the first use of the opened handle.
+func (t *topic) setRules(r wire.TopicRules, maxMessage uint32) {
+	t.maxMessage.Store(maxMessage) // before compress, because the broker checks only the compressed size
 	t.compress.Store(r.Compress)
 	t.growsBuffer.Store(r.Compress&protocol.OpenedLZ4 != 0 && !r.MaxBacklog)
 	t.hasBacklogLimit.Store(r.MaxBacklog)
@@ -230,7 +231,6 @@ func (t *topic) setRules(r wire.TopicRules) {
 // setMetadata applies the response to an OPEN of any partition, and routes the waiting messages. With Routing, several
 // connections call it concurrently.
 func (t *topic) setMetadata(reply *protocol.OpenReply) {
-	t.maxMessage.Store(reply.MaxMessage)
 	t.known.Store(reply.Partitions)
 	if t.partitions.Load() != 0 {
 		t.partitions.Store(reply.Partitions)

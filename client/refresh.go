@@ -78,7 +78,7 @@ func (p *Producer) pollMore() {
 		}
 		c.Poll(t.name, func(reply protocol.OpenReply, rules wire.TopicRules, err error) {
 			if err == nil {
-				t.setRules(rules)
+				t.setRules(rules, reply.MaxMessage)
 			}
 			t.onPoll(&reply, err)
 			r.polled()
