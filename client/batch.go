@@ -231,6 +231,7 @@ type batch struct {
 	oneWaiter       bool             // from SendBatch: the only entry stands for all records
 	userBuilt       bool             // the application filled the batch, so it is stored or refused whole
 	records         int
+	largest         int    // no message that put added has more bytes
 	bytes           int    // reserved in the producer's budget
 	created         int64  // ns of the producer's clock
 	flushEpoch      uint32 // parity of the flush epoch
@@ -271,6 +272,7 @@ func (b *batch) put(m *Message, headers protocol.Headers, e entry, bytes int) er
 		b.hasCallback = b.hasCallback || e.fn != nil
 	}
 	b.records++
+	b.largest = max(b.largest, len(m.Key)+len(headers)+len(m.Value))
 	b.bytes += bytes
 	return nil
 }
@@ -333,7 +335,7 @@ type produceRun struct {
 	sentAt    int64 // by the producer's clock
 
 	codecs     uint32  // the bits of wire.TopicRules.Compress that apply
-	maxMessage int     // the topic's limit in bytes; 0 = unknown
+	maxMessage int     // the topic's limit in bytes; 0 = unknown, or left to the broker
 	compressed *[]byte // the buffer for its compressed frames, or nil
 }
 
@@ -342,11 +344,15 @@ func (r *produceRun) seal() {
 	r.Size = 0
 	for _, b := range r.batches {
 		b.seal()
-		// The broker accepts a larger message in a small LZ4 frame, as Kafka does. It refuses an uncompressed one.
-		if r.codecs != 0 && !(b.userBuilt && hasLargerMessage(b.sealed, r.maxMessage)) {
-			r.Add(r.compress(b.sealed))
-		} else {
+		if r.codecs == 0 {
 			r.Add(b.sealed)
+			continue
+		}
+		// The broker accepts a larger message in a small LZ4 frame, as Kafka does. It refuses an uncompressed one.
+		if _, oversized := b.firstOversized(r.maxMessage); oversized {
+			r.Add(b.sealed)
+		} else {
+			r.Add(r.compress(b.sealed))
 		}
 	}
 }

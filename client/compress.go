@@ -37,19 +37,6 @@ func (r *produceRun) compress(f protocol.Frame) protocol.Frame {
 	return (*r.compressed)[start:]
 }
 
-// hasLargerMessage reports whether a message of an uncompressed frame exceeds a limit. A limit of 0 is none.
-func hasLargerMessage(f protocol.Frame, limit int) bool {
-	if limit == 0 || len(f) <= limit {
-		return false
-	}
-	for records := protocol.Records(f); records.Next(); {
-		if r := &records.Record; len(r.Key)+len(r.Headers)+len(r.Value) > limit {
-			return true
-		}
-	}
-	return false
-}
-
 // releaseCompressed returns the run's buffer, if it has one.
 func (r *produceRun) releaseCompressed() {
 	if r.compressed != nil {

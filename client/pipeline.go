@@ -338,11 +338,17 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	if l.p.cfg.transactional {
 		r.Flags |= runflag.Transactional
 	}
+	r.codecs, r.maxMessage = l.topic.compress.Load(), int(l.topic.maxMessage.Load())
+	if l.p.cfg.oversized {
+		r.codecs, r.maxMessage = protocol.OpenedLZ4, 0
+	}
+	r.codecs &= acceptedCodecs(l.conn)
 	l.num.runOrdinal++
 	for l.fits(r) && l.limitRun(r) {
 		if l.queue.Len() == 0 {
 			l.closeBatch()
 		}
+		l.separateOversized(r.maxMessage)
 		b := l.queue.Pop()
 		l.queued -= b.bytes
 		l.assignSequence(b)
@@ -359,11 +365,6 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	if l.empty() {
 		l.lingerExpired, l.flushed = false, false
 	}
-	r.codecs, r.maxMessage = l.topic.compress.Load(), int(l.topic.maxMessage.Load())
-	if l.p.cfg.oversized {
-		r.codecs = protocol.OpenedLZ4
-	}
-	r.codecs &= acceptedCodecs(l.conn)
 	return r
 }
 

@@ -69,7 +69,7 @@ func (l *pipeline) handleSchemaViolation(r *produceRun, e *protocol.Error, cause
 // split moves the records [from, to) of b, which are not all of them, into a new batch without a number. The
 // caller holds mu.
 func (l *pipeline) split(b *batch, from, to int) *batch {
-	part := &batch{attr: b.attr, hasCallback: b.hasCallback, records: to - from, created: b.created, flushEpoch: b.flushEpoch, maybeStored: b.maybeStored, checksumRetried: b.checksumRetried, topicRetried: b.topicRetried}
+	part := &batch{attr: b.attr, hasCallback: b.hasCallback, records: to - from, largest: b.largest, created: b.created, flushEpoch: b.flushEpoch, maybeStored: b.maybeStored, checksumRetried: b.checksumRetried, topicRetried: b.topicRetried}
 	if from < len(b.entries) {
 		part.entries = slices.Clone(b.entries[from:min(to, len(b.entries))])
 	}
