@@ -180,8 +180,24 @@ func (w *streams) sendAndClose(ctx context.Context, rng *rand.Rand, p *streamPro
 	if err != nil {
 		return
 	}
-	w.sendSome(ctx, rng, once)
+	if w.On("streams.short_lived.partition", 50) {
+		w.sendToPartition(rng, once)
+	} else {
+		w.sendSome(ctx, rng, once)
+	}
 	w.Note(once.history.Label, "has closed: %v", once.Close(ctx))
+}
+
+// sendToPartition publishes a few messages that name their partition. A new producer batches them before it knows the
+// topic's limits.
+func (w *streams) sendToPartition(rng *rand.Rand, p *streamProducer) {
+	partition := client.Partition(uint32(rng.IntN(w.history.Partitions)))
+	for range 1 + rng.IntN(largestBatch) {
+		m := w.newMessage(rng, p)
+		m.Partition = partition
+		s := w.number(p.history, &m)
+		w.publish(p.Producer, s, m)
+	}
 }
 
 // newUnit returns the messages of a batch or a transaction.
