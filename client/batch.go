@@ -344,15 +344,11 @@ func (r *produceRun) seal() {
 	r.Size = 0
 	for _, b := range r.batches {
 		b.seal()
-		if r.codecs == 0 {
-			r.Add(b.sealed)
-			continue
-		}
 		// The broker accepts a larger message in a small LZ4 frame, as Kafka does. It refuses an uncompressed one.
-		if _, oversized := b.firstOversized(r.maxMessage); oversized {
-			r.Add(b.sealed)
-		} else {
+		if r.codecs != 0 && !b.hasOversized(r.maxMessage) {
 			r.Add(r.compress(b.sealed))
+		} else {
+			r.Add(b.sealed)
 		}
 	}
 }

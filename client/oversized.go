@@ -1,42 +1,98 @@
 package client
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"slices"
 
-// A message is checked against max_message_bytes when it is accepted. One that names its partition can be accepted
-// before the limit is known, and the limit can be lowered while a message is queued. The broker refuses such a message
-// later, together with its frame.
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/protocol"
+)
 
-// separateOversized splits the next batch of the queue, so that a message above limit does not share a frame with
-// others. A batch that is numbered, or that the application filled, is not split. The caller holds mu; the queue must
-// not be empty.
-func (l *pipeline) separateOversized(limit int) {
-	b := l.queue.All()[0]
-	if b.records == 1 || b.numbered || b.userBuilt || b.abandoned {
-		return
+// messageLimit returns the topic's max_message_bytes, or 0 if it is unknown or left to the broker.
+func (l *pipeline) messageLimit() int {
+	if l.p.cfg.oversized {
+		return 0
 	}
-	if first, found := b.firstOversized(limit); found {
-		head := max(first, 1) // the messages before it, or else itself
-		l.queue.Prepend([]*batch{l.split(b, 0, head)})
+	return int(l.topic.maxMessage.Load())
+}
+
+// failOversized fails the unsent messages that exceed the topic's limit. A message that names its partition is batched
+// before the limit is known, and the broker would refuse its whole run. The caller holds mu.
+func (l *pipeline) failOversized() {
+	limit := l.messageLimit()
+	if l.open != nil && l.open.hasOversized(limit) {
+		l.closeBatch()
+	}
+	for range l.queue.Len() {
+		b := l.queue.Pop()
+		mustStayWhole := b.userBuilt || b.numbered || b.maybeStored
+		if !mustStayWhole && b.hasOversized(limit) {
+			l.removeOversized(b, limit)
+		}
+		if b.records > 0 {
+			l.queue.Push(b)
+			continue
+		}
+		l.queued -= b.bytes
+		l.p.free(0, b.bytes, b.flushEpoch)
+		l.recycle(b)
 	}
 }
 
-// firstOversized returns the index of the first message above limit. A limit of 0 is none.
-func (b *batch) firstOversized(limit int) (index int, found bool) {
+// removeOversized rebuilds b without the messages above limit, and fails those. The caller holds mu.
+func (l *pipeline) removeOversized(b *batch, limit int) {
+	records, entries := b.iterate(), slices.Clone(b.entries)
+	clear(b.entries)
+	b.frame, b.sealed = protocol.Batch{Prelude: b.frame.Prelude}, nil
+	b.entries, b.records, b.largest = b.entries[:0], 0, 0
+
+	for n := 0; records.Next(); n++ {
+		r := &records.Record
+		var recipient entry
+		if n < len(entries) {
+			recipient = entries[n]
+		}
+		size := messageSize(r)
+		if size <= limit {
+			const alreadyReserved = 0
+			if err := b.put(&Message{Key: r.Key, Value: r.Value}, r.Headers, recipient, alreadyReserved); err != nil {
+				panic("client: a record does not fit its source frame: " + err.Error())
+			}
+			continue
+		}
+
+		failed := &batch{records: 1, bytes: min(size+recordOverhead, b.bytes), flushEpoch: b.flushEpoch}
+		failed.setRecipient(recipient)
+		b.bytes -= failed.bytes
+		l.queued -= failed.bytes
+		l.p.addPending(failed.flushEpoch)
+		l.resolve(failed, wire.Part{}, tooLarge(size, uint32(limit)))
+	}
+}
+
+// hasOversized reports whether a message of b exceeds limit. A limit of 0 is none.
+func (b *batch) hasOversized(limit int) bool {
 	largest := b.largest
 	if b.userBuilt {
 		largest = b.size()
 	}
-	if limit == 0 || largest <= limit {
-		return 0, false
+	if limit == 0 || largest <= limit || b.records == 0 {
+		return false
 	}
-	frame := b.sealed
-	if frame == nil {
-		frame = b.frame.Seal()
-	}
-	for records := protocol.Records(frame); records.Next(); index++ {
-		if r := &records.Record; len(r.Key)+len(r.Headers)+len(r.Value) > limit {
-			return index, true
+	for records := b.iterate(); records.Next(); {
+		if messageSize(&records.Record) > limit {
+			return true
 		}
 	}
-	return 0, false
+	return false
 }
+
+// iterate returns the records of b, which must have one.
+func (b *batch) iterate() protocol.RecordIter {
+	if b.sealed != nil {
+		return protocol.Records(b.sealed)
+	}
+	return protocol.Records(b.frame.Seal())
+}
+
+// messageSize is what counts against max_message_bytes.
+func messageSize(r *protocol.Record) int { return len(r.Key) + len(r.Headers) + len(r.Value) }

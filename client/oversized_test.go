@@ -17,17 +17,23 @@ import (
 // Messages that name their partition are batched before the topic's limit is known.
 func TestAnOversizedMessageFailsAloneBeforeTheLimitIsKnown(t *testing.T) {
 	const limit = 2 << 10
-	sizes := []int{limit + 1, limit, 10, limit + 1, limit + 1, limit, limit + 1}
+	sizes := []int{limit + 1, limit, 10, limit + 1, limit + 1, limit, limit + 1, limit + 1, limit + 1, 10}
 	for topicName, compression := range map[string]client.TopicOption{
 		"plain":   client.TopicCompress(false),
 		"deflate": client.TopicCompress(true),
 		"lz4":     client.TopicCompression(protocol.CompressionLZ4),
 	} {
-		for producerName, options := range map[string][]client.ProducerOption{"numbered": nil, "unnumbered": {client.Unnumbered()}} {
+		for producerName, options := range map[string][]client.ProducerOption{
+			"numbered":      nil,
+			"unnumbered":    {client.Unnumbered()},
+			"no retry":      {client.NoRetry()},
+			"level none":    {client.Durable(protocol.LevelNone)},
+			"small batches": {client.BatchRecords(2)},
+		} {
 			t.Run(fmt.Sprint(topicName, " ", producerName), func(t *testing.T) {
 				testenv.Run(t, func(t *testing.T) {
 					c := testenv.Start(t).Client(distant(10 * time.Millisecond))
-					j := newJSONTopic(t, c, compression, client.TopicMaxMessageBytes(limit))
+					j := newJSONTopic(t, c, compression, client.TopicMaxMessageBytes(limit), client.TopicDurability(protocol.LevelNone))
 					p, err := c.NewProducer(options...)
 					require.NoError(t, err)
 

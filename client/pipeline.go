@@ -92,6 +92,10 @@ func (l *pipeline) add(m *Message, a attributes, e entry, bytes int) error {
 		l.p.mu.Unlock()
 		return err
 	}
+	if limit := l.messageLimit(); limit != 0 && m.size() > limit { // under mu, so that failOversized misses none
+		l.p.mu.Unlock()
+		return tooLarge(m.size(), uint32(limit))
+	}
 	return l.appendAndUnlock(m, a, e, bytes, l.p.flushEpoch)
 }
 
@@ -338,17 +342,11 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	if l.p.cfg.transactional {
 		r.Flags |= runflag.Transactional
 	}
-	r.codecs, r.maxMessage = l.topic.compress.Load(), int(l.topic.maxMessage.Load())
-	if l.p.cfg.oversized {
-		r.codecs, r.maxMessage = protocol.OpenedLZ4, 0
-	}
-	r.codecs &= acceptedCodecs(l.conn)
 	l.num.runOrdinal++
 	for l.fits(r) && l.limitRun(r) {
 		if l.queue.Len() == 0 {
 			l.closeBatch()
 		}
-		l.separateOversized(r.maxMessage)
 		b := l.queue.Pop()
 		l.queued -= b.bytes
 		l.assignSequence(b)
@@ -365,6 +363,11 @@ func (l *pipeline) takeRun(now int64) *produceRun {
 	if l.empty() {
 		l.lingerExpired, l.flushed = false, false
 	}
+	r.codecs, r.maxMessage = l.topic.compress.Load(), l.messageLimit()
+	if l.p.cfg.oversized {
+		r.codecs = protocol.OpenedLZ4
+	}
+	r.codecs &= acceptedCodecs(l.conn)
 	return r
 }
 

@@ -89,6 +89,7 @@ func (l *pipeline) onOpen(c *wire.Conn, k *wire.Call) {
 	switch {
 	case err == nil:
 		l.topic.setRules(k.Rules(), reply.MaxMessage)
+		l.failOversized()
 		l.loss.opened(c.Hello.Cluster != "", reply.Epoch)
 		l.leaderlessUntil.Store(0)
 		l.handle, l.probe, l.level = reply.Handle, false, l.p.cfg.level

@@ -149,9 +149,6 @@ func (t *topic) add(m *Message, a attributes, e entry, bytes int) error {
 		}
 		n = t.partitions.Load()
 	}
-	if limit := t.maxMessage.Load(); limit != 0 && m.size() > int(limit) && !t.p.cfg.oversized {
-		return tooLarge(m.size(), limit)
-	}
 	l := t.pipeline(t.choose(m, &a, n))
 	if l == nil {
 		return ErrClosed
