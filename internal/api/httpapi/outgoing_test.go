@@ -56,6 +56,8 @@ func TestAReceiveWithoutRoomWaitsAndUsesNoAttempt(t *testing.T) {
 		for range 6 {
 			a.ok(postMessages, megabyte)
 		}
+		a.ok("POST /v1/topics/t/queues", `{"name":"q"}`)
+		testenv.Sleep(time.Second) // until the queue has read the older messages
 		for range 5 {
 			a.stall("POST" + q + "/receive")
 		}
