@@ -24,7 +24,7 @@ func (p *Producer) later(f func()) { p.due.calls = append(p.due.calls, f) }
 // unlock releases mu and performs the effects.
 func (p *Producer) unlock(by writer) {
 	due := &p.due
-	if due.records > 0 {
+	if due.records > 0 || due.bytes > 0 {
 		p.budget.Give(due.records, due.bytes)
 		due.records, due.bytes = 0, 0
 		p.announceRoom()

@@ -62,3 +62,20 @@ func TestAnOversizedMessageFailsAloneBeforeTheLimitIsKnown(t *testing.T) {
 		}
 	}
 }
+
+func TestAnOversizedMessageReturnsAllOfItsBufferSpace(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const limit = 2 << 10
+		j := newJSONTopic(t, testenv.Start(t).Client(distant(10*time.Millisecond)), client.TopicMaxMessageBytes(limit))
+		m := client.Message{Topic: "t", Partition: client.Partition(0), Value: make([]byte, limit), ID: "new"}
+		m.Headers = []client.Header{{Name: protocol.IDHeader, Value: []byte("old")}} // it is reserved, but not encoded
+
+		var result error
+		require.NoError(t, j.p.Async(m, func(_ client.Ack, err error) { result = err }))
+		require.NoError(t, j.p.Flush(t.Context()))
+		require.ErrorIs(t, result, protocol.TooLarge)
+		messages, bytes := j.p.Buffered()
+		require.Zero(t, messages)
+		require.Zero(t, bytes)
+	})
+}
