@@ -2,13 +2,9 @@ package cron
 
 import (
 	"container/heap"
-	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
-
-// ownerRetry is how long an occurrence waits after its owner was refused.
-const ownerRetry = time.Second
 
 // Owners applies the rights and quotas of the users who own schedules. Its methods do not block.
 type Owners interface {
@@ -39,7 +35,8 @@ func (t *Table) chargeOwner(e *entry, now int64) error {
 		return nil
 	}
 	if e.refusal = t.owners.Charge(e.owner, t.topic, uint64(MessageSize(&e.Spec)+protocol.MinFrame)); e.refusal != nil {
-		e.retry = now + int64(ownerRetry)
+		// Occurrences are due at whole seconds. A retry between two would find the quota used by a newer occurrence.
+		e.retry = (now/second + 1) * second
 	}
 	t.changed(e)
 	return e.refusal

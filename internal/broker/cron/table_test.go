@@ -293,6 +293,45 @@ func TestChangingAndFiringOneScheduleLooksAtNoOther(t *testing.T) {
 	require.Equal(t, reviewBatch, owners.calls)
 }
 
+// perSecond is a quota of one message in each second of the rig's clock.
+type perSecond struct {
+	*rig
+	usedIn int64
+}
+
+func (*perSecond) Check(string, string) error { return nil }
+
+func (q *perSecond) Charge(string, string, uint64) error {
+	if q.usedIn == q.now/second {
+		return protocol.Throttled
+	}
+	q.usedIn = q.now / second
+	return nil
+}
+
+func TestAPunctualScheduleDoesNotOvertakeOneThatWasRefusedLate(t *testing.T) {
+	r := newRig(t)
+	r.Bind("t", &perSecond{rig: r})
+	for _, name := range []string{"a", "b"} {
+		spec := cronwire.Spec{Name: name, Expression: "@every 1s", Zone: "UTC"}
+		record, _, err := r.Put(new(cronwire.WithOwner(spec, "ann")), r.now)
+		r.apply(record, err)
+	}
+
+	var fired []string
+	for lateness := 5 * time.Millisecond; len(fired) < 6; lateness = 0 { // only the first timer is late
+		r.now = max(r.now, r.Next()) + int64(lateness)
+		due, _ := r.Due(r.now, Routing{Partitions: 1}, "")
+		for _, record := range due {
+			r.index++
+			r.ApplyFire(&record, r.index)
+			r.Published(0, record.Ticket)
+			fired = append(fired, record.Name)
+		}
+	}
+	require.Equal(t, []string{"a", "b", "a", "b", "a", "b"}, fired)
+}
+
 func TestLimitsAreThoseOfTheProtocol(t *testing.T) {
 	rows := map[string]uint64{}
 	for _, l := range protocol.Limits {
