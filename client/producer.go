@@ -30,7 +30,7 @@ import (
 // to. A producer that got protocol.Fenced accepts no more messages for any partition.
 //
 // Callbacks run one at a time on a goroutine of the producer, in order per partition, with no lock held.
-// Only the failure of a message can be reported before the outcomes of earlier ones.
+// The exception is a message that fails: its callback can run before those of earlier messages.
 // They may use the producer but must not wait for it: Flush and Close would deadlock, and so would Send if
 // the buffer is full. Async returns ErrBufferFull after DeliveryTimeout at the latest. A message counts
 // toward MaxBuffered until its callback returns.
