@@ -7,7 +7,6 @@ import (
 	"net"
 	"regexp"
 	"runtime"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -17,10 +16,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
-	"github.com/millrace-mq/millrace/internal/node"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -142,9 +142,12 @@ func sectionOf(page, heading string) string {
 }
 
 // dialWhile returns a dialer whose connections end with life.
-func dialWhile(life context.Context) func(context.Context, string, string) (net.Conn, error) {
+func dialWhile(life context.Context, b *brokertest.Broker) func(context.Context, string, string) (net.Conn, error) {
 	return func(_ context.Context, network, addr string) (net.Conn, error) {
-		conn, err := new(net.Dialer).DialContext(life, network, addr)
+		if err := life.Err(); err != nil {
+			return nil, err
+		}
+		conn, err := b.Dial(life, network, addr)
 		if err == nil {
 			context.AfterFunc(life, func() { conn.Close() })
 		}
@@ -160,23 +163,24 @@ func liveHeap() float64 {
 	return float64(stats.HeapAlloc)
 }
 
-// The broker runs on a real disk, because a disk in memory would count as heap.
 func TestTheFormulaOfTheManualMatchesTheHeapAndTheBudget(t *testing.T) {
-	n, stop, err := node.Embed(t.TempDir(), "127.0.0.1:0", server.Options{})
-	require.NoError(t, err)
-	defer func() { require.NoError(t, stop()) }()
-	memory := seam.Of(n.Broker).Memory()
+	testenv.Run(t, checkFormula)
+}
+
+func checkFormula(t *testing.T) {
+	b := testenv.Start(t, brokertest.Options{Dir: t.TempDir()}) // a disk in memory would count as heap
+	memory := seam.Of(b.Broker).Memory()
 	measureAfter := func(add func(c *client.Client)) (heap, counted float64) {
 		connected, disconnect := context.WithCancel(t.Context())
-		c, err := client.Open(t.Context(), n.Addr, client.Dialer(dialWhile(connected)))
+		c, err := client.Open(t.Context(), b.Addr(), client.Dialer(dialWhile(connected, b)))
 		require.NoError(t, err)
 		add(c)
 		disconnect() // after an orderly Close, the broker would forget the producers
-		system.Await(t, "the end of the connection", func() bool {
-			return slices.Contains(n.Server.Stats(), protocol.Stat{Name: "connections", Value: 0})
-		})
+		// The monitor's next sample keeps data about the new items, and no sample runs during the measurement.
+		testenv.Sleep(activity.Interval)
+		require.Contains(t, b.Server.Stats(), protocol.Stat{Name: "connections", Value: 0})
 		_ = c.Close() // it has no connection
-		n.Broker.Tend(t.Context())
+		b.Broker.Tend(t.Context())
 		return liveHeap(), float64(memory.Used())
 	}
 
