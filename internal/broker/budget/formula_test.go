@@ -52,7 +52,7 @@ var formulaRows = []formulaRow{
 			require.NoError(t, err)
 		}
 	}},
-	{"group in a partition", 30 * widePartitions, func(t *testing.T, c *client.Client, count int) {
+	{"group in a partition", 120 * widePartitions, func(t *testing.T, c *client.Client, count int) {
 		positions := map[uint32]uint64{}
 		for n := range uint32(widePartitions) {
 			positions[n] = 0
