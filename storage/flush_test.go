@@ -50,25 +50,31 @@ type stuckDisk struct {
 	*vfs.Mem
 	armed       atomic.Bool // the next sync is the one that is stuck
 	begun, free chan struct{}
+	freeLater   chan struct{} // if it is set, later syncs of the same file wait until it is closed
 }
 
 type stuckFile struct {
 	vfs.File
-	disk *stuckDisk
+	disk     *stuckDisk
+	wasStuck atomic.Bool
 }
 
 func (d *stuckDisk) wrap(f vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &stuckFile{f, d}, nil
+	return &stuckFile{File: f, disk: d}, nil
 }
 
 func (d *stuckDisk) Create(name string) (vfs.File, error)    { return d.wrap(d.Mem.Create(name)) }
 func (d *stuckDisk) OpenWrite(name string) (vfs.File, error) { return d.wrap(d.Mem.OpenWrite(name)) }
 
 func (f *stuckFile) Sync() error {
+	if f.wasStuck.Load() && f.disk.freeLater != nil {
+		<-f.disk.freeLater
+	}
 	if f.disk.armed.Swap(false) {
+		f.wasStuck.Store(true)
 		close(f.disk.begun)
 		<-f.disk.free
 	}
@@ -77,6 +83,7 @@ func (f *stuckFile) Sync() error {
 
 func TestAppendsContinueWhileACheckpointFlushesTheLog(t *testing.T) {
 	disk := &stuckDisk{Mem: vfs.NewMem(), begun: make(chan struct{}), free: make(chan struct{})}
+	disk.freeLater = make(chan struct{}) // the worker that reports the first flush also starts a second one
 	s, err := tryStore(t, disk, StoreOptions{Now: func() int64 { return 1 }, WriteBehindInterval: time.Hour})
 	require.NoError(t, err)
 	l, _, err := s.OpenLog(testDir, LogOptions{})
@@ -91,7 +98,9 @@ func TestAppendsContinueWhileACheckpointFlushesTheLog(t *testing.T) {
 	require.NoError(t, err)
 	close(disk.free)
 	require.NoError(t, <-done)
-	require.Equal(t, first, l.Durable(), "the flush began before the second append")
+	durable := l.Durable()
+	close(disk.freeLater)
+	require.Equal(t, first, durable, "the flush began before the second append")
 	require.NoError(t, l.Close())
 	require.NoError(t, s.Close())
 }
