@@ -358,7 +358,8 @@ func readToFollow(t *testing.T, jobs int) (bytes int64) {
 func TestCostOfFollowingDoesNotGrowWithTheTopic(t *testing.T) {
 	small, large := readToFollow(t, 4000), readToFollow(t, 16000)
 	t.Logf("%d and %d bytes", small, large)
-	require.Less(t, large, small*3/2)
+	// A scan would read four times as much. The order in which the workers reject jobs changes either result by up to half.
+	require.Less(t, large, small*2)
 }
 
 func TestIDThatIsUsedAgainFindsTheUnfinishedJob(t *testing.T) {
