@@ -97,9 +97,10 @@ func TestAppendsContinueWhileACheckpointFlushesTheLog(t *testing.T) {
 	_, err = l.Append([]Entry{{Run: runOf(t, 1, 1, 100, 2)}}, false)
 	require.NoError(t, err)
 	close(disk.free)
-	require.NoError(t, <-done)
+	err = <-done
 	durable := l.Durable()
 	close(disk.freeLater)
+	require.NoError(t, err)
 	require.Equal(t, first, durable, "the flush began before the second append")
 	require.NoError(t, l.Close())
 	require.NoError(t, s.Close())
