@@ -66,8 +66,8 @@ type Monitor struct {
 	latest   *sample
 	loads    []activity.Load // of the last hour, the oldest first
 	queues   histories
-	unsent   map[string]refusal          // by topic
-	progress map[groupPartition]progress // as of the last sample; replaced, never changed
+	unsent   map[string]refusal // by topic
+	progress progressTable      // as of the last sample; replaced, never changed
 }
 
 // New returns a monitor that answers the other nodes. The caller runs Run.

@@ -11,12 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/storage/offset"
 )
 
-type groupPartition struct {
-	group     string
-	topic     uint64
-	partition uint32
-}
-
 // mark is a group in a partition at one time.
 type mark struct {
 	at   int64 // by Broker.Steady, as are the other times
@@ -104,10 +98,4 @@ func (g progress) reading(p *broker.Partition, detail partition.Detail) *activit
 		r.Stuck, r.StuckFor, r.StuckIn = 1, stuck, name
 	}
 	return r
-}
-
-func (m *Monitor) lastProgress() map[groupPartition]progress {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.progress
 }

@@ -62,7 +62,7 @@ func (m *Monitor) sample(scheduled bool) {
 	s.node, s.at, s.uses = counters.facts(&m.counters, now), counters.at, map[uint64]topicUse{}
 
 	t := topicSampler{sample: s, queues: map[uint32]queueSum{}, groups: map[string]bool{}, now: counters.at,
-		before: m.lastProgress(), progress: map[groupPartition]progress{}}
+		before: m.lastProgress(), progress: newProgressTable()}
 	if last := m.lastSample(); last != nil {
 		t.usesBefore = last.uses
 	}
@@ -137,7 +137,7 @@ type topicSampler struct {
 	expiring []partitionQueue
 
 	now              int64 // by Broker.Steady
-	before, progress map[groupPartition]progress
+	before, progress progressTable
 	usesBefore       map[uint64]topicUse
 }
 
@@ -206,13 +206,12 @@ func (t *topicSampler) rankUnavailable(topic *broker.Topic, generations map[stri
 // rankGroups records the progress of a topic's groups, and diagnoses them from the partitions that this node leads.
 func (t *topicSampler) rankGroups(topic *broker.Topic, unavailable int) {
 	for group := range t.groups {
+		t.progress.noteGroup(t.before, groupTopic{group, topic.ID()}, t.now)
 		var sum activity.GroupReading
 		for _, p := range topic.Partitions() {
 			if p.Unavailable() == nil {
-				id := groupPartition{group, topic.ID(), p.Number()}
-				now := t.before[id].advanced(p, group, t.now)
-				sum.Add(now.reading(p, partition.ForState))
-				t.progress[id] = now.rotated()
+				current := t.progress.advance(t.before, group, p, t.now)
+				sum.Add(current.reading(p, partition.ForState))
 			}
 		}
 		if sum.Lag > 0 || unavailable > 0 {

@@ -1,0 +1,82 @@
+package monitor
+
+import (
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
+)
+
+// progressTable is the progress of all groups as of one sample.
+//
+// The memory budget counts a group only in the partitions that know it. In each other partition of its topic, all such
+// groups have read nothing, so they share one entry.
+type progressTable struct {
+	own       map[groupPartition]progress
+	shared    map[topicPartition]progress
+	firstSeen map[groupTopic]int64 // by Broker.Steady
+}
+
+type topicPartition struct {
+	topic  uint64
+	number uint32
+}
+
+type groupPartition struct {
+	group string
+	topicPartition
+}
+
+type groupTopic struct {
+	group string
+	topic uint64
+}
+
+// noGroup is a name that no partition knows, because it is invalid.
+const noGroup = ""
+
+func newProgressTable() progressTable {
+	return progressTable{own: map[groupPartition]progress{}, shared: map[topicPartition]progress{}, firstSeen: map[groupTopic]int64{}}
+}
+
+func placeOf(p *broker.Partition) topicPartition { return topicPartition{p.Topic().ID(), p.Number()} }
+
+// of returns the progress of a group in a partition, or the zero value if the sample has not seen it.
+func (t progressTable) of(group string, p *broker.Partition) progress {
+	place := placeOf(p)
+	if own, ok := t.own[groupPartition{group, place}]; ok {
+		return own
+	}
+	firstSeen, ok := t.firstSeen[groupTopic{group, place.topic}]
+	if !ok {
+		return progress{}
+	}
+	shared := t.shared[place]
+	shared.moved = max(shared.moved, firstSeen) // a new group gets time for its first commit
+	return shared
+}
+
+// noteGroup enters a group of a topic into t, which follows the table before.
+func (t progressTable) noteGroup(before progressTable, id groupTopic, now int64) {
+	firstSeen, ok := before.firstSeen[id]
+	if !ok {
+		firstSeen = now
+	}
+	t.firstSeen[id] = firstSeen
+}
+
+// advance looks at a group in a partition, and enters the result into t, which follows the table before.
+func (t progressTable) advance(before progressTable, group string, p *broker.Partition, now int64) progress {
+	place := placeOf(p)
+	current := before.of(group, p).advanced(p, group, now)
+	if partition.Core(p).Knows(group) {
+		t.own[groupPartition{group, place}] = current.rotated()
+	} else if _, entered := t.shared[place]; !entered {
+		t.shared[place] = before.shared[place].advanced(p, noGroup, now).rotated()
+	}
+	return current
+}
+
+func (m *Monitor) lastProgress() progressTable {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.progress
+}

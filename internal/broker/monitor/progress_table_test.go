@@ -1,0 +1,56 @@
+package monitor_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/monitor"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/testenv"
+)
+
+// startWithTopic starts a broker with the topic "t". The function that it returns makes partition 0 know a group.
+func startWithTopic(t *testing.T, partitions int) (*monitor.Monitor, *client.Client, func(group string)) {
+	b := testenv.Start(t)
+	c := b.Client()
+	_, err := c.EnsureTopic(t.Context(), "t", client.TopicPartitions(partitions))
+	require.NoError(t, err)
+	return monitor.Of(b.Server), c, func(group string) {
+		require.NoError(t, c.CommitGroup(t.Context(), group, "t", map[uint32]uint64{0: 0}))
+	}
+}
+
+func TestGroupsShareTheEntryOfAPartitionThatDoesNotKnowThem(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const groups, partitions = 20, 16
+		m, _, addGroup := startWithTopic(t, partitions)
+		for i := range groups {
+			addGroup(fmt.Sprint("g", i))
+		}
+		testenv.Sleep(activity.Interval)
+		require.Equal(t, 2*groups+partitions-1, m.ProgressEntries())
+	})
+}
+
+func TestEachGroupGetsTimeForItsFirstCommitInAPartition(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		m, c, addGroup := startWithTopic(t, 2)
+		p, err := c.NewProducer()
+		require.NoError(t, err)
+		_, err = p.Send(t.Context(), client.Message{Topic: "t", Partition: client.Partition(1)})
+		require.NoError(t, err)
+
+		addGroup("old")
+		testenv.Sleep(activity.CommitGap + activity.Interval)
+		addGroup("new")
+		testenv.Sleep(activity.CommitGap - activity.Interval)
+		require.Equal(t, "t/1", m.ReadGroup("old", "t", 1).StuckIn)
+		require.Zero(t, m.ReadGroup("new", "t", 1).Stuck)
+
+		testenv.Sleep(2 * activity.Interval)
+		require.Equal(t, "t/1", m.ReadGroup("new", "t", 1).StuckIn)
+	})
+}
