@@ -59,6 +59,18 @@ func (g progress) rotated() progress {
 	return g
 }
 
+// since leaves out the time before a group's first sample, so that it counts neither for rates nor as a pause.
+func (g progress) since(firstSeen int64) progress {
+	g.moved = max(g.moved, firstSeen)
+	if g.newer.at < firstSeen {
+		g.newer = g.now
+	}
+	if g.older.at < firstSeen {
+		g.older = g.newer
+	}
+	return g
+}
+
 // oldest returns the age of the first uncommitted message. If that is not read, the samples give an estimate.
 func (g progress) oldest(p *broker.Partition, detail partition.Detail) time.Duration {
 	if detail == partition.InFull {

@@ -1,8 +1,11 @@
 package monitor
 
 import (
+	"time"
+
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 )
 
 // progressTable is the progress of all groups as of one sample.
@@ -45,13 +48,12 @@ func (t progressTable) of(group string, p *broker.Partition) progress {
 	if own, ok := t.own[groupPartition{group, place}]; ok {
 		return own
 	}
-	firstSeen, ok := t.firstSeen[groupTopic{group, place.topic}]
-	if !ok {
+	firstSeen, groupSeen := t.firstSeen[groupTopic{group, place.topic}]
+	shared, partitionSeen := t.shared[place]
+	if !groupSeen || !partitionSeen {
 		return progress{}
 	}
-	shared := t.shared[place]
-	shared.moved = max(shared.moved, firstSeen) // a new group gets time for its first commit
-	return shared
+	return shared.since(firstSeen)
 }
 
 // noteGroup enters a group of a topic into t, which follows the table before.
@@ -67,9 +69,13 @@ func (t progressTable) noteGroup(before progressTable, id groupTopic, now int64)
 func (t progressTable) advance(before progressTable, group string, p *broker.Partition, now int64) progress {
 	place := placeOf(p)
 	current := before.of(group, p).advanced(p, group, now)
-	if partition.Core(p).Knows(group) {
-		t.own[groupPartition{group, place}] = current.rotated()
-	} else if _, entered := t.shared[place]; !entered {
+	id, known := groupPartition{group, place}, partition.Core(p).Knows(group)
+	_, hadOwn := before.own[id]
+	awaitsCommit := hadOwn && time.Duration(now-current.moved) < activity.CommitGap // also after its offset was deleted
+	if known || awaitsCommit {
+		t.own[id] = current.rotated()
+	}
+	if _, entered := t.shared[place]; !known && !entered {
 		t.shared[place] = before.shared[place].advanced(p, noGroup, now).rotated()
 	}
 	return current

@@ -23,6 +23,15 @@ func startWithTopic(t *testing.T, partitions int) (*monitor.Monitor, *client.Cli
 	}
 }
 
+func fillPartition1(t *testing.T, c *client.Client, messages int) {
+	p, err := c.NewProducer()
+	require.NoError(t, err)
+	for range messages {
+		require.NoError(t, p.Async(client.Message{Topic: "t", Partition: client.Partition(1)}, nil))
+	}
+	require.NoError(t, p.Flush(t.Context()))
+}
+
 func TestGroupsShareTheEntryOfAPartitionThatDoesNotKnowThem(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		const groups, partitions = 20, 16
@@ -38,11 +47,7 @@ func TestGroupsShareTheEntryOfAPartitionThatDoesNotKnowThem(t *testing.T) {
 func TestEachGroupGetsTimeForItsFirstCommitInAPartition(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		m, c, addGroup := startWithTopic(t, 2)
-		p, err := c.NewProducer()
-		require.NoError(t, err)
-		_, err = p.Send(t.Context(), client.Message{Topic: "t", Partition: client.Partition(1)})
-		require.NoError(t, err)
-
+		fillPartition1(t, c, 1)
 		addGroup("old")
 		testenv.Sleep(activity.CommitGap + activity.Interval)
 		addGroup("new")
@@ -52,5 +57,38 @@ func TestEachGroupGetsTimeForItsFirstCommitInAPartition(t *testing.T) {
 
 		testenv.Sleep(2 * activity.Interval)
 		require.Equal(t, "t/1", m.ReadGroup("new", "t", 1).StuckIn)
+	})
+}
+
+func TestRateOfANewGroupCountsFromItsFirstSample(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		m, c, addGroup := startWithTopic(t, 2)
+		fillPartition1(t, c, 1000)
+		addGroup("old")
+		testenv.Sleep(activity.Window)
+		addGroup("new")
+		testenv.Sleep(activity.Interval)
+
+		require.NoError(t, c.CommitGroup(t.Context(), "new", "t", map[uint32]uint64{1: 500}))
+		testenv.Sleep(activity.Interval)
+		require.InEpsilon(t, 500/activity.Interval.Seconds(), m.ReadGroup("new", "t", 1).Flow.Committed, 0.05)
+	})
+}
+
+func TestGroupGetsTimeToCommitAfterItsOffsetIsDeleted(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		m, c, addGroup := startWithTopic(t, 2)
+		fillPartition1(t, c, 1)
+		addGroup("old")
+		require.NoError(t, c.CommitGroup(t.Context(), "g", "t", map[uint32]uint64{0: 0, 1: 1}))
+		testenv.Sleep(activity.Window)
+
+		_, err := c.DeleteGroup(t.Context(), "g")
+		require.NoError(t, err)
+		addGroup("g")
+		testenv.Sleep(activity.CommitGap - activity.Interval)
+		require.Zero(t, m.ReadGroup("g", "t", 1).Stuck)
+		testenv.Sleep(2 * activity.Interval)
+		require.Equal(t, "t/1", m.ReadGroup("g", "t", 1).StuckIn)
 	})
 }
