@@ -29,8 +29,10 @@ func (e *env) openNatively(values ...string) *client.Transaction {
 	return tx
 }
 
+// fetchAt asks for more bytes than there are. With fewer, the response could end after the broker's first delivery.
 func fetchAt(level isolation, offset int64) *kmsg.FetchRequest {
 	q := fetchFrom(offset)
+	q.MinBytes = q.MaxBytes
 	q.IsolationLevel = int8(level)
 	return q
 }
