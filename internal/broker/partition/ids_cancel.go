@@ -2,8 +2,11 @@ package partition
 
 import (
 	"bytes"
+	"context"
 
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -12,9 +15,45 @@ import (
 // has the job's idtable.Mark in its key, after markKey. Release 0.5.0 ignores such a record.
 const markKey = "mark"
 
+// originals maps the offset of a redriven copy to the position that its ID has in the table.
+type originals map[uint64]idtable.Position
+
+// findOriginals returns the redriven copies among some jobs to which their IDs lead. The ID alone does not show that,
+// because a later job may have reused it. A copy is left out if its dead letter cannot be read now.
+func (p *Partition) findOriginals(ctx context.Context, log *storage.Log, m *jobwire.Selection) originals {
+	frames := log.FrameReader()
+	defer frames.Close()
+	found := originals{}
+	cursor := recordCursor{reader: frames}
+	redrives := follower{moves: jobwire.Redrives}
+	for _, offset := range m.Offsets {
+		headers := cursor.at(offset).Headers
+		id, hasID := headers.Get(protocol.IDHeader)
+		if _, count := deadheader.CutRedriven(headers); count == 0 || !hasID {
+			continue
+		}
+		j := jobSearch{part: p, log: log, queue: m.Name, id: string(id)}
+		j.Offset = protocol.NoStop
+		at, known := j.positionOfID()
+		if known && j.run(ctx) == nil && redrives.follow(ctx, &j) == nil && j.Offset == offset {
+			found[offset] = at
+		}
+	}
+	return found
+}
+
+// positionOfID returns what the table has for the job's ID.
+func (j *jobSearch) positionOfID() (at idtable.Position, known bool) {
+	if _, _, err := j.lockQueue(); err != nil { // the action that follows reports it
+		return 0, false
+	}
+	defer j.part.unlockState()
+	return j.part.ids.table.Lookup([]byte(j.id))
+}
+
 // logCancelledIDs encodes the marks of cancelled jobs into state.out, and returns them. A job gets none if it has no ID
 // that the table still remembers, or cannot be read. state.mu is held.
-func (p *Partition) logCancelledIDs(log *storage.Log, offsets []uint64) (marks []idtable.Mark) {
+func (p *Partition) logCancelledIDs(log *storage.Log, offsets []uint64, redriven originals) (marks []idtable.Mark) {
 	st := &p.state
 	if p.ids.table.Len() == 0 {
 		return nil
@@ -25,6 +64,9 @@ func (p *Partition) logCancelledIDs(log *storage.Log, offsets []uint64) (marks [
 		id, _ := c.at(offset).Headers.Get(protocol.IDHeader)
 		at, found := p.ids.table.Lookup(id)
 		isThisJob := at == idtable.Position(offset) || at == idtable.Ticket|idtable.Position(c.published)
+		if original, isCopy := redriven[offset]; isCopy {
+			isThisJob = at == original
+		}
 		if len(id) == 0 || !found || !isThisJob {
 			continue
 		}

@@ -34,6 +34,10 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 			return report, err
 		}
 	}
+	var redriven originals
+	if op == protocol.OpMessageCancel {
+		redriven = p.findOriginals(ctx, log, m)
+	}
 	q, err := p.openForAction(ctx, log, op, m.Name)
 	if err != nil {
 		return report, err
@@ -67,7 +71,7 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	}
 	hasFlows := q.batches != nil
 	st.collect() // a crash must not keep a mark without its cancellation
-	marks := p.logCancelledIDs(log, cancelled)
+	marks := p.logCancelledIDs(log, cancelled, redriven)
 	index, ready, err := p.appendSettled(log, q)
 	if err == nil { // not before: a rebuild leaves the IDs alone
 		p.ids.addMarks(marks)

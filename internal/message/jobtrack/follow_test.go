@@ -518,3 +518,30 @@ func TestSearchByTimeCountsFramesWithoutProducerFields(t *testing.T) {
 		require.ErrorIs(s, err, protocol.UnknownJob)
 	})
 }
+
+func TestRepeatIsToldThatTheRedrivenCopyOfItsJobWasCancelled(t *testing.T) {
+	for _, atomic := range []bool{false, true} {
+		standalone(t, []client.TopicOption{client.TopicIDWindow(time.Minute)}, func(s *scene) {
+			reused := s.send(client.Message{ID: "reused"})
+			testenv.Sleep(5 * time.Minute) // the topic forgets the ID
+			cancelled := s.send(client.Message{ID: "cancelled"})
+			delayed := s.send(client.Message{ID: "delayed", Delay: time.Second})
+			s.send(client.Message{ID: "kept"})
+			s.work(reject)
+			s.send(client.Message{ID: "reused"}) // another job
+			s.work(ack)
+			s.redrive(client.RedriveOptions{Atomic: atomic})
+			for _, job := range []client.Job{reused, cancelled, delayed} {
+				status, err := s.q.Cancel(s.Context(), job)
+				require.NoError(s, err)
+				require.Equal(s, protocol.StateCancelled, status.State)
+			}
+			for id, want := range map[string]bool{"cancelled": true, "delayed": true, "kept": false, "reused": false} {
+				repeat, err := s.p.Send(s.Context(), client.Message{Topic: "t", ID: id})
+				require.NoError(s, err)
+				require.True(s, repeat.Duplicate, id)
+				require.Equal(s, want, repeat.Cancelled, id)
+			}
+		})
+	}
+}
