@@ -19,14 +19,20 @@ const markKey = "mark"
 type originals map[uint64]idtable.Position
 
 // findOriginals returns the redriven copies among some jobs to which their IDs lead. The ID alone does not show that,
-// because a later job may have reused it. A copy is left out if its dead letter cannot be read now.
+// because a later job may have reused it. The search ends after redriveTimeout, so that it cannot prevent the
+// cancellation. It leaves out the copies whose dead letters it has not read by then.
 func (p *Partition) findOriginals(ctx context.Context, log *storage.Log, m *jobwire.Selection) originals {
+	ctx, cancel := context.WithTimeout(ctx, redriveTimeout)
+	defer cancel()
 	frames := log.FrameReader()
 	defer frames.Close()
 	found := originals{}
 	cursor := recordCursor{reader: frames}
 	redrives := follower{moves: jobwire.Redrives}
 	for _, offset := range m.Offsets {
+		if ctx.Err() != nil {
+			break
+		}
 		headers := cursor.at(offset).Headers
 		id, hasID := headers.Get(protocol.IDHeader)
 		if _, count := deadheader.CutRedriven(headers); count == 0 || !hasID {

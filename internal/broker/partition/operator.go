@@ -37,6 +37,9 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	var redriven originals
 	if op == protocol.OpMessageCancel {
 		redriven = p.findOriginals(ctx, log, m)
+		if err := ctx.Err(); err != nil { // a retry would find the jobs cancelled, and not mark their IDs
+			return report, err
+		}
 	}
 	q, err := p.openForAction(ctx, log, op, m.Name)
 	if err != nil {
