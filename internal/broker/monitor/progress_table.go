@@ -1,11 +1,8 @@
 package monitor
 
 import (
-	"time"
-
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
-	"github.com/millrace-mq/millrace/internal/message/activity"
 )
 
 // progressTable is the progress of all groups as of one sample.
@@ -70,9 +67,8 @@ func (t progressTable) advance(before progressTable, group string, p *broker.Par
 	place := placeOf(p)
 	current := before.of(group, p).advanced(p, group, now)
 	id, known := groupPartition{group, place}, partition.Core(p).Knows(group)
-	_, hadOwn := before.own[id]
-	awaitsCommit := hadOwn && time.Duration(now-current.moved) < activity.CommitGap // also after its offset was deleted
-	if known || awaitsCommit {
+	_, hadOwn := before.own[id] // after its offset is deleted, a group's pause counts from the deletion
+	if known || hadOwn {
 		t.own[id] = current.rotated()
 	}
 	if _, entered := t.shared[place]; !known && !entered {

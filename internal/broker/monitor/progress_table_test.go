@@ -90,5 +90,6 @@ func TestGroupGetsTimeToCommitAfterItsOffsetIsDeleted(t *testing.T) {
 		require.Zero(t, m.ReadGroup("g", "t", 1).Stuck)
 		testenv.Sleep(2 * activity.Interval)
 		require.Equal(t, "t/1", m.ReadGroup("g", "t", 1).StuckIn)
+		require.Less(t, m.ReadGroup("g", "t", 1).StuckFor, activity.Window, "it counts from the deletion")
 	})
 }
