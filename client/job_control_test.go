@@ -385,3 +385,33 @@ func TestFrozenLeaderLosesItsTurnInAFairQueue(t *testing.T) {
 		require.NoError(t, <-stopped)
 	})
 }
+
+// These queues allow no prefetching, so each request is small however much the window of a fast handler grows.
+func TestFairQueueAlternatesBetweenPartitionsWithoutPrefetching(t *testing.T) {
+	options := map[string]client.QueueOption{"one attempt": client.MaxAttempts(1), "rate": client.Rate(10_000, time.Second)}
+	for name, option := range options {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				const keys, jobsPerKey = 8, 100
+				c := testenv.Start(t).Client()
+				_, err := c.EnsureTopic(t.Context(), "t", client.TopicPartitions(2))
+				require.NoError(t, err)
+				q := controlledQueue(t, c, "t", client.Fair(), option)
+				publishForTenants(t, c, "t", 0, keys, jobsPerKey)
+				testenv.Sleep(time.Second) // the rate allows a burst
+
+				ctx, stop := context.WithTimeout(t.Context(), time.Second)
+				defer stop()
+				var served [keys]int
+				lead := 0
+				require.NoError(t, q.Work(ctx, 1, func(_ context.Context, d *client.Delivery) error {
+					served[d.Key[0]-'0']++
+					lead = max(lead, slices.Max(served[:])-slices.Min(served[:]))
+					return nil
+				}))
+				require.Equal(t, jobsPerKey, slices.Min(served[:]))
+				require.LessOrEqual(t, lead, 3)
+			})
+		})
+	}
+}

@@ -15,7 +15,7 @@ const turnPatience = 50 * time.Millisecond
 func (c *consumer) pickFairly(lane protocol.Lane) (*queuePart, int) {
 	o := &c.pool
 	overdue := c.now() - int64(turnPatience+2*c.window.roundTrip)
-	i, most := o.rounds.Pick(lane, len(c.parts), c.window.size, func(i int) (ready, busy bool) {
+	i, most := o.rounds.Pick(lane, len(c.parts), c.largestRequest(lane), func(i int) (ready, busy bool) {
 		p := c.parts[i]
 		return p.ready[lane] > 0, p.asking && p.request.sent <= overdue
 	})
@@ -27,6 +27,18 @@ func (c *consumer) pickFairly(lane protocol.Lane) (*queuePart, int) {
 		time.AfterFunc(turnPatience, c.pickAgainFunc)
 	}
 	return c.parts[i], most
+}
+
+// largestRequest returns for how many messages of a lane every partition can be asked. A rate or a last attempt allows
+// one for each worker. A round as long as the window would then leave the other partitions waiting for many requests.
+// The caller holds mu.
+func (c *consumer) largestRequest(lane protocol.Lane) int {
+	for _, p := range c.parts {
+		if p.ready[lane] > 0 && p.heads[lane].last {
+			return c.window.workers
+		}
+	}
+	return c.window.size
 }
 
 func (c *consumer) pickAgain() {
