@@ -23,6 +23,7 @@ type acquisition struct {
 	request *exchange
 
 	missing int  // records that the response still takes
+	bytes   int  // that it takes in all
 	room    int  // bytes that it still takes; its first batch may be larger
 	starved bool // a delivery was dropped for lack of memory
 
@@ -40,7 +41,7 @@ type acquisition struct {
 
 // acquire returns when it has records and no more are ready, or after wait.
 func (s *shareSession) acquire(ctx context.Context, records, bytes int, wait time.Duration) *acquisition {
-	a := &acquisition{shareSession: s, request: s.conn.request, missing: min(records, maxAcquired), room: min(bytes, window),
+	a := &acquisition{shareSession: s, request: s.conn.request, missing: min(records, maxAcquired), bytes: min(bytes, window), room: min(bytes, window),
 		awaited: map[*sharePartition]bool{}, short: map[*sharePartition]int{}, results: map[*sharePartition]*acquired{}}
 	if records <= 0 || bytes <= 0 {
 		return a
@@ -133,6 +134,16 @@ func (a *acquisition) fitting(t *shareTopic, bytes int) int {
 	return bytes / t.recordSize
 }
 
+// capacity estimates how many records of a topic a whole response takes. A longer round of a fair queue would leave
+// the other partitions waiting for several responses.
+func (a *acquisition) capacity(t *shareTopic) int {
+	records := a.taken + a.missing
+	if t.recordSize == 0 {
+		return min(records, firstCredit)
+	}
+	return min(records, max(a.bytes/t.recordSize, 1))
+}
+
 // offers reports whether a partition has messages of a lane for this response. One that has delivered less than it was
 // asked for is saving the rest for other consumers.
 func (a *acquisition) offers(p *sharePartition, lane protocol.Lane) bool {
@@ -180,7 +191,7 @@ func (a *acquisition) askTopic(t *shareTopic, limit int) (asked int) {
 // pick returns the partition whose turn it is in a lane, or nil, and how many of n records it may deliver.
 func (a *acquisition) pick(t *shareTopic, lane protocol.Lane, n int) (*sharePartition, int) {
 	if t.fair {
-		i, most := t.rounds.Pick(lane, len(t.partitions), a.taken+a.missing, func(i int) (ready, busy bool) {
+		i, most := t.rounds.Pick(lane, len(t.partitions), a.capacity(t), func(i int) (ready, busy bool) {
 			return a.offers(t.partitions[i], lane), t.partitions[i].asking
 		})
 		if most == 0 {

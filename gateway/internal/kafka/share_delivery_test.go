@@ -333,6 +333,30 @@ func TestShareFetchGivesTheKeysOfAFairQueueTurns(t *testing.T) {
 	})
 }
 
+func TestShareFetchGivesTurnsWhenItsBytesAreTheLimit(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 3)
+		e.ensureWorkers(client.Fair())
+		for _, key := range numbers(0, 7, 0) {
+			e.publishJobs(strings.Fields(strings.Repeat(key+" ", 30))...)
+		}
+		k, counts := e.taker(), map[string]int{}
+		for taken := 0; taken < 70; taken += len(k.values) {
+			q := k.request(500)
+			q.MaxBytes = 1
+			k.send(q)
+			require.NotEmpty(t, k.result(k.receive(q)))
+			for _, key := range k.values {
+				counts[key]++
+			}
+		}
+		for _, key := range numbers(0, 7, 0) {
+			require.InDelta(t, 10, counts[key], 4, counts)
+		}
+	})
+}
+
 func TestShareMembersThatDoNotFetchDelayNoOther(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := start(t).withJobs(0)
