@@ -207,6 +207,11 @@ func (r *replay) backoff(attempt, lessPercent int) time.Duration {
 }
 
 func (r *replay) nack(j *job, e Event) {
+	if e.Reason == reasonLeaseLost {
+		r.checkOverrun(j, e)
+		r.retry(j, e, j.lease.At+r.backoff(j.attempts, r.JitterPercent), r.backoff(j.attempts, 0))
+		return
+	}
 	s := r.settlementOf(j, Nacked, e.Reason)
 	switch {
 	case s == nil:
@@ -215,6 +220,22 @@ func (r *replay) nack(j *job, e Event) {
 	default:
 		r.retry(j, e, s.Start+r.backoff(j.attempts, r.JitterPercent), r.backoff(j.attempts, 0))
 	}
+}
+
+// reasonLeaseLost is the error of an attempt that outlasted its lease.
+const reasonLeaseLost = "lease lost"
+
+// checkOverrun checks the nack that a client sends by itself when a job's time is over, but the lease continues for
+// other jobs. The client must not extend that job, and the job must have had the whole visibility timeout.
+func (r *replay) checkOverrun(j *job, e Event) {
+	r.require(j.state == StateLeased, "queue/lease", j, "it was settled while it was %s", j.state)
+	overran := slices.ContainsFunc(r.deliveries[j.Address], func(d *Delivery) bool {
+		return d.Worker == j.lease.Worker && d.Attempt == j.attempts && !d.Kept
+	})
+	r.require(overran || !r.topic.Calm(e.At), "queue/settlement", j, "its client failed it instead of extending it")
+	earliest := j.lease.At + r.Visibility
+	early := r.topic.Calm(e.At) && e.At+r.topic.Slack < earliest
+	r.require(!early, "queue/visibility", j, "its client failed it before %v", earliest)
 }
 
 // retry makes a job wait until the time that the event names, which must be within the given bounds.
@@ -261,7 +282,7 @@ func (r *replay) die(j *job, e Event) {
 		r.requireAction(j, e, PurgeAll)
 		j.letterPurged = true
 	case j.state == StateDying:
-	case cause == "max-attempts" && text == "lease lost":
+	case cause == "max-attempts" && text == reasonLeaseLost:
 		r.require(j.state == StateLeased && r.exhausted(j), "queue/attempts", j, "it had attempts left")
 		r.checkDowntime(j, e)
 		ran := slices.ContainsFunc(r.deliveries[j.Address], func(d *Delivery) bool { return d.Attempt == j.attempts })

@@ -78,6 +78,32 @@ func TestEachRuleNoticesItsViolation(t *testing.T) {
 	}
 }
 
+func TestClientFailsAJobByItselfOnlyAfterAnOverrun(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		kept   bool
+		failed time.Duration // the job was delivered at 100 ms, for 50 ms
+		broken Rule
+	}{
+		{"after an overrun", false, 150 * ms, ""},
+		{"too early", false, 149 * ms, "queue/visibility"},
+		{"although it extends its jobs", true, 150 * ms, "queue/settlement"},
+	} {
+		topic, q := twoJobs()
+		q.Visibility = 50 * ms
+		for i := 0; i < len(q.Trace); i += 2 {
+			q.Trace[i].Until = q.Trace[i].At + q.Visibility
+		}
+		q.Deliveries[0].Kept, q.Deliveries[0].Settlement = c.kept, nil
+		q.Trace[1].At, q.Trace[1].Reason = c.failed, reasonLeaseLost
+		var broken Rule
+		if verdict := topic.Check(); verdict.Failed() {
+			broken = verdict[0].Rule
+		}
+		require.Equal(t, c.broken, broken, c.name)
+	}
+}
+
 func TestHeldRequestMissesOnlyTheJobsThatCameMeanwhile(t *testing.T) {
 	for _, c := range []struct {
 		name    string
