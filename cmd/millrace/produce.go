@@ -51,8 +51,9 @@ var produceCommand = cli.Command{
 		"sets the header x-max-attempts, which brokers up to version 0.5.0 ignore.\n" +
 		"# Sending a message only once\n" +
 		"With --id a message is stored once, however often you repeat the command within the topic's id_window (10 " +
-		`minutes by default). A repeat prints the first address and "duplicate". If that message was delayed and then ` +
-		`cancelled, it adds "cancelled" and warns; delay cancel --free-id makes the ID available again.` + "\n" +
+		`minutes by default). A repeat prints the first address and "duplicate". If that message was cancelled, while ` +
+		`delayed or as a job of a queue, it adds "cancelled" and warns. For a delayed message, delay cancel --free-id ` +
+		`makes the ID available again.` + "\n" +
 		`With several messages or with standard input, message or line N gets the ID "ID#N". A JSON line can have its ` +
 		`own "id".` + "\n" +
 		"Each partition has its own IDs. Reusing an ID for another key or value is an error within one partition. But " +
