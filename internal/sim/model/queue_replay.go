@@ -208,8 +208,7 @@ func (r *replay) backoff(attempt, lessPercent int) time.Duration {
 
 func (r *replay) nack(j *job, e Event) {
 	if e.Reason == reasonLeaseLost {
-		r.checkOverrun(j, e)
-		r.retry(j, e, j.lease.At+r.backoff(j.attempts, r.JitterPercent), r.backoff(j.attempts, 0))
+		r.overrun(j, e)
 		return
 	}
 	s := r.settlementOf(j, Nacked, e.Reason)
@@ -225,17 +224,23 @@ func (r *replay) nack(j *job, e Event) {
 // reasonLeaseLost is the error of an attempt that outlasted its lease.
 const reasonLeaseLost = "lease lost"
 
-// checkOverrun checks the nack that a client sends by itself when a job's time is over, but the lease continues for
-// other jobs. The client must not extend that job, and the job must have had the whole visibility timeout.
-func (r *replay) checkOverrun(j *job, e Event) {
+// overrun covers the nack that a client sends by itself when a job's time is over, but the lease continues for other
+// jobs. A client that extends its jobs stops doing so only after a settlement has failed.
+func (r *replay) overrun(j *job, e Event) {
 	r.require(j.state == StateLeased, "queue/lease", j, "it was settled while it was %s", j.state)
-	overran := slices.ContainsFunc(r.deliveries[j.Address], func(d *Delivery) bool {
-		return d.Worker == j.lease.Worker && d.Attempt == j.attempts && !d.Kept
+	notExtended := slices.ContainsFunc(r.deliveries[j.Address], func(d *Delivery) bool {
+		s := d.Settlement
+		sameLease := d.Worker == j.lease.Worker && d.Attempt == j.attempts
+		settlementFailed := s != nil && s.Outcome != Done && s.Start <= e.At+r.topic.Slack
+		return sameLease && (!d.Kept || settlementFailed)
 	})
-	r.require(overran || !r.topic.Calm(e.At), "queue/settlement", j, "its client failed it instead of extending it")
-	earliest := j.lease.At + r.Visibility
-	early := r.topic.Calm(e.At) && e.At+r.topic.Slack < earliest
-	r.require(!early, "queue/visibility", j, "its client failed it before %v", earliest)
+	r.require(notExtended, "queue/settlement", j, "its client failed it instead of extending it")
+	earliest := j.lease.At
+	if r.topic.Calm(e.At) {
+		earliest += r.Visibility
+	}
+	r.require(e.At+r.topic.Slack >= earliest, "queue/visibility", j, "its client failed it before %v", earliest)
+	r.retry(j, e, earliest+r.backoff(j.attempts, r.JitterPercent), r.backoff(j.attempts, 0))
 }
 
 // retry makes a job wait until the time that the event names, which must be within the given bounds.

@@ -83,11 +83,13 @@ func TestClientFailsAJobByItselfOnlyAfterAnOverrun(t *testing.T) {
 		name   string
 		kept   bool
 		failed time.Duration // the job was delivered at 100 ms, for 50 ms
+		retry  time.Duration // the backoff is 500 ms
 		broken Rule
 	}{
-		{"after an overrun", false, 150 * ms, ""},
-		{"too early", false, 149 * ms, "queue/visibility"},
-		{"although it extends its jobs", true, 150 * ms, "queue/settlement"},
+		{"after an overrun", false, 150 * ms, 650 * ms, ""},
+		{"with too short a backoff", false, 150 * ms, 649 * ms, "queue/backoff"},
+		{"too early", false, 149 * ms, 649 * ms, "queue/visibility"},
+		{"although it extends its jobs", true, 150 * ms, 650 * ms, "queue/settlement"},
 	} {
 		topic, q := twoJobs()
 		q.Visibility = 50 * ms
@@ -95,7 +97,7 @@ func TestClientFailsAJobByItselfOnlyAfterAnOverrun(t *testing.T) {
 			q.Trace[i].Until = q.Trace[i].At + q.Visibility
 		}
 		q.Deliveries[0].Kept, q.Deliveries[0].Settlement = c.kept, nil
-		q.Trace[1].At, q.Trace[1].Reason = c.failed, reasonLeaseLost
+		q.Trace[1].At, q.Trace[1].Until, q.Trace[1].Reason = c.failed, c.retry, reasonLeaseLost
 		var broken Rule
 		if verdict := topic.Check(); verdict.Failed() {
 			broken = verdict[0].Rule
