@@ -52,8 +52,8 @@ var produceCommand = cli.Command{
 		"# Sending a message only once\n" +
 		"With --id a message is stored once, however often you repeat the command within the topic's id_window (10 " +
 		`minutes by default). A repeat prints the first address and "duplicate". If that message was cancelled, while ` +
-		`delayed or as a job of a queue, it adds "cancelled" and warns. For a delayed message, delay cancel --free-id ` +
-		`makes the ID available again.` + "\n" +
+		`delayed or as a job of a queue, it adds "cancelled" and warns. If it was still delayed, delay cancel ` +
+		`--free-id makes the ID available again.` + "\n" +
 		`With several messages or with standard input, message or line N gets the ID "ID#N". A JSON line can have its ` +
 		`own "id".` + "\n" +
 		"Each partition has its own IDs. Reusing an ID for another key or value is an error within one partition. But " +
@@ -548,7 +548,7 @@ func warnCancelled(c *cli.Call, id string, first client.Ack) {
 		fmt.Fprintf(c.Stderr, "warning: nothing was stored for ID %q, which belongs to the cancelled job %v; use another ID\n", id, first)
 		return
 	}
-	fmt.Fprintf(c.Stderr, "warning: nothing will be delivered for ID %q, which belongs to a cancelled message; to use it again: millrace delay cancel --free-id %v\n", id, first)
+	fmt.Fprintf(c.Stderr, "warning: nothing will be delivered for ID %q, which belongs to a cancelled message; if it was still delayed then, free the ID with: millrace delay cancel --free-id %v\n", id, first)
 }
 
 // withRefusal adds to an error how long the broker has been refusing messages.
