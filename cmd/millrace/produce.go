@@ -548,7 +548,9 @@ func warnCancelled(c *cli.Call, id string, first client.Ack) {
 		fmt.Fprintf(c.Stderr, "warning: nothing was stored for ID %q, which belongs to the cancelled job %v; use another ID\n", id, first)
 		return
 	}
-	fmt.Fprintf(c.Stderr, "warning: nothing will be delivered for ID %q, which belongs to a cancelled message; if it was still delayed then, free the ID with: millrace delay cancel --free-id %v\n", id, first)
+	// The answer does not say whether the message became due before it was cancelled.
+	fmt.Fprintf(c.Stderr, "warning: nothing will be delivered for ID %q, which belongs to a cancelled message; "+
+		"use another ID, or if the message was cancelled before it was due: millrace delay cancel --free-id %v\n", id, first)
 }
 
 // withRefusal adds to an error how long the broker has been refusing messages.

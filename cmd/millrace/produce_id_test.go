@@ -51,6 +51,7 @@ func TestTheIDOfACancelledMessageWarnsUntilItIsFreed(t *testing.T) {
 		got := talk(b, `{"id":"kept","value":"v"}`+"\n"+`{"id":"freed","value":"new"}`, "produce", "t", "--input", "json", "-o", "json")
 		require.Contains(t, got.stdout, `"duplicates":1,"cancelled":1`)
 		require.Contains(t, got.stderr, `warning: nothing will be delivered for ID "kept"`)
+		require.Contains(t, got.stderr, "use another ID, or if the message was cancelled before it was due: millrace delay cancel --free-id "+kept)
 		require.Contains(t, talk(b, "", "produce", "t", "other", "--id", "kept").stderr, "which was cancelled")
 
 		must(t, b, "", "delay", "cancel", kept, "--free-id")
