@@ -167,6 +167,11 @@ func (a *api) object(o types.Object) {
 // nameOf returns the name of a defined type of this module. A type without a public name is ~Name.
 func (a *api) nameOf(o *types.TypeName) string { return cmp.Or(a.names[o], "~"+o.Name()) }
 
+// formerNames keeps the listing the same for all releases of Go. Each value became an alias of its key.
+var formerNames = map[string]string{
+	"encoding/json/jsontext.Value": "encoding/json.RawMessage", // Go 1.27
+}
+
 // name returns the name of a defined type, and notes that the API uses it.
 func (a *api) name(t *types.Named) string {
 	o := t.Obj()
@@ -174,7 +179,7 @@ func (a *api) name(t *types.Named) string {
 	case o.Pkg() == nil:
 		return o.Name()
 	case !inModule(o.Pkg().Path()):
-		return qualified(o)
+		return cmp.Or(formerNames[qualified(o)], qualified(o))
 	case isInternal(o.Pkg().Path()):
 		a.used = append(a.used, o)
 	}

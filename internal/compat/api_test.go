@@ -137,3 +137,9 @@ func TestAPIGateWantsAReasonOutsideApplicationPackages(t *testing.T) {
 		require.Equal(t, fmt.Sprint(Additions{}), fmt.Sprint(check(fact+" // a new configuration key")))
 	}
 }
+
+func TestTypeThatGoHasMovedKeepsItsFormerName(t *testing.T) {
+	jsontext := types.NewPackage("encoding/json/jsontext", "jsontext")
+	value := types.NewNamed(types.NewTypeName(token.NoPos, jsontext, "Value", nil), types.NewSlice(types.Typ[types.Byte]), nil)
+	require.Equal(t, "encoding/json.RawMessage", new(api).text(value))
+}
