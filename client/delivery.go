@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -20,7 +22,8 @@ import (
 // topic, and reports whether it took effect. If the connection ends before the answer, the settlement is
 // sent again under the same lease. The first settlement counts, and a second one returns ErrSettled. A
 // settlement that was refused for a reason other than a lost lease, such as a full disk, can be repeated.
-// Otherwise the message is delivered again when its lease expires; see AutoExtend.
+// Otherwise the message is delivered again when its lease expires; see AutoExtend. After a refusal by a
+// limit, it is snoozed shortly before that, so that it uses no attempt.
 //
 // A failed settlement returns a *SettleError. It matches protocol.LeaseLost if the lease had ended,
 // protocol.UnknownOutcome if no answer came, the context's error and cause, or ErrClosed after the
@@ -81,7 +84,7 @@ func (d *Delivery) AckWithResult(ctx context.Context, result string) error {
 		}
 	}
 	if err != nil {
-		d.leased.Failed()
+		d.leased.Failed(err)
 		return err
 	}
 	return d.leased.Settle(ctx, protocol.SettleAck, 0, reason)
@@ -166,6 +169,22 @@ func (d *Delivery) Extend(ctx context.Context, t time.Duration) error {
 // Errors: those of Producer.Async and its callbacks, joined, in which case nothing is acked; those of Ack.
 func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Message) error {
 	d.leased.Attempting()
+	inTime := ctx.Err() == nil
+	err := p.sendFollowUps(ctx, messages)
+	if err == nil {
+		return d.Ack(ctx)
+	}
+	cause := err
+	gaveUpWaiting := outcomes.Interrupted(err) || errors.Is(err, ErrBufferFull)
+	if inTime && gaveUpWaiting { // the error may not say what the producer waited for
+		cause = cmp.Or(p.limitHolding(messages), err)
+	}
+	d.leased.Failed(cause)
+	return err
+}
+
+// sendFollowUps publishes messages, and waits until all are acknowledged.
+func (p *Producer) sendFollowUps(ctx context.Context, messages []Message) error {
 	results := make(chan error, len(messages))
 	var errs []error
 	taken := 0
@@ -181,13 +200,8 @@ func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Mess
 		case err := <-results:
 			errs = append(errs, err)
 		case <-ctx.Done():
-			d.leased.Failed()
 			return errors.Join(append(errs, ctx.Err())...)
 		}
 	}
-	if err := errors.Join(errs...); err != nil {
-		d.leased.Failed()
-		return err
-	}
-	return d.Ack(ctx)
+	return errors.Join(errs...)
 }

@@ -46,7 +46,7 @@ func (m Message) WithMaxAttempts(n uint16) Message {
 //
 // A message without a Topic goes to the job's queue, and to no other queue of the topic. In another topic, the handle
 // follows the queue with the same name; see ThenIn. A message cannot have an ID or a Partition. The user needs the right
-// to write to the topics.
+// to write to the topics. A limit, such as a full topic, costs the job no attempt; see Queue.Work.
 //
 // Errors: those of Delivery.AckAndSendAtomic; protocol.BadRequest with the reason for a combination that cannot work;
 // TooLarge; Unsupported until every node is newer than 0.5.0. Nothing is stored then, and the job can be settled again.
@@ -91,7 +91,7 @@ type ending struct {
 func (d *Delivery) endWith(ctx context.Context, e ending, steps []Message) error {
 	p, err := d.from.c.flowProducer()
 	if err != nil {
-		d.leased.Failed()
+		d.leased.Failed(err)
 		return err
 	}
 	steps = slices.Clone(steps)
@@ -100,8 +100,8 @@ func (d *Delivery) endWith(ctx context.Context, e ending, steps []Message) error
 			steps[i].Topic = d.Topic
 		}
 	}
-	return queue.Transact(ctx, []*queue.Delivery{&d.leased}, func(in txn.Input, valid func() error) error {
-		return p.transact(ctx, transaction{topic: d.Topic, partition: d.Partition, input: in, valid: valid, messages: steps, ending: &e})
+	return queue.Transact(ctx, []*queue.Delivery{&d.leased}, func(acks *queue.Acks) error {
+		return p.transact(ctx, transaction{topic: d.Topic, partition: d.Partition, input: acks.Input, acks: acks, messages: steps, ending: &e})
 	})
 }
 

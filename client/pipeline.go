@@ -76,6 +76,7 @@ type pipeline struct {
 	backoff     wire.Backoff
 	resumeAt    int64 // the end of the backoff
 	lastErr     error // the most recent refusal or connection error
+	lastResult  error // the answer to the most recent run, other than OUT_OF_SEQUENCE
 	backlog     backlogWait
 	maxRunBytes int            // the broker's limit
 	claims      []chan<- claim // Claim calls that wait for PRODUCER_INIT

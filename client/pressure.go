@@ -3,8 +3,10 @@ package client
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -61,9 +63,12 @@ func (p *Producer) timeoutLeft(at int64) time.Duration {
 	return p.cfg.timeout - time.Duration(p.now()-at)
 }
 
-// noteBacklog restarts DeliveryTimeout, with WaitOnBacklog, if a run's result shows that consumers progress. The
-// caller holds mu.
+// noteBacklog records a run's result. With WaitOnBacklog, it restarts DeliveryTimeout if the result shows that
+// consumers progress. The caller holds mu.
 func (l *pipeline) noteBacklog(err error) {
+	if !errors.Is(err, protocol.OutOfSequence) { // which follows the refusal of an earlier run
+		l.lastResult = err
+	}
 	if !l.p.cfg.waitOnBacklog {
 		return
 	}
@@ -103,6 +108,24 @@ func (p *Producer) backlogChanged(ctx context.Context, topic string, last *uint6
 	}
 	*last = b.Messages
 	return true
+}
+
+// limitHolding returns the refusal by a limit that holds up the producer in a topic of the messages, or nil.
+func (p *Producer) limitHolding(messages []Message) error {
+	for _, t := range p.allTopics() {
+		if !slices.ContainsFunc(messages, func(m Message) bool { return m.Topic == t.name }) {
+			continue
+		}
+		for _, l := range t.allPipelines() {
+			p.mu.Lock()
+			last := l.lastResult
+			p.mu.Unlock()
+			if queue.IsLimit(last) {
+				return last
+			}
+		}
+	}
+	return nil
 }
 
 // IsBacklogFull reports whether a message was not stored because its partition had reached max_backlog.

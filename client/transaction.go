@@ -60,8 +60,8 @@ func AckAllAndSendAtomic(ctx context.Context, p *Producer, deliveries []*Deliver
 	for i, d := range deliveries {
 		leased[i] = &d.leased
 	}
-	return queue.Transact(ctx, leased, func(in txn.Input, valid func() error) error {
-		return p.transact(ctx, transaction{topic: deliveries[0].Topic, partition: deliveries[0].Partition, input: in, valid: valid, messages: messages})
+	return queue.Transact(ctx, leased, func(acks *queue.Acks) error {
+		return p.transact(ctx, transaction{topic: deliveries[0].Topic, partition: deliveries[0].Partition, input: acks.Input, acks: acks, messages: messages})
 	})
 }
 
@@ -93,7 +93,7 @@ type transaction struct {
 	topic     string // the input's topic; without input, the first target
 	partition uint32
 	input     txn.Input
-	valid     func() error // called before each attempt; may be nil
+	acks      *queue.Acks // nil unless it acks deliveries
 	messages  []Message
 	ending    *ending  // nil unless it ends a job of a flow
 	routed    []routed // for each message
@@ -299,7 +299,7 @@ func (p *Producer) metadataOf(ctx context.Context, topic string) (shape topicMet
 		return shape, nil
 	}
 	shape.at = p.now()
-	_, err = p.retry(ctx, func(c *wire.Conn) (*wire.Call, error) {
+	_, err = p.retry(ctx, nil, func(c *wire.Conn) (*wire.Call, error) {
 		opened, rules, led, err := c.Inspect(ctx, topic, p.cfg.openFlags)
 		if err != nil {
 			return nil, err
@@ -329,12 +329,12 @@ func (p *Producer) metadataOf(ctx context.Context, topic string) (shape topicMet
 
 // submit sends the request until it has an outcome.
 func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) error {
-	unknown, err := p.retry(ctx, func(c *wire.Conn) (*wire.Call, error) {
+	unknown, err := p.retry(ctx, t.acks, func(c *wire.Conn) (*wire.Call, error) {
 		if t.ending != nil && c.Hello.Features&flow.Feature == 0 {
 			return nil, &protocol.Error{Code: protocol.Unsupported, Detail: "flows and large results need a broker newer than version 0.5.0"}
 		}
-		if t.valid != nil {
-			if err := t.valid(); err != nil {
+		if t.acks != nil {
+			if err := t.acks.Check(); err != nil {
 				return nil, err
 			}
 		}
@@ -357,9 +357,14 @@ func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) e
 	return fmt.Errorf("client: transaction: %w", t.withMessageIndex(err))
 }
 
+// limitPause is the least time between the tries of an ack that a limit refuses. With a backoff, the jobs that have
+// waited longest would be the least likely to get the room that appears.
+const limitPause = 500 * time.Millisecond
+
 // retry calls attempt on the shared connection until it succeeds, fails permanently or ctx ends. attempt returns the
-// call that can take effect, if it made one. unknown reports that such a call got no definite answer.
-func (p *Producer) retry(ctx context.Context, attempt func(*wire.Conn) (*wire.Call, error)) (unknown bool, last error) {
+// call that can take effect, if it made one. unknown reports that such a call got no definite answer. acks, if not nil,
+// decides how long to wait at a limit.
+func (p *Producer) retry(ctx context.Context, acks *queue.Acks, attempt func(*wire.Conn) (*wire.Call, error)) (unknown bool, last error) {
 	pause := p.c.peer.NewBackoff()
 	for {
 		c, err := p.c.link.Conn(ctx)
@@ -385,10 +390,15 @@ func (p *Producer) retry(ctx context.Context, attempt func(*wire.Conn) (*wire.Ca
 				wait = max(wait, k.Pause)
 			}
 		}
+		repeat := wire.Retriable(err) || errors.Is(err, protocol.UnknownOutcome)
+		if acks != nil && k != nil && queue.IsLimit(err) {
+			wait = max(limitPause, k.Pause) + rand.N(limitPause/5)
+			repeat = acks.Limited(err, wait, p.cfg.waitOnBacklog && IsBacklogFull(err))
+		}
 		switch {
 		case !refused && ctx.Err() != nil:
 			return unknown, withLast(err, last)
-		case p.cfg.noRetry, !wire.Retriable(err) && !errors.Is(err, protocol.UnknownOutcome):
+		case p.cfg.noRetry, !repeat:
 			return unknown, err
 		}
 		last = err

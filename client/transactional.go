@@ -111,7 +111,7 @@ func (p *TransactionalProducer) initialize(ctx context.Context) error {
 func (p *Producer) callCoordinator(ctx context.Context, op protocol.Opcode, id string, args []byte) (reply []byte, unknown bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.timeout)
 	defer cancel()
-	unknown, err = p.retry(ctx, func(c *wire.Conn) (k *wire.Call, err error) {
+	unknown, err = p.retry(ctx, nil, func(c *wire.Conn) (k *wire.Call, err error) {
 		if c.Hello.Features&txncall.Feature == 0 {
 			return nil, errNoCoordinator
 		}

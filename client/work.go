@@ -65,6 +65,12 @@ type Handler func(ctx context.Context, d *Delivery) error
 // If a handler settles its delivery itself, its result is ignored. A worker does not wait for its
 // settlement to become durable; one that fails is logged and passed to QueueHooks.LeaseLost.
 //
+// If a limit of the broker (protocol.Throttled, Quota or NoSpace) refuses Then, Batch, AckAndSendAtomic or a
+// large result, the call is repeated for up to 5 s, or 20 s while other jobs get past the limit, and then
+// returns the refusal. If a handler returns an error or times out after a limit has refused its last
+// settlement, the message is snoozed for 5 s to 5 min, and uses no attempt. The reason goes to the Logger and
+// the trace. RetryIn, Dead and a panic keep their effect.
+//
 // The handler's context has the values of ctx. It is cancelled when the handler returns, when the lease is
 // lost (context.Cause then matches protocol.LeaseLost), at its HandlerTimeout, and when DrainTimeout expires.
 //

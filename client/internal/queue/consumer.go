@@ -69,6 +69,7 @@ type consumer struct {
 	pool         pool
 	window       window
 	batch        openBatch
+	throttle     throttle
 	busy         int         // workers that have a message
 	timer        *time.Timer // runs returnWaiting
 	timerSet     bool        // timer is running
@@ -123,6 +124,8 @@ type queuePart struct {
 	unsubscribe *wire.Call         // the UNSUBSCRIBE of sub; nil = not sent
 	pending     wire.Fifo[*settle] // settles not yet sent
 	flights     int                // unanswered SETTLE requests
+
+	settlesPaused bool // see pauseSettles
 }
 
 // arrival is an entry of the ready queue: a delivery or an error.
@@ -259,9 +262,11 @@ func (c *consumer) shutdown() {
 	c.stop()
 	c.mu.Lock()
 	c.shuttingDown = true
+	c.snoozeAbandoned(c.now())
 	left := max(time.Duration(c.stopped-c.now())+c.cfg.Drain, minShutdownWait)
 	idle := c.appSettles == 0 && c.sendConn == nil
 	c.mu.Unlock()
+	c.send()
 	if idle {
 		c.end() // interrupt a dial or a backoff
 	}

@@ -36,6 +36,7 @@ type Delivery struct {
 	at        int                     // index in from.held, while it is not freed
 	cancel    context.CancelCauseFunc // cancels the handler's context; nil = no handler is running
 	report    *report                 // nil until the application reports progress
+	limit     error                   // set if a limit of the broker has refused its last settlement
 
 	// guarded by from.mu; times are ns of the client's clock
 	deadline int64         // the delivery's own deadline; see lease
@@ -106,7 +107,7 @@ func (d *Delivery) Extend(ctx context.Context, millis uint32) error {
 // Errors: *SettleError, ErrSettled, the context's with its cause.
 func (d *Delivery) Settle(ctx context.Context, verb protocol.SettleVerb, millis uint32, reason string) error {
 	if err := contextError(ctx); err != nil {
-		d.Failed()
+		d.Failed(err)
 		return err
 	}
 	w := d.from.waiter()
@@ -124,11 +125,15 @@ func (d *Delivery) Attempting() {
 	d.abandoned = false
 }
 
-// Failed reports that an attempt to settle the delivery failed before anything was sent.
-func (d *Delivery) Failed() {
+// Failed reports that an attempt to settle the delivery failed with err, other than in a SETTLE.
+func (d *Delivery) Failed(err error) {
+	if IsLimit(err) {
+		d.from.logLimit(err)
+	}
 	d.from.mu.Lock()
 	defer d.from.mu.Unlock()
 	if d.state == seen {
+		d.from.noteFailure(d, err)
 		d.from.reopen(d)
 	}
 }

@@ -54,6 +54,7 @@ func (c *consumer) maintainLeases() {
 	c.mu.Lock()
 	now := c.now()
 	c.renew(now, false)
+	c.snoozeAbandoned(now)
 	var shared []*lease
 	for i := len(c.leases) - 1; i >= 0; i-- { // backwards, because lose may remove the lease
 		l := c.leases[i]

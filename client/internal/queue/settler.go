@@ -162,7 +162,7 @@ func (c *consumer) nextRequest() *settleRequest {
 	var p *queuePart
 	for range c.parts {
 		c.turn++
-		if q := c.parts[c.turn%len(c.parts)]; q.pending.Len() > 0 && q.flights < flights && q.sub != 0 {
+		if q := c.parts[c.turn%len(c.parts)]; q.pending.Len() > 0 && q.flights < flights && q.sub != 0 && !q.settlesPaused {
 			p = q
 			break
 		}
@@ -251,7 +251,7 @@ func (r *settleRequest) read() error {
 // resendable reports whether a settle that failed with err is sent again on a new connection.
 func resendable(err error) bool {
 	return errors.Is(err, wire.ErrDisconnected) || errors.Is(err, protocol.ShuttingDown) || errors.Is(err, protocol.NotLeader) ||
-		errors.Is(err, protocol.Throttled) || errors.Is(err, protocol.BadChecksum)
+		errors.Is(err, protocol.BadChecksum)
 }
 
 // handleResponse processes the response to a request. It runs on the connection's reader, or on the goroutine that
@@ -259,7 +259,7 @@ func resendable(err error) bool {
 func (c *consumer) handleResponse(r *settleRequest) {
 	err := r.read()
 	unknown := errors.Is(err, wire.ErrDisconnected) && r.Sent() // sent, but not answered
-	var cannotSnooze error
+	var cannotSnooze, limit error
 	c.mu.Lock()
 	from, broken := 0, error(nil)
 	for i, end := range r.ends {
@@ -272,8 +272,15 @@ func (c *consumer) handleResponse(r *settleRequest) {
 		if resendable(cause) {
 			broken = cause
 		}
+		limited := IsLimit(cause)
+		if limited {
+			limit = cause
+		}
 		for _, s := range list {
 			switch {
+			case limited && c.repeatsAtLimit(s, cause):
+				c.pauseSettles(r.part)
+				c.pushPending(s)
 			case again:
 				s.alone = s.alone || len(list) > 1 && !resendable(cause)
 				s.unknown = s.unknown || unknown
@@ -309,6 +316,9 @@ func (c *consumer) handleResponse(r *settleRequest) {
 		c.changed.Broadcast() // close may be waiting for this
 	}
 	c.mu.Unlock()
+	if limit != nil {
+		c.logLimit(limit)
+	}
 	if cannotSnooze != nil {
 		c.peer.Log.Warn("cannot snooze, so the retry uses an attempt", "subscription", c.cfg.Spec.Name, "reason", cannotSnooze)
 	}
@@ -412,6 +422,7 @@ func (c *consumer) completeSettle(s *settle, err error) {
 	leaseGone := isLeaseGone(err)
 	awaited := s.wait != nil || s.then != nil
 	if failed && awaited && !leaseGone { // the application gets the error, and may try again
+		c.noteFailure(d, err)
 		c.reopen(d)
 		return
 	}

@@ -3,20 +3,67 @@ package queue
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// Transact acks deliveries of one consumer and partition in the transaction that send performs. send calls valid
-// before each attempt.
+// Acks is the deliveries that one transaction acks.
+//
+// Ownership: the goroutine that called Transact.
+type Acks struct {
+	Input txn.Input
+
+	c    *consumer
+	part *queuePart
+	list []*Delivery
+
+	limited   bool  // a limit has refused the transaction
+	limitedAt int64 // when it first did
+}
+
+// Check returns an error if the transaction must not be sent any more.
+func (a *Acks) Check() error {
+	a.c.mu.Lock()
+	defer a.c.mu.Unlock()
+	if a.part.deleted { // its lease ids may name messages of a new topic
+		return &protocol.Error{Code: protocol.LeaseLost, Detail: "topic " + a.c.cfg.Topic + " was deleted"}
+	}
+	return nil
+}
+
+// Limited records a refusal by a limit, and reports whether to repeat the transaction after the pause. A loop over
+// Deliveries, and a handler that has asked to wait, repeat it for as long as the leases last.
+func (a *Acks) Limited(refusal error, pause time.Duration, askedToWait bool) (repeat bool) {
+	c := a.c
+	c.logLimit(refusal)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.now()
+	if !a.limited {
+		a.limited, a.limitedAt = true, now
+	}
+	hasTime := true
+	for _, d := range a.list {
+		c.noteFailure(d, refusal)
+		hasTime = hasTime && c.hasTimeUntil(d, now+int64(pause))
+	}
+	if inWork := c.cancelled != nil; inWork && !askedToWait {
+		return hasTime && c.throttle.mayWait(a.limitedAt, now)
+	}
+	return hasTime && wire.Retriable(refusal)
+}
+
+// Transact acks deliveries of one consumer and partition in the transaction that send performs. send calls Acks.Check
+// before each attempt, and Acks.Limited after each that a limit refuses.
 //
 // Errors: *SettleError, ErrSettled, protocol.BadRequest, the context's with its cause.
-func Transact(ctx context.Context, list []*Delivery, send func(in txn.Input, valid func() error) error) (err error) {
+func Transact(ctx context.Context, list []*Delivery, send func(*Acks) error) (err error) {
 	defer func() {
 		for i := 0; err != nil && i < len(list); i++ {
-			list[i].Failed()
+			list[i].Failed(err)
 		}
 	}()
 	confirmLeases(ctx, list)
@@ -28,14 +75,8 @@ func Transact(ctx context.Context, list []*Delivery, send func(in txn.Input, val
 	if err != nil {
 		return err
 	}
-	err = send(in, func() error {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		if part.deleted { // its lease ids may name messages of a new topic
-			return &protocol.Error{Code: protocol.LeaseLost, Detail: "topic " + c.cfg.Topic + " was deleted"}
-		}
-		return nil
-	})
+	acks := &Acks{Input: in, c: c, part: part, list: list}
+	err = send(acks)
 	if err != nil {
 		err = list[0].failure(protocol.SettleAck, errors.Is(err, protocol.UnknownOutcome), err)
 	}
@@ -86,6 +127,9 @@ func (c *consumer) endTransaction(list []*Delivery, err error) {
 	for _, d := range list {
 		switch {
 		case err == nil:
+			if d.limit != nil {
+				c.throttle.accepted()
+			}
 		case d.lost(), len(list) == 1 && errors.Is(err, protocol.LeaseLost):
 			if !d.freed && !c.closed {
 				c.callbacks = append(c.callbacks, callback{d: d, err: d.explain(err), cancel: d.cancel})

@@ -246,8 +246,12 @@ func (c *consumer) unwatch(d *Delivery) {
 
 // settleByResult settles a delivery according to the error that its handler returned.
 func (w *workerGroup) settleByResult(d *Delivery, err error) {
+	late := errors.Is(context.Cause(w.base), errDrainOver)
+	if !late {
+		err = w.c.snoozeIfLimited(d, err)
+	}
 	v := &verdict{verb: protocol.SettleNack, millis: protocol.BackoffMillis, err: err}
-	switch late := errors.Is(context.Cause(w.base), errDrainOver); {
+	switch {
 	case err == nil:
 		v.verb, v.millis = protocol.SettleAck, 0
 	case errors.As(err, &v):

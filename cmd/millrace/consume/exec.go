@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/job"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -168,7 +169,8 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 	}
 	// During an outage, the client keeps the settlement and sends it afterwards.
 	waitsForBroker := errors.Is(serr, context.DeadlineExceeded) && run.Err() == nil
-	if serr != nil && !errors.Is(serr, protocol.LeaseLost) && !waitsForBroker {
+	snoozedByWork := outcomes.Limited(serr)
+	if serr != nil && !errors.Is(serr, protocol.LeaseLost) && !waitsForBroker && !snoozedByWork {
 		x.cancel(fmt.Errorf("%w: %w", errFailed, serr))
 	}
 	if exit != 0 && brokenPipe(x.stdout) { // every further command would fail too, and use up its attempts

@@ -29,6 +29,11 @@ func Interrupted(err error) bool {
 	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) || errors.Is(err, protocol.Timeout)
 }
 
+// Limited reports whether a limit of the broker has refused a request, which can succeed when there is room again.
+func Limited(err error) bool {
+	return errors.Is(err, protocol.Throttled) || errors.Is(err, protocol.Quota) || errors.Is(err, protocol.NoSpace)
+}
+
 // Unknown returns UNKNOWN_OUTCOME with the text of cause, or nil for nil. The result also matches what cause matches,
 // except the retriable refusals, which promise that nothing happened.
 func Unknown(cause error) error {

@@ -1,0 +1,122 @@
+package queue
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file keeps a delivery from losing an attempt when a limit of the broker refuses its settlement.
+
+// settlePause is how long a partition sends no SETTLE after a limit has refused one.
+const settlePause = 100 * time.Millisecond
+
+// IsLimit reports whether a limit has refused a request on a connection that still works.
+func IsLimit(err error) bool {
+	return outcomes.Limited(err) && !errors.Is(err, wire.ErrDisconnected)
+}
+
+// limitReason describes a refusal for the log and the trace. The text of an error does not always have its setting.
+func limitReason(err error) error {
+	e := protocol.AsError(err)
+	if strings.Contains(e.Error(), e.Setting) {
+		return fmt.Errorf("a limit refused the settlement: %w", e)
+	}
+	return fmt.Errorf("a limit refused the settlement: %w (%s)", e, e.Setting)
+}
+
+// logLimit logs a refusal, unless another was logged recently.
+func (c *consumer) logLimit(err error) {
+	c.mu.Lock()
+	due := c.throttle.takeLogTurn(c.now())
+	c.mu.Unlock()
+	if due {
+		c.peer.Log.Warn("jobs are delayed, without using an attempt", "topic", c.cfg.Topic, "subscription", c.cfg.Spec.Name,
+			"reason", limitReason(err))
+	}
+}
+
+// noteFailure records whether a limit is why d is not settled. An error that is no answer of the broker, such as the
+// handler's deadline, leaves an earlier refusal in force. The caller holds mu.
+func (c *consumer) noteFailure(d *Delivery, err error) {
+	switch {
+	case IsLimit(err):
+		d.limit = err
+		c.throttle.refused(c.now())
+	case !outcomes.Interrupted(err) && !errors.Is(err, protocol.UnknownOutcome):
+		d.limit = nil
+	}
+}
+
+// limitVerdict returns the snooze for a delivery whose last settlement a limit has refused. The caller holds mu.
+func (c *consumer) limitVerdict(d *Delivery) *verdict {
+	delay := c.throttle.delay(c.now())
+	return &verdict{verb: protocol.SettleSnooze, millis: millisOf(int64(delay)), err: limitReason(d.limit)}
+}
+
+// snoozeIfLimited replaces a handler's error with a snooze if a limit has refused the handler's last settlement. The
+// error need not wrap the refusal. A panic or a verdict stands.
+func (c *consumer) snoozeIfLimited(d *Delivery, err error) error {
+	if err == nil {
+		return nil
+	}
+	_, panicked := errors.AsType[*PanicError](err)
+	_, chosen := errors.AsType[*verdict](err)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if d.limit == nil || panicked || chosen {
+		return err
+	}
+	return c.limitVerdict(d)
+}
+
+// snoozeAbandoned snoozes the deliveries that the application has left unsettled after a refusal by a limit, before
+// their leases end. The caller holds mu, and calls send afterwards.
+func (c *consumer) snoozeAbandoned(now int64) {
+	for i := len(c.held) - 1; i >= 0 && !c.closed; i-- { // backwards, because a deleted topic's delivery is freed at once
+		d := c.held[i]
+		leftAtLimit := d.limit != nil && d.abandoned && d.state == seen
+		endsSoon := c.shuttingDown || d.deadline-now <= int64(d.lease.part.visibility)/4
+		if leftAtLimit && endsSoon {
+			v := c.limitVerdict(d)
+			d.act = settle{verb: v.verb, millis: v.millis, reason: reasonOf(v)}
+			c.enqueueDelivery(d)
+		}
+	}
+}
+
+// hasTimeUntil reports whether both the lease and the handler of d safely last until then. The caller holds mu.
+func (c *consumer) hasTimeUntil(d *Delivery, then int64) bool {
+	leaseLasts := c.autoExtends(d, then) || d.deadline-then > int64(d.lease.part.visibility)/2
+	handlerLasts := d.timeout == 0 || then-d.handed < int64(d.timeout-c.cfg.Grace)
+	return leaseLasts && handlerLasts && !d.lost()
+}
+
+// repeatsAtLimit reports whether a settle that a limit has refused is sent again. A snooze is no alternative, because
+// the broker would refuse it too. The caller holds mu.
+func (c *consumer) repeatsAtLimit(s *settle, refusal error) bool {
+	if c.shuttingDown && !s.byApp {
+		return false
+	}
+	awaited := s.wait != nil || s.then != nil
+	return !awaited || errors.Is(refusal, protocol.Throttled)
+}
+
+// pauseSettles holds back the settles of p for settlePause. The caller holds mu.
+func (c *consumer) pauseSettles(p *queuePart) {
+	if p.settlesPaused {
+		return
+	}
+	p.settlesPaused = true
+	time.AfterFunc(settlePause, func() {
+		c.mu.Lock()
+		p.settlesPaused = false
+		c.mu.Unlock()
+		c.send()
+	})
+}
