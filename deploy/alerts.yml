@@ -228,6 +228,15 @@ groups:
           action: "Run millrace queues show to check the workers, and add more if needed."
           runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#find-the-cause"
 
+      - alert: MillraceQueueStalledByRefusals
+        expr: millrace_queues_stalled_by_refusals > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $value }} queues finish no jobs because the broker refuses their workers' requests"
+          action: "Run millrace health for each queue and the setting, and millrace queues show for the error. More workers on that queue do not help."
+          runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/backlog.md#settlements-are-refused"
+
       - alert: MillraceMessagesDie
         expr: increase(millrace_queue_dead_total[10m]) > 0 or (millrace_queue_dead_total > 0 and time() - millrace_start_time_seconds < 600)
         labels: {severity: warning}

@@ -578,3 +578,13 @@ tests:
               summary: "a: 2 background tasks, such as checkpoints or retention, keep failing"
               action: "Run millrace health for each task and its cause. The broker repeats the tasks by itself once that is corrected."
               runbook_url: "https://github.com/millrace-mq/millrace/blob/main/docs/operations/operations.md#maintenance-keeps-failing"
+
+  - interval: 1m
+    input_series:
+      - {series: 'millrace_queues_stalled_by_refusals{instance="a"}', values: 1x10}
+      - {series: 'millrace_queues_stalled_by_refusals{instance="b"}', values: 0x8 1x1}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="MillraceQueueStalledByRefusals", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{instance="a"}', value: 1}

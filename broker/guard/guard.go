@@ -146,7 +146,8 @@ func (r *rates) take(user *auth.User, now int64, bytes, messages uint64) (time.D
 			return 0, nil
 		}
 	}
-	return wait, &protocol.Error{Code: protocol.Throttled, Detail: fmt.Sprintf("user %s exceeds the quota of %d %s per second", user.Name, rate, what)}
+	return wait, &protocol.Error{Code: protocol.Throttled, Detail: fmt.Sprintf("user %s exceeds the quota of %d %s per second", user.Name, rate, what),
+		Setting: what + " of the user"}
 }
 
 // usageOf returns a user's usage; mu is held.

@@ -123,6 +123,7 @@ func (s *Server) health() health {
 		if m := monitor.Of(c); m != nil {
 			everyName := func(string) bool { return true }
 			namedID := func(string) bool { return hidden == nil } // with auth = on, that needs a user's right
+			h.Notices = append(h.Notices, status.DescribeStalls(m.Stalls(), named, everyName, true)...)
 			h.Notices = append(h.Notices, status.DescribeHolds(m.Holds(), named, everyName, namedID, true)...)
 			h.Notices = append(h.Notices, status.DescribeTransactions(m.Transactions(), named, namedID, true)...)
 		}

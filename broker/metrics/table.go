@@ -170,6 +170,8 @@ var (
 	QueueHandler   = gauge("millrace_queue_handler_seconds", "Mean time from lease to ack or failure in the last minute; absent if workers settled nothing.", "topic", "subscription").detailed()
 	QueueDrain     = gauge("millrace_queue_drain_seconds", "Estimated time until no message waits; absent if the backlog does not shrink.", "topic", "subscription").detailed()
 
+	QueuesStalled = gauge("millrace_queues_stalled_by_refusals", "Queues in which no job finishes because the broker refuses their workers' requests. Each node counts those of the whole cluster.").of("queues_stalled_by_refusals")
+
 	QueueDeliveries = counter("millrace_queue_deliveries_total", "Messages delivered to queue consumers, including redeliveries.").of("queue_messages_delivered")
 	QueueAcks       = counter("millrace_queue_acks_total", "Messages acknowledged by consumers.").of("messages_acked")
 	QueueProcessing = histogram("millrace_queue_processing_duration_seconds", "Time from lease to ack, including the wait in the consumer; sampled from the first ack and then one in eight.", handlings)

@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -94,6 +95,9 @@ func doTransact(c *conn, r *request) (message, error) {
 		return nil, err
 	}
 	whole, err := c.addPart(&part)
+	if err != nil && part.Position == 0 {
+		c.noteRefusedSettlement(string(r.key), txn.AckedQueue(part.Data), err)
+	}
 	if whole == nil {
 		return nil, err
 	}
@@ -103,6 +107,9 @@ func doTransact(c *conn, r *request) (message, error) {
 		err = c.checkTransactionKeys(m)
 	}
 	if err != nil {
+		if len(m.Input.Acks) > 0 {
+			c.noteRefusedSettlement(topic, m.Input.Name, err, txn.TargetTopics(m.Shares)...)
+		}
 		c.noteRefusedTransaction(m, err)
 		c.refundTransaction(len(whole))
 		return nil, err
@@ -122,6 +129,9 @@ func doTransact(c *conn, r *request) (message, error) {
 			c.session().AuditTransaction(topic, m, c.peer)
 			err = c.respond(&answer, nil)
 		} else {
+			if len(m.Input.Acks) > 0 { // a leader of release 0.6.0 has not noted it
+				c.server.service.Monitor.NoteRefusedSettlement(topic, m.Input.Name, broker.CodeOf(err), append(txn.TargetTopics(m.Shares), topic)...)
+			}
 			c.noteRefusedTransaction(m, err)
 		}
 		o.mu.Lock()
@@ -137,10 +147,24 @@ func doTransact(c *conn, r *request) (message, error) {
 	return nil, nil
 }
 
+// noteRefusedSettlement records a transaction that was not admitted, for the diagnosis of the queue whose jobs it acks.
+// Only a user who may work on that queue can change its diagnosis.
+func (c *conn) noteRefusedSettlement(topic, queue string, err error, targets ...string) {
+	mayRead := func(on access.Resource, name string) bool {
+		return c.gate == nil || c.gate.View().Allows(on, name, protocol.RightRead)
+	}
+	if mayRead(access.ResourceTopic, topic) && mayRead(access.ResourceGroup, queue) {
+		c.server.service.Monitor.NoteRefusedSettlement(topic, queue, broker.CodeOf(err), append(targets, topic)...)
+	}
+}
+
 // noteRefusedTransaction counts one refused publish for each target, unless the fault is with the transaction's input.
 // It omits the error's text, which may describe another topic than the one that the reader of a diagnosis may read.
 func (c *conn) noteRefusedTransaction(m *txn.Request, err error) {
 	why := &protocol.Error{Code: broker.CodeOf(err).Code, Detail: "in a transaction"}
+	if setting := activity.SettingOf(broker.CodeOf(err)); setting != "" {
+		why.Detail += " (" + setting + ")"
+	}
 	switch why.Code {
 	case protocol.Denied, protocol.TooLarge, protocol.Throttled, protocol.Quota, protocol.SchemaViolation, protocol.NoSpace:
 		for i := range m.Shares {

@@ -46,6 +46,11 @@ func (h localHost) NoteRefusal(topic string, messages uint64, why *protocol.Erro
 	h.server.service.Monitor.NoteRefusal(topic, messages, why)
 }
 
+// NoteRefusedSettlement passes a refused settlement to the monitor.
+func (h localHost) NoteRefusedSettlement(topic, queue string, why *protocol.Error) {
+	h.server.service.Monitor.NoteRefusedSettlement(topic, queue, why)
+}
+
 // InProcess reports whether the connection is made by the HTTP API, which limits its connections and throttles its
 // logins itself.
 func (c *conn) InProcess() bool { return c.origin() != nil }

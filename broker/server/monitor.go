@@ -23,6 +23,7 @@ func (s *Server) startMonitor() {
 	queuepeers.Connect(s.broker, cluster)
 	s.background.Go(func() { m.Run(s.lifetime) })
 	s.background.Go(func() { m.RunExpiry(s.lifetime) })
+	s.background.Go(func() { m.RunStalls(s.lifetime) })
 	if s.router != nil {
 		s.background.Go(func() { s.router.WatchLeaders(s.lifetime) })
 	}

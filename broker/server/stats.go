@@ -89,6 +89,7 @@ func (s *Server) Stats() []protocol.Stat {
 		protocol.Stat{Name: "queue_deliveries", Value: c.queueDelivers.Load()},
 		protocol.Stat{Name: "queue_messages_delivered", Value: c.queueMessages.Load()},
 		protocol.Stat{Name: "queue_subscriptions", Value: uint64(max(0, c.queueSubscriptions.Load()))},
+		protocol.Stat{Name: "queues_stalled_by_refusals", Value: uint64(len(s.service.Monitor.Stalls()))},
 		protocol.Stat{Name: "groups", Value: uint64(s.groups.Len())},
 		protocol.Stat{Name: "slices", Value: c.slices.Load()},
 		protocol.Stat{Name: "backpressure_waits", Value: c.throttled.Load()},

@@ -51,6 +51,9 @@ func (s *Server) exchange(rt *route, w http.ResponseWriter, r *http.Request) {
 	err := x.authorize(&rt.need)
 	if err == nil {
 		err = x.whileLoggedIn(rt.serve)
+		if err != nil && rt.settles {
+			x.noteRefusedSettlement(problemOf(err))
+		}
 	}
 	if err != nil {
 		if rt.need.what == topicWriter.what && !x.produced {

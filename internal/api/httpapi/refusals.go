@@ -12,12 +12,43 @@ func (x *exchange) noteRefusal(messages uint64, p *problem) {
 	if err != nil { // the broker is stopping
 		return
 	}
-	for code := range statuses {
-		if code.Name() == p.Code {
-			host.NoteRefusal(x.r.PathValue("topic"), messages, &protocol.Error{Code: code, Detail: p.Detail})
+	if code, known := p.wireCode(); known {
+		host.NoteRefusal(x.r.PathValue("topic"), messages, &protocol.Error{Code: code, Detail: p.Detail})
+	}
+}
+
+// noteRefusedSettlement records a problem for the diagnosis of the path's queue, because the server does not see what
+// the API itself refuses. The request has been authorized.
+func (x *exchange) noteRefusedSettlement(p *problem) {
+	host, err := x.broker.Host(x.r.Context())
+	if err != nil { // the broker is stopping, or the client has left
+		return
+	}
+	if code, known := p.wireCode(); known {
+		host.NoteRefusedSettlement(x.r.PathValue("topic"), x.r.PathValue("queue"), &protocol.Error{Code: code, Setting: p.Setting})
+	}
+}
+
+// noteRefused reports one of the items that failed, because each report searches the topic's queues.
+func (b *settledBatch) noteRefused(x *exchange) {
+	for _, r := range b.Results {
+		if r.Error != nil && r.Error.Code != protocol.LeaseLost.Name() {
+			x.noteRefusedSettlement(r.Error)
 			return
 		}
 	}
+}
+
+// settlesJobs marks a route whose errors are refused settlements.
+func settlesJobs(rt *route) { rt.settles = true }
+
+func (p *problem) wireCode() (_ protocol.Code, known bool) {
+	for code := range statuses {
+		if code.Name() == p.Code {
+			return code, true
+		}
+	}
+	return 0, false
 }
 
 // noteInvalid reports all invalid lines at once, because each report searches the topic's partitions.

@@ -38,6 +38,7 @@ type route struct {
 
 	need      need
 	status    int                          // of success
+	settles   bool                         // see settlesJobs
 	rawBody   bool                         // the handler reads the body
 	bodyLimit int64                        // of the JSON body
 	describe  func(*generator, *operation) // adds what the types cannot say to the OpenAPI operation

@@ -131,6 +131,7 @@ func settleAndReceive(x *exchange, s *session, in *settleBatchInput) (out settle
 	}
 	next := nextMessages{x: x, s: s, in: receiveInput{queuePath: in.queuePath, Max: in.Max, Visibility: in.Visibility, Consumer: in.Consumer}}
 	out = in.settle(x, s, next.leaseEarly)
+	out.noteRefused(x)
 	out.received, err = next.take()
 	if _, noRoom := errors.AsType[httplimit.NoRoom](err); err != nil && !noRoom { // the worker's next receive waits for room
 		out.ReceiveError = problemOf(err)

@@ -13,7 +13,7 @@ const (
 	Producers                // sequences of idempotent producers
 	Groups                   // offsets, owners and members of groups
 	Schedules                // recurring schedules
-	Transactions             // transactions that are not delivered yet, and the marks of those that were received
+	Transactions             // open batches, transactions that are not delivered yet, and the marks of those that were received
 	JobIndexes               // where the log has the records of jobs
 	Queues                   // queues and their consumers, without their messages
 	Partitions               // the partitions themselves
@@ -37,7 +37,7 @@ var kinds = [Kinds]struct{ label, noun, remedy string }{
 	Producers:    {"producers", "producers", "reuse producers and close those that are done"},
 	Groups:       {"groups", "consumer groups", "delete unused groups"},
 	Schedules:    {"schedules", "schedules", "delete unused schedules"},
-	Transactions: {"transactions", "transactions", "make the targets of transactions available"},
+	Transactions: {"transactions", "open batches and transactions", "let workers finish open batches or cancel them, and restore the targets of any stuck transactions"},
 	JobIndexes:   {"job_indexes", "job indexes", "shorten retention"},
 	Queues:       {"queues", "queues", "delete unused queues"},
 	Partitions:   {"partitions", "partitions", "delete unused topics"},

@@ -49,6 +49,8 @@ type Host interface {
 	Topic(name string) seam.LocalTopic // does not wait
 	// NoteRefusal counts messages that never reached the server, for the diagnosis of the topic's queues.
 	NoteRefusal(topic string, messages uint64, why *protocol.Error)
+	// NoteRefusedSettlement records the code and the setting of an error, for the diagnosis of a queue.
+	NoteRefusedSettlement(topic, queue string, why *protocol.Error)
 }
 
 // Listener hands the connections that Dial makes to a server.

@@ -16,6 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
+	"github.com/millrace-mq/millrace/internal/broker/refusals"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
@@ -52,12 +54,14 @@ type Options struct {
 
 // Monitor is safe for concurrent use.
 type Monitor struct {
-	options Options
+	options  Options
+	refusals *refusals.Table
 
 	sampling               chan struct{} // held during a sample, which may sleep
 	counters, stepCounters counters      // at the last sample and the last point; guarded by sampling
 
 	expiring chan []partitionQueue // capacity 1; from a sample to RunExpiry
+	sampled  chan struct{}         // capacity 1; from Run to RunStalls
 
 	sentHolds bool // the last report had holds; owned by Run
 
@@ -66,13 +70,16 @@ type Monitor struct {
 	latest   *sample
 	loads    []activity.Load // of the last hour, the oldest first
 	queues   histories
-	unsent   map[string]refusal // by topic
-	progress progressTable      // as of the last sample; replaced, never changed
+	unsent   map[string]refusal    // by topic
+	progress progressTable         // as of the last sample; replaced, never changed
+	stalls   []activity.NamedQueue // likewise
 }
 
 // New returns a monitor that answers the other nodes. The caller runs Run.
 func New(o Options) *Monitor {
 	m := &Monitor{options: o, expiring: make(chan []partitionQueue, 1), sampling: make(chan struct{}, 1), counters: counters{at: o.Broker.Steady()}}
+	m.refusals = seam.Of(o.Broker).Refusals()
+	m.sampled = make(chan struct{}, 1)
 	m.unsent = map[string]refusal{}
 	m.holds = map[uint64]receivedHolds{}
 	m.stepCounters = m.counters
@@ -95,6 +102,10 @@ func (m *Monitor) Run(ctx context.Context) {
 		m.sampling <- struct{}{}
 		m.sample(true)
 		<-m.sampling
+		select {
+		case m.sampled <- struct{}{}:
+		default: // RunStalls is still busy
+		}
 		m.sendHolds(ctx)
 		m.sendRefusals(ctx)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/forward"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/refusals"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/protocol"
@@ -32,6 +33,8 @@ type query struct {
 	Read     []lastMessage `json:",omitempty"` // the answer has the IDs of the topics with a reader
 	Refused  []refusal     `json:",omitempty"` // a report, which has no answer
 	Holds    *holdReport   `json:",omitempty"` // likewise; release 0.5.0 ignores it
+
+	LastRefusals []refusals.Report `json:",omitempty"` // likewise; release 0.6.0 ignores it
 }
 
 // queuePart is a queue in the partitions that the asking node believes the other to lead. Because one node decides
@@ -71,6 +74,7 @@ func (m *Monitor) answer(ctx context.Context, q *query) (a answer, err error) {
 	if q.Holds != nil {
 		m.receiveHolds(q.Holds)
 	}
+	m.refusals.Merge(q.LastRefusals)
 	var p patience
 	for i := range q.Readings {
 		a.Readings = append(a.Readings, m.read(&q.Readings[i], &p))

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/internal/broker/refusals"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
@@ -17,6 +18,11 @@ import (
 type Rights struct {
 	Readable func(topic string) bool // the user may read the topic, and so see its keys and errors
 	NamedID  func(id string) bool    // the user may describe the transactional ID
+}
+
+func noRights() Rights {
+	none := func(string) bool { return false }
+	return Rights{Readable: none, NamedID: none}
 }
 
 // Queue explains the backlog of one queue.
@@ -61,8 +67,7 @@ func (m *Monitor) Exported(ctx context.Context, topics []*broker.Topic) []activi
 			}
 		}
 	}
-	none := func(string) bool { return false }
-	return m.explainNamed(ctx, refs, Rights{Readable: none, NamedID: none})
+	return m.explainNamed(ctx, refs, noRights())
 }
 
 func (m *Monitor) explainNamed(ctx context.Context, refs []ref, rights Rights) []activity.NamedQueue {
@@ -143,7 +148,11 @@ func (m *Monitor) explain(ctx context.Context, refs []ref, rights Rights) []acti
 	list := make([]activity.Queue, len(refs))
 	for i := range list {
 		sums[i].Transaction.HideID(rights.NamedID)
-		list[i] = activity.Explain(&sums[i], coverage[i], activity.Subject{Topic: refs[i].Topic, Readable: rights.Readable(refs[i].Topic)})
+		of := activity.Subject{Topic: refs[i].Topic, Readable: rights.Readable(refs[i].Topic)}
+		of.Refusal, of.LetterRefusal = m.refusals.Last(refusals.Queue(refs[i].ID))
+		of.Refusal.HideDetail(rights.Readable)
+		of.LetterRefusal.HideDetail(rights.Readable)
+		list[i] = activity.Explain(&sums[i], coverage[i], of)
 	}
 	return list
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/refusals"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 )
@@ -90,7 +91,7 @@ func (m *Monitor) sample(scheduled bool) {
 		if unavailable > 0 {
 			t.rankUnavailable(topic, seam.Of(m.options.Broker).Generations(topic.ID()))
 		} else {
-			t.rankQueues(topic)
+			t.rankQueues(topic, m.refusals)
 		}
 		if recorded && len(t.queues) > 0 {
 			m.mu.Lock()
@@ -173,7 +174,7 @@ func (t *topicSampler) read(topic *broker.Topic) {
 }
 
 // rankQueues diagnoses the queues of a topic from the partitions that this node leads.
-func (t *topicSampler) rankQueues(topic *broker.Topic) {
+func (t *topicSampler) rankQueues(topic *broker.Topic, refused *refusals.Table) {
 	for generation, q := range t.queues {
 		r := ranked{ref: ref{queueID{topic.ID(), generation}, topic.Name(), q.Name}, Size: q.Counts.Ready + q.Counts.Retrying}
 		switch {
@@ -183,7 +184,8 @@ func (t *topicSampler) rankQueues(topic *broker.Topic) {
 			for _, p := range topic.Partitions() {
 				sum.Add(new(partition.ReadQueue(partition.Core(p), generation, partition.ForState, t.patience.next())))
 			}
-			own := activity.Explain(&sum, activity.Coverage{Partitions: q.partitions}, activity.Subject{})
+			last, _ := refused.Last(refusals.Queue(r.ID))
+			own := activity.Explain(&sum, activity.Coverage{Partitions: q.partitions}, activity.Subject{Refusal: last})
 			r.Urgency = own.Urgency()
 			t.backlogs = append(t.backlogs, r)
 		case r.Size+q.Counts.Leased > 0:

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -66,7 +67,7 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 	var reply protocol.QueueSubscribeReply
 	st, err := p.openServedForChange()
 	if err != nil {
-		return nil, reply, err
+		return nil, reply, p.noteRefused(generation, activity.OfDelivery, err)
 	}
 	defer p.unlockStateAll()
 	q := st.queues[generation]
@@ -144,7 +145,7 @@ func (c *Consumer) lockForLease() (*storage.Log, error) {
 	_, err := p.openServedForChange()
 	switch {
 	case err != nil:
-		return nil, err
+		return nil, p.noteRefused(q.generation, activity.OfDelivery, err)
 	case q.removed:
 		err = NoSubscription(p.topic.Name(), q.spec.Name)
 	case c.pool != nil && c.pool.superseded:
@@ -200,7 +201,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 	dying := st.dying
 	index, err := p.appendRecords(log, committed)
 	if err != nil {
-		return dst, 0, met, err
+		return dst, 0, met, p.noteRefused(q.generation, activity.OfDelivery, err)
 	}
 	if dying {
 		p.rt.deadLetters.pending.Put(p)
@@ -240,7 +241,7 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 	p.releaseDamaged(items)
 	st, err := p.openServedForChange()
 	if err != nil {
-		return 0, err
+		return 0, p.noteRefused(q.generation, activity.OfSettlement, err)
 	}
 	if q.removed {
 		p.unlockState()
@@ -271,7 +272,7 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 	q.refresh(ready)
 	p.rt.Counts.Settles.Add(uint64(len(items)))
 	p.rt.Counts.SettleRefusals.Add(uint64(len(reply.Refused)))
-	return index, err
+	return index, p.noteRefused(q.generation, activity.OfSettlement, err)
 }
 
 // settle applies one item. state.mu is held.

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
@@ -160,12 +161,12 @@ func (p *Partition) deadLetterSome(ctx context.Context, q *queueState) (more boo
 	if target != protocol.NoDeadLetter { // otherwise the subscription was altered since they died
 		to, err := p.topic.DeadLetterTopic(ctx, target)
 		if err != nil {
-			return false, err
+			return false, p.noteRefused(q.generation, activity.OfDeadLetter, err, target)
 		}
 		sender := letterSender{p, source, to}
 		if done, err = sender.send(ctx, dying, q.lettersMayExist.Load()); err != nil {
 			q.lettersMayExist.Store(true)
-			return false, err
+			return false, p.noteRefused(q.generation, activity.OfDeadLetter, err, target)
 		}
 		if len(done) == len(dying) && len(dying) < deadLetterBatch {
 			q.lettersMayExist.Store(false) // every pending message has been searched for

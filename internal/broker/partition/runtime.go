@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/suspend"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/refusals"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -47,6 +48,7 @@ type Runtime struct {
 	Offsets *offset.Table
 
 	Maintenance *health.Maintenance
+	Refusals    *refusals.Table
 	Memory      *budget.Budget // without a limit until the broker sets one
 
 	scheduler   *scheduler
@@ -78,6 +80,7 @@ func NewRuntime(c Config) *Runtime {
 	memory.Clock = c.Clock.Steady
 	return &Runtime{Config: c, Offsets: offset.NewTable(), compactor: newCompactor(), urgent: wait.NewPool[*Partition](),
 		Memory:      memory,
+		Refusals:    refusals.NewTable(func() int64 { return c.Clock.Steady() }),
 		Maintenance: health.NewMaintenance(func() int64 { return c.Clock.Steady() }),
 		preparing:   make(chan struct{}, MaxPreparations),
 		relays:      relays{starting: wait.NewPool[lane]()},

@@ -99,6 +99,7 @@ func (p *Partition) decide(m *txn.Request, refusal error) (index uint64, arrived
 		index, arrived = x.decided, x.arrival(serial)
 	}
 	if q == nil {
+		err = p.noteRefusedAcks(m, err)
 		p.unlockState()
 		return index, arrived, err
 	}

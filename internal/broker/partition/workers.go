@@ -21,6 +21,8 @@ type workers struct {
 	byName map[string]*worker
 	absent int   // entries without a connection
 	left   int64 // when a consumer last left, ns since 1970; 0 = never
+
+	refused map[uint64]*worker // by worker.refusedAs
 }
 
 type worker struct {
@@ -28,6 +30,7 @@ type worker struct {
 	attached, polling int  // connections without and with ConsumerOptions.Detached
 	polls             bool // its last connection was detached
 	left              int64
+	refusedAs         uint64 // the consumer of its last refused transaction
 	acked, failed     uint64
 	recent            [pastIntervals + 1]activity.Outcomes // the newest interval first
 
@@ -108,6 +111,26 @@ func (q *queueState) measureTransaction(in *txn.Input, acks []protocol.Settled, 
 	}
 }
 
+// seeRefusedWorker counts a refused transaction as a sign of life. An HTTP worker that repeats one makes no other
+// request, and goes on after its lease has expired, when the queue no longer knows its name. state.mu is held.
+func (q *queueState) seeRefusedWorker(consumer uint64) {
+	all := &q.workers
+	w := all.refused[consumer]
+	if name, holds := q.machine.Holder(consumer); holds {
+		w = all.byName[name]
+	}
+	if w == nil {
+		return
+	}
+	if all.refused == nil {
+		all.refused = map[uint64]*worker{}
+	}
+	delete(all.refused, w.refusedAs)
+	all.refused[consumer] = w
+	w.refusedAs = consumer
+	w.left, all.left = q.part.state.now, q.part.state.now
+}
+
 // leave ends a connection of w, which may be nil.
 func (all *workers) leave(w *worker, o *ConsumerOptions, now int64) {
 	if w == nil {
@@ -142,8 +165,9 @@ func (all *workers) forget(until int64) {
 	before := len(all.byName)
 	maps.DeleteFunc(all.byName, func(_ string, w *worker) bool { return !w.connected() && w.left <= until })
 	all.absent -= before - len(all.byName)
+	maps.DeleteFunc(all.refused, func(_ uint64, w *worker) bool { return all.byName[w.name] != w })
 	if len(all.byName) == 0 {
-		all.byName = nil
+		all.byName, all.refused = nil, nil
 	}
 }
 

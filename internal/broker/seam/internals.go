@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/refusals"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -107,6 +108,8 @@ type Internals interface {
 	Disk() *diskwatch.Disk
 	// Maintenance is told the results of background work.
 	Maintenance() *health.Maintenance
+	// Refusals has the last refusal of each queue.
+	Refusals() *refusals.Table
 
 	Restorer
 }

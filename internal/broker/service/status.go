@@ -30,6 +30,7 @@ var _ = serve(protocol.OpHealth, func(c *call, m *operate.Health) (Reply, error)
 	if c.key == health.NoticeCheck {
 		namedQueue := func(queue string) bool { return c.may(protocol.RightDescribe, access.ResourceGroup, queue) }
 		notices := health.Describe(seam.Of(c.Broker).Warnings(), named, whole)
+		notices = append(notices, health.DescribeStalls(c.Monitor.Stalls(), named, namedQueue, whole)...)
 		notices = append(notices, health.DescribeHolds(c.Monitor.Holds(), named, namedQueue, c.mayDescribeID, whole)...)
 		notices = append(notices, health.DescribeTransactions(c.Monitor.Transactions(), named, c.mayDescribeID, whole)...)
 		for _, text := range notices {

@@ -117,6 +117,12 @@ func (e *evidence) diagnose(c Coverage) (State, string) {
 	} else if absent.workers > 0 {
 		sentence += "; " + absent.String()
 	}
+	if e.namesRefusal() {
+		sentence += "; " + e.Refusal.String()
+		if !state.NeedsAttention() && e.backlog() > 0 {
+			state = Unusual
+		}
+	}
 	if e.Transaction != nil {
 		sentence += "; " + e.Transaction.String()
 		if !state.NeedsAttention() {
@@ -158,9 +164,13 @@ func (e *evidence) cause() (State, string) {
 		return Measuring, "The queue is new, and is still reading the topic's older messages in " + plural.Count(e.Backfills, "partition")
 	case e.workers == 0 && e.backlog() > 0:
 		return NoWorker, fmt.Sprintf("No worker for %s, and %s", e.LastWorker, waiting(e.backlog(), "job"))
+	case e.stalledByRefusals():
+		return Stalled, fmt.Sprintf("The queue has %s, and none has finished for %s", count(e.backlog(), "job"), e.LastFinish)
 	case rates.Failed > 0 && rates.Failed >= failingShare*attempts:
 		sentence := fmt.Sprintf("%.0f%% of attempts fail", 100*rates.Failed/attempts)
-		if rates.Lost > rates.Failed/2 && e.sqs { // SQS has no nack
+		if rates.Lost > rates.Failed/2 && e.namesRefusal() {
+			sentence += ", mostly because their leases expire while settlements are refused"
+		} else if rates.Lost > rates.Failed/2 && e.sqs { // SQS has no nack
 			sentence += ", mostly because SQS workers do not delete them in time: the handler fails, or takes longer than the visibility timeout"
 		} else if rates.Lost > rates.Failed/2 {
 			sentence += ", mostly because their leases expire: workers crash, or take longer than the visibility"
@@ -178,6 +188,8 @@ func (e *evidence) cause() (State, string) {
 		return Healthy, "Workers keep up: no job waits for one"
 	case e.waited() < promptWait:
 		return Healthy, "Workers keep up: no job has waited for more than " + span(promptWait.Seconds())
+	case rates.finished() == 0 && e.circling():
+		return Stalled, waiting(e.Ready, "job") + ", and workers finish none"
 	case e.Unmeasured > e.Ready/2 || rates.finished() == 0 && e.Leased > 0 && e.longestLease < Interval && !e.snoozing():
 		return Measuring, waiting(e.Ready, "job") + ", and it is too early to tell how fast workers finish them"
 	case rates.finished() == 0 && e.rateBound() && e.Leased == 0 && !e.snoozing(): // the rate is below one job per Window
@@ -191,8 +203,10 @@ func (e *evidence) cause() (State, string) {
 		return Stalled, fmt.Sprintf("%s, but %s %s none%s", waiting(e.Ready, "job"), plural.Count(e.workers, "worker"), plural.Choose(e.workers, "takes", "take"), e.limit())
 	}
 	switch in, out := e.trend(); {
-	case e.justStopped():
+	case e.justStopped() || e.finishOverdue():
 		return Behind, fmt.Sprintf("%s, and workers have finished none for %s", waiting(e.Ready, "job"), e.LastFinish)
+	case out > margin*in && e.namesRefusal():
+		return Draining, fmt.Sprintf("The backlog has shrunk to %s", count(e.backlog(), "job"))
 	case out > margin*in && in < rates.arriving():
 		return Draining, fmt.Sprintf("A burst has ended, and its backlog of %s will drain in about %s", count(e.backlog(), "job"), span(e.drainSeconds()))
 	case out > margin*in:
@@ -208,6 +222,26 @@ func (e *evidence) cause() (State, string) {
 func (e *evidence) justStopped() bool {
 	nothingEnded := e.Recent == Rates{Published: e.Recent.Published}
 	return e.Leased == 0 && nothingEnded && e.Rates.finished()*Interval.Seconds() >= enoughJobs
+}
+
+// withoutProgress is the time for which jobs have been ready and none has finished.
+func (e *evidence) withoutProgress() time.Duration { return min(e.LastFinish.Time, e.waited()) }
+
+// finishOverdue reports whether the jobs that finished earlier in the Window no longer describe the queue: at their rate
+// and with their time in the handler, more would have finished since.
+func (e *evidence) finishOverdue() bool {
+	pause := e.withoutProgress()
+	meanHandler := e.HandlerSeconds / float64(max(1, e.Handled))
+	if pause < Interval || pause.Seconds() < overdueFactor*meanHandler || e.rateBound() {
+		return false
+	}
+	return pause >= StuckAfter || e.Rates.finished()*pause.Seconds() >= enoughJobs
+}
+
+// circling reports whether all leases are new only because workers keep giving their jobs back.
+func (e *evidence) circling() bool {
+	givenBack := e.Rates.Released+e.Rates.Snoozed > 0
+	return givenBack && e.Leased > 0 && e.longestLease < Interval && e.withoutProgress() >= StuckAfter
 }
 
 // snoozing reports whether most deliveries end in a snooze, as when a provider throttles the workers. One job that is

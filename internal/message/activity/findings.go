@@ -120,7 +120,11 @@ func (e *evidence) backedOff(base State) finding {
 }
 
 func (e *evidence) unwritten() finding {
-	return finding{Dying, float64(e.Unwritten), true, "at least " + waiting(e.Unwritten, "dead job") + " for the dead-letter topic, which accepts no letters", nil}
+	clause := "at least " + waiting(e.Unwritten, "dead job") + " for the dead-letter topic, which accepts no letters"
+	if e.LetterRefusal != nil {
+		clause += "; " + e.LetterRefusal.String()
+	}
+	return finding{Dying, float64(e.Unwritten), true, clause, nil}
 }
 
 func (e *evidence) overdue(base State) finding {

@@ -26,6 +26,8 @@ type Figures struct {
 	Diagnosis string `json:"diagnosis" doc:"One sentence for people."`
 	Job       string `json:"job,omitzero" doc:"The address of the job that the diagnosis names, or of an example."`
 
+	Refusal *LastRefusal `json:"refusal,omitzero" doc:"The last request of a worker that the broker refused, if that was in the last minute or has stalled the queue."`
+
 	Suspended []Rule `json:"suspended,omitempty" doc:"The rules that are suspended, or were in the last 10 s, because the backlog has outgrown the memory budget: fair, independent_keys, latest or priorities."`
 
 	Ready    uint64 `json:"ready"`
@@ -39,7 +41,7 @@ type Figures struct {
 
 	OldestReady *float64 `json:"oldest_ready_seconds,omitzero" doc:"Since the oldest ready message was appended. Absent if none is ready."`
 	Handler     *float64 `json:"handler_seconds,omitzero" doc:"The mean time from lease to ack or failure, including the wait in a worker's prefetch buffer. Absent if workers settled nothing in the last minute."`
-	Drain       *float64 `json:"drain_seconds,omitzero" doc:"The estimated time until no job waits. Absent if the backlog does not shrink."`
+	Drain       *float64 `json:"drain_seconds,omitzero" doc:"The estimated time until no job waits. Absent if the backlog does not shrink, or settlements are refused."`
 
 	WorkerCount int `json:"worker_count" doc:"Workers that are not gone."`
 
@@ -121,13 +123,19 @@ func Explain(r *Reading, c Coverage, of Subject) Queue {
 		}
 		q.Workers = append(q.Workers, worker)
 	}
+	if e.refusedWithin(pollGap) { // a worker is alive, but the leaders may not know which
+		e.workers = max(1, e.workers)
+		e.unseen, e.silent = absence{}, absence{}
+	}
 	slices.SortFunc(q.Workers, func(a, b Worker) int { return cmp.Or(cmp.Compare(b.rank(), a.rank()), cmp.Compare(a.Name, b.Name)) })
 	q.Workers, q.WorkerCount = q.Workers[:min(len(q.Workers), maxWorkers)], e.workers
 
 	q.State, q.Diagnosis = e.diagnose(c)
 	q.Job, q.Suspended = e.named, r.Suspended
+	q.Refusal = e.lastRefusal(q.State)
 	switch {
 	case r.Partitions < c.Partitions:
+	case q.Refusal != nil && r.backlog() > 0: // the refused jobs may never end
 	case q.State == Draining:
 		q.Drain = new(Round(e.drainSeconds()))
 	case q.State == Healthy && e.rateBound(): // a backlog that has only just arrived

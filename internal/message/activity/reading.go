@@ -273,10 +273,12 @@ func (r *Reading) waited() time.Duration { return r.Oldest - r.NotReady }
 // IsSQS reports whether the gateway gave a worker its name, which all SQS clients at one address share.
 func IsSQS(worker string) bool { return strings.HasPrefix(worker, "sqs ") }
 
-// Subject is the topic of a queue that is explained.
+// Subject is what the node that explains a queue knows of it, besides the readings of its leaders.
 type Subject struct {
 	Topic    string
 	Readable bool // the user may see its keys and errors
+
+	Refusal, LetterRefusal *Refusal // the last of its workers, and of its dead letters; nil = none
 }
 
 // Coverage says why a Reading lacks some partitions of its queue.

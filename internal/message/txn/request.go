@@ -164,7 +164,7 @@ func (in *Input) checkLimits(targets, size int, flow bool) error {
 // Errors: BadRequest, BadName, BadFrame, TooLarge.
 func (m *Request) Decode(source string, src []byte) (records uint64, err error) {
 	r := protocol.FieldsOf(src)
-	*m = Request{Session: r.U64(), Sequence: r.U64(), TopicID: r.U64(), Partition: r.U32(), Input: Input{Name: r.Str(), Consumer: r.U64()}}
+	*m = readHead(&r)
 	in := &m.Input
 	for range min(r.Count(math.MaxInt32, 20), MaxAcks+1) {
 		in.Acks = append(in.Acks, protocol.SettleItem{Verb: protocol.SettleAck, Lease: r.U64(), Base: r.U64(), Records: r.U32()})
@@ -205,6 +205,30 @@ func (m *Request) Decode(source string, src []byte) (records uint64, err error) 
 		records += n
 	}
 	return records, nil
+}
+
+// readHead reads the fields before the acks.
+func readHead(r *protocol.Fields) Request {
+	return Request{Session: r.U64(), Sequence: r.U64(), TopicID: r.U64(), Partition: r.U32(), Input: Input{Name: r.Str(), Consumer: r.U64()}}
+}
+
+// AckedQueue reads from the start of a request the name of the queue whose jobs it acks. It is empty if there is none.
+func AckedQueue(start []byte) string {
+	r := protocol.FieldsOf(start)
+	head := readHead(&r)
+	if acks := r.U32(); acks == 0 {
+		return ""
+	}
+	return head.Input.Name
+}
+
+// TargetTopics returns the topic of each share.
+func TargetTopics(shares []Share) []string {
+	topics := make([]string, len(shares))
+	for i := range shares {
+		topics[i] = shares[i].Target.Topic
+	}
+	return topics
 }
 
 func (in *Input) check() error {

@@ -1,0 +1,37 @@
+package refusals
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestAnOlderReportDoesNotReplaceARefusal(t *testing.T) {
+	table := NewTable(func() int64 { return 1 })
+	table.Note(Queue{}, activity.OfSettlement, &protocol.Error{Code: protocol.Quota}, "a", "b", "c", "d", "e")
+	table.Merge([]Report{{Refusal: activity.Refusal{Code: protocol.Denied, Ago: time.Second, FirstAgo: time.Minute}}})
+	got, letter := table.Last(Queue{})
+	require.Equal(t, &activity.Refusal{Of: activity.OfSettlement, Code: protocol.Quota, FirstAgo: time.Minute}, got)
+	require.Nil(t, letter)
+}
+
+func TestTheTableIsBoundedAndForgets(t *testing.T) {
+	for queues, forgotten := range map[int]time.Duration{1: lifetime, maxEntries + 1: activity.Window} {
+		var now time.Duration
+		table := NewTable(func() int64 { return int64(now) })
+		for i := range queues {
+			table.Note(Queue{Topic: uint64(i)}, activity.OfSettlement, &protocol.Error{Code: protocol.Quota})
+		}
+		now = forgotten
+		known, recent := table.Sweep()
+		require.Len(t, known, min(queues, maxEntries))
+		require.Empty(t, recent)
+		now++
+		known, _ = table.Sweep()
+		require.Empty(t, known)
+	}
+}
