@@ -28,24 +28,29 @@ func requireKafkaHeaders(t *testing.T, offset uint64, got protocol.Headers) {
 }
 
 func TestStoredKafkaBatchesOpenWhole(t *testing.T) {
+	eachArchive(t, "0.6.0", "batches", func(t *testing.T, dir string) { requireKafkaBatches(t, dir, 5) })
 	testenv.Run(t, func(t *testing.T) {
 		dir := unpack(t, "batches")
 		afterStop(t, dir)
-		stored, restored := filepath.Join(dir, "data"), restore(t, filepath.Join(dir, "data.tar"))
-		requireSound(t, stored, 1)
-		requireSound(t, restored, 5)
-		for _, data := range []string{stored, restored} {
-			layouts := storedLayouts(t, data)
-			require.Contains(t, layouts, protocol.LayoutLZ4Sparse)
-			require.Len(t, slices.DeleteFunc(layouts, func(l protocol.Layout) bool { return l != protocol.LayoutKafka }), 4+3)
-
-			c := testenv.Start(t, brokertest.Options{Dir: data}).Client()
-			require.Equal(t, paddedNumbers(0, 80), values(t, c, "mixed"))
-			require.Equal(t, paddedNumbers(5, 80), values(t, c, "compacted"))
-			for r, err := range c.Read(t.Context(), "mixed", client.From(protocol.Start), client.Until(protocol.End)) {
-				require.NoError(t, err)
-				requireKafkaHeaders(t, r.Offset, r.Headers)
-			}
-		}
+		requireKafkaBatches(t, dir, 1)
 	})
+}
+
+func requireKafkaBatches(t *testing.T, dir string, format int) {
+	stored, restored := filepath.Join(dir, "data"), restore(t, filepath.Join(dir, "data.tar"))
+	requireSound(t, stored, format)
+	requireSound(t, restored, 5)
+	for _, data := range []string{stored, restored} {
+		layouts := storedLayouts(t, data)
+		require.Contains(t, layouts, protocol.LayoutLZ4Sparse)
+		require.Len(t, slices.DeleteFunc(layouts, func(l protocol.Layout) bool { return l != protocol.LayoutKafka }), 4+3)
+
+		c := testenv.Start(t, brokertest.Options{Dir: data}).Client()
+		require.Equal(t, paddedNumbers(0, 80), values(t, c, "mixed"))
+		require.Equal(t, paddedNumbers(5, 80), values(t, c, "compacted"))
+		for r, err := range c.Read(t.Context(), "mixed", client.From(protocol.Start), client.Until(protocol.End)) {
+			require.NoError(t, err)
+			requireKafkaHeaders(t, r.Offset, r.Headers)
+		}
+	}
 }

@@ -89,19 +89,24 @@ option extendForMs defaults to 600000`,
 
 // The worker has today's client, and so has the program that reads the stored handles.
 func TestSDKRunsTheStoredTasksOfTheRelease(t *testing.T) {
-	for _, r := range releasesSince("0.5.0") {
-		t.Run(r.Version, func(t *testing.T) {
-			dir := unpack(t, r.Version+"/tasks")
+	runStoredTasks(t, "0.5.0", "tasks", "stored_tasks.py", "done 5\nready 25\nfailed dead\ncancelled cancelled\n")
+	runStoredTasks(t, "0.6.0", "task-flows", "stored_flows.py", "letters 5000 5000\n")
+}
+
+func runStoredTasks(t *testing.T, since, archive, program, want string) {
+	for _, r := range releasesSince(since) {
+		t.Run(r.Version+"/"+archive, func(t *testing.T) {
+			dir := unpack(t, r.Version+"/"+archive)
 			broker, err := launch(system.Binary(t), dir, append(apiFlags, "--auth", "off")...)
 			require.NoError(t, err)
 			defer func() { require.NoError(t, broker.stop()) }()
 			got := shell(t, dir, `
 export PYTHONPATH="$ROOT/client/python"
-cp "$ROOT/internal/compat/testdata/clients/stored_tasks.py" shop.py
+cp "$ROOT/internal/compat/testdata/clients/$PROGRAM" shop.py
 "$PYTHON" -B -m millrace shop --threads >&2 &
 trap 'kill $!; wait' EXIT
-"$PYTHON" -B shop.py report`, "MILLRACE_URL=http://"+broker.API)
-			require.Equal(t, "done 5\nready 25\nfailed dead\ncancelled cancelled\n", got)
+"$PYTHON" -B shop.py report`, "PROGRAM="+program, "MILLRACE_URL=http://"+broker.API)
+			require.Equal(t, want, got)
 		})
 	}
 }

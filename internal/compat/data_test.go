@@ -35,6 +35,7 @@ type fixture struct {
 	killed   bool // otherwise stopped
 	features bool // featureclient ran twice
 	since030 bool // so did since030 of the script
+	since060 bool // its backup has format 4
 }
 
 var (
@@ -53,20 +54,38 @@ var (
 func fixturesSince030(names ...string) (list []fixture) {
 	for _, r := range releasesSince("0.3.0") {
 		for _, name := range names {
-			list = append(list, fixture{name: r.Version + "/" + name, format: 4, killed: name != "clean", features: true, since030: true})
+			f := fixture{name: r.Version + "/" + name, format: 4, killed: name != "clean", features: true, since030: true, since060: r.Since("0.6.0")}
+			if name != "cluster" {
+				f.format = standaloneFormat(r, 4)
+			}
+			list = append(list, f)
 		}
 	}
 	return list
 }
 
+// standaloneFormat returns the format of NODE that a release gives to a standalone broker or a restored directory.
+// Before 0.6.0, it was the oldest one that the features in use allowed.
+func standaloneFormat(r Release, ofFeatures int) int {
+	if r.Since("0.6.0") {
+		return 5
+	}
+	return ofFeatures
+}
+
 // eachArchive runs a test on an unpacked archive of each release since a version, just after it was written.
 func eachArchive(t *testing.T, since, name string, test func(t *testing.T, dir string)) {
+	eachArchiveWithRelease(t, since, name, func(t *testing.T, _ Release, dir string) { test(t, dir) })
+}
+
+// eachArchiveWithRelease is eachArchive for a test that depends on the release.
+func eachArchiveWithRelease(t *testing.T, since, name string, test func(t *testing.T, r Release, dir string)) {
 	for _, r := range releasesSince(since) {
 		t.Run(r.Version, func(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				dir := unpack(t, r.Version+"/"+name)
 				afterStop(t, dir)
-				test(t, dir)
+				test(t, r, dir)
 			})
 		})
 	}
@@ -102,6 +121,13 @@ func requireSound(t *testing.T, data string, format int) {
 	report, err := inspect.Verify(t.Context(), &cli.Call{World: cli.World{Stderr: io.Discard, Now: time.Now}, Quiet: true}, data)
 	require.NoError(t, err)
 	require.Empty(t, report.Damage)
+}
+
+func requireBackupFormat(t *testing.T, archive string, format int) {
+	t.Helper()
+	head, err := os.ReadFile(archive)
+	require.NoError(t, err)
+	require.Regexp(t, fmt.Sprintf(`"format": ?%d\b`, format), string(head[:2048]))
 }
 
 // restore restores an archive or a store into a new data directory, and returns that.
@@ -393,8 +419,10 @@ func TestDataOfTheReleaseOpensWhole(t *testing.T) {
 
 func TestBackupsOfTheReleaseRestore(t *testing.T) {
 	for _, f := range backupFixtures {
-		format := 2
-		if slices.Contains(clusterFixtures, f) {
+		format, nodeFormat := 2, 4
+		if f.since060 {
+			format, nodeFormat = 4, 5
+		} else if slices.Contains(clusterFixtures, f) {
 			format = 3
 		}
 		t.Run(f.name, func(t *testing.T) {
@@ -402,15 +430,13 @@ func TestBackupsOfTheReleaseRestore(t *testing.T) {
 				dir := unpack(t, f.name)
 				afterStop(t, dir)
 				archive, data := filepath.Join(dir, "backup.tar"), filepath.Join(dir, "data")
-				head, err := os.ReadFile(archive)
-				require.NoError(t, err)
-				require.Regexp(t, fmt.Sprintf(`"format": ?%d\b`, format), string(head[:2048]))
+				requireBackupFormat(t, archive, format)
 				users, err := os.ReadFile(filepath.Join(data, "ACCESS"))
 				require.NoError(t, err)
 				require.NoError(t, os.RemoveAll(data))
 
 				restoreInto(t, archive, data)
-				requireSound(t, data, 4)
+				requireSound(t, data, nodeFormat)
 				if !slices.Contains(clusterFixtures, f) { // only the backup of a cluster includes the users
 					require.NoError(t, os.WriteFile(filepath.Join(data, "ACCESS"), users, 0o600))
 				}

@@ -14,9 +14,9 @@ import (
 )
 
 func TestStoredRatesSnoozesAndResultsOpenWhole(t *testing.T) {
-	eachArchive(t, "0.4.0", "jobs", func(t *testing.T, dir string) {
+	eachArchiveWithRelease(t, "0.4.0", "jobs", func(t *testing.T, r Release, dir string) {
 		data := filepath.Join(dir, "data")
-		requireSound(t, data, 4)
+		requireSound(t, data, standaloneFormat(r, 4))
 		c := testenv.Start(t, brokertest.Options{Dir: data}).Client()
 		info, err := c.DescribeSubscription(t.Context(), "mail", "q")
 		require.NoError(t, err)

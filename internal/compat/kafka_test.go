@@ -53,9 +53,9 @@ func requireKafkaData(t *testing.T, c *client.Client, members int) {
 }
 
 func TestKafkaDataOpensWhole(t *testing.T) {
-	eachArchive(t, "0.4.0", "kafka", func(t *testing.T, dir string) {
+	eachArchiveWithRelease(t, "0.4.0", "kafka", func(t *testing.T, r Release, dir string) {
 		data, member := filepath.Join(dir, "data"), filepath.Join(dir, "member")
-		requireSound(t, data, 4)
+		requireSound(t, data, standaloneFormat(r, 4))
 		requireKafkaData(t, testenv.Start(t, brokertest.Options{Dir: data}).Client(), 1)
 
 		requireSound(t, member, 2)

@@ -53,11 +53,11 @@ func requireLZ4Flag(t *testing.T, b *brokertest.Broker, name string) {
 	require.True(t, section.MayHaveLZ4(), name)
 }
 
-func requireLZ4Data(t *testing.T, dir string) {
+func requireLZ4Data(t *testing.T, dir string, format int) {
 	data, restored := filepath.Join(dir, "data"), restore(t, filepath.Join(dir, "data.tar"))
 	testenv.Sleep(10 * time.Minute) // the delayed batch is due
 	for _, data := range []string{data, restored} {
-		requireSound(t, data, 1)
+		requireSound(t, data, format)
 		require.Subset(t, storedLayouts(t, data), []protocol.Layout{protocol.LayoutLZ4, protocol.LayoutLZ4Sparse})
 		b := testenv.Start(t, brokertest.Options{Dir: data})
 		c := b.Client()
@@ -70,10 +70,12 @@ func requireLZ4Data(t *testing.T, dir string) {
 }
 
 func TestStoredLZ4FramesOpenWhole(t *testing.T) {
-	eachArchive(t, "0.5.0", "lz4", requireLZ4Data)
+	eachArchiveWithRelease(t, "0.5.0", "lz4", func(t *testing.T, r Release, dir string) {
+		requireLZ4Data(t, dir, standaloneFormat(r, 1))
+	})
 	testenv.Run(t, func(t *testing.T) {
 		dir := unpack(t, "lz4")
 		afterStop(t, dir)
-		requireLZ4Data(t, dir)
+		requireLZ4Data(t, dir, 1)
 	})
 }

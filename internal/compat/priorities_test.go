@@ -20,13 +20,10 @@ func requirePriorities(t *testing.T, dir string) {
 }
 
 func TestStoredPrioritiesOpenWhole(t *testing.T) {
-	for _, archive := range []string{"0.5.0/priorities", "priorities"} { // in each queue, and once for the partition
-		t.Run(archive, func(t *testing.T) {
-			testenv.Run(t, func(t *testing.T) {
-				dir := unpack(t, archive)
-				afterStop(t, dir)
-				requirePriorities(t, dir)
-			})
-		})
-	}
+	eachArchive(t, "0.5.0", "priorities", requirePriorities)
+	testenv.Run(t, func(t *testing.T) {
+		dir := unpack(t, "priorities")
+		afterStop(t, dir)
+		requirePriorities(t, dir)
+	})
 }

@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"net/http"
@@ -9,6 +10,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
 )
 
 // online is what an operator does with a running broker. A line that asks for JSON is listed by its fields, any
@@ -176,6 +180,32 @@ var onlineSince050 = []string{
 	"queues rm edits editors --yes -o json",
 }
 
+// onlineSince060 follows requestsSince060, whose flow it shows. The transaction of openTransaction is open.
+var onlineSince060 = []string{
+	"jobs flow makers albums/0@0 -o json",
+	"jobs status makers albums/0@0 -o json",
+	"jobs status makers albums/0@0 --follow -o json",
+	"jobs status makers albums/0@2 --result-only",
+	"trace albums/0@1 -o json",
+	"jobs cancel makers albums/0@0 -o json",
+	"produce albums once --max-attempts 1 -o json",
+	"topics set albums --convert-kafka -o json",
+	"queues set albums makers --key-in-flight 2 --backoff-frees-key -o json",
+	"queues ls -o json",
+	"cron set albums yearly @yearly report --priority high -o json",
+	"dlq ls bills --group-by queue -o json",
+
+	"transactions ls --open -o json",
+	"transactions ls --topic transfers -o json",
+	"transactions show teller -o json",
+	"transactions show missing -o json",
+	"consume transfers --to end --count",
+	"transactions end teller --abort --dry-run -o json",
+	"transactions end teller --abort --yes -o json",
+	"user add teller --new-password password -o json",
+	"acl add teller write transaction:teller -o json",
+}
+
 // onMemberSince040 follows onMember.
 var onMemberSince040 = []string{
 	"topics restore replicated cluster.tar -o json",
@@ -290,6 +320,11 @@ func (s *session) standalone(r Release, brokerBinary, cli string) (err error) {
 			return err
 		}
 	}
+	if r.Since("0.6.0") {
+		if err := s.flowsAndTransactions(broker, cli); err != nil {
+			return err
+		}
+	}
 	if err := errors.Join(s.commands(cli, cleanup), broker.stop()); err != nil {
 		return err
 	}
@@ -304,6 +339,31 @@ func (s *session) standalone(r Release, brokerBinary, cli string) (err error) {
 		return err
 	}
 	return s.commands(brokerBinary, afterwards)
+}
+
+// flowsAndTransactions uses what 0.6.0 added.
+func (s *session) flowsAndTransactions(broker *server, cli string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	c, err := client.Open(ctx, broker.Client, client.User("admin", adminPassword))
+	if err != nil {
+		return err
+	}
+	return errors.Join(openTransaction(ctx, c), s.requests(broker.API, requestsSince060), s.commands(cli, onlineSince060), c.Close())
+}
+
+// openTransaction leaves a transaction of the ID teller open in the topic transfers. No command or route can do that.
+func openTransaction(ctx context.Context, c *client.Client) error {
+	p, err := c.NewTransactionalProducer(ctx, "teller", client.TransactionTimeout(time.Hour))
+	if err != nil {
+		return err
+	}
+	tx, err := p.Begin(ctx)
+	if err != nil {
+		return err
+	}
+	_, err = tx.Send(ctx, client.Message{Topic: "transfers", Value: []byte("open")})
+	return err
 }
 
 func (s *session) member(r Release, brokerBinary, cli string) (err error) {
@@ -337,7 +397,7 @@ type session struct {
 }
 
 func newSession(dir string) *session {
-	return &session{facts: Listing{}, dir: dir, values: map[string]string{}}
+	return &session{facts: Listing{}, dir: dir, values: map[string]string{"LARGE": strings.Repeat("r", 5000)}}
 }
 
 // connect directs the following commands to a broker that was started in the session's directory.

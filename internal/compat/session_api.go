@@ -132,6 +132,29 @@ var requestsSince050 = []string{
 	`GET /binding?operation=purgeQueue&topic=edits&name=web`,
 }
 
+// requestsSince060 uses the routes that 0.6.0 added. It leaves a chain whose batch has one unfinished part. LARGE stands
+// for a large result.
+var requestsSince060 = []string{
+	`POST /topics {"name":"albums"}`,
+	`POST /topics/albums/queues {"name":"makers"}`,
+	`POST /topics/albums/messages?max_attempts=3 album`,
+	`POST /topics/albums/queues/makers/receive {"max":1,"wait":"30s"}`,
+	`POST /topics/albums/queues/makers/extend {"receipts":["RECEIPT"],"progress":"half"}`,
+	`GET /topics/albums/queues/makers/job?partition=0&offset=0`,
+	`POST /topics/albums/queues/makers/ack {"receipts":["RECEIPT"],"then":[{"value":"split"}]}`,
+	`POST /topics/albums/queues/makers/receive {"max":1,"wait":"30s"}`,
+	`POST /topics/albums/queues/makers/ack {"receipts":["RECEIPT"],"batch":{"parts":[{"value":"a"},{"value":"b"},{"value":"c"}],"callback":{"value":"bind"}}}`,
+	`POST /topics/albums/queues/makers/receive {"max":1,"wait":"30s"}`,
+	`POST /topics/albums/queues/makers/ack {"receipts":["RECEIPT"],"result":"small"}`,
+	`POST /topics/albums/queues/makers/receive {"max":1,"wait":"30s"}`,
+	`POST /topics/albums/queues/makers/ack {"receipts":["RECEIPT"],"result":"LARGE"}`,
+	`GET /topics/albums/queues/makers/job?partition=0&offset=3&wait=30s`,
+	`GET /topics/albums/queues/makers/job?partition=0&offset=0&follow=true`,
+	`GET /topics/albums/queues/makers/job/parts?partition=0&offset=1`,
+	`GET /topics/albums/queues/makers/job/flow?partition=0&offset=0`,
+	`GET /topics/transfers/open-transactions`,
+}
+
 // memberRequests are the routes that need a cluster. NODE stands for the member's client address.
 var memberRequests = []string{`GET /cluster`, `POST /cluster/transfer {"topic":"replicated","partition":0,"to":"NODE"}`}
 

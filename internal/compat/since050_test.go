@@ -60,9 +60,9 @@ func requireKeyedQueues(t *testing.T, c *client.Client) {
 
 func TestFairAndDebouncedQueuesOpenWhole(t *testing.T) {
 	t.Run("broker", func(t *testing.T) {
-		eachArchive(t, "0.5.0", "keys", func(t *testing.T, dir string) {
+		eachArchiveWithRelease(t, "0.5.0", "keys", func(t *testing.T, r Release, dir string) {
 			data := filepath.Join(dir, "data")
-			requireSound(t, data, 4)
+			requireSound(t, data, standaloneFormat(r, 4))
 			requireKeyedQueues(t, testenv.Start(t, brokertest.Options{Dir: data}).Client())
 		})
 	})
@@ -84,9 +84,9 @@ func TestFairAndDebouncedQueuesOpenWhole(t *testing.T) {
 }
 
 func TestRecoveryUsesTheScanPointOfTheRelease(t *testing.T) {
-	eachArchive(t, "0.5.0", "scan-point", func(t *testing.T, dir string) {
+	eachArchiveWithRelease(t, "0.5.0", "scan-point", func(t *testing.T, r Release, dir string) {
 		data, logFile := filepath.Join(dir, "data"), filepath.Join(dir, "log")
-		requireSound(t, data, 1)
+		requireSound(t, data, standaloneFormat(r, 1))
 		log, err := os.Create(logFile)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, log.Close()) })

@@ -255,7 +255,7 @@ func (c *simCluster) restart(n *node) {
 	}
 	n.life++
 	c.starting = n
-	n.disk.beginProcess(n.hold != "")
+	n.disk.beginProcess(n.hold != "" && n.hold < "0.6.0")
 	err := n.TryStart()
 	if err == nil {
 		seam.Of(n.Broker).BeforeRelay(c.transactions.beforeRelay)

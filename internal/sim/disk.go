@@ -147,7 +147,7 @@ func (d *disk) countFile(op vfs.Op) {
 	}
 }
 
-// beginProcess notes that a new process of the node uses the disk.
+// beginProcess notes that a new process of the node uses the disk. For held, see model.StateFiles.
 func (d *disk) beginProcess(held bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -41,7 +41,7 @@ func list(t *testing.T, r compat.Release, p programs) compat.Listing {
 	}
 	broker := start(t, p.broker, "server", "--data-dir", t.TempDir(), "--listen", anyPort)
 	gateway := start(t, p.gateway, "--addr", broker.Client, "--kafka", anyPort, "--sqs", anyPort)
-	l.commandLine(p.gateway)
+	l.commandLine(r, p.gateway)
 	l.kafka(gateway.Kafka)
 	l.sqsJSON(gateway.SQS)
 	l.sqsQuery(gateway.SQS)
@@ -53,8 +53,12 @@ func list(t *testing.T, r compat.Release, p programs) compat.Listing {
 
 var flagLine = regexp.MustCompile(`(?m)^  (--\S+)( \S+)?  .*?(?: \(environment: (\w+)\))?(?: \(default (.*)\))?$`)
 
-func (l lister) commandLine(binary string) {
-	for _, line := range []string{"--help", "dev --help"} {
+func (l lister) commandLine(r compat.Release, binary string) {
+	helps := []string{"--help", "dev --help"}
+	if r.Since("0.6.0") {
+		helps = append(helps, "server --help")
+	}
+	for _, line := range helps {
 		for _, m := range flagLine.FindAllStringSubmatch(output(l.t, binary, strings.Fields(line)...), -1) {
 			l.add("%s: flag %s takes a value: %t, default %q", line, m[1], m[2] != "", m[4])
 			if m[3] != "" {

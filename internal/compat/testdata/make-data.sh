@@ -96,11 +96,24 @@ spread() {
 	for round in $(seq 30); do seq -f "k%g=round $round" 0 7 | m produce spread --split-key =; done
 }
 
-# snapshots: grows the metadata log until it has two snapshots, which trims it. Each change stores all users and rules.
+# padded_schema TOPIC NUMBER: adds 60 kB to the metadata log, with a schema that has this minimum.
+padded_schema() { printf '{"minimum":%d,"description":"%060000d"}' "$2" 0 | m schema set "$1" - --yes; }
+
+has_two_snapshots() { [ "$(grep -c 'wrote a snapshot of the metadata' log)" -ge 2 ]; }
+
+# snapshots: grows the metadata log until it has two snapshots, which trims it.
 snapshots() {
+	local n=0
+	if since 0.6.0; then
+		m topics create padding
+		until has_two_snapshots; do padded_schema padding $((++n)); done
+		m topics rm padding --yes
+		return
+	fi
+	# In these releases, each change stores all users and rules.
 	m user add padding --new-password app.password
 	for n in $(seq 30); do m acl add padding read "topic:$(printf %0190d "$n")"; done
-	until [ "$(grep -c 'wrote a snapshot of the metadata' log)" -ge 2 ]; do m user set padding --messages $((++n)); done
+	until has_two_snapshots; do m user set padding --messages $((++n)); done
 	m user rm padding --yes
 }
 
@@ -474,20 +487,21 @@ member.close()
 PY
 }
 
-# store_tasks: stores calls of the Python tasks in stored_tasks.py, and their handles in the files NAME.handle.
+# store_tasks FILE STEP [STEP]: stores calls of the Python tasks in a file of clients, and their handles in the files
+# NAME.handle. Only the first step has a worker.
 store_tasks() {
 	local PYTHONPATH=$work/client/python python=("$tools/.python/bin/python3" -B)
-	cp "$here/clients/stored_tasks.py" shop.py
+	cp "$here/clients/$1" shop.py
 	MILLRACE_LISTEN_API=127.0.0.1:0 start
 	MILLRACE_URL=http://$(port data api)
 	export PYTHONPATH MILLRACE_URL
 	m topics create tasks.default retention=0 # a test opens it in real time
 	"${python[@]}" -m millrace shop --threads 2>>log &
 	local worker=$!
-	"${python[@]}" shop.py finish
+	"${python[@]}" shop.py "$2"
 	kill $worker
 	wait $worker
-	"${python[@]}" shop.py enqueue
+	[ $# -lt 3 ] || "${python[@]}" shop.py "$3"
 	stop KILL
 	unset MILLRACE_URL
 	rm shop.py
@@ -495,7 +509,7 @@ store_tasks() {
 
 # follow POINT COMMAND...: runs a continuous backup into the directory $dirs.store until it has stored that point.
 follow() {
-	"$bin" "${@:2}" --follow "$dirs.store" --every 1h --keep 0 2>>log >/dev/null &
+	"$bin" "${@:2}" --follow "$dirs.store" --every 20s --keep 0 2>>log >/dev/null &
 	local backup=$!
 	await shows "\"point\":\"$1\"" backups ls "$dirs.store" 2>/dev/null
 	kill $backup
@@ -519,6 +533,59 @@ store_points() {
 	follow 2/1 "$@" --new-chain
 	stop TERM
 	[ "$members" -eq 0 ] || m backup "$dirs" survivor.tar --survivor
+}
+
+# unfinished_round NUMBER: runs flowclient, and adds a user who may use one transactional ID.
+unfinished_round() {
+	"$work/bin/flowclient" "$MILLRACE_ADDR" admin-fixture-password "$1"
+	m user add "teller-$1" --new-password app.password
+	m acl add "teller-$1" write "transaction:till-$1"
+	settle
+}
+
+# store_unfinished MEMBERS BACKUP_COMMAND...: stores open transactions and batches. Round 0 is in checkpoints and in a
+# store's first point. Round 1 is only in the logs, and in its second point. backup.tar has both.
+store_unfinished() {
+	prepare
+	start
+	unfinished_round 0
+	stop TERM
+	local members=$1 # not earlier, because a member writes no checkpoints when it stops
+	shift
+	if [ "$members" -gt 0 ]; then
+		m cluster init --data-dir data
+		dirs="data data2 data3"
+	fi
+	start
+	dirs=data follow 1/1 "$@"
+	unfinished_round 1
+	dirs=data follow 1/2 "$@"
+	m "$@" backup.tar
+	stop KILL
+}
+
+# store_chunks: gives the only member of a cluster enough message IDs, delayed messages and metadata for chunks of each.
+store_chunks() {
+	local small=() n=0
+	MILLRACE_LISTEN_API=127.0.0.1:0 start
+	m topics create ids id_window=24h
+	m topics create delays
+	seq 0 14999 | sed 's/.*/{"id":"&","value":"v"}/' | post_batch ids
+	seq 0 16999 | sed 's/.*/{"delay":"1h&ms","value":"&"}/' | post_batch delays
+	stop TERM # a member would write no checkpoints here
+	m cluster init --data-dir data
+	members=1 start
+	until compgen -G 'data/meta/*.chunk' >/dev/null; do
+		[ $((n % 10)) -ne 0 ] || m topics create "typed-$((n / 10))" # a topic keeps ten versions
+		padded_schema "typed-$((n / 10))" "$n"
+		n=$((n + 1))
+	done
+	stop TERM
+}
+
+# post_batch TOPIC: publishes the JSON lines on standard input over HTTP.
+post_batch() {
+	split -l 1000 --filter "curl -fsS -H Content-Type:application/x-ndjson --data-binary @- http://$(port data api)/v1/topics/$1/batch" >/dev/null
 }
 
 # archive NAME: writes NAME.tar.gz.
@@ -545,13 +612,17 @@ archive() {
 		;;
 	*/lz4) store_lz4 ;;
 	*/batches) store_batches ;;
+	*/chunks) store_chunks ;;
+	*/unfinished) store_unfinished 0 backup data ;;
+	*/unfinished-cluster) store_unfinished 3 cluster backup ;;
 	*/scan-point) store_scan_point ;;
 	*/keys | */share)
 		in_two_rounds "${kind}_round" data 0 backup data
 		in_two_rounds "${kind}_round" member 1 cluster backup
 		;;
 	*/priorities) in_two_rounds priorities_round data 0 backup data ;;
-	*/tasks) store_tasks ;;
+	*/tasks) store_tasks stored_tasks.py finish enqueue ;;
+	*/task-flows) store_tasks stored_flows.py begin ;;
 	*/store)
 		store_points data 0 backup data
 		store_points member 1 cluster backup
@@ -585,7 +656,8 @@ if since 0.5.0; then
 	archives+=(keys lz4 priorities scan-point share store tasks)
 fi
 if since 0.6.0; then
-	archives+=(batches)
+	archives+=(batches chunks task-flows unfinished unfinished-cluster)
+	programs+=(flowclient)
 fi
 [ $# -eq 0 ] || archives=("$@")
 

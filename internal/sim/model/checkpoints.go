@@ -3,7 +3,7 @@ package model
 // StateFiles is what one process of a node has written for checkpoints and metadata snapshots.
 type StateFiles struct {
 	Node   string
-	Held   bool // the process ran with upgrade.hold
+	Held   bool // the process ran with upgrade.hold at a release before 0.6.0
 	Chunks int
 }
 

@@ -27,7 +27,7 @@ type CleanupSettings struct {
 	ArchiveBytes     int
 
 	HasQueue, Retain, DeadExpired bool
-	Held                          bool // the run begins with upgrade.hold
+	Held                          bool // the run begins with upgrade.hold at a release before 0.6.0
 }
 
 // Scan is one read of a partition from its start.

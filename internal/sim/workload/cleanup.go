@@ -97,7 +97,7 @@ func (w *cleanup) chooseSettings() {
 		Compacts:         policy != protocol.CleanupDelete,
 		Retention:        s.Duration("retention"),
 		RetentionBytes:   s.Get("retention_bytes"),
-		Held:             w.Hold != "",
+		Held:             w.HeldBefore("0.6.0"),
 		Interest:         s.IsOn("retention_policy"),
 		DeleteRetention:  s.Duration("delete_retention"),
 		MinLag:           s.Duration("min_compaction_lag"),

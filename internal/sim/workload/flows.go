@@ -50,7 +50,7 @@ func newFlows(e *Env) Workload { return &flows{Env: e, jobs: map[string]*planned
 
 // Start implements Workload.
 func (w *flows) Start(ctx context.Context) (err error) {
-	if w.Hold != "" { // flows are refused
+	if w.HeldBefore("0.6.0") { // flows are refused
 		return nil
 	}
 	if w.admin, err = w.Connect(ctx, "flow-operator"); err != nil {

@@ -52,7 +52,7 @@ func (w *jobs) Start(ctx context.Context) (err error) {
 	}
 	w.history.ShortOfMemory = BacklogBytes(w.Choices) != 0
 	w.history.ReadsInSteps = ScanSteps(w.Choices) != 0
-	w.history.UpgradeHeld = w.Hold != ""
+	w.history.UpgradeHeld = w.HeldBefore("0.6.0")
 	w.settings = w.TopicSettings(jobsTopic)
 	w.settings.Maybe("partitions", 70, "2", "3", "4")
 	w.settings.Maybe("ttl", 25, "4s", "9s")

@@ -58,9 +58,9 @@ func (w *transactions) runProducer(ctx context.Context, id string, work func(*tx
 	})
 	switch {
 	case err == nil:
-		w.Require(w.Hold == "" || w.Conditions().Had("end_hold"), "txn/hold", "%s has started while the upgrade is held", p.Name)
+		w.Require(!w.HeldBefore("0.6.0") || w.Conditions().Had("end_hold"), "txn/hold", "%s has started while the upgrade is held", p.Name)
 		work(p)
-	case w.Hold != "" && errors.Is(err, protocol.Unsupported):
+	case w.HeldBefore("0.6.0") && errors.Is(err, protocol.Unsupported):
 		w.Reach("transactional producer refused during an upgrade")
 		Sleep(p.Alive, 2*time.Second)
 	default:

@@ -78,7 +78,8 @@ func TestSDK(t *testing.T) {
 		}
 	})
 	for _, release := range releases.All() {
-		if release.Level < levelOf040 {
+		hasCases := release.Level <= levelOf050 || soak.Enabled() // see testOldBroker
+		if release.Level < levelOf040 || !hasCases {
 			continue
 		}
 		t.Run(release.Version, func(t *testing.T) {
