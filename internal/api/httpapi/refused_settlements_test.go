@@ -86,6 +86,14 @@ func TestQueuesWithoutProgressAreDiagnosed(t *testing.T) {
 			s.t.Cleanup(func() { s.broker.DiskFull(false) })
 			s.every(2*time.Second, func(int) { s.do("POST"+q+"/ack", leased.receipts(`"then":[{"value":"next"}]`)) })
 		}, 22, activity.Stalled, noneFinish + `a settlement was last refused .* with NO_SPACE`},
+		{"the disk refuses a plain ack over TCP", "", func(s scene) {
+			s.ok("POST" + q + "/purge")
+			s.fill("t", 1)
+			s.workers(1, 2*time.Second)
+			testenv.Sleep(time.Second)
+			s.broker.DiskFull(true)
+			s.t.Cleanup(func() { s.broker.DiskFull(false) })
+		}, 22, activity.Stalled, noneFinish + `with NO_SPACE`},
 		{"no lease can be written", "", func(s scene) {
 			s.broker.DiskFull(true)
 			s.t.Cleanup(func() { s.broker.DiskFull(false) })
