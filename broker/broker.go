@@ -42,6 +42,7 @@ type Options struct {
 	ScanSteps           int           // keys that a queue reads at a time; 0 = 10,000
 	BacklogBytes        int64         // most memory in a partition for priorities, and for the keys of each queue; 0 = what the memory budget has
 	ClosedProducers     int           // how many closed producers a partition forgets together; 0 = 64
+	ReserveBytes        int64         // disk space that publishes leave free; 0 = 16 MiB
 	HoldReserve         bool          // see storage.StoreOptions
 
 	Topic      protocol.TopicSettings // defaults for new topics; other settings get the protocol's defaults
@@ -176,7 +177,7 @@ func openIdle(o Options) (*Broker, error) {
 	store, err := storage.OpenStore(o.FS, storage.StoreOptions{
 		Now: clock.Latest, Elapsed: reference, Unconfirmed: clock.Unconfirmed, Level: uint32(level),
 		Holder: o.Holder, WriteBehind: o.WriteBehind, WriteBehindInterval: o.WriteBehindInterval,
-		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, HoldReserve: o.HoldReserve,
+		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, Reserve: o.ReserveBytes, HoldReserve: o.HoldReserve,
 		ScanPointBytes: o.ScanPointBytes,
 		OnError:        func(err error) { o.Log.Error("storage", "error", err) },
 		OnFlush:        func(frames uint64, took int64) { o.Meters.Flushed(frames, took, o.Now()) },
@@ -201,7 +202,8 @@ func openIdle(o Options) (*Broker, error) {
 	b.brokerHandle = seam.NewHandle(internals{b})
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CheckpointBytes: o.CheckpointBytes, ScanSteps: o.ScanSteps, BacklogBytes: o.BacklogBytes, ClosedProducers: o.ClosedProducers,
-		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held, DiskFull: store.Full, RaiseFormat: store.RaiseFormat})
+		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held,
+		DiskFull: store.Full, Reserve: store, RaiseFormat: store.RaiseFormat})
 	b.coordinator.open(b.rt.Memory)
 	b.Reconfigure(Live{Topic: o.Topic, AutoCreate: o.AutoCreate, Topics: o.Topics, Partitions: o.Partitions, CompactRate: o.CompactRate, StateBytes: o.StateBytes})
 	b.catalog = (standalone{b})

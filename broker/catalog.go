@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"math"
 	"path"
 	"slices"
 	"sync/atomic"
@@ -16,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/internal/message/labels"
@@ -37,7 +39,7 @@ type topicCatalog interface {
 	sync(ctx context.Context) error
 	// current is find after the changes in progress.
 	current(ctx context.Context, name string) (*Topic, error)
-	createTopic(name string, s *Settings, set labels.Set, scope *binding.Scope) (*Topic, error)
+	createTopic(name string, s *Settings, set labels.Set, scope *binding.Scope, why purpose) (*Topic, error)
 	alterTopic(name string, changes *labels.Definition, scope *binding.Scope) (*Topic, error)
 	// deleteTopic with force also discards the messages of transactions that have not reached other topics.
 	deleteTopic(name string, force bool, scope *binding.Scope) error
@@ -278,7 +280,32 @@ func (b *Broker) create(name string, settings protocol.TopicSettings, set labels
 	if err := b.admitNewTopic(name, s.Partitions); err != nil {
 		return nil, err
 	}
-	return b.catalog.createTopic(name, s, set, scope)
+	return b.catalog.createTopic(name, s, set, scope, ordinary)
+}
+
+// purpose is why a topic is created.
+type purpose bool
+
+const (
+	ordinary       purpose = false
+	forDeadLetters purpose = true
+)
+
+// limit returns the limit of topics or partitions that applies. Twice the configured one is enough for every topic to
+// have a dead-letter topic.
+func (why purpose) limit(configured int) int {
+	if why == forDeadLetters {
+		return 2 * min(configured, math.MaxInt/2)
+	}
+	return configured
+}
+
+// hasSpaceFor reports whether new partitions have left enough of the reserve.
+func (b *Broker) hasSpaceFor(why purpose) bool {
+	if !b.store.Full() {
+		return true
+	}
+	return why == forDeadLetters && b.store.ReserveLeft() > seam.KeptForAcks
 }
 
 // createForDeadLetters is Create that the memory budget does not refuse, because jobs could not die without the topic.
@@ -287,7 +314,7 @@ func (b *Broker) createForDeadLetters(name string, settings protocol.TopicSettin
 	if err != nil {
 		return nil, err
 	}
-	return b.catalog.createTopic(name, s, nil, nil)
+	return b.catalog.createTopic(name, s, nil, nil, forDeadLetters)
 }
 
 // newSettings checks the definition of a new topic, and completes its settings.
@@ -314,7 +341,7 @@ func (b internals) CreateConfigTopic() error {
 		return err
 	}
 	s.EverCompressed = s.Compress
-	_, err = b.catalog.createTopic(groupcall.ConfigTopic, &s, nil, nil)
+	_, err = b.catalog.createTopic(groupcall.ConfigTopic, &s, nil, nil, ordinary)
 	return err
 }
 
@@ -330,13 +357,13 @@ func (b *Broker) requireName(name string) error {
 	return nil
 }
 
-func (b standalone) createTopic(name string, s *Settings, set labels.Set, _ *binding.Scope) (*Topic, error) {
+func (b standalone) createTopic(name string, s *Settings, set labels.Set, _ *binding.Scope, why purpose) (*Topic, error) {
 	if err := b.requireLevel(meta.TopicLevel(s.List(), len(set))); err != nil {
 		return nil, err
 	}
 	b.admin.Lock()
 	defer b.admin.Unlock()
-	if err := b.admitTopic(name, s); err != nil {
+	if err := b.admitTopic(name, s, why); err != nil {
 		return nil, err
 	}
 	t := &Topic{broker: b.Broker, name: name, id: b.newID(), epochs: b.epochs.Spent()}
@@ -350,7 +377,7 @@ func (b standalone) createTopic(name string, s *Settings, set labels.Set, _ *bin
 	}
 	parts := t.newPartitions(0, s.Partitions)
 	t.parts.Store(&parts)
-	if err := b.openNew(parts, s); err != nil {
+	if err := b.openNew(parts, s, why); err != nil {
 		return nil, b.undo(t, err)
 	}
 	if err := t.save(s, s.Partitions); err != nil {
@@ -365,13 +392,13 @@ func (b standalone) createTopic(name string, s *Settings, set labels.Set, _ *bin
 }
 
 // admitTopic checks that a new topic's name is free and that it fits the limits. admin is held.
-func (b standalone) admitTopic(name string, s *Settings) error {
+func (b standalone) admitTopic(name string, s *Settings, why purpose) error {
 	if _, err := b.find(name); err == nil {
 		return atTopic(name, ErrTopicExists)
 	} else if !errors.Is(err, ErrUnknownTopic) {
 		return err
 	}
-	if err := cmp.Or(b.checkTopicLimit(), b.room(s.Partitions)); err != nil {
+	if err := cmp.Or(b.checkTopicLimit(why), b.room(s.Partitions, why)); err != nil {
 		return err
 	}
 	if err := b.allowNewSettings(s); err != nil {
@@ -410,20 +437,20 @@ func (b *Broker) removeLeftovers() {
 }
 
 // room checks that n more partitions fit in the limit.
-func (b standalone) room(n int) error {
-	return b.checkPartitionLimit(int(b.counts.partitions.Load()) + n)
+func (b standalone) room(n int, why purpose) error {
+	return b.checkPartitionLimit(int(b.counts.partitions.Load())+n, why)
 }
 
-func (b *Broker) checkPartitionLimit(total int) error {
-	if most := b.live.Load().Partitions; total > most {
+func (b *Broker) checkPartitionLimit(total int, why purpose) error {
+	if most := why.limit(b.live.Load().Partitions); total > most {
 		return &protocol.Error{Code: protocol.Quota, Detail: "partitions of all topics", Actual: uint64(total), Limit: uint64(most), Setting: "limits.partitions"}
 	}
 	return nil
 }
 
 // checkTopicLimit checks that one more topic fits.
-func (b *Broker) checkTopicLimit() error {
-	if n, most := int(b.counts.topicCount.Load()), b.live.Load().Topics; n >= most {
+func (b *Broker) checkTopicLimit(why purpose) error {
+	if n, most := int(b.counts.topicCount.Load()), why.limit(b.live.Load().Topics); n >= most {
 		return &protocol.Error{Code: protocol.Quota, Detail: "topics", Actual: uint64(n) + 1, Limit: uint64(most), Setting: "limits.topics"}
 	}
 	return nil
@@ -437,12 +464,12 @@ func (b internals) CheckRoom(topic string, settings protocol.TopicSettings) erro
 	total := int(b.counts.partitions.Load()) + s.Partitions
 	t, exists := b.topics.get(topic)
 	if !exists {
-		return cmp.Or(b.checkTopicLimit(), b.checkPartitionLimit(total))
+		return cmp.Or(b.checkTopicLimit(ordinary), b.checkPartitionLimit(total, ordinary))
 	}
 	if _, set := settings.Get(protocol.SettingPartitions); !set {
 		return nil
 	}
-	return b.checkPartitionLimit(total - t.Settings().Partitions)
+	return b.checkPartitionLimit(total-t.Settings().Partitions, ordinary)
 }
 
 // newID draws an id that no directory has.
@@ -463,11 +490,12 @@ func randomID() uint64 {
 }
 
 // openNew opens the logs of new partitions, all or none, and counts them.
-func (b standalone) openNew(parts []*Partition, s *Settings) error {
+func (b standalone) openNew(parts []*Partition, s *Settings, why purpose) error {
 	err := each(parts, func(p *Partition) error { return p.open(b.store, s) })
 	inMemory := b.InMemory() > 0
-	if err == nil && inMemory && len(parts) > 0 && b.store.Full() { // nobody can free memory by other means once the reserve is gone
-		err = &protocol.Error{Code: protocol.NoSpace, Detail: "the broker's memory has no room for more partitions", Hint: "trim or remove a topic, or restart with a larger storage.in_memory, which loses all data"}
+	if err == nil && inMemory && len(parts) > 0 && !b.hasSpaceFor(why) { // nobody can free memory by other means once the reserve is gone
+		err = &protocol.Error{Code: protocol.NoSpace, Detail: "the broker's memory has no room for more partitions", Setting: "storage.in_memory",
+			Hint: "trim or remove a topic, or restart with a larger storage.in_memory, which loses all data"}
 	}
 	if err != nil {
 		return errors.Join(err, each(parts, func(p *Partition) error {
@@ -530,7 +558,7 @@ func (b standalone) alterTopic(name string, changes *labels.Definition, scope *b
 	if err := t.CheckRerouting(changes.Settings); err != nil {
 		return nil, err
 	}
-	if err := b.room(s.Partitions - old.Partitions); err != nil {
+	if err := b.room(s.Partitions-old.Partitions, ordinary); err != nil {
 		return nil, err
 	}
 	if err := b.allowNewSettings(&s); err != nil {
@@ -541,7 +569,7 @@ func (b standalone) alterTopic(name string, changes *labels.Definition, scope *b
 		made = s.Partitions
 	}
 	more := t.newPartitions(old.Partitions, s.Partitions)
-	if err := b.openNew(more, &s); err != nil {
+	if err := b.openNew(more, &s, ordinary); err != nil {
 		return nil, atTopic(name, err)
 	}
 	t.subs.mu.Lock() // no subscription is made that would miss the new partitions

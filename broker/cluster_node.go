@@ -279,9 +279,10 @@ func (m *clusterNode) propose(ctx context.Context, topic string, c meta.Command)
 	return err
 }
 
-func (m *clusterNode) createTopic(name string, s *Settings, set labels.Set, scope *binding.Scope) (*Topic, error) {
+func (m *clusterNode) createTopic(name string, s *Settings, set labels.Set, scope *binding.Scope, why purpose) (*Topic, error) {
 	live := m.live.Load()
-	c := meta.CreateTopic{Name: name, ID: randomID(), Settings: s.List(), Labels: set, MaxTopics: live.Topics, MaxPartitions: live.Partitions}
+	c := meta.CreateTopic{Name: name, ID: randomID(), Settings: s.List(), Labels: set,
+		MaxTopics: why.limit(live.Topics), MaxPartitions: why.limit(live.Partitions)}
 	if err := m.propose(binding.With(context.Background(), scope), name, meta.Command{CreateTopic: &c}); err != nil {
 		return nil, err
 	}

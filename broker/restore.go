@@ -111,7 +111,7 @@ func (b standalone) restoreTopic(_ context.Context, s *stagedTopic) error {
 	if err != nil {
 		return err
 	}
-	if err := b.admitTopic(mt.Name, &settings); err != nil {
+	if err := b.admitTopic(mt.Name, &settings, ordinary); err != nil {
 		return err
 	}
 	if err := b.store.RaiseFormat(); err != nil {
@@ -147,7 +147,7 @@ func (b standalone) restoreTopic(_ context.Context, s *stagedTopic) error {
 	}
 	t.parts.Store(&opening)
 	parts := t.newPartitions(0, settings.Partitions)
-	if err := b.openNew(parts, &settings); err != nil {
+	if err := b.openNew(parts, &settings, ordinary); err != nil {
 		return b.undo(t, err)
 	}
 	t.parts.Store(&parts)

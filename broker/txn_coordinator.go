@@ -55,7 +55,7 @@ func (b *Broker) coordinators(ctx context.Context, create bool) (*Topic, error) 
 	if err != nil {
 		return nil, err
 	}
-	t, err = b.catalog.createTopic(txncall.Topic, &s, nil, nil)
+	t, err = b.catalog.createTopic(txncall.Topic, &s, nil, nil, ordinary)
 	if errors.Is(err, ErrTopicExists) { // created concurrently
 		return b.catalog.current(ctx, txncall.Topic)
 	}

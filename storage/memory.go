@@ -15,7 +15,8 @@ type memoryBudget struct {
 // space, and no other process can take the reserve.
 func (o *StoreOptions) fitMemory(size int64) {
 	o.JournalBytes, o.HoldReserve = -1, false
-	setDefault(&o.Reserve, min(size/4, 16<<20))
+	setDefault(&o.Reserve, defaultReserve)
+	o.Reserve = min(o.Reserve, size/4)
 }
 
 // segmentLimit keeps segments small relative to the memory, because only whole segments are removed.
@@ -29,7 +30,7 @@ func (m *memoryBudget) segmentLimit(bytes int64) int64 {
 // admit refuses messages that would use the reserve. Unless it fails, release must follow their write.
 func (l *Log) admit(entries []Entry) (admitted int64, err error) {
 	s := l.store
-	if s.Full() {
+	if s.fullNow() {
 		return 0, l.noSpace()
 	}
 	if s.memory.size == 0 {

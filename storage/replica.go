@@ -226,17 +226,34 @@ func (r *Replica) UseReserve() { r.reserve.Store(true) }
 // until a quarter of the reserve is left.
 func (r *Replica) SetNeeded(needed bool) { r.needed.Store(needed) }
 
-// admits reports whether Append may store size bytes that include messages.
-func (r *Replica) admits(size int) bool {
+// admits reports whether Append may store frames with so many messages.
+func (r *Replica) admits(frames []byte, records uint64) bool {
 	store := r.log.store
-	if !store.full.Load() || r.reserve.Load() {
+	if !store.fullNow() || r.reserve.Load() {
+		return true
+	}
+	if records == 0 && !hasPayload(frames) {
 		return true
 	}
 	if !r.needed.Load() {
 		return false
 	}
 	free, err := store.freeSpace()
-	return err == nil && free >= uint64(size)+uint64(store.opts.Reserve)/4
+	return err == nil && free >= uint64(len(frames))+uint64(store.opts.Reserve)/4
+}
+
+// hasPayload reports whether control records hold results or large transactions, which take space as messages do.
+func hasPayload(frames []byte) bool {
+	const smallTransaction = 16 << 10 // bytes; a coordinator must be able to record the end of a transaction
+	for len(frames) > 0 {
+		f := frameAt(frames)
+		isLargeTransaction := f.Opcode() == protocol.ControlTxn && len(f) > smallTransaction
+		if isLargeTransaction || f.Opcode() == protocol.ControlResult {
+			return true
+		}
+		frames = frames[len(f):]
+	}
+	return false
 }
 
 // Append appends frames that a leader stamped. Index, offset, term and time stay, and a segment starts exactly where
@@ -261,7 +278,7 @@ func (r *Replica) Append(frames []byte, sync bool) error {
 		if err != nil {
 			return err
 		}
-		if records > 0 && !r.admits(size) {
+		if !r.admits(frames[:size], records) {
 			return l.noSpace()
 		}
 		first := frameAt(frames)

@@ -13,6 +13,8 @@ import (
 const (
 	reserveName = "RESERVE"
 
+	defaultReserve = 16 << 20 // bytes
+
 	// reserveSteps is the number of parts in which the reserve file is released. Another process that is still writing
 	// takes whatever is left of a part.
 	reserveSteps = 32

@@ -1,6 +1,9 @@
 package storage
 
-import "math"
+import (
+	"fmt"
+	"math"
+)
 
 // assumedSpare is how many bytes one step may preallocate when the free space is unknown.
 const assumedSpare = 4 << 20
@@ -28,6 +31,39 @@ func (s *Store) Full() bool {
 		s.checkSpace()
 	}
 	return s.full.Load()
+}
+
+// fullNow is Full that asks a disk which is nearly full. Fast producers would otherwise use up the reserve between two
+// regular checks.
+func (s *Store) fullNow() bool {
+	if s.memory.size > 0 || s.lowSpace.Load() {
+		s.checkSpace()
+	}
+	return s.full.Load()
+}
+
+// ReserveLeft returns the fraction of the reserve that is free, from 0 to 1. It does not ask the disk.
+func (s *Store) ReserveLeft() float64 {
+	return 1 - float64(s.reserveUsed.Load())/float64(s.opts.Reserve)
+}
+
+// ClaimReserve admits an AppendMixed of so many bytes if it leaves half of the reserve. Unless it fails, the caller
+// calls release after the append.
+//
+// Errors: ErrNoSpace.
+func (s *Store) ClaimReserve(bytes int64) (release func(), err error) {
+	release = func() { s.claimed.Add(-bytes) }
+	kept := s.opts.Reserve / 2
+	need := s.claimed.Add(bytes) + kept
+	free, err := s.freeSpace()
+	if err == nil && free >= uint64(need) {
+		return release, nil
+	}
+	release()
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", s.errNoSpace(), err)
+	}
+	return nil, fmt.Errorf("%w: %d bytes do not fit: %d bytes free, %d are reserved for acks and deletions", s.errNoSpace(), bytes, free, kept)
 }
 
 // holdReserve puts a reserveFS between the store and its disk.
@@ -60,6 +96,7 @@ func (s *Store) checkSpace() {
 	}
 	s.lowSpace.Store(free < uint64(s.opts.Reserve)+2*uint64(max(s.opts.JournalBytes, bufferBudget)))
 	s.exhausted.Store(free < uint64(s.opts.Reserve)/64)
+	s.reserveUsed.Store(s.opts.Reserve - int64(min(free, uint64(s.opts.Reserve))))
 	full := free < uint64(s.opts.Reserve)
 	if s.full.Swap(full) != full && s.opts.OnSpace != nil {
 		s.opts.OnSpace(full, free)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -25,4 +26,40 @@ func TestFullDiskIsNotAssumedIfTheSizeIsUnknown(t *testing.T) {
 	s.checkSpace()
 	_, err = l.Append([]Entry{{Run: runOf(t, 1, 1, 10, 1)}}, false)
 	require.ErrorIs(t, err, ErrNoSpace, "no free block on a disk with a size")
+}
+
+func TestANearlyFullDiskIsAskedBeforeEachAppend(t *testing.T) {
+	m := vfs.NewMem()
+	m.SetSpace(20<<20, 1<<30)
+	_, l, _ := testLog(t, m, newClock(), LogOptions{})
+	m.SetSpace(15<<20, 1<<30)
+	_, err := l.Append([]Entry{{Run: runOf(t, 1, 1, 10, 1)}}, false)
+	require.ErrorIs(t, err, ErrNoSpace)
+}
+
+func TestClaimsTogetherLeaveHalfOfTheReserve(t *testing.T) {
+	m := vfs.NewMem()
+	m.SetSpace(15<<20, 1<<30)
+	s := openStore(t, m, newClock())
+	release, err := s.ClaimReserve(4 << 20)
+	require.NoError(t, err)
+	_, err = s.ClaimReserve(4 << 20)
+	require.ErrorIs(t, err, ErrNoSpace)
+	release()
+	_, err = s.ClaimReserve(7 << 20)
+	require.NoError(t, err)
+}
+
+func TestAFullFollowerTreatsResultsAndLargeTransactionsAsMessages(t *testing.T) {
+	m := vfs.NewMem()
+	m.SetSpace(4<<20, 1<<30)
+	r := openTestReplica(t, m, 0)
+	r.SetNeeded(true)
+	admits := func(op protocol.ControlOpcode, size int) bool {
+		return r.admits(protocol.AppendControl(nil, op, nil, make([]byte, size)), 0)
+	}
+	require.False(t, admits(protocol.ControlResult, 2000))
+	require.False(t, admits(protocol.ControlTxn, 20_000))
+	require.True(t, admits(protocol.ControlTxn, 2000))
+	require.True(t, admits(protocol.ControlSettle, 20_000))
 }

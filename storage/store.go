@@ -61,7 +61,7 @@ func (o *StoreOptions) setDefaults() {
 	setDefault(&o.WriteBehindInterval, 25*time.Millisecond)
 	setDefault(&o.ParallelSyncs, 8)
 	setDefault(&o.OpenFiles, 1024)
-	setDefault(&o.Reserve, 16<<20)
+	setDefault(&o.Reserve, defaultReserve)
 	setDefault(&o.JournalBytes, 64<<20)
 	if o.JournalBytes > 0 {
 		o.JournalBytes = min(max(o.JournalBytes, redo.MinBytes), redo.MaxBytes)
@@ -121,8 +121,11 @@ type Store struct {
 	full     atomic.Bool // the disk has less than Reserve bytes free
 	lowSpace atomic.Bool // free space is so low that appends are not buffered or journaled, and can therefore be refused
 
-	free      atomic.Uint64 // bytes, as the disk last reported them
-	exhausted atomic.Bool   // less than 1/64 of the reserve is left
+	free        atomic.Uint64 // bytes, as the disk last reported them
+	reserveUsed atomic.Int64  // bytes, at the last check
+	claimed     atomic.Int64  // bytes that ClaimReserve has admitted, and that may not be written yet
+
+	exhausted atomic.Bool // less than 1/64 of the reserve is left
 
 	mu     sync.Mutex // guards the fields below
 	logs   map[*Log]struct{}

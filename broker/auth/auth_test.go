@@ -436,3 +436,42 @@ func FuzzDecode(f *testing.F) {
 		require.Equal(t, len(table.Users()), len(again.Users()))
 	})
 }
+
+func TestUsersTokensAndRulesAreDeletedAtTheirLimits(t *testing.T) {
+	table := New(secret)
+	name := func(i int) string { return fmt.Sprint("n", i) }
+	rule := func(i int) access.Rule { return allow(name(0), access.MatchPrefix, name(i), protocol.RightRead) }
+	addToken := func(i int) (*Table, error) {
+		return table.PutToken(name(0), &access.TokenPut{ID: name(i), Hash: strings.Repeat("h", 32)}, 1)
+	}
+	addUser := func(i int) (*Table, error) {
+		next, _, err := table.PutUser(name(i), &access.UserPut{What: access.UserNew}, 1)
+		return next, err
+	}
+	keep := func(next *Table, err error) {
+		require.NoError(t, err)
+		table = next
+	}
+	refused := func(_ *Table, err error) { require.ErrorIs(t, err, protocol.Quota) }
+
+	for i := range access.MaxUsers {
+		keep(addUser(i))
+	}
+	refused(addUser(access.MaxUsers))
+	keep(table.DeleteUser(name(1)))
+	keep(addUser(access.MaxUsers))
+
+	for i := range access.MaxTokens {
+		keep(addToken(i))
+	}
+	refused(addToken(access.MaxTokens))
+	keep(table.PutToken(name(0), &access.TokenPut{ID: name(1)}, 1))
+	keep(addToken(access.MaxTokens))
+
+	for i := range access.MaxRules {
+		table.rules = append(table.rules, rule(i)) // PutRule copies all rules
+	}
+	refused(table.PutRule(rule(access.MaxRules)))
+	keep(table.DeleteRule(rule(1)))
+	keep(table.PutRule(rule(access.MaxRules)))
+}

@@ -131,7 +131,7 @@ func CodeOf(err error) *protocol.Error {
 	}
 	for _, row := range codes {
 		if errors.Is(err, row.err) {
-			return &protocol.Error{Code: row.code, Detail: withoutPackages.Replace(err.Error()), Hint: row.hint}
+			return &protocol.Error{Code: row.code, Detail: withoutPackages.Replace(err.Error()), Setting: settingOf(row.err), Hint: row.hint}
 		}
 	}
 	if read, ok := errors.AsType[*diskwatch.ReadError](err); ok {
@@ -149,4 +149,15 @@ func CodeOf(err error) *protocol.Error {
 		return &protocol.Error{Code: protocol.NoSpace, Detail: err.Error()}
 	}
 	return protocol.AsError(err)
+}
+
+// settingOf returns the configuration key behind an error of the table, or "".
+func settingOf(err error) string {
+	switch {
+	case errors.Is(err, storage.ErrNoMemory):
+		return "storage.in_memory"
+	case errors.Is(err, storage.ErrNoSpace):
+		return "storage.reserve_bytes"
+	}
+	return ""
 }

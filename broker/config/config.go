@@ -48,6 +48,7 @@ type Storage struct {
 	WriteBehind         int64
 	WriteBehindInterval time.Duration
 	JournalBytes        int64 // 0 = no journal
+	ReserveBytes        int64
 	ParallelSyncs       int
 	CompactRate         int64 // 0 = no limit
 }

@@ -578,3 +578,14 @@ func TestResumeLeavesTimeToExtendLease(t *testing.T) {
 	require.Empty(t, rec.Items, "it had extended the lease further")
 	require.EqualValues(t, 63*second, q.Next())
 }
+
+func TestAnAckFreesTheHoldLimit(t *testing.T) {
+	q := New(1, 0, plain())
+	q.Extend(2)
+	g := take(q, 1, 1, 0)[0]
+	q.holds = MaxHolds
+	require.Empty(t, take(q, 1, 1, 0))
+	ack := protocol.SettleItem{Verb: protocol.SettleAck, Lease: g.Lease, Base: g.Base, Records: 1}
+	require.NoError(t, q.Settle(1, &ack, 0, new(protocol.SettleRecord)))
+	require.Len(t, take(q, 1, 1, 0), 1)
+}

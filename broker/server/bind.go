@@ -41,7 +41,8 @@ func (t *bindings) add(s *binding.Scope, now time.Time) (handle uint32, err erro
 		})
 	}
 	if t.size+b.size() > maxBound {
-		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "unused bindings of a connection", Actual: uint64(t.size + b.size()), Limit: maxBound}
+		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "unused bindings of a connection", Actual: uint64(t.size + b.size()), Limit: maxBound,
+			Setting: "bindings"}
 	}
 	t.last = max(t.last+1, firstBinding)
 	t.byHandle[t.last] = b

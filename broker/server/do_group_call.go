@@ -44,7 +44,7 @@ func (c *conn) chargeGroupParts() error {
 	c.server.groupPartsBytes.Add(p.user, growth)
 	if growth > 0 && c.server.groupPartsBytes.Room(p.user, maxGroupPartsBytes) < 0 {
 		c.dropGroupParts()
-		return &protocol.Error{Code: protocol.Throttled, Detail: "too many large group requests are in progress"}
+		return &protocol.Error{Code: protocol.Throttled, Detail: "too many large group requests are in progress", Setting: "group_requests"}
 	}
 	return nil
 }

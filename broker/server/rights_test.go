@@ -497,6 +497,7 @@ func TestQuotasOfUsers(t *testing.T) {
 		require.Equal(t, protocol.Throttled, refused.Code)
 		require.Contains(t, refused.Detail, "user app exceeds the quota of 10 messages per second")
 		require.Contains(t, refused.Hint, "retry in ")
+		require.Equal(t, "messages of the user", refused.Setting)
 		s.Advance(10 * time.Minute)
 		p.publish(o.Handle, protocol.LevelTopic, "x") // the quota comes back with time
 

@@ -296,6 +296,19 @@ func (n *Node) servePropose(ctx context.Context, _ meta.NodeID, request []byte) 
 	return binary.BigEndian.AppendUint64(nil, index), err
 }
 
+// createsInReserve reports whether a topic is created although disks are full, because a queue's jobs could not die
+// without it.
+func (n *Node) createsInReserve(w seam.Writer, topic string) (needed bool) {
+	store := n.host.Store()
+	replicas, ok := w.(seam.SpaceWriter)
+	anyFull := ok && (store.Full() || replicas.FollowerFull())
+	if !anyFull || store.ReserveLeft() <= seam.KeptForAcks || replicas.AdmitFinishing() != nil {
+		return false
+	}
+	n.read(func(s *meta.State) { needed = s.TakesDeadLetters(topic) })
+	return needed
+}
+
 // commit appends a checked command and waits until it is applied.
 func (n *Node) commit(ctx context.Context, w seam.Writer, c *meta.Command) (index uint64, err error) {
 	frame, err := protocol.AppendOpaque(nil, nil, c.Encode(), 1)
@@ -307,7 +320,7 @@ func (n *Node) commit(ctx context.Context, w seam.Writer, c *meta.Command) (inde
 		return 0, err
 	}
 	write := w.AppendMixed // may use the reserved space, so that topics can be altered and deleted on a full disk
-	if c.CreateTopic != nil {
+	if c.CreateTopic != nil && !n.createsInReserve(w, c.CreateTopic.Name) {
 		write = w.Append
 	}
 	end, err := write([]storage.Entry{{Run: run}}, true)

@@ -236,7 +236,7 @@ func brokerOptions(c *cli.Call, cfg *config.Config, log *slog.Logger, r *running
 		Elapsed:     func() int64 { return int64(time.Since(began)) },
 		Holder:      fmt.Sprintf("pid %d on %s", os.Getpid(), host),
 		WriteBehind: cfg.Storage.WriteBehind, WriteBehindInterval: cfg.Storage.WriteBehindInterval, ParallelSyncs: cfg.Storage.ParallelSyncs,
-		JournalBytes: cmp.Or(cfg.Storage.JournalBytes, -1), HoldReserve: true,
+		JournalBytes: cmp.Or(cfg.Storage.JournalBytes, -1), ReserveBytes: cfg.Storage.ReserveBytes, HoldReserve: true,
 		Meters: r.meters, Progress: svc.progress,
 	}
 	if cfg.UpgradeHold != "off" {

@@ -166,20 +166,35 @@ func (x *exchange) read() (err error) {
 		x.share.Allowance = &x.key.inflight
 	}
 	body, err := x.readVerified()
-	if err == nil {
-		err = x.welcome()
-	}
-	if err == nil {
-		err = x.share.Reserve(3 * len(body)) // the decoded text, the record and the frame
-	}
 	if err != nil {
+		return err
+	}
+	unwelcome := x.welcome()
+	if err := x.decodeAction(target, body); err != nil {
+		return err
+	}
+	if settles(x.action) { // the receives that hold the client's connections may be waiting for it
+		return nil
+	}
+	return unwelcome
+}
+
+// settles reports whether an action ends or extends leases.
+func settles(action string) bool {
+	single := strings.TrimSuffix(action, "Batch")
+	return single == "DeleteMessage" || single == "ChangeMessageVisibility"
+}
+
+// decodeAction finds the action and the encoding of its parameters.
+func (x *exchange) decodeAction(target string, body []byte) error {
+	if err := x.share.Reserve(3 * len(body)); err != nil { // the decoded text, the record and the frame
 		return err
 	}
 	if target != "" {
 		x.encoding, x.action = jsonRequest(body), strings.TrimPrefix(target, "AmazonSQS.")
 		return nil
 	}
-	f, err := parseForm(r.URL.RawQuery + "&" + string(body))
+	f, err := parseForm(x.r.URL.RawQuery + "&" + string(body))
 	if err == nil {
 		x.encoding, x.action = f, f.text("Action")
 	}

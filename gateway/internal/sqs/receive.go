@@ -139,6 +139,7 @@ func receiveMessage(x *exchange, in *receiveInput) (out receiveResult, err error
 	if in.VisibilityTimeout != nil {
 		request.Visibility = visibilityOf(visibility)
 	}
+	x.share.BeginWait()
 	until, system := time.Now().Add(time.Duration(wait)*time.Second), slices.Concat(in.AttributeNames, in.MessageSystemAttributeNames)
 	for granted := false; ; {
 		request.Wait = max(0, time.Until(until))

@@ -16,9 +16,10 @@ import (
 // need is what a route requires of its caller before the query or the body is read. It follows from the path alone, and
 // is never more than the server requires, which still authorizes each request that the handler makes.
 type need struct {
-	public bool   // no credentials
-	what   string // the operation, in refusals and the audit log
-	rights []neededRight
+	public  bool   // no credentials
+	what    string // the operation, in refusals and the audit log
+	rights  []neededRight
+	settles bool // it is served beyond its client's share of connections, and its connection is then closed
 }
 
 // neededRight is a right on the resource that name finds in the path. A nil name stands for any resource of the kind.
@@ -36,9 +37,10 @@ var (
 	noLogin = need{public: true}
 	anyUser = need{}
 
-	topicWriter = need{what: "PRODUCE", rights: []neededRight{{protocol.RightWrite, access.ResourceTopic, pathValue("topic")}}}
-	someWriter  = need{what: protocol.OpTransact.String(), rights: []neededRight{{protocol.RightWrite, access.ResourceTopic, nil}}}
-	queueReader = onQueue(protocol.OpQueueSubscribe, protocol.RightRead)
+	topicWriter  = need{what: "PRODUCE", rights: []neededRight{{protocol.RightWrite, access.ResourceTopic, pathValue("topic")}}}
+	someWriter   = need{what: protocol.OpTransact.String(), rights: []neededRight{{protocol.RightWrite, access.ResourceTopic, nil}}}
+	queueReader  = onQueue(protocol.OpQueueSubscribe, protocol.RightRead)
+	queueSettler = need{what: queueReader.what, rights: queueReader.rights, settles: true}
 
 	// Every route for dead letters first describes the default dead-letter topic.
 	onDeadLetters = needOf(protocol.OpTopicDescribe, access.ResourceTopic, func(r *http.Request) string {
@@ -97,7 +99,7 @@ func (x *exchange) authorize(n *need) error {
 	if err := x.authenticate(); err != nil {
 		return err
 	}
-	if err := x.welcome(); err != nil {
+	if err := x.welcome(); err != nil && !n.settles {
 		return err
 	}
 	for refreshed := false; ; refreshed = true {

@@ -66,6 +66,7 @@ func receive(x *exchange, s *session, in *receiveInput) (received, error) {
 	if err := cmp.Or(in.Wait.atMost("wait", maxWait), in.Visibility.atMost("visibility", maxVisibility)); err != nil {
 		return received{}, err
 	}
+	x.share.BeginWait()
 	until := time.Now().Add(x.waitTime(in.Wait))
 	dropped := false
 	out, err := withRoom(func(x *exchange, in *receiveInput) (received, error) {

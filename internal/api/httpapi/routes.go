@@ -74,16 +74,16 @@ func routes() []*route {
 			newRoute("GET "+topic+"/trace", "trace", onTopic(protocol.OpTrace), "Show what happened to messages\nGive one of offset, ticket, key and header.", withPartial(trace))),
 		tagged("queues",
 			newRoute("POST "+queue+"/receive", "receive", queueReader, "Lease messages\nEach message is hidden from other consumers until it is settled or its visibility ends.", withSession(receive)),
-			newRoute("POST "+queue+"/settle", "settle", queueReader, "Settle messages in different ways, and lease the next ones\nEach item has its own result. "+
+			newRoute("POST "+queue+"/settle", "settle", queueSettler, "Settle messages in different ways, and lease the next ones\nEach item has its own result. "+
 				"The request does not wait for messages.", withSession(settleAndReceive), settlesJobs, bodyLimit(maxBatchBytes)),
-			newRoute("POST "+queue+"/ack", "ack", queueReader, "Finish messages", withSession(ack), settlesJobs, bodyLimit(maxBatchBytes)),
-			newRoute("POST "+queue+"/ack-and-publish", "ackAndPublish", queueReader, "Finish messages and publish their results, all or none\nThe receipts must come from one partition and one receive "+
+			newRoute("POST "+queue+"/ack", "ack", queueSettler, "Finish messages", withSession(ack), settlesJobs, bodyLimit(maxBatchBytes)),
+			newRoute("POST "+queue+"/ack-and-publish", "ackAndPublish", queueSettler, "Finish messages and publish their results, all or none\nThe receipts must come from one partition and one receive "+
 				"request. Repeating the request is safe: once it has taken effect, it fails with LEASE_LOST.", withSession(ackAndPublish), settlesJobs, bodyLimit(maxBatchBytes)),
-			newRoute("POST "+queue+"/nack", "nack", queueReader, "Fail messages\nThey are delivered again after a delay, or dead-lettered after their last attempt.", withSession(nack), settlesJobs),
-			newRoute("POST "+queue+"/extend", "extend", queueReader, "Extend leases\nEach message has its own lease, so no other message is affected.", withSession(extend)),
-			newRoute("POST "+queue+"/release", "release", queueReader, "Give messages back without counting an attempt", withSession(release), settlesJobs),
-			newRoute("POST "+queue+"/snooze", "snooze", queueReader, "Give messages back for a time without counting an attempt\nIn an ordered queue, later messages with their keys wait for them.", withSession(snooze), settlesJobs),
-			newRoute("POST "+queue+"/dead", "dead", queueReader, "Dead-letter messages", withSession(dead), settlesJobs),
+			newRoute("POST "+queue+"/nack", "nack", queueSettler, "Fail messages\nThey are delivered again after a delay, or dead-lettered after their last attempt.", withSession(nack), settlesJobs),
+			newRoute("POST "+queue+"/extend", "extend", queueSettler, "Extend leases\nEach message has its own lease, so no other message is affected.", withSession(extend)),
+			newRoute("POST "+queue+"/release", "release", queueSettler, "Give messages back without counting an attempt", withSession(release), settlesJobs),
+			newRoute("POST "+queue+"/snooze", "snooze", queueSettler, "Give messages back for a time without counting an attempt\nIn an ordered queue, later messages with their keys wait for them.", withSession(snooze), settlesJobs),
+			newRoute("POST "+queue+"/dead", "dead", queueSettler, "Dead-letter messages", withSession(dead), settlesJobs),
 			newRoute("GET "+queue+"/messages", "peek", onQueue(protocol.OpPeek, protocol.RightRead), "List unsettled messages without leasing them", withPartial(peek)),
 			newRoute("GET /v1/queues", "listAllQueues", onSomeTopic(protocol.OpTopicList), "List the queues of all topics\nA page covers at most 1,000 topics with queues, so it can be empty and still have next.", withPartial(listAllQueues)),
 			newRoute("GET "+topic+"/queues", "listQueues", onTopic(protocol.OpSubscriptionList), "List the queues of a topic", withPartial(listQueues)),

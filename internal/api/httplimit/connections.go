@@ -14,6 +14,10 @@ import (
 // heldPerFree is how many connections a client may hold for each one that it leaves to the others.
 const heldPerFree = 9
 
+// spareOneOf leaves one of so many connections to no client. Settlements arrive there while waiting receives, which
+// may be waiting for those settlements, hold all others.
+const spareOneOf = 100
+
 // Connections limits the HTTP connections. At a limit the oldest stranger, a connection without an authenticated
 // request, makes room for a new one. Refusing the new one would let strangers keep every user out.
 type Connections struct {
@@ -57,7 +61,7 @@ func (all *Connections) Welcome(c net.Conn, client Client) error {
 	if !ok { // it was closed at a limit
 		return nil
 	}
-	free := all.Limit - (len(all.open) - all.strangers.Len())
+	free := all.Limit - all.Limit/spareOneOf - (len(all.open) - all.strangers.Len())
 	if was.stranger == nil {
 		free++
 	}

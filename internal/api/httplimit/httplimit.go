@@ -104,6 +104,14 @@ func (x *Share) ReleaseBody() {
 	x.allowed, x.reserved = 0, 0
 }
 
+// BeginWait returns the memory of a small body, which the limit on connections bounds from then on. Otherwise waiting
+// receives could fill the budget, and keep out the settlements and publishes that they wait for.
+func (x *Share) BeginWait() {
+	if x.reserved <= maxHeaderBytes {
+		x.ReleaseBody()
+	}
+}
+
 // withinAllowance counts n more bytes for the request's credential, and reports whether its allowance covers them.
 func (x *Share) withinAllowance(n int) bool {
 	if x.Allowance == nil {

@@ -227,3 +227,15 @@ func (t *Topic) find(generation uint32) (int, error) {
 	}
 	return i, nil
 }
+
+// TakesDeadLetters reports whether a queue names a topic, which need not exist, for its dead letters.
+func (s *State) TakesDeadLetters(topic string) bool {
+	for _, t := range s.byID {
+		for _, queue := range t.Subscriptions {
+			if queue.Spec.DeadLetter == topic {
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -357,7 +357,7 @@ func (p *Partition) appendLettersOnce(ctx context.Context, q *LetterQuery, run p
 			}
 		}
 	}
-	end, err = p.appendRuns([]storage.Entry{{Run: run}}, true)
+	end, err = p.appendRunsAs([]storage.Entry{{Run: run}}, true, finishing)
 	return end, err == nil, err
 }
 

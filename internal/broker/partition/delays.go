@@ -58,7 +58,8 @@ func (d *delayQueue) cancel(r *protocol.CancelRecord) bool {
 func (d *delayQueue) checkRoom(batches uint32, memory *budget.Account) error {
 	if n := d.Len() + int(batches); n > maxScheduled {
 		return &protocol.Error{Code: protocol.Quota, Detail: "delayed batches that wait in the partition", Actual: uint64(n), Limit: maxScheduled,
-			Hint: "nothing was stored; no setting raises this limit: add partitions to the topic, or cancel delayed messages"}
+			Setting: "delayed_batches",
+			Hint:    "nothing was stored; no setting raises this limit: add partitions to the topic, or cancel delayed messages"}
 	}
 	return memory.Admit(budget.Delays, int64(batches)*schedule.TicketMemory)
 }

@@ -272,7 +272,7 @@ func (p *Partition) appendResult(job uint64, e *flow.Ending) error {
 	if run.Frames == 0 {
 		return flow.Refusal("the result is empty; ack the job instead")
 	}
-	end, err := p.write([]storage.Entry{{Run: run}}, freeSpace, false)
+	end, err := p.writeFinishing([]storage.Entry{{Run: run}}, freeSpace, p.rt.relays.bytes.Load(), false)
 	if err != nil {
 		err = p.at(err)
 		p.appendFailed(err)

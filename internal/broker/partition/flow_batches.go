@@ -3,6 +3,7 @@ package partition
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"maps"
 	"math"
 	"slices"
@@ -149,7 +150,7 @@ func (p *Partition) appendCallbacks(q *queueState, complete []*batches.Batch) (e
 	if run.Frames == 0 {
 		return nil
 	}
-	if _, err := p.write([]storage.Entry{{Run: run}}, reserveSpace, p.visibleWhenDurable.Load()); err != nil {
+	if _, err := p.writeFinishing([]storage.Entry{{Run: run}}, reserveSpace, 0, p.visibleWhenDurable.Load()); err != nil {
 		return p.at(err)
 	}
 	boundary.Reached("callback-appended")
@@ -206,6 +207,9 @@ func (p *Partition) cancelFlow(ctx context.Context, log *storage.Log, name strin
 		_, _, err = p.appendSettled(log, q)
 		if err == nil {
 			_, err = p.advanceBatches(log, q)
+			if errors.Is(err, storage.ErrNoSpace) && !p.state.refused { // only the callbacks of other batches must wait
+				err = nil
+			}
 		}
 		index, ready := p.written().Index, q.machine.Ready() > 0
 		p.unlockState(q)

@@ -139,15 +139,15 @@ func (q *queueState) limitKeys() {
 // holdsTooMuch reports whether the queue must lease nothing until some of its leases or retry timers have ended.
 // state.mu is held.
 func (q *queueState) holdsTooMuch() bool {
-	q.overdrawn = false
-	if q.part.memory.Overdrawn(budget.Leases) {
+	q.overdrawn = q.part.noSpaceToLease()
+	if !q.overdrawn && q.part.memory.Overdrawn(budget.Leases) {
 		counts := q.machine.Counts()
 		q.overdrawn = counts.Leased+counts.Retrying >= guaranteedHeld
 	}
 	return q.overdrawn
 }
 
-// resumeQueues wakes the consumers of queues that have stopped for lack of memory, in case other state has freed some.
+// resumeQueues wakes the consumers of queues that have stopped for lack of memory or disk space, in case some is free again.
 func (p *Partition) resumeQueues() {
 	var stopped []*queueState
 	st := p.lockState()

@@ -237,7 +237,7 @@ func (p *Partition) appendMissing(d *txn.Delivery) error {
 	if err != nil || run.Frames == 0 {
 		return err
 	}
-	if _, err := p.write([]storage.Entry{{Run: run}}, freeSpace, true); err != nil {
+	if _, err := p.writeFinishing([]storage.Entry{{Run: run}}, freeSpace, 0, true); err != nil {
 		p.appendFailed(p.at(err))
 		return err
 	}

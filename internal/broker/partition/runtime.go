@@ -34,6 +34,7 @@ type Config struct {
 	OnFail      func(error)                       // the disk failed under a log; called with the log's locks held
 	Held        func() (partitions, bytes uint64) // what retention cannot remove, for the log line of a full disk
 	DiskFull    func() bool                       // storage.Store.Full
+	Reserve     Reserve                           // used only while a disk is full
 	RaiseFormat func() error                      // storage.Store.RaiseFormat; may be called with a partition's locks held
 }
 
@@ -76,6 +77,9 @@ type Runtime struct {
 
 // NewRuntime returns a Runtime without partitions.
 func NewRuntime(c Config) *Runtime {
+	if c.DiskFull == nil {
+		c.DiskFull = func() bool { return false }
+	}
 	memory := budget.New(budget.Unlimited)
 	memory.Clock = c.Clock.Steady
 	return &Runtime{Config: c, Offsets: offset.NewTable(), compactor: newCompactor(), urgent: wait.NewPool[*Partition](),

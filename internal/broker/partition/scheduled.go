@@ -222,7 +222,7 @@ func (p *Partition) loseScheduled(t schedule.Ticket, why error) error {
 func (p *Partition) appendFired(fired []schedule.Ticket, run protocol.Run) error {
 	st := &p.state
 	st.runs = append(st.runs[:0], storage.Entry{Run: run})
-	_, err := p.write(st.runs, reserveSpace, p.visibleWhenDurable.Load())
+	_, err := p.writeFinishing(st.runs, reserveSpace, 0, p.visibleWhenDurable.Load())
 	base := st.runs[0].Base
 	clear(st.runs)
 	if err != nil {

@@ -7,9 +7,17 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
+
+// Reserve is the disk space that a storage.Store keeps from publishes.
+type Reserve interface {
+	ReserveLeft() float64
+	ClaimReserve(bytes int64) (release func(), err error)
+}
 
 // diskFull reports whether this node or one of the partition's followers refuses messages for lack of space.
 func (p *Partition) diskFull() bool {
@@ -18,6 +26,50 @@ func (p *Partition) diskFull() bool {
 	}
 	w, replicated := p.writer.(seam.SpaceWriter)
 	return replicated && w.FollowerFull()
+}
+
+// writeFinishing is write for the messages and results of work that the broker has accepted. Retention may be waiting for
+// that work, so on a full disk they may use the first half of the reserve. Otherwise they use the usual space. later
+// is the bytes of further appends that this one commits the broker to.
+func (p *Partition) writeFinishing(entries []storage.Entry, usual space, later int64, sync bool) (storage.End, error) {
+	if !p.diskFull() {
+		return p.write(entries, usual, sync)
+	}
+	bytes := later
+	for i := range entries {
+		bytes += int64(len(entries[i].Run.Bytes))
+	}
+	release, err := p.rt.Reserve.ClaimReserve(bytes)
+	if err != nil {
+		return storage.End{}, err
+	}
+	defer release()
+	if w, replicated := p.writer.(seam.SpaceWriter); replicated {
+		if err := w.AdmitFinishing(); err != nil {
+			return storage.End{}, err
+		}
+	}
+	return p.write(entries, reserveSpace, sync)
+}
+
+// writeDecision writes the entries of a TXN record. One that ends jobs needs space for all pending shares too: those
+// that cannot be stored would go into checkpoints, which a trim must be able to write.
+func (p *Partition) writeDecision(entries []storage.Entry, room space, r *txn.Record) (storage.End, error) {
+	sync := !p.storesAtOnce(r) // otherwise the steps start the flush
+	if r.Opcode != protocol.ControlSettle {
+		return p.write(entries, room, sync)
+	}
+	later := p.rt.relays.bytes.Load() + txnstate.Cost(r.Shares) + int64(len(r.Flow))
+	return p.writeFinishing(entries, room, later, sync)
+}
+
+// errNoSpaceToLease refuses a worker while noSpaceToLease holds.
+var errNoSpaceToLease = fmt.Errorf("%w: no job is leased, because the rest of the reserve is kept for deletions", storage.ErrNoSpace)
+
+// noSpaceToLease reports whether leases must stop. Jobs that cannot end are leased again and again, and their records
+// would use up the space that a trim needs.
+func (p *Partition) noSpaceToLease() bool {
+	return p.rt.DiskFull() && p.rt.Reserve.ReserveLeft() < seam.KeptForDeletions
 }
 
 // ReadBarrier is Barrier for an answer that depends only on the visible log. It also returns, with blocked, if this

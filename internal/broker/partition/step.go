@@ -1,6 +1,8 @@
 package partition
 
 import (
+	"cmp"
+	"errors"
 	"math"
 	"time"
 
@@ -47,6 +49,19 @@ func (p *Partition) late(now int64, err error) {
 	p.state.due.Store(now + int64(retryPause))
 }
 
+// shortage remembers that callbacks or due messages found no disk space. The rest of the step still runs, because
+// leases and transactions must time out, and their records may use more of the reserve.
+type shortage struct{ err error }
+
+// setAside returns err, unless it is a lack of space.
+func (s *shortage) setAside(err error) error {
+	if !errors.Is(err, storage.ErrNoSpace) {
+		return err
+	}
+	s.err = err
+	return nil
+}
+
 // step ends leases, readies retries and fires delayed messages that are due.
 func (p *Partition) step(now int64) (more bool, err error) {
 	log, err := p.ready()
@@ -54,7 +69,8 @@ func (p *Partition) step(now int64) (more bool, err error) {
 		p.state.due.Store(math.MaxInt64)
 		return false, nil // reported when the log could not be opened or was closed
 	}
-	ready, more, err := p.endLeases(log, now)
+	var short shortage
+	ready, more, err := p.endLeases(log, now, &short)
 	p.WakeTail(false) // for callbacks
 	for _, q := range ready {
 		q.refresh(true)
@@ -66,6 +82,7 @@ func (p *Partition) step(now int64) (more bool, err error) {
 		p.timer.pace.Full = true
 	}
 	again, err := p.fire(now)
+	err = short.setAside(err)
 	if err == nil {
 		more = more || again
 		again, err = p.fireCron(log)
@@ -74,6 +91,7 @@ func (p *Partition) step(now int64) (more bool, err error) {
 		more = more || again
 		again, err = p.timeOutTransactions()
 	}
+	err = cmp.Or(err, short.err)
 	if err == nil {
 		p.state.late.Store(0)
 	}
@@ -81,7 +99,7 @@ func (p *Partition) step(now int64) (more bool, err error) {
 }
 
 // endLeases processes the lease and retry timers that are due, and lists the queues that then have ready messages.
-func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState, more bool, err error) {
+func (p *Partition) endLeases(log *storage.Log, now int64, short *shortage) (ready []*queueState, more bool, err error) {
 	st, err := p.openStateForChange(log)
 	if err != nil {
 		return nil, false, err
@@ -109,6 +127,9 @@ func (p *Partition) endLeases(log *storage.Log, now int64) (ready []*queueState,
 			return ready, false, err
 		}
 		moreBatches, err := p.advanceBatches(log, q)
+		if st.built == built { // otherwise the queues of this loop were replaced
+			err = short.setAside(err)
+		}
 		if err != nil {
 			return ready, false, err
 		}

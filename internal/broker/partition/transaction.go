@@ -237,7 +237,7 @@ func (p *Partition) appendDecisionIn(room space, r *txn.Record) (index uint64, e
 	if done.Bytes, done.Frames = txn.AppendDone(nil, x.unlogged); done.Frames == 0 {
 		entries = entries[1:]
 	}
-	end, err := p.write(entries, room, !p.storesAtOnce(r)) // the steps start the flush
+	end, err := p.writeDecision(entries, room, r)
 	if err != nil {
 		err = p.at(err)
 		p.appendFailed(err)

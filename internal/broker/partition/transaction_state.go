@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -74,7 +75,7 @@ func (x *transactions) admit(m *txn.Request, now int64) (serial uint64, err erro
 	}
 	for i := range m.Shares {
 		if s := x.lanes[m.Shares[i].Target]; s != nil { // so that one failed target does not fill the outbox
-			return 0, &protocol.Error{Code: protocol.Throttled, Detail: s.Error()}
+			return 0, &protocol.Error{Code: protocol.Throttled, Detail: s.Error(), Setting: code.CodeOf(s.cause).Setting}
 		}
 	}
 	if total := x.rt.relays.bytes.Load() + txnstate.Cost(m.Shares); total > maxPendingBytes {

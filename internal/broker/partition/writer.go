@@ -22,18 +22,22 @@ const (
 	reserveSpace space = true
 )
 
-// when says whether the write of an append may be left to WriteStaged.
-type when bool
+// when says how messages are written.
+type when uint8
 
 const (
-	atOnce when = false
-	staged when = true
+	atOnce    when = iota
+	staged         // the write may be left to WriteStaged
+	finishing      // at once, by writeFinishing
 )
 
-// writeMessages is write for what clients send.
+// writeMessages is write for what clients send, and for dead letters.
 func (p *Partition) writeMessages(entries []storage.Entry, sync bool, w when) (storage.End, error) {
 	if s, ok := p.writer.(standalone); ok && w == staged {
 		return s.Stage(entries, sync)
+	}
+	if w == finishing {
+		return p.writeFinishing(entries, freeSpace, 0, sync)
 	}
 	return p.write(entries, freeSpace, sync)
 }

@@ -82,7 +82,15 @@ type EagerWriter interface {
 type SpaceWriter interface {
 	// FollowerFull reports whether a follower refuses messages for lack of space.
 	FollowerFull() bool
+	// AdmitFinishing returns why the messages that end a job could not commit now, even in the followers' reserve.
+	AdmitFinishing() error
 }
+
+// The last fractions of a disk's reserve, to compare with storage.Store.ReserveLeft.
+const (
+	KeptForAcks      = 1.0 / 2 // what jobs end with may not use it; see storage.Store.ClaimReserve
+	KeptForDeletions = 1.0 / 8 // new leases may not use it
+)
 
 // Cluster is what a member broker needs from its cluster.
 type Cluster interface {

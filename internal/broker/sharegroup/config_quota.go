@@ -48,7 +48,8 @@ func (s *Groups) charge(user, name string, set labels.Set) (labels.Set, error) {
 	set[userLabel] = user
 	maps.Copy(next, set)
 	if cost(next)-held > max(usage.Room(user, labels.MaxTopicBytes), 0) {
-		return nil, &protocol.Error{Code: protocol.Quota, Detail: "user " + user + " has no room for more group configs", Hint: "delete the configs of unused groups"}
+		return nil, &protocol.Error{Code: protocol.Quota, Detail: "user " + user + " has no room for more group configs", Setting: "group_configs",
+			Hint: "delete the configs of unused groups"}
 	}
 	return set, nil
 }

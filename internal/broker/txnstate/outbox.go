@@ -113,11 +113,11 @@ func (o *Outbox) Repeats(m *txn.Request) (serial uint64, err error) {
 // a repair has removed the source's records, and targets do not take new shares for old ones.
 func (o *Outbox) NextSerial(now int64) uint64 { return max(o.serial+1, uint64(max(now, 0))) }
 
-// Admit is NextSerial within the limits.
+// Admit is NextSerial within the limits. An empty outbox takes any transaction, because waiting could not make more room.
 //
 // Errors: Throttled.
 func (o *Outbox) Admit(m *txn.Request, now int64) (serial uint64, err error) {
-	if total := o.bytes + Cost(m.Shares); total > MaxPending {
+	if total := o.bytes + Cost(m.Shares); total > MaxPending && o.Len() > 0 {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the partition's transactions that have not reached their targets",
 			Actual: uint64(total), Limit: MaxPending, Setting: "transaction_pending"}
 	}

@@ -116,6 +116,9 @@ func TestOutboxBounds(t *testing.T) {
 	_, err = o.Admit(&big, 0)
 	require.NoError(t, err)
 
+	_, err = o.Admit(&txn.Request{Shares: []txn.Share{{Target: out, Frames: make([]byte, MaxPending)}}}, 0)
+	require.NoError(t, err, "waiting would not make room for it")
+
 	for id := range uint64(MaxSessions) {
 		o.Add(&txn.Record{Serial: 2 + id, Session: 1 + id}, 0)
 	}

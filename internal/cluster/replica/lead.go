@@ -226,6 +226,7 @@ func (g *Group) updateFollowers() {
 	l.writer.replicated.Store(replicated)
 	l.writer.setVoters(g.state.Members.Voters)
 	l.writer.refusal.Store(g.refusal())
+	l.writer.space.canFinish.Store(g.majorityCanFinish())
 	l.writer.replaceable.Store(g.hasFitSuccessor() && g.othersCanCommit())
 }
 

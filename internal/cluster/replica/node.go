@@ -109,7 +109,7 @@ func Open(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n.SetUnfit(FullDisk, cfg.Store.Full()) // before the first announcement
+	n.noteSpace() // before the first announcement
 	n.queue.workers, n.queue.timer = workers, time.AfterFunc(passPatience, n.relieve)
 	for i := range n.assigned {
 		n.queue.unused = append(n.queue.unused, &n.assigned[i])

@@ -23,9 +23,10 @@ const (
 
 var errUncommittable = errors.New("followers with full disks cannot store the uncommitted messages; giving up leadership")
 
-// leaderSpace is what a leader knows of its followers' disks. Except for anyFull, the group's worker owns it.
+// leaderSpace is what a leader knows of its followers' disks. Except for the atomic fields, the group's worker owns it.
 type leaderSpace struct {
 	anyFull   atomic.Bool // a follower's disk is full
+	canFinish atomic.Bool // majorityCanFinish
 	needed    bool        // there is no majority without such followers
 	held      uint64      // the index that a majority had at blockedAt-blockedTicks
 	blockedAt uint64      // tick from which commits count as blocked; 0 = none wait for a full disk
@@ -113,3 +114,30 @@ var (
 
 // FollowerFull implements seam.SpaceWriter.
 func (w *writer) FollowerFull() bool { return w.space.anyFull.Load() }
+
+// majorityCanFinish reports whether a reachable majority has space for what jobs end with.
+func (g *Group) majorityCanFinish() bool {
+	voters, able := g.state.Members.Voters, 0
+	for _, r := range voters {
+		unfit := g.n.Unfit(r.Node)
+		hasRoom := unfit&FullDisk == 0 || unfit&roomToFinish != 0
+		if hasRoom && g.n.reachable(r.Node) {
+			able++
+		}
+	}
+	return able > len(voters)/2
+}
+
+// AdmitFinishing implements seam.SpaceWriter.
+func (w *writer) AdmitFinishing() error {
+	refusal := w.refusal.Load()
+	switch {
+	case w.acksAhead() && refusal != nil:
+	// This leader has more space than its followers, and could not step down to discard what they cannot store.
+	case w.space.canFinish.Load():
+		refusal = nil
+	case refusal == nil:
+		refusal = &errReplicasFull
+	}
+	return w.admit(refusal)
+}

@@ -63,7 +63,7 @@ func (g *Group) noteFlush() {
 func (n *Node) noteRefusal(err error) bool {
 	switch noSpace := errors.Is(err, storage.ErrNoSpace); {
 	case noSpace && n.cfg.Store.Full():
-		n.SetUnfit(FullDisk, true)
+		n.noteSpace()
 	case noSpace || errors.Is(err, storage.ErrRefused) || errors.Is(err, storage.ErrFailed):
 		n.progress.failed.mark(n.now.Load() + quietTicks)
 		n.SetUnfit(FailingDisk, true)
@@ -177,7 +177,7 @@ func (n *Node) watchDisk() {
 	stalled := (len(blocked) > 0 || p.stalled.holds(now)) && !p.flushed.holds(now)
 	n.SetUnfit(StalledDisk, stalled || n.cfg.Disk.BlockedRead() > stalledRead)
 	n.SetUnfit(FailingDisk, p.failed.holds(now))
-	n.SetUnfit(FullDisk, n.cfg.Store.Full())
+	n.noteSpace()
 	if stalled { // a leader can block while it steps down, behind a lock that its hung append holds
 		blocked = busy
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
 )
 
 // Unfit is a set of reasons why a node leads only the groups that no other node can lead. Its bits are sent to other
@@ -18,6 +19,9 @@ const (
 	StalledDisk
 	FailingDisk
 	WrongClock
+	// roomToFinish qualifies FullDisk, and is never set without it: more than half of the reserve is left, so the node
+	// can still store what jobs end with. Release 0.6.0 never sets it.
+	roomToFinish
 
 	badDisk = FullDisk | StalledDisk | FailingDisk // the node cannot store messages either
 )
@@ -42,7 +46,24 @@ func (n *Node) SetUnfit(reason Unfit, on bool) {
 	if !on {
 		to = 0
 	}
-	if n.changeUnfit(n.cfg.Self, reason, to) && n.cfg.OnUnfit != nil {
+	n.changeOwnUnfit(reason, to)
+}
+
+// noteSpace updates this node's reasons that concern disk space.
+func (n *Node) noteSpace() {
+	var to Unfit
+	if n.cfg.Store.Full() {
+		to = FullDisk
+		if n.cfg.Store.ReserveLeft() > seam.KeptForAcks {
+			to |= roomToFinish
+		}
+	}
+	n.changeOwnUnfit(FullDisk|roomToFinish, to)
+}
+
+// changeOwnUnfit replaces this node's bits of mask, and announces a change.
+func (n *Node) changeOwnUnfit(mask, to Unfit) {
+	if n.changeUnfit(n.cfg.Self, mask, to) && n.cfg.OnUnfit != nil {
 		n.cfg.OnUnfit()
 	}
 }

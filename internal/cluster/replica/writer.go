@@ -79,18 +79,26 @@ type writer struct {
 // Append implements seam.Writer.
 func (w *writer) Append(entries []storage.Entry, _ bool) (storage.End, error) {
 	w.g.n.awaitResume()
-	switch refusal, waiting := w.refusal.Load(), w.uncommitted.Load(); {
-	case w.refusing.Load():
-		return storage.End{}, seam.ErrNotLeader
-	case refusal != nil:
-		return storage.End{}, *refusal
-	case waiting >= maxUncommitted:
-		return storage.End{}, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the partition that wait for replication",
-			Actual: uint64(waiting), Limit: maxUncommitted}
+	if err := w.admit(w.refusal.Load()); err != nil {
+		return storage.End{}, err
 	}
 	w.appendMu.Lock()
 	defer w.unlock()
 	return w.appendLocked(entries, false)
+}
+
+// admit returns why messages cannot be appended now. refusal is why they would not commit, or nil.
+func (w *writer) admit(refusal *error) error {
+	switch waiting := w.uncommitted.Load(); {
+	case w.refusing.Load():
+		return seam.ErrNotLeader
+	case refusal != nil:
+		return *refusal
+	case waiting >= maxUncommitted:
+		return &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the partition that wait for replication",
+			Actual: uint64(waiting), Limit: maxUncommitted, Setting: "uncommitted_bytes"}
+	}
+	return nil
 }
 
 // AppendMixed implements seam.Writer.
