@@ -119,7 +119,15 @@ race-all: ## Run nearly all virtual-time tests under the race detector (40 minut
 	cd gateway && CGO_ENABLED=1 $(GOTEST) -race -short ./...
 
 compat: ## Check APIs, stored data, clients and upgrades against every release (needs the git history)
+	$(MAKE) -j 2 --output-sync compat-broker compat-gateway
+
+# The two run side by side, because their tests mostly wait. The timeout includes compiling every release.
+.PHONY: compat-broker compat-gateway
+compat-broker compat-gateway: TIMEOUT := 20m
+compat-broker:
 	$(GOTEST) -tags compat -parallel 4 -skip '$(SKIP)' ./internal/compat/...
+
+compat-gateway:
 	cd gateway && $(GOTEST) -tags compat -parallel 4 -skip '$(SKIP)' ./internal/compat
 
 api-test: ## Check HTTP requests and responses against the OpenAPI document with an external validator
