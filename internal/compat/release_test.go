@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/testenv/soak"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 )
@@ -66,6 +67,9 @@ func buildRelease(t *testing.T, r Release) string {
 	if r.Since("0.2.0") {
 		args = append(args, "featureclient")
 	}
+	if r.Since("0.6.0") {
+		args = append(args, "flowclient")
+	}
 	out, err := exec.CommandContext(t.Context(), filepath.Join("testdata", "build-release.sh"), args...).CombinedOutput()
 	require.NoError(t, err, "%s\nThis gate needs git, tar and the commit %s; in a shallow clone run git fetch --unshallow.", out, r.Commit)
 	return filepath.Join(tree, "bin")
@@ -73,7 +77,17 @@ func buildRelease(t *testing.T, r Release) string {
 
 func TestProgramsOfTheReleaseWorkAgainstTodaysBroker(t *testing.T) {
 	t.Parallel()
-	eachRelease(t, testReleasedPrograms)
+	// The newest release has the longest tests, which run while the older ones are compiled.
+	inParallel(t, newest.Version, func(t *testing.T) { testReleasedPrograms(t, newest, buildRelease(t, newest)) })
+	inParallel(t, "older", func(t *testing.T) {
+		for _, r := range Releases[:len(Releases)-1] {
+			t.Run(r.Version, func(t *testing.T) {
+				bin := buildRelease(t, r)
+				t.Parallel() // not earlier: builds that wait for each other would keep other tests from running
+				testReleasedPrograms(t, r, bin)
+			})
+		}
+	})
 }
 
 // inParallel runs a subtest beside the others, which all mostly wait.
@@ -84,9 +98,7 @@ func inParallel(t *testing.T, name string, test func(*testing.T)) {
 	})
 }
 
-func testReleasedPrograms(t *testing.T, r Release) {
-	t.Parallel()
-	bin := buildRelease(t, r)
+func testReleasedPrograms(t *testing.T, r Release, bin string) {
 	inParallel(t, "CLI", func(t *testing.T) {
 		got, err := Session(r, system.Binary(t), filepath.Join(bin, "millrace"), t.TempDir())
 		require.NoError(t, err)
@@ -104,17 +116,24 @@ func testReleasedPrograms(t *testing.T, r Release) {
 		if r.Since("0.2.0") {
 			runFeatureClient(t, bin, dir, broker.Client)
 		}
+		if r.Since("0.6.0") {
+			runFlowClient(t, bin, dir, broker.Client, "1")
+		}
 	})
-	if r != newest && !soak.Enabled() {
+	old := filepath.Join(bin, "millrace")
+	upgrades := r == newest || soak.Enabled()
+	lastWithOlderFormats := r.Level == nodefile.RefusedLevel-1
+	if r.Level >= meta.AssumedLevel && (upgrades || lastWithOlderFormats) {
+		inParallel(t, "way back of a broker", func(t *testing.T) { holdAndGoBack(t, r, old, startStandalone(t, old)) })
+	}
+	if !upgrades {
 		return
 	}
 	if r.Since("0.2.0") {
 		inParallel(t, "rolling upgrade", func(t *testing.T) { upgradeOneNodeAtATime(t, r, filepath.Join(bin, "millrace")) })
 	}
 	if r.Level >= meta.AssumedLevel {
-		old := filepath.Join(bin, "millrace")
 		inParallel(t, "upgrade with a member down", func(t *testing.T) { upgradeWithAMemberDown(t, r, old) })
-		inParallel(t, "way back of a broker", func(t *testing.T) { holdAndGoBack(t, r, old, startStandalone(t, old)) })
 		inParallel(t, "way back of a cluster", func(t *testing.T) { holdAndGoBack(t, r, old, startCluster(t, old, t.TempDir())) })
 	}
 	inParallel(t, "on a cluster", func(t *testing.T) {

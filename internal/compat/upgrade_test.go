@@ -64,6 +64,9 @@ func upgradeOneNodeAtATime(t *testing.T, r Release, old string) {
 	l := startLoad(t, r, c)
 	defer l.stop()
 
+	work := carryWork(t, r, old, nodes[0], c)
+	work.leave("before")
+
 	var topics []string
 	for i, n := range nodes {
 		require.NoError(t, n.await("/restartz"))
@@ -85,8 +88,14 @@ func upgradeOneNodeAtATime(t *testing.T, r Release, old string) {
 				require.Contains(t, setSchema(nodes[i+1].Client, topic).stderr, "UNSUPPORTED")
 			}
 		}
+		if i == 0 {
+			work.leave("mixed")
+			work.finish("before")
+		}
 	}
 	l.account(t, c)
+	work.finish("mixed")
+	work.commit()
 	for _, topic := range topics {
 		require.Equal(t, topic, oldCLI(all, "consume", topic, "--to", "end", "-f", "%s"))
 	}

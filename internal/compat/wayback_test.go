@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
 	"github.com/millrace-mq/millrace/protocol"
@@ -130,10 +131,19 @@ func holdAndGoBack(t *testing.T, r Release, old string, nodes []*nodeProcess) {
 	c, err := client.Open(t.Context(), strings.Join(addrs, ","), client.User("admin", adminPassword))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, c.Close()) }()
+	work := carryWork(t, r, old, first, c)
+	work.leave("before")
+	work.leave("throughout")
 	l := startLoad(t, r, c)
 	defer l.stop()
 
 	restartAll(t, nodes, current, holdFlags...)
+	work.finish("before")
+	work.leave("checkpointed")
+	if !clustered { // a standalone broker writes checkpoints when it stops
+		restartAll(t, nodes, current, holdFlags...)
+	}
+	work.leave("logged")
 	l.awaitProgress(t)
 	require.Contains(t, first.command(t, current, "cluster status", clustered), "upgrade: held; the data can return to "+r.Version)
 	require.Contains(t, first.command(t, current, "health", true), "the upgrade is held")
@@ -156,11 +166,20 @@ func holdAndGoBack(t *testing.T, r Release, old string, nodes []*nodeProcess) {
 	// The old release gets a crashed node, and in a cluster also stopped ones.
 	require.NoError(t, first.cmd.Process.Kill())
 	require.Error(t, first.cmd.Wait())
+	if r.Since("0.6.0") && !clustered {
+		data := filepath.Join(first.dir, "data")
+		requireChunks(t, data, "topics/reports-checkpointed.*/0")
+		requireAppendedAccess(t, data, `"logged"`)
+	}
 	first.start(t, old, first.Client, first.Peer)
 	require.NoError(t, first.await("/syncz"))
 	restartAll(t, nodes[1:], old)
 	l.awaitProgress(t)
 	l.account(t, c)
+	work.finish("checkpointed")
+	work.finish("logged")
+	work.finishBackup("held.tar", "checkpointed")
+	work.finishBackup("store", "logged")
 	require.Equal(t, "value", first.command(t, old, "consume held --to end -f %s -q", true))
 	first.command(t, old, "health", true)
 	first.command(t, old, "restore held.tar restored", true)
@@ -185,6 +204,9 @@ func holdAndGoBack(t *testing.T, r Release, old string, nodes []*nodeProcess) {
 	for _, line := range refused {
 		first.command(t, current, line, true)
 	}
+	work.finish("throughout")
+	work.leave("complete")
+	work.commit()
 	first.command(t, current, "produce later value", true)
 	first.command(t, current, backup+"complete.tar", true)
 	require.Contains(t, first.command(t, current, "restore complete.tar restored --topic later", false), "can still return to release "+r.Version)
@@ -197,7 +219,18 @@ func holdAndGoBack(t *testing.T, r Release, old string, nodes []*nodeProcess) {
 		n.start(t, current, "127.0.0.1:0", "")
 		require.Contains(t, first.command(t, current, "cluster status -a "+n.Client, false), want)
 	}
-	first.requireRefusedBy(t, old)
+	if r.Level < nodefile.RefusedLevel {
+		first.requireRefusedBy(t, old)
+		return
+	}
+
+	// Nothing keeps this release from opening the data, so it must be able to. A new format has to end that.
+	require.NoError(t, first.stop())
+	first.command(t, old, "verify data", true)
+	if !clustered {
+		first.start(t, old, first.Client, first.Peer)
+		work.finish("complete")
+	}
 }
 
 // requireRefusedBy stops a node whose upgrade is complete, and requires that a release does not start in its place.

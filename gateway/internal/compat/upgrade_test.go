@@ -33,7 +33,7 @@ const (
 // upgrade replaces the brokers of a release one at a time, behind a gateway of each version. Before and after each
 // step, each gateway continues a Kafka group, a share group if the release has them, and deletes an SQS message where
 // the other one left off. A held upgrade and the way back come first: franz-go sends commit metadata, which release
-// 0.3.0 could not read.
+// 0.3.0 could not read. If the release has transactions, each gateway has one open during every step.
 func upgrade(t *testing.T, r compat.Release, old, current programs, size int) {
 	nodes := startBrokers(t, old.broker, size)
 	released, todays := connect(t, old.gateway, nodes), connect(t, current.gateway, nodes)
@@ -54,8 +54,16 @@ func upgrade(t *testing.T, r compat.Release, old, current programs, size int) {
 		released.configureShareGroup("share.auto.offset.reset", "earliest")
 		released.share(values)
 	}
+	readerOf := map[*transactor]clients{}
+	if r.Since("0.6.0") {
+		readerOf[released.startTransactions("released")] = todays
+		readerOf[todays.startTransactions("todays")] = released
+	}
 	var unread []string
 	takeTurns := func(step int) {
+		for transactions, reader := range readerOf {
+			transactions.step(reader)
+		}
 		for turn, g := range []clients{todays, released} {
 			name := fmt.Sprintf("step %d, turn %d", step, turn)
 			values := g.produce(name)
@@ -229,8 +237,9 @@ func (c clients) produce(name string) (values []string) {
 func (c clients) consume(group string, want []string, options ...kgo.Opt) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), system.Patience)
 	defer cancel()
-	member := c.kafka(append(options, kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
-		kgo.HeartbeatInterval(100*time.Millisecond), kgo.FetchMaxWait(100*time.Millisecond))...)
+	defaults := []kgo.Opt{kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
+		kgo.HeartbeatInterval(100 * time.Millisecond), kgo.FetchMaxWait(100 * time.Millisecond)}
+	member := c.kafka(append(defaults, options...)...)
 	defer member.Close()
 	var got []string
 	for len(got) < len(want) && ctx.Err() == nil {
