@@ -92,7 +92,7 @@ var Limits = []LimitSpec{
 	{"producer_batches", RememberedBatches, "batches", "tracked per producer and partition, at least; this many may be in flight"},
 	{"transaction_timeout", 3_600_000, "ms", "that a transactional producer may request; an open transaction delays the readers of its partitions"},
 	{"transaction_partitions", 4096, "partitions", "of one transaction of a transactional producer"},
-	{"transaction_open_partitions", 1 << 17, "partitions", "of all open transactions of one of the 8 coordinators; further ones get THROTTLED"},
+	{"transaction_open_partitions", 1 << 17, "partitions", "of all open transactions of one of the 8 coordinators; further ones get THROTTLED, or QUOTA if their transaction has some already"},
 	{"transactional_ids", 1 << 15, "IDs", "of one of the 8 coordinators; beyond it, the one idle longest is forgotten, or new ones get QUOTA if all were used within an hour"},
 	{"user_name", 100, "bytes", "of a user name"},
 	{"users", 10_000, "users", "all are kept in memory, and rewritten together on each change"},

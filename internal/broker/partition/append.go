@@ -109,12 +109,15 @@ func (p *Partition) appendOnce(entries []storage.Entry, v *violations, flags uin
 		return append(receipts, Receipt{Err: err})
 	}
 	capped := p.capped()
+	exempt := capped && p.exemptFromBacklog(&entries[0].Run)
 	marked := flags&protocol.FlagsMarked != 0 || capped
 	if marked {
 		p.lockState()
 	}
 	var full error
-	if capped {
+	if exempt {
+		entries = entries[:1]
+	} else if capped {
 		entries, full = p.admit(entries)
 	}
 	d, first := &p.producers, len(receipts)
@@ -143,6 +146,7 @@ func (p *Partition) appendOnce(entries []storage.Entry, v *violations, flags uin
 	switch {
 	case err != nil && refusal == nil:
 		p.appendFailed(err)
+		p.refuseTransactionsForSpace(entries, receipts[first:])
 	case wrote:
 		p.appendWorked()
 	}

@@ -12,6 +12,7 @@ import (
 
 // A partition accepts a run while its backlog is below its share of max_backlog, whatever the size of the run. The
 // check and the append happen under state.mu, so the backlog exceeds the share by less than one run.
+// backlog_txn.go has the exceptions for producers' transactions.
 
 // backlog measures the partition's backlog, including messages that are not visible yet. state.mu is held.
 func (p *Partition) backlog() (b protocol.Backlog) {
@@ -27,14 +28,14 @@ func (p *Partition) backlog() (b protocol.Backlog) {
 	}
 	for _, e := range p.commits.Entries() {
 		if committed := e.State().Committed; committed != offset.None {
-			if n := end - min(end, max(committed, start)); !readers || n > b.Largest {
+			if n := end - min(end, p.skipAborted(max(committed, start))); !readers || n > b.Largest {
 				b.Largest, b.Subscription, b.Group = n, "", e.Group()
 			}
 			readers = true
 		}
 	}
 	if !readers {
-		b.Largest = end - min(end, start)
+		b.Largest = end - min(end, p.skipAborted(start))
 	}
 	b.Messages, b.Partition, b.Share = b.Largest, p.number, p.topic.Settings().BacklogShare()
 	if b.Share > 0 && b.Largest >= b.Share {
@@ -88,6 +89,9 @@ func (p *Partition) backlogRoom() (room uint64, refusal error) {
 		}
 	case b.Group != "":
 		cause, hint = fmt.Sprintf("group %s has %s", b.Group, plural.Count(b.Largest, "uncommitted message")), "delete the group if it is unused"
+	}
+	if transaction, remedy, found := p.blameTransaction(b.Share); found {
+		cause, hint = transaction, remedy
 	}
 	return 0, p.at(&protocol.Error{Code: protocol.Throttled, Setting: "max_backlog",
 		Detail: fmt.Sprintf("the backlog of %s/%d is full: %s; max_backlog allows %d per partition", topic, p.number, cause, b.Share),

@@ -82,10 +82,7 @@ func (c Coordinator) makeRoom(t *txncoord.Table, bytes, now int64) error {
 	if !full && p.memory.Fits(budget.TransactionalIDs, bytes) {
 		return nil
 	}
-	if t.Evict(now) {
-		if p.rt.Counts.Coordinators.Evictions.Add(1) == 1 {
-			p.rt.Log.Warn("idle transactional IDs are forgotten early to make room for new ones", "ids", t.Len()+1, "kept_at_least", txncoord.MinRetention)
-		}
+	if c.evict(t, "", now) {
 		return nil
 	}
 	if !full {
@@ -95,12 +92,38 @@ func (c Coordinator) makeRoom(t *txncoord.Table, bytes, now int64) error {
 		Actual: txncoord.MaxIDs + 1, Limit: txncoord.MaxIDs, Setting: "transactional_ids", Hint: "reuse transactional IDs instead of creating new ones"}
 }
 
+// evict forgets an idle ID other than keep, and reports whether it could. state.mu is held.
+func (c Coordinator) evict(t *txncoord.Table, keep string, now int64) bool {
+	p := c.part
+	if !t.Evict(keep, now) {
+		return false
+	}
+	p.measureCoordinator()
+	if p.rt.Counts.Coordinators.Evictions.Add(1) == 1 {
+		p.rt.Log.Warn("idle transactional IDs are forgotten early to make room for new ones", "ids", t.Len()+1, "kept_at_least", txncoord.MinRetention)
+	}
+	return true
+}
+
+// admitPartitions admits new partitions of an ID's transaction, if need be in the place of idle IDs. state.mu is held.
+func (c Coordinator) admitPartitions(t *txncoord.Table, id string, added int, now int64) error {
+	memory, bytes := c.part.memory, int64(added)*txncoord.PartitionMemory
+	// An ID is larger than a partition. The spare evictions cover other state that has grown since the budget was filled.
+	const spareEvictions = 16
+	for range added + spareEvictions {
+		if memory.Fits(budget.TransactionalIDs, bytes) || !c.evict(t, id, now) {
+			break
+		}
+	}
+	return memory.Admit(budget.TransactionalIDs, bytes)
+}
+
 // Add serves TXN_ADD for the partitions of m, whose topics have the IDs in targets.
 func (c Coordinator) Add(ctx context.Context, id string, m *txncall.Add, targets []txn.Target) (*txncall.Added, error) {
 	d, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) {
 		change, err := t.Add(id, m, targets, in)
 		if change != nil {
-			err = c.part.memory.Admit(budget.TransactionalIDs, int64(len(change.Targets))*txncoord.PartitionMemory)
+			err = c.admitPartitions(t, id, change.Added, in.Now)
 		}
 		return change, err
 	})

@@ -183,6 +183,9 @@ func (p *Partition) logChange(c *txncoord.Change) (serial uint64, err error) {
 	// No limit and no full disk may keep a transaction open, because it holds back readers and retention. The limits
 	// on BEGIN records also bound the END records.
 	room := freeSpace
+	if c.Continues { // it must add the partitions of its offsets before it can commit
+		room = reserveSpace
+	}
 	switch {
 	case c.End != nil:
 		r.Serial, room = x.outbox.NextSerial(now), reserveSpace

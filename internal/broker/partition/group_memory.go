@@ -53,6 +53,7 @@ func (c *Commits) obtain(group string) *offset.Entry {
 // remove deletes the entry of a group, if it has one.
 func (c *Commits) remove(group string) {
 	before := c.table.Len()
+	delete(c.committers, c.table.Find(group))
 	c.table.Remove(group)
 	c.nameBytes -= (before - c.table.Len()) * len(group)
 	c.measure()

@@ -29,6 +29,8 @@ type txnTracker struct {
 	lastMarker atomic.Int64 // steady time at which this leader last stored a marker; 0 = never
 
 	unsearched atomic.Pointer[archiveSearch] // nil = the state covers the archive
+
+	standstill standstill // guarded by the partition's state.mu
 }
 
 // lock takes mu for a change, which unlock publishes. producers.mu is held.
@@ -55,8 +57,9 @@ func (d *producers) check(run *protocol.Run) error {
 		return d.checkOpen(producer)
 	}
 	if err == nil && run.Transactional && d.memory.Overdrawn(budget.OpenTransactions) {
-		return &protocol.Error{Code: protocol.Throttled, Setting: budget.Setting, Hint: budget.OpenTransactions.Remedy(),
-			Detail: "open and aborted transactions fill the broker's memory budget"}
+		// It must not wait, because an open transaction also holds back the removal of aborted messages.
+		return &protocol.Error{Code: protocol.Quota, Setting: budget.Setting, Hint: budget.OpenTransactions.Remedy(),
+			Detail: "open and aborted transactions fill the broker's memory budget (" + budget.Setting + ")"}
 	}
 	return err
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/offset"
 )
 
 // A TXN_PENDING record holds a group's offset for a producer's transaction. The group's owner is checked when it is
@@ -156,9 +157,25 @@ func (c *Commits) appendPending(r txn.Pending) (index uint64, err error) {
 	c.out = protocol.AppendControl(c.out[:0], protocol.ControlTxnPending, nil, r.AppendTo(nil))
 	if index, err = c.append(); err == nil {
 		c.pending.add(r)
+		c.noteCommitter(r)
 		c.measure()
 	}
 	return index, err
+}
+
+// noteCommitter remembers the producer of a pending offset. mu is held.
+func (c *Commits) noteCommitter(r txn.Pending) {
+	if c.committers == nil {
+		c.committers = make(map[*offset.Entry]uint64)
+	}
+	c.committers[c.table.Find(r.Group)] = r.Producer.ID
+}
+
+// lastCommitter returns the ID of the last producer that has sent this leader an offset of the group, or 0.
+func (c *Commits) lastCommitter(group string) uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.committers[c.table.Find(group)]
 }
 
 // admitPending checks the group's owner and the limits. mu is held.

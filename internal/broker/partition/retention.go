@@ -188,6 +188,9 @@ func (r *retention) hold(h *protocol.PartitionHold, bytes int64) {
 		r.held.Store(nil)
 		return
 	}
+	if rt := r.part.rt; h.By.IsTransaction() {
+		rt.transactionHoldUntil.Store(rt.Clock.Steady() + int64(transactionHoldMemory))
+	}
 	old := r.held.Swap(r.part.newHold(h, bytes))
 	if old == nil || old.By != h.By || old.Subscription != h.Subscription {
 		r.part.rt.Log.Info("retention is blocked", "topic", r.part.topic.Name(), "partition", r.part.number, "held_by", h.By.String(),

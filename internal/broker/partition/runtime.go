@@ -73,6 +73,8 @@ type Runtime struct {
 	diskErrorUntil atomic.Int64 // steady time until which another disk error is reported
 	restUntil      atomic.Int64 // steady time; see checkpointRest
 	diskErrorQuiet atomic.Int64 // steady time until which no further disk error is logged
+
+	transactionHoldUntil atomic.Int64 // steady time until which transactions count as holding back retention
 }
 
 // NewRuntime returns a Runtime without partitions.

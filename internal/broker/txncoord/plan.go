@@ -29,6 +29,9 @@ type Change struct {
 	Entry   *Entry       // the ID's new state; nil if that stays as it is
 	Targets []txn.Target // the partitions that get a record, which is BEGIN unless End is set
 	End     *Ending
+
+	Added     int  // how many of the targets are new to the transaction
+	Continues bool // the BEGIN records belong to a transaction that was open before
 }
 
 // Ending is the content of END records.
@@ -70,7 +73,7 @@ func (t *Table) Init(id, user string, m *txncall.Init, in Input) (*Change, error
 // Add plans TXN_ADD for the partitions of m, whose topics have the IDs in targets. A partition that the transaction has
 // already gets another BEGIN, because a failover may have lost the first.
 //
-// Errors: UnknownTransaction, Fenced, TransactionAborted, TransactionState, TooLarge, Throttled.
+// Errors: UnknownTransaction, Fenced, TransactionAborted, TransactionState, TooLarge, Throttled, Quota.
 func (t *Table) Add(id string, m *txncall.Add, targets []txn.Target, in Input) (*Change, error) {
 	h := t.byID[id]
 	if h == nil {
@@ -111,7 +114,7 @@ func (t *Table) Add(id string, m *txncall.Add, targets []txn.Target, in Input) (
 		e.State, e.Began = txncall.Open, in.Now
 		e.Serial++
 	}
-	return &Change{Entry: &e, Targets: distinct}, nil
+	return &Change{Entry: &e, Targets: distinct, Added: added, Continues: open}, nil
 }
 
 func (h *holder) hasName(to txn.Target) bool {
@@ -125,8 +128,12 @@ func (t *Table) checkRoom(h *holder, added int) error {
 			Setting: "transaction_partitions", Hint: "split it into several transactions"}
 	}
 	if n := t.partitions + added; n > MaxOpenPartitions {
-		return &protocol.Error{Code: protocol.Throttled, Detail: "partitions of a coordinator's open transactions", Actual: uint64(n),
+		refusal := &protocol.Error{Code: protocol.Throttled, Detail: "partitions of a coordinator's open transactions", Actual: uint64(n),
 			Limit: MaxOpenPartitions, Setting: "transaction_open_partitions"}
+		if len(h.targets) > 0 { // those that hold the room could all wait for each other
+			refusal.Code, refusal.Hint = protocol.Quota, "abort the transaction, and begin it again"
+		}
+		return refusal
 	}
 	return nil
 }

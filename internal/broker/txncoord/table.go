@@ -149,22 +149,28 @@ func (t *Table) remove(h *holder) {
 
 func (t *Table) oldestIdle() *holder { return t.idle.Front().Value.(*holder) }
 
-// removeOlder forgets the ID that has been idle longest, if that is at least age.
-func (t *Table) removeOlder(age time.Duration, now int64) bool {
-	if t.idle.Len() == 0 || now-t.oldestIdle().Changed < int64(age) {
+// removeOlder forgets an ID if it has been idle for at least age. idle may be nil.
+func (t *Table) removeOlder(idle *list.Element, age time.Duration, now int64) bool {
+	if idle == nil || now-idle.Value.(*holder).Changed < int64(age) {
 		return false
 	}
-	t.remove(t.oldestIdle())
+	t.remove(idle.Value.(*holder))
 	return true
 }
 
-// Evict makes room for a new ID, and reports whether it could.
-func (t *Table) Evict(now int64) bool { return t.removeOlder(MinRetention, now) }
+// Evict forgets an idle ID other than keep to make room, and reports whether it could.
+func (t *Table) Evict(keep string, now int64) bool {
+	oldest := t.idle.Front()
+	if oldest != nil && oldest.Value.(*holder).ID == keep {
+		oldest = oldest.Next()
+	}
+	return t.removeOlder(oldest, MinRetention, now)
+}
 
 // Expire forgets the IDs that have been idle for Retention, and returns their number. It needs no record: an ID that a
 // replay brings back has no open transaction, and expires again.
 func (t *Table) Expire(now int64) (expired int) {
-	for t.removeOlder(Retention, now) {
+	for t.removeOlder(t.idle.Front(), Retention, now) {
 		expired++
 	}
 	if len(t.byID) == 0 {

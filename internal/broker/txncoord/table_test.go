@@ -134,6 +134,13 @@ func TestLimitsOfPartitions(t *testing.T) {
 	require.NoError(t, o.init("a"))
 	require.ErrorIs(t, o.add("a", false, partitions(0, 1)...), protocol.Throttled)
 
+	require.NoError(t, o.end("1", txncall.End{Commit: true}))
+	require.NoError(t, o.add("a", false, partitions(0, 1)...))
+	require.NoError(t, o.add("1", false, partitions(0, MaxPartitions-1)...))
+	require.ErrorIs(t, o.add("a", false, partitions(1, 1)...), protocol.Quota, "both need one more, so neither may wait")
+	require.NoError(t, o.end("a", txncall.End{}))
+	require.NoError(t, o.add("1", false, partitions(MaxPartitions, 1)...))
+
 	described := 0
 	for skip, more := uint32(0), true; more; {
 		d, err := o.Describe("0", &txncall.Describe{Skip: skip})
@@ -156,8 +163,8 @@ func TestOnlyIdleIDsAreForgotten(t *testing.T) {
 	}
 	require.NoError(t, o.add("open", false))
 	require.NoError(t, o.init("used"))
-	require.False(t, o.Evict(o.now))
-	require.True(t, o.Evict(o.now+int64(MinRetention)))
+	require.False(t, o.Evict("", o.now))
+	require.True(t, o.Evict("", o.now+int64(MinRetention)))
 	require.Zero(t, o.producer("old"))
 
 	require.Equal(t, 1, o.Expire(o.now+int64(Retention)-1))

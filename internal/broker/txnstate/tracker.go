@@ -70,6 +70,14 @@ func (tr *Tracker) Has(producerID uint64) bool { return len(tr.open[producerID])
 // IsOpen reports whether that epoch has an open transaction.
 func (tr *Tracker) IsOpen(p txn.Producer) bool { return tr.find(p) != nil }
 
+// Find describes the open transaction of that epoch.
+func (tr *Tracker) Find(p txn.Producer) (o Open, found bool) {
+	if t := tr.find(p); t != nil {
+		return t.Open, true
+	}
+	return Open{}, false
+}
+
 func (tr *Tracker) find(p txn.Producer) *transaction {
 	for _, t := range tr.open[p.ID] {
 		if t.Epoch == p.Epoch {

@@ -1,0 +1,147 @@
+package partition
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file is how max_backlog applies to producers' transactions. A transaction waits only ahead of its first message in
+// a partition, because no reader gets past that message before the transaction ends.
+//
+// Even that wait can be circular. The slowest reader may be stopped by another transaction that waits for this one, or be
+// a group whose offsets a waiting transaction will commit. A partition cannot see such a cycle, because clients send their
+// offsets last, and to other partitions. So it admits the waiting transactions once such a reader has stood still.
+
+const (
+	// shortStandstill applies to a reader that is known to depend on transactions.
+	shortStandstill = time.Second
+	// longStandstill applies to other groups. It exceeds the 5 s between the automatic commits of Kafka's consumers.
+	longStandstill = 10 * time.Second
+)
+
+// blocker is what keeps a partition full, and may itself wait for a transaction.
+type blocker struct {
+	offset   uint64 // at which it stands
+	patience time.Duration
+	running  bool // false = nothing shows that it will ever move
+}
+
+// standstill is a leader's record of the transactions that have waited for a blocker at one offset.
+type standstill struct {
+	offset     uint64
+	since      int64  // steady time of the first wait or the last admission; 0 = none has waited
+	admissions int    // how often the waiting transactions were admitted
+	end        uint64 // the partition's end at the last admission
+	index      uint64 // transactions that began up to this index are admitted
+}
+
+// exemptFromBacklog reports whether a run belongs to a transaction that max_backlog must not hold back. No lock of the
+// partition may be held.
+func (p *Partition) exemptFromBacklog(run *protocol.Run) bool {
+	if !run.Transactional {
+		return false
+	}
+	t, open := p.producers.tracker.transactionOf(run)
+	if !open {
+		return false
+	}
+	if t.First != txnstate.NoMessage {
+		return true
+	}
+	p.lockState()
+	b, end := p.backlog(), p.written().Offset
+	admitted := t.Index <= p.producers.tracker.standstill.index
+	p.unlockState()
+	if admitted || b.Full == 0 {
+		return admitted
+	}
+	committer := p.commits.lastCommitter(b.Group)
+	if committer == t.ID {
+		return true
+	}
+	by, found := p.findBlocker(b, end, committer != 0)
+	return found && p.admitAfterStandstill(t, by)
+}
+
+// findBlocker returns what keeps the partition full, unless that needs no transaction to move. transactional says that the
+// slowest reader is a group that commits in transactions.
+func (p *Partition) findBlocker(b protocol.Backlog, end uint64, transactional bool) (by blocker, found bool) {
+	holder, held := p.heldMessages(end)
+	readable := b.Largest - min(b.Largest, held)
+	if readable < b.Share {
+		return blocker{offset: holder.First, patience: shortStandstill, running: true}, !txnstate.InDoubt(holder.Epoch)
+	}
+	if b.Subscription != "" {
+		return blocker{}, false
+	}
+	by = blocker{offset: end - b.Largest, patience: longStandstill}
+	by.running = p.GroupState(b.Group).Owner.Member != 0 || p.checkNotClassic(b.Group) != nil
+	if transactional {
+		by.patience = shortStandstill
+	}
+	return by, true
+}
+
+// admitAfterStandstill notes that a transaction waits for a blocker, and reports whether it has waited long enough.
+func (p *Partition) admitAfterStandstill(t txnstate.Open, by blocker) bool {
+	p.lockState()
+	defer p.unlockState()
+	s := &p.producers.tracker.standstill
+	now, written := max(1, p.rt.Clock.Steady()), p.written()
+	if s.since == 0 || s.offset != by.offset {
+		*s = standstill{offset: by.offset, since: now, index: s.index}
+	}
+	timeLeft := time.Duration(t.Deadline - t.Began) // when it added the partition
+	if time.Duration(now-s.since) < min(by.patience, timeLeft/4) {
+		return false
+	}
+	lastWasAborted := s.admissions > 0 && p.skipAborted(s.end) >= written.Offset
+	if !lastWasAborted {
+		// A stopped group must stop the producers. But a program can also read without joining its group, and then
+		// take a transaction for each other partition before it comes to this one.
+		if !by.running && s.admissions >= p.topic.Settings().Partitions {
+			return false
+		}
+		s.admissions++
+	}
+	s.since, s.end, s.index = now, written.Offset, written.Index
+	return true
+}
+
+// heldMessages returns the open transaction at which readers wait, and the number of messages from there to end.
+func (p *Partition) heldMessages(end uint64) (holder txnstate.Open, held uint64) {
+	tr := &p.producers.tracker
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	holder, found := tr.state.Holder()
+	if !found {
+		return holder, 0
+	}
+	return holder, end - min(end, holder.First)
+}
+
+// blameTransaction returns the cause and the hint of a refusal if no reader can make room before a transaction ends. They
+// leave out the transactional ID, which the publisher may have no right to see.
+func (p *Partition) blameTransaction(share uint64) (cause, hint string, found bool) {
+	holder, held := p.heldMessages(p.written().Offset)
+	if held < share {
+		return "", "", false
+	}
+	cause = fmt.Sprintf("the open transaction at offset %d holds back %s", holder.First, plural.Count(held, "message"))
+	hint = fmt.Sprintf("end that transaction (see millrace transactions ls --topic %s)", p.topic.Name())
+	return cause, hint, true
+}
+
+// transactionOf returns the open transaction of a transactional run.
+func (tr *txnTracker) transactionOf(run *protocol.Run) (t txnstate.Open, open bool) {
+	first, _ := txn.CutFrame(run.Bytes)
+	producer, _ := txnstate.ProducerOf(first)
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	return tr.state.Find(producer)
+}

@@ -1,0 +1,33 @@
+package partition
+
+import (
+	"errors"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/vfs"
+)
+
+// transactionHoldMemory is how long a node remembers that a transaction has held back retention. It spans several rounds
+// of maintenance.
+const transactionHoldMemory = 30 * time.Second
+
+var errTransactionsHoldSpace = &protocol.Error{Code: protocol.Quota, Setting: "retention_bytes",
+	Detail: "the disk is full, and open transactions keep retention and retention_bytes from freeing space",
+	Hint:   "abort the transaction; commit more often, or add disk space"}
+
+// refuseTransactionsForSpace gives a final error to the transactional runs that found no space, if the space may come only
+// with the end of their transactions. Those can hold it in any partition of the node.
+func (p *Partition) refuseTransactionsForSpace(entries []storage.Entry, receipts []Receipt) {
+	if p.rt.Clock.Steady() >= p.rt.transactionHoldUntil.Load() {
+		return
+	}
+	for i := range receipts {
+		err := receipts[i].Err
+		noSpace := errors.Is(err, storage.ErrNoSpace) || errors.Is(err, protocol.NoSpace) || vfs.NoSpace(err)
+		if noSpace && entries[i].Run.Transactional {
+			receipts[i].Err = p.at(errTransactionsHoldSpace)
+		}
+	}
+}
