@@ -5,6 +5,7 @@ package oracletest
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -61,20 +62,26 @@ func testMove(t *testing.T, kafka endpoint) {
 	member := shop.join(gateway)
 	shop.billAs(member)
 
-	shop.publish(kafka.client(t), 20)
+	shop.publishBehindTransaction(kafka, p)
+	invoicing := shop.asGroup("invoicing")
+	invoicing.bill(kafka)
 	p.follow("Switch producers")
+	p.follow("Exactly-once applications")
 	member.Close()
 	require.NotContains(t, p.file("mirror.log"), "Could not alter configuration")
 	c.nodes[0].Stop(t) // two replicas, which MirrorMaker asked for, would not survive this
 	switched := time.Now().Unix()
 	shop.publish(gateway.client(t), 20)
 	require.Zero(t, shop.bill(gateway))
+	require.Zero(t, invoicing.bill(gateway))
 	shop.requireOrders(gateway)
 	require.Equal(t, "orders/0 differs\norders/1 differs\norders/2 differs\nfailed\n",
 		p.run(fmt.Sprintf("bash compare kafka %d | sort || echo failed", switched)))
 	createTopic(t, gateway, "returns", 1)
 	send(t, gateway.client(t), &kgo.Record{Topic: "returns", Value: []byte("only in millrace")})
 
+	shop.publishBehindTransaction(gateway, p)
+	require.Zero(t, shop.bill(gateway))
 	p.follow("Roll back")
 	shop.publish(kafka.client(t), 20)
 	require.Zero(t, shop.bill(kafka))
@@ -84,11 +91,12 @@ func testMove(t *testing.T, kafka endpoint) {
 
 const shopPartitions = 3
 
-// shop publishes to the topic orders, and reads it as the group billing.
+// shop publishes to the topic orders, and reads it as a group.
 type shop struct {
 	t      *testing.T
-	orders [shopPartitions][]string // the content of each acknowledged record
-	billed [shopPartitions]int      // how many of them the group has read
+	group  string
+	orders *[shopPartitions][]string // the content of each acknowledged record
+	billed [shopPartitions]int       // how many of them the group has read
 }
 
 // openShop gives Kafka a history whose offsets a mirror cannot keep, and topics that need care.
@@ -99,7 +107,7 @@ func openShop(t *testing.T, kafka endpoint) *shop {
 	send(t, kafka.client(t), &kgo.Record{Topic: "_schemas", Key: []byte("k"), Value: []byte("schema")},
 		&kgo.Record{Topic: "ledger", Value: []byte("old"), Timestamp: time.Now().AddDate(-1, 0, 0)})
 
-	s := &shop{t: t}
+	s := &shop{t: t, group: "billing", orders: new([shopPartitions][]string)}
 	producer := kafka.client(t, kgo.TransactionalID("shop"))
 	require.NoError(t, producer.BeginTransaction())
 	send(t, producer, &kgo.Record{Topic: "orders", Value: []byte("aborted")})
@@ -128,8 +136,27 @@ func (s *shop) publish(producer *kgo.Client, n int) {
 	send(s.t, producer, records...)
 }
 
+// publishBehindTransaction commits records behind an open transaction, and runs the page's next block. That must wait for
+// the transaction, which is aborted once the block has named its partition.
+func (s *shop) publishBehindTransaction(e endpoint, p *page) {
+	open, committing := e.client(s.t, kgo.TransactionalID("open")), e.client(s.t, kgo.TransactionalID("shop"))
+	require.NoError(s.t, open.BeginTransaction())
+	send(s.t, open, &kgo.Record{Topic: "orders", Value: []byte("aborted")})
+	require.NoError(s.t, committing.BeginTransaction())
+	s.publish(committing, 20)
+	require.NoError(s.t, committing.EndTransaction(patient(s.t), kgo.TryCommit))
+
+	p.run(fmt.Sprintf(": > waiting.log\n{\n%s} > waiting.log &", p.take()))
+	system.Await(s.t, "the page to notice the open transaction", func() bool { return strings.Contains(p.file("waiting.log"), "orders [0]") })
+	require.NoError(s.t, open.EndTransaction(patient(s.t), kgo.TryAbort))
+	p.run("wait $!")
+}
+
+// asGroup returns the same shop with a group that has read nothing.
+func (s *shop) asGroup(group string) *shop { return &shop{t: s.t, group: group, orders: s.orders} }
+
 func (s *shop) join(e endpoint) *kgo.Client {
-	return e.client(s.t, kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	return e.client(s.t, kgo.ConsumerGroup(s.group), kgo.ConsumeTopics("orders"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 }
 
 // bill is billAs with a new member, which then leaves.
@@ -171,7 +198,7 @@ func (s *shop) requireOrders(e endpoint) {
 		left--
 		return left == 0
 	})
-	require.Equal(s.t, s.orders, stored)
+	require.Equal(s.t, *s.orders, stored)
 }
 
 func createTopic(t *testing.T, e endpoint, topic string, partitions int32, configs ...string) {

@@ -92,11 +92,17 @@ func (p *page) follow(heading string) (output string) {
 	p.t.Helper()
 	require.Equal(p.t, heading, p.blocks[0].heading)
 	for len(p.blocks) > 0 && p.blocks[0].heading == heading {
-		output += p.run(p.blocks[0].script)
-		p.blocks = p.blocks[1:]
+		output += p.run(p.take())
 	}
 	p.t.Logf("%s:\n%s", heading, output)
 	return output
+}
+
+// take removes the next block, and returns its script.
+func (p *page) take() string {
+	script := p.blocks[0].script
+	p.blocks = p.blocks[1:]
+	return script
 }
 
 func (p *page) run(script string) string {
