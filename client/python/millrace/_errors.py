@@ -3,6 +3,8 @@
 from ._durations import Duration, seconds
 from ._types import Fields, Published
 
+LIMIT_CODES = {"THROTTLED", "QUOTA", "NO_SPACE"}  # the broker works, and accepts the request when it has room
+
 
 class MillraceError(Exception):
     """A request failed. `code` is the broker's, or UNAVAILABLE; `status` is 0 without a response."""
@@ -51,6 +53,8 @@ def not_sent(why: str) -> MillraceError:
 def from_problem(problem: Fields, status: int = 0) -> MillraceError:
     """Converts the broker's description of an error."""
     detail = "; ".join(filter(None, [problem["detail"], problem.get("hint")]))
+    if problem["code"] in LIMIT_CODES and problem.get("setting", "") not in detail:
+        detail += f" ({problem['setting']})"
     error = MillraceError(problem["code"], detail, status or problem["status"])
     return unknown_outcome(error) if error.status in (500, 504) else error
 

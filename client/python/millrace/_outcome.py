@@ -15,6 +15,7 @@ from ._types import Job, cut, present, to_bytes, to_plain_json
 
 # In bytes.
 MAX_RESULT = 1 << 20
+MAX_PLAIN_RESULT = 1000  # a larger one is stored apart from its ack
 MAX_REASON = 1024
 MAX_MESSAGES = 640  # of a reason with a stack trace
 
@@ -37,6 +38,11 @@ class Outcome(NamedTuple):
     def size(self) -> int:
         """The characters of the fields that can be large."""
         return len(self.result or self.flow or "")
+
+    @property
+    def needs_room(self) -> bool:
+        """Whether it stores more than a snooze does, so that a limit may refuse it and accept a snooze."""
+        return self.flow is not None or len((self.result or "").encode()) > MAX_PLAIN_RESULT
 
 
 ACK = Outcome("ack")

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ._batch import item_error, itemized
-from ._errors import FinalError, MillraceError, unknown_outcome
+from ._errors import LIMIT_CODES, FinalError, MillraceError, unknown_outcome
 from ._http import Request, RouteMissing, Transport
 from ._outcome import ACK, MAX_REASON, Outcome
 from ._types import Fields, cut, present, to_ascii_json
@@ -70,7 +70,7 @@ def _post(transport: Transport, request: Request, count: int, timeout: float) ->
     except Exception as error:  # such as a proxy's own 200; a drain waits until every item has an outcome
         transport.leave(node)
         return [unknown_outcome(f"the request failed with {error!r}")] * count, {}
-    if "failed" in answer and any(error and error.retriable for error in errors):
+    if "failed" in answer and any(error and error.retriable and error.code not in LIMIT_CODES for error in errors):
         transport.leave(node)
     return errors, answer
 

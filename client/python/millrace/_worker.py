@@ -16,13 +16,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from ._durations import Duration, encode_duration, seconds
-from ._errors import FinalError, MillraceError, Snooze
+from ._errors import LIMIT_CODES, FinalError, MillraceError, Snooze
 from ._http import Request, Transport, backoff, parse, topic_path
 from ._outcome import ACK, RELEASE, Outcome, label, raised
 from ._parts import is_callback, read_parts
 from ._runner import GRACE, Run, Runner
 from ._settle import Item, refused_flow, refused_result, settle
 from ._threads import Callback, Threads, log, spawn
+from ._throttle import Throttle
 from ._types import MAX_TIMEOUT_MS, TIMEOUT_HEADER, Fields, Job
 
 # A stop waits for the pending receive, because jobs in an abandoned response would lose an attempt.
@@ -34,6 +35,7 @@ SETTLE_TRIES = 3  # at least, so that a late settlement gets past nodes that are
 # The broker answers LEASE_LOST alike in all these cases.
 LEASE_ENDED = "the job was cancelled, purged or expired, or its lease ended; see its status"
 RECLAIM_PAUSE = 0.2
+LIMIT_PAUSE = 0.5  # at most, between the tries of a settlement that a limit refuses
 PROGRESS_INTERVAL = 1.0  # seconds between the extensions that report progress
 TICK = 0.05  # seconds between checks of the time and of a stop
 
@@ -111,6 +113,11 @@ class _Entry:
     due: float = 0
     reclaimed: bool = False  # its last try asked for the job back
     beside_receive: bool = False  # its last try may have met a redelivery of the job to this worker
+    limited_at: float | None = None  # when a limit first refused it
+
+    def pause(self) -> float:
+        """Returns the time until its next try."""
+        return min(TICK * 2.0 ** min(self.tries - 1, 5), self.lease.visibility / 10)
 
 
 class _Outbox:
@@ -154,6 +161,7 @@ class Worker:
         self._contested: set[_Lease] = set()  # see _may_reclaim
         self._requested = 0  # slots of jobs that a receive may bring
         self._receives = 0  # requests under way that may bring jobs
+        self._throttle = Throttle()
         self._tick = TICK
         self._drain_ends: float | None = None
         self._finished = False
@@ -459,10 +467,13 @@ class Worker:
                     entry.due = now + (RECLAIM_PAUSE if entry.reclaimed else 0)
                     outbox.add(entry)
                     continue
+                if settling and error and error.code in LIMIT_CODES and self._limited(entry, error, now):
+                    outbox.add(entry)
+                    continue
                 if error and error.status == 400 and 'unknown field "reclaim"' in error.detail:  # an old broker
                     error = FinalError("LEASE_LOST", LEASE_ENDED)
                 if not (self._settled(entry, error, now) if settling else self._extended(entry, error, sent_at, now)):
-                    entry.due = now + min(TICK * 2 ** min(entry.tries - 1, 5), entry.lease.visibility / 10)
+                    entry.due = now + entry.pause()
                     outbox.add(entry)
             self._requested -= extra
             self._receives -= bool(room)
@@ -503,6 +514,29 @@ class Worker:
                 entry.outcome = entry.outcome._replace(progress=None)
                 return False
             self._lose(lease, now, LEASE_ENDED if error.code == "LEASE_LOST" else error)
+        else:
+            lease.extending = False  # _limited may ask again
+        return True
+
+    def _limited(self, entry: _Entry, error: MillraceError, now: float) -> bool:
+        """Takes the refusal of a settlement by a limit, and returns whether it has planned the next try."""
+        lease = entry.lease
+        reason = f"a limit refused the settlement: {error}"
+        if self._throttle.take_log_turn(now):
+            log.warning("%s: delayed, without using an attempt: %s", lease, reason)
+        if entry.limited_at is None:
+            entry.limited_at = now
+        keeps_lease = now < min(lease.extend_until, lease.keep_until) and not self._drain_over(now)
+        if entry.outcome.needs_room:
+            self._throttle.refused(now)
+            if not (keeps_lease and self._throttle.may_wait(entry.limited_at, now)):
+                entry.outcome = raised(lease.run.job, Snooze(self._throttle.delay(now), reason))
+                return True
+        if not keeps_lease:
+            return False
+        if not lease.extending and now >= lease.renewed_at + lease.visibility / 3:
+            self._extend(lease, now)
+        entry.due = now + min(entry.pause(), LIMIT_PAUSE)
         return True
 
     def _settled(self, entry: _Entry, error: MillraceError | None, now: float) -> bool:
@@ -530,6 +564,8 @@ class Worker:
                 log.warning("%s: %s is refused; unless an earlier try took effect, %s", lease, action, LEASE_ENDED)
             else:
                 log.warning("%s: %s is refused: %s", lease, action, LEASE_ENDED)
+        elif entry.limited_at is not None and entry.outcome.needs_room:
+            self._throttle.accepted()
         self._unsettled.remove(lease)
         self._redelivered.discard(lease)
         return True

@@ -36,7 +36,7 @@ def finish(end: Fields) -> object:
         case "dead":
             raise millrace.Dead(end["text"])
         case "then":
-            *also, step = [millrace.Step(value) for value in end["steps"]]
+            *also, step = [millrace.Step(value, topic=end.get("topic")) for value in end["steps"]]
             return millrace.Then(step, also=also)
         case "batch":
             *parts, callback = [millrace.Step(value) for value in end["steps"]]

@@ -299,6 +299,28 @@ def test_a_callback_does_not_run_without_its_parts(millrace_client: Client) -> N
         assert (status.result, status.attempts, len(failures)) == ("0", 1, 1)
 
 
+@pytest.mark.parametrize(("status", "code"), [(429, "QUOTA"), (507, "NO_SPACE")])
+@pytest.mark.parametrize("result", [None, "x" * 2000, Then(Step("next"))], ids=["ack", "result", "then"])
+def test_a_passing_limit_is_logged_once_and_repeats_no_handler(
+    millrace_client: Client, caplog: pytest.LogCaptureFixture, status: int, code: str, result: object
+) -> None:
+    runs = []
+
+    def handle(job: Job) -> object:
+        runs.append(job.text())
+        return result if job.text() == "first" else None
+
+    def refuse_item(exchange: Exchange) -> None:
+        problem = {"status": status, "code": code, "detail": "no room", "setting": "its_setting"}
+        exchange.answer(207, {"failed": 1, "results": [{"ok": False, "error": problem}]})
+
+    with Proxy() as proxy, serving(Client(proxy.url), handle):
+        proxy.faults["settle"] += [refuse_item] * 2
+        assert outcome(millrace_client, "first").state == "acked"
+    assert runs.count("first") == 1
+    assert caplog.text.count(f"a limit refused the settlement: {code}: no room (its_setting)") == 1
+
+
 def test_a_step_without_then_is_not_taken_for_a_result(millrace_client: Client) -> None:
     with serving(millrace_client, lambda _: Step("next")):
         status = outcome(millrace_client, "first")

@@ -41,10 +41,16 @@ export interface Problem {
   code: string;
   detail: string;
   hint?: string;
+  setting?: string;
 }
 
-export function errorOf({ status, code, detail, hint }: Problem): MillraceError {
-  const error = new MillraceError(code, hint ? `${detail}; ${hint}` : detail, status);
+/** The broker works, and accepts the request when it has room. */
+export const LIMIT_CODES = ['THROTTLED', 'QUOTA', 'NO_SPACE'];
+
+export function errorOf({ status, code, detail, hint, setting }: Problem): MillraceError {
+  let text = hint ? `${detail}; ${hint}` : detail;
+  if (LIMIT_CODES.includes(code) && setting && !text.includes(setting)) text += ` (${setting})`;
+  const error = new MillraceError(code, text, status);
   return status === 500 || status === 504 ? new UnknownOutcomeError(error.message) : error;
 }
 

@@ -126,11 +126,21 @@ export class Lease implements Holder {
     this.#cancel(new Error('the drain timeout expired'));
   }
 
+  keep(): boolean {
+    const now = performance.now();
+    if (now >= Math.min(this.#extendUntil, this.keepUntil)) return false;
+    if (!this.#extending && now >= this.#confirmedAt + this.visibilityMs / 3) this.#extend();
+    return true;
+  }
+
   extended(sentAt: number, error?: MillraceError): void {
     this.#extending = false;
-    if (!this.held) return;
     if (!error) {
       this.ends = performance.now() + this.visibilityMs;
+      this.#confirmedAt = sentAt;
+    }
+    if (!this.held) return;
+    if (!error) {
       this.#scheduleRenewal(sentAt);
       this.#scheduleProgress();
     } else if (this.#sentProgress !== undefined && [400, 501].includes(error.status)) {
@@ -237,6 +247,7 @@ export class Lease implements Holder {
     // The outcome of a job that has used up extendForMs still waits for the broker.
     if (this.keepUntil > 0) this.keepUntil = performance.now() + (this.context.extendForMs ?? EXTEND_FOR_MS);
     this.held = false;
+    this.#extending = false; // the settler drops an extension that it has not sent
     clearTimeout(this.#renewal);
     clearTimeout(this.#progressTimer);
     clearTimeout(this.#timeout);

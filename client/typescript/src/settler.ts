@@ -2,10 +2,11 @@
 import { performance } from 'node:perf_hooks';
 import { setTimeout } from 'node:timers';
 
-import { errorOf, lacksField, MillraceError, type Problem, requestError } from './errors.js';
+import { errorOf, lacksField, LIMIT_CODES, MillraceError, type Problem, requestError } from './errors.js';
 import { truncate } from './failure.js';
 import type { Request, Transport } from './http.js';
 import type { MessageJSON } from './message.js';
+import { Throttle } from './throttle.js';
 import { backoff } from './time.js';
 
 export type Delivery = MessageJSON & { receipt: string; attempt: number };
@@ -41,8 +42,10 @@ export interface Holder {
   /** The lease has run out during an outage, so its requests ask for the job back. */
   reclaim: boolean;
   readonly delivery: Delivery;
-  /** False once an extension is of no use. */
+  /** False once the handler has an outcome, or the lease is lost. */
   readonly held: boolean;
+  /** Extends the lease, if that is due, while its settlement waits. Returns false if it cannot be kept. */
+  keep(): boolean;
   /** Reports the outcome of an extension that was sent at this time. */
   extended(sentAt: number, error?: MillraceError): void;
   warn(what: string, error: unknown): void;
@@ -66,6 +69,15 @@ const SETTLE_TRIES = 3;
 const MAX_SIZE = 500_000;
 /** No further attempt can cure these refusals of a flow. */
 const INVALID_FLOW = ['BAD_REQUEST', 'BAD_NAME', 'TOO_LARGE', 'SCHEMA_VIOLATION'];
+/** At most, between the tries of a settlement that a limit refuses. */
+const LIMIT_PAUSE_MS = 500;
+/** A larger result is stored apart from its ack. */
+const MAX_PLAIN_RESULT_BYTES = 1000;
+
+/** Whether it stores more than a snooze does, so that a limit may refuse it and accept a snooze. */
+function needsRoom({ flow, result = '' }: Settlement): boolean {
+  return flow !== undefined || Buffer.byteLength(result) > MAX_PLAIN_RESULT_BYTES;
+}
 
 /** Returns the JSON of an object that also has the flow's member. */
 function withFlow(fields: object, flow?: string): string {
@@ -97,6 +109,9 @@ export class Settler {
   /** Those of them that return a job which the worker has already. */
   readonly #redelivered = new Set<Holder>();
   readonly #contested = new Set<Holder>();
+  /** Those whose settlements wait at a limit, with the time of the first refusal. */
+  readonly #limited = new Map<Holder, number>();
+  readonly #throttle = new Throttle();
 
   /** `wake` is called when there is something to send. `receiving` tells whether a request may bring jobs. */
   constructor(
@@ -109,6 +124,11 @@ export class Settler {
   /** Whether the worker must not receive, because it could get a job that it is asking back. */
   get contested(): boolean {
     return this.#contested.size > 0;
+  }
+
+  /** These jobs take slots, or the worker would run its whole backlog into the limit. */
+  get waitingAtLimit(): number {
+    return this.#limited.size;
   }
 
   get unsettled(): Iterable<Holder> {
@@ -146,7 +166,7 @@ export class Settler {
 
   /** Sends one request, which asks for up to `max` jobs. It does not reject. */
   async send(max: number, consumer: string): Promise<Received | undefined> {
-    const items = this.#queue.splice(0, this.#nextCount()).filter(item => item.settlement.action !== 'extend' || item.holder.held);
+    const items = this.#queue.splice(0, this.#nextCount()).filter(item => this.#isNeeded(item));
     if (!items[0]) return undefined;
     const timeoutMs = Math.max(items[0].holder.visibilityMs / 3, 1000); // leaves a hung node before the lease ends
     const sentAt = performance.now();
@@ -175,10 +195,15 @@ export class Settler {
       } else if (item.settlement.action !== 'extend') {
         this.#unsettled.delete(item.holder);
         this.#redelivered.delete(item.holder);
+        this.#limited.delete(item.holder);
       }
     }
     this.#retry(again);
     return answer;
+  }
+
+  #isNeeded({ holder, settlement }: Item): boolean {
+    return settlement.action !== 'extend' || holder.held || this.#limited.has(holder);
   }
 
   /**
@@ -233,7 +258,11 @@ export class Settler {
       holder.extended(sentAt, error);
       return true;
     }
-    if (!error) return true;
+    if (!error) {
+      if (this.#limited.has(holder) && needsRoom(settlement)) this.#throttle.accepted();
+      return true;
+    }
+    if (LIMIT_CODES.includes(error.code) && this.#waitOrSnooze(item, error)) return false;
     if (settlement.flow && !error.retriable && error.code !== 'LEASE_LOST') {
       item.settlement = refusedFlow(receipt, error);
       holder.warn('failed', item.settlement.reason);
@@ -262,9 +291,29 @@ export class Settler {
     return true;
   }
 
+  /** Takes the refusal of a settlement by a limit. Returns false if the job can neither keep its lease nor be snoozed. */
+  #waitOrSnooze(item: Item, error: MillraceError): boolean {
+    const { holder, settlement } = item;
+    const now = performance.now();
+    const reason = truncate(`a limit refused the settlement: ${error.message}`);
+    if (this.#throttle.takeLogTurn(now)) holder.warn('delayed, without using an attempt', reason);
+    const firstRefusedAt = this.#limited.get(holder) ?? now;
+    this.#limited.set(holder, firstRefusedAt);
+    const keepsLease = !this.hurried && holder.keep();
+    if (!needsRoom(settlement)) return keepsLease;
+    this.#throttle.refused(now);
+    if (keepsLease && this.#throttle.mayWait(firstRefusedAt, now)) return true;
+    item.settlement = { receipt: settlement.receipt, action: 'snooze', reason, delay: `${this.#throttle.delayMs(now)}ms` };
+    item.failures = 0; // the lease would not outlast a long pause
+    this.#limited.delete(holder);
+    return true;
+  }
+
   #retry(items: Item[]): void {
     if (items.length === 0) return;
-    const pause = backoff(Math.min(...items.map(item => item.failures)));
+    let pause = backoff(Math.min(...items.map(item => item.failures)));
+    const limited = items.find(item => this.#limited.has(item.holder));
+    if (limited) pause = Math.min(pause, LIMIT_PAUSE_MS, limited.holder.visibilityMs / 10);
     for (const item of items) item.failures++;
     this.#pauses++;
     setTimeout(() => {

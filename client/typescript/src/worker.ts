@@ -143,7 +143,9 @@ export class Worker {
   }
 
   #freeSlots(): number {
-    return this.#drain || this.#settler.contested ? 0 : Math.min(this.#concurrency - this.#running.size - this.#reserved, MAX_RECEIVE);
+    if (this.#drain || this.#settler.contested) return 0;
+    const used = this.#running.size + this.#reserved + this.#settler.waitingAtLimit;
+    return Math.max(0, Math.min(this.#concurrency - used, MAX_RECEIVE));
   }
 
   async #settle(max: number): Promise<void> {

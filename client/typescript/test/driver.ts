@@ -8,7 +8,7 @@ import { Batch, BatchError, Client, Dead, Release, RetryIn, Snooze, Then } from 
 
 interface WorkArgs { queue: string; concurrency: number; drain_timeout: number; extend_for: number; timeout: number }
 interface PublishArgs { bytes?: string; text?: string; options: Content & { delay?: number; ttl?: number; job_timeout?: number; max_attempts?: number } }
-interface End { job: number; verb: string; text: string; seconds: number; steps?: string[] }
+interface End { job: number; verb: string; text: string; seconds: number; steps?: string[]; topic?: string }
 type Send = (event: object) => void;
 type Call = { urls: string[] } & (
   | { method: 'publish' | 'schedule'; args: PublishArgs }
@@ -44,10 +44,10 @@ async function publishMany(client: Client, bulk: boolean, messages: PublishArgs[
   });
 }
 
-function finish({ verb, text, seconds, steps = [] }: End): unknown {
+function finish({ verb, text, seconds, steps = [], topic }: End): unknown {
   const others = steps.slice(0, -1).map(value => ({ value }));
   const last = { value: steps.at(-1) };
-  if (verb === 'then') return new Then(last, { also: others });
+  if (verb === 'then') return new Then({ ...last, topic }, { also: others.map(step => ({ ...step, topic })) });
   if (verb === 'batch') return new Batch(others, last);
   if (verb === 'fail') throw new Error(text);
   if (verb === 'cause') throw new Error('wrapped', { cause: new Error(text) });

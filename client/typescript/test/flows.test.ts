@@ -110,3 +110,31 @@ await test('only a callback needs its parts, and it does not run without them', 
   stop.abort();
   await worker;
 });
+
+await test('a job that waits at a limit keeps its slot, is logged once, and does not run again', async () => {
+  const error = { code: 'QUOTA', status: 429, detail: 'no room', setting: 'its_setting' };
+  const events: string[] = [];
+  let refusals = 3;
+  const limited: typeof fetch = (input, init) => {
+    const hasLargeResult = typeof init?.body === 'string' && init.body.includes('xxxxxxxx');
+    if (!hasLargeResult || refusals === 0) return fetch(input, init);
+    refusals--;
+    events.push('refused');
+    return Promise.resolve(Response.json({ results: [{ error }] }, { status: 207 }));
+  };
+  await client.ensureQueue('flow-limit', 'q');
+  await client.publish('flow-limit', 'large', { key: 'k' });
+  const last = await client.publish('flow-limit', 'small', { key: 'k' });
+  const log: string[] = [];
+  const stop = new AbortController();
+  const worker = new Client({ fetch: limited, logger: { warn: line => log.push(line) } }).work('flow-limit', 'q', job => {
+    events.push(job.text());
+    return job.text() === 'large' ? 'x'.repeat(2000) : undefined;
+  }, { signal: stop.signal });
+  await client.wait('flow-limit', 'q', last);
+  stop.abort();
+  await worker;
+  assert.deepEqual(events, ['large', 'refused', 'refused', 'refused', 'small']);
+  assert.equal(log.length, 1);
+  assert.match(log.join(), /a limit refused the settlement: QUOTA: no room \(its_setting\)/);
+});

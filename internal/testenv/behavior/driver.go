@@ -194,6 +194,7 @@ type Step struct {
 
 	Progress string   // reported before Takes begins
 	Then     []string // with Ack: the values of its successors
+	ThenIn   string   // their topic; empty = that of the job
 	Batch    *Batch   // with Ack
 }
 

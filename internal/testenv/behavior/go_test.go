@@ -129,7 +129,11 @@ func (goDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 			}
 			switch {
 			case step.Then != nil:
-				return d.Then(job, messagesOf(step.Then...)...)
+				next := messagesOf(step.Then...)
+				for i := range next {
+					next[i].Topic = step.ThenIn
+				}
+				return d.Then(job, next...)
 			case step.Batch != nil:
 				return d.Batch(job, messagesOf(step.Batch.Parts...), messagesOf(step.Batch.Callback)[0])
 			case (w.Results || step.Returns != "") && step.Result == Ack:

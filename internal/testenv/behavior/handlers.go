@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // hung is a job that ignores its cancellation.
@@ -68,5 +69,32 @@ var handlerCases = []testCase{
 		s.awaitCounts("q", counts{Dead: 1})
 		require.Contains(s, s.status(Lookup{Receipt: job}, "dead", 1).Error, Reason)
 		require.Regexp(s, "wrapped.*"+Reason, header(s.letter("a"), deadheader.DeadError))
+	}},
+
+	{"a full topic costs no attempt, and holds up no other job", []Feature{Flows}, func(s *scene) {
+		_, err := s.admin.EnsureTopic(s.Context(), "full", client.TopicPartitions(1), client.TopicMaxBacklog(1))
+		s.ok(err)
+		_, err = s.admin.CreateSubscription(s.Context(), "full", s.spec("q", nil), false)
+		s.ok(err)
+		s.queue("q", "max_attempts=1", "visibility=4s") // shorter than the wait at a limit
+		s.put(0, client.Normal, "fills")
+		sends := Step{Then: []string{"next"}, ThenIn: "full"}
+		s.work(Worker{Start: steps{"fills": sends, "refused": sends}.start})
+		s.awaitCounts("q", counts{Acked: 1})
+		require.True(s, s.eventually(func() bool { return len(s.stored("full")) == 1 }))
+
+		s.put(0, client.Normal, "refused", "refused", "refused", "other")
+		s.awaitCounts("q", counts{Acked: 2, Retrying: 3})
+		var reasons string
+		for e, err := range s.admin.Trace(s.Context(), Topic, protocol.Trace{Offset: 1}) {
+			s.ok(err)
+			reasons += e.Reason
+		}
+		require.Regexp(s, "a limit refused the settlement: THROTTLED: .*max_backlog", reasons)
+
+		_, err = s.admin.AlterTopic(s.Context(), "full", protocol.TopicSettings{{ID: protocol.SettingMaxBacklog}})
+		s.ok(err)
+		s.awaitCounts("q", counts{Acked: 5})
+		require.True(s, s.eventually(func() bool { return len(s.stored("full")) == 4 }))
 	}},
 }

@@ -41,6 +41,7 @@ type ending struct {
 	Seconds float64 `json:"seconds"`
 
 	Steps []string `json:"steps,omitempty"` // of a flow; the handle follows the last
+	Topic string   `json:"topic,omitempty"` // of the successors
 }
 
 func (d sdkDriver) asInterface() Interface {
@@ -202,7 +203,7 @@ func (d sdkDriver) Work(ctx context.Context, e Endpoint, w Worker) error {
 func endingOf(job int, w Worker, step Step) ending {
 	switch {
 	case step.Then != nil:
-		return ending{Job: job, Verb: "then", Steps: step.Then}
+		return ending{Job: job, Verb: "then", Steps: step.Then, Topic: step.ThenIn}
 	case step.Batch != nil:
 		return ending{Job: job, Verb: "batch", Steps: append(slices.Clone(step.Batch.Parts), step.Batch.Callback)}
 	case step.Result == Snooze:
