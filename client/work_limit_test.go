@@ -209,3 +209,20 @@ func TestLimitCostsNoAttemptInALoop(t *testing.T) {
 		s.requireEnded(0, 0)
 	})
 }
+
+func TestLimitIsInTheStatusOfABoundedNumberOfJobs(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const shown = 256
+		s := newLimitScene(t, shown+1)
+		progressOf := func(offset uint64) string {
+			status, err := s.queue.Status(t.Context(), client.JobAt(0, offset))
+			require.NoError(t, err)
+			return status.Progress
+		}
+		s.workFor(8*time.Second, continueInFullTopic)
+		require.Contains(t, progressOf(shown-1), "max_backlog")
+		require.Empty(t, progressOf(shown))
+		s.workFor(8*time.Second, func(context.Context, *client.Delivery) error { return client.Snooze(time.Hour, nil) })
+		require.Empty(t, progressOf(0))
+	})
+}

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/system"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestExecKeepsOnlyAResultThatFits(t *testing.T) {
@@ -41,6 +42,18 @@ func TestExecKeepsOnlyAResultThatFits(t *testing.T) {
 			"consume t -g g --exec cat --snooze 1s", "consume t --queue q --exec cat --snooze 50d"} {
 			require.Equal(t, cli.ExitUsage, talk(b, "", strings.Fields(line)...).code, line)
 		}
+	})
+}
+
+func TestExecGoesOnAfterALimitRefusesItsAck(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "t", strings.Repeat("x", 2*protocol.MaxResult), "small")
+		b.Fail("TRANSACT", 1000, protocol.NoSpace)
+		time.AfterFunc(8*time.Second, func() { b.Fail("TRANSACT", 0, protocol.NoSpace) }) // while the job is snoozed
+		worked := talk(b, "", "consume", "t", "--queue", "q", "--exec", "cat", "--result", "-n", "2")
+		require.Zero(t, worked.code, worked.stderr)
+		require.Regexp(t, `(?s)t/0@0 .*unsettled: .*NO_SPACE.*t/0@1 .*acked.*t/0@0 attempt 1\b.*acked`, worked.stderr)
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -25,9 +26,9 @@ func IsLimit(err error) bool {
 func limitReason(err error) error {
 	e := protocol.AsError(err)
 	if strings.Contains(e.Error(), e.Setting) {
-		return fmt.Errorf("a limit refused the settlement: %w", e)
+		return fmt.Errorf("%s%w", flow.LimitPrefix, e)
 	}
-	return fmt.Errorf("a limit refused the settlement: %w (%s)", e, e.Setting)
+	return fmt.Errorf("%s%w (%s)", flow.LimitPrefix, e, e.Setting)
 }
 
 // logLimit logs a refusal, unless another was logged recently.

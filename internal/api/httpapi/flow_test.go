@@ -392,3 +392,23 @@ func TestLeasesOfLargeJobsExpireInShortSteps(t *testing.T) {
 		}
 	})
 }
+
+func TestALimitRefusesOnlyItsItemAndLeavesItLeased(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.ok("POST /v1/topics", `{"name":"full","settings":{"partitions":1,"max_backlog":1}}`)
+		a.createQueue("full", "q", "")
+		a.ok("POST /v1/topics/full/messages", "fills")
+		first := a.startFlow("")
+		a.ok("POST /v1/topics/t/messages", "second")
+		second := a.next("second")
+
+		const then = `"then":[{"value":"next","topic":"full"}]`
+		a.do("POST"+q+"/ack", first.receipts(then)).has("status", "429").has("setting", "max_backlog").has("results.0.setting", "max_backlog")
+		items := fmt.Sprintf(`{"items":[{"receipt":%q,"action":"ack",%s},{"receipt":%q,"action":"ack","then":[{"value":"third"}]}]}`,
+			first.get("messages.0.receipt"), then, second.get("messages.0.receipt"))
+		a.do("POST"+q+"/settle", items).has("results.*.ok", "false true").has("results.0.error.setting", "max_backlog")
+		a.endOne(first, 0, "snooze", `"delay":"1m"`)
+		a.next("third")
+	})
+}

@@ -54,7 +54,7 @@ type jobStatus struct {
 
 	SupersededBy uint64 `json:"superseded_by,omitzero" doc:"Of an expired job in a queue with latest: the offset of the job that replaced it. A wait answers for that job."`
 
-	Progress    string     `json:"progress,omitzero" doc:"What the running attempt has reported, or how many parts of a waiting batch have ended."`
+	Progress    string     `json:"progress,omitzero" doc:"What the running attempt has reported, which limit has delayed the job, or how many parts of a waiting batch have ended."`
 	ResultBytes int        `json:"result_bytes,omitzero" doc:"The length of its result."`
 	Continued   bool       `json:"continued,omitzero" doc:"It was acked with then or batch."`
 	ContinuedBy *nextJob   `json:"continued_by,omitzero" doc:"Its last successor or its callback, once that is stored."`

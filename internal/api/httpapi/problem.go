@@ -52,9 +52,10 @@ type result struct {
 	Line      int     `json:"line,omitzero" doc:"Of a message that failed, from 1."`
 	Code      string  `json:"code,omitzero" doc:"With UNKNOWN_OUTCOME or STORAGE_FAILED it may have taken effect."`
 	Detail    string  `json:"detail,omitzero"`
+	Setting   string  `json:"setting,omitzero" doc:"The setting or limit concerned."`
 }
 
-func failure(p *problem) result { return result{Code: p.Code, Detail: p.Detail} }
+func failure(p *problem) result { return result{Code: p.Code, Detail: p.Detail, Setting: p.Setting} }
 
 // statuses maps wire codes to HTTP statuses; every other code is 500.
 var statuses = map[protocol.Code]int{

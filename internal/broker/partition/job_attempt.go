@@ -61,10 +61,26 @@ func (q *queueState) noteProgress(consumer uint64, it *protocol.SettleItem) {
 	if _, holder := q.machine.LeaseOf(it.Base); holder != consumer { // the lease went on without it
 		return
 	}
+	q.setProgress(it.Base, text)
+}
+
+// noteLimit keeps the reason of a snooze that a limit has caused, as the progress of its jobs. state.mu is held.
+func (q *queueState) noteLimit(it *protocol.Settled) {
+	const maxTexts = 256 // unlike leases, snoozed jobs are not bounded
+	text := strings.TrimPrefix(it.Reason, protocol.SnoozePrefix)
+	if it.Verb != protocol.SettledSnoozed || !strings.HasPrefix(text, flow.LimitPrefix) {
+		return
+	}
+	for offset := it.Base; offset < it.End() && len(q.progress) < maxTexts; offset++ {
+		q.setProgress(offset, text)
+	}
+}
+
+func (q *queueState) setProgress(offset uint64, text string) {
 	if q.progress == nil {
 		q.progress = make(map[uint64]string)
 	}
-	q.progress[it.Base] = string(jobwire.Prefix([]byte(text), flow.MaxProgress))
+	q.progress[offset] = string(jobwire.Prefix([]byte(text), flow.MaxProgress))
 }
 
 // forgetProgress follows the end of the attempts of the jobs [base, end). state.mu is held.

@@ -44,6 +44,7 @@ func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
 		}
 	}
 	for i := range items {
+		q.noteLimit(&items[i])
 		if it := &items[i]; it.Records > 0 && stateAfter(it.Verb) != protocol.StateAny {
 			st.mention(&q.worked, it.Base, it.End()-1)
 			if stateAfter(it.Verb) != protocol.StateRetrying {

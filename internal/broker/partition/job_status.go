@@ -308,9 +308,6 @@ func (j *jobSearch) readQueue(q *queueState) (complete bool) {
 		j.State = protocol.StateSettled
 		return true
 	}
-	if j.State == protocol.StateLeased {
-		j.Progress = q.progress[j.Offset]
-	}
 	switch j.State {
 	case protocol.StateAny: // stored, and about to become visible or waiting for its transaction
 		j.State, complete = protocol.StateReady, true
@@ -318,6 +315,7 @@ func (j *jobSearch) readQueue(q *queueState) (complete bool) {
 		items, _ := q.machine.Peek(protocol.StateAny, j.Offset, 1, nil)
 		last, _ := q.machine.LastFailure(j.Offset)
 		j.Attempts, j.At, j.Holder, j.Error = items[0].Attempts, items[0].At, items[0].Holder, last.Error
+		j.Progress = q.progress[j.Offset]
 		neverFailed := j.Attempts == 0 || j.Attempts == 1 && j.State == protocol.StateLeased
 		complete = last.Known || neverFailed
 	}

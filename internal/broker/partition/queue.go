@@ -41,7 +41,7 @@ type queueState struct {
 	checked   expiryCheck
 	worked    logindex.Index    // where the log has the failures and the end of each offset
 	changes   *jobChanges       // nil unless a client waits for jobs
-	progress  map[uint64]string // by offset, of leased jobs
+	progress  map[uint64]string // by offset, of leased jobs and those that a limit delays
 
 	// guarded by state.mu
 	batches     *batches.Table   // nil until a job has continued

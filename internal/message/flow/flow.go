@@ -33,6 +33,9 @@ const (
 // ProgressPrefix starts the reason of a lease extension that reports progress.
 const ProgressPrefix = "progress: "
 
+// LimitPrefix starts the reason with which workers snooze a job after a limit has refused its settlement.
+const LimitPrefix = "a limit refused the settlement: "
+
 // The headers of jobs.
 const (
 	HeaderParent      = "x-flow-parent"  // the address of the job that returned this one
