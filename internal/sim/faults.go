@@ -259,10 +259,9 @@ func jumpClock(c *simCluster, n *node, rng *rand.Rand) {
 	n.SkewClock(workload.OneOf(rng, -time.Hour, -time.Minute, time.Minute, time.Hour))
 }
 
-// heldReleases returns the two newest releases, at which an upgrade can be held.
+// heldReleases returns the releases at which an upgrade can be held.
 func heldReleases() (versions []string) {
-	all := releases.All()
-	for _, r := range all[len(all)-2:] {
+	for _, r := range releases.All() {
 		if r.Version >= "0.4.0" { // the workloads need its features
 			versions = append(versions, r.Version)
 		}

@@ -107,7 +107,7 @@ func (w *admin) inspectEverything(ctx context.Context) error {
 	return nil
 }
 
-// readDelayed requires that a delayed message can be read while it waits.
+// readDelayed requires that a delayed message can be read and has a status while it waits.
 func (w *admin) readDelayed(ctx context.Context) error {
 	if w.HeldBefore("0.5.0") {
 		return nil
@@ -128,6 +128,11 @@ func (w *admin) readDelayed(ctx context.Context) error {
 	}
 	found := len(page.Items) == 1 && page.Items[0].Index == ack.Ticket && page.Items[0].Records == 1 && page.Items[0].Due != 0
 	w.Require(found, "admin/list", "delayed message %d is read as %+v", ack.Ticket, page.Items)
+	// Today's clients send JOB_STATUS only to old brokers.
+	lookup := jobwire.Lookup{Name: idleQueue, Offset: client.NoOffset, Ticket: ack.Ticket}
+	if err := p.Ask(ctx, protocol.OpJobStatus, adminTopic, &lookup, nil); err != nil {
+		return err
+	}
 	_, err = p.CancelScheduled(ctx, adminTopic, 0, ack.Ticket)
 	return err
 }
