@@ -44,6 +44,10 @@ type LeaseRequest struct {
 	// Ascending leases in offset order from From on, whatever the lanes. It is ignored if UsesKeys.
 	Ascending bool
 	From      uint64
+
+	// Preferred returns the next range of messages to lease before all others, or an empty range after the last. They
+	// overtake other lanes and the waiting messages of their keys, but the limit of each key holds. It may be nil.
+	Preferred func() (base, end uint64)
 }
 
 // leaseCall is the state of one call of LeaseFiltered.
@@ -109,6 +113,9 @@ func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol
 	n := min(r.Credit, q.c.ConsumerInFlight-q.InFlight(r.Consumer), q.c.MaxInFlight-int(q.leased))
 	if q.ordered != nil {
 		q.updateKeyRules()
+		if r.Preferred == nil {
+			q.ordered.keyRanges = nil
+		}
 	}
 	if r.Credit <= 0 || q.ready == 0 {
 		return 0
@@ -122,6 +129,8 @@ func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol
 	switch {
 	case r.Ascending && q.ordered == nil:
 		q.grantAscending(&g)
+	case r.Preferred != nil && !q.grantPreferred(&g):
+		g.met |= MetScanLimit
 	case q.ordered != nil && r.Key != nil:
 		q.grantByKeys(&g)
 	default:

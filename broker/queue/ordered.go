@@ -27,6 +27,7 @@ type ordered struct {
 	offered   map[uint64]uint64     // messages that were set aside, and became leasable when their key was unlocked
 	chunks    map[uint64]*chunkRuns // by the number of the chunk
 	scheduler *keyScheduler         // nil if the only rule is a limit of 1; otherwise offered stays empty
+	keyRanges map[uint64]keyRange   // by first offset: the keys of preferred messages that were read; may be nil
 
 	waiting     uint64 // messages in wait lists
 	lists, runs int

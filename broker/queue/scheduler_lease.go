@@ -159,19 +159,13 @@ func (q *Queue) replacesAlthoughStale(g *leaseCall, p *piece) bool {
 // cannot be read.
 func (q *Queue) enqueueByKey(g *leaseCall, p *piece) bool {
 	s := q.scheduler()
-	hash := g.listHash(p.base)
-	if g.readFailed() {
+	if s.latest { // each message has an arrival of its own
+		p.end = p.base + 1
+	}
+	hash, ok := g.readKeyRange(p)
+	if !ok {
 		return false
 	}
-	g.step()
-	end := p.base + 1
-	for ; !s.latest && end < p.end && g.hasSteps(); end++ { // with latest, each message has an arrival of its own
-		if g.listHash(end) != hash || g.readFailed() {
-			break
-		}
-		g.step()
-	}
-	p.end = end
 	k := q.addToWaitList(p, hash)
 	if s.latest && hash != noKey {
 		s.noteArrival(g, k, hash, p)
@@ -180,7 +174,26 @@ func (q *Queue) enqueueByKey(g *leaseCall, p *piece) bool {
 	return true
 }
 
-// listHash returns the hash under which a message waits. It remembers the last one, which enqueueByKey reads twice.
+// readKeyRange shortens p to its first messages that share a key, and returns their listHash. It reports false if the
+// first key cannot be read.
+func (g *leaseCall) readKeyRange(p *piece) (hash uint64, ok bool) {
+	hash = g.listHash(p.base)
+	if g.readFailed() {
+		return 0, false
+	}
+	g.step()
+	end := p.base + 1
+	for ; end < p.end && g.hasSteps(); end++ {
+		if g.listHash(end) != hash || g.readFailed() {
+			break
+		}
+		g.step()
+	}
+	p.end = end
+	return hash, true
+}
+
+// listHash returns the hash under which a message waits. It remembers the last one, which readKeyRange reads twice.
 func (g *leaseCall) listHash(offset uint64) uint64 {
 	if g.lastKey.end != offset+1 {
 		hash, keyed := g.Key(offset)

@@ -1,0 +1,126 @@
+package queue
+
+// This file leases the messages of LeaseRequest.Preferred. Each call searches them from the start, so that the messages
+// of one key are leased in the preferred order.
+
+const (
+	// preferredWindow is how many offsets one lookup covers. It bounds the cost of a range with mixed lanes.
+	preferredWindow = 256
+	// One call passes over this many windows without a ready message, and this many ranges whose key is busy.
+	maxEmptyWindows, maxBusyRanges = MaxAside, 1024
+	// maxKeyRanges bounds ordered.keyRanges. It is above what one call can need, so a search that was interrupted ends.
+	maxKeyRanges = 2 * maxBusyRanges
+)
+
+// keyRange says that the messages up to end have the same key.
+type keyRange struct {
+	end, hash uint64
+}
+
+// grantPreferred reports whether the call may go on to other messages.
+func (q *Queue) grantPreferred(g *leaseCall) (finished bool) {
+	usesKeys := q.ordered != nil && g.Key != nil
+	if usesKeys && !q.lockHeldKeys(g) {
+		return false
+	}
+	var next, end uint64 // what remains of the current range
+	for empty, busy := 0, 0; g.canLease(q) && empty < maxEmptyWindows && busy < maxBusyRanges; {
+		if next == end {
+			if next, end = g.Preferred(); next == end {
+				break
+			}
+		}
+		_, _, stop := clipToChunk(next, min(end, next+preferredWindow))
+		ready := q.piecesIn(next, stop, stateReady)
+		if len(ready) == 0 {
+			empty++
+			next = stop
+			continue
+		}
+		p := ready[0]
+		hash := uint64(noKey)
+		if usesKeys && q.ordered.locksKeys() {
+			var known bool
+			if hash, known = q.cutAtOtherKey(g, &p); !known {
+				return false
+			}
+		}
+		if hash != noKey && q.ordered.isBusy(hash) {
+			busy++
+		} else {
+			q.grantOutOfTurn(g, &p, hash)
+		}
+		next = p.end
+	}
+	return true
+}
+
+// cutAtOtherKey shortens p to its first messages that share a key, and returns the hash of that key. known is false if
+// the call can read no more.
+func (q *Queue) cutAtOtherKey(g *leaseCall, p *piece) (hash uint64, known bool) {
+	if r, cached := q.ordered.keyRanges[p.base]; cached {
+		p.end = min(p.end, r.end)
+		return r.hash, true
+	}
+	if !g.hasSteps() {
+		return 0, false
+	}
+	if hash, known = g.readKeyRange(p); known {
+		q.ordered.rememberKey(p.base, keyRange{end: p.end, hash: hash})
+	}
+	return hash, known
+}
+
+func (o *ordered) rememberKey(base uint64, r keyRange) {
+	if o.keyRanges == nil || len(o.keyRanges) == maxKeyRanges {
+		o.keyRanges = make(map[uint64]keyRange)
+	}
+	o.keyRanges[base] = r
+}
+
+// forgetKey removes p from the front of its entry in keyRanges.
+func (o *ordered) forgetKey(p *piece) {
+	r := o.keyRanges[p.base]
+	delete(o.keyRanges, p.base)
+	if p.end < r.end {
+		o.rememberKey(p.end, r)
+	}
+}
+
+// isBusy reports whether no further message of a key may be leased.
+func (o *ordered) isBusy(hash uint64) bool {
+	k := o.keys[hash]
+	switch {
+	case k == nil:
+		return false
+	case o.scheduler != nil:
+		return o.scheduler.room(k) <= 0
+	}
+	return k.locks > 0
+}
+
+// grantOutOfTurn leases or expires the first messages of p, whose key is not busy, and shortens p to them.
+func (q *Queue) grantOutOfTurn(g *leaseCall, p *piece, hash uint64) {
+	p.end = min(p.end, p.base+uint64(g.left))
+	if hash != noKey || p.state == stateAside {
+		p.end = p.base + 1
+	}
+	if q.expireStale(g, p) || !q.admit(g, p) {
+		return
+	}
+	o := q.ordered
+	if o != nil {
+		o.forgetKey(p)
+	}
+	if p.state == stateAside && o.scheduler != nil {
+		q.grantWaiting(g, p, o.firstRun(p.base, p.end).list)
+		return
+	}
+	if hash != noKey {
+		delete(o.offered, p.base)
+		o.lock(p.base, hash)
+		q.stopWaiting(p.base, p.end)
+		o.prune(hash, o.keys[hash])
+	}
+	q.grantPiece(g, p)
+}
