@@ -131,6 +131,7 @@ func (c *simCluster) configureBroker(o *broker.Options) {
 	o.ScanPointBytes = workload.Pick[int64](choices, "scan_point_bytes", 60, 0, 16<<10)
 	o.CheckpointBytes = workload.Pick[int64](choices, "checkpoint_bytes", 70, 0, 512, 4<<10)
 	o.ScanSteps = workload.ScanSteps(choices)
+	o.BatchBytes = workload.BatchBytes(choices)
 	o.BacklogBytes = workload.BacklogBytes(choices)
 	o.ClosedProducers = workload.Pick(choices, "closed_producers", 80, 0, 1, 3)
 	o.ParallelSyncs = workload.Pick(choices, "parallel_syncs", 20, 0, 1)

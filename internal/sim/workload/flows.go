@@ -46,6 +46,9 @@ type startedFlow struct {
 	job client.Job
 }
 
+// BatchBytes chooses broker.Options.BatchBytes: little more than the three nested batches that a flow can have.
+func BatchBytes(c *Choices) int64 { return Pick[int64](c, "batch_bytes", 35, 0, 2200) }
+
 func newFlows(e *Env) Workload { return &flows{Env: e, jobs: map[string]*plannedJob{}} }
 
 // Start implements Workload.
@@ -67,7 +70,12 @@ func (w *flows) Start(ctx context.Context) (err error) {
 		return err
 	}
 	w.startFlowWorkers()
-	w.Repeat("flow starts", 600*time.Millisecond, func(ctx context.Context, rng *rand.Rand) { w.startFlow(ctx, rng, producer) })
+	burst := Pick(w.Choices, "flows.bursts", 35, 1, 25) // a backlog of first jobs fills the limits
+	w.Repeat("flow starts", 600*time.Millisecond, func(ctx context.Context, rng *rand.Rand) {
+		for i := 0; i < burst && ctx.Err() == nil; i++ {
+			w.startFlow(ctx, rng, producer)
+		}
+	})
 	operate := func(name string, percent int, pause time.Duration, step func(context.Context, *rand.Rand, *startedFlow)) {
 		if !w.On(name, percent) {
 			return
@@ -104,6 +112,7 @@ func (w *flows) createQueues(ctx context.Context) error {
 	for _, topic := range []string{flowsTopic, farTopic} {
 		settings := w.TopicSettings(topic)
 		settings.Maybe("partitions", 70, "2", "3")
+		settings.Maybe("max_backlog", 30, "2", "9")
 		if w.forgets {
 			settings.Set("retention", "2s")
 			settings.Set("segment_age", "2s")

@@ -86,9 +86,12 @@ func (w *flows) planMessage(rng *rand.Rand, j *plannedJob, at planning) (far boo
 	switch roll := rng.IntN(10); {
 	case roll < 3:
 		m.Key = fmt.Append(nil, "key", rng.IntN(5))
-	case roll < 5 && at.depth > 0:
+	case roll < 5 && at.depth > 0 && !(at.far && w.hasOther): // otherQueue would get a step from farTopic
 		m.Topic, j.keepsKey = farTopic, false
-		return true
+		if at.far { // so that the topics feed each other
+			m.Topic = flowsTopic
+		}
+		return !at.far
 	case roll < 6 && (!w.hasOther || at.far):
 		m.Delay = Between(rng, 10*time.Millisecond, time.Second)
 	}
