@@ -40,6 +40,7 @@ type Options struct {
 	ScanPointBytes      int64         // see storage.StoreOptions
 	CheckpointBytes     int64         // least growth of a log between the checkpoints of its queues and groups; 0 = 1 MiB
 	ScanSteps           int           // keys that a queue reads at a time; 0 = 10,000
+	BatchBytes          int64         // limit on the open batches of a queue in a partition; 0 = 64 MiB
 	BacklogBytes        int64         // most memory in a partition for priorities, and for the keys of each queue; 0 = what the memory budget has
 	ClosedProducers     int           // how many closed producers a partition forgets together; 0 = 64
 	ReserveBytes        int64         // disk space that publishes leave free; 0 = 16 MiB
@@ -201,7 +202,7 @@ func openIdle(o Options) (*Broker, error) {
 	b := &Broker{options: o, upgrade: upgrade, log: o.Log, disk: disk, store: store, ids: make(map[uint64]bool)}
 	b.brokerHandle = seam.NewHandle(internals{b})
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
-		CheckpointBytes: o.CheckpointBytes, ScanSteps: o.ScanSteps, BacklogBytes: o.BacklogBytes, ClosedProducers: o.ClosedProducers,
+		CheckpointBytes: o.CheckpointBytes, ScanSteps: o.ScanSteps, BatchBytes: o.BatchBytes, BacklogBytes: o.BacklogBytes, ClosedProducers: o.ClosedProducers,
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held,
 		DiskFull: store.Full, Reserve: store, RaiseFormat: store.RaiseFormat})
 	b.coordinator.open(b.rt.Memory)

@@ -65,6 +65,7 @@ type leaderRequest struct {
 	Letters  partition.LetterQuery `json:"letters,omitzero"`
 	Death    partition.Death       `json:"death,omitzero"`
 	Share    protocol.Run          `json:"share,omitzero"`
+	Source   partition.ShareSource `json:"source,omitzero"`
 	frames   []byte
 }
 

@@ -36,9 +36,3 @@ func (t *Topic) hasSubscription(name string) (found bool) {
 	})
 	return found
 }
-
-// replacesItsJob reports whether a transaction ends a job with one successor in the same topic. A full topic accepts that,
-// because the backlog does not grow, and could not drain otherwise.
-func (p *Partition) replacesItsJob(m *txn.Request) bool {
-	return m.Flow != nil && flow.Messages(m.Shares...) == 1 && m.Shares[0].Target.Topic == p.topic.name
-}

@@ -148,6 +148,9 @@ func (b *Broker) suspensionWarnings() (list []health.Warning) {
 		w := byRule[rule]
 		w.Text = "queues that have suspended the rule " + rule.Describe()
 		w.Advice = "add workers, or give the broker more memory"
+		if rule == activity.RuleOrder {
+			w.Advice = "this ends as the backlog drains; smaller callbacks let more batches be open"
+		}
 		list = append(list, w)
 	}
 	return list

@@ -46,11 +46,10 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 		refusal = p.topic.broker.catalog.sync(ctx) // with the id of a topic that was just created again, a share would be dropped
 	}
 	for i := 0; i < len(m.Shares) && refusal == nil; i++ {
-		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i])
+		source := partition.AsSource(p.core, &m.Input, m.Shares[i].Target.Topic)
+		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i], source)
 		if e, ok := errors.AsType[*protocol.Error](refusal); ok && e.Code == protocol.SchemaViolation {
 			e.Actual = uint64(i)
-		} else if ok && e.Setting == "max_backlog" && p.replacesItsJob(m) {
-			refusal = nil
 		}
 	}
 	if m.Flow != nil && refusal == nil {
@@ -63,7 +62,7 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 }
 
 // admitShare refuses a share that its target would refuse as a run, and sets the id of the target.
-func (b *Broker) admitShare(ctx context.Context, s *txn.Share) error {
+func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source partition.ShareSource) error {
 	t, err := b.Topic(s.Target.Topic)
 	if err != nil {
 		return err
@@ -82,12 +81,12 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share) error {
 	case err != nil:
 		return err
 	case !remote:
-		return p.core.Admits(run)
-	case run.Flags&protocol.FlagDeliverAt != 0, t.Settings().MaxBacklog > 0: // only its leader knows whether there is room
+		return p.core.Admits(run, source)
+	case run.Flags&protocol.FlagDeliverAt != 0, t.Settings().MaxBacklog > 0 && !source.SameTopic: // only its leader knows whether there is room
 		ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 		defer cancel()
 		run.Bytes = nil
-		_, err = b.catalog.call(ctx, t, p.number, &leaderRequest{Op: opAdmit, Partitions: len(t.Partitions()), Share: run})
+		_, err = b.catalog.call(ctx, t, p.number, &leaderRequest{Op: opAdmit, Partitions: len(t.Partitions()), Share: run, Source: source})
 	}
 	return err
 }

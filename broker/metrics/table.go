@@ -164,7 +164,7 @@ var (
 	QueueRetentionUsed = gauge("millrace_queue_retention_used_ratio", "How much of the topic's retention limit (age or size) the oldest unsettled message has used, in the worst partition. From 1 on, retention can remove it; 0 = the limit cannot remove any.", "topic", "subscription", "limit").detailed()
 
 	QueueState     = gauge("millrace_queue_state", "1 for the kind of the queue's diagnosis, such as healthy, no_worker, stalled, failing or falling_behind. Like the next five, it exists only with metrics.detail = topic, and one node of a cluster exports it for the whole queue.", "topic", "subscription", "state").detailed()
-	QueueSuspended = gauge("millrace_queue_rule_suspended", "1 for each rule that is suspended, or was in the last 10 s, because the backlog has outgrown the memory budget: fair, independent_keys, latest or priorities. Otherwise absent.", "topic", "subscription", "rule").detailed()
+	QueueSuspended = gauge("millrace_queue_rule_suspended", "1 for each rule that is suspended, or was in the last 10 s, because the backlog has outgrown the memory budget: fair, independent_keys, latest, order or priorities. Otherwise absent.", "topic", "subscription", "rule").detailed()
 	QueueRate      = gauge("millrace_queue_records_per_second", "Messages that were published, acked, failed or expired, as the mean of the last minute.", "topic", "subscription", "event").detailed()
 	QueueWorkers   = gauge("millrace_queue_workers", "Workers that are connected, poll or hold a lease, counted by name.", "topic", "subscription").detailed()
 	QueueHandler   = gauge("millrace_queue_handler_seconds", "Mean time from lease to ack or failure in the last minute; absent if workers settled nothing.", "topic", "subscription").detailed()

@@ -7,6 +7,7 @@ package batches
 
 import (
 	"bytes"
+	"container/list"
 	"iter"
 	"maps"
 	"math"
@@ -21,7 +22,7 @@ import (
 
 const (
 	// What the structures count against the memory budget, in bytes.
-	batchMemory  = 320
+	batchMemory  = 384
 	memberMemory = 48
 	linkMemory   = 40
 
@@ -53,6 +54,9 @@ type Batch struct {
 	entries int               // in Table.index
 	due     bool
 	removed bool
+
+	place       *list.Element // in Table.order
+	nestedBytes int64         // its Size, and that of its owners
 }
 
 // Members returns the jobs that may be unsettled. The caller must not modify them.
@@ -104,6 +108,7 @@ type Table struct {
 	arrivals map[uint64]*arrival // by serial
 	index    []entry             // ascending
 	stale    int                 // entries of removed batches
+	order    list.List           // of the open batches; see order.go
 	due      []*Batch
 	bytes    int64  // of callbacks
 	running  uint64 // batches in that stage
@@ -118,8 +123,19 @@ func (t *Table) Memory() int64 {
 		return 0
 	}
 	links := int64(len(t.links[0]) + len(t.links[1]))
-	return t.bytes + batchMemory*int64(len(t.open)) + memberMemory*int64(len(t.index)) + linkMemory*links
+	return t.OpenBytes() + memberMemory*int64(t.stale) + linkMemory*links
 }
+
+// OpenBytes is the part of Memory that is freed as batches end.
+func (t *Table) OpenBytes() int64 {
+	if t == nil {
+		return 0
+	}
+	return t.bytes + batchMemory*int64(len(t.open)) + memberMemory*int64(len(t.index)-t.stale)
+}
+
+// Size estimates the bytes of a new batch.
+func Size(callback protocol.Frame) int64 { return batchMemory + memberMemory + int64(len(callback)) }
 
 // Empty reports whether a snapshot would hold nothing.
 func (t *Table) Empty() bool { return t == nil || len(t.open)+len(t.arrivals) == 0 }
@@ -181,6 +197,7 @@ func (t *Table) Continue(job uint64, s Share) { t.expect(job, s, t.Owner(job)) }
 func (t *Table) Start(job uint64, parts Share, callback protocol.Frame) {
 	b := &Batch{Layout: flow.Layout{Parent: job}, Callback: bytes.Clone(callback)}
 	t.insert(b, t.Owner(job))
+	t.enterOrder(b, t.container(job))
 	t.expect(job, parts, b)
 }
 
@@ -194,9 +211,11 @@ func (t *Table) insert(b, owner *Batch) {
 		t.running++
 	}
 	t.MarkDue(b)
+	b.nestedBytes = Size(b.Callback)
 	if owner == nil {
 		return
 	}
+	b.nestedBytes += owner.nestedBytes
 	if owner.inner == nil {
 		owner.inner = make(map[uint64]*Batch)
 	}
@@ -394,6 +413,7 @@ func (t *Table) Check(b *Batch, jobs Jobs) bool {
 func (t *Table) remove(b *Batch) {
 	t.leaveOwner(b)
 	b.removed = true
+	t.order.Remove(b.place)
 	delete(t.open, b.Parent)
 	if t.stale += b.entries; t.stale > len(t.index)/2 {
 		t.index = slices.Clone(slices.DeleteFunc(t.index, func(e entry) bool { return e.batch.removed }))

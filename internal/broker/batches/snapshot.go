@@ -77,6 +77,7 @@ func Restore(src []byte) (*Table, error) {
 			}
 		}
 		t.insert(b, owner)
+		t.enterOrder(b, owner)
 	}
 	for range f.Count(math.MaxInt32, 44) {
 		s := Share{Source: txn.Source{Topic: f.U64(), Partition: f.U32()}, Serial: f.U64(), Messages: f.U64()}
@@ -84,6 +85,7 @@ func Restore(src []byte) (*Table, error) {
 	}
 	// A callback is a member of two batches, and its owner may have joined it with its neighbors.
 	t.index = splitOverlaps(t.index)
+	t.restoreOrder()
 	return t, f.Done("checkpoint of batches")
 }
 

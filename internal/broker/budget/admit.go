@@ -143,3 +143,9 @@ func (b *Budget) RefusedWithin(d time.Duration) bool {
 func (a *Account) Overdrawn(kind Kind) bool {
 	return a.Bytes(kind) > overdraftFloor && a.budget.Bytes(kind) > a.budget.Limit()/4 && a.Room() == 0
 }
+
+// HalfOverdrawn reports whether an owner that holds so many bytes of a kind should start to free them. Both its bytes and
+// those of the whole kind are then above half of what Overdrawn requires.
+func (a *Account) HalfOverdrawn(kind Kind, held int64) bool {
+	return held > overdraftFloor/2 && a.budget.Bytes(kind) > a.budget.Limit()/8
+}

@@ -137,19 +137,6 @@ func (p *Partition) expireBacklog() {
 	}
 }
 
-// CheckBacklog returns the refusal that a publisher would get now because of max_backlog, or nil.
-func (p *Partition) CheckBacklog() error {
-	if !p.capped() {
-		return nil
-	}
-	if err := p.Unavailable(); err != nil {
-		return err
-	}
-	p.lockState()
-	defer p.unlockState()
-	return p.backlogFull()
-}
-
 // refuseTaken returns why the runs that the producer table accepted may not be appended. full is the refusal from
 // admit; a retry that consists of duplicates is not refused. producers.mu is held, and state.mu if a frame is marked.
 func (p *Partition) refuseTaken(full error) error {

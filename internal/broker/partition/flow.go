@@ -3,10 +3,8 @@ package partition
 import (
 	"cmp"
 	"errors"
-	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/broker/batches"
-	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -14,9 +12,6 @@ import (
 )
 
 // This file ends a job with a large result, successors or a batch. Package flow describes the records.
-
-// maxBatchMemory bounds the open batches of a queue in one partition, which checkpoints hold. In bytes.
-const maxBatchMemory = 64 << 20
 
 // flowQueue is what the rules for steps need to know of a queue.
 type flowQueue struct {
@@ -235,7 +230,7 @@ func (p *Partition) beginFlow(q *queueState, r *txn.Record, ack *protocol.Settle
 	case flow.KindThen:
 		err = p.checkContinuation(q, ack.Base, r, &e)
 	case flow.KindBatch:
-		err = p.admitBatch(q, &e)
+		err = q.admitBatch(ack.Base, e.Callback)
 	}
 	ack.Reason = e.Reason(flow.Messages(r.Shares...))
 	return err
@@ -250,17 +245,6 @@ func (p *Partition) checkContinuation(q *queueState, job uint64, r *txn.Record, 
 	}
 	return flow.Refusal("the job is a part of a batch, so its chain must stay in partition %d of %s: "+
 		"its successor cannot have a delay, another topic, or a key of another partition or under latest", p.number, p.topic.Name())
-}
-
-func (p *Partition) admitBatch(q *queueState, e *flow.Ending) error {
-	if total := q.batches.Memory() + int64(len(e.Callback)); total > maxBatchMemory {
-		return &protocol.Error{Code: protocol.Throttled, Detail: fmt.Sprintf("bytes of the open batches of queue %q in one partition", q.spec.Name),
-			Actual: uint64(total), Limit: maxBatchMemory, Setting: "open_batches"}
-	}
-	if !q.batches.Empty() && p.memory.Overdrawn(budget.Transactions) {
-		return &protocol.Error{Code: protocol.Throttled, Setting: budget.Setting, Detail: "open batches fill the broker's memory budget"}
-	}
-	return nil
 }
 
 // appendResult moves the result of an ending into RESULT records. If no TXN record follows, they are never read.

@@ -128,6 +128,8 @@ func (p *Partition) advanceBatches(log *storage.Log, q *queueState) (more bool, 
 		}
 		return false, err
 	}
+	p.transactions.batchBytes = st.batchMemory()
+	p.transactions.measure()
 	return table.AnyDue(), nil
 }
 

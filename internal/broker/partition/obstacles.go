@@ -49,7 +49,8 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 		r.Blocking = q.describeJob(blocking, log, now)
 	}
 	r.Returned = q.machine.Returned()
-	if r.Returned == 0 {
+	overtaken := q.part.rt.Clock.Steady() < q.suspension.order // such jobs count as returned, but were ready all along
+	if r.Returned == 0 || overtaken {
 		return
 	}
 	q.noteReturned(now)

@@ -167,8 +167,8 @@ func (p *Partition) resumeQueues() {
 
 // suspension is when the rules of a queue were last suspended.
 type suspension struct {
-	last             queue.Suspension
-	keys, priorities int64 // steady times until which they are reported
+	last                    queue.Suspension
+	keys, priorities, order int64 // steady times until which they are reported
 }
 
 // noteSuspension is called before and after the queue leases. A suspension is reported for an activity.Interval after its
@@ -179,7 +179,8 @@ func (q *queueState) noteSuspension() {
 	s.last = now
 	keys := now.Keys || before.Keys || now.Stops > before.Stops
 	priorities := now.Priorities || before.Priorities
-	if !keys && !priorities {
+	order := q.finishesBatchesFirst()
+	if !keys && !priorities && !order {
 		return
 	}
 	until := q.part.rt.Clock.Steady() + int64(activity.Interval)
@@ -188,6 +189,9 @@ func (q *queueState) noteSuspension() {
 	}
 	if priorities {
 		s.priorities = until
+	}
+	if order {
+		s.order = until
 	}
 }
 
@@ -204,6 +208,9 @@ func (q *queueState) suspendedRules() (rules []activity.Rule) {
 	}
 	if keys && settings.Get(protocol.SettingLatest) != 0 {
 		rules = append(rules, activity.RuleLatest)
+	}
+	if now < q.suspension.order {
+		rules = append(rules, activity.RuleOrder)
 	}
 	if now < q.suspension.priorities {
 		rules = append(rules, activity.RulePriorities)

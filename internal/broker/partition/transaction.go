@@ -256,11 +256,11 @@ func (p *Partition) appendDecisionIn(room space, r *txn.Record) (index uint64, e
 
 // Admits reports why the partition would refuse a share now. The source asks before it decides, because a target
 // cannot refuse afterwards.
-func (p *Partition) Admits(run protocol.Run) error {
+func (p *Partition) Admits(run protocol.Run, source ShareSource) error {
 	if err := p.Unwritable(); err != nil {
 		return err
 	}
-	if err := p.CheckBacklog(); err != nil {
+	if err := p.checkBacklogFor(source); err != nil {
 		return err
 	}
 	if run.Flags&protocol.FlagDeliverAt == 0 {

@@ -15,6 +15,7 @@ const (
 	RuleFair            Rule = "fair"
 	RuleIndependentKeys Rule = "independent_keys" // with ordered or key_in_flight, a busy key holds up no other
 	RuleLatest          Rule = "latest"
+	RuleOrder           Rule = "order" // the members of batches wait for their turn like other jobs
 	RulePriorities      Rule = "priorities"
 )
 
@@ -22,6 +23,7 @@ var consequences = map[Rule]string{
 	RuleFair:            "keys far back in the backlog get no turn",
 	RuleIndependentKeys: "jobs wait behind busy keys of other jobs",
 	RuleLatest:          "jobs run although newer ones should replace them",
+	RuleOrder:           "parts and callbacks go first, to keep open batches within open_batches and the budget",
 	RulePriorities:      "some jobs count as normal",
 }
 
@@ -43,6 +45,9 @@ func mergeRules(a, b []Rule) []Rule {
 func (e *evidence) suspendedClause() string {
 	if len(e.Suspended) == 0 {
 		return ""
+	}
+	if slices.Equal(e.Suspended, []Rule{RuleOrder}) {
+		return "many batches are open, which suspends the rule " + RuleOrder.Describe()
 	}
 	var rules []string
 	for _, rule := range e.Suspended {

@@ -1,0 +1,106 @@
+package batches
+
+import "container/list"
+
+// A Table keeps its batches in the order in which they can end with the least memory: the oldest flow first, and within a
+// flow depth first. The first batch therefore waits for no other one. The order is not stored; Restore derives it.
+
+// enterOrder places a new batch before the one that contains its parent, or last if there is none.
+func (t *Table) enterOrder(b, container *Batch) {
+	if container == nil {
+		b.place = t.order.PushBack(b)
+	} else {
+		b.place = t.order.InsertBefore(b, container.place)
+	}
+}
+
+// restoreOrder moves the inner batches whose callbacks are in the log before their former owners, which snapshots omit.
+func (t *Table) restoreOrder() {
+	for _, e := range t.index {
+		if e.batch.Stage != Called {
+			continue
+		}
+		if owner := t.Owner(e.Base); owner != nil {
+			t.order.MoveBefore(e.batch.place, owner.place)
+		}
+	}
+}
+
+// container returns the innermost batch of which an unsettled job is a member, or nil. For a callback that is its own.
+func (t *Table) container(job uint64) *Batch {
+	for _, e := range t.overlapping(job, job+1) {
+		if !e.batch.removed && e.batch.Stage == Called {
+			return e.batch
+		}
+	}
+	return t.Owner(job)
+}
+
+// Membership says how much the open batches depend on a job.
+type Membership uint8
+
+// The memberships.
+const (
+	NoMember      Membership = iota
+	Member                   // a batch stays open until the job ends
+	MemberOfFirst            // that batch is the first in the order
+)
+
+// MembershipOf returns the membership of an unsettled job.
+func (t *Table) MembershipOf(job uint64) Membership {
+	if t == nil {
+		return NoMember
+	}
+	switch b := t.container(job); {
+	case b == nil:
+		return NoMember
+	case b.place == t.order.Front():
+		return MemberOfFirst
+	}
+	return Member
+}
+
+// NestedBytes returns the memory of the batches that must stay open for as long as a batch that the job returns.
+func (t *Table) NestedBytes(job uint64) int64 {
+	if owner := t.Owner(job); owner != nil {
+		return owner.nestedBytes
+	}
+	return 0
+}
+
+// Cursor lists the members of all batches, in the order of the batches. It is valid until its Table changes.
+type Cursor struct {
+	jobs   Jobs
+	place  *list.Element
+	listed int // ranges of the current batch
+}
+
+// MembersInOrder returns a Cursor at the first member.
+func (t *Table) MembersInOrder(jobs Jobs) *Cursor { return &Cursor{jobs: jobs, place: t.order.Front()} }
+
+// Next returns the next range of members that may be unsettled. It is empty at the end.
+func (c *Cursor) Next() (base, end uint64) {
+	for ; c.place != nil; c.place, c.listed = c.place.Next(), 0 {
+		b := c.place.Value.(*Batch)
+		if c.listed == 0 {
+			b.dropSettled(c.jobs)
+		}
+		if b.Stage != Cancelled && c.listed < len(b.members) {
+			r := b.members[c.listed]
+			c.listed++
+			return r.Base, r.End
+		}
+	}
+	return 0, 0
+}
+
+// dropSettled removes the first ranges of members if they have ended, so that long chains do not hide the current ones
+// from a bounded search. The last range is left to Check.
+func (b *Batch) dropSettled(jobs Jobs) {
+	for len(b.members) > 1 {
+		if count, _ := jobs.Unsettled(b.members[0].Base, b.members[0].End); count > 0 {
+			return
+		}
+		b.members = b.members[1:]
+	}
+}

@@ -1,0 +1,61 @@
+package partition
+
+import (
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A transaction that acks jobs or commits an offset is what drains its source, so max_backlog must not make full
+// partitions wait for each other. Such a transaction may always write to its own topic. It may write to another full
+// topic if its source is at least as far above the limit, so the fullest partition of any cycle can continue. A target
+// that nobody drains soon is the fuller one, and then holds back its sources.
+
+// ShareSource is what a target needs to know of a transaction's source to apply max_backlog. The zero value is a
+// publisher. Nodes exchange it as JSON.
+type ShareSource struct {
+	SameTopic bool   `json:"same_topic,omitempty"` // the transaction drains the target's topic
+	Full      bool   `json:"full,omitempty"`       // it drains a full partition of another topic
+	Excess    uint64 `json:"excess,omitempty"`     // messages by which that exceeds its share
+}
+
+// AsSource describes the partition as the source of a transaction with that input, to a target in a topic.
+func AsSource(p *Partition, in *txn.Input, topic string) ShareSource {
+	consumes := len(in.Acks) > 0 || in.Name != "" && in.To != in.From
+	redrives := in.Name == DeadLetterSubscription // that starts new work
+	if !consumes || redrives {
+		return ShareSource{}
+	}
+	if topic == p.topic.Name() {
+		return ShareSource{SameTopic: true}
+	}
+	if !p.capped() {
+		return ShareSource{}
+	}
+	b, _ := p.Backlog(nil)
+	if b.Full == 0 {
+		return ShareSource{}
+	}
+	return ShareSource{Full: true, Excess: b.Largest - b.Share}
+}
+
+// mayExceed reports whether the source is full enough to add to a target's backlog, even if that is full too.
+func (s ShareSource) mayExceed(target protocol.Backlog) bool {
+	tolerance := target.Share / 10 // without it, two full partitions would be refused in turn after each job
+	return s.Full && target.Largest <= target.Share+s.Excess+tolerance
+}
+
+// checkBacklogFor returns the refusal that a transaction's messages get now because of max_backlog, or nil.
+func (p *Partition) checkBacklogFor(source ShareSource) error {
+	if !p.capped() || source.SameTopic {
+		return nil
+	}
+	if err := p.Unavailable(); err != nil {
+		return err
+	}
+	p.lockState()
+	defer p.unlockState()
+	if source.mayExceed(p.backlog()) {
+		return nil
+	}
+	return p.backlogFull()
+}

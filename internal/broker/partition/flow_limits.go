@@ -1,0 +1,76 @@
+package partition
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file bounds the memory of open batches. Only their members can free it, so those are delivered first from half of
+// the limit on, and may open batches of their own beyond it.
+
+const (
+	// maxBatchMemory is the limit on the open batches of a queue in one partition, in bytes.
+	maxBatchMemory = 64 << 20
+	// batchSetting names that limit in errors.
+	batchSetting = "open_batches"
+)
+
+func (rt *Runtime) batchLimit() int64 { return cmp.Or(rt.BatchBytes, maxBatchMemory) }
+
+// finishesBatchesFirst reports whether the members of open batches go before the queue's other jobs. That starts early
+// enough for the jobs that workers already hold to open their batches too. state.mu is held.
+func (q *queueState) finishesBatchesFirst() bool {
+	held := q.batches.OpenBytes()
+	return held > q.part.rt.batchLimit()/2 || q.part.memory.HalfOverdrawn(budget.Transactions, held)
+}
+
+// preferredJobs returns queue.LeaseRequest.Preferred for one call. state.mu is held.
+func (q *queueState) preferredJobs() func() (base, end uint64) {
+	if !q.finishesBatchesFirst() {
+		return nil
+	}
+	return q.batches.MembersInOrder(q.machine).Next
+}
+
+// admitBatch refuses the batch that a job returns unless there is memory for it. state.mu is held.
+func (q *queueState) admitBatch(job uint64, callback protocol.Frame) error {
+	p, size := q.part, batches.Size(callback)
+	if err := p.checkNesting(q.batches.NestedBytes(job), size); err != nil {
+		return err
+	}
+	membership := q.batches.MembershipOf(job)
+	if q.batches.Empty() || membership == batches.MemberOfFirst {
+		return nil // the new batch becomes the first, so checkNesting bounds what is admitted here
+	}
+	limit, budgetFull := p.rt.batchLimit(), p.memory.Overdrawn(budget.Transactions)
+	if membership == batches.Member { // a reserve keeps nested batches running in parallel
+		limit += limit / 4
+		budgetFull = budgetFull && p.rt.Memory.Free() < size
+	}
+	const hint = "nothing was stored; retry when open batches have ended, whose jobs the queue now delivers first"
+	if total := q.batches.OpenBytes() + size; total > limit {
+		return &protocol.Error{Code: protocol.Throttled, Detail: fmt.Sprintf("bytes of the open batches of queue %q in one partition", q.spec.Name),
+			Actual: uint64(total), Limit: uint64(limit), Setting: batchSetting, Hint: hint}
+	}
+	if budgetFull && q.finishesBatchesFirst() { // a queue with few batches does not wait for those of others
+		return &protocol.Error{Code: protocol.Throttled, Setting: budget.Setting, Detail: "open batches fill the broker's memory budget", Hint: hint}
+	}
+	return nil
+}
+
+// checkNesting refuses a batch that can never fit, because the batches around it cannot end before it does.
+func (p *Partition) checkNesting(around, size int64) error {
+	limit, setting := p.rt.batchLimit(), batchSetting
+	if half := p.rt.Memory.Limit() / 2; half < limit {
+		limit, setting = half, budget.Setting
+	}
+	if around == 0 || around+size <= limit {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.TooLarge, Detail: "bytes of a batch and the batches that contain it",
+		Actual: uint64(around + size), Limit: uint64(limit), Setting: setting, Hint: "nest fewer batches, or make their callbacks smaller"}
+}

@@ -1,0 +1,162 @@
+package partition_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	callbackBytes = 10_000
+	// tenBatches is a limit that holds ten batches with such callbacks.
+	tenBatches = 110_000
+)
+
+func limitBatches(o *broker.Options) { o.BatchBytes = tenBatches }
+
+// batchTree handles jobs whose depth is the length of their value. Those above the leaves return a batch.
+type batchTree struct {
+	depth, parts    int
+	runs, callbacks atomic.Int64
+}
+
+func (b *batchTree) handle(ctx context.Context, d *client.Delivery) error {
+	b.runs.Add(1)
+	time.Sleep(time.Millisecond)
+	switch len(d.Value) {
+	case callbackBytes:
+		b.callbacks.Add(1)
+		return nil
+	case b.depth:
+		return nil
+	}
+	part := client.Message{Key: d.Key, Value: make([]byte, len(d.Value)+1), Lane: client.Low}
+	callback := client.Message{Key: d.Key, Value: make([]byte, callbackBytes), Lane: client.Low}
+	return d.Batch(ctx, slices.Repeat([]client.Message{part}, b.parts), callback)
+}
+
+// awaitCount lets time pass until a counter has a value.
+func awaitCount(t *testing.T, want int64, counter *atomic.Int64) {
+	t.Helper()
+	for seconds := 0; counter.Load() < want && seconds < 1200; seconds++ {
+		testenv.Sleep(time.Second)
+	}
+	require.Equal(t, want, counter.Load())
+}
+
+func TestABacklogOfBatchesDrainsWithoutARefusal(t *testing.T) {
+	for name, option := range map[string]client.QueueOption{
+		"strict priorities": client.StrictLanes(),
+		"ordered":           client.Ordered(),
+		"fair":              client.Fair(),
+		"key_in_flight":     client.KeyInFlight(2),
+		"rate":              client.Rate(1000, time.Second),
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				const jobs = 40
+				c := testenv.Start(t, brokertest.Options{Broker: limitBatches}).Client()
+				q := jobQueue(t, c, 0, option, client.MaxAttempts(1))
+				publishEach(t, c, jobs, keyedBy(2))
+				tree := &batchTree{depth: 1, parts: 2}
+				startWorkers(t, q, 2, tree.handle)
+				awaitCount(t, jobs, &tree.callbacks)
+				require.EqualValues(t, 4*jobs, tree.runs.Load())
+				require.Equal(t, []activity.Rule{activity.RuleOrder}, diagnose(t, c).Suspended)
+				testenv.Sleep(afterMaintenance)
+				require.Empty(t, diagnose(t, c).Suspended)
+			})
+		})
+	}
+}
+
+func TestNestedBatchesFinishInBoundedMemory(t *testing.T) {
+	for name, c := range map[string]struct {
+		limit func(*broker.Options)
+		most  int64
+	}{
+		"open_batches":  {limitBatches, 2 * tenBatches},
+		"memory budget": {func(o *broker.Options) { o.StateBytes = 200_000 }, 250_000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				const jobs, batchesOfAJob = 30, 1 + 2 + 4
+				b := testenv.Start(t, brokertest.Options{Broker: c.limit})
+				q := jobQueue(t, b.Client(), 0, client.MaxAttempts(1))
+				publishEach(t, b.Client(), jobs, keyedBy(1))
+				tree := &batchTree{depth: 3, parts: 2}
+				startWorkers(t, q, jobs, func(ctx context.Context, d *client.Delivery) error { // they fill the limit at once
+					if held := seam.Of(b.Broker).Memory().Bytes(budget.Transactions); held > c.most {
+						t.Errorf("open batches take %d bytes", held)
+					}
+					return tree.handle(ctx, d)
+				})
+				awaitCount(t, jobs*batchesOfAJob, &tree.callbacks)
+			})
+		})
+	}
+}
+
+// Release 0.6.0 can leave a queue in this state, and so can a smaller memory budget.
+func TestAQueueThatStartsFarAboveTheLimitOnBatchesDrains(t *testing.T) {
+	for _, clean := range []bool{true, false} {
+		t.Run(fmt.Sprint("clean stop ", clean), func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				const jobs, opened = 30, 20
+				var limit int64
+				b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.BatchBytes = limit }})
+				q := jobQueue(t, b.Client(), 0, client.MaxAttempts(1))
+				publishEach(t, b.Client(), jobs, keyedBy(1))
+				tree := &batchTree{depth: 2, parts: 1}
+				for d, err := range q.Deliveries(t.Context()) {
+					require.NoError(t, err)
+					require.NoError(t, tree.handle(t.Context(), d))
+					if tree.runs.Load() == opened {
+						break
+					}
+				}
+				limit = tenBatches
+				b.Restart(clean)
+				startWorkers(t, jobQueue(t, b.Client(), 0), 2, tree.handle)
+				awaitCount(t, 2*jobs, &tree.callbacks)
+			})
+		})
+	}
+}
+
+func TestBatchesThatAreNestedTooDeeplyFailAtOnce(t *testing.T) {
+	for setting, limit := range map[string]func(*broker.Options){
+		"open_batches": limitBatches,
+		budget.Setting: func(o *broker.Options) { o.StateBytes = 2 * tenBatches },
+	} {
+		testenv.Run(t, func(t *testing.T) {
+			q := jobQueue(t, testenv.Start(t, brokertest.Options{Broker: limit}).Client(), 1, client.MaxAttempts(1))
+			tree := &batchTree{depth: 100, parts: 1}
+			var refusal atomic.Pointer[protocol.Error]
+			startWorkers(t, q, 1, func(ctx context.Context, d *client.Delivery) error {
+				err := tree.handle(ctx, d)
+				if err != nil {
+					refusal.Store(protocol.AsError(err))
+				}
+				return err
+			})
+			awaitCount(t, 10, &tree.callbacks)
+			require.ErrorIs(t, refusal.Load(), protocol.TooLarge)
+			require.Equal(t, setting, refusal.Load().Setting)
+		})
+	}
+}
