@@ -10,9 +10,10 @@ import (
 // topic if its source is at least as far above the limit, so the fullest partition of any cycle can continue. A target
 // that nobody drains soon is the fuller one, and then holds back its sources.
 
-// ShareSource is what a target needs to know of a transaction's source to apply max_backlog. The zero value is a
+// ShareSource is what a target needs to know of a transaction's source to apply its limits. The zero value is a
 // publisher. Nodes exchange it as JSON.
 type ShareSource struct {
+	Consumes  bool   `json:"consumes,omitempty"`   // the transaction ends jobs, or advances a group
 	SameTopic bool   `json:"same_topic,omitempty"` // the transaction drains the target's topic
 	Full      bool   `json:"full,omitempty"`       // it drains a full partition of another topic
 	Excess    uint64 `json:"excess,omitempty"`     // messages by which that exceeds its share
@@ -26,16 +27,16 @@ func AsSource(p *Partition, in *txn.Input, topic string) ShareSource {
 		return ShareSource{}
 	}
 	if topic == p.topic.Name() {
-		return ShareSource{SameTopic: true}
+		return ShareSource{Consumes: true, SameTopic: true}
 	}
 	if !p.capped() {
-		return ShareSource{}
+		return ShareSource{Consumes: true}
 	}
 	b, _ := p.Backlog(nil)
 	if b.Full == 0 {
-		return ShareSource{}
+		return ShareSource{Consumes: true}
 	}
-	return ShareSource{Full: true, Excess: b.Largest - b.Share}
+	return ShareSource{Consumes: true, Full: true, Excess: b.Largest - b.Share}
 }
 
 // mayExceed reports whether the source is full enough to add to a target's backlog, even if that is full too.

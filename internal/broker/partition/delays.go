@@ -64,6 +64,16 @@ func (d *delayQueue) checkRoom(batches uint32, memory *budget.Account) error {
 	return memory.Admit(budget.Delays, int64(batches)*schedule.TicketMemory)
 }
 
+// checkShare is checkRoom for the messages of a transaction. The budget may be full of state that only the end of jobs
+// frees, so their successors are refused only if delayed messages overdraw it. Time frees those.
+func (d *delayQueue) checkShare(batches uint32, memory *budget.Account, source ShareSource) error {
+	fitsPartition := d.Len()+int(batches) <= maxScheduled
+	if source.Consumes && fitsPartition && !memory.Overdrawn(budget.Delays) {
+		return nil
+	}
+	return d.checkRoom(batches, memory)
+}
+
 // toRecords replaces the frames of runs with SCHEDULE records, which are valid until the next call.
 func (d *delayQueue) toRecords(runs []storage.Entry) (records []byte, err error) {
 	records = d.records[:0]

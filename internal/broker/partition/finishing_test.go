@@ -2,6 +2,7 @@ package partition_test
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -223,6 +224,27 @@ func TestCallbacksAndDueMessagesWaitForSpaceWithoutStoppingRetries(t *testing.T)
 		require.EqualValues(s, 5, s.counts().Accepted)
 		free(9 << 20)
 		require.EqualValues(s, 7, s.counts().Accepted)
+	})
+}
+
+func TestDelayedSuccessorsAreRefusedOnlyWhileDelaysOverdrawTheBudget(t *testing.T) {
+	onCluster(t, nil, func(s *site) {
+		s.endInEveryWay(func() {
+			for _, n := range s.Nodes {
+				n.Broker.Reconfigure(broker.Live{StateBytes: 1})
+			}
+		})
+		next, stop := s.consume(s.queue())
+		defer stop()
+		s.send(client.Message{})
+		s.send(client.Message{})
+		first, second := next(), next()
+		delayed := client.Message{Topic: "t", Delay: 5 * time.Second}
+		require.ErrorIs(s, s.producer.SendAtomic(s.Context(), delayed), protocol.Quota)
+		require.NoError(s, first.Then(s.Context(), slices.Repeat([]client.Message{delayed}, 1500)...))
+		require.ErrorIs(s, second.Then(s.Context(), delayed), protocol.Quota)
+		testenv.Sleep(6 * time.Second)
+		require.NoError(s, second.Then(s.Context(), delayed))
 	})
 }
 

@@ -268,7 +268,7 @@ func (p *Partition) Admits(run protocol.Run, source ShareSource) error {
 	}
 	st := p.lockState()
 	defer p.unlockState()
-	if err := st.delays.checkRoom(run.Frames, p.memory); err != nil {
+	if err := st.delays.checkShare(run.Frames, p.memory, source); err != nil {
 		return p.at(err)
 	}
 	return nil
