@@ -84,7 +84,7 @@ func (d *Delivery) AckWithResult(ctx context.Context, result string) error {
 		}
 	}
 	if err != nil {
-		d.leased.Failed(err)
+		queue.FailedWith(&d.leased, err)
 		return err
 	}
 	return d.leased.Settle(ctx, protocol.SettleAck, 0, reason)
@@ -179,7 +179,7 @@ func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Mess
 	if inTime && gaveUpWaiting { // the error may not say what the producer waited for
 		cause = cmp.Or(p.limitHolding(messages), err)
 	}
-	d.leased.Failed(cause)
+	queue.FailedWith(&d.leased, cause)
 	return err
 }
 

@@ -91,7 +91,7 @@ type ending struct {
 func (d *Delivery) endWith(ctx context.Context, e ending, steps []Message) error {
 	p, err := d.from.c.flowProducer()
 	if err != nil {
-		d.leased.Failed(err)
+		queue.FailedWith(&d.leased, err)
 		return err
 	}
 	steps = slices.Clone(steps)

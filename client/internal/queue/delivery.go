@@ -107,7 +107,7 @@ func (d *Delivery) Extend(ctx context.Context, millis uint32) error {
 // Errors: *SettleError, ErrSettled, the context's with its cause.
 func (d *Delivery) Settle(ctx context.Context, verb protocol.SettleVerb, millis uint32, reason string) error {
 	if err := contextError(ctx); err != nil {
-		d.Failed(err)
+		FailedWith(d, err)
 		return err
 	}
 	w := d.from.waiter()
@@ -125,8 +125,11 @@ func (d *Delivery) Attempting() {
 	d.abandoned = false
 }
 
-// Failed reports that an attempt to settle the delivery failed with err, other than in a SETTLE.
-func (d *Delivery) Failed(err error) {
+// Failed is FailedWith without a cause. It is part of the released API.
+func (d *Delivery) Failed() { FailedWith(d, nil) }
+
+// FailedWith reports that an attempt to settle a delivery failed with err, other than in a SETTLE.
+func FailedWith(d *Delivery, err error) {
 	if IsLimit(err) {
 		d.from.logLimit(err)
 	}

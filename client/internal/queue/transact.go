@@ -63,7 +63,7 @@ func (a *Acks) Limited(refusal error, pause time.Duration, askedToWait bool) (re
 func Transact(ctx context.Context, list []*Delivery, send func(*Acks) error) (err error) {
 	defer func() {
 		for i := 0; err != nil && i < len(list); i++ {
-			list[i].Failed(err)
+			FailedWith(list[i], err)
 		}
 	}()
 	confirmLeases(ctx, list)
