@@ -50,6 +50,8 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 		refusal = p.topic.broker.admitShare(ctx, &m.Shares[i], source)
 		if e, ok := errors.AsType[*protocol.Error](refusal); ok && e.Code == protocol.SchemaViolation {
 			e.Actual = uint64(i)
+		} else if ok && e.Setting == "max_backlog" && source.SameTopic { // a leader of release 0.6.0 ignores the source
+			refusal = nil
 		}
 	}
 	if m.Flow != nil && refusal == nil {

@@ -244,16 +244,27 @@ func (r *Replica) admits(frames []byte, records uint64) bool {
 
 // hasPayload reports whether control records hold results or large transactions, which take space as messages do.
 func hasPayload(frames []byte) bool {
-	const smallTransaction = 16 << 10 // bytes; a coordinator must be able to record the end of a transaction
+	const smallTransaction = 16 << 10 // bytes
 	for len(frames) > 0 {
 		f := frameAt(frames)
-		isLargeTransaction := f.Opcode() == protocol.ControlTxn && len(f) > smallTransaction
+		isLargeTransaction := f.Opcode() == protocol.ControlTxn && len(f) > smallTransaction && !isOfCoordinator(f)
 		if isLargeTransaction || f.Opcode() == protocol.ControlResult {
 			return true
 		}
 		frames = frames[len(f):]
 	}
 	return false
+}
+
+// txnInputOpcodeAt is where the body of a TXN record has the opcode of its input; see txn.Record.
+const txnInputOpcodeAt = 32
+
+// isOfCoordinator reports whether a TXN record changes a transactional ID. A transaction must be able to end on a full
+// disk, however many partitions it has.
+func isOfCoordinator(f protocol.Frame) bool {
+	fields := protocol.FieldsOf(f.Body())
+	fields.Take(txnInputOpcodeAt)
+	return protocol.ControlOpcode(fields.U16()) == protocol.ControlTxnID
 }
 
 // Append appends frames that a leader stamped. Index, offset, term and time stay, and a segment starts exactly where

@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -62,4 +63,6 @@ func TestAFullFollowerTreatsResultsAndLargeTransactionsAsMessages(t *testing.T) 
 	require.False(t, admits(protocol.ControlTxn, 20_000))
 	require.True(t, admits(protocol.ControlTxn, 2000))
 	require.True(t, admits(protocol.ControlSettle, 20_000))
+	end := txn.Record{Opcode: protocol.ControlTxnID, Shares: make([]txn.Share, 4096)}
+	require.True(t, r.admits(end.Frame(), 0))
 }

@@ -166,7 +166,7 @@ func (q *Queue) advanceCursor(lane protocol.Lane, base, end uint64) {
 		if b < e {
 			p.fresh -= e - b
 			q.ready -= e - b
-			q.requeue(lane, b, e, 0)
+			q.markReturned(lane, b, e, 0) // they hold no keys
 		}
 		p.scan = e
 	}
@@ -175,6 +175,14 @@ func (q *Queue) advanceCursor(lane protocol.Lane, base, end uint64) {
 
 // requeue makes the detached messages [base, end) ready again in their lane, and unlocks their keys.
 func (q *Queue) requeue(lane protocol.Lane, base, end uint64, attempts uint16) {
+	q.markReturned(lane, base, end, attempts)
+	if q.ordered != nil {
+		q.unlock(base, end)
+	}
+}
+
+// markReturned is requeue without the keys, which would take time for each message.
+func (q *Queue) markReturned(lane protocol.Lane, base, end uint64, attempts uint16) {
 	p := &q.lanes[lane]
 	p.low = min(p.low, base)
 	p.returned += end - base
@@ -183,9 +191,6 @@ func (q *Queue) requeue(lane protocol.Lane, base, end uint64, attempts uint16) {
 		from, to, next := clipToChunk(b, end)
 		q.addReturned(q.makeChunk(b), int(lane), from, to, attempts)
 		b = next
-	}
-	if q.ordered != nil {
-		q.unlock(base, end)
 	}
 }
 

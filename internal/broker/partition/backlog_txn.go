@@ -22,7 +22,15 @@ const (
 	shortStandstill = time.Second
 	// longStandstill applies to other groups. It exceeds the 5 s between the automatic commits of Kafka's consumers.
 	longStandstill = 10 * time.Second
+	// committerMemory is how long after its last offset a producer is expected to commit for the same group again.
+	committerMemory = time.Minute
 )
+
+// committer is a producer that has sent an offset for a group.
+type committer struct {
+	producer uint64
+	at       int64 // steady time
+}
 
 // blocker is what keeps a partition full, and may itself wait for a transaction.
 type blocker struct {
@@ -60,11 +68,11 @@ func (p *Partition) exemptFromBacklog(run *protocol.Run) bool {
 	if admitted || b.Full == 0 {
 		return admitted
 	}
-	committer := p.commits.lastCommitter(b.Group)
-	if committer == t.ID {
+	last := p.commits.lastCommitter(b.Group)
+	if last.producer == t.ID && age(last.at, p.rt.Clock.Steady()) < committerMemory {
 		return true
 	}
-	by, found := p.findBlocker(b, end, committer != 0)
+	by, found := p.findBlocker(b, end, last.producer != 0)
 	return found && p.admitAfterStandstill(t, by)
 }
 

@@ -87,7 +87,7 @@ type Commits struct {
 	used  map[*offset.Entry]int64 // guarded by mu: steady time of each group's last use
 	holds map[string]int          // guarded by mu: by group, the readers that have no claim
 
-	committers map[*offset.Entry]uint64 // guarded by mu: the producer ID of each group's latest pending offset
+	committers map[*offset.Entry]committer // guarded by mu: the sender of each group's latest pending offset
 
 	waiter wait.Waiter // parked by drive
 

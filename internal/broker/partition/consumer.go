@@ -174,6 +174,9 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 		credit = min(credit, q.allowance())
 	}
 	var limits queue.Outcome
+	if p.noSpaceToLease() && q.machine.Ready() > 0 {
+		_ = p.noteRefused(q.generation, activity.OfDelivery, errNoSpaceToLease) // it returns its argument
+	}
 	if p.noSpaceToLease() && q.machine.Counts().Leased == 0 { // an error ends the subscription, which running jobs need for their acks
 		return dst, 0, met, p.at(errNoSpaceToLease)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -195,6 +196,9 @@ func TestLeasesStopBeforeTheReserveIsUsedUp(t *testing.T) {
 		close(proceed)
 		testenv.Sleep(afterMaintenance)
 		require.Equal(s, protocol.QueueCounts{Accepted: 10, Acked: leased, Ready: 10 - leased}, s.counts())
+		var diagnosis activity.Queue
+		require.NoError(s, s.cl.Ask(s.Context(), protocol.OpSubscriptionActivity, "t", &protocol.SubscriptionName{Name: "q"}, &diagnosis))
+		require.Contains(s, diagnosis.Diagnosis, "NO_SPACE")
 		free(3 << 20)
 		testenv.Sleep(time.Minute)
 		require.EqualValues(s, 10, started.Load())

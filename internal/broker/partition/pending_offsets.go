@@ -166,13 +166,13 @@ func (c *Commits) appendPending(r txn.Pending) (index uint64, err error) {
 // noteCommitter remembers the producer of a pending offset. mu is held.
 func (c *Commits) noteCommitter(r txn.Pending) {
 	if c.committers == nil {
-		c.committers = make(map[*offset.Entry]uint64)
+		c.committers = make(map[*offset.Entry]committer)
 	}
-	c.committers[c.table.Find(r.Group)] = r.Producer.ID
+	c.committers[c.table.Find(r.Group)] = committer{producer: r.Producer.ID, at: c.rt.Clock.Steady()}
 }
 
-// lastCommitter returns the ID of the last producer that has sent this leader an offset of the group, or 0.
-func (c *Commits) lastCommitter(group string) uint64 {
+// lastCommitter returns the sender of a group's latest pending offset, or the zero value.
+func (c *Commits) lastCommitter(group string) committer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.committers[c.table.Find(group)]

@@ -195,6 +195,15 @@ func TestProducerDoesNotWaitForTheGroupThatItCommits(t *testing.T) {
 	})
 }
 
+func TestAProducerThatNoLongerCommitsWaitsForItsGroup(t *testing.T) {
+	capped(t, func(t *testing.T, c *client.Client) {
+		p := producer(t, c, "x", client.FailOnBacklog())
+		commitOffset(t, p, "a", 0, times(maxBacklog, "a")...)
+		testenv.Sleep(time.Minute)
+		requireHeldBack(t, p, "a")
+	})
+}
+
 func TestStoppedGroupStopsAStreamOfTransactions(t *testing.T) {
 	capped(t, func(t *testing.T, c *client.Client) {
 		commitOffset(t, producer(t, c, "stopped"), "a", 0, times(maxBacklog, "a")...)
