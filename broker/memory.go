@@ -149,7 +149,7 @@ func (b *Broker) suspensionWarnings() (list []health.Warning) {
 		w.Text = "queues that have suspended the rule " + rule.Describe()
 		w.Advice = "add workers, or give the broker more memory"
 		if rule == activity.RuleOrder {
-			w.Advice = "this ends as the backlog drains; smaller callbacks let more batches be open"
+			w.Advice = "this frees the memory and disk space that open batches hold, and ends as the backlog drains"
 		}
 		list = append(list, w)
 	}

@@ -21,9 +21,18 @@ const (
 
 func (rt *Runtime) batchLimit() int64 { return cmp.Or(rt.BatchBytes, maxBatchMemory) }
 
-// finishesBatchesFirst reports whether the members of open batches go before the queue's other jobs. That starts early
-// enough for the jobs that workers already hold to open their batches too. state.mu is held.
+// finishesBatchesFirst reports whether the members of open batches go before the queue's other jobs. On a full disk, more
+// batches would use up the reserve while the open ones hold back retention. state.mu is held.
 func (q *queueState) finishesBatchesFirst() bool {
+	if q.batches.Empty() {
+		return false
+	}
+	diskFull := q.part.rt.Reserve.ReserveLeft() < 1
+	return diskFull || q.hasManyBatches()
+}
+
+// hasManyBatches is true early enough for the jobs that workers already hold to open their batches too. state.mu is held.
+func (q *queueState) hasManyBatches() bool {
 	held := q.batches.OpenBytes()
 	return held > q.part.rt.batchLimit()/2 || q.part.memory.HalfOverdrawn(budget.Transactions, held)
 }
@@ -56,7 +65,7 @@ func (q *queueState) admitBatch(job uint64, callback protocol.Frame) error {
 		return &protocol.Error{Code: protocol.Throttled, Detail: fmt.Sprintf("bytes of the open batches of queue %q in one partition", q.spec.Name),
 			Actual: uint64(total), Limit: uint64(limit), Setting: batchSetting, Hint: hint}
 	}
-	if budgetFull && q.finishesBatchesFirst() { // a queue with few batches does not wait for those of others
+	if budgetFull && q.hasManyBatches() { // a queue with few batches does not wait for those of others
 		return &protocol.Error{Code: protocol.Throttled, Setting: budget.Setting, Detail: "open batches fill the broker's memory budget", Hint: hint}
 	}
 	return nil

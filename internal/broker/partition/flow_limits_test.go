@@ -160,3 +160,24 @@ func TestBatchesThatAreNestedTooDeeplyFailAtOnce(t *testing.T) {
 		})
 	}
 }
+
+func TestOpenBatchesEndFirstOnAFullDisk(t *testing.T) {
+	onSmallDisk(t, func(s *site, free func(uint64)) {
+		q := s.queue(client.Prefetch(1))
+		for range 10 {
+			s.send(client.Message{})
+		}
+		free(12 << 20)
+		next, stop := s.consume(q)
+		defer stop()
+		require.NoError(s, next().Batch(s.Context(), []client.Message{step("part")}, step("callback")))
+		var values []string
+		for range 5 {
+			testenv.Sleep(time.Second)
+			d := next()
+			values = append(values, string(d.Value))
+			require.NoError(s, d.Ack(s.Context()))
+		}
+		require.Subset(s, values, []string{"part", "callback"})
+	})
+}

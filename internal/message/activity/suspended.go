@@ -23,7 +23,7 @@ var consequences = map[Rule]string{
 	RuleFair:            "keys far back in the backlog get no turn",
 	RuleIndependentKeys: "jobs wait behind busy keys of other jobs",
 	RuleLatest:          "jobs run although newer ones should replace them",
-	RuleOrder:           "parts and callbacks go first, to keep open batches within open_batches and the budget",
+	RuleOrder:           "parts and callbacks go before other jobs",
 	RulePriorities:      "some jobs count as normal",
 }
 
@@ -47,7 +47,7 @@ func (e *evidence) suspendedClause() string {
 		return ""
 	}
 	if slices.Equal(e.Suspended, []Rule{RuleOrder}) {
-		return "many batches are open, which suspends the rule " + RuleOrder.Describe()
+		return "open batches are short of memory or disk space, which suspends the rule " + RuleOrder.Describe()
 	}
 	var rules []string
 	for _, rule := range e.Suspended {
