@@ -166,13 +166,22 @@ func (d *Delivery) Extend(ctx context.Context, t time.Duration) error {
 // the follow-ups are published twice. An ack of unknown outcome may have taken effect, in which case there
 // is no redelivery. AckAndSendAtomic does both in one transaction.
 //
+// A refusal by a limit uses an attempt if any follow-up may have been stored, or is still in the producer's
+// buffer, so that MaxAttempts bounds the duplicates.
+//
 // Errors: those of Producer.Async and its callbacks, joined, in which case nothing is acked; those of Ack.
 func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Message) error {
 	d.leased.Attempting()
 	inTime := ctx.Err() == nil
-	err := p.sendFollowUps(ctx, messages)
+	queue.CountFollowUps(&d.leased, len(messages)) // in advance, because the handler can time out meanwhile
+	notStored, err := p.sendFollowUps(ctx, messages)
+	queue.CountFollowUps(&d.leased, -notStored)
 	if err == nil {
 		return d.Ack(ctx)
+	}
+	if notStored < len(messages) {
+		d.leased.Failed()
+		return err
 	}
 	cause := err
 	gaveUpWaiting := outcomes.Interrupted(err) || errors.Is(err, ErrBufferFull)
@@ -183,8 +192,9 @@ func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Mess
 	return err
 }
 
-// sendFollowUps publishes messages, and waits until all are acknowledged.
-func (p *Producer) sendFollowUps(ctx context.Context, messages []Message) error {
+// sendFollowUps publishes messages, and waits until all are acknowledged. notStored counts those that have certainly
+// failed.
+func (p *Producer) sendFollowUps(ctx context.Context, messages []Message) (notStored int, err error) {
 	results := make(chan error, len(messages))
 	var errs []error
 	taken := 0
@@ -195,13 +205,17 @@ func (p *Producer) sendFollowUps(ctx context.Context, messages []Message) error 
 		}
 		taken++
 	}
+	notStored = len(messages) - taken
 	for range taken {
 		select {
 		case err := <-results:
 			errs = append(errs, err)
+			if err != nil && !errors.Is(err, protocol.UnknownOutcome) {
+				notStored++
+			}
 		case <-ctx.Done():
-			return errors.Join(append(errs, ctx.Err())...)
+			return notStored, errors.Join(append(errs, ctx.Err())...)
 		}
 	}
-	return errors.Join(errs...)
+	return notStored, errors.Join(errs...)
 }

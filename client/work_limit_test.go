@@ -89,7 +89,7 @@ func TestLimitCostsNoAttemptAndHoldsUpNoOtherJob(t *testing.T) {
 			})
 			s.requireEnded(refused, 0)
 			require.LessOrEqual(t, s.runs.Load(), int64(refused+5*refused), "the delay grows")
-			require.Contains(t, s.log.String(), "max_backlog")
+			require.Regexp(t, "full/0.*max_backlog", s.log.String())
 			require.LessOrEqual(t, strings.Count(s.log.String(), "level=WARN"), 6)
 			require.NotContains(t, s.log.String(), "level=ERROR")
 		})
@@ -118,7 +118,11 @@ func TestLimitCostsNoAttemptInAnySettlement(t *testing.T) {
 		for code, dead := range map[protocol.Code]uint64{protocol.Throttled: 0, protocol.Quota: 0, protocol.NoSpace: 0, protocol.Denied: 1} {
 			runSubtest(t, name+"/"+code.Name(), func(t *testing.T) {
 				s := newLimitScene(t, 1)
-				p := producer(t, s.client, client.DeliveryTimeout(3*time.Second))
+				timeout := 3 * time.Second
+				if c.request == "PRODUCE" { // a message that outlasts the call may still be stored
+					timeout = 300 * time.Millisecond
+				}
+				p := producer(t, s.client, client.DeliveryTimeout(timeout))
 				s.broker.Fail(c.request, math.MaxInt, code)
 				s.workFor(2*time.Second, func(ctx context.Context, d *client.Delivery) error {
 					ctx, cancel := context.WithTimeout(ctx, time.Second)
@@ -220,9 +224,55 @@ func TestLimitIsInTheStatusOfABoundedNumberOfJobs(t *testing.T) {
 			return status.Progress
 		}
 		s.workFor(8*time.Second, continueInFullTopic)
-		require.Contains(t, progressOf(shown-1), "max_backlog")
+		require.Equal(t, "a limit refused the settlement: THROTTLED (max_backlog)", progressOf(shown-1))
 		require.Empty(t, progressOf(shown))
 		s.workFor(8*time.Second, func(context.Context, *client.Delivery) error { return client.Snooze(time.Hour, nil) })
 		require.Empty(t, progressOf(0))
+	})
+}
+
+func TestLimitCostsAnAttemptIfAFollowUpMayBeStored(t *testing.T) {
+	stored := client.Message{Topic: "other"}
+	for name, settle := range map[string]func(context.Context, *limitScene, *client.Delivery) error{
+		"one of two": func(ctx context.Context, s *limitScene, d *client.Delivery) error {
+			return d.AckAndSend(ctx, producer(s.T, s.client, client.FailOnBacklog()), stored, toFullTopic)
+		},
+		"in an earlier call": func(ctx context.Context, s *limitScene, d *client.Delivery) error {
+			p := producer(s.T, s.client, client.FailOnBacklog())
+			assert.Error(s, d.AckAndSend(ctx, p, stored, toFullTopic))
+			return d.AckAndSend(ctx, p, toFullTopic)
+		},
+		"still buffered": func(ctx context.Context, s *limitScene, d *client.Delivery) error {
+			ctx, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+			return d.AckAndSend(ctx, producer(s.T, s.client, client.DeliveryTimeout(3*time.Second)), toFullTopic)
+		},
+		"the ack is refused": func(ctx context.Context, s *limitScene, d *client.Delivery) error {
+			s.broker.Fail("SETTLE", 1, protocol.NoSpace)
+			return d.AckAndSend(ctx, producer(s.T, s.client), stored)
+		},
+	} {
+		runSubtest(t, name, func(t *testing.T) {
+			s := newLimitScene(t, 1)
+			s.workFor(2*time.Second, func(ctx context.Context, d *client.Delivery) error { return settle(ctx, s, d) })
+			s.requireEnded(0, 1)
+		})
+	}
+}
+
+func TestLimitOnTheSnoozeAtTheEndOfALoopCostsNoAttempt(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		s := newLimitScene(t, 1, client.AutoExtend(0))
+		for d, err := range s.queue.Deliveries(t.Context()) {
+			require.NoError(t, err)
+			require.ErrorIs(t, continueInFullTopic(t.Context(), d), protocol.Throttled)
+			require.True(t, d.Deadline().After(time.Now()), "the call returns while the lease lasts")
+			s.broker.Fail("SETTLE", 2, protocol.NoSpace)
+			break
+		}
+		s.requireEnded(0, 0)
+		status, err := s.queue.Status(t.Context(), client.JobAt(0, 0))
+		require.NoError(t, err)
+		require.Contains(t, status.Progress, "max_backlog")
 	})
 }

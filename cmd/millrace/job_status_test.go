@@ -57,6 +57,30 @@ func TestExecGoesOnAfterALimitRefusesItsAck(t *testing.T) {
 	})
 }
 
+func TestExecGoesOnAtALimitAfterAnUnknownOutcome(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "t", strings.Repeat("x", 2*protocol.MaxResult))
+		b.Fail("TRANSACT", 1000, protocol.UnknownOutcome)
+		time.AfterFunc(time.Second, func() { b.Fail("TRANSACT", 1000, protocol.Throttled) })
+		time.AfterFunc(10*time.Second, func() { b.Fail("TRANSACT", 0, protocol.Throttled) })
+		worked := talk(b, "", "consume", "t", "--queue", "q", "--exec", "cat", "--result", "-n", "1")
+		require.Zero(t, worked.code, worked.stderr)
+		require.Regexp(t, `(?s)unsettled: .*UNKNOWN_OUTCOME.*attempt 1\b.*acked`, worked.stderr)
+	})
+}
+
+func TestExecRepeatsAPlainSettlementAtALimit(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		for _, command := range []string{"echo ran", "echo ran; exit 65"} {
+			must(t, b, "", "produce", "t", "job")
+			b.Fail("SETTLE", 3, protocol.NoSpace)
+			require.Equal(t, "ran\n", must(t, b, "", "consume", "t", "--queue", "q", "--exec", command, "-n", "1"))
+		}
+	})
+}
+
 func TestStatusChoosesAmongTheJobsOfATicket(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

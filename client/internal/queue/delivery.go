@@ -37,6 +37,7 @@ type Delivery struct {
 	cancel    context.CancelCauseFunc // cancels the handler's context; nil = no handler is running
 	report    *report                 // nil until the application reports progress
 	limit     error                   // set if a limit of the broker has refused its last settlement
+	followUps int                     // see CountFollowUps
 
 	// guarded by from.mu; times are ns of the client's clock
 	deadline int64         // the delivery's own deadline; see lease

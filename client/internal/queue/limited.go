@@ -22,8 +22,30 @@ func IsLimit(err error) bool {
 	return outcomes.Limited(err) && !errors.Is(err, wire.ErrDisconnected)
 }
 
-// limitReason describes a refusal for the log and the trace. The text of an error does not always have its setting.
+// CountFollowUps adds n to the messages that may have been stored for d outside a transaction.
+func CountFollowUps(d *Delivery, n int) {
+	d.from.mu.Lock()
+	defer d.from.mu.Unlock()
+	d.followUps += n
+}
+
+// keepsAttempt reports whether d is snoozed if it stays unsettled. Each run would store its follow-ups again, and only
+// the attempts bound that. The caller holds mu.
+func (d *Delivery) keepsAttempt() bool { return d.limit != nil && d.followUps == 0 }
+
+// limitReason describes a refusal for the job's trace and status. It omits the broker's text, which can name a topic,
+// group or user that their readers may not see.
 func limitReason(err error) error {
+	e := protocol.AsError(err)
+	reason := flow.LimitPrefix + e.Code.Name()
+	if e.Setting != "" {
+		reason += " (" + e.Setting + ")"
+	}
+	return errors.New(reason)
+}
+
+// limitDetail describes a refusal for the log. The text of an error does not always have its setting.
+func limitDetail(err error) error {
 	e := protocol.AsError(err)
 	if strings.Contains(e.Error(), e.Setting) {
 		return fmt.Errorf("%s%w", flow.LimitPrefix, e)
@@ -38,7 +60,7 @@ func (c *consumer) logLimit(err error) {
 	c.mu.Unlock()
 	if due {
 		c.peer.Log.Warn("jobs are delayed, without using an attempt", "topic", c.cfg.Topic, "subscription", c.cfg.Spec.Name,
-			"reason", limitReason(err))
+			"reason", limitDetail(err))
 	}
 }
 
@@ -70,7 +92,7 @@ func (c *consumer) snoozeIfLimited(d *Delivery, err error) error {
 	_, chosen := errors.AsType[*verdict](err)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if d.limit == nil || panicked || chosen {
+	if !d.keepsAttempt() || panicked || chosen {
 		return err
 	}
 	return c.limitVerdict(d)
@@ -81,11 +103,11 @@ func (c *consumer) snoozeIfLimited(d *Delivery, err error) error {
 func (c *consumer) snoozeAbandoned(now int64) {
 	for i := len(c.held) - 1; i >= 0 && !c.closed; i-- { // backwards, because a deleted topic's delivery is freed at once
 		d := c.held[i]
-		leftAtLimit := d.limit != nil && d.abandoned && d.state == seen
+		leftAtLimit := d.keepsAttempt() && d.abandoned && d.state == seen
 		endsSoon := c.shuttingDown || d.deadline-now <= int64(d.lease.part.visibility)/4
 		if leftAtLimit && endsSoon {
 			v := c.limitVerdict(d)
-			d.act = settle{verb: v.verb, millis: v.millis, reason: reasonOf(v)}
+			d.act = settle{verb: v.verb, millis: v.millis, reason: reasonOf(v), byApp: true}
 			c.enqueueDelivery(d)
 		}
 	}

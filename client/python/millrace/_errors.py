@@ -4,10 +4,13 @@ from ._durations import Duration, seconds
 from ._types import Fields, Published
 
 LIMIT_CODES = {"THROTTLED", "QUOTA", "NO_SPACE"}  # the broker works, and accepts the request when it has room
+LIMIT_PREFIX = "a limit refused the settlement: "
 
 
 class MillraceError(Exception):
     """A request failed. `code` is the broker's, or UNAVAILABLE; `status` is 0 without a response."""
+
+    _setting = ""
 
     def __init__(self, code: str, detail: str, status: int = 0) -> None:
         super().__init__(code, detail, status)
@@ -56,7 +59,13 @@ def from_problem(problem: Fields, status: int = 0) -> MillraceError:
     if problem["code"] in LIMIT_CODES and problem.get("setting", "") not in detail:
         detail += f" ({problem['setting']})"
     error = MillraceError(problem["code"], detail, status or problem["status"])
+    error._setting = problem.get("setting", "")
     return unknown_outcome(error) if error.status in (500, 504) else error
+
+
+def without_detail(error: MillraceError) -> str:
+    """Returns the code and the setting. The detail can name a topic, group or user that others may not see."""
+    return f"{error.code} ({error._setting})" if error._setting else error.code
 
 
 class FinalError(MillraceError):

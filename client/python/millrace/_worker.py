@@ -16,7 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from ._durations import Duration, encode_duration, seconds
-from ._errors import LIMIT_CODES, FinalError, MillraceError, Snooze
+from ._errors import LIMIT_CODES, LIMIT_PREFIX, FinalError, MillraceError, Snooze, without_detail
 from ._http import Request, Transport, backoff, parse, topic_path
 from ._outcome import ACK, RELEASE, Outcome, label, raised
 from ._parts import is_callback, read_parts
@@ -521,15 +521,15 @@ class Worker:
     def _limited(self, entry: _Entry, error: MillraceError, now: float) -> bool:
         """Takes the refusal of a settlement by a limit, and returns whether it has planned the next try."""
         lease = entry.lease
-        reason = f"a limit refused the settlement: {error}"
         if self._throttle.take_log_turn(now):
-            log.warning("%s: delayed, without using an attempt: %s", lease, reason)
+            log.warning("%s: delayed, without using an attempt: %s%s", lease, LIMIT_PREFIX, error)
         if entry.limited_at is None:
             entry.limited_at = now
         keeps_lease = now < min(lease.extend_until, lease.keep_until) and not self._drain_over(now)
         if entry.outcome.needs_room:
             self._throttle.refused(now)
             if not (keeps_lease and self._throttle.may_wait(entry.limited_at, now)):
+                reason = LIMIT_PREFIX + without_detail(error)
                 entry.outcome = raised(lease.run.job, Snooze(self._throttle.delay(now), reason))
                 return True
         if not keeps_lease:

@@ -47,11 +47,20 @@ export interface Problem {
 /** The broker works, and accepts the request when it has room. */
 export const LIMIT_CODES = ['THROTTLED', 'QUOTA', 'NO_SPACE'];
 
+const settings = new WeakMap<MillraceError, string>();
+
 export function errorOf({ status, code, detail, hint, setting }: Problem): MillraceError {
   let text = hint ? `${detail}; ${hint}` : detail;
   if (LIMIT_CODES.includes(code) && setting && !text.includes(setting)) text += ` (${setting})`;
   const error = new MillraceError(code, text, status);
+  if (setting) settings.set(error, setting);
   return status === 500 || status === 504 ? new UnknownOutcomeError(error.message) : error;
+}
+
+/** Returns the code and the setting. The detail can name a topic, group or user that others may not see. */
+export function withoutDetail(error: MillraceError): string {
+  const setting = settings.get(error);
+  return setting ? `${error.code} (${setting})` : error.code;
 }
 
 /** Returns the error that ends a call. A refusal says nothing about an earlier try that may still take effect. */

@@ -158,6 +158,10 @@ export class Lease implements Holder {
     }
   }
 
+  extensionDropped(): void {
+    this.#extending = false;
+  }
+
   warn(what: string, error: unknown): void {
     const { topic, partition, offset, attempt } = this.delivery;
     this.context.logger.warn(`millrace: ${topic}/${partition}@${offset}, attempt ${attempt}: ${what}: ${String(error)}`);
@@ -247,7 +251,7 @@ export class Lease implements Holder {
     // The outcome of a job that has used up extendForMs still waits for the broker.
     if (this.keepUntil > 0) this.keepUntil = performance.now() + (this.context.extendForMs ?? EXTEND_FOR_MS);
     this.held = false;
-    this.#extending = false; // the settler drops an extension that it has not sent
+    this.#extending = false; // keep() must not wait for an earlier extension, which may be in a long backoff
     clearTimeout(this.#renewal);
     clearTimeout(this.#progressTimer);
     clearTimeout(this.#timeout);

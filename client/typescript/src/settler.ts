@@ -2,7 +2,7 @@
 import { performance } from 'node:perf_hooks';
 import { setTimeout } from 'node:timers';
 
-import { errorOf, lacksField, LIMIT_CODES, MillraceError, type Problem, requestError } from './errors.js';
+import { errorOf, lacksField, LIMIT_CODES, MillraceError, type Problem, requestError, withoutDetail } from './errors.js';
 import { truncate } from './failure.js';
 import type { Request, Transport } from './http.js';
 import type { MessageJSON } from './message.js';
@@ -48,6 +48,8 @@ export interface Holder {
   keep(): boolean;
   /** Reports the outcome of an extension that was sent at this time. */
   extended(sentAt: number, error?: MillraceError): void;
+  /** Reports that an extension was no longer needed, and gets no outcome. */
+  extensionDropped(): void;
   warn(what: string, error: unknown): void;
 }
 
@@ -71,6 +73,7 @@ const MAX_SIZE = 500_000;
 const INVALID_FLOW = ['BAD_REQUEST', 'BAD_NAME', 'TOO_LARGE', 'SCHEMA_VIOLATION'];
 /** At most, between the tries of a settlement that a limit refuses. */
 const LIMIT_PAUSE_MS = 500;
+const LIMIT_PREFIX = 'a limit refused the settlement: ';
 /** A larger result is stored apart from its ack. */
 const MAX_PLAIN_RESULT_BYTES = 1000;
 
@@ -166,7 +169,7 @@ export class Settler {
 
   /** Sends one request, which asks for up to `max` jobs. It does not reject. */
   async send(max: number, consumer: string): Promise<Received | undefined> {
-    const items = this.#queue.splice(0, this.#nextCount()).filter(item => this.#isNeeded(item));
+    const items = this.#takeNext();
     if (!items[0]) return undefined;
     const timeoutMs = Math.max(items[0].holder.visibilityMs / 3, 1000); // leaves a hung node before the lease ends
     const sentAt = performance.now();
@@ -200,6 +203,15 @@ export class Settler {
     }
     this.#retry(again);
     return answer;
+  }
+
+  #takeNext(): Item[] {
+    const needed: Item[] = [];
+    for (const item of this.#queue.splice(0, this.#nextCount())) {
+      if (this.#isNeeded(item)) needed.push(item);
+      else item.holder.extensionDropped();
+    }
+    return needed;
   }
 
   #isNeeded({ holder, settlement }: Item): boolean {
@@ -295,14 +307,14 @@ export class Settler {
   #waitOrSnooze(item: Item, error: MillraceError): boolean {
     const { holder, settlement } = item;
     const now = performance.now();
-    const reason = truncate(`a limit refused the settlement: ${error.message}`);
-    if (this.#throttle.takeLogTurn(now)) holder.warn('delayed, without using an attempt', reason);
+    if (this.#throttle.takeLogTurn(now)) holder.warn('delayed, without using an attempt', LIMIT_PREFIX + error.message);
     const firstRefusedAt = this.#limited.get(holder) ?? now;
     this.#limited.set(holder, firstRefusedAt);
     const keepsLease = !this.hurried && holder.keep();
     if (!needsRoom(settlement)) return keepsLease;
     this.#throttle.refused(now);
     if (keepsLease && this.#throttle.mayWait(firstRefusedAt, now)) return true;
+    const reason = LIMIT_PREFIX + withoutDetail(error);
     item.settlement = { receipt: settlement.receipt, action: 'snooze', reason, delay: `${this.#throttle.delayMs(now)}ms` };
     item.failures = 0; // the lease would not outlast a long pause
     this.#limited.delete(holder);

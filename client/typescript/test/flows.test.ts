@@ -138,3 +138,25 @@ await test('a job that waits at a limit keeps its slot, is logged once, and does
   assert.equal(log.length, 1);
   assert.match(log.join(), /a limit refused the settlement: QUOTA: no room \(its_setting\)/);
 });
+
+await test('a snooze at a limit omits the detail, and keeps the lease while it is refused too', async t => {
+  const error = { code: 'QUOTA', status: 429, detail: 'no room', setting: 'its_setting' };
+  const realNow = performance.now.bind(performance);
+  let skippedMs = 0;
+  t.mock.method(performance, 'now', () => realNow() + skippedMs);
+  const stop = new AbortController();
+  const sent: { action: string; reason?: string }[] = [];
+  const limited: typeof fetch = (input, init) => {
+    if (typeof init?.body !== 'string' || !init.body.includes('"action"')) return fetch(input, init);
+    sent.push(...(JSON.parse(init.body) as { items: typeof sent }).items);
+    if (sent.length === 2) skippedMs = 11_000; // the wait is over just when an extension is due
+    if (sent.length <= 3) return Promise.resolve(Response.json({ results: [{ error }] }, { status: 207 }));
+    stop.abort();
+    return fetch(input, init);
+  };
+  await client.ensureQueue('flow-snooze', 'q', { visibility: '30s' });
+  await client.publish('flow-snooze', 'large');
+  await new Client({ ...quiet, fetch: limited }).work('flow-snooze', 'q', () => 'x'.repeat(2000), { signal: stop.signal });
+  assert.deepEqual(sent.map(item => item.action), ['ack', 'ack', 'snooze', 'extend', 'snooze']);
+  assert.equal(sent[2]?.reason, 'a limit refused the settlement: QUOTA (its_setting)');
+});

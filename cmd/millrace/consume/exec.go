@@ -26,6 +26,9 @@ const exitData = 65
 // exitTempFail is EX_TEMPFAIL, which snoozes a message if --snooze is given.
 const exitTempFail = 75
 
+// limitPause is the time between the tries of a settlement that a limit refuses.
+const limitPause = 500 * time.Millisecond
+
 // executor is one run of consume --exec.
 type executor struct {
 	// immutable
@@ -169,8 +172,10 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 	}
 	// During an outage, the client keeps the settlement and sends it afterwards.
 	waitsForBroker := errors.Is(serr, context.DeadlineExceeded) && run.Err() == nil
-	snoozedByWork := outcomes.Limited(serr)
-	if serr != nil && !errors.Is(serr, protocol.LeaseLost) && !waitsForBroker && !snoozedByWork {
+	// An unknown outcome hides a later refusal by a limit. Settling again is safe, because only the first one counts.
+	inDoubt := errors.Is(serr, protocol.UnknownOutcome) && run.Err() == nil
+	settledByWork := outcomes.Limited(serr) || inDoubt
+	if serr != nil && !errors.Is(serr, protocol.LeaseLost) && !waitsForBroker && !settledByWork {
 		x.cancel(fmt.Errorf("%w: %w", errFailed, serr))
 	}
 	if exit != 0 && brokenPipe(x.stdout) { // every further command would fail too, and use up its attempts
@@ -217,18 +222,39 @@ func (x *executor) free() {
 	}
 }
 
+// repeatAtLimit calls settle until no limit refuses it, ctx ends or the run is aborted. Work would snooze the job
+// instead, which needs as much room and runs the command again.
+func (x *executor) repeatAtLimit(ctx context.Context, settle func() error) error {
+	for {
+		err := settle()
+		if !outcomes.Limited(err) || x.abort.Err() != nil {
+			return err
+		}
+		if sleep.For(ctx, limitPause) != nil {
+			return err
+		}
+	}
+}
+
 // ack acks a job with its result. If that cannot be kept, it acks the job anyway and returns why, because a failure
 // would repeat the job's work.
 func (x *executor) ack(ctx context.Context, d *client.Delivery, result string) (why string, err error) {
 	if flow.CheckResult(result) != nil {
 		why = "no result was kept: the output must be at most 1 MiB of UTF-8"
-	} else if err = d.AckWithResult(ctx, result); errors.Is(err, protocol.TooLarge) {
+	} else if err = x.ackWithResult(ctx, d, result); errors.Is(err, protocol.TooLarge) {
 		why = fmt.Sprintf("no result was kept: the output must be at most %d bytes until every node is newer than 0.5.0", protocol.MaxResult)
 	} else {
 		return "", err
 	}
 	fmt.Fprintf(x.w.c.Stderr, "%s: %s\n", d, why)
-	return why, d.AckWithoutResult(ctx, why)
+	return why, x.repeatAtLimit(ctx, func() error { return d.AckWithoutResult(ctx, why) })
+}
+
+func (x *executor) ackWithResult(ctx context.Context, d *client.Delivery, result string) error {
+	if len(result) > protocol.MaxResult { // the client repeats it, and then a snooze lets other jobs run
+		return d.AckWithResult(ctx, result)
+	}
+	return x.repeatAtLimit(ctx, func() error { return d.AckWithResult(ctx, result) })
 }
 
 // settle settles a message, and returns the name of the outcome and the reason to report.
@@ -240,12 +266,13 @@ func (x *executor) settle(ctx context.Context, d *client.Delivery, exit int, rea
 		reason, err = x.ack(ctx, d, result)
 	case exit == exitTempFail && x.w.o.queue.snooze > 0:
 		count, outcome = &x.snoozed, "snoozed"
-		err = d.Snooze(ctx, x.w.o.queue.snooze, reason)
+		err = x.repeatAtLimit(ctx, func() error { return d.Snooze(ctx, x.w.o.queue.snooze, reason) })
 	case exit == exitData:
 		count, outcome = &x.dead, "dead"
-		err = d.Dead(ctx, reason)
+		err = x.repeatAtLimit(ctx, func() error { return d.Dead(ctx, reason) })
 	default:
-		if err = d.Nack(ctx, reason); err == nil && x.w.lastAttempt(ctx, d) {
+		err = x.repeatAtLimit(ctx, func() error { return d.Nack(ctx, reason) })
+		if err == nil && x.w.lastAttempt(ctx, d) {
 			count, outcome = &x.dead, "dead"
 		}
 	}

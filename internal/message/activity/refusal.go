@@ -81,6 +81,11 @@ func (e *evidence) stalledByRefusals() bool {
 	if r == nil || e.workers == 0 || e.backlog() == 0 {
 		return false
 	}
+	repeated := r.FirstAgo-r.Ago >= Interval/2 // one refusal can be noted twice
+	overdue := e.Handled > 0 && e.finishOverdue()
+	if e.Leased > 0 && !repeated && !overdue { // the jobs may just be slow
+		return false
+	}
 	lasting := min(e.LastFinish.Time, r.FirstAgo) >= Interval
 	jobMayRemain := r.Ago <= Window || e.Retrying > 0 || e.Oldest >= r.Ago
 	return r.Ago <= e.LastFinish.Time && lasting && jobMayRemain

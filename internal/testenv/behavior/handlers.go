@@ -90,7 +90,8 @@ var handlerCases = []testCase{
 			s.ok(err)
 			reasons += e.Reason
 		}
-		require.Regexp(s, "a limit refused the settlement: THROTTLED: .*max_backlog", reasons)
+		require.Contains(s, reasons, "a limit refused the settlement: THROTTLED (max_backlog)")
+		require.NotContains(s, reasons, "full", "the trace names no other topic")
 
 		_, err = s.admin.AlterTopic(s.Context(), "full", protocol.TopicSettings{{ID: protocol.SettingMaxBacklog}})
 		s.ok(err)
