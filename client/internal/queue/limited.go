@@ -59,7 +59,7 @@ func (c *consumer) logLimit(err error) {
 	due := c.throttle.takeLogTurn(c.now())
 	c.mu.Unlock()
 	if due {
-		c.peer.Log.Warn("jobs are delayed, without using an attempt", "topic", c.cfg.Topic, "subscription", c.cfg.Spec.Name,
+		c.peer.Log.Warn("a limit of the broker delays jobs", "topic", c.cfg.Topic, "subscription", c.cfg.Spec.Name,
 			"reason", limitDetail(err))
 	}
 }

@@ -172,8 +172,10 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 	}
 	// During an outage, the client keeps the settlement and sends it afterwards.
 	waitsForBroker := errors.Is(serr, context.DeadlineExceeded) && run.Err() == nil
-	// An unknown outcome hides a later refusal by a limit. Settling again is safe, because only the first one counts.
-	inDoubt := errors.Is(serr, protocol.UnknownOutcome) && run.Err() == nil
+	// The unknown outcome of a large result hides a later refusal by a limit. Settling again is safe, because only the
+	// first settlement counts.
+	largeResult := exit == 0 && len(result.Output) > protocol.MaxResult
+	inDoubt := largeResult && errors.Is(serr, protocol.UnknownOutcome) && run.Err() == nil
 	settledByWork := outcomes.Limited(serr) || inDoubt
 	if serr != nil && !errors.Is(serr, protocol.LeaseLost) && !waitsForBroker && !settledByWork {
 		x.cancel(fmt.Errorf("%w: %w", errFailed, serr))
@@ -181,8 +183,14 @@ func (x *executor) handle(run, ctx context.Context, d *client.Delivery) error {
 	if exit != 0 && brokenPipe(x.stdout) { // every further command would fail too, and use up its attempts
 		x.cancel(fmt.Errorf("%w: the output of the commands is closed", errFailed))
 	}
+	if inDoubt { // an error would fail a job whose command has succeeded
+		return client.Snooze(inDoubtDelay, protocol.UnknownOutcome)
+	}
 	return serr // ignored if the message is already settled
 }
+
+// inDoubtDelay is how long a job is snoozed whose result may not have been stored.
+const inDoubtDelay = 5 * time.Second
 
 // cutShort reports a job that the end of the run interrupted, and returns the result that releases it.
 func (x *executor) cutShort(d *client.Delivery, r job.Result, took time.Duration) error {

@@ -165,6 +165,9 @@ func (c *Commits) appendPending(r txn.Pending) (index uint64, err error) {
 
 // noteCommitter remembers the producer of a pending offset. mu is held.
 func (c *Commits) noteCommitter(r txn.Pending) {
+	if c.rt == nil {
+		return
+	}
 	if c.committers == nil {
 		c.committers = make(map[*offset.Entry]committer)
 	}
