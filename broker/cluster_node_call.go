@@ -30,7 +30,7 @@ const (
 	opAppendOccurrences leaderOp = "append_occurrences" // partition.Partition.AppendOccurrences
 
 	opTransact leaderOp = "transact" // partition.Partition.Transact; safe to repeat only with a session
-	opAdmit    leaderOp = "admit"    // partition.Partition.Admits
+	opAdmit    leaderOp = "admit"    // partition.AdmitsFrom
 	opReceive  leaderOp = "receive"  // partition.Partition.Receive
 	opRelease  leaderOp = "release"  // partition.Partition.ReleaseTransactions
 

@@ -66,7 +66,7 @@ func (p *Partition) serveTransaction(ctx context.Context, r *leaderRequest) erro
 		}
 		return p.receive(ctx, &d)
 	case opAdmit:
-		return p.core.Admits(r.Share, r.Source)
+		return partition.AdmitsFrom(p.core, r.Share, r.Source)
 	}
 	p.core.ReleaseTransactions()
 	return nil

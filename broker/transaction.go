@@ -83,7 +83,7 @@ func (b *Broker) admitShare(ctx context.Context, s *txn.Share, source partition.
 	case err != nil:
 		return err
 	case !remote:
-		return p.core.Admits(run, source)
+		return partition.AdmitsFrom(p.core, run, source)
 	case run.Flags&protocol.FlagDeliverAt != 0, t.Settings().MaxBacklog > 0 && !source.SameTopic: // only its leader knows whether there is room
 		ctx, cancel := context.WithTimeout(ctx, clusterTimeout)
 		defer cancel()

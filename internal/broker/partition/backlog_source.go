@@ -45,6 +45,9 @@ func (s ShareSource) mayExceed(target protocol.Backlog) bool {
 	return s.Full && target.Largest <= target.Share+s.Excess+tolerance
 }
 
+// CheckBacklog is checkBacklogFor a publisher. It is part of the released API.
+func (p *Partition) CheckBacklog() error { return p.checkBacklogFor(ShareSource{}) }
+
 // checkBacklogFor returns the refusal that a transaction's messages get now because of max_backlog, or nil.
 func (p *Partition) checkBacklogFor(source ShareSource) error {
 	if !p.capped() || source.SameTopic {

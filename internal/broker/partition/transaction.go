@@ -254,9 +254,12 @@ func (p *Partition) appendDecisionIn(room space, r *txn.Record) (index uint64, e
 	return end.Index, nil
 }
 
-// Admits reports why the partition would refuse a share now. The source asks before it decides, because a target
+// Admits is AdmitsFrom for a publisher. It is part of the released API.
+func (p *Partition) Admits(run protocol.Run) error { return AdmitsFrom(p, run, ShareSource{}) }
+
+// AdmitsFrom reports why the partition would refuse a share now. The source asks before it decides, because a target
 // cannot refuse afterwards.
-func (p *Partition) Admits(run protocol.Run, source ShareSource) error {
+func AdmitsFrom(p *Partition, run protocol.Run, source ShareSource) error {
 	if err := p.Unwritable(); err != nil {
 		return err
 	}
