@@ -50,6 +50,28 @@ func TestAFullTopicAcceptsTheStepsOfItsOwnJobs(t *testing.T) {
 	})
 }
 
+func TestAFullPartitionAcceptsSuccessorsFromAnotherOfItsTopic(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t).Client()
+		_, err := c.EnsureTopic(t.Context(), "jobs", client.TopicPartitions(2), client.TopicMaxBacklog(2*smallBacklog))
+		require.NoError(t, err)
+		q := jobQueue(t, c, 0, client.Prefetch(smallBacklog))
+		publishEach(t, c, smallBacklog, keyedBy(smallBacklog))
+		var continued atomic.Int64
+		startWorkers(t, q, 1, func(ctx context.Context, d *client.Delivery) error {
+			if string(d.Key) == "busy" {
+				return client.Snooze(time.Hour, nil)
+			}
+			err := d.Then(ctx, slices.Repeat([]client.Message{{Key: []byte("busy")}}, smallBacklog)...)
+			if err == nil {
+				continued.Add(1)
+			}
+			return err
+		})
+		awaitCount(t, smallBacklog, &continued)
+	})
+}
+
 func TestFullTopicsThatFeedEachOtherDrain(t *testing.T) {
 	for _, ring := range [][]string{{"a", "b"}, {"a", "b", "c"}} {
 		testenv.Run(t, func(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -118,8 +119,9 @@ func TestAQueueThatStartsFarAboveTheLimitOnBatchesDrains(t *testing.T) {
 			testenv.Run(t, func(t *testing.T) {
 				const jobs, opened = 30, 20
 				var limit int64
-				b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.BatchBytes = limit }})
-				q := jobQueue(t, b.Client(), 0, client.MaxAttempts(1))
+				b := clustertest.New(t, clustertest.Options{Standalone: true, Broker: func(o *broker.Options) { o.BatchBytes = limit }}).NewNode()
+				b.Start()
+				q := jobQueue(t, b.Client(), 0, client.MaxAttempts(1), client.StrictLanes()) // no part runs before the restart
 				publishEach(t, b.Client(), jobs, keyedBy(1))
 				tree := &batchTree{depth: 2, parts: 1}
 				for d, err := range q.Deliveries(t.Context()) {
@@ -130,7 +132,12 @@ func TestAQueueThatStartsFarAboveTheLimitOnBatchesDrains(t *testing.T) {
 					}
 				}
 				limit = tenBatches
-				b.Restart(clean)
+				if clean {
+					b.Stop()
+				} else {
+					b.Kill()
+				}
+				b.Start()
 				startWorkers(t, jobQueue(t, b.Client(), 0), 2, tree.handle)
 				awaitCount(t, 2*jobs, &tree.callbacks)
 			})
