@@ -197,6 +197,13 @@ func Retain() QueueOption { return setting(protocol.SettingRetain, 1) }
 // excludes Latest. Every node must be newer than 0.5.0.
 func BackoffFreesKey() QueueOption { return setting(protocol.SettingBackoffFreesKey, 1) }
 
+// InheritKey gives a successor, part or callback without a key the key of the job that returned it. A tenant's flow then
+// counts as that tenant's work for Fair and KeyInFlight.
+func InheritKey() QueueOption { return setting(protocol.SettingInheritKey, 1) }
+
+// InheritPriority gives a successor, part or callback without a priority that of the job that returned it.
+func InheritPriority() QueueOption { return setting(protocol.SettingInheritPriority, 1) }
+
 // StrictLanes delivers a lower lane only when all higher ones are empty, instead of giving each a share.
 func StrictLanes() QueueOption { return setting(protocol.SettingStrictLanes, 1) }
 

@@ -13,6 +13,9 @@ const FeatureJobControl uint64 = 1 << 36
 // FeatureBackoffFreesKey in a client's HELLO is FeatureRate for SettingBackoffFreesKey.
 const FeatureBackoffFreesKey uint64 = 1 << 57
 
+// FeatureInheritance in a client's HELLO is FeatureRate for SettingInheritKey and SettingInheritPriority.
+const FeatureInheritance uint64 = 1 << 59
+
 // An ack carries a job's result in its reason, after ResultPrefix.
 const (
 	ResultPrefix = "result: "

@@ -50,6 +50,10 @@ const (
 
 	// Brokers list this only while it is not 0, and only to clients with FeatureBackoffFreesKey.
 	SettingBackoffFreesKey SettingID = 274
+
+	// Brokers list these only while they are not 0, and only to clients with FeatureInheritance.
+	SettingInheritKey      SettingID = 275
+	SettingInheritPriority SettingID = 276
 )
 
 // QueueSettings defines the subscription settings.
@@ -73,6 +77,8 @@ var QueueSettings = []SettingSpec{
 	{SettingQuiet, "quiet", "ms", 0, 0, 24 * 3600 * 1000, "at once", "with latest, a message waits until its key has had no new one for this long; if new ones never stop, the newest is delivered after ten such periods"},
 	{SettingRetain, "retain", "count", 0, 0, 1, "no", "retention by age counts from the end of a job, so it spares unsettled messages and recent results; retention_bytes and ttl still apply"},
 	{SettingBackoffFreesKey, "backoff_frees_key", "count", 0, 0, 1, "no", "a message that waits for a retry, or is snoozed, does not count toward key_in_flight"},
+	{SettingInheritKey, "inherit_key", "count", 0, 0, 1, "no", "a step of a flow that has no key and stays in the topic gets the key of the job that returned it"},
+	{SettingInheritPriority, "inherit_priority", "count", 0, 0, 1, "no", "a step of a flow that has no priority and stays in the topic gets the priority of the job that returned it"},
 }
 
 // QueueSettingByName returns the row of QueueSettings with that name, nil if there is none.

@@ -68,6 +68,7 @@ type conn struct {
 	knowsRate     bool   // the client sent protocol.FeatureRate
 	knowsKeys     bool   // the client sent protocol.FeatureJobControl
 	knowsBackoff  bool   // the client sent protocol.FeatureBackoffFreesKey
+	knowsInherit  bool   // the client sent protocol.FeatureInheritance
 	knowsIDs      bool   // the client sent protocol.FeatureIDs
 	maxFrame      uint32 // largest DATA frame that the client accepts, bytes; 0 = no limit
 

@@ -34,6 +34,7 @@ func doHello(c *conn, r *request) (message, error) {
 	c.knowsRate = m.Features&protocol.FeatureRate != 0
 	c.knowsKeys = m.Features&protocol.FeatureJobControl != 0
 	c.knowsBackoff = m.Features&protocol.FeatureBackoffFreesKey != 0
+	c.knowsInherit = m.Features&protocol.FeatureInheritance != 0
 	c.knowsIDs = m.Features&protocol.FeatureIDs != 0
 	c.closesAfterGoAway.Store(m.Features&protocol.FeatureLeave != 0)
 	c.decompresses.Store(m.Features&protocol.FeatureCompress != 0)

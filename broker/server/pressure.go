@@ -41,6 +41,8 @@ func (c *conn) knowsSetting(id protocol.SettingID) bool {
 		return c.knowsKeys
 	case id == protocol.SettingBackoffFreesKey:
 		return c.knowsBackoff
+	case id == protocol.SettingInheritKey, id == protocol.SettingInheritPriority:
+		return c.knowsInherit
 	}
 	return true
 }

@@ -34,6 +34,7 @@ var gatedCommands = []struct {
 	{meta.LevelRates, "subs set held workers rate=5/s"},
 	{meta.LevelJobControl, "subs set held workers fair=yes retain=yes"},
 	{meta.LevelBackoffFreesKey, "subs set held workers key_in_flight=2 backoff_frees_key=yes"},
+	{meta.LevelInheritance, "subs set held workers inherit_key=yes inherit_priority=yes"},
 	{meta.LevelRestores, "topics restore held held.tar --as again"},
 }
 

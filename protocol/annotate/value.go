@@ -224,6 +224,7 @@ var Values = []ValueSpec{
 	{"features", true, protocol.FeatureKafka, "kafka", "the layout kafka"},
 	{"features", true, protocol.FeatureJobControl, "job-control", "MESSAGE_CANCEL; a client that sends it gets the settings fair, key_in_flight, latest, quiet and retain of a queue that has them"},
 	{"features", true, protocol.FeatureBackoffFreesKey, "backoff-frees-key", "a client that sends it gets the setting backoff_frees_key of a queue that has it"},
+	{"features", true, protocol.FeatureInheritance, "inheritance", "a client that sends it gets the settings inherit_key and inherit_priority of a queue that has them"},
 	{"features", true, 1 << 48, "transactional-ids", "TXN_INIT and the other requests of transactional producers"},
 	{"features", true, protocol.FeatureRoutes, "routes", "set by a member of a cluster: ROUTES"},
 	{"conn state", false, uint64(operate.ConnGreeting), "greeting", "HELLO, or AUTH where required, is not complete"},

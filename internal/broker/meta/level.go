@@ -101,6 +101,12 @@ const LevelReclaim Level = 5
 // LevelFlows allows transactions that end a job with a large result, successors or a batch.
 const LevelFlows Level = 5
 
+// LevelInheritance allows the queue settings inherit_key and inherit_priority.
+const LevelInheritance Level = 6
+
+// LevelStepPlacement addresses every step to its queue, also one that is delayed or has a key under latest.
+const LevelStepPlacement Level = 6
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 
@@ -156,6 +162,8 @@ func QueueLevel(settings protocol.SubscriptionSettings) (level Level) {
 			level = max(level, LevelJobControl)
 		case s.ID == protocol.SettingBackoffFreesKey:
 			level = max(level, LevelBackoffFreesKey)
+		case s.ID == protocol.SettingInheritKey, s.ID == protocol.SettingInheritPriority:
+			level = max(level, LevelInheritance)
 		}
 	}
 	return level
