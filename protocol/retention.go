@@ -29,13 +29,17 @@ const (
 
 	HeldByTransaction           HeldBy = 5 // retention waits for an open transaction; PartitionHold.Subscription is its transactional ID
 	HeldByCompactionTransaction HeldBy = 6 // the same for compaction
+
+	// HeldByFlow means that a queue with SettingRetain keeps a job whose flow has not ended, or has ended within the
+	// retention. PartitionHold.Offset is that job, or its ticket if Delayed is 1.
+	HeldByFlow HeldBy = 7
 )
 
 // String names the reason.
 func (h HeldBy) String() string {
-	if h >= HeldByDelayed && h <= HeldByCompactionTransaction {
+	if h >= HeldByDelayed && h <= HeldByFlow {
 		return [...]string{HeldByDelayed: "delayed messages", HeldByInterest: "interest", HeldByLetters: "dead letters", HeldByCompaction: "compaction",
-			HeldByTransaction: "transaction", HeldByCompactionTransaction: "compaction by transaction"}[h]
+			HeldByTransaction: "transaction", HeldByCompactionTransaction: "compaction by transaction", HeldByFlow: "flow"}[h]
 	}
 	return "held by " + itoa(uint64(h))
 }
