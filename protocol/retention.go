@@ -33,13 +33,17 @@ const (
 	// HeldByFlow means that a queue with SettingRetain keeps a job whose flow has not ended, or has ended within the
 	// retention. PartitionHold.Offset is that job, or its ticket if Delayed is 1.
 	HeldByFlow HeldBy = 7
+
+	HeldByBatch HeldBy = 8 // as HeldByInterest, but the job at PartitionHold.Offset is settled, and its batch is open
+	HeldBySpace HeldBy = 9 // retention waits for jobs of a subscription that have no disk space to end
 )
 
 // String names the reason.
 func (h HeldBy) String() string {
-	if h >= HeldByDelayed && h <= HeldByFlow {
+	if h >= HeldByDelayed && h <= HeldBySpace {
 		return [...]string{HeldByDelayed: "delayed messages", HeldByInterest: "interest", HeldByLetters: "dead letters", HeldByCompaction: "compaction",
-			HeldByTransaction: "transaction", HeldByCompactionTransaction: "compaction by transaction", HeldByFlow: "flow"}[h]
+			HeldByTransaction: "transaction", HeldByCompactionTransaction: "compaction by transaction", HeldByFlow: "flow",
+			HeldByBatch: "batch", HeldBySpace: "disk space"}[h]
 	}
 	return "held by " + itoa(uint64(h))
 }

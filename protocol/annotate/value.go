@@ -131,6 +131,8 @@ var Values = []ValueSpec{
 	{"held by", false, uint64(protocol.HeldByTransaction), "transaction", "retention waits for an open transaction, whose transactional ID is in the field subscription"},
 	{"held by", false, uint64(protocol.HeldByCompactionTransaction), "compactionTransaction", "compaction waits for an open transaction, which is named in the same way"},
 	{"held by", false, uint64(protocol.HeldByFlow), "flow", "a queue with retain keeps a job for its flow; if delayed is 1, offset is the job's ticket"},
+	{"held by", false, uint64(protocol.HeldByBatch), "batch", "retention waits for the open batch of the job at the offset"},
+	{"held by", false, uint64(protocol.HeldBySpace), "space", "retention waits for jobs that have no disk space to end"},
 	{"purge flags", true, uint64(protocol.PurgeDelayed), "delayed", "first cancel the topic's delayed messages; needs the right write"},
 	{"subscription create flags", true, uint64(protocol.SubscriptionIfMissing), "ifMissing", "an existing queue with the same settings is not an error"},
 	{"subscription create flags", true, uint64(protocol.SubscriptionAlter), "alter", "an existing queue gets the given settings"},
