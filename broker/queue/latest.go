@@ -10,6 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+// InheritedAge is a bit in the index from LeaseRequest.Arrival. It marks a message that is older than its index, because
+// it continues the work of an earlier one.
+const InheritedAge uint64 = 1 << 63
+
 // maxQuietPeriods is how many periods of Config.Quiet a key waits at most, however often it gets new messages.
 const maxQuietPeriods = 10
 
@@ -53,9 +57,9 @@ func (s *keyScheduler) noteArrival(g *leaseCall, k *keyState, hash uint64, p *pi
 	a := arrival{offset, published, g.jobType(offset)}
 	k.typed = k.typed || a.jobType != 0
 	if published != 0 || k.typed { // with types, replacement would read an unranked message again and again
-		k.rank(a)
+		k.rank(g, a)
 	}
-	if published == 0 && g.CheckRedrives && p.attempts == 0 { // one that has run was checked then
+	if a.redriven() && g.CheckRedrives && p.attempts == 0 { // one that has run was checked then
 		s.awaitCheck(k, hash, offset)
 	}
 	if k.atTypeLimit() {
@@ -71,9 +75,24 @@ func (s *keyScheduler) noteArrival(g *leaseCall, k *keyState, hash uint64, p *pi
 // offset and were not published later. Offsets alone would let an old change that was delayed replace the last one.
 type arrival struct{ offset, published, jobType uint64 }
 
+func (a arrival) redriven() bool { return a.published&^InheritedAge == 0 }
+
+func (g *leaseCall) inheritsAge(a arrival) bool {
+	return g.AsNew != nil && a.published&InheritedAge != 0
+}
+
 // replaces reports whether a replaces a message with a lower offset.
-func (a arrival) replaces(older arrival) bool {
-	return a.jobType == older.jobType && a.published != 0 && a.published >= older.published
+func (g *leaseCall) replaces(a, older arrival) bool {
+	switch {
+	case a.jobType != older.jobType || a.redriven():
+		return false
+	case g.inheritsAge(a):
+		return g.AsNew(a.offset, older.offset)
+	case g.inheritsAge(older):
+		publishedAfterIt := !older.redriven() && a.published >= older.published&^InheritedAge
+		return publishedAfterIt || g.AsNew(a.offset, older.offset)
+	}
+	return a.published >= older.published
 }
 
 // find returns the position in k.newest of the first message at or after offset.
@@ -83,30 +102,30 @@ func (k *keyState) find(offset uint64) (i int, found bool) {
 
 // rank adds a message to k.newest unless one there replaces it, and drops those that it replaces. Within a type, offsets
 // rise and the order of publishing falls, so a type has several entries only while delayed messages wait behind a newer one.
-func (k *keyState) rank(a arrival) {
+func (k *keyState) rank(g *leaseCall, a arrival) {
 	next, ranked := k.find(a.offset)
-	if ranked || k.firstOfType(next, a.jobType).replaces(a) {
+	if ranked || g.replaces(k.firstOfType(next, a.jobType), a) {
 		return
 	}
-	if a.published == 0 { // it replaces none
+	if a.redriven() { // it replaces none
 		k.newest = slices.Insert(k.newest, next, a)
 		k.redriven++
 		return
 	}
 	k.lastPublished = max(k.lastPublished, a.offset)
 	first := next
-	for first > 0 && (k.newest[first-1].jobType != a.jobType || a.replaces(k.newest[first-1])) {
+	for first > 0 && (k.newest[first-1].jobType != a.jobType || g.replaces(a, k.newest[first-1])) {
 		first--
 	}
 	k.redriven -= countRedriven(k.newest[first:next])
-	otherTypes := slices.DeleteFunc(k.newest[first:next], a.replaces)
+	otherTypes := slices.DeleteFunc(k.newest[first:next], func(older arrival) bool { return older.jobType == a.jobType })
 	k.redriven += countRedriven(otherTypes)
 	k.newest = slices.Replace(k.newest, first+len(otherTypes), next, a)
 }
 
 func countRedriven(arrivals []arrival) (n int) {
 	for _, a := range arrivals {
-		if a.published == 0 {
+		if a.redriven() {
 			n++
 		}
 	}
@@ -116,7 +135,7 @@ func countRedriven(arrivals []arrival) (n int) {
 // firstOfType returns the first message of a type in k.newest from position i on, or the zero value, which replaces none.
 func (k *keyState) firstOfType(i int, jobType uint64) arrival {
 	for _, a := range k.newest[i:] {
-		if a.jobType == jobType && a.published != 0 {
+		if a.jobType == jobType && !a.redriven() {
 			return a
 		}
 	}
@@ -139,10 +158,15 @@ func (k *keyState) replacement(g *leaseCall, offset uint64) uint64 {
 	if isNewest || i == len(k.newest) {
 		return 0
 	}
-	if !k.typed {
-		return k.newest[i].offset
+	var jobType uint64
+	if k.typed {
+		jobType = g.jobType(offset)
 	}
-	return k.firstOfType(i, g.jobType(offset)).offset
+	newer := k.firstOfType(i, jobType)
+	if g.inheritsAge(newer) && !g.AsNew(newer.offset, offset) { // rank has not seen a redriven message without a type
+		return 0
+	}
+	return newer.offset
 }
 
 // Supersede discards the messages that newer ones have replaced in a queue with Config.Latest, without leasing any. It

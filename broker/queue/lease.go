@@ -29,6 +29,9 @@ type LeaseRequest struct {
 	// which for a delayed message is its ticket. The index of a redriven message is 0: it replaces no other.
 	// It is called only with Config.Latest, right after Key; nil = now, and in the order of the offsets.
 	Arrival func(offset uint64) (at int64, published uint64)
+	// AsNew reports whether the message at the offset later is at least as new as the one at earlier. It is called
+	// only if Arrival has given one of them the bit InheritedAge; nil = that bit is part of the index.
+	AsNew func(later, earlier uint64) bool
 	// JobType returns the hash of a message's type, or 0 if it has none. A message replaces only those of its type.
 	// It is called only with Config.Latest; nil = no message has a type.
 	JobType func(offset uint64) uint64

@@ -167,6 +167,14 @@ func (t *Table) Oldest() uint64 {
 	return oldest
 }
 
+// Parents returns the jobs that have returned the open batches, in no order.
+func (t *Table) Parents() []uint64 {
+	if t == nil {
+		return nil
+	}
+	return slices.Collect(maps.Keys(t.open))
+}
+
 // overlapping returns the entries that have some of [base, end).
 func (t *Table) overlapping(base, end uint64) []entry {
 	first := sort.Search(len(t.index), func(i int) bool { return t.index[i].End > base })

@@ -78,6 +78,9 @@ func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending, partitions uint32
 	if err != nil {
 		return err
 	}
+	if err := stampOrigin(p, m, e); err != nil {
+		return err
+	}
 	return p.addressSteps(m, q, facts)
 }
 

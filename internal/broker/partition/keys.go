@@ -7,8 +7,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -42,7 +42,27 @@ func (q *queueState) arrivals(log *storage.Log) func(uint64) (int64, uint64) {
 	c := recordCursor{reader: q.part.state.reader(log)}
 	return func(offset uint64) (int64, uint64) {
 		record := c.at(offset)
-		return c.appended, c.publishedIndex(&record)
+		published := c.publishedIndex(&record)
+		if _, isStep := c.stepOrigin(&record); isStep {
+			published |= queue.InheritedAge
+		}
+		return c.appended, published
+	}
+}
+
+// ages returns queue.LeaseRequest.AsNew; nil without the setting latest.
+func (q *queueState) ages(log *storage.Log) func(later, earlier uint64) bool {
+	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
+		return nil
+	}
+	return func(later, earlier uint64) bool {
+		st := &q.part.state
+		c := recordCursor{reader: st.reader(log)}
+		a := c.originAt(q.part.asTarget(), earlier)
+		b := c.originAt(q.part.asTarget(), later)
+		st.steps -= c.bytes / bytesPerStep
+		readable := a.At != 0 && b.At != 0 // otherwise both run
+		return readable && (b.ID() == a.ID() || b.NewerThan(a))
 	}
 }
 
@@ -78,7 +98,7 @@ func (q *queueState) messageReads(log *storage.Log) queue.LeaseRequest {
 	q.limitKeys()
 	q.noteSuspension()
 	return queue.LeaseRequest{Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), JobType: q.jobTypes(log), CheckRedrives: true,
-		ReadError: &st.readError, Steps: &st.steps}
+		AsNew: q.ages(log), ReadError: &st.readError, Steps: &st.steps}
 }
 
 // noteRead records a failure of the disk. state.mu is held.
@@ -145,8 +165,11 @@ type recordCursor struct {
 	base, end uint64 // the frame's offsets
 	appended  int64  // the frame's time, ns since 1970
 	published uint64 // see publishedAt
-	err       error  // of the last read
-	bytes     int    // of the frames that it has read
+	delayed   bool
+	relayed   bool  // a transaction has stored the frame
+	addressed bool  // it has the mark of a redrive to one queue
+	err       error // of the last read
+	bytes     int   // of the frames that it has read
 }
 
 // at returns a record that is valid until the next read. It is empty if it cannot be read, which delivery reports.
@@ -161,6 +184,9 @@ func (c *recordCursor) at(offset uint64) protocol.Record {
 		c.records, c.appended = protocol.Records(f), int64(f.Header().Timestamp())
 		c.first, c.base, c.end = &f[0], base, end
 		c.published = publishedAt(f)
+		c.delayed, c.relayed = c.published != f.Index(), txn.Unnumbered(f)
+		prelude := f.Prelude()
+		_, c.addressed = prelude.RedrivenTo()
 		c.bytes += len(f)
 	}
 	for c.records.Next() {
@@ -171,22 +197,16 @@ func (c *recordCursor) at(offset uint64) protocol.Record {
 	return protocol.Record{}
 }
 
-// publishedIndex is publishedAt for the record that was read last.
+// publishedIndex is publishedAt for the record that was read last, or 0 if that was redriven.
 func (c *recordCursor) publishedIndex(record *protocol.Record) uint64 {
-	if _, redrives := deadheader.CutRedriven(record.Headers); redrives > 0 || record.Key == nil { // without a key, the read failed
+	if record.Key == nil || c.isRedriven(record) { // without a key, the read failed
 		return 0
 	}
 	return c.published
 }
 
-// publishedAt returns the index at which a frame's messages first entered the log, or 0 if they were redriven.
-func publishedAt(f protocol.Frame) uint64 {
-	prelude := f.Prelude()
-	if _, redriven := prelude.RedrivenTo(); redriven {
-		return 0
-	}
-	return protocol.TicketOf(f)
-}
+// publishedAt returns the index at which a frame first entered the log. Only the ticket of a delayed frame is an index.
+func publishedAt(f protocol.Frame) uint64 { return min(protocol.TicketOf(f), f.Index()) }
 
 // noteSuperseded counts the superseded messages among items.
 func (c *Counts) noteSuperseded(items []protocol.Settled) {

@@ -6,12 +6,15 @@ import (
 	"math"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // In a queue with latest, a redriven job must not run if its key has had a newer job since the original. The queue has
 // forgotten the keys of ended jobs, so a search reads the log backward from the redriven job to its original, which it
 // recognizes by key and value. The search runs with the backfills, without state.mu, and only those keys wait for it.
+// A step is as old as its flow, so the search for a redriven step goes back to when that began.
 
 const (
 	// searchedTogether is how many redriven jobs share one pass over the log.
@@ -28,6 +31,8 @@ const (
 type redriveSearch struct {
 	first, end uint64 // the offsets that are still to be read
 	window     uint64
+	here       txn.Target
+	reached    int64                    // when the first job of the last window was appended, ns since 1970
 	aborted    func(offset uint64) bool // such a job replaces none
 
 	unreached []uint64                  // the redriven jobs before end, ascending
@@ -39,18 +44,47 @@ type redriveSearch struct {
 type keyedJob struct {
 	offset     uint64
 	key, value uint64 // hashes; key includes the type, because a job replaces only those of its type
-	published  uint64 // see publishedAt
+	published  uint64 // see publishedIndex
+	origin     flow.Origin
 }
 
 // redrivenJob is a job for which a search runs.
 type redrivenJob struct {
 	keyedJob
-	newest keyedJob // of the jobs of its key that were read, the one that was published last; offset 0 = none
+	newest     keyedJob // of the jobs of its key that were read, the one that was published last; offset 0 = none
+	newestStep keyedJob // the same among steps, which newest leaves out until the search ends
+}
+
+// meet takes the earlier jobs of r's key in descending order, and reports whether r.newest is decided.
+func (r *redrivenJob) meet(job keyedJob) (decided bool) {
+	sameValue := job.value == r.value
+	switch {
+	case r.origin.IsStep():
+		decided = job.origin.NewerThan(r.origin)
+		if decided && !sameValue {
+			r.newest = job
+		}
+	case job.origin.IsStep():
+		if !sameValue && (r.newestStep.offset == 0 || job.origin.NewerThan(r.newestStep.origin)) {
+			r.newestStep = job
+		}
+	case sameValue: // the original
+		decided = true
+		if r.newest.published < job.published { // a delayed job replaces none that was published after it
+			r.newest = keyedJob{}
+		}
+		if r.newest.offset == 0 && r.newestStep.origin.NewerThan(job.origin) {
+			r.newest = r.newestStep
+		}
+	case job.published > r.newest.published:
+		r.newest = job
+	}
+	return decided
 }
 
 func newRedriveSearch(first uint64, offsets []uint64, aborted func(uint64) bool) *redriveSearch {
 	slices.Sort(offsets)
-	return &redriveSearch{first: first, window: firstSearchWindow, aborted: aborted, unreached: offsets, open: make(map[uint64][]*redrivenJob)}
+	return &redriveSearch{first: first, window: firstSearchWindow, reached: math.MaxInt64, aborted: aborted, unreached: offsets, open: make(map[uint64][]*redrivenJob)}
 }
 
 func (s *redriveSearch) done() bool { return len(s.open) == 0 && len(s.unreached) == 0 }
@@ -71,7 +105,7 @@ func (s *redriveSearch) step(log *storage.Log, stepBytes int) error {
 		return err
 	}
 	if bytes > mostBytes {
-		s.window = firstSearchWindow
+		s.window, s.reached = firstSearchWindow, math.MaxInt64
 		return nil
 	}
 	if bytes > stepBytes {
@@ -85,6 +119,9 @@ func (s *redriveSearch) step(log *storage.Log, stepBytes int) error {
 	}
 	s.giveUpFrom(from)
 	s.end = from
+	for key := range s.open {
+		s.decide(key, func(r *redrivenJob) bool { return r.origin.IsStep() && s.reached < r.origin.At })
+	}
 	if from == s.first {
 		s.finish()
 	}
@@ -128,20 +165,20 @@ func (s *redriveSearch) visit(job keyedJob) {
 	if job.published == 0 || s.open[job.key] == nil { // a redriven job replaces nothing
 		return
 	}
-	s.open[job.key] = slices.DeleteFunc(s.open[job.key], func(r *redrivenJob) bool {
-		isOriginal := job.value == r.value
-		if isOriginal {
-			if r.newest.published < job.published { // a delayed job replaces none that was published after it
-				r.newest = keyedJob{}
-			}
+	s.decide(job.key, func(r *redrivenJob) bool { return r.meet(job) })
+}
+
+// decide ends the search for those open jobs of a key for which isDecided is true.
+func (s *redriveSearch) decide(key uint64, isDecided func(*redrivenJob) bool) {
+	s.open[key] = slices.DeleteFunc(s.open[key], func(r *redrivenJob) bool {
+		decided := isDecided(r)
+		if decided {
 			s.decided = append(s.decided, r)
-		} else if job.published > r.newest.published {
-			r.newest = job
 		}
-		return isOriginal
+		return decided
 	})
-	if len(s.open[job.key]) == 0 {
-		delete(s.open, job.key)
+	if len(s.open[key]) == 0 {
+		delete(s.open, key)
 	}
 }
 
@@ -158,9 +195,13 @@ func (s *redriveSearch) readKeyedJobs(log *storage.Log, from uint64, mostBytes i
 		if isDiskFailure(c.err) {
 			return nil, 0, c.err
 		}
+		if offset == from && c.err == nil {
+			s.reached = c.appended
+		}
 		if record.Key != nil && !s.aborted(offset) {
 			key := maphash.Comparable(keySeed, [2]uint64{maphash.Bytes(keySeed, record.Key), jobTypeOf(&record)})
-			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.publishedIndex(&record)})
+			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.publishedIndex(&record),
+				origin: c.origin(s.here, &record)})
 		}
 	}
 	return jobs, c.bytes, nil
@@ -206,6 +247,7 @@ func (q *queueState) currentRedriveSearch() (*redriveSearch, error) {
 	if q.search == nil {
 		if offsets := q.machine.UncheckedRedrives(searchedTogether); len(offsets) > 0 {
 			q.search = newRedriveSearch(q.machine.Start(), offsets, q.part.aborted)
+			q.search.here = q.part.asTarget()
 		}
 	}
 	return q.search, nil

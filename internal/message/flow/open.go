@@ -1,0 +1,62 @@
+package flow
+
+import (
+	"cmp"
+	"slices"
+)
+
+// MaxPage bounds the flows of a Page.
+const MaxPage = 100
+
+// Cursor orders flows by age, in the same way in all partitions. The zero value precedes all flows.
+type Cursor struct {
+	At        int64
+	TopicID   uint64
+	Partition uint32
+	Offset    uint64
+}
+
+// Compare is negative if c is the older one.
+func (c Cursor) Compare(other Cursor) int {
+	return cmp.Or(cmp.Compare(c.At, other.At), cmp.Compare(c.TopicID, other.TopicID),
+		cmp.Compare(c.Partition, other.Partition), cmp.Compare(c.Offset, other.Offset))
+}
+
+// Cursor returns the flow's place in a list.
+func (o Origin) Cursor() Cursor { return Cursor{o.At, o.TopicID, o.First.Partition, o.First.Offset} }
+
+// Open is a flow that has unfinished steps in one partition of a queue. Its Depth is the highest of those.
+type Open struct {
+	Origin
+	Jobs    uint64 // steps that are ready, leased or retrying
+	Delayed uint64 // steps that are not due yet
+	Batches uint64 // callbacks that wait for their parts
+
+	// The job that returned its oldest running batch, or else its oldest unfinished step.
+	Offset uint64 // protocol.NoStop if that is delayed
+	Ticket uint64
+	Type   string
+}
+
+// Page is open flows, the oldest first.
+type Page struct {
+	Flows []Open
+	More  bool
+}
+
+// Add counts steps of a flow, and keeps the limit oldest flows. The first call for a flow names its job.
+func (p *Page) Add(steps Open, limit int) {
+	at, listed := slices.BinarySearchFunc(p.Flows, steps.Cursor(), func(o Open, c Cursor) int { return o.Cursor().Compare(c) })
+	if listed {
+		o := &p.Flows[at]
+		o.Depth = max(o.Depth, steps.Depth)
+		o.Jobs += steps.Jobs
+		o.Delayed += steps.Delayed
+		o.Batches += steps.Batches
+		return
+	}
+	p.Flows = slices.Insert(p.Flows, at, steps)
+	if len(p.Flows) > limit {
+		p.Flows, p.More = p.Flows[:limit], true
+	}
+}

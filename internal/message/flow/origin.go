@@ -1,0 +1,133 @@
+package flow
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"strconv"
+
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// HeaderOrigin has the Origin of a step. The broker writes it. As a header, it stays with the step through delays, other
+// topics, dead letters and redrives.
+const HeaderOrigin = "x-flow-origin"
+
+// Precision says how well an Origin knows when its first job was published. The numbers are stored.
+type Precision uint8
+
+// The precisions.
+const (
+	Exact     Precision = 0
+	IndexOnly Precision = 1 // At is too late: it is when the delay of the first job ended
+	Redriven  Precision = 2 // At and Index are too late: they are those of a redriven copy
+)
+
+// Origin is where and when a flow began. A job that is no step is its own first job.
+type Origin struct {
+	First     protocol.Address
+	TopicID   uint64 // of the first job
+	Index     uint64 // at which the first job entered its log; its ticket if it was delayed
+	At        int64  // when it did, ns since 1970
+	Precision Precision
+	Depth     uint64 // how many jobs have led to this one
+}
+
+// IsStep reports whether another job has returned this one.
+func (o Origin) IsStep() bool { return o.Depth > 0 }
+
+// ID identifies a flow by its first job.
+type ID struct {
+	TopicID   uint64
+	Partition uint32
+	Offset    uint64
+}
+
+// ID returns what all jobs of the flow have in common.
+func (o Origin) ID() ID { return ID{o.TopicID, o.First.Partition, o.First.Offset} }
+
+// NewerThan reports whether o is known to have been published after other. Between partitions, the clocks decide.
+func (o Origin) NewerThan(other Origin) bool {
+	samePartition := o.TopicID == other.TopicID && o.First.Partition == other.First.Partition
+	if !samePartition {
+		return o.Precision == Exact && o.At > other.At
+	}
+	order := cmp.Or(cmp.Compare(o.Index, other.Index), cmp.Compare(o.First.Offset, other.First.Offset))
+	return o.Precision != Redriven && order > 0
+}
+
+// originBase keeps the header short.
+const originBase = 36
+
+// header returns the value of HeaderOrigin. Readers ignore further fields.
+//
+//	address depth topicID index at precision
+func (o Origin) header() []byte {
+	text := []byte(o.First.String())
+	for _, n := range [...]uint64{o.Depth, o.TopicID, o.Index, uint64(o.At), uint64(o.Precision)} {
+		text = strconv.AppendUint(append(text, ' '), n, originBase)
+	}
+	return text
+}
+
+// OriginOf returns the origin in the headers of a step. Any producer can write the text.
+func OriginOf(headers protocol.Headers) (Origin, bool) {
+	text, has := headers.Get(HeaderOrigin)
+	if !has {
+		return Origin{}, false
+	}
+	word, text, _ := bytes.Cut(text, []byte(" "))
+	first, err := protocol.ParseAddress(string(word))
+	next := func(bits int) uint64 {
+		word, text, _ = bytes.Cut(text, []byte(" "))
+		n, invalid := strconv.ParseUint(string(word), originBase, bits)
+		err = cmp.Or(err, invalid)
+		return n
+	}
+	o := Origin{First: first, Depth: next(63), TopicID: next(64), Index: next(64), At: int64(next(63)), Precision: Precision(next(8))}
+	if err != nil || !o.IsStep() {
+		return Origin{}, false
+	}
+	return o, true
+}
+
+// WithOrigin returns verified frames in which each message has o as its only HeaderOrigin. Only plain frames are changed.
+//
+// Errors: TooLarge.
+func WithOrigin(frames []byte, o Origin) (stamped []byte, err error) {
+	var batch protocol.Batch
+	var headers protocol.Headers
+	value := o.header()
+	for f, rest := protocol.Frame(nil), frames; len(rest) > 0; {
+		f, rest = txn.CutFrame(rest)
+		batch.Reset()
+		batch.Prelude = f.Prelude()
+		if batch.Prelude.Layout != protocol.LayoutPlain || batch.Prelude.Codec != 0 {
+			stamped = append(stamped, f...)
+			continue
+		}
+		for it := protocol.Records(f); it.Next(); {
+			headers, err = appendOtherHeaders(headers[:0], it.Record.Headers).Append(HeaderOrigin, value)
+			if err == nil {
+				err = batch.Add(it.Record.Key, it.Record.Value, headers)
+			}
+			if err != nil {
+				return nil, named(fmt.Sprintf("a step with the header %s", HeaderOrigin), err)
+			}
+		}
+		stamped = append(stamped, batch.Seal()...)
+	}
+	return stamped, nil
+}
+
+// appendOtherHeaders leaves out HeaderOrigin, which a handler may have passed on from its job.
+func appendOtherHeaders(dst, src protocol.Headers) protocol.Headers {
+	for name, _, rest, ok := src.Next(); ok; name, _, rest, ok = src.Next() {
+		if string(name) != HeaderOrigin {
+			dst = append(dst, src[:len(src)-len(rest)]...)
+		}
+		src = rest
+	}
+	return dst
+}
