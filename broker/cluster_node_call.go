@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -26,6 +28,7 @@ const (
 	opFindLetters   leaderOp = "find_letters"   // partition.Partition.FindLetters
 	opAppendLetters leaderOp = "append_letters" // partition.Partition.AppendLetters
 	opLetterFate    leaderOp = "letter_fate"    // partition.FindLetterFate. Release 0.5.0 answers UNSUPPORTED
+	opFlowHops      leaderOp = "flow_hops"      // partition.FindHops. Release 0.6.0 answers UNSUPPORTED
 
 	opAppendOccurrences leaderOp = "append_occurrences" // partition.Partition.AppendOccurrences
 
@@ -43,7 +46,7 @@ func (o leaderOp) repeat() leadercall.Repeat {
 	switch o {
 	case opTransact, opCoordinate, opHoldOffset: // only the client knows whether the transaction can be repeated
 		return leadercall.Once
-	case opResolve, opIdle, opOwnerEpoch, opEnd, opFindLetters, opLetterFate, opAdmit, opInspectCoordinator:
+	case opResolve, opIdle, opOwnerEpoch, opEnd, opFindLetters, opLetterFate, opFlowHops, opAdmit, opInspectCoordinator:
 		return leadercall.ReadOnly
 	}
 	return leadercall.Repeatable
@@ -66,6 +69,7 @@ type leaderRequest struct {
 	Death    partition.Death       `json:"death,omitzero"`
 	Share    protocol.Run          `json:"share,omitzero"`
 	Source   partition.ShareSource `json:"source,omitzero"`
+	Jobs     []jobwire.Link        `json:"jobs,omitempty"`
 	frames   []byte
 }
 
@@ -80,6 +84,7 @@ type leaderReply struct {
 	Payload    []byte        `json:"payload,omitempty"`
 
 	Fate partition.LetterFate `json:"fate,omitzero"`
+	Hops []flowwalk.Hop       `json:"hops,omitempty"`
 }
 
 // call looks for a leader until ctx ends. A request that is sent once does so for a second, because its client retries.
@@ -177,6 +182,8 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 		reply.Found, err = p.core.FindLetters(ctx, &r.Letters)
 	case opLetterFate:
 		reply.Fate, err = partition.FindLetterFate(ctx, p.core, r.Death)
+	case opFlowHops:
+		reply.Hops, err = partition.FindHops(ctx, p.core, r.Jobs)
 	case opAppendLetters:
 		if len(t.Partitions()) != r.Partitions { // a later leader of the source may have chosen another partition
 			return reply, &protocol.Error{Code: protocol.Fenced, Detail: "topic " + t.name + " has gained partitions"}

@@ -12,7 +12,7 @@ import (
 // HoldFacts is the JSON form of the reason why retention keeps segments, or compaction skips them.
 type HoldFacts struct {
 	Partition    uint32 `json:"partition"`
-	By           string `json:"by"` // delayed messages, interest, dead letters, compaction, transaction, compaction by transaction
+	By           string `json:"by"` // delayed messages, interest, dead letters, flow, compaction, transaction, compaction by transaction
 	Subscription string `json:"subscription"`
 	Offset       uint64 `json:"offset"` // a ticket for delayed messages
 	Since        string `json:"since"`  // RFC 3339; empty = unknown
@@ -49,6 +49,13 @@ func holdLine(topic string, h *protocol.PartitionHold) string {
 	}
 	if h.By.IsTransaction() {
 		return head + fmt.Sprintf("%s%s, is still open", activity.TransactionName(h.Subscription), since)
+	}
+	if h.By == protocol.HeldByFlow {
+		separator := "@"
+		if h.Delayed > 0 {
+			separator = "#"
+		}
+		return head + fmt.Sprintf("queue %s retains the flow of %s/%d%s%d%s", h.Subscription, topic, h.Partition, separator, h.Offset, since)
 	}
 	what := "has not settled"
 	if h.By == protocol.HeldByLetters {

@@ -11,6 +11,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
+func TestAFlowIsShownAsAHold(t *testing.T) {
+	h := protocol.PartitionHold{By: protocol.HeldByFlow, Subscription: "mailer", Offset: 12, Bytes: 1024}
+	require.Equal(t, "retention keeps 1.00 KiB in jobs/0: queue mailer retains the flow of jobs/0@12", holdLine("jobs", &h))
+	h.Delayed = 1
+	require.Contains(t, holdLine("jobs", &h), "jobs/0#12")
+}
+
 func TestHoldsAreShown(t *testing.T) {
 	info := protocol.TopicInfo{Name: "jobs", Settings: protocol.TopicSettings{{ID: protocol.SettingRetentionPolicy, Value: 1}}, Partitions: make([]protocol.PartitionInfo, 3),
 		Holds: []protocol.PartitionHold{

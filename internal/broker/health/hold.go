@@ -13,6 +13,7 @@ type Hold struct {
 	Name        []byte `json:"name"`                  // of the queue, or the transactional ID; it need not be UTF-8
 	Transaction bool   `json:"transaction,omitempty"` // otherwise a queue
 	Compaction  bool   `json:"compaction,omitempty"`  // otherwise retention
+	Flow        bool   `json:"flow,omitempty"`        // an open flow of the queue, and not its backlog
 }
 
 // DescribeHolds returns a notice for each of the first MaxNamed holds in the topics that named accepts. It leaves out
@@ -48,6 +49,9 @@ func (h *Hold) describe(namedQueue, namedID func(string) bool) string {
 	queue := "a queue"
 	if namedQueue(name) {
 		queue = "queue " + name
+	}
+	if h.Flow {
+		return fmt.Sprintf("an open flow of %s is older than the retention of topic %s, which keeps its steps; see millrace topics show %s", queue, h.Topic, h.Topic)
 	}
 	return fmt.Sprintf("%s holds back the %s of topic %s; run its workers, or purge or delete it; see millrace topics show %s", queue, work, h.Topic, h.Topic)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 // Only a partition's leader knows what holds it back, and /healthz waits for no other node. So a node that has holds
@@ -46,7 +47,7 @@ func (m *Monitor) localHolds() (holds []health.Hold) {
 			for h := range partition.Holds(partition.Core(p)) {
 				if h.Lasting {
 					holds = append(holds, health.Hold{Topic: t.Name(), Name: []byte(h.Subscription),
-						Transaction: h.By.IsTransaction(), Compaction: h.By.IsCompaction()})
+						Transaction: h.By.IsTransaction(), Compaction: h.By.IsCompaction(), Flow: h.By == protocol.HeldByFlow})
 				}
 			}
 		}
@@ -107,6 +108,7 @@ func distinctHolds(holds []health.Hold) []health.Hold {
 	compare := func(a, b health.Hold) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), bytes.Compare(a.Name, b.Name),
 			cmp.Compare(bit.Of[uint8](a.Transaction), bit.Of[uint8](b.Transaction)),
+			cmp.Compare(bit.Of[uint8](a.Flow), bit.Of[uint8](b.Flow)),
 			cmp.Compare(bit.Of[uint8](a.Compaction), bit.Of[uint8](b.Compaction)))
 	}
 	slices.SortFunc(holds, compare)

@@ -32,6 +32,8 @@ type continuation struct {
 	waiting bool         // the next job is not stored yet
 	layout  flow.Layout  // of its batch
 
+	redrivenCallback bool
+
 	cancelledAt uint64 // ns since 1970
 	cancelledBy string
 }
@@ -209,7 +211,7 @@ func lastOfShare(ctx context.Context, log *storage.Log, m *jobwire.Find, within 
 
 func isMissingFrame(err error) bool { return errors.Is(err, storage.ErrNoFrame) }
 
-// FindStep executes JOB_FIND. A serial is about the time of its decision, so the search begins around that time.
+// FindStep executes JOB_FIND.
 //
 // Errors: protocol.UnknownJob; those of the log and of ctx.
 func FindStep(ctx context.Context, p *Partition, m *jobwire.Find) (jobwire.Position, error) {
@@ -217,6 +219,18 @@ func FindStep(ctx context.Context, p *Partition, m *jobwire.Find) (jobwire.Posit
 	if err != nil {
 		return jobwire.Position{}, err
 	}
+	at, index, err := searchShare(ctx, log, m)
+	switch {
+	case err != nil:
+		return at, p.at(err)
+	case index == 0:
+		return at, (&jobSearch{part: p}).unknown("no longer has the next job of the chain")
+	}
+	return at, p.awaitDecision(ctx, index)
+}
+
+// searchShare is lastOfShare for the whole log. A serial is about the time of its decision, so it begins around that time.
+func searchShare(ctx context.Context, log *storage.Log, m *jobwire.Find) (jobwire.Position, uint64, error) {
 	indexAt := func(d time.Duration) uint64 {
 		return indexBefore(log, max(0, int64(min(m.Serial, math.MaxInt64/2))+int64(d))) + 1
 	}
@@ -233,13 +247,7 @@ func FindStep(ctx context.Context, p *Partition, m *jobwire.Find) (jobwire.Posit
 			}
 		}
 	}
-	switch {
-	case err != nil:
-		return at, p.at(err)
-	case index == 0:
-		return at, (&jobSearch{part: p}).unknown("no longer has the next job of the chain")
-	}
-	return at, p.awaitDecision(ctx, index)
+	return at, index, err
 }
 
 // ReadResult executes JOB_RESULT.

@@ -45,6 +45,10 @@ func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwir
 		} else if err != nil {
 			return page, err
 		}
+		if part.State == protocol.StateSettled && job.redrivenCallback { // it must not take that for a part without a result
+			return page, job.unknown("no longer has the outcome of part %d of the redriven callback at offset %d; a queue with retain keeps it",
+				int(m.Skip)+i+1, m.Offset)
+		}
 		part.TopicID = p.topic.ID()
 		if !page.AddIfFits(&part.Finding) {
 			break
@@ -89,7 +93,7 @@ func (j *jobSearch) readCallback() (isCallback bool, err error) {
 	case c.redriven && !j.part.hasParts(frames, c):
 		return false, j.unknown("does not have the parts of the redriven callback at offset %d; its batch began at %.300q", j.Offset, c.parent)
 	}
-	j.layout = c.layout
+	j.layout, j.redrivenCallback = c.layout, c.redriven
 	return true, nil
 }
 

@@ -116,6 +116,7 @@ func (f *follower) copyOf(ctx context.Context, j *jobSearch) (uint64, error) {
 		f.unavailable = fmt.Errorf("the job is dead, and %s cannot tell now whether it was redriven: %w", holder, err)
 		return 0, f.unavailable
 	}
+	j.letterWaits = fate.Waits
 	// A deleted topic of the same name may have left a letter with this address.
 	if fate.RedrivenTo == "" || !j.mayHold(j.Offset, fate.Content) {
 		return 0, nil
@@ -247,6 +248,7 @@ func contentOf(r *protocol.Record, own protocol.Headers) Content {
 // LetterFate is what a dead-letter partition knows about the letter of a job.
 type LetterFate struct {
 	Found      bool
+	Waits      bool    // the letter can still be redriven
 	Content    Content // of the job
 	RedrivenTo string  // the address of the copy, or only its topic after a transaction; empty = it was not redriven
 	At         int64   // when it was redriven, in ns since 1970
@@ -280,6 +282,7 @@ func FindLetterFate(ctx context.Context, p *Partition, d Death) (fate LetterFate
 	if errors.Is(err, protocol.UnknownJob) || errors.Is(err, protocol.UnknownSubscription) { // the subscription was removed since
 		return fate, nil
 	}
+	fate.Waits = err == nil && !jobwire.Ended(letter.State)
 	to, redriven := strings.CutPrefix(letter.ackReason, deadheader.AckRedriven)
 	if err != nil || !redriven {
 		return fate, err

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"encoding/binary"
+	"errors"
 	"maps"
 	"slices"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
 )
 
 // A job's status finds its records through two kinds of index: queueState.worked has the SETTLE records of each
@@ -81,7 +83,9 @@ func (p *Partition) saveJobIndexes(dst []byte) []byte {
 		first, _, err = p.placeOf(p.log, start) // 0 after an error, which forgets nothing
 		_ = Attempted(p, health.JobIndex, err)  // the checkpoint is complete without it
 	}
-	st.tickets.Trim(first)
+	if first > 0 && st.tickets.Len() > 0 { // a ticket can be cancelled before the first message
+		st.tickets.Trim(firstRecord(p.log, first))
+	}
 	st.traces.offsets.Trim(first)
 	st.traces.tickets.Trim(first)
 	needed := false
@@ -97,6 +101,18 @@ func (p *Partition) saveJobIndexes(dst []byte) []byte {
 		dst = AppendCheckpointPart(binary.BigEndian.AppendUint32(dst, generation), st.queues[generation].worked.AppendSnapshot)
 	}
 	return dst
+}
+
+// firstRecord returns the index of the log's first control record or marked frame, but at most limit.
+func firstRecord(log *storage.Log, limit uint64) uint64 {
+	err := log.Replay(0, func(f protocol.Frame) error {
+		limit = min(limit, f.Index())
+		return errSearchEnded
+	})
+	if err != nil && !errors.Is(err, errSearchEnded) {
+		return 0
+	}
+	return limit
 }
 
 // assumeNoJobIndexes prepares for a checkpoint without their sections. A rebuild keeps the indexes that it has.

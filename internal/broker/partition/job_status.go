@@ -115,10 +115,11 @@ type jobSearch struct {
 	queue, id string
 	notBefore uint64 // the records before this index are not read
 
-	generation uint32
-	decided    uint64 // the index of the record that ended the job; 0 = none was read
-	ackReason  string
-	relied     uint64 // the highest index of other records on which the answer depends
+	generation  uint32
+	decided     uint64 // the index of the record that ended the job; 0 = none was read
+	ackReason   string
+	letterWaits bool   // the job is dead, and can still be redriven
+	relied      uint64 // the highest index of other records on which the answer depends
 	continuation
 }
 

@@ -44,7 +44,7 @@ func (p *Partition) measureSmallState() {
 		indexes += q.worked.Memory()
 	}
 	p.memory.Set(budget.Queues, queues)
-	p.memory.Set(budget.JobIndexes, indexes)
+	p.memory.Set(budget.JobIndexes, indexes+p.retention.flows.bytes.Load())
 	p.memory.Set(budget.Partitions, PartitionMemory)
 	p.transactions.batchBytes = st.batchMemory()
 	p.transactions.measure()

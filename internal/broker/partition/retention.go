@@ -26,7 +26,7 @@ const (
 // retention removes the segments that exceed a topic's age or size limit, unless something holds them. Delayed
 // messages are relocated. Unsettled messages hold their segments under the interest policy; otherwise they expire, and
 // become dead letters first if the subscription asks for that. A subscription with retain holds them against age only,
-// and also the jobs that it has ended within the age limit.
+// and also the jobs that it has ended within the age limit, or whose flows go on.
 type retention struct {
 	part *Partition
 	turn longLock // held during a round
@@ -36,6 +36,7 @@ type retention struct {
 	emptyAt uint64
 	// lastEnd is the oldest job that the last round has kept for its outcome, which saves reading it again. Guarded by turn.
 	lastEnd recentEnd
+	flows   retainedFlows
 }
 
 // Held reports what keeps retention from removing segments, or nil.
@@ -59,6 +60,7 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 	if _, err := r.retain(log, age, size, 0); err != nil { // seals an old active segment
 		return err
 	}
+	r.flows.until = r.part.rt.Clock.Steady() + int64(surveyTime)
 	full := r.part.diskFull()
 	if active, _ := log.SizeAround(^uint64(0)); full && size != 0 && active > max(size, seam.RollBytes(s)) {
 		if err := r.part.seal(); err != nil { // so that a segment which exceeds the limit by itself can be removed
@@ -69,6 +71,7 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 		end, over := overdue(log, age, size, full)
 		if over == 0 {
 			r.hold(nil, 0)
+			r.flows.forget()
 			return nil
 		}
 		if r.part.savedPin(log) <= end.Index {
@@ -191,7 +194,11 @@ func (r *retention) hold(h *protocol.PartitionHold, bytes int64) {
 	if rt := r.part.rt; h.By.IsTransaction() {
 		rt.transactionHoldUntil.Store(rt.Clock.Steady() + int64(transactionHoldMemory))
 	}
-	old := r.held.Swap(r.part.newHold(h, bytes))
+	held := r.part.newHold(h, bytes)
+	if h.By == protocol.HeldByFlow && !r.flows.open { // it ends by itself
+		held.Lasting = false
+	}
+	old := r.held.Swap(held)
 	if old == nil || old.By != h.By || old.Subscription != h.Subscription {
 		r.part.rt.Log.Info("retention is blocked", "topic", r.part.topic.Name(), "partition", r.part.number, "held_by", h.By.String(),
 			"subscription", h.Subscription, "offset", h.Offset, "bytes", h.Bytes)
@@ -245,8 +252,8 @@ func (p *Partition) interest(log *storage.Log, s *catalog.Settings) (keep uint64
 func (q *queueState) retains() bool { return q.spec.Settings.Get(protocol.SettingRetain) != 0 }
 
 // spareRetained lowers the end of the overdue segments to what the queues with retain have settled more than age ago,
-// and returns the hold of an unsettled message. What exceeds the size limit stays overdue, so that a consumer cannot lift
-// an operator's bound.
+// and returns the hold of an unsettled message or a flow. What exceeds the size limit stays overdue, so that a consumer
+// cannot lift an operator's bound.
 func (r *retention) spareRetained(ctx context.Context, log *storage.Log, end storage.End, age time.Duration, size int64, full bool) (storage.End, *protocol.PartitionHold, error) {
 	keep, h, err := r.part.oldestUnsettled(log, protocol.HeldByInterest, (*queueState).retains)
 	if err != nil {
@@ -260,8 +267,14 @@ func (r *retention) spareRetained(ctx context.Context, log *storage.Log, end sto
 	}
 	// This comes second, so that a job which ends meanwhile is found by one of the two.
 	stop, err = r.oldestRecentEnd(ctx, log, age, stop)
-	if err != nil || h == nil && stop == end.Offset {
+	if err != nil {
 		return end, nil, err
+	}
+	flows := r.flows.floor(ctx, r.part, log, age, storage.End{Offset: stop, Index: end.Index})
+	stop, keep = flows.offset, min(keep, flows.index)
+	h = cmp.Or(h, flows.hold) // a queue that is behind is the more urgent cause
+	if keep > end.Index && stop == end.Offset {
+		return end, nil, nil
 	}
 	settled, err := log.Trim(stop, keep, true)
 	end, _ = overdue(log, 0, size, full)

@@ -11,9 +11,11 @@ import (
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/base/suspend"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/refusals"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
 
@@ -124,6 +126,8 @@ type Topic interface {
 	DeadLetterTopic(ctx context.Context, name string) (DeadLetterTopic, error)
 	// LetterFate calls FindLetterFate where the topic with that name, if there is one, may have the letter.
 	LetterFate(ctx context.Context, name string, d Death) (LetterFate, error)
+	// FlowHops calls FindHops on the partition of some jobs, which may belong to another topic.
+	FlowHops(ctx context.Context, jobs []jobwire.Link) ([]flowwalk.Hop, error)
 	// AppendOccurrences calls Partition.AppendOccurrences on partition n of this topic.
 	AppendOccurrences(ctx context.Context, n uint32, frames []byte) error
 	// CompleteSubscriptions gives p the subscriptions that it missed while it was read-only.

@@ -34,10 +34,11 @@ func (p *Partition) thins(s *catalog.Settings) bool {
 	return onlyExpires && s.Policy != protocol.RetainInterest && p.allows(meta.LevelThinning)
 }
 
-// thinningDue reports whether unsettled messages hold back retention, and the last thinning was long enough ago.
+// thinningDue reports whether unsettled messages or flows hold back retention, and the last thinning was long enough ago.
 func (p *Partition) thinningDue(s *catalog.Settings) bool {
 	held := p.Held()
-	if held == nil || held.By != protocol.HeldByInterest || !p.thins(s) {
+	byQueue := held != nil && (held.By == protocol.HeldByInterest || held.By == protocol.HeldByFlow)
+	if !byQueue || !p.thins(s) {
 		return false
 	}
 	return time.Duration(p.rt.Now()-p.thinnedAt.Load()).Abs() >= s.Retention/thinningsPerRetention
@@ -68,6 +69,10 @@ func (p *Partition) thinLog(ctx context.Context) (r storage.CompactReport, err e
 	if err == nil && few { // second, so that a job which ends meanwhile is in one of the two lists
 		kept, few, err = p.withRecentEnds(ctx, log, stop, kept)
 	}
+	all := keptFlows{jobs: kept, most: mostKept(log, stop)}
+	if err == nil && few {
+		few, err = all.add(ctx, p, log, storage.End{Offset: stop, Index: pin - 1})
+	}
 	if err != nil || !few {
 		return r, err
 	}
@@ -80,8 +85,8 @@ func (p *Partition) thinLog(ctx context.Context) (r storage.CompactReport, err e
 	}
 	return log.Compact(ctx, storage.CompactOptions{
 		Pin:    min(pin, undecided, p.savedPin(log), min(p.writer.Replicated(), math.MaxUint64-1)+1), // a follower that lags would need a snapshot
-		Needed: kept.overlaps,
-		Spent:  func(f protocol.Frame) bool { return spent.Record(f) && !kept.hasHistoryIn(f) },
+		Needed: all.jobs.overlaps,
+		Spent:  func(f protocol.Frame) bool { return spent.Record(f) && !all.hasHistoryIn(f) },
 		Rate:   max(0, p.rt.CompactRate()), Wait: sleep.For})
 }
 
@@ -132,10 +137,8 @@ func (k keptOffsets) hasHistoryIn(f protocol.Frame) bool {
 		return c.Decode(f.Body()) == nil && k.overlaps(c.Layout.Parent, c.Layout.Parent+1)
 	case protocol.ControlTxnRelay: // it leads to a successor among the next messages
 		return k.overlaps(f.Header().Offset(), f.Header().Offset()+1)
-	case protocol.ControlNone: // the mark of a step
-		prelude := f.Prelude()
-		_, addressed := prelude.RedrivenTo()
-		return addressed && k.overlaps(f.Span())
+	case protocol.ControlNone: // the mark of a step, or the ticket by which a handle finds the job
+		return k.overlaps(f.Span())
 	}
 	return false
 }

@@ -170,7 +170,12 @@ const (
 
 // Continues reports whether a trace event is the ack of a job that returned successors or a batch.
 func Continues(e *protocol.TraceEvent) bool {
-	return e.Kind == protocol.TraceAcked && (e.Reason == reasonContinued || strings.HasPrefix(e.Reason, reasonBatch))
+	return e.Kind == protocol.TraceAcked && IsContinuation(e.Reason)
+}
+
+// IsContinuation is Continues for the reason of an ack.
+func IsContinuation(reason string) bool {
+	return reason == reasonContinued || strings.HasPrefix(reason, reasonBatch)
 }
 
 // StepReason is what the trace shows for the publication of a step. It is empty for other messages.

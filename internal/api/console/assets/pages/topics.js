@@ -91,6 +91,7 @@ function partitionList(view, name) {
   const ofCompaction = x => x.by.startsWith('compaction');
   const holder = x => {
     if (x.by.endsWith('transaction')) return ['transaction ', x.transaction];
+    if (x.by === 'flow') return ['a flow of ', x.queue];
     return ofCompaction(x) ? x.queue : [x.by, ' ', x.queue];
   };
   const holds = [['Partition', x => x.partition], ['Held by', holder], ['Offset', x => count(x.offset), 'number'],

@@ -1,0 +1,31 @@
+package broker
+
+import (
+	"context"
+	"errors"
+
+	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// FlowHops asks the leader of the jobs' partition. A flow ends where its topic or queue was deleted, and during an
+// upgrade also at a leader that does not know the request.
+func (t topicHooks) FlowHops(ctx context.Context, jobs []jobwire.Link) ([]flowwalk.Hop, error) {
+	gone := make([]flowwalk.Hop, len(jobs))
+	target, exists := t.broker.topics.get(jobs[0].Topic)
+	if !exists || target.id != jobs[0].TopicID {
+		// A node whose metadata lags must not take a new topic for a deleted one.
+		if err := t.broker.catalog.sync(ctx); err != nil {
+			return nil, err
+		}
+		if target, exists = t.broker.topics.get(jobs[0].Topic); !exists || target.id != jobs[0].TopicID {
+			return gone, nil
+		}
+	}
+	reply, err := t.broker.catalog.call(ctx, target, jobs[0].Partition, &leaderRequest{Op: opFlowHops, Jobs: jobs})
+	if errors.Is(err, protocol.UnknownSubscription) || errors.Is(err, protocol.Unsupported) {
+		return gone, nil
+	}
+	return reply.Hops, err
+}

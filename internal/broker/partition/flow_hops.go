@@ -1,0 +1,142 @@
+package partition
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+const (
+	// hopsTime is after how long FindHops answers with what it has.
+	hopsTime = 250 * time.Millisecond
+	// nearbyShare is how many frames after one successor the next is looked for, before it is searched by its time.
+	nearbyShare = 1024
+)
+
+// FindHops tells where the handles of some jobs of one queue lead next. It answers for the first ones, and at least one.
+//
+// Errors: those of LookUpJobs; an outage of the dead-letter topic.
+func FindHops(ctx context.Context, p *Partition, jobs []jobwire.Link) (hops []flowwalk.Hop, err error) {
+	if len(jobs) == 0 {
+		return nil, nil
+	}
+	log, err := p.readyForLookups(ctx, jobs[0].Name)
+	if err != nil {
+		return nil, err
+	}
+	h := hopFinder{queue: jobSearch{part: p, log: log, queue: jobs[0].Name}}
+	if err := h.describe(ctx, jobs); err != nil {
+		return nil, err
+	}
+	until := p.rt.Clock.Steady() + int64(hopsTime)
+	for _, job := range jobs {
+		hop, err := h.hop(ctx, job)
+		if err != nil && !isLostJob(err) {
+			return nil, err
+		}
+		hops = append(hops, hop)
+		if p.rt.Clock.Steady() > until {
+			break
+		}
+	}
+	return hops, p.awaitDecision(ctx, h.relied)
+}
+
+// isLostJob reports whether a lookup has failed because the job is removed or damaged.
+func isLostJob(err error) bool {
+	failed := code.CodeOf(err)
+	return failed != nil && (failed.Code == protocol.UnknownJob || failed.Code == protocol.Corrupt)
+}
+
+// hopFinder is one call of FindHops.
+type hopFinder struct {
+	queue     jobSearch
+	described []jobSearch // by offset
+	lastShare uint64      // the index of the successor that was found last
+	relied    uint64
+}
+
+// describe reads the log once for all jobs that have offsets. After damage, each is read alone.
+func (h *hopFinder) describe(ctx context.Context, jobs []jobwire.Link) error {
+	var offsets []uint64
+	for _, job := range jobs {
+		if job.Offset < h.queue.log.Written().Offset {
+			offsets = append(offsets, job.Offset)
+		}
+	}
+	slices.Sort(offsets)
+	for _, offset := range offsets {
+		h.described = append(h.described, h.queue.movedTo(offset))
+	}
+	err := describeAll(ctx, &h.queue, h.described)
+	if isLostJob(err) {
+		h.described, err = nil, nil
+	}
+	return err
+}
+
+func (h *hopFinder) hop(ctx context.Context, job jobwire.Link) (flowwalk.Hop, error) {
+	if !job.Placed() {
+		return h.place(ctx, job)
+	}
+	j, err := h.lookUp(ctx, job)
+	if err != nil {
+		return flowwalk.Hop{}, err
+	}
+	h.relied = max(h.relied, j.decided, j.relied)
+	switch {
+	case j.waiting || !jobwire.Ended(j.State):
+		return flowwalk.Hop{Open: true}, nil
+	case j.State == protocol.StateDead && j.letterWaits:
+		j.readLabels()
+		return flowwalk.Hop{Open: j.Parent != "", EndedAt: int64(j.At)}, nil // a redrive continues the flow of a step
+	case j.SupersededBy != 0:
+		return flowwalk.Hop{EndedAt: int64(j.At), Next: jobwire.Link{Topic: job.Topic, Queue: job.Queue, Offset: j.SupersededBy}}, nil
+	}
+	return flowwalk.Hop{EndedAt: int64(max(j.At, j.cancelledAt)), Next: j.Next}, nil
+}
+
+// lookUp describes a job and its successor. Only after the rare ends does it follow the job as a status does.
+func (h *hopFinder) lookUp(ctx context.Context, job jobwire.Link) (jobSearch, error) {
+	j := h.queue.movedTo(job.Offset)
+	j.Ticket = job.Ticket
+	byOffset := func(j jobSearch, offset uint64) int { return cmp.Compare(j.Offset, offset) }
+	if i, found := slices.BinarySearchFunc(h.described, job.Offset, byOffset); found {
+		j = h.described[i]
+	} else if err := j.run(ctx); err != nil {
+		return j, err
+	}
+	f := follower{moves: jobwire.WithDetails}
+	if !j.Continued {
+		f.moves |= jobwire.Steps | jobwire.Redrives
+	}
+	err := f.follow(ctx, &j)
+	return j, err
+}
+
+// place finds a successor that came from another partition.
+func (h *hopFinder) place(ctx context.Context, job jobwire.Link) (flowwalk.Hop, error) {
+	find := jobwire.Find{SourceTopic: job.SourceTopic, SourcePartition: job.SourcePartition, Serial: job.Serial}
+	var at jobwire.Position
+	var index uint64
+	var err error
+	if h.lastShare != 0 {
+		at, index, err = lastOfShare(ctx, h.queue.log, &find, logindex.Range{First: h.lastShare, Last: h.lastShare + nearbyShare})
+	}
+	if index == 0 || err != nil {
+		at, index, err = searchShare(ctx, h.queue.log, &find)
+	}
+	if index == 0 || err != nil {
+		return flowwalk.Hop{}, err
+	}
+	h.lastShare = index
+	job.Offset, job.Ticket = at.Offset, at.Ticket
+	return flowwalk.Hop{Next: job}, nil
+}

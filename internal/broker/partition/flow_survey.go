@@ -1,0 +1,166 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+const (
+	// A page of a survey has at most this many jobs. For delayed steps, it covers at most surveyFrames frames.
+	surveyPage, surveyFrames = 4096, 1 << 16
+	// hopsTogether bounds the jobs of one request to a leader, and hopsTimeout the wait for its answer.
+	hopsTogether = 512
+	hopsTimeout  = 5 * time.Second
+)
+
+// surveyKey names a survey. A queue has one for its jobs and one for its delayed steps, which have no offsets. The
+// first SCHEDULE record of such a step is its link to the job that returned it.
+type surveyKey struct {
+	queue   *queueState
+	tickets bool
+}
+
+// flowSurvey finds the old jobs of a queue whose handles lead to jobs that are unfinished or have ended recently.
+//
+// Ownership: one goroutine at a time. It reads without state.mu.
+type flowSurvey struct {
+	surveyKey
+	log   *storage.Log
+	walks flowwalk.Walks
+	next  uint64 // the key at which the next page begins
+}
+
+// surveysOf returns a new survey of each kind for the queues with retain. A partition without transactions has no flows.
+func surveysOf(p *Partition, log *storage.Log) (list []flowSurvey) {
+	st := p.lockState()
+	defer p.unlockState()
+	if !p.transactions.used() {
+		return nil
+	}
+	for _, q := range st.queues {
+		if !q.retains() {
+			continue
+		}
+		queue := jobwire.Queue{Partition: p.number, Name: q.spec.Name, TopicID: p.topic.ID()}
+		for _, tickets := range [...]bool{false, true} {
+			walks := flowwalk.Walks{Topic: p.topic.Name(), Queue: queue, Tickets: tickets}
+			list = append(list, flowSurvey{surveyKey: surveyKey{q, tickets}, log: log, walks: walks})
+		}
+	}
+	return list
+}
+
+// flowCutoff returns the earliest end of a flow that is still needed. It is above 0, which is the end of a lost job.
+func flowCutoff(now int64, retention time.Duration) int64 { return max(now-int64(retention), 1) }
+
+// stopAt returns the first key after a part of the log.
+func (s *flowSurvey) stopAt(end storage.End) uint64 {
+	if s.tickets {
+		return end.Index + 1
+	}
+	return end.Offset
+}
+
+// step moves some walks by one hop. If none is moving, it begins the next page of the keys before stop.
+func (s *flowSurvey) step(ctx context.Context, stop uint64, cutoff int64) error {
+	if !s.walks.Moving() {
+		return s.turnPage(ctx, stop)
+	}
+	ctx, cancel := context.WithTimeout(ctx, hopsTimeout)
+	defer cancel()
+	hops, err := s.queue.part.topic.FlowHops(ctx, s.walks.Next(hopsTogether))
+	if err == nil {
+		s.walks.Apply(hops, cutoff)
+	}
+	return err
+}
+
+func (s *flowSurvey) turnPage(ctx context.Context, stop uint64) error {
+	read := s.movedJobs
+	if s.tickets {
+		read = s.delayedSteps
+	}
+	keys, next, err := read(ctx, stop)
+	if _, damaged := errors.AsType[*storage.CorruptError](err); err != nil && !damaged { // a status cannot read past damage either
+		return err
+	}
+	s.walks.Begin(s.next, keys)
+	s.next = next
+	return nil
+}
+
+// movedJobs returns the next offsets of ended jobs whose handles may lead to other jobs.
+func (s *flowSurvey) movedJobs(ctx context.Context, stop uint64) (offsets []uint64, next uint64, err error) {
+	q, from := s.queue, max(s.next, s.log.Start())
+	q.part.lockState()
+	ranges, next := q.worked.FindGroup(from)
+	q.part.unlockState()
+	next = min(next, from+surveyPage, stop)
+	var record protocol.SettleRecord
+	_, err = scanRanges(ctx, s.log, ranges, logindex.Range{First: 1, Last: math.MaxUint64}, func(f protocol.Frame) (bool, error) {
+		if !readSettlement(f, &record) || record.Generation != q.generation {
+			return false, nil
+		}
+		for i := range record.Items {
+			it := &record.Items[i]
+			for offset := max(it.Base, from); offset < min(it.End(), next) && mayLeadOn(it); offset++ {
+				offsets = append(offsets, offset)
+			}
+		}
+		return false, nil
+	})
+	slices.Sort(offsets)
+	return slices.Compact(offsets), next, err
+}
+
+// mayLeadOn reports whether a settlement ends jobs that have continued, were replaced or can be redriven.
+func mayLeadOn(it *protocol.Settled) bool {
+	switch it.Verb {
+	case protocol.SettledAcked:
+		return flow.IsContinuation(it.Reason)
+	case protocol.SettledExpired:
+		return strings.HasPrefix(it.Reason, jobwire.ReasonSuperseded)
+	}
+	return it.Verb == protocol.SettledDead
+}
+
+// delayedSteps returns the next tickets of steps.
+func (s *flowSurvey) delayedSteps(ctx context.Context, stop uint64) (tickets []uint64, next uint64, err error) {
+	within, frames := logindex.Range{First: max(s.next, 1), Last: stop - 1}, 0
+	next = stop
+	_, err = scanRanges(ctx, s.log, []logindex.Range{within}, within, func(f protocol.Frame) (bool, error) {
+		frames++
+		if f.Index() >= stop || len(tickets) == surveyPage || frames > surveyFrames {
+			next = min(f.Index(), stop)
+			return true, nil
+		}
+		if _, isStep := scheduledStep(f); isStep {
+			tickets = append(tickets, f.Index())
+		}
+		return false, nil
+	})
+	return tickets, next, err
+}
+
+// scheduledStep reports whether f is the first SCHEDULE record of a step, and returns the step.
+func scheduledStep(f protocol.Frame) (protocol.Record, bool) {
+	if f.Opcode() != protocol.ControlSchedule || protocol.TicketOf(f) != f.Index() {
+		return protocol.Record{}, false
+	}
+	delayed, err := protocol.Scheduled(f)
+	if err != nil {
+		return protocol.Record{}, false
+	}
+	return delayedStep(delayed)
+}

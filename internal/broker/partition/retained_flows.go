@@ -1,0 +1,151 @@
+package partition
+
+import (
+	"context"
+	"math"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// A handle is followed through every step of its flow. Before retention removes the jobs of a queue with retain, it
+// therefore follows them too, and stops at the first whose flow is needed. Each partition on a flow's way does that for
+// its own steps. Nothing is stored: a new leader begins again at the start of the log.
+
+const (
+	// surveyTime is about how long one round of maintenance follows the flows of a partition.
+	surveyTime = time.Second
+	// A needed flow is checked this often within the topic's retention, and at least once in longestCheckInterval.
+	checksPerRetention   = 8
+	longestCheckInterval = time.Hour
+	// surveyPause is the longest pause after a partition on a flow's way has not answered.
+	surveyPause = time.Minute
+)
+
+// retainedFlows is how far retention has followed the flows of a partition. It is guarded by retention.turn.
+type retainedFlows struct {
+	surveys map[surveyKey]*retainedSurvey
+	until   int64        // when this round must stop, in steady time
+	open    bool         // the flow of the last hold may be open
+	bytes   atomic.Int64 // for the memory budget
+}
+
+// retainedSurvey is a survey that waits at the first needed job.
+type retainedSurvey struct {
+	flowSurvey
+	checked int64 // when a walk last moved, ns since 1970
+	failed  int64 // when a step last failed
+}
+
+// flowFloor is what flows keep from being removed.
+type flowFloor struct {
+	offset, index uint64                  // the first of each that is needed, or not checked yet
+	hold          *protocol.PartitionHold // nil if no job is known to be needed
+}
+
+// floor checks the log up to end, before which the queues with retain have settled everything.
+func (r *retainedFlows) floor(ctx context.Context, p *Partition, log *storage.Log, retention time.Duration, end storage.End) flowFloor {
+	floor := flowFloor{offset: end.Offset, index: math.MaxUint64}
+	earlier := r.surveys
+	r.forget()
+	if retention == 0 {
+		return floor
+	}
+	r.surveys = make(map[surveyKey]*retainedSurvey)
+	for _, fresh := range surveysOf(p, log) {
+		s := earlier[fresh.surveyKey]
+		if s == nil || s.overtaken() {
+			s = &retainedSurvey{flowSurvey: fresh}
+		}
+		r.surveys[s.surveyKey] = s
+		needed, open := s.advance(ctx, s.stopAt(end), retention, r.until)
+		r.bytes.Add(s.walks.Memory())
+		first := s.next
+		if len(needed) > 0 {
+			first = needed[0]
+			if h := s.holdAt(first); floor.hold == nil || h.Since < floor.hold.Since {
+				floor.hold, r.open = h, open
+			}
+		}
+		if s.tickets {
+			floor.index = min(floor.index, first)
+		} else {
+			floor.offset = min(floor.offset, first)
+		}
+	}
+	return floor
+}
+
+// forget releases the surveys.
+func (r *retainedFlows) forget() {
+	r.surveys = nil
+	r.bytes.Store(0)
+}
+
+// advance continues until a page has needed keys, which it returns, or until stop or a steady time. A flow that cannot
+// be followed now is needed.
+func (s *retainedSurvey) advance(ctx context.Context, stop uint64, retention time.Duration, until int64) (needed []uint64, open bool) {
+	p := s.queue.part
+	now, interval := p.rt.Now(), min(retention/checksPerRetention, longestCheckInterval)
+	// The cutoff moves only with a check, because a redrive may have continued a flow that had ended at the last one.
+	cutoff := flowCutoff(s.checked, retention)
+	if time.Duration(now-s.failed).Abs() < min(interval, surveyPause) {
+		return s.walks.Needed(cutoff)
+	}
+	if !s.walks.Moving() && time.Duration(now-s.checked).Abs() >= interval {
+		s.walks.Resume()
+	}
+	for p.rt.Clock.Steady() < until {
+		if !s.walks.Moving() {
+			if needed, open = s.walks.Needed(cutoff); len(needed) > 0 || s.next >= stop {
+				return needed, open
+			}
+		}
+		s.checked, cutoff = now, flowCutoff(now, retention)
+		if err := s.step(ctx, stop, cutoff); err != nil {
+			s.failed = now
+			p.rt.Log.Info("retention keeps jobs whose flows cannot be followed now", "topic", p.topic.Name(), "partition", p.number, "error", err)
+			break
+		}
+	}
+	return s.walks.Needed(cutoff)
+}
+
+// overtaken reports whether a trim or the size limit has removed the job at which the survey waits.
+func (s *retainedSurvey) overtaken() bool {
+	keys, _ := s.walks.Needed(0)
+	if len(keys) == 0 {
+		return false
+	}
+	if !s.tickets {
+		return keys[0] < s.log.Start()
+	}
+	_, err := s.scheduledAt(keys[0])
+	return isMissingFrame(err)
+}
+
+func (s *retainedSurvey) scheduledAt(ticket uint64) (uint64, error) {
+	frames := s.log.FrameReader()
+	defer frames.Close()
+	f, err := frames.Read(ticket)
+	if err != nil {
+		return 0, err
+	}
+	return f.Header().Timestamp(), nil
+}
+
+func (s *retainedSurvey) holdAt(key uint64) *protocol.PartitionHold {
+	h := &protocol.PartitionHold{By: protocol.HeldByFlow, Subscription: s.walks.Queue.Name, Offset: key}
+	if s.tickets {
+		h.Delayed = 1
+		h.Since, _ = s.scheduledAt(key) // 0 is unknown
+	} else {
+		h.Since = uint64(appendedAt(s.log, key))
+	}
+	s.queue.part.lockState()
+	defer s.queue.part.unlockState()
+	h.Consumers = s.queue.countConsumers(nil)
+	return h
+}

@@ -1,0 +1,140 @@
+package partition
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// keptFlows is what a thinning keeps, with the flows that are still needed.
+type keptFlows struct {
+	jobs    keptOffsets
+	tickets keptOffsets // of delayed steps
+	most    uint64      // jobs
+}
+
+func (k *keptFlows) few() bool { return uint64(len(k.jobs)) <= k.most && len(k.tickets) <= maxThinKept }
+
+func (k *keptFlows) sort() {
+	slices.Sort(k.jobs)
+	slices.Sort(k.tickets)
+	k.jobs, k.tickets = slices.Compact(k.jobs), slices.Compact(k.tickets)
+}
+
+// add keeps the needed flows in the log up to end, and reports whether the thinning can go ahead.
+func (k *keptFlows) add(ctx context.Context, p *Partition, log *storage.Log, end storage.End) (proceed bool, err error) {
+	surveys := surveysOf(p, log)
+	if len(surveys) == 0 {
+		return true, nil
+	}
+	cutoff := flowCutoff(p.rt.Now(), p.topic.Settings().Retention)
+	for i := range surveys {
+		err := k.addNeeded(ctx, &surveys[i], end, cutoff)
+		if err != nil && isOutage(err) { // the next thinning tries again
+			return false, ctx.Err()
+		}
+		if err != nil || !k.few() {
+			return false, err
+		}
+	}
+	k.sort()
+	flows, err := k.flows(p, log)
+	if err == nil {
+		err = k.addSteps(ctx, log, end, flows)
+	}
+	return k.few(), err
+}
+
+// addNeeded keeps the jobs through which handles lead to a needed one.
+func (k *keptFlows) addNeeded(ctx context.Context, s *flowSurvey, end storage.End, cutoff int64) error {
+	list, stop := &k.jobs, s.stopAt(end)
+	if s.tickets {
+		list = &k.tickets
+	}
+	for k.few() && (s.next < stop || s.walks.Moving()) {
+		if err := s.step(ctx, stop, cutoff); err != nil {
+			return err
+		}
+		if !s.walks.Moving() {
+			needed, _ := s.walks.Needed(cutoff)
+			*list = append(*list, needed...)
+		}
+	}
+	return nil
+}
+
+// flows returns the flows of all that is kept.
+func (k *keptFlows) flows(p *Partition, log *storage.Log) (map[flow.ID]bool, error) {
+	flows := make(map[flow.ID]bool)
+	c := recordCursor{reader: log.FrameReader()}
+	defer c.reader.Close()
+	for _, offset := range k.jobs {
+		record := c.at(offset)
+		if isDiskFailure(c.err) {
+			return nil, c.err
+		}
+		record.Offset = offset // also if it is damaged
+		flows[c.origin(p.asTarget(), &record).ID()] = true
+	}
+	for _, ticket := range k.tickets {
+		f, err := c.reader.Read(ticket)
+		if err != nil {
+			return nil, err
+		}
+		step, _ := scheduledStep(f)
+		if origin, has := flow.OriginOf(step.Headers); has {
+			flows[origin.ID()] = true
+		}
+	}
+	return flows, nil
+}
+
+// addSteps keeps all other steps of some flows. A callback reads its parts, and the search for a successor reads those
+// that were stored with it.
+func (k *keptFlows) addSteps(ctx context.Context, log *storage.Log, end storage.End, flows map[flow.ID]bool) error {
+	defer k.sort()
+	belongs := func(step *protocol.Record) bool {
+		origin, has := flow.OriginOf(step.Headers)
+		return has && flows[origin.ID()]
+	}
+	known := *k
+	err := scanRecordsWhile(log, logRange{log.Start(), end.Offset}, func(r *protocol.Record) bool {
+		if belongs(r) && !known.jobs.overlaps(r.Offset, r.Offset+1) {
+			k.jobs = append(k.jobs, r.Offset)
+		}
+		return k.few() && ctx.Err() == nil
+	})
+	if err := cmp.Or(err, ctx.Err()); err != nil {
+		return err
+	}
+	all := logindex.Range{First: 1, Last: end.Index}
+	_, err = scanRanges(ctx, log, []logindex.Range{all}, all, func(f protocol.Frame) (bool, error) {
+		if step, isStep := scheduledStep(f); isStep && belongs(&step) && !known.tickets.overlaps(f.Index(), f.Index()+1) {
+			k.tickets = append(k.tickets, f.Index())
+		}
+		return !k.few(), nil
+	})
+	return err
+}
+
+// hasHistoryIn reports whether f is a record about a kept job or ticket.
+func (k *keptFlows) hasHistoryIn(f protocol.Frame) bool {
+	switch f.Opcode() {
+	case protocol.ControlSchedule:
+		return k.tickets.overlaps(f.Index(), f.Index()+1)
+	case protocol.ControlCancel:
+		var r protocol.CancelRecord
+		return r.Decode(f.Body()) == nil && k.tickets.overlaps(r.Index, r.Index+1)
+	case protocol.ControlTxnRelay:
+		if a, _ := txnstate.AnnouncementIn(f); k.tickets.overlaps(f.Index(), a.Last+1) {
+			return true
+		}
+	}
+	return k.jobs.hasHistoryIn(f)
+}
