@@ -148,7 +148,10 @@ func (b *Broker) suspensionWarnings() (list []health.Warning) {
 		w := byRule[rule]
 		w.Text = "queues that have suspended the rule " + rule.Describe()
 		w.Advice = "add workers, or give the broker more memory"
-		if rule == activity.RuleOrder {
+		switch rule {
+		case activity.RuleKeyLimit:
+			w.Advice = "a batch stays in one partition; give its steps the key of their job, or use a topic with one partition"
+		case activity.RuleOrder:
 			w.Advice = "this frees the memory and disk space that open batches hold, and ends as the backlog drains"
 		}
 		list = append(list, w)

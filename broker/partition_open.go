@@ -71,6 +71,8 @@ type topicHooks struct{ *Topic }
 
 func (t topicHooks) HasSubscriptions() bool { return t.subs.count.Load() > 0 }
 
+func (t topicHooks) PartitionCount() uint32 { return uint32(len(t.Partitions())) }
+
 func (t topicHooks) SubscriptionName(generation uint32) string {
 	if s := t.subscriptionOf(generation); s != nil {
 		return s.name

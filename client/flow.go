@@ -86,6 +86,7 @@ type ending struct {
 	kind   flow.Kind
 	queue  string // of the last successor
 	result string
+	plan   flow.Plan // set by encodeEnding
 }
 
 func (d *Delivery) endWith(ctx context.Context, e ending, steps []Message) error {
@@ -135,8 +136,9 @@ func (p *Producer) encodeEnding(ctx context.Context, t *transaction, r txn.Reque
 	} else if last >= 0 {
 		steps[last].Queue = t.ending.queue
 	}
+	t.ending.plan = plan
 	turn := p.transactor.turn.Add(1)
-	return plan.Encode(r, t.topic, func(topic string, key []byte) (uint32, error) {
+	return t.ending.plan.Encode(r, t.topic, func(topic string, key []byte) (uint32, error) {
 		shape, err := p.metadataOf(ctx, topic)
 		switch {
 		case err != nil:

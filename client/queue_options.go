@@ -198,10 +198,12 @@ func Retain() QueueOption { return setting(protocol.SettingRetain, 1) }
 func BackoffFreesKey() QueueOption { return setting(protocol.SettingBackoffFreesKey, 1) }
 
 // InheritKey gives a successor, part or callback without a key the key of the job that returned it. A tenant's flow then
-// counts as that tenant's work for Fair and KeyInFlight.
+// counts as that tenant's work for Fair and KeyInFlight. Steps in other topics inherit nothing. It cannot be combined
+// with Latest.
 func InheritKey() QueueOption { return setting(protocol.SettingInheritKey, 1) }
 
-// InheritPriority gives a successor, part or callback without a priority that of the job that returned it.
+// InheritPriority gives a successor, part or callback in the lane Normal the lane of the job that returned it. Steps in
+// other topics inherit nothing.
 func InheritPriority() QueueOption { return setting(protocol.SettingInheritPriority, 1) }
 
 // StrictLanes delivers a lower lane only when all higher ones are empty, instead of giving each a share.

@@ -109,10 +109,13 @@ type routed struct {
 
 // withMessageIndex adds the index of the offending message to a SCHEMA_VIOLATION.
 func (t *transaction) withMessageIndex(err error) error {
+	if t.ending != nil {
+		return t.ending.plan.Explain(err)
+	}
 	target := func(i int) txn.Target {
 		return txn.Target{Topic: t.messages[i].Topic, Partition: t.routed[i].partition}
 	}
-	if i, ok := txn.Violator(err, len(t.messages), target); ok && t.ending == nil {
+	if i, ok := txn.Violator(err, len(t.messages), target); ok {
 		return fmt.Errorf("messages[%d]: %w", i, err)
 	}
 	return err

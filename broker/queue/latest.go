@@ -25,6 +25,9 @@ const (
 	maxPassed = 4096
 )
 
+// maxExempted is how many ranges of exempt messages a call may have passed over when it begins another search.
+const maxExempted = 10 * MaxAside
+
 // atTypeLimit reports whether the key is at maxTypes or maxPassed. k may be nil.
 func (k *keyState) atTypeLimit() bool {
 	if k == nil || !k.typed {
@@ -41,6 +44,13 @@ func (g *leaseCall) jobType(offset uint64) uint64 {
 	return g.JobType(offset)
 }
 
+func (g *leaseCall) exemptEnd(offset uint64) uint64 {
+	if g.Exempt == nil {
+		return offset
+	}
+	return g.Exempt(offset)
+}
+
 // noteArrival records a message that was just set aside in a queue with Config.Latest.
 func (s *keyScheduler) noteArrival(g *leaseCall, k *keyState, hash uint64, p *piece) {
 	offset, at, published := p.base, g.now, uint64(1)
@@ -54,6 +64,9 @@ func (s *keyScheduler) noteArrival(g *leaseCall, k *keyState, hash uint64, p *pi
 		k.since, k.last = at, at
 	}
 	k.since, k.last = min(k.since, at), max(k.last, at)
+	if g.exemptEnd(offset) > offset {
+		return
+	}
 	a := arrival{offset, published, g.jobType(offset)}
 	k.typed = k.typed || a.jobType != 0
 	if published != 0 || k.typed { // with types, replacement would read an unranked message again and again
@@ -211,6 +224,12 @@ func (q *Queue) supersedeKey(g *leaseCall, k *keyState) bool {
 	var reason string
 	var named uint64 // the offset in reason
 	for {
+		if g.exempted > maxExempted {
+			for g.hasSteps() {
+				g.step()
+			}
+			return false
+		}
 		p, newer := q.nextReplaced(g, k)
 		if newer == 0 || !g.hasSteps() || len(g.settled.Items) >= RecordItems || g.readFailed() {
 			return newer == 0 && !g.readFailed() // the type may not have been read
@@ -237,7 +256,7 @@ func (q *Queue) nextReplaced(g *leaseCall, k *keyState) (p piece, newer uint64) 
 }
 
 // replacedIn searches the part of a heap from index i down for a replaced message. It passes over none but those in
-// k.newest, because all runs below one begin after it.
+// k.newest and exempt ones, because all runs below one begin after it.
 func (k *keyState) replacedIn(g *leaseCall, runs runHeap, i int) (offset, newer uint64) {
 	if i >= len(runs) || len(k.newest) == 0 {
 		return 0, 0
@@ -246,6 +265,11 @@ func (k *keyState) replacedIn(g *leaseCall, runs runHeap, i int) (offset, newer 
 	for offset = runs[i].base; offset < runs[i].end(); offset++ {
 		if offset >= last {
 			return 0, 0
+		}
+		if end := g.exemptEnd(offset); end > offset {
+			g.exempted++
+			offset = end - 1
+			continue
 		}
 		if newer = k.replacement(g, offset); newer != 0 {
 			return offset, newer

@@ -35,6 +35,9 @@ type LeaseRequest struct {
 	// JobType returns the hash of a message's type, or 0 if it has none. A message replaces only those of its type.
 	// It is called only with Config.Latest; nil = no message has a type.
 	JobType func(offset uint64) uint64
+	// Exempt returns the end of a range of messages from offset on that neither replace others nor are replaced. It is
+	// offset for any other message. It is called only with Config.Latest; nil = none is exempt.
+	Exempt func(offset uint64) (end uint64)
 	// CheckRedrives, with Config.Latest, keeps a redriven message and its key waiting until the owner calls CheckedRedrive.
 	CheckRedrives bool
 	// ReadError, if it is not nil, is set by Fresh and Key when they cannot read a message. The call then stops before
@@ -68,6 +71,7 @@ type leaseCall struct {
 	blocked  [protocol.Lanes]bool  // the lane has nothing more for this call
 	filter   Filter
 	steps    int                        // that the call has taken
+	exempted int                        // ranges of exempt messages that its searches have passed over
 	lastKey  struct{ end, hash uint64 } // of the message before end
 	met      Outcome
 

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -217,6 +218,25 @@ func TestLatestReplacesOnlyWithinAType(t *testing.T) {
 		}
 	}
 	require.Empty(t, q.ordered.keys)
+}
+
+func TestExemptMessagesAreNotReplacedAndBoundTheWorkOfACall(t *testing.T) {
+	const exempt, published = 1000, 300
+	q := newKeyed(t, func(c *Config) { c.Latest = true })
+	q.publish(slices.Repeat([]uint64{1}, exempt+published)...)
+	for done := false; !done; {
+		r, asked := q.request(0), 0
+		r.Exempt = func(offset uint64) uint64 {
+			asked++
+			if offset < exempt {
+				return offset + 1
+			}
+			return offset
+		}
+		done = q.Supersede(r, q.now, new(protocol.SettleRecord))
+		require.Less(t, asked, 2*maxExempted)
+	}
+	require.EqualValues(t, exempt+1, q.Ready())
 }
 
 func TestKeyWithTooManyTypesSuspendsLatestAndDrains(t *testing.T) {

@@ -13,7 +13,8 @@ func TestPauseAndRateAreHiddenFromAndKeptByAnOlderClient(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, p, _ := queueOn(t)
 		p.must(p.call(protocol.OpSubscriptionCreate, 0, 0, "t", &protocol.SubscriptionSpec{Name: "q", Settings: protocol.SubscriptionSettings{{ID: protocol.SettingRate, Value: 7}, {ID: protocol.SettingRetain, Value: 1},
-			{ID: protocol.SettingKeyInFlight, Value: 1}, {ID: protocol.SettingBackoffFreesKey, Value: 1}}}))
+			{ID: protocol.SettingKeyInFlight, Value: 1}, {ID: protocol.SettingBackoffFreesKey, Value: 1},
+			{ID: protocol.SettingInheritKey, Value: 1}, {ID: protocol.SettingInheritPriority, Value: 1}}}))
 		c := b.Client()
 		require.NoError(t, c.PauseSubscription(t.Context(), "t", "q"))
 		var list protocol.SubscriptionListReply
@@ -28,6 +29,7 @@ func TestPauseAndRateAreHiddenFromAndKeptByAnOlderClient(t *testing.T) {
 		require.EqualValues(t, 7, info.Spec.Settings.Get(protocol.SettingRate))
 		require.EqualValues(t, 1, info.Spec.Settings.Get(protocol.SettingRetain))
 		require.EqualValues(t, 1, info.Spec.Settings.Get(protocol.SettingBackoffFreesKey))
+		require.EqualValues(t, 1, info.Spec.Settings.Get(protocol.SettingInheritKey))
 	})
 }
 

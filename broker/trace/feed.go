@@ -71,7 +71,7 @@ func (f *Finder) fire(i int, offset uint64) {
 func (f *Finder) published(frame protocol.Frame, p *protocol.Prelude, offset uint64, headers protocol.Headers) {
 	h := frame.Header()
 	e := protocol.TraceEvent{Kind: protocol.TracePublished, At: h.Timestamp(), Index: frame.Index(), Offset: offset}
-	generation, redriven := p.RedrivenTo()
+	_, redriven := p.RedrivenTo()
 	if p.Flags&protocol.FlagTicket != 0 && !redriven && !cronwire.IsOccurrence(p.Ticket) {
 		e.Kind, e.Lease = protocol.TraceFired, p.Ticket
 		f.follow(p.Ticket, offset)
@@ -84,7 +84,7 @@ func (f *Finder) published(frame protocol.Frame, p *protocol.Prelude, offset uin
 		// The size of the frame is left out, because it would be taken for that of the flow's batch.
 		e.Reason = strings.TrimSuffix(step+", "+batchText(1, p), ", ")
 	}
-	if redriven {
+	if generation, addressed := flow.Addressee(p); addressed {
 		e.Reason = strings.TrimPrefix(e.Reason+", only for queue "+f.name(generation), ", ")
 	}
 	f.add(e)

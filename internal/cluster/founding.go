@@ -24,11 +24,11 @@ import (
 
 // The CLUSTER file is a sealed file whose body is a founding as JSON. It is written before NODE names the
 // cluster, and again when the node's metadata is rebuilt, when the cluster's level changes, or by a recovery, which
-// gives it version 2. It has version 3 once the data may depend on nodefile.RefusedLevel.
+// gives it version 2. It has version 3 once the data may depend on metadata level 5, and version 4 from level 6.
 const (
 	foundingFile    = "CLUSTER"
 	foundingKind    = "cluster"
-	foundingVersion = 3
+	foundingVersion = 4
 )
 
 // founding is what a member needs before it has any of the metadata log.
@@ -82,8 +82,11 @@ func writeFounding(disk vfs.FS, f *founding) error {
 	if len(f.Genesis.Recoveries) > 0 {
 		version = 2
 	}
-	if f.Reached >= nodefile.RefusedLevel {
+	if f.Reached >= nodefile.LevelRefusedBy050 {
 		version = 3
+	}
+	if f.Reached >= nodefile.RefusedLevel {
+		version = 4
 	}
 	for i := 0; i < 2 && err == nil; i++ {
 		err = storage.WriteSealed(disk, foundingFile, foundingKind, version, body)

@@ -39,3 +39,20 @@ func TestFoundingAfterTheUpgradeFrom050IsRead(t *testing.T) {
 	_, _, err = storage.ReadSealed(disk, foundingFile, foundingKind, 2)
 	require.ErrorIs(t, err, storage.ErrNewer, "release 0.5.0 would deliver aborted messages")
 }
+
+func TestFoundingOfLevel6IsReadAndKeepsRelease060Out(t *testing.T) {
+	disk, err := vfs.OS(system.DependOnFixture(t, "testdata/level6"))
+	require.NoError(t, err)
+	defer disk.Close()
+	_, f, err := readIdentity(disk)
+	require.NoError(t, err)
+	require.Equal(t, meta.LevelStepPlacement, f.Reached)
+
+	for level, want := range map[meta.Level]error{5: nil, 6: storage.ErrNewer} {
+		written := vfs.NewMem()
+		f.Reached = level
+		require.NoError(t, writeFounding(written, f))
+		_, _, err = storage.ReadSealed(written, foundingFile, foundingKind, 3)
+		require.ErrorIs(t, err, want)
+	}
+}

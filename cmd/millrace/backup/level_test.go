@@ -238,3 +238,22 @@ func TestArchiveOfFormat4IsRestored(t *testing.T) {
 	verified(t, dir)
 	require.EqualValues(t, 80, r.Partitions[0].End)
 }
+
+// The fixture is a backup of the topic t in internal/broker/partition/testdata/steps.tar.gz.
+func TestArchiveOfFormat5IsRestored(t *testing.T) {
+	archive, err := os.ReadFile("testdata/format5.tar")
+	require.NoError(t, err)
+	require.Contains(t, string(pieces(t, archive)[0].body), `"format":5`)
+	dir := filepath.Join(t.TempDir(), "restored")
+	r := must(t, "restore", "testdata/format5.tar", dir)
+	verified(t, dir)
+	require.EqualValues(t, 7, r.Partitions[0].End)
+}
+
+func TestOnlyBackupsOfLevel6HaveAFormatThatRelease060Refuses(t *testing.T) {
+	var head backupfile.Head
+	head.SetLevel(5)
+	require.Equal(t, backupfile.Level5Format, head.Format)
+	head.SetLevel(6)
+	require.Greater(t, head.Format, backupfile.Level5Format)
+}

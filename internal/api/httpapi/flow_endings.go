@@ -241,7 +241,7 @@ func (e *jobEnding) transact(ctx context.Context, s *session, fresh bool) error 
 	if err != nil {
 		return err
 	}
-	return s.Transact(ctx, e.queue.Topic, request)
+	return e.plan.Explain(s.Transact(ctx, e.queue.Topic, request))
 }
 
 // sendOrOmitResult is send that acks the job without a large result which the broker cannot store, as /settle does with

@@ -139,48 +139,40 @@ func TestTenThousandPartsFit(t *testing.T) {
 }
 
 func TestFlowsThatCannotWorkAreRefused(t *testing.T) {
-	key := "0"
-	for i := 0; protocol.PartitionOf([]byte(key), 2) == 0; i++ {
-		key = fmt.Sprint(i)
+	refusals := map[string]string{
+		`"then":[]`:                                         "no successor",
+		`"then":[{"value":"a"}],"result":"r"`:               "no result",
+		`"then":[{"value":"a"}],` + batchOf():               "either",
+		`"then":[{"value":"a","id":"i"}]`:                   `successor 1: a step takes no "id"`,
+		`"then":[{"value":"a","queue":"other"}]`:            "stays in the queue",
+		`"then":[{"value":"a","max_attempts":0}]`:           "max_attempts",
+		`"then":[{"value":"a","headers":{"x-parts":"1"}}]`:  "reserved",
+		`"batch":{"parts":[]}`:                              "callback",
+		`"batch":{"callback":{"value":"a","ttl":"1h"}}`:     "time to live",
+		batchOf(`{"value":"a","delay":"1s"}`):               "cannot be delayed",
+		batchOf(`{"value":1}`, `{"value":2,"topic":"far"}`): "part 2: a batch runs in the queue",
 	}
-	for settings, refusals := range map[string]map[string]string{
-		"": {
-			`"then":[]`:                                         "no successor",
-			`"then":[{"value":"a"}],"result":"r"`:               "no result",
-			`"then":[{"value":"a"}],` + batchOf():               "either",
-			`"then":[{"value":"a","id":"i"}]`:                   `successor 1: a step takes no "id"`,
-			`"then":[{"value":"a","queue":"other"}]`:            "stays in the queue",
-			`"then":[{"value":"a","delay":"1s"}]`:               "several queues",
-			`"then":[{"value":"a","max_attempts":0}]`:           "max_attempts",
-			`"then":[{"value":"a","headers":{"x-parts":"1"}}]`:  "reserved",
-			`"batch":{"parts":[]}`:                              "callback",
-			`"batch":{"callback":{"value":"a","ttl":"1h"}}`:     "time to live",
-			batchOf(`{"value":"a","delay":"1s"}`):               "cannot be delayed",
-			batchOf(`{"value":1}`, `{"value":2,"topic":"far"}`): "part 2: a batch runs in the queue",
-		},
-		`"latest":true`:  {batchOf(`{"value":"a","key":"k"}`): "replace each other"},
-		`"ordered":true`: {batchOf(`{"value":"a","key":"` + key + `"}`): "belongs to another"},
-	} {
-		run(t, func(t *testing.T, a *api) {
-			a.topic("t", 2)
-			a.topic("far", 1)
-			a.createQueue("t", "other", "")
-			first := a.startFlow(settings)
-			for fields, reason := range refusals {
-				a.do("POST"+q+"/ack", first.receipts(fields)).problem(400, "BAD_REQUEST", reason)
-			}
-			a.do("POST"+q+"/ack", first.receipts(`"then":[{"value":"a","topic":"far"}]`)).problem(404, "UNKNOWN_SUBSCRIPTION", "far")
-			a.ok("GET /v1/topics/t").has("messages", "1")
-			a.ok("GET /v1/topics/far").has("messages", "0")
-			a.do("GET"+q+"/job/parts"+firstJob).problem(400, "BAD_REQUEST", "no batch")
-			a.createQueue("far", "q", "")
-			a.endOne(first, 0, "ack", batchOf(`{"value":"part"}`))
-			part := a.next("part")
-			a.do("POST"+q+"/ack", part.receipts(`"then":[{"value":"a","topic":"far"}]`)).problem(400, "BAD_REQUEST", "part of a batch")
-			a.ok("PATCH /v1/topics/t", `{"settings":{"cleanup":"compact"}}`)
-			a.do("POST"+q+"/ack", part.receipts(`"then":[{"value":"a"}]`)).problem(400, "BAD_REQUEST", "compacted")
-		})
-	}
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 2)
+		a.topic("far", 1)
+		a.createQueue("t", "other", "")
+		first := a.startFlow("")
+		for fields, reason := range refusals {
+			a.do("POST"+q+"/ack", first.receipts(fields)).problem(400, "BAD_REQUEST", reason)
+		}
+		a.do("POST"+q+"/ack", first.receipts(`"then":[{"value":"a","topic":"far"}]`)).problem(404, "UNKNOWN_SUBSCRIPTION", "far")
+		a.do("POST"+q+"/ack", first.receipts(`"then":[{"value":"a","topic":"none"}]`)).problem(404, "UNKNOWN_TOPIC", "successor 1")
+		a.ok("GET /v1/topics/t").has("messages", "1")
+		a.ok("GET /v1/topics/far").has("messages", "0")
+		a.do("GET"+q+"/job/parts"+firstJob).problem(400, "BAD_REQUEST", "no batch")
+		a.createQueue("far", "q", "")
+		a.endOne(first, 0, "ack", batchOf(`{"value":"part"}`))
+		part := a.next("part")
+		a.do("POST"+q+"/ack", part.receipts(`"then":[{"value":"a","topic":"far"}]`)).problem(400, "BAD_REQUEST", "part of a batch")
+		a.do("POST"+q+"/ack", part.receipts(`"then":[{"value":"a","delay":"1s"}]`)).problem(400, "BAD_REQUEST", "part of a batch")
+		a.ok("PATCH /v1/topics/t", `{"settings":{"cleanup":"compact"}}`)
+		a.do("POST"+q+"/ack", part.receipts(`"then":[{"value":"a"}]`)).problem(400, "BAD_REQUEST", "compacted")
+	})
 }
 
 func TestASettleLeasesTheSuccessorAndReclaimsItsJob(t *testing.T) {

@@ -28,6 +28,9 @@ const (
 	// Level5Format is ClusterFormat with data of metadata level 5, such as Kafka frames and transaction markers. Release
 	// 0.5.0 cannot read them. It accepts any level above its own, and refuses only a newer format.
 	Level5Format = 4
+
+	// Level6Format is the same for metadata level 6 and release 0.6.0.
+	Level6Format = 5
 )
 
 // The archive's metadata entries.
@@ -65,6 +68,9 @@ func (h *Head) SetLevel(level meta.Level) {
 	h.Level = level
 	if level >= meta.LevelKafkaBatches {
 		h.Format = Level5Format
+	}
+	if level >= meta.LevelStepPlacement {
+		h.Format = Level6Format
 	}
 }
 

@@ -60,6 +60,16 @@ func (t *Table) MembershipOf(job uint64) Membership {
 	return Member
 }
 
+// MembersEnd returns the end of a range of members that begins with an unsettled job, or job if that is no member.
+func (t *Table) MembersEnd(job uint64) uint64 {
+	for _, e := range t.overlapping(job, job+1) {
+		if !e.batch.removed {
+			return e.End
+		}
+	}
+	return job
+}
+
 // NestedBytes returns the memory of the batches that must stay open for as long as a batch that the job returns.
 func (t *Table) NestedBytes(job uint64) int64 {
 	if owner := t.Owner(job); owner != nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/newqueue"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -41,13 +42,13 @@ type backfill struct {
 type frameMark struct {
 	base, end uint64
 	lane      protocol.Lane
-	skip      bool // it was redriven to another queue
+	skip      bool // it is addressed to another queue
 }
 
 // markFor returns what the frame tells the queue of a generation, and whether that is anything.
 func markFor(generation uint32, f protocol.Frame, prelude *protocol.Prelude) (frameMark, bool) {
-	addressee, redriven := prelude.RedrivenTo()
-	m := frameMark{lane: prelude.EffectiveLane(), skip: redriven && addressee != generation}
+	addressee, addressed := flow.Addressee(prelude)
+	m := frameMark{lane: prelude.EffectiveLane(), skip: addressed && addressee != generation}
 	m.base, m.end = f.Span()
 	return m, m.skip || m.lane != protocol.LaneNormal
 }

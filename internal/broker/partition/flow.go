@@ -2,7 +2,7 @@ package partition
 
 import (
 	"cmp"
-	"errors"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/message/flow"
@@ -13,24 +13,9 @@ import (
 
 // This file ends a job with a large result, successors or a batch. Package flow describes the records.
 
-// flowQueue is what the rules for steps need to know of a queue.
-type flowQueue struct {
-	name       string
-	generation uint32
-	latest     bool
-	limitsKeys bool
-	alone      bool // the topic has no other queue
-}
-
-// stepFacts is what the steps in a queue's own topic ask for.
-type stepFacts struct {
-	delayed, keyed bool
-	foreignKey     []byte // a key that belongs to another partition
-}
-
-// PrepareFlow refuses an ending that cannot work with the settings of the topic and the queue. Otherwise it addresses the
-// steps in the job's topic to its queue, so that no other queue runs them. The shares have been verified.
-func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending, partitions uint32) error {
+// PrepareFlow refuses an ending that cannot work. Otherwise it places the steps in the job's topic, and addresses them to
+// its queue. The shares have been verified.
+func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending) error {
 	switch isLetter := m.Input.Name == DeadLetterSubscription; {
 	case isLetter && e.Kind == flow.KindResult:
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "bytes of a dead letter's result", Actual: uint64(len(e.Result)),
@@ -46,11 +31,10 @@ func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending, partitions uint32
 	if err := flow.CheckSteps(flow.Messages(m.Shares...)); err != nil {
 		return err
 	}
-	q, err := p.flowQueue(m.Input.Name)
+	source, err := newStepSource(p, &m.Input, e.Kind)
 	if err != nil {
 		return err
 	}
-	var facts stepFacts
 	parent := p.addressOf(m.Input.Acks[0].Base)
 	for _, s := range m.Shares {
 		if txn.Addressed(s.Frames) {
@@ -58,9 +42,6 @@ func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending, partitions uint32
 		}
 		if err := checkStepHeaders(s.Frames, parent); err != nil {
 			return err
-		}
-		if s.Target.Topic == p.topic.Name() {
-			facts.add(p, s.Frames, partitions)
 		}
 	}
 	if e.Kind == flow.KindBatch {
@@ -70,18 +51,17 @@ func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending, partitions uint32
 		if err := checkStepHeaders(e.Callback, parent); err != nil {
 			return err
 		}
-		facts.add(p, e.Callback, partitions)
-		err = p.checkBatch(m, q, facts)
-	} else if m.Shares[e.Share].Target.Topic == p.topic.Name() && e.Queue != q.name {
-		err = flow.Refusal("a step in topic %s stays in the queue %q", p.topic.Name(), q.name)
 	}
-	if err != nil {
+	if err := source.checkTargets(m, e); err != nil {
+		return err
+	}
+	if err := source.placeSteps(m, e); err != nil {
 		return err
 	}
 	if err := stampOrigin(p, m, e); err != nil {
 		return err
 	}
-	return p.addressSteps(m, q, facts)
+	return source.addressSteps(m, e)
 }
 
 // addressOf returns the value of flow.HeaderParent for the steps that the job at an offset returns.
@@ -108,45 +88,11 @@ func checkStepHeaders(frames []byte, parent string) error {
 	})
 }
 
-func (p *Partition) flowQueue(name string) (flowQueue, error) {
-	st, err := p.openServed()
-	if err != nil {
-		return flowQueue{}, err
-	}
-	defer p.unlockState()
-	q := st.queueNamed(name)
-	if q == nil {
-		return flowQueue{}, NoSubscription(p.topic.Name(), name)
-	}
-	return flowQueue{name: name, generation: q.generation, latest: q.spec.Settings.Get(protocol.SettingLatest) != 0,
-		limitsKeys: q.machine.LimitsKeys(), alone: len(st.queues) == 1}, nil
-}
-
-func (s *stepFacts) add(p *Partition, frames []byte, partitions uint32) {
-	hash := p.topic.Settings().KeyHash
-	for f, rest := protocol.Frame(nil), frames; len(rest) > 0; {
-		f, rest = txn.CutFrame(rest)
-		s.delayed = s.delayed || f.Prelude().Flags&protocol.FlagDeliverAt != 0
-		for it := protocol.Records(f); it.Next(); {
-			key := it.Record.Key
-			s.keyed = s.keyed || key != nil
-			if key != nil && s.foreignKey == nil && hash.Partition(key, partitions) != p.number {
-				s.foreignKey = key
-			}
-		}
-	}
-}
-
 // checkCallback applies the rules of a publish now, because nobody could be told of a refusal later.
 func (p *Partition) checkCallback(callback protocol.Frame) error {
 	run, err := p.CheckShare(callback)
-	if refusal, ok := errors.AsType[*protocol.Error](err); ok {
-		named := *refusal
-		named.Detail = "the callback: " + named.Detail
-		return &named
-	}
 	if err != nil {
-		return err
+		return flow.Named(flow.TheCallback, err)
 	}
 	prelude, records := callback.Prelude(), protocol.Records(callback)
 	plain := prelude.Layout == protocol.LayoutPlain && prelude.Codec == 0 && !txn.Addressed(callback)
@@ -162,44 +108,22 @@ func (p *Partition) checkCallback(callback protocol.Frame) error {
 	return nil
 }
 
-func (p *Partition) checkBatch(m *txn.Request, q flowQueue, facts stepFacts) error {
+// checkTargets refuses steps that would leave their queue, and those for which their batch could not wait.
+func (s *stepSource) checkTargets(m *txn.Request, e *flow.Ending) error {
+	home := s.part.asTarget()
+	delayed := slices.ContainsFunc(s.ownFrames(m, e), flow.Delayed)
+	isBatch := e.Kind == flow.KindBatch
+	leavesTopic := !isBatch && m.Shares[e.Share].Target.Topic != home.Topic
 	switch {
-	case len(m.Shares) > 0 && m.Shares[0].Target != p.asTarget():
+	case isBatch && len(m.Shares) > 0 && m.Shares[0].Target != home:
 		return flow.Refusal("the parts of a batch must be in the partition of the job that returns it")
-	case facts.delayed:
+	case isBatch && delayed:
 		return flow.Refusal("the parts and the callback of a batch cannot be delayed; continue with a delayed job that returns the batch")
-	case facts.keyed && q.latest:
-		return flow.Refusal("queue %q has the setting latest, so parts with keys would replace each other; give the parts and the callback no key", q.name)
-	case facts.foreignKey != nil && q.limitsKeys:
-		return flow.Refusal("queue %q limits the jobs of a key in the key's partition, but a batch stays in partition %d, and the key %.60q belongs to another; "+
-			"give the parts and the callback the key of their job, or none", q.name, p.number, facts.foreignKey)
-	}
-	return nil
-}
-
-// addressSteps marks the steps as a redrive to one queue does. A delayed frame needs the same field for its ticket, and
-// latest would take a marked job for a redriven one, so those stay unmarked.
-func (p *Partition) addressSteps(m *txn.Request, q flowQueue, facts stepFacts) error {
-	if facts.delayed || facts.keyed && q.latest {
-		if q.alone {
-			return nil
-		}
-		return flow.Refusal("topic %s has several queues, and all of them would run a step that is delayed, or has a key in a queue with latest; "+
-			"give queue %q a topic of its own", p.topic.Name(), q.name)
-	}
-	var mark protocol.Prelude
-	mark.RedriveTo(q.generation)
-	for i := range m.Shares {
-		s := &m.Shares[i]
-		if s.Target.Topic != p.topic.Name() {
-			continue
-		}
-		marked := make([]byte, 0, len(s.Frames)+len(s.Frames)/8)
-		for f, rest := protocol.Frame(nil), s.Frames; len(rest) > 0; {
-			f, rest = txn.CutFrame(rest)
-			marked = protocol.AppendFired(marked, f, mark.Ticket)
-		}
-		s.Frames = marked
+	case !isBatch && !leavesTopic && e.Queue != s.queue:
+		return flow.Refusal("a step in topic %s stays in the queue %q", home.Topic, s.queue)
+	case s.inBatch && (delayed || leavesTopic):
+		return flow.Refusal("the job is a part of a batch, which waits for its chain, so its successor cannot have a delay or another topic; " +
+			"let the callback return that step")
 	}
 	return nil
 }
@@ -230,24 +154,11 @@ func (p *Partition) beginFlow(q *queueState, r *txn.Record, ack *protocol.Settle
 	case flow.KindResult:
 		err = p.appendResult(ack.Base, &e)
 		r.Flow = e.Encode()
-	case flow.KindThen:
-		err = p.checkContinuation(q, ack.Base, r, &e)
 	case flow.KindBatch:
 		err = q.admitBatch(ack.Base, e.Callback)
 	}
 	ack.Reason = e.Reason(flow.Messages(r.Shares...))
 	return err
-}
-
-// checkContinuation refuses successors for which the batch of a part could not wait.
-func (p *Partition) checkContinuation(q *queueState, job uint64, r *txn.Record, e *flow.Ending) error {
-	followed := r.Shares[e.Share]
-	staysHere := followed.Target == p.asTarget() && txn.Addressed(followed.Frames)
-	if staysHere || q.batches.Owner(job) == nil {
-		return nil
-	}
-	return flow.Refusal("the job is a part of a batch, so its chain must stay in partition %d of %s: "+
-		"its successor cannot have a delay, another topic, or a key of another partition or under latest", p.number, p.topic.Name())
 }
 
 // appendResult moves the result of an ending into RESULT records. If no TXN record follows, they are never read.
@@ -287,7 +198,7 @@ func (p *Partition) applyFlow(r *txn.Record) error {
 	p.state.hasFlows = true
 	share := batches.Share{Source: txn.Source{Topic: r.Source, Partition: p.number}, Serial: r.Serial}
 	own := p.ownShare(r)
-	if txn.Addressed(own.Frames) { // a replay does not read other frames
+	if txn.Addressed(own.Frames) && !flow.Delayed(own.Frames) { // the table is not told of other frames
 		share.Messages = flow.Messages(own)
 	}
 	job := ack.Items[0].Base

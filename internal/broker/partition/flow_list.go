@@ -140,6 +140,10 @@ func (l *flowLister) addDelayed(ctx context.Context) error {
 		if err != nil {
 			return failed == nil
 		}
+		prelude := f.Prelude()
+		if generation, addressed := flow.Addressee(&prelude); addressed && generation != l.search.generation {
+			return true
+		}
 		if step, isStep := delayedStep(f); isStep {
 			l.add(flow.Open{Origin: l.originOf(step.Headers), Delayed: 1, Offset: protocol.NoStop, Ticket: t.Index}, step.Headers)
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -258,8 +259,8 @@ func (j *jobSearch) describe(ctx context.Context) error {
 	if f, err := frames.Offset(j.Offset); err == nil { // its outcome may outlast a compacted or damaged message
 		within.First = f.Index()
 		prelude := f.Prelude()
-		if to, redriven := prelude.RedrivenTo(); redriven && to != j.generation && !j.part.compacts() {
-			return j.unknown("has offset %d only for another queue, to which it was redriven", j.Offset)
+		if to, addressed := flow.Addressee(&prelude); addressed && to != j.generation && !j.part.compacts() {
+			return j.unknown("has offset %d only for another queue, to which it was redriven or whose flow it belongs to", j.Offset)
 		}
 	}
 	within.First = max(within.First, j.notBefore)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -26,7 +27,9 @@ func (q *queueState) keys(log *storage.Log) func(uint64) (uint64, bool) {
 	}
 	c := recordCursor{reader: q.part.state.reader(log)}
 	return func(offset uint64) (uint64, bool) {
-		key := c.at(offset).Key
+		record := c.at(offset)
+		key := record.Key
+		q.noteForeignKey(offset, &record)
 		q.part.state.noteRead(c.err)
 		q.part.state.steps -= c.bytes / bytesPerStep
 		c.bytes %= bytesPerStep
@@ -79,6 +82,14 @@ func (q *queueState) jobTypes(log *storage.Log) func(uint64) uint64 {
 	}
 }
 
+// exemptFromLatest returns queue.LeaseRequest.Exempt. An open batch is work in progress, which latest does not replace.
+func (q *queueState) exemptFromLatest() func(uint64) uint64 {
+	if q.batches.Empty() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
+		return nil
+	}
+	return q.batches.MembersEnd
+}
+
 // jobTypeOf returns the hash of a job's type, or 0 if it has none.
 func jobTypeOf(record *protocol.Record) uint64 {
 	name, _ := record.Headers.Get(jobwire.TypeHeader)
@@ -98,7 +109,7 @@ func (q *queueState) messageReads(log *storage.Log) queue.LeaseRequest {
 	q.limitKeys()
 	q.noteSuspension()
 	return queue.LeaseRequest{Fresh: q.fresh(log), Key: q.keys(log), Arrival: q.arrivals(log), JobType: q.jobTypes(log), CheckRedrives: true,
-		AsNew: q.ages(log), ReadError: &st.readError, Steps: &st.steps}
+		AsNew: q.ages(log), Exempt: q.exemptFromLatest(), ReadError: &st.readError, Steps: &st.steps}
 }
 
 // noteRead records a failure of the disk. state.mu is held.
@@ -168,6 +179,7 @@ type recordCursor struct {
 	delayed   bool
 	relayed   bool  // a transaction has stored the frame
 	addressed bool  // it has the mark of a redrive to one queue
+	chainStep bool  // see flow.IsChainStep
 	err       error // of the last read
 	bytes     int   // of the frames that it has read
 }
@@ -187,6 +199,7 @@ func (c *recordCursor) at(offset uint64) protocol.Record {
 		c.delayed, c.relayed = c.published != f.Index(), txn.Unnumbered(f)
 		prelude := f.Prelude()
 		_, c.addressed = prelude.RedrivenTo()
+		c.chainStep = flow.IsChainStep(&prelude)
 		c.bytes += len(f)
 	}
 	for c.records.Next() {
@@ -197,9 +210,10 @@ func (c *recordCursor) at(offset uint64) protocol.Record {
 	return protocol.Record{}
 }
 
-// publishedIndex is publishedAt for the record that was read last, or 0 if that was redriven.
+// publishedIndex is publishedAt for the record that was read last, or 0 if that was redriven or belongs to a batch.
 func (c *recordCursor) publishedIndex(record *protocol.Record) uint64 {
-	if record.Key == nil || c.isRedriven(record) { // without a key, the read failed
+	replacesNone := c.addressed && !c.chainStep || c.isRedriven(record)
+	if record.Key == nil || replacesNone { // without a key, the read failed
 		return 0
 	}
 	return c.published

@@ -169,6 +169,7 @@ func (p *Partition) resumeQueues() {
 type suspension struct {
 	last                    queue.Suspension
 	keys, priorities, order int64 // steady times until which they are reported
+	foreignKeys             foreignKeys
 }
 
 // noteSuspension is called before and after the queue leases. A suspension is reported for an activity.Interval after its
@@ -205,6 +206,9 @@ func (q *queueState) suspendedRules() (rules []activity.Rule) {
 	}
 	if keys && q.machine.LimitsKeys() {
 		rules = append(rules, activity.RuleIndependentKeys)
+	}
+	if q.machine.LimitsKeys() && q.hadForeignKeys(now) {
+		rules = append(rules, activity.RuleKeyLimit)
 	}
 	if keys && settings.Get(protocol.SettingLatest) != 0 {
 		rules = append(rules, activity.RuleLatest)

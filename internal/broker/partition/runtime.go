@@ -116,6 +116,7 @@ type Topic interface {
 	Settings() *catalog.Settings
 	Schema() *Schema // nil = none
 	HasSubscriptions() bool
+	PartitionCount() uint32
 	MayHaveTransactions() bool                        // false if no producer's transaction can have written to it
 	SubscriptionName(generation uint32) string        // empty if it was removed
 	ShareMark(generation uint32) string               // the subscription's label labels.ShareGroup

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -323,7 +324,7 @@ func (st *state) frame(f protocol.Frame) {
 		st.meters.Laned(lane, end-base)
 		st.setPriority(base, end, lane)
 	}
-	if addressee, redriven := p.RedrivenTo(); redriven {
+	if addressee, addressed := flow.Addressee(&p); addressed {
 		for _, q := range st.queues {
 			q.noteRedriven(f, &p)
 		}

@@ -14,26 +14,31 @@ import (
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
-// newestOf050 is the newest format that release 0.5.0 reads.
-const newestOf050 = 4
+// The newest formats that the releases 0.5.0 and 0.6.0 read.
+const newestOf050, newestOf060 = 4, 5
 
 func openAtLevel(disk vfs.FS, level uint32) (*storage.Store, error) {
 	return storage.OpenStore(disk, storage.StoreOptions{Now: func() int64 { return 1 }, Level: level})
 }
 
-func TestLevel5HasFormat5InBothCopies(t *testing.T) {
+func TestALevelRaisesTheFormatOfBothCopies(t *testing.T) {
+	requireRaisedFormat(t, 5, newestOf050, "testdata/NODE-5")
+	requireRaisedFormat(t, 6, newestOf060, "testdata/NODE-6")
+}
+
+func requireRaisedFormat(t *testing.T, raised uint32, olderFormat int, fixtureName string) {
 	disk := vfs.NewMem()
 	require.NoError(t, nodefile.Write(disk, nodefile.Node{ID: 5821712678030283974}))
-	for step, level := range []uint32{4, 5, 4} { // a hold, the upgrade, and a hold that comes too late
+	for step, level := range []uint32{raised - 1, raised, raised - 1} { // a hold, the upgrade, and a hold that comes too late
 		store, err := openAtLevel(disk, level)
 		require.NoError(t, err)
 		for _, name := range []string{"NODE", "NODE.prev"} {
-			_, _, err := sealed.Read(disk, name, nodefile.Kind, newestOf050)
+			_, _, err := sealed.Read(disk, name, nodefile.Kind, olderFormat)
 			require.Equal(t, step > 0, errors.Is(err, sealed.ErrNewer), "step %d: %v", step, err)
 		}
 		require.NoError(t, store.Close())
 	}
-	fixture, err := os.ReadFile("testdata/NODE-5")
+	fixture, err := os.ReadFile(fixtureName)
 	require.NoError(t, err)
 	written, err := sealed.ReadFile(disk, nodefile.Name)
 	require.NoError(t, err)

@@ -5,6 +5,7 @@
 // directory whose journal may hold acknowledged messages, which versions without a journal would lose. Format 4
 // is permanent: the directory may hold records or settings that version 0.1.0 would skip or misread. Format 5 is
 // permanent too: a standalone broker has reached a level at which version 0.5.0 would deliver aborted messages.
+// Format 6 is the same for version 0.6.0, which would misread the steps of flows.
 package nodefile
 
 import (
@@ -22,12 +23,15 @@ import (
 const (
 	Name    = "NODE"
 	Kind    = "node"
-	Version = 5
+	Version = 6
 )
 
-// RefusedLevel is the metadata level from which NODE, or a member's CLUSTER file, has a format that the releases up to 0.5.0
-// refuse. They would ignore the level itself.
-const RefusedLevel = 5
+// From these metadata levels on, NODE, or a member's CLUSTER file, has a format that older releases refuse. They would
+// ignore the level itself.
+const (
+	LevelRefusedBy050 = 5
+	RefusedLevel      = 6 // by all releases up to 0.6.0
+)
 
 // Node is the content of NODE.
 type Node struct {
@@ -77,8 +81,11 @@ func Write(disk vfs.FS, n Node) error {
 	if n.Raised {
 		version = 4
 	}
-	if n.Level >= RefusedLevel {
+	if n.Level >= LevelRefusedBy050 {
 		version = 5
+	}
+	if n.Level >= RefusedLevel {
+		version = 6
 	}
 	return sealed.Write(disk, Name, Kind, version, append(body, '\n'))
 }

@@ -28,7 +28,7 @@ type Figures struct {
 
 	Refusal *LastRefusal `json:"refusal,omitzero" doc:"The last request of a worker that the broker refused, if that was in the last minute or has stalled the queue."`
 
-	Suspended []Rule `json:"suspended,omitempty" doc:"The rules that are suspended, or were in the last 10 s, because the backlog has outgrown the memory budget: fair, independent_keys, latest, order or priorities."`
+	Suspended []Rule `json:"suspended,omitempty" doc:"The rules that are suspended, or were in the last 10 s: fair, independent_keys, latest, order or priorities for lack of memory, and key_limit while batches have keys of other partitions."`
 
 	Ready    uint64 `json:"ready"`
 	Leased   uint64 `json:"leased"`

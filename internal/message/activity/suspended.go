@@ -7,13 +7,14 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/plural"
 )
 
-// Rule is a rule of queues that needs memory for the backlog, and is suspended without it.
+// Rule is a rule of queues that can be suspended, in most cases for lack of memory for the backlog.
 type Rule string
 
 // The rules that can be suspended.
 const (
 	RuleFair            Rule = "fair"
 	RuleIndependentKeys Rule = "independent_keys" // with ordered or key_in_flight, a busy key holds up no other
+	RuleKeyLimit        Rule = "key_limit"        // ordered and key_in_flight count all jobs of a key together
 	RuleLatest          Rule = "latest"
 	RuleOrder           Rule = "order" // the members of batches wait for their turn like other jobs
 	RulePriorities      Rule = "priorities"
@@ -22,6 +23,7 @@ const (
 var consequences = map[Rule]string{
 	RuleFair:            "keys far back in the backlog get no turn",
 	RuleIndependentKeys: "jobs wait behind busy keys of other jobs",
+	RuleKeyLimit:        "ordered and key_in_flight hold only within each partition",
 	RuleLatest:          "jobs run although newer ones should replace them",
 	RuleOrder:           "parts and callbacks go before other jobs",
 	RulePriorities:      "some jobs count as normal",
@@ -43,14 +45,24 @@ func mergeRules(a, b []Rule) []Rule {
 
 // suspendedClause names the suspended rules, or is empty.
 func (e *evidence) suspendedClause() string {
-	if len(e.Suspended) == 0 {
-		return ""
+	var clauses []string
+	others := slices.DeleteFunc(slices.Clone(e.Suspended), func(r Rule) bool { return r == RuleKeyLimit })
+	if len(others) > 0 {
+		clauses = append(clauses, shortageClause(others))
 	}
-	if slices.Equal(e.Suspended, []Rule{RuleOrder}) {
+	if slices.Contains(e.Suspended, RuleKeyLimit) {
+		clauses = append(clauses, "batches have steps whose keys belong to other partitions, which suspends the rule "+RuleKeyLimit.Describe())
+	}
+	return strings.Join(clauses, "; ")
+}
+
+// shortageClause names rules that are suspended for lack of memory or disk space.
+func shortageClause(suspended []Rule) string {
+	if slices.Equal(suspended, []Rule{RuleOrder}) {
 		return "open batches are short of memory or disk space, which suspends the rule " + RuleOrder.Describe()
 	}
 	var rules []string
-	for _, rule := range e.Suspended {
+	for _, rule := range suspended {
 		rules = append(rules, rule.Describe())
 	}
 	return "the backlog has outgrown the broker's memory budget or arrives too fast, which suspends the " +

@@ -113,7 +113,7 @@ func WithOrigin(frames []byte, o Origin) (stamped []byte, err error) {
 				err = batch.Add(it.Record.Key, it.Record.Value, headers)
 			}
 			if err != nil {
-				return nil, named(fmt.Sprintf("a step with the header %s", HeaderOrigin), err)
+				return nil, Named(fmt.Sprintf("a step with the header %s", HeaderOrigin), err)
 			}
 		}
 		stamped = append(stamped, batch.Seal()...)

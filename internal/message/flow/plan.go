@@ -2,8 +2,9 @@ package flow
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
-	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -15,6 +16,8 @@ type Step struct {
 	Prelude      protocol.Prelude
 	Key, Value   []byte
 	Headers      protocol.Headers
+
+	target txn.Target // set by Plan.Encode
 }
 
 // Plan is how a worker wants to end a job. The Go client and the HTTP API turn it into the same request.
@@ -51,6 +54,15 @@ func (p *Plan) Encode(r txn.Request, topic string, route Router) ([]byte, error)
 	return r.Encode()
 }
 
+// Explain adds to the broker's refusal of an encoded plan which successor or part violates a schema.
+func (p *Plan) Explain(err error) error {
+	i, violates := txn.Violator(err, len(p.Steps), func(i int) txn.Target { return p.Steps[i].target })
+	if !violates || strings.HasPrefix(protocol.AsError(err).Detail, TheCallback) {
+		return err
+	}
+	return Named(stepName(p.Kind, i), protocol.AsError(err))
+}
+
 type builder struct {
 	job     protocol.Address
 	queue   string
@@ -71,11 +83,11 @@ func (b *builder) then(steps []Step, route Router, e *Ending) error {
 			err = b.add(&b.shares, to, s)
 		}
 		if err != nil {
-			return named(fmt.Sprintf("successor %d", i+1), err)
+			return Named(stepName(KindThen, i), err)
 		}
 		last, e.Queue = to, cmp.Or(s.Queue, b.queue)
 	}
-	e.Share = uint32(slices.IndexFunc(b.shares.Shares(), func(s txn.Share) bool { return s.Target == last }))
+	e.Share = shareOf(b.shares.Shares(), last)
 	return protocol.ValidGroup(e.Queue)
 }
 
@@ -92,28 +104,32 @@ func (b *builder) targetOf(s *Step, route Router) (to txn.Target, err error) {
 		return to, err
 	}
 	to.Partition, err = route(to.Topic, s.Key)
+	if refusal, ok := errors.AsType[*protocol.Error](err); ok && refusal.Code == protocol.UnknownTopic {
+		advised := *refusal
+		advised.Hint = "create the topic and its queue first; a step creates neither"
+		return to, &advised
+	}
 	return to, err
 }
 
 func (b *builder) batch(parts []Step, callback *Step, e *Ending) error {
 	for i := range parts {
-		if err := b.addHere(&b.shares, &parts[i]); err != nil {
-			return named(fmt.Sprintf("part %d", i+1), err)
+		if err := b.addHere(&b.shares, &parts[i], "continue with a job in the other queue, and let that return the batch"); err != nil {
+			return Named(stepName(KindBatch, i), err)
 		}
 	}
 	alone := txn.Builder{Flow: true}
-	if err := b.addHere(&alone, callback); err != nil {
-		return named("the callback", err)
+	if err := b.addHere(&alone, callback, "keep the callback in this queue, and let it return Then with a step in the other"); err != nil {
+		return Named(TheCallback, err)
 	}
 	e.Callback = alone.Shares()[0].Frames
 	return nil
 }
 
-// addHere adds a step to the partition of the job.
-func (b *builder) addHere(shares *txn.Builder, s *Step) error {
+// addHere adds a step to the partition of the job. advice is for a step that names another queue.
+func (b *builder) addHere(shares *txn.Builder, s *Step, advice string) error {
 	if cmp.Or(s.Topic, b.job.Topic) != b.job.Topic || cmp.Or(s.Queue, b.queue) != b.queue {
-		return Refusal("a batch runs in the queue of the job that returns it, %q of %s; continue with a job in the other queue, and let that return the batch",
-			b.queue, b.job.Topic)
+		return Refusal("a batch runs in the queue of the job that returns it, %q of %s; %s", b.queue, b.job.Topic, advice)
 	}
 	return b.add(shares, txn.Target{Topic: b.job.Topic, Partition: b.job.Partition}, s)
 }
@@ -127,11 +143,22 @@ func (b *builder) add(shares *txn.Builder, to txn.Target, s *Step) (err error) {
 	if b.headers, err = append(b.headers[:0], s.Headers...).Append(HeaderParent, b.parent); err != nil {
 		return err
 	}
+	s.target = to
 	return shares.Add(to, s.Prelude, s.Key, s.Value, b.headers)
 }
 
-// named says in a refusal which step it is about.
-func named(step string, err error) error {
+// TheCallback is the name of a callback in refusals.
+const TheCallback = "the callback"
+
+func stepName(kind Kind, index int) string {
+	if kind == KindBatch {
+		return fmt.Sprintf("part %d", index+1)
+	}
+	return fmt.Sprintf("successor %d", index+1)
+}
+
+// Named says in a refusal which step it is about.
+func Named(step string, err error) error {
 	refusal, ok := err.(*protocol.Error)
 	if !ok {
 		return err

@@ -45,6 +45,8 @@ func Check(queue string, s protocol.SubscriptionSettings, ttl time.Duration) err
 		return refuse("with backoff_frees_key, a retry could run after a newer message of its key, which latest is meant to prevent", "set latest=no or backoff_frees_key=no")
 	case on(protocol.SettingBackoffFreesKey) && !on(protocol.SettingKeyInFlight):
 		return refuse("backoff_frees_key needs key_in_flight, because without that limit a retry holds up no message", "set key_in_flight, or backoff_frees_key=no")
+	case on(protocol.SettingInheritKey) && on(protocol.SettingLatest):
+		return refuse("with inherit_key, the successors of a job would share its key, so latest could discard them", "set latest=no or inherit_key=no; steps can still name their keys")
 	case on(protocol.SettingQuiet) && !on(protocol.SettingLatest):
 		return refuse("quiet needs latest, because it waits for a newer message to replace the ready one", "set latest=yes or quiet=0")
 	}

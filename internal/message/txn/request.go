@@ -92,10 +92,8 @@ type Share struct {
 	Frames []byte
 }
 
-// Encode returns the request's bytes.
-//
-// Errors: TooLarge.
-func (m *Request) Encode() ([]byte, error) {
+// size is at least the length of the encoded request.
+func (m *Request) size() int {
 	in := &m.Input
 	size := 66 + len(in.Name) + 20*len(in.Acks)
 	for i := range m.Shares {
@@ -104,10 +102,23 @@ func (m *Request) Encode() ([]byte, error) {
 	if m.Flow != nil {
 		size += 5 + len(m.Flow)
 	}
-	if err := m.Input.checkLimits(len(m.Shares), size, m.Flow != nil); err != nil {
+	return size
+}
+
+// CheckLimits refuses a request that is too large.
+func CheckLimits(m *Request) error {
+	return m.Input.checkLimits(len(m.Shares), m.size(), m.Flow != nil)
+}
+
+// Encode returns the request's bytes.
+//
+// Errors: TooLarge.
+func (m *Request) Encode() ([]byte, error) {
+	in := &m.Input
+	if err := CheckLimits(m); err != nil {
 		return nil, err
 	}
-	dst := AppendU32(AppendU64(make([]byte, 0, size), m.Session, m.Sequence, m.TopicID), m.Partition)
+	dst := AppendU32(AppendU64(make([]byte, 0, m.size()), m.Session, m.Sequence, m.TopicID), m.Partition)
 	dst = AppendU32(AppendU64(protocol.AppendStr(dst, in.Name), in.Consumer), uint32(len(in.Acks)))
 	for i := range in.Acks {
 		dst = AppendU32(AppendU64(dst, in.Acks[i].Lease, in.Acks[i].Base), in.Acks[i].Records)
@@ -282,15 +293,16 @@ func Verify(frames []byte, maxMessage uint32) (protocol.Run, error) {
 	}
 	for b := run.Bytes; len(b) > 0; {
 		var f protocol.Frame
-		if f, b = CutFrame(b); !Unnumbered(f) {
+		if f, b = CutFrame(b); !Unnumbered(f) || f.Prelude().FirstSequence != 0 {
 			return run, badRequest("the frames of a transaction need producer fields that are all zero, and cannot have message IDs")
 		}
 	}
 	return run, err
 }
 
-// Unnumbered reports whether a frame has producer fields that are all zero, as the frames of a share do.
+// Unnumbered reports whether a frame has producer fields without a producer, as the frames of a share do. The sequence
+// number is zero too, until flow.Address sets it.
 func Unnumbered(f protocol.Frame) bool {
-	id, epoch, first, ok := f.Producer()
-	return ok && id == 0 && epoch == 0 && first == 0
+	id, epoch, _, ok := f.Producer()
+	return ok && id == 0 && epoch == 0
 }

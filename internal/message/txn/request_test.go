@@ -55,6 +55,11 @@ func TestInvalidRequestsAreRefused(t *testing.T) {
 	require.NoError(t, plain.Add(nil, []byte("x"), nil))
 	_, err := Verify(plain.Seal(), 10)
 	require.ErrorIs(t, err, protocol.BadRequest, "a target could not count such a frame")
+
+	chainStep := protocol.Batch{Prelude: protocol.Prelude{Flags: protocol.FlagProducer, FirstSequence: 1}}
+	require.NoError(t, chainStep.Add(nil, []byte("x"), nil))
+	_, err = Verify(chainStep.Seal(), 10)
+	require.ErrorIs(t, err, protocol.BadRequest, "only the broker may hide a message from other queues in this way")
 }
 
 func FuzzRequest(f *testing.F) {

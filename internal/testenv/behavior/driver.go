@@ -111,6 +111,7 @@ const (
 	Flows      Feature = "flows"                       // Interface.Flows, which 0.5.0 lacks
 	SharedRate Feature = "one rate for all partitions" // 0.4.0 divides it among them
 	FreedKeys  Feature = "freeing a key in backoff"    // backoff_frees_key, which 0.5.0 lacks
+	Inheriting Feature = "steps that inherit"          // inherit_key and inherit_priority, which 0.6.0 lacks
 	Outages    Feature = "outlasting outages"          // the worker repeats its requests, and reclaims its jobs
 )
 

@@ -72,6 +72,19 @@ var flowCases = []testCase{
 		s.ran("a#1", "quick#1", "stuck#1")
 	}},
 
+	{"a batch can count as the work of its job's key", []Feature{Queues, JobControl, Flows, Inheriting}, func(s *scene) {
+		s.queue("q", "key_in_flight=1", "inherit_key=yes", "inherit_priority=yes")
+		s.putKeyed("a1")
+		s.work(Worker{Slots: 3, Drain: moment, Start: steps{
+			"a1":    {Batch: &Batch{Parts: []string{"first", "second"}, Callback: "callback"}},
+			"first": endless,
+		}.start})
+		s.awaitCounts("q", counts{Acked: 1, Leased: 1, Ready: 1})
+		s.awaitRuns(2)
+		s.sleep(moment)
+		s.ran("a1#1", "first#1")
+	}},
+
 	{"a status shows the progress of the running attempt", []Feature{Queues, Statuses, Flows}, func(s *scene) {
 		s.queue("q")
 		job := Lookup{Receipt: s.publish(Message{Value: "a"}), Queue: "q"}

@@ -11,6 +11,7 @@ const warnings = {
   latest: 'Turning this on discards all but the newest ready job of each key.',
   retain: 'Turning this off removes the unsettled jobs that are older than the retention within seconds, and the results of such jobs.',
   backoff_frees_key: 'Turning this on lets later jobs of a key run before one that waits for a retry.',
+  inherit_key: 'Turning this on makes new parts of a batch share one key, so ordered and key_in_flight limit how many run at once.',
 };
 
 // settingsTable shows the settings of kind "topic" or "queue" of the object at target.

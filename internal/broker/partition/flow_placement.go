@@ -1,0 +1,148 @@
+package partition
+
+import (
+	"bytes"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file decides the partition, key, priority and queue of the steps in a job's own topic. Whether a step is accepted
+// must not depend on the partitions, the other queues or the queue's settings, because operators change those while flows run.
+
+// stepSource is a job that returns steps, with what their placement needs to know of its queue.
+type stepSource struct {
+	part       *Partition
+	job        uint64
+	queue      string
+	generation uint32
+	settings   protocol.SubscriptionSettings
+	inBatch    bool // a batch waits for the steps
+	alone      bool // the topic has no other queue
+}
+
+func newStepSource(p *Partition, in *txn.Input, kind flow.Kind) (stepSource, error) {
+	st, err := p.openServed()
+	if err != nil {
+		return stepSource{}, err
+	}
+	defer p.unlockState()
+	q := st.queueNamed(in.Name)
+	if q == nil {
+		return stepSource{}, NoSubscription(p.topic.Name(), in.Name)
+	}
+	job := in.Acks[0].Base
+	return stepSource{part: p, job: job, queue: in.Name, generation: q.generation, settings: q.spec.Settings,
+		inBatch: kind == flow.KindBatch || q.batches.Owner(job) != nil, alone: len(st.queues) == 1}, nil
+}
+
+func (s *stepSource) has(id protocol.SettingID) bool { return s.settings.Get(id) != 0 }
+
+// ownFrames returns the frames of the steps in the job's topic, including a callback.
+func (s *stepSource) ownFrames(m *txn.Request, e *flow.Ending) (frames [][]byte) {
+	for _, share := range m.Shares {
+		if share.Target.Topic == s.part.topic.Name() {
+			frames = append(frames, share.Frames)
+		}
+	}
+	if e.Kind == flow.KindBatch {
+		frames = append(frames, e.Callback)
+	}
+	return frames
+}
+
+// placement reads the job if its steps inherit from it.
+func (s *stepSource) placement() (flow.Placement, error) {
+	p := s.part
+	placement := flow.Placement{Home: p.asTarget(), StayHome: s.inBatch, Lane: protocol.LaneNormal}
+	if !s.has(protocol.SettingInheritKey) && !s.has(protocol.SettingInheritPriority) {
+		return placement, nil
+	}
+	frames := p.log.FrameReader()
+	defer frames.Close()
+	record, lane, err := readRecord(frames, s.job)
+	if unreadable(err) { // removed or damaged since its delivery, so another attempt could not even start
+		return placement, nil
+	}
+	if err != nil {
+		return placement, p.at(err)
+	}
+	if s.has(protocol.SettingInheritKey) {
+		placement.Key = bytes.Clone(record.Key)
+		placement.KeyPartition = partitionOfKey(p.topic, record.Key)
+	}
+	if s.has(protocol.SettingInheritPriority) {
+		placement.Lane = lane
+	}
+	return placement, nil
+}
+
+func partitionOfKey(t Topic, key []byte) uint32 {
+	return t.Settings().KeyHash.Partition(key, t.PartitionCount())
+}
+
+// placeSteps gives the steps what they inherit, and keeps those of a batch in its partition.
+func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
+	placement, err := s.placement()
+	if err != nil || !placement.Changes(m.Shares) {
+		return err
+	}
+	shares, err := placement.Apply(m.Shares, e)
+	if err != nil {
+		return err
+	}
+	m.Shares, m.Flow = shares, e.Encode()
+	for _, frames := range s.ownFrames(m, e) {
+		if _, err := txn.Verify(frames, s.part.topic.Settings().MaxMessageBytes); err != nil {
+			return flow.Named("a step with its inherited key", err)
+		}
+	}
+	return txn.CheckLimits(m)
+}
+
+// addressSteps marks the steps, so that no other queue runs them.
+func (s *stepSource) addressSteps(m *txn.Request, e *flow.Ending) error {
+	upgraded := s.part.allows(meta.LevelStepPlacement)
+	if !upgraded {
+		if markable, err := s.markableFor060(s.ownFrames(m, e)); !markable {
+			return err
+		}
+	}
+	for i := range m.Shares {
+		if share := &m.Shares[i]; share.Target.Topic == s.part.topic.Name() {
+			share.Frames = flow.Address(share.Frames, s.generation, upgraded && !s.inBatch)
+		}
+	}
+	return nil
+}
+
+// markableFor060 reports whether release 0.6.0 would understand the steps with a mark, and refuses those that cannot do
+// without one. That release has no mark for a delayed step, and under latest takes a marked job for a redriven one.
+func (s *stepSource) markableFor060(steps [][]byte) (bool, error) {
+	const until = "until the upgrade from 0.6.0 is complete, "
+	replaces := s.has(protocol.SettingLatest) && slices.ContainsFunc(steps, hasKeys)
+	switch {
+	case !replaces && !slices.ContainsFunc(steps, flow.Delayed):
+		return true, nil
+	case s.inBatch:
+		return false, flow.Refusal(until+"the steps of a batch cannot have keys in queue %q, which has the setting latest", s.queue)
+	case !s.alone:
+		return false, flow.Refusal(until+"all queues of topic %s would run a step that is delayed, or has a key in a queue with latest", s.part.topic.Name())
+	}
+	return false, nil
+}
+
+func hasKeys(frames []byte) bool {
+	for f, rest := protocol.Frame(nil), frames; len(rest) > 0; {
+		f, rest = txn.CutFrame(rest)
+		for it := protocol.Records(f); it.Next(); {
+			if it.Record.Key != nil {
+				return true
+			}
+		}
+	}
+	return false
+}

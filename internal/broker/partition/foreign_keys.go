@@ -1,0 +1,39 @@
+package partition
+
+import (
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// foreignKeys tracks the steps whose keys belong to other partitions. A batch keeps them here, where the limit of their key
+// does not count its other jobs, so the queue reports activity.RuleKeyLimit. Nothing is stored, because a queue reads all
+// keys again after a restart or a change of its settings.
+type foreignKeys struct {
+	end   uint64 // the offset after the last one
+	until int64  // steady time until which they are reported
+}
+
+// hadForeignKeys reports whether the queue may have such steps, or recently had. state.mu is held.
+func (q *queueState) hadForeignKeys(now int64) bool {
+	k := &q.suspension.foreignKeys
+	if q.batches.Empty() || q.machine.Floor() >= k.end {
+		k.end = 0
+	} else {
+		k.until = now + int64(activity.Interval)
+	}
+	return now < k.until
+}
+
+// noteForeignKey is called for each job whose key the queue reads. state.mu is held.
+func (q *queueState) noteForeignKey(offset uint64, record *protocol.Record) {
+	if record.Key == nil || q.batches.Empty() || !q.machine.LimitsKeys() {
+		return
+	}
+	p := q.part
+	isMember := q.batches.MembersEnd(offset) > offset
+	if isMember && partitionOfKey(p.topic, record.Key) != p.number {
+		k := &q.suspension.foreignKeys
+		k.end = max(k.end, offset+1)
+		k.until = p.rt.Clock.Steady() + int64(activity.Interval)
+	}
+}

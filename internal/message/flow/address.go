@@ -1,0 +1,66 @@
+package flow
+
+import (
+	"encoding/binary"
+
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A step names the generation of its queue, so that the other queues of the topic skip it. The members of batches have
+// it in their ticket, as a redrive to one queue does. The steps of a chain outside any batch also have it as their
+// sequence number, which no client can set without a producer ID. That tells them from redriven jobs, and leaves the ticket
+// of a delayed step free for its SCHEDULE record.
+
+// Address returns a copy of verified frames that is addressed to the queue of a generation. Unless they are the steps of
+// a chain, none may be delayed.
+func Address(frames []byte, generation uint32, chain bool) []byte {
+	var redrive protocol.Prelude
+	redrive.RedriveTo(generation)
+	marked := make([]byte, 0, len(frames)+len(frames)/8)
+	for f, rest := protocol.Frame(nil), frames; len(rest) > 0; {
+		f, rest = txn.CutFrame(rest)
+		start := len(marked)
+		if Delayed(f) {
+			marked = append(marked, f...)
+		} else {
+			marked = protocol.AppendFired(marked, f, redrive.Ticket)
+		}
+		if chain {
+			setSequence(marked[start:], generation)
+		}
+	}
+	return marked
+}
+
+// setSequence changes the first sequence number of a frame that has producer fields.
+func setSequence(f protocol.Frame, sequence uint32) {
+	const idAndEpoch = 8 + 2
+	at := protocol.HeaderSize + len(f.Key()) + protocol.PreludeSize + idAndEpoch
+	binary.BigEndian.PutUint32(f[at:], sequence)
+	f.Seal()
+}
+
+// IsChainStep reports whether Address has marked a frame as the step of a chain.
+func IsChainStep(p *protocol.Prelude) bool {
+	return p.ProducerID == 0 && p.ProducerEpoch == 0 && p.FirstSequence != 0
+}
+
+// Addressee returns the generation of the only queue that gets a step or a redriven frame.
+func Addressee(p *protocol.Prelude) (generation uint32, addressed bool) {
+	if IsChainStep(p) {
+		return p.FirstSequence, true
+	}
+	return p.RedrivenTo()
+}
+
+// Delayed reports whether any of some verified frames is delayed.
+func Delayed(frames []byte) bool {
+	for f, rest := protocol.Frame(nil), frames; len(rest) > 0; {
+		f, rest = txn.CutFrame(rest)
+		if f.Prelude().Flags&protocol.FlagDeliverAt != 0 {
+			return true
+		}
+	}
+	return false
+}

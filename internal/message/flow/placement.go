@@ -1,0 +1,92 @@
+package flow
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Placement is what only the leader of a job knows about its steps. It applies to those in the job's own topic.
+type Placement struct {
+	Home     txn.Target // the partition of the job
+	StayHome bool       // a batch waits for the steps, so their keys do not choose their partitions
+
+	Key          []byte        // for the steps without one; may be nil
+	KeyPartition uint32        // of Key
+	Lane         protocol.Lane // for the steps with the normal priority
+}
+
+// Changes reports whether Apply may have anything to do.
+func (p *Placement) Changes(shares []txn.Share) bool {
+	leavesHome := func(s txn.Share) bool { return s.Target.Topic == p.Home.Topic && s.Target != p.Home }
+	inherits := p.Key != nil || p.Lane != protocol.LaneNormal
+	return inherits || p.StayHome && slices.ContainsFunc(shares, leavesHome)
+}
+
+// Apply returns the shares that replace verified ones, and updates their ending.
+//
+// Errors: BadRequest, TooLarge.
+func (p *Placement) Apply(shares []txn.Share, e *Ending) ([]txn.Share, error) {
+	if e.Kind == KindBatch {
+		callback, _, err := p.rebuild([]txn.Share{{Target: p.Home, Frames: e.Callback}})
+		if err != nil {
+			return nil, err
+		}
+		e.Callback = callback[0].Frames
+		parts, _, err := p.rebuild(shares)
+		return parts, err
+	}
+	followedLast := slices.Concat(shares[:e.Share], shares[e.Share+1:], shares[e.Share:e.Share+1])
+	placed, last, err := p.rebuild(followedLast)
+	if err != nil {
+		return nil, err
+	}
+	e.Share = shareOf(placed, last)
+	return placed, nil
+}
+
+// rebuild places each step, and also returns the target of the last.
+func (p *Placement) rebuild(shares []txn.Share) (placed []txn.Share, last txn.Target, err error) {
+	b := txn.Builder{Flow: true}
+	for _, s := range shares {
+		for f, rest := protocol.Frame(nil), s.Frames; len(rest) > 0; {
+			f, rest = txn.CutFrame(rest)
+			for it := protocol.Records(f); it.Next(); {
+				step := Step{Prelude: f.Prelude(), Key: it.Record.Key}
+				last = p.place(&step, s.Target)
+				if err := b.Add(last, step.Prelude, step.Key, it.Record.Value, it.Record.Headers); err != nil {
+					return nil, last, err
+				}
+			}
+		}
+	}
+	placed = b.Shares()
+	if Messages(placed...) != Messages(shares...) {
+		return nil, last, Refusal("steps must be plain messages, without an application's codec")
+	}
+	return placed, last, nil
+}
+
+// place completes a step that its worker has sent to a target, and returns where it belongs.
+func (p *Placement) place(s *Step, to txn.Target) txn.Target {
+	if to.Topic != p.Home.Topic {
+		return to
+	}
+	if s.Prelude.EffectiveLane() == protocol.LaneNormal && p.Lane != protocol.LaneNormal {
+		s.Prelude.Flags |= protocol.FlagLane
+		s.Prelude.Lane = p.Lane
+	}
+	if s.Key == nil && p.Key != nil {
+		s.Key = p.Key
+		to.Partition = p.KeyPartition
+	}
+	if p.StayHome {
+		return p.Home
+	}
+	return to
+}
+
+func shareOf(shares []txn.Share, to txn.Target) uint32 {
+	return uint32(slices.IndexFunc(shares, func(s txn.Share) bool { return s.Target == to }))
+}
