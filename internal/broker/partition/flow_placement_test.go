@@ -114,13 +114,15 @@ func TestALimitThatIsSetDuringABatchReportsItsForeignKeys(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{})
 		c := b.Client()
 		q := partitionedQueue(t, c, 4)
-		due := time.Now().Add(time.Minute)
+		began := time.Now()
 		startWorkers(t, q, 2, func(ctx context.Context, d *client.Delivery) error {
 			if d.Key == nil {
 				return d.Batch(ctx, []client.Message{stepWithKey("", "a"), stepWithKey("", "b"), stepWithKey("", "c")}, stepWithKey("", "d"))
 			}
-			if wait := time.Until(due); wait > 0 {
-				return client.Snooze(wait, nil)
+			for _, due := range []time.Duration{2 * time.Second, time.Minute} { // the queue reads keys when it delivers
+				if wait := due - time.Since(began); wait > 0 {
+					return client.Snooze(wait, nil)
+				}
 			}
 			return d.AckWithResult(ctx, "done")
 		})

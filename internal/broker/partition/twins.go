@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -114,7 +115,7 @@ func (t *twins) reconcile(q *queueState, log *storage.Log) {
 			}
 			// A message that was redriven to the twin alone counts as settled in every other subscription.
 			_, prelude, err := st.reader(log).Head(offset)
-			_, addressed := prelude.RedrivenTo()
+			_, addressed := flow.Addressee(&prelude)
 			return err == nil && !addressed
 		})
 	}

@@ -113,6 +113,9 @@ func lackedBy(release releases.Release) (features []Feature) {
 	if release.Level <= levelOf050 {
 		features = append(features, Following, Flows, FreedKeys)
 	}
+	if release.Level < meta.LevelInheritance {
+		features = append(features, Inheriting)
+	}
 	return features
 }
 
