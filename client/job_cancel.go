@@ -22,16 +22,60 @@ const (
 // ended. It is safe to repeat. The context of a running handler ends when its lease is next extended; its key is free
 // at once. A delayed job is cancelled for every queue of the topic. For a job that was redriven, the copy is cancelled.
 // A job that replaced this one under Latest is another request, and stays. For a job that continues in a flow, the current
-// step is cancelled, or the unfinished parts and the callback of its batch.
+// step is cancelled, or the unfinished parts and the callback of its batch. That includes dead steps and their redriven
+// copies, so no redrive resumes the flow. A dead job that is not a step stays dead.
 //
 // It needs the rights of Status, and delete on the queue, or for a delayed job, write and describe on the topic.
 //
 // Errors: those of Status; protocol.BadRequest for a delayed job that shares its ticket and is not named by its ID;
 // Unsupported with version 0.4.0, unless the job is delayed and has its own ticket; UnknownOutcome.
 func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
+	status, err := q.cancelCurrent(ctx, job)
+	if err == nil && status.Chained && status.State == protocol.StateCancelled {
+		err = mayBeCancelled(q.cancelEarlierSteps(ctx, job))
+	}
+	return status, err
+}
+
+// cancelEarlierSteps cancels the dead steps of the batches that a cancelled flow had left behind.
+func (q *Queue) cancelEarlierSteps(ctx context.Context, job Job) error {
+	tracked, err := q.tracked(job)
+	if err != nil {
+		return err
+	}
+	jobs, err := q.c.jobs.BeforeDeadSteps(ctx, tracked)
+	if err != nil && !errors.Is(err, protocol.UnknownJob) { // retention may just have removed a step
+		return err
+	}
+	for _, s := range jobs {
+		status := JobStatus(s.Public())
+		if err := q.ofStep(s.Topic, s.Queue).cancelOnce(ctx, &status, ""); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ofStep returns the queue in which a flow has continued.
+func (q *Queue) ofStep(topic, name string) *Queue {
+	step := *q
+	step.cfg.Topic, step.cfg.Spec.Name = topic, name
+	return &step
+}
+
+// mayBeCancelled replaces a retriable error, whose code would promise that nothing was done.
+func mayBeCancelled(err error) error {
+	if code, _ := errors.AsType[protocol.Code](err); code.Retriable() {
+		return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the job may be cancelled: " + err.Error(), Hint: "cancel it again"}
+	}
+	return err
+}
+
+// cancelCurrent cancels the job to which a handle leads.
+func (q *Queue) cancelCurrent(ctx context.Context, job Job) (JobStatus, error) {
 	job.follow = jobwire.Redrives | jobwire.Steps
 	status, err := q.track(ctx, job, q.c.jobs.StatusWithRetry, q.c.jobs.LoadResult)
-	for try := 0; err == nil && !status.Ended(); try++ {
+	for try := 0; err == nil && (!status.Ended() || status.State == protocol.StateDead); try++ {
 		if try == cancelTries {
 			return status, &protocol.Error{Code: protocol.UnknownOutcome, Detail: fmt.Sprintf("the job is still %s", status.State), Hint: "cancel it again"}
 		}
@@ -40,11 +84,13 @@ func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 		}
 		chained := status.Chained
 		if chained {
-			step := *q
-			step.cfg.Topic, step.cfg.Spec.Name = status.Topic, status.Queue
-			q, job.topic, job.lookup.ID = &step, "", ""
+			q, job.topic, job.lookup.ID = q.ofStep(status.Topic, status.Queue), "", ""
 		}
 		failed := q.cancelOnce(ctx, &status, job.lookup.ID)
+		wasDead := status.State == protocol.StateDead
+		if wasDead && (errors.Is(failed, protocol.Denied) || errors.Is(failed, protocol.Unsupported)) {
+			return status, nil // the answer for a job that has ended needs neither the right nor the operation
+		}
 		missing := errors.Is(failed, protocol.UnknownJob) // another request may have cancelled it
 		if failed != nil && !missing && !errors.Is(failed, protocol.UnknownOutcome) {
 			return status, failed
@@ -58,8 +104,10 @@ func (q *Queue) Cancel(ctx context.Context, job Job) (JobStatus, error) {
 		if missing && err == nil && !status.Ended() {
 			return status, failed
 		}
-		if code, _ := errors.AsType[protocol.Code](err); code.Retriable() { // such a code would promise that nothing was done
-			err = &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the job may be cancelled: " + err.Error(), Hint: "cancel it again"}
+		err = mayBeCancelled(err)
+		staysDead := wasDead && status.State == protocol.StateDead && status.Offset == job.lookup.Offset
+		if staysDead && failed == nil { // it is no step
+			break
 		}
 	}
 	return status, err

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/queue"
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/cancelledflow"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -79,11 +80,16 @@ type RedriveStats struct {
 	Left     uint64            // left out by the filter
 	Failed   uint64            // could not be republished, and remain dead letters
 	Topics   map[string]uint64 // Redriven by topic
+
+	Cancelled uint64 // steps of cancelled flows, which remain dead letters
 }
 
 // Redrive republishes dead letters to their original topic and partition, with their key, value, headers
 // and lane. It adds the counter header x-redriven, unless that would make the message too large. If the
 // partition no longer exists, one is chosen as for a new message.
+//
+// A step of a flow returns to its flow and its queue, and callbacks are moved after the other letters of their partition.
+// Steps of cancelled flows are skipped, unless Into names another topic.
 //
 // A letter is acked only after its copy is durable, so none is lost. When ctx ends, Redrive waits up to 3 s
 // for the copies that it has sent, and acks their letters. After a crash between the two, the next Redrive
@@ -140,6 +146,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	r.ascending = settings.Get(protocol.SettingOrdered) == 0
 	r.finished = make(chan struct{}, r.window)
 	r.producers, r.addressees = make(map[producerKind]*Producer), make(map[[2]string]addressee)
+	r.cancelled = cancelledflow.New(c)
 	r.begun = c.peer.Now()
 	for i := range info.Partitions {
 		if err = r.partition(ctx, &info.Partitions[i]); err != nil || r.limitReached() {
@@ -185,6 +192,9 @@ type redrive struct {
 	newest     uint64         // of a drop: the latest timestamp of a selected letter
 	untried    uint64         // selected letters that stayed ready and were not delivered
 	held       []*Delivery    // leased letters that were not moved; releaseHeld releases them
+	cancelled  *cancelledflow.Checker
+	postponed  []uint64 // the offsets of the callbacks in the current partition
+	secondPass bool     // it is their turn
 	batch      atomicBatch
 	inFlight   int // moves whose completion has not been received from finished
 
@@ -231,9 +241,9 @@ type redriveTarget struct {
 	err        error // why the topic could not be described
 }
 
-// partition redrives the letters of a partition that were ready at the start, a page at a time.
-func (r *redrive) partition(ctx context.Context, part *protocol.SubscriptionPartition) error {
-	for from := part.Start; !r.limitReached(); {
+// pages makes one pass over the letters of a partition from an offset on, a page at a time.
+func (r *redrive) pages(ctx context.Context, part *protocol.SubscriptionPartition, from uint64) error {
+	for !r.limitReached() {
 		var ready []uint64
 		for it, err := range r.c.Peek(ctx, r.topic, part.Partition, DeadLetterSubscription, protocol.StateReady, from) {
 			if err != nil {
@@ -270,7 +280,7 @@ func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) 
 	next = ready[0] + 1
 	for rec, err := range r.c.Read(ctx, r.topic, OfPartition(partition), From(protocol.At(ready[0])), Until(protocol.At(end)), SkipCorrupt()) {
 		if damage, ok := errors.AsType[*CorruptError](err); ok {
-			if i, _ := slices.BinarySearch(ready, damage.From); i < len(ready) && ready[i] < damage.To {
+			if i, _ := slices.BinarySearch(ready, damage.From); i < len(ready) && ready[i] < damage.To && !r.secondPass {
 				r.fail(nil, err)
 			}
 			continue
@@ -284,12 +294,14 @@ func (r *redrive) choose(ctx context.Context, partition uint32, ready []uint64) 
 		next = rec.Offset + 1
 		i, isReady := slices.BinarySearch(ready, rec.Offset)
 		switch {
-		case !isReady:
+		case !isReady || !r.inThisPass(rec):
 		case r.o.Filter != nil && !r.o.Filter(rec):
 			r.leave()
 		case r.drop:
 			r.newest = max(r.newest, uint64(rec.Timestamp))
 			chosen = append(chosen, i)
+		case r.returnsToFlow(rec) && r.cancelled.Letter(ctx, rec.Headers):
+			r.stats.Cancelled++
 		default:
 			switch topic, err := r.check(ctx, rec); {
 			case err != nil && (ctx.Err() != nil || r.o.DryRun && !isRefusal(err)):
@@ -688,7 +700,7 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 	topic, named := facts.Get(deadheader.OriginTopic)
 	text, _ := facts.Get(deadheader.OriginPartition)
 	partition, err := strconv.ParseUint(string(text), 10, 32)
-	if m.Topic == "" {
+	if m.Topic == "" || r.returnsToFlow(rec) {
 		if !named || err != nil || partition >= protocol.MaxPartitions {
 			return m, &protocol.Error{Code: protocol.BadRequest, Detail: fmt.Sprintf("%s/%d@%d has no origin headers", rec.Topic, rec.Partition, rec.Offset), Hint: "name a topic to redrive it into"}
 		}

@@ -36,6 +36,7 @@ const (
 
 	ControlResult      ControlOpcode = 22
 	ControlBatchCancel ControlOpcode = 23
+	ControlDeadSteps   ControlOpcode = 25
 )
 
 // ControlSpec is one row of the control record table.
@@ -72,8 +73,9 @@ var Controls = []ControlSpec{
 	{ControlTxnPending, "TXN_PENDING", 1, "a group's offset that takes effect if the producer's transaction commits", ""},
 	{ControlTxnEnd, "TXN_END", 1, "a producer's transaction is committed, or is aborted with the offsets that it lists", ""},
 	{ControlResult, "RESULT", 1, "a part of a job's large result; the TXN record that acks the job follows", ""},
-	{ControlBatchCancel, "BATCH_CANCEL", 1, "a batch was cancelled before its callback was stored", ""},
+	{ControlBatchCancel, "BATCH_CANCEL", 1, "a batch or a dead step was cancelled", ""},
 	{ControlTxnID, "TXN_ID", 1, "the state of a transactional ID; only as the input of a coordinator's TXN record", ""},
+	{ControlDeadSteps, "DEAD_STEPS", 1, "steps of flows have died, and a redrive may return them", ""},
 }
 
 // String names the control record.

@@ -251,6 +251,8 @@ func controlVectors() []vector {
 			Body: []byte("\x00\x00\x00\x00\x00\x00\x00\x11end"), Index: 90, Term: 1}},
 		{"control-batch-cancel", "the batch that offset 17 returned, with three parts from offset 20", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlBatchCancel},
 			Body: (&flow.Cancellation{Generation: 1, Layout: flow.Layout{Parent: 17, Parts: flow.Ranges{{Base: 20, End: 23}}}, Reason: "purged: cancelled by ann"}).AppendTo(nil), Index: 91, Term: 1}},
+		{"control-dead-steps", "offset 23, the callback of the batch that offset 17 returned, has died", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlDeadSteps},
+			Body: (&flow.DeadSteps{Generation: 1, Deaths: []flow.Death{{Offset: 23, Fingerprint: 0x1122334455667788, CallbackOf: 17}}}).AppendTo(nil), Index: 92, Term: 1}},
 		{"control-txn-begin", "epoch 2 of producer 9, which is billing-1, begins a transaction", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxnBegin},
 			Body: (&txn.Begin{Producer: txn.Producer{ID: 9, Epoch: 2}, Deadline: int64(at) + 60e9, Owner: "billing-1"}).AppendTo(nil), Index: 911, Term: 2}},
 		{"control-txn-pending", "it holds offset 7 of group g, with the text hi", data{Timestamp: at, Offset: 5000, Prelude: Prelude{Opcode: ControlTxnPending},

@@ -75,6 +75,21 @@ func startAlbum(t *testing.T, b *brokertest.Broker, finish <-chan struct{}) {
 	h.start(t, b, "albums", "builder")
 }
 
+func TestDeadLetterCommandsNameCancelledFlows(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		startAlbum(t, b, nil)
+		run := func(line string) string { return must(t, b, "", strings.Fields(line)...) }
+		require.NotContains(t, run("dlq ls albums"), "cancelled")
+		run("jobs cancel q orders/0@0")
+		require.Contains(t, run("dlq ls albums"), "(flow cancelled) rejected")
+		require.Contains(t, run("dlq redrive albums --yes"), "put back 0 dead letters of albums, 1 left; skipped 1 step of cancelled flows")
+		require.Contains(t, run("dlq redrive albums --dry-run -o json"), `"cancelled":1`)
+		run("topics create archive")
+		require.Contains(t, run("dlq redrive albums --into archive --yes"), "put back 1 dead letter")
+	})
+}
+
 func TestCommandsShowAndFollowAFlow(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b, finish := testenv.Start(t), make(chan struct{})

@@ -411,7 +411,7 @@ var Messages = append([]MessageSpec{
 			{"resultError", "str", "", "", nil},
 			{"expiryMillis", "u32", "", "", nil},
 			{"supersededBy", "u64", "", "", nil},
-			{"flags", "u8", "", "1: it has continued; 2: with a batch; 4: which was cancelled; 8: the lookup has followed a flow to it", nil},
+			{"flags", "u8", "", "1: it has continued; 2: with a batch; 4: which was cancelled; 8: the lookup has followed a flow to it; 16: it has passed a batch with dead steps that is not cancelled", nil},
 			{"progress", "str", "", "", nil},
 			{"resultIndex", "u64", "", "for JOB_RESULT; 0 = it has no large result", nil},
 			{"resultBytes", "u32", "", "", nil},

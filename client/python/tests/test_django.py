@@ -118,6 +118,14 @@ def test_a_failed_step_fails_its_flow(tasks: Any) -> None:
     assert "which is not millrace's" in finish(tasks.start_with.enqueue("other backend")).errors[0].traceback
 
 
+def test_one_redrive_repairs_a_batch(tasks: Any) -> None:
+    id = tasks.import_rows.enqueue().id
+    with working(default_task_backend, "idle"):
+        assert tasks.import_rows.wait_result(id, 60).status == "FAILED"
+        redrive(Client(), "site.idle")
+        assert tasks.import_rows.wait_result(id, 60).return_value == ["at last", "at last"]
+
+
 def test_cancelling_a_flow_in_another_queue(tasks: Any) -> None:
     result = tasks.start_with.enqueue("idle queue")
     until(lambda: Client().status("site.default", "workers", result.id.rpartition(":")[2]).continued)

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/message/cancelledflow"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -34,15 +35,20 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 		out = c.Rows("dead_letter", "origin", "subscription", "attempts", "died", "reason")
 	}
 	now, left := c.Now(), most
+	flows, cancelled := cancelledflow.New(cl), 0
 	err = deadletter.EachIn(ctx, cl, view, topics, f.chooses(), func(d *deadletter.Letter) error {
 		if left == 0 && most > 0 {
 			c.Notice("there are more; -n 0 lists all")
 			return errEnough
 		}
 		left--
-		facts := d.Facts()
+		facts, why := d.Facts(), d.Why()
+		if d.FlowCancelled(ctx, flows) {
+			cancelled++
+			why = "(flow cancelled) " + why
+		}
 		if people {
-			out.Add(facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, ago(now, d.DiedAt()), firstLine(d.Why(), 70))
+			out.Add(facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, ago(now, d.DiedAt()), firstLine(why, 70))
 		} else {
 			out.Add(facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, facts.Died, facts.Reason, facts.Error, facts.Redriven)
 		}
@@ -51,7 +57,11 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 	if errors.Is(err, errEnough) {
 		err = nil
 	}
-	return errors.Join(err, status.Omitted(view), out.Flush())
+	err = errors.Join(err, status.Omitted(view), out.Flush())
+	if cancelled > 0 {
+		c.Notice("a redrive skips %s of cancelled flows, which dlq drop removes", cli.Plural(cancelled, "step"))
+	}
+	return err
 }
 
 // lookAtDead is deadTopics for a command that changes nothing, and so may leave out partitions.

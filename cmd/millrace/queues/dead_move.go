@@ -36,6 +36,8 @@ type deadMoved struct {
 	Moved  int64  `json:"moved"`  // redriven or dropped; predicted in a dry run
 	Chosen int64  `json:"chosen"` // matched the filter at the start
 	DryRun bool   `json:"dry_run"`
+
+	Cancelled uint64 `json:"cancelled,omitempty"` // skipped, because their flows were cancelled
 }
 
 // counted bounds the letters of one topic that the prompt has counted.
@@ -90,8 +92,9 @@ func MoveDead(ctx context.Context, c *cli.Call, cl *client.Client, m *DeadMove) 
 		}
 		for _, topic := range topics {
 			if chosenIn[topic] != nil && result.Moved < expected && (err == nil || ctx.Err() == nil) {
-				n, failed := m.move(ctx, cl, topic, chosenIn[topic], uint64(expected-result.Moved))
-				result.Moved, err = result.Moved+int64(n), errors.Join(err, failed)
+				stats, failed := m.move(ctx, cl, topic, chosenIn[topic], uint64(expected-result.Moved))
+				result.Moved, err = result.Moved+int64(stats.Redriven), errors.Join(err, failed)
+				result.Cancelled += stats.Cancelled
 			}
 		}
 	}
@@ -139,24 +142,25 @@ func (m *DeadMove) text(r *deadMoved, left int64) string {
 	if left > 0 {
 		text += fmt.Sprintf(", %d left", left)
 	}
+	if r.Cancelled > 0 {
+		text += fmt.Sprintf("; skipped %s of cancelled flows, which dlq drop removes", cli.Plural(int(r.Cancelled), "step"))
+	}
 	return text
 }
 
 // move redrives or drops at most most dead letters of one topic.
-func (m *DeadMove) move(ctx context.Context, cl *client.Client, topic string, confirmed *counted, most uint64) (n uint64, err error) {
+func (m *DeadMove) move(ctx context.Context, cl *client.Client, topic string, confirmed *counted, most uint64) (stats client.RedriveStats, err error) {
 	filter := func(r *client.Record) bool {
 		d := deadletter.Of(r)
 		return confirmed.has(&d) && m.Filter.chooses().Match(&d)
 	}
 	if m.Back {
-		var stats client.RedriveStats
 		stats, err = cl.Redrive(ctx, topic, client.RedriveOptions{Rate: m.Rate, Limit: most, Into: m.Into, OnlyFailed: m.OnlyFailed, Filter: filter, DryRun: m.Dry})
-		n = stats.Redriven
 	} else {
-		n, err = cl.DropDeadLetters(ctx, topic, filter, most)
+		stats.Redriven, err = cl.DropDeadLetters(ctx, topic, filter, most)
 	}
 	if tooMany, ok := errors.AsType[*protocol.Error](err); ok && tooMany.Code == protocol.TooLarge && tooMany.Setting == "consumer_in_flight" {
 		err = fmt.Errorf("%w; raise it with: millrace queues set %s %s consumer_in_flight=100000 max_in_flight=100000", err, topic, client.DeadLetterSubscription)
 	}
-	return n, err
+	return stats, err
 }

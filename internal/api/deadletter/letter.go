@@ -3,12 +3,14 @@ package deadletter
 
 import (
 	"bytes"
+	"context"
 	"regexp"
 	"strconv"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/recordjson"
+	"github.com/millrace-mq/millrace/internal/message/cancelledflow"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -63,6 +65,11 @@ func (d *Letter) Why() string {
 		return d.Reason
 	}
 	return d.Reason + ": " + d.Error
+}
+
+// FlowCancelled reports whether the letter is known to be a step of a cancelled flow, which a redrive skips.
+func (d *Letter) FlowCancelled(ctx context.Context, flows *cancelledflow.Checker) bool {
+	return flows.Step(ctx, d.Origin, d.Subscription, d.Record.Headers)
 }
 
 // DiedAt is when it died; the zero time where that is not known.

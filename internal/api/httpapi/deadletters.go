@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/message/binding"
+	"github.com/millrace-mq/millrace/internal/message/cancelledflow"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -123,7 +124,8 @@ type listLettersInput struct {
 // deadLetter has the fields of `millrace dlq export`.
 type deadLetter struct {
 	deadletter.Facts
-	Lane string `json:"lane,omitzero" enum:"critical,high,low,background"`
+	Lane          string `json:"lane,omitzero" enum:"critical,high,low,background"`
+	FlowCancelled bool   `json:"flow_cancelled,omitzero" doc:"It is a step of a cancelled flow, so a redrive skips it."`
 }
 
 type deadLetterList struct {
@@ -144,6 +146,7 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 	}
 	var last protocol.Address
 	examined, scanned := 0, 0
+	flows := cancelledflow.New(a.Client)
 	err = a.examineLetters(&s, from, func(d *deadletter.Letter) error {
 		selected := s.selects(d)
 		if examined == a.maxLetters || scanned >= maxScanBytes || selected && (len(out.Letters) == int(in.Limit) || a.share.ReplyFull(size)) {
@@ -157,7 +160,8 @@ func listDeadLetters(a admin, in *listLettersInput) (deadLetterList, error) {
 		if err != nil {
 			return err
 		}
-		out.Letters, size = append(out.Letters, withContent[deadLetter]{deadLetter{d.Facts(), laneText(d.Lane.Number())}, content}), size+content.size()
+		letter := deadLetter{d.Facts(), laneText(d.Lane.Number()), d.FlowCancelled(a.ctx, flows)}
+		out.Letters, size = append(out.Letters, withContent[deadLetter]{letter, content}), size+content.size()
 		return nil
 	})
 	if errors.Is(err, errPageFull) {
@@ -247,6 +251,8 @@ type movedLetters struct {
 	Refused  uint64  `json:"refused,omitzero" doc:"Only in the preview of a redrive: letters that would stay, such as those that a schema refuses. They do not count toward limit."`
 	Newest   instant `json:"newest,omitzero" doc:"When the last selected letter died. Pass it as until to leave out letters that die after a preview."`
 	Error    string  `json:"error,omitzero" doc:"Why the others were not moved, or would not be. They remain dead letters."`
+
+	Cancelled uint64 `json:"cancelled,omitzero" doc:"Steps of cancelled flows, which a redrive skips. They remain dead letters, and do not count toward limit."`
 }
 
 func (m movedLetters) failures() int {
@@ -260,10 +266,11 @@ func redrive(a admin, in *redriveInput) (movedLetters, error) {
 	if in.OnlyFailed && in.Into != "" {
 		return movedLetters{}, badRequest(`give either "only_failed" or "into"`)
 	}
-	var refused uint64
+	var refused, cancelled uint64
 	var refusals []error
 	out, err := a.moveLetters(&in.dropInput, func(topic string, filter func(*client.Record) bool, limit uint64) (uint64, error) {
 		stats, err := a.Redrive(a.ctx, topic, client.RedriveOptions{Filter: filter, Limit: limit, Into: in.Into, OnlyFailed: in.OnlyFailed, DryRun: in.Preview})
+		cancelled += stats.Cancelled
 		if !in.Preview {
 			return stats.Redriven, err
 		}
@@ -271,6 +278,7 @@ func redrive(a admin, in *redriveInput) (movedLetters, error) {
 		refused, refusals = refused+stats.Failed, append(refusals, list...)
 		return stats.Redriven, err
 	})
+	out.Cancelled = cancelled
 	if refused > 0 && err == nil {
 		out.Refused, out.Error = refused, errors.Join(refusals...).Error()
 	}

@@ -317,6 +317,18 @@ func TestARedrivenCallbackReadsOnlyItsOwnParts(t *testing.T) {
 	})
 }
 
+func TestARedriveSkipsTheStepsOfACancelledFlow(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.endOne(a.startFlow(""), 0, "ack", `"then":[{"value":"a"}]`)
+		a.endOne(a.next("a"), 0, "dead")
+		testenv.Sleep(time.Second)
+		a.ok("POST"+q+"/job/cancel", `{"partition":0,"offset":0}`).has("state", "cancelled")
+		a.ok("GET /v1/topics/t/dead-letters").has("dead_letters.0.flow_cancelled", "true")
+		a.ok("POST /v1/topics/t/dead-letters/redrive?all=true").has("moved", "0").has("cancelled", "1")
+	})
+}
+
 // keyOf returns a key of one of the six partitions of runCluster.
 func keyOf(partition uint32) (key string) {
 	for i := 0; key == "" || protocol.PartitionOf([]byte(key), 6) != partition; i++ {

@@ -38,7 +38,15 @@ const (
 	Running   Stage = 0
 	Called    Stage = 1 // its callback is in the log, and is its only member
 	Cancelled Stage = 2
+	Reopened  Stage = 3 // it was Called, and its members are now redriven steps
+	Withheld  Stage = 4 // it is reopened, and its callback is stored again when the members have ended
 )
+
+// OwesCallback reports whether a callback is stored when the members have ended.
+func (s Stage) OwesCallback() bool { return s == Running || s == Withheld }
+
+// Cancellable reports whether Cancel changes the stage.
+func (s Stage) Cancellable() bool { return s != Called && s != Cancelled }
 
 // Batch is one open batch. Only its Table changes it.
 type Batch struct {
@@ -46,6 +54,9 @@ type Batch struct {
 	Stage    Stage
 	Callback protocol.Frame // while it is Running
 	Reason   string         // why it is Cancelled
+
+	CallbackAt uint64 // the offset of the callback of a batch that was reopened; 0 = it has none
+	graceEnd   int64  // see AwaitsRedrive; 0 = it has not begun
 
 	owner   *Batch            // the batch of which its parent is a member; may be nil
 	inner   map[uint64]*Batch // those that its members returned, until their callbacks are in the log
@@ -111,10 +122,14 @@ type Table struct {
 	order    list.List           // of the open batches; see order.go
 	due      []*Batch
 	bytes    int64  // of callbacks
-	running  uint64 // batches in that stage
+	running  uint64 // batches that owe a callback
 
 	announced txnstate.Announcement // the last one
 	links     [2]map[uint64]uint64  // from a job to its successor: the newer, and the older ones; not in snapshots
+
+	dead    deadSteps
+	exposed []*Batch // see ExposedCallbacks
+	graces  []grace  // in the order of their ends
 }
 
 // Memory estimates the bytes of the table.
@@ -137,7 +152,10 @@ func (t *Table) OpenBytes() int64 {
 // Size estimates the bytes of a new batch.
 func Size(callback protocol.Frame) int64 { return batchMemory + memberMemory + int64(len(callback)) }
 
-// Empty reports whether a snapshot would hold nothing.
+// Unused reports whether a snapshot would hold nothing.
+func (t *Table) Unused() bool { return t.Empty() && t.DeadSteps() == 0 }
+
+// Empty reports whether no batch is open and no step is on its way.
 func (t *Table) Empty() bool { return t == nil || len(t.open)+len(t.arrivals) == 0 }
 
 // Callbacks counts the callbacks that wait for their parts.
@@ -191,12 +209,15 @@ func (t *Table) Owner(job uint64) *Batch {
 		return nil
 	}
 	for _, e := range t.overlapping(job, job+1) {
-		if !e.batch.removed && e.batch.Stage != Called {
+		if !e.batch.removed && !e.batch.hasCallback(job) {
 			return e.batch
 		}
 	}
 	return nil
 }
+
+// hasCallback reports whether an unsettled job that the index lists for b is its callback.
+func (b *Batch) hasCallback(job uint64) bool { return b.Stage == Called || b.CallbackAt == job }
 
 // Continue reports that a job has ended with successors.
 func (t *Table) Continue(job uint64, s Share) { t.expect(job, s, t.Owner(job)) }
@@ -215,10 +236,15 @@ func (t *Table) insert(b, owner *Batch) {
 	}
 	t.open[b.Parent] = b
 	t.bytes += int64(len(b.Callback))
-	if b.Stage == Running {
+	if b.Stage.OwesCallback() {
 		t.running++
 	}
 	t.MarkDue(b)
+	b.joinOwner(owner)
+}
+
+// joinOwner makes a batch, which may be nil, wait for b.
+func (b *Batch) joinOwner(owner *Batch) {
 	b.nestedBytes = Size(b.Callback)
 	if owner == nil {
 		return
@@ -280,6 +306,10 @@ func (t *Table) arrived(a *arrival, n uint64) {
 
 func (t *Table) addMembers(b *Batch, r flow.Range) {
 	b.members = b.members.Add(r)
+	t.addEntry(b, r)
+}
+
+func (t *Table) addEntry(b *Batch, r flow.Range) {
 	b.entries++
 	t.index = append(t.index, entry{r, b})
 }
@@ -291,12 +321,15 @@ func (t *Table) link(job, successor uint64) {
 	t.links[0][job] = successor
 }
 
-// Latest follows the recent links from a job. A client cannot catch up with a fast chain in order to cancel it.
+// Latest follows the recent links and the redrives from a job. A client cannot catch up with a fast chain in order to cancel it.
 func (t *Table) Latest(job uint64) uint64 {
 	for t != nil {
 		next, linked := t.links[0][job]
 		if !linked {
 			next, linked = t.links[1][job]
+		}
+		if s := t.dead.byOffset[job]; s != nil {
+			next, linked = s.next, s.next != 0
 		}
 		if !linked {
 			break
@@ -306,10 +339,18 @@ func (t *Table) Latest(job uint64) uint64 {
 	return job
 }
 
-// Call reports a callback at an offset, and whether its batch was running.
+// Call reports a callback at an offset, and whether its batch owed one.
 func (t *Table) Call(l flow.Layout, offset uint64) bool {
 	b := t.open[l.Parent]
-	if b == nil || b.Stage != Running || !slices.Equal(b.Parts, l.Parts) {
+	switch {
+	case b == nil || !b.Stage.OwesCallback():
+		return false
+	case b.Stage == Withheld:
+		if s := t.dead.byOffset[b.CallbackAt]; s != nil {
+			s.next = offset
+		}
+		b.CallbackAt = 0
+	case !slices.Equal(b.Parts, l.Parts):
 		return false
 	}
 	t.stop(b, Called)
@@ -324,9 +365,13 @@ func (t *Table) Call(l flow.Layout, offset uint64) bool {
 	return true
 }
 
-// Cancel reports a BATCH_CANCEL record.
-func (t *Table) Cancel(parent uint64, reason string) {
-	if b := t.Of(parent); b != nil && b.Stage == Running {
+// Cancel reports a BATCH_CANCEL record, whose job is the parent of a batch or a dead step.
+func (t *Table) Cancel(job uint64, reason string) {
+	if t == nil {
+		return
+	}
+	t.cancelDeadSteps(job, reason)
+	if b := t.Of(job); b != nil && b.Stage.Cancellable() {
 		t.stop(b, Cancelled)
 		b.Reason = reason
 		t.MarkDue(b)
@@ -335,7 +380,9 @@ func (t *Table) Cancel(parent uint64, reason string) {
 
 func (t *Table) stop(b *Batch, next Stage) {
 	t.bytes -= int64(len(b.Callback))
-	t.running--
+	if b.Stage.OwesCallback() {
+		t.running--
+	}
 	b.Stage, b.Callback = next, nil
 }
 
@@ -399,7 +446,7 @@ func (t *Table) TakeDue() *Batch {
 	return b
 }
 
-// Check reports whether all members of a batch have ended. Unless the batch is Running, it is then removed.
+// Check reports whether all members of a batch have ended. Unless the batch owes a callback, it is then removed.
 func (t *Table) Check(b *Batch, jobs Jobs) bool {
 	for last := len(b.members) - 1; last >= 0; last-- {
 		r := &b.members[last]
@@ -412,7 +459,11 @@ func (t *Table) Check(b *Batch, jobs Jobs) bool {
 	if b.missing > 0 || len(b.inner) > 0 {
 		return false
 	}
-	if b.Stage != Running && !b.removed {
+	if b.Stage == Reopened {
+		t.closeAgain(b)
+		return t.Check(b, jobs)
+	}
+	if !b.Stage.OwesCallback() && !b.removed {
 		t.remove(b)
 	}
 	return true

@@ -29,7 +29,7 @@ func (t *Table) restoreOrder() {
 // container returns the innermost batch of which an unsettled job is a member, or nil. For a callback that is its own.
 func (t *Table) container(job uint64) *Batch {
 	for _, e := range t.overlapping(job, job+1) {
-		if !e.batch.removed && e.batch.Stage == Called {
+		if !e.batch.removed && e.batch.hasCallback(job) {
 			return e.batch
 		}
 	}

@@ -12,12 +12,9 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// noBatch is stored in place of the parent of a batch.
-const noBatch = math.MaxUint64
-
 func parentOf(b *Batch) uint64 {
 	if b == nil {
-		return noBatch
+		return flow.NoBatch
 	}
 	return b.Parent
 }
@@ -25,7 +22,8 @@ func parentOf(b *Batch) uint64 {
 // AppendSnapshot appends the table. The batches are in the order of their parents, so an owner precedes its inner batches.
 //
 //	count u32 | count × ( parent u64 | owner u64 | stage u8 | reason str | size u32 | callback | parts | members ) |
-//	count u32 | count × ( topic u64 | partition u32 | serial u64 | messages u64 | job u64 | batch u64 )
+//	count u32 | count × ( topic u64 | partition u32 | serial u64 | messages u64 | job u64 | batch u64 ) |
+//	optional: what appendRedrives appends
 //	parts, members = count u32 | count × ( base u64 | end u64 )
 func (t *Table) AppendSnapshot(dst []byte) []byte {
 	dst = txn.AppendU32(dst, uint32(len(t.open)))
@@ -41,7 +39,7 @@ func (t *Table) AppendSnapshot(dst []byte) []byte {
 		dst = txn.AppendU32(txn.AppendU64(dst, a.Source.Topic), a.Source.Partition)
 		dst = txn.AppendU64(dst, serial, a.Messages, a.job, parentOf(a.batch))
 	}
-	return dst
+	return t.appendRedrives(dst)
 }
 
 func appendRanges(dst []byte, list flow.Ranges) []byte {
@@ -82,6 +80,9 @@ func Restore(src []byte) (*Table, error) {
 	for range f.Count(math.MaxInt32, 44) {
 		s := Share{Source: txn.Source{Topic: f.U64(), Partition: f.U32()}, Serial: f.U64(), Messages: f.U64()}
 		t.expect(f.U64(), s, t.open[f.U64()])
+	}
+	if f.More() {
+		t.restoreRedrives(&f)
 	}
 	// A callback is a member of two batches, and its owner may have joined it with its neighbors.
 	t.index = splitOverlaps(t.index)

@@ -107,6 +107,9 @@ const LevelInheritance Level = 6
 // LevelStepPlacement addresses every step to its queue, also one that is delayed or has a key under latest.
 const LevelStepPlacement Level = 6
 
+// LevelDeadSteps allows DEAD_STEPS records, through which redriven steps return to their flows.
+const LevelDeadSteps Level = 6
+
 // AssumedLevel is the level of a node or a data directory of which no level is recorded. It is never raised.
 const AssumedLevel = releases.AssumedLevel
 

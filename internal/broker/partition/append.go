@@ -110,7 +110,7 @@ func (p *Partition) appendOnce(entries []storage.Entry, v *violations, flags uin
 	}
 	capped := p.capped()
 	exempt := capped && p.exemptFromBacklog(&entries[0].Run)
-	marked := flags&protocol.FlagsMarked != 0 || capped
+	marked := flags&protocol.FlagsMarked != 0 || capped || p.state.hasDeadSteps.Load()
 	if marked {
 		p.lockState()
 	}

@@ -183,6 +183,8 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 	if q.holdsTooMuch() {
 		credit, limits = 0, queue.MetHoldLimit
 	}
+	q.cancelLateMembers()
+	q.withdrawCallbacks()
 	r := c.leaseRequest(log)
 	r.Credit, r.Ascending, r.From = int(min(uint64(credit), q.consumerShare())), c.options.Ascending, c.next
 	filter.Detached = c.options.Detached

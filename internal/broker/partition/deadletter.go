@@ -153,12 +153,18 @@ func (p *Partition) deadLetterSome(ctx context.Context, q *queueState) (more boo
 		dying = q.machine.Dying(deadLetterBatch, nil)
 	}
 	target, source := q.spec.DeadLetter, q.source()
+	mayHaveSteps := q.batches != nil || p.transactions.used()
 	p.unlockState()
 	if len(dying) == 0 {
 		return false, nil
 	}
 	done := dying
 	if target != protocol.NoDeadLetter { // otherwise the subscription was altered since they died
+		if mayHaveSteps {
+			if err := q.recordDeadSteps(dying); err != nil {
+				return false, p.noteRefused(q.generation, activity.OfDeadLetter, err, target)
+			}
+		}
 		to, err := p.topic.DeadLetterTopic(ctx, target)
 		if err != nil {
 			return false, p.noteRefused(q.generation, activity.OfDeadLetter, err, target)

@@ -1,16 +1,13 @@
 package partition
 
 import (
-	"context"
 	"encoding/binary"
-	"errors"
 	"maps"
 	"math"
 	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
-	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
@@ -28,7 +25,7 @@ const (
 	batchesPerStep, callbackBytesPerStep = 256, 1 << 20
 	// cancelsPerStep is about how many parts of cancelled batches one hold of state.mu ends.
 	cancelsPerStep = flow.MaxSteps
-	// cancelPause is how long a cancelled batch waits for members that its queue has not reached yet.
+	// cancelPause is how long a batch in queueState.cancelling waits for its next check.
 	cancelPause = 10 * time.Millisecond
 	// cancelRounds bounds how often one request looks for the current job of a chain.
 	cancelRounds = 50
@@ -42,7 +39,7 @@ func (q *queueState) batchesDue() int64 {
 	case len(q.cancelling) > 0:
 		return min(q.cancelAgain, q.part.state.now+int64(cancelPause)) // the clock may have been set back
 	}
-	return math.MaxInt64
+	return q.batches.NextGraceEnd(q.part.state.now)
 }
 
 // neededFloor is the oldest offset that the queue needs: a callback reads its parts after they were settled. state.mu is held.
@@ -100,6 +97,7 @@ func (p *Partition) advanceBatches(log *storage.Log, q *queueState) (more bool, 
 	}
 	st, table := &p.state, q.batches
 	q.advanceAndExpire(log, st.now)
+	table.EndGraces(st.now)
 	for _, b := range q.cancelling {
 		table.MarkDue(b)
 	}
@@ -111,10 +109,11 @@ func (p *Partition) advanceBatches(log *storage.Log, q *queueState) (more bool, 
 		if b.Stage == batches.Cancelled {
 			q.cancelMembers(b, &cancels)
 		}
+		unreadableYet := b.Stage == batches.Withheld && b.CallbackAt >= log.Visible().Offset
 		switch ended := table.Check(b, q.machine); {
-		case !ended && b.Stage == batches.Cancelled:
+		case !ended && b.Stage == batches.Cancelled, unreadableYet:
 			q.cancelling = append(q.cancelling, b)
-		case ended && b.Stage == batches.Running:
+		case ended && b.Stage.OwesCallback() && !table.AwaitsRedrive(b, st.now):
 			complete = append(complete, b)
 			callbackBytes += len(b.Callback)
 		}
@@ -133,21 +132,30 @@ func (p *Partition) advanceBatches(log *storage.Log, q *queueState) (more bool, 
 	return table.AnyDue(), nil
 }
 
-// appendCallbacks stores the callbacks of complete batches. state.mu is held.
-func (p *Partition) appendCallbacks(q *queueState, complete []*batches.Batch) (err error) {
+// appendCallbacks stores the callbacks of complete batches. Those beyond callbackBytesPerStep stay due. state.mu is held.
+func (p *Partition) appendCallbacks(q *queueState, complete []*batches.Batch) error {
 	var run protocol.Run
 	stored := make(map[*batches.Batch]bool)
 	for _, b := range complete {
-		if b.Stage != batches.Running || stored[b] { // its owner was cancelled, or it was due twice in this step
+		if !b.Stage.OwesCallback() || stored[b] { // its owner was cancelled, or it was due twice in this step
+			continue
+		}
+		if len(run.Bytes) >= callbackBytesPerStep {
+			q.batches.MarkDue(b)
 			continue
 		}
 		stored[b] = true
-		if run.Bytes, err = flow.AppendCallback(run.Bytes, b.Callback, q.generation, b.Layout); err != nil {
+		f, err := q.callbackFrame(b)
+		if err != nil {
 			return p.at(err)
 		}
+		if f == nil {
+			continue
+		}
+		run.Bytes = append(run.Bytes, f...)
 		run.Frames++
 		run.Records++
-		run.Flags |= protocol.FlagTicket | b.Callback.Prelude().Flags&^protocol.FlagProducer
+		run.Flags |= f.Prelude().Flags
 	}
 	if run.Frames == 0 {
 		return nil
@@ -161,98 +169,6 @@ func (p *Partition) appendCallbacks(q *queueState, complete []*batches.Batch) (e
 	return nil
 }
 
-// cancelBatch leaves the BATCH_CANCEL record of a running batch in state.out. state.mu is held.
-func (q *queueState) cancelBatch(b *batches.Batch, reason string) {
-	st := &q.part.state
-	st.collect()
-	c := flow.Cancellation{Generation: q.generation, Layout: b.Layout, Reason: reason}
-	st.body = c.AppendTo(st.body[:0])
-	st.out = protocol.AppendControl(st.out, protocol.ControlBatchCancel, nil, st.body)
-	st.applyCancellation(&c)
-}
-
-// cancelMembers cancels the unfinished members and inner batches of a cancelled batch, and subtracts their number from
-// budget. It stops between two ranges if none is left. state.mu is held.
-func (q *queueState) cancelMembers(b *batches.Batch, budget *int) {
-	st := &q.part.state
-	for inner := range b.Inner() {
-		if inner.Stage == batches.Running {
-			q.cancelBatch(inner, b.Reason)
-		}
-	}
-	for _, r := range slices.Backward(b.Members()) { // Check then drops the same ranges
-		if *budget <= 0 {
-			return
-		}
-		for base := r.Base; base < r.End; {
-			var cancelled uint64
-			base, cancelled = q.machine.CancelRange(base, r.End, b.Reason, st.now, &st.record)
-			st.collect()
-			q.part.rt.Counts.Cancelled.Add(cancelled)
-			*budget -= int(cancelled)
-		}
-		*budget--
-	}
-}
-
-// cancelFlow cancels what continues a settled job: the current job of its chain, or its batch. The queue may not have
-// reached those yet, so it can take several rounds. It reports whether there was anything to cancel.
-func (p *Partition) cancelFlow(ctx context.Context, log *storage.Log, name string, job uint64, reason string) (done bool, err error) {
-	for round := range cancelRounds {
-		q, err := p.openForAction(ctx, log, protocol.OpMessageCancel, name)
-		if err != nil {
-			return done, err
-		}
-		job = q.batches.Latest(job)
-		cancelled, again := q.cancelCurrent(job, reason)
-		done = done || cancelled
-		_, _, err = p.appendSettled(log, q)
-		if err == nil {
-			_, err = p.advanceBatches(log, q)
-			if errors.Is(err, storage.ErrNoSpace) && !p.state.refused { // only the callbacks of other batches must wait
-				err = nil
-			}
-		}
-		index, ready := p.written().Index, q.machine.Ready() > 0
-		p.unlockState(q)
-		if err != nil {
-			return done, err
-		}
-		p.WakeTail(false)
-		q.refresh(ready)
-		if err := p.awaitCommit(ctx, index); err != nil || !again {
-			return done, err
-		}
-		if err := p.checkNotHeld([]uint64{job}); err != nil {
-			return done, err
-		}
-		if err := sleep.For(ctx, time.Duration(round/4)*time.Millisecond); err != nil {
-			return done, err
-		}
-	}
-	return done, nil
-}
-
-// cancelCurrent is one round of cancelFlow. It leaves its decisions in state.record and state.out. state.mu is held.
-func (q *queueState) cancelCurrent(job uint64, reason string) (cancelled, again bool) {
-	st := &q.part.state
-	b := q.batches.Of(job)
-	switch {
-	case b == nil && job >= q.machine.End():
-		return false, true
-	case b == nil:
-		cancelled = q.machine.Cancel(job, reason, st.now, &st.record)
-		if cancelled {
-			q.part.rt.Counts.Cancelled.Add(1)
-		}
-		return cancelled, false
-	case b.Stage == batches.Running:
-		q.cancelBatch(b, reason)
-		return true, true
-	}
-	return false, b.Stage == batches.Cancelled
-}
-
 // saveBatches appends the checkpoint section.
 //
 //	any number of ( generation u32 | part )
@@ -261,7 +177,7 @@ func (st *state) saveBatches(dst []byte) []byte {
 		return dst
 	}
 	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
-		if table := st.queues[generation].batches; !table.Empty() {
+		if table := st.queues[generation].batches; !table.Unused() {
 			dst = AppendCheckpointPart(binary.BigEndian.AppendUint32(dst, generation), table.AppendSnapshot)
 		}
 	}
@@ -278,5 +194,6 @@ func (st *state) restoreBatches(b []byte) (err error) {
 		}
 		q.batches, err = batches.Restore(c.part())
 	}
+	st.noteDeadSteps()
 	return err
 }

@@ -110,6 +110,9 @@ func (j *jobSearch) findCallback(ctx context.Context) error {
 		j.waiting, j.layout = true, flow.Layout{Parent: j.Offset, Parts: slices.Clone(b.Parts)}
 		j.PartsEnded = j.Parts - uint32(min(b.Unfinished(q.machine), uint64(j.Parts)))
 	}
+	if q.batches.MayResume(j.Offset) {
+		j.resumable = append(j.resumable, j.Offset)
+	}
 	ranges := q.worked.Find(j.Offset)
 	j.part.unlockState()
 	if j.waiting {

@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// ListParts executes JOB_PARTS. For a part that has continued, it answers for the current job of its chain.
+// ListParts executes JOB_PARTS. For a part that has continued or was redriven, it answers for the current job of its chain.
 //
 // Errors: protocol.BadRequest for a job without a batch; protocol.UnknownJob; those of LookUpJobs.
 func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwire.PartsPage, err error) {
@@ -36,10 +36,10 @@ func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwir
 	if err := describeAll(ctx, &job, parts); err != nil {
 		return page, err
 	}
-	moves, relied := follower{moves: jobwire.Steps | jobwire.WithDetails}, job.relied
+	moves, relied := follower{moves: jobwire.Steps | jobwire.Redrives | jobwire.WithDetails}, job.relied
 	for i := range parts {
 		part := &parts[i]
-		err := moves.follow(ctx, part)
+		err := moves.followPart(ctx, part, !job.Batch)
 		if errors.Is(err, protocol.UnknownJob) { // retention has removed the rest of its chain
 			part.Finding = jobwire.Finding{Status: jobwire.Status{Offset: offsets[i], State: protocol.StateSettled}}
 		} else if err != nil {

@@ -63,6 +63,9 @@ func (i Inspector) Rebuild() error {
 	return i.p.rebuildState(i.p.log)
 }
 
+// HoldDeadLetters keeps dying messages from getting their letters until release is called.
+func (i Inspector) HoldDeadLetters() (release func()) { return i.p.rt.HoldDeadLetters() }
+
 // Thaw makes the partition's timers act as if the process had been frozen until now.
 func (i Inspector) Thaw() { i.p.rt.suspension.Tick(time.Unix(0, 0)) }
 

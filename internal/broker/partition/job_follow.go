@@ -24,7 +24,7 @@ import (
 
 // A job's work can continue at another offset in two ways. A replacement under latest is named in the job's last SETTLE
 // record. The copy that a redrive made is named in the ack of the job's dead letter, so the leader of the dead-letter
-// partition is asked. Nothing else is stored for this, and it works for the redrives of every release.
+// partition is asked. That works for the redrives of every release. The queue itself remembers the copies of steps.
 
 const (
 	// maxReplacements bounds the replacements and steps that one lookup follows. The client continues from the last one.
@@ -37,6 +37,10 @@ const (
 type follower struct {
 	moves       jobwire.Search
 	unavailable error // why the dead-letter topic did not answer; the other jobs do not wait for it again
+
+	// see followPart
+	parts     bool
+	lastDeath jobwire.Finding
 }
 
 // follow changes j into the search of the job in which its work has continued.
@@ -58,8 +62,8 @@ func (f *follower) follow(ctx context.Context, j *jobSearch) error {
 			continue
 		case j.SupersededBy != 0 && f.moves.Has(jobwire.Replacements) && replaced < j.mostReplacements():
 			next, err = j.lastReplacement(ctx, &replaced)
-		case j.State == protocol.StateDead && f.moves.Has(jobwire.Redrives):
-			next, err = f.copyOf(ctx, j)
+		default:
+			next, err = f.afterRedrive(ctx, j)
 		}
 		if next == 0 || err != nil {
 			return err
@@ -78,6 +82,7 @@ func (j *jobSearch) mostReplacements() int { return cmp.Or(j.part.rt.ScanSteps, 
 func (j *jobSearch) movedTo(offset uint64) jobSearch {
 	next := jobSearch{part: j.part, log: j.log, queue: j.queue}
 	next.Offset, next.Chained, next.relied = offset, j.Chained, j.relied
+	next.resumable = j.resumable
 	return next
 }
 

@@ -53,6 +53,9 @@ func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
 				q.noteChange(jobwire.OffsetsEnded, it.Base, it.End())
 				q.batches.Ended(it.Base, it.End())
 			}
+			if it.Verb == protocol.SettledExpired && it.Reason == reasonWithdrawn {
+				q.batches.Withdrawn(it.Base, it.End(), st.now)
+			}
 		}
 	}
 }

@@ -64,6 +64,7 @@ func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwir
 		if err == nil && m.Search.Has(jobwire.WithLabels) && len(m.Jobs) == 1 && j.Offset != protocol.NoStop {
 			j.readLabels()
 		}
+		j.PassedDeadSteps = len(j.resumable) > 0
 		if j.ResultIndex != 0 && !m.Search.Has(jobwire.WithDetails) {
 			j.ResultError = fmt.Sprintf("the result has %d bytes, which needs a newer client", j.ResultBytes)
 		}
@@ -103,7 +104,7 @@ func (p *Partition) readyForLookups(ctx context.Context, queue string) (*storage
 // awaitDecision waits until the record at an index, which ended a job, may be reported. 0 is no record.
 func (p *Partition) awaitDecision(ctx context.Context, index uint64) error {
 	if index > 0 && (p.Replicated() || p.visibleWhenDurable.Load()) {
-		return p.WaitDurable(ctx, index)
+		return p.awaitCommit(ctx, index)
 	}
 	return nil
 }
@@ -119,8 +120,9 @@ type jobSearch struct {
 	generation  uint32
 	decided     uint64 // the index of the record that ended the job; 0 = none was read
 	ackReason   string
-	letterWaits bool   // the job is dead, and can still be redriven
-	relied      uint64 // the highest index of other records on which the answer depends
+	letterWaits bool     // the job is dead, and can still be redriven
+	relied      uint64   // the highest index of other records on which the answer depends
+	resumable   []uint64 // the parents of the batches on the way here that have dead steps and are not cancelled
 	continuation
 }
 

@@ -31,6 +31,9 @@ func InspectMessages(ctx context.Context, p *Partition, m *jobwire.Selection) (r
 	return report, p.withQueue(log, m.Name, func(q *queue.Queue) {
 		for _, offset := range m.Offsets {
 			last, _ := q.LastFailure(offset)
+			if fate, _ := p.state.queues[q.Generation()].batches.FateOf(offset); fate.Cancelled != "" {
+				last.Error = fate.Cancelled // see cancelledflow
+			}
 			report.Items = append(report.Items, jobwire.Item{State: q.State(offset), Error: last.Error})
 		}
 	})

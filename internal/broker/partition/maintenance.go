@@ -95,6 +95,7 @@ func (p *Partition) forgetCompactionFailures() {
 // shrink releases the memory of idle queues and expired message IDs.
 func (p *Partition) shrink() {
 	p.expireIDs()
+	forgetDeadSteps(p)
 	st := p.lockState()
 	defer p.unlockState()
 	p.releaseMemory()

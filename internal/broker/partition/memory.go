@@ -41,7 +41,7 @@ func (p *Partition) measureSmallState() {
 		if q.meter.past != nil {
 			queues += meterMemory
 		}
-		indexes += q.worked.Memory()
+		indexes += q.worked.Memory() + q.batches.DeadStepMemory()
 	}
 	p.memory.Set(budget.Queues, queues)
 	p.memory.Set(budget.JobIndexes, indexes+p.retention.flows.bytes.Load())
@@ -61,7 +61,7 @@ func (p *Partition) releaseMemory() {
 		}
 	}
 	for _, q := range st.queues {
-		if q.batches.Empty() && q.machine.Floor() == q.machine.End() {
+		if q.batches.Unused() && q.machine.Floor() == q.machine.End() {
 			q.batches, q.cancelling = nil, nil
 		}
 	}

@@ -72,8 +72,8 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 			done++
 		}
 	}
-	hasFlows := q.batches != nil
-	st.collect() // a crash must not keep a mark without its cancellation
+	hasFlows := q.batches != nil || p.transactions.used() // a step may have come from another partition
+	st.collect()                                          // a crash must not keep a mark without its cancellation
 	marks := p.logCancelledIDs(log, cancelled, redriven)
 	index, ready, err := p.appendSettled(log, q)
 	if err == nil { // not before: a rebuild leaves the IDs alone
@@ -91,11 +91,12 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	}
 	q.refresh(ready) // a retried message is ready, and the others have freed their keys
 	for i := 0; op == protocol.OpMessageCancel && hasFlows && i < len(m.Offsets); i++ {
-		if it := &report.Items[i]; it.State == protocol.StateSettled {
-			if it.Done, err = p.cancelFlow(ctx, log, m.Name, m.Offsets[i], jobwire.ReasonCancelled+by); err != nil {
-				return report, err
-			}
+		it := &report.Items[i]
+		c := flowCancellation{part: p, log: log, queue: m.Name, reason: jobwire.ReasonCancelled + by}
+		if err := c.run(ctx, m.Offsets[i], it.State); err != nil {
+			return report, err
 		}
+		it.Done = it.Done || c.done
 	}
 	if index == 0 {
 		return report, nil

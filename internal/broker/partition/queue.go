@@ -45,7 +45,7 @@ type queueState struct {
 
 	// guarded by state.mu
 	batches     *batches.Table   // nil until a job has continued
-	cancelling  []*batches.Batch // cancelled ones that still have members
+	cancelling  []*batches.Batch // cancelled ones that still have members, and those whose withheld callback is not visible
 	cancelAgain int64            // when to check those, ns since 1970
 
 	reported   queue.Memory // guarded by state.mu; what the budget was last told

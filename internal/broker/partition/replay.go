@@ -245,6 +245,12 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 			return err
 		}
 		st.applyCancellation(&c)
+	case protocol.ControlDeadSteps:
+		var r flow.DeadSteps
+		if err := r.Decode(f.Body()); err != nil {
+			return err
+		}
+		st.applyDeadSteps(&r)
 	case protocol.ControlTrim:
 		return st.trim.Decode(f.Body())
 	case protocol.ControlLeaderAck:
@@ -301,13 +307,18 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	}
 	if err == nil {
 		p.restartBackfills(log, index)
-		err = p.replayState(log, index, log.Replay, func(f protocol.Frame) error { return p.replay(log, f) })
+		replay := log.Replay
+		if st.hasFlows { // the copies of dead steps are not marked
+			replay = log.ReplayProducers
+		}
+		err = p.replayState(log, index, replay, func(f protocol.Frame) error { return p.replay(log, f) })
 		p.handOverFor(err)
 	}
 	p.stateBroken.Store(new(err))
 	st.broken = err
 	if err != nil {
 		st.queues, st.priorities = old, oldPriorities
+		st.noteDeadSteps()
 		return err
 	}
 	for g, q := range old {

@@ -58,7 +58,7 @@ func (s *Spent) Record(f protocol.Frame) bool {
 	case protocol.ControlTxnEnd:
 		var r txn.End
 		return r.Decode(f.Body()) == nil && (len(r.Aborted) == 0 || s.aborted != nil && !s.aborted(r.Aborted[len(r.Aborted)-1].Base))
-	case protocol.ControlResult, protocol.ControlBatchCancel:
+	case protocol.ControlResult, protocol.ControlBatchCancel, protocol.ControlDeadSteps:
 		return true
 	case protocol.ControlTxn:
 		var r txn.Record

@@ -61,6 +61,8 @@ type state struct {
 	watched  bool      // some queue may have changes
 	hasFlows bool      // some queue may have batches
 
+	copiesArrived bool // redriven steps may have made batches due since the lock was taken
+
 	priorities          *queue.Priorities // of all queues
 	reportedPriorities  int64             // their bytes in the budget
 	savesPrioritiesOnce bool              // the checkpoint that is being encoded has them in a section
@@ -73,7 +75,8 @@ type state struct {
 	removed []uint32 // removed generations, for partitions that missed the removal
 
 	// written under mu
-	due atomic.Int64 // when the scheduler must run here, ns; MaxInt64 = never
+	due          atomic.Int64 // when the scheduler must run here, ns; MaxInt64 = never
+	hasDeadSteps atomic.Bool  // some queue may remember dead steps
 
 	late atomic.Int64 // when the scheduler's append last failed, ns; 0 = it succeeded
 }
@@ -126,6 +129,9 @@ func (p *Partition) unlockState(touched ...*queueState) {
 	st := &p.state
 	old := st.due.Load()
 	due := min(old, st.delays.Next(), st.cron.table.Next(), p.coordinator.next())
+	if st.copiesArrived {
+		st.copiesArrived, due = false, min(due, st.now)
+	}
 	for _, q := range touched {
 		q.noteReturned(st.now)
 		q.reportMemory()
@@ -305,6 +311,14 @@ func (st *state) feed(b []byte) {
 
 // frame is feed for one frame.
 func (st *state) frame(f protocol.Frame) {
+	st.applyMarks(f)
+	if st.hasDeadSteps.Load() && f.Opcode() == protocol.ControlNone {
+		st.findCopies(f)
+	}
+}
+
+// applyMarks applies what the prelude of a frame says.
+func (st *state) applyMarks(f protocol.Frame) {
 	p := f.Prelude()
 	if p.Opcode != protocol.ControlNone || p.Flags&protocol.FlagsMarked == 0 {
 		return

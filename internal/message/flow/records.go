@@ -132,7 +132,8 @@ func CallbackIn(f protocol.Frame, generation uint32) (Layout, bool) {
 	return LayoutOf(records.Record.Headers)
 }
 
-// Cancellation is the body of a BATCH_CANCEL record.
+// Cancellation is the body of a BATCH_CANCEL record. From metadata level 6, the parent of its layout may also be a dead
+// step, or the parent of a closed batch that has some.
 //
 //	generation u32 | layout str | reason str
 type Cancellation struct {

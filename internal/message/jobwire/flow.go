@@ -16,6 +16,8 @@ type Details struct {
 	Cancelled bool // that batch was cancelled
 	Chained   bool // the lookup has followed another job to this one
 
+	PassedDeadSteps bool // the lookup has passed a batch that has had dead steps, and is not cancelled
+
 	Progress string
 
 	// A large result is read with JOB_RESULT.
@@ -64,6 +66,7 @@ func readQueue(f *protocol.Fields) Queue { return Queue{f.U32(), f.Str(), f.U64(
 
 func (d *Details) appendTo(dst []byte) []byte {
 	flags := bit.Of[uint8](d.Continued) | bit.Of[uint8](d.Batch)<<1 | bit.Of[uint8](d.Cancelled)<<2 | bit.Of[uint8](d.Chained)<<3
+	flags |= bit.Of[uint8](d.PassedDeadSteps) << 4
 	dst = protocol.AppendStr(append(dst, flags), d.Progress)
 	dst = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(dst, d.ResultIndex), d.ResultBytes)
 	dst = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(dst, d.Parts), d.PartsEnded)
@@ -72,7 +75,8 @@ func (d *Details) appendTo(dst []byte) []byte {
 
 func readDetails(f *protocol.Fields) Details {
 	flags := f.U8()
-	return Details{Continued: flags&1 != 0, Batch: flags&2 != 0, Cancelled: flags&4 != 0, Chained: flags&8 != 0, Progress: f.Str(),
+	return Details{Continued: flags&1 != 0, Batch: flags&2 != 0, Cancelled: flags&4 != 0, Chained: flags&8 != 0,
+		PassedDeadSteps: flags&16 != 0, Progress: f.Str(),
 		ResultIndex: f.U64(), ResultBytes: f.U32(), Parts: f.U32(), PartsEnded: f.U32(), Type: f.Str(), Parent: f.Str(), Next: readLink(f)}
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -28,6 +29,38 @@ var flowCases = []testCase{
 		require.Contains(s, s.status(job, "acked", 1).Result, ResultText)
 		s.awaitCounts("q", counts{Acked: 4, Dead: 1})
 		s.ran("a#1", "b#1", "b#1", "side#1", "c#1")
+	}},
+
+	{"one redrive completes a batch whose part and callback have died", []Feature{Queues, Statuses, Rejecting, Redriving, Flows}, func(s *scene) {
+		s.queue("q")
+		job := Lookup{Receipt: s.publish(Message{Value: "a"}), Wait: time.Minute}
+		var fixed atomic.Bool
+		s.work(Worker{Slots: 2, Start: func(j Job) Step {
+			if j.Value != "a" && !fixed.Load() {
+				return Step{Result: Dead}
+			}
+			return steps{
+				"a":    {Batch: &Batch{Parts: []string{"part"}, Callback: "callback"}},
+				"part": {Takes: moment, Returns: "repaired"},
+			}.start(j)
+		}})
+		s.awaitCounts("q", counts{Acked: 1, Dead: 2})
+		fixed.Store(true)
+		s.ok(s.in.Driver.Redrive(s.Context(), s.at, false))
+		s.status(job, "acked", 1)
+		s.ran("a#1", "part#1", "callback#1", "part#1", "callback#1")
+		require.Equal(s, []Part{{"acked", "repaired"}}, s.log()[4].Parts)
+	}},
+
+	{"cancelling a chain at a dead step is final", []Feature{Queues, Statuses, Rejecting, Redriving, Flows}, func(s *scene) {
+		s.queue("q")
+		job := Lookup{Receipt: s.publish(Message{Value: "a"}), Follow: true}
+		s.work(Worker{Start: steps{"a": {Then: []string{"b"}}, "b": {Result: Dead}}.start})
+		s.awaitCounts("q", counts{Acked: 1, Dead: 1})
+		s.status(Lookup{Receipt: job.Receipt, Cancel: true}, "cancelled", 1)
+		s.ok(s.in.Driver.Redrive(s.Context(), s.at, false))
+		s.status(job, "cancelled", 1)
+		s.awaitCounts("q", counts{Acked: 1, Dead: 1})
 	}},
 
 	{"a callback sees how each part has ended", []Feature{Queues, Statuses, Rejecting, Flows}, func(s *scene) {

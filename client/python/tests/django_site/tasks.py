@@ -57,7 +57,7 @@ def own_id(context: TaskContext[Any, Any]) -> str:
     return context.task_result.id
 
 
-@task
+@millrace.django.task
 def needs_a_redrive() -> str:
     if "x-redriven" not in millrace.current_job().headers:
         raise millrace.Dead("not yet")
@@ -135,6 +135,17 @@ def total(file: str) -> int:
 @millrace.django.task
 async def sum_squares(numbers: list[int], file: str) -> millrace.Batch[int]:
     return millrace.Batch([square.bind(n) for n in numbers], total.bind(file))
+
+
+@millrace.django.task(max_attempts=1)
+def join_rows() -> list[str]:
+    return [needs_a_redrive.result_of(part) for part in millrace.current_job().parts]
+
+
+@millrace.django.task(queue_name="idle")
+def import_rows() -> millrace.Batch[list[str]]:
+    row = needs_a_redrive.using(queue_name="idle").bind()
+    return millrace.Batch([row, row], join_rows.using(queue_name="idle").bind())
 
 
 @millrace.django.task(max_attempts=1)

@@ -22,7 +22,9 @@ export async function moveLetters(view, topic, verb, filter) {
   const { selected, newest } = all;
   if (selected === 0) return notify('No such dead letter is waiting. It may have been redriven or dropped.', 'warn');
   const failed = verb === 'redrive' && !denied && await send('POST', target, { ...filter, preview: true, until: newest, only_failed: true });
-  const describe = ({ refused = 0, error }) => [note(`${plural(Math.max(0, selected - refused), 'dead letter')} of ${topic} ${effect}.`, 'warn'),
+  const describe = ({ refused = 0, cancelled = 0, error }) => [
+    note(`${plural(Math.max(0, selected - refused - cancelled), 'dead letter')} of ${topic} ${effect}.`, 'warn'),
+    cancelled > 0 && note(`${plural(cancelled, 'step')} of cancelled flows will be skipped.`, 'warn'),
     refused > 0 && [note(`${plural(refused, 'dead letter')} cannot be redriven and will stay:`, 'bad'), h('pre', { tabindex: 0 }, error)]];
   const outcome = stack(describe(failed || all));
   const destinations = [['failed', filter.queue ? `Only ${filter.queue}, which failed them` : 'Only the queue that failed each'], ['all', 'Every queue of the topic']];
@@ -36,7 +38,8 @@ export async function moveLetters(view, topic, verb, filter) {
     submit: ({ to }) => send('POST', target, { ...filter, all: true, until: newest, limit: selected, only_failed: to === 'failed' || undefined }),
   });
   if (!result) return;
-  notify(`${past} ${plural(result.moved, 'dead letter')}. ${result.error ?? ''}`, result.error ? 'bad' : 'good');
+  const skipped = result.cancelled ? `Skipped ${plural(result.cancelled, 'step')} of cancelled flows. ` : '';
+  notify(`${past} ${plural(result.moved, 'dead letter')}. ${skipped}${result.error ?? ''}`, result.error ? 'bad' : 'good');
   view.refresh();
 }
 
@@ -57,7 +60,7 @@ export function deadLetterList(view, topic, lacks, queue) {
     ['Error', r => link(view.href({ pattern: r.filter, after: undefined }), mono(r.error || 'none given')), 'wide'],
     ['First', r => relative(r.first)], ['Last', r => relative(r.last)], ['', r => buttons(() => ({ pattern: r.filter }))]];
   const letters = [['Message', d => traceLink(d.origin)], ['Queue', d => d.subscription], ['Attempts', d => d.attempts, 'number'], ['Died', d => relative(d.died)],
-    ['Key', d => preview(d, 'key', 40)], ['Error', d => mono(d.error || d.reason), 'wide']];
+    ['Key', d => preview(d, 'key', 40)], ['Error', d => [d.flow_cancelled && [badge('flow cancelled', 'warn'), ' '], mono(d.error || d.reason)], 'wide']];
   return [
     view.filters('Search', field('Error, key or value contains', 'contains', { value: contains })),
     view.live(30, () => view.get(`${target}/reasons`, { queue, contains, by: 'pattern', partial: true }), list => [omitted(list),

@@ -1,0 +1,241 @@
+package batches
+
+import (
+	"container/list"
+
+	"github.com/millrace-mq/millrace/internal/message/flow"
+)
+
+// A redrive is an ordinary publish, so a Table remembers its queue's dead steps and recognizes their copies by content.
+
+const (
+	// MaxDeadSteps is how many dead steps a Table remembers.
+	MaxDeadSteps = 100_000
+
+	// What the structures count against the memory budget, in bytes.
+	deadStepMemory = 256
+	lineageMemory  = 80
+)
+
+// lineage is what remains of a batch for as long as it has dead steps, also after it has been closed.
+type lineage struct {
+	parent    uint64
+	outer     *lineage // of the batch that contains it; may be nil
+	cancelled string   // the reason; empty = it was not cancelled
+
+	// These include the inner batches.
+	steps      int
+	unredriven int
+}
+
+// cancellation returns why the batch or one that contains it was cancelled, or "". l may be nil.
+func (l *lineage) cancellation() string {
+	for ; l != nil; l = l.outer {
+		if l.cancelled != "" {
+			return l.cancelled
+		}
+	}
+	return ""
+}
+
+// deadStep is a step that has died, or a callback that was withheld. Either can continue at another offset.
+type deadStep struct {
+	flow.Death
+	at        int64    // ns since 1970
+	batch     *lineage // the innermost one that waited for it; may be nil
+	next      uint64   // the offset of its copy; 0 = none
+	withheld  bool
+	cancelled string // the reason, if the step itself was cancelled
+}
+
+// unredriven is what the step adds to lineage.unredriven.
+func (s *deadStep) unredriven() int {
+	if s.next != 0 || s.withheld {
+		return 0
+	}
+	return 1
+}
+
+// equalSteps is the dead steps with one fingerprint: identical parts, and copies that have died again. They are
+// interchangeable. They are forgotten together, or the copy of a forgotten one would pass for a duplicate.
+type equalSteps struct {
+	steps []*deadStep
+	done  int // so many of the first have been redriven or cancelled
+}
+
+// deadSteps is the dead steps of a queue. The zero value is empty.
+type deadSteps struct {
+	byOffset      map[uint64]*deadStep
+	byFingerprint map[uint64]*list.Element
+	order         list.List           // of *equalSteps, by their last death
+	lineages      map[uint64]*lineage // by parent
+}
+
+func (d *deadSteps) add(s *deadStep) {
+	if d.byOffset == nil {
+		d.byOffset = make(map[uint64]*deadStep)
+		d.byFingerprint = make(map[uint64]*list.Element)
+	}
+	d.byOffset[s.Offset] = s
+	place := d.byFingerprint[s.Fingerprint]
+	if place == nil {
+		place = d.order.PushBack(new(equalSteps))
+		d.byFingerprint[s.Fingerprint] = place
+	}
+	d.order.MoveToBack(place)
+	equal := place.Value.(*equalSteps)
+	equal.steps = append(equal.steps, s)
+	d.count(s.batch, 1, s.unredriven())
+	d.forget(len(d.byOffset) - MaxDeadSteps)
+}
+
+// count adds to the counters of a lineage and of those around it, and removes the ones that have no steps left.
+func (d *deadSteps) count(l *lineage, steps, unredriven int) {
+	for ; l != nil; l = l.outer {
+		l.steps += steps
+		l.unredriven += unredriven
+		if l.steps == 0 {
+			delete(d.lineages, l.parent)
+		}
+	}
+}
+
+// forget removes at least n of the oldest steps.
+func (d *deadSteps) forget(n int) {
+	for n > 0 && d.order.Len() > 0 {
+		equal := d.order.Remove(d.order.Front()).(*equalSteps)
+		for _, s := range equal.steps {
+			delete(d.byOffset, s.Offset)
+			delete(d.byFingerprint, s.Fingerprint)
+			d.count(s.batch, -1, -s.unredriven())
+		}
+		n -= len(equal.steps)
+	}
+}
+
+// lineageOf returns the lineage of an open batch, which may be nil. The caller must add a step to it.
+func (d *deadSteps) lineageOf(b *Batch) *lineage {
+	if b == nil {
+		return nil
+	}
+	if d.lineages[b.Parent] == nil {
+		d.addLineage(&lineage{parent: b.Parent, outer: d.lineageOf(b.owner), cancelled: b.Reason})
+	}
+	return d.lineages[b.Parent]
+}
+
+func (d *deadSteps) addLineage(l *lineage) {
+	if d.lineages == nil {
+		d.lineages = make(map[uint64]*lineage)
+	}
+	d.lineages[l.parent] = l
+}
+
+// cancellation returns why a step may not run again, or "".
+func (d *deadSteps) cancellation(s *deadStep) string {
+	switch own := d.lineages[s.CallbackOf]; {
+	case s.next != 0: // its copy has a state of its own
+		return ""
+	case s.cancelled != "":
+		return s.cancelled
+	case own != nil:
+		return own.cancellation()
+	}
+	return s.batch.cancellation()
+}
+
+// firstRedrivable returns the first of some equal steps that a copy may continue, or nil.
+func (d *deadSteps) firstRedrivable(equal *equalSteps) *deadStep {
+	for ; equal.done < len(equal.steps); equal.done++ {
+		if s := equal.steps[equal.done]; s.unredriven() > 0 && d.cancellation(s) == "" {
+			return s
+		}
+	}
+	return nil
+}
+
+// ApplyDeadSteps reports a DEAD_STEPS record. Its steps are not settled yet.
+func (t *Table) ApplyDeadSteps(r *flow.DeadSteps, now int64) {
+	d := &t.dead
+	d.forget(int(r.Forget))
+	for _, death := range r.Deaths {
+		if d.byOffset[death.Offset] == nil {
+			d.add(&deadStep{Death: death, at: now, batch: d.lineageOf(t.Owner(death.Offset))})
+		}
+	}
+}
+
+// DeadSteps counts the dead steps that the table remembers.
+func (t *Table) DeadSteps() int {
+	if t == nil {
+		return 0
+	}
+	return len(t.dead.byOffset)
+}
+
+// DeadStepMemory estimates their bytes, which Memory does not include.
+func (t *Table) DeadStepMemory() int64 {
+	if t == nil {
+		return 0
+	}
+	return deadStepMemory*int64(len(t.dead.byOffset)) + lineageMemory*int64(len(t.dead.lineages))
+}
+
+// OldDeadSteps counts the oldest dead steps that lie before an offset and died before a time.
+func (t *Table) OldDeadSteps(offset uint64, time int64) (n int) {
+	for place := t.dead.order.Front(); place != nil; place = place.Next() {
+		steps := place.Value.(*equalSteps).steps
+		if last := steps[len(steps)-1]; last.Offset >= offset || last.at >= time {
+			break
+		}
+		n += len(steps)
+	}
+	return n
+}
+
+// HasDied reports whether a step with that fingerprint has died.
+func (t *Table) HasDied(fingerprint uint64) bool {
+	return t != nil && t.dead.byFingerprint[fingerprint] != nil
+}
+
+// Fate is what has become of a dead step or a withheld callback.
+type Fate struct {
+	Next      uint64 // the offset at which it continues; 0 = none
+	Withheld  bool
+	Waiting   bool   // it is withheld, and will be stored again
+	Cancelled string // why it will not continue; empty = it may
+}
+
+// FateOf returns the fate of the job at an offset, if that is a dead step or a withheld callback.
+func (t *Table) FateOf(job uint64) (fate Fate, known bool) {
+	if t == nil || t.dead.byOffset[job] == nil {
+		return fate, false
+	}
+	s := t.dead.byOffset[job]
+	b := t.open[s.CallbackOf]
+	waiting := b != nil && b.Stage == Withheld && b.CallbackAt == job
+	return Fate{Next: s.next, Withheld: s.withheld, Waiting: waiting, Cancelled: t.dead.cancellation(s)}, true
+}
+
+// MayResume reports whether a job is a dead step, or has returned a batch with dead steps, and is not cancelled.
+func (t *Table) MayResume(job uint64) bool {
+	if t == nil {
+		return false
+	}
+	if l := t.dead.lineages[job]; l != nil {
+		return l.cancellation() == ""
+	}
+	fate, known := t.FateOf(job)
+	return known && fate.Next == 0 && fate.Cancelled == ""
+}
+
+// cancelDeadSteps is the part of Cancel that outlasts open batches.
+func (t *Table) cancelDeadSteps(job uint64, reason string) {
+	if l := t.dead.lineages[job]; l != nil {
+		l.cancelled = reason
+	}
+	if s := t.dead.byOffset[job]; s != nil && s.cancelled == "" {
+		s.cancelled = reason
+		t.Cancel(s.CallbackOf, reason)
+	}
+}

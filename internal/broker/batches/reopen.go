@@ -1,0 +1,181 @@
+package batches
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/message/flow"
+)
+
+// The copy of a dead step is a member of its batch again, which is reopened if necessary. A callback that must wait for
+// copies leaves the queue and is stored again later. If it waited in the queue, it could hold the key that they need.
+
+// redriveGrace is how long a withheld callback waits for further copies, if its batch still has dead steps. A redrive can
+// store the callback before them.
+const redriveGrace = 3 * time.Second
+
+// Verdict says what a queue does with a message that may be the copy of a dead step.
+type Verdict uint8
+
+// The verdicts.
+const (
+	NoCopy  Verdict = iota // of a step of this queue
+	Deliver                // it continues the step
+	Skip                   // it is a duplicate, its flow was cancelled, or it is a callback that is now withheld
+)
+
+// Redriven reports a new message that has the headers of a step. counted says that it has the counter of redrives, which a
+// copy of the maximum size lacks.
+func (t *Table) Redriven(offset, fingerprint uint64, counted bool, now int64) Verdict {
+	if !t.HasDied(fingerprint) || t.Owner(offset) != nil {
+		return NoCopy
+	}
+	d := &t.dead
+	equal := d.byFingerprint[fingerprint].Value.(*equalSteps)
+	s := d.firstRedrivable(equal)
+	if s == nil {
+		cancelled := equal.steps[len(equal.steps)-1].next == 0
+		if counted || cancelled {
+			return Skip
+		}
+		return NoCopy
+	}
+	s.next = offset
+	d.count(s.batch, 0, -1)
+	if own := d.lineages[s.CallbackOf]; own != nil {
+		if b := t.reopen(own); b.Stage == Reopened {
+			t.withhold(b, offset, now)
+			return Skip
+		}
+	}
+	if b := t.reopen(s.batch); b != nil {
+		t.addMembers(b, flow.Range{Base: offset, End: offset + 1})
+	}
+	return Deliver
+}
+
+// reopen returns the open batch of a lineage, which may be nil, after reopening it and the batches around it.
+func (t *Table) reopen(l *lineage) *Batch {
+	if l == nil {
+		return nil
+	}
+	owner := t.reopen(l.outer)
+	b := t.open[l.parent]
+	if b == nil {
+		b = &Batch{Layout: flow.Layout{Parent: l.parent}, Stage: Reopened}
+		t.insert(b, owner)
+		t.enterOrder(b, owner)
+		return b
+	}
+	if b.Stage == Called {
+		b.Stage = Reopened
+		if len(b.members) > 0 {
+			b.CallbackAt, b.members = b.members[0].Base, nil
+			t.exposed = append(t.exposed, b)
+		}
+	}
+	b.joinOwner(owner)
+	b.graceEnd = 0
+	return b
+}
+
+// closeAgain ends the stage Reopened of a batch whose copies have ended.
+func (t *Table) closeAgain(b *Batch) {
+	t.leaveOwner(b)
+	if b.CallbackAt != 0 {
+		b.members = flow.Ranges{{Base: b.CallbackAt, End: b.CallbackAt + 1}}
+	}
+	b.Stage, b.CallbackAt = Called, 0
+}
+
+// ExposedCallbacks returns the unsettled callbacks of reopened batches. The queue must withdraw them before it leases.
+func (t *Table) ExposedCallbacks(jobs Jobs) (offsets []uint64) {
+	if t == nil {
+		return nil
+	}
+	t.exposed = slices.DeleteFunc(t.exposed, func(b *Batch) bool {
+		count, _ := jobs.Unsettled(b.CallbackAt, b.CallbackAt+1)
+		return b.Stage != Reopened || count == 0
+	})
+	for _, b := range t.exposed {
+		offsets = append(offsets, b.CallbackAt)
+	}
+	return offsets
+}
+
+// Withdrawn reports that the queue has discarded the ExposedCallbacks [base, end).
+func (t *Table) Withdrawn(base, end uint64, now int64) {
+	if t == nil {
+		return
+	}
+	for _, e := range t.overlapping(base, end) {
+		if b := e.batch; b.Stage == Reopened && base <= b.CallbackAt && b.CallbackAt < end {
+			t.withhold(b, b.CallbackAt, now)
+		}
+	}
+}
+
+func (t *Table) withhold(b *Batch, callback uint64, now int64) {
+	b.Stage, b.CallbackAt = Withheld, callback
+	t.running++
+	t.MarkDue(b)
+	death := flow.Death{Offset: callback, Fingerprint: callback, CallbackOf: b.Parent} // it has no letter, so nothing needs to match
+	t.dead.add(&deadStep{Death: death, at: now, batch: t.dead.lineageOf(b), withheld: true})
+}
+
+// AwaitsRedrive reports whether the callback of a batch whose members have ended must still wait for redriveGrace.
+func (t *Table) AwaitsRedrive(b *Batch, now int64) bool {
+	l := t.dead.lineages[b.Parent]
+	if b.Stage != Withheld || l == nil || l.unredriven == 0 {
+		return false
+	}
+	if b.graceEnd == 0 {
+		b.graceEnd = now + int64(redriveGrace)
+		t.graces = append(t.graces, grace{b, b.graceEnd})
+	}
+	return b.graceEnd != graceEnded
+}
+
+// graceEnded is the graceEnd of a batch that has waited.
+const graceEnded = -1
+
+// grace is a timer of AwaitsRedrive.
+type grace struct {
+	batch *Batch
+	end   int64 // ns since 1970
+}
+
+func graceOver(end, now int64) bool {
+	clockSetBack := end-now > int64(redriveGrace)
+	return now >= end || clockSetBack
+}
+
+// NextGraceEnd returns when EndGraces has work, or math.MaxInt64.
+func (t *Table) NextGraceEnd(now int64) int64 {
+	switch {
+	case t == nil || len(t.graces) == 0:
+		return math.MaxInt64
+	case graceOver(t.graces[0].end, now):
+		return min(now, t.graces[0].end)
+	}
+	return t.graces[0].end
+}
+
+// EndGraces makes the batches due that have waited long enough.
+func (t *Table) EndGraces(now int64) {
+	for len(t.graces) > 0 && graceOver(t.graces[0].end, now) {
+		g := t.graces[0]
+		t.graces = t.graces[1:]
+		if g.batch.graceEnd == g.end { // no copy has arrived since
+			g.batch.graceEnd = graceEnded
+			t.MarkDue(g.batch)
+		}
+	}
+}
+
+// LoseCallback reports that a withheld callback can no longer be read.
+func (t *Table) LoseCallback(b *Batch) {
+	t.stop(b, Reopened)
+	t.MarkDue(b)
+}

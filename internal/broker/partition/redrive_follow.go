@@ -1,0 +1,102 @@
+package partition
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// withheldPoll is when a wait for a withheld callback asks again, because a batch around it may have been cancelled.
+const withheldPoll = 5 * time.Second
+
+// readFate returns what the queue remembers of a job that may be a dead step or a withheld callback.
+func (j *jobSearch) readFate() (fate batches.Fate, known bool, err error) {
+	if j.State == protocol.StateAcked || !j.part.state.hasDeadSteps.Load() {
+		return fate, false, nil
+	}
+	_, q, err := j.lockQueue()
+	if err != nil {
+		return fate, false, err
+	}
+	defer j.part.unlockState()
+	fate, known = q.batches.FateOf(j.Offset)
+	if fate != (batches.Fate{}) {
+		j.relied = j.log.Written().Index
+	}
+	return fate, known, nil
+}
+
+// afterRedrive returns the offset at which a dead job or a withheld callback continues. If there is none, or the lookup does
+// not follow it, it returns 0 and completes the status.
+func (f *follower) afterRedrive(ctx context.Context, j *jobSearch) (next uint64, err error) {
+	fate, known, err := j.readFate()
+	switch {
+	case err != nil:
+		return 0, err
+	case fate.Withheld:
+		return f.afterWithholding(ctx, j, fate)
+	case j.State != protocol.StateDead || !f.moves.Has(jobwire.Redrives):
+		return 0, nil
+	case f.parts:
+		f.lastDeath = j.Finding
+		if known || !j.part.allows(meta.LevelDeadSteps) {
+			return fate.Next, nil
+		}
+		if next, err = f.copyOf(ctx, j); f.unavailable != nil { // a callback must not depend on the dead-letter topic
+			return 0, nil
+		}
+		return next, err
+	case fate.Cancelled != "":
+		return 0, j.setCancelled(ctx, fate.Cancelled)
+	case fate.Next != 0:
+		return fate.Next, nil
+	}
+	if next, err = f.copyOf(ctx, j); next == 0 || !known {
+		return next, err
+	}
+	fate, _, err = j.readFate() // the letter's copy has just arrived, or continues an identical step
+	return fate.Next, err
+}
+
+func (f *follower) afterWithholding(ctx context.Context, j *jobSearch, fate batches.Fate) (next uint64, err error) {
+	switch {
+	case fate.Next != 0 && f.moves.Has(jobwire.AllMoves):
+		return fate.Next, nil
+	case fate.Next != 0:
+		j.State, j.Error, j.SupersededBy = protocol.StateExpired, reasonWithdrawn, fate.Next
+	case fate.Cancelled != "":
+		err = j.setCancelled(ctx, fate.Cancelled)
+	case fate.Waiting && f.moves.Has(jobwire.WithDetails): // older clients do not know the state
+		j.State, j.At, j.Error = protocol.StateWaiting, 0, ""
+		j.Progress, j.ExpiryMillis = "waits for redriven parts", uint32(withheldPoll.Milliseconds())
+	}
+	return 0, err
+}
+
+// setCancelled completes the status of a cancelled dead step or withheld callback. If it was cancelled itself, and not with
+// its batch, it has ended at that time, from which retain counts.
+func (j *jobSearch) setCancelled(ctx context.Context, reason string) error {
+	search := *j
+	if err := search.findCallback(ctx); err != nil { // it finds the BATCH_CANCEL record that names the job
+		return err
+	}
+	j.At = max(j.At, search.cancelledAt)
+	j.State, j.Error = protocol.StateCancelled, "cancelled"+strings.TrimPrefix(reason, jobwire.ReasonCancelled)
+	return nil
+}
+
+// followPart is follow for a part of a batch. A callback expects parts that have ended, so if it was already running when a
+// part was redriven, it sees the death.
+func (f *follower) followPart(ctx context.Context, part *jobSearch, forCallback bool) error {
+	f.parts, f.lastDeath = true, jobwire.Finding{}
+	err := f.follow(ctx, part)
+	if forCallback && !jobwire.Ended(part.State) && f.lastDeath.State == protocol.StateDead {
+		part.Finding = f.lastDeath
+	}
+	return err
+}

@@ -1,0 +1,245 @@
+package partition
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// This file returns redriven steps to their flows. A DEAD_STEPS record is committed before a step's dead letter exists. While
+// a partition has dead steps, it compares new messages with them under state.mu, and again on replay. A copy is therefore
+// ordered with every cancellation, whichever client has sent it. Package batches has the rules.
+
+const (
+	// deadStepLifetime is how long a queue remembers a dead step that retention has removed. Its letter may still exist.
+	deadStepLifetime = 30 * 24 * time.Hour
+	// keptDeadSteps is how many dead steps a queue remembers even if the memory budget is overdrawn.
+	keptDeadSteps = 1024
+
+	// reasonWithdrawn ends a callback that must wait for redriven steps.
+	reasonWithdrawn = jobwire.ReasonSuperseded + "a later callback"
+)
+
+// fingerprint identifies a message and its redriven copies.
+func (c Content) fingerprint() uint64 {
+	var both [16]byte
+	return xxhash.Sum64(txn.AppendU64(both[:0], c.Body, c.Headers))
+}
+
+// dyingStep is a dying job that has the headers of a step.
+type dyingStep struct {
+	flow.Death
+	published bool // by a producer, so it is a step only if it is the copy of one
+}
+
+// readDyingSteps returns those of some jobs that have the headers of a step. It leaves out removed and damaged ones.
+func readDyingSteps(log *storage.Log, offsets []uint64) (steps []dyingStep, err error) {
+	c := recordCursor{reader: log.FrameReader()}
+	defer c.reader.Close()
+	for _, offset := range offsets {
+		r := c.at(offset)
+		if c.err != nil && !unreadable(c.err) {
+			return nil, c.err
+		}
+		if !flow.IsStep(r.Headers) {
+			continue
+		}
+		s := dyingStep{Death: flow.Death{Offset: offset, Fingerprint: contentOf(&r, r.Headers).fingerprint(), CallbackOf: flow.NoBatch}}
+		if layout, isCallback := flow.LayoutOf(r.Headers); isCallback {
+			s.CallbackOf = layout.Parent
+		}
+		f, err := c.reader.Excerpt(offset)
+		if err != nil {
+			return nil, err
+		}
+		s.published = f.Prelude().Flags&protocol.FlagTicket == 0 && !txn.Unnumbered(f)
+		steps = append(steps, s)
+	}
+	return steps, nil
+}
+
+// recordDeadSteps appends the DEAD_STEPS record for the steps among some dying jobs. state.mu is not held.
+func (q *queueState) recordDeadSteps(dying []queue.Dying) error {
+	p := q.part
+	steps, err := readDyingSteps(p.log, offsetsOf(dying))
+	if err != nil || len(steps) == 0 {
+		return err
+	}
+	if _, err := p.openServedForChange(); err != nil {
+		return err
+	}
+	defer p.unlockState(q)
+	q.logDeaths(steps)
+	_, _, err = p.appendSettled(p.log, q)
+	return err
+}
+
+// logDeaths leaves the DEAD_STEPS record of the steps that have none in state.out. state.mu is held.
+func (q *queueState) logDeaths(steps []dyingStep) {
+	if q.removed || !q.part.allows(meta.LevelDeadSteps) {
+		return
+	}
+	var deaths []flow.Death
+	for _, s := range steps {
+		_, known := q.batches.FateOf(s.Offset)
+		isStep := !s.published || q.batches.HasDied(s.Fingerprint)
+		if isStep && !known && q.machine.State(s.Offset) == protocol.StateDead {
+			deaths = append(deaths, s.Death)
+		}
+	}
+	if len(deaths) > 0 {
+		q.part.state.logDeadSteps(&flow.DeadSteps{Generation: q.generation, Deaths: deaths})
+	}
+}
+
+// logDeadSteps applies a record and leaves it in out. mu is held.
+func (st *state) logDeadSteps(r *flow.DeadSteps) {
+	st.collect()
+	st.body = r.AppendTo(st.body[:0])
+	st.out = protocol.AppendControl(st.out, protocol.ControlDeadSteps, nil, st.body)
+	st.applyDeadSteps(r)
+}
+
+// applyDeadSteps enters a DEAD_STEPS record. mu is held.
+func (st *state) applyDeadSteps(r *flow.DeadSteps) {
+	q := st.queues[r.Generation]
+	if q == nil {
+		return
+	}
+	if q.batches == nil {
+		q.batches = new(batches.Table)
+	}
+	st.hasFlows = true
+	q.batches.ApplyDeadSteps(r, st.now)
+	st.noteDeadSteps()
+}
+
+// noteDeadSteps updates hasDeadSteps. mu is held.
+func (st *state) noteDeadSteps() {
+	found := false
+	for _, q := range st.queues {
+		found = found || q.batches.DeadSteps() > 0
+	}
+	st.hasDeadSteps.Store(found)
+}
+
+// forgetDeadSteps forgets old dead steps, and half of all if they have outgrown the budget. That is logged, so that a replay
+// recognizes the same copies. state.mu is not held.
+func forgetDeadSteps(p *Partition) {
+	if !p.state.hasDeadSteps.Load() {
+		return
+	}
+	st, err := p.openServedForChange()
+	if err != nil {
+		return // the next round of maintenance tries again
+	}
+	defer p.unlockStateAll()
+	for _, q := range st.queues {
+		count := q.batches.DeadSteps()
+		if count == 0 {
+			continue
+		}
+		forget := q.batches.OldDeadSteps(p.Start(), st.now-int64(deadStepLifetime))
+		if p.memory.Overdrawn(budget.JobIndexes) {
+			forget = max(forget, min(count/2, count-keptDeadSteps))
+		}
+		if forget > 0 {
+			st.logDeadSteps(&flow.DeadSteps{Generation: q.generation, Forget: uint32(forget)})
+		}
+	}
+	st.noteDeadSteps()                   // a queue may have been removed
+	_, _ = p.appendRecords(p.log, false) // it logs a failure, and restores the state
+}
+
+// findCopies looks for copies of dead steps in a frame that no queue has reached yet. mu is held.
+func (st *state) findCopies(f protocol.Frame) {
+	prelude := f.Prelude()
+	addressee, addressed := prelude.RedrivenTo()
+	fromClient := prelude.Flags&protocol.FlagProducer != 0
+	fired := prelude.Flags&protocol.FlagTicket != 0 && !addressed
+	if !fromClient || fired || f.HasIDs() || f.Kafka() { // no redrive sends such a frame
+		return
+	}
+	for it := protocol.Records(f); it.Next(); {
+		if flow.IsStep(it.Record.Headers) {
+			st.routeCopy(it.Record.Offset, contentOf(&it.Record, it.Record.Headers), addressee)
+		}
+	}
+}
+
+// routeCopy hides a message from all queues but those whose dead step it continues, unless it is no copy. addressee is the
+// only queue that its frame is for, or 0. mu is held.
+func (st *state) routeCopy(offset uint64, c Content, addressee uint32) {
+	var receivers []*queueState
+	isCopy := false
+	for _, q := range st.queues {
+		if addressee != 0 && addressee != q.generation {
+			continue
+		}
+		verdict := q.batches.Redriven(offset, c.fingerprint(), c.Redrives > 0, st.now)
+		isCopy = isCopy || verdict != batches.NoCopy
+		if verdict == batches.Deliver {
+			receivers = append(receivers, q)
+		}
+	}
+	if !isCopy {
+		return
+	}
+	for _, q := range st.queues {
+		if !slices.Contains(receivers, q) {
+			q.noteSkip(frameMark{base: offset, end: offset + 1, lane: protocol.LaneNormal, skip: true})
+		}
+	}
+	st.saved.dirty, st.copiesArrived = true, true
+}
+
+// withdrawCallbacks precedes each lease. It discards the callbacks that must wait for redriven steps, unless they are
+// already running. It leaves its decisions in state.out. state.mu is held.
+func (q *queueState) withdrawCallbacks() {
+	st := &q.part.state
+	for _, offset := range q.batches.ExposedCallbacks(q.machine) {
+		if q.machine.Discard(offset, reasonWithdrawn, st.now, &st.record) {
+			st.collect()
+		}
+	}
+}
+
+// callbackFrame returns the frame that starts the callback of a complete batch. It is nil if a withheld callback has been
+// removed or damaged, which ends the batch. state.mu is held.
+func (q *queueState) callbackFrame(b *batches.Batch) (protocol.Frame, error) {
+	if b.Stage == batches.Running {
+		return flow.AppendCallback(nil, b.Callback, q.generation, b.Layout)
+	}
+	frames := q.part.log.FrameReader()
+	defer frames.Close()
+	r, lane, err := readRecord(frames, b.CallbackAt)
+	if err != nil && (!unreadable(err) || q.part.handOverUnlessLost(b.CallbackAt, err)) {
+		return nil, err
+	}
+	q.noteChange(jobwire.OffsetsEnded, b.CallbackAt, b.CallbackAt+1)
+	if err != nil {
+		q.part.rt.Log.Warn("a callback that waited for redriven steps cannot be read, and will not run", "offset", b.CallbackAt, "error", q.part.at(err))
+		q.batches.LoseCallback(b)
+		return nil, nil
+	}
+	var again protocol.Batch
+	if lane != protocol.LaneNormal {
+		again.Prelude = protocol.Prelude{Flags: protocol.FlagLane, Lane: lane}
+	}
+	again.Prelude.RedriveTo(q.generation)
+	if err := again.Add(r.Key, r.Value, r.Headers); err != nil {
+		return nil, err
+	}
+	return again.Seal(), nil
+}
