@@ -18,3 +18,17 @@ func TestPlacementRefusesStepsThatItCannotRead(t *testing.T) {
 	_, err := p.Apply(shares, &Ending{Kind: KindThen})
 	require.ErrorContains(t, err, "plain messages")
 }
+
+func TestDelayedAndImmediateStepsReachAnotherNodeTogether(t *testing.T) {
+	var b txn.Builder
+	for _, prelude := range []protocol.Prelude{{}, {Flags: protocol.FlagDeliverAt, DeliverAt: 1}, {}} {
+		require.NoError(t, b.Add(txn.Target{}, prelude, nil, []byte("step"), nil))
+	}
+	relay := func(frames []byte) error {
+		sent := txn.Delivery{Parcels: []txn.Parcel{{Serial: 1, Frames: frames}}}
+		return new(txn.Delivery).Decode(sent.AppendTo(nil))
+	}
+	frames := Address(b.Shares()[0].Frames, 7, true)
+	require.NoError(t, relay(frames))
+	require.Error(t, relay(frames[:len(frames)-1]))
+}

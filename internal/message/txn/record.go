@@ -180,6 +180,16 @@ func (p Parcel) verify() error {
 	if IsMarker(p.Frames) {
 		return verifyMarker(p.Frames)
 	}
-	_, err := Verify(p.Frames, protocol.MaxMessageBytes)
-	return err
+	// The steps of a chain have a sequence number, and only those without a delay have a ticket, so each is checked alone.
+	for rest := p.Frames; ; {
+		n, err := protocol.SizeStored(rest, protocol.MaxDataFrame)
+		if err != nil || n == 0 || n > len(rest) {
+			n = len(rest) // verify names the damage
+		}
+		_, err = verify(rest[:n], protocol.MaxMessageBytes, Unnumbered)
+		rest = rest[n:]
+		if err != nil || len(rest) == 0 {
+			return err
+		}
+	}
 }

@@ -283,6 +283,12 @@ func (s *Share) check() (records uint64, err error) {
 
 // Verify checks the frames of a share as PRODUCE checks a run, and that they can be relayed.
 func Verify(frames []byte, maxMessage uint32) (protocol.Run, error) {
+	allZero := func(f protocol.Frame) bool { return Unnumbered(f) && f.Prelude().FirstSequence == 0 }
+	return verify(frames, maxMessage, allZero)
+}
+
+// verify is Verify with a rule for the producer fields.
+func verify(frames []byte, maxMessage uint32, validProducer func(protocol.Frame) bool) (protocol.Run, error) {
 	check := protocol.CheckRun
 	if Addressed(frames) {
 		check = protocol.CheckRedriveRun
@@ -293,7 +299,7 @@ func Verify(frames []byte, maxMessage uint32) (protocol.Run, error) {
 	}
 	for b := run.Bytes; len(b) > 0; {
 		var f protocol.Frame
-		if f, b = CutFrame(b); !Unnumbered(f) || f.Prelude().FirstSequence != 0 {
+		if f, b = CutFrame(b); !validProducer(f) {
 			return run, badRequest("the frames of a transaction need producer fields that are all zero, and cannot have message IDs")
 		}
 	}
