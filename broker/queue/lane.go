@@ -176,6 +176,7 @@ func (q *Queue) advanceCursor(lane protocol.Lane, base, end uint64) {
 // requeue makes the detached messages [base, end) ready again in their lane, and unlocks their keys.
 func (q *Queue) requeue(lane protocol.Lane, base, end uint64, attempts uint16) {
 	q.markReturned(lane, base, end, attempts)
+	q.searchLater(base, end)
 	if q.ordered != nil {
 		q.unlock(base, end)
 	}

@@ -54,6 +54,9 @@ type LeaseRequest struct {
 	// Preferred returns the next range of messages to lease before all others, or an empty range after the last. They
 	// overtake other lanes and the waiting messages of their keys, but the limit of each key holds. It may be nil.
 	Preferred func() (base, end uint64)
+	// PreferredAt, which Preferred requires, reports whether the message at offset is among those. The same applies to
+	// the following messages up to end. Behind many preferred messages that must wait, the others are leased by offset.
+	PreferredAt func(offset uint64) (end uint64, preferred bool)
 }
 
 // leaseCall is the state of one call of LeaseFiltered.
@@ -118,9 +121,10 @@ func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol
 		Deadline: uint64(addSaturating(now, q.c.Visibility)), Grants: rec.Grants[:0]}
 	settled.Generation = q.generation
 	n := min(r.Credit, q.c.ConsumerInFlight-q.InFlight(r.Consumer), q.c.MaxInFlight-int(q.leased))
+	q.dropFinishedSearch()
 	if q.ordered != nil {
 		q.updateKeyRules()
-		if r.Preferred == nil {
+		if r.Preferred == nil && q.search() == nil {
 			q.ordered.keyRanges = nil
 		}
 	}

@@ -14,6 +14,7 @@ const (
 	bitmapBytes  = 640 // with its share of the chunk
 	holdBytes    = 160
 	historyBytes = 200
+	rangeBytes   = 16
 	claimBytes   = 48
 )
 
@@ -29,8 +30,12 @@ type Memory struct {
 
 // Memory returns the estimate in constant time.
 func (q *Queue) Memory() Memory {
+	keys := q.ordered.bytes()
+	if q.ordered == nil {
+		keys = q.search().bytes()
+	}
 	return Memory{
-		Keys:       q.ordered.bytes(),
+		Keys:       keys,
 		Priorities: q.ownLanes.bytes(),
 		Leases:     int64(q.holds)*holdBytes + int64(q.bitmaps)*bitmapBytes + int64(len(q.history))*historyBytes + int64(len(q.claims()))*claimBytes,
 	}
@@ -50,7 +55,7 @@ func (o *ordered) bytes() int64 {
 	if o.scheduler != nil {
 		waiting += int64(len(o.scheduler.unchecked)) * checkBytes
 	}
-	return int64(len(o.keys))*perKey + waiting + entries*entryBytes
+	return int64(len(o.keys))*perKey + waiting + entries*entryBytes + o.search.bytes()
 }
 
 // SetKeyMemory sets the value of Memory.Keys at which the queue stops reading the keys of its backlog; initially, and

@@ -28,6 +28,7 @@ type ordered struct {
 	chunks    map[uint64]*chunkRuns // by the number of the chunk
 	scheduler *keyScheduler         // nil if the only rule is a limit of 1; otherwise offered stays empty
 	keyRanges map[uint64]keyRange   // by first offset: the keys of preferred messages that were read; may be nil
+	search    *preferredSearch      // the queue's; may be nil
 
 	waiting     uint64 // messages in wait lists
 	lists, runs int
@@ -75,6 +76,7 @@ func (q *Queue) LimitsKeys() bool { return q.c.keyRules().limit != 0 }
 
 // resetKeys applies new rules. Leasing then reads all keys again.
 func (q *Queue) resetKeys(rules keyRules) {
+	q.setSearch(nil)
 	if q.ordered != nil {
 		q.offerAll()
 		q.ordered = nil
@@ -328,6 +330,7 @@ func (q *Queue) offerFirst(hash uint64, k *keyState) {
 
 // prune follows a change of a key. It drops empty wait lists, and the key itself if no message holds it or waits for it.
 func (o *ordered) prune(hash uint64, k *keyState) {
+	o.search.noteKeyChanged(hash)
 	if o.scheduler != nil {
 		o.scheduler.place(k)
 	}

@@ -1,7 +1,7 @@
 package queue
 
 // This file leases the messages of LeaseRequest.Preferred. Each call searches them from the start, so that the messages
-// of one key are leased in the preferred order.
+// of one key are leased in the preferred order. If too many must wait, it goes on with preferred_search.go.
 
 const (
 	// preferredWindow is how many offsets one lookup covers. It bounds the cost of a range with mixed lanes.
@@ -24,9 +24,13 @@ func (q *Queue) grantPreferred(g *leaseCall) (finished bool) {
 		return false
 	}
 	var next, end uint64 // what remains of the current range
-	for empty, busy := 0, 0; g.canLease(q) && empty < maxEmptyWindows && busy < maxBusyRanges; {
+	for empty, busy := 0, 0; g.canLease(q); {
+		if empty == maxEmptyWindows || busy == maxBusyRanges {
+			return q.grantBySearch(g)
+		}
 		if next == end {
 			if next, end = g.Preferred(); next == end {
+				q.setSearch(nil)
 				break
 			}
 		}

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -26,6 +27,9 @@ func (q *keyedQueue) takePreferring(n int, ranges ...span) (offsets []uint64, re
 				base, end, rest = rest[0].base, rest[0].end, rest[1:]
 			}
 			return base, end
+		}
+		r.PreferredAt = func(offset uint64) (uint64, bool) {
+			return offset + 1, slices.ContainsFunc(ranges, func(s span) bool { return s.base <= offset && offset < s.end })
 		}
 		met = q.LeaseFiltered(r, Filter{}, q.now, &rec, new(protocol.SettleRecord))
 	}
@@ -127,4 +131,98 @@ func TestAnExpiredMessageThatWasOvertakenStillReplaces(t *testing.T) {
 	q.Lease(r, 5, new(protocol.LeaseRecord), new(protocol.SettleRecord))
 	require.Equal(t, protocol.StateLeased, q.State(2))
 	require.Equal(t, protocol.StateSettled, q.State(0))
+}
+
+// nothingReady is a preferred range at which grantPreferred reaches its bound.
+var nothingReady = span{base: 1 << 30, end: 1<<30 + maxEmptyWindows*preferredWindow}
+
+func TestABusyKeyHidesNoPreferredMessages(t *testing.T) {
+	const others, blocked = 5, 3 * maxBusyRanges
+	q := newKeyed(t, func(c *Config) { c.Ordered = true })
+	q.publish(1, 2, 3)
+	require.Equal(t, []uint64{0, 1}, q.take(2))
+	q.publish(slices.Repeat([]uint64{1, 2}, blocked/2)...)
+	q.publish(slices.Repeat([]uint64{3}, others)...)
+	first := q.End() - others
+
+	r := q.request(1)
+	r.Preferred = func() (base, end uint64) { return 3, q.End() }
+	r.PreferredAt = func(offset uint64) (uint64, bool) { return offset + 1, offset >= 3 }
+	r.Steps = new(2 * maxBusyRanges)
+	require.Equal(t, MetScanLimit, q.LeaseFiltered(r, Filter{}, 0, new(protocol.LeaseRecord), new(protocol.SettleRecord)))
+
+	for offset := first; offset < q.End(); offset++ {
+		got, reads := q.takePreferring(1, span{base: 3, end: q.End()})
+		require.Equal(t, []uint64{offset}, got)
+		require.True(t, offset == first || reads == 1, "%d keys were read again", reads)
+		q.end(protocol.SettleAck, offset)
+		require.Empty(t, q.take(0), "a call without preferred messages keeps the position")
+	}
+}
+
+func TestTheSearchForPreferredMessagesCountsAsMemoryForKeys(t *testing.T) {
+	for _, memory := range []int64{8000, defaultKeyMemory} {
+		const blocked = 2000
+		q := newKeyed(t, func(c *Config) { c.Ordered = true })
+		q.SetKeyMemory(memory)
+		q.publish(slices.Repeat([]uint64{1, 2}, blocked/2)...)
+		q.publish(3)
+		got, _ := q.takePreferring(3, nothingReady, span{end: q.End()})
+		require.Equal(t, []uint64{0, 1, blocked}, got)
+		require.Less(t, q.Memory().Keys, memory)
+		require.Greater(t, q.Memory().Keys, min(memory/4, blocked*rangeBytes))
+	}
+}
+
+func TestDistantPreferredMessagesGoFirstInTheOrderOfTheirKeys(t *testing.T) {
+	r := rand.New(rand.NewPCG(modeltest.Seed(t), 0))
+	changeRules := func(c *Config) {
+		c.Fair, c.KeyInFlight, c.MaxAttempts = r.IntN(2) == 0, r.IntN(3), 0
+		c.Ordered = c.KeyInFlight == 1
+	}
+	for range 30 {
+		const messages = 40
+		q := newKeyed(t, changeRules)
+		q.steps = 10 * r.IntN(3)
+		memory := r.Int64N(4000)
+		var running []uint64
+		held := map[uint64]int{}
+		for ; q.Floor() < messages; q.now++ {
+			require.Less(t, q.now, int64(5000), "the queue is stuck: %+v", q.c)
+			if q.End() < messages {
+				q.publish(r.Uint64N(4), r.Uint64N(4))
+			}
+			if r.IntN(50) == 0 {
+				config := q.c
+				changeRules(&config)
+				q.SetConfig(config)
+			}
+			q.SetKeyMemory(memory)
+			oldest := map[uint64]uint64{} // of each key with room
+			for offset := q.End() - 1; offset >= 10; offset-- {
+				key := q.keys[offset]
+				hasRoom := key == 0 || q.c.KeyInFlight == 0 || held[key] < q.c.KeyInFlight
+				if hasRoom && q.State(offset) == protocol.StateReady {
+					oldest[key] = offset
+				}
+			}
+			got, _ := q.takePreferring(1, nothingReady, span{base: 10, end: messages})
+			if len(oldest) > 0 {
+				require.Len(t, got, 1)
+				require.Contains(t, slices.Collect(maps.Values(oldest)), got[0], "%+v", q.c)
+			}
+			for _, offset := range got {
+				held[q.keys[offset]]++
+				running = append(running, offset)
+			}
+			for len(running) > 0 && r.IntN(5) < 2 {
+				i := r.IntN(len(running))
+				q.end([]protocol.SettleVerb{protocol.SettleAck, protocol.SettleAck, protocol.SettleRelease}[r.IntN(3)], running[i])
+				held[q.keys[running[i]]]--
+				running = slices.Delete(running, i, i+1)
+			}
+		}
+		require.Empty(t, q.take(1))
+		require.Zero(t, q.Memory().Keys)
+	}
 }

@@ -71,6 +71,7 @@ type rare struct {
 
 	withdrawn withdrawals
 	claims    map[uint64]lostBy // by offset, for messages of the history; not in snapshots
+	search    *preferredSearch  // may be nil
 }
 
 // needRare returns q.rare, allocating it first if necessary.
@@ -191,6 +192,7 @@ func (q *Queue) expireUntouched(base, end uint64) bool {
 // Shrink releases memory that is kept for reuse. The owner calls it for an idle queue.
 func (q *Queue) Shrink() {
 	q.spare = nil
+	q.dropFinishedSearch()
 	if len(q.leases) == 0 {
 		q.leases, q.consumers = nil, nil
 	}

@@ -64,6 +64,6 @@ func (q *Queue) CheckedRedrive(offset, replacedBy uint64, now int64, rec *protoc
 	default:
 		k := q.ordered.keys[hash]
 		s.endChecks(k, offset, offset+1)
-		s.place(k)
+		q.ordered.prune(hash, k)
 	}
 }

@@ -1,6 +1,10 @@
 package batches
 
-import "container/list"
+import (
+	"container/list"
+	"math"
+	"sort"
+)
 
 // A Table keeps its batches in the order in which they can end with the least memory: the oldest flow first, and within a
 // flow depth first. The first batch therefore waits for no other one. The order is not stored; Restore derives it.
@@ -102,6 +106,19 @@ func (c *Cursor) Next() (base, end uint64) {
 		}
 	}
 	return 0, 0
+}
+
+// ListsMember reports whether a Cursor lists a job that is unsettled. The same applies to the following jobs up to end.
+func (t *Table) ListsMember(job uint64) (end uint64, listed bool) {
+	i := sort.Search(len(t.index), func(i int) bool { return t.index[i].End > job })
+	if i == len(t.index) {
+		return math.MaxUint64, false
+	}
+	e := t.index[i]
+	if job < e.Base {
+		return e.Base, false
+	}
+	return e.End, !e.batch.removed && e.batch.Stage != Cancelled
 }
 
 // dropSettled removes the first ranges of members if they have ended, so that long chains do not hide the current ones

@@ -1,6 +1,7 @@
 package batches
 
 import (
+	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -69,4 +70,16 @@ func TestSettledStepsOfAChainAreNotListed(t *testing.T) {
 		table.addMembers(table.Of(0), flow.Range{Base: successor, End: successor + 1})
 	}
 	require.Equal(t, []uint64{300, 400}, listed(table, settledBelow(300)))
+}
+
+func TestMembersAreFoundByOffset(t *testing.T) {
+	table := new(Table)
+	open(table, 0, 100)
+	open(table, 1, 200)
+	table.Cancel(1, "")
+	for job, want := range map[uint64]uint64{5: 100, 105: 110, 110: 200, 200: 210, 210: math.MaxUint64} {
+		end, listed := table.ListsMember(job)
+		require.Equal(t, want, end)
+		require.Equal(t, job == 105, listed)
+	}
 }

@@ -190,7 +190,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 	filter.Detached = c.options.Detached
 	for again := true; again; {
 		st.leases.Grants = st.leases.Grants[:0]
-		r.Preferred = q.preferredJobs()
+		q.setPreferred(&r)
 		met = limits | q.machine.LeaseFiltered(r, filter, st.now, &st.leases, &st.record)
 		again = len(st.leases.Grants) == 0 && len(st.record.Items) > 0 // the record filled up with expiries
 		again = again && st.steps > 0 && st.readError == nil

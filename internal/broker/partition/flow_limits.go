@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/protocol"
@@ -37,12 +38,13 @@ func (q *queueState) hasManyBatches() bool {
 	return held > q.part.rt.batchLimit()/2 || q.part.memory.HalfOverdrawn(budget.Transactions, held)
 }
 
-// preferredJobs returns queue.LeaseRequest.Preferred for one call. state.mu is held.
-func (q *queueState) preferredJobs() func() (base, end uint64) {
-	if !q.finishesBatchesFirst() {
-		return nil
+// setPreferred sets the jobs that go first in one use of r. state.mu is held.
+func (q *queueState) setPreferred(r *queue.LeaseRequest) {
+	r.Preferred = nil
+	if q.finishesBatchesFirst() {
+		r.Preferred = q.batches.MembersInOrder(q.machine).Next
+		r.PreferredAt = q.batches.ListsMember
 	}
-	return q.batches.MembersInOrder(q.machine).Next
 }
 
 // admitBatch refuses the batch that a job returns unless there is memory for it. state.mu is held.

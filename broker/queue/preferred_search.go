@@ -1,0 +1,199 @@
+package queue
+
+// This file finds the preferred messages that lie beyond what grantPreferred can search in one call. It goes by offset,
+// because such a position stays valid while the preferred order changes. It remembers the messages that it passes under
+// their keys, so a busy key costs nothing until it is free, and then continues with its oldest message.
+
+const (
+	// maxSearchBytes is the size from which a preferredSearch widens its ranges, which costs repeated reads.
+	maxSearchBytes = 8 << 20
+	// minUnreadRanges is how many ranges preferredSearch.unread may have whatever the memory.
+	minUnreadRanges = 256
+)
+
+// preferredSearch covers each ready, preferred message below end, in unread or under its key. Its ranges may also cover
+// other messages. It is volatile.
+type preferredSearch struct {
+	end    uint64
+	unread rangeHeap
+	keys   map[uint64]*passedKey // by hash
+	free   []*passedKey          // those that may have room, in the order in which they got it
+	ranges int                   // the capacity of all heaps
+}
+
+// passedKey has the messages of one key that a preferredSearch has read.
+type passedKey struct {
+	hash     uint64
+	messages rangeHeap
+	listed   bool // in preferredSearch.free
+}
+
+// search returns nil if the queue has none.
+func (q *Queue) search() *preferredSearch {
+	if q.rare == nil {
+		return nil
+	}
+	return q.rare.search
+}
+
+// setSearch replaces the search. s may be nil.
+func (q *Queue) setSearch(s *preferredSearch) {
+	if q.search() != s {
+		q.needRare().search = s
+	}
+	if q.ordered != nil {
+		q.ordered.search = s
+	}
+}
+
+// dropFinishedSearch frees a search whose messages have all ended. Until then it outlasts calls without preferred
+// messages, because an owner may alternate between both kinds.
+func (q *Queue) dropFinishedSearch() {
+	if s := q.search(); s != nil && s.end <= q.floor {
+		q.setSearch(nil)
+	}
+}
+
+// bytes accepts a nil receiver.
+func (s *preferredSearch) bytes() int64 {
+	if s == nil {
+		return 0
+	}
+	return int64(s.ranges)*rangeBytes + int64(len(s.keys))*listBytes
+}
+
+// noteKeyChanged reports that a key may have room again. It accepts a nil receiver.
+func (s *preferredSearch) noteKeyChanged(hash uint64) {
+	if s == nil {
+		return
+	}
+	if k := s.keys[hash]; k != nil && !k.listed {
+		k.listed = true
+		s.free = append(s.free, k)
+	}
+}
+
+// searchLater makes the search, if there is one, visit messages that have become ready.
+func (q *Queue) searchLater(base, end uint64) {
+	if s := q.search(); s != nil && base < min(end, s.end) {
+		s.add(&s.unread, offsetRange{base, end}, len(s.unread) < minUnreadRanges || q.searchMayGrow())
+	}
+}
+
+// searchMayGrow leaves most of the memory for keys to the wait lists.
+func (q *Queue) searchMayGrow() bool {
+	bytes := q.search().bytes()
+	if o := q.ordered; o != nil && (o.full() || bytes >= o.memory/4) {
+		return false
+	}
+	return bytes < maxSearchBytes
+}
+
+func (s *preferredSearch) add(h *rangeHeap, r offsetRange, mayGrow bool) {
+	before := cap(*h)
+	h.add(r, mayGrow)
+	s.ranges += cap(*h) - before
+}
+
+// grantBySearch reports whether the call may go on to other messages.
+func (q *Queue) grantBySearch(g *leaseCall) (finished bool) {
+	if q.search() == nil {
+		q.setSearch(&preferredSearch{end: q.floor, keys: make(map[uint64]*passedKey)})
+	}
+	s := q.search()
+	firstNew := s.end
+	s.end = q.end
+	q.searchLater(firstNew, q.end)
+	for g.canLease(q) && len(s.free)+len(s.unread) > 0 {
+		if !g.hasSteps() {
+			return false
+		}
+		g.step()
+		if len(s.free) == 0 {
+			q.readPreferred(g, s)
+			continue
+		}
+		switch k := s.free[0]; {
+		case len(k.messages) == 0 || k.hash != noKey && q.ordered.isBusy(k.hash):
+			s.unlistFirst()
+		case len(s.unread) > 0 && s.unread[0].base <= k.messages[0].base: // that may be a retry of the same key
+			q.readPreferred(g, s)
+		default:
+			q.grantPassed(g, k)
+		}
+	}
+	return true
+}
+
+// unlistFirst removes the first key from s.free, and forgets it if it has no messages.
+func (s *preferredSearch) unlistFirst() {
+	k := s.free[0]
+	s.free[0], s.free = nil, s.free[1:]
+	k.listed = false
+	if len(k.messages) == 0 {
+		s.ranges -= cap(k.messages)
+		delete(s.keys, k.hash)
+	}
+}
+
+// readPreferred moves the first unread messages to their key.
+func (q *Queue) readPreferred(g *leaseCall, s *preferredSearch) {
+	p, found := q.preferredAtFront(g, &s.unread)
+	if !found {
+		return
+	}
+	hash, known := q.limitingKey(g, &p)
+	if !known {
+		return
+	}
+	s.unread.advance(p.end)
+	if s.keys[hash] == nil {
+		s.keys[hash] = &passedKey{hash: hash}
+	}
+	s.add(&s.keys[hash].messages, offsetRange{p.base, p.end}, q.searchMayGrow())
+	s.noteKeyChanged(hash)
+}
+
+// grantPassed leases the first message of a key that has room. The message stays in k, because the call may refuse it.
+func (q *Queue) grantPassed(g *leaseCall, k *passedKey) {
+	p, found := q.preferredAtFront(g, &k.messages)
+	if !found {
+		return
+	}
+	p.end = p.base + 1
+	switch hash, known := q.limitingKey(g, &p); {
+	case !known:
+	case hash == k.hash:
+		q.grantOutOfTurn(g, &p, hash)
+	default: // the range was widened
+		k.messages.advance(p.end)
+	}
+}
+
+// preferredAtFront returns the ready, preferred messages with which h begins. If it begins with others, it removes some.
+func (q *Queue) preferredAtFront(g *leaseCall, h *rangeHeap) (p piece, found bool) {
+	first := (*h)[0]
+	end, preferred := g.PreferredAt(first.base)
+	if !preferred {
+		h.advance(end)
+		return p, false
+	}
+	_, _, end = clipToChunk(first.base, min(end, first.end, first.base+preferredWindow))
+	switch ready := q.piecesIn(first.base, end, stateReady); {
+	case len(ready) == 0:
+		h.advance(end)
+	case ready[0].base > first.base: // another range may come first now
+		h.advance(ready[0].base)
+	default:
+		return ready[0], true
+	}
+	return p, false
+}
+
+// limitingKey is readKeyRange, but returns noKey if keys have no limit.
+func (q *Queue) limitingKey(g *leaseCall, p *piece) (hash uint64, known bool) {
+	if q.ordered == nil || g.Key == nil || !q.ordered.locksKeys() {
+		return noKey, true
+	}
+	return g.readKeyRange(p)
+}
