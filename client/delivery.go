@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/client/internal/wire"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
-	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -99,7 +97,7 @@ func (d *Delivery) AckWithoutResult(ctx context.Context, why string) error {
 // AckAsync acknowledges the message without waiting, for loops that are faster than the disk. If done is
 // not nil, it is called exactly once with the outcome, on the consumer's goroutine; it should return
 // quickly and must not wait for a settlement. Without done, failures go to QueueHooks.LeaseLost. The loop
-// waits for outstanding acks when it ends.
+// waits for outstanding acks when it ends. An ack that a limit of the broker refuses is repeated.
 //
 // If AckAsync returns an error (ErrSettled, ErrClosed), done is not called.
 func (d *Delivery) AckAsync(done func(error)) error {
@@ -159,63 +157,4 @@ func (d *Delivery) Extend(ctx context.Context, t time.Duration) error {
 		return err
 	}
 	return d.leased.Extend(ctx, n)
-}
-
-// AckAndSend publishes follow-up messages, waits until all are acknowledged, and then acks the delivery.
-// It is not a transaction: if it fails in between or the lease was lost, the message is redelivered and
-// the follow-ups are published twice. An ack of unknown outcome may have taken effect, in which case there
-// is no redelivery. AckAndSendAtomic does both in one transaction.
-//
-// A refusal by a limit uses an attempt if any follow-up may have been stored, or is still in the producer's
-// buffer, so that MaxAttempts bounds the duplicates.
-//
-// Errors: those of Producer.Async and its callbacks, joined, in which case nothing is acked; those of Ack.
-func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Message) error {
-	d.leased.Attempting()
-	inTime := ctx.Err() == nil
-	queue.CountFollowUps(&d.leased, len(messages)) // in advance, because the handler can time out meanwhile
-	notStored, err := p.sendFollowUps(ctx, messages)
-	queue.CountFollowUps(&d.leased, -notStored)
-	if err == nil {
-		return d.Ack(ctx)
-	}
-	if notStored < len(messages) {
-		d.leased.Failed()
-		return err
-	}
-	cause := err
-	gaveUpWaiting := outcomes.Interrupted(err) || errors.Is(err, ErrBufferFull)
-	if inTime && gaveUpWaiting { // the error may not say what the producer waited for
-		cause = cmp.Or(p.limitHolding(messages), err)
-	}
-	queue.FailedWith(&d.leased, cause)
-	return err
-}
-
-// sendFollowUps publishes messages, and waits until all are acknowledged. notStored counts those that have certainly
-// failed.
-func (p *Producer) sendFollowUps(ctx context.Context, messages []Message) (notStored int, err error) {
-	results := make(chan error, len(messages))
-	var errs []error
-	taken := 0
-	for _, m := range messages {
-		if err := p.AsyncContext(ctx, m, func(_ Ack, err error) { results <- err }); err != nil {
-			errs = append(errs, err)
-			break
-		}
-		taken++
-	}
-	notStored = len(messages) - taken
-	for range taken {
-		select {
-		case err := <-results:
-			errs = append(errs, err)
-			if err != nil && !errors.Is(err, protocol.UnknownOutcome) {
-				notStored++
-			}
-		case <-ctx.Done():
-			return notStored, errors.Join(append(errs, ctx.Err())...)
-		}
-	}
-	return notStored, errors.Join(errs...)
 }

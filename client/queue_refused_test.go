@@ -164,9 +164,9 @@ func TestSettleRefusalAfterALostLeaseEndsTheDelivery(t *testing.T) {
 		require.NoError(t, d.AckAsync(func(err error) { acked <- err }))
 		_, request := conn.AwaitSettle()
 		testenv.Sleep(5 * time.Second)
-		conn.Refuse(request, &protocol.Error{Code: protocol.NoSpace})
+		conn.Refuse(request, &protocol.Error{Code: protocol.Denied})
 		err := <-acked
-		require.ErrorIs(t, err, protocol.NoSpace)
+		require.ErrorIs(t, err, protocol.Denied)
 		require.ErrorIs(t, err, protocol.LeaseLost)
 		require.ErrorIs(t, d.AckAsync(nil), client.ErrSettled)
 		require.Equal(t, "t/0@3", <-lost)

@@ -247,9 +247,10 @@ func TestLimitCostsAnAttemptIfAFollowUpMayBeStored(t *testing.T) {
 			defer cancel()
 			return d.AckAndSend(ctx, producer(s.T, s.client, client.DeliveryTimeout(3*time.Second)), toFullTopic)
 		},
-		"the ack is refused": func(ctx context.Context, s *limitScene, d *client.Delivery) error {
-			s.broker.Fail("SETTLE", 1, protocol.NoSpace)
-			return d.AckAndSend(ctx, producer(s.T, s.client), stored)
+		"the context ends": func(ctx context.Context, s *limitScene, d *client.Delivery) error {
+			ctx, cancel := context.WithTimeout(ctx, 1200*time.Millisecond)
+			defer cancel()
+			return d.AckAndSend(ctx, producer(s.T, s.client, client.DeliveryTimeout(time.Second)), stored, toFullTopic)
 		},
 	} {
 		runSubtest(t, name, func(t *testing.T) {
@@ -275,4 +276,53 @@ func TestLimitOnTheSnoozeAtTheEndOfALoopCostsNoAttempt(t *testing.T) {
 		require.NoError(t, err)
 		require.Contains(t, status.Progress, "max_backlog")
 	})
+}
+
+func TestLimitRepeatsOnlyTheRestOfAckAndSend(t *testing.T) {
+	for name, refuse := range map[string]func(*limitScene) client.Message{
+		"a follow-up": func(s *limitScene) client.Message {
+			time.AfterFunc(10*time.Second, func() {
+				for d := range s.full.Deliveries(s.Context()) {
+					assert.NoError(s, d.Ack(s.Context()))
+					break
+				}
+			})
+			return toFullTopic
+		},
+		"the ack": func(s *limitScene) client.Message {
+			s.broker.Fail("SETTLE", 2, protocol.NoSpace)
+			return client.Message{Topic: "third"}
+		},
+	} {
+		runSubtest(t, name, func(t *testing.T) {
+			s := newLimitScene(t, 1)
+			p, second := producer(t, s.client, client.DeliveryTimeout(time.Second)), refuse(s)
+			s.workFor(20*time.Second, func(ctx context.Context, d *client.Delivery) error {
+				return d.AckAndSend(ctx, p, client.Message{Topic: "other"}, second)
+			})
+			s.requireEnded(1, 0)
+			for _, topic := range []string{"other", second.Topic} {
+				backlog, err := s.client.Backlog(t.Context(), topic)
+				require.NoError(t, err)
+				require.EqualValues(t, 1, backlog.Messages, topic)
+			}
+		})
+	}
+}
+
+func TestLimitOnExtensionsCostsNoAttempt(t *testing.T) {
+	for _, jobTime := range []time.Duration{5 * time.Second, 40 * time.Second} {
+		testenv.Run(t, func(t *testing.T) {
+			s := newLimitScene(t, 1)
+			time.AfterFunc(time.Second/2, func() { s.broker.DiskFull(true) })
+			time.AfterFunc(20*time.Second, func() { s.broker.DiskFull(false) })
+			s.workFor(time.Minute, func(ctx context.Context, _ *client.Delivery) error {
+				<-time.After(jobTime)
+				return ctx.Err()
+			})
+			require.Contains(t, s.log.String(), "NO_SPACE")
+			s.requireEnded(1, 0)
+			require.EqualValues(t, 1, s.runs.Load())
+		})
+	}
 }

@@ -81,6 +81,21 @@ func TestExecRepeatsAPlainSettlementAtALimit(t *testing.T) {
 	})
 }
 
+func TestConsumeRepeatsAnAckAtALimit(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "t", "job")
+		b.Fail("SETTLE", 3, protocol.NoSpace)
+		must(t, b, "", "consume", "t", "--queue", "q", "-n", "1")
+
+		must(t, b, "", "produce", "t", "job")
+		b.Fail("SETTLE", 1<<30, protocol.NoSpace)
+		gaveUp := talk(b, "", "consume", "t", "--queue", "q", "-n", "1")
+		require.NotZero(t, gaveUp.code)
+		require.Regexp(t, "not all could be acknowledged.*NO_SPACE", gaveUp.stderr)
+	})
+}
+
 func TestStatusChoosesAmongTheJobsOfATicket(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t)

@@ -1,12 +1,14 @@
 package queue
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/client/internal/wire"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
 	"github.com/millrace-mq/millrace/protocol"
@@ -16,6 +18,9 @@ import (
 
 // settlePause is how long a partition sends no SETTLE after a limit has refused one.
 const settlePause = 100 * time.Millisecond
+
+// followUpPause is the time between the tries of a delivery that has stored follow-ups.
+const followUpPause = 500 * time.Millisecond
 
 // IsLimit reports whether a limit has refused a request on a connection that still works.
 func IsLimit(err error) bool {
@@ -32,6 +37,27 @@ func CountFollowUps(d *Delivery, n int) {
 // keepsAttempt reports whether d is snoozed if it stays unsettled. Each run would store its follow-ups again, and only
 // the attempts bound that. The caller holds mu.
 func (d *Delivery) keepsAttempt() bool { return d.limit != nil && d.followUps == 0 }
+
+// WaitAtLimit pauses, and reports whether to repeat the request that failed with err. It does so if a limit has refused
+// a delivery that cannot be snoozed because of its follow-ups.
+func WaitAtLimit(ctx context.Context, d *Delivery, err error) (repeat bool) {
+	if !IsLimit(err) {
+		return false
+	}
+	c := d.from
+	c.logLimit(err)
+	c.mu.Lock()
+	repeat = d.followUps > 0 && c.checkSettle(d, protocol.SettleAck) == nil && c.hasTimeUntil(d, c.now()+int64(followUpPause))
+	if repeat {
+		d.abandoned = false
+	}
+	c.mu.Unlock()
+	if repeat && sleep.For(ctx, followUpPause) != nil {
+		FailedWith(d, err)
+		return false
+	}
+	return repeat
+}
 
 // limitReason describes a refusal for the job's trace and status. It omits the broker's text, which can name a topic,
 // group or user that their readers may not see.
@@ -126,8 +152,9 @@ func (c *consumer) repeatsAtLimit(s *settle, refusal error) bool {
 	if c.shuttingDown && !s.byApp {
 		return false
 	}
-	awaited := s.wait != nil || s.then != nil
-	return !awaited || errors.Is(refusal, protocol.Throttled)
+	// A callback cannot pause and try again. That of a release ends a command, which must not wait for disk space.
+	returnsRefusal := s.wait != nil || s.then != nil && s.verb == protocol.SettleRelease
+	return !returnsRefusal || errors.Is(refusal, protocol.Throttled)
 }
 
 // pauseSettles holds back the settles of p for settlePause. The caller holds mu.

@@ -37,12 +37,16 @@ type settle struct {
 	wait    chan error
 	then    func(error)
 
+	limit   error // the refusal by a limit for which it waits to be sent again
 	sent    int64 // when it was last sent
 	unknown bool  // the response to an earlier send was lost with its connection
 	alone   bool  // it was refused as part of a merged range, so it is resent as an item of its own
 }
 
 func (s *settle) failure(err error) error {
+	if s.limit != nil {
+		err = fmt.Errorf("%w; %w", s.limit, err)
+	}
 	if s.d == nil {
 		return err
 	}
@@ -181,7 +185,7 @@ func (c *consumer) nextRequest() *settleRequest {
 		if room -= settleItem + len(s.reason); room < 0 && len(r.list) > 0 {
 			break
 		}
-		s.sent = now
+		s.sent, s.limit = now, nil
 		r.list = append(r.list, c.popPending(p))
 	}
 	r.pack()
@@ -279,6 +283,7 @@ func (c *consumer) handleResponse(r *settleRequest) {
 		for _, s := range list {
 			switch {
 			case limited && c.repeatsAtLimit(s, cause):
+				s.limit = cause
 				c.pauseSettles(r.part)
 				c.pushPending(s)
 			case again:

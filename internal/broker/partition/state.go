@@ -45,7 +45,7 @@ type state struct {
 	record    protocol.SettleRecord // decisions of the queues that collect has not encoded yet
 	part      protocol.SettleRecord // scratch: as much of record as fits in one frame
 	now       int64                 // ns since 1970, when the lock was taken
-	resumed   int64                 // ns since 1970, when this node began to serve the partition
+	resumed   int64                 // ns since 1970, when this node began to serve the partition, or had disk space for it again
 	offset    int64                 // wall clock minus monotonic clock at the last clock step, ns
 	body      []byte                // scratch: the body of a record
 	leases    protocol.LeaseRecord
@@ -72,6 +72,7 @@ type state struct {
 	built   int      // number of rebuilds
 	broken  error    // why the last rebuild failed
 	refused bool     // the last append failed
+	noSpace bool     // it failed for lack of space
 	removed []uint32 // removed generations, for partitions that missed the removal
 
 	// written under mu
@@ -208,6 +209,7 @@ func (p *Partition) putRuns(log *storage.Log, sync bool) (index uint64, err erro
 	}
 	clear(st.runs)
 	if st.refused = err != nil; st.refused {
+		st.noSpace = errors.Is(err, storage.ErrNoSpace)
 		if !p.leaving() {
 			p.rt.Log.Warn("partition state is being rebuilt", "topic", p.topic.Name(), "partition", p.number, "error", err)
 		}
@@ -417,5 +419,11 @@ func (p *Partition) probe() error {
 		return p.at(err)
 	}
 	st.refused = false
+	if st.noSpace { // no worker could extend its leases
+		st.resumed = p.rt.Now()
+		for _, q := range st.queues {
+			q.machine.Prolong(st.resumed)
+		}
+	}
 	return nil
 }

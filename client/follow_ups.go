@@ -1,0 +1,115 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/millrace-mq/millrace/client/internal/queue"
+	"github.com/millrace-mq/millrace/internal/message/outcomes"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// AckAndSend publishes follow-up messages, waits until all are acknowledged, and then acks the delivery.
+// It is not a transaction: if it fails in between or the lease was lost, the message is redelivered and
+// the follow-ups are published twice. An ack of unknown outcome may have taken effect, in which case there
+// is no redelivery. AckAndSendAtomic does both in one transaction.
+//
+// Once a follow-up is stored, the call repeats what a limit refuses for as long as ctx and the lease last.
+// It does not repeat messages against FailOnBacklog or NoRetry, or out of the order of their key. If it gives up,
+// or a follow-up is still in the producer's buffer, the attempt counts, so that MaxAttempts bounds the duplicates.
+//
+// Errors: those of Producer.Async and its callbacks, joined, in which case nothing is acked; those of Ack.
+func (d *Delivery) AckAndSend(ctx context.Context, p *Producer, messages ...Message) error {
+	d.leased.Attempting()
+	if err := d.storeFollowUps(ctx, p, messages); err != nil {
+		return err
+	}
+	for {
+		err := d.Ack(ctx)
+		if !queue.WaitAtLimit(ctx, &d.leased, err) {
+			return err
+		}
+	}
+}
+
+// storeFollowUps is the first half of AckAndSend.
+func (d *Delivery) storeFollowUps(ctx context.Context, p *Producer, messages []Message) error {
+	for {
+		inTime := ctx.Err() == nil
+		queue.CountFollowUps(&d.leased, len(messages)) // in advance, because the handler can time out meanwhile
+		results, err := p.sendFollowUps(ctx, messages)
+		if err == nil {
+			return nil
+		}
+		notStored, repeatable := failedFollowUps(messages, results)
+		queue.CountFollowUps(&d.leased, -len(notStored))
+		cause := err
+		if inTime && gaveUpWaiting(err) { // the error may not say what the producer waited for
+			cause = cmp.Or(p.limitHolding(messages), err)
+		}
+		failsFast := p.cfg.noRetry || p.cfg.failOnBacklog && IsBacklogFull(cause)
+		if !repeatable || failsFast || !queue.WaitAtLimit(ctx, &d.leased, cause) {
+			queue.FailedWith(&d.leased, cause)
+			return err
+		}
+		messages = notStored
+	}
+}
+
+func gaveUpWaiting(err error) bool {
+	return outcomes.Interrupted(err) || errors.Is(err, ErrBufferFull)
+}
+
+// failedFollowUps returns the messages that were certainly not stored, and whether sending them again can complete the set.
+func failedFollowUps(messages []Message, results []error) (notStored []Message, repeatable bool) {
+	type topicKey struct{ topic, key string }
+	failedKeys := map[topicKey]bool{}
+	repeatable = true
+	for i, m := range messages {
+		key := topicKey{m.Topic, string(m.Key)}
+		switch err := results[i]; {
+		case err == nil:
+			overtook := m.Key != nil && failedKeys[key]
+			repeatable = repeatable && !overtook
+		case errors.Is(err, protocol.UnknownOutcome):
+			repeatable = false
+		default:
+			notStored = append(notStored, m)
+			failedKeys[key] = true
+			repeatable = repeatable && (queue.IsLimit(err) || gaveUpWaiting(err))
+		}
+	}
+	return notStored, repeatable
+}
+
+// sendFollowUps publishes messages, waits until all are acknowledged, and returns the result of each. That is
+// protocol.UnknownOutcome if ctx has ended first.
+func (p *Producer) sendFollowUps(ctx context.Context, messages []Message) (results []error, err error) {
+	type answer struct {
+		index int
+		err   error
+	}
+	answers := make(chan answer, len(messages))
+	var errs []error
+	for i, m := range messages {
+		if err := p.AsyncContext(ctx, m, func(_ Ack, err error) { answers <- answer{i, err} }); err != nil {
+			errs = append(errs, err)
+			break
+		}
+		results = append(results, protocol.UnknownOutcome)
+	}
+	taken := len(results)
+	results = append(results, slices.Repeat(errs, len(messages)-taken)...) // the rest share the error that stopped them
+	for range taken {
+		select {
+		case a := <-answers:
+			results[a.index] = a.err
+			errs = append(errs, a.err)
+		case <-ctx.Done():
+			return results, errors.Join(append(errs, ctx.Err())...)
+		}
+	}
+	return results, errors.Join(errs...)
+}
