@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -13,6 +14,9 @@ import (
 // A partition accepts a run while its backlog is below its share of max_backlog, whatever the size of the run. The
 // check and the append happen under state.mu, so the backlog exceeds the share by less than one run.
 // backlog_txn.go has the exceptions for producers' transactions.
+
+// loopAdvice is for a program that waits for room which only its own commit would make.
+const loopAdvice = "a program that publishes to its own input must join its group and commit in the same transaction"
 
 // backlog measures the partition's backlog, including messages that are not visible yet. state.mu is held.
 func (p *Partition) backlog() (b protocol.Backlog) {
@@ -79,9 +83,11 @@ func (p *Partition) backlogRoom() (room uint64, refusal error) {
 	topic := p.topic.Name()
 	cause, hint := fmt.Sprintf("%s %s", plural.Count(b.Largest, "message"),
 		plural.Choose(b.Largest, "is retained and no queue or group consumes it", "are retained and no queue or group consumes them")), "start a consumer"
+	forReaders := loopAdvice // the publisher may be the reader that it waits for
 	switch {
 	case b.Subscription != "":
 		cause, hint = fmt.Sprintf("queue %s has %s", b.Subscription, plural.Count(b.Largest, "unsettled message")), "add workers"
+		forReaders = activity.OwnTopicAdvice
 		for _, q := range p.state.queues {
 			if q.spec.Name == b.Subscription && q.spec.Settings.Paused() {
 				cause, hint = cause+" and is paused", "resume it"
@@ -95,7 +101,7 @@ func (p *Partition) backlogRoom() (room uint64, refusal error) {
 	}
 	return 0, p.at(&protocol.Error{Code: protocol.Throttled, Setting: "max_backlog",
 		Detail: fmt.Sprintf("the backlog of %s/%d is full: %s; max_backlog allows %d per partition", topic, p.number, cause, b.Share),
-		Hint:   "nothing was stored; retry later, " + hint + ", or raise max_backlog"})
+		Hint:   "nothing was stored; retry later, " + hint + ", or raise max_backlog; " + forReaders})
 }
 
 // backlogFull refuses new messages of publishers while the partition is full, and counts the refusal. state.mu is held.

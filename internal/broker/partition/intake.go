@@ -83,5 +83,6 @@ func (in *intake) refusals() activity.Refusals {
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	return activity.Refusals{Messages: c[activity.Refused], Code: in.lastRefusal.Code.Name(), Detail: activity.QuoteRefusal(in.lastRefusal.Text())}
+	return activity.Refusals{Messages: c[activity.Refused], Code: in.lastRefusal.Code.Name(), Detail: activity.QuoteRefusal(in.lastRefusal.Text()),
+		BacklogFull: in.lastRefusal.Setting == "max_backlog"}
 }

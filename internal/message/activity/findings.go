@@ -85,6 +85,9 @@ func wholeJobs(n float64) float64 {
 	return max(1, math.Round(n))
 }
 
+// OwnTopicAdvice is for workers that wait at max_backlog for room which only the end of their jobs would make.
+const OwnTopicAdvice = "a job that publishes to its own topic must return successors or ack in the same transaction"
+
 func (e *evidence) refused() finding {
 	r := e.Refused
 	if r.Messages == 0 {
@@ -95,6 +98,9 @@ func (e *evidence) refused() finding {
 	clause := percent(share) + " of the publishes are refused, last with " + r.Code
 	if e.Readable && r.Detail != "" {
 		clause += " " + r.Detail
+	}
+	if r.BacklogFull && e.workers > 0 && e.LastFinish.Time >= Interval {
+		clause += "; " + OwnTopicAdvice
 	}
 	return finding{Refusing, n, share >= lossShare, clause, nil}
 }

@@ -22,7 +22,7 @@ func TestFindingsSurviveTheSumOfPartitionsAndHideTextFromNonReaders(t *testing.T
 		{Reading{Rates: Rates{Acked: 9, Damaged: 1}, Death: private}, Dying, "10% of the jobs die."},
 		{Reading{Rates: Rates{Acked: 999, Dead: 1, Failed: 1}}, Healthy, "; less than 1% of the jobs die."},
 		{Reading{Rates: Rates{Acked: 9, Failed: 1}, Failure: private}, Repeating, "are repeated."},
-		{Reading{Refused: Refusals{1, "QUOTA", private.Error}}, Refusing, "last with QUOTA."},
+		{Reading{Refused: Refusals{1, "QUOTA", private.Error, false}}, Refusing, "last with QUOTA."},
 		{Reading{Rates: Rates{Published: 9, Acked: 9}, Refused: Refusals{Messages: 1}}, Healthy, "; less than 1% of the publishes"},
 	} {
 		sum := Reading{Partitions: 1}

@@ -38,7 +38,10 @@ type Job struct {
 func Quote(text string) string { return quote(text, maxQuoted) }
 
 // QuoteRefusal is Quote for an error of the broker, whose cause comes last.
-func QuoteRefusal(text string) string { return quote(text, 3*maxQuoted) }
+func QuoteRefusal(text string) string {
+	text = strings.TrimSuffix(text, "; "+OwnTopicAdvice) // a diagnosis gives it only where it may apply
+	return quote(text, 3*maxQuoted)
+}
 
 func quote(text string, limit int) string {
 	if text == "" {

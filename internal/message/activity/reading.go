@@ -143,6 +143,7 @@ type Reading struct {
 type Refusals struct {
 	Messages     uint64
 	Code, Detail string // of the last one; Detail as QuoteRefusal returns it
+	BacklogFull  bool   // max_backlog caused the last one
 }
 
 // Discards are the jobs that have recently died in a queue without dead letters.
@@ -203,6 +204,7 @@ func (r *Reading) Add(o *Reading) {
 	r.ConsumerLimited = r.ConsumerLimited || o.ConsumerLimited
 	if o.Refused.Messages > r.Refused.Messages {
 		r.Refused.Code, r.Refused.Detail = o.Refused.Code, o.Refused.Detail
+		r.Refused.BacklogFull = o.Refused.BacklogFull
 	}
 	r.Refused.Messages += o.Refused.Messages
 	r.Discarded.add(o.Discarded)
