@@ -240,9 +240,12 @@ func TestClusterBackupThatFailsLeavesNothing(t *testing.T) {
 		begin := func() error {
 			return cl.Ask(t.Context(), protocol.OpClusterBackup, "", &clusterinfo.BackupRequest{Topics: []string{"triple"}}, nil)
 		}
-		for range 4 {
+		for range 3 {
 			require.NoError(t, begin())
 		}
+		_, err = backUpCluster(t, cl, filepath.Join(dir, "last.tar"), backupOptions{topics: []string{"triple"}}, func() {})
+		require.NoError(t, err)
+		require.NoError(t, begin(), "the end of a backup has freed the last place")
 		require.ErrorIs(t, begin(), protocol.Quota)
 		testenv.Sleep(61 * time.Second)
 		require.NoError(t, begin())

@@ -32,6 +32,26 @@ func TestOneHostLeavesConnectionsToTheOthers(t *testing.T) {
 	})
 }
 
+func TestOffsetsAreCommittedAtTheLimitOfConnections(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		e := start(t)
+		e.createTopic("orders", 1)
+		e.gateways[0].config.MaxConnections = 1
+		e.gateways[0].restart()
+		commit := func(s *socket) {
+			topic := kmsg.OffsetCommitRequestTopic{Topic: "orders", Partitions: make([]kmsg.OffsetCommitRequestTopicPartition, 1)}
+			r := s.ask(&kmsg.OffsetCommitRequest{Version: 8, Group: "g", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{topic}})
+			require.Zero(t, r.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode)
+		}
+		open := e.socketFrom(1)
+		require.True(t, e.socketFrom(2).closed())
+		commit(open)
+		require.NoError(t, open.Close())
+		synctest.Wait()
+		commit(e.socketFrom(2))
+	})
+}
+
 func TestOneHostCannotUseUpTheBrokersUnauthenticatedConnections(t *testing.T) {
 	testenv.Run(t, func(t *testing.T) {
 		e := startGuarded(t, false)

@@ -195,9 +195,6 @@ func TestALargeTableIsPagedAndPublishedInTicketOrder(t *testing.T) {
 	for i := range schedules {
 		r.put(cronwire.Spec{Name: fmt.Sprint(i), Expression: "@daily", HasValue: true, Value: fmt.Sprintf("%-500d", i)})
 	}
-	full := Table{byName: byName{chunks: r.byName.chunks, len: cronwire.MaxSchedules}}
-	_, _, err := full.Put(&cronwire.Spec{Name: "more"}, r.now)
-	require.ErrorIs(t, err, protocol.Quota)
 	names := map[string]bool{}
 	for after, more := "", true; more; {
 		page := r.Page(after, r.now, Routing{Partitions: 1}, 1)
@@ -387,4 +384,15 @@ func TestAHeaderThatVersion020StoredNamesNoOwner(t *testing.T) {
 	described, owner := cronwire.SplitOwner(info.Spec)
 	require.Empty(t, owner)
 	require.Equal(t, spec, described)
+}
+
+func TestAScheduleIsDeletedAtTheLimitOfItsTopic(t *testing.T) {
+	r := newRig(t)
+	r.put(cronwire.Spec{Name: "old", Expression: "@daily"})
+	r.put(cronwire.Spec{Name: "kept", Expression: "@daily"})
+	r.byName.len = cronwire.MaxSchedules
+	_, _, err := r.Put(&cronwire.Spec{Name: "more"}, r.now)
+	require.ErrorIs(t, err, protocol.Quota)
+	r.apply(r.Delete("old"))
+	require.True(t, r.put(cronwire.Spec{Name: "more", Expression: "@daily"}))
 }

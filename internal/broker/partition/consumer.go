@@ -77,9 +77,13 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 	if err := q.refuseAfterDamage(); err != nil && !o.Detached {
 		return nil, reply, err
 	}
-	if len(q.consumers) >= maxConsumers {
+	limit := uint64(maxConsumers)
+	if q.machine.InFlight(o.Consumer) > 0 { // it must join to settle its jobs, over HTTP with every request
+		limit *= 2
+	}
+	if n := uint64(len(q.consumers)); n >= limit {
 		return nil, reply, &protocol.Error{Code: protocol.Quota, Detail: "consumers of queue " + spec.Name,
-			Actual: maxConsumers + 1, Limit: maxConsumers, Setting: "consumers"}
+			Actual: n + 1, Limit: limit, Setting: "consumers"}
 	}
 	c := &Consumer{queue: q, options: o, turn: wait.Turn{Wake: o.Wake}, next: spec.From.Value, worker: q.joinWorker(&o)}
 	q.consumers[c] = struct{}{}

@@ -36,3 +36,21 @@ func TestTheDiagnosisDoesNotReadEveryDelay(t *testing.T) {
 	require.Positive(t, early, "only reading all of them gives the exact time")
 	require.Less(t, early, 3*time.Hour)
 }
+
+func TestDelaysThatFireOrAreCancelledFreeTheLimit(t *testing.T) {
+	memory := openPartition(t).memory
+	var d delayQueue
+	d.reset(0)
+	d.Add(schedule.Ticket{Index: 1, Due: 1, Size: 1})
+	d.Add(schedule.Ticket{Index: 2, Due: int64(time.Hour), Size: 1})
+	room := func(batches uint32) error { return d.checkShare(batches, memory, ShareSource{Consumes: true}) }
+
+	require.ErrorIs(t, room(maxScheduled-1), protocol.Quota)
+	require.True(t, d.cancel(&protocol.CancelRecord{Index: 2}))
+	require.NoError(t, room(maxScheduled-1))
+
+	require.ErrorIs(t, room(maxScheduled), protocol.Quota)
+	require.Len(t, d.Take(int64(time.Second), 10, nil), 1)
+	require.True(t, d.Fired(1))
+	require.NoError(t, room(maxScheduled))
+}

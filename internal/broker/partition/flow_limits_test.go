@@ -188,3 +188,49 @@ func TestOpenBatchesEndFirstOnAFullDisk(t *testing.T) {
 		require.Subset(s, values, []string{"part", "callback"})
 	})
 }
+
+func TestNestedBatchesHaveAReserveBeyondTheLimit(t *testing.T) {
+	onStandalone(t, limitBatches, func(s *site) {
+		q := s.queue(client.Prefetch(30), client.AutoExtend(time.Hour))
+		next, stop := s.consume(q)
+		defer stop()
+		openBatch := func(d *client.Delivery) error {
+			return d.Batch(s.Context(), []client.Message{step("part")}, client.Message{Value: make([]byte, callbackBytes)})
+		}
+		var parts []*client.Delivery
+		for range 10 {
+			s.send(client.Message{})
+			require.NoError(s, openBatch(next()))
+			parts = append(parts, next())
+		}
+		s.send(client.Message{})
+		require.ErrorIs(s, openBatch(next()), protocol.Throttled)
+		require.NoError(s, openBatch(parts[1]))
+		require.NoError(s, openBatch(parts[2]))
+		_ = openBatch(parts[3]) // whether it fits depends on the size of the broker's headers
+		require.ErrorIs(s, openBatch(parts[4]), protocol.Throttled)
+		require.NoError(s, openBatch(parts[0]), "the first batch can always go on")
+	})
+}
+
+func TestTheStepsOfBlockedKeysHideNoOtherBatches(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		const jobs = 20
+		c := testenv.Start(t, brokertest.Options{Broker: limitBatches}).Client()
+		q := jobQueue(t, c, 0, client.Ordered(), client.StrictLanes())
+		publishEach(t, c, 1+jobs, keyedBy(1))
+		blocked := []client.Message{{Key: []byte("x"), Value: []byte("blocked")}, {Key: []byte("y"), Value: []byte("blocked")}}
+		tree := &batchTree{depth: 1, parts: 2}
+		startWorkers(t, q, 1, func(ctx context.Context, d *client.Delivery) error {
+			switch {
+			case d.Offset == 0:
+				return d.Batch(ctx, slices.Repeat(blocked, 600), client.Message{})
+			case string(d.Value) == "blocked":
+				return client.Snooze(time.Hour, nil)
+			}
+			return tree.handle(ctx, d)
+		})
+		awaitCount(t, jobs, &tree.callbacks)
+		require.EqualValues(t, 4*jobs, tree.runs.Load(), "no batch was refused")
+	})
+}

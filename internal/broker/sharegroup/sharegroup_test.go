@@ -140,6 +140,8 @@ func TestOneUserCannotFillTheTableOfConfigs(t *testing.T) {
 	stored, err := s.load("0")
 	require.NoError(t, err)
 	require.Empty(t, stored)
+	require.NoError(t, s.configure(t.Context(), caller{user: "bob"}, "own", []string{"a"}, nil))
+	require.NoError(t, s.configure(t.Context(), ann, "more", nil, large), "deleting has made room")
 }
 
 func TestNoOtherTopicBecomesTheConfigTopic(t *testing.T) {

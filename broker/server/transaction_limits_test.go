@@ -1,0 +1,39 @@
+package server_test
+
+import (
+	"context"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/broker/server"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func TestAnswersFreeTheLimitsOnUnansweredTransactions(t *testing.T) {
+	for setting, room := range map[string]int{"transaction_inflight": 256 << 20, "transaction_inflight_broker": 100 << 10} {
+		testenv.Run(t, func(t *testing.T) {
+			b := testenv.Start(t)
+			server.LeaveRoomForTransactions(b.Server, int64(room))
+			p := connect(t, b)
+			p.open("t", 0)
+			held, release := context.WithCancel(t.Context())
+			defer release()
+			seam.Of(b.Broker).BeforeRelay(func(context.Context, txn.Target, *txn.Delivery) { <-held.Done() })
+			part := wholeTransaction(t, txn.Input{}, "t")
+			fitting := min(room, 32<<20) / (len(part.Data) + 16<<10)
+			for range fitting {
+				p.send(protocol.OpTransact, 0, 0, 0, "t", part)
+			}
+			require.Equal(t, setting, p.refused(p.call(protocol.OpTransact, 0, 0, "t", part)).Setting)
+			release()
+			for range fitting {
+				p.must(p.frame())
+			}
+			p.must(p.call(protocol.OpTransact, 0, 0, "t", part))
+		})
+	}
+}
