@@ -145,12 +145,23 @@ func (s *flowSurvey) delayedSteps(ctx context.Context, stop uint64) (tickets []u
 			next = min(f.Index(), stop)
 			return true, nil
 		}
-		if _, isStep := scheduledStep(f); isStep {
+		if _, isStep := scheduledStep(f); isStep && s.isForQueue(f) {
 			tickets = append(tickets, f.Index())
 		}
 		return false, nil
 	})
 	return tickets, next, err
+}
+
+// isForQueue reports whether the survey's queue will get the messages of a SCHEDULE record.
+func (s *flowSurvey) isForQueue(record protocol.Frame) bool {
+	delayed, err := protocol.Scheduled(record)
+	if err != nil {
+		return false
+	}
+	prelude := delayed.Prelude()
+	generation, addressed := flow.Addressee(&prelude)
+	return !addressed || generation == s.queue.generation
 }
 
 // scheduledStep reports whether f is the first SCHEDULE record of a step, and returns the step.

@@ -191,8 +191,10 @@ func TestRetentionKeepsAFlowThatItCannotFollow(t *testing.T) {
 		s.take("a", "first", continuing(stepIn("single", "waits", 0)))
 		s.fill("a")
 		down := s.Leader("single", 0)
+		s.pass(0) // logs that the step has arrived, or a new leader would wait for that
 		down.Kill()
 		s.Leader("a", 0)
+		testenv.Sleep(time.Minute) // until retention no longer waits for that follower
 		s.pass(4 * time.Hour)
 		down.Start()
 		s.Leader("single", 0)
@@ -224,5 +226,38 @@ func TestATrimEndsTheHoldOfAFlow(t *testing.T) {
 		s.fill("a")
 		delete(s.queues, "b")
 		s.requireFreed()
+	})
+}
+
+func TestAFlowOfAQueueWithoutRetainHoldsNothing(t *testing.T) {
+	onFlowSite(t, 1, client.MaxAttempts(3), func(s flowSite) {
+		s.enqueue("a", step("first"))
+		audit, err := s.cl.Queue("a", "audit", client.Retain())
+		require.NoError(s, err)
+		startWorkers(s.T, audit, 1, nil)
+		s.take("a", "first", continuing(stepIn("", "last", 100*time.Hour)))
+		s.fill("a")
+		s.requireFreed()
+	})
+}
+
+func TestAJobThatAFlowHasReplacedKeepsItsHandle(t *testing.T) {
+	onFlowSite(t, 1, client.MaxAttempts(3), func(s flowSite) {
+		var err error
+		s.queues["a"], err = s.cl.Queue("a", "latest", client.Retain(), client.Latest())
+		require.NoError(s, err)
+		_, err = s.queues["a"].Ensure(s.Context())
+		require.NoError(s, err)
+		unretained, err := s.cl.Queue("a", "q", client.NoCreate())
+		require.NoError(s, err)
+		startWorkers(s.T, unretained, 1, nil)
+
+		job := s.enqueue("a", version("old"))
+		s.enqueue("a", version("new"))
+		s.take("a", "new", continuing(stepIn("", "last", 100*time.Hour)))
+		s.fill("a")
+		s.pass(4 * time.Hour)
+		s.requireThinned("a")
+		s.requireState(job, protocol.StateDelayed)
 	})
 }

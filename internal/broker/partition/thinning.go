@@ -137,8 +137,10 @@ func (k keptOffsets) hasHistoryIn(f protocol.Frame) bool {
 		return c.Decode(f.Body()) == nil && k.overlaps(c.Layout.Parent, c.Layout.Parent+1)
 	case protocol.ControlTxnRelay: // it leads to a successor among the next messages
 		return k.overlaps(f.Header().Offset(), f.Header().Offset()+1)
-	case protocol.ControlNone: // the mark of a step, or the ticket by which a handle finds the job
-		return k.overlaps(f.Span())
+	case protocol.ControlNone: // the mark of a step
+		prelude := f.Prelude()
+		_, addressed := prelude.RedrivenTo()
+		return addressed && k.overlaps(f.Span())
 	}
 	return false
 }
