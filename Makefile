@@ -90,9 +90,9 @@ test: ## Run the virtual-time and real-system tests whose inputs have changed (C
 
 .PHONY: sim
 sim: TIMEOUT := 3h
-sim: ## Replay SEED of the cluster simulation and print its history (SEEDS=COUNT, WITH=LIST, WITHOUT=LIST, ONLY=LIST, SHRINK=1, NODELOG=1, MODULE=gateway)
+sim: ## Replay SEED of the cluster simulation and print its history (SEEDS=COUNT, WITH=LIST, WITHOUT=LIST, ONLY=LIST, SHRINK=1, NODELOG=1, PAIRS=1, MODULE=gateway)
 	$(SEEDED) -C $(or $(MODULE),.) -count=1 -vet=off -timeout $(TIMEOUT) -v -run '^TestSimulation$$' ./internal/sim \
-	  -seed $(SEED) -seeds $(or $(SEEDS),1) -with '$(WITH)' -without '$(WITHOUT)' -only '$(ONLY)' $(if $(SHRINK),-shrink) $(if $(NODELOG),-nodelog)
+	  -seed $(SEED) -seeds $(or $(SEEDS),1) -with '$(WITH)' -without '$(WITHOUT)' -only '$(ONLY)' $(if $(SHRINK),-shrink) $(if $(NODELOG),-nodelog) $(if $(PAIRS),-pairs)
 
 .PHONY: sim-gateway
 sim-gateway: ## Like sim, with Kafka and SQS clients behind gateways

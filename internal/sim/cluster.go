@@ -126,16 +126,16 @@ func (c *simCluster) chooseLatency() func() time.Duration {
 
 func (c *simCluster) configureBroker(o *broker.Options) {
 	choices := c.run.Choices
-	o.JournalBytes = workload.Pick[int64](choices, "journal_bytes", 60, 0, -1, 64<<10, 64<<10)
+	o.JournalBytes = choices.Limit(workload.JournalBytes)
 	o.WriteBehind = workload.Pick[int64](choices, "write_behind", 30, 0, 64<<10)
 	o.ScanPointBytes = workload.Pick[int64](choices, "scan_point_bytes", 60, 0, 16<<10)
-	o.CheckpointBytes = workload.Pick[int64](choices, "checkpoint_bytes", 70, 0, 512, 4<<10)
-	o.ScanSteps = workload.ScanSteps(choices)
-	o.BatchBytes = workload.BatchBytes(choices)
-	o.BacklogBytes = workload.BacklogBytes(choices)
+	o.CheckpointBytes = choices.Limit(workload.CheckpointBytes)
+	o.ScanSteps = int(choices.Limit(workload.ScanSteps))
+	o.BatchBytes = choices.Limit(workload.BatchBytes)
+	o.BacklogBytes = choices.Limit(workload.BacklogBytes)
 	o.ClosedProducers = workload.Pick(choices, "closed_producers", 80, 0, 1, 3)
 	o.ParallelSyncs = workload.Pick(choices, "parallel_syncs", 20, 0, 1)
-	o.OpenFiles = workload.Pick(choices, "open_files", 20, 0, 2)
+	o.OpenFiles = int(choices.Limit(workload.OpenFiles))
 	o.Upkeep = workload.Pick(choices, "maintenance_interval", 60, 0, time.Second, 3*time.Second)
 	o.StateBytes = c.stateBytes
 	o.UpgradeHold = c.starting.hold
@@ -146,6 +146,7 @@ func (c *simCluster) hasTinyBudget() bool { return c.stateBytes < ampleBudget }
 
 func (c *simCluster) configureServer(o *server.Options) {
 	o.Auth, o.TLS = c.security.auth, c.security.server
+	o.ConnInflightBytes = c.run.Limit(workload.ConnInflightBytes)
 	n := c.starting
 	o.Refuse = func(operation string) error {
 		c.run.Reach("operation " + operation)
@@ -223,6 +224,9 @@ func (c *simCluster) start(ctx context.Context) error {
 
 func (c *simCluster) brokers() workload.Brokers {
 	b := workload.Brokers{Dial: c.Dial, Standalone: c.size == standalone, Auth: c.security.auth, Hold: c.hold}
+	if c.hasTinyBudget() {
+		b.StateBytes = c.stateBytes
+	}
 	b.DelayMarker = c.transactions.delayMarker
 	b.LosesDisks = c.enabled(diskLoss) || c.enabled(damage) || c.hasLongTask(slowReplacement)
 	for _, n := range c.nodes {

@@ -25,7 +25,6 @@ var unused = map[string]string{
 	"operation LOG_LINES":     "served by the command, whose process the simulated nodes lack",
 	"operation GROUP_CALL":    "only the gateway sends it; its simulation uses it",
 	"operation GROUP_INSPECT": "only the gateway sends it; its simulation uses it",
-	"setting convert_kafka":   "only the gateway obeys it; its simulation uses it",
 }
 
 // rarePaths are what the fixed seeds must reach. Most counters are the brokers' own.

@@ -33,6 +33,7 @@ type Options struct {
 type Result struct {
 	Choices    []string // the names that Options.Without accepts
 	Described  []string // the same with their values
+	Asked      []string // the names of all its choices, on or off
 	History    []string
 	Reached    map[string]int
 	Violations model.Verdict
@@ -57,11 +58,13 @@ func Run(t *testing.T, o Options) (result Result) {
 		defer func() { result = r.result() }()
 		r.execute(o.Workloads)
 	})
+	namesOfProcess.add(o, result.Asked)
 	return result
 }
 
 func (r *run) result() (result Result) {
 	result.Choices, result.Described = r.Chosen()
+	result.Asked = r.Asked()
 	result.History, result.Reached, result.Violations = r.Summary()
 	digest := fnv.New64a()
 	fmt.Fprint(digest, result.History, r.cluster.diskDigest())
@@ -124,13 +127,24 @@ func (r *run) chooseBudget(kinds []workload.Kind) []workload.Kind {
 			others = append(others, kind)
 		} else if r.On(kind.Name, kind.Percent) {
 			r.cluster.stateBytes = kind.StateBytes
-			return []workload.Kind{kind}
+			return append([]workload.Kind{kind}, r.shareBudget(kinds)...)
 		}
 	}
 	if len(others) == 0 {
 		return kinds
 	}
 	return others
+}
+
+// shareBudget returns the workloads that run beside the one with a tiny budget, and makes room for their partitions.
+func (r *run) shareBudget(kinds []workload.Kind) (sharing []workload.Kind) {
+	for _, kind := range kinds {
+		if kind.SharedBytes != 0 && r.On(kind.Name, kind.Percent) {
+			r.cluster.stateBytes += kind.SharedBytes
+			sharing = append(sharing, kind)
+		}
+	}
+	return sharing
 }
 
 // chooseWorkloads selects at least one, unless all are turned off.

@@ -26,8 +26,7 @@ func workloads() []workload.Kind {
 }
 
 func TestMain(m *testing.M) {
-	suite.RegisterFlags()
-	os.Exit(m.Run())
+	os.Exit(suite.Main(m))
 }
 
 func TestSimulation(t *testing.T) {

@@ -25,10 +25,27 @@ type Suite struct {
 	shrink        bool
 	nodeLog       bool
 	reached       bool
+	pairs         bool
 }
 
-// RegisterFlags adds the flags that select seeds to the test binary.
-func (s *Suite) RegisterFlags() {
+// Main runs the tests of a package, and returns its exit code. It fails if a flag or a test has named an unknown choice.
+func (s *Suite) Main(m *testing.M) int {
+	s.registerFlags()
+	if code := m.Run(); code != 0 {
+		return code
+	}
+	// A few directed tests alone need not come across every choice that they turn off.
+	filtered := flag.Lookup("test.run").Value.String() != "" || flag.Lookup("test.skip").Value.String() != ""
+	ranAll := seeded.Active() && !testing.Short() && !filtered
+	if err := namesOfProcess.check(); err != nil && (s.Selected() || ranAll) {
+		fmt.Println("FAIL:", err)
+		return 1
+	}
+	return 0
+}
+
+// registerFlags adds the flags that select seeds to the test binary.
+func (s *Suite) registerFlags() {
 	flag.Uint64Var(&s.first, "seed", 0, "run this seed and print its history; with -seeds, the first seed")
 	flag.Uint64Var(&s.count, "seeds", 0, "run this many seeds")
 	flag.StringVar(&s.with, "with", "", "turn on these choices, separated by commas")
@@ -37,6 +54,7 @@ func (s *Suite) RegisterFlags() {
 	flag.BoolVar(&s.shrink, "shrink", false, "turn off every choice that the failure does not need")
 	flag.BoolVar(&s.nodeLog, "nodelog", false, "add the logs of the nodes to the history")
 	flag.BoolVar(&s.reached, "reached", false, "print how often each path was reached")
+	flag.BoolVar(&s.pairs, "pairs", false, "print how often each feature met each setting, limit and action")
 }
 
 // Selected reports whether flags choose the seeds or their features.
@@ -66,8 +84,13 @@ func (s *Suite) Run(t *testing.T) map[string]int {
 	}
 	if s.reached {
 		for _, path := range slices.Sorted(maps.Keys(reached)) {
-			fmt.Fprintf(t.Output(), "%6d %s\n", reached[path], path)
+			if !strings.HasPrefix(path, workload.PairPrefix) {
+				fmt.Fprintf(t.Output(), "%6d %s\n", reached[path], path)
+			}
 		}
+	}
+	if s.pairs {
+		fmt.Fprintln(t.Output(), pairReport(reached))
 	}
 	return reached
 }
@@ -110,14 +133,24 @@ func (s *Suite) Options(seed uint64) Options {
 	return o
 }
 
+// checkOnly refuses an unknown workload.
+func (s *Suite) checkOnly() error {
+	for _, name := range splitList(s.only) {
+		if !slices.ContainsFunc(s.Workloads, func(kind workload.Kind) bool { return kind.Name == name }) {
+			return fmt.Errorf("no workload is named %s", name)
+		}
+	}
+	return nil
+}
+
 func splitList(list string) []string {
 	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' })
 }
 
 func (s *Suite) runSeed(t *testing.T, seed uint64, printHistory bool) Result {
 	o := s.Options(seed)
-	if len(o.Workloads) == 0 {
-		t.Fatalf("no workload is named %s", s.only)
+	if err := s.checkOnly(); err != nil {
+		t.Fatal(err)
 	}
 	result := Run(t, o)
 	if s.shrink && len(result.Violations) > 0 {
@@ -131,21 +164,26 @@ func (s *Suite) runSeed(t *testing.T, seed uint64, printHistory bool) Result {
 		fmt.Fprintln(t.Output(), "choices:", strings.Join(result.Described, " "))
 	}
 	if len(result.Violations) > 0 {
-		t.Errorf("%s\nreplay: %s", result.Violations.Describe(), s.replayCommand(o))
+		t.Errorf("%s\nreplay: %s", result.Violations.Describe(), s.replayCommand(o, result))
 	}
 	return result
 }
 
-func (s *Suite) replayCommand(o Options) string {
+// replayCommand leaves out the names that this seed did not ask for, which a run of it alone would call unknown.
+func (s *Suite) replayCommand(o Options, result Result) string {
+	asked := func(names []string) string {
+		unused := func(name string) bool { return !slices.Contains(result.Asked, name) }
+		return strings.Join(slices.DeleteFunc(slices.Clone(names), unused), ",")
+	}
 	command := fmt.Sprintf("%s SEED=%d", s.Command, o.Seed)
 	if s.only != "" {
 		command += " ONLY=" + s.only
 	}
-	if s.with != "" {
-		command += " WITH=" + s.with
+	if with := asked(o.With); with != "" {
+		command += " WITH=" + with
 	}
-	if len(o.Without) > 0 {
-		command += " WITHOUT=" + strings.Join(o.Without, ",")
+	if without := asked(o.Without); without != "" {
+		command += " WITHOUT=" + without
 	}
 	return command
 }

@@ -37,8 +37,7 @@ var requiredPaths = []string{
 }
 
 func TestMain(m *testing.M) {
-	suite.RegisterFlags()
-	os.Exit(m.Run())
+	os.Exit(suite.Main(m))
 }
 
 func TestSimulation(t *testing.T) {

@@ -23,11 +23,20 @@ type FlowJob struct {
 	Ending      FlowEnding
 	Next        *FlowJob   // its successor or callback
 	Parts       []*FlowJob // with ReturnsBatch
-	MaxAttempts int        // its own limit, or else the queue's; 0 = none
+	MaxAttempts int        // its own limit; 0 = the queue's
 	MayExpire   bool
+	Key         string // its own, or one that it may get from the job that returns it
+	Callback    bool
+	Member      bool // a batch waits for it, or it is a callback
 
 	Runs    []*FlowRun
 	Cancels []Call // requests that cancel this job, and so what it leads to
+
+	Redriven     []uint64 // the offsets of its letters, once for each redrive that may have published one
+	Refusal      string   // why the broker refused its ending for good
+	Letter       string   // the reason of a dead letter that no bug explains
+	Read         bool     // a reader or another queue has got it
+	LeftItsQueue bool     // another queue of its parent's topic has got it
 }
 
 // FlowRun is one run of a handler.
@@ -35,6 +44,7 @@ type FlowRun struct {
 	Number   int
 	Creator  int // the run that returned the job; 0 for the first job of a flow
 	Place    string
+	Copy     int // how often the job had been redriven
 	Attempt  int
 	Start    time.Duration
 	Progress []string
@@ -42,7 +52,8 @@ type FlowRun struct {
 	Parts     []FlowStatus // what a callback has read
 	PartsRead bool
 
-	Ending *Call  // nil = it did not try to end the job
+	HitBug bool   // it made the job a dead letter, for a redrive to return
+	Ending *Call  // nil = it did not try to end the job as planned
 	Result string // a digest
 }
 
@@ -53,28 +64,51 @@ type FlowStatus struct {
 	Attempts int
 	Result   string // a digest
 	Progress string
+
+	ResultLost  bool
+	KilledByBug bool
 }
 
 // Flow is a first job and what was asked about it.
 type Flow struct {
 	First    *FlowJob
+	Publish  Call // of the first job; refused if its transaction was aborted
 	Statuses []FlowStatus
-	Final    *FlowStatus // after the drain; nil if retention may have removed the first job
+	Final    *FlowStatus // after the drain; nil if it has no handle
 	Stopped  []Call      // cancellations of the first job that answered cancelled
+}
+
+// FlowSettings say what the topics and queues may have been set to at any time of the run.
+type FlowSettings struct {
+	MaxAttempts []int // 0 = no limit
+	Purges      []Call
+
+	Held        bool // the upgrade was held at 0.6.0
+	Latest      bool // and the jobs share a type
+	TTL         bool
+	DeadExpired bool
+	Compacted   bool
+	Forgets     bool // jobs that have ended may be removed
+	RemovesJobs bool // so may those that have not
+	Retain      bool // all queues had it all the time, and nothing overrode it
+	Volatile    bool // an outage may lose what was confirmed
 }
 
 // Flows is the history of the flows of a run.
 type Flows struct {
+	FlowSettings
 	Flows      []*Flow
-	Purges     []Call
 	Conditions Conditions
 }
 
 // StateWaiting is the state of a flow whose next job is not stored yet.
 const StateWaiting State = "waiting"
 
+// StateUnknown is the answer that the broker does not have a job.
+const StateUnknown State = "unknown job"
+
 func (s FlowStatus) ended() bool {
-	return slices.Contains([]State{StateAcked, StateDead, StateExpired, StateCancelled}, s.State)
+	return slices.Contains([]State{StateAcked, StateDead, StateExpired, StateCancelled, StateUnknown, "settled"}, s.State)
 }
 
 // flowCheck judges one flow.
@@ -88,13 +122,20 @@ type flowCheck struct {
 func (h *Flows) Check() (v Verdict) {
 	for _, f := range h.Flows {
 		c := flowCheck{h, &v, f}
+		c.checkAborted()
+		mayHaveLostData := h.Volatile && len(h.Conditions.Outages) > 0
+		if mayHaveLostData || f.First.mayBeRedrivenTwice() {
+			continue
+		}
+		if f.Publish.Outcome == Done {
+			c.checkRuns(f.First, nil)
+		}
 		c.checkJob(f.First, nil)
 		for _, s := range f.Statuses {
-			c.checkStatus(f.First, nil, s, "flow/status")
+			c.checkHandle(s)
 		}
 		if f.Final != nil {
 			v.Require(f.Final.ended(), "flow/never", "flow %s is still %s after all work has ended", f.First.Name, f.Final.State)
-			c.checkStatus(f.First, nil, *f.Final, "flow/status")
 		}
 	}
 	return v
@@ -103,12 +144,15 @@ func (h *Flows) Check() (v Verdict) {
 // checkJob judges a job and those that it leads to. cancels are the requests that cancel an earlier job.
 func (c flowCheck) checkJob(j *FlowJob, cancels []Call) {
 	cancels = slices.Concat(cancels, j.Cancels)
+	c.checkExpectations(j, cancels)
 	confirmed := 0
 	for _, r := range j.Runs {
-		first := j.Runs[0]
-		c.Require(r.Place == first.Place && r.Creator == first.Creator, "flow/once", "job %s was stored at %s by run %d, and at %s by run %d",
+		first := j.Runs[slices.IndexFunc(j.Runs, func(other *FlowRun) bool { return other.Copy == r.Copy })]
+		storedAgain := j.Callback && c.flow.wasRedriven() // behind the copies of its parts
+		c.Require((r.Place == first.Place || storedAgain) && r.Creator == first.Creator, "flow/once", "job %s was stored at %s by run %d, and at %s by run %d",
 			j.Name, first.Place, first.Creator, r.Place, r.Creator)
-		c.Require(j.MaxAttempts == 0 || r.Attempt <= j.MaxAttempts, "flow/attempts", "job %s had attempt %d of %d", j.Name, r.Attempt, j.MaxAttempts)
+		limits := c.attemptLimits(j)
+		c.Require(slices.Contains(limits, 0) || r.Attempt <= slices.Max(limits), "flow/attempts", "job %s had attempt %d of %v", j.Name, r.Attempt, limits)
 		if r.Ending == nil || r.Ending.Outcome != Done {
 			continue
 		}
@@ -141,9 +185,9 @@ func (c flowCheck) checkCreation(parent, child *FlowJob, cancels []Call) {
 		}
 		c.Require(slices.ContainsFunc(parent.Runs, mayHaveCreated), "flow/once", "job %s is from run %d, which did not end %s", child.Name, r.Creator, parent.Name)
 	}
-	lostAllLeases := child.MaxAttempts > 0 && c.Conditions.FirstFault != Never
-	excused := lostAllLeases || child.MayExpire || anyPossible(Never, c.Purges, cancels, child.Cancels)
-	c.Require(winner == nil || len(child.Runs) > 0 || excused, "flow/never", "job %s never ran, although %s has returned it", child.Name, parent.Name)
+	if winner != nil {
+		c.checkRuns(child, cancels)
+	}
 }
 
 // checkCallback requires that all parts had ended when a callback started, and that it saw how.
@@ -157,7 +201,9 @@ func (c flowCheck) checkCallback(parent *FlowJob, r *FlowRun, cancels []Call) {
 	c.Require(len(r.Parts) == len(parent.Parts), "flow/parts", "callback %s saw %d of %d parts", parent.Next.Name, len(r.Parts), len(parent.Parts))
 	for i, s := range r.Parts[:min(len(r.Parts), len(parent.Parts))] {
 		c.Require(s.ended(), "flow/early", "callback %s saw part %s as %s", parent.Next.Name, parent.Parts[i].Name, s.State)
-		c.checkStatus(parent.Parts[i], cancels, s, "flow/parts")
+		if !s.mayBeRemoved() || !c.RemovesJobs {
+			c.checkStatus(parent.Parts[i], cancels, s, "flow/parts")
+		}
 	}
 }
 
@@ -165,8 +211,7 @@ func (c flowCheck) checkCallback(parent *FlowJob, r *FlowRun, cancels []Call) {
 func (c flowCheck) mayHaveEnded(j *FlowJob, cancels []Call, t time.Duration) bool {
 	for ; ; j = j.Next {
 		cancels = slices.Concat(cancels, j.Cancels)
-		lostAllLeases := j.MaxAttempts > 0 && !c.Conditions.Calm(t)
-		if lostAllLeases || j.MayExpire || anyPossible(t, c.Purges, cancels) {
+		if c.mayHaveEndedUnrun(j, cancels, t) || j.mayHaveDied(t) || c.mayBeReplaced(j) {
 			return true
 		}
 		if !j.mayHaveSettled(t) || j.Next == nil {
@@ -193,22 +238,28 @@ func (c flowCheck) checkStatus(first *FlowJob, cancels []Call, s FlowStatus, rul
 // fits reports whether a job can have had a status, and have been the current one of its chain.
 func (c flowCheck) fits(j *FlowJob, cancels []Call, s FlowStatus) bool {
 	winner := j.confirmedRun(Never)
+	if c.mayBeReplaced(j) && winner == nil { // the answer may be about any other flow
+		return true
+	}
 	switch s.State {
 	case StateAcked:
 		return j.Ending == Returns && slices.ContainsFunc(j.Runs, func(r *FlowRun) bool {
-			return r.Ending != nil && r.Ending.PossibleBy(s.End) && r.Result == s.Result && (winner == nil || winner == r)
+			resultFits := r.Result == s.Result || s.ResultLost && c.Forgets
+			return r.Ending != nil && r.Ending.PossibleBy(s.End) && resultFits && (winner == nil || winner == r)
 		})
 	case StateDead:
 		rejected := j.Ending == Rejects && j.mayHaveSettled(s.End)
-		return rejected || winner == nil && j.MaxAttempts > 0 && s.Attempts == j.MaxAttempts
+		exhausted := slices.ContainsFunc(c.attemptLimits(j), func(limit int) bool { return limit > 0 && s.Attempts >= limit })
+		expired := c.DeadExpired && c.mayExpire(j, s.End)
+		return rejected || j.mayHaveDied(s.End) || winner == nil && (exhausted || expired)
 	case StateCancelled:
-		batchWasOpen := j.Ending == ReturnsBatch && len(j.Next.Runs) == 0
-		return anyPossible(s.End, cancels) && (winner == nil || batchWasOpen)
+		batchWasOpen := j.Ending == ReturnsBatch && (len(j.Next.Runs) == 0 || c.flow.wasRedriven())
+		return anyPossible(s.End, cancels) && (winner == nil || batchWasOpen || j.Ending == Rejects)
 	case StateExpired:
-		return winner == nil && (j.MayExpire || anyPossible(s.End, c.Purges))
+		return winner == nil && c.mayExpire(j, s.End)
 	case StateWaiting:
-		return j.Next != nil && j.mayHaveSettled(s.End) && (j.Ending == Continues || !j.Next.startedBefore(s.Start))
-	case "settled":
+		return j.Next != nil && j.mayHaveSettled(s.End) && (j.Ending == Continues || !j.Next.startedBefore(s.Start) || c.flow.wasRedriven())
+	case "settled", StateUnknown:
 		return false
 	}
 	reported := func(r *FlowRun) bool { return r.Attempt == s.Attempts && slices.Contains(r.Progress, s.Progress) }

@@ -38,15 +38,18 @@ func (v *Verdict) Require(holds bool, rule Rule, format string, args ...any) {
 	}
 }
 
-// Describe returns the first violations.
+// Describe returns the first violation of each rule.
 func (v Verdict) Describe() string {
-	const shown = 3
 	var lines []string
-	for _, violation := range v[:min(shown, len(v))] {
-		lines = append(lines, "VIOLATION "+violation.String())
+	shown := map[Rule]bool{}
+	for _, violation := range v {
+		if !shown[violation.Rule] {
+			shown[violation.Rule] = true
+			lines = append(lines, "VIOLATION "+violation.String())
+		}
 	}
-	if len(v) > shown {
-		lines = append(lines, fmt.Sprintf("and %d more", len(v)-shown))
+	if len(v) > len(lines) {
+		lines = append(lines, fmt.Sprintf("and %d more", len(v)-len(lines)))
 	}
 	return strings.Join(lines, "\n")
 }

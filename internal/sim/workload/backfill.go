@@ -122,7 +122,7 @@ func (w *backfill) Check(ctx context.Context) error {
 	if err := Eventually(ctx, func() error { return w.readLeases(ctx) }); err != nil {
 		return err
 	}
-	w.history.Sends, w.history.ShortOfMemory = w.sends, BacklogBytes(w.Choices) != 0
+	w.history.Sends, w.history.ShortOfMemory = w.sends, w.Limit(BacklogBytes) != 0
 	for _, violation := range w.history.Check() {
 		w.Require(false, violation.Rule, "%s", violation.Text)
 	}

@@ -19,11 +19,12 @@ type Choices struct {
 
 	mu     sync.Mutex
 	chosen map[string]string // the values that differ from the plain one; empty for a switch
+	asked  map[string]bool   // the names that the run has considered
 }
 
 // NewChoices returns the choices of a seed. Those in with are turned on, and those in without get their plain value.
 func NewChoices(seed uint64, with, without []string) *Choices {
-	return &Choices{seed: seed, with: with, without: without, chosen: map[string]string{}}
+	return &Choices{seed: seed, with: with, without: without, chosen: map[string]string{}, asked: map[string]bool{}}
 }
 
 // fixedChoices returns choices of which only the listed ones are on. An entry is "name" or "name=value", and replaces
@@ -50,6 +51,9 @@ func (c *Choices) Drawn(name string, percent int) bool { return c.Rand(name).Int
 
 // On reports whether a feature is on, which it is for the given percentage of seeds.
 func (c *Choices) On(name string, percent int) bool {
+	c.mu.Lock()
+	c.asked[name] = true
+	c.mu.Unlock()
 	wanted := c.Drawn(name, percent) || slices.Contains(c.with, name)
 	if c.fixed != nil {
 		_, wanted = c.fixed[name]
@@ -91,6 +95,13 @@ func (c *Choices) record(name, value string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.chosen[name] = value
+}
+
+// Asked returns the sorted names of all choices so far, including those that are off.
+func (c *Choices) Asked() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Sorted(maps.Keys(c.asked))
 }
 
 // Chosen returns the sorted names of the choices so far that are not plain, and the same with their values.

@@ -67,29 +67,29 @@ func (w *cleanup) chooseSettings() {
 	s := w.settings
 	s.Set("segment_bytes", "64KiB")
 	s.Maybe("partitions", 40, "2")
-	s.Maybe("segment_age", 50, "1s", "3s")
+	s.Maybe("segment_age", 50)
 	if w.thinning = !w.HeldBefore("0.5.0") && w.On("cleanup.thinning", 20); w.thinning {
 		s.Set("retention", "2s")
 	} else {
-		s.Maybe("cleanup", 60, "compact", "compact", "compact,delete")
-		s.Maybe("retention", 70, "2s", "5s")
+		s.Maybe("cleanup", 60)
+		s.Maybe("retention", 70)
 	}
 	policy := protocol.Cleanup(s.Get("cleanup"))
-	s.Maybe("retention_bytes", 35, "100KiB", "160KiB")
-	s.Maybe("retention_policy", 30, "interest")
+	s.Maybe("retention_bytes", 35)
+	s.Maybe("retention_policy", 30)
 	if policy != protocol.CleanupDelete {
-		s.Maybe("delete_retention", 70, "0", "3s", "8s")
-		s.Maybe("min_dirty", 70, "0%", "0%", "10%", "100%")
+		s.Maybe("delete_retention", 70)
+		s.Maybe("min_dirty", 70)
 	}
 	if policy != protocol.CleanupDelete && !w.HeldBefore("0.5.0") {
-		s.Maybe("min_compaction_lag", 35, "1s", "4s")
-		s.Maybe("max_compaction_lag", 35, "5s")
+		s.Maybe("min_compaction_lag", 35)
+		s.Maybe("max_compaction_lag", 35)
 	}
-	if !w.thinning && s.Maybe("archive", 40, "yes") {
+	if !w.thinning && s.Maybe("archive", 40) {
 		if policy != protocol.CleanupDelete || s.Duration("retention") < time.Minute { // it must exceed retention
-			s.Maybe("archive_retention", 30, "8s")
+			s.Maybe("archive_retention", 30)
 		}
-		s.Maybe("archive_bytes", 30, "130KiB")
+		s.Maybe("archive_bytes", 30)
 	}
 	w.history.Standalone = w.Standalone
 	w.history.CleanupSettings = model.CleanupSettings{

@@ -74,6 +74,7 @@ func (w *cron) startTopic(ctx context.Context, topic string) error {
 	if err := settings.CreateTopic(ctx, w.operators.Admin); err != nil {
 		return err
 	}
+	NewTarget(w.operators.Admin, settings).Operate()
 	for _, policy := range []client.CronMissed{client.CronMissedLatest, client.CronMissedAll, client.CronMissedSkip} {
 		if err := w.put(w.addSchedule(topic, topic+"-"+policy.String(), policy), w.through(ctx, w.operators.Admin)); err != nil {
 			return err

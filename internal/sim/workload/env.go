@@ -36,9 +36,11 @@ type Kind struct {
 	Percent int // of the seeds
 	New     func(*Env) Workload
 
-	// StateBytes is the memory budget that the workload needs the brokers to have; 0 = any. Such a workload runs alone,
-	// because the others do not expect refusals.
+	// StateBytes is the memory budget that the workload needs the brokers to have; 0 = any. Only workloads with
+	// SharedBytes run beside such a one, because the others do not expect refusals.
 	StateBytes int64
+	// SharedBytes is what the workload's partitions add to that budget.
+	SharedBytes int64
 }
 
 // Native returns the workloads of the native protocol.
@@ -54,7 +56,7 @@ func Native() []Kind {
 		{Name: "cleanup", Percent: 35, New: newCleanup},
 		{Name: "current", Percent: 30, New: newCurrent},
 		{Name: "backfill", Percent: 20, New: newBackfill},
-		{Name: "flows", Percent: 25, New: newFlows},
+		{Name: "flows", Percent: 50, New: newFlows, SharedBytes: 96 << 10},
 		{Name: "transactions", Percent: 25, New: newTransactions},
 	}
 }
@@ -74,6 +76,8 @@ type Brokers struct {
 
 	// DelayMarker delays the next END record of a transactional ID in a partition; nil if the nodes are other processes.
 	DelayMarker func(id, topic string, partition uint32, d time.Duration)
+
+	StateBytes int64 // the memory budget if it is tiny, and otherwise 0
 
 	Standalone bool
 	Auth       bool

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -16,28 +16,32 @@ import (
 const (
 	// Flows start in flowsTopic, and some continue in farTopic. Both have the queue flowQueue.
 	flowsTopic, farTopic, flowQueue = "flows", "flows.far", "steps"
-	// otherQueue is a second queue of flowsTopic, which must get only the first job of each flow.
-	otherQueue = "bystander"
+	// flowQueueChoices begins the choices of both queues, which therefore start with the same settings.
+	flowQueueChoices = "flows.steps"
 
 	// maxFlowJobs keeps a seed fast.
 	maxFlowJobs = 250
 )
 
-// flows is chains and batches with large results, progress and their own limits on attempts.
+// flows is the workload in which features meet. Plain jobs, transactions and a schedule start chains and batches in one
+// queue, which can have any setting and undergo any action.
 type flows struct {
 	*Env
-	admin       *Process
-	handle      *client.Queue
-	maxAttempts int  // of the queues
-	hasOther    bool // otherQueue exists
-	forgets     bool // retention removes the first jobs of flows
+	admin     *Process
+	handle    *client.Queue
+	near, far *Target
 
-	mu      sync.Mutex // guards what follows, and all jobs
-	history model.Flows
-	jobs    map[string]*plannedJob
-	started []*startedFlow
-	runs    int
-	workers []*Process
+	typed     bool // each job has a type of its own, so that latest replaces none
+	redrives  bool // handlers have bugs, and an operator redrives their jobs
+	scheduled bool
+
+	mu       sync.Mutex // guards what follows, and all jobs
+	history  model.Flows
+	jobs     map[string]*plannedJob
+	started  []*startedFlow
+	runs     int
+	workers  []*Process
+	bugFixed bool
 }
 
 // startedFlow is a flow whose first job was confirmed.
@@ -46,10 +50,13 @@ type startedFlow struct {
 	job client.Job
 }
 
-// BatchBytes chooses broker.Options.BatchBytes: little more than the three nested batches that a flow can have.
-func BatchBytes(c *Choices) int64 { return Pick[int64](c, "batch_bytes", 35, 0, 2200) }
-
 func newFlows(e *Env) Workload { return &flows{Env: e, jobs: map[string]*plannedJob{}} }
+
+func (w *flows) locked(f func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	f()
+}
 
 // Start implements Workload.
 func (w *flows) Start(ctx context.Context) (err error) {
@@ -59,216 +66,108 @@ func (w *flows) Start(ctx context.Context) (err error) {
 	if w.admin, err = w.Connect(ctx, "flow-operator"); err != nil {
 		return err
 	}
-	if err := w.createQueues(ctx); err != nil {
+	w.typed = w.On("flows.types", 30)
+	w.redrives = !w.HeldBefore("0.7.0") && w.On("flows.redrives", 45)
+	if err := w.createTargets(ctx); err != nil {
 		return err
 	}
 	if w.handle, err = w.admin.Queue(flowsTopic, flowQueue, client.NoCreate()); err != nil {
 		return err
 	}
-	producer, err := w.admin.NewProducer(client.DeliveryTimeout(time.Minute))
-	if err != nil {
-		return err
-	}
 	w.startFlowWorkers()
-	burst := Pick(w.Choices, "flows.bursts", 35, 1, 25) // a backlog of first jobs fills the limits
-	w.Repeat("flow starts", 600*time.Millisecond, func(ctx context.Context, rng *rand.Rand) {
-		for i := 0; i < burst && ctx.Err() == nil; i++ {
-			w.startFlow(ctx, rng, producer)
-		}
-	})
-	operate := func(name string, percent int, pause time.Duration, step func(context.Context, *rand.Rand, *startedFlow)) {
-		if !w.On(name, percent) {
-			return
-		}
-		w.Repeat(name, pause, func(ctx context.Context, rng *rand.Rand) {
-			ctx, cancel := context.WithTimeout(ctx, operatorPatience)
-			defer cancel()
-			if f := w.recentFlow(rng); f != nil {
-				step(ctx, rng, f)
-			}
-		})
-	}
-	operate("flows.statuses", 80, 200*time.Millisecond, w.askFlow)
-	operate("flows.cancels", 45, 1500*time.Millisecond, w.cancelFlow)
-	operate("flows.purges", 10, 6*time.Second, w.purgeFlows)
-	return nil
+	w.startFlowOperators()
+	return w.startSources(ctx)
 }
 
-func (w *flows) createQueues(ctx context.Context) error {
-	s := w.QueueSettings("flows." + flowQueue)
-	s.Set("visibility", "2s")
-	s.Set("backoff_min", "100ms")
-	s.Set("backoff_max", "500ms")
-	s.Set("max_attempts", "0")
-	s.Maybe("max_attempts", 25, "2", "4")
-	s.Maybe("lease_committed", 30, "yes")
-	s.Maybe("strict_lanes", 20, "yes")
-	s.Maybe("rate", 15, "60/s")
-	s.Maybe("fair", 25, "yes")
-	s.Maybe("key_in_flight", 25, "1", "2")
-	w.maxAttempts = s.Get("max_attempts")
-	w.forgets = w.On("flows.short_retention", 20)
-	retains := w.forgets && s.Maybe("retain", 50, "yes")
-	for _, topic := range []string{flowsTopic, farTopic} {
-		settings := w.TopicSettings(topic)
-		settings.Maybe("partitions", 70, "2", "3")
-		settings.Maybe("max_backlog", 30, "2", "9")
-		if w.forgets {
-			settings.Set("retention", "2s")
-			settings.Set("segment_age", "2s")
-		}
-		if w.forgets && !retains {
-			settings.Set("retention_policy", "interest")
-		}
-		if err := settings.CreateTopic(ctx, w.admin); err != nil {
-			return err
-		}
-		if _, err := w.admin.CreateSubscription(ctx, topic, protocol.SubscriptionSpec{Name: flowQueue, From: protocol.Start, Settings: s.List}, true); err != nil {
-			return err
-		}
-	}
-	if w.hasOther = w.On("flows.second_queue", 30); !w.hasOther {
-		return nil
-	}
-	_, err := w.admin.CreateSubscription(ctx, flowsTopic, protocol.SubscriptionSpec{Name: otherQueue, From: protocol.Start}, true)
-	return err
-}
-
-func (w *flows) startFlow(ctx context.Context, rng *rand.Rand, producer *client.Producer) {
-	w.mu.Lock()
-	if len(w.jobs) >= maxFlowJobs {
-		w.mu.Unlock()
-		return
-	}
-	first := w.plan(rng, fmt.Sprint(len(w.history.Flows)), planning{})
-	f := &model.Flow{First: first.FlowJob}
-	w.history.Flows = append(w.history.Flows, f)
-	w.mu.Unlock()
-	m := first.message(0, nil)
-	m.Topic, m.ID = flowsTopic, first.Name
-	ack, err := producer.Send(ctx, m)
-	w.Note(w.admin.Name, "starts flow %s at %v, error %v", first.Name, ack, err)
-	if err == nil {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		w.started = append(w.started, &startedFlow{f, ack.Job()})
-	}
-}
-
-func (w *flows) recentFlow(rng *rand.Rand) *startedFlow {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if len(w.started) == 0 {
-		return nil
-	}
-	return OneOf(rng, w.started[max(0, len(w.started)-3):]...)
-}
-
-func flowStatusOf(call model.Call, s client.JobStatus) model.FlowStatus {
-	return model.FlowStatus{Call: call, State: model.State(s.State.String()), Attempts: s.Attempts, Result: digestOf(s.Result), Progress: s.Progress}
-}
-
-// observeFlow makes a request that answers with the status of a flow's current job.
-func (w *flows) observeFlow(f *startedFlow, verb string, ask func() (client.JobStatus, error)) (model.FlowStatus, error) {
-	var answer client.JobStatus
-	call, err := w.Call(func() (err error) {
-		answer, err = ask()
+func (w *flows) createTargets(ctx context.Context) (err error) {
+	if w.near, err = w.createTarget(ctx, flowsTopic); err != nil {
 		return err
-	})
-	w.Note(w.admin.Name, "%s of flow %s: %v at %d@%d, %q, error %v", verb, f.First.Name, answer.State, answer.Partition, answer.Offset, answer.Progress, err)
-	w.Require(w.forgets || !errors.Is(err, protocol.UnknownJob), "flow/status", "flow %s cannot be followed: %v", f.First.Name, err)
-	s := flowStatusOf(call, answer)
-	mayBeRemoved := w.forgets && (answer.ResultError != "" || answer.State == protocol.StateExpired || answer.State == protocol.StateSettled)
-	if err == nil && !mayBeRemoved {
-		w.Reach("flow " + answer.State.String())
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		f.Statuses = append(f.Statuses, s)
 	}
-	return s, err
-}
-
-// askFlow needs no error, because the history has it.
-func (w *flows) askFlow(ctx context.Context, rng *rand.Rand, f *startedFlow) {
-	switch rng.IntN(8) {
-	case 0:
-		_, _ = w.observeFlow(f, "wait", func() (client.JobStatus, error) { return w.handle.Wait(ctx, f.job) }) // the history has it
-	case 1:
-		drawn, err := w.handle.Flow(ctx, f.job, 100, 2)
-		if err == nil {
-			w.checkDrawing(f, drawn)
-		}
-	default:
-		_, _ = w.observeFlow(f, "status", func() (client.JobStatus, error) { return w.handle.Status(ctx, f.job.Follow()) }) // likewise
+	if w.far, err = w.createTarget(ctx, farTopic); err != nil {
+		return err
 	}
-}
-
-// checkDrawing requires that the steps of a flow are those that were planned.
-func (w *flows) checkDrawing(f *startedFlow, drawn client.Flow) {
-	planned := f.First
-	for i, step := range drawn.Steps {
-		unreadable := step.Type == "" && (w.forgets || !step.Status.Ended() || step.Status.Offset == client.NoOffset) // removed, or not visible yet
-		if !w.Require(planned != nil && (step.Type == planned.Name || unreadable), "flow/status", "step %d of flow %s is %+v", i, f.First.Name, step) {
-			return
-		}
-		planned = planned.Next
+	strongest := ordinary
+	if w.On("flows.lossy", 25) {
+		strongest = lossy
 	}
+	return errors.Join(w.near.drawSettings(ctx, strongest), w.far.drawSettings(ctx, strongest))
 }
 
-// cancelFlow cancels a whole flow, or one part of the batch that its first job has returned.
-func (w *flows) cancelFlow(ctx context.Context, rng *rand.Rand, f *startedFlow) {
-	if len(f.First.Parts) > 0 && rng.IntN(2) == 0 {
-		w.cancelPart(ctx, f, rng.IntN(len(f.First.Parts)))
-		return
+func (w *flows) createTarget(ctx context.Context, name string) (*Target, error) {
+	topic := w.TopicSettings(name)
+	if err := topic.CreateTopic(ctx, w.admin); err != nil {
+		return nil, err
 	}
-	w.noteCancel(f.First)
-	s, err := w.observeFlow(f, "cancel", func() (client.JobStatus, error) { return w.handle.Cancel(ctx, f.job) })
-	if err == nil && s.State == model.StateCancelled {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		f.Stopped = append(f.Stopped, s.Call)
+	queue := w.QueueSettings(flowQueueChoices)
+	queue.Set("visibility", "2s")
+	queue.Set("backoff_min", "100ms")
+	queue.Set("backoff_max", "1s")
+	queue.Set("max_attempts", "0")
+	_, err := w.admin.CreateSubscription(ctx, name, protocol.SubscriptionSpec{Name: flowQueue, From: protocol.Start, Settings: queue.List}, true)
+	t := NewTarget(w.admin, topic).WithQueue(flowQueue, queue)
+	t.name = name // the two topics undergo different actions
+	return t, err
+}
+
+func (w *flows) targetOf(topic string) *Target {
+	if topic == farTopic {
+		return w.far
 	}
+	return w.near
 }
 
-// noteCancel precedes a request, because a callback may see its effect before the answer arrives.
-func (w *flows) noteCancel(j *model.FlowJob) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	j.Cancels = append(j.Cancels, model.Call{Start: w.Now(), End: model.Never})
-}
+// settingsSoFar translates what the operator has done for the model.
+func (w *flows) settingsSoFar() model.FlowSettings {
+	s := model.FlowSettings{Held: w.HeldBefore("0.7.0"), Retain: true}
+	for _, t := range []*Target{w.near, w.far} {
+		removesAny := t.Ever("retention_bytes", "cleanup") || len(t.Calls(Trims)) > 0
+		sparesJobs := t.Always("retain") || t.Always("retention_policy")
+		weakDurability := slices.Min(t.Values("durability")) < int(protocol.LevelDurable)
 
-func (w *flows) cancelPart(ctx context.Context, f *startedFlow, n int) {
-	i := 0
-	for part, err := range w.handle.Parts(ctx, f.job.OmitResult()) {
-		if err == nil && i == n {
-			w.noteCancel(f.First.Parts[n])
-			s, err := w.handle.Cancel(ctx, client.JobAt(part.Partition, part.Offset))
-			w.Note(w.admin.Name, "cancels part %s: %v, error %v", f.First.Parts[n].Name, s.State, err)
-			return
-		}
-		i++
+		s.MaxAttempts = append(s.MaxAttempts, t.Values("max_attempts")...)
+		s.Purges = append(s.Purges, t.Calls(Purges)...)
+		s.Latest = s.Latest || t.Ever("latest") && !w.typed
+		s.TTL = s.TTL || t.Ever("ttl")
+		s.DeadExpired = s.DeadExpired || t.Ever("dead_expired")
+		s.Compacted = s.Compacted || t.Ever("cleanup")
+		s.Forgets = s.Forgets || removesAny || t.Ever("retention")
+		s.RemovesJobs = s.RemovesJobs || removesAny || t.Ever("retention") && !sparesJobs
+		s.Retain = s.Retain && t.Always("retain") && !removesAny
+		s.Volatile = s.Volatile || weakDurability || t.Ever("replica_ack")
 	}
+	return s
 }
 
-func (w *flows) purgeFlows(ctx context.Context, _ *rand.Rand, _ *startedFlow) {
-	w.mu.Lock()
-	w.history.Purges = append(w.history.Purges, model.Call{Start: w.Now(), End: model.Never})
-	w.mu.Unlock()
-	n, err := w.admin.PurgeSubscription(ctx, flowsTopic, flowQueue)
-	w.Note(w.admin.Name, "purges %d jobs, error %v", n, err)
-}
-
-// Drain implements Workload. A step may be on its way between two partitions, so the queues must stay empty for a while.
+// Drain implements Workload. The limits stay as they are.
 func (w *flows) Drain(ctx context.Context) error {
 	if w.admin == nil {
 		return nil
 	}
+	if err := errors.Join(w.near.Resume(ctx), w.far.Resume(ctx), w.stopSchedule(ctx)); err != nil {
+		return err
+	}
+	if err := w.awaitIdle(ctx); err != nil || !w.redrives {
+		return err
+	}
+	// One redrive after the fix must complete every flow.
+	w.locked(func() { w.bugFixed = true })
+	for _, topic := range []string{flowsTopic, farTopic} {
+		if err := Eventually(ctx, func() error { return w.redrive(ctx, topic, 0) }); err != nil {
+			return err
+		}
+	}
+	return w.awaitIdle(ctx)
+}
+
+// awaitIdle waits until the queues have been empty for a while, because a step may be on its way between two partitions.
+func (w *flows) awaitIdle(ctx context.Context) error {
 	return Eventually(ctx, func() error {
 		before, err := w.countSettled(ctx)
 		if err != nil {
+			Sleep(ctx, time.Second)
 			return err
 		}
-		Sleep(ctx, 12*time.Second) // longer than an attempt of the relay
+		Sleep(ctx, 12*time.Second) // longer than an attempt of the relay, and than a transaction
 		after, err := w.countSettled(ctx)
 		if err == nil && after != before {
 			err = errors.New("flows are still running")
@@ -300,24 +199,28 @@ func (w *flows) Check(ctx context.Context) error {
 	if w.admin == nil {
 		return nil
 	}
-	if err := w.Drain(ctx); err != nil {
+	if err := w.awaitIdle(ctx); err != nil {
 		return err
 	}
-	for i := 0; i < len(w.started) && !w.forgets && !w.Failed(); i++ {
-		f := w.started[i]
+	for _, f := range w.started {
 		err := Eventually(ctx, func() error {
 			s, err := w.observeFlow(f, "last status", func() (client.JobStatus, error) { return w.handle.Status(ctx, f.job.Follow()) })
-			if f.Final = &s; errors.Is(err, protocol.UnknownJob) { // that is a violation already
-				return nil
-			}
-			return err
+			f.Final = &s
+			return unless(err, protocol.UnknownJob)
 		})
 		if err != nil {
 			return err
 		}
 	}
+	err := Eventually(ctx, func() error {
+		return errors.Join(w.readLetters(ctx, flowsTopic), w.readLetters(ctx, farTopic), w.readStream(ctx, client.IncludeDeleted()))
+	})
+	if err != nil {
+		return err
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.history.FlowSettings = w.settingsSoFar()
 	w.history.Conditions = w.Conditions()
 	w.Report(w.history.Check())
 	return nil

@@ -50,6 +50,7 @@ func (w *groups) Start(ctx context.Context) error {
 	if err := w.settings.CreateTopic(ctx, w.admin); err != nil {
 		return err
 	}
+	NewTarget(w.admin, w.settings).Operate()
 	w.chooseStyle()
 	if w.style.commits == atomicCommits {
 		if err := w.TopicSettings(groupOutputs).CreateTopic(ctx, w.admin); err != nil {

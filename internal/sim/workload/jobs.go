@@ -38,7 +38,7 @@ type jobQueue struct {
 	letters string        // the dead-letter topic
 	outputs string        // the topic that transactions write to
 	workers []*Process
-	resume  bool // it may be paused
+	target  *Target
 
 	redriveOnlyFailed bool
 }
@@ -50,14 +50,14 @@ func (w *jobs) Start(ctx context.Context) (err error) {
 	if w.admin, err = w.Connect(ctx, "operator"); err != nil {
 		return err
 	}
-	w.history.ShortOfMemory = BacklogBytes(w.Choices) != 0
-	w.history.ReadsInSteps = ScanSteps(w.Choices) != 0
+	w.history.ShortOfMemory = w.Limit(BacklogBytes) != 0
+	w.history.ReadsInSteps = w.Limit(ScanSteps) != 0
 	w.history.UpgradeHeld = w.HeldBefore("0.6.0")
 	w.settings = w.TopicSettings(jobsTopic)
 	w.settings.Maybe("partitions", 70, "2", "3", "4")
-	w.settings.Maybe("ttl", 25, "4s", "9s")
+	w.settings.Maybe("ttl", 25)
 	w.settings.Maybe("max_backlog", 10, "40", "150")
-	w.settings.Maybe("destination", 15, "yes")
+	w.settings.Maybe("destination", 15)
 	if err := w.settings.CreateTopic(ctx, w.admin); err != nil {
 		return err
 	}
@@ -97,6 +97,7 @@ func (w *jobs) createQueue(ctx context.Context, name string) (err error) {
 	if w.On(name+".partial_changes", 20) {
 		w.changeBackoffsSingly(ctx, q)
 	}
+	q.target = NewTarget(w.admin, w.settings).WithQueue(name, s)
 	w.queues = append(w.queues, q)
 	w.history.Queues = append(w.history.Queues, q.Queue)
 	q.handle, err = w.admin.Queue(jobsTopic, name, client.NoCreate())
@@ -129,26 +130,26 @@ func (w *jobs) chooseQueueSettings(name string) *Settings {
 	s.Set("visibility", "2s")
 	s.Set("backoff_min", "200ms")
 	s.Set("backoff_max", "1s")
-	s.Maybe("visibility", 30, "500ms", "5s")
-	s.Maybe("backoff_min", 30, "0", "700ms")
-	s.Maybe("backoff_jitter", 20, "50")
-	s.Maybe("max_attempts", 60, "0", "1", "2", "3")
-	s.Maybe("max_in_flight", 15, "2", "5")
-	s.Maybe("consumer_in_flight", 15, "1", "3")
-	s.Maybe("lease_committed", 40, "yes")
-	s.Maybe("strict_lanes", 30, "yes")
-	s.Maybe("dead_expired", 40, "yes")
-	s.Maybe("rate", 30, "15/s", "40/s")
-	ordered := s.Maybe("ordered", 20, "yes")
+	s.Maybe("visibility", 30)
+	s.Maybe("backoff_min", 30)
+	s.Maybe("backoff_jitter", 20)
+	s.Maybe("max_attempts", 60)
+	s.Maybe("max_in_flight", 15)
+	s.Maybe("consumer_in_flight", 15)
+	s.Maybe("lease_committed", 40)
+	s.Maybe("strict_lanes", 30)
+	s.Maybe("dead_expired", 40)
+	s.Maybe("rate", 30)
+	ordered := s.Maybe("ordered", 20)
 	if w.HeldBefore("0.5.0") {
 		return s
 	}
-	s.Maybe("fair", 45, "yes")
-	limitsKeys := !ordered && s.Maybe("key_in_flight", 20, "1", "2")
-	if s.Maybe("latest", 25, "yes") {
-		s.Maybe("quiet", 50, "100ms", "600ms")
+	s.Maybe("fair", 45)
+	limitsKeys := !ordered && s.Maybe("key_in_flight", 20)
+	if s.Maybe("latest", 25) {
+		s.Maybe("quiet", 50)
 	} else if limitsKeys && !w.HeldBefore("0.6.0") {
-		s.Maybe("backoff_frees_key", 50, "yes")
+		s.Maybe("backoff_frees_key", 50)
 	}
 	return s
 }
@@ -181,10 +182,7 @@ func rulesOf(s *Settings) model.QueueSettings {
 // Drain implements Workload.
 func (w *jobs) Drain(ctx context.Context) error {
 	for _, q := range w.queues {
-		if !q.resume {
-			continue
-		}
-		if err := Eventually(ctx, func() error { return w.admin.ResumeSubscription(ctx, jobsTopic, q.Name) }); err != nil {
+		if err := q.target.Resume(ctx); err != nil {
 			return fmt.Errorf("resume queue %s: %w", q.Name, err)
 		}
 	}

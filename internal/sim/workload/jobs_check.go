@@ -20,6 +20,12 @@ func (w *jobs) Check(ctx context.Context) error {
 	if err := w.Drain(ctx); err != nil {
 		return err
 	}
+	for _, q := range w.queues {
+		q.Pauses = q.target.pauses
+		for _, call := range q.target.Calls(Purges) {
+			w.recordAction(q, &model.Action{Call: call, Kind: model.PurgeAll})
+		}
+	}
 	if err := Eventually(ctx, func() error { return w.readFinalState(ctx) }); err != nil {
 		return err
 	}

@@ -13,21 +13,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// operatorPatience is how long an operator waits for an answer. It is short, so that requests are abandoned and arrive late.
-const operatorPatience = 3 * time.Second
-
 // startOperators starts the clients that inspect and change the jobs of a queue.
 func (w *jobs) startOperators(q *jobQueue) {
 	maybe := func(name string, percent int, pause time.Duration, step func(context.Context, *rand.Rand, *jobQueue)) {
-		name = q.Name + "." + name
-		if !w.On(name, percent) {
-			return
-		}
-		w.Repeat(name, pause, func(ctx context.Context, rng *rand.Rand) {
-			ctx, cancel := context.WithTimeout(ctx, operatorPatience)
-			defer cancel()
-			step(ctx, rng, q)
-		})
+		w.operate(q.Name+"."+name, percent, pause, func(ctx context.Context, rng *rand.Rand) { step(ctx, rng, q) })
 	}
 	w.Repeat(q.Name+".diagnoses", time.Second, func(ctx context.Context, _ *rand.Rand) {
 		_ = w.diagnose(ctx, q) // the model judges the answer
@@ -36,8 +25,7 @@ func (w *jobs) startOperators(q *jobQueue) {
 	maybe("waits", 40, 500*time.Millisecond, w.waitForJob)
 	maybe("handles", 60, 400*time.Millisecond, w.followSaved)
 	maybe("actions", 30, 400*time.Millisecond, w.actOnJob)
-	maybe("pauses", 15, 4*time.Second, w.pause)
-	maybe("purges", 10, 6*time.Second, w.purge)
+	q.target.Operate(Pauses, Purges)
 	maybe("listings", 30, time.Second, w.list)
 	if !w.HeldBefore("0.5.0") {
 		maybe("cancels", 45, 400*time.Millisecond, w.cancel)
@@ -189,37 +177,6 @@ func (w *jobs) changeDelay(ctx context.Context, rng *rand.Rand, _ *jobQueue) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	j.Change = change
-}
-
-// pause pauses the queue for a moment.
-func (w *jobs) pause(ctx context.Context, rng *rand.Rand, q *jobQueue) {
-	if q.resume { // an earlier request may still arrive
-		return
-	}
-	q.resume = true
-	paused := w.admin.PauseSubscription(ctx, jobsTopic, q.Name)
-	w.Note("operator", "pauses %s, error %v", q.Name, paused)
-	p := model.Period{From: w.Now()}
-	Sleep(ctx, Between(rng, 0, 2*time.Second))
-	p.Until = w.Now()
-	resumed := w.admin.ResumeSubscription(ctx, jobsTopic, q.Name)
-	w.Note("operator", "resumes %s, error %v", q.Name, resumed)
-	q.resume = paused != nil || resumed != nil
-	if paused == nil {
-		q.Pauses = append(q.Pauses, p)
-	}
-}
-
-func (w *jobs) purge(ctx context.Context, _ *rand.Rand, q *jobQueue) {
-	call, err := w.Call(func() error {
-		_, err := w.admin.PurgeSubscription(ctx, jobsTopic, q.Name)
-		return err
-	})
-	w.Note("operator", "purges %s, error %v", q.Name, err)
-	if err != nil { // partitions fail independently
-		call.Outcome = model.Unknown
-	}
-	w.recordAction(q, &model.Action{Call: call, Kind: model.PurgeAll})
 }
 
 // list reads the counters, and the unsettled jobs of a partition.

@@ -9,12 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// BacklogBytes chooses broker.Options.BacklogBytes: enough for two keys and no priorities, or for some of both.
-func BacklogBytes(c *Choices) int64 { return Pick[int64](c, "backlog_bytes", 15, 0, 600, 2500) }
-
-// ScanSteps chooses broker.Options.ScanSteps.
-func ScanSteps(c *Choices) int { return Pick(c, "scan_steps", 30, 0, 3, 20) }
-
 // askActivity returns an error unless the answer covers all partitions.
 func (w *jobs) askActivity(ctx context.Context, q *jobQueue) (answer activity.Queue, call model.Call, err error) {
 	call, err = w.Call(func() error {

@@ -21,20 +21,16 @@ type Settings struct {
 // TopicSettings returns the settings of a topic. The seed has chosen those that change no rule.
 func (e *Env) TopicSettings(topic string) *Settings {
 	s := &Settings{env: e, owner: topic, table: protocol.Settings}
-	s.Maybe("segment_bytes", 70, "64KiB")
+	s.Maybe("segment_bytes", 70)
 	s.Maybe("segment_age", 20, "2s", "15s")
-	if !s.Maybe("compress", 10, "yes") && !e.HeldBefore("0.5.0") {
-		s.Maybe("compression", 35, "lz4")
+	if !s.Maybe("compress", 10) && !e.HeldBefore("0.5.0") {
+		s.Maybe("compression", 35)
 	}
 	if !e.HeldBefore("0.5.0") {
-		s.Maybe("key_hash", 20, "murmur2", "crc32")
+		s.Maybe("key_hash", 20)
 	}
-	switch {
-	case e.Standalone:
-	case e.LosesDisks:
-		s.Maybe("replicas", 15, "5")
-	default:
-		s.Maybe("replicas", 25, "1", "2", "5")
+	if !e.Standalone {
+		s.Maybe("replicas", 25)
 	}
 	return s
 }
@@ -49,17 +45,26 @@ func (e *Env) QueueSettings(queue string) *Settings {
 
 // Set sets a value, written as on the command line. It panics if the value is invalid.
 func (s *Settings) Set(name, text string) {
-	value, err := setting.Parse(s.spec(name), text)
-	if err != nil {
-		panic(fmt.Sprintf("%s=%s: %v", name, text, err))
-	}
+	value := s.parse(name, text)
 	s.List = slices.DeleteFunc(s.List, func(old protocol.Setting) bool { return old.ID == value.ID })
 	s.List = append(s.List, value)
 	s.env.Reach("setting " + name)
 }
 
-// Maybe sets one of the values for the given percentage of seeds, and reports whether it did.
+func (s *Settings) parse(name, text string) protocol.Setting {
+	value, err := setting.Parse(s.spec(name), text)
+	if err != nil {
+		panic(fmt.Sprintf("%s=%s: %v", name, text, err))
+	}
+	return value
+}
+
+// Maybe sets one of the catalog's values for the given percentage of seeds, and reports whether it did. A workload
+// names values of its own only if those of the catalog do not fit its load.
 func (s *Settings) Maybe(name string, percent int, texts ...string) bool {
+	if len(texts) == 0 {
+		texts = s.env.valuesOf(name)
+	}
 	choice := s.owner + "." + name
 	if fixed := s.env.fixed[choice]; fixed != "" { // a test may set any value
 		texts = []string{fixed}

@@ -58,6 +58,7 @@ func (w *streams) Start(ctx context.Context) (err error) {
 	if w.history.MaxBacklog > 0 || w.On("streams.commits", 30) {
 		w.Go(w.commitProgress)
 	}
+	NewTarget(w.admin, w.settings).Operate()
 	w.operate("streams.lookups", 60, 600*time.Millisecond, w.lookUpTime)
 	w.operate("streams.more_partitions", 20, 4*time.Second, w.grow)
 	return w.startProducers(ctx)
@@ -66,15 +67,15 @@ func (w *streams) Start(ctx context.Context) (err error) {
 func (w *streams) chooseSettings() {
 	s := w.settings
 	s.Maybe("partitions", 70, "2", "3")
-	s.Maybe("max_message_bytes", 35, "2KiB")
-	s.Maybe("id_window", 60, "0", "2s", "2s", "5s", "5s")
-	s.Maybe("max_ids", 30, "4", "15")
+	s.Maybe("max_message_bytes", 35)
+	s.Maybe("id_window", 60)
+	s.Maybe("max_ids", 30)
 	if !w.HeldBefore("0.5.0") {
-		s.Maybe("log_append_time", 20, "yes")
+		s.Maybe("log_append_time", 20)
 	}
-	s.Maybe("durability", 45, "none", "written", "written", "written", "quorum")
+	s.Maybe("durability", 45)
 	if !w.Standalone {
-		s.Maybe("replica_ack", 30, "leader")
+		s.Maybe("replica_ack", 30)
 	}
 	if s.IsOn("durability") { // the level none excludes it
 		s.Maybe("max_backlog", 20, "12", "40")

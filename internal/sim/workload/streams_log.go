@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"strconv"
 	"sync"
-	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/sim/model"
@@ -205,16 +204,4 @@ func (t *numberedTopic) addPartitions(ctx context.Context) model.Call {
 // mayBeDamage reports whether a reader's error can come from damage that the simulation has caused.
 func (e *Env) mayBeDamage(err error) bool {
 	return errors.Is(err, protocol.Corrupt) && e.Conditions().Had("damage", "read_error")
-}
-
-// operate repeats a request of an operator, in the given percentage of seeds.
-func (e *Env) operate(name string, percent int, pause time.Duration, step func(context.Context, *rand.Rand)) {
-	if !e.On(name, percent) {
-		return
-	}
-	e.Repeat(name, pause, func(ctx context.Context, rng *rand.Rand) {
-		ctx, cancel := context.WithTimeout(ctx, operatorPatience)
-		defer cancel()
-		step(ctx, rng)
-	})
 }

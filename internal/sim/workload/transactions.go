@@ -80,6 +80,7 @@ func (w *transactions) Start(ctx context.Context) (err error) {
 		if err := t.CreateTopic(ctx, w.admin); err != nil {
 			return err
 		}
+		NewTarget(w.admin, t.Settings).Operate()
 	}
 	w.timeout = Pick(w.Choices, "transactions.timeout", 60, 6*time.Second, 1500*time.Millisecond, 3*time.Second)
 	w.patience = 30 * time.Second
@@ -103,12 +104,12 @@ func (w *transactions) chooseTopic(name string) *txnTopic {
 	s.Maybe("partitions", 60, "2", "2", "3")
 	s.Maybe("durability", 30, "none", "written", "written")
 	if !w.Standalone {
-		s.Maybe("replica_ack", 20, "leader")
+		s.Maybe("replica_ack", 20)
 	}
 	if name == balancesTopic {
 		s.Set("segment_bytes", "64KiB")
 		s.Maybe("segment_age", 80, "1s")
-		if s.Maybe("cleanup", 50, "compact", "compact", "compact,delete") {
+		if s.Maybe("cleanup", 50) {
 			s.Set("min_dirty", "0%")
 		}
 		s.Maybe("retention", 50, "1s", "3s")

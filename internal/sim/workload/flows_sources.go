@@ -1,0 +1,162 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/sim/model"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// scheduleName is the name of the schedule, and of its jobs until they are first seen.
+const scheduleName = "tick"
+
+// startSources starts what publishes the first jobs of flows.
+func (w *flows) startSources(ctx context.Context) error {
+	producer, err := w.admin.NewProducer(client.DeliveryTimeout(time.Minute))
+	if err != nil {
+		return err
+	}
+	burst := Pick(w.Choices, "flows.bursts", 35, 1, 25) // a backlog of first jobs fills the limits
+	w.Repeat("flow starts", 600*time.Millisecond, func(ctx context.Context, rng *rand.Rand) {
+		for i := 0; i < burst && w.Loaded() && w.needsFlows(); i++ {
+			w.publishFlow(ctx, rng, producer)
+		}
+	})
+	if w.On("flows.transactions", 40) {
+		for _, id := range []string{"flow-txn-0", "flow-txn-1"} {
+			w.Repeat(id, 2*time.Second, func(ctx context.Context, rng *rand.Rand) {
+				w.Note(id, "ends a transaction, error %v", w.publishInTransaction(ctx, rng, id))
+			})
+		}
+	}
+	if w.scheduled = w.On("flows.schedule", 30); !w.scheduled {
+		return nil
+	}
+	_, err = w.admin.PutCron(ctx, client.Cron{Topic: flowsTopic, Name: scheduleName, Every: 2 * time.Second, Value: jobValue(scheduleName, 0)})
+	if isNoRoom(err) {
+		return nil
+	}
+	return err
+}
+
+func (w *flows) stopSchedule(ctx context.Context) error {
+	if !w.scheduled {
+		return nil
+	}
+	return Eventually(ctx, func() error { return unless(w.admin.DeleteCron(ctx, flowsTopic, scheduleName), protocol.UnknownCron) })
+}
+
+func (w *flows) needsFlows() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.jobs) < maxFlowJobs
+}
+
+// newFlow plans a flow whose first job is published now.
+func (w *flows) newFlow(rng *rand.Rand) (*model.Flow, client.Message) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	first := w.plan(rng, fmt.Sprint(len(w.history.Flows)), planning{})
+	f := &model.Flow{First: first.FlowJob, Publish: model.Call{Start: w.Now(), End: model.Never}}
+	w.history.Flows = append(w.history.Flows, f)
+	m := first.message(0, nil)
+	m.Topic = flowsTopic
+	return f, m
+}
+
+// published records the outcome of a flow's publish or transaction.
+func (w *flows) published(f *model.Flow, ack client.Ack, outcome model.Outcome) {
+	w.Note(w.admin.Name, "starts flow %s with key %q at %v: %v", f.First.Name, f.First.Key, ack, outcome)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	f.Publish.Outcome = outcome
+	if outcome == model.Done {
+		f.Publish.End = w.Now()
+		w.started = append(w.started, &startedFlow{f, ack.Job()})
+	}
+}
+
+func (w *flows) publishFlow(ctx context.Context, rng *rand.Rand, producer *client.Producer) {
+	f, m := w.newFlow(rng)
+	// The retry of a message whose ID has left a short window may be stored again.
+	mayBeStoredTwice := w.near.Ever("id_window") && w.On("faults", 80)
+	if rng.IntN(2) == 0 && !mayBeStoredTwice {
+		m.ID = f.First.Name
+	}
+	ack, err := producer.Send(ctx, m)
+	if err != nil {
+		w.Note(w.admin.Name, "cannot start flow %s: %v", f.First.Name, err)
+	}
+	if err == nil && ack.Scheduled() {
+		w.near.Used(DelayedJob)
+	}
+	w.published(f, ack, OutcomeOf(err))
+}
+
+// publishInTransaction starts a few flows together, or aborts them.
+func (w *flows) publishInTransaction(ctx context.Context, rng *rand.Rand, id string) error {
+	if !w.needsFlows() {
+		return nil
+	}
+	const timeout = 5 * time.Second
+	producer, err := w.admin.NewTransactionalProducer(ctx, id, client.TransactionTimeout(timeout), client.DeliveryTimeout(2*timeout))
+	if err != nil {
+		return err
+	}
+	tx, err := producer.Begin(ctx)
+	if err != nil {
+		return errors.Join(err, producer.Close(ctx))
+	}
+	var started []*model.Flow
+	var acks []client.Ack
+	for n := OneOf(rng, 1, 2, 4); n > 0 && err == nil; n-- {
+		f, m := w.newFlow(rng)
+		m.Delay = 0 // a transaction refuses it
+		var ack client.Ack
+		ack, err = tx.Send(ctx, m)
+		started = append(started, f)
+		acks = append(acks, ack)
+		Sleep(ctx, Between(rng, 0, 300*time.Millisecond))
+	}
+	outcome := model.Refused
+	if err == nil {
+		outcome, err = w.endTransaction(ctx, rng, tx)
+	}
+	for i, f := range started {
+		w.published(f, acks[i], outcome)
+	}
+	return errors.Join(err, producer.Close(ctx)) // it aborts an open transaction
+}
+
+func (w *flows) endTransaction(ctx context.Context, rng *rand.Rand, tx *client.Transaction) (model.Outcome, error) {
+	if rng.IntN(3) == 0 {
+		w.near.Used(AbortedTxn)
+		return model.Refused, tx.Abort(ctx)
+	}
+	err := tx.Commit(ctx)
+	switch {
+	case err == nil:
+		w.near.Used(CommittedTxn)
+		return model.Done, nil
+	case errors.Is(err, client.ErrTransactionAborted):
+		return model.Refused, err
+	}
+	return model.Unknown, err
+}
+
+// occurrence returns the job of a schedule's message, and plans its flow if it is new. mu is held.
+func (w *flows) occurrence(r *client.Record) *plannedJob {
+	name := scheduleName + "-" + cronHeader(r, "time")
+	if j := w.jobs[name]; j != nil {
+		return j
+	}
+	first := w.plan(w.Rand(name), name, planning{})
+	stored := w.Since(r.Time())
+	w.history.Flows = append(w.history.Flows, &model.Flow{First: first.FlowJob, Publish: model.Call{Start: stored, End: stored, Outcome: model.Done}})
+	return first
+}
