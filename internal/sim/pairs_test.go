@@ -14,10 +14,11 @@ import (
 
 // refusedPairs has the reason for each pair that cannot meet.
 var refusedPairs = map[string]string{
-	workload.Pair(workload.Chain, "cleanup"):     "the broker refuses successors in a compacted topic",
-	workload.Pair(workload.Chain, "compactions"): "the broker refuses successors in a compacted topic",
-	workload.Pair(workload.Batch, "cleanup"):     "the broker refuses batches in a compacted topic",
-	workload.Pair(workload.Batch, "compactions"): "the broker refuses batches in a compacted topic",
+	workload.Pair(workload.JobWithID, "more_partitions"): "a topic that remembers IDs cannot gain partitions",
+	workload.Pair(workload.Chain, "cleanup"):             "the broker refuses successors in a compacted topic",
+	workload.Pair(workload.Chain, "compactions"):         "the broker refuses successors in a compacted topic",
+	workload.Pair(workload.Batch, "cleanup"):             "the broker refuses batches in a compacted topic",
+	workload.Pair(workload.Batch, "compactions"):         "the broker refuses batches in a compacted topic",
 }
 
 // prerequisites has the choice without which the broker refuses a setting or an action.
@@ -51,6 +52,9 @@ func TestEveryFeatureMeetsEverySettingLimitAndAction(t *testing.T) {
 	for seed := uint64(1); ; seed++ {
 		o := sim.Options{Seed: seed, Workloads: kinds, Without: []string{"faults", "nodes", "upgrade_hold", "idle", "request_cost"}}
 		o.With = []string{"flows", "flows.lossy", "flows.transactions", "flows.schedule", "flows.readers"}
+		if seed%2 == 0 {
+			o.With = append(o.With, "flows.ids")
+		}
 		var missing []string
 		for _, c := range workload.Circumstances() {
 			pairs := missingPairs(c, reached)

@@ -71,6 +71,8 @@ func catalog() []catalogEntry {
 		{"latest", ordinary, 25, yes},
 		{"quiet", ordinary, 30, []string{"100ms", "600ms"}},
 		{"backoff_frees_key", ordinary, 30, yes},
+		{"inherit_key", ordinary, 30, yes},
+		{"inherit_priority", ordinary, 20, yes},
 	}
 }
 

@@ -98,7 +98,9 @@ func (w *flows) checkDrawing(f *startedFlow, drawn client.Flow) {
 		if !w.Require(planned != nil && (step.Type == planned.Name || unreadable), "flow/status", "step %d of flow %s is %+v", i, f.First.Name, step) {
 			return
 		}
-		planned = planned.Next
+		if step.Status.Continued { // a dead step is followed by its copy
+			planned = planned.Next
+		}
 	}
 }
 

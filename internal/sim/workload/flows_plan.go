@@ -84,7 +84,7 @@ func (w *flows) planMessage(rng *rand.Rand, j *plannedJob, at planning) (far boo
 	}
 	hasOwnKey := rng.IntN(5) == 0 || at.depth == 0 && rng.IntN(2) == 0
 	if hasOwnKey {
-		m.Key = fmt.Append(nil, "key", rng.IntN(3))
+		m.Key = w.anyKey(rng)
 	}
 	if at.isPart && rng.IntN(15) == 0 {
 		m.TTL, j.MayExpire = Between(rng, time.Millisecond, 200*time.Millisecond), true
@@ -103,6 +103,15 @@ func (w *flows) planMessage(rng *rand.Rand, j *plannedJob, at planning) (far boo
 		m.Delay = Between(rng, 10*time.Millisecond, OneOf(rng, time.Second, 12*time.Second)) // some outlast the retention
 	}
 	return at.far
+}
+
+// anyKey returns a key for the flow that is being planned. In most seeds only a few flows in a row share one, so that
+// no later value hides the loss of a newest one. mu is held.
+func (w *flows) anyKey(rng *rand.Rand) []byte {
+	if w.On("flows.few_keys", 30) {
+		return fmt.Append(nil, "key", rng.IntN(3))
+	}
+	return fmt.Append(nil, "key", (len(w.history.Flows)+rng.IntN(2))/4)
 }
 
 // message returns the job as a run returns it, whose own job has a key or nil.

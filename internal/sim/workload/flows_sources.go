@@ -83,9 +83,7 @@ func (w *flows) published(f *model.Flow, ack client.Ack, outcome model.Outcome) 
 
 func (w *flows) publishFlow(ctx context.Context, rng *rand.Rand, producer *client.Producer) {
 	f, m := w.newFlow(rng)
-	// The retry of a message whose ID has left a short window may be stored again.
-	mayBeStoredTwice := w.near.Ever("id_window") && w.On("faults", 80)
-	if rng.IntN(2) == 0 && !mayBeStoredTwice {
+	if w.On("flows.ids", 35) && rng.IntN(2) == 0 { // a topic that remembers IDs cannot gain partitions
 		m.ID = f.First.Name
 	}
 	ack, err := producer.Send(ctx, m)
@@ -156,6 +154,10 @@ func (w *flows) occurrence(r *client.Record) *plannedJob {
 		return j
 	}
 	first := w.plan(w.Rand(name), name, planning{})
+	if first.Ending == model.Fails { // the schedule's message has no limit of its own
+		first.Ending = model.Rejects
+		first.MaxAttempts = 0
+	}
 	stored := w.Since(r.Time())
 	w.history.Flows = append(w.history.Flows, &model.Flow{First: first.FlowJob, Publish: model.Call{Start: stored, End: stored, Outcome: model.Done}})
 	return first
