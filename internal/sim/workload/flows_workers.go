@@ -77,7 +77,7 @@ func (w *flows) runFlowWorker(ctx context.Context, slot int, name, topic, queue 
 	}
 	q, err := p.Queue(topic, queue, client.NoCreate(), client.Holder(name))
 	if err == nil {
-		err = q.Work(p.Alive, 3, func(_ context.Context, d *client.Delivery) error {
+		err = q.Work(p.Alive, Pick(w.Choices, "flows.concurrency", 45, 3, 1), func(_ context.Context, d *client.Delivery) error {
 			if queue == flowQueue {
 				return w.runStep(p, q, d)
 			}
@@ -107,7 +107,8 @@ func (w *flows) runStep(p *Process, q *client.Queue, d *client.Delivery) error {
 	if rng.IntN(12) == 0 {
 		w.reportProgress(ctx, q, d, r)
 	}
-	if j.Callback && !w.readParts(ctx, d, r) || !Sleep(ctx, OneOf(rng, 0, 0, Between(rng, 0, 200*time.Millisecond))) {
+	longest := Pick(w.Choices, "flows.job_time", 45, 100*time.Millisecond, 800*time.Millisecond) // slow jobs make others wait
+	if j.Callback && !w.readParts(ctx, d, r) || !Sleep(ctx, OneOf(rng, 0, Between(rng, 0, longest))) {
 		Sleep(ctx, 250*time.Millisecond)
 		return client.Release(errSettlementFailed)
 	}
