@@ -71,11 +71,12 @@ type FlowStatus struct {
 
 // Flow is a first job and what was asked about it.
 type Flow struct {
-	First    *FlowJob
-	Publish  Call // of the first job; refused if its transaction was aborted
-	Statuses []FlowStatus
-	Final    *FlowStatus // after the drain; nil if it has no handle
-	Stopped  []Call      // cancellations of the first job that answered cancelled
+	First     *FlowJob
+	Publish   Call   // of the first job; refused if its transaction was aborted
+	Partition uint32 // if that was confirmed
+	Statuses  []FlowStatus
+	Final     *FlowStatus // after the drain; nil if it has no handle
+	Stopped   []Call      // cancellations of the first job that answered cancelled
 }
 
 // FlowSettings say what the topics and queues may have been set to at any time of the run.
@@ -124,7 +125,7 @@ func (h *Flows) Check() (v Verdict) {
 		c := flowCheck{h, &v, f}
 		c.checkAborted()
 		mayHaveLostData := h.Volatile && len(h.Conditions.Outages) > 0
-		if mayHaveLostData || f.First.mayBeRedrivenTwice() {
+		if mayHaveLostData || f.Publish.MayRepeat || f.First.mayBeRedrivenTwice() {
 			continue
 		}
 		if f.Publish.Outcome == Done {

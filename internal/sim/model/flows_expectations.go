@@ -68,9 +68,16 @@ func (c flowCheck) mayBeReplaced(j *FlowJob) bool {
 	}
 	hasKey := func(other *FlowJob) bool { return other.Key == j.Key }
 	return !j.Member && slices.ContainsFunc(c.Flows.Flows, func(other *Flow) bool {
-		older := other.Publish.DoneBefore(c.flow.Publish.Start-c.Conditions.Slack) && !c.Conditions.Had("clock_jump")
-		return other != c.flow && other.Publish.Outcome != Refused && !older && other.First.leadsTo(hasKey)
+		return other != c.flow && other.Publish.Outcome != Refused && !c.isOlder(other) && other.First.leadsTo(hasKey)
 	})
+}
+
+// isOlder reports whether another flow was certainly published before this one. Partitions compare by their clocks.
+func (c flowCheck) isOlder(other *Flow) bool {
+	if c.flow.Publish.Outcome == Done && other.Partition == c.flow.Partition {
+		return other.Publish.DoneBefore(c.flow.Publish.Start)
+	}
+	return other.Publish.DoneBefore(c.flow.Publish.Start-c.Conditions.Slack) && !c.Conditions.Had("clock_jump")
 }
 
 // mayHaveEndedUnrun reports whether a job can have ended by t without the help of its handler.

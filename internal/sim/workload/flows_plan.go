@@ -82,9 +82,11 @@ func (w *flows) planMessage(rng *rand.Rand, j *plannedJob, at planning) (far boo
 	if w.typed {
 		m.SetHeader(client.HeaderJobType, []byte(j.Name))
 	}
-	hasOwnKey := rng.IntN(5) == 0 || at.depth == 0 && rng.IntN(2) == 0
-	if hasOwnKey {
-		m.Key = w.anyKey(rng)
+	switch {
+	case at.depth == 0 && rng.IntN(4) > 0:
+		m.Key = w.firstKey(rng)
+	case rng.IntN(6) == 0:
+		m.Key = fmt.Append(nil, "key", rng.IntN(3))
 	}
 	if at.isPart && rng.IntN(15) == 0 {
 		m.TTL, j.MayExpire = Between(rng, time.Millisecond, 200*time.Millisecond), true
@@ -105,13 +107,13 @@ func (w *flows) planMessage(rng *rand.Rand, j *plannedJob, at planning) (far boo
 	return at.far
 }
 
-// anyKey returns a key for the flow that is being planned. In most seeds only a few flows in a row share one, so that
+// firstKey returns the key of a first job. In most seeds only two flows in a row share one, so that
 // no later value hides the loss of a newest one. mu is held.
-func (w *flows) anyKey(rng *rand.Rand) []byte {
+func (w *flows) firstKey(rng *rand.Rand) []byte {
 	if w.On("flows.few_keys", 30) {
 		return fmt.Append(nil, "key", rng.IntN(3))
 	}
-	return fmt.Append(nil, "key", (len(w.history.Flows)+rng.IntN(2))/4)
+	return fmt.Append(nil, "key", len(w.history.Flows)/2)
 }
 
 // message returns the job as a run returns it, whose own job has a key or nil.

@@ -25,6 +25,7 @@ func (w *flows) startSources(ctx context.Context) error {
 	w.Repeat("flow starts", 600*time.Millisecond, func(ctx context.Context, rng *rand.Rand) {
 		for i := 0; i < burst && w.Loaded() && w.needsFlows(); i++ {
 			w.publishFlow(ctx, rng, producer)
+			Sleep(ctx, time.Millisecond) // the model orders publishes by their times
 		}
 	})
 	if w.On("flows.transactions", 40) {
@@ -77,6 +78,7 @@ func (w *flows) published(f *model.Flow, ack client.Ack, outcome model.Outcome) 
 	f.Publish.Outcome = outcome
 	if outcome == model.Done {
 		f.Publish.End = w.Now()
+		f.Partition = ack.Partition
 		w.started = append(w.started, &startedFlow{f, ack.Job()})
 	}
 }
@@ -87,6 +89,8 @@ func (w *flows) publishFlow(ctx context.Context, rng *rand.Rand, producer *clien
 		m.ID = f.First.Name
 	}
 	ack, err := producer.Send(ctx, m)
+	mayOutliveID := m.ID != "" && w.near.Ever("id_window") && w.Conditions().OutageBefore(w.Now())
+	w.locked(func() { f.Publish.MayRepeat = mayOutliveID })
 	if err != nil {
 		w.Note(w.admin.Name, "cannot start flow %s: %v", f.First.Name, err)
 	}
@@ -159,6 +163,6 @@ func (w *flows) occurrence(r *client.Record) *plannedJob {
 		first.MaxAttempts = 0
 	}
 	stored := w.Since(r.Time())
-	w.history.Flows = append(w.history.Flows, &model.Flow{First: first.FlowJob, Publish: model.Call{Start: stored, End: stored, Outcome: model.Done}})
+	w.history.Flows = append(w.history.Flows, &model.Flow{First: first.FlowJob, Partition: r.Partition, Publish: model.Call{Start: stored, End: stored, Outcome: model.Done}})
 	return first
 }
