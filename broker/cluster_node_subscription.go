@@ -44,6 +44,9 @@ func (t *Topic) applySubscriptions(mt *meta.Topic) {
 // their commit. synced says that the metadata is current. If anything is left to do, it sets p.unreconciled. subs.mu
 // is held.
 func (p *Partition) reconcile(synced bool) (err error) {
+	if _, alone := p.topic.broker.catalog.(standalone); alone {
+		return p.reconcileWithTable()
+	}
 	if !p.core.Replicated() {
 		return nil
 	}
@@ -62,7 +65,7 @@ func (p *Partition) reconcile(synced bool) (err error) {
 		case !ok && !slices.Contains(removed, s.Generation):
 			r.Start = max(s.Start(p.number), p.Start())
 			records = append(records, r)
-		case !ok || have.Spec.DeadLetter == s.Spec.DeadLetter && slices.Equal(have.Spec.Settings, s.Spec.Settings):
+		case !ok || sameSettings(&have.Spec, &s.Spec):
 		case synced:
 			r.Action = protocol.SubscriptionAltered
 			records = append(records, r)

@@ -28,7 +28,7 @@ type Partition struct {
 	reserve *budget.Account // in a cluster: memory for the state that another node holds; nil unless it is a placeholder
 
 	checkedIndex atomic.Uint64 // the visible index when the directory was last checked
-	unreconciled atomic.Bool   // in a cluster: its queues differ from the metadata
+	unreconciled atomic.Bool   // its queues may differ from the metadata, or from a standalone topic's table
 }
 
 type (

@@ -268,7 +268,10 @@ func (t *Topic) record(ctx context.Context, starts map[*Partition]uint64, r prot
 	for p, index := range indexes {
 		errs = append(errs, p.core.WaitDurable(ctx, index))
 	}
-	return errors.Join(errs...)
+	if err = errors.Join(errs...); err != nil {
+		t.markUnreconciled()
+	}
+	return err
 }
 
 // write is record without the wait.
@@ -411,7 +414,7 @@ func (b *Broker) changeSubscription(ctx context.Context, topic, name string, cha
 	}, nil)
 }
 
-// dropSubscription counts s as gone once any partition has removed it: a start finishes what was interrupted.
+// dropSubscription counts s as gone once any partition has removed it: maintenance or a start finishes what was interrupted.
 func (standalone) dropSubscription(ctx context.Context, t *Topic, s *subscription) error {
 	r := protocol.SubscriptionRecord{Action: protocol.SubscriptionRemoved, Generation: s.generation, At: s.created, Spec: s.spec}
 	err := t.record(ctx, t.served(), r)
@@ -491,7 +494,9 @@ func (t *Topic) loadSubscriptions(ctx context.Context) error {
 		s.used.Store(t.broker.Steady())
 		missing := make(map[*Partition]uint64)
 		for p := range parts {
-			if _, ok := has[p][g]; !ok {
+			if own, ok := has[p][g]; ok && !sameSettings(&own.Spec, &s.spec) {
+				p.unreconciled.Store(true)
+			} else if !ok {
 				start, err := p.core.StartFrom(r.Spec.From, r.At)
 				errs = append(errs, err)
 				missing[p] = start

@@ -1,0 +1,45 @@
+package broker
+
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// A standalone broker changes a queue with one record in each partition, so a failed write or a crash can leave the
+// change in only some of them. The topic's table decides, because that is what operators are shown.
+
+// markUnreconciled makes maintenance, or the next consumer, compare each partition with the table.
+func (t *Topic) markUnreconciled() {
+	for _, p := range t.Partitions() {
+		p.unreconciled.Store(true)
+	}
+}
+
+// reconcileWithTable removes the queues that the table lacks, and gives the others its settings. subs.mu is held.
+func (p *Partition) reconcileWithTable() error {
+	if p.Unavailable() != nil { // it stays marked until it is served
+		return nil
+	}
+	live, _, _ := p.core.Subscriptions()
+	for generation, r := range live {
+		switch s := p.topic.subscriptionOf(generation); {
+		case s == nil:
+			r.Action = protocol.SubscriptionRemoved
+		case sameSettings(&r.Spec, &s.spec):
+			continue
+		default:
+			r.Action = protocol.SubscriptionAltered
+			r.Spec = s.spec
+		}
+		if _, err := p.core.ApplySubscription(&r); err != nil {
+			return err
+		}
+	}
+	p.unreconciled.Store(false)
+	return nil
+}
+
+func sameSettings(a, b *protocol.SubscriptionSpec) bool {
+	return a.DeadLetter == b.DeadLetter && slices.Equal(a.Settings, b.Settings)
+}
