@@ -10,7 +10,8 @@ const (
 
 // Budgeted is the history of a topic that fills the memory budget.
 type Budgeted struct {
-	Budget    int // bytes
+	Budget    int  // bytes
+	Shared    bool // the partitions of another workload may fill it for good
 	IDWindow  time.Duration
 	Publishes []*BudgetedPublish
 
@@ -43,7 +44,7 @@ func (h *Budgeted) Check(c Conditions) (v Verdict) {
 	v.Require(len(h.RefusedWork) == 0, "memory/only-state", "the budget refused work that adds no state: %q", h.RefusedWork)
 	v.Require(h.Unsettled == 0, "memory/drain", "%d jobs have not ended", h.Unsettled)
 	v.Require(h.Letters == h.Dead, "memory/drain", "%d jobs died, and %d have a dead letter", h.Dead, h.Letters)
-	v.Require(h.AcceptsAgain, "memory/recovery", "state is still refused after all of it has drained")
+	v.Require(h.AcceptsAgain || h.Shared, "memory/recovery", "state is still refused after all of it has drained")
 	h.checkBound(&v, c)
 	return v
 }

@@ -48,7 +48,7 @@ func isNoRoom(err error) bool {
 
 // Start implements Workload.
 func (w *memory) Start(ctx context.Context) (err error) {
-	w.history = model.Budgeted{Budget: int(w.StateBytes), IDWindow: memoryIDWindow}
+	w.history = model.Budgeted{Budget: int(w.StateBytes), Shared: w.StateBytes > memoryBudget, IDWindow: memoryIDWindow}
 	if w.process, err = w.Connect(ctx, "memory"); err != nil {
 		return err
 	}
