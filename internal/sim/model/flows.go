@@ -2,6 +2,7 @@ package model
 
 import (
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -264,7 +265,8 @@ func (c flowCheck) fits(j *FlowJob, cancels []Call, s FlowStatus) bool {
 		return false
 	}
 	reported := func(r *FlowRun) bool { return r.Attempt == s.Attempts && slices.Contains(r.Progress, s.Progress) }
-	progressFits := s.Progress == "" || s.State == StateLeased && slices.ContainsFunc(j.Runs, reported)
+	namesLimit := strings.HasPrefix(s.Progress, "a limit refused the settlement")
+	progressFits := s.Progress == "" || namesLimit || s.State == StateLeased && slices.ContainsFunc(j.Runs, reported)
 	return j.confirmedRun(s.Start) == nil && progressFits
 }
 
