@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -35,7 +36,8 @@ type txnSite struct {
 	serial    uint64
 	sequences map[txn.Producer]uint32
 
-	blocksCopies sync.Map // the nodes that cannot copy a rewritten segment
+	blocksCopies  sync.Map    // the nodes that cannot copy a rewritten segment
+	allowsOneCopy atomic.Bool // lets one of them copy the next segment
 }
 
 var alice, bob = txn.Producer{ID: 1}, txn.Producer{ID: 2}
@@ -56,7 +58,7 @@ func startTxnSite(t *testing.T, o clustertest.Options) *txnSite {
 	o.Broker = func(o *broker.Options) { o.Upkeep, o.CheckpointBytes = -1, 64 } // which keeps 4 aborted ranges
 	o.Fault = func(n *clustertest.Node, op vfs.Op) error {
 		copiesSegment := strings.Contains(op.Name, "incoming/") && !strings.Contains(op.Name, ".state")
-		if _, blocked := s.blocksCopies.Load(n); blocked && copiesSegment && op.Kind == vfs.OpCreate {
+		if _, blocked := s.blocksCopies.Load(n); blocked && copiesSegment && op.Kind == vfs.OpCreate && !s.allowsOneCopy.Swap(false) {
 			return syscall.EMFILE
 		}
 		return nil

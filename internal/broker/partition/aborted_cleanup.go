@@ -17,7 +17,8 @@ import (
 )
 
 // This file is what retention and compaction do about producers' transactions. They stop at the oldest open one. The
-// tracker keeps an aborted range for as long as the log or its archive has the frames.
+// tracker keeps an aborted range for as long as the leader's log or archive has the frames. See archived_outcomes.go for
+// copies that appear later.
 
 // keptAborted is the number of aborted ranges beyond which the log is rewritten without their frames.
 const keptAborted = 1 << 16

@@ -29,6 +29,7 @@ type txnTracker struct {
 	lastMarker atomic.Int64 // steady time at which this leader last stored a marker; 0 = never
 
 	unsearched atomic.Pointer[archiveSearch] // nil = the state covers the archive
+	window     atomic.Pointer[outcomeWindow] // the last one that a reader of the archive needed
 
 	standstill standstill // guarded by the partition's state.mu
 }

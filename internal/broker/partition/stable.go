@@ -112,12 +112,12 @@ func (s Stretch) NextCommitted(c *storage.Cursor, stop uint64, size int64) (stor
 		return storage.Section{}, s.skip(c, min(aborted.End, stable))
 	}
 	limit := min(stop, stable, aborted.Base)
-	section, err := p.Next(c, limit, size)
+	section, err := s.nextChecked(c, limit, size)
 	if gone, ok := errors.AsType[*storage.RangeError](err); ok && gone.Start == c.Offset {
 		// It waited at the stable offset, ahead of control records that were removed since.
 		if again, failed := s.Seek(c.Offset); failed == nil {
 			*c = again
-			section, err = p.Next(c, limit, size)
+			section, err = s.nextChecked(c, limit, size)
 		}
 	}
 	if err == nil && section.Size == 0 && c.Offset >= aborted.Base { // it has moved over a gap

@@ -1,0 +1,267 @@
+package partition
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"math"
+	"slices"
+	"sort"
+
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// The tracker forgets aborted ranges once the leader has rewritten its log without them. Another replica may archive the
+// original segments later, and from there they reach other archives and backups at any time. So before the last forgotten
+// offset, a reader of the archive takes the outcomes from the TXN_END records, for a window of frames at a time.
+
+const (
+	// A window ends after so many frames of producers, or so many bytes of them.
+	windowFrames, windowBytes = 256, 16 << 20
+	// windowAttempts bounds how often one read starts again because a segment was replaced.
+	windowAttempts = 8
+)
+
+// errSearchDone ends a replay early.
+var errSearchDone = errors.New("the search is done")
+
+// outcomeWindow is what readers must skip among the offsets [from, to) of an archived segment. It is immutable.
+type outcomeWindow struct {
+	segment  storage.HistorySegment
+	from, to uint64
+	hidden   []txn.Range // ascending
+}
+
+// rangeAfter returns the first of the ascending ranges that ends after an offset, or noRange.
+func rangeAfter(list []txn.Range, offset uint64) txn.Range {
+	if i := sort.Search(len(list), func(i int) bool { return list[i].End > offset }); i < len(list) {
+		return list[i]
+	}
+	return noRange
+}
+
+// forgotten is the offset before which the tracker may lack aborted ranges.
+func (tr *txnTracker) forgotten() uint64 {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	return tr.state.Forgotten()
+}
+
+// nextChecked is Partition.Next without the aborted messages that the tracker has forgotten.
+//
+// Errors: ErrAborted; those of Next.
+func (s Stretch) nextChecked(c *storage.Cursor, stop uint64, size int64) (storage.Section, error) {
+	p, tr := s.p, &s.p.producers.tracker
+	for limit, attempts := stop, 1; ; {
+		before := *c
+		section, err := p.Next(c, limit, size)
+		if err != nil || !s.history {
+			return section, err
+		}
+		if section.Size == 0 && limit < stop { // it has moved over a gap
+			limit = stop
+			continue
+		}
+		segment, archived := section.Archived()
+		if !archived || before.Offset >= tr.forgotten() {
+			return section, nil
+		}
+
+		w, err := tr.windowAt(p.log, segment, before.Offset)
+		hidden := noRange
+		if err == nil {
+			hidden = rangeAfter(w.hidden, before.Offset)
+			if c.Offset <= min(hidden.Base, w.to) {
+				return section, nil
+			}
+		}
+		section.Release()
+		*c = before
+		switch {
+		case errors.Is(err, storage.ErrNoFrame) && attempts < windowAttempts:
+			attempts++
+		case err != nil:
+			return storage.Section{}, p.at(err)
+		case hidden.Base <= c.Offset:
+			return storage.Section{}, s.skip(c, hidden.End)
+		default:
+			limit = min(stop, hidden.Base, w.to)
+		}
+	}
+}
+
+// windowAt returns a window that has an offset. It keeps the last one, because a reader asks for it many times.
+func (tr *txnTracker) windowAt(log *storage.Log, segment storage.HistorySegment, offset uint64) (*outcomeWindow, error) {
+	if w := tr.window.Load(); w != nil && w.segment == segment && w.from <= offset && offset < w.to {
+		return w, nil
+	}
+	search := outcomeSearch{window: &outcomeWindow{segment: segment, from: offset, to: math.MaxUint64}, forgotten: tr.forgotten()}
+	if err := search.run(log); err != nil {
+		return nil, err
+	}
+	tr.window.Store(search.window)
+	return search.window, nil
+}
+
+// outcomeSearch fills a window.
+type outcomeSearch struct {
+	window    *outcomeWindow
+	forgotten uint64
+	undecided []transactionalFrame // ascending
+}
+
+type transactionalFrame struct {
+	txn.Range
+	producer txn.Producer
+}
+
+func (s *outcomeSearch) run(log *storage.Log) error {
+	w := s.window
+	// Compaction removes the markers of a segment only after its aborted messages.
+	if clean, err := hasLostMarkers(w.segment); clean || err != nil {
+		return err
+	}
+	if err := s.listFrames(); err != nil {
+		return err
+	}
+	lost, err := s.findEnds()
+	if err != nil {
+		return err
+	}
+	if lost {
+		if err := s.hideUnlessInLog(log); err != nil {
+			return err
+		}
+	}
+	slices.SortFunc(w.hidden, func(a, b txn.Range) int { return cmp.Compare(a.Base, b.Base) })
+	return nil
+}
+
+// listFrames finds the end of the window, and its frames of transactional producers.
+func (s *outcomeSearch) listFrames() error {
+	w, frames, bytes := s.window, 0, 0
+	err := w.segment.Replay(w.from, true, func(f protocol.Frame) error {
+		base, end := f.Span()
+		if end <= max(base, w.from) {
+			return nil
+		}
+		if producer, ok := txnstate.TransactionalProducerOf(f); ok && base < s.forgotten {
+			s.undecided = append(s.undecided, transactionalFrame{txn.Range{Base: base, End: end}, producer})
+		}
+		frames++
+		bytes += len(f)
+		if frames < windowFrames && bytes < windowBytes {
+			return nil
+		}
+		w.to = end
+		return errSearchDone
+	})
+	if err == errSearchDone {
+		return nil
+	}
+	return err
+}
+
+// findEnds reads the history until all frames are decided. It stops with lost where a TXN_END record may be missing,
+// because the next one of that producer would belong to another transaction.
+func (s *outcomeSearch) findEnds() (lost bool, err error) {
+	segment := s.window.segment
+	for len(s.undecided) > 0 && segment != (storage.HistorySegment{}) {
+		lost, err := s.findEndsIn(segment)
+		if errors.Is(err, fs.ErrNotExist) {
+			return true, nil
+		}
+		if lost || err != nil {
+			return lost, err
+		}
+		if segment, lost = segment.Next(); lost {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+func (s *outcomeSearch) findEndsIn(segment storage.HistorySegment) (lost bool, err error) {
+	if lost, err := hasLostMarkers(segment); lost || err != nil {
+		return lost, err
+	}
+	from := s.undecided[0].Base
+	damage := segment.DamageAfter(from)
+	if damage < s.window.to && damage > s.window.from { // the frames after it get a window of their own
+		s.window.to = damage
+	}
+	err = segment.Replay(from, false, func(f protocol.Frame) error {
+		if len(s.undecided) == 0 || f.Header().Offset() > damage {
+			return errSearchDone
+		}
+		return s.decide(f)
+	})
+	if err == errSearchDone {
+		err = nil
+	}
+	return damage != math.MaxUint64, err
+}
+
+// decide applies f to the frames before it, if it is a TXN_END record.
+func (s *outcomeSearch) decide(f protocol.Frame) error {
+	if f.Opcode() != protocol.ControlTxnEnd {
+		return nil
+	}
+	var end txn.End
+	if err := end.Decode(f.Body()); err != nil {
+		return err
+	}
+	rest := s.undecided[:0]
+	for _, frame := range s.undecided {
+		aborted := rangeAfter(end.Aborted, frame.Base).Base <= frame.Base
+		ended := frame.producer == end.Producer && frame.End <= f.Header().Offset()
+		if aborted {
+			s.window.hidden = append(s.window.hidden, frame.Range)
+		} else if !ended {
+			rest = append(rest, frame)
+		}
+	}
+	s.undecided = rest
+	return nil
+}
+
+// hideUnlessInLog hides the undecided frames, except those that the log still has. The tracker answers for those.
+func (s *outcomeSearch) hideUnlessInLog(log *storage.Log) error {
+	frames := log.FrameReader()
+	defer frames.Close()
+	for _, frame := range s.undecided {
+		f, err := frames.Offset(frame.Base)
+		_, compacted := errors.AsType[*storage.GapError](err)
+		_, expired := errors.AsType[*storage.RangeError](err)
+		if err != nil && !compacted && !expired {
+			return err
+		}
+		if err != nil || f.Live() == 0 {
+			s.window.hidden = append(s.window.hidden, frame.Range)
+		}
+	}
+	return nil
+}
+
+// hasLostMarkers reports whether a segment was rewritten, and has none of the markers that a rewrite removes together. The
+// end of an aborted transaction can stay longer.
+func hasLostMarkers(segment storage.HistorySegment) (bool, error) {
+	if !segment.Rewritten() {
+		return false, nil
+	}
+	err := segment.Replay(0, false, func(f protocol.Frame) error {
+		var end txn.End
+		commits := f.Opcode() == protocol.ControlTxnEnd && end.Decode(f.Body()) == nil && end.Commit
+		if commits || f.Opcode() == protocol.ControlTxnBegin {
+			return errSearchDone
+		}
+		return nil
+	})
+	if err == errSearchDone {
+		return false, nil
+	}
+	return err == nil, err
+}
