@@ -43,7 +43,7 @@ type Options struct {
 	BatchBytes          int64         // limit on the open batches of a queue in a partition; 0 = 64 MiB
 	BacklogBytes        int64         // most memory in a partition for priorities, and for the keys of each queue; 0 = what the memory budget has
 	ClosedProducers     int           // how many closed producers a partition forgets together; 0 = 64
-	ReserveBytes        int64         // disk space that publishes leave free; 0 = 16 MiB
+	ReserveBytes        int64         // disk space that publishes leave free; 0 = 1/16 of the topics with queues, at least 16 MiB
 	HoldReserve         bool          // see storage.StoreOptions
 
 	Topic      protocol.TopicSettings // defaults for new topics; other settings get the protocol's defaults

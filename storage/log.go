@@ -28,6 +28,10 @@ type LogOptions struct {
 	ArchiveBytes int64         // the oldest archived segments are removed beyond this size; 0 = no limit
 	OnDurable    func(End)     // called after a flush, with no lock held, when the durable end advances and after OnFail; must not block
 	OnFail       func(error)   // called once, under the log's locks, when it stops; must not block or call the log
+
+	// HasQueues reports whether queues read the log; nil = none do. Such a log raises the default StoreOptions.Reserve, and
+	// gets smaller segments on a small disk. It is called under the log's locks, and must not block.
+	HasQueues func() bool
 }
 
 // End is the end position of a log.
@@ -55,6 +59,7 @@ type Log struct {
 	// atomic
 	opts           atomic.Pointer[LogOptions]
 	segmentBytes   atomic.Int64
+	queueBytes     atomic.Int64                 // about its size if hasQueues, otherwise 0
 	durable        atomic.Bool                  // LogOptions.Durable
 	segments       atomic.Pointer[[]*segment]   // ascending; replaced under mu
 	archived       atomic.Pointer[[]*segment]   // the archive's segments, ascending; replaced under mu

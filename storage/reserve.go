@@ -42,8 +42,8 @@ func (r *reserveFS) load() error {
 	return ignoreMissing(err)
 }
 
-// refill grows the file to its full size, if half of that size then remains free. It returns only the first error of a
-// series.
+// refill grows the file to its full size, if a sixth of that size then remains free. It returns only the first error of
+// a series.
 func (r *reserveFS) refill() error {
 	if r.held.Load() >= r.size {
 		return nil
@@ -51,7 +51,7 @@ func (r *reserveFS) refill() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	free, total, err := r.FS.Space()
-	if err == nil && total > 0 && free >= uint64(r.size-r.held.Load()+r.size/2) {
+	if err == nil && total > 0 && free >= uint64(r.size-r.held.Load()+r.size/6) {
 		err = r.resize(func(f vfs.File) error { return f.Allocate(0, r.size) })
 	}
 	repeated := r.failing

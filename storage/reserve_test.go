@@ -13,7 +13,7 @@ import (
 )
 
 func TestReserveFileServesSmallWritesOnAFullDiskAndGrowsBack(t *testing.T) {
-	const reserve, file = 1 << 20, 512 << 10
+	const reserve, file = 1 << 20, 768 << 10
 	m := vfs.NewMem()
 	var full atomic.Bool // until the file shrinks
 	disk := vfs.Fault(m, func(op vfs.Op) error {
@@ -49,10 +49,13 @@ func TestReserveFileServesSmallWritesOnAFullDiskAndGrowsBack(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, file-file/reserveSteps-len(noop), held())
 	require.True(t, s.Full(), "without waiting for the next check")
+	release, err := s.ClaimReserve(reserve / 8)
+	require.NoError(t, err, "jobs can still end")
+	release()
 
 	s.watchSpace()
 	require.Less(t, held(), int64(file))
-	m.SetSpace(1<<29, 1<<30)
+	m.SetSpace(reserve-uint64(held()), 1<<30) // just enough for publishes
 	s.watchSpace()
 	require.EqualValues(t, file, held())
 	require.NoError(t, l.Close())

@@ -42,13 +42,13 @@ func (s *Store) fullNow() bool {
 	return s.full.Load()
 }
 
-// ReserveLeft returns the fraction of the reserve that is free, from 0 to 1. It does not ask the disk.
+// ReserveLeft returns the fraction of StoreOptions.Reserve that is free, from 0 to 1. It does not ask the disk.
 func (s *Store) ReserveLeft() float64 {
 	return 1 - float64(s.reserveUsed.Load())/float64(s.opts.Reserve)
 }
 
-// ClaimReserve admits an AppendMixed of so many bytes if it leaves half of the reserve. Unless it fails, the caller
-// calls release after the append.
+// ClaimReserve admits an AppendMixed of so many bytes if it leaves half of StoreOptions.Reserve. Unless it fails, the
+// caller calls release after the append.
 //
 // Errors: ErrNoSpace.
 func (s *Store) ClaimReserve(bytes int64) (release func(), err error) {
@@ -66,9 +66,10 @@ func (s *Store) ClaimReserve(bytes int64) (release func(), err error) {
 	return nil, fmt.Errorf("%w: %d bytes do not fit: %d bytes free, %d are reserved for acks and deletions", s.errNoSpace(), bytes, free, kept)
 }
 
-// holdReserve puts a reserveFS between the store and its disk.
+// holdReserve puts a reserveFS between the store and its disk. The file is larger than what ClaimReserve keeps, so that
+// jobs can also end on a disk that another process has filled.
 func (s *Store) holdReserve() {
-	s.reserve = &reserveFS{FS: s.fs, size: s.opts.Reserve / 2, onRelease: func(err error) {
+	s.reserve = &reserveFS{FS: s.fs, size: s.opts.Reserve / 4 * 3, onRelease: func(err error) {
 		s.noteError(err)
 		s.checkSpace() // at once, or messages would use up the file
 	}}
@@ -94,10 +95,12 @@ func (s *Store) checkSpace() {
 		s.noteError(err)
 		return
 	}
-	s.lowSpace.Store(free < uint64(s.opts.Reserve)+2*uint64(max(s.opts.JournalBytes, bufferBudget)))
+	s.queues.noteFree(free)
+	reserve := uint64(s.publishReserve())
+	s.lowSpace.Store(free < reserve+2*uint64(max(s.opts.JournalBytes, bufferBudget)))
 	s.exhausted.Store(free < uint64(s.opts.Reserve)/64)
 	s.reserveUsed.Store(s.opts.Reserve - int64(min(free, uint64(s.opts.Reserve))))
-	full := free < uint64(s.opts.Reserve)
+	full := free < reserve
 	if s.full.Swap(full) != full && s.opts.OnSpace != nil {
 		s.opts.OnSpace(full, free)
 	}
@@ -117,5 +120,5 @@ func (s *Store) spare() int64 {
 	case free == unknownSpace:
 		return assumedSpare
 	}
-	return max(0, int64(min(free, math.MaxInt64))-2*s.opts.Reserve) / 8
+	return max(0, int64(min(free, math.MaxInt64))-2*s.publishReserve()) / 8
 }

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -65,4 +66,46 @@ func TestAFullFollowerTreatsResultsAndLargeTransactionsAsMessages(t *testing.T) 
 	require.True(t, admits(protocol.ControlSettle, 20_000))
 	end := txn.Record{Opcode: protocol.ControlTxnID, Shares: make([]txn.Share, 4096)}
 	require.True(t, r.admits(end.Frame(), 0))
+}
+
+func TestOnlyLogsWithQueuesRaiseTheDefaultReserveAndGetSmallSegments(t *testing.T) {
+	for name, c := range map[string]struct {
+		reserve  int64
+		queues   bool
+		free     uint64
+		grows    bool
+		segments int
+	}{
+		"queues":          {queues: true, free: 32 << 20, grows: true, segments: 3},
+		"a large disk":    {queues: true, free: 1 << 30, grows: true, segments: 1},
+		"no queues":       {free: 32 << 20, segments: 1},
+		"a fixed reserve": {reserve: defaultReserve, queues: true, free: 32 << 20, segments: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := vfs.NewMem()
+			m.SetSpace(c.free, 1<<30)
+			s, err := OpenStore(m, StoreOptions{Now: func() int64 { return 1 }, Reserve: c.reserve, WriteBehindInterval: time.Hour, ParallelSyncs: -1})
+			require.NoError(t, err)
+			l, _, err := s.OpenLog("l", LogOptions{HasQueues: func() bool { return c.queues }})
+			require.NoError(t, err)
+			for range 6 {
+				appendRun(t, l, runOf(t, 1, 1, 200<<10, 1))
+			}
+			_, segments := l.Size()
+			require.Equal(t, c.segments, segments)
+
+			l.countAppend(1 << 30)
+			m.SetSpace(60<<20, 1<<30)
+			s.checkSpace()
+			require.Equal(t, c.grows, s.Full())
+			release, err := s.ClaimReserve(50 << 20)
+			require.NoError(t, err)
+			release()
+			s.measureQueues()
+			s.checkSpace()
+			require.False(t, s.Full())
+			require.NoError(t, l.Close())
+			require.NoError(t, s.Close())
+		})
+	}
 }

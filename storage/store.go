@@ -31,8 +31,8 @@ type StoreOptions struct {
 	WriteBehindInterval time.Duration // maximum time that they wait; default 25 ms
 	ParallelSyncs       int           // concurrent flushes; default 8; negative = for simulations: no flushes or preallocation in the background
 	OpenFiles           int           // idle sealed segments whose files stay open; default 1024
-	Reserve             int64         // bytes of the disk reserved for control records; default 16 MiB
-	HoldReserve         bool          // keep half of Reserve allocated in a file, so that other processes cannot take it
+	Reserve             int64         // bytes of the disk reserved for control records; default 16 MiB, and see LogOptions.HasQueues
+	HoldReserve         bool          // keep 3/4 of Reserve allocated in a file, so that other processes cannot take it
 	JournalBytes        int64         // size of the shared journal, 64 KiB to 1 GiB; default 64 MiB; negative = no journal, no write buffers
 	ScanPointBytes      int64         // growth of a log between the points from which recovery scans; default 8 MiB
 	OnError             func(error)   // called for failures that no caller waits for, possibly under a log's lock; must not block; default none
@@ -96,6 +96,7 @@ type Store struct {
 
 	reserve *reserveFS // the same as fs; nil without HoldReserve
 	memory  memoryBudget
+	queues  queueSpace
 
 	frameMaps    frameMaps
 	decompressed frameMaps // of compressed frames
@@ -118,7 +119,7 @@ type Store struct {
 	count    counters
 	raised   atomic.Bool // NODE has at least format 4
 	failed   atomic.Bool // a log has failed, so Close must not record a clean shutdown
-	full     atomic.Bool // the disk has less than Reserve bytes free
+	full     atomic.Bool // the disk has less than publishReserve bytes free
 	lowSpace atomic.Bool // free space is so low that appends are not buffered or journaled, and can therefore be refused
 
 	free        atomic.Uint64 // bytes, as the disk last reported them
@@ -189,7 +190,7 @@ type StoreStats struct {
 // Durability: the unclean-shutdown marker is durable before it returns. Errors: vfs.ErrLocked with the holder's
 // name; *SealedError if NODE is damaged or newer; an error if the journal is damaged.
 func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
-	memory := vfs.VolatileSize(fsys)
+	memory, reserveGrows := vfs.VolatileSize(fsys), o.Reserve == 0
 	if memory > 0 {
 		o.fitMemory(memory)
 	}
@@ -201,6 +202,7 @@ func OpenStore(fsys vfs.FS, o StoreOptions) (*Store, error) {
 	s := &Store{fs: fsys, opts: o, memory: memoryBudget{size: memory}, lock: lock, logs: map[*Log]struct{}{}, awake: map[*Log]struct{}{}, stop: make(chan struct{})}
 	s.scanPointsDue = make(chan struct{}, 1)
 	s.scanPointBytes.Store(cmp.Or(s.opts.ScanPointBytes, scanPointBytes))
+	s.queues.enabled = reserveGrows
 	s.files.limit = o.OpenFiles
 	s.journal = sharedJournal{store: s, after: journalAfter, due: make(chan struct{}, 1), wanted: make(chan struct{}, 1), closed: map[string]redo.Generation{}}
 	if o.Elapsed != nil {
@@ -398,6 +400,9 @@ func (s *Store) tick(seconds ...chan<- time.Duration) {
 				default:
 				}
 			}
+		}
+		if n%40 == 0 {
+			s.measureQueues()
 		}
 		if n%4 == 0 {
 			s.watchSpace()

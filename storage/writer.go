@@ -49,7 +49,7 @@ func (l *Log) noSpace() error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoSpace, err)
 	}
-	return fmt.Errorf("%w: %d bytes free, %d are reserved for control records", l.store.errNoSpace(), free, l.store.opts.Reserve)
+	return fmt.Errorf("%w: %d bytes free, %d are reserved for control records", l.store.errNoSpace(), free, l.store.publishReserve())
 }
 
 func (l *Log) append(entries []Entry, sync, mixed bool) (End, error) {
@@ -113,6 +113,7 @@ func (l *Log) put(entries []Entry, end mark, size int64, how stamping, sync bool
 	}
 	behind := l.unsynced >= l.store.opts.WriteBehind
 	l.endMu.Unlock()
+	l.countAppend(size)
 	l.store.count.appends.Add(1)
 	l.store.count.appendedBytes.Add(uint64(size))
 	l.wantFlush(sync || behind)
@@ -150,7 +151,8 @@ func (l *Log) prepareTail(size, records int64, now uint64) (mark, error) {
 // rollDue reports whether the active segment is too old, or would be too large with size bytes.
 func (l *Log) rollDue(size int64, now uint64) bool {
 	age := l.opts.Load().SegmentAge
-	return size > l.segmentBytes.Load() || age > 0 && now > l.active.firstTS && time.Duration(now-l.active.firstTS) >= age
+	tooOld := age > 0 && now > l.active.firstTS && time.Duration(now-l.active.firstTS) >= age
+	return tooOld || size > l.segmentBytes.Load() || l.tooLargeToDrain(size)
 }
 
 // tooLarge reports whether the active segment must not reach a size under any settings.

@@ -12,7 +12,7 @@ import (
 // HoldFacts is the JSON form of the reason why retention keeps segments, or compaction skips them.
 type HoldFacts struct {
 	Partition    uint32 `json:"partition"`
-	By           string `json:"by"` // delayed messages, interest, dead letters, flow, compaction, transaction, compaction by transaction
+	By           string `json:"by"` // delayed messages, interest, dead letters, flow, batch, disk space, compaction, transaction, compaction by transaction
 	Subscription string `json:"subscription"`
 	Offset       uint64 `json:"offset"` // a ticket for delayed messages
 	Since        string `json:"since"`  // RFC 3339; empty = unknown
@@ -58,10 +58,18 @@ func holdLine(topic string, h *protocol.PartitionHold) string {
 		return head + fmt.Sprintf("queue %s retains the flow of %s/%d%s%d%s", h.Subscription, topic, h.Partition, separator, h.Offset, since)
 	}
 	what := "has not settled"
-	if h.By == protocol.HeldByLetters {
+	switch h.By {
+	case protocol.HeldByLetters:
 		what = "has yet to dead-letter"
+	case protocol.HeldByBatch:
+		what = "has not finished the batch of"
+	case protocol.HeldBySpace:
+		what = "has no disk space to finish"
 	}
 	line := head + fmt.Sprintf("queue %s %s %s/%d@%d%s", h.Subscription, what, topic, h.Partition, h.Offset, since)
+	if h.By == protocol.HeldBySpace { // its workers may have been turned away
+		return line + "; add or free some"
+	}
 	if h.Consumers == 0 {
 		line += "; it has no consumers"
 	}

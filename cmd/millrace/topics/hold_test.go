@@ -18,6 +18,13 @@ func TestAFlowIsShownAsAHold(t *testing.T) {
 	require.Contains(t, holdLine("jobs", &h), "jobs/0#12")
 }
 
+func TestHoldsNameABatchAndALackOfSpace(t *testing.T) {
+	h := protocol.PartitionHold{By: protocol.HeldByBatch, Subscription: "q", Offset: 3, Bytes: 1024, Consumers: 1}
+	require.Equal(t, "retention keeps 1.00 KiB in t/0: queue q has not finished the batch of t/0@3", holdLine("t", &h))
+	h.By, h.Consumers = protocol.HeldBySpace, 0
+	require.Equal(t, "retention keeps 1.00 KiB in t/0: queue q has no disk space to finish t/0@3; add or free some", holdLine("t", &h))
+}
+
 func TestHoldsAreShown(t *testing.T) {
 	info := protocol.TopicInfo{Name: "jobs", Settings: protocol.TopicSettings{{ID: protocol.SettingRetentionPolicy, Value: 1}}, Partitions: make([]protocol.PartitionInfo, 3),
 		Holds: []protocol.PartitionHold{

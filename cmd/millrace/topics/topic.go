@@ -124,7 +124,7 @@ var Show = cli.Command{
 		"records is the number of offsets from start to end; a compacted topic may have fewer messages. end is the " +
 		"offset after the last visible record, durable the offset after the last flushed one, and newest the time of the " +
 		"last append.\n" +
-		"held lists what held back retention or compaction in the last round: delayed messages, interest, flow, dead letters " +
+		"held lists what held back retention or compaction in the last round: delayed messages, interest, flow, batch, disk space, dead letters " +
 		"or compaction. It names the queue, its oldest message, that message's time and the number of consumers. For " +
 		"delayed messages, offset is a ticket. For an open transaction, by is transaction or compaction by transaction, " +
 		"and the field transaction has its ID.\n" +

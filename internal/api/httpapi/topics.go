@@ -188,7 +188,7 @@ type partition struct {
 
 type hold struct {
 	Partition uint32  `json:"partition"`
-	By        string  `json:"by" doc:"For retention: delayed messages, interest, flow, dead letters or transaction. Otherwise compaction, or compaction by transaction."`
+	By        string  `json:"by" doc:"For retention: delayed messages, interest, flow, batch, disk space, dead letters or transaction. Otherwise compaction, or compaction by transaction."`
 	Queue     string  `json:"queue,omitzero"`
 	Offset    uint64  `json:"offset"`
 	Since     instant `json:"since,omitzero"`

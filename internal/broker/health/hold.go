@@ -14,6 +14,7 @@ type Hold struct {
 	Transaction bool   `json:"transaction,omitempty"` // otherwise a queue
 	Compaction  bool   `json:"compaction,omitempty"`  // otherwise retention
 	Flow        bool   `json:"flow,omitempty"`        // an open flow of the queue, and not its backlog
+	NoSpace     bool   `json:"no_space,omitempty"`    // the jobs of the queue have no disk space to end
 }
 
 // DescribeHolds returns a notice for each of the first MaxNamed holds in the topics that named accepts. It leaves out
@@ -53,5 +54,9 @@ func (h *Hold) describe(namedQueue, namedID func(string) bool) string {
 	if h.Flow {
 		return fmt.Sprintf("an open flow of %s is older than the retention of topic %s, which keeps its steps; see millrace topics show %s", queue, h.Topic, h.Topic)
 	}
-	return fmt.Sprintf("%s holds back the %s of topic %s; run its workers, or purge or delete it; see millrace topics show %s", queue, work, h.Topic, h.Topic)
+	advice := "run its workers, or purge or delete it"
+	if h.NoSpace {
+		advice = "its jobs have no disk space to end, so add or free some"
+	}
+	return fmt.Sprintf("%s holds back the %s of topic %s; %s; see millrace topics show %s", queue, work, h.Topic, advice, h.Topic)
 }

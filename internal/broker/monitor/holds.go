@@ -47,7 +47,8 @@ func (m *Monitor) localHolds() (holds []health.Hold) {
 			for h := range partition.Holds(partition.Core(p)) {
 				if h.Lasting {
 					holds = append(holds, health.Hold{Topic: t.Name(), Name: []byte(h.Subscription),
-						Transaction: h.By.IsTransaction(), Compaction: h.By.IsCompaction(), Flow: h.By == protocol.HeldByFlow})
+						Transaction: h.By.IsTransaction(), Compaction: h.By.IsCompaction(), Flow: h.By == protocol.HeldByFlow,
+						NoSpace: h.By == protocol.HeldBySpace})
 				}
 			}
 		}
@@ -111,7 +112,9 @@ func distinctHolds(holds []health.Hold) []health.Hold {
 			cmp.Compare(bit.Of[uint8](a.Flow), bit.Of[uint8](b.Flow)),
 			cmp.Compare(bit.Of[uint8](a.Compaction), bit.Of[uint8](b.Compaction)))
 	}
-	slices.SortFunc(holds, compare)
+	slices.SortFunc(holds, func(a, b health.Hold) int { // a lack of space comes first, and so is kept
+		return cmp.Or(compare(a, b), cmp.Compare(bit.Of[uint8](b.NoSpace), bit.Of[uint8](a.NoSpace)))
+	})
 	return slices.CompactFunc(holds, func(a, b health.Hold) bool { return compare(a, b) == 0 })
 }
 

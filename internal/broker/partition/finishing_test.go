@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -12,10 +13,13 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/operate"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
@@ -165,6 +169,90 @@ func TestALeaderThatAcksAheadDoesNotRelyOnTheReserveOfItsFollowers(t *testing.T)
 		s.send(client.Message{})
 		setFreeSpace(15<<20, s.Others(s.Leader("t", 0))...)
 		s.requireAcksAndTrims(next())
+	})
+}
+
+func TestALeaderStopsAckingAheadSoThatJobsEndOnFullFollowers(t *testing.T) {
+	onCluster(t, []client.TopicOption{client.TopicReplicaAck(protocol.ReplicaAckLeader)}, func(s *site) {
+		s.endInEveryWay(func() {
+			setFreeSpace(15<<20, s.Others(s.Leader("t", 0))...)
+			testenv.Sleep(afterMaintenance)
+		})
+		setFreeSpace(1<<39, s.Nodes...)
+		testenv.Sleep(afterMaintenance)
+		topic, err := s.Leader("t", 0).Broker.Topic("t")
+		require.NoError(s, err)
+		require.True(s, partition.Core(topic.Partitions()[0]).AcksAhead())
+	})
+}
+
+func TestFullFollowersStopLeasesAndPutPartsFirst(t *testing.T) {
+	onCluster(t, nil, func(s *site) {
+		q, followers := s.queue(client.Prefetch(1)), s.Others(s.Leader("t", 0))
+		for range 10 {
+			s.send(client.Message{Value: []byte("job")})
+		}
+		setFreeSpace(1<<20, followers...)
+		var jobs, jobsBeforeAPart atomic.Int32
+		started := startWorkers(s.T, q, 1, func(ctx context.Context, d *client.Delivery) error {
+			time.Sleep(100 * time.Millisecond)
+			if string(d.Value) != "job" {
+				jobsBeforeAPart.CompareAndSwap(0, jobs.Load())
+				return nil
+			}
+			jobs.Add(1)
+			return d.Batch(ctx, make([]client.Message, 1), client.Message{})
+		})
+		testenv.Sleep(time.Second)
+		require.Zero(s, started.Load())
+		setFreeSpace(15<<20, followers...)
+		testenv.Sleep(afterMaintenance)
+		require.EqualValues(s, 30, s.counts().Acked)
+		require.Less(s, jobsBeforeAPart.Load(), int32(6))
+	})
+}
+
+func TestAHoldNamesAnOpenBatchAndALackOfSpace(t *testing.T) {
+	onSmallDisk(t, func(s *site, free func(uint64)) {
+		_, err := s.cl.AlterTopic(s.Context(), "t", protocol.TopicSettings{
+			{ID: protocol.SettingRetention, Value: 1000}, {ID: protocol.SettingRetentionPolicy, Value: uint64(protocol.RetainInterest)}})
+		require.NoError(s, err)
+		next, stop := s.consume(s.queue())
+		defer stop()
+		s.send(client.Message{})
+		require.NoError(s, next().Batch(s.Context(), make([]client.Message, 1), client.Message{}))
+		testenv.Sleep(afterMaintenance)
+		require.Equal(s, []string{"0, batch, q"}, s.holds(s.cl))
+		free(7 << 20)
+		testenv.Sleep(afterMaintenance)
+		require.Equal(s, []string{"0, disk space, q"}, s.holds(s.cl))
+		var reply operate.HealthReply
+		require.NoError(s, s.cl.Ask(s.Context(), protocol.OpHealth, health.NoticeCheck, &operate.Health{}, &reply))
+		require.Contains(s, strings.Join(health.TakeWarnings(&reply), "\n"), "its jobs have no disk space to end")
+	})
+}
+
+func TestACallbackWithoutSpaceIsNotTriedAgainAtEachStep(t *testing.T) {
+	disk := vfs.NewMem()
+	onStandalone(t, func(o *broker.Options) { o.FS = disk }, func(s *site) {
+		ctx := s.Context()
+		next, stop := s.consume(s.queue())
+		defer stop()
+		s.send(client.Message{})
+		require.NoError(s, next().Batch(ctx, make([]client.Message, 1), client.Message{}))
+		part := next()
+		s.send(client.Message{})
+		other := next()
+		disk.SetSpace(7<<20, 1<<40)
+		testenv.Sleep(time.Second)
+		require.NoError(s, part.Ack(ctx))
+		testenv.Sleep(100 * time.Millisecond)
+		disk.SetSpace(9<<20, 1<<40)
+		require.NoError(s, other.NackIn(ctx, 10*time.Millisecond, "causes a step"))
+		testenv.Sleep(200 * time.Millisecond)
+		require.EqualValues(s, 3, s.counts().Accepted)
+		testenv.Sleep(2 * time.Second)
+		require.EqualValues(s, 4, s.counts().Accepted)
 	})
 }
 

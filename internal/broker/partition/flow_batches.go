@@ -39,7 +39,8 @@ func (q *queueState) batchesDue() int64 {
 	case len(q.cancelling) > 0:
 		return min(q.cancelAgain, q.part.state.now+int64(cancelPause)) // the clock may have been set back
 	}
-	return q.batches.NextGraceEnd(q.part.state.now)
+	now := q.part.state.now
+	return min(q.batches.NextGraceEnd(now), q.waitingCallbacks.due(now))
 }
 
 // neededFloor is the oldest offset that the queue needs: a callback reads its parts after they were settled. state.mu is held.
@@ -98,6 +99,7 @@ func (p *Partition) advanceBatches(log *storage.Log, q *queueState) (more bool, 
 	st, table := &p.state, q.batches
 	q.advanceAndExpire(log, st.now)
 	table.EndGraces(st.now)
+	q.waitingCallbacks.resume(table, st.now)
 	for _, b := range q.cancelling {
 		table.MarkDue(b)
 	}
@@ -121,7 +123,13 @@ func (p *Partition) advanceBatches(log *storage.Log, q *queueState) (more bool, 
 	if _, _, err := p.appendSettled(log, q); err != nil {
 		return false, err
 	}
-	if err := p.appendCallbacks(q, complete); err != nil {
+	err = q.waitingCallbacks.err
+	if err == nil {
+		err = p.appendCallbacks(q, complete)
+	}
+	if lacksSpace(err) {
+		q.waitingCallbacks.add(complete, err, st.now)
+	} else if err != nil {
 		for _, b := range complete {
 			table.MarkDue(b)
 		}

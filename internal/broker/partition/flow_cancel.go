@@ -102,9 +102,6 @@ func (c *flowCancellation) repeat(ctx context.Context, step func(*queueState) (j
 		_, _, err = p.appendSettled(c.log, q)
 		if err == nil {
 			_, err = p.advanceBatches(c.log, q)
-			if errors.Is(err, storage.ErrNoSpace) && !p.state.refused { // only the callbacks of other batches must wait
-				err = nil
-			}
 		}
 		index, ready := p.written().Index, q.machine.Ready() > 0
 		p.unlockState(q)

@@ -28,7 +28,7 @@ func (q *queueState) finishesBatchesFirst() bool {
 	if q.batches.Empty() {
 		return false
 	}
-	diskFull := q.part.rt.Reserve.ReserveLeft() < 1
+	diskFull := q.part.diskFull()
 	return diskFull || q.hasManyBatches()
 }
 

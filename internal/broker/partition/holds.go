@@ -37,8 +37,12 @@ func Holds(p *Partition) iter.Seq[*Hold] {
 // newHold completes a hold of that many bytes.
 func (p *Partition) newHold(h *protocol.PartitionHold, bytes int64) *Hold {
 	h.Partition, h.Bytes = p.number, uint64(bytes)
+	waitsForJobs := h.By == protocol.HeldByInterest || h.By == protocol.HeldByBatch || h.By == protocol.HeldByLetters
+	if waitsForJobs && p.jobsLackSpace() {
+		h.By = protocol.HeldBySpace
+	}
 	limit := behindWithConsumers
-	if h.Consumers == 0 && !h.By.IsTransaction() {
+	if h.By == protocol.HeldBySpace || h.Consumers == 0 && !h.By.IsTransaction() {
 		limit = behindWithoutConsumers
 	}
 	// The time is 0 for a message that is damaged or was compacted, which a queue that keeps up does not wait at.

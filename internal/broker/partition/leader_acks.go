@@ -98,7 +98,8 @@ func (p *Partition) applyReplicaAck() {
 	}
 	st := p.lockState()
 	defer p.unlockState()
-	want := leaderAckRecord{open: p.topic.Settings().ReplicaAck == protocol.ReplicaAckLeader, losses: a.losses}
+	open := p.topic.Settings().ReplicaAck == protocol.ReplicaAckLeader && !p.suspendsAcksAhead()
+	want := leaderAckRecord{open: open, losses: a.losses}
 	if want == a.last && want.open == (a.openedAt.Load() != 0) || p.leaving() {
 		return
 	}

@@ -134,7 +134,7 @@ func (p *Partition) Log() *storage.Log { return p.log }
 
 // LogOptions returns the options of a standalone log, with the callbacks of this partition.
 func (p *Partition) LogOptions(s *catalog.Settings) storage.LogOptions {
-	return storage.LogOptions{SegmentBytes: seam.RollBytes(s), SegmentAge: s.SegmentAge, Durable: s.Durable(),
+	return storage.LogOptions{SegmentBytes: seam.RollBytes(s), SegmentAge: s.SegmentAge, Durable: s.Durable(), HasQueues: p.topic.HasSubscriptions,
 		Archive: s.Archive, ArchiveAge: s.ArchiveRetention, ArchiveBytes: s.ArchiveBytes, OnDurable: p.onDurable, OnFail: p.onFail}
 }
 

@@ -27,6 +27,7 @@ type plainTopic struct {
 
 func (*plainTopic) Name() string                  { return "t" }
 func (*plainTopic) ID() uint64                    { return 1 }
+func (*plainTopic) HasSubscriptions() bool        { return false }
 func (*plainTopic) Schema() *Schema               { return nil }
 func (t *plainTopic) Settings() *catalog.Settings { return &t.settings }
 

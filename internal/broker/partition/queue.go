@@ -48,6 +48,8 @@ type queueState struct {
 	cancelling  []*batches.Batch // cancelled ones that still have members, and those whose withheld callback is not visible
 	cancelAgain int64            // when to check those, ns since 1970
 
+	waitingCallbacks waitingCallbacks
+
 	reported   queue.Memory // guarded by state.mu; what the budget was last told
 	overdrawn  bool         // likewise; the last answer of holdsTooMuch
 	suspension suspension   // likewise

@@ -309,6 +309,9 @@ func (p *Partition) oldestUnsettled(log *storage.Log, by protocol.HeldBy, match 
 		return math.MaxUint64, nil, nil
 	}
 	h = &protocol.PartitionHold{By: by, Subscription: slowest.spec.Name, Offset: floor, Consumers: slowest.countConsumers(nil)}
+	if floor < slowest.machine.Floor() && floor == slowest.batches.Oldest() {
+		h.By = protocol.HeldByBatch
+	}
 	var corrupt *storage.CorruptError
 	if keep, h.Since, err = p.placeOf(log, floor); errors.As(err, &corrupt) {
 		return 0, h, nil

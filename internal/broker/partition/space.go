@@ -29,7 +29,7 @@ func (p *Partition) diskFull() bool {
 }
 
 // writeFinishing is write for the messages and results of work that the broker has accepted. Retention may be waiting for
-// that work, so on a full disk they may use the first half of the reserve. Otherwise they use the usual space. later
+// that work, so on a full disk they may use a part of the reserve. Otherwise they use the usual space. later
 // is the bytes of further appends that this one commits the broker to.
 func (p *Partition) writeFinishing(entries []storage.Entry, usual space, later int64, sync bool) (storage.End, error) {
 	if !p.diskFull() {
@@ -39,17 +39,27 @@ func (p *Partition) writeFinishing(entries []storage.Entry, usual space, later i
 	for i := range entries {
 		bytes += int64(len(entries[i].Run.Bytes))
 	}
-	release, err := p.rt.Reserve.ClaimReserve(bytes)
+	release, err := p.claimFinishing(bytes)
 	if err != nil {
 		return storage.End{}, err
 	}
 	defer release()
+	return p.write(entries, reserveSpace, sync)
+}
+
+// claimFinishing is Reserve.ClaimReserve that also considers the followers.
+func (p *Partition) claimFinishing(bytes int64) (release func(), err error) {
+	release, err = p.rt.Reserve.ClaimReserve(bytes)
+	if err != nil {
+		return nil, err
+	}
 	if w, replicated := p.writer.(seam.SpaceWriter); replicated {
 		if err := w.AdmitFinishing(); err != nil {
-			return storage.End{}, err
+			release()
+			return nil, err
 		}
 	}
-	return p.write(entries, reserveSpace, sync)
+	return release, nil
 }
 
 // writeDecision writes the entries of a TXN record. One that ends jobs needs space for all pending shares too: those
@@ -69,7 +79,39 @@ var errNoSpaceToLease = fmt.Errorf("%w: no job is leased, because the rest of th
 // noSpaceToLease reports whether leases must stop. Jobs that cannot end are leased again and again, and their records
 // would use up the space that a trim needs.
 func (p *Partition) noSpaceToLease() bool {
+	if w, replicated := p.writer.(seam.SpaceWriter); replicated && !w.MajorityCanLease() {
+		return true
+	}
 	return p.rt.DiskFull() && p.rt.Reserve.ReserveLeft() < seam.KeptForDeletions
+}
+
+// jobsLackSpace reports whether jobs cannot be leased, or an ending of a usual size cannot be stored.
+func (p *Partition) jobsLackSpace() bool {
+	const usualEnding = 256 << 10 // bytes
+	if !p.diskFull() {
+		return false
+	}
+	release, err := p.claimFinishing(usualEnding)
+	if err == nil {
+		release()
+	}
+	return lacksSpace(err)
+}
+
+// lacksSpace reports whether an append was refused for this node's disk or for those of the followers.
+func lacksSpace(err error) bool {
+	return errors.Is(err, storage.ErrNoSpace) || errors.Is(err, protocol.NoSpace)
+}
+
+// suspendsAcksAhead reports whether messages are acknowledged only at their commit, despite replica_ack = leader. Jobs can
+// end in the followers' reserve only if the leader may step down to discard what does not fit there. So no acknowledged
+// message may be waiting for its commit. state.mu is held.
+func (p *Partition) suspendsAcksAhead() bool {
+	w, replicated := p.writer.(seam.SpaceWriter)
+	if !replicated || !w.NeedsFullFollowers() {
+		return false
+	}
+	return !p.leaderAcks.last.open || p.log.Visible().Offset == p.log.Written().Offset
 }
 
 // ReadBarrier is Barrier for an answer that depends only on the visible log. It also returns, with blocked, if this

@@ -186,6 +186,7 @@ func TestALeaderThatCannotBeReplacedServesReadsAndExplainsATrim(t *testing.T) {
 				require.Equal(s, []string{"acked"}, s.values("t"))
 				_, err := s.cl.TrimTopic(s.Context(), "t", 0, protocol.End, false)
 				require.ErrorContains(s, err, "nothing was removed: followers with full disks")
+				testenv.Sleep(afterMaintenance)
 				require.Same(s, leader, s.Leader("t", 0))
 
 				setFree(1<<39, s.Nodes...)

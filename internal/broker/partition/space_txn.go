@@ -1,7 +1,6 @@
 package partition
 
 import (
-	"errors"
 	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
@@ -25,7 +24,7 @@ func (p *Partition) refuseTransactionsForSpace(entries []storage.Entry, receipts
 	}
 	for i := range receipts {
 		err := receipts[i].Err
-		noSpace := errors.Is(err, storage.ErrNoSpace) || errors.Is(err, protocol.NoSpace) || vfs.NoSpace(err)
+		noSpace := lacksSpace(err) || vfs.NoSpace(err)
 		if noSpace && entries[i].Run.Transactional {
 			receipts[i].Err = p.at(errTransactionsHoldSpace)
 		}

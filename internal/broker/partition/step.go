@@ -2,7 +2,6 @@ package partition
 
 import (
 	"cmp"
-	"errors"
 	"math"
 	"time"
 
@@ -55,7 +54,7 @@ type shortage struct{ err error }
 
 // setAside returns err, unless it is a lack of space.
 func (s *shortage) setAside(err error) error {
-	if !errors.Is(err, storage.ErrNoSpace) {
+	if !lacksSpace(err) {
 		return err
 	}
 	s.err = err
@@ -127,9 +126,6 @@ func (p *Partition) endLeases(log *storage.Log, now int64, short *shortage) (rea
 			return ready, false, err
 		}
 		moreBatches, err := p.advanceBatches(log, q)
-		if st.built == built { // otherwise the queues of this loop were replaced
-			err = short.setAside(err)
-		}
 		if err != nil {
 			return ready, false, err
 		}
@@ -140,6 +136,9 @@ func (p *Partition) endLeases(log *storage.Log, now int64, short *shortage) (rea
 	}
 	if st.built != built {
 		return nil, true, nil
+	}
+	for _, q := range st.queues {
+		short.err = cmp.Or(short.err, q.waitingCallbacks.err)
 	}
 	return ready, more, nil
 }

@@ -37,7 +37,7 @@ func (p *Partition) thins(s *catalog.Settings) bool {
 // thinningDue reports whether unsettled messages or flows hold back retention, and the last thinning was long enough ago.
 func (p *Partition) thinningDue(s *catalog.Settings) bool {
 	held := p.Held()
-	byQueue := held != nil && (held.By == protocol.HeldByInterest || held.By == protocol.HeldByFlow)
+	byQueue := held != nil && (held.By == protocol.HeldByInterest || held.By == protocol.HeldByFlow || held.By == protocol.HeldByBatch)
 	if !byQueue || !p.thins(s) {
 		return false
 	}

@@ -84,6 +84,10 @@ type SpaceWriter interface {
 	FollowerFull() bool
 	// AdmitFinishing returns why the messages that end a job could not commit now, even in the followers' reserve.
 	AdmitFinishing() error
+	// NeedsFullFollowers reports whether there is no majority without followers that refuse messages.
+	NeedsFullFollowers() bool
+	// MajorityCanLease is false if every majority has a replica that keeps the rest of its reserve for deletions.
+	MajorityCanLease() bool
 }
 
 // The last fractions of a disk's reserve, to compare with storage.Store.ReserveLeft.
@@ -176,6 +180,7 @@ func RollBytes(s *catalog.Settings) int64 {
 // opens them and after each change of the topic.
 func LogOptions(t *meta.Topic) (storage.LogOptions, error) {
 	s, err := catalog.SettingsOf(t.Settings, nil)
-	return storage.LogOptions{SegmentBytes: RollBytes(&s), SegmentAge: s.SegmentAge, Durable: true,
+	hasQueues := len(t.Subscriptions) > 0
+	return storage.LogOptions{SegmentBytes: RollBytes(&s), SegmentAge: s.SegmentAge, Durable: true, HasQueues: func() bool { return hasQueues },
 		Archive: s.Archive, ArchiveAge: s.ArchiveRetention, ArchiveBytes: s.ArchiveBytes}, err
 }

@@ -27,7 +27,8 @@ var errUncommittable = errors.New("followers with full disks cannot store the un
 type leaderSpace struct {
 	anyFull   atomic.Bool // a follower's disk is full
 	canFinish atomic.Bool // majorityCanFinish
-	needed    bool        // there is no majority without such followers
+	noLeases  atomic.Bool // the opposite of MajorityCanLease
+	needed    atomic.Bool // there is no majority without such followers
 	held      uint64      // the index that a majority had at blockedAt-blockedTicks
 	blockedAt uint64      // tick from which commits count as blocked; 0 = none wait for a full disk
 }
@@ -35,7 +36,7 @@ type leaderSpace struct {
 // spaceFlags returns the flags about disk space for a message of this replica.
 func (g *Group) spaceFlags(k kind) uint8 {
 	switch {
-	case k == kindAppend && g.lead != nil && g.lead.writer.space.needed:
+	case k == kindAppend && g.lead != nil && g.lead.writer.space.needed.Load():
 		return flagNeeded
 	case k == kindHeartbeatReply && g.n.cfg.Store.Exhausted():
 		return flagExhausted
@@ -58,14 +59,15 @@ func (g *Group) noticeSpace(m *message) {
 // advanceSpace takes a leader through the steps above. It reports whether commits are blocked.
 func (g *Group) advanceSpace() (blocked bool) {
 	l, now := g.lead, g.n.now.Load()
-	var full, spacious, electors int // other voters that answer
+	var full, spacious, electors, canLease int // other voters that answer
 	s, anyFull := &l.writer.space, false
 	for i := range l.followers {
 		f := &l.followers[i]
 		if f.id == g.self || !g.responsive(f) {
 			continue
 		}
-		isFull := g.n.Unfit(g.nodeOf(f.id))&FullDisk != 0
+		unfit := g.n.Unfit(g.nodeOf(f.id))
+		isFull := unfit&FullDisk != 0
 		anyFull = anyFull || isFull
 		if !g.votes(f.id) {
 			continue
@@ -78,10 +80,16 @@ func (g *Group) advanceSpace() (blocked bool) {
 		if !f.exhausted {
 			electors++
 		}
+		if unfit&noRoomToLease == 0 {
+			canLease++
+		}
 	}
 	majority := len(g.state.Members.Voters)/2 + 1
 	s.anyFull.Store(anyFull)
-	if s.needed = full > 0 && 1+spacious < majority && !g.cfg.Reserve; !s.needed || g.applied == g.last {
+	needed := full > 0 && 1+spacious < majority && !g.cfg.Reserve
+	s.needed.Store(needed)
+	s.noLeases.Store(needed && 1+canLease < majority)
+	if !needed || g.applied == g.last {
 		s.blockedAt = 0
 		return false
 	}
@@ -115,6 +123,12 @@ var (
 // FollowerFull implements seam.SpaceWriter.
 func (w *writer) FollowerFull() bool { return w.space.anyFull.Load() }
 
+// NeedsFullFollowers implements seam.SpaceWriter.
+func (w *writer) NeedsFullFollowers() bool { return w.space.needed.Load() }
+
+// MajorityCanLease implements seam.SpaceWriter.
+func (w *writer) MajorityCanLease() bool { return !w.space.noLeases.Load() }
+
 // majorityCanFinish reports whether a reachable majority has space for what jobs end with.
 func (g *Group) majorityCanFinish() bool {
 	voters, able := g.state.Members.Voters, 0
@@ -133,7 +147,8 @@ func (w *writer) AdmitFinishing() error {
 	refusal := w.refusal.Load()
 	switch {
 	case w.acksAhead() && refusal != nil:
-	// This leader has more space than its followers, and could not step down to discard what they cannot store.
+	// This leader has more space than its followers, and could not step down to discard what they cannot store. The
+	// host soon stops acknowledging ahead.
 	case w.space.canFinish.Load():
 		refusal = nil
 	case refusal == nil:

@@ -22,6 +22,8 @@ const (
 	// roomToFinish qualifies FullDisk, and is never set without it: more than half of the reserve is left, so the node
 	// can still store what jobs end with. Release 0.6.0 never sets it.
 	roomToFinish
+	// noRoomToLease qualifies FullDisk in the same way: the rest of the reserve is kept for deletions.
+	noRoomToLease
 
 	badDisk = FullDisk | StalledDisk | FailingDisk // the node cannot store messages either
 )
@@ -57,8 +59,11 @@ func (n *Node) noteSpace() {
 		if n.cfg.Store.ReserveLeft() > seam.KeptForAcks {
 			to |= roomToFinish
 		}
+		if n.cfg.Store.ReserveLeft() < seam.KeptForDeletions {
+			to |= noRoomToLease
+		}
 	}
-	n.changeOwnUnfit(FullDisk|roomToFinish, to)
+	n.changeOwnUnfit(FullDisk|roomToFinish|noRoomToLease, to)
 }
 
 // changeOwnUnfit replaces this node's bits of mask, and announces a change.

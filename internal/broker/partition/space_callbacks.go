@@ -1,0 +1,46 @@
+package partition
+
+import (
+	"math"
+
+	"github.com/millrace-mq/millrace/internal/broker/batches"
+)
+
+// waitingCallbacks is the complete batches of a queue whose callbacks found no disk space. They are not due meanwhile, so
+// they are not built again at each step, and cancellations get past them. state.mu guards it.
+type waitingCallbacks struct {
+	list    []*batches.Batch
+	retryAt int64 // ns since 1970
+	err     error // why they wait; nil = none does
+}
+
+// add sets batches aside. The first ones start the pause.
+func (w *waitingCallbacks) add(list []*batches.Batch, err error, now int64) {
+	if w.err == nil {
+		w.retryAt = now + int64(retryPause)
+	}
+	w.list = append(w.list, list...)
+	w.err = err
+}
+
+// due returns the end of the pause, or math.MaxInt64.
+func (w *waitingCallbacks) due(now int64) int64 {
+	switch {
+	case w.err == nil:
+		return math.MaxInt64
+	case w.retryAt > now+int64(retryPause): // the clock was set back
+		return now
+	}
+	return w.retryAt
+}
+
+// resume makes the batches due again once the pause has ended.
+func (w *waitingCallbacks) resume(table *batches.Table, now int64) {
+	if w.due(now) > now {
+		return
+	}
+	for _, b := range w.list {
+		table.MarkDue(b)
+	}
+	*w = waitingCallbacks{}
+}

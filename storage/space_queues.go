@@ -1,0 +1,80 @@
+package storage
+
+import (
+	"maps"
+	"slices"
+	"sync/atomic"
+)
+
+// A queue that has filled the disk frees space only when all jobs of a partition's oldest segment have ended, and ending
+// them writes. So the default reserve grows with the logs that have queues, and their segments stay small enough for the
+// oldest ones of all those logs together to be a fraction of it.
+const (
+	queueReserveShare = 16 // the reserve is at least the size of those logs divided by this
+	queueSegments     = 64 // each of them has at least so many segments by the time that they fill the disk
+
+	minQueueSegment = 256 << 10 // bytes
+)
+
+// queueSpace is a store's estimate of its logs that have queues.
+type queueSpace struct {
+	enabled  bool         // immutable: the reserve is the default one
+	bytes    atomic.Int64 // the sum of Log.queueBytes
+	capacity atomic.Int64 // bytes plus the free space, at the last check; 0 = unknown
+}
+
+// publishReserve is the free space below which messages are refused.
+func (s *Store) publishReserve() int64 {
+	return max(s.opts.Reserve, s.queues.bytes.Load()/queueReserveShare)
+}
+
+// noteFree records the result of Store.freeSpace.
+func (q *queueSpace) noteFree(free uint64) {
+	if free != unknownSpace {
+		q.capacity.Store(int64(free) + q.bytes.Load())
+	}
+}
+
+// hasQueues reports whether the log counts in its store's queueSpace.
+func (l *Log) hasQueues() bool {
+	ask := l.opts.Load().HasQueues
+	return l.store.queues.enabled && ask != nil && ask()
+}
+
+// countAppend keeps the estimate current between two calls of measureQueues.
+func (l *Log) countAppend(bytes int64) {
+	if l.hasQueues() {
+		l.queueBytes.Add(bytes)
+		l.store.queues.bytes.Add(bytes)
+	}
+}
+
+// measureQueues corrects the estimate for removed segments, and for logs and queues that came or went.
+func (s *Store) measureQueues() {
+	s.mu.Lock()
+	logs := slices.Collect(maps.Keys(s.logs))
+	s.mu.Unlock()
+	var total int64
+	for _, l := range logs {
+		var bytes int64
+		if l.hasQueues() {
+			bytes, _ = l.Size()
+		}
+		l.queueBytes.Store(bytes)
+		total += bytes
+	}
+	s.queues.bytes.Store(total)
+}
+
+// tooLargeToDrain reports whether a segment of that size is too large for a log with queues. It assumes that all such
+// logs keep their proportions until the disk is full, so it is never true while they take less than 1/64 of their room.
+func (l *Log) tooLargeToDrain(size int64) bool {
+	own := l.queueBytes.Load()
+	if size <= minQueueSegment || own == 0 {
+		return false
+	}
+	all, capacity := l.store.queues.bytes.Load(), l.store.queues.capacity.Load()
+	own = max(own, size) // the append may be the first large one
+	share := float64(own) / float64(max(own, all))
+	return capacity > 0 && float64(size) > share*float64(capacity)/queueSegments
+}
