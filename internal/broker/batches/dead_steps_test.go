@@ -1,6 +1,8 @@
 package batches
 
 import (
+	"encoding/hex"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -40,4 +42,26 @@ func TestACopyContinuesAnEqualStepThatIsNotCancelled(t *testing.T) {
 	require.Equal(t, Deliver, table.Redriven(200, 7, true, 0))
 	require.EqualValues(t, 200, table.Latest(101))
 	require.Equal(t, Skip, table.Redriven(201, 7, true, 0))
+}
+
+// storedRedrives is a snapshot of metadata level 6. Part 2 of the batch of job 1 runs again at offset 4, and the callback
+// at offset 5 is withheld.
+const storedRedrives = `
+	00000001 0000000000000001 ffffffffffffffff 04 0000 00000000 00000000 00000001 0000000000000004 0000000000000005
+	00000000
+	00000001 0000000000000001 0000000000000005
+	00000001 0000000000000001 ffffffffffffffff 0000
+	00000002
+	0000000000000002 0000000000000007 ffffffffffffffff 0000000000000009 0000000000000001 0000000000000004 00 0000
+	0000000000000005 0000000000000005 0000000000000001 0000000000000009 0000000000000001 0000000000000000 01 0000`
+
+func TestTheStoredFormOfRedrivesIsStable(t *testing.T) {
+	stored, err := hex.DecodeString(strings.Join(strings.Fields(storedRedrives), ""))
+	require.NoError(t, err)
+	table, err := Restore(stored)
+	require.NoError(t, err)
+	require.Equal(t, stored, table.AppendSnapshot(nil))
+	require.Same(t, table.Of(1), table.Owner(table.Latest(2)))
+	fate, _ := table.FateOf(5)
+	require.Equal(t, Fate{Withheld: true, Waiting: true}, fate)
 }

@@ -25,8 +25,8 @@ const (
 	batchesPerStep, callbackBytesPerStep = 256, 1 << 20
 	// cancelsPerStep is about how many parts of cancelled batches one hold of state.mu ends.
 	cancelsPerStep = flow.MaxSteps
-	// cancelPause is how long a batch in queueState.cancelling waits for its next check.
-	cancelPause = 10 * time.Millisecond
+	// batchPoll is how long a batch in queueState.polled waits for its next check.
+	batchPoll = 10 * time.Millisecond
 	// cancelRounds bounds how often one request looks for the current job of a chain.
 	cancelRounds = 50
 )
@@ -36,8 +36,8 @@ func (q *queueState) batchesDue() int64 {
 	switch {
 	case q.batches.AnyDue():
 		return q.part.state.now
-	case len(q.cancelling) > 0:
-		return min(q.cancelAgain, q.part.state.now+int64(cancelPause)) // the clock may have been set back
+	case len(q.polled) > 0:
+		return min(q.pollAt, q.part.state.now+int64(batchPoll)) // the clock may have been set back
 	}
 	now := q.part.state.now
 	return min(q.batches.NextGraceEnd(now), q.waitingCallbacks.due(now))
@@ -100,10 +100,10 @@ func (p *Partition) advanceBatches(log *storage.Log, q *queueState) (more bool, 
 	q.advanceAndExpire(log, st.now)
 	table.EndGraces(st.now)
 	q.waitingCallbacks.resume(table, st.now)
-	for _, b := range q.cancelling {
+	for _, b := range q.polled {
 		table.MarkDue(b)
 	}
-	q.cancelling, q.cancelAgain = nil, st.now+int64(cancelPause)
+	q.polled, q.pollAt = nil, st.now+int64(batchPoll)
 	var complete []*batches.Batch
 	cancels, callbackBytes := cancelsPerStep, 0
 	for n := 0; n < batchesPerStep && callbackBytes < callbackBytesPerStep && cancels > 0 && table.AnyDue(); n++ {
@@ -114,7 +114,7 @@ func (p *Partition) advanceBatches(log *storage.Log, q *queueState) (more bool, 
 		unreadableYet := b.Stage == batches.Withheld && b.CallbackAt >= log.Visible().Offset
 		switch ended := table.Check(b, q.machine); {
 		case !ended && b.Stage == batches.Cancelled, unreadableYet:
-			q.cancelling = append(q.cancelling, b)
+			q.polled = append(q.polled, b)
 		case ended && b.Stage.OwesCallback() && !table.AwaitsRedrive(b, st.now):
 			complete = append(complete, b)
 			callbackBytes += len(b.Callback)

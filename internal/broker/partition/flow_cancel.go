@@ -55,7 +55,7 @@ func (q *queueState) cancelMembers(b *batches.Batch, budget *int) {
 // state.mu is held.
 func (q *queueState) cancelLateMembers() {
 	budget := cancelsPerStep
-	for _, b := range q.cancelling {
+	for _, b := range q.polled {
 		if b.Stage == batches.Cancelled && budget > 0 {
 			q.cancelMembers(b, &budget)
 		}

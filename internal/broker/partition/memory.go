@@ -62,7 +62,7 @@ func (p *Partition) releaseMemory() {
 	}
 	for _, q := range st.queues {
 		if q.batches.Unused() && q.machine.Floor() == q.machine.End() {
-			q.batches, q.cancelling = nil, nil
+			q.batches, q.polled = nil, nil
 		}
 	}
 	st.closeReader()

@@ -44,9 +44,9 @@ type queueState struct {
 	progress  map[uint64]string // by offset, of leased jobs and those that a limit delays
 
 	// guarded by state.mu
-	batches     *batches.Table   // nil until a job has continued
-	cancelling  []*batches.Batch // cancelled ones that still have members, and those whose withheld callback is not visible
-	cancelAgain int64            // when to check those, ns since 1970
+	batches *batches.Table   // nil until a job has continued
+	polled  []*batches.Batch // cancelled ones that still have members, and those whose withheld callback is not visible
+	pollAt  int64            // when to check those, ns since 1970
 
 	waitingCallbacks waitingCallbacks
 

@@ -31,7 +31,7 @@ const (
 	reasonWithdrawn = jobwire.ReasonSuperseded + "a later callback"
 )
 
-// fingerprint identifies a message and its redriven copies.
+// fingerprint identifies a message and its redriven copies. It is stored, so neither it nor contentOf may change.
 func (c Content) fingerprint() uint64 {
 	var both [16]byte
 	return xxhash.Sum64(txn.AppendU64(both[:0], c.Body, c.Headers))

@@ -325,7 +325,7 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 		if fresh := st.queues[g]; fresh != nil {
 			q.machine, q.below, q.whole = fresh.machine, 0, 0
 			q.backfill = fresh.backfill
-			q.batches, q.cancelling = fresh.batches, nil
+			q.batches, q.polled = fresh.batches, nil
 			q.waitingCallbacks = waitingCallbacks{}
 			q.suspension.last.Stops = 0
 			q.setSpec(fresh.spec)
