@@ -95,7 +95,9 @@ func (m *frameMap) excerpt(from, to uint64, buf []byte) protocol.Frame {
 	first, end := blocks[0], blocks[len(blocks)-1]
 
 	prelude, stamp := m.prelude, m.stamp
-	prelude.FirstSequence += first.first
+	if prelude.ProducerID != 0 { // otherwise the field does not count records
+		prelude.FirstSequence += first.first
+	}
 	stamp.Offset += uint64(first.first)
 	f := prelude.AppendTo(append(buf[:0], make([]byte, protocol.HeaderSize)...))
 	bodyAt := len(f)

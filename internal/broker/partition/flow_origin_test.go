@@ -185,6 +185,15 @@ func TestUnderLatestAStepIsAsOldAsItsFlow(t *testing.T) {
 			s.take("a", "new", succeeding)
 			s.redriveAll()
 		}},
+		"a large batch before a redrive": {[]string{"job"}, func(s flowSite) {
+			s.enqueue("a", version("job"))
+			s.take("a", "job", dying)
+			s.enqueue("a", step("first"))
+			filler := client.Message{Value: make([]byte, 8<<10)} // the next part is read as an excerpt
+			s.take("a", "first", batching(filler, version("part")))
+			require.Len(s, s.drain("a"), 3)
+			s.redriveAll()
+		}},
 		"a redriven old step": {nil, func(s flowSite) {
 			overtaken("a", 0)(s)
 			s.take("a", "new", succeeding)
