@@ -234,3 +234,19 @@ func TestTheStepsOfBlockedKeysHideNoOtherBatches(t *testing.T) {
 		require.EqualValues(t, 4*jobs, tree.runs.Load(), "no batch was refused")
 	})
 }
+
+func TestALeaseOutlastsAFullDiskWhateverIsStoredFirst(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t, brokertest.Options{})
+		c := b.Client()
+		q := jobQueue(t, c, 0, client.Visibility(4*time.Second), client.MaxAttempts(1), client.AutoExtend(time.Hour))
+		onFirstDelivery(t, c, q, func(ctx context.Context, d *client.Delivery) {
+			b.DiskFull(true)
+			testenv.Sleep(10 * time.Second)
+			b.DiskFull(false)
+			ensuredQueue(t, c, "jobs", "other")
+			testenv.Sleep(time.Second)
+			require.NoError(t, d.Ack(ctx))
+		})
+	})
+}

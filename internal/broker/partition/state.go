@@ -208,13 +208,15 @@ func (p *Partition) putRuns(log *storage.Log, sync bool) (index uint64, err erro
 		p.grew(uint64(len(st.runs[i].Run.Bytes)))
 	}
 	clear(st.runs)
-	if st.refused = err != nil; st.refused {
+	if err != nil {
+		st.refused = true
 		st.noSpace = errors.Is(err, storage.ErrNoSpace)
 		if !p.leaving() {
 			p.rt.Log.Warn("partition state is being rebuilt", "topic", p.topic.Name(), "partition", p.number, "error", err)
 		}
 		return 0, p.at(errors.Join(err, p.rebuildState(log)))
 	}
+	st.endRefusal(p.rt)
 	st.indexMentions(before+1, end.Index)
 	return end.Index, nil
 }
@@ -418,12 +420,17 @@ func (p *Partition) probe() error {
 	if err != nil {
 		return p.at(err)
 	}
-	st.refused = false
+	st.endRefusal(p.rt)
+	return nil
+}
+
+// endRefusal follows a successful append. mu is held.
+func (st *state) endRefusal(rt *Runtime) {
 	if st.noSpace { // no worker could extend its leases
-		st.resumed = p.rt.Now()
+		st.resumed = rt.Now()
 		for _, q := range st.queues {
 			q.machine.Prolong(st.resumed)
 		}
 	}
-	return nil
+	st.refused, st.noSpace = false, false
 }
