@@ -87,7 +87,11 @@ func (n *Node) checkLevel(level meta.Level, absent absence) error {
 
 // minLevel is the level below which other nodes are refused. One that joins, or that missed the end of the upgrade, has
 // nothing in its directory that keeps an older release from starting, and would copy and deliver aborted messages.
-func (n *Node) minLevel() (level meta.Level) {
+// The metadata does not show whether the logs have steps that 0.6.0 would misread, so a new node is refused in any case.
+func (n *Node) minLevel(joining bool) (level meta.Level) {
+	if joining && n.upgrade.highest() >= meta.LevelStepPlacement {
+		return meta.LevelStepPlacement
+	}
 	n.read(func(s *meta.State) {
 		if s.Topic(txncall.Topic) != nil {
 			level = meta.LevelOpenTransactions

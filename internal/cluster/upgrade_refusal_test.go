@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/cluster/peer"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/storage/sealed"
@@ -39,4 +40,19 @@ func TestRelease050IsKeptOutOnceTheUpgradeIsComplete(t *testing.T) {
 		restart(newBuild, old)
 		require.True(t, old.Member.CaughtUp())
 	})
+}
+
+func TestRelease060JoinsOnlyUntilTheUpgradeIsComplete(t *testing.T) {
+	for members, admitted := range map[peer.Build]bool{{Level: 6, Hold: 5}: true, newBuild: false} {
+		next := members
+		run(t, func(t *testing.T, c *clustertest.Cluster) {
+			next = peer.Build{Level: 5}
+			err := c.NewNode().TryStart()
+			if admitted {
+				require.NoError(t, err)
+			} else {
+				require.ErrorContains(t, err, "cannot read the data of this cluster")
+			}
+		}, clustertest.Options{Cluster: func(_ *clustertest.Node, o *cluster.Options) { o.Build = next }})
+	}
 }

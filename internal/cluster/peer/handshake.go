@@ -167,7 +167,7 @@ func (o *Options) greet(nc net.Conn, secret []byte, p purpose, to meta.NodeID) (
 
 // checkLevel refuses a node whose release would misread the cluster's data.
 func (o *Options) checkLevel(remote hello) error {
-	if o.MinLevel == nil || remote.Level >= o.MinLevel() {
+	if o.MinLevel == nil || remote.Level >= o.MinLevel(remote.Purpose == forJoin) {
 		return nil
 	}
 	return denied("node %s at %q runs a release that cannot read the data of this cluster; upgrade it to %s", remote.Node, remote.Addr, o.Build.Release)

@@ -29,7 +29,7 @@ type Options struct {
 	Build   Build
 	Witness Witness // nil = none
 
-	MinLevel func() meta.Level // called in each handshake: nodes with a lower Build.Level are refused; nil = none are
+	MinLevel func(joining bool) meta.Level // called in each handshake: nodes with a lower Build.Level are refused; nil = none are
 
 	Supersedes   []uint64               // the values that Cluster had before recoveries
 	OnSuperseded func(from meta.NodeID) // called when a node proves that it supersedes Cluster; may be nil
