@@ -490,6 +490,7 @@ func (t *Topic) loadSubscriptions(ctx context.Context) error {
 			errs = append(errs, t.record(ctx, parts, r))
 			continue
 		}
+		r.Spec = t.mostCommonSpec(g, has)
 		s := &subscription{generation: g, name: r.Spec.Name, created: r.At, spec: r.Spec}
 		s.used.Store(t.broker.Steady())
 		missing := make(map[*Partition]uint64)

@@ -40,6 +40,27 @@ func (p *Partition) reconcileWithTable() error {
 	return nil
 }
 
+// mostCommonSpec returns the spec that most partitions have for a queue; in a tie, that of the lowest partition. The records
+// do not say which is newer, and one partition that was not served must not undo a change in all others.
+func (t *Topic) mostCommonSpec(generation uint32, has map[*Partition]map[uint32]protocol.SubscriptionRecord) protocol.SubscriptionSpec {
+	var specs []protocol.SubscriptionSpec
+	var counts []int
+	for _, p := range t.Partitions() {
+		r, ok := has[p][generation]
+		if !ok {
+			continue
+		}
+		i := slices.IndexFunc(specs, func(s protocol.SubscriptionSpec) bool { return sameSettings(&s, &r.Spec) })
+		if i < 0 {
+			specs = append(specs, r.Spec)
+			counts = append(counts, 1)
+		} else {
+			counts[i]++
+		}
+	}
+	return specs[slices.Index(counts, slices.Max(counts))]
+}
+
 func sameSettings(a, b *protocol.SubscriptionSpec) bool {
 	return a.DeadLetter == b.DeadLetter && slices.Equal(a.Settings, b.Settings)
 }

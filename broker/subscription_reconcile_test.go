@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -58,4 +59,41 @@ func TestChangeOfAQueueThatReachedOnlySomePartitionsIsReconciled(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAPartitionThatMissedAChangeOfAQueueDoesNotUndoIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const partitions = 3
+		o := options(vfs.NewMem())
+		o.Upkeep = -1
+		o.Topic = protocol.TopicSettings{{ID: protocol.SettingPartitions, Value: partitions}}
+		b := open(t, o)
+		for i := range partitions {
+			_, err := b.CreateSubscription(t.Context(), "t", &protocol.SubscriptionSpec{Name: strconv.Itoa(i)}, 0)
+			require.NoError(t, err)
+		}
+		topic, err := b.Topic("t")
+		require.NoError(t, err)
+		for i, absent := range topic.Partitions() { // each misses the change of another queue
+			s := topic.subs.byName[strconv.Itoa(i)]
+			change := protocol.SubscriptionRecord{Action: protocol.SubscriptionAltered, Generation: s.generation, At: s.created, Spec: s.spec}
+			change.Spec.DeadLetter = "changed"
+			others := topic.served()
+			delete(others, absent)
+			require.NoError(t, topic.record(t.Context(), others, change))
+		}
+		require.NoError(t, b.Close())
+
+		b = open(t, o)
+		b.Tend(t.Context())
+		topic, err = b.Topic("t")
+		require.NoError(t, err)
+		for _, p := range topic.Partitions() {
+			live, _, _ := p.core.Subscriptions()
+			require.Len(t, live, partitions)
+			for _, r := range live {
+				require.Equal(t, "changed", r.Spec.DeadLetter)
+			}
+		}
+	})
 }
