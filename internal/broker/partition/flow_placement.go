@@ -58,6 +58,9 @@ func (s *stepSource) ownFrames(m *txn.Request, e *flow.Ending) (frames [][]byte)
 func (s *stepSource) placement() (flow.Placement, error) {
 	p := s.part
 	placement := flow.Placement{Home: p.asTarget(), StayHome: s.inBatch, Lane: protocol.LaneNormal}
+	// The limit of a key holds only in its partition. Under latest, a step outside its batch could be replaced.
+	limitsKeys := s.has(protocol.SettingOrdered) || s.has(protocol.SettingKeyInFlight)
+	placement.RouteSideSteps = limitsKeys && !s.has(protocol.SettingLatest)
 	if !s.has(protocol.SettingInheritKey) && !s.has(protocol.SettingInheritPriority) {
 		return placement, nil
 	}
@@ -113,7 +116,8 @@ func (s *stepSource) addressSteps(m *txn.Request, e *flow.Ending) error {
 	}
 	for i := range m.Shares {
 		if share := &m.Shares[i]; share.Target.Topic == s.part.topic.Name() {
-			share.Frames = flow.Address(share.Frames, s.generation, upgraded && !s.inBatch)
+			members := s.inBatch && share.Target == s.part.asTarget()
+			share.Frames = flow.Address(share.Frames, s.generation, upgraded && !members)
 		}
 	}
 	return nil

@@ -98,8 +98,8 @@ func TestKeyedPartsContinueOnAnyLayout(t *testing.T) {
 						return nil
 					})
 					requireFlowResult(t, q, publishFirstJob(t, c, step("start")), "aabbcdef")
-					require.EqualValues(t, 2+8*4, started.Load())
 					testenv.Sleep(time.Second)
+					require.EqualValues(t, 2+8*4, started.Load())
 					require.EqualValues(t, 1, audited.Load())
 					limitIsSplit := partitions > 1 && (name == "ordered" || name == "limit")
 					require.Equal(t, limitIsSplit, slices.Contains(diagnose(t, c).Suspended, activity.RuleKeyLimit))
@@ -107,6 +107,43 @@ func TestKeyedPartsContinueOnAnyLayout(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestASideSuccessorOfAPartKeepsTheOrderOfItsKey(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t, brokertest.Options{}).Client()
+		q := partitionedQueue(t, c, 2, client.Ordered())
+		ended := make(chan string, 2)
+		startWorkers(t, q, 4, func(ctx context.Context, d *client.Delivery) error {
+			switch string(d.Value) {
+			case "start":
+				return d.Batch(ctx, []client.Message{step("part")}, step("callback"))
+			case "part":
+				return d.Then(ctx, stepWithKey("side", "k"), step("next"))
+			case "earlier":
+				time.Sleep(5 * time.Second)
+			}
+			if d.Key != nil {
+				ended <- string(d.Value)
+			}
+			return nil
+		})
+		publishFirstJob(t, c, stepWithKey("earlier", "k"))
+		start := step("start")
+		start.Partition = client.Partition(1 - protocol.PartitionOf([]byte("k"), 2))
+		requireFlowResult(t, q, publishFirstJob(t, c, start), "")
+		require.Equal(t, []string{"earlier", "side"}, []string{<-ended, <-ended})
+	})
+}
+
+func TestAStepWithoutRoomForItsOriginIsAccepted(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		c := testenv.Start(t, brokertest.Options{}).Client()
+		onFirstDelivery(t, c, partitionedQueue(t, c, 1), func(ctx context.Context, d *client.Delivery) {
+			nearlyFull := []client.Header{{Name: "h", Value: make([]byte, protocol.MaxHeaders-40)}}
+			require.NoError(t, d.Then(ctx, client.Message{Headers: nearlyFull}))
+		})
+	})
 }
 
 func TestALimitThatIsSetDuringABatchReportsItsForeignKeys(t *testing.T) {

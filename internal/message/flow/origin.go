@@ -93,6 +93,7 @@ func OriginOf(headers protocol.Headers) (Origin, bool) {
 }
 
 // WithOrigin returns verified frames in which each message has o as its only HeaderOrigin. Only plain frames are changed.
+// A message whose headers leave no room for it gets none.
 //
 // Errors: TooLarge.
 func WithOrigin(frames []byte, o Origin) (stamped []byte, err error) {
@@ -108,11 +109,11 @@ func WithOrigin(frames []byte, o Origin) (stamped []byte, err error) {
 			continue
 		}
 		for it := protocol.Records(f); it.Next(); {
-			headers, err = appendOtherHeaders(headers[:0], it.Record.Headers).Append(HeaderOrigin, value)
-			if err == nil {
-				err = batch.Add(it.Record.Key, it.Record.Value, headers)
+			headers = appendOtherHeaders(headers[:0], it.Record.Headers)
+			if extended, err := headers.Append(HeaderOrigin, value); err == nil {
+				headers = extended
 			}
-			if err != nil {
+			if err := batch.Add(it.Record.Key, it.Record.Value, headers); err != nil {
 				return nil, Named(fmt.Sprintf("a step with the header %s", HeaderOrigin), err)
 			}
 		}

@@ -12,6 +12,9 @@ type Placement struct {
 	Home     txn.Target // the partition of the job
 	StayHome bool       // a batch waits for the steps, so their keys do not choose their partitions
 
+	// RouteSideSteps exempts from StayHome the successors that name a key, other than the one that the handle follows.
+	RouteSideSteps bool
+
 	Key          []byte        // for the steps without one; may be nil
 	KeyPartition uint32        // of Key
 	Lane         protocol.Lane // for the steps with the normal priority
@@ -49,12 +52,14 @@ func (p *Placement) Apply(shares []txn.Share, e *Ending) ([]txn.Share, error) {
 // rebuild places each step, and also returns the target of the last.
 func (p *Placement) rebuild(shares []txn.Share) (placed []txn.Share, last txn.Target, err error) {
 	b := txn.Builder{Flow: true}
+	remaining := Messages(shares...)
 	for _, s := range shares {
 		for f, rest := protocol.Frame(nil), s.Frames; len(rest) > 0; {
 			f, rest = txn.CutFrame(rest)
 			for it := protocol.Records(f); it.Next(); {
 				step := Step{Prelude: f.Prelude(), Key: it.Record.Key}
-				last = p.place(&step, s.Target)
+				remaining--
+				last = p.place(&step, s.Target, remaining == 0)
 				if err := b.Add(last, step.Prelude, step.Key, it.Record.Value, it.Record.Headers); err != nil {
 					return nil, last, err
 				}
@@ -69,7 +74,7 @@ func (p *Placement) rebuild(shares []txn.Share) (placed []txn.Share, last txn.Ta
 }
 
 // place completes a step that its worker has sent to a target, and returns where it belongs.
-func (p *Placement) place(s *Step, to txn.Target) txn.Target {
+func (p *Placement) place(s *Step, to txn.Target, followed bool) txn.Target {
 	if to.Topic != p.Home.Topic {
 		return to
 	}
@@ -77,11 +82,12 @@ func (p *Placement) place(s *Step, to txn.Target) txn.Target {
 		s.Prelude.Flags |= protocol.FlagLane
 		s.Prelude.Lane = p.Lane
 	}
+	routed := p.RouteSideSteps && !followed && s.Key != nil
 	if s.Key == nil && p.Key != nil {
 		s.Key = p.Key
 		to.Partition = p.KeyPartition
 	}
-	if p.StayHome {
+	if p.StayHome && !routed {
 		return p.Home
 	}
 	return to
