@@ -125,6 +125,8 @@ type JobStatus struct {
 
 	Chained      bool   // the status is that of a later step of the flow that was followed
 	Topic, Queue string // of that step
+
+	Type string // from Parts and Flow only; see HeaderJobType. A part that has continued keeps its own
 }
 
 // Ended reports whether the queue will not deliver the job again. A redrive creates another job; see Job.Follow.

@@ -78,6 +78,7 @@ const (
 	OpJobFind   Opcode = 0x65
 	OpJobParts  Opcode = 0x66
 	OpJobResult Opcode = 0x67
+	OpJobFlows  Opcode = 0x6F
 
 	OpCronPut    Opcode = 0x68
 	OpCronList   Opcode = 0x69

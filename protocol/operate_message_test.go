@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
@@ -69,6 +70,8 @@ func operateVectors() []vector {
 		{"job-find-reply", "found", answer(OpJobFind, 7, &jobwire.Position{Offset: 17})},
 		{"job-parts", "of a flow", request{Opcode: OpJobParts, Correlation: 7, Key: "orders", Message: &jobwire.Parts{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Offset: 17, Returned: true, Skip: 1, Limit: 2}}},
 		{"job-parts-reply", "found", answer(OpJobParts, 7, &jobwire.PartsPage{Total: 2, Parts: []jobwire.Finding{{Status: jobwire.Status{Offset: 19, State: StateAcked, Attempts: 1, TopicID: 6}, Details: jobwire.Details{ResultIndex: 9, ResultBytes: 2000}}}})},
+		{"job-flows", "after a flow", request{Opcode: OpJobFlows, Correlation: 7, Key: "orders", Message: &flow.List{Partition: 1, Queue: "q", After: flow.Cursor{At: 5, TopicID: 6, Partition: 2, Offset: 17}, Limit: 3}}},
+		{"job-flows-reply", "one flow", answer(OpJobFlows, 7, &flow.Page{More: true, Flows: []flow.Open{{Origin: flow.Origin{First: Address{Topic: "t", Partition: 2, Offset: 18}, TopicID: 6, At: 7, Depth: 4}, Jobs: 3, Delayed: 2, Batches: 1, Offset: 19, Type: "f"}}})},
 		{"job-result", "of a flow", request{Opcode: OpJobResult, Correlation: 7, Key: "orders", Message: &jobwire.ResultRead{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Offset: 17, Index: 9, From: 60_000}}},
 		{"job-result-reply", "found", answer(OpJobResult, 7, &jobwire.ResultPage{Data: "d"})},
 		{"job-watch", "for up to 5 s", request{Opcode: OpJobWatch, Correlation: 7, Key: "orders", Message: &jobwire.Watch{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Cursor: 8, HoldMillis: 5000}}},
@@ -172,6 +175,8 @@ func operateSamples() map[string]message {
 		"JobPosition":      &jobwire.Position{Offset: 17},
 		"JobParts":         &jobwire.Parts{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Offset: 17, Returned: true, Skip: 1, Limit: 2},
 		"JobPartsPage":     &jobwire.PartsPage{Total: 2, Parts: []jobwire.Finding{{Status: jobwire.Status{Offset: 19, State: StateAcked, Attempts: 1, TopicID: 6}, Details: jobwire.Details{ResultIndex: 9, ResultBytes: 2000}}}},
+		"JobFlows":         &flow.List{Partition: 1, Queue: "q", After: flow.Cursor{At: 5, TopicID: 6, Partition: 2, Offset: 17}, Limit: 3},
+		"JobFlowsPage":     &flow.Page{More: true, Flows: []flow.Open{{Origin: flow.Origin{First: Address{Topic: "t", Partition: 2, Offset: 18}, TopicID: 6, At: 7, Depth: 4}, Jobs: 3, Delayed: 2, Batches: 1, Offset: 19, Type: "f"}}},
 		"JobResultRead":    &jobwire.ResultRead{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Offset: 17, Index: 9, From: 60_000},
 		"JobResultPage":    &jobwire.ResultPage{Data: "d"},
 		"JobWatch":         &jobwire.Watch{Queue: jobwire.Queue{Partition: 1, Name: "q", TopicID: 6}, Cursor: 8, HoldMillis: 5000},
@@ -210,6 +215,8 @@ func operateDecoders() map[string]message {
 		"JobPosition":   new(jobwire.Position),
 		"JobParts":      new(jobwire.Parts),
 		"JobPartsPage":  new(jobwire.PartsPage),
+		"JobFlows":      new(flow.List),
+		"JobFlowsPage":  new(flow.Page),
 		"JobResultRead": new(jobwire.ResultRead),
 		"JobResultPage": new(jobwire.ResultPage),
 		"JobLookups":    new(jobwire.Lookups), "JobFindings": new(jobwire.Findings), "JobWatch": new(jobwire.Watch), "JobChanges": new(jobwire.Changes),

@@ -46,7 +46,7 @@ func (c *conn) runsInBackground(r *request) bool {
 		return r.flags&protocol.OffsetsUnconfirmed != 0 && c.mayForward()
 	}
 	switch r.opcode {
-	case protocol.OpJobLookup, protocol.OpJobWatch, protocol.OpJobFind, protocol.OpJobParts, protocol.OpJobResult:
+	case protocol.OpJobLookup, protocol.OpJobWatch, protocol.OpJobFind, protocol.OpJobParts, protocol.OpJobResult, protocol.OpJobFlows:
 		return true
 	}
 	return changesTransaction(r.opcode)

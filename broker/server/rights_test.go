@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
@@ -98,6 +99,7 @@ func askedOf() map[protocol.Opcode]asked {
 		protocol.OpRecordTimes:          {key: "t", args: &recordtime.Request{}},
 		protocol.OpJobFind:              {key: "t", args: &jobwire.Find{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobParts:             {key: "t", args: &jobwire.Parts{Queue: jobwire.Queue{Name: "g"}}},
+		protocol.OpJobFlows:             {key: "t", args: &flow.List{Queue: "g", Limit: 1}},
 		protocol.OpJobResult:            {key: "t", args: &jobwire.ResultRead{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobWatch:             {key: "t", args: &jobwire.Watch{Queue: jobwire.Queue{Name: "g"}}},
 		protocol.OpJobLookup:            {key: "t", args: &jobwire.Lookups{Queue: jobwire.Queue{Name: "g"}}},

@@ -66,6 +66,7 @@ var commands = []cli.Command{
 	peekCommand,
 	jobstatus.Command,
 	jobstatus.FlowCommand,
+	jobstatus.FlowsCommand,
 	jobstatus.CancelCommand,
 	jobsRetryCommand,
 	jobsDeadLetterCommand,

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/testenv"
 )
 
@@ -99,10 +100,18 @@ func TestCommandsShowAndFollowAFlow(t *testing.T) {
 			"STEP  JOB         QUEUE    TYPE   STATE    ATTEMPTS  DETAIL\n"+
 			"   1  orders/0@0  q        -      acked           1\n"+
 			"   2  albums/0@0  builder  split  acked           1  batch of 3 parts: 1 leased, 1 acked, 1 dead\n"+
-			" 2.1  albums/0@1  builder  -      acked           1  a.jpg\n"+
-			` 2.2  albums/0@2  builder  -      dead            1  rejected: no \u001b[2J photo`+"\n"+
-			" 2.3  albums/0@3  builder  -      leased          1  40 of 250 rows\n"+
+			" 2.3  albums/0@3  builder  slow   leased          1  40 of 250 rows\n"+
+			` 2.2  albums/0@2  builder  bad    dead            1  rejected: no \u001b[2J photo`+"\n"+
+			" 2.1  albums/0@1  builder  good   acked           1  a.jpg\n"+
 			"   3  -           -        -      waiting         0  the callback: 2 of 3 parts ended\n", run("jobs flow q orders --id o-7"))
+		require.Contains(t, run("jobs flow q orders/0@0 --parts 1"), "slow")
+		require.Regexp(t, `(?s)"part":1,.*"part":2,.*"part":3,`, run("jobs flow q orders/0@0 -o json"))
+		require.Regexp(t, `\norders/0@0 .* ago +3 +albums/0@0 +split +1 +0 +1\n$`, run("jobs flows builder albums"))
+		require.Empty(t, run("jobs flows q orders -o json"))
+		const warning = "its callback will start"
+		require.Contains(t, talk(b, "", "queues", "purge", "albums", "builder").stderr, warning)
+		require.Contains(t, talk(b, "", "jobs", "purge", "builder", "albums/0@3").stderr, warning)
+		require.NotContains(t, talk(b, "", "queues", "purge", "orders", "q").stderr, warning)
 		dead := strings.Split(run("jobs flow builder albums/0@0 --state dead -o json"), "\n")
 		require.Len(t, dead, 3)
 		require.Contains(t, dead[0], `"parent":"orders/0@0","continued_by":"","parts":3,"part_states":{"acked":1,"dead":1,"leased":1}`)
@@ -167,4 +176,80 @@ func TestProduceGivesAJobItsOwnAttempts(t *testing.T) {
 			require.Equal(t, cli.ExitUsage, talk(b, "", strings.Fields(line)...).code, line)
 		}
 	})
+}
+
+func TestCommandsTakeTheIDOfATask(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "tasks.mail", "call", "--id", "abc")
+		must(t, b, "", "queues", "create", "tasks.mail", "workers")
+		for _, command := range []string{"jobs status workers", "jobs flow workers", "trace", "jobs cancel workers"} {
+			with := func(id string) []string { return append(strings.Fields(command), "tasks.mail", "--id", id) }
+			require.Contains(t, must(t, b, "", with("mail:0:0:abc")...), "tasks.mail/0@0", command)
+			require.Contains(t, must(t, b, "", with("abc")...), "tasks.mail/0@0", command)
+			require.Equal(t, cli.ExitNotFound, talk(b, "", with("mail:0:0:other")...).code, command)
+		}
+	})
+}
+
+func TestFlowsListsSeveralPages(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, strings.Repeat("first\n", 103), "produce", "t")
+		handlers{
+			"first": func(ctx context.Context, d *client.Delivery) error { return d.Then(ctx, typedJob("stuck")) },
+			"stuck": func(context.Context, *client.Delivery) error { return client.Snooze(time.Hour, nil) },
+		}.start(t, b, "t", "q")
+		listed := talk(b, "", "jobs", "flows", "q", "t", "--limit", "102", "-o", "json")
+		require.Equal(t, 102, strings.Count(listed.stdout, "\n"))
+		require.Contains(t, listed.stdout, `"first":"t/0@101"`)
+		require.Contains(t, listed.stderr, "there are newer flows")
+	})
+}
+
+func TestTheDiagnosisNamesAChainThatLoops(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "t", "again")
+		handlers{"again": func(ctx context.Context, d *client.Delivery) error {
+			time.Sleep(100 * time.Millisecond)
+			return d.Then(ctx, typedJob("again"))
+		}}.start(t, b, "t", "q")
+		diagnosis := func() string { return must(t, b, "", "queues", "show", "t", "q", "-o", "json") }
+		require.NotContains(t, diagnosis(), "loop")
+		testenv.Sleep(10 * time.Second)
+		require.Regexp(t, `"state":"healthy".*may be a loop`, diagnosis())
+		testenv.Sleep(100 * time.Second)
+		require.Regexp(t, `"state":"unusual".*The flow of job t/0@\d+ has reached step 1,\d+ and may be a loop`, diagnosis())
+		must(t, b, "", "jobs", "cancel", "q", "t/0@1000")
+		testenv.Sleep(2 * time.Minute)
+		require.NotContains(t, diagnosis(), "loop")
+	})
+}
+
+func TestTheDiagnosisNamesABatchThatEscapesFairTurns(t *testing.T) {
+	for _, c := range []struct {
+		setting      string
+		keyed, named bool
+	}{{"fair=yes", false, true}, {"fair=yes", true, false}, {"fair=no", false, false}} {
+		testenv.Run(t, func(t *testing.T) {
+			b := testenv.Start(t)
+			must(t, b, "", "produce", "t", "split", "-k", "a")
+			must(t, b, "", "produce", "t", "split", "-k", "b")
+			must(t, b, "", "queues", "create", "t", "q", c.setting, "max_in_flight=8")
+			handlers{
+				"split": func(ctx context.Context, d *client.Delivery) error {
+					part := typedJob("part")
+					if c.keyed {
+						part.Key = d.Key
+					}
+					return d.Batch(ctx, slices.Repeat([]client.Message{part}, 300), typedJob("sum"))
+				},
+				"part": func(ctx context.Context, _ *client.Delivery) error { return sleep.For(ctx, time.Second) },
+			}.start(t, b, "t", "q")
+			testenv.Sleep(20 * time.Second)
+			shown := must(t, b, "", "queues", "show", "t", "q")
+			require.Equal(t, c.named, strings.Contains(shown, "parts without a key share one fair turn"), shown)
+		})
+	}
 }

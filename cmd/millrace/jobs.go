@@ -65,7 +65,8 @@ func jobsCommand(name string, op protocol.Opcode, summary, help, prepare, exampl
 						if ctx, err = confirm.Bind(ctx, cl, agree.Dry, op, topic, queue); err != nil {
 							return err
 						}
-						ok, err := agree.Ask(c, queue, fmt.Sprintf("This discards %s of the queue %s of %s.", cli.Plural(len(addresses), "message"), queue, topic))
+						effect := fmt.Sprintf("This discards %s of the queue %s of %s.", cli.Plural(len(addresses), "message"), queue, topic)
+						ok, err := agree.Ask(c, queue, effect+confirm.CallbackWarning(ctx, cl, topic, queue))
 						if err != nil {
 							return err
 						}

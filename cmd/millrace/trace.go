@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/taskid"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -18,9 +19,9 @@ var traceCommand = cli.Command{
 	MinArgs: 1, MaxArgs: 1,
 	Summary: "Show the history of a message",
 	Help: "# Selecting messages\n" +
-		"Selects messages by address (orders/3@45678), by ticket (orders/3#17), or in a TOPIC by --key or --header; " +
+		"Selects messages by address (orders/3@45678), by ticket (orders/3#17), or in a TOPIC by --key, --header or --id; " +
 		"--last, --from and --to limit the search. Without --to it includes the first 50 delayed matches of each " +
-		"partition.\n" +
+		"partition. The ID of a Python task's handle or of a Django result selects its job, whatever these limits are.\n" +
 		"# The history\n" +
 		"The history is read from the log, so it ends with retention. For the first ten messages, the current state in " +
 		"each queue is printed above the history. The trace of an address or ticket also names its dead letter and the " +
@@ -41,6 +42,7 @@ var traceCommand = cli.Command{
 		cli.Alias(fs, "k", "key")
 		fs.StringVar(&o.header, "header", "", "messages of TOPIC with this header, `NAME=VALUE`")
 		cli.Alias(fs, "H", "header")
+		fs.StringVar(&o.id, "id", "", "the messages, Python task or Django result of TOPIC with this `ID`")
 		fs.StringVar(&o.last, "last", "", "search the last `DURATION`, such as 1h")
 		fs.StringVar(&o.from, "from", "", "`POSITION` to search from")
 		fs.StringVar(&o.to, "to", "", "`POSITION` to search up to")
@@ -53,7 +55,16 @@ var traceCommand = cli.Command{
 			topic, _, _ := strings.Cut(c.Args[0], "/")
 			named := *c
 			named.Args = []string{topic}
-			return verb.WithClient(ctx, &named, func(cl *client.Client) error { return queues.Trace(ctx, &named, cl, o.partition.Chosen(), asks) })
+			return verb.WithClient(ctx, &named, func(cl *client.Client) error {
+				task, err := taskid.Find(ctx, cl, topic, o.id)
+				if err != nil {
+					return err
+				}
+				if task != nil {
+					return queues.Trace(ctx, &named, cl, &task.Partition, task.Trace())
+				}
+				return queues.Trace(ctx, &named, cl, o.partition.Chosen(), asks)
+			})
 		}
 	},
 }
@@ -61,13 +72,19 @@ var traceCommand = cli.Command{
 // traceOptions are the flags of trace.
 type traceOptions struct {
 	key            textFlag
-	header         string
+	header, id     string
 	last, from, to string
 	partition      verb.Partition
 }
 
 // asks builds the query from the argument and flags, with the partition if it is known.
 func (o *traceOptions) asks(c *cli.Call) (m protocol.Trace, err error) {
+	if o.id != "" {
+		if o.key.given || o.header != "" {
+			return m, cli.Usagef("trace: --id cannot be used with --key or --header")
+		}
+		o.header = protocol.IDHeader + "=" + o.id
+	}
 	searching := o.key.given || o.header != ""
 	m = protocol.Trace{From: protocol.Start, To: protocol.End, Partition: o.partition.Number}
 	if err := o.bounds(c, &m); err != nil {

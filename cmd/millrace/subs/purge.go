@@ -23,6 +23,7 @@ var Purge = cli.Command{
 	Help: "Ready, leased and retrying messages count as expired and get no dead letter. They stay in the topic and in " +
 		"other queues. A worker's later ack gets LEASE_LOST.\n" +
 		"Delayed messages that are not due yet are kept, and so are messages that arrive after the command has started.\n" +
+		"Purging the parts of a batch starts its callback. Use jobs cancel to end a whole flow.\n" +
 		"Asks for the queue's name on standard input, unless --yes is given. --dry-run shows what would be purged.",
 	Prepare:  `millrace topics create emails; millrace queues create emails mailer`,
 	Examples: `millrace queues purge emails mailer --yes # workers continue with new messages`,
@@ -58,8 +59,9 @@ func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Cons
 	if binding.From(ctx) == nil { // an older broker
 		later = ", and any that arrive before you answer"
 	}
+	warning := confirm.CallbackWarning(ctx, cl, topic, name)
 	ok, err := agree.Ask(c, name, fmt.Sprintf("This discards %s of the queue %s of %s (%d ready, %d leased, %d retrying)%s.",
-		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying, later))
+		cli.Plural(int(facts.Purged), "unsettled message"), name, topic, n.Ready, n.Leased, n.Retrying, later)+warning)
 	if err != nil {
 		return err
 	}
@@ -70,5 +72,8 @@ func purge(ctx context.Context, c *cli.Call, cl *client.Client, agree *verb.Cons
 	}
 	return c.Object(facts, func(w io.Writer) {
 		fmt.Fprintf(w, "%s %s from %s of %s\n", agree.Verb("purged", "would purge"), cli.Plural(int(facts.Purged), "message"), name, topic)
+		if agree.Dry && warning != "" {
+			fmt.Fprintln(w, warning)
+		}
 	})
 }

@@ -1,8 +1,12 @@
 package httpapi
 
 import (
+	"cmp"
+	"context"
+	"slices"
 	"strconv"
 
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobtrack"
 )
@@ -17,18 +21,20 @@ type partsInput struct {
 	State      string `query:"state" enum:"ready,leased,retrying,acked,dead,expired,cancelled,settled,waiting" doc:"List only the parts in this state. total still counts all."`
 	Returned   bool   `query:"returned" doc:"For a callback that has returned another batch: list that one."`
 	OmitResult bool   `query:"omit_result" doc:"Leave out results of more than 1,000 bytes."`
+
+	UnfinishedFirst bool `query:"unfinished_first" doc:"List the parts that have not ended, then those that failed, and then the others. A part that ends between two pages can be in both."`
 }
 
 type partList struct {
 	Total int         `json:"total"`
-	Parts []jobStatus `json:"parts" doc:"In the order of the batch. A part that has continued is shown as the current job of its chain."`
+	Parts []jobStatus `json:"parts" doc:"By default in the order of the batch. A part that has continued is shown as the current job of its chain."`
 	paged
 }
 
 func listParts(x *exchange, s *session, in *partsInput) (out partList, err error) {
 	ctx, tracker := x.r.Context(), s.Jobs()
-	skip, err := strconv.ParseUint(in.After, 10, 16)
-	if in.After != "" && (err != nil || skip > flow.MaxSteps) {
+	from, err := strconv.ParseUint(in.After, 10, 16)
+	if in.After != "" && (err != nil || from > in.places()) {
 		return out, badRequest(`"after": %.40q is not from an earlier page`, in.After)
 	}
 	job, err := in.job(x)
@@ -38,36 +44,72 @@ func listParts(x *exchange, s *session, in *partsInput) (out partList, err error
 	if err != nil {
 		return out, err
 	}
-	out.Parts = []jobStatus{}
-	next, size := int(skip), 0
-	for full := false; !full; {
-		var page []jobtrack.Status
-		wanted := int(in.Limit) - len(out.Parts)
-		if in.State != "" { // few of them may match
-			wanted = flow.MaxSteps
-		}
-		if page, out.Total, err = tracker.Parts(ctx, job, in.Returned, next, wanted); err != nil {
-			return out, err
-		}
-		for i := 0; i < len(page) && size < partsPageBytes && len(out.Parts) < int(in.Limit); i++ {
-			if in.State != "" && page[i].State.String() != in.State {
-				next++
-				continue
-			}
-			if !in.OmitResult {
-				if err := x.loadResult(s, &page[i]); err != nil {
-					return out, err
-				}
-			}
-			out.Parts = append(out.Parts, trackedStatus(page[i]))
-			next, size = next+1, size+len(page[i].Result)
-		}
-		full = next >= out.Total || len(out.Parts) == int(in.Limit) || size >= partsPageBytes
+	parts, total, err := in.selectParts(ctx, tracker, job, int(from))
+	if err != nil {
+		return out, err
 	}
-	if next < out.Total {
-		out.Next = strconv.Itoa(next)
+	out.Total, out.Parts = total, []jobStatus{}
+	size := 0
+	for i, part := range parts {
+		if len(out.Parts) == int(in.Limit) || size >= partsPageBytes {
+			out.Next = strconv.Itoa(parts[i-1].place + 1)
+			break
+		}
+		if !in.OmitResult {
+			if err := x.loadResult(s, &part.status); err != nil {
+				return out, err
+			}
+		}
+		out.Parts = append(out.Parts, trackedStatus(part.status))
+		size += len(part.status.Result)
 	}
 	return out, nil
+}
+
+// placedPart is a part with its place in the requested order: its index, after the places of all lower ranks.
+type placedPart struct {
+	status jobtrack.Status
+	place  int
+}
+
+func (in *partsInput) places() uint64 {
+	if in.UnfinishedFirst {
+		return jobs.PartRanks * flow.MaxSteps
+	}
+	return flow.MaxSteps
+}
+
+// selectParts returns the parts of a page from a place on, followed by the first part of the next page.
+func (in *partsInput) selectParts(ctx context.Context, tracker *jobtrack.Tracker, job jobtrack.Job, from int) (parts []placedPart, total int, err error) {
+	index, wanted := from, int(in.Limit)+1
+	if in.UnfinishedFirst {
+		index = 0
+	}
+	for complete := false; !complete; {
+		limit := wanted - len(parts)
+		if in.State != "" || in.UnfinishedFirst { // few of them may be selected
+			limit = flow.MaxSteps
+		}
+		var page []jobtrack.Status
+		if page, total, err = tracker.Parts(ctx, job, in.Returned, index, limit); err != nil {
+			return nil, 0, err
+		}
+		for _, status := range page {
+			place := index
+			if in.UnfinishedFirst {
+				place += jobs.PartRank(status.State) * flow.MaxSteps
+			}
+			if place >= from && (in.State == "" || status.State.String() == in.State) {
+				parts = append(parts, placedPart{status, place})
+			}
+			index++
+		}
+		slices.SortFunc(parts, func(a, b placedPart) int { return cmp.Compare(a.place, b.place) })
+		parts = parts[:min(len(parts), wanted)]
+		// No unread part has a place below its index.
+		complete = index >= total || len(parts) == wanted && parts[wanted-1].place < index
+	}
+	return parts, total, nil
 }
 
 // loadResult reads a large result, and counts it against the memory for requests.

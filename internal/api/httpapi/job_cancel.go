@@ -23,12 +23,20 @@ func cancelJob(x *exchange, in *cancelJobInput) (jobStatus, error) {
 	} else if in.Ticket != nil {
 		job = client.JobWithTicket(at.Partition, at.Ticket).WithID(at.ID)
 	}
+	job = job.InTopic(at.TopicID)
 	return withClient(func(a admin, _ *cancelJobInput) (jobStatus, error) {
 		q, err := a.Queue(in.Topic, in.Queue)
 		if err != nil {
 			return jobStatus{}, err
 		}
-		status, err := q.Cancel(a.ctx, job.InTopic(at.TopicID))
+		task, err := findTask(a, &named)
+		if err != nil {
+			return jobStatus{}, err
+		}
+		if task != nil {
+			job = task.Job(at.TopicID)
+		}
+		status, err := q.Cancel(a.ctx, job)
 		return jobStatusOf(in.Topic, in.Queue, status), err
 	})(x, in)
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/taskid"
 	"github.com/millrace-mq/millrace/internal/message/jobtrack"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -17,13 +18,39 @@ type jobQuery struct {
 	Partition *uint32 `query:"partition" doc:"Required with offset or ticket if the topic has several partitions."`
 	Offset    *uint64 `query:"offset"`
 	Ticket    *uint64 `query:"ticket" doc:"Of a delayed message, before or after it is due."`
-	ID        *string `query:"id" doc:"The message's ID or Idempotency-Key, within the topic's id_window, or longer if it is a UUID of version 7. With ticket, it chooses among the messages that share the ticket, at any time."`
+	ID        *string `query:"id" doc:"The message's ID or Idempotency-Key, within the topic's id_window, or longer if it is a UUID of version 7. With ticket, it chooses among the messages that share the ticket, at any time. Without a partition, it can also be the ID of a Python task's handle or of a Django result."`
 	TopicID   string  `query:"topic_id" doc:"From the publish or an earlier status, or in hexadecimal from the command line. With it, a job from before the topic was deleted and created again is UNKNOWN_JOB."`
 }
 
 func (in *jobQuery) job(x *exchange) (jobtrack.Job, error) {
 	named := awaitedJob{in.Topic, in.Queue, in.Partition, in.Offset, in.Ticket, in.ID, in.TopicID}
-	return named.job(x)
+	if !named.mayBeTask() {
+		return named.job(x)
+	}
+	task, err := withClient(findTask)(x, &named)
+	if err != nil {
+		return jobtrack.Job{}, err
+	}
+	job, err := named.job(x)
+	if task != nil {
+		job.TopicID, job.Partition = cmp.Or(job.TopicID, task.TopicID), task.Partition
+		job.Selector = jobwire.Selector{Offset: task.Offset, Ticket: task.Ticket}
+	}
+	return job, err
+}
+
+// mayBeTask reports whether the job has no position, and an ID with the form of a task's.
+func (in *awaitedJob) mayBeTask() bool {
+	hasPosition := in.Partition != nil || in.Offset != nil || in.Ticket != nil
+	return !hasPosition && taskid.Matches(in.Topic, valueOr(in.ID, ""))
+}
+
+// findTask returns nil unless the ID of a task names the job.
+func findTask(a admin, in *awaitedJob) (*taskid.Task, error) {
+	if !in.mayBeTask() {
+		return nil, nil
+	}
+	return taskid.Find(a.ctx, a.Client, in.Topic, *in.ID)
 }
 
 type jobInput struct {
@@ -60,6 +87,7 @@ type jobStatus struct {
 	ContinuedBy *nextJob   `json:"continued_by,omitzero" doc:"Its last successor or its callback, once that is stored."`
 	Parts       *partCount `json:"parts,omitzero" doc:"Of the batch that it returned."`
 	Chained     bool       `json:"chained,omitzero" doc:"This is a later step of the flow that was followed."`
+	Type        string     `json:"type,omitzero" doc:"Of a part, and in getFlow: its header x-job-type. A part that has continued keeps its own."`
 }
 
 type nextJob struct {
@@ -87,7 +115,7 @@ func jobStatusOf(topic, queue string, s client.JobStatus) jobStatus {
 	out := jobStatus{Topic: cmp.Or(s.Topic, topic), Queue: cmp.Or(s.Queue, queue), Partition: s.Partition, Offset: known(s.Offset), Ticket: s.Ticket, State: s.State.String(),
 		Ended: s.Ended(), Attempts: uint16(s.Attempts), Error: s.Error, NextAttempt: at(s.NextAttempt), Holder: s.Holder,
 		LeaseUntil: at(s.LeaseUntil), EndedAt: at(s.EndedAt), Result: s.Result, ResultError: s.ResultError, TopicID: id(s.TopicID), SupersededBy: s.SupersededBy,
-		Progress: s.Progress, ResultBytes: max(s.ResultBytes, len(s.Result)), Continued: s.Continued, Chained: s.Chained}
+		Progress: s.Progress, ResultBytes: max(s.ResultBytes, len(s.Result)), Continued: s.Continued, Chained: s.Chained, Type: s.Type}
 	if next := s.ContinuedBy; next.Topic != "" {
 		out.ContinuedBy = &nextJob{Topic: next.Topic, Queue: s.ContinuedIn, Partition: next.Partition, Offset: known(next.Offset), Ticket: s.ContinuedTicket}
 	}

@@ -148,6 +148,9 @@ func TestEveryListPagesThroughEachItemOnce(t *testing.T) {
 			if strings.HasSuffix(path, "/job/parts") { // it belongs to one job and has larger pages; see the tests of flows
 				continue
 			}
+			if strings.HasSuffix(path, "/flows") { // see TestOpenFlowsOfAllPartitionsAreListedOldestFirst
+				continue
+			}
 			lists++
 			line := "GET " + fillPath(path) + "?"
 			if path == "/v1/search" {

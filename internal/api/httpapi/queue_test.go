@@ -257,3 +257,11 @@ func TestDeadLettersThatFollowAPreviewAreLeftAlone(t *testing.T) {
 		a.ok("GET"+letters).has("dead_letters.*.value", "unseen")
 	})
 }
+
+func TestNoneIsNotTakenForADeadLetterTopic(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","dead_letter":"none"}`).has("dead_letter", "-")
+		a.ok("PATCH"+q, `{"dead_letter":"none"}`).has("dead_letter", "-")
+	})
+}

@@ -142,12 +142,16 @@ func listAllQueues(a admin, in *listAllQueuesInput) (out queueList, err error) {
 
 type queueSettings struct {
 	Settings   settings `json:"settings" doc:"For example {\"visibility\":\"1m\",\"max_attempts\":3}. See /v1/settings."`
-	DeadLetter string   `json:"dead_letter" doc:"The dead-letter topic, or - for none. Default: the topic's name and .dlq."`
+	DeadLetter string   `json:"dead_letter" doc:"The dead-letter topic. With - or none, dead messages are only counted. Default: the topic's name and .dlq."`
 }
 
 func (in *queueSettings) spec(name string) (protocol.SubscriptionSpec, error) {
 	list, err := in.Settings.parse(protocol.QueueSettings)
-	return protocol.SubscriptionSpec{Name: name, Settings: protocol.SubscriptionSettings(list), DeadLetter: in.DeadLetter}, err
+	spec := protocol.SubscriptionSpec{Name: name, Settings: protocol.SubscriptionSettings(list), DeadLetter: in.DeadLetter}
+	if in.DeadLetter == "none" { // as on the command line
+		spec.DeadLetter = protocol.NoDeadLetter
+	}
+	return spec, err
 }
 
 // applied describes the queue that has received these settings.

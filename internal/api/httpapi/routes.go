@@ -71,7 +71,7 @@ func routes() []*route {
 				"the topic and resumes from Last-Event-ID.", withSession(read), describedBy(describeRead)),
 			newRoute("GET /v1/search", "searchKey", onSomeTopic(protocol.OpTrace), "Find a key in all topics that the caller may read\nIt examines the newest messages and the newest 100,000 or 64 MiB of delayed batches, and returns at most 20 "+
 				"of each partition. A page ends after 1,000 partitions or 2 s, so it can be empty and still have next.", withClient(search)),
-			newRoute("GET "+topic+"/trace", "trace", onTopic(protocol.OpTrace), "Show what happened to messages\nGive one of offset, ticket, key and header.", withPartial(trace))),
+			newRoute("GET "+topic+"/trace", "trace", onTopic(protocol.OpTrace), "Show what happened to messages\nGive one of offset, ticket, key, header and id.", withPartial(trace))),
 		tagged("queues",
 			newRoute("POST "+queue+"/receive", "receive", queueReader, "Lease messages\nEach message is hidden from other consumers until it is settled or its visibility ends.", withSession(receive)),
 			newRoute("POST "+queue+"/settle", "settle", queueSettler, "Settle messages in different ways, and lease the next ones\nEach item has its own result. "+

@@ -6,12 +6,14 @@ import (
 	"sort"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/internal/api/partial"
+	"github.com/millrace-mq/millrace/internal/api/taskid"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/protocol/access"
@@ -24,7 +26,7 @@ const (
 
 type searchInput struct {
 	page
-	Key   string `query:"key" required:"yes" long:"yes"`
+	Key   string `query:"key" required:"yes" long:"yes" doc:"The ID of a Python task's handle or of a Django result finds its job too."`
 	Depth uint64 `query:"depth" default:"100000" range:"1-10000000" doc:"How many of the newest messages of each partition are examined."`
 }
 
@@ -79,6 +81,7 @@ func search(a admin, in *searchInput) (keyMatches, error) {
 		if !a.mayRead(topic) {
 			continue
 		}
+		taskOfKey := sync.OnceValues(func() (*taskid.Task, error) { return taskid.Find(a.ctx, a.Client, topic, in.Key) })
 		for n := range host.Topic(topic).Partitions {
 			if topic == lastTopic && n <= uint32(lastPartition) {
 				continue
@@ -87,7 +90,7 @@ func search(a admin, in *searchInput) (keyMatches, error) {
 				out.Next = done
 				return out, nil
 			}
-			more, err := a.searchPartition(&out, topic, n, in)
+			more, err := a.searchPartition(&out, topic, n, in, taskOfKey)
 			if a.ctx.Err() != nil {
 				return out, a.ctx.Err()
 			}
@@ -102,11 +105,21 @@ func search(a admin, in *searchInput) (keyMatches, error) {
 	return out, nil
 }
 
-func (a admin) searchPartition(out *keyMatches, topic string, partition uint32, in *searchInput) (more bool, err error) {
+func (a admin) searchPartition(out *keyMatches, topic string, partition uint32, in *searchInput, taskOfKey func() (*taskid.Task, error)) (more bool, err error) {
 	if a.available.Skip(topic, partition) {
 		return false, a.available.Reason(topic)
 	}
 	matches, more, err := jobs.Search(a.ctx, a.Client, topic, partition, in.Key, in.Depth)
+	if err == nil && len(matches) == 0 {
+		var task *taskid.Task
+		task, err = taskOfKey()
+		if errors.Is(err, protocol.UnknownJob) {
+			return false, nil
+		}
+		if task != nil && task.Partition == partition {
+			matches, more, err = jobs.Traced(a.ctx, a.Client, topic, task.Trace())
+		}
+	}
 	if err != nil {
 		return false, err
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/taskid"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -17,6 +18,7 @@ type traceInput struct {
 	Ticket    *uint64   `query:"ticket"`
 	Key       *string   `query:"key"`
 	Header    *string   `query:"header" doc:"name:value"`
+	ID        *string   `query:"id" doc:"A message ID, which is searched like a header, or the ID of a Python task's handle or of a Django result."`
 	From      *position `query:"from" implied:"start" doc:"Where the search by key or header starts."`
 	To        *position `query:"to" implied:"end" doc:"Where it ends."`
 	Limit     uint32    `query:"limit" default:"1000" range:"1-10000" doc:"Events."`
@@ -83,8 +85,12 @@ func (in *traceInput) request(now time.Time) (protocol.Trace, error) {
 		}
 		m.Kind, given = protocol.TraceHeader, given+1
 	}
+	if in.ID != nil {
+		m.Kind, m.Name, m.Value = protocol.TraceHeader, protocol.IDHeader, *in.ID
+		given++
+	}
 	if given != 1 {
-		return m, badRequest(`give exactly one of "offset", "ticket", "key" and "header"`)
+		return m, badRequest(`give exactly one of "offset", "ticket", "key" and "header", or "id"`)
 	}
 	return m, nil
 }
@@ -94,6 +100,13 @@ func trace(a admin, in *traceInput) (traceEvents, error) {
 	m, err := in.request(a.now())
 	if err != nil {
 		return out, err
+	}
+	task, err := taskid.Find(a.ctx, a.Client, in.Topic, valueOr(in.ID, ""))
+	if err != nil {
+		return out, err
+	}
+	if task != nil {
+		m, in.Partition = task.Trace(), &task.Partition
 	}
 	partitions, err := a.partitions(in.Topic, partitionChoice{in.Partition})
 	if len(partitions) > 1 && (in.Offset != nil || in.Ticket != nil) {

@@ -43,18 +43,19 @@ var stateAfter = map[protocol.TraceEventKind]protocol.MessageState{
 // A key that nothing has and that looks like a MessageId of SQS is then searched for as one.
 func Search(ctx context.Context, cl *client.Client, topic string, partition uint32, key string, depth uint64) (matches []Match, more bool, err error) {
 	ask := protocol.Trace{Partition: partition, Kind: protocol.TraceKey, Value: key, From: protocol.Last(depth), To: protocol.End}
-	matches, more, err = search(ctx, cl, topic, ask)
+	matches, more, err = Traced(ctx, cl, topic, ask)
 	if err != nil || len(matches) > 0 || !messageID.MatchString(key) {
 		return matches, more, err
 	}
 	ask.Kind, ask.Name = protocol.TraceHeader, jobwire.SQSIDHeader
-	return search(ctx, cl, topic, ask)
+	return Traced(ctx, cl, topic, ask)
 }
 
 // messageID matches a UUID of version 7.
 var messageID = regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}$`)
 
-func search(ctx context.Context, cl *client.Client, topic string, ask protocol.Trace) (matches []Match, more bool, err error) {
+// Traced returns up to MaxMatches of the messages that a trace selects.
+func Traced(ctx context.Context, cl *client.Client, topic string, ask protocol.Trace) (matches []Match, more bool, err error) {
 	for e, err := range cl.Trace(ctx, topic, ask) {
 		if err != nil {
 			return matches, false, err

@@ -52,7 +52,7 @@ func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSamp
 		step := q.meter.last(int(activity.Step/activity.Interval)-1, st.now)
 		counts, window := q.counts(), q.meter.last(pastIntervals, st.now)
 		account, held := q.accountLines(&window), holdingsOf(counts)
-		troubled := account[activity.Refused] > 0 || st.late.Load() != 0 || account.MayNeedAttention()
+		troubled := account[activity.Refused] > 0 || st.late.Load() != 0 || account.MayNeedAttention() || q.meter.longest.isLong(st.now)
 		dst = append(dst, QueueSample{Generation: q.generation, Name: q.spec.Name, Counts: counts, Rates: step.rates(), Twin: q == st.twins.sqs,
 			Eventful: troubled || held.backlog+window.failed()+window.expired+window.withdrawn()+window.damaged > 0, MayExpire: q.mayExpire()})
 		q.meter.rotate(held, st.now)

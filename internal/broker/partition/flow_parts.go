@@ -37,6 +37,8 @@ func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwir
 		return page, err
 	}
 	moves, relied := follower{moves: jobwire.Steps | jobwire.Redrives | jobwire.WithDetails}, job.relied
+	records := recordCursor{reader: log.FrameReader()}
+	defer records.reader.Close()
 	for i := range parts {
 		part := &parts[i]
 		err := moves.followPart(ctx, part, !job.Batch)
@@ -50,6 +52,8 @@ func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwir
 				int(m.Skip)+i+1, m.Offset)
 		}
 		part.TopicID = p.topic.ID()
+		jobType, _ := records.at(offsets[i]).Headers.Get(jobwire.TypeHeader)
+		part.Type = string(jobwire.Prefix(jobType, jobwire.MaxError))
 		if !page.AddIfFits(&part.Finding) {
 			break
 		}

@@ -27,6 +27,7 @@ type meter struct {
 	dropped        typicalError // of results
 	discards       discards
 	slowest        slowestJob
+	longest        longestChain
 	firstDying     uint64 // at the last sample, plus 1; 0 = none
 	unwritten      uint64 // see noteDying
 }
@@ -272,6 +273,7 @@ func (m *meter) shift(by int64) {
 		m.finished += by
 	}
 	m.discards.at += by
+	m.longest.at += by
 }
 
 func age(since, now int64) time.Duration { return time.Duration(max(0, now-since)) }

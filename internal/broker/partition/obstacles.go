@@ -15,6 +15,7 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 	if offset, failures := q.machine.MostFailed(now - int64(activity.StuckAfter)); failures >= activity.RepeatedFailures {
 		r.Failing = q.describeJob(activity.Job{Offset: offset}, log, now)
 	}
+	r.Keyless = q.keylessBatch(log)
 	r.Snoozed = q.machine.Snoozed()
 	if q.atRate(now) {
 		r.AtRate = 1
@@ -67,6 +68,7 @@ func (q *queueState) readFindings(r *activity.Reading, window *interval) {
 	r.Measured = max(window.length, time.Second)
 	r.Refused = p.intake.refusals()
 	r.Discarded = m.discards.read(p.number, p.state.now)
+	r.Longest = m.longest.read(p.number, p.state.now)
 	r.Slowest = max(m.slowest.current, m.slowest.previous)
 	r.Unwritten = min(m.unwritten, r.Retrying)
 	if p.state.late.Load() != 0 {

@@ -2,6 +2,7 @@ package service
 
 import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -95,6 +96,18 @@ var _ = serve(protocol.OpJobResult, func(c *call, m *jobwire.ResultRead) (Reply,
 		return nil, err
 	}
 	reply, err := partition.ReadResult(c.ctx, p, m)
+	if err != nil {
+		return nil, Interrupted(c.ctx, err)
+	}
+	return &reply, nil
+})
+
+var _ = serve(protocol.OpJobFlows, func(c *call, m *flow.List) (Reply, error) {
+	p, _, err := c.jobPartition(jobwire.Queue{Partition: m.Partition, Name: m.Queue})
+	if err != nil {
+		return nil, err
+	}
+	reply, err := partition.ListFlows(c.ctx, p, m.Queue, m.After, int(m.Limit))
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}

@@ -59,6 +59,7 @@ func (e *evidence) findings(base State) []explanation {
 		{e.failingJob(), failureLines},
 		{e.retried(base), failureLines},
 		e.returned(base),
+		{e.longChain(), 0},
 		// ends without an ack
 		{e.expired(), setOf(JobExpired)},
 		{e.discarded(), 0},

@@ -27,7 +27,7 @@ type Job struct {
 	Partition  uint32
 	Offset     uint64
 	Failures   uint16
-	Waiting    uint64        // later jobs of its key
+	Waiting    uint64        // later jobs of its key, or unfinished parts of its batch
 	Votes      uint64        `json:",omitzero"` // of an example: by how much its error outnumbers others
 	HeldFor    time.Duration // 0 = it is not leased
 	Deferred   bool          // it waits for its next attempt
@@ -89,6 +89,9 @@ func (e *evidence) refine(state State, sentence string) (State, string) {
 			clauses = nil
 		}
 		if clause != "" {
+			clauses = append(clauses, clause)
+		}
+		if clause := e.unfairBatch(); clause != "" {
 			clauses = append(clauses, clause)
 		}
 		if clause := e.starved(); clause != "" {

@@ -121,6 +121,9 @@ type Reading struct {
 	Busiest     *Job   `json:",omitempty"` // the first job of the key for which most jobs wait
 	Blocking    *Job   `json:",omitempty"` // the same among the jobs that have failed
 
+	Longest *Chain `json:",omitempty"` // if it has reached LongChain
+	Keyless *Job   `json:",omitempty"` // in a fair queue: the job whose parts have no key, and precede other such parts
+
 	Unmeasured     uint64        // of Ready, those in partitions that have been measured for less than an Interval
 	Measured       time.Duration // the time that Rates cover; 0 from release 0.4.0
 	Rates          Rates         // within Window
@@ -209,6 +212,8 @@ func (r *Reading) Add(o *Reading) {
 	r.Refused.Messages += o.Refused.Messages
 	r.Discarded.add(o.Discarded)
 	r.Account.add(&o.Account)
+	r.Longest = longer(r.Longest, o.Longest)
+	r.Keyless = worse(r.Keyless, o.Keyless)
 	r.Backfills += o.Backfills
 	r.Transaction = older(r.Transaction, o.Transaction)
 	r.BackfillFails = r.BackfillFails || o.BackfillFails

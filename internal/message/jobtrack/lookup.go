@@ -144,6 +144,7 @@ type PublicStatus struct {
 	BatchCancelled                   bool
 	Chained                          bool
 	Topic, Queue                     string
+	Type                             string
 }
 
 // Public returns the status as applications see it.
@@ -152,6 +153,7 @@ func (s Status) Public() PublicStatus {
 		Attempts: int(s.Attempts), Error: s.Error, Result: s.Result, Holder: s.Holder, ResultError: s.ResultError, SupersededBy: s.SupersededBy}
 	p.Progress, p.ResultBytes, p.Continued = s.Progress, int(s.ResultBytes), s.Continued
 	p.Batch, p.Parts, p.PartsEnded, p.BatchCancelled = s.Batch, int(s.Parts), int(s.PartsEnded), s.Cancelled
+	p.Type = s.Type
 	if next := &s.Next; next.Placed() {
 		p.ContinuedBy = protocol.Address{Topic: next.Topic, Partition: next.Partition, Offset: next.Offset}
 		p.ContinuedTicket, p.ContinuedIn = next.Ticket, next.Name

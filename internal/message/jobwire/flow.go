@@ -26,7 +26,7 @@ type Details struct {
 
 	Parts, PartsEnded uint32 // of its batch
 
-	Type, Parent string // from its headers; only with WithLabels
+	Type, Parent string // from its headers; only with WithLabels, but a part always has its Type
 
 	Next Link // the job that continues it; zero until that is stored
 }

@@ -75,6 +75,7 @@ var Table = []Row{
 	{0x6C, "UNAVAILABLE", Service, 0, Session, None, Unscoped, NoName, Unaudited, Merged, Always, 0, "key topic or none, TopicList", "JSONReply with the partitions that cannot be read"},
 	{0x6D, "SUBSCRIPTION_LIST_PARTIAL", Service, 0, Describe, None, Topic, NoName, Unaudited, Merged, Always, 0, "key topic, SubscriptionList", "SubscriptionListReply without the unavailable partitions"},
 	{0x6E, "SUBSCRIPTION_SHOW_PARTIAL", Service, 0, Describe, None, Topic, DescribeGroup, Unaudited, Merged, Always, 0, "key topic, SubscriptionName", "SubscriptionInfo without the unavailable partitions"},
+	{0x6F, "JOB_FLOWS", Service, 0, Read, None, Topic, NoName, Unaudited, OnePartition, Always, 6, "key topic, JobFlows", "JobFlowsPage, possibly after later responses"},
 	{0x70, "TRACE", Service, 0, Read, None, Topic, NoName, Unaudited, OnePartition, Always, 0, "key topic, Trace", "TraceReply"},
 	{0x71, "SUBSCRIPTION_ACTIVITY", Service, 0, Describe, None, Topic, DescribeGroup, Unaudited, Local, Always, 0, "key topic, SubscriptionName", "JSONReply with the diagnosis, figures and workers"},
 	{0x72, "SUBSCRIPTION_HISTORY", Service, 0, Describe, None, Topic, DescribeGroup, Unaudited, Local, Always, 0, "key topic, SubscriptionName", "JSONReply with the last hour"},

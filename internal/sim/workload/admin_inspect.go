@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/labels"
 	"github.com/millrace-mq/millrace/internal/message/preflight"
@@ -58,6 +59,7 @@ func inspections() []inspection {
 		{protocol.OpSubscriptionShowPartial, adminTopic, queue, new(protocol.SubscriptionInfo)},
 		{protocol.OpSubscriptionActivity, adminTopic, queue, jsonAnswer{}},
 		{protocol.OpSubscriptionHistory, adminTopic, queue, jsonAnswer{}},
+		{protocol.OpJobFlows, adminTopic, &flow.List{Queue: idleQueue, Limit: flow.MaxPage}, new(flow.Page)},
 		{protocol.OpOverview, "", nil, jsonAnswer{}},
 		{protocol.OpOverviewHistory, "", nil, jsonAnswer{}},
 		{protocol.OpGroupList, "", new(protocol.TopicList), new(protocol.GroupListReply)},
@@ -74,7 +76,7 @@ func inspections() []inspection {
 
 // requestFor returns the request that sends an inspection.
 func (w *admin) requestFor(i inspection) Request {
-	mayBeHeld := i.op == protocol.OpProducerList && w.HeldBefore("0.6.0")
+	mayBeHeld := i.op == protocol.OpProducerList && w.HeldBefore("0.6.0") || i.op == protocol.OpJobFlows && w.HeldBefore("0.7.0")
 	return func(ctx context.Context, p *Process) (string, error) {
 		err := p.Ask(ctx, i.op, i.key, i.request, i.answer)
 		if mayBeHeld && errors.Is(err, protocol.Unsupported) {

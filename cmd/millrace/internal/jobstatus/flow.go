@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -35,6 +36,7 @@ var FlowCommand = cli.Command{
 		"# Batches\n" +
 		"A step that returned a batch counts its parts by state. Part 7 of step 2 is listed as 2.7; if that part has " +
 		"continued, the row shows the current job of its chain. The next step is the callback.\n" +
+		"The table lists unfinished parts first, and then those that failed. JSON and CSV keep the order of the batch.\n" +
 		"# Output and exit codes\n" +
 		"With -o json, one line for each step and each listed part: " +
 		`{"step","part","message","queue","type","state","ended","attempts","progress","error","result","result_bytes","parent","continued_by","parts","part_states","batch_cancelled"}. ` +
@@ -73,63 +75,66 @@ type flowRow struct {
 func (r *flowRow) name() string { return place{r.Topic, r.Queue}.name(r.Status) }
 
 func (o *flowOptions) run(ctx context.Context, c *cli.Call, t target) error {
-	f, err := o.read(ctx, t)
+	rows, cutAt, err := o.read(ctx, t, isText(c))
 	if err != nil {
 		return err
-	}
-	var rows []flowRow
-	for i, step := range f.Steps {
-		rows = append(rows, flowRow{FlowStep: step, step: i + 1})
-		if step.Batch != nil {
-			rows = append(rows, o.partRows(&step, i+1)...)
-		}
 	}
 	if isText(c) {
 		_, err = io.WriteString(c.Stdout, flowText(rows))
 	} else {
 		err = printFlowRows(c, rows)
 	}
-	if f.More {
-		last := flowRow{FlowStep: f.Steps[len(f.Steps)-1]}
-		c.Notice("the flow goes on; raise --steps, or run: millrace jobs flow %s %s", last.Queue, last.name())
+	if cutAt != nil {
+		c.Notice("the flow goes on; raise --steps, or run: millrace jobs flow %s %s", cutAt.Queue, cutAt.name())
 	}
 	return err
 }
 
-// read returns the flow with the parts that partRows needs.
-func (o *flowOptions) read(ctx context.Context, t target) (whole client.Flow, err error) {
-	steps, parts := int(min(o.steps, math.MaxInt32)), int(min(o.parts, client.MaxParts))
-	if *o.state != anyState {
-		parts = client.MaxParts
-	}
+// read returns the rows of a flow. cutAt is the last of its steps if the flow goes on.
+func (o *flowOptions) read(ctx context.Context, t target, unfinishedFirst bool) (rows []flowRow, cutAt *flowRow, err error) {
+	steps := int(min(o.steps, math.MaxInt32))
+	var last flowRow
 	for {
 		q, err := t.client.Queue(t.topic, t.queue)
 		if err != nil {
-			return whole, err
+			return nil, nil, err
 		}
-		f, err := q.Flow(ctx, t.job, steps-len(whole.Steps), parts)
+		f, err := q.Flow(ctx, t.job, steps-last.step, client.MaxParts)
 		if err != nil {
-			return whole, err
+			return nil, nil, err
 		}
-		whole.Steps, whole.More = append(whole.Steps, f.Steps...), f.More
-		if !f.More || len(whole.Steps) == steps {
-			return whole, nil
+		for _, step := range f.Steps {
+			last = flowRow{FlowStep: step, step: last.step + 1}
+			rows = append(rows, last)
+			if step.Batch != nil {
+				rows = append(rows, o.partRows(&last, unfinishedFirst)...)
+				step.Batch.Parts = nil // a long flow can have millions
+			}
+		}
+		if !f.More {
+			return rows, nil, nil
+		}
+		if last.step == steps {
+			return rows, &last, nil
 		}
 		// The answer ended at a batch, because it had listed too many parts. Go on with the callback.
-		last := f.Steps[len(f.Steps)-1]
 		callback := last.Status.ContinuedBy
 		t.place, t.job = place{last.Topic, last.Queue}, client.JobAt(callback.Partition, callback.Offset).InTopic(last.Status.TopicID)
 	}
 }
 
-func (o *flowOptions) partRows(step *client.FlowStep, number int) (rows []flowRow) {
-	for i, part := range step.Batch.Parts {
-		matches := *o.state == anyState || part.State.String() == *o.state
-		if matches && int64(len(rows)) < o.parts {
-			rows = append(rows, flowRow{client.FlowStep{Topic: step.Topic, Queue: step.Queue, Status: part}, number, i + 1})
+func (o *flowOptions) partRows(of *flowRow, unfinishedFirst bool) (rows []flowRow) {
+	for i, part := range of.Batch.Parts {
+		if *o.state == anyState || part.State.String() == *o.state {
+			rows = append(rows, flowRow{client.FlowStep{Topic: of.Topic, Queue: of.Queue, Status: part, Type: part.Type}, of.step, i + 1})
 		}
 	}
-	return rows
+	if unfinishedFirst {
+		slices.SortStableFunc(rows, func(a, b flowRow) int {
+			return cmp.Compare(jobs.PartRank(a.Status.State), jobs.PartRank(b.Status.State))
+		})
+	}
+	return rows[:min(int64(len(rows)), o.parts)]
 }
 
 func printFlowRows(c *cli.Call, rows []flowRow) error {

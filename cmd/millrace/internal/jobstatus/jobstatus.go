@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
+	"github.com/millrace-mq/millrace/internal/api/taskid"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -25,7 +26,7 @@ var Command = cli.Command{
 		"Name the job by the address (emails/0@17) or ticket (emails/0#4) that produce printed. If several messages " +
 		"share the ticket, --id chooses among them.\n" +
 		"You can also give TOPIC and --id. That works within the topic's id_window, or longer if the ID is a UUID of " +
-		"version 7.\n" +
+		"version 7. Without --partition, --id also takes the ID of a Python task's handle or of a Django result.\n" +
 		"# States\n" +
 		"A job that has not ended is delayed, ready, leased or retrying. It ends as acked, dead, expired or cancelled. " +
 		"If compaction has removed the outcome, the state is settled.\n" +
@@ -113,7 +114,7 @@ func (p place) of(s client.JobStatus) place {
 }
 
 func (o *selection) register(fs *flag.FlagSet) {
-	fs.StringVar(&o.id, "id", "", "the message of TOPIC with this `ID`")
+	fs.StringVar(&o.id, "id", "", "the message, Python task or Django result of TOPIC with this `ID`")
 	verb.PartitionVar(fs, &o.partition, "look for the ID only in partition `N`")
 	fs.StringVar(&o.topicID, "topic-id", "", "find the job only if the topic still has this `ID`, from topics show -o json or HTTP")
 }
@@ -153,6 +154,15 @@ func (o *selection) withJob(ctx context.Context, c *cli.Call, run func(context.C
 			info, err := cl.DescribeTopic(ctx, topic)
 			return err == nil && info.ID == id
 		})
+		if job == client.JobWithID(o.id) { // it has no position
+			task, err := taskid.Find(ctx, cl, topic, o.id)
+			if err != nil {
+				return err
+			}
+			if task != nil {
+				return run(ctx, c, target{cl, place{topic, queue}, task.Job(topicID)})
+			}
+		}
 		return run(ctx, c, target{cl, place{topic, queue}, job.InTopic(topicID)})
 	})
 }

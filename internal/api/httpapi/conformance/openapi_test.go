@@ -256,6 +256,7 @@ func TestEveryOperationMatchesTheDocument(t *testing.T) {
 	step(`"then":[{"value":"publish"}]`)
 	c.list("GET"+flows+"/job/parts?offset=0", "parts")
 	c.list("GET"+flows+"/job/flow?offset=0", "steps")
+	c.list("GET"+flows+"/flows", "flows")
 
 	c.call(201, "POST"+topic+"/queues", `{"name":"q","from":0,"settings":{"max_attempts":3}}`)
 	c.call(200, "PATCH"+queue, `{"settings":{"visibility":"1h"}}`)

@@ -33,7 +33,7 @@ export function flowLoader(view) {
     if (of < 0) return undefined;
     const { state, after } = own ? view.query : {};
     const job = steps[of].status;
-    const page = await view.get(`${queuePath(job)}/job/parts`, { ...jobQuery(job), returned: true, omit_result: true, limit: shownParts, state, after });
+    const page = await view.get(`${queuePath(job)}/job/parts`, { ...jobQuery(job), returned: true, omit_result: true, unfinished_first: true, limit: shownParts, state, after });
     return { ...page, of, state, after };
   };
 
@@ -69,7 +69,7 @@ function outcome(job) {
   return excerpt(job.result ?? job.result_error);
 }
 
-const partColumns = [['Part', jobLink], ['State', part => stateBadge(part.state)], ['Attempts', part => part.attempts, 'number'], ['', outcome, 'wide']];
+const partColumns = [['Part', jobLink], ['Type', part => part.type], ['State', part => stateBadge(part.state)], ['Attempts', part => part.attempts, 'number'], ['', outcome, 'wide']];
 
 function partList(job, { parts, next, state, after }) {
   const first = after && link(jobHref(job, { state }), '« First parts');

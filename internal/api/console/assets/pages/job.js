@@ -64,6 +64,7 @@ function liveJob(view, target, selector, lacks) {
   const load = async () => {
     const job = await view.get(`${target}/job`, { ...selector, omit_result: true });
     // A refresh must show this job, also if its ID is used again or a new topic has the same name.
+    // A delayed job keeps its ID, which chooses among the messages of its ticket.
     selector = job.offset === undefined ? { ...selector, topic_id: job.topic_id } : jobQuery(job);
     return { job, flow: await loadFlow(job) };
   };
@@ -81,8 +82,8 @@ const parseJob = text => /^(?<topic>[^/]+)\/(?<partition>\d+)(?:@(?<offset>\d+)|
 export function jobLookup(view, topic, target, lacks) {
   const { id, address } = view.query;
   const { topic: named, ...place } = parseJob(address);
-  const form = view.filters('Find', field('Message ID', 'id', { value: id }), field('or address or ticket', 'address', { value: address, placeholder: `${topic}/0@17` }));
-  if (!id === !address) return [form, card('', empty('Name a job either by its message ID, or by its address or ticket.'))];
+  const form = view.filters('Find', field('Message, task or result ID', 'id', { value: id }), field('or address or ticket', 'address', { value: address, placeholder: `${topic}/0@17` }));
+  if (!id === !address) return [form, card('', empty('Name a job either by its ID, or by its address or ticket.'))];
   if (address && named !== topic) return [form, note(`Write an address as ${topic}/0@17, or a ticket as ${topic}/0#4.`, 'warn')];
   return [form, liveJob(view, target, { id, ...place }, lacks)];
 }

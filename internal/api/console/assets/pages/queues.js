@@ -8,6 +8,7 @@ import { deadLetterList } from './dead-letters.js';
 import { delayedList } from './delayed.js';
 import { jobLookup } from './job.js';
 import { jobList } from './jobs.js';
+import { openFlowList } from './open-flows.js';
 import { diagnosisBadge, queueActivity } from './queue-activity.js';
 import { settingsTable } from './settings.js';
 
@@ -60,6 +61,7 @@ export async function queuePage(view, topic, name, tab = '') {
   const partitions = [['Partition', p => p.partition], ['Consumers', p => count(p.consumers), 'number'], ['Oldest unsettled', p => count(p.floor), 'number'], ...countColumns];
   const views = [
     ['', 'Messages', () => jobList(view, target, lacks)],
+    ['flows', 'Flows', () => openFlowList(view, target, name)],
     ['job', 'Find a job', () => jobLookup(view, topic, target, lacks)],
     ['partitions', 'Partitions', () => view.live(3, () => view.get(target, { partial: true }), q => [omitted(q), card('', table(partitions, q.partitions ?? []))])],
     ['delayed', 'Delayed', () => delayedList(view, topic, lacks)],

@@ -47,7 +47,7 @@ export async function searchPage(view) {
   const topics = text && (await view.get('/topics', { contains: text, limit: 10 }).catch(error => (error.status >= 400 ? undefined : Promise.reject(error))));
   return [
     heading('Search'),
-    view.filters('Search', field('Key, or part of a topic name', 'text', { value: text, required: true }),
+    view.filters('Search', field('Key, task or result ID, or part of a topic name', 'text', { value: text, required: true }),
       field('Messages per partition', 'depth', { value: depth, choices: depths.map(n => [n, `Newest ${count(n)}`]) })),
     topics?.total > 0 && card(plural(topics.total, 'topic'),
       table([['Topic', t => link(path`/topics/${t.name}`, t.name), 'wide'], ['Messages', t => atLeast(topics.unavailable?.some(u => u.topic === t.name), count(t.messages)), 'number']], topics.topics),

@@ -46,11 +46,11 @@ function timeline(topic, list) {
 }
 
 async function result(view) {
-  const { topic, offset, ticket, key, header } = view.query;
+  const { topic, offset, ticket, key, header, id } = view.query;
   const partition = view.query.partition ?? (offset || ticket ? 0 : undefined);
   const lacks = await view.rights({ topic });
   const messageAt = async () => (await readMessages(topic, { partition, from: offset, to: Number(offset) + 1, limit: 1 }, view.signal)).messages[0];
-  const trace = view.live(offset || ticket ? 5 : 0, () => view.get(path`/topics/${topic}/trace`, { partition, offset, ticket, key, header, partial: true }), ({ jobs = [], events, truncated, unavailable }) => {
+  const trace = view.live(offset || ticket ? 5 : 0, () => view.get(path`/topics/${topic}/trace`, { partition, offset, ticket, key, header, id, partial: true }), ({ jobs = [], events, truncated, unavailable }) => {
     const byMessage = Map.groupBy(events, e => (ticket || offset ? 0 : `${e.partition}@${e.offset}#${e.ticket}`));
     const cards = [...byMessage.values()].map(list => {
       const placed = list.findLast(e => e.offset !== undefined);
@@ -70,12 +70,13 @@ async function result(view) {
 }
 
 export async function tracePage(view) {
-  const { topic, partition, offset, ticket, key, header } = view.query;
+  const { topic, partition, offset, ticket, key, header, id } = view.query;
   return [
     heading('Trace'),
     view.filters('Trace', field('Topic', 'topic', { value: topic, required: true }), field('Partition', 'partition', { value: partition, type: 'number', min: 0 }),
       field('Offset', 'offset', { value: offset, type: 'number', min: 0 }), ticket && field('or ticket', 'ticket', { value: ticket, type: 'number' }),
-      field('or key', 'key', { value: key }), field('or header', 'header', { value: header, placeholder: 'name:value' })),
-    topic && (offset || ticket || key || header) ? await result(view) : card('', empty('Name a message by its offset, key or a header to see what happened to it.')),
+      field('or key', 'key', { value: key }), field('or header', 'header', { value: header, placeholder: 'name:value' }),
+      field('or message, task or result ID', 'id', { value: id })),
+    topic && (offset || ticket || key || header || id) ? await result(view) : card('', empty('Name a message by its offset, key, ID or a header to see what happened to it.')),
   ];
 }

@@ -1,0 +1,48 @@
+package activity
+
+import "fmt"
+
+const (
+	// LongChain is the step from which the diagnosis names a chain.
+	LongChain = 100
+	// loopingChain is the step from which a chain makes its queue Unusual. The broker cannot know whether it will end.
+	loopingChain = 1000
+)
+
+// Chain is a flow that has continued within Window.
+type Chain struct {
+	Step uint64 // that it has reached; its first job is step 1
+	Job  Job    // that returned this step
+}
+
+func longer(a, b *Chain) *Chain {
+	switch {
+	case a == nil:
+		return b
+	case b == nil:
+		return a
+	case b.Step > a.Step, b.Step == a.Step && b.Job.Outranks(&a.Job):
+		return b
+	}
+	return a
+}
+
+func (e *evidence) longChain() finding {
+	c := e.Longest
+	if c == nil {
+		return finding{}
+	}
+	clause := fmt.Sprintf("the flow of job %s has reached step %s and may be a loop (its steps count as publishes; see millrace jobs flows)",
+		e.address(&c.Job), grouped(c.Step))
+	return finding{Unusual, 1, c.Step >= loopingChain, clause, &c.Job}
+}
+
+// unfairBatch says that a batch keeps others waiting although the queue is fair, or is empty.
+func (e *evidence) unfairBatch() string {
+	j := e.Keyless
+	if j == nil {
+		return ""
+	}
+	return fmt.Sprintf("other batches wait behind %s of %s, because parts without a key share one fair turn "+
+		"(give them keys, or set inherit_key=yes for new batches)", count(j.Waiting, "part"), e.name(j))
+}
