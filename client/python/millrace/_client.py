@@ -135,7 +135,10 @@ class Client:
         dead_letter: str | None = None,
         **settings: Duration | int | bool,
     ) -> None:
-        """Creates the queue, or changes the given settings, such as visibility="2m" or max_attempts=10."""
+        """Creates the queue, or changes the given settings, such as visibility="2m" or max_attempts=10.
+
+        `dead_letter` is the topic for dead jobs, or "none" to discard them.
+        """
         body = {"settings": encode_settings(settings), "dead_letter": dead_letter}
         http = self._session().http
         try:

@@ -1,9 +1,11 @@
 """What a handler returns to continue its job with others."""
 
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from collections import deque
+from collections.abc import Callable, Iterable, ValuesView
+from dataclasses import dataclass, field, fields, is_dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
+from ._errors import Dead
 from ._types import Job, Outgoing
 
 T = TypeVar("T")
@@ -55,3 +57,30 @@ class Batch(Flow[R]):
 
 Eventually: TypeAlias = "T | Flow[Eventually[T]]"
 """What a function returns if its final result is a T, directly or at the end of a flow."""
+
+
+def refuse_steps_in(result: object) -> None:
+    """Raises Dead if a result is or contains a step or a flow. An ack would lose it, and no retry cures that."""
+    pending = [result]
+    seen: set[int] = set()
+    while pending:
+        value = pending.pop()
+        if isinstance(value, Step | Flow):
+            raise Dead(
+                "a step or flow in a result does not run; wrap it in Then or Batch, and return only that: "
+                "Then(step, also=others) or Batch(parts, callback)"
+            ) from None
+        if id(value) not in seen:
+            seen.add(id(value))
+            pending += _members(value)
+
+
+def _members(value: object) -> Iterable[object]:
+    """Other iterables are left alone, because reading one may run a query or never end."""
+    if isinstance(value, dict):
+        return [*value, *value.values()]
+    if isinstance(value, list | tuple | set | frozenset | deque | ValuesView):
+        return value
+    if is_dataclass(value):
+        return [getattr(value, member.name, None) for member in fields(value)]
+    return ()

@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple
 from ._batch import Line
 from ._durations import encode_duration
 from ._errors import Dead, Release, RetryIn, Snooze
-from ._flows import Batch, Flow, Step
+from ._flows import Batch, Flow, Step, refuse_steps_in
 from ._threads import log
 from ._types import Job, cut, present, to_bytes, to_plain_json
 
@@ -57,7 +57,7 @@ class AsJSON(NamedTuple):
 
 def task_result(value: object) -> object:
     """Returns what a handler gives its worker for the return value of a task."""
-    return value if isinstance(value, Flow | Step) else AsJSON(value)
+    return value if isinstance(value, Flow) else AsJSON(value)
 
 
 def set_reason(error: BaseException, reason: str) -> None:
@@ -74,17 +74,18 @@ def returned(job: Job, result: object) -> Outcome:
         return ACK
     if isinstance(result, Flow):
         return Outcome("ack", flow=_encode_flow(job, result))
-    if isinstance(result, Step):
-        raise Dead("the handler returned a step; wrap it in Then to run it")
     value = result.value if isinstance(result, AsJSON) else result
     if inspect.isgenerator(value) or inspect.isasyncgen(value):
         raise TypeError("the handler returned a generator, whose code has not run")
+    if isinstance(value, map):  # such as map(task.bind, rows)
+        raise TypeError("the handler returned a map, whose function has not run; steps belong in Then or Batch")
     try:
         data = to_bytes(to_plain_json(value) if isinstance(result, AsJSON) else value)
         if len(data) <= MAX_RESULT:
             return Outcome("ack", result=data.decode())
         problem = f"the result has {len(data)} bytes, and the limit is {MAX_RESULT}"
     except Exception as error:
+        refuse_steps_in(value)  # they have no JSON form, so a result that can be encoded has none
         problem = cut(f"the result cannot be encoded: {message_of(error)}", 256)
     log.error("%s: the job is acked without its result: %s", label(job), problem)
     return Outcome("ack", result_error=problem)

@@ -73,7 +73,7 @@ class TaskCall(NamedTuple):
         """Returns the call as a step of a flow."""
         if options.get("id") is not None:
             raise ValueError("a step cannot have the option id; it is stored once without one")
-        options = options | {"headers": self.headers(options)}
+        options = options | {"headers": {TYPE_HEADER: self.task, **(options.get("headers") or {})}}
         return Step(self.encode(), topic=topic, queue=QUEUE, _prepare=prepare, **options)
 
     def find(self, registered: Mapping[str, T]) -> T:
@@ -121,6 +121,13 @@ def result_of(status: Status) -> Any:
     if status.result is None:
         raise ResultUnavailable(f"the task succeeded, but {status.result_error or 'its result was not stored'}")
     return json.loads(status.result)
+
+
+def result_of_part(part: Status, task: str, is_other_task: bool) -> Any:
+    """A part whose type names no task passes: an application can set its own type, and release 0.6.0 gives none."""
+    if is_other_task:
+        raise TypeError(f"the part called {part.type}, not {task}; select the parts by their `type`")
+    return result_of(part)
 
 
 class Queues:

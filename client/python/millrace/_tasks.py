@@ -19,7 +19,18 @@ from ._errors import MillraceError
 from ._flows import Eventually, Step
 from ._http import time_limit
 from ._outcome import task_result
-from ._queues import DEFAULTS, QUEUE, PublishOptions, Queues, Settings, TaskCall, TaskFailed, checked_aliases, result_of
+from ._queues import (
+    DEFAULTS,
+    QUEUE,
+    PublishOptions,
+    Queues,
+    Settings,
+    TaskCall,
+    TaskFailed,
+    checked_aliases,
+    result_of,
+    result_of_part,
+)
 from ._runner import check_handler
 from ._schedules import Schedule, Schedules
 from ._types import Job, Published, Status
@@ -190,8 +201,12 @@ class Task(Generic[P, R]):
     def result_of(self: "Task[P, Eventually[T]]", part: Status) -> T: ...
 
     def result_of(self, part: Status) -> object:
-        """Returns the result of a part that called this task. Raises TaskFailed or ResultUnavailable."""
-        return result_of(part)
+        """Returns the result of a part that called this task. Raises TaskFailed or ResultUnavailable.
+
+        Raises TypeError if the part called another task.
+        """
+        called = self._app._functions.get(part.type or "", self._function)
+        return result_of_part(part, self.name, is_other_task=called is not self._function)
 
     def _checked_call(self, args: Sequence[object], kwargs: Mapping[str, object]) -> TaskCall:
         self._signature.bind(*args, **kwargs)

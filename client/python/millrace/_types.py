@@ -270,6 +270,7 @@ class Status:
     chained: bool = False  # a step of a flow has led from the given job to this one
     parts: int | None = None  # of the batch that its handler returned
     parts_ended: int | None = None
+    type: str | None = None  # of one of `job.parts`: its header x-job-type, which for a task is its name
 
     @classmethod
     def _decode(cls, s: Fields) -> Self:
@@ -296,4 +297,5 @@ class Status:
             chained=s.get("chained", False),
             parts=parts["total"] if parts else None,
             parts_ended=parts["ended"] if parts else None,
+            type=s.get("type"),
         )

@@ -34,10 +34,12 @@ def make_job(
     return Job(topic, 0, 0, now, priority, key, headers or {}, to_bytes(value), False, attempt, parts=parts)
 
 
-def make_part(result: object = None, *, state: State = "acked", error: str | None = None) -> Status:
+def make_part(
+    result: object = None, *, state: State = "acked", error: str | None = None, type: str | None = None
+) -> Status:
     """Returns an ended part for `make_job`. The result is encoded as a handler's is."""
     text = None if result is None else to_bytes(result).decode()
-    return Status(0, 0, None, "0", state, True, 1, error, text, None, datetime.now(UTC))
+    return Status(0, 0, None, "0", state, True, 1, error, text, None, datetime.now(UTC), type=type)
 
 
 @contextlib.contextmanager

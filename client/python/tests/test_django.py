@@ -7,6 +7,7 @@ import contextlib
 import glob
 import json
 import os
+import secrets
 import shutil
 import signal
 import socket
@@ -36,7 +37,7 @@ from test_tasks import HERE, running
 
 from millrace import Batch, Client, MillraceError, ResultUnavailable, Schedule, TaskFailed, Then
 from millrace.django import Backend, task
-from millrace.testing import working
+from millrace.testing import make_part, working
 
 ROOT = HERE.parents[2]
 
@@ -124,6 +125,27 @@ def test_one_redrive_repairs_a_batch(tasks: Any) -> None:
         assert tasks.import_rows.wait_result(id, 60).status == "FAILED"
         redrive(Client(), "site.idle")
         assert tasks.import_rows.wait_result(id, 60).return_value == ["at last", "at last"]
+
+
+def test_a_list_of_steps_fails_with_advice(tasks: Any) -> None:
+    result = finish(tasks.list_steps.enqueue())
+    assert result.status == "FAILED" and "wrap it in Then" in result.errors[0].traceback
+
+
+def test_result_of_refuses_the_part_of_another_task(tasks: Any) -> None:
+    with pytest.raises(TypeError, match="the part called"):
+        tasks.square.result_of(make_part(4, type=tasks.total.module_path))
+
+
+def test_the_broker_decodes_every_form_of_result_id(tasks: Any) -> None:
+    from millrace.django._commit import EarlyID
+
+    for run_after in None, timezone.now() + timedelta(hours=1):
+        id = tasks.square.using(run_after=run_after, id=secrets.token_hex(16)).enqueue(2).id
+        token = id.rpartition(":")[2]
+        early = EarlyID("default", token, None), EarlyID("default", token, int(timezone.now().timestamp()))
+        statuses = [Client().status("site.default", "workers", str(form)) for form in (token, id, *early)]
+        assert len({(status.offset, status.ticket) for status in statuses}) == 1
 
 
 def test_cancelling_a_flow_in_another_queue(tasks: Any) -> None:

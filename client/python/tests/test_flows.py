@@ -35,7 +35,7 @@ def count_down(left: int) -> str | Then[str]:
     return Then(count_down.bind(left - 1)) if left else "zero"
 
 
-@app.task
+@app.task(aliases=["old.square"])
 async def square(n: int) -> int:
     if n < 0:
         raise millrace.Dead("negative")
@@ -52,6 +52,24 @@ def total(label: str) -> str:
 @app.task
 async def sum_squares(numbers: list[int]) -> Batch[str]:
     return Batch([square.bind(n) for n in numbers], total.bind("sum"))
+
+
+@app.task
+def list_steps() -> object:
+    return [square.bind(1), square.bind(2)]
+
+
+@app.task
+def mix() -> Batch[list[object]]:
+    return Batch([start_with.bind("now"), square.bind(2)], unmix.bind())
+
+
+@app.task(max_attempts=1)
+def unmix() -> list[object]:
+    continued, squared = current_job().parts
+    with pytest.raises(TypeError, match=f"called {start_with.name}, not {square.name}"):
+        square.result_of(continued)
+    return [start_with.result_of(continued), square.result_of(squared)]
 
 
 @app.task(queue="mail")
@@ -89,6 +107,7 @@ def start_with(name: str) -> Then[object]:
     steps: dict[str, Step[object]] = {
         "fail": fail.bind(),
         "redrive": after_a_redrive.bind(),
+        "now": count_down.bind(0),
         "later": count_down.using(delay="1h").bind(0),
         "soon": count_down.using(delay=0.05).bind(1),
     }
@@ -137,6 +156,7 @@ def test_one_handle_follows_a_chain() -> None:
         assert assert_type(handle.result(60), str) == "zero"
         assert asyncio.run(app.handle(handle.id).aresult(60)) == "zero"
         assert app.handle(handle.id).status().result == '"zero"'
+        assert Client().status("tasks.default", "workers", handle.id, follow=True).result == '"zero"'
         assert start_with.using(delay=0.01).enqueue("soon").result(60) == "zero"
 
 
@@ -321,10 +341,30 @@ def test_a_passing_limit_is_logged_once_and_repeats_no_handler(
     assert caplog.text.count(f"a limit refused the settlement: {code}: no room (its_setting)") == 1
 
 
-def test_a_step_without_then_is_not_taken_for_a_result(millrace_client: Client) -> None:
-    with serving(millrace_client, lambda _: Step("next")):
-        status = outcome(millrace_client, "first")
-    assert status.state == "dead" and "wrap it in Then" in str(status.error)
+def test_a_step_is_not_taken_for_a_result(millrace_client: Client) -> None:
+    step = Step("next")
+    cyclic: list[object] = [step]
+    cyclic.append(cyclic)
+    results = [step, [step], {"a": (object(), {Then(step)})}, millrace.Outgoing(step), cyclic, map(Step, "ab")]
+    with serving(millrace_client, lambda job: results[job.json()], max_attempts=1):
+        for i in range(len(results)):
+            status = outcome(millrace_client, i)
+            assert status.state == "dead" and "in Then or Batch" in str(status.error)
+
+
+def test_a_task_that_returns_a_list_of_steps_fails() -> None:
+    with working(app), pytest.raises(TaskFailed, match="wrap it in Then"):
+        list_steps.enqueue().result(60)
+
+
+def test_result_of_refuses_the_part_of_another_task() -> None:
+    with working(app):
+        assert mix.enqueue().result(60) == ["zero", 4]
+
+
+@pytest.mark.parametrize("name", [None, "its own type", "old.square"])
+def test_result_of_takes_a_part_that_names_no_other_task(name: str | None) -> None:
+    assert square.result_of(make_part(4, type=name)) == 4
 
 
 def test_a_handler_runs_without_a_broker() -> None:

@@ -29,6 +29,7 @@ export interface WaitOptions extends Abortable {
 export interface QueueOptions extends Abortable {
   /** Where a new queue starts. Default: 'start'. */
   start?: string;
+  /** The topic for dead jobs, or 'none' to discard them. */
   deadLetter?: string;
 }
 

@@ -1,5 +1,5 @@
 // What a handler returns to continue its job with others.
-import { recognizeCopies } from './errors.js';
+import { Dead, recognizeCopies } from './errors.js';
 import { encodeMessage, type MessageOptions } from './message.js';
 
 /** A job of a flow. It has the options of `publish` except `id`, and by default the topic and queue of its parent. */
@@ -42,6 +42,30 @@ export function isFlow(result: unknown): result is Flow {
   return result instanceof Then || result instanceof Batch;
 }
 
+/** Throws Dead if a value contains a flow. It would be stored as JSON and never run, and no retry cures that. */
+export function refuseFlowsIn(value: unknown): void {
+  if (!isObject(value)) return;
+  const found = new Set([value]); // the loop also visits what it adds
+  for (const object of found) {
+    if (isFlow(object)) {
+      throw new Dead('a flow inside another value does not run; return only one: new Then(step, { also }) or new Batch(parts, callback)');
+    }
+    for (const member of membersOf(object)) {
+      if (isObject(member)) found.add(member);
+    }
+  }
+}
+
+function isObject(value: unknown): value is object {
+  return typeof value === 'object' && value !== null;
+}
+
+function membersOf(object: object): Iterable<unknown> {
+  if (object instanceof Map || object instanceof Set) return object;
+  const hasOwnEncoding = ArrayBuffer.isView(object) || 'toJSON' in object;
+  return hasOwnEncoding ? [] : Object.values(object as Record<string, unknown>);
+}
+
 /** The job's handle follows the last one. */
 export function stepsOf(flow: Flow): Step[] {
   return flow instanceof Batch ? [...flow.parts, flow.callback] : [...flow.also, flow.step];
@@ -58,6 +82,7 @@ const STEP_FIELDS = ['value', 'topic', 'queue'];
 
 function encodeStep(step: Step): string {
   const { topic, queue, value } = step;
+  refuseFlowsIn(value);
   const { line } = encodeMessage(value, step, STEP_FIELDS);
   if (topic === undefined && queue === undefined) return line;
   return `${line.slice(0, -1)},${JSON.stringify({ topic, queue }).slice(1)}`;

@@ -5,7 +5,7 @@ import { isGeneratorObject } from 'node:util/types';
 
 import { Dead, MillraceError, Release, retriable, RetryIn, Snooze } from './errors.js';
 import { chosenReason, describe, truncate } from './failure.js';
-import { encodeFlow, isFlow } from './flow.js';
+import { encodeFlow, isFlow, refuseFlowsIn } from './flow.js';
 import type { Logger } from './http.js';
 import { type ActiveJob, decodeMessage, type Job, type Status, TIMEOUT_HEADER, toBytes, utf8 } from './message.js';
 import { isCallback } from './parts.js';
@@ -264,10 +264,12 @@ export class Lease implements Holder {
     if (isFlow(result)) return { receipt, action: 'ack', flow: encodeFlow(result) };
     let why: string;
     try {
+      refuseFlowsIn(result);
       const bytes = toBytes(result);
       if (bytes.length <= MAX_RESULT_BYTES) return { receipt, action: 'ack', result: utf8.decode(bytes) };
       why = `the result has ${bytes.length} bytes, and the limit is ${MAX_RESULT_BYTES}`;
     } catch (error) {
+      if (error instanceof Dead) throw error;
       why = `the result cannot be encoded: ${describe(error).reason.replace(/\n.*/s, '')}`;
     }
     this.warn('the job is acked without its result', why);

@@ -103,6 +103,8 @@ export interface Status extends Position {
   chained?: boolean;
   /** Of the batch that its handler returned. */
   parts?: { total: number; ended: number };
+  /** Of one of `job.parts`: its header x-job-type. */
+  type?: string;
   nextAttempt?: Date;
   endedAt?: Date;
 }
@@ -240,6 +242,7 @@ export function decodeStatus(s: StatusJSON): Status {
   if (s.progress) status.progress = s.progress;
   if (s.continued) status.continued = true;
   if (s.chained) status.chained = true;
+  if (s.type) status.type = s.type;
   if (s.parts) status.parts = s.parts;
   return status;
 }

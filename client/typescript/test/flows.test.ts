@@ -160,3 +160,21 @@ await test('a snooze at a limit omits the detail, and keeps the lease while it i
   assert.deepEqual(sent.map(item => item.action), ['ack', 'ack', 'snooze', 'extend', 'snooze']);
   assert.equal(sent[2]?.reason, 'a limit refused the settlement: QUOTA (its_setting)');
 });
+
+await test('a flow inside another value fails the job with advice', async () => {
+  const next = new Then({ value: 'next' });
+  const cyclic: unknown[] = [];
+  cyclic.push(cyclic, next);
+  const results = [[next], { a: { b: new Batch([], { value: 'next' }) } }, new Map([['a', next]]), cyclic, new Then({ value: next })];
+  for (const [i, result] of results.entries()) {
+    const status = await outcome(`flow-nested-${i}`, job => (job.text() === 'first' ? result : undefined));
+    assert.deepEqual([status.state, status.attempts], ['dead', 1]);
+    assert.match(String(status.error), /return only one/);
+  }
+});
+
+await test('a part has its type', async () => {
+  const batch = new Batch([{ value: 'part', headers: { 'x-job-type': 'resize' } }], { value: 'callback' });
+  const status = await outcome('flow-part-type', job => (job.text() === 'first' ? batch : job.parts[0]?.type));
+  assert.equal(status.result, 'resize');
+});

@@ -31,6 +31,7 @@ from .._batch import Line
 from .._client import Client
 from .._durations import Duration, seconds
 from .._errors import Dead, MillraceError
+from .._flows import Step
 from .._http import time_limit
 from .._queues import DEFAULTS, QUEUE, PublishOptions, Queues, TaskCall, new_id
 from .._runner import check_handler
@@ -182,6 +183,9 @@ class Backend(BaseTaskBackend):
 
     async def aget_progress(self, result_id: str) -> str | None:
         return await sync_to_async(self.get_progress)(result_id)
+
+    def _step(self, queue: str, call: TaskCall, options: PublishOptions) -> Step[Any]:
+        return call.step(self._queues.topic(queue), options, functools.partial(self._prepare_step, queue))
 
     def _prepare_step(self, queue: str, parent: Job) -> None:
         if not parent.topic.startswith(self._queues.topic("")):

@@ -18,7 +18,7 @@ from django.utils.json import normalize_json
 
 from .._command import configure_logging
 from .._errors import Dead, MillraceError, Release, Snooze
-from .._flows import Flow, Step
+from .._flows import Flow, refuse_steps_in
 from .._http import topic_path
 from .._outcome import set_reason, task_result
 from .._queues import QUEUE, TaskCall
@@ -115,7 +115,7 @@ def _call(backend: Backend, result: Result, job: Job) -> object:
             value = _call_async(job, functools.partial(result.task.acall, *context, *result.args, **result.kwargs))
         else:
             value = result.task.call(*context, *result.args, **result.kwargs)
-        continues = isinstance(value, Flow | Step)
+        continues = isinstance(value, Flow)
         return_value = None if continues else _normalize(value)
     except BaseException as error:
         result.update(status=TaskResultStatus.READY)
@@ -156,6 +156,7 @@ def _normalize(value: object) -> object:
     try:
         return normalize_json(value)
     except (TypeError, ValueError, RecursionError) as error:
+        refuse_steps_in(value)
         error.add_note("the return value is not JSON")
         raise NotJSON(error) from error
 

@@ -21,6 +21,7 @@ from typing import (
     Unpack,
     cast,
     overload,
+    runtime_checkable,
 )
 
 from asgiref.sync import sync_to_async
@@ -31,14 +32,12 @@ from django.utils.json import normalize_json
 from .._durations import Duration
 from .._errors import Dead
 from .._flows import Eventually, Step
-from .._queues import PublishOptions, TaskCall, checked_aliases, result_of
+from .._queues import PublishOptions, TaskCall, checked_aliases, result_of_part
 from .._schedules import Schedule, Schedules
 from .._tasks import signature_of
 from .._types import ID, Fields, Job, Key, Priority, Status
 
 if TYPE_CHECKING:
-    from ._backend import Backend
-
     _DjangoTask = tasks.Task
 else:
 
@@ -58,6 +57,23 @@ class _Calls(Protocol[P, R_co]):
     """A task that is covariant in its result, which Django's is not. Only then can a type checker unwrap that."""
 
     def call(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+
+
+@runtime_checkable
+class _Backend(Protocol):
+    """What a task needs of millrace's backend, beyond the methods of Django's."""
+
+    def get_progress(self, result_id: str) -> str | None: ...
+
+    def cancel(self, result_id: str) -> TaskResult[..., Any]: ...
+
+    def wait_result(self, result_id: str, timeout: Duration | None = None) -> TaskResult[..., Any]: ...
+
+    async def await_result(self, result_id: str, timeout: Duration | None = None) -> TaskResult[..., Any]: ...
+
+    def _step(self, queue: str, call: TaskCall, options: PublishOptions) -> Step[Any]: ...
+
+    def _tasks(self) -> Mapping[str, tasks.Task[..., Any]]: ...
 
 
 class Options(TypedDict, total=False):
@@ -129,14 +145,11 @@ class Task(_DjangoTask[P, R]):
 
     def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> Step[Any]:
         """Returns a call for `Then` or `Batch`, and stores nothing."""
-        from ._backend import Backend  # which imports this module
-
         call = self._checked_call(args, kwargs)
         backend = self.get_backend()
-        if not isinstance(backend, Backend):  # a test may still call the task, and look at what it returns
+        if not isinstance(backend, _Backend):  # a test may still call the task, and look at what it returns
             return call.step(None, options_of(self), functools.partial(_refuse_step, self.backend))
-        prepare = functools.partial(backend._prepare_step, self.queue_name)
-        return call.step(backend._queues.topic(self.queue_name), options_of(self), prepare)
+        return backend._step(self.queue_name, call, options_of(self))
 
     @overload
     def result_of(self: _Calls[P, Coroutine[Any, Any, Eventually[T]]], part: Status) -> T: ...
@@ -145,8 +158,14 @@ class Task(_DjangoTask[P, R]):
     def result_of(self, part: Status) -> R: ...
 
     def result_of(self, part: Status) -> object:
-        """Returns the result of a part that called this task. Raises TaskFailed or ResultUnavailable."""
-        return result_of(part)
+        """Returns the result of a part that called this task. Raises TaskFailed or ResultUnavailable.
+
+        Raises TypeError if the part called another task.
+        """
+        backend = self.get_backend()
+        known = backend._tasks() if isinstance(backend, _Backend) else {}
+        called = known.get(part.type or "", self)
+        return result_of_part(part, self.module_path, is_other_task=called.module_path != self.module_path)
 
     def get_progress(self, result_id: str) -> str | None:
         """Returns what the running job of a call has last reported, or how many parts of its batch have ended."""
@@ -182,11 +201,9 @@ class Task(_DjangoTask[P, R]):
         signature_of(self.func).bind(*context, *args, **kwargs)
         return call_of(self, args, kwargs, {})
 
-    def _millrace_backend(self) -> Backend:
-        from ._backend import Backend  # which imports this module
-
+    def _millrace_backend(self) -> _Backend:
         backend = self.get_backend()
-        if not isinstance(backend, Backend):
+        if not isinstance(backend, _Backend):
             raise NotImplementedError(
                 f"the backend {self.backend!r} cannot cancel or wait for a task, and has no progress"
             )

@@ -161,3 +161,8 @@ def start_with(name: str) -> millrace.Then[object]:
         "other backend": square.using(backend="immediate").bind(2),
     }
     return millrace.Then(steps[name])
+
+
+@millrace.django.task
+def list_steps() -> object:
+    return [square.bind(1), square.bind(2)]
