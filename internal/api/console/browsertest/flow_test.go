@@ -122,7 +122,7 @@ func TestFlow(t *testing.T) {
 	b.see(".batch", "1 retrying")
 	b.open("/topics/albums/queues/builder")
 	b.click("button", "Purge all")
-	b.see("dialog", "1 callback waits for parts")
+	b.see("dialog form", "1 callback waits for parts")
 	b.click("dialog button", "Cancel")
 	b.click("a", "Flows")
 	b.see(".card", "Open flows, oldest first")
