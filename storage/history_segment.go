@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -27,27 +26,38 @@ func (s *Section) Archived() (HistorySegment, bool) {
 // Rewritten reports whether compaction or a repair wrote the segment.
 func (h HistorySegment) Rewritten() bool { return h.seg.gaps }
 
+// Repaired reports whether the segment may lack frames that compaction has not removed.
+func (h HistorySegment) Repaired() bool { return h.seg.gaps && h.seg.removals == 0 }
+
+// Cleaned reports whether compaction by key has examined all of the segment. It can also stop in the middle of one.
+func (h HistorySegment) Cleaned() bool {
+	h.seg.log.mu.Lock()
+	defer h.seg.log.mu.Unlock()
+	return h.seg.cleanSince != 0 && h.seg.cleanSince != neverClean
+}
+
 // Next returns the following segment, or the zero value after the last. gap means that records are missing in between.
 func (h HistorySegment) Next() (next HistorySegment, gap bool) {
 	s := nextInHistory(h.seg.log.list(true), h.seg)
 	return HistorySegment{s}, s != nil && s.firstIndex != h.seg.sealed.Load().Index+1
 }
 
-// DamageAfter returns where the first known damage that ends after an offset begins, or math.MaxUint64.
-func (h HistorySegment) DamageAfter(offset uint64) uint64 {
-	first := uint64(math.MaxUint64)
+// DamageAfter returns the offsets of the first known damage that ends after an offset, or math.MaxUint64. They are
+// equal if it has only control records.
+func (h HistorySegment) DamageAfter(offset uint64) (from, to uint64) {
+	from, to = math.MaxUint64, math.MaxUint64
 	for _, d := range h.seg.damaged() {
 		if d.To > offset {
-			first = min(first, d.From)
+			from, to = min(from, d.From), min(to, d.To)
 		}
 	}
-	return first
+	return from, to
 }
 
 // Replay is Log.Replay for the segment, or with producers Log.ReplayProducers. It begins at or before an offset.
 //
-// Errors: ErrNoFrame if the segment was removed or replaced; *CorruptError for damage that was not known; those of f and
-// the disk.
+// Errors: ErrNoFrame if the segment was removed or replaced, or has damage that is known only now; *CorruptError if that
+// could not be recorded; those of f and the disk.
 func (h HistorySegment) Replay(offset uint64, producers bool, f func(protocol.Frame) error) error {
 	s := h.seg
 	if err := s.acquireFor(true); errors.Is(err, errGone) {
@@ -68,6 +78,15 @@ func (h HistorySegment) Replay(offset uint64, producers bool, f func(protocol.Fr
 		}
 		r.from = max(e.Index, 1) - 1
 	}
-	err := r.run(s.limit(s.log.writtenMark()))
-	return cmp.Or(r.damage, err)
+	end := s.log.writtenMark()
+	err := r.run(s.limit(end))
+	damage, found := errors.AsType[*CorruptError](r.damage)
+	if !found {
+		return err
+	}
+	err = s.recordDamage(&badFrameError{pos: damage.Pos, before: damage.Pos, why: damage.Err}, end)
+	if s.damageAt(damage.Pos) == nil {
+		return err
+	}
+	return fmt.Errorf("%w: %s is damaged", ErrNoFrame, s.path())
 }

@@ -21,7 +21,7 @@ import (
 const (
 	// A window ends after so many frames of producers, or so many bytes of them.
 	windowFrames, windowBytes = 256, 16 << 20
-	// windowAttempts bounds how often one read starts again because a segment was replaced.
+	// windowAttempts bounds how often one read starts again because a segment was replaced or found damaged.
 	windowAttempts = 8
 )
 
@@ -70,7 +70,7 @@ func (s Stretch) nextChecked(c *storage.Cursor, stop uint64, size int64) (storag
 			return section, nil
 		}
 
-		w, err := tr.windowAt(p.log, segment, before.Offset)
+		w, err := tr.windowAt(p, segment, before.Offset)
 		hidden := noRange
 		if err == nil {
 			hidden = rangeAfter(w.hidden, before.Offset)
@@ -94,12 +94,12 @@ func (s Stretch) nextChecked(c *storage.Cursor, stop uint64, size int64) (storag
 }
 
 // windowAt returns a window that has an offset. It keeps the last one, because a reader asks for it many times.
-func (tr *txnTracker) windowAt(log *storage.Log, segment storage.HistorySegment, offset uint64) (*outcomeWindow, error) {
+func (tr *txnTracker) windowAt(p *Partition, segment storage.HistorySegment, offset uint64) (*outcomeWindow, error) {
 	if w := tr.window.Load(); w != nil && w.segment == segment && w.from <= offset && offset < w.to {
 		return w, nil
 	}
 	search := outcomeSearch{window: &outcomeWindow{segment: segment, from: offset, to: math.MaxUint64}, forgotten: tr.forgotten()}
-	if err := search.run(log); err != nil {
+	if err := search.run(p.log, p.compacts()); err != nil {
 		return nil, err
 	}
 	tr.window.Store(search.window)
@@ -118,12 +118,19 @@ type transactionalFrame struct {
 	producer txn.Producer
 }
 
-func (s *outcomeSearch) run(log *storage.Log) error {
+// run searches. byKey means that the topic is compacted by key, which can stop in the middle of a segment.
+func (s *outcomeSearch) run(log *storage.Log, byKey bool) error {
 	w := s.window
-	// Compaction removes the markers of a segment only after its aborted messages.
-	if clean, err := hasLostMarkers(w.segment); clean || err != nil {
+	markerless, err := hasLostMarkers(w.segment)
+	if err != nil {
 		return err
 	}
+	// Compaction and thinning remove no marker before the aborted messages. But a segment in the middle of a large
+	// transaction has never had a marker.
+	if markerless && w.segment.Cleaned() {
+		return nil
+	}
+	thinned := markerless && !byKey && !w.segment.Repaired()
 	if err := s.listFrames(); err != nil {
 		return err
 	}
@@ -131,7 +138,7 @@ func (s *outcomeSearch) run(log *storage.Log) error {
 	if err != nil {
 		return err
 	}
-	if lost {
+	if lost && !thinned {
 		if err := s.hideUnlessInLog(log); err != nil {
 			return err
 		}
@@ -185,16 +192,21 @@ func (s *outcomeSearch) findEnds() (lost bool, err error) {
 }
 
 func (s *outcomeSearch) findEndsIn(segment storage.HistorySegment) (lost bool, err error) {
-	if lost, err := hasLostMarkers(segment); lost || err != nil {
-		return lost, err
+	if segment.Repaired() {
+		return true, nil
+	}
+	if segment != s.window.segment { // run has checked that one
+		if lost, err := hasLostMarkers(segment); lost || err != nil {
+			return lost, err
+		}
 	}
 	from := s.undecided[0].Base
-	damage := segment.DamageAfter(from)
+	damage, damageEnd := segment.DamageAfter(from)
 	if damage < s.window.to && damage > s.window.from { // the frames after it get a window of their own
 		s.window.to = damage
 	}
 	err = segment.Replay(from, false, func(f protocol.Frame) error {
-		if len(s.undecided) == 0 || f.Header().Offset() > damage {
+		if len(s.undecided) == 0 || f.Header().Offset() >= damageEnd {
 			return errSearchDone
 		}
 		return s.decide(f)
