@@ -106,7 +106,15 @@ func (s *flowSurvey) movedJobs(ctx context.Context, stop uint64) (offsets []uint
 	q.part.lockState()
 	ranges, next := q.worked.FindGroup(from)
 	q.part.unlockState()
-	next = min(next, from+surveyPage, stop)
+	next = min(next, stop)
+	// Only the jobs that are found fill a page. A group can be the whole log, which each page reads again.
+	cutToPage := func() {
+		slices.Sort(offsets)
+		offsets = slices.Compact(offsets)
+		if len(offsets) > surveyPage {
+			offsets, next = offsets[:surveyPage], offsets[surveyPage]
+		}
+	}
 	var record protocol.SettleRecord
 	_, err = scanRanges(ctx, s.log, ranges, logindex.Range{First: 1, Last: math.MaxUint64}, func(f protocol.Frame) (bool, error) {
 		if !readSettlement(f, &record) || record.Generation != q.generation {
@@ -116,12 +124,15 @@ func (s *flowSurvey) movedJobs(ctx context.Context, stop uint64) (offsets []uint
 			it := &record.Items[i]
 			for offset := max(it.Base, from); offset < min(it.End(), next) && mayLeadOn(it); offset++ {
 				offsets = append(offsets, offset)
+				if len(offsets) == 2*surveyPage {
+					cutToPage()
+				}
 			}
 		}
 		return false, nil
 	})
-	slices.Sort(offsets)
-	return slices.Compact(offsets), next, err
+	cutToPage()
+	return offsets, next, err
 }
 
 // mayLeadOn reports whether a settlement ends jobs that have continued, were replaced or can be redriven.

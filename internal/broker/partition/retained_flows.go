@@ -27,9 +27,9 @@ const (
 // retainedFlows is how far retention has followed the flows of a partition. It is guarded by retention.turn.
 type retainedFlows struct {
 	surveys map[surveyKey]*retainedSurvey
-	until   int64        // when this round must stop, in steady time
-	open    bool         // the flow of the last hold may be open
-	bytes   atomic.Int64 // for the memory budget
+	left    time.Duration // of surveyTime in this round; the other work of retention does not count
+	open    bool          // the flow of the last hold may be open
+	bytes   atomic.Int64  // for the memory budget
 }
 
 // retainedSurvey is a survey that waits at the first needed job.
@@ -53,6 +53,7 @@ func (r *retainedFlows) floor(ctx context.Context, p *Partition, log *storage.Lo
 	if retention == 0 {
 		return floor
 	}
+	until := p.rt.Clock.Steady() + int64(r.left)
 	r.surveys = make(map[surveyKey]*retainedSurvey)
 	for _, fresh := range surveysOf(p, log) {
 		s := earlier[fresh.surveyKey]
@@ -60,7 +61,7 @@ func (r *retainedFlows) floor(ctx context.Context, p *Partition, log *storage.Lo
 			s = &retainedSurvey{flowSurvey: fresh}
 		}
 		r.surveys[s.surveyKey] = s
-		needed, open := s.advance(ctx, s.stopAt(end), retention, r.until)
+		needed, open := s.advance(ctx, s.stopAt(end), retention, until)
 		r.bytes.Add(s.walks.Memory())
 		first := s.next
 		if len(needed) > 0 {
@@ -75,6 +76,7 @@ func (r *retainedFlows) floor(ctx context.Context, p *Partition, log *storage.Lo
 			floor.offset = min(floor.offset, first)
 		}
 	}
+	r.left = time.Duration(until - p.rt.Clock.Steady())
 	return floor
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // pass skips some time, and runs retention and thinning.
@@ -259,5 +260,24 @@ func TestAJobThatAFlowHasReplacedKeepsItsHandle(t *testing.T) {
 		s.pass(4 * time.Hour)
 		s.requireThinned("a")
 		s.requireState(job, protocol.StateDelayed)
+	})
+}
+
+func TestASlowRoundOfRetentionStillFollowsFlows(t *testing.T) {
+	onFlowSite(t, 1, client.Retain(), func(s flowSite) {
+		s.enqueue("a", step("first"))
+		s.take("a", "first", continuing(step("last")))
+		s.take("a", "last", succeeding)
+		s.pass(0) // logs that the step has arrived
+		require.NoError(s, s.leaderOf("a").Log().Seal())
+		slow := func(vfs.Op) error {
+			time.Sleep(2 * time.Second)
+			return nil
+		}
+		s.Advance(4 * time.Hour)
+		s.onWrite.Store(&slow)
+		s.Nodes[0].Broker.Tend(s.Context())
+		s.onWrite.Store(nil)
+		require.EqualValues(s, 2, s.leaderOf("a").Start())
 	})
 }

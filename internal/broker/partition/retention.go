@@ -60,7 +60,7 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 	if _, err := r.retain(log, age, size, 0); err != nil { // seals an old active segment
 		return err
 	}
-	r.flows.until = r.part.rt.Clock.Steady() + int64(surveyTime)
+	r.flows.left = surveyTime
 	full := r.part.diskFull()
 	if active, _ := log.SizeAround(^uint64(0)); full && size != 0 && active > max(size, seam.RollBytes(s)) {
 		if err := r.part.seal(); err != nil { // so that a segment which exceeds the limit by itself can be removed
