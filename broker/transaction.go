@@ -54,6 +54,9 @@ func (p *Partition) transact(ctx context.Context, m *txn.Request) error {
 			refusal = nil
 		}
 	}
+	if refusal == nil {
+		refusal = partition.RemoveOrigins(m)
+	}
 	if m.Flow != nil && refusal == nil {
 		refusal = p.admitFlow(m)
 	}

@@ -3,6 +3,7 @@ package partition
 import (
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -33,6 +34,22 @@ func stampOrigin(p *Partition, m *txn.Request, e *flow.Ending) error {
 		return err
 	}
 	m.Flow = e.Encode()
+	return nil
+}
+
+// RemoveOrigins makes the messages of a transaction that returns no steps begin new flows, even if they have copied the
+// headers of a step. Once stored, they look like steps from another topic. A redrive keeps its origins.
+func RemoveOrigins(m *txn.Request) (err error) {
+	redrives := m.Input.Name == DeadLetterSubscription || m.Input.Name == jobwire.SQSSubscription
+	if m.Flow != nil || redrives {
+		return nil
+	}
+	for i := range m.Shares {
+		share := &m.Shares[i]
+		if share.Frames, err = flow.WithoutOrigin(share.Frames); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

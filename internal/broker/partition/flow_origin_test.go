@@ -206,6 +206,18 @@ func TestUnderLatestAStepIsAsOldAsItsFlow(t *testing.T) {
 			s.take("a", "new", dying)
 			s.redriveAll()
 		}},
+		"an atomic send with the headers of a step": {both, func(s flowSite) {
+			s.enqueue("b", step("first"))
+			s.take("b", "first", continuing(step("second")))
+			s.enqueue("b", step("another flow"))
+			s.take("b", "second", func(ctx context.Context, d *client.Delivery) error {
+				copied := version("new")
+				value, _ := d.Headers.Get(flow.HeaderOrigin)
+				copied.Headers = []client.Header{{Name: flow.HeaderOrigin, Value: value}}
+				return d.AckAndSendAtomic(ctx, s.producer, copied)
+			})
+			s.take("b", "another flow", continuing(version("old")))
+		}},
 		"a publish with the headers of a step": {onlyNew, func(s flowSite) {
 			s.enqueue("b", step("first"))
 			s.take("b", "first", continuing(step("second")))
@@ -260,5 +272,21 @@ func TestOpenFlowsAreListedOldestFirst(t *testing.T) {
 		require.Equal(s, []row{{"b/0@0", 2, 1, 0, 0, 5}, reminder, {"a/0@1", 1, 2, 0, 1, 1}}, list())
 		s.drain("a")
 		require.Equal(s, []row{reminder}, list())
+	})
+}
+
+func TestAnAtomicRedriveKeepsTheOriginOfAStep(t *testing.T) {
+	onFlowSite(t, 1, client.Retain(), func(s flowSite) {
+		s.enqueue("a", step("first"))
+		s.take("a", "first", continuing(step("second")))
+		s.take("a", "second", dying)
+		testenv.Sleep(time.Second)
+		_, err := s.cl.Redrive(s.Context(), "dead", client.RedriveOptions{Atomic: true})
+		require.NoError(s, err)
+		s.take("a", "second", func(ctx context.Context, d *client.Delivery) error {
+			_, has := d.Headers.Get(flow.HeaderOrigin)
+			require.True(s, has)
+			return d.Ack(ctx)
+		})
 	})
 }

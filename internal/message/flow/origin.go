@@ -96,10 +96,20 @@ func OriginOf(headers protocol.Headers) (Origin, bool) {
 // A message whose headers leave no room for it gets none.
 //
 // Errors: TooLarge.
-func WithOrigin(frames []byte, o Origin) (stamped []byte, err error) {
+func WithOrigin(frames []byte, o Origin) ([]byte, error) { return replaceOrigin(frames, o.header()) }
+
+// WithoutOrigin returns verified frames without HeaderOrigin. Only plain frames are changed.
+func WithoutOrigin(frames []byte) ([]byte, error) {
+	if !bytes.Contains(frames, []byte(HeaderOrigin)) {
+		return frames, nil
+	}
+	return replaceOrigin(frames, nil)
+}
+
+// replaceOrigin sets HeaderOrigin, or with a nil value removes it.
+func replaceOrigin(frames, value []byte) (stamped []byte, err error) {
 	var batch protocol.Batch
 	var headers protocol.Headers
-	value := o.header()
 	for f, rest := protocol.Frame(nil), frames; len(rest) > 0; {
 		f, rest = txn.CutFrame(rest)
 		batch.Reset()
@@ -110,7 +120,7 @@ func WithOrigin(frames []byte, o Origin) (stamped []byte, err error) {
 		}
 		for it := protocol.Records(f); it.Next(); {
 			headers = appendOtherHeaders(headers[:0], it.Record.Headers)
-			if extended, err := headers.Append(HeaderOrigin, value); err == nil {
+			if extended, err := headers.Append(HeaderOrigin, value); err == nil && value != nil {
 				headers = extended
 			}
 			if err := batch.Add(it.Record.Key, it.Record.Value, headers); err != nil {
