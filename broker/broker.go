@@ -178,7 +178,7 @@ func openIdle(o Options) (*Broker, error) {
 	store, err := storage.OpenStore(o.FS, storage.StoreOptions{
 		Now: clock.Latest, Elapsed: reference, Unconfirmed: clock.Unconfirmed, Level: uint32(level),
 		Holder: o.Holder, WriteBehind: o.WriteBehind, WriteBehindInterval: o.WriteBehindInterval,
-		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, Reserve: o.ReserveBytes, HoldReserve: o.HoldReserve,
+		ParallelSyncs: o.ParallelSyncs, JournalBytes: o.JournalBytes, OpenFiles: o.OpenFiles, Reserve: reserveBytes(&o), HoldReserve: o.HoldReserve,
 		ScanPointBytes: o.ScanPointBytes,
 		OnError:        func(err error) { o.Log.Error("storage", "error", err) },
 		OnFlush:        func(frames uint64, took int64) { o.Meters.Flushed(frames, took, o.Now()) },

@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // localUpgrade is the seam.Upgrader of a standalone broker. It uses only the level that NODE records, so a directory
@@ -24,6 +25,17 @@ func levelToRecord(o *Options) (meta.Level, error) {
 		return 0, err
 	}
 	return cmp.Or(hold, meta.CurrentLevel), err
+}
+
+// reserveBytes returns storage.StoreOptions.Reserve. A held upgrade keeps the reserve of release 0.6.0, because the
+// automatic one would refuse publishes on a nearly full disk on which that release accepts them.
+func reserveBytes(o *Options) int64 {
+	const reserveOf060 = 16 << 20
+	onDisk := vfs.VolatileSize(o.FS) == 0
+	if o.UpgradeHold != "" && onDisk {
+		return cmp.Or(o.ReserveBytes, reserveOf060)
+	}
+	return o.ReserveBytes
 }
 
 // openUpgrader is called when the store is open.

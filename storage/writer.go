@@ -49,7 +49,11 @@ func (l *Log) noSpace() error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoSpace, err)
 	}
-	return fmt.Errorf("%w: %d bytes free, %d are reserved for control records", l.store.errNoSpace(), free, l.store.publishReserve())
+	reserve, purpose := l.store.publishReserve(), "control records"
+	if reserve > l.store.opts.Reserve {
+		purpose = "the jobs of queues; storage.reserve_bytes sets a fixed size"
+	}
+	return fmt.Errorf("%w: %d bytes free, %d are reserved for %s", l.store.errNoSpace(), free, reserve, purpose)
 }
 
 func (l *Log) append(entries []Entry, sync, mixed bool) (End, error) {
