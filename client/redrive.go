@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/cancelledflow"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -728,13 +729,23 @@ func (r *redrive) message(ctx context.Context, rec *Record) (Message, error) {
 	target := r.target(ctx, m.Topic)
 	own, count := deadheader.CutRedriven(own)
 	m.Headers = headerList(own)
-	fit := target.fit(&m)
-	m.Headers = append(m.Headers, Header{HeaderRedriven, strconv.AppendUint(nil, count+1, 10)})
-	fits := fit != doesNotFit && target.fit(&m) == fit // the counter must not need a form that an older broker refuses
-	if headersSize(m.Headers) > protocol.MaxHeaders || !fits {
-		m.Headers = m.Headers[:len(m.Headers)-1]
+	if !target.addCounter(&m, count+1) && flow.IsStep(own) { // the broker added the origin after it had checked the size
+		m.Headers = slices.DeleteFunc(m.Headers, func(h Header) bool { return h.Name == flow.HeaderOrigin })
+		target.addCounter(&m, count+1)
 	}
 	return m, target.err
+}
+
+// addCounter adds the counter of redrives to m if it fits.
+func (t redriveTarget) addCounter(m *Message, count uint64) (added bool) {
+	fit := t.fit(m)
+	m.Headers = append(m.Headers, Header{HeaderRedriven, strconv.AppendUint(nil, count, 10)})
+	fits := fit != doesNotFit && t.fit(m) == fit // the counter must not need a form that an older broker refuses
+	if headersSize(m.Headers) > protocol.MaxHeaders || !fits {
+		m.Headers = m.Headers[:len(m.Headers)-1]
+		return false
+	}
+	return true
 }
 
 var errOriginalGone = errors.New("the original is gone")

@@ -11,10 +11,13 @@ import (
 const (
 	// MaxDeadSteps is how many dead steps a Table remembers.
 	MaxDeadSteps = 100_000
+	// spareCopies is how many more ranges of copies than dead steps it remembers, because a step can have duplicates.
+	spareCopies = 1024
 
 	// What the structures count against the memory budget, in bytes.
 	deadStepMemory = 256
 	lineageMemory  = 80
+	copiesMemory   = 32
 )
 
 // lineage is what remains of a batch for as long as it has dead steps, also after it has been closed.
@@ -69,6 +72,7 @@ type deadSteps struct {
 	byFingerprint map[uint64]*list.Element
 	order         list.List           // of *equalSteps, by their last death
 	lineages      map[uint64]*lineage // by parent
+	copies        flow.Ranges         // see Table.Copies
 }
 
 func (d *deadSteps) add(s *deadStep) {
@@ -110,6 +114,22 @@ func (d *deadSteps) forget(n int) {
 			d.count(s.batch, -1, -s.unredriven())
 		}
 		n -= len(equal.steps)
+	}
+	d.limitCopies()
+}
+
+func (d *deadSteps) addCopy(offset uint64) {
+	d.copies = d.copies.Add(flow.Range{Base: offset, End: offset + 1})
+	d.limitCopies()
+}
+
+// limitCopies forgets the oldest copies, and all of them with the last dead step.
+func (d *deadSteps) limitCopies() {
+	if len(d.byOffset) == 0 {
+		d.copies = nil
+	}
+	if excess := len(d.copies) - len(d.byOffset) - spareCopies; excess > 0 {
+		d.copies = d.copies[excess:]
 	}
 }
 
@@ -178,7 +198,16 @@ func (t *Table) DeadStepMemory() int64 {
 	if t == nil {
 		return 0
 	}
-	return deadStepMemory*int64(len(t.dead.byOffset)) + lineageMemory*int64(len(t.dead.lineages))
+	d := &t.dead
+	return int64(deadStepMemory*len(d.byOffset) + lineageMemory*len(d.lineages) + copiesMemory*len(d.copies))
+}
+
+// Copies returns the messages that Redriven has recognized, including those that never run. The caller must not modify them.
+func (t *Table) Copies() flow.Ranges {
+	if t == nil {
+		return nil
+	}
+	return t.dead.copies
 }
 
 // OldDeadSteps counts the oldest dead steps that lie before an offset and died before a time.
@@ -196,6 +225,14 @@ func (t *Table) OldDeadSteps(offset uint64, time int64) (n int) {
 // HasDied reports whether a step with that fingerprint has died.
 func (t *Table) HasDied(fingerprint uint64) bool {
 	return t != nil && t.dead.byFingerprint[fingerprint] != nil
+}
+
+// CallbackOf returns flow.Death.CallbackOf of the dead steps with that fingerprint, or flow.NoBatch if there are none.
+func (t *Table) CallbackOf(fingerprint uint64) uint64 {
+	if !t.HasDied(fingerprint) {
+		return flow.NoBatch
+	}
+	return t.dead.byFingerprint[fingerprint].Value.(*equalSteps).steps[0].CallbackOf
 }
 
 // Fate is what has become of a dead step or a withheld callback.

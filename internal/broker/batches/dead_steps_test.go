@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/protocol"
 )
 
 func die(t *Table, offset, fingerprint uint64) {
@@ -44,6 +45,17 @@ func TestACopyContinuesAnEqualStepThatIsNotCancelled(t *testing.T) {
 	require.Equal(t, Skip, table.Redriven(201, 7, true, 0))
 }
 
+func TestCopiesAreBoundedByTheDeadSteps(t *testing.T) {
+	table := new(Table)
+	die(table, 100, 7)
+	for i := range uint64(2 * spareCopies) {
+		table.Redriven(200+2*i, 7, true, 0)
+	}
+	require.Len(t, table.Copies(), 1+spareCopies)
+	table.ApplyDeadSteps(&flow.DeadSteps{Forget: 1}, 0)
+	require.Zero(t, table.DeadStepMemory())
+}
+
 // storedRedrives is a snapshot of metadata level 6. Part 2 of the batch of job 1 runs again at offset 4, and the callback
 // at offset 5 is withheld.
 const storedRedrives = `
@@ -53,7 +65,8 @@ const storedRedrives = `
 	00000001 0000000000000001 ffffffffffffffff 0000
 	00000002
 	0000000000000002 0000000000000007 ffffffffffffffff 0000000000000009 0000000000000001 0000000000000004 00 0000
-	0000000000000005 0000000000000005 0000000000000001 0000000000000009 0000000000000001 0000000000000000 01 0000`
+	0000000000000005 0000000000000005 0000000000000001 0000000000000009 0000000000000001 0000000000000000 01 0000
+	00000001 0000000000000004 0000000000000006`
 
 func TestTheStoredFormOfRedrivesIsStable(t *testing.T) {
 	stored, err := hex.DecodeString(strings.Join(strings.Fields(storedRedrives), ""))
@@ -64,4 +77,14 @@ func TestTheStoredFormOfRedrivesIsStable(t *testing.T) {
 	require.Same(t, table.Of(1), table.Owner(table.Latest(2)))
 	fate, _ := table.FateOf(5)
 	require.Equal(t, Fate{Withheld: true, Waiting: true}, fate)
+}
+
+func TestTheFingerprintIsStable(t *testing.T) {
+	r := protocol.Record{Key: []byte("k"), Value: []byte("v")}
+	for _, name := range []string{flow.HeaderParent, flow.HeaderOrigin, "x-redriven"} {
+		var err error
+		r.Headers, err = r.Headers.Append(name, []byte("1"))
+		require.NoError(t, err)
+		require.Equal(t, uint64(0x32423931dac50c56), Fingerprint(&r), name)
+	}
 }

@@ -37,11 +37,13 @@ func (t *Table) Redriven(offset, fingerprint uint64, counted bool, now int64) Ve
 	if s == nil {
 		cancelled := equal.steps[len(equal.steps)-1].next == 0
 		if counted || cancelled {
+			d.addCopy(offset)
 			return Skip
 		}
 		return NoCopy
 	}
 	s.next = offset
+	d.addCopy(offset)
 	d.count(s.batch, 0, -1)
 	if own := d.lineages[s.CallbackOf]; own != nil {
 		if b := t.reopen(own); b.Stage == Reopened {
@@ -49,10 +51,29 @@ func (t *Table) Redriven(offset, fingerprint uint64, counted bool, now int64) Ve
 			return Skip
 		}
 	}
-	if b := t.reopen(s.batch); b != nil {
-		t.addMembers(b, flow.Range{Base: offset, End: offset + 1})
+	member := flow.Range{Base: offset, End: offset + 1}
+	owner := t.reopen(s.batch)
+	if owner != nil {
+		t.addMembers(owner, member)
+	}
+	if s.CallbackOf != flow.NoBatch {
+		t.callAgain(s.CallbackOf, member, owner)
 	}
 	return Deliver
+}
+
+// callAgain makes the copy of a callback the only member of its batch, as the original was. owner may be nil.
+func (t *Table) callAgain(parent uint64, callback flow.Range, owner *Batch) {
+	b := t.open[parent] // a replay has not removed it yet
+	if b == nil {
+		b = &Batch{Layout: flow.Layout{Parent: parent}, Stage: Called}
+		t.insert(b, nil)
+		t.enterOrder(b, owner)
+	}
+	if b.Stage == Called {
+		b.members = nil
+		t.addMembers(b, callback)
+	}
 }
 
 // reopen returns the open batch of a lineage, which may be nil, after reopening it and the batches around it.

@@ -18,12 +18,13 @@ func (l *lineage) parentOrNone() uint64 {
 	return l.parent
 }
 
-// appendRedrives appends the callbacks of reopened batches, the lineages and the dead steps. Without any, as below metadata
-// level 6, it appends nothing.
+// appendRedrives appends the callbacks of reopened batches, the lineages, the dead steps and their copies. Without any, as
+// below metadata level 6, it appends nothing.
 //
 //	count u32 | count × ( parent u64 | callback u64 ) |
 //	count u32 | count × ( parent u64 | outer u64 | cancelled str ) |
-//	count u32 | count × ( offset u64 | fingerprint u64 | callbackOf u64 | at u64 | batch u64 | next u64 | withheld u8 | cancelled str )
+//	count u32 | count × ( offset u64 | fingerprint u64 | callbackOf u64 | at u64 | batch u64 | next u64 | withheld u8 | cancelled str ) |
+//	count u32 | count × ( base u64 | end u64 )
 func (t *Table) appendRedrives(dst []byte) []byte {
 	var reopened []uint64
 	for parent, b := range t.open {
@@ -53,7 +54,7 @@ func (t *Table) appendRedrives(dst []byte) []byte {
 			dst = protocol.AppendStr(dst, s.cancelled)
 		}
 	}
-	return dst
+	return appendRanges(dst, t.dead.copies)
 }
 
 // restoreRedrives reads what appendRedrives appended.
@@ -74,4 +75,5 @@ func (t *Table) restoreRedrives(f *protocol.Fields) {
 		death := flow.Death{Offset: f.U64(), Fingerprint: f.U64(), CallbackOf: f.U64()}
 		d.add(&deadStep{Death: death, at: int64(f.U64()), batch: d.lineages[f.U64()], next: f.U64(), withheld: f.U8() != 0, cancelled: f.Str()})
 	}
+	d.copies = readRanges(f)
 }

@@ -67,11 +67,6 @@ func (q *queueState) applyMark(m frameMark) {
 func (q *queueState) noteRedriven(f protocol.Frame, prelude *protocol.Prelude) {
 	m, _ := markFor(q.generation, f, prelude)
 	m.lane = protocol.LaneNormal // state.setPriority tells all queues at once
-	q.noteSkip(m)
-}
-
-// noteSkip passes the mark of new messages to the queue, if it must skip them. state.mu is held.
-func (q *queueState) noteSkip(m frameMark) {
 	switch {
 	case !m.skip:
 	case q.backfill != nil:

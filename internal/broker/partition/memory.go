@@ -55,7 +55,7 @@ func (p *Partition) measureSmallState() {
 func (p *Partition) releaseMemory() {
 	st := &p.state
 	st.delays.Shrink()
-	for _, scratch := range []*[]byte{&st.out, &st.body, &st.delays.records} {
+	for _, scratch := range []*[]byte{&st.out, &st.body, &st.decompressed, &st.delays.records} {
 		if cap(*scratch) > keptScratch {
 			*scratch = nil
 		}

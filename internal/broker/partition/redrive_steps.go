@@ -1,15 +1,15 @@
 package partition
 
 import (
+	"cmp"
 	"slices"
 	"time"
-
-	"github.com/cespare/xxhash/v2"
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -31,12 +31,6 @@ const (
 	reasonWithdrawn = jobwire.ReasonSuperseded + "a later callback"
 )
 
-// fingerprint identifies a message and its redriven copies. It is stored, so neither it nor contentOf may change.
-func (c Content) fingerprint() uint64 {
-	var both [16]byte
-	return xxhash.Sum64(txn.AppendU64(both[:0], c.Body, c.Headers))
-}
-
 // dyingStep is a dying job that has the headers of a step.
 type dyingStep struct {
 	flow.Death
@@ -55,13 +49,15 @@ func readDyingSteps(log *storage.Log, offsets []uint64) (steps []dyingStep, err 
 		if !flow.IsStep(r.Headers) {
 			continue
 		}
-		s := dyingStep{Death: flow.Death{Offset: offset, Fingerprint: contentOf(&r, r.Headers).fingerprint(), CallbackOf: flow.NoBatch}}
-		if layout, isCallback := flow.LayoutOf(r.Headers); isCallback {
-			s.CallbackOf = layout.Parent
-		}
+		s := dyingStep{Death: flow.Death{Offset: offset, Fingerprint: batches.Fingerprint(&r), CallbackOf: flow.NoBatch}}
+		layout, hasLayout := flow.LayoutOf(r.Headers)
 		f, err := c.reader.Excerpt(offset)
 		if err != nil {
 			return nil, err
+		}
+		fromBroker := c.addressed && f.Prelude().Flags&protocol.FlagProducer == 0
+		if hasLayout && fromBroker { // otherwise the layout may be that of another partition
+			s.CallbackOf = layout.Parent
 		}
 		s.published = f.Prelude().Flags&protocol.FlagTicket == 0 && !txn.Unnumbered(f)
 		steps = append(steps, s)
@@ -92,6 +88,9 @@ func (q *queueState) logDeaths(steps []dyingStep) {
 	}
 	var deaths []flow.Death
 	for _, s := range steps {
+		if s.CallbackOf == flow.NoBatch { // it may be the copy of a callback
+			s.CallbackOf = q.batches.CallbackOf(s.Fingerprint)
+		}
 		_, known := q.batches.FateOf(s.Offset)
 		isStep := !s.published || q.batches.HasDied(s.Fingerprint)
 		if isStep && !known && q.machine.State(s.Offset) == protocol.StateDead {
@@ -171,23 +170,38 @@ func (st *state) findCopies(f protocol.Frame) {
 	if !fromClient || fired || f.HasIDs() || f.Kafka() { // no redrive sends such a frame
 		return
 	}
+	if f.Compressed() { // Records would allocate
+		var err error
+		if st.decompressed, err = protocol.AppendDecompressed(st.decompressed[:0], f); err != nil {
+			return // its delivery reports that
+		}
+		f = st.decompressed
+	}
 	for it := protocol.Records(f); it.Next(); {
-		if flow.IsStep(it.Record.Headers) {
-			st.routeCopy(it.Record.Offset, contentOf(&it.Record, it.Record.Headers), addressee)
+		r := &it.Record
+		if !flow.IsStep(r.Headers) {
+			continue
+		}
+		_, redrives := deadheader.CutRedriven(r.Headers)
+		_, hasOrigin := r.Headers.Get(flow.HeaderOrigin)
+		// A new step can equal a dead one if the topic of its parent was created again.
+		isNewStep := txn.Unnumbered(f) && hasOrigin && redrives == 0
+		if !isNewStep {
+			st.routeCopy(r.Offset, batches.Fingerprint(r), redrives > 0, addressee)
 		}
 	}
 }
 
 // routeCopy hides a message from all queues but those whose dead step it continues, unless it is no copy. addressee is the
 // only queue that its frame is for, or 0. mu is held.
-func (st *state) routeCopy(offset uint64, c Content, addressee uint32) {
+func (st *state) routeCopy(offset, fingerprint uint64, counted bool, addressee uint32) {
 	var receivers []*queueState
 	isCopy := false
 	for _, q := range st.queues {
 		if addressee != 0 && addressee != q.generation {
 			continue
 		}
-		verdict := q.batches.Redriven(offset, c.fingerprint(), c.Redrives > 0, st.now)
+		verdict := q.batches.Redriven(offset, fingerprint, counted, st.now)
 		isCopy = isCopy || verdict != batches.NoCopy
 		if verdict == batches.Deliver {
 			receivers = append(receivers, q)
@@ -198,10 +212,26 @@ func (st *state) routeCopy(offset uint64, c Content, addressee uint32) {
 	}
 	for _, q := range st.queues {
 		if !slices.Contains(receivers, q) {
-			q.noteSkip(frameMark{base: offset, end: offset + 1, lane: protocol.LaneNormal, skip: true})
+			q.machine.Skip(offset, offset+1) // also during a backfill, which would not find the copy after a restart
 		}
 	}
 	st.saved.dirty, st.copiesArrived = true, true
+}
+
+// skipEarlierCopies hides the copies of the other queues' steps from a new queue. They need not have a mark that its
+// backfill could find. state.mu is held.
+func (q *queueState) skipEarlierCopies() {
+	if q.part.compacts() { // a copy may have replaced its original
+		return
+	}
+	var copies []flow.Range
+	for _, other := range q.part.state.queues {
+		copies = append(copies, other.batches.Copies()...)
+	}
+	slices.SortFunc(copies, func(a, b flow.Range) int { return cmp.Compare(a.Base, b.Base) }) // so that Skip only appends
+	for _, r := range copies {
+		q.machine.Skip(r.Base, r.End)
+	}
 }
 
 // withdrawCallbacks precedes each lease. It discards the callbacks that must wait for redriven steps, unless they are

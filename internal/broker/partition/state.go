@@ -61,7 +61,8 @@ type state struct {
 	watched  bool      // some queue may have changes
 	hasFlows bool      // some queue may have batches
 
-	copiesArrived bool // redriven steps may have made batches due since the lock was taken
+	copiesArrived bool   // redriven steps may have made batches due since the lock was taken
+	decompressed  []byte // scratch of findCopies
 
 	priorities          *queue.Priorities // of all queues
 	reportedPriorities  int64             // their bytes in the budget

@@ -71,6 +71,7 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 		q.limiter.join(int64(r.At), st.now)
 		st.queues[r.Generation] = q
 		p.startBackfill(log, q, index-1)
+		q.skipEarlierCopies()
 	}
 	return nil
 }

@@ -1,0 +1,76 @@
+package partition
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+func addQueue(t *testing.T, p *Partition, generation uint32, name string) {
+	_, err := p.ApplySubscription(&protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: generation,
+		Spec: protocol.SubscriptionSpec{Name: name}})
+	require.NoError(t, err)
+}
+
+// openWithDeadSteps returns a partition whose queue of generation 1 has dead steps. Their fingerprints are their offsets.
+func openWithDeadSteps(t *testing.T, count uint64) *Partition {
+	p := openPartition(t)
+	addQueue(t, p, 1, "q")
+	st := p.lockState()
+	defer p.unlockState()
+	for i := range count {
+		st.logDeadSteps(&flow.DeadSteps{Generation: 1, Deaths: []flow.Death{{Offset: i, Fingerprint: i, CallbackOf: flow.NoBatch}}})
+	}
+	_, err := p.appendRecords(p.log, false)
+	require.NoError(t, err)
+	return p
+}
+
+func TestDeadStepsAreForgottenWhenTheyOverdrawTheBudget(t *testing.T) {
+	const count = 3 * keptDeadSteps
+	p := openWithDeadSteps(t, count)
+	p.shrink()
+	p.shrink()
+	require.Equal(t, count, p.state.queues[1].batches.DeadSteps())
+
+	p.rt.Memory.SetLimit(overdrawnBudget)
+	for _, left := range []int{count / 2, keptDeadSteps, keptDeadSteps} {
+		p.shrink()
+		require.NoError(t, Inspect(p).Rebuild())
+		table := p.state.queues[1].batches
+		require.Equal(t, left, table.DeadSteps())
+		require.True(t, table.HasDied(count-1), "the newest")
+		require.InDelta(t, table.DeadStepMemory(), p.memory.Bytes(budget.JobIndexes), 1024)
+	}
+}
+
+func TestDeadStepsHideTheirCopiesFromAQueueWhoseBackfillRestarts(t *testing.T) {
+	p := openWithDeadSteps(t, 1)
+	addQueue(t, p, 2, "audit")
+	st := p.lockState()
+	defer p.unlockState()
+	st.queues[2].backfill = new(backfill)
+	st.routeCopy(1, 0, true, 0)
+	body := p.checkpoint()
+	st.queues = nil
+	_, err := p.restoreCheckpoint(body)
+	require.NoError(t, err)
+	audit := st.queues[2].machine
+	audit.Extend(2)
+	require.Equal(t, protocol.StateSettled, audit.State(1))
+}
+
+func TestDeadStepsCostAPublishNoAllocation(t *testing.T) {
+	batch := protocol.Batch{Prelude: protocol.Prelude{Flags: protocol.FlagProducer, ProducerID: 1}}
+	for range 100 {
+		require.NoError(t, batch.Add(nil, make([]byte, 100), nil))
+	}
+	compressed, shrunk := protocol.AppendLZ4(nil, batch.Seal(), nil)
+	require.True(t, shrunk)
+	st := new(state)
+	require.Zero(t, testing.AllocsPerRun(10, func() { st.findCopies(compressed) }))
+}
