@@ -107,6 +107,28 @@ func TestMoveTaskLeavesLettersThatAreReceivedMeanwhile(t *testing.T) {
 	})
 }
 
+func TestMoveTaskReportsTheStepsOfCancelledFlows(t *testing.T) {
+	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
+		ctx := t.Context()
+		dead, q := e.withDeadLetters()
+		must(e.SendMessage(ctx, &sdk.SendMessageInput{QueueUrl: q, MessageBody: new("first")}))
+		jobs := must(c.Queue("jobs", "sqs"))
+		for d, err := range jobs.Deliveries(ctx) {
+			require.NoError(t, err)
+			if string(d.Value) == "step" {
+				require.NoError(t, d.Dead(ctx, "a bug"))
+				testenv.Sleep(time.Second)
+				must(jobs.Cancel(ctx, client.JobAt(d.Partition, d.Offset)))
+				break
+			}
+			require.NoError(t, d.Then(ctx, client.Message{Value: []byte("step")}))
+		}
+		require.Equal(t, "FAILED 0/1", e.move(""))
+		require.Contains(t, *e.taskAfter(0).FailureReason, "flows were cancelled")
+		require.Equal(t, "1 0 0", e.counts(dead))
+	})
+}
+
 func TestRedriveSkipsADeletedLetterAndCountsEveryCopy(t *testing.T) {
 	standalone(t, func(t *testing.T, e endpoint, c *client.Client) {
 		dead, q := e.withDeadLetters()

@@ -194,6 +194,9 @@ func (m *mover) move(ctx context.Context) (moved uint64, err error) {
 		}
 		return verdict == nil
 	}})
+	if stats.Cancelled > 0 {
+		refused = cmp.Or(refused, fmt.Errorf("did not move %d of the messages, because their flows were cancelled; delete them, or move them to another queue", stats.Cancelled))
+	}
 	if destination == "" || stats.Left == 0 {
 		return stats.Redriven, errors.Join(refused, err)
 	}
