@@ -111,6 +111,26 @@ func TestRedrivenStepsAreNotConfusedWithNewJobs(t *testing.T) {
 	})
 }
 
+func TestRedrivenStepsCanBeSentAgainWithTheirAck(t *testing.T) {
+	onChunkSite(t, 1, "", func(s *chunkSite) {
+		r := startRepair(s, repairScript{"start": "bug"})
+		require.NoError(s, r.workers.Close())
+		r.redrive(client.RedriveOptions{})
+		next, stop := s.consume(r.queue)
+		defer stop()
+		d := next()
+		again := client.Message{Topic: "t", Key: d.Key, Value: d.Value}
+		for name, value, rest, ok := d.Headers.Next(); ok; name, value, rest, ok = rest.Next() {
+			again.Headers = append(again.Headers, client.Header{Name: string(name), Value: value})
+		}
+		require.NoError(s, d.AckAndSendAtomic(s.Context(), s.producer, again))
+		testenv.Sleep(time.Second)
+		status, err := r.queue.Status(s.Context(), client.JobAt(0, d.Offset+1))
+		require.NoError(s, err)
+		require.False(s, status.Ended())
+	})
+}
+
 func TestRedrivenStepsAreNotConfusedWithThoseOfARecreatedTopic(t *testing.T) {
 	onChunkSite(t, 1, "", func(s *chunkSite) {
 		r := startRepair(s, repairScript{})

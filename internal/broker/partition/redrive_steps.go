@@ -186,8 +186,10 @@ func (st *state) findCopies(f protocol.Frame) {
 		_, hasOrigin := r.Headers.Get(flow.HeaderOrigin)
 		// A new step can equal a dead one if the topic of its parent was created again.
 		isNewStep := txn.Unnumbered(f) && hasOrigin && redrives == 0
+		// A handler may have passed on the counter of its job in an atomic send; see RemoveOrigins.
+		passedOn := txn.Unnumbered(f) && !hasOrigin
 		if !isNewStep {
-			st.routeCopy(r.Offset, batches.Fingerprint(r), redrives > 0, addressee)
+			st.routeCopy(r.Offset, batches.Fingerprint(r), redrives > 0 && !passedOn, addressee)
 		}
 	}
 }
