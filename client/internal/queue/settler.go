@@ -37,14 +37,18 @@ type settle struct {
 	wait    chan error
 	then    func(error)
 
-	limit   error // the refusal by a limit for which it waits to be sent again
+	limit   error // the broker's last answer, if that was a refusal by a limit
 	sent    int64 // when it was last sent
 	unknown bool  // the response to an earlier send was lost with its connection
 	alone   bool  // it was refused as part of a merged range, so it is resent as an item of its own
 }
 
 func (s *settle) failure(err error) error {
-	if s.limit != nil {
+	switch {
+	case s.limit == nil:
+	case s.unknown: // must not match the refusal, whose code promises that nothing happened
+		err = fmt.Errorf("%s; %w", s.limit.Error(), err)
+	default:
 		err = fmt.Errorf("%w; %w", s.limit, err)
 	}
 	if s.d == nil {
@@ -185,7 +189,7 @@ func (c *consumer) nextRequest() *settleRequest {
 		if room -= settleItem + len(s.reason); room < 0 && len(r.list) > 0 {
 			break
 		}
-		s.sent, s.limit = now, nil
+		s.sent = now
 		r.list = append(r.list, c.popPending(p))
 	}
 	r.pack()
@@ -280,7 +284,11 @@ func (c *consumer) handleResponse(r *settleRequest) {
 		if limited {
 			limit = cause
 		}
+		answered := !errors.Is(cause, wire.ErrDisconnected)
 		for _, s := range list {
+			if answered {
+				s.limit = nil
+			}
 			switch {
 			case limited && c.repeatsAtLimit(s, cause):
 				s.limit = cause

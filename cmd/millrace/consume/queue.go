@@ -282,7 +282,10 @@ func (w *worker) take(d *client.Delivery) error {
 	return d.AckAsync(func(err error) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		mayBeSettled := errors.Is(err, protocol.UnknownOutcome) && errors.Is(err, protocol.LeaseLost) // the ack was sent: it took effect, or the message is redelivered
+		// The broker answers a repeated ack with LEASE_LOST if the first took effect. But if the consumer gave up, that
+		// code only means that the lease ran out meanwhile.
+		gaveUp := errors.Is(err, client.ErrClosed)
+		mayBeSettled := errors.Is(err, protocol.UnknownOutcome) && errors.Is(err, protocol.LeaseLost) && !gaveUp
 		if err == nil {
 			w.acked++
 		} else if w.failed == nil && !mayBeSettled {
