@@ -137,7 +137,7 @@ class Client:
     ) -> None:
         """Creates the queue, or changes the given settings, such as visibility="2m" or max_attempts=10.
 
-        `dead_letter` is the topic for dead jobs, or "none" to discard them.
+        `dead_letter` is the topic for dead jobs, or "-" to discard them.
         """
         body = {"settings": encode_settings(settings), "dead_letter": dead_letter}
         http = self._session().http

@@ -29,7 +29,7 @@ export interface WaitOptions extends Abortable {
 export interface QueueOptions extends Abortable {
   /** Where a new queue starts. Default: 'start'. */
   start?: string;
-  /** The topic for dead jobs, or 'none' to discard them. */
+  /** The topic for dead jobs, or '-' to discard them. */
   deadLetter?: string;
 }
 

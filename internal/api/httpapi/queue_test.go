@@ -258,10 +258,11 @@ func TestDeadLettersThatFollowAPreviewAreLeftAlone(t *testing.T) {
 	})
 }
 
-func TestNoneIsNotTakenForADeadLetterTopic(t *testing.T) {
+func TestDeadLetterTopicNamedNoneIsKeptWithAWarning(t *testing.T) {
+	const warning = `dead letters go to a topic named "none"; to discard them, give "-" instead`
 	run(t, func(t *testing.T, a *api) {
 		a.topic("t", 1)
-		a.ok("POST /v1/topics/t/queues", `{"name":"q","dead_letter":"none"}`).has("dead_letter", "-")
-		a.ok("PATCH"+q, `{"dead_letter":"none"}`).has("dead_letter", "-")
+		a.ok("POST /v1/topics/t/queues", `{"name":"q","dead_letter":"none"}`).has("dead_letter", "none").has("warning", warning)
+		a.ok("PATCH"+q, `{"dead_letter":"none"}`).has("dead_letter", "none").has("warning", warning)
 	})
 }

@@ -39,7 +39,7 @@ type queue struct {
 	Settings   map[string]string `json:"settings"`
 	Partitions []queuePartition  `json:"partitions,omitzero" doc:"Absent in lists."`
 	Activity   *activity.Figures `json:"activity,omitzero" doc:"In a list with activity=true."`
-	Warning    string            `json:"warning,omitzero" doc:"After a creation or change: a setting was rounded."`
+	Warning    string            `json:"warning,omitzero" doc:"After a creation or change: a setting was rounded, or is probably a mistake."`
 	binaryName
 	omissions
 }
@@ -142,22 +142,25 @@ func listAllQueues(a admin, in *listAllQueuesInput) (out queueList, err error) {
 
 type queueSettings struct {
 	Settings   settings `json:"settings" doc:"For example {\"visibility\":\"1m\",\"max_attempts\":3}. See /v1/settings."`
-	DeadLetter string   `json:"dead_letter" doc:"The dead-letter topic. With - or none, dead messages are only counted. Default: the topic's name and .dlq."`
+	DeadLetter string   `json:"dead_letter" doc:"The dead-letter topic. With -, dead messages are only counted. Default: the topic's name and .dlq."`
 }
 
 func (in *queueSettings) spec(name string) (protocol.SubscriptionSpec, error) {
 	list, err := in.Settings.parse(protocol.QueueSettings)
-	spec := protocol.SubscriptionSpec{Name: name, Settings: protocol.SubscriptionSettings(list), DeadLetter: in.DeadLetter}
-	if in.DeadLetter == "none" { // as on the command line
-		spec.DeadLetter = protocol.NoDeadLetter
-	}
-	return spec, err
+	return protocol.SubscriptionSpec{Name: name, Settings: protocol.SubscriptionSettings(list), DeadLetter: in.DeadLetter}, err
 }
 
 // applied describes the queue that has received these settings.
 func (in *queueSettings) applied(topic string, info *protocol.SubscriptionInfo) queue {
 	q := queueOf(topic, info)
 	q.Warning = parse.RateWarning(string(in.Settings["rate"]))
+	// The command line takes this word for no topic. Here, that would discard the letters that released programs keep.
+	if in.DeadLetter == "none" {
+		if q.Warning != "" {
+			q.Warning += "; "
+		}
+		q.Warning += `dead letters go to a topic named "none"; to discard them, give "-" instead`
+	}
 	return q
 }
 
