@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Iterable, ValuesView
 from dataclasses import dataclass, field, fields, is_dataclass
+from types import MethodType
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
 from ._errors import Dead
@@ -58,6 +59,8 @@ class Batch(Flow[R]):
 Eventually: TypeAlias = "T | Flow[Eventually[T]]"
 """What a function returns if its final result is a T, directly or at the end of a flow."""
 
+_SCALARS = {str, bytes, int, float, bool, type(None)}
+
 
 def refuse_steps_in(result: object) -> None:
     """Raises Dead if a result is or contains a step or a flow. An ack would lose it, and no retry cures that."""
@@ -65,22 +68,34 @@ def refuse_steps_in(result: object) -> None:
     seen: set[int] = set()
     while pending:
         value = pending.pop()
-        if isinstance(value, Step | Flow):
+        # Unlike isinstance, this does not evaluate a lazy object, such as Django's.
+        if issubclass(type(value), (Step, Flow)) or _maps_to_steps(value):
             raise Dead(
                 "a step or flow in a result does not run; wrap it in Then or Batch, and return only that: "
                 "Then(step, also=others) or Batch(parts, callback)"
             ) from None
         if id(value) not in seen:
             seen.add(id(value))
-            pending += _members(value)
+            pending += [member for member in _members(value) if type(member) not in _SCALARS]
 
 
-def _members(value: object) -> Iterable[object]:
+def _maps_to_steps(value: object) -> bool:
+    """Recognizes map(task.bind, rows) and map(Step, rows). Reading a map would run the application's code."""
+    if type(value) is not map:
+        return False
+    function: object = value.__reduce__()[1][0]
+    if isinstance(function, MethodType):
+        return function.__name__ == "bind" and str(function.__module__).startswith("millrace.")
+    return function is Step
+
+
+def _members(value: Any) -> Iterable[object]:
     """Other iterables are left alone, because reading one may run a query or never end."""
-    if isinstance(value, dict):
+    kind = type(value)
+    if issubclass(kind, dict):
         return [*value, *value.values()]
-    if isinstance(value, list | tuple | set | frozenset | deque | ValuesView):
-        return value
-    if is_dataclass(value):
-        return [getattr(value, member.name, None) for member in fields(value)]
+    if issubclass(kind, (list, tuple, set, frozenset, deque, ValuesView)):
+        return list(value)
+    if is_dataclass(kind):
+        return [getattr(value, member.name, None) for member in fields(kind)]
     return ()

@@ -77,8 +77,6 @@ def returned(job: Job, result: object) -> Outcome:
     value = result.value if isinstance(result, AsJSON) else result
     if inspect.isgenerator(value) or inspect.isasyncgen(value):
         raise TypeError("the handler returned a generator, whose code has not run")
-    if isinstance(value, map):  # such as map(task.bind, rows)
-        raise TypeError("the handler returned a map, whose function has not run; steps belong in Then or Batch")
     try:
         data = to_bytes(to_plain_json(value) if isinstance(result, AsJSON) else value)
         if len(data) <= MAX_RESULT:

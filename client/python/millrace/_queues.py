@@ -124,8 +124,11 @@ def result_of(status: Status) -> Any:
 
 
 def result_of_part(part: Status, task: str, is_other_task: bool) -> Any:
-    """A part whose type names no task passes: an application can set its own type, and release 0.6.0 gives none."""
-    if is_other_task:
+    """A part whose type names no task passes: an application can set its own type, and release 0.6.0 gives none.
+
+    So does a part that has continued, because its result may come from this task.
+    """
+    if is_other_task and not part.chained:
         raise TypeError(f"the part called {part.type}, not {task}; select the parts by their `type`")
     return result_of(part)
 

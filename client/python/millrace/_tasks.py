@@ -203,7 +203,7 @@ class Task(Generic[P, R]):
     def result_of(self, part: Status) -> object:
         """Returns the result of a part that called this task. Raises TaskFailed or ResultUnavailable.
 
-        Raises TypeError if the part called another task.
+        Raises TypeError if the part called another task, and has not continued.
         """
         called = self._app._functions.get(part.type or "", self._function)
         return result_of_part(part, self.name, is_other_task=called is not self._function)

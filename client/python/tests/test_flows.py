@@ -67,8 +67,9 @@ def mix() -> Batch[list[object]]:
 @app.task(max_attempts=1)
 def unmix() -> list[object]:
     continued, squared = current_job().parts
-    with pytest.raises(TypeError, match=f"called {start_with.name}, not {square.name}"):
-        square.result_of(continued)
+    with pytest.raises(TypeError, match=f"called {square.name}, not {start_with.name}"):
+        start_with.result_of(squared)
+    assert count_down.result_of(continued) == "zero"  # the last task of its chain
     return [start_with.result_of(continued), square.result_of(squared)]
 
 
@@ -346,10 +347,23 @@ def test_a_step_is_not_taken_for_a_result(millrace_client: Client) -> None:
     cyclic: list[object] = [step]
     cyclic.append(cyclic)
     results = [step, [step], {"a": (object(), {Then(step)})}, millrace.Outgoing(step), cyclic, map(Step, "ab")]
+    results.append({"a": map(square.bind, [1])})
     with serving(millrace_client, lambda job: results[job.json()], max_attempts=1):
         for i in range(len(results)):
             status = outcome(millrace_client, i)
             assert status.state == "dead" and "in Then or Batch" in str(status.error)
+
+
+def test_a_lazy_result_without_steps_is_acked_unread(millrace_client: Client) -> None:
+    class Proxy:
+        def __getattribute__(self, name: str) -> object:
+            raise RuntimeError("evaluated")
+
+    results = [map(int, "ab"), [Proxy()]]
+    with serving(millrace_client, lambda job: results[job.json()], max_attempts=1):
+        for i in range(len(results)):
+            status = outcome(millrace_client, i)
+            assert status.state == "acked" and "cannot be encoded" in str(status.result_error)
 
 
 def test_a_task_that_returns_a_list_of_steps_fails() -> None:

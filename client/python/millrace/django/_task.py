@@ -160,7 +160,7 @@ class Task(_DjangoTask[P, R]):
     def result_of(self, part: Status) -> object:
         """Returns the result of a part that called this task. Raises TaskFailed or ResultUnavailable.
 
-        Raises TypeError if the part called another task.
+        Raises TypeError if the part called another task, and has not continued.
         """
         backend = self.get_backend()
         known = backend._tasks() if isinstance(backend, _Backend) else {}
