@@ -11,8 +11,10 @@ import (
 	"github.com/millrace-mq/millrace/broker/config"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
 	"github.com/millrace-mq/millrace/cmd/millrace/queues"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/taskid"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -89,19 +91,31 @@ var dlqShowCommand = cli.Command{
 	Name:    "dlq show",
 	Args:    "ADDRESS",
 	MinArgs: 1, MaxArgs: 1,
-	Summary:  "Show a dead letter's reason, value and history",
-	Help:     "ADDRESS is that of the dead letter (emails.dlq/0@3) or of the original message (emails/0@11).",
+	Summary: "Show a dead letter's reason, value and history",
+	Help: "ADDRESS is that of the dead letter (emails.dlq/0@3) or of the original message (emails/0@11).\n" +
+		"With --id, give a topic in place of the address. The letter is then that of the job that jobs status --follow shows.",
 	Prepare:  twoDead,
 	Examples: "millrace dlq show emails/0@0 # by the address of the original message or of the letter",
-	Setup: func(*flag.FlagSet) cli.RunFunc {
+	Setup: func(fs *flag.FlagSet) cli.RunFunc {
+		id := fs.String("id", "", idUsage)
+		queue := fs.String("queue", taskid.Workers, "look up --id in the queue `QUEUE`")
 		return func(ctx context.Context, c *cli.Call) error {
-			a, err := protocol.ParseAddress(c.Args[0])
+			topic, addresses, err := parseAddresses(c.Args, *id)
 			if err != nil {
 				return cli.WithCode(cli.ExitUsage, fmt.Errorf("dlq show: %w", err))
 			}
 			named := *c
-			named.Args = []string{a.Topic}
-			return verb.WithClient(ctx, &named, func(cl *client.Client) error { return queues.ShowDead(ctx, &named, cl, a) })
+			named.Args = []string{topic}
+			return verb.WithClient(ctx, &named, func(cl *client.Client) error {
+				if *id == "" {
+					return queues.ShowDead(ctx, &named, cl, addresses[0])
+				}
+				at, _, err := jobstatus.Locate(ctx, cl, topic, *queue, *id)
+				if err != nil {
+					return err
+				}
+				return queues.ShowDead(ctx, &named, cl, at)
+			})
 		}
 	},
 }

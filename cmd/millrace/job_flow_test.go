@@ -183,12 +183,33 @@ func TestCommandsTakeTheIDOfATask(t *testing.T) {
 		b := testenv.Start(t)
 		must(t, b, "", "produce", "tasks.mail", "call", "--id", "abc")
 		must(t, b, "", "queues", "create", "tasks.mail", "workers")
-		for _, command := range []string{"jobs status workers", "jobs flow workers", "trace", "jobs cancel workers"} {
+		for _, command := range []string{"jobs status workers", "jobs flow workers", "trace", "jobs retry workers", "jobs cancel workers"} {
 			with := func(id string) []string { return append(strings.Fields(command), "tasks.mail", "--id", id) }
 			require.Contains(t, must(t, b, "", with("mail:0:0:abc")...), "tasks.mail/0@0", command)
 			require.Contains(t, must(t, b, "", with("abc")...), "tasks.mail/0@0", command)
 			require.Equal(t, cli.ExitNotFound, talk(b, "", with("mail:0:0:other")...).code, command)
 		}
+	})
+}
+
+func TestCommandsForAddressesFollowAnIDToItsCurrentJob(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "", "produce", "tasks.mail", "first", "--id", "abc")
+		handlers{
+			"first": func(ctx context.Context, d *client.Delivery) error { return d.Then(ctx, typedJob("stuck")) },
+			"stuck": func(context.Context, *client.Delivery) error { return client.Snooze(time.Hour, nil) },
+		}.start(t, b, "tasks.mail", "workers")
+		for _, command := range []string{"jobs retry workers", "jobs purge --dry-run workers", "jobs dead-letter workers", "dlq show"} {
+			with := func(arg string) []string { return append(strings.Fields(command), arg, "--id", "mail:0:0:abc") }
+			require.Equal(t, cli.ExitUsage, talk(b, "", with("tasks.mail/0@0")...).code, command)
+			require.Contains(t, must(t, b, "", with("tasks.mail")...), "tasks.mail/0@1", command)
+			testenv.Sleep(time.Second)
+		}
+		must(t, b, "", "produce", "tasks.mail", "first", "--id", "late", "--delay", "1h")
+		require.Contains(t, talk(b, "", "jobs", "retry", "workers", "tasks.mail", "--id", "late").stderr, "is delayed")
+		startAlbum(t, b, nil)
+		require.Contains(t, talk(b, "", "jobs", "retry", "q", "orders", "--id", "o-7").stderr, "jobs flow builder albums/0@0")
 	})
 }
 

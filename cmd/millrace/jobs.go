@@ -9,10 +9,13 @@ import (
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/confirm"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/protocol"
 )
+
+const idUsage = "the current job of the message, Python task or Django result with this `ID`"
 
 const (
 	twoJobs    = `millrace produce emails hi ho -q; millrace queues create emails mailer`
@@ -40,27 +43,34 @@ func jobsCommand(name string, op protocol.Opcode, summary, help, prepare, exampl
 		MinArgs: 2, MaxArgs: -1,
 		Summary: summary,
 		Help: help + "\npeek prints the addresses, which must be of one topic. Leased and settled messages are left alone, so the command can be repeated.\n" +
+			"With --id, give a topic in place of the addresses. The command then acts on the job that jobs status --follow shows.\n" +
 			"# Output and exit codes\n" +
 			`With -o json, one line each: {"message","outcome"}. The outcome is done, ready (it had no delay to end), leased, settled, missing or failed. ` +
 			"The exit code is 3 if a message was leased, settled or missing.",
 		Prepare:  prepare,
 		Examples: examples,
 		Setup: func(fs *flag.FlagSet) cli.RunFunc {
+			id := fs.String("id", "", idUsage)
 			var agree *verb.Consent
 			if op == protocol.OpMessagePurge {
 				agree = verb.ConsentFlags(fs, "purged")
 			}
 			return func(ctx context.Context, c *cli.Call) (err error) {
-				queue, addresses := c.Args[0], make([]protocol.Address, len(c.Args)-1)
-				for i, text := range c.Args[1:] {
-					if addresses[i], err = protocol.ParseAddress(text); err != nil {
-						return cli.Usagef("jobs %s: %w", name, err)
-					}
+				topic, addresses, err := parseAddresses(c.Args[1:], *id)
+				if err != nil {
+					return cli.Usagef("jobs %s: %w", name, err)
 				}
-				topic, op := addresses[0].Topic, op
+				queue, op := c.Args[0], op
 				named := *c
 				named.Args = []string{topic}
 				return verb.WithClient(ctx, &named, func(cl *client.Client) error {
+					if *id != "" {
+						var at protocol.Address
+						if at, queue, err = jobstatus.Locate(ctx, cl, topic, queue, *id); err != nil {
+							return err
+						}
+						topic, addresses = at.Topic, []protocol.Address{at}
+					}
 					if agree != nil {
 						if ctx, err = confirm.Bind(ctx, cl, agree.Dry, op, topic, queue); err != nil {
 							return err
@@ -83,6 +93,24 @@ func jobsCommand(name string, op protocol.Opcode, summary, help, prepare, exampl
 			}
 		},
 	}
+}
+
+// parseAddresses reads one or more addresses or, if there is an ID, only a topic.
+func parseAddresses(args []string, id string) (topic string, addresses []protocol.Address, err error) {
+	if id != "" {
+		if len(args) > 1 || protocol.ValidTopic(args[0]) != nil {
+			return "", nil, errors.New("with --id, give one topic and no address")
+		}
+		return args[0], nil, nil
+	}
+	for _, text := range args {
+		a, err := protocol.ParseAddress(text)
+		if err != nil {
+			return "", nil, err
+		}
+		addresses = append(addresses, a)
+	}
+	return addresses[0].Topic, addresses, nil
 }
 
 func printOutcomes(c *cli.Call, results []jobs.Result, dry bool) error {

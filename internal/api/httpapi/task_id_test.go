@@ -5,7 +5,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/millrace-mq/millrace/internal/testenv"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/protocol/access"
 )
 
 func TestLookupsTakeTheIDOfATask(t *testing.T) {
@@ -43,5 +47,32 @@ func TestLookupsTakeTheIDOfATask(t *testing.T) {
 			a.do("POST"+job+"/cancel", `{"id":"`+id+`"}`).problem(404, "UNKNOWN_JOB", "")
 		}
 		a.ok("POST"+job+"/cancel", `{"id":"mail:1:t`+ticket+`:late"}`).has("state", "cancelled")
+	})
+}
+
+func TestWaitingTicketRefusesTheIDOfAnotherMessage(t *testing.T) {
+	run(t, func(t *testing.T, a *api) {
+		a.topic("t", 1)
+		a.createQueue("t", "q", "")
+		ticket := a.with("Idempotency-Key", "own").ok("POST /v1/topics/t/messages?delay=1h", "job").get("ticket")
+		for range 2 {
+			a.do("POST"+q+"/job/cancel", `{"ticket":`+ticket+`,"id":"other"}`).problem(404, "UNKNOWN_JOB", "")
+			a.do("GET"+q+"/job?id=other&ticket="+ticket).problem(404, "UNKNOWN_JOB", "")
+			a.ok("GET"+q+"/job?id=own&ticket="+ticket).has("state", "delayed")
+			testenv.Sleep(20 * time.Minute) // beyond id_window
+		}
+	})
+}
+
+func TestMessageIDWithTheFormOfATaskNeedsOnlyRead(t *testing.T) {
+	runSecured(t, func(t *testing.T, s secured) {
+		const id = "orders:0123456789abcdef0123456789abcdef"
+		root := s.as("root", password)
+		root.topic("shop.orders", 1)
+		root.createQueue("shop.orders", "q", "")
+		root.with("Idempotency-Key", id).ok("POST /v1/topics/shop.orders/messages", "job")
+		deny := access.Rule{Name: "viewer", Resource: access.ResourceTopic, Pattern: "shop.orders", Rights: access.RightsOf(protocol.RightDescribe), Deny: true}
+		require.NoError(t, s.admin.PutRule(t.Context(), deny))
+		s.as("viewer", password).ok("GET /v1/topics/shop.orders/queues/q/job?id="+id).has("state", "ready")
 	})
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// workers is the queue on each topic of tasks.
-const workers = "workers"
+// Workers is the queue on each topic of tasks.
+const Workers = "workers"
 
 // searchRadii are the times before and after DUE in which a call is searched, as in the Django backend.
 var searchRadii = []time.Duration{5 * time.Second, 10 * time.Minute}
@@ -44,7 +44,8 @@ func (t *Task) Trace() protocol.Trace {
 }
 
 // Find returns the task that text names, or nil if text is to be taken as a message ID. That is so if it has another
-// form, if the topic has no queue of tasks, or if a message has exactly this ID.
+// form, if the topic has no queue of tasks, or if a message has exactly this ID. It is also so for a user without the
+// right describe, which a lookup of a message ID over HTTP does not need.
 //
 // Errors: those of client.Queue.Status.
 func Find(ctx context.Context, cl *client.Client, topic, text string) (*Task, error) {
@@ -52,12 +53,12 @@ func Find(ctx context.Context, cl *client.Client, topic, text string) (*Task, er
 	if !ok {
 		return nil, nil
 	}
-	q, err := cl.Queue(topic, workers)
+	q, err := cl.Queue(topic, Workers)
 	if err != nil {
 		return nil, err
 	}
 	_, err = q.Status(ctx, client.JobWithID(text).OmitResult())
-	if errors.Is(err, protocol.UnknownSubscription) {
+	if errors.Is(err, protocol.UnknownSubscription) || errors.Is(err, protocol.Denied) {
 		return nil, nil
 	}
 	if !errors.Is(err, protocol.UnknownJob) {
@@ -79,7 +80,7 @@ func Find(ctx context.Context, cl *client.Client, topic, text string) (*Task, er
 	case id.message == "":
 	case id.offset != protocol.NoStop:
 		err = id.checkMessage(ctx, cl, topic)
-	case id.ticket != 0 && s.State == protocol.StateDelayed: // once it is due, the lookup compares the message ID
+	case id.ticket != 0 && s.State == protocol.StateDelayed: // release 0.6.0 compares the message ID only once it is due
 		err = id.checkDelayed(ctx, cl, topic)
 	}
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -78,17 +79,25 @@ func (p *Partition) recordWithout(t schedule.Ticket, idHash uint64) ([]byte, err
 	return protocol.AppendCarried(nil, record, t.Index, uint64(t.Due))
 }
 
-// checkStillDelayed marks the job as cancelled if CancelOne has removed it from its waiting batch.
-func (j *jobSearch) checkStillDelayed(t schedule.Ticket) {
-	if t.Carried == 0 || j.id == "" {
-		return
+// checkStillDelayed marks the job as cancelled if CancelOne has removed it from its waiting batch, and refuses an ID that
+// the batch never had.
+func (j *jobSearch) checkStillDelayed(t schedule.Ticket) error {
+	if j.id == "" || t.Carried == 0 && j.remembersTicket() {
+		return nil
 	}
 	frames := j.log.FrameReader()
 	defer frames.Close()
 	f, err := readScheduled(frames, t) // damage is reported when it is due
-	if err == nil && !holdsID(f, j.id) && j.wasInBatch() {
-		j.State, j.At, j.decided = protocol.StateCancelled, 0, t.Carried
+	// A step has no ID, but a client may still send that of the first job of its flow.
+	absent := err == nil && !txn.Unnumbered(f) && !holdsID(f, j.id)
+	if !absent {
+		return nil
 	}
+	if !j.wasInBatch() {
+		return j.unknown("has no message with the ID %q under ticket %d", j.id, j.Ticket)
+	}
+	j.State, j.At, j.decided = protocol.StateCancelled, 0, t.Carried
+	return nil
 }
 
 // wasInBatch reports whether the job's ID was published under its ticket.
@@ -98,7 +107,12 @@ func (j *jobSearch) wasInBatch() bool {
 	if f, err := readScheduled(frames, schedule.Ticket{Index: j.Ticket}); err == nil {
 		return holdsID(f, j.id)
 	}
-	j.part.lockState() // retention has removed the first record
+	return j.remembersTicket() // retention has removed the first record
+}
+
+// remembersTicket reports whether the table of IDs has the job's ID with its ticket.
+func (j *jobSearch) remembersTicket() bool {
+	j.part.lockState()
 	defer j.part.unlockState()
 	at, found := j.part.ids.table.Lookup([]byte(j.id))
 	return found && at&idtable.Ticket != 0 && at.Number() == j.Ticket

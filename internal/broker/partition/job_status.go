@@ -171,8 +171,7 @@ func (j *jobSearch) findOffset(ctx context.Context) error {
 		return err
 	case waiting:
 		j.State, j.At = protocol.StateDelayed, uint64(ticket.Due)
-		j.checkStillDelayed(ticket)
-		return nil
+		return j.checkStillDelayed(ticket)
 	}
 	return j.followTicket(ctx, ranges)
 }

@@ -1,0 +1,42 @@
+package jobstatus
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/client"
+	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/verb"
+	"github.com/millrace-mq/millrace/internal/api/taskid"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Locate returns the address and the queue of the current job of a message ID or a task's ID, as jobs status --follow
+// finds it. It is for the commands that act on an address.
+func Locate(ctx context.Context, cl *client.Client, topic, queue, id string) (at protocol.Address, inQueue string, err error) {
+	q, err := cl.Queue(topic, queue)
+	if err != nil {
+		return at, "", err
+	}
+	task, err := taskid.Find(ctx, cl, topic, id)
+	if err != nil {
+		return at, "", err
+	}
+	job := client.JobWithID(id)
+	if task != nil {
+		job = task.Job(0)
+	}
+	s, err := q.Status(ctx, job.Follow().OmitResult())
+	if err != nil {
+		return at, "", verb.AdviseSubscription(topic, queue, err)
+	}
+	current := place{topic, queue}.of(s)
+	if s.Offset == protocol.NoStop {
+		return at, "", cli.WithCode(cli.ExitNotFound, fmt.Errorf("%s is %s, and has not reached the queue", current.name(s), s.State))
+	}
+	if s.Batch {
+		return at, "", cli.WithCode(cli.ExitNotFound,
+			fmt.Errorf("the flow is at a batch; for the addresses of its parts, run: millrace jobs flow %s %s", current.queue, current.name(s)))
+	}
+	return protocol.Address{Topic: current.topic, Partition: s.Partition, Offset: s.Offset}, current.queue, nil
+}
