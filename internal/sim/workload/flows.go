@@ -152,7 +152,7 @@ func (w *flows) Drain(ctx context.Context) error {
 	// One redrive after the fix must complete every flow.
 	w.locked(func() { w.bugFixed = true })
 	for _, topic := range []string{flowsTopic, farTopic} {
-		if err := Eventually(ctx, func() error { return w.redrive(ctx, topic, 0) }); err != nil {
+		if err := Eventually(ctx, func() error { return w.redriveAll(ctx, topic) }); err != nil {
 			return err
 		}
 	}

@@ -160,6 +160,18 @@ func (w *flows) redrive(ctx context.Context, topic string, limit uint64) error {
 	return unless(err, protocol.UnknownTopic) // no job has died
 }
 
+// redriveAll fails while an interrupted redrive still holds letters, because another one would leave those.
+func (w *flows) redriveAll(ctx context.Context, topic string) error {
+	info, err := w.admin.DescribeSubscription(ctx, topic+".dlq", client.DeadLetterSubscription)
+	if err != nil {
+		return unless(err, protocol.UnknownTopic)
+	}
+	if info.Counts.Leased+info.Counts.Retrying > 0 {
+		return errors.New("an earlier redrive holds letters")
+	}
+	return w.redrive(ctx, topic, 0)
+}
+
 func isKilledByBug(letter *client.Record) bool {
 	reason, _ := letter.Headers.Get("x-dead-error")
 	return string(reason) == bugReason

@@ -20,7 +20,7 @@ type plannedJob struct {
 
 	template    client.Message // without its value
 	hasBug      bool           // it dies until it is redriven, or the bug is fixed
-	needsParts  bool           // as a callback, it dies if a bug has killed a part
+	waitsFor    []*plannedJob  // as a callback, it dies if a bug has killed one of these parts
 	keepsKey    bool           // it has the key of the job that returns it
 	resultBytes int
 }
@@ -38,7 +38,6 @@ type planning struct {
 func (w *flows) plan(rng *rand.Rand, name string, at planning) *plannedJob {
 	j := &plannedJob{FlowJob: &model.FlowJob{Name: name, Member: at.inBatch || at.callback, Callback: at.callback}}
 	j.hasBug = w.redrives && rng.IntN(8) == 0
-	j.needsParts = rng.IntN(2) == 0
 	w.jobs[name] = j
 	at.far = w.planMessage(rng, j, at)
 	j.Key = at.key
@@ -59,6 +58,9 @@ func (w *flows) plan(rng *rand.Rand, name string, at planning) *plannedJob {
 		}
 		onward.callback = true
 		j.next = w.plan(rng, name+".callback", onward)
+		if rng.IntN(2) == 0 {
+			j.next.waitsFor = j.parts
+		}
 	case roll >= 94:
 		j.Ending = model.Rejects
 	case roll >= 88:

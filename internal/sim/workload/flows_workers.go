@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"math/rand/v2"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -144,7 +143,11 @@ func (w *flows) hitsBug(j *plannedJob, r *model.FlowRun) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	ownBug := j.hasBug && r.Copy == 0 && !w.bugFixed
-	lacksPart := j.needsParts && slices.ContainsFunc(r.Parts, func(part model.FlowStatus) bool { return part.KilledByBug })
+	lacksPart := false
+	for i, part := range r.Parts[:min(len(r.Parts), len(j.waitsFor))] {
+		canReturn := part.KilledByBug && len(j.waitsFor[i].Cancels) == 0
+		lacksPart = lacksPart || canReturn
+	}
 	r.HitBug = ownBug || lacksPart
 	return r.HitBug
 }
