@@ -69,6 +69,7 @@ func (s *keyScheduler) noteArrival(g *leaseCall, k *keyState, hash uint64, p *pi
 	}
 	a := arrival{offset, published, g.jobType(offset)}
 	k.typed = k.typed || a.jobType != 0
+	k.hadRedrive = k.hadRedrive || a.redriven()
 	if published != 0 || k.typed { // with types, replacement would read an unranked message again and again
 		k.rank(g, a)
 	}
@@ -176,7 +177,9 @@ func (k *keyState) replacement(g *leaseCall, offset uint64) uint64 {
 		jobType = g.jobType(offset)
 	}
 	newer := k.firstOfType(i, jobType)
-	if g.inheritsAge(newer) && !g.AsNew(newer.offset, offset) { // rank has not seen a redriven message without a type
+	// A redriven message has no index by which rank could tell that a step or a delayed message is older.
+	mayBeOlder := g.inheritsAge(newer) || k.hadRedrive && g.AsNew != nil && newer.offset != 0
+	if mayBeOlder && !g.AsNew(newer.offset, offset) {
 		return 0
 	}
 	return newer.offset

@@ -53,6 +53,7 @@ type keyState struct {
 	newest      []arrival // the waiting and held messages that no other replaces, by offset
 	since, last int64     // when the first and the last of the messages arrived that have waited without a break
 	typed       bool      // one of its messages has had a type
+	hadRedrive  bool      // one of its messages was redriven
 	unchecked   int       // its messages in keyScheduler.unchecked
 
 	redriven      int    // how many in newest are redriven; only a key with types has such entries

@@ -169,6 +169,15 @@ func TestUnderLatestAStepIsAsOldAsItsFlow(t *testing.T) {
 			s.redriveAll()
 			s.take("b", "first", continuing(version("old")))
 		}},
+		"an old delayed job behind a redriven one": {both, func(s flowSite) {
+			old := version("old")
+			old.Delay = time.Minute
+			s.enqueue("a", old)
+			s.enqueue("a", version("new"))
+			s.take("a", "new", dying)
+			s.redriveAll()
+			testenv.Sleep(old.Delay)
+		}},
 		"an old step before a redrive": {onlyNew, func(s flowSite) {
 			s.enqueue("b", step("first"))
 			s.enqueue("a", version("new"))

@@ -185,7 +185,7 @@ func replaces(newer, older *job) bool {
 	if newer.publish.Type != older.publish.Type {
 		return false
 	}
-	return !newer.Redriven && newer.Offset > older.Offset && (older.Redriven || newer.Sequence >= older.Sequence)
+	return !newer.Redriven && newer.Offset > older.Offset && newer.Sequence >= older.Sequence
 }
 
 // replacesOriginal reports whether a job that precedes a redriven one was newer than the job that died.
