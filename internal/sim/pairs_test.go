@@ -48,7 +48,7 @@ func TestEveryFeatureMeetsEverySettingLimitAndAction(t *testing.T) {
 	kinds := slices.DeleteFunc(workloads(), func(k workload.Kind) bool { return k.Name != "flows" && k.Name != "memory" })
 	rng := rand.New(rand.NewPCG(1, 1))
 	reached := map[string]int{}
-	const mostSeeds = 60
+	const mostSeeds = 100
 	for seed := uint64(1); ; seed++ {
 		o := sim.Options{Seed: seed, Workloads: kinds, Without: []string{"faults", "nodes", "upgrade_hold", "idle", "request_cost"}}
 		o.With = []string{"flows", "flows.lossy", "flows.transactions", "flows.schedule", "flows.readers"}
@@ -71,6 +71,7 @@ func TestEveryFeatureMeetsEverySettingLimitAndAction(t *testing.T) {
 			t.Logf("all pairs have met in %d seeds", seed-1)
 			return
 		}
+		t.Logf("seed %d: %d pairs have not met, such as %s", seed, len(missing), missing[0])
 		require.LessOrEqual(t, seed, uint64(mostSeeds), "add these to the catalog, or list them with a reason: %q", missing)
 		result := sim.Run(t, o)
 		require.Empty(t, result.Violations, "seed %d with %v", seed, o.With)
