@@ -198,10 +198,11 @@ type producerConfig struct {
 	shareTickets  bool
 	failOnBacklog bool
 	waitOnBacklog bool
-	openFlags     uint8  // of protocol.Open
-	redriveTo     uint32 // the generation of the only subscription that gets the messages; 0 = all
-	oversized     bool   // batches are sent as LZ4, and only the broker checks the size of a message
-	converted     bool   // runs have the flag runflag.Converted
+	fullTopics    *fullTopics // of a redrive: the exceptions to waitOnBacklog
+	openFlags     uint8       // of protocol.Open
+	redriveTo     uint32      // the generation of the only subscription that gets the messages; 0 = all
+	oversized     bool        // batches are sent as LZ4, and only the broker checks the size of a message
+	converted     bool        // runs have the flag runflag.Converted
 	unnumbered    bool
 	numbered      bool   // neither unnumbered nor noRetry
 	name          string // "" = none

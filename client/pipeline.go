@@ -584,7 +584,8 @@ func (l *pipeline) shouldRetry(r *produceRun, e *protocol.Error, cause error) bo
 			b.topicRetried = true
 		}
 	case protocol.Throttled:
-		retry = retry && !(l.p.cfg.failOnBacklog && IsBacklogFull(cause))
+		failsFast := l.p.cfg.failOnBacklog && IsBacklogFull(cause)
+		retry = retry && !failsFast && !l.p.cfg.fullTopics.refusesAgain(l.topic.name, cause)
 	case protocol.OutOfSequence:
 		retry = r.batches[0].numbered && !l.outOfSequence(r, e)
 	case protocol.TooLarge, protocol.BadFrame, protocol.BadRequest:

@@ -3,6 +3,7 @@ package client_test
 import (
 	"context"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -377,4 +378,36 @@ func TestBacklogPauseAndRedriveOnACluster(t *testing.T) {
 		require.ElementsMatch(t, []string{"a", "b", "c", "d"}, p.work("failing", 5*time.Second, nil))
 		p.mustSend(0, "e")
 	})
+}
+
+func TestRedriveWaitsOnceForAFullTopic(t *testing.T) {
+	for name, atomic := range map[string]bool{"plain": false, "atomic": true} {
+		t.Run(name, func(t *testing.T) {
+			testenv.Run(t, func(t *testing.T) {
+				p := pressedTopic(t, testenv.Start(t).Client(), client.TopicPartitions(12), client.TopicMaxBacklog(24))
+				p.queue("failing")
+				p.queue("idle")
+				for partition := range uint32(11) {
+					p.mustSend(partition, "a", "b")
+				}
+				p.mustSend(11, "fits")
+				require.Len(t, p.work("failing", 5*time.Second, everyValue), 23)
+
+				ctx, cancel := context.WithTimeout(t.Context(), 55*time.Second) // too short for two waits
+				defer cancel()
+				stats, err := p.c.Redrive(ctx, "t.dlq", client.RedriveOptions{Atomic: atomic})
+				require.NoError(t, ctx.Err())
+				require.True(t, client.IsBacklogFull(err), "%v", err)
+				require.ErrorContains(t, err, "22 dead letters did not fit into t")
+				require.Len(t, strings.Split(err.Error(), "\n"), 1)
+				require.EqualValues(t, 22, stats.Failed)
+				require.Equal(t, []string{"fits"}, p.work("failing", time.Second, nil))
+
+				require.NoError(t, p.c.DeleteSubscription(t.Context(), "t", "idle"))
+				stats, err = p.c.Redrive(t.Context(), "t.dlq", client.RedriveOptions{Atomic: atomic})
+				require.NoError(t, err)
+				require.EqualValues(t, 22, stats.Redriven)
+			})
+		})
+	}
 }

@@ -96,7 +96,8 @@ type RedriveStats struct {
 // for the copies that it has sent, and acks their letters. After a crash between the two, the next Redrive
 // publishes the letter again. Letters that arrive meanwhile, or that another consumer holds, are left
 // for the next call. Several calls at once share the letters. On a topic at its max_backlog it waits
-// as a producer with WaitOnBacklog does.
+// as a producer with WaitOnBacklog does. Once that has timed out, it does not wait for the topic again: it moves
+// what fits, and returns one error for the rest.
 //
 // The filter may skip any number of letters. Those between selected ones are briefly leased and released,
 // which uses no attempt. So are letters that cannot be redriven because their destination is gone, or its schema
@@ -148,6 +149,7 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	r.finished = make(chan struct{}, r.window)
 	r.producers, r.addressees = make(map[producerKind]*Producer), make(map[[2]string]addressee)
 	r.cancelled = cancelledflow.New(c)
+	r.full = &fullTopics{topics: make(map[string]fullTopic)}
 	r.begun = c.peer.Now()
 	for i := range info.Partitions {
 		if err = r.partition(ctx, &info.Partitions[i]); err != nil || r.limitReached() {
@@ -163,6 +165,9 @@ func (c *Client) moveDead(ctx context.Context, deadLetters string, o RedriveOpti
 	if more := r.stats.Failed - uint64(len(r.errs)); more > 0 {
 		r.errs = append(r.errs, fmt.Errorf("%s of %s failed; only the first %d errors are shown", plural.Count(more, "more dead letter"), r.topic, maxRedriveErrors))
 	}
+	unfit, refusals := r.full.report()
+	r.stats.Failed += unfit
+	r.errs = append(refusals, r.errs...)
 	for i, e := range r.errs {
 		r.errs[i] = deadheader.Refused{Err: e}
 	}
@@ -182,6 +187,7 @@ type redrive struct {
 	drop   bool  // letters are acked without being republished
 	window int   // the most letters that may be leased at once
 	begun  int64 // ns of the client's clock
+	full   *fullTopics
 
 	// owned by the caller of Redrive
 	ascending  bool                     // the broker can lease from a given offset
@@ -594,6 +600,11 @@ func (r *redrive) count(topic string, d *Delivery, err error) {
 	switch {
 	case err != nil && r.drop:
 		r.fail(d, fmt.Errorf("drop %v: %w", d, err))
+	case IsBacklogFull(err):
+		r.full.add(topic, err)
+		r.mu.Lock()
+		r.failed = append(r.failed, d)
+		r.mu.Unlock()
 	case err != nil:
 		r.fail(d, fmt.Errorf("redrive %v to %s: %w", d, topic, err))
 	default:

@@ -53,6 +53,7 @@ func (r *redrive) producer(ctx context.Context, m *Message, letter *Record) (*Pr
 	}
 	p, err := r.c.NewProducer(Durable(protocol.LevelDurable), WaitOnBacklog(), func(c *producerConfig) error {
 		c.redriveTo = generation
+		c.fullTopics = r.full
 		c.converted = kind.fit == fitsAsDeflate
 		c.oversized = kind.fit == fitsAsLZ4 || c.converted
 		c.openFlags = protocol.OpenNoCreate // the topic may be deleted during the redrive

@@ -332,7 +332,7 @@ func (p *Producer) metadataOf(ctx context.Context, topic string) (shape topicMet
 
 // submit sends the request until it has an outcome.
 func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) error {
-	unknown, err := p.retry(ctx, t.acks, func(c *wire.Conn) (*wire.Call, error) {
+	unknown, err := p.retry(ctx, t, func(c *wire.Conn) (*wire.Call, error) {
 		if t.ending != nil && c.Hello.Features&flow.Feature == 0 {
 			return nil, &protocol.Error{Code: protocol.Unsupported, Detail: "flows and large results need a broker newer than version 0.5.0"}
 		}
@@ -365,9 +365,9 @@ func (p *Producer) submit(ctx context.Context, t *transaction, request []byte) e
 const limitPause = 500 * time.Millisecond
 
 // retry calls attempt on the shared connection until it succeeds, fails permanently or ctx ends. attempt returns the
-// call that can take effect, if it made one. unknown reports that such a call got no definite answer. acks, if not nil,
+// call that can take effect, if it made one. unknown reports that such a call got no definite answer. t, if not nil,
 // decides how long to wait at a limit.
-func (p *Producer) retry(ctx context.Context, acks *queue.Acks, attempt func(*wire.Conn) (*wire.Call, error)) (unknown bool, last error) {
+func (p *Producer) retry(ctx context.Context, t *transaction, attempt func(*wire.Conn) (*wire.Call, error)) (unknown bool, last error) {
 	pause := p.c.peer.NewBackoff()
 	for {
 		c, err := p.c.link.Conn(ctx)
@@ -394,9 +394,10 @@ func (p *Producer) retry(ctx context.Context, acks *queue.Acks, attempt func(*wi
 			}
 		}
 		repeat := wire.Retriable(err) || errors.Is(err, protocol.UnknownOutcome)
-		if acks != nil && k != nil && queue.IsLimit(err) {
+		if t != nil && t.acks != nil && k != nil && queue.IsLimit(err) {
 			wait = max(limitPause, k.Pause) + rand.N(limitPause/5)
-			repeat = acks.Limited(err, wait, p.cfg.waitOnBacklog && IsBacklogFull(err))
+			gaveUp := len(t.messages) > 0 && p.cfg.fullTopics.refusesAgain(t.messages[0].Topic, err) // a redrive's batch has one topic
+			repeat = !gaveUp && t.acks.Limited(err, wait, p.cfg.waitOnBacklog && IsBacklogFull(err))
 		}
 		switch {
 		case !refused && ctx.Err() != nil:
