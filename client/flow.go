@@ -227,6 +227,8 @@ type FlowStep struct {
 	Type         string     // see HeaderJobType
 	Parent       string     // see HeaderFlowParent; empty for the first job of a flow
 	Batch        *FlowBatch // that the job returned, or nil. Its callback is the next step
+
+	FlowCancelled bool // the job is dead and its flow was cancelled, so a redrive skips it
 }
 
 // FlowBatch is the state of a batch.
@@ -249,7 +251,7 @@ func (q *Queue) Flow(ctx context.Context, job Job, steps, parts int) (Flow, erro
 	f := Flow{More: more}
 	for _, step := range found {
 		s := step.Status
-		out := FlowStep{Topic: s.Topic, Queue: s.Queue, Status: JobStatus(s.Public()), Type: s.Type, Parent: s.Parent}
+		out := FlowStep{Topic: s.Topic, Queue: s.Queue, Status: JobStatus(s.Public()), Type: s.Type, Parent: s.Parent, FlowCancelled: step.FlowCancelled}
 		if s.Batch {
 			out.Batch = &FlowBatch{States: step.States, Cancelled: s.Cancelled}
 			for _, part := range step.Parts {

@@ -274,3 +274,23 @@ func TestTheDiagnosisNamesABatchThatEscapesFairTurns(t *testing.T) {
 		})
 	}
 }
+
+func TestFlowShowsADeadStepOnOneLineAndItsCancellation(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t)
+		must(t, b, "chain\nbatch\n", "produce", "t")
+		handlers{
+			"chain": func(ctx context.Context, d *client.Delivery) error { return d.Then(ctx, typedJob("bad")) },
+			"batch": func(ctx context.Context, d *client.Delivery) error {
+				return d.Batch(ctx, []client.Message{typedJob("good")}, typedJob("bad"))
+			},
+			"bad": func(ctx context.Context, d *client.Delivery) error { return d.Dead(ctx, "KeyError: 7\nTraceback") },
+		}.start(t, b, "t", "q")
+		for _, job := range []string{"t/0@0", "t/0@1"} {
+			require.Regexp(t, `dead +1  rejected: KeyError: 7…\n$`, must(t, b, "", "jobs", "flow", "q", job))
+			must(t, b, "", "jobs", "cancel", "q", job)
+			require.Regexp(t, `dead +1  \(flow cancelled\) rejected: KeyError: 7…\n$`, must(t, b, "", "jobs", "flow", "q", job))
+			require.Regexp(t, `Traceback.*"flow_cancelled":true`, must(t, b, "", "jobs", "flow", "q", job, "-o", "json"))
+		}
+	})
+}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/excerpt"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
@@ -48,7 +49,7 @@ func ListDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilter
 			why = "(flow cancelled) " + why
 		}
 		if people {
-			out.Add(facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, ago(now, d.DiedAt()), firstLine(why, 70))
+			out.Add(facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, ago(now, d.DiedAt()), excerpt.FirstLine(why, 70))
 		} else {
 			out.Add(facts.DeadLetter, facts.Origin, facts.Subscription, facts.Attempts, facts.Died, facts.Reason, facts.Error, facts.Redriven)
 		}
@@ -141,7 +142,7 @@ func GroupDead(ctx context.Context, c *cli.Call, cl *client.Client, f *DeadFilte
 	out := c.Rows("count", by, "first", "last", "example")
 	for _, g := range list {
 		if people {
-			out.Add(g.count, firstLine(g.name, 70), ago(now, g.first), ago(now, g.last), g.example)
+			out.Add(g.count, excerpt.FirstLine(g.name, 70), ago(now, g.first), ago(now, g.last), g.example)
 		} else {
 			out.Add(g.count, g.name, rfc3339(g.first), rfc3339(g.last), g.example)
 		}
@@ -270,7 +271,7 @@ func printDead(ctx context.Context, c *cli.Call, cl *client.Client, d *deadlette
 			fmt.Fprintf(w, "%-13s  %s\n", label, cli.Printable(strings.ReplaceAll(strings.TrimRight(line, "\n"), "\t", "    ")))
 			label = ""
 		}
-		fmt.Fprintf(w, "value          %s\n", firstLine(string(d.Record.Value), 2000))
+		fmt.Fprintf(w, "value          %s\n", excerpt.FirstLine(string(d.Record.Value), 2000))
 		if d.Origin.Topic != "" {
 			fmt.Fprintf(w, "\n%s", history(ctx, cl, d.Origin))
 		}

@@ -3,11 +3,9 @@ package queues
 import (
 	"context"
 	"regexp"
-	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/client"
-	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
 )
 
@@ -35,16 +33,4 @@ func (f *DeadFilter) chooses() *deadletter.Filter {
 func deadTopics(ctx context.Context, cl *client.Client, topic string, f *DeadFilter) (topics []string, err error) {
 	topics, f.origin, err = deadletter.Topics(ctx, cl, topic)
 	return topics, err
-}
-
-// firstLine is the first line of a text, cut for a table.
-func firstLine(text string, most int) string {
-	line, _, cut := strings.Cut(strings.TrimSpace(text), "\n")
-	if runes := []rune(line); len(runes) > most {
-		line, cut = string(runes[:most]), true
-	}
-	if cut {
-		line += "…"
-	}
-	return cli.Printable(line)
 }

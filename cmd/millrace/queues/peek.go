@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/excerpt"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
 	"github.com/millrace-mq/millrace/internal/api/deadletter"
@@ -155,5 +156,5 @@ func shown(c *cli.Call, b []byte) string {
 		text, base := record.TextOrBase64(b)
 		return text + base
 	}
-	return firstLine(string(b), 60)
+	return excerpt.FirstLine(string(b), 60)
 }

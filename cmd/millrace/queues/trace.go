@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/excerpt"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/jobstatus"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/record"
@@ -188,7 +189,7 @@ func printLife(ctx context.Context, c *cli.Call, cl *client.Client, topic string
 				head += "  gone"
 				return nil
 			case r.Key != nil:
-				head += "  key=" + firstLine(string(r.Key), 60)
+				head += "  key=" + excerpt.FirstLine(string(r.Key), 60)
 			}
 			head += "  " + cli.HumanSize(int64(len(r.Value)))
 			return nil

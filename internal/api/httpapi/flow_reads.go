@@ -139,6 +139,8 @@ type flowStep struct {
 	Type   string     `json:"type,omitzero" doc:"Its header x-job-type."`
 	Parent string     `json:"parent,omitzero" doc:"The address of the job that returned it."`
 	Batch  *flowBatch `json:"batch,omitzero" doc:"The batch that it returned. The next step is the callback, once that is stored."`
+
+	FlowCancelled bool `json:"flow_cancelled,omitzero" doc:"The job is dead and its flow was cancelled, so a redrive skips it."`
 }
 
 type flowBatch struct {
@@ -156,7 +158,7 @@ func getFlow(x *exchange, s *session, in *flowInput) (out jobFlow, err error) {
 	steps, more, err := s.Jobs().Flow(x.r.Context(), job, int(in.Limit), int(in.Parts))
 	out.More = more
 	for _, step := range steps {
-		shown := flowStep{Status: trackedStatus(step.Status), Type: step.Status.Type, Parent: step.Status.Parent}
+		shown := flowStep{Status: trackedStatus(step.Status), Type: step.Status.Type, Parent: step.Status.Parent, FlowCancelled: step.FlowCancelled}
 		if step.Status.Batch {
 			shown.Batch = flowBatchOf(&step)
 		}

@@ -324,6 +324,7 @@ func TestARedriveSkipsTheStepsOfACancelledFlow(t *testing.T) {
 		a.endOne(a.next("a"), 0, "dead")
 		testenv.Sleep(time.Second)
 		a.ok("POST"+q+"/job/cancel", `{"partition":0,"offset":0}`).has("state", "cancelled")
+		a.ok("GET"+q+"/job/flow?offset=0").has("steps.1.flow_cancelled", "true")
 		a.ok("GET /v1/topics/t/dead-letters").has("dead_letters.0.flow_cancelled", "true")
 		a.ok("POST /v1/topics/t/dead-letters/redrive?all=true").has("moved", "0").has("cancelled", "1")
 	})

@@ -125,6 +125,8 @@ type Step struct {
 	Status Status
 	States map[protocol.MessageState]int // of the parts of its batch
 	Parts  []Status                      // the first of them
+
+	FlowCancelled bool // the job is dead, and its flow was cancelled
 }
 
 // Flow returns a job and those that follow it, with some of the parts of each batch. more says that it was cut short,
@@ -142,16 +144,17 @@ func (t *Tracker) Flow(ctx context.Context, job Job, maxSteps, maxParts int) (st
 				return nil, false, err
 			}
 		}
-		steps, listed = append(steps, step), listed+len(step.Parts)
-		if job, more, err = t.stepAfter(ctx, job.At(step.Status), step.Status); err != nil {
+		if job, more, err = t.stepAfter(ctx, job.At(step.Status), &step); err != nil {
 			return nil, false, err
 		}
+		steps, listed = append(steps, step), listed+len(step.Parts)
 	}
 	return steps, more, nil
 }
 
-// stepAfter returns the job that continues, replaces or repeats one, if there is any.
-func (t *Tracker) stepAfter(ctx context.Context, job Job, s Status) (next Job, found bool, err error) {
+// stepAfter returns the job that continues, replaces or repeats one, if there is any. It sets step.FlowCancelled.
+func (t *Tracker) stepAfter(ctx context.Context, job Job, step *Step) (next Job, found bool, err error) {
+	s := step.Status
 	switch {
 	case s.Next.Topic != "":
 		a := Answer{Status: s}
@@ -163,6 +166,7 @@ func (t *Tracker) stepAfter(ctx context.Context, job Job, s Status) (next Job, f
 	case s.State == protocol.StateDead:
 		job.Follow = jobwire.Redrives
 		copied, err := t.Status(ctx, job)
+		step.FlowCancelled = copied.Offset == s.Offset && copied.State == protocol.StateCancelled
 		return job.At(copied), err == nil && copied.Offset != s.Offset, err
 	}
 	return job, false, nil

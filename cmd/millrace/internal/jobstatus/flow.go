@@ -14,13 +14,14 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/excerpt"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 const (
-	anyState       = "any"
-	maxDetailBytes = 80 // of a user's text in the table
+	anyState  = "any"
+	maxDetail = 80 // characters of a user's text in the table
 )
 
 // FlowCommand is millrace jobs flow.
@@ -39,7 +40,7 @@ var FlowCommand = cli.Command{
 		"The table lists unfinished parts first, and then those that failed. JSON and CSV keep the order of the batch.\n" +
 		"# Output and exit codes\n" +
 		"With -o json, one line for each step and each listed part: " +
-		`{"step","part","message","queue","type","state","ended","attempts","progress","error","result","result_bytes","parent","continued_by","parts","part_states","batch_cancelled"}. ` +
+		`{"step","part","message","queue","type","state","ended","attempts","progress","error","result","result_bytes","parent","continued_by","parts","part_states","batch_cancelled","flow_cancelled"}. ` +
 		"part is 0 for a step. A result of more than 1,000 bytes has only its size. The exit code is 3 if there is no such job.",
 	Prepare: `millrace produce reports monthly --id report-7 -q; millrace queues create reports builder`,
 	Examples: "millrace jobs flow builder reports --id report-7 # where is this flow?\n" +
@@ -139,7 +140,7 @@ func (o *flowOptions) partRows(of *flowRow, unfinishedFirst bool) (rows []flowRo
 
 func printFlowRows(c *cli.Call, rows []flowRow) error {
 	out := c.Rows("step", "part", "message", "queue", "type", "state", "ended", "attempts", "progress", "error", "result", "result_bytes",
-		"parent", "continued_by", "parts", "part_states", "batch_cancelled")
+		"parent", "continued_by", "parts", "part_states", "batch_cancelled", "flow_cancelled")
 	for _, r := range rows {
 		s, states := r.Status, map[string]int{}
 		if r.Batch != nil {
@@ -148,7 +149,7 @@ func printFlowRows(c *cli.Call, rows []flowRow) error {
 			}
 		}
 		out.Add(r.step, r.part, r.name(), r.Queue, r.Type, s.State.String(), s.Ended(), s.Attempts, s.Progress, s.Error, s.Result, resultBytes(s),
-			r.Parent, NextJob(s), s.Parts, states, s.BatchCancelled)
+			r.Parent, NextJob(s), s.Parts, states, s.BatchCancelled, r.FlowCancelled)
 	}
 	return out.Flush()
 }
@@ -165,7 +166,7 @@ func flowText(rows []flowRow) string {
 		} else {
 			number += "." + strconv.Itoa(r.part)
 		}
-		table.Add([]string{number, r.name(), r.Queue, cmp.Or(shorten(r.Type, maxDetailBytes), "-"), r.Status.State.String(), strconv.Itoa(r.Status.Attempts), r.detail()})
+		table.Add([]string{number, r.name(), r.Queue, cmp.Or(excerpt.FirstLine(r.Type, maxDetail), "-"), r.Status.State.String(), strconv.Itoa(r.Status.Attempts), r.detail()})
 	}
 	if s := last.Status; s.Continued && NextJob(s) == "" {
 		state, detail := protocol.StateWaiting, "the successor is not stored yet"
@@ -187,6 +188,8 @@ func flowText(rows []flowRow) string {
 func (r *flowRow) detail() string {
 	s := r.Status
 	switch {
+	case r.FlowCancelled:
+		return "(flow cancelled) " + excerpt.FirstLine(s.Error, maxDetail)
 	case r.Batch != nil:
 		return "batch of " + cli.Plural(s.Parts, "part") + stateCounts(r.Batch.States)
 	case s.State == protocol.StateDelayed:
@@ -194,9 +197,9 @@ func (r *flowRow) detail() string {
 	case s.ResultBytes > 0:
 		return "result of " + cli.HumanSize(int64(s.ResultBytes))
 	case s.State == protocol.StateAcked: // the error of an earlier attempt no longer matters
-		return shorten(cmp.Or(s.Result, s.ResultError), maxDetailBytes)
+		return excerpt.FirstLine(cmp.Or(s.Result, s.ResultError), maxDetail)
 	}
-	return shorten(cmp.Or(s.Progress, s.Error, s.Holder), maxDetailBytes)
+	return excerpt.FirstLine(cmp.Or(s.Progress, s.Error, s.Holder), maxDetail)
 }
 
 // stateCounts is a list such as ": 160 ready, 37 acked", or empty.

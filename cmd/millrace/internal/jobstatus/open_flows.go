@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
+	"github.com/millrace-mq/millrace/cmd/millrace/internal/excerpt"
 	"github.com/millrace-mq/millrace/cmd/millrace/internal/status"
 	"github.com/millrace-mq/millrace/cmd/millrace/verb"
 	"github.com/millrace-mq/millrace/internal/api/jobs"
@@ -63,7 +64,7 @@ func listFlows(ctx context.Context, c *cli.Call, cl *client.Client, at place, li
 			started, jobType := timeText(began), f.Type
 			if isText(c) {
 				started = cli.HumanSpan(max(0, c.Now().Sub(began))) + " ago"
-				jobType = cmp.Or(shorten(f.Type, maxDetailBytes), "-")
+				jobType = cmp.Or(excerpt.FirstLine(f.Type, maxDetail), "-")
 			}
 			if f.At == 0 { // release 0.6.0 stored its steps
 				started = ""

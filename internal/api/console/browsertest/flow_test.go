@@ -49,6 +49,8 @@ func albumWorker(t *testing.T, c *client.Client, progress <-chan string) {
 			return d.AckWithResult(ctx, hostileText+strings.Repeat(" page", 2000))
 		case "stuck":
 			return d.Batch(ctx, []client.Message{typed("resize", "snooze")}, typed("bind", "bind"))
+		case "doomed":
+			return d.Then(ctx, typed("resize", "bad"))
 		case "snooze":
 			return client.Snooze(time.Hour, nil)
 		case strconv.Itoa(chainSteps):
@@ -132,4 +134,14 @@ func TestFlow(t *testing.T) {
 	b.click("dialog button", "Cancel flow")
 	b.see(".flow .pending", "Callbackcancelled")
 	b.see("dd", "1 part, cancelled")
+
+	publish(t, server.Client, client.Message{Topic: "albums", ID: "doomed", Value: []byte("doomed")})
+	b.open("/topics/albums/queues/builder/job?id=doomed")
+	b.see(".flow .step", "dead")
+	b.seeNo(".flow .step", "flow cancelled")
+	q, err := server.Client.Queue("albums", "builder")
+	require.NoError(t, err)
+	_, err = q.Cancel(t.Context(), client.JobAt(0, 10103))
+	require.NoError(t, err)
+	b.see(".flow .step", "flow cancelled")
 }
