@@ -71,7 +71,6 @@ func TestEveryFeatureMeetsEverySettingLimitAndAction(t *testing.T) {
 			t.Logf("all pairs have met in %d seeds", seed-1)
 			return
 		}
-		t.Logf("seed %d: %d pairs have not met, such as %s", seed, len(missing), missing[0])
 		require.LessOrEqual(t, seed, uint64(mostSeeds), "add these to the catalog, or list them with a reason: %q", missing)
 		result := sim.Run(t, o)
 		require.Empty(t, result.Violations, "seed %d with %v", seed, o.With)

@@ -140,7 +140,8 @@ func (r *run) chooseBudget(kinds []workload.Kind) []workload.Kind {
 func (r *run) shareBudget(kinds []workload.Kind) (sharing []workload.Kind) {
 	for _, kind := range kinds {
 		if kind.SharedBytes != 0 && r.On(kind.Name, kind.Percent) {
-			r.cluster.stateBytes += kind.SharedBytes
+			times := workload.Pick[int64](r.Choices, "memory.room_for_transactions", 50, 1, 3) // their coordinators have partitions too
+			r.cluster.stateBytes += times * kind.SharedBytes
 			sharing = append(sharing, kind)
 		}
 	}

@@ -47,6 +47,7 @@ type FlowRun struct {
 	Place    string
 	Copy     int // how often the job had been redriven
 	Attempt  int
+	Stored   time.Duration // when the job was appended, or became due
 	Start    time.Duration
 	Progress []string
 
@@ -66,6 +67,7 @@ type FlowStatus struct {
 	Result   string // a digest
 	Progress string
 
+	OfPart      bool // a running callback sees dead until the whole chain of a copy has ended
 	ResultLost  bool
 	KilledByBug bool
 }
@@ -126,7 +128,7 @@ func (h *Flows) Check() (v Verdict) {
 		c := flowCheck{h, &v, f}
 		c.checkAborted()
 		mayHaveLostData := h.Volatile && len(h.Conditions.Outages) > 0
-		if mayHaveLostData || f.Publish.MayRepeat || f.First.mayBeRedrivenTwice() {
+		if mayHaveLostData || f.Publish.MayRepeat || f.First.leadsTo((*FlowJob).mayBeRedrivenTwice) {
 			continue
 		}
 		if f.Publish.Outcome == Done {
@@ -155,6 +157,7 @@ func (c flowCheck) checkJob(j *FlowJob, cancels []Call) {
 			j.Name, first.Place, first.Creator, r.Place, r.Creator)
 		limits := c.attemptLimits(j)
 		c.Require(slices.Contains(limits, 0) || r.Attempt <= slices.Max(limits), "flow/attempts", "job %s had attempt %d of %v", j.Name, r.Attempt, limits)
+		c.checkStart(j, r)
 		if r.Ending == nil || r.Ending.Outcome != Done {
 			continue
 		}
@@ -253,7 +256,8 @@ func (c flowCheck) fits(j *FlowJob, cancels []Call, s FlowStatus) bool {
 		rejected := j.Ending == Rejects && j.mayHaveSettled(s.End)
 		exhausted := slices.ContainsFunc(c.attemptLimits(j), func(limit int) bool { return limit > 0 && s.Attempts >= limit })
 		expired := c.DeadExpired && c.mayExpire(j, s.End)
-		return rejected || j.mayHaveDied(s.End) || winner == nil && (exhausted || expired)
+		repaired := j != c.flow.First && j.confirmedRun(s.Start) != nil && !s.OfPart
+		return rejected || j.mayHaveDied(s.End) && !repaired || winner == nil && (exhausted || expired)
 	case StateCancelled:
 		batchWasOpen := j.Ending == ReturnsBatch && (len(j.Next.Runs) == 0 || c.flow.wasRedriven())
 		return anyPossible(s.End, cancels) && (winner == nil || batchWasOpen || j.Ending == Rejects)

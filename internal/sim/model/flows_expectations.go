@@ -43,6 +43,14 @@ func (c flowCheck) checkExpectations(j *FlowJob, cancels []Call) {
 	c.Require(!hitBug || completed || excused, "flow/redrive", "job %s did not complete after the fix and a redrive", j.Name)
 }
 
+// checkStart requires that no job starts which was stored after its flow was cancelled. An earlier one may have been prefetched.
+func (c flowCheck) checkStart(j *FlowJob, r *FlowRun) {
+	for _, stop := range c.flow.Stopped {
+		late := stop.DoneBefore(r.Stored-c.Conditions.Slack) && !c.Conditions.Had("clock_jump")
+		c.Require(!late, "flow/cancel", "run %d started job %s after its flow was cancelled", r.Number, j.Name)
+	}
+}
+
 // checkHandle judges an answer about the first job. With retain, the handle lasts as long as the flow.
 func (c flowCheck) checkHandle(s FlowStatus) {
 	first := c.flow.First
@@ -107,7 +115,7 @@ func (j *FlowJob) mayHaveDied(t time.Duration) bool {
 	return j.Refusal != "" || slices.ContainsFunc(j.Runs, func(r *FlowRun) bool { return r.HitBug && r.Start <= t })
 }
 
-// mayBeRedrivenTwice reports whether a redrive of one letter was interrupted and repeated, which may run a first job twice.
+// mayBeRedrivenTwice reports whether a redrive of one letter was interrupted and repeated, which may run its job twice.
 func (j *FlowJob) mayBeRedrivenTwice() bool {
 	letters := slices.Sorted(slices.Values(j.Redriven))
 	return len(slices.Compact(letters)) < len(j.Redriven)

@@ -128,7 +128,8 @@ func (w *flows) runStep(p *Process, q *client.Queue, d *client.Delivery) error {
 
 func (w *flows) beginRun(p *Process, d *client.Delivery) (*plannedJob, *model.FlowRun) {
 	j, creator := w.jobOf(&d.Record)
-	r := &model.FlowRun{Creator: creator, Place: d.String(), Copy: int(headerNumber(&d.Record, "x-redriven")), Attempt: d.Attempt, Start: w.Now()}
+	r := &model.FlowRun{Creator: creator, Place: d.String(), Copy: int(headerNumber(&d.Record, "x-redriven")),
+		Attempt: d.Attempt, Stored: w.Since(d.Time()), Start: w.Now()}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.runs++
@@ -243,7 +244,9 @@ func (w *flows) readParts(ctx context.Context, d *client.Delivery, r *model.Flow
 			mayBeGone := settings.RemovesJobs || settings.Forgets && !settings.Retain && r.Copy > 0
 			return mayBeGone && errors.Is(err, protocol.UnknownJob)
 		}
-		seen = append(seen, flowStatusOf(model.Call{Start: start, End: w.Now(), Outcome: model.Done}, part))
+		status := flowStatusOf(model.Call{Start: start, End: w.Now(), Outcome: model.Done}, part)
+		status.OfPart = true
+		seen = append(seen, status)
 		w.Reach("part " + part.State.String())
 	}
 	// Once another run or a cancellation has ended the callback, retention may remove the parts.
