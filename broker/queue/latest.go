@@ -233,8 +233,9 @@ func (q *Queue) supersedeKey(g *leaseCall, k *keyState) bool {
 			}
 			return false
 		}
+		hadSteps := g.hasSteps() // a search that uses them up must still discard its message, or it would repeat for ever
 		p, newer := q.nextReplaced(g, k)
-		if newer == 0 || !g.hasSteps() || len(g.settled.Items) >= RecordItems || g.readFailed() {
+		if newer == 0 || !hadSteps || len(g.settled.Items) >= RecordItems || g.readFailed() {
 			return newer == 0 && !g.readFailed() // the type may not have been read
 		}
 		if q.expireStale(g, &p) {

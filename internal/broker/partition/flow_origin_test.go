@@ -2,11 +2,14 @@ package partition_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/broker"
+	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/flow"
@@ -109,6 +112,22 @@ func stepIn(topic, value string, delay time.Duration) client.Message {
 // version is a job for topic a. All versions have one key.
 func version(value string) client.Message {
 	return client.Message{Topic: "a", Key: []byte("doc"), Value: []byte(value)}
+}
+
+func TestComparingLargeStepsDoesNotStopALatestQueue(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.ScanSteps = 2 }})
+		s := flowSite{chunkSite: &chunkSite{site: &site{T: t}}}
+		q, err := b.Client().Queue("a", "q", client.Latest(), client.Prefetch(1))
+		require.NoError(t, err)
+		s.queues = map[string]*client.Queue{"a": q}
+		s.producer, err = b.Client().NewProducer()
+		require.NoError(t, err)
+		older, newer := strings.Repeat("o", 8<<10), strings.Repeat("n", 8<<10)
+		s.enqueue("a", step("first"))
+		s.take("a", "first", continuing(version(older), version(newer)))
+		require.Equal(t, []string{newer}, s.drain("a"))
+	})
 }
 
 func TestUnderLatestAStepIsAsOldAsItsFlow(t *testing.T) {
