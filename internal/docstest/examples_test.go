@@ -28,6 +28,8 @@ var silent = map[string]string{
 	"server": "runs until it is stopped; its log goes to stderr",
 	"dev":    "as server",
 	"nc tap": "shows what clients say, and none comes",
+
+	"jobs flows": "lists open flows, which no command can start",
 }
 
 // exampleScript runs the examples of one command as they stand, or with -o json in front of each. What runs until
