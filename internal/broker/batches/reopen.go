@@ -62,6 +62,15 @@ func (t *Table) Redriven(offset, fingerprint uint64, counted bool, now int64) Ve
 	return Deliver
 }
 
+// LastCopy returns the offset of the copy of the step with that fingerprint that died last, or 0.
+func (t *Table) LastCopy(fingerprint uint64) uint64 {
+	if !t.HasDied(fingerprint) {
+		return 0
+	}
+	steps := t.dead.byFingerprint[fingerprint].Value.(*equalSteps).steps
+	return steps[len(steps)-1].next
+}
+
 // callAgain makes the copy of a callback the only member of its batch, as the original was. owner may be nil.
 func (t *Table) callAgain(parent uint64, callback flow.Range, owner *Batch) {
 	b := t.open[parent] // a replay has not removed it yet

@@ -112,6 +112,11 @@ func TestRedrivenStepsAreNotConfusedWithNewJobs(t *testing.T) {
 }
 
 func TestRedrivenStepsCanBeSentAgainWithTheirAck(t *testing.T) {
+	t.Run("atomic", func(t *testing.T) { sendRedrivenStepAgain(t, (*client.Delivery).AckAndSendAtomic) })
+	t.Run("plain", func(t *testing.T) { sendRedrivenStepAgain(t, (*client.Delivery).AckAndSend) })
+}
+
+func sendRedrivenStepAgain(t *testing.T, ackAndSend func(*client.Delivery, context.Context, *client.Producer, ...client.Message) error) {
 	onChunkSite(t, 1, "", func(s *chunkSite) {
 		r := startRepair(s, repairScript{"start": "bug"})
 		require.NoError(s, r.workers.Close())
@@ -123,7 +128,7 @@ func TestRedrivenStepsCanBeSentAgainWithTheirAck(t *testing.T) {
 		for name, value, rest, ok := d.Headers.Next(); ok; name, value, rest, ok = rest.Next() {
 			again.Headers = append(again.Headers, client.Header{Name: string(name), Value: value})
 		}
-		require.NoError(s, d.AckAndSendAtomic(s.Context(), s.producer, again))
+		require.NoError(s, ackAndSend(d, s.Context(), s.producer, again))
 		testenv.Sleep(time.Second)
 		status, err := r.queue.Status(s.Context(), client.JobAt(0, d.Offset+1))
 		require.NoError(s, err)

@@ -203,7 +203,10 @@ func (st *state) routeCopy(offset, fingerprint uint64, counted bool, addressee u
 		if addressee != 0 && addressee != q.generation {
 			continue
 		}
-		verdict := q.batches.Redriven(offset, fingerprint, counted, st.now)
+		// The handler of a copy may publish it again with all its headers. Running a duplicate is better than losing that job.
+		last := q.batches.LastCopy(fingerprint)
+		mayBeFromHandler := last != 0 && q.machine.State(last) == protocol.StateLeased
+		verdict := q.batches.Redriven(offset, fingerprint, counted && !mayBeFromHandler, st.now)
 		isCopy = isCopy || verdict != batches.NoCopy
 		if verdict == batches.Deliver {
 			receivers = append(receivers, q)
