@@ -160,6 +160,8 @@ func TestARefusedRecordOfOneQueueKeepsNobodyOfAnotherAsleep(t *testing.T) {
 		require.ErrorIs(t, err, syscall.ENOSPC)
 		require.EqualValues(t, 1, rung[0].n.Load()+rung[1].n.Load(), "that of the queue whose record was taken")
 		c.ns.Add(2 * second)
+		b.Tick()
+		c.ns.Add(6 * second) // once the disk has room again, the other lease gets time for an extension
 		until(t, "both are woken", func() bool { b.Tick(); return rung[0].n.Load() == 1 && rung[1].n.Load() == 1 })
 	})
 }
