@@ -269,7 +269,7 @@ func (c flowCheck) fits(j *FlowJob, cancels []Call, s FlowStatus) bool {
 		return false
 	}
 	reported := func(r *FlowRun) bool { return r.Attempt == s.Attempts && slices.Contains(r.Progress, s.Progress) }
-	namesLimit := strings.HasPrefix(s.Progress, "a limit refused the settlement")
+	namesLimit := strings.HasPrefix(s.Progress, limitReason)
 	progressFits := s.Progress == "" || namesLimit || s.State == StateLeased && slices.ContainsFunc(j.Runs, reported)
 	return j.confirmedRun(s.Start) == nil && progressFits
 }

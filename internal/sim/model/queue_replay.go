@@ -8,6 +8,12 @@ import (
 	"time"
 )
 
+// A worker snoozes a job whose settlement a limit refuses.
+const (
+	limitReason       = "a limit refused the settlement"
+	longestLimitDelay = 5 * time.Minute
+)
+
 // job is a message in one queue.
 type job struct {
 	*Message
@@ -156,7 +162,10 @@ func (r *replay) apply(j *job, e Event) {
 		r.retry(j, e, j.lease.At+r.backoff(j.attempts, r.JitterPercent), r.backoff(j.attempts, 0))
 	case Snoozed:
 		j.claim = nil
-		if s := r.settlementOf(j, Snoozed, e.Reason); s != nil {
+		if strings.HasPrefix(e.Reason, limitReason) && r.topic.Had("disk_full") { // the client does that by itself
+			j.attempts--
+			r.retry(j, e, e.At, longestLimitDelay)
+		} else if s := r.settlementOf(j, Snoozed, e.Reason); s != nil {
 			j.attempts--
 			r.retry(j, e, s.Start+s.Delay, s.Delay)
 		}
