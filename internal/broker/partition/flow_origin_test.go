@@ -114,19 +114,45 @@ func version(value string) client.Message {
 	return client.Message{Topic: "a", Key: []byte("doc"), Value: []byte(value)}
 }
 
-func TestComparingLargeStepsDoesNotStopALatestQueue(t *testing.T) {
+// withShortScans runs a test on a broker that does little work at a time. It has only the topic a.
+func withShortScans(t *testing.T, setting client.QueueOption, test func(s flowSite)) {
 	testenv.Run(t, func(t *testing.T) {
 		b := testenv.Start(t, brokertest.Options{Broker: func(o *broker.Options) { o.ScanSteps = 2 }})
-		s := flowSite{chunkSite: &chunkSite{site: &site{T: t}}}
-		q, err := b.Client().Queue("a", "q", client.Latest(), client.Prefetch(1))
+		q, err := b.Client().Queue("a", "q", setting, client.Prefetch(1))
 		require.NoError(t, err)
-		s.queues = map[string]*client.Queue{"a": q}
+		s := flowSite{&chunkSite{site: &site{T: t}}, map[string]*client.Queue{"a": q}}
 		s.producer, err = b.Client().NewProducer()
 		require.NoError(t, err)
+		test(s)
+	})
+}
+
+func TestCallbackSeesTheEndOfALongChain(t *testing.T) {
+	withShortScans(t, client.MaxAttempts(1), func(s flowSite) {
+		s.enqueue("a", step("first"))
+		s.take("a", "first", batching(step("page")))
+		for range 4 {
+			s.take("a", "page", continuing(step("page")))
+		}
+		s.take("a", "page", succeeding)
+		var results []string
+		s.take("a", "callback", func(ctx context.Context, d *client.Delivery) error {
+			for part, err := range d.Parts(ctx) {
+				require.NoError(s, err)
+				results = append(results, part.Result)
+			}
+			return d.Ack(ctx)
+		})
+		require.Equal(s, []string{"page"}, results)
+	})
+}
+
+func TestComparingLargeStepsDoesNotStopALatestQueue(t *testing.T) {
+	withShortScans(t, client.Latest(), func(s flowSite) {
 		older, newer := strings.Repeat("o", 8<<10), strings.Repeat("n", 8<<10)
 		s.enqueue("a", step("first"))
 		s.take("a", "first", continuing(version(older), version(newer)))
-		require.Equal(t, []string{newer}, s.drain("a"))
+		require.Equal(s, []string{newer}, s.drain("a"))
 	})
 }
 

@@ -53,7 +53,9 @@ func (f *follower) follow(ctx context.Context, j *jobSearch) error {
 			if err := j.findNext(ctx); err != nil || !f.moves.Has(jobwire.Steps) {
 				return err
 			}
-			if replaced++; replaced > j.mostReplacements() && j.Next.Placed() {
+			replaced++
+			clientContinues := j.Next.Placed() && !f.parts // a list of parts must have the end of each chain
+			if replaced > j.mostReplacements() && clientContinues {
 				return nil
 			}
 			if moved, err := j.followStep(ctx); !moved || err != nil {
