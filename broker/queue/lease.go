@@ -2,6 +2,7 @@ package queue
 
 import (
 	"math"
+	"time"
 
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -19,6 +20,9 @@ type LeaseRequest struct {
 	Holder   string // the consumer's display name
 	Credit   int    // most messages to lease
 	Term     uint32 // the partition's term; its lower 16 bits become part of each lease id
+
+	// MinVisibility makes the leases last that long, even if Config.Visibility is shorter.
+	MinVisibility time.Duration
 
 	// Fresh returns the expiry of the message at offset, in ns since 1970, 0 for none, or Vanished. The same applies to
 	// the following messages up to end. It is called only for ranges that are about to be leased; nil = nothing expires.
@@ -118,7 +122,7 @@ func (q *Queue) Lease(r LeaseRequest, now int64, rec *protocol.LeaseRecord, sett
 // LeaseFiltered is Lease for the messages that f allows. An ascending request ignores f.Skip.
 func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol.LeaseRecord, settled *protocol.SettleRecord) Outcome {
 	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: r.Holder,
-		Deadline: uint64(addSaturating(now, q.c.Visibility)), Grants: rec.Grants[:0]}
+		Deadline: uint64(addSaturating(now, max(q.c.Visibility, int64(r.MinVisibility)))), Grants: rec.Grants[:0]}
 	settled.Generation = q.generation
 	n := min(r.Credit, q.c.ConsumerInFlight-q.InFlight(r.Consumer), q.c.MaxInFlight-int(q.leased))
 	q.dropFinishedSearch()
@@ -302,7 +306,7 @@ func (q *Queue) grantPiece(g *leaseCall, p *piece) {
 // has expired. It overwrites rec, and reports whether that has the grant. The limits and key order of Lease apply.
 func (q *Queue) Relet(r LeaseRequest, offset uint64, now int64, rec *protocol.LeaseRecord) bool {
 	*rec = protocol.LeaseRecord{Generation: q.generation, Consumer: r.Consumer, Holder: r.Holder,
-		Deadline: uint64(addSaturating(now, q.c.Visibility)), Grants: rec.Grants[:0]}
+		Deadline: uint64(addSaturating(now, max(q.c.Visibility, int64(r.MinVisibility)))), Grants: rec.Grants[:0]}
 	states := stateReturned
 	if !q.LimitsKeys() {
 		states |= stateFresh // a failover has lost its lease

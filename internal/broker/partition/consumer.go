@@ -53,6 +53,11 @@ type Consumer struct {
 	turn    wait.Turn // in the waiting list
 	worker  *worker   // may be nil; its fields are guarded by state.mu
 
+	// visibility is what it was told when it joined, and by which it times its extensions. Its leases would expire
+	// under running jobs if a lower setting applied at once. It is 0 for a detached consumer, which joins for each request.
+	// It is guarded by state.mu.
+	visibility time.Duration
+
 	// guarded by state.mu
 	next uint64        // where an ascending consumer continues
 	pool *PoolConsumer // nil = it has standing credit
@@ -86,6 +91,9 @@ func (p *Partition) Consume(generation uint32, spec *protocol.SubscriptionSpec, 
 			Actual: n + 1, Limit: limit, Setting: "consumers"}
 	}
 	c := &Consumer{queue: q, options: o, turn: wait.Turn{Wake: o.Wake}, next: spec.From.Value, worker: q.joinWorker(&o)}
+	if !o.Detached {
+		c.visibility = q.visibility()
+	}
 	q.consumers[c] = struct{}{}
 	q.numbers[o.Consumer]++
 	p.topic.SubscriptionUsed(generation)
@@ -241,7 +249,13 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 func (c *Consumer) leaseRequest(log *storage.Log) queue.LeaseRequest {
 	r := c.queue.messageReads(log)
 	r.Consumer, r.Holder, r.Term = c.options.Consumer, c.options.Holder, c.queue.part.writer.Term()
+	r.MinVisibility = c.visibility
 	return r
+}
+
+// visibility returns the present setting. state.mu is held.
+func (q *queueState) visibility() time.Duration {
+	return time.Duration(q.spec.Settings.Get(protocol.SettingVisibility)) * time.Millisecond
 }
 
 // Settle applies the items in order and lists the refused ones in reply. The others are in the log up to index, which
@@ -295,6 +309,9 @@ func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 		if err := c.queue.part.requireLevel(meta.LevelSnooze); err != nil {
 			return err
 		}
+	}
+	if it.Verb == protocol.SettleExtend && it.Millis == 0 && c.visibility > c.queue.visibility() {
+		it.Millis = uint32(c.visibility.Milliseconds())
 	}
 	err := c.queue.settleLeased(c.options.Consumer, it, now)
 	reclaims := err != nil && c.mayReclaim(it, err)

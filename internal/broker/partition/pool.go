@@ -67,6 +67,9 @@ func JoinPool(c *Consumer, m *protocol.PoolSubscribe) (pc *PoolConsumer, held ui
 	}
 	c.pool = &PoolConsumer{consumer: c, subscription: m.Subscription, watch: wait.Turn{Wake: c.options.Wake}, reported: protocol.Lanes,
 		batches: m.Flags&protocol.QueueBatches != 0}
+	if m.Flags&protocol.QueueBatches != 0 { // the gateway tells share consumers of a new lock duration
+		c.visibility = 0
+	}
 	q.machine.ReleaseAfter(number, m.Lease, m.Offset, st.now, &st.record)
 	held = uint32(q.machine.InFlight(number))
 	_, ready, err := p.appendSettled(p.log, q)
