@@ -58,6 +58,9 @@ func (q *Queue) Leasable(consumer uint64) (ready [protocol.Lanes]uint64, met Out
 		for l := range q.lanes {
 			ready[l] = q.available(protocol.Lane(l))
 		}
+		if q.ordered.mayHaveBorrower() { // preferred messages are leased whatever their lane
+			ready[protocol.LaneNormal] += q.ordered.waiting
+		}
 	}
 	return ready, met
 }

@@ -83,6 +83,8 @@ type leaseCall struct {
 	met      Outcome
 
 	reclaimed uint64 // the id of the lease that Reclaim grants; 0 = a new one
+
+	passedKeys map[uint64]bool // by hash; see passLenders
 }
 
 // hasSteps reports whether the call may read or discard another message.
@@ -153,6 +155,10 @@ func (q *Queue) LeaseFiltered(r LeaseRequest, f Filter, now int64, rec *protocol
 	}
 	if len(settled.Items) >= RecordItems {
 		g.met |= MetScanLimit
+	}
+	if q.ordered != nil {
+		sawAll := g.canLease(q) && g.met&MetScanLimit == 0
+		q.ordered.loansChecked = r.Preferred == nil || sawAll
 	}
 	if g.met&MetScanLimit != 0 { // the consumer must ask again, even if one lane is at the limit
 		g.met &^= MetWaitingLimit

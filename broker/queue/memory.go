@@ -9,7 +9,7 @@ const (
 	listBytes    = 92
 	runBytes     = 44
 	chunkBytes   = 64  // of chunkRuns
-	entryBytes   = 36  // in ordered.locks, offered or keyRanges
+	entryBytes   = 36  // in ordered.locks, offered, keyRanges or lenders
 	checkBytes   = 200 // in keyScheduler.unchecked, and in the owner's search
 	bitmapBytes  = 640 // with its share of the chunk
 	holdBytes    = 160
@@ -50,7 +50,7 @@ func (o *ordered) bytes() int64 {
 	if o.latest {
 		perKey += arrivalBytes
 	}
-	entries := int64(len(o.locks) + len(o.offered) + len(o.keyRanges))
+	entries := int64(len(o.locks) + len(o.offered) + len(o.keyRanges) + len(o.lenders))
 	waiting := int64(o.lists)*listBytes + int64(o.runs)*runBytes + int64(len(o.chunks))*chunkBytes
 	if o.scheduler != nil {
 		waiting += int64(len(o.scheduler.unchecked)) * checkBytes

@@ -30,6 +30,9 @@ type ordered struct {
 	keyRanges map[uint64]keyRange   // by first offset: the keys of preferred messages that were read; may be nil
 	search    *preferredSearch      // the queue's; may be nil
 
+	lenders      map[uint64]bool // the messages in locks that lend their keys; may be nil
+	loansChecked bool            // leasing has found no further message that can borrow a key
+
 	waiting     uint64 // messages in wait lists
 	lists, runs int
 	mostEntries int   // in the maps, since they were allocated
@@ -47,6 +50,7 @@ type ordered struct {
 // keyState is the state of one keyState hash. The keyState is locked while locks > 0.
 type keyState struct {
 	locks     int
+	lent      int         // how many of the locks are those of ordered.lenders
 	waitLists []*waitList // none is empty
 
 	// With Config.Latest. Times are ns since 1970.
@@ -284,6 +288,7 @@ func (q *Queue) unlock(base, end uint64) {
 			delete(o.locks, offset)
 			k := o.keys[hash]
 			k.locks--
+			o.updateLoans(offset, k)
 			k.forget(offset, offset+1)
 			if o.scheduler != nil {
 				o.prune(hash, k)

@@ -37,11 +37,13 @@ func (q *Queue) grantPreferred(g *leaseCall) (finished bool) {
 		_, _, stop := clipToChunk(next, min(end, next+preferredWindow))
 		ready := q.piecesIn(next, stop, stateReady)
 		if len(ready) == 0 {
+			q.passLenders(g, next, stop)
 			empty++
 			next = stop
 			continue
 		}
 		p := ready[0]
+		q.passLenders(g, next, p.base)
 		hash := uint64(noKey)
 		if usesKeys && q.ordered.locksKeys() {
 			var known bool
@@ -49,7 +51,7 @@ func (q *Queue) grantPreferred(g *leaseCall) (finished bool) {
 				return false
 			}
 		}
-		if hash != noKey && q.ordered.isBusy(hash) {
+		if hash != noKey && q.ordered.isBusy(hash) && !q.ordered.mayBorrow(g, hash) {
 			busy++
 		} else {
 			q.grantOutOfTurn(g, &p, hash)

@@ -16,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -249,4 +250,71 @@ func TestALeaseOutlastsAFullDiskWhateverIsStoredFirst(t *testing.T) {
 			require.NoError(t, d.Ack(ctx))
 		})
 	})
+}
+
+func TestARefusedJobLendsItsKeyToTheStepsThatFreeTheLimit(t *testing.T) {
+	for name, rules := range map[string][]client.QueueOption{
+		"ordered":          {client.Ordered()},
+		"ordered and fair": {client.Ordered(), client.Fair()},
+		"key_in_flight":    {client.KeyInFlight(1)},
+	} {
+		for _, nested := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", nested ", nested), func(t *testing.T) {
+				onStandalone(t, limitBatches, func(s *site) { checkLentKey(s, rules, nested) })
+			})
+		}
+	}
+}
+
+func checkLentKey(s *site, rules []client.QueueOption, nested bool) {
+	ctx := s.Context()
+	q := s.queue(append(rules, client.Prefetch(30), client.AutoExtend(time.Hour))...)
+	next, stop := s.consume(q)
+	defer stop()
+	expect := func(value string) *client.Delivery {
+		d := next()
+		require.Equal(s, value, string(d.Value))
+		return d
+	}
+	expectNoOther := func() {
+		testenv.Sleep(time.Second)
+		s.send(step("marker"))
+		require.NoError(s, expect("marker").Ack(ctx))
+	}
+	keyed := func(value string) client.Message { return client.Message{Key: []byte("k"), Value: []byte(value)} }
+	large := client.Message{Value: make([]byte, tenBatches*3/4)}
+
+	s.send(step("first"))
+	require.NoError(s, expect("first").Batch(ctx, []client.Message{step("part")}, large))
+	part := expect("part")
+	if nested {
+		s.send(step("second"))
+		require.NoError(s, expect("second").Batch(ctx, []client.Message{keyed("refused"), keyed("later")}, step("callback")))
+	} else {
+		s.send(keyed("refused"))
+		s.send(keyed("later"))
+	}
+	refused := expect("refused")
+	require.NoError(s, part.Then(ctx, keyed("a"), keyed("b")))
+	require.ErrorIs(s, refused.Batch(ctx, []client.Message{step("part")}, large), protocol.Throttled)
+	expectNoOther()
+	require.NoError(s, refused.Snooze(ctx, time.Minute, flow.LimitPrefix+"THROTTLED"))
+
+	testenv.Sleep(time.Second)
+	s.send(step("after a"))
+	a := expect("a")
+	require.NoError(s, expect("after a").Ack(ctx))
+	require.NoError(s, a.Then(ctx, step("last")))
+	held := map[string]*client.Delivery{}
+	for range 2 {
+		d := next()
+		held[string(d.Value)] = d
+	}
+	require.Contains(s, held, "b")
+	require.NoError(s, held["b"].Ack(ctx))
+	expectNoOther()
+	require.NoError(s, held["last"].Ack(ctx))
+	require.NoError(s, expect(string(large.Value)).Ack(ctx))
+	testenv.Sleep(time.Minute)
+	require.NoError(s, expect("refused").Batch(ctx, []client.Message{keyed("part")}, large))
 }

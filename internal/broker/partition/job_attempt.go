@@ -64,15 +64,19 @@ func (q *queueState) noteProgress(consumer uint64, it *protocol.SettleItem) {
 	q.setProgress(it.Base, text)
 }
 
-// noteLimit keeps the reason of a snooze that a limit has caused, as the progress of its jobs. state.mu is held.
+// noteLimit keeps the reason of a snooze that a limit has caused, as the progress of its jobs. They lend their keys to
+// the members of open batches, which may be the only jobs that can free the limit. state.mu is held.
 func (q *queueState) noteLimit(it *protocol.Settled) {
 	const maxTexts = 256 // unlike leases, snoozed jobs are not bounded
 	text := strings.TrimPrefix(it.Reason, protocol.SnoozePrefix)
 	if it.Verb != protocol.SettledSnoozed || !strings.HasPrefix(text, flow.LimitPrefix) {
 		return
 	}
-	for offset := it.Base; offset < it.End() && len(q.progress) < maxTexts; offset++ {
-		q.setProgress(offset, text)
+	for offset := it.Base; offset < it.End(); offset++ {
+		q.machine.LendKey(offset)
+		if len(q.progress) < maxTexts {
+			q.setProgress(offset, text)
+		}
 	}
 }
 
