@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/parallel"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
 	"github.com/millrace-mq/millrace/protocol"
@@ -203,6 +204,7 @@ func openIdle(o Options) (*Broker, error) {
 	b.brokerHandle = seam.NewHandle(internals{b})
 	b.rt = partition.NewRuntime(partition.Config{Now: o.Now, Clock: wall.New(o.Now, o.Elapsed), Time: clock, Log: o.Log, Meters: o.Meters,
 		CheckpointBytes: o.CheckpointBytes, ScanSteps: o.ScanSteps, BatchBytes: o.BatchBytes, BacklogBytes: o.BacklogBytes, ClosedProducers: o.ClosedProducers,
+		IDRetention: func() time.Duration { return txncoord.Retention },
 		CompactRate: func() int64 { return b.live.Load().CompactRate }, OnFail: b.storageFailed, Held: b.held,
 		DiskFull: store.Full, Reserve: store, RaiseFormat: store.RaiseFormat})
 	b.coordinator.open(b.rt.Memory)

@@ -76,6 +76,7 @@ const (
 // ReadQueue returns the activity of a queue, with no partitions if it cannot be read. It calls wait instead of blocking
 // on state.mu.
 func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool) (r activity.Reading) {
+	held := Held(p) // first, so that a job whose transaction ends meanwhile is not missed
 	log, err := p.ready()
 	if err != nil || !p.tryLockState(wait) {
 		return r
@@ -97,7 +98,7 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	}
 	r.Cancelled, r.Superseded = q.machine.Withdrawals()
 	r.Suspended = q.suspendedRules()
-	r.Transaction = HoldingTransaction(p)
+	r.Transaction, r.Held = HoldingTransaction(p), held
 	if q.backfill != nil {
 		r.Backfills, r.BackfillFails = 1, p.backfillFails.Load()
 	}

@@ -82,7 +82,7 @@ func (p *Partition) findBlocker(b protocol.Backlog, end uint64, transactional bo
 	holder, held := p.heldMessages(end)
 	readable := b.Largest - min(b.Largest, held)
 	if readable < b.Share {
-		return blocker{offset: holder.First, patience: shortStandstill, running: true}, !txnstate.InDoubt(holder.Epoch)
+		return blocker{offset: holder.First, patience: shortStandstill, running: true}, !holder.InDoubt()
 	}
 	if b.Subscription != "" {
 		return blocker{}, false

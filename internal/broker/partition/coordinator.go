@@ -32,7 +32,7 @@ func (c Coordinator) Init(ctx context.Context, id, user string, m *txncall.Init)
 	d, err := c.decide(ctx, id, func(t *txncoord.Table, in txncoord.Input) (*txncoord.Change, error) {
 		change, err := t.Init(id, user, m, in)
 		if _, known := t.Find(id); err == nil && !known {
-			err = c.makeRoom(t, int64(txncoord.IDMemory+len(id)+len(user)), in.Now)
+			err = c.makeRoom(t, id, user, in.Now)
 		}
 		return change, err
 	})
@@ -76,31 +76,30 @@ func (c Coordinator) awaitReplacedProducer(ctx context.Context, id string) error
 }
 
 // makeRoom admits a new ID, if need be in the place of an idle one. state.mu is held.
-func (c Coordinator) makeRoom(t *txncoord.Table, bytes, now int64) error {
-	p := c.part
-	full := t.Len() >= txncoord.MaxIDs
-	if !full && p.memory.Fits(budget.TransactionalIDs, bytes) {
+func (c Coordinator) makeRoom(t *txncoord.Table, id, user string, now int64) error {
+	memory := c.part.memory
+	bytes, full := t.RoomFor(id, user)
+	if full == nil && memory.Fits(budget.TransactionalIDs, bytes) {
 		return nil
 	}
-	if c.evict(t, "", now) {
+	if c.evict(t, user, "", now) {
 		return nil
 	}
-	if !full {
-		return p.memory.Admit(budget.TransactionalIDs, bytes)
+	if full != nil {
+		return full
 	}
-	return &protocol.Error{Code: protocol.Quota, Detail: "transactional IDs of one coordinator that were used in the last hour",
-		Actual: txncoord.MaxIDs + 1, Limit: txncoord.MaxIDs, Setting: "transactional_ids", Hint: "reuse transactional IDs instead of creating new ones"}
+	return memory.Admit(budget.TransactionalIDs, bytes)
 }
 
-// evict forgets an idle ID other than keep, and reports whether it could. state.mu is held.
-func (c Coordinator) evict(t *txncoord.Table, keep string, now int64) bool {
+// evict forgets an idle ID other than keep for a user, and reports whether it could. state.mu is held.
+func (c Coordinator) evict(t *txncoord.Table, user, keep string, now int64) bool {
 	p := c.part
-	if !t.Evict(keep, now) {
+	if !t.Evict(user, keep, now) {
 		return false
 	}
 	p.measureCoordinator()
 	if p.rt.Counts.Coordinators.Evictions.Add(1) == 1 {
-		p.rt.Log.Warn("idle transactional IDs are forgotten early to make room for new ones", "ids", t.Len()+1, "kept_at_least", txncoord.MinRetention)
+		p.rt.Log.Warn("idle transactional IDs are forgotten early to make room for new ones", "user", user, "ids", t.Len()+1, "kept_at_least", txncoord.MinRetention)
 	}
 	return true
 }
@@ -110,8 +109,9 @@ func (c Coordinator) admitPartitions(t *txncoord.Table, id string, added int, no
 	memory, bytes := c.part.memory, int64(added)*txncoord.PartitionMemory
 	// An ID is larger than a partition. The spare evictions cover other state that has grown since the budget was filled.
 	const spareEvictions = 16
+	e, _ := t.Find(id)
 	for range added + spareEvictions {
-		if memory.Fits(budget.TransactionalIDs, bytes) || !c.evict(t, id, now) {
+		if memory.Fits(budget.TransactionalIDs, bytes) || !c.evict(t, e.User, id, now) {
 			break
 		}
 	}
@@ -223,6 +223,15 @@ func (c Coordinator) Describe(ctx context.Context, id string, m *txncall.Describ
 		return nil, err
 	})
 	return d, err
+}
+
+// WillEnd reports whether a partition will get a TXN_END record for a producer's transaction. id may be empty.
+func (c Coordinator) WillEnd(ctx context.Context, id string, producer txn.Producer, in txn.Target) (ends bool, err error) {
+	_, err = c.decide(ctx, id, func(t *txncoord.Table, _ txncoord.Input) (*txncoord.Change, error) {
+		ends = t.HasOpen(id, producer, in) || c.part.transactions.outbox.Ends(producer, in)
+		return nil, nil
+	})
+	return ends, err
 }
 
 // decision is the state of an ID after a request.

@@ -20,7 +20,7 @@ type CoordinatorCounts struct {
 	Commits, Aborts atomic.Uint64 // of open transactions, for any reason
 	Timeouts        atomic.Uint64
 	Fenced          atomic.Uint64 // requests
-	Evictions       atomic.Uint64 // IDs that were forgotten before txncoord.Retention
+	Evictions       atomic.Uint64 // IDs that were forgotten before their retention had passed
 }
 
 // coordinatorState is the state of a partition of txncall.Topic. It changes only after its record was appended, so
@@ -127,7 +127,7 @@ func (p *Partition) expireTransactionalIDs() {
 	st := p.lockState()
 	defer p.unlockState()
 	if t := p.coordinator.ids; t != nil {
-		t.Expire(st.now)
+		t.Expire(p.rt.IDRetention(), st.now)
 		p.measureCoordinator()
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/metrics"
@@ -34,6 +35,7 @@ type Config struct {
 	ClosedProducers int   // how many closed producers are forgotten together; 0 = closedProducers
 
 	CompactRate func() int64                      // bytes per second; negative = no limit
+	IDRetention func() time.Duration              // of idle transactional IDs
 	OnFail      func(error)                       // the disk failed under a log; called with the log's locks held
 	Held        func() (partitions, bytes uint64) // what retention cannot remove, for the log line of a full disk
 	DiskFull    func() bool                       // storage.Store.Full

@@ -3,6 +3,7 @@ package txncoord
 import (
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/message/txncall"
 )
 
@@ -34,4 +35,13 @@ func (t *Table) AbandonInDoubt() (ids []string) {
 		}
 	}
 	return ids
+}
+
+// HasOpen reports whether a producer's open transaction has a partition. id is empty if the partition has lost it.
+func (t *Table) HasOpen(id string, p txn.Producer, in txn.Target) bool {
+	matches := func(h *holder) bool { return h != nil && h.Producer == txncall.Producer(p) && h.has[in] }
+	if id == "" {
+		return slices.ContainsFunc(t.open, matches)
+	}
+	return matches(t.byID[id])
 }

@@ -127,9 +127,10 @@ func (t *Table) checkRoom(h *holder, added int) error {
 		return &protocol.Error{Code: protocol.TooLarge, Detail: "partitions of a transaction", Actual: uint64(n), Limit: MaxPartitions,
 			Setting: "transaction_partitions", Hint: "split it into several transactions"}
 	}
-	if n := t.partitions + added; n > MaxOpenPartitions {
+	limit := MaxOpenPartitions - headroom(h.User, h.share.partitions)
+	if n := t.partitions + added; added > 0 && n > limit {
 		refusal := &protocol.Error{Code: protocol.Throttled, Detail: "partitions of a coordinator's open transactions", Actual: uint64(n),
-			Limit: MaxOpenPartitions, Setting: "transaction_open_partitions"}
+			Limit: uint64(limit), Setting: "transaction_open_partitions"}
 		if len(h.targets) > 0 { // those that hold the room could all wait for each other
 			refusal.Code, refusal.Hint = protocol.Quota, "abort the transaction, and begin it again"
 		}

@@ -4,8 +4,6 @@ import (
 	"container/heap"
 	"container/list"
 	"math"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -20,19 +18,21 @@ const (
 	// MaxOpenPartitions bounds the partitions of all open transactions of one coordinator.
 	MaxOpenPartitions = 1 << 17
 
-	// Retention is how long an ID without an open transaction is kept. Flink commits again after a recovery.
+	// Retention is how long an ID without an open transaction is kept by default. Flink commits again after a recovery.
 	Retention = 7 * 24 * time.Hour
 	// MinRetention is how long it is kept if a new ID needs its place.
 	MinRetention = time.Hour
 
 	// IDMemory is the size of an ID without its names, and PartitionMemory that of a partition of an open transaction.
-	IDMemory        = 320
+	IDMemory        = 400
 	PartitionMemory = 192
 )
 
 // Table is the state of a coordinator. The zero value is empty. It must not be copied after use.
 type Table struct {
 	byID       map[string]*holder
+	sorted     sortedIDs
+	shares     map[string]*share // by user
 	open       deadlines
 	idle       list.List // of *holder: the IDs without an open transaction, least recently changed first
 	partitions int       // of all open transactions
@@ -48,7 +48,11 @@ type holder struct {
 
 	heapIndex int
 	idleAt    *list.Element // nil while a transaction is open
+	share     *share
+	shareAt   *list.Element // as idleAt, in share.idle
 }
+
+func (h *holder) idleFor(age time.Duration, now int64) bool { return now-h.Changed >= int64(age) }
 
 // Len is the number of IDs.
 func (t *Table) Len() int { return len(t.byID) }
@@ -87,7 +91,9 @@ func (t *Table) Apply(e *Entry, r *txn.Record) {
 	}
 	// Evictions are not logged, so a replay makes its own.
 	if len(t.byID) > MaxIDs && t.idle.Len() > 0 {
-		t.remove(t.oldestIdle())
+		if evicted := t.Evict(e.User, e.ID, e.Changed); !evicted {
+			t.remove(t.oldestIdle())
+		}
 	}
 }
 
@@ -98,12 +104,18 @@ func (t *Table) put(e *Entry) *holder {
 		if t.byID == nil {
 			t.byID = make(map[string]*holder)
 		}
-		h = new(holder)
+		h = &holder{Entry: *e}
 		t.byID[e.ID] = h
+		t.sorted.insert(h)
+		t.join(h)
 	} else {
 		t.unlink(h)
 	}
 	h.Entry, h.inDoubt = *e, false
+	if h.share.user != h.User {
+		t.leave(h)
+		t.join(h)
+	}
 	t.nameBytes += len(h.ID) + len(h.User)
 	if e.State == txncall.Open {
 		heap.Push(&t.open, h)
@@ -111,6 +123,7 @@ func (t *Table) put(e *Entry) *holder {
 	}
 	t.dropTargets(h)
 	h.idleAt = t.idle.PushBack(h)
+	h.shareAt = h.share.idle.PushBack(h)
 	return h
 }
 
@@ -121,7 +134,8 @@ func (t *Table) unlink(h *holder) {
 		return
 	}
 	t.idle.Remove(h.idleAt)
-	h.idleAt = nil
+	h.share.idle.Remove(h.shareAt)
+	h.idleAt, h.shareAt = nil, nil
 }
 
 func (t *Table) addTarget(h *holder, to txn.Target) {
@@ -134,43 +148,30 @@ func (t *Table) addTarget(h *holder, to txn.Target) {
 	h.targets = append(h.targets, to)
 	h.has[to] = true
 	t.partitions++
+	h.share.partitions++
 }
 
 func (t *Table) dropTargets(h *holder) {
 	t.partitions -= len(h.targets)
+	h.share.partitions -= len(h.targets)
 	h.targets, h.has = nil, nil
 }
 
 // remove forgets an idle ID.
 func (t *Table) remove(h *holder) {
 	t.unlink(h)
+	t.leave(h)
+	t.sorted.remove(h)
 	delete(t.byID, h.ID)
 }
 
 func (t *Table) oldestIdle() *holder { return t.idle.Front().Value.(*holder) }
 
-// removeOlder forgets an ID if it has been idle for at least age. idle may be nil.
-func (t *Table) removeOlder(idle *list.Element, age time.Duration, now int64) bool {
-	if idle == nil || now-idle.Value.(*holder).Changed < int64(age) {
-		return false
-	}
-	t.remove(idle.Value.(*holder))
-	return true
-}
-
-// Evict forgets an idle ID other than keep to make room, and reports whether it could.
-func (t *Table) Evict(keep string, now int64) bool {
-	oldest := t.idle.Front()
-	if oldest != nil && oldest.Value.(*holder).ID == keep {
-		oldest = oldest.Next()
-	}
-	return t.removeOlder(oldest, MinRetention, now)
-}
-
-// Expire forgets the IDs that have been idle for Retention, and returns their number. It needs no record: an ID that a
+// Expire forgets the IDs that have been idle for retention, and returns their number. It needs no record: an ID that a
 // replay brings back has no open transaction, and expires again.
-func (t *Table) Expire(now int64) (expired int) {
-	for t.removeOlder(t.idle.Front(), Retention, now) {
+func (t *Table) Expire(retention time.Duration, now int64) (expired int) {
+	for t.idle.Len() > 0 && t.oldestIdle().idleFor(retention, now) {
+		t.remove(t.oldestIdle())
 		expired++
 	}
 	if len(t.byID) == 0 {
@@ -208,25 +209,16 @@ func (t *Table) Resume(now int64) {
 
 // List returns the first txncall.MaxListed IDs that follow m.After, and whether there are more.
 func (t *Table) List(m *txncall.List) (page []txncall.Status, more bool) {
-	var first []*holder // sorted
-	for _, h := range t.byID {
-		if h.ID <= m.After || m.OpenOnly && h.State != txncall.Open {
+	for h := range t.sorted.after(m.After) {
+		if m.OpenOnly && h.State != txncall.Open {
 			continue
 		}
-		if len(first) == txncall.MaxListed {
-			more = true
-			if h.ID > first[len(first)-1].ID {
-				continue
-			}
-			first = first[:len(first)-1]
+		if len(page) == txncall.MaxListed {
+			return page, true
 		}
-		at, _ := slices.BinarySearchFunc(first, h.ID, func(other *holder, id string) int { return strings.Compare(other.ID, id) })
-		first = slices.Insert(first, at, h)
-	}
-	for _, h := range first {
 		page = append(page, h.Status)
 	}
-	return page, more
+	return page, false
 }
 
 // Describe returns the status of an ID, and a page of its partitions.

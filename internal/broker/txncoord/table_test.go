@@ -163,13 +163,13 @@ func TestOnlyIdleIDsAreForgotten(t *testing.T) {
 	}
 	require.NoError(t, o.add("open", false))
 	require.NoError(t, o.init("used"))
-	require.False(t, o.Evict("", o.now))
-	require.True(t, o.Evict("", o.now+int64(MinRetention)))
+	require.False(t, o.Evict("", "", o.now))
+	require.True(t, o.Evict("", "", o.now+int64(MinRetention)))
 	require.Zero(t, o.producer("old"))
 
-	require.Equal(t, 1, o.Expire(o.now+int64(Retention)-1))
+	require.Equal(t, 1, o.Expire(Retention, o.now+int64(Retention)-1))
 	require.Zero(t, o.producer("new"))
-	require.Equal(t, 1, o.Expire(o.now+int64(2*Retention)))
+	require.Equal(t, 1, o.Expire(Retention, o.now+int64(2*Retention)))
 	require.NotZero(t, o.producer("open"))
 	require.EqualValues(t, IDMemory+len("open"), o.Memory())
 }

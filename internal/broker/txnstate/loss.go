@@ -28,6 +28,19 @@ const inDoubt = 1 << 15
 // InDoubt reports whether an open transaction with that epoch may have lost its TXN_END record.
 func InDoubt(epoch uint16) bool { return epoch&inDoubt != 0 }
 
+// InDoubt reports whether only an operator can end the transaction, because its partition or its coordinator has lost records.
+func (o *Open) InDoubt() bool { return o.Orphaned || InDoubt(o.Epoch) }
+
+// MarkOrphaned notes that no coordinator will end a transaction, and reports whether it is still open.
+func (tr *Tracker) MarkOrphaned(o Open) bool {
+	t := tr.find(o.Producer)
+	if t == nil || t.Index != o.Index {
+		return false
+	}
+	t.Orphaned = true
+	return true
+}
+
 // OriginalEpoch returns the epoch that a transaction had before it came to be in doubt.
 func OriginalEpoch(epoch uint16) uint16 { return epoch &^ inDoubt }
 

@@ -69,6 +69,18 @@ func (o *Outbox) Has(to txn.Target) bool { return len(o.lanes[to]) > 0 }
 // Serials returns the transactions with a pending share.
 func (o *Outbox) Serials() []uint64 { return slices.Collect(maps.Keys(o.open)) }
 
+// Ends reports whether a TXN_END record of a producer is on its way to a partition.
+func (o *Outbox) Ends(producer txn.Producer, to txn.Target) bool {
+	for _, p := range o.lanes[to] {
+		var end txn.End
+		f := protocol.Frame(p.Frames)
+		if f.Opcode() == protocol.ControlTxnEnd && end.Decode(f.Body()) == nil && end.Producer == producer {
+			return true
+		}
+	}
+	return false
+}
+
 // Commits returns the serials of the pending TXN_END records that commit a transaction of one of the producers.
 func (o *Outbox) Commits(producerIDs ...uint64) (serials []uint64) {
 	for _, lane := range o.lanes {

@@ -26,6 +26,8 @@ type Open struct {
 	Index uint64 // of its TXN_BEGIN record
 	Began int64  // when that was appended, ns since 1970
 	First uint64 // the offset of its first message, or NoMessage
+
+	Orphaned bool // its coordinator will not end it; not stored, because each leader asks for itself
 }
 
 type transaction struct {
@@ -329,6 +331,21 @@ func (tr *Tracker) Abort(list []txn.Range) { tr.aborted.add(list) }
 // change.
 func (tr *Tracker) Aborted(after uint64) []txn.Range {
 	return tr.aborted[tr.aborted.firstAfter(after):]
+}
+
+// Unaborted counts the offsets of [start, end) that are not aborted.
+func (tr *Tracker) Unaborted(start, end uint64) uint64 {
+	if start >= end {
+		return 0
+	}
+	n := end - start
+	for _, r := range tr.Aborted(start) {
+		if r.Base >= end {
+			break
+		}
+		n -= min(r.End, end) - max(r.Base, start)
+	}
+	return n
 }
 
 // Removed joins the aborted ranges before the first offset that is kept. They are not dropped, because a replica that has

@@ -112,6 +112,7 @@ type Reading struct {
 	BackfillFails bool `json:",omitzero"`
 
 	Transaction *OpenTransaction `json:",omitempty"` // the oldest that keeps jobs from the queue
+	Held        Held             `json:",omitzero"`
 
 	KeyInFlight uint64 // the setting
 	Quiet       uint64 // of Ready, those in the quiet period of their key
@@ -215,6 +216,7 @@ func (r *Reading) Add(o *Reading) {
 	r.Longest = longer(r.Longest, o.Longest)
 	r.Keyless = worse(r.Keyless, o.Keyless)
 	r.Backfills += o.Backfills
+	r.Held.Add(o.Held)
 	r.Transaction = older(r.Transaction, o.Transaction)
 	r.BackfillFails = r.BackfillFails || o.BackfillFails
 	r.Suspended = mergeRules(r.Suspended, o.Suspended)

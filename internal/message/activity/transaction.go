@@ -15,6 +15,18 @@ type OpenTransaction struct {
 	InDoubt   bool // its end was lost, so only an operator can end it
 }
 
+// Held is the messages in and behind open transactions, which no queue has yet.
+type Held struct {
+	Messages uint64
+	Age      time.Duration // of the oldest transaction at which readers wait
+}
+
+// Add adds those of another partition.
+func (h *Held) Add(o Held) {
+	h.Messages += o.Messages
+	h.Age = max(h.Age, o.Age)
+}
+
 // HideID removes the transactional ID unless named accepts it. t may be nil.
 func (t *OpenTransaction) HideID(named func(id string) bool) {
 	if t != nil && !named(string(t.ID)) {

@@ -1,0 +1,119 @@
+package txncoord
+
+import (
+	"container/list"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// This file divides a coordinator among its users. Each must leave room in proportion to what it holds, so the user with
+// the most IDs or partitions is refused first.
+
+// headroomRatio is how much a user may hold for each place that stays free. One user can fill seven eighths of a table.
+const headroomRatio = 7
+
+// CrowdedIDs is the number of IDs from which health warns of a coordinator. No user is refused below it.
+const CrowdedIDs = MaxIDs * 3 / 4
+
+// share is what one user has in a table.
+type share struct {
+	user       string
+	ids        int
+	partitions int       // of its open transactions
+	idle       list.List // of *holder, in the order of Table.idle
+}
+
+// headroom is the room that a user who holds so much must leave to others. Without authentication there are no others.
+func headroom(user string, held int) int {
+	if user == "" {
+		return 0
+	}
+	return held / headroomRatio
+}
+
+// join counts an ID for its user.
+func (t *Table) join(h *holder) {
+	s := t.shares[h.User]
+	if s == nil {
+		if t.shares == nil {
+			t.shares = make(map[string]*share)
+		}
+		s = &share{user: h.User}
+		t.shares[h.User] = s
+	}
+	s.ids++
+	s.partitions += len(h.targets)
+	h.share = s
+}
+
+// leave undoes join.
+func (t *Table) leave(h *holder) {
+	s := h.share
+	s.ids--
+	s.partitions -= len(h.targets)
+	if s.ids == 0 {
+		delete(t.shares, s.user)
+	}
+}
+
+func (t *Table) idsOf(user string) int {
+	if s := t.shares[user]; s != nil {
+		return s.ids
+	}
+	return 0
+}
+
+// RoomFor returns the memory that must be free for a new ID, including what its user must leave to others.
+//
+// Errors: Quota if the table has no place for it.
+func (t *Table) RoomFor(id, user string) (bytes int64, err error) {
+	held := t.idsOf(user)
+	reserved := headroom(user, held)
+	if t.Len()+reserved < MaxIDs {
+		return int64((1+reserved)*IDMemory + len(id) + len(user)), nil
+	}
+	detail := "transactional IDs of one coordinator that were used in the last hour"
+	if user != "" {
+		detail = fmt.Sprintf("the share of user %q in the %s", user, detail)
+	}
+	return 0, &protocol.Error{Code: protocol.Quota, Detail: detail, Actual: uint64(held) + 1, Limit: uint64(held),
+		Setting: "transactional_ids", Hint: "reuse transactional IDs instead of creating new ones"}
+}
+
+// Evict makes room for a user, and reports whether it could. It forgets an ID other than keep that has been idle for
+// MinRetention. That ID is of the user with the most IDs, and never of one who has fewer than the given user.
+func (t *Table) Evict(user, keep string, now int64) bool {
+	var chosen *holder
+	held := t.idsOf(user)
+	for _, s := range t.shares {
+		if s.ids < held || chosen != nil && !s.exceeds(chosen.share) {
+			continue
+		}
+		if h := s.oldestIdle(keep); h != nil && h.idleFor(MinRetention, now) {
+			chosen = h
+		}
+	}
+	if chosen != nil {
+		t.remove(chosen)
+	}
+	return chosen != nil
+}
+
+// exceeds orders shares by size, and equal ones by name.
+func (s *share) exceeds(other *share) bool {
+	if s.ids != other.ids {
+		return s.ids > other.ids
+	}
+	return s.user < other.user
+}
+
+// oldestIdle returns nil if the user has no idle ID other than keep.
+func (s *share) oldestIdle(keep string) *holder {
+	for e := s.idle.Front(); e != nil; e = e.Next() {
+		if h := e.Value.(*holder); h.ID != keep {
+			return h
+		}
+	}
+	return nil
+}
