@@ -100,7 +100,7 @@ func TestTemporaryFailuresAreRepeatedAndAreNoDamage(t *testing.T) {
 		refuse(http.StatusForbidden, "RequestTimeTooSkewed")(w, r)
 	}
 	for _, failure := range []http.HandlerFunc{refuse(409, "ConditionalRequestConflict"), refuse(400, "BadDigest"), refuse(503, "SlowDown"),
-		refuse(429, "Other"), refuse(500, "InternalError"), hangUp} {
+		refuse(429, "Other"), refuse(500, "InternalError"), refuse(400, "ExpiredToken"), hangUp} {
 		s.expect(failure, refuse(412, "PreconditionFailed"))
 		require.ErrorIs(t, s.store.Create(t.Context(), "a", []byte("data")), fs.ErrExist)
 	}

@@ -20,20 +20,16 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
-	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/smithy-go"
 
 	"github.com/millrace-mq/millrace/internal/broker/backupstore"
 )
 
-// idleConnections covers the requests that backupstore has in flight.
-const idleConnections = 64
-
 type store struct {
-	client *s3.Client
-	bucket string
-	prefix string // empty, or with a final slash
+	clients *clients
+	bucket  string
+	prefix  string // empty, or with a final slash
 }
 
 // Open implements backupstore.Opener. Credentials, region and endpoint come from where the SDK usually finds them.
@@ -45,29 +41,20 @@ func Open(ctx context.Context, url string) (backupstore.Store, error) {
 	if prefix = strings.Trim(prefix, "/"); prefix != "" {
 		prefix += "/"
 	}
-	transport := awshttp.NewBuildableClient().WithTransportOptions(func(t *http.Transport) {
-		t.MaxIdleConnsPerHost = idleConnections
-		// HTTP/2 would put all transfers on one connection, and repeat a stalled one there.
-		t.ForceAttemptHTTP2, t.TLSClientConfig.NextProtos = false, []string{"http/1.1"}
-	})
-	settings, err := config.LoadDefaultConfig(ctx, config.WithHTTPClient(transport), config.WithDefaultRegion("us-east-1"))
+	clients, err := newClients(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return &store{s3.NewFromConfig(settings, func(o *s3.Options) {
-		o.UsePathStyle = o.BaseEndpoint != nil                                    // other services rarely have a host name for each bucket
-		o.RetryMaxAttempts = max(1, o.RetryMaxAttempts)                           // 0 unless the operator has set AWS_MAX_ATTEMPTS
-		o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired // no trailer; see Create
-		o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired // ranges have none, and the format has its own
-	}), bucket, prefix}, nil
+	return &store{clients, bucket, prefix}, nil
 }
 
 var (
 	throttles  = retry.IsErrorThrottles(retry.DefaultThrottles)
 	retryables = retry.IsErrorRetryables(retry.DefaultRetryables)
 
-	// alsoTemporary are a race between conditional writes, and an upload that was damaged or cut short on its way.
-	alsoTemporary = []string{"ConditionalRequestConflict", "BadDigest", "IncompleteBody"}
+	// alsoTemporary are a race between conditional writes, an upload that was damaged or cut short on its way, and a
+	// session that is renewed late.
+	alsoTemporary = []string{"ConditionalRequestConflict", "BadDigest", "IncompleteBody", "ExpiredToken"}
 )
 
 // statusOf returns the HTTP status of a failed request, or 0.
@@ -149,7 +136,7 @@ func (s *store) Create(ctx context.Context, name string, data []byte) error {
 		io.Reader
 		io.Seeker
 	}{progressReader{content, ctx}, content}
-	_, err := s.client.PutObject(ctx, &s3.PutObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name), Body: body,
+	_, err := s.clients.current(ctx).PutObject(ctx, &s3.PutObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name), Body: body,
 		ContentMD5: new(base64.StdEncoding.EncodeToString(sum[:])), IfNoneMatch: new("*")})
 	return s.translate(ctx, name, err)
 }
@@ -157,7 +144,7 @@ func (s *store) Create(ctx context.Context, name string, data []byte) error {
 // Read implements backupstore.Store.
 func (s *store) Read(ctx context.Context, name string, pos int64, p []byte) error {
 	size := int64(len(p))
-	reply, err := s.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name), Range: new(fmt.Sprintf("bytes=%d-%d", pos, pos+size-1))})
+	reply, err := s.clients.current(ctx).GetObject(ctx, &s3.GetObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name), Range: new(fmt.Sprintf("bytes=%d-%d", pos, pos+size-1))})
 	if err != nil {
 		return s.translateMissing(ctx, name, err)
 	}
@@ -189,7 +176,7 @@ func (s *store) ListPage(ctx context.Context, prefix, token string, each func(na
 	if token != "" {
 		request.ContinuationToken = &token
 	}
-	page, err := s.client.ListObjectsV2(ctx, request)
+	page, err := s.clients.current(ctx).ListObjectsV2(ctx, request)
 	if err != nil {
 		return "", s.translate(ctx, "", err)
 	}
@@ -204,7 +191,7 @@ func (s *store) ListPage(ctx context.Context, prefix, token string, each func(na
 
 // Delete implements backupstore.Store.
 func (s *store) Delete(ctx context.Context, name string) error {
-	_, err := s.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name)})
+	_, err := s.clients.current(ctx).DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &s.bucket, Key: new(s.prefix + name)})
 	if err = s.translateMissing(ctx, name, err); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

@@ -66,7 +66,7 @@ func startSeaweedFS(t *testing.T) []string {
 	system.Start(t, cmd)
 	system.Await(t, "SeaweedFS", func() bool {
 		s := open(t, "s3://backups")
-		_, _ = s.client.CreateBucket(t.Context(), &s3.CreateBucketInput{Bucket: &s.bucket}) // an earlier attempt may have succeeded
+		_, _ = s.clients.current(t.Context()).CreateBucket(t.Context(), &s3.CreateBucketInput{Bucket: &s.bucket}) // an earlier attempt may have succeeded
 		err := s.Create(t.Context(), "ready", []byte("yes"))
 		return err == nil || errors.Is(err, fs.ErrExist)
 	})

@@ -1,0 +1,126 @@
+package s3store
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
+	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
+	"github.com/aws/aws-sdk-go-v2/config"
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+)
+
+// idleConnections covers the requests that backupstore has in flight.
+const idleConnections = 64
+
+// clients replaces the SDK's client when the files with its credentials or certificate authorities change. The SDK
+// reads them only once.
+type clients struct {
+	paths []string
+
+	mu       sync.Mutex
+	files    []os.FileInfo // by path, just before they were loaded; nil = missing or empty
+	settings aws.Config
+	client   *s3.Client
+}
+
+func newClients(ctx context.Context) (*clients, error) {
+	env, err := config.NewEnvConfig()
+	if err != nil {
+		return nil, err
+	}
+	c := &clients{paths: []string{
+		cmp.Or(env.SharedCredentialsFile, config.DefaultSharedCredentialsFilename()),
+		cmp.Or(env.SharedConfigFile, config.DefaultSharedConfigFilename()),
+		env.CustomCABundle,
+	}}
+	c.files = c.stat()
+	c.settings, err = loadSettings(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c.client = newClient(c.settings)
+	return c, nil
+}
+
+// current returns the client for the next request.
+func (c *clients) current(ctx context.Context) *s3.Client {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	files := c.stat()
+	if !renewed(c.files, files) {
+		return c.client
+	}
+	loaded, err := loadSettings(ctx)
+	if err != nil { // a file may be half written, so the next request tries again
+		return c.client
+	}
+	// The endpoint and the region stay, because a chain must not continue in another store.
+	c.settings.Credentials, c.settings.HTTPClient = loaded.Credentials, loaded.HTTPClient
+	c.files, c.client = files, newClient(c.settings)
+	return c.client
+}
+
+func (c *clients) stat() []os.FileInfo {
+	files := make([]os.FileInfo, len(c.paths))
+	for i, path := range c.paths {
+		if info, err := os.Stat(path); err == nil && info.Size() > 0 {
+			files[i] = info
+		}
+	}
+	return files
+}
+
+// renewed reports whether a file has new content. One that has vanished does not count: it is probably being replaced,
+// and the SDK would fall back to the machine's role.
+func renewed(before, now []os.FileInfo) bool {
+	for i, file := range now {
+		if file != nil && !sameVersion(before[i], file) {
+			return true
+		}
+	}
+	return false
+}
+
+func sameVersion(old, file os.FileInfo) bool {
+	return old != nil && os.SameFile(old, file) && old.Size() == file.Size() && old.ModTime().Equal(file.ModTime())
+}
+
+func loadSettings(ctx context.Context) (aws.Config, error) {
+	transport := awshttp.NewBuildableClient().WithTransportOptions(func(t *http.Transport) {
+		t.MaxIdleConnsPerHost = idleConnections
+		// HTTP/2 would put all transfers on one connection, and repeat a stalled one there.
+		t.ForceAttemptHTTP2, t.TLSClientConfig.NextProtos = false, []string{"http/1.1"}
+	})
+	return config.LoadDefaultConfig(ctx, config.WithHTTPClient(transport), config.WithDefaultRegion("us-east-1"))
+}
+
+func newClient(settings aws.Config) *s3.Client {
+	return s3.NewFromConfig(settings, func(o *s3.Options) {
+		o.UsePathStyle = o.BaseEndpoint != nil                                    // other services rarely have a host name for each bucket
+		o.RetryMaxAttempts = max(1, o.RetryMaxAttempts)                           // 0 unless the operator has set AWS_MAX_ATTEMPTS
+		o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired // no trailer; see Create
+		o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired // ranges have none, and the format has its own
+		o.HTTPSignerV4 = signer{o.HTTPSignerV4}
+	})
+}
+
+// signer leaves Accept-Encoding out of the signature, because proxies change that header on the way. The one in front of
+// Google Cloud Storage is reported to (aws/aws-sdk-go-v2#1816).
+type signer struct{ s3.HTTPSignerV4 }
+
+// SignHTTP implements s3.HTTPSignerV4.
+func (s signer) SignHTTP(ctx context.Context, credentials aws.Credentials, r *http.Request, payloadHash, service, region string,
+	at time.Time, options ...func(*v4.SignerOptions)) error {
+	const header = "Accept-Encoding"
+	if value := r.Header.Get(header); value != "" {
+		r.Header.Del(header)
+		defer r.Header.Set(header, value)
+	}
+	return s.HTTPSignerV4.SignHTTP(ctx, credentials, r, payloadHash, service, region, at, options...)
+}
