@@ -197,18 +197,7 @@ func (q *Queue) Supersede(r LeaseRequest, now int64, rec *protocol.SettleRecord)
 		return true
 	}
 	q.updateKeyRules()
-	rec.Generation = q.generation
-	g := leaseCall{LeaseRequest: r, now: now, settled: rec}
-	done = q.lockHeldKeys(&g) && q.readKeys(&g)
-
-	// As in Lease, track whether messages arrive faster than their keys are read.
-	if done {
-		q.scheduler().race.finish()
-	} else if !g.hasSteps() {
-		q.scheduler().race.observe(q.unread())
-	}
-	q.noteCaughtUp()
-	return done
+	return q.readWithoutLeasing(r, now, rec)
 }
 
 // supersede discards the waiting messages that newer ones have replaced, and reports whether it has finished.

@@ -26,6 +26,7 @@ type keyScheduler struct {
 
 	unfinished [protocol.Lanes]*firstRound // nil unless the lane's last reading of keys was interrupted
 	race       race
+	readFailed bool // in the last call that read keys
 
 	batch, movable []uint64 // scratch space of grantBatch
 }

@@ -43,16 +43,19 @@ func (q *Queue) mustReadRetries(lane protocol.Lane) bool {
 	return l.returned > 0 && l.low < q.ordered.read[lane] && q.ordered.locksKeys() && !q.ordered.backoffFrees
 }
 
-// grantScheduled reads the keys of the backlog, which may take several calls. Until it has seen them all, it leases
-// only what the unread messages cannot change.
+// grantScheduled reads the keys of the backlog, which may take several calls. Until it has seen them all, mayServe and
+// grantKeyless decide what it leases.
 func (q *Queue) grantScheduled(g *leaseCall) {
 	s := q.scheduler()
-	if !q.readKeys(g) {
+	done := q.readKeys(g)
+	s.readFailed = g.readFailed()
+	if !done {
 		g.met |= MetScanLimit
 		if !g.hasSteps() {
 			s.race.observe(q.unread())
 		}
-		if s.latest { // any unread message may replace the next one
+		if s.latest { // any unread message may replace one that has a key
+			q.grantKeyless(g)
 			return
 		}
 	} else if s.race.finish() {
@@ -210,10 +213,14 @@ func (q *Queue) grantFirst(g *leaseCall, lane protocol.Lane) {
 	if !q.mayServe(lane) { // grantBatch has expired the last one
 		return
 	}
-	l := q.scheduler().ready[lane][0]
+	q.grantFirstOf(g, q.scheduler().ready[lane][0])
+}
+
+// grantFirstOf leases or expires the first message of a wait list.
+func (q *Queue) grantFirstOf(g *leaseCall, l *waitList) {
 	p := q.firstOf(l)
 	if !q.expireStale(g, &p) && q.admit(g, &p) {
-		q.spendShare(lane, 1)
+		q.spendShare(l.lane, 1)
 		q.grantWaiting(g, &p, l)
 	}
 }

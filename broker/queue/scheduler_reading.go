@@ -1,21 +1,115 @@
 package queue
 
-import "github.com/millrace-mq/millrace/protocol"
+import (
+	"time"
 
-// firstRound lets a lane of a fair queue deliver while the keys of its backlog are still being read. Each key that has
-// been found gets one message. The keys that are found later get turns that were reserved for them, so none gets a second
-// message before each has had one.
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// longestPause is how long messages wait for the keys of the backlog, if those can only change the order of delivery.
+const longestPause = 100 * time.Millisecond
+
+// firstRound lets a lane of a fair queue deliver while the keys of its backlog are still being read. The keys that are
+// found later get turns that were reserved for them, and so go before those that have had a message. Until longestPause
+// has passed, no key gets a second message.
 type firstRound struct {
+	began     int64               // by keyScheduler.now
 	next, end int64               // the last reserved turn that was assigned, and the last of all
-	served    map[uint64]struct{} // keys that have had their turn and then had no more messages
+	served    map[uint64]struct{} // keys that have had their turn and then had no more messages; at most MaxAside
 }
 
 // interrupt records that the lane has that many messages left to read.
 func (s *keyScheduler) interrupt(lane protocol.Lane, unread uint64) {
 	if s.unfinished[lane] == nil {
-		s.unfinished[lane] = &firstRound{next: s.clock, end: s.clock + int64(unread), served: make(map[uint64]struct{})}
+		s.unfinished[lane] = &firstRound{began: s.now, next: s.clock, end: s.clock + int64(unread), served: make(map[uint64]struct{})}
 		s.clock += int64(unread)
 	}
+}
+
+// overdue reports whether the lane has been reading keys for longestPause.
+func (s *keyScheduler) overdue(lane protocol.Lane) bool {
+	round := s.unfinished[lane]
+	return round != nil && s.now >= addSaturating(round.began, int64(longestPause))
+}
+
+// UnreadKeys returns how many ready messages a queue with Config.Fair or Config.Latest has yet to read, after a call
+// has used up its steps. It is 0 if reading has stopped for another reason. long is false during the first 100 ms.
+func (q *Queue) UnreadKeys() (messages uint64, long bool) {
+	s := q.scheduler()
+	if s == nil || !s.fair && !s.latest || s.readFailed || s.race.lost {
+		return 0, false
+	}
+	for lane, round := range s.unfinished {
+		if round != nil {
+			messages += q.lanes[lane].available()
+			long = long || s.overdue(protocol.Lane(lane))
+		}
+	}
+	return messages, long
+}
+
+// ReadKeys continues the reading that UnreadKeys reports, and appends the expired and replaced messages to rec. Call it
+// until none is left. Otherwise only Lease reads, and a key far back in the backlog waits for many requests of consumers.
+// The fields of r that concern leasing, such as Credit, are ignored.
+//
+// Bounds: RecordItems; LeaseRequest.Steps.
+func (q *Queue) ReadKeys(r LeaseRequest, now int64, rec *protocol.SettleRecord) {
+	if q.ordered == nil || r.Key == nil {
+		return
+	}
+	q.updateKeyRules()
+	if unread, _ := q.UnreadKeys(); unread > 0 {
+		q.readWithoutLeasing(r, now, rec)
+	}
+}
+
+// readWithoutLeasing is the part of Lease that reads keys. It reports whether it has finished.
+func (q *Queue) readWithoutLeasing(r LeaseRequest, now int64, rec *protocol.SettleRecord) (done bool) {
+	s := q.scheduler()
+	rec.Generation = q.generation
+	g := leaseCall{LeaseRequest: r, now: now, settled: rec}
+	done = q.lockHeldKeys(&g) && q.readKeys(&g)
+	s.readFailed = g.readFailed()
+	if done {
+		s.race.finish()
+	} else if !g.hasSteps() {
+		s.race.observe(q.unread())
+	}
+	q.noteCaughtUp()
+	return done
+}
+
+// grantKeyless leases messages without a key while a queue with Config.Latest reads keys. No message can replace them.
+func (q *Queue) grantKeyless(g *leaseCall) {
+	if _, long := q.UnreadKeys(); !long {
+		return
+	}
+	for g.canLease(q) {
+		lane, _ := q.pickLane(g)
+		if lane == protocol.Lanes {
+			return
+		}
+		switch l := q.ordered.keyless(lane); {
+		case l != nil:
+			q.grantFirstOf(g, l)
+		case q.c.Strict:
+			return
+		default:
+			g.blocked[lane] = true
+		}
+	}
+}
+
+// keyless returns the lane's wait list of the messages without a key, or nil.
+func (o *ordered) keyless(lane protocol.Lane) *waitList {
+	if k := o.keys[noKey]; k != nil {
+		for _, l := range k.waitLists {
+			if l.lane == lane {
+				return l
+			}
+		}
+	}
+	return nil
 }
 
 // giveFirstTurn places a new list in the order of its lane.
@@ -32,12 +126,18 @@ func (s *keyScheduler) giveFirstTurn(l *waitList) {
 
 // noteServed is called when a message has left l for a consumer.
 func (s *keyScheduler) noteServed(l *waitList) {
-	if round := s.unfinished[l.lane]; round != nil && s.fair && l.count == 0 {
+	round := s.unfinished[l.lane]
+	if round == nil || !s.fair || l.count > 0 {
+		return
+	}
+	if len(round.served) < MaxAside {
 		round.served[l.hash] = struct{}{}
+	} else {
+		round.next = round.end // this key would pass for a new one, so no more reserved turns are assigned
 	}
 }
 
-// mayServe reports whether the lane has a list whose turn it is, whatever its unread messages are.
+// mayServe reports whether the lane has a list that need not wait for its unread messages.
 func (q *Queue) mayServe(lane protocol.Lane) bool {
 	s := q.scheduler()
 	round := s.unfinished[lane]
@@ -48,8 +148,10 @@ func (q *Queue) mayServe(lane protocol.Lane) bool {
 		return true
 	case q.mustReadRetries(lane):
 		return false
+	case !s.fair || s.overdue(lane):
+		return true
 	}
-	return !s.fair || s.ready[lane][0].turn <= round.end && len(round.served) < MaxAside
+	return s.ready[lane][0].turn <= round.end && len(round.served) < MaxAside
 }
 
 // raceCalls is the number of calls over which the progress of reading is measured.

@@ -99,6 +99,9 @@ func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool)
 	r.Cancelled, r.Superseded = q.machine.Withdrawals()
 	r.Suspended = q.suspendedRules()
 	r.Transaction, r.Held = HoldingTransaction(p), held
+	if unread, long := q.machine.UnreadKeys(); long {
+		r.UnreadKeys, r.Latest = unread, settings.Get(protocol.SettingLatest) != 0
+	}
 	if q.backfill != nil {
 		r.Backfills, r.BackfillFails = 1, p.backfillFails.Load()
 	}

@@ -259,7 +259,8 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 	return true, nil
 }
 
-// RunBackfills backfills queues, and runs their searches for redriven jobs, until ctx ends. Their partitions take turns.
+// RunBackfills backfills queues, reads their keys and runs their searches for redriven jobs, until ctx ends.
+// Their partitions take turns.
 func (rt *Runtime) RunBackfills(ctx context.Context) {
 	var retry <-chan time.Time
 	var failed []*Partition
@@ -277,6 +278,7 @@ func (rt *Runtime) RunBackfills(ctx context.Context) {
 				return
 			}
 			more, err := p.attemptBackfill()
+			stepKeyReading(p)
 			searching, searchErr := p.stepRedriveSearches()
 			if p.Failed(err) {
 				rt.Log.Warn("a new queue cannot read its backlog now", "error", p.at(err))

@@ -210,6 +210,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 		st.collect()
 	}
 	q.requestRedriveSearch()
+	q.requestKeyReading()
 	limited := q.limiter.perDay != 0
 	// With a rate, a leader that is cut off must not keep delivering beside its successor.
 	committed := q.spec.Settings.Get(protocol.SettingLeaseCommitted) == 1 || limited && p.Replicated()

@@ -180,6 +180,8 @@ func (e *evidence) cause() (State, string) {
 		return Failing, sentence
 	case e.awaitingRetry() > e.Ready+e.Leased && rates.Acked == 0:
 		return Failing, waiting(e.awaitingRetry(), "failed job") + " for the next attempt" + e.example(e.Failure)
+	case e.UnreadKeys > 0 && len(e.Suspended) == 0: // with a suspended rule, the reading may never end
+		return Measuring, e.keyProgress()
 	case e.backlog() == 0 && rates == Rates{} && e.Account.Counts == Counts{}:
 		return Idle, "The queue is empty"
 	case e.backlog() == 0 && rates == Rates{}:
@@ -215,6 +217,17 @@ func (e *evidence) cause() (State, string) {
 		return FallingBehind, fmt.Sprintf("Jobs arrive %s times as fast as they finish%s", factor(rates.arriving()/rates.finished()), e.limit())
 	}
 	return Behind, fmt.Sprintf("Jobs finish only as fast as they arrive, so they wait for %s%s", span(e.waited().Seconds()), e.limit())
+}
+
+// keyProgress says how far the keys of the backlog are read, and what waits for the rest.
+func (e *evidence) keyProgress() string {
+	total := max(e.Ready, e.UnreadKeys)
+	percent := 100 * (total - e.UnreadKeys) / total
+	effect := "only the keys that it has found take turns"
+	if e.Latest {
+		effect = "jobs with a key wait, because an unread job may replace them"
+	}
+	return fmt.Sprintf("The queue has read the keys of %d%% of its %s; until it has read all, %s", percent, count(total, "ready job"), effect)
 }
 
 // justStopped reports whether deliveries were frequent within the last minute, but have ceased. An HTTP worker that has

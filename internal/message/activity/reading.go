@@ -111,6 +111,9 @@ type Reading struct {
 	Backfills     int  `json:",omitzero"` // partitions in which a new queue still reads the older messages
 	BackfillFails bool `json:",omitzero"`
 
+	UnreadKeys uint64 `json:",omitzero"` // of Ready, those whose keys a fair or latest queue is about to read
+	Latest     bool   `json:",omitzero"` // the setting; only with UnreadKeys
+
 	Transaction *OpenTransaction `json:",omitempty"` // the oldest that keeps jobs from the queue
 	Held        Held             `json:",omitzero"`
 
@@ -217,6 +220,8 @@ func (r *Reading) Add(o *Reading) {
 	r.Keyless = worse(r.Keyless, o.Keyless)
 	r.Backfills += o.Backfills
 	r.Held.Add(o.Held)
+	r.UnreadKeys += o.UnreadKeys
+	r.Latest = r.Latest || o.Latest
 	r.Transaction = older(r.Transaction, o.Transaction)
 	r.BackfillFails = r.BackfillFails || o.BackfillFails
 	r.Suspended = mergeRules(r.Suspended, o.Suspended)
