@@ -151,7 +151,7 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 	}
 	switch r.Op {
 	case opResolve:
-		if _, err = partition.ReadBarrier(ctx, p.core); err == nil {
+		if _, err = partition.Served(p.core).ReadBarrier(ctx); err == nil {
 			reply.Offset, err = p.Resolve(r.Position)
 		}
 	case opReconcile:
@@ -165,7 +165,7 @@ func (t *Topic) serve(ctx context.Context, n uint32, r *leaderRequest) (reply le
 		reply.Idle = p.idleFor(r.Generation)
 	case opOwnerEpoch:
 		if reply.Waiting = p.holdTransactions(ctx); reply.Waiting == nil && r.Confirm {
-			_, err = partition.ReadBarrier(ctx, p.core) // only the leadership matters, so full followers do not prevent a deletion
+			_, err = partition.Served(p.core).ReadBarrier(ctx) // only the leadership matters, so full followers do not prevent a deletion
 		}
 		reply.OwnerEpoch = p.core.HighestOwnerEpoch()
 	case opTransact, opAdmit, opReceive, opRelease:

@@ -37,7 +37,7 @@ func (b *Broker) Health() health.Report { return b.health(b.store.Stats()) }
 func (b *Broker) InMemory() int64 { return vfs.VolatileSize(b.options.FS) }
 
 func (b *Broker) health(s storage.StoreStats) health.Report {
-	full, failing := b.rt.DiskTrouble()
+	full, failing := b.rt.Disk.Trouble(b.rt.Clock.Steady())
 	r := health.Report{FreeBytes: s.FreeBytes, Flush: time.Duration(s.SyncRunning), ClockAhead: s.ClockAhead, DiskFull: s.Full || full, DiskError: failing, InMemory: b.InMemory() > 0}
 	health.SetDisk(&r, b.disk.Status())
 	health.SetMemoryFull(&r, b.rt.Memory.RefusedWithin(memoryRefusalReported))

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -28,7 +29,7 @@ func (p *Partition) knowsProducer(id uint64) (known bool) {
 }
 
 func (p *Partition) eachRecord(ctx context.Context, offset uint64, f func(*protocol.Record)) error {
-	return partition.ScanRecords(ctx, p.core.Log(), offset, f)
+	return logread.ScanRecords(ctx, p.core.Log(), offset, f)
 }
 
 func readRecord(r *storage.FrameReader, offset uint64) (protocol.Record, error) {
@@ -36,7 +37,7 @@ func readRecord(r *storage.FrameReader, offset uint64) (protocol.Record, error) 
 	if err != nil {
 		return protocol.Record{}, err
 	}
-	return partition.RecordAt(f, offset)
+	return logread.RecordAt(f, offset)
 }
 
 type waitingCommit chan error

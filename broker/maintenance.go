@@ -72,7 +72,7 @@ func (p *Partition) maintain(ctx context.Context, checkIdle bool) {
 	if index := p.Visible().Index; p.checkedIndex.Swap(index) != index || checkIdle {
 		p.checkDirectory()
 	}
-	reconciling := partition.Attempted(p.core, health.Subscriptions, p.finishReconciling(ctx))
+	reconciling := partition.Served(p.core).Attempted(health.Subscriptions, p.finishReconciling(ctx))
 	if err := errors.Join(reconciling, p.core.Maintain(ctx)); p.core.Failed(err) && ctx.Err() == nil {
 		p.topic.broker.log.Error("maintenance failed", "topic", p.topic.name, "partition", p.number, "error", err)
 	}

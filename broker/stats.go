@@ -9,7 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// counts are the broker's own counters; those of partitions are in partition.Counts.
+// counts are the broker's own counters; those of partitions are in env.Counts.
 type counts struct {
 	created, deleted    atomic.Uint64 // topics
 	truncated, setAside atomic.Uint64 // bytes and files that recovery quarantined

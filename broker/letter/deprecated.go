@@ -7,6 +7,7 @@ package letter
 
 import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -47,5 +48,5 @@ func Places(from map[uint32]uint64, topic uint64, partitions int, source uint32,
 
 // Record returns a copy of the record at offset in f.
 func Record(f protocol.Frame, offset uint64) (protocol.Record, error) {
-	return partition.RecordAt(f, offset)
+	return logread.RecordAt(f, offset)
 }

@@ -120,7 +120,7 @@ func (c *conn) readBarrier(p *broker.Partition) (blocked bool, err error) {
 }
 
 func readBarrier(ctx context.Context, p *broker.Partition) (blocked bool, err error) {
-	if blocked, err = partition.ReadBarrier(ctx, partition.Core(p)); err != nil {
+	if blocked, err = partition.Served(partition.Core(p)).ReadBarrier(ctx); err != nil {
 		err = errLeaderChanged
 	}
 	return blocked, err

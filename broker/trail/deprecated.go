@@ -9,6 +9,7 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -18,10 +19,10 @@ type Source = partition.TraceSource
 
 // Records flushes the log and calls f for every readable record from offset on.
 func Records(ctx context.Context, log *storage.Log, offset uint64, f func(*protocol.Record)) error {
-	return partition.ScanRecords(ctx, log, offset, f)
+	return logread.ScanRecords(ctx, log, offset, f)
 }
 
 // Stretch returns where the range of present, or of missing, records at offset ends in a sparse frame.
 func Stretch(f protocol.Frame, offset uint64) (end uint64, live bool) {
-	return partition.SparseRange(f, offset)
+	return logread.SparseRange(f, offset)
 }

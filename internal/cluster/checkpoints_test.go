@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/message/clusterinfo"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -41,7 +42,7 @@ func spoilCheckpoints(t *testing.T, disk vfs.FS, dir string, count int) {
 	require.NoError(t, err)
 	require.NotEmpty(t, list)
 	for _, index := range list[:min(count, len(list))] {
-		require.NoError(t, errors.Join(state.Write(log, dir, index, []byte{partition.CheckpointDated, 0xFF}), log.Remove(state.Name(index)+".prev")))
+		require.NoError(t, errors.Join(state.Write(log, dir, index, []byte{checkpoint.VersionDated, 0xFF}), log.Remove(state.Name(index)+".prev")))
 	}
 }
 

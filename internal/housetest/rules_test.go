@@ -23,6 +23,7 @@ var rules = []rule{
 	{"modules", checkModules},
 	{"pure packages", checkPure},
 	{"clock at the edges", checkClock},
+	{"one way to append", checkAppends},
 	{"ignored errors", checkIgnored},
 	{"published variables", checkPublished},
 	{"global hooks", checkHooks},
@@ -205,7 +206,7 @@ func checkClock(tree []*source) []string {
 	var findings []string
 	for _, s := range tree {
 		inStorage := layerOf(s.dir) == layerOf("storage") && s.dir != "storage/vfs" && s.dir != "internal/storage/diskwatch" // they face the system
-		if s.test || !inStorage && !isPure(s.dir) && s.dir != "broker" && s.dir != "internal/broker/partition" {
+		if s.test || !inStorage && !isPure(s.dir) && s.dir != "broker" && !strings.HasPrefix(s.dir, "internal/broker/partition") {
 			continue
 		}
 		for _, n := range uses(s, "time", "Now", "Since", "Until") {
@@ -213,6 +214,29 @@ func checkClock(tree []*source) []string {
 		}
 	}
 	return findings
+}
+
+// checkAppends: the parts of a partition read a storage.Log, but only the appender calls its methods that append.
+func checkAppends(tree []*source) []string {
+	var findings []string
+	for _, s := range tree {
+		if s.test || !strings.HasPrefix(s.dir, "internal/broker/partition") || strings.HasSuffix(s.dir, "/appender") {
+			continue
+		}
+		ast.Inspect(s.file, func(n ast.Node) bool {
+			if call, ok := n.(*ast.CallExpr); ok && appendsToLog(call) {
+				findings = append(findings, s.at(n.Pos())+": append through package appender")
+			}
+			return true
+		})
+	}
+	return findings
+}
+
+// appendsToLog recognizes the methods of storage.Log and seam.Writer by their names and their two arguments.
+func appendsToLog(call *ast.CallExpr) bool {
+	named := slices.Contains([]string{"Append", "AppendMixed", "Stage"}, calledMethod(call))
+	return named && len(call.Args) == 2 && !call.Ellipsis.IsValid()
 }
 
 // mustUse are calls whose error decides whether data is safe.

@@ -66,7 +66,7 @@ func (p *Partition) tooManyAborted() bool {
 	tr.mu.Lock()
 	n := uint64(len(tr.state.Aborted(0)))
 	tr.mu.Unlock()
-	return n > p.rt.scaledCount(keptAborted) || n > 1 && p.memory.Overdrawn(budget.OpenTransactions)
+	return n > p.rt.ScaledCount(keptAborted) || n > 1 && p.memory.Overdrawn(budget.OpenTransactions)
 }
 
 // archives reports whether removed frames may be in an archive.
@@ -92,7 +92,7 @@ func (p *Partition) requestPurge(log *storage.Log, s *catalog.Settings) {
 		return
 	}
 	lastPurge.Store(max(now, 1))
-	p.sealWanted.Store(p.compacts())
+	p.sealWanted.Store(p.served.Compacts())
 	p.rt.compactor.want(p, false)
 }
 
@@ -103,7 +103,7 @@ func (p *Partition) trimTracker(log *storage.Log, s *catalog.Settings) {
 		return
 	}
 	// Another replica's archive can reach further back, and a joined range would hide its committed messages.
-	joins := p.term == nil || !archives(log, s) || p.tooManyAborted()
+	joins := !p.Replicated() || !archives(log, s) || p.tooManyAborted()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	tr := d.tracker.lock()
@@ -116,27 +116,27 @@ func (p *Partition) trimTracker(log *storage.Log, s *catalog.Settings) {
 
 // purgeAborted rewrites the segments that have aborted frames without them, in a topic that is not compacted by key.
 func (p *Partition) purgeAborted(ctx context.Context) (r storage.CompactReport, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return r, err
 	}
 	pin, _ := p.transactionPin()
-	if err := p.seal(); err != nil {
+	if err := p.served.Seal(); err != nil {
 		return r, err
 	}
 	if err := p.advanceBoth(log, true, 0); err != nil { // recovery rebuilds the producers' sequences from aborted frames too
 		return r, err
 	}
-	if err := p.flush(ctx); err != nil {
+	if err := p.served.Flush(ctx); err != nil {
 		return r, err
 	}
-	if p.term != nil {
-		if err := p.awaitFollowers(ctx); err != nil {
+	if p.Replicated() {
+		if err := p.served.AwaitFollowers(ctx); err != nil {
 			return r, err
 		}
 	}
 	return log.Compact(ctx, storage.CompactOptions{
-		Pin:    min(pin, p.savedPin(log), min(p.writer.Replicated(), math.MaxUint64-1)+1),
+		Pin:    min(pin, p.savedPin(log), min(p.served.Replication().Replicated(), math.MaxUint64-1)+1),
 		Needed: func(base, _ uint64) bool { return !p.aborted(base) },
 		Spent:  func(protocol.Frame) bool { return false },
 		Rate:   max(0, p.rt.CompactRate()), Wait: sleep.For})

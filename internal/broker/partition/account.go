@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -107,6 +108,6 @@ func (q *queueState) readAccount(r *activity.Reading, window *interval, detail D
 		a.Dropped = q.meter.dropped.job(q.part.number)
 	}
 	if c[activity.DelayedBatches] > 0 && detail == InFull {
-		a.NextDue = age(st.now, st.delays.earliest(st.now))
+		a.NextDue = env.Age(st.now, st.delays.earliest(st.now))
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -38,7 +39,7 @@ func TestEveryCounterAndStateHasAPlaceInTheAccount(t *testing.T) {
 		sharesdropped lossyfailovers producersclosed producersforgotten sequencerefusals coordinators`)
 
 	var names []string
-	for _, counters := range []reflect.Type{reflect.TypeFor[protocol.QueueCounts](), reflect.TypeFor[queue.KeyWaits](), reflect.TypeFor[activity.Rates](), reflect.TypeFor[Counts]()} {
+	for _, counters := range []reflect.Type{reflect.TypeFor[protocol.QueueCounts](), reflect.TypeFor[queue.KeyWaits](), reflect.TypeFor[activity.Rates](), reflect.TypeFor[env.Counts]()} {
 		for i := range counters.NumField() {
 			names = append(names, strings.ToLower(counters.Field(i).Name))
 		}

@@ -34,7 +34,7 @@ type QueueSample struct {
 // SampleQueues ends the current interval of each queue's meter, and appends the queues to dst. It reads nothing from the
 // disk. It calls wait instead of blocking on state.mu.
 func SampleQueues(p *Partition, dst []QueueSample, wait func() bool) []QueueSample {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil || !p.tryLockState(wait) {
 		return dst
 	}
@@ -77,7 +77,7 @@ const (
 // on state.mu.
 func ReadQueue(p *Partition, generation uint32, detail Detail, wait func() bool) (r activity.Reading) {
 	held := Held(p) // first, so that a job whose transaction ends meanwhile is not missed
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil || !p.tryLockState(wait) {
 		return r
 	}

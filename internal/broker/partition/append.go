@@ -3,9 +3,9 @@ package partition
 import (
 	"errors"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
-	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 // Append appends verified runs, all or none, and wakes readers.
@@ -17,7 +17,7 @@ func (p *Partition) Append(entries []storage.Entry, sync bool) (storage.End, err
 				return storage.End{}, r.Err
 			}
 		}
-		return p.written(), nil
+		return p.served.Written(), nil
 	}
 	if err := p.destination(); err != nil {
 		return storage.End{}, err
@@ -48,7 +48,7 @@ func (p *Partition) WriteStaged() error {
 		return nil
 	}
 	if err := p.log.WriteStaged(); err != nil {
-		return p.at(err)
+		return p.served.At(err)
 	}
 	return nil
 }
@@ -104,7 +104,7 @@ func flagsOf(entries []storage.Entry) (flags uint8) {
 // appendOnce is AppendOnce for as many runs as fit in one append, at least one. If v is not nil, there is only
 // the run that has these violations.
 func (p *Partition) appendOnce(entries []storage.Entry, v *violations, flags uint8, sync bool, w when, receipts []Receipt) []Receipt {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return append(receipts, Receipt{Err: err})
 	}
@@ -127,7 +127,7 @@ func (p *Partition) appendOnce(entries []storage.Entry, v *violations, flags uin
 	if refusal == nil {
 		refusal = p.refuseTaken(full)
 	}
-	end, err := p.written(), refusal
+	end, err := p.served.Written(), refusal
 	if err == nil {
 		end, err = p.appendTaken(marked, sync, w)
 	}
@@ -143,12 +143,8 @@ func (p *Partition) appendOnce(entries []storage.Entry, v *violations, flags uin
 	if marked {
 		p.unlockState()
 	}
-	switch {
-	case err != nil && refusal == nil:
-		p.appendFailed(err)
+	if err != nil && refusal == nil {
 		p.refuseTransactionsForSpace(entries, receipts[first:])
-	case wrote:
-		p.appendWorked()
 	}
 	if !wrote && w == atOnce { // the first copy of a duplicate may only be staged
 		if err := p.WriteStaged(); err != nil {
@@ -168,21 +164,20 @@ func (p *Partition) appendOnce(entries []storage.Entry, v *violations, flags uin
 func (p *Partition) appendTaken(marked, sync bool, w when) (storage.End, error) {
 	d := &p.producers
 	if len(d.runs) == 0 {
-		return p.written(), nil
+		return p.served.Written(), nil
 	}
 	if err := p.destination(); err != nil {
-		return p.written(), err
+		return p.served.Written(), err
 	}
 	d.expectRuns(p.log)
-	end, err := p.timedAppend(d.runs, sync, w)
+	end, err := p.writeMessages(d.runs, sync, w)
 	if err != nil {
-		return p.written(), p.at(err)
+		return p.served.Written(), p.served.At(err)
 	}
 	d.enterRuns()
 	for i := 0; marked && i < len(d.runs); i++ {
 		p.state.feed(d.runs[i].Run.Bytes)
 	}
-	p.count(d.runs...)
 	return end, nil
 }
 
@@ -208,7 +203,7 @@ func (p *Partition) countProducers(receipts []Receipt, forgotten int) {
 // destination refuses messages if the topic requires a subscription and has none.
 func (p *Partition) destination() error {
 	if p.topic.Settings().Destination && !p.topic.HasSubscriptions() {
-		return p.at(&protocol.Error{Code: protocol.NoDestination, Detail: "topic " + p.topic.Name() + " has no queue", Setting: "destination"})
+		return p.served.At(&protocol.Error{Code: protocol.NoDestination, Detail: "topic " + p.topic.Name() + " has no queue", Setting: "destination"})
 	}
 	return nil
 }
@@ -219,16 +214,16 @@ func (p *Partition) appendRuns(entries []storage.Entry, sync bool) (storage.End,
 }
 
 func (p *Partition) appendRunsAs(entries []storage.Entry, sync bool, w when) (storage.End, error) {
-	_, err := p.ready()
+	_, err := p.served.Ready()
 	if err != nil {
 		return storage.End{}, err
 	}
 	var end storage.End
 	if flagsOf(entries)&protocol.FlagsMarked == 0 {
-		end, err = p.timedAppend(entries, sync, w)
+		end, err = p.writeMessages(entries, sync, w)
 	} else { // the queues must see marked frames before they can be leased
 		st := p.lockState()
-		if end, err = p.timedAppend(entries, sync, w); err == nil {
+		if end, err = p.writeMessages(entries, sync, w); err == nil {
 			for i := range entries {
 				st.feed(entries[i].Run.Bytes)
 			}
@@ -236,86 +231,26 @@ func (p *Partition) appendRunsAs(entries []storage.Entry, sync bool, w when) (st
 		p.unlockState()
 	}
 	if err != nil {
-		err = p.at(err)
-		p.appendFailed(err)
 		return storage.End{}, err
 	}
-	p.count(entries...)
-	p.appendWorked()
 	return end, nil
 }
 
-// appendFailed counts a failed append, and logs when the disk becomes full or starts failing.
-func (p *Partition) appendFailed(err error) {
-	rt := p.rt
-	rt.Counts.AppendErrors.Add(1)
-	if vfs.NoSpace(err) {
-		rt.refusedAt.Store(rt.Clock.Steady())
-	} else if errors.Is(err, storage.ErrRefused) {
-		now, quiet := rt.Clock.Steady(), rt.diskErrorQuiet.Load()
-		rt.diskErrorUntil.Store(now + int64(refusalMemory))
-		if now >= quiet && rt.diskErrorQuiet.CompareAndSwap(quiet, now+int64(refusalMemory)) {
-			rt.Log.Error("append failed", "error", err)
-		}
-	}
-	if errors.Is(err, storage.ErrNoSpace) && rt.noSpace.CompareAndSwap(false, true) {
-		partitions, bytes := rt.Held()
-		rt.Log.Warn("append refused", "error", err, "retention_held_partitions", partitions, "retention_held_bytes", bytes)
-	}
-}
+// when says how messages are written.
+type when uint8
 
-// appendWorked logs when a full disk accepts appends again.
-func (p *Partition) appendWorked() {
-	rt := p.rt
-	if rt.noSpace.Load() && rt.noSpace.CompareAndSwap(true, false) {
-		rt.Log.Info("appends succeed again", "topic", p.topic.Name(), "partition", p.number)
-	}
-}
+const (
+	atOnce    when = iota
+	staged         // the write may be left to WriteStaged
+	finishing      // at once, as dead letters
+)
 
-// WakeTail wakes readers if records are visible when written.
-func (p *Partition) WakeTail(serve bool) {
-	if visible := !p.visibleWhenDurable.Load(); visible && serve {
-		p.tail.Serve()
-	} else if visible {
-		p.tail.Wake(^uint64(0))
+func (p *Partition) writeMessages(entries []storage.Entry, sync bool, w when) (storage.End, error) {
+	switch w {
+	case staged:
+		return p.appender.Stage(sync, entries...)
+	case finishing:
+		return p.appender.Append(appender.Letters, sync, entries...)
 	}
-}
-
-// count adds appended messages to the counters.
-func (p *Partition) count(entries ...storage.Entry) {
-	var size, frames, records uint64
-	for i := range entries {
-		r := &entries[i].Run
-		size += uint64(len(r.Bytes))
-		frames += uint64(r.Frames)
-		records += r.Records
-	}
-	c := &p.rt.Counts
-	p.grew(size)
-	p.flow.Records.Add(records)
-	p.flow.Bytes.Add(size)
-	p.flow.Batches.Add(frames)
-	c.Appends.Add(1)
-	c.Bytes.Add(size)
-	c.Frames.Add(frames)
-	c.Records.Add(records)
-}
-
-// timedOneOf is the sampling interval for timing appends and acks. Reading the clock twice costs a fifteenth of
-// appending one small message.
-const timedOneOf = 8
-
-// timedAppend appends messages and samples how long that takes.
-func (p *Partition) timedAppend(entries []storage.Entry, sync bool, w when) (storage.End, error) {
-	m := p.rt.Meters
-	if m == nil || p.rt.Counts.Appends.Load()%timedOneOf != 0 {
-		return p.writeMessages(entries, sync, w)
-	}
-	began := p.rt.Now()
-	end, err := p.writeMessages(entries, sync, w)
-	m.Append.Observe(p.rt.Now() - began)
-	for i := range entries {
-		m.Appended(&entries[i].Run)
-	}
-	return end, err
+	return p.appender.Append(appender.Messages, sync, entries...)
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -24,9 +25,6 @@ const (
 	// windowAttempts bounds how often one read starts again because a segment was replaced or found damaged.
 	windowAttempts = 8
 )
-
-// errSearchDone ends a replay early.
-var errSearchDone = errors.New("the search is done")
 
 // outcomeWindow is what readers must skip among the offsets [from, to) of an archived segment. It is immutable.
 type outcomeWindow struct {
@@ -84,7 +82,7 @@ func (s Stretch) nextChecked(c *storage.Cursor, stop uint64, size int64) (storag
 		case errors.Is(err, storage.ErrNoFrame) && attempts < windowAttempts:
 			attempts++
 		case err != nil:
-			return storage.Section{}, p.at(err)
+			return storage.Section{}, p.served.At(err)
 		case hidden.Base <= c.Offset:
 			return storage.Section{}, s.skip(c, hidden.End)
 		default:
@@ -99,7 +97,7 @@ func (tr *txnTracker) windowAt(p *Partition, segment storage.HistorySegment, off
 		return w, nil
 	}
 	search := outcomeSearch{window: &outcomeWindow{segment: segment, from: offset, to: math.MaxUint64}, forgotten: tr.forgotten()}
-	if err := search.run(p.log, p.compacts()); err != nil {
+	if err := search.run(p.log, p.served.Compacts()); err != nil {
 		return nil, err
 	}
 	tr.window.Store(search.window)
@@ -164,9 +162,9 @@ func (s *outcomeSearch) listFrames() error {
 			return nil
 		}
 		w.to = end
-		return errSearchDone
+		return logread.ErrSearchEnded
 	})
-	if err == errSearchDone {
+	if err == logread.ErrSearchEnded {
 		return nil
 	}
 	return err
@@ -207,11 +205,11 @@ func (s *outcomeSearch) findEndsIn(segment storage.HistorySegment) (lost bool, e
 	}
 	err = segment.Replay(from, false, func(f protocol.Frame) error {
 		if len(s.undecided) == 0 || f.Header().Offset() >= damageEnd {
-			return errSearchDone
+			return logread.ErrSearchEnded
 		}
 		return s.decide(f)
 	})
-	if err == errSearchDone {
+	if err == logread.ErrSearchEnded {
 		err = nil
 	}
 	return damage != math.MaxUint64, err
@@ -268,11 +266,11 @@ func hasLostMarkers(segment storage.HistorySegment) (bool, error) {
 		var end txn.End
 		commits := f.Opcode() == protocol.ControlTxnEnd && end.Decode(f.Body()) == nil && end.Commit
 		if commits || f.Opcode() == protocol.ControlTxnBegin {
-			return errSearchDone
+			return logread.ErrSearchEnded
 		}
 		return nil
 	})
-	if err == errSearchDone {
+	if err == logread.ErrSearchEnded {
 		return false, nil
 	}
 	return err == nil, err

@@ -121,7 +121,7 @@ func (l *forgottenLog) visible(offsets ...uint64) (got []uint64) {
 	settings, err := catalog.SettingsOf(l.cleanup, nil)
 	require.NoError(l, err)
 	p := New(openPartition(l.T).rt, &plainTopic{settings: settings}, 0, 0)
-	p.log = l.log
+	p.log, p.served.Storage = l.log, l.log
 	p.producers.tracker.state.Abort([]txn.Range{{Base: 99, End: 100}})
 	p.producers.tracker.state.Forget(100)
 	for _, offset := range offsets {

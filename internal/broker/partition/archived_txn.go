@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -84,7 +85,7 @@ func (p *Partition) checkSearched(offset uint64) error {
 	if search == nil || offset >= search.end {
 		return nil
 	}
-	return p.at(&protocol.Error{Code: protocol.StorageFailed,
+	return p.served.At(&protocol.Error{Code: protocol.StorageFailed,
 		Detail: fmt.Sprintf("a segment of the archive cannot be read, so it is unknown which messages before offset %d were aborted", search.end),
 		Hint:   "restore or remove the file that the broker's log names, and restart the broker"})
 }
@@ -93,18 +94,18 @@ func (p *Partition) checkSearched(offset uint64) error {
 // checkpoint's aborted ranges for complete.
 //
 //	first u64 | end u64
-func (p *Partition) archiveSearchSection() section {
+func (p *Partition) archiveSearchSection() checkpoint.Section {
 	tr := &p.producers.tracker
-	return section{
-		tag: 25,
-		save: func(dst []byte) []byte {
+	return checkpoint.Section{
+		Tag: 25,
+		Save: func(dst []byte) []byte {
 			search := tr.unsearched.Load()
 			if search == nil {
 				return dst
 			}
 			return txn.AppendU64(dst, search.first, search.end)
 		},
-		restore: func(b []byte) error {
+		Restore: func(b []byte) error {
 			if !p.commits.restoring {
 				return nil
 			}

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 )
 
 // storedArchiveSearch is the first format of the section. The replay began at index 9, and the outcomes before offset 20
@@ -16,12 +18,12 @@ func TestStoredArchiveSearchIsRead(t *testing.T) {
 	require.NoError(t, err)
 	var p Partition
 	p.commits.BeginRestore(1)
-	require.NoError(t, restoreSections([]storedSection{{tag: 25, body: b}}, p.sections()))
+	require.NoError(t, checkpoint.RestoreSections([]checkpoint.StoredSection{{Tag: 25, Body: b}}, p.sections()))
 	require.Equal(t, &archiveSearch{first: 9, end: 20}, p.producers.tracker.unsearched.Load())
 
 	s := p.archiveSearchSection()
-	require.Equal(t, b, s.save(nil))
+	require.Equal(t, b, s.Save(nil))
 	for n := range b {
-		require.Error(t, s.restore(b[:n]))
+		require.Error(t, s.Restore(b[:n]))
 	}
 }

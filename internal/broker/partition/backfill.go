@@ -7,6 +7,8 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/newqueue"
 	"github.com/millrace-mq/millrace/protocol"
@@ -114,7 +116,7 @@ func (p *Partition) startBackfill(log *storage.Log, q *queueState, last uint64) 
 	}
 	q.backfill = &backfill{after: next - 1, last: last, began: p.rt.Clock.Steady()}
 	segment, later := log.SizeAround(start)
-	short := segment+later <= p.rt.scaled(backfillStepBytes)/4
+	short := segment+later <= p.rt.Scaled(backfillStepBytes)/4
 	if !short || p.completeBackfill(log, q) != nil {
 		p.rt.backfills.Put(p)
 	}
@@ -156,22 +158,22 @@ func (p *Partition) readMarks(log *storage.Log, generation uint32, after, last u
 	}
 	err := log.Replay(after, func(f protocol.Frame) error {
 		if f.Index() > last {
-			return errSearchEnded
+			return logread.ErrSearchEnded
 		}
 		if prelude := f.Prelude(); prelude.Opcode == protocol.ControlNone {
 			if m, matters := markFor(generation, f, &prelude); matters {
-				m.skip = m.skip && !p.compacts() // in a compacted topic it may have replaced the original
+				m.skip = m.skip && !p.served.Compacts() // in a compacted topic it may have replaced the original
 				read.marks = append(read.marks, m)
 			}
 		}
 		read.bytes += int64(len(f))
-		if read.bytes >= p.rt.scaled(backfillStepBytes) {
+		if read.bytes >= p.rt.Scaled(backfillStepBytes) {
 			read.last = f.Index()
-			return errSearchEnded
+			return logread.ErrSearchEnded
 		}
 		return nil
 	})
-	if errors.Is(err, errSearchEnded) {
+	if errors.Is(err, logread.ErrSearchEnded) {
 		err = nil
 	}
 	return read, err
@@ -211,7 +213,7 @@ func (st *state) oldestBackfill() (oldest *queueState) {
 func (p *Partition) attemptBackfill() (more bool, err error) {
 	more, err = p.stepBackfill()
 	p.backfillFails.Store(err != nil)
-	return more, Attempted(p, health.Backfill, err)
+	return more, p.served.Attempted(health.Backfill, err)
 }
 
 // stepBackfill does one step for one queue, and reports whether there was any. It reads without state.mu.
@@ -253,7 +255,7 @@ func (p *Partition) stepBackfill() (more bool, err error) {
 	st.findTwins()
 	// Until the next checkpoint, recovery would have to read all of this before it could apply the queue's records.
 	st.saved.dirty = true
-	p.grew(b.bytes)
+	p.appender.CountReplay(b.bytes)
 	p.unlockState(q)
 	q.refresh(true)
 	return true, nil
@@ -281,17 +283,17 @@ func (rt *Runtime) RunBackfills(ctx context.Context) {
 			stepKeyReading(p)
 			searching, searchErr := p.stepRedriveSearches()
 			if p.Failed(err) {
-				rt.Log.Warn("a new queue cannot read its backlog now", "error", p.at(err))
+				rt.Log.Warn("a new queue cannot read its backlog now", "error", p.served.At(err))
 				failed = append(failed, p)
 			} else if p.Failed(searchErr) {
-				rt.Log.Warn("a queue cannot check now whether redriven jobs were replaced", "error", p.at(searchErr))
+				rt.Log.Warn("a queue cannot check now whether redriven jobs were replaced", "error", p.served.At(searchErr))
 				failed = append(failed, p)
-			} else if (more || searching) && p.gone.Load() == nil {
+			} else if (more || searching) && !p.served.Retired() {
 				rt.backfills.Put(p)
 			}
 		}
 		if len(failed) > 0 && retry == nil {
-			retry = time.After(retryPause)
+			retry = time.After(env.RetryPause)
 		}
 		if sleep.For(ctx, backfillPause) != nil {
 			return
@@ -302,7 +304,7 @@ func (rt *Runtime) RunBackfills(ctx context.Context) {
 // AwaitNewQueue is awaitBackfill for requests that are repeated, or sent for many partitions at once. A request blocks
 // its connection, so these wait only during the first backfillPatience of the backfill. It reports whether there was one.
 func AwaitNewQueue(ctx context.Context, p *Partition, name string) (found bool, err error) {
-	if _, err := p.ready(); err != nil {
+	if _, err := p.served.Ready(); err != nil {
 		return false, nil // the request itself reports that
 	}
 	age, running := p.backfillAge(name)
@@ -335,7 +337,7 @@ func (p *Partition) awaitBackfillFor(ctx context.Context, name string, patience 
 		_, running := p.backfillAge(name)
 		if running && p.backfillFails.Load() { // try now, so that the request does not get an outdated error
 			if _, err := p.attemptBackfill(); err != nil {
-				return p.at(err)
+				return p.served.At(err)
 			}
 			p.rt.backfills.Put(p)
 			_, running = p.backfillAge(name)
@@ -343,10 +345,10 @@ func (p *Partition) awaitBackfillFor(ctx context.Context, name string, patience 
 		switch {
 		case !running:
 			return nil
-		case p.gone.Load() != nil:
+		case p.served.Retired():
 			return p.Gone()
 		case waited >= patience:
-			return p.at(newqueue.Refusal(name))
+			return p.served.At(newqueue.Refusal(name))
 		}
 		if err := sleep.For(ctx, poll); err != nil {
 			return err

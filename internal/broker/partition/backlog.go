@@ -20,7 +20,7 @@ const loopAdvice = "a program that publishes to its own input must join its grou
 
 // backlog measures the partition's backlog, including messages that are not visible yet. state.mu is held.
 func (p *Partition) backlog() (b protocol.Backlog) {
-	end, start, readers := p.written().Offset, p.Start(), false
+	end, start, readers := p.served.Written().Offset, p.Start(), false
 	for _, q := range p.state.queues {
 		q.extend(p.Visible().Offset)
 		c := q.machine.Counts()
@@ -99,7 +99,7 @@ func (p *Partition) backlogRoom() (room uint64, refusal error) {
 	if transaction, remedy, found := p.blameTransaction(b.Share); found {
 		cause, hint = transaction, remedy
 	}
-	return 0, p.at(&protocol.Error{Code: protocol.Throttled, Setting: "max_backlog",
+	return 0, p.served.At(&protocol.Error{Code: protocol.Throttled, Setting: "max_backlog",
 		Detail: fmt.Sprintf("the backlog of %s/%d is full: %s; max_backlog allows %d per partition", topic, p.number, cause, b.Share),
 		Hint:   "nothing was stored; retry later, " + hint + ", or raise max_backlog; " + forReaders})
 }
@@ -111,7 +111,7 @@ func (p *Partition) backlogFull() error {
 	}
 	_, err := p.backlogRoom()
 	if err != nil {
-		p.flow.BacklogRefusals.Add(1)
+		p.appender.Flow.BacklogRefusals.Add(1)
 	}
 	return err
 }
@@ -147,7 +147,7 @@ func (p *Partition) expireBacklog() {
 // admit; a retry that consists of duplicates is not refused. producers.mu is held, and state.mu if a frame is marked.
 func (p *Partition) refuseTaken(full error) error {
 	if full != nil && len(p.producers.runs) > 0 {
-		p.flow.BacklogRefusals.Add(1)
+		p.appender.Flow.BacklogRefusals.Add(1)
 		return full
 	}
 	return p.checkRedriven(p.producers.runs)

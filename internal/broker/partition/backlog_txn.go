@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/plural"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -62,14 +63,14 @@ func (p *Partition) exemptFromBacklog(run *protocol.Run) bool {
 		return true
 	}
 	p.lockState()
-	b, end := p.backlog(), p.written().Offset
+	b, end := p.backlog(), p.served.Written().Offset
 	admitted := t.Index <= p.producers.tracker.standstill.index
 	p.unlockState()
 	if admitted || b.Full == 0 {
 		return admitted
 	}
 	last := p.commits.lastCommitter(b.Group)
-	if last.producer == t.ID && age(last.at, p.rt.Clock.Steady()) < committerMemory {
+	if last.producer == t.ID && env.Age(last.at, p.rt.Clock.Steady()) < committerMemory {
 		return true
 	}
 	by, found := p.findBlocker(b, end, last.producer != 0)
@@ -100,7 +101,7 @@ func (p *Partition) admitAfterStandstill(t txnstate.Open, by blocker) bool {
 	p.lockState()
 	defer p.unlockState()
 	s := &p.producers.tracker.standstill
-	now, written := max(1, p.rt.Clock.Steady()), p.written()
+	now, written := max(1, p.rt.Clock.Steady()), p.served.Written()
 	if s.since == 0 || s.offset != by.offset {
 		*s = standstill{offset: by.offset, since: now, index: s.index}
 	}
@@ -136,7 +137,7 @@ func (p *Partition) heldMessages(end uint64) (holder txnstate.Open, held uint64)
 // blameTransaction returns the cause and the hint of a refusal if no reader can make room before a transaction ends. They
 // leave out the transactional ID, which the publisher may have no right to see.
 func (p *Partition) blameTransaction(share uint64) (cause, hint string, found bool) {
-	holder, held := p.heldMessages(p.written().Offset)
+	holder, held := p.heldMessages(p.served.Written().Offset)
 	if held < share {
 		return "", "", false
 	}

@@ -8,13 +8,13 @@ import (
 
 // End returns an end that covers every acknowledged message, and below which no later message can be stored.
 func End(ctx context.Context, p *Partition) (binding.End, error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return binding.End{}, err
 	}
 	end := log.Written()
 	if p.Replicated() { // another leader can replace what is not committed
-		if _, err := ReadBarrier(ctx, p); err != nil {
+		if _, err := p.served.ReadBarrier(ctx); err != nil {
 			return binding.End{}, err
 		}
 		end = log.Visible()
@@ -30,7 +30,7 @@ func CronVersion(ctx context.Context, p *Partition, name string) (uint64, error)
 	}
 	version := st.cron.table.Version(name)
 	p.unlockState()
-	_, err = ReadBarrier(ctx, p)
+	_, err = p.served.ReadBarrier(ctx)
 	return version, err
 }
 

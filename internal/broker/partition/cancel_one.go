@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -49,9 +50,9 @@ func CancelOne(ctx context.Context, p *Partition, ticket, idHash uint64) (bool, 
 func (p *Partition) recordWithout(t schedule.Ticket, idHash uint64) ([]byte, error) {
 	frames := p.log.FrameReader()
 	defer frames.Close()
-	f, err := readScheduled(frames, t)
+	f, err := logread.Scheduled(frames, t)
 	if err != nil {
-		return nil, p.at(err)
+		return nil, p.served.At(err)
 	}
 	rest := protocol.Batch{Prelude: f.Prelude()}
 	rest.Prelude.Layout, rest.Prelude.Codec = protocol.LayoutPlain, 0
@@ -87,7 +88,7 @@ func (j *jobSearch) checkStillDelayed(t schedule.Ticket) error {
 	}
 	frames := j.log.FrameReader()
 	defer frames.Close()
-	f, err := readScheduled(frames, t) // damage is reported when it is due
+	f, err := logread.Scheduled(frames, t) // damage is reported when it is due
 	// A step has no ID, but a client may still send that of the first job of its flow.
 	absent := err == nil && !txn.Unnumbered(f) && !holdsID(f, j.id)
 	if !absent {
@@ -104,7 +105,7 @@ func (j *jobSearch) checkStillDelayed(t schedule.Ticket) error {
 func (j *jobSearch) wasInBatch() bool {
 	frames := j.log.FrameReader()
 	defer frames.Close()
-	if f, err := readScheduled(frames, schedule.Ticket{Index: j.Ticket}); err == nil {
+	if f, err := logread.Scheduled(frames, schedule.Ticket{Index: j.Ticket}); err == nil {
 		return holdsID(f, j.id)
 	}
 	return j.remembersTicket() // retention has removed the first record

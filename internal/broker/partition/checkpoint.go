@@ -8,14 +8,15 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 const (
-	// minCheckpointBytes is how much a log grows between checkpoints at least.
-	minCheckpointBytes = 1 << 20
 	// checkpointBytes is how much a log with only producer state grows between checkpoints.
 	checkpointBytes = 16 << 20
 
@@ -25,38 +26,13 @@ const (
 	restartBytes   = 256 << 20
 )
 
-// scaled applies Config.CheckpointBytes to an interval between checkpoints.
-func (rt *Runtime) scaled(interval int64) int64 {
-	if rt.CheckpointBytes == 0 {
-		return interval
-	}
-	return interval / minCheckpointBytes * rt.CheckpointBytes
-}
-
-// scaledCount is scaled for the size of a step, which is at least 1 and never grows.
-func (rt *Runtime) scaledCount(n uint64) uint64 {
-	if rt.CheckpointBytes == 0 {
-		return n
-	}
-	return min(n, max(1, n*uint64(rt.CheckpointBytes)/minCheckpointBytes))
-}
-
-// grew counts bytes that a takeover or a restart would have to replay, and requests a checkpoint that cannot wait for
-// the next round of maintenance.
-func (p *Partition) grew(bytes uint64) {
-	if total := p.appendedBytes.Add(bytes); total >= p.checkpointed.Load()+uint64(p.rt.scaled(takeoverBytes)) {
-		p.checkpointed.Store(total)
-		p.rt.urgent.Put(p)
-	}
-}
-
-// saveUrgent saves the checkpoint that grew has requested, unless it can wait for the next request.
+// saveUrgent saves the checkpoint that the appender has requested, unless it can wait for the next request.
 func (p *Partition) saveUrgent() error {
 	st := p.lockState()
-	unsaved := p.appendedBytes.Load() - st.saved.bytes
+	unsaved := p.appender.Appended() - st.saved.bytes
 	p.unlockState()
 	began := p.rt.Clock.Steady()
-	if p.term == nil && unsaved < restartBytes && began < p.rt.restUntil.Load() {
+	if !p.Replicated() && unsaved < restartBytes && began < p.rt.restUntil.Load() {
 		return nil
 	}
 	err := p.SaveCheckpoint(false)
@@ -64,15 +40,15 @@ func (p *Partition) saveUrgent() error {
 	return err
 }
 
-// checkpoint encodes the state. state.mu and producers.mu are held, so neither changes meanwhile.
-func (p *Partition) checkpoint() (body []byte) {
+// checkpointBody encodes the state. state.mu and producers.mu are held, so neither changes meanwhile.
+func (p *Partition) checkpointBody() (body []byte) {
 	st := &p.state
-	st.savesPrioritiesOnce = p.allows(meta.LevelSharedPriorities)
+	st.savesPrioritiesOnce = p.served.Allows(meta.LevelSharedPriorities)
 	offsets, owners := p.commits.Snapshot()
-	body = AppendCheckpointPart(AppendCheckpointHead(nil), func(dst []byte) []byte { return protocol.AppendGroupOffsets(dst, offsets) })
-	body = AppendCheckpointPart(body, func(dst []byte) []byte {
+	body = checkpoint.AppendPart(checkpoint.AppendHead(nil), func(dst []byte) []byte { return protocol.AppendGroupOffsets(dst, offsets) })
+	body = checkpoint.AppendPart(body, func(dst []byte) []byte {
 		for i := range owners {
-			dst = AppendCheckpointPart(dst, owners[i].AppendTo)
+			dst = checkpoint.AppendPart(dst, owners[i].AppendTo)
 		}
 		return dst
 	})
@@ -85,34 +61,16 @@ func (p *Partition) checkpoint() (body []byte) {
 	if st.expires {
 		body[len(body)-1] = 1
 	}
-	body = AppendCheckpointPart(body, st.delays.appendSnapshot)
+	body = checkpoint.AppendPart(body, st.delays.appendSnapshot)
 	body = binary.BigEndian.AppendUint32(body, uint32(len(st.queues)))
 	for _, q := range st.queues {
 		r := q.record()
-		body = AppendCheckpointPart(body, r.AppendTo)
-		body = AppendCheckpointPart(body, q.appendSnapshot)
+		body = checkpoint.AppendPart(body, r.AppendTo)
+		body = checkpoint.AppendPart(body, q.appendSnapshot)
 	}
-	body = AppendCheckpointPart(body, p.producers.appendSnapshot)
+	body = checkpoint.AppendPart(body, p.producers.appendSnapshot)
 	body = binary.BigEndian.AppendUint64(body, uint64(st.now))
-	return appendCheckpointTail(body, st.trim, p.sections())
-}
-
-// appendCheckpointTail completes a body of version 7, and raises its version no further than the content requires.
-func appendCheckpointTail(body []byte, trim protocol.TrimRecord, sections []section) []byte {
-	dated := len(body)
-	if trim == (protocol.TrimRecord{}) {
-		body = binary.BigEndian.AppendUint32(body, 0)
-	} else {
-		body[0] = checkpointTrimmed
-		body = AppendCheckpointPart(body, trim.AppendTo)
-	}
-	trimmed := len(body)
-	if body = appendSections(body, sections); len(body) > trimmed {
-		body[0] = checkpointSectioned
-	} else if body[0] == CheckpointDated {
-		body = body[:dated]
-	}
-	return body
+	return checkpoint.AppendTail(body, st.trim, p.sections())
 }
 
 // SaveCheckpoint writes a checkpoint if enough was appended since the last one; with force, if anything was.
@@ -134,7 +92,7 @@ func (p *Partition) SaveCheckpoint(force bool) error {
 	if errors.Is(err, checkpointfile.ErrChunkLost) {
 		p.forgetChunks()
 	}
-	st.saved.failed = Attempted(p, health.Checkpoint, err) != nil
+	st.saved.failed = p.served.Attempted(health.Checkpoint, err) != nil
 	if err != nil {
 		st.saved.dirty = true
 	}
@@ -145,7 +103,7 @@ func (p *Partition) SaveCheckpoint(force bool) error {
 		return err
 	}
 	st.saved.older, st.saved.index, st.saved.bytes, st.saved.body = st.saved.index, c.index, c.bytes, int64(len(c.body))
-	p.checkpointed.Store(c.bytes)
+	p.appender.Checkpointed(c.bytes)
 	return nil
 }
 
@@ -156,15 +114,15 @@ func (p *Partition) checkpointDue(force bool) bool {
 	defer p.unlockState()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	grown := int64(p.appendedBytes.Load() - st.saved.bytes)
-	interval := int64(takeoverBytes)
+	grown := int64(p.appender.Appended() - st.saved.bytes)
+	interval := int64(appender.TakeoverBytes)
 	switch {
 	case st.saved.dirty || p.commits.Newer(st.saved.index):
-		interval = minCheckpointBytes
+		interval = env.MinCheckpointBytes
 	case d.dirty:
 		interval = checkpointBytes
 	}
-	due := force || st.saved.failed || grown >= max(p.rt.scaled(interval), st.saved.body)
+	due := force || st.saved.failed || grown >= max(p.rt.Scaled(interval), st.saved.body)
 	return due && st.broken == nil && p.log.Written().Index > st.saved.index
 }
 
@@ -176,10 +134,10 @@ var errBackfillRuns = errors.New("a new queue is still reading the topic's older
 type encodedCheckpoint struct {
 	index   uint64 // that it covers
 	newest  uint64 // index that it depends on: committed offsets in the body can be newer than index
-	bytes   uint64 // appendedBytes
+	bytes   uint64 // Appender.Appended
 	body    []byte
-	chunked bool      // it may have chunks
-	chunks  []chunkID // that body refers to
+	chunked bool                 // it may have chunks
+	chunks  []checkpoint.ChunkID // that body refers to
 }
 
 // encodeCheckpoint saves the new chunks and encodes the rest of the state. It returns nil if the state cannot be saved
@@ -193,7 +151,7 @@ func (p *Partition) encodeCheckpoint() (*encodedCheckpoint, error) {
 	if st.broken != nil {
 		return nil, nil
 	}
-	if st.oldestBackfill() != nil && !p.allows(meta.LevelBackfills) {
+	if st.oldestBackfill() != nil && !p.served.Allows(meta.LevelBackfills) {
 		return nil, errBackfillRuns
 	}
 	c := &encodedCheckpoint{chunked: p.usesChunks()}
@@ -203,10 +161,10 @@ func (p *Partition) encodeCheckpoint() (*encodedCheckpoint, error) {
 	d := &p.producers
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	c.index, c.bytes = p.log.Written().Index, p.appendedBytes.Load()
-	c.body = p.checkpoint()
+	c.index, c.bytes = p.log.Written().Index, p.appender.Appended()
+	c.body = p.checkpointBody()
 	c.chunks = p.referencedChunks()
-	c.newest = p.written().Index
+	c.newest = p.served.Written().Index
 	st.saved.dirty, d.dirty = false, false
 	return c, nil
 }
@@ -219,24 +177,17 @@ func (p *Partition) writeCheckpoint(c *encodedCheckpoint) error {
 	if err := p.writeChunks(); err != nil {
 		return err
 	}
-	if p.term != nil { // a failover could truncate what the body describes
+	if p.Replicated() { // a failover could truncate what the body describes
 		if err := p.WaitDurable(context.Background(), c.newest); err != nil {
 			return err
 		}
 	}
-	return p.changeFiles(func() (bool, error) {
+	return p.served.ChangeFiles(func() (bool, error) {
 		if c.chunked {
 			return true, p.log.SaveChunkedCheckpoint(c.index, c.body, c.chunks, p.rt.chunkBytes())
 		}
 		return true, p.log.SaveCheckpoint(c.index, c.body)
 	})
-}
-
-// mayLackRecords reports whether the log is read-only, as it is while a segment is missing. A checkpoint would then
-// keep that segment's records from being replayed once the file is restored.
-func (p *Partition) mayLackRecords() bool {
-	state, _ := p.log.State()
-	return state == protocol.PartitionReadOnly
 }
 
 // dirty reports whether anything changed since the last checkpoint.

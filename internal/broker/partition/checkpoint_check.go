@@ -7,6 +7,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 	"github.com/millrace-mq/millrace/storage"
@@ -24,7 +26,7 @@ var ErrFellBack = errors.New("a checkpoint was moved to quarantine")
 // fallBack handles why, the failure to restore the checkpoint at index. It returns the error for Open or Lead.
 func (p *Partition) fallBack(log *storage.Log, index uint64, why error) error {
 	// The records that a newer checkpoint covers may be newer too, and the next read of a chunk may succeed.
-	if errors.Is(why, storage.ErrNewer) || errors.Is(why, errChunkUnread) {
+	if errors.Is(why, storage.ErrNewer) || errors.Is(why, checkpoint.ErrChunkUnread) {
 		return fmt.Errorf("checkpoint at index %d: %w", index, why)
 	}
 	if err := log.RejectCheckpoint(index); err != nil {
@@ -50,9 +52,9 @@ func (t *scratchTopic) Settings() *catalog.Settings { return &t.settings }
 // Errors: storage.ErrNewer; otherwise why no version can restore it.
 func CheckCheckpoint(body []byte) error { return checkCheckpoint(body, nil) }
 
-func checkCheckpoint(body []byte, chunks chunkLoader) error {
+func checkCheckpoint(body []byte, chunks checkpoint.ChunkLoader) error {
 	now := func() int64 { return 1 }
-	p := New(NewRuntime(Config{Now: now, Clock: wall.New(now, nil), Time: seam.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &scratchTopic{}, 0, 0)
+	p := New(NewRuntime(env.Config{Now: now, Clock: wall.New(now, nil), Time: seam.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &scratchTopic{}, 0, 0)
 	p.scratchChunks = chunks
 	p.commits.BeginRestore(1)
 	st := p.lockState()
@@ -96,7 +98,7 @@ func CheckpointFaults(disk vfs.FS, dir string) (faults []CheckpointFault, err er
 		switch err := checkCheckpoint(body, chunks.Read); {
 		case err == nil:
 			usable = max(usable, index)
-		case errors.Is(err, storage.ErrNewer), errors.Is(err, errChunkUnread):
+		case errors.Is(err, storage.ErrNewer), errors.Is(err, checkpoint.ErrChunkUnread):
 			return nil, fmt.Errorf("%s: %w", name, err)
 		default:
 			faults = append(faults, CheckpointFault{File: name, Err: fmt.Errorf("%w: %w", seam.ErrCheckpoint, err)})

@@ -2,13 +2,13 @@ package partition
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 )
 
@@ -19,54 +19,30 @@ import (
 //	lock ─ cut a chunk ─ unlock ─ write it ─┬─▶ lock ─ encode the rest ─ unlock ─ write the checkpoint
 //	▲───────────────────────────────────────┘
 
-// chunkID is the hash of a chunk's content.
-type chunkID = checkpointfile.ChunkID
-
-// chunkLoader returns the content of a chunk, which is valid until its next call.
-type chunkLoader func(chunkID) ([]byte, error)
-
-// errChunkUnread marks a failure to read a chunk, which says nothing against the checkpoint's format.
-var errChunkUnread = errors.New("cannot read a chunk of the checkpoint")
-
-// read passes the content of a chunk to use. A nil loader, which checks a checkpoint without its chunks, skips it.
-func (load chunkLoader) read(id chunkID, use func([]byte) error) error {
-	if load == nil {
-		return nil
-	}
-	data, err := load(id)
-	if err != nil {
-		return fmt.Errorf("%w: %w", errChunkUnread, err)
-	}
-	return use(data)
-}
-
-// chunkLoader returns the loader for the checkpoint that is being restored.
-func (p *Partition) chunkLoader() chunkLoader {
+// loaderOfChunks returns the loader for the checkpoint that is being restored.
+func (p *Partition) loaderOfChunks() checkpoint.ChunkLoader {
 	if p.log == nil {
 		return p.scratchChunks
 	}
 	return p.log.ChunkLoader()
 }
 
-// leastChunk is the size from which changes are worth a file, given the full size of a chunk.
-func leastChunk(size int) int { return size / 4 }
-
 // chunkBuffers keeps the garbage of a large checkpoint from growing the heap.
 var chunkBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // chunkBytes is the size of a full chunk.
 func (rt *Runtime) chunkBytes() int {
-	return int(min(rt.scaled(checkpointfile.ChunkBytes), checkpointfile.ChunkBytes))
+	return int(min(rt.Scaled(checkpointfile.ChunkBytes), checkpointfile.ChunkBytes))
 }
 
 // usesChunks reports whether checkpoints may have chunks. state.mu is held.
 func (p *Partition) usesChunks() bool {
 	hasChunks := len(p.ids.chunks) > 0 || len(p.state.delays.saved.chunks) > 0 || len(p.state.cron.chunks) > 0
-	return hasChunks || p.allows(meta.LevelChunks)
+	return hasChunks || p.served.Allows(meta.LevelChunks)
 }
 
 // referencedChunks lists the chunks that the body of a checkpoint refers to. state.mu is held.
-func (p *Partition) referencedChunks() []chunkID {
+func (p *Partition) referencedChunks() []checkpoint.ChunkID {
 	list := slices.Concat(p.state.delays.saved.chunks, p.state.cron.chunks)
 	for _, c := range p.ids.chunks {
 		list = append(list, c.id)
@@ -100,7 +76,7 @@ func (p *Partition) cutChunk() bool {
 func (p *Partition) writeChunks() error {
 	for len(p.unwritten) > 0 {
 		buf := p.unwritten[0]
-		if err := p.changeFiles(func() (bool, error) { return false, p.log.SaveChunk(*buf) }); err != nil {
+		if err := p.served.ChangeFiles(func() (bool, error) { return false, p.log.SaveChunk(*buf) }); err != nil {
 			return err
 		}
 		p.unwritten = slices.Delete(p.unwritten, 0, 1)

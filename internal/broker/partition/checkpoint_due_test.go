@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -22,10 +23,10 @@ func TestAStandaloneCheckpointIsDueByBytesIncludingThoseBeforeACrash(t *testing.
 	require.NoError(t, err)
 
 	p := openPartitionOn(t, disk.CrashClean())
-	p.grew(takeoverBytes - uint64(len(batch.Run.Bytes)) - 1)
+	p.appender.CountReplay(appender.TakeoverBytes - uint64(len(batch.Run.Bytes)) - 1)
 	p.rt.MaintainUrgent(t.Context())
 	require.Zero(t, p.state.saved.index)
-	p.grew(1)
+	p.appender.CountReplay(1)
 	p.rt.MaintainUrgent(t.Context())
 	require.Equal(t, end.Index, p.state.saved.index)
 }
@@ -42,15 +43,15 @@ func TestSlowCheckpointsArePostponedUpToALimit(t *testing.T) {
 	saves := func(bytes uint64) bool {
 		end, err := p.log.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, false)
 		require.NoError(t, err)
-		p.grew(bytes)
+		p.appender.CountReplay(bytes)
 		p.rt.MaintainUrgent(t.Context())
 		return p.state.saved.index == end.Index
 	}
-	require.True(t, saves(takeoverBytes))
-	require.False(t, saves(takeoverBytes))
-	require.True(t, saves(restartBytes-takeoverBytes))
+	require.True(t, saves(appender.TakeoverBytes))
+	require.False(t, saves(appender.TakeoverBytes))
+	require.True(t, saves(restartBytes-appender.TakeoverBytes))
 	now.Add(int64(time.Second))
-	require.True(t, saves(takeoverBytes))
+	require.True(t, saves(appender.TakeoverBytes))
 }
 
 // Such a checkpoint would lack the segment's records, and would keep them from being replayed once the file is back.
@@ -67,7 +68,7 @@ func TestNoCheckpointIsSavedWhileASegmentIsMissing(t *testing.T) {
 	first := slices.IndexFunc(files, func(e vfs.Entry) bool { return path.Ext(e.Name) == ".wal" })
 	for name, save := range map[string]func(*testing.T, *Partition){
 		"after a long replay": func(t *testing.T, p *Partition) {
-			p.grew(restartBytes)
+			p.appender.CountReplay(restartBytes)
 			p.rt.MaintainUrgent(t.Context())
 		},
 		"at shutdown": func(t *testing.T, p *Partition) { require.NoError(t, p.Close(storage.ErrClosed)) },

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -15,12 +16,12 @@ const sectionedBody = "090000000400000000000000000000000000000000000000000902000
 	"00000000" + "c80000000161" + "ca000000026263"
 
 // textSections has the tags 200, 201 and so on, which save and restore the given texts.
-func textSections(texts []string) (list []section) {
+func textSections(texts []string) (list []checkpoint.Section) {
 	for i := range texts {
-		list = append(list, section{
-			tag:     sectionTag(200 + i),
-			save:    func(dst []byte) []byte { return append(dst, texts[i]...) },
-			restore: func(b []byte) error { texts[i] = string(b); return nil },
+		list = append(list, checkpoint.Section{
+			Tag:     checkpoint.Tag(200 + i),
+			Save:    func(dst []byte) []byte { return append(dst, texts[i]...) },
+			Restore: func(b []byte) error { texts[i] = string(b); return nil },
 		})
 	}
 	return list
@@ -30,16 +31,16 @@ func TestACheckpointHoldsOnlySectionsWithContent(t *testing.T) {
 	p := openPartition(t)
 	p.lockState()
 	defer p.unlockState()
-	require.Equal(t, p.checkpoint(), appendCheckpointTail(p.checkpoint(), protocol.TrimRecord{}, textSections([]string{"", ""})))
+	require.Equal(t, p.checkpointBody(), checkpoint.AppendTail(p.checkpointBody(), protocol.TrimRecord{}, textSections([]string{"", ""})))
 
 	saved := []string{"a", "", "bc"}
-	require.Equal(t, sectionedBody, hex.EncodeToString(appendCheckpointTail(p.checkpoint(), protocol.TrimRecord{}, textSections(saved))))
+	require.Equal(t, sectionedBody, hex.EncodeToString(checkpoint.AppendTail(p.checkpointBody(), protocol.TrimRecord{}, textSections(saved))))
 	for _, trim := range []protocol.TrimRecord{{}, {Start: 3}} {
-		c, err := ReadCheckpoint(appendCheckpointTail(p.checkpoint(), trim, textSections(saved)))
+		c, err := checkpoint.Read(checkpoint.AppendTail(p.checkpointBody(), trim, textSections(saved)))
 		require.NoError(t, err)
-		require.Equal(t, trim.Start != 0, c.trim != nil)
+		require.Equal(t, trim.Start != 0, c.Trim != nil)
 		restored := make([]string, 3)
-		require.NoError(t, restoreSections(c.sections, textSections(restored)))
+		require.NoError(t, checkpoint.RestoreSections(c.Sections, textSections(restored)))
 		require.Equal(t, saved, restored)
 	}
 }
@@ -61,7 +62,31 @@ func TestUnknownAndMalformedSectionsAreRefused(t *testing.T) {
 		"truncated":  "\x01\x00\x00\x00\x02a",
 		"repeated":   "\x01\x00\x00\x00\x01a\x01\x00\x00\x00\x01a",
 	} {
-		_, err := ReadCheckpoint(append(head, tail...))
-		require.ErrorIs(t, err, ErrCheckpointFormat, name)
+		_, err := checkpoint.Read(append(head, tail...))
+		require.ErrorIs(t, err, checkpoint.ErrFormat, name)
+	}
+}
+
+// trimmedBody is a checkpoint of version 8, without groups, queues or producers.
+const trimmedBody = "0800000004000000000000000000000000000000000000000009020000000000000000000000000000000680000000000000000000000003e800000018000000000000010200000000000003040000000000000506"
+
+func TestACheckpointCarriesTheLastTrim(t *testing.T) {
+	p := openPartition(t)
+	want := protocol.TrimRecord{Start: 0x0102, Keep: 0x0304, Explicit: 0x0506}
+	st := p.lockState()
+	defer p.unlockState()
+	require.EqualValues(t, checkpoint.VersionDated, p.checkpointBody()[0], "without a TRIM record the version stays 7")
+	st.trim = want
+	require.Equal(t, trimmedBody, hex.EncodeToString(p.checkpointBody()))
+
+	st.trim = protocol.TrimRecord{}
+	body, err := hex.DecodeString(trimmedBody)
+	require.NoError(t, err)
+	_, err = p.restoreCheckpoint(body)
+	require.NoError(t, err)
+	require.Equal(t, want, st.trim)
+	for n := range body {
+		_, err := checkpoint.Read(body[:n])
+		require.ErrorIs(t, err, checkpoint.ErrFormat)
 	}
 }

@@ -48,7 +48,7 @@ func (p *Partition) sealOverdue(log *storage.Log, s *catalog.Settings) (overdue 
 		return false, err
 	}
 	if dirty, _ := log.Dirty(math.MaxUint64); dirty == 0 {
-		err = p.seal()
+		err = p.served.Seal()
 	}
 	return true, err
 }

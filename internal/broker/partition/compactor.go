@@ -83,8 +83,8 @@ func (rt *Runtime) Compact(ctx context.Context) {
 // compact runs one compaction and reports its result.
 func (p *Partition) compact(ctx context.Context) {
 	rt := p.rt
-	run, wanted := p.compactLog, p.compacts
-	if !p.compacts() {
+	run, wanted := p.compactLog, p.served.Compacts
+	if !p.served.Compacts() {
 		run = p.thinLog
 		wanted = func() bool { return p.Held() != nil && p.thins(p.topic.Settings()) }
 		if p.log != nil && p.purgeDue(p.log, p.topic.Settings()) {
@@ -107,20 +107,20 @@ func (p *Partition) compact(ctx context.Context) {
 		rt.compactor.want(p, false)
 	}
 	if !ended {
-		err = Attempted(p, health.Compaction, err)
+		err = p.served.Attempted(health.Compaction, err)
 	}
 	switch {
 	case err == nil:
 		rt.Counts.Compactions.Add(1)
 	case !ended && p.Failed(err):
 		rt.Counts.CompactionErrors.Add(1)
-		rt.Log.Warn("cannot compact a partition now", "error", p.at(err))
+		rt.Log.Warn("cannot compact a partition now", "error", p.served.At(err))
 	}
 	if r.Damaged > 0 {
 		rt.Log.Error("damaged segments are not compacted", "topic", p.topic.Name(), "partition", p.number)
 	}
 	if r.Rewritten > 0 {
-		p.writer.FilesChanged()
+		p.served.Replication().FilesChanged()
 		p.forgetSweeps()
 		rt.Log.Info("compacted", "topic", p.topic.Name(), "partition", p.number, "segments", r.Rewritten, "records", r.Records,
 			"bytes_before", r.Before, "bytes_after", r.After)
@@ -129,7 +129,7 @@ func (p *Partition) compact(ctx context.Context) {
 
 // compactLog compacts the sealed segments before laggedPin.
 func (p *Partition) compactLog(ctx context.Context) (r storage.CompactReport, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return r, err
 	}
@@ -137,7 +137,7 @@ func (p *Partition) compactLog(ctx context.Context) (r storage.CompactReport, er
 		return r, err
 	}
 	if p.sealWanted.Swap(false) {
-		if err := p.seal(); err != nil {
+		if err := p.served.Seal(); err != nil {
 			return r, err
 		}
 	}
@@ -154,15 +154,15 @@ func (p *Partition) compactLog(ctx context.Context) (r storage.CompactReport, er
 	p.unlockState()
 	pin, err := p.laggedPin(log)
 	if err == nil { // the acks of messages must be committed before the messages are removed
-		err = p.flush(ctx)
+		err = p.served.Flush(ctx)
 	}
-	if err == nil && p.term != nil {
-		err = p.awaitFollowers(ctx)
+	if err == nil && p.Replicated() {
+		err = p.served.AwaitFollowers(ctx)
 	}
 	if err != nil {
 		return r, err
 	}
-	if held := p.writer.Replicated(); held < pin { // a follower that lags would need a snapshot
+	if held := p.served.Replication().Replicated(); held < pin { // a follower that lags would need a snapshot
 		pin = held + 1
 	}
 	rate := max(0, p.rt.CompactRate())
@@ -210,7 +210,7 @@ func (p *Partition) tombstonesDue(log *storage.Log, s *catalog.Settings, pin uin
 // Cleanup describes the partition and its last compaction.
 func (p *Partition) Cleanup() protocol.CleanupItem {
 	it := protocol.CleanupItem{Partition: p.number}
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		it.Status = code.CodeOf(err).Code
 		return it
@@ -229,10 +229,10 @@ func (p *Partition) Cleanup() protocol.CleanupItem {
 
 // CompactSoon queues a compaction that first seals the active segment.
 func (p *Partition) CompactSoon() error {
-	if _, err := p.ready(); err != nil {
+	if _, err := p.served.Ready(); err != nil {
 		return err
 	}
-	if !p.compacts() {
+	if !p.served.Compacts() {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "topic " + p.topic.Name() + " has cleanup = " + p.topic.Settings().Cleanup.String(),
 			Setting: "cleanup", Hint: "set cleanup to compact, or to compact,delete"}
 	}
@@ -240,9 +240,6 @@ func (p *Partition) CompactSoon() error {
 	p.rt.compactor.want(p, true)
 	return nil
 }
-
-// compacts reports whether the topic's cleanup policy includes compaction.
-func (p *Partition) compacts() bool { return p.topic.Settings().Cleanup&protocol.CleanupCompact != 0 }
 
 // HoldCompaction cancels a running compaction and keeps others from starting until release is called.
 func (p *Partition) HoldCompaction() (release func()) {

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -140,7 +141,7 @@ func (c *Consumer) Lease(credit int, dst []protocol.Grant) (grants []protocol.Gr
 		full = q.machine.InFlight(c.options.Consumer) >= int(q.spec.Settings.Get(protocol.SettingConsumerInFlight))
 		full = full || c.options.Ascending && more // the ready messages are before its position
 		q.waiting.Add(&c.turn, full)
-		p.rt.Counts.noteLimits(met)
+		p.rt.Counts.NoteLimits(met)
 	}
 	st.closeReader()
 	verifyFrom := c.firstVerified()
@@ -186,11 +187,11 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 		credit = min(credit, q.allowance())
 	}
 	var limits queue.Outcome
-	if p.noSpaceToLease() && q.machine.Ready() > 0 {
+	if p.appender.NoSpaceToLease() && q.machine.Ready() > 0 {
 		_ = p.noteRefused(q.generation, activity.OfDelivery, errNoSpaceToLease) // it returns its argument
 	}
-	if p.noSpaceToLease() && q.machine.Counts().Leased == 0 { // an error ends the subscription, which running jobs need for their acks
-		return dst, 0, met, p.at(errNoSpaceToLease)
+	if p.appender.NoSpaceToLease() && q.machine.Counts().Leased == 0 { // an error ends the subscription, which running jobs need for their acks
+		return dst, 0, met, p.served.At(errNoSpaceToLease)
 	}
 	if q.holdsTooMuch() {
 		credit, limits = 0, queue.MetHoldLimit
@@ -206,7 +207,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 		met = limits | q.machine.LeaseFiltered(r, filter, st.now, &st.leases, &st.record)
 		again = len(st.leases.Grants) == 0 && len(st.record.Items) > 0 // the record filled up with expiries
 		again = again && st.steps > 0 && st.readError == nil
-		p.rt.Counts.noteSuperseded(st.record.Items)
+		p.rt.Counts.NoteSuperseded(st.record.Items)
 		st.collect()
 	}
 	q.requestRedriveSearch()
@@ -249,7 +250,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 // leaseRequest returns a request of the consumer, without credit. state.mu is held.
 func (c *Consumer) leaseRequest(log *storage.Log) queue.LeaseRequest {
 	r := c.queue.messageReads(log)
-	r.Consumer, r.Holder, r.Term = c.options.Consumer, c.options.Holder, c.queue.part.writer.Term()
+	r.Consumer, r.Holder, r.Term = c.options.Consumer, c.options.Holder, c.queue.part.served.Replication().Term()
 	r.MinVisibility = c.visibility
 	return r
 }
@@ -275,7 +276,7 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 		p.unlockState()
 		return 0, NoSubscription(p.topic.Name(), q.spec.Name)
 	}
-	now, timed := st.now, st.meters != nil && p.rt.Counts.Settles.Load()%timedOneOf == 0
+	now, timed := st.now, st.meters != nil && p.rt.Counts.Settles.Load()%env.TimedOneOf == 0
 	st.record.Generation = q.generation
 	q.machine.Mark = p.deadLetterMark(q)
 	leased := int64(0)
@@ -307,7 +308,7 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 	machine, record := c.queue.machine, &c.queue.part.state.record
 	if it.Verb == protocol.SettleSnooze {
-		if err := c.queue.part.requireLevel(meta.LevelSnooze); err != nil {
+		if err := c.queue.part.served.RequireLevel(meta.LevelSnooze); err != nil {
 			return err
 		}
 	}
@@ -328,7 +329,7 @@ func (c *Consumer) settle(it *protocol.SettleItem, now int64) error {
 	if !c.options.LateAcks || it.Records != 1 || !errors.Is(err, protocol.LeaseLost) {
 		return err
 	}
-	if it.Lease == protocol.AnyLease && it.Verb != protocol.SettleRelease && it.Verb != protocol.SettleDead && c.queue.part.allows(meta.LevelAnyLease) {
+	if it.Lease == protocol.AnyLease && it.Verb != protocol.SettleRelease && it.Verb != protocol.SettleDead && c.queue.part.served.Allows(meta.LevelAnyLease) {
 		return c.settleAnyLease(*it, now)
 	}
 	if it.Verb == protocol.SettleAck && machine.AckUnleased(it.Base, now, record) {
@@ -343,7 +344,7 @@ func (p *Partition) appendSettled(log *storage.Log, q *queueState) (index uint64
 	st := &p.state
 	st.collect()
 	dying := st.dying
-	index, err = p.appendRecords(log, p.visibleWhenDurable.Load())
+	index, err = p.appendRecords(log, p.served.VisibleWhenDurable())
 	if dying && err == nil {
 		boundary.Reached("dying-appended")
 		p.rt.deadLetters.pending.Put(p)
@@ -359,7 +360,7 @@ func (p *Partition) appendSettled(log *storage.Log, q *queueState) (index uint64
 func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	q := c.queue
 	p := q.part
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return err
 	}
@@ -368,7 +369,7 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	if !errors.As(why, &corrupt) && !errors.As(why, &outside) {
 		return why
 	}
-	recoverable := p.recoverable(why)
+	recoverable := p.served.Recoverable(why)
 	if recoverable {
 		p.Verify(corrupt.From) // slicing a frame does not record its damage
 	}
@@ -386,7 +387,7 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 	for i := range grants {
 		it := protocol.SettleItem{Verb: protocol.SettleRelease, Lease: grants[i].Lease, Base: grants[i].Base, Records: grants[i].Records}
 		if err := q.machine.Settle(c.options.Consumer, &it, now, &st.record); err != nil && !errors.Is(err, protocol.LeaseLost) {
-			p.rt.Log.Error("cannot release a lease", "error", p.at(err))
+			p.rt.Log.Error("cannot release a lease", "error", p.served.At(err))
 		}
 	}
 	remedy := ""
@@ -399,7 +400,7 @@ func (c *Consumer) Undeliverable(grants []protocol.Grant, why error) error {
 				st.collect()
 			}
 		}
-		p.rt.Log.Error("damaged messages are marked as dead in a queue", "subscription", q.spec.Name, "error", p.at(why))
+		p.rt.Log.Error("damaged messages are marked as dead in a queue", "subscription", q.spec.Name, "error", p.served.At(why))
 	} else {
 		q.trimTo(log.Start())
 		for i := range grants { // a gap after the start of the log
@@ -451,8 +452,8 @@ func (c *Consumer) end(grace int64) {
 	}
 	ready, damage := q.machine.Ready() > 0, c.damage
 	p.unlockState(q)
-	p.handOverFor(damage) // only now, because a handover would refuse the release of its unsent grants
-	q.refresh(ready)      // pass on a wake-up that it did not use
+	p.served.HandOverFor(damage) // only now, because a handover would refuse the release of its unsent grants
+	q.refresh(ready)             // pass on a wake-up that it did not use
 }
 
 // refresh is wakeNext after a change that may have freed the in-flight slots or keys of waiting consumers.

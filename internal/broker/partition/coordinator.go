@@ -263,14 +263,14 @@ func (c Coordinator) decide(ctx context.Context, id string, planned plan) (d dec
 	case logs && err != nil:
 		return d, err
 	case logs:
-		if err := p.awaitCommit(ctx, decided); err != nil {
+		if err := p.served.AwaitCommit(ctx, decided); err != nil {
 			return d, undecided(err)
 		}
 		return d, nil
 	}
 	// The answer comes from memory, which may be ahead of the commit, or be that of a former leader.
-	if unsure := errors.Join(p.awaitCommit(ctx, decided), p.Barrier(ctx)); unsure != nil {
-		if p.term == nil {
+	if unsure := errors.Join(p.served.AwaitCommit(ctx, decided), p.Barrier(ctx)); unsure != nil {
+		if !p.Replicated() {
 			return d, undecided(unsure)
 		}
 		return d, &protocol.Error{Code: protocol.NotLeader, Detail: "the transaction coordinator has another leader"}

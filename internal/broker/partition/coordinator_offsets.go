@@ -25,6 +25,6 @@ func HoldOffset(ctx context.Context, p *Partition, r txn.Pending) error {
 		}
 		return err
 	case <-ctx.Done():
-		return p.at(errors.Join(protocol.UnknownOutcome, ctx.Err()))
+		return p.served.At(errors.Join(protocol.UnknownOutcome, ctx.Err()))
 	}
 }

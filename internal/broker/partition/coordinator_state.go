@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -14,14 +16,6 @@ import (
 
 // timeoutsPerStep bounds the transactions that one step of the timers aborts.
 const timeoutsPerStep = 100
-
-// CoordinatorCounts are the counters of a node's transaction coordinators.
-type CoordinatorCounts struct {
-	Commits, Aborts atomic.Uint64 // of open transactions, for any reason
-	Timeouts        atomic.Uint64
-	Fenced          atomic.Uint64 // requests
-	Evictions       atomic.Uint64 // IDs that were forgotten before their retention had passed
-}
 
 // coordinatorState is the state of a partition of txncall.Topic. It changes only after its record was appended, so
 // rebuildState leaves it alone. Its methods require state.mu.
@@ -92,17 +86,17 @@ func (c *coordinatorState) interrupt() {
 }
 
 // coordinatorSection is the checkpoint section of transactional IDs.
-func (p *Partition) coordinatorSection() section {
+func (p *Partition) coordinatorSection() checkpoint.Section {
 	c := &p.coordinator
-	return section{
-		tag: 20,
-		save: func(dst []byte) []byte {
+	return checkpoint.Section{
+		Tag: 20,
+		Save: func(dst []byte) []byte {
 			if c.ids == nil {
 				return dst
 			}
 			return c.ids.AppendSnapshot(dst)
 		},
-		restore: func(b []byte) error {
+		Restore: func(b []byte) error {
 			if p.transactions.restored {
 				return nil
 			}
@@ -143,7 +137,7 @@ func (p *Partition) measureCoordinator() {
 // Size returns the number of the coordinator's IDs and of their open transactions; 0 if another node leads it.
 func (c Coordinator) Size() (ids, open int) {
 	state := &c.part.coordinator
-	if c.part.gone.Load() != nil {
+	if c.part.served.Retired() {
 		return 0, 0
 	}
 	return int(state.known.Load()), int(state.open.Load())
@@ -182,13 +176,13 @@ func (p *Partition) logChange(c *txncoord.Change) (serial uint64, err error) {
 	}
 	// No limit and no full disk may keep a transaction open, because it holds back readers and retention. The limits
 	// on BEGIN records also bound the END records.
-	room := freeSpace
+	room := appender.Request
 	if c.Continues { // it must add the partitions of its offsets before it can commit
-		room = reserveSpace
+		room = appender.State
 	}
 	switch {
 	case c.End != nil:
-		r.Serial, room = x.outbox.NextSerial(now), reserveSpace
+		r.Serial, room = x.outbox.NextSerial(now), appender.State
 	case len(r.Shares) == 0:
 		r.Serial = x.outbox.NextSerial(now)
 	default:

@@ -31,7 +31,7 @@ func (s Stretch) last(n, start, end uint64) uint64 {
 // CountMessages returns the number of messages in the partition, without the aborted ones. It reads all of the log in which
 // compaction or a repair has left gaps.
 func CountMessages(p *Partition) (messages uint64, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return 0, err
 	}

@@ -3,7 +3,6 @@ package partition
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker/boundary"
@@ -11,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -22,7 +22,7 @@ const CronPartition = 0
 
 // CronCounts returns the number of recurring schedules, and of those that cannot publish. It takes no lock.
 func (p *Partition) CronCounts() (schedules, blocked uint64) {
-	if p.gone.Load() != nil {
+	if p.served.Retired() {
 		return 0, 0
 	}
 	return uint64(p.state.cron.schedules.Load()), uint64(p.state.cron.blocked.Load())
@@ -72,7 +72,7 @@ const fewSchedules = 1000
 func (p *Partition) admitCron(r *cronwire.Record, created bool) error {
 	table := &p.state.cron.table
 	if created && table.Len() >= fewSchedules {
-		if err := p.requireLevel(meta.LevelManySchedules); err != nil {
+		if err := p.served.RequireLevel(meta.LevelManySchedules); err != nil {
 			refusal := *code.CodeOf(err)
 			refusal.Detail = fmt.Sprintf("more than %d recurring schedules in a topic: %s", fewSchedules, refusal.Detail)
 			return &refusal
@@ -122,8 +122,8 @@ func (p *Partition) changeCron(ctx context.Context, name string, decide func(t *
 	case r != nil:
 		return info, p.WaitDurable(ctx, index)
 	}
-	if err := p.flush(ctx); err != nil { // the answer may rest on a record that is not committed yet
-		return info, p.at(err)
+	if err := p.served.Flush(ctx); err != nil { // the answer may rest on a record that is not committed yet
+		return info, p.served.At(err)
 	}
 	return info, refusal
 }
@@ -176,7 +176,7 @@ func (p *Partition) AppendOccurrences(ctx context.Context, frames []byte) error 
 	if err == nil && run.Frames > 0 {
 		err = p.appendOccurrences(run)
 	}
-	index := p.written().Index
+	index := p.served.Written().Index
 	p.unlockState()
 	if err != nil {
 		return err
@@ -220,11 +220,7 @@ func (p *Partition) appendOccurrences(run protocol.Run) error {
 	if err := cmp.Or(p.destination(), p.backlogRefusesOccurrences()); err != nil {
 		return err
 	}
-	entries := []storage.Entry{{Run: run}}
-	if _, err := p.write(entries, freeSpace, true); err != nil {
-		if err = p.at(err); !errors.Is(err, protocol.NotLeader) {
-			p.appendFailed(err)
-		}
+	if _, err := p.appender.Append(appender.Messages, true, storage.Entry{Run: run}); err != nil {
 		return err
 	}
 	boundary.Reached("cron-appended")
@@ -233,8 +229,6 @@ func (p *Partition) appendOccurrences(run protocol.Run) error {
 	for _, q := range p.state.queues {
 		q.meter.comingScheduled += run.Records
 	}
-	p.count(entries...)
-	p.appendWorked()
 	p.rt.Counts.CronPublished.Add(run.Records)
 	return nil
 }
@@ -242,7 +236,7 @@ func (p *Partition) appendOccurrences(run protocol.Run) error {
 // backlogRefusesOccurrences is backlogFull, except that it accepts refused occurrences once other messages have
 // overtaken them. Producers retry more often, so they would otherwise take all the room. state.mu is held.
 func (p *Partition) backlogRefusesOccurrences() error {
-	c, end := &p.state.cron, p.written().Offset
+	c, end := &p.state.cron, p.served.Written().Offset
 	if c.fullAt != 0 && end > c.fullAt {
 		return nil
 	}

@@ -3,6 +3,7 @@ package partition
 import (
 	"encoding/binary"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 )
 
@@ -21,7 +22,7 @@ func (c *cronState) dropStaleChunks() {
 
 // cutChunk encodes the next chunk into buf, unless too little has changed.
 func (c *cronState) cutChunk(buf *[]byte, size int) (cut bool) {
-	*buf, cut = c.table.CutChunk(*buf, leastChunk(size), size)
+	*buf, cut = c.table.CutChunk(*buf, checkpoint.LeastChunk(size), size)
 	if cut {
 		c.chunks = append(c.chunks, checkpointfile.IDOf(*buf))
 	}
@@ -44,19 +45,19 @@ func (c *cronState) saveChunked(dst []byte) []byte {
 }
 
 // restoreChunked reads the section that saveChunked appended, and its chunks one at a time.
-func (c *cronState) restoreChunked(b []byte, load chunkLoader) error {
-	r := checkpointReader{b: b}
+func (c *cronState) restoreChunked(b []byte, load checkpoint.ChunkLoader) error {
+	r := checkpoint.Reader{Rest: b}
 	loader := c.table.NewLoader()
-	c.accepted, c.chunks = r.u64(), nil
-	for range r.count(8) {
-		id := r.u64()
-		if err := load.read(id, loader.LoadChunk); err != nil {
+	c.accepted, c.chunks = r.U64(), nil
+	for range r.Count(8) {
+		id := r.U64()
+		if err := load.Read(id, loader.LoadChunk); err != nil {
 			return err
 		}
 		c.chunks = append(c.chunks, id)
 	}
-	if r.bad {
-		return ErrCheckpointFormat
+	if r.Bad {
+		return checkpoint.ErrFormat
 	}
-	return loader.LoadRest(r.b)
+	return loader.LoadRest(r.Rest)
 }

@@ -9,6 +9,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/wait"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 )
 
 const (
@@ -36,7 +38,7 @@ func (c *cronPublisher) routes() (list []cronRoute) {
 	defer c.turn.Unlock()
 	var again []*Partition
 	for _, p := range c.pending.Take() {
-		if p.gone.Load() != nil {
+		if p.served.Retired() {
 			continue
 		}
 		targets := p.lockState().cron.table.Targets()
@@ -53,7 +55,7 @@ func (c *cronPublisher) routes() (list []cronRoute) {
 }
 
 // RunCron publishes pending occurrences until ctx ends. Routes are served concurrently, so that a partition which has
-// no leader delays only its own occurrences. A route that failed is retried within retryPause.
+// no leader delays only its own occurrences. A route that failed is retried within env.RetryPause.
 func (rt *Runtime) RunCron(ctx context.Context) {
 	type result struct {
 		route     cronRoute
@@ -82,7 +84,7 @@ func (rt *Runtime) RunCron(ctx context.Context) {
 			if !r.published {
 				failed[r.route] = true
 				if retry == nil {
-					retry = time.After(retryPause)
+					retry = time.After(env.RetryPause)
 				}
 			}
 		}
@@ -114,7 +116,7 @@ func (r cronRoute) publish(ctx context.Context) bool {
 		return false // reported as the partition's health
 	}
 	frames, last, err := st.cron.table.Batch(r.to)
-	index := p.written().Index
+	index := p.served.Written().Index
 	p.unlockState()
 	if err == nil && len(frames) > 0 {
 		err = r.send(ctx, frames, index)
@@ -138,7 +140,7 @@ func (r cronRoute) publish(ctx context.Context) bool {
 
 // send passes frames to their partition once the CRON_FIRE records up to index are committed.
 func (r cronRoute) send(ctx context.Context, frames []byte, index uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
+	ctx, cancel := context.WithTimeout(ctx, served.CommitTimeout)
 	defer cancel()
 	p := r.from
 	if p.log.Durable().Index < index {

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/cron"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -19,13 +20,13 @@ type cronState struct {
 	part *Partition // immutable
 
 	// guarded by state.mu
-	table      cron.Table   // only in CronPartition
-	chunks     []chunkID    // in which the table is saved
-	accepted   uint64       // the highest ticket of an occurrence that was appended here
-	offset     int64        // state.offset at the last step
-	owners     *cron.Owners // the server's at the last step
-	fullAt     uint64       // the end offset when max_backlog last refused occurrences; 0 once any were appended
-	quietUntil int64        // steady time until which no further refusal of an owner is logged
+	table      cron.Table           // only in CronPartition
+	chunks     []checkpoint.ChunkID // in which the table is saved
+	accepted   uint64               // the highest ticket of an occurrence that was appended here
+	offset     int64                // state.offset at the last step
+	owners     *cron.Owners         // the server's at the last step
+	fullAt     uint64               // the end offset when max_backlog last refused occurrences; 0 once any were appended
+	quietUntil int64                // steady time until which no further refusal of an owner is logged
 
 	// written under state.mu
 	schedules, blocked atomic.Int64
@@ -50,7 +51,7 @@ func (c *cronState) appendSnapshot(dst []byte) []byte {
 
 func (c *cronState) restore(b []byte) error {
 	if len(b) < 8 {
-		return ErrCheckpointFormat
+		return checkpoint.ErrFormat
 	}
 	c.accepted = binary.BigEndian.Uint64(b)
 	return c.table.Restore(b[8:])
@@ -93,7 +94,7 @@ func (c *cronState) routing() cron.Routing {
 // write appends and applies a CRON record.
 func (c *cronState) write(r *cronwire.Record, now int64) (index uint64, err error) {
 	if err := c.part.rt.RaiseFormat(); err != nil {
-		return 0, c.part.at(err)
+		return 0, c.part.served.At(err)
 	}
 	if index, err = c.part.appendControl(protocol.ControlCron, r.AppendTo(nil)); err != nil {
 		return 0, err

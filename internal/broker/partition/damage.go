@@ -1,13 +1,11 @@
 package partition
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -15,61 +13,24 @@ import (
 // notDelivered begins the reason with which clients nack the messages of a frame that arrived damaged.
 const notDelivered = "not delivered: "
 
-// otherCopies is seam.Copies.OtherCopies; a standalone partition has none.
-func (p *Partition) otherCopies() int {
-	if w, ok := p.writer.(seam.Copies); ok {
-		return w.OtherCopies()
-	}
-	return 0
-}
-
-// recoverable reports whether err is damage to a frame that another replica may hold intact. A damaged replica counts,
-// because its damage may be in other frames.
-func (p *Partition) recoverable(err error) bool {
-	if _, corrupt := errors.AsType[*storage.CorruptError](err); !corrupt {
-		return false
-	}
-	return p.otherCopies() > 0
-}
-
-// handOverFor starts a handover if err is recoverable, and reports that. The caller must then leave its work pending.
-func (p *Partition) handOverFor(err error) bool {
-	if !p.recoverable(err) {
-		return false
-	}
-	p.writer.(seam.Copies).ReadFailed(err)
-	return true
-}
-
-// handOverUnlessLost is handOverFor, but only while another replica may have the message. It is for dead letters, which
-// no operator can discard while they are pending.
-func (p *Partition) handOverUnlessLost(offset uint64, err error) bool {
-	return p.recoverable(err) && !p.writer.(seam.Copies).MessageLost(offset) && p.handOverFor(err)
-}
-
 // replayState replays the log after index. It fails at damage if another replica may have the frames, because the next
 // checkpoint would take the skipped records from every replica. Otherwise it uses lenient, so that one of them leads.
 func (p *Partition) replayState(log *storage.Log, index uint64, lenient func(uint64, func(protocol.Frame) error) error, f func(protocol.Frame) error) error {
-	if p.needsIntactLog(index) {
+	if p.served.NeedsIntactLog(index) {
 		return log.ReplayIntact(index, f)
 	}
 	return lenient(index, f)
 }
 
-// needsIntactLog reports whether another replica may have what is damaged here after an index.
-func (p *Partition) needsIntactLog(index uint64) bool {
-	return p.otherCopies() > 0 && !p.writer.(seam.Copies).DamageLost(index)
-}
-
 // releaseDamaged turns the nacks of recoverable damage into releases, which use no attempt. Frames leave by sendfile,
 // so a consumer can be the first to see damage. Reading the frame records it, and the next delivery hands over.
 func (p *Partition) releaseDamaged(items []protocol.SettleItem) {
-	if p.term == nil {
+	if !p.Replicated() {
 		return
 	}
 	for i := range items {
 		it := &items[i]
-		if it.Verb == protocol.SettleNack && strings.HasPrefix(it.Reason, notDelivered) && p.recoverable(p.verify(it.Base)) {
+		if it.Verb == protocol.SettleNack && strings.HasPrefix(it.Reason, notDelivered) && p.served.Recoverable(p.verify(it.Base)) {
 			*it = protocol.SettleItem{Verb: protocol.SettleRelease, Lease: it.Lease, Base: it.Base, Records: it.Records}
 		}
 	}
@@ -90,7 +51,7 @@ func (c *Consumer) verifyRetries(log *storage.Log, grants []protocol.Grant, firs
 	if !c.options.Detached || !slices.ContainsFunc(grants, due) {
 		return
 	}
-	if c.queue.part.otherCopies() == 0 {
+	if c.queue.part.served.OtherCopies() == 0 {
 		return
 	}
 	r := log.FrameReader()
@@ -118,7 +79,7 @@ func (q *queueState) reportDamage(damage *storage.CorruptError) (remedy string) 
 	}
 	if remedy != q.loggedRemedy {
 		q.loggedRemedy = remedy
-		p.rt.Log.Error("a queue waits for damaged messages", "error", p.at(damage), "remedy", remedy)
+		p.rt.Log.Error("a queue waits for damaged messages", "error", p.served.At(damage), "remedy", remedy)
 	}
 	return remedy
 }

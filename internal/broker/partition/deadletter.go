@@ -11,6 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/queuesettings"
@@ -80,7 +82,7 @@ func DyingEnd(p *Partition) (end uint64) {
 // deadLetters is the work list of dead-lettering. The package comment describes the protocol.
 type deadLetters struct {
 	pending *wait.Pool[*Partition]
-	turn    longLock // held during a round, so that no message is moved twice at a time
+	turn    env.LongLock // held during a round, so that no message is moved twice at a time
 }
 
 // RunDeadLetters calls DeadLetter whenever messages are pending, until ctx ends.
@@ -95,7 +97,7 @@ func (rt *Runtime) RunDeadLetters(ctx context.Context) {
 		case <-retry.C:
 		}
 		if rt.DeadLetter(ctx) {
-			retry.Reset(retryPause)
+			retry.Reset(env.RetryPause)
 		}
 	}
 }
@@ -105,9 +107,9 @@ func (rt *Runtime) DeadLetter(ctx context.Context) (left bool) {
 	defer rt.HoldDeadLetters()()
 	var again []*Partition
 	for _, p := range rt.deadLetters.pending.Take() {
-		if err := Attempted(p, health.DeadLetters, p.deadLetter(ctx)); p.Failed(err) && ctx.Err() == nil {
+		if err := p.served.Attempted(health.DeadLetters, p.deadLetter(ctx)); p.Failed(err) && ctx.Err() == nil {
 			rt.Counts.DeadLetterErrors.Add(1)
-			rt.Log.Warn("cannot move dead messages to the dead-letter topic now", "error", p.at(err))
+			rt.Log.Warn("cannot move dead messages to the dead-letter topic now", "error", p.served.At(err))
 			again = append(again, p)
 		}
 	}
@@ -119,14 +121,6 @@ func (rt *Runtime) DeadLetter(ctx context.Context) (left bool) {
 func (rt *Runtime) HoldDeadLetters() (release func()) {
 	rt.deadLetters.turn.Lock()
 	return rt.deadLetters.turn.Unlock
-}
-
-// deadLetterMark is where the dead letters of q end now; 0 if there are none yet.
-func (s *scope) deadLetterMark(q *queueState) uint64 {
-	if q.spec.DeadLetter == protocol.NoDeadLetter {
-		return 0
-	}
-	return s.topic.DeadLetterMark(q.spec.DeadLetter, s.number)
 }
 
 // deadLetter moves the partition's pending messages until none is left or each queue has failed.
@@ -211,7 +205,7 @@ func (s *letterSender) send(ctx context.Context, dying []queue.Dying, search boo
 	}
 	// The SETTLE that marked them must be committed before their letters, or they could die twice. On a cluster
 	// this also confirms leadership after end was read, so the letters of any later leader come after end.
-	if err := s.from.flush(ctx); err != nil {
+	if err := s.from.served.Flush(ctx); err != nil {
 		return nil, err
 	}
 	frames, n, err := s.compose(missing)
@@ -266,13 +260,13 @@ func (s *letterSender) compose(dying []queue.Dying) (frames []byte, n int, err e
 	}
 	now, letters := s.from.rt.Now(), 0
 	for ; n < len(dying) && len(frames)+batch.Size() < deadLetterBytes; n++ {
-		rec, lane, err := readRecord(r, dying[n].Offset)
+		rec, lane, err := logread.Record(r, dying[n].Offset)
 		switch {
-		case err != nil && !unreadable(err), s.from.handOverUnlessLost(dying[n].Offset, err):
+		case err != nil && !logread.Unreadable(err), s.from.served.HandOverUnlessLost(dying[n].Offset, err):
 			return nil, 0, err
 		case err != nil:
 			if !s.from.compacted([]protocol.Grant{{Base: dying[n].Offset, Records: 1}}, protocol.NoStop) { // expected in a share group
-				s.from.rt.Log.Error("cannot read a dead message; its dead letter has no value", "offset", dying[n].Offset, "error", s.from.at(err))
+				s.from.rt.Log.Error("cannot read a dead message; its dead letter has no value", "offset", dying[n].Offset, "error", s.from.served.At(err))
 			}
 			rec = protocol.Record{Headers: s.source.Unreadable(&dying[n], now)}
 		case rec.Span > 1 && rec.Offset != dying[n].Offset: // an opaque frame has one letter, that of its first offset
@@ -311,19 +305,19 @@ func offsetsOf(dying []queue.Dying) []uint64 {
 //
 // Durability: the letters that it finds are committed.
 func (p *Partition) FindLetters(ctx context.Context, q *LetterQuery) (found []uint64, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return nil, err
 	}
 	end := log.Written().Offset
-	if err := p.flush(ctx); err != nil {
-		return nil, p.at(err)
+	if err := p.served.Flush(ctx); err != nil {
+		return nil, p.served.At(err)
 	}
 	wanted := make(map[uint64]bool, len(q.Offsets))
 	for _, offset := range q.Offsets {
 		wanted[offset] = true
 	}
-	err = scanRecords(log, q.From, end, p.handOverUnlessLost, func(r *protocol.Record) {
+	err = logread.ScanRecordsBetween(log, q.From, end, p.served.HandOverUnlessLost, func(r *protocol.Record) {
 		if offset, mine := q.Source.Offset(r.Headers); mine && wanted[offset] && !p.predates(q, offset, r) {
 			found, wanted[offset] = append(found, offset), false
 		}
@@ -354,9 +348,9 @@ func (p *Partition) AppendLetters(ctx context.Context, q *LetterQuery, frames []
 
 // appendLettersOnce searches and appends under one lock.
 func (p *Partition) appendLettersOnce(ctx context.Context, q *LetterQuery, run protocol.Run) (end storage.End, appended bool, err error) {
-	if p.term != nil {
-		p.term.receiving.Lock()
-		defer p.term.receiving.Unlock()
+	if p.Replicated() {
+		p.receiving.Lock()
+		defer p.receiving.Unlock()
 		if q.From < p.log.Written().Offset {
 			if found, err := p.FindLetters(ctx, q); err != nil || len(found) > 0 {
 				return end, false, err
@@ -369,28 +363,6 @@ func (p *Partition) appendLettersOnce(ctx context.Context, q *LetterQuery, run p
 
 // deadLetterBytes is the size at which a batch of dead letters is closed.
 const deadLetterBytes = 1 << 20
-
-// readRecord returns a copy of the record at offset, and its lane.
-func readRecord(r *storage.FrameReader, offset uint64) (protocol.Record, protocol.Lane, error) {
-	f, err := r.Excerpt(offset)
-	if err != nil {
-		return protocol.Record{}, protocol.LaneNormal, err
-	}
-	rec, err := RecordAt(f, offset)
-	if err != nil {
-		return rec, protocol.LaneNormal, err
-	}
-	prelude := f.Prelude()
-	return rec, prelude.EffectiveLane(), nil
-}
-
-// unreadable distinguishes permanent read errors from transient disk errors.
-func unreadable(err error) bool {
-	var corrupt *storage.CorruptError
-	var outside *storage.RangeError
-	return errors.As(err, &corrupt) || errors.As(err, &outside) || errors.Is(err, storage.ErrNoFrame) ||
-		errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.BadFrame)
-}
 
 // markDead records that the letters of dying are committed.
 func (p *Partition) markDead(ctx context.Context, q *queueState, dying []queue.Dying) error {
@@ -412,7 +384,7 @@ func (p *Partition) markDead(ctx context.Context, q *queueState, dying []queue.D
 	}
 	q.wakeNext(ready) // an ordered key is free
 	p.rt.Counts.Dead.Add(uint64(len(dying)))
-	return p.awaitCommit(ctx, index)
+	return p.served.AwaitCommit(ctx, index)
 }
 
 // source identifies q in its dead letters.
@@ -420,59 +392,10 @@ func (q *queueState) source() LetterSource {
 	return LetterSource{Topic: q.part.topic.Name(), Partition: q.part.number, Subscription: q.spec.Name, Generation: q.generation}
 }
 
-// ScanRecords flushes the log and calls f for every record from offset on, skipping damage and compaction gaps.
-//
-// Errors: those of the disk and ctx.
-func ScanRecords(ctx context.Context, log *storage.Log, offset uint64, f func(*protocol.Record)) error {
-	written := log.Written()
-	if err := log.Sync(ctx); err != nil {
-		return err
+// deadLetterMark is where the dead letters of q end now; 0 if there are none yet.
+func (p *Partition) deadLetterMark(q *queueState) uint64 {
+	if q.spec.DeadLetter == protocol.NoDeadLetter {
+		return 0
 	}
-	return scanRecords(log, offset, written.Offset, func(uint64, error) bool { return false }, f)
-}
-
-// scanRecords calls f for the records in [offset, end), which are visible. It skips each damaged offset unless failAt
-// says otherwise.
-func scanRecords(log *storage.Log, offset, end uint64, failAt func(uint64, error) bool, f func(*protocol.Record)) error {
-	return scanRecordsUntil(log, offset, end, failAt, func(r *protocol.Record) bool {
-		f(r)
-		return false
-	})
-}
-
-// scanRecordsUntil calls visit for the records in [offset, end), until visit returns true. It calls failAt for each
-// damaged offset: if that returns true, the scan fails with the damage, and otherwise it skips the offset.
-func scanRecordsUntil(log *storage.Log, offset, end uint64, failAt func(offset uint64, damage error) bool, visit func(*protocol.Record) (done bool)) error {
-	r := log.FrameReader()
-	defer r.Close()
-	for offset = max(offset, log.Start()); offset < end; {
-		frame, err := r.Offset(offset)
-		if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
-			damageEnd := max(corrupt.To, offset+1) // always make progress
-			damageEnd = min(damageEnd, end)
-			for ; offset < damageEnd; offset++ {
-				if failAt(offset, err) {
-					return err
-				}
-			}
-			continue
-		}
-		if gap, ok := errors.AsType[*storage.GapError](err); ok {
-			offset = gap.Next
-			continue
-		}
-		if errors.Is(err, storage.ErrNoFrame) { // a hole up to the end
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		for it := protocol.Records(frame); it.Next(); {
-			if visit(&it.Record) {
-				return nil
-			}
-		}
-		_, offset = frame.Span()
-	}
-	return nil
+	return p.topic.DeadLetterMark(q.spec.DeadLetter, p.number)
 }

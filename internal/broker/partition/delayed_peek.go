@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -74,7 +75,7 @@ func PeekDelayed(ctx context.Context, p *Partition, m *jobwire.DelayedPeek, cont
 // delayedItem describes a ticket, with its first message if its record is readable.
 func delayedItem(r *storage.FrameReader, t schedule.Ticket, content bool) jobwire.Delayed {
 	d := jobwire.Delayed{Index: t.Index, Due: uint64(t.Due), Size: t.Size, Lane: protocol.LaneNormal}
-	f, err := readScheduled(r, t)
+	f, err := logread.Scheduled(r, t)
 	if err != nil {
 		return d
 	}

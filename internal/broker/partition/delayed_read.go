@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -45,11 +46,11 @@ func (p *Partition) findScheduled(ctx context.Context, r *storage.FrameReader, t
 		err = p.log.Replay(0, func(f protocol.Frame) error {
 			if holds(f) {
 				place = f.Index()
-				return errSearchEnded
+				return logread.ErrSearchEnded
 			}
 			return ctx.Err()
 		})
-		if err == nil || errors.Is(err, errSearchEnded) {
+		if err == nil || errors.Is(err, logread.ErrSearchEnded) {
 			record, err = r.Read(place)
 		}
 	}
@@ -58,7 +59,7 @@ func (p *Partition) findScheduled(ctx context.Context, r *storage.FrameReader, t
 			Detail: fmt.Sprintf("%s/%d has no ticket %d, or no longer has its message", p.topic.Name(), p.number, ticket)}
 	}
 	if err != nil {
-		return nil, p.at(err)
+		return nil, p.served.At(err)
 	}
 	return protocol.Scheduled(record)
 }

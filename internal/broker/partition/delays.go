@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -79,7 +80,7 @@ func (d *delayQueue) toRecords(runs []storage.Entry) (records []byte, err error)
 	records = d.records[:0]
 	ends := make([]int, 0, 8)
 	for i := range runs {
-		err := eachFrame(runs[i].Run.Bytes, func(f protocol.Frame) error {
+		err := logread.EachFrame(runs[i].Run.Bytes, func(f protocol.Frame) error {
 			records, err = protocol.AppendSchedule(records, f)
 			return err
 		})
@@ -159,7 +160,7 @@ func (d *dueBatches) read(log *storage.Log, lose func(schedule.Ticket, error) er
 			left = len(d.tickets) - i
 			break
 		}
-		f, err := readScheduled(r, t)
+		f, err := logread.Scheduled(r, t)
 		if err != nil {
 			if err := lose(t, err); err != nil {
 				return len(d.tickets) - i, err
@@ -172,13 +173,4 @@ func (d *dueBatches) read(log *storage.Log, lose func(schedule.Ticket, error) er
 	}
 	d.tickets = append(kept, d.tickets[len(d.tickets)-left:]...)
 	return left, nil
-}
-
-// readScheduled returns the message frame that a ticket's record holds.
-func readScheduled(r *storage.FrameReader, t schedule.Ticket) (protocol.Frame, error) {
-	f, err := r.Read(t.Place())
-	if err != nil {
-		return nil, err
-	}
-	return protocol.Scheduled(f)
 }

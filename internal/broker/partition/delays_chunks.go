@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 )
 
@@ -29,7 +30,7 @@ const (
 
 // savedDelays is what the chunks have of a delay queue.
 type savedDelays struct {
-	chunks  []chunkID
+	chunks  []checkpoint.ChunkID
 	records int      // in the chunks
 	upTo    uint64   // the chunks have the tickets up to this one
 	changed []uint64 // those of them that have changed since; a ticket may repeat
@@ -98,13 +99,13 @@ func (d *delayQueue) appendUnsaved(w *ticketWriter, most int) (changes int, upTo
 // cutChunk encodes the next chunk into buf, unless too little has changed.
 func (d *delayQueue) cutChunk(buf *[]byte, size int) bool {
 	s := &d.saved
-	if (d.Len()+len(s.changed))*ticketBytes <= leastChunk(size) {
+	if (d.Len()+len(s.changed))*ticketBytes <= checkpoint.LeastChunk(size) {
 		return false
 	}
 	w := ticketWriter{b: (*buf)[:0]}
 	changes, upTo := d.appendUnsaved(&w, size/ticketBytes+1)
 	*buf = w.b
-	if w.records*ticketBytes <= leastChunk(size) {
+	if w.records*ticketBytes <= checkpoint.LeastChunk(size) {
 		return false
 	}
 	s.chunks = append(s.chunks, checkpointfile.IDOf(w.b))
@@ -143,12 +144,12 @@ func (d *delayQueue) saveChunked(dst []byte) []byte {
 }
 
 // restoreChunked reads the section that saveChunked appended, and its chunks one at a time.
-func (d *delayQueue) restoreChunked(b []byte, load chunkLoader, now int64) error {
+func (d *delayQueue) restoreChunked(b []byte, load checkpoint.ChunkLoader, now int64) error {
 	d.reset(now)
-	s, r := &d.saved, checkpointReader{b: b}
-	for range r.count(8) {
-		id := r.u64()
-		err := load.read(id, func(data []byte) error {
+	s, r := &d.saved, checkpoint.Reader{Rest: b}
+	for range r.Count(8) {
+		id := r.U64()
+		err := load.Read(id, func(data []byte) error {
 			records, err := d.applyChunk(data)
 			s.records += records
 			return err
@@ -158,33 +159,33 @@ func (d *delayQueue) restoreChunked(b []byte, load chunkLoader, now int64) error
 		}
 		s.chunks = append(s.chunks, id)
 	}
-	s.upTo = r.u64()
-	if r.bad {
-		return ErrCheckpointFormat
+	s.upTo = r.U64()
+	if r.Bad {
+		return checkpoint.ErrFormat
 	}
 	d.OnChange = s.noteChange // the rest is not in the chunks
-	_, err := d.applyChunk(r.b)
+	_, err := d.applyChunk(r.Rest)
 	return err
 }
 
 // applyChunk applies the records of a chunk, and counts them.
 func (d *delayQueue) applyChunk(b []byte) (records int, err error) {
-	r := checkpointReader{b: b}
+	r := checkpoint.Reader{Rest: b}
 	var ticket uint64
-	for ; len(r.b) > 0; records++ {
-		ticket += uint64(r.varint())
-		size := r.uvarint()
-		if size == 0 && !r.bad {
+	for ; len(r.Rest) > 0; records++ {
+		ticket += uint64(r.Varint())
+		size := r.Uvarint()
+		if size == 0 && !r.Bad {
 			d.Fired(ticket)
 			continue
 		}
 		t := schedule.Ticket{Index: ticket, Size: uint32(size - 1)}
-		if distance := r.uvarint(); distance > 0 {
+		if distance := r.Uvarint(); distance > 0 {
 			t.Carried = ticket + distance
 		}
-		t.Due = int64(r.u64())
-		if r.bad || size-1 > math.MaxUint32 {
-			return records, ErrCheckpointFormat
+		t.Due = int64(r.U64())
+		if r.Bad || size-1 > math.MaxUint32 {
+			return records, checkpoint.ErrFormat
 		}
 		known := d.Len()
 		if d.Add(t); d.Len() == known { // Add has only updated its place

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -39,7 +40,7 @@ func (q *queueState) countDiscarded(items []protocol.Settled, now int64) {
 			continue
 		}
 		d := &q.meter.discards
-		if age(d.at, now) > discardMemory {
+		if env.Age(d.at, now) > discardMemory {
 			d.messages = 0
 		}
 		*d = discards{messages: d.messages + lost.messages, offset: lost.offset, at: now}
@@ -50,8 +51,8 @@ func (q *queueState) countDiscarded(items []protocol.Settled, now int64) {
 
 // read returns what the diagnosis says of them.
 func (d *discards) read(partition uint32, now int64) activity.Discards {
-	if d.messages == 0 || age(d.at, now) > discardMemory {
+	if d.messages == 0 || env.Age(d.at, now) > discardMemory {
 		return activity.Discards{}
 	}
-	return activity.Discards{Jobs: d.messages, Last: &activity.Job{Partition: partition, Offset: d.offset}, Ago: age(d.at, now)}
+	return activity.Discards{Jobs: d.messages, Last: &activity.Job{Partition: partition, Offset: d.offset}, Ago: env.Age(d.at, now)}
 }

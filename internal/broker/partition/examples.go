@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -51,7 +52,7 @@ type slowestJob struct {
 }
 
 func (s *slowestJob) add(took time.Duration, now int64) {
-	if age(s.since, now) > slowestMemory {
+	if env.Age(s.since, now) > slowestMemory {
 		*s = slowestJob{previous: s.current, since: now}
 	}
 	s.current = max(s.current, took, 1)

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -119,7 +120,7 @@ func (q *queueState) trimOnce(log *storage.Log, start uint64) (more bool, err er
 		p.unlockState()
 		return false, nil
 	}
-	end := min(start, q.machine.Floor()+p.rt.scaledCount(trimStep))
+	end := min(start, q.machine.Floor()+p.rt.ScaledCount(trimStep))
 	q.trimTo(end)
 	p.unlockState(q)
 	return end < start, nil
@@ -133,7 +134,7 @@ type RetentionUsed struct{ Age, Size float64 }
 // instead of blocking on state.mu, and does nothing if wait gives up.
 func EachRetentionUsed(p *Partition, wait func() bool, f func(subscription string, used RetentionUsed)) {
 	s := p.topic.Settings()
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil || s.Cleanup&protocol.CleanupDelete == 0 || s.Policy == protocol.RetainInterest {
 		return
 	}
@@ -162,7 +163,7 @@ func ageUsed(log *storage.Log, offset uint64, limit time.Duration, now int64) fl
 	if limit == 0 {
 		return 0
 	}
-	since := appendedAt(log, offset)
+	since := logread.AppendedAt(log, offset)
 	if since == 0 {
 		return 0
 	}

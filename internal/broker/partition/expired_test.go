@@ -7,13 +7,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 func TestAQueueDropsRemovedMessagesInSteps(t *testing.T) {
 	p := openPartition(t)
-	p.rt.CheckpointBytes = 2 * minCheckpointBytes / trimStep // a step has two offsets
+	p.rt.CheckpointBytes = 2 * env.MinCheckpointBytes / trimStep // a step has two offsets
 	p.applySubscription(p.log, &protocol.SubscriptionRecord{Action: protocol.SubscriptionCreated, Generation: 1}, 1)
 	for range 5 {
 		_, err := p.Append([]storage.Entry{batchOf(t, protocol.Prelude{})}, true)

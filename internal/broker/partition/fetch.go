@@ -42,14 +42,14 @@ func (s Stretch) End() uint64 {
 }
 
 func (s Stretch) span() (*storage.Log, span, error) {
-	log, err := s.p.ready()
+	log, err := s.p.served.Ready()
 	switch {
 	case err != nil:
 		return nil, nil, err
 	case s.history:
 		return log, log.History(), nil
-	case s.p.hidden.Load() > log.Start():
-		return log, trimmedLog{log, s.p.hidden.Load()}, nil
+	case s.p.served.Hidden() > log.Start():
+		return log, trimmedLog{log, s.p.served.Hidden()}, nil
 	}
 	return log, log, nil
 }
@@ -104,7 +104,7 @@ func (s Stretch) Resolve(pos protocol.Position) (uint64, error) {
 	case protocol.PositionTime:
 		offset, err := where.SeekTime(int64(min(pos.Value, 1<<63-1)))
 		if err != nil {
-			return 0, p.at(err)
+			return 0, p.served.At(err)
 		}
 		if s.uncommitted {
 			return offset, nil
@@ -112,11 +112,11 @@ func (s Stretch) Resolve(pos protocol.Position) (uint64, error) {
 		return min(p.skipAborted(offset), s.End()), nil
 	case protocol.PositionOffset:
 		if _, err := where.Seek(pos.Value); err != nil {
-			return 0, p.at(err)
+			return 0, p.served.At(err)
 		}
 		return pos.Value, nil
 	}
-	return 0, p.at(&protocol.Error{Code: protocol.BadRequest, Detail: "unknown position kind", Actual: uint64(pos.Kind)})
+	return 0, p.served.At(&protocol.Error{Code: protocol.BadRequest, Detail: "unknown position kind", Actual: uint64(pos.Kind)})
 }
 
 // ResolveStop is Resolve, but accepts offsets outside the log.
@@ -143,20 +143,20 @@ func (s Stretch) Seek(offset uint64) (storage.Cursor, error) {
 	}
 	c, err := where.Seek(offset)
 	if err != nil {
-		return c, s.p.at(err)
+		return c, s.p.served.At(err)
 	}
 	return c, nil
 }
 
 // Next returns the whole frames at c and advances c.
 func (p *Partition) Next(c *storage.Cursor, stop uint64, size int64) (storage.Section, error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return storage.Section{}, err
 	}
 	section, err := log.Next(c, stop, size)
 	if err != nil {
-		return section, p.at(err)
+		return section, p.served.At(err)
 	}
 	return section, nil
 }
@@ -167,7 +167,7 @@ func (p *Partition) Verify(offset uint64) {
 }
 
 func (p *Partition) verify(offset uint64) error {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -25,7 +26,7 @@ func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending) error {
 	case e.Kind == flow.KindResult:
 		return flow.CheckResult(e.Result)
 	}
-	if p.compacts() {
+	if p.served.Compacts() {
 		return flow.Refusal("topic %s is compacted, which would remove the links between steps and the results of parts", p.topic.Name())
 	}
 	if err := flow.CheckSteps(flow.Messages(m.Shares...)); err != nil {
@@ -35,7 +36,7 @@ func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending) error {
 	if err != nil {
 		return err
 	}
-	parent := p.addressOf(m.Input.Acks[0].Base)
+	parent := p.served.AddressOf(m.Input.Acks[0].Base)
 	for _, s := range m.Shares {
 		if txn.Addressed(s.Frames) {
 			return flow.Refusal("a step cannot be a redriven message")
@@ -64,15 +65,10 @@ func PrepareFlow(p *Partition, m *txn.Request, e *flow.Ending) error {
 	return source.addressSteps(m, e)
 }
 
-// addressOf returns the value of flow.HeaderParent for the steps that the job at an offset returns.
-func (p *Partition) addressOf(job uint64) string {
-	return protocol.Address{Topic: p.topic.Name(), Partition: p.number, Offset: job}.String()
-}
-
 // checkStepHeaders refuses verified frames whose headers do not follow flow.Plan, which a client need not use. A callback
 // with its own flow.HeaderBatch would close another batch, and leave its own open.
 func checkStepHeaders(frames []byte, parent string) error {
-	return eachFrame(frames, func(f protocol.Frame) error {
+	return logread.EachFrame(frames, func(f protocol.Frame) error {
 		for it := protocol.Records(f); it.Next(); {
 			headers := it.Record.Headers
 			for _, name := range [...]string{flow.HeaderParts, flow.HeaderBatch} {
@@ -110,7 +106,7 @@ func (p *Partition) checkCallback(callback protocol.Frame) error {
 
 // checkTargets refuses steps that would leave their queue, and those for which their batch could not wait.
 func (s *stepSource) checkTargets(m *txn.Request, e *flow.Ending) error {
-	home := s.part.asTarget()
+	home := s.part.served.AsTarget()
 	delayed := slices.ContainsFunc(s.ownFrames(m, e), flow.Delayed)
 	isBatch := e.Kind == flow.KindBatch
 	leavesTopic := !isBatch && m.Shares[e.Share].Target.Topic != home.Topic
@@ -126,10 +122,6 @@ func (s *stepSource) checkTargets(m *txn.Request, e *flow.Ending) error {
 			"let the callback return that step")
 	}
 	return nil
-}
-
-func (p *Partition) asTarget() txn.Target {
-	return txn.Target{Topic: p.topic.Name(), ID: p.topic.ID(), Partition: p.number}
 }
 
 // ownShare returns the share of a transaction for its source, whose topic may have been restored under another name.
@@ -173,13 +165,10 @@ func (p *Partition) appendResult(job uint64, e *flow.Ending) error {
 	if run.Frames == 0 {
 		return flow.Refusal("the result is empty; ack the job instead")
 	}
-	end, err := p.writeFinishing([]storage.Entry{{Run: run}}, freeSpace, p.rt.relays.bytes.Load(), false)
+	end, err := p.appender.AppendEnding(p.rt.relays.bytes.Load(), false, storage.Entry{Run: run})
 	if err != nil {
-		err = p.at(err)
-		p.appendFailed(err)
 		return err
 	}
-	p.grew(uint64(len(run.Bytes)))
 	e.ResultIndex, e.ResultBytes, e.Result = end.Index+1-uint64(run.Frames), uint32(len(e.Result)), ""
 	return nil
 }
@@ -225,12 +214,12 @@ func (p *Partition) replayFlow(f protocol.Frame) error {
 // storesAtOnce reports whether the steps in the partition itself follow their TXN record without waiting for its commit.
 // That saves a flush for each step of a chain. It is safe if nobody sees them before both are committed.
 func (p *Partition) storesAtOnce(r *txn.Record) bool {
-	return r.Flow != nil && p.ownShare(r).Frames != nil && p.visibleWhenDurable.Load()
+	return r.Flow != nil && p.ownShare(r).Frames != nil && p.served.VisibleWhenDurable()
 }
 
 // storeOwnShares appends the pending shares for the partition itself. After a failure, the relay tries again. state.mu is held.
 func (p *Partition) storeOwnShares() {
-	x, self := &p.transactions, p.asTarget()
+	x, self := &p.transactions, p.served.AsTarget()
 	d := txn.Delivery{Source: txn.Source{Topic: self.ID, Partition: p.number}, Parcels: x.outbox.Next(self)}
 	if p.appendParcels(&d) != nil {
 		return

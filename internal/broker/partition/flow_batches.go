@@ -10,6 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -127,7 +129,7 @@ func (p *Partition) advanceBatches(log *storage.Log, q *queueState) (more bool, 
 	if err == nil {
 		err = p.appendCallbacks(q, complete)
 	}
-	if lacksSpace(err) {
+	if appender.LacksSpace(err) {
 		q.waitingCallbacks.add(complete, err, st.now)
 	} else if err != nil {
 		for _, b := range complete {
@@ -155,7 +157,7 @@ func (p *Partition) appendCallbacks(q *queueState, complete []*batches.Batch) er
 		stored[b] = true
 		f, err := q.callbackFrame(b)
 		if err != nil {
-			return p.at(err)
+			return p.served.At(err)
 		}
 		if f == nil {
 			continue
@@ -168,12 +170,11 @@ func (p *Partition) appendCallbacks(q *queueState, complete []*batches.Batch) er
 	if run.Frames == 0 {
 		return nil
 	}
-	if _, err := p.writeFinishing([]storage.Entry{{Run: run}}, reserveSpace, 0, p.visibleWhenDurable.Load()); err != nil {
-		return p.at(err)
+	if _, err := p.appender.Append(appender.Due, p.served.VisibleWhenDurable(), storage.Entry{Run: run}); err != nil {
+		return err
 	}
 	boundary.Reached("callback-appended")
 	p.state.feed(run.Bytes)
-	p.count(storage.Entry{Run: run})
 	return nil
 }
 
@@ -186,7 +187,7 @@ func (st *state) saveBatches(dst []byte) []byte {
 	}
 	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
 		if table := st.queues[generation].batches; !table.Unused() {
-			dst = AppendCheckpointPart(binary.BigEndian.AppendUint32(dst, generation), table.AppendSnapshot)
+			dst = checkpoint.AppendPart(binary.BigEndian.AppendUint32(dst, generation), table.AppendSnapshot)
 		}
 	}
 	return dst
@@ -195,12 +196,12 @@ func (st *state) saveBatches(dst []byte) []byte {
 // restoreBatches reads the checkpoint section.
 func (st *state) restoreBatches(b []byte) (err error) {
 	st.hasFlows = true
-	for c := (checkpointReader{b: b}); err == nil && len(c.b) > 0; {
-		q := st.queues[c.u32()]
-		if q == nil || c.bad {
-			return ErrCheckpointFormat
+	for c := (checkpoint.Reader{Rest: b}); err == nil && len(c.Rest) > 0; {
+		q := st.queues[c.U32()]
+		if q == nil || c.Bad {
+			return checkpoint.ErrFormat
 		}
-		q.batches, err = batches.Restore(c.part())
+		q.batches, err = batches.Restore(c.Part())
 	}
 	st.noteDeadSteps()
 	return err

@@ -103,14 +103,14 @@ func (c *flowCancellation) repeat(ctx context.Context, step func(*queueState) (j
 		if err == nil {
 			_, err = p.advanceBatches(c.log, q)
 		}
-		index, ready := p.written().Index, q.machine.Ready() > 0
+		index, ready := p.served.Written().Index, q.machine.Ready() > 0
 		p.unlockState(q)
 		if err := cmp.Or(err, failed); err != nil {
 			return err
 		}
 		p.WakeTail(false)
 		q.refresh(ready)
-		if err := p.awaitCommit(ctx, index); err != nil || !again {
+		if err := p.served.AwaitCommit(ctx, index); err != nil || !again {
 			return err
 		}
 		if err := p.checkNotHeld([]uint64{job}); err != nil {
@@ -136,7 +136,7 @@ func (c *flowCancellation) cancelCurrent(q *queueState, job uint64) (again bool,
 	case q.machine.State(job) == protocol.StateDead: // its letter is not stored yet
 		steps, err := readDyingSteps(c.log, []uint64{job})
 		if err != nil {
-			return false, c.part.at(err)
+			return false, c.part.served.At(err)
 		}
 		q.logDeaths(steps)
 		return c.cancelEnded(q, job), nil

@@ -2,6 +2,8 @@ package partition
 
 import (
 	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -37,7 +39,7 @@ func (c *longestChain) note(job uint64, r *txn.Record, e *flow.Ending, now int64
 	}
 }
 
-func (c *longestChain) isRecent(now int64) bool { return age(c.at, now) < activity.Window }
+func (c *longestChain) isRecent(now int64) bool { return env.Age(c.at, now) < activity.Window }
 
 func (c *longestChain) isLong(now int64) bool { return c.step >= activity.LongChain && c.isRecent(now) }
 
@@ -79,6 +81,6 @@ func (q *queueState) isReadyWithoutKey(log *storage.Log, offset uint64) bool {
 	if len(items) == 0 || items[0].Offset != offset || items[0].State != protocol.StateReady {
 		return false
 	}
-	record, _, err := readRecord(q.part.state.reader(log), offset)
+	record, _, err := logread.Record(q.part.state.reader(log), offset)
 	return err == nil && record.Key == nil
 }

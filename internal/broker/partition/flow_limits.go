@@ -28,7 +28,7 @@ func (q *queueState) finishesBatchesFirst() bool {
 	if q.batches.Empty() {
 		return false
 	}
-	diskFull := q.part.diskFull()
+	diskFull := q.part.appender.DiskFull()
 	return diskFull || q.hasManyBatches()
 }
 

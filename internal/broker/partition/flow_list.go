@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -27,9 +28,9 @@ func ListFlows(ctx context.Context, p *Partition, queue string, after flow.Curso
 	if err != nil {
 		return flow.Page{}, err
 	}
-	l := flowLister{search: jobSearch{part: p, log: log, queue: queue}, records: recordCursor{reader: log.FrameReader()},
+	l := flowLister{search: jobSearch{part: p, log: log, queue: queue}, records: logread.Cursor{Reader: log.FrameReader()},
 		after: after, limit: min(max(limit, 1), flow.MaxPage)}
-	defer l.records.reader.Close()
+	defer l.records.Reader.Close()
 	_, q, err := l.search.lockQueue()
 	if err != nil {
 		return flow.Page{}, err
@@ -53,7 +54,7 @@ func ListFlows(ctx context.Context, p *Partition, queue string, after flow.Curso
 // flowLister is one call of ListFlows.
 type flowLister struct {
 	search  jobSearch // names the queue
-	records recordCursor
+	records logread.Cursor
 	after   flow.Cursor
 	limit   int
 	page    flow.Page
@@ -88,7 +89,7 @@ func (l *flowLister) addBatches(ctx context.Context, parents []uint64) error {
 		records := protocol.Records(callback)
 		records.Next()
 		origin := l.originOf(records.Record.Headers)
-		l.add(flow.Open{Origin: origin, Batches: 1, Offset: parent}, l.records.at(parent).Headers)
+		l.add(flow.Open{Origin: origin, Batches: 1, Offset: parent}, l.records.At(parent).Headers)
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -118,11 +119,11 @@ func (l *flowLister) addJobs(ctx context.Context) error {
 		jobs, from = q.machine.Peek(protocol.StateAny, from, listedTogether, jobs[:0])
 		p.unlockState()
 		for _, job := range jobs {
-			record := l.records.at(job.Offset)
-			if isDiskFailure(l.records.err) {
-				return p.at(l.records.err)
+			record := l.records.At(job.Offset)
+			if logread.IsDiskFailure(l.records.Err) {
+				return p.served.At(l.records.Err)
 			}
-			if _, hasParent := record.Headers.Get(flow.HeaderParent); hasParent && l.records.mayBeStep(&record) {
+			if _, hasParent := record.Headers.Get(flow.HeaderParent); hasParent && l.records.MayBeStep(&record) {
 				l.add(flow.Open{Origin: l.originOf(record.Headers), Jobs: 1, Offset: job.Offset}, record.Headers)
 			}
 		}
@@ -133,9 +134,9 @@ func (l *flowLister) addJobs(ctx context.Context) error {
 func (l *flowLister) addDelayed(ctx context.Context) error {
 	var failed error
 	err := l.search.part.eachTicket(ctx, 0, func(t schedule.Ticket) bool {
-		f, err := readScheduled(l.records.reader, t)
-		if isDiskFailure(err) && !isMissingFrame(err) {
-			failed = l.search.part.at(err)
+		f, err := logread.Scheduled(l.records.Reader, t)
+		if logread.IsDiskFailure(err) && !logread.IsMissingFrame(err) {
+			failed = l.search.part.served.At(err)
 		}
 		if err != nil {
 			return failed == nil
@@ -144,7 +145,7 @@ func (l *flowLister) addDelayed(ctx context.Context) error {
 		if generation, addressed := flow.Addressee(&prelude); addressed && generation != l.search.generation {
 			return true
 		}
-		if step, isStep := delayedStep(f); isStep {
+		if step, isStep := logread.DelayedStep(f); isStep {
 			l.add(flow.Open{Origin: l.originOf(step.Headers), Delayed: 1, Offset: protocol.NoStop, Ticket: t.Index}, step.Headers)
 		}
 		return true

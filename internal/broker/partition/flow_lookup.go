@@ -2,7 +2,6 @@ package partition
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -86,7 +86,7 @@ func (j *jobSearch) findNext(ctx context.Context) error {
 	find := jobwire.Find{SourceTopic: j.next.SourceTopic, SourcePartition: j.next.SourcePartition, Serial: j.next.Serial}
 	at, index, err := lastOfShare(ctx, j.log, &find, logindex.Range{First: j.decided, Last: math.MaxUint64})
 	if err != nil {
-		return j.part.at(err)
+		return j.part.served.At(err)
 	}
 	if j.waiting = index == 0 && pending; index != 0 {
 		j.placeNext(at, index)
@@ -167,7 +167,7 @@ func (j *jobSearch) followStep(ctx context.Context) (moved bool, err error) {
 func (j *jobSearch) readLabels() {
 	frames := j.log.FrameReader()
 	defer frames.Close()
-	r, _, err := readRecord(frames, j.Offset)
+	r, _, err := logread.Record(frames, j.Offset)
 	if err != nil {
 		return
 	}
@@ -184,7 +184,7 @@ func lastOfShare(ctx context.Context, log *storage.Log, m *jobwire.Find, within 
 	frames := log.FrameReader()
 	defer frames.Close()
 	source := txn.Source{Topic: m.SourceTopic, Partition: m.SourcePartition}
-	_, err = scanRanges(ctx, log, []logindex.Range{within}, within, func(relay protocol.Frame) (bool, error) {
+	_, err = logread.ScanRanges(ctx, log, []logindex.Range{within}, within, func(relay protocol.Frame) (bool, error) {
 		a, ok := txnstate.AnnouncementIn(relay)
 		if !ok || a.Source != source || a.Serial != m.Serial {
 			return ok && a.Source == source && a.Serial > m.Serial, nil // shares arrive in order
@@ -192,7 +192,7 @@ func lastOfShare(ctx context.Context, log *storage.Log, m *jobwire.Find, within 
 		var f protocol.Frame
 		for i := relay.Index() + 1; i <= a.Last; i++ {
 			var err error
-			if f, err = frames.Read(i); isDiskFailure(err) && i <= log.Written().Index && !isMissingFrame(err) {
+			if f, err = frames.Read(i); logread.IsDiskFailure(err) && i <= log.Written().Index && !logread.IsMissingFrame(err) {
 				return false, err
 			}
 			if err != nil || !a.Covers(f) { // a crash has cut the share off, and another record announces the rest
@@ -212,8 +212,6 @@ func lastOfShare(ctx context.Context, log *storage.Log, m *jobwire.Find, within 
 	return at, index, err
 }
 
-func isMissingFrame(err error) bool { return errors.Is(err, storage.ErrNoFrame) }
-
 // FindStep executes JOB_FIND.
 //
 // Errors: protocol.UnknownJob; those of the log and of ctx.
@@ -225,7 +223,7 @@ func FindStep(ctx context.Context, p *Partition, m *jobwire.Find) (jobwire.Posit
 	at, index, err := searchShare(ctx, log, m)
 	switch {
 	case err != nil:
-		return at, p.at(err)
+		return at, p.served.At(err)
 	case index == 0:
 		return at, (&jobSearch{part: p}).unknown("no longer has the next job of the chain")
 	}
@@ -235,7 +233,7 @@ func FindStep(ctx context.Context, p *Partition, m *jobwire.Find) (jobwire.Posit
 // searchShare is lastOfShare for the whole log. A serial is about the time of its decision, so it begins around that time.
 func searchShare(ctx context.Context, log *storage.Log, m *jobwire.Find) (jobwire.Position, uint64, error) {
 	indexAt := func(d time.Duration) uint64 {
-		return indexBefore(log, max(0, int64(min(m.Serial, math.MaxInt64/2))+int64(d))) + 1
+		return logread.IndexBefore(log, max(0, int64(min(m.Serial, math.MaxInt64/2))+int64(d))) + 1
 	}
 	early, late := indexAt(-100*time.Millisecond), indexAt(5*time.Second)
 	search := func(first, last uint64) (jobwire.Position, uint64, error) {
@@ -257,15 +255,15 @@ func searchShare(ctx context.Context, log *storage.Log, m *jobwire.Find) (jobwir
 //
 // Errors: protocol.UnknownJob; those of the log and of ctx.
 func ReadResult(ctx context.Context, p *Partition, m *jobwire.ResultRead) (page jobwire.ResultPage, err error) {
-	log, err := p.ready() // a committed result does not change, so any leader may answer
+	log, err := p.served.Ready() // a committed result does not change, so any leader may answer
 	if err != nil {
 		return page, err
 	}
 	frames := log.FrameReader()
 	defer frames.Close()
 	f, err := frames.Read(m.Index + uint64(m.From/flow.ResultChunk))
-	if isDiskFailure(err) && !isMissingFrame(err) {
-		return page, p.at(err)
+	if logread.IsDiskFailure(err) && !logread.IsMissingFrame(err) {
+		return page, p.served.At(err)
 	}
 	if err == nil {
 		offset, chunk := flow.ResultIn(f)
@@ -273,7 +271,7 @@ func ReadResult(ctx context.Context, p *Partition, m *jobwire.ResultRead) (page 
 			return jobwire.ResultPage{Data: string(chunk[from:min(from+flow.ResultPage, len(chunk))])}, ctx.Err()
 		}
 	}
-	if p.handOverFor(err) { // another replica may have it
+	if p.served.HandOverFor(err) { // another replica may have it
 		return page, &protocol.Error{Code: protocol.Throttled, Detail: "the result waits for another replica to lead: " + err.Error()}
 	}
 	return page, (&jobSearch{part: p}).unknown("no longer has the result of offset %d, or it is damaged", m.Offset)

@@ -7,6 +7,7 @@ import (
 	"sort"
 
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -37,8 +38,8 @@ func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwir
 		return page, err
 	}
 	moves, relied := follower{moves: jobwire.Steps | jobwire.Redrives | jobwire.WithDetails}, job.relied
-	records := recordCursor{reader: log.FrameReader()}
-	defer records.reader.Close()
+	records := logread.Cursor{Reader: log.FrameReader()}
+	defer records.Reader.Close()
 	for i := range parts {
 		part := &parts[i]
 		err := moves.followPart(ctx, part, !job.Batch)
@@ -52,7 +53,7 @@ func ListParts(ctx context.Context, p *Partition, m *jobwire.Parts) (page jobwir
 				int(m.Skip)+i+1, m.Offset)
 		}
 		part.TopicID = p.topic.ID()
-		jobType, _ := records.at(offsets[i]).Headers.Get(jobwire.TypeHeader)
+		jobType, _ := records.At(offsets[i]).Headers.Get(jobwire.TypeHeader)
 		part.Type = string(jobwire.Prefix(jobType, jobwire.MaxError))
 		if !page.AddIfFits(&part.Finding) {
 			break
@@ -90,8 +91,8 @@ func (j *jobSearch) readCallback() (isCallback bool, err error) {
 	defer frames.Close()
 	c, isCallback, err := callbackAt(frames, j.Offset)
 	switch {
-	case isDiskFailure(err) && j.Offset < j.log.Visible().Offset:
-		return false, j.part.at(err)
+	case logread.IsDiskFailure(err) && j.Offset < j.log.Visible().Offset:
+		return false, j.part.served.At(err)
 	case err != nil || !isCallback:
 		return false, nil
 	case c.redriven && !j.part.hasParts(frames, c):
@@ -117,7 +118,7 @@ func callbackAt(frames *storage.FrameReader, offset uint64) (c callbackHeaders, 
 	}
 	prelude := f.Prelude()
 	_, addressed := prelude.RedrivenTo()
-	r, _, err := readRecord(frames, offset)
+	r, _, err := logread.Record(frames, offset)
 	first, _, _, _ := r.Headers.Next()
 	isLetter := string(first) == deadheader.OriginTopic
 	_, redrives := deadheader.CutRedriven(r.Headers)
@@ -134,9 +135,9 @@ func (p *Partition) hasParts(frames *storage.FrameReader, c callbackHeaders) boo
 	if len(parts) == 0 {
 		return true
 	}
-	last, _, err := readRecord(frames, parts[len(parts)-1].End-1)
+	last, _, err := logread.Record(frames, parts[len(parts)-1].End-1)
 	if err != nil { // retention may have removed them
-		return c.parent == p.addressOf(c.layout.Parent)
+		return c.parent == p.served.AddressOf(c.layout.Parent)
 	}
 	named, _ := last.Headers.Get(flow.HeaderParent)
 	_, redrives := deadheader.CutRedriven(last.Headers)
@@ -168,9 +169,9 @@ func describeAll(ctx context.Context, from *jobSearch, jobs []jobSearch) error {
 		return nil
 	}
 	var record protocol.SettleRecord
-	within := logindex.Range{First: indexOfOffset(from.log, jobs[0].Offset), Last: math.MaxUint64}
+	within := logindex.Range{First: logread.IndexOfOffset(from.log, jobs[0].Offset), Last: math.MaxUint64}
 	_, err = from.scan(ctx, logindex.Merge(ranges), within, func(f protocol.Frame) (bool, error) {
-		if !readSettlement(f, &record) || record.Generation != generation {
+		if !logread.Settlement(f, &record) || record.Generation != generation {
 			return false, nil
 		}
 		for n := range record.Items {
@@ -192,15 +193,4 @@ func describeAll(ctx context.Context, from *jobSearch, jobs []jobSearch) error {
 		return open == 0, nil
 	})
 	return err
-}
-
-// indexOfOffset returns the index of a message's frame, or 1 if that cannot be read.
-func indexOfOffset(log *storage.Log, offset uint64) uint64 {
-	frames := log.FrameReader()
-	defer frames.Close()
-	f, err := frames.Offset(offset)
-	if err != nil {
-		return 1
-	}
-	return f.Index()
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -57,7 +58,7 @@ func (s *stepSource) ownFrames(m *txn.Request, e *flow.Ending) (frames [][]byte)
 // placement reads the job if its steps inherit from it.
 func (s *stepSource) placement() (flow.Placement, error) {
 	p := s.part
-	placement := flow.Placement{Home: p.asTarget(), StayHome: s.inBatch, Lane: protocol.LaneNormal}
+	placement := flow.Placement{Home: p.served.AsTarget(), StayHome: s.inBatch, Lane: protocol.LaneNormal}
 	// The limit of a key holds only in its partition. Under latest, a step outside its batch could be replaced.
 	limitsKeys := s.has(protocol.SettingOrdered) || s.has(protocol.SettingKeyInFlight)
 	placement.RouteSideSteps = limitsKeys && !s.has(protocol.SettingLatest)
@@ -66,12 +67,12 @@ func (s *stepSource) placement() (flow.Placement, error) {
 	}
 	frames := p.log.FrameReader()
 	defer frames.Close()
-	record, lane, err := readRecord(frames, s.job)
-	if unreadable(err) { // removed or damaged since its delivery, so another attempt could not even start
+	record, lane, err := logread.Record(frames, s.job)
+	if logread.Unreadable(err) { // removed or damaged since its delivery, so another attempt could not even start
 		return placement, nil
 	}
 	if err != nil {
-		return placement, p.at(err)
+		return placement, p.served.At(err)
 	}
 	if s.has(protocol.SettingInheritKey) {
 		placement.Key = bytes.Clone(record.Key)
@@ -108,7 +109,7 @@ func (s *stepSource) placeSteps(m *txn.Request, e *flow.Ending) error {
 
 // addressSteps marks the steps, so that no other queue runs them.
 func (s *stepSource) addressSteps(m *txn.Request, e *flow.Ending) error {
-	upgraded := s.part.allows(meta.LevelStepPlacement)
+	upgraded := s.part.served.Allows(meta.LevelStepPlacement)
 	if !upgraded {
 		if markable, err := s.markableFor060(s.ownFrames(m, e)); !markable {
 			return err
@@ -116,7 +117,7 @@ func (s *stepSource) addressSteps(m *txn.Request, e *flow.Ending) error {
 	}
 	for i := range m.Shares {
 		if share := &m.Shares[i]; share.Target.Topic == s.part.topic.Name() {
-			members := s.inBatch && share.Target == s.part.asTarget()
+			members := s.inBatch && share.Target == s.part.served.AsTarget()
 			share.Frames = flow.Address(share.Frames, s.generation, upgraded && !members)
 		}
 	}

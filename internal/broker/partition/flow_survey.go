@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -116,8 +117,8 @@ func (s *flowSurvey) movedJobs(ctx context.Context, stop uint64) (offsets []uint
 		}
 	}
 	var record protocol.SettleRecord
-	_, err = scanRanges(ctx, s.log, ranges, logindex.Range{First: 1, Last: math.MaxUint64}, func(f protocol.Frame) (bool, error) {
-		if !readSettlement(f, &record) || record.Generation != q.generation {
+	_, err = logread.ScanRanges(ctx, s.log, ranges, logindex.Range{First: 1, Last: math.MaxUint64}, func(f protocol.Frame) (bool, error) {
+		if !logread.Settlement(f, &record) || record.Generation != q.generation {
 			return false, nil
 		}
 		for i := range record.Items {
@@ -150,13 +151,13 @@ func mayLeadOn(it *protocol.Settled) bool {
 func (s *flowSurvey) delayedSteps(ctx context.Context, stop uint64) (tickets []uint64, next uint64, err error) {
 	within, frames := logindex.Range{First: max(s.next, 1), Last: stop - 1}, 0
 	next = stop
-	_, err = scanRanges(ctx, s.log, []logindex.Range{within}, within, func(f protocol.Frame) (bool, error) {
+	_, err = logread.ScanRanges(ctx, s.log, []logindex.Range{within}, within, func(f protocol.Frame) (bool, error) {
 		frames++
 		if f.Index() >= stop || len(tickets) == surveyPage || frames > surveyFrames {
 			next = min(f.Index(), stop)
 			return true, nil
 		}
-		if _, isStep := scheduledStep(f); isStep && s.isForQueue(f) {
+		if _, isStep := logread.ScheduledStep(f); isStep && s.isForQueue(f) {
 			tickets = append(tickets, f.Index())
 		}
 		return false, nil
@@ -173,16 +174,4 @@ func (s *flowSurvey) isForQueue(record protocol.Frame) bool {
 	prelude := delayed.Prelude()
 	generation, addressed := flow.Addressee(&prelude)
 	return !addressed || generation == s.queue.generation
-}
-
-// scheduledStep reports whether f is the first SCHEDULE record of a step, and returns the step.
-func scheduledStep(f protocol.Frame) (protocol.Record, bool) {
-	if f.Opcode() != protocol.ControlSchedule || protocol.TicketOf(f) != f.Index() {
-		return protocol.Record{}, false
-	}
-	delayed, err := protocol.Scheduled(f)
-	if err != nil {
-		return protocol.Record{}, false
-	}
-	return delayedStep(delayed)
 }

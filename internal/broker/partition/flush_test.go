@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -35,9 +36,11 @@ func (t watchedTopic) AppendOccurrences(context.Context, uint32, []byte) error {
 // that does not wait overtakes it.
 func TestStepsReturnWithTheLogFlushed(t *testing.T) {
 	for name, step := range map[string]func(context.Context, *Partition) error{
-		"close":              func(_ context.Context, p *Partition) error { return p.Close(code.ErrDeleted) },
-		"exact trim":         func(ctx context.Context, p *Partition) error { return HideBefore(ctx, p, 1) },
-		"repeat transaction": func(ctx context.Context, p *Partition) error { return p.awaitCommit(ctx, p.written().Index) },
+		"close":      func(_ context.Context, p *Partition) error { return p.Close(code.ErrDeleted) },
+		"exact trim": func(ctx context.Context, p *Partition) error { return HideBefore(ctx, p, 1) },
+		"repeat transaction": func(ctx context.Context, p *Partition) error {
+			return p.served.AwaitCommit(ctx, p.served.Written().Index)
+		},
 		"cancel delayed": func(ctx context.Context, p *Partition) error {
 			return p.cancelDelayed(ctx, p.log, "q", math.MaxUint64, new(Purged))
 		},
@@ -45,7 +48,7 @@ func TestStepsReturnWithTheLogFlushed(t *testing.T) {
 		"job status": statusOfCancelledJob(batchOf(t, protocol.Prelude{Flags: protocol.FlagDeliverAt, DeliverAt: uint64(time.Hour)}).Run),
 		"send occurrences": func(ctx context.Context, p *Partition) error {
 			p.topic = watchedTopic{p.topic, p.log}
-			return cronRoute{from: p}.send(ctx, nil, p.written().Index)
+			return cronRoute{from: p}.send(ctx, nil, p.served.Written().Index)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -100,7 +103,9 @@ func markFirstDead(ctx context.Context, p *Partition) error {
 // statusOfCancelledJob asks for the status while the cancellation is being flushed, as on a durable topic.
 func statusOfCancelledJob(delayed protocol.Run) func(context.Context, *Partition) error {
 	return func(ctx context.Context, p *Partition) error {
-		p.visibleWhenDurable.Store(true)
+		durable := *p.topic.Settings()
+		durable.Floor = protocol.LevelDurable
+		p.served.Open(p.log, appender.Standalone(p.log), &durable) // the log itself still flushes only on request
 		ticket, _, err := p.Schedule(delayed, false)
 		if err == nil {
 			_, err = p.cancelOnce(ctx, p.log, "q", 0, ticket, new(Purged))

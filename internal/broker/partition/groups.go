@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -21,17 +22,17 @@ type groupLog struct {
 // Append appends OFFSET and OWNER records and wakes readers.
 func (l *groupLog) Append(records []byte) (uint64, error) {
 	l.run[0] = storage.Entry{Run: protocol.Run{Bytes: records}}
-	end, err := l.write(l.run[:], reserveSpace, true)
+	end, err := l.appender.Append(appender.State, true, l.run[:]...)
 	l.run[0] = storage.Entry{}
 	if err != nil {
-		return 0, l.at(err)
+		return 0, err
 	}
 	l.WakeTail(false)
 	return end.Index, nil
 }
 
 // At adds the topic and partition to err.
-func (l *groupLog) At(err error) error { return l.at(err) }
+func (l *groupLog) At(err error) error { return l.served.At(err) }
 
 // Committed returns the next offset that group wants to read, if it has committed one.
 func (p *Partition) Committed(group string) (at uint64, ok bool) {
@@ -53,7 +54,7 @@ func (p *Partition) Commit(ctx context.Context, group string, offset uint64) err
 	case err := <-w:
 		return err
 	case <-ctx.Done():
-		return p.at(errors.Join(protocol.UnknownOutcome, ctx.Err()))
+		return p.served.At(errors.Join(protocol.UnknownOutcome, ctx.Err()))
 	}
 }
 
@@ -80,7 +81,7 @@ func (p *Partition) startCommit(g protocol.GroupOffset, metadata string, mode Co
 
 // checkCommit validates a group's name and offset.
 func (p *Partition) checkCommit(g protocol.GroupOffset) error {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return err
 	}
@@ -94,12 +95,12 @@ func (p *Partition) checkCommit(g protocol.GroupOffset) error {
 	if err := p.commits.Current(g.Group, g.Epoch); err != nil { // fencing takes precedence
 		return err
 	}
-	return p.at(fmt.Errorf("%w: %w", code.ErrCommitBeyondEnd, &storage.RangeError{Offset: g.Offset, Start: p.Start(), End: end, Epoch: p.Epoch()}))
+	return p.served.At(fmt.Errorf("%w: %w", code.ErrCommitBeyondEnd, &storage.RangeError{Offset: g.Offset, Start: p.Start(), End: end, Epoch: p.Epoch()}))
 }
 
 // Claim is Commits.Claim on a partition that is served.
 func (p *Partition) Claim(group string, epoch uint32, fence func(error)) (*Claim, error) {
-	if _, err := p.ready(); err != nil {
+	if _, err := p.served.Ready(); err != nil {
 		return nil, err
 	}
 	if err := protocol.ValidGroup(group); err != nil {
@@ -122,7 +123,7 @@ func (p *Partition) OwnFrom(r *protocol.OwnerRecord, to uint64) (index uint64, e
 
 // Reposition is Commits.Own on a partition that is served.
 func (p *Partition) Reposition(r *protocol.OwnerRecord, to *uint64) (index uint64, before offset.State, err error) {
-	if _, err := p.ready(); err != nil {
+	if _, err := p.served.Ready(); err != nil {
 		return 0, before, err
 	}
 	return p.commits.Own(r, to)

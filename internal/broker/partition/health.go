@@ -5,17 +5,12 @@ import (
 	"fmt"
 	"io/fs"
 	"syscall"
-	"time"
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
-
-// refusalMemory is how long a refused append is reported. A lack of space counts until a later append succeeds, since
-// free space does not show an exhausted quota or inode table. Other disk errors count for the whole time.
-const refusalMemory = 30 * time.Second
 
 // Finding describes a problem of a topic or partition for the health report.
 func Finding(kind health.Kind, topic string, partition uint32, reason error) health.Finding {
@@ -52,7 +47,7 @@ func (p *Partition) AppendFindings(list []health.Finding) []health.Finding {
 	add := func(kind health.Kind, reason error) {
 		list = append(list, Finding(kind, p.topic.Name(), p.number, reason))
 	}
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		if errors.Is(err, code.ErrUnavailable) { // otherwise it is being deleted or closed
 			add(health.Unavailable, err)
@@ -74,33 +69,4 @@ func (p *Partition) AppendFindings(list []health.Finding) []health.Finding {
 		add(health.Damaged, fmt.Errorf("its queues and delayed messages cannot be rebuilt: %w", *broken))
 	}
 	return list
-}
-
-// Trouble returns why the partition accepts no appends, or nil.
-func (p *Partition) Trouble() error {
-	log, err := p.ready()
-	if err == nil {
-		_, err = log.State()
-	}
-	return err
-}
-
-// Damaged is the number of known damaged ranges.
-func (p *Partition) Damaged() int {
-	if p.log == nil {
-		return 0
-	}
-	return p.log.Damaged()
-}
-
-// Unwritable is Trouble with the topic and partition in the error.
-func (p *Partition) Unwritable() error {
-	log, err := p.ready()
-	if err != nil {
-		return err
-	}
-	if _, err := log.State(); err != nil {
-		return p.at(err)
-	}
-	return nil
 }

@@ -14,7 +14,7 @@ const longTransaction = 30 * time.Second
 // it returns nil. It waits for no disk.
 func HoldingTransaction(p *Partition) *activity.OpenTransaction {
 	tr := &p.producers.tracker
-	if !tr.inUse.Load() || p.gone.Load() != nil {
+	if !tr.inUse.Load() || p.served.Retired() {
 		return nil
 	}
 	tr.mu.Lock()
@@ -30,7 +30,7 @@ func HoldingTransaction(p *Partition) *activity.OpenTransaction {
 // Held measures the messages that readers do not get before an open transaction ends. It waits for no disk.
 func Held(p *Partition) activity.Held {
 	tr := &p.producers.tracker
-	if !tr.inUse.Load() || p.gone.Load() != nil {
+	if !tr.inUse.Load() || p.served.Retired() {
 		return activity.Held{}
 	}
 	start, visible, now := p.Start(), p.Visible(), p.rt.Now()

@@ -38,7 +38,7 @@ func Holds(p *Partition) iter.Seq[*Hold] {
 func (p *Partition) newHold(h *protocol.PartitionHold, bytes int64) *Hold {
 	h.Partition, h.Bytes = p.number, uint64(bytes)
 	waitsForJobs := h.By == protocol.HeldByInterest || h.By == protocol.HeldByBatch || h.By == protocol.HeldByLetters
-	if waitsForJobs && p.jobsLackSpace() {
+	if waitsForJobs && p.appender.JobsLackSpace() {
 		h.By = protocol.HeldBySpace
 	}
 	limit := behindWithConsumers

@@ -3,6 +3,8 @@ package partition
 import (
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -27,7 +29,7 @@ func (q *queueState) mayExpire() bool {
 
 // ExpireWaiting applies the time to live to a queue. After a failure, the next sample reports the queue again.
 func ExpireWaiting(p *Partition, sample *QueueSample) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return
 	}
@@ -48,7 +50,7 @@ func ExpireWaiting(p *Partition, sample *QueueSample) {
 		check.next = min(check.next, s.next)
 	}
 	if check.ttl > 0 {
-		left := check.ttl - age(appendedAt(log, max(q.below, q.machine.Floor())), st.now)
+		left := check.ttl - env.Age(logread.AppendedAt(log, max(q.below, q.machine.Floor())), st.now)
 		check.next = min(check.next, st.now+int64(min(left, longestExpiryPause)))
 	}
 	_, ready, err := p.appendSettled(log, q)

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -19,7 +20,7 @@ import (
 //
 // Ownership: guarded by state.mu.
 type messageIDs struct {
-	*scope
+	*env.Scope
 	table    idtable.Table     // its times are those of the steady clock, so setting the wall clock expires nothing
 	chunks   []idChunk         // hold the oldest part of table
 	settings *catalog.Settings // that the last expiry used, so that offer takes id_window and max_ids from one version
@@ -33,7 +34,7 @@ const freeIDsKey = "free"
 
 func (m *messageIDs) publish() {
 	m.size.Store(int64(m.table.Len()))
-	m.memory.Set(budget.IDs, m.table.Bytes())
+	m.Memory.Set(budget.IDs, m.table.Bytes())
 }
 
 // expiryStep is how many IDs are forgotten in one hold of state.mu. Any number can be due after id_window was shortened.
@@ -41,8 +42,8 @@ const expiryStep = 16 << 10
 
 // expireSome forgets up to expiryStep IDs whose window has passed, and reports whether more are left.
 func (m *messageIDs) expireSome() (more bool) {
-	m.settings = m.topic.Settings()
-	more = m.table.ExpireSome(m.rt.Clock.Steady()-int64(m.settings.IDWindow), expiryStep)
+	m.settings = m.Topic.Settings()
+	more = m.table.ExpireSome(m.Node.Clock.Steady()-int64(m.settings.IDWindow), expiryStep)
 	m.publish()
 	return more
 }
@@ -75,7 +76,7 @@ func (m *messageIDs) check(r *idRun, run *protocol.Run) error {
 	if run.Flags&protocol.FlagTicket != 0 { // replay would not find its IDs
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "a redrive cannot have IDs checked"}
 	}
-	s := m.topic.Settings()
+	s := m.Topic.Settings()
 	if routed := r.read(run.Bytes, s.Partitions); routed != s.Partitions && s.IDWindow > 0 {
 		return &protocol.Error{Code: protocol.UnknownPartition, Setting: "partitions", Hint: "nothing was stored; send it again",
 			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", plural.Count(routed, "partition"), s.Partitions)}
@@ -92,17 +93,17 @@ func (m *messageIDs) offer(r *idRun, delayed bool) error {
 		return nil
 	}
 	if r.offer(&m.table, delayed, s.MaxIDs) {
-		err := m.memory.Admit(budget.IDs, int64(r.fresh)*idMemory)
+		err := m.Memory.Admit(budget.IDs, int64(r.fresh)*idMemory)
 		if err != nil {
 			m.table.Rollback()
 		}
 		return err
 	}
 	m.table.Rollback()
-	m.rt.Counts.IDRefusals.Add(1)
+	m.Node.Counts.IDRefusals.Add(1)
 	hint := "raise max_ids or " + budget.ShortenIDWindow
 	if m.table.Len() > 0 {
-		left := max(0, s.IDWindow-time.Duration(m.rt.Clock.Steady()-m.table.Oldest()))
+		left := max(0, s.IDWindow-time.Duration(m.Node.Clock.Steady()-m.table.Oldest()))
 		hint += fmt.Sprintf("; the oldest ID expires within %v", left.Truncate(time.Second)+time.Second)
 	}
 	return &protocol.Error{Code: protocol.Quota, Detail: "message IDs of the partition within id_window",
@@ -111,18 +112,18 @@ func (m *messageIDs) offer(r *idRun, delayed bool) error {
 
 // commit keeps the new IDs of r, whose records were appended at base, and returns the parts for its Receipt.
 func (m *messageIDs) commit(r *idRun, base uint64) []Part {
-	m.table.Commit(idtable.Position(base), m.rt.Clock.Steady())
+	m.table.Commit(idtable.Position(base), m.Node.Clock.Steady())
 	m.publish()
 	if r.fresh == len(r.records) {
 		return nil
 	}
-	return r.parts(base, &m.rt.Counts)
+	return r.parts(base, &m.Node.Counts)
 }
 
 // wallShift converts the table's times to those of the wall clock. A clock that was set back does not make the IDs look
 // older to the next reader.
 func (m *messageIDs) wallShift() int64 {
-	return max(m.rt.Time.Latest(), m.rt.Time.Reference()) - m.rt.Clock.Steady()
+	return max(m.Node.Time.Latest(), m.Node.Time.Reference()) - m.Node.Clock.Steady()
 }
 
 // save appends the checkpoint section of a table without chunks, with wall-clock times.
@@ -146,10 +147,10 @@ func (m *messageIDs) restore(b []byte) error {
 // window restarts.
 func (m *messageIDs) steadyTimes() func(stored int64) (at int64, inWindow bool) {
 	var wall int64
-	if c := m.rt.Time; !c.Unconfirmed() {
+	if c := m.Node.Time; !c.Unconfirmed() {
 		wall = min(c.Now(), c.Reference())
 	}
-	steady, window := m.rt.Clock.Steady(), int64(m.topic.Settings().IDWindow)
+	steady, window := m.Node.Clock.Steady(), int64(m.Topic.Settings().IDWindow)
 	return func(stored int64) (int64, bool) {
 		age := max(0, wall-stored)
 		return steady - age, age < window
@@ -216,12 +217,12 @@ func (p *Partition) CheckRerouting(window time.Duration) error {
 	if m.table.Len() == 0 {
 		return nil
 	}
-	left := min(window, m.topic.Settings().IDWindow) - time.Duration(max(0, m.rt.Clock.Steady()-m.table.Newest()))
+	left := min(window, m.Topic.Settings().IDWindow) - time.Duration(max(0, m.Node.Clock.Steady()-m.table.Newest()))
 	if left <= 0 {
 		return nil
 	}
 	return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
-		Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while it remembers message IDs, because their repeats would go to other partitions", m.topic.Name()),
+		Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while it remembers message IDs, because their repeats would go to other partitions", m.Topic.Name()),
 		Hint: fmt.Sprintf("stop publishing with IDs and wait %v; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards",
 			left.Truncate(time.Second)+time.Second)}
 }

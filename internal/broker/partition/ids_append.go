@@ -4,6 +4,8 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -38,17 +40,17 @@ var idRuns = sync.Pool{New: func() any { return new(idRun) }}
 // appendWithIDs appends or schedules the records of a run whose IDs are new, all or none. The receipt's index covers
 // the earlier messages too, so a repeat or a conflict is not reported before they are durable.
 func (p *Partition) appendWithIDs(e *storage.Entry, v *violations, delayed, sync bool, w when) Receipt {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return Receipt{Err: err}
 	}
 	r := idRuns.Get().(*idRun)
 	defer r.release()
 	if err := p.ids.check(r, &e.Run); err != nil {
-		return Receipt{Err: p.at(err)}
+		return Receipt{Err: p.served.At(err)}
 	}
 	if err := p.rt.RaiseFormat(); err != nil { // an older version would forget the IDs
-		return Receipt{Err: p.at(err)}
+		return Receipt{Err: p.served.At(err)}
 	}
 	if _, err := p.openStateForIDs(log); err != nil {
 		return Receipt{Err: err}
@@ -74,13 +76,13 @@ func (p *Partition) appendWithIDs(e *storage.Entry, v *violations, delayed, sync
 // storeNewIDs is the part of appendWithIDs that holds state.mu and producers.mu.
 func (p *Partition) storeNewIDs(r *idRun, e *storage.Entry, v *violations, delayed, sync bool, w when) Receipt {
 	if err := p.ids.offer(r, delayed); err != nil {
-		return Receipt{Err: p.at(err)}
+		return Receipt{Err: p.served.At(err)}
 	}
 	run, err := r.newRecords(e.Run)
 	if err == nil && v != nil {
 		err = v.refuses(func(record uint64) bool { return r.records[record].verdict != idtable.New })
 	}
-	end := p.written()
+	end := p.served.Written()
 	if err == nil && r.fresh > 0 {
 		e.Base, end, err = p.appendUnnumbered(run, delayed, sync, w)
 	}
@@ -105,10 +107,8 @@ func (p *Partition) appendUnnumbered(run protocol.Run, delayed, sync bool, w whe
 	if delayed {
 		end, err = p.scheduleTaken(sync)
 		p.state.saved.dirty = p.state.saved.dirty || err == nil
-	} else if end, err = p.appendTaken(run.Flags&protocol.FlagsMarked != 0, sync, w); err != nil {
-		p.appendFailed(err)
 	} else {
-		p.appendWorked()
+		end, err = p.appendTaken(run.Flags&protocol.FlagsMarked != 0, sync, w)
 	}
 	d.dirty = d.dirty || err == nil
 	return d.runs[0].Base, end, err
@@ -164,7 +164,7 @@ func (r *idRun) newRecords(run protocol.Run) (protocol.Run, error) {
 		return run, nil
 	}
 	kept, rest := protocol.Run{Flags: run.Flags, Records: uint64(r.fresh)}, r.records
-	err := eachFrame(run.Bytes, func(f protocol.Frame) error {
+	err := logread.EachFrame(run.Bytes, func(f protocol.Frame) error {
 		r.batch.Reset()
 		r.batch.Prelude = f.Prelude()
 		r.batch.Prelude.Layout, r.batch.Prelude.Codec = protocol.LayoutPlain, 0
@@ -193,7 +193,7 @@ func (r *idRun) newRecords(run protocol.Run) (protocol.Run, error) {
 
 // parts describes where each record is, and counts repeats and conflicts. Within a part, offsets rise by one with
 // each record, and tickets with each frame.
-func (r *idRun) parts(base uint64, counts *Counts) (parts []Part) {
+func (r *idRun) parts(base uint64, counts *env.Counts) (parts []Part) {
 	var last idtable.Position
 	var verdicts [idtable.Conflict + 1]uint64
 	for i := range r.records {

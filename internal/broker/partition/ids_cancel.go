@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -27,13 +28,13 @@ func (p *Partition) findOriginals(ctx context.Context, log *storage.Log, m *jobw
 	frames := log.FrameReader()
 	defer frames.Close()
 	found := originals{}
-	cursor := recordCursor{reader: frames}
+	cursor := logread.Cursor{Reader: frames}
 	redrives := follower{moves: jobwire.Redrives}
 	for _, offset := range m.Offsets {
 		if ctx.Err() != nil {
 			break
 		}
-		headers := cursor.at(offset).Headers
+		headers := cursor.At(offset).Headers
 		id, hasID := headers.Get(protocol.IDHeader)
 		if _, count := deadheader.CutRedriven(headers); count == 0 || !hasID {
 			continue
@@ -64,12 +65,12 @@ func (p *Partition) logCancelledIDs(log *storage.Log, offsets []uint64, redriven
 	if p.ids.table.Len() == 0 {
 		return nil
 	}
-	c := recordCursor{reader: st.reader(log)}
+	c := logread.Cursor{Reader: st.reader(log)}
 	defer st.closeReader()
 	for _, offset := range offsets {
-		id, _ := c.at(offset).Headers.Get(protocol.IDHeader)
+		id, _ := c.At(offset).Headers.Get(protocol.IDHeader)
 		at, found := p.ids.table.Lookup(id)
-		isThisJob := at == idtable.Position(offset) || at == idtable.Ticket|idtable.Position(c.published)
+		isThisJob := at == idtable.Position(offset) || at == idtable.Ticket|idtable.Position(c.Published)
 		if original, isCopy := redriven[offset]; isCopy {
 			isThisJob = at == original
 		}
@@ -86,7 +87,7 @@ func (p *Partition) logCancelledIDs(log *storage.Log, offsets []uint64, redriven
 // addMarks enters marks whose records were appended.
 func (m *messageIDs) addMarks(marks []idtable.Mark) {
 	for _, mark := range marks {
-		m.table.Put(mark.Fingerprint(), 0, m.rt.Clock.Steady())
+		m.table.Put(mark.Fingerprint(), 0, m.Node.Clock.Steady())
 	}
 	m.publish()
 }

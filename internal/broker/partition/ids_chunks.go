@@ -4,18 +4,19 @@ import (
 	"encoding/binary"
 
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 )
 
 // idChunk is a saved chunk of message IDs. Its time is that of the steady clock.
 type idChunk struct {
 	idtable.Chunk
-	id chunkID
+	id checkpoint.ChunkID
 }
 
 // cutChunk encodes the next chunk into buf, unless too little has changed.
 func (m *messageIDs) cutChunk(buf *[]byte, size int) bool {
-	if m.table.UnsavedBytes() <= leastChunk(size) {
+	if m.table.UnsavedBytes() <= checkpoint.LeastChunk(size) {
 		return false
 	}
 	var c idChunk
@@ -60,25 +61,25 @@ func (m *messageIDs) saveChunked(dst []byte) []byte {
 }
 
 // restoreChunked reads the section that saveChunked appended, and its chunks one at a time.
-func (m *messageIDs) restoreChunked(b []byte, load chunkLoader) error {
+func (m *messageIDs) restoreChunked(b []byte, load checkpoint.ChunkLoader) error {
 	if m.restored {
 		return nil
 	}
-	r := checkpointReader{b: b}
-	loader := idtable.Loader{Table: &m.table, Skip: int(r.u32()), Recall: m.steadyTimes()}
-	for range r.count(8 + 4 + 8) {
-		c := idChunk{id: r.u64()}
-		c.Entries = int(r.u32())
-		stored := int64(r.u64())
-		if err := load.read(c.id, func(data []byte) error { return loader.Load(data, stored, true) }); err != nil {
+	r := checkpoint.Reader{Rest: b}
+	loader := idtable.Loader{Table: &m.table, Skip: int(r.U32()), Recall: m.steadyTimes()}
+	for range r.Count(8 + 4 + 8) {
+		c := idChunk{id: r.U64()}
+		c.Entries = int(r.U32())
+		stored := int64(r.U64())
+		if err := load.Read(c.id, func(data []byte) error { return loader.Load(data, stored, true) }); err != nil {
 			return err
 		}
 		c.Time, _ = loader.Recall(stored)
 		m.chunks = append(m.chunks, c)
 	}
-	stored := int64(r.u64())
-	if r.bad {
-		return ErrCheckpointFormat
+	stored := int64(r.U64())
+	if r.Bad {
+		return checkpoint.ErrFormat
 	}
-	return loader.Load(r.b, stored, false)
+	return loader.Load(r.Rest, stored, false)
 }

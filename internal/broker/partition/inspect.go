@@ -87,7 +87,7 @@ func (i Inspector) Step(before func()) error {
 func Of(c *Consumer) *Partition { return c.queue.part }
 
 // Grow counts bytes as appended without writing them.
-func (i Inspector) Grow(bytes uint64) { i.p.grew(bytes) }
+func (i Inspector) Grow(bytes uint64) { i.p.appender.CountReplay(bytes) }
 
 // Budget returns the memory budget of the partition's node.
 func (i Inspector) Budget() *budget.Budget { return i.p.rt.Memory }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -21,7 +22,7 @@ func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem, now 
 		return q.machine.Settle(consumer, it, now, &st.record)
 	}
 	defer st.closeReader()
-	return q.machine.SettleWithLimits(consumer, it, q.attemptLimits(new(recordCursor)), now, &st.record)
+	return q.machine.SettleWithLimits(consumer, it, q.attemptLimits(new(logread.Cursor)), now, &st.record)
 }
 
 // tick is Tick of the state machine, with the jobs' own limits on attempts. It stops after tickItems, or once it has
@@ -29,9 +30,9 @@ func (q *queueState) settleLeased(consumer uint64, it *protocol.SettleItem, now 
 func (q *queueState) tick(now int64) (more bool) {
 	st := &q.part.state
 	defer st.closeReader()
-	var cursor recordCursor
+	var cursor logread.Cursor
 	limits := q.attemptLimits(&cursor)
-	for done := 0; done < tickItems && cursor.bytes < tickBytes; done += tickSlice {
+	for done := 0; done < tickItems && cursor.Bytes < tickBytes; done += tickSlice {
 		if !q.machine.TickWithLimits(now, tickSlice, limits, &st.record) {
 			return false
 		}
@@ -41,10 +42,10 @@ func (q *queueState) tick(now int64) (more bool) {
 
 // attemptLimits reads the header x-max-attempts of failed jobs, so jobs that succeed pay nothing for it. A job that cannot
 // be read has the queue's limit. The caller closes the state's reader afterwards. state.mu is held.
-func (q *queueState) attemptLimits(c *recordCursor) queue.AttemptLimits {
+func (q *queueState) attemptLimits(c *logread.Cursor) queue.AttemptLimits {
 	return func(offset uint64) uint16 {
-		c.reader = q.part.state.reader(q.part.log)
-		headers := c.at(offset).Headers
+		c.Reader = q.part.state.reader(q.part.log)
+		headers := c.At(offset).Headers
 		if first, _, _, _ := headers.Next(); string(first) == deadheader.OriginTopic { // the limit is that of the letter's job
 			return 0
 		}

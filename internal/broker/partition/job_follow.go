@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -192,7 +193,7 @@ func (j *jobSearch) death(ctx context.Context) (d Death, holder string, err erro
 func (j *jobSearch) mayHold(offset uint64, c Content) bool {
 	frames := j.log.FrameReader()
 	defer frames.Close()
-	r, _, err := readRecord(frames, offset)
+	r, _, err := logread.Record(frames, offset)
 	return err != nil || contentOf(&r, nil).Body == c.Body
 }
 
@@ -202,7 +203,7 @@ func (j *jobSearch) searchCopy(ctx context.Context, fate LetterFate) (found uint
 	want := fate.Content
 	want.Redrives++
 	isCopy := func(r *protocol.Record) bool { return r.Offset > j.Offset && contentOf(r, r.Headers) == want }
-	err = scanRecordsNear(ctx, j.log, fate.At, func(r *protocol.Record) bool {
+	err = logread.ScanRecordsNear(ctx, j.log, fate.At, func(r *protocol.Record) bool {
 		if isCopy(r) {
 			found = r.Offset
 		}
@@ -229,12 +230,12 @@ func (j *jobSearch) anyInShare(offset uint64, match func(*protocol.Record) bool)
 	}
 	// The earlier side is read backwards, so that the limit cuts off its far end.
 	for at := offset; at > 0 && offset-at < txn.MaxRedriven && size < txn.MaxBytes; at-- {
-		if err := scanRecordsWhile(j.log, logRange{at - 1, at}, inShare); found || err != nil {
+		if err := logread.ScanRecordsWhile(j.log, logread.Range{From: at - 1, To: at}, inShare); found || err != nil {
 			return found, err
 		}
 	}
 	size = 0
-	err = scanRecordsWhile(j.log, logRange{offset + 1, min(offset+txn.MaxRedriven, j.log.Visible().Offset)}, inShare)
+	err = logread.ScanRecordsWhile(j.log, logread.Range{From: offset + 1, To: min(offset+txn.MaxRedriven, j.log.Visible().Offset)}, inShare)
 	return found, err
 }
 
@@ -265,17 +266,17 @@ type LetterFate struct {
 //
 // Durability: a redrive that it reports is committed, and so is its copy in the job's topic. Bounds: searchBytes.
 func FindLetterFate(ctx context.Context, p *Partition, d Death) (fate LetterFate, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return fate, err
 	}
 	if p.Replicated() {
-		if _, err := ReadBarrier(ctx, p); err != nil { // a former leader may not know of the redrive
+		if _, err := p.served.ReadBarrier(ctx); err != nil { // a former leader may not know of the redrive
 			return fate, seam.ErrNotLeader
 		}
 	}
 	letter := jobSearch{part: p, log: log, queue: DeadLetterSubscription}
-	err = scanRecordsNear(ctx, log, d.At, func(r *protocol.Record) bool {
+	err = logread.ScanRecordsNear(ctx, log, d.At, func(r *protocol.Record) bool {
 		if offset, mine := d.Source.Offset(r.Headers); mine && offset == d.Offset {
 			_, own := deadheader.Split(r.Headers)
 			fate.Found, fate.Content, letter.Offset = true, contentOf(r, own), r.Offset
@@ -315,7 +316,7 @@ func (p *Partition) awaitCopies(ctx context.Context, log *storage.Log, index uin
 		return err
 	}
 	for {
-		if p.gone.Load() != nil { // it relays no more, and has closed the channels of pending transactions
+		if p.served.Retired() { // it relays no more, and has closed the channels of pending transactions
 			return seam.ErrNotLeader
 		}
 		p.lockState()

@@ -9,6 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -83,8 +85,8 @@ func (p *Partition) saveJobIndexes(dst []byte) []byte {
 	st, first := &p.state, uint64(0)
 	if start := p.log.Start(); start > 0 {
 		var err error
-		first, _, err = p.placeOf(p.log, start) // 0 after an error, which forgets nothing
-		_ = Attempted(p, health.JobIndex, err)  // the checkpoint is complete without it
+		first, _, err = p.placeOf(p.log, start)      // 0 after an error, which forgets nothing
+		_ = p.served.Attempted(health.JobIndex, err) // the checkpoint is complete without it
 	}
 	if first > 0 && st.tickets.Len() > 0 { // a ticket can be cancelled before the first message
 		st.tickets.Trim(firstRecord(p.log, first))
@@ -96,12 +98,12 @@ func (p *Partition) saveJobIndexes(dst []byte) []byte {
 		q.worked.Trim(first)
 		needed = needed || q.machine.End()-q.machine.Start() > logindex.BlockKeys || st.tickets.Len() > 1
 	}
-	if !needed || !p.allows(meta.LevelJobIndex) {
+	if !needed || !p.served.Allows(meta.LevelJobIndex) {
 		return dst
 	}
-	dst = AppendCheckpointPart(dst, st.tickets.AppendSnapshot)
+	dst = checkpoint.AppendPart(dst, st.tickets.AppendSnapshot)
 	for _, generation := range slices.Sorted(maps.Keys(st.queues)) {
-		dst = AppendCheckpointPart(binary.BigEndian.AppendUint32(dst, generation), st.queues[generation].worked.AppendSnapshot)
+		dst = checkpoint.AppendPart(binary.BigEndian.AppendUint32(dst, generation), st.queues[generation].worked.AppendSnapshot)
 	}
 	return dst
 }
@@ -110,9 +112,9 @@ func (p *Partition) saveJobIndexes(dst []byte) []byte {
 func firstRecord(log *storage.Log, limit uint64) uint64 {
 	err := log.Replay(0, func(f protocol.Frame) error {
 		limit = min(limit, f.Index())
-		return errSearchEnded
+		return logread.ErrSearchEnded
 	})
-	if err != nil && !errors.Is(err, errSearchEnded) {
+	if err != nil && !errors.Is(err, logread.ErrSearchEnded) {
 		return 0
 	}
 	return limit
@@ -138,14 +140,14 @@ func (st *state) restoreJobIndexes(b []byte) (err error) {
 	if st.built > 0 {
 		return nil
 	}
-	c := checkpointReader{b: b}
-	st.tickets, err = logindex.Restore(c.part())
-	for err == nil && len(c.b) > 0 {
-		q := st.queues[c.u32()]
+	c := checkpoint.Reader{Rest: b}
+	st.tickets, err = logindex.Restore(c.Part())
+	for err == nil && len(c.Rest) > 0 {
+		q := st.queues[c.U32()]
 		if q == nil {
-			return ErrCheckpointFormat
+			return checkpoint.ErrFormat
 		}
-		q.worked, err = logindex.Restore(c.part())
+		q.worked, err = logindex.Restore(c.Part())
 	}
 	return err
 }

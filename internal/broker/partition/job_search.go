@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -13,7 +14,7 @@ import (
 // A search for IDs reads this much of a queue's backlog, and as much of the delayed messages, oldest first.
 const (
 	searchFrames = 20_000
-	searchBytes  = 16 << 20
+	searchBytes  = logread.SearchBytes
 )
 
 // nearBytes replaces searchBytes in the first search around the time of an ID, which asks all partitions of a topic.
@@ -62,12 +63,12 @@ func (p *Partition) searchIDs(ctx context.Context, log *storage.Log, m *jobwire.
 func (s *idSearch) searchByTime(ctx context.Context, m *jobwire.Lookups, wanted jobwire.IDKind) error {
 	limit := searchBytes
 	if m.Search.Has(jobwire.NearbyIDs) {
-		limit = int(min(nearBytes, s.part.rt.scaled(searchBytes)))
+		limit = int(min(nearBytes, s.part.rt.Scaled(searchBytes)))
 	}
 	for _, job := range m.Jobs {
 		if kind, at := jobwire.ParseID(job.ID); kind == wanted && s.missing[job.ID] {
 			if err := s.searchNear(ctx, job.ID, at, limit); err != nil {
-				return s.part.at(err)
+				return s.part.served.At(err)
 			}
 		}
 	}
@@ -91,7 +92,7 @@ func (s *idSearch) searchUnfinished(ctx context.Context, floor uint64) error {
 
 // searchNear looks for the message with an ID among those that were published around a time.
 func (s *idSearch) searchNear(ctx context.Context, id string, at time.Time, limit int) error {
-	return scanFramesNear(ctx, s.log, at.UnixNano(), limit, func(f protocol.Frame) bool {
+	return logread.ScanFramesNear(ctx, s.log, at.UnixNano(), limit, func(f protocol.Frame) bool {
 		messages, delayed := f, f.Opcode() == protocol.ControlSchedule
 		if delayed {
 			var err error
@@ -136,7 +137,7 @@ func (s *idSearch) searchFrame(f protocol.Frame, only string, locate func(offset
 
 func (s *idSearch) searchTicket(t schedule.Ticket) bool {
 	s.frames++
-	if f, err := readScheduled(s.reader, t); err == nil { // the scheduler reports a record that cannot be read
+	if f, err := logread.Scheduled(s.reader, t); err == nil { // the scheduler reports a record that cannot be read
 		s.searchFrame(f, "", func(uint64) (jobwire.Selector, bool) {
 			return jobwire.Selector{Offset: protocol.NoStop, Ticket: t.Index}, true
 		})

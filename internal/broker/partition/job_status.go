@@ -12,6 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -86,7 +88,7 @@ func LookUpJobs(ctx context.Context, p *Partition, m *jobwire.Lookups) ([]jobwir
 
 // readyForLookups returns the log once a queue has its messages, and the partition knows all that is committed.
 func (p *Partition) readyForLookups(ctx context.Context, queue string) (*storage.Log, error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err == nil {
 		err = p.awaitBackfill(ctx, queue)
 	}
@@ -94,7 +96,7 @@ func (p *Partition) readyForLookups(ctx context.Context, queue string) (*storage
 		return nil, err
 	}
 	if p.Replicated() {
-		if _, err := ReadBarrier(ctx, p); err != nil { // a former leader would report a state that is out of date
+		if _, err := p.served.ReadBarrier(ctx); err != nil { // a former leader would report a state that is out of date
 			return nil, seam.ErrNotLeader
 		}
 	}
@@ -103,8 +105,8 @@ func (p *Partition) readyForLookups(ctx context.Context, queue string) (*storage
 
 // awaitDecision waits until the record at an index, which ended a job, may be reported. 0 is no record.
 func (p *Partition) awaitDecision(ctx context.Context, index uint64) error {
-	if index > 0 && (p.Replicated() || p.visibleWhenDurable.Load()) {
-		return p.awaitCommit(ctx, index)
+	if index > 0 && (p.Replicated() || p.served.VisibleWhenDurable()) {
+		return p.served.AwaitCommit(ctx, index)
 	}
 	return nil
 }
@@ -182,7 +184,7 @@ func (j *jobSearch) resolveID() error {
 	at, found := ids.table.Lookup([]byte(j.id))
 	switch {
 	case !found:
-		return j.unknown("remembers no message with the ID %q; the topic's id_window is %v", j.id, ids.topic.Settings().IDWindow)
+		return j.unknown("remembers no message with the ID %q; the topic's id_window is %v", j.id, ids.Topic.Settings().IDWindow)
 	case at&idtable.Ticket != 0:
 		j.Ticket = at.Number()
 	default:
@@ -200,7 +202,7 @@ func (j *jobSearch) followTicket(ctx context.Context, ranges []logindex.Range) e
 		if f.Opcode() != protocol.ControlSchedule || protocol.TicketOf(f) != j.Ticket {
 			return j.unknown("has no ticket %d", j.Ticket)
 		}
-		due = max(due, indexBefore(j.log, int64(min(f.Prelude().DeliverAt, math.MaxInt64))))
+		due = max(due, logread.IndexBefore(j.log, int64(min(f.Prelude().DeliverAt, math.MaxInt64))))
 	}
 	// Neighboring tickets may be due at any time, so the search starts where this one fired unless it was moved.
 	for _, within := range []logindex.Range{{First: due, Last: math.MaxUint64}, {First: j.Ticket, Last: due}} {
@@ -260,7 +262,7 @@ func (j *jobSearch) describe(ctx context.Context) error {
 	if f, err := frames.Offset(j.Offset); err == nil { // its outcome may outlast a compacted or damaged message
 		within.First = f.Index()
 		prelude := f.Prelude()
-		if to, addressed := flow.Addressee(&prelude); addressed && to != j.generation && !j.part.compacts() {
+		if to, addressed := flow.Addressee(&prelude); addressed && to != j.generation && !j.part.served.Compacts() {
 			return j.unknown("has offset %d only for another queue, to which it was redriven or whose flow it belongs to", j.Offset)
 		}
 	}
@@ -335,7 +337,7 @@ func (j *jobSearch) setExpiry(own *sweep, now int64) {
 		left = time.Duration(own.next - now)
 	}
 	if ttl := j.part.topic.Settings().TTL; ttl > 0 {
-		left = min(left, ttl-age(appendedAt(j.log, j.Offset), now))
+		left = min(left, ttl-env.Age(logread.AppendedAt(j.log, j.Offset), now))
 	}
 	if left <= 0 {
 		left = time.Second
@@ -417,36 +419,10 @@ func stateAfter(verb protocol.SettledVerb) protocol.MessageState {
 	return protocol.StateAny
 }
 
-// scan is scanRanges in the job's partition.
+// scan is logread.ScanRanges in the job's partition.
 func (j *jobSearch) scan(ctx context.Context, ranges []logindex.Range, within logindex.Range, match func(protocol.Frame) (bool, error)) (found bool, err error) {
-	if found, err = scanRanges(ctx, j.log, ranges, within, match); err != nil {
-		return false, j.part.at(err)
-	}
-	return found, nil
-}
-
-// scanRanges passes the control records and marked frames of the ranges, cut to within, to match until it returns true.
-func scanRanges(ctx context.Context, log *storage.Log, ranges []logindex.Range, within logindex.Range, match func(protocol.Frame) (bool, error)) (found bool, err error) {
-	for _, r := range ranges {
-		first, last := max(r.First, within.First), min(r.Last, within.Last)
-		if first > last {
-			continue
-		}
-		err := log.Replay(first-1, func(f protocol.Frame) (err error) {
-			if found, err = match(f); err != nil {
-				return err
-			}
-			if found || f.Index() >= last {
-				return errSearchEnded
-			}
-			return ctx.Err()
-		})
-		if err != nil && !errors.Is(err, errSearchEnded) {
-			return false, err
-		}
-		if found {
-			break
-		}
+	if found, err = logread.ScanRanges(ctx, j.log, ranges, within, match); err != nil {
+		return false, j.part.served.At(err)
 	}
 	return found, nil
 }

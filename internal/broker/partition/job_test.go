@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/brokertest"
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
 	"github.com/millrace-mq/millrace/protocol"
@@ -103,7 +104,7 @@ func TestAHeldUpgradeStoresNoIndexAndLosesNoStatus(t *testing.T) {
 		require.NoError(t, err)
 		_, body, err := partition.Core(topic.Partitions()[0]).Log().LoadCheckpoint()
 		require.NoError(t, err)
-		require.EqualValues(t, partition.CheckpointDated, body[0], "the version without sections")
+		require.EqualValues(t, checkpoint.VersionDated, body[0], "the version without sections")
 		require.NoError(t, stopped.Close())
 		b.Resume()
 		s, err := q.Status(t.Context(), client.JobAt(0, 1099))

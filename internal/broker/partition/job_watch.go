@@ -86,7 +86,7 @@ func WatchJobs(ctx context.Context, p *Partition, m *jobwire.Watch) (jobwire.Cha
 
 // changesSince returns the changes after a cursor, and a channel that the next one closes.
 func (p *Partition) changesSince(queue string, cursor uint64) (changes jobwire.Changes, arrived <-chan struct{}, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return changes, nil, err
 	}

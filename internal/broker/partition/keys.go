@@ -2,14 +2,12 @@ package partition
 
 import (
 	"cmp"
-	"errors"
 	"hash/maphash"
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/queue"
-	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -25,14 +23,14 @@ func (q *queueState) keys(log *storage.Log) func(uint64) (uint64, bool) {
 	if !q.machine.UsesKeys() {
 		return nil
 	}
-	c := recordCursor{reader: q.part.state.reader(log)}
+	c := logread.Cursor{Reader: q.part.state.reader(log)}
 	return func(offset uint64) (uint64, bool) {
-		record := c.at(offset)
+		record := c.At(offset)
 		key := record.Key
 		q.noteForeignKey(offset, &record)
-		q.part.state.noteRead(c.err)
-		q.part.state.steps -= c.bytes / bytesPerStep
-		c.bytes %= bytesPerStep
+		q.part.state.noteRead(c.Err)
+		q.part.state.steps -= c.Bytes / bytesPerStep
+		c.Bytes %= bytesPerStep
 		return maphash.Bytes(keySeed, key), key != nil
 	}
 }
@@ -42,14 +40,14 @@ func (q *queueState) arrivals(log *storage.Log) func(uint64) (int64, uint64) {
 	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
 		return nil
 	}
-	c := recordCursor{reader: q.part.state.reader(log)}
+	c := logread.Cursor{Reader: q.part.state.reader(log)}
 	return func(offset uint64) (int64, uint64) {
-		record := c.at(offset)
-		published := c.publishedIndex(&record)
-		if _, isStep := c.stepOrigin(&record); isStep {
+		record := c.At(offset)
+		published := c.PublishedIndex(&record)
+		if _, isStep := c.StepOrigin(&record); isStep {
 			published |= queue.InheritedAge
 		}
-		return c.appended, published
+		return c.Appended, published
 	}
 }
 
@@ -60,10 +58,10 @@ func (q *queueState) ages(log *storage.Log) func(later, earlier uint64) bool {
 	}
 	return func(later, earlier uint64) bool {
 		st := &q.part.state
-		c := recordCursor{reader: st.reader(log)}
-		a := c.originAt(q.part.asTarget(), earlier)
-		b := c.originAt(q.part.asTarget(), later)
-		st.steps -= c.bytes / bytesPerStep
+		c := logread.Cursor{Reader: st.reader(log)}
+		a := c.OriginAt(q.part.served.AsTarget(), earlier)
+		b := c.OriginAt(q.part.served.AsTarget(), later)
+		st.steps -= c.Bytes / bytesPerStep
 		readable := a.At != 0 && b.At != 0 // otherwise both run
 		return readable && (b.ID() == a.ID() || b.NewerThan(a))
 	}
@@ -74,10 +72,10 @@ func (q *queueState) jobTypes(log *storage.Log) func(uint64) uint64 {
 	if !q.machine.UsesKeys() || q.spec.Settings.Get(protocol.SettingLatest) == 0 {
 		return nil
 	}
-	c := recordCursor{reader: q.part.state.reader(log)}
+	c := logread.Cursor{Reader: q.part.state.reader(log)}
 	return func(offset uint64) uint64 {
-		record := c.at(offset)
-		q.part.state.noteRead(c.err)
+		record := c.At(offset)
+		q.part.state.noteRead(c.Err)
 		return jobTypeOf(&record)
 	}
 }
@@ -114,20 +112,9 @@ func (q *queueState) messageReads(log *storage.Log) queue.LeaseRequest {
 
 // noteRead records a failure of the disk. state.mu is held.
 func (st *state) noteRead(err error) {
-	if isDiskFailure(err) {
+	if logread.IsDiskFailure(err) {
 		st.readError = err
 	}
-}
-
-// isDiskFailure reports whether a read has failed. Damaged and removed messages are no such failure: delivery reports them.
-func isDiskFailure(err error) bool {
-	if err == nil {
-		return false
-	}
-	_, damaged := errors.AsType[*storage.CorruptError](err)
-	_, removed := errors.AsType[*storage.RangeError](err)
-	_, compacted := errors.AsType[*storage.GapError](err)
-	return !damaged && !removed && !compacted
 }
 
 // readRefusal returns the error for a request that stopped at a message that it could not read, or nil.
@@ -135,7 +122,7 @@ func (p *Partition) readRefusal() error {
 	if p.state.readError == nil {
 		return nil
 	}
-	return p.at(p.state.readError)
+	return p.served.At(p.state.readError)
 }
 
 // supersede discards the jobs that newer ones have replaced, which otherwise happens only when a worker asks. It reports
@@ -152,7 +139,7 @@ func (q *queueState) supersede(log *storage.Log, now int64) (done bool) {
 	for !done && st.steps > 0 && st.readError == nil {
 		st.collect()
 		done = q.machine.Supersede(r, now, &st.record)
-		q.part.rt.Counts.noteSuperseded(st.record.Items)
+		q.part.rt.Counts.NoteSuperseded(st.record.Items)
 		st.steps-- // a call that only ends quiet periods takes none
 	}
 	st.collect()
@@ -160,73 +147,4 @@ func (q *queueState) supersede(log *storage.Log, now int64) (done bool) {
 	// A job that stays unreadable must not keep an operator from purging it, nor other jobs from expiring.
 	unreadable := st.readError != nil && !code.CodeOf(st.readError).Retriable()
 	return done || unreadable
-}
-
-// keyAt returns the key of a message, which is valid until the next read; nil if it has none or cannot be read.
-func keyAt(r *storage.FrameReader, offset uint64) []byte {
-	c := recordCursor{reader: r}
-	return c.at(offset).Key
-}
-
-// recordCursor reads single records. Ascending offsets of one frame continue where the last one was found.
-type recordCursor struct {
-	reader    *storage.FrameReader
-	records   protocol.RecordIter
-	first     *byte  // of the frame that records reads; others use the reader too, which may move the frame
-	base, end uint64 // the frame's offsets
-	appended  int64  // the frame's time, ns since 1970
-	published uint64 // see publishedAt
-	delayed   bool
-	relayed   bool  // a transaction has stored the frame
-	addressed bool  // it has the mark of a redrive to one queue
-	chainStep bool  // see flow.IsChainStep
-	err       error // of the last read
-	bytes     int   // of the frames that it has read
-}
-
-// at returns a record that is valid until the next read. It is empty if it cannot be read, which delivery reports.
-func (c *recordCursor) at(offset uint64) protocol.Record {
-	f, err := c.reader.Excerpt(offset)
-	if c.err = err; err != nil {
-		return protocol.Record{}
-	}
-	rec := &c.records.Record
-	base, end := f.Span()
-	if c.first != &f[0] || base != c.base || end != c.end || offset < rec.Offset+uint64(rec.Span) {
-		c.records, c.appended = protocol.Records(f), int64(f.Header().Timestamp())
-		c.first, c.base, c.end = &f[0], base, end
-		c.published = publishedAt(f)
-		c.delayed, c.relayed = c.published != f.Index(), txn.Unnumbered(f)
-		prelude := f.Prelude()
-		_, c.addressed = prelude.RedrivenTo()
-		c.chainStep = flow.IsChainStep(&prelude)
-		c.bytes += len(f)
-	}
-	for c.records.Next() {
-		if offset >= rec.Offset && offset < rec.Offset+uint64(rec.Span) {
-			return *rec
-		}
-	}
-	return protocol.Record{}
-}
-
-// publishedIndex is publishedAt for the record that was read last, or 0 if that was redriven or belongs to a batch.
-func (c *recordCursor) publishedIndex(record *protocol.Record) uint64 {
-	replacesNone := c.addressed && !c.chainStep || c.isRedriven(record)
-	if record.Key == nil || replacesNone { // without a key, the read failed
-		return 0
-	}
-	return c.published
-}
-
-// publishedAt returns the index at which a frame first entered the log. Only the ticket of a delayed frame is an index.
-func publishedAt(f protocol.Frame) uint64 { return min(protocol.TicketOf(f), f.Index()) }
-
-// noteSuperseded counts the superseded messages among items.
-func (c *Counts) noteSuperseded(items []protocol.Settled) {
-	for i := range items {
-		if jobwire.SupersededBy(items[i].Reason) != 0 {
-			c.Superseded.Add(uint64(items[i].Records))
-		}
-	}
 }

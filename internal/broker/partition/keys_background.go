@@ -29,7 +29,7 @@ func (q *queueState) readMoreKeys() error {
 	if err != nil {
 		return err
 	}
-	if q.removed || p.noSpaceToLease() {
+	if q.removed || p.appender.NoSpaceToLease() {
 		p.unlockState()
 		return nil
 	}
@@ -37,7 +37,7 @@ func (q *queueState) readMoreKeys() error {
 	st.collect()
 	q.machine.ReadKeys(q.messageReads(p.log), st.now, &st.record)
 	st.closeReader()
-	p.rt.Counts.noteSuperseded(st.record.Items)
+	p.rt.Counts.NoteSuperseded(st.record.Items)
 	q.requestRedriveSearch()
 	_, ready, err := p.appendSettled(p.log, q)
 	if err == nil {

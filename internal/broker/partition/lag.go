@@ -64,7 +64,7 @@ func appendedFrom(r *storage.FrameReader, offset uint64) (uint64, error) {
 
 // GroupLag is LagOf now.
 func (p *Partition) GroupLag(committed uint64) (l Lag, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return l, err
 	}
@@ -81,7 +81,7 @@ func (p *Partition) lagOf(log *storage.Log, committed uint64, now int64) Lag {
 
 // EachGroup calls f with the lag of each group that committed in the partition.
 func (p *Partition) EachGroup(f func(group string, lag uint64, since int64)) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return
 	}

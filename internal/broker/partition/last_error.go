@@ -5,9 +5,9 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"sort"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -18,7 +18,7 @@ const maxRecallBytes = 64 << 20
 
 // InspectMessages executes MESSAGE_INSPECT.
 func InspectMessages(ctx context.Context, p *Partition, m *jobwire.Selection) (report jobwire.Report, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err == nil {
 		err = p.awaitBackfill(ctx, m.Name)
 	}
@@ -94,23 +94,21 @@ type recall struct {
 	bytes      int
 }
 
-var errSearchEnded = errors.New("the search has ended")
-
 // search reads the log from a message's failed delivery to its outcome, and notes the other missing errors on the way.
 func (r *recall) search(ctx context.Context, log *storage.Log, offset uint64) error {
 	var record protocol.SettleRecord
 	first := r.bytes == 0
-	err := log.Replay(indexBefore(log, r.missing[offset].Delivered), func(f protocol.Frame) error {
+	err := log.Replay(logread.IndexBefore(log, r.missing[offset].Delivered), func(f protocol.Frame) error {
 		if f.Opcode() == protocol.ControlSettle && record.Decode(f.Body()) == nil && record.Generation == r.generation {
 			r.note(record.Items)
 		}
 		r.bytes += len(f)
 		if _, found := r.found[offset]; found || r.bytes >= maxRecallBytes || ctx.Err() != nil {
-			return errSearchEnded
+			return logread.ErrSearchEnded
 		}
 		return nil
 	})
-	if _, found := r.found[offset]; !found && (first || !errors.Is(err, errSearchEnded)) { // too far, removed or damaged
+	if _, found := r.found[offset]; !found && (first || !errors.Is(err, logread.ErrSearchEnded)) { // too far, removed or damaged
 		r.found[offset] = ""
 	}
 	return ctx.Err()
@@ -128,14 +126,4 @@ func (r *recall) note(items []protocol.Settled) {
 			}
 		}
 	}
-}
-
-// indexBefore returns an index up to which all frames are older than a time. An unreadable frame counts as older.
-func indexBefore(log *storage.Log, at int64) uint64 {
-	frames := log.FrameReader()
-	defer frames.Close()
-	return uint64(sort.Search(int(log.Written().Index), func(i int) bool {
-		f, err := frames.Read(uint64(i) + 1)
-		return err == nil && f.Header().Timestamp() >= uint64(at)
-	}))
 }

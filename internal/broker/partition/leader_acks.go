@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -84,9 +85,9 @@ func (p *Partition) takeOverAcks(w seam.Writer) {
 		a.losses++
 		p.rt.Counts.LossyFailovers.Add(1)
 		p.rt.Log.Warn("acknowledged messages may have been lost: the previous leader stopped without a hand-over, and replica_ack is leader",
-			"topic", p.topic.Name(), "partition", p.number, "from_offset", p.log.Visible().Offset, "epoch", p.term.epoch+a.losses)
+			"topic", p.topic.Name(), "partition", p.number, "from_offset", p.log.Visible().Offset, "epoch", p.Epoch()+a.losses)
 	}
-	p.term.epoch += a.losses
+	p.served.RaiseEpoch(a.losses)
 }
 
 // applyReplicaAck opens or closes the period as the topic's setting says. After a failure messages are acknowledged
@@ -100,16 +101,16 @@ func (p *Partition) applyReplicaAck() {
 	defer p.unlockState()
 	open := p.topic.Settings().ReplicaAck == protocol.ReplicaAckLeader && !p.suspendsAcksAhead()
 	want := leaderAckRecord{open: open, losses: a.losses}
-	if want == a.last && want.open == (a.openedAt.Load() != 0) || p.leaving() {
+	if want == a.last && want.open == (a.openedAt.Load() != 0) || p.served.Leaving() {
 		return
 	}
 	a.openedAt.Store(0)
-	a.writer.SetEager(func() { p.durable.Wake(0) }, func() []byte {
+	a.writer.SetEager(p.served.WakeFlushed, func() []byte {
 		a.handedOver.Store(true)
 		return leaderAckRecord{losses: a.losses}.frame()
 	})
-	end, err := p.write([]storage.Entry{{Run: protocol.Run{Bytes: want.frame()}}}, reserveSpace, true)
-	if Attempted(p, health.ReplicaAck, err) != nil {
+	end, err := p.appender.Append(appender.State, true, storage.Entry{Run: protocol.Run{Bytes: want.frame()}})
+	if p.served.Attempted(health.ReplicaAck, err) != nil {
 		if p.Failed(err) {
 			p.rt.Log.Warn("replica_ack could not be applied and will be retried", "topic", p.topic.Name(), "partition", p.number, "error", err)
 		}
@@ -131,7 +132,7 @@ func (p *Partition) AcksAhead() bool {
 	if opened == 0 || p.topic.Settings().ReplicaAck != protocol.ReplicaAckLeader {
 		return false
 	}
-	committed, closed := p.writer.Committed()
+	committed, closed := p.served.Replication().Committed()
 	return closed == nil && committed >= opened && a.writer.Uncommitted() <= maxAcksAhead
 }
 
@@ -146,12 +147,12 @@ func (p *Partition) FlushedIndex() uint64 { return p.leaderAcks.writer.Flushed()
 
 // AwaitFlushed is AwaitDurable for FlushedIndex, except that w may be woken earlier. LeaveDurable undoes it.
 func (p *Partition) AwaitFlushed(w *wait.Waiter, index uint64) (parked bool, err error) {
-	ok, err := p.durable.Park(w, 0)
+	ok, err := p.served.ParkFlushed(w)
 	if !ok || err != nil {
 		return false, err
 	}
 	if _, err := p.DurableIndex(); p.FlushedIndex() >= index || err != nil {
-		return !p.durable.Leave(w), nil
+		return !p.LeaveDurable(w), nil
 	}
 	return true, nil
 }

@@ -1,7 +1,6 @@
 package partition
 
 import (
-	"fmt"
 	"strconv"
 	"strings"
 	"time"
@@ -135,20 +134,4 @@ func (s *LetterSource) Offset(h protocol.Headers) (offset uint64, mine bool) {
 	text, _ := h.Get(deadheader.OriginOffset)
 	offset, err := strconv.ParseUint(string(text), 10, 64)
 	return offset, err == nil
-}
-
-// RecordAt returns a copy of the record at offset in f.
-//
-// Errors: protocol.Unsupported for a compressed frame; those of protocol.Records.
-func RecordAt(f protocol.Frame, offset uint64) (protocol.Record, error) {
-	it := protocol.Records(f)
-	for it.Next() {
-		if rec := &it.Record; offset >= rec.Offset && offset < rec.Offset+uint64(rec.Span) {
-			return rec.Clone(), nil
-		}
-	}
-	if err := it.Err(); err != nil {
-		return protocol.Record{}, err
-	}
-	return protocol.Record{}, fmt.Errorf("%w: the frame at offset %d is compressed, so its records cannot be separated", protocol.Unsupported, f.Header().Offset())
 }

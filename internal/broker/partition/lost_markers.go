@@ -23,7 +23,7 @@ type lossWatch struct {
 }
 
 func (p *Partition) watchLosses(log *storage.Log, from uint64) *lossWatch {
-	return &lossWatch{part: p, log: log, frames: log.FrameReader(), off: p.needsIntactLog(from), from: from, last: from}
+	return &lossWatch{part: p, log: log, frames: log.FrameReader(), off: p.served.NeedsIntactLog(from), from: from, last: from}
 }
 
 // before is called ahead of each frame of the replay.

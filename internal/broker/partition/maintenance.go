@@ -8,22 +8,10 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-// place names the partition in the record of maintenance.
-func (s *scope) place() health.Place { return health.Place{Topic: s.topic.Name(), Partition: s.number} }
-
-// Attempted records the result of background work for the health report, and returns err. Work that was interrupted,
-// because the partition or the broker is closing, has not failed.
-func Attempted(p *Partition, task health.Task, err error) error {
-	if err == nil || p.Failed(err) && !errors.Is(err, context.Canceled) {
-		p.rt.Maintenance.Note(task, p.place(), err)
-	}
-	return err
-}
-
 // Maintain saves a checkpoint if one is due, applies retention, and queues a compaction if one is due.
 func (p *Partition) Maintain(ctx context.Context) error {
 	s := p.topic.Settings()
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return nil // reported when it could not be opened
 	}
@@ -38,7 +26,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	p.trimTracker(log, s)
 	p.expireTransactionalIDs()
 	p.expireBacklog()
-	if err := Attempted(p, health.Trim, p.completeTrim(ctx)); err != nil {
+	if err := p.served.Attempted(health.Trim, p.completeTrim(ctx)); err != nil {
 		return err
 	}
 	age, size := s.Retention, s.RetentionBytes
@@ -56,10 +44,10 @@ func (p *Partition) Maintain(ctx context.Context) error {
 	}
 	err = p.SaveCheckpoint(false)
 	if err == nil && (age != 0 || size != 0 || s.SegmentAge != 0 || s.Cleanup != protocol.CleanupDelete) {
-		err = Attempted(p, health.Retention, p.retention.enforce(ctx, log, s, age, size))
+		err = p.served.Attempted(health.Retention, p.retention.enforce(ctx, log, s, age, size))
 	}
 	// The archive comes second, because what was just archived may be too old already.
-	err = errors.Join(err, Attempted(p, health.ArchiveRetention, p.retention.retainArchive(log)))
+	err = errors.Join(err, p.served.Attempted(health.ArchiveRetention, p.retention.retainArchive(log)))
 	if err == nil && p.thinningDue(s) {
 		p.rt.compactor.want(p, false)
 	}
@@ -74,7 +62,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 		err = p.advanceBoth(log, true, 0)
 	}
 	if err != nil { // the compaction itself may still fail, so nil would be no success
-		return Attempted(p, health.Compaction, err)
+		return p.served.Attempted(health.Compaction, err)
 	}
 	if p.dirtyEnough(log, s, overdue) {
 		p.rt.compactor.want(p, false)
@@ -88,7 +76,7 @@ func (p *Partition) Maintain(ctx context.Context) error {
 // forgetCompactionFailures is called when no compaction is due. One that is queued or running reports its own result.
 func (p *Partition) forgetCompactionFailures() {
 	if state, _, _, _ := p.compaction.Last(); state == protocol.CleanupIdle {
-		p.rt.Maintenance.Note(health.Compaction, p.place(), nil)
+		p.rt.Maintenance.Note(health.Compaction, p.served.Place(), nil)
 	}
 }
 
@@ -112,7 +100,7 @@ func (rt *Runtime) Urgent() <-chan struct{} { return rt.urgent.Filled }
 // MaintainUrgent saves the checkpoints that are overdue and completes the trims that new leaders found.
 func (rt *Runtime) MaintainUrgent(ctx context.Context) {
 	for _, p := range rt.urgent.Take() {
-		if p.mayLackRecords() {
+		if p.served.MayLackRecords() {
 			continue
 		}
 		if err := errors.Join(p.saveUrgent(), p.completeTrim(ctx)); p.Failed(err) && ctx.Err() == nil {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -26,7 +27,7 @@ func (f *firedFrames) note(rt *Runtime, fired []schedule.Ticket, frames []byte, 
 	now, i := rt.Now(), 0
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	err := eachFrame(frames, func(frame protocol.Frame) error {
+	err := logread.EachFrame(frames, func(frame protocol.Frame) error {
 		m.DelayFire.Observe(now - fired[i].Due)
 		f.sent.Add(base, fired[i].Due)
 		base += uint64(frame.Header().RecordCount())
@@ -44,8 +45,8 @@ func (p *Partition) Sending(from, to, records uint64, bytes int64) {
 	c := &p.rt.Counts
 	c.SentRecords.Add(records)
 	c.SentBytes.Add(uint64(bytes))
-	p.flow.SentRecords.Add(records)
-	p.flow.SentBytes.Add(uint64(bytes))
+	p.appender.Flow.SentRecords.Add(records)
+	p.appender.Flow.SentBytes.Add(uint64(bytes))
 	f := &p.fired
 	if f.n.Load() == 0 {
 		return
@@ -58,37 +59,19 @@ func (p *Partition) Sending(from, to, records uint64, bytes int64) {
 }
 
 // Flow counts what passed through the partition since it was opened.
-func (p *Partition) Flow() *metrics.Flow { return p.flow }
-
-// appendedAt is the append time of the first record at or after offset; 0 if unknown.
-func appendedAt(log *storage.Log, offset uint64) int64 {
-	at, err := log.Seek(offset)
-	if err != nil {
-		return 0
-	}
-	s, err := log.Next(&at, protocol.NoStop, 1)
-	if err != nil || s.Size == 0 {
-		return 0
-	}
-	defer s.Release()
-	var h protocol.Header
-	if n, err := s.File().ReadAt(h[:], s.Pos()); err != nil && n < len(h) {
-		return 0
-	}
-	return int64(h.Timestamp())
-}
+func (p *Partition) Flow() *metrics.Flow { return p.appender.Flow }
 
 // oldestReady is the append time of the oldest ready message; 0 if there is none, or for dead letters. state.mu is held.
 func (q *queueState) oldestReady(log *storage.Log) int64 {
 	if at, ok := q.machine.OldestReady(); ok && q.spec.Name != DeadLetterSubscription {
-		return appendedAt(log, at)
+		return logread.AppendedAt(log, at)
 	}
 	return 0
 }
 
 // EachQueue calls f with each queue's counts. It calls wait instead of blocking on state.mu.
 func (p *Partition) EachQueue(wait func() bool, f func(subscription string, c protocol.QueueCounts, oldest int64)) (delayed int, ok bool) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return 0, true
 	}

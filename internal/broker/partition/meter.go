@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -216,7 +217,7 @@ func (m *meter) rotate(closing holdings, now int64) {
 
 // running returns the current interval.
 func (m *meter) running(now int64) interval {
-	return interval{tally: m.current, opening: m.opening, length: age(m.rotated, now)}
+	return interval{tally: m.current, opening: m.opening, length: env.Age(m.rotated, now)}
 }
 
 // last returns the sum of the current interval and the n before it.
@@ -232,7 +233,7 @@ func (m *meter) last(n int, now int64) interval {
 		sum.opening = earlier.opening
 		sum.length += earlier.length
 	}
-	sum.length = min(sum.length, age(m.began, now))
+	sum.length = min(sum.length, env.Age(m.began, now))
 	return sum
 }
 
@@ -258,9 +259,9 @@ func (i interval) rates() activity.Rates {
 // ago returns the time since an event, which is 0 if the meter has not seen it.
 func (m *meter) ago(event, now int64) activity.Ago {
 	if event == 0 {
-		return activity.Ago{Time: age(m.began, now)}
+		return activity.Ago{Time: env.Age(m.began, now)}
 	}
-	return activity.Ago{Time: age(event, now), Known: true}
+	return activity.Ago{Time: env.Age(event, now), Known: true}
 }
 
 // shift follows a clock step.
@@ -275,5 +276,3 @@ func (m *meter) shift(by int64) {
 	m.discards.at += by
 	m.longest.at += by
 }
-
-func age(since, now int64) time.Duration { return time.Duration(max(0, now-since)) }

@@ -36,7 +36,7 @@ func (n *notifier) park() {
 	p := n.queue.part
 	for n.armed.CompareAndSwap(false, true) {
 		seen := p.Stable()
-		if p.Gone() != nil || p.failed.Load() != nil {
+		if p.Gone() != nil || p.served.DiskFailed() {
 			n.queue.waiting.End()
 			return // armed stays set: no more messages will come
 		}
@@ -51,7 +51,7 @@ func (n *notifier) park() {
 		}
 		n.armed.Store(false)
 		if err != nil {
-			p.rt.Log.Warn("a queue waits without a place", "error", p.at(err))
+			p.rt.Log.Warn("a queue waits without a place", "error", p.served.At(err))
 			return
 		}
 	}
@@ -60,7 +60,7 @@ func (n *notifier) park() {
 // wake is the waiter's Wake. Control records alone wake no consumer.
 func (n *notifier) wake() {
 	n.armed.Store(false)
-	if n.queue.waiting.Len() > 0 || n.watching.Len() > 0 || n.queue.part.Gone() != nil || n.queue.part.failed.Load() != nil {
+	if n.queue.waiting.Len() > 0 || n.watching.Len() > 0 || n.queue.part.Gone() != nil || n.queue.part.served.DiskFailed() {
 		n.park()
 	}
 }

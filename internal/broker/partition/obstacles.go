@@ -3,6 +3,8 @@ package partition
 import (
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -55,7 +57,7 @@ func (q *queueState) readObstacles(r *activity.Reading, log *storage.Log, now in
 		return
 	}
 	q.noteReturned(now)
-	waited := age(q.meter.returned, now)
+	waited := env.Age(q.meter.returned, now)
 	if oldest < q.machine.End() {
 		waited = max(waited, q.ageOf(log, oldest, now))
 	}
@@ -85,8 +87,8 @@ func (q *queueState) readFindings(r *activity.Reading, window *interval) {
 // ageOf returns the time since a message was appended. If log is nil or cannot be read, the meter gives a lower bound.
 func (q *queueState) ageOf(log *storage.Log, offset uint64, now int64) time.Duration {
 	if log != nil {
-		if at := appendedAt(log, offset); at != 0 {
-			return age(at, now)
+		if at := logread.AppendedAt(log, offset); at != 0 {
+			return env.Age(at, now)
 		}
 	}
 	for n, end := pastIntervals, q.machine.End(); n >= 0; n-- {
@@ -104,7 +106,7 @@ func (q *queueState) atRate(now int64) bool {
 		return false
 	}
 	if q.sharesRate() { // only a worker that asks for a job is refused
-		return age(q.limiter.refused, now) < timeToAccrue(1, q.limiter.perSecond())+longestTokenWait
+		return env.Age(q.limiter.refused, now) < timeToAccrue(1, q.limiter.perSecond())+longestTokenWait
 	}
 	if !q.limiter.limiting(now) {
 		return false
@@ -122,14 +124,14 @@ func (q *queueState) describeJob(job activity.Job, log *storage.Log, now int64) 
 	for _, it := range items {
 		job.Failures = it.Attempts
 		if it.State == protocol.StateLeased {
-			job.Failures, job.HeldFor = max(it.Attempts, 1)-1, age(q.machine.LeasedAt(it.Lease), now)
+			job.Failures, job.HeldFor = max(it.Attempts, 1)-1, env.Age(q.machine.LeasedAt(it.Lease), now)
 		}
 		job.Deferred = it.State == protocol.StateRetrying
 	}
 	last, _ := q.machine.LastFailure(job.Offset)
 	job.Error = activity.Quote(last.Error)
 	if job.Waiting > 0 && log != nil {
-		job.Key = activity.Quote(string(keyAt(q.part.state.reader(log), job.Offset)))
+		job.Key = activity.Quote(string(logread.KeyAt(q.part.state.reader(log), job.Offset)))
 	}
 	return &job
 }

@@ -8,6 +8,9 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -98,7 +101,7 @@ func (d *producers) enterRuns() {
 	tr := d.tracker.lock()
 	defer d.tracker.unlock()
 	for i := range d.runs {
-		_ = eachFrame(d.runs[i].Run.Bytes, tr.Replay) // only a marker can fail
+		_ = logread.EachFrame(d.runs[i].Run.Bytes, tr.Replay) // only a marker can fail
 	}
 }
 
@@ -145,21 +148,18 @@ func (p *Partition) appendMarker(from txn.Source, parcel txn.Parcel, sync bool) 
 			if len(offsets) == 0 {
 				entries = entries[1:]
 			}
-			written, err := p.write(entries, reserveSpace, sync)
+			written, err := p.appender.Append(appender.State, sync, entries...)
 			return written.Index, err
 		})
 	} else {
-		_, err = p.write([]storage.Entry{{Run: run}}, reserveSpace, sync)
+		_, err = p.appender.Append(appender.State, sync, storage.Entry{Run: run})
 	}
 	if err != nil {
-		p.appendFailed(p.at(err))
 		return err
 	}
-	p.appendWorked()
-	p.grew(uint64(len(run.Bytes)))
 	p.state.saved.dirty = true
 	d.tracker.lastMarker.Store(max(1, p.rt.Clock.Steady()))
-	return eachFrame(run.Bytes, func(f protocol.Frame) error {
+	return logread.EachFrame(run.Bytes, func(f protocol.Frame) error {
 		return errors.Join(marks.Replay(f), d.replay(f), p.replayTracker(f))
 	})
 }
@@ -226,17 +226,17 @@ func ProducerStates(p *Partition) (list []ProducerState) {
 const openTransactionsTag = 19
 
 // openTransactionsSection is the checkpoint section with the tracker, followed by the pending offsets.
-func (p *Partition) openTransactionsSection() section {
+func (p *Partition) openTransactionsSection() checkpoint.Section {
 	tr := &p.producers.tracker
-	return section{
-		tag: openTransactionsTag,
-		save: func(dst []byte) []byte {
+	return checkpoint.Section{
+		Tag: openTransactionsTag,
+		Save: func(dst []byte) []byte {
 			if tr.state.Empty() {
 				return dst
 			}
 			return p.commits.savePending(tr.state.AppendSnapshot(dst))
 		},
-		restore: func(b []byte) error {
+		Restore: func(b []byte) error {
 			if !p.commits.restoring {
 				return nil
 			}

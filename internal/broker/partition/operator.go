@@ -16,7 +16,7 @@ import (
 // Act executes MESSAGE_RETRY, MESSAGE_DEAD, MESSAGE_PURGE or MESSAGE_CANCEL and waits for the commit. Only the last
 // changes leased messages. The records are those that a queue writes by itself, with the user in their reason.
 func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selection, user string) (report jobwire.Report, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err == nil {
 		err = p.awaitBackfill(ctx, m.Name)
 	}

@@ -11,7 +11,7 @@ import (
 // mayReclaim reports whether an item that was refused with err asks to take its message back.
 func (c *Consumer) mayReclaim(it *protocol.SettleItem, err error) bool {
 	asks := it.Lease != protocol.AnyLease && reclaim.Is(it.Lease, it.Base)
-	return asks && errors.Is(err, protocol.LeaseLost) && c.queue.part.allows(meta.LevelReclaim)
+	return asks && errors.Is(err, protocol.LeaseLost) && c.queue.part.served.Allows(meta.LevelReclaim)
 }
 
 // reclaim applies an item whose lease ran out, unless another consumer has taken the message. state.mu is held.

@@ -13,6 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -42,7 +44,7 @@ func openPartitionWith(t *testing.T, disk vfs.FS, writeBehind time.Duration, set
 	require.NoError(t, err)
 	s, err := catalog.SettingsOf(settings, nil)
 	require.NoError(t, err)
-	p := New(NewRuntime(Config{Now: now, Clock: wall.New(now, nil), Time: seam.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &plainTopic{settings: s}, 0, 0)
+	p := New(NewRuntime(env.Config{Now: now, Clock: wall.New(now, nil), Time: seam.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &plainTopic{settings: s}, 0, 0)
 	log, _, err := store.OpenLog("p", p.LogOptions(&s))
 	require.NoError(t, err)
 	require.NoError(t, p.Open(log, &s))
@@ -67,12 +69,12 @@ func batchOf(t *testing.T, prelude protocol.Prelude) storage.Entry {
 func TestACheckpointOfAnEarlierVersionIsRead(t *testing.T) {
 	p := openPartition(t)
 	p.lockState()
-	body := p.checkpoint()
+	body := p.checkpointBody()
 	defer p.unlockState()
 	p.state.queues = nil
 	old := slices.Clone(body[:len(body)-18]) // without its date and the part of producers: length, count 0, spent 0
 	old = slices.Delete(old, 13, 17)         // and the number of removed generations, behind the parts of offsets and owners
-	old[0] = CheckpointOwners
+	old[0] = checkpoint.VersionOwners
 	table, err := p.restoreCheckpoint(old)
 	require.NoError(t, err)
 	require.Nil(t, table)

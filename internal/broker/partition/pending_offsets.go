@@ -143,7 +143,7 @@ func (p *Partition) appendPending(r txn.Pending) (index uint64, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err := d.checkOpen(r.Producer); err != nil {
-		return 0, p.at(err)
+		return 0, p.served.At(err)
 	}
 	return p.commits.appendPending(r)
 }
@@ -315,7 +315,7 @@ func CheckStable(p *Partition, group string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if list := c.pending.byGroup[group]; len(list) > 0 {
-		return p.at(&protocol.Error{Code: protocol.UnstableOffset, Detail: heldBy(list[0])})
+		return p.served.At(&protocol.Error{Code: protocol.UnstableOffset, Detail: heldBy(list[0])})
 	}
 	return nil
 }
@@ -334,7 +334,7 @@ func OwnerStart(p *Partition, group string, epoch uint32) (uint64, error) {
 	defer c.mu.Unlock()
 	for _, r := range c.pending.byGroup[group] {
 		if r.Epoch < epoch {
-			return 0, p.at(&protocol.Error{Code: protocol.Throttled, Detail: heldBy(r), Hint: "the partition can be read when that transaction ends"})
+			return 0, p.served.At(&protocol.Error{Code: protocol.Throttled, Detail: heldBy(r), Hint: "the partition can be read when that transaction ends"})
 		}
 	}
 	floor, e := c.floors[group], c.table.Find(group)

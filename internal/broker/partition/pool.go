@@ -224,7 +224,7 @@ func (pc *PoolConsumer) assess(r PoolRequest, leased bool, met queue.Outcome, fi
 	}
 	ready, limits := q.leasable(pc.consumer.options.Consumer)
 	if !leased {
-		q.part.rt.Counts.noteLimits(met | limits)
+		q.part.rt.Counts.NoteLimits(met | limits)
 	}
 	outcome := poolOutcome{
 		best:     highestLane(&ready),

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -162,7 +163,7 @@ func (p *Partition) InitProducer(ctx context.Context, m protocol.ProducerInit) (
 	}
 	epoch, index, err := p.beginEpoch(m)
 	if err != nil {
-		return 0, p.at(err)
+		return 0, p.served.At(err)
 	}
 	p.WakeTail(false)
 	return epoch, p.WaitDurable(ctx, index)
@@ -175,7 +176,7 @@ func (p *Partition) beginEpoch(m protocol.ProducerInit) (epoch uint16, index uin
 	defer d.mu.Unlock()
 	epoch, record, err := d.table.Begin(m)
 	if err != nil || !record {
-		return epoch, p.written().Index, err
+		return epoch, p.served.Written().Index, err
 	}
 	d.followBudget()
 	if err := d.table.Admit(m.ProducerID, uint64(p.rt.Now())); err != nil {
@@ -183,7 +184,7 @@ func (p *Partition) beginEpoch(m protocol.ProducerInit) (epoch uint16, index uin
 	}
 	r := protocol.ProducerRecord{ProducerID: m.ProducerID, Epoch: epoch, Claim: m.Claim}
 	frame := protocol.AppendControl(nil, protocol.ControlProducer, nil, r.AppendTo(nil))
-	end, err := p.write([]storage.Entry{{Run: protocol.Run{Bytes: frame, Frames: 1}}}, freeSpace, true)
+	end, err := p.appender.Append(appender.Request, true, storage.Entry{Run: protocol.Run{Bytes: frame, Frames: 1}})
 	if err != nil {
 		return 0, 0, err
 	}

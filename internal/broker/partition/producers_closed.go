@@ -5,6 +5,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -16,12 +18,12 @@ const closedProducers = 64
 // arrive. The table changes only by records of the log, or a new leader would replay into a full table and evict
 // producers that are active. Closed producers are collected first, so that most partitions never write such a record.
 func CloseProducer(p *Partition, id uint64) error {
-	if err := p.Unavailable(); err != nil || !p.allows(meta.LevelClosedProducers) {
+	if err := p.Unavailable(); err != nil || !p.served.Allows(meta.LevelClosedProducers) {
 		return err
 	}
 	appended, err := p.noteClosed(id)
 	if err != nil {
-		return p.at(err)
+		return p.served.At(err)
 	}
 	if appended {
 		p.WakeTail(false)
@@ -44,10 +46,9 @@ func (p *Partition) noteClosed(id uint64) (appended bool, err error) {
 	}
 	run := d.closed
 	d.closed = protocol.Run{} // after a failure they stay until they are evicted, like producers that never close
-	if _, err := p.write([]storage.Entry{{Run: run}}, freeSpace, true); err != nil {
+	if _, err := p.appender.Append(appender.Request, true, storage.Entry{Run: run}); err != nil {
 		return false, err
 	}
-	p.grew(uint64(len(run.Bytes)))
 	p.rt.Counts.ProducersClosed.Add(uint64(run.Frames))
-	return true, eachFrame(run.Bytes, d.replay)
+	return true, logread.EachFrame(run.Bytes, d.replay)
 }

@@ -27,7 +27,7 @@ type Purged struct {
 // of ctx. With delayed it first cancels the delayed messages. After an error, done covers the steps that were appended.
 // It is not a method, because the methods of Partition are public API.
 func Purge(ctx context.Context, p *Partition, name string, delayed bool) (done Purged, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err == nil {
 		err = p.awaitBackfill(ctx, name)
 	}

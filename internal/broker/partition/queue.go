@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -145,28 +146,8 @@ func (q *queueState) fresh(log *storage.Log) func(uint64) (uint64, int64) {
 		if !st.expires && offset >= gaps {
 			return math.MaxUint64, 0
 		}
-		end, expireAt, err := expiryAt(log, st.reader(log), offset, st.now)
+		end, expireAt, err := logread.ExpiryAt(log, st.reader(log), offset, st.now)
 		st.noteRead(err)
 		return end, expireAt
 	}
-}
-
-// SparseRange returns where the range of present, or of missing, records at offset ends in a sparse frame.
-func SparseRange(f protocol.Frame, offset uint64) (end uint64, live bool) {
-	end = offset
-	for it := protocol.Records(f); it.Next(); {
-		switch at := it.Record.Offset; {
-		case at == end:
-			end++
-		case at > end && end > offset:
-			return end, true
-		case at > end:
-			return at, false
-		}
-	}
-	if end > offset {
-		return end, true
-	}
-	_, end = f.Span()
-	return end, false
 }

@@ -7,6 +7,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -44,7 +46,7 @@ func (p *Partition) resetPriorities() {
 // of release 0.5.0, which may have to load them. state.mu is held.
 func (p *Partition) maxPriorityRanges() int {
 	switch {
-	case p.allows(meta.LevelSharedPriorities):
+	case p.served.Allows(meta.LevelSharedPriorities):
 		return math.MaxInt
 	case p.rt.BacklogBytes != 0:
 		return int(min(queue.MaxSpans, p.rt.BacklogBytes/rangeBytes))
@@ -78,10 +80,10 @@ func (st *state) setPriority(base, end uint64, lane protocol.Lane) {
 }
 
 // restorePriorities reads the checkpoint's section, which the queues need before they can be restored.
-func (st *state) restorePriorities(sections []storedSection) error {
+func (st *state) restorePriorities(sections []checkpoint.StoredSection) error {
 	for _, s := range sections {
-		if s.tag == prioritiesSection {
-			return st.priorities.Load(s.body)
+		if s.Tag == prioritiesSection {
+			return st.priorities.Load(s.Body)
 		}
 	}
 	return nil
@@ -139,7 +141,7 @@ func (q *queueState) limitKeys() {
 // holdsTooMuch reports whether the queue must lease nothing until some of its leases or retry timers have ended.
 // state.mu is held.
 func (q *queueState) holdsTooMuch() bool {
-	q.overdrawn = q.part.noSpaceToLease()
+	q.overdrawn = q.part.appender.NoSpaceToLease()
 	if !q.overdrawn && q.part.memory.Overdrawn(budget.Leases) {
 		counts := q.machine.Counts()
 		q.overdrawn = counts.Leased+counts.Retrying >= guaranteedHeld
@@ -256,7 +258,7 @@ func (p *Partition) reportSuspensions() {
 // health does not wait for a busy partition. The caller must not change the result.
 func SuspendedRules(p *Partition) []SuspendedRule {
 	report := p.suspended.Load()
-	if report == nil || age(report.at, p.rt.Clock.Steady()) > suspensionReportLife {
+	if report == nil || env.Age(report.at, p.rt.Clock.Steady()) > suspensionReportLife {
 		return nil
 	}
 	return report.rules

@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/storage/diskwatch"
@@ -265,7 +266,7 @@ func TestQueuesShareTheirPrioritiesAndAHeldUpgradeStoresThemAsBefore(t *testing.
 			b.Restart(true)
 			_, body, err := jobsPartition(t, b).Log().LoadCheckpoint()
 			require.NoError(t, err)
-			stored, err := partition.ReadCheckpoint(body)
+			stored, err := checkpoint.Read(body)
 			require.NoError(t, err)
 			for _, q := range stored.Queues {
 				version, size = max(version, q.State[0]), size+len(q.State)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -71,7 +72,7 @@ func bucketCapacity(perSecond float64) float64 { return max(1, (1+perSecond)/2) 
 
 // fill adds the tokens that have accrued.
 func (l *limiter) fill(perSecond float64, now int64) {
-	l.tokens = min(l.tokens+perSecond*age(l.filled, now).Seconds(), bucketCapacity(perSecond))
+	l.tokens = min(l.tokens+perSecond*env.Age(l.filled, now).Seconds(), bucketCapacity(perSecond))
 	l.filled = max(l.filled, now)
 }
 
@@ -85,7 +86,7 @@ func (l *limiter) empty(now int64) {
 // join is for a partition's first record of a queue. If the queue is older, the topic has grown, and the other
 // partitions may have used the whole burst. Up to 1/s, that burst is one job for each partition, so it grows too.
 func (l *limiter) join(created, now int64) {
-	if age(created, now) > time.Second && l.perDay > uint64(24*time.Hour/time.Second) {
+	if env.Age(created, now) > time.Second && l.perDay > uint64(24*time.Hour/time.Second) {
 		l.empty(now)
 	}
 }

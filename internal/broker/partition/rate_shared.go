@@ -41,7 +41,7 @@ type permit struct {
 func (q *queueState) sharesRate() bool {
 	p := q.part
 	return q.limiter.perDay != 0 && p.topic.Settings().Partitions > 1 && p.state.now >= q.limiter.aloneUntil &&
-		p.rt.queuePeers.Load() != nil && (!p.Replicated() || p.allows(meta.LevelSharedRates))
+		p.rt.queuePeers.Load() != nil && (!p.Replicated() || p.served.Allows(meta.LevelSharedRates))
 }
 
 // drawTokens gets the tokens for a lease of up to credit messages from the lanes that are not skipped. No lock is held.

@@ -15,7 +15,7 @@ const timesBudget = 8 << 20
 //
 // Errors: those of storage.FrameReader.Offset. Damage is not skipped, because a search would then miss records.
 func RecordTimes(p *Partition, m *recordtime.Request) (*recordtime.Page, error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package partition
 import (
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -17,10 +18,10 @@ func (p *Partition) checkRedriven(runs []storage.Entry) error {
 		return nil
 	}
 	for i := range runs {
-		err := eachFrame(runs[i].Run.Bytes, func(f protocol.Frame) error {
+		err := logread.EachFrame(runs[i].Run.Bytes, func(f protocol.Frame) error {
 			prelude := f.Prelude()
 			if generation, ok := prelude.RedrivenTo(); ok && p.state.queues[generation] == nil {
-				return p.at(&protocol.Error{Code: protocol.UnknownSubscription,
+				return p.served.At(&protocol.Error{Code: protocol.UnknownSubscription,
 					Detail: fmt.Sprintf("topic %s has no queue of generation %d", p.topic.Name(), generation)})
 			}
 			return nil

@@ -44,7 +44,7 @@ func (f *follower) afterRedrive(ctx context.Context, j *jobSearch) (next uint64,
 		return 0, nil
 	case f.parts:
 		f.lastDeath = j.Finding
-		if known || !j.part.allows(meta.LevelDeadSteps) {
+		if known || !j.part.served.Allows(meta.LevelDeadSteps) {
 			return fate.Next, nil
 		}
 		if next, err = f.copyOf(ctx, j); f.unavailable != nil { // a callback must not depend on the dead-letter topic

@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/storage"
@@ -185,26 +186,26 @@ func (s *redriveSearch) decide(key uint64, isDecided func(*redrivenJob) bool) {
 // readKeyedJobs returns the jobs with a key in [from, s.end), and the bytes that it has read. It leaves out those that are
 // removed, damaged or aborted, and stops when it has read more than mostBytes.
 func (s *redriveSearch) readKeyedJobs(log *storage.Log, from uint64, mostBytes int) (jobs []keyedJob, bytes int, err error) {
-	c := recordCursor{reader: log.FrameReader()}
-	defer c.reader.Close()
-	for offset := from; offset < s.end && c.bytes <= mostBytes; offset++ {
-		record := c.at(offset)
-		if gap, compacted := errors.AsType[*storage.GapError](c.err); compacted {
+	c := logread.Cursor{Reader: log.FrameReader()}
+	defer c.Reader.Close()
+	for offset := from; offset < s.end && c.Bytes <= mostBytes; offset++ {
+		record := c.At(offset)
+		if gap, compacted := errors.AsType[*storage.GapError](c.Err); compacted {
 			offset = max(offset, gap.Next-1)
 		}
-		if isDiskFailure(c.err) {
-			return nil, 0, c.err
+		if logread.IsDiskFailure(c.Err) {
+			return nil, 0, c.Err
 		}
-		if offset == from && c.err == nil {
-			s.reached = c.appended
+		if offset == from && c.Err == nil {
+			s.reached = c.Appended
 		}
 		if record.Key != nil && !s.aborted(offset) {
 			key := maphash.Comparable(keySeed, [2]uint64{maphash.Bytes(keySeed, record.Key), jobTypeOf(&record)})
-			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.publishedIndex(&record),
-				origin: c.origin(s.here, &record)})
+			jobs = append(jobs, keyedJob{offset: offset, key: key, value: maphash.Bytes(keySeed, record.Value), published: c.PublishedIndex(&record),
+				origin: c.Origin(s.here, &record)})
 		}
 	}
-	return jobs, c.bytes, nil
+	return jobs, c.Bytes, nil
 }
 
 // requestRedriveSearch follows a call in which the queue may have read keys. state.mu is held.
@@ -226,7 +227,7 @@ func (p *Partition) stepRedriveSearches() (more bool, err error) {
 		}
 		more = true
 		if !s.done() {
-			err = s.step(p.log, int(p.rt.scaled(backfillStepBytes)))
+			err = s.step(p.log, int(p.rt.Scaled(backfillStepBytes)))
 		}
 		if err == nil {
 			err = q.applyRedriveSearch(s)
@@ -247,7 +248,7 @@ func (q *queueState) currentRedriveSearch() (*redriveSearch, error) {
 	if q.search == nil {
 		if offsets := q.machine.UncheckedRedrives(searchedTogether); len(offsets) > 0 {
 			q.search = newRedriveSearch(q.machine.Start(), offsets, q.part.aborted)
-			q.search.here = q.part.asTarget()
+			q.search.here = q.part.served.AsTarget()
 		}
 	}
 	return q.search, nil
@@ -274,7 +275,7 @@ func (q *queueState) applyRedriveSearch(s *redriveSearch) error {
 	if s.done() {
 		q.search = nil
 	}
-	p.rt.Counts.noteSuperseded(st.record.Items)
+	p.rt.Counts.NoteSuperseded(st.record.Items)
 	_, ready, err := p.appendSettled(p.log, q)
 	p.unlockState(q)
 	q.refresh(ready)

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -39,23 +40,23 @@ type dyingStep struct {
 
 // readDyingSteps returns those of some jobs that have the headers of a step. It leaves out removed and damaged ones.
 func readDyingSteps(log *storage.Log, offsets []uint64) (steps []dyingStep, err error) {
-	c := recordCursor{reader: log.FrameReader()}
-	defer c.reader.Close()
+	c := logread.Cursor{Reader: log.FrameReader()}
+	defer c.Reader.Close()
 	for _, offset := range offsets {
-		r := c.at(offset)
-		if c.err != nil && !unreadable(c.err) {
-			return nil, c.err
+		r := c.At(offset)
+		if c.Err != nil && !logread.Unreadable(c.Err) {
+			return nil, c.Err
 		}
 		if !flow.IsStep(r.Headers) {
 			continue
 		}
 		s := dyingStep{Death: flow.Death{Offset: offset, Fingerprint: batches.Fingerprint(&r), CallbackOf: flow.NoBatch}}
 		layout, hasLayout := flow.LayoutOf(r.Headers)
-		f, err := c.reader.Excerpt(offset)
+		f, err := c.Reader.Excerpt(offset)
 		if err != nil {
 			return nil, err
 		}
-		fromBroker := c.addressed && f.Prelude().Flags&protocol.FlagProducer == 0
+		fromBroker := c.Addressed && f.Prelude().Flags&protocol.FlagProducer == 0
 		if hasLayout && fromBroker { // otherwise the layout may be that of another partition
 			s.CallbackOf = layout.Parent
 		}
@@ -83,7 +84,7 @@ func (q *queueState) recordDeadSteps(dying []queue.Dying) error {
 
 // logDeaths leaves the DEAD_STEPS record of the steps that have none in state.out. state.mu is held.
 func (q *queueState) logDeaths(steps []dyingStep) {
-	if q.removed || !q.part.allows(meta.LevelDeadSteps) {
+	if q.removed || !q.part.served.Allows(meta.LevelDeadSteps) {
 		return
 	}
 	var deaths []flow.Death
@@ -226,7 +227,7 @@ func (st *state) routeCopy(offset, fingerprint uint64, counted bool, addressee u
 // skipEarlierCopies hides the copies of the other queues' steps from a new queue. They need not have a mark that its
 // backfill could find. state.mu is held.
 func (q *queueState) skipEarlierCopies() {
-	if q.part.compacts() { // a copy may have replaced its original
+	if q.part.served.Compacts() { // a copy may have replaced its original
 		return
 	}
 	var copies []flow.Range
@@ -258,13 +259,13 @@ func (q *queueState) callbackFrame(b *batches.Batch) (protocol.Frame, error) {
 	}
 	frames := q.part.log.FrameReader()
 	defer frames.Close()
-	r, lane, err := readRecord(frames, b.CallbackAt)
-	if err != nil && (!unreadable(err) || q.part.handOverUnlessLost(b.CallbackAt, err)) {
+	r, lane, err := logread.Record(frames, b.CallbackAt)
+	if err != nil && (!logread.Unreadable(err) || q.part.served.HandOverUnlessLost(b.CallbackAt, err)) {
 		return nil, err
 	}
 	q.noteChange(jobwire.OffsetsEnded, b.CallbackAt, b.CallbackAt+1)
 	if err != nil {
-		q.part.rt.Log.Warn("a callback that waited for redriven steps cannot be read, and will not run", "offset", b.CallbackAt, "error", q.part.at(err))
+		q.part.rt.Log.Warn("a callback that waited for redriven steps cannot be read, and will not run", "offset", b.CallbackAt, "error", q.part.served.At(err))
 		q.batches.LoseCallback(b)
 		return nil, nil
 	}

@@ -10,7 +10,7 @@ import (
 // noteRefused records err, unless it is nil, for the diagnosis of a queue. targets are the other topics of the operation.
 // It returns err.
 func (p *Partition) noteRefused(generation uint32, of activity.Operation, err error, targets ...string) error {
-	if err != nil && !p.leaving() {
+	if err != nil && !p.served.Leaving() {
 		q := refusals.Queue{Topic: p.topic.ID(), Generation: generation}
 		p.rt.Refusals.Note(q, of, code.CodeOf(err), append(targets, p.topic.Name())...)
 	}

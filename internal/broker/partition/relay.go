@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -13,6 +12,9 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -21,7 +23,7 @@ import (
 const (
 	// relayTimeout bounds one attempt to relay shares. It covers the election of a new leader of the target.
 	relayTimeout = 10 * time.Second
-	// relayPause is the first pause after a failed attempt. It doubles up to retryPause.
+	// relayPause is the first pause after a failed attempt. It doubles up to env.RetryPause.
 	relayPause = 20 * time.Millisecond
 	// stuckAfter is how long a target may fail before the health report names it.
 	stuckAfter = 30 * time.Second
@@ -94,7 +96,7 @@ func (l lane) run(ctx context.Context, relay Relay) {
 	d := txn.Delivery{Source: txn.Source{Topic: p.topic.ID(), Partition: p.number}}
 	for pause := relayPause; ctx.Err() == nil; {
 		p.lockState()
-		d.Parcels = x.next(l.to, p.gone.Load() != nil)
+		d.Parcels = x.next(l.to, p.served.Retired())
 		decided := x.decided
 		p.unlockState()
 		if len(d.Parcels) == 0 {
@@ -114,7 +116,7 @@ func (l lane) run(ctx context.Context, relay Relay) {
 			boundary.Reached("txn-relayed")
 			p.lockState().saved.dirty = true
 			x.finish(l.to, d.Parcels)
-			x.publish(p.gone.Load() != nil)
+			x.publish(p.served.Retired())
 			p.unlockState()
 		case ctx.Err() == nil:
 			if p.Failed(err) {
@@ -123,7 +125,7 @@ func (l lane) run(ctx context.Context, relay Relay) {
 				p.unlockState()
 			}
 			_ = sleep.For(ctx, pause) // the loop checks ctx
-			pause = min(2*pause, retryPause)
+			pause = min(2*pause, env.RetryPause)
 		}
 	}
 }
@@ -132,7 +134,7 @@ func (l lane) run(ctx context.Context, relay Relay) {
 func (l lane) attempt(ctx context.Context, relay Relay, d *txn.Delivery, decided uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
 	defer cancel()
-	if err := l.from.awaitCommit(ctx, decided); err != nil {
+	if err := l.from.served.AwaitCommit(ctx, decided); err != nil {
 		return err
 	}
 	boundary.Reached("txn-decided")
@@ -148,9 +150,8 @@ func (p *Partition) logDone() {
 	if frames == 0 {
 		return
 	}
-	if _, err := p.write([]storage.Entry{{Run: protocol.Run{Bytes: records, Frames: frames}}}, reserveSpace, false); err == nil {
+	if _, err := p.appender.Append(appender.State, false, storage.Entry{Run: protocol.Run{Bytes: records, Frames: frames}}); err == nil {
 		x.unlogged = nil
-		p.grew(uint64(len(records)))
 	}
 }
 
@@ -167,7 +168,7 @@ func (p *Partition) Receive(ctx context.Context, d *txn.Delivery) error {
 		return err
 	}
 	if err := p.rt.RaiseFormat(); err != nil {
-		return p.at(err)
+		return p.served.At(err)
 	}
 	if _, err := p.openState(p.log); err != nil {
 		return err
@@ -192,7 +193,7 @@ func (p *Partition) receiveBegins(d *txn.Delivery) error {
 	defer p.unlockState()
 	for _, parcel := range d.Parcels {
 		if err := p.appendMarker(d.Source, parcel, false); err != nil {
-			return p.at(err)
+			return p.served.At(err)
 		}
 	}
 	return nil
@@ -200,17 +201,17 @@ func (p *Partition) receiveBegins(d *txn.Delivery) error {
 
 // finishReceive releases state.mu after the appends, and waits for their commit unless they failed.
 func (p *Partition) finishReceive(ctx context.Context, failed error) error {
-	index := p.written().Index
+	index := p.served.Written().Index
 	p.unlockState()
 	if p.producers.tracker.inUse.Load() { // a TXN_END record may have become visible before the tracker had it
-		p.tail.Wake(math.MaxUint64)
+		p.served.WakeReaders()
 	} else {
 		p.WakeTail(false)
 	}
 	if failed != nil {
-		return p.at(failed)
+		return p.served.At(failed)
 	}
-	return p.awaitCommit(ctx, index)
+	return p.served.AwaitCommit(ctx, index)
 }
 
 // appendParcels is the append of Receive. A marker depends on the ones before it, so each is appended alone. state.mu is
@@ -237,25 +238,17 @@ func (p *Partition) appendMissing(d *txn.Delivery) error {
 	if err != nil || run.Frames == 0 {
 		return err
 	}
-	if _, err := p.writeFinishing([]storage.Entry{{Run: run}}, freeSpace, 0, true); err != nil {
-		p.appendFailed(p.at(err))
+	if _, err := p.appender.Append(appender.Shares, true, storage.Entry{Run: run}); err != nil {
 		return err
 	}
 	boundary.Reached("txn-received")
-	p.appendWorked()
 	p.state.saved.dirty = true
-	messages := protocol.Run{Bytes: run.Bytes, Records: run.Records}
-	err = eachFrame(run.Bytes, func(f protocol.Frame) error {
-		switch f.Opcode() {
-		case protocol.ControlNone:
-			messages.Frames++
-		case protocol.ControlSchedule:
+	return logread.EachFrame(run.Bytes, func(f protocol.Frame) error {
+		if f.Opcode() == protocol.ControlSchedule {
 			p.rt.Counts.Scheduled.Add(1)
 		}
 		return errors.Join(marks.Replay(f), p.replay(p.log, f))
 	})
-	p.count(storage.Entry{Run: messages})
-	return err
 }
 
 // PruneMarks forgets the sources that deleted reports, once the marks have doubled since the last time. deleted is

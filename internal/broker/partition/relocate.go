@@ -9,6 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -82,18 +84,21 @@ func (c relocation) View(f func(*schedule.Book) error) error {
 func (c relocation) Append(records []byte, frames int, reserve bool) (uint64, error) {
 	st := &c.state
 	st.runs = append(st.runs[:0], storage.Entry{Run: protocol.Run{Bytes: records, Frames: uint32(frames)}})
-	end, err := c.write(st.runs, space(reserve), true)
+	kind := appender.Request
+	if reserve {
+		kind = appender.State
+	}
+	end, err := c.appender.Append(kind, true, st.runs...)
 	clear(st.runs)
 	if err != nil {
-		return 0, c.at(err)
+		return 0, err
 	}
 	boundary.Reached("carried-appended")
 	st.saved.dirty = true
-	c.grew(uint64(len(records)))
 	c.rt.Counts.Carried.Add(uint64(frames))
 	c.rt.Counts.CarriedBytes.Add(uint64(len(records)))
 	index := end.Index - uint64(frames)
-	return end.Index, eachFrame(records, func(f protocol.Frame) error {
+	return end.Index, logread.EachFrame(records, func(f protocol.Frame) error {
 		index++
 		st.traces.noteSchedule(protocol.TicketOf(f), index)
 		return nil

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -73,7 +74,7 @@ func (p *Partition) restore(log *storage.Log) error {
 	if last < end {
 		p.coordinator.interrupt()
 	}
-	p.grew(replayed) // so that frequent failovers or crashes do not put off the next checkpoint
+	p.appender.CountReplay(replayed) // so that frequent failovers or crashes do not put off the next checkpoint
 	p.ids.restored = true
 	p.ids.publish()
 	st.resumed = p.rt.Now() // the replay may have taken long
@@ -86,9 +87,9 @@ func (p *Partition) restore(log *storage.Log) error {
 // finishReplay aligns the rebuilt queues with both ends of the log and resumes dead-lettering. state.mu is held.
 func (p *Partition) finishReplay(log *storage.Log) {
 	st := &p.state
-	p.hidden.Store(min(st.trim.Start, log.Visible().Offset))
-	if p.term != nil && st.trim != (protocol.TrimRecord{}) {
-		p.term.trimPending.Store(true)
+	p.served.Hide(min(st.trim.Start, log.Visible().Offset))
+	if p.Replicated() && st.trim != (protocol.TrimRecord{}) {
+		p.trimPending.Store(true)
 	}
 	for _, q := range st.queues {
 		if q.backfill == nil {
@@ -124,7 +125,7 @@ func (p *Partition) restoreWithProducers(body []byte) error {
 
 // restoreCheckpoint applies a checkpoint body, except for the producer table, which it returns (nil if absent).
 func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
-	c, err := ReadCheckpoint(body)
+	c, err := checkpoint.Read(body)
 	if err != nil {
 		return nil, err
 	}
@@ -143,8 +144,8 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 		st.noteRemoved(g)
 	}
 	st.newest, st.expires = c.Newest, c.Expires
-	if c.trim != nil {
-		if err := st.trim.Decode(c.trim); err != nil {
+	if c.Trim != nil {
+		if err := st.trim.Decode(c.Trim); err != nil {
 			return nil, err
 		}
 	}
@@ -153,7 +154,7 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 			return nil, err
 		}
 	}
-	if err := st.restorePriorities(c.sections); err != nil {
+	if err := st.restorePriorities(c.Sections); err != nil {
 		return nil, err
 	}
 	for _, b := range c.Queues {
@@ -170,7 +171,7 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 		st.queues[r.Generation] = q
 	}
 	st.assumeNoJobIndexes()
-	if err := restoreSections(c.sections, p.sections()); err != nil {
+	if err := checkpoint.RestoreSections(c.Sections, p.sections()); err != nil {
 		return nil, err
 	}
 	if by := st.now - c.At; by < 0 && c.At != 0 { // the clock was set back after the checkpoint
@@ -290,7 +291,7 @@ func (p *Partition) replayGroups(f protocol.Frame) error {
 // is broken: it is neither changed nor saved. state.mu is held.
 func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	st := &p.state
-	if p.leaving() { // the next leader builds its own state
+	if p.served.Leaving() { // the next leader builds its own state
 		st.broken = seam.ErrNotLeader
 		return st.broken
 	}
@@ -312,7 +313,7 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 			replay = log.ReplayProducers
 		}
 		err = p.replayState(log, index, replay, func(f protocol.Frame) error { return p.replay(log, f) })
-		p.handOverFor(err)
+		p.served.HandOverFor(err)
 	}
 	p.stateBroken.Store(new(err))
 	st.broken = err

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/txncoord"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
@@ -30,11 +31,11 @@ func MayHaveOpenTransactions(disk vfs.FS, dir string, log *storage.Log) (found b
 		if err != nil { // a broker does not use it either
 			continue
 		}
-		c, err := ReadCheckpoint(body)
+		c, err := checkpoint.Read(body)
 		if err != nil {
 			continue
 		}
-		if slices.ContainsFunc(c.sections, func(s storedSection) bool { return s.tag == openTransactionsTag }) {
+		if slices.ContainsFunc(c.Sections, func(s checkpoint.StoredSection) bool { return s.Tag == openTransactionsTag }) {
 			return true, nil
 		}
 		from = index
@@ -143,7 +144,7 @@ func (c Coordinator) FenceRestored(ctx context.Context) (aborted int, err error)
 	if err != nil {
 		return 0, err
 	}
-	return aborted, p.awaitCommit(ctx, decided)
+	return aborted, p.served.AwaitCommit(ctx, decided)
 }
 
 // relayAll gives receiver the pending shares of a target.

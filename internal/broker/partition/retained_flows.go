@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -125,7 +126,7 @@ func (s *retainedSurvey) overtaken() bool {
 		return keys[0] < s.log.Start()
 	}
 	_, err := s.scheduledAt(keys[0])
-	return isMissingFrame(err)
+	return logread.IsMissingFrame(err)
 }
 
 func (s *retainedSurvey) scheduledAt(ticket uint64) (uint64, error) {
@@ -144,7 +145,7 @@ func (s *retainedSurvey) holdAt(key uint64) *protocol.PartitionHold {
 		h.Delayed = 1
 		h.Since, _ = s.scheduledAt(key) // 0 is unknown
 	} else {
-		h.Since = uint64(appendedAt(s.log, key))
+		h.Since = uint64(logread.AppendedAt(s.log, key))
 	}
 	s.queue.part.lockState()
 	defer s.queue.part.unlockState()

@@ -9,8 +9,9 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -41,7 +42,7 @@ func keepsOutcome(it *protocol.Settled) bool {
 // r.turn is held.
 func (r *retention) oldestRecentEnd(ctx context.Context, log *storage.Log, retention time.Duration, stop uint64) (uint64, error) {
 	p := r.part
-	if last := r.lastEnd; last.queue != nil && last.base >= log.Start() && age(last.at, p.rt.Now()) <= retention && last.queue.stillRetains() {
+	if last := r.lastEnd; last.queue != nil && last.base >= log.Start() && env.Age(last.at, p.rt.Now()) <= retention && last.queue.stillRetains() {
 		// An older job may have ended since, which matters only if it lies in an earlier segment.
 		if before, err := log.Trim(last.base, math.MaxUint64, true); err == nil && before.Start <= log.Start() {
 			return min(stop, log.Start()), nil
@@ -88,9 +89,9 @@ func (q *queueState) eachRecentEnd(ctx context.Context, log *storage.Log, retent
 		ranges, until := q.worked.FindGroup(from)
 		p.unlockState()
 		until, ends = min(until, stop), ends[:0]
-		_, err := scanRanges(ctx, log, ranges, recent, func(f protocol.Frame) (bool, error) {
+		_, err := logread.ScanRanges(ctx, log, ranges, recent, func(f protocol.Frame) (bool, error) {
 			at := int64(f.Header().Timestamp())
-			if age(at, now) > retention || !readSettlement(f, &record) || record.Generation != q.generation {
+			if env.Age(at, now) > retention || !logread.Settlement(f, &record) || record.Generation != q.generation {
 				return false, nil
 			}
 			for i := range record.Items {
@@ -109,17 +110,6 @@ func (q *queueState) eachRecentEnd(ctx context.Context, log *storage.Log, retent
 		from = until
 	}
 	return nil
-}
-
-// readSettlement decodes a SETTLE record, also as the input of a transaction, and reports whether f is one.
-func readSettlement(f protocol.Frame, record *protocol.SettleRecord) bool {
-	if f.Opcode() == protocol.ControlTxn {
-		var err error
-		if f, err = txn.InputOf(f); err != nil {
-			return false
-		}
-	}
-	return f.Opcode() == protocol.ControlSettle && record.Decode(f.Body()) == nil
 }
 
 // withRecentEnds adds the recently ended jobs before stop to those that a thinning keeps, if all together are few.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -29,7 +30,7 @@ const (
 // and also the jobs that it has ended within the age limit, or whose flows go on.
 type retention struct {
 	part *Partition
-	turn longLock // held during a round
+	turn env.LongLock // held during a round
 	held atomic.Pointer[Hold]
 
 	// emptyAt is the log's last index when it was found to hold nothing but bookkeeping; 0 = never. Guarded by turn.
@@ -61,9 +62,9 @@ func (r *retention) enforce(ctx context.Context, log *storage.Log, s *catalog.Se
 		return err
 	}
 	r.flows.left = surveyTime
-	full := r.part.diskFull()
+	full := r.part.appender.DiskFull()
 	if active, _ := log.SizeAround(^uint64(0)); full && size != 0 && active > max(size, seam.RollBytes(s)) {
-		if err := r.part.seal(); err != nil { // so that a segment which exceeds the limit by itself can be removed
+		if err := r.part.served.Seal(); err != nil { // so that a segment which exceeds the limit by itself can be removed
 			return err
 		}
 	}
@@ -211,7 +212,7 @@ func (r *retention) retainArchive(log *storage.Log) error {
 		return nil
 	}
 	var removed int
-	err := r.part.changeFiles(func() (changed bool, err error) {
+	err := r.part.served.ChangeFiles(func() (changed bool, err error) {
 		removed, err = log.RetainArchive()
 		return removed > 0, err
 	})
@@ -223,7 +224,7 @@ func (r *retention) retainArchive(log *storage.Log) error {
 
 // retain applies the age limit, then the size limit, to the segments before keep, and counts each separately.
 func (r *retention) retain(log *storage.Log, age time.Duration, size int64, keep uint64) (removed int, err error) {
-	err = r.part.changeFiles(func() (bool, error) {
+	err = r.part.served.ChangeFiles(func() (bool, error) {
 		before := log.Dropped()
 		removed, err = log.Retain(age, 0, keep)
 		after := log.Dropped()

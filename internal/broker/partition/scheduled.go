@@ -7,6 +7,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -19,7 +21,7 @@ func (p *Partition) Schedule(run protocol.Run, sync bool) (ticket uint64, end st
 	if r.Err != nil {
 		return 0, end, r.Err
 	}
-	return e.Base, p.written(), nil
+	return e.Base, p.served.Written(), nil
 }
 
 // ScheduleOnce appends a run of delayed batches as SCHEDULE records, skipping duplicates. A batch's ticket is the
@@ -32,7 +34,7 @@ func (p *Partition) ScheduleOnce(e *storage.Entry, sync bool) Receipt {
 }
 
 func (p *Partition) scheduleOnce(e *storage.Entry, v *violations, sync bool) Receipt {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err == nil {
 		err = checkDelays(e.Run, p.rt.Now())
 	}
@@ -49,7 +51,7 @@ func (p *Partition) scheduleOnce(e *storage.Entry, v *violations, sync bool) Rec
 	d := &p.producers
 	d.mu.Lock()
 	r := [1]Receipt{d.takeDelayed(&e.Run, uint64(p.rt.Now()))}
-	end, err := p.written(), v.refusesTaken(&r[0])
+	end, err := p.served.Written(), v.refusesTaken(&r[0])
 	if err == nil {
 		end, err = p.scheduleTaken(sync)
 	}
@@ -77,31 +79,30 @@ func (p *Partition) scheduleOnce(e *storage.Entry, v *violations, sync bool) Rec
 func (p *Partition) scheduleTaken(sync bool) (end storage.End, err error) {
 	runs := p.producers.runs
 	if len(runs) == 0 {
-		return p.written(), nil
+		return p.served.Written(), nil
 	}
 	if err := p.destination(); err != nil {
-		return p.written(), err
+		return p.served.Written(), err
 	}
 	if err := p.backlogFull(); err != nil {
-		return p.written(), err
+		return p.served.Written(), err
 	}
 	var frames uint32
-	var size, messages uint64
+	var messages uint64
 	for i := range runs {
-		frames, size = frames+runs[i].Run.Frames, size+uint64(len(runs[i].Run.Bytes))
+		frames += runs[i].Run.Frames
 		messages += runs[i].Run.Records
 	}
 	if err := p.state.delays.checkRoom(frames, p.memory); err != nil {
-		return p.written(), p.at(err)
+		return p.served.Written(), p.served.At(err)
 	}
 	records, err := p.state.delays.toRecords(runs)
 	if err != nil {
-		return p.written(), err
+		return p.served.Written(), err
 	}
-	end, err = p.write(runs, freeSpace, sync)
+	end, err = p.appender.Append(appender.Delayed, sync, runs...)
 	if err != nil {
-		p.rt.Counts.AppendErrors.Add(1)
-		return p.written(), p.at(err)
+		return p.served.Written(), err
 	}
 	boundary.Reached("schedule-appended")
 	index := end.Index - uint64(frames) + 1
@@ -111,11 +112,8 @@ func (p *Partition) scheduleTaken(sync bool) (end storage.End, err error) {
 	}
 	p.rt.Counts.Scheduled.Add(uint64(frames))
 	p.intake.add(activity.Delayed, messages)
-	p.rt.Counts.Bytes.Add(size)
-	p.grew(size)
-	p.flow.Bytes.Add(size)
 	index = runs[0].Base
-	return end, eachFrame(records, func(f protocol.Frame) error {
+	return end, logread.EachFrame(records, func(f protocol.Frame) error {
 		p.state.delays.Add(schedule.Ticket{Index: index, Due: int64(f.Prelude().DeliverAt), Size: uint32(len(f))})
 		index++
 		return nil
@@ -125,7 +123,7 @@ func (p *Partition) scheduleTaken(sync bool) (end storage.End, err error) {
 // checkDelays refuses frames without a due time or with one beyond protocol.MaxDelay.
 func checkDelays(run protocol.Run, now int64) error {
 	last := uint64(now) + uint64(protocol.MaxDelay)
-	return eachFrame(run.Bytes, func(f protocol.Frame) error {
+	return logread.EachFrame(run.Bytes, func(f protocol.Frame) error {
 		switch pre := f.Prelude(); {
 		case pre.Flags&protocol.FlagDeliverAt == 0:
 			return &protocol.Error{Code: protocol.BadRequest, Detail: "a run mixes delayed and immediate messages; send them in separate runs"}
@@ -134,18 +132,6 @@ func checkDelays(run protocol.Run, now int64) error {
 		}
 		return nil
 	})
-}
-
-// eachFrame calls f for every frame in verified bytes.
-func eachFrame(b []byte, f func(protocol.Frame) error) error {
-	for len(b) > 0 {
-		frame := protocol.Frame(b[:protocol.HeaderOf(b).FrameSize()])
-		b = b[len(frame):]
-		if err := f(frame); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // fire appends one batch of due messages to the stream, and reports whether more are due.
@@ -185,7 +171,6 @@ func (p *Partition) fire(now int64) (more bool, err error) {
 	}
 	p.unlockStateAll()
 	if err == nil {
-		p.count(storage.Entry{Run: due.run})
 		p.WakeTail(false)
 		p.rt.Counts.Fired.Add(uint64(len(fired)))
 	}
@@ -194,14 +179,14 @@ func (p *Partition) fire(now int64) (more bool, err error) {
 
 // loseScheduled cancels a ticket whose record is damaged or missing, unless another replica may hold it.
 func (p *Partition) loseScheduled(t schedule.Ticket, why error) error {
-	if p.handOverFor(why) {
+	if p.served.HandOverFor(why) {
 		return fmt.Errorf("%w; if no replica can read it, run millrace delay cancel %s/%d#%d", why, p.topic.Name(), p.number, t.Index)
 	}
 	var corrupt *storage.CorruptError
 	if !errors.As(why, &corrupt) && !errors.Is(why, storage.ErrNoFrame) && !errors.Is(why, protocol.BadFrame) && !errors.Is(why, protocol.BadChecksum) {
 		return why
 	}
-	p.rt.Log.Error("a delayed message is lost: cannot read its record", "ticket", t.Index, "error", p.at(why))
+	p.rt.Log.Error("a delayed message is lost: cannot read its record", "ticket", t.Index, "error", p.served.At(why))
 	p.rt.Counts.ScheduleLost.Add(1)
 	st, err := p.openState(p.log)
 	if err != nil {
@@ -222,11 +207,11 @@ func (p *Partition) loseScheduled(t schedule.Ticket, why error) error {
 func (p *Partition) appendFired(fired []schedule.Ticket, run protocol.Run) error {
 	st := &p.state
 	st.runs = append(st.runs[:0], storage.Entry{Run: run})
-	_, err := p.writeFinishing(st.runs, reserveSpace, 0, p.visibleWhenDurable.Load())
+	_, err := p.appender.Append(appender.Due, p.served.VisibleWhenDurable(), st.runs...)
 	base := st.runs[0].Base
 	clear(st.runs)
 	if err != nil {
-		return p.at(err)
+		return err
 	}
 	boundary.Reached("fire-appended")
 	p.fired.note(p.rt, fired, run.Bytes, base)
@@ -311,7 +296,7 @@ func (p *Partition) Scheduled(m *protocol.ScheduleList) (reply protocol.Schedule
 // scheduleItem describes a ticket, with its key and priority if its record is readable.
 func scheduleItem(r *storage.FrameReader, t schedule.Ticket) protocol.ScheduleItem {
 	it := protocol.ScheduleItem{Index: t.Index, Due: uint64(t.Due), Size: t.Size, Lane: protocol.LaneNormal}
-	f, err := readScheduled(r, t)
+	f, err := logread.Scheduled(r, t)
 	if err != nil {
 		return it
 	}

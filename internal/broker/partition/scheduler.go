@@ -90,7 +90,7 @@ func (c *scheduler) arm(p *Partition) {
 func (c *scheduler) place(p *Partition) {
 	t := &p.timer
 	due := p.state.due.Load()
-	if t.running || due == math.MaxInt64 || p.gone.Load() != nil {
+	if t.running || due == math.MaxInt64 || p.served.Retired() {
 		if t.place != 0 {
 			heap.Remove(&c.armed, t.place-1)
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/base/jsonschema"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -35,7 +36,7 @@ type Schema struct {
 	quietUntil atomic.Int64       // steady time
 
 	slots chan struct{} // one for each costly run being validated; more than there are CPUs would only slow other topics
-	line  longLock      // held while waiting for memory
+	line  env.LongLock  // held while waiting for memory
 }
 
 // NewSchema returns the Schema of a history, or nil if that is empty.
@@ -43,7 +44,7 @@ func NewSchema(h schemawire.History) *Schema {
 	if len(h) == 0 {
 		return nil
 	}
-	s := &Schema{History: h, warn: h.Latest().Warn, slots: make(chan struct{}, runtime.GOMAXPROCS(0)), line: newLongLock()}
+	s := &Schema{History: h, warn: h.Latest().Warn, slots: make(chan struct{}, runtime.GOMAXPROCS(0)), line: env.NewLongLock()}
 	s.compiled, s.unusable = jsonschema.Compile([]byte(h.Latest().Document))
 	return s
 }
@@ -202,7 +203,7 @@ func (p *Partition) conclude(v *violations, err error) error {
 
 func (p *Partition) countViolations(s *Schema, at recordRange) {
 	s.Violations.Add(at.to - at.from)
-	p.flow.SchemaViolations.Add(at.to - at.from)
+	p.appender.Flow.SchemaViolations.Add(at.to - at.from)
 }
 
 // HasSchema reports whether the partition's topic has a schema.

@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/millrace-mq/millrace/internal/broker/batches"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 )
 
 // waitingCallbacks is the complete batches of a queue whose callbacks found no disk space. They are not due meanwhile, so
@@ -17,7 +18,7 @@ type waitingCallbacks struct {
 // add sets batches aside. The first ones start the pause.
 func (w *waitingCallbacks) add(list []*batches.Batch, err error, now int64) {
 	if w.err == nil {
-		w.retryAt = now + int64(retryPause)
+		w.retryAt = now + int64(env.RetryPause)
 	}
 	w.list = append(w.list, list...)
 	w.err = err
@@ -28,7 +29,7 @@ func (w *waitingCallbacks) due(now int64) int64 {
 	switch {
 	case w.err == nil:
 		return math.MaxInt64
-	case w.retryAt > now+int64(retryPause): // the clock was set back
+	case w.retryAt > now+int64(env.RetryPause): // the clock was set back
 		return now
 	}
 	return w.retryAt

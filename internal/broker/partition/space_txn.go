@@ -3,6 +3,7 @@ package partition
 import (
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -24,9 +25,9 @@ func (p *Partition) refuseTransactionsForSpace(entries []storage.Entry, receipts
 	}
 	for i := range receipts {
 		err := receipts[i].Err
-		noSpace := lacksSpace(err) || vfs.NoSpace(err)
+		noSpace := appender.LacksSpace(err) || vfs.NoSpace(err)
 		if noSpace && entries[i].Run.Transactional {
-			receipts[i].Err = p.at(errTransactionsHoldSpace)
+			receipts[i].Err = p.served.At(errTransactionsHoldSpace)
 		}
 	}
 }

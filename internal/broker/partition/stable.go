@@ -164,7 +164,7 @@ func (p *Partition) checkNotHeld(offsets []uint64) error {
 	stable := p.producers.tracker.stable(visible)
 	for _, offset := range offsets {
 		if offset >= stable && offset < visible.Offset {
-			return p.at(&protocol.Error{Code: protocol.Throttled, Hint: "try again when that transaction has ended",
+			return p.served.At(&protocol.Error{Code: protocol.Throttled, Hint: "try again when that transaction has ended",
 				Detail: fmt.Sprintf("the job at offset %d %s", offset, activity.HeldBack(stable))})
 		}
 	}

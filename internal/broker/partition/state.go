@@ -13,6 +13,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/flow"
@@ -27,7 +29,7 @@ import (
 // ahead of the log, and it is then rebuilt.
 type state struct {
 	// immutable
-	outcomes *outcomes       // of all partitions
+	outcomes *env.Outcomes   // of all partitions
 	meters   *metrics.Meters // may be nil
 
 	mu sync.Mutex // held across appends, never across a wait for a commit or a socket
@@ -87,7 +89,7 @@ type state struct {
 type savedState struct {
 	index uint64 // that it covers
 	older uint64 // that the one before it covers
-	bytes uint64 // appendedBytes when it was saved
+	bytes uint64 // Appender.Appended when it was saved
 	body  int64  // its size
 	dirty bool   // the state changed since
 
@@ -202,20 +204,20 @@ func (p *Partition) appendControl(op protocol.ControlOpcode, bodies ...[]byte) (
 func (p *Partition) putRuns(log *storage.Log, sync bool) (index uint64, err error) {
 	st := &p.state
 	before := log.Written().Index
-	end, err := p.write(st.runs, reserveSpace, sync)
+	end, err := p.appender.Append(appender.State, sync, st.runs...)
 	st.out, st.dying = st.out[:0], false
 	st.saved.dirty = true
-	for i := range st.runs {
-		p.grew(uint64(len(st.runs[i].Run.Bytes)))
-	}
 	clear(st.runs)
 	if err != nil {
 		st.refused = true
 		st.noSpace = errors.Is(err, storage.ErrNoSpace)
-		if !p.leaving() {
+		if !p.served.Leaving() {
 			p.rt.Log.Warn("partition state is being rebuilt", "topic", p.topic.Name(), "partition", p.number, "error", err)
 		}
-		return 0, p.at(errors.Join(err, p.rebuildState(log)))
+		if failed := p.rebuildState(log); failed != nil {
+			err = errors.Join(err, failed)
+		}
+		return 0, err
 	}
 	st.endRefusal(p.rt)
 	st.indexMentions(before+1, end.Index)
@@ -261,7 +263,7 @@ func (st *state) collectLeases() {
 
 // encode counts the decisions of a queue, and encodes them into out in as many SETTLE records as it takes.
 func (st *state) encode(record *protocol.SettleRecord) {
-	st.outcomes.add(record.Items)
+	st.outcomes.Add(record.Items)
 	if q := st.queues[record.Generation]; q != nil {
 		q.countOutcomes(record.Items, st.now)
 		q.countExpired(record.Items)
@@ -373,7 +375,7 @@ func (p *Partition) openState(log *storage.Log) (*state, error) {
 	}
 	if err := p.rebuildState(log); err != nil {
 		st.mu.Unlock()
-		return nil, p.at(fmt.Errorf("%w: cannot rebuild its queues: %w", code.ErrUnavailable, err))
+		return nil, p.served.At(fmt.Errorf("%w: cannot rebuild its queues: %w", code.ErrUnavailable, err))
 	}
 	p.rt.Log.Info("partition state rebuilt", "topic", p.topic.Name(), "partition", p.number)
 	return st, nil
@@ -416,10 +418,10 @@ func (p *Partition) probe() error {
 		return nil
 	}
 	st.runs = append(st.runs[:0], storage.Entry{Run: protocol.Run{Bytes: protocol.AppendControl(nil, protocol.ControlNoop, nil, nil)}})
-	_, err := p.write(st.runs, reserveSpace, false)
+	_, err := p.appender.Append(appender.State, false, st.runs...)
 	clear(st.runs)
 	if err != nil {
-		return p.at(err)
+		return err
 	}
 	st.endRefusal(p.rt)
 	return nil

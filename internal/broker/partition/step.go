@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/storage"
 )
 
@@ -14,8 +16,6 @@ const (
 	tickItems = 1000
 	// tickBytes is about how much of the jobs of expired leases one step reads. It checks that after every tickSlice leases.
 	tickBytes, tickSlice = 4 << 20, 8
-	// retryPause is the pause after an append of due messages or dead letters failed.
-	retryPause = time.Second
 )
 
 // runTimers does one step if the partition is due. It reports whether more may be due, and how long to pause first. The
@@ -29,7 +29,7 @@ func (p *Partition) runTimers() (more bool, pause time.Duration) {
 		return false, 0
 	}
 	more, err := p.step(now)
-	if p.Failed(Attempted(p, health.Timers, err)) {
+	if p.Failed(p.served.Attempted(health.Timers, err)) {
 		p.rt.Counts.ClockErrors.Add(1)
 		p.late(now, err)
 	} else if err != nil {
@@ -45,7 +45,7 @@ func (p *Partition) late(now int64, err error) {
 	if p.state.late.Swap(now) == 0 {
 		p.rt.Log.Error("due messages are late", "topic", p.topic.Name(), "partition", p.number, "error", err)
 	}
-	p.state.due.Store(now + int64(retryPause))
+	p.state.due.Store(now + int64(env.RetryPause))
 }
 
 // shortage remembers that callbacks or due messages found no disk space. The rest of the step still runs, because
@@ -54,7 +54,7 @@ type shortage struct{ err error }
 
 // setAside returns err, unless it is a lack of space.
 func (s *shortage) setAside(err error) error {
-	if !lacksSpace(err) {
+	if !appender.LacksSpace(err) {
 		return err
 	}
 	s.err = err
@@ -63,7 +63,7 @@ func (s *shortage) setAside(err error) error {
 
 // step ends leases, readies retries and fires delayed messages that are due.
 func (p *Partition) step(now int64) (more bool, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		p.state.due.Store(math.MaxInt64)
 		return false, nil // reported when the log could not be opened or was closed

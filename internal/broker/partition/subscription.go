@@ -106,7 +106,7 @@ func (p *Partition) StartFrom(from protocol.Position, created uint64) (uint64, e
 
 // QueueInfo describes a subscription in this partition, and adds the numbers of its consumers to seen.
 func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info protocol.SubscriptionPartition, ok bool) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return info, false
 	}
@@ -139,7 +139,7 @@ func (p *Partition) QueueInfo(generation uint32, seen map[uint64]int) (info prot
 
 // Peek lists a subscription's unsettled messages.
 func (p *Partition) Peek(m *protocol.Peek) (reply protocol.PeekReply, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err == nil {
 		err = p.awaitBackfill(context.Background(), m.Name)
 	}

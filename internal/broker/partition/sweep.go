@@ -1,10 +1,8 @@
 package partition
 
 import (
-	"errors"
-	"math"
-
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -85,7 +83,7 @@ func (s *sweep) run(log *storage.Log, now int64) {
 	defer r.Close()
 	offset := max(s.from, log.Start())
 	for n := 0; offset < s.to && n < sweepFrames; n++ {
-		end, expireAt, err := expiryAt(log, r, offset, now)
+		end, expireAt, err := logread.ExpiryAt(log, r, offset, now)
 		if err != nil {
 			break // delivery reports the error
 		}
@@ -168,7 +166,7 @@ func NoticeCompacted(p *Partition, grants []protocol.Grant, end uint64) bool {
 
 // compacted is NoticeCompacted without its effect. A message that cannot be read counts as present.
 func (p *Partition) compacted(grants []protocol.Grant, end uint64) bool {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return false
 	}
@@ -176,7 +174,7 @@ func (p *Partition) compacted(grants []protocol.Grant, end uint64) bool {
 	defer r.Close()
 	for _, g := range grants {
 		for offset := g.Base; offset < min(g.End(), end); {
-			next, expireAt, err := expiryAt(log, r, offset, 0)
+			next, expireAt, err := logread.ExpiryAt(log, r, offset, 0)
 			if err != nil {
 				return false
 			}
@@ -187,36 +185,4 @@ func (p *Partition) compacted(grants []protocol.Grant, end uint64) bool {
 		}
 	}
 	return false
-}
-
-// expiryAt returns when the messages in [offset, end) expire, as queue.LeaseRequest.Fresh does; queue.Vanished if
-// compaction removed them. It verifies a frame before it reports it as expired, and reads only the head of others.
-func expiryAt(log *storage.Log, r *storage.FrameReader, offset uint64, now int64) (end uint64, expireAt int64, err error) {
-	end, prelude, err := r.Head(offset)
-	compressedSparse := prelude.Layout == protocol.LayoutCompressedSparse || prelude.Layout == protocol.LayoutLZ4Sparse
-	sparse := prelude.Layout == protocol.LayoutSparse || compressedSparse
-	if err == nil && (sparse || prelude.Flags&protocol.FlagExpireAt != 0 && prelude.ExpireAt <= uint64(now)) {
-		var f protocol.Frame
-		if compressedSparse {
-			f, err = r.Excerpt(offset) // the whole frame, decompressed once
-		} else {
-			f, err = r.Offset(offset)
-		}
-		if err == nil && sparse {
-			live := false
-			if end, live = SparseRange(f, offset); !live {
-				return end, queue.Vanished, nil
-			}
-		}
-	}
-	if gap, ok := errors.AsType[*storage.GapError](err); ok {
-		return gap.Next, queue.Vanished, nil
-	}
-	if err != nil {
-		return offset + 1, 0, err
-	}
-	if prelude.Flags&protocol.FlagExpireAt != 0 && !log.ClockAhead() {
-		expireAt = int64(min(prelude.ExpireAt, math.MaxInt64))
-	}
-	return end, expireAt, nil
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -31,7 +32,7 @@ const (
 // an unsettled message would outlast its tombstone. The interest policy keeps everything after an unsettled message.
 func (p *Partition) thins(s *catalog.Settings) bool {
 	onlyExpires := s.Cleanup == protocol.CleanupDelete && s.Retention > 0 && !s.Archive
-	return onlyExpires && s.Policy != protocol.RetainInterest && p.allows(meta.LevelThinning)
+	return onlyExpires && s.Policy != protocol.RetainInterest && p.served.Allows(meta.LevelThinning)
 }
 
 // thinningDue reports whether unsettled messages or flows hold back retention, and the last thinning was long enough ago.
@@ -46,7 +47,7 @@ func (p *Partition) thinningDue(s *catalog.Settings) bool {
 
 // thinLog thins the segments that are past the topic's retention.
 func (p *Partition) thinLog(ctx context.Context) (r storage.CompactReport, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return r, err
 	}
@@ -78,13 +79,13 @@ func (p *Partition) thinLog(ctx context.Context) (r storage.CompactReport, err e
 	}
 	spent, err := p.spent(log)
 	if err == nil { // what has ended the other messages must be committed before they are removed
-		err = p.flush(ctx)
+		err = p.served.Flush(ctx)
 	}
 	if err != nil {
 		return r, err
 	}
 	return log.Compact(ctx, storage.CompactOptions{
-		Pin:    min(pin, undecided, p.savedPin(log), min(p.writer.Replicated(), math.MaxUint64-1)+1), // a follower that lags would need a snapshot
+		Pin:    min(pin, undecided, p.savedPin(log), min(p.served.Replication().Replicated(), math.MaxUint64-1)+1), // a follower that lags would need a snapshot
 		Needed: all.jobs.overlaps,
 		Spent:  func(f protocol.Frame) bool { return spent.Record(f) && !all.hasHistoryIn(f) },
 		Rate:   max(0, p.rt.CompactRate()), Wait: sleep.For})
@@ -128,7 +129,7 @@ func (k keptOffsets) hasHistoryIn(f protocol.Frame) bool {
 		return r.Decode(f.Body()) == nil && slices.ContainsFunc(r.Grants, func(g protocol.Grant) bool { return k.overlaps(g.Base, g.End()) })
 	case protocol.ControlSettle, protocol.ControlTxn:
 		var r protocol.SettleRecord
-		return readSettlement(f, &r) && slices.ContainsFunc(r.Items, func(it protocol.Settled) bool { return k.overlaps(it.Base, it.End()) })
+		return logread.Settlement(f, &r) && slices.ContainsFunc(r.Items, func(it protocol.Settled) bool { return k.overlaps(it.Base, it.End()) })
 	case protocol.ControlResult:
 		offset, _ := flow.ResultIn(f)
 		return k.overlaps(offset, offset+1)

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
@@ -72,22 +73,22 @@ func (k *keptFlows) addNeeded(ctx context.Context, s *flowSurvey, end storage.En
 // flows returns the flows of all that is kept.
 func (k *keptFlows) flows(p *Partition, log *storage.Log) (map[flow.ID]bool, error) {
 	flows := make(map[flow.ID]bool)
-	c := recordCursor{reader: log.FrameReader()}
-	defer c.reader.Close()
+	c := logread.Cursor{Reader: log.FrameReader()}
+	defer c.Reader.Close()
 	for _, offset := range k.jobs {
-		record := c.at(offset)
-		if isDiskFailure(c.err) {
-			return nil, c.err
+		record := c.At(offset)
+		if logread.IsDiskFailure(c.Err) {
+			return nil, c.Err
 		}
 		record.Offset = offset // also if it is damaged
-		flows[c.origin(p.asTarget(), &record).ID()] = true
+		flows[c.Origin(p.served.AsTarget(), &record).ID()] = true
 	}
 	for _, ticket := range k.tickets {
-		f, err := c.reader.Read(ticket)
+		f, err := c.Reader.Read(ticket)
 		if err != nil {
 			return nil, err
 		}
-		step, _ := scheduledStep(f)
+		step, _ := logread.ScheduledStep(f)
 		if origin, has := flow.OriginOf(step.Headers); has {
 			flows[origin.ID()] = true
 		}
@@ -104,7 +105,7 @@ func (k *keptFlows) addSteps(ctx context.Context, log *storage.Log, end storage.
 		return has && flows[origin.ID()]
 	}
 	known := *k
-	err := scanRecordsWhile(log, logRange{log.Start(), end.Offset}, func(r *protocol.Record) bool {
+	err := logread.ScanRecordsWhile(log, logread.Range{From: log.Start(), To: end.Offset}, func(r *protocol.Record) bool {
 		if belongs(r) && !known.jobs.overlaps(r.Offset, r.Offset+1) {
 			k.jobs = append(k.jobs, r.Offset)
 		}
@@ -114,8 +115,8 @@ func (k *keptFlows) addSteps(ctx context.Context, log *storage.Log, end storage.
 		return err
 	}
 	all := logindex.Range{First: 1, Last: end.Index}
-	_, err = scanRanges(ctx, log, []logindex.Range{all}, all, func(f protocol.Frame) (bool, error) {
-		if step, isStep := scheduledStep(f); isStep && belongs(&step) && !known.tickets.overlaps(f.Index(), f.Index()+1) {
+	_, err = logread.ScanRanges(ctx, log, []logindex.Range{all}, all, func(f protocol.Frame) (bool, error) {
+		if step, isStep := logread.ScheduledStep(f); isStep && belongs(&step) && !known.tickets.overlaps(f.Index(), f.Index()+1) {
 			k.tickets = append(k.tickets, f.Index())
 		}
 		return !k.few(), nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/broker/trace"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -17,19 +18,19 @@ import (
 
 // Trace reports what happened to messages.
 func (p *Partition) Trace(ctx context.Context, m *protocol.Trace) (reply protocol.TraceReply, err error) {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return reply, err
 	}
 	s := TraceSource{Log: log, Retention: p.topic.Settings().Retention, Resolve: p.Resolve, ResolveStop: p.ResolveStop,
-		Name: p.topic.SubscriptionName, part: p, holders: p.writer.Holders, waiting: p.eachSearchedTicket,
+		Name: p.topic.SubscriptionName, part: p, holders: p.served.Replication().Holders, waiting: p.eachSearchedTicket,
 		NoTicket: func(index uint64) error {
 			end := log.Written().Index
 			return &protocol.Error{Code: protocol.OffsetOutOfRange, Actual: index, To: end + 1,
 				Detail: fmt.Sprintf("partition %d of topic %s has no ticket %d; the log ends at index %d", p.number, p.topic.Name(), index, end)}
 		}}
 	if reply, err = s.Trace(ctx, m); err != nil {
-		err = p.at(err)
+		err = p.served.At(err)
 	}
 	return reply, err
 }
@@ -281,7 +282,7 @@ func (s *TraceSource) feedDelayed(ctx context.Context, f *trace.Finder, m *proto
 	defer r.Close()
 	var matches []schedule.Ticket
 	err := s.waiting(ctx, func(t schedule.Ticket) bool {
-		frame, err := readScheduled(r, t)
+		frame, err := logread.Scheduled(r, t)
 		if err != nil { // the scheduler reports the loss
 			return true
 		}

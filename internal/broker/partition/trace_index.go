@@ -7,6 +7,8 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -67,14 +69,14 @@ func (x *traceIndex) ranges(index *logindex.Index, keys ...uint64) []logindex.Ra
 func (p *Partition) saveTraceIndex(dst []byte) []byte {
 	x := &p.state.traces
 	size, _ := p.log.Size()
-	short := size <= p.rt.scaled(minCheckpointBytes)
-	if short || p.stateless() || !p.allows(meta.LevelTraceIndex) {
+	short := size <= p.rt.Scaled(env.MinCheckpointBytes)
+	if short || p.stateless() || !p.served.Allows(meta.LevelTraceIndex) {
 		return dst
 	}
 	dst = binary.BigEndian.AppendUint64(dst, x.unindexed)
 	dst = binary.BigEndian.AppendUint64(dst, x.lastRemoval)
-	dst = AppendCheckpointPart(dst, x.offsets.AppendSnapshot)
-	return AppendCheckpointPart(dst, x.tickets.AppendSnapshot)
+	dst = checkpoint.AppendPart(dst, x.offsets.AppendSnapshot)
+	return checkpoint.AppendPart(dst, x.tickets.AppendSnapshot)
 }
 
 // restoreTraceIndex reads the checkpoint section. A rebuild keeps the index that it has.
@@ -83,19 +85,19 @@ func (st *state) restoreTraceIndex(b []byte) (err error) {
 		return nil
 	}
 	if len(b) < 16 {
-		return ErrCheckpointFormat
+		return checkpoint.ErrFormat
 	}
 	x := &st.traces
 	x.unindexed, x.lastRemoval = binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])
-	c := checkpointReader{b: b[16:]}
-	if x.offsets, err = logindex.Restore(c.part()); err != nil {
+	c := checkpoint.Reader{Rest: b[16:]}
+	if x.offsets, err = logindex.Restore(c.Part()); err != nil {
 		return err
 	}
-	if x.tickets, err = logindex.Restore(c.part()); err != nil {
+	if x.tickets, err = logindex.Restore(c.Part()); err != nil {
 		return err
 	}
-	if len(c.b) > 0 {
-		return ErrCheckpointFormat
+	if len(c.Rest) > 0 {
+		return checkpoint.ErrFormat
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/trace"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -38,7 +39,7 @@ func (s *TraceSource) feedHistory(ctx context.Context, f *trace.Finder, w watche
 		return nil
 	}
 	ranges, open := s.recordsOfMessages(w.offsets)
-	_, err := scanRanges(ctx, s.Log, ranges, after(w.first), func(frame protocol.Frame) (done bool, err error) {
+	_, err := logread.ScanRanges(ctx, s.Log, ranges, after(w.first), func(frame protocol.Frame) (done bool, err error) {
 		if frame.Opcode() == protocol.ControlTxn {
 			if frame, err = txn.InputOf(frame); err != nil {
 				return false, err
@@ -76,7 +77,7 @@ func (s *TraceSource) feedTickets(ctx context.Context, f *trace.Finder) error {
 
 // feedChanges feeds f the SCHEDULE and CANCEL records of the ranges that follow an index.
 func (s *TraceSource) feedChanges(ctx context.Context, f *trace.Finder, ranges []logindex.Range, index uint64) error {
-	_, err := scanRanges(ctx, s.Log, ranges, after(index), func(frame protocol.Frame) (bool, error) {
+	_, err := logread.ScanRanges(ctx, s.Log, ranges, after(index), func(frame protocol.Frame) (bool, error) {
 		if op := frame.Opcode(); op == protocol.ControlSchedule || op == protocol.ControlCancel {
 			return false, f.Feed(frame)
 		}
@@ -103,7 +104,7 @@ func (s *TraceSource) followTicket(ctx context.Context, f *trace.Finder, ticket 
 	// Neighboring tickets may be due at any time, so the search starts where this one was due.
 	start := max(ticket, s.indexBeforeMessagesAt(due))
 	for _, within := range []logindex.Range{after(start), {First: ticket, Last: start}} {
-		found, err := scanRanges(ctx, s.Log, firing, within, func(frame protocol.Frame) (bool, error) {
+		found, err := logread.ScanRanges(ctx, s.Log, firing, within, func(frame protocol.Frame) (bool, error) {
 			if frame.Opcode() != protocol.ControlNone || frame.Prelude().Ticket != ticket {
 				return false, nil
 			}

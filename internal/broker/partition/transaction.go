@@ -10,6 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/broker/boundary"
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -32,7 +36,7 @@ func (p *Partition) resumeTransactions(log *storage.Log) {
 	for to := range x.outbox.Targets() {
 		p.startLane(to)
 	}
-	x.publish(p.gone.Load() != nil)
+	x.publish(p.served.Retired())
 }
 
 // Transact decides a transaction whose source is this partition and whose targets have their ids. If refusal is not
@@ -46,12 +50,12 @@ func (p *Partition) Transact(ctx context.Context, m *txn.Request, refusal error)
 	}
 	index, arrived, err := p.decide(m, refusal)
 	if err != nil {
-		if p.term != nil && !errors.Is(err, protocol.UnknownOutcome) && p.Barrier(ctx) != nil { // a former leader cannot judge leases, owners or sessions
+		if p.Replicated() && !errors.Is(err, protocol.UnknownOutcome) && p.Barrier(ctx) != nil { // a former leader cannot judge leases, owners or sessions
 			return &protocol.Error{Code: protocol.NotLeader, Detail: "the partition has another leader"}
 		}
 		return err
 	}
-	if err := p.awaitCommit(ctx, index); err != nil {
+	if err := p.served.AwaitCommit(ctx, index); err != nil {
 		return undecided(err)
 	}
 	if arrived != nil {
@@ -68,14 +72,6 @@ func (p *Partition) Transact(ctx context.Context, m *txn.Request, refusal error)
 
 func undecided(cause error) error {
 	return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the transaction may or may not be committed: " + code.CodeOf(cause).Text()}
-}
-
-// awaitCommit is WaitDurable for an index whose flush may not have been requested, as after a restart.
-func (p *Partition) awaitCommit(ctx context.Context, index uint64) error {
-	if p.term == nil && p.log.Durable().Index < index {
-		p.log.RequestSync()
-	}
-	return p.WaitDurable(ctx, index)
 }
 
 // decide appends the TXN record unless m is a repeat. arrived is nil if no share is pending.
@@ -149,7 +145,7 @@ func (p *Partition) relayShares(r *txn.Record) {
 	if r.Flow != nil {
 		x.batchBytes = p.state.batchMemory()
 	}
-	x.publish(p.gone.Load() != nil)
+	x.publish(p.served.Retired())
 }
 
 // appendAcking appends a TXN record that acks messages, if the consumer holds all of them. state.mu is held.
@@ -186,7 +182,7 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 		st.mentionOutcomes(q, acks.Items)
 		st.indexMentions(index, index)
 		leased := q.machine.LeasedAt(in.Acks[0].Lease)
-		if st.meters != nil && p.rt.Counts.Settles.Load()%timedOneOf == 0 {
+		if st.meters != nil && p.rt.Counts.Settles.Load()%env.TimedOneOf == 0 {
 			st.meters.QueueProcessing.ObserveMany(st.now-leased, uint64(in.Acks[0].Records))
 		}
 		q.measureTransaction(in, acks.Items, st.now)
@@ -195,7 +191,7 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 		if q.numbers[in.Consumer] == 0 { // only its leases made it a consumer
 			p.topic.SubscriptionUsed(q.generation)
 		}
-		st.outcomes.add(acks.Items)
+		st.outcomes.Add(acks.Items)
 		p.rt.Counts.Settles.Add(uint64(len(in.Acks)))
 		return q, nil
 	}
@@ -208,7 +204,7 @@ func (p *Partition) appendCommitting(in *txn.Input, r *txn.Record) error {
 		if err := p.commits.Current(in.Name, in.Epoch); err != nil {
 			return err
 		}
-		return p.at(fmt.Errorf("%w: %w", code.ErrCommitBeyondEnd, &storage.RangeError{Offset: in.To, Start: p.Start(), End: end, Epoch: p.Epoch()}))
+		return p.served.At(fmt.Errorf("%w: %w", code.ErrCommitBeyondEnd, &storage.RangeError{Offset: in.To, Start: p.Start(), End: end, Epoch: p.Epoch()}))
 	}
 	g := protocol.GroupOffset{Group: in.Name, Offset: in.To, Epoch: in.Epoch}
 	r.Opcode, r.Input = protocol.ControlOffset, protocol.AppendGroupOffsets(nil, []protocol.GroupOffset{g})
@@ -217,11 +213,11 @@ func (p *Partition) appendCommitting(in *txn.Input, r *txn.Record) error {
 
 // appendDecision appends the TXN record, after a TXN_DONE record if one is due. state.mu is held.
 func (p *Partition) appendDecision(r *txn.Record) (index uint64, err error) {
-	return p.appendDecisionIn(freeSpace, r)
+	return p.appendDecisionIn(appender.Request, r)
 }
 
 // appendDecisionIn is appendDecision with a choice of the disk space that it may use.
-func (p *Partition) appendDecisionIn(room space, r *txn.Record) (index uint64, err error) {
+func (p *Partition) appendDecisionIn(room appender.Kind, r *txn.Record) (index uint64, err error) {
 	if err := p.Unwritable(); err != nil {
 		return 0, err
 	}
@@ -229,7 +225,7 @@ func (p *Partition) appendDecisionIn(room space, r *txn.Record) (index uint64, e
 		if !vfs.NoSpace(err) {
 			err = fmt.Errorf("%w: %w", storage.ErrRefused, err)
 		}
-		return 0, p.at(err)
+		return 0, p.served.At(err)
 	}
 	x := &p.transactions
 	entries := []storage.Entry{{}, {Run: protocol.Run{Bytes: r.Frame(), Frames: 1}}}
@@ -239,19 +235,24 @@ func (p *Partition) appendDecisionIn(room space, r *txn.Record) (index uint64, e
 	}
 	end, err := p.writeDecision(entries, room, r)
 	if err != nil {
-		err = p.at(err)
-		p.appendFailed(err)
 		if errors.Is(err, storage.ErrFailed) { // recovery may find the record
 			err = undecided(err)
 		}
 		return 0, err
 	}
-	p.appendWorked()
-	for i := range entries {
-		p.grew(uint64(len(entries[i].Run.Bytes)))
-	}
 	x.decided, x.unlogged, p.state.saved.dirty = end.Index, nil, true
 	return end.Index, nil
+}
+
+// writeDecision writes the entries of a TXN record. One that ends jobs needs space for all pending shares too: those
+// that cannot be stored would go into checkpoints, which a trim must be able to write.
+func (p *Partition) writeDecision(entries []storage.Entry, kind appender.Kind, r *txn.Record) (storage.End, error) {
+	sync := !p.storesAtOnce(r) // otherwise the steps start the flush
+	if r.Opcode != protocol.ControlSettle {
+		return p.appender.Append(kind, sync, entries...)
+	}
+	later := p.rt.relays.bytes.Load() + txnstate.Cost(r.Shares) + int64(len(r.Flow))
+	return p.appender.AppendEnding(later, sync, entries...)
 }
 
 // Admits is AdmitsFrom for a publisher. It is part of the released API.
@@ -272,7 +273,7 @@ func AdmitsFrom(p *Partition, run protocol.Run, source ShareSource) error {
 	st := p.lockState()
 	defer p.unlockState()
 	if err := st.delays.checkShare(run.Frames, p.memory, source); err != nil {
-		return p.at(err)
+		return p.served.At(err)
 	}
 	return nil
 }
@@ -282,7 +283,7 @@ func AdmitsFrom(p *Partition, run protocol.Run, source ShareSource) error {
 func (p *Partition) CheckShare(frames []byte) (protocol.Run, error) {
 	run, err := txn.Verify(frames, p.topic.Settings().MaxMessageBytes)
 	if err == nil && run.Flags&protocol.FlagDeliverAt != 0 {
-		err = eachFrame(frames, func(f protocol.Frame) error {
+		err = logread.EachFrame(frames, func(f protocol.Frame) error {
 			if f.Prelude().Flags&protocol.FlagDeliverAt == 0 {
 				return nil
 			}

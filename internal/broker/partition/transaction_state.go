@@ -7,6 +7,8 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -16,7 +18,8 @@ import (
 // The state changes only after its record was appended, so rebuildState leaves it alone. Its methods
 // require state.mu, except stuck.
 type transactions struct {
-	*scope
+	*env.Scope
+	relays *relays
 
 	// guarded by state.mu
 	outbox     txnstate.Outbox
@@ -39,13 +42,13 @@ type transactions struct {
 func (x *transactions) used() bool { return x.outbox.Used() || x.marks.Len() > 0 }
 
 // section is the checkpoint section of transactions.
-func (x *transactions) section() section {
-	return section{
-		tag:  2,
-		save: func(dst []byte) []byte { return txnstate.AppendSnapshot(dst, x.topic.ID(), &x.outbox, &x.marks) },
-		restore: func(b []byte) (err error) {
+func (x *transactions) section() checkpoint.Section {
+	return checkpoint.Section{
+		Tag:  2,
+		Save: func(dst []byte) []byte { return txnstate.AppendSnapshot(dst, x.Topic.ID(), &x.outbox, &x.marks) },
+		Restore: func(b []byte) (err error) {
 			if !x.restored {
-				x.outbox, x.marks, err = txnstate.Restore(b, x.topic.ID())
+				x.outbox, x.marks, err = txnstate.Restore(b, x.Topic.ID())
 			}
 			return err
 		},
@@ -54,7 +57,7 @@ func (x *transactions) section() section {
 
 // replay enters a frame while the partition opens.
 func (x *transactions) replay(f protocol.Frame) error {
-	return errors.Join(x.outbox.Replay(f, x.topic.ID()), x.marks.Replay(f))
+	return errors.Join(x.outbox.Replay(f, x.Topic.ID()), x.marks.Replay(f))
 }
 
 // arrival returns a channel that is closed when a transaction has no pending share, or nil if it has none now.
@@ -70,19 +73,19 @@ func (x *transactions) arrival(serial uint64) chan struct{} {
 
 // admit applies the limits and returns the transaction's serial.
 func (x *transactions) admit(m *txn.Request, now int64) (serial uint64, err error) {
-	if x.heldUntil != 0 && x.rt.Clock.Steady() < x.heldUntil {
-		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "topic " + x.topic.Name() + " is being deleted"}
+	if x.heldUntil != 0 && x.Node.Clock.Steady() < x.heldUntil {
+		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "topic " + x.Topic.Name() + " is being deleted"}
 	}
 	for i := range m.Shares {
 		if s := x.lanes[m.Shares[i].Target]; s != nil { // so that one failed target does not fill the outbox
 			return 0, &protocol.Error{Code: protocol.Throttled, Detail: s.Error(), Setting: code.CodeOf(s.cause).Setting}
 		}
 	}
-	if total := x.rt.relays.bytes.Load() + txnstate.Cost(m.Shares); total > maxPendingBytes {
+	if total := x.relays.bytes.Load() + txnstate.Cost(m.Shares); total > maxPendingBytes {
 		return 0, &protocol.Error{Code: protocol.Throttled, Detail: "bytes of the broker's transactions that have not reached their targets",
 			Actual: uint64(total), Limit: maxPendingBytes, Setting: "transaction_pending_broker"}
 	}
-	if x.outbox.Len() > 0 && x.memory.Overdrawn(budget.Transactions) {
+	if x.outbox.Len() > 0 && x.Memory.Overdrawn(budget.Transactions) {
 		return 0, &protocol.Error{Code: protocol.Throttled, Setting: budget.Setting,
 			Detail: "transactions that have not reached their targets fill the broker's memory budget"}
 	}
@@ -123,11 +126,11 @@ func (x *transactions) next(to txn.Target, retired bool) (parcels []txn.Parcel) 
 
 // fail records the failure of an attempt, and logs the first of a series.
 func (x *transactions) fail(s *stall) {
-	x.rt.Counts.RelayErrors.Add(1)
+	x.Node.Counts.RelayErrors.Add(1)
 	if earlier := x.lanes[s.to]; earlier != nil {
 		s.since = earlier.since
 	} else {
-		x.rt.Log.Warn("messages of transactions cannot be delivered and will be retried", "topic", x.topic.Name(), "partition", x.number, "error", s)
+		x.Node.Log.Warn("messages of transactions cannot be delivered and will be retried", "topic", x.Topic.Name(), "partition", x.Number, "error", s)
 	}
 	x.setStall(s.to, s)
 }
@@ -153,19 +156,19 @@ func (x *transactions) publish(retired bool) {
 		count, bytes = 0, 0
 	}
 	x.pending.Store(int64(count))
-	x.rt.relays.bytes.Add(bytes - x.charged)
+	x.relays.bytes.Add(bytes - x.charged)
 	x.charged = bytes
 	x.measure()
 }
 
 // measure reports the size of the outbox and the marks to the memory budget.
 func (x *transactions) measure() {
-	x.memory.Set(budget.Transactions, x.outbox.Bytes()+x.batchBytes+sessionMemory*int64(x.outbox.Sessions()+x.marks.Len()))
+	x.Memory.Set(budget.Transactions, x.outbox.Bytes()+x.batchBytes+sessionMemory*int64(x.outbox.Sessions()+x.marks.Len()))
 }
 
 // stuck returns why a target has failed for stuckAfter, or nil. It takes no lock.
 func (x *transactions) stuck() error {
-	if s := x.stalled.Load(); s != nil && x.rt.Clock.Steady()-s.since >= int64(stuckAfter) {
+	if s := x.stalled.Load(); s != nil && x.Node.Clock.Steady()-s.since >= int64(stuckAfter) {
 		return s
 	}
 	return nil

@@ -20,14 +20,14 @@ func (p *Partition) Trim(to protocol.Position, look bool) (it protocol.CleanupIt
 // TrimWithin is Trim that resolves the position as if the log ended at end.
 func TrimWithin(p *Partition, to protocol.Position, end binding.End, look bool) (it protocol.CleanupItem, err error) {
 	it.Partition = p.number
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil {
 		return it, err
 	}
-	if blocked, err := ReadBarrier(context.Background(), p); err != nil { // so that the position covers what was written
+	if blocked, err := p.served.ReadBarrier(context.Background()); err != nil { // so that the position covers what was written
 		return it, err
 	} else if blocked {
-		return it, p.at(errTrimBlocked)
+		return it, p.served.At(errTrimBlocked)
 	}
 	before := p.Start()
 	offset, err := p.trimOffset(log, to, end)
@@ -42,10 +42,10 @@ func TrimWithin(p *Partition, to protocol.Position, end binding.End, look bool) 
 		err = p.trimHoles(log, offset)
 	}
 	if !look && err == nil && (to.Kind == protocol.PositionEnd || offset >= log.Written().Offset) {
-		err = p.seal() // so that the records written for the checkpoints go to a new segment
+		err = p.served.Seal() // so that the records written for the checkpoints go to a new segment
 	}
 	if !look && err == nil && to.Kind == protocol.PositionEnd { // a message that arrived meanwhile would keep the segment
-		if err = p.flush(context.Background()); err == nil {
+		if err = p.served.Flush(context.Background()); err == nil {
 			offset = min(log.Visible().Offset, end.Offset)
 		}
 	}
@@ -63,10 +63,10 @@ func TrimWithin(p *Partition, to protocol.Position, end binding.End, look bool) 
 		pin, err = p.commitTrim(context.Background(), offset, pin, true)
 	}
 	if err != nil {
-		return it, p.at(err)
+		return it, p.served.At(err)
 	}
 	var done storage.Trimmed
-	err = p.changeFiles(func() (changed bool, err error) {
+	err = p.served.ChangeFiles(func() (changed bool, err error) {
 		done, err = log.Trim(offset, pin, look)
 		return !look, err // a follower may have archived segments that this replica lacks
 	})
@@ -77,11 +77,11 @@ func TrimWithin(p *Partition, to protocol.Position, end binding.End, look bool) 
 		p.rt.Log.Info("trimmed", "topic", p.topic.Name(), "partition", p.number, "segments", done.Segments, "start", done.Start)
 		p.trimmed(log, byTrim)
 	}
-	if err == nil && done.Segments == 0 && offset > p.Start() && p.diskFull() {
+	if err == nil && done.Segments == 0 && offset > p.Start() && p.appender.DiskFull() {
 		err = p.trimWithoutEffect(log, offset)
 	}
 	if err != nil {
-		return it, p.at(err)
+		return it, p.served.At(err)
 	}
 	it = p.Cleanup()
 	it.Status, it.Runs = protocol.OK, 0
@@ -108,7 +108,7 @@ func (p *Partition) trimOffset(log *storage.Log, to protocol.Position, end bindi
 	if outside, ok := errors.AsType[*storage.RangeError](err); ok && outside.Offset < outside.Start {
 		return outside.Offset, nil
 	}
-	if err != nil || p.term == nil || to.Kind != protocol.PositionTime || offset > log.Start() {
+	if err != nil || !p.Replicated() || to.Kind != protocol.PositionTime || offset > log.Start() {
 		return offset, err
 	}
 	// Only the end of an archived segment that is here is known to precede the time.

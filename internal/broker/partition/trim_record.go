@@ -10,7 +10,7 @@ import (
 // commitTrim commits a TRIM record for the segments before offset and keep, and returns the keep to remove them
 // with. A standalone partition needs no record.
 func (p *Partition) commitTrim(ctx context.Context, offset, keep uint64, explicit bool) (uint64, error) {
-	if p.term == nil {
+	if !p.Replicated() {
 		return keep, nil
 	}
 	front, err := p.log.Trim(offset, keep, true)
@@ -24,7 +24,7 @@ func (p *Partition) commitTrim(ctx context.Context, offset, keep uint64, explici
 	if !explicit && front.Start <= p.Start() {
 		// No message is removed, so no record is needed. But keep may rest on frames that are not committed, such
 		// as the firing of a delayed message whose only copy is in these segments.
-		return keep, p.flush(ctx)
+		return keep, p.served.Flush(ctx)
 	}
 	st, err := p.openStateForChange(p.log)
 	if err != nil {
@@ -37,7 +37,7 @@ func (p *Partition) commitTrim(ctx context.Context, offset, keep uint64, explici
 	index, err := p.appendControl(protocol.ControlTrim, r.AppendTo(nil))
 	if err == nil {
 		st.trim = r
-		p.term.trimPending.Store(true)
+		p.trimPending.Store(true)
 	}
 	p.unlockStateAll()
 	if err != nil {
@@ -48,17 +48,17 @@ func (p *Partition) commitTrim(ctx context.Context, offset, keep uint64, explici
 
 // completeTrim removes the segments of the last TRIM record, if this or an earlier leader has not done so.
 func (p *Partition) completeTrim(ctx context.Context) (err error) {
-	if p.term == nil || !p.term.trimPending.Swap(false) {
+	if !p.Replicated() || !p.trimPending.Swap(false) {
 		return nil
 	}
 	defer func() {
 		if err != nil {
-			p.term.trimPending.Store(true)
+			p.trimPending.Store(true)
 		}
 	}()
 	r := p.lockState().trim
 	p.unlockState()
-	err = p.flush(ctx)
+	err = p.served.Flush(ctx)
 	if err == nil && p.log.Start() < r.Start {
 		err = p.advanceBoth(p.log, false, 0) // this node's checkpoints may be older than the removed segments
 	}
@@ -66,7 +66,7 @@ func (p *Partition) completeTrim(ctx context.Context) (err error) {
 		return err
 	}
 	keep := min(r.Keep, p.pin(p.log))
-	err = p.changeFiles(func() (bool, error) {
+	err = p.served.ChangeFiles(func() (bool, error) {
 		var trimmed storage.Trimmed
 		if r.Explicit > 0 {
 			if trimmed, err = p.log.Trim(r.Explicit, keep, false); err != nil {
@@ -82,7 +82,7 @@ func (p *Partition) completeTrim(ctx context.Context) (err error) {
 
 // HideBefore makes the partition start at an offset inside a segment, durably. Every node must have meta.LevelExactTrims.
 func HideBefore(ctx context.Context, p *Partition, offset uint64) error {
-	log, err := p.ready()
+	log, err := p.served.Ready()
 	if err != nil || offset <= p.Start() {
 		return err
 	}
@@ -105,7 +105,7 @@ func HideBefore(ctx context.Context, p *Partition, offset uint64) error {
 		return err
 	}
 	p.lockState()
-	p.hidden.Store(max(p.hidden.Load(), r.Start))
+	p.served.Hide(max(p.served.Hidden(), r.Start))
 	p.unlockState()
 	p.trimmed(log, byTrim)
 	return nil

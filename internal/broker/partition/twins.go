@@ -6,7 +6,6 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
@@ -77,7 +76,7 @@ func (t *twins) follow(q *queueState, items []protocol.Settled) {
 	if t.other(q) == nil {
 		return
 	}
-	if !q.part.allows(meta.LevelSharedLetters) {
+	if !q.part.served.Allows(meta.LevelSharedLetters) {
 		t.postpone(q, items)
 		return
 	}
@@ -99,7 +98,7 @@ func (t *twins) follow(q *queueState, items []protocol.Settled) {
 // reconcile acks the stale letters that only one twin has settled. It is called when the topic's TTL has been applied
 // to q, and leaves its records in state.out.
 func (t *twins) reconcile(q *queueState, log *storage.Log) {
-	if !t.stale() || t.other(q) == nil || !q.part.allows(meta.LevelSharedLetters) {
+	if !t.stale() || t.other(q) == nil || !q.part.served.Allows(meta.LevelSharedLetters) {
 		return
 	}
 	st := &q.part.state
@@ -153,17 +152,3 @@ func (t *twins) ackInTwin(q *queueState, base, end uint64, reason string, remove
 
 // HoldsLetters reports whether an ack of the consumer removes a dead letter.
 func HoldsLetters(c *Consumer) bool { return c.queue.holdsLetters.Load() }
-
-// allows reports whether a feature may be used. It may be called with state.mu held.
-func (s *scope) allows(feature meta.Level) bool {
-	gate, ok := s.topic.(seam.LevelGate)
-	return !ok || gate.Level() >= feature
-}
-
-// requireLevel is allows with the reason for a refusal.
-func (s *scope) requireLevel(feature meta.Level) error {
-	if gate, ok := s.topic.(seam.LevelGate); ok {
-		return gate.RequireLevel(feature)
-	}
-	return nil
-}

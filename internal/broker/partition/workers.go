@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
@@ -72,7 +73,7 @@ func (q *queueState) joinWorker(o *ConsumerOptions) *worker {
 	w.polls = o.Detached
 	if activity.IsSQS(o.Holder) {
 		w.receives++
-		if now := q.part.state.now; w.receives >= w.peak || age(w.peaked, now) > activity.Window {
+		if now := q.part.state.now; w.receives >= w.peak || env.Age(w.peaked, now) > activity.Window {
 			w.peak, w.peaked = w.receives, now
 		}
 	}
@@ -89,7 +90,7 @@ func (q *queueState) measure(w *worker, it *protocol.SettleItem, leased, now int
 		w.acked += n
 		w.recent[0].Acked += n
 		if leased > 0 {
-			q.meter.slowest.add(age(leased, now), now)
+			q.meter.slowest.add(env.Age(leased, now), now)
 		}
 	} else {
 		w.failed += n
@@ -97,7 +98,7 @@ func (q *queueState) measure(w *worker, it *protocol.SettleItem, leased, now int
 	}
 	t := &q.meter.current
 	if leased > 0 {
-		t.handled, t.handlerNanos = t.handled+n, t.handlerNanos+float64(n)*float64(age(leased, now))
+		t.handled, t.handlerNanos = t.handled+n, t.handlerNanos+float64(n)*float64(env.Age(leased, now))
 	}
 }
 
@@ -154,7 +155,7 @@ func (all *workers) meanLeft() int64 {
 	var mean time.Duration
 	for _, w := range all.byName {
 		if !w.connected() {
-			mean += age(w.left, all.left) / time.Duration(all.absent)
+			mean += env.Age(w.left, all.left) / time.Duration(all.absent)
 		}
 	}
 	return all.left - int64(mean)
@@ -195,7 +196,7 @@ func (q *queueState) readWorkers(r *activity.Reading, now int64) {
 	for name, w := range q.workers.byName {
 		reading := activity.WorkerReading{Connected: w.attached > 0, Polls: w.polls, Receives: w.peak, Acked: w.acked, Failed: w.failed}
 		if !w.connected() {
-			reading.Seen = age(w.left, now)
+			reading.Seen = env.Age(w.left, now)
 		}
 		for _, outcomes := range w.recent {
 			reading.Recent = reading.Recent.Plus(outcomes)
@@ -203,7 +204,7 @@ func (q *queueState) readWorkers(r *activity.Reading, now int64) {
 		r.AddWorker(text(name), reading)
 	}
 	q.machine.EachLease(func(holder string, first uint64, messages int, since int64) {
-		reading := activity.WorkerReading{Seen: age(since, now), Held: uint64(messages), HeldFor: age(since, now), Partition: q.part.number, Offset: first}
+		reading := activity.WorkerReading{Seen: env.Age(since, now), Held: uint64(messages), HeldFor: env.Age(since, now), Partition: q.part.number, Offset: first}
 		reading.LongHeld.Add(reading.HeldFor, messages)
 		r.AddWorker(text(holder), reading)
 	})

@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/cmd/millrace/cli"
 	"github.com/millrace-mq/millrace/cmd/millrace/inspect"
-	states "github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/format/nodefile"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -26,7 +26,7 @@ import (
 )
 
 // nonsense is the body of a checkpoint whose parts do not match its size.
-var nonsense = []byte{states.CheckpointDated, 0xFF}
+var nonsense = []byte{checkpoint.VersionDated, 0xFF}
 
 // checkpointed is the directory of a stopped broker with a topic t. Its partition has two checkpoints, the group "early"
 // committed before both, and the group "late" between them.
@@ -153,7 +153,7 @@ func TestRepairOfAMemberRemovesOnlyUnrestorableCheckpoints(t *testing.T) {
 
 func TestCheckpointOfANewerVersionIsLeftAlone(t *testing.T) {
 	c := newCheckpointed(t, false)
-	c.replace(1, []byte{states.CheckpointNewest + 1})
+	c.replace(1, []byte{checkpoint.VersionNewest + 1})
 	require.Contains(t, c.start(), "run the version that wrote the data")
 	require.Contains(t, c.repair(cli.ExitDamage), "run the version that wrote the data")
 	require.FileExists(t, filepath.Join(c.root, c.dir, state.Name(c.existing[0])))

@@ -1,9 +1,10 @@
-package partition
+package env
 
 import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -19,7 +20,7 @@ type Counts struct {
 	Leases            atomic.Uint64 // grants
 	Settles           atomic.Uint64 // items
 	SettleRefusals    atomic.Uint64
-	Outcomes          outcomes
+	Outcomes          Outcomes
 	Purged            atomic.Uint64 // messages; Outcomes does not count them as expired
 	Cancelled         atomic.Uint64 // the same
 	Superseded        atomic.Uint64 // the same
@@ -63,8 +64,8 @@ type Counts struct {
 	IDRefusals             atomic.Uint64 // runs refused because of max_ids
 }
 
-// noteLimits counts the limits that kept a consumer from leasing.
-func (c *Counts) noteLimits(met queue.Outcome) {
+// NoteLimits counts the limits that kept a consumer from leasing.
+func (c *Counts) NoteLimits(met queue.Outcome) {
 	count := func(limit queue.Outcome, n *atomic.Uint64) {
 		if met&limit != 0 {
 			n.Add(1)
@@ -76,11 +77,11 @@ func (c *Counts) noteLimits(met queue.Outcome) {
 	count(queue.MetConsumerInFlight, &c.ConsumerInFlight)
 }
 
-// outcomes counts settled messages by verb.
-type outcomes [protocol.SettledLost + 1]atomic.Uint64
+// Outcomes counts settled messages by verb.
+type Outcomes [protocol.SettledLost + 1]atomic.Uint64
 
-// add counts the items with one atomic addition per verb.
-func (o *outcomes) add(items []protocol.Settled) {
+// Add counts the items with one atomic addition per verb.
+func (o *Outcomes) Add(items []protocol.Settled) {
 	var n [protocol.SettledLost + 1]uint64
 	for i := range items {
 		if v := items[i].Verb; v <= protocol.SettledLost && (v != protocol.SettledExpired || !queue.Withdrawn(items[i].Reason)) {
@@ -90,6 +91,23 @@ func (o *outcomes) add(items []protocol.Settled) {
 	for v, n := range n {
 		if n > 0 {
 			o[v].Add(n)
+		}
+	}
+}
+
+// CoordinatorCounts are the counters of a node's transaction coordinators.
+type CoordinatorCounts struct {
+	Commits, Aborts atomic.Uint64 // of open transactions, for any reason
+	Timeouts        atomic.Uint64
+	Fenced          atomic.Uint64 // requests
+	Evictions       atomic.Uint64 // IDs that were forgotten before their retention had passed
+}
+
+// NoteSuperseded counts the superseded messages among items.
+func (c *Counts) NoteSuperseded(items []protocol.Settled) {
+	for i := range items {
+		if jobwire.SupersededBy(items[i].Reason) != 0 {
+			c.Superseded.Add(uint64(items[i].Records))
 		}
 	}
 }

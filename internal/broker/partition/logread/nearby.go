@@ -1,4 +1,4 @@
-package partition
+package logread
 
 import (
 	"context"
@@ -20,18 +20,21 @@ const (
 	itemBytes   = 64 // what a search counts for a frame or a record, besides its size
 )
 
-// logRange is the indexes or offsets [from, to).
-type logRange struct{ from, to uint64 }
+// SearchBytes bounds what one search reads.
+const SearchBytes = 16 << 20
+
+// Range is the indexes or offsets [From, To).
+type Range struct{ From, To uint64 }
 
 // widening yields the parts of whole by their distance from center. Each step doubles the radius, and has the range
 // before center and the one after it. Either may be empty.
-func widening(whole logRange, center uint64) iter.Seq[[2]logRange] {
-	return func(yield func([2]logRange) bool) {
-		center = min(max(center, whole.from), whole.to)
-		done := logRange{center, center}
+func widening(whole Range, center uint64) iter.Seq[[2]Range] {
+	return func(yield func([2]Range) bool) {
+		center = min(max(center, whole.From), whole.To)
+		done := Range{center, center}
 		for radius := uint64(firstRadius); done != whole; radius *= 2 {
-			wider := logRange{center - min(radius, center-whole.from), center + min(radius, whole.to-center)}
-			if !yield([2]logRange{{wider.from, done.from}, {done.to, wider.to}}) {
+			wider := Range{center - min(radius, center-whole.From), center + min(radius, whole.To-center)}
+			if !yield([2]Range{{wider.From, done.From}, {done.To, wider.To}}) {
 				return
 			}
 			done = wider
@@ -39,20 +42,20 @@ func widening(whole logRange, center uint64) iter.Seq[[2]logRange] {
 	}
 }
 
-// scanRecordsNear passes the messages around a time to match, until a step of the search has had a match or it has read
-// searchBytes. The messages of a step come in the order of the log.
-func scanRecordsNear(ctx context.Context, log *storage.Log, at int64, match func(*protocol.Record) bool) error {
+// ScanRecordsNear passes the messages around a time to match, until a step of the search has had a match or it has read
+// SearchBytes. The messages of a step come in the order of the log.
+func ScanRecordsNear(ctx context.Context, log *storage.Log, at int64, match func(*protocol.Record) bool) error {
 	center, err := log.SeekTime(at)
 	if err != nil {
 		return err
 	}
-	found, left := false, [2]int{searchBytes / 2, searchBytes / 2}
-	for step := range widening(logRange{log.Start(), log.Visible().Offset}, center) {
+	found, left := false, [2]int{SearchBytes / 2, SearchBytes / 2}
+	for step := range widening(Range{log.Start(), log.Visible().Offset}, center) {
 		for i, side := range step {
 			if left[i] <= 0 {
 				continue
 			}
-			err := scanRecordsWhile(log, side, func(r *protocol.Record) bool {
+			err := ScanRecordsWhile(log, side, func(r *protocol.Record) bool {
 				found = match(r) || found
 				left[i] -= itemBytes + protocol.RecordSize(r.Key, r.Value, r.Headers)
 				return left[i] > 0
@@ -68,16 +71,16 @@ func scanRecordsNear(ctx context.Context, log *storage.Log, at int64, match func
 	return ctx.Err()
 }
 
-// scanRecordsWhile calls f for the readable messages of a range until it returns false.
-func scanRecordsWhile(log *storage.Log, offsets logRange, f func(*protocol.Record) bool) error {
-	return scanRecordsUntil(log, offsets.from, offsets.to, func(uint64, error) bool { return false }, func(r *protocol.Record) bool {
-		inside := r.Offset >= offsets.from && r.Offset < offsets.to // a frame may reach beyond the range
+// ScanRecordsWhile calls f for the readable messages of a range until it returns false.
+func ScanRecordsWhile(log *storage.Log, offsets Range, f func(*protocol.Record) bool) error {
+	return ScanRecordsUntil(log, offsets.From, offsets.To, func(uint64, error) bool { return false }, func(r *protocol.Record) bool {
+		inside := r.Offset >= offsets.From && r.Offset < offsets.To // a frame may reach beyond the range
 		return inside && !f(r)
 	})
 }
 
-// scanFramesNear passes the frames around a time to match, until it returns true or about limit bytes are read.
-func scanFramesNear(ctx context.Context, log *storage.Log, at int64, limit int, match func(protocol.Frame) bool) error {
+// ScanFramesNear passes the frames around a time to match, until it returns true or about limit bytes are read.
+func ScanFramesNear(ctx context.Context, log *storage.Log, at int64, limit int, match func(protocol.Frame) bool) error {
 	center, err := indexAt(log, at)
 	if err != nil {
 		return err
@@ -85,9 +88,9 @@ func scanFramesNear(ctx context.Context, log *storage.Log, at int64, limit int, 
 	frames := log.FrameReader()
 	defer frames.Close()
 	left := [2]int{limit / 2, limit / 2}
-	for step := range widening(logRange{1, log.Written().Index + 1}, center) {
+	for step := range widening(Range{1, log.Written().Index + 1}, center) {
 		for i, side := range step {
-			for index := side.from; index < side.to && left[i] > 0 && ctx.Err() == nil; {
+			for index := side.From; index < side.To && left[i] > 0 && ctx.Err() == nil; {
 				f, err := frames.Read(index)
 				left[i] -= itemBytes + len(f)
 				_, damaged := errors.AsType[*storage.CorruptError](err)
@@ -115,9 +118,9 @@ func indexAfterGap(log *storage.Log, missing uint64) (uint64, error) {
 	next := uint64(math.MaxUint64)
 	err := log.ReplayProducers(missing, func(f protocol.Frame) error {
 		next = f.Index()
-		return errSearchEnded
+		return ErrSearchEnded
 	})
-	if errors.Is(err, errSearchEnded) {
+	if errors.Is(err, ErrSearchEnded) {
 		err = nil
 	}
 	return next, err
@@ -132,15 +135,15 @@ func indexAt(log *storage.Log, at int64) (uint64, error) {
 	}
 	frames := log.FrameReader()
 	defer frames.Close()
-	between := logRange{1, log.Written().Index + 1}
+	between := Range{1, log.Written().Index + 1}
 	if f, err := frames.Offset(offset); err == nil {
-		between.to = f.Index()
+		between.To = f.Index()
 	}
 	if f, err := frames.Offset(offset - 1); err == nil {
-		between.from = min(f.Index(), between.to)
+		between.From = min(f.Index(), between.To)
 	}
-	return between.from + uint64(sort.Search(int(between.to-between.from), func(i int) bool {
-		f, err := frames.Read(between.from + uint64(i))
+	return between.From + uint64(sort.Search(int(between.To-between.From), func(i int) bool {
+		f, err := frames.Read(between.From + uint64(i))
 		return err == nil && int64(f.Header().Timestamp()) >= at
 	})), nil
 }

@@ -1,0 +1,173 @@
+// Package appender is the only way into a partition's log. It chooses the disk space, counts what was appended, requests
+// checkpoints and reports failures, so that no feature can forget one of these:
+//
+//	end, err := a.Append(appender.State, true, storage.Entry{Run: records})
+//
+// It takes no lock. The caller holds the one that orders its records.
+package appender
+
+import (
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// TakeoverBytes bounds what a new leader replays: a checkpoint is requested as soon as this much was appended since the
+// last one.
+const TakeoverBytes = 64 << 20
+
+// Appender appends to the log of one partition. It is safe for concurrent use after Start.
+type Appender struct {
+	// immutable after Start
+	Flow              *metrics.Flow // the partition's counters
+	log               *served.Log
+	writer            seam.Writer
+	disk              *DiskHealth
+	requestCheckpoint func()
+
+	appended     atomic.Uint64 // bytes since the partition was opened
+	checkpointed atomic.Uint64 // appended when a checkpoint was last saved or requested
+}
+
+// New returns the Appender of a log. requestCheckpoint must not block.
+func New(log *served.Log, disk *DiskHealth, requestCheckpoint func()) *Appender {
+	return &Appender{Flow: new(metrics.Flow), log: log, disk: disk, requestCheckpoint: requestCheckpoint}
+}
+
+// Start gives the Appender its Writer, before the first append.
+func (a *Appender) Start(w seam.Writer) { a.writer = w }
+
+// Append appends the entries, all or none, and sets their bases. With sync the flush starts now. It wakes no reader. Its
+// errors name the partition.
+func (a *Appender) Append(kind Kind, sync bool, entries ...storage.Entry) (storage.End, error) {
+	return a.append(request{kind: kind, sync: sync}, entries)
+}
+
+// Stage is Append of Messages that may leave the write to storage.Log.WriteStaged.
+func (a *Appender) Stage(sync bool, entries ...storage.Entry) (storage.End, error) {
+	return a.append(request{kind: Messages, sync: sync, staged: true}, entries)
+}
+
+// AppendEnding is Append for the result or the transaction that ends a job. later is the bytes of further appends that
+// this one commits the broker to. A full disk must have room for those too.
+func (a *Appender) AppendEnding(later int64, sync bool, entries ...storage.Entry) (storage.End, error) {
+	return a.append(request{kind: ending, sync: sync, later: later}, entries)
+}
+
+// request is the options of one append.
+type request struct {
+	kind         Kind
+	sync, staged bool
+	later        int64
+}
+
+func (a *Appender) append(r request, entries []storage.Entry) (storage.End, error) {
+	var bytes uint64
+	for i := range entries {
+		bytes += uint64(len(entries[i].Run.Bytes))
+	}
+	reserve := rules[r.kind].reserve
+	if rules[r.kind].finishing && a.DiskFull() {
+		release, err := a.claimFinishing(int64(bytes) + r.later)
+		if err != nil {
+			return storage.End{}, a.reportFailure(err)
+		}
+		defer release()
+		reserve = true
+	}
+	end, err := a.write(r, reserve, entries)
+	if err != nil {
+		return storage.End{}, a.reportFailure(err)
+	}
+	a.CountReplay(bytes)
+	a.countMessages(r.kind, bytes, entries)
+	if !reserve { // room in the reserve says nothing about publishes
+		a.reportSuccess()
+	}
+	return end, nil
+}
+
+// write passes the entries to the Writer, and samples how long that takes.
+func (a *Appender) write(r request, reserve bool, entries []storage.Entry) (end storage.End, err error) {
+	node := a.log.Node
+	timed := rules[r.kind].timed && node.Meters != nil && node.Counts.Appends.Load()%env.TimedOneOf == 0
+	var began int64
+	if timed {
+		began = node.Now()
+	}
+	switch log, canStage := a.writer.(standalone); {
+	case r.staged && canStage:
+		end, err = log.Stage(entries, r.sync)
+	case reserve:
+		end, err = a.writer.AppendMixed(entries, r.sync)
+	default:
+		end, err = a.writer.Append(entries, r.sync)
+	}
+	if timed {
+		node.Meters.Append.Observe(node.Now() - began)
+		for i := range entries {
+			node.Meters.Appended(&entries[i].Run)
+		}
+	}
+	return end, err
+}
+
+// countMessages raises the counters of the node and the partition, which leave out the broker's own records.
+func (a *Appender) countMessages(kind Kind, bytes uint64, entries []storage.Entry) {
+	if !rules[kind].messages && kind != Delayed {
+		return
+	}
+	counts := &a.log.Node.Counts
+	counts.Bytes.Add(bytes)
+	a.Flow.Bytes.Add(bytes)
+	if kind == Delayed { // its messages count when they are due
+		return
+	}
+	var frames, messages uint64
+	for i := range entries {
+		run := &entries[i].Run
+		messages += run.Records
+		frames += uint64(run.Frames)
+		if kind == Shares {
+			frames -= controlRecords(run.Bytes)
+		}
+	}
+	counts.Appends.Add(1)
+	counts.Frames.Add(frames)
+	counts.Records.Add(messages)
+	a.Flow.Batches.Add(frames)
+	a.Flow.Records.Add(messages)
+}
+
+func controlRecords(frames []byte) (n uint64) {
+	for len(frames) > 0 {
+		var f protocol.Frame
+		f, frames = txn.CutFrame(frames)
+		if f.Opcode() != protocol.ControlNone {
+			n++
+		}
+	}
+	return n
+}
+
+// CountReplay counts bytes that a takeover or a restart would have to replay, and requests a checkpoint that cannot wait
+// for the next round of maintenance. Appends count themselves.
+func (a *Appender) CountReplay(bytes uint64) {
+	total := a.appended.Add(bytes)
+	if total >= a.checkpointed.Load()+uint64(a.log.Node.Scaled(TakeoverBytes)) {
+		a.checkpointed.Store(total)
+		a.requestCheckpoint()
+	}
+}
+
+// Appended is the sum of the bytes that CountReplay has counted.
+func (a *Appender) Appended() uint64 { return a.appended.Load() }
+
+// Checkpointed records that a checkpoint covers the log up to a value of Appended.
+func (a *Appender) Checkpointed(appended uint64) { a.checkpointed.Store(appended) }

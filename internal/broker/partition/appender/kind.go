@@ -1,0 +1,37 @@
+package appender
+
+// Kind says what is appended. It decides which disk space the append may use, and how it is counted.
+type Kind uint8
+
+// The kinds of appends.
+const (
+	Messages Kind = iota // that clients and recurring schedules publish
+	Delayed              // SCHEDULE records with new messages
+	Letters              // dead letters
+	Shares               // the messages of decided transactions, with their TXN_RELAY records
+	Due                  // delayed messages and callbacks whose time has come
+	Request              // control records that begin new work, which a full disk refuses
+	State                // control records that must not wait for space: leases, acks, offsets, markers and trims
+	ending               // see AppendEnding
+)
+
+// rule is how a Kind is treated.
+type rule struct {
+	reserve bool // it may use the disk space that is kept from publishes
+	// It finishes work that the broker has accepted. Retention may be waiting for that work, so on a full disk it gets
+	// a limited part of the reserve.
+	finishing bool
+	messages  bool // it adds messages to the stream
+	timed     bool // its duration and sizes are sampled
+}
+
+var rules = [...]rule{
+	Messages: {messages: true, timed: true},
+	Delayed:  {},
+	Letters:  {finishing: true, messages: true, timed: true},
+	Shares:   {finishing: true, messages: true},
+	Due:      {reserve: true, finishing: true, messages: true},
+	Request:  {},
+	State:    {reserve: true},
+	ending:   {finishing: true},
+}

@@ -1,0 +1,86 @@
+// Package env has what every part of a partition is given: the node's clock, logger, counters and memory budget, and
+// the partition's topic and number. It has no state of any partition.
+package env
+
+import (
+	"log/slog"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/broker/wall"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
+	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/refusals"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/storage/offset"
+)
+
+// MinCheckpointBytes is how much a log grows between checkpoints at least.
+const MinCheckpointBytes = 1 << 20
+
+// Config is what the partitions of a broker are given. Only Meters may be nil.
+type Config struct {
+	Now    func() int64 // ns since 1970
+	Clock  *wall.Clock  // detects steps of Now
+	Time   seam.Clock   // the source of Now, and how far it can be trusted
+	Log    *slog.Logger
+	Meters *metrics.Meters
+
+	CheckpointBytes int64 // scales all intervals between checkpoints; 0 = MinCheckpointBytes
+	ScanSteps       int   // keys that a queue reads while it holds state.mu; 0 = queue.MaxAside
+	BatchBytes      int64 // replaces maxBatchMemory unless it is 0
+	BacklogBytes    int64 // lowers the memory for the keys of a queue, and for the priorities of a partition; 0 = by Memory
+	ClosedProducers int   // how many closed producers are forgotten together; 0 = closedProducers
+
+	CompactRate func() int64                      // bytes per second; negative = no limit
+	IDRetention func() time.Duration              // of idle transactional IDs
+	OnFail      func(error)                       // the disk failed under a log; called with the log's locks held
+	Held        func() (partitions, bytes uint64) // what retention cannot remove, for the log line of a full disk
+	DiskFull    func() bool                       // storage.Store.Full
+	Reserve     Reserve                           // used only while a disk is full
+	RaiseFormat func() error                      // storage.Store.RaiseFormat; may be called with a partition's locks held
+}
+
+// Reserve is the disk space that a storage.Store keeps from publishes.
+type Reserve interface {
+	ReserveLeft() float64
+	ClaimReserve(bytes int64) (release func(), err error)
+}
+
+// Node is what all partitions of a broker share. It is safe for concurrent use.
+type Node struct {
+	Config
+	Counts  Counts
+	Offsets *offset.Table
+
+	Maintenance *health.Maintenance
+	Refusals    *refusals.Table
+	Memory      *budget.Budget // without a limit until the broker sets one
+}
+
+// NewNode returns a Node without partitions.
+func NewNode(c Config) *Node {
+	if c.DiskFull == nil {
+		c.DiskFull = func() bool { return false }
+	}
+	memory := budget.New(budget.Unlimited)
+	memory.Clock = c.Clock.Steady
+	return &Node{Config: c, Offsets: offset.NewTable(), Memory: memory,
+		Refusals: refusals.NewTable(c.Clock.Steady), Maintenance: health.NewMaintenance(c.Clock.Steady)}
+}
+
+// Scaled applies Config.CheckpointBytes to an interval between checkpoints.
+func (node *Node) Scaled(interval int64) int64 {
+	if node.CheckpointBytes == 0 {
+		return interval
+	}
+	return interval / MinCheckpointBytes * node.CheckpointBytes
+}
+
+// ScaledCount is Scaled for the size of a step, which is at least 1 and never grows.
+func (node *Node) ScaledCount(n uint64) uint64 {
+	if node.CheckpointBytes == 0 {
+		return n
+	}
+	return min(n, max(1, n*uint64(node.CheckpointBytes)/MinCheckpointBytes))
+}

@@ -1,0 +1,148 @@
+package logread
+
+import (
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/flow"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Cursor reads single records. Ascending offsets of one frame continue where the last one was found.
+type Cursor struct {
+	Reader    *storage.FrameReader
+	records   protocol.RecordIter
+	first     *byte  // of the frame that records reads; others use the reader too, which may move the frame
+	base, end uint64 // the frame's offsets
+	Appended  int64  // the frame's time, ns since 1970
+	Published uint64 // see PublishedAt
+	Delayed   bool
+	relayed   bool  // a transaction has stored the frame
+	Addressed bool  // it has the mark of a redrive to one queue
+	chainStep bool  // see flow.IsChainStep
+	Err       error // of the last read
+	Bytes     int   // of the frames that it has read
+}
+
+// At returns a record that is valid until the next read. It is empty if it cannot be read, which delivery reports.
+func (c *Cursor) At(offset uint64) protocol.Record {
+	f, err := c.Reader.Excerpt(offset)
+	if c.Err = err; err != nil {
+		return protocol.Record{}
+	}
+	rec := &c.records.Record
+	base, end := f.Span()
+	if c.first != &f[0] || base != c.base || end != c.end || offset < rec.Offset+uint64(rec.Span) {
+		c.records, c.Appended = protocol.Records(f), int64(f.Header().Timestamp())
+		c.first, c.base, c.end = &f[0], base, end
+		c.Published = PublishedAt(f)
+		c.Delayed, c.relayed = c.Published != f.Index(), txn.Unnumbered(f)
+		prelude := f.Prelude()
+		_, c.Addressed = prelude.RedrivenTo()
+		c.chainStep = flow.IsChainStep(&prelude)
+		c.Bytes += len(f)
+	}
+	for c.records.Next() {
+		if offset >= rec.Offset && offset < rec.Offset+uint64(rec.Span) {
+			return *rec
+		}
+	}
+	return protocol.Record{}
+}
+
+// PublishedIndex is PublishedAt for the record that was read last, or 0 if that was redriven or belongs to a batch.
+func (c *Cursor) PublishedIndex(record *protocol.Record) uint64 {
+	replacesNone := c.Addressed && !c.chainStep || c.IsRedriven(record)
+	if record.Key == nil || replacesNone { // without a key, the read failed
+		return 0
+	}
+	return c.Published
+}
+
+// IsRedriven reports whether the record that was read last is the copy of a dead job. A step is addressed in the same way.
+func (c *Cursor) IsRedriven(record *protocol.Record) bool {
+	if _, redrives := deadheader.CutRedriven(record.Headers); redrives > 0 {
+		return true
+	}
+	if !c.Addressed {
+		return false
+	}
+	_, isStep := record.Headers.Get(flow.HeaderParent)
+	return !isStep
+}
+
+// MayBeStep is false for an ordinary publish, which begins a new flow even if it has copied the headers of a step.
+func (c *Cursor) MayBeStep(record *protocol.Record) bool {
+	return c.relayed || c.Addressed || c.IsRedriven(record)
+}
+
+// StepOrigin returns the origin of the record that was read last, if that is a step.
+func (c *Cursor) StepOrigin(record *protocol.Record) (flow.Origin, bool) {
+	if !c.MayBeStep(record) {
+		return flow.Origin{}, false
+	}
+	return flow.OriginOf(record.Headers)
+}
+
+// Origin returns the origin of the record that was read last in the partition here. It reads nothing more.
+func (c *Cursor) Origin(here txn.Target, record *protocol.Record) flow.Origin {
+	if o, isStep := c.StepOrigin(record); isStep {
+		return o
+	}
+	o := firstJob(here, record.Offset)
+	o.Index, o.At = c.Published, c.Appended
+	if c.IsRedriven(record) {
+		o.Precision = flow.Redriven
+	} else if c.Delayed {
+		o.Precision = flow.IndexOnly
+	}
+	return o
+}
+
+// OriginAt reads the origin of a job. At is 0 if it cannot be read.
+func (c *Cursor) OriginAt(here txn.Target, offset uint64) flow.Origin {
+	record := c.At(offset)
+	if record.Span == 0 {
+		unknown := firstJob(here, offset)
+		unknown.Precision = flow.Redriven
+		return unknown
+	}
+	o := c.Origin(here, &record)
+	if o.IsStep() || o.Precision != flow.IndexOnly {
+		return o
+	}
+	c.first = nil // the next read moves the frame
+	if f, err := c.Reader.Read(o.Index); err == nil && f.Opcode() == protocol.ControlSchedule {
+		o.At, o.Precision = int64(f.Header().Timestamp()), flow.Exact
+	}
+	return o
+}
+
+func firstJob(here txn.Target, offset uint64) flow.Origin {
+	return flow.Origin{First: protocol.Address{Topic: here.Topic, Partition: here.Partition, Offset: offset}, TopicID: here.ID}
+}
+
+// PublishedAt returns the index at which a frame first entered the log. Only the ticket of a delayed frame is an index.
+func PublishedAt(f protocol.Frame) uint64 { return min(protocol.TicketOf(f), f.Index()) }
+
+// DelayedStep returns the first message of a frame from a SCHEDULE record, and reports whether it is a step.
+func DelayedStep(f protocol.Frame) (protocol.Record, bool) {
+	records := protocol.Records(f)
+	if !txn.Unnumbered(f) || !records.Next() {
+		return protocol.Record{}, false
+	}
+	_, isStep := records.Record.Headers.Get(flow.HeaderParent)
+	return records.Record, isStep
+}
+
+// ScheduledStep reports whether f is the first SCHEDULE record of a step, and returns the step.
+func ScheduledStep(f protocol.Frame) (protocol.Record, bool) {
+	if f.Opcode() != protocol.ControlSchedule || protocol.TicketOf(f) != f.Index() {
+		return protocol.Record{}, false
+	}
+	delayed, err := protocol.Scheduled(f)
+	if err != nil {
+		return protocol.Record{}, false
+	}
+	return DelayedStep(delayed)
+}

@@ -1,0 +1,196 @@
+// Package logread finds and reads messages and control records in a log. It knows no state of the partition, and takes no lock.
+package logread
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"sort"
+
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Record returns a copy of the record at offset, and its lane.
+func Record(r *storage.FrameReader, offset uint64) (protocol.Record, protocol.Lane, error) {
+	f, err := r.Excerpt(offset)
+	if err != nil {
+		return protocol.Record{}, protocol.LaneNormal, err
+	}
+	rec, err := RecordAt(f, offset)
+	if err != nil {
+		return rec, protocol.LaneNormal, err
+	}
+	prelude := f.Prelude()
+	return rec, prelude.EffectiveLane(), nil
+}
+
+// RecordAt returns a copy of the record at offset in f.
+//
+// Errors: protocol.Unsupported for a compressed frame; those of protocol.Records.
+func RecordAt(f protocol.Frame, offset uint64) (protocol.Record, error) {
+	it := protocol.Records(f)
+	for it.Next() {
+		if rec := &it.Record; offset >= rec.Offset && offset < rec.Offset+uint64(rec.Span) {
+			return rec.Clone(), nil
+		}
+	}
+	if err := it.Err(); err != nil {
+		return protocol.Record{}, err
+	}
+	return protocol.Record{}, fmt.Errorf("%w: the frame at offset %d is compressed, so its records cannot be separated", protocol.Unsupported, f.Header().Offset())
+}
+
+// KeyAt returns the key of a message, which is valid until the next read; nil if it has none or cannot be read.
+func KeyAt(r *storage.FrameReader, offset uint64) []byte {
+	c := Cursor{Reader: r}
+	return c.At(offset).Key
+}
+
+// AppendedAt is the append time of the first record at or after offset; 0 if unknown.
+func AppendedAt(log *storage.Log, offset uint64) int64 {
+	at, err := log.Seek(offset)
+	if err != nil {
+		return 0
+	}
+	s, err := log.Next(&at, protocol.NoStop, 1)
+	if err != nil || s.Size == 0 {
+		return 0
+	}
+	defer s.Release()
+	var h protocol.Header
+	if n, err := s.File().ReadAt(h[:], s.Pos()); err != nil && n < len(h) {
+		return 0
+	}
+	return int64(h.Timestamp())
+}
+
+// IndexOfOffset returns the index of a message's frame, or 1 if that cannot be read.
+func IndexOfOffset(log *storage.Log, offset uint64) uint64 {
+	frames := log.FrameReader()
+	defer frames.Close()
+	f, err := frames.Offset(offset)
+	if err != nil {
+		return 1
+	}
+	return f.Index()
+}
+
+// IndexBefore returns an index up to which all frames are older than a time. An unreadable frame counts as older.
+func IndexBefore(log *storage.Log, at int64) uint64 {
+	frames := log.FrameReader()
+	defer frames.Close()
+	return uint64(sort.Search(int(log.Written().Index), func(i int) bool {
+		f, err := frames.Read(uint64(i) + 1)
+		return err == nil && f.Header().Timestamp() >= uint64(at)
+	}))
+}
+
+// Scheduled returns the message frame that a ticket's record holds.
+func Scheduled(r *storage.FrameReader, t schedule.Ticket) (protocol.Frame, error) {
+	f, err := r.Read(t.Place())
+	if err != nil {
+		return nil, err
+	}
+	return protocol.Scheduled(f)
+}
+
+// SparseRange returns where the range of present, or of missing, records at offset ends in a sparse frame.
+func SparseRange(f protocol.Frame, offset uint64) (end uint64, live bool) {
+	end = offset
+	for it := protocol.Records(f); it.Next(); {
+		switch at := it.Record.Offset; {
+		case at == end:
+			end++
+		case at > end && end > offset:
+			return end, true
+		case at > end:
+			return at, false
+		}
+	}
+	if end > offset {
+		return end, true
+	}
+	_, end = f.Span()
+	return end, false
+}
+
+// ExpiryAt returns when the messages in [offset, end) expire, as queue.LeaseRequest.Fresh does; queue.Vanished if
+// compaction removed them. It verifies a frame before it reports it as expired, and reads only the head of others.
+func ExpiryAt(log *storage.Log, r *storage.FrameReader, offset uint64, now int64) (end uint64, expireAt int64, err error) {
+	end, prelude, err := r.Head(offset)
+	compressedSparse := prelude.Layout == protocol.LayoutCompressedSparse || prelude.Layout == protocol.LayoutLZ4Sparse
+	sparse := prelude.Layout == protocol.LayoutSparse || compressedSparse
+	if err == nil && (sparse || prelude.Flags&protocol.FlagExpireAt != 0 && prelude.ExpireAt <= uint64(now)) {
+		var f protocol.Frame
+		if compressedSparse {
+			f, err = r.Excerpt(offset) // the whole frame, decompressed once
+		} else {
+			f, err = r.Offset(offset)
+		}
+		if err == nil && sparse {
+			live := false
+			if end, live = SparseRange(f, offset); !live {
+				return end, queue.Vanished, nil
+			}
+		}
+	}
+	if gap, ok := errors.AsType[*storage.GapError](err); ok {
+		return gap.Next, queue.Vanished, nil
+	}
+	if err != nil {
+		return offset + 1, 0, err
+	}
+	if prelude.Flags&protocol.FlagExpireAt != 0 && !log.ClockAhead() {
+		expireAt = int64(min(prelude.ExpireAt, math.MaxInt64))
+	}
+	return end, expireAt, nil
+}
+
+// EachFrame calls f for every frame in verified bytes.
+func EachFrame(b []byte, f func(protocol.Frame) error) error {
+	for len(b) > 0 {
+		frame := protocol.Frame(b[:protocol.HeaderOf(b).FrameSize()])
+		b = b[len(frame):]
+		if err := f(frame); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Settlement decodes a SETTLE record, also as the input of a transaction, and reports whether f is one.
+func Settlement(f protocol.Frame, record *protocol.SettleRecord) bool {
+	if f.Opcode() == protocol.ControlTxn {
+		var err error
+		if f, err = txn.InputOf(f); err != nil {
+			return false
+		}
+	}
+	return f.Opcode() == protocol.ControlSettle && record.Decode(f.Body()) == nil
+}
+
+// IsDiskFailure reports whether a read has failed. Damaged and removed messages are no such failure: delivery reports them.
+func IsDiskFailure(err error) bool {
+	if err == nil {
+		return false
+	}
+	_, damaged := errors.AsType[*storage.CorruptError](err)
+	_, removed := errors.AsType[*storage.RangeError](err)
+	_, compacted := errors.AsType[*storage.GapError](err)
+	return !damaged && !removed && !compacted
+}
+
+// Unreadable distinguishes permanent read errors from transient disk errors.
+func Unreadable(err error) bool {
+	var corrupt *storage.CorruptError
+	var outside *storage.RangeError
+	return errors.As(err, &corrupt) || errors.As(err, &outside) || errors.Is(err, storage.ErrNoFrame) ||
+		errors.Is(err, protocol.Unsupported) || errors.Is(err, protocol.BadFrame)
+}
+
+// IsMissingFrame reports whether the log has no frame at the index that was read.
+func IsMissingFrame(err error) bool { return errors.Is(err, storage.ErrNoFrame) }
