@@ -131,7 +131,7 @@ func Start(l net.Listener, o Options) *Server {
 	s.http = httplimit.NewServer(http.HandlerFunc(s.serve), &s.connections, o.Log)
 	s.http.ConnContext = withPeer
 	if o.TLS != nil {
-		l = tls.NewListener(l, o.TLS)
+		l = httplimit.NewTLSListener(l, o.TLS, o.Strangers)
 	}
 	s.running.Go(func() { s.report(o.Serve(s.broker)) })
 	s.running.Go(func() { s.report(s.http.Serve(l)) })

@@ -3,6 +3,7 @@
 package httplimit
 
 import (
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/base/handshake"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -41,6 +43,12 @@ func NewServer(h http.Handler, all *Connections, log *slog.Logger) *http.Server 
 		ConnState: func(c net.Conn, state http.ConnState) { all.track(c, state, log) }}
 	s.Protocols.SetHTTP1(true)
 	return s
+}
+
+// NewTLSListener is tls.NewListener whose handshakes wait until the process has time for them. At most strangers wait.
+func NewTLSListener(l net.Listener, config *tls.Config, strangers int) net.Listener {
+	queue := &handshake.Queue{Limit: strangers}
+	return tls.NewListener(l, queue.HTTPS(config, headerTimeout))
 }
 
 // Refusal is an error whose HTTP status does not follow from its code.

@@ -1,0 +1,94 @@
+package handshake
+
+import (
+	"runtime"
+	"runtime/metrics"
+	"time"
+)
+
+const (
+	// tick separates the rounds of turns. It is about the CPU time of one TLS handshake.
+	tick = time.Millisecond
+	// busyTicks separate them while the process is busy, so that an operator can still log in.
+	busyTicks = 10
+	// shortQueue is the number of waiting connections up to which the oldest goes first.
+	shortQueue = 32
+	// maxScan bounds the search for a connection from another source.
+	maxScan = 1024
+)
+
+// pace gives turns until nobody waits.
+func (q *Queue) pace() {
+	busy := q.Busy
+	if busy == nil {
+		busy = schedulerBusy
+	}
+	for q.round(max(1, runtime.GOMAXPROCS(0)/2)) {
+		for range busyTicks {
+			time.Sleep(tick)
+			if !busy() {
+				break
+			}
+		}
+	}
+}
+
+// round gives up to so many turns. It returns false, and ends the pacing, if nobody was waiting.
+func (q *Queue) round(turns int) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.pacing = q.waiting.Len() > 0
+	q.refuseOverdue()
+	for turns > 0 && q.waiting.Len() > 0 {
+		t := q.next()
+		if t.needsPeer && hungUp(t.conn) {
+			t.wake(ErrAbandoned)
+			continue
+		}
+		turns--
+		q.lastSource = t.source
+		t.since = time.Now()
+		q.tickets.MoveToBack(t.place)
+		t.wake(nil)
+	}
+	return q.pacing
+}
+
+// refuseOverdue ends the waits that have exceeded MaxWait. mu is held.
+func (q *Queue) refuseOverdue() {
+	for q.MaxWait > 0 && q.waiting.Len() > 0 {
+		oldest := ticketAt(q.waiting.Front())
+		if time.Since(oldest.asked) < q.MaxWait {
+			return
+		}
+		q.refused++
+		oldest.wake(ErrOverloaded)
+	}
+}
+
+// next chooses a waiting connection. mu is held.
+//
+// A long queue serves the newest first, because the oldest is the most likely to reach its client's deadline halfway
+// through the login. Sources alternate, so that one host cannot take every turn by connecting again and again.
+func (q *Queue) next() *Ticket {
+	if q.waiting.Len() <= shortQueue {
+		return ticketAt(q.waiting.Front())
+	}
+	e := q.waiting.Back()
+	for range min(q.waiting.Len(), maxScan) {
+		if t := ticketAt(e); t.source != q.lastSource {
+			return t
+		}
+		e = e.Prev()
+	}
+	return ticketAt(q.waiting.Back())
+}
+
+// schedulerBusy reports whether goroutines wait for a processor, or use three quarters of the processors.
+func schedulerBusy() bool {
+	samples := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}, {Name: "/sched/goroutines/running:goroutines"}}
+	metrics.Read(samples)
+	runnable := samples[0].Value.Uint64()
+	others := int(samples[1].Value.Uint64()) - 1
+	return runnable > 0 || others >= max(1, runtime.GOMAXPROCS(0)*3/4)
+}

@@ -1,0 +1,37 @@
+package handshake
+
+import (
+	"errors"
+	"net"
+	"syscall"
+)
+
+// socketOf looks through wrappers that have NetConn. It returns nil for a connection in memory.
+func socketOf(conn net.Conn) syscall.Conn {
+	switch conn := conn.(type) {
+	case syscall.Conn:
+		return conn
+	case interface{ NetConn() net.Conn }:
+		return socketOf(conn.NetConn())
+	}
+	return nil
+}
+
+// hungUp reports whether a socket is closed, or at the end of its input. It does not wait.
+func hungUp(conn net.Conn) bool {
+	socket := socketOf(conn)
+	if socket == nil {
+		return false
+	}
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return true
+	}
+	ended := false
+	err = raw.Control(func(fd uintptr) {
+		var first [1]byte
+		n, _, err := syscall.Recvfrom(int(fd), first[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
+		ended = err == nil && n == 0 || errors.Is(err, syscall.ECONNRESET)
+	})
+	return ended || err != nil
+}
