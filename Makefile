@@ -323,8 +323,11 @@ torture: ## Kill a broker LIVES times under the simulation's workloads, with a n
 powercuts: ## Simulate IMAGES power cuts of a whole broker, and fail each disk operation (default 100000: a few minutes)
 	MILLRACE_POWERCUT_IMAGES=$(IMAGES) MILLRACE_POWERCUT_SEED=$(SEED) MILLRACE_POWERCUT_FAILURES=0 $(GO) test -count=1 -timeout 0 -v -run '^TestNo(PowerCut|FailingOperation)BreaksAWholeBroker$$' ./broker/simtest
 
-overload: ## Measure a broker with 10,000 idle, slow, stuck and flooding connections, and while suspended (5 minutes, ulimit -n 20000)
+overload: ## Overload a broker, and clusters in small containers; ONLY=Storm selects tests of clusters (30 minutes, ulimit -n 20000)
+ifndef ONLY
 	MILLRACE_OVERLOAD=10000 MILLRACE_SUSPEND=3s MILLRACE_OVERLOAD_RECEIPTS=$(CURDIR)/bench/receipts/overload.jsonl $(GO) test -count=1 -timeout 20m -v -run '^Test(MisbehavingClients|Suspended|StartWithMany)' ./cmd/millrace
+endif
+	MILLRACE_OVERLOAD=10000 $(GO) test -count=1 -timeout 2h -v -run '$(ONLY)' ./internal/cluster/overloadtest
 
 house: ## Check the source rules (layers, dependencies, pure packages, ignored errors)
 	$(GO) test -count=1 -vet=off ./internal/housetest
