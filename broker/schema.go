@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/outcomes"
@@ -71,7 +71,7 @@ func (b internals) Schema(topic string) (h schemawire.History, violations uint64
 	return nil, 0
 }
 
-func (b internals) SetValidationBudget(budget seam.Budget) { b.rt.SetValidationBudget(budget) }
+func (b internals) SetValidationBudget(budget seam.Budget) { b.rt.Validation.SetBudget(budget) }
 
 // currentTopic is Topic after every change that was committed before the call.
 func (b *Broker) currentTopic(ctx context.Context, name string) (*Topic, error) {
@@ -120,8 +120,8 @@ func (t *Topic) schemas() schemawire.History {
 // applySchemas puts the latest version in force. The broker's admin lock is held.
 func (t *Topic) applySchemas(h schemawire.History) {
 	if !slices.Equal(h, t.schemas()) {
-		t.schema.Store(partition.NewSchema(h))
+		t.schema.Store(schema.New(h))
 	}
 }
 
-func (t topicHooks) Schema() *partition.Schema { return t.schema.Load() }
+func (t topicHooks) Schema() *schema.Schema { return t.schema.Load() }

@@ -108,6 +108,6 @@ func (q *queueState) readAccount(r *activity.Reading, window *interval, detail D
 		a.Dropped = q.meter.dropped.job(q.part.number)
 	}
 	if c[activity.DelayedBatches] > 0 && detail == InFull {
-		a.NextDue = env.Age(st.now, st.delays.earliest(st.now))
+		a.NextDue = env.Age(st.now, st.delays.Earliest(st.now))
 	}
 }

@@ -142,13 +142,3 @@ func (p *Partition) expireBacklog() {
 		}
 	}
 }
-
-// refuseTaken returns why the runs that the producer table accepted may not be appended. full is the refusal from
-// admit; a retry that consists of duplicates is not refused. producers.mu is held, and state.mu if a frame is marked.
-func (p *Partition) refuseTaken(full error) error {
-	if full != nil && len(p.producers.runs) > 0 {
-		p.appender.Flow.BacklogRefusals.Add(1)
-		return full
-	}
-	return p.checkRedriven(p.producers.runs)
-}

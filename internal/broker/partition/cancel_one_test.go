@@ -27,7 +27,7 @@ func TestCancellingOneJobOfADelayedBatchIsDurableOnReturn(t *testing.T) {
 		defer cancel()
 		ticket, _, err := p.Schedule(run, false)
 		require.NoError(t, err)
-		cancelled, err := CancelOne(ctx, p, ticket, jobwire.HashID([]byte("cancelled")))
+		cancelled, err := p.delays.CancelOne(ctx, ticket, jobwire.HashID([]byte("cancelled")))
 		require.NoError(t, err)
 		require.True(t, cancelled)
 		require.Equal(t, 1, p.state.delays.Len(), "the rest of the batch still waits")

@@ -61,7 +61,7 @@ func (p *Partition) checkpointBody() (body []byte) {
 	if st.expires {
 		body[len(body)-1] = 1
 	}
-	body = checkpoint.AppendPart(body, st.delays.appendSnapshot)
+	body = checkpoint.AppendPart(body, st.delays.AppendBody)
 	body = binary.BigEndian.AppendUint32(body, uint32(len(st.queues)))
 	for _, q := range st.queues {
 		r := q.record()
@@ -265,7 +265,7 @@ func (p *Partition) compactPin(log *storage.Log) (uint64, error) {
 // stateless reports whether the log's control records have built no state. state.mu is held.
 func (p *Partition) stateless() bool {
 	st := &p.state
-	if p.ids.table.Len() > 0 || p.leaderAcks.used || p.producers.tracker.inUse.Load() {
+	if p.state.ids.Table.Len() > 0 || p.leaderAcks.used || p.producers.tracker.inUse.Load() {
 		return false
 	}
 	return !st.cron.used() && !p.transactions.used() && st.newest == 0 && len(st.queues) == 0 && st.delays.Len() == 0 && !st.expires && !p.commits.Any() && !p.producers.named.Load()

@@ -59,7 +59,7 @@ func checkCheckpoint(body []byte, chunks checkpoint.ChunkLoader) error {
 	p.commits.BeginRestore(1)
 	st := p.lockState()
 	defer st.mu.Unlock()
-	st.delays.reset(now())
+	st.delays.Reset(now())
 	return p.restoreWithProducers(body)
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/format/checkpointfile"
 )
 
@@ -37,24 +38,19 @@ func (rt *Runtime) chunkBytes() int {
 
 // usesChunks reports whether checkpoints may have chunks. state.mu is held.
 func (p *Partition) usesChunks() bool {
-	hasChunks := len(p.ids.chunks) > 0 || len(p.state.delays.saved.chunks) > 0 || len(p.state.cron.chunks) > 0
+	hasChunks := len(p.state.ids.Chunks()) > 0 || len(p.state.delays.Chunks()) > 0 || len(p.state.cron.chunks) > 0
 	return hasChunks || p.served.Allows(meta.LevelChunks)
 }
 
 // referencedChunks lists the chunks that the body of a checkpoint refers to. state.mu is held.
 func (p *Partition) referencedChunks() []checkpoint.ChunkID {
-	list := slices.Concat(p.state.delays.saved.chunks, p.state.cron.chunks)
-	for _, c := range p.ids.chunks {
-		list = append(list, c.id)
-	}
-	return list
+	return slices.Concat(p.state.delays.Chunks(), p.state.cron.chunks, p.state.ids.Chunks())
 }
 
 // forgetChunks makes the next checkpoint write all state again. state.mu is held.
 func (p *Partition) forgetChunks() {
-	p.ids.table.ForgetChunks()
-	p.ids.chunks = nil
-	p.state.delays.forgetChunks()
+	p.state.ids.ForgetChunks()
+	p.state.delays.ForgetChunks()
 	p.state.cron.forgetChunks()
 }
 
@@ -63,7 +59,7 @@ func (p *Partition) forgetChunks() {
 func (p *Partition) cutChunk() bool {
 	size := p.rt.chunkBytes()
 	buf := chunkBuffers.Get().(*[]byte)
-	cut := p.ids.cutChunk(buf, size) || p.state.delays.cutChunk(buf, size) || p.state.cron.cutChunk(buf, size)
+	cut := p.state.ids.CutChunk(buf, size) || p.state.delays.CutChunk(buf, size) || p.state.cron.cutChunk(buf, size)
 	if cut {
 		p.unwritten = append(p.unwritten, buf)
 	} else {
@@ -96,10 +92,10 @@ func (p *Partition) lockForCheckpoint() (*state, error) {
 	if !p.usesChunks() {
 		return st, nil
 	}
-	st.delays.dropStaleChunks()
+	st.delays.DropStaleChunks()
 	st.cron.dropStaleChunks()
 	// If the state changes faster than the disk takes chunks, the steps run out and the last one cuts all that is left.
-	stateBytes := p.ids.table.Bytes() + int64(st.delays.Len())*ticketBytes + st.cron.table.StoredBytes()
+	stateBytes := p.state.ids.Table.Bytes() + int64(st.delays.Len())*delays.TicketBytes + st.cron.table.StoredBytes()
 	for steps := 2*stateBytes/int64(p.rt.chunkBytes()) + 2; st.broken == nil && p.cutChunk(); steps-- {
 		if steps <= 0 {
 			continue
@@ -122,5 +118,5 @@ const maxUnchunked = 256<<20 - 1024
 
 // fitsWithoutChunks spares the encoding of a checkpoint that its message IDs alone make too large. state.mu is held.
 func (p *Partition) fitsWithoutChunks() bool {
-	return p.ids.table.Len()*idtable.SnapshotEntryBytes <= maxUnchunked
+	return p.state.ids.Table.Len()*idtable.SnapshotEntryBytes <= maxUnchunked
 }

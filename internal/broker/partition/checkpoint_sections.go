@@ -5,7 +5,7 @@ import "github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 // sections lists the optional sections in ascending order of their tags.
 func (p *Partition) sections() []checkpoint.Section {
 	return []checkpoint.Section{
-		{Tag: 1, Save: p.ids.save, Restore: p.ids.restore},
+		{Tag: 1, Save: p.state.ids.Save, Restore: p.state.ids.Restore},
 
 		// 2: transactions
 		p.transactions.section(),
@@ -25,10 +25,10 @@ func (p *Partition) sections() []checkpoint.Section {
 		{Tag: 7, Save: p.saveJobIndexes, Restore: p.state.restoreJobIndexes},
 
 		// 8: message IDs in chunks, in place of section 1
-		{Tag: 8, Save: p.ids.saveChunked, Restore: func(b []byte) error { return p.ids.restoreChunked(b, p.loaderOfChunks()) }},
+		{Tag: 8, Save: p.state.ids.SaveChunked, Restore: func(b []byte) error { return p.state.ids.RestoreChunked(b, p.loaderOfChunks()) }},
 
 		// 9: delayed messages in chunks, in place of the book part
-		{Tag: 9, Save: p.state.delays.saveChunked, Restore: func(b []byte) error { return p.state.delays.restoreChunked(b, p.loaderOfChunks(), p.rt.Now()) }},
+		{Tag: 9, Save: p.state.delays.SaveChunked, Restore: func(b []byte) error { return p.state.delays.RestoreChunked(b, p.loaderOfChunks(), p.rt.Now()) }},
 
 		// 10: the priorities of all queues, which restorePriorities reads before the queues
 		{Tag: prioritiesSection, Save: p.state.savePriorities, Restore: func([]byte) error { return nil }},

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/cron"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/protocol"
@@ -41,19 +42,19 @@ func PutCronAs(ctx context.Context, p *Partition, spec *cronwire.Spec, user stri
 	if size, limit := uint64(cron.MessageSize(spec)), uint64(p.topic.Settings().MaxMessageBytes); size > limit {
 		return reply, &protocol.Error{Code: protocol.TooLarge, Detail: "message of a schedule, with the broker's headers", Actual: size, Limit: limit, Setting: "max_message_bytes"}
 	}
-	var v *violations
+	var v *schema.Violations
 	if s := p.topic.Schema(); s != nil && spec.HasValue {
 		frame, err := protocol.AppendOpaque(nil, nil, []byte(spec.Value), 1)
 		if err != nil {
 			return reply, err
 		}
-		v = s.check(p.rt, frame)
+		v = p.schema.Check(frame)
 	}
 	owned := cronwire.WithOwner(*spec, user)
 	reply.Info, err = p.changeCron(ctx, spec.Name, func(t *cron.Table, now int64) (r *cronwire.Record, err error) {
 		r, reply.Created, err = t.Put(&owned, now)
-		if reply.Changed = r != nil; v != nil && v.refuses(func(uint64) bool { return !reply.Changed }) != nil {
-			return nil, errViolates
+		if reply.Changed = r != nil; v != nil && v.Refuses(func(uint64) bool { return !reply.Changed }) != nil {
+			return nil, schema.ErrViolates
 		}
 		if r != nil {
 			if err := p.admitCron(r, reply.Created); err != nil {
@@ -62,7 +63,7 @@ func PutCronAs(ctx context.Context, p *Partition, spec *cronwire.Spec, user stri
 		}
 		return r, err
 	})
-	return reply, p.conclude(v, err)
+	return reply, p.schema.Conclude(v, err)
 }
 
 // fewSchedules is how many schedules of a topic the releases before meta.LevelManySchedules can read.

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/health"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/activity"
@@ -357,7 +358,7 @@ func (p *Partition) appendLettersOnce(ctx context.Context, q *LetterQuery, run p
 			}
 		}
 	}
-	end, err = p.appendRunsAs([]storage.Entry{{Run: run}}, true, finishing)
+	end, err = (&publication{part: p, kind: appender.Letters, sync: true}).storePlain([]storage.Entry{{Run: run}})
 	return end, err == nil, err
 }
 

@@ -8,8 +8,8 @@
 //
 // # Parts
 //
-// Partition takes the locks and appends. The state and the rules of each feature have their own type: messageIDs,
-// delayQueue and transactions do not refer to the partition; cronState, letterSender and retention call it.
+// Partition takes the locks and appends. The state and the rules of each feature have their own type: ids.Window,
+// delays.Queue and transactions do not refer to the partition; cronState, letterSender and retention call it.
 //
 // # Terms
 //

@@ -133,7 +133,7 @@ func (l *flowLister) addJobs(ctx context.Context) error {
 
 func (l *flowLister) addDelayed(ctx context.Context) error {
 	var failed error
-	err := l.search.part.eachTicket(ctx, 0, func(t schedule.Ticket) bool {
+	err := l.search.part.delays.EachTicket(ctx, 0, func(t schedule.Ticket) bool {
 		f, err := logread.Scheduled(l.records.Reader, t)
 		if logread.IsDiskFailure(err) && !logread.IsMissingFrame(err) {
 			failed = l.search.part.served.At(err)

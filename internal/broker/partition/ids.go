@@ -1,58 +1,16 @@
 package partition
 
 import (
-	"fmt"
-	"math"
-	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/catalog"
-	"github.com/millrace-mq/millrace/internal/base/plural"
-	"github.com/millrace-mq/millrace/internal/broker/budget"
-	"github.com/millrace-mq/millrace/internal/broker/idtable"
-	"github.com/millrace-mq/millrace/internal/broker/partition/env"
-	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
-
-// messageIDs is the IDs of the messages that were appended within the topic's id_window. The frames hold the IDs
-// themselves, so a crash or a failover keeps both a message and its ID, or neither.
-//
-// Ownership: guarded by state.mu.
-type messageIDs struct {
-	*env.Scope
-	table    idtable.Table     // its times are those of the steady clock, so setting the wall clock expires nothing
-	chunks   []idChunk         // hold the oldest part of table
-	settings *catalog.Settings // that the last expiry used, so that offer takes id_window and max_ids from one version
-	restored bool              // the partition is open; the table is never ahead of the log, so a rebuild leaves it alone
-
-	size atomic.Int64 // table.Len(), so that metrics do not wait for a slow append
-}
-
-// freeIDsKey is the key of a CANCEL record that also frees the IDs of its messages. Version 0.2.0 ignores the key.
-const freeIDsKey = "free"
-
-func (m *messageIDs) publish() {
-	m.size.Store(int64(m.table.Len()))
-	m.Memory.Set(budget.IDs, m.table.Bytes())
-}
-
-// expiryStep is how many IDs are forgotten in one hold of state.mu. Any number can be due after id_window was shortened.
-const expiryStep = 16 << 10
-
-// expireSome forgets up to expiryStep IDs whose window has passed, and reports whether more are left.
-func (m *messageIDs) expireSome() (more bool) {
-	m.settings = m.Topic.Settings()
-	more = m.table.ExpireSome(m.Node.Clock.Steady()-int64(m.settings.IDWindow), expiryStep)
-	m.publish()
-	return more
-}
 
 // expireIDs forgets all IDs whose window has passed. state.mu is not held.
 func (p *Partition) expireIDs() {
 	for more := true; more; {
 		p.lockState()
-		more = p.ids.expireSome()
+		more = p.state.ids.ExpireSome()
 		p.unlockState()
 	}
 }
@@ -61,7 +19,7 @@ func (p *Partition) expireIDs() {
 func (p *Partition) openStateForIDs(log *storage.Log) (*state, error) {
 	for {
 		st, err := p.openState(log)
-		if err != nil || !p.ids.expireSome() {
+		if err != nil || !p.state.ids.ExpireSome() {
 			return st, err
 		}
 		p.unlockState()
@@ -69,160 +27,11 @@ func (p *Partition) openStateForIDs(log *storage.Log) (*state, error) {
 }
 
 // RememberedIDs is the number of message IDs that the partition holds.
-func (p *Partition) RememberedIDs() int { return int(p.ids.size.Load()) }
+func (p *Partition) RememberedIDs() int { return int(p.idCount.Load()) }
 
-// check reads a run into r, and refuses it if its IDs cannot be checked here. It needs no lock.
-func (m *messageIDs) check(r *idRun, run *protocol.Run) error {
-	if run.Flags&protocol.FlagTicket != 0 { // replay would not find its IDs
-		return &protocol.Error{Code: protocol.BadRequest, Detail: "a redrive cannot have IDs checked"}
-	}
-	s := m.Topic.Settings()
-	if routed := r.read(run.Bytes, s.Partitions); routed != s.Partitions && s.IDWindow > 0 {
-		return &protocol.Error{Code: protocol.UnknownPartition, Setting: "partitions", Hint: "nothing was stored; send it again",
-			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", plural.Count(routed, "partition"), s.Partitions)}
-	}
-	return nil
-}
-
-// offer gives each record of r its verdict, or refuses if the new IDs do not fit. It follows openStateForIDs.
-// After nil, commit or Rollback follows.
-func (m *messageIDs) offer(r *idRun, delayed bool) error {
-	s := m.settings
-	r.fresh = len(r.records)
-	if s.IDWindow <= 0 {
-		return nil
-	}
-	if r.offer(&m.table, delayed, s.MaxIDs) {
-		err := m.Memory.Admit(budget.IDs, int64(r.fresh)*idMemory)
-		if err != nil {
-			m.table.Rollback()
-		}
-		return err
-	}
-	m.table.Rollback()
-	m.Node.Counts.IDRefusals.Add(1)
-	hint := "raise max_ids or " + budget.ShortenIDWindow
-	if m.table.Len() > 0 {
-		left := max(0, s.IDWindow-time.Duration(m.Node.Clock.Steady()-m.table.Oldest()))
-		hint += fmt.Sprintf("; the oldest ID expires within %v", left.Truncate(time.Second)+time.Second)
-	}
-	return &protocol.Error{Code: protocol.Quota, Detail: "message IDs of the partition within id_window",
-		Actual: uint64(max(s.MaxIDs, m.table.Len())) + 1, Limit: uint64(s.MaxIDs), Setting: "max_ids", Hint: hint}
-}
-
-// commit keeps the new IDs of r, whose records were appended at base, and returns the parts for its Receipt.
-func (m *messageIDs) commit(r *idRun, base uint64) []Part {
-	m.table.Commit(idtable.Position(base), m.Node.Clock.Steady())
-	m.publish()
-	if r.fresh == len(r.records) {
-		return nil
-	}
-	return r.parts(base, &m.Node.Counts)
-}
-
-// wallShift converts the table's times to those of the wall clock. A clock that was set back does not make the IDs look
-// older to the next reader.
-func (m *messageIDs) wallShift() int64 {
-	return max(m.Node.Time.Latest(), m.Node.Time.Reference()) - m.Node.Clock.Steady()
-}
-
-// save appends the checkpoint section of a table without chunks, with wall-clock times.
-func (m *messageIDs) save(dst []byte) []byte {
-	if m.dropExpiredChunks(); len(m.chunks) > 0 || m.table.Len() == 0 {
-		return dst
-	}
-	return m.table.AppendSnapshot(dst, m.wallShift())
-}
-
-// restore reads the checkpoint section.
-func (m *messageIDs) restore(b []byte) error {
-	if m.restored {
-		return nil
-	}
-	return idtable.ReadSnapshot(b, m.recaller())
-}
-
-// steadyTimes returns a function that converts the wall-clock time of a stored message, and reports whether it is within
-// its window. A forward jump of the clock does not count as age. By an unconfirmed clock the age is unknown, so the
-// window restarts.
-func (m *messageIDs) steadyTimes() func(stored int64) (at int64, inWindow bool) {
-	var wall int64
-	if c := m.Node.Time; !c.Unconfirmed() {
-		wall = min(c.Now(), c.Reference())
-	}
-	steady, window := m.Node.Clock.Steady(), int64(m.Topic.Settings().IDWindow)
-	return func(stored int64) (int64, bool) {
-		age := max(0, wall-stored)
-		return steady - age, age < window
-	}
-}
-
-// recaller returns a function that enters a stored message, given its wall-clock time, unless its window has passed.
-func (m *messageIDs) recaller() func(idtable.Fingerprint, idtable.Position, int64) {
-	convert := m.steadyTimes()
-	return func(f idtable.Fingerprint, position idtable.Position, stored int64) {
-		if at, inWindow := convert(stored); inWindow {
-			m.table.Put(f, position, at)
-		}
-	}
-}
-
-// replay enters the IDs in a frame of the log, and reports whether it has any. A delayed message counts from its first
-// SCHEDULE record.
-func (m *messageIDs) replay(f protocol.Frame) bool {
-	if f.Opcode() == protocol.ControlCancel {
-		if mark, found := markOf(f); found {
-			m.recaller()(mark.Fingerprint(), 0, int64(min(f.Header().Timestamp(), math.MaxInt64)))
-			return true
-		}
-		var r protocol.CancelRecord
-		if r.Decode(f.Body()) == nil && r.Due == 0 { // Partition.replay reports the error
-			m.table.Cancel(r.Index, string(f.Key()) == freeIDsKey)
-		}
-		return false
-	}
-	messages, delayed := f, f.Opcode() == protocol.ControlSchedule
-	if delayed {
-		var err error
-		if messages, err = protocol.Scheduled(f); err != nil {
-			return false // reported when it is due
-		}
-	}
-	if !messages.HasIDs() || f.Prelude().Flags&protocol.FlagTicket != 0 {
-		return false
-	}
-	put, at := m.recaller(), int64(min(f.Header().Timestamp(), math.MaxInt64))
-	for it := protocol.Records(messages); it.Next(); {
-		position := idtable.Position(it.Record.Offset)
-		if delayed {
-			position = idtable.Ticket | idtable.Position(f.Index())
-		}
-		put(fingerprint(&it.Record), position, at)
-	}
-	return true
-}
-
-// fingerprint leaves out the headers, because tracing and retry counters change them from one attempt to the next.
-func fingerprint(r *protocol.Record) idtable.Fingerprint {
-	_, id, _, _ := r.Headers.Next()
-	return idtable.FingerprintOf(id, r.Key, r.Value)
-}
-
-// CheckRerouting refuses if the partition holds IDs that are younger than window. After a topic has gained
-// partitions, their repeats would go to another partition and be stored again.
+// CheckRerouting is ids.Window.CheckRerouting.
 func (p *Partition) CheckRerouting(window time.Duration) error {
-	p.state.mu.Lock()
-	defer p.state.mu.Unlock()
-	m := &p.ids
-	if m.table.Len() == 0 {
-		return nil
-	}
-	left := min(window, m.Topic.Settings().IDWindow) - time.Duration(max(0, m.Node.Clock.Steady()-m.table.Newest()))
-	if left <= 0 {
-		return nil
-	}
-	return &protocol.Error{Code: protocol.BadRequest, Setting: "id_window",
-		Detail: fmt.Sprintf("topic %s cannot gain partitions or change key_hash while it remembers message IDs, because their repeats would go to other partitions", m.Topic.Name()),
-		Hint: fmt.Sprintf("stop publishing with IDs and wait %v; or accept duplicates by setting id_window=0 in the same request, and restore it afterwards",
-			left.Truncate(time.Second)+time.Second)}
+	st := p.lockState()
+	defer p.unlockState()
+	return st.ids.CheckRerouting(window)
 }

@@ -9,13 +9,14 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
 
 func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
-	const expired = 2*expiryStep + 1
+	const expired = 2*ids.ExpiryStep + 1
 	lastExpired := strconv.Itoa(expired - 1)
 	publish := func(t *testing.T, p *Partition, id string) Receipt {
 		var batch protocol.Batch
@@ -48,7 +49,7 @@ func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := openPartitionWith(t, vfs.NewMem(), 0, protocol.TopicSettings{{ID: protocol.SettingMaxIDs, Value: 2}})
 			p.rt.RaiseFormat = func() error { return nil }
-			table := &p.ids.table
+			table := &p.state.ids.Table
 			for id := range expired {
 				table.Put(idtable.FingerprintOf([]byte(strconv.Itoa(id)), nil, nil), 0, -int64(24*time.Hour))
 			}
@@ -63,7 +64,7 @@ func TestNoRequestForgetsManyIDsInOneStep(t *testing.T) {
 			p.rt.Clock = wall.New(endStep, p.rt.Now)
 			request(t, p)
 			endStep()
-			require.Equal(t, expiryStep, largestStep)
+			require.Equal(t, ids.ExpiryStep, largestStep)
 			require.LessOrEqual(t, table.Len(), 2)
 		})
 	}

@@ -83,7 +83,7 @@ func (s *idSearch) searchUnfinished(ctx context.Context, floor uint64) error {
 	s.reader = s.log.FrameReader()
 	defer s.reader.Close()
 	s.bytes = 0
-	if err := s.part.eachTicket(ctx, 0, s.searchTicket); err != nil { // first, because a ticket may fire meanwhile
+	if err := s.part.delays.EachTicket(ctx, 0, s.searchTicket); err != nil { // first, because a ticket may fire meanwhile
 		return err
 	}
 	s.frames, s.bytes = 0, 0

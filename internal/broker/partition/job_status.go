@@ -180,8 +180,8 @@ func (j *jobSearch) findOffset(ctx context.Context) error {
 
 // resolveID sets the offset or the ticket. It follows lockQueue.
 func (j *jobSearch) resolveID() error {
-	ids := &j.part.ids
-	at, found := ids.table.Lookup([]byte(j.id))
+	ids := j.part.state.ids
+	at, found := ids.Table.Lookup([]byte(j.id))
 	switch {
 	case !found:
 		return j.unknown("remembers no message with the ID %q; the topic's id_window is %v", j.id, ids.Topic.Settings().IDWindow)

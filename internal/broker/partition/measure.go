@@ -1,44 +1,11 @@
 package partition
 
 import (
-	"sync"
-	"sync/atomic"
-
 	"github.com/millrace-mq/millrace/broker/metrics"
-	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
-
-// firedFrames are the delayed batches that have fired and were not yet sent to a reader.
-type firedFrames struct {
-	n    atomic.Int64 // length of sent, for readers that do not hold mu
-	mu   sync.Mutex
-	sent schedule.Outgoing // guarded by mu
-}
-
-// note records how late the batches that now start at base were fired.
-func (f *firedFrames) note(rt *Runtime, fired []schedule.Ticket, frames []byte, base uint64) {
-	m := rt.Meters
-	if m == nil {
-		return
-	}
-	now, i := rt.Now(), 0
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	err := logread.EachFrame(frames, func(frame protocol.Frame) error {
-		m.DelayFire.Observe(now - fired[i].Due)
-		f.sent.Add(base, fired[i].Due)
-		base += uint64(frame.Header().RecordCount())
-		i++
-		return nil
-	})
-	if err != nil || i != len(fired) {
-		panic("broker: fired frames and their tickets do not match")
-	}
-	f.n.Store(int64(f.sent.Len()))
-}
 
 // Sending counts records that are about to be sent. It takes no lock unless a fired batch is unsent.
 func (p *Partition) Sending(from, to, records uint64, bytes int64) {
@@ -47,15 +14,7 @@ func (p *Partition) Sending(from, to, records uint64, bytes int64) {
 	c.SentBytes.Add(uint64(bytes))
 	p.appender.Flow.SentRecords.Add(records)
 	p.appender.Flow.SentBytes.Add(uint64(bytes))
-	f := &p.fired
-	if f.n.Load() == 0 {
-		return
-	}
-	now, m := p.rt.Now(), p.rt.Meters
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.sent.Take(from, to, func(due int64) { m.DelaySend.Observe(now - due) })
-	f.n.Store(int64(f.sent.Len()))
+	p.delays.Sending(from, to)
 }
 
 // Flow counts what passed through the partition since it was opened.

@@ -11,7 +11,6 @@ const (
 	PartitionMemory = 12 << 10
 	QueueMemory     = 3 << 10
 
-	idMemory       = 35   // to admit one; the table reports its exact size
 	consumerMemory = 512  // of a queue, with its entry among the workers
 	meterMemory    = 1152 // the past intervals of a queue that was active within activity.Window
 	producerMemory = 256
@@ -54,8 +53,8 @@ func (p *Partition) measureSmallState() {
 // the budget. state.mu is held.
 func (p *Partition) releaseMemory() {
 	st := &p.state
-	st.delays.Shrink()
-	for _, scratch := range []*[]byte{&st.out, &st.body, &st.decompressed, &st.delays.records} {
+	st.delays.ReleaseMemory(keptScratch)
+	for _, scratch := range []*[]byte{&st.out, &st.body, &st.decompressed} {
 		if cap(*scratch) > keptScratch {
 			*scratch = nil
 		}

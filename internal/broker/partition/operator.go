@@ -76,8 +76,9 @@ func Act(ctx context.Context, p *Partition, op protocol.Opcode, m *jobwire.Selec
 	st.collect()                                          // a crash must not keep a mark without its cancellation
 	marks := p.logCancelledIDs(log, cancelled, redriven)
 	index, ready, err := p.appendSettled(log, q)
-	if err == nil { // not before: a rebuild leaves the IDs alone
-		p.ids.addMarks(marks)
+	// Mark the IDs only now. A failed append restores the queue, but not the IDs.
+	if err == nil {
+		p.state.ids.AddMarks(marks)
 	}
 	p.unlockState(q)
 	if err != nil {

@@ -11,7 +11,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
+	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -32,7 +35,9 @@ type Partition struct {
 	log      *storage.Log // served.Storage
 	appender *appender.Appender
 
-	served served.Log
+	served  served.Log
+	schema  schema.Checker
+	idCount atomic.Int64 // of state.ids, so that metrics do not wait for a slow append
 
 	scratchChunks checkpoint.ChunkLoader // replaces the log in a partition that only checks a checkpoint
 
@@ -59,15 +64,13 @@ type Partition struct {
 	state     state
 	producers producers
 	timer     timer
-	due       dueBatches
-	ids       messageIDs
+	delays    *delays.Service
 	retention retention
 
 	transactions transactions
 	coordinator  coordinatorState
 	leaderAcks   leaderAcks
 
-	fired  firedFrames
 	intake intake
 }
 
@@ -90,7 +93,10 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.saving = env.NewLongLock()
 	p.receiving = env.NewLongLock()
 	p.retention = retention{part: p, turn: env.NewLongLock()}
-	p.ids.Scope = &p.served.Scope
+	p.schema = schema.Checker{Scope: &p.served.Scope, Topic: t, Shared: &rt.Validation, Flow: p.Flow}
+	p.state.part = p
+	p.delays = delays.New(&p.served, p.appender, delayHost{p})
+	p.state.ids = ids.New(&p.served.Scope, &p.idCount)
 	p.transactions.Scope, p.transactions.relays = &p.served.Scope, &rt.relays
 	p.state.cron.part = p
 	p.resetPriorities()

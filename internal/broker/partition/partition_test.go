@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wall"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -30,7 +31,7 @@ type plainTopic struct {
 func (*plainTopic) Name() string                  { return "t" }
 func (*plainTopic) ID() uint64                    { return 1 }
 func (*plainTopic) HasSubscriptions() bool        { return false }
-func (*plainTopic) Schema() *Schema               { return nil }
+func (*plainTopic) Schema() *schema.Schema        { return nil }
 func (t *plainTopic) Settings() *catalog.Settings { return &t.settings }
 
 // openPartition opens a standalone partition in memory. No background loop runs.
@@ -148,3 +149,6 @@ func TestADuplicateOfAStagedBatchIsWrittenBeforeItIsAnswered(t *testing.T) {
 		require.EqualValues(t, 2, survivors())
 	})
 }
+
+// ValidationLimit is the size of the budget that p's validations count against.
+func ValidationLimit(p *Partition) int64 { return p.rt.Validation.Limit() }

@@ -123,19 +123,18 @@ func (p *Partition) cancelOnce(ctx context.Context, log *storage.Log, name strin
 	if len(tickets) == 0 {
 		return last, nil
 	}
-	for _, t := range tickets {
-		r := protocol.CancelRecord{Index: t.Index}
-		st.delays.cancel(&r)
-		st.mentionTicket(t.Index)
-		st.body = r.AppendTo(st.body[:0])
-		st.out = protocol.AppendControl(st.out, protocol.ControlCancel, nil, st.body)
+	records := make([]protocol.CancelRecord, len(tickets))
+	for i, t := range tickets {
+		records[i].Index = t.Index
+		st.delays.ApplyCancel(&records[i])
 	}
-	index, err := p.appendRecords(log, true)
+	index, err := st.AppendCancels(nil, records...)
 	if err != nil {
 		return 0, err
 	}
-	for _, t := range tickets { // not before: a rebuild leaves the IDs alone
-		p.ids.table.Cancel(t.Index, false)
+	// Cancel the IDs only now. A failed append restores the delays, but not the IDs.
+	for _, t := range tickets {
+		p.state.ids.Table.Cancel(t.Index, false)
 	}
 	done.Index = index
 	return tickets[len(tickets)-1].Index, nil

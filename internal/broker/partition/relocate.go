@@ -106,7 +106,7 @@ func (c relocation) Append(records []byte, frames int, reserve bool) (uint64, er
 }
 
 // Lose cancels a ticket whose record is damaged.
-func (c relocation) Lose(t schedule.Ticket, why error) error { return c.loseScheduled(t, why) }
+func (c relocation) Lose(t schedule.Ticket, why error) error { return c.delays.Lose(t, why) }
 
 const (
 	// RelocateStep and RelocateStepBytes bound the batches that one write relocates.

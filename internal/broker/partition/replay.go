@@ -32,7 +32,7 @@ func (p *Partition) restore(log *storage.Log) error {
 	if st.saved.older, err = log.OlderCheckpoint(); err != nil {
 		return err
 	}
-	st.delays.reset(p.rt.Now())
+	st.delays.Reset(p.rt.Now())
 	st.cron.reset()
 	d := &p.producers
 	d.mu.Lock()
@@ -54,7 +54,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		p.coordinator.checkContinuity(log, last, f)
 		first, last = min(first, f.Index()), f.Index()
 		replayed += uint64(len(f))
-		d.dirty = p.ids.replay(f) || d.dirty
+		d.dirty = p.state.ids.Replay(f) || d.dirty
 		st.saved.dirty = st.saved.dirty || f.Opcode() == protocol.ControlTxn || f.Opcode() == protocol.ControlTxnRelay
 		if err := errors.Join(d.replay(f), p.replayTracker(f), p.transactions.replay(f), p.coordinator.replay(f), p.replay(log, f)); err != nil {
 			return fmt.Errorf("%w at index %d: %w", errRecord, f.Index(), err)
@@ -75,8 +75,7 @@ func (p *Partition) restore(log *storage.Log) error {
 		p.coordinator.interrupt()
 	}
 	p.appender.CountReplay(replayed) // so that frequent failovers or crashes do not put off the next checkpoint
-	p.ids.restored = true
-	p.ids.publish()
+	p.state.ids.EndRestore()
 	st.resumed = p.rt.Now() // the replay may have taken long
 	p.finishReplay(log)
 	p.resumeTransactions(log)
@@ -259,14 +258,14 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 	case protocol.ControlCron, protocol.ControlCronFire:
 		return st.cron.replay(f)
 	case protocol.ControlSchedule:
-		st.delays.add(f)
+		st.delays.ApplySchedule(f)
 		st.traces.noteSchedule(protocol.TicketOf(f), f.Index())
 	case protocol.ControlCancel:
 		var r protocol.CancelRecord
 		if err := r.Decode(f.Body()); err != nil {
 			return err
 		}
-		st.delays.cancel(&r)
+		st.delays.ApplyCancel(&r)
 		st.mentionTicket(r.Index)
 	}
 	st.indexMentions(f.Index(), f.Index())
@@ -301,7 +300,7 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	st.cron.reset()
 	st.queues, st.expires, st.out = make(map[uint32]*queueState), false, st.out[:0]
 	st.record.Items, st.mentions = st.record.Items[:0], st.mentions[:0]
-	st.delays.reset(p.rt.Now())
+	st.delays.Reset(p.rt.Now())
 	index, body, err := log.LoadCheckpoint()
 	if err == nil && index != 0 {
 		_, err = p.restoreCheckpoint(body) // producers are never ahead of the log

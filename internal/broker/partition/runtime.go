@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 )
@@ -20,7 +21,8 @@ import (
 // Ownership: safe for concurrent use.
 type Runtime struct {
 	*env.Node
-	Disk appender.DiskHealth
+	Disk       appender.DiskHealth
+	Validation schema.Memory
 
 	scheduler   *scheduler
 	suspension  suspend.Detector       // of the process; RunScheduler runs it
@@ -34,7 +36,6 @@ type Runtime struct {
 	groupLimits groupLimits
 	expired     lostWork
 	discarded   lostWork
-	validation  atomic.Pointer[validationMemory] // nil = not counted
 	rosters     atomic.Pointer[seam.RosterStore] // nil = there are no classic groups
 	queuePeers  atomic.Pointer[seam.QueuePeers]  // nil = each partition decides alone
 
@@ -60,7 +61,7 @@ func UseQueuePeers(rt *Runtime, peers seam.QueuePeers) { rt.queuePeers.Store(&pe
 // Topic is what a partition needs from its topic.
 type Topic interface {
 	env.Topic
-	Schema() *Schema // nil = none; takes no lock
+	Schema() *schema.Schema // nil = none; takes no lock
 
 	// DeadLetterTopic returns the topic with that name, ready for this topic's dead letters. It creates it if needed.
 	DeadLetterTopic(ctx context.Context, name string) (DeadLetterTopic, error)

@@ -19,7 +19,8 @@ var errTransactionsHoldSpace = &protocol.Error{Code: protocol.Quota, Setting: "r
 
 // refuseTransactionsForSpace gives a final error to the transactional runs that found no space, if the space may come only
 // with the end of their transactions. Those can hold it in any partition of the node.
-func (p *Partition) refuseTransactionsForSpace(entries []storage.Entry, receipts []Receipt) {
+func (b *publication) refuseTransactionsForSpace(entries []storage.Entry, receipts []Receipt) {
+	p := b.part
 	if p.rt.Clock.Steady() >= p.rt.transactionHoldUntil.Load() {
 		return
 	}

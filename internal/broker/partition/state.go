@@ -14,7 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/flow"
@@ -29,6 +31,7 @@ import (
 // ahead of the log, and it is then rebuilt.
 type state struct {
 	// immutable
+	part     *Partition
 	outcomes *env.Outcomes   // of all partitions
 	meters   *metrics.Meters // may be nil
 
@@ -37,15 +40,16 @@ type state struct {
 	// guarded by mu
 	queues    map[uint32]*queueState // by generation
 	newest    uint32                 // highest generation that this log has seen
-	delays    delayQueue
+	delays    delays.Queue
 	cron      cronState
+	ids       *ids.Window
 	twins     twins
 	expires   bool                  // a message with an expiry was seen
 	frames    *storage.FrameReader  // created on first use
 	readError error                 // see queueState.messageReads
 	steps     int                   // likewise
 	record    protocol.SettleRecord // decisions of the queues that collect has not encoded yet
-	part      protocol.SettleRecord // scratch: as much of record as fits in one frame
+	piece     protocol.SettleRecord // scratch: as much of record as fits in one frame
 	now       int64                 // ns since 1970, when the lock was taken
 	resumed   int64                 // ns since 1970, when this node began to serve the partition, or had disk space for it again
 	offset    int64                 // wall clock minus monotonic clock at the last clock step, ns
@@ -274,9 +278,9 @@ func (st *state) encode(record *protocol.SettleRecord) {
 	for i := range record.Items {
 		st.dying = st.dying || record.Items[i].Verb == protocol.SettledDying
 	}
-	st.part.Reset(record.Generation)
+	st.piece.Reset(record.Generation)
 	for i := 0; i < len(record.Items); {
-		if st.part.AddIfFits(record.Items[i]) {
+		if st.piece.AddIfFits(record.Items[i]) {
 			i++
 			continue
 		}
@@ -287,9 +291,9 @@ func (st *state) encode(record *protocol.SettleRecord) {
 
 // putPart encodes one SETTLE record into out.
 func (st *state) putPart() {
-	st.body = st.part.AppendTo(st.body[:0])
+	st.body = st.piece.AppendTo(st.body[:0])
 	st.out = protocol.AppendControl(st.out, protocol.ControlSettle, nil, st.body)
-	st.part.Reset(st.part.Generation)
+	st.piece.Reset(st.piece.Generation)
 }
 
 // reader returns the open frame reader; mu is held.
@@ -437,3 +441,9 @@ func (st *state) endRefusal(rt *Runtime) {
 	}
 	st.refused, st.noSpace = false, false
 }
+
+// Unlock is unlockState for the features in other packages.
+func (st *state) Unlock() { st.part.unlockState() }
+
+// UnlockAll is unlockStateAll for them.
+func (st *state) UnlockAll() { st.part.unlockStateAll() }

@@ -80,7 +80,7 @@ func (p *Partition) step(now int64) (more bool, err error) {
 	if more {
 		p.timer.pace.Full = true
 	}
-	again, err := p.fire(now)
+	again, err := p.delays.Fire(now, &p.timer.pace)
 	err = short.setAside(err)
 	if err == nil {
 		more = more || again

@@ -43,7 +43,7 @@ func (p *Partition) eachSearchedTicket(ctx context.Context, take func(schedule.T
 	}
 	after, left := st.delays.Newest(maxSearchedTickets, maxSearchedTicketBytes), maxSearchedTickets
 	p.unlockState()
-	return p.eachTicket(ctx, after, func(t schedule.Ticket) bool {
+	return p.delays.EachTicket(ctx, after, func(t schedule.Ticket) bool {
 		left-- // more may arrive meanwhile
 		return take(t) && left > 0
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/base/sleep"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
@@ -272,7 +273,7 @@ func AdmitsFrom(p *Partition, run protocol.Run, source ShareSource) error {
 	}
 	st := p.lockState()
 	defer p.unlockState()
-	if err := st.delays.checkShare(run.Frames, p.memory, source); err != nil {
+	if err := st.delays.CheckShare(run.Frames, p.memory, source.Consumes); err != nil {
 		return p.served.At(err)
 	}
 	return nil
@@ -287,7 +288,7 @@ func (p *Partition) CheckShare(frames []byte) (protocol.Run, error) {
 			if f.Prelude().Flags&protocol.FlagDeliverAt == 0 {
 				return nil
 			}
-			return checkDelays(protocol.Run{Bytes: f}, p.rt.Now())
+			return delays.Check(protocol.Run{Bytes: f}, p.rt.Now())
 		})
 	}
 	if err != nil {
@@ -298,7 +299,7 @@ func (p *Partition) CheckShare(frames []byte) (protocol.Run, error) {
 	if err := p.destination(); err != nil {
 		return run, err
 	}
-	return run, p.checkSchema(frames)
+	return run, p.schema.CheckNew(frames)
 }
 
 // HoldTransactions prepares the deletion of the topic. It refuses new transactions for deletionHold, and waits until

@@ -54,7 +54,7 @@ func (c *call) cancelOne(p *broker.Partition, m *protocol.ScheduleTicket) (Reply
 	if err := c.RequireLevel(meta.LevelJobControl); err != nil {
 		return nil, err
 	}
-	done, err := partition.CancelOne(c.ctx, partition.Core(p), m.Index, m.Due)
+	done, err := partition.Delays(partition.Core(p)).CancelOne(c.ctx, m.Index, m.Due)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -101,7 +101,7 @@ var _ = serve(protocol.OpSchedulePeek, func(c *call, m *jobwire.DelayedPeek) (Re
 	if err != nil {
 		return nil, err
 	}
-	page, err := partition.PeekDelayed(c.ctx, partition.Core(p), m, c.may(protocol.RightRead, access.ResourceTopic, c.key))
+	page, err := partition.Delays(partition.Core(p)).Peek(c.ctx, m, c.may(protocol.RightRead, access.ResourceTopic, c.key))
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}
@@ -113,7 +113,7 @@ var _ = serve(protocol.OpScheduleRead, func(c *call, m *jobwire.DelayedRead) (Re
 	if err != nil {
 		return nil, err
 	}
-	page, err := partition.ReadDelayed(c.ctx, partition.Core(p), m)
+	page, err := partition.Delays(partition.Core(p)).Read(c.ctx, m)
 	if err != nil {
 		return nil, Interrupted(c.ctx, err)
 	}

@@ -1,7 +1,8 @@
-package partition
+package schema
 
 import (
 	"sync"
+	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 )
@@ -17,11 +18,19 @@ type validationMemory struct {
 	by    map[*Schema]int64
 }
 
-// SetValidationBudget makes the validation of large values count against a budget.
-func (rt *Runtime) SetValidationBudget(b seam.Budget) {
+// Memory is the memory of all validations of a node. The zero value counts nothing.
+type Memory struct {
+	counted atomic.Pointer[validationMemory]
+}
+
+// Limit is the size of the budget that was set.
+func (shared *Memory) Limit() int64 { return shared.counted.Load().budget.Limit() }
+
+// SetBudget makes the validation of large values count against a budget.
+func (shared *Memory) SetBudget(b seam.Budget) {
 	m := &validationMemory{budget: b, by: map[*Schema]int64{}}
 	m.freed.L = &m.mu
-	rt.validation.Store(m)
+	shared.counted.Store(m)
 }
 
 // take waits for memory, and returns the bytes to give back. A topic that already has some may only fill the first

@@ -1,4 +1,4 @@
-package partition
+package delays
 
 import (
 	"testing"
@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -14,8 +15,8 @@ func TestTheNextDueTimeIsExactForManyDelays(t *testing.T) {
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano()
 	first := now + int64(time.Hour)
 	for _, count := range []int{1, 100, longDelayQueue} {
-		var d delayQueue
-		d.reset(now)
+		var d Queue
+		d.Reset(now)
 		for i := range count {
 			d.Add(schedule.Ticket{Index: uint64(i + 1), Due: first + int64(i), Size: 1})
 		}
@@ -27,26 +28,26 @@ func TestTheNextDueTimeIsExactForManyDelays(t *testing.T) {
 func TestTheDiagnosisDoesNotReadEveryDelay(t *testing.T) {
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano()
 	first := now + int64(72*time.Hour)
-	var d delayQueue
-	d.reset(now)
+	var d Queue
+	d.Reset(now)
 	for i := range 1000 {
 		d.Add(schedule.Ticket{Index: uint64(i + 1), Due: first + int64(i), Size: 1})
 	}
-	early := time.Duration(first - d.earliest(now))
+	early := time.Duration(first - d.Earliest(now))
 	require.Positive(t, early, "only reading all of them gives the exact time")
 	require.Less(t, early, 3*time.Hour)
 }
 
 func TestDelaysThatFireOrAreCancelledFreeTheLimit(t *testing.T) {
-	memory := openPartition(t).memory
-	var d delayQueue
-	d.reset(0)
+	memory := budget.New(budget.Unlimited).Open(1, "t")
+	var d Queue
+	d.Reset(0)
 	d.Add(schedule.Ticket{Index: 1, Due: 1, Size: 1})
 	d.Add(schedule.Ticket{Index: 2, Due: int64(time.Hour), Size: 1})
-	room := func(batches uint32) error { return d.checkShare(batches, memory, ShareSource{Consumes: true}) }
+	room := func(batches uint32) error { return d.CheckShare(batches, memory, true) }
 
 	require.ErrorIs(t, room(maxScheduled-1), protocol.Quota)
-	require.True(t, d.cancel(&protocol.CancelRecord{Index: 2}))
+	require.True(t, d.ApplyCancel(&protocol.CancelRecord{Index: 2}))
 	require.NoError(t, room(maxScheduled-1))
 
 	require.ErrorIs(t, room(maxScheduled), protocol.Quota)

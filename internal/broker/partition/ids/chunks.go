@@ -1,4 +1,4 @@
-package partition
+package ids
 
 import (
 	"encoding/binary"
@@ -14,21 +14,21 @@ type idChunk struct {
 	id checkpoint.ChunkID
 }
 
-// cutChunk encodes the next chunk into buf, unless too little has changed.
-func (m *messageIDs) cutChunk(buf *[]byte, size int) bool {
-	if m.table.UnsavedBytes() <= checkpoint.LeastChunk(size) {
+// CutChunk encodes the next chunk into buf, unless too little has changed.
+func (m *Window) CutChunk(buf *[]byte, size int) bool {
+	if m.Table.UnsavedBytes() <= checkpoint.LeastChunk(size) {
 		return false
 	}
 	var c idChunk
-	*buf, c.Chunk = m.table.CutChunk((*buf)[:0], size)
+	*buf, c.Chunk = m.Table.CutChunk((*buf)[:0], size)
 	c.id = checkpointfile.IDOf(*buf)
 	m.chunks = append(m.chunks, c)
 	return true
 }
 
 // dropExpiredChunks forgets the chunks whose IDs have all expired, and returns how many of the next one have.
-func (m *messageIDs) dropExpiredChunks() (expired int) {
-	expired = -m.table.Saved()
+func (m *Window) dropExpiredChunks() (expired int) {
+	expired = -m.Table.Saved()
 	for _, c := range m.chunks {
 		expired += c.Entries
 	}
@@ -39,10 +39,10 @@ func (m *messageIDs) dropExpiredChunks() (expired int) {
 	return expired
 }
 
-// saveChunked appends the checkpoint section of a table that has chunks. Its times are those of the wall clock.
+// SaveChunked appends the checkpoint section of a table that has chunks. Its times are those of the wall clock.
 //
 //	expired u32 | count u32 | count × ( ID u64 | entries u32 | time i64 ) | time i64 | the rest, as a chunk
-func (m *messageIDs) saveChunked(dst []byte) []byte {
+func (m *Window) SaveChunked(dst []byte) []byte {
 	if len(m.chunks) == 0 {
 		return dst
 	}
@@ -55,18 +55,18 @@ func (m *messageIDs) saveChunked(dst []byte) []byte {
 		dst = be.AppendUint64(dst, uint64(c.Time+shift))
 	}
 	timeAt := len(dst)
-	dst, rest := m.table.AppendRest(be.AppendUint64(dst, 0))
+	dst, rest := m.Table.AppendRest(be.AppendUint64(dst, 0))
 	be.PutUint64(dst[timeAt:], uint64(rest.Time+shift))
 	return dst
 }
 
-// restoreChunked reads the section that saveChunked appended, and its chunks one at a time.
-func (m *messageIDs) restoreChunked(b []byte, load checkpoint.ChunkLoader) error {
+// RestoreChunked reads the section that saveChunked appended, and its chunks one at a time.
+func (m *Window) RestoreChunked(b []byte, load checkpoint.ChunkLoader) error {
 	if m.restored {
 		return nil
 	}
 	r := checkpoint.Reader{Rest: b}
-	loader := idtable.Loader{Table: &m.table, Skip: int(r.U32()), Recall: m.steadyTimes()}
+	loader := idtable.Loader{Table: &m.Table, Skip: int(r.U32()), Recall: m.steadyTimes()}
 	for range r.Count(8 + 4 + 8) {
 		c := idChunk{id: r.U64()}
 		c.Entries = int(r.U32())
@@ -82,4 +82,18 @@ func (m *messageIDs) restoreChunked(b []byte, load checkpoint.ChunkLoader) error
 		return checkpoint.ErrFormat
 	}
 	return loader.Load(r.Rest, stored, false)
+}
+
+// Chunks lists the chunks that the next checkpoint refers to.
+func (m *Window) Chunks() (list []checkpoint.ChunkID) {
+	for _, c := range m.chunks {
+		list = append(list, c.id)
+	}
+	return list
+}
+
+// ForgetChunks makes all IDs unsaved.
+func (m *Window) ForgetChunks() {
+	m.Table.ForgetChunks()
+	m.chunks = nil
 }

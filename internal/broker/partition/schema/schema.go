@@ -1,4 +1,10 @@
-package partition
+// Package schema validates published values against their topic's JSON Schema.
+//
+// Values are validated where they are accepted, and with no lock held. A run that has violations is still offered to
+// the tables of producers and message IDs, and is refused only if one of its violating records is new: a repeat of what
+// was stored under an earlier schema is acknowledged. Due messages, occurrences, relayed shares and dead letters were
+// accepted before, and are not validated.
+package schema
 
 import (
 	"errors"
@@ -8,17 +14,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/base/jsonschema"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/message/schemawire"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
-
-// Values are validated where they are accepted, and with no lock held. A run that has violations is still offered to
-// the tables of producers and message IDs, and is refused only if one of its violating records is new: a repeat of what
-// was stored under an earlier schema is acknowledged. Due messages, occurrences, relayed shares and dead letters were
-// accepted before, and are not validated.
 
 // violationLogEvery is how often a topic logs the violations that it does not refuse.
 const violationLogEvery = time.Minute
@@ -39,8 +40,8 @@ type Schema struct {
 	line  env.LongLock  // held while waiting for memory
 }
 
-// NewSchema returns the Schema of a history, or nil if that is empty.
-func NewSchema(h schemawire.History) *Schema {
+// New returns the Schema of a history, or nil if that is empty.
+func New(h schemawire.History) *Schema {
 	if len(h) == 0 {
 		return nil
 	}
@@ -101,8 +102,8 @@ func eachValue(frames []byte, f func(at recordRange, value []byte, readable bool
 	}
 }
 
-// violations are the records of one run that do not match a schema. A nil *violations has none.
-type violations struct {
+// Violations are the records of one run that do not match a schema. A nil *Violations has none.
+type Violations struct {
 	schema *Schema
 	frames []byte
 	ranges []recordRange // in order
@@ -113,20 +114,20 @@ type violations struct {
 }
 
 // check validates verified frames. It allocates nothing if they match.
-func (s *Schema) check(rt *Runtime, frames []byte) *violations {
+func (s *Schema) check(shared *Memory, frames []byte) *Violations {
 	if s == nil {
 		return nil
 	}
-	return s.checkFrom(rt, frames, 0)
+	return s.checkFrom(shared, frames, 0)
 }
 
 // checkFrom is check that skips the records before a number.
-func (s *Schema) checkFrom(rt *Runtime, frames []byte, from uint64) (v *violations) {
+func (s *Schema) checkFrom(shared *Memory, frames []byte, from uint64) (v *Violations) {
 	if schemawire.Costly(frames) {
 		s.slots <- struct{}{}
 		defer func() { <-s.slots }()
 	}
-	memory := rt.validation.Load()
+	memory := shared.counted.Load()
 	eachValue(frames, func(at recordRange, value []byte, readable bool) {
 		if at.from < from {
 			return
@@ -135,7 +136,7 @@ func (s *Schema) checkFrom(rt *Runtime, frames []byte, from uint64) (v *violatio
 		case found == nil:
 			return
 		case v == nil:
-			v = &violations{schema: s, frames: frames, found: found, same: at}
+			v = &Violations{schema: s, frames: frames, found: found, same: at}
 		case at.from == v.same.to && *found == *v.found:
 			v.same.to = at.to
 		}
@@ -144,26 +145,23 @@ func (s *Schema) checkFrom(rt *Runtime, frames []byte, from uint64) (v *violatio
 	return v
 }
 
-// errViolates stands for a refusal while locks are held. conclude replaces it.
-var errViolates = errors.New("partition: a new record violates the schema")
+// ErrViolates stands for a refusal while locks are held. Conclude replaces it.
+var ErrViolates = errors.New("partition: a new record violates the schema")
 
-// refuses forgets the violations of the records that will not be stored, and returns errViolates if others remain
+// Refuses forgets the violations of the records that will not be stored, and returns ErrViolates if others remain
 // that the schema refuses. skipped is called with rising numbers.
-func (v *violations) refuses(skipped func(record uint64) bool) error {
+func (v *Violations) Refuses(skipped func(record uint64) bool) error {
 	v.ranges = slices.DeleteFunc(v.ranges, func(at recordRange) bool { return skipped(at.from) })
 	if len(v.ranges) == 0 || v.schema.warn {
 		return nil
 	}
-	return errViolates
+	return ErrViolates
 }
 
-// refusesTaken is refuses for a run that was passed to the table of producers.
-func (v *violations) refusesTaken(r *Receipt) error {
-	if v == nil || r.Err != nil {
-		return nil
-	}
-	parts, start := r.Parts, uint64(0)
-	return v.refuses(func(record uint64) bool {
+// RefusesTaken is Refuses for a run that was passed to the table of producers.
+func (v *Violations) RefusesTaken(parts []dedupe.Part) error {
+	var start uint64
+	return v.Refuses(func(record uint64) bool {
 		for len(parts) > 0 && record >= start+uint64(parts[0].Records) {
 			parts, start = parts[1:], start+uint64(parts[0].Records)
 		}
@@ -172,10 +170,10 @@ func (v *violations) refusesTaken(r *Receipt) error {
 }
 
 // first returns the first violation that remains, and the consecutive records that have the same one.
-func (v *violations) first(rt *Runtime) (*jsonschema.Violation, recordRange) {
+func (v *Violations) first(shared *Memory) (*jsonschema.Violation, recordRange) {
 	records := v.ranges[0]
 	if records.from >= v.same.to { // the violation that was kept is that of a repeat
-		later := v.schema.checkFrom(rt, v.frames, records.from)
+		later := v.schema.checkFrom(shared, v.frames, records.from)
 		v.found, v.same = later.found, later.same
 	}
 	for _, at := range v.ranges[1:] {
@@ -185,75 +183,4 @@ func (v *violations) first(rt *Runtime) (*jsonschema.Violation, recordRange) {
 		records.to = at.to
 	}
 	return v.found, records
-}
-
-// conclude counts the violations of a run whose append ended with err, and returns the error for its producer.
-func (p *Partition) conclude(v *violations, err error) error {
-	switch {
-	case v == nil || len(v.ranges) == 0:
-	case errors.Is(err, errViolates):
-		found, records := v.first(p.rt)
-		p.countViolations(v.schema, records)
-		return schemawire.Refusal{Topic: p.topic.Name(), Version: v.schema.History.Latest().Number, From: records.from, To: records.to, Violation: *found}.Err()
-	case err == nil:
-		p.warn(v)
-	}
-	return err
-}
-
-func (p *Partition) countViolations(s *Schema, at recordRange) {
-	s.Violations.Add(at.to - at.from)
-	p.appender.Flow.SchemaViolations.Add(at.to - at.from)
-}
-
-// HasSchema reports whether the partition's topic has a schema.
-func HasSchema(p *Partition) bool { return p.topic.Schema() != nil }
-
-// warn counts violations that were accepted, and logs one from time to time.
-func (p *Partition) warn(v *violations) {
-	s := v.schema
-	for _, at := range v.ranges {
-		p.countViolations(s, at)
-	}
-	if now, quiet := p.rt.Clock.Steady(), s.quietUntil.Load(); now >= quiet && s.quietUntil.CompareAndSwap(quiet, now+int64(violationLogEvery)) {
-		found, _ := v.first(p.rt)
-		p.rt.Log.Warn("accepted a value that violates the schema", "topic", p.topic.Name(), "version", s.History.Latest().Number,
-			"path", found.Redacted, "rule", found.Rule, "violations", s.Violations.Load())
-	}
-}
-
-// checkSchema validates verified frames that no table can know as a repeat.
-func (p *Partition) checkSchema(frames []byte) error {
-	v := p.topic.Schema().check(p.rt, frames)
-	if v == nil {
-		return nil
-	}
-	return p.conclude(v, v.refuses(func(uint64) bool { return false }))
-}
-
-// appendValidated is appendAll for a topic with a schema. A run with violations is appended on its own.
-func (p *Partition) appendValidated(s *Schema, entries []storage.Entry, sync bool, w when, receipts []Receipt) []Receipt {
-	valid := 0 // the first entry that has no receipt
-	for i := range entries {
-		e := &entries[i]
-		v := s.check(p.rt, e.Run.Bytes)
-		if v == nil {
-			continue
-		}
-		if valid < i {
-			receipts = p.appendValid(entries[valid:i], sync, w, receipts)
-		}
-		valid = i + 1
-		if hasIDs(&e.Run) {
-			receipts = append(receipts, p.appendWithIDs(e, v, false, sync, w))
-		} else {
-			receipts = p.appendOnce(entries[i:valid], v, e.Run.Flags, sync, w, receipts)
-		}
-		r := &receipts[len(receipts)-1]
-		r.Err = p.conclude(v, r.Err)
-	}
-	if valid < len(entries) {
-		receipts = p.appendValid(entries[valid:], sync, w, receipts)
-	}
-	return receipts
 }

@@ -1,4 +1,4 @@
-package partition
+package schema
 
 import (
 	"testing"
@@ -11,14 +11,14 @@ import (
 	"github.com/millrace-mq/millrace/protocol"
 )
 
-func anySchema() *Schema { return NewSchema(schemawire.History{{Document: "true"}}) }
+func anySchema() *Schema { return New(schemawire.History{{Document: "true"}}) }
 
 func TestValidationMemoryIsBoundedAndLeavesRoomForOtherTopics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var rt Runtime
+		var shared Memory
 		pool := buffer.New(800, 400) // 400 for reading
-		rt.SetValidationBudget(pool)
-		m, slow, other, third := rt.validation.Load(), anySchema(), anySchema(), anySchema()
+		shared.SetBudget(pool)
+		m, slow, other, third := shared.counted.Load(), anySchema(), anySchema(), anySchema()
 		expect := func(used int64, why string) {
 			synctest.Wait()
 			require.Equal(t, used, pool.Used(), why)
@@ -50,7 +50,7 @@ func TestOnlyCostlyRunsWaitForASlotOfTheirTopic(t *testing.T) {
 			frame, err := protocol.AppendOpaque(nil, nil, make([]byte, size), 1)
 			require.NoError(t, err)
 			go func() {
-				s.check(new(Runtime), frame)
+				s.check(new(Memory), frame)
 				done <- size
 			}()
 			synctest.Wait()
@@ -60,6 +60,3 @@ func TestOnlyCostlyRunsWaitForASlotOfTheirTopic(t *testing.T) {
 		require.Equal(t, schemawire.CheapBytes, <-done)
 	})
 }
-
-// ValidationLimit is the size of the budget that p's validations count against.
-func ValidationLimit(p *Partition) int64 { return p.rt.validation.Load().budget.Limit() }

@@ -1,4 +1,4 @@
-package partition
+package delays
 
 import (
 	"encoding/binary"
@@ -16,9 +16,9 @@ import (
 //
 // The ticket is the difference from that of the previous record.
 const (
-	// ticketBytes is what a record counts for in a chunk. Most take 12 bytes and none over 30, so a chunk stays below
+	// TicketBytes is what a record counts for in a chunk. Most take 12 bytes and none over 30, so a chunk stays below
 	// twice its nominal size.
-	ticketBytes = 16
+	TicketBytes = 16
 
 	// staleFactor is how many records there may be for each waiting ticket before all are written anew. A queue that
 	// drains is rewritten each time that half of it has left, so rewriting never costs more records than the changes did.
@@ -43,13 +43,13 @@ func (s *savedDelays) noteChange(ticket uint64) {
 	}
 }
 
-// forgetChunks makes all tickets unsaved.
-func (d *delayQueue) forgetChunks() { d.saved, d.OnChange = savedDelays{}, nil }
+// ForgetChunks makes all tickets unsaved.
+func (d *Queue) ForgetChunks() { d.saved, d.OnChange = savedDelays{}, nil }
 
-// dropStaleChunks begins anew if most of the saved records are about tickets that have left.
-func (d *delayQueue) dropStaleChunks() {
+// DropStaleChunks begins anew if most of the saved records are about tickets that have left.
+func (d *Queue) DropStaleChunks() {
 	if d.saved.records+len(d.saved.changed) > staleFactor*d.Len() {
-		d.forgetChunks()
+		d.ForgetChunks()
 	}
 }
 
@@ -75,7 +75,7 @@ func (w *ticketWriter) add(ticket uint64, t *schedule.Ticket, waiting bool) {
 
 // appendUnsaved encodes the changed tickets and then the new ones, in no more than most records. It returns how many of
 // the changes it has taken, and the last ticket that is then saved.
-func (d *delayQueue) appendUnsaved(w *ticketWriter, most int) (changes int, upTo uint64) {
+func (d *Queue) appendUnsaved(w *ticketWriter, most int) (changes int, upTo uint64) {
 	changes = min(len(d.saved.changed), most)
 	for _, ticket := range d.saved.changed[:changes] {
 		t, _, waiting := d.Get(ticket)
@@ -96,16 +96,16 @@ func (d *delayQueue) appendUnsaved(w *ticketWriter, most int) (changes int, upTo
 	return changes, upTo
 }
 
-// cutChunk encodes the next chunk into buf, unless too little has changed.
-func (d *delayQueue) cutChunk(buf *[]byte, size int) bool {
+// CutChunk encodes the next chunk into buf, unless too little has changed.
+func (d *Queue) CutChunk(buf *[]byte, size int) bool {
 	s := &d.saved
-	if (d.Len()+len(s.changed))*ticketBytes <= checkpoint.LeastChunk(size) {
+	if (d.Len()+len(s.changed))*TicketBytes <= checkpoint.LeastChunk(size) {
 		return false
 	}
 	w := ticketWriter{b: (*buf)[:0]}
-	changes, upTo := d.appendUnsaved(&w, size/ticketBytes+1)
+	changes, upTo := d.appendUnsaved(&w, size/TicketBytes+1)
 	*buf = w.b
-	if w.records*ticketBytes <= checkpoint.LeastChunk(size) {
+	if w.records*TicketBytes <= checkpoint.LeastChunk(size) {
 		return false
 	}
 	s.chunks = append(s.chunks, checkpointfile.IDOf(w.b))
@@ -119,18 +119,18 @@ func (d *delayQueue) cutChunk(buf *[]byte, size int) bool {
 	return true
 }
 
-// appendSnapshot encodes the queue for the body of a checkpoint, where one with chunks appears empty.
-func (d *delayQueue) appendSnapshot(dst []byte) []byte {
+// AppendBody encodes the queue for the body of a checkpoint, where one with chunks appears empty.
+func (d *Queue) AppendBody(dst []byte) []byte {
 	if len(d.saved.chunks) > 0 {
 		return new(schedule.Book).AppendSnapshot(dst)
 	}
-	return d.AppendSnapshot(dst)
+	return d.Book.AppendSnapshot(dst)
 }
 
-// saveChunked appends the checkpoint section of a queue that has chunks.
+// SaveChunked appends the checkpoint section of a queue that has chunks.
 //
 //	count u32 | count × ( ID u64 ) | the last ticket of the chunks u64 | the rest, as a chunk
-func (d *delayQueue) saveChunked(dst []byte) []byte {
+func (d *Queue) SaveChunked(dst []byte) []byte {
 	if len(d.saved.chunks) == 0 {
 		return dst
 	}
@@ -143,9 +143,9 @@ func (d *delayQueue) saveChunked(dst []byte) []byte {
 	return w.b
 }
 
-// restoreChunked reads the section that saveChunked appended, and its chunks one at a time.
-func (d *delayQueue) restoreChunked(b []byte, load checkpoint.ChunkLoader, now int64) error {
-	d.reset(now)
+// RestoreChunked reads the section that saveChunked appended, and its chunks one at a time.
+func (d *Queue) RestoreChunked(b []byte, load checkpoint.ChunkLoader, now int64) error {
+	d.Reset(now)
 	s, r := &d.saved, checkpoint.Reader{Rest: b}
 	for range r.Count(8) {
 		id := r.U64()
@@ -169,7 +169,7 @@ func (d *delayQueue) restoreChunked(b []byte, load checkpoint.ChunkLoader, now i
 }
 
 // applyChunk applies the records of a chunk, and counts them.
-func (d *delayQueue) applyChunk(b []byte) (records int, err error) {
+func (d *Queue) applyChunk(b []byte) (records int, err error) {
 	r := checkpoint.Reader{Rest: b}
 	var ticket uint64
 	for ; len(r.Rest) > 0; records++ {
@@ -194,3 +194,6 @@ func (d *delayQueue) applyChunk(b []byte) (records int, err error) {
 	}
 	return records, nil
 }
+
+// Chunks lists the chunks that the next checkpoint refers to.
+func (d *Queue) Chunks() []checkpoint.ChunkID { return d.saved.chunks }

@@ -1,17 +1,20 @@
-package partition
+package ids
 
 import (
+	"fmt"
 	"sync"
 
+	"github.com/millrace-mq/millrace/broker/catalog"
+	"github.com/millrace-mq/millrace/broker/dedupe"
+	"github.com/millrace-mq/millrace/internal/base/plural"
 	"github.com/millrace-mq/millrace/internal/broker/idtable"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/protocol"
-	"github.com/millrace-mq/millrace/storage"
 )
 
-// hasIDs reports whether a verified run consists of frames with IDs.
-func hasIDs(r *protocol.Run) bool {
+// InRun reports whether a verified run consists of frames with IDs.
+func InRun(r *protocol.Run) bool {
 	return r.Flags&protocol.FlagProducer != 0 && protocol.Frame(r.Bytes).HasIDs()
 }
 
@@ -24,8 +27,8 @@ type offered struct {
 	first       bool // of its frame
 }
 
-// idRun is the scratch memory for appending one run with IDs.
-type idRun struct {
+// Run is the scratch memory for appending one run with IDs.
+type Run struct {
 	records []offered
 	fresh   int            // records with the verdict New
 	batch   protocol.Batch // a frame without its repeats
@@ -35,88 +38,11 @@ type idRun struct {
 // keptIDRecords bounds the scratch memory that goes back to the pool.
 const keptIDRecords = 1 << 16
 
-var idRuns = sync.Pool{New: func() any { return new(idRun) }}
+var idRuns = sync.Pool{New: func() any { return new(Run) }}
 
-// appendWithIDs appends or schedules the records of a run whose IDs are new, all or none. The receipt's index covers
-// the earlier messages too, so a repeat or a conflict is not reported before they are durable.
-func (p *Partition) appendWithIDs(e *storage.Entry, v *violations, delayed, sync bool, w when) Receipt {
-	log, err := p.served.Ready()
-	if err != nil {
-		return Receipt{Err: err}
-	}
-	r := idRuns.Get().(*idRun)
-	defer r.release()
-	if err := p.ids.check(r, &e.Run); err != nil {
-		return Receipt{Err: p.served.At(err)}
-	}
-	if err := p.rt.RaiseFormat(); err != nil { // an older version would forget the IDs
-		return Receipt{Err: p.served.At(err)}
-	}
-	if _, err := p.openStateForIDs(log); err != nil {
-		return Receipt{Err: err}
-	}
-	p.producers.mu.Lock()
-	receipt := p.storeNewIDs(r, e, v, delayed, sync, w)
-	p.producers.mu.Unlock()
-	p.unlockState()
-	if receipt.Err != nil || r.fresh > 0 {
-		return receipt
-	}
-	if w == atOnce { // the first message may only be staged
-		if err := p.WriteStaged(); err != nil {
-			return Receipt{Err: err}
-		}
-	}
-	if sync && log.Durable().Index < log.Written().Index {
-		log.RequestSync()
-	}
-	return receipt
-}
-
-// storeNewIDs is the part of appendWithIDs that holds state.mu and producers.mu.
-func (p *Partition) storeNewIDs(r *idRun, e *storage.Entry, v *violations, delayed, sync bool, w when) Receipt {
-	if err := p.ids.offer(r, delayed); err != nil {
-		return Receipt{Err: p.served.At(err)}
-	}
-	run, err := r.newRecords(e.Run)
-	if err == nil && v != nil {
-		err = v.refuses(func(record uint64) bool { return r.records[record].verdict != idtable.New })
-	}
-	end := p.served.Written()
-	if err == nil && r.fresh > 0 {
-		e.Base, end, err = p.appendUnnumbered(run, delayed, sync, w)
-	}
-	if err != nil {
-		p.ids.table.Rollback()
-		return Receipt{Err: err}
-	}
-	parts := p.ids.commit(r, e.Base)
-	p.intake.addDuplicates(parts)
-	return Receipt{Index: end.Index, Parts: parts}
-}
-
-// appendUnnumbered appends or schedules a run that bypasses the table of producers, and returns its first offset or
-// ticket. state.mu and producers.mu are held.
-func (p *Partition) appendUnnumbered(run protocol.Run, delayed, sync bool, w when) (base uint64, end storage.End, err error) {
-	if err := p.backlogFull(); err != nil {
-		return 0, end, err
-	}
-	d := &p.producers
-	d.runs = append(d.runs, storage.Entry{Run: run})
-	defer d.done()
-	if delayed {
-		end, err = p.scheduleTaken(sync)
-		p.state.saved.dirty = p.state.saved.dirty || err == nil
-	} else {
-		end, err = p.appendTaken(run.Flags&protocol.FlagsMarked != 0, sync, w)
-	}
-	d.dirty = d.dirty || err == nil
-	return d.runs[0].Base, end, err
-}
-
-// read hashes the records of a run, and returns the number of partitions among which its frames were routed: the
+// hash hashes the records of a run, and returns the number of partitions among which its frames were routed: the
 // given one, unless a frame states another.
-func (r *idRun) read(run []byte, partitions int) (routed int) {
+func (r *Run) hash(run []byte, partitions int) (routed int) {
 	routed = partitions
 	for len(run) > 0 {
 		f := protocol.Frame(run[:protocol.HeaderOf(run).FrameSize()])
@@ -132,8 +58,8 @@ func (r *idRun) read(run []byte, partitions int) (routed int) {
 	return routed
 }
 
-// offer passes the records to the table. It returns false as soon as a new ID exceeds the limit.
-func (r *idRun) offer(t *idtable.Table, delayed bool, limit int) bool {
+// offerTo passes the records to the table. It returns false as soon as a new ID exceeds the limit.
+func (r *Run) offerTo(t *idtable.Table, delayed bool, limit int) bool {
 	next, inFrame := idtable.Position(0), false // inFrame: the current frame has a new record
 	r.fresh = 0
 	if delayed {
@@ -158,8 +84,8 @@ func (r *idRun) offer(t *idtable.Table, delayed bool, limit int) bool {
 	return true
 }
 
-// newRecords returns the run without its repeats and conflicts. Frames that have none keep their bytes.
-func (r *idRun) newRecords(run protocol.Run) (protocol.Run, error) {
+// NewRecords returns the run without its repeats and conflicts. Frames that have none keep their bytes.
+func (r *Run) NewRecords(run protocol.Run) (protocol.Run, error) {
 	if r.fresh == 0 || r.fresh == len(r.records) {
 		return run, nil
 	}
@@ -193,7 +119,7 @@ func (r *idRun) newRecords(run protocol.Run) (protocol.Run, error) {
 
 // parts describes where each record is, and counts repeats and conflicts. Within a part, offsets rise by one with
 // each record, and tickets with each frame.
-func (r *idRun) parts(base uint64, counts *env.Counts) (parts []Part) {
+func (r *Run) parts(base uint64, counts *env.Counts) (parts []dedupe.Part) {
 	var last idtable.Position
 	var verdicts [idtable.Conflict + 1]uint64
 	for i := range r.records {
@@ -207,7 +133,7 @@ func (r *idRun) parts(base uint64, counts *env.Counts) (parts []Part) {
 			last++
 		}
 		if i == 0 || o.position != last || o.verdict != r.records[i-1].verdict {
-			parts = append(parts, Part{Base: o.position.Number(), Ticket: ticket, Cancelled: o.position&idtable.Cancelled != 0,
+			parts = append(parts, dedupe.Part{Base: o.position.Number(), Ticket: ticket, Cancelled: o.position&idtable.Cancelled != 0,
 				Duplicate: o.verdict == idtable.Repeat, Conflict: o.verdict == idtable.Conflict})
 		}
 		parts[len(parts)-1].Records++
@@ -218,10 +144,31 @@ func (r *idRun) parts(base uint64, counts *env.Counts) (parts []Part) {
 	return parts
 }
 
-// release returns the scratch memory to the pool, unless it is large.
-func (r *idRun) release() {
+// Release returns the scratch memory to the pool, unless it is large.
+func (r *Run) Release() {
 	if cap(r.records) <= keptIDRecords && cap(r.frames)+r.batch.Cap() <= protocol.MaxRun {
 		r.records, r.frames = r.records[:0], r.frames[:0]
 		idRuns.Put(r)
 	}
 }
+
+// Read hashes the IDs of a run, and refuses it if they cannot be checked in that topic. It needs no lock.
+func (r *Run) Read(run *protocol.Run, s *catalog.Settings) error {
+	if run.Flags&protocol.FlagTicket != 0 { // replay would not find its IDs
+		return &protocol.Error{Code: protocol.BadRequest, Detail: "a redrive cannot have IDs checked"}
+	}
+	if routed := r.hash(run.Bytes, s.Partitions); routed != s.Partitions && s.IDWindow > 0 {
+		return &protocol.Error{Code: protocol.UnknownPartition, Setting: "partitions", Hint: "nothing was stored; send it again",
+			Detail: fmt.Sprintf("a message with an ID was routed for %s, but the topic has %d", plural.Count(routed, "partition"), s.Partitions)}
+	}
+	return nil
+}
+
+// NewRun returns an empty Run, which the caller releases.
+func NewRun() *Run { return idRuns.Get().(*Run) }
+
+// AnyNew reports whether Offer has found a new ID.
+func (r *Run) AnyNew() bool { return r.fresh > 0 }
+
+// Repeats reports whether Offer has found that a record's ID is known.
+func (r *Run) Repeats(record uint64) bool { return r.records[record].verdict != idtable.New }

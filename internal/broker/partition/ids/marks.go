@@ -1,0 +1,34 @@
+package ids
+
+import (
+	"bytes"
+
+	"github.com/millrace-mq/millrace/internal/broker/idtable"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// The repeat of a job that was cancelled in a queue is told so, like that of a delayed one. A CANCEL record for ticket 0
+// has the job's idtable.Mark in its key, after markKey. Release 0.5.0 ignores such a record.
+const markKey = "mark"
+
+// AddMarks enters marks whose records were appended.
+func (m *Window) AddMarks(marks []idtable.Mark) {
+	for _, mark := range marks {
+		m.Table.Put(mark.Fingerprint(), 0, m.Node.Clock.Steady())
+	}
+	m.publish()
+}
+
+// markOf returns the mark in a CANCEL record, if it has one.
+func markOf(f protocol.Frame) (mark idtable.Mark, found bool) {
+	b, found := bytes.CutPrefix(f.Key(), []byte(markKey))
+	if !found || len(b) != len(mark) {
+		return mark, false
+	}
+	return idtable.Mark(b), true
+}
+
+// AppendMark appends the record of a mark.
+func AppendMark(dst []byte, mark idtable.Mark) []byte {
+	return protocol.AppendControl(dst, protocol.ControlCancel, append([]byte(markKey), mark[:]...), new(protocol.CancelRecord).AppendTo(nil))
+}

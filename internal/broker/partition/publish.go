@@ -1,0 +1,337 @@
+package partition
+
+import (
+	"errors"
+
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
+	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
+	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// publication is one append of new messages. store lists its stages.
+type publication struct {
+	part   *Partition
+	kind   appender.Kind // Messages, Delayed or Letters
+	sync   bool          // the flush starts at once
+	staged bool          // the write may be left to WriteStaged
+
+	violations *schema.Violations // not nil only for a single run
+	ids        *ids.Run           // likewise; nil = the table of producers finds the duplicates
+	state      *state             // nil unless the append needs that lock
+	full       error              // the refusal for new messages because of max_backlog
+}
+
+// publish validates runs, stores them in as few appends as it can, and adds a receipt for each. A run with message IDs
+// or with violations of the schema gets an append of its own.
+func (b publication) publish(entries []storage.Entry, receipts []Receipt) []Receipt {
+	valid := 0                        // leading entries that match the schema
+	var violations *schema.Violations // of the entry after them
+	for len(entries) > 0 {
+		if valid == 0 && violations == nil {
+			valid, violations = b.part.schema.FirstViolation(entries)
+		}
+		next, runs := b, entries[:max(1, countWithoutIDs(entries[:valid]))]
+		if valid == 0 {
+			next.violations, violations = violations, nil
+		}
+		before := len(receipts)
+		if next.isPlain(runs) {
+			end, err := next.storePlain(runs)
+			for range runs {
+				receipts = append(receipts, Receipt{Index: end.Index, Err: err})
+			}
+		} else {
+			receipts = next.store(runs, receipts)
+		}
+		answered := len(receipts) - before
+		entries = entries[answered:]
+		valid = max(0, valid-answered)
+	}
+	return receipts
+}
+
+// countWithoutIDs counts the runs before the first one that has message IDs.
+func countWithoutIDs(entries []storage.Entry) (n int) {
+	for n < len(entries) && !ids.InRun(&entries[n].Run) {
+		n++
+	}
+	return n
+}
+
+// store appends as many runs as fit in one append, at least one, and adds their receipts.
+func (b *publication) store(entries []storage.Entry, receipts []Receipt) []Receipt {
+	if ids.InRun(&entries[0].Run) {
+		b.ids = ids.NewRun()
+		defer b.ids.Release()
+	}
+	err := b.check(&entries[0].Run)
+	if err == nil {
+		entries, err = b.lock(entries)
+	}
+	if err != nil {
+		return append(receipts, Receipt{Err: err})
+	}
+
+	before := len(receipts)
+	receipts = b.removeDuplicates(entries, receipts)
+	own, fresh := receipts[before:], b.part.producers.runs
+	var end storage.End
+	err = b.admit(fresh, &own[0])
+	if err == nil && len(fresh) > 0 {
+		end, err = b.writeFresh(fresh)
+	}
+	wrote := err == nil && len(fresh) > 0
+	if !wrote {
+		end = b.part.served.Written() // covers the first copies of duplicates
+	}
+	b.answer(entries, own, end.Index, err)
+	b.unlock(own)
+
+	if !wrote {
+		b.refuseTransactionsForSpace(entries, own)
+		b.flushFirstCopies(own)
+	}
+	own[0].Err = b.part.schema.Conclude(b.violations, own[0].Err)
+	return receipts
+}
+
+// isPlain reports whether runs can have no duplicates and meet no limit.
+func (b *publication) isPlain(entries []storage.Entry) bool {
+	numberedOrRedriven := flagsOf(entries)&(protocol.FlagProducer|protocol.FlagTicket) != 0
+	return !numberedOrRedriven && b.violations == nil && !b.part.capped()
+}
+
+// storePlain is store for plain runs and dead letters. It takes no lock unless a frame is marked.
+func (b *publication) storePlain(entries []storage.Entry) (storage.End, error) {
+	p := b.part
+	if b.kind != appender.Letters {
+		if err := p.destination(); err != nil {
+			return storage.End{}, err
+		}
+	}
+	if err := p.Unavailable(); err != nil {
+		return storage.End{}, err
+	}
+	if flagsOf(entries)&protocol.FlagsMarked != 0 {
+		b.state = p.lockState()
+		defer b.state.Unlock()
+	}
+	end, err := b.write(entries)
+	if err == nil {
+		b.feedQueues(entries)
+	}
+	return end, err
+}
+
+// check refuses what can be refused without a lock.
+func (b *publication) check(first *protocol.Run) error {
+	p := b.part
+	if err := p.Unavailable(); err != nil {
+		return err
+	}
+	if b.kind == appender.Delayed {
+		if err := delays.Check(*first, p.rt.Now()); err != nil {
+			return err
+		}
+	}
+	if b.ids == nil {
+		return nil
+	}
+	if err := b.ids.Read(first, p.topic.Settings()); err != nil {
+		return p.served.At(err)
+	}
+	if err := p.rt.RaiseFormat(); err != nil { // an older version would forget the IDs
+		return p.served.At(err)
+	}
+	return nil
+}
+
+// lock takes the locks that the runs need, and returns the first runs that max_backlog lets share an append.
+func (b *publication) lock(entries []storage.Entry) (_ []storage.Entry, err error) {
+	p := b.part
+	capped := p.capped()
+	exempt := capped && p.exemptFromBacklog(&entries[0].Run)
+	switch {
+	case b.ids != nil:
+		b.state, err = p.openStateForIDs(p.log)
+	case b.kind == appender.Delayed:
+		b.state, err = p.openState(p.log)
+	case capped || flagsOf(entries)&protocol.FlagsMarked != 0 || p.state.hasDeadSteps.Load():
+		b.state = p.lockState()
+	}
+	if err != nil {
+		return nil, err
+	}
+	if exempt {
+		entries = entries[:1]
+	} else if capped {
+		entries, b.full = p.admit(entries)
+	}
+	p.producers.mu.Lock()
+	return entries, nil
+}
+
+// removeDuplicates leaves the new messages in producers.runs, and adds a receipt for each run that it has taken.
+func (b *publication) removeDuplicates(entries []storage.Entry, receipts []Receipt) []Receipt {
+	p, d, delayed := b.part, &b.part.producers, b.kind == appender.Delayed
+	if b.ids == nil && delayed {
+		return append(receipts, d.takeDelayed(&entries[0].Run, uint64(p.rt.Now())))
+	}
+	if b.ids == nil {
+		return d.takeAll(entries, receipts, uint64(p.rt.Now()))
+	}
+	if err := b.state.ids.Offer(b.ids, delayed); err != nil {
+		return append(receipts, Receipt{Err: p.served.At(err)})
+	}
+	run, err := b.ids.NewRecords(entries[0].Run)
+	if err != nil {
+		b.state.ids.Table.Rollback()
+	} else if b.ids.AnyNew() {
+		d.runs = append(d.runs, storage.Entry{Run: run})
+	}
+	return append(receipts, Receipt{Err: err})
+}
+
+// admit applies the schema and the limits to the new messages. A retry that consists of duplicates is never refused.
+func (b *publication) admit(fresh []storage.Entry, first *Receipt) (err error) {
+	p := b.part
+	switch {
+	case b.violations == nil || first.Err != nil:
+	case b.ids != nil:
+		err = b.violations.Refuses(b.ids.Repeats)
+	default:
+		err = b.violations.RefusesTaken(first.Parts)
+	}
+	if err != nil || len(fresh) == 0 {
+		return err
+	}
+	if b.full != nil {
+		p.appender.Flow.BacklogRefusals.Add(1)
+		return b.full
+	}
+	if b.kind == appender.Delayed {
+		batches, _ := sizeOf(fresh)
+		if err := b.state.delays.CheckRoom(batches, p.memory); err != nil {
+			return p.served.At(err)
+		}
+	} else if err := p.checkRedriven(fresh); err != nil {
+		return err
+	}
+	return p.destination()
+}
+
+func sizeOf(entries []storage.Entry) (batches uint32, messages uint64) {
+	for i := range entries {
+		batches += entries[i].Run.Frames
+		messages += entries[i].Run.Records
+	}
+	return batches, messages
+}
+
+// writeFresh appends the new messages, and applies them to the delays, or to the transactions and the queues.
+func (b *publication) writeFresh(fresh []storage.Entry) (storage.End, error) {
+	p := b.part
+	if b.kind == appender.Delayed {
+		batches, messages := sizeOf(fresh)
+		end, err := b.state.delays.Schedule(p.appender, fresh, b.sync)
+		if err == nil {
+			b.state.saved.dirty = true
+			p.rt.Counts.Scheduled.Add(uint64(batches))
+			p.intake.add(activity.Delayed, messages)
+		}
+		return end, err
+	}
+	p.producers.expectRuns(p.log)
+	end, err := b.write(fresh)
+	if err == nil {
+		p.producers.enterRuns()
+		b.feedQueues(fresh)
+	}
+	return end, err
+}
+
+func (b *publication) write(entries []storage.Entry) (storage.End, error) {
+	if b.staged {
+		return b.part.appender.Stage(b.sync, entries...)
+	}
+	return b.part.appender.Append(b.kind, b.sync, entries...)
+}
+
+// feedQueues shows appended frames to the queues, which must see their marks before they can lease them.
+func (b *publication) feedQueues(entries []storage.Entry) {
+	for i := 0; b.state != nil && i < len(entries); i++ {
+		b.state.feed(entries[i].Run.Bytes)
+	}
+}
+
+// answer keeps or takes back what removeDuplicates has entered, and completes the receipts.
+func (b *publication) answer(entries []storage.Entry, receipts []Receipt, index uint64, failed error) {
+	d := &b.part.producers
+	switch {
+	case b.ids == nil:
+		if failed == nil {
+			d.commit()
+		} else {
+			d.table.TakeBack()
+		}
+		d.answer(entries, receipts, index, failed)
+	case receipts[0].Err != nil: // nothing was entered
+	case failed != nil:
+		b.state.ids.Table.Rollback()
+		receipts[0].Err = failed
+	default:
+		if b.ids.AnyNew() {
+			entries[0].Base = d.runs[0].Base
+			d.dirty = true
+		}
+		receipts[0] = Receipt{Index: index, Parts: b.state.ids.Commit(b.ids, entries[0].Base)}
+	}
+}
+
+// unlock counts the results, and releases the locks.
+func (b *publication) unlock(receipts []Receipt) {
+	d := &b.part.producers
+	b.count(receipts, d.done())
+	d.mu.Unlock()
+	if b.state != nil {
+		b.state.Unlock()
+	}
+}
+
+// count counts duplicates, sequence refusals and forgotten producers.
+func (b *publication) count(receipts []Receipt, forgotten int) {
+	c := &b.part.rt.Counts
+	if forgotten > 0 {
+		c.ProducersForgotten.Add(uint64(forgotten))
+	}
+	for i := range receipts {
+		b.part.intake.addDuplicates(receipts[i].Parts)
+		for j := range receipts[i].Parts {
+			if b.ids == nil && receipts[i].Parts[j].Duplicate { // repeated IDs have their own counter
+				c.Duplicates.Add(1)
+			}
+		}
+		if err := receipts[i].Err; err != nil && (errors.Is(err, protocol.OutOfSequence) || errors.Is(err, protocol.Fenced)) {
+			c.SequenceRefusals.Add(1)
+		}
+	}
+}
+
+// flushFirstCopies gives duplicates the durability of new messages. Their first copies may only be staged, or not flushed.
+func (b *publication) flushFirstCopies(receipts []Receipt) {
+	p := b.part
+	if !b.staged {
+		if err := p.WriteStaged(); err != nil {
+			for i := range receipts {
+				receipts[i] = Receipt{Err: err}
+			}
+		}
+	}
+	if b.sync && p.log.Durable().Index < p.log.Written().Index {
+		p.log.RequestSync()
+	}
+}

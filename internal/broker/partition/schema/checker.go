@@ -1,0 +1,73 @@
+package schema
+
+import (
+	"errors"
+
+	"github.com/millrace-mq/millrace/broker/metrics"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/message/schemawire"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// Checker validates the values of one partition, and counts its violations. It is immutable.
+type Checker struct {
+	Scope  *env.Scope
+	Topic  interface{ Schema() *Schema }
+	Shared *Memory
+	Flow   func() *metrics.Flow
+}
+
+// Check validates verified frames. It returns nil if they match, or the topic has no schema.
+func (c *Checker) Check(frames []byte) *Violations { return c.Topic.Schema().check(c.Shared, frames) }
+
+// FirstViolation returns the number of leading runs that match, and the violations of the next one.
+func (c *Checker) FirstViolation(entries []storage.Entry) (valid int, v *Violations) {
+	s := c.Topic.Schema()
+	for i := 0; s != nil && i < len(entries); i++ {
+		if v := s.check(c.Shared, entries[i].Run.Bytes); v != nil {
+			return i, v
+		}
+	}
+	return len(entries), nil
+}
+
+// CheckNew validates verified frames that no table can know as a repeat.
+func (c *Checker) CheckNew(frames []byte) error {
+	v := c.Check(frames)
+	if v == nil {
+		return nil
+	}
+	return c.Conclude(v, v.Refuses(func(uint64) bool { return false }))
+}
+
+// Conclude counts the violations of a run whose append ended with err, and returns the error for its producer.
+func (c *Checker) Conclude(v *Violations, err error) error {
+	switch {
+	case v == nil || len(v.ranges) == 0:
+	case errors.Is(err, ErrViolates):
+		found, records := v.first(c.Shared)
+		c.countViolations(v.schema, records)
+		return schemawire.Refusal{Topic: c.Scope.Topic.Name(), Version: v.schema.History.Latest().Number, From: records.from, To: records.to, Violation: *found}.Err()
+	case err == nil:
+		c.warn(v)
+	}
+	return err
+}
+
+func (c *Checker) countViolations(s *Schema, at recordRange) {
+	s.Violations.Add(at.to - at.from)
+	c.Flow().SchemaViolations.Add(at.to - at.from)
+}
+
+// warn counts violations that were accepted, and logs one from time to time.
+func (c *Checker) warn(v *Violations) {
+	s := v.schema
+	for _, at := range v.ranges {
+		c.countViolations(s, at)
+	}
+	if now, quiet := c.Scope.Node.Clock.Steady(), s.quietUntil.Load(); now >= quiet && s.quietUntil.CompareAndSwap(quiet, now+int64(violationLogEvery)) {
+		found, _ := v.first(c.Shared)
+		c.Scope.Node.Log.Warn("accepted a value that violates the schema", "topic", c.Scope.Topic.Name(), "version", s.History.Latest().Number,
+			"path", found.Redacted, "rule", found.Rule, "violations", s.Violations.Load())
+	}
+}
