@@ -39,7 +39,7 @@ const (
 
 	opCoordinate         leaderOp = "coordinate"          // a txncall.Call that can change its transactional ID
 	opInspectCoordinator leaderOp = "inspect_coordinator" // one that only reads
-	opHoldOffset         leaderOp = "hold_offset"         // partition.HoldOffset
+	opHoldOffset         leaderOp = "hold_offset"         // commits.Groups.HoldOffset
 )
 
 func (o leaderOp) repeat() leadercall.Repeat {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -200,14 +200,14 @@ func TestGroupsOfAPartitionAreBounded(t *testing.T) {
 	b := open(t, options(vfs.NewMem()))
 	p := obtain(t, b, "t")
 	a := newAnswers()
-	for i := range partition.MaxGroups + 1 {
+	for i := range commits.MaxGroups + 1 {
 		start(p, a, i, fmt.Sprint(i), 0, 0)
 	}
-	a.wait(t, partition.MaxGroups+1)
-	for i := range partition.MaxGroups {
+	a.wait(t, commits.MaxGroups+1)
+	for i := range commits.MaxGroups {
 		require.NoError(t, a.errs[i])
 	}
-	require.ErrorIs(t, a.errs[partition.MaxGroups], protocol.Quota)
+	require.ErrorIs(t, a.errs[commits.MaxGroups], protocol.Quota)
 	require.NoError(t, p.Commit(context.Background(), "7", 0), "known groups go on")
 	_, err := p.Own(&protocol.OwnerRecord{Group: "one more", Member: 1, Epoch: 1})
 	require.ErrorIs(t, err, protocol.Quota)

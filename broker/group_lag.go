@@ -3,7 +3,7 @@ package broker
 import (
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 )
 
 // Knows reports whether a group has committed in, or owned, any partition of the topic. Such a group lags in
@@ -32,7 +32,7 @@ func (t *Topic) EachGroup(f func(group string, lag uint64, since int64)) {
 		return
 	}
 	now := t.broker.Now()
-	known := make(map[uint64]partition.Lag) // of one partition, by position: groups often share one
+	known := make(map[uint64]commits.Lag) // of one partition, by position: groups often share one
 	for _, p := range parts {
 		log := p.core.Log()
 		if p.Unavailable() != nil {
@@ -46,11 +46,11 @@ func (t *Topic) EachGroup(f func(group string, lag uint64, since int64)) {
 			}
 			l, ok := known[from]
 			if !ok {
-				l = partition.LagOf(log, from, now)
+				l = commits.LagOf(log, from, now)
 				known[from] = l
 			}
 			sum.records += l.Records
-			if since := partition.LagSince(l, now); since != 0 && (sum.since == 0 || since < sum.since) {
+			if since := commits.LagSince(l, now); since != 0 && (sum.since == 0 || since < sum.since) {
 				sum.since = since
 			}
 		}

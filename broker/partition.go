@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/offset"
@@ -48,9 +49,9 @@ type (
 	// ConsumerOptions identify a consumer.
 	ConsumerOptions = partition.ConsumerOptions
 	// Committer receives the results of StartCommit.
-	Committer = partition.Committer
+	Committer = commits.Committer
 	// Claim is a reader's registration for a group under an owner epoch. Release ends it.
-	Claim = partition.Claim
+	Claim = commits.Claim
 
 	coreHandle = partition.Handle // an alias, so that the embedded field is not exported
 )
@@ -287,7 +288,7 @@ func (p *Partition) GroupEpoch(group string) uint32 { return p.core.GroupEpoch(g
 // GroupLag measures how far a committed offset is from the end, in records and in time.
 //
 // Errors: those of Unavailable.
-func (p *Partition) GroupLag(committed uint64) (partition.Lag, error) {
+func (p *Partition) GroupLag(committed uint64) (commits.Lag, error) {
 	return p.core.GroupLag(committed)
 }
 
@@ -308,12 +309,12 @@ func (p *Partition) Commit(ctx context.Context, group string, offset uint64) err
 // Errors, passed to Committed: protocol.Fenced unless the epoch is the newest (0 without an owner),
 // ErrCommitBeyondEnd, protocol.Quota, those of the log.
 func (p *Partition) StartCommit(g protocol.GroupOffset, to Committer, item int) {
-	p.core.StartCommit(g, partition.AnyOffset, to, item)
+	p.core.StartCommit(g, commits.AnyOffset, to, item)
 }
 
 // StartMonotonicCommit is StartCommit, except that an offset below the group's position leaves the position as it is.
 func (p *Partition) StartMonotonicCommit(g protocol.GroupOffset, to Committer, item int) {
-	p.core.StartCommit(g, partition.Monotonic, to, item)
+	p.core.StartCommit(g, commits.Monotonic, to, item)
 }
 
 // Claim registers a reader for a group under an owner epoch. fence is called when the owner changes, with no lock

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -91,7 +91,7 @@ func TestQueuesThatAreBuiltAnewLeaveCommitsAlone(t *testing.T) {
 	require.NoError(t, p.Commit(ctx, "g", 3))
 	require.NoError(t, p.core.SaveCheckpoint(true))
 	w, _ := consume(t, p, group("q"), 1)
-	e := b.rt.Offsets.Partition(p.topic.id, p.number).Obtain("g", partition.MaxGroups)
+	e := b.rt.Offsets.Partition(p.topic.id, p.number).Obtain("g", commits.MaxGroups)
 	e.Commit(1, 0) // and its record is on its way
 	s.full.Store(true)
 	_, _, err := w.Lease(1, nil)

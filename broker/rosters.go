@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -39,7 +38,7 @@ type rosterChange struct {
 func (b internals) OpenRosters() seam.RosterStore { return openRosters(b.store.FS(), b.log) }
 
 // FenceByRosters implements seam.Internals.
-func (b internals) FenceByRosters(store seam.RosterStore) { partition.FenceByRosters(b.rt, store) }
+func (b internals) FenceByRosters(store seam.RosterStore) { b.rt.Groups.FenceByRosters(store) }
 
 // openRosters reads the file. That holds no offsets or messages, so damage does not stop the broker.
 func openRosters(disk vfs.FS, log *slog.Logger) *rosterFile {

@@ -315,7 +315,7 @@ func (p *Partition) holdOffset(ctx context.Context, encoded []byte) error {
 		return &protocol.Error{Code: protocol.BadRequest, Detail: "a partition's leader takes one offset of a transaction at a time"}
 	}
 	it := m.Items[0]
-	return partition.HoldOffset(ctx, p.core, txn.Pending{Producer: txn.Producer(m.Producer), Metadata: it.Metadata,
+	return partition.Groups(p.core).HoldOffset(ctx, txn.Pending{Producer: txn.Producer(m.Producer), Metadata: it.Metadata,
 		GroupOffset: protocol.GroupOffset{Group: m.Group, Offset: it.Offset, Epoch: it.OwnerEpoch}})
 }
 

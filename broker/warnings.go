@@ -8,11 +8,12 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/health"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 )
 
 const (
 	// manyGroups is the number of groups in a partition from which health warns of the limit.
-	manyGroups = partition.MaxGroups * 8 / 10
+	manyGroups = commits.MaxGroups * 8 / 10
 	// safeReplicas is the smallest number of replicas that keeps a majority without one of them.
 	safeReplicas = 3
 )
@@ -20,19 +21,19 @@ const (
 func (b internals) GroupExpiry() time.Duration { return b.options.GroupExpiry }
 
 func (b internals) NoteGroupLimit(group string, err error) {
-	partition.NoteGroupLimit(b.rt, group, err)
+	b.rt.Groups.NoteLimit(group, err)
 }
 
 func (b internals) Warnings() []health.Warning {
-	full := health.Warning{Text: fmt.Sprintf("topics that refuse new consumer groups, at the limit of %d", partition.MaxGroups), Advice: partition.GroupsAdvice}
-	nearGroupLimit := health.Warning{Text: fmt.Sprintf("topics with at least %d of the %d consumer groups allowed", manyGroups, partition.MaxGroups), Advice: partition.GroupsAdvice}
+	full := health.Warning{Text: fmt.Sprintf("topics that refuse new consumer groups, at the limit of %d", commits.MaxGroups), Advice: commits.GroupsAdvice}
+	nearGroupLimit := health.Warning{Text: fmt.Sprintf("topics with at least %d of the %d consumer groups allowed", manyGroups, commits.MaxGroups), Advice: commits.GroupsAdvice}
 	fragile := health.Warning{Text: "topics that survive no lost node, with fewer than 3 replicas", Advice: "with three nodes or more, run millrace topics set TOPIC --replicas 3"}
 	for _, t := range b.topics.inOrder() {
 		groups := 0
 		for _, p := range t.Partitions() {
-			groups = max(groups, partition.GroupCount(p.core))
+			groups = max(groups, partition.Groups(p.core).Count())
 		}
-		if groups >= partition.MaxGroups {
+		if groups >= commits.MaxGroups {
 			full.Topics = append(full.Topics, t.name)
 		} else if groups >= manyGroups {
 			nearGroupLimit.Topics = append(nearGroupLimit.Topics, t.name)
@@ -42,7 +43,7 @@ func (b internals) Warnings() []health.Warning {
 		}
 	}
 	list := slices.DeleteFunc([]health.Warning{full, nearGroupLimit, fragile}, func(w health.Warning) bool { return len(w.Topics) == 0 })
-	return slices.Concat(list, partition.GroupLimitWarnings(b.rt), b.memoryWarnings(), b.suspensionWarnings())
+	return slices.Concat(list, b.rt.Groups.Warnings(), b.memoryWarnings(), b.suspensionWarnings())
 }
 
 // needsEveryReplica also considers the former replicas, on which a partition depends until its move has finished.

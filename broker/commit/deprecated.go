@@ -5,15 +5,15 @@
 // Deprecated: it is part of the broker's implementation. These names remain for compatibility.
 package commit
 
-import "github.com/millrace-mq/millrace/internal/broker/partition"
+import "github.com/millrace-mq/millrace/internal/broker/partition/commits"
 
 // MaxGroups bounds the groups of one partition.
-const MaxGroups = partition.MaxGroups
+const MaxGroups = commits.MaxGroups
 
 // Commits appends to a Log, answers a Committer and fences a Claim.
 type (
-	Commits   = partition.Commits
-	Committer = partition.Committer
-	Claim     = partition.Claim
-	Log       = partition.CommitLog
+	Commits   = commits.Commits
+	Committer = commits.Committer
+	Claim     = commits.Claim
+	Log       = commits.CommitLog
 )

@@ -6,7 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
@@ -245,14 +245,14 @@ func (s *Groups) topicsToDescribe(name string, owned map[group.Partition]group.P
 }
 
 // lags returns a group's state in each partition of a topic, and a function for its lag there; nil = unreadable.
-func (s *Groups) lags(t *broker.Topic, name string) ([]state, func(partition uint32) *partition.Lag) {
+func (s *Groups) lags(t *broker.Topic, name string) ([]state, func(partition uint32) *commits.Lag) {
 	if s.leaders != nil {
 		states := s.leaders.lags(t, name)
-		return states, func(n uint32) *partition.Lag { return states[n].Lag }
+		return states, func(n uint32) *commits.Lag { return states[n].Lag }
 	}
 	states := s.snapshot(name, t)(t)
 	started := slices.ContainsFunc(states, func(s state) bool { return s.Committed != offset.None })
-	return states, func(n uint32) *partition.Lag { return lagOf(t.Partitions()[n], states[n].Committed, started) }
+	return states, func(n uint32) *commits.Lag { return lagOf(t.Partitions()[n], states[n].Committed, started) }
 }
 
 // groupPage is what is left of a page.

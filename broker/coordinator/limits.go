@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/broker/group"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -20,7 +20,7 @@ func (s *Groups) noteLimit(name string, err error) { seam.Of(s.broker).NoteGroup
 
 // noRoom is the error for a partition that has no room for another group.
 func noRoom(topic string, number uint32) *protocol.Error {
-	e := partition.TooManyGroups()
+	e := commits.TooManyGroups()
 	e.Detail = fmt.Sprintf("groups of partition %s/%d", topic, number)
 	return e
 }

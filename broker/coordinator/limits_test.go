@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/broker"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
@@ -40,7 +40,7 @@ func TestAFullPartitionRefusesNewGroups(t *testing.T) {
 	p := topic.Partitions()[1]
 	addGroups(t, p, 0, 8000)
 	nearLimit := warnings()
-	addGroups(t, p, 8000, partition.MaxGroups)
+	addGroups(t, p, 8000, commits.MaxGroups)
 	b.turn.Unlock()
 	require.Contains(t, nearLimit, "at least 8000 of the 10000 consumer groups allowed [t]")
 	// The warning expires, and any amount of the clock's time can pass before the group is gone.

@@ -202,11 +202,11 @@ func serveOffsets(ctx context.Context, c *call, parts []*broker.Partition) (repl
 	name, results := string(c.Name), make([]groupcall.Offset, len(parts))
 	if c.Verb == verbOffsets {
 		for i, p := range parts {
-			if err := partition.CheckStable(partition.Core(p), name); err != nil && c.Stable {
+			if err := partition.Groups(partition.Core(p)).CheckStable(name); err != nil && c.Stable {
 				results[i] = failed(err)
 				continue
 			}
-			at, metadata := partition.CommittedWithMetadata(partition.Core(p), name)
+			at, metadata := partition.Groups(partition.Core(p)).CommittedWithMetadata(name)
 			results[i] = groupcall.Offset{Offset: at, Metadata: []byte(metadata)}
 		}
 		return reply{Offsets: results}, nil
@@ -221,7 +221,7 @@ func serveOffsets(ctx context.Context, c *call, parts []*broker.Partition) (repl
 		if owner := parts[i].GroupState(name).Owner; c.Unowned && owner.Member == 0 {
 			o.Epoch = owner.Epoch
 		}
-		partition.StartCommitWithMetadata(partition.Core(parts[i]), protocol.GroupOffset{Group: name, Offset: o.Offset, Epoch: o.Epoch}, string(o.Metadata), done, i)
+		partition.Groups(partition.Core(parts[i])).StartCommitWithMetadata(protocol.GroupOffset{Group: name, Offset: o.Offset, Epoch: o.Epoch}, string(o.Metadata), done, i)
 	}
 	for range parts {
 		select {
@@ -244,5 +244,5 @@ type commitResult struct {
 // commitResults has room for the result of each item.
 type commitResults chan commitResult
 
-// Committed implements partition.Committer.
+// Committed implements commits.Committer.
 func (c commitResults) Committed(item int, err error) { c <- commitResult{item, err} }

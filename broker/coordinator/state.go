@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -19,9 +20,9 @@ type state struct {
 
 	Full     bool          `json:"full,omitempty"`      // the partition has no room for the group
 	NoMemory bool          `json:"no_memory,omitempty"` // likewise, the memory budget of its leader
-	Idle     time.Duration `json:"idle,omitempty"`      // see partition.GroupIdle; older nodes report 0
+	Idle     time.Duration `json:"idle,omitempty"`      // see commits.Groups.Idle; older nodes report 0
 
-	Lag *partition.Lag `json:"lag,omitempty"` // only for Describe, and only if the partition can be read
+	Lag *commits.Lag `json:"lag,omitempty"` // only for Describe, and only if the partition can be read
 }
 
 // unknown is the state of a partition that has no reachable leader.
@@ -31,8 +32,8 @@ var unknown = state{Committed: offset.None}
 func stateOf(p *broker.Partition, group string) state {
 	s := p.GroupState(group)
 	return state{Committed: s.Committed, Epoch: s.Owner.Epoch, Member: s.Owner.Member, Instance: []byte(s.Owner.Instance), Spent: p.GroupEpoch(group),
-		Full: partition.RefusesGroup(partition.Core(p), group), NoMemory: !partition.GroupFitsMemory(partition.Core(p), group),
-		Idle: partition.GroupIdle(partition.Core(p), group)}
+		Full: partition.Groups(partition.Core(p)).Refuses(group), NoMemory: !partition.Groups(partition.Core(p)).FitsMemory(group),
+		Idle: partition.Groups(partition.Core(p)).Idle(group)}
 }
 
 // knows reports whether the group has committed in the partition or owned it.
@@ -65,7 +66,7 @@ func (s *Groups) trySnapshot(group string, topics ...*broker.Topic) (snapshot, e
 
 // lagOf measures a group's lag in a partition that this node serves, or returns nil if that cannot be read. A group
 // that has started in the topic and has no position here is as old as the first record that is kept.
-func lagOf(p *broker.Partition, committed uint64, started bool) *partition.Lag {
+func lagOf(p *broker.Partition, committed uint64, started bool) *commits.Lag {
 	if start := p.Start(); committed == offset.None && started && start < p.Visible().Offset {
 		committed = start
 	}

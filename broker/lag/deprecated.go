@@ -6,14 +6,14 @@
 package lag
 
 import (
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // Lag is the distance in records and in time.
-type Lag = partition.Lag
+type Lag = commits.Lag
 
 // Of measures the lag of a committed offset at now, in ns since 1970.
 func Of(log *storage.Log, committed uint64, now int64) Lag {
-	return partition.LagOf(log, committed, now)
+	return commits.LagOf(log, committed, now)
 }

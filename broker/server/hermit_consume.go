@@ -60,7 +60,7 @@ func (c *conn) legacyConsume(p *broker.Partition, group string, resume *uint64) 
 	if err := c.mayReadLegacy(p.Topic(), group); err != nil {
 		return err
 	}
-	defer partition.HoldGroup(partition.Core(p), group)()
+	defer partition.Groups(partition.Core(p)).Hold(group)()
 	from, err := c.legacyStart(p, group, resume)
 	if err != nil {
 		return err

@@ -73,9 +73,9 @@ func (c *conn) sendAborted(s *subscription) error {
 // skipProcessed moves the start of a group member's new subscription past the messages that an earlier owner's transaction
 // has committed since the member was told its position.
 //
-// Errors: those of partition.OwnerStart and of Seek.
+// Errors: those of commits.Groups.OwnerStart and of Seek.
 func (s *subscription) skipProcessed(m *protocol.GroupSubscribe, reply *protocol.SubscribeReply) error {
-	start, err := partition.OwnerStart(partition.Core(s.part), m.Group, m.Epoch)
+	start, err := partition.Groups(partition.Core(s.part)).OwnerStart(m.Group, m.Epoch)
 	if err != nil || start == 0 {
 		return err
 	}

@@ -263,15 +263,9 @@ func (s *txnSite) offsets(flags uint16, pos protocol.Position) protocol.Partitio
 	return reply.Items[0]
 }
 
-type pendingResult chan error
-
-func (r pendingResult) Committed(_ int, err error) { r <- err }
-
 // hold writes a pending offset of group g.
 func (s *txnSite) hold(p txn.Producer, offset uint64, ownerEpoch uint32, metadata string) error {
-	result := make(pendingResult, 1)
-	core.StartPending(s.part(), txn.Pending{Producer: p, GroupOffset: protocol.GroupOffset{Group: "g", Offset: offset, Epoch: ownerEpoch}, Metadata: metadata}, result, 0)
-	return <-result
+	return core.Groups(s.part()).HoldOffset(s.Context(), txn.Pending{Producer: p, GroupOffset: protocol.GroupOffset{Group: "g", Offset: offset, Epoch: ownerEpoch}, Metadata: metadata})
 }
 
 // position returns the offset of group g with its metadata, or the name of the error, as a reader that requires a stable
@@ -281,6 +275,6 @@ func (s *txnSite) position() string {
 	if h.Status() != protocol.OK {
 		return h.Status().Name()
 	}
-	at, metadata := core.CommittedWithMetadata(s.part(), "g")
+	at, metadata := core.Groups(s.part()).CommittedWithMetadata("g")
 	return fmt.Sprint(int64(at), metadata)
 }

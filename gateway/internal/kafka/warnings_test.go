@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/internal/api/native"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -76,7 +76,7 @@ func TestAGroupBeyondThePartitionsLimitIsRefusedAndLogged(t *testing.T) {
 		logged := e.recordLog()
 		g, b := e.team("new", 1), e.connect()
 		g.publish()
-		require.NoError(t, native.Each(partition.MaxGroups, 1000, func(i int) error {
+		require.NoError(t, native.Each(commits.MaxGroups, 1000, func(i int) error {
 			return b.ask(t.Context(), protocol.OpCommit, 0, "orders", &protocol.Commit{Group: fmt.Sprint(i), Items: []protocol.GroupStart{{}}}, nil)
 		}))
 		for _, assignor := range []string{"range", "own"} {

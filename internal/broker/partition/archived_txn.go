@@ -106,7 +106,7 @@ func (p *Partition) archiveSearchSection() checkpoint.Section {
 			return txn.AppendU64(dst, search.first, search.end)
 		},
 		Restore: func(b []byte) error {
-			if !p.commits.restoring {
+			if !p.groups.Restoring() {
 				return nil
 			}
 			r := protocol.FieldsOf(b)

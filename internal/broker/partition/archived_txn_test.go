@@ -17,7 +17,7 @@ func TestStoredArchiveSearchIsRead(t *testing.T) {
 	b, err := hex.DecodeString(storedArchiveSearch)
 	require.NoError(t, err)
 	var p Partition
-	p.commits.BeginRestore(1)
+	p.groups.BeginRestore(1)
 	require.NoError(t, checkpoint.RestoreSections([]checkpoint.StoredSection{{Tag: 25, Body: b}}, p.sections()))
 	require.Equal(t, &archiveSearch{first: 9, end: 20}, p.producers.tracker.unsearched.Load())
 

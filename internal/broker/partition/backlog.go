@@ -30,7 +30,7 @@ func (p *Partition) backlog() (b protocol.Backlog) {
 		}
 		readers = true
 	}
-	for _, e := range p.commits.Entries() {
+	for _, e := range p.groups.Entries() {
 		if committed := e.State().Committed; committed != offset.None {
 			if n := end - min(end, p.skipAborted(max(committed, start))); !readers || n > b.Largest {
 				b.Largest, b.Subscription, b.Group = n, "", e.Group()

@@ -27,12 +27,6 @@ const (
 	committerMemory = time.Minute
 )
 
-// committer is a producer that has sent an offset for a group.
-type committer struct {
-	producer uint64
-	at       int64 // steady time
-}
-
 // blocker is what keeps a partition full, and may itself wait for a transaction.
 type blocker struct {
 	offset   uint64 // at which it stands
@@ -69,11 +63,11 @@ func (p *Partition) exemptFromBacklog(run *protocol.Run) bool {
 	if admitted || b.Full == 0 {
 		return admitted
 	}
-	last := p.commits.lastCommitter(b.Group)
-	if last.producer == t.ID && env.Age(last.at, p.rt.Clock.Steady()) < committerMemory {
+	committer, committedAt := p.groups.LastCommitter(b.Group)
+	if committer == t.ID && env.Age(committedAt, p.rt.Clock.Steady()) < committerMemory {
 		return true
 	}
-	by, found := p.findBlocker(b, end, last.producer != 0)
+	by, found := p.findBlocker(b, end, committer != 0)
 	return found && p.admitAfterStandstill(t, by)
 }
 
@@ -89,7 +83,7 @@ func (p *Partition) findBlocker(b protocol.Backlog, end uint64, transactional bo
 		return blocker{}, false
 	}
 	by = blocker{offset: end - b.Largest, patience: longStandstill}
-	by.running = p.GroupState(b.Group).Owner.Member != 0 || p.checkNotClassic(b.Group) != nil
+	by.running = p.GroupState(b.Group).Owner.Member != 0 || p.groups.CheckNotClassic(b.Group) != nil
 	if transactional {
 		by.patience = shortStandstill
 	}

@@ -44,7 +44,7 @@ func (p *Partition) saveUrgent() error {
 func (p *Partition) checkpointBody() (body []byte) {
 	st := &p.state
 	st.savesPrioritiesOnce = p.served.Allows(meta.LevelSharedPriorities)
-	offsets, owners := p.commits.Snapshot()
+	offsets, owners := p.groups.Snapshot()
 	body = checkpoint.AppendPart(checkpoint.AppendHead(nil), func(dst []byte) []byte { return protocol.AppendGroupOffsets(dst, offsets) })
 	body = checkpoint.AppendPart(body, func(dst []byte) []byte {
 		for i := range owners {
@@ -117,7 +117,7 @@ func (p *Partition) checkpointDue(force bool) bool {
 	grown := int64(p.appender.Appended() - st.saved.bytes)
 	interval := int64(appender.TakeoverBytes)
 	switch {
-	case st.saved.dirty || p.commits.Newer(st.saved.index):
+	case st.saved.dirty || p.groups.Newer(st.saved.index):
 		interval = env.MinCheckpointBytes
 	case d.dirty:
 		interval = checkpointBytes
@@ -196,7 +196,7 @@ func (p *Partition) dirty() bool {
 	defer p.unlockState()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return st.saved.dirty || d.dirty || p.commits.Newer(st.saved.index)
+	return st.saved.dirty || d.dirty || p.groups.Newer(st.saved.index)
 }
 
 // pin is the first index that retention must keep. Delayed messages exist only in the log, and so do the records after
@@ -268,7 +268,7 @@ func (p *Partition) stateless() bool {
 	if p.state.ids.Table.Len() > 0 || p.leaderAcks.used || p.producers.tracker.inUse.Load() {
 		return false
 	}
-	return !st.cron.used() && !p.transactions.used() && st.newest == 0 && len(st.queues) == 0 && st.delays.Len() == 0 && !st.expires && !p.commits.Any() && !p.producers.named.Load()
+	return !st.cron.used() && !p.transactions.used() && st.newest == 0 && len(st.queues) == 0 && st.delays.Len() == 0 && !st.expires && !p.groups.Any() && !p.producers.named.Load()
 }
 
 // advance writes a checkpoint unless the older one already covers the sealed segments and upto. An idle log gets a

@@ -56,7 +56,7 @@ func checkCheckpoint(body []byte, chunks checkpoint.ChunkLoader) error {
 	now := func() int64 { return 1 }
 	p := New(NewRuntime(env.Config{Now: now, Clock: wall.New(now, nil), Time: seam.OwnClock(now, now), Log: slog.New(slog.DiscardHandler)}), &scratchTopic{}, 0, 0)
 	p.scratchChunks = chunks
-	p.commits.BeginRestore(1)
+	p.groups.BeginRestore(1)
 	st := p.lockState()
 	defer st.mu.Unlock()
 	st.delays.Reset(now())

@@ -19,7 +19,7 @@ func (p *Partition) sections() []checkpoint.Section {
 		{Tag: 5, Save: p.leaderAcks.save, Restore: p.leaderAcks.restore},
 
 		// 6: metadata of commits
-		{Tag: 6, Save: p.commits.saveMetadata, Restore: p.commits.restoreMetadata},
+		{Tag: 6, Save: p.groups.SaveMetadata, Restore: p.groups.RestoreMetadata},
 
 		// 7: where the records of jobs are
 		{Tag: 7, Save: p.saveJobIndexes, Restore: p.state.restoreJobIndexes},

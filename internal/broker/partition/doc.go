@@ -39,8 +39,7 @@
 //
 // An append returns once its frames are written, and its caller parks a waiter at the last index. The log flushes
 // everything written so far with one fsync and wakes the waiters that it covers, so appends that arrive during a
-// flush share the next one. Offset commits are batched once more: while one OFFSET record is in flight, Commits
-// keeps only the last position of each group, and appends them as one record when the first is committed.
+// flush share the next one.
 //
 // # Lease hand-over
 //

@@ -29,7 +29,7 @@ type Internals struct {
 // Internals returns the snapshot.
 func (i Inspector) Internals() Internals {
 	p := i.p
-	in := Internals{Dirty: p.dirty(), Pin: p.pin(p.log), UnsentFired: p.delays.Unsent(), ClaimedGroups: p.commits.Claimed()}
+	in := Internals{Dirty: p.dirty(), Pin: p.pin(p.log), UnsentFired: p.delays.Unsent(), ClaimedGroups: p.groups.Claimed()}
 	st := p.lockState()
 	defer p.unlockState()
 	in.Checkpoint, in.Rebuilds = st.saved.index, st.built

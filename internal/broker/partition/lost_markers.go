@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io/fs"
 
-	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -84,7 +83,7 @@ func (w *lossWatch) interruptIfLost(first, end uint64) error {
 	interrupted := tr.lock().Interrupt(w.last)
 	tr.unlock()
 	for _, producer := range interrupted { // the commit of a later transaction must not apply their offsets
-		p.commits.pending.end(&txn.End{Producer: producer})
+		p.groups.DropPending(producer)
 	}
 	p.state.saved.dirty = true
 	return nil

@@ -14,8 +14,7 @@ const (
 	consumerMemory = 512  // of a queue, with its entry among the workers
 	meterMemory    = 1152 // the past intervals of a queue that was active within activity.Window
 	producerMemory = 256
-	groupMemory    = 512 // plus twice its name; half of it is the progress that the monitor keeps
-	sessionMemory  = 64  // of transactions; also the mark of a source
+	sessionMemory  = 64 // of transactions; also the mark of a source
 )
 
 const (

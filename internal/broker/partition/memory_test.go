@@ -1,8 +1,6 @@
 package partition
 
 import (
-	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -51,19 +49,6 @@ func TestTransactionsWaitWhilePendingOnesOverdrawTheBudget(t *testing.T) {
 	x.publish(false)
 	_, err = x.admit(request, 0)
 	require.NoError(t, err)
-}
-
-func TestCommitMetadataStopsGrowingWhenGroupsOverdrawTheBudget(t *testing.T) {
-	p := openPartition(t)
-	c, text := &p.commits, strings.Repeat("x", 1000)
-	for i := range 100 {
-		c.metadata.set(metadataRecord{protocol.GroupOffset{Group: fmt.Sprint(i)}, text})
-	}
-	c.measure()
-	require.NoError(t, c.admitMetadata("0", text+"x"))
-	p.rt.Memory.SetLimit(overdrawnBudget)
-	require.True(t, budget.IsRefusal(c.admitMetadata("0", text+"x")))
-	require.NoError(t, c.admitMetadata("0", text))
 }
 
 func TestTheMapOfCompactionFollowsTheBudget(t *testing.T) {

@@ -143,7 +143,7 @@ func (p *Partition) appendMarker(from txn.Source, parcel txn.Parcel, sync bool) 
 	// Markers may use the reserve, so that a full disk does not hold the readers and retention. A refused TXN_BEGIN record
 	// would keep back all TXN_END records that its coordinator sends after it.
 	if ends {
-		err = p.commits.endTransaction(&end, func(offsets []byte) (uint64, error) {
+		err = p.groups.EndTransaction(&end, func(offsets []byte) (uint64, error) {
 			entries := []storage.Entry{{Run: protocol.Run{Bytes: offsets}}, {Run: run}}
 			if len(offsets) == 0 {
 				entries = entries[1:]
@@ -234,10 +234,10 @@ func (p *Partition) openTransactionsSection() checkpoint.Section {
 			if tr.state.Empty() {
 				return dst
 			}
-			return p.commits.savePending(tr.state.AppendSnapshot(dst))
+			return p.groups.SavePending(tr.state.AppendSnapshot(dst))
 		},
 		Restore: func(b []byte) error {
-			if !p.commits.restoring {
+			if !p.groups.Restoring() {
 				return nil
 			}
 			r := protocol.FieldsOf(b)
@@ -246,7 +246,7 @@ func (p *Partition) openTransactionsSection() checkpoint.Section {
 				return err
 			}
 			for r.More() {
-				p.commits.restorePending(txn.ReadPending(&r))
+				p.groups.RestorePending(txn.ReadPending(&r))
 			}
 			*tr.lock() = restored
 			tr.unlock()

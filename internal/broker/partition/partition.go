@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
@@ -60,7 +61,7 @@ type Partition struct {
 
 	compactionHold atomic.Pointer[Hold] // as of the last round of maintenance; nil = no queue holds compaction back
 
-	commits   Commits
+	groups    commits.Groups
 	state     state
 	producers producers
 	timer     timer
@@ -102,12 +103,12 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.resetPriorities()
 	p.producers.table.Limit = protocol.MaxProducers
 	p.producers.table.Keeps = p.producers.tracker.state.Has
-	p.producers.memory, p.producers.tracker.memory, p.commits.memory = p.memory, p.memory, p.memory
+	p.producers.memory, p.producers.tracker.memory = p.memory, p.memory
 	p.state.due.Store(math.MaxInt64)
 	p.state.outcomes, p.state.meters = &rt.Counts.Outcomes, rt.Meters
-	p.commits.Init(&groupLog{Partition: p}, rt.Offsets.Partition(t.ID(), n), &rt.Counts.Commits, &rt.Counts.CommitRecords)
-	p.commits.rt, p.commits.opened = rt, rt.Clock.Steady()
-	p.commits.Spend(ownerEpoch)
+	p.producers.log = &p.served
+	p.groups.Attach(&rt.Groups, &p.served, p.appender, &p.producers)
+	p.groups.Spend(ownerEpoch)
 	return p
 }
 
@@ -121,7 +122,7 @@ func (p *Partition) Open(log *storage.Log, s *catalog.Settings) error {
 	if err := p.restore(log); err != nil {
 		p.log = nil
 		p.Refuse(err)
-		p.commits.Drop()
+		p.groups.Drop()
 		p.memory.Close()
 		return errors.Join(err, log.Close())
 	}
@@ -204,7 +205,7 @@ func (p *Partition) Close(why error) error {
 	err = errors.Join(err, p.log.Close())
 	p.Retire(why)
 	if why == code.ErrDeleted {
-		p.commits.Drop()
+		p.groups.Drop()
 	}
 	if err == nil || errors.Is(err, storage.ErrFailed) || errors.Is(p.Gone(), code.ErrUnavailable) { // a failure was reported when it happened
 		return nil

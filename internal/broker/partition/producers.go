@@ -10,6 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/broker/dedupe"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -23,6 +25,7 @@ type Part = dedupe.Part
 // producers is the table of idempotent producers. Batches and PRODUCER records are checked, appended and entered under
 // mu, so that table and log agree in order.
 type producers struct {
+	log    *served.Log     // immutable
 	memory *budget.Account // immutable
 
 	// Appends without producer fields do not take mu.
@@ -213,3 +216,16 @@ func (d *producers) restore(b []byte) error {
 
 // Producers is the number of idempotent producers that the partition remembers.
 func (p *Partition) Producers() int { return int(p.producers.size.Load()) }
+
+// IsOpen implements commits.Producers.
+func (d *producers) IsOpen(p txn.Producer) bool { return d.tracker.state.IsOpen(p) }
+
+// WhileOpen implements commits.Producers.
+func (d *producers) WhileOpen(p txn.Producer, f func() error) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if err := d.checkOpen(p); err != nil {
+		return d.log.At(err)
+	}
+	return f()
+}

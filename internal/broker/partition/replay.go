@@ -24,8 +24,8 @@ func (p *Partition) restore(log *storage.Log) error {
 	if err != nil {
 		return err
 	}
-	p.commits.BeginRestore(index)
-	defer p.commits.EndRestore()
+	p.groups.BeginRestore(index)
+	defer p.groups.EndRestore()
 	st := p.lockState()
 	defer p.unlockStateAll()
 	st.saved.index = index
@@ -128,15 +128,8 @@ func (p *Partition) restoreCheckpoint(body []byte) (table []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := p.commits.restoreOffsets(c.Offsets); err != nil {
+	if err := p.groups.Restore(c.Offsets, c.Owners); err != nil {
 		return nil, err
-	}
-	for _, b := range c.Owners {
-		var r protocol.OwnerRecord
-		if err := r.Decode(b); err != nil {
-			return nil, err
-		}
-		p.commits.RestoreOwner(&r)
 	}
 	st := &p.state
 	for _, g := range c.Removed {
@@ -186,12 +179,8 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 	switch f.Opcode() {
 	case protocol.ControlNone:
 		st.frame(f)
-	case protocol.ControlOffset, protocol.ControlOwner:
-		return p.replayGroups(f)
-	case protocol.ControlOffsetMetadata:
-		return p.commits.At(f.Index()).replayMetadata(f)
-	case protocol.ControlTxnPending, protocol.ControlTxnEnd:
-		return p.replayPending(f)
+	case protocol.ControlOffset, protocol.ControlOwner, protocol.ControlOffsetMetadata, protocol.ControlTxnPending, protocol.ControlTxnEnd:
+		return p.groups.Replay(f)
 	case protocol.ControlSubscr:
 		var r protocol.SubscriptionRecord
 		if err := r.Decode(f.Body()); err != nil {
@@ -236,7 +225,10 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 		if err := p.replayFlow(f); err != nil {
 			return err
 		}
-		return p.replayInput(input)
+		if err := p.groups.ReplayFloor(input); err != nil {
+			return err
+		}
+		return p.replay(log, input)
 	case protocol.ControlTxnRelay:
 		st.announce(f)
 	case protocol.ControlBatchCancel:
@@ -269,20 +261,6 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 		st.mentionTicket(r.Index)
 	}
 	st.indexMentions(f.Index(), f.Index())
-	return nil
-}
-
-// replayGroups applies an OFFSET or OWNER record.
-func (p *Partition) replayGroups(f protocol.Frame) error {
-	if f.Opcode() == protocol.ControlOffset {
-		c := p.commits.At(f.Index())
-		return protocol.DecodeGroupOffsets(f.Body(), func(g protocol.GroupOffset) { c.replayOffset(g, f.Key()) })
-	}
-	var r protocol.OwnerRecord
-	if err := r.Decode(f.Body()); err != nil {
-		return err
-	}
-	p.commits.At(f.Index()).RestoreOwner(&r)
 	return nil
 }
 

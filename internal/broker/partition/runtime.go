@@ -8,6 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/base/suspend"
 	"github.com/millrace-mq/millrace/internal/broker/flowwalk"
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
@@ -22,6 +23,7 @@ import (
 type Runtime struct {
 	*env.Node
 	Disk       appender.DiskHealth
+	Groups     commits.Node
 	Validation schema.Memory
 
 	scheduler   *scheduler
@@ -33,11 +35,9 @@ type Runtime struct {
 	urgent      *wait.Pool[*Partition]
 	preparing   chan struct{} // a semaphore of MaxPreparations
 	relays      relays
-	groupLimits groupLimits
 	expired     lostWork
 	discarded   lostWork
-	rosters     atomic.Pointer[seam.RosterStore] // nil = there are no classic groups
-	queuePeers  atomic.Pointer[seam.QueuePeers]  // nil = each partition decides alone
+	queuePeers  atomic.Pointer[seam.QueuePeers] // nil = each partition decides alone
 
 	restUntil atomic.Int64 // steady time; see checkpointRest
 
@@ -46,7 +46,9 @@ type Runtime struct {
 
 // NewRuntime returns a Runtime without partitions.
 func NewRuntime(c env.Config) *Runtime {
-	return &Runtime{Node: env.NewNode(c), compactor: newCompactor(), urgent: wait.NewPool[*Partition](),
+	node := env.NewNode(c)
+	return &Runtime{Node: node, compactor: newCompactor(), urgent: wait.NewPool[*Partition](),
+		Groups:      commits.Node{Node: node},
 		preparing:   make(chan struct{}, MaxPreparations),
 		relays:      relays{starting: wait.NewPool[lane]()},
 		scheduler:   &scheduler{changed: make(chan struct{}, 1)},

@@ -29,7 +29,7 @@ func (p *Partition) Lead(log *storage.Log, w seam.Writer, epoch uint32) error {
 func (p *Partition) Resign() {
 	p.Retire(seam.ErrNotLeader)
 	p.compaction.End()
-	p.served.AfterFileChanges(p.commits.Drop)
+	p.served.AfterFileChanges(p.groups.Drop)
 }
 
 // onCommit wakes the waiters that the commit index has reached, or all of them when the term has ended.

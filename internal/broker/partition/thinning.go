@@ -95,7 +95,7 @@ func (p *Partition) thinLog(ctx context.Context) (r storage.CompactReport, err e
 // not read yet. It would take a gap for compaction, and never learn that it has missed messages.
 func (p *Partition) thinningEnd(log *storage.Log, overdue storage.End) (index, stop uint64, err error) {
 	stop = overdue.Offset
-	for _, e := range p.commits.Entries() {
+	for _, e := range p.groups.Entries() {
 		if committed := e.State().Committed; committed != offset.None {
 			stop = min(stop, max(committed, log.Start()))
 		}

@@ -47,7 +47,7 @@ func (p *Partition) resumeTransactions(log *storage.Log) {
 // Errors: protocol.UnknownOutcome. After any other, this request had no effect.
 func (p *Partition) Transact(ctx context.Context, m *txn.Request, refusal error) error {
 	if refusal == nil && len(m.Input.Acks) == 0 {
-		refusal = p.checkNotClassic(m.Input.Name)
+		refusal = p.groups.CheckNotClassic(m.Input.Name)
 	}
 	index, arrived, err := p.decide(m, refusal)
 	if err != nil {
@@ -201,15 +201,12 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 
 // appendCommitting appends a TXN record that commits a group's offset. state.mu is held.
 func (p *Partition) appendCommitting(in *txn.Input, r *txn.Record) error {
-	if end := p.log.Visible().Offset; in.To > end {
-		if err := p.commits.Current(in.Name, in.Epoch); err != nil {
-			return err
-		}
-		return p.served.At(fmt.Errorf("%w: %w", code.ErrCommitBeyondEnd, &storage.RangeError{Offset: in.To, Start: p.Start(), End: end, Epoch: p.Epoch()}))
-	}
 	g := protocol.GroupOffset{Group: in.Name, Offset: in.To, Epoch: in.Epoch}
+	if err := p.groups.CheckOffset(g); err != nil {
+		return err
+	}
 	r.Opcode, r.Input = protocol.ControlOffset, protocol.AppendGroupOffsets(nil, []protocol.GroupOffset{g})
-	return p.commits.transact(g, in.From, func() (uint64, error) { return p.appendDecision(r) })
+	return p.groups.Transact(g, in.From, func() (uint64, error) { return p.appendDecision(r) })
 }
 
 // appendDecision appends the TXN record, after a TXN_DONE record if one is due. state.mu is held.

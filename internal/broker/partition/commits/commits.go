@@ -1,4 +1,4 @@
-package partition
+package commits
 
 import (
 	"errors"
@@ -56,10 +56,10 @@ type Commits struct {
 	table   *offset.Partition
 	commits *atomic.Uint64 // counts durable commits
 	records *atomic.Uint64 // counts OFFSET records
-	rt      *Runtime       // nil outside a Partition
+	node    *Node          // nil outside a Groups
 	opened  int64          // steady time
 
-	memory *budget.Account // immutable; nil outside a Partition
+	memory *budget.Account // immutable; nil outside a Groups
 
 	mu sync.Mutex // held across appends of OFFSET and OWNER records, so that log and table agree in order
 

@@ -1,12 +1,15 @@
-package partition
+package commits
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/millrace-mq/millrace/broker/wait"
 	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/internal/message/txncall"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/offset"
 )
@@ -93,39 +96,62 @@ func (t *pendingOffsets) end(end *txn.End) {
 	}
 }
 
-// StartPending is StartCommit for an offset that takes effect when its producer's transaction commits.
+// HoldOffset stores an offset that takes effect when its producer's transaction commits, and waits for the result. The
+// owner epoch may be txncall.AnyOwner or txncall.NoOwner.
 //
-// Errors, passed to Committed: protocol.NoTransaction; protocol.Fenced for the producer or the owner; protocol.Throttled
-// while a commit of the group is about to be written; those of StartCommit.
-func StartPending(p *Partition, r txn.Pending, to Committer, item int) {
-	if err := p.checkNotClassic(r.Group); err != nil {
-		to.Committed(item, err)
-		return
+// Errors: protocol.NoTransaction; protocol.Fenced for the producer or the owner; protocol.Throttled while a commit of the
+// group is about to be written; those of Commit.
+func (c *Groups) HoldOffset(ctx context.Context, r txn.Pending) error {
+	result := make(chan error, 1)
+	if index, err := c.startPending(r); err != nil {
+		result <- err
+	} else {
+		c.notifyDurable(index, result)
 	}
-	StartClassicPending(p, r, to, item)
+	select {
+	case err := <-result:
+		if err != nil && c.served.Barrier(ctx) != nil { // a former leader cannot judge owners or producers
+			return &protocol.Error{Code: protocol.UnknownOutcome, Detail: "the partition has another leader"}
+		}
+		return err
+	case <-ctx.Done():
+		return c.served.At(errors.Join(protocol.UnknownOutcome, ctx.Err()))
+	}
 }
 
-// StartClassicPending is StartPending for a member that the coordinator of its group has checked.
-func StartClassicPending(p *Partition, r txn.Pending, to Committer, item int) {
-	index, err := p.appendPending(r)
-	if err != nil {
-		to.Committed(item, err)
-		return
+// startPending checks a pending offset and appends its record.
+func (c *Groups) startPending(r txn.Pending) (index uint64, err error) {
+	if owner := c.State(r.Group).Owner; r.Epoch == txncall.AnyOwner || r.Epoch == txncall.NoOwner && owner.Member == 0 {
+		r.Epoch = owner.Epoch // the coordinator of its group has checked the member
+	} else if err := c.CheckNotClassic(r.Group); err != nil {
+		return 0, err
 	}
+	if err := c.checkCommit(r.GroupOffset); err != nil {
+		return 0, err
+	}
+	err = c.producers.WhileOpen(r.Producer, func() (err error) {
+		index, err = c.appendPending(r)
+		return err
+	})
+	return index, err
+}
+
+// notifyDurable sends nil to result when the log is durable up to index, or why it never will be.
+func (c *Commits) notifyDurable(index uint64, result chan<- error) {
 	w := new(wait.Waiter)
 	w.Wake = func() {
 		for {
-			durable, err := p.DurableIndex()
+			durable, err := c.log.DurableIndex()
 			if durable >= index {
-				to.Committed(item, nil)
+				result <- nil
 				return
 			}
 			parked := false
 			if err == nil {
-				parked, err = p.AwaitDurable(w, index)
+				parked, err = c.log.AwaitDurable(w, index)
 			}
 			if err != nil {
-				to.Committed(item, err)
+				result <- err
 			}
 			if parked || err != nil {
 				return
@@ -133,19 +159,6 @@ func StartClassicPending(p *Partition, r txn.Pending, to Committer, item int) {
 		}
 	}
 	w.Wake()
-}
-
-func (p *Partition) appendPending(r txn.Pending) (index uint64, err error) {
-	if err := p.checkCommit(r.GroupOffset); err != nil {
-		return 0, err
-	}
-	d := &p.producers
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if err := d.checkOpen(r.Producer); err != nil {
-		return 0, p.served.At(err)
-	}
-	return p.commits.appendPending(r)
 }
 
 func (c *Commits) appendPending(r txn.Pending) (index uint64, err error) {
@@ -163,22 +176,29 @@ func (c *Commits) appendPending(r txn.Pending) (index uint64, err error) {
 	return index, err
 }
 
+// committer is a producer that has sent an offset for a group.
+type committer struct {
+	producer uint64
+	at       int64 // steady time
+}
+
+// LastCommitter returns the producer that sent a group's latest pending offset, and the steady time of that; 0 if none has.
+func (c *Groups) LastCommitter(group string) (producer uint64, at int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	last := c.committers[c.table.Find(group)]
+	return last.producer, last.at
+}
+
 // noteCommitter remembers the producer of a pending offset. mu is held.
 func (c *Commits) noteCommitter(r txn.Pending) {
-	if c.rt == nil {
+	if c.node == nil {
 		return
 	}
 	if c.committers == nil {
 		c.committers = make(map[*offset.Entry]committer)
 	}
-	c.committers[c.table.Find(r.Group)] = committer{producer: r.Producer.ID, at: c.rt.Clock.Steady()}
-}
-
-// lastCommitter returns the sender of a group's latest pending offset, or the zero value.
-func (c *Commits) lastCommitter(group string) committer {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.committers[c.table.Find(group)]
+	c.committers[c.table.Find(r.Group)] = committer{producer: r.Producer.ID, at: c.node.Clock.Steady()}
 }
 
 // admitPending checks the group's owner and the limits. mu is held.
@@ -197,9 +217,9 @@ func (c *Commits) admitPending(r txn.Pending) error {
 	return c.admitMetadata(r.Group, r.Metadata)
 }
 
-// endTransaction applies or drops the pending offsets of a transaction. write appends the given records, if any, and then
+// EndTransaction applies or drops the pending offsets of a transaction. write appends the given records, if any, and then
 // the TXN_END record.
-func (c *Commits) endTransaction(end *txn.End, write func(offsets []byte) (index uint64, err error)) error {
+func (c *Groups) EndTransaction(end *txn.End, write func(offsets []byte) (index uint64, err error)) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	held := c.pending.of(end.Producer)
@@ -254,50 +274,8 @@ func (c *Commits) applyPending(g protocol.GroupOffset) {
 	}
 }
 
-// replayOffset replays one position of an OFFSET or OFFSET_METADATA record with that key.
-func (c *Commits) replayOffset(g protocol.GroupOffset, key []byte) {
-	switch {
-	case !c.restoring:
-	case string(key) == transactionKey:
-		c.applyPending(g)
-	case string(key) == monotonicKey:
-		c.RestoreOffset(g)
-	default:
-		c.RestoreOffset(g)
-		c.pending.supersede(g.Group)
-	}
-}
-
-// replayPending replays a TXN_PENDING or TXN_END record.
-func (p *Partition) replayPending(f protocol.Frame) error {
-	c := &p.commits
-	if !c.restoring {
-		return nil
-	}
-	if f.Opcode() == protocol.ControlTxnEnd {
-		var end txn.End
-		err := end.Decode(f.Body())
-		c.pending.end(&end)
-		return err
-	}
-	var r txn.Pending
-	if err := r.Decode(f.Body()); err != nil {
-		return err
-	}
-	if p.producers.tracker.state.IsOpen(r.Producer) { // otherwise its TXN_BEGIN record was removed, and nothing would end it
-		c.At(f.Index()).restorePending(r)
-	}
-	return nil
-}
-
-// restorePending enters a pending offset, and keeps its group's place among the partition's MaxGroups.
-func (c *Commits) restorePending(r txn.Pending) {
-	c.obtain(r.Group)
-	c.pending.add(r)
-}
-
-// savePending appends the pending offsets to a checkpoint.
-func (c *Commits) savePending(dst []byte) []byte {
+// SavePending appends the pending offsets to a checkpoint.
+func (c *Groups) SavePending(dst []byte) []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, group := range slices.Sorted(maps.Keys(c.pending.byGroup)) {
@@ -310,12 +288,11 @@ func (c *Commits) savePending(dst []byte) []byte {
 
 // CheckStable returns protocol.UnstableOffset while an open transaction holds an offset of the group. The caller reads the
 // group's position afterwards.
-func CheckStable(p *Partition, group string) error {
-	c := &p.commits
+func (c *Groups) CheckStable(group string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if list := c.pending.byGroup[group]; len(list) > 0 {
-		return p.served.At(&protocol.Error{Code: protocol.UnstableOffset, Detail: heldBy(list[0])})
+		return c.served.At(&protocol.Error{Code: protocol.UnstableOffset, Detail: heldBy(list[0])})
 	}
 	return nil
 }
@@ -328,13 +305,12 @@ func heldBy(r txn.Pending) string {
 // the messages before it; 0 if there is no such offset.
 //
 // Errors: protocol.Throttled, which all clients retry, while the transaction of an earlier owner holds an offset.
-func OwnerStart(p *Partition, group string, epoch uint32) (uint64, error) {
-	c := &p.commits
+func (c *Groups) OwnerStart(group string, epoch uint32) (uint64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range c.pending.byGroup[group] {
 		if r.Epoch < epoch {
-			return 0, p.served.At(&protocol.Error{Code: protocol.Throttled, Detail: heldBy(r), Hint: "the partition can be read when that transaction ends"})
+			return 0, c.served.At(&protocol.Error{Code: protocol.Throttled, Detail: heldBy(r), Hint: "the partition can be read when that transaction ends"})
 		}
 	}
 	floor, e := c.floors[group], c.table.Find(group)

@@ -1,4 +1,4 @@
-package partition
+package commits
 
 import (
 	"github.com/millrace-mq/millrace/internal/broker/budget"
@@ -7,12 +7,15 @@ import (
 
 // The methods of Commits in this file require its mu, or that the table is being restored.
 
+// groupMemory is the size of a group in bytes, without its name. Half of it is the progress that the monitor keeps.
+const groupMemory = 512
+
 // groupBytes is what a group counts against the memory budget in one partition.
 func groupBytes(group string) int64 { return groupMemory + 2*int64(len(group)) }
 
-// GroupFitsMemory reports whether a partition knows a group, or the memory budget has room for it there.
-func GroupFitsMemory(p *Partition, group string) bool {
-	return p.memory.Fits(budget.Groups, groupBytes(group)) || p.commits.table.Find(group) != nil
+// FitsMemory reports whether a partition knows a group, or the memory budget has room for it there.
+func (c *Groups) FitsMemory(group string) bool {
+	return c.memory.Fits(budget.Groups, groupBytes(group)) || c.table.Find(group) != nil
 }
 
 // admit enters a group that is new to the partition, if the limits allow it.

@@ -1,4 +1,4 @@
-package partition
+package commits
 
 import (
 	"fmt"
@@ -40,7 +40,7 @@ func TestMonotonicCommitDoesNotUndoATransactionThatEndsMeanwhile(t *testing.T) {
 	_, err := b.appendPending(r)
 	require.NoError(t, err)
 	gather(&b.Commits, 1, Monotonic)
-	require.NoError(t, b.endTransaction(&txn.End{Producer: r.Producer, Commit: true}, b.log.Append))
+	require.NoError(t, b.EndTransaction(&txn.End{Producer: r.Producer, Commit: true}, b.log.Append))
 	b.log.flush()
 	b.log.flush()
 	require.EqualValues(t, 5, b.State("g").Committed)
@@ -55,6 +55,6 @@ func TestPendingOffsetsAreLimited(t *testing.T) {
 		_, err = b.appendPending(r)
 	}
 	require.ErrorIs(t, err, protocol.TooLarge)
-	require.NoError(t, b.endTransaction(&txn.End{Producer: txn.Producer{ID: 1}}, b.log.Append))
+	require.NoError(t, b.EndTransaction(&txn.End{Producer: txn.Producer{ID: 1}}, b.log.Append))
 	require.Zero(t, b.pending.bytes)
 }

@@ -1,4 +1,4 @@
-package partition
+package commits
 
 import (
 	"errors"
@@ -62,33 +62,33 @@ func appendedFrom(r *storage.FrameReader, offset uint64) (uint64, error) {
 	return f.Header().Timestamp(), nil
 }
 
-// GroupLag is LagOf now.
-func (p *Partition) GroupLag(committed uint64) (l Lag, err error) {
-	log, err := p.served.Ready()
+// Lag is LagOf now.
+func (c *Groups) Lag(committed uint64) (l Lag, err error) {
+	log, err := c.served.Ready()
 	if err != nil {
 		return l, err
 	}
-	return p.lagOf(log, committed, p.rt.Now()), nil
+	return c.lagOf(log, committed, c.node.Now()), nil
 }
 
 // lagOf is LagOf without the hidden messages.
-func (p *Partition) lagOf(log *storage.Log, committed uint64, now int64) Lag {
-	start := p.Start()
+func (c *Groups) lagOf(log *storage.Log, committed uint64, now int64) Lag {
+	start := c.served.Start()
 	l := LagOf(log, max(committed, start), now) // offset.None is the highest value
 	l.Records = min(l.Records, l.End-min(start, l.End))
 	return l
 }
 
 // EachGroup calls f with the lag of each group that committed in the partition.
-func (p *Partition) EachGroup(f func(group string, lag uint64, since int64)) {
-	log, err := p.served.Ready()
+func (c *Groups) EachGroup(f func(group string, lag uint64, since int64)) {
+	log, err := c.served.Ready()
 	if err != nil {
 		return
 	}
-	now := p.rt.Now()
-	for _, e := range p.commits.Entries() {
+	now := c.node.Now()
+	for _, e := range c.Entries() {
 		if committed := e.State().Committed; committed != offset.None {
-			l := p.lagOf(log, committed, now)
+			l := c.lagOf(log, committed, now)
 			f(e.Group(), l.Records, LagSince(l, now))
 		}
 	}

@@ -1,4 +1,4 @@
-package partition
+package commits
 
 import (
 	"encoding/binary"
@@ -96,8 +96,8 @@ func (c *Commits) replayMetadata(record protocol.Frame) error {
 	return nil
 }
 
-// saveMetadata appends the checkpoint section. Like Snapshot, it may be ahead of the checkpoint's index.
-func (c *Commits) saveMetadata(dst []byte) []byte {
+// SaveMetadata appends the checkpoint section. Like Snapshot, it may be ahead of the checkpoint's index.
+func (c *Groups) SaveMetadata(dst []byte) []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, group := range slices.Sorted(maps.Keys(c.metadata.byGroup)) {
@@ -106,8 +106,8 @@ func (c *Commits) saveMetadata(dst []byte) []byte {
 	return dst
 }
 
-// restoreMetadata reads the checkpoint section.
-func (c *Commits) restoreMetadata(b []byte) error {
+// RestoreMetadata reads the checkpoint section.
+func (c *Groups) RestoreMetadata(b []byte) error {
 	f := protocol.FieldsOf(b)
 	for f.More() {
 		r := readMetadataRecord(&f)
@@ -119,13 +119,12 @@ func (c *Commits) restoreMetadata(b []byte) error {
 }
 
 // StartCommitWithMetadata is StartCommit of any offset with a text. In a cluster, every node must have meta.LevelGroupCalls.
-func StartCommitWithMetadata(p *Partition, g protocol.GroupOffset, metadata string, to Committer, item int) {
-	p.startCommit(g, metadata, AnyOffset, to, item)
+func (c *Groups) StartCommitWithMetadata(g protocol.GroupOffset, metadata string, to Committer, item int) {
+	c.startCommit(g, metadata, AnyOffset, to, item)
 }
 
 // CommittedWithMetadata returns a group's position, or offset.None, and the text that was committed with it.
-func CommittedWithMetadata(p *Partition, group string) (at uint64, metadata string) {
-	c := &p.commits
+func (c *Groups) CommittedWithMetadata(group string) (at uint64, metadata string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	at = c.State(group).Committed

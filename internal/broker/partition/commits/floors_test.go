@@ -1,4 +1,4 @@
-package partition
+package commits
 
 import (
 	"encoding/hex"

@@ -1,4 +1,4 @@
-package partition
+package commits
 
 import (
 	"fmt"
@@ -8,10 +8,10 @@ import (
 	"github.com/millrace-mq/millrace/storage/offset"
 )
 
-// transact commits g with the TXN record that write appends, for an owner that has read from the offset from.
+// Transact commits g with the TXN record that write appends, for an owner that has read from the offset from.
 //
 // Errors: protocol.Fenced; protocol.OutOfSequence if some of the input is already committed; those of write.
-func (c *Commits) transact(g protocol.GroupOffset, from uint64, write func() (uint64, error)) error {
+func (c *Groups) Transact(g protocol.GroupOffset, from uint64, write func() (uint64, error)) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e, err := c.enter(g.Group, g.Epoch)
@@ -82,14 +82,4 @@ func (c *Commits) checkFloor(g *protocol.GroupOffset) error {
 			Hint: "seek the group to process messages again"}
 	}
 	return nil
-}
-
-// replayInput applies the acks or the offset of a TXN record.
-func (p *Partition) replayInput(input protocol.Frame) error {
-	if input.Opcode() == protocol.ControlOffset && p.commits.restoring {
-		if err := protocol.DecodeGroupOffsets(input.Body(), p.commits.setFloor); err != nil {
-			return err
-		}
-	}
-	return p.replay(p.log, input)
 }

@@ -1,4 +1,4 @@
-package partition
+package commits
 
 import (
 	"fmt"
@@ -7,17 +7,18 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
 func TestCommitMetadataKeepsItsStoredForm(t *testing.T) {
 	stored := []byte("\x00\x01g" + "\x00\x00\x00\x00\x00\x00\x00\x07" + "\x00\x00\x00\x02" + "\x00\x04text")
-	c := Commits{restoring: true}
-	require.NoError(t, c.restoreMetadata(stored))
+	c := Groups{Commits: Commits{restoring: true}}
+	require.NoError(t, c.RestoreMetadata(stored))
 	require.Equal(t, metadataRecord{protocol.GroupOffset{Group: "g", Offset: 7, Epoch: 2}, "text"}, c.metadata.byGroup["g"])
-	require.Equal(t, stored, c.saveMetadata(nil))
-	require.Error(t, c.restoreMetadata(stored[:len(stored)-1]))
+	require.Equal(t, stored, c.SaveMetadata(nil))
+	require.Error(t, c.RestoreMetadata(stored[:len(stored)-1]))
 }
 
 func TestCommitMetadataIsBounded(t *testing.T) {
@@ -31,4 +32,19 @@ func TestCommitMetadataIsBounded(t *testing.T) {
 	require.NoError(t, table.admit("0", text))
 	table.moved("0", 1)
 	require.NoError(t, table.admit("g", text))
+}
+
+func TestCommitMetadataStopsGrowingWhenGroupsOverdrawTheBudget(t *testing.T) {
+	memory := budget.New(budget.Unlimited)
+	memory.Clock = func() int64 { return 1 }
+	c, text := ready(), strings.Repeat("x", 1000)
+	c.memory = memory.Open(1, "t")
+	for i := range 100 {
+		c.metadata.set(metadataRecord{protocol.GroupOffset{Group: fmt.Sprint(i)}, text})
+	}
+	c.measure()
+	require.NoError(t, c.admitMetadata("0", text+"x"))
+	memory.SetLimit(50 << 10)
+	require.True(t, budget.IsRefusal(c.admitMetadata("0", text+"x")))
+	require.NoError(t, c.admitMetadata("0", text))
 }

@@ -1,4 +1,4 @@
-package partition
+package commits
 
 import (
 	"errors"
@@ -47,7 +47,7 @@ func (l *log) flush() {
 
 // bench is the commits of a partition on such a log.
 type bench struct {
-	Commits
+	Groups
 	log     log
 	commits atomic.Uint64
 	records atomic.Uint64

@@ -1,0 +1,193 @@
+// Package commits stores the committed offsets and the owners of a partition's consumer groups, with the offsets that
+// open transactions hold for them.
+//
+// Commits are batched: while one OFFSET record is in flight, Commits keeps only the last position of each group, and
+// appends them as one record when the first is committed.
+package commits
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/broker/code"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+	"github.com/millrace-mq/millrace/storage/offset"
+)
+
+// Node is what the groups of all partitions share. It is safe for concurrent use.
+type Node struct {
+	*env.Node
+
+	rosters atomic.Pointer[seam.RosterStore] // nil = there are no classic groups
+
+	mu     sync.Mutex
+	logged map[string]int64 // guarded by mu: steady time at which a refusal was last logged, by the name of the limit
+}
+
+// FenceByRosters makes the partitions refuse commits that bypass the coordinator of a running classic group.
+func (n *Node) FenceByRosters(store seam.RosterStore) { n.rosters.Store(&store) }
+
+// Groups is the consumer groups of a partition. It extends Commits, whose exported methods are released API, and is
+// safe for concurrent use after Attach.
+type Groups struct {
+	Commits
+	served    *served.Log
+	producers Producers
+}
+
+// Producers knows which transactions are open in the partition.
+type Producers interface {
+	// IsOpen reports whether a producer has an open transaction. Only the replay calls it.
+	IsOpen(txn.Producer) bool
+	// WhileOpen calls f and keeps the producer's transaction from ending meanwhile, or returns why none is open.
+	WhileOpen(p txn.Producer, f func() error) error
+}
+
+// Attach prepares a zero Groups.
+func (c *Groups) Attach(n *Node, log *served.Log, a *appender.Appender, producers Producers) {
+	c.Init(&groupLog{Log: log, appender: a}, n.Offsets.Partition(log.Topic.ID(), log.Number), &n.Counts.Commits, &n.Counts.CommitRecords)
+	c.node, c.served, c.producers = n, log, producers
+	c.memory = log.Memory
+	c.opened = n.Clock.Steady()
+}
+
+// groupLog is the partition's CommitLog.
+type groupLog struct {
+	*served.Log
+	appender *appender.Appender
+
+	run [1]storage.Entry // guarded by Commits.mu
+}
+
+// Append appends OFFSET and OWNER records and wakes readers.
+func (l *groupLog) Append(records []byte) (uint64, error) {
+	l.run[0] = storage.Entry{Run: protocol.Run{Bytes: records}}
+	end, err := l.appender.Append(appender.State, true, l.run[:]...)
+	l.run[0] = storage.Entry{}
+	if err != nil {
+		return 0, err
+	}
+	l.WakeTail(false)
+	return end.Index, nil
+}
+
+// Committed returns the next offset that group wants to read, if it has committed one.
+func (c *Groups) Committed(group string) (at uint64, ok bool) {
+	s := c.State(group)
+	if s.Committed == offset.None {
+		return 0, false
+	}
+	return s.Committed, true
+}
+
+// Commit is StartCommit for a group without an owner, and waits for the result.
+func (c *Groups) Commit(ctx context.Context, group string, offset uint64) error {
+	w := make(waitingCommit, 1)
+	c.StartCommit(protocol.GroupOffset{Group: group, Offset: offset}, AnyOffset, w, 0)
+	select {
+	case err := <-w:
+		return err
+	case <-ctx.Done():
+		return c.served.At(errors.Join(protocol.UnknownOutcome, ctx.Err()))
+	}
+}
+
+type waitingCommit chan error
+
+func (w waitingCommit) Committed(_ int, err error) { w <- err }
+
+// StartCommit validates g and starts its commit; see Commits.Start.
+func (c *Groups) StartCommit(g protocol.GroupOffset, mode CommitMode, to Committer, item int) {
+	if err := c.CheckNotClassic(g.Group); err != nil {
+		to.Committed(item, err)
+		return
+	}
+	c.startCommit(g, "", mode, to, item)
+}
+
+func (c *Groups) startCommit(g protocol.GroupOffset, metadata string, mode CommitMode, to Committer, item int) {
+	if err := c.checkCommit(g); err != nil {
+		to.Committed(item, err)
+		return
+	}
+	c.start(g, metadata, mode, to, item)
+}
+
+// checkCommit validates a group's name and offset.
+func (c *Groups) checkCommit(g protocol.GroupOffset) error {
+	if _, err := c.served.Ready(); err != nil {
+		return err
+	}
+	if err := protocol.ValidGroup(g.Group); err != nil {
+		return err
+	}
+	return c.CheckOffset(g)
+}
+
+// CheckOffset refuses an offset beyond the end of a log that is served.
+func (c *Groups) CheckOffset(g protocol.GroupOffset) error {
+	end := c.served.Storage.Visible().Offset
+	if g.Offset <= end {
+		return nil
+	}
+	if err := c.Current(g.Group, g.Epoch); err != nil { // fencing takes precedence
+		return err
+	}
+	return c.served.At(fmt.Errorf("%w: %w", code.ErrCommitBeyondEnd, &storage.RangeError{Offset: g.Offset, Start: c.served.Start(), End: end, Epoch: c.served.Epoch()}))
+}
+
+// Claim is Commits.Claim on a partition that is served.
+func (c *Groups) Claim(group string, epoch uint32, fence func(error)) (*Claim, error) {
+	if _, err := c.served.Ready(); err != nil {
+		return nil, err
+	}
+	if err := protocol.ValidGroup(group); err != nil {
+		return nil, err
+	}
+	return c.Commits.Claim(group, epoch, fence)
+}
+
+// Reposition is Commits.Own on a partition that is served.
+func (c *Groups) Reposition(r *protocol.OwnerRecord, to *uint64) (index uint64, before offset.State, err error) {
+	if _, err := c.served.Ready(); err != nil {
+		return 0, before, err
+	}
+	return c.Own(r, to)
+}
+
+// Owners lists the groups in which a member owns the partition.
+func (c *Groups) Owners() (list []protocol.OwnerRecord) {
+	_, all := c.Snapshot()
+	for i := range all {
+		if all[i].Member != 0 {
+			list = append(list, all[i])
+		}
+	}
+	return list
+}
+
+// Knows reports whether a group has committed in or owned the partition.
+func (c *Groups) Knows(group string) bool {
+	s := c.State(group)
+	return s.Committed != offset.None || s.Owner.Epoch != 0
+}
+
+// CheckNotClassic refuses a commit in a partition that a classic group may be reading. Such a group writes no OWNER
+// records, so epochs do not protect it. No lock of the partition may be held.
+func (c *Groups) CheckNotClassic(group string) error {
+	store := c.node.rosters.Load()
+	if store == nil || !(*store).Roster(group).Reads(c.served.Topic.Name()) || c.State(group).Owner.Member != 0 {
+		return nil
+	}
+	return &protocol.Error{Code: protocol.Fenced, Detail: fmt.Sprintf("group %q has Kafka members that use a custom assignor", group),
+		Hint: "use another group, or stop those members"}
+}

@@ -1,0 +1,98 @@
+package commits
+
+import (
+	"github.com/millrace-mq/millrace/internal/message/txn"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Restoring reports whether the partition is opening: BeginRestore was called, and EndRestore was not.
+func (c *Groups) Restoring() bool { return c.restoring }
+
+// Restore reads the offsets and owners of a checkpoint.
+func (c *Groups) Restore(offsets []byte, owners [][]byte) error {
+	if err := c.restoreOffsets(offsets); err != nil {
+		return err
+	}
+	for _, b := range owners {
+		if err := c.replayOwner(b); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Replay applies an OFFSET, OWNER, OFFSET_METADATA, TXN_PENDING or TXN_END record.
+func (c *Groups) Replay(f protocol.Frame) error {
+	switch f.Opcode() {
+	case protocol.ControlOffset:
+		c.At(f.Index())
+		return protocol.DecodeGroupOffsets(f.Body(), func(g protocol.GroupOffset) { c.replayOffset(g, f.Key()) })
+	case protocol.ControlOwner:
+		return c.At(f.Index()).replayOwner(f.Body())
+	case protocol.ControlOffsetMetadata:
+		return c.At(f.Index()).replayMetadata(f)
+	}
+	return c.replayPending(f)
+}
+
+// ReplayFloor notes the input of a TXN record, if that is an offset. Replay of the input follows.
+func (c *Groups) ReplayFloor(input protocol.Frame) error {
+	if input.Opcode() != protocol.ControlOffset || !c.restoring {
+		return nil
+	}
+	return protocol.DecodeGroupOffsets(input.Body(), c.setFloor)
+}
+
+func (c *Commits) replayOwner(body []byte) error {
+	var r protocol.OwnerRecord
+	if err := r.Decode(body); err != nil {
+		return err
+	}
+	c.RestoreOwner(&r)
+	return nil
+}
+
+// replayOffset replays one position of an OFFSET or OFFSET_METADATA record with that key.
+func (c *Commits) replayOffset(g protocol.GroupOffset, key []byte) {
+	switch {
+	case !c.restoring:
+	case string(key) == transactionKey:
+		c.applyPending(g)
+	case string(key) == monotonicKey:
+		c.RestoreOffset(g)
+	default:
+		c.RestoreOffset(g)
+		c.pending.supersede(g.Group)
+	}
+}
+
+// replayPending replays a TXN_PENDING or TXN_END record.
+func (c *Groups) replayPending(f protocol.Frame) error {
+	if !c.restoring {
+		return nil
+	}
+	if f.Opcode() == protocol.ControlTxnEnd {
+		var end txn.End
+		err := end.Decode(f.Body())
+		c.pending.end(&end)
+		return err
+	}
+	var r txn.Pending
+	if err := r.Decode(f.Body()); err != nil {
+		return err
+	}
+	if c.producers.IsOpen(r.Producer) { // otherwise its TXN_BEGIN record was removed, and nothing would end it
+		c.At(f.Index())
+		c.RestorePending(r)
+	}
+	return nil
+}
+
+// DropPending forgets the pending offsets of a producer during the replay.
+func (c *Groups) DropPending(p txn.Producer) { c.pending.end(&txn.End{Producer: p}) }
+
+// RestorePending enters a pending offset, and keeps its group's place among the partition's MaxGroups.
+func (c *Groups) RestorePending(r txn.Pending) {
+	c.obtain(r.Group)
+	c.pending.add(r)
+}
