@@ -242,7 +242,7 @@ func (b *Broker) startWorkers() {
 	}()
 	go func() {
 		defer b.joined.Done()
-		b.rt.RunDeadLetters(ctx)
+		b.rt.DeadLetters.Run(ctx)
 	}()
 	go func() {
 		defer b.joined.Done()

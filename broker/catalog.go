@@ -16,7 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/catalog"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/binding"
 	"github.com/millrace-mq/millrace/internal/message/groupcall"
@@ -76,7 +76,7 @@ type topicCatalog interface {
 	// call has the leader of partition n serve r.
 	call(ctx context.Context, t *Topic, n uint32, r *leaderRequest) (leaderReply, error)
 	relay(ctx context.Context, to txn.Target, d *txn.Delivery) error // a partition.Relay
-	letters(t, source *Topic) partition.DeadLetterTopic
+	letters(t, source *Topic) letters.Topic
 	letterMark(p *Partition) uint64 // where the dead letters in p end
 }
 

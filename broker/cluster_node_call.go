@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/leadercall"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/internal/message/nodeop"
@@ -65,7 +66,7 @@ type leaderRequest struct {
 	Confirm bool `json:"confirm,omitempty"` // opOwnerEpoch: a former leader must not answer that nothing is pending
 
 	Position protocol.Position     `json:"position,omitzero"`
-	Letters  partition.LetterQuery `json:"letters,omitzero"`
+	Letters  letters.LetterQuery   `json:"letters,omitzero"`
 	Death    partition.Death       `json:"death,omitzero"`
 	Share    protocol.Run          `json:"share,omitzero"`
 	Source   partition.ShareSource `json:"source,omitzero"`
@@ -230,12 +231,12 @@ func (l clusterLetters) End(ctx context.Context, n uint32) (uint64, error) {
 	return reply.Offset, err
 }
 
-func (l clusterLetters) Find(ctx context.Context, n uint32, q *partition.LetterQuery) ([]uint64, error) {
+func (l clusterLetters) Find(ctx context.Context, n uint32, q *letters.LetterQuery) ([]uint64, error) {
 	reply, err := l.call(ctx, letterTimeout, n, leaderRequest{Op: opFindLetters, Letters: *q})
 	return reply.Found, err
 }
 
-func (l clusterLetters) Append(ctx context.Context, n uint32, q *partition.LetterQuery, frames []byte) (bool, error) {
+func (l clusterLetters) Append(ctx context.Context, n uint32, q *letters.LetterQuery, frames []byte) (bool, error) {
 	reply, err := l.call(ctx, letterTimeout, n, leaderRequest{Op: opAppendLetters, Letters: *q, frames: frames})
 	return reply.Appended, err
 }

@@ -7,7 +7,9 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -26,24 +28,24 @@ func (t topicHooks) DeadLetterMark(target string, from uint32) uint64 {
 		return 0
 	}
 	parts := v.Partitions()
-	return t.broker.catalog.letterMark(parts[partition.LetterPartition(from, len(parts))])
+	return t.broker.catalog.letterMark(parts[letters.Partition(from, len(parts))])
 }
 
 func (m *clusterNode) letterMark(p *Partition) uint64 {
 	end, _ := p.topic.letterEnds.Load(p.number)
 	offset, _ := end.(uint64)
-	return partition.LetterMark(p.topic.id, p.number, max(offset, p.Visible().Offset))
+	return letters.Mark(p.topic.id, p.number, max(offset, p.Visible().Offset))
 }
 
 func (standalone) letterMark(p *Partition) uint64 {
 	if log := p.core.Log(); log != nil {
-		return partition.LetterMark(p.topic.id, p.number, log.Durable().Offset)
+		return letters.Mark(p.topic.id, p.number, log.Durable().Offset)
 	}
 	return 0
 }
 
 // DeadLetterTopic returns the topic for t's dead letters, and creates it and its subscription if needed.
-func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (partition.DeadLetterTopic, error) {
+func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (letters.Topic, error) {
 	b := t.broker
 	to, err := b.Topic(name)
 	if errors.Is(err, ErrUnknownTopic) {
@@ -67,7 +69,7 @@ func (t topicHooks) DeadLetterTopic(ctx context.Context, name string) (partition
 	if _, err := to.noteOrigin(t.Topic); err != nil {
 		return nil, err
 	}
-	spec := protocol.SubscriptionSpec{Name: partition.DeadLetterSubscription, From: protocol.Start, DeadLetter: protocol.NoDeadLetter}
+	spec := protocol.SubscriptionSpec{Name: queuesettings.DeadLetterQueue, From: protocol.Start, DeadLetter: protocol.NoDeadLetter}
 	if _, _, err := to.subscribe(ctx, &spec, true); err != nil && !errors.Is(err, protocol.Exists) { // Exists: a user gave it other settings
 		return nil, err
 	}
@@ -82,7 +84,7 @@ func (t topicHooks) LetterFate(ctx context.Context, name string, d partition.Dea
 	}
 	asked := map[uint32]bool{}
 	for partitions := len(holder.Partitions()); partitions > 0; partitions-- {
-		n := partition.LetterPartition(d.Source.Partition, partitions)
+		n := letters.Partition(d.Source.Partition, partitions)
 		if asked[n] {
 			continue
 		}
@@ -98,10 +100,10 @@ func (t topicHooks) LetterFate(ctx context.Context, name string, d partition.Dea
 	return partition.LetterFate{}, nil
 }
 
-func (m *clusterNode) letters(t, source *Topic) partition.DeadLetterTopic {
+func (m *clusterNode) letters(t, source *Topic) letters.Topic {
 	return clusterLetters{t, t.meta.Load(), source.meta.Load()}
 }
-func (standalone) letters(t, source *Topic) partition.DeadLetterTopic {
+func (standalone) letters(t, source *Topic) letters.Topic {
 	return localLetters{t.id, t.Partitions(), source}
 }
 
@@ -119,13 +121,13 @@ func (l localLetters) End(_ context.Context, n uint32) (uint64, error) {
 	return partition.Uncommitted(l.parts[n].core.Stretch(false)).Resolve(protocol.End)
 }
 
-func (l localLetters) Find(ctx context.Context, n uint32, q *partition.LetterQuery) ([]uint64, error) {
+func (l localLetters) Find(ctx context.Context, n uint32, q *letters.LetterQuery) ([]uint64, error) {
 	if r := l.from.restored; r != nil && int(q.Source.Partition) < len(r.DyingEnds) {
 		q.Restored, q.RestoredEnd = r.At, r.DyingEnds[q.Source.Partition]
 	}
 	return l.parts[n].core.FindLetters(ctx, q)
 }
 
-func (l localLetters) Append(ctx context.Context, n uint32, q *partition.LetterQuery, frames []byte) (bool, error) {
+func (l localLetters) Append(ctx context.Context, n uint32, q *letters.LetterQuery, frames []byte) (bool, error) {
 	return l.parts[n].core.AppendLetters(ctx, q, frames)
 }

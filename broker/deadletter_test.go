@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/vfs"
 )
@@ -73,7 +74,7 @@ func TestLettersOfLargeMessagesGoInBatchesOfBytes(t *testing.T) {
 		for i := range n {
 			values = append(values, fmt.Sprintf("%2d%s", i, strings.Repeat("x", size)))
 		}
-		release := b.rt.HoldDeadLetters()
+		release := b.rt.DeadLetters.Hold()
 		p := obtain(t, b, "t")
 		for _, v := range values {
 			publish(t, p, v)
@@ -125,7 +126,7 @@ func TestSearchOfTheDeadLettersWaitsForWhatIsWritten(t *testing.T) {
 		b := open(t, o)
 		p, dig := dieAll(t, b, "a")
 		dead := obtain(t, b, "t.dlq")
-		_, err := b.CreateSubscription(context.Background(), "t.dlq", group(partition.DeadLetterSubscription), 0)
+		_, err := b.CreateSubscription(context.Background(), "t.dlq", group(queuesettings.DeadLetterQueue), 0)
 		require.NoError(t, err)
 		require.NoError(t, partition.Inspect(p.core).Rebuild()) // as at a start
 		_, err = dead.Append(entry(t, "busy"), false)

@@ -87,7 +87,7 @@ func (b *Broker) Tick() (more bool) { return b.rt.Tick() }
 
 // Bury moves every pending dead letter to its topic, and reports whether some could not be moved now. The broker
 // calls it by itself.
-func (b *Broker) Bury(ctx context.Context) (left bool) { return b.rt.DeadLetter(ctx) }
+func (b *Broker) Bury(ctx context.Context) (left bool) { return b.rt.DeadLetters.Move(ctx) }
 
 // Compact runs every queued compaction. The broker calls it by itself.
 func (b *Broker) Compact(ctx context.Context) { b.rt.Compact(ctx) }

@@ -112,12 +112,12 @@ func TestMessageWhoseConsumersDieIsDeliveredAsOftenAsItMayBe(t *testing.T) {
 		}
 		until(t, "moved", func() bool { return account(t, p, "g").Dead == 1 })
 		require.Equal(t, protocol.QueueCounts{Accepted: 2, Acked: 1, Dead: 1}, account(t, p, "g"))
-		require.Equal(t, map[string]string{"fails": "5"}, letters(t, b, "t.dlq"))
+		require.Equal(t, map[string]string{"fails": "5"}, storedLetters(t, b, "t.dlq"))
 	})
 }
 
-// letters reads dead letters: value and attempts. Each is there once.
-func letters(t testing.TB, b *Broker, name string) map[string]string {
+// storedLetters reads dead letters: value and attempts. Each is there once.
+func storedLetters(t testing.TB, b *Broker, name string) map[string]string {
 	t.Helper()
 	list := map[string]string{}
 	require.NoError(t, obtain(t, b, name).eachRecord(context.Background(), 0, func(r *protocol.Record) {
@@ -131,7 +131,7 @@ func letters(t testing.TB, b *Broker, name string) map[string]string {
 // dieAll makes a topic whose messages from first on are all dying, and holds the burials up.
 func dieAll(t testing.TB, b *Broker, values ...string) (p *Partition, dig func()) {
 	t.Helper()
-	dig = sync.OnceFunc(b.rt.HoldDeadLetters())
+	dig = sync.OnceFunc(b.rt.DeadLetters.Hold())
 	t.Cleanup(dig)
 	p = obtain(t, b, "t")
 	publish(t, p, values...)
@@ -162,7 +162,7 @@ func TestDeadLettersThatWereDeletedMeanwhileAreMadeAgain(t *testing.T) {
 				}
 				dig()
 				until(t, "moved", func() bool { return account(t, p, "g").Dead == 11 })
-				require.Equal(t, map[string]string{"x": "1", "y": "1", "z": "1"}, letters(t, b, "t.dlq"))
+				require.Equal(t, map[string]string{"x": "1", "y": "1", "z": "1"}, storedLetters(t, b, "t.dlq"))
 			})
 		})
 	}
@@ -236,7 +236,7 @@ func TestDyingMessagesStayUntilTheirLettersCanBeWritten(t *testing.T) {
 					p = obtain(t, b, "t")
 				}
 				until(t, "moved", func() bool { b.Bury(context.Background()); return account(t, p, "g").Dead == 4 })
-				require.Equal(t, want, letters(t, b, "t.dlq"))
+				require.Equal(t, want, storedLetters(t, b, "t.dlq"))
 			})
 		})
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 	"github.com/millrace-mq/millrace/storage/vfs"
@@ -172,7 +173,7 @@ func TestMessageThatFailsEachTimeIsADeadLetterOnce(t *testing.T) {
 			got, _ := rec.Headers.Get(name)
 			require.Equal(t, want, string(got), name)
 		}
-		require.Equal(t, protocol.QueueCounts{Accepted: 1, Ready: 1}, account(t, dead, partition.DeadLetterSubscription))
+		require.Equal(t, protocol.QueueCounts{Accepted: 1, Ready: 1}, account(t, dead, queuesettings.DeadLetterQueue))
 		require.Equal(t, protocol.QueueCounts{Accepted: 2, Leased: 1, Dead: 1}, account(t, p, "g"))
 	})
 }

@@ -6,7 +6,7 @@
 package letter
 
 import (
-	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/protocol"
@@ -29,21 +29,21 @@ const (
 )
 
 // Source is the queue that a dead letter comes from.
-type Source = partition.LetterSource
+type Source = letters.LetterSource
 
 // Mark encodes a position in a dead-letter topic.
 func Mark(topic uint64, number uint32, offset uint64) uint64 {
-	return partition.LetterMark(topic, number, offset)
+	return letters.Mark(topic, number, offset)
 }
 
 // Place is the dead-letter partition for partition source.
 func Place(source uint32, partitions int) uint32 {
-	return partition.LetterPartition(source, partitions)
+	return letters.Partition(source, partitions)
 }
 
 // Places adds to from the partitions and offsets at which letters newer than mark may start.
 func Places(from map[uint32]uint64, topic uint64, partitions int, source uint32, mark uint64) {
-	partition.LetterRanges(from, topic, partitions, source, mark)
+	letters.Ranges(from, topic, partitions, source, mark)
 }
 
 // Record returns a copy of the record at offset in f.

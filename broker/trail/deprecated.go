@@ -8,14 +8,14 @@ package trail
 import (
 	"context"
 
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/partition/traces"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
 // Source is a log to trace messages in.
-type Source = partition.TraceSource
+type Source = traces.TraceSource
 
 // Records flushes the log and calls f for every readable record from offset on.
 func Records(ctx context.Context, log *storage.Log, offset uint64, f func(*protocol.Record)) error {

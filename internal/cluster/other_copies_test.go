@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/client"
 	"github.com/millrace-mq/millrace/internal/broker/partition"
+	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/cluster"
 	"github.com/millrace-mq/millrace/internal/testenv"
 	"github.com/millrace-mq/millrace/internal/testenv/clustertest"
@@ -118,7 +119,7 @@ func TestSearchForLettersDoesNotSkipATruncatedFile(t *testing.T) {
 		require.NoError(t, f.Truncate(10))
 		require.NoError(t, f.Close())
 
-		_, err = partition.Core(p).FindLetters(t.Context(), &partition.LetterQuery{Offsets: []uint64{0}})
+		_, err = partition.Core(p).FindLetters(t.Context(), &letters.LetterQuery{Offsets: []uint64{0}})
 		require.ErrorContains(t, err, "file ends")
 	})
 }

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 )
@@ -22,7 +23,7 @@ type ShareSource struct {
 // AsSource describes the partition as the source of a transaction with that input, to a target in a topic.
 func AsSource(p *Partition, in *txn.Input, topic string) ShareSource {
 	consumes := len(in.Acks) > 0 || in.Name != "" && in.To != in.From
-	redrives := in.Name == DeadLetterSubscription // that starts new work
+	redrives := in.Name == queuesettings.DeadLetterQueue // that starts new work
 	if !consumes || redrives {
 		return ShareSource{}
 	}

@@ -34,7 +34,7 @@ func (p *Partition) sections() []checkpoint.Section {
 		{Tag: prioritiesSection, Save: p.state.savePriorities, Restore: func([]byte) error { return nil }},
 
 		// 12: where the records of traces are
-		{Tag: 12, Save: p.saveTraceIndex, Restore: p.state.restoreTraceIndex},
+		{Tag: 12, Save: traceHost{p}.saveIndex, Restore: p.state.restoreTraceIndex},
 
 		// 13: recurring schedules in chunks, in place of section 3
 		{Tag: 13, Save: p.state.cron.saveChunked, Restore: func(b []byte) error { return p.state.cron.restoreChunked(b, p.loaderOfChunks()) }},

@@ -227,7 +227,7 @@ func (c *Consumer) lease(log *storage.Log, credit int, drawn *permit, filter que
 		return dst, 0, met, p.noteRefused(q.generation, activity.OfDelivery, err)
 	}
 	if dying {
-		p.rt.deadLetters.pending.Put(p)
+		p.rt.DeadLetters.Request(p.letterSender)
 	}
 	if len(st.leases.Grants) > 0 {
 		c.next = st.leases.Grants[len(st.leases.Grants)-1].End()
@@ -278,7 +278,7 @@ func (c *Consumer) Settle(items []protocol.SettleItem, reply *protocol.SettleRep
 	}
 	now, timed := st.now, st.meters != nil && p.rt.Counts.Settles.Load()%env.TimedOneOf == 0
 	st.record.Generation = q.generation
-	q.machine.Mark = p.deadLetterMark(q)
+	q.machine.Mark = q.deadLetterMark()
 	leased := int64(0)
 	for i := range items {
 		if i == 0 || items[i].Lease != items[i-1].Lease {
@@ -347,7 +347,7 @@ func (p *Partition) appendSettled(log *storage.Log, q *queueState) (index uint64
 	index, err = p.appendRecords(log, p.served.VisibleWhenDurable())
 	if dying && err == nil {
 		boundary.Reached("dying-appended")
-		p.rt.deadLetters.pending.Put(p)
+		p.rt.DeadLetters.Request(p.letterSender)
 	}
 	return index, err == nil && q.machine.Ready() > 0, err
 }

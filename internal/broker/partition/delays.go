@@ -41,7 +41,7 @@ func (st *state) AppendReplacement(ticket uint64, record []byte) (uint64, error)
 		return 0, err
 	}
 	st.mentionTicket(ticket) // wakes those who wait for the job
-	st.indexMentions(index, index)
+	st.mentions.Store(index, index)
 	return index, nil
 }
 

@@ -9,7 +9,7 @@
 // # Parts
 //
 // Partition takes the locks and appends. The state and the rules of each feature have their own type: ids.Window,
-// delays.Queue and transactions do not refer to the partition; cronState, letterSender and retention call it.
+// delays.Queue and transactions do not refer to the partition; cronState and retention call it.
 //
 // # Terms
 //
@@ -22,9 +22,9 @@
 // A goroutine takes locks in this order, and may skip any:
 //
 //  1. retention.turn, or compactor.turn, or timer.turn, or cronPublisher.turn
-//  2. deadLetters.turn
+//  2. letters.Mover.turn
 //  3. the broker's locks: originWatch.mu, Broker.admin, subscriptions.mu
-//  4. Partition.saving, or Partition.receiving
+//  4. Partition.saving, or letters.Receiver.turn
 //  5. state.mu
 //  6. producers.mu
 //  7. Commits.mu
@@ -48,15 +48,6 @@
 // new messages wake only the first consumer, which takes its share and wakes the next if more is ready. When a
 // connection ends, its leases last for LeaveGrace, and a consumer that reconnects with the same number resumes them.
 // Lease ids include the term, so they do not repeat even if a failover loses a LEASE record.
-//
-// # Dead-lettering
-//
-// A message gets exactly one letter, in three steps: commit a SETTLE record that marks it dying, commit its letter
-// in the target, and append a SETTLE record that marks it dead. The first record stores where the target ended. If
-// a crash, a failover or an error interrupts the steps, the next attempt searches the target from there before it
-// appends. In a cluster, the request of a deposed leader may also arrive late. So the source reads the target's end,
-// confirms its own leadership, and sends that end with the letters; the target searches from there and appends under
-// one lock.
 //
 // # Transactions
 //

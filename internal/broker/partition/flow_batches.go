@@ -88,7 +88,7 @@ func (st *state) applyCancellation(c *flow.Cancellation) {
 	if q := st.queues[c.Generation]; q != nil {
 		parent := c.Layout.Parent
 		q.batches.Cancel(parent, c.Reason)
-		st.mention(&q.worked, parent, parent)
+		st.mentions.Add(&q.worked, parent, parent)
 		q.noteChange(jobwire.OffsetsEnded, parent, parent+1)
 	}
 }

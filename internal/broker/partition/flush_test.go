@@ -97,7 +97,7 @@ func markFirstDead(ctx context.Context, p *Partition) error {
 	_, _, err := p.appendSettled(p.log, q)
 	dying := q.machine.Dying(1, nil)
 	p.unlockState(q)
-	return errors.Join(err, p.markDead(ctx, q, dying))
+	return errors.Join(err, letterHost{p}.MarkDead(ctx, q.generation, dying))
 }
 
 // statusOfCancelledJob asks for the status while the cancellation is being flushed, as on a durable topic.

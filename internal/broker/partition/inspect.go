@@ -64,7 +64,7 @@ func (i Inspector) Rebuild() error {
 }
 
 // HoldDeadLetters keeps dying messages from getting their letters until release is called.
-func (i Inspector) HoldDeadLetters() (release func()) { return i.p.rt.HoldDeadLetters() }
+func (i Inspector) HoldDeadLetters() (release func()) { return i.p.rt.DeadLetters.Hold() }
 
 // Thaw makes the partition's timers act as if the process had been frozen until now.
 func (i Inspector) Thaw() { i.p.rt.suspension.Tick(time.Unix(0, 0)) }

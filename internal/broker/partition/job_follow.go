@@ -14,10 +14,12 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/code"
 	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -152,7 +154,7 @@ func isOutage(err error) bool {
 
 // Death describes a dead job to the topic that has its letter.
 type Death struct {
-	Source LetterSource
+	Source letters.LetterSource
 	Offset uint64
 	At     int64 // when the queue recorded that the letter is stored, in ns since 1970
 }
@@ -275,7 +277,7 @@ func FindLetterFate(ctx context.Context, p *Partition, d Death) (fate LetterFate
 			return fate, seam.ErrNotLeader
 		}
 	}
-	letter := jobSearch{part: p, log: log, queue: DeadLetterSubscription}
+	letter := jobSearch{part: p, log: log, queue: queuesettings.DeadLetterQueue}
 	err = logread.ScanRecordsNear(ctx, log, d.At, func(r *protocol.Record) bool {
 		if offset, mine := d.Source.Offset(r.Headers); mine && offset == d.Offset {
 			_, own := deadheader.Split(r.Headers)

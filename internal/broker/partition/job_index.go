@@ -11,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/meta"
 	"github.com/millrace-mq/millrace/internal/broker/partition/checkpoint"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/partition/traces"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -19,29 +20,9 @@ import (
 // A job's status finds its records through two kinds of index: queueState.worked has the SETTLE records of each
 // offset, and state.tickets the frame that fired or cancelled each ticket. Both are guarded by state.mu.
 
-// mention says that the records being appended are about some keys of an index.
-type mention struct {
-	index       *logindex.Index
-	first, last uint64
-}
-
-// mention notes keys for the next call of indexMentions.
-func (st *state) mention(x *logindex.Index, first, last uint64) {
-	if n := len(st.mentions); n > 0 {
-		if m := &st.mentions[n-1]; m.index == x && x.Block(m.first) <= x.Block(first) && x.Block(last) <= x.Block(m.last) {
-			return
-		}
-	}
-	st.mentions = append(st.mentions, mention{x, first, last})
-}
-
 // mentionOutcomes mentions the messages of a SETTLE record for traces, and those that failed or ended for their status.
 func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
-	for i := range items {
-		if it := &items[i]; it.Records > 0 {
-			st.mention(&st.traces.offsets, traceKey(it.Base), traceKey(it.End()-1))
-		}
-	}
+	st.traces.MentionOutcomes(&st.mentions, items)
 	for i := 0; i < len(items) && len(q.progress) > 0; i++ {
 		if it := &items[i]; it.Verb != protocol.SettledExtended {
 			q.forgetProgress(it.Base, it.End())
@@ -50,7 +31,7 @@ func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
 	for i := range items {
 		q.noteLimit(&items[i])
 		if it := &items[i]; it.Records > 0 && stateAfter(it.Verb) != protocol.StateAny {
-			st.mention(&q.worked, it.Base, it.End()-1)
+			st.mentions.Add(&q.worked, it.Base, it.End()-1)
 			if stateAfter(it.Verb) != protocol.StateRetrying {
 				q.noteChange(jobwire.OffsetsEnded, it.Base, it.End())
 				q.batches.Ended(it.Base, it.End())
@@ -64,17 +45,9 @@ func (st *state) mentionOutcomes(q *queueState, items []protocol.Settled) {
 
 // mentionTicket mentions a ticket of a CANCEL record.
 func (st *state) mentionTicket(ticket uint64) {
-	st.mention(&st.tickets, ticket, ticket)
-	st.mention(&st.traces.tickets, ticket, ticket)
+	st.mentions.Add(&st.tickets, ticket, ticket)
+	st.traces.MentionTicket(&st.mentions, ticket)
 	st.noteTicket(ticket)
-}
-
-// indexMentions records that the mentions are in the frames first to last.
-func (st *state) indexMentions(first, last uint64) {
-	for _, m := range st.mentions {
-		m.index.Add(m.first, m.last, logindex.Range{First: first, Last: last})
-	}
-	st.mentions = st.mentions[:0]
 }
 
 // saveJobIndexes appends the checkpoint section. A partition with few jobs needs none, since it can read all their
@@ -91,8 +64,7 @@ func (p *Partition) saveJobIndexes(dst []byte) []byte {
 	if first > 0 && st.tickets.Len() > 0 { // a ticket can be cancelled before the first message
 		st.tickets.Trim(firstRecord(p.log, first))
 	}
-	st.traces.offsets.Trim(first)
-	st.traces.tickets.Trim(first)
+	st.traces.Trim(first)
 	needed := false
 	for _, q := range st.queues {
 		q.worked.Trim(first)
@@ -125,10 +97,7 @@ func (st *state) assumeNoJobIndexes() {
 	if st.built > 0 {
 		return
 	}
-	st.traces = traceIndex{unindexed: st.saved.index}
-	if len(st.removed) > 0 {
-		st.traces.lastRemoval = st.saved.index
-	}
+	st.traces = traces.UnknownUpTo(st.saved.index, len(st.removed) > 0)
 	st.tickets = logindex.Unknown(st.saved.index, st.saved.index)
 	for _, q := range st.queues {
 		q.worked = logindex.Unknown(q.machine.End(), st.saved.index)

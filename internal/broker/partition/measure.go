@@ -3,6 +3,7 @@ package partition
 import (
 	"github.com/millrace-mq/millrace/broker/metrics"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -22,7 +23,7 @@ func (p *Partition) Flow() *metrics.Flow { return p.appender.Flow }
 
 // oldestReady is the append time of the oldest ready message; 0 if there is none, or for dead letters. state.mu is held.
 func (q *queueState) oldestReady(log *storage.Log) int64 {
-	if at, ok := q.machine.OldestReady(); ok && q.spec.Name != DeadLetterSubscription {
+	if at, ok := q.machine.OldestReady(); ok && q.spec.Name != queuesettings.DeadLetterQueue {
 		return logread.AppendedAt(log, at)
 	}
 	return 0

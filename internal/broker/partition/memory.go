@@ -32,7 +32,7 @@ func Memory(p *Partition) *budget.Account { return p.memory }
 // measureSmallState reports the state that grows slowly, and is therefore not reported at each change. state.mu is held.
 func (p *Partition) measureSmallState() {
 	st := &p.state
-	queues, indexes := int64(0), st.tickets.Memory()+st.traces.offsets.Memory()+st.traces.tickets.Memory()
+	queues, indexes := int64(0), st.tickets.Memory()+st.traces.Memory()
 	for _, q := range st.queues {
 		queues += QueueMemory + consumerMemory*int64(len(q.consumers)+q.workers.absent)
 		queues += progressMemory * int64(len(q.progress))
@@ -67,8 +67,7 @@ func (p *Partition) releaseMemory() {
 	st.frames = nil
 	if p.memory.Overdrawn(budget.JobIndexes) {
 		st.tickets.Coarsen()
-		st.traces.offsets.Coarsen()
-		st.traces.tickets.Coarsen()
+		st.traces.Coarsen()
 		for _, q := range st.queues {
 			q.worked.Coarsen()
 		}

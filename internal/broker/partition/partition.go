@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
+	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/protocol"
@@ -44,7 +45,8 @@ type Partition struct {
 
 	stateBroken atomic.Pointer[error] // a copy of state.broken, so that health checks take no lock
 
-	receiving env.LongLock // held while dead letters are searched for and appended
+	letterSender   *letters.Sender
+	letterReceiver *letters.Receiver
 
 	trimPending atomic.Bool // the segments of the last TRIM record may still exist
 
@@ -92,7 +94,8 @@ func New(rt *Runtime, t Topic, n, ownerEpoch uint32) *Partition {
 	p.served.Scope = env.Scope{Node: rt.Node, Topic: t, Number: n, Memory: p.memory}
 	p.appender = appender.New(&p.served, &rt.Disk, func() { rt.urgent.Put(p) })
 	p.saving = env.NewLongLock()
-	p.receiving = env.NewLongLock()
+	p.letterSender = letters.NewSender(&p.served, letterHost{p})
+	p.letterReceiver = letters.NewReceiver(&p.served, letterHost{p})
 	p.retention = retention{part: p, turn: env.NewLongLock()}
 	p.schema = schema.Checker{Scope: &p.served.Scope, Topic: t, Shared: &rt.Validation, Flow: p.Flow}
 	p.state.part = p

@@ -75,7 +75,7 @@ func (q *queueState) advanceAndExpire(log *storage.Log, now int64) (seen storage
 	st := &q.part.state
 	seen = q.part.Stable()
 	q.extend(seen.Offset)
-	q.machine.Mark = q.part.deadLetterMark(q)
+	q.machine.Mark = q.deadLetterMark()
 	st.record.Generation = q.generation
 	if q.backfill != nil {
 		return seen

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/broker/queue"
 	"github.com/millrace-mq/millrace/internal/broker/batches"
 	"github.com/millrace-mq/millrace/internal/broker/budget"
 	"github.com/millrace-mq/millrace/internal/broker/meta"
@@ -64,22 +63,6 @@ func readDyingSteps(log *storage.Log, offsets []uint64) (steps []dyingStep, err 
 		steps = append(steps, s)
 	}
 	return steps, nil
-}
-
-// recordDeadSteps appends the DEAD_STEPS record for the steps among some dying jobs. state.mu is not held.
-func (q *queueState) recordDeadSteps(dying []queue.Dying) error {
-	p := q.part
-	steps, err := readDyingSteps(p.log, offsetsOf(dying))
-	if err != nil || len(steps) == 0 {
-		return err
-	}
-	if _, err := p.openServedForChange(); err != nil {
-		return err
-	}
-	defer p.unlockState(q)
-	q.logDeaths(steps)
-	_, _, err = p.appendSettled(p.log, q)
-	return err
 }
 
 // logDeaths leaves the DEAD_STEPS record of the steps that have none in state.out. state.mu is held.

@@ -100,7 +100,7 @@ func (c relocation) Append(records []byte, frames int, reserve bool) (uint64, er
 	index := end.Index - uint64(frames)
 	return end.Index, logread.EachFrame(records, func(f protocol.Frame) error {
 		index++
-		st.traces.noteSchedule(protocol.TicketOf(f), index)
+		st.traces.NoteSchedule(protocol.TicketOf(f), index)
 		return nil
 	})
 }

@@ -104,7 +104,7 @@ func (p *Partition) finishReplay(log *storage.Log) {
 		q.reportMemory()
 		if len(q.machine.Dying(1, nil)) > 0 {
 			q.lettersMayExist.Store(true)
-			p.rt.deadLetters.pending.Put(p)
+			p.rt.DeadLetters.Request(p.letterSender)
 		}
 	}
 	st.findTwins()
@@ -198,7 +198,7 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 			q.cover(storage.End{Offset: f.Header().Offset(), Index: f.Index()})
 			st.leases.Deadline = wall.Until(st.leases.Deadline, at, st.now)
 			q.machine.ApplyLease(&st.leases, at)
-			st.mentionLeases()
+			st.traces.MentionLeases(&st.mentions, st.leases.Grants)
 		}
 	case protocol.ControlSettle:
 		if err := st.record.Decode(f.Body()); err != nil {
@@ -251,7 +251,7 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 		return st.cron.replay(f)
 	case protocol.ControlSchedule:
 		st.delays.ApplySchedule(f)
-		st.traces.noteSchedule(protocol.TicketOf(f), f.Index())
+		st.traces.NoteSchedule(protocol.TicketOf(f), f.Index())
 	case protocol.ControlCancel:
 		var r protocol.CancelRecord
 		if err := r.Decode(f.Body()); err != nil {
@@ -260,7 +260,7 @@ func (p *Partition) replay(log *storage.Log, f protocol.Frame) error {
 		st.delays.ApplyCancel(&r)
 		st.mentionTicket(r.Index)
 	}
-	st.indexMentions(f.Index(), f.Index())
+	st.mentions.Store(f.Index(), f.Index())
 	return nil
 }
 
@@ -277,7 +277,8 @@ func (p *Partition) rebuildState(log *storage.Log) (err error) {
 	st.built++
 	st.cron.reset()
 	st.queues, st.expires, st.out = make(map[uint32]*queueState), false, st.out[:0]
-	st.record.Items, st.mentions = st.record.Items[:0], st.mentions[:0]
+	st.record.Items = st.record.Items[:0]
+	st.mentions.Reset()
 	st.delays.Reset(p.rt.Now())
 	index, body, err := log.LoadCheckpoint()
 	if err == nil && index != 0 {

@@ -377,7 +377,7 @@ func (p *Partition) expireForRetention(ctx context.Context, log *storage.Log, en
 		q.wakeNext(true)
 	}
 	boundary.Reached("retired")
-	p.rt.DeadLetter(ctx)
+	p.rt.DeadLetters.Move(ctx)
 	p.lockState()
 	defer p.unlockState()
 	for q, floor := range floors {

@@ -10,34 +10,35 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
 	"github.com/millrace-mq/millrace/internal/broker/partition/commits"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
 	"github.com/millrace-mq/millrace/internal/broker/partition/schema"
 	"github.com/millrace-mq/millrace/internal/broker/seam"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
 )
 
 // Runtime is the state that all partitions of a broker share: counters, the offset table, and the work lists of
-// the background loops. It starts no goroutine; the broker runs RunScheduler, RunBackfills, RunDeadLetters, RunCron,
+// the background loops. It starts no goroutine; the broker runs RunScheduler, RunBackfills, DeadLetters.Run, RunCron,
 // RunRelays and RunCompactor.
 //
 // Ownership: safe for concurrent use.
 type Runtime struct {
 	*env.Node
-	Disk       appender.DiskHealth
-	Groups     commits.Node
-	Validation schema.Memory
+	Disk        appender.DiskHealth
+	Groups      commits.Node
+	Validation  schema.Memory
+	DeadLetters *letters.Mover
 
-	scheduler   *scheduler
-	suspension  suspend.Detector       // of the process; RunScheduler runs it
-	backfills   *wait.Pool[*Partition] // partitions that may have a queue to backfill
-	deadLetters deadLetters
-	cron        cronPublisher
-	compactor   *compactor
-	urgent      *wait.Pool[*Partition]
-	preparing   chan struct{} // a semaphore of MaxPreparations
-	relays      relays
-	expired     lostWork
-	discarded   lostWork
-	queuePeers  atomic.Pointer[seam.QueuePeers] // nil = each partition decides alone
+	scheduler  *scheduler
+	suspension suspend.Detector       // of the process; RunScheduler runs it
+	backfills  *wait.Pool[*Partition] // partitions that may have a queue to backfill
+	cron       cronPublisher
+	compactor  *compactor
+	urgent     *wait.Pool[*Partition]
+	preparing  chan struct{} // a semaphore of MaxPreparations
+	relays     relays
+	expired    lostWork
+	discarded  lostWork
+	queuePeers atomic.Pointer[seam.QueuePeers] // nil = each partition decides alone
 
 	restUntil atomic.Int64 // steady time; see checkpointRest
 
@@ -54,7 +55,7 @@ func NewRuntime(c env.Config) *Runtime {
 		scheduler:   &scheduler{changed: make(chan struct{}, 1)},
 		backfills:   wait.NewPool[*Partition](),
 		cron:        cronPublisher{pending: wait.NewPool[*Partition]()},
-		deadLetters: deadLetters{pending: wait.NewPool[*Partition](), turn: env.NewLongLock()}}
+		DeadLetters: letters.NewMover()}
 }
 
 // UseQueuePeers lets each queue consult its other partitions.
@@ -66,7 +67,7 @@ type Topic interface {
 	Schema() *schema.Schema // nil = none; takes no lock
 
 	// DeadLetterTopic returns the topic with that name, ready for this topic's dead letters. It creates it if needed.
-	DeadLetterTopic(ctx context.Context, name string) (DeadLetterTopic, error)
+	DeadLetterTopic(ctx context.Context, name string) (letters.Topic, error)
 	// LetterFate calls FindLetterFate where the topic with that name, if there is one, may have the letter.
 	LetterFate(ctx context.Context, name string, d Death) (LetterFate, error)
 	// FlowHops calls FindHops on the partition of some jobs, which may belong to another topic.

@@ -17,6 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/delays"
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/ids"
+	"github.com/millrace-mq/millrace/internal/broker/partition/traces"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/flow"
@@ -62,10 +63,10 @@ type state struct {
 	trim      protocol.TrimRecord // the last one
 
 	tickets  logindex.Index // where the log has the end of each ticket
-	traces   traceIndex
-	mentions []mention // of the records in out
-	watched  bool      // some queue may have changes
-	hasFlows bool      // some queue may have batches
+	traces   traces.Index
+	mentions logindex.Mentions // of the records in out
+	watched  bool              // some queue may have changes
+	hasFlows bool              // some queue may have batches
 
 	copiesArrived bool   // redriven steps may have made batches due since the lock was taken
 	decompressed  []byte // scratch of findCopies
@@ -224,7 +225,7 @@ func (p *Partition) putRuns(log *storage.Log, sync bool) (index uint64, err erro
 		return 0, err
 	}
 	st.endRefusal(p.rt)
-	st.indexMentions(before+1, end.Index)
+	st.mentions.Store(before+1, end.Index)
 	return end.Index, nil
 }
 
@@ -260,7 +261,7 @@ func (st *state) collectLeases() {
 			q.meter.current.lines[activity.Delivered] += uint64(st.leases.Grants[i].Records)
 		}
 	}
-	st.mentionLeases()
+	st.traces.MentionLeases(&st.mentions, st.leases.Grants)
 	st.body = st.leases.AppendTo(st.body[:0])
 	st.out = protocol.AppendControl(st.out, protocol.ControlLease, nil, st.body)
 }

@@ -112,7 +112,7 @@ func (p *Partition) endLeases(log *storage.Log, now int64, short *shortage) (rea
 			continue
 		}
 		q.limiter.endWaits(now)
-		q.machine.Mark = p.deadLetterMark(q)
+		q.machine.Mark = q.deadLetterMark()
 		st.record.Generation = q.generation
 		if p.rt.suspension.JustResumed() { // extensions may be waiting in the sockets
 			q.machine.Prolong(now)

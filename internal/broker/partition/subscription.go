@@ -48,7 +48,7 @@ func (p *Partition) applySubscription(log *storage.Log, r *protocol.Subscription
 	st := &p.state
 	st.newest = max(st.newest, r.Generation)
 	st.saved.dirty = true
-	st.traces.noteSubscription(r, index, log.Written().Offset)
+	st.traces.NoteSubscription(r, index, log.Written().Offset)
 	q := st.queues[r.Generation]
 	config := queue.ConfigOf(r.Spec.Settings, r.Spec.DeadLetter != protocol.NoDeadLetter)
 	switch {

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/partition/env"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
 	"github.com/millrace-mq/millrace/internal/broker/txnstate"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
@@ -161,7 +162,7 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 			p.rt.Counts.SettleRefusals.Add(1)
 			return nil, err
 		}
-		if in.Name == DeadLetterSubscription {
+		if in.Name == queuesettings.DeadLetterQueue {
 			reason := txn.RedriveReason(in.Acks, r.Shares)
 			for i := range acks.Items {
 				acks.Items[i].Reason = reason
@@ -181,7 +182,7 @@ func (p *Partition) appendAcking(in *txn.Input, r *txn.Record) (*queueState, err
 			_ = p.applyFlow(r) // beginFlow has decoded the same bytes
 		}
 		st.mentionOutcomes(q, acks.Items)
-		st.indexMentions(index, index)
+		st.mentions.Store(index, index)
 		leased := q.machine.LeasedAt(in.Acks[0].Lease)
 		if st.meters != nil && p.rt.Counts.Settles.Load()%env.TimedOneOf == 0 {
 			st.meters.QueueProcessing.ObserveMany(st.now-leased, uint64(in.Acks[0].Records))

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
@@ -30,7 +31,7 @@ type twins struct {
 
 // findTwins is called when queues were added, removed, backfilled or rebuilt. mu is held.
 func (st *state) findTwins() {
-	letters, sqs := st.queueNamed(DeadLetterSubscription), st.queueNamed(jobwire.SQSSubscription)
+	letters, sqs := st.queueNamed(queuesettings.DeadLetterQueue), st.queueNamed(jobwire.SQSSubscription)
 	st.twins = twins{}
 	if letters != nil && sqs != nil && letters.backfill == nil && sqs.backfill == nil {
 		st.twins = twins{letters: letters, sqs: sqs, staleTo: math.MaxUint64}

@@ -8,10 +8,10 @@ import (
 	"github.com/millrace-mq/millrace/broker/guard"
 	"github.com/millrace-mq/millrace/broker/server/gate"
 	"github.com/millrace-mq/millrace/broker/server/operator"
-	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/cronwire"
 	"github.com/millrace-mq/millrace/internal/message/deadheader"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/internal/message/txn"
 	"github.com/millrace-mq/millrace/internal/protocol/operation"
 	"github.com/millrace-mq/millrace/protocol"
@@ -91,16 +91,16 @@ func (s Session) AuditLetters(topic string, number uint32, items []protocol.Sett
 
 // AuditTransaction records the dead letters that a committed transaction has acked. Any goroutine may call it.
 func (s Session) AuditTransaction(topic string, m *txn.Request, peer func() string) {
-	if m.Input.Name != partition.DeadLetterSubscription && m.Input.Name != jobwire.SQSSubscription {
+	if m.Input.Name != queuesettings.DeadLetterQueue && m.Input.Name != jobwire.SQSSubscription {
 		return
 	}
 	t, err := s.Broker.Topic(topic)
 	if err != nil {
 		return
 	}
-	if _, _, err := t.SubscriptionLabels(partition.DeadLetterSubscription); err == nil { // it is a dead-letter topic
+	if _, _, err := t.SubscriptionLabels(queuesettings.DeadLetterQueue); err == nil { // it is a dead-letter topic
 		acks := slices.Clone(m.Input.Acks)
-		if m.Input.Name == partition.DeadLetterSubscription {
+		if m.Input.Name == queuesettings.DeadLetterQueue {
 			reason := txn.RedriveReason(acks, m.Shares)
 			for i := range acks {
 				acks[i].Reason = reason

@@ -3,6 +3,7 @@ package service
 import (
 	"github.com/millrace-mq/millrace/internal/broker/partition"
 	"github.com/millrace-mq/millrace/internal/message/jobwire"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
 	"github.com/millrace-mq/millrace/protocol"
 )
 
@@ -18,7 +19,7 @@ var _ = serve(protocol.OpOtherReaders, func(c *call, m *jobwire.OtherReaders) (R
 	core := partition.Core(p)
 	subscriptions, _, _ := core.Subscriptions()
 	for _, s := range subscriptions {
-		if name := s.Spec.Name; name != m.Name && name != partition.DeadLetterSubscription {
+		if name := s.Spec.Name; name != m.Name && name != queuesettings.DeadLetterQueue {
 			readers.Subscription = max(readers.Subscription, name)
 		}
 	}

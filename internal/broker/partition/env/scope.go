@@ -21,7 +21,7 @@ type Topic interface {
 	SubscriptionName(generation uint32) string        // empty if it was removed
 	ShareMark(generation uint32) string               // the subscription's label labels.ShareGroup
 	SubscriptionUsed(generation uint32)               // a consumer came or left
-	DeadLetterMark(target string, from uint32) uint64 // a LetterMark at or before the end of the target; 0 = none
+	DeadLetterMark(target string, from uint32) uint64 // a letters.Mark at or before the end of the target; 0 = none
 }
 
 // Scope identifies a partition. It is immutable.

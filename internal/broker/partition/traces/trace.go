@@ -1,4 +1,5 @@
-package partition
+// Package traces reports what happened to messages, by reading their records in a partition's log.
+package traces
 
 import (
 	"context"
@@ -10,43 +11,48 @@ import (
 
 	"github.com/millrace-mq/millrace/broker/schedule"
 	"github.com/millrace-mq/millrace/broker/trace"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
 	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
 	"github.com/millrace-mq/millrace/internal/message/activity"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage"
 )
 
-// Trace reports what happened to messages.
-func (p *Partition) Trace(ctx context.Context, m *protocol.Trace) (reply protocol.TraceReply, err error) {
-	log, err := p.served.Ready()
+// Host is what a trace asks its partition.
+type Host interface {
+	Resolve(protocol.Position) (uint64, error)
+	ResolveStop(protocol.Position) (uint64, error)
+	Stable() storage.End
+	ReadableEnd() uint64 // the end that readers are told
+	Aborted(offset uint64) bool
+	SkipAborted(offset uint64) uint64
+
+	// PlanMessages returns Index.Plan with the partition's queues.
+	PlanMessages(offsets []uint64) *Plan
+	// RecordsOfTicket returns Index.ChangesOfTicket, and where the ticket may have fired.
+	RecordsOfTicket(ticket uint64) (changes, firing []logindex.Range)
+	// EachNewestTicket passes the newest waiting batches, within two limits, to take until it returns false.
+	EachNewestTicket(ctx context.Context, count int, bytes int64, take func(schedule.Ticket) bool) error
+}
+
+// Trace is TraceSource.Trace in a partition.
+func Trace(ctx context.Context, l *served.Log, host Host, m *protocol.Trace) (reply protocol.TraceReply, err error) {
+	log, err := l.Ready()
 	if err != nil {
 		return reply, err
 	}
-	s := TraceSource{Log: log, Retention: p.topic.Settings().Retention, Resolve: p.Resolve, ResolveStop: p.ResolveStop,
-		Name: p.topic.SubscriptionName, part: p, holders: p.served.Replication().Holders, waiting: p.eachSearchedTicket,
+	s := TraceSource{Log: log, Retention: l.Topic.Settings().Retention, Resolve: host.Resolve, ResolveStop: host.ResolveStop,
+		Name: l.Topic.SubscriptionName, served: l, host: host,
 		NoTicket: func(index uint64) error {
 			end := log.Written().Index
 			return &protocol.Error{Code: protocol.OffsetOutOfRange, Actual: index, To: end + 1,
-				Detail: fmt.Sprintf("partition %d of topic %s has no ticket %d; the log ends at index %d", p.number, p.topic.Name(), index, end)}
+				Detail: fmt.Sprintf("partition %d of topic %s has no ticket %d; the log ends at index %d", l.Number, l.Topic.Name(), index, end)}
 		}}
 	if reply, err = s.Trace(ctx, m); err != nil {
-		err = p.served.At(err)
+		err = l.At(err)
 	}
 	return reply, err
-}
-
-// eachSearchedTicket is eachTicket for the newest tickets, within the limits of a search.
-func (p *Partition) eachSearchedTicket(ctx context.Context, take func(schedule.Ticket) bool) error {
-	st, err := p.openServed()
-	if err != nil {
-		return err
-	}
-	after, left := st.delays.Newest(maxSearchedTickets, maxSearchedTicketBytes), maxSearchedTickets
-	p.unlockState()
-	return p.delays.EachTicket(ctx, after, func(t schedule.Ticket) bool {
-		left-- // more may arrive meanwhile
-		return take(t) && left > 0
-	})
 }
 
 // TraceSource is a log to trace messages in.
@@ -59,11 +65,9 @@ type TraceSource struct {
 	ResolveStop func(protocol.Position) (uint64, error)
 	NoTicket    func(index uint64) error // the error for an unknown ticket
 
-	part *Partition // has the indexes; nil = the log is read to its end
-
-	holders func(index uint64) []string // the nodes that store a frame; may be nil
-
-	waiting func(context.Context, func(schedule.Ticket) bool) error // lists the delayed batches to search; may be nil
+	// Both are nil for a log without a partition, which is read to its end.
+	served *served.Log
+	host   Host
 }
 
 const (
@@ -94,7 +98,7 @@ func (s *TraceSource) Trace(ctx context.Context, m *protocol.Trace) (reply proto
 	if err != nil {
 		return reply, err
 	}
-	if _, more := f.More(); m.Kind >= protocol.TraceKey && !more && next == math.MaxUint64 && m.To == protocol.End && s.waiting != nil {
+	if _, more := f.More(); m.Kind >= protocol.TraceKey && !more && next == math.MaxUint64 && m.To == protocol.End && s.host != nil {
 		if err := s.feedDelayed(ctx, f, m); err != nil {
 			return reply, err
 		}
@@ -201,21 +205,21 @@ func (s *TraceSource) watch(ctx context.Context, f *trace.Finder, m *protocol.Tr
 
 // checkCommitted refuses an offset whose message is aborted, or lies behind an open transaction.
 func (s *TraceSource) checkCommitted(offset uint64) error {
-	if s.part == nil || offset < s.Log.Start() || offset >= s.Log.Visible().Offset {
+	if s.host == nil || offset < s.Log.Start() || offset >= s.Log.Visible().Offset {
 		return nil
 	}
-	stable := s.part.Stable().Offset
-	at := protocol.Address{Topic: s.part.topic.Name(), Partition: s.part.number, Offset: offset}
+	stable := s.host.Stable().Offset
+	at := protocol.Address{Topic: s.served.Topic.Name(), Partition: s.served.Number, Offset: offset}
 	var refusal *protocol.Error
 	switch {
-	case s.part.aborted(offset):
+	case s.host.Aborted(offset):
 		refusal = activity.AbortedMessage(at)
 	case offset >= stable:
 		refusal = activity.HeldMessage(at, stable)
 	default:
 		return nil
 	}
-	refusal.From, refusal.To = s.Log.Start(), s.part.Stretch(false).End()
+	refusal.From, refusal.To = s.Log.Start(), s.host.ReadableEnd()
 	return refusal
 }
 
@@ -230,8 +234,8 @@ func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, 
 		return w, 0, err
 	}
 	stop = min(stop, s.Log.Visible().Offset)
-	if s.part != nil {
-		stop = min(stop, s.part.Stable().Offset)
+	if s.host != nil {
+		stop = min(stop, s.host.Stable().Offset)
 	}
 	var found []uint64
 	for looked := 0; offset < stop; looked++ {
@@ -241,8 +245,8 @@ func (s *TraceSource) watchMatches(ctx context.Context, r *storage.FrameReader, 
 		if looked == maxTraceFrames || f.Watching() >= maxTraced {
 			return w, offset, nil
 		}
-		if s.part != nil && s.part.aborted(offset) {
-			offset = s.part.skipAborted(offset)
+		if s.host != nil && s.host.Aborted(offset) {
+			offset = s.host.SkipAborted(offset)
 			continue
 		}
 		frame, err := r.Offset(offset)
@@ -281,7 +285,7 @@ func (s *TraceSource) feedDelayed(ctx context.Context, f *trace.Finder, m *proto
 	r := s.Log.FrameReader()
 	defer r.Close()
 	var matches []schedule.Ticket
-	err := s.waiting(ctx, func(t schedule.Ticket) bool {
+	err := s.host.EachNewestTicket(ctx, maxSearchedTickets, maxSearchedTicketBytes, func(t schedule.Ticket) bool {
 		frame, err := logread.Scheduled(r, t)
 		if err != nil { // the scheduler reports the loss
 			return true
@@ -304,10 +308,10 @@ func (s *TraceSource) feedDelayed(ctx context.Context, f *trace.Finder, m *proto
 // whether that fits.
 func (s *TraceSource) tellReplicas(reply *protocol.TraceReply, e *protocol.TraceEvent) bool {
 	stored := e.Kind == protocol.TracePublished || e.Kind == protocol.TraceScheduled || e.Kind == protocol.TraceFired
-	if !stored || s.holders == nil {
+	if !stored || s.served == nil {
 		return true
 	}
-	nodes := strings.Join(s.holders(e.Index), ", ")
+	nodes := strings.Join(s.served.Replication().Holders(e.Index), ", ")
 	replicated := protocol.TraceEvent{Kind: protocol.TraceReplicated, At: e.At, Index: e.Index, Offset: e.Offset, Reason: nodes[:min(len(nodes), protocol.MaxReason)]}
 	if e.Offset == protocol.NoStop { // only the ticket tells delayed messages apart
 		replicated.Lease = e.Lease

@@ -1,4 +1,4 @@
-package partition
+package traces
 
 import (
 	"context"
@@ -38,14 +38,14 @@ func (s *TraceSource) feedHistory(ctx context.Context, f *trace.Finder, w watche
 	if len(w.offsets) == 0 {
 		return nil
 	}
-	ranges, open := s.recordsOfMessages(w.offsets)
-	_, err := logread.ScanRanges(ctx, s.Log, ranges, after(w.first), func(frame protocol.Frame) (done bool, err error) {
+	plan := s.planMessages(w.offsets)
+	_, err := logread.ScanRanges(ctx, s.Log, plan.ranges, after(w.first), func(frame protocol.Frame) (done bool, err error) {
 		if frame.Opcode() == protocol.ControlTxn {
 			if frame, err = txn.InputOf(frame); err != nil {
 				return false, err
 			}
 		}
-		return open.endWith(frame), f.Feed(frame)
+		return plan.endWith(frame), f.Feed(frame)
 	})
 	if err != nil {
 		return err

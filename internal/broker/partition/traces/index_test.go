@@ -1,4 +1,4 @@
-package partition
+package traces
 
 import (
 	"encoding/hex"
@@ -16,13 +16,12 @@ const traceSection = "0000000000000009" + "0000000000000014" + "00000008" + "000
 func TestStoredTraceIndexIsRead(t *testing.T) {
 	b, err := hex.DecodeString(traceSection)
 	require.NoError(t, err)
-	var st state
-	require.NoError(t, st.restoreTraceIndex(b))
-	x := &st.traces
+	var x Index
+	require.NoError(t, x.Restore(b))
 	require.EqualValues(t, 20, x.lastRemoval)
 	require.Equal(t, []logindex.Range{{First: 1, Last: 9}, {First: 30, Last: 40}}, x.ranges(&x.offsets, 7))
 	require.Equal(t, []logindex.Range{{First: 1, Last: 9}, {First: 50, Last: 50}}, x.ranges(&x.tickets, 7))
 	for n := range b {
-		require.Error(t, st.restoreTraceIndex(b[:n]))
+		require.Error(t, x.Restore(b[:n]))
 	}
 }

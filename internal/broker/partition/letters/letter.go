@@ -1,4 +1,4 @@
-package partition
+package letters
 
 import (
 	"strconv"
@@ -21,30 +21,30 @@ const (
 	placeBits  = 10 // protocol.MaxPartitions
 )
 
-// LetterMark encodes an offset in a partition of the topic with that id.
-func LetterMark(topic uint64, partition uint32, offset uint64) uint64 {
+// Mark encodes an offset in a partition of the topic with that id.
+func Mark(topic uint64, partition uint32, offset uint64) uint64 {
 	return topic<<(offsetBits+placeBits) | uint64(partition)<<offsetBits | offset&(1<<offsetBits-1)
 }
 
-// LetterPartition is the dead-letter partition that receives the letters of partition source.
-func LetterPartition(source uint32, partitions int) uint32 { return source % uint32(partitions) }
+// Partition is the dead-letter partition that receives the letters of partition source.
+func Partition(source uint32, partitions int) uint32 { return source % uint32(partitions) }
 
-// LetterRanges adds to from the partitions in which letters from partition source may follow the mark, each with the
+// Ranges adds to from the partitions in which letters from partition source may follow the mark, each with the
 // lowest offset to search from. That is one partition, unless the topic has gained partitions since the mark.
-func LetterRanges(from map[uint32]uint64, topic uint64, partitions int, source uint32, mark uint64) {
+func Ranges(from map[uint32]uint64, topic uint64, partitions int, source uint32, mark uint64) {
 	add := func(partition uint32, offset uint64) {
 		if old, there := from[partition]; !there || offset < old {
 			from[partition] = offset
 		}
 	}
-	now, then := LetterPartition(source, partitions), uint32(mark>>offsetBits&(1<<placeBits-1))
+	now, then := Partition(source, partitions), uint32(mark>>offsetBits&(1<<placeBits-1))
 	known := (mark^topic<<(offsetBits+placeBits))>>(offsetBits+placeBits) == 0 && mark != 0
 	if known && then == now {
 		add(now, mark&(1<<offsetBits-1))
 		return
 	}
 	for n := 1; n <= partitions; n++ {
-		switch p := LetterPartition(source, n); {
+		switch p := Partition(source, n); {
 		case known && p == then:
 			add(p, mark&(1<<offsetBits-1))
 		default:

@@ -1,4 +1,4 @@
-package partition
+package letters
 
 import (
 	"testing"
@@ -39,18 +39,18 @@ func TestAMarkHoldsInItsTopicAndPartitionOnly(t *testing.T) {
 	const topic, offset = 0xABCDEF123456, 123_456_789_012
 	places := func(topic uint64, partitions int, source uint32, mark uint64) map[uint32]uint64 {
 		from := map[uint32]uint64{}
-		LetterRanges(from, topic, partitions, source, mark)
+		Ranges(from, topic, partitions, source, mark)
 		return from
 	}
 	at := map[uint32]uint64{1023: offset}
-	require.Equal(t, at, places(topic, protocol.MaxPartitions, 1023, LetterMark(topic, 1023, offset)))
-	require.Equal(t, map[uint32]uint64{1: offset}, places(topic, 2, 5, LetterMark(topic, 1, offset)))
-	require.Equal(t, map[uint32]uint64{0: 0}, places(topic+1, 1, 7, LetterMark(topic, 0, offset)), "another topic")
+	require.Equal(t, at, places(topic, protocol.MaxPartitions, 1023, Mark(topic, 1023, offset)))
+	require.Equal(t, map[uint32]uint64{1: offset}, places(topic, 2, 5, Mark(topic, 1, offset)))
+	require.Equal(t, map[uint32]uint64{0: 0}, places(topic+1, 1, 7, Mark(topic, 0, offset)), "another topic")
 	require.Equal(t, map[uint32]uint64{0: 0, 1: 0}, places(topic, 2, 7, 0), "there was none, and it may have been raised since")
-	require.Equal(t, map[uint32]uint64{0: offset, 1: 0, 3: 0}, places(topic, 4, 3, LetterMark(topic, 0, offset)), "raised from 1 or 3 to 4")
+	require.Equal(t, map[uint32]uint64{0: offset, 1: 0, 3: 0}, places(topic, 4, 3, Mark(topic, 0, offset)), "raised from 1 or 3 to 4")
 
-	from := places(topic, 2, 5, LetterMark(topic, 1, 50))
-	LetterRanges(from, topic, 2, 5, LetterMark(topic, 1, 70))
-	LetterRanges(from, topic, 2, 5, LetterMark(topic, 1, 40))
+	from := places(topic, 2, 5, Mark(topic, 1, 50))
+	Ranges(from, topic, 2, 5, Mark(topic, 1, 70))
+	Ranges(from, topic, 2, 5, Mark(topic, 1, 40))
 	require.Equal(t, map[uint32]uint64{1: 40}, from)
 }

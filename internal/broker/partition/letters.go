@@ -1,0 +1,143 @@
+package partition
+
+import (
+	"context"
+	"math"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/broker/queue"
+	"github.com/millrace-mq/millrace/internal/broker/partition/appender"
+	"github.com/millrace-mq/millrace/internal/broker/partition/letters"
+	"github.com/millrace-mq/millrace/internal/message/activity"
+	"github.com/millrace-mq/millrace/internal/message/queuesettings"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// FindLetters is letters.Receiver.Find.
+func (p *Partition) FindLetters(ctx context.Context, q *letters.LetterQuery) (found []uint64, err error) {
+	return p.letterReceiver.Find(ctx, q)
+}
+
+// AppendLetters is letters.Receiver.Append.
+func (p *Partition) AppendLetters(ctx context.Context, q *letters.LetterQuery, frames []byte) (appended bool, err error) {
+	return p.letterReceiver.Append(ctx, q, frames)
+}
+
+// DyingEnd returns the offset after the last message that waits for its dead letter, or 0 if none does.
+func DyingEnd(p *Partition) (end uint64) {
+	st := p.lockState()
+	defer p.unlockState()
+	for _, q := range st.queues {
+		for _, d := range q.machine.Dying(math.MaxInt, nil) {
+			end = max(end, d.Offset+1)
+		}
+	}
+	return end
+}
+
+// source identifies q in its dead letters.
+func (q *queueState) source() letters.LetterSource {
+	return letters.LetterSource{Topic: q.part.topic.Name(), Partition: q.part.number, Subscription: q.spec.Name, Generation: q.generation}
+}
+
+// deadLetterMark is where the dead letters of q end now; 0 if there are none yet.
+func (q *queueState) deadLetterMark() uint64 {
+	if q.spec.DeadLetter == protocol.NoDeadLetter {
+		return 0
+	}
+	return q.part.topic.DeadLetterMark(q.spec.DeadLetter, q.part.number)
+}
+
+// letterHost implements letters.SenderHost and letters.ReceiverHost.
+type letterHost struct{ *Partition }
+
+func (p letterHost) Generations() (list []uint32) {
+	for _, q := range p.state.list() {
+		list = append(list, q.generation)
+	}
+	return list
+}
+
+func (p letterHost) Dying(generation uint32, limit int) (letters.Batch, error) {
+	st, err := p.openServed()
+	if err != nil {
+		return letters.Batch{}, err
+	}
+	defer p.unlockState()
+	q := st.queues[generation]
+	if q == nil {
+		return letters.Batch{}, nil
+	}
+	return letters.Batch{Dying: q.machine.Dying(limit, nil), Source: q.source(), Target: q.spec.DeadLetter,
+		MayHaveSteps: q.batches != nil || p.transactions.used(), LettersMayExist: &q.lettersMayExist}, nil
+}
+
+func (p letterHost) RecordDeadSteps(generation uint32, offsets []uint64) error {
+	steps, err := readDyingSteps(p.log, offsets)
+	if err != nil || len(steps) == 0 {
+		return err
+	}
+	st, err := p.openServedForChange()
+	if err != nil {
+		return err
+	}
+	q := st.queues[generation]
+	if q == nil {
+		p.unlockState()
+		return nil
+	}
+	defer p.unlockState(q)
+	q.logDeaths(steps)
+	_, _, err = p.appendSettled(p.log, q)
+	return err
+}
+
+func (p letterHost) MarkDead(ctx context.Context, generation uint32, dying []queue.Dying) error {
+	st, err := p.openStateForChange(p.log)
+	if err != nil {
+		return err
+	}
+	q := st.queues[generation]
+	if q == nil {
+		p.unlockState()
+		p.rt.Counts.Dead.Add(uint64(len(dying)))
+		return nil
+	}
+	st.record.Generation = generation
+	for i := range dying {
+		q.machine.Died(dying[i].Offset, &st.record)
+	}
+	index, ready, err := p.appendSettled(p.log, q)
+	boundary.Reached("dead-appended")
+	p.unlockState(q)
+	if err != nil {
+		return err
+	}
+	q.wakeNext(ready) // an ordered key is free
+	p.rt.Counts.Dead.Add(uint64(len(dying)))
+	return p.served.AwaitCommit(ctx, index)
+}
+
+func (p letterHost) Target(ctx context.Context, name string) (letters.Topic, error) {
+	return p.topic.DeadLetterTopic(ctx, name)
+}
+
+func (p letterHost) NoteRefused(generation uint32, err error, target string) error {
+	return p.noteRefused(generation, activity.OfDeadLetter, err, target)
+}
+
+func (p letterHost) Compacted(offset uint64) bool {
+	return p.compacted([]protocol.Grant{{Base: offset, Records: 1}}, protocol.NoStop)
+}
+
+func (p letterHost) Settled(offset uint64) bool {
+	st := p.lockState()
+	defer p.unlockState()
+	q := st.queueNamed(queuesettings.DeadLetterQueue)
+	return q != nil && (offset < q.machine.Floor() || q.machine.State(offset) == protocol.StateSettled)
+}
+
+func (p letterHost) Store(run protocol.Run) (storage.End, error) {
+	return (&publication{part: p.Partition, kind: appender.Letters, sync: true}).storePlain([]storage.Entry{{Run: run}})
+}

@@ -1,0 +1,122 @@
+package letters
+
+import (
+	"context"
+	"time"
+
+	"github.com/millrace-mq/millrace/broker/boundary"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/logread"
+	"github.com/millrace-mq/millrace/internal/broker/partition/served"
+	"github.com/millrace-mq/millrace/internal/message/deadheader"
+	"github.com/millrace-mq/millrace/protocol"
+	"github.com/millrace-mq/millrace/storage"
+)
+
+// ReceiverHost is the partition that stores letters.
+type ReceiverHost interface {
+	// Settled reports whether the letter at an offset has been redriven or dropped.
+	Settled(offset uint64) bool
+	// Store appends letters and starts their flush. It may use the disk's reserve.
+	Store(run protocol.Run) (storage.End, error)
+}
+
+// Receiver stores and finds letters in a partition of a dead-letter topic.
+//
+// Ownership: safe for concurrent use.
+type Receiver struct {
+	log  *served.Log
+	host ReceiverHost
+	turn env.LongLock // held while letters are searched for and appended
+}
+
+// NewReceiver returns the Receiver of a partition.
+func NewReceiver(log *served.Log, host ReceiverHost) *Receiver {
+	return &Receiver{log: log, host: host, turn: env.NewLongLock()}
+}
+
+// LetterQuery describes a search for dead letters.
+type LetterQuery struct {
+	Source  LetterSource
+	Offsets []uint64 // of the messages, in the source partition
+	From    uint64   // where the search starts in the dead-letter partition
+
+	// A restored source delivers messages again, and reuses offsets. Letters from before Restored, in ns since 1970,
+	// belong to the deleted topic, except open ones below RestoredEnd, which is partition.DyingEnd at the cut. Both are 0
+	// for any other source.
+	Restored    int64  `json:",omitempty"`
+	RestoredEnd uint64 `json:",omitempty"`
+}
+
+// Find returns those of q.Offsets that have a letter in this partition, from q.From to the written end.
+//
+// Durability: the letters that it finds are committed.
+func (r *Receiver) Find(ctx context.Context, q *LetterQuery) (found []uint64, err error) {
+	log, err := r.log.Ready()
+	if err != nil {
+		return nil, err
+	}
+	end := log.Written().Offset
+	if err := r.log.Flush(ctx); err != nil {
+		return nil, r.log.At(err)
+	}
+	wanted := make(map[uint64]bool, len(q.Offsets))
+	for _, offset := range q.Offsets {
+		wanted[offset] = true
+	}
+	err = logread.ScanRecordsBetween(log, q.From, end, r.log.HandOverUnlessLost, func(letter *protocol.Record) {
+		if offset, mine := q.Source.Offset(letter.Headers); mine && wanted[offset] && !r.predates(q, offset, letter) {
+			found, wanted[offset] = append(found, offset), false
+		}
+	})
+	return found, err
+}
+
+// predates reports whether a letter in this partition, of the message at offset, is only the deleted topic's.
+func (r *Receiver) predates(q *LetterQuery, offset uint64, letter *protocol.Record) bool {
+	text, _ := letter.Headers.Get(deadheader.DeadAt)
+	died, err := time.Parse(time.RFC3339Nano, string(text))
+	if q.Restored == 0 || err != nil || died.UnixNano() >= q.Restored {
+		return false
+	}
+	if offset >= q.RestoredEnd {
+		return true
+	}
+	return r.host.Settled(letter.Offset) // its redrive went to the deleted topic
+}
+
+// Append appends frames of dead letters and waits for their commit. On a cluster a former and a current
+// leader of the source may both send them, so it appends nothing if Find finds any of them.
+func (r *Receiver) Append(ctx context.Context, q *LetterQuery, frames []byte) (appended bool, err error) {
+	run, err := protocol.CheckRun(frames, protocol.MaxMessageBytes+protocol.MaxHeaders)
+	if err != nil {
+		return false, err
+	}
+	end, appended, err := r.appendOnce(ctx, q, run)
+	if !appended {
+		return false, err
+	}
+	r.log.WakeTail(false)
+	r.log.Node.Counts.DeadLetters.Add(run.Records)
+	boundary.Reached("dead-letter-written")
+	if err := r.log.WaitDurable(ctx, end.Index); err != nil {
+		return false, err
+	}
+	boundary.Reached("dead-letter-appended")
+	return true, nil
+}
+
+// appendOnce searches and appends under one lock.
+func (r *Receiver) appendOnce(ctx context.Context, q *LetterQuery, run protocol.Run) (end storage.End, appended bool, err error) {
+	if r.log.Replicated() {
+		r.turn.Lock()
+		defer r.turn.Unlock()
+		if q.From < r.log.Storage.Written().Offset {
+			if found, err := r.Find(ctx, q); err != nil || len(found) > 0 {
+				return end, false, err
+			}
+		}
+	}
+	end, err = r.host.Store(run)
+	return end, err == nil, err
+}

@@ -1,0 +1,74 @@
+package partition
+
+import (
+	"context"
+
+	"github.com/millrace-mq/millrace/broker/schedule"
+	"github.com/millrace-mq/millrace/internal/broker/logindex"
+	"github.com/millrace-mq/millrace/internal/broker/meta"
+	"github.com/millrace-mq/millrace/internal/broker/partition/env"
+	"github.com/millrace-mq/millrace/internal/broker/partition/traces"
+	"github.com/millrace-mq/millrace/protocol"
+)
+
+// Trace reports what happened to messages.
+func (p *Partition) Trace(ctx context.Context, m *protocol.Trace) (protocol.TraceReply, error) {
+	return traces.Trace(ctx, &p.served, traceHost{p}, m)
+}
+
+// traceHost implements traces.Host.
+type traceHost struct{ *Partition }
+
+func (p traceHost) Aborted(offset uint64) bool       { return p.aborted(offset) }
+func (p traceHost) SkipAborted(offset uint64) uint64 { return p.skipAborted(offset) }
+func (p traceHost) ReadableEnd() uint64              { return p.Stretch(false).End() }
+
+func (p traceHost) EachNewestTicket(ctx context.Context, count int, bytes int64, take func(schedule.Ticket) bool) error {
+	st, err := p.openServed()
+	if err != nil {
+		return err
+	}
+	after, left := st.delays.Newest(count, bytes), count
+	p.unlockState()
+	return p.delays.EachTicket(ctx, after, func(t schedule.Ticket) bool {
+		left-- // more may arrive meanwhile
+		return take(t) && left > 0
+	})
+}
+
+func (p traceHost) PlanMessages(offsets []uint64) *traces.Plan {
+	st := p.lockState()
+	defer p.unlockState()
+	plan := st.traces.Plan(offsets, st.broken == nil)
+	for generation, q := range st.queues {
+		plan.AddQueue(generation, q.machine.Start())
+	}
+	return plan
+}
+
+func (p traceHost) RecordsOfTicket(ticket uint64) (changes, firing []logindex.Range) {
+	st := p.lockState()
+	defer p.unlockState()
+	if _, _, waiting := st.delays.Get(ticket); !waiting {
+		firing = st.tickets.Find(ticket)
+	}
+	return st.traces.ChangesOfTicket(ticket), firing
+}
+
+// saveIndex appends the checkpoint section. A short log needs none, since a trace can read all its records.
+func (p traceHost) saveIndex(dst []byte) []byte {
+	size, _ := p.log.Size()
+	short := size <= p.rt.Scaled(env.MinCheckpointBytes)
+	if short || p.stateless() || !p.served.Allows(meta.LevelTraceIndex) {
+		return dst
+	}
+	return p.state.traces.AppendSnapshot(dst)
+}
+
+// restoreTraceIndex reads the checkpoint section. A rebuild keeps the index that it has.
+func (st *state) restoreTraceIndex(b []byte) error {
+	if st.built > 0 {
+		return nil
+	}
+	return st.traces.Restore(b)
+}
