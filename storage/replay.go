@@ -167,10 +167,13 @@ func (r *replay) run(limit int64) error {
 		}
 		to = min(to, limit)
 		if u, ok := r.seg.nextUnverified(e.Pos); ok && u.from < to {
-			if err := r.seg.verifyRange(e.Pos, to); err != nil {
-				return err
+			recovers := r.marks&index.Producer != 0 // recovery must learn of all damage
+			if recovers || !r.seg.intactUpToResult(e, to) {
+				if err := r.seg.verifyRange(e.Pos, to); err != nil {
+					return err
+				}
+				continue // the index may have been replaced
 			}
-			continue // the index may have been replaced
 		}
 		if r.marked < to {
 			if r.marked, err = r.markedEnd(to, limit); err != nil {
@@ -269,8 +272,11 @@ func (r *replay) peek(pos, to int64) (h protocol.Header, wanted bool, why, err e
 		}
 		prelude = b[preludeAt:]
 	}
-	isResult := protocol.ControlOpcode(binary.BigEndian.Uint16(prelude[2:])) == protocol.ControlResult
-	return h, index.Flags(&h, prelude)&r.marks != 0 && !isResult, nil, nil
+	return h, index.Flags(&h, prelude)&r.marks != 0 && !isResult(prelude), nil, nil
+}
+
+func isResult(prelude []byte) bool {
+	return protocol.ControlOpcode(binary.BigEndian.Uint16(prelude[2:])) == protocol.ControlResult
 }
 
 // frame verifies the frame at pos and passes it to r.f.

@@ -8,7 +8,9 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
+	"github.com/millrace-mq/millrace/storage/window"
 )
 
 // Frames that were stored before the log was opened are verified when a reader first reaches them, together with their
@@ -106,6 +108,37 @@ func (s *segment) verifyAtIndex(want uint64) error {
 	defer s.release()
 	_, _, err := s.floor(index.ByIndex, want-1)
 	return err
+}
+
+// intactUpToResult reports whether e's block, which ends at to, has intact frames and then a RESULT record. A replay
+// skips that record, so it can leave its verification to the reader of the result. After false, verifyRange finds any
+// damage or failure of the disk.
+func (s *segment) intactUpToResult(e index.Entry, to int64) bool {
+	const firstRead = 1 << 10
+	w := window.New(s.file, min(to, e.Pos+firstRead))
+	defer w.Release()
+	for pos, next := e.Pos, e.Index; ; next++ {
+		head, err := w.Bytes(pos, protocol.MinFrame)
+		if err != nil || len(head) < protocol.MinFrame {
+			return false
+		}
+		size, why := protocol.SizeStored(head, protocol.MaxDataFrame)
+		if why != nil {
+			return false
+		}
+		end := pos + int64(size)
+		if end == to {
+			return protocol.HeaderOf(head).KeySize() == 0 && isResult(head[protocol.HeaderSize:])
+		}
+		if end+protocol.MinFrame > w.Size {
+			w.Size = min(to, e.Pos+index.BlockBytes+protocol.MinFrame) // every frame of a block begins before that
+		}
+		f, why, err := w.FrameAt(pos)
+		if err != nil || why != nil || f.Index() != next {
+			return false
+		}
+		pos = end
+	}
 }
 
 // verifyBlocks verifies the blocks that overlap r, and returns their range.

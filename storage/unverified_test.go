@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/millrace-mq/millrace/internal/message/flow"
 	"github.com/millrace-mq/millrace/protocol"
 	"github.com/millrace-mq/millrace/storage/index"
 	"github.com/millrace-mq/millrace/storage/manifest"
@@ -208,4 +209,43 @@ func TestReadersVerifyBesideAppendsAndATruncation(t *testing.T) {
 		require.Len(t, readAll(t, l, 0, 1<<20), int(l.Written().Offset))
 		require.Zero(t, l.Damaged())
 	})
+}
+
+func TestReplayLeavesResultsToBeVerifiedByTheirReaders(t *testing.T) {
+	const results, size = 20, 300_000
+	o := &oldLog{disk: vfs.NewMem(), clock: newClock()}
+	l, _, _ := o.open(t, o.disk)
+	var middle mark
+	for i := range uint64(results) {
+		if i == results/2 {
+			middle = l.writtenMark()
+		}
+		_, err := appendControl(l, protocol.AppendControl(nil, protocol.ControlNoop, nil, nil), false)
+		require.NoError(t, err)
+		appendRun(t, l, flow.ResultRecords(i, strings.Repeat("x", size)))
+	}
+	wal := l.active.path()
+	require.NoError(t, l.Seal())
+	require.NoError(t, l.Close())
+
+	l, _, read := o.open(t, kill(t, o.disk))
+	require.Equal(t, results, countReplayed(t, l))
+	require.Less(t, read.Load(), int64(results*size/8))
+
+	disk := kill(t, o.disk)
+	flip(t, disk, wal, middle.pos+protocol.MinFrame-1, 0)
+	l, _, _ = o.open(t, disk)
+	require.Equal(t, results-1, countReplayed(t, l))
+	require.Equal(t, 1, l.Damaged(), "the record before a result is verified")
+
+	disk = kill(t, o.disk)
+	flip(t, disk, wal, middle.pos+size/2, 0)
+	l, _, _ = o.open(t, kill(t, disk))
+	require.True(t, isCorrupt(l.ReplayIntact(0, func(protocol.Frame) error { return nil })))
+	l, _, _ = o.open(t, disk)
+	require.Equal(t, results, countReplayed(t, l))
+	frames := l.FrameReader()
+	defer frames.Close()
+	_, err := frames.Read(middle.Index + 2)
+	require.True(t, isCorrupt(err))
 }
