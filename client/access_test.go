@@ -13,6 +13,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -199,6 +200,33 @@ func TestConcurrentOpensShareATLSOption(t *testing.T) {
 		for range clients {
 			require.NoError(t, <-results)
 		}
+	})
+}
+
+func TestTLSFuncIsAskedForEachConnection(t *testing.T) {
+	testenv.Run(t, func(t *testing.T) {
+		var served atomic.Pointer[tls.Certificate]
+		var trusted atomic.Pointer[x509.CertPool]
+		renew := func() {
+			cert, pool := selfSigned(t, "broker")
+			served.Store(&cert)
+			trusted.Store(pool)
+		}
+		renew()
+		b := testenv.Start(t, guardedOptions(t, &tls.Config{
+			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return served.Load(), nil },
+		}))
+		c := b.Client(client.User("root", "root's"), client.TLSFunc(func() (*tls.Config, error) {
+			if trusted.Load() == nil {
+				return nil, os.ErrNotExist
+			}
+			return &tls.Config{RootCAs: trusted.Load()}, nil
+		}))
+		trusted.Store(nil)
+		b.Restart(true)
+		time.AfterFunc(time.Second, renew)
+		_, err := c.EnsureTopic(t.Context(), "t")
+		require.NoError(t, err)
 	})
 }
 

@@ -18,14 +18,32 @@ import (
 // cfg.GetClientCertificate. A nil cfg uses the system's root certificates.
 func TLS(cfg *tls.Config) Option {
 	return func(c *config) error {
-		own := new(tls.Config)
-		if cfg != nil {
-			own = cfg.Clone()
-		}
-		own.MinVersion = max(own.MinVersion, tls.VersionTLS13)
-		c.Credentials.TLS = own
+		own := ownTLS(cfg)
+		c.Credentials.TLS = func() (*tls.Config, error) { return own, nil }
 		return nil
 	}
+}
+
+// TLSFunc is TLS with a configuration that load returns for each connection, so that renewed certificates and
+// authorities take effect. Calls may be concurrent. An error fails that attempt to connect.
+func TLSFunc(load func() (*tls.Config, error)) Option {
+	return func(c *config) error {
+		c.Credentials.TLS = func() (*tls.Config, error) {
+			cfg, err := load()
+			return ownTLS(cfg), err
+		}
+		return nil
+	}
+}
+
+// ownTLS returns a copy of cfg, which may be nil, that requires TLS 1.3.
+func ownTLS(cfg *tls.Config) *tls.Config {
+	own := new(tls.Config)
+	if cfg != nil {
+		own = cfg.Clone()
+	}
+	own.MinVersion = max(own.MinVersion, tls.VersionTLS13)
+	return own
 }
 
 // User authenticates with a password by SCRAM-SHA-256, which does not send the password and also verifies

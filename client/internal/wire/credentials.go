@@ -11,13 +11,13 @@ import (
 	"github.com/millrace-mq/millrace/protocol/access"
 )
 
-// Credentials configure authentication and encryption. Password and Token are called for each connection, so that
+// Credentials configure authentication and encryption. The functions are called for each connection, so that
 // changes take effect.
 type Credentials struct {
-	TLS      *tls.Config            // nil = plaintext
-	User     string                 // with Password
-	Password func() (string, error) // nil = none
-	Token    func() (string, error) // nil = none; takes precedence over Password
+	TLS      func() (*tls.Config, error) // nil = plaintext
+	User     string                      // with Password
+	Password func() (string, error)      // nil = none
+	Token    func() (string, error)      // nil = none; takes precedence over Password
 }
 
 // encrypt starts TLS over nc if it is configured. After an error nc is closed.
@@ -25,7 +25,10 @@ func (p *Peer) encrypt(ctx context.Context, nc net.Conn, addr string) (net.Conn,
 	if p.TLS == nil {
 		return nc, nil
 	}
-	cfg := p.TLS
+	cfg, err := p.TLS()
+	if err != nil {
+		return nil, errors.Join(err, nc.Close())
+	}
 	if cfg.ServerName == "" && !cfg.InsecureSkipVerify {
 		cfg = cfg.Clone()
 		cfg.ServerName = addr

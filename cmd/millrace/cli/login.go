@@ -67,11 +67,10 @@ func (c *Call) Login() ([]client.Option, error) {
 	if l.ca == "" && l.cert == "" && l.key == "" {
 		return list, nil
 	}
-	cfg, err := l.tls()
-	if err != nil {
+	if _, err := l.tls(); err != nil { // a wrong file is no failure to connect
 		return nil, err
 	}
-	return append(list, client.TLS(cfg)), nil
+	return append(list, client.TLSFunc(l.tls)), nil
 }
 
 func (l *login) tls() (*tls.Config, error) {
